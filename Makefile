@@ -32,6 +32,8 @@ demo: build ## show what fanout does, with nine sites on this machine until Ctrl
 # The tests are compiled with Go's default flags. So they share one build with "make build", the linters and a plain
 # "go test". TESTFLAGS=-count=1 turns Go's cache of results off.
 TEST = $(FAST) $(GO) test -vet=off -timeout 25m $(TESTFLAGS)
+# The property tests get the same draws each time. With RAPID_SEED=0, they get fresh ones.
+export RAPID_SEED ?= 1
 # Many tests wait, so more of them run at a time than there are cores.
 SHORT = $(TEST) -short -p 4 -parallel 8
 
@@ -39,9 +41,12 @@ SHORT = $(TEST) -short -p 4 -parallel 8
 AGENTS = ./pkg/agent ./integration
 CORE = "^($$(grep '^Test' .ci/core-tests | paste -sd'|' -))$$"
 
+# These packages start first, so that no core is idle while the last of them ends.
+SLOW = ./internal/testing/sim ./pkg/registry ./pkg/transfer ./pkg/tree ./pkg/web
+
 .PHONY: test
 test: ## run the tests of all packages, and whole agents for the main path and for each guarantee
-	$(SHORT) $$($(GO) list -e ./... | grep -vxF "$$($(GO) list -e $(AGENTS))")
+	$(SHORT) $(SLOW) $$($(GO) list -e ./... | grep -vxF "$$($(GO) list -e $(AGENTS))")
 	$(SHORT) -run $(CORE) $(AGENTS)
 
 .PHONY: test-all
@@ -61,9 +66,8 @@ test-upgrade: ## upgrade a tree from the latest release
 	$(TEST) -count 1 -run '^TestUpgrade_Long$$/$(shell tail -n 1 .ci/releases | cut -c 1-7)' ./integration
 
 .PHONY: test-seeds
-test-seeds: ## run two more seeds of the simulation, without the build that make sim needs
-	$(TEST) -run '^TestSim$$' ./internal/testing/sim -sim.seed=2
-	$(TEST) -run '^TestSim$$' ./internal/testing/sim -sim.seed=3
+test-seeds: ## run the other regular seeds of the simulation, without the build that make sim needs
+	$(TEST) -run '^TestRegularSeeds$$' ./internal/testing/sim
 
 # The race detector needs a build of its own. That leaves out what only a debugger reads, and the checks of unsafe
 # pointers, which only generated code and libraries use. It also does not optimize go-redis, a large library that

@@ -10,9 +10,13 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // checkMove is called for every tag that moves in the site's registry, before the agent learns of its success.
@@ -27,33 +31,72 @@ func (t *site) checkMove(name, digest string) {
 	f, img := s.refs[name], s.images[digest]
 	switch {
 	case digest == "" && registry.IsHoldTag(tag): // a hold ends, also after the subscription has
-	case !t.group.mayGet(repo):
+	case !t.group.demands(repo) && !s.excused(demandChanges, t.group.wavers):
 		s.violated("least reach: %s has written %s, to which it does not subscribe", t.name, name)
+	case registry.IsHoldTag(tag) && s.isPlatform(repo, digest): // an agent that does not know the index holds what runs
 	case digest != "" && (img == nil || img.repo != repo):
 		s.violated("unchanged: %s shows %s as %s, which nobody has pushed", t.name, name, digest)
-	case registry.IsHoldTag(tag), f != nil && f.onlyAtHeadquarters:
-	case img != nil && img.trial.forbids(t.group):
-		s.violated("stops at the canary: %s shows %s as %s, which %s at %s",
-			t.name, name, short(digest), img.trial.what, img.trial.canary.path)
-	case f == nil || !slices.Contains(f.values[t.group], digest):
-		s.violated("least reach: %s shows %s as %s, which was not published for it", t.name, name, short(digest))
-	case digest == "" && t.group.trims && !f.isPin():
-		t.checkRemoval(f)
-		f.shown[t] = append(f.shown[t], "")
-	case time.Now().Before(f.thaw) && (t.group == f.frozen || t.group.parent == f.frozen && !t.group.mayFallBack()):
-		s.violated("frozen: %s has moved %s during the freeze of %s", t.name, name, f.frozen.path)
-	case f.forgotten:
-		s.violated("least reach: %s has moved %s, although it knows that the tag has expired", t.name, name)
-	case !slices.Contains(f.values[t.group][f.reached[t]:], digest):
-		s.violated("monotonic: %s has moved %s back to %s, from number %d of %v",
-			t.name, name, short(digest), f.reached[t], shorts(f.values[t.group]))
-	case digest != "" && t.lacks(img) != nil:
-		s.violated("complete: %s has moved, but %v", name, t.lacks(img))
+	case registry.IsHoldTag(tag):
+	case f == nil:
+		s.violated("least reach: %s shows %s as %s, which was not published", t.name, name, short(digest))
+	case s.excused(onlyInBackup, f.onlyAtHeadquarters):
 	default:
-		f.reached[t] += slices.Index(f.values[t.group][f.reached[t]:], digest)
+		s.note("%s shows %s as %s", t.name, name, short(digest))
+		t.checkMoveOf(f, digest)
 		f.shown[t], f.lost[t], t.moved = append(f.shown[t], digest), false, time.Now()
-		fmt.Fprintf(s, "%s %s shows %s as %s\n", time.Now().UTC().Format(clock), t.name, name, short(digest))
+		delete(f.lapsed, t)
 	}
+}
+
+// checkMoveOf checks the move of a tag that the model knows. s.mu is held.
+func (t *site) checkMoveOf(f *ref, digest string) {
+	s, g, img := t.s, t.group, t.s.images[digest]
+	if img != nil && t.lacks(img) != nil && !s.excused(purgeUnderWay, t.mayPurge(img)) {
+		s.violated("complete: %s has moved, but %v", f, t.lacks(img))
+	}
+	isClient := digest != "" && f.pushing[t.registry] == digest
+	if isClient {
+		if digest != f.last(g) {
+			f.pushedOver[t] = len(f.values[g])
+		}
+		return
+	}
+	defer delete(f.pushedOver, t)
+	knowsExpiry := f.expired[g] && !s.restored && t.knowsRevision(f.record.GetRevision())
+	steps := slices.Index(f.values[g][f.reached[t]:], digest)
+	switch {
+	case digest == "" && s.excused(purgeUnderWay, t.mayPurge(s.images[t.lastMove(f)])):
+		f.countsUntil[t] = time.Now().Add(concurrentRemoval)
+	case digest == "" && g.trims && !f.isPin():
+		t.checkRemoval(f)
+	case t.recoversPush(f, digest):
+	case !slices.Contains(f.values[g], digest):
+		s.violated("least reach: %s shows %s as %s, which was not published for it", t.name, f, short(digest))
+	case steps < 0:
+		s.violated("monotonic: %s has moved %s back to %s, from number %d of %v",
+			t.name, f, short(digest), f.reached[t], shorts(f.values[g]))
+	case t.overwritesPush(f, digest):
+		s.violated("monotonic: %s has replaced a newer push to %s with %s", t.name, f, short(digest))
+	case knowsExpiry && !g.frozenSince(time.Now()): // a frozen site gets back what it had
+		s.violated("least reach: %s has moved %s, although it knows that the tag has expired", t.name, f)
+	default:
+		f.reached[t] += steps
+		t.checkFrozen(f, f.reached[t])
+	}
+}
+
+// recoversPush reports whether the agent puts back a client's push that one of its deliveries has replaced. s.mu is held.
+func (t *site) recoversPush(f *ref, digest string) bool {
+	isOpen := func(o *order) bool { return o.digest == digest && o.overlapped }
+	return t.group.parent == nil && digest != "" && digest != f.last(t.group) &&
+		slices.Contains(f.shown[t], digest) && slices.ContainsFunc(f.orders, isOpen)
+}
+
+// overwritesPush reports whether a digest is older than an unpublished push at the site. If that push overlaps an order
+// that has taken effect elsewhere, its own action checks the result. s.mu is held.
+func (t *site) overwritesPush(f *ref, digest string) bool {
+	mayLose := func(o *order) bool { return o.rival || o.overlapped && (len(f.rollouts) > 0 || digest == "") }
+	return !slices.Contains(f.values[t.group][f.pushedOver[t]:], digest) && !slices.ContainsFunc(f.orders, mayLose)
 }
 
 // watch runs the checks that no move of a tag triggers, until the run ends.
@@ -88,53 +131,60 @@ func (s *sim) settled() func(f *ref, revision uint64) bool {
 	before := map[*ref]int{}
 	s.locked(func() {
 		for _, f := range s.refs {
-			if !f.changing {
+			if !f.isChanging() {
 				before[f] = f.changes
 			}
 		}
 	})
 	return func(f *ref, revision uint64) bool {
 		changes, ok := before[f]
-		return ok && changes == f.changes && revision >= f.revision
+		return ok && changes == f.changes && revision >= f.record.GetRevision()
 	}
-}
-
-// follows reports whether the site must show a ref's last value. s.mu is held.
-func (t *site) follows(f *ref) bool {
-	return t.group.demands(f.repo) && !(t.group.wavers && isSecret(f.repo)) && !t.excused(f) && !f.onlyAtHeadquarters
 }
 
 // checkTree checks that a site is called synced only if it is, and that a group knows only its subtree.
 func (s *sim) checkTree(r *rand.Rand) {
-	at, settled := s.asked(r), s.settled()
+	at, settled, began := s.asked(r), s.settled(), time.Now()
 	ctx, cancel := s.call()
 	defer cancel()
-	trees, _ := all((*process).Tree)(at.running(), ctx, &adminv1.TreeRequest{})
+	trees, err := all((*process).Tree)(at.running(), ctx, &adminv1.TreeRequest{})
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.checkError(at.group, "tree", began, err)
 	for _, tree := range trees {
+		isSettled := func(f *ref) bool { return settled(f, tree.GetGroups()[0].GetRevision()) }
 		for _, g := range tree.GetGroups() {
 			if !at.group.covers(g.GetGroup()) {
 				s.violated("least reach: %s reports about %s", at.name, g.GetGroup())
 			}
 			for _, m := range g.GetMembers() {
 				t := s.site(m.GetSite())
-				if m.GetState() != "synced" || t.registry == nil || t.group.frozen() { // a held tag is no lag
+				if m.GetState() != "synced" || t.registry == nil {
 					continue
 				}
-				for _, f := range s.allRefs() {
-					if t.group.mayNotKnow(f.repo) || t.mayRemove(f) {
-						continue
-					}
-					want := f.last(t.group)
-					if t.follows(f) && settled(f, tree.GetGroups()[0].GetRevision()) && t.shows(f) != want && !f.lost[t] {
-						s.violated("explained: %s reports %s as synced, but it shows %s as %s, not %s: %v",
-							at.name, t.name, f.name, short(t.shows(f)), short(want), m)
-					}
+				if err := t.checkSynced(isSettled); err != nil {
+					s.violated("explained: %s reports %s as synced, but %v: %v", at.name, t.name, err, m)
 				}
 			}
 		}
 	}
+}
+
+// checkSynced returns an error if the site must not be called synced. s.mu is held.
+func (t *site) checkSynced(isSettled func(*ref) bool) error {
+	s, g := t.s, t.group
+	for _, f := range s.allRefs() {
+		switch {
+		case t.shows(f) == f.last(g), !t.mustShow(f), t.mayNotKnow(f):
+		case s.excused(reportOverlaps, !isSettled(f)):
+		case s.excused(lossUnnoticed, f.lost[t]):
+		case s.excused(frozenSynced, g.frozenSince(time.Now())):
+		case s.excused(trimmedTag, t.mayRemove(f)):
+		default:
+			return fmt.Errorf("it shows %s as %s, not %s", f, short(t.shows(f)), short(f.last(g)))
+		}
+	}
+	return nil
 }
 
 // checkWhere checks that a ref is called delivered only where it is.
@@ -144,20 +194,32 @@ func (s *sim) checkWhere(r *rand.Rand) {
 		return
 	}
 	at, f, settled := s.asked(r), pick(r, refs...), s.settled()
+	mayBeUnknown := func() bool {
+		g, isDeleted := at.group, f.record == nil || catalog.Tombstone(f.record)
+		mayBeLeftOut := g.trims || isSecret(f.repo) && (g.wavers || !g.demands(f.repo))
+		return isDeleted || mayBeLeftOut || f.restored || !at.knowsRevision(f.record.GetRevision())
+	}
+	began, wasUnknown := time.Now(), s.is(mayBeUnknown)
 	ctx, cancel := s.call()
 	defer cancel()
-	answers, _ := all((*process).Where)(at.running(), ctx, &adminv1.WhereRequest{Ref: f.name, Reported: r.IntN(4) > 0})
+	answers, err := all((*process).Where)(at.running(), ctx, &adminv1.WhereRequest{Ref: f.name, Reported: r.IntN(4) > 0})
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	isUnknown := status.Code(err) == codes.NotFound && (wasUnknown || mayBeUnknown() || at.group.pathImpairedSince(began))
+	if !s.excused(unknownRef, isUnknown) {
+		s.checkError(at.group, "where "+f.name, began, err)
+	}
 	for _, where := range answers {
 		for _, claim := range where.GetSites() {
 			t, digest := s.site(claim.GetSite()), claim.GetDigest()
-			if claim.GetState() != "delivered" || t.shows(f) == digest {
+			if claim.GetState() != "delivered" || t.registry == nil || t.shows(f) == digest {
 				continue
 			}
 			// A report is old news, so the tag may have moved on, or a fault may have removed it.
 			once := digest == "" || slices.Contains(f.shown[t], digest)
-			if !once || t.follows(f) && settled(f, where.GetRevision()) && !f.lost[t] {
+			isExcused := !t.mustShow(f) || s.excused(reportOverlaps, !settled(f, where.GetRevision())) ||
+				s.excused(lossUnnoticed, f.lost[t])
+			if !once || !isExcused {
 				s.violated("explained: %s reports %s as delivered, but the registry shows %s: %v",
 					at.name, f.name, short(t.shows(f)), claim)
 			}
@@ -171,7 +233,7 @@ func (s *sim) checkCatalog(r *rand.Rand) {
 	secrets, _ := at.secrets()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(secrets) > 0 && !at.group.mayGet(secrets[0]) {
+	if len(secrets) > 0 && !at.group.demands(secrets[0]) && !s.excused(demandChanges, at.group.wavers) {
 		s.violated("least reach: %s has the records of %v", at.name, secrets)
 	}
 }
@@ -181,11 +243,13 @@ func (s *sim) checkCatalog(r *rand.Rand) {
 func (t *site) secrets() (refs []string, err error) {
 	ctx, cancel := t.s.call()
 	defer cancel()
+	began := time.Now()
 	records, err := all((*process).Images)(t.running(), ctx, &adminv1.ImagesRequest{All: true, Local: true})
 	t.s.mu.Lock()
 	defer t.s.mu.Unlock()
+	t.s.checkError(t.group, "images", began, err)
 	for _, rec := range records {
-		if isSecret(rec.GetRef()) && !(rec.GetDeleted() && t.group.wavered) {
+		if isSecret(rec.GetRef()) && !t.s.excused(tombstoneStays, rec.GetDeleted() && t.hasDropped(rec.GetRef())) {
 			refs = append(refs, rec.GetRef())
 		}
 	}
@@ -240,13 +304,13 @@ func (s *sim) equalAt(sites []*site) error {
 	defer s.mu.Unlock()
 	var errs []error
 	for _, f := range s.allRefs() {
+		if n := len(f.orders); n > 0 && !s.fulfills(f.orders[n-1]) {
+			errs = append(errs, fmt.Errorf("the catalog lacks the last change of %s", f))
+		}
 		for _, t := range withRegistry(sites) {
-			if !t.follows(f) {
-				continue
-			}
-			if got, want := t.shows(f), f.last(t.group); got != want {
+			if got, want := t.shows(f), f.last(t.group); got != want && t.mustShow(f) {
 				errs = append(errs, fmt.Errorf("%s shows %s as %s, not %s", t.name, f.name, short(got), short(want)))
-			} else if got != "" {
+			} else if got != "" && got == want {
 				errs = append(errs, t.lacks(s.images[got]))
 			}
 		}
@@ -262,8 +326,10 @@ func (s *sim) synced() error { return s.reportedSynced(s.sites...) }
 
 // reportedSynced is synced for some sites. As an operator would, it allows the subscriptions that wait for approval.
 func (s *sim) reportedSynced(sites ...*site) error {
+	began := time.Now()
 	trees, err := ask(s.hq(), all((*process).Tree), &adminv1.TreeRequest{})
 	if err != nil {
+		s.locked(func() { s.checkError(s.hq(), "tree", began, err) })
 		return err
 	}
 	members := map[string]*adminv1.TreeMember{}
@@ -273,8 +339,8 @@ func (s *sim) reportedSynced(sites ...*site) error {
 		}
 	}
 	for _, t := range s.sites {
-		if members[t.name].GetTrouble().GetExactCause() == "subscription-waits" { // the change of keep is intended
-			_, _ = ask(t.group, (*process).AllowDeletions, &adminv1.AllowDeletionsRequest{All: true}) // else it is tried again
+		if members[t.name].GetTrouble().GetExactCause() == "subscription-waits" && !t.broken.Load() {
+			s.approveRemovals(t.group)
 		}
 	}
 	for _, t := range sites {

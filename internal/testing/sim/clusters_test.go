@@ -12,6 +12,9 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // The workloads of this file have clusters, which report what they run.
@@ -73,12 +76,15 @@ type trial struct {
 	deployed time.Time // zero until then; guarded by sim.mu
 }
 
-// forbids reports whether a group must not show the release now. x may be nil. s.mu is held.
-func (x *trial) forbids(g *group) bool {
-	if x == nil || g == x.canary || g.parent == nil {
+// hasPassed reports whether the other groups may get a release now. Headquarters counts the soak until it notices that
+// the canary is unreachable, so a fault can hide a gap between healthy reports. s.mu is held.
+func (s *sim) hasPassed(x *trial) bool {
+	if !x.good || x.deployed.IsZero() {
 		return false
 	}
-	return !x.good || x.deployed.IsZero() || time.Since(x.deployed) < x.provenAfter()
+	soaked := time.Since(x.deployed)
+	isHealthyAgain := soaked >= max(healthSoak, time.Duration(len(x.states))*reportEvery)
+	return soaked >= x.provenAfter() || s.excused(gapUnnoticed, isHealthyAgain && x.canary.pathImpairedSince(x.deployed))
 }
 
 // report sends the report of the only cluster of a group. One action at a time uses it.
@@ -98,8 +104,13 @@ func (img *image) reported(state string) *adminv1.ReportedImage {
 }
 
 // runCanary runs a cluster that deploys a release when a tag shows it. After stop, the cluster runs nothing.
-func (s *sim) runCanary(live *ref, img *image) (stop func()) {
-	x := img.trial
+func (s *sim) runCanary(x *trial, live *ref, img *image) (stop func()) {
+	s.command(x.canary, "report the cluster", func() error { return x.canary.report() })
+	report := func(images ...*adminv1.ReportedImage) { // the next report replaces a lost one
+		began := time.Now()
+		err := x.canary.report(images...)
+		s.locked(func() { s.checkError(x.canary, "report", began, err) })
+	}
 	var stopped atomic.Bool
 	var reporter sync.WaitGroup
 	reporter.Add(1)
@@ -107,21 +118,21 @@ func (s *sim) runCanary(live *ref, img *image) (stop func()) {
 		defer reporter.Done()
 		shows := func(t *site) bool { return t.shows(live) == img.top.Digest }
 		for ; !stopped.Load() && !slices.ContainsFunc(withRegistry(x.canary.sites), shows); s.sleep(reportEvery) {
-			_ = x.canary.report() // the next report replaces a lost one
+			report()
 		}
 		deployed := time.Now()
 		s.locked(func() { x.deployed = deployed })
 		s.say("%s deploys %s, which %s", x.canary.path, short(img.top.Digest), x.what)
 		for ; !stopped.Load(); s.sleep(reportEvery) {
 			if state := x.stateAfter(time.Since(deployed)); state != silent {
-				_ = x.canary.report(img.reported(state))
+				report(img.reported(state))
 			}
 		}
 	})
 	return func() {
 		stopped.Store(true)
 		reporter.Wait()
-		s.until(x.canary.path+" runs nothing", func() error { return x.canary.report() })
+		s.command(x.canary, "report that nothing runs", func() error { return x.canary.report() })
 	}
 }
 
@@ -135,82 +146,99 @@ spec:
   - {name: all, groups: ["**"]}
 `
 
-func releaseToCluster(s *sim, r *rand.Rand) action {
-	repo := stagedProject + pick(r, "till", "door")
-	x := &trial{conduct: pick(r, conducts...), canary: pick(r, s.groups[1:]...)}
-	what := fmt.Sprintf("release %s, and await its health at %s, where it %s", repo, x.canary.path, x.what)
-	return action{what: what, locks: []string{repo, x.canary.path + " cluster"}, do: func() { pipeline{s, r, repo}.releaseAfter(x) }}
+// promoteToCluster promotes an image with a wave that awaits its health.
+func promoteToCluster(s *sim, r *rand.Rand) action {
+	x, channel := &trial{conduct: pick(r, conducts...), canary: pick(r, s.groups[1:]...)}, pick(r, "live", "stable")
+	what := fmt.Sprintf("promote an image to %s, and await its health at %s, where it %s", channel, x.canary.path, x.what)
+	reachesCanary := func(img *image) bool { return !isSecret(img.repo) && s.givenTo(s.hq())(img) }
+	a := s.onImage(r, what, reachesCanary, func(img *image) { s.promoteWithTrial(r, x, img, channel) })
+	a.locks = []string{x.canary.path + " cluster"}
+	return a
 }
 
-// releaseAfter promotes a build with a plan that awaits its health. A good one must reach all groups, and a bad one must be
+// promoteWithTrial promotes an image with a plan that awaits its health. A good one must reach all groups, and a bad one must be
 // rolled back without a person.
-func (p pipeline) releaseAfter(x *trial) {
-	live, build := p.channel("live"), p.build()
-	before, digest := p.current(live), p.current(build)
-	var img *image
-	p.locked(func() {
-		img = p.images[digest]
-		img.trial = x
-	})
-	stop := p.runCanary(live, img)
-	onFailure, end := "pause", "succeeded" // a fault may fail a delivery, and a person then tries again
-	if x.good {
-		p.expect(live, digest, p.groups...)
-	} else {
-		onFailure, end = "rollback", "rolled-back"
-		p.expect(live, digest, p.hq(), x.canary)
-		p.expect(live, before, p.groups...)
+func (s *sim) promoteWithTrial(r *rand.Rand, test *trial, img *image, channel string) {
+	x := s.newRollout(r, test.canary).add(img, s.pickTag(r, img), channel)
+	x.trial, x.mayGoBack = test, !test.good
+	onFailure := "rollback"
+	if test.good {
+		onFailure = "pause" // checkPause then asks for a fault that explains the failure
 	}
-	plan := fmt.Appendf(nil, healthPlan, x.canary.path, healthSoak, onFailure)
-	p.awaitPhase(p.promote(&adminv1.StartRolloutRequest{Refs: []string{build.name}, As: live.tag, Plan: plan, RolloutId: p.newID()}), end)
-	p.settle(live)
+	stop := s.runCanary(test, x.items[0].target, img)
+	s.sleep(reportEvery) // until headquarters knows that the canary has a reporter
+	if x.promote(&adminv1.StartRolloutRequest{Plan: fmt.Appendf(nil, healthPlan, test.canary.path, healthSoak, onFailure)}) {
+		x.follow(0)
+	}
+	if !test.good && x.stored().GetPhase() == catalog.RolloutRolledBack {
+		s.reach(badReleaseStopped)
+	}
 	stop()
 }
 
-func runOldImage(s *sim, r *rand.Rand) action {
-	g, deleted := pick(r, s.groups[1:]...), r.IntN(3) == 0
-	what := fmt.Sprintf("run an image at %s, move its tag or delete it: %v, and collect garbage", g.path, deleted)
-	// A group of one member forgets its clusters with its data.
-	locks := []string{"app/kiosk", g.path + " cluster", g.path + " data"}
-	return action{what: what, locks: locks, do: func() { s.runOldImage(r, g, deleted) }}
+// runImage lets a cluster run an image of its group, whatever becomes of its tags, while the registries collect garbage.
+func runImage(s *sim, r *rand.Rand) action {
+	g, collections := pick(r, s.groups[1:]...), 1+r.IntN(3)
+	what := fmt.Sprintf("run an image at %s during %d collections", g.path, collections)
+	isThere := func(img *image) bool { return g.demands(img.repo) && g.sites[0].showsImage(img) }
+	a := s.onImage(r, what, isThere, func(img *image) {
+		stop := s.run(g, img)
+		end := s.touch(img, verbRun)
+		s.collectWhileRunning(g, collections)
+		end()
+		stop()
+	})
+	a.locks = []string{g.path + " cluster"}
+	if len(g.sites) == 1 { // it forgets its clusters with its data
+		a.locks = append(a.locks, shared(g.path+" data"))
+	}
+	return a
 }
 
-// runOldImage lets a cluster run an image that loses its tag. Its reporter is silent after one report.
-func (s *sim) runOldImage(r *rand.Rand, g *group, deleted bool) {
-	f, sites := s.ref("app/kiosk:main"), withRegistry(g.sites)
-	img := s.newImage(r, f, 1<<10)
-	follows := func() error {
-		want := s.current(f)
-		return unless(!slices.ContainsFunc(sites, func(t *site) bool { return t.shows(f) != want }), "a member does not")
+// showsImage reports whether the site has an image under a tag that nobody has changed since. s.mu is held.
+func (t *site) showsImage(img *image) bool {
+	return slices.ContainsFunc(t.s.allRefs(), func(f *ref) bool {
+		return f.last(t.group) == img.top.Digest && t.shows(f) == img.top.Digest
+	})
+}
+
+// run reports once that an image runs. Each site must keep it that has heard of that, and still has it then.
+func (s *sim) run(g *group, img *image) (stop func()) {
+	running := img.reported("healthy")
+	s.command(g, "report "+img.String(), func() error { return g.report(running) })
+	s.say("%s runs %s", g.path, img)
+	s.sleep(inFlight + time.Second)
+	isReported := func(snap *catalog.Snapshot) bool {
+		return slices.ContainsFunc(snap.Clusters(), func(c *catalogv1.Cluster) bool {
+			return slices.ContainsFunc(c.GetImages(), func(i *catalogv1.ClusterImage) bool { return i.GetDigest() == running.GetDigest() })
+		})
 	}
-	s.pushOrPublish(r, f, img)
-	s.until(g.path+" shows "+f.name, follows)
-	s.until(g.path+" takes a report", func() error { return g.report(img.reported("healthy")) })
 	s.locked(func() {
-		for _, t := range sites {
-			if t.shows(f) == img.top.Digest {
+		for _, t := range withRegistry(g.sites) {
+			hasImage := t.showsImage(img) && !s.excused(purgeUnderWay, t.mayPurge(img))
+			if hasImage && !s.excused(reportMissed, g.impairedSince(time.Now()) && !t.knows(isReported)) {
 				t.runs = img
 			}
 		}
 	})
-	if deleted {
-		s.unpublish(f, f.name)
-	} else {
-		s.pushOrPublish(r, f, s.newImage(r, f, 1<<10))
+	return func() {
+		s.locked(func() {
+			for _, t := range g.sites {
+				t.runs = nil
+			}
+		})
+		s.command(g, "report that nothing runs", func() error { return g.report() })
 	}
-	s.until(g.path+" follows "+f.name, follows)
-	for range 3 { // until short holds have ended
-		for _, t := range sites {
+}
+
+// collectWhileRunning collects the garbage of a group several times. Three times last longer than short holds.
+func (s *sim) collectWhileRunning(g *group, times int) {
+	for range times {
+		s.sleep(embeddedGrace + 10*time.Second)
+		for _, t := range withRegistry(g.sites) {
 			t.collect(0)
 		}
-		s.sleep(2 * embeddedGrace)
 	}
-	s.locked(func() {
-		for _, t := range sites {
-			t.runs = nil
-		}
-	})
-	s.until(g.path+" runs nothing", func() error { return g.report() })
 }
 
 // checkRunning checks that the site still has the image that a cluster runs. s.mu is held.
@@ -227,14 +255,14 @@ func startWithCanary(s *sim) (*group, pipeline) {
 	hq := s.addGroup(nil, "hq", groupSpec{registries: 1})
 	canary := s.addGroup(s.addGroup(hq, "province", groupSpec{registries: 1}), "city", groupSpec{registries: 1, harbor: true})
 	s.start()
-	return canary, pipeline{s, rand.New(rand.NewPCG(1, 1)), stagedProject + "till"}
+	return canary, newPipeline(s, stagedProject+"web")
 }
 
 func TestWavesAwaitHealth(t *testing.T) {
 	scenario(t, func(s *sim) {
 		canary, p := startWithCanary(s)
 		for _, c := range conducts {
-			p.releaseAfter(&trial{conduct: c, canary: canary})
+			s.promoteWithTrial(p.r, &trial{conduct: c, canary: canary}, p.build(), "live")
 		}
 		s.converge()
 	})
@@ -257,7 +285,7 @@ func TestCrashBehindASilentLink(t *testing.T) {
 			s.sleep(time.Minute)
 			canary.uplink.Heal()
 		})
-		p.releaseAfter(x)
+		s.promoteWithTrial(p.r, x, p.build(), "live")
 		s.converge()
 	})
 }
@@ -266,8 +294,17 @@ func TestRunningImageStays(t *testing.T) {
 	scenario(t, func(s *sim) {
 		s.holds = time.Minute
 		city, p := startWithCanary(s)
-		s.runOldImage(p.r, city, false)
-		s.runOldImage(p.r, city, true)
+		f := s.ref("app/web:latest")
+		move := func() { s.push(p.r, f, s.newImage(p.r, f, 1<<10)) }
+		for _, loseTag := range []func(){move, func() { s.unpublish(f) }} {
+			img := s.newImage(p.r, f, 1<<10)
+			s.push(p.r, f, img)
+			s.converge()
+			stop := s.run(city, img)
+			loseTag()
+			s.collectWhileRunning(city, 4)
+			stop()
+		}
 		s.checkHoldsEnd()
 	})
 }

@@ -10,9 +10,6 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -116,6 +113,7 @@ func slowUplink(s *sim, r *rand.Rand) action {
 	lasts := between(r, 10*time.Second, 2*time.Minute)
 	what := fmt.Sprintf("the link down to %s has %d kbit/s and a delay of %s for %s", g.path, kbit, delay, lasts)
 	return action{what: what, locks: []string{g.path + " rate"}, do: func() {
+		defer s.impair(g)()
 		g.uplink.Shape(kbit*world.Kbit, delay)
 		s.sleep(lasts)
 		g.uplink.Shape(g.rate, g.delay)
@@ -155,18 +153,14 @@ func allDay(kbit int64) []*catalogv1.RatePeriod {
 }
 
 func (s *sim) setBudget(budget *catalogv1.Budget) (remove func()) {
-	set := func(req *adminv1.SetBudgetsRequest) error {
-		_, err := ask(s.hq(), (*process).SetBudgets, req)
-		return err
-	}
-	s.until("the budget of "+budget.GetName()+" is stored", func() error {
-		return set(&adminv1.SetBudgetsRequest{Budgets: []*catalogv1.Budget{budget}, Upsert: true})
-	})
+	hq, name := s.hq(), budget.GetName()
+	s.command(hq, "store the budget of "+name,
+		send(hq, (*process).SetBudgets, &adminv1.SetBudgetsRequest{Budgets: []*catalogv1.Budget{budget}, Upsert: true}))
 	return func() {
-		s.until("the budget of "+budget.GetName()+" is deleted", func() error {
-			err := set(&adminv1.SetBudgetsRequest{Remove: []string{budget.GetName()}})
-			return unless(err == nil || status.Code(err) == codes.NotFound, "%v", err) // an earlier attempt may have worked
-		})
+		began := time.Now()
+		mayBeDeleted := func() bool { return hq.impairedSince(began) } // the answer to an earlier attempt may be lost
+		s.attempt(hq, "delete the budget of "+name, mayBeDeleted,
+			send(hq, (*process).SetBudgets, &adminv1.SetBudgetsRequest{Remove: []string{name}}))
 	}
 }
 
@@ -176,7 +170,7 @@ func wipeRegistry(s *sim, r *rand.Rand) action {
 	if t.group == s.hq() && len(t.registryUsers()) == len(withRegistry(t.group.sites)) {
 		// The two actions would wait for each other: this one stops all pushes until headquarters is synced,
 		// which needs true clocks, and jumpClock corrects a clock only after a push.
-		locks = append(locks, trueClocks)
+		locks = append(locks, shared(trueClocks))
 	}
 	return action{
 		what:  fmt.Sprintf("wipe the registry of %s, and start it after %s", t.name, lasts),
@@ -213,7 +207,7 @@ func (t *site) lose(path string, content bool, lasts time.Duration) {
 		s.locked(func() { t.closed++ })
 		defer s.locked(func() { t.closed-- })
 		s.until("no push at "+t.name+" is unpublished", func() (err error) {
-			s.locked(func() { err = unless(t.clients == 0, "%d are", t.clients) })
+			s.locked(func() { err = unless(!s.excused(lossDelayed, t.clients > 0), "%d are", t.clients) })
 			return err
 		})
 	}
@@ -232,6 +226,9 @@ func (t *site) lose(path string, content bool, lasts time.Duration) {
 			s.must(os.Truncate(filepath.Join(t.dataDir(), path), 3*4096))
 		}
 		t.forget(path)
+		if s.is(func() bool { return len(t.group.frozenBy()) > 0 }) {
+			s.reach(frozenDataLost)
+		}
 	}
 	if s.sleep(lasts); content {
 		t.registry.Start()
@@ -277,9 +274,9 @@ func (t *site) settleOldImages() {
 		if delete(later, ""); old == "" || len(later) <= rememberedImages {
 			continue
 		}
-		if losers, _ := s.losers(f); slices.Equal(losers, []string{old}) && s.tryLock(f.name) {
+		if s.excused(falseConflict, slices.Equal(s.losers(f), []string{old})) && s.tryLock(f.name) {
 			s.say("%s does not recognize %s at %s", t.name, short(old), f.name)
-			_, _ = ask(s.hq(), (*process).SettleConflict, &adminv1.SettleConflictRequest{Ref: f.name, Keep: s.current(f)}) // else it is tried again
+			s.settleConflict(f)
 			s.unlock(f.name)
 		}
 	}
@@ -290,11 +287,19 @@ func (t *site) wipe() (done bool) {
 	s := t.s
 	s.still(func() {
 		s.locked(func() {
-			if done = !t.hasLastCopy(); !done {
+			if s.excused(lastCopy, t.hasLastCopy()) {
 				return
 			}
+			done = true
+			if t.fake != nil {
+				s.countExcuse(registryCompletes)
+			}
+			t.noteDestroyed(t.completeImages())
 			for _, t := range t.registryUsers() {
-				t.wiped, t.runs = time.Now(), nil
+				if t.runs != nil {
+					s.countExcuse(runningWiped)
+				}
+				t.runs = nil
 				for _, f := range s.refs {
 					t.loses(f)
 				}
@@ -317,11 +322,13 @@ func (t *site) forget(path string) {
 	for _, child := range t.group.children {
 		child.unknown = child.unknown || len(t.group.sites) == 1 && path != metaDB
 	}
+	t.forgot = t.forgot || path != raftDB
+	mayGoBack := t.s.excused(backAfterLoss, t.group.fallback && len(t.group.sites) == 1 && path == wholeDataDir)
 	for _, f := range t.s.refs {
 		if t.registry != nil && path != raftDB {
 			f.stray[t] = t.shows(f)
 		}
-		if t.group.fallback && len(t.group.sites) == 1 && path == wholeDataDir {
+		if mayGoBack {
 			f.reached[t] = 0
 		}
 	}
@@ -351,16 +358,22 @@ func (g *group) knowsVoter(id string) error {
 
 // deleteBelow deletes a tag below headquarters by hand. The agent must put it back.
 func deleteBelow(s *sim, r *rand.Rand) action {
-	t, name := pick(r, withRegistry(s.sites[len(s.hq().sites):])...), pick(r, movingRefs...)
-	return action{what: "delete " + name + " at " + t.name, do: func() {
-		f := s.ref(name)
+	t := pick(r, withRegistry(s.sites[len(s.hq().sites):])...)
+	return s.onImage(r, "delete a tag of an image at "+t.name, t.showsImage, func(img *image) {
+		f := s.pickTag(r, img)
 		s.still(func() {
 			if t.shows(f) != "" {
 				for _, user := range t.registryUsers() {
 					s.locked(func() { user.loses(f) })
 				}
+				s.say("%s is deleted at %s", f, t.name)
 				t.registry.deleteTag(f.repo, f.tag)
 			}
 		})
-	}}
+	})
+}
+
+// limitLink gives the link to a group a budget, until lift is called.
+func (s *sim) limitLink(g *group, kbit int64) (lift func()) {
+	return s.setBudget(&catalogv1.Budget{Name: path.Base(g.path), Groups: []string{g.path}, Link: allDay(kbit)})
 }

@@ -49,7 +49,7 @@ func (t *site) grow() {
 		})
 	}
 	for _, member := range t.group.sites {
-		s.until(member.name+" is added", func() error {
+		s.command(t.group, "add "+member.name, func() error {
 			_, err := ask(founder, (*process).AddMember,
 				&adminv1.AddMemberRequest{Site: member.name, RaftAddress: member.host.Addr(raftPort)})
 			return err
@@ -75,7 +75,7 @@ func (s *sim) loseFounders(r *rand.Rand) {
 	s.publish(r, f, s.newImage(r, f, 1<<10))
 	s.until("the push has arrived without the first members", s.equal)
 	for _, t := range s.founders {
-		s.until(t.name+" is removed", func() error {
+		s.command(t.group, "remove "+t.name, func() error {
 			_, err := ask(t.group, (*process).RemoveMember, &adminv1.RemoveMemberRequest{Site: t.name})
 			return err
 		})

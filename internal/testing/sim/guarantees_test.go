@@ -31,19 +31,21 @@ func TestThreeTiers(t *testing.T) {
 		s.addGroup(province, "city", groupSpec{registries: 1, rate: world.Mbit})
 		s.start()
 		r, f := rand.New(rand.NewPCG(1, 1)), s.ref("app/web:latest")
-		push := func(at *site) {
+		push := func(at *site) *order {
 			img := &image{repo: f.repo, blobs: map[string][]byte{}}
 			for range 2 {
 				img.parts = append(img.parts, img.add(registrytest.NewImage(r.Uint64(), registrytest.Bytes(r.Uint64(), 100<<10))))
 			}
 			img.top = registrytest.NewIndex(img.parts...)
-			img.signed = append(img.signed, img.add(registrytest.NewArtifact("application/x.signature", "ok", &img.top)))
-			s.expect(f, s.register(img).top.Digest, s.groups...)
+			img.sign()
+			o := s.expect(f, s.register(img).top.Digest, s.groups...)
 			at.push(f, img)
+			return o
 		}
 		for _, at := range hq.sites {
-			push(at)
+			o := push(at)
 			s.converge()
+			s.closeOrders(o)
 		}
 		for range 5 {
 			push(hq.sites[0])
@@ -58,6 +60,7 @@ func TestPublishWaitsForTheSecondCopy(t *testing.T) {
 		other := s.addGroup(nil, "hq", groupSpec{registries: 2, witness: true}).sites[1]
 		s.start()
 		s.locked(func() { other.closed++ })
+		defer s.impair(s.hq())()
 		other.registry.Stop()
 		time.AfterFunc(10*time.Second, other.registry.Start)
 		r, f := rand.New(rand.NewPCG(1, 1)), s.ref("app/web:v1")
@@ -171,7 +174,7 @@ func TestTwoRepositoriesWithOneName(t *testing.T) {
 		if s.sleep(time.Minute); moves.Load() > 1 {
 			s.fail("unchanged: %s has overwritten %s", second, first)
 		}
-		s.unpublish(first, first.name)
+		s.unpublish(first)
 		s.until("the second image has the name", func() error { return shows(second) })
 	})
 }
@@ -255,7 +258,7 @@ func startWithKeep(s *sim, spec groupSpec, repo string) (*group, pipeline) {
 	city := s.addGroup(s.addGroup(nil, "hq", groupSpec{registries: 1}), "city", spec)
 	city.trims = true
 	s.start()
-	return city, pipeline{s, rand.New(rand.NewPCG(1, 1)), repo}
+	return city, newPipeline(s, repo)
 }
 
 // TestKeepWaitsForNewerImages: a city learns of a dozen builds while its link is shut, and its members crash.
@@ -283,12 +286,12 @@ func TestKeepSparesLiveTags(t *testing.T) {
 	scenario(t, func(s *sim) {
 		_, p := startWithKeep(s, groupSpec{registries: 1, embedded: true, keep: 1}, "")
 		for _, p.repo = range []string{"app/shop", stagedProject + "shop"} {
-			p.promoteAs(p.build(), p.channel("live"))
+			p.promoteAs(p.build(), "live")
 			for range 2 {
-				p.promoteAs(p.build(), p.nextVersion())
+				p.promoteAs(p.build(), p.nextVersion(p.repo).tag)
 				p.deliverBuilds(2)
 				s.converge()
-				p.promoteAndRollBack(p.channel("live"))
+				p.promoteAs(p.build(), "live").rollBack()
 			}
 		}
 		s.converge()
@@ -300,13 +303,14 @@ func TestKeepSparesPinnedTags(t *testing.T) {
 	scenario(t, func(s *sim) {
 		_, p := startWithKeep(s, groupSpec{registries: 1, harbor: true, keep: 1}, "app/shop")
 		gone := p.build()
-		unpin := s.pin(p.build())
+		kept := p.build()
+		s.pin(kept)
 		s.converge()
 		p.deliverBuilds(8)
 		s.converge()
 		s.pin(gone)
 		s.converge()
-		unpin()
+		s.unpublish(s.ref(kept.pinName()))
 		s.converge()
 	})
 }

@@ -10,8 +10,7 @@ import (
 	"time"
 )
 
-// This file checks what subscribe.keep may remove. It knows only what clients have done and what registries show. A site
-// has certainly heard of a promotion or a pin if it shows the tag that came with it.
+// This file checks what subscribe.keep may remove.
 
 // An agent may still count an image that has left its registry, for these times.
 const (
@@ -23,23 +22,100 @@ const (
 
 // checkRemoval is called when an agent with subscribe.keep has removed a tag that is no pin. s.mu is held.
 func (t *site) checkRemoval(f *ref) {
-	s, digest := t.s, t.lastShown(f)
-	newer, keep, keeper := t.newerImages(f, digest), s.leastKeep(t.group), t.keeperOf(digest)
-	fmt.Fprintf(s, "%s %s removes %s, and has %v\n", time.Now().UTC().Format(clock), t.name, f, shorts(newer))
+	s, g, digest := t.s, t.group, t.lastShown(f)
+	keeper, isCurrent := t.keeperOf(digest), len(t.ahead(f)) == 0
 	switch {
+	case t.knowsFreeze():
+		s.violated("frozen: %s has removed %s, although it knows of a freeze", t.name, f)
 	case t.mayDelete(f):
 		f.countsUntil[t] = time.Now().Add(concurrentRemoval)
-	case f.live:
+	case t.knowsLive(f):
 		s.violated("does no harm: %s has removed %s, which is live", t.name, f)
-	case f.promoted > 0 && !t.hasVersionAfter(f):
+	case f.isReleasedVersion(g) && t.knowsRevision(f.liveFrom) && !t.hasVersionAfter(f):
 		s.violated("does no harm: %s has removed %s before the next promoted version has arrived", t.name, f)
-	case keeper != nil && len(t.ahead(f)) == 0:
+	case keeper != nil && isCurrent:
 		s.violated("does no harm: %s has removed %s, whose image it keeps for %s", t.name, f, keeper)
-	case keep == 0 || len(newer) < keep:
-		s.violated("does no harm: %s has removed %s with keep: %d, but only %d newer images can be pulled there",
-			t.name, f, keep, len(newer))
+	case t.runs == s.images[digest] && isCurrent:
+		s.violated("what runs, stays: %s has removed %s", t.name, f)
+	default:
+		t.checkReplaced(f, s.images[digest])
 	}
 }
+
+// checkReplaced checks that enough newer images can be pulled at a site that has removed a tag. s.mu is held.
+func (t *site) checkReplaced(f *ref, removed *image) {
+	s, g := t.s, t.group
+	newer, keep := t.newerImages(removed), s.leastKeep(g)
+	for _, next := range t.ahead(f) { // the agent judges the image of the newest record that it has
+		if len(newer) < keep {
+			removed = s.images[next]
+			newer = t.newerImages(removed)
+		}
+	}
+	if keep == 0 || len(newer) < keep {
+		s.violated("does no harm: %s has removed %s with keep: %d, but only %d newer images can be pulled there",
+			t.name, f, keep, len(newer))
+		return
+	}
+	now := cmp.Or(g.keep, g.givenKeep)
+	if now == 0 || len(newer) < now {
+		s.countExcuse(lowerKeep)
+	}
+	if len(filter(newer, removed.isOlderThan)) < keep {
+		s.countExcuse(uncertainOrder)
+	}
+	if len(filter(newer, func(img *image) bool { return t.lacks(img) == nil })) < keep {
+		s.countExcuse(lostImageKept)
+	}
+}
+
+// isOlderThan reports whether an image is certainly older than another one. Each was pushed once, as a version, since
+// headquarters falls back on the versions if it has missed the pushes. Harbor's times are whole seconds. s.mu is held.
+func (img *image) isOlderThan(other *image) bool {
+	hasPlace := func(img *image) bool {
+		return img.orders == 1 && img.hasTrueTime && img.firstTag != nil && img.firstTag.isVersion()
+	}
+	return hasPlace(img) && hasPlace(other) && other.made.Sub(img.published) >= time.Second
+}
+
+// sparedVersions is the number of promoted versions that stay: the last one, and the one before it.
+const sparedVersions = 2
+
+// isLive reports whether a tag is certainly a channel, or one of the last promoted versions. s.mu is held.
+func (s *sim) isLive(f *ref, g *group) bool {
+	if f.isVersion() {
+		return f.isReleasedVersion(g) && len(s.versionsAfter(f)) < sparedVersions
+	}
+	return f.liveFrom > 0 && f.last(g) != "" && !f.expired[g]
+}
+
+// mayBeLive reports whether a tag has been promoted, and has not certainly been replaced. s.mu is held.
+func (s *sim) mayBeLive(f *ref, g *group) bool {
+	if len(f.rollouts) != 1 || !f.isVersion() {
+		return len(f.rollouts) > 0
+	}
+	replaces := func(other *ref) bool {
+		return other.isReleasedVersion(g) && !s.hq().jumped && other.rollouts[0].ordered.After(f.rollouts[0].started)
+	}
+	return len(filter(s.versionsAfter(f), replaces)) < sparedVersions
+}
+
+// isReleasedVersion reports whether a version has been promoted to a group, and nobody has changed it since. s.mu is held.
+func (f *ref) isReleasedVersion(g *group) bool {
+	isChanged := func(x *rollout) bool { return x.mayGoBack || f.ordered.After(x.ordered) }
+	return f.isVersion() && f.liveFrom > 0 && f.last(g) != "" && !f.expired[g] && !slices.ContainsFunc(f.rollouts, isChanged)
+}
+
+// versionsAfter returns the other versions of a repository that may have been promoted after one. s.mu is held.
+func (s *sim) versionsAfter(f *ref) []*ref {
+	isLater := func(x *rollout) bool { return x.state != nil && !x.started.Before(f.rollouts[0].ordered) }
+	return filter(s.allRefs(), func(other *ref) bool {
+		return other != f && other.repo == f.repo && other.isVersion() && slices.ContainsFunc(other.rollouts, isLater)
+	})
+}
+
+// knowsLive reports whether a tag is live, and the site has heard of its promotion. s.mu is held.
+func (t *site) knowsLive(f *ref) bool { return t.s.isLive(f, t.group) && t.knowsRevision(f.liveFrom) }
 
 // lastShown returns the last image that the site has shown under a tag, even if the tag is gone. s.mu is held.
 func (t *site) lastShown(f *ref) string {
@@ -62,13 +138,16 @@ func (t *site) loses(f *ref) {
 	if t.shows(f) != "" {
 		f.lost[t], f.countsUntil[t] = true, time.Now().Add(unnoticedLoss)
 	}
+	if t.s.excused(runningWiped, t.runs != nil && t.shows(f) == t.runs.top.Digest) {
+		t.runs = nil
+	}
 }
 
 // keeperOf returns a pin or a live tag by which the site shows an image, and which nobody has changed since. It returns
 // nil if there is none. s.mu is held.
 func (t *site) keeperOf(digest string) *ref {
 	for _, f := range t.s.allRefs() {
-		if (f.isPin() || f.live) && t.shows(f) == digest && len(t.ahead(f)) == 0 {
+		if t.shows(f) == digest && (f.isPin() || t.knowsLive(f)) && len(t.ahead(f)) == 0 {
 			return f
 		}
 	}
@@ -85,30 +164,25 @@ func (t *site) counts(f *ref) (digest string, ok bool) {
 
 // hasVersionAfter reports whether the site has a version that was promoted after another one. s.mu is held.
 func (t *site) hasVersionAfter(f *ref) bool {
-	return slices.ContainsFunc(t.s.allRefs(), func(other *ref) bool {
-		if other.repo != f.repo || other.promoted <= f.promoted {
-			return false
-		}
+	return slices.ContainsFunc(t.s.versionsAfter(f), func(other *ref) bool {
 		_, ok := t.counts(other)
 		return ok
 	})
 }
 
-// newerImages returns the other images of a tag's repository that can be pulled by a tag at the site, except for those
-// that are certainly older. s.mu is held.
-func (t *site) newerImages(f *ref, digest string) []string {
-	newer := map[string]bool{}
-	for _, other := range t.s.refs {
-		older := other.version > 0 && other.version < f.version
-		if other.repo != f.repo || other.isPin() || older {
+// newerImages returns the other images of a repository that can be pulled by a tag at the site, except for those that
+// are certainly older. s.mu is held.
+func (t *site) newerImages(than *image) (newer []*image) {
+	for _, f := range t.s.allRefs() {
+		if f.repo != than.repo || f.isPin() {
 			continue
 		}
-		if image, ok := t.counts(other); ok {
-			newer[image] = true
+		digest, counts := t.counts(f)
+		if img := t.s.images[digest]; counts && img != than && !img.isOlderThan(than) && !slices.Contains(newer, img) {
+			newer = append(newer, img)
 		}
 	}
-	delete(newer, digest)
-	return slices.Sorted(maps.Keys(newer))
+	return newer
 }
 
 // leastKeep returns the lowest subscribe.keep that a group has had, or 0. The model does not know when a member learns
@@ -138,11 +212,24 @@ func (t *site) checkPullable() {
 	t.checkRunning()
 	for _, f := range t.s.allRefs() {
 		img := t.s.images[t.shows(f)]
-		if img == nil || t.mayDelete(f) {
+		if img == nil {
 			continue
 		}
-		if err := t.lacks(img); err != nil {
+		if err := t.lacks(img); err != nil && !t.s.excused(purgeUnderWay, t.mayPurge(img)) {
 			t.s.violated("does no harm: %s can no longer be pulled: %v", f, err)
+		}
+	}
+	t.checkPrivate()
+}
+
+// checkPrivate checks that no staged image can be pulled before its wave, if the group wants that. s.mu is held.
+func (t *site) checkPrivate() {
+	if !t.group.private || t.group.parent == nil {
+		return
+	}
+	for _, img := range t.s.imageList {
+		if isStaged(img.repo) && t.registry.has(img.repo, img.top.Digest) && !t.s.wasGiven(t.group, img.top.Digest) {
+			t.s.violated("least reach: %s can be pulled at %s before its wave", img, t.name)
 		}
 	}
 }
@@ -152,7 +239,7 @@ func (t *site) checkPullable() {
 func (t *site) checkKept() error {
 	g, repos := t.group, map[string][]*ref{}
 	for _, f := range t.s.allRefs() {
-		if g.trims && g.demands(f.repo) && !f.isPin() && f.last(g) != "" && !f.expired {
+		if g.trims && g.demands(f.repo) && !f.isPin() && f.last(g) != "" && !f.expired[g] {
 			repos[f.repo] = append(repos[f.repo], f)
 		}
 	}
@@ -167,41 +254,43 @@ func (t *site) checkKept() error {
 }
 
 // checkKeptOf checks the tags of one repository. The site must show those of the live and the pinned images, and
-// those of keep images. These are the newest, if the model knows the order. s.mu is held.
+// those of keep images. These are the newest, as far as the model knows the order. s.mu is held.
 func (t *site) checkKeptOf(refs []*ref, keep int) error {
-	var images []string          // the newest first
-	lacking := map[string]*ref{} // by image, a tag that the site does not show
-	counted := map[string]*ref{} // by image, a tag that the site may show only for one of the newest images
-	all := t.s.allRefs()
-	slices.SortStableFunc(refs, func(a, b *ref) int { return b.version - a.version })
+	s, g := t.s, t.group
+	images := map[*image]bool{}
+	lacking := map[*image]*ref{} // a tag that the site does not show
+	counted := map[*image]*ref{} // a tag that the site may show only for one of the newest images
+	spares := func(by *ref) bool { return by.isPin() || s.isLive(by, g) }
+	maySpare := func(by *ref) bool { return by.isPin() || s.mayBeLive(by, g) }
 	for _, f := range refs {
-		digest := f.last(t.group)
-		if !slices.Contains(images, digest) {
-			images = append(images, digest)
-		}
-		spared := slices.ContainsFunc(all, func(by *ref) bool { return (by.isPin() || by.live) && by.last(t.group) == digest })
-		switch shown := t.shows(f) == digest; {
-		case !shown && spared:
+		img := s.images[f.last(g)]
+		images[img] = true
+		isSpared := slices.ContainsFunc(s.tagsOf(img, g), spares)
+		switch isShown := t.shows(f) == f.last(g); {
+		case !isShown && isSpared:
 			return fmt.Errorf("lacks %s, whose image is live or pinned", f)
-		case !shown:
-			lacking[digest] = f
-		case !spared && !t.strays(f):
-			counted[digest] = f
+		case !isShown:
+			lacking[img] = f
+		case isSpared, t.strays(f):
+		case s.excused(uncertainRelease, slices.ContainsFunc(slices.Concat(s.tagsOf(img, g), s.tagsOf(img, s.hq())), maySpare)):
+		default:
+			counted[img] = f
 		}
 	}
 	want := min(len(images), cmp.Or(keep, len(images)))
 	if len(images)-len(lacking) < want || len(counted) > want {
 		return fmt.Errorf("shows %v, and lacks %v", slices.Collect(maps.Values(counted)), slices.Collect(maps.Values(lacking)))
 	}
-	if ordered := refs[len(refs)-1].version > 0; !ordered {
-		return nil
-	}
-	for i, digest := range images {
-		if f := lacking[digest]; f != nil && i < want {
-			return fmt.Errorf("lacks %s of %v", f, refs)
-		}
-		if f := counted[digest]; f != nil && i >= want {
+	all := slices.Collect(maps.Keys(images))
+	for img, f := range counted {
+		if len(filter(all, img.isOlderThan)) >= want {
 			return fmt.Errorf("still shows %s of %v", f, refs)
+		}
+	}
+	for img, f := range lacking {
+		mayBeNewer := func(other *image) bool { return other != img && !other.isOlderThan(img) }
+		if len(filter(all, mayBeNewer)) < want {
+			return fmt.Errorf("lacks %s of %v", f, refs)
 		}
 	}
 	return nil

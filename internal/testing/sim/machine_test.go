@@ -12,8 +12,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
 	clocks "github.com/fanout-io/fanout/internal/clock"
 )
 
@@ -145,6 +143,8 @@ func jumpClock(s *sim, r *rand.Rand) action {
 	}
 	what := fmt.Sprintf("the clock of the %s of %s is %s ahead for %s, with pushes to %%s", hosts, t.name, ahead, lasts)
 	a := s.onRef(r, what, func(f *ref) {
+		defer s.lock(f.purgeLock())()
+		defer s.impair(t.group)()
 		s.locked(func() { t.group.jumped = true })
 		set(ahead)
 		s.pushOrPublish(r, f, s.newImage(r, f, 1<<10))
@@ -152,9 +152,9 @@ func jumpClock(s *sim, r *rand.Rand) action {
 		set(0)
 		pushed := time.Now()
 		s.pushOrPublish(r, f, s.newImage(r, f, 1<<10))
-		var rec *adminv1.ImagesResponse
-		s.until("the record of "+f.name+" is read", func() (err error) { rec, err = s.record(f); return err })
-		if at := rec.GetPublishedAt().AsTime(); at.Before(pushed) || at.After(time.Now()) {
+		var at time.Time
+		s.locked(func() { at = f.record.GetPublishedAt().AsTime() })
+		if at.Before(pushed) || at.After(time.Now()) {
 			s.fail("explained: all clocks are true again, but %s counts as published at %s", f.name, at)
 		}
 	})

@@ -33,7 +33,7 @@ func (s *sim) breakMinority(r *rand.Rand) {
 		s.push(r, f, s.newImage(r, f, layerSize(r))) // publish may wait for the copy at a broken site
 		s.sleep(between(r, 0, 5*time.Second))
 	}
-	s.unpublish(gone, gone.name)
+	s.unpublish(gone)
 	s.convergeAt(healthy)
 	for _, f := range heal {
 		f()

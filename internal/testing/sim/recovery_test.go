@@ -2,7 +2,6 @@ package sim
 
 import (
 	"flag"
-	"fmt"
 	"math/rand/v2"
 	"os"
 	"slices"
@@ -10,6 +9,9 @@ import (
 	"time"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 var alwaysSecured = flag.Bool("sim.secured", false, "secure the tree of each seed, so that each loses its headquarters")
@@ -17,7 +19,7 @@ var alwaysSecured = flag.Bool("sim.secured", false, "secure the tree of each see
 type backup []*adminv1.SaveCatalogResponse
 
 func (s *sim) backUp() (saved backup) {
-	s.until("the catalog is saved", func() (err error) {
+	s.command(s.hq(), "save the catalog", func() (err error) {
 		saved, err = ask(s.hq(), all((*process).SaveCatalog), &adminv1.SaveCatalogRequest{})
 		return err
 	})
@@ -43,6 +45,7 @@ func (s *sim) loseHeadquarters(r *rand.Rand, saved backup) {
 	f, away := s.ref("app/web:latest"), pick(r, s.cities()...)
 	s.push(r, f, s.newImage(r, f, 1<<10))
 	s.converge()
+	defer s.impair(away)()
 	for _, link := range away.traffic.links {
 		link.Cut()
 	}
@@ -61,8 +64,27 @@ func (s *sim) loseHeadquarters(r *rand.Rand, saved backup) {
 		link.Heal()
 	}
 	s.converge()
+	s.confirmPolicies()
 	s.push(r, f, s.newImage(r, f, 1<<10))
 	s.converge()
+}
+
+// confirmPolicies lets the pushes continue that wait since their repository had a promotion, and perhaps a policy.
+func (s *sim) confirmPolicies() {
+	var held []string
+	s.locked(func() {
+		held = s.catalog.Recovery().GetHeld()
+		for _, repo := range held {
+			wasPromoted := func(f *ref) bool { return f.repo == repo && len(f.rollouts) > 0 }
+			if !s.excused(policiesConfirmed, slices.ContainsFunc(s.allRefs(), wasPromoted)) {
+				s.violated("explained: the restore holds the pushes to %s, which had no promotion", repo)
+			}
+		}
+	})
+	if len(held) > 0 {
+		req := &adminv1.FinishRestoreRequest{Order: &treev1.RecoveryOrder{WithoutPolicies: true}}
+		s.command(s.hq(), "restore --finish --without-policies", send(s.hq(), (*process).FinishRestore, req))
+	}
 }
 
 // unpublishDestroyed gives up the tags whose only copies were at headquarters. Until a person does that or pushes them again,
@@ -78,8 +100,13 @@ func (s *sim) unpublishDestroyed() {
 	})
 	slices.Sort(names)
 	for _, name := range names {
-		_, err := ask(s.hq(), (*process).Unpublish, &adminv1.UnpublishRequest{Ref: name})
-		s.say("unpublish %s: %v", name, err) // the backup may lack it
+		ref, err := catalog.ParseRef(name)
+		s.must(err)
+		mayRefuse := func() bool {
+			_, isInBackup := s.catalog.Get(ref)
+			return !isInBackup || s.catalog.ActiveRollout(ref) != nil
+		}
+		s.attempt(s.hq(), "unpublish "+name, mayRefuse, send(s.hq(), (*process).Unpublish, &adminv1.UnpublishRequest{Ref: name}))
 	}
 }
 
@@ -90,12 +117,11 @@ func (s *sim) destroyHeadquarters() {
 			g.traffic.allowed += overheadPerImage * int64(len(s.images))
 		}
 		for _, f := range s.refs {
-			f.changing = true // it gets another revision
+			f.restored = true
 			f.changes++
 			f.onlyAtHeadquarters = !slices.ContainsFunc(hq.children, func(g *group) bool { return g.demands(f.repo) })
 			for _, t := range withRegistry(hq.sites) {
 				t.loses(f)
-				t.wiped = time.Now()
 			}
 		}
 	})
@@ -115,7 +141,7 @@ func (s *sim) destroyHeadquarters() {
 // restore starts the machines of headquarters, and does what "fanoutctl catalog restore" does.
 func (s *sim) restore(saved backup) {
 	hq := s.hq()
-	s.locked(func() { hq.rebuilt = true })
+	s.locked(func() { hq.rebuilt, s.observed = true, 0 })
 	for _, t := range hq.sites {
 		if t.registry != nil && t == t.registryUsers()[0] {
 			t.registry.Start()
@@ -131,10 +157,8 @@ func (s *sim) restore(saved backup) {
 	resp, err := stream.CloseAndRecv()
 	s.must(err)
 	s.say("headquarters is restored: %v", resp)
-	s.until("the budgets are applied again, as the command advises", func() error {
-		_, err := ask(hq, (*process).SetBudgets, &adminv1.SetBudgetsRequest{})
-		return err
-	})
+	s.countExcuse(budgetsApplied)
+	s.command(hq, "apply the budgets again, as the command advises", send(hq, (*process).SetBudgets, &adminv1.SetBudgetsRequest{}))
 }
 
 // A bad release is live at the backup, and is rolled back afterwards. A person accepts the new epoch wherever that is asked for.
@@ -144,13 +168,9 @@ func TestLostHeadquarters(t *testing.T) {
 		province := s.addGroup(s.addGroup(nil, "hq", groupSpec{registries: 1}), "province", groupSpec{registries: 1})
 		s.addGroup(province, "city", groupSpec{registries: 1})
 		s.start()
-		r := rand.New(rand.NewPCG(1, 1))
-		var last promotion
-		for range 2 {
-			last = s.startRelease(r, []string{"web"}, province, &adminv1.StartRolloutRequest{Plan: fmt.Appendf(nil, plan, 1, "", province.path)})
-			last.approve()
-			s.awaitPhase(last.id, "succeeded")
-		}
+		p := newPipeline(s, stagedProject+"web")
+		p.promoteAs(p.build(), "live")
+		last := p.promoteAs(p.build(), "live")
 		saved := s.backUp()
 		last.rollBack()
 		s.converge()

@@ -2,26 +2,26 @@ package sim
 
 import (
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
-
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // stagedProject has the repositories whose tags move below headquarters only by a promotion.
 const stagedProject = "prod/"
 
+func isStaged(repo string) bool { return strings.HasPrefix(repo, stagedProject) }
+
 func (s *sim) stageReleases() {
 	policy := &catalogv1.Policy{Name: "releases", Repositories: []string{stagedProject + "**"}, Delivery: "staged"}
-	s.until("the policy is stored", func() error {
-		_, err := ask(s.hq(), (*process).SetPolicies, &adminv1.SetPoliciesRequest{Policies: []*catalogv1.Policy{policy}})
-		return err
-	})
+	s.command(s.hq(), "store the policy",
+		send(s.hq(), (*process).SetPolicies, &adminv1.SetPoliciesRequest{Policies: []*catalogv1.Policy{policy}}))
 }
 
 const plan = `apiVersion: fanout/v1
@@ -34,231 +34,244 @@ spec:
   - {name: all, groups: ["**"], gates: {before: [{approval: {}}]}}
 `
 
-// byDefault stands for a plan that does not set onOffline.
-const byDefault = "the default"
-
-// How a release ends.
+// The targets of a promotion, besides a channel.
 const (
-	succeeds      = "let it succeed"
-	backAtTheGate = "roll it back before the approval"
-	backMidway    = "roll it back during the second wave"
-	backAfterward = "roll it back after its success"
-	fixAtTheGate  = "supersede it before the approval"
-	fixMidway     = "supersede it during the second wave"
+	ownTag     = "its own tag"
+	newVersion = "a new version"
 )
 
-// release pushes one or two services and promotes them to their tags "live": first at headquarters and in one other
-// group, and after an approval everywhere.
-func release(s *sim, r *rand.Rand) action {
-	services := pick(r, []string{"web"}, []string{"api"}, []string{"api", "web"})
-	canary, offline := pick(r, s.groups[1:]...), pick(r, "wait", "skip", byDefault)
-	end := pick(r, succeeds, succeeds, backAtTheGate, backMidway, backAfterward, fixAtTheGate, fixMidway)
-	if s.holds > 0 && (end == backMidway || end == backAfterward) { // a fault could outlast the hold
-		end = backAtTheGate
+// promoteImage promotes one image or two: at once, or to a canary first and after an approval everywhere.
+func promoteImage(s *sim, r *rand.Rand) action {
+	target, both := pick(r, "live", "live", "live", "beta", ownTag, newVersion), r.IntN(4) == 0
+	req, what := &adminv1.StartRolloutRequest{}, "promote an image to "+target
+	var canary *group
+	if r.IntN(3) > 0 {
+		canary = pick(r, s.groups[1:]...)
+		onOffline := pick(r, "", ", onOffline: wait", ", onOffline: skip")
+		req.Plan = fmt.Appendf(nil, plan, 1+r.IntN(3), onOffline, canary.path)
+		what += ", first at " + canary.path + onOffline
 	}
-	what := fmt.Sprintf("release %v first to %s, %s for offline groups, and %s", services, canary.path, offline, end)
-	return action{what: what, locks: services, do: func() {
-		onOffline := ""
-		if offline != byDefault {
-			onOffline = ", onOffline: " + offline
-		}
-		plan := fmt.Appendf(nil, plan, 1+r.IntN(3), onOffline, canary.path)
-		first := s.startRelease(r, services, canary, &adminv1.StartRolloutRequest{Plan: plan})
-		if end != backAtTheGate && end != fixAtTheGate {
-			first.approve()
-		}
-		if end == succeeds || end == backAfterward {
-			s.awaitPhase(first.id, "succeeded")
-		}
-		s.sleep(between(r, 0, pick(r, time.Second, 10*time.Second)))
-		switch end {
-		case backAtTheGate, backMidway, backAfterward:
-			first.rollBack()
-		case fixAtTheGate, fixMidway:
-			fix := s.startRelease(r, services[:1], canary, &adminv1.StartRolloutRequest{Plan: plan, Supersede: true, Others: "finish"})
-			fix.approve()
-			s.awaitPhase(fix.id, "succeeded")
-			if len(services) == 1 {
-				break
-			}
-			if maps.Copy(first.after, fix.after); end == fixAtTheGate {
-				first.approve()
-			}
-			s.awaitPhase(first.id, "succeeded")
-		}
-		for f := range first.after {
-			s.settle(f)
-		}
-	}}
-}
-
-// promotion is a rollout of the tags "live".
-type promotion struct {
-	*sim
-	id            string
-	before, after map[*ref]string
-}
-
-// startRelease pushes services and promotes them. It returns when the second wave waits for its approval.
-func (s *sim) startRelease(r *rand.Rand, services []string, canary *group, req *adminv1.StartRolloutRequest) promotion {
-	p, version := promotion{sim: s, before: map[*ref]string{}, after: map[*ref]string{}}, fmt.Sprint(":v", r.Uint32())
-	for _, name := range services {
-		source, live := s.ref(stagedProject+name+version), s.ref(stagedProject+name+":live")
-		s.locked(func() { live.live = true })
-		img := s.newImage(r, source, layerSize(r))
-		s.pushOrPublish(r, source, img)
-		req.As, req.Refs = live.tag, append(req.Refs, source.name)
-		p.before[live], p.after[live] = s.current(live), img.top.Digest
+	if r.IntN(2) == 0 {
+		req.Supersede, req.Others = true, pick(r, "finish", "finish", "rollback", "")
+		what += fmt.Sprintf(", superseding with others %q", req.Others)
 	}
-	p.expectAll(p.after, s.hq(), canary)
-	p.id = s.promote(req)
-	s.awaitPhase(p.id, "awaiting-approval")
-	p.checkCanary(canary)
-	for f, digest := range p.after {
-		for _, t := range withRegistry(s.sites) {
-			if g := t.group; g.private && g != s.hq() && g != canary && t.registry.has(f.repo, digest) {
-				s.fail("least reach: %s@%s can be pulled at %s before its wave", f.repo, short(digest), t.name)
+	return s.onImage(r, what, s.mostlyTagged(r), func(img *image) {
+		x := s.newRollout(r, canary)
+		source := s.pickTag(r, img)
+		tag := target
+		if target == ownTag && source.tag != pushedOnly {
+			tag = source.tag
+		} else if target == ownTag || target == newVersion {
+			tag = s.nextVersion(img.repo).tag
+		}
+		x.add(img, source, tag)
+		if both {
+			elsewhere := func(other *image) bool { return other.repo != img.repo && s.givenTo(s.hq())(other) }
+			if second := s.pickImage(r, elsewhere); second != nil && target != ownTag {
+				x.add(second, s.pickTag(r, second), tag)
 			}
 		}
-	}
-	return p
-}
-
-// checkCanary checks that the first wave has not skipped its canary by default.
-func (p promotion) checkCanary(canary *group) {
-	r := p.rollout(p.id)
-	for _, g := range r.GetGroups() {
-		untested := g.GetGroup() == canary.path && len(g.GetReceipts()) == 0 && g.GetPhase() != "failed"
-		if untested && r.GetPlan().GetWaves()[0].GetNeedsCanary() {
-			p.fail("fails closed: rollout %s has passed %s, which is %s", p.id, canary.path, g.GetPhase())
+		if x.promote(req) {
+			x.follow(between(r, 0, 20*time.Second))
 		}
-	}
-}
-
-func (p promotion) expectAll(digests map[*ref]string, groups ...*group) {
-	for f, digest := range digests {
-		p.expect(f, digest, groups...)
-	}
-}
-
-func (p promotion) approve() {
-	p.expectAll(p.after, p.groups...)
-	p.steer(p.id, "approve", "running", "staging", "paused", "succeeded")
-}
-
-func (p promotion) rollBack() {
-	p.expectAll(p.before, p.groups...)
-	p.steer(p.id, "rollback", "rolling-back", "rolled-back")
-	p.awaitPhase(p.id, "rolled-back")
-	p.checkRolledBack()
-}
-
-// freeze freezes a group, and then pushes a tag, which must wait there. The freeze runs out, or is thawed.
-func freeze(s *sim, r *rand.Rand) action {
-	g, lasts, thaws := pick(r, s.groups[1:]...), between(r, 20*time.Second, time.Minute), r.IntN(2) == 0
-	name, what := fmt.Sprint("app/web:f", r.Uint32()), fmt.Sprintf("freeze %s for %s, with a thaw: %v", g.path, lasts, thaws)
-	// A freeze is in the group's own catalog, and its end is a time of day.
-	return action{what: what, locks: []string{g.path + " data", trueClocks}, do: func() {
-		s.locked(func() { g.freezes++ })
-		defer func() { time.AfterFunc(aftermath, func() { s.locked(func() { g.freezes-- }) }) }()
-		var until time.Time
-		s.until("freeze "+g.path, func() error {
-			until = time.Now().Add(lasts)
-			req := &adminv1.SetFreezeRequest{Group: g.path, Reason: "test", Until: timestamppb.New(until)}
-			if thaws {
-				req.Until = timestamppb.New(until.Add(time.Hour))
-			}
-			_, err := ask(g, (*process).SetFreeze, req)
-			return err
-		})
-		f := s.ref(name)
-		s.locked(func() { f.frozen, f.thaw = g, until })
-		s.pushOrPublish(r, f, s.newImage(r, f, layerSize(r)))
-		if s.sleep(time.Until(until)); thaws {
-			s.until("thaw "+g.path, func() error {
-				_, err := ask(g, (*process).SetFreeze, &adminv1.SetFreezeRequest{Group: g.path, Thaw: true})
-				return err
-			})
-			s.until("the groups above know of the thaw of "+g.path, g.checkThawReported)
-		}
-	}}
-}
-
-// checkThawReported returns an error while a group above may remember a freeze of g. That freeze would return if g
-// lost its data.
-func (g *group) checkThawReported() error {
-	ofGroup := func(f *catalogv1.Freeze) bool { return f.GetGroup() == g.path }
-	for above := g.parent; above != nil; above = above.parent {
-		for _, t := range above.sites {
-			p := t.running()
-			if p == nil || p.alive.Err() != nil || p.supervisor.Agent() == nil {
-				return fmt.Errorf("%s is down", t.name)
-			}
-			if slices.ContainsFunc(p.supervisor.Agent().Node.Catalog().FreezesBelow(), ofGroup) {
-				return fmt.Errorf("%s remembers the freeze", t.name)
-			}
-		}
-	}
-	return nil
-}
-
-// promote starts a rollout, and returns its ID.
-func (s *sim) promote(req *adminv1.StartRolloutRequest) (id string) {
-	req.AcceptRunning = true // the answer to an earlier attempt may be lost
-	s.until(fmt.Sprint("promote ", req.GetRefs()), func() error {
-		resp, err := ask(s.hq(), (*process).StartRollout, req)
-		id = resp.GetRollout().GetId()
-		return err
 	})
-	s.must(unless(id != "", "explained: promote has succeeded without a rollout"))
-	s.say("rollout %s promotes %v", id, req.GetRefs())
-	return id
 }
 
-func (s *sim) rollout(id string) *catalogv1.Rollout {
-	list, err := ask(s.hq(), all((*process).Rollouts), &adminv1.RolloutsRequest{Id: id})
-	if err != nil {
-		return &catalogv1.Rollout{Reason: err.Error()}
+// newRollout returns a rollout without items. It has its ID already, so that its request is safe to repeat.
+func (s *sim) newRollout(r *rand.Rand, canary *group) *rollout {
+	x := &rollout{sim: s, canary: canary, tried: map[string]time.Time{}}
+	for range 10 {
+		x.id += string(rune('a' + r.IntN(26)))
 	}
-	return list[0].GetRollouts()[0]
+	return x
 }
 
-// steer gives a command until it succeeds, or until one of some phases shows that an earlier attempt did.
-func (s *sim) steer(id, verb string, then ...string) {
-	s.until(verb+" "+id, func() error {
-		_, err := ask(s.hq(), (*process).SteerRollout, &adminv1.SteerRolloutRequest{Id: id, Verb: verb, Reason: "test"})
-		return unless(err == nil || slices.Contains(then, s.rollout(id).GetPhase()), "%v", err)
+// add adds an image. All images of a rollout get the same tag.
+func (x *rollout) add(img *image, source *ref, tag string) *rollout {
+	target := x.ref(img.repo + ":" + tag)
+	x.items = append(x.items, &item{img: img, source: source, target: target, before: map[*group]string{}})
+	return x
+}
+
+// promote orders the rollout, and reports whether it has started.
+func (x *rollout) promote(req *adminv1.StartRolloutRequest) (started bool) {
+	req.RolloutId = x.id
+	what := "promote as " + x.id
+	for _, it := range x.items {
+		defer x.protect(it.img.top.Digest)()
+		name := it.source.name
+		if !it.source.isVersion() { // it may have another image by now
+			name += "@" + it.img.top.Digest
+		}
+		req.Refs = append(req.Refs, name)
+		if it.target != it.source {
+			req.As = it.target.tag
+		}
+		what += fmt.Sprintf(" [%s from %s to %s]", it.img, it.source.tag, it.target.tag)
+	}
+	x.say("%s", what)
+	x.locked(func() { x.open(req) })
+	defer x.locked(func() { x.commands-- })
+	sourceChanged := func(it *item) bool {
+		return it.img.hadPurge() || it.source.last(x.hq()) != it.img.top.Digest || !it.source.isUntouchedSince(x.hq(), x.ordered)
+	}
+	mayRefuse := func() bool {
+		mayLackReporter := x.trial != nil && x.canary.pathImpairedSince(x.ordered)
+		return x.overlapped || mayLackReporter || slices.ContainsFunc(x.items, sourceChanged)
+	}
+	succeeded := x.attempt(x.hq(), what, mayRefuse, send(x.hq(), (*process).StartRollout, req))
+	x.locked(func() {
+		started = x.state != nil
+		if succeeded && !started { // all groups have the images already
+			x.checkReleased()
+		}
 	})
-	s.say("rollout %s: %s", id, verb)
+	for _, it := range x.items {
+		if x.is(func() bool { return x.moves(it.target) }) {
+			x.touch(it.img, verbPromote)
+		}
+	}
+	return started
 }
 
-// awaitPhase waits for a phase. A plan pauses a rollout when deliveries keep failing, and leaves the decision to a
-// person. This one always tries again.
-func (s *sim) awaitPhase(id, phase string) {
-	s.until("rollout "+id+" is "+phase, func() error {
-		r := s.rollout(id)
+// open adds the rollout to the model. s.mu is held.
+func (x *rollout) open(req *adminv1.StartRolloutRequest) {
+	x.ordered, x.supersedes, x.rollsOthersBack = time.Now(), req.GetSupersede(), req.GetOthers() == "rollback"
+	for _, it := range x.items {
+		for _, other := range filter(it.target.rollouts, (*rollout).isActive) {
+			other.mayBeSupersededBy(x)
+			if other.state == nil { // it may start after this one
+				x.mayBeSupersededBy(other)
+			}
+		}
+		x.overlapped = x.overlap(it.target) || x.overlapped
+		it.target.rollouts = append(it.target.rollouts, x)
+		it.img.orders++
+	}
+	x.commands++
+	x.rollouts = append(x.rollouts, x)
+}
+
+func (x *rollout) mayBeSupersededBy(fix *rollout) {
+	x.mayAbort = x.mayAbort || fix.supersedes
+	x.mayGoBack = x.mayGoBack || fix.rollsOthersBack
+}
+
+// stored returns what headquarters' catalog has of the rollout.
+func (x *rollout) stored() (state *catalogv1.Rollout) {
+	x.locked(func() { state = x.state })
+	return state
+}
+
+// follow does what a release manager does until the rollout has ended. An approval takes some time.
+func (x *rollout) follow(approveAfter time.Duration) {
+	x.until("rollout "+x.id+" has ended", func() error {
+		state := x.stored()
+		switch state.GetPhase() {
+		case catalog.RolloutAwaitingApproval:
+			x.sleep(approveAfter)
+			x.locked(func() { x.approved = true })
+			x.steer(state, "approve", "")
+		case catalog.RolloutPaused: // checkPause has accepted the reason
+			x.resume(state)
+		}
 		var groups []string
-		for _, g := range r.GetGroups() {
+		for _, g := range state.GetGroups() {
 			groups = append(groups, fmt.Sprintf("%s is %s (%s)", g.GetGroup(), g.GetPhase(), g.GetReason()))
 		}
-		if r.GetPhase() == "paused" {
-			s.say("rollout %s is paused, and is tried again: %v", id, groups)
-			s.retry(r)
-		}
-		return unless(r.GetPhase() == phase, "it is %s (%s): %v", r.GetPhase(), r.GetReason(), groups)
+		return unless(catalog.Ended(state), "it is %s (%s): %v", state.GetPhase(), state.GetReason(), groups)
 	})
-	s.say("rollout %s is %s", id, phase)
 }
 
-// retry continues a paused rollout. If a command fails, the rollout stays paused, or pauses again.
-func (s *sim) retry(r *catalogv1.Rollout) {
-	for _, g := range r.GetGroups() {
-		if g.GetPhase() == "failed" {
-			req := &adminv1.SteerRolloutRequest{Id: r.GetId(), Verb: "retry", Group: g.GetGroup()}
-			if _, err := ask(s.hq(), (*process).SteerRollout, req); err != nil {
-				return
-			}
+// resume tries the failed groups again. It continues without headquarters if somebody has changed a tag there.
+func (x *rollout) resume(paused *catalogv1.Rollout) {
+	for _, g := range paused.GetGroups() {
+		pushedOver := g.GetGroup() == x.hq().path && x.is(x.hasOpenOrder)
+		if g.GetPhase() == catalog.GroupFailed && !pushedOver {
+			x.steer(paused, "retry", g.GetGroup())
 		}
 	}
-	_, _ = ask(s.hq(), (*process).SteerRollout, &adminv1.SteerRolloutRequest{Id: r.GetId(), Verb: "resume"})
+	x.locked(func() { x.resumed = true })
+	x.steer(paused, "resume", "")
+}
+
+// hasOpenOrder reports whether a client is changing one of the rollout's tags. s.mu is held.
+func (x *rollout) hasOpenOrder() bool {
+	return slices.ContainsFunc(x.items, func(it *item) bool { return len(it.target.orders) > 0 })
+}
+
+// steer gives a command that fits a state of the rollout. It may be refused if that state has changed.
+func (x *rollout) steer(seen *catalogv1.Rollout, verb, group string) {
+	changed := func() bool { return x.state.GetVersion() != seen.GetVersion() }
+	x.attempt(x.hq(), verb+" "+x.id, changed,
+		send(x.hq(), (*process).SteerRollout, &adminv1.SteerRolloutRequest{Id: x.id, Verb: verb, Group: group, Reason: "test"}))
+}
+
+// rollBackImage rolls back the last rollout of an image, which may still be running.
+func rollBackImage(s *sim, r *rand.Rand) action {
+	rolloutsOf := func(img *image) []*rollout {
+		return filter(s.rollouts, func(x *rollout) bool {
+			return slices.ContainsFunc(x.items, func(it *item) bool { return it.img == img && x.moves(it.target) })
+		})
+	}
+	isReleased := func(img *image) bool {
+		list := rolloutsOf(img)
+		return len(list) > 0 && list[len(list)-1].wentBack.IsZero()
+	}
+	return s.onImage(r, "roll back an image", isReleased, func(img *image) {
+		var list []*rollout
+		s.locked(func() { list = rolloutsOf(img) })
+		list[len(list)-1].rollBack()
+	})
+}
+
+// rollBack orders the rollback, and waits for its end.
+func (x *rollout) rollBack() {
+	x.say("roll back %s", x.id)
+	x.locked(x.openRollback)
+	succeeded := x.attempt(x.hq(), "roll back "+x.id, x.mayBeFinal,
+		send(x.hq(), (*process).SteerRollout, &adminv1.SteerRolloutRequest{Id: x.id, Verb: "rollback", Reason: "test"}))
+	x.locked(func() { x.commands-- })
+	if catalog.UndoneOf(x.stored()) == nil {
+		x.must(unless(!succeeded, "explained: the rollback of %s has succeeded, but has had no effect", x.id))
+		return
+	}
+	if succeeded {
+		for _, it := range x.items {
+			x.touch(it.img, verbRollBack)
+		}
+	}
+	x.follow(0)
+}
+
+// openRollback adds the order to the model. s.mu is held.
+func (x *rollout) openRollback() {
+	wasActive := x.isActive()
+	for _, it := range x.items {
+		if !wasActive && x.overlap(it.target) {
+			x.overlapped = true
+		}
+		for _, later := range x.laterAt(it.target) { // they lose the image to which they would return
+			later.overlapped = true
+		}
+	}
+	for _, other := range x.repetitions() {
+		other.mayGoBack = true
+	}
+	x.mayGoBack = true
+	x.commands++
+}
+
+// laterAt returns the rollouts of a tag that were ordered after this one. s.mu is held.
+func (x *rollout) laterAt(f *ref) []*rollout { return f.rollouts[slices.Index(f.rollouts, x)+1:] }
+
+// mayBeFinal reports whether something has happened after which the manual promises no rollback. s.mu is held.
+func (x *rollout) mayBeFinal() bool {
+	holdHasEnded := x.holds > 0 && (time.Since(x.ordered) >= x.holds || x.hq().jumped)
+	isFinal := func(it *item) bool {
+		f := it.target
+		isPurged := func(digest string) bool { return digest != "" && x.images[digest].hadPurge() }
+		return len(x.laterAt(f)) > 0 || f.ordered.After(x.ordered) || slices.ContainsFunc(f.values[x.hq()], isPurged)
+	}
+	return holdHasEnded || !x.wentBack.IsZero() || x.isEntangled() || slices.ContainsFunc(x.items, isFinal)
 }

@@ -16,7 +16,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/testing/sim/marks"
 	"github.com/fanout-io/fanout/internal/testing/world"
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // treeSpec is what all groups have in common.
@@ -54,15 +56,29 @@ type sim struct {
 	mu     sync.Mutex
 	refs   map[string]*ref
 	images map[string]*image // by digest
-	locks  map[string]bool
+	// refList, imageList and rollouts have all refs, images and rollouts, the oldest first.
+	refList   []*ref
+	imageList []*image
+	rollouts  []*rollout
+	// picked has the last images that actions have picked.
+	picked []*image
+	// locks has the number of holders of each lock.
+	locks map[string]int
+	// catalog is that of headquarters at the raft index observed. restored is set once it has lost its history.
+	catalog  *catalog.Snapshot
+	observed uint64
+	restored bool
 	// rebuilt counts the layers that have come as deltas.
 	rebuilt int64
-	// versions is the last result of nextPlace.
+	// versions is the last number of nextVersion.
 	versions int
 	// givenKeeps has each subscribe.keep that headquarters has set for the cities.
 	givenKeeps []int
+	// unapprovedKeep is set once one of them came without an approval of its removals.
+	unapprovedKeep bool
 
 	logMu sync.Mutex
+	marks marks.Counts
 	story strings.Builder
 	log   bytes.Buffer // the story and the logs of all agents
 }
@@ -89,7 +105,8 @@ func tempDir(t *testing.T) string {
 func newSim(t *testing.T, seed uint64, dir string) *sim {
 	s := &sim{
 		t: t, began: time.Now(), world: world.New(t, seed), dir: dir, quiet: make(chan struct{}, 1),
-		refs: map[string]*ref{}, images: map[string]*image{}, locks: map[string]bool{},
+		refs: map[string]*ref{}, images: map[string]*image{}, locks: map[string]int{},
+		catalog: catalog.New().Snapshot(), marks: allMarks(),
 	}
 	s.ctx, s.cancel = context.WithCancel(t.Context())
 	// With a delay on every way, time stands still between all steps, and so a crash can fall between any two.
@@ -114,6 +131,11 @@ func (s *sim) say(format string, args ...any) {
 	defer s.logMu.Unlock()
 	s.story.WriteString(line)
 	s.log.WriteString(line)
+}
+
+// note adds a line to the log, but not to the story.
+func (s *sim) note(format string, args ...any) {
+	fmt.Fprintf(s, "%s %s\n", time.Now().UTC().Format(clock), fmt.Sprintf(format, args...))
 }
 
 const clock = "15:04:05.000"
@@ -150,6 +172,11 @@ func (s *sim) must(err error) {
 func (s *sim) report(t *testing.T, repeat string) {
 	if !s.t.Failed() && !*verbose && *logFile == "" {
 		return
+	}
+	if *marksFile != "" {
+		if err := s.marks.Save(*marksFile); err != nil {
+			s.t.Error(err)
+		}
 	}
 	var b strings.Builder
 	fmt.Fprintf(&b, "tree with certificates for %s, holds for %s, expiry %v, bounds divided by %d:\n",
@@ -212,23 +239,51 @@ func (s *sim) locked(f func()) {
 	f()
 }
 
+// is returns the result of a condition that needs s.mu.
+func (s *sim) is(condition func() bool) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return condition()
+}
+
+const sharedPrefix = "shared "
+
+// shared returns the form of a lock that several actions can hold at once.
+func shared(name string) string { return sharedPrefix + name }
+
 // tryLock takes all locks or none.
 func (s *sim) tryLock(names ...string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if slices.ContainsFunc(names, func(name string) bool { return s.locks[name] }) {
+	isTaken := func(name string) bool {
+		exclusive, isShared := strings.CutPrefix(name, sharedPrefix)
+		return s.locks[exclusive] > 0 || !isShared && s.locks[shared(name)] > 0
+	}
+	if slices.ContainsFunc(names, isTaken) {
 		return false
 	}
 	for _, name := range names {
-		s.locks[name] = true
+		s.locks[name]++
 	}
 	return true
+}
+
+// lock waits for a lock.
+func (s *sim) lock(name string) (unlock func()) {
+	began := time.Now()
+	for !s.tryLock(name) {
+		if time.Since(began) > 2**patience { // a holder that waits for the tree fails first, and says why
+			s.fail("the actions wait for each other at the lock %q", name)
+		}
+		s.sleep(time.Second)
+	}
+	return func() { s.unlock(name) }
 }
 
 func (s *sim) unlock(names ...string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, name := range names {
-		delete(s.locks, name)
+		s.locks[name]--
 	}
 }

@@ -39,17 +39,15 @@ func (x *largeTree) rest() {
 	idle("at rest with reporters", 2*time.Minute)
 
 	x.publish(rand.New(rand.NewPCG(1, 1)), source, img)
-	x.expect(live, img.top.Digest, x.groups...)
-	id := x.promote(&adminv1.StartRolloutRequest{Refs: []string{source.name}, As: live.tag, Plan: []byte(restPlan)})
-	x.awaitPhase(id, "succeeded")
+	release := x.newRollout(rand.New(rand.NewPCG(1, 1)), nil).add(img, source, live.tag)
+	release.promote(&adminv1.StartRolloutRequest{Plan: []byte(restPlan)})
+	release.follow(0)
 	idle("at rest after a rollout", 2*time.Minute)
 
-	x.expect(live, "", x.groups...)
-	x.steer(id, "rollback")
-	x.awaitPhase(id, "rolled-back")
+	release.rollBack()
 	idle("at rest while a rolled-back release runs", *scaleRest)
 	running := 0
-	for _, g := range x.rollout(id).GetGroups() {
+	for _, g := range release.stored().GetGroups() {
 		if g.GetRunning() != nil {
 			running++
 		}

@@ -16,10 +16,11 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/fanout-io/fanout/internal/testing/world"
-	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/testing/world"
+	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 )
 
 var (
@@ -245,9 +246,10 @@ func (x *largeTree) release() {
 	x.measure("a release in three waves", func() {
 		x.publish(rand.New(rand.NewPCG(1, 1)), source, img)
 		live, began := x.track(img.repo+":live", img, x.groups...), time.Now()
-		id := x.promote(&adminv1.StartRolloutRequest{Refs: []string{source.name}, As: live.tag, Plan: []byte(scalePlan)})
+		release := x.newRollout(rand.New(rand.NewPCG(1, 1)), nil).add(img, source, live.tag)
+		release.promote(&adminv1.StartRolloutRequest{Plan: []byte(scalePlan)})
 		x.printDelays("the move at headquarters", began, []*ref{live}, x.below())
-		x.awaitPhase(id, "succeeded")
+		release.follow(0)
 	})
 }
 
@@ -335,10 +337,9 @@ func (x *largeTree) apply() {
 	const size = 20 * scaleLayer
 	x.applyToCities(&catalogv1.GroupValues{Repositories: &catalogv1.Patterns{Patterns: []string{"app/**"}}}, false)
 	x.sleep(time.Minute)
-	for i, name := range []string{"app/web:1", "app/web:2", "app/web:3", "secret/tool:1"} {
+	for i, name := range []string{"app/web:1.1", "app/web:1.2", "app/web:1.3", "secret/tool:1"} {
 		img := x.smallImage(x.ref(name).repo, uint64(i), size)
 		f := x.track(name, img, x.groups...)
-		x.locked(func() { f.version = i + 1 })
 		x.entry.push(f, img)
 		x.sleep(2 * time.Second)
 	}

@@ -18,6 +18,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/testing/world"
+	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 )
 
@@ -77,7 +78,7 @@ func TestSignatureReturnsBeforeTheTag(t *testing.T) {
 		r, first, second := rand.New(rand.NewPCG(1, 1)), s.ref("app/web:v1"), s.ref("app/web:v2")
 		img := &image{repo: first.repo, blobs: map[string][]byte{}}
 		img.top = img.add(registrytest.NewImage(1, []byte("layer")))
-		img.signed = append(img.signed, img.add(registrytest.NewArtifact("application/x.signature", "ok", &img.top)))
+		img.sign()
 		s.publish(r, first, s.register(img))
 		s.converge()
 
@@ -102,9 +103,7 @@ func missFirstRival(s *sim) rivals {
 	s.start()
 	r, f := rand.New(rand.NewPCG(1, 1)), s.ref("app/web:v1")
 	x := rivals{s, f, at[0], at[1], s.newImage(r, f, 1<<10), s.newImage(r, f, 1<<10)}
-	for _, img := range []*image{x.first, x.second, x.first, x.second} { // either may be shown first
-		s.expect(f, img.top.Digest, s.groups...)
-	}
+	s.expectRivals(f, x.first, x.second)
 	x.a.crash(false)
 	x.a.push(f, x.first)
 	s.sleep(time.Minute)
@@ -118,12 +117,12 @@ func (x rivals) published(img *image) {
 // listed checks that the push to a site is listed as a conflict and held. A person then keeps the later push.
 func (x rivals) listed(at *site, loser *image) {
 	x.until("the conflict is listed, and the loser is held", func() error {
-		losers, err := x.losers(x.tag)
+		losers := x.losers(x.tag)
 		held := false
 		for ref, digest := range at.registry.Tags() {
 			held = held || digest == loser.top.Digest && strings.HasPrefix(ref, "fanout/held:")
 		}
-		return errors.Join(err, unless(held, "it is not held"),
+		return errors.Join(unless(held, "it is not held"),
 			unless(slices.Equal(losers, []string{loser.top.Digest}), "%v are listed", losers))
 	})
 	_, err := ask(x.hq(), (*process).SettleConflict,
@@ -194,7 +193,7 @@ func TestTagThatComesBackIsNotDeliveredYet(t *testing.T) {
 		}
 		s.converge()
 		city.uplink.Cut()
-		s.unpublish(tags[1], tags[1].name)
+		s.unpublish(tags[1])
 		for f, want := range map[*ref]string{tags[0]: "unknown", tags[2]: "delivered"} {
 			where, err := ask(s.hq(), all((*process).Where), &adminv1.WhereRequest{Ref: f.name, Reported: true})
 			s.must(err)
@@ -237,7 +236,7 @@ func TestProvinceBehindItsCity(t *testing.T) {
 		s.publish(r, f, s.newImage(r, f, 1<<10))
 		s.converge()
 		province.sites[0].crash(false)
-		s.unpublish(f, f.name)
+		s.unpublish(f)
 		s.until("the city has deleted the tag", func() error { return unless(city.shows(f) == "", "it has not") })
 		province.uplink.Cut()
 		province.sites[0].boot()
@@ -279,7 +278,7 @@ func TestLowerKeepThatHeadquartersCannotStore(t *testing.T) {
 func TestLowerKeepSparesTheLiveTag(t *testing.T) {
 	scenario(t, func(s *sim) {
 		city, p := startWithKeep(s, groupSpec{registries: 1, keep: 3}, "app/web")
-		p.promoteAs(p.build(), p.channel("live"))
+		p.promoteAs(p.build(), "live")
 		p.deliverBuilds(2)
 		s.locked(func() { city.keep = 1 })
 		city.sites[0].stop()
@@ -343,9 +342,8 @@ func TestExpiredTagAfterALossOfData(t *testing.T) {
 		s.sleep(time.Minute*3/2 - time.Since(s.began)%time.Minute) // between two questions of headquarters
 		city.lose(wholeDataDir, false, 0)
 		s.sleep(time.Minute)
-		rec, err := s.record(f)
-		s.must(unless(rec.GetExpired() && !rec.GetDeleted(), "the record is %v: %v", rec, err))
-		s.unpublish(f, f.name)
+		s.must(unless(s.is(func() bool { return catalog.Expired(f.record) }), "the record has left the catalog"))
+		s.unpublish(f)
 		s.converge()
 	})
 }
@@ -381,7 +379,7 @@ func TestHoldEndsAfterALossOfData(t *testing.T) {
 		img := s.newImage(r, f, 1<<10)
 		s.publish(r, f, img)
 		s.converge()
-		s.unpublish(f, f.name)
+		s.unpublish(f)
 		s.converge()
 		s.must(unless(city.registry.has(registry.HeldRepository, img.top.Digest), "the image was not held"))
 		city.lose(wholeDataDir, false, time.Minute)
@@ -443,8 +441,8 @@ func TestBusyTagDuringALossOfData(t *testing.T) {
 			s.pushOrPublish(r, f, s.newImage(r, f, 1<<10))
 		}
 		s.until("the old image is listed as a conflict", func() error {
-			losers, err := s.losers(f)
-			return errors.Join(err, unless(slices.Equal(losers, []string{old}), "the losers are %v", losers))
+			losers := s.losers(f)
+			return unless(slices.Equal(losers, []string{old}), "the losers are %v", losers)
 		})
 		s.converge()
 	})
@@ -463,7 +461,7 @@ func TestBusyTagIsDeletedDuringALossOfData(t *testing.T) {
 		for range rememberedImages + 1 {
 			s.publish(r, f, s.newImage(r, f, 1<<10))
 		}
-		s.unpublish(f, f.name)
+		s.unpublish(f)
 		city.boot()
 		s.converge()
 	})

@@ -17,50 +17,85 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/testing/ramdisk"
+	"github.com/fanout-io/fanout/internal/testing/sim/marks"
 	"github.com/fanout-io/fanout/internal/testing/world"
 )
 
 var (
-	onlySeed = flag.Uint64("sim.seed", 1, "seed of TestSim")
-	logFile  = flag.String("sim.log", "", "file for the log of TestSim, which then has the process for itself")
-	length   = flag.Duration("sim.duration", 3*time.Minute, "virtual time in which actions begin")
-	patience = flag.Duration("sim.patience", 20*time.Minute, "virtual time that anything may take; faults end within minutes")
-	stall    = flag.Duration("sim.stall", time.Minute, "real time for which virtual time may stand still")
-	verbose  = flag.Bool("sim.verbose", false, "print the story of runs that pass, too, and keep debug logs")
+	onlySeed  = flag.Uint64("sim.seed", regularSeeds[0], "seed of TestSim")
+	logFile   = flag.String("sim.log", "", "file for the log of TestSim, which then has the process for itself")
+	marksFile = flag.String("sim.marks", "", "file for the marks that TestSim has reached; it needs -sim.log")
+	length    = flag.Duration("sim.duration", 3*time.Minute, "virtual time in which actions begin")
+	patience  = flag.Duration("sim.patience", 20*time.Minute, "virtual time that anything may take; faults end within minutes")
+	stall     = flag.Duration("sim.stall", time.Minute, "real time for which virtual time may stand still")
+	verbose   = flag.Bool("sim.verbose", false, "print the story of runs that pass, too, and keep debug logs")
 )
 
 // kind is something that can happen in a run. A new feature adds one.
 type kind struct {
+	name string
 	// perHour is how often the action begins on average.
 	perHour int
 	// draw chooses the details. It must depend only on the generator and on the shape of the tree.
 	draw func(*sim, *rand.Rand) action
 }
 
-// workloads bring images.
+// workloads are what clients do. Most of them pick an existing image.
 var workloads = []kind{
-	{100, pushNew}, {120, pushAgain}, {70, pushEdits}, {20, pushVersions}, {25, pushRivals}, {25, publishAndLose},
-	{30, pin}, {60, release},
+	{"push a version", 60, pushNew},
+	{"push to a moving tag", 50, pushAgain},
+	{"push edits of a layer", 35, pushEdits},
+	{"push rivals", 25, pushRivals},
+	{"publish, and lose the site", 25, publishAndLose},
+	{"push builds", 35, pushBuilds},
+	{"push builds behind a budget", 25, buildBehindBudget},
+	{"push an image again", 60, pushImage},
+	{"push over an image", 50, pushOverImage},
+	{"promote", 120, promoteImage},
+	{"promote, and await health", 40, promoteToCluster},
+	{"roll back", 60, rollBackImage},
+	{"pin", 55, pinImage},
+	{"purge", 55, purgeImage},
+	{"expire", 60, expireImage},
+	{"unpublish", 40, unpublishImage},
+	{"freeze", 45, freezeImage},
+	{"run", 45, runImage},
+	{"change keep at a city", 20, changeKeep},
+	{"change keep at headquarters", 25, applyKeep},
+	{"change the repositories of a city", 20, changeRepositories},
 }
 
-var actions = slices.Concat(workloads, []kind{
-	{40, pushBack}, {40, unpublish}, {40, deleteInRegistry}, {15, purge}, {25, resubscribe}, {50, applyBudget}, {30, freeze},
+var faults = []kind{
+	{"crash an agent", 70, crashAgent},
+	{"crash an agent as it writes", 50, crashWhileWriting},
+	{"restart an agent", 20, restartAgent},
+	{"lose an agent's data", 25, loseAgentData},
+	{"damage a database", 40, damageDatabase},
+	{"fill a disk", 50, fillDisk},
+	{"hang a disk", 40, hangDisk},
+	{"jump a clock", 40, jumpClock},
+	{"stop a registry", 30, stopRegistry},
+	{"wipe a registry", 35, wipeRegistry},
+	{"wipe a frozen site", 15, wipeFrozenSite},
+	{"delete a tag at a site", 15, deleteBelow},
+	{"collect garbage", 40, collectGarbage},
+	{"break a link", 60, breakUplink},
+	{"slow a link", 30, slowUplink},
+	{"apply a budget", 50, applyBudget},
+	{"isolate a member", 50, isolateMember},
+}
 
-	{70, crashAgent}, {50, crashWhileWriting}, {20, restartAgent}, {25, loseAgentData},
-	{30, stopRegistry}, {35, wipeRegistry}, {15, deleteBelow}, {40, collectGarbage},
-	{60, breakUplink}, {30, slowUplink}, {50, isolateMember}, {50, fillDisk}, {40, jumpClock},
-	{40, hangDisk}, {40, damageDatabase},
-
-	{25, applyKeep}, {35, promoteAndBuild}, {35, pinAndBuild}, {35, buildBehindBudget},
-	{45, releaseToCluster}, {25, runOldImage},
-})
+var actions = slices.Concat(workloads, faults)
 
 // action is one line of a schedule.
 type action struct {
+	kind string
 	at   time.Duration
 	what string
 	// locks name what the action needs for itself, such as a ref or a site. It waits until they are free.
 	locks []string
+	// ready picks what the action works on, and reports whether there is something. It may be nil.
+	ready func() bool
 	// do returns when a change is in the catalog, or when a fault has been healed.
 	do func()
 }
@@ -80,9 +115,18 @@ func TestSim(t *testing.T) {
 		runtime.GC() // two collections empty all pools, however many there were before
 		runtime.GC()
 	}
-	simulate(t, seed, repeatSeed(), func(s *sim) {
-		s.drawTree(rand.New(rand.NewPCG(seed, 1)))
-		schedule := s.drawSchedule(rand.New(rand.NewPCG(seed, 2)), *length)
+	runSeed(t, seed)
+}
+
+// draw chooses the tree and the schedule.
+func (s *sim) draw(seed uint64) {
+	s.drawTree(rand.New(rand.NewPCG(seed, 1)))
+	s.schedule = s.drawSchedule(rand.New(rand.NewPCG(seed, 2)), *length)
+}
+
+func runSeed(t *testing.T, seed uint64) {
+	simulate(t, seed, repeatSeed(seed), func(s *sim) {
+		s.draw(seed)
 		growth := rand.New(rand.NewPCG(seed, 5))
 		s.drawGrowth(growth)
 		s.start()
@@ -90,7 +134,7 @@ func TestSim(t *testing.T) {
 		s.watch()
 		recovery := rand.New(rand.NewPCG(seed, 6))
 		saved := s.backUpAfter(between(recovery, 0, *length))
-		s.play(schedule)
+		s.play(s.schedule)
 		if r := rand.New(rand.NewPCG(seed, 3)); r.IntN(2) == 0 {
 			s.breakMinority(r)
 		}
@@ -108,7 +152,7 @@ func TestSim(t *testing.T) {
 const unseeded = " -count 20 # the order of goroutines differs between runs; add -race if this one had it"
 
 // repeatSeed returns the command that repeats this run of TestSim.
-func repeatSeed() string {
+func repeatSeed(seed uint64) string {
 	flags := fmt.Sprint("-sim.patience=", *patience)
 	if *alwaysSecured {
 		flags += " -sim.secured"
@@ -118,9 +162,9 @@ func repeatSeed() string {
 	}
 	if *logFile == "" {
 		return fmt.Sprintf("go test ./internal/testing/sim -artifacts -run '^TestSim$' -sim.seed=%d -sim.duration=%s %s%s",
-			*onlySeed, *length, flags, unseeded)
+			seed, *length, flags, unseeded)
 	}
-	return fmt.Sprintf("make sim SEED=%d DURATION=%s SIMFLAGS='%s'", *onlySeed, *length, flags)
+	return fmt.Sprintf("make sim SEED=%d DURATION=%s SIMFLAGS='%s'", seed, *length, flags)
 }
 
 // simulate calls f with an empty tree in virtual time. If the run fails, it prints what is needed to repeat it.
@@ -163,7 +207,7 @@ func watchdog(t *testing.T, repeat string) *atomic.Bool {
 
 // drawTree makes headquarters, two provinces and two or three cities.
 func (s *sim) drawTree(r *rand.Rand) {
-	s.certificates = pick(r, 0, 0, 0, 4*time.Minute, 10*time.Minute)
+	s.certificates = pick(r, 0, 4*time.Minute, 10*time.Minute, 10*time.Minute)
 	if *alwaysSecured {
 		s.certificates = cmp.Or(s.certificates, 10*time.Minute)
 	}
@@ -191,7 +235,7 @@ func (s *sim) drawTree(r *rand.Rand) {
 	for _, g := range s.groups[1:] {
 		g.deltas = r.IntN(2) == 0
 	}
-	s.expires = r.IntN(2) == 0
+	s.expires = r.IntN(3) > 0
 	for _, g := range s.cities() {
 		g.keep = pick(r, 0, 0, 1, 2)
 		g.trims = g.keep > 0
@@ -199,41 +243,64 @@ func (s *sim) drawTree(r *rand.Rand) {
 	for _, g := range s.groups {
 		g.scrub = pick(r, 0, 0, 0, 2*time.Minute)
 	}
+	if s.secured() {
+		s.reach(securedTree)
+	}
+	if hq.harbor {
+		s.reach(harborAtHeadquarters)
+	}
 }
 
 // drawSchedule returns the actions of a run in their order.
 func (s *sim) drawSchedule(r *rand.Rand, length time.Duration) (schedule []action) {
-	var swarm []int // some runs have only a few kinds of actions, but many of them
-	if r.IntN(4) == 0 {
-		workload := r.IntN(len(workloads))
-		others := slices.DeleteFunc(r.Perm(len(actions)), func(i int) bool { return i == workload })
-		swarm = append(others[:1+r.IntN(3)], workload)
+	for _, repo := range []string{"app/web", "secret/keys", stagedProject + "web"} { // so that there is something to pick
+		a := s.pushVersion(rand.New(rand.NewPCG(r.Uint64(), 0)), repo)
+		a.kind = workloads[0].name
+		schedule = append(schedule, a)
 	}
+	factors := drawFactors(r)
 	for i, row := range actions {
-		r := rand.New(rand.NewPCG(r.Uint64(), 0)) // so that a new row changes no other
-		perHour := float64(row.perHour) * pick(r, 0.0, 1, 1, 1, 2)
-		if slices.Contains(swarm, i) {
-			perHour = float64(row.perHour) * 10
-		} else if swarm != nil {
-			continue
-		}
+		r := rand.New(rand.NewPCG(r.Uint64(), 0))
+		perHour := float64(row.perHour) * factors[i]
 		next := func() time.Duration { return time.Duration(r.ExpFloat64() / perHour * float64(time.Hour)) }
 		for at := time.Duration(0); perHour > 0; {
 			if at += next(); at >= length {
 				break
 			}
 			a := row.draw(s, rand.New(rand.NewPCG(r.Uint64(), 0)))
-			a.at = at.Round(time.Millisecond)
+			a.kind, a.at = row.name, at.Round(time.Millisecond)
 			schedule = append(schedule, a)
 		}
 	}
 	slices.SortStableFunc(schedule, func(a, b action) int { return cmp.Compare(a.at, b.at) })
-	s.schedule = schedule
 	return schedule
 }
 
-// play runs a schedule, and returns when all its actions have ended. An action that still waits for its locks when
-// the time is over is left out.
+// drawFactors returns by how much the rate of each action is multiplied in a run.
+func drawFactors(r *rand.Rand) []float64 {
+	mixed := func(kinds []kind) (factors []float64) {
+		for range kinds {
+			factors = append(factors, pick(r, 0.0, 1, 1, 1, 2))
+		}
+		return factors
+	}
+	few := func(kinds []kind, n int, factor float64) []float64 {
+		factors := make([]float64, len(kinds))
+		for _, i := range r.Perm(len(kinds))[:n] {
+			factors[i] = factor
+		}
+		return factors
+	}
+	switch r.IntN(8) {
+	case 0, 1: // a few kinds of actions, but many of them
+		return slices.Concat(few(workloads, 2+r.IntN(4), 5), few(faults, 1+r.IntN(2), 10))
+	case 2: // hardly a fault can explain an error
+		return slices.Concat(mixed(workloads), few(faults, r.IntN(2), 1))
+	}
+	return slices.Concat(mixed(workloads), mixed(faults))
+}
+
+// play runs a schedule, and returns when all its actions have ended.
 func (s *sim) play(schedule []action) {
 	start := time.Now()
 	var running sync.WaitGroup
@@ -241,16 +308,33 @@ func (s *sim) play(schedule []action) {
 	for i, a := range schedule {
 		s.sleep(time.Until(start.Add(a.at)))
 		running.Go(func() {
-			for !s.tryLock(a.locks...) {
-				if s.sleep(time.Second); time.Since(start) > *length {
-					return
-				}
+			if !s.prepare(a, start.Add(*length)) {
+				return
 			}
 			defer s.unlock(a.locks...)
 			s.say("#%d begins: %s", i, a.what)
+			s.mark(marks.Action, a.kind)
 			a.do()
 			s.say("#%d has ended", i)
 		})
+	}
+}
+
+// prepare waits until an action has its locks and its image. It reports whether that was before a deadline.
+func (s *sim) prepare(a action, deadline time.Time) bool {
+	for {
+		lacks := lockMissed
+		if s.tryLock(a.locks...) {
+			if a.ready == nil || a.ready() {
+				return true
+			}
+			s.unlock(a.locks...)
+			lacks = noImage
+		}
+		s.sleep(time.Second)
+		if s.excused(lacks, time.Now().After(deadline)) {
+			return false
+		}
 	}
 }
 

@@ -59,9 +59,19 @@ func (g *group) allowImage(img *image) {
 // framed returns the size of a blob with the headers of the protocols.
 func framed(content []byte) int64 { return int64(len(content))*102/100 + 512 }
 
-// disturb notes a fault at a group, until the result is called. The fault may lose what the group, or one above or
-// below it, is still receiving. So each blob that one of their registries lacks may cross their link once more.
+// disturb notes a fault at a group that explains both errors and resends, until the result is called.
 func (s *sim) disturb(at *group) (healed func()) {
+	endErrors, endResends := s.impair(at), s.allowResends(at)
+	return func() {
+		endErrors()
+		endResends()
+	}
+}
+
+// allowResends notes that a group, or one above or below it, may lose what it is still receiving. So each blob that one
+// of their registries lacks may cross their link once more.
+func (s *sim) allowResends(at *group) (end func()) {
+	s.countExcuse(bytesAfterLoss)
 	each := func(f func(*group)) {
 		s.mu.Lock()
 		defer s.mu.Unlock()

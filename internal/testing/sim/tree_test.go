@@ -24,6 +24,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/agent"
+	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
@@ -75,8 +76,14 @@ type group struct {
 	trims bool
 	// wavers is set while a change of secrets, here or below, is not known everywhere. wavered stays set.
 	wavers, wavered bool
-	// freezes counts those that may apply, or that a report may still be about.
-	freezes int
+	// freezing is set from the order of a freeze until its end, which was last at thawed.
+	freezing bool
+	thawed   time.Time
+	// The group is certainly frozen between these times.
+	frozenFrom, frozenUntil time.Time
+	// faults is the number of its own active faults. The healed ones have no effect from calmFrom on.
+	faults   int
+	calmFrom time.Time
 	// unknown is set when its parent's only member loses its data, until no fault keeps the group from attaching.
 	unknown bool
 }
@@ -95,14 +102,15 @@ type site struct {
 	// broken is set while it is known to stay broken. Clients then use other members.
 	broken atomic.Bool
 
-	clients int       // how many changes that were made at its registry are not in the catalog yet
-	closed  int       // how many faults keep clients away, from before a loss of data until the recovery
-	wiped   time.Time // when its registry last lost content
-	runs    *image    // what a cluster runs, unless a wipe has removed it
-	moved   time.Time // when a tag last moved there
+	clients   int                  // how many changes that were made at its registry are not in the catalog yet
+	closed    int                  // how many faults keep clients away, from before a loss of data until the recovery
+	destroyed map[*image]time.Time // when a fault last removed each complete image
+	runs      *image               // what a cluster runs, unless a wipe has removed it
+	moved     time.Time            // when a tag last moved there
 	// unsure is set if the agent has ended right after a move, until it is synced again. It does not know whether it
 	// has put that tag, so it must take a push without a notification for a rival.
 	unsure  bool
+	forgot  bool      // its agent has lost its data at some time
 	logFull time.Time // since when its raft log can't be written; zero if it can
 }
 
@@ -121,6 +129,7 @@ type process struct {
 	stopped    chan struct{}
 	crashed    atomic.Bool
 	counted    map[string]int64 // the last readings of its counters
+	states     []appliedState   // its catalogs of the last moments; guarded by sim.mu
 }
 
 func (s *sim) hq() *group { return s.groups[0] }
@@ -157,7 +166,7 @@ func (s *sim) addGroup(parent *group, name string, spec groupSpec) *group {
 }
 
 func (s *sim) addSite(g *group, name string) *site {
-	site := &site{s: s, name: name, group: g, host: s.world.Host(name, g.path)}
+	site := &site{s: s, name: name, group: g, host: s.world.Host(name, g.path), destroyed: map[*image]time.Time{}}
 	s.sites, g.sites = append(s.sites, site), append(g.sites, site)
 	return site
 }
@@ -188,9 +197,6 @@ func (g *group) mayNotKnow(repo string) bool {
 
 // mayFallBack reports whether the group may follow its fallback parent. s.mu is held.
 func (g *group) mayFallBack() bool { return g.fallback && g.traffic.faults > 0 }
-
-// frozen reports whether a freeze may apply to the group. s.mu is held.
-func (g *group) frozen() bool { return g != nil && (g.freezes > 0 || g.parent.frozen()) }
 
 // covers reports whether a path is that of the group, or of one below it.
 func (g *group) covers(path string) bool { return strings.HasPrefix(path+"/", g.path+"/") }
@@ -276,6 +282,11 @@ func (s *sim) start() {
 	s.stageReleases()
 	s.until("all sites are synced", s.synced)
 	s.say("all sites are synced")
+	s.locked(func() {
+		for _, g := range s.groups {
+			g.calmFrom = time.Now()
+		}
+	})
 }
 
 // dataDir is the directory of the site's current or next agent.
@@ -284,6 +295,7 @@ func (t *site) dataDir() string { return filepath.Join(t.s.dir, t.name, fmt.Spri
 // boot starts the agent.
 func (t *site) boot() {
 	s := t.s
+	defer s.impair(t.group)()
 	t.host.PowerOn()
 	p := &process{
 		Process: t.host.Process(), dataDir: t.dataDir(), stopped: make(chan struct{}), counted: map[string]int64{},
@@ -297,6 +309,7 @@ func (t *site) boot() {
 		}))
 	s.must(err)
 	p.Env.Shrink = s.shrink
+	p.Env.Applied = func(index uint64, state any) { t.applied(p, index, state.(*catalog.Snapshot)) }
 	p.Env.WrapRegistry = func(h http.Handler) http.Handler { return t.registry.(*embedded).wrap(p, h) }
 	a, err := agent.NewSupervisor(cfg, agent.Options{Version: "sim", Env: p.Env, Logger: t.logger()})
 	if err != nil {
@@ -368,6 +381,7 @@ func (t *site) crash(powerOff bool) {
 }
 
 func (t *site) ends() {
+	t.s.impair(t.group)()
 	t.s.locked(func() { t.unsure = t.unsure || time.Since(t.moved) < time.Second })
 }
 
@@ -409,17 +423,20 @@ func (p *process) get(url string) (string, error) {
 // call returns a context for a call to an agent.
 func (s *sim) call() (context.Context, func()) { return context.WithTimeout(s.ctx, 15*time.Second) }
 
-// ask calls the members of a group in turn until one succeeds, and returns the last error.
+// ask calls the members of a group in turn until one succeeds or refuses, and returns the last error.
 func ask[Request, Response any](
 	g *group, method func(*process, context.Context, Request, ...grpc.CallOption) (Response, error), req Request,
 ) (resp Response, err error) {
+	began := time.Now()
 	for _, t := range g.sites {
 		if t.broken.Load() {
 			continue
 		}
+		t.s.locked(func() { t.s.checkError(t.group, fmt.Sprintf("%T", req), began, err) }) // of the member before it
 		ctx, cancel := t.s.call()
 		resp, err = method(t.running(), ctx, req)
-		if cancel(); err == nil {
+		cancel()
+		if err == nil || isRefusal(err) {
 			break
 		}
 	}
@@ -462,4 +479,8 @@ func (s *sim) root(g *group) (root *site) {
 func (s *sim) site(name string) *site {
 	sites := slices.Concat(s.sites, s.founders)
 	return sites[slices.IndexFunc(sites, func(t *site) bool { return t.name == name })]
+}
+
+func (s *sim) group(path string) *group {
+	return s.groups[slices.IndexFunc(s.groups, func(g *group) bool { return g.path == path })]
 }

@@ -17,13 +17,19 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/fanout-io/fanout/internal/testing/sim/marks"
 )
 
 // artifacts has the logs of the runs that failed.
 const artifacts = "_artifacts"
+
+// largeBatch is the number of seeds that must reach all required marks.
+const largeBatch = 100
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
@@ -58,24 +64,42 @@ func run(ctx context.Context, args []string) error {
 	commit, _ := output(ctx, "git", "describe", "--always", "--dirty")
 	fmt.Printf("commit %s, %s\n", commit, runtime.Version())
 	var failed atomic.Int64
+	var mu sync.Mutex // guards total
+	total := marks.Counts{}
 	var g errgroup.Group
 	g.SetLimit(runtime.GOMAXPROCS(0))
 	for _, seed := range list {
 		g.Go(func() error {
-			if err := p.runSeed(ctx, seed, runs, args[2:]); err != nil && ctx.Err() == nil {
+			reached, err := p.runSeed(ctx, seed, runs, args[2:])
+			if err != nil && ctx.Err() == nil {
 				failed.Add(1)
 				fmt.Printf("FAIL  seed %d: %v\n", seed, err)
 			}
+			mu.Lock()
+			defer mu.Unlock()
+			total.Merge(reached)
 			return ctx.Err()
 		})
 	}
 	if err := g.Wait(); err != nil {
 		return err
 	}
-	if n := failed.Load(); n > 0 {
-		return fmt.Errorf("%d of %d seeds failed", n, len(list))
+	if len(total) > 0 {
+		total.Print(os.Stdout)
 	}
-	return nil
+	return judge(len(list), int(failed.Load()), total)
+}
+
+// judge returns the result of a batch, given the marks of the seeds that have passed.
+func judge(seeds, failed int, reached marks.Counts) error {
+	var errs []error
+	if failed > 0 {
+		errs = append(errs, fmt.Errorf("%d of %d seeds failed", failed, seeds))
+	}
+	if missed := reached.Missed(); seeds >= largeBatch && len(missed) > 0 {
+		errs = append(errs, fmt.Errorf("no seed has reached %q: find out what keeps the draws from that", missed))
+	}
+	return errors.Join(errs...)
 }
 
 // program is the compiled test.
@@ -113,22 +137,24 @@ func build(ctx context.Context, dir string) (program, error) {
 }
 
 // runSeed runs a seed, and compares the logs of its runs. It keeps them if something is wrong, or with -sim.verbose.
-func (p program) runSeed(ctx context.Context, seed uint64, runs int, flags []string) error {
+// It returns the marks of a seed that passes.
+func (p program) runSeed(ctx context.Context, seed uint64, runs int, flags []string) (marks.Counts, error) {
+	marksFile := fmt.Sprintf("%s.marks-%d", p.path, seed)
 	var first []byte
 	var files []string
 	for n := range runs {
 		file, err := filepath.Abs(filepath.Join(artifacts, fmt.Sprintf("seed-%d-run-%d.log", seed, n+1)))
 		if err != nil {
-			return err
+			return nil, err
 		}
 		_ = os.Remove(file) // a run that crashes writes none
 		cmd := exec.CommandContext(ctx, p.path, append([]string{"-test.run=^TestSim$", "-test.v",
-			fmt.Sprint("-sim.seed=", seed), "-sim.log=" + file}, flags...)...)
+			fmt.Sprint("-sim.seed=", seed), "-sim.log=" + file, "-sim.marks=" + marksFile}, flags...)...)
 		cmd.Env = append(os.Environ(), "GOMAXPROCS=1", fmt.Sprint("SIM_SEED=", seed))
 		out, failure := cmd.CombinedOutput()
 		log, err := os.ReadFile(file)
 		if err = cmp.Or(failure, err); err != nil {
-			return fmt.Errorf("%w, hash %.6x\n%s", err, sha256.Sum256(log), out)
+			return nil, fmt.Errorf("%w, hash %.6x\n%s", err, sha256.Sum256(log), out)
 		}
 		if slices.Contains(flags, "-sim.verbose") {
 			fmt.Printf("%s", out)
@@ -138,18 +164,22 @@ func (p program) runSeed(ctx context.Context, seed uint64, runs int, flags []str
 		if n == 0 {
 			first = log
 		} else if p.repeats && !bytes.Equal(first, log) {
-			return fmt.Errorf("%s differs from the first run %s", file, difference(first, log))
+			return nil, fmt.Errorf("%s differs from the first run %s", file, difference(first, log))
 		}
 	}
 	for _, file := range files {
 		_ = os.Remove(file)
 	}
-	if p.repeats {
-		fmt.Printf("ok    seed %d, hash %.6x\n", seed, sha256.Sum256(first))
-	} else {
-		fmt.Printf("ok    seed %d, without the overlay: runs are not compared\n", seed)
+	reached, err := marks.Load(marksFile)
+	if err != nil {
+		return nil, err
 	}
-	return nil
+	hash := "without the overlay: runs are not compared"
+	if p.repeats {
+		hash = fmt.Sprintf("hash %.6x", sha256.Sum256(first))
+	}
+	fmt.Printf("ok    seed %d, %d kinds of actions, %d pairs, %s\n", seed, reached.Reached(marks.Action), reached.Reached(marks.Pair), hash)
+	return reached, nil
 }
 
 // difference shows the first line in which two logs differ.

@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/fanout-io/fanout/internal/testing/sim/marks"
 )
 
 func TestDifference(t *testing.T) {
@@ -26,5 +28,32 @@ func TestOverlay_AnotherGo(t *testing.T) {
 	}
 	if _, err := writeOverlay(goroot, t.TempDir()); err == nil || !strings.Contains(err.Error(), "0 times") {
 		t.Errorf("got %v, want the text that is missing", err)
+	}
+}
+
+func TestJudge(t *testing.T) {
+	reached := func(pairs int) marks.Counts {
+		return marks.Counts{
+			marks.Situation: {"secured": 1}, marks.Action: {"pin": 2}, marks.Pair: {"pin + purge": pairs}, marks.Excuse: {"unused": 0},
+		}
+	}
+	merged := reached(0)
+	merged.Merge(reached(1))
+	for _, tt := range []struct {
+		name          string
+		seeds, failed int
+		reached       marks.Counts
+		want          string // a part of the error
+	}{
+		{"a small batch may miss a mark", largeBatch - 1, 0, reached(0), ""},
+		{"a large batch may not", largeBatch, 0, reached(0), "pin + purge"},
+		{"one seed is enough for a mark", largeBatch, 0, merged, ""},
+		{"no marks are no success", largeBatch, 0, marks.Counts{}, string(marks.Pair)},
+		{"a seed has failed", 3, 1, merged, "1 of 3"},
+	} {
+		err := judge(tt.seeds, tt.failed, tt.reached)
+		if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
+			t.Errorf("%s: got %v, want %q", tt.name, err, tt.want)
+		}
 	}
 }

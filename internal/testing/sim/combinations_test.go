@@ -1,0 +1,149 @@
+package sim
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// In each scenario here, two features meet on one image.
+
+// startChain starts a secured headquarters, a province and a city.
+func startChain(s *sim, repo string) (province, city *group, p pipeline) {
+	s.certificates = 24 * time.Hour
+	province = s.addGroup(s.addGroup(nil, "hq", groupSpec{registries: 1}), "province", groupSpec{registries: 1})
+	city = s.addGroup(province, "city", groupSpec{registries: 1})
+	s.start()
+	return province, city, newPipeline(s, repo)
+}
+
+// TestRestoreKeepsLiveAndPinnedImages: after the backup, a live image loses its version to a purge, and a promoted image is
+// pinned.
+func TestRestoreKeepsLiveAndPinnedImages(t *testing.T) {
+	scenario(t, func(s *sim) {
+		_, _, p := startChain(s, stagedProject+"web")
+		saved := s.backUp()
+		pinned, live := p.build(), p.build()
+		p.promoteAs(pinned, "stable")
+		s.pin(pinned)
+		p.promoteAs(live, "live")
+		s.purge(live.firstTag, live)
+		s.converge()
+
+		defer s.disturb(s.hq())()
+		s.destroyHeadquarters()
+		s.restore(saved)
+		s.converge()
+	})
+}
+
+// TestOtherEpochIsNotSynced: the groups of an unsigned tree do not follow a restored headquarters by themselves. Their
+// revisions are higher than its own, but they lack its new push.
+func TestOtherEpochIsNotSynced(t *testing.T) {
+	scenario(t, func(s *sim) {
+		province := s.addGroup(s.addGroup(nil, "hq", groupSpec{registries: 1}), "province", groupSpec{registries: 1})
+		city := s.addGroup(province, "city", groupSpec{registries: 1})
+		s.start()
+		p, saved := newPipeline(s, "app/web"), s.backUp()
+		p.deliverBuilds(3)
+		s.converge()
+
+		defer s.disturb(s.hq())()
+		s.destroyHeadquarters()
+		s.restore(saved)
+		s.sleep(time.Minute)
+		p.build()
+		if s.reportedSynced(city.sites...) == nil {
+			s.fail("explained: the city is synced without the last push")
+		}
+	})
+}
+
+// TestUndoAfterTheOtherTagHasMoved: an image loses one tag while another one shows it. That one moves after a sweep.
+func TestUndoAfterTheOtherTagHasMoved(t *testing.T) {
+	scenario(t, func(s *sim) {
+		_, _, p := startChain(s, "app/web")
+		img, latest := p.build(), s.ref("app/web:latest")
+		s.push(p.r, latest, img)
+		s.converge()
+		deleted := s.unpublish(img.firstTag)
+		s.sleep(2 * time.Minute)
+		s.push(p.r, latest, s.newImage(p.r, latest, 1<<10))
+		s.converge()
+		for _, site := range s.sites {
+			site.collect(0)
+		}
+		s.undo(img.firstTag, deleted)
+		s.converge()
+	})
+}
+
+// TestRestoreBringsNoPurgedImageBack: one province has missed a purge, and returns a record with that image.
+func TestRestoreBringsNoPurgedImageBack(t *testing.T) {
+	scenario(t, func(s *sim) {
+		s.certificates = 24 * time.Hour
+		hq := s.addGroup(nil, "hq", groupSpec{registries: 1})
+		north, south := s.addGroup(hq, "north", groupSpec{registries: 1}), s.addGroup(hq, "south", groupSpec{registries: 1})
+		s.start()
+		p, saved := newPipeline(s, "app/web"), s.backUp()
+		leaked := p.build()
+		s.converge()
+		defer s.disturb(hq)()
+		south.uplink.Cut()
+		s.unpublish(leaked.firstTag)
+		s.purge(s.ref(leaked.pinName()), leaked)
+		s.convergeAt(north.sites)
+
+		s.destroyHeadquarters()
+		south.uplink.Heal()
+		s.restore(saved)
+		s.converge()
+	})
+}
+
+// TestUnpinAtAMemberThatIsBehind: a member whose disk is full has missed a pin. It must not take the digest for the tag.
+func TestUnpinAtAMemberThatIsBehind(t *testing.T) {
+	scenario(t, func(s *sim) {
+		hq := s.addGroup(nil, "hq", groupSpec{registries: 3})
+		s.start()
+		img := newPipeline(s, "app/web").build()
+		s.converge()
+		defer s.disturb(hq)()
+		behind := hq.sites[(slices.Index(hq.sites, s.root(hq))+1)%3]
+		free := behind.host.FillDisk(needsSpace["the raft log"].MatchString)
+		behind.broken.Store(true)
+		s.pin(img)
+		behind.broken.Store(false)
+
+		pin := s.ref(img.pinName())
+		time.AfterFunc(time.Second, free)
+		s.carryOut(s.expect(pin, "", hq), "unpin", func() bool { return false },
+			send(behind.alone(), (*process).Unpublish, &adminv1.UnpublishRequest{Ref: pin.argument()}))
+		s.converge()
+	})
+}
+
+// TestRollbackAtAFrozenCityWithKeep: a later build pushes the rolled-back tag out of subscribe.keep, before the city hears of
+// that build. The city still serves the release.
+func TestRollbackAtAFrozenCityWithKeep(t *testing.T) {
+	scenario(t, func(s *sim) {
+		city, p := startWithKeep(s, groupSpec{registries: 1, keep: 1, delay: 500 * time.Millisecond}, stagedProject+"web")
+		bad := p.build()
+		release := p.promoteAs(bad, bad.firstTag.tag)
+		thaw := s.freeze(city, time.Minute, false)
+		release.rollBack()
+		s.sleep(10 * time.Second)
+		p.deliverBuilds(1)
+		thaw()
+		s.until("the city has gone back", func() error {
+			state := release.stored()
+			isBehind := func(g *catalogv1.RolloutGroup) bool { return catalog.LeftBehind(state, g) }
+			return unless(!slices.ContainsFunc(state.GetGroups(), isBehind), "the groups are %v", state.GetGroups())
+		})
+	})
+}

@@ -1,0 +1,79 @@
+package sim
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// A command that fails needs an explanation. Otherwise retries would hide every fault that goes away by itself.
+
+// impair notes a fault at a group, which explains errors there until healed is called, and for the aftermath.
+func (s *sim) impair(g *group) (healed func()) {
+	s.locked(func() { g.faults++ })
+	return func() {
+		s.locked(func() {
+			g.faults--
+			g.calmFrom = time.Now().Add(aftermath)
+		})
+	}
+}
+
+// impairedSince reports whether a fault at the group may have had an effect since a time. s.mu is held.
+func (g *group) impairedSince(since time.Time) bool { return g.faults > 0 || g.calmFrom.After(since) }
+
+// pathImpairedSince is impairedSince for the group and those above it. s.mu is held.
+func (g *group) pathImpairedSince(since time.Time) bool {
+	return g != nil && (g.impairedSince(since) || g.parent.pathImpairedSince(since))
+}
+
+// isRefusal reports whether an agent has understood a command, and will not carry it out.
+func isRefusal(err error) bool {
+	return slices.Contains([]codes.Code{codes.FailedPrecondition, codes.InvalidArgument, codes.NotFound}, status.Code(err))
+}
+
+// checkError checks that a fault explains the error of a call to a group. err may be nil. s.mu is held.
+func (s *sim) checkError(g *group, what string, began time.Time, err error) {
+	if err != nil && !s.excused(errorByFault, g.impairedSince(began)) {
+		s.violated("explained: %s fails at %s without a fault: %v", what, g.path, err)
+	}
+}
+
+// command gives a command to a group until it succeeds.
+func (s *sim) command(g *group, what string, call func() error) {
+	s.attempt(g, what, func() bool { return false }, call)
+}
+
+// attempt is like command, but gives up if the command is refused, and another action explains that. mayRefuse says so,
+// with s.mu held. It reports whether the command has succeeded.
+func (s *sim) attempt(g *group, what string, mayRefuse func() bool, call func() error) (succeeded bool) {
+	s.until(what, func() error {
+		began := time.Now()
+		err := call()
+		succeeded = err == nil
+		s.sleep(hop) // the answer can be faster than observe
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if isRefusal(err) && s.excused(refusalByAction, mayRefuse()) {
+			s.say("refused: %s: %s", what, status.Convert(err).Message())
+			return nil
+		}
+		s.checkError(g, what, began, err)
+		return err
+	})
+	return succeeded
+}
+
+// send returns a call for command, whose response does not matter.
+func send[Request, Response any](
+	g *group, method func(*process, context.Context, Request, ...grpc.CallOption) (Response, error), req Request,
+) func() error {
+	return func() error {
+		_, err := ask(g, method, req)
+		return err
+	}
+}

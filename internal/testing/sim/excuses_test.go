@@ -1,0 +1,97 @@
+package sim
+
+import (
+	"github.com/fanout-io/fanout/internal/testing/sim/marks"
+)
+
+// This file lists all exceptions of the simulation with their reasons. A batch prints how often each one was used. A
+// check that is repeated counts each time.
+
+// excuse is a reason for which a check accepts what it would otherwise reject, or for which an action is left out.
+type excuse string
+
+var excuses []excuse
+
+func newExcuse(text string) excuse {
+	excuses = append(excuses, excuse(text))
+	return excuse(text)
+}
+
+// excused counts the use of an excuse if it applies, and reports whether it does. Call it only for what would fail
+// without it. It may be called anywhere.
+func (s *sim) excused(e excuse, applies bool) bool {
+	if applies {
+		s.countExcuse(e)
+	}
+	return applies
+}
+
+// countExcuse counts an excuse where it makes later checks weaker.
+func (s *sim) countExcuse(e excuse) { s.mark(marks.Excuse, string(e)) }
+
+// These need a drawn fault or action that explains them. Without one, the run fails.
+var (
+	errorByFault     = newExcuse("explained: a call fails during a fault in its group, or soon after it")
+	refusalByAction  = newExcuse("explained: a command is refused, since another action has changed its tag or image")
+	unknownRef       = newExcuse("explained: where does not find a ref that its group has not got")
+	pauseByFault     = newExcuse("explained: a rollout pauses, since a group has failed during a fault there or above")
+	pauseByAction    = newExcuse("explained: a rollout pauses, since another action has changed one of its tags")
+	failureAccepted  = newExcuse("explained: a rollout succeeds without a group whose failure a person has accepted")
+	notBackByFault   = newExcuse("explained: a rollback ends without a group that had a fault or a freeze")
+	notBackByAction  = newExcuse("explained: a rollback ends without headquarters, where another action has changed the tag")
+	leftoverTag      = newExcuse("explained: a purge or a rollback names a group that has dropped the repository")
+	purgeKept        = newExcuse("explained: a purge does not complete, since another tag or a new push has the image")
+	removalsApproved = newExcuse("explained: a lower keep from headquarters removes ten tags or more, and is approved")
+	deletionHeld     = newExcuse("explained: the deletion of a promoted tag waits for a person")
+	pushOvertaken    = newExcuse("explained: a push of an earlier image loses to an overlapping order")
+	conflictSettled  = newExcuse("explained: a push that overlaps another order is listed as a conflict")
+	rollbackOverlaps = newExcuse("explained: a rollback that overlaps other orders returns to another earlier image")
+	reportMissed     = newExcuse("explained: a fault keeps a member from hearing that an image runs")
+	purgeUnderWay    = newExcuse("explained: a tag is removed or incomplete, since its image is being purged")
+)
+
+// These are exceptions to guarantees. docs/architecture.md states each of them.
+var (
+	copyDestroyed     = newExcuse("guarantee 1: publish counts a complete copy that a fault has just destroyed")
+	strayTag          = newExcuse("guarantee 2: an agent that has lost its data keeps a tag that it does not follow")
+	falseConflict     = newExcuse("guarantee 2: an agent that has lost its data takes a very old image for a rival")
+	onlyInBackup      = newExcuse("guarantee 2: a tag that only the lost headquarters had is unpublished, and not checked")
+	budgetsApplied    = newExcuse("guarantee 2: the budgets are applied again after a restore")
+	policiesConfirmed = newExcuse("guarantee 2: after a restore, a person confirms that a promoted repository had no policy")
+	backAfterLoss     = newExcuse("guarantee 3: a lone city with a fallback parent loses its data, and may go back")
+	bytesAfterLoss    = newExcuse("guarantee 5: a fault lets the blobs that a group lacks cross its link again")
+	forgottenCity     = newExcuse("guarantee 8: a province that has lost its data is synced without what only a city needs")
+	lossUnnoticed     = newExcuse("guarantee 8: a report does not know yet that a fault has removed a tag")
+	frozenSynced      = newExcuse("guarantee 8: a frozen site is synced, although a tag waits for the thaw")
+	leftoverImage     = newExcuse("guarantee 8: a purged image stays at a group that has dropped its repository")
+	newMachineAhead   = newExcuse("guarantee 9: a frozen agent that has lost its data puts an image that had not arrived yet")
+	gapUnnoticed      = newExcuse("guarantee 9: a soak counts the time until headquarters notices that the canary is unreachable")
+	freezeBypassed    = newExcuse("guarantee 9: a city that follows its fallback parent misses its province's freeze")
+	runningWiped      = newExcuse("guarantee 11: a running image need not return after a fault has removed it")
+	lostImageKept     = newExcuse("guarantee 11: subscribe.keep counts an image that has just left the registry")
+)
+
+// The model can't tell right from wrong in these cases.
+var (
+	reportOverlaps    = newExcuse("model: a report is older than the last change of a tag")
+	trimmedTag        = newExcuse("model: which ordinary tags subscribe.keep leaves out is checked only at the end")
+	lowerKeep         = newExcuse("model: a removal is right only by an earlier, lower subscribe.keep")
+	uncertainOrder    = newExcuse("model: an image counts as newer, since the order of two images is not certain")
+	uncertainRelease  = newExcuse("model: a city keeps a promoted or pinned image that it may no longer need")
+	expiredTag        = newExcuse("model: a site need not get a tag that has expired, or that its retention has deleted")
+	demandChanges     = newExcuse("model: it is not known whether a changed subscription has reached a site")
+	tombstoneStays    = newExcuse("model: a group keeps the tombstones of a repository that it has dropped")
+	undoUnchecked     = newExcuse("model: the hold for an undo is not checked with keep, short holds or a dropped repository")
+	registryCompletes = newExcuse("model: after a wipe or a collection, the registry itself refuses incomplete images")
+)
+
+// The generator leaves these out or delays them. DESIGN.md lists what it never draws.
+var (
+	lockMissed    = newExcuse("left out: an action still waits for its locks at the end")
+	noImage       = newExcuse("left out: an action finds no image that it can use")
+	noRivals      = newExcuse("left out: rival pushes need two registries")
+	lastCopy      = newExcuse("left out: a wipe or a collection at the last copy of an image, which nobody could restore")
+	clientPushes  = newExcuse("left out: a collection during a client's push, which would break that push")
+	masterAvoided = newExcuse("delayed: a client avoids a master that is behind, or has ended as it moved a tag")
+	lossDelayed   = newExcuse("delayed: a loss of data waits until the pushes at its site are published")
+)
