@@ -331,10 +331,14 @@ func (d *decider) earlierImage() {
 }
 
 // intact publishes nothing from a registry that was wiped or restored a moment ago, whose content looks like
-// deletions and older pushes. A new ref with a notification is a push in any case.
+// deletions and older pushes. A new ref with a notification is a push in any case. Neither does a frozen site take
+// such a loss for the deletion that waits for the thaw.
 func (d *decider) intact() {
 	lists := d.Action == Lapse && !d.Deletion.GetExpires()
-	if !d.Action.Publishes() && !lists || d.Action == Publish && d.Theirs == nil && !d.PushedAt.IsZero() {
+	forgetsFrozen := d.Action == Adopt && d.HadImage
+	trustsRegistry := d.Action.Publishes() || lists || forgetsFrozen
+	isNewPush := d.Action == Publish && d.Theirs == nil && !d.PushedAt.IsZero()
+	if !trustsRegistry || isNewPush {
 		return
 	}
 	if intact, answered := d.ask(IsIntact); answered && !intact {

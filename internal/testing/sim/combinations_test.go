@@ -147,3 +147,26 @@ func TestRollbackAtAFrozenCityWithKeep(t *testing.T) {
 		})
 	})
 }
+
+// TestWipeWhileADeletionIsFrozen: a verification finds the wipe before a sweep does. The pin returns until the thaw, and its
+// deletion does not count as delivered.
+func TestWipeWhileADeletionIsFrozen(t *testing.T) {
+	scenario(t, func(s *sim) {
+		_, city, p := startChain(s, "app/web")
+		img, at := p.build(), city.sites[0]
+		pin := s.ref(img.pinName())
+		s.pin(img)
+		s.converge()
+		s.sleep(time.Minute) // a sweep writes the marker
+		s.freeze(city, time.Hour, false)
+		s.unpublish(pin)
+		s.sleep(time.Second)
+		at.lose("", true, 0)
+		s.command(city, "verify", send(city, all((*process).Verify), &adminv1.VerifyRequest{Repair: true}))
+		s.until("the pin is back", func() error { return unless(at.shows(pin) != "", "it is not") })
+		for range 30 {
+			s.sleep(time.Second)
+			s.deliveredExceptAt(pin, at)
+		}
+	})
+}

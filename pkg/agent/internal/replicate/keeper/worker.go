@@ -7,6 +7,7 @@ import (
 
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
+	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
@@ -73,7 +74,8 @@ func (k *Keeper) handle(ctx context.Context, key queue.Key) (tag queue.Result, e
 	if err := k.RepairHolds(ctx, ref); err != nil {
 		return tag, err
 	}
-	if record, _ := k.Desired.Record(ref); catalog.Tombstone(record) {
+	tagStays := tag.Wait != 0 || states.Of(k.Refs.Pending(ref)).Left() // as during a freeze
+	if record, _ := k.Desired.Record(ref); catalog.Tombstone(record) && !tagStays {
 		k.Refs.Done(ref, record.GetRevision()) // an earlier attempt may have failed
 	}
 	return tag, k.Refs.Repaired(ref, repair)
