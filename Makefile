@@ -67,7 +67,7 @@ test-upgrade: ## upgrade a tree from the latest release
 
 .PHONY: test-seeds
 test-seeds: ## run the other regular seeds of the simulation, without the build that make sim needs
-	$(TEST) -run '^TestRegularSeeds$$' ./internal/testing/sim
+	$(TEST) -run '^TestRegularSeeds_Long$$' ./internal/testing/sim
 
 # The race detector needs a build of its own. That leaves out what only a debugger reads, and the checks of unsafe
 # pointers, which only generated code and libraries use. It also does not optimize go-redis, a large library that

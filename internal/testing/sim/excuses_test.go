@@ -47,6 +47,7 @@ var (
 	conflictSettled  = newExcuse("explained: a push that overlaps another order is listed as a conflict")
 	rollbackOverlaps = newExcuse("explained: a rollback that overlaps other orders returns to another earlier image")
 	reportMissed     = newExcuse("explained: a fault keeps a member from hearing that an image runs")
+	bytesAfterPurge  = newExcuse("explained: a blob that a purge has removed may cross a link again")
 	purgeUnderWay    = newExcuse("explained: a tag is removed or incomplete, since its image is being purged")
 )
 

@@ -210,6 +210,9 @@ func (s *sim) observePurges(changed []*catalogv1.Record) {
 				t.runs = nil
 			}
 		}
+		if purged {
+			s.allowAgain(img)
+		}
 		s.say("%s is purged: %v", img, purged)
 		img.purged, img.purgeChanged, img.purgeRevision = purged, time.Now(), s.catalog.Position().GetRevision()
 	}

@@ -11,8 +11,8 @@ import (
 // the pairs of each seed. The first one runs in "make test", so it should also be quick.
 var regularSeeds = []uint64{131, 110, 117, 123}
 
-// TestRegularSeeds runs those that TestSim does not.
-func TestRegularSeeds(t *testing.T) {
+// TestRegularSeeds_Long runs those that TestSim does not.
+func TestRegularSeeds_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("make test-seeds runs it")
 	}

@@ -56,6 +56,18 @@ func (g *group) allowImage(img *image) {
 	}
 }
 
+// allowAgain lets the blobs of a purged image cross each link once more, since a later image may need them. s.mu is held.
+func (s *sim) allowAgain(img *image) {
+	s.countExcuse(bytesAfterPurge)
+	for _, g := range s.groups {
+		for digest, content := range img.blobs {
+			if g.traffic.blobs[digest] {
+				g.traffic.allowed += framed(content)
+			}
+		}
+	}
+}
+
 // framed returns the size of a blob with the headers of the protocols.
 func framed(content []byte) int64 { return int64(len(content))*102/100 + 512 }
 
