@@ -170,3 +170,17 @@ func TestWipeWhileADeletionIsFrozen(t *testing.T) {
 		}
 	})
 }
+
+// TestThawBeforeTheFreezeIsBack: a frozen city loses its data, and is thawed while its link is down.
+func TestThawBeforeTheFreezeIsBack(t *testing.T) {
+	scenario(t, func(s *sim) {
+		_, city, p := startChain(s, "app/web")
+		thaw := s.freeze(city, 5*time.Second, true)
+		city.uplink.Cut()
+		time.AfterFunc(20*time.Second, city.uplink.Heal)
+		city.sites[0].lose(wholeDataDir, false, 0)
+		thaw()
+		p.build()
+		s.converge()
+	})
+}

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -87,12 +89,26 @@ func (s *sim) freeze(g *group, lasts time.Duration, thaws bool) (end func()) {
 		s.sleep(time.Until(until))
 		if thaws {
 			s.whileDataIsSafe(g, func() {
-				s.command(g, "thaw "+g.path, send(g, (*process).SetFreeze, &adminv1.SetFreezeRequest{Group: g.path, Thaw: true}))
+				s.thaw(g)
 				s.until("the groups above know of the thaw of "+g.path, func() error { return g.checkFreezeReported(false) })
 			})
 		}
 		s.locked(func() { g.freezing, g.thawed = false, time.Now() })
 	}
+}
+
+// thaw ends a freeze. A group that has lost its data needs its parent for that, so a fault above explains an error, too.
+func (s *sim) thaw(g *group) {
+	s.until("thaw "+g.path, func() error {
+		began := time.Now()
+		_, err := ask(g, (*process).SetFreeze, &adminv1.SetFreezeRequest{Group: g.path, Thaw: true})
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if !s.excused(errorByFault, status.Code(err) == codes.Unavailable && g.pathImpairedSince(began)) {
+			s.checkError(g, "thaw", began, err)
+		}
+		return err
+	})
 }
 
 // whileDataIsSafe calls f while no member of a group loses its data. A freeze or a thaw that the group has not reported

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -40,6 +42,11 @@ func (s *GroupHandlers) SetFreeze(
 		set.Freeze = &catalogv1.Freeze{Group: group, Reason: req.GetReason(), By: actor, Until: req.GetUntil()}
 	}
 	before := s.Node.Catalog().Freeze()
+	awaitsCatalog := !s.Config.Headquarters() && s.Node.Catalog().Position().GetEpoch() == ""
+	if req.GetThaw() && before == nil && awaitsCatalog {
+		return nil, status.Errorf(codes.Unavailable, "%s has no catalog yet, and its parent may still return a freeze that it "+
+			"has lost; thaw it when it has connected", group)
+	}
 	unchanged, err := s.Node.ChangeOrReason(ctx, actor,
 		&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: set}})
 	if err != nil {
