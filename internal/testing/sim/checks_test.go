@@ -40,6 +40,8 @@ func (t *site) checkMove(name, digest string) {
 	case f == nil:
 		s.violated("least reach: %s shows %s as %s, which was not published", t.name, name, short(digest))
 	case s.excused(onlyInBackup, f.onlyAtHeadquarters):
+	case s.excused(undecidedTag, f.undecided && t.group.parent == nil):
+		f.shown[t] = append(f.shown[t], digest)
 	default:
 		s.note("%s shows %s as %s", t.name, name, short(digest))
 		t.checkMoveOf(f, digest)
@@ -344,7 +346,7 @@ func (s *sim) reportedSynced(sites ...*site) error {
 		}
 	}
 	for _, t := range sites {
-		if m := members[t.name]; m.GetState() != "synced" && m.GetState() != "witness" {
+		if m := members[t.name]; m.GetState() != "synced" && m.GetState() != "witness" && !s.awaitsDecision(m) {
 			return fmt.Errorf("%s is %q: %s", t.name, m.GetState(), m.GetReason())
 		}
 	}

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -181,6 +182,31 @@ func TestThawBeforeTheFreezeIsBack(t *testing.T) {
 		city.sites[0].lose(wholeDataDir, false, 0)
 		thaw()
 		p.build()
+		s.converge()
+	})
+}
+
+// TestRestoreAfterARolloutHasEndedHalfway: a fix supersedes a release at its canary, and is rolled back. The canary keeps the
+// release through a restore, and no other group gets it.
+func TestRestoreAfterARolloutHasEndedHalfway(t *testing.T) {
+	scenario(t, func(s *sim) {
+		_, city, p := startChain(s, "app/web")
+		p.promoteAs(p.build(), "live")
+		saved := s.backUp()
+		var last *rollout
+		for range 2 {
+			img := p.build()
+			last = s.newRollout(p.r, city).add(img, img.firstTag, "live")
+			last.promote(&adminv1.StartRolloutRequest{Plan: fmt.Appendf(nil, plan, 1, "", city.path), Supersede: true})
+			s.sleep(5 * time.Second)
+		}
+		last.rollBack()
+		s.converge()
+
+		defer s.disturb(s.hq())()
+		s.destroyHeadquarters()
+		s.restore(saved)
+		s.sleep(30 * time.Second)
 		s.converge()
 	})
 }

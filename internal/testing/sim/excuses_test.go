@@ -59,6 +59,7 @@ var (
 	onlyInBackup      = newExcuse("guarantee 2: a tag that only the lost headquarters had is unpublished, and not checked")
 	budgetsApplied    = newExcuse("guarantee 2: the budgets are applied again after a restore")
 	policiesConfirmed = newExcuse("guarantee 2: after a restore, a person confirms that a promoted repository had no policy")
+	undecidedTag      = newExcuse("guarantee 3: if the groups differ at a restore, headquarters shows the backup's image")
 	backAfterLoss     = newExcuse("guarantee 3: a lone city with a fallback parent loses its data, and may go back")
 	bytesAfterLoss    = newExcuse("guarantee 5: a fault lets the blobs that a group lacks cross its link again")
 	forgottenCity     = newExcuse("guarantee 8: a province that has lost its data is synced without what only a city needs")

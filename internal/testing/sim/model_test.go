@@ -41,6 +41,8 @@ type ref struct {
 	restored bool
 	// onlyAtHeadquarters is set if headquarters was lost while no other group got the tag. Only the backup knows it then.
 	onlyAtHeadquarters bool
+	// undecided is set if headquarters was lost after a rollout had left the groups with different images.
+	undecided bool
 
 	// reached is the index of the earliest value that each site may still show.
 	reached map[*site]int
@@ -161,6 +163,7 @@ func (t *site) mustShow(f *ref) bool {
 	case !g.demands(f.repo):
 	case s.excused(demandChanges, g.wavers && isSecret(f.repo)):
 	case s.excused(onlyInBackup, f.onlyAtHeadquarters):
+	case s.excused(undecidedTag, f.undecided && g.parent == nil):
 	case s.excused(expiredTag, t.mayLack(f)):
 	case s.excused(trimmedTag, t.shows(f) == "" && t.mayLeaveOut(f)):
 	case t.strays(f):

@@ -69,6 +69,24 @@ func (s *sim) loseHeadquarters(r *rand.Rand, saved backup) {
 	s.converge()
 }
 
+// isHalfway reports whether a rollout has ended without giving its image to all groups, and they still differ. s.mu is held.
+func (s *sim) isHalfway(f *ref) bool {
+	endedHalfway := func(x *rollout) bool {
+		return x.state.GetPhase() == catalog.RolloutAborted || x.resumed && len(x.failedGroups()) > 0
+	}
+	differs := func(g *group) bool { return f.last(g) != f.last(s.hq()) }
+	return slices.ContainsFunc(f.rollouts, endedHalfway) && slices.ContainsFunc(s.groups, differs)
+}
+
+// awaitsDecision reports whether a site rightly asks a person which image a tag should have after a restore.
+func (s *sim) awaitsDecision(m *adminv1.TreeMember) bool {
+	if m.GetTrouble().GetExactCause() != "newer-than-backup" {
+		return false
+	}
+	isUndecided := func(f *ref) bool { return f.undecided }
+	return s.excused(undecidedTag, s.is(func() bool { return slices.ContainsFunc(s.allRefs(), isUndecided) }))
+}
+
 // confirmPolicies lets the pushes continue that wait since their repository had a promotion, and perhaps a policy.
 func (s *sim) confirmPolicies() {
 	var held []string
@@ -117,7 +135,7 @@ func (s *sim) destroyHeadquarters() {
 			g.traffic.allowed += overheadPerImage * int64(len(s.images))
 		}
 		for _, f := range s.refs {
-			f.restored = true
+			f.restored, f.undecided = true, s.isHalfway(f)
 			f.changes++
 			f.onlyAtHeadquarters = !slices.ContainsFunc(hq.children, func(g *group) bool { return g.demands(f.repo) })
 			for _, t := range withRegistry(hq.sites) {
