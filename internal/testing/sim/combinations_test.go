@@ -57,10 +57,14 @@ func TestOtherEpochIsNotSynced(t *testing.T) {
 		defer s.disturb(s.hq())()
 		s.destroyHeadquarters()
 		s.restore(saved)
-		s.sleep(time.Minute)
 		p.build()
-		if s.reportedSynced(city.sites...) == nil {
-			s.fail("explained: the city is synced without the last push")
+		for range 60 {
+			for _, g := range []*group{province, city} {
+				if s.reportedSynced(g.sites...) == nil {
+					s.fail("explained: %s is synced without the last push", g.path)
+				}
+			}
+			s.sleep(time.Second)
 		}
 	})
 }

@@ -114,8 +114,11 @@ func (s *sim) versionsAfter(f *ref) []*ref {
 	})
 }
 
-// knowsLive reports whether a tag is live, and the site has heard of its promotion. s.mu is held.
-func (t *site) knowsLive(f *ref) bool { return t.s.isLive(f, t.group) && t.knowsRevision(f.liveFrom) }
+// knowsLive reports whether a tag that the site has shown is live, and the site has heard of its promotion. s.mu is held.
+func (t *site) knowsLive(f *ref) bool {
+	onlyPromoted := f.ordered.IsZero() && !f.isVersion() // so the site can't have got it in another way
+	return t.s.isLive(f, t.group) && (onlyPromoted || t.knowsRevision(f.liveFrom))
+}
 
 // lastShown returns the last image that the site has shown under a tag, even if the tag is gone. s.mu is held.
 func (t *site) lastShown(f *ref) string {
