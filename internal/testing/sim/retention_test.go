@@ -232,6 +232,10 @@ func (s *sim) holdsEnded() error {
 			if !isHold || img == nil {
 				continue
 			}
+			isForgotten := slices.ContainsFunc(t.registryUsers(), func(user *site) bool { return user.forgot })
+			if s.excused(strayTag, isForgotten && t.hasDropped(img.repo)) {
+				continue
+			}
 			if pin := s.refs[img.pinName()]; pin == nil || pin.last(s.hq()) == "" {
 				return fmt.Errorf("%s holds %s@%s as %s", t.name, img.repo, short(digest), name)
 			}
