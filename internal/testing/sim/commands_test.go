@@ -33,7 +33,8 @@ func (g *group) pathImpairedSince(since time.Time) bool {
 
 // isRefusal reports whether an agent has understood a command, and will not carry it out.
 func isRefusal(err error) bool {
-	return slices.Contains([]codes.Code{codes.FailedPrecondition, codes.InvalidArgument, codes.NotFound}, status.Code(err))
+	refusals := []codes.Code{codes.FailedPrecondition, codes.InvalidArgument, codes.NotFound, codes.Aborted}
+	return slices.Contains(refusals, status.Code(err))
 }
 
 // checkError checks that a fault explains the error of a call to a group. err may be nil. s.mu is held.
