@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
@@ -173,6 +174,28 @@ func TestWipeWhileADeletionIsFrozen(t *testing.T) {
 			s.sleep(time.Second)
 			s.deliveredExceptAt(pin, at)
 		}
+	})
+}
+
+// TestWipeWhileARollbackIsFrozen: the rollback of a new tag leaves a record without referrers. The frozen tag still returns
+// with its signature.
+func TestWipeWhileARollbackIsFrozen(t *testing.T) {
+	scenario(t, func(s *sim) {
+		_, city, p := startChain(s, "app/web")
+		r, version, at := rand.New(rand.NewPCG(1, 1)), s.ref("app/web:1.0"), city.sites[0]
+		img := s.register(s.drawImage(r, version, 1<<10).sign())
+		s.publish(r, version, img)
+		release := p.promoteAs(img, "live")
+		s.converge()
+		s.sleep(time.Minute) // a sweep writes the marker
+		s.unpublish(version)
+		s.converge()
+		s.freeze(city, time.Hour, false)
+		release.rollBack()
+		s.sleep(time.Second)
+		at.lose("", true, 0)
+		s.until("the tag is back", func() error { return unless(at.shows(s.ref("app/web:live")) != "", "it is not") })
+		s.must(at.lacks(img))
 	})
 }
 

@@ -128,8 +128,8 @@ func (t *Table) DescribeHad(snap *catalog.Snapshot, record *catalogv1.Record, di
 
 // referrersIn returns the referrers of an image, and whether a record lists them.
 func referrersIn(record *catalogv1.Record, digest string) (referrers []*catalogv1.Descriptor, listed bool) {
-	if catalog.Tombstone(record) && catalog.Optional(record) {
-		return nil, false // the expiry has removed them
+	if catalog.Tombstone(record) && len(record.GetReferrers()) == 0 {
+		return nil, false // an expiry or the rollback of a new tag leaves only the image
 	}
 	for _, image := range catalog.Images(record) {
 		if image.Descriptor.GetDigest() == digest {
