@@ -181,6 +181,7 @@ func (t *site) checkSynced(isSettled func(*ref) bool) error {
 		case s.excused(reportOverlaps, !isSettled(f)):
 		case s.excused(lossUnnoticed, f.lost[t]):
 		case s.excused(frozenSynced, g.frozenSince(time.Now())):
+		case s.excused(freezeBypassed, t.missesThaw()):
 		case s.excused(trimmedTag, t.mayRemove(f)):
 		default:
 			return fmt.Errorf("it shows %s as %s, not %s", f, short(t.shows(f)), short(f.last(g)))

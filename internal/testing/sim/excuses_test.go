@@ -68,7 +68,7 @@ var (
 	leftoverImage     = newExcuse("guarantee 8: a purged image stays at a group that has dropped its repository")
 	newMachineAhead   = newExcuse("guarantee 9: a frozen agent that has lost its data puts an image that had not arrived yet")
 	gapUnnoticed      = newExcuse("guarantee 9: a soak counts the time until headquarters notices that the canary is unreachable")
-	freezeBypassed    = newExcuse("guarantee 9: a city that follows its fallback parent misses its province's freeze")
+	freezeBypassed    = newExcuse("guarantee 9: a city that follows its fallback parent misses its province's freeze or thaw")
 	runningWiped      = newExcuse("guarantee 11: a running image need not return after a fault has removed it")
 	lostImageKept     = newExcuse("guarantee 11: subscribe.keep counts an image that has just left the registry")
 )

@@ -142,6 +142,13 @@ func (g *group) frozenSince(since time.Time) bool {
 	return g != nil && (g.freezing || g.thawed.Add(aftermath).After(since) || g.parent.frozenSince(since))
 }
 
+// missesThaw reports whether the site still has the freeze of a province that it bypasses. s.mu is held.
+func (t *site) missesThaw() bool {
+	return t.group.mayFallBack() && t.group.parent.frozenSince(t.s.began) && t.knows(isFrozen)
+}
+
+func isFrozen(snap *catalog.Snapshot) bool { return len(snap.Freezes(time.Now())) > 0 }
+
 // frozenBy returns the groups whose freezes certainly apply to this one now. s.mu is held.
 func (g *group) frozenBy() (groups []*group) {
 	for ; g != nil; g = g.parent {
@@ -154,7 +161,6 @@ func (g *group) frozenBy() (groups []*group) {
 
 // knowsFreeze reports whether the site is frozen, and has heard of that. s.mu is held.
 func (t *site) knowsFreeze() bool {
-	isFrozen := func(snap *catalog.Snapshot) bool { return len(snap.Freezes(time.Now())) > 0 }
 	return len(t.group.frozenBy()) > 0 && t.knows(isFrozen)
 }
 

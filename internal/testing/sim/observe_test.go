@@ -72,6 +72,7 @@ func (s *sim) observe(snap *catalog.Snapshot) {
 	}
 	changed := slices.Collect(snap.Since(seen))
 	for _, rec := range changed {
+		s.allowRecord(rec)
 		s.observeRecord(rec)
 	}
 	s.observePurges(changed)

@@ -6,6 +6,10 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
 	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 )
@@ -14,6 +18,7 @@ import (
 const (
 	overheadPerSecond = 300
 	overheadPerImage  = 8 << 10
+	overheadPerRecord = 1 << 10 // besides the record: signatures, and the questions for manifests and receipts
 	overheadPerFault  = 32 << 10
 )
 
@@ -52,6 +57,15 @@ func (g *group) allowImage(img *image) {
 		if !a.blobs[digest] {
 			a.blobs[digest] = true
 			a.allowed += framed(content) * int64(1+a.faults)
+		}
+	}
+}
+
+// allowRecord lets a new revision cross each link that gets its repository. s.mu is held.
+func (s *sim) allowRecord(rec *catalogv1.Record) {
+	for _, g := range s.groups {
+		if g.mayGet(rec.GetRepository()) {
+			g.traffic.allowed += overheadPerRecord + int64(proto.Size(rec))
 		}
 	}
 }
