@@ -152,7 +152,8 @@ func (d *delivery) putTag(ctx context.Context) error {
 // removeTag deletes the tag of a move, unless it changed since the move was planned.
 func (dr *Deliverer) removeTag(ctx context.Context, m *move) error {
 	// Put the hold before the tag goes, so that the registry does not collect what an undo needs.
-	if dr.Env.Believed().Before(dr.Desired.UndoUntil(m.wanted)) && !dr.Desired.Catalog().Purged(m.ref.Repository, m.observed) {
+	isPurged := catalog.Purges(m.wanted, m.observed) || dr.Desired.Catalog().Purged(m.ref.Repository, m.observed)
+	if dr.Env.Believed().Before(dr.Desired.UndoUntil(m.wanted)) && !isPurged {
 		if err := dr.holdForUndo(ctx, m); err != nil {
 			return err
 		}

@@ -205,7 +205,12 @@ func (r *Registry) holdPrivately(ctx context.Context, repo, digest string) (part
 	if err := r.BeginHold(location, repo, digest); err != nil {
 		return parts, err
 	}
-	if parts, err = r.copyImage(ctx, repo, location, digest); err != nil {
+	parts, err = r.copyImage(ctx, repo, location, digest)
+	// A purge may have ended the hold meanwhile. Only the store leads to what was copied after that.
+	if err := r.BeginHold(location, repo, digest); err != nil {
+		return parts, err
+	}
+	if err != nil {
 		return parts, fmt.Errorf("hold %s@%s: %w", repo, digest, err)
 	}
 	m, err := r.reader(repo)(ctx, digest)

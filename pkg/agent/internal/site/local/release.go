@@ -109,6 +109,9 @@ func (r *Releaser) list(ctx context.Context) error {
 func (r *Releaser) deleteUnheld(ctx context.Context, digest string) error {
 	const repo = registry.HeldRepository
 	parts, err := r.partsOf(ctx, repo, digest)
+	if errors.Is(err, registry.ErrNotFound) {
+		parts.manifests, err = r.remainsOf(ctx, repo, digest)
+	}
 	if err != nil {
 		return err
 	}
@@ -138,4 +141,27 @@ func (r *Releaser) deleteUnheld(ctx context.Context, digest string) error {
 		unheld = append(unheld, b.GetDigest())
 	}
 	return r.Store.ForgetAll(r.Store.Name(repo), unheld...)
+}
+
+// remainsOf lists the manifests that are left of an incomplete image, children before parents.
+func (r *Releaser) remainsOf(ctx context.Context, repo, digest string) (remains []string, _ error) {
+	listed := []string{digest}
+	for i := 0; i < min(len(listed), registry.MaxClosureManifests); i++ {
+		m, err := r.reader(repo)(ctx, listed[i])
+		if errors.Is(err, registry.ErrNotFound) {
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		remains = append(remains, listed[i])
+		parsed, _ := registry.ParseManifest(m) // an invalid one has no children
+		for _, child := range parsed.Children {
+			if !slices.Contains(listed, child.GetDigest()) {
+				listed = append(listed, child.GetDigest())
+			}
+		}
+	}
+	slices.Reverse(remains)
+	return remains, nil
 }

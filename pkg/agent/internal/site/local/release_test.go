@@ -62,5 +62,19 @@ func TestReleaser(t *testing.T) {
 		if lists != 2 {
 			t.Errorf("the tags were listed %d times, want 2", lists)
 		}
+
+		// An index goes too if it has lost a part, as when a purge runs while it is copied.
+		other := registrytest.NewImage(2)
+		index := registrytest.NewIndex(img.Manifest, other.Manifest)
+		registrytest.Push(t, client, held, digest, img)
+		registrytest.Push(t, client, held, other.Manifest.Digest, other)
+		must(r.TagHold(t.Context(), held, "app/index", index.Digest, index))
+		must(client.DeleteManifest(t.Context(), held, digest))
+		must(releaser.Release(t.Context(), "app/index", index.Digest))
+		for _, left := range []string{index.Digest, other.Manifest.Digest} {
+			if _, err := client.Resolve(t.Context(), held, left); !errors.Is(err, registry.ErrNotFound) {
+				t.Errorf("%s after the release of its incomplete index: %v", left, err)
+			}
+		}
 	})
 }
