@@ -192,7 +192,7 @@ func (s *site) waitProblemMetrics(want ...string) {
 func (s *site) waitForProblem(cause string) (found view.Problem) {
 	s.t.Helper()
 	eventually(s.t, "there is the problem "+cause, func() error {
-		all := s.agent.overview.Problems()
+		all := s.agent.listedProblems()
 		i := slices.IndexFunc(all, func(p view.Problem) bool { return p.Cause == cause })
 		if i < 0 {
 			return fmt.Errorf("the problems are %+v", all)
@@ -530,4 +530,10 @@ func (s *site) waitSharing(member string, with ...string) {
 func (s *site) waitLacksSpace(ref, lacks string) {
 	s.t.Helper()
 	s.waitRefStatus(ref, "c", inState("failed", "is full, and the image needs "+lacks))
+}
+
+// listedProblems returns the problems of sites and rollouts as documents.
+func (a *Agent) listedProblems() []view.Problem {
+	rollouts := view.RolloutsOf(&adminv1.RolloutsResponse{Rollouts: a.Node.Catalog().Rollouts()})
+	return view.ProblemsOf(view.TreeOf(a.overview.Tree("")), rollouts, view.Conflicts{}, view.Deletions{})
 }

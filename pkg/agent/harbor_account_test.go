@@ -28,7 +28,7 @@ func testHarborAccountExpires(t *testing.T) {
 	}
 	h.SetAccount(false, time.Now().AddDate(0, 0, 10))
 	time.Sleep(2 * time.Minute)
-	must(t, checkContains(fmt.Sprint(m.overview.Problems()), "account-expires", "expires in 9d"))
+	must(t, checkContains(fmt.Sprint(m.listedProblems()), "account-expires", "expires in 9d"))
 	h.SetAccount(false, time.Now().Add(-time.Hour))
 	c := m.doctor.CheckRights(t.Context())[0]
 	if !strings.Contains(c.Fix, "robot$fanout has expired") || !strings.Contains(c.Fix, "fanoutctl harbor setup --url") {

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
@@ -45,7 +46,7 @@ func (a *Agent) buildAdmin() (err error) {
 		Explainer: a.explainer, Faults: a.faults, Fetcher: a.sites.Fetcher, Spool: a.Store.Spool(), Disk: a.space,
 		Registry: a.registry, Checks: a.Checks, Sharing: a.sharing, Webhooks: a.webhooks, Publisher: a.publisher,
 		Missing: a.missing, Existing: &a.history.Existing, ImageSaving: a.deltas.ImageSaving, Pull: a.pullState,
-		Guard: a.harborGuard, Boot: a.loader, Notify: a.notify,
+		Guard: a.harborGuard, Notify: a.notify, Conditions: func() problem.Report { return a.health.Conditions() },
 	}
 	a.expiry = &expiry.Collector{
 		Config: a.Config, Node: a.member, Refs: a.refs, Registry: a.registry, Store: a.Store, Names: a.Names,

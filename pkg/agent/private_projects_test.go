@@ -48,7 +48,7 @@ func testPrivateProjectsAreNamed(t *testing.T) {
 		t.Helper()
 		within(t, 10*time.Minute, "the problem has "+projects, func() error {
 			var got view.Problem
-			for _, p := range hq.agent.overview.Problems() {
+			for _, p := range hq.agent.listedProblems() {
 				if p.Cause == "private-open" {
 					got = p
 				}

@@ -26,7 +26,7 @@ func testExisting(t *testing.T) {
 	m.waitOldImages("app/api:1", "app/web:1", "tools/lint:1")
 	shown := func() uint64 { return m.overview.Tree("").GetGroups()[0].GetMembers()[0].GetExistingImages() }
 	until(t, "the tree has the count", func() bool { return shown() == 3 })
-	must(t, checkContains(fmt.Sprint(m.overview.Problems()), "existing-images:hq:hq-a"))
+	must(t, checkContains(fmt.Sprint(m.listedProblems()), "existing-images:hq:hq-a"))
 	if since := m.overview.Tree("").GetGroups()[0].GetMembers()[0].GetExistingSince(); !since.IsValid() {
 		t.Error("the tree does not say since when they wait")
 	}

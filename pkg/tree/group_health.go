@@ -9,6 +9,7 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree/internal/health"
@@ -100,7 +101,10 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 	}
 	// What concerns the whole group is reported here alone, so no site's reason hides it: sites have lines of
 	// their own.
-	own := func(state, reason string) {
+	own := func(cause, state, reason string) {
+		if states.Site(state) == states.Degraded {
+			h.Troubles = append(h.Troubles, &treev1.Trouble{Cause: cause, Summary: message.Shorten(reason)})
+		}
 		if worse := states.Site(state).Worse(states.OfSite(h)); worse || states.Site(state).Worse(states.SiteUnknown) {
 			h.Reason = reason
 			if worse {
@@ -108,12 +112,13 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 			}
 		}
 	}
-	own(l.attach.status())
+	state, reason := l.attach.status()
+	own(l.attach.cause(), state, reason)
 	if why := n.Withheld(); why != "" {
-		own(string(states.Degraded), why)
+		own(cause.Withheld, string(states.Degraded), why)
 	}
 	if split := l.roster.Load().GetSplit(); split != "" {
-		own(string(states.Degraded), split)
+		own(cause.StateDiffers, string(states.Degraded), split)
 	}
 	if h.Reason == "" {
 		h.Reason = l.redundancyWarning()

@@ -10,14 +10,16 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/tree/internal/health"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 	"github.com/fanout-io/fanout/pkg/tree/internal/notify"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 // attachClient keeps the group's stream to its parent's root. Its only lasting state is the catalog: it may
@@ -136,6 +138,17 @@ func (a *attachClient) status() (state, reason string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.state, a.reason
+}
+
+// cause returns why the link is degraded, if it is.
+func (a *attachClient) cause() string {
+	switch parent, foreignEpoch := a.currentOffer(); {
+	case parent == "":
+		return cause.NoParent
+	case foreignEpoch != "":
+		return cause.Foreign
+	}
+	return string(states.Degraded)
 }
 
 func (a *attachClient) set(change func()) {

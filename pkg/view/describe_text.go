@@ -8,10 +8,12 @@ import (
 	"slices"
 	"strings"
 
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // described writes lines with a name and a value, and sections with a heading.
@@ -259,7 +261,7 @@ func (d Describe) writeSite(b *described) {
 	b.line("Role", role)
 	b.writeState(m.State, strings.Join(m.remarks(d.AsOf), "; "), m.Revision, m.Lag, m.LagSeconds)
 	fixes := nonEmpty(m.Mend)
-	for _, p := range m.facts().Problems(g.Group, d.AsOf) {
+	for _, p := range problem.OfSite(m.facts(), g.Group, d.AsOf) {
 		if fix := p.Fix.GetText(); fix != "" && !slices.Contains(fixes, fix) {
 			fixes = append(fixes, fix)
 		}

@@ -24,15 +24,16 @@ type Expiry struct {
 	LifetimeSeconds int64 `json:"lifetimeSeconds,omitempty"`
 }
 
-func expiriesOf(list []*treev1.Expiry) Expiries {
-	of := func(kind notice.Kind) Expiry {
-		for _, e := range list {
-			if notice.Kind(e.GetKind()) == kind && e.GetNotAfter().IsValid() {
-				return Expiry{e.GetNotAfter().AsTime(), e.GetLifetimeSeconds()}
-			}
+func (e *Expiries) byKind() map[notice.Kind]*Expiry {
+	return map[notice.Kind]*Expiry{notice.Fabric: &e.Fabric, notice.HTTP: &e.HTTP, notice.Registry: &e.Registry,
+		notice.Account: &e.Account, notice.Authority: &e.Authority, notice.SigningKey: &e.SigningKey}
+}
+
+func expiriesOf(list []*treev1.Expiry) (all Expiries) {
+	for _, e := range list {
+		if field := all.byKind()[notice.Kind(e.GetKind())]; field != nil && e.GetNotAfter().IsValid() {
+			*field = Expiry{e.GetNotAfter().AsTime(), e.GetLifetimeSeconds()}
 		}
-		return Expiry{}
 	}
-	return Expiries{Fabric: of(notice.Fabric), HTTP: of(notice.HTTP), Registry: of(notice.Registry),
-		Account: of(notice.Account), Authority: of(notice.Authority), SigningKey: of(notice.SigningKey)}
+	return all
 }

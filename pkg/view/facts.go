@@ -3,19 +3,28 @@ package view
 import (
 	"cmp"
 	"strings"
+	"time"
 
-	"github.com/fanout-io/fanout/internal/names/states"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
 	"github.com/fanout-io/fanout/internal/rules/problem"
-	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// factsOf returns what the rules for problems need of some documents.
+// The rules for problems read the agent's answers. A document may come from a file, so this file turns the fields that the
+// rules need back into messages.
+
 func factsOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletions) problem.Facts {
-	f := problem.Facts{Now: t.AsOf, NoRoot: t.NoRoot, CutOff: (*problem.CutOff)(t.CutOff), AccessOpenSince: t.AccessOpenSince}
+	f := problem.Facts{
+		Tree: &adminv1.TreeResponse{AsOf: timestamp(t.AsOf), NoRoot: t.NoRoot, AccessOpenSince: timestamp(t.AccessOpenSince)},
+	}
+	if c := t.CutOff; c != nil {
+		f.Tree.CutOff = &treev1.CutOff{Group: c.Group, Since: timestamp(c.Since)}
+	}
 	for _, at := range t.arrange() {
-		g := at.group.facts()
-		g.Top = at.depth == 0
-		f.Groups = append(f.Groups, g)
+		f.Tree.Groups = append(f.Tree.Groups, at.group.facts())
 	}
 	for _, r := range rollouts.Rollouts {
 		f.Rollouts = append(f.Rollouts, r.facts())
@@ -33,9 +42,8 @@ func factsOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletions
 
 func (r RolloutSummary) facts() problem.Rollout {
 	f := problem.Rollout{
-		ID: r.ID, Title: r.title(), Wave: r.place(), Phase: r.Phase, Reason: r.Reason, Since: cmp.Or(r.Since, r.Started),
-		Ended: r.Ended != nil, Paused: r.Phase == catalog.RolloutPaused, LeftBehind: r.LeftBehind,
-		AwaitsApproval: r.Phase == catalog.RolloutAwaitingApproval, AwaitsCanary: len(r.Awaited) > 0,
+		ID: r.ID, Title: r.title(), Wave: r.place(), Phase: r.Phase, Reason: r.Sentences.Reason.Message(r.Reason),
+		Since: cmp.Or(r.Since, r.Started), Ended: r.Ended != nil, Awaited: r.Awaited, LeftBehind: r.LeftBehind,
 		StillRunning: r.StillRunning, MayStillRun: r.MayStillRun, UnknownHealth: r.unknownHealth,
 	}
 	for _, x := range r.Refs {
@@ -45,50 +53,80 @@ func (r RolloutSummary) facts() problem.Rollout {
 	return f
 }
 
-func (g Group) facts() problem.Group {
-	f := problem.Group{
-		Path: g.Group, Parent: g.Parent, Answers: g.Answers, State: states.Site(g.State), LagSeconds: g.LagSeconds,
-		Reason: g.Sentences.Reason.Message(g.Reason), LastContact: g.LastContact, DetachedSince: g.DetachedSince,
+func (g Group) facts() *adminv1.TreeGroup {
+	f := &adminv1.TreeGroup{
+		Group: g.Group, Parent: g.Parent, Answers: g.Answers, State: g.State, LagSeconds: g.LagSeconds, Reason: g.Reason,
+		LastContact: timestamp(g.LastContact), DetachedSince: timestamp(g.DetachedSince), Troubles: conditionsOf(g.Causes),
 		OpenProjects: g.OpenProjects, NoFallback: g.NoFallback,
 		IgnoredLogins: g.IgnoredLogins, UnlistedProjects: g.UnlistedProjects, MissedImages: g.MissedImages, OnDemand: g.OnDemand,
 	}
 	for _, m := range g.Members {
-		f.Sites = append(f.Sites, m.facts())
+		site := m.facts()
+		for _, r := range g.Robots {
+			if r.Site == m.Site {
+				site.Robots = append(site.Robots,
+					&treev1.RobotDifference{Account: r.Account, State: string(r.State), Project: r.Project, ByHand: r.ByHand})
+			}
+		}
+		f.Members = append(f.Members, site)
 	}
 	for _, p := range g.MixedProjects {
-		f.MixedProjects = append(f.MixedProjects, problem.MixedProject(p))
+		f.MixedProjects = append(f.MixedProjects, &adminv1.MixedProject{Project: p.Project, PrivateAt: p.PrivateAt, PublicAt: p.PublicAt})
 	}
-	for _, r := range g.Robots {
-		f.Robots = append(f.Robots, problem.Robot(r))
-	}
-	for _, lost := range g.LostTags {
-		f.LostTags = append(f.LostTags, problem.LostTags(lost))
+	for _, x := range g.LostTags {
+		f.LostTags = append(f.LostTags, &adminv1.LostTags{Site: x.Site, Count: x.Count, KeptAt: x.KeptAt, Since: timestamp(x.Since)})
 	}
 	return f
 }
 
-func (m Member) facts() problem.Site {
-	f := problem.Site{
-		Name: m.Site, State: states.Site(m.State), LagSeconds: m.LagSeconds,
-		Reason: problem.Reason{Cause: cmp.Or(m.ExactCause, m.Cause), Since: cmp.Or(m.CauseSince, m.Since),
-			Summary: m.Sentences.Reason.Message(m.Reason), Fix: m.Sentences.Mend.Message(m.Mend)},
-		ChangesTags: m.changesTags, Embedded: m.RegistryType == "embedded", FaultySettings: m.Faults != "",
-		RegistryOpen: m.RegistryOpen, RegistryOpenSince: m.RegistryOpenSince,
-		ExistingImages: m.ExistingImages > 0, ExistingSince: m.ExistingSince,
-		Disk: (*problem.Disk)(m.Disk), RegistryDisk: (*problem.Disk)(m.RegistryDisk),
-		Certificate: problem.Expiry(m.Expiries.Fabric), CertificateRenews: m.CertificateRenews,
-		HTTPCertificate: problem.Expiry(m.Expiries.HTTP), RegistryCertificate: problem.Expiry(m.Expiries.Registry),
-		Account: problem.Expiry(m.Expiries.Account), Authority: problem.Expiry(m.Expiries.Authority),
-		SigningKey: problem.Expiry(m.Expiries.SigningKey), Safekeeping: problem.Safekeeping(m.Safekeeping),
+func (m Member) facts() *adminv1.TreeMember {
+	f := &adminv1.TreeMember{
+		Site: m.Site, State: m.State, Since: timestamp(m.Since), LagSeconds: m.LagSeconds,
+		Reason: m.Reason, ReasonSentence: m.Sentences.Reason.Message(m.Reason),
+		Trouble: &treev1.Trouble{Cause: m.Cause, ExactCause: m.ExactCause, Since: timestamp(m.CauseSince),
+			Mend: m.Mend, MendSentence: m.Sentences.Mend.Message(m.Mend)},
+		OtherTroubles: conditionsOf(m.OtherCauses), RegistryType: m.RegistryType, Faults: nonEmpty(m.Faults),
+		RegistryOpen: m.RegistryOpen, RegistryOpenSince: timestamp(m.RegistryOpenSince),
+		ExistingImages: m.ExistingImages, ExistingSince: timestamp(m.ExistingSince),
+		Disk: m.Disk.facts(), RegistryDisk: m.RegistryDisk.facts(),
+		CertificateExpires: timestamp(m.CertificateExpires), CertificateRenews: m.CertificateRenews,
 	}
-	if m.CertificateExpires != nil { // older agents report only this
-		f.Certificate.NotAfter = *m.CertificateExpires
+	for kind, e := range m.Expiries.byKind() {
+		f.Expiries = append(f.Expiries,
+			&treev1.Expiry{Kind: string(kind), NotAfter: timestamp(&e.NotAfter), LifetimeSeconds: e.LifetimeSeconds})
 	}
-	if m.OtherCauses != nil {
-		for _, c := range *m.OtherCauses {
-			f.Others = append(f.Others, problem.Reason{Cause: c.Cause, Since: c.Since,
-				Summary: c.Sentences.Summary.Message(c.Summary), Fix: c.Sentences.Fix.Message(c.Fix)})
-		}
+	if s := m.Safekeeping; s.Reported {
+		f.Safekeeping = &treev1.Safekeeping{LastBackup: timestamp(&s.LastBackup), HasRootKey: s.HasRootKey}
+	}
+	if m.TakenOverRepositories != nil {
+		f.Shadow = &treev1.Shadow{Repositories: *m.TakenOverRepositories}
+	} else if m.Mode != "" {
+		f.Shadow = &treev1.Shadow{TakenOver: nonEmpty(m.TakenOver)}
 	}
 	return f
+}
+
+func conditionsOf(causes *[]OtherCause) (all []*treev1.Trouble) {
+	if causes == nil {
+		return nil
+	}
+	for _, c := range *causes {
+		all = append(all, &treev1.Trouble{Cause: c.Cause, Since: timestamp(c.Since), Summary: c.Summary, Mend: c.Fix,
+			SummarySentence: c.Sentences.Summary.Message(c.Summary), MendSentence: c.Sentences.Fix.Message(c.Fix)})
+	}
+	return all
+}
+
+func (d *Disk) facts() *treev1.Disk {
+	if d == nil {
+		return nil
+	}
+	return &treev1.Disk{Free: d.Free, Total: d.Total, LowSince: timestamp(&d.LowSince)}
+}
+
+func timestamp(t *time.Time) *timestamppb.Timestamp {
+	if t == nil || t.IsZero() {
+		return nil
+	}
+	return timestamppb.New(*t)
 }

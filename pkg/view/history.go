@@ -14,7 +14,7 @@ import (
 )
 
 // NotRecorded is the cause of an episode in which the recording group itself was down. Nothing is known of that time.
-const NotRecorded = "not-recorded"
+const NotRecorded = cause.NotRecorded
 
 // History has the problems of some time. No command prints it: see HistoryCursor.
 type History struct {

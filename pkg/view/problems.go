@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
-	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/rules/problem"
 )
 
@@ -37,6 +36,9 @@ type Problem struct {
 	Sentences Sentences `json:"sentences,omitzero"`
 }
 
+// concernsOnlyAffected reports whether a problem has no subject but the groups that it affects.
+func (p Problem) concernsOnlyAffected() bool { return p.Subject == (Subject{}) && len(p.Affected) > 0 }
+
 // Subject is what has a problem: a group, a site of a group, a ref or a rollout. If it is empty, it is the whole fabric.
 type Subject struct {
 	Group   string `json:"group,omitempty"`
@@ -66,7 +68,7 @@ func ProblemsOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deleti
 		all = append(all, Problem{
 			ID: p.ID(), Cause: p.Cause, Args: p.Args, Severity: Severity(p.Severity), Subject: Subject(p.Subject),
 			State: p.State, Since: p.Since, Summary: summary, Fix: fix, Command: p.Command, Affected: p.Affected,
-			Manual:    "docs/reference/causes.md#" + p.Cause,
+			Manual:    p.Manual(),
 			Sentences: Sentences{Summary: sentenceOf(summary, p.Summary), Fix: sentenceOf(fix, p.Fix)},
 		})
 	}
@@ -80,8 +82,7 @@ func (t Tree) Problems() []Problem { return ProblemsOf(t, Rollouts{}, Conflicts{
 func OutagesOf(problems []Problem) map[string]Problem {
 	outages := map[string]Problem{}
 	for _, p := range problems {
-		isOutage := p.State != "" && states.Site(p.State).Silent() && p.Cause != cause.Unheard
-		if !isOutage {
+		if !problem.IsOutage(p.Cause, p.State) {
 			continue
 		}
 		for _, group := range p.Affected {
@@ -94,7 +95,7 @@ func OutagesOf(problems []Problem) map[string]Problem {
 // redirectFixes gives the sites in and behind a group that is down the fix of that group, since their own agents may well
 // run.
 func (t *Tree) redirectFixes() {
-	if !slices.ContainsFunc(t.Groups, func(g Group) bool { return g.facts().IsDown() }) {
+	if !slices.ContainsFunc(t.Groups, func(g Group) bool { return problem.IsDown(g.facts()) }) {
 		return
 	}
 	problems := t.Problems()
@@ -106,7 +107,7 @@ func (t *Tree) redirectFixes() {
 	}
 	for _, g := range t.Groups {
 		for i, m := range g.Members {
-			if p := outages[g.Group]; p.Fix != "" && m.facts().IsOnlySilent() {
+			if p := outages[g.Group]; p.Fix != "" && problem.IsOnlySilent(m.facts()) {
 				g.Members[i].Mend, g.Members[i].Sentences.Mend = p.Fix, p.Sentences.Fix
 			}
 		}

@@ -4,24 +4,26 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/fanout-io/fanout/internal/text/phrase"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
 // The states of a purge at a site.
 const (
 	// Purged means that nothing is left of the image.
-	Purged = "purged"
+	Purged = states.Purged
 	// PurgeAwaitsGC means that the image is deleted, and that the registry may still have its layers.
-	PurgeAwaitsGC = "awaiting-gc"
+	PurgeAwaitsGC = states.PurgeAwaitsGC
 	// PurgeWaits means that the site has not removed the image yet.
-	PurgeWaits = "waiting"
+	PurgeWaits = states.PurgeWaits
 	// PurgeKept means that the image or a part of it stays, since another record of the repository has it.
-	PurgeKept = "kept"
+	PurgeKept = states.PurgeKept
 	// PurgeRefused means that the image stays until a person acts.
-	PurgeRefused = "refused"
+	PurgeRefused = states.PurgeRefused
 	// PurgeTooOld means that the site only deletes the tag, since an agent must be upgraded.
-	PurgeTooOld = "too-old"
+	PurgeTooOld = states.PurgeTooOld
 )
 
 // maxSameImage bounds the refs that a warning names.

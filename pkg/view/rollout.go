@@ -233,12 +233,6 @@ func summaryOf(r *catalogv1.Rollout) RolloutSummary {
 	if i := int(r.GetWave()); i < len(r.GetWaves()) {
 		s.Wave = r.GetWaves()[i].GetName()
 	}
-	for _, step := range slices.Backward(r.GetSteps()) {
-		if step.GetPhase() != r.GetPhase() {
-			break
-		}
-		s.Since = moment(step.GetAt())
-	}
 	for _, it := range r.GetItems() {
 		ref := refOf(it)
 		if ref.SupersededBy != "" && catalog.Ended(r) {
@@ -250,16 +244,9 @@ func summaryOf(r *catalogv1.Rollout) RolloutSummary {
 	for _, it := range r.GetUnchanged() {
 		s.Unchanged = append(s.Unchanged, refOf(it))
 	}
-	for _, g := range r.GetGroups() {
-		if g.GetAwaited() && r.GetPhase() != catalog.RolloutPaused {
-			s.Awaited = append(s.Awaited, g.GetGroup())
-		}
-		if catalog.LeftBehind(r, g) {
-			s.LeftBehind = append(s.LeftBehind, g.GetGroup())
-		}
-	}
-	s.addStillRunning(r)
-	s.addUnknownHealth(r)
+	facts := problem.RolloutOf(r)
+	s.Since, s.Awaited, s.LeftBehind = facts.Since, facts.Awaited, facts.LeftBehind
+	s.StillRunning, s.MayStillRun, s.unknownHealth = facts.StillRunning, facts.MayStillRun, facts.UnknownHealth
 	return s
 }
 

@@ -3,12 +3,12 @@ package view
 import (
 	"strings"
 
-	"github.com/fanout-io/fanout/internal/rules/problem"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
 	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/text/reasons"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // The texts here say "workloads", because "running" is a phase of rollouts, waves and groups.
@@ -17,33 +17,6 @@ const (
 	awaitsHealthText = "waits until the release is healthy"
 	soakStoppedText  = "the soak is stopped"
 )
-
-// addStillRunning lists the groups whose clusters have not left a release that was rolled back.
-func (s *RolloutSummary) addStillRunning(r *catalogv1.Rollout) {
-	if r.GetUndone() == nil {
-		return
-	}
-	for _, g := range r.GetGroups() {
-		switch g.GetRunning().GetState() {
-		case "", running.NotDeployed:
-		case running.Unknown:
-			s.MayStillRun = append(s.MayStillRun, g.GetGroup())
-		default:
-			s.StillRunning = append(s.StillRunning, g.GetGroup())
-		}
-	}
-}
-
-// addUnknownHealth lists the groups that hold up their wave because they do not report their health.
-func (s *RolloutSummary) addUnknownHealth(r *catalogv1.Rollout) {
-	for _, g := range r.GetGroups() {
-		holdsUpWave := g.GetPhase() == catalog.GroupRunning && running.AwaitsHealth(r, g)
-		if holdsUpWave && g.GetRunning().GetState() == running.Unknown {
-			s.unknownHealth = append(s.unknownHealth,
-				problem.UnknownHealth{Group: g.GetGroup(), Since: g.GetSince().AsTime(), Reason: reasons.Running(g.GetRunning())})
-		}
-	}
-}
 
 // failsIn reports whether a wave awaits health, and the release fails in one of its groups. That can begin after the wave.
 func (w RolloutWave) failsIn(g RolloutGroup) bool {

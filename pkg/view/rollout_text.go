@@ -10,11 +10,13 @@ import (
 
 	"github.com/cheggaaa/pb/v3"
 
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
 	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/plan"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 const (
@@ -542,20 +544,10 @@ func (r Rollout) Changes(old *Rollout) (lines []string) {
 }
 
 // title names a rollout by its first ref, and by the version that it brings there.
-func (r RolloutSummary) title() (text string) {
+func (r RolloutSummary) title() string {
 	all := slices.Concat(r.Refs, r.Unchanged)
-	if len(all) > 0 {
-		text = all[0].Ref
-		repository, tag, _ := strings.Cut(text, ":")
-		if _, version, _ := strings.Cut(all[0].Source, ":"); version != "" && version != tag && r.Release == nil {
-			text += " (" + strings.TrimPrefix(Clean(all[0].Source), repository+":") + ")"
-		}
+	if len(all) == 0 {
+		return r.Release.String()
 	}
-	if n := len(all); n > 1 {
-		text += fmt.Sprintf(" +%d", n-1)
-	}
-	if r.Release != nil {
-		text = r.Release.String() + ": " + text
-	}
-	return text
+	return problem.TitleOf(r.Release.String(), all[0].Ref, Clean(all[0].Source), len(all))
 }

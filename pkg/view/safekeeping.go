@@ -6,7 +6,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// safekeeping is the document of problem.Safekeeping.
+// safekeeping says how well a member of headquarters is prepared for the loss of its machine.
 type safekeeping struct {
 	Reported   bool      `json:"reported"`
 	LastBackup time.Time `json:"lastBackup,omitzero"`

@@ -111,10 +111,10 @@ func (t Tree) withSilentSites(about []string, alike []Problem) []string {
 		if !concerned[g.Group] {
 			continue
 		}
-		down, waits := g.facts().IsDown(), alike[0].Cause == cause.Unheard
+		down, waits := problem.IsDown(g.facts()), alike[0].Cause == cause.Unheard
 		replaced[g.Group] = down || waits
 		for _, m := range g.Members {
-			silent := down || waits && m.facts().IsAwaited()
+			silent := down || waits && problem.IsAwaited(m.facts())
 			if silent && !slices.Contains(about, m.Site) {
 				sites = append(sites, m.Site)
 			}
@@ -127,10 +127,10 @@ func (t Tree) withSilentSites(about []string, alike []Problem) []string {
 }
 
 func (d *Status) count(g Group) {
-	affectsAll := g.facts().HasOwnProblem()
+	affectsAll := problem.HasOwnProblem(g.facts())
 	for _, m := range g.Members {
 		d.Sites++
-		if m.facts().Healthy(d.AsOf) && !affectsAll {
+		if problem.SiteIsHealthy(m.facts(), d.AsOf) && !affectsAll {
 			d.HealthySites++
 		}
 		if m.BytesLeft > 0 && !m.Stale {
@@ -169,7 +169,7 @@ func (d Status) item(alike []Problem) statusItem {
 		}
 		return item
 	}
-	if first.Cause == cause.PrivateOpen || first.Cause == cause.LoginIgnored {
+	if first.concernsOnlyAffected() {
 		item.About, item.Summary = first.Affected, first.Summary+"; "+first.Fix
 		item.Command = d.command("tree") + " -o yaml"
 		return item
@@ -185,8 +185,7 @@ func (d Status) item(alike []Problem) statusItem {
 	if len(affected) > 0 {
 		item.Summary += "; this also affects " + phrase.List(affected, statusNames)
 	}
-	commandIsNotEnough := first.Args["end"] != "" || slices.Contains(shownWithFix, first.Cause)
-	if commandIsNotEnough {
+	if problem.KindOf(first.Cause).StatusHasFix {
 		item.Summary += "; " + first.Fix
 	}
 	if i := slices.IndexFunc(alike, func(p Problem) bool { return p.Args[problem.SettingArg] != "" }); i >= 0 {
@@ -197,13 +196,6 @@ func (d Status) item(alike []Problem) statusItem {
 	}
 	item.Command = cmp.Or(item.Command, d.command("tree")+" --unhealthy")
 	return item
-}
-
-// shownWithFix are the causes whose fix the status includes.
-var shownWithFix = []string{
-	cause.VisibilityDiffers, cause.TagsLost, cause.RootKeyOnline,
-	cause.RobotDiffers, cause.RobotNotVerified, cause.TooManyPublicProjects, cause.PullsMiss,
-	cause.DataLost, cause.FoundEmpty, cause.RestoreUnfinished, cause.Replaced, cause.PolicyLost, cause.NewerThanBackup,
 }
 
 // command returns a command for the groups that the status describes.

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/rules/problem"
 )
@@ -38,15 +37,18 @@ func (p Picture) Text(s Style) string {
 func (p Picture) todos() *todos {
 	var out todos
 	for _, x := range p.Problems() {
+		kind := problem.KindOf(x.Cause)
+		isNotice := kind.StatusHasFix && kind.Severity != problem.Error
+		needsSummary := x.Subject.Site == "" || isNotice // no row may show it
 		switch {
 		case x.State != "":
 			out.add(x.Subject.name(), x.Fix)
-		case x.Cause == cause.BackupMissing, x.Cause == cause.RootKeyOnline: // they do not concern delivery
-		case x.Cause == cause.PrivateOpen, x.Cause == cause.LoginIgnored:
+		case kind.NotInTree:
+		case x.concernsOnlyAffected():
 			for _, group := range x.Affected {
 				out.add(group, x.Summary+"; "+x.Fix)
 			}
-		case x.Subject.Site == "" && x.Fix != "", slices.Contains(withoutRow, x.Cause): // no row shows it
+		case needsSummary && x.Fix != "":
 			out.add(x.Subject.name(), x.Summary+"; "+x.Fix)
 		case x.Severity != SeverityDecision: // decisions have paragraphs of their own
 			out.add(x.Subject.name(), x.Fix)
@@ -61,9 +63,6 @@ func (p Picture) todos() *todos {
 	}
 	return &out
 }
-
-// withoutRow are the causes at a site that its row does not show.
-var withoutRow = []string{cause.TagsLost, cause.RobotDiffers, cause.RobotNotVerified}
 
 func (p Picture) table(s Style) string {
 	head := []string{"GROUP / SITE", "STATE", "REVISION", "LAG", "REFS LEFT", "BYTES LEFT", "RATE", "ETA"}
@@ -128,7 +127,7 @@ func (p Picture) rows() (rows [][]cell) {
 		rows = append(rows, p.groupRow(at))
 		well := foldedGroups{depth: at.depth + 1} // the hidden sites of a group that is shown
 		for _, m := range at.group.Members {
-			if p.Unhealthy && m.facts().Healthy(p.AsOf) {
+			if p.Unhealthy && problem.SiteIsHealthy(m.facts(), p.AsOf) {
 				well.site(m)
 			} else {
 				rows = append(rows, p.memberRow(at, m))
@@ -153,7 +152,7 @@ func subtree(all []placed, i int) int {
 }
 
 func (p Picture) allWell(all []placed) bool {
-	return !slices.ContainsFunc(all, func(x placed) bool { return !x.group.facts().Healthy(p.AsOf) })
+	return !slices.ContainsFunc(all, func(x placed) bool { return !problem.GroupIsHealthy(x.group.facts(), p.AsOf) })
 }
 
 // foldedGroups summarizes hidden groups, or hidden sites of a group.
@@ -313,23 +312,18 @@ func (a accepted) text() []string {
 
 // remarks returns what is shown beside the state of a site.
 func (m Member) remarks(now *time.Time) []string {
+	var warnings []string
 	reasons := nonEmpty(m.Reason)
-	if m.OtherCauses != nil {
-		for _, c := range *m.OtherCauses {
-			reasons = append(reasons, c.Summary)
+	for _, p := range problem.OfSite(m.facts(), "", now) {
+		switch summary := p.Summary.GetText(); {
+		case summary == m.Reason, p.Severity == problem.Decision: // decisions are below the table
+		case p.State == "":
+			warnings = append(warnings, summary)
+		default:
+			reasons = append(reasons, summary)
 		}
 	}
-	return slices.Concat(m.warnings(now), reasons, accepted{}.with(m).text())
-}
-
-// warnings returns problems that are not part of the site's state.
-func (m Member) warnings(now *time.Time) (out []string) {
-	for _, p := range m.facts().Problems("", now) {
-		if p.State == "" && p.Severity != problem.Decision { // decisions are below the table
-			out = append(out, p.Summary.GetText())
-		}
-	}
-	return out
+	return slices.Concat(warnings, reasons, accepted{}.with(m).text())
 }
 
 func disksText(m Member) string {

@@ -9,7 +9,6 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
-	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // Tree is the document of `tree`.
@@ -72,6 +71,8 @@ type Group struct {
 	IgnoredLogins []string `json:"ignoredLogins,omitempty"`
 	// UnlistedProjects are public at headquarters, but need a login, because there are too many.
 	UnlistedProjects []string `json:"unlistedProjects,omitempty"`
+	// Causes are the problems of the group as a whole, such as a foreign epoch.
+	Causes *[]OtherCause `json:"causes,omitempty"`
 	// Sentences are the texts above, for translations.
 	Sentences Sentences `json:"sentences,omitzero"`
 
@@ -147,7 +148,7 @@ type Member struct {
 	Safekeeping safekeeping `json:"safekeeping,omitzero"`
 	// CauseSince is when Cause began, which may be later than Since; absent if that is not known.
 	CauseSince *time.Time `json:"causeSince,omitempty"`
-	// OtherCauses are its further problems, such as other causes for which its registry refuses refs.
+	// OtherCauses are the further conditions that it reports.
 	OtherCauses *[]OtherCause `json:"otherCauses,omitempty"`
 	// Sentences are the texts above, for translations.
 	Sentences Sentences `json:"sentences,omitzero"`
@@ -205,7 +206,7 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 			OpenProjects: g.GetOpenProjects(), MixedProjects: mixedProjectsOf(g), LostTags: lostTagsOf(g),
 			Robots: robotsOf(g), IgnoredLogins: g.GetIgnoredLogins(), UnlistedProjects: g.GetUnlistedProjects(),
 			MissedImages: g.GetMissedImages(), OnDemand: g.GetOnDemand(),
-			NoFallback: g.GetNoFallback(),
+			NoFallback: g.GetNoFallback(), Causes: otherCausesOf(g.GetTroubles()),
 		}
 		if doc.Labels == nil {
 			doc.Labels = map[string]string{}
@@ -245,15 +246,6 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 	}
 	t.redirectFixes()
 	return t
-}
-
-// changesTags reports whether fanout may change the tags of a repository at the site. In shadow mode, that needs a
-// takeover. An older agent names only its rules, which may have any repository.
-func (m Member) changesTags(repository string) bool {
-	if m.TakenOverRepositories != nil {
-		return catalog.MatchPatterns(*m.TakenOverRepositories, nil, repository)
-	}
-	return m.Mode == "" || m.TakenOver != ""
 }
 
 func takenOverRepositoriesOf(m *adminv1.TreeMember) *[]string {

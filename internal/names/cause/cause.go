@@ -20,6 +20,11 @@ const (
 
 	Subscription = "subscription-waits"
 
+	// These concern a site as a whole.
+	NotMember            = "not-a-member"
+	ConfigurationDiffers = "configuration-differs"
+	StandbyNotReady      = "standby-not-ready"
+
 	// These follow the loss of a data directory or of headquarters.
 	DataLost          = "data-lost"
 	FoundEmpty        = "data-was-lost"

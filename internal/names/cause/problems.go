@@ -31,3 +31,6 @@ const (
 	TooManyPublicProjects      = "too-many-public-projects"
 	VisibilityDiffers          = "visibility-differs"
 )
+
+// NotRecorded is the cause of an episode in which the recording group itself was down.
+const NotRecorded = "not-recorded"

@@ -118,3 +118,13 @@ func (s Site) Worse(than Site) bool {
 
 // Silent reports whether there is no contact with the site now.
 func (s Site) Silent() bool { return s == Unreachable || s == SiteUnknown || s == "" }
+
+// The states of a purge at a site. Package view exports and describes them.
+const (
+	Purged        = "purged"
+	PurgeAwaitsGC = "awaiting-gc"
+	PurgeWaits    = "waiting"
+	PurgeKept     = "kept"
+	PurgeRefused  = "refused"
+	PurgeTooOld   = "too-old"
+)

@@ -14,16 +14,16 @@ const maxNamedProjects = 10
 
 // addOpenProjects adds one problem for all private projects that are open somewhere. It is only advice, since a tree that
 // follows the manual has it, and an upgrade must not change the exit code of status.
-func (l *list) addOpenProjects(f Facts) {
+func (l *list) addOpenProjects() {
 	var projects, groups []string
 	var byHand, bySettings *sentence.Sentence
-	for _, g := range f.Groups {
+	for _, g := range l.Tree.GetGroups() {
 		if len(g.OpenProjects) == 0 {
 			continue
 		}
-		projects, groups = append(projects, g.OpenProjects...), append(groups, g.Path)
-		hasEmbedded := slices.ContainsFunc(g.Sites, func(s Site) bool { return s.Embedded })
-		if grouppath.Parent(g.Path) == "" && !hasEmbedded { // no agent changes a project of headquarters
+		projects, groups = append(projects, g.OpenProjects...), append(groups, g.Group)
+		hasEmbedded := slices.ContainsFunc(g.Members, func(s *site) bool { return s.RegistryType == "embedded" })
+		if grouppath.Parent(g.Group) == "" && !hasEmbedded { // no agent changes a project of headquarters
 			byHand = sentence.New("fix-private-open-headquarters", "make %s private in each Harbor of headquarters",
 				sentence.List(g.OpenProjects, maxNamedProjects))
 			continue
@@ -37,7 +37,7 @@ func (l *list) addOpenProjects(f Facts) {
 	}
 	slices.Sort(projects)
 	named := phrase.List(slices.Compact(projects), maxNamedProjects)
-	p := Problem{Cause: cause.PrivateOpen, Severity: Advice, Affected: groups, Args: map[string]string{"projects": named},
+	p := Problem{Cause: cause.PrivateOpen, Affected: groups, Args: map[string]string{"projects": named},
 		Summary: sentence.Quote("private projects can be pulled without a login: " + named)}
 	p.Fix = sentence.Join(byHand, bySettings)
 	l.add(p)
@@ -45,11 +45,11 @@ func (l *list) addOpenProjects(f Facts) {
 
 // addIgnoredLogins adds one problem for all lists in pull.login that have no effect somewhere. The command apply warns of
 // them, too, but it does not know the groups that join later.
-func (l *list) addIgnoredLogins(f Facts) {
+func (l *list) addIgnoredLogins() {
 	var documents, groups []string
-	for _, g := range f.Groups {
+	for _, g := range l.Tree.GetGroups() {
 		if len(g.IgnoredLogins) > 0 {
-			documents, groups = append(documents, g.IgnoredLogins...), append(groups, g.Path)
+			documents, groups = append(documents, g.IgnoredLogins...), append(groups, g.Group)
 		}
 	}
 	if len(groups) == 0 {
@@ -57,19 +57,18 @@ func (l *list) addIgnoredLogins(f Facts) {
 	}
 	slices.Sort(documents)
 	named := sentence.List(slices.Compact(documents), maxNamedProjects)
-	l.add(Problem{Cause: cause.LoginIgnored, Severity: Advice, Affected: groups,
+	l.add(Problem{Cause: cause.LoginIgnored, Affected: groups,
 		Summary: sentence.New("login-ignored", "pull.login has no effect in these Group documents: %s", named),
 		Fix:     sentence.New("fix-login-ignored", "a group uses only its first list, so add the patterns to that one")})
 }
 
 // addUnlistedProjects adds a problem if headquarters has more public projects than the groups can learn.
-func (l *list) addUnlistedProjects(g Group) {
+func (l *list) addUnlistedProjects(g *group) {
 	if len(g.UnlistedProjects) == 0 {
 		return
 	}
-	l.add(Problem{Cause: cause.TooManyPublicProjects, Severity: Decision, Subject: Subject{Group: g.Path},
+	l.add(Problem{Cause: cause.TooManyPublicProjects, Subject: Subject{Group: g.Group},
 		Summary: sentence.New("too-many-public-projects", "Harbor has too many public projects, so these need a login at the sites: %s",
 			sentence.List(g.UnlistedProjects, maxNamedProjects)),
-		Fix:     sentence.New("fix-too-many-public-projects", "make unused projects private, or use pull.login instead of pull.private"),
-		Command: "fanoutctl tree -o yaml"})
+		Fix: sentence.New("fix-too-many-public-projects", "make unused projects private, or use pull.login instead of pull.private")})
 }

@@ -14,7 +14,7 @@ import (
 const maxDescribedProjects = 3
 
 // addMixedProjects adds one problem for all mixed projects of a group.
-func (l *list) addMixedProjects(g Group) {
+func (l *list) addMixedProjects(g *group) {
 	if len(g.MixedProjects) == 0 {
 		return
 	}
@@ -30,19 +30,18 @@ func (l *list) addMixedProjects(g Group) {
 	if len(g.MixedProjects) > len(described) {
 		summary = sentence.Join(summary, sentence.New("projects-differ", "%s projects differ in all", len(g.MixedProjects)))
 	}
-	p := Problem{Cause: cause.VisibilityDiffers, Severity: Decision, Subject: Subject{Group: g.Path},
-		Command: "fanoutctl tree -o yaml"}
+	p := Problem{Cause: cause.VisibilityDiffers, Subject: Subject{Group: g.Group}}
 	p.Summary = summary
 	p.Fix = sentence.New("fix-visibility-differs", "in Harbor, under the project's Configuration, %s", steps)
 	l.add(p)
 }
 
 // addLostTags adds a problem for each site of a group that has lost tags.
-func (l *list) addLostTags(g Group) {
+func (l *list) addLostTags(g *group) {
 	for _, lost := range g.LostTags {
 		others := strings.Join(lost.KeptAt, ", ")
-		p := Problem{Cause: cause.TagsLost, Severity: Decision, Subject: Subject{Group: g.Path, Site: lost.Site},
-			Since: lost.Since, Command: "fanoutctl deletions restore --all"}
+		p := Problem{Cause: cause.TagsLost, Subject: Subject{Group: g.Group, Site: lost.Site},
+			Since: moment(lost.Since)}
 		p.Summary = sentence.New("tags-lost", "its registry has lost %s of the tags that are at %s", lost.Count, others)
 		p.Fix = sentence.New("fix-tags-lost", "run fanoutctl deletions restore --all to bring them back; "+
 			"if they were deleted on purpose, delete them at %s, too; to see them, run fanoutctl deletions list", others)

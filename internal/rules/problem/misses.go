@@ -10,8 +10,8 @@ const maxNamedImages = 3
 
 // addMisses adds one problem for the images that clients fail to pull from a group. It is only advice, since any client
 // can cause it.
-func (l *list) addMisses(g Group) {
-	if len(g.MissedImages) == 0 || len(g.Sites) == 0 {
+func (l *list) addMisses(g *group) {
+	if len(g.MissedImages) == 0 || len(g.Members) == 0 || IsDown(g) {
 		return
 	}
 	fix := sentence.New("fix-pulls-miss", "pin them, or add them to the group's subscription; with onDemand: true in a Group "+
@@ -20,8 +20,8 @@ func (l *list) addMisses(g Group) {
 		fix = sentence.New("fix-pulls-miss-on-demand", "the error of the pull says why they are not fetched on demand; "+
 			"to deliver them, pin them, or add them to the group's subscription")
 	}
-	l.add(Problem{Cause: cause.PullsMiss, Severity: Advice, Subject: Subject{Group: g.Path}, Fix: fix,
+	l.add(Problem{Cause: cause.PullsMiss, Subject: Subject{Group: g.Group}, Fix: fix,
 		Summary: sentence.New("pulls-miss", "clients keep failing to pull images that the group lacks: %s",
 			sentence.List(g.MissedImages, maxNamedImages)),
-		Command: "fanoutctl why " + g.MissedImages[0] + " " + g.Sites[0].Name})
+		Command: "fanoutctl why " + g.MissedImages[0] + " " + g.Members[0].Site})
 }

@@ -1,5 +1,5 @@
-// Package problem decides what needs attention. Sites report facts, and List turns them into problems. The rules pass
-// texts on, but never read them.
+// Package problem decides what needs attention. Sites and groups report conditions and measurements, and List turns them
+// into problems. The rules pass texts on, but never read them.
 //
 // Commands, the web page and the metrics only present that list, and leaders store its history. The program that
 // presents the list computes it, so it is also right for agents of older versions.
@@ -36,8 +36,16 @@ func (p Problem) ID() string {
 	return strings.Join(slices.DeleteFunc(parts, func(part string) bool { return part == "" }), ":")
 }
 
+// Manual returns the place of the cause in the manual.
+func (p Problem) Manual() string { return "docs/reference/causes.md#" + p.Cause }
+
 // Subject is what has a problem. If it is empty, it is the whole fabric.
-type Subject struct{ Group, Site, Ref, Rollout string }
+type Subject struct {
+	Group   string `json:"group,omitempty"`
+	Site    string `json:"site,omitempty"`
+	Ref     string `json:"ref,omitempty"`
+	Rollout string `json:"rollout,omitempty"`
+}
 
 // Severity is how urgent a problem is.
 type Severity string
@@ -52,9 +60,9 @@ const (
 
 // List returns what needs attention.
 func List(f Facts) []Problem {
-	l := list{index: map[string]int{}, causes: map[string]bool{}}
+	l := list{Facts: f, now: moment(f.Tree.GetAsOf()), index: map[string]int{}, causes: map[string]bool{}}
 	for _, r := range f.Rollouts {
-		l.addRollout(f, r)
+		l.addRollout(r)
 	}
 	for _, c := range f.Conflicts {
 		l.add(Problem{Cause: cause.Conflict, Severity: Decision, Subject: Subject{Ref: c.Name}, Since: c.Since,
@@ -64,32 +72,32 @@ func List(f Facts) []Problem {
 		l.add(Problem{Cause: cause.Deletion, Severity: Decision, Subject: Subject{Ref: d.Name}, Since: d.Since,
 			Summary: sentence.Quote("the deletion waits for approval"), Command: "fanoutctl deletions list"})
 	}
-	l.addGroups(f)
-	if c := f.CutOff; c != nil && !l.causes[cause.NoParent] {
-		p := Problem{Cause: cause.NoParent, Severity: Error, Subject: Subject{Group: c.Group}, Since: c.Since,
-			Summary: sentence.Quote("not attached to a parent"), Command: "fanoutctl doctor"}
-		p.Fix = fixDetached(c.Group)
-		l.add(p)
+	l.addGroups()
+	if c := f.Tree.GetCutOff(); c != nil && !l.causes[cause.NoParent] {
+		l.add(Problem{Cause: cause.NoParent, Subject: Subject{Group: c.GetGroup()}, Since: moment(c.GetSince()),
+			Summary: sentence.Quote("not attached to a parent"), Fix: FixDetached(c.GetGroup()), Command: doctor})
 	}
-	if f.AccessOpenSince != nil {
-		l.add(Problem{Cause: cause.AccessOpen, Severity: Decision, Since: f.AccessOpenSince,
-			Summary: sentence.Quote("no roles apply, so everybody may do everything"), Command: "fanoutctl apply -f FILE"})
+	if since := moment(f.Tree.GetAccessOpenSince()); since != nil {
+		l.add(Problem{Cause: cause.AccessOpen, Since: since,
+			Summary: sentence.Quote("no roles apply, so everybody may do everything")})
 	}
-	for _, g := range f.Groups {
+	for _, g := range f.Tree.GetGroups() {
 		l.addMixedProjects(g)
 		l.addLostTags(g)
-		l.addRobots(g)
 		l.addMisses(g)
 		l.addUnlistedProjects(g)
-		l.addSafekeeping(f, g)
+		l.addSafekeeping(g)
 	}
-	l.addOpenProjects(f)
-	l.addIgnoredLogins(f)
+	l.addOpenProjects()
+	l.addIgnoredLogins()
 	return l.all
 }
 
 // list has each problem once.
 type list struct {
+	Facts
+	now *time.Time
+
 	all    []Problem
 	index  map[string]int // by ID
 	causes map[string]bool
@@ -100,7 +108,7 @@ func (l *list) add(p Problem) int {
 	id := p.ID()
 	if _, listed := l.index[id]; !listed {
 		l.index[id], l.causes[p.Cause] = len(l.all), true
-		l.all = append(l.all, p)
+		l.all = append(l.all, p.withKind())
 	}
 	return l.index[id]
 }
@@ -120,45 +128,4 @@ func (l *list) affect(i int, group string) {
 	if p := &l.all[i]; group != p.Subject.Group && !slices.Contains(p.Affected, group) {
 		p.Affected = append(p.Affected, group)
 	}
-}
-
-func (l *list) addRollout(f Facts, r Rollout) {
-	// The command is not "resume", which would accept the failures, nor "skip", which is not the first thing to try.
-	p := Problem{Severity: Decision, Subject: Subject{Rollout: r.ID}, Since: r.Since,
-		Args: map[string]string{"title": r.Title, "wave": r.Wave}, Command: "fanoutctl rollout show " + r.ID}
-	if groups := f.leftBehind(r); len(groups) > 0 {
-		behind := p
-		behind.Cause, behind.Affected = cause.RollbackIncomplete, groups
-		behind.Summary = sentence.Quote("may still serve " + r.Title + ", which was rolled back")
-		behind.Fix = sentence.New("fix-rollback-incomplete", "bring these groups back, or end their freeze")
-		l.add(behind)
-	}
-	l.addStillRunning(f, r, p)
-	switch {
-	case r.Ended:
-		return
-	case r.AwaitsApproval:
-		p.Cause, p.Command = cause.RolloutApproval, "fanoutctl rollout approve "+r.ID
-	case r.Paused:
-		p.Cause = cause.RolloutPaused
-	case r.AwaitsCanary:
-		p.Cause = cause.RolloutCanary
-	default:
-		l.addUnknownHealth(f, r, p)
-		return
-	}
-	p.State, p.Summary = r.Phase, sentence.Quote(r.Reason)
-	l.add(p)
-}
-
-// leftBehind returns the groups that a rollback has not reached. It leaves out those that have left the tree, and those
-// whose tags fanout does not change.
-func (f Facts) leftBehind(r Rollout) (groups []string) {
-	changesTags := func(s Site) bool { return slices.ContainsFunc(r.Repositories, s.ChangesTags) }
-	for _, g := range f.Groups {
-		if slices.Contains(r.LeftBehind, g.Path) && slices.ContainsFunc(g.Sites, changesTags) {
-			groups = append(groups, g.Path)
-		}
-	}
-	return groups
 }

@@ -103,15 +103,16 @@ func (r Robot) Fix(setup string) *sentence.Sentence {
 	return sentence.New("fix-robot-setup", "at that site, run %s", setup)
 }
 
-// addRobots adds at most one problem and one piece of advice for each Harbor of a group. The fix is that of the worst robot.
-func (l *list) addRobots(g Group) {
-	for _, r := range g.Robots {
-		p := Problem{Cause: r.State.Cause(), Severity: Advice, Subject: Subject{Group: g.Path, Site: r.Site},
-			Fix: r.Fix("fanoutctl harbor setup --url URL"), Command: "fanoutctl doctor " + r.Site}
-		if r.State.IsFault() {
-			p.Severity = Decision
+// robotProblems returns at most one problem and one piece of advice for a Harbor. The fix is that of the worst robot.
+func robotProblems(s *site) (out []Problem) {
+	for _, d := range s.GetRobots() {
+		r := Robot{Account: d.GetAccount(), State: RobotState(d.GetState()), Project: d.GetProject(), ByHand: d.GetByHand()}
+		if i := slices.IndexFunc(out, func(p Problem) bool { return p.Cause == r.State.Cause() }); i >= 0 {
+			out[i].Summary = sentence.Join(out[i].Summary, r.Summary())
+			continue
 		}
-		i := l.add(p)
-		l.all[i].Summary = sentence.Join(l.all[i].Summary, r.Summary())
+		out = append(out, Problem{Cause: r.State.Cause(), Summary: r.Summary(),
+			Fix: r.Fix("fanoutctl harbor setup --url URL"), Command: "fanoutctl doctor " + s.GetSite()})
 	}
+	return out
 }

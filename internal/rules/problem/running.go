@@ -13,8 +13,8 @@ const maxNamedGroups = 3
 
 // addStillRunning adds a problem if clusters have not left a release that was rolled back. p has what all problems of the
 // rollout share.
-func (l *list) addStillRunning(f Facts, r Rollout, p Problem) {
-	certain, silent := f.inTree(r.StillRunning), f.inTree(r.MayStillRun)
+func (l *list) addStillRunning(r Rollout, p Problem) {
+	certain, silent := l.inTree(r.StillRunning), l.inTree(r.MayStillRun)
 	p.Cause, p.Affected = cause.RollbackStillRuns, slices.Concat(certain, silent)
 	if len(p.Affected) == 0 {
 		return
@@ -34,9 +34,9 @@ func (l *list) addStillRunning(f Facts, r Rollout, p Problem) {
 
 // addUnknownHealth adds a problem if a wave has waited for reports longer than a working reporter needs. At the deadline,
 // that silence would fail a good release.
-func (l *list) addUnknownHealth(f Facts, r Rollout, p Problem) {
+func (l *list) addUnknownHealth(r Rollout, p Problem) {
 	for _, g := range r.UnknownHealth {
-		isOverdue := f.Now != nil && f.Now.Sub(g.Since) >= running.DefaultTTL
+		isOverdue := l.now != nil && l.now.Sub(g.Since) >= running.DefaultTTL
 		if !isOverdue {
 			continue
 		}
@@ -56,10 +56,10 @@ func checkReporters(groups []string) *sentence.Sentence {
 }
 
 // inTree returns some groups without those that have left the tree.
-func (f Facts) inTree(paths []string) (found []string) {
-	for _, g := range f.Groups {
-		if slices.Contains(paths, g.Path) {
-			found = append(found, g.Path)
+func (l *list) inTree(paths []string) (found []string) {
+	for _, g := range l.Tree.GetGroups() {
+		if slices.Contains(paths, g.Group) {
+			found = append(found, g.Group)
 		}
 	}
 	return found

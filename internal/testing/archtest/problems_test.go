@@ -79,12 +79,13 @@ func checkDeciders(f *ast.File, complain complain) {
 
 // checkDoctor keeps the thresholds out of doctor and why, and forbids them to recognize a problem by its fix.
 func checkDoctor(f *ast.File, complain complain) {
+	isThreshold := regexp.MustCompile(`^notice\.(.*\.)?(Level|Period|Disk|ReportedDisk|Reserve)$`).MatchString
 	isFix := regexp.MustCompile(`\.(Fix|Mend|GetMend\(\))$`).MatchString
 	ast.Inspect(f, func(n ast.Node) bool {
 		switch n := n.(type) {
 		case *ast.SelectorExpr:
 			name := types.ExprString(n)
-			isRule := types.ExprString(n.X) == "notice" && name != "notice.AccountLifetime"
+			isRule := isThreshold(name)
 			if isRule {
 				complain(n, "pass the facts to judge instead of using "+name)
 			}

@@ -13,10 +13,12 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/rules/problem"
+	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // Facts are the answers of an agent. The fabric has only the site hq-a, in the group hq.
@@ -32,6 +34,21 @@ func (f Facts) Status() view.Status {
 	return view.StatusOf(view.TreeOf(f.Tree), view.RolloutsOf(&adminv1.RolloutsResponse{Rollouts: f.Rollouts}),
 		view.ConflictsOf(&adminv1.ConflictsResponse{Conflicts: f.Conflicts}),
 		view.DeletionsOf(&adminv1.DeletionsResponse{Deletions: f.Deletions}))
+}
+
+// Problems returns the list as the agent has it.
+func (f Facts) Problems() []problem.Problem {
+	facts := problem.Facts{Tree: f.Tree}
+	for _, r := range f.Rollouts {
+		facts.Rollouts = append(facts.Rollouts, problem.RolloutOf(r))
+	}
+	for _, c := range f.Conflicts {
+		facts.Conflicts = append(facts.Conflicts, problem.Ref{Name: c.GetRef()})
+	}
+	for _, d := range f.Deletions {
+		facts.HeldDeletions = append(facts.HeldDeletions, problem.Ref{Name: d.GetRef()})
+	}
+	return problem.List(facts)
 }
 
 // Case is a fabric with one problem, and words that the views must have. InTree is empty if tree does not show it.

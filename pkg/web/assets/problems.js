@@ -48,12 +48,6 @@ const zh = {
 // The summary of these causes only says which agent misses the reports.
 const silences = ["unreachable", "not-heard-of"];
 
-// The sentences of these causes name more than the table does.
-const detailed = [
-  "login-ignored", "robot-differs", "robot-not-verified", "rollback-still-runs", "tags-lost", "too-many-public-projects",
-  "pulls-miss", "visibility-differs",
-];
-
 /**
  * problemWords returns the summary and the fix.
  * @param {{cause: string, state?: string, summary: string, fix?: string, args: Record<string, string>, sentences?: {summary?: object}}} p
@@ -61,7 +55,7 @@ const detailed = [
  */
 export function problemWords(p, general) {
   const hasOwnWords = p.state && p.summary && !silences.includes(p.cause); // those of a site or a rollout
-  const hasDetails = detailed.includes(p.cause) && p.sentences?.summary;
+  const hasDetails = !p.state && !p.args?.end && p.sentences?.summary; // the table has the better words for an expiry
   if (language() !== "zh" || !zh[p.cause]) return (general && causeWords(p)) || [reasonOf(p), fixOf(p)];
   // causes.js describes the cause at a ref, which must not stand in for the words about a group.
   if ((hasOwnWords || hasDetails) && !general) return [reasonOf({ ...p, cause: "" }), fixOf(p)];

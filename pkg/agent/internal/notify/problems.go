@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/text/phrase"
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // Bounds of the parts of a message, in bytes. Together they fit into the smallest message that a chat takes, which has
@@ -21,15 +21,15 @@ const namesShown = 8
 
 // Problem is the news that a problem has lasted, or that it has ended. It is the data of a CloudEvent.
 type Problem struct {
-	ID       string       `json:"id"`
-	Cause    string       `json:"cause"`
-	Severity string       `json:"severity"`
-	Subject  view.Subject `json:"subject"`
-	State    string       `json:"state,omitempty"`
-	Summary  string       `json:"summary"`
-	Fix      string       `json:"fix,omitempty"`
-	Command  string       `json:"command,omitempty"`
-	Affected []string     `json:"affected,omitempty"`
+	ID       string          `json:"id"`
+	Cause    string          `json:"cause"`
+	Severity string          `json:"severity"`
+	Subject  problem.Subject `json:"subject"`
+	State    string          `json:"state,omitempty"`
+	Summary  string          `json:"summary"`
+	Fix      string          `json:"fix,omitempty"`
+	Command  string          `json:"command,omitempty"`
+	Affected []string        `json:"affected,omitempty"`
 	// Start is that of the first of Count occurrences. End is that of the last one, and absent while the problem lasts.
 	Start time.Time  `json:"start"`
 	End   *time.Time `json:"end,omitempty"`

@@ -11,8 +11,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/pkg/config"
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 func openTargets(t *testing.T, stored values, to config.Notify) *Targets {
@@ -27,12 +27,12 @@ func openTargets(t *testing.T, stored values, to config.Notify) *Targets {
 
 func outage(group string, affected ...string) Problem {
 	start := time.Date(2026, 11, 24, 20, 0, 0, 0, time.UTC)
-	return Problem{ID: group, Cause: "unreachable", Severity: "error", Subject: view.Subject{Group: group},
+	return Problem{ID: group, Cause: "unreachable", Severity: "error", Subject: problem.Subject{Group: group},
 		Fix: "start " + group, Affected: affected, Start: start, LastStart: start, Count: 1}
 }
 
 func TestTargets_WhoGetsWhat(t *testing.T) {
-	paused := Problem{ID: "paused", Cause: "rollout-paused", Subject: view.Subject{Group: "hq", Rollout: "r1"}}
+	paused := Problem{ID: "paused", Cause: "rollout-paused", Subject: problem.Subject{Group: "hq", Rollout: "r1"}}
 	for to, want := range map[config.Notify][]string{
 		{}:                                {"step"},
 		{About: "problems"}:               {"hq/gd", "hq/gdx", "paused"},

@@ -14,7 +14,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/trust"
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // Confirmable reports whether a site should show a ref by its report, or may still show it. Its registry may have
@@ -61,7 +60,7 @@ func Confirm(s *adminv1.SiteRef, record *catalogv1.Record, r trust.Receipt, own 
 	fanouts := shown == rec.GetTarget().GetDigest() || slices.Contains(rec.GetHistory(), shown)
 	switch {
 	case catalog.Purges(record, shown):
-		s.State, s.Purge = string(states.Waiting), view.PurgeWaits
+		s.State, s.Purge = string(states.Waiting), states.PurgeWaits
 		SetReason(s, DescribeChange(shown))
 	case want == "" && (!fanouts || grouppath.Parent(s.GetGroup()) == ""):
 		SetReason(s, sentence.New("set-after-deletion", "the tag was set there after its deletion")) // which is carried out

@@ -11,7 +11,6 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // AddPurge replaces the state of a tag at a site by that of its purge. A site counts as purged only if it says so: an
@@ -36,27 +35,27 @@ func (v Verdict) AddPurge(s *adminv1.SiteRef) {
 	}
 	switch state, t := open.GetState(), open.GetTrouble(); {
 	case slices.Contains(report.GetDone(), revision) && deleted:
-		s.Purge = view.Purged
-	case state == view.PurgeAwaitsGC && deleted:
+		s.Purge = states.Purged
+	case state == states.PurgeAwaitsGC && deleted:
 		set(states.Delivered, state,
 			sentence.New("purge-awaits-gc", "the image is deleted; its layers stay until the registry's garbage collection"), nil)
-	case state == view.PurgeKept:
+	case state == states.PurgeKept:
 		kept := sentence.New("purge-kept", "the image stays, since another tag or a pin has it")
 		set(states.Accepted, state, cmp.Or(causes.Summary(t), kept), t)
 	case states.OfSite(h).Silent() && !deleted:
-		s.Purge = view.PurgeWaits
-	case state == view.PurgeRefused:
+		s.Purge = states.PurgeWaits
+	case state == states.PurgeRefused:
 		set(states.Failed, state, causes.Summary(t), t)
 	case report == nil && h.GetRevision() >= revision, deleted && state == "" && report.GetRevision() >= revision:
 		t = causes.PurgeUnknown(h.GetSite())
-		set(states.Accepted, view.PurgeTooOld, causes.Summary(t), t)
+		set(states.Accepted, states.PurgeTooOld, causes.Summary(t), t)
 	case t != nil:
-		set(states.Waiting, view.PurgeWaits, causes.Summary(t), t)
+		set(states.Waiting, states.PurgeWaits, causes.Summary(t), t)
 	case deleted:
-		set(states.Waiting, view.PurgeWaits,
+		set(states.Waiting, states.PurgeWaits,
 			sentence.New("purge-waits", "the tag is deleted, and the image is not removed yet"), nil)
 	default:
-		s.Purge = view.PurgeWaits
+		s.Purge = states.PurgeWaits
 	}
 }
 
@@ -64,7 +63,7 @@ func (v Verdict) AddPurge(s *adminv1.SiteRef) {
 // a purged image by a tag.
 func (v Verdict) addUnreachedPurge(s *adminv1.SiteRef) {
 	if v.Leftover == LeftoverUnreported {
-		s.State, s.Purge = string(states.Waiting), view.PurgeWaits
+		s.State, s.Purge = string(states.Waiting), states.PurgeWaits
 		SetReason(s, sentence.New("leftover-unreported",
 			"the site does not get the repository, but has not reported yet whether it still has tags of it"))
 		return
@@ -72,7 +71,7 @@ func (v Verdict) addUnreachedPurge(s *adminv1.SiteRef) {
 	isPurged := func(t *treev1.LeftoverTag) bool { return catalog.Purges(v.record, t.GetDigest()) }
 	state, tag := searchLeftovers(v.site.GetLeftovers(), v.record.GetRepository(), isPurged)
 	if state != NoLeftover {
-		s.State, s.Purge, s.Digest = string(states.Failed), view.PurgeRefused, tag.GetDigest()
+		s.State, s.Purge, s.Digest = string(states.Failed), states.PurgeRefused, tag.GetDigest()
 		SetProblem(s, droppedProblem(v.site.GetGroup(), v.record, tag.GetTag(), tag.GetDigest()))
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/hosts"
 	"github.com/fanout-io/fanout/internal/names/states"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -62,7 +62,7 @@ func CountsInRollouts(h *treev1.SiteHealth, group *treev1.GroupHealth, sites []*
 		return false
 	}
 	sameServer := func(other *treev1.SiteHealth) bool { return hasSameServer(h, other, group) }
-	return causes.Exact(h.GetTrouble()) != cause.NoAccount || workingMember(h, sites, sameServer) == nil
+	return problem.Condition(h, cause.NoAccount) == nil || workingMember(h, sites, sameServer) == nil
 }
 
 // workingMember returns a member of a site's group that matches, answers, and can use its registry.

@@ -253,7 +253,7 @@ func withShortTexts(m proto.Message) proto.Message {
 		m.ReasonSentence = nil
 	case *treev1.SiteHealth:
 		trouble, texts = m.GetTrouble(), append(texts, &m.Reason, &m.WebhookRefusal)
-		m.ReasonSentence, m.OtherTroubles = nil, nil
+		m.ReasonSentence, m.OtherTroubles, m.AllTroubles = nil, nil, false
 		m.RegistryNames, m.Platforms, m.SharesRegistryWith, m.Down = nil, nil, nil, nil // only displayed
 		if len(m.Faults) > 0 {
 			m.Faults = m.Faults[:1]
@@ -261,7 +261,7 @@ func withShortTexts(m proto.Message) proto.Message {
 		}
 	case *treev1.GroupHealth:
 		texts = append(texts, &m.Reason)
-		m.Parents, m.FallbackParents = nil, nil // likewise
+		m.Parents, m.FallbackParents, m.Troubles = nil, nil, nil // likewise
 	}
 	if trouble != nil {
 		trouble.Message, trouble.Error, trouble.SummarySentence, trouble.MendSentence = "", "", nil, nil

@@ -46,7 +46,7 @@ func (t *Table) ReportLedger(s *Source, h *treev1.SiteHealth, l *Ledger) {
 	h.WebhookRefusal = message.Shorten(h.WebhookRefusal)
 	dropLong(&h.ReasonSentence)
 	shortenTrouble(h.Trouble)
-	shortenOtherTroubles(h)
+	shortenTroubles(&h.OtherTroubles)
 	shortenFaults(h)
 	entries := l.list(h, t.Env)
 	maps.Copy(entries, l.makeIndex(h, t.Env))

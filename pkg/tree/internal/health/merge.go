@@ -302,6 +302,7 @@ func checkUpdate(u *treev1.HealthUpdate) error {
 		if len(g.GetReason()) > message.MaxReason { // short texts may be shared, and must not be written to
 			g.Reason = message.Shorten(g.GetReason())
 		}
+		shortenTroubles(&g.Troubles)
 	}
 	for _, h := range u.GetSites() {
 		dropInvalidLists(h)
@@ -321,7 +322,7 @@ func checkUpdate(u *treev1.HealthUpdate) error {
 		dropLong(&h.ReasonSentence)
 		shortenTrouble(h.GetTrouble())
 		shortenTrouble(h.GetDown())
-		shortenOtherTroubles(h)
+		shortenTroubles(&h.OtherTroubles)
 		shortenFaults(h)
 	}
 	for _, p := range u.GetPending() {
@@ -365,13 +366,13 @@ func shortenTrouble(t *treev1.Trouble) {
 // maxOtherTroubles is the largest number of further problems that are kept of one site.
 const maxOtherTroubles = 8
 
-// shortenOtherTroubles is shortenTrouble for the further problems of a site. It drops a list that is not valid.
-func shortenOtherTroubles(h *treev1.SiteHealth) {
+// shortenTroubles is shortenTrouble for the conditions of a site or a group. It drops a list that is not valid.
+func shortenTroubles(list *[]*treev1.Trouble) {
 	invalid := func(t *treev1.Trouble) bool { return !message.ValidText(t.GetCause(), t.GetExactCause()) }
-	if len(h.GetOtherTroubles()) > maxOtherTroubles || slices.ContainsFunc(h.GetOtherTroubles(), invalid) {
-		h.OtherTroubles = nil
+	if len(*list) > maxOtherTroubles || slices.ContainsFunc(*list, invalid) {
+		*list = nil
 	}
-	for _, t := range h.GetOtherTroubles() {
+	for _, t := range *list {
 		shortenTrouble(t)
 	}
 }

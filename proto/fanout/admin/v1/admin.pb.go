@@ -1298,9 +1298,13 @@ type TreeGroup struct {
 	// missed_images are in the catalog, and clients have repeatedly failed to pull them from the group.
 	MissedImages []string `protobuf:"bytes,272,rep,name=missed_images,json=missedImages,proto3" json:"missed_images,omitempty"`
 	// on_demand means that a site of the group fetches images on demand.
-	OnDemand      bool `protobuf:"varint,273,opt,name=on_demand,json=onDemand,proto3" json:"on_demand,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	OnDemand bool `protobuf:"varint,273,opt,name=on_demand,json=onDemand,proto3" json:"on_demand,omitempty"`
+	// troubles are as in GroupHealth. A group that does not answer has none.
+	Troubles []*v1.Trouble `protobuf:"bytes,274,rep,name=troubles,proto3" json:"troubles,omitempty"`
+	// may_be_offline_until is set while the group is offline, and the key maxOffline allows that.
+	MayBeOfflineUntil *timestamppb.Timestamp `protobuf:"bytes,275,opt,name=may_be_offline_until,json=mayBeOfflineUntil,proto3" json:"may_be_offline_until,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *TreeGroup) Reset() {
@@ -1550,6 +1554,20 @@ func (x *TreeGroup) GetOnDemand() bool {
 	return false
 }
 
+func (x *TreeGroup) GetTroubles() []*v1.Trouble {
+	if x != nil {
+		return x.Troubles
+	}
+	return nil
+}
+
+func (x *TreeGroup) GetMayBeOfflineUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.MayBeOfflineUntil
+	}
+	return nil
+}
+
 // MixedProject is a project that is private in one Harbor of headquarters, and public in another.
 type MixedProject struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1770,6 +1788,8 @@ type TreeMember struct {
 	ReasonSentence *v1.Sentence `protobuf:"bytes,161,opt,name=reason_sentence,json=reasonSentence,proto3" json:"reason_sentence,omitempty"`
 	// other_troubles are as in SiteHealth.
 	OtherTroubles []*v1.Trouble `protobuf:"bytes,162,rep,name=other_troubles,json=otherTroubles,proto3" json:"other_troubles,omitempty"`
+	// all_troubles is as in SiteHealth.
+	AllTroubles bool `protobuf:"varint,164,opt,name=all_troubles,json=allTroubles,proto3" json:"all_troubles,omitempty"`
 	// authorities are the certificate authorities that the site uses. Absent if it has no certificate, or if not known.
 	Authorities *v1.AuthorityKeys `protobuf:"bytes,163,opt,name=authorities,proto3" json:"authorities,omitempty"`
 	// registry_fails means that the agent can't use its registry.
@@ -2073,6 +2093,13 @@ func (x *TreeMember) GetOtherTroubles() []*v1.Trouble {
 		return x.OtherTroubles
 	}
 	return nil
+}
+
+func (x *TreeMember) GetAllTroubles() bool {
+	if x != nil {
+		return x.AllTroubles
+	}
+	return false
 }
 
 func (x *TreeMember) GetAuthorities() *v1.AuthorityKeys {
@@ -8348,7 +8375,9 @@ func (x *VerifyDone) GetRepaired() uint64 {
 type DoctorRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// here checks only this agent.
-	Here          bool `protobuf:"varint,1,opt,name=here,proto3" json:"here,omitempty"`
+	Here bool `protobuf:"varint,1,opt,name=here,proto3" json:"here,omitempty"`
+	// test_notify also sends a test message to each target in the key notify. It needs the role operator.
+	TestNotify    bool `protobuf:"varint,2,opt,name=test_notify,json=testNotify,proto3" json:"test_notify,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8386,6 +8415,13 @@ func (*DoctorRequest) Descriptor() ([]byte, []int) {
 func (x *DoctorRequest) GetHere() bool {
 	if x != nil {
 		return x.Here
+	}
+	return false
+}
+
+func (x *DoctorRequest) GetTestNotify() bool {
+	if x != nil {
+		return x.TestNotify
 	}
 	return false
 }
@@ -14703,7 +14739,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\vunpublished\x18\x14 \x03(\v2\x1a.fanout.tree.v1.PendingRefR\vunpublished\x12+\n" +
 	"\x11unpublished_total\x18\x15 \x01(\x04R\x10unpublishedTotal\x126\n" +
 	"\x06unread\x18\x16 \x03(\v2\x1e.fanout.tree.v1.UnreadRegistryR\x06unread\x12F\n" +
-	"\x11access_open_since\x18\x17 \x01(\v2\x1a.google.protobuf.TimestampR\x0faccessOpenSince\"\xb7\t\n" +
+	"\x11access_open_since\x18\x17 \x01(\v2\x1a.google.protobuf.TimestampR\x0faccessOpenSince\"\xbb\n" +
+	"\n" +
 	"\tTreeGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\tR\x06parent\x12\x12\n" +
@@ -14741,7 +14778,9 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x0eignored_logins\x18\x8e\x02 \x03(\tR\rignoredLogins\x12,\n" +
 	"\x11unlisted_projects\x18\x8f\x02 \x03(\tR\x10unlistedProjects\x12$\n" +
 	"\rmissed_images\x18\x90\x02 \x03(\tR\fmissedImages\x12\x1c\n" +
-	"\ton_demand\x18\x91\x02 \x01(\bR\bonDemand\x1a9\n" +
+	"\ton_demand\x18\x91\x02 \x01(\bR\bonDemand\x124\n" +
+	"\btroubles\x18\x92\x02 \x03(\v2\x17.fanout.tree.v1.TroubleR\btroubles\x12L\n" +
+	"\x14may_be_offline_until\x18\x93\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x11mayBeOfflineUntil\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\r\n" +
@@ -14755,7 +14794,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\rR\x05count\x12\x17\n" +
 	"\akept_at\x18\x03 \x03(\tR\x06keptAt\x120\n" +
-	"\x05since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xbf\x0e\n" +
+	"\x05since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xe3\x0e\n" +
 	"\n" +
 	"TreeMember\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -14798,7 +14837,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x14shares_registry_with\x18\x96\x01 \x03(\tR\x12sharesRegistryWith\x123\n" +
 	"\bexpiries\x18\xa0\x01 \x03(\v2\x16.fanout.tree.v1.ExpiryR\bexpiries\x12B\n" +
 	"\x0freason_sentence\x18\xa1\x01 \x01(\v2\x18.fanout.tree.v1.SentenceR\x0ereasonSentence\x12?\n" +
-	"\x0eother_troubles\x18\xa2\x01 \x03(\v2\x17.fanout.tree.v1.TroubleR\rotherTroubles\x12@\n" +
+	"\x0eother_troubles\x18\xa2\x01 \x03(\v2\x17.fanout.tree.v1.TroubleR\rotherTroubles\x12\"\n" +
+	"\fall_troubles\x18\xa4\x01 \x01(\bR\vallTroubles\x12@\n" +
 	"\vauthorities\x18\xa3\x01 \x01(\v2\x1d.fanout.tree.v1.AuthorityKeysR\vauthorities\x12&\n" +
 	"\x0eregistry_fails\x18\xbd\x01 \x01(\bR\rregistryFails\x12\x1c\n" +
 	"\tread_only\x18\xbe\x01 \x01(\bR\breadOnly\x12 \n" +
@@ -15306,9 +15346,11 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05bytes\x18\n" +
 	" \x01(\x03R\x05bytes\x12 \n" +
 	"\vdifferences\x18\v \x01(\x04R\vdifferences\x12\x1a\n" +
-	"\brepaired\x18\f \x01(\x04R\brepaired\"#\n" +
+	"\brepaired\x18\f \x01(\x04R\brepaired\"D\n" +
 	"\rDoctorRequest\x12\x12\n" +
-	"\x04here\x18\x01 \x01(\bR\x04here\"\xae\x02\n" +
+	"\x04here\x18\x01 \x01(\bR\x04here\x12\x1f\n" +
+	"\vtest_notify\x18\x02 \x01(\bR\n" +
+	"testNotify\"\xae\x02\n" +
 	"\x0eDoctorResponse\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12.\n" +
@@ -16108,347 +16150,349 @@ var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	188, // 20: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
 	14,  // 21: fanout.admin.v1.TreeGroup.mixed_projects:type_name -> fanout.admin.v1.MixedProject
 	15,  // 22: fanout.admin.v1.TreeGroup.lost_tags:type_name -> fanout.admin.v1.LostTags
-	188, // 23: fanout.admin.v1.LostTags.since:type_name -> google.protobuf.Timestamp
-	188, // 24: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
-	193, // 25: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
-	193, // 26: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
-	188, // 27: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
-	188, // 28: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
-	185, // 29: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
-	188, // 30: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
-	194, // 31: fanout.admin.v1.TreeMember.safekeeping:type_name -> fanout.tree.v1.Safekeeping
-	195, // 32: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
-	196, // 33: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
-	188, // 34: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
-	197, // 35: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
-	198, // 36: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	185, // 37: fanout.admin.v1.TreeMember.other_troubles:type_name -> fanout.tree.v1.Trouble
-	199, // 38: fanout.admin.v1.TreeMember.authorities:type_name -> fanout.tree.v1.AuthorityKeys
-	200, // 39: fanout.admin.v1.TreeMember.robots:type_name -> fanout.tree.v1.RobotDifference
-	188, // 40: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
-	20,  // 41: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	189, // 42: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	190, // 43: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	191, // 44: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	19,  // 45: fanout.admin.v1.WhereResponse.running:type_name -> fanout.admin.v1.GroupRunning
-	201, // 46: fanout.admin.v1.GroupRunning.running:type_name -> fanout.catalog.v1.Running
-	176, // 47: fanout.admin.v1.GroupRunning.versions:type_name -> fanout.admin.v1.GroupRunning.VersionsEntry
-	188, // 48: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	188, // 49: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	185, // 50: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	188, // 51: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
-	198, // 52: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	188, // 53: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
-	23,  // 54: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
-	20,  // 55: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	185, // 56: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	188, // 57: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
-	26,  // 58: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	190, // 59: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	198, // 60: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
-	198, // 61: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	188, // 62: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	188, // 63: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	185, // 64: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	202, // 65: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	188, // 66: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	188, // 67: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
-	27,  // 68: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	198, // 69: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	188, // 70: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	188, // 71: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
-	30,  // 72: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	31,  // 73: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	188, // 74: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	188, // 75: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
-	13,  // 76: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	203, // 77: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 78: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
-	22,  // 79: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	204, // 80: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
-	20,  // 81: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	55,  // 82: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	205, // 83: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	206, // 84: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
-	37,  // 85: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
-	42,  // 86: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
-	30,  // 87: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	204, // 88: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	207, // 89: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	208, // 90: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	160, // 91: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
-	188, // 92: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	188, // 93: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	188, // 94: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	188, // 95: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
-	198, // 96: fanout.admin.v1.EventsResponse.message_sentence:type_name -> fanout.tree.v1.Sentence
-	188, // 97: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
-	186, // 98: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
-	209, // 99: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
-	188, // 100: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
-	188, // 101: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
-	188, // 102: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
-	177, // 103: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
-	42,  // 104: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	188, // 105: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	188, // 106: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
-	188, // 107: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
-	188, // 108: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	188, // 109: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
-	48,  // 110: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
-	102, // 111: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	55,  // 112: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	56,  // 113: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
-	56,  // 114: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	188, // 115: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
-	56,  // 116: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	188, // 117: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
-	62,  // 118: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
-	61,  // 119: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
-	188, // 120: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
-	42,  // 121: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
-	42,  // 122: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	207, // 123: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	210, // 124: fanout.admin.v1.RestoreCatalogResponse.report:type_name -> fanout.tree.v1.RecoveryReport
-	203, // 125: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	203, // 126: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	211, // 127: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
-	203, // 128: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
-	85,  // 129: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
-	86,  // 130: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
-	87,  // 131: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
-	88,  // 132: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
-	96,  // 133: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	178, // 134: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
-	95,  // 135: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
-	90,  // 136: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
-	212, // 137: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	205, // 138: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	103, // 139: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
-	101, // 140: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
-	102, // 141: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	99,  // 142: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	188, // 143: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
-	100, // 144: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	179, // 145: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	188, // 146: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
-	96,  // 147: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
-	106, // 148: fanout.admin.v1.RegistryAuthorityResponse.logins:type_name -> fanout.admin.v1.NodeLogins
-	108, // 149: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
-	96,  // 150: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	205, // 151: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	188, // 152: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
-	113, // 153: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	180, // 154: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
-	112, // 155: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
-	181, // 156: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
-	182, // 157: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
-	20,  // 158: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	205, // 159: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	206, // 160: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	206, // 161: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	206, // 162: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	213, // 163: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	213, // 164: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	214, // 165: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	214, // 166: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	214, // 167: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	188, // 168: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	188, // 169: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	188, // 170: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	215, // 171: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	192, // 172: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	183, // 173: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	192, // 174: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
-	216, // 175: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
-	217, // 176: fanout.admin.v1.PullAccountsResponse.secret:type_name -> fanout.catalog.v1.PullSecret
-	184, // 177: fanout.admin.v1.PullAccountsResponse.revoked_until:type_name -> fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
-	216, // 178: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
-	186, // 179: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	186, // 180: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
-	218, // 181: fanout.admin.v1.CreateTokenRequest.reporter:type_name -> fanout.catalog.v1.ReporterToken
-	219, // 182: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	219, // 183: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	218, // 184: fanout.admin.v1.TokensResponse.reporters:type_name -> fanout.catalog.v1.ReporterToken
-	220, // 185: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	220, // 186: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	206, // 187: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
-	150, // 188: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
-	221, // 189: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
-	214, // 190: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
-	152, // 191: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
-	155, // 192: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	161, // 193: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
-	118, // 194: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
-	122, // 195: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
-	127, // 196: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
-	158, // 197: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
-	155, // 198: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	222, // 199: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	222, // 200: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	220, // 201: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	220, // 202: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	223, // 203: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	223, // 204: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	188, // 205: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	167, // 206: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
-	31,  // 207: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	168, // 208: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	168, // 209: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	169, // 210: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	170, // 211: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	188, // 212: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	223, // 213: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	224, // 214: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	188, // 215: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	188, // 216: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	225, // 217: fanout.admin.v1.FinishRestoreRequest.order:type_name -> fanout.tree.v1.RecoveryOrder
-	210, // 218: fanout.admin.v1.FinishRestoreResponse.report:type_name -> fanout.tree.v1.RecoveryReport
-	188, // 219: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
-	100, // 220: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	188, // 221: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	188, // 222: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry.value:type_name -> google.protobuf.Timestamp
-	8,   // 223: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	11,  // 224: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	17,  // 225: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	21,  // 226: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	24,  // 227: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	28,  // 228: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	165, // 229: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	147, // 230: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	156, // 231: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
-	158, // 232: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
-	149, // 233: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
-	153, // 234: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
-	161, // 235: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	163, // 236: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	32,  // 237: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	34,  // 238: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	36,  // 239: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	38,  // 240: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
-	40,  // 241: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	43,  // 242: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	47,  // 243: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	49,  // 244: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	51,  // 245: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	53,  // 246: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	57,  // 247: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	59,  // 248: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	63,  // 249: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	65,  // 250: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	67,  // 251: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	69,  // 252: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	73,  // 253: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	71,  // 254: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	75,  // 255: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	77,  // 256: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	79,  // 257: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	173, // 258: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
-	171, // 259: fanout.admin.v1.AdminService.CheckStandby:input_type -> fanout.admin.v1.CheckStandbyRequest
-	45,  // 260: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
-	97,  // 261: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	110, // 262: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	114, // 263: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	116, // 264: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	118, // 265: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	120, // 266: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	122, // 267: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	124, // 268: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	127, // 269: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	129, // 270: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	133, // 271: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	134, // 272: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
-	136, // 273: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
-	139, // 274: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	141, // 275: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	143, // 276: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	145, // 277: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	131, // 278: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	81,  // 279: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	83,  // 280: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	89,  // 281: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	91,  // 282: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
-	93,  // 283: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
-	107, // 284: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	104, // 285: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
-	5,   // 286: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	3,   // 287: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	0,   // 288: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
-	226, // 289: fanout.admin.v1.AdminService.ReportCluster:input_type -> fanout.admin.v1.ReportClusterRequest
-	227, // 290: fanout.admin.v1.AdminService.Running:input_type -> fanout.admin.v1.RunningRequest
-	10,  // 291: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	12,  // 292: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	18,  // 293: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	22,  // 294: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	25,  // 295: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	29,  // 296: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	166, // 297: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	148, // 298: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	157, // 299: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
-	159, // 300: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
-	151, // 301: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
-	154, // 302: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
-	162, // 303: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	164, // 304: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	33,  // 305: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	35,  // 306: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	37,  // 307: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	39,  // 308: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
-	41,  // 309: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	44,  // 310: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	48,  // 311: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	50,  // 312: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	52,  // 313: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	54,  // 314: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	58,  // 315: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	60,  // 316: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	64,  // 317: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	66,  // 318: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	68,  // 319: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	70,  // 320: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	74,  // 321: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	72,  // 322: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	76,  // 323: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	78,  // 324: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	80,  // 325: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	174, // 326: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
-	172, // 327: fanout.admin.v1.AdminService.CheckStandby:output_type -> fanout.admin.v1.CheckStandbyResponse
-	46,  // 328: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
-	98,  // 329: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	111, // 330: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	115, // 331: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	117, // 332: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	119, // 333: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	121, // 334: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	123, // 335: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	125, // 336: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	128, // 337: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	130, // 338: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	138, // 339: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	135, // 340: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
-	137, // 341: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
-	140, // 342: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	142, // 343: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	144, // 344: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	146, // 345: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	132, // 346: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	82,  // 347: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	84,  // 348: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	90,  // 349: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	92,  // 350: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
-	94,  // 351: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
-	109, // 352: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	105, // 353: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
-	6,   // 354: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	4,   // 355: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	1,   // 356: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
-	228, // 357: fanout.admin.v1.AdminService.ReportCluster:output_type -> fanout.admin.v1.ReportClusterResponse
-	229, // 358: fanout.admin.v1.AdminService.Running:output_type -> fanout.admin.v1.RunningResponse
-	291, // [291:359] is the sub-list for method output_type
-	223, // [223:291] is the sub-list for method input_type
-	223, // [223:223] is the sub-list for extension type_name
-	223, // [223:223] is the sub-list for extension extendee
-	0,   // [0:223] is the sub-list for field type_name
+	185, // 23: fanout.admin.v1.TreeGroup.troubles:type_name -> fanout.tree.v1.Trouble
+	188, // 24: fanout.admin.v1.TreeGroup.may_be_offline_until:type_name -> google.protobuf.Timestamp
+	188, // 25: fanout.admin.v1.LostTags.since:type_name -> google.protobuf.Timestamp
+	188, // 26: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
+	193, // 27: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
+	193, // 28: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
+	188, // 29: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
+	188, // 30: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
+	185, // 31: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
+	188, // 32: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
+	194, // 33: fanout.admin.v1.TreeMember.safekeeping:type_name -> fanout.tree.v1.Safekeeping
+	195, // 34: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
+	196, // 35: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
+	188, // 36: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
+	197, // 37: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
+	198, // 38: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	185, // 39: fanout.admin.v1.TreeMember.other_troubles:type_name -> fanout.tree.v1.Trouble
+	199, // 40: fanout.admin.v1.TreeMember.authorities:type_name -> fanout.tree.v1.AuthorityKeys
+	200, // 41: fanout.admin.v1.TreeMember.robots:type_name -> fanout.tree.v1.RobotDifference
+	188, // 42: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	20,  // 43: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
+	189, // 44: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	190, // 45: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	191, // 46: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	19,  // 47: fanout.admin.v1.WhereResponse.running:type_name -> fanout.admin.v1.GroupRunning
+	201, // 48: fanout.admin.v1.GroupRunning.running:type_name -> fanout.catalog.v1.Running
+	176, // 49: fanout.admin.v1.GroupRunning.versions:type_name -> fanout.admin.v1.GroupRunning.VersionsEntry
+	188, // 50: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	188, // 51: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	185, // 52: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	188, // 53: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
+	198, // 54: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	188, // 55: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	23,  // 56: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
+	20,  // 57: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
+	185, // 58: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	188, // 59: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	26,  // 60: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
+	190, // 61: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	198, // 62: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
+	198, // 63: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	188, // 64: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	188, // 65: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	185, // 66: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	202, // 67: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	188, // 68: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	188, // 69: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	27,  // 70: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
+	198, // 71: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	188, // 72: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	188, // 73: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	30,  // 74: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	31,  // 75: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
+	188, // 76: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	188, // 77: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	13,  // 78: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
+	203, // 79: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 80: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
+	22,  // 81: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
+	204, // 82: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	20,  // 83: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
+	55,  // 84: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	205, // 85: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	206, // 86: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	37,  // 87: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
+	42,  // 88: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
+	30,  // 89: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	204, // 90: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	207, // 91: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	208, // 92: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	160, // 93: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
+	188, // 94: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	188, // 95: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	188, // 96: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	188, // 97: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	198, // 98: fanout.admin.v1.EventsResponse.message_sentence:type_name -> fanout.tree.v1.Sentence
+	188, // 99: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
+	186, // 100: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
+	209, // 101: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
+	188, // 102: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
+	188, // 103: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
+	188, // 104: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
+	177, // 105: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	42,  // 106: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	188, // 107: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	188, // 108: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
+	188, // 109: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
+	188, // 110: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	188, // 111: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	48,  // 112: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
+	102, // 113: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	55,  // 114: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	56,  // 115: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
+	56,  // 116: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
+	188, // 117: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	56,  // 118: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
+	188, // 119: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	62,  // 120: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
+	61,  // 121: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
+	188, // 122: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	42,  // 123: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
+	42,  // 124: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	207, // 125: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	210, // 126: fanout.admin.v1.RestoreCatalogResponse.report:type_name -> fanout.tree.v1.RecoveryReport
+	203, // 127: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	203, // 128: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	211, // 129: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
+	203, // 130: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	85,  // 131: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
+	86,  // 132: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
+	87,  // 133: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
+	88,  // 134: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
+	96,  // 135: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
+	178, // 136: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	95,  // 137: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
+	90,  // 138: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
+	212, // 139: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	205, // 140: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	103, // 141: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
+	101, // 142: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
+	102, // 143: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	99,  // 144: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
+	188, // 145: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	100, // 146: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
+	179, // 147: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	188, // 148: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	96,  // 149: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
+	106, // 150: fanout.admin.v1.RegistryAuthorityResponse.logins:type_name -> fanout.admin.v1.NodeLogins
+	108, // 151: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
+	96,  // 152: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
+	205, // 153: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	188, // 154: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	113, // 155: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
+	180, // 156: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	112, // 157: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
+	181, // 158: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
+	182, // 159: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
+	20,  // 160: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
+	205, // 161: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	206, // 162: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	206, // 163: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	206, // 164: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	213, // 165: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	213, // 166: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	214, // 167: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	214, // 168: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	214, // 169: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	188, // 170: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	188, // 171: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	188, // 172: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	215, // 173: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	192, // 174: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	183, // 175: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	192, // 176: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
+	216, // 177: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
+	217, // 178: fanout.admin.v1.PullAccountsResponse.secret:type_name -> fanout.catalog.v1.PullSecret
+	184, // 179: fanout.admin.v1.PullAccountsResponse.revoked_until:type_name -> fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
+	216, // 180: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
+	186, // 181: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	186, // 182: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
+	218, // 183: fanout.admin.v1.CreateTokenRequest.reporter:type_name -> fanout.catalog.v1.ReporterToken
+	219, // 184: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	219, // 185: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	218, // 186: fanout.admin.v1.TokensResponse.reporters:type_name -> fanout.catalog.v1.ReporterToken
+	220, // 187: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	220, // 188: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	206, // 189: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
+	150, // 190: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
+	221, // 191: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
+	214, // 192: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
+	152, // 193: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
+	155, // 194: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	161, // 195: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
+	118, // 196: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
+	122, // 197: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
+	127, // 198: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
+	158, // 199: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
+	155, // 200: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	222, // 201: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	222, // 202: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	220, // 203: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	220, // 204: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	223, // 205: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	223, // 206: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	188, // 207: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	167, // 208: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	31,  // 209: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	168, // 210: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	168, // 211: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	169, // 212: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	170, // 213: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	188, // 214: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	223, // 215: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	224, // 216: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	188, // 217: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	188, // 218: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	225, // 219: fanout.admin.v1.FinishRestoreRequest.order:type_name -> fanout.tree.v1.RecoveryOrder
+	210, // 220: fanout.admin.v1.FinishRestoreResponse.report:type_name -> fanout.tree.v1.RecoveryReport
+	188, // 221: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
+	100, // 222: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	188, // 223: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	188, // 224: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry.value:type_name -> google.protobuf.Timestamp
+	8,   // 225: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	11,  // 226: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	17,  // 227: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	21,  // 228: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	24,  // 229: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	28,  // 230: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	165, // 231: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	147, // 232: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	156, // 233: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
+	158, // 234: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
+	149, // 235: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
+	153, // 236: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
+	161, // 237: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	163, // 238: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	32,  // 239: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	34,  // 240: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	36,  // 241: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	38,  // 242: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
+	40,  // 243: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	43,  // 244: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	47,  // 245: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	49,  // 246: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	51,  // 247: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	53,  // 248: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	57,  // 249: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	59,  // 250: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	63,  // 251: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	65,  // 252: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	67,  // 253: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	69,  // 254: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	73,  // 255: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	71,  // 256: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	75,  // 257: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	77,  // 258: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	79,  // 259: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	173, // 260: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
+	171, // 261: fanout.admin.v1.AdminService.CheckStandby:input_type -> fanout.admin.v1.CheckStandbyRequest
+	45,  // 262: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
+	97,  // 263: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	110, // 264: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	114, // 265: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	116, // 266: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	118, // 267: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	120, // 268: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	122, // 269: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	124, // 270: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	127, // 271: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	129, // 272: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	133, // 273: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	134, // 274: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
+	136, // 275: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
+	139, // 276: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	141, // 277: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	143, // 278: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	145, // 279: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	131, // 280: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	81,  // 281: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	83,  // 282: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	89,  // 283: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	91,  // 284: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
+	93,  // 285: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
+	107, // 286: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	104, // 287: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	5,   // 288: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	3,   // 289: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	0,   // 290: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
+	226, // 291: fanout.admin.v1.AdminService.ReportCluster:input_type -> fanout.admin.v1.ReportClusterRequest
+	227, // 292: fanout.admin.v1.AdminService.Running:input_type -> fanout.admin.v1.RunningRequest
+	10,  // 293: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	12,  // 294: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	18,  // 295: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	22,  // 296: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	25,  // 297: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	29,  // 298: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	166, // 299: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	148, // 300: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	157, // 301: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
+	159, // 302: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
+	151, // 303: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
+	154, // 304: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
+	162, // 305: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	164, // 306: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	33,  // 307: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	35,  // 308: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	37,  // 309: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	39,  // 310: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
+	41,  // 311: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	44,  // 312: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	48,  // 313: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	50,  // 314: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	52,  // 315: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	54,  // 316: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	58,  // 317: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	60,  // 318: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	64,  // 319: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	66,  // 320: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	68,  // 321: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	70,  // 322: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	74,  // 323: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	72,  // 324: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	76,  // 325: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	78,  // 326: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	80,  // 327: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	174, // 328: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
+	172, // 329: fanout.admin.v1.AdminService.CheckStandby:output_type -> fanout.admin.v1.CheckStandbyResponse
+	46,  // 330: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
+	98,  // 331: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	111, // 332: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	115, // 333: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	117, // 334: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	119, // 335: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	121, // 336: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	123, // 337: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	125, // 338: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	128, // 339: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	130, // 340: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	138, // 341: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	135, // 342: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
+	137, // 343: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
+	140, // 344: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	142, // 345: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	144, // 346: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	146, // 347: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	132, // 348: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	82,  // 349: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	84,  // 350: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	90,  // 351: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	92,  // 352: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
+	94,  // 353: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
+	109, // 354: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	105, // 355: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	6,   // 356: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	4,   // 357: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	1,   // 358: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
+	228, // 359: fanout.admin.v1.AdminService.ReportCluster:output_type -> fanout.admin.v1.ReportClusterResponse
+	229, // 360: fanout.admin.v1.AdminService.Running:output_type -> fanout.admin.v1.RunningResponse
+	293, // [293:361] is the sub-list for method output_type
+	225, // [225:293] is the sub-list for method input_type
+	225, // [225:225] is the sub-list for extension type_name
+	225, // [225:225] is the sub-list for extension extendee
+	0,   // [0:225] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }

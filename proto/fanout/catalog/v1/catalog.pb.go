@@ -1781,7 +1781,9 @@ type GroupConfig struct {
 	Fallback *bool `protobuf:"varint,220,opt,name=fallback,proto3,oneof" json:"fallback,omitempty"`
 	// on_demand lets embedded registries fetch what subscribe.keep and subscribe.tags leave out when a client pulls it.
 	// Otherwise it is like fallback.
-	OnDemand      *bool `protobuf:"varint,221,opt,name=on_demand,json=onDemand,proto3,oneof" json:"on_demand,omitempty"`
+	OnDemand *bool `protobuf:"varint,221,opt,name=on_demand,json=onDemand,proto3,oneof" json:"on_demand,omitempty"`
+	// max_offline is how long the groups may be offline before that is a problem. Otherwise it is like fallback.
+	MaxOffline    *durationpb.Duration `protobuf:"bytes,222,opt,name=max_offline,json=maxOffline,proto3" json:"max_offline,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1863,6 +1865,13 @@ func (x *GroupConfig) GetOnDemand() bool {
 		return *x.OnDemand
 	}
 	return false
+}
+
+func (x *GroupConfig) GetMaxOffline() *durationpb.Duration {
+	if x != nil {
+		return x.MaxOffline
+	}
+	return nil
 }
 
 // PullRules say who may pull from the registries of a group.
@@ -6975,7 +6984,9 @@ type Rollout struct {
 	// neither holds them nor takes them back. If there are no items, it ends at once.
 	Unchanged []*RolloutItem `protobuf:"bytes,22,rep,name=unchanged,proto3" json:"unchanged,omitempty"`
 	// urgent makes the records that the rollout changes urgent.
-	Urgent        bool `protobuf:"varint,30,opt,name=urgent,proto3" json:"urgent,omitempty"`
+	Urgent bool `protobuf:"varint,30,opt,name=urgent,proto3" json:"urgent,omitempty"`
+	// why is reason with its ID and arguments. Feature level 11.
+	Why           *Reason `protobuf:"bytes,31,opt,name=why,proto3" json:"why,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7162,6 +7173,13 @@ func (x *Rollout) GetUrgent() bool {
 		return x.Urgent
 	}
 	return false
+}
+
+func (x *Rollout) GetWhy() *Reason {
+	if x != nil {
+		return x.Why
+	}
+	return nil
 }
 
 // RolloutItem is a ref that the rollout changes.
@@ -7672,7 +7690,9 @@ type RolloutWave struct {
 	// gates are the gates that have passed or are being checked. Those before the wave come first.
 	Gates []*RolloutGate `protobuf:"bytes,7,rep,name=gates,proto3" json:"gates,omitempty"`
 	// exceptions are what a person decided to ignore in this wave. Feature level 3.
-	Exceptions    []*Exception `protobuf:"bytes,10,rep,name=exceptions,proto3" json:"exceptions,omitempty"`
+	Exceptions []*Exception `protobuf:"bytes,10,rep,name=exceptions,proto3" json:"exceptions,omitempty"`
+	// why is reason with its ID and arguments. Feature level 11.
+	Why           *Reason `protobuf:"bytes,11,opt,name=why,proto3" json:"why,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7759,6 +7779,13 @@ func (x *RolloutWave) GetGates() []*RolloutGate {
 func (x *RolloutWave) GetExceptions() []*Exception {
 	if x != nil {
 		return x.Exceptions
+	}
+	return nil
+}
+
+func (x *RolloutWave) GetWhy() *Reason {
+	if x != nil {
+		return x.Why
 	}
 	return nil
 }
@@ -8114,7 +8141,9 @@ type RolloutGroup struct {
 	Awaited bool `protobuf:"varint,14,opt,name=awaited,proto3" json:"awaited,omitempty"`
 	// running is what the group's clusters last reported of the release while the rollout observed them. After a rollback, it
 	// is set while the release may still run there. Absent: nothing was reported. Feature level 10.
-	Running       *Running `protobuf:"bytes,15,opt,name=running,proto3" json:"running,omitempty"`
+	Running *Running `protobuf:"bytes,15,opt,name=running,proto3" json:"running,omitempty"`
+	// why is reason with its ID and arguments. Feature level 11.
+	Why           *Reason `protobuf:"bytes,16,opt,name=why,proto3" json:"why,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8254,6 +8283,13 @@ func (x *RolloutGroup) GetRunning() *Running {
 	return nil
 }
 
+func (x *RolloutGroup) GetWhy() *Reason {
+	if x != nil {
+		return x.Why
+	}
+	return nil
+}
+
 // RolloutReceipt confirms that a site got all items of a rollout, or has returned to what it had before.
 type RolloutReceipt struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -8355,7 +8391,9 @@ type RolloutStep struct {
 	Reason string `protobuf:"bytes,15,opt,name=reason,proto3" json:"reason,omitempty"`
 	// awaited is the path of the first group that a wave begins to wait for, in a step of KIND_WARNING: see
 	// RolloutGroup.awaited. Feature level 9.
-	Awaited       string `protobuf:"bytes,16,opt,name=awaited,proto3" json:"awaited,omitempty"`
+	Awaited string `protobuf:"bytes,16,opt,name=awaited,proto3" json:"awaited,omitempty"`
+	// what is text with its ID and arguments. Feature level 11.
+	What          *Reason `protobuf:"bytes,17,opt,name=what,proto3" json:"what,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8472,6 +8510,13 @@ func (x *RolloutStep) GetAwaited() string {
 		return x.Awaited
 	}
 	return ""
+}
+
+func (x *RolloutStep) GetWhat() *Reason {
+	if x != nil {
+		return x.What
+	}
+	return nil
 }
 
 // StartRollout starts a rollout. Headquarters only.
@@ -8819,7 +8864,9 @@ type ObservedGroup struct {
 	// running is as in RolloutGroup. Feature level 10, like the field below.
 	Running *Running `protobuf:"bytes,6,opt,name=running,proto3" json:"running,omitempty"`
 	// contact says whether a group that is delivered still answers.
-	Contact       Contact `protobuf:"varint,7,opt,name=contact,proto3,enum=fanout.catalog.v1.Contact" json:"contact,omitempty"`
+	Contact Contact `protobuf:"varint,7,opt,name=contact,proto3,enum=fanout.catalog.v1.Contact" json:"contact,omitempty"`
+	// why is reason with its ID and arguments. Feature level 11.
+	Why           *Reason `protobuf:"bytes,8,opt,name=why,proto3" json:"why,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8901,6 +8948,13 @@ func (x *ObservedGroup) GetContact() Contact {
 		return x.Contact
 	}
 	return Contact_CONTACT_UNSPECIFIED
+}
+
+func (x *ObservedGroup) GetWhy() *Reason {
+	if x != nil {
+		return x.Why
+	}
+	return nil
 }
 
 // ObservedCheck is one attempt of a check.
@@ -10229,6 +10283,70 @@ func (x *TakeBack) GetKeepRollouts() bool {
 	return false
 }
 
+// Reason is a text of a rollout in a form that readers can translate. It is the stored form of fanout.tree.v1.Sentence.
+type Reason struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// id is a fixed word. Empty: the text is a name, a number, or the words of a person or of another program.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// text is the English text. An argument that has an ID is stored without it.
+	Text string `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
+	// args are the arguments, in the order that the id defines.
+	Args          []*Reason `protobuf:"bytes,3,rep,name=args,proto3" json:"args,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Reason) Reset() {
+	*x = Reason{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[104]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Reason) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Reason) ProtoMessage() {}
+
+func (x *Reason) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[104]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Reason.ProtoReflect.Descriptor instead.
+func (*Reason) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{104}
+}
+
+func (x *Reason) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Reason) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *Reason) GetArgs() []*Reason {
+	if x != nil {
+		return x.Args
+	}
+	return nil
+}
+
 var File_fanout_catalog_v1_catalog_proto protoreflect.FileDescriptor
 
 const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
@@ -10347,7 +10465,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"o\n" +
 	"\fGroupConfigs\x128\n" +
 	"\aconfigs\x18\x01 \x03(\v2\x1e.fanout.catalog.v1.GroupConfigR\aconfigs\x12%\n" +
-	"\x0eallow_removals\x18\x02 \x01(\bR\rallowRemovals\"\xa6\x02\n" +
+	"\x0eallow_removals\x18\x02 \x01(\bR\rallowRemovals\"\xe3\x02\n" +
 	"\vGroupConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\tR\x06groups\x126\n" +
@@ -10355,7 +10473,9 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\fdisplay_name\x18\x04 \x01(\tR\vdisplayName\x120\n" +
 	"\x04pull\x18\x05 \x01(\v2\x1c.fanout.catalog.v1.PullRulesR\x04pull\x12 \n" +
 	"\bfallback\x18\xdc\x01 \x01(\bH\x00R\bfallback\x88\x01\x01\x12!\n" +
-	"\ton_demand\x18\xdd\x01 \x01(\bH\x01R\bonDemand\x88\x01\x01B\v\n" +
+	"\ton_demand\x18\xdd\x01 \x01(\bH\x01R\bonDemand\x88\x01\x01\x12;\n" +
+	"\vmax_offline\x18\xde\x01 \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"maxOfflineB\v\n" +
 	"\t_fallbackB\f\n" +
 	"\n" +
 	"_on_demand\"X\n" +
@@ -10760,7 +10880,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\vrolled_back\x18\n" +
 	" \x01(\tR\n" +
 	"rolledBack\x12\x1a\n" +
-	"\bapproval\x18\v \x01(\tR\bapproval\"\xde\x06\n" +
+	"\bapproval\x18\v \x01(\tR\bapproval\"\x8b\a\n" +
 	"\aRollout\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x124\n" +
 	"\x05items\x18\x02 \x03(\v2\x1e.fanout.catalog.v1.RolloutItemR\x05items\x12+\n" +
@@ -10784,7 +10904,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\arelease\x18\x14 \x01(\v2\x1e.fanout.catalog.v1.ReleaseFileR\arelease\x121\n" +
 	"\x06undone\x18\x15 \x01(\v2\x19.fanout.catalog.v1.UndoneR\x06undone\x12<\n" +
 	"\tunchanged\x18\x16 \x03(\v2\x1e.fanout.catalog.v1.RolloutItemR\tunchanged\x12\x16\n" +
-	"\x06urgent\x18\x1e \x01(\bR\x06urgent\"\x88\x03\n" +
+	"\x06urgent\x18\x1e \x01(\bR\x06urgent\x12+\n" +
+	"\x03why\x18\x1f \x01(\v2\x19.fanout.catalog.v1.ReasonR\x03why\"\x88\x03\n" +
 	"\vRolloutItem\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
@@ -10828,7 +10949,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x18\n" +
 	"\arollout\x18\x02 \x01(\tR\arollout\x121\n" +
 	"\x06undone\x18\x03 \x01(\v2\x19.fanout.catalog.v1.UndoneR\x06undone\x12\x12\n" +
-	"\x04wave\x18\x04 \x01(\tR\x04wave\"\xde\x02\n" +
+	"\x04wave\x18\x04 \x01(\tR\x04wave\"\x8b\x03\n" +
 	"\vRolloutWave\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05phase\x18\x02 \x01(\tR\x05phase\x12\x16\n" +
@@ -10840,7 +10961,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\n" +
 	"exceptions\x18\n" +
 	" \x03(\v2\x1c.fanout.catalog.v1.ExceptionR\n" +
-	"exceptions\"s\n" +
+	"exceptions\x12+\n" +
+	"\x03why\x18\v \x01(\v2\x19.fanout.catalog.v1.ReasonR\x03why\"s\n" +
 	"\tException\x12\x12\n" +
 	"\x04past\x18\x01 \x01(\tR\x04past\x12\x0e\n" +
 	"\x02by\x18\x02 \x01(\tR\x02by\x12*\n" +
@@ -10867,7 +10989,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value\x12\x1a\n" +
 	"\bbaseline\x18\x03 \x01(\tR\bbaseline\x12\x18\n" +
 	"\averdict\x18\x04 \x01(\tR\averdict\x12\x1a\n" +
-	"\bdocument\x18\x05 \x01(\fR\bdocument\"\xaf\x04\n" +
+	"\bdocument\x18\x05 \x01(\fR\bdocument\"\xdc\x04\n" +
 	"\fRolloutGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04wave\x18\x02 \x01(\rR\x04wave\x12\x14\n" +
@@ -10884,13 +11006,14 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\breceipts\x18\f \x03(\v2!.fanout.catalog.v1.RolloutReceiptR\breceipts\x127\n" +
 	"\bobstacle\x18\r \x01(\x0e2\x1b.fanout.catalog.v1.ObstacleR\bobstacle\x12\x18\n" +
 	"\aawaited\x18\x0e \x01(\bR\aawaited\x124\n" +
-	"\arunning\x18\x0f \x01(\v2\x1a.fanout.catalog.v1.RunningR\arunning\"\x92\x01\n" +
+	"\arunning\x18\x0f \x01(\v2\x1a.fanout.catalog.v1.RunningR\arunning\x12+\n" +
+	"\x03why\x18\x10 \x01(\v2\x19.fanout.catalog.v1.ReasonR\x03why\"\x92\x01\n" +
 	"\x0eRolloutReceipt\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12*\n" +
 	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x12\n" +
 	"\x04back\x18\x03 \x01(\bR\x04back\x12,\n" +
 	"\x03got\x18\n" +
-	" \x01(\v2\x1a.google.protobuf.TimestampR\x03got\"\x90\x06\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\x03got\"\xbf\x06\n" +
 	"\vRolloutStep\x12*\n" +
 	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x14\n" +
 	"\x05actor\x18\x02 \x01(\tR\x05actor\x12\x12\n" +
@@ -10907,7 +11030,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\n" +
 	"lost_right\x18\x0e \x01(\tR\tlostRight\x12\x16\n" +
 	"\x06reason\x18\x0f \x01(\tR\x06reason\x12\x18\n" +
-	"\aawaited\x18\x10 \x01(\tR\aawaited\"\x9e\x03\n" +
+	"\aawaited\x18\x10 \x01(\tR\aawaited\x12-\n" +
+	"\x04what\x18\x11 \x01(\v2\x19.fanout.catalog.v1.ReasonR\x04what\"\x9e\x03\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fKIND_STARTED\x10\x01\x12!\n" +
@@ -10958,7 +11082,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	" \x03(\v2\x1e.fanout.catalog.v1.JoinedGroupR\x06joined\"7\n" +
 	"\vJoinedGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
-	"\x04wave\x18\x02 \x01(\rR\x04wave\"\x8e\x02\n" +
+	"\x04wave\x18\x02 \x01(\rR\x04wave\"\xbb\x02\n" +
 	"\rObservedGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
@@ -10966,7 +11090,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05sites\x18\x04 \x03(\tR\x05sites\x127\n" +
 	"\bobstacle\x18\x05 \x01(\x0e2\x1b.fanout.catalog.v1.ObstacleR\bobstacle\x124\n" +
 	"\arunning\x18\x06 \x01(\v2\x1a.fanout.catalog.v1.RunningR\arunning\x124\n" +
-	"\acontact\x18\a \x01(\x0e2\x1a.fanout.catalog.v1.ContactR\acontact\"\xe5\x01\n" +
+	"\acontact\x18\a \x01(\x0e2\x1a.fanout.catalog.v1.ContactR\acontact\x12+\n" +
+	"\x03why\x18\b \x01(\v2\x19.fanout.catalog.v1.ReasonR\x03why\"\xe5\x01\n" +
 	"\rObservedCheck\x12\x12\n" +
 	"\x04wave\x18\x01 \x01(\rR\x04wave\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\bR\x05after\x12\x14\n" +
@@ -11075,7 +11200,11 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\bTakeBack\x121\n" +
 	"\x06record\x18\x01 \x01(\v2\x19.fanout.catalog.v1.RecordR\x06record\x125\n" +
 	"\adecided\x18\x02 \x01(\v2\x1b.fanout.catalog.v1.DecisionR\adecided\x12#\n" +
-	"\rkeep_rollouts\x18\x03 \x01(\bR\fkeepRollouts*\x8c\x01\n" +
+	"\rkeep_rollouts\x18\x03 \x01(\bR\fkeepRollouts\"[\n" +
+	"\x06Reason\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\x12-\n" +
+	"\x04args\x18\x03 \x03(\v2\x19.fanout.catalog.v1.ReasonR\x04args*\x8c\x01\n" +
 	"\bObstacle\x12\x18\n" +
 	"\x14OBSTACLE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rOBSTACLE_NONE\x10\x01\x12\x13\n" +
@@ -11101,7 +11230,7 @@ func file_fanout_catalog_v1_catalog_proto_rawDescGZIP() []byte {
 }
 
 var file_fanout_catalog_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 108)
+var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 109)
 var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(Obstacle)(0),                 // 0: fanout.catalog.v1.Obstacle
 	(Contact)(0),                  // 1: fanout.catalog.v1.Contact
@@ -11212,50 +11341,51 @@ var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(*Recovery)(nil),              // 106: fanout.catalog.v1.Recovery
 	(*SetRecovery)(nil),           // 107: fanout.catalog.v1.SetRecovery
 	(*TakeBack)(nil),              // 108: fanout.catalog.v1.TakeBack
-	nil,                           // 109: fanout.catalog.v1.GroupSettings.LabelsEntry
-	nil,                           // 110: fanout.catalog.v1.GroupValues.LabelsEntry
-	nil,                           // 111: fanout.catalog.v1.Group.LabelsEntry
-	nil,                           // 112: fanout.catalog.v1.Wave.MatchLabelsEntry
-	(*timestamppb.Timestamp)(nil), // 113: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 114: google.protobuf.Duration
-	(*Signature)(nil),             // 115: fanout.catalog.v1.Signature
-	(*SetAccess)(nil),             // 116: fanout.catalog.v1.SetAccess
-	(*AddToken)(nil),              // 117: fanout.catalog.v1.AddToken
-	(*DeleteToken)(nil),           // 118: fanout.catalog.v1.DeleteToken
-	(*UseToken)(nil),              // 119: fanout.catalog.v1.UseToken
-	(*SetRevocation)(nil),         // 120: fanout.catalog.v1.SetRevocation
-	(*SetAuthority)(nil),          // 121: fanout.catalog.v1.SetAuthority
-	(*SetBudgets)(nil),            // 122: fanout.catalog.v1.SetBudgets
-	(*SetRateOverride)(nil),       // 123: fanout.catalog.v1.SetRateOverride
-	(*SetPullAccess)(nil),         // 124: fanout.catalog.v1.SetPullAccess
-	(*NoteEpisodes)(nil),          // 125: fanout.catalog.v1.NoteEpisodes
-	(*RestoreAccess)(nil),         // 126: fanout.catalog.v1.RestoreAccess
-	(*NoteCluster)(nil),           // 127: fanout.catalog.v1.NoteCluster
-	(*SetReporterToken)(nil),      // 128: fanout.catalog.v1.SetReporterToken
-	(*Episode)(nil),               // 129: fanout.catalog.v1.Episode
-	(*Cluster)(nil),               // 130: fanout.catalog.v1.Cluster
-	(*ReporterToken)(nil),         // 131: fanout.catalog.v1.ReporterToken
-	(*Access)(nil),                // 132: fanout.catalog.v1.Access
-	(*JoinToken)(nil),             // 133: fanout.catalog.v1.JoinToken
-	(*RateOverride)(nil),          // 134: fanout.catalog.v1.RateOverride
-	(*Running)(nil),               // 135: fanout.catalog.v1.Running
+	(*Reason)(nil),                // 109: fanout.catalog.v1.Reason
+	nil,                           // 110: fanout.catalog.v1.GroupSettings.LabelsEntry
+	nil,                           // 111: fanout.catalog.v1.GroupValues.LabelsEntry
+	nil,                           // 112: fanout.catalog.v1.Group.LabelsEntry
+	nil,                           // 113: fanout.catalog.v1.Wave.MatchLabelsEntry
+	(*timestamppb.Timestamp)(nil), // 114: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 115: google.protobuf.Duration
+	(*Signature)(nil),             // 116: fanout.catalog.v1.Signature
+	(*SetAccess)(nil),             // 117: fanout.catalog.v1.SetAccess
+	(*AddToken)(nil),              // 118: fanout.catalog.v1.AddToken
+	(*DeleteToken)(nil),           // 119: fanout.catalog.v1.DeleteToken
+	(*UseToken)(nil),              // 120: fanout.catalog.v1.UseToken
+	(*SetRevocation)(nil),         // 121: fanout.catalog.v1.SetRevocation
+	(*SetAuthority)(nil),          // 122: fanout.catalog.v1.SetAuthority
+	(*SetBudgets)(nil),            // 123: fanout.catalog.v1.SetBudgets
+	(*SetRateOverride)(nil),       // 124: fanout.catalog.v1.SetRateOverride
+	(*SetPullAccess)(nil),         // 125: fanout.catalog.v1.SetPullAccess
+	(*NoteEpisodes)(nil),          // 126: fanout.catalog.v1.NoteEpisodes
+	(*RestoreAccess)(nil),         // 127: fanout.catalog.v1.RestoreAccess
+	(*NoteCluster)(nil),           // 128: fanout.catalog.v1.NoteCluster
+	(*SetReporterToken)(nil),      // 129: fanout.catalog.v1.SetReporterToken
+	(*Episode)(nil),               // 130: fanout.catalog.v1.Episode
+	(*Cluster)(nil),               // 131: fanout.catalog.v1.Cluster
+	(*ReporterToken)(nil),         // 132: fanout.catalog.v1.ReporterToken
+	(*Access)(nil),                // 133: fanout.catalog.v1.Access
+	(*JoinToken)(nil),             // 134: fanout.catalog.v1.JoinToken
+	(*RateOverride)(nil),          // 135: fanout.catalog.v1.RateOverride
+	(*Running)(nil),               // 136: fanout.catalog.v1.Running
 }
 var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	5,   // 0: fanout.catalog.v1.Record.target:type_name -> fanout.catalog.v1.Descriptor
 	5,   // 1: fanout.catalog.v1.Record.referrers:type_name -> fanout.catalog.v1.Descriptor
-	113, // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
-	113, // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
+	114, // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
+	114, // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
 	69,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
-	114, // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
-	115, // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
+	115, // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
+	116, // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
 	7,   // 7: fanout.catalog.v1.Record.lifecycle:type_name -> fanout.catalog.v1.Lifecycle
-	113, // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
-	113, // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
-	113, // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
+	114, // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
+	114, // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
+	114, // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
 	8,   // 11: fanout.catalog.v1.Lifecycle.indexes:type_name -> fanout.catalog.v1.Index
-	113, // 12: fanout.catalog.v1.Lifecycle.urgent_until:type_name -> google.protobuf.Timestamp
-	113, // 13: fanout.catalog.v1.Lifecycle.promoted_at:type_name -> google.protobuf.Timestamp
-	113, // 14: fanout.catalog.v1.Lifecycle.promoted_for_all_at:type_name -> google.protobuf.Timestamp
+	114, // 12: fanout.catalog.v1.Lifecycle.urgent_until:type_name -> google.protobuf.Timestamp
+	114, // 13: fanout.catalog.v1.Lifecycle.promoted_at:type_name -> google.protobuf.Timestamp
+	114, // 14: fanout.catalog.v1.Lifecycle.promoted_for_all_at:type_name -> google.protobuf.Timestamp
 	105, // 15: fanout.catalog.v1.Lifecycle.decisions:type_name -> fanout.catalog.v1.Decision
 	105, // 16: fanout.catalog.v1.Lifecycle.withdrawn:type_name -> fanout.catalog.v1.Decision
 	9,   // 17: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
@@ -11266,243 +11396,250 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	17,  // 22: fanout.catalog.v1.Holding.demand:type_name -> fanout.catalog.v1.Scope
 	15,  // 23: fanout.catalog.v1.Holding.partial:type_name -> fanout.catalog.v1.Partial
 	11,  // 24: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
-	113, // 25: fanout.catalog.v1.Member.removed_at:type_name -> google.protobuf.Timestamp
-	109, // 26: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
+	114, // 25: fanout.catalog.v1.Member.removed_at:type_name -> google.protobuf.Timestamp
+	110, // 26: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
 	11,  // 27: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
 	26,  // 28: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
 	27,  // 29: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
-	114, // 30: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
+	115, // 30: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
 	23,  // 31: fanout.catalog.v1.GroupSettings.own:type_name -> fanout.catalog.v1.GroupValues
 	21,  // 32: fanout.catalog.v1.GroupConfigs.configs:type_name -> fanout.catalog.v1.GroupConfig
 	23,  // 33: fanout.catalog.v1.GroupConfig.values:type_name -> fanout.catalog.v1.GroupValues
 	22,  // 34: fanout.catalog.v1.GroupConfig.pull:type_name -> fanout.catalog.v1.PullRules
-	24,  // 35: fanout.catalog.v1.PullRules.login:type_name -> fanout.catalog.v1.Patterns
-	110, // 36: fanout.catalog.v1.GroupValues.labels:type_name -> fanout.catalog.v1.GroupValues.LabelsEntry
-	24,  // 37: fanout.catalog.v1.GroupValues.repositories:type_name -> fanout.catalog.v1.Patterns
-	24,  // 38: fanout.catalog.v1.GroupValues.exclude:type_name -> fanout.catalog.v1.Patterns
-	12,  // 39: fanout.catalog.v1.GroupValues.tags:type_name -> fanout.catalog.v1.TagFilter
-	111, // 40: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
-	17,  // 41: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
-	29,  // 42: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
-	14,  // 43: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	23,  // 44: fanout.catalog.v1.Group.own:type_name -> fanout.catalog.v1.GroupValues
-	17,  // 45: fanout.catalog.v1.Group.leftovers:type_name -> fanout.catalog.v1.Scope
-	113, // 46: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
-	31,  // 47: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
-	36,  // 48: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
-	37,  // 49: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
-	39,  // 50: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
-	40,  // 51: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
-	44,  // 52: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
-	45,  // 53: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
-	46,  // 54: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
-	47,  // 55: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
-	48,  // 56: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
-	49,  // 57: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
-	51,  // 58: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
-	52,  // 59: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
-	57,  // 60: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
-	58,  // 61: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
-	54,  // 62: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
-	56,  // 63: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
-	85,  // 64: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
-	86,  // 65: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
-	87,  // 66: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
-	95,  // 67: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
-	99,  // 68: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
-	100, // 69: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
-	35,  // 70: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
-	116, // 71: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
-	33,  // 72: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
-	117, // 73: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
-	118, // 74: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
-	119, // 75: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
-	120, // 76: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
-	121, // 77: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
-	92,  // 78: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
-	94,  // 79: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
-	97,  // 80: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
-	55,  // 81: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
-	41,  // 82: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
-	122, // 83: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
-	123, // 84: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
-	25,  // 85: fanout.catalog.v1.Change.set_group_configs:type_name -> fanout.catalog.v1.SetGroupConfigs
-	32,  // 86: fanout.catalog.v1.Change.apply_settings:type_name -> fanout.catalog.v1.ApplySettings
-	124, // 87: fanout.catalog.v1.Change.set_pull_access:type_name -> fanout.catalog.v1.SetPullAccess
-	101, // 88: fanout.catalog.v1.Change.note_freezes:type_name -> fanout.catalog.v1.NoteFreezes
-	125, // 89: fanout.catalog.v1.Change.note_episodes:type_name -> fanout.catalog.v1.NoteEpisodes
-	107, // 90: fanout.catalog.v1.Change.set_recovery:type_name -> fanout.catalog.v1.SetRecovery
-	108, // 91: fanout.catalog.v1.Change.take_back:type_name -> fanout.catalog.v1.TakeBack
-	126, // 92: fanout.catalog.v1.Change.restore_access:type_name -> fanout.catalog.v1.RestoreAccess
-	127, // 93: fanout.catalog.v1.Change.note_cluster:type_name -> fanout.catalog.v1.NoteCluster
-	128, // 94: fanout.catalog.v1.Change.set_reporter_token:type_name -> fanout.catalog.v1.SetReporterToken
-	31,  // 95: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
-	70,  // 96: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
-	34,  // 97: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
-	6,   // 98: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
-	5,   // 99: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
-	5,   // 100: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	113, // 101: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	113, // 102: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
-	38,  // 103: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
-	113, // 104: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
-	5,   // 105: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
-	105, // 106: fanout.catalog.v1.Unpublish.decided:type_name -> fanout.catalog.v1.Decision
-	6,   // 107: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	9,   // 108: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	10,  // 109: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	17,  // 110: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	15,  // 111: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
-	102, // 112: fanout.catalog.v1.Import.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
-	9,   // 113: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	17,  // 114: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	9,   // 115: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	17,  // 116: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	18,  // 117: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	19,  // 118: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	28,  // 119: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	5,   // 120: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	113, // 121: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	113, // 122: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	113, // 123: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	50,  // 124: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	113, // 125: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	6,   // 126: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	28,  // 127: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	10,  // 128: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	71,  // 129: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	70,  // 130: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	96,  // 131: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	75,  // 132: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	106, // 133: fanout.catalog.v1.RestoreCatalog.recovery:type_name -> fanout.catalog.v1.Recovery
-	60,  // 134: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	6,   // 135: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	18,  // 136: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	28,  // 137: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	62,  // 138: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	61,  // 139: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	50,  // 140: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	53,  // 141: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	71,  // 142: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	91,  // 143: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	96,  // 144: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
-	102, // 145: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
-	129, // 146: fanout.catalog.v1.SnapshotItem.episode:type_name -> fanout.catalog.v1.Episode
-	130, // 147: fanout.catalog.v1.SnapshotItem.cluster:type_name -> fanout.catalog.v1.Cluster
-	131, // 148: fanout.catalog.v1.SnapshotItem.reporter_token:type_name -> fanout.catalog.v1.ReporterToken
-	9,   // 149: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	10,  // 150: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	113, // 151: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	19,  // 152: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	17,  // 153: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	70,  // 154: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	96,  // 155: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	96,  // 156: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	42,  // 157: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	43,  // 158: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	132, // 159: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	133, // 160: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	93,  // 161: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	75,  // 162: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	91,  // 163: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	77,  // 164: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	134, // 165: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	15,  // 166: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
-	106, // 167: fanout.catalog.v1.SnapshotHeader.recovery:type_name -> fanout.catalog.v1.Recovery
-	64,  // 168: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	114, // 169: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	65,  // 170: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	65,  // 171: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	68,  // 172: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	114, // 173: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	112, // 174: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	66,  // 175: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	67,  // 176: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	114, // 177: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	114, // 178: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	5,   // 179: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	5,   // 180: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	114, // 181: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	72,  // 182: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	63,  // 183: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	78,  // 184: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	82,  // 185: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	113, // 186: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	113, // 187: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	84,  // 188: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	74,  // 189: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	76,  // 190: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	72,  // 191: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	5,   // 192: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	5,   // 193: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	73,  // 194: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	2,   // 195: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	113, // 196: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	74,  // 197: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	113, // 198: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	113, // 199: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	79,  // 200: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	76,  // 201: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	113, // 202: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	113, // 203: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	114, // 204: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	80,  // 205: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	79,  // 206: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	113, // 207: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	114, // 208: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	114, // 209: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	113, // 210: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	81,  // 211: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	113, // 212: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	113, // 213: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	113, // 214: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	114, // 215: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	83,  // 216: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	0,   // 217: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	135, // 218: fanout.catalog.v1.RolloutGroup.running:type_name -> fanout.catalog.v1.Running
-	113, // 219: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	113, // 220: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	113, // 221: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	3,   // 222: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	71,  // 223: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	89,  // 224: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	90,  // 225: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	114, // 226: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	88,  // 227: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	0,   // 228: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	135, // 229: fanout.catalog.v1.ObservedGroup.running:type_name -> fanout.catalog.v1.Running
-	1,   // 230: fanout.catalog.v1.ObservedGroup.contact:type_name -> fanout.catalog.v1.Contact
-	114, // 231: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	81,  // 232: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	113, // 233: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	91,  // 234: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	113, // 235: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	70,  // 236: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	70,  // 237: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	113, // 238: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	113, // 239: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	97,  // 240: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	113, // 241: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	98,  // 242: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	96,  // 243: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	96,  // 244: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	96,  // 245: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
-	102, // 246: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
-	103, // 247: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
-	104, // 248: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
-	6,   // 249: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
-	113, // 250: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
-	113, // 251: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
-	4,   // 252: fanout.catalog.v1.Recovery.phase:type_name -> fanout.catalog.v1.Recovery.Phase
-	106, // 253: fanout.catalog.v1.SetRecovery.expect:type_name -> fanout.catalog.v1.Recovery
-	106, // 254: fanout.catalog.v1.SetRecovery.recovery:type_name -> fanout.catalog.v1.Recovery
-	6,   // 255: fanout.catalog.v1.TakeBack.record:type_name -> fanout.catalog.v1.Record
-	105, // 256: fanout.catalog.v1.TakeBack.decided:type_name -> fanout.catalog.v1.Decision
-	257, // [257:257] is the sub-list for method output_type
-	257, // [257:257] is the sub-list for method input_type
-	257, // [257:257] is the sub-list for extension type_name
-	257, // [257:257] is the sub-list for extension extendee
-	0,   // [0:257] is the sub-list for field type_name
+	115, // 35: fanout.catalog.v1.GroupConfig.max_offline:type_name -> google.protobuf.Duration
+	24,  // 36: fanout.catalog.v1.PullRules.login:type_name -> fanout.catalog.v1.Patterns
+	111, // 37: fanout.catalog.v1.GroupValues.labels:type_name -> fanout.catalog.v1.GroupValues.LabelsEntry
+	24,  // 38: fanout.catalog.v1.GroupValues.repositories:type_name -> fanout.catalog.v1.Patterns
+	24,  // 39: fanout.catalog.v1.GroupValues.exclude:type_name -> fanout.catalog.v1.Patterns
+	12,  // 40: fanout.catalog.v1.GroupValues.tags:type_name -> fanout.catalog.v1.TagFilter
+	112, // 41: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
+	17,  // 42: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
+	29,  // 43: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
+	14,  // 44: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	23,  // 45: fanout.catalog.v1.Group.own:type_name -> fanout.catalog.v1.GroupValues
+	17,  // 46: fanout.catalog.v1.Group.leftovers:type_name -> fanout.catalog.v1.Scope
+	114, // 47: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
+	31,  // 48: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
+	36,  // 49: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
+	37,  // 50: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
+	39,  // 51: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
+	40,  // 52: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
+	44,  // 53: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
+	45,  // 54: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
+	46,  // 55: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
+	47,  // 56: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
+	48,  // 57: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
+	49,  // 58: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
+	51,  // 59: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
+	52,  // 60: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
+	57,  // 61: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
+	58,  // 62: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
+	54,  // 63: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
+	56,  // 64: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
+	85,  // 65: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
+	86,  // 66: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
+	87,  // 67: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
+	95,  // 68: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
+	99,  // 69: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
+	100, // 70: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
+	35,  // 71: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
+	117, // 72: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
+	33,  // 73: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
+	118, // 74: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
+	119, // 75: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
+	120, // 76: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
+	121, // 77: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
+	122, // 78: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
+	92,  // 79: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
+	94,  // 80: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
+	97,  // 81: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
+	55,  // 82: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
+	41,  // 83: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
+	123, // 84: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
+	124, // 85: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
+	25,  // 86: fanout.catalog.v1.Change.set_group_configs:type_name -> fanout.catalog.v1.SetGroupConfigs
+	32,  // 87: fanout.catalog.v1.Change.apply_settings:type_name -> fanout.catalog.v1.ApplySettings
+	125, // 88: fanout.catalog.v1.Change.set_pull_access:type_name -> fanout.catalog.v1.SetPullAccess
+	101, // 89: fanout.catalog.v1.Change.note_freezes:type_name -> fanout.catalog.v1.NoteFreezes
+	126, // 90: fanout.catalog.v1.Change.note_episodes:type_name -> fanout.catalog.v1.NoteEpisodes
+	107, // 91: fanout.catalog.v1.Change.set_recovery:type_name -> fanout.catalog.v1.SetRecovery
+	108, // 92: fanout.catalog.v1.Change.take_back:type_name -> fanout.catalog.v1.TakeBack
+	127, // 93: fanout.catalog.v1.Change.restore_access:type_name -> fanout.catalog.v1.RestoreAccess
+	128, // 94: fanout.catalog.v1.Change.note_cluster:type_name -> fanout.catalog.v1.NoteCluster
+	129, // 95: fanout.catalog.v1.Change.set_reporter_token:type_name -> fanout.catalog.v1.SetReporterToken
+	31,  // 96: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
+	70,  // 97: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
+	34,  // 98: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
+	6,   // 99: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
+	5,   // 100: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
+	5,   // 101: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
+	114, // 102: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	114, // 103: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
+	38,  // 104: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
+	114, // 105: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	5,   // 106: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
+	105, // 107: fanout.catalog.v1.Unpublish.decided:type_name -> fanout.catalog.v1.Decision
+	6,   // 108: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	9,   // 109: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	10,  // 110: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	17,  // 111: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	15,  // 112: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
+	102, // 113: fanout.catalog.v1.Import.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	9,   // 114: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	17,  // 115: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	9,   // 116: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	17,  // 117: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	18,  // 118: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	19,  // 119: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	28,  // 120: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	5,   // 121: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	114, // 122: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	114, // 123: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	114, // 124: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	50,  // 125: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	114, // 126: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	6,   // 127: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	28,  // 128: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	10,  // 129: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	71,  // 130: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	70,  // 131: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	96,  // 132: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	75,  // 133: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	106, // 134: fanout.catalog.v1.RestoreCatalog.recovery:type_name -> fanout.catalog.v1.Recovery
+	60,  // 135: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	6,   // 136: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	18,  // 137: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	28,  // 138: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	62,  // 139: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	61,  // 140: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	50,  // 141: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	53,  // 142: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	71,  // 143: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	91,  // 144: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	96,  // 145: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
+	102, // 146: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
+	130, // 147: fanout.catalog.v1.SnapshotItem.episode:type_name -> fanout.catalog.v1.Episode
+	131, // 148: fanout.catalog.v1.SnapshotItem.cluster:type_name -> fanout.catalog.v1.Cluster
+	132, // 149: fanout.catalog.v1.SnapshotItem.reporter_token:type_name -> fanout.catalog.v1.ReporterToken
+	9,   // 150: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	10,  // 151: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	114, // 152: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	19,  // 153: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	17,  // 154: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	70,  // 155: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	96,  // 156: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	96,  // 157: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	42,  // 158: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	43,  // 159: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	133, // 160: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	134, // 161: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	93,  // 162: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	75,  // 163: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	91,  // 164: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	77,  // 165: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	135, // 166: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	15,  // 167: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
+	106, // 168: fanout.catalog.v1.SnapshotHeader.recovery:type_name -> fanout.catalog.v1.Recovery
+	64,  // 169: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	115, // 170: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	65,  // 171: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	65,  // 172: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	68,  // 173: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	115, // 174: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	113, // 175: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	66,  // 176: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	67,  // 177: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	115, // 178: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	115, // 179: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	5,   // 180: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	5,   // 181: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	115, // 182: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	72,  // 183: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	63,  // 184: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	78,  // 185: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	82,  // 186: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	114, // 187: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	114, // 188: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	84,  // 189: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	74,  // 190: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	76,  // 191: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	72,  // 192: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	109, // 193: fanout.catalog.v1.Rollout.why:type_name -> fanout.catalog.v1.Reason
+	5,   // 194: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	5,   // 195: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	73,  // 196: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	2,   // 197: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	114, // 198: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	74,  // 199: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	114, // 200: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	114, // 201: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	79,  // 202: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	76,  // 203: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	114, // 204: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	114, // 205: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	115, // 206: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	80,  // 207: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	79,  // 208: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	109, // 209: fanout.catalog.v1.RolloutWave.why:type_name -> fanout.catalog.v1.Reason
+	114, // 210: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	115, // 211: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	115, // 212: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	114, // 213: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	81,  // 214: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	114, // 215: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	114, // 216: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	114, // 217: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	115, // 218: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	83,  // 219: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	0,   // 220: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	136, // 221: fanout.catalog.v1.RolloutGroup.running:type_name -> fanout.catalog.v1.Running
+	109, // 222: fanout.catalog.v1.RolloutGroup.why:type_name -> fanout.catalog.v1.Reason
+	114, // 223: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	114, // 224: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	114, // 225: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	3,   // 226: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	109, // 227: fanout.catalog.v1.RolloutStep.what:type_name -> fanout.catalog.v1.Reason
+	71,  // 228: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	89,  // 229: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	90,  // 230: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	115, // 231: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	88,  // 232: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	0,   // 233: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	136, // 234: fanout.catalog.v1.ObservedGroup.running:type_name -> fanout.catalog.v1.Running
+	1,   // 235: fanout.catalog.v1.ObservedGroup.contact:type_name -> fanout.catalog.v1.Contact
+	109, // 236: fanout.catalog.v1.ObservedGroup.why:type_name -> fanout.catalog.v1.Reason
+	115, // 237: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	81,  // 238: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	114, // 239: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	91,  // 240: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	114, // 241: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	70,  // 242: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	70,  // 243: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	114, // 244: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	114, // 245: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	97,  // 246: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	114, // 247: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	98,  // 248: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	96,  // 249: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	96,  // 250: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	96,  // 251: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
+	102, // 252: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
+	103, // 253: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
+	104, // 254: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
+	6,   // 255: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
+	114, // 256: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
+	114, // 257: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
+	4,   // 258: fanout.catalog.v1.Recovery.phase:type_name -> fanout.catalog.v1.Recovery.Phase
+	106, // 259: fanout.catalog.v1.SetRecovery.expect:type_name -> fanout.catalog.v1.Recovery
+	106, // 260: fanout.catalog.v1.SetRecovery.recovery:type_name -> fanout.catalog.v1.Recovery
+	6,   // 261: fanout.catalog.v1.TakeBack.record:type_name -> fanout.catalog.v1.Record
+	105, // 262: fanout.catalog.v1.TakeBack.decided:type_name -> fanout.catalog.v1.Decision
+	109, // 263: fanout.catalog.v1.Reason.args:type_name -> fanout.catalog.v1.Reason
+	264, // [264:264] is the sub-list for method output_type
+	264, // [264:264] is the sub-list for method input_type
+	264, // [264:264] is the sub-list for extension type_name
+	264, // [264:264] is the sub-list for extension extendee
+	0,   // [0:264] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
@@ -11596,7 +11733,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_catalog_v1_catalog_proto_rawDesc), len(file_fanout_catalog_v1_catalog_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   108,
+			NumMessages:   109,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -2522,8 +2522,10 @@ type GroupHealth struct {
 	// follows_successors means that the group can verify a restored headquarters, and then follows it by itself. Absent: a
 	// member has an older agent.
 	FollowsSuccessors *bool `protobuf:"varint,60,opt,name=follows_successors,json=followsSuccessors,proto3,oneof" json:"follows_successors,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// troubles are the conditions of the group as a whole, such as a foreign epoch. An older root has one of them in reason.
+	Troubles      []*Trouble `protobuf:"bytes,61,rep,name=troubles,proto3" json:"troubles,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GroupHealth) Reset() {
@@ -2724,6 +2726,13 @@ func (x *GroupHealth) GetFollowsSuccessors() bool {
 	return false
 }
 
+func (x *GroupHealth) GetTroubles() []*Trouble {
+	if x != nil {
+		return x.Troubles
+	}
+	return nil
+}
+
 // SiteHealth is the status of a site, as the site reports it.
 type SiteHealth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2856,8 +2865,10 @@ type SiteHealth struct {
 	Expiries []*Expiry `protobuf:"bytes,160,rep,name=expiries,proto3" json:"expiries,omitempty"`
 	// reason_sentence is reason for translations.
 	ReasonSentence *Sentence `protobuf:"bytes,161,opt,name=reason_sentence,json=reasonSentence,proto3" json:"reason_sentence,omitempty"`
-	// other_troubles are further causes for which the registry refuses refs, each with one of these refs.
+	// other_troubles are the site's conditions, except for the one in state, reason and trouble. Each has another cause.
 	OtherTroubles []*Trouble `protobuf:"bytes,162,rep,name=other_troubles,json=otherTroubles,proto3" json:"other_troubles,omitempty"`
+	// all_troubles means that the site has no further conditions. Otherwise, one that is not listed may still exist.
+	AllTroubles bool `protobuf:"varint,164,opt,name=all_troubles,json=allTroubles,proto3" json:"all_troubles,omitempty"`
 	// authorities are the certificate authorities that the site uses. Absent: it has no certificate, or its agent is older.
 	Authorities *AuthorityKeys `protobuf:"bytes,163,opt,name=authorities,proto3" json:"authorities,omitempty"`
 	// safekeeping is set by members of headquarters that use TLS, unless their agent is older.
@@ -3289,6 +3300,13 @@ func (x *SiteHealth) GetOtherTroubles() []*Trouble {
 		return x.OtherTroubles
 	}
 	return nil
+}
+
+func (x *SiteHealth) GetAllTroubles() bool {
+	if x != nil {
+		return x.AllTroubles
+	}
+	return false
 }
 
 func (x *SiteHealth) GetAuthorities() *AuthorityKeys {
@@ -6839,7 +6857,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x05sites\x18\x03 \x03(\v2\x1a.fanout.tree.v1.SiteHealthR\x05sites\x124\n" +
 	"\apending\x18\x04 \x03(\v2\x1a.fanout.tree.v1.PendingRefR\apending\x124\n" +
 	"\asettled\x18\x05 \x03(\v2\x1a.fanout.tree.v1.SettledRefR\asettled\x12#\n" +
-	"\rremoved_sites\x18\x06 \x03(\tR\fremovedSites\"\xd7\b\n" +
+	"\rremoved_sites\x18\x06 \x03(\tR\fremovedSites\"\x8c\t\n" +
 	"\vGroupHealth\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\tR\x06parent\x12\x12\n" +
@@ -6865,11 +6883,12 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\tkeep_rule\x18\x1e \x01(\v2\x1b.fanout.catalog.v1.KeepRuleR\bkeepRule\x12D\n" +
 	"\rrate_override\x18( \x01(\v2\x1f.fanout.catalog.v1.RateOverrideR\frateOverride\x120\n" +
 	"\x03own\x182 \x01(\v2\x1e.fanout.catalog.v1.GroupValuesR\x03own\x122\n" +
-	"\x12follows_successors\x18< \x01(\bH\x00R\x11followsSuccessors\x88\x01\x01\x1a9\n" +
+	"\x12follows_successors\x18< \x01(\bH\x00R\x11followsSuccessors\x88\x01\x01\x123\n" +
+	"\btroubles\x18= \x03(\v2\x17.fanout.tree.v1.TroubleR\btroubles\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x15\n" +
-	"\x13_follows_successors\"\xa2\x16\n" +
+	"\x13_follows_successors\"\xc6\x16\n" +
 	"\n" +
 	"SiteHealth\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -6929,7 +6948,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x14shares_registry_with\x18\x96\x01 \x03(\tR\x12sharesRegistryWith\x123\n" +
 	"\bexpiries\x18\xa0\x01 \x03(\v2\x16.fanout.tree.v1.ExpiryR\bexpiries\x12B\n" +
 	"\x0freason_sentence\x18\xa1\x01 \x01(\v2\x18.fanout.tree.v1.SentenceR\x0ereasonSentence\x12?\n" +
-	"\x0eother_troubles\x18\xa2\x01 \x03(\v2\x17.fanout.tree.v1.TroubleR\rotherTroubles\x12@\n" +
+	"\x0eother_troubles\x18\xa2\x01 \x03(\v2\x17.fanout.tree.v1.TroubleR\rotherTroubles\x12\"\n" +
+	"\fall_troubles\x18\xa4\x01 \x01(\bR\vallTroubles\x12@\n" +
 	"\vauthorities\x18\xa3\x01 \x01(\v2\x1d.fanout.tree.v1.AuthorityKeysR\vauthorities\x12>\n" +
 	"\vsafekeeping\x18\xdc\x01 \x01(\v2\x1b.fanout.tree.v1.SafekeepingR\vsafekeeping\x12;\n" +
 	"\bprojects\x18\xaa\x01 \x01(\v2\x1e.fanout.tree.v1.HarborProjectsR\bprojects\x12)\n" +
@@ -7415,108 +7435,109 @@ var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
 	92,  // 62: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
 	93,  // 63: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
 	94,  // 64: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
-	89,  // 65: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
-	47,  // 66: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
-	47,  // 67: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	89,  // 68: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	89,  // 69: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	89,  // 70: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	89,  // 71: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	81,  // 72: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	89,  // 73: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
-	50,  // 74: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
-	46,  // 75: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	89,  // 76: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
-	45,  // 77: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	89,  // 78: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
-	43,  // 79: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
-	42,  // 80: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
-	50,  // 81: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
-	41,  // 82: fanout.tree.v1.SiteHealth.expiries:type_name -> fanout.tree.v1.Expiry
-	51,  // 83: fanout.tree.v1.SiteHealth.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	50,  // 84: fanout.tree.v1.SiteHealth.other_troubles:type_name -> fanout.tree.v1.Trouble
-	38,  // 85: fanout.tree.v1.SiteHealth.authorities:type_name -> fanout.tree.v1.AuthorityKeys
-	40,  // 86: fanout.tree.v1.SiteHealth.safekeeping:type_name -> fanout.tree.v1.Safekeeping
-	37,  // 87: fanout.tree.v1.SiteHealth.projects:type_name -> fanout.tree.v1.HarborProjects
-	35,  // 88: fanout.tree.v1.SiteHealth.pull:type_name -> fanout.tree.v1.PullState
-	89,  // 89: fanout.tree.v1.SiteHealth.read_only_since:type_name -> google.protobuf.Timestamp
-	33,  // 90: fanout.tree.v1.SiteHealth.leftovers:type_name -> fanout.tree.v1.Leftovers
-	34,  // 91: fanout.tree.v1.Leftovers.tags:type_name -> fanout.tree.v1.LeftoverTag
-	81,  // 92: fanout.tree.v1.Leftovers.followed:type_name -> fanout.catalog.v1.Scope
-	36,  // 93: fanout.tree.v1.PullState.robots:type_name -> fanout.tree.v1.RobotDifference
-	89,  // 94: fanout.tree.v1.MemberRemoval.at:type_name -> google.protobuf.Timestamp
-	89,  // 95: fanout.tree.v1.Safekeeping.last_backup:type_name -> google.protobuf.Timestamp
-	89,  // 96: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
-	44,  // 97: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
-	50,  // 98: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
-	89,  // 99: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
-	89,  // 100: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	89,  // 101: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	50,  // 102: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	52,  // 103: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	49,  // 104: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	51,  // 105: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	51,  // 106: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
-	51,  // 107: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	89,  // 108: fanout.tree.v1.Trouble.since:type_name -> google.protobuf.Timestamp
-	51,  // 109: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
-	89,  // 110: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	95,  // 111: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
-	96,  // 112: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	30,  // 113: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	55,  // 114: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	75,  // 115: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	57,  // 116: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	24,  // 117: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	24,  // 118: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	27,  // 119: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	28,  // 120: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	55,  // 121: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	8,   // 122: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	23,  // 123: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
-	23,  // 124: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
-	97,  // 125: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	60,  // 126: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	78,  // 127: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	76,  // 128: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	77,  // 129: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	64,  // 130: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	61,  // 131: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	65,  // 132: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	96,  // 133: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	62,  // 134: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	66,  // 135: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	86,  // 136: fanout.tree.v1.RecoveryAnswer.freeze:type_name -> fanout.catalog.v1.Freeze
-	71,  // 137: fanout.tree.v1.RecoveryReport.taken:type_name -> fanout.tree.v1.NewerRef
-	71,  // 138: fanout.tree.v1.RecoveryReport.undecided:type_name -> fanout.tree.v1.NewerRef
-	72,  // 139: fanout.tree.v1.NewerRef.images:type_name -> fanout.tree.v1.ShownImage
-	16,  // 140: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	54,  // 141: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	58,  // 142: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	11,  // 143: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	9,   // 144: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
-	13,  // 145: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	61,  // 146: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	6,   // 147: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	4,   // 148: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
-	2,   // 149: fanout.tree.v1.TreeService.FindRecords:input_type -> fanout.tree.v1.FindRecordsRequest
-	0,   // 150: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
-	19,  // 151: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	56,  // 152: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	59,  // 153: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	12,  // 154: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	10,  // 155: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
-	15,  // 156: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	62,  // 157: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	7,   // 158: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	5,   // 159: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
-	3,   // 160: fanout.tree.v1.TreeService.FindRecords:output_type -> fanout.tree.v1.FindRecordsResponse
-	1,   // 161: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
-	151, // [151:162] is the sub-list for method output_type
-	140, // [140:151] is the sub-list for method input_type
-	140, // [140:140] is the sub-list for extension type_name
-	140, // [140:140] is the sub-list for extension extendee
-	0,   // [0:140] is the sub-list for field type_name
+	50,  // 65: fanout.tree.v1.GroupHealth.troubles:type_name -> fanout.tree.v1.Trouble
+	89,  // 66: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	47,  // 67: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
+	47,  // 68: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
+	89,  // 69: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	89,  // 70: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	89,  // 71: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	89,  // 72: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	81,  // 73: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	89,  // 74: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	50,  // 75: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
+	46,  // 76: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
+	89,  // 77: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	45,  // 78: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
+	89,  // 79: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	43,  // 80: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
+	42,  // 81: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
+	50,  // 82: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
+	41,  // 83: fanout.tree.v1.SiteHealth.expiries:type_name -> fanout.tree.v1.Expiry
+	51,  // 84: fanout.tree.v1.SiteHealth.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	50,  // 85: fanout.tree.v1.SiteHealth.other_troubles:type_name -> fanout.tree.v1.Trouble
+	38,  // 86: fanout.tree.v1.SiteHealth.authorities:type_name -> fanout.tree.v1.AuthorityKeys
+	40,  // 87: fanout.tree.v1.SiteHealth.safekeeping:type_name -> fanout.tree.v1.Safekeeping
+	37,  // 88: fanout.tree.v1.SiteHealth.projects:type_name -> fanout.tree.v1.HarborProjects
+	35,  // 89: fanout.tree.v1.SiteHealth.pull:type_name -> fanout.tree.v1.PullState
+	89,  // 90: fanout.tree.v1.SiteHealth.read_only_since:type_name -> google.protobuf.Timestamp
+	33,  // 91: fanout.tree.v1.SiteHealth.leftovers:type_name -> fanout.tree.v1.Leftovers
+	34,  // 92: fanout.tree.v1.Leftovers.tags:type_name -> fanout.tree.v1.LeftoverTag
+	81,  // 93: fanout.tree.v1.Leftovers.followed:type_name -> fanout.catalog.v1.Scope
+	36,  // 94: fanout.tree.v1.PullState.robots:type_name -> fanout.tree.v1.RobotDifference
+	89,  // 95: fanout.tree.v1.MemberRemoval.at:type_name -> google.protobuf.Timestamp
+	89,  // 96: fanout.tree.v1.Safekeeping.last_backup:type_name -> google.protobuf.Timestamp
+	89,  // 97: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
+	44,  // 98: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
+	50,  // 99: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
+	89,  // 100: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
+	89,  // 101: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	89,  // 102: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	50,  // 103: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	52,  // 104: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	49,  // 105: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	51,  // 106: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	51,  // 107: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
+	51,  // 108: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	89,  // 109: fanout.tree.v1.Trouble.since:type_name -> google.protobuf.Timestamp
+	51,  // 110: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
+	89,  // 111: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	95,  // 112: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
+	96,  // 113: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	30,  // 114: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	55,  // 115: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	75,  // 116: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	57,  // 117: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	24,  // 118: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	24,  // 119: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	27,  // 120: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	28,  // 121: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	55,  // 122: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	8,   // 123: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	23,  // 124: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
+	23,  // 125: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
+	97,  // 126: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	60,  // 127: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	78,  // 128: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	76,  // 129: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	77,  // 130: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	64,  // 131: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	61,  // 132: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	65,  // 133: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	96,  // 134: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	62,  // 135: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	66,  // 136: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	86,  // 137: fanout.tree.v1.RecoveryAnswer.freeze:type_name -> fanout.catalog.v1.Freeze
+	71,  // 138: fanout.tree.v1.RecoveryReport.taken:type_name -> fanout.tree.v1.NewerRef
+	71,  // 139: fanout.tree.v1.RecoveryReport.undecided:type_name -> fanout.tree.v1.NewerRef
+	72,  // 140: fanout.tree.v1.NewerRef.images:type_name -> fanout.tree.v1.ShownImage
+	16,  // 141: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	54,  // 142: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	58,  // 143: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	11,  // 144: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	9,   // 145: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
+	13,  // 146: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	61,  // 147: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	6,   // 148: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	4,   // 149: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
+	2,   // 150: fanout.tree.v1.TreeService.FindRecords:input_type -> fanout.tree.v1.FindRecordsRequest
+	0,   // 151: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
+	19,  // 152: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	56,  // 153: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	59,  // 154: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	12,  // 155: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	10,  // 156: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
+	15,  // 157: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	62,  // 158: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	7,   // 159: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	5,   // 160: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
+	3,   // 161: fanout.tree.v1.TreeService.FindRecords:output_type -> fanout.tree.v1.FindRecordsResponse
+	1,   // 162: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
+	152, // [152:163] is the sub-list for method output_type
+	141, // [141:152] is the sub-list for method input_type
+	141, // [141:141] is the sub-list for extension type_name
+	141, // [141:141] is the sub-list for extension extendee
+	0,   // [0:141] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }

@@ -22,6 +22,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/bugreport"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // reportPart is the size of the data in one message. It is small, so that the caller sees progress on a slow link.
@@ -97,7 +98,10 @@ func (s *BugReportHandlers) reportSources(req *adminv1.BugReportRequest, actor s
 			return &adminv1.DoctorResponse{Checks: s.Sites.examine(ctx, s.Config.Site, actor).GetChecks()}
 		}),
 		bugreport.Message("health.json", func(context.Context) proto.Message { return s.Node.SiteHealth(s.Config.Site) }),
-		bugreport.JSON("problems.json", func(context.Context) ([]byte, error) { return json.Marshal(s.Overview.Problems()) }),
+		bugreport.JSON("problems.json", func(context.Context) ([]byte, error) {
+			rollouts := view.RolloutsOf(&adminv1.RolloutsResponse{Rollouts: s.Node.Catalog().Rollouts()})
+			return json.Marshal(view.ProblemsOf(view.TreeOf(s.Overview.Tree("")), rollouts, view.Conflicts{}, view.Deletions{}))
+		}),
 		s.Log.Warnings(),
 		s.Log.All(),
 		bugreport.Goroutines(),

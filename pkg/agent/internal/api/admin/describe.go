@@ -152,8 +152,8 @@ func (s *StatusHandlers) describeOutage(d *adminv1.DescribeResponse, group strin
 	}
 	outages.RedirectMembers(d.GetGroup())
 	note := fmt.Sprintf("%s can't report, because %s is down; its own agents may well run", group, outage.Subject.Group)
-	if outage.Fix != "" {
-		note += "; fix: " + outage.Fix
+	if outage.Fix != nil {
+		note += "; fix: " + outage.Fix.GetText()
 	}
 	d.Notes = append(d.Notes, note)
 }

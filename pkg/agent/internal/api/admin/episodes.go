@@ -11,12 +11,12 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // Episodes implements adminv1.AdminServiceServer. Without a root, this member answers with what it has stored.
@@ -75,7 +75,7 @@ func LimitHistory(r *adminv1.EpisodesResponse, wanted func(group string) bool) {
 			e = proto.CloneOf(e)
 			e.Affected = slices.DeleteFunc(e.GetAffected(), func(g string) bool { return !wanted(g) })
 		}
-		if wanted(e.GetGroup()) || len(e.GetAffected()) > 0 || e.GetCause() == view.NotRecorded {
+		if wanted(e.GetGroup()) || len(e.GetAffected()) > 0 || e.GetCause() == cause.NotRecorded {
 			kept = append(kept, e)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -51,7 +52,7 @@ func (s *CatalogHandlers) waitingSubscriptions() (out []*adminv1.WaitingSubscrip
 	add(s.Config.Group, causes.SubscriptionWaits(s.Desired.SubscriptionLoss()))
 	for _, h := range s.Node.Health().Sites {
 		if h.GetGroup() != s.Config.Group {
-			add(h.GetGroup(), h.GetTrouble())
+			add(h.GetGroup(), problem.Condition(h, cause.Subscription))
 		}
 	}
 	return out

@@ -10,12 +10,12 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/delta/layerdelta"
+	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/store"
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 const (
@@ -61,7 +61,7 @@ func (i *image) remove(ctx context.Context) (string, error) {
 		}
 	}
 	if i.isKept() {
-		return view.PurgeKept, i.Store.PutValue(i.key(), nil)
+		return states.PurgeKept, i.Store.PutValue(i.key(), nil)
 	}
 	if err := i.Store.ReadValue(i.key(), &i.note); err != nil {
 		return "", err
@@ -252,9 +252,9 @@ func (i *image) checkCollected(ctx context.Context) (string, error) {
 		}
 	}
 	if i.Registry != nil && len(n.Blobs) > 0 {
-		return view.PurgeAwaitsGC, nil
+		return states.PurgeAwaitsGC, nil
 	}
-	return view.Purged, nil
+	return states.Purged, nil
 }
 
 // blobCheckInterval returns the time between two requests for purged blobs. In the embedded registry, too, a

@@ -16,6 +16,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
@@ -27,7 +28,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 const (
@@ -40,8 +40,8 @@ const (
 	maxDescribed = 20
 )
 
-// states are ordered from best to worst. A record has the worst state of its images.
-var states = []string{view.Purged, view.PurgeAwaitsGC, view.PurgeKept, view.PurgeWaits, view.PurgeRefused}
+// bestFirst has the states from best to worst. A record has the worst state of its images.
+var bestFirst = []string{states.Purged, states.PurgeAwaitsGC, states.PurgeKept, states.PurgeWaits, states.PurgeRefused}
 
 // Node is this site's member of its group. *tree.Node implements it.
 type Node interface {
@@ -122,7 +122,7 @@ func (p *Purger) follow(snap *catalog.Snapshot) {
 	}
 	for rec := range snap.MarkedSince(seen) {
 		if catalog.IsPurge(rec) && rec.GetRevision() <= pos.GetRevision() {
-			p.tasks[catalog.RefOf(rec)] = &task{rec: rec, state: view.PurgeWaits}
+			p.tasks[catalog.RefOf(rec)] = &task{rec: rec, state: states.PurgeWaits}
 		}
 	}
 	changed := map[string]bool{}
@@ -150,7 +150,7 @@ func (p *Purger) follow(snap *catalog.Snapshot) {
 
 // attempt removes what is left of the images of a task.
 func (p *Purger) attempt(ctx context.Context, t *task) {
-	worst, ref := view.Purged, catalog.RefOf(t.rec)
+	worst, ref := states.Purged, catalog.RefOf(t.rec)
 	var problem *treev1.Trouble
 	for _, digest := range t.rec.GetLifecycle().GetPurged() {
 		img := &image{Purger: p, rec: t.rec, repo: ref.Repository, digest: digest, named: ref}
@@ -163,22 +163,22 @@ func (p *Purger) attempt(ctx context.Context, t *task) {
 			p.Logger.Debug("a purge is not complete", "ref", ref.String(), "digest", digest, "error", err)
 			state, why = p.explain(img.named, err, t.failures)
 		}
-		if slices.Index(states, state) > slices.Index(states, worst) {
+		if slices.Index(bestFirst, state) > slices.Index(bestFirst, worst) {
 			worst, problem = state, why
 		}
 	}
-	if worst == view.PurgeRefused && t.state != worst {
+	if worst == states.PurgeRefused && t.state != worst {
 		p.Events.Warning("PurgeRefused", ref.String(), problem.GetSummary())
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	t.state, t.problem = worst, problem
-	if worst == view.PurgeWaits || worst == view.PurgeRefused {
+	if worst == states.PurgeWaits || worst == states.PurgeRefused {
 		t.due = time.Now().Add(queue.Delay(p.Env, t.failures, maxDelay, 0))
 		t.failures++
 	} else {
 		wait := cmp.Or(p.Config.Sweep.Interval, config.DefaultSweep)
-		if worst == view.PurgeAwaitsGC {
+		if worst == states.PurgeAwaitsGC {
 			wait = min(wait, max(p.blobCheckInterval(), time.Second))
 		}
 		t.due, t.failures = time.Now().Add(wait), 0
@@ -191,30 +191,30 @@ func (p *Purger) explain(ref catalog.Ref, err error, failures int) (string, *tre
 	var used *inUseError
 	switch {
 	case errors.Is(err, errBusy):
-		return view.PurgeWaits, nil
+		return states.PurgeWaits, nil
 	case errors.As(err, &used) && len(used.records) == len(used.all()):
 		if used.whole {
-			return view.PurgeKept, causes.PurgeShared(used.records)
+			return states.PurgeKept, causes.PurgeShared(used.records)
 		}
-		return view.PurgeKept, causes.PurgePartStays(used.records)
+		return states.PurgeKept, causes.PurgePartStays(used.records)
 	case failures < attemptsBeforeRefusal && (used != nil || errors.Is(err, errNotDeleted)):
-		return view.PurgeWaits, nil
+		return states.PurgeWaits, nil
 	case used != nil && len(used.images) == 0:
-		return view.PurgeRefused, causes.PurgeBlocked(used.all())
+		return states.PurgeRefused, causes.PurgeBlocked(used.all())
 	case used != nil:
-		return view.PurgeRefused, causes.PurgeShared(used.all())
+		return states.PurgeRefused, causes.PurgeShared(used.all())
 	case errors.Is(err, registry.ErrReferenced):
-		return view.PurgeRefused, causes.PurgeReferenced(ref.Repository)
+		return states.PurgeRefused, causes.PurgeReferenced(ref.Repository)
 	case errors.Is(err, errNotDeleted):
-		return view.PurgeRefused, causes.PurgeIgnored()
+		return states.PurgeRefused, causes.PurgeIgnored()
 	}
 	for _, refusal := range []error{registry.ErrImmutable, registry.ErrDenied, registry.ErrUnauthorized,
 		registry.ErrUnsupported, registry.ErrReadOnly, registry.ErrShadow} {
 		if errors.Is(err, refusal) {
-			return view.PurgeRefused, p.Explainer.Explain(ref, err)
+			return states.PurgeRefused, p.Explainer.Explain(ref, err)
 		}
 	}
-	return view.PurgeWaits, p.Explainer.Explain(ref, err)
+	return states.PurgeWaits, p.Explainer.Explain(ref, err)
 }
 
 // Report returns how far this site is with each purge.
@@ -225,7 +225,7 @@ func (p *Purger) Report() *treev1.PurgeReport {
 	described := map[string]int{} // by state, so that kept parts can't hide a refusal
 	newestFirst := func(x, y *task) int { return cmp.Compare(y.rec.GetRevision(), x.rec.GetRevision()) }
 	for _, t := range slices.SortedFunc(maps.Values(p.tasks), newestFirst) {
-		if t.state == view.Purged {
+		if t.state == states.Purged {
 			report.Done = append(report.Done, t.rec.GetRevision())
 			continue
 		}

@@ -11,6 +11,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
@@ -20,7 +21,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	"github.com/fanout-io/fanout/pkg/store"
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // site is a Purger with a registry in memory. All its images are in the repository "app".
@@ -88,7 +88,7 @@ func (s *site) wantState(after time.Duration, purge *catalogv1.Record, want stri
 	parttest.Pass(after)
 	report, got := s.Report(), ""
 	if slices.Contains(report.GetDone(), purge.GetRevision()) {
-		got = view.Purged
+		got = states.Purged
 	}
 	for _, open := range report.GetOpen() {
 		if open.GetRevision() == purge.GetRevision() {
@@ -117,7 +117,7 @@ func TestPurge_RemovesImageAndReferrers(t *testing.T) {
 		registrytest.Push(t, s.Registry.Client, "app", "", signature)
 		s.must(s.Store.PutManifests(store.Manifest(leak)))
 		purge := s.purge(leak)
-		s.wantState(time.Second, purge, view.PurgeAwaitsGC)
+		s.wantState(time.Second, purge, states.PurgeAwaitsGC)
 		s.wantPresent(false, leak, signature.Manifest)
 		s.wantPresent(true, other)
 		if _, err := s.Store.Manifest(leak.Digest); !errors.Is(err, store.ErrNotFound) {
@@ -128,8 +128,8 @@ func TestPurge_RemovesImageAndReferrers(t *testing.T) {
 		}
 
 		s.remote.CollectGarbage()
-		s.wantState(3*time.Hour, purge, view.PurgeAwaitsGC) // a request for a layer would delay Harbor's collection
-		s.wantState(externalBlobCheck, purge, view.Purged)
+		s.wantState(3*time.Hour, purge, states.PurgeAwaitsGC) // a request for a layer would delay Harbor's collection
+		s.wantState(externalBlobCheck, purge, states.Purged)
 	})
 }
 
@@ -137,9 +137,9 @@ func TestPurge_RemovesRestoredImage(t *testing.T) {
 	atSite(t, func(t *testing.T, s *site) {
 		leak := s.push("leak")
 		purge := s.purge(leak)
-		s.wantState(time.Second, purge, view.PurgeAwaitsGC)
+		s.wantState(time.Second, purge, states.PurgeAwaitsGC)
 		s.remote.PutManifest("app", "leak", leak.MediaType, leak.Content)
-		s.wantState(s.Config.Sweep.Interval, purge, view.PurgeAwaitsGC)
+		s.wantState(s.Config.Sweep.Interval, purge, states.PurgeAwaitsGC)
 		s.wantPresent(false, leak)
 	})
 }
@@ -149,11 +149,11 @@ func TestPurge_KeepsImageOfAnotherRecord(t *testing.T) {
 		leak := s.push("leak")
 		other := s.node.Publish("app", "other", leak)
 		purge := s.purge(leak)
-		s.wantState(time.Second, purge, view.PurgeKept)
+		s.wantState(time.Second, purge, states.PurgeKept)
 		s.wantPresent(true, leak)
 
 		s.node.Purge(other)
-		s.wantState(time.Second, purge, view.PurgeAwaitsGC)
+		s.wantState(time.Second, purge, states.PurgeAwaitsGC)
 		s.wantPresent(false, leak)
 	})
 }
@@ -163,7 +163,7 @@ func TestPurge_KeepsSharedPlatform(t *testing.T) {
 		own, shared := s.push(""), s.push("")
 		leak := s.pushIndex("leak", own, shared)
 		s.node.Publish("app", "other", s.pushIndex("other", shared))
-		s.wantState(time.Second, s.purge(leak), view.PurgeKept)
+		s.wantState(time.Second, s.purge(leak), states.PurgeKept)
 		s.wantPresent(false, leak, own)
 		s.wantPresent(true, shared)
 	})
@@ -174,14 +174,14 @@ func TestPurge_LeavesTagOfUser(t *testing.T) {
 		leak := s.push("leak")
 		s.remote.SetTag("app", "mine", leak.Digest)
 		purge := s.purge(leak)
-		s.wantState(time.Second, purge, view.PurgeWaits)
-		if why := s.wantState(5*maxDelay, purge, view.PurgeRefused); !strings.Contains(why, "app:mine") {
+		s.wantState(time.Second, purge, states.PurgeWaits)
+		if why := s.wantState(5*maxDelay, purge, states.PurgeRefused); !strings.Contains(why, "app:mine") {
 			t.Errorf("the refusal does not name the tag: %s", why)
 		}
 		s.wantPresent(true, leak)
 
 		s.must(s.Registry.DeleteTag(t.Context(), "app", "mine"))
-		s.wantState(2*maxDelay, purge, view.PurgeAwaitsGC)
+		s.wantState(2*maxDelay, purge, states.PurgeAwaitsGC)
 	})
 }
 
@@ -195,11 +195,11 @@ func TestPurge_Obstacles(t *testing.T) {
 		want    string
 		prepare func(s *site, digest string)
 	}{
-		"registry fails":   {view.PurgeWaits, answer(http.StatusServiceUnavailable)},
-		"registry denies":  {view.PurgeRefused, answer(http.StatusForbidden)},
-		"registry ignores": {view.PurgeRefused, answer(http.StatusAccepted)},
-		"bad signature":    {view.PurgeWaits, func(s *site, _ string) { s.node.BadSignature = errors.New("unknown key") }},
-		"running delivery": {view.PurgeWaits, func(s *site, digest string) {
+		"registry fails":   {states.PurgeWaits, answer(http.StatusServiceUnavailable)},
+		"registry denies":  {states.PurgeRefused, answer(http.StatusForbidden)},
+		"registry ignores": {states.PurgeRefused, answer(http.StatusAccepted)},
+		"bad signature":    {states.PurgeWaits, func(s *site, _ string) { s.node.BadSignature = errors.New("unknown key") }},
+		"running delivery": {states.PurgeWaits, func(s *site, digest string) {
 			s.Underway = func(_ string, digests map[string]bool) { digests[digest] = true }
 		}},
 	} {

@@ -84,7 +84,8 @@ func names(t *testing.T) map[string]bool {
 }
 
 // withoutWider has the new causes of problems for which earlier releases had no cause at all.
-var withoutWider = []string{"budget", "clock", "news-withheld", "other-image", "purge-blocked", "record-altered", "record-unsigned"}
+var withoutWider = []string{"budget", "clock", "news-withheld", "other-image", "purge-blocked", "record-altered", "record-unsigned",
+	"not-a-member", "configuration-differs", "standby-not-ready"}
 
 // TestSurface_Causes: scripts and older web pages know the causes of earlier releases. So no cause is removed, and a new
 // one comes with one that they know.

@@ -1,7 +1,7 @@
 // Package diagnose finds out what is wrong: with this agent and its registry (doctor), with a site that is about to
 // receive content (readiness), and with a ref at a site (why).
 //
-// view.ProblemsOf decides what is a problem, and how severe it is. Doctor and Why present its list: see problems.go.
+// Package problem decides what is a problem, and how severe it is. Doctor and Why present its list: see problems.go.
 // Doctor adds the results of its own probes, and what only this machine knows, such as the names of files.
 //
 // A group must survive the loss of any machine. The agents replicate the catalog and the authority. Everything else on
@@ -24,6 +24,7 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/issuer"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
@@ -32,7 +33,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
-	"github.com/fanout-io/fanout/pkg/agent/internal/site/boot"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
@@ -66,7 +66,6 @@ type Doctor struct {
 	Identity *identity.Source // nil without TLS
 	Login    *login.Provider  // nil: people can't log in
 	Node     *member.Member
-	Boot     *boot.Loader
 	Peers    *peers.Peers
 	Issuer   *issuer.Issuer
 	Router   *route.Router
@@ -79,6 +78,8 @@ type Doctor struct {
 	Faults   *faults.Known
 	Fetcher  *transfer.Fetcher
 	Guard    *projects.Guard
+	// Conditions returns those that the site has now.
+	Conditions func() problem.Report
 	// Pull returns what the site reports about its rules for pulls.
 	Pull func() *treev1.PullState
 	// ImageSaving returns how many of the missing bytes of an image deltas are expected to save.
@@ -204,7 +205,7 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 	}
 	checks = append(checks, d.checkPullsBelow()...)
 	checks = d.withFaults(append(checks, d.CheckWebhooksBelow()...))
-	return withProblems(checks, d.Overview.ProblemsForDoctor(), d.Config.Group)
+	return withProblems(withConditions(checks, d.Conditions()), d.Overview.ProblemsForDoctor(), d.Config.Group)
 }
 
 // inexact lists causes of which a check knows more than the general explanation: what it tried, and the right for it.

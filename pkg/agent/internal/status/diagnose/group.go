@@ -16,7 +16,6 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
-	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -25,23 +24,12 @@ import (
 // lostMajority is the section of the manual for a group that can't elect a root any more.
 const lostMajority = `"A group that lost its majority for good" in docs/members.md`
 
-// checkSettings checks whether this site's configuration matches what the group agreed on.
+// checkSettings passes if the group's settings are known. A condition replaces it if they differ from the configuration.
 func (d *Doctor) checkSettings() Check {
 	const name = "group's settings"
 	if !d.Node.Replayed() || d.Node.Catalog().Settings() == nil {
 		return Warn(name, "the group's settings are not known here yet",
 			"wait until the group has a root, then check again")
-	}
-	if site := setup.IgnoresTags(d.Config, d.Desired); site != "" {
-		return Fail(name, "subscribe.tags is set, but the agent of "+site+" is too old for it, so the group may get all tags",
-			"upgrade that agent")
-	}
-	if t := causes.SubscriptionWaits(d.Desired.SubscriptionLoss()); t != nil {
-		return Fail(name, t.GetSummary(), t.GetMend()).about(causes.Exact(t))
-	}
-	if key := setup.DifferentSetting(d.Config, d.Desired); key != "" {
-		return Fail(name, "this site's configuration differs from the group's settings in "+key,
-			"set "+key+" to the same in the configuration of all members, and restart them")
 	}
 	return ok(name, "this site's configuration matches them")
 }
@@ -49,13 +37,6 @@ func (d *Doctor) checkSettings() Check {
 // checkMembership checks whether this site belongs to its group.
 func (d *Doctor) checkMembership() Check {
 	const name = "membership"
-	if d.Node.Removed() {
-		return Fail(name, d.Node.RemovedReason(), fmt.Sprintf("run fanoutctl member add %s %s at a member",
-			d.Config.Site, d.Config.Raft.Advertise))
-	}
-	if why := d.Node.Estranged(); why != "" {
-		return Fail(name, why, "check raft.members in the configuration of all members")
-	}
 	if why := d.Node.Roster().Split; why != "" {
 		return Fail(name, why, "run 'fanoutctl images --local' at each member to find the wrong one; remove it "+
 			"with fanoutctl member remove, "+
@@ -110,9 +91,6 @@ func (d *Doctor) checkClones() (checks []Check) {
 // that.
 func (d *Doctor) checkEpoch() Check {
 	const name = "epoch"
-	if t := d.Boot.Problem(); t != nil {
-		return Fail(name, t.GetSummary(), t.GetMend()).about(causes.Exact(t))
-	}
 	if problem, fix := d.Node.EpochProblem(); problem != "" {
 		if loses := d.Node.EpochLoss(""); loses != "" {
 			problem += "; if it is accepted, the group loses " + loses
@@ -121,7 +99,7 @@ func (d *Doctor) checkEpoch() Check {
 	}
 	var other []string
 	for _, g := range d.Node.Health().Groups {
-		if d.Node.OtherHistory(g) {
+		if d.Node.OtherHistory(g) && !d.Node.Suspended() {
 			other = append(other, g.GetGroup())
 		}
 	}
@@ -233,11 +211,10 @@ func (d *Doctor) FixUnreachable(site string) string {
 	return fix + "Only if it never comes back: run fanoutctl member remove " + site
 }
 
-// checkClocks reports a clock that is not believed. Otherwise it compares it with those of the other members.
+// checkClocks compares the clock with those of the other members, unless a condition says that it is wrong.
 func (d *Doctor) checkClocks(ctx context.Context) []Check {
-	if doubt := d.Env.ClockDoubt(); doubt != nil {
-		t := causes.Clock(d.Config.Site, doubt)
-		return []Check{Fail("clock", t.GetSummary()+"; nothing expires here meanwhile", t.GetMend()).about(causes.Exact(t))}
+	if d.Env.ClockDoubt() != nil {
+		return nil
 	}
 	var sites []string
 	for _, m := range d.Node.Catalog().Members() {

@@ -14,11 +14,11 @@ import (
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/rules/notice"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/harbor"
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 const (
@@ -118,8 +118,7 @@ func (d *Doctor) checkAccount(ctx context.Context, client *harbor.Client, rights
 	c := ok(name, robot.Name+" expires on "+end.Format(time.DateOnly)+"; then this site receives and publishes nothing")
 	c.Fix = "extend it in Harbor, or let it never expire: " + asAdministrator + command
 	lifetime := notice.AccountLifetime(robot.Duration, time.Until(end))
-	facts := view.Member{Expiries: view.Expiries{Account: view.Expiry{NotAfter: end, LifetimeSeconds: int64(lifetime.Seconds())}}}
-	return []Check{judge(c.about(cause.AccountExpires), facts, d.Env.Now())}
+	return []Check{judge(c.about(cause.AccountExpires), problem.OfExpiry(notice.Account, end, lifetime, d.Env.Now()))}
 }
 
 // checkProjects checks whether each project has a webhook, and whether Harbor reaches this agent.

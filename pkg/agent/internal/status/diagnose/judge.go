@@ -11,6 +11,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
@@ -66,7 +67,7 @@ func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 	}
 	w.addBudget(resp, raw, view.Groups)
 	w.adviseOnWave(v.last(), raw, w.Overview.Fabric(view))
-	if t := overview.FindSite(view, resp.GetSite()).GetTrouble(); causes.Exact(t) == cause.Subscription {
+	if t := problem.Condition(overview.FindSite(view, resp.GetSite()), cause.Subscription); t != nil {
 		resp.Notes = append(resp.Notes, t.GetSummary()+"; "+t.GetMend())
 	}
 	v.judge()

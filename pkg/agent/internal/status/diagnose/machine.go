@@ -11,6 +11,8 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/install/serving"
 	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/rules/notice"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
@@ -19,7 +21,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/identity"
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // checkConfig checks the configuration file.
@@ -52,8 +53,7 @@ func (d *Doctor) checkConfig() []Check {
 // withFaults adds a check for each fault, with the kind of file as its name.
 func (d *Doctor) withFaults(checks []Check) []Check {
 	for _, f := range d.Faults.All() {
-		c := Warn(f.Of, f.Text, f.Fix).about(cause.SettingsFaulty)
-		checks = withFinding(checks, judge(c, view.Member{Faults: f.Text}, d.Env.Now()))
+		checks = withFinding(checks, Fail(f.Of, f.Text, f.Fix).about(cause.SettingsFaulty)) // scripts rely on the exit code
 	}
 	return checks
 }
@@ -89,19 +89,18 @@ func (d *Doctor) checkAllowed() Check {
 
 // checkCertificates reads the files of the certificates.
 func (d *Doctor) checkCertificates(now time.Time) []Check {
-	var facts view.Member
-	out, ends := []Check{ok("certificate", "no TLS: only loopback addresses are used")}, &facts.Expiries
+	out := []Check{ok("certificate", "no TLS: only loopback addresses are used")}
 	if d.Identity != nil {
-		authority := readCertificate("certificate authority", d.Config.TLS.CA, &ends.Authority, now)
-		out = []Check{d.checkOwnCertificate(now), judge(authority.about(cause.AuthorityExpires), facts, now)}
+		authority := judge(readCertificate("certificate authority", d.Config.TLS.CA, notice.Authority, now))
+		out = []Check{d.checkOwnCertificate(now), authority.about(cause.AuthorityExpires)}
 	}
 	if file := d.Config.HTTP.TLS.Cert; file != "" {
-		c := readCertificate("http.tls certificate", file, &ends.HTTP, now)
-		out = append(out, judge(c.about(cause.HTTPCertificateExpires), facts, now))
+		c := judge(readCertificate("http.tls certificate", file, notice.HTTP, now))
+		out = append(out, c.about(cause.HTTPCertificateExpires))
 	}
 	if file := d.Config.Registry.TLS.Cert; file != "" {
-		c := readCertificate("registry.tls certificate", file, &ends.Registry, now)
-		out = append(out, judge(c.about(cause.RegistryCertificateExpires), facts, now))
+		c := judge(readCertificate("registry.tls certificate", file, notice.Registry, now))
+		out = append(out, c.about(cause.RegistryCertificateExpires))
 	}
 	return out
 }
@@ -119,10 +118,9 @@ func (d *Doctor) checkOwnCertificate(now time.Time) Check {
 	if d.Config.TLS.Renew {
 		return checkRenewal(d.Issuer.Problem(), d.Identity.NotAfter(), now)
 	}
-	var facts view.Member
-	c := readCertificate(name, d.Config.TLS.Cert, &facts.Expiries.Fabric, now)
+	c, found := readCertificate(name, d.Config.TLS.Cert, notice.Fabric, now)
 	c.Fix = cmp.Or(c.Fix, "renew "+d.Config.TLS.Cert+"; the agent reads it again by itself, or on SIGHUP")
-	return judge(c.about(cause.CertificateExpires), facts, now)
+	return judge(c.about(cause.CertificateExpires), found)
 }
 
 // ClockBehind returns a sentence if the certificate of a site has not begun by a clock that is believed, and otherwise "".
@@ -134,12 +132,13 @@ func ClockBehind(e *env.Env, id *identity.Source) string {
 	return ""
 }
 
-// readCertificate sets end to that of the first certificate in a file. If the file has several authorities, it takes the
-// one that is valid for longest. The check fails only if the file has no certificate.
-func readCertificate(name, file string, end *view.Expiry, now time.Time) Check {
+// readCertificate returns the arguments of judge for the first certificate in a file.
+// If the file has several authorities, it takes the one that is valid for longest.
+// The check fails only if the file has no certificate.
+func readCertificate(name, file string, kind notice.Kind, now time.Time) (Check, []problem.Problem) {
 	certs, err := serving.ReadCertificates(file)
 	if err != nil {
-		return Fail(name, err.Error(), "put a certificate into "+file)
+		return Fail(name, err.Error(), "put a certificate into "+file), nil
 	}
 	var last *x509.Certificate
 	for _, cert := range certs {
@@ -148,10 +147,10 @@ func readCertificate(name, file string, end *view.Expiry, now time.Time) Check {
 		}
 	}
 	if last == nil {
-		return Fail(name, file+" has no certificate", "put a certificate into "+file)
+		return Fail(name, file+" has no certificate", "put a certificate into "+file), nil
 	}
-	*end = view.Expiry{NotAfter: last.NotAfter, LifetimeSeconds: int64(last.NotAfter.Sub(last.NotBefore).Seconds())}
-	return ok(name, file+" "+validity(last.NotAfter, now))
+	found := problem.OfExpiry(kind, last.NotAfter, last.NotAfter.Sub(last.NotBefore), now)
+	return ok(name, file+" "+validity(last.NotAfter, now)), found
 }
 
 // validity describes the end of a certificate or a key.
@@ -164,12 +163,15 @@ func validity(end, now time.Time) string {
 
 // checkRenewal checks a certificate that renews itself. failure is why that failed last; empty: it did not.
 func checkRenewal(failure string, end, now time.Time) Check {
-	c := ok("certificate", "it "+validity(end, now)+"; it renews itself")
+	c := ok("certificate", "it "+validity(end, now)+"; it renews itself").about(cause.CertificateExpires)
+	if failure == "" && now.Before(end) {
+		return c
+	}
 	if failure != "" {
 		c.State, c.Detail = CheckWarn, "it "+validity(end, now)+" and can't be renewed now: "+failure
 	}
 	c.Fix = "make sure that this agent reaches a group above; a site that was revoked or removed joins again with a new token"
-	return judge(c.about(cause.CertificateExpires), view.Member{CertificateExpires: &end, CertificateRenews: failure == ""}, now)
+	return judge(c, problem.OfExpiry(notice.Fabric, end, 0, now))
 }
 
 // checkDisk measures the disk of dataDir, in the steps of the site's reports.
@@ -188,6 +190,5 @@ func (d *Doctor) checkDisk() Check {
 	c := ok(name, fmt.Sprintf("%s has %s left; the spool uses %s of %s", dir, phrase.Bytes(disk.GetFree()),
 		phrase.Bytes(used), phrase.Bytes(limit)))
 	c.Fix = "free space on the disk of " + dir + ", enlarge it, or keep fewer images there"
-	facts := view.Member{Disk: &view.Disk{Free: disk.GetFree(), Total: disk.GetTotal()}}
-	return judge(c.about(cause.DiskLow), facts, d.Env.Now())
+	return judge(c.about(cause.DiskLow), problem.OfDisk(disk))
 }

@@ -8,9 +8,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/rules/notice"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 func TestCheckConfig(t *testing.T) {
@@ -69,9 +70,8 @@ func TestJudgeCertificate(t *testing.T) {
 		{30 * time.Minute, 30 * time.Minute, CheckOK},
 		{50 * time.Minute, 10 * time.Minute, CheckWarn},
 	} {
-		end := view.Expiry{NotAfter: now.Add(c.left), LifetimeSeconds: int64((c.lived + c.left).Seconds())}
-		facts := view.Member{Expiries: view.Expiries{Fabric: end}}
-		if got := judge(ok("c", "").about("certificate-expires"), facts, now); got.State != c.want {
+		found := problem.OfExpiry(notice.Fabric, now.Add(c.left), c.lived+c.left, now)
+		if got := judge(ok("c", "").about("certificate-expires"), found); got.State != c.want {
 			t.Errorf("lived %s, %s left: %+v, want %s", c.lived, c.left, got, c.want)
 		}
 	}
@@ -85,13 +85,13 @@ func TestJudgeCertificate(t *testing.T) {
 		}
 	}
 	file := filepath.Join(t.TempDir(), "tls.crt")
-	if got := readCertificate("c", file, new(view.Expiry), now); got.State != CheckFail {
+	if got := judge(readCertificate("c", file, notice.Fabric, now)); got.State != CheckFail {
 		t.Errorf("no file: %+v", got)
 	}
 	if err := os.WriteFile(file, []byte("rubbish"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if got := readCertificate("c", file, new(view.Expiry), now); got.State != CheckFail {
+	if got := judge(readCertificate("c", file, notice.Fabric, now)); got.State != CheckFail {
 		t.Errorf("an invalid file: %+v", got)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
@@ -139,8 +140,7 @@ func (v *verdict) unreachableGroup(h *adminv1.WhyHop) *treev1.Trouble {
 	if t := v.unreachable(h.GetRoot()); causes.Exact(t) != cause.Unreachable {
 		return t
 	}
-	return causes.New(cause.Unreachable, nil, sentence.New("fix-group-unreachable",
-		"start the agents of %s, or fix the network from them to the group above", h.GetGroup()))
+	return causes.New(cause.Unreachable, nil, problem.FixUnreachable(h.GetGroup()))
 }
 
 // onlySource is the problem of content that only one site has, which does not answer.

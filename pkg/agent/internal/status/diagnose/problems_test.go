@@ -8,8 +8,12 @@ import (
 	"time"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/rules/notice"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/testing/problemtest"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
@@ -18,7 +22,7 @@ const repositoryRoot = "../../../../.."
 // TestProblems_EachCauseInDoctor: doctor has one line for the problem with its link, whether or not a probe has found it.
 func TestProblems_EachCauseInDoctor(t *testing.T) {
 	for _, c := range problemtest.Cases(t, repositoryRoot) {
-		problems := c.Status().Problems
+		problems := c.Problems()
 		probe := Fail("probe", c.English, "fix it").about(c.Cause)
 		for state, before := range map[string][]Check{CheckWarn: nil, CheckFail: {probe}} {
 			response := &adminv1.DoctorResponse{Site: "hq-a", Group: "hq"}
@@ -31,8 +35,8 @@ func TestProblems_EachCauseInDoctor(t *testing.T) {
 			if len(response.GetChecks()) != 1 || doctor.Count(state) != 1 || !strings.Contains(text, c.Link) {
 				t.Errorf("%s: want one check with the state %s and the link: %s", c.Cause, state, text)
 			}
-			if before == nil && !strings.Contains(text, problems[0].Summary) {
-				t.Errorf("%s: doctor lacks %q: %s", c.Cause, problems[0].Summary, text)
+			if before == nil && !strings.Contains(text, problems[0].Summary.GetText()) {
+				t.Errorf("%s: doctor lacks %q: %s", c.Cause, problems[0].Summary.GetText(), text)
 			}
 		}
 	}
@@ -47,7 +51,7 @@ func TestProblems_EachCauseInWhy(t *testing.T) {
 	for _, c := range problemtest.Cases(t, repositoryRoot) {
 		ask := func(group, site, effect string) *adminv1.WhyResponse {
 			resp := &adminv1.WhyResponse{Answer: "It waits.", Cause: effect, Hops: []*adminv1.WhyHop{{Group: group, Site: site}}}
-			nameProblem(resp, c.Status().Problems)
+			nameProblem(resp, c.Problems())
 			return resp
 		}
 		effect, holdsUp := blamedFor[c.Cause]
@@ -63,8 +67,8 @@ func TestProblems_EachCauseInWhy(t *testing.T) {
 			}
 			e.NotAfter = c.Tree.GetAsOf()
 		}
-		p, got := c.Status().Problems[0], ask("hq", "hq-a", effect)
-		namesIt := strings.Contains(got.GetAnswer(), p.Summary) && got.GetMend() == p.Fix
+		p, got := c.Problems()[0], ask("hq", "hq-a", effect)
+		namesIt := strings.Contains(got.GetAnswer(), p.Summary.GetText()) && got.GetMend() == p.Fix.GetText()
 		if !namesIt || got.GetCause() != effect || got.GetExactCause() != c.Cause {
 			t.Errorf("%s: got %v", c.Cause, got)
 		}
@@ -79,20 +83,20 @@ func TestProblems_EachCauseInWhy(t *testing.T) {
 func TestWithProblems(t *testing.T) {
 	checks := []Check{ok("access", "no roles apply"), ok("disk", "it has room again").about("disk-low")}
 	var got []string
-	for _, c := range withProblems(checks, []view.Problem{
-		{Cause: "disk-low", Subject: view.Subject{Group: "hq", Site: "hq-a"}, Manual: "a"},
-		{Cause: "disk-low", Subject: view.Subject{Group: "hq/sz", Site: "sz"}, Summary: "it is low", Fix: "free it", Manual: "a"},
-		{Cause: "behind", Subject: view.Subject{Group: "hq/hn"}, State: "behind", Manual: "b"},
-		{Cause: "disk-low", Subject: view.Subject{Group: "hq/gz", Site: "gz"}},
-		{Cause: "access-open", Summary: "it is open", Command: "it", Manual: "c"},
+	for _, c := range withProblems(checks, []problem.Problem{
+		{Cause: "disk-low", Subject: problem.Subject{Group: "hq", Site: "hq-a"}},
+		{Cause: "disk-low", Subject: problem.Subject{Group: "hq/sz", Site: "sz"}, Summary: sentence.Quote("it is low"), Fix: sentence.Quote("free it")},
+		{Cause: "behind", Subject: problem.Subject{Group: "hq/hn"}, State: "behind"},
+		{Cause: "disk-low", Subject: problem.Subject{Group: "hq/gz", Site: "gz"}},
+		{Cause: "access-open", Summary: sentence.Quote("it is open"), Command: "it"},
 	}, "hq") {
 		got = append(got, fmt.Sprintf("%s|%s|%s|%s", c.Name, c.State, c.Detail, c.Message().GetMend()))
 	}
 	want := []string{
 		"disk|ok|it has room again|",
-		"below: disk-low|warn|sz: it is low; fanoutctl status lists 1 more|free it; see a",
-		"below: behind|warn|hq/hn: behind|run fanoutctl describe hq/hn; see b",
-		"access|warn|it is open|run it; see c",
+		"below: disk-low|warn|sz: it is low; fanoutctl status lists 1 more|free it; see docs/reference/causes.md#disk-low",
+		"below: behind|warn|hq/hn: behind|run fanoutctl describe hq/hn; see docs/reference/causes.md#behind",
+		"access|warn|it is open|run it; see docs/reference/causes.md#access-open",
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q", got)
@@ -102,13 +106,15 @@ func TestWithProblems(t *testing.T) {
 // TestJudge: advice changes no exit code, and what has failed before still fails.
 func TestJudge(t *testing.T) {
 	now := time.Now()
-	free := func(mib int64) view.Member { return view.Member{Disk: &view.Disk{Free: mib << 20, Total: 40 << 30}} }
-	key := func(left time.Duration) view.Member {
-		return view.Member{Expiries: view.Expiries{SigningKey: view.Expiry{NotAfter: now.Add(left)}}}
+	free := func(mib int64) []problem.Problem {
+		return problem.OfDisk(&treev1.Disk{Free: mib << 20, Total: 40 << 30})
+	}
+	key := func(left time.Duration) []problem.Problem {
+		return problem.OfExpiry(notice.SigningKey, now.Add(left), 0, now)
 	}
 	for _, c := range []struct {
 		cause string
-		facts view.Member
+		found []problem.Problem
 		want  string
 	}{
 		{"disk-low", free(4000), CheckOK},
@@ -117,10 +123,8 @@ func TestJudge(t *testing.T) {
 		{"disk-low", free(255), CheckFail},
 		{"signing-key-expires", key(time.Hour), CheckWarn},
 		{"signing-key-expires", key(-time.Hour), CheckFail},
-		{"settings-faulty", view.Member{Faults: "x"}, CheckFail},
-		{"existing-images", view.Member{ExistingImages: 1}, CheckWarn},
 	} {
-		got := judge(ok("check", "").about(c.cause), c.facts, now).Message()
+		got := judge(ok("check", "").about(c.cause), c.found).Message()
 		if linked := strings.HasSuffix(got.GetMend(), "#"+c.cause); got.GetState() != c.want || linked == (c.want == CheckOK) {
 			t.Errorf("%s: got %v, want %s", c.cause, got, c.want)
 		}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
@@ -256,7 +257,7 @@ func (d *Doctor) CheckWebhooksBelow() (out []Check) {
 func (d *Doctor) CheckExisting() Check {
 	const name = "images from before fanout"
 	if n := uint64(d.Existing.Images.Load()); n > 0 {
-		return judge(ok(name, view.ExistingText(n)).about(cause.ExistingImages), view.Member{ExistingImages: n}, d.Env.Now())
+		return Warn(name, view.ExistingText(n), "run "+problem.KindOf(cause.ExistingImages).Command).about(cause.ExistingImages)
 	}
 	if !d.listed() {
 		return Unknown(name, "the agent could not list the registry's repositories")

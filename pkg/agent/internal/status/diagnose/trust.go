@@ -6,10 +6,11 @@ import (
 
 	"github.com/fanout-io/fanout/internal/install/backup"
 	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/rules/notice"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/tree"
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // checkTrust checks the keys for signed records, if they are configured.
@@ -29,9 +30,8 @@ func (d *Doctor) checkTrust(now time.Time) []Check {
 // judgeTrust checks what this site knows of the signing keys. keyless: it is at headquarters and has none.
 func judgeTrust(st tree.TrustStatus, keyless bool, now time.Time) Check {
 	const name = "signed records"
-	facts := view.Member{Expiries: view.Expiries{SigningKey: view.Expiry{NotAfter: st.Ends}}}
 	detail := fmt.Sprintf("version %d of the signing keys %s", st.Version, validity(st.Ends, now))
-	keys := judge(ok(name, detail).about(cause.SigningKeyExpires), facts, now)
+	keys := judge(ok(name, detail).about(cause.SigningKeyExpires), problem.OfExpiry(notice.SigningKey, st.Ends, 0, now))
 	switch {
 	case keys.State == CheckFail: // nothing is signed any more, which also causes errors
 		return keys

@@ -17,7 +17,6 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // verdict finds the hop that keeps a ref from a site, and answers in one sentence.
@@ -199,22 +198,22 @@ func (v *verdict) delivering(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.
 // the answer already says what the purge waits for.
 func (v *verdict) purged(s *adminv1.SiteRef, keptBy []string) {
 	r := v.response
-	if s.GetPurge() == "" || s.GetPurge() == view.PurgeWaits && !states.Of(r).Is(states.Delivered, states.Unsubscribed) {
+	if s.GetPurge() == "" || s.GetPurge() == states.PurgeWaits && !states.Of(r).Is(states.Delivered, states.Unsubscribed) {
 		return
 	}
 	r.State = s.GetState()
 	ref, site, t := r.GetRef(), r.GetSite(), s.GetTrouble()
 	switch s.GetPurge() {
-	case view.Purged:
+	case states.Purged:
 		Answer(r, sentence.New("answer-purged", "%s is purged, and nothing of it is left at %s", ref, site), t)
-	case view.PurgeAwaitsGC:
+	case states.PurgeAwaitsGC:
 		Answer(r, sentence.New("answer-awaits-gc", "%s is purged and can't be pulled, but its layers are still at %s", ref, site), t)
 		setFix(r, sentence.New("fix-awaits-gc",
 			"run the garbage collection of that registry; the embedded registry does so by itself"))
 	default:
 		why := cmp.Or(causes.ReasonField(s), sentence.New("purge-not-reported", "the site has not reported the purge yet"))
 		Answer(r, sentence.New("answer-purge-open", "%s is purged, but still at %s: %s", ref, site, why), t)
-		if s.GetPurge() == view.PurgeKept && r.GetMend() == "" {
+		if s.GetPurge() == states.PurgeKept && r.GetMend() == "" {
 			setFix(r, sentence.New("fix-purge-kept", "purge what has the image, too: %s", strings.Join(keptBy, ", ")))
 		}
 	}

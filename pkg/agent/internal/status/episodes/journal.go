@@ -14,12 +14,13 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/text/phrase"
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 const (
@@ -47,10 +48,10 @@ type journal struct {
 	bytes    int                 // of all episodes
 	number   uint64              // the highest so far
 
-	origins map[string]*episode     // by group
-	recent  map[string]*track       // by problem
-	looked  time.Time               // the last call of update
-	present map[string]view.Problem // what that call has seen, by the problem of its episode
+	origins map[string]*episode        // by group
+	recent  map[string]*track          // by problem
+	looked  time.Time                  // the last call of update
+	present map[string]problem.Problem // what that call has seen, by the problem of its episode
 }
 
 // track follows a problem until samePause after its end. Its episode has no number while it is not notable.
@@ -85,12 +86,12 @@ func newJournal(group string, stored []*episode, now time.Time) *journal {
 func isOrigin(e *episode) bool { return e.GetStart() == nil }
 
 // noteOrigins keeps one origin for each group of the tree.
-func (j *journal) noteOrigins(tree view.Tree, now time.Time) {
+func (j *journal) noteOrigins(tree *adminv1.TreeResponse, now time.Time) {
 	present := make(map[string]bool, len(tree.Groups))
 	for _, g := range tree.Groups {
 		present[g.Group] = true
 		if j.origins[g.Group] == nil {
-			j.origins[g.Group] = &episode{Cause: view.NotRecorded, Group: g.Group, End: timestamppb.New(now)}
+			j.origins[g.Group] = &episode{Cause: cause.NotRecorded, Group: g.Group, End: timestamppb.New(now)}
 			j.put(j.origins[g.Group])
 		}
 	}
@@ -104,20 +105,20 @@ func (j *journal) noteOrigins(tree view.Tree, now time.Time) {
 
 // noteGap records a time in which the group had no leader that could look.
 func (j *journal) noteGap(from, to time.Time) {
-	j.put(&episode{Problem: view.NotRecorded, Cause: view.NotRecorded, Severity: string(view.SeverityWarning), Group: j.group,
+	j.put(&episode{Problem: cause.NotRecorded, Cause: cause.NotRecorded, Severity: string(problem.Warning), Group: j.group,
 		Summary: "nothing was recorded, because the group was down or had no leader", Count: 1,
 		Start: timestamppb.New(from), LastStart: timestamppb.New(from), End: timestamppb.New(to)})
 	j.sight, j.looked = sight{own: j.group}, to
 }
 
 // update compares the journal with the present problems, and returns the episodes that have begun or ended.
-func (j *journal) update(tree view.Tree, problems []view.Problem, now time.Time) (news []*episode) {
+func (j *journal) update(tree *adminv1.TreeResponse, problems []problem.Problem, now time.Time) (news []*episode) {
 	j.noteOrigins(tree, now)
 	j.sight.update(tree, problems, now)
-	j.present = map[string]view.Problem{}
+	j.present = map[string]problem.Problem{}
 	for _, p := range problems {
 		e := j.describe(p)
-		worthRecording := p.Severity != view.SeverityAdvice && j.sight.believes(e)
+		worthRecording := p.Severity != problem.Advice && j.sight.believes(e)
 		if !worthRecording || j.isPresent(e.GetProblem()) {
 			continue
 		}
@@ -152,11 +153,11 @@ func (j *journal) isPresent(problem string) bool {
 }
 
 // describe returns a problem as an episode without times.
-func (j *journal) describe(p view.Problem) *episode {
+func (j *journal) describe(p problem.Problem) *episode {
 	s := p.Subject
-	e := &episode{Problem: p.ID, Cause: p.Cause, Args: p.Args, Severity: string(p.Severity), State: p.State,
+	e := &episode{Problem: p.ID(), Cause: p.Cause, Args: p.Args, Severity: string(p.Severity), State: p.State,
 		Group: cmp.Or(s.Group, j.group), Site: s.Site, Ref: s.Ref, Rollout: s.Rollout,
-		Summary: phrase.Clip(p.Summary, maxSummary), Affected: p.Affected}
+		Summary: phrase.Clip(p.Summary.GetText(), maxSummary), Affected: p.Affected}
 	e.GroupLost = isOutage(e) && j.sight.subjects[subject{group: s.Group}].silent
 	if s.Ref != "" { // thousands of deletions can wait at once
 		e.Problem = p.Cause
@@ -173,7 +174,7 @@ func (j *journal) echoesOutage(e *episode) bool {
 }
 
 // startOf returns when a problem has begun, if it is new.
-func (j *journal) startOf(p view.Problem, e *episode, now time.Time) time.Time {
+func (j *journal) startOf(p problem.Problem, e *episode, now time.Time) time.Time {
 	start, s := now, j.sight.subjects[subjectOf(e)]
 	if isOutage(e) && s.silent {
 		start = s.since
@@ -209,7 +210,7 @@ func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 		t.seen += max(0, now.Sub(j.looked))
 	default:
 		// Texts change all the time, so they alone are no reason to write.
-		escalated := e.GetSeverity() != old.GetSeverity() && e.GetSeverity() == string(view.SeverityError)
+		escalated := e.GetSeverity() != old.GetSeverity() && e.GetSeverity() == string(problem.Error)
 		if escalated { // people were told that something will fail, and now it does
 			e.Notified = false
 		}

@@ -9,23 +9,37 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/fanout-io/fanout/pkg/view"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/rules/problem"
 )
 
 var evening = time.Date(2026, 11, 24, 20, 0, 0, 0, time.UTC)
 
-// treeOf returns a province and its city. Each is ok, off, unheard, or has a problem with a cause.
-func treeOf(province, city string) (t view.Tree) {
+// treeOf returns a province and its city. Each is ok, off or unheard, or has conditions such as "quota+clock". With the
+// prefix "old:", its agent reports only one of them.
+func treeOf(province, city string) *adminv1.TreeResponse {
+	t := &adminv1.TreeResponse{}
 	for _, x := range [][3]string{{"hq", "hq", "ok"}, {"hq/p", "p", province}, {"hq/p/c", "c", city}} {
-		m := view.Member{Site: x[1], State: map[string]string{"ok": "synced", "off": "unreachable", "unheard": "unknown"}[x[2]]}
-		if m.State == "" {
-			m.State, m.Cause = "degraded", x[2]
+		state := map[string]string{"ok": "synced", "off": "unreachable", "unheard": "unknown"}[x[2]]
+		causes, isOld := strings.CutPrefix(x[2], "old:")
+		m := &adminv1.TreeMember{Site: x[1], State: state, AllTroubles: !isOld}
+		if state == "" {
+			for cause := range strings.SplitSeq(causes, "+") {
+				m.OtherTroubles = append(m.OtherTroubles, &treev1.Trouble{Cause: cause})
+			}
+			m.State, m.Trouble, m.OtherTroubles = "degraded", m.OtherTroubles[0], m.OtherTroubles[1:]
 		}
 		if x[2] != "forgotten" {
-			t.Groups = append(t.Groups, view.Group{Group: x[0], State: m.State, Members: []view.Member{m}})
+			t.Groups = append(t.Groups, &adminv1.TreeGroup{Group: x[0], State: m.State, Members: []*adminv1.TreeMember{m}})
 		}
 	}
 	return t
+}
+
+func problemsOf(t *adminv1.TreeResponse) []problem.Problem {
+	return problem.List(problem.Facts{Tree: t})
 }
 
 // follow follows steps such as "60 ok quota", which are seconds and two states. It calls looked after each second.
@@ -44,7 +58,7 @@ func follow(script string, looked func(*journal, time.Time)) *journal {
 			_, _ = fmt.Sscan(step, &seconds, &province, &city)
 		}
 		for t := treeOf(province, city); seconds > 0; seconds-- {
-			j.update(t, t.Problems(), now)
+			j.update(t, problemsOf(t), now)
 			looked(j, now)
 			now = now.Add(time.Second)
 		}
@@ -75,6 +89,8 @@ func TestJournal(t *testing.T) {
 		"a city reconnects":   {"100 off off, 40 ok off, 60 ok ok", "p unreachable x1 100-200"},
 		"a city stays away":   {"100 off off, 100 ok off", "p unreachable x1 100-200, c unreachable x1 199-"},
 		"a hidden problem":    {"50 ok quota, 50 off off, 20 ok ok, 80 ok quota, 9 ok ok", "c quota x1 100-300, p unreachable x1 150-200"},
+		"two conditions":      {"50 ok quota, 50 ok clock+quota, 50 ok clock, 9 ok ok", "c quota x1 100-200, c clock x1 150-250"},
+		"an older site":       {"50 ok old:quota, 50 ok old:clock, 9 ok ok", "c quota x1 100-200, c clock x1 150-200"},
 		"a hidden outage":     {"50 ok off, 50 off off, 100 ok off", "c unreachable x1 100-, p unreachable x1 150-200"},
 		"a new leader":        {"50 ok quota, election, 20 unheard unheard, 20 off off, 60 ok quota", "c quota x1 100-"},
 		"lost in an election": {"election, 20 unheard unheard, 60 off off", "p unreachable x1 100-"},
@@ -90,9 +106,9 @@ func TestJournal(t *testing.T) {
 // A group that has reached the new leader between two looks needs no time to reconnect.
 func TestJournal_ShortContact(t *testing.T) {
 	j, before, after := newJournal("hq", nil, evening), treeOf("unheard", "unheard"), treeOf("off", "off")
-	after.Groups[1].Members[0].LastContact = new(evening.Add(time.Second))
-	j.update(before, before.Problems(), evening)
-	if news := j.update(after, after.Problems(), evening.Add(notableAfter)); len(news) != 1 {
+	after.Groups[1].Members[0].LastContact = timestamppb.New(evening.Add(time.Second))
+	j.update(before, problemsOf(before), evening)
+	if news := j.update(after, problemsOf(after), evening.Add(notableAfter)); len(news) != 1 {
 		t.Errorf("the news are %v", news)
 	}
 }

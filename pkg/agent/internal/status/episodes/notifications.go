@@ -7,9 +7,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/pkg/agent/internal/notify"
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // People hear of a problem when it has lasted, and again when it has stayed away. In between, one of its episodes is marked
@@ -34,7 +33,7 @@ func (j *journal) takeNotifications(now time.Time, wanted func(notify.Problem) b
 	notified := j.notifiedProblems()
 	for _, id := range slices.Sorted(maps.Keys(notified)) {
 		history := notified[id]
-		if j.isPresent(id) || !hasStayedAway(history, now) || j.mayBeMasked(history[len(history)-1]) {
+		if j.isPresent(id) || !hasStayedAway(history, now) {
 			continue
 		}
 		sinceNotified := history[slices.IndexFunc(history, (*episode).GetNotified):]
@@ -47,7 +46,7 @@ func (j *journal) takeNotifications(now time.Time, wanted func(notify.Problem) b
 			continue
 		}
 		n := notificationOf(e)
-		n.Summary, n.Fix, n.Command, n.Affected = p.Summary, p.Fix, p.Command, p.Affected
+		n.Summary, n.Fix, n.Command, n.Affected = p.Summary.GetText(), p.Fix.GetText(), p.Command, p.Affected
 		if wanted(n) {
 			news = append(news, n)
 			j.setNotified(e, true)
@@ -99,23 +98,6 @@ func hasStayedAway(history []*episode, now time.Time) bool {
 	return now.Sub(end.AsTime()).Abs() >= delay
 }
 
-// mayBeMasked reports whether a problem may have left the list only because a site reports one state at a time.
-func (j *journal) mayBeMasked(e *episode) bool {
-	if e.GetSite() == "" || e.GetState() == "" || isOutage(e) {
-		return false
-	}
-	site := j.sight.subjects[subjectOf(e)]
-	if site.silent || site.syncing && e.GetCause() == cause.Drift {
-		return true
-	}
-	for _, p := range j.present {
-		if p.State != "" && p.Subject.Site == e.GetSite() {
-			return true
-		}
-	}
-	return false
-}
-
 func (j *journal) setNotified(old *episode, notified bool) {
 	e := proto.CloneOf(old)
 	e.Notified = notified
@@ -130,7 +112,7 @@ func notificationOf(episodes ...*episode) notify.Problem {
 	first, last := episodes[0], episodes[len(episodes)-1]
 	n := notify.Problem{
 		ID: first.GetProblem(), Cause: first.GetCause(), Severity: first.GetSeverity(), State: first.GetState(),
-		Subject: view.Subject{Group: first.GetGroup(), Site: first.GetSite(), Ref: first.GetRef(), Rollout: first.GetRollout()},
+		Subject: problem.Subject{Group: first.GetGroup(), Site: first.GetSite(), Ref: first.GetRef(), Rollout: first.GetRollout()},
 		Summary: first.GetSummary(), Affected: first.GetAffected(), Title: first.GetArgs()["title"],
 		Start: first.GetStart().AsTime(), LastStart: last.GetLastStart().AsTime(),
 	}

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/pkg/agent/internal/notify"
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 func TestNotifications(t *testing.T) {
@@ -18,8 +18,10 @@ func TestNotifications(t *testing.T) {
 		"a reboot after the repair": {"900 ok off, 100 ok ok, 30 ok off, 900 ok ok", "280 c unreachable, 1060 c ended x1"},
 		"new leaders": {"100 ok off, election, 400 ok off, election, 400 ok off, 30 ok ok, election, 90 ok ok, election, 900 ok ok",
 			"280 c unreachable, 1060 c ended x1"},
-		"one cause masks another": {"300 ok quota, 300 ok registry-down, 300 ok quota, 900 ok ok",
-			"280 c quota, 580 c registry-down, 1000 c ended x1, 1300 c ended x2"},
+		"an older site omits a cause": {"300 ok old:quota, 300 ok old:registry-down, 300 ok old:quota, 900 ok ok",
+			"280 c quota, 580 c registry-down, 1060 c ended x1, 1060 c ended x1"},
+		"two conditions": {"300 ok quota, 300 ok registry-down+quota, 300 ok quota, 900 ok ok",
+			"280 c quota, 580 c registry-down, 760 c ended x1, 1060 c ended x1"},
 		"silence is no end":   {"300 ok quota, 900 off off", "280 c quota, 580 p unreachable"},
 		"silence is no proof": {"60 ok quota, 900 off off", "340 p unreachable"},
 		"a link flaps fast":   {strings.Repeat("20 ok off, 80 ok ok, ", 50) + "3000 ok ok", "1000 c unreachable, 6820 c ended x50"},
@@ -54,10 +56,10 @@ func TestNotifications_TargetAddedLater(t *testing.T) {
 func TestNotifications_AWarningComesTrue(t *testing.T) {
 	j, now := newJournal("hq", nil, evening), evening
 	var got []string
-	for _, severity := range []view.Severity{view.SeverityWarning, view.SeverityError} {
+	for _, severity := range []problem.Severity{problem.Warning, problem.Error} {
 		for range 10 {
 			now = now.Add(time.Minute)
-			j.update(treeOf("ok", "ok"), []view.Problem{{ID: "account-expires", Severity: severity}}, now)
+			j.update(treeOf("ok", "ok"), []problem.Problem{{Cause: "account-expires", Severity: severity}}, now)
 			for _, n := range j.takeNotifications(now, func(notify.Problem) bool { return true }) {
 				got = append(got, n.Severity)
 			}

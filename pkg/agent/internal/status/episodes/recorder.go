@@ -24,7 +24,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/tree"
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 const (
@@ -127,7 +126,7 @@ func received(c <-chan struct{}) bool {
 
 // look updates the journal, and returns the number of groups.
 func (r *Recorder) look(j *journal, now time.Time) int {
-	t := view.TreeOf(r.Overview.Tree(""))
+	t := r.Overview.Tree("")
 	if !r.Node.IsRoot() || t.NoRoot != "" { // then the tree may be that of a member
 		return 0
 	}

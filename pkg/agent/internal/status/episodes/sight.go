@@ -3,9 +3,13 @@ package episodes
 import (
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
-	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 )
 
 const (
@@ -26,8 +30,8 @@ type contact struct {
 	silent bool
 	since  time.Time // from when on it was silent, or was not
 	// hidden is the last time at which a silent subject had no way to report. It is zero if it has reported since.
-	hidden  time.Time
-	syncing bool
+	hidden time.Time
+	report *adminv1.TreeMember // nil for a group
 }
 
 // sight knows what the leader can see. The list of problems says nothing about the rest.
@@ -37,10 +41,10 @@ type sight struct {
 	subjects map[subject]contact
 }
 
-func (s *sight) update(tree view.Tree, problems []view.Problem, now time.Time) {
-	outages := view.OutagesOf(problems)
+func (s *sight) update(tree *adminv1.TreeResponse, problems []problem.Problem, now time.Time) {
+	outages := problem.Outages(problems)
 	next := make(map[subject]contact, len(s.subjects))
-	note := func(x subject, silent, syncing bool, lastContact *time.Time) {
+	note := func(x subject, silent bool, report *adminv1.TreeMember, lastContact *timestamppb.Timestamp) {
 		c, known := s.subjects[x]
 		clockWentBack := now.Before(later(c.since, c.hidden))
 		if !known || c.silent != silent || clockWentBack {
@@ -51,12 +55,12 @@ func (s *sight) update(tree view.Tree, problems []view.Problem, now time.Time) {
 		case !silent:
 		case behindOutage:
 			c.hidden = now
-		case s.sinceLastLook(lastContact, now): // it came and went, so it had a way to report
+		case s.sinceLastLook(lastContact.AsTime(), now): // it came and went, so it had a way to report
 			c.hidden = time.Time{}
 		case !known && x.group != s.own:
 			c.hidden = now
 		}
-		c.syncing = syncing
+		c.report = report
 		next[x] = c
 	}
 	for _, g := range tree.Groups {
@@ -64,19 +68,16 @@ func (s *sight) update(tree view.Tree, problems []view.Problem, now time.Time) {
 		for _, m := range g.Members {
 			silent := states.Site(m.State).Silent()
 			allSilent = allSilent && silent
-			note(subject{g.Group, m.Site}, silent, states.Site(m.State) == states.Syncing, m.LastContact)
+			note(subject{g.Group, m.Site}, silent, m, m.LastContact)
 		}
-		note(subject{group: g.Group}, allSilent, false, g.LastContact)
+		note(subject{group: g.Group}, allSilent, nil, g.LastContact)
 	}
 	s.now, s.subjects = now, next
 }
 
 // sinceLastLook reports whether a time is between the previous update and now.
-func (s *sight) sinceLastLook(t *time.Time, now time.Time) bool {
-	if t == nil || s.subjects == nil {
-		return false
-	}
-	return t.After(s.now) && !t.After(now)
+func (s *sight) sinceLastLook(t, now time.Time) bool {
+	return s.subjects != nil && t.After(s.now) && !t.After(now)
 }
 
 // believes reports whether a problem in the list is more than a report that has not arrived yet.
@@ -96,7 +97,25 @@ func (s *sight) wouldShow(e *episode) bool {
 	case c.silent:
 		return false
 	}
-	return isOutage(e) || s.now.Sub(c.since) >= recheckTime
+	if isOutage(e) {
+		return true
+	}
+	return s.now.Sub(c.since) >= recheckTime && !mayOmit(c.report, e)
+}
+
+// mayOmit reports whether a site may leave out a condition that it still has. An older site reports one state at a time.
+func mayOmit(m *adminv1.TreeMember, e *episode) bool {
+	state := states.OfSite(m)
+	hasError := state == states.Degraded || state == states.Conflict
+	switch {
+	case e.GetCause() == string(states.Behind): // it is a state, which an error replaces
+		return hasError && m.GetLag() > 0
+	case m.GetAllTroubles(), e.GetState() == "":
+		return false
+	case state == states.Syncing:
+		return e.GetCause() == cause.Drift
+	}
+	return hasError
 }
 
 // changedLately reports whether the answers above may change without a new report.

@@ -7,30 +7,31 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
-	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 )
 
 // Problems returns the list that fanoutctl status makes of this agent's answers.
-func (o *Overview) Problems() []view.Problem { return o.ProblemsIn(view.TreeOf(o.Tree(""))) }
+func (o *Overview) Problems() []problem.Problem { return o.ProblemsIn(o.Tree("")) }
 
 // ProblemsIn is Problems for a caller that already has the whole tree.
-func (o *Overview) ProblemsIn(tree view.Tree) []view.Problem {
-	if !tree.WholeFabric() {
-		return tree.Problems()
+func (o *Overview) ProblemsIn(tree *adminv1.TreeResponse) []problem.Problem {
+	f, snap := problem.Facts{Tree: tree}, o.Node.Catalog()
+	if !o.Config.Headquarters() || tree.GetNoRoot() != "" {
+		return problem.List(f)
 	}
-	snap := o.Node.Catalog()
-	rollouts := view.RolloutsOf(&adminv1.RolloutsResponse{Rollouts: snap.Rollouts()})
-	var conflicts view.Conflicts
+	for _, r := range snap.Rollouts() {
+		f.Rollouts = append(f.Rollouts, problem.RolloutOf(r))
+	}
 	for c := range snap.AllConflicts() {
-		conflicts.Conflicts = append(conflicts.Conflicts,
-			view.Conflict{Ref: c.GetRepository() + ":" + c.GetTag(), NotedAt: new(c.GetNotedAt().AsTime())})
+		f.Conflicts = append(f.Conflicts, problem.Ref{Name: c.GetRepository() + ":" + c.GetTag(), Since: new(c.GetNotedAt().AsTime())})
 	}
-	var deletions view.Deletions
 	for d := range snap.AllDeletions() {
-		deletions.Deletions = append(deletions.Deletions, view.Deletion{Ref: d.GetRepository() + ":" + d.GetTag(),
-			NotedAt: new(d.GetNotedAt().AsTime()), State: DeletionState(d)})
+		if DeletionState(d) == "held" {
+			f.HeldDeletions = append(f.HeldDeletions,
+				problem.Ref{Name: d.GetRepository() + ":" + d.GetTag(), Since: new(d.GetNotedAt().AsTime())})
+		}
 	}
-	return view.ProblemsOf(tree, rollouts, conflicts, deletions)
+	return problem.List(f)
 }
 
 // DeletionState returns the state of a deletion as commands show it.
@@ -48,23 +49,23 @@ func DeletionState(d *catalogv1.Deletion) string {
 
 // ProblemsForDoctor returns the problems that doctor presents for this site. Those of the other members are left out,
 // since doctor asks each of them. Only the leader adds the groups below, the rollouts and the refs.
-func (o *Overview) ProblemsForDoctor() []view.Problem {
-	tree := view.TreeOf(o.Tree(o.Config.Group))
-	i := slices.IndexFunc(tree.Groups, func(g view.Group) bool { return g.Group == o.Config.Group })
+func (o *Overview) ProblemsForDoctor() []problem.Problem {
+	tree := o.Tree(o.Config.Group)
+	i := slices.IndexFunc(tree.Groups, func(g *adminv1.TreeGroup) bool { return g.Group == o.Config.Group })
 	if i < 0 {
 		return nil
 	}
-	own := &tree.Groups[i]
-	own.Members = slices.DeleteFunc(own.Members, func(m view.Member) bool { return m.Site != o.Config.Site })
-	own.State = string(states.Synced) // the state of the group is that of its worst member
-	for j, m := range own.Members {
+	own := tree.Groups[i]
+	own.Members = slices.DeleteFunc(own.Members, func(m *adminv1.TreeMember) bool { return m.Site != o.Config.Site })
+	own.State, own.Troubles = string(states.Synced), nil // other checks probe the group as a whole
+	for _, m := range own.Members {
 		if states.Site(m.State).Silent() { // the agent answers, so it has only just started
-			own.Members[j].State = string(states.Synced)
+			m.State = string(states.Synced)
 		}
 	}
 	if own.Root == o.Config.Site {
 		return o.ProblemsIn(tree)
 	}
-	tree.Groups = []view.Group{*own}
-	return tree.Problems()
+	tree.Groups = []*adminv1.TreeGroup{own}
+	return problem.List(problem.Facts{Tree: tree})
 }

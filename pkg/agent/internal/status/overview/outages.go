@@ -9,27 +9,27 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // Outages explains the silence of the groups behind one that is down, for one answer. An answer that lacks the groups
 // above needs this, since its reader can't find the cause.
 type Outages struct {
 	// byGroup reads the whole tree, so it is called only for a site that is silent.
-	byGroup func() map[string]view.Problem
+	byGroup func() map[string]problem.Problem
 }
 
 // Outages returns the outages in the list of problems.
 func (o *Overview) Outages() Outages {
-	return Outages{sync.OnceValue(func() map[string]view.Problem {
-		return view.OutagesOf(view.TreeOf(o.Tree("")).Problems())
+	return Outages{sync.OnceValue(func() map[string]problem.Problem {
+		return problem.Outages(problem.List(problem.Facts{Tree: o.Tree("")}))
 	})}
 }
 
 // Hiding returns the outage because of which a group can't report, if there is one.
-func (x Outages) Hiding(group string) (view.Problem, bool) {
+func (x Outages) Hiding(group string) (problem.Problem, bool) {
 	p, hidden := x.byGroup()[group]
 	return p, hidden
 }
@@ -41,11 +41,11 @@ func (x Outages) Redirect(group string, t *treev1.Trouble) *treev1.Trouble {
 		return t
 	}
 	outage, hidden := x.Hiding(group)
-	if !hidden || outage.Fix == "" {
+	if !hidden || outage.Fix == nil {
 		return t
 	}
 	t = proto.CloneOf(t)
-	t.Mend, t.MendSentence = sentence.Fields(outage.Sentences.Fix.Message(outage.Fix))
+	t.Mend, t.MendSentence = sentence.Fields(outage.Fix)
 	return t
 }
 

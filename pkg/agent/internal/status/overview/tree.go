@@ -122,10 +122,14 @@ func (o *Overview) TreeGroup(g *treev1.GroupHealth, sites []*treev1.SiteHealth, 
 		Carrier:     g.GetCarrier(), Labels: g.GetLabels(), DetachedSince: g.GetDetachedSince(),
 		Answers: !g.GetLost() && g.GetRoot() != "",
 	}
+	if out.Answers {
+		out.Troubles = g.GetTroubles()
+	}
 	otherHistory := o.Node.OtherHistory(g)
 	isTooOldToFollow := g.FollowsSuccessors == nil && out.GetAnswers() && o.Node.Catalog().Recovery() != nil && otherHistory
 	if isTooOldToFollow { // its own reason advises the command that moves its tags back
 		out.Reason = "foreign epoch: its agents are too old to keep newer tags; upgrade them"
+		out.Troubles = []*treev1.Trouble{{Cause: cause.Foreign, Summary: out.Reason}}
 	}
 	if head > out.GetRevision() && g.GetPosition() != nil {
 		out.Lag = head - out.GetRevision()
@@ -191,7 +195,7 @@ func (o *Overview) treeMember(h *treev1.SiteHealth, head uint64) *adminv1.TreeMe
 		RegistryFails: h.GetRegistryFailingSince() != nil, ReadOnly: h.GetReadOnlySince() != nil,
 	}
 	if !states.OfSite(h).Silent() { // otherwise they are from before the site fell silent
-		m.OtherTroubles = h.GetOtherTroubles()
+		m.OtherTroubles, m.AllTroubles = h.GetOtherTroubles(), h.GetAllTroubles()
 	}
 	if IsSilent(h) {
 		m.Since = h.GetLastContact()

@@ -17,6 +17,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/wait"
@@ -239,12 +240,15 @@ func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev
 	}
 	h.BytesLeft, h.Unpublished = pending.bytesLeft, uint64(pending.unpublished)
 	h.AcceptedMissing, h.AcceptedChanged = uint64(pending.acceptedMissing), uint64(pending.acceptedChanged)
-	if !r.setSiteProblem(h, state.Err) && !r.setPendingProblem(h, pending, state.SweepErr, state.NextSweep) {
+	r.conditions(h, pending).fill(h)
+	if h.GetState() == "" {
 		r.setProgress(h, pending)
 	}
-	h.OtherTroubles = append(h.OtherTroubles, r.Boot.Notices()...)
 	return h
 }
+
+// Conditions returns those that the site has now, without those of its refs.
+func (r *Health) Conditions() problem.Report { return r.Describe(&Tally{}, 0, !r.Node.Replayed()) }
 
 // AddNames adds registry.names to a report.
 func AddNames(h *treev1.SiteHealth, cfg *config.Config) {

@@ -14,6 +14,7 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/install/backup"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
@@ -25,7 +26,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/tracing"
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // Measures collects the metrics that are computed when they are read.
@@ -269,7 +269,7 @@ func (m *Measures) below(ch chan<- prometheus.Metric) {
 }
 
 // sendProblems sends the list of problems. Those of refs and rollouts are only counted, since their number has no bound.
-func sendProblems(ch chan<- prometheus.Metric, problems []view.Problem) {
+func sendProblems(ch chan<- prometheus.Metric, problems []problem.Problem) {
 	counts := map[[4]string]int{}
 	for _, p := range problems {
 		counts[[4]string{p.Cause, string(p.Severity), p.Subject.Group, p.Subject.Site}]++

@@ -1,7 +1,12 @@
 package report
 
 import (
+	"cmp"
+	"maps"
+	"slices"
+
 	"github.com/tidwall/btree"
+	"google.golang.org/protobuf/proto"
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
@@ -14,9 +19,8 @@ import (
 type Tally struct {
 	bytesLeft, unpublished, acceptedMissing, acceptedChanged, todo int64
 
-	failed, refused, publishing, drifted, forbidden selection
-	// byRefusal has the refs that the registry has refused, by their exact cause.
-	byRefusal map[string]*selection
+	publishing, forbidden selection
+	failed, drifted       byCause
 }
 
 // selection is some refs by name.
@@ -26,6 +30,29 @@ type selection = btree.Map[string, *treev1.PendingRef]
 func (t *Tally) replace(was, now *treev1.PendingRef) {
 	t.add(was, -1)
 	t.add(now, 1)
+
+	p := cmp.Or(now, was)
+	ref := p.GetRepository() + ":" + p.GetTag()
+	t.drifted.set(ref, now, now.GetState() == refs.Drifted)
+	// A quota does not end because the next attempt fails earlier, at the link or at a registry that is down.
+	gotNoFurther := now.GetAttempts() > 0 && !causes.LastsForImage(now.GetTrouble()) && now.GetBytesLeft() >= was.GetBytesLeft()
+	lasting := t.failed.lasting(ref)
+	t.failed.set(ref, now, isFailing(now))
+	if lasting != nil && gotNoFurther {
+		lasting = proto.CloneOf(lasting)
+		lasting.NextAttempt = now.GetNextAttempt()
+		t.failed.add(ref, lasting)
+	}
+}
+
+func isFailing(p *treev1.PendingRef) bool {
+	switch p.GetState() {
+	case refs.Delivering: // an attempt may last half a minute, and the wait for it a part of a second
+		return p.GetRefused()
+	case refs.Unpublished: // a push that Harbor blocks until it is scanned or signed only waits
+		return p.GetAttempts() > 0 && !causes.IsPullRule(p.GetTrouble())
+	}
+	return p.GetState() == refs.Failed
 }
 
 func (t *Tally) add(p *treev1.PendingRef, n int64) {
@@ -40,16 +67,8 @@ func (t *Tally) add(p *treev1.PendingRef, n int64) {
 		}
 	}
 	state := p.GetState()
-	// A ref that is tried again counts as failed: an attempt may last half a minute, and the wait for it a part of a second.
-	keep(&t.failed, state == refs.Failed || state == refs.Delivering && p.GetRefused())
-	if cause := causes.Exact(p.GetTrouble()); p.GetRefused() && cause != "" {
-		keep(t.refusedFor(cause), true)
-	}
-	// A push that Harbor blocks until it is scanned or signed only waits.
-	keep(&t.refused, state == refs.Unpublished && p.GetAttempts() > 0 && !causes.IsPullRule(p.GetTrouble()))
 	keep(&t.publishing, state == refs.Unpublished)
 	keep(&t.forbidden, state == refs.Waiting && causes.IsPullRule(p.GetTrouble()))
-	keep(&t.drifted, state == refs.Drifted)
 	if t.bytesLeft += n * p.GetBytesLeft(); tree.Unpublished(p) {
 		t.unpublished += n
 	}
@@ -63,12 +82,45 @@ func (t *Tally) add(p *treev1.PendingRef, n int64) {
 	}
 }
 
-func (t *Tally) refusedFor(cause string) *selection {
-	if t.byRefusal == nil {
-		t.byRefusal = map[string]*selection{}
+// byCause has some refs by their exact causes. No selection is empty.
+type byCause map[string]*selection
+
+// set removes a ref, and adds it again if it is a member.
+func (b *byCause) set(ref string, p *treev1.PendingRef, isMember bool) {
+	for cause, refs := range *b {
+		refs.Delete(ref)
+		if refs.Len() == 0 {
+			delete(*b, cause)
+		}
 	}
-	if t.byRefusal[cause] == nil {
-		t.byRefusal[cause] = &selection{}
+	if isMember {
+		b.add(ref, p)
 	}
-	return t.byRefusal[cause]
+}
+
+func (b *byCause) add(ref string, p *treev1.PendingRef) {
+	if *b == nil {
+		*b = byCause{}
+	}
+	cause := causes.Exact(p.GetTrouble())
+	(*b)[cause] = cmp.Or((*b)[cause], &selection{})
+	(*b)[cause].Set(ref, p)
+}
+
+// lasting returns the report of a ref whose cause only a person can remove, or nil.
+func (b byCause) lasting(ref string) *treev1.PendingRef {
+	for _, refs := range b {
+		if p, _ := refs.Get(ref); causes.LastsForImage(p.GetTrouble()) {
+			return p
+		}
+	}
+	return nil
+}
+
+// sorted returns the selections in the order of their causes.
+func (b byCause) sorted() (all []*selection) {
+	for _, cause := range slices.Sorted(maps.Keys(b)) {
+		all = append(all, b[cause])
+	}
+	return all
 }

@@ -1,0 +1,118 @@
+package problem
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+)
+
+// sameOutage is how much earlier than its parent a group may have fallen silent, and still count as hidden by it.
+const sameOutage = 5 * time.Minute
+
+// addOutage finds the one problem that explains why the sites of a group are silent, and reports whether there is one.
+// Reports travel through the parent, so nothing is known of the groups below one that is down.
+func (l *list) addOutage(g *group, outages map[string]int) bool {
+	if why := l.Tree.GetNoRoot(); why != "" && l.above(g) == "" {
+		outages[g.Group] = l.add(Problem{Cause: cause.NoRoot, Subject: Subject{Group: g.Group}, State: g.State,
+			Summary: sentence.Quote(why)})
+		return true
+	}
+	if !IsDown(g) {
+		return false
+	}
+	parent := l.above(g)
+	if i, hidden := outages[parent]; hidden {
+		began := l.all[i].Since
+		wasDownBefore := began != nil && g.LastContact != nil && began.Sub(g.LastContact.AsTime()) > sameOutage
+		if !wasDownBefore {
+			outages[g.Group] = i
+			l.affect(i, g.Group)
+			if g.NoFallback && l.all[i].Subject.Group == parent {
+				l.all[i].suggestFallback()
+			}
+			return true
+		}
+	}
+	if allAwaited := !slices.ContainsFunc(g.Members, func(s *site) bool { return !IsAwaited(s) }); allAwaited {
+		outages[g.Group] = l.add(awaitedBy(cmp.Or(parent, g.Group), g.Members[0]))
+		l.affect(outages[g.Group], g.Group)
+		return true
+	}
+	p := siteState(g.Members[0], g.Group)
+	if len(g.Members) > 1 && slices.ContainsFunc(g.Members, IsOnlySilent) {
+		p = groupState(g)
+	}
+	outages[g.Group] = l.add(p)
+	return true
+}
+
+// above returns the listed group through which a group reports, or "". A path can skip a tier.
+func (l *list) above(g *group) string {
+	path := cmp.Or(g.Parent, grouppath.Parent(g.Group))
+	for path != "" && len(l.inTree([]string{path})) == 0 {
+		path = grouppath.Parent(path)
+	}
+	return path
+}
+
+// Outages returns, for each group that can't report because a group above it is down, the problem of that group.
+func Outages(problems []Problem) map[string]Problem {
+	outages := map[string]Problem{}
+	for _, p := range problems {
+		if IsOutage(p.Cause, p.State) {
+			for _, group := range p.Affected {
+				outages[group] = p
+			}
+		}
+	}
+	return outages
+}
+
+// IsOutage reports whether a problem means that its subject is down.
+func IsOutage(exactCause, state string) bool {
+	return state != "" && states.Site(state).Silent() && exactCause != cause.Unheard
+}
+
+// SettingArg is the argument of a problem that names the key of a Group document that would have limited its effects.
+const SettingArg = "setting"
+
+// suggestFallback adds to the problem of an unreachable group how the groups below it could have stayed connected.
+func (p *Problem) suggestFallback() {
+	if p.Cause != cause.Unreachable || p.Args[SettingArg] != "" {
+		return
+	}
+	p.Args = map[string]string{SettingArg: "fallback"}
+	p.Fix = sentence.Join(p.Fix, sentence.New("fix-no-fallback",
+		"with fallback: true in a Group document, the groups below bypass %s next time, "+
+			"but that key reaches them only while they are connected", p.Subject.Group))
+}
+
+// IsAwaited reports whether a site has not reported to a new leader yet. It may well be healthy: the leader calls it
+// unreachable only when it has had the time to report.
+func IsAwaited(s *site) bool {
+	return states.Site(s.State) == states.SiteUnknown && exactCause(s.Trouble) == ""
+}
+
+// awaitedBy returns the one problem of a group whose new leader lacks some reports, such as that of s. It blames none of
+// those sites, but keeps the list from being empty while their state is not known.
+func awaitedBy(group string, s *site) Problem {
+	return Problem{Cause: cause.Unheard, Subject: Subject{Group: group}, State: s.State,
+		Summary: siteState(s, group).Summary, Command: "fanoutctl tree " + group}
+}
+
+// IsDown reports whether no site of the group answers.
+func IsDown(g *group) bool {
+	answers := func(s *site) bool { return !states.OfSite(s).Silent() }
+	return !g.Answers && len(g.Members) > 0 && !slices.ContainsFunc(g.Members, answers)
+}
+
+// isSilence reports whether a site or a group does not answer, and no more is known.
+func (p Problem) isSilence() bool { return p.Cause == cause.Unreachable || p.Cause == cause.Unheard }
+
+// IsOnlySilent reports whether a site does not answer, and no more is known.
+func IsOnlySilent(s *site) bool { return siteState(s, "").isSilence() }

@@ -1,0 +1,119 @@
+package problem
+
+import (
+	"cmp"
+	"time"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/rules/notice"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+)
+
+// Sites report what runs out as measurements, so that no report changes only because time passes.
+
+var severities = map[notice.Level]Severity{notice.Early: Advice, notice.Due: Warning, notice.Over: Error}
+
+// diskProblems returns the disks that are nearly full, unless a condition already says that they are full.
+func diskProblems(s *site) (out []Problem) {
+	data, registry := s.GetDisk(), s.GetRegistryDisk()
+	oneDisk := data.GetFree() == registry.GetFree() && data.GetTotal() == registry.GetTotal()
+	dataFull := Condition(s, cause.DiskFull) != nil
+	registryFull := Condition(s, cause.RegistryDisk, cause.ImageDoesNotFit) != nil
+	if oneDisk {
+		dataFull = dataFull || registryFull
+	}
+	if !dataFull {
+		out = OfDisk(data)
+	}
+	if !registryFull && !oneDisk {
+		out = append(out, lowDisk(registry, cause.RegistryDiskLow, "its registry's disk")...)
+	}
+	return out
+}
+
+// OfDisk returns one problem if the disk of a data directory is nearly full, and otherwise none.
+func OfDisk(d *treev1.Disk) []Problem { return lowDisk(d, cause.DiskLow, "its disk") }
+
+func lowDisk(d *treev1.Disk, cause, what string) []Problem {
+	level, free := notice.ReportedDisk(d.GetFree(), d.GetTotal()), phrase.Bytes(d.GetFree())
+	if d == nil || level == notice.None {
+		return nil
+	}
+	return []Problem{{Cause: cause, Severity: severities[level], Since: moment(d.GetLowSince()),
+		Args: map[string]string{"free": free}, Summary: sentence.Quote(what + " has only " + free + " free"),
+		Fix: sentence.New("fix-disk-low", "enlarge the disk, or keep fewer images there")}}
+}
+
+// expiring has the texts for each thing that ends.
+var expiring = map[notice.Kind]struct {
+	cause     string
+	what, fix *sentence.Sentence
+}{
+	notice.Fabric: {cause.CertificateExpires, sentence.New("the-certificate", "its certificate"),
+		sentence.New("fix-certificate-expires",
+			"run fanoutctl doctor there if it should renew itself; otherwise put a new one into the file of tls.cert")},
+	notice.HTTP: {cause.HTTPCertificateExpires, sentence.New("the-http-certificate", "the certificate of its web page"),
+		sentence.New("fix-http-certificate-expires", "put a new certificate into the file of http.tls.cert")},
+	notice.Registry: {cause.RegistryCertificateExpires, sentence.New("the-registry-certificate", "the certificate of its registry"),
+		sentence.New("fix-registry-certificate-expires", "put a new certificate into the file of registry.tls.cert")},
+	notice.Account: {cause.AccountExpires, sentence.New("the-account", "its robot account in Harbor"),
+		sentence.New("fix-account-expires", "extend the account in Harbor, or run fanoutctl harbor setup there")},
+	notice.Authority: {cause.AuthorityExpires, sentence.New("the-authority", "the certificate authority"),
+		sentence.New("fix-authority-expires",
+			"run fanoutctl ca rotate at headquarters; with your own authority, add the next one to tls.ca of all agents")},
+	notice.SigningKey: {cause.SigningKeyExpires, sentence.New("the-signing-key", "the signing key"),
+		sentence.New("fix-signing-key-expires",
+			"run fanoutctl trust renew with the root key, and copy the file of trust.key to all agents of headquarters")},
+}
+
+// OfExpiry returns one problem if an end is near or over, and otherwise none. A zero end or lifetime is not known.
+func OfExpiry(kind notice.Kind, end time.Time, lifetime time.Duration, now time.Time) []Problem {
+	left := end.Sub(now)
+	level, texts := kind.Level(left, lifetime), expiring[kind]
+	if end.IsZero() || level == notice.None {
+		return nil
+	}
+	p := Problem{Cause: texts.cause, Severity: severities[level], Since: new(end.Add(-kind.Period(lifetime))),
+		Args: map[string]string{"end": end.Format(time.RFC3339)}, end: end,
+		Summary: sentence.New("has-expired", "%s has expired", texts.what), Fix: texts.fix}
+	if level != notice.Over {
+		p.Summary, p.Command = sentence.New("expires-in", "%s expires in %s", texts.what, phrase.Span(left)), doctor
+	}
+	return []Problem{p}
+}
+
+// expiries is OfExpiry for some of the things that a site has reported.
+func expiries(s *site, now *time.Time, kinds ...notice.Kind) (out []Problem) {
+	for _, kind := range kinds {
+		var reported *treev1.Expiry
+		for _, e := range s.GetExpiries() {
+			if notice.Kind(e.GetKind()) == kind {
+				reported = e
+			}
+		}
+		end := reported.GetNotAfter()
+		if kind == notice.Fabric {
+			end = cmp.Or(s.GetCertificateExpires(), end) // older agents report only this
+		}
+		if end.IsValid() && now != nil {
+			out = append(out, OfExpiry(kind, end.AsTime(), time.Duration(reported.GetLifetimeSeconds())*time.Second, *now)...)
+		}
+	}
+	return out
+}
+
+// expiryProblems returns what ends at this site alone.
+func expiryProblems(s *site, group string, now *time.Time) (out []Problem) {
+	for _, p := range expiries(s, now, notice.Fabric) {
+		if p.Severity == Error {
+			out = append(out, p)
+		} else if !s.GetCertificateRenews() {
+			p.Command = "fanoutctl ca issue --ca-dir DIR --out DIR --group " + group + " --site " + s.GetSite()
+			out = append(out, p)
+		}
+	}
+	return append(out, expiries(s, now, notice.HTTP, notice.Registry, notice.Account)...)
+}

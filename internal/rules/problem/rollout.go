@@ -1,0 +1,161 @@
+package problem
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/names/pasted"
+	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/internal/text/reasons"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// Rollout sums up an active or ended rollout. view.RolloutSummary describes most fields.
+type Rollout struct {
+	ID, Title, Wave, Phase string
+	Reason                 *sentence.Sentence
+	Since                  *time.Time
+	Ended                  bool
+	Repositories           []string
+
+	Awaited, LeftBehind, StillRunning, MayStillRun []string
+	UnknownHealth                                  []UnknownHealth
+}
+
+// UnknownHealth is a group whose health a wave awaits, and that does not report it.
+type UnknownHealth struct {
+	Group  string
+	Since  time.Time // when the wave began to wait for it
+	Reason *sentence.Sentence
+}
+
+// RolloutOf sums up a stored rollout.
+func RolloutOf(r *catalogv1.Rollout) Rollout {
+	s := Rollout{ID: r.GetId(), Title: Title(r), Phase: r.GetPhase(), Reason: sentence.Quote(r.GetReason()),
+		Ended: r.GetEnded() != nil}
+	if i := int(r.GetWave()); i < len(r.GetWaves()) {
+		s.Wave = fmt.Sprintf("%d/%d %s", i+1, len(r.GetWaves()), r.GetWaves()[i].GetName())
+	}
+	for _, step := range slices.Backward(r.GetSteps()) {
+		if step.GetPhase() != r.GetPhase() {
+			break
+		}
+		s.Since = moment(step.GetAt())
+	}
+	for _, it := range r.GetItems() {
+		s.Repositories = append(s.Repositories, it.GetRepository())
+	}
+	for _, g := range r.GetGroups() {
+		s.addGroup(r, g)
+	}
+	return s
+}
+
+func (s *Rollout) addGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) {
+	path, health := g.GetGroup(), g.GetRunning().GetState()
+	if g.GetAwaited() && r.GetPhase() != catalog.RolloutPaused {
+		s.Awaited = append(s.Awaited, path)
+	}
+	if catalog.LeftBehind(r, g) {
+		s.LeftBehind = append(s.LeftBehind, path)
+	}
+	holdsUpWave := g.GetPhase() == catalog.GroupRunning && running.AwaitsHealth(r, g)
+	if holdsUpWave && health == running.Unknown {
+		s.UnknownHealth = append(s.UnknownHealth, UnknownHealth{path, g.GetSince().AsTime(), reasons.Running(g.GetRunning())})
+	}
+	switch {
+	case r.GetUndone() == nil, health == "", health == running.NotDeployed:
+	case health == running.Unknown:
+		s.MayStillRun = append(s.MayStillRun, path)
+	default:
+		s.StillRunning = append(s.StillRunning, path)
+	}
+}
+
+// Title names what a rollout delivers, with its version: "shop/web:live (2.0) +1".
+func Title(r *catalogv1.Rollout) string {
+	items, release := slices.Concat(r.GetItems(), r.GetUnchanged()), ""
+	if len(items) == 0 {
+		return ""
+	}
+	if f := r.GetRelease(); f != nil {
+		release = f.GetName() + " " + f.GetVersion()
+	}
+	it := items[0]
+	return TitleOf(release, it.GetRepository()+":"+it.GetTag(), it.GetSourceRepository()+":"+it.GetSourceTag(), len(items))
+}
+
+// TitleOf is Title for the name of a release file, which may be empty, the first ref with its source, and the number of refs.
+func TitleOf(release, ref, source string, refs int) string {
+	repository, tag, _ := strings.Cut(ref, ":")
+	_, version, _ := strings.Cut(source, ":")
+	title := ref
+	switch {
+	case release != "":
+		title = release + ": " + ref
+	case version != "" && version != tag:
+		title += " (" + strings.TrimPrefix(pasted.Pins(source), repository+":") + ")"
+	}
+	if refs > 1 {
+		title += fmt.Sprintf(" +%d", refs-1)
+	}
+	return title
+}
+
+func (l *list) addRollout(r Rollout) {
+	// The command is not "resume", which would accept the failures, nor "skip", which is not the first thing to try.
+	p := Problem{Subject: Subject{Rollout: r.ID}, Since: r.Since,
+		Args: map[string]string{"title": r.Title, "wave": r.Wave}, Command: "fanoutctl rollout show " + r.ID}
+	if groups := l.leftBehind(r); len(groups) > 0 {
+		behind := p
+		behind.Cause, behind.Affected = cause.RollbackIncomplete, groups
+		behind.Summary = sentence.Quote("may still serve " + r.Title + ", which was rolled back")
+		behind.Fix = sentence.New("fix-rollback-incomplete", "bring these groups back, or end their freeze")
+		l.add(behind)
+	}
+	l.addStillRunning(r, p)
+	switch {
+	case r.Ended:
+		return
+	case r.Phase == catalog.RolloutAwaitingApproval:
+		p.Cause, p.Command = cause.RolloutApproval, "fanoutctl rollout approve "+r.ID
+	case r.Phase == catalog.RolloutPaused:
+		p.Cause = cause.RolloutPaused
+	case len(r.Awaited) > 0:
+		p.Cause = cause.RolloutCanary
+	default:
+		l.addUnknownHealth(r, p)
+		return
+	}
+	p.State, p.Summary = r.Phase, r.Reason
+	l.add(p)
+}
+
+// leftBehind returns the groups that a rollback has not reached. It leaves out those that have left the tree, and those
+// whose tags fanout does not change.
+func (l *list) leftBehind(r Rollout) (groups []string) {
+	changesAny := func(s *site) bool {
+		return slices.ContainsFunc(r.Repositories, func(repository string) bool { return changesTags(s, repository) })
+	}
+	for _, g := range l.Tree.GetGroups() {
+		if slices.Contains(r.LeftBehind, g.GetGroup()) && slices.ContainsFunc(g.GetMembers(), changesAny) {
+			groups = append(groups, g.GetGroup())
+		}
+	}
+	return groups
+}
+
+// changesTags reports whether fanout may change the tags of a repository at a site. In shadow mode, that needs a
+// takeover. An older agent names only its rules, which may have any repository.
+func changesTags(s *site, repository string) bool {
+	if patterns := s.GetShadow().GetRepositories(); len(patterns) > 0 {
+		return catalog.MatchPatterns(patterns, nil, repository)
+	}
+	return s.GetShadow() == nil || len(s.GetShadow().GetTakenOver()) > 0
+}
