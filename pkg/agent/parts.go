@@ -54,7 +54,7 @@ func (a *Agent) build() error {
 		return err
 	}
 	a.explainer = &causes.Explainer{
-		Config: a.Config, Names: a.Names, Missing: causes.NewMissing(), Address: address,
+		Config: a.Config, Names: a.Names, Missing: causes.NewMissing(), Address: address, Roster: a.Node.Roster,
 		HeldBytes: func(project string) int64 { return a.registry.HeldBytes(a.Node.Catalog(), project) },
 	}
 	if file, ok := a.opts.Configuration.(fmt.Stringer); ok {

@@ -109,6 +109,8 @@ const zh = {
   "record-not-received": ["该站点尚未收到此记录", ""],
   "state-differs": ["该站点的 Agent 已停止：其状态与其他成员不同", "停止该站点的 Agent，把 dataDir 中的 raft 和 store 移走，再启动它"],
   "certificate-revoked": ["该站点的证书已被吊销，其他 Agent 拒绝它", "用新的令牌让它重新加入，或运行 fanoutctl ca unrevoke"],
+  "transfer-stalls": ["来源站点已连接，但传输停滞", "检查网络；如果它丢弃大数据包，请在两端设置 net.ipv4.tcp_mtu_probing=1"],
+  "only-registry-lacks": ["总部唯一的镜像仓库缺少该内容", "重新推送该镜像，或取消发布"],
   "not-a-member": ["该站点不是其分组的成员", "在该站点运行 fanoutctl doctor"],
   "configuration-differs": ["该站点的配置与分组的设置不一致", "在该站点运行 fanoutctl doctor"],
   "standby-not-ready": ["备用节点尚不能接管总部", "在该站点运行 fanoutctl doctor"],

@@ -36,6 +36,9 @@ func (s *Base) whyUnanswered(site string, err error) (why, fix string) {
 	if h.GetLastContact() != nil {
 		why += "; the last contact was at " + overview.FormatTime(h.GetLastContact())
 	}
+	if connected && !overview.IsSilent(h) {
+		return why, "it still reports, so check the network to " + next + "; fanoutctl doctor on that machine shows more"
+	}
 	return why, "start " + next + ", or fix the network to it; fanoutctl doctor on that machine shows more"
 }
 

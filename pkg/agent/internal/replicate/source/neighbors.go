@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
@@ -63,6 +64,9 @@ func (n *Neighbors) Sources(ctx context.Context, req transfer.Request) ([]transf
 	if !roster.IsCarrier || n.Config.Headquarters() {
 		if n.Config.Headquarters() {
 			members = rootLast(members, roster.Root)
+		}
+		if len(members) == 0 && n.Config.Headquarters() && !n.hasOtherRegistry() {
+			return nil, fmt.Errorf("group %s: %w", n.Config.Group, causes.ErrAlone)
 		}
 		if len(members) == 0 {
 			return nil, fmt.Errorf("group %s: %w", n.Config.Group, causes.ErrNoMember)
@@ -168,4 +172,11 @@ func (n *Neighbors) otherMembers() []transfer.Source {
 		}
 	}
 	return out
+}
+
+// hasOtherRegistry reports whether another member has a registry, whether or not its agent runs.
+func (n *Neighbors) hasOtherRegistry() bool {
+	return slices.ContainsFunc(n.Node.Catalog().Members(), func(m *catalogv1.Member) bool {
+		return m.GetSite() != n.Config.Site && m.GetRegistryType() != "none"
+	})
 }

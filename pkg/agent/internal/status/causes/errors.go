@@ -18,6 +18,10 @@ var (
 	// ErrNoParent and ErrNoMember mean that there is no site to fetch from.
 	ErrNoParent = errors.New("attached to no parent")
 	ErrNoMember = errors.New("no other member is reachable")
+	// ErrAlone is ErrNoMember at a headquarters that has only one registry.
+	ErrAlone = fmt.Errorf("it has no other registry, so %w", ErrNoMember)
+	// errSourceRuns means that the sources which sent nothing are known to run.
+	errSourceRuns = errors.New("its agent is connected")
 
 	// ErrSilent means that a check of the registry got no answer in time. Whether the registry hangs or the network
 	// fails is not known then.

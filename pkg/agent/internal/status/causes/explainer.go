@@ -13,6 +13,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
@@ -25,7 +27,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/transfer"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 // MaxClockDifference is how much the clocks of two sites of headquarters may differ.
@@ -38,6 +40,8 @@ type Explainer struct {
 	Missing *Missing
 	// HeldBytes returns how much of a project is held content; nil: none.
 	HeldBytes func(project string) int64
+	// Roster returns the agents that are connected now; nil: that is not known.
+	Roster func() tree.Roster
 
 	Address    string // of the registry; empty at a witness
 	ConfigFile string // the agent's configuration; empty: it is not known
@@ -51,7 +55,7 @@ func (x *Explainer) Explain(ref catalog.Ref, err error) *treev1.Trouble {
 		t.Summary, t.SummarySentence = sentence.Fields(SignatureMissing(signature.Ref.Tag, Summary(t)))
 		return t
 	}
-	err = x.withoutAccount(registryFailure(err))
+	err = x.withContact(x.withoutAccount(registryFailure(err)))
 	c := causeOf(err)
 	var e *registry.Error
 	if errors.As(err, &e) && ref == (catalog.Ref{}) {
@@ -126,6 +130,25 @@ func (x *Explainer) withoutAccount(err error) error {
 		return &noAccountError{Err: err}
 	}
 	return err
+}
+
+// withContact marks the silence of sources whose heartbeats still arrive. Nobody needs to start those.
+func (x *Explainer) withContact(err error) error {
+	silent := transfer.SilentSites(err)
+	if len(silent) == 0 || x.Roster == nil {
+		return err
+	}
+	roster := x.Roster()
+	connected := roster.Members
+	if roster.Parent != "" { // otherwise they are the last known ones
+		connected = slices.Concat(connected, roster.Parents)
+	}
+	for _, site := range silent {
+		if !slices.ContainsFunc(connected, func(p tree.Peer) bool { return p.Site == site }) {
+			return err
+		}
+	}
+	return fmt.Errorf("%w: %w", errSourceRuns, err)
 }
 
 // HarborSetup returns the command that gives the agent what it lacks in Harbor. With write, or if something is missing in

@@ -203,6 +203,9 @@ func (d *Doctor) FixUnreachable(site string) string {
 	if h := d.Node.SiteHealth(site); h != nil && tree.Diverged(h) { // known at the root
 		return overview.UnreachableSite(h).GetMend()
 	}
+	if slices.ContainsFunc(d.Node.Roster().Members, func(p tree.Peer) bool { return p.Site == site }) {
+		return "the agent of " + site + " reports to its group, so check the firewall and the network from here to it"
+	}
 	fix := "start the agent of " + site +
 		", or fix the network to it; its log and fanoutctl doctor show there why it does not answer. "
 	if d.Node.Roster().Root == "" { // no member can be removed now

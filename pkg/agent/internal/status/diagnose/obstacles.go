@@ -5,7 +5,6 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
-	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/text/sentence"
@@ -122,7 +121,7 @@ func detached(h *adminv1.WhyHop) *treev1.Trouble {
 	group := h.GetGroup()
 	return causes.New(cause.NoParent,
 		sentence.New("detached", "%s is attached to no parent since %s", group, overview.FormatTime(h.GetDetachedSince())),
-		sentence.New("fix-detached", "start the agents of %s, or fix the network from %s to them", grouppath.Parent(group), group))
+		problem.FixDetached(group))
 }
 
 // unreachable is the problem of a site that does not answer.

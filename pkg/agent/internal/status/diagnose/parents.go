@@ -6,6 +6,9 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
@@ -20,6 +23,7 @@ type parentAnswer struct {
 	addr     string
 	fallback bool
 	replaced bool // its member has left, and the group is attached without it
+	accepts  bool // the port accepts connections, although the call has timed out
 	id       *treev1.IdentifyResponse
 	err      error
 }
@@ -36,6 +40,7 @@ func (d *Doctor) checkParents(ctx context.Context) []Check {
 		a := parentAnswer{addr: addrs[i], fallback: i >= len(above.Parent.Configured)}
 		a.replaced = roster.Parent != "" && slices.Contains(former, a.addr)
 		a.id, a.err = d.identify(ctx, addrs[i])
+		a.accepts = status.Code(a.err) == codes.DeadlineExceeded && d.dial(ctx, a.addr) == nil
 		answers[i] = a
 		c := judgeParent(d.Config.Group, d.Config.Site, a)
 		if proxy := d.Peers.Dialer.LastRoute(a.addr).Proxy; proxy != "" {
@@ -121,6 +126,10 @@ func judgeParent(group, site string, a parentAnswer) Check {
 	case a.err != nil:
 		if detail, fix := peers.ExplainHandshake(a.err); detail != "" {
 			return Warn(name, detail, fix)
+		}
+		if a.accepts {
+			return Warn(name, "it does not answer, although its port is open", "if that agent works, the network may drop "+
+				"large packets: correct its MTU, or set net.ipv4.tcp_mtu_probing=1 at both ends")
 		}
 		return Warn(name, "it does not answer ("+wording.Of(a.err)+")",
 			"start that agent, fix the network to it, or remove the address from "+key)
