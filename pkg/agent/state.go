@@ -122,7 +122,7 @@ func (a *Agent) openRegistry(neighbors *source.Neighbors, underway *deliver.Unde
 		if err := a.openEmbedded(underway); err != nil {
 			return "", err
 		}
-		_, address, _ = strings.Cut(a.Embedded.URL(), "://")
+		_, address, _ = strings.Cut(cmp.Or(serving.ClientURL(a.Config), a.Embedded.URL()), "://")
 		a.Registry, err = a.Embedded.Client(rc)
 	default:
 		address = rc.URL

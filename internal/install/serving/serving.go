@@ -45,6 +45,16 @@ func URLs(cfg *config.Config) (urls []string) {
 	return urls[:min(len(urls), hosts.Max)]
 }
 
+// ClientURL returns the first of URLs that other machines can use, or "".
+func ClientURL(cfg *config.Config) string {
+	for _, u := range URLs(cfg) {
+		if hosts.Remote(hosts.OfURL(u)) {
+			return u
+		}
+	}
+	return ""
+}
+
 // Clients says who can pull from an embedded registry. It is empty for other registries, and if nobody can.
 func Clients(cfg *config.Config) string {
 	r, urls := cfg.Registry, strings.Join(URLs(cfg), ", ")

@@ -46,8 +46,8 @@ type meaning struct {
 }
 
 // Understand replaces what a person may have pasted into a request by names of the catalog: refs with the host of a
-// registry or with a digest, names that a repository has in a site's registry, pages of Harbor, and the last part of a
-// group's path. It is the only place that does this, for all commands and for the web page.
+// registry or with a digest, names that a repository has in a site's registry, pages of Harbor, the last part of a
+// group's path, and its display name. It is the only place that does this, for all commands and for the web page.
 func (o *Overview) Understand(req any) error {
 	m, ok := req.(proto.Message)
 	if !ok {
@@ -157,7 +157,7 @@ func ambiguous(text string, found []string) error {
 
 // group returns the path of a group, of which only the last parts may be given.
 func (n meaning) group(text string) (string, error) {
-	switch found := groupsNamed(n.view(), text); len(found) {
+	switch found := n.o.groupsNamed(n.view(), text); len(found) {
 	case 0:
 		return text, nil
 	case 1:
@@ -171,9 +171,9 @@ func (n meaning) group(text string) (string, error) {
 // comes first, since its only site often has the same name.
 func (o *Overview) FindPlace(text string) (group, site string, err error) {
 	view := o.Node.Health()
-	groups := groupsNamed(view, text)
+	groups := o.groupsNamed(view, text)
 	if len(groups) == 0 {
-		groups = groupsNamed(view, strings.TrimPrefix(text, "group/"))
+		groups = o.groupsNamed(view, strings.TrimPrefix(text, "group/"))
 	}
 	h := FindSite(view, strings.TrimPrefix(text, "site/"))
 	switch {

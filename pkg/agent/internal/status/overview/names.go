@@ -16,6 +16,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/pasted"
 	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/rules/groupconfig"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -57,13 +58,19 @@ func GroupNames(view tree.HealthView) (names []string) {
 	return names
 }
 
-// groupsNamed returns the group with a path or, if there is none, the groups whose paths end with it.
-func groupsNamed(view tree.HealthView, text string) []string {
+// groupsNamed returns the group with a path. Otherwise it returns the groups whose paths end with the text, or else those
+// that have it as their display name.
+func (o *Overview) groupsNamed(view tree.HealthView, text string) []string {
 	groups := GroupNames(view)
 	if slices.Contains(groups, text) {
 		return []string{text}
 	}
-	return slices.DeleteFunc(groups, func(g string) bool { return !strings.HasSuffix(g, "/"+text) })
+	matches := func(g string) bool { return strings.HasSuffix(g, "/"+text) }
+	if text != "" && !slices.ContainsFunc(groups, matches) {
+		names := groupconfig.DisplayNames(o.Node.Catalog().GroupConfigs())
+		matches = func(g string) bool { return strings.EqualFold(names[g], text) }
+	}
+	return slices.DeleteFunc(groups, func(g string) bool { return !matches(g) })
 }
 
 // FindRef returns the ref of the catalog that a name stands for.
@@ -123,7 +130,7 @@ func UnknownName(kind, name string, known []string, lists string) string {
 // UnknownSite explains that no site has a name. If it is the name of something else, the error says so, with the
 // command that was probably meant. command is the command before the name of the site.
 func (o *Overview) UnknownSite(view tree.HealthView, name, command string) error {
-	if groups := groupsNamed(view, name); len(groups) > 0 {
+	if groups := o.groupsNamed(view, name); len(groups) > 0 {
 		text := groups[0] + " is a group, not a site"
 		if sites := SiteNames(view, groups[0]); len(sites) > 0 {
 			text += fmt.Sprintf("; run 'fanoutctl %s %s'", command, sites[0])
@@ -171,7 +178,7 @@ func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, shown map[s
 			return status.Errorf(codes.NotFound,
 				"%s is a site of %s, not a ref; to see what it lacks, run 'fanoutctl describe %s'", name, h.GetGroup(), name)
 		}
-		if groups := groupsNamed(view, name); len(groups) > 0 {
+		if groups := o.groupsNamed(view, name); len(groups) > 0 {
 			return status.Errorf(codes.NotFound,
 				"%s is a group, not a ref; to see its sites, run 'fanoutctl tree %[1]s'", groups[0])
 		}
