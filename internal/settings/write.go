@@ -40,14 +40,19 @@ func (s Settings) Documents() (docs []Document) {
 		if login := g.GetPull().GetLogin(); login != nil {
 			pull["login"] = append([]string{}, login.GetPatterns()...)
 		}
+		keys := map[string]any{}
+		for _, key := range groupconfig.Keys {
+			if value := key.In(g); value != nil {
+				keys[key.Name] = value
+			}
+		}
 		docs = append(docs, documentOf(KindGroup, g.GetName(), struct {
 			Groups           []string `yaml:"groups,flow"`
 			DisplayName      string   `yaml:"displayName,omitempty"`
 			groupconfig.Spec `yaml:",inline"`
 			Pull             map[string]any `yaml:"pull,flow,omitempty"`
-			Fallback         *bool          `yaml:"fallback,omitempty"`
-			OnDemand         *bool          `yaml:"onDemand,omitempty"`
-		}{g.GetGroups(), g.GetDisplayName(), groupconfig.SpecOf(g.GetValues()), pull, g.Fallback, g.OnDemand}))
+			Keys             map[string]any `yaml:",inline"`
+		}{g.GetGroups(), g.GetDisplayName(), groupconfig.SpecOf(g.GetValues()), pull, keys}))
 	}
 	if a := s.Access; len(a.GetBindings())+len(a.GetGrants()) > 0 {
 		docs = append(docs, documentOf(KindAccess, "access", accessSpec(a)))

@@ -4,15 +4,19 @@ import (
 	"math"
 	"strconv"
 	"strings"
+	"time"
 	"unicode"
 	"unicode/utf8"
 
 	"go.yaml.in/yaml/v3"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/names/tagfilter"
+	"github.com/fanout-io/fanout/internal/rules/groupconfig"
 )
 
 // maxDisplayName is the largest number of characters in a display name.
@@ -35,7 +39,11 @@ func ParseGroup(name string, data []byte) (*catalogv1.GroupConfig, error) {
 }
 
 func readGroup(c *catalogv1.GroupConfig, spec value) {
-	o, ok := spec.object("groups", "displayName", "labels", "subscribe", "drift", "pull", "fallback", "onDemand")
+	keys := []string{"groups", "displayName", "labels", "subscribe", "drift", "pull"}
+	for _, key := range groupconfig.Keys {
+		keys = append(keys, key.Name)
+	}
+	o, ok := spec.object(keys...)
 	if !ok {
 		return
 	}
@@ -51,11 +59,10 @@ func readGroup(c *catalogv1.GroupConfig, spec value) {
 	if v, found := o.get("pull"); found {
 		c.Pull = readPull(v)
 	}
-	if v, found := o.get("onDemand"); found {
-		c.OnDemand = new(v.boolean())
-	}
-	if v, found := o.get("fallback"); found {
-		c.Fallback = new(v.boolean())
+	for _, key := range groupconfig.Keys {
+		if v, found := o.get(key.Name); found {
+			c.ProtoReflect().Set(key.Field(), v.ofField(key.Field()))
+		}
 	}
 	values := &catalogv1.GroupValues{}
 	if v, found := o.get("labels"); found {
@@ -75,6 +82,17 @@ func readGroup(c *catalogv1.GroupConfig, spec value) {
 	if proto.Size(values) > 0 {
 		c.Values = values
 	}
+}
+
+// maxGroupDuration bounds the durations in a Group document.
+const maxGroupDuration = 365 * 24 * time.Hour
+
+// ofField reads a boolean or a duration.
+func (v value) ofField(field protoreflect.FieldDescriptor) protoreflect.Value {
+	if field.Kind() == protoreflect.BoolKind {
+		return protoreflect.ValueOfBool(v.boolean())
+	}
+	return protoreflect.ValueOfMessage(durationpb.New(v.duration(0, maxGroupDuration)).ProtoReflect())
 }
 
 // readPull returns nil if the key sets nothing.

@@ -20,7 +20,7 @@ func (n *Node) watchFallbackSetting(ctx context.Context) {
 	for {
 		if snap := n.Catalog(); snap.Access() != seen {
 			seen = snap.Access()
-			on, _ := groupconfig.Fallback(snap.GroupConfigs(), n.cfg.Group)
+			on := groupconfig.Fallback(snap.GroupConfigs(), n.cfg.Group)
 			n.known.EnableFallback(on)
 		}
 		select {

@@ -57,7 +57,7 @@ func (g Group) facts() *adminv1.TreeGroup {
 	f := &adminv1.TreeGroup{
 		Group: g.Group, Parent: g.Parent, Answers: g.Answers, State: g.State, LagSeconds: g.LagSeconds, Reason: g.Reason,
 		LastContact: timestamp(g.LastContact), DetachedSince: timestamp(g.DetachedSince), Troubles: conditionsOf(g.Causes),
-		OpenProjects: g.OpenProjects, NoFallback: g.NoFallback,
+		OpenProjects: g.OpenProjects, NoFallback: g.NoFallback, MayBeOfflineUntil: timestamp(g.MayBeOfflineUntil),
 		IgnoredLogins: g.IgnoredLogins, UnlistedProjects: g.UnlistedProjects, MissedImages: g.MissedImages, OnDemand: g.OnDemand,
 	}
 	for _, m := range g.Members {

@@ -71,6 +71,8 @@ type Group struct {
 	IgnoredLogins []string `json:"ignoredLogins,omitempty"`
 	// UnlistedProjects are public at headquarters, but need a login, because there are too many.
 	UnlistedProjects []string `json:"unlistedProjects,omitempty"`
+	// MayBeOfflineUntil is set while the group is offline, and the key maxOffline allows that.
+	MayBeOfflineUntil *time.Time `json:"mayBeOfflineUntil,omitempty"`
 	// Causes are the problems of the group as a whole, such as a foreign epoch.
 	Causes *[]OtherCause `json:"causes,omitempty"`
 	// Sentences are the texts above, for translations.
@@ -206,7 +208,7 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 			OpenProjects: g.GetOpenProjects(), MixedProjects: mixedProjectsOf(g), LostTags: lostTagsOf(g),
 			Robots: robotsOf(g), IgnoredLogins: g.GetIgnoredLogins(), UnlistedProjects: g.GetUnlistedProjects(),
 			MissedImages: g.GetMissedImages(), OnDemand: g.GetOnDemand(),
-			NoFallback: g.GetNoFallback(), Causes: otherCausesOf(g.GetTroubles()),
+			NoFallback: g.GetNoFallback(), Causes: otherCausesOf(g.GetTroubles()), MayBeOfflineUntil: moment(g.GetMayBeOfflineUntil()),
 		}
 		if doc.Labels == nil {
 			doc.Labels = map[string]string{}

@@ -177,33 +177,6 @@ func Labels(snap *catalog.Snapshot, own string, next *catalogv1.GroupConfigs) ma
 	return labels
 }
 
-// OnDemand reports whether the documents let a group fetch images on demand, and which of them decides that. Headquarters
-// has all images.
-func OnDemand(all *catalogv1.GroupConfigs, group string) (on bool, document string) {
-	if grouppath.Parent(group) == "" {
-		return false, ""
-	}
-	for _, c := range all.GetConfigs() {
-		if c.OnDemand != nil && catalog.MatchPatterns(c.GetGroups(), nil, group) {
-			return c.GetOnDemand(), c.GetName()
-		}
-	}
-	return false, ""
-}
-
-// Fallback reports whether the documents let a group use the group above its parent, and which of them decides that.
-func Fallback(all *catalogv1.GroupConfigs, group string) (on bool, document string) {
-	if !HasGrandparent(group) {
-		return false, ""
-	}
-	for _, c := range all.GetConfigs() {
-		if c.Fallback != nil && catalog.MatchPatterns(c.GetGroups(), nil, group) {
-			return c.GetFallback(), c.GetName()
-		}
-	}
-	return false, ""
-}
-
 // HasGrandparent reports whether there is a group above the parent of a group.
 func HasGrandparent(group string) bool { return grouppath.Parent(grouppath.Parent(group)) != "" }
 

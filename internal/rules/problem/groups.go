@@ -39,6 +39,7 @@ func (l *list) addGroups() {
 			l.addOwnProblems(g)
 		}
 	}
+	l.allowOutages(outages)
 }
 
 // addOwnProblems adds the conditions of a group. An older leader reports only a state.

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
@@ -49,6 +51,25 @@ func (l *list) addOutage(g *group, outages map[string]int) bool {
 	}
 	outages[g.Group] = l.add(p)
 	return true
+}
+
+// allowOutages turns an outage into advice if each group that it hides may be offline.
+func (l *list) allowOutages(outages map[string]int) {
+	ends := map[int][]*timestamppb.Timestamp{}
+	for _, g := range l.Tree.GetGroups() {
+		if i, isDown := outages[g.Group]; isDown {
+			ends[i] = append(ends[i], g.MayBeOfflineUntil)
+		}
+	}
+	for i, all := range ends {
+		p := &l.all[i]
+		if p.Cause != cause.Unreachable || slices.Contains(all, nil) {
+			continue
+		}
+		until := slices.MinFunc(all, func(a, b *timestamppb.Timestamp) int { return a.AsTime().Compare(b.AsTime()) })
+		p.Severity, p.Fix, p.Args = Advice, nil, nil
+		p.Summary = sentence.New("may-be-offline", "it may be offline until %s", until.AsTime().Format(time.DateTime+"Z"))
+	}
 }
 
 // above returns the listed group through which a group reports, or "". A path can skip a tier.

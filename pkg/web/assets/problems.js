@@ -50,11 +50,11 @@ const silences = ["unreachable", "not-heard-of"];
 
 /**
  * problemWords returns the summary and the fix.
- * @param {{cause: string, state?: string, summary: string, fix?: string, args: Record<string, string>, sentences?: {summary?: object}}} p
+ * @param {{cause: string, state?: string, severity?: string, summary: string, fix?: string, args: Record<string, string>, sentences?: {summary?: object}}} p
  * @param {boolean} general asks for texts that fit each problem with this cause
  */
 export function problemWords(p, general) {
-  const hasOwnWords = p.state && p.summary && !silences.includes(p.cause); // those of a site or a rollout
+  const hasOwnWords = p.state && p.summary && (!silences.includes(p.cause) || p.severity === "advice"); // those of a site or a rollout
   const hasDetails = !p.state && !p.args?.end && p.sentences?.summary; // the table has the better words for an expiry
   if (language() !== "zh" || !zh[p.cause]) return (general && causeWords(p)) || [reasonOf(p), fixOf(p)];
   // causes.js describes the cause at a ref, which must not stand in for the words about a group.

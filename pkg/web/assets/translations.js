@@ -195,6 +195,7 @@ export const translations = {
   "lost-just-now": ["其镜像仓库中当前没有该镜像，Agent 即将核对", "its registry does not have it now, which the agent is about to check"],
   "manifest-refused": ["镜像仓库不接受这种清单", "the registry does not accept this kind of manifest"],
   "fix-manifest-refused": ["在 {0} 中允许这种清单", "allow this kind of manifest in %s"],
+  "may-be-offline": ["允许离线至 {0}"],
   "missing-project": ["镜像仓库中没有项目 {0}，Agent 的账号也无权创建", "the registry has no project %s, and the agent's account may not create it"],
   "fix-missing-project": ["在 {1} 中创建{0}", "create %s in %s"],
   "more": ["另有 {0} 个", "%s more"],

@@ -36,7 +36,7 @@ func (o *observer) canPull(group string, ref catalog.Ref) bool {
 func (o *observer) servesOnDemand(h *treev1.SiteHealth, repository string) bool {
 	on := h.GetPull().GetOnDemand()
 	if h.GetPull() == nil {
-		on, _ = groupconfig.OnDemand(o.snap.GroupConfigs(), h.GetGroup())
+		on = groupconfig.OnDemand(o.snap.GroupConfigs(), h.GetGroup())
 	}
 	return on && o.fabric.Desired.SubscribedAt(h.GetGroup(), repository)
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -217,10 +216,7 @@ func (s *StatusHandlers) describeGroup(d *adminv1.DescribeResponse, view tree.He
 			d.KeepRule = h.GetKeepRule()
 			noteParents(d, h)
 			describeValues(d, h, s.Node.Catalog().GroupConfigs())
-			describeFallback(d, h, s.Node.Catalog().GroupConfigs())
-			if on, document := groupconfig.OnDemand(s.Node.Catalog().GroupConfigs(), h.GetGroup()); document != "" {
-				d.Values = append(d.Values, &adminv1.GroupValue{Key: "onDemand", Value: strconv.FormatBool(on), Document: document})
-			}
+			describeKeys(d, h, s.Node.Catalog().GroupConfigs())
 		}
 	}
 	if d.GetName() == s.Config.Group {
@@ -245,14 +241,14 @@ func describeValues(d *adminv1.DescribeResponse, h *treev1.GroupHealth, all *cat
 	}
 }
 
-// describeFallback adds the key fallback, if a document sets it.
-func describeFallback(d *adminv1.DescribeResponse, h *treev1.GroupHealth, all *catalogv1.GroupConfigs) {
-	on, document := groupconfig.Fallback(all, h.GetGroup())
-	if document == "" {
-		return
+// describeKeys adds the keys that only a document can set.
+func describeKeys(d *adminv1.DescribeResponse, h *treev1.GroupHealth, all *catalogv1.GroupConfigs) {
+	for _, key := range groupconfig.Keys {
+		if c := key.Deciding(all, h.GetGroup()); c != nil {
+			d.Values = append(d.Values, &adminv1.GroupValue{Key: key.Name, Value: fmt.Sprint(key.In(c)), Document: c.GetName()})
+		}
 	}
-	d.Values = append(d.Values, &adminv1.GroupValue{Key: "fallback", Value: strconv.FormatBool(on), Document: document})
-	if on && len(h.GetFallbackParents()) == 0 {
+	if groupconfig.Fallback(all, h.GetGroup()) && len(h.GetFallbackParents()) == 0 {
 		d.Notes = append(d.Notes, "it has reported no fallback parents: the key fallback has not reached it, or "+
 			"its agents or those of its parent are too old")
 	}

@@ -105,7 +105,7 @@ func (s *Site) ask(ctx context.Context, n name) ([]*catalogv1.Record, error) {
 func (s *Site) Record(ctx context.Context, ref catalog.Ref) (*catalogv1.Record, error) {
 	snap := s.Node.Catalog()
 	record, listed := snap.Get(ref)
-	on, _ := groupconfig.OnDemand(snap.GroupConfigs(), s.Config.Group) // a carrier with another registry asks, too
+	on := groupconfig.OnDemand(snap.GroupConfigs(), s.Config.Group) // a carrier with another registry asks, too
 	if listed || snap.Partial() == nil || !on {
 		return record, nil
 	}

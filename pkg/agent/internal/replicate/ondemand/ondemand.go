@@ -89,7 +89,7 @@ func (s *Site) Start(ctx context.Context) (wait func()) {
 
 // On reports whether this site fetches on demand.
 func (s *Site) On() bool {
-	on, _ := groupconfig.OnDemand(s.Node.Catalog().GroupConfigs(), s.Config.Group)
+	on := groupconfig.OnDemand(s.Node.Catalog().GroupConfigs(), s.Config.Group)
 	return on && s.Config.Registry.Type == "embedded"
 }
 

@@ -88,6 +88,9 @@ func isBelow(p problem.Problem, group string) bool {
 // byCause returns one list for each cause, and another one for that cause in the groups below.
 func byCause(problems []problem.Problem, group string) (lists [][]problem.Problem) {
 	for _, p := range problems {
+		if mayBeOffline := p.Cause == cause.Unreachable && p.Severity == problem.Advice; mayBeOffline {
+			continue
+		}
 		i := slices.IndexFunc(lists, func(list []problem.Problem) bool {
 			return list[0].Cause == p.Cause && isBelow(list[0], group) == isBelow(p, group)
 		})

@@ -118,8 +118,8 @@ func (j *journal) update(tree *adminv1.TreeResponse, problems []problem.Problem,
 	j.present = map[string]problem.Problem{}
 	for _, p := range problems {
 		e := j.describe(p)
-		worthRecording := p.Severity != problem.Advice && j.sight.believes(e)
-		if !worthRecording || j.isPresent(e.GetProblem()) {
+		worthRecording := p.Severity != problem.Advice || isOutage(e) // also one that maxOffline allows
+		if !worthRecording || !j.sight.believes(e) || j.isPresent(e.GetProblem()) {
 			continue
 		}
 		j.present[e.GetProblem()] = p

@@ -42,11 +42,12 @@ func (j *journal) takeNotifications(now time.Time, wanted func(notify.Problem) b
 	}
 	for _, id := range slices.Sorted(maps.Keys(j.present)) {
 		e, p := j.recent[id].episode, j.present[id]
-		if notified[id] != nil || e.GetNumber() == 0 || !hasLasted(e, now) {
+		if notified[id] != nil || e.GetNumber() == 0 || !hasLasted(e, now) || p.Severity == problem.Advice {
 			continue
 		}
 		n := notificationOf(e)
 		n.Summary, n.Fix, n.Command, n.Affected = p.Summary.GetText(), p.Fix.GetText(), p.Command, p.Affected
+		n.Severity = string(p.Severity)
 		if wanted(n) {
 			news = append(news, n)
 			j.setNotified(e, true)

@@ -19,7 +19,7 @@ func OnDemand(all *catalogv1.GroupConfigs, sites []*treev1.SiteHealth) []string 
 	}
 	found := siteWarnings{}
 	for _, h := range sites {
-		on, _ := groupconfig.OnDemand(all, h.GetGroup())
+		on := groupconfig.OnDemand(all, h.GetGroup())
 		switch {
 		case !on || !hasRegistry(h):
 		case h.GetRegistryType() != embedded:

@@ -53,6 +53,7 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 	o.addEstimates(t.GetGroups(), view.Groups)
 	o.addOpenProjects(t.GetGroups(), sites)
 	o.addLogins(t.GetGroups(), sites)
+	o.allowOffline(t.GetGroups(), sites)
 	setWorst(t.GetGroups())
 	if top != "" {
 		o.Outages().RedirectMembers(t.GetGroups()...)
@@ -72,8 +73,7 @@ func (o *Overview) lacksFallback(g *treev1.GroupHealth) bool {
 	if hasReported := len(g.GetParents()) > 0; hasReported {
 		return true
 	}
-	on, _ := groupconfig.Fallback(o.Node.Catalog().GroupConfigs(), g.GetGroup())
-	return !on
+	return !groupconfig.Fallback(o.Node.Catalog().GroupConfigs(), g.GetGroup())
 }
 
 // Members returns a tree that has only the members of this root's own group.

@@ -1,0 +1,77 @@
+package groupconfig
+
+import (
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// Key is a key of a Group document that has a single value, and that no configuration can override. The parser, the writer
+// and describe read this table. So a new key needs only a field in GroupConfig, a row here, and its line in the schema.
+type Key struct {
+	// Name is the JSON name of its field, which is an optional bool or a duration.
+	Name string
+	// Tier is the first one to which the key applies. Headquarters is 0.
+	Tier int
+}
+
+var (
+	fallback   = Key{"fallback", 2}
+	maxOffline = Key{"maxOffline", 1}
+	onDemand   = Key{"onDemand", 1}
+
+	// Keys has all of them.
+	Keys = []Key{fallback, maxOffline, onDemand}
+)
+
+// Field returns the key's field in GroupConfig.
+func (k Key) Field() protoreflect.FieldDescriptor {
+	return (*catalogv1.GroupConfig)(nil).ProtoReflect().Descriptor().Fields().ByJSONName(k.Name)
+}
+
+// In returns the value in a document as people write it, or nil if the document does not set the key.
+func (k Key) In(c *catalogv1.GroupConfig) any {
+	m, field := c.ProtoReflect(), k.Field()
+	switch {
+	case !m.Has(field):
+		return nil
+	case field.Kind() == protoreflect.BoolKind:
+		return m.Get(field).Bool()
+	}
+	return m.Get(field).Message().Interface().(*durationpb.Duration).AsDuration().String()
+}
+
+// Deciding returns the first document that sets the key for a group, or nil.
+func (k Key) Deciding(all *catalogv1.GroupConfigs, group string) *catalogv1.GroupConfig {
+	if strings.Count(group, "/") < k.Tier {
+		return nil
+	}
+	field := k.Field()
+	for _, c := range all.GetConfigs() {
+		if c.ProtoReflect().Has(field) && catalog.MatchPatterns(c.GetGroups(), nil, group) {
+			return c
+		}
+	}
+	return nil
+}
+
+// OnDemand reports whether a group fetches images on demand.
+func OnDemand(all *catalogv1.GroupConfigs, group string) bool {
+	return onDemand.Deciding(all, group).GetOnDemand()
+}
+
+// Fallback reports whether a group may use the group above its parent.
+func Fallback(all *catalogv1.GroupConfigs, group string) bool {
+	return fallback.Deciding(all, group).GetFallback()
+}
+
+// MaxOffline returns how long a group may be offline before that is a problem.
+func MaxOffline(all *catalogv1.GroupConfigs, group string) time.Duration {
+	return maxOffline.Deciding(all, group).GetMaxOffline().AsDuration()
+}
