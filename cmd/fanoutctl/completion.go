@@ -104,12 +104,11 @@ func (a *app) completeGroups(cmd *cobra.Command, args []string, start string) ([
 	}
 	var groups []string
 	a.ask(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-		return client.Each(ctx, 0, c.Tree, &adminv1.TreeRequest{}, func(r *adminv1.TreeResponse) error {
-			for _, g := range r.GetGroups() {
-				groups = append(groups, g.GetGroup())
-			}
-			return nil
-		})
+		tree, err := oneTree(ctx, c)
+		for _, g := range tree.GetGroups() {
+			groups = append(groups, g.GetGroup())
+		}
+		return err
 	})
 	return withPrefix(groups, start), noFiles
 }

@@ -24,9 +24,9 @@ func (a *app) deletionsCommand() *cobra.Command {
 		return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 			all := &adminv1.DeletionsResponse{}
 			for more := true; more; more = all.Next != "" {
-				page, err := client.Call(ctx, c.Deletions,
-					&adminv1.DeletionsRequest{Limit: deletionsPage, After: all.Next, Group: group})
-				if err := cmp.Or(err, knowsGroup(group, page.GetGroup())); err != nil {
+				req := &adminv1.DeletionsRequest{Limit: deletionsPage, After: all.Next, Group: group}
+				page, err := callInRegion(ctx, c, c.Deletions, req, &req.Group)
+				if err := cmp.Or(err, knowsGroup(req.GetGroup(), page.GetGroup())); err != nil {
 					return err
 				}
 				all.Group, all.Subscriptions = page.GetGroup(), page.GetSubscriptions()

@@ -2,12 +2,14 @@ package main
 
 import (
 	"context"
+	"strings"
 
 	"github.com/spf13/cobra"
 
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/pkg/view"
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 func (a *app) doctorCommand() *cobra.Command {
@@ -38,7 +40,12 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 		ValidArgsFunction: a.completeSites(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				doc, err := runChecks(ctx, c, req, args)
+				var doc *view.Doctor
+				name := strings.Join(args, "")
+				err := inRegion(ctx, c, &name, func() (err error) {
+					doc, err = runChecks(ctx, c, req, name)
+					return err
+				})
 				if err != nil {
 					return err
 				}
@@ -57,16 +64,16 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 	return cmd
 }
 
-// runChecks checks the site or the group that args names, or else the agent's own group.
-func runChecks(ctx context.Context, c *client.Client, req *adminv1.DoctorRequest, args []string) (*view.Doctor, error) {
+// runChecks checks the site or the group with a name, or else the agent's own group.
+func runChecks(ctx context.Context, c *client.Client, req *adminv1.DoctorRequest, name string) (*view.Doctor, error) {
 	doc := &view.Doctor{SchemaVersion: view.SchemaVersion, Sites: []view.CheckedSite{}}
-	if len(args) == 0 {
+	if name == "" || req.GetHere() || req.GetTestNotify() {
 		return doc, client.Each(ctx, client.Silence, c.Doctor, req, func(r *adminv1.DoctorResponse) error {
 			doc.Add(r)
 			return nil
 		})
 	}
-	resp, err := client.Call(ctx, c.Examine, &adminv1.ExamineRequest{Site: args[0]})
+	resp, err := client.Call(ctx, c.Examine, &adminv1.ExamineRequest{Site: name})
 	for _, r := range resp.GetSites() {
 		doc.Add(r)
 	}

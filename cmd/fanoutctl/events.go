@@ -213,7 +213,7 @@ func (l *eventList) followHistory(ctx context.Context, c *client.Client) error {
 func (l *eventList) showAgents(ctx context.Context, c *client.Client, withHistory bool) error {
 	before := l.shown.Clone() // events up to here were shown before the connection was lost
 	req := &adminv1.EventsRequest{Follow: l.follow, Of: l.next.GetOf()}
-	return client.Each(ctx, limit(l.follow), c.Events, req, func(r *adminv1.EventsResponse) error {
+	show := func(r *adminv1.EventsResponse) error {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		l.came = true
@@ -231,7 +231,8 @@ func (l *eventList) showAgents(ctx context.Context, c *client.Client, withHistor
 			return err
 		}
 		return l.app.printLine(e)
-	})
+	}
+	return inRegion(ctx, c, &req.Of, func() error { return client.Each(ctx, limit(l.follow), c.Events, req, show) })
 }
 
 func (l *eventList) flush() error {

@@ -42,7 +42,7 @@ The agents are asked now. A group that doesn't answer is listed with its budget 
 			}
 			return a.stream(cmd.Context(), watch, func(ctx context.Context, c *client.Client, show func(texter) error) error {
 				for {
-					r, err := client.Call(ctx, c.Links, req)
+					r, err := callInRegion(ctx, c, c.Links, req, &req.Group)
 					if err != nil {
 						return err
 					}

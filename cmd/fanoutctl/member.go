@@ -39,7 +39,8 @@ joins, and gets its vote when it has caught up.`,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.memberCall(cmd.Context(), func(ctx context.Context, c *client.Client) (texter, error) {
-				r, err := client.Call(ctx, c.Members, &adminv1.MembersRequest{})
+				req := &adminv1.MembersRequest{}
+				r, err := callInRegion(ctx, c, c.Members, req, &req.Group)
 				return view.MembersOf(r), err
 			})
 		},

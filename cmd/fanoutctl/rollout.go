@@ -8,14 +8,17 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/view"
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 func (a *app) rolloutCommand() *cobra.Command {
@@ -45,7 +48,9 @@ func (a *app) rolloutListCommand() *cobra.Command {
 		Aliases: []string{"ls", "history"},
 		Short:   "List rollouts, newest first",
 		Long: `List the active rollouts and the latest completed ones, newest first; with --all also those that
-ended up to a year ago.`,
+ended up to a year ago.
+
+An agent below headquarters lists how far the recent rollouts are in its region.`,
 		Example: `  fanoutctl rollout list
   fanoutctl rollout list -o json | jq -r '.rollouts[] | select(.phase == "paused") | .id'`,
 		Args:              noArgs,
@@ -53,6 +58,13 @@ ended up to a year ago.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := listRollouts(ctx, c, archived)
+				if isBelow := status.Code(err) == codes.FailedPrecondition; isBelow && !archived {
+					doc, err := listRegional(ctx, c)
+					if err != nil {
+						return err
+					}
+					return a.print(doc)
+				}
 				if err != nil {
 					return err
 				}

@@ -126,12 +126,14 @@ func (a *app) completeSites(most int) completer {
 	}
 }
 
-// oneTree returns the current tree.
-func oneTree(ctx context.Context, c *client.Client) (*adminv1.TreeResponse, error) {
-	var tree *adminv1.TreeResponse
-	err := client.Each(ctx, client.Silence, c.Tree, &adminv1.TreeRequest{}, func(t *adminv1.TreeResponse) error {
-		tree = t
-		return client.Partial(t.GetNoRoot())
+// oneTree returns the current tree, as far as the user may view it.
+func oneTree(ctx context.Context, c *client.Client) (tree *adminv1.TreeResponse, err error) {
+	req := &adminv1.TreeRequest{}
+	err = inRegion(ctx, c, &req.Group, func() error {
+		return client.Each(ctx, client.Silence, c.Tree, req, func(t *adminv1.TreeResponse) error {
+			tree = t
+			return client.Partial(t.GetNoRoot())
+		})
 	})
 	return tree, err
 }

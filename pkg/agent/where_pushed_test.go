@@ -170,7 +170,7 @@ func testImagesHeld(t *testing.T) {
 	digest := hq.push("prod/web:1")
 	gd.waitRefState("prod/web:1", "held")
 	images := func() (all []*adminv1.ImagesResponse) {
-		_ = gd.overview.Images(t.Context(), nil, func(*catalogv1.Record) int64 { return 0 },
+		_ = gd.overview.Images(t.Context(), nil, nil, func(*catalogv1.Record) int64 { return 0 },
 			func(x *adminv1.ImagesResponse) error { all = append(all, x); return nil })
 		return all
 	}

@@ -36,6 +36,8 @@ type Status struct {
 	Advice []statusItem `json:"advice,omitempty"`
 	// Problems is the whole list, which Decisions, Unhealthy and Advice sum up.
 	Problems []Problem `json:"problems"`
+
+	hasRollouts bool // also for a region, if headquarters was asked
 }
 
 // statusItem is something to know about some sites, groups or refs, with the command to run next.
@@ -66,7 +68,7 @@ func StatusOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletion
 		}
 		d.count(g)
 	}
-	d.Problems = ProblemsOf(t, rollouts, conflicts, deletions)
+	d.Problems, d.hasRollouts = ProblemsOf(t, rollouts, conflicts, deletions), rollouts.AsOf != nil
 	waiting := map[string]bool{} // rollouts
 	for _, alike := range byCause(d.Problems) {
 		p, item := alike[0], d.item(alike)
@@ -217,7 +219,7 @@ func (d Status) Text(s Style) string {
 		b.WriteString(" Nothing waits for a person.")
 	}
 	b.WriteString("\n")
-	if !d.WholeFabric {
+	if !d.WholeFabric && !d.hasRollouts {
 		b.WriteString("Rollouts and conflicts are left out: only headquarters' status has them.\n")
 	}
 	section := func(title string, items []statusItem) {

@@ -9,6 +9,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/pasted"
 	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/text/reasons"
@@ -120,8 +121,16 @@ func (l *list) addRollout(r Rollout) {
 		l.add(behind)
 	}
 	l.addStillRunning(r, p)
+	// A region has no problem only because a rollout waits for somebody at headquarters, or for another region.
+	groups := l.Tree.GetGroups()
+	isRegion := len(groups) > 0 && grouppath.Parent(groups[0].GetGroup()) != ""
 	switch {
 	case r.Ended:
+		return
+	case isRegion && len(l.inTree(r.Awaited)) == 0:
+		isElsewhere := func(x UnknownHealth) bool { return len(l.inTree([]string{x.Group})) == 0 }
+		r.UnknownHealth = slices.DeleteFunc(slices.Clone(r.UnknownHealth), isElsewhere)
+		l.addUnknownHealth(r, p)
 		return
 	case r.Phase == catalog.RolloutAwaitingApproval:
 		p.Cause, p.Command = cause.RolloutApproval, "fanoutctl rollout approve "+r.ID

@@ -47,7 +47,7 @@ var rank = map[string]int{
 
 // agentLayers orders the parts of the agent in the same way, from the lowest.
 var agentLayers = []string{
-	"replicate/queue site/naming site/desired site/member api/calls api/peers status/faults status/bugreport",
+	"replicate/queue site/naming site/desired site/member api/calls api/peers api/region status/faults status/bugreport",
 	"status/causes api/guard api/route setup notify",
 	"site/refs site/clusters site/datadir site/timesync telemetry",
 	"site/boot site/local site/space link/budgets api/issuer api/reporters",

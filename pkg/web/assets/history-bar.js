@@ -42,7 +42,7 @@ const kinds = {
  */
 export function kindOf(e, group) {
   if (e.cause === "not-recorded") return "unknown";
-  if (e.severity !== "error") return e.severity;
+  if (e.severity !== "error" && e.severity !== "advice") return e.severity; // advice is an outage that was allowed
   if (e.subject.group !== group) return "affected";
   return e.count > 2 ? "flapping" : "error";
 }

@@ -44,6 +44,7 @@ func (a Agent) Images(ctx context.Context, req *adminv1.ImagesRequest, send func
 }
 
 func (a Agent) Events(ctx context.Context, req *adminv1.EventsRequest, send func(*adminv1.EventsResponse) error) error {
+	req.Of = cmp.Or(req.GetOf(), a.Region)
 	return client.Each(ctx, 0, a.Client.Events, req, send)
 }
 

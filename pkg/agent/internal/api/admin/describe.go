@@ -17,9 +17,12 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/names/pasted"
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/rules/groupconfig"
 	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
@@ -82,6 +85,22 @@ func findSubject(o *overview.Overview, view tree.HealthView, name string) (subje
 		strings.Join(ways, ", "))
 }
 
+// allow returns an error unless the subject is in the caller's region.
+func (x subject) allow(ctx context.Context, view tree.HealthView) error {
+	own := guard.RegionOf(ctx)
+	isOwn := own.Has(x.name)
+	switch x.kind {
+	case kindSite:
+		isOwn = own.Has(overview.FindSite(view, x.name).GetGroup())
+	case kindRef:
+		isOwn = own.Gets(pasted.Parse(x.name).Whole())
+	}
+	if isOwn {
+		return nil
+	}
+	return guard.Allow(ctx, access.Action{Verb: access.View})
+}
+
 // Describe implements adminv1.AdminServiceServer.
 func (s *StatusHandlers) Describe(ctx context.Context, req *adminv1.DescribeRequest) (*adminv1.DescribeResponse, error) {
 	actor, err := s.actor(ctx)
@@ -110,6 +129,9 @@ func (s *StatusHandlers) describe(ctx context.Context, name, actor, noRoot strin
 	if err != nil {
 		return nil, err
 	}
+	if err := x.allow(ctx, view); err != nil {
+		return nil, err
+	}
 	d := &adminv1.DescribeResponse{Kind: x.kind, Name: x.name, AsOf: timestamppb.New(s.Env.Now()),
 		Headquarters: s.Config.Headquarters()}
 	group, site := x.name, ""
@@ -123,7 +145,7 @@ func (s *StatusHandlers) describe(ctx context.Context, name, actor, noRoot strin
 		s.describeRef(ctx, d)
 		s.describeContent(ctx, d)
 	}
-	q := newEventQuery(s.Base, x)
+	q := newEventQuery(s.Base, x, guard.RegionOf(ctx))
 	sources := q.sources(view)
 	if noRoot != "" {
 		d.Notes = append(d.Notes, "only what "+s.Config.Site+" knows itself: "+noRoot)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/region"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -35,6 +36,7 @@ func (t *eventSource) key() string { return t.group + " " + t.site }
 type eventQuery struct {
 	base       *Base
 	subject    subject
+	region     *region.Region        // only its sites are asked
 	routes     map[string]string     // by group below: the attached group through which it was reached last
 	sourcesNow func() []*eventSource // those that exist now
 	isRoot     func() bool           // whether this agent is still the root
@@ -45,8 +47,8 @@ type eventQuery struct {
 }
 
 // newEventQuery returns a query about a subject.
-func newEventQuery(s *Base, x subject) *eventQuery {
-	q := &eventQuery{base: s, subject: x, routes: map[string]string{}, isRoot: s.Node.IsRoot,
+func newEventQuery(s *Base, x subject, r *region.Region) *eventQuery {
+	q := &eventQuery{base: s, subject: x, region: r, routes: map[string]string{}, isRoot: s.Node.IsRoot,
 		reported: map[string]time.Time{}}
 	q.sourcesNow = func() []*eventSource { return q.sources(s.Node.Health()) }
 	return q
@@ -94,7 +96,7 @@ func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
 	for _, h := range health.Sites {
 		group, site := h.GetGroup(), h.GetSite()
 		switch {
-		case x.kind == kindSite && site != x.name, x.kind == kindGroup && group != x.name:
+		case x.kind == kindSite && site != x.name, x.kind == kindGroup && group != x.name, !q.region.Has(group):
 		case site == s.Config.Site:
 			out = append(out, &eventSource{group: group, site: site, ask: func(ctx context.Context, follow bool,
 				send func(*adminv1.EventsResponse) error) error {

@@ -12,6 +12,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/episodes"
@@ -70,7 +71,10 @@ func (s *EventHandlers) Events(
 		if err != nil {
 			return err
 		}
-		return newEventQuery(s.Base, x).all(peers.OnBehalf(ctx, actor), req.GetFollow(), stream.Send)
+		if err := x.allow(ctx, s.Node.Health()); err != nil {
+			return err
+		}
+		return newEventQuery(s.Base, x, guard.RegionOf(ctx)).all(peers.OnBehalf(ctx, actor), req.GetFollow(), stream.Send)
 	})
 }
 

@@ -135,7 +135,7 @@ func TestAsking_Down(t *testing.T) {
 			}
 			return status.Error(codes.Unavailable, "127.0.0.1:1: connection refused")
 		}}
-		q := newEventQuery(baseOf("hq-a", "hq"), subject{kind: kindGroup, name: "hq"})
+		q := newEventQuery(baseOf("hq-a", "hq"), subject{kind: kindGroup, name: "hq"}, nil)
 		if got := q.gather(ctx, []*eventSource{down}); len(got) != 1 || got[0].GetMessage() != "the events of hq-z are not among these: 127.0.0.1:1: connection refused" {
 			t.Errorf("%v", got)
 		}

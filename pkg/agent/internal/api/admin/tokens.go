@@ -98,9 +98,6 @@ func (s *AccessHandlers) createToken(
 			resp.Warnings = []string{"No roles apply, so " + user + " may do everything. See docs/security.md."}
 		} else if !all && len(groups) == 0 {
 			resp.Warnings = []string{user + " has no role yet. Add one to the access file, and run 'fanoutctl apply -f FILE'."}
-		} else if access.Check(table, access.Person{Name: user}, access.Action{Verb: access.View, Group: t.GetGroup()}) != nil {
-			resp.Warnings = []string{user + " may not view headquarters. In the command, replace the addresses by that of an " +
-				"agent in " + strings.Join(groups, " or ") + "."}
 		}
 	}
 	return resp, nil

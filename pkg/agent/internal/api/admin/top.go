@@ -14,6 +14,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/store"
@@ -120,9 +121,11 @@ func (s *StatusHandlers) gatherTop(ctx context.Context, actor string, scope topS
 	out := s.ownTransfers()
 	ctx, cancel := route.WithTierTimeout(ctx, topTimeout)
 	defer cancel()
+	own := guard.RegionOf(ctx)
+	asksGroup := func(group string) bool { return scope.includesGroup(group) && own.IsBehind(group) }
 	answers, absent := route.Each(ctx, s.Router, actor, func(h *treev1.SiteHealth) bool {
 		return h.GetRegistryType() != "none" && scope.includesMember(s.Config.Group, h.GetSite())
-	}, scope.includesGroup, func(ctx context.Context, c adminv1.AdminServiceClient, group string) (*adminv1.TopResponse, error) {
+	}, asksGroup, func(ctx context.Context, c adminv1.AdminServiceClient, group string) (*adminv1.TopResponse, error) {
 		return c.Top(ctx, &adminv1.TopRequest{Here: group == s.Config.Group})
 	})
 	out.Absent = absent

@@ -15,6 +15,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/pattern"
 	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
@@ -138,7 +139,7 @@ func (s *StatusHandlers) Images(
 		_ = grpc.SetTrailer(stream.Context(), metadata.Pairs("fanout-partial-catalog", "1"))
 	}
 	show := func() error {
-		return s.Overview.Images(stream.Context(), req, s.Content.ClosureSize, stream.Send)
+		return s.Overview.Images(stream.Context(), req, guard.RegionOf(stream.Context()), s.Content.ClosureSize, stream.Send)
 	}
 	if req.GetLocal() {
 		if err := s.Node.CheckReplayed(); err != nil {

@@ -23,6 +23,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
@@ -58,6 +59,8 @@ type Guard struct {
 	TLS    bool // whether callers show certificates
 	Tables Tables
 	Log    *calls.Log // nil: calls are not logged
+	// Catalog has the groups below; nil: no answer is limited to a region.
+	Catalog func() *catalog.Snapshot
 	// Understand replaces the names that a person wrote in a request by those of the catalog; nil: they stay.
 	Understand func(ctx context.Context, req any) error
 	// Ready returns an error while Tables is out of date; nil: it never is.
@@ -130,11 +133,14 @@ func (g *Guard) unary(
 	}
 	end := g.begin(ctx, info.FullMethod, m, c, req, err)
 	if err != nil {
-		return nil, explained(ctx, err)
+		return nil, c.limitError(explained(ctx, err))
 	}
 	resp, err := handler(with(ctx, c), req)
 	end(resp, err)
-	return resp, explained(ctx, err)
+	if err != nil {
+		return nil, c.limitError(explained(ctx, err))
+	}
+	return c.limit(m, resp), nil
 }
 
 func (g *Guard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
@@ -146,7 +152,7 @@ func (g *Guard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInf
 	}
 	ctx, cancel := context.WithCancelCause(with(ss.Context(), c))
 	defer cancel(nil)
-	s := &checkedStream{ServerStream: ss, ctx: ctx, cancel: cancel}
+	s := &checkedStream{ServerStream: ss, ctx: ctx, cancel: cancel, limit: func(answer any) any { return c.limit(m, answer) }}
 	s.check = func(req any) error {
 		err := g.admit(ss.Context(), m, c, req)
 		s.allowed = g.rule(m, c, req)
@@ -169,7 +175,7 @@ func (g *Guard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInf
 		err = cause
 	}
 	end(nil, err)
-	return explained(ctx, err)
+	return c.limitError(explained(ctx, err))
 }
 
 // checkedStream checks the request of a call with many answers when the handler reads it. It ends the call at the
@@ -178,6 +184,7 @@ type checkedStream struct {
 	grpc.ServerStream
 	ctx     context.Context
 	cancel  context.CancelCauseFunc
+	limit   func(any) any   // see Caller.limit
 	check   func(any) error // nil: the request was checked
 	allowed func() error    // nil: the request was not read yet
 }
@@ -201,7 +208,10 @@ func (s *checkedStream) SendMsg(m any) error {
 	if err := s.recheck(); err != nil {
 		return err
 	}
-	return s.ServerStream.SendMsg(m)
+	if limited := s.limit(m); limited != nil {
+		return s.ServerStream.SendMsg(limited)
+	}
+	return nil
 }
 
 func (s *checkedStream) recheck() error {
@@ -371,6 +381,9 @@ func (g *Guard) rule(m access.Method, c Caller, req any) func() error {
 			if err := g.Ready(); err != nil {
 				return err
 			}
+		}
+		if isAnsweredByRegion(req) && c.region().Top() != "" {
+			return nil
 		}
 		table := g.Tables.Access()
 		if filtered {

@@ -2,18 +2,16 @@ package readers
 
 import (
 	"context"
-	"maps"
-	"slices"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/region"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -53,7 +51,7 @@ func (p part) allowSite(site string) error {
 // Tree implements web.Fabric.
 func (p part) Tree(ctx context.Context, req *adminv1.TreeRequest, send func(*adminv1.TreeResponse) error) error {
 	return p.Page.Tree(ctx, req, func(r *adminv1.TreeResponse) error {
-		next := p.tree(r)
+		next := limited(p, r)
 		if err := p.allowAll(); err != nil && len(next.GetGroups()) == 0 {
 			return err
 		}
@@ -64,7 +62,7 @@ func (p part) Tree(ctx context.Context, req *adminv1.TreeRequest, send func(*adm
 // Where implements web.Fabric.
 func (p part) Where(ctx context.Context, req *adminv1.WhereRequest, send func(*adminv1.WhereResponse) error) error {
 	return p.Page.Where(ctx, req, func(r *adminv1.WhereResponse) error {
-		r = p.where(r)
+		r = limited(p, r)
 		if err := p.allowAll(); err != nil && len(r.GetSites()) == 0 {
 			return err
 		}
@@ -85,13 +83,17 @@ func (p part) Why(ctx context.Context, req *adminv1.WhyRequest) (*adminv1.WhyRes
 	if err := p.allowSite(req.GetSite()); err != nil {
 		return nil, err
 	}
-	return p.Page.Why(ctx, req)
+	r, err := p.Page.Why(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	return limited(p, r), nil
 }
 
 // Rollouts implements web.Fabric. It leaves out the rollouts that don't concern the person's groups.
 func (p part) Rollouts(ctx context.Context, req *adminv1.RolloutsRequest, send func(*adminv1.RolloutsResponse) error) error {
 	return p.Page.Rollouts(ctx, req, func(r *adminv1.RolloutsResponse) error {
-		next := p.rollouts(r)
+		next := limited(p, r)
 		if err := p.allowAll(); err != nil && req.GetId() != "" && len(next.GetRollouts()) == 0 {
 			return err
 		}
@@ -122,7 +124,7 @@ func (p part) Episodes(ctx context.Context, req *adminv1.EpisodesRequest) (*admi
 		return nil, err
 	}
 	admin.LimitHistory(r, p.sees)
-	return r, nil
+	return limited(p, r), nil
 }
 
 // Conflicts implements web.Lists.
@@ -150,62 +152,13 @@ func (p part) Links(ctx context.Context, req *adminv1.LinksRequest) (*adminv1.Li
 	if err != nil {
 		return nil, err
 	}
-	if r = p.links(r); len(r.GetLinks()) == 0 {
+	if r = limited(p, r); len(r.GetLinks()) == 0 {
 		return r, p.allowAll()
 	}
 	return r, nil
 }
 
-// links returns the links of the person's groups.
-func (p part) links(r *adminv1.LinksResponse) *adminv1.LinksResponse {
-	r = proto.CloneOf(r)
-	r.Links = slices.DeleteFunc(r.GetLinks(), func(l *adminv1.Link) bool { return !p.sees(l.GetGroup()) })
-	r.Absent = slices.DeleteFunc(r.GetAbsent(), func(a *adminv1.Absent) bool { return !p.sees(a.GetGroup()) })
-	return r
-}
-
-// tree returns what the person sees of the tree.
-func (p part) tree(r *adminv1.TreeResponse) *adminv1.TreeResponse {
-	next := &adminv1.TreeResponse{AsOf: r.GetAsOf(), NoRoot: r.GetNoRoot(), CutOff: r.GetCutOff()}
-	for _, g := range r.GetGroups() {
-		if p.sees(g.GetGroup()) {
-			next.Groups = append(next.Groups, g)
-		}
-	}
-	return next
-}
-
-// where returns where the person sees a ref.
-func (p part) where(r *adminv1.WhereResponse) *adminv1.WhereResponse {
-	r = proto.CloneOf(r)
-	r.Sites = slices.DeleteFunc(r.GetSites(), func(s *adminv1.SiteRef) bool { return !p.sees(s.GetGroup()) })
-	r.Running = slices.DeleteFunc(r.GetRunning(), func(g *adminv1.GroupRunning) bool { return !p.sees(g.GetGroup()) })
-	r.Unpublished, r.Unread, r.Notes = nil, nil, nil // about headquarters
-	return r
-}
-
-// rollouts returns the rollouts that concern the person's groups, as far as they do.
-func (p part) rollouts(r *adminv1.RolloutsResponse) *adminv1.RolloutsResponse {
-	next := &adminv1.RolloutsResponse{AsOf: r.GetAsOf()}
-	for _, x := range r.GetRollouts() {
-		x = proto.CloneOf(x)
-		x.Groups = slices.DeleteFunc(x.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return !p.sees(g.GetGroup()) })
-		x.Steps = nil // they name other groups, too
-		if len(x.GetGroups()) > 0 {
-			next.Rollouts = append(next.Rollouts, x)
-		}
-	}
-	for _, x := range r.GetRegional() {
-		x = proto.CloneOf(x)
-		maps.DeleteFunc(x.GetGroups(), func(group, _ string) bool { return !p.sees(group) })
-		if len(x.GetGroups()) > 0 {
-			next.Regional = append(next.Regional, x)
-		}
-	}
-	for _, s := range r.GetSites() {
-		if p.sees(s.GetGroup()) {
-			next.Sites = append(next.Sites, s)
-		}
-	}
-	return next
+// limited returns what the person sees of an answer.
+func limited[T proto.Message](p part, answer T) T {
+	return region.New(p.readers.guard.Catalog(), p.sees).Limit(answer).(T)
 }

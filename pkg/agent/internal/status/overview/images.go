@@ -16,6 +16,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/pasted"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/region"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -100,15 +101,18 @@ func (s selection) newest(n int) (top []published) {
 	return top
 }
 
-// Images sends the images that a request selects, sorted by name, and at how many sites each is. It keeps only one
-// batch in memory. size returns the size of an image.
+// Images sends the images that a request selects, sorted by name, and at how many sites of a region each is. It keeps
+// only one batch in memory. size returns the size of an image.
 func (o *Overview) Images(
-	ctx context.Context, req *adminv1.ImagesRequest, size func(*catalogv1.Record) int64,
+	ctx context.Context, req *adminv1.ImagesRequest, in *region.Region, size func(*catalogv1.Record) int64,
 	send func(*adminv1.ImagesResponse) error,
 ) error {
 	found := pasted.Finder(req.GetContains())
 	s := selection{ctx, o.Node.Catalog(), cmp.Or(req.GetRepository(), "**"), func(raw *catalogv1.Record) bool {
-		image := o.image(raw)
+		if !in.Gets(raw.GetRepository()) {
+			return false
+		}
+		image := o.image(raw, in)
 		return (req.GetAll() || !image.Deleted && catalog.SignedDigest(raw.GetTag()) == "") && found(image.Ref, image.Digest)
 	}}
 	counted := 0 // only the root knows the sites
@@ -140,7 +144,7 @@ func (o *Overview) Images(
 	var batch []*catalogv1.Record
 	for raw := range records {
 		if batch = append(batch, raw); len(batch) == countBatch {
-			if err := o.sendImages(batch, versions, isCounted, size, send); err != nil {
+			if err := o.sendImages(batch, in, versions, isCounted, size, send); err != nil {
 				return err
 			}
 			batch = batch[:0]
@@ -149,16 +153,16 @@ func (o *Overview) Images(
 	if ctx.Err() != nil {
 		return status.FromContextError(ctx.Err()).Err()
 	}
-	return o.sendImages(batch, versions, isCounted, size, send)
+	return o.sendImages(batch, in, versions, isCounted, size, send)
 }
 
 func (o *Overview) sendImages(
-	batch []*catalogv1.Record, versions *Versions, isCounted func(*catalogv1.Record) bool,
+	batch []*catalogv1.Record, in *region.Region, versions *Versions, isCounted func(*catalogv1.Record) bool,
 	size func(*catalogv1.Record) int64, send func(*adminv1.ImagesResponse) error,
 ) error {
-	counts := o.count(slices.DeleteFunc(slices.Clone(batch), func(raw *catalogv1.Record) bool { return !isCounted(raw) }))
+	counts := o.count(in, slices.DeleteFunc(slices.Clone(batch), func(raw *catalogv1.Record) bool { return !isCounted(raw) }))
 	for _, raw := range batch {
-		image := o.image(raw)
+		image := o.image(raw, in)
 		ref := catalog.RefOf(raw)
 		image.Version, image.HeldVersion = versions.Of(ref, image.Digest), versions.Of(ref, image.Held)
 		if image.Size = size(o.Desired.Project(raw)); !image.Deleted && !image.Expired {
@@ -172,8 +176,11 @@ func (o *Overview) sendImages(
 }
 
 // image describes a record, without its size and its sites.
-func (o *Overview) image(raw *catalogv1.Record) *adminv1.ImagesResponse {
+func (o *Overview) image(raw *catalogv1.Record, in *region.Region) *adminv1.ImagesResponse {
 	rec := o.Desired.Project(raw)
+	if in != nil {
+		rec = catalog.Project(raw, in.Top())
+	}
 	image := &adminv1.ImagesResponse{
 		Ref: catalog.RefOf(rec).String(), Digest: rec.GetTarget().GetDigest(),
 		MediaType: rec.GetTarget().GetMediaType(), Revision: rec.GetRevision(),
@@ -191,7 +198,7 @@ func (o *Overview) image(raw *catalogv1.Record) *adminv1.ImagesResponse {
 type count struct{ delivered, sites uint32 }
 
 // count counts the sites of some records.
-func (o *Overview) count(list []*catalogv1.Record) map[*catalogv1.Record]count {
+func (o *Overview) count(in *region.Region, list []*catalogv1.Record) map[*catalogv1.Record]count {
 	if len(list) == 0 {
 		return nil
 	}
@@ -204,7 +211,7 @@ func (o *Overview) count(list []*catalogv1.Record) map[*catalogv1.Record]count {
 	fabric := o.Fabric(view)
 	var reports []*treev1.SiteHealth
 	for _, h := range view.Sites {
-		if h.GetRegistryType() != "none" {
+		if h.GetRegistryType() != "none" && in.Has(h.GetGroup()) {
 			reports = append(reports, ReportFor(view, h))
 		}
 	}

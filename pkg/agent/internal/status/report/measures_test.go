@@ -12,7 +12,7 @@ import (
 // TestProblems_EachCauseInTheMetric: fanout_problems has one series for the problem, with its severity and its subject.
 func TestProblems_EachCauseInTheMetric(t *testing.T) {
 	for _, c := range problemtest.Cases(t, "../../../../..") {
-		problems, registry := c.Status().Problems, prometheus.NewRegistry()
+		problems, registry := c.Problems(), prometheus.NewRegistry()
 		registry.MustRegister(prometheus.CollectorFunc(func(ch chan<- prometheus.Metric) { sendProblems(ch, problems) }))
 		families, err := registry.Gather()
 		if err != nil || len(families) != 1 || families[0].GetName() != "fanout_problems" || len(families[0].GetMetric()) != 1 {

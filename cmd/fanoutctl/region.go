@@ -1,0 +1,134 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"text/tabwriter"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/plan"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// inRegion calls ask. If no group is named and the user may view only one region, it names that and calls ask again.
+func inRegion(ctx context.Context, c *client.Client, group *string, ask func() error) error {
+	err := ask()
+	if *group != "" || status.Code(err) != codes.PermissionDenied {
+		return err
+	}
+	own, _ := accessTable(ctx, c) // such a user gets only their own bindings
+	var regions []string
+	for _, b := range own.GetAccess().GetBindings() {
+		for _, pattern := range b.GetGroups() {
+			if path := strings.TrimSuffix(pattern, "/**"); !plan.IsPattern(path) {
+				regions = append(regions, path)
+			}
+		}
+	}
+	slices.Sort(regions)
+	regions = slices.DeleteFunc(slices.Compact(slices.Clone(regions)), func(path string) bool {
+		return slices.ContainsFunc(regions, func(above string) bool { return above != path && grouppath.Within(path, above) })
+	})
+	switch len(regions) {
+	case 0:
+		return err
+	case 1:
+		*group = regions[0]
+		return ask()
+	}
+	return &advice.Problem{What: "permission denied: you may view several regions, but not all groups", Err: err,
+		Hint: "Name one of them: " + view.Clean(strings.Join(regions, ", "))}
+}
+
+// regionalRollouts is the document of "rollout list" at an agent below headquarters, which knows no phases and waves.
+type regionalRollouts struct {
+	SchemaVersion int               `json:"schemaVersion"`
+	Regional      []regionalRollout `json:"regional"`
+}
+
+type regionalRollout struct {
+	ID   string   `json:"id"`
+	Refs []string `json:"refs"`
+	// Version is that of the first ref, if it is known.
+	Version string `json:"version,omitempty"`
+	// Groups has the state of the release in each group.
+	Groups map[string]string `json:"groups"`
+}
+
+func listRegional(ctx context.Context, c *client.Client) (regionalRollouts, error) {
+	doc := regionalRollouts{SchemaVersion: view.SchemaVersion, Regional: []regionalRollout{}}
+	r, err := client.One(ctx, c.Rollouts, &adminv1.RolloutsRequest{Regional: true})
+	for _, x := range r.GetRegional() {
+		entry := regionalRollout{ID: x.GetId(), Groups: x.GetGroups()}
+		for _, ref := range x.GetRefs() {
+			entry.Refs, entry.Version = append(entry.Refs, ref.GetRef()), cmp.Or(entry.Version, ref.GetVersion())
+		}
+		doc.Regional = append(doc.Regional, entry)
+	}
+	return doc, err
+}
+
+// Text returns a row for each rollout.
+func (d regionalRollouts) Text(view.Style) string {
+	const more = "An agent of headquarters also shows phases, waves and earlier rollouts.\n"
+	if len(d.Regional) == 0 {
+		return "No recent rollout concerns this region. " + more
+	}
+	var b strings.Builder
+	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "ID\tREFS\tVERSION\tGROUPS")
+	for _, r := range d.Regional {
+		counts := map[string]int{}
+		for _, state := range r.Groups {
+			counts[state]++
+		}
+		var groups []string
+		for _, state := range slices.Sorted(maps.Keys(counts)) {
+			groups = append(groups, fmt.Sprintf("%d %s", counts[state], view.Clean(state)))
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n",
+			view.Clean(r.ID), view.Clean(phrase.List(r.Refs, 1)), view.Clean(r.Version), strings.Join(groups, ", "))
+	}
+	_ = w.Flush() // a Builder never fails
+	return b.String() + "\n" + more
+}
+
+// rolloutsIn returns the rollouts that concern the groups of a region. It returns nil if the agent can't tell: it is below
+// headquarters, or too old to answer a regional user.
+func rolloutsIn(ctx context.Context, c *client.Client, region string) (*adminv1.RolloutsResponse, error) {
+	all, err := listRollouts(ctx, c, false)
+	if code := status.Code(err); code == codes.FailedPrecondition || code == codes.PermissionDenied {
+		return nil, nil
+	}
+	isInside := func(g *catalogv1.RolloutGroup) bool { return grouppath.Within(g.GetGroup(), region) }
+	all.Rollouts = slices.DeleteFunc(all.Rollouts, func(r *catalogv1.Rollout) bool {
+		return !slices.ContainsFunc(r.GetGroups(), isInside)
+	})
+	return all, err
+}
+
+// callInRegion is inRegion for a call with one answer. group is a field of the request.
+func callInRegion[Request, Response any](
+	ctx context.Context, c *client.Client, method func(context.Context, *Request, ...grpc.CallOption) (*Response, error),
+	req *Request, group *string,
+) (resp *Response, err error) {
+	err = inRegion(ctx, c, group, func() error {
+		resp, err = client.Call(ctx, method, req)
+		return err
+	})
+	return resp, err
+}
