@@ -5,8 +5,10 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/fanout-io/fanout/internal/rules/recovery"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/rules/recovery"
+	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
 // internal/rules/recovery has the model of a recovery.
@@ -134,8 +136,9 @@ func (e *edit) abortRollouts(rec *catalogv1.Record) {
 	for _, l := range rec.GetReleases() {
 		if r := e.readRollout(l.Rollout); r != nil && !Ended(r) {
 			r = e.revise(r.Id)
-			e.end(r, RolloutAborted, "headquarters was restored, and the groups had a later record of "+RefOf(rec).String())
-			e.stepWithReason(r, catalogv1.RolloutStep_KIND_ABORTED, r.Phase, r.Reason)
+			e.end(r, RolloutAborted, storedtext.New("restored-later-record",
+				"headquarters was restored, and the groups had a later record of %s", RefOf(rec)))
+			e.stepWithReason(r, catalogv1.RolloutStep_KIND_ABORTED, storedtext.Of(r))
 		}
 	}
 }

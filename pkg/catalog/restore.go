@@ -5,8 +5,10 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/fanout-io/fanout/internal/rules/recovery"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/rules/recovery"
+	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
 // restoreCatalog applies a part of a saved catalog. Until the last part the machine has no epoch, so nothing
@@ -85,8 +87,9 @@ func (m *Machine) restoreCatalog(r *catalogv1.RestoreCatalog) ([]Ref, *Refusal) 
 // it can't continue.
 func (m *Machine) haltRollouts() {
 	e := m.edit(fanout)
-	const reason = "headquarters' catalog was restored: look at what the groups show now, then resume, abort " +
-		"or roll back"
+	reason := storedtext.New("restored-look",
+		"headquarters' catalog was restored: look at what the groups show now, then resume, abort "+
+			"or roll back")
 	for _, r := range m.rollouts.Items() {
 		if Ended(r) {
 			continue
@@ -97,14 +100,15 @@ func (m *Machine) haltRollouts() {
 		case slices.ContainsFunc(r.Items, func(it *catalogv1.RolloutItem) bool {
 			return !m.covered(it) && e.layerOf(r, it) == nil
 		}):
-			e.end(a.r, RolloutAborted, "headquarters' catalog was restored without the records of this rollout")
+			e.end(a.r, RolloutAborted,
+				storedtext.New("restored-without-records", "headquarters' catalog was restored without the records of this rollout"))
 			a.r.Settled, kind = true, catalogv1.RolloutStep_KIND_ABORTED
 		case r.Phase != RolloutPaused:
 			a.pause(reason)
 		default:
-			a.r.Reason = reason
+			a.r.Reason, a.r.Why = e.store(reason, maxText)
 		}
-		e.stepWithReason(a.r, kind, a.r.Phase, a.r.Reason)
+		e.stepWithReason(a.r, kind, storedtext.Of(a.r))
 	}
 	for _, r := range e.rollouts {
 		m.rollouts.Set(r)

@@ -1,15 +1,16 @@
 package catalog
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/fanout-io/fanout/internal/rules/running"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
 // fanout is the actor of what the machine does by itself.
@@ -87,8 +88,8 @@ func (a *walk) next() bool {
 	case Ended(a.r):
 		return observed
 	case int(a.r.Wave) >= len(a.r.Waves):
-		a.end(a.r, RolloutSucceeded, "")
-		a.step(a.r, fanout, catalogv1.RolloutStep_KIND_SUCCEEDED, "succeeded")
+		a.end(a.r, RolloutSucceeded, nil)
+		a.step(a.r, fanout, catalogv1.RolloutStep_KIND_SUCCEEDED, storedtext.State(RolloutSucceeded))
 		return true
 	}
 	if a.failEarlierWave() {
@@ -173,13 +174,13 @@ func (a *walk) run(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 			// wait for it.
 			a.addToRelease(g)
 			a.setPhase(g, GroupOffline)
-			a.warn(a.r, "%s: not waited for: %s", g.Group, g.Reason)
+			a.warn(a.r, storedtext.New("not-waited-for", "%s: not waited for: %s", g.Group, storedtext.Of(g)))
 			moved = true
 		case may && g.Phase == GroupStaged && under < int(plan.MaxConcurrent):
 			under++
 			waiting++
 			a.addToRelease(g)
-			a.set(g, GroupRunning, "")
+			a.set(g, GroupRunning, nil)
 			moved = true
 		default:
 			waiting++
@@ -215,8 +216,8 @@ func (current) showWindow(a *walk, w *catalogv1.RolloutWave, open bool) bool {
 	return a.enter(w, WaveRunning)
 }
 
-func behindReason(first string) string {
-	return fmt.Sprintf("waits for rollout %s, which took over a part of this one", first)
+func behindReason(first string) *storedtext.Text {
+	return storedtext.New("waits-for-taker", "waits for rollout %s, which took over a part of this one", first)
 }
 
 // soak waits until the wave was observed for long enough.
@@ -287,13 +288,14 @@ func gateOf(w *catalogv1.RolloutWave, after bool, index int) *catalogv1.RolloutG
 	return nil
 }
 
-func gateReason(gate *catalogv1.Gate, g *catalogv1.RolloutGate) string {
+func gateReason(gate *catalogv1.Gate, g *catalogv1.RolloutGate) *storedtext.Text {
 	if c := gate.GetCheck(); Conditional(c) {
 		return conditionReason(c, g)
 	} else if c != nil {
-		return fmt.Sprintf("check %s: no answer of 2xx within %v: %s", c.Url, c.Timeout.AsDuration(), g.Detail)
+		return storedtext.New("check-no-answer", "check %s: no answer of 2xx within %s: %s",
+			c.Url, c.Timeout.AsDuration(), storedtext.Quote(g.Detail))
 	}
-	return strings.TrimSuffix(fmt.Sprintf("rejected by %s: %s", g.By, g.Detail), ": ")
+	return withWords(storedtext.New("rejected-by", "rejected by %s", g.By), g.Detail)
 }
 
 // failOverdue fails the groups of the open wave whose deadline has passed, by the time that roots measured.
@@ -310,34 +312,31 @@ func (a *walk) failOverdue() bool {
 		if limit <= 0 || g.Phase != GroupRunning && !staging || g.Waited.AsDuration() < limit {
 			continue
 		}
-		reason := fmt.Sprintf("not delivered within %v", limit)
+		reason := storedtext.New("overdue", "not delivered within %s", limit)
 		switch {
 		case staging && a.isAway(g):
-			reason = fmt.Sprintf("could not be given the release within %v", limit)
+			reason = storedtext.New("overdue-away", "could not be given the release within %s", limit)
 		case !staging && running.AwaitsHealth(a.r, g) && len(g.Receipts) > 0:
-			reason = fmt.Sprintf("not healthy within %v", limit)
+			reason = storedtext.New("running-overdue", "not healthy within %s", limit)
 		case staging:
-			reason = fmt.Sprintf("content not there within %v", limit)
+			reason = storedtext.New("overdue-content", "content not there within %s", limit)
 		}
-		if g.Reason != "" {
-			reason += ": " + g.Reason
-		}
-		a.failGroup(g, reason)
+		a.failGroup(g, storedtext.Colon(reason, storedtext.Of(g)))
 		moved = true
 	}
 	return moved
 }
 
-func (a *walk) failGroup(g *catalogv1.RolloutGroup, reason string) {
+func (a *walk) failGroup(g *catalogv1.RolloutGroup, reason *storedtext.Text) {
 	a.set(g, GroupFailed, reason)
 	g.Counted = false
-	a.warn(a.r, "%s", strings.TrimSuffix(fmt.Sprintf("%s: failed: %s", g.Group, g.Reason), ": "))
+	a.warn(a.r, withDetail(storedtext.New("group-failed", "%s: failed", g.Group), storedtext.Of(g)))
 }
 
 // failures reports whether more groups of a wave failed than the plan allows.
-func (a *walk) failures(wave uint32) (reason string, over bool) {
+func (a *walk) failures(wave uint32) (reason *storedtext.Text, over bool) {
 	if a.m.groupRules().ignores(a.r.Waves[wave], PastFailures) {
-		return "", false
+		return nil, false
 	}
 	plan := a.r.Plan.Waves[wave]
 	var failed []string
@@ -347,52 +346,54 @@ func (a *walk) failures(wave uint32) (reason string, over bool) {
 		}
 	}
 	if len(failed) <= int(plan.MaxFailures) {
-		return "", false
+		return nil, false
 	}
-	list := strings.Join(failed[:min(3, len(failed))], ", ")
+	names := strings.Join(failed[:min(3, len(failed))], ", ")
 	if len(failed) > 3 {
-		list += ", …"
+		names += ", …"
 	}
+	list := storedtext.Value(names)
 	if plan.AwaitHealthy { // a rollback replaces the reasons of the groups
-		list += ": " + groupOf(a.r, failed[0]).Reason
+		list = storedtext.New("colon", "%s: %s", list, storedtext.Of(groupOf(a.r, failed[0])))
 	}
 	switch {
 	case a.m.level < LifecycleLevel: // the text is stored, so older members must get the same
-		return fmt.Sprintf("failed are %d of at most %d groups: %s", len(failed), plan.MaxFailures, list), true
+		return storedtext.New("groups-failed-old", "failed are %s of at most %s groups: %s", len(failed), plan.MaxFailures, list), true
 	case len(failed) == 1:
-		return fmt.Sprintf("1 group failed, and the limit is 0: %s", list), true
+		return storedtext.New("one-group-failed", "1 group failed, and the limit is 0: %s", list), true
 	}
-	return fmt.Sprintf("%d groups failed, and the limit is %d: %s", len(failed), plan.MaxFailures, list), true
+	return storedtext.New("groups-failed", "%s groups failed, and the limit is %s: %s", len(failed), plan.MaxFailures, list), true
 }
 
 // fail handles a failure as the plan says in on_failure.
-func (a *walk) fail(wave uint32, onFailure, reason string) bool {
+func (a *walk) fail(wave uint32, onFailure string, reason *storedtext.Text) bool {
 	w := a.r.Waves[wave]
-	w.Reason = clip(reason, maxText)
-	summary := clip(fmt.Sprintf("wave %s: %s", w.Name, reason), maxText)
+	w.Reason, w.Why = a.store(reason, maxText)
+	summary := inWave(w, reason)
 	switch onFailure {
 	case OnFailureAbort:
 		a.end(a.r, RolloutFailed, summary)
-		a.stepWithReason(a.r, catalogv1.RolloutStep_KIND_FAILED, "failed", summary)
+		a.stepWithReason(a.r, catalogv1.RolloutStep_KIND_FAILED, summary)
 	case OnFailureRollback:
-		a.startRollback(a.r, summary, fanout, summary)
-		a.stepWithReason(a.r, catalogv1.RolloutStep_KIND_ROLLING_BACK, "rolling back", summary)
+		a.startRollback(a.r, summary, fanout, summary.Text)
+		a.stepWithReason(a.r, catalogv1.RolloutStep_KIND_ROLLING_BACK, summary)
 	default:
 		for g := range a.groupsOf(wave) {
 			g.Counted = g.Phase == GroupFailed // resuming accepts these failures
 		}
 		a.pause(summary)
-		a.stepWithReason(a.r, catalogv1.RolloutStep_KIND_PAUSED, "paused", summary)
+		a.stepWithReason(a.r, catalogv1.RolloutStep_KIND_PAUSED, summary)
 	}
 	return true
 }
 
-func (a *walk) pause(reason string) {
+func (a *walk) pause(reason *storedtext.Text) {
 	a.r.ResumePhase = a.r.Phase
 	if a.r.Phase != RolloutRollingBack {
 		a.r.ResumePhase = a.phaseFromWave()
 	}
-	a.r.Phase, a.r.Reason = RolloutPaused, reason
+	a.r.Phase = RolloutPaused
+	a.r.Reason, a.r.Why = a.store(reason, maxText)
 }
 
 // phaseFromWave returns the phase of a rollout that moves forward: that of its wave, where a rollout has it.
@@ -463,7 +464,7 @@ func (a *walk) enter(w *catalogv1.RolloutWave, phase string) bool {
 		w.Soaked = durationpb.New(0)
 	}
 	a.addStep(a.r, &catalogv1.RolloutStep{Actor: fanout, Kind: catalogv1.RolloutStep_KIND_WAVE, WavePhase: phase,
-		Text: fmt.Sprintf("wave %s: %s", w.Name, phase)})
+		What: inWave(w, storedtext.State(phase))})
 	return true
 }
 

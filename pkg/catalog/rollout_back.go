@@ -1,10 +1,11 @@
 package catalog
 
 import (
-	"fmt"
 	"slices"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
 // isBack reports whether a rollout that has not ended is being rolled back, even if it is paused.
@@ -48,7 +49,7 @@ func (a *walk) steerRollback(s *catalogv1.SteerRollout, actor string) *Refusal {
 	if err := a.rules.refuseRollback(a); err != nil {
 		return err
 	}
-	a.rollBackRelease(r, reasonBy("rolled back", actor, s.Reason), actor, s.Reason)
+	a.rollBackRelease(r, withWords(storedtext.New("step-rolled-back-by", "rolled back by %s", actor), s.Reason), actor, s.Reason)
 	if i := slices.IndexFunc(r.Items, (*catalogv1.RolloutItem).GetShared); i >= 0 && a.m.allCovered(r) {
 		return refuse(ErrInvalid, "rollout %s can't be rolled back: rollout %s needs the same images: roll that one back first",
 			r.Id, r.Items[i].SupersededBy)
@@ -85,14 +86,14 @@ func (current) refuseRollback(a *walk) *Refusal {
 
 // rollBackRelease starts the rollback that a person asked for. It includes the rollouts that r repeated, and spares
 // the images that other rollouts share. The arguments are those of startRollback.
-func (e *edit) rollBackRelease(r *catalogv1.Rollout, summary, by, reason string) {
+func (e *edit) rollBackRelease(r *catalogv1.Rollout, summary *storedtext.Text, by, reason string) {
 	repeated := e.m.repeated(r)
 	e.share(r, repeated)
 	e.startRollback(r, summary, by, reason)
 	for _, x := range repeated {
 		x = e.revise(x.Id)
-		e.startRollback(x, r.Reason, by, reason)
-		e.stepWithReason(x, catalogv1.RolloutStep_KIND_ROLLING_BACK, "rolling back", "rollout "+r.Id+" had repeated it")
+		e.startRollback(x, storedtext.Of(r), by, reason)
+		e.stepWithReason(x, catalogv1.RolloutStep_KIND_ROLLING_BACK, storedtext.New("had-repeated", "rollout %s had repeated it", r.Id))
 		e.advance(x, observed{})
 	}
 }
@@ -116,8 +117,9 @@ func LeftBehind(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 
 // startRollback changes a rollout's direction. summary is the reason of the new phase. by and reason say who
 // decided it, and why.
-func (e *edit) startRollback(r *catalogv1.Rollout, summary, by, reason string) {
-	r.Phase, r.Reason, r.ResumePhase, r.Ended = RolloutRollingBack, clip(summary, maxText), "", nil
+func (e *edit) startRollback(r *catalogv1.Rollout, summary *storedtext.Text, by, reason string) {
+	r.Phase, r.ResumePhase, r.Ended = RolloutRollingBack, "", nil
+	r.Reason, r.Why = e.store(summary, maxText)
 	e.rules.setUndone(r, &catalogv1.Undone{By: by, At: e.now(), Reason: clip(reason, maxText)})
 	e.close(r, summary)
 }
@@ -150,12 +152,12 @@ func (current) rollBackGroups(a *walk) bool {
 func (a *walk) takeBack(g *catalogv1.RolloutGroup) {
 	delete(a.released, g.Group)
 	g.Moved = a.r.Version
-	a.set(g, GroupRollingBack, "")
+	a.set(g, GroupRollingBack, nil)
 }
 
 func (a *walk) endRollback() {
-	a.end(a.r, RolloutRolledBack, a.r.Reason)
-	a.step(a.r, fanout, catalogv1.RolloutStep_KIND_ROLLED_BACK, RolloutRolledBack)
+	a.end(a.r, RolloutRolledBack, storedtext.Of(a.r))
+	a.step(a.r, fanout, catalogv1.RolloutStep_KIND_ROLLED_BACK, storedtext.State(RolloutRolledBack))
 }
 
 // failOverdueRollbacks stops waiting for groups of a wave that are not rolled back in time. Their target
@@ -165,7 +167,7 @@ func (a *walk) failOverdueRollbacks(wave uint32, plan *catalogv1.Wave) bool {
 	moved := false
 	for g := range a.groupsOf(wave) {
 		if g.Phase == GroupRollingBack && limit > 0 && g.Waited.AsDuration() >= limit {
-			a.failGroup(g, fmt.Sprintf("not rolled back within %v", limit))
+			a.failGroup(g, storedtext.New("overdue-rollback", "not rolled back within %s", limit))
 			moved = true
 		}
 	}

@@ -1,10 +1,11 @@
 package catalog
 
 import (
-	"fmt"
 	"slices"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
 // Values of Check.baseline.
@@ -103,6 +104,6 @@ func (a *walk) passWithoutBaseline(gate *catalogv1.Gate, g *catalogv1.RolloutGat
 	if b := Baseline(a.r, check.Url); b.GetSkipped() != "" {
 		g.Result, g.By, g.Skipped, g.Detail = GatePassed, b.By, b.Skipped, "there is no baseline"
 		a.step(a.r, fanout, catalogv1.RolloutStep_KIND_CHECKED,
-			fmt.Sprintf("check %s skipped: there is no baseline", check.Url))
+			storedtext.New("check-skipped", "check %s skipped: there is no baseline", check.Url))
 	}
 }

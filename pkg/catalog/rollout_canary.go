@@ -1,12 +1,13 @@
 package catalog
 
 import (
-	"fmt"
 	"slices"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/rules/running"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
 // A wave in which no group got the release has tested nothing. So until a group below headquarters has the release,
@@ -74,7 +75,7 @@ func (a *walk) await(absent []*catalogv1.RolloutGroup) {
 		g.Awaited = false
 	}
 	if len(absent) == 0 {
-		a.r.Reason = ""
+		a.r.Reason, a.r.Why = "", nil
 		return
 	}
 	for _, g := range absent {
@@ -82,19 +83,19 @@ func (a *walk) await(absent []*catalogv1.RolloutGroup) {
 	}
 
 	first := absent[0]
-	why := "no group has tested the release: " + whyAbsent(first)
+	why := storedtext.New("none-tested", "no group has tested the release: %s", whyAbsent(first))
 	if a.r.Waves[a.r.Wave].Phase == WaveSoaking {
-		why = "no group tests the release: " + whyAbsent(first)
+		why = storedtext.New("none-tests", "no group tests the release: %s", whyAbsent(first))
 	}
 	if more := len(absent) - 1; more > 0 {
-		why = fmt.Sprintf("%s, and %d more can't test it either", why, more)
+		why = storedtext.New("more-absent", "%s, and %s more can't test it either", why, more)
 	}
 	announced := a.r.Reason != ""
-	a.r.Reason = clip(fmt.Sprintf("waits because %s; to continue without that group, run: fanoutctl rollout skip %s %s",
-		why, a.r.Id, first.Group), maxText)
+	a.r.Reason, a.r.Why = a.store(storedtext.New("waits-for-canary",
+		"waits because %s; to continue without that group, run: fanoutctl rollout skip %s %s", why, a.r.Id, first.Group), maxText)
 	if !announced {
 		a.addStep(a.r, &catalogv1.RolloutStep{Actor: fanout, Kind: catalogv1.RolloutStep_KIND_WARNING,
-			Text: a.r.Reason, Reason: why, Awaited: first.Group})
+			What: storedtext.Of(a.r), Reason: why.Text, Awaited: first.Group})
 	}
 }
 
@@ -142,14 +143,14 @@ func (a *walk) showsAll(group string) bool {
 	})
 }
 
-func whyAbsent(g *catalogv1.RolloutGroup) string {
+func whyAbsent(g *catalogv1.RolloutGroup) *storedtext.Text {
 	switch ObstacleOf(g) {
 	case catalogv1.Obstacle_OBSTACLE_FREEZE:
-		return g.Group + " is frozen"
+		return storedtext.New("is-frozen", "%s is frozen", g.Group)
 	case catalogv1.Obstacle_OBSTACLE_SHADOW:
-		return g.Group + " is in shadow mode"
+		return storedtext.New("is-in-shadow", "%s is in shadow mode", g.Group)
 	}
-	return g.Group + " is offline"
+	return storedtext.New("is-offline", "%s is offline", g.Group)
 }
 
 // canaryReturned reports whether a canary that went offline after its release is back. Its failures and its deadline

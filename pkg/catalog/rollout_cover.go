@@ -1,13 +1,14 @@
 package catalog
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
 // When a rollout puts its layer above that of another one, it covers that rollout's ref. The stack alone decides
@@ -120,10 +121,10 @@ func (e *edit) takeFrom(r *catalogv1.Rollout, s *catalogv1.StartRollout, actor s
 			lost = append(lost, itemRef(it).String())
 		}
 	}
-	reason := "superseded by " + top.Id
+	reason := supersededBy(top.Id)
 	text := reason
 	if !e.m.allCovered(r) {
-		text += " for " + strings.Join(lost, ", ")
+		text = storedtext.New("superseded-for", "superseded by %s for %s", top.Id, strings.Join(lost, ", "))
 	}
 	e.step(r, actor, catalogv1.RolloutStep_KIND_SUPERSEDED, text)
 	switch {
@@ -134,8 +135,8 @@ func (e *edit) takeFrom(r *catalogv1.Rollout, s *catalogv1.StartRollout, actor s
 		e.end(r, RolloutAborted, reason)
 		r.SupersededBy = top.Id
 	case s.Others == OthersRollback:
-		e.rollBackRelease(r, reason, actor, reason)
-		e.stepWithReason(r, catalogv1.RolloutStep_KIND_ROLLING_BACK, "rolling back", reason)
+		e.rollBackRelease(r, reason, actor, reason.Text)
+		e.stepWithReason(r, catalogv1.RolloutStep_KIND_ROLLING_BACK, reason)
 	default:
 		return // It advances with its next observation. By then the new rollout exists, and it can wait for that.
 	}
@@ -190,8 +191,8 @@ func (a *walk) warnLeftOut(g *catalogv1.RolloutGroup) {
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(left)) {
-		a.warn(a.r, "%s: gets %s of this rollout, since rollout %s left the group out", g.Group,
-			strings.Join(left[id], ", "), id)
+		a.warn(a.r, storedtext.New("left-out-by-other", "%s: gets %s of this rollout, since rollout %s left the group out", g.Group,
+			strings.Join(left[id], ", "), id))
 	}
 }
 
@@ -233,9 +234,9 @@ func (e *edit) afterEnd(top *catalogv1.Rollout, covered map[string][]string) {
 		if !failed || Ended(below.r) {
 			return
 		}
-		what := fmt.Sprintf("rollout %s, which had taken over %s, ended as %s", top.Id, refs, top.Phase)
-		if !below.askPerson(what + ": resume to go on without it, or roll back") {
-			e.warn(below.r, "%s", what)
+		what := storedtext.New("taker-ended", "rollout %s, which had taken over %s, ended as %s", top.Id, refs, storedtext.State(top.Phase))
+		if !below.askPerson(storedtext.New("resume-without", "%s: resume to go on without it, or roll back", what)) {
+			e.warn(below.r, what)
 		}
 	})
 }
@@ -244,12 +245,12 @@ func (e *edit) afterEnd(top *catalogv1.Rollout, covered map[string][]string) {
 // ones pause, and get them back when a person resumes them or rolls them back.
 func (e *edit) afterRollback(top *catalogv1.Rollout, covered map[string][]string) {
 	e.eachBelow(covered, func(below *walk, refs string) {
-		if below.askPerson(fmt.Sprintf("rollout %s, which had taken over %s, was rolled back: resume to go on with "+
+		if below.askPerson(storedtext.New("taker-rolled-back", "rollout %s, which had taken over %s, was rolled back: resume to go on with "+
 			"all refs, or roll back", top.Id, refs)) {
 			return
 		}
 		e.addStep(below.r, &catalogv1.RolloutStep{Actor: fanout, Kind: catalogv1.RolloutStep_KIND_BACK, ReturnedBy: top.Id,
-			Text: fmt.Sprintf("back: %s: rollout %s, which had taken it over, was rolled back", refs, top.Id)})
+			What: storedtext.New("back-from-taker", "back: %s: rollout %s, which had taken it over, was rolled back", refs, top.Id)})
 		if Ended(below.r) {
 			e.uncover(below.r)
 		}
@@ -270,12 +271,12 @@ func (e *edit) afterRollback(top *catalogv1.Rollout, covered map[string][]string
 
 // askPerson pauses a running rollout until a person decides how it continues. It returns false if the rollout is
 // paused already, or has ended.
-func (a *walk) askPerson(reason string) bool {
+func (a *walk) askPerson(reason *storedtext.Text) bool {
 	if Ended(a.r) || a.r.Phase == RolloutPaused {
 		return false
 	}
-	a.pause(clip(reason, maxText))
-	a.stepWithReason(a.r, catalogv1.RolloutStep_KIND_PAUSED, "paused", a.r.Reason)
+	a.pause(reason)
+	a.stepWithReason(a.r, catalogv1.RolloutStep_KIND_PAUSED, reason)
 	return true
 }
 
@@ -293,7 +294,8 @@ func (e *edit) uncover(r *catalogv1.Rollout) {
 		}
 	}
 	if len(back) > 0 {
-		e.step(r, fanout, catalogv1.RolloutStep_KIND_BACK, "back: "+strings.Join(back, ", ")+": part of this rollout again")
+		e.step(r, fanout, catalogv1.RolloutStep_KIND_BACK,
+			storedtext.New("back-in-rollout", "back: %s: part of this rollout again", strings.Join(back, ", ")))
 	}
 }
 

@@ -2,7 +2,6 @@ package catalog
 
 import (
 	"cmp"
-	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -13,6 +12,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
 // edit is a change in progress that may affect several records and rollouts. It works on copies, so a change
@@ -171,15 +172,15 @@ func b2i(b bool) int {
 }
 
 // set sets the phase of a group, with a reason that names no obstacle. It reports whether the phase changed.
-func (e *edit) set(g *catalogv1.RolloutGroup, phase, reason string) bool {
-	g.Reason = clip(reason, maxReason)
+func (e *edit) set(g *catalogv1.RolloutGroup, phase string, reason *storedtext.Text) bool {
+	g.Reason, g.Why = e.store(reason, maxReason)
 	e.rules.setObstacle(g, catalogv1.Obstacle_OBSTACLE_NONE)
 	return e.setPhase(g, phase)
 }
 
 // setObserved is set with the reason and the obstacle of an observation.
 func (e *edit) setObserved(g *catalogv1.RolloutGroup, phase string, o *catalogv1.ObservedGroup) bool {
-	g.Reason = clip(observedReason(o), maxReason)
+	g.Reason, g.Why = e.store(observedReason(o), maxReason)
 	e.rules.setObstacle(g, o.Obstacle)
 	return e.setPhase(g, phase)
 }
@@ -204,15 +205,16 @@ func (e *edit) setPhase(g *catalogv1.RolloutGroup, phase string) bool {
 }
 
 // end ends a rollout. What it released stays.
-func (e *edit) end(r *catalogv1.Rollout, phase, reason string) {
-	r.Phase, r.Reason, r.ResumePhase, r.Ended = phase, clip(reason, maxText), "", e.now()
+func (e *edit) end(r *catalogv1.Rollout, phase string, reason *storedtext.Text) {
+	r.Phase, r.ResumePhase, r.Ended = phase, "", e.now()
+	r.Reason, r.Why = e.store(reason, maxText)
 	if phase == RolloutFailed || phase == RolloutAborted {
 		e.close(r, reason)
 	}
 }
 
 // close ends the open wave and those after it.
-func (e *edit) close(r *catalogv1.Rollout, reason string) {
+func (e *edit) close(r *catalogv1.Rollout, reason *storedtext.Text) {
 	for _, g := range r.Groups {
 		g.Awaited = false
 	}
@@ -224,31 +226,42 @@ func (e *edit) close(r *catalogv1.Rollout, reason string) {
 		default:
 			w.Phase, w.Closed = WaveFailed, e.now()
 			if w.Reason == "" {
-				w.Reason = clip(reason, maxText)
+				w.Reason, w.Why = e.store(reason, maxText)
 			}
 		}
 	}
 }
 
 // step adds a step to a rollout's history.
-func (e *edit) step(r *catalogv1.Rollout, actor string, kind catalogv1.RolloutStep_Kind, text string) {
-	e.addStep(r, &catalogv1.RolloutStep{Actor: actor, Kind: kind, Text: text})
+func (e *edit) step(r *catalogv1.Rollout, actor string, kind catalogv1.RolloutStep_Kind, text *storedtext.Text) {
+	e.addStep(r, &catalogv1.RolloutStep{Actor: actor, Kind: kind, What: text})
+}
+
+// stopWords begin the steps of stepWithReason.
+var stopWords = map[catalogv1.RolloutStep_Kind]*storedtext.Text{
+	catalogv1.RolloutStep_KIND_ABORTED:      storedtext.State(RolloutAborted),
+	catalogv1.RolloutStep_KIND_FAILED:       storedtext.State(RolloutFailed),
+	catalogv1.RolloutStep_KIND_PAUSED:       storedtext.State(RolloutPaused),
+	catalogv1.RolloutStep_KIND_ROLLING_BACK: storedtext.New("step-rolling-back", "rolling back"),
+	catalogv1.RolloutStep_KIND_ROLLED_BACK:  storedtext.New("step-rolled-back", "rolled back"),
 }
 
 // stepWithReason adds a step in which fanout stops a rollout, or takes it back.
-func (e *edit) stepWithReason(r *catalogv1.Rollout, kind catalogv1.RolloutStep_Kind, what, reason string) {
-	e.addStep(r, &catalogv1.RolloutStep{Actor: fanout, Kind: kind, Text: what + ": " + reason, Reason: reason})
+func (e *edit) stepWithReason(r *catalogv1.Rollout, kind catalogv1.RolloutStep_Kind, reason *storedtext.Text) {
+	e.addStep(r, &catalogv1.RolloutStep{Actor: fanout, Kind: kind, Reason: reason.GetText(),
+		What: storedtext.New("colon", "%s: %s", stopWords[kind], reason)})
 }
 
 // warn adds a step about a problem with a group, or about an effect of another rollout.
-func (e *edit) warn(r *catalogv1.Rollout, format string, args ...any) {
-	e.step(r, fanout, catalogv1.RolloutStep_KIND_WARNING, fmt.Sprintf(format, args...))
+func (e *edit) warn(r *catalogv1.Rollout, text *storedtext.Text) {
+	e.step(r, fanout, catalogv1.RolloutStep_KIND_WARNING, text)
 }
 
 // addStep adds a step that has more fields than step sets. The text is only for people. It is still part of the
 // replicated state, so another wording is a changed rule: see FeatureLevel.
 func (e *edit) addStep(r *catalogv1.Rollout, s *catalogv1.RolloutStep) {
-	s.At, s.Text, s.Reason = e.now(), clip(s.Text, maxText), clip(s.Reason, maxText)
+	s.At, s.Reason = e.now(), clip(s.Reason, maxText)
+	s.Text, s.What = e.store(s.What, maxText)
 	e.rules.addStep(r, s)
 }
 

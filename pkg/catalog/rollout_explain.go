@@ -132,7 +132,7 @@ func (s *state) changedNothing(r *catalogv1.Rollout) string {
 			return fmt.Sprintf("it changed nothing: all groups had its images before; promote what was shown before instead%s", listed(before))
 		}
 	}
-	return unchangedReason
+	return unchangedReason.Text
 }
 
 // onlyFrom reports whether groups still show a ref that r's item i created, and no other rollout has that image.

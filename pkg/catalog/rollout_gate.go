@@ -1,12 +1,13 @@
 package catalog
 
 import (
-	"fmt"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
 // GateLevel is the feature level from which gates have conditions.
@@ -55,7 +56,7 @@ func (e *edit) judge(r *catalogv1.Rollout, g *catalogv1.RolloutGate, check *cata
 		g.Result = GateFailed
 	case g.Good+g.Bad >= max(1, check.Count):
 		g.Result = GatePassed
-		e.step(r, fanout, catalogv1.RolloutStep_KIND_CHECKED, fmt.Sprintf("check %s passed: %s", check.Url, g.Detail))
+		e.step(r, fanout, catalogv1.RolloutStep_KIND_CHECKED, checkPassed(check, g.Detail))
 	}
 }
 
@@ -70,14 +71,15 @@ func lastAnswers(list []*catalogv1.GateAnswer) []*catalogv1.GateAnswer {
 }
 
 // conditionReason describes why a check with conditions failed.
-func conditionReason(c *catalogv1.Check, g *catalogv1.RolloutGate) string {
+func conditionReason(c *catalogv1.Check, g *catalogv1.RolloutGate) *storedtext.Text {
+	detail, timeout := storedtext.Quote(g.Detail), c.Timeout.AsDuration()
 	if g.Bad > c.FailureLimit {
-		return fmt.Sprintf("check %s failed: %s", c.Url, g.Detail)
+		return storedtext.New("check-failed", "check %s failed: %s", c.Url, detail)
 	}
 	if c.Baseline == BaselineMeasure {
-		return fmt.Sprintf("check %s: no baseline within %v: %s", c.Url, c.Timeout.AsDuration(), g.Detail)
+		return storedtext.New("check-no-baseline", "check %s: no baseline within %s: %s", c.Url, timeout, detail)
 	}
-	return fmt.Sprintf("check %s: not passed within %v: %s", c.Url, c.Timeout.AsDuration(), g.Detail)
+	return storedtext.New("check-not-passed", "check %s: not passed within %s: %s", c.Url, timeout, detail)
 }
 
 func validateConditional(p *catalogv1.Plan) *Refusal {

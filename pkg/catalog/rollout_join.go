@@ -1,10 +1,11 @@
 package catalog
 
 import (
-	"fmt"
 	"slices"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
 // TakesIn reports whether a rollout takes in groups that join: while it moves forward, and after its success
@@ -40,7 +41,7 @@ func (current) takeIn(e *edit, r *catalogv1.Rollout, joined []*catalogv1.JoinedG
 		w.Groups = slices.Insert(w.Groups, at, j.Group)
 		r.Groups = slices.Insert(r.Groups, before+at, g)
 		e.addStep(r, &catalogv1.RolloutStep{Actor: fanout, Kind: catalogv1.RolloutStep_KIND_JOINED, Joined: j.Group,
-			Text: fmt.Sprintf("joined: %s: wave %s", j.Group, w.Name)})
+			What: storedtext.New("group-joined", "joined: %s: wave %s", j.Group, w.Name)})
 	}
 }
 
@@ -75,6 +76,6 @@ func (current) releaseLate(a *walk) {
 			continue
 		}
 		a.addToRelease(g)
-		a.set(g, GroupRunning, "")
+		a.set(g, GroupRunning, nil)
 	}
 }

@@ -1,7 +1,6 @@
 package catalog
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -10,8 +9,10 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/fanout-io/fanout/internal/rules/running"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
 // observeRollout applies what headquarters' root observed of a rollout. While the rollout runs, every
@@ -182,7 +183,7 @@ func (e *edit) tryCheck(r *catalogv1.Rollout, g *catalogv1.RolloutGate, check *c
 			e.judge(r, g, check, c.Answer)
 		case c.Passed:
 			g.Result = GatePassed
-			e.step(r, fanout, catalogv1.RolloutStep_KIND_CHECKED, fmt.Sprintf("check %s passed: %s", check.Url, c.Detail))
+			e.step(r, fanout, catalogv1.RolloutStep_KIND_CHECKED, checkPassed(check, c.Detail))
 		}
 		if g.Result != GateWaiting {
 			return
@@ -281,12 +282,12 @@ func (current) lateReturn(a *walk, g *catalogv1.RolloutGroup) bool {
 
 // noteReturn records that a rollback has nothing left to do in a group.
 func (a *walk) noteReturn(g *catalogv1.RolloutGroup) bool {
-	text := "back: " + g.Group + ": no longer shows the release"
+	text := storedtext.New("back-without-release", "back: %s: no longer shows the release", g.Group)
 	if _, stands := standing(a.r, g, a.record, a.m.covered); !stands && a.m.level >= LeftBehindLevel {
-		text = "back: " + g.Group + ": has followed a later change" // which may be a release of the same images
+		text = storedtext.New("back-later-change", "back: %s: has followed a later change", g.Group) // perhaps of the same images
 	}
 	a.step(a.r, fanout, catalogv1.RolloutStep_KIND_BACK, text)
-	return a.set(g, GroupRolledBack, "")
+	return a.set(g, GroupRolledBack, nil)
 }
 
 // observeGroup applies the observation of one group. Repeating it has no further effect.
@@ -297,7 +298,7 @@ func (a *walk) observeGroup(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGrou
 		g.Running = proto.CloneOf(o.Running)
 	}
 	if a.failsLate(g, o) {
-		a.failGroup(g, o.Reason)
+		a.failGroup(g, storedtext.Of(o))
 		return true
 	}
 	if a.canaryReturned(g) {
@@ -311,9 +312,9 @@ func (a *walk) observeGroup(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGrou
 	case GroupRollingBack:
 		switch o.State {
 		case ObservedDelivered:
-			return a.set(g, GroupRolledBack, "")
+			return a.set(g, GroupRolledBack, nil)
 		case ObservedFailed:
-			return a.set(g, GroupFailed, o.Reason)
+			return a.set(g, GroupFailed, storedtext.Of(o))
 		case ObservedOffline, ObservedFrozen:
 			return a.setObserved(g, GroupOffline, o)
 		}
@@ -328,13 +329,14 @@ func (a *walk) observeGroup(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGrou
 		case !stands:
 			return a.rules.lateReturn(a, g)
 		case back:
-			a.step(a.r, fanout, catalogv1.RolloutStep_KIND_BACK, "back: "+g.Group+": shows again what it did")
-			return a.set(g, GroupRolledBack, "")
+			a.step(a.r, fanout, catalogv1.RolloutStep_KIND_BACK,
+				storedtext.New("back-as-before", "back: %s: shows again what it did", g.Group))
+			return a.set(g, GroupRolledBack, nil)
 		case a.staysFailed(g, o):
 			return false
 		}
-		a.step(a.r, fanout, catalogv1.RolloutStep_KIND_BACK, "back: "+g.Group+": shows the release")
-		return a.set(g, GroupSucceeded, "")
+		a.step(a.r, fanout, catalogv1.RolloutStep_KIND_BACK, storedtext.New("back-with-release", "back: %s: shows the release", g.Group))
+		return a.set(g, GroupSucceeded, nil)
 	case GroupSkipped:
 		if a.m.level >= LeftBehindLevel && o.State == ObservedDelivered && LeftBehind(a.r, g) {
 			return a.noteReturn(g)
@@ -361,10 +363,10 @@ func (a *walk) observeUnreleased(g *catalogv1.RolloutGroup, o *catalogv1.Observe
 	}
 	switch o.State {
 	case ObservedStaged, ObservedDelivered:
-		return a.set(g, GroupStaged, "")
+		return a.set(g, GroupStaged, nil)
 	case ObservedFailed:
 		if open && a.r.Phase != RolloutPaused {
-			a.failGroup(g, o.Reason)
+			a.failGroup(g, storedtext.Of(o))
 			return true
 		}
 	case ObservedOffline, ObservedFrozen:
@@ -383,12 +385,12 @@ func (a *walk) observeReleased(g *catalogv1.RolloutGroup, o *catalogv1.ObservedG
 		a.succeedGroup(g)
 		return true
 	case ObservedFailed:
-		a.failGroup(g, o.Reason)
+		a.failGroup(g, storedtext.Of(o))
 		return true
 	case ObservedOffline, ObservedFrozen:
 		switch a.r.Plan.Waves[g.Wave].OnOffline {
 		case OnOfflineSkip:
-			a.warn(a.r, "%s: waited for no more: %s", g.Group, observedReason(o))
+			a.warn(a.r, storedtext.New("waited-no-more", "%s: waited for no more: %s", g.Group, observedReason(o)))
 			return a.setObserved(g, GroupOffline, o)
 		case OnOfflineFail:
 			a.failGroup(g, observedReason(o))
@@ -399,12 +401,12 @@ func (a *walk) observeReleased(g *catalogv1.RolloutGroup, o *catalogv1.ObservedG
 }
 
 // observedReason describes why a group makes no progress.
-func observedReason(o *catalogv1.ObservedGroup) string {
-	switch {
-	case o.State != ObservedOffline && o.State != ObservedFrozen:
-		return o.Reason
-	case o.Reason == "":
-		return o.State
+func observedReason(o *catalogv1.ObservedGroup) *storedtext.Text {
+	switch o.State {
+	case ObservedOffline:
+		return storedtext.Colon(storedtext.State(o.State), storedtext.Of(o))
+	case ObservedFrozen:
+		return storedtext.Colon(storedtext.New("observed-frozen", "frozen"), storedtext.Of(o))
 	}
-	return o.State + ": " + o.Reason
+	return storedtext.Of(o)
 }

@@ -6,8 +6,10 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/fanout-io/fanout/internal/rules/running"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
 // A soak tests a release only while somebody could see it fail.
@@ -42,7 +44,7 @@ func (a *walk) staysFailed(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup
 // succeedGroup lets a running group succeed. A moment of health does not restart its deadline: see regainTime.
 func (a *walk) succeedGroup(g *catalogv1.RolloutGroup) {
 	waited := g.Waited
-	a.set(g, GroupSucceeded, "")
+	a.set(g, GroupSucceeded, nil)
 	if running.AwaitsHealth(a.r, g) {
 		g.Waited = waited
 	}
@@ -64,13 +66,13 @@ func (a *walk) observeSucceeded(g *catalogv1.RolloutGroup, o *catalogv1.Observed
 	lostInSoak := g.Obstacle == catalogv1.Obstacle_OBSTACLE_SILENCE && a.r.Phase == RolloutSoaking
 	switch {
 	case o.State == ObservedFailed:
-		a.failGroup(g, o.Reason)
+		a.failGroup(g, storedtext.Of(o))
 	case notHealthy && running.AwaitsHealth(a.r, g):
 		waited := g.Waited
 		a.setObserved(g, GroupRunning, o)
 		g.Waited = waited
 	case lostInSoak && a.r.Plan.Waves[g.Wave].OnOffline == OnOfflineFail:
-		a.failGroup(g, "unreachable during the soak")
+		a.failGroup(g, storedtext.New("soak-unreachable", "unreachable during the soak"))
 	default:
 		return false
 	}

@@ -1,13 +1,14 @@
 package catalog
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
 // Two products can have a common image. The second one finds it in all of its groups, and lists the ref as
@@ -116,7 +117,7 @@ func (e *edit) insertLayers(
 		l := &layer{Target: own.Target, Referrers: own.Referrers, Rollout: x.Id, Traceparent: x.Traceparent, Groups: groups}
 		rec.Releases = slices.Insert(rec.Releases, layerIndex(rec, r.Id)+len(keepers)+1, l)
 		x = e.revise(x.Id)
-		e.warn(x, "%s: taken over from rollout %s, which goes back", itemRef(it), r.Id)
+		e.warn(x, storedtext.New("taken-from-rollback", "%s: taken over from rollout %s, which goes back", itemRef(it), r.Id))
 		if x.Settled {
 			settled = l
 		} else {
@@ -149,12 +150,12 @@ func (e *edit) endAliases(r *catalogv1.Rollout) {
 			return true
 		}
 		x = e.revise(x.Id)
-		x.Phase, x.Reason, x.Undone = RolloutRolledBack, r.Reason, proto.CloneOf(r.Undone)
+		x.Phase, x.Reason, x.Why, x.Undone = RolloutRolledBack, r.Reason, r.Why, proto.CloneOf(r.Undone)
 		for _, g := range x.Groups {
-			e.set(g, GroupRolledBack, "")
+			e.set(g, GroupRolledBack, nil)
 		}
-		e.stepWithReason(x, catalogv1.RolloutStep_KIND_ROLLED_BACK, "rolled back",
-			fmt.Sprintf("rollout %s, which had brought its images, goes back", r.Id))
+		e.stepWithReason(x, catalogv1.RolloutStep_KIND_ROLLED_BACK,
+			storedtext.New("bringer-goes-back", "rollout %s, which had brought its images, goes back", r.Id))
 		return true
 	})
 }

@@ -8,6 +8,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
 // checkHeadquarters performs the checks that all changes of rollouts have in common.
@@ -93,14 +95,14 @@ func (current) start(e *edit, s *catalogv1.StartRollout, actor string) *Refusal 
 			return err
 		}
 	}
-	e.step(r, actor, catalogv1.RolloutStep_KIND_STARTED, "started")
+	e.step(r, actor, catalogv1.RolloutStep_KIND_STARTED, storedtext.New("step-started", "started"))
 	if len(r.Items) == 0 {
 		e.endUnchanged(r)
 		return nil
 	}
 	if s.DespiteRollback != "" {
 		e.step(r, actor, catalogv1.RolloutStep_KIND_STARTED_DESPITE_ROLLBACK,
-			"started although images were rolled back: "+s.DespiteRollback)
+			storedtext.New("started-despite-rollback", "started although images were rolled back: %s", storedtext.Quote(s.DespiteRollback)))
 	}
 	e.advance(r, observed{})
 	return nil
@@ -143,7 +145,7 @@ func (e *edit) newRollout(given *catalogv1.Rollout, actor string) *catalogv1.Rol
 	return r
 }
 
-const unchangedReason = "it changed nothing: all groups had its images before"
+var unchangedReason = storedtext.New("changed-nothing", "it changed nothing: all groups had its images before")
 
 // endUnchanged ends a rollout whose images all groups have already. It has no layers, and only records a release.
 // The rollouts that brought the images can still be rolled back.
@@ -152,9 +154,9 @@ func (e *edit) endUnchanged(r *catalogv1.Rollout) {
 		w.Phase = WaveSkipped
 	}
 	for _, g := range r.Groups {
-		e.set(g, GroupSucceeded, "")
+		e.set(g, GroupSucceeded, nil)
 	}
 	r.Wave, r.Settled = uint32(len(r.Waves)), true
 	e.end(r, RolloutSucceeded, unchangedReason)
-	e.step(r, fanout, catalogv1.RolloutStep_KIND_SUCCEEDED, RolloutSucceeded)
+	e.step(r, fanout, catalogv1.RolloutStep_KIND_SUCCEEDED, storedtext.State(RolloutSucceeded))
 }

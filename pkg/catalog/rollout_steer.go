@@ -1,12 +1,11 @@
 package catalog
 
 import (
-	"fmt"
-	"strings"
-
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
 // Verbs of SteerRollout.
@@ -90,12 +89,8 @@ func (a *walk) noteSteering(s *catalogv1.SteerRollout, actor string) {
 	if s.Verb == SteerContinue || s.Verb == SteerRollback && s.Past == PastFreezes {
 		text += " past " + s.Past
 	}
-	for _, w := range []string{s.Group, s.Reason} {
-		if w != "" {
-			text += ": " + w
-		}
-	}
-	a.addStep(a.r, &catalogv1.RolloutStep{Actor: actor, Kind: kindOfVerb[s.Verb], Text: text, Reason: s.Reason,
+	what := storedtext.Colon(storedtext.Colon(storedtext.Quote(text), storedtext.Value(s.Group)), storedtext.Quote(s.Reason))
+	a.addStep(a.r, &catalogv1.RolloutStep{Actor: actor, Kind: kindOfVerb[s.Verb], What: what, Reason: s.Reason,
 		LostRight: clip(s.LostRight, maxText)})
 }
 
@@ -108,12 +103,8 @@ func (a *walk) steerPause(s *catalogv1.SteerRollout, actor string) *Refusal {
 	if a.r.Phase == RolloutPaused {
 		return refuse(ErrUnchanged, "rollout %s is paused: %s", a.r.Id, a.r.Reason)
 	}
-	a.pause(reasonBy("paused", actor, s.Reason))
+	a.pause(withWords(storedtext.New("paused-by", "paused by %s", actor), s.Reason))
 	return nil
-}
-
-func reasonBy(what, actor, reason string) string {
-	return clip(strings.TrimSuffix(fmt.Sprintf("%s by %s: %s", what, actor, reason), ": "), maxText)
 }
 
 // steerResume continues a paused rollout. It accepts the failures that paused it, tries failed gates again,
@@ -124,7 +115,7 @@ func (a *walk) steerResume() *Refusal {
 		return refuse(ErrUnchanged, "rollout %s is not paused: it is %s", r.Id, r.Phase)
 	}
 	back := r.ResumePhase == RolloutRollingBack
-	r.Phase, r.ResumePhase, r.Reason = r.ResumePhase, "", ""
+	r.Phase, r.ResumePhase, r.Reason, r.Why = r.ResumePhase, "", "", nil
 	if !back {
 		a.uncover(r)
 	}
@@ -132,7 +123,7 @@ func (a *walk) steerResume() *Refusal {
 		return nil
 	}
 	w := r.Waves[r.Wave]
-	w.Reason = ""
+	w.Reason, w.Why = "", nil
 	for _, g := range w.Gates {
 		if g.Result == GateFailed {
 			g.Result, g.Waited, g.At = GateWaiting, durationpb.New(0), a.now()
@@ -186,7 +177,7 @@ func (a *walk) steerGroup(s *catalogv1.SteerRollout) *Refusal {
 		case g.Phase == GroupSucceeded && !g.Awaited, g.Phase == GroupRolledBack:
 			return refuse(ErrInvalid, "%s is not waited for: it is %s", g.Group, g.Phase)
 		}
-		a.set(g, GroupSkipped, s.Reason)
+		a.set(g, GroupSkipped, storedtext.Quote(s.Reason))
 		return nil
 	}
 	switch {
@@ -195,13 +186,13 @@ func (a *walk) steerGroup(s *catalogv1.SteerRollout) *Refusal {
 	case isBack(a.r):
 		return refuse(ErrInvalid, "rollout %s is being rolled back", a.r.Id)
 	case g.Wave > a.r.Wave, g.Wave == a.r.Wave && a.r.Waves[g.Wave].Opened == nil: // skipped before its turn
-		a.set(g, GroupPending, "")
+		a.set(g, GroupPending, nil)
 		return nil
 	case !a.isOpen(g):
 		return refuse(ErrInvalid, "%s: wave %s is over: promote again for groups that were left out", g.Group,
 			quote(a.r.Waves[g.Wave].Name))
 	}
-	a.set(g, GroupStaging, "")
+	a.set(g, GroupStaging, nil)
 	g.Moved, g.Counted = a.r.Version, false
 	for _, it := range a.r.Items {
 		if a.record(itemRef(it)) != nil {
@@ -223,9 +214,9 @@ func (a *walk) steerAbort(s *catalogv1.SteerRollout, actor string) *Refusal {
 		return refuse(ErrInvalid, "rollout %s has ended: it is %s", a.r.Id, a.r.Phase)
 	}
 	if isBack(a.r) { // the layers name no group any more, so this only stops waiting for the last groups
-		a.end(a.r, RolloutRolledBack, reasonBy("rolled back without waiting", actor, s.Reason))
+		a.end(a.r, RolloutRolledBack, withWords(storedtext.New("rollback-ended-by", "rolled back without waiting by %s", actor), s.Reason))
 		return nil
 	}
-	a.end(a.r, RolloutAborted, reasonBy("aborted", actor, s.Reason))
+	a.end(a.r, RolloutAborted, withWords(storedtext.New("aborted-by", "aborted by %s", actor), s.Reason))
 	return nil
 }

@@ -8,6 +8,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
 // level0 has the rules of feature levels 0 to 2, as release 0.1.0 applies them. Like level3, they must never
@@ -40,7 +42,7 @@ func (l level0) start(e *edit, s *catalogv1.StartRollout, actor string) *Refusal
 			return err
 		}
 	}
-	e.step(r, actor, catalogv1.RolloutStep_KIND_STARTED, "started")
+	e.step(r, actor, catalogv1.RolloutStep_KIND_STARTED, storedtext.New("step-started", "started"))
 	e.advance(r, observed{})
 	return nil
 }
@@ -60,8 +62,8 @@ func (level0) supersede(e *edit, s *catalogv1.StartRollout, actor string) *Refus
 	for _, id := range slices.Sorted(maps.Keys(holders)) {
 		r := e.revise(id)
 		r.SupersededBy = s.Rollout.Id
-		e.step(r, actor, catalogv1.RolloutStep_KIND_SUPERSEDED, "superseded by "+r.SupersededBy)
-		e.end(r, RolloutAborted, "superseded by "+r.SupersededBy)
+		e.step(r, actor, catalogv1.RolloutStep_KIND_SUPERSEDED, supersededBy(r.SupersededBy))
+		e.end(r, RolloutAborted, supersededBy(r.SupersededBy))
 	}
 	return nil
 }
@@ -75,7 +77,7 @@ func (l level0) steer(a *walk, s *catalogv1.SteerRollout, actor string) *Refusal
 	case s.Verb == SteerContinue:
 		return unknownVerb(s)
 	case s.Verb == SteerAbort && isBack(a.r) && !Ended(a.r):
-		a.end(a.r, RolloutAborted, reasonBy("aborted", actor, s.Reason))
+		a.end(a.r, RolloutAborted, withWords(storedtext.New("aborted-by", "aborted by %s", actor), s.Reason))
 		a.noteSteering(s, actor)
 		return nil
 	case s.Verb == SteerResume && int(a.r.Wave) < len(a.r.Waves):

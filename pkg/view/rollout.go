@@ -8,12 +8,14 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // Rollouts is the document of `rollout list`.
@@ -227,7 +229,7 @@ func summaryOf(r *catalogv1.Rollout) RolloutSummary {
 		ID: r.GetId(), Refs: []RolloutRef{}, Phase: r.GetPhase(),
 		WaveNumber: min(int(r.GetWave())+1, len(r.GetWaves())), WaveCount: len(r.GetWaves()),
 		Started: moment(r.GetStarted()), Ended: moment(r.GetEnded()), Plan: r.GetPlan().GetName(),
-		Actor: r.GetActor(), Reason: r.GetReason(),
+		Actor: r.GetActor(), Reason: r.GetReason(), Sentences: storedSentences(r),
 		ResumePhase: r.GetResumePhase(), SupersededBy: r.GetSupersededBy(), Release: releaseOf(r.GetRelease()),
 	}
 	if i := int(r.GetWave()); i < len(r.GetWaves()) {
@@ -302,9 +304,9 @@ func RolloutOf(r *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *time.Ti
 	}
 	doc.Sites = append(doc.Sites, receiptsOfOthers(r, sites)...)
 	for _, s := range r.GetSteps() {
-		doc.Steps = append(doc.Steps, RolloutStep{At: moment(s.GetAt()), Actor: s.GetActor(), Text: s.GetText()})
+		doc.Steps = append(doc.Steps, RolloutStep{At: moment(s.GetAt()), Actor: s.GetActor(), Text: s.GetText(),
+			Sentences: Sentences{Text: sentenceOf(s.GetText(), sentence.Stored(s.GetText(), s.GetWhat()))}})
 	}
-	doc.addSentences(sites)
 	return doc
 }
 
@@ -439,7 +441,7 @@ func waveOf(r *catalogv1.Rollout, i int, w *catalogv1.RolloutWave, asOf *time.Ti
 		plan = r.GetPlan().GetWaves()[i]
 	}
 	doc := RolloutWave{
-		Name: w.GetName(), Phase: w.GetPhase(), Reason: w.GetReason(), Groups: []RolloutGroup{},
+		Name: w.GetName(), Phase: w.GetPhase(), Reason: w.GetReason(), Sentences: storedSentences(w), Groups: []RolloutGroup{},
 		Gates: []RolloutGate{}, Opened: moment(w.GetOpened()), Closed: moment(w.GetClosed()),
 		MaxConcurrent: plan.GetMaxConcurrent(), MaxFailures: plan.GetMaxFailures(),
 		SoakSeconds: seconds(plan.GetSoak()), SoakedSeconds: seconds(w.GetSoaked()),
@@ -530,7 +532,7 @@ func groupOf(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) RolloutGroup {
 		Group: g.GetGroup(), Phase: g.GetPhase(), Reason: reason, Before: before,
 		Released: moment(g.GetReleased()), Since: moment(g.GetSince()), Attempts: g.GetAttempts(),
 		WaitedSeconds: seconds(g.GetWaited()), frozen: catalog.ObstacleOf(g) == catalogv1.Obstacle_OBSTACLE_FREEZE,
-		Running: workloadsOf(g.GetRunning()),
+		Running: workloadsOf(g.GetRunning()), Sentences: storedSentences(g),
 	}
 }
 

@@ -7,7 +7,6 @@ import (
 
 	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/text/reasons"
-	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -105,23 +104,4 @@ func (r Rollout) workloadsReport() []reportTable {
 		return nil
 	}
 	return []reportTable{t}
-}
-
-// healthSentences returns the sentences on health that the stored texts of a rollout may include. Longer ones come before
-// their parts.
-func (r Rollout) healthSentences() (all []*sentence.Sentence) {
-	for _, w := range r.Waves {
-		if !w.AwaitHealthy {
-			continue
-		}
-		overdue := reasons.NotHealthy(duration(w.DeadlineSeconds))
-		for _, g := range w.Groups {
-			if x := g.Running; x != nil && x.State != running.Healthy {
-				state := x.Sentences.Summary.Message(x.Summary)
-				all = append(all, sentence.Colon(overdue, state), state)
-			}
-		}
-		all = append(all, overdue)
-	}
-	return all
 }

@@ -1,10 +1,11 @@
 package view
 
 import (
-	"github.com/fanout-io/fanout/internal/text/reasons"
-	"github.com/fanout-io/fanout/internal/text/sentence"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
 // Sentences has the English texts of a document as IDs with arguments, for translations. Each field stands for the key
@@ -105,24 +106,7 @@ func groupSentences(g *adminv1.TreeGroup) Sentences {
 	return Sentences{Reason: sentenceOf(g.GetReason(), candidates...)}
 }
 
-// addSentences gives IDs to the stored texts of a rollout.
-func (r *Rollout) addSentences(sites []*adminv1.RolloutSite) {
-	var masters []string
-	for _, s := range sites {
-		if parentPath(s.GetGroup()) == "" {
-			masters = append(masters, s.GetSite())
-		}
-	}
-	possible := append(reasons.Possible(masters), r.healthSentences()...)
-	convert := func(text string) *Sentence { return sentenceOf(text, sentence.Stored(text, possible)) }
-	r.Sentences.Reason = convert(r.Reason)
-	for i, w := range r.Waves {
-		r.Waves[i].Sentences.Reason = convert(w.Reason)
-		for j, g := range w.Groups {
-			w.Groups[j].Sentences.Reason = convert(g.Reason)
-		}
-	}
-	for i, s := range r.Steps {
-		r.Steps[i].Sentences.Text = convert(s.Text)
-	}
+// storedSentences converts the reason of a rollout, a wave or a group.
+func storedSentences(m storedtext.Reasoned) Sentences {
+	return Sentences{Reason: sentenceOf(m.GetReason(), sentence.Stored(m.GetReason(), m.GetWhy()))}
 }

@@ -4,11 +4,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fanout-io/fanout/internal/text/reasons"
-	"github.com/fanout-io/fanout/internal/text/sentence"
-	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/internal/text/storedtext"
+	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // TestChinese_ByID: the page translates a reason by its ID, whatever its English is. It parses only what has no ID.
@@ -57,16 +58,15 @@ func TestChinese_EachID(t *testing.T) {
 // TestChinese_StoredReason: a reason with an ID is translated within the words that the catalog puts around it.
 func TestChinese_StoredReason(t *testing.T) {
 	t.Parallel()
-	reason := "offline: hq-b: " + reasons.RegistryDown("hq-b").GetText()
-	step := "hq: waited for no more: " + reason
+	reason := storedtext.New("registry-down", "the registry of %s is down or read-only", "hq-b")
+	step := storedtext.New("waited-no-more", "%s: waited for no more: %s", "hq", reason)
 	rollout := view.RolloutOf(&catalogv1.Rollout{
 		Waves:  []*catalogv1.RolloutWave{{Name: "all"}},
-		Groups: []*catalogv1.RolloutGroup{{Group: "hq", Phase: "offline", Reason: reason}},
-		Steps:  []*catalogv1.RolloutStep{{Text: step}},
-	}, []*adminv1.RolloutSite{{Site: "hq-a", Group: "hq"}, {Site: "hq-b", Group: "hq"}}, nil)
+		Groups: []*catalogv1.RolloutGroup{{Group: "hq", Phase: "offline", Reason: reason.Text, Why: reason}},
+		Steps:  []*catalogv1.RolloutStep{{Text: step.Text, What: step}},
+	}, nil, nil)
 	event := &adminv1.EventsResponse{}
-	event.Message, event.MessageSentence = sentence.Fields(
-		sentence.Stored("rollout r1: "+step+", by fanout", reasons.Possible([]string{"hq-b"})))
+	event.Message, event.MessageSentence = sentence.Fields(sentence.Stored(step.Text, step))
 
 	for key, doc := range map[string]any{"reason": rollout.Waves[0].Groups[0], "text": rollout.Steps[0], "message": view.EventOf(event)} {
 		got := newScript(t).call(`(x) => [require("sentences.js").textOf(x, "`+key+`")]`, doc)

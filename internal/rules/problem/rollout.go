@@ -38,8 +38,8 @@ type UnknownHealth struct {
 
 // RolloutOf sums up a stored rollout.
 func RolloutOf(r *catalogv1.Rollout) Rollout {
-	s := Rollout{ID: r.GetId(), Title: Title(r), Phase: r.GetPhase(), Reason: sentence.Quote(r.GetReason()),
-		Ended: r.GetEnded() != nil}
+	s := Rollout{ID: r.GetId(), Title: Title(r), Phase: r.GetPhase(), Ended: r.GetEnded() != nil,
+		Reason: sentence.Stored(r.GetReason(), r.GetWhy())}
 	if i := int(r.GetWave()); i < len(r.GetWaves()) {
 		s.Wave = fmt.Sprintf("%d/%d %s", i+1, len(r.GetWaves()), r.GetWaves()[i].GetName())
 	}

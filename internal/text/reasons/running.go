@@ -1,11 +1,10 @@
 package reasons
 
 import (
-	"time"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/text/sentence"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // GroupUnreachable is why a group was not asked what runs there.
@@ -28,19 +27,13 @@ func NotAsked(text string) *sentence.Sentence {
 	return sentence.Of(text, GroupUnreachable(), GroupLate(), TooManyQuestions())
 }
 
-// NotHealthy is how the reason of a group begins that has missed the deadline for its health.
-func NotHealthy(deadline time.Duration) *sentence.Sentence {
-	return sentence.New("running-overdue", "not healthy within %s", deadline)
-}
-
-// silences are the reasons about groups that fall silent after they got a release.
-func silences() []*sentence.Sentence {
-	return []*sentence.Sentence{
-		sentence.New("soak-untested", "waits because no group tests the release"),
-		sentence.New("soak-unreachable", "unreachable during the soak"),
-		sentence.New("running-lost", "unreachable since it got the release"),
-	}
-}
+// These say why the health of a group is not known, or why its release counts as not deployed.
+var (
+	NoReporter    = sentence.New("running-no-reporter", "the group has no reporter")
+	NotAnswered   = sentence.New("running-not-answered", "the group has not answered yet")
+	NoDigest      = sentence.New("running-no-digest", "no cluster reports a digest that this release changes")
+	TooManyImages = sentence.New("running-too-many", "newer rollouts ask the group about too many images")
+)
 
 // Running describes a state, such as "failing in cluster east, 0 of 2 ready: CrashLoopBackOff".
 func Running(r *catalogv1.Running) *sentence.Sentence {
@@ -71,11 +64,7 @@ func RunningReason(text string) *sentence.Sentence {
 	possible := []*sentence.Sentence{
 		sentence.New("running-silent", "its reporter is silent"),
 		sentence.New("running-stale", "it has not reported since the release"),
-		sentence.New("running-no-reporter", "the group has no reporter"),
-		sentence.New("running-not-answered", "the group has not answered yet"),
-		sentence.New("running-no-digest", "no cluster reports a digest that this release changes"),
-		sentence.New("running-too-many", "newer rollouts ask the group about too many images"),
-		GroupUnreachable(),
+		NoReporter, NotAnswered, NoDigest, TooManyImages, GroupUnreachable(),
 	}
 	return sentence.Of(text, append(possible, sentence.Value(text))...)
 }

@@ -2,7 +2,7 @@
 //
 // A sentence has an ID and arguments. An argument is a value, such as a name, or another sentence. The agent that finds a
 // cause or a wait writes the sentence, and sends it beside the plain text. The web page has a Chinese text for each ID.
-// Sentences are not stored, and only translations depend on them, so any agent may drop one.
+// Only translations depend on sentences, so any agent may drop one. Rollouts store theirs: see package storedtext.
 //
 // The English of an ID may change. Its meaning and the order of its arguments may not, because a page also shows agents
 // of other versions. Write the ID and the format as literals in the call of New: TestTranslations reads them there.
@@ -13,6 +13,8 @@ import (
 	"strings"
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
 // Sentence is a text with its ID and arguments. nil is the empty text. Nobody changes a sentence after it is built, so
@@ -75,15 +77,30 @@ func Of(text string, candidates ...*Sentence) *Sentence {
 	return Quote(text)
 }
 
-// Stored returns the sentence of a stored text that may include one of the candidates, or else a quote. The page
-// translates that part by its ID, and the words around it like a quote.
-func Stored(text string, candidates []*Sentence) *Sentence {
-	for _, part := range candidates {
-		if strings.Contains(text, part.GetText()) {
-			return &Sentence{Id: "stored", Text: text, Args: []*Sentence{Value(text), Value(part.GetText()), part}}
-		}
+// Stored returns the sentence of a text that a rollout has stored. t is nil before feature level 11.
+func Stored(text string, t *storedtext.Text) *Sentence { return Of(text, fromStored(t)) }
+
+func fromStored(t *storedtext.Text) *Sentence {
+	if t == nil {
+		return nil
 	}
-	return Quote(text)
+	s := &Sentence{Id: t.GetId(), Text: t.GetText()}
+	for _, arg := range t.GetArgs() {
+		s.Args = append(s.Args, fromStored(arg))
+	}
+	return s
+}
+
+// ToStore is the reverse of Stored.
+func ToStore(s *Sentence) *storedtext.Text {
+	if s == nil {
+		return nil
+	}
+	t := &storedtext.Text{Id: s.GetId(), Text: s.GetText()}
+	for _, arg := range s.GetArgs() {
+		t.Args = append(t.Args, ToStore(arg))
+	}
+	return t
 }
 
 // State returns the name of a state or a phase.

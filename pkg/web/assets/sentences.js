@@ -1,5 +1,5 @@
 // Translates what agents say. Causes and waits come with an ID, and translations.js has their texts. Other texts are parsed:
-// those of older agents, the steps and reasons of rollouts, events, and errors. The list here and failures.js have the
+// those of older agents, the texts of older rollouts, events, and errors. The list here and failures.js have the
 // patterns, in which %s is any text. A test compares them with the sources of the agent. Add no patterns: new texts get IDs.
 
 import { causeWords } from "./causes.js";
@@ -10,7 +10,6 @@ import { inLocalZone } from "./zone.js";
 
 const zh = [
   // rollouts: steps and reasons
-  ["started", "已开始"],
   ["pause", "暂停"],
   ["resume", "继续"],
   ["approve", "批准"],
@@ -19,21 +18,8 @@ const zh = [
   ["retry", "重试"],
   ["abort", "终止"],
   ["rollback", "回滚"],
-  ["frozen", "已冻结"],
   ["to continue without that group, run: fanoutctl rollout skip %s %s", "如需跳过该分组，请运行：fanoutctl rollout skip {0} {1}"],
   ["waits because no group has tested the release: %s", "正在等待，因为尚无分组验证过该版本：{0}"],
-  ["%s, and %s more can't test it either", "{0}，另有 {1} 个分组也无法验证"],
-  ["%s is frozen", "{0} 已冻结"],
-  ["%s is in shadow mode", "{0} 处于影子模式"],
-  ["%s is offline", "{0} 已离线"],
-  ["%s: not waited for: %s", "{0}：不再等待：{1}"],
-  ["%s: waited for no more: %s", "{0}：不再等待：{1}"],
-  ["check %s: no answer of 2xx within %s: %s", "检查 {0}：{1} 内未返回 2xx：{2}"],
-  ["check %s passed: %s", "检查 {0} 已通过：{1}"],
-  ["check %s failed: %s", "检查 {0} 失败：{1}"],
-  ["check %s: not passed within %s: %s", "检查 {0}：{1} 内未通过：{2}"],
-  ["check %s: no baseline within %s: %s", "检查 {0}：{1} 内没有测得基线：{2}"],
-  ["check %s skipped: there is no baseline", "检查 {0} 已跳过：没有基线"],
   ["there is no baseline", "没有基线"],
   ["will be skipped, since there is no baseline", "将被跳过，因为没有基线"],
   ["will be skipped, too, if you continue without the baseline", "如果跳过基线继续上线，此项也将跳过"],
@@ -82,88 +68,45 @@ const zh = [
   ["the query returned no value; if that means 0, end it with: or vector(0)", "查询没有返回值；如果这表示 0，请在末尾加上：or vector(0)"],
   ["the query returned no value for the baseline; if that means 0, end it with: or vector(0)", "查询没有返回基线值；如果这表示 0，请在末尾加上：or vector(0)"],
   ["rejected by %s: %s", "被 {0} 驳回：{1}"],
-  ["rejected by %s", "被 {0} 驳回"],
   ["paused by %s: %s", "由 {0} 暂停：{1}"],
-  ["paused by %s", "由 {0} 暂停"],
   ["aborted by %s: %s", "由 {0} 终止：{1}"],
-  ["aborted by %s", "由 {0} 终止"],
   ["rolled back by %s: %s", "由 {0} 回滚：{1}"],
-  ["not delivered within %s", "{0} 内未完成分发"],
-  ["could not be given the release within %s", "{0} 内未能下发该版本"],
-  ["content not there within %s", "{0} 内数据未传完"],
-  ["not rolled back within %s", "{0} 内未能回滚"],
   ["%s: failed: %s", "{0}：失败：{1}"],
-  ["%s: failed", "{0}：失败"],
-  ["1 group failed, and the limit is 0: %s", "已有 1 个分组失败，最多允许 0 个：{0}"],
-  ["%s groups failed, and the limit is %s: %s", "已有 {0} 个分组失败，最多允许 {1} 个：{2}"],
-  ["failed are %s of at most %s groups: %s", "已有 {0} 个分组失败，最多允许 {1} 个：{2}"],
-  ["wave %s: %s", "批次 {0}：{1}"],
   ["failed: %s", "失败：{0}"],
   ["rolling back: %s", "回滚中：{0}"],
   ["paused: %s", "已暂停：{0}"],
-  ["back: %s: shows again what it did", "{0} 已恢复为上线前的镜像"],
-  ["back: %s: has followed a later change", "{0} 已同步之后的变更"],
-  ["back: %s: no longer shows the release", "{0} 已撤下该版本"],
-  ["back: %s: shows the release", "{0} 已更新到该版本"],
-  ["headquarters' catalog was restored: look at what the groups show now, then resume, abort or roll back", "总部的镜像目录已从备份恢复：请先确认各分组当前的镜像，再继续、终止或回滚"],
-  ["headquarters' catalog was restored without the records of this rollout", "总部的镜像目录已恢复，而其中没有本上线单的记录"],
-  ["superseded by %s", "被 {0} 取代"],
-  ["waits for rollout %s, which took over a part of this one", "等待上线单 {0}，它接管了本上线单的部分镜像"],
-  ["started although images were rolled back: %s", "已开始，其中包含曾被回滚的镜像：{0}"],
   ["until rollout %s took it over", "直到上线单 {0} 接管"],
   ["rollout %s took it over before it got here", "轮到本分组之前已被上线单 {0} 接管"],
-  ["superseded by %s for %s", "{1} 已由 {0} 接管"],
-  ["back: %s: part of this rollout again", "{0} 重新属于本上线单"],
-  ["back: %s: rollout %s, which had taken it over, was rolled back", "{0}：接管它的上线单 {1} 已回滚"],
-  ["rollout %s, which had taken over %s, was rolled back: resume to go on with all refs, or roll back", "接管 {1} 的上线单 {0} 已回滚：可继续上线全部镜像，或回滚"],
   ["rollout %s, which had taken over %s, ended as %s: resume to go on without it, or roll back", "接管 {1} 的上线单 {0} 已结束（{2}）：可继续上线其余镜像，或回滚"],
-  ["rollout %s, which had taken over %s, ended as %s", "接管 {1} 的上线单 {0} 已结束（{2}）"],
-  ["%s: gets %s of this rollout, since rollout %s left the group out", "{0} 将使用本上线单的 {1}，因为上线单 {2} 未包含该分组"],
   ["rolled back without waiting by %s: %s", "由 {0} 回滚，不再等待：{1}"],
-  ["rolled back without waiting by %s", "由 {0} 回滚，不再等待"],
   ["rolled back without waiting", "已回滚，不再等待"],
-  ["joined: %s: wave %s", "{0} 新加入批次 {1}"],
   ["rollback past freezes", "回滚，包括已冻结的分组"],
   ["continue past check", "跳过检查并继续"],
   ["continue past window", "忽略变更窗口并继续"],
   ["continue past failures", "忽略失败并继续"],
-  ["the group is no longer known", "该分组已不存在"],
   ["the group was forgotten", "该分组已注销"],
-  ["it shows something newer than this rollout", "其镜像比本上线单的更新"],
-  ["%s is unreachable: %s", "{0} 失联：{1}"],
-  ["no report since the root of headquarters was elected", "总部选出新的主节点之后尚未收到上报"],
-  ["the group has the catalog of another history, and must accept this one first", "该分组的镜像目录与总部的历史不一致，需要先接受总部当前的镜像目录"],
-  ["has not received the record yet", "尚未收到此记录"],
   ["more refs are pending there than the site lists", "该站点待处理的镜像过多，未全部列出"],
   ["more refs are held there than the site lists", "该站点待生效的镜像过多，未全部列出"],
-  ["%s was changed there meanwhile, and shows %s: push the release there again, or continue without it", "{0} 在该站点被改为 {1}：请向该站点重新推送此版本，或跳过该站点"],
-  ["%s was changed there, and that is not reverted: %s", "{0} 在该站点被改动，且不会还原：{1}"],
   ["waits for the signed receipt of %s", "等待 {0} 的签名回执"],
-  ["waits for a signature: %s", "等待签名：{0}"],
   ["%s has not confirmed with its signature that it shows the release", "{0} 尚未通过签名回执确认已更新到该版本"],
   ["the agent of %s, or one on the route to it, is too old to sign receipts: upgrade it, or set trust.records: verify at headquarters", "{0} 的 Agent 或沿途某个 Agent 版本过旧，无法签署回执：请升级，或在总部设置 trust.records: verify"],
   ["no signed receipt of %s: %s", "没有 {0} 的签名回执：{1}"],
   ["%s is frozen until %s by %s: %s", "{0} 已由 {2} 冻结至 {1}：{3}"],
   ["%s budget", "{0} 个限速策略"],
   ["%s budgets", "{0} 个限速策略"],
-  ["waits for a budget: %s", "因限速策略等待：{0}"],
   ["%s imported %s with %s from a disk", "{0} 从磁盘导入了 {1}，共 {2}"],
   ["its rate is %s until %s, set by %s", "{2} 已将速率临时调整为 {0}，有效期至 {1}"],
-  ["in spite of the freeze %s", "不受冻结限制：{0}"],
   ["%s, except for images that were rolled back: %s", "{0}，已回滚的镜像除外：{1}"],
   ["%s is no longer frozen: its tags change again", "{0} 已解冻：标签恢复变更"],
-  ["rollout %s: %s, by %s", "上线单 {0}：{1}，操作人 {2}"],
   ["it ended more than %s ago%s", "已结束超过 {0}{1}"],
   ["it released nothing", "未上线任何镜像"],
   ["promote what was shown before instead%s", "请改为重新上线之前的镜像{0}"],
   ["keeps this image of %s, which it had before the rollout", "保留 {0} 的当前镜像，因为上线前就是该镜像"],
   ["promote a fixed image instead", "请改为上线修复后的镜像"],
   ["remove what was new with 'fanoutctl unpublish'%s", "用 fanoutctl unpublish 移除新增的内容{0}"],
-  ["it changed nothing: all groups had its images before", "未产生变更：所有分组此前已有这些镜像"],
   ["it changed nothing: all groups had its images before; roll back %s instead", "未产生变更：所有分组此前已有这些镜像；请改为回滚 {0}"],
   ["it changed nothing: all groups had its images before; promote what was shown before instead%s", "未产生变更：所有分组此前已有这些镜像；请改为重新上线之前的镜像{0}"],
   ["rollout %s can't be rolled back: rollout %s needs the same images: roll that one back first", "上线单 {0} 无法回滚：上线单 {1} 依赖相同的镜像，请先回滚后者"],
-  ["%s: taken over from rollout %s, which goes back", "{0}：从正在回滚的上线单 {1} 接管"],
   ["rolled back: rollout %s, which had brought its images, goes back", "已回滚：最初上线这些镜像的上线单 {0} 正在回滚"],
   ["rolling back: rollout %s had repeated it", "回滚中：上线单 {0} 重复上线了相同的镜像"],
   ["rollout %s took its place: roll that one back", "已被上线单 {0} 取代：请回滚该上线单"],
@@ -234,7 +177,6 @@ const zh = [
   ["asked at %s, which is attached to no parent since %s: newer revisions above are not known here", "结果来自 {0}，它自 {1} 起与上级断开，尚未同步此后的变更"],
   ["asked at %s: the groups above are not in the answer; for all of the route, ask an agent of %s", "结果来自 {0}，不含上级分组；如需完整路径，请连接 {1} 的 Agent"],
   ["%s: nothing is known of the groups above; %s", "{0}：上级分组的状态未知；{1}"],
-  ["no report yet", "尚未收到上报"],
   ["the site itself says that it %s", "站点自行上报：{0}"],
   ["shows another image than headquarters published", "镜像与总部发布的不同"],
   ["does not show the image that headquarters published", "没有总部发布的镜像"],
@@ -267,8 +209,6 @@ const zh = [
   ["deleted with its image; both are held", "已随其镜像一起删除；两者均被保留"],
   ["changed", "改动"],
   ["deleted", "删除"],
-  ["its sites are in shadow mode: fanout changes no tags there", "其站点处于影子模式：fanout 不改动这些站点的标签"],
-  ["does not know yet that fanout took over %s", "尚未得知 fanout 已接管 {0}"],
   ["another image", "另一个镜像"],
   ["one of many, see 'fanoutctl why'", "众多镜像之一，详见 'fanoutctl why'"],
   ["it shows another image", "该站点上是另一个镜像"],
@@ -460,15 +400,6 @@ function parsed(text) {
   return found.own;
 }
 
-// parsedAround is parsed for a text with one part whose translation is known.
-function parsedAround(text, part, own) {
-  if (kept.get(part)?.own !== own) {
-    kept.clear(); // texts with that part may have been translated without it
-    kept.set(part, { own, left: 0 });
-  }
-  return parsed(text);
-}
-
 // byID returns the translation of a sentence of a document. It returns undefined if the page is in English, if there is no
 // sentence, or if a newer agent has sent an ID that is not known here.
 function byID(sentence) {
@@ -481,7 +412,6 @@ function filled(sentence) {
   const args = (sentence.args || []).map(filled);
   if (args.includes(undefined)) return undefined;
   if (sentence.id === "quote") return parsed(args[0] ?? "");
-  if (sentence.id === "stored") return parsedAround(args[0], args[1], args[2]);
   if (sentence.id === "state") return stateName(args[0]);
   return translations[sentence.id]?.[0]?.replace(/\{(\d)\}/g, (_, i) => args[i] ?? "");
 }

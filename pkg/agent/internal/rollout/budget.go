@@ -7,14 +7,16 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// waitsForBudget returns the reason of a group that waits for content of a rollout which a budget stops, or "". The
+// waitsForBudget returns the reason of a group that waits for content of a rollout which a budget stops, or nil. The
 // catalog does not count that time for the group's deadline.
-func (o *observer) waitsForBudget(r *catalogv1.Rollout, group string) string {
+func (o *observer) waitsForBudget(r *catalogv1.Rollout, group string) *sentence.Sentence {
 	if o.snap.Level() < catalog.LifecycleLevel {
-		return ""
+		return nil
 	}
 	urgent := true
 	for _, it := range r.GetItems() {
@@ -30,9 +32,9 @@ func (o *observer) waitsForBudget(r *catalogv1.Rollout, group string) string {
 		return true
 	}
 	if why, stops := o.limits.To(group, urgent, lacks).Explain(o.now); stops && lacks(group) {
-		return catalog.WaitsForBudget + why.GetSummary()
+		return sentence.New("waits-for-budget", "waits for a budget: %s", causes.Summary(why)) // see catalog.WaitsForBudget
 	}
-	return ""
+	return nil
 }
 
 // lacksContent reports whether a site has yet to fetch something for a rollout, or has not begun to find that out.

@@ -16,6 +16,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/storedtext"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/plan"
@@ -232,7 +233,7 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 		group := o.group(r, g)
 		c.passFreezes(ctx, o, r, g, group)
 		c.addRunning(o, r, g, group)
-		group.Reason = phrase.PrintableLine(group.GetReason(), maxGroupReason)
+		group.Reason, group.Why = storedtext.Fields(phrase.PrintableLine(group.GetReason(), maxGroupReason), group.GetWhy())
 		seen.Groups = append(seen.Groups, group)
 	}
 	if c.skipWatched(ctx, r, seen.GetGroups()) {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -83,13 +84,13 @@ func (c *Controller) passFreezes(
 		why = cmp.Or(why, c.askException(ctx, path, past.GetBy(), &catalogv1.FreezeException{
 			Rollout: r.GetId(), Reason: past.GetReason(), Returns: returnsOf(r, path)}))
 	}
-	switch {
+	switch freeze := sentence.Stored(seen.GetReason(), seen.GetWhy()); {
 	case !frozen:
 	case why == "":
-		seen.State, seen.Reason = catalog.ObservedPending, "in spite of the freeze "+seen.GetReason()
+		see(seen, catalog.ObservedPending, sentence.New("despite-freeze", "in spite of the freeze %s", freeze))
 		seen.Obstacle = catalogv1.Obstacle_OBSTACLE_NONE
 	default:
-		seen.Reason += "; " + why
+		see(seen, seen.GetState(), sentence.Join(freeze, sentence.Quote(why)))
 	}
 }
 

@@ -1,13 +1,13 @@
 package rollout
 
 import (
-	"fmt"
 	"slices"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -16,41 +16,41 @@ import (
 // the tag, or the site only watches it. The state is empty unless the site may still serve the release by that tag.
 func (o *observer) outOfReach(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, h *treev1.SiteHealth, it *catalogv1.RolloutItem,
-) (state, reason string) {
+) (state string, reason *sentence.Sentence) {
 	if catalog.UndoneOf(r) == nil || g.GetAttempts() == 0 {
-		return "", ""
+		return "", nil
 	}
 	ref, release := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}, it.GetTarget().GetDigest()
 	rec, _ := o.snap.Get(ref)
 	if catalog.ShownBy(rec, g.GetGroup()) == release {
-		return "", ""
+		return "", nil
 	}
 	v, watched := o.verdict(h, ref), o.watches(h, ref)
 	if !watched && v.State != states.Unsubscribed {
-		return "", ""
+		return "", nil
 	}
 	unreported := v.Leftover == status.LeftoverUnreported || watched && v.State.Is(states.Waiting, states.Unknown, states.Failed)
 	missesRollback := o.servesOnDemand(h, ref.Repository) && status.Followed(h) < rec.GetRevision()
 	mayStillKeep := v.Cause == status.NotKept && o.mayStillKeep(h, ref, release, v)
 	unreported = unreported || missesRollback || mayStillKeep
 	mayServe := v.Digest == release || v.Leftover == status.LeftoverUnlisted || v.Pending.GetDigestUnknown()
-	serves := fmt.Sprintf("site %s still serves the release as %s", h.GetSite(), ref)
+	serves := sentence.New("serves-release", "site %s still serves the release as %s", h.GetSite(), ref)
 	if v.Digest != release {
-		serves = fmt.Sprintf("site %s may still serve the release as %s", h.GetSite(), ref)
+		serves = sentence.New("may-serve-release", "site %s may still serve the release as %s", h.GetSite(), ref)
 	}
 	switch {
 	case !unreported && !mayServe:
-		return "", ""
-	case o.whyOffline(h) != "":
+		return "", nil
+	case o.whyOffline(h) != nil:
 		return catalog.ObservedOffline, o.whyOffline(h)
 	case unreported:
-		return catalog.ObservedPending, fmt.Sprintf("has not reported yet whether it still serves %s", ref)
+		return catalog.ObservedPending, sentence.New("serving-unreported", "has not reported yet whether it still serves %s", ref)
 	case watched:
-		return catalog.ObservedFailed, serves + ", which is in shadow mode there"
+		return catalog.ObservedFailed, sentence.New("serves-in-shadow", "%s, which is in shadow mode there", serves)
 	case v.Cause == status.NotSubscribed:
-		return catalog.ObservedFailed, serves + ", and no longer gets the repository; see fanoutctl why"
+		return catalog.ObservedFailed, sentence.New("serves-dropped", "%s, and no longer gets the repository; see fanoutctl why", serves)
 	}
-	return catalog.ObservedPending, serves + ", which it has yet to remove"
+	return catalog.ObservedPending, sentence.New("serves-until-removed", "%s, which it has yet to remove", serves)
 }
 
 // mayStillKeep reports whether a site may show a release, and not know yet that subscribe.keep leaves its tag out. A later
@@ -76,7 +76,7 @@ func (o *observer) addWatchers(
 		for _, it := range r.GetItems() {
 			state, reason := o.outOfReach(r, g, h, it)
 			if observedRank[state] > observedRank[out.GetState()] {
-				out.State, out.Reason = state, reason
+				see(out, state, reason)
 			}
 		}
 	}

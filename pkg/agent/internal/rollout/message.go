@@ -1,109 +1,151 @@
 package rollout
 
 import (
-	"fmt"
+	"cmp"
 	"slices"
 	"strings"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/reasons"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/agent/internal/notify"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 const (
-	// Bounds of what others wrote in a message, in characters. Together with the rest it fits into the smallest message
-	// that a service takes, which has 2,048 bytes.
+	// Bounds of what others wrote in a message, in characters.
 	maxMessageRefs   = 120
 	maxMessageReason = 240
-	// maxMessageHealth is in bytes.
-	maxMessageHealth = 300
 	// handover is how old a step may be that a new root reports in a chat. The previous root has probably reported
 	// older ones, and people should not get a message twice.
 	handover = 2 * time.Minute
 )
 
-// messageOf returns the chat message for a step: a few lines on what happened, and who must do what. It is empty for
-// steps that need no attention.
-func messageOf(s Step, now time.Time) string {
-	r := s.rollout
-	reason := catalog.StepReason(s.step)
-	by := ""
-	if actor := s.step.GetActor(); actor != "fanout" {
-		by = " by " + phrase.PrintableLine(actor, 40)
-	}
-	asks, waits := false, false // asks a person, and is not answered yet
-	var what string
-	var todo []string
-	command := func(do, verb string) { todo = append(todo, do+": fanoutctl rollout "+verb+" "+r.GetId()) }
-	switch {
-	case s.Kind == "started":
-		what, reason = "started"+by, "waves "+waveNames(r)
-		command("Follow it", "watch")
-	case catalog.TypedStep(s.step).GetWavePhase() == catalog.WaveAwaitingApproval:
-		asks, waits = true, r.GetPhase() == catalog.RolloutAwaitingApproval && isLast(s)
-		what, reason = "waits for approval", "wave "+s.step.GetWave()+"; "+progressOf(r)
-		command("An approver has to decide", "approve")
-		command("or", "reject")
-	case s.step.GetAwaited() != "":
-		asks, waits = true, slices.ContainsFunc(r.GetGroups(), (*catalogv1.RolloutGroup).GetAwaited) && isLast(s)
-		what = "waits in wave " + s.step.GetWave()
-		todo = append(todo, "To continue without that group: fanoutctl rollout skip "+r.GetId()+" "+s.step.GetAwaited())
-	case s.Kind == "paused":
-		asks, waits = true, r.GetPhase() == catalog.RolloutPaused && isLast(s)
-		what = "is paused" + by
-		if by == "" {
-			command("Somebody has to find the cause", "show")
-		}
-		if catalog.FailedCheck(r) {
-			command("Then repeat the check", "resume")
-			todo = append(todo, "or continue without it: fanoutctl rollout continue "+r.GetId()+" --past check --reason WHY")
-		} else {
-			command("Then continue", "resume")
-		}
-		command("or go back", "rollback")
-	case s.Kind == "failed":
-		what = "has failed; groups keep what they show"
-		next := "promote it again"
-		if catalog.RefusedBy(r) != nil {
-			next = "promote a fixed image"
-		}
-		command("Somebody has to "+next+", or go back", "rollback")
-	case s.Kind == "rolling-back" && s.step.GetPhase() == catalog.RolloutRolledBack: // with --frozen, later
-		what = "also goes back in frozen groups" + by
-		command("Follow it", "show")
-	case s.Kind == "back" && r.GetPhase() == catalog.RolloutRolledBack && len(leftOut(r)) == 0 && isLast(s):
-		what, reason = "rolled back", progressOf(r)
-	case s.Kind == "rolling-back":
-		what = "is being rolled back" + by
-		command("Follow it", "watch")
-	case s.Kind == "rolled-back" || s.Kind == "succeeded":
-		what, reason = strings.ReplaceAll(s.Kind, "-", " "), progressOf(r)
-		if len(leftOut(r)) > 0 {
-			command("See the groups that are left out", "show")
-		}
-	case s.Kind == "aborted":
-		what = "was aborted" + by + "; groups keep what they show"
-		command("To go back", "rollback")
-	case s.Kind == "superseded":
-		what, reason = "is "+s.step.GetText(), "the newer rollout was started"+by
-	default:
-		return ""
-	}
-	if !s.fresh && !waits && (asks || now.Sub(s.step.GetAt().AsTime()) > handover) {
-		return ""
-	}
-	reason = phrase.PrintableLine(reason, maxMessageReason)
-	lines := append([]string{"fanout: " + titleOf(r) + " " + what, reason, healthOf(r, reason)}, todo...)
-	return strings.Join(slices.DeleteFunc(lines, func(line string) bool { return line == "" }), "\n")
+// stepNews is what a chat is told about a step.
+type stepNews struct {
+	what, reason *sentence.Sentence
+	todo         []*sentence.Sentence
+	asks, waits  bool // it asks a person, and is not answered yet
 }
 
-// healthOf returns a line on how the release runs, with the worst group. It is empty if no cluster reports, or if the
+// messageOf returns the chat message for a step: a few lines on what happened, and who must do what. It is empty for
+// steps that need no attention.
+func messageOf(s Step, names notify.Names, now time.Time) notify.Message {
+	n := questionOf(s)
+	if !n.asks {
+		n = outcomeOf(s, names)
+	}
+	isOutdated := !n.waits && (n.asks || now.Sub(s.step.GetAt().AsTime()) > handover)
+	if n.what == nil || !s.fresh && isOutdated {
+		return nil
+	}
+	reason := cmp.Or(n.reason, sentence.Stored(phrase.PrintableLine(catalog.StepReason(s.step), maxMessageReason), s.rollout.GetWhy()))
+	title := sentence.New("chat-step", "fanout: %s %s", titleOf(s.rollout), n.what)
+	return append(notify.Message{title, reason, healthOf(s.rollout, reason.GetText(), names)}, n.todo...)
+}
+
+// by names the person who has caused a step. It returns nil for fanout's own steps.
+func (s Step) by() *sentence.Sentence {
+	if s.step.GetActor() == "fanout" {
+		return nil
+	}
+	return sentence.New("chat-by", " by %s", phrase.PrintableLine(s.step.GetActor(), 40))
+}
+
+// command returns a line with a command for the step's rollout.
+func (s Step) command(purpose *sentence.Sentence, verb string, args ...string) *sentence.Sentence {
+	words := append([]string{"fanoutctl", "rollout", verb, s.rollout.GetId()}, args...)
+	return sentence.Colon(purpose, sentence.Value(strings.Join(words, " ")))
+}
+
+// questionOf describes a step that asks a person.
+func questionOf(s Step) (n stepNews) {
+	r, wave := s.rollout, s.step.GetWave()
+	switch {
+	case catalog.TypedStep(s.step).GetWavePhase() == catalog.WaveAwaitingApproval:
+		n.waits = r.GetPhase() == catalog.RolloutAwaitingApproval
+		n.what = sentence.New("chat-approval", "waits for approval")
+		n.reason = sentence.New("chat-wave", "wave %s; %s", wave, progressOf(r, nil))
+		n.todo = append(n.todo, s.command(sentence.New("chat-approve", "An approver has to decide"), "approve"),
+			s.command(sentence.New("chat-or", "or"), "reject"))
+	case s.step.GetAwaited() != "":
+		n.waits = slices.ContainsFunc(r.GetGroups(), (*catalogv1.RolloutGroup).GetAwaited)
+		n.what = sentence.New("chat-waits", "waits in wave %s", wave)
+		n.todo = append(n.todo, s.command(sentence.New("chat-skip", "To continue without that group"), "skip", s.step.GetAwaited()))
+	case s.Kind == "paused":
+		n.waits = r.GetPhase() == catalog.RolloutPaused
+		n.what = sentence.New("chat-paused", "is paused%s", s.by())
+		if s.by() == nil {
+			n.todo = append(n.todo, s.command(sentence.New("chat-find-cause", "Somebody has to find the cause"), "show"))
+		}
+		if catalog.FailedCheck(r) {
+			n.todo = append(n.todo, s.command(sentence.New("chat-repeat-check", "Then repeat the check"), "resume"),
+				s.command(sentence.New("chat-past-check", "or continue without it"), "continue", "--past check --reason WHY"))
+		} else {
+			n.todo = append(n.todo, s.command(sentence.New("chat-resume", "Then continue"), "resume"))
+		}
+		n.todo = append(n.todo, s.command(sentence.New("chat-or-back", "or go back"), "rollback"))
+	}
+	n.asks, n.waits = n.what != nil, n.waits && isLast(s)
+	return n
+}
+
+// outcomeOf describes the other steps that people hear of.
+func outcomeOf(s Step, names notify.Names) (n stepNews) {
+	r, follow := s.rollout, sentence.New("chat-follow", "Follow it")
+	rolledBack := sentence.New("step-rolled-back", "rolled back")
+	switch {
+	case s.Kind == "started":
+		n.what, n.reason = sentence.New("chat-started", "started%s", s.by()), sentence.New("chat-waves", "waves %s", waveNames(r))
+		n.todo = append(n.todo, s.command(follow, "watch"))
+	case s.Kind == "failed":
+		n.what = sentence.New("chat-failed", "has failed; groups keep what they show")
+		next := sentence.New("chat-promote-again", "Somebody has to promote it again, or go back")
+		if catalog.RefusedBy(r) != nil {
+			next = sentence.New("chat-promote-fix", "Somebody has to promote a fixed image, or go back")
+		}
+		n.todo = append(n.todo, s.command(next, "rollback"))
+	case s.Kind == "rolling-back" && s.step.GetPhase() == catalog.RolloutRolledBack: // with --frozen, later
+		n.what = sentence.New("chat-frozen-back", "also goes back in frozen groups%s", s.by())
+		n.todo = append(n.todo, s.command(follow, "show"))
+	case s.Kind == "back" && r.GetPhase() == catalog.RolloutRolledBack && len(leftOut(r)) == 0 && isLast(s):
+		n.what, n.reason = rolledBack, progressOf(r, names)
+	case s.Kind == "rolling-back":
+		n.what = sentence.New("chat-rolling-back", "is being rolled back%s", s.by())
+		n.todo = append(n.todo, s.command(follow, "watch"))
+	case s.Kind == "rolled-back" || s.Kind == "succeeded":
+		n.what, n.reason = rolledBack, progressOf(r, names)
+		if s.Kind == "succeeded" {
+			n.what = sentence.State(catalog.RolloutSucceeded)
+		}
+		if len(leftOut(r)) > 0 {
+			n.todo = append(n.todo, s.command(sentence.New("chat-left-out", "See the groups that are left out"), "show"))
+		}
+	case s.Kind == "aborted":
+		n.what = sentence.New("chat-aborted", "was aborted%s; groups keep what they show", s.by())
+		n.todo = append(n.todo, s.command(sentence.New("chat-go-back", "To go back"), "rollback"))
+	case s.Kind == "superseded":
+		n.what = sentence.New("chat-superseded", "is %s", sentence.Stored(s.step.GetText(), s.step.GetWhat()))
+		n.reason = sentence.New("chat-newer", "the newer rollout was started%s", s.by())
+	}
+	return n
+}
+
+func countGroups(n int) *sentence.Sentence {
+	if n == 1 {
+		return sentence.New("one-group", "1 group")
+	}
+	return sentence.New("some-groups", "%s groups", n)
+}
+
+// healthOf returns a line on how the release runs, with the worst group. It is nil if no cluster reports, or if the
 // reason of the message has those words.
-func healthOf(r *catalogv1.Rollout, reason string) string {
+func healthOf(r *catalogv1.Rollout, reason string, names notify.Names) *sentence.Sentence {
 	var concerned []*catalogv1.RolloutGroup
 	healthy, rolledBack := 0, r.GetPhase() == catalog.RolloutRolledBack
 	for _, g := range r.GetGroups() {
@@ -117,27 +159,31 @@ func healthOf(r *catalogv1.Rollout, reason string) string {
 	}
 	if len(concerned) == 0 {
 		if healthy == 0 {
-			return ""
+			return nil
 		}
-		return "Workloads are healthy in " + phrase.Count(healthy, "group")
+		return sentence.New("chat-healthy", "Workloads are healthy in %s", countGroups(healthy))
 	}
 	worst := slices.MinFunc(concerned, func(a, b *catalogv1.RolloutGroup) int {
 		return running.Compare(a.GetRunning(), b.GetRunning())
 	})
-	lead, others, words := "Workloads in ", "Not healthy either: ", reasons.Running(worst.GetRunning()).GetText()
+	group, words := names.Of(worst.GetGroup()), reasons.Running(worst.GetRunning())
+	line := sentence.New("chat-workloads", "Workloads in %s: %s", group, words)
 	switch {
-	case strings.Contains(reason, words):
-		return ""
+	case strings.Contains(reason, words.GetText()):
+		return nil
 	case rolledBack && worst.GetRunning().GetState() == running.Unknown:
-		lead, others = "It may still run in ", "Not back either: "
+		line = sentence.New("chat-may-run", "It may still run in %s: %s", group, words)
 	case rolledBack:
-		lead, others = "It still runs in ", "Not back either: "
+		line = sentence.New("chat-still-runs", "It still runs in %s: %s", group, words)
 	}
-	line := phrase.Clip(phrase.PrintableLine(lead+worst.GetGroup()+": "+words, maxMessageHealth), maxMessageHealth)
-	if more := len(concerned) - 1; more > 0 {
-		line += ". " + others + phrase.Count(more, "more group")
+	switch others := len(concerned) - 1; {
+	case others == 0:
+		return line
+	case rolledBack:
+		return sentence.New("chat-not-back", "%s. Not back either: %s", line, countGroups(others))
+	default:
+		return sentence.New("chat-not-healthy", "%s. Not healthy either: %s", line, countGroups(others))
 	}
-	return line
 }
 
 // isLast reports whether no later step of the rollout is of the same kind.
@@ -153,18 +199,7 @@ func isLast(s Step) bool {
 
 // titleOf names what a rollout delivers.
 func titleOf(r *catalogv1.Rollout) string {
-	items := r.GetItems()
-	if len(items) == 0 {
-		items = r.GetUnchanged()
-	}
-	refs := items[0].GetRepository() + ":" + items[0].GetTag()
-	if n := len(items) - 1; n > 0 {
-		refs += fmt.Sprintf(" and %d more", n)
-	}
-	if f := r.GetRelease(); f != nil {
-		return phrase.PrintableLine(f.GetName()+" "+f.GetVersion(), maxMessageRefs/2) + " (" + phrase.PrintableLine(refs, maxMessageRefs/2) + ")"
-	}
-	return phrase.PrintableLine(refs, maxMessageRefs)
+	return phrase.PrintableLine(problem.Title(r), maxMessageRefs)
 }
 
 func waveNames(r *catalogv1.Rollout) string {
@@ -190,11 +225,11 @@ func leftOut(r *catalogv1.Rollout) (out []string) {
 }
 
 // progressOf returns how many groups have what they should have, and which do not after the end.
-func progressOf(r *catalogv1.Rollout) string {
+func progressOf(r *catalogv1.Rollout, names notify.Names) *sentence.Sentence {
 	out, all := leftOut(r), len(r.GetGroups())
 	switch {
 	case !catalog.Ended(r):
-		return fmt.Sprintf("%d of %s done", all-len(out), phrase.Count(all, "group"))
+		return sentence.New("chat-done", "%s of %s done", all-len(out), countGroups(all))
 	case len(out) == 0:
 		var keep []string
 		for _, g := range r.GetGroups() {
@@ -203,9 +238,9 @@ func progressOf(r *catalogv1.Rollout) string {
 			}
 		}
 		if len(keep) > 0 {
-			return "in all groups, except where the image was before: " + strings.Join(keep, ", ")
+			return sentence.New("chat-all-except", "in all groups, except where the image was before: %s", names.List(keep))
 		}
-		return "in all groups"
+		return sentence.New("chat-all", "in all groups")
 	}
-	return "not in " + strings.Join(out, ", ")
+	return sentence.New("chat-not-in", "not in %s", names.List(out))
 }

@@ -21,7 +21,7 @@ func TestMessages(t *testing.T) {
 		defer func() { f.stop() }()
 		var got []string
 		finder := newStepFinder(func(s Step) {
-			if m := messageOf(s, time.Now()); m != "" {
+			if m := messageOf(s, nil, time.Now()).String(); m != "" {
 				got = append(got, m)
 			}
 		})
@@ -61,7 +61,7 @@ func TestMessages(t *testing.T) {
 			{Actor: "fanout", Text: "back: hq/gd: shows again what it did", Phase: catalog.RolloutRolledBack, At: timestamppb.Now()}}}
 	for i, want := range []string{"fanout: prod/web:1 also goes back in frozen groups by anna\nFollow it: fanoutctl rollout show r1",
 		"fanout: prod/web:1 rolled back\nin all groups"} {
-		if got := messageOf(Step{Kind: stepKind(later.Steps[i]), rollout: later, fresh: true, step: later.Steps[i]}, time.Now()); got != want {
+		if got := messageOf(Step{Kind: stepKind(later.Steps[i]), rollout: later, fresh: true, step: later.Steps[i]}, nil, time.Now()).String(); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 		later.Groups[0].Phase = catalog.GroupRolledBack
@@ -69,26 +69,26 @@ func TestMessages(t *testing.T) {
 	later.Items[0].Target = &catalogv1.Descriptor{Digest: "new"}
 	later.Groups[0].Before = []string{"old"}
 	later.Groups = append(later.Groups, &catalogv1.RolloutGroup{Group: "hq", Phase: catalog.GroupRolledBack, Attempts: 1, Before: []string{"new"}})
-	if got := progressOf(later); got != "in all groups, except where the image was before: hq" {
+	if got := progressOf(later, nil).GetText(); got != "in all groups, except where the image was before: hq" {
 		t.Errorf("headquarters had it before: %q", got)
 	}
 	long := strings.Repeat("页", 600)
 	r := &catalogv1.Rollout{Id: strings.Repeat("r", 64), Phase: catalog.RolloutPaused, Items: []*catalogv1.RolloutItem{{Repository: long, Tag: "1"}}}
-	m := messageOf(Step{Kind: "paused", rollout: r, fresh: true, step: &catalogv1.RolloutStep{Actor: long, Text: "pause: " + long + "\n<@all>", At: timestamppb.Now()}}, time.Now())
+	m := messageOf(Step{Kind: "paused", rollout: r, fresh: true, step: &catalogv1.RolloutStep{Actor: long, Text: "pause: " + long + "\n<@all>", At: timestamppb.Now()}}, nil, time.Now()).String()
 	if len(m+"\nDelayed since 00:00:00 UTC") > 2048 || strings.Count(m, "\n") != 3 {
 		t.Errorf("%d bytes in %q", len(m), m)
 	}
 	r.Release, r.Items[0].Repository = &catalogv1.ReleaseFile{Name: "shop", Version: "2.4.1"}, "prod/web"
-	m = messageOf(Step{Kind: "aborted", rollout: r, fresh: true, step: &catalogv1.RolloutStep{Actor: "anna", Text: "abort", At: timestamppb.Now()}}, time.Now())
+	m = messageOf(Step{Kind: "aborted", rollout: r, fresh: true, step: &catalogv1.RolloutStep{Actor: "anna", Text: "abort", At: timestamppb.Now()}}, nil, time.Now()).String()
 	if !strings.HasPrefix(m, "fanout: shop 2.4.1 (prod/web:1) was aborted by anna") {
 		t.Errorf("without the release: %q", m)
 	}
 	failed := Step{Kind: "failed", rollout: r, fresh: true, step: &catalogv1.RolloutStep{Actor: "fanout", Text: "failed", At: timestamppb.Now()}}
-	if m = messageOf(failed, time.Now()); !strings.Contains(m, "Somebody has to promote it again, or go back: ") {
+	if m = messageOf(failed, nil, time.Now()).String(); !strings.Contains(m, "Somebody has to promote it again, or go back: ") {
 		t.Errorf("after a failure: %q", m)
 	}
 	r.Phase, r.Waves = catalog.RolloutFailed, []*catalogv1.RolloutWave{{Name: "all", Gates: []*catalogv1.RolloutGate{{Result: catalog.GateFailed}}}}
-	if m = messageOf(failed, time.Now()); !strings.Contains(m, "Somebody has to promote a fixed image, or go back: ") {
+	if m = messageOf(failed, nil, time.Now()).String(); !strings.Contains(m, "Somebody has to promote a fixed image, or go back: ") {
 		t.Errorf("after a gate refused it: %q", m)
 	}
 }
@@ -102,11 +102,11 @@ func TestMessages_Check(t *testing.T) {
 		Steps: []*catalogv1.RolloutStep{{Actor: "fanout", Text: "paused: wave one: 5 errors", At: timestamppb.Now()}}}
 	paused := Step{Kind: "paused", rollout: r, step: r.Steps[0]}
 	const want = "\nThen repeat the check: fanoutctl rollout resume r1\nor continue without it: fanoutctl rollout continue r1 --past check --reason WHY\n"
-	if m := messageOf(paused, time.Now()); !strings.Contains(m, want) {
+	if m := messageOf(paused, nil, time.Now()).String(); !strings.Contains(m, want) {
 		t.Errorf("%q", m)
 	}
 	r.Phase = catalog.RolloutRunning
-	if m := messageOf(paused, time.Now()); m != "" {
+	if m := messageOf(paused, nil, time.Now()).String(); m != "" {
 		t.Errorf("somebody has continued: %q", m)
 	}
 }

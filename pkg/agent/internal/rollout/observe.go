@@ -2,7 +2,6 @@ package rollout
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"time"
 
@@ -12,7 +11,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/names/states"
-	"github.com/fanout-io/fanout/internal/text/reasons"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
@@ -150,8 +149,8 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 	out := &catalogv1.ObservedGroup{Group: g.GetGroup(), State: catalog.ObservedDelivered,
 		Obstacle: catalogv1.Obstacle_OBSTACLE_NONE}
 	health := o.groups[g.GetGroup()]
-	if why := o.whyUnknown(r, g); why != "" {
-		out.State, out.Reason = catalog.ObservedOffline, why
+	if why := o.whyUnknown(r, g); why != nil {
+		see(out, catalog.ObservedOffline, why)
 		return out
 	}
 	if catalog.Ended(r) {
@@ -160,7 +159,7 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 			return rec
 		}); !stands {
 			if r.GetPhase() != catalog.RolloutRolledBack || !o.isBack(r, g) {
-				out.State, out.Reason = catalog.ObservedPending, "it shows something newer than this rollout"
+				see(out, catalog.ObservedPending, sentence.New("shows-newer", "it shows something newer than this rollout"))
 			}
 			return out
 		}
@@ -174,15 +173,15 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 		return out
 	}
 	unreleased := isUnreleased(g)
-	unreachable := ""
+	var unreachable *sentence.Sentence
 	for _, h := range sites {
 		unreachable = cmp.Or(unreachable, o.whyOffline(h))
-		note := func(state, reason string) {
+		note := func(state string, reason *sentence.Sentence) {
+			if len(sites) > 1 && reason != nil {
+				reason = sentence.Colon(h.GetSite(), reason)
+			}
 			if observedRank[state] > observedRank[out.GetState()] {
-				out.State, out.Reason = state, reason
-				if len(sites) > 1 && reason != "" {
-					out.Reason = h.GetSite() + ": " + reason
-				}
+				see(out, state, reason)
 			}
 		}
 		if unreleased {
@@ -202,7 +201,7 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 	slices.Sort(out.Sites)
 	if g.GetPhase() == catalog.GroupStaged && out.GetState() == catalog.ObservedPending {
 		// The records change whenever another group gets the release, and need no other content here.
-		out.State, out.Reason = catalog.ObservedStaged, ""
+		see(out, catalog.ObservedStaged, nil)
 	}
 	if out.GetState() != catalog.ObservedDelivered || unreleased {
 		o.addObstacle(out, r, g, unreachable)
@@ -213,10 +212,15 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 	return out
 }
 
+// see sets the state of an observed group, and the reason for it.
+func see(g *catalogv1.ObservedGroup, state string, reason *sentence.Sentence) {
+	g.State, g.Reason, g.Why = state, reason.GetText(), sentence.ToStore(reason)
+}
+
 // items notes the state of each item of a rollout at a site. It reports whether the site wants some, and shows all as it
 // should.
 func (o *observer) items(
-	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, h *treev1.SiteHealth, note func(state, reason string),
+	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, h *treev1.SiteHealth, note func(state string, reason *sentence.Sentence),
 ) bool {
 	shows, wants := true, false
 	for _, it := range r.GetItems() {
@@ -228,7 +232,7 @@ func (o *observer) items(
 		if it.GetSupersededBy() != "" { // another rollout moves it
 			if o.keeps(h, r, it) {
 				shows = false
-				note(catalog.ObservedStaged, "")
+				note(catalog.ObservedStaged, nil)
 			}
 			continue
 		}
@@ -244,17 +248,17 @@ func (o *observer) items(
 	return shows && wants
 }
 
-// whyUnknown returns why the sites of a group can't be judged, or "". A group without sites would count as delivered.
+// whyUnknown returns why the sites of a group can't be judged, or nil. A group without sites would count as delivered.
 // But it has tested nothing, and may be the new machine of a frozen group that is about to get a bad release again.
-func (o *observer) whyUnknown(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) string {
+func (o *observer) whyUnknown(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *sentence.Sentence {
 	health := o.groups[g.GetGroup()]
 	switch {
 	case health == nil:
-		return "the group is no longer known"
+		return sentence.New("group-unknown", "the group is no longer known")
 	case o.isNew(health) && (catalog.UndoneOf(r) != nil || catalog.IsCanary(r, g)):
-		return "no report yet"
+		return sentence.New("no-report-yet", "no report yet")
 	}
-	return ""
+	return nil
 }
 
 // isNew reports whether a group has attached, but its sites or its subscription are not known yet.
@@ -281,14 +285,16 @@ func testsWithOtherSites(
 }
 
 // addObstacle names what keeps the release from a group: a freeze, a site that is unreachable, or a budget.
-func (o *observer) addObstacle(out *catalogv1.ObservedGroup, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, unreachable string) {
-	if why := o.Frozen(r, g.GetGroup()); why != "" {
-		out.State, out.Reason, out.Obstacle = catalog.ObservedFrozen, why, catalogv1.Obstacle_OBSTACLE_FREEZE
-	} else if isUnreleased(g) && unreachable != "" && out.GetState() != catalog.ObservedFailed {
-		out.State, out.Reason = catalog.ObservedOffline, unreachable
+func (o *observer) addObstacle(out *catalogv1.ObservedGroup, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, unreachable *sentence.Sentence) {
+	if why := o.Frozen(r, g.GetGroup()); why != nil {
+		see(out, catalog.ObservedFrozen, why)
+		out.Obstacle = catalogv1.Obstacle_OBSTACLE_FREEZE
+	} else if isUnreleased(g) && unreachable != nil && out.GetState() != catalog.ObservedFailed {
+		see(out, catalog.ObservedOffline, unreachable)
 	} else if out.GetState() == catalog.ObservedPending {
-		if why := o.waitsForBudget(r, g.GetGroup()); why != "" {
-			out.Reason, out.Obstacle = why, catalogv1.Obstacle_OBSTACLE_BUDGET
+		if why := o.waitsForBudget(r, g.GetGroup()); why != nil {
+			see(out, catalog.ObservedPending, why)
+			out.Obstacle = catalogv1.Obstacle_OBSTACLE_BUDGET
 		}
 	}
 }
@@ -326,24 +332,24 @@ func isUnreleased(g *catalogv1.RolloutGroup) bool {
 	return slices.Contains([]string{catalog.GroupPending, catalog.GroupStaging, catalog.GroupStaged}, g.GetPhase())
 }
 
-// whyOffline returns why a site counts as offline in a rollout, or "".
-func (o *observer) whyOffline(h *treev1.SiteHealth) string {
+// whyOffline returns why a site counts as offline in a rollout, or nil.
+func (o *observer) whyOffline(h *treev1.SiteHealth) *sentence.Sentence {
 	unreachable := states.OfSite(h) == states.Unreachable
 	switch {
 	case unreachable && h.GetReason() == "":
-		return h.GetSite() + " is unreachable"
+		return sentence.New("unreachable", "%s is unreachable", h.GetSite())
 	case unreachable:
-		return h.GetSite() + " is unreachable: " + h.GetReason()
+		return sentence.New("unreachable-because", "%s is unreachable: %s", h.GetSite(), causes.ReasonField(h))
 	case status.Offline(h, o.sites[h.GetGroup()], o.now):
-		return reasons.RegistryDown(h.GetSite()).GetText()
+		return sentence.New("registry-down", "the registry of %s is down or read-only", h.GetSite())
 	}
-	return ""
+	return nil
 }
 
 // confirmed is site, but after the release a ref is delivered only if the site itself has confirmed that, where this is required.
 func (o *observer) confirmed(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, h *treev1.SiteHealth, ref catalog.Ref,
-) (state, reason string) {
+) (state string, reason *sentence.Sentence) {
 	v := o.verdict(h, ref)
 	state, reason = o.site(r, g, h, ref, v)
 	if state != catalog.ObservedDelivered || o.receipt == nil || isUnreleased(g) || g.GetGroup() == o.own ||
@@ -352,7 +358,7 @@ func (o *observer) confirmed(
 	}
 	rec, _ := o.snap.Get(ref)
 	if why := o.receipt(h, rec); why != "" {
-		return catalog.ObservedPending, why
+		return catalog.ObservedPending, sentence.Quote(why)
 	}
 	return state, reason
 }
@@ -360,24 +366,24 @@ func (o *observer) confirmed(
 // signature returns whether a site has a signature that must be there before the image. What somebody changed there stays.
 func (o *observer) signature(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, h *treev1.SiteHealth, ref catalog.Ref,
-) (state, reason string) {
+) (state string, reason *sentence.Sentence) {
 	v := o.verdict(h, ref)
 	if v.Received && states.Of(v.Pending).Left() || v.Cause == status.LeftUnlisted {
-		return catalog.ObservedDelivered, ""
+		return catalog.ObservedDelivered, nil
 	}
 	if state, reason = o.site(r, g, h, ref, v); state != catalog.ObservedDelivered {
-		reason = "waits for a signature: " + reason
+		reason = sentence.New("waits-for-signature", "waits for a signature: %s", reason)
 	}
 	return state, reason
 }
 
 // noReport is the reason of a site whose state is not known.
-const noReport = "no report since the root of headquarters was elected"
+var noReport = sentence.New("no-report-since-election", "no report since the root of headquarters was elected")
 
 // site returns what the verdict about a ref at a site means for a rollout.
 func (o *observer) site(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, h *treev1.SiteHealth, ref catalog.Ref, v status.Verdict,
-) (state, reason string) {
+) (state string, reason *sentence.Sentence) {
 	p, failures := v.Pending, uint32(0)
 	if v.Received {
 		failures = o.failures.since(failureKey{r.GetId(), h.GetSite(), ref, g.GetMoved()}, p.GetAttempts())
@@ -385,48 +391,49 @@ func (o *observer) site(
 	accepted := v.Received && v.State.Is(states.Accepted, states.Expired) // by the settings, so no wave waits for it
 	switch {
 	case accepted && causes.IsShadow(p.GetTrouble()) && !Watches(o.takeovers, h, ref.Repository):
-		return catalog.ObservedPending, "does not know yet that fanout took over " + ref.Repository
+		return catalog.ObservedPending, sentence.New("takeover-unknown", "does not know yet that fanout took over %s", ref.Repository)
 	case v.Shows() && g.GetAttempts() > 0 && causes.IsPullRule(p.GetTrouble()):
 		// The site can't tell a rollback from a wave that will replace the refused image, so it reports the ref as held.
-		return catalog.ObservedPending, fmt.Sprintf("%s: %s", ref, p.GetReason())
+		return catalog.ObservedPending, sentence.Colon(ref, causes.ReasonField(p))
 	case v.State == states.Unsubscribed, v.Shows(), accepted:
-		return catalog.ObservedDelivered, ""
+		return catalog.ObservedDelivered, nil
 	case v.Cause == status.Cloned:
-		return catalog.ObservedPending, h.GetReason()
+		return catalog.ObservedPending, causes.ReasonField(h)
 	case states.OfSite(h) == states.SiteUnknown:
 		return catalog.ObservedPending, noReport
 	case v.Cause == status.OtherHistory:
-		return catalog.ObservedPending, "the group has the catalog of another history, and must accept this one first"
-	case o.whyOffline(h) != "":
+		return catalog.ObservedPending,
+			sentence.New("must-accept-history", "the group has the catalog of another history, and must accept this one first")
+	case o.whyOffline(h) != nil:
 		return catalog.ObservedOffline, o.whyOffline(h)
 	case status.MasterDown(h, o.sites[h.GetGroup()]): // it is soon back or offline, so its failures do not count
-		return catalog.ObservedPending, h.GetReason()
+		return catalog.ObservedPending, causes.ReasonField(h)
 	case !v.Received:
-		return catalog.ObservedPending, "has not received the record yet"
+		return catalog.ObservedPending, sentence.New("lacks-record", "has not received the record yet")
 	case v.Cause == status.LeftUnlisted, v.Cause == status.Unread: // nothing is left to fetch, but the tag is not known
-		return catalog.ObservedStaged, v.SiteRef().GetReason()
+		return catalog.ObservedStaged, causes.ReasonField(v.SiteRef())
 	case !v.Certain:
-		return catalog.ObservedPending, v.SiteRef().GetReason()
+		return catalog.ObservedPending, causes.ReasonField(v.SiteRef())
 	case (v.State == states.Held && p.GetPushed() || v.State == states.Unpublished) && g.GetAttempts() > 0:
 		// The registry had the release, and a user pushed something else over it. No agent reverts that during the
 		// rollout.
-		return catalog.ObservedFailed, fmt.Sprintf("%s was changed there meanwhile, and shows %s: push the "+
+		return catalog.ObservedFailed, sentence.New("pushed-over-release", "%s was changed there meanwhile, and shows %s: push the "+
 			"release there again, or continue without it",
-			ref, shownIn(p))
+			ref, sentence.Quote(shownIn(p)))
 	case v.State.Is(states.Held, states.Unpublished):
-		return catalog.ObservedStaged, p.GetReason()
+		return catalog.ObservedStaged, causes.ReasonField(p)
 	case v.State == states.Drifted && g.GetAttempts() == 0 && causes.Exact(p.GetTrouble()) == cause.NewerThanBackup:
-		return catalog.ObservedStaged, p.GetReason() // its wave will move the tag
+		return catalog.ObservedStaged, causes.ReasonField(p) // its wave will move the tag
 	case v.State == states.Drifted:
-		return catalog.ObservedFailed, fmt.Sprintf("%s was changed there, and that is not reverted: %s", ref,
-			p.GetReason())
+		return catalog.ObservedFailed, sentence.New("changed-not-reverted", "%s was changed there, and that is not reverted: %s", ref,
+			causes.ReasonField(p))
 	case v.State == states.Failed && failures >= states.FailedAttempts && causes.Exact(p.GetTrouble()) == cause.Quota:
 		// Harbor's own words are longer than a reason may be, and do not name the quota.
-		return catalog.ObservedFailed, fmt.Sprintf("%s: %s", ref, causes.Reason(p).GetText())
+		return catalog.ObservedFailed, sentence.Colon(ref, causes.Reason(p))
 	case v.State == states.Failed && failures >= states.FailedAttempts:
-		return catalog.ObservedFailed, fmt.Sprintf("%s: %s", ref, p.GetReason())
+		return catalog.ObservedFailed, sentence.Colon(ref, causes.ReasonField(p))
 	}
-	return catalog.ObservedPending, fmt.Sprintf("%s: %s", ref, cmp.Or(p.GetReason(), p.GetState()))
+	return catalog.ObservedPending, sentence.Colon(ref, cmp.Or(causes.ReasonField(p), sentence.State(p.GetState())))
 }
 
 // shownIn names what the tag of a pending ref shows.
@@ -437,9 +444,9 @@ func shownIn(p *treev1.PendingRef) string {
 	return cmp.Or(digests.Short(p.GetDigest()), "nothing")
 }
 
-// Frozen describes the freeze, of a group or of one above it, that keeps the group from showing a rollout; empty if
+// Frozen describes the freeze, of a group or of one above it, that keeps the group from showing a rollout; nil if
 // there is none.
-func (o *observer) Frozen(r *catalogv1.Rollout, group string) string {
+func (o *observer) Frozen(r *catalogv1.Rollout, group string) *sentence.Sentence {
 	freezes := slices.DeleteFunc(o.fabric.Freezes(group), func(f *catalogv1.Freeze) bool { return catalog.Excepts(f, r.GetId()) })
 	for _, it := range r.GetItems() {
 		if it.GetSupersededBy() != "" {
@@ -447,8 +454,8 @@ func (o *observer) Frozen(r *catalogv1.Rollout, group string) string {
 		}
 		rec, _ := o.snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
 		if f, until := catalog.FrozenBy(freezes, rec, o.now); f != nil {
-			return causes.DescribeFreeze(f, until).GetText()
+			return causes.DescribeFreeze(f, until)
 		}
 	}
-	return ""
+	return nil
 }

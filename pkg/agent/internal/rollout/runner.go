@@ -14,6 +14,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/rules/groupconfig"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/notify"
@@ -120,7 +121,7 @@ func (r *Runner) runTerm(ctx context.Context) {
 			own: r.Group, manifest: r.Store.Manifest, propose: r.Node.Change, promotions: r.Promotions, logger: r.Logger,
 		},
 	}).init()
-	steps := newStepFinder(func(s Step) { r.reportStep(s, r.Node.Catalog().Members()) })
+	steps := newStepFinder(func(s Step) { r.reportStep(s, groupconfig.DisplayNames(r.Node.Catalog().GroupConfigs())) })
 	spans := &spanRecorder{tracer: r.Tracer}
 	freezes := freezeReporter{}
 	archive := &archiver{propose: r.Node.Change, logger: r.Logger}

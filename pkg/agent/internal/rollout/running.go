@@ -14,6 +14,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/text/reasons"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -27,8 +28,8 @@ const deployLag = time.Hour
 const reconnectTime = 10 * time.Second
 
 var (
-	errNoReporter  = errors.New("the group has no reporter")
-	errUnreachable = errors.New("the group is unreachable")
+	errNoReporter  = errors.New(reasons.NoReporter.Text)
+	errUnreachable = errors.New(reasons.GroupUnreachable().Text)
 )
 
 // isAskedAfterRollback reports whether a release that was rolled back runs in a group, or may yet start there.
@@ -136,7 +137,7 @@ func awaitedState(stored, state *catalogv1.Running, silent []string, err error) 
 	case state != nil:
 		return state
 	}
-	return &catalogv1.Running{State: running.NotDeployed, Reason: "no cluster reports a digest that this release changes"}
+	return &catalogv1.Running{State: running.NotDeployed, Reason: reasons.NoDigest.Text}
 }
 
 func unknown(stored *catalogv1.Running, err error) *catalogv1.Running {
@@ -163,14 +164,14 @@ func judgeByHealth(g *catalogv1.RolloutGroup, seen *catalogv1.ObservedGroup, ask
 	if !moved || health == running.Healthy || seen.GetState() == catalog.ObservedFailed {
 		return
 	}
-	seen.Reason, seen.Obstacle = reasons.Running(seen.GetRunning()).GetText(), catalogv1.Obstacle_OBSTACLE_NONE
+	seen.Obstacle = catalogv1.Obstacle_OBSTACLE_NONE
 	switch {
 	case errors.Is(askErr, errUnreachable), staysOffline:
-		seen.State, seen.Reason = catalog.ObservedOffline, "unreachable since it got the release"
+		see(seen, catalog.ObservedOffline, sentence.New("running-lost", "unreachable since it got the release"))
 	case health == running.Failing:
-		seen.State = catalog.ObservedFailed
+		see(seen, catalog.ObservedFailed, reasons.Running(seen.GetRunning()))
 	default:
-		seen.State = catalog.ObservedPending
+		see(seen, catalog.ObservedPending, reasons.Running(seen.GetRunning()))
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/internal/text/reasons"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/clusters"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -31,7 +32,7 @@ const (
 	maxAskPause = time.Minute
 )
 
-var errNotAnswered = errors.New("the group has not answered yet")
+var errNotAnswered = errors.New(reasons.NotAnswered.Text)
 
 // subject is an adminv1.RunningSubject that can be compared.
 type subject struct {
@@ -88,7 +89,7 @@ func (w *runningWatch) get(group string, q question) (sum *catalogv1.Running, si
 		all = question{slices.Concat(earlier.subjects, q.subjects), min(earlier.wait, q.wait)}
 	}
 	if len(all.subjects) > clusters.MaxSubjects {
-		return nil, nil, errors.New("newer rollouts ask the group about too many images")
+		return nil, nil, errors.New(reasons.TooManyImages.Text)
 	}
 	w.wanted[group] = all
 

@@ -8,6 +8,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -17,7 +18,7 @@ import (
 // only when another group has the release.
 
 // inShadowMode is the reason why such a group is skipped.
-const inShadowMode = "its sites are in shadow mode: fanout changes no tags there"
+var inShadowMode = sentence.New("sites-in-shadow", "its sites are in shadow mode: fanout changes no tags there")
 
 // Watches reports whether a site leaves the tags of a repository alone, since it is in shadow mode.
 func Watches(takeovers []catalog.Takeover, h *treev1.SiteHealth, repository string) bool {
@@ -76,7 +77,7 @@ func (o *observer) watched(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *cat
 				continue
 			case state == catalog.ObservedPending && v.Pending.GetAttempts() == 0 && states.OfSite(h) != states.Unreachable:
 				// It will compare the tag.
-				out.State, out.Reason = state, reason
+				see(out, state, reason)
 			default:
 				lacks = true
 			}
@@ -88,7 +89,8 @@ func (o *observer) watched(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *cat
 	}
 	slices.Sort(out.Sites)
 	if lacks {
-		out.State, out.Reason, out.Obstacle = catalog.ObservedPending, inShadowMode, catalogv1.Obstacle_OBSTACLE_SHADOW
+		see(out, catalog.ObservedPending, inShadowMode)
+		out.Obstacle = catalogv1.Obstacle_OBSTACLE_SHADOW
 		if catalog.Ended(r) || catalog.IsCanary(r, g) { // then it is not skipped, or not yet
 			out.State = catalog.ObservedOffline
 		}
@@ -108,7 +110,7 @@ func (c *Controller) skipWatched(ctx context.Context, r *catalogv1.Rollout, seen
 			continue
 		}
 		err := c.Propose(ctx, &catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
-			Id: r.GetId(), Verb: catalog.SteerSkip, Group: g.GetGroup(), Reason: inShadowMode}}})
+			Id: r.GetId(), Verb: catalog.SteerSkip, Group: g.GetGroup(), Reason: inShadowMode.Text}}})
 		if err != nil {
 			return changed // the next observation tries it again
 		}

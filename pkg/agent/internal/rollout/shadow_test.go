@@ -45,7 +45,7 @@ func TestShadow_Skipped(t *testing.T) {
 		want := func(r *catalogv1.Rollout, phases ...string) {
 			t.Helper()
 			for i, g := range r.GetGroups() {
-				if g.GetPhase() != phases[i] || (g.GetPhase() == catalog.GroupSkipped) != (g.GetReason() == inShadowMode) {
+				if g.GetPhase() != phases[i] || (g.GetPhase() == catalog.GroupSkipped) != (g.GetReason() == inShadowMode.Text) {
 					t.Errorf("%s is %s: %q, want %s", g.GetGroup(), g.GetPhase(), g.GetReason(), phases[i])
 				}
 			}
@@ -78,7 +78,7 @@ func TestShadow_Canary(t *testing.T) {
 			t.Fatal("the second wave has the release")
 		}
 		chat := func() (text string) { // what a new root sends
-			newStepFinder(func(s Step) { text += messageOf(s, time.Now()) }).Update(f.catalog())
+			newStepFinder(func(s Step) { text += messageOf(s, nil, time.Now()).String() }).Update(f.catalog())
 			return text
 		}
 		if got := chat(); strings.Count(got, "hq/gd is in shadow mode") != 1 || !strings.Contains(got, "rollout skip r1 hq/gd") {
@@ -130,7 +130,7 @@ func TestShadow_State(t *testing.T) {
 			map[string]*treev1.PendingRef{"sz-b prod/web": delivering}, nil, nil, catalog.ObservedPending, "prod/web:stable: 2 MB left"},
 		{"compares its tag", []*treev1.SiteHealth{site("sz-a", true)},
 			map[string]*treev1.PendingRef{"sz-a prod/web": {State: "waiting"}}, nil, nil, catalog.ObservedPending, "prod/web:stable: waiting"},
-		{"signs nothing", []*treev1.SiteHealth{site("sz-a", true)}, nil, nil, never, catalog.ObservedPending, inShadowMode},
+		{"signs nothing", []*treev1.SiteHealth{site("sz-a", true)}, nil, nil, never, catalog.ObservedPending, inShadowMode.Text},
 		{"one repository is taken over", []*treev1.SiteHealth{site("sz-a", true)},
 			map[string]*treev1.PendingRef{"sz-a prod/api": differs()}, takeover, nil, catalog.ObservedDelivered, ""},
 		{"does not know the takeover", []*treev1.SiteHealth{site("sz-a", true)},
@@ -143,7 +143,7 @@ func TestShadow_State(t *testing.T) {
 		}, &failureCounter{earlier: map[failureKey]uint32{}})
 		o.takeovers = tt.takeovers
 		if got := o.group(r, g); got.GetState() != tt.state || got.GetReason() != tt.reason ||
-			(got.GetObstacle() == catalogv1.Obstacle_OBSTACLE_SHADOW) != (tt.reason == inShadowMode) {
+			(got.GetObstacle() == catalogv1.Obstacle_OBSTACLE_SHADOW) != (tt.reason == inShadowMode.Text) {
 			t.Errorf("%s: %s %q, want %s %q", tt.name, got.GetState(), got.GetReason(), tt.state, tt.reason)
 		}
 	}

@@ -10,7 +10,6 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/internal/text/reasons"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/notify"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -182,18 +181,14 @@ type itemRef struct {
 	Digest string `json:"digest"`
 }
 
-// eventMessage returns the message of the event for a step. members are those of headquarters.
-func (s Step) eventMessage(members []*catalogv1.Member) *sentence.Sentence {
-	var masters []string
-	for _, m := range members {
-		masters = append(masters, m.GetSite())
-	}
-	text := fmt.Sprintf("rollout %s: %s, by %s", s.rollout.GetId(), s.step.GetText(), s.step.GetActor())
-	return sentence.Stored(text, reasons.Possible(masters))
+// eventMessage returns the message of the event for a step.
+func (s Step) eventMessage() *sentence.Sentence {
+	return sentence.New("step-event", "rollout %s: %s, by %s",
+		s.rollout.GetId(), sentence.Stored(s.step.GetText(), s.step.GetWhat()), s.step.GetActor())
 }
 
 // reportStep adds an event for a step, and sends it to all configured addresses.
-func (r *Runner) reportStep(s Step, members []*catalogv1.Member) {
+func (r *Runner) reportStep(s Step, names notify.Names) {
 	ro := s.rollout
 	data := stepData{
 		Rollout: ro.GetId(), Plan: ro.GetPlan().GetName(), Kind: s.Kind, Text: s.step.GetText(),
@@ -218,12 +213,12 @@ func (r *Runner) reportStep(s Step, members []*catalogv1.Member) {
 		case "failed", "paused", "rolling-back", "group":
 			kind = "Warning"
 		}
-		r.Events.AddSentence(kind, StepReason(s.Kind), refs, s.eventMessage(members), "")
+		r.Events.AddSentence(kind, StepReason(s.Kind), refs, s.eventMessage(), "")
 	}
 	var groups []string
 	for _, g := range ro.GetGroups() {
 		groups = append(groups, g.GetGroup())
 	}
 	event := notify.Event{ID: s.Id, Type: "io.fanout.rollout." + s.Kind, Subject: ro.GetId(), Time: s.step.GetAt().AsTime(), Data: data}
-	r.Notify.AddStep(event, messageOf(s, r.Env.Now()), groups)
+	r.Notify.AddStep(event, messageOf(s, names, r.Env.Now()), groups)
 }

@@ -97,7 +97,7 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 			site.Checks = append(site.Checks, diagnose.Warn("shadow mode", detail, "when all is as you want it, take the "+
 				"repositories over with 'fanoutctl harbor cutover'; the rollout does not wait for this site").Message())
 		}
-		if why := observer.Frozen(r, site.GetGroup()); why != "" {
+		if why := observer.Frozen(r, site.GetGroup()).GetText(); why != "" {
 			site.Checks = append(site.Checks, diagnose.Warn("freeze", "its tags are frozen "+why,
 				"run fanoutctl thaw, or start after the freeze; until then it counts as offline").Message())
 		}

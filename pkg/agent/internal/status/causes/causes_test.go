@@ -85,7 +85,7 @@ func names(t *testing.T) map[string]bool {
 
 // withoutWider has the new causes of problems for which earlier releases had no cause at all.
 var withoutWider = []string{"budget", "clock", "news-withheld", "other-image", "purge-blocked", "record-altered", "record-unsigned",
-	"not-a-member", "configuration-differs", "standby-not-ready"}
+	"not-a-member", "configuration-differs", "standby-not-ready", "notification-fails", "backup-fails"}
 
 // TestSurface_Causes: scripts and older web pages know the causes of earlier releases. So no cause is removed, and a new
 // one comes with one that they know.

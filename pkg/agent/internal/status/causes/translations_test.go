@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -94,14 +95,14 @@ func findSentences(t *testing.T, path string, add func(id, format string)) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	constructor := "sentence.New"
-	if file.Name.Name == "sentence" {
-		constructor = "New"
+	constructors := []string{"sentence.New", "storedtext.New"}
+	if slices.Contains(constructors, file.Name.Name+".New") {
+		constructors = []string{"New"}
 	}
 	ast.Inspect(file, func(n ast.Node) bool {
 		switch n := n.(type) {
 		case *ast.CallExpr:
-			if types.ExprString(n.Fun) != constructor || types.ExprString(n.Args[0]) == "quoteID" {
+			if !slices.Contains(constructors, types.ExprString(n.Fun)) || types.ExprString(n.Args[0]) == "quoteID" {
 				break
 			}
 			id, format, args := literal(n.Args[0]), literal(n.Args[1]), len(n.Args)-2

@@ -1,0 +1,47 @@
+package catalog
+
+import (
+	"strings"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/storedtext"
+)
+
+// textIDLevel is the feature level from which the texts of a rollout are stored with their IDs.
+const textIDLevel = 11
+
+// store returns the two fields of a text whose English has at most n bytes.
+func (e *edit) store(t *storedtext.Text, n int) (string, *storedtext.Text) {
+	if e.m.level < textIDLevel {
+		return clip(t.GetText(), n), nil
+	}
+	return storedtext.Fields(clip(t.GetText(), n), t)
+}
+
+// withDetail returns "subject: detail". The English never ends in a colon.
+func withDetail(subject, detail *storedtext.Text) *storedtext.Text {
+	if detail.GetText() == "" {
+		return subject
+	}
+	t := storedtext.Colon(subject, detail)
+	t.Text = strings.TrimSuffix(t.Text, ": ")
+	return t
+}
+
+// withWords adds the reason that came with a command.
+func withWords(subject *storedtext.Text, words string) *storedtext.Text {
+	return withDetail(subject, storedtext.Quote(words))
+}
+
+func inWave(w *catalogv1.RolloutWave, what *storedtext.Text) *storedtext.Text {
+	return storedtext.New("in-wave", "wave %s: %s", w.Name, what)
+}
+
+func checkPassed(c *catalogv1.Check, detail string) *storedtext.Text {
+	return storedtext.New("check-passed", "check %s passed: %s", c.Url, storedtext.Quote(detail))
+}
+
+func supersededBy(id string) *storedtext.Text {
+	return storedtext.New("superseded-by", "superseded by %s", id)
+}
