@@ -44,8 +44,7 @@ user. To restore, run "fanoutctl restore FILE" on the new machine, start the age
 
 func (a *app) backUp(ctx context.Context, config, name string) error {
 	const where = "Run the command on a machine of headquarters, as root or as the agent's user. --config names the agent's file."
-	toStdout := name == "-"
-	if toStdout && screen.Keyboard(a.stdout) {
+	if name == "-" && screen.Keyboard(a.stdout) {
 		return wrongUsage("a backup is not written to a terminal", `Add "> FILE". With kubectl exec, leave out -t.`)
 	}
 	contents, err := backup.List(config, os.LookupEnv)
@@ -66,6 +65,15 @@ func (a *app) backUp(ctx context.Context, config, name string) error {
 		return wrongUsage("a backup needs a file of its own", "Name one, such as /backup/headquarters.tar.")
 	}
 	a.flags.server = socket
+	err = a.writeBackup(ctx, contents, name)
+	if err != nil {
+		_ = backup.NoteFailure(cfg.DataDir, err) // the first error is the one to show
+	}
+	return err
+}
+
+func (a *app) writeBackup(ctx context.Context, contents *backup.Contents, name string) error {
+	cfg, toStdout := contents.Config, name == "-"
 	temp, done, err := tempCatalog(cfg.DataDir) // an archive needs the size of the catalog before its content
 	if err != nil {
 		return err

@@ -2,12 +2,14 @@ package main
 
 import (
 	"context"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/pkg/view"
 )
@@ -24,6 +26,9 @@ tested in the repository fanout/doctor. Each problem is shown with its fix.
 With SITE, check only that site. With GROUP, check all its members. Both may be below the agent's
 group, and need no open port. A site that can't be asked has one failed check that says why.
 
+With --test-notify, each member sends a test message to the chats and web services in its key
+notify, and makes no other check. That needs the role operator.
+
 On a terminal, failed checks come first, and checks that are ok are only counted; --all lists them.
 Piped output, JSON and YAML are always complete.
 
@@ -32,6 +37,9 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
   fanoutctl doctor sz-a
   fanoutctl doctor -o json | jq '.sites[] | {site, checks: [.checks[] | select(.state != "ok")]}'`,
 		Args: func(cmd *cobra.Command, given []string) error {
+			if req.GetTestNotify() {
+				return args(0, 0, "no SITE with --test-notify")(cmd, given)
+			}
 			if req.GetHere() {
 				return args(0, 0, "no SITE with --here")(cmd, given)
 			}
@@ -60,6 +68,7 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 		},
 	}
 	cmd.Flags().BoolVar(&req.Here, "here", false, "check only this agent, not the other members of its group")
+	cmd.Flags().BoolVar(&req.TestNotify, "test-notify", false, "send a test message to each target in notify")
 	a.foldFlag(cmd, "show the checks that are ok too")
 	return cmd
 }
@@ -69,6 +78,10 @@ func runChecks(ctx context.Context, c *client.Client, req *adminv1.DoctorRequest
 	doc := &view.Doctor{SchemaVersion: view.SchemaVersion, Sites: []view.CheckedSite{}}
 	if name == "" || req.GetHere() || req.GetTestNotify() {
 		return doc, client.Each(ctx, client.Silence, c.Doctor, req, func(r *adminv1.DoctorResponse) error {
+			isUsualCheck := func(c *adminv1.Check) bool { return c.GetName() == "configuration" }
+			if req.GetTestNotify() && slices.ContainsFunc(r.GetChecks(), isUsualCheck) {
+				return &advice.Problem{What: "the agent of " + view.Clean(r.GetSite()) + " is too old for --test-notify", Hint: "Upgrade it."}
+			}
 			doc.Add(r)
 			return nil
 		})

@@ -95,7 +95,7 @@ var Methods = map[string]Method{
 	adminService + "Policies":  {Agents: Members, Verb: View},
 	adminService + "Plans":     {Agents: Members, Verb: View},
 	adminService + "View":      {Agents: Members | Above, Verb: View},
-	adminService + "Doctor":    {Agents: Members, Verb: View},
+	adminService + "Doctor":    {Agents: Members, Verb: View, VerbOf: doctorVerb},
 	adminService + "Examine":   {Agents: Members | Above, Verb: View},
 	adminService + "Ready":     {Agents: Members | Above, Verb: View},
 	adminService + "Receipts":  {Agents: Members | Above, Verb: View},
@@ -216,6 +216,14 @@ func allowVerb(request any) Verb {
 		return Operate
 	}
 	return Publish
+}
+
+// doctorVerb: a test message reaches other people.
+func doctorVerb(request any) Verb {
+	if r, ok := request.(interface{ GetTestNotify() bool }); ok && r.GetTestNotify() {
+		return Operate
+	}
+	return View
 }
 
 // verifyVerb: a repair changes a registry.

@@ -283,7 +283,7 @@ func (a *Agent) buildReports() error {
 		Boot: a.loader, Sweeper: a.sweeper, Faults: a.faults, Issuer: a.issuer, Purger: a.purger, Throttle: a.throttle,
 		Expiring: report.Expiring{Certificates: certificates, Harbor: a.webhooks.Harbor, NoteRobot: a.harborGuard.NoteOwnRobot},
 		Projects: a.projects.Last, Pull: a.pullState, CatchingUp: a.balancer.catchingUp, Leftovers: a.leftovers.Report,
-		Logger: a.Logger,
+		Notify: a.notify, Logger: a.Logger,
 	}
 	measures := &report.Measures{
 		Version: a.Version, Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Refs: a.refs,

@@ -285,6 +285,7 @@ type Notify struct {
 	Format     string `yaml:"format"`
 	SecretFile string `yaml:"secretFile"`
 	About      string `yaml:"about"`
+	Language   string `yaml:"language"`
 	Group      string `yaml:"group"`
 }
 

@@ -88,7 +88,7 @@ func (c *Config) validateNotify(v *validator) {
 		case !known:
 			v.fail("notify", "%q is not a format; write one of %s", n.Format, strings.Join(slices.Sorted(maps.Keys(notifyFormats)), ", "))
 		case secret == signed && n.SecretFile == "":
-			v.fail("notify", "%q has no secretFile; set a file with the secret that signs the notifications", to)
+			v.fail("notify", "%q has no secretFile; set a file with the secret that signs the notifications, or set the format of a chat", to)
 		case secret == unsigned && n.SecretFile != "":
 			v.fail("notify", "%s needs no secretFile, since its secret is in the url; remove it", n.Format)
 		}
@@ -102,6 +102,12 @@ func (c *Config) validateNotifyFilter(v *validator, n Notify) {
 		v.fail("notify", "about is %q; write rollouts, problems or all", n.About)
 	case n.About != "problems" && !c.Headquarters():
 		v.fail("notify", "is only for headquarters if it is about rollouts; write about: problems, or remove it")
+	}
+	switch {
+	case !slices.Contains([]string{"", "en", "zh"}, n.Language):
+		v.fail("notify", "language is %q; write en or zh", n.Language)
+	case n.Language == "zh" && cmp.Or(n.Format, "cloudevents") == "cloudevents":
+		v.fail("notify", "language is only for chats; set format, or remove it")
 	}
 	isBelow := grouppath.Valid(n.Group) && grouppath.Within(n.Group, c.Group)
 	if n.Group != "" && !isBelow {

@@ -7,6 +7,7 @@ import (
 	"embed"
 	"encoding/hex"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"mime"
 	"net/http"
@@ -93,6 +94,9 @@ type file struct {
 
 //go:embed assets
 var assets embed.FS
+
+// Files returns the scripts and styles of the page. Their names and contents may change in any version.
+func Files() (fs.FS, error) { return fs.Sub(assets, "assets") }
 
 // New returns a Server. It sends no requests yet.
 func New(cfg Config) (*Server, error) {

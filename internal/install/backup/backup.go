@@ -13,10 +13,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/fanout-io/fanout/internal/files"
-	"github.com/fanout-io/fanout/internal/files/atomicfile"
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
@@ -138,19 +136,4 @@ func add(archive *tar.Writer, f *os.File, as string) error {
 	}
 	_, err = io.Copy(archive, io.NewSectionReader(f, 0, header.Size))
 	return err
-}
-
-// notePath returns the file that says when the last backup was made.
-func notePath(dataDir string) string { return filepath.Join(dataDir, noteFile) }
-
-// Note notes that a backup was made now.
-func Note(dataDir string) error { return atomicfile.Replace(notePath(dataDir), nil, 0o600) }
-
-// Last returns when the last backup was made; zero if none is known.
-func Last(dataDir string) time.Time {
-	info, err := os.Stat(notePath(dataDir))
-	if err != nil {
-		return time.Time{}
-	}
-	return info.ModTime()
 }

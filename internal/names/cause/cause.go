@@ -21,6 +21,8 @@ const (
 	Subscription = "subscription-waits"
 
 	// These concern a site as a whole.
+	NotifyFails          = "notification-fails"
+	BackupFails          = "backup-fails"
 	NotMember            = "not-a-member"
 	ConfigurationDiffers = "configuration-differs"
 	StandbyNotReady      = "standby-not-ready"

@@ -62,8 +62,12 @@ var kinds = map[string]Kind{
 	cause.StandbyNotReady:   {Consequence: risksData},
 	cause.PolicyLost:        {Severity: Decision, StatusHasFix: true},
 	cause.FoundEmpty:        {Severity: Advice, StatusHasFix: true},
+	cause.BackupFails:       {Severity: Warning, StatusHasFix: true, Consequence: risksData},
 	cause.BackupMissing:     {Severity: Advice, NotInTree: true, Command: "fanoutctl backup FILE"},
 	cause.RootKeyOnline:     {Severity: Advice, NotInTree: true, StatusHasFix: true, Command: doctor},
+
+	cause.NotifyFails: {Severity: Warning, StatusHasFix: true, Command: doctor + " --test-notify",
+		Consequence: sentence.New("effect-notify", "People may miss problems and rollouts.")},
 
 	cause.RollbackIncomplete: {Severity: Decision, Consequence: keepsBadRelease},
 	cause.RollbackStillRuns:  {Severity: Decision, Consequence: keepsBadRelease},

@@ -103,7 +103,7 @@ var public = []string{"pkg", "internal/registry"}
 // pure packages get all inputs as arguments.
 var pure = []string{"pkg/catalog", "pkg/trust", "pkg/reconcile", "pkg/plan", "pkg/access", "internal/rules/condition",
 	"internal/rules/keep", "internal/rules/recovery", "internal/rules/notice", "internal/names/grouppath", "internal/files/textfile",
-	"internal/files/manifests", "internal/rules/groupconfig",
+	"internal/files/manifests", "internal/rules/groupconfig", "internal/text/storedtext",
 	"internal/names/revocation", "internal/rules/running", "internal/names/digests",
 	"internal/names/pattern", "internal/text/duration", "internal/text/phrase", "internal/names/tagfilter", "internal/names/tagorder", "internal/sorted"}
 

@@ -111,6 +111,8 @@ const zh = {
   "certificate-revoked": ["该站点的证书已被吊销，其他 Agent 拒绝它", "用新的令牌让它重新加入，或运行 fanoutctl ca unrevoke"],
   "transfer-stalls": ["来源站点已连接，但传输停滞", "检查网络；如果它丢弃大数据包，请在两端设置 net.ipv4.tcp_mtu_probing=1"],
   "only-registry-lacks": ["总部唯一的镜像仓库缺少该内容", "重新推送该镜像，或取消发布"],
+  "notification-fails": ["通知发送失败", "检查 notify 中的地址、格式和密钥，然后运行 fanoutctl doctor --test-notify"],
+  "backup-fails": ["备份连续失败", "排除故障，并在该站点重新备份"],
   "not-a-member": ["该站点不是其分组的成员", "在该站点运行 fanoutctl doctor"],
   "configuration-differs": ["该站点的配置与分组的设置不一致", "在该站点运行 fanoutctl doctor"],
   "standby-not-ready": ["备用节点尚不能接管总部", "在该站点运行 fanoutctl doctor"],

@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
 	"net/url"
 	"slices"
 	"strconv"
@@ -34,8 +35,20 @@ type chat struct {
 // errBusy means that a chat takes no message now, whatever its text.
 var errBusy = errors.New("the service is busy, or limits the rate of messages")
 
-// busyCodes are the codes for errBusy. Feishu has 11232 and 230020, WeCom 45009, and DingTalk the longer ones.
-var busyCodes = []int{-1, 11232, 230020, 45009, 130101, 410100, 660026}
+// busyCodes are the codes for errBusy. Feishu has 9499, 11232 and 230020, WeCom 45009 and 45033, and DingTalk the others.
+var busyCodes = []int{-1, 9499, 11232, 230020, 45009, 45033, 90030, 130101, 410100, 660026}
+
+// retryAfter is errBusy with the time that the service has asked for.
+type retryAfter time.Duration
+
+func (retryAfter) Error() string { return "status 429" }
+func (retryAfter) Unwrap() error { return errBusy }
+
+// tooManyRequests returns the error for an answer with that status.
+func tooManyRequests(h http.Header) error {
+	seconds, _ := strconv.ParseUint(h.Get("Retry-After"), 10, 16) // without a number, the usual pause applies
+	return retryAfter(min(time.Duration(seconds)*time.Second, busyPatience))
+}
 
 // maxRefusal bounds what is kept of the answer of a chat, in characters.
 const maxRefusal = 120
@@ -55,7 +68,7 @@ var chats = map[string]chat{
 			text = strings.NewReplacer("&", "&amp;", "<", "&lt;", ">", "&gt;").Replace(text)
 			return object{"text": text, "mrkdwn": false, "unfurl_links": false, "unfurl_media": false}
 		},
-		check: func([]byte) error { return nil },
+		check: checkAnyAnswer,
 	},
 	"feishu": {
 		body: func(text, secret string, now time.Time) any {
@@ -114,7 +127,7 @@ var chats = map[string]chat{
 			case bytes.Contains(answer, []byte("returned HTTP error")):
 				return refusal(phrase.PrintableLine(string(answer), maxRefusal))
 			}
-			return nil
+			return checkAnyAnswer(answer)
 		},
 	},
 }
@@ -125,6 +138,24 @@ func hmacOf(key, text string) string {
 	return base64.StdEncoding.EncodeToString(mac.Sum(nil))
 }
 
+var errNoCode = errors.New("the answer has no code, so it is not from the service")
+
+// checkAnyAnswer checks the answer for a format that many services accept, each with its own word for success. It recognizes
+// a web page, and the refusals of the known services.
+func checkAnyAnswer(answer []byte) error {
+	if strings.HasPrefix(http.DetectContentType(answer), "text/html") {
+		return errors.New("the answer is a web page, so the address is not that of a chat")
+	}
+	doc := struct{ OK, Success bool }{OK: true, Success: true}
+	if json.Unmarshal(answer, &doc) == nil && !(doc.OK && doc.Success) {
+		return refusal(phrase.PrintableLine(string(answer), maxRefusal))
+	}
+	if err := checkCode(answer); !errors.Is(err, errNoCode) {
+		return err
+	}
+	return nil
+}
+
 // checkCode checks an answer of Feishu, DingTalk or WeCom, which has a status of 200 also if the message was refused.
 func checkCode(answer []byte) error {
 	var doc struct {
@@ -132,11 +163,11 @@ func checkCode(answer []byte) error {
 		Msg, ErrMsg               string
 	}
 	if json.Unmarshal(answer, &doc) != nil || doc.Code == nil && doc.StatusCode == nil && doc.ErrCode == nil {
-		return errors.New("the answer has no code, so it is not from the service")
+		return errNoCode
 	}
 	for _, code := range []*int{doc.Code, doc.StatusCode, doc.ErrCode} {
 		switch {
-		case code == nil || *code == 0:
+		case code == nil, *code == 0, *code == http.StatusOK: // a gateway may repeat the status
 		case slices.Contains(busyCodes, *code):
 			return fmt.Errorf("%w: code %d", errBusy, *code)
 		default:

@@ -23,6 +23,8 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/text/chinese"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
@@ -96,8 +98,9 @@ type notifier struct {
 	store func([]waiting) error
 	// requests has the times at which the last requests to a chat with a rate limit ended. Only Run uses it.
 	requests []time.Time
-	// lastResult is that of the last attempt; nil before the first.
-	lastResult atomic.Pointer[error]
+	// failed is nil unless the last attempt has failed.
+	failed atomic.Pointer[failure]
+	table  *chinese.Table // nil for English
 
 	mu    sync.Mutex
 	queue []notice
@@ -138,8 +141,8 @@ func newNotifiers(e *env.Env, list []config.Notify, logger *slog.Logger, r prome
 	return out, nil
 }
 
-// newClient returns a client that follows no redirect to another scheme. It keeps no connection, since one may die unnoticed
-// in the hours between two requests.
+// newClient returns a client that follows no redirect that changes the scheme or drops the body. It keeps no connection,
+// since one may die unnoticed in the hours between two requests.
 func newClient(e *env.Env) *http.Client {
 	transport := e.Transport()
 	transport.DialContext, transport.DisableKeepAlives = e.DialWithin(noticeTimeout), true
@@ -147,6 +150,8 @@ func newClient(e *env.Env) *http.Client {
 		switch {
 		case req.URL.Scheme != via[0].URL.Scheme:
 			return fmt.Errorf("redirected from %s to %s", via[0].URL.Scheme, req.URL.Scheme)
+		case req.Method != http.MethodPost:
+			return fmt.Errorf("status %d: the address redirects to a page, which would not get the message", req.Response.StatusCode)
 		case len(via) > maxRedirects:
 			return fmt.Errorf("more than %d redirects", maxRedirects)
 		}
@@ -231,7 +236,7 @@ func (n *notifier) Run(ctx context.Context) {
 			continue
 		}
 		err := n.sendOneOf(ctx, next)
-		n.lastResult.Store(&err)
+		n.noteResult(err)
 		if err == nil {
 			failures, refusals = 0, 0
 			continue
@@ -240,6 +245,9 @@ func (n *notifier) Run(ctx context.Context) {
 			return
 		}
 		pause := queue.Delay(n.env, failures, noticeBackoffMax, 0)
+		if asked, ok := errors.AsType[retryAfter](err); ok {
+			pause = max(pause, time.Duration(asked))
+		}
 		failures++
 		if errors.As(err, new(refusal)) {
 			refusals++
@@ -310,7 +318,7 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 	if c, isChat := chats[n.to.Format]; isChat {
 		now := n.env.Now()
 		if time.Since(next.since) > lateAfter { // a new root may have sent later messages meanwhile
-			next.message += "\nDelayed since " + next.since.UTC().Format(time.TimeOnly) + " UTC"
+			next.message += "\n" + Message{sentence.New("chat-delayed", "Delayed since %s", localTime(next.since))}.in(n.table)
 		}
 		content, contentType, check = c.body(next.message, secret, now), "application/json; charset=UTF-8", c.check
 		if c.sign != nil && secret != "" {
@@ -339,6 +347,8 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 	defer resp.Body.Close()
 	answer, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
 	switch {
+	case resp.StatusCode == http.StatusTooManyRequests:
+		return tooManyRequests(resp.Header)
 	case resp.StatusCode == http.StatusBadRequest && n.isChat(): // Slack and Teams refuse a message so
 		if err := check(answer); errors.Is(err, errBusy) {
 			return err

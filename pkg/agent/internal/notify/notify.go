@@ -4,7 +4,7 @@ package notify
 
 import (
 	"context"
-	"fmt"
+	"errors"
 	"log/slog"
 	"slices"
 	"sync"
@@ -35,7 +35,10 @@ func New(cfg *config.Config, e *env.Env, values Values, logger *slog.Logger, met
 		return nil, err
 	}
 	for _, n := range notifiers {
-		if err := n.keepWaiting(values); err != nil {
+		if n.to.Language == "zh" {
+			n.table, err = pageTable()
+		}
+		if err := errors.Join(err, n.keepWaiting(values)); err != nil {
 			return nil, err
 		}
 	}
@@ -52,10 +55,10 @@ func (t *Targets) Run(ctx context.Context) {
 }
 
 // AddStep queues the step of a rollout to some groups. If the message is empty, chats do not get the step.
-func (t *Targets) AddStep(e Event, message string, groups []string) {
+func (t *Targets) AddStep(e Event, message Message, groups []string) {
 	for _, n := range t.notifiers {
 		if n.wantsRollouts() && n.coversAny(groups) {
-			n.add(notice{event: t.complete(e), message: message})
+			n.add(notice{event: t.complete(e), message: message.in(n.table)})
 		}
 	}
 }
@@ -65,16 +68,6 @@ func (t *Targets) EndTerm() {
 	for _, n := range t.notifiers {
 		n.dropRepeated()
 	}
-}
-
-// Failures returns an error for each target whose last attempt has failed. They contain no secret.
-func (t *Targets) Failures() (failures []error) {
-	for _, n := range t.notifiers {
-		if err := n.lastResult.Load(); err != nil && *err != nil {
-			failures = append(failures, fmt.Errorf("the last notification to %s failed: %w", loggable(n.to), *err))
-		}
-	}
-	return failures
 }
 
 // complete adds the fields that all events of this agent share.

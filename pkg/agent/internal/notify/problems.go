@@ -1,23 +1,13 @@
 package notify
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/rules/problem"
-	"github.com/fanout-io/fanout/internal/text/phrase"
 )
-
-// Bounds of the parts of a message, in bytes. Together they fit into the smallest message that a chat takes, which has
-// 2,048 bytes.
-const maxShortLine, maxLongLine = 200, 400
-
-// namesShown is how many groups or sites a line names.
-const namesShown = 8
 
 // Problem is the news that a problem has lasted, or that it has ended. It is the data of a CloudEvent.
 type Problem struct {
@@ -38,6 +28,8 @@ type Problem struct {
 	LastStart time.Time `json:"-"`
 	// Title names what a rollout delivers.
 	Title string `json:"-"`
+	// Listed is the entry in the list of problems, for its translations. It is empty after the end.
+	Listed problem.Problem `json:"-"`
 }
 
 // WantProblems reports whether any target asks for problems.
@@ -55,17 +47,20 @@ func (n *notifier) wants(p Problem) bool {
 	if !n.wantsProblems() || isStep && n.wantsRollouts() {
 		return false
 	}
+	if p.Cause == cause.NotifyFails && n.failure() != nil { // it would arrive when it is no longer true
+		return false
+	}
 	return n.covers(p.Subject.Group) || n.coversAny(p.Affected)
 }
 
 // AddProblems queues news about problems. A web service gets an event for each, and a chat one message for each cause.
-func (t *Targets) AddProblems(news []Problem) {
+func (t *Targets) AddProblems(news []Problem, names Names) {
 	for _, n := range t.notifiers {
 		var notices []notice
 		wanted := n.selectFrom(news)
 		if n.isChat() {
 			for _, alike := range byCause(wanted) {
-				notices = append(notices, notice{event: alike[0].event(), message: messageOf(alike), problem: true})
+				notices = append(notices, notice{event: alike[0].event(), message: n.messageOf(alike, names), problem: true})
 			}
 		} else {
 			for _, p := range wanted {
@@ -115,64 +110,4 @@ func (p Problem) event() Event {
 	}
 	id := fmt.Sprintf("%s/%d/%s/%s", p.ID, p.LastStart.Unix(), p.Severity, kind)
 	return Event{ID: id, Type: "io.fanout.problem." + kind, Subject: p.ID, Time: at, Data: p}
-}
-
-// who names what has the problem.
-func (p Problem) who() string {
-	switch s := p.Subject; {
-	case s.Rollout != "":
-		return "the rollout of " + cmp.Or(p.Title, s.Rollout)
-	case s.Ref != "": // the history has one episode for all refs
-		return s.Ref + ", and any others"
-	case s.Site != "":
-		return s.Site + " of " + s.Group
-	}
-	return p.Subject.Group
-}
-
-// period says when the problem existed.
-func (p Problem) period() string {
-	const layout = "2006-01-02 15:04 UTC"
-	text := "Since " + p.Start.UTC().Format(layout)
-	if p.hasEnded() {
-		text = "From " + p.Start.UTC().Format(layout) + " to " + p.End.UTC().Format(layout)
-	}
-	if p.Count > 1 {
-		text += fmt.Sprintf(", %d times", p.Count)
-	}
-	return text
-}
-
-// messageOf returns the chat message for problems of one cause. It names all of them, and describes the first.
-func messageOf(alike []Problem) string {
-	var lines, names, affected []string
-	addLine := func(label, text string, most int) {
-		if text != "" {
-			lines = append(lines, phrase.Clip(phrase.PrintableLine(label+text, most), most))
-		}
-	}
-	for _, p := range alike {
-		names = append(names, p.who())
-		affected = append(affected, p.Affected...)
-	}
-	slices.Sort(affected)
-
-	first, title := alike[0], alike[0].Severity
-	if first.hasEnded() {
-		title = "ended"
-	}
-	addLine("fanout: "+title+": "+first.Cause+": ", phrase.List(names, namesShown), maxLongLine)
-	if !first.hasEnded() {
-		addLine("Affected groups: ", phrase.List(slices.Compact(affected), namesShown), maxShortLine)
-	}
-	if len(alike) > 1 {
-		addLine("For example, ", first.who()+":", maxShortLine)
-	}
-	addLine("", first.period(), maxShortLine)
-	if !first.hasEnded() {
-		addLine("", first.Summary, maxLongLine)
-		addLine("Fix: ", first.Fix, maxLongLine)
-		addLine("Run: ", cmp.Or(first.Command, "fanoutctl status"), maxShortLine)
-	}
-	return strings.Join(lines, "\n")
 }

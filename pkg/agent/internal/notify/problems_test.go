@@ -42,8 +42,8 @@ func TestTargets_WhoGetsWhat(t *testing.T) {
 		{About: "all", Group: "hq/hn"}:    nil,
 	} {
 		targets := openTargets(t, values{}, to)
-		targets.AddStep(Event{ID: "1", Subject: "step"}, "", []string{"hq/gd/fs"})
-		targets.AddProblems([]Problem{outage("hq/gd", "hq/gd/fs", "hq/gd/sz"), outage("hq/gdx"), paused})
+		targets.AddStep(Event{ID: "1", Subject: "step"}, nil, []string{"hq/gd/fs"})
+		targets.AddProblems([]Problem{outage("hq/gd", "hq/gd/fs", "hq/gd/sz"), outage("hq/gdx"), paused}, nil)
 		var got []string
 		for _, x := range targets.notifiers[0].queue {
 			got = append(got, x.event.Subject)
@@ -58,8 +58,8 @@ func TestTargets_WhoGetsWhat(t *testing.T) {
 func TestTargets_KeepProblems(t *testing.T) {
 	stored, to := values{}, config.Notify{About: "all"}
 	before := openTargets(t, stored, to)
-	before.AddStep(Event{ID: "step"}, "", nil)
-	before.AddProblems([]Problem{outage("hq/gd")})
+	before.AddStep(Event{ID: "step"}, nil, nil)
+	before.AddProblems([]Problem{outage("hq/gd")}, nil)
 	before.EndTerm()
 	for _, targets := range []*Targets{before, openTargets(t, stored, to)} {
 		queue := targets.notifiers[0].queue
@@ -83,7 +83,7 @@ func TestTargets_OneMessageForEachCause(t *testing.T) {
 		news = append(news, outage(fmt.Sprint("hq/", i)))
 	}
 	targets := openTargets(t, values{}, config.Notify{About: "problems", Format: "slack"})
-	targets.AddProblems(news)
+	targets.AddProblems(news, nil)
 	var got []string
 	for _, x := range targets.notifiers[0].queue {
 		got = append(got, x.message)
@@ -102,7 +102,7 @@ func TestMessage_LongTexts(t *testing.T) {
 	long := strings.Repeat("页页页\n", 600)
 	p := outage(long, long)
 	p.Summary, p.Command = long, long
-	if m := messageOf([]Problem{p, p}); len(m) > 2000 || strings.Count(m, "\n") != 6 {
+	if m := new(notifier).messageOf([]Problem{p, p}, nil); len(m) > 2000 || strings.Count(m, "\n") != 7 {
 		t.Errorf("%d bytes in %q", len(m), m)
 	}
 }

@@ -8376,7 +8376,7 @@ type DoctorRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// here checks only this agent.
 	Here bool `protobuf:"varint,1,opt,name=here,proto3" json:"here,omitempty"`
-	// test_notify also sends a test message to each target in the key notify. It needs the role operator.
+	// test_notify only sends a test message to each target in the key notify. It needs the role operator.
 	TestNotify    bool `protobuf:"varint,2,opt,name=test_notify,json=testNotify,proto3" json:"test_notify,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

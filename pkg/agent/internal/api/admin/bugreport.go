@@ -95,7 +95,7 @@ func (s *BugReportHandlers) reportSources(req *adminv1.BugReportRequest, actor s
 			ctx, cancel := context.WithTimeout(ctx, diagnose.MemberTimeout)
 			defer cancel()
 			// The rest of the answer has checksums, against which somebody could test guessed secrets.
-			return &adminv1.DoctorResponse{Checks: s.Sites.examine(ctx, s.Config.Site, actor).GetChecks()}
+			return &adminv1.DoctorResponse{Checks: s.Sites.examine(ctx, s.Config.Site, examination{actor: actor}).GetChecks()}
 		}),
 		bugreport.Message("health.json", func(context.Context) proto.Message { return s.Node.SiteHealth(s.Config.Site) }),
 		bugreport.JSON("problems.json", func(context.Context) ([]byte, error) {

@@ -43,7 +43,8 @@ func (s *SiteHandlers) Doctor(
 	if err != nil {
 		return err
 	}
-	answers, err := s.examineInGroup(ctx, s.Config.Site, !req.GetHere() && !peers.Forwarded(ctx), actor)
+	answers, err := s.examineInGroup(ctx, s.Config.Site, !req.GetHere() && !peers.Forwarded(ctx),
+		examination{actor: actor, testNotify: req.GetTestNotify()})
 	if err != nil {
 		return err
 	}
@@ -67,7 +68,7 @@ func (s *SiteHandlers) Examine(ctx context.Context, req *adminv1.ExamineRequest)
 	}
 	site := cmp.Or(req.GetSite(), s.Config.Site)
 	if s.inOwnGroup(site) {
-		answers, err := s.examineInGroup(ctx, site, req.GetMembers(), actor)
+		answers, err := s.examineInGroup(ctx, site, req.GetMembers(), examination{actor: actor})
 		return &adminv1.ExamineResponse{Sites: answers}, err
 	}
 	resp, err := route.AtRoot(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Examine,
@@ -100,9 +101,15 @@ func (s *SiteHandlers) notExamined(req *adminv1.ExamineRequest, err error) *admi
 	return resp
 }
 
+// examination says who asks for checks, and for which.
+type examination struct {
+	actor      string
+	testNotify bool // instead of the usual checks
+}
+
 // examineInGroup returns the checks of a member of this group. With others, it adds those of all other members.
 func (s *SiteHandlers) examineInGroup(
-	ctx context.Context, member string, others bool, actor string,
+	ctx context.Context, member string, others bool, x examination,
 ) ([]*adminv1.DoctorResponse, error) {
 	sites := []string{member}
 	for _, m := range s.Node.Catalog().Members() {
@@ -113,7 +120,7 @@ func (s *SiteHandlers) examineInGroup(
 	answers := make([]*adminv1.DoctorResponse, len(sites))
 	var asking sync.WaitGroup
 	for i, site := range sites {
-		asking.Go(func() { answers[i] = s.examine(ctx, site, actor) })
+		asking.Go(func() { answers[i] = s.examine(ctx, site, x) })
 	}
 	asking.Wait()
 	diagnose.Compare(answers)
@@ -121,31 +128,38 @@ func (s *SiteHandlers) examineInGroup(
 }
 
 // examine returns the checks of this member or of another one.
-func (s *SiteHandlers) examine(ctx context.Context, site, actor string) *adminv1.DoctorResponse {
+func (s *SiteHandlers) examine(ctx context.Context, site string, x examination) *adminv1.DoctorResponse {
 	r := &adminv1.DoctorResponse{Site: site, Group: s.Config.Group}
 	if site != s.Config.Site {
-		answer, err := s.doctorAt(ctx, site, actor)
+		answer, err := s.doctorAt(ctx, site, x)
 		if err == nil {
 			return answer
 		}
 		r.Checks = append(r.Checks, s.Checks.MemberUnreachable("agent", site, err).Message())
 		return r
 	}
-	r.Settings, r.Essentials = s.Checks.Settings(), s.Checks.Essentials()
-	for _, c := range s.Checks.Examine(ctx) {
+	var checks []diagnose.Check
+	if x.testNotify {
+		checks = s.Checks.TestNotify(ctx, x.actor)
+	} else {
+		r.Settings, r.Essentials = s.Checks.Settings(), s.Checks.Essentials()
+		checks = s.Checks.Examine(ctx)
+	}
+	for _, c := range checks {
 		r.Checks = append(r.Checks, c.Message())
 	}
 	return r
 }
 
 // doctorAt asks another member to check itself.
-func (s *SiteHandlers) doctorAt(ctx context.Context, site, actor string) (*adminv1.DoctorResponse, error) {
+func (s *SiteHandlers) doctorAt(ctx context.Context, site string, x examination) (*adminv1.DoctorResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, diagnose.MemberTimeout)
 	defer cancel()
 	if err := s.checkSite(site); err != nil {
 		return nil, err
 	}
-	from, err := s.Router.Site(ctx, site).Doctor(peers.OnBehalf(ctx, actor), &adminv1.DoctorRequest{Here: true})
+	from, err := s.Router.Site(ctx, site).Doctor(peers.OnBehalf(ctx, x.actor),
+		&adminv1.DoctorRequest{Here: true, TestNotify: x.testNotify})
 	if err != nil {
 		return nil, err
 	}

@@ -130,7 +130,7 @@ func (w *Why) addWave(h *adminv1.WhyHop, raw *catalogv1.Record) {
 			why = sentence.Colon(why, describeWindow(r, w.Env.Now()))
 		}
 		if reason := strings.TrimSpace(open.GetReason()); reason != "" {
-			why = sentence.New("comma", "%s, %s", why, sentence.Quote(reason))
+			why = sentence.New("comma", "%s, %s", why, sentence.Stored(reason, open.GetWhy()))
 		}
 		h.Trouble = causes.New(cause.Wave, causes.Staged(why), causes.Fix(h.GetTrouble()))
 	}

@@ -1,15 +1,17 @@
 package diagnose
 
-import "slices"
+import (
+	"context"
+	"slices"
 
-// checkNotify finds the targets of notify that get nothing.
+	"github.com/fanout-io/fanout/pkg/agent/internal/notify"
+)
+
+// checkNotify finds the targets of notify that no problem or rollout can concern.
 func (d *Doctor) checkNotify() (checks []Check) {
 	const name = "notifications"
 	if len(d.Config.Notify) == 0 {
 		return nil
-	}
-	for _, err := range d.Notify.Failures() {
-		checks = append(checks, Warn(name, err.Error(), "check the address and the secret in notify, and the network to that address"))
 	}
 	for _, group := range d.unknownNotifyGroups() {
 		checks = append(checks, Warn(name, "a target is limited to the group "+group+", which is not in the tree, so it gets nothing",
@@ -32,4 +34,20 @@ func (d *Doctor) unknownNotifyGroups() (unknown []string) {
 		unknown = slices.DeleteFunc(unknown, func(group string) bool { return group == g.GetGroup() })
 	}
 	return unknown
+}
+
+// TestNotify sends a test message, and returns a check for each target.
+func (d *Doctor) TestNotify(ctx context.Context, actor string) (checks []Check) {
+	const name = "test message"
+	if len(d.Config.Notify) == 0 {
+		return []Check{Fail(name, "this agent has no target", "add notify to its configuration, and restart it")}
+	}
+	for _, r := range d.Notify.SendTest(ctx, d.Config.Site, actor) {
+		c := ok(name, r.Target+" has taken it")
+		if r.Err != nil {
+			c = Fail(name, r.Target+" has not taken it: "+r.Err.Error(), notify.Fix.GetText())
+		}
+		checks = append(checks, c)
+	}
+	return checks
 }

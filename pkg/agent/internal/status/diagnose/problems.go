@@ -51,7 +51,9 @@ func withConditions(checks []Check, site problem.Report) []Check {
 }
 
 // checkNames are the released names of the checks for some problems that need no probe.
-var checkNames = map[string]string{cause.AccessOpen: "access", cause.RegistryOpen: "configuration"}
+var checkNames = map[string]string{
+	cause.AccessOpen: "access", cause.RegistryOpen: "configuration", cause.NotifyFails: "notifications", cause.BackupFails: backupCheck,
+}
 
 // withProblems adds the listed problems to the checks of a site in a group. A problem that a check is about only adds
 // its link to that check. The others become warnings, since only a failed check changes the exit code.

@@ -47,7 +47,7 @@ func (j *journal) takeNotifications(now time.Time, wanted func(notify.Problem) b
 		}
 		n := notificationOf(e)
 		n.Summary, n.Fix, n.Command, n.Affected = p.Summary.GetText(), p.Fix.GetText(), p.Command, p.Affected
-		n.Severity = string(p.Severity)
+		n.Severity, n.Listed = string(p.Severity), p
 		if wanted(n) {
 			news = append(news, n)
 			j.setNotified(e, true)

@@ -17,6 +17,7 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/rules/groupconfig"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/notify"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
@@ -148,7 +149,7 @@ func (r *Recorder) sendNotifications(j *journal, now time.Time) {
 		return
 	}
 	if news := j.takeNotifications(now, r.Notify.Want); len(news) > 0 {
-		r.Notify.AddProblems(news)
+		r.Notify.AddProblems(news, groupconfig.DisplayNames(r.Node.Catalog().GroupConfigs()))
 		r.notified = time.Now()
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/agent/internal/notify"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 )
@@ -65,6 +66,13 @@ func (r *Health) conditions(h *treev1.SiteHealth, pending *Tally) (c conditions)
 	}
 	if doubt := r.Env.ClockDoubt(); doubt != nil {
 		c.add(causes.Clock(r.Config.Site, doubt))
+	}
+	if failures := r.Notify.Failures(); failures != nil {
+		c.add(causes.New(cause.NotifyFails, failures, notify.Fix))
+	}
+	if why := r.backupFailure.Load(); why != nil && *why != "" {
+		c.add(causes.New(cause.BackupFails, sentence.New("backup-fails", "its backups keep failing: %s", sentence.Quote(*why)),
+			sentence.New("fix-backup-fails", "fix that, and make a backup there; journalctl -u fanout-backup has the timer's output")))
 	}
 	for _, t := range r.Boot.Notices() {
 		c.add(t)

@@ -23,6 +23,7 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/issuer"
 	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
+	"github.com/fanout-io/fanout/pkg/agent/internal/notify"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
@@ -73,6 +74,7 @@ type Health struct {
 	Throttle    *budgets.Throttle
 	Issuer      *issuer.Service
 	Explainer   *causes.Explainer
+	Notify      *notify.Targets
 	Expiring    Expiring
 	Projects    func() *treev1.HarborProjects
 	Pull        func() *treev1.PullState
@@ -81,7 +83,8 @@ type Health struct {
 	Logger      *slog.Logger
 	Changed     wait.Notifier // set when the site has something new to report
 
-	started atomic.Bool
+	started       atomic.Bool
+	backupFailure atomic.Pointer[string] // read with the disks
 
 	// Only Run uses the rest.
 	measured               time.Time

@@ -22,6 +22,7 @@ func (r *Health) addResources(h *treev1.SiteHealth) {
 			r.registryDisk = r.measure(r.registryDisk, r.Config.Registry.Data)
 		}
 		r.safekeeping = r.readSafekeeping()
+		r.backupFailure.Store(new(backup.KeepsFailing(r.Config.DataDir)))
 		if r.Identity != nil && !r.Config.TLS.Renew {
 			r.Identity.Refresh() // a site with lasting connections has no handshake that would notice new files
 		}

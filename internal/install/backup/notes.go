@@ -1,0 +1,63 @@
+package backup
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/atomicfile"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+)
+
+// notePath returns the file that says when the last backup was made.
+func notePath(dataDir string) string { return filepath.Join(dataDir, noteFile) }
+
+// Last returns when the last backup was made; zero if none is known.
+func Last(dataDir string) time.Time {
+	info, err := os.Stat(notePath(dataDir))
+	if err != nil {
+		return time.Time{}
+	}
+	return info.ModTime()
+}
+
+// failuresPath returns the file that has a line for each of the last failures since then.
+func failuresPath(dataDir string) string { return filepath.Join(dataDir, "failed-backups") }
+
+// Note notes that a backup was made now.
+func Note(dataDir string) error {
+	if err := os.Remove(failuresPath(dataDir)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return atomicfile.Replace(notePath(dataDir), nil, 0o600)
+}
+
+// maxFailure bounds the text of a failure, in characters.
+const maxFailure = 200
+
+// NoteFailure notes why a backup has failed. The agent can read the note even if root has written it.
+func NoteFailure(dataDir string, failure error) error {
+	lines := phrase.PrintableLine(failure.Error(), maxFailure)
+	if previous, _ := lastFailure(dataDir); previous != "" {
+		lines += "\n" + previous
+	}
+	return atomicfile.Replace(failuresPath(dataDir), []byte(lines), 0o644)
+}
+
+// KeepsFailing returns why the last backup has failed, if the one before it has failed, too. Otherwise it returns "".
+func KeepsFailing(dataDir string) string {
+	if why, repeated := lastFailure(dataDir); repeated {
+		return why
+	}
+	return ""
+}
+
+func lastFailure(dataDir string) (why string, repeated bool) {
+	data, _ := files.ReadFile(failuresPath(dataDir)) // usually there is none
+	why, _, repeated = strings.Cut(string(data), "\n")
+	return phrase.PrintableLine(why, maxFailure), repeated
+}

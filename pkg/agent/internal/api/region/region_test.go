@@ -1,0 +1,73 @@
+package region
+
+import (
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/encoding/prototext"
+	"google.golang.org/protobuf/proto"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+)
+
+// TestLimit: a person who views hq/gd and below learns nothing of hq/hn, nor of what is pushed at headquarters.
+func TestLimit(t *testing.T) {
+	p := guangdong()
+	pushes := []*treev1.PendingRef{{Repository: "secret"}}
+	unread := []*treev1.UnreadRegistry{{Site: "secret"}}
+	rollout := func(id string, groups ...string) *catalogv1.Rollout {
+		r := &catalogv1.Rollout{Id: id, Reason: "1 group failed: hq/hn", Items: []*catalogv1.RolloutItem{{Repository: "app"}},
+			Plan: &catalogv1.Plan{Waves: []*catalogv1.Wave{{Groups: groups, Patterns: groups}}}, Steps: []*catalogv1.RolloutStep{{Text: "hq/hn failed"}}}
+		for _, g := range groups {
+			r.Groups = append(r.Groups, &catalogv1.RolloutGroup{Group: g})
+		}
+		return r
+	}
+	for name, got := range map[string]proto.Message{
+		"tree": p.Limit(&adminv1.TreeResponse{Unpublished: pushes, UnpublishedTotal: 1, Unread: unread,
+			Groups: []*adminv1.TreeGroup{{Group: "hq", Root: "secret"}, {Group: "hq/gd"}, {Group: "hq/gd/sz"}, {Group: "hq/hn"}}}),
+		"where": p.Limit(&adminv1.WhereResponse{Ref: "a:1", Unpublished: pushes, Unread: unread, Notes: []string{"secret"},
+			Sites: []*adminv1.SiteRef{{Group: "hq/gd"}, {Group: "hq/gd/sz"}, {Group: "hq/hn"}, {Group: "hq", Site: "secret"}}}),
+		"running": p.Limit(&adminv1.WhereResponse{
+			Running: []*adminv1.GroupRunning{{Group: "hq/gd"}, {Group: "hq/gd/sz"}, {Group: "hq/hn"}}}),
+		"links": p.Limit(&adminv1.LinksResponse{Links: []*adminv1.Link{{Group: "hq/gd"}, {Group: "hq/gd/sz"}, {Group: "hq/hn"}},
+			Absent: []*adminv1.Absent{{Group: "hq/hn", Site: "secret"}}}),
+		"regional": p.Limit(&adminv1.RolloutsResponse{Regional: []*adminv1.RegionalRollout{
+			{Id: "r1", Groups: map[string]string{"hq/gd": "held", "hq/gd/sz": "held", "hq/hn": "held"}},
+			{Id: "secret", Groups: map[string]string{"hq/hn": "held"}}}}),
+		"rollouts": p.Limit(&adminv1.RolloutsResponse{Rollouts: []*catalogv1.Rollout{rollout("r1", "hq/gd", "hq/gd/sz", "hq/hn"), rollout("secret", "hq/hn")},
+			Sites: []*adminv1.RolloutSite{{Group: "hq/gd/sz"}, {Group: "hq/hn"}}}),
+	} {
+		text := prototext.Format(got)
+		if !strings.Contains(text, `"hq/gd"`) || !strings.Contains(text, `"hq/gd/sz"`) {
+			t.Errorf("%s lacks groups that the person views:\n%s", name, text)
+		}
+		if strings.Contains(text, "hq/hn") || strings.Contains(text, "secret") {
+			t.Errorf("%s shows more than the person views:\n%s", name, text)
+		}
+	}
+}
+
+func guangdong() *Region {
+	return &Region{
+		sees:   func(group string) bool { return grouppath.Within(group, "hq/gd") },
+		groups: []*catalogv1.Group{{Path: "hq/gd", Demand: &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: []string{"**"}}}}}},
+		others: map[string]bool{"hq/hn": true, "hn-a": true},
+	}
+}
+
+func TestRedact(t *testing.T) {
+	for text, want := range map[string]string{
+		"wave one: hq/hn, hq/gd: hn-a is unreachable.": "wave one: X, hq/gd: X is unreachable.",
+		"it waits for hq/hn.":                          "it waits for X.",
+		"app:hn-a is at hn-ab of hq/hn2":               "app:hn-a is at hn-ab of hq/hn2",
+	} {
+		if got := strings.ReplaceAll(guangdong().Redact(text), Hidden, "X"); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}

@@ -1,0 +1,88 @@
+package notify
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/text/sentence"
+)
+
+// busyPatience is how long a target may be busy before that is a problem. DingTalk blocks a bot for ten minutes.
+const busyPatience = 15 * time.Minute
+
+// failure is the error of the last attempt, and the time of the first one in a row that has failed.
+type failure struct {
+	err   error
+	since time.Time
+}
+
+// noteResult remembers the result of an attempt.
+func (n *notifier) noteResult(err error) {
+	if err == nil {
+		n.failed.Store(nil)
+		return
+	}
+	f := &failure{err, time.Now()}
+	if earlier := n.failed.Load(); earlier != nil {
+		f.since = earlier.since
+	}
+	n.failed.Store(f)
+}
+
+// failure returns why the target gets no messages, or nil. The error contains no secret.
+func (n *notifier) failure() error {
+	f := n.failed.Load()
+	if f == nil || errors.Is(f.err, errBusy) && time.Since(f.since) < busyPatience {
+		return nil
+	}
+	return f.err
+}
+
+// maxFailures bounds the targets that Failures names.
+const maxFailures = 3
+
+// Failures describes the targets that get no messages, or returns nil. A failure lasts until its target takes one.
+func (t *Targets) Failures() *sentence.Sentence {
+	var all []*sentence.Sentence
+	for _, n := range t.notifiers {
+		if err := n.failure(); err != nil && len(all) < maxFailures {
+			all = append(all,
+				sentence.New("notification-fails", "the last notification to %s failed: %s", loggable(n.to), sentence.Quote(err.Error())))
+		}
+	}
+	return sentence.Join(all...)
+}
+
+// Fix says what to do about a failure.
+var Fix = sentence.New("fix-notification-fails", "check the address, the format and the secret in notify, and the network "+
+	"to that address; then run fanoutctl doctor --test-notify")
+
+// TestResult is the answer of one target to a test message.
+type TestResult struct {
+	Target string // its host, or the file with its address
+	Err    error
+}
+
+// SendTest sends a message from this site to each target, ahead of those that wait.
+func (t *Targets) SendTest(ctx context.Context, site, actor string) []TestResult {
+	message := Message{sentence.New("chat-test", "fanout: test: %s has sent this message from %s", actor, site)}
+	results := make([]TestResult, len(t.notifiers))
+	var sending sync.WaitGroup
+	for i, n := range t.notifiers {
+		sending.Go(func() {
+			now := n.env.Now()
+			event := Event{ID: fmt.Sprintf("test/%s/%d", site, now.UnixNano()), Type: "io.fanout.test", Subject: site, Time: now,
+				Data: object{"actor": actor}}
+			err := n.send(ctx, notice{event: t.complete(event), message: message.in(n.table), since: time.Now()})
+			if ctx.Err() == nil && !errors.Is(err, errBusy) { // nothing repeats a test, so the target would stay busy
+				n.noteResult(err)
+			}
+			results[i] = TestResult{loggable(n.to), err}
+		})
+	}
+	sending.Wait()
+	return results
+}
