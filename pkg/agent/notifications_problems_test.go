@@ -2,6 +2,7 @@ package agent
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -10,7 +11,9 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/install/backup"
 	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // chatRoom receives messages as Slack does.
@@ -30,6 +33,11 @@ func newChatRoom(t *testing.T) *chatRoom {
 		c.messages <- body.Text
 	}))
 	return c
+}
+
+// forProblems returns the line of a configuration that sends problems to the chat.
+func (c *chatRoom) forProblems() string {
+	return fmt.Sprintf("notify: [{url: %q, format: slack, about: problems}]\n", c.url)
 }
 
 // take returns the messages since its last call.
@@ -107,6 +115,7 @@ func TestNotifications_DoctorFindsSilentTargets(t *testing.T) {
 		sites["hq"].waitSiteState("gd", "synced")
 		sites["gd"].kill()
 		time.Sleep(5 * time.Minute)
+		sites["hq"].requireProblem("notification-fails", view.SeverityWarning, "status 404")
 		checks := fmt.Sprint(sites["hq"].agent.doctor.Examine(t.Context()))
 		for text, want := range map[string]bool{
 			"group hq/dg, which is not": true, "group hq/gd, which is not": false, "failed: status 404": true, "hush": false,
@@ -115,5 +124,24 @@ func TestNotifications_DoctorFindsSilentTargets(t *testing.T) {
 				t.Errorf("%q should be there: %v; doctor says %s", text, want, checks)
 			}
 		}
+	})
+}
+
+func TestNotifications_BackupsKeepFailing(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		chat := newChatRoom(t)
+		hq := start(t, spec{name: "hq", group: "hq", extra: chat.forProblems()})["hq"]
+		time.Sleep(5 * time.Minute)
+		chat.take()
+		after := func(err error, want ...string) {
+			t.Helper()
+			must(t, err)
+			time.Sleep(6 * time.Minute)
+			chat.requireNew(want...)
+		}
+		dataDir, full := hq.agent.Config.DataDir, errors.New("the disk is full")
+		after(backup.NoteFailure(dataDir, full))
+		after(backup.NoteFailure(dataDir, full), "fanout: warning: backup-fails: hq of hq")
+		after(backup.Note(dataDir), "fanout: ended: backup-fails: hq of hq")
 	})
 }

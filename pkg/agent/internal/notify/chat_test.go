@@ -199,6 +199,7 @@ func TestChats_Order(t *testing.T) {
 		{"dingtalk", 200, `{"errcode":130101,"errmsg":"send too fast"}`}, {"dingtalk", 200, `{"errcode":7,"errmsg":"a new code"}`},
 		{"wecom", 200, `{"errcode":45009}`}, {"feishu", 200, `{"code":11232}`}, {"feishu", 400, `{"code":11232}`},
 		{"feishu", 200, `{"code":19021,"msg":"sign match fail"}`}, {"slack", 429, "rate_limited"},
+		{"feishu", 200, `{"code":9499}`}, {"slack", 200, "<html>Log in</html>"}, {"slack", 200, `{"errcode":40008}`},
 		{"teams", 200, "Microsoft Teams endpoint returned HTTP error 429"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -208,7 +209,7 @@ func TestChats_Order(t *testing.T) {
 				if len(got) == 2 && time.Now().Before(until) {
 					return tc.status, tc.body
 				}
-				if late := strings.Contains(text, "Delayed since 00:00:00 UTC"); late != (len(got) >= 2) {
+				if late := strings.Contains(text, "Delayed since "+localTime(until.Add(-10*time.Minute))); late != (len(got) >= 2) {
 					t.Errorf("%s %s: %s", tc.format, tc.body, text)
 				}
 				got = append(got, number)

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"log/slog"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -26,7 +27,7 @@ func openTargets(t *testing.T, stored values, to config.Notify) *Targets {
 }
 
 func outage(group string, affected ...string) Problem {
-	start := time.Date(2026, 11, 24, 20, 0, 0, 0, time.UTC)
+	start := time.Date(2026, 11, 24, 20, 0, 0, 0, time.Local)
 	return Problem{ID: group, Cause: "unreachable", Severity: "error", Subject: problem.Subject{Group: group},
 		Fix: "start " + group, Affected: affected, Start: start, LastStart: start, Count: 1}
 }
@@ -86,12 +87,12 @@ func TestTargets_OneMessageForEachCause(t *testing.T) {
 	targets.AddProblems(news, nil)
 	var got []string
 	for _, x := range targets.notifiers[0].queue {
-		got = append(got, x.message)
+		got = append(got, strings.ReplaceAll(x.message, back.Start.Format(" MST"), " ZONE"))
 	}
 	want := []string{
-		"fanout: ended: unreachable: hq/gd\nFrom 2026-11-24 20:00 UTC to 2026-11-24 21:00 UTC",
+		"fanout: ended: unreachable: hq/gd\nFrom 2026-11-24 20:00 ZONE to 2026-11-24 21:00 ZONE",
 		"fanout: error: unreachable: hq/0, hq/1, hq/2, hq/3, hq/4, hq/5, hq/6, hq/7 and 22 more\n" +
-			"For example, hq/0:\nSince 2026-11-24 20:00 UTC\nFix: start hq/0\nRun: fanoutctl status",
+			"For example, hq/0:\nSince 2026-11-24 20:00 ZONE\nIt gets no new images.\nFix: start hq/0\nRun: fanoutctl status",
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
@@ -104,5 +105,23 @@ func TestMessage_LongTexts(t *testing.T) {
 	p.Summary, p.Command = long, long
 	if m := new(notifier).messageOf([]Problem{p, p}, nil); len(m) > 2000 || strings.Count(m, "\n") != 7 {
 		t.Errorf("%d bytes in %q", len(m), m)
+	}
+}
+
+// A filter for the word fanout or for the cause also matches in Chinese.
+func TestMessage_Chinese(t *testing.T) {
+	targets := openTargets(t, values{}, config.Notify{About: "problems", Format: "slack", Language: "zh"})
+	p := outage("hq/gd")
+	p.Fix = ""
+	targets.AddProblems([]Problem{p}, Names{"hq/gd": "广东"})
+	rest := targets.notifiers[0].queue[0].message
+	for _, want := range []string{"fanoutctl status", "fanout", "unreachable", "广东 (hq/gd)", localTime(p.Start)} {
+		if !strings.Contains(rest, want) {
+			t.Errorf("%q lacks %q", rest, want)
+		}
+		rest = strings.Replace(rest, want, "", 1)
+	}
+	if regexp.MustCompile(`[a-z]{5}`).MatchString(rest) {
+		t.Errorf("English is left in %q", rest)
 	}
 }

@@ -1,0 +1,59 @@
+package agent
+
+import (
+	"testing"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+const offlineAtNight = "{groups: [hq/sz], maxOffline: 15m}"
+
+// TestMaxOffline: an outage is advice until its time is over, and a restart of headquarters does not extend that.
+func TestMaxOffline(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		chat := newChatRoom(t)
+		sites := start(t, spec{name: "hq", group: "hq", extra: chat.forProblems()}, spec{name: "sz", group: "hq/sz"})
+		hq, sz := sites["hq"], sites["sz"]
+		hq.waitSiteState("sz", "synced")
+		hq.applyGroups(false, offlineAtNight)
+		time.Sleep(5 * time.Minute)
+		chat.take()
+
+		sz.kill()
+		time.Sleep(5 * time.Minute)
+		hq.requireProblem("unreachable", view.SeverityAdvice, "may be offline until")
+		stepByStep(hq.kill, hq.start)
+		time.Sleep(4 * time.Minute)
+		hq.requireProblem("unreachable", view.SeverityAdvice, "may be offline until")
+		chat.requireNew()
+
+		time.Sleep(7 * time.Minute)
+		hq.requireProblem("unreachable", view.SeverityError)
+		chat.requireNew("fanout: error: unreachable: ")
+	})
+}
+
+func TestMaxOffline_HidesNoWithdrawal(t *testing.T) {
+	for name, withdraw := range map[string]func(startedRollout){
+		"rollback": func(r startedRollout) { r.steer("rollback") },
+		"purge":    func(r startedRollout) { r.hq.purge("app/leak:1") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
+				sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "sz", group: "hq/sz"})
+				hq, sz := sites["hq"], sites["sz"]
+				sz.waitServes("app/leak:1", hq.push("app/leak:1", image(100, 1)))
+				sz.waitServes("app/web:2", hq.push("app/web:2", image(200, 1)))
+				hq.applyGroups(false, offlineAtNight)
+				rollout := hq.promote("app/web:2", "live", `{name: all, groups: ["hq/**"]}`)
+				rollout.waitEnded("succeeded")
+
+				stepByStep(sz.kill)
+				hq.requireProblem("unreachable", view.SeverityAdvice)
+				stepByStep(func() { withdraw(rollout) })
+				hq.requireProblem("unreachable", view.SeverityError)
+			})
+		})
+	}
+}
