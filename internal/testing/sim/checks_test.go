@@ -161,6 +161,7 @@ func (s *sim) checkTree(r *rand.Rand) {
 			}
 			for _, m := range g.GetMembers() {
 				t := s.site(m.GetSite())
+				t.checkListed(tree, m, began)
 				if m.GetState() != "synced" || t.registry == nil {
 					continue
 				}

@@ -36,7 +36,7 @@ func (s *sim) fault(r *rand.Rand, at *group, lock, what string, inject, heal fun
 func crashAgent(s *sim, r *rand.Rand) action {
 	t, powerOff := pick(r, s.sites...), r.IntN(2) == 0
 	what := map[bool]string{true: "power off ", false: "kill "}[powerOff] + t.name
-	return s.fault(r, t.group, t.name, what, func() { t.crash(powerOff) }, t.boot)
+	return s.lasting(r, t.group, t.name, what, &t.agentDown, func() { t.crash(powerOff) }, t.boot)
 }
 
 // crashWhileWriting kills an agent when its registry has carried out a write, and the response is on its way.
@@ -64,12 +64,12 @@ func crashWhileWriting(s *sim, r *rand.Rand) action {
 
 func restartAgent(s *sim, r *rand.Rand) action {
 	t := pick(r, s.sites...)
-	return s.fault(r, t.group, t.name, "stop "+t.name, t.stop, t.boot)
+	return s.lasting(r, t.group, t.name, "stop "+t.name, &t.agentDown, t.stop, t.boot)
 }
 
 func stopRegistry(s *sim, r *rand.Rand) action {
 	t := pick(r, withRegistry(s.sites)...)
-	return s.fault(r, t.group, t.registryLock(), "stop the registry of "+t.name, t.registry.Stop, t.registry.Start)
+	return s.lasting(r, t.group, t.registryLock(), "stop the registry of "+t.name, &t.registryDown, t.registry.Stop, t.registry.Start)
 }
 
 func breakUplink(s *sim, r *rand.Rand) action {

@@ -42,11 +42,12 @@ const (
 	frozenTagRefilled    situation = "a frozen site gets a lost tag back"
 	frozenBehindRefilled situation = "a frozen site that was behind gets a signed image back"
 	frozenDataLost       situation = "a frozen agent loses its data"
+	faultListed          situation = "a lasting fault is among the problems"
 )
 
 var situations = []situation{
 	securedTree, harborAtHeadquarters, ordersOverlap, pushDuringRollout, rolloutSuperseded, badReleaseStopped, recordExpired,
-	purgeCompleted, purgedImagePushed, frozenTagRefilled, frozenBehindRefilled, frozenDataLost,
+	purgeCompleted, purgedImagePushed, frozenTagRefilled, frozenBehindRefilled, frozenDataLost, faultListed,
 }
 
 // allMarks returns each mark that exists, at zero.

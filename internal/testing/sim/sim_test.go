@@ -139,6 +139,7 @@ func runSeed(t *testing.T, seed uint64) {
 			s.breakMinority(r)
 		}
 		s.converge()
+		s.checkProblemsEnd()
 		s.checkHoldsEnd() // first, since a city with subscribe.keep fetches older versions when it loses newer ones
 		s.checkQuietLinks()
 		if s.secured() {

@@ -112,6 +112,8 @@ type site struct {
 	unsure  bool
 	forgot  bool      // its agent has lost its data at some time
 	logFull time.Time // since when its raft log can't be written; zero if it can
+	// agentDown and registryDown are the starts of faults that last; zero without one.
+	agentDown, registryDown time.Time
 }
 
 // process is one run of an agent.

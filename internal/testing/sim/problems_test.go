@@ -1,0 +1,75 @@
+package sim
+
+import (
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/rules/problem"
+)
+
+// noticeTime is how long a fault may take to get into the list of problems.
+const noticeTime = 45 * time.Second
+
+// lasting returns a fault that has its start in since for as long as it lasts.
+func (s *sim) lasting(r *rand.Rand, at *group, lock, what string, since *time.Time, inject, heal func()) action {
+	begin := func() {
+		inject()
+		s.locked(func() { *since = time.Now() })
+	}
+	end := func() {
+		s.locked(func() { *since = time.Time{} })
+		heal()
+	}
+	return s.fault(r, at, lock, what, begin, end)
+}
+
+// checkListed checks that an answer has each lasting fault of a site among its problems, whatever else fails there. Since
+// every answer must, no problem ends early. s.mu is held.
+func (t *site) checkListed(tree *adminv1.TreeResponse, m *adminv1.TreeMember, asked time.Time) {
+	hasLasted := func(since time.Time) bool { return !since.IsZero() && asked.Sub(since) > noticeTime }
+	var explains func(problem.Problem) bool
+	switch isSilent := states.OfSite(m).Silent(); {
+	case hasLasted(t.agentDown), hasLasted(t.registryDown) && isSilent:
+		explains = func(p problem.Problem) bool {
+			return isSilent && (p.Subject.Group == t.group.path || slices.Contains(p.Affected, t.group.path))
+		}
+	case hasLasted(t.registryDown) && hasLasted(t.agent.began):
+		explains = func(p problem.Problem) bool {
+			return p.Subject.Site == t.name && strings.HasPrefix(p.Cause, "registry-")
+		}
+	default:
+		return
+	}
+	t.s.reach(faultListed)
+	if listed := errorsIn(tree); !slices.ContainsFunc(listed, explains) {
+		t.s.violated("explained: the fault of %s is not among the problems %v: %v", t.name, idsOf(listed), m)
+	}
+}
+
+// checkProblemsEnd waits until headquarters lists no error.
+func (s *sim) checkProblemsEnd() {
+	s.until("headquarters lists no error", func() error {
+		trees, err := ask(s.hq(), all((*process).Tree), &adminv1.TreeRequest{})
+		if err != nil {
+			return err
+		}
+		listed := errorsIn(trees[0])
+		return unless(len(listed) == 0, "it lists %v", idsOf(listed))
+	})
+}
+
+func errorsIn(tree *adminv1.TreeResponse) []problem.Problem {
+	return filter(problem.List(problem.Facts{Tree: tree}), func(p problem.Problem) bool { return p.Severity == problem.Error })
+}
+
+func idsOf(problems []problem.Problem) (ids []string) {
+	for _, p := range problems {
+		ids = append(ids, p.ID())
+	}
+	return ids
+}
