@@ -95,7 +95,8 @@ var actions = map[string]string{
 	"policy apply": "SetPolicies", "policy delete": "SetPolicies", "plan apply": "SetPlan", "plan delete": "SetPlan", "release apply": "StartRollout", "release diff": "StartRollout",
 	"apply": "ApplySettings", "budget apply": "SetBudgets", "budget delete": "SetBudgets", "budget override": "OverrideRate",
 	"access apply": "SetAccess", "access delete": "SetAccess",
-	"freeze": "SetFreeze", "thaw": "SetFreeze", "verify --repair": "Verify", "unpublish --purge": "Purge",
+	"doctor --test-notify": "Doctor",
+	"freeze":               "SetFreeze", "thaw": "SetFreeze", "verify --repair": "Verify", "unpublish --purge": "Purge",
 	"member add": "AddMember", "member remove": "RemoveMember", "member lead": "Lead", "group forget": "ForgetGroup",
 	"harbor cutover": "TakeOver", "ca revoke": "Revoke", "ca revoke user": "Revoke", "ca unrevoke": "Revoke",
 	"seed export": "ReadSeed", "seed import": "ImportSeed",
@@ -118,6 +119,7 @@ func verbOf(command, group string) access.Verb {
 	request := map[string]any{
 		"CreateToken":  &adminv1.CreateTokenRequest{Group: group},
 		"AddMember":    &adminv1.AddMemberRequest{Group: group},
+		"Doctor":       &adminv1.DoctorRequest{TestNotify: true},
 		"Verify":       &adminv1.VerifyRequest{Repair: true},
 		"SteerRollout": &adminv1.SteerRolloutRequest{Verb: strings.TrimPrefix(command, "rollout ")},
 		"Revoke":       &adminv1.RevokeRequest{Undo: command == "ca unrevoke"},

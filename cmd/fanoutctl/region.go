@@ -54,54 +54,38 @@ func inRegion(ctx context.Context, c *client.Client, group *string, ask func() e
 		Hint: "Name one of them: " + view.Clean(strings.Join(regions, ", "))}
 }
 
-// regionalRollouts is the document of "rollout list" at an agent below headquarters, which knows no phases and waves.
-type regionalRollouts struct {
-	SchemaVersion int               `json:"schemaVersion"`
-	Regional      []regionalRollout `json:"regional"`
-}
-
-type regionalRollout struct {
-	ID   string   `json:"id"`
-	Refs []string `json:"refs"`
-	// Version is that of the first ref, if it is known.
-	Version string `json:"version,omitempty"`
-	// Groups has the state of the release in each group.
-	Groups map[string]string `json:"groups"`
-}
+// regionalRollouts is the answer to "rollout list" of an agent below headquarters, which knows no phases and waves.
+type regionalRollouts []*adminv1.RegionalRollout
 
 func listRegional(ctx context.Context, c *client.Client) (regionalRollouts, error) {
-	doc := regionalRollouts{SchemaVersion: view.SchemaVersion, Regional: []regionalRollout{}}
 	r, err := client.One(ctx, c.Rollouts, &adminv1.RolloutsRequest{Regional: true})
-	for _, x := range r.GetRegional() {
-		entry := regionalRollout{ID: x.GetId(), Groups: x.GetGroups()}
-		for _, ref := range x.GetRefs() {
-			entry.Refs, entry.Version = append(entry.Refs, ref.GetRef()), cmp.Or(entry.Version, ref.GetVersion())
-		}
-		doc.Regional = append(doc.Regional, entry)
-	}
-	return doc, err
+	return r.GetRegional(), err
 }
 
 // Text returns a row for each rollout.
 func (d regionalRollouts) Text(view.Style) string {
 	const more = "An agent of headquarters also shows phases, waves and earlier rollouts.\n"
-	if len(d.Regional) == 0 {
+	if len(d) == 0 {
 		return "No recent rollout concerns this region. " + more
 	}
 	var b strings.Builder
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "ID\tREFS\tVERSION\tGROUPS")
-	for _, r := range d.Regional {
+	for _, r := range d {
 		counts := map[string]int{}
 		for _, state := range r.Groups {
 			counts[state]++
 		}
-		var groups []string
+		var refs, groups []string
+		version := ""
+		for _, ref := range r.GetRefs() {
+			refs, version = append(refs, ref.GetRef()), cmp.Or(version, ref.GetVersion())
+		}
 		for _, state := range slices.Sorted(maps.Keys(counts)) {
 			groups = append(groups, fmt.Sprintf("%d %s", counts[state], view.Clean(state)))
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n",
-			view.Clean(r.ID), view.Clean(phrase.List(r.Refs, 1)), view.Clean(r.Version), strings.Join(groups, ", "))
+			view.Clean(r.GetId()), view.Clean(phrase.List(refs, 1)), view.Clean(version), strings.Join(groups, ", "))
 	}
 	_ = w.Flush() // a Builder never fails
 	return b.String() + "\n" + more

@@ -50,7 +50,7 @@ func (a *app) rolloutListCommand() *cobra.Command {
 		Long: `List the active rollouts and the latest completed ones, newest first; with --all also those that
 ended up to a year ago.
 
-An agent below headquarters lists how far the recent rollouts are in its region.`,
+An agent below headquarters lists how far the recent rollouts are in its region, but only as text.`,
 		Example: `  fanoutctl rollout list
   fanoutctl rollout list -o json | jq -r '.rollouts[] | select(.phase == "paused") | .id'`,
 		Args:              noArgs,
@@ -58,7 +58,9 @@ An agent below headquarters lists how far the recent rollouts are in its region.
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := listRollouts(ctx, c, archived)
-				if isBelow := status.Code(err) == codes.FailedPrecondition; isBelow && !archived {
+				isBelow := status.Code(err) == codes.FailedPrecondition
+				isForScript := a.flags.output == "json" || a.flags.output == "yaml" // it would find no phase, and go on
+				if isBelow && !archived && !isForScript {
 					doc, err := listRegional(ctx, c)
 					if err != nil {
 						return err

@@ -37,6 +37,9 @@ func TestOwnRegion(t *testing.T) {
 				return treeOnce(&adminv1.TreeGroup{Group: "hq/gd", Members: []*adminv1.TreeMember{{Site: "gd-a", State: "degraded"}}})(r, s)
 			},
 			where: func(*adminv1.WhereRequest, grpc.ServerStreamingServer[adminv1.WhereResponse]) error { return denied },
+			rollouts: func(*adminv1.RolloutsRequest, grpc.ServerStreamingServer[adminv1.RolloutsResponse]) error {
+				return denied
+			},
 		})
 		r := runCtl(t, append([]string{"--server", server}, strings.Fields(tt.args)...)...)
 		if r.code != tt.code || !strings.Contains(r.out+r.err, tt.want) {

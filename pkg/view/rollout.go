@@ -59,6 +59,7 @@ type RolloutSummary struct {
 	Sentences Sentences `json:"sentences,omitzero"`
 
 	unknownHealth []problem.UnknownHealth
+	failed        []string // the groups for which it is paused
 }
 
 // RolloutRef is a ref that the rollout updates.
@@ -249,6 +250,7 @@ func summaryOf(r *catalogv1.Rollout) RolloutSummary {
 	facts := problem.RolloutOf(r)
 	s.Since, s.Awaited, s.LeftBehind = facts.Since, facts.Awaited, facts.LeftBehind
 	s.StillRunning, s.MayStillRun, s.unknownHealth = facts.StillRunning, facts.MayStillRun, facts.UnknownHealth
+	s.failed = facts.Failed
 	return s
 }
 

@@ -25,8 +25,8 @@ type Rollout struct {
 	Ended                  bool
 	Repositories           []string
 
-	Awaited, LeftBehind, StillRunning, MayStillRun []string
-	UnknownHealth                                  []UnknownHealth
+	Awaited, Failed, LeftBehind, StillRunning, MayStillRun []string
+	UnknownHealth                                          []UnknownHealth
 }
 
 // UnknownHealth is a group whose health a wave awaits, and that does not report it.
@@ -62,6 +62,9 @@ func (s *Rollout) addGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) {
 	path, health := g.GetGroup(), g.GetRunning().GetState()
 	if g.GetAwaited() && r.GetPhase() != catalog.RolloutPaused {
 		s.Awaited = append(s.Awaited, path)
+	}
+	if g.GetPhase() == catalog.GroupFailed && r.GetPhase() == catalog.RolloutPaused {
+		s.Failed = append(s.Failed, path)
 	}
 	if catalog.LeftBehind(r, g) {
 		s.LeftBehind = append(s.LeftBehind, path)
@@ -127,7 +130,7 @@ func (l *list) addRollout(r Rollout) {
 	switch {
 	case r.Ended:
 		return
-	case isRegion && len(l.inTree(r.Awaited)) == 0:
+	case isRegion && len(l.inTree(slices.Concat(r.Awaited, r.Failed))) == 0:
 		isElsewhere := func(x UnknownHealth) bool { return len(l.inTree([]string{x.Group})) == 0 }
 		r.UnknownHealth = slices.DeleteFunc(slices.Clone(r.UnknownHealth), isElsewhere)
 		l.addUnknownHealth(r, p)

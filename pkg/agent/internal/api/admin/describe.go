@@ -50,7 +50,7 @@ type subject struct{ kind, name string }
 func (x subject) String() string { return x.kind + "/" + x.name }
 
 // findSubject returns what a name stands for. A name with several meanings is refused, with the ways to write each.
-func findSubject(o *overview.Overview, view tree.HealthView, name string) (subject, error) {
+func findSubject(ctx context.Context, o *overview.Overview, view tree.HealthView, name string) (subject, error) {
 	exists := map[string]func(string) bool{
 		kindGroup: func(n string) bool { return slices.Contains(overview.GroupNames(view), n) },
 		kindSite:  func(n string) bool { return overview.FindSite(view, n) != nil },
@@ -73,7 +73,9 @@ func findSubject(o *overview.Overview, view tree.HealthView, name string) (subje
 		}
 		return found[0], nil
 	case 0:
-		names := slices.Concat(overview.GroupNames(view), overview.SiteNames(view, ""), o.RefsLike(name))
+		own := guard.RegionOf(ctx)
+		refs := slices.DeleteFunc(o.RefsLike(name), func(ref string) bool { return !own.Gets(pasted.Parse(ref).Whole()) })
+		names := slices.Concat(overview.GroupNames(view), overview.SiteNames(view, ""), refs)
 		return subject{}, status.Error(codes.NotFound, overview.UnknownName("group, site or ref", name, names,
 			"'fanoutctl tree' and 'fanoutctl images' list them")+o.WhyIncomplete())
 	}
@@ -120,10 +122,10 @@ func (s *StatusHandlers) Describe(ctx context.Context, req *adminv1.DescribeRequ
 // describe describes a subject. Without a root, for which noRoot is the reason, it has only what this agent knows.
 func (s *StatusHandlers) describe(ctx context.Context, name, actor, noRoot string) (*adminv1.DescribeResponse, error) {
 	view := s.Node.Health()
-	x, err := findSubject(s.Overview, view, name)
+	x, err := findSubject(ctx, s.Overview, view, name)
 	if ref, perr := catalog.ParseRef(name); perr == nil && status.Code(err) == codes.NotFound {
 		if _, ferr := s.Overview.Find(ctx, ref); ferr == nil { // a new push
-			x, err = findSubject(s.Overview, view, name)
+			x, err = findSubject(ctx, s.Overview, view, name)
 		}
 	}
 	if err != nil {

@@ -55,14 +55,19 @@ func (s *EventHandlers) Events(
 		return ownEvents(ctx, s.Base.Events, req.GetFollow(), req.GetOf(), stream.Send)
 	}
 	return route.StreamAtRoot(s.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.Events, func() error {
-		x, err := findSubject(s.Overview, s.Node.Health(), req.GetOf())
+		x, err := findSubject(ctx, s.Overview, s.Node.Health(), req.GetOf())
 		if ref, isRef := followedRef(req); status.Code(err) == codes.NotFound && isRef {
 			x, err = subject{kindRef, ref.String()}, nil
+			if err := x.allow(ctx, s.Node.Health()); err != nil {
+				return err
+			}
 			if !s.Tunnel {
 				ev := &adminv1.EventsResponse{Time: timestamppb.New(s.Env.Now()), First: timestamppb.New(s.Env.Now()), Type: "Normal",
 					Reason: view.NotKnown, Site: s.Config.Site, Ref: ref.String(), Count: 1}
-				ev.Message = "it is not in the catalog yet; its events are shown when they come" +
-					s.Overview.Nearby(ref)
+				ev.Message = "it is not in the catalog yet; its events are shown when they come"
+				if guard.RegionOf(ctx) == nil {
+					ev.Message += s.Overview.Nearby(ref)
+				}
 				if err := stream.Send(ev); err != nil {
 					return err
 				}

@@ -3,6 +3,7 @@ package region
 import (
 	"maps"
 	"slices"
+	"strings"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -10,29 +11,55 @@ import (
 
 // rollouts keeps those that bring something to the region, and of each only the region's part.
 func (r *Region) rollouts(list []*catalogv1.Rollout) (kept []*catalogv1.Rollout) {
-	isWanted := func(it *catalogv1.RolloutItem) bool { return r.Gets(it.GetRepository()) }
+	isForeign := func(it *catalogv1.RolloutItem) bool { return !r.Gets(it.GetRepository()) }
 	for _, x := range list {
-		isOutline := len(x.Groups) == 0 // the list of archived rollouts has no groups
 		x.Groups = within(r, x.Groups)
-		reachesRegion := isOutline || len(x.Groups) > 0
-		if reachesRegion && slices.ContainsFunc(slices.Concat(x.Items, x.Unchanged), isWanted) {
-			r.limitWaves(x)
-			x.Steps = nil
-			kept = append(kept, x)
+		isPlanned := r.limitWaves(x) // the list of archived rollouts has only their plans
+		own := slices.DeleteFunc(slices.Concat(x.Items, x.Unchanged), isForeign)
+		if len(own) == 0 || len(x.Groups) == 0 && !isPlanned {
+			continue
 		}
+		x.Steps = nil
+		x.Reason, x.Why = r.limitReason(x.Reason, x.Why)
+		if x.Undone != nil {
+			x.Undone.Reason, _ = r.limitReason(x.Undone.Reason, nil)
+		}
+		kept = append(kept, x)
 	}
 	return kept
 }
 
-// limitWaves keeps the phase of each wave, since the region waits for them. The gates of other regions' waves go.
-func (r *Region) limitWaves(x *catalogv1.Rollout) {
-	for i, w := range x.GetPlan().GetWaves() {
-		w.Groups, w.Patterns, w.MatchLabels = r.paths(w.Groups), nil, nil
-		isOwn := slices.ContainsFunc(x.Groups, func(g *catalogv1.RolloutGroup) bool { return int(g.GetWave()) == i })
-		if !isOwn && i < len(x.Waves) {
-			w.Before, w.After, x.Waves[i].Gates = nil, nil, nil
+// limitWaves keeps the phase of each wave, since the region waits for them. The gates and reasons of other regions' waves
+// go. It reports whether the region is in any wave.
+func (r *Region) limitWaves(x *catalogv1.Rollout) (isPlanned bool) {
+	for i, plan := range x.GetPlan().GetWaves() {
+		plan.Groups, plan.Patterns, plan.MatchLabels = r.paths(plan.Groups), nil, nil
+		isInWave := func(g *catalogv1.RolloutGroup) bool { return int(g.GetWave()) == i }
+		isOwn := len(plan.Groups) > 0 || slices.ContainsFunc(x.Groups, isInWave)
+		isPlanned = isPlanned || isOwn
+		if i >= len(x.Waves) {
+			continue
+		}
+		w := x.Waves[i]
+		w.Reason, w.Why = r.limitReason(w.Reason, w.Why)
+		if isOwn {
+			continue
+		}
+		plan.Before, plan.After = nil, nil
+		w.Gates, w.Reason, w.Why = nil, "", nil
+		if int(x.GetWave()) == i {
+			x.Reason, x.Why = "", nil
 		}
 	}
+	return isPlanned
+}
+
+// limitReason ends a reason where it names another region, since that region's details follow.
+func (r *Region) limitReason(text string, why *catalogv1.Reason) (string, *catalogv1.Reason) {
+	if start, _, namesOther := strings.Cut(r.Redact(text), Hidden); namesOther {
+		return start + Hidden, nil
+	}
+	return text, why
 }
 
 func (r *Region) regional(list []*adminv1.RegionalRollout) []*adminv1.RegionalRollout {
