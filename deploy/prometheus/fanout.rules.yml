@@ -29,7 +29,7 @@ groups:
       description: It keeps what it has and receives nothing new. Fix the network to the group above; fanoutctl doctor in the group tests each address.
       runbook: docs/alerts.md#fanoutgroupnotattached
   - alert: FanoutSiteUnreachable
-    expr: max by (group, site) (fanout_site_state{state="unreachable"}) == 1 unless on (group) fanout_problems{cause="unreachable", severity="advice"}
+    expr: max by (group, site) (fanout_site_state{state="unreachable"}) == 1 unless on (group) fanout_group_may_be_offline
     for: 15m
     labels: {severity: warning}
     annotations:
@@ -37,7 +37,7 @@ groups:
       description: Check its machine, its agent and the network. It catches up by itself.
       runbook: docs/alerts.md#fanoutsiteunreachable
   - alert: FanoutSiteBehind
-    expr: max by (group, site) (fanout_site_lag_seconds) > 1800 unless on (group) fanout_problems{cause="unreachable", severity="advice"}
+    expr: max by (group, site) (fanout_site_lag_seconds) > 1800 unless on (group) fanout_group_may_be_offline
     for: 15m
     labels: {severity: warning}
     annotations:

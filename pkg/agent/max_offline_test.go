@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"errors"
 	"testing"
 	"time"
 
@@ -27,6 +28,8 @@ func TestMaxOffline(t *testing.T) {
 		time.Sleep(4 * time.Minute)
 		hq.requireProblem("unreachable", view.SeverityAdvice, "may be offline until")
 		chat.requireNew()
+		metrics, err := hq.get("/metrics")
+		must(t, errors.Join(err, checkContains(metrics, `fanout_group_may_be_offline{group="hq/sz"} 1`)))
 
 		time.Sleep(7 * time.Minute)
 		hq.requireProblem("unreachable", view.SeverityError)

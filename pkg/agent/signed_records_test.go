@@ -71,7 +71,7 @@ func testSignedRecords(t *testing.T) {
 	sign(2, time.Now().Add(time.Hour))
 	sz.waitServes("team/app:1", digest)
 	eventually(t, "the end of the key is one problem", func() error {
-		problems := tree["hq"].overview.Problems()
+		problems := tree["hq"].listedProblems()
 		if strings.Count(fmt.Sprint(problems), "signing-key-expires:") != 1 {
 			return fmt.Errorf("the problems are %v", problems)
 		}

@@ -26,7 +26,7 @@ var spoken = []string{
 	"agent/internal/status/overview/where.go", "agent/internal/api/admin/why.go", "view/unread.go",
 	"agent/internal/rollout/freeze.go", "agent/internal/rollout/frozen.go", "agent/internal/rollout/missed.go",
 	"agent/internal/rollout/observe.go", "agent/internal/rollout/shadow.go",
-	"agent/internal/status/causes/causes.go", "agent/internal/status/causes/releases.go",
+	"agent/internal/status/causes/releases.go",
 }
 
 // failing are the sources of errors that reach the page: those of connections, of the checks of a rollout, of a group

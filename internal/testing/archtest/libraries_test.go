@@ -10,8 +10,8 @@ import (
 // usePkg are the folders of internal whose packages may depend on pkg. All others are libraries, which any package can
 // import without a cycle.
 var usePkg = []string{
-	"install", "registry", "rules/budget", "rules/groupconfig", "rules/pull", "settings", "testing", "text/wording",
-	"transport/callerr",
+	"install", "registry", "rules/budget", "rules/groupconfig", "rules/problem", "rules/pull", "settings", "testing",
+	"text/wording", "transport/callerr",
 }
 
 func TestLibraries(t *testing.T) {

@@ -150,14 +150,16 @@ func checkAnyAnswer(answer []byte) error {
 	if json.Unmarshal(answer, &doc) == nil && !(doc.OK && doc.Success) {
 		return refusal(phrase.PrintableLine(string(answer), maxRefusal))
 	}
-	if err := checkCode(answer); !errors.Is(err, errNoCode) {
+	if err := checkCodeIn(answer, 0, http.StatusOK); !errors.Is(err, errNoCode) { // a gateway may repeat the status
 		return err
 	}
 	return nil
 }
 
 // checkCode checks an answer of Feishu, DingTalk or WeCom, which has a status of 200 also if the message was refused.
-func checkCode(answer []byte) error {
+func checkCode(answer []byte) error { return checkCodeIn(answer, 0) }
+
+func checkCodeIn(answer []byte, successes ...int) error {
 	var doc struct {
 		Code, StatusCode, ErrCode *int
 		Msg, ErrMsg               string
@@ -167,7 +169,7 @@ func checkCode(answer []byte) error {
 	}
 	for _, code := range []*int{doc.Code, doc.StatusCode, doc.ErrCode} {
 		switch {
-		case code == nil, *code == 0, *code == http.StatusOK: // a gateway may repeat the status
+		case code == nil, slices.Contains(successes, *code):
 		case slices.Contains(busyCodes, *code):
 			return fmt.Errorf("%w: code %d", errBusy, *code)
 		default:

@@ -75,12 +75,12 @@ func TestMessages(t *testing.T) {
 	long := strings.Repeat("页", 600)
 	r := &catalogv1.Rollout{Id: strings.Repeat("r", 64), Phase: catalog.RolloutPaused, Items: []*catalogv1.RolloutItem{{Repository: long, Tag: "1"}}}
 	m := messageOf(Step{Kind: "paused", rollout: r, fresh: true, step: &catalogv1.RolloutStep{Actor: long, Text: "pause: " + long + "\n<@all>", At: timestamppb.Now()}}, nil, time.Now()).String()
-	if len(m+"\nDelayed since 00:00:00 UTC") > 2048 || strings.Count(m, "\n") != 3 {
+	if len(m+"\nDelayed since 2000-01-01 00:00 +0545") > 2048 || strings.Count(m, "\n") != 3 {
 		t.Errorf("%d bytes in %q", len(m), m)
 	}
 	r.Release, r.Items[0].Repository = &catalogv1.ReleaseFile{Name: "shop", Version: "2.4.1"}, "prod/web"
 	m = messageOf(Step{Kind: "aborted", rollout: r, fresh: true, step: &catalogv1.RolloutStep{Actor: "anna", Text: "abort", At: timestamppb.Now()}}, nil, time.Now()).String()
-	if !strings.HasPrefix(m, "fanout: shop 2.4.1 (prod/web:1) was aborted by anna") {
+	if !strings.HasPrefix(m, "fanout: shop 2.4.1: prod/web:1 was aborted by anna") {
 		t.Errorf("without the release: %q", m)
 	}
 	failed := Step{Kind: "failed", rollout: r, fresh: true, step: &catalogv1.RolloutStep{Actor: "fanout", Text: "failed", At: timestamppb.Now()}}

@@ -18,7 +18,7 @@ func TestMessages_Health(t *testing.T) {
 		once          string
 	}{
 		{"succeeded", "", healthy, healthy, "\nWorkloads are healthy in 2 groups"},
-		{"succeeded", "", silent, failing, "\nWorkloads in hq/sz: failing in cluster east: OOMKilled. Not healthy either: 1 more group"},
+		{"succeeded", "", silent, failing, "\nWorkloads in hq/sz: failing in cluster east: OOMKilled. Not healthy either: 1 group"},
 		{"rolling-back", "1 group failed", healthy, failing, "OOMKilled\n"},
 		{"paused", "hq/sz: failing in cluster east: OOMKilled", nil, failing, "OOMKilled"},
 		{"paused", long, silent, &catalogv1.Running{State: "failing", Reason: long}, "hq/sz: failing"},

@@ -95,6 +95,8 @@ func problems(t *testing.T) map[string]error {
 		"disk-error":             notThere,
 		"no-parent":              agenttest.SourcesError(fmt.Errorf("choosing sources: group hq/gd: %w", causes.ErrNoParent)),
 		"no-fellow":              agenttest.SourcesError(fmt.Errorf("choosing sources: group hq: %w", causes.ErrNoMember)),
+		"only-registry-lacks":    agenttest.SourcesError(fmt.Errorf("choosing sources: group hq: %w", causes.ErrAlone)),
+		"transfer-stalls":        &transfer.SilentError{Site: "connected"},
 		"content-altered":        agenttest.SourcesError(transfer.ErrBadSource, transfer.ErrBadSource),
 		"content-nowhere":        agenttest.SourcesError(transfer.ErrNotFound, transfer.ErrNotFound),
 		"not-in-scope":           agenttest.SourcesError(transfer.ErrDenied),
@@ -162,6 +164,7 @@ func refusedManifest(t *testing.T, format, mediaType string) error {
 // errors of registries.
 func TestCauses(t *testing.T) {
 	d := doctorOf(agenttest.City())
+	d.Explainer.Roster = func() tree.Roster { return tree.Roster{Members: []tree.Peer{{Site: "connected"}}} }
 	ref := catalog.Ref{Repository: "team/app", Tag: "1"}
 	advice, err := os.ReadFile(filepath.Join("..", "causes", "testdata", "advice.txt"))
 	if err != nil {

@@ -1,6 +1,7 @@
 package episodes
 
 import (
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -109,9 +110,12 @@ func mayOmit(m *adminv1.TreeMember, e *episode) bool {
 	hasError := state == states.Degraded || state == states.Conflict
 	switch {
 	case e.GetCause() == string(states.Behind): // it is a state, which an error replaces
-		return hasError && m.GetLag() > 0
-	case m.GetAllTroubles(), e.GetState() == "":
+		isHidden := func(p problem.Problem) bool { return p.Cause == e.GetCause() } // by a problem of its group
+		return hasError && m.GetLag() > 0 || m != nil && slices.ContainsFunc(problem.OfSite(m, "", nil), isHidden)
+	case m.GetAllTroubles():
 		return false
+	case e.GetState() == "": // a warning is a condition, unless it comes from a measurement
+		return problem.KindOf(e.GetCause()).Severity == problem.Warning
 	case state == states.Syncing:
 		return e.GetCause() == cause.Drift
 	}

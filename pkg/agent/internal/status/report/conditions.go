@@ -80,6 +80,11 @@ func (r *Health) conditions(h *treev1.SiteHealth, pending *Tally) (c conditions)
 	return c
 }
 
+// findsAll reports whether the site can tell all its conditions now.
+func (r *Health) findsAll(h *treev1.SiteHealth) bool {
+	return !h.GetStarting() && !r.Node.Suspended() && r.Checks.State().Err == nil
+}
+
 func (r *Health) addMembership(c *conditions) {
 	if r.Node.Removed() {
 		c.add(causes.New(cause.NotMember, sentence.Quote(r.Node.RemovedReason()),
@@ -166,8 +171,8 @@ func (r *Health) addDecisions(c *conditions, pending *Tally) {
 }
 
 // fill puts the conditions into a report. The first error gives the site its state.
-func (c conditions) fill(h *treev1.SiteHealth) {
-	h.AllTroubles = len(c) <= maxConditions && !h.GetStarting()
+func (c conditions) fill(h *treev1.SiteHealth, complete bool) {
+	h.AllTroubles = complete && len(c) <= maxConditions
 	for _, x := range c[:min(len(c), maxConditions)] {
 		exact := causes.Exact(x.Trouble)
 		if h.Trouble != nil || problem.KindOf(exact).Severity != problem.Error {

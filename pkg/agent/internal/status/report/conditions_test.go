@@ -28,7 +28,7 @@ func reportOf(list ...string) *treev1.SiteHealth {
 		c.add(causes.New(name, sentence.Quote("it fails"), nil))
 	}
 	h := &treev1.SiteHealth{State: string(states.Synced)}
-	c.fill(h)
+	c.fill(h, true)
 	return h
 }
 

@@ -243,7 +243,7 @@ func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev
 	}
 	h.BytesLeft, h.Unpublished = pending.bytesLeft, uint64(pending.unpublished)
 	h.AcceptedMissing, h.AcceptedChanged = uint64(pending.acceptedMissing), uint64(pending.acceptedChanged)
-	r.conditions(h, pending).fill(h)
+	r.conditions(h, pending).fill(h, r.findsAll(h))
 	if h.GetState() == "" {
 		r.setProgress(h, pending)
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/install/backup"
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
@@ -111,6 +112,8 @@ var (
 	descProblems = prometheus.NewDesc("fanout_problems",
 		"Problems that fanoutctl status lists. Only at roots, and absent if there are none.",
 		[]string{"cause", "severity", "group", "site"}, nil)
+	descMayBeOffline = prometheus.NewDesc("fanout_group_may_be_offline",
+		"1 while a group is offline for no longer than maxOffline allows. Only at roots.", []string{"group"}, nil)
 
 	descSiteState = prometheus.NewDesc("fanout_site_state",
 		"1 for the current state of a site. Only at roots, for the sites of their group and of the groups below.", []string{"group", "site", "state"}, nil)
@@ -144,7 +147,7 @@ func (m *Measures) Describe(ch chan<- *prometheus.Desc) {
 		descCertLifetime, descPending, descUnpublished, descConflicts, descDeletions, descExisting, descSpans,
 		descSpansSent, descTerm, descHasRoot, descSigningKey, descProblems, descBackup,
 		descSiteState, descSiteLag, descSiteLagTime, descSiteLeft, descSitePending, descSiteAccepted, descSiteContact,
-		descSiteBuild,
+		descSiteBuild, descMayBeOffline,
 	} {
 		ch <- d
 	}
@@ -270,9 +273,17 @@ func (m *Measures) below(ch chan<- prometheus.Metric) {
 
 // sendProblems sends the list of problems. Those of refs and rollouts are only counted, since their number has no bound.
 func sendProblems(ch chan<- prometheus.Metric, problems []problem.Problem) {
-	counts := map[[4]string]int{}
+	counts, mayBeOffline := map[[4]string]int{}, map[string]bool{}
 	for _, p := range problems {
 		counts[[4]string{p.Cause, string(p.Severity), p.Subject.Group, p.Subject.Site}]++
+		if p.Cause == cause.Unreachable && p.Severity == problem.Advice {
+			for _, group := range append([]string{p.Subject.Group}, p.Affected...) {
+				mayBeOffline[group] = true
+			}
+		}
+	}
+	for group := range mayBeOffline {
+		gauge(ch, descMayBeOffline, 1, group)
 	}
 	for labels, n := range counts {
 		gauge(ch, descProblems, float64(n), labels[:]...)
