@@ -221,8 +221,9 @@ func (s *sim) checkWhere(r *rand.Rand) {
 			}
 			// A report is old news, so the tag may have moved on, or a fault may have removed it.
 			once := digest == "" || slices.Contains(f.shown[t], digest)
+			hasMovedSince := claim.GetOffline() && t.moved.After(claim.GetLastSeen().AsTime())
 			isExcused := !t.mustShow(f) || s.excused(reportOverlaps, !settled(f, where.GetRevision())) ||
-				s.excused(lossUnnoticed, f.lost[t])
+				s.excused(lossUnnoticed, f.lost[t]) || s.excused(newMachineAhead, hasMovedSince && t.forgot && t.knows(isFrozen))
 			if !once || !isExcused {
 				s.violated("explained: %s reports %s as delivered, but the registry shows %s: %v",
 					at.name, f.name, short(t.shows(f)), claim)
