@@ -2,13 +2,16 @@ package agent
 
 import (
 	"errors"
+	"net/http"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
 	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/view"
-	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 func TestExpiry_SitesKeepWhatHeadquartersDeletes(t *testing.T) {
@@ -95,6 +98,32 @@ func TestExpiry_LiveReleaseIsHeldAndWipeIsFilled(t *testing.T) {
 		}
 		p.faulty.Wipe()
 		p.waitServes("prod/web:1", first)
+	})
+}
+
+// TestExpiry_HeldTwiceIsPutOnce: a live release that retention has deleted is held in its repository. It also has a private
+// hold from a pin that has ended.
+func TestExpiry_HeldTwiceIsPutOnce(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq := start(t, spec{name: "hq", group: "hq", fake: true, extra: quickSweeps})["hq"]
+		digest := hq.push("prod/web:1", image(100, 1))
+		hq.waitDeliveredEverywhere("prod/web:1", digest)
+		hq.pinIDs(time.Hour, map[string]string{"hq.example/prod/web@" + digest: "pinned"})
+		time.Sleep(15 * time.Second) // the marker is raised
+		hq.setStagedPolicy()
+		hq.deleteByRetention("prod/web:1")
+		hq.waitRefStatus("prod/web:1", "hq", inState("expired"))
+		_, err := hq.admin.Unpublish(t.Context(), &adminv1.UnpublishRequest{Ref: "prod/web@" + digest})
+		must(t, err)
+		time.Sleep(30 * time.Second)
+
+		hq.faulty.Requests() // forget the earlier ones
+		time.Sleep(30 * time.Second)
+		for _, r := range hq.faulty.Requests() {
+			if strings.HasPrefix(r.Path, "/v2/prod/web/blobs/") || r.Method == http.MethodPut && strings.Contains(r.Path, "prod/web") {
+				t.Fatalf("the image is delivered again: %s %s", r.Method, r.Path)
+			}
+		}
 	})
 }
 

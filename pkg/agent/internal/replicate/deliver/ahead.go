@@ -159,9 +159,15 @@ func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 		}
 		return errors.Join(reg.BeginHold(d.repo, repo, digest), d.forget(d.repo))
 	case held != repo:
-		if d.other, d.again = held, true; d.observed != digest {
-			return d.forget(repo)
+		d.other, d.again = held, true
+		shown := d.observed
+		if d.holdOnly { // otherwise each attempt puts the referrers again, and their notifications cause the next one
+			shown, err = reg.Observe(ctx, local.HoldRef(repo, repo, digest))
 		}
+		if err != nil || shown == digest {
+			return err
+		}
+		return d.forget(repo)
 	}
 	return nil
 }
