@@ -70,7 +70,7 @@ func TestPromote_Metrics(t *testing.T) {
 			mu.Lock()
 			defer mu.Unlock()
 			for _, m := range messages {
-				if !strings.HasPrefix(m, "fanout: app/web:stable "+what) {
+				if !strings.HasPrefix(m, "fanout: app/web:stable (1) "+what) {
 					continue
 				}
 				for line := range strings.Lines(m) {

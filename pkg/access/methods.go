@@ -95,7 +95,7 @@ var Methods = map[string]Method{
 	adminService + "Policies":  {Agents: Members, Verb: View},
 	adminService + "Plans":     {Agents: Members, Verb: View},
 	adminService + "View":      {Agents: Members | Above, Verb: View},
-	adminService + "Doctor":    {Agents: Members, Verb: View, VerbOf: doctorVerb},
+	adminService + "Doctor":    {Agents: Members, Verb: View, VerbOf: doctorVerb, Reads: true},
 	adminService + "Examine":   {Agents: Members | Above, Verb: View},
 	adminService + "Ready":     {Agents: Members | Above, Verb: View},
 	adminService + "Receipts":  {Agents: Members | Above, Verb: View},

@@ -532,8 +532,14 @@ func (s *site) waitLacksSpace(ref, lacks string) {
 	s.waitRefStatus(ref, "c", inState("failed", "is full, and the image needs "+lacks))
 }
 
-// listedProblems returns the problems of sites and rollouts as documents.
-func (a *Agent) listedProblems() []view.Problem {
-	rollouts := view.RolloutsOf(&adminv1.RolloutsResponse{Rollouts: a.Node.Catalog().Rollouts()})
-	return view.ProblemsOf(view.TreeOf(a.overview.Tree("")), rollouts, view.Conflicts{}, view.Deletions{})
+// listedProblems returns the agent's own list of problems as documents.
+func (a *Agent) listedProblems() (all []view.Problem) {
+	for _, p := range a.overview.Problems() {
+		all = append(all, view.Problem{
+			ID: p.ID(), Cause: p.Cause, Args: p.Args, Severity: view.Severity(p.Severity), Subject: view.Subject(p.Subject),
+			State: p.State, Since: p.Since, Summary: p.Summary.GetText(), Fix: p.Fix.GetText(), Command: p.Command,
+			Affected: p.Affected, Manual: p.Manual(),
+		})
+	}
+	return all
 }
