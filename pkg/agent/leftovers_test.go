@@ -206,3 +206,22 @@ func TestLeftovers_OfflineCity(t *testing.T) {
 		release.waitGroupPhase("hq/never", "rolled-back")
 	})
 }
+
+// The purge of one tag leaves an image that another tag has. That stays so when a city drops the repository.
+func TestLeftovers_OutlastThePurgeOfAnotherTag(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "a", group: "hq/sz"})
+		hq, a, img := sites["hq"], sites["a"], image(100, 1)
+		for _, ref := range []string{"tools/agent:1", "tools/agent:live"} {
+			hq.waitDeliveredEverywhere(ref, hq.push(ref, img))
+		}
+		hq.purge("tools/agent:1")
+		hq.waitRefStatus("tools/agent:1", "a", purgeIs(view.PurgeKept))
+		hq.applyGroups(false, "{groups: [hq/sz], subscribe: {exclude: ['tools/**']}}")
+		time.Sleep(6 * time.Minute)
+		a.waitServes("tools/agent:live", img.Manifest.Digest)
+
+		hq.purge("tools/agent:live")
+		hq.waitRefStatus("tools/agent:live", "a", purgeIs(view.PurgeRefused, "still serves"))
+	})
+}

@@ -165,11 +165,6 @@ func sameSelection(x, y *catalog.Snapshot) bool {
 		x.Keep() == y.Keep() && proto.Equal(x.KeepRule(), y.KeepRule())
 }
 
-// isDropped reports whether the group gets no records of a repository.
-func isDropped(snap *catalog.Snapshot, repo string) bool {
-	return snap.Demand() != nil && !catalog.MatchScope(snap.Demand(), repo) && !desired.OwnRepository(repo)
-}
-
 // delivered returns the tags that this site has delivered to a repository.
 func (t *Tracker) delivered(repo string) (tags []tag, err error) {
 	err = t.Refs.EachOf(repo, func(name string, st refs.Stored) bool {
@@ -193,7 +188,7 @@ func (t *Tracker) findDropped(ctx context.Context, snap *catalog.Snapshot) (foun
 	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
 	defer cancel()
 	for _, repo := range repos {
-		if !isDropped(snap, repo) {
+		if !desired.IsDropped(snap, repo) {
 			continue
 		}
 		tags, err := t.delivered(repo)

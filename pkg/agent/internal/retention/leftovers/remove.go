@@ -19,7 +19,7 @@ func (t *Tracker) Remove(ctx context.Context, patterns []string) (removed uint32
 		return 0, err
 	}
 	for _, repo := range repos {
-		if !catalog.MatchPatterns(patterns, nil, repo) || !isDropped(t.Desired.Catalog(), repo) {
+		if !catalog.MatchPatterns(patterns, nil, repo) || !desired.IsDropped(t.Desired.Catalog(), repo) {
 			continue
 		}
 		tags, err := t.delivered(repo)
@@ -68,7 +68,7 @@ func (t *Tracker) remove(ctx context.Context, ref catalog.Ref) (deleted bool, _ 
 // signed records, a grant proves nothing: the parent could have changed it.
 func (t *Tracker) checkUnwanted(repo string) error {
 	snap := t.Desired.Catalog()
-	if !desired.IsComplete(snap) || !isDropped(snap, repo) {
+	if !desired.IsComplete(snap) || !desired.IsDropped(snap, repo) {
 		return errors.New("the subscription is just changing")
 	}
 	own := snap.Settings().GetSubscribe()

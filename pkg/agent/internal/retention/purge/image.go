@@ -14,6 +14,7 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/store"
 )
@@ -60,7 +61,11 @@ func (i *image) remove(ctx context.Context) (string, error) {
 			return "", err
 		}
 	}
-	if i.isKept() {
+	hasLeftover, err := i.hasLeftoverTag()
+	if err != nil {
+		return "", err
+	}
+	if i.isKept() || hasLeftover {
 		return states.PurgeKept, i.Store.PutValue(i.key(), nil)
 	}
 	if err := i.Store.ReadValue(i.key(), &i.note); err != nil {
@@ -97,6 +102,21 @@ func (i *image) isKept() bool {
 		}
 	}
 	return false
+}
+
+// hasLeftoverTag reports whether a tag shows the image whose record the group no longer gets. Nobody is known to have
+// purged that tag. If somebody has, the groups above see that in the report of leftovers.
+func (i *image) hasLeftoverTag() (found bool, _ error) {
+	snap := i.Node.Catalog()
+	if !desired.IsDropped(snap, i.repo) {
+		return false, nil
+	}
+	err := i.Refs.EachOf(i.repo, func(tag string, st refs.Stored) bool {
+		_, hasRecord := snap.Get(catalog.Ref{Repository: i.repo, Tag: tag})
+		found = !hasRecord && st.Shows() && st.IsOwn(i.digest)
+		return !found
+	})
+	return found, err
 }
 
 // had reports whether a record had the image before.

@@ -194,6 +194,11 @@ func IsComplete(snap *catalog.Snapshot) bool {
 	return snap.Position().GetEpoch() != "" && snap.Resyncing() == ""
 }
 
+// IsDropped reports whether the group gets no records of a repository.
+func IsDropped(snap *catalog.Snapshot, repo string) bool {
+	return snap.Demand() != nil && !catalog.MatchScope(snap.Demand(), repo) && !OwnRepository(repo)
+}
+
 // MayHoldPrivately reports whether this site may use registry.HeldRepository. Older members would not find content there.
 func (v *View) MayHoldPrivately() bool {
 	return v.Catalog().Level() >= catalog.LifecycleLevel && !v.Shadows(registry.HeldRepository)
