@@ -32,6 +32,7 @@ func (s *sim) countExcuse(e excuse) { s.mark(marks.Excuse, string(e)) }
 // These need a drawn fault or action that explains them. Without one, the run fails.
 var (
 	errorByFault     = newExcuse("explained: a call fails during a fault in its group, or soon after it")
+	newsDelayed      = newExcuse("explained: a second fault above a site delays the news of the first, until it is noticed itself")
 	refusalByAction  = newExcuse("explained: a command is refused, since another action has changed its tag or image")
 	unknownRef       = newExcuse("explained: where does not find a ref that its group has not got")
 	pauseByFault     = newExcuse("explained: a rollout pauses, since a group has failed during a fault there or above")

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -45,8 +46,14 @@ func (t *site) checkListed(tree *adminv1.TreeResponse, m *adminv1.TreeMember, as
 	default:
 		return
 	}
-	t.s.reach(faultListed)
-	if listed := errorsIn(tree); !slices.ContainsFunc(listed, explains) {
+	listed := errorsIn(tree)
+	if slices.ContainsFunc(listed, explains) {
+		t.s.reach(faultListed)
+		return
+	}
+	since := cmp.Or(t.agentDown, t.registryDown)
+	mayBeUnnoticed := t.group.parent.pathImpairedSince(since) && !hasLasted(since.Add(noticeTime))
+	if !t.s.excused(newsDelayed, mayBeUnnoticed) {
 		t.s.violated("explained: the fault of %s is not among the problems %v: %v", t.name, idsOf(listed), m)
 	}
 }
