@@ -25,7 +25,9 @@ func RegionOf(ctx context.Context) *region.Region {
 // as that group's own agents would.
 func (c Caller) region() *region.Region {
 	g := c.guard
-	if g == nil || g.Catalog == nil || c.trusted || c.Agent.Site != "" {
+	knowsGroups := g != nil && g.Catalog != nil
+	needsRole := !c.trusted && c.Agent.Site == ""
+	if !knowsGroups || !needsRole {
 		return nil
 	}
 	patterns, all := access.Views(g.Tables.Access(), c.Person)

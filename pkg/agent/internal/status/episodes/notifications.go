@@ -42,7 +42,8 @@ func (j *journal) takeNotifications(now time.Time, wanted func(notify.Problem) b
 	}
 	for _, id := range slices.Sorted(maps.Keys(j.present)) {
 		e, p := j.recent[id].episode, j.present[id]
-		if notified[id] != nil || e.GetNumber() == 0 || !hasLasted(e, now) || p.Severity == problem.Advice {
+		isDue := notified[id] == nil && e.GetNumber() != 0 && hasLasted(e, now)
+		if !isDue || p.Severity == problem.Advice {
 			continue
 		}
 		n := notificationOf(e)

@@ -110,8 +110,10 @@ func mayOmit(m *adminv1.TreeMember, e *episode) bool {
 	hasError := state == states.Degraded || state == states.Conflict
 	switch {
 	case e.GetCause() == string(states.Behind): // it is a state, which an error replaces
-		isHidden := func(p problem.Problem) bool { return p.Cause == e.GetCause() } // by a problem of its group
-		return hasError && m.GetLag() > 0 || m != nil && slices.ContainsFunc(problem.OfSite(m, "", nil), isHidden)
+		isSame := func(p problem.Problem) bool { return p.Cause == e.GetCause() }
+		hiddenByError := hasError && m.GetLag() > 0
+		hiddenByGroup := m != nil && slices.ContainsFunc(problem.OfSite(m, "", nil), isSame)
+		return hiddenByError || hiddenByGroup
 	case m.GetAllTroubles():
 		return false
 	case e.GetState() == "": // a warning is a condition, unless it comes from a measurement
