@@ -62,8 +62,8 @@ var mutants = []mutant{
 	{
 		guarantee: "a purge names the sites that keep the image: ignore those that no longer subscribe",
 		file:      "pkg/agent/internal/status/purge.go",
-		old:       "		v.addUnreachedPurge(s)\n",
-		broken:    "",
+		old:       "return v.withUnreachedPurge()",
+		broken:    "return v",
 		sim:       "TestDroppedRepository", simSays: "explained: the purge",
 	},
 	{

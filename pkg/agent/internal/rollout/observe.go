@@ -88,10 +88,10 @@ func (r reports) Pending(site string, ref catalog.Ref) *treev1.PendingRef {
 	return r.pending(site, ref)
 }
 
-// verdict returns the state of a ref at a site.
+// verdict returns the state of a ref at a site. A rollout moves tags, so it waits for no purge.
 func (o *observer) verdict(h *treev1.SiteHealth, ref catalog.Ref) status.Verdict {
 	rec, _ := o.snap.Get(ref)
-	return o.fabric.At(h, ref, rec)
+	return o.fabric.TagAt(h, ref, rec)
 }
 
 // isListed reports whether a site belongs to a group, according to the group's members. One that only says so itself

@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
@@ -18,8 +17,8 @@ import (
 
 // Confirmable reports whether a site should show a ref by its report, or may still show it. Its registry may have
 // changed since, so it is worth asking.
-func Confirmable(s *adminv1.SiteRef) bool {
-	return states.Of(s).Is(states.Delivered, states.Held, states.Expired)
+func (v Verdict) Confirmable() bool {
+	return v.State.Is(states.Delivered, states.Held, states.Expired)
 }
 
 // Shown returns the digest that a site shows, as far as it knows.
@@ -30,65 +29,93 @@ func Shown(r trust.Receipt) string {
 	return r.Digest
 }
 
-// Confirm corrects the state of a record at a site by the answer of the site itself. own is the reader's group.
-func Confirm(s *adminv1.SiteRef, record *catalogv1.Record, r trust.Receipt, own string) {
-	want, shown := s.GetDigest(), Shown(r)
-	if shown == r.Digest && shown == s.GetWant() {
-		s.BytesReceived, s.BytesSaved = r.BytesReceived, r.BytesSaved
-	}
+// withHop takes the verdict of another agent, except where the reader knows better. That agent may have an older record,
+// another history, or a record that a group on the route has changed.
+func (v Verdict) withHop(hop *adminv1.WhyHop, g Group) Verdict {
+	state := states.Of(hop)
 	switch {
-	case states.Of(s) == states.Expired:
-		if s.Digest, s.Confirmed = shown, r.Asked; shown != "" && shown == s.GetWant() {
-			s.State, s.Trouble = string(states.Delivered), nil
+	case state == states.NoRegistry:
+	case v.Cause == Cloned, // whichever agent has answered
+		v.State == states.Unsubscribed && state != states.Unknown,
+		catalog.IsPurge(v.record) && !hop.GetLive(): // such a hop does not say whether the tag is deleted
+		return v
+	}
+	v.State, v.Cause, v.Digest, v.Pending = state, Relayed, hop.GetDigest(), nil
+	showsOther := hop.GetLive() && hop.GetReason() == "" && v.Digest != "" && v.Digest != v.Want
+	switch {
+	case state != states.Delivered:
+	case hop.GetRevision() < v.record.GetRevision():
+		v.State, v.Cause = states.Waiting, NotReceived
+	case g.OtherHistory:
+		v.State, v.Cause = states.Unknown, OtherHistory
+	case showsOther && g.Newest:
+		v.Digest = v.Want
+		return v.withAnswer(trust.Receipt{Revision: hop.GetRevision(), Digest: hop.GetDigest()}, g.Reader)
+	}
+	return v
+}
+
+// withAnswer compares the digest that a site is expected to show with its own answer.
+func (v Verdict) withAnswer(r trust.Receipt, reader string) Verdict {
+	expected, shown := v.Digest, Shown(r)
+	isRefused := r.Refusal != "" && shown == "" && r.Digest == expected
+	hasNews := r.Revision > v.record.GetRevision() && grouppath.Parent(reader) != ""
+	knowsNothing := !r.Asked && r.Revision == 0
+	is := func(state states.Ref, reason *sentence.Sentence, problem *treev1.Trouble) Verdict {
+		v.State, v.Cause, v.reason, v.problem = state, Answered, reason, problem
+		return v
+	}
+	v.answer = &r
+	switch {
+	case v.State == states.Expired:
+		v.Digest = shown
+		if shown != "" && shown == v.Want {
+			return is(states.Delivered, causes.Summary(v.expired()), nil)
 		}
-		return
-	case r.Refusal != "" && shown == "" && r.Digest == want:
-		s.State, s.Reason, s.Trouble, s.Confirmed = string(states.Failed), r.Refusal, causes.Refusal(r.Refusal, r.Fix), true
-		return
-	case shown == want:
-		s.Confirmed = r.Asked
-		return
-	case r.Revision > record.GetRevision() && grouppath.Parent(own) != "", !r.Asked && r.Revision == 0:
-		return // the site has news that are not known here, or knows nothing itself
+		return v
+	case isRefused:
+		return is(states.Failed, nil, causes.Refusal(r.Refusal, r.Fix))
+	case shown == expected:
+		return v
+	case hasNews, knowsNothing:
+		v.answer = nil
+		return v
 	}
-	s.Digest, s.Confirmed, s.Trouble = shown, r.Asked, nil
-	set := func(state states.Ref, t *treev1.Trouble) {
-		s.State = string(state)
-		SetProblem(s, t)
-	}
-	rec := catalog.Project(record, s.GetGroup())
-	fanouts := shown == rec.GetTarget().GetDigest() || slices.Contains(rec.GetHistory(), shown)
+
+	v.Digest = shown
+	rec := catalog.Project(v.record, v.site.GetGroup())
+	wasDelivered := shown == rec.GetTarget().GetDigest() || slices.Contains(rec.GetHistory(), shown)
+	isUsersPush := !wasDelivered || grouppath.Parent(v.site.GetGroup()) == ""
 	switch {
-	case catalog.Purges(record, shown):
-		s.State, s.Purge = string(states.Waiting), states.PurgeWaits
-		SetReason(s, DescribeChange(shown))
-	case want == "" && (!fanouts || grouppath.Parent(s.GetGroup()) == ""):
-		SetReason(s, sentence.New("set-after-deletion", "the tag was set there after its deletion")) // which is carried out
+	case catalog.Purges(v.record, shown):
+		v.Purge = states.PurgeWaits
+		return is(states.Waiting, DescribeChange(shown), nil)
+	case expected == "" && isUsersPush: // the deletion was carried out
+		return is(v.State, sentence.New("set-after-deletion", "the tag was set there after its deletion"), nil)
 	case catalog.Optional(rec):
-		set(states.Expired, causes.Expired(catalog.RefOf(record), true))
-		if catalog.Tombstone(record) {
-			s.Trouble.Mend, s.Trouble.MendSentence = "", nil // there is nothing to undo
+		t := causes.Expired(catalog.RefOf(rec), true)
+		if catalog.Tombstone(v.record) {
+			t.Mend, t.MendSentence = "", nil // there is nothing to undo
 		}
+		return is(states.Expired, nil, t)
 	case r.Accepted:
-		set(states.Accepted, causes.DifferenceAccepted())
-	case r.Digest == want:
-		s.State = string(states.Waiting)
-		SetReason(s, DescribeChange(shown))
-	case r.Revision < record.GetRevision():
-		set(states.Waiting, otherImage(s, own))
-	default:
-		set(states.Drifted, otherImage(s, own))
+		return is(states.Accepted, nil, causes.DifferenceAccepted())
+	case r.Digest == expected:
+		return is(states.Waiting, DescribeChange(shown), nil)
+	case r.Revision < v.record.GetRevision():
+		return is(states.Waiting, nil, otherImage(v.site, shown, reader))
 	}
+	return is(states.Drifted, nil, otherImage(v.site, shown, reader))
 }
 
 // otherImage is the problem of a site that took another image for the one that headquarters published, or none.
-func otherImage(s *adminv1.SiteRef, own string) *treev1.Trouble {
+func otherImage(s *treev1.SiteHealth, shown, reader string) *treev1.Trouble {
 	what := sentence.New("other-image", "the site itself says that it shows another image than headquarters published")
-	if s.GetDigest() == "" {
+	if shown == "" {
 		what = sentence.New("no-image", "the site itself says that it does not show the image that headquarters published")
 	}
 	fix := sentence.New("fix-run-doctor", "run fanoutctl doctor at %s", s.GetSite())
-	if s.GetGroup() != own {
+	if s.GetGroup() != reader {
 		fix = sentence.New("fix-other-image", "check the agents of %s: they, or a group above them, pass on other records "+
 			"than headquarters published; signed records prevent that", grouppath.Parent(s.GetGroup()))
 	}

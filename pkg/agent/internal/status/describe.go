@@ -24,7 +24,13 @@ func (v Verdict) SiteRef() *adminv1.SiteRef {
 	if v.Pending != nil && v.State != states.Delivered {
 		FillReported(s, v.Pending)
 	}
-	s.State, s.Digest = string(v.State), v.Digest
+	s.State, s.Digest, s.Purge = string(v.State), v.Digest, v.Purge
+	if r := v.answer; r != nil {
+		s.Confirmed = r.Asked
+		if Shown(*r) == r.Digest && r.Digest == v.Want {
+			s.BytesReceived, s.BytesSaved = r.BytesReceived, r.BytesSaved
+		}
+	}
 	switch v.Cause {
 	case None:
 		SetReason(s, v.heldReason())
@@ -35,7 +41,7 @@ func (v Verdict) SiteRef() *adminv1.SiteRef {
 	case OtherHistory:
 		SetProblem(s, causes.OtherHistory(h.GetGroup()))
 	case Deleted:
-		SetProblem(s, causes.Expired(catalog.RefOf(v.record), catalog.Expired(v.record)))
+		SetProblem(s, v.expired())
 	case NewerRecords:
 		SetReason(s, sentence.New("newer-records",
 			"the site has newer records than this group; run fanoutctl where at headquarters"))
@@ -66,7 +72,13 @@ func (v Verdict) SiteRef() *adminv1.SiteRef {
 	case KeepUnsure:
 		SetReason(s, sentence.New("keep-unsure", "the site has not received the last changes of the repository, "+
 			"so subscribe.keep may still leave this tag out"))
-	case NotSubscribed, NotKept, Listed, Unread:
+	case Purging, Answered:
+		SetProblem(s, v.problem)
+		if v.reason != nil {
+			SetReason(s, v.reason)
+		}
+		return s
+	case NotSubscribed, NotKept, Listed, Unread, Relayed:
 	}
 	if t := v.OnDemandReason(); t != nil {
 		SetReason(s, causes.Summary(t))
@@ -75,6 +87,10 @@ func (v Verdict) SiteRef() *adminv1.SiteRef {
 		SetProblem(s, t)
 	}
 	return s
+}
+
+func (v Verdict) expired() *treev1.Trouble {
+	return causes.Expired(catalog.RefOf(v.record), catalog.Expired(v.record))
 }
 
 // SetReason sets why a ref has its state at a site.

@@ -9,7 +9,6 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
-	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -33,7 +32,19 @@ type Fabric struct {
 
 // At returns the state of a ref at a site. Its record is nil if the catalog has none.
 func (f Fabric) At(h *treev1.SiteHealth, ref catalog.Ref, record *catalogv1.Record) Verdict {
-	return f.With(Report{Site: h, Pending: f.Reports.Pending(h.GetSite(), ref)}, ref, record)
+	return f.With(f.ReportOf(h, ref), ref, record)
+}
+
+// TagAt is At for a caller that asks only what the tag shows, and does not wait for a purge.
+func (f Fabric) TagAt(h *treev1.SiteHealth, ref catalog.Ref, record *catalogv1.Record) Verdict {
+	r := f.ReportOf(h, ref)
+	r.TagOnly = true
+	return f.With(r, ref, record)
+}
+
+// ReportOf returns what a site has reported of a ref.
+func (f Fabric) ReportOf(h *treev1.SiteHealth, ref catalog.Ref) Report {
+	return Report{Site: h, Pending: f.Reports.Pending(h.GetSite(), ref)}
 }
 
 // With is At for a given report, such as the one that this site would send now.
@@ -41,25 +52,21 @@ func (f Fabric) With(r Report, ref catalog.Ref, record *catalogv1.Record) Verdic
 	if record == nil {
 		record = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag}
 	}
-	v := f.alone(r, record)
-	if v.State != states.Delivered || v.Want == "" {
-		return v
-	}
-	ref.Tag = catalog.SignatureTags(v.Want)[0]
-	if signature, ok := f.Desired.Catalog().Get(ref); ok {
-		at := f.alone(Report{Site: r.Site, Pending: f.Reports.Pending(r.Site.GetSite(), ref)}, signature)
-		if r.Pending = withoutSignature(v, at); r.Pending != nil {
-			return f.alone(r, record)
+	if want := catalog.ShownBy(record, r.Site.GetGroup()); want != "" {
+		ref.Tag = catalog.SignatureTags(want)[0]
+		if signature, ok := f.Desired.Catalog().Get(ref); ok {
+			r.Signature = new(f.judge(f.ReportOf(r.Site, ref), signature))
 		}
 	}
-	return v
+	return f.judge(r, record)
 }
 
-// alone returns the state of one record, whatever its signature's is.
-func (f Fabric) alone(r Report, record *catalogv1.Record) Verdict {
+// judge calls Of with what is known of the site's group.
+func (f Fabric) judge(r Report, record *catalogv1.Record) Verdict {
 	snap, path, ref := f.Desired.Catalog(), r.Site.GetGroup(), catalog.RefOf(record)
 	health := f.Reports.Group(path)
 	g := Group{
+		Reader:       f.Own,
 		Unsubscribed: f.unsubscribed(path, record),
 		Receiving:    !includes(health.GetReceived(), ref.Repository),
 		OtherHistory: f.OtherHistory(health),
@@ -75,15 +82,18 @@ func (f Fabric) alone(r Report, record *catalogv1.Record) Verdict {
 			g.KnownUpTo = snap.Reached().GetRevision()
 		}
 	}
+	if r.Hop != nil && grouppath.Parent(f.Own) == "" {
+		current, exists := snap.Get(ref)
+		g.Newest = exists && current.GetRevision() == record.GetRevision()
+	}
 	freeze, _ := catalog.FrozenBy(f.Freezes(path), record, f.Now)
 	g.Frozen, r.Lapsed = freeze != nil, snap.Lapsed(ref, r.Site.GetSite())
 	r.Pending = f.withDelivererProblem(r.Pending, ref)
-	v := Of(record, g, r)
-	isLeftOut := v.Cause == NotKept || v.Cause == NotSelected
+	isLeftOut := g.Unsubscribed == NotKept || g.Unsubscribed == NotSelected
 	if isLeftOut && r.Site.GetPull().GetOnDemand() {
-		v.OnDemand = desired.OnDemand(snap, record, path, f.Freezes(path), f.Now)
+		g.OnDemand = desired.OnDemand(snap, record, path, f.Freezes(path), f.Now)
 	}
-	return v
+	return Of(record, g, r)
 }
 
 // keepsLess reports whether a group has reported a subscribe.keep or subscribe.tags that may leave out more than those in

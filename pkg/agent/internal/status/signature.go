@@ -14,7 +14,10 @@ import (
 
 // withoutSignature returns what a site would report of an image whose signature has a verdict; nil: nothing. A signature
 // that somebody has changed at the site is there, since a site may add its own.
-func withoutSignature(image, signature Verdict) *treev1.PendingRef {
+func withoutSignature(image Verdict, signature *Verdict) *treev1.PendingRef {
+	if signature == nil || image.State != states.Delivered {
+		return nil
+	}
 	if signature.Want == "" || signature.Shows() || signature.State.Is(states.Expired, states.Unknown, states.Unpublished) ||
 		signature.State.Left() && (signature.Digest != "" || signature.Pending.GetDigestUnknown()) {
 		return nil

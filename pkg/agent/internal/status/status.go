@@ -2,10 +2,11 @@
 // only present its results.
 //
 // A site reports what is not delivered. So its silence about a ref means "delivered" only if the report covers the
-// record. Of lists the ways in which it may not. The package does no I/O and reads no clock.
+// record. Cause lists the ways in which it may not. The package does no I/O and reads no clock.
 package status
 
 import (
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
+	"github.com/fanout-io/fanout/pkg/trust"
 )
 
 // maxListed is the number of held refs that a site without an index lists.
@@ -35,14 +37,28 @@ type Group struct {
 	KnownUpTo uint64
 	// KeptSince reports whether subscribe.keep has certainly included the record at an earlier revision, too. Nil: it has.
 	KeptSince func(revision uint64) bool
+	// OnDemand says whether the site fetches a tag that the group leaves out when a client pulls it.
+	OnDemand desired.Availability
+	// Reader is the reader's own group.
+	Reader string
+	// Newest means that no site can have a later record of the ref. Only headquarters knows that.
+	Newest bool
 }
 
-// Report is what a site has reported.
+// Report is what is known of a ref at a site.
 type Report struct {
 	Site    *treev1.SiteHealth
 	Pending *treev1.PendingRef // nil: the report does not have the ref
 	// Lapsed means that this registry of headquarters has deleted the tag, which stays deleted there.
 	Lapsed bool
+	// Signature is the verdict about the image's signature, if that has a record of its own.
+	Signature *Verdict
+	// Hop is the verdict of an agent that knows more than the report: the site itself, or a leader nearer to it.
+	Hop *adminv1.WhyHop
+	// Answer is what the site has said just now about its registry. Nil: it was not asked, or did not answer.
+	Answer *trust.Receipt
+	// TagOnly leaves out whether the images of a purge are gone.
+	TagOnly bool
 }
 
 // Cause is why a ref has its state.
@@ -66,6 +82,9 @@ const (
 	Backlog                    // the site has more to deliver than it reports
 	LeftUnlisted               // the site holds or accepts more differences than it reports
 	KeepUnsure                 // the site lacks changes that may have brought the tag into subscribe.keep
+	Relayed                    // the state is that of Report.Hop, which also has the reason
+	Purging                    // the state is that of a purge
+	Answered                   // the site's answer contradicts its report
 )
 
 // Verdict is the state of a ref at a site.
@@ -84,9 +103,15 @@ type Verdict struct {
 	Leftover Leftover
 	// OnDemand says whether the site fetches the image when a client pulls it, if the state is Unsubscribed.
 	OnDemand desired.Availability
+	// Purge is the state of the purge, if the record is one.
+	Purge string
 
 	record *catalogv1.Record
 	site   *treev1.SiteHealth
+	answer *trust.Receipt // if it counts
+	// reason and problem explain the causes Purging and Answered. Without a reason, the problem's summary is the reason.
+	reason  *sentence.Sentence
+	problem *treev1.Trouble
 }
 
 // Shows reports whether the tag is as it should be for now. A later release may be held for it.
@@ -94,8 +119,27 @@ func (v Verdict) Shows() bool {
 	return v.State.HasContent() && v.Received && v.Digest == v.Want && !v.Pending.GetDigestUnknown()
 }
 
-// Of returns the state of a record, as the catalog has it, at a site.
+// Of returns the final state of a record, as the catalog has it, at a site. Each step takes in one more fact.
 func Of(record *catalogv1.Record, g Group, r Report) Verdict {
+	v := byReport(record, g, r)
+	if p := withoutSignature(v, r.Signature); p != nil {
+		r.Pending = p
+		v = byReport(record, g, r)
+	}
+	if r.Hop != nil {
+		v = v.withHop(r.Hop, g)
+	}
+	if catalog.IsPurge(record) && !r.TagOnly {
+		v = v.withPurge()
+	}
+	if r.Answer != nil && v.Confirmable() {
+		v = v.withAnswer(*r.Answer, g.Reader)
+	}
+	return v
+}
+
+// byReport returns the state of the tag, as it follows from the site's last report.
+func byReport(record *catalogv1.Record, g Group, r Report) Verdict {
 	h, revision := r.Site, record.GetRevision()
 	silent := states.OfSite(h).Silent()
 	v := Verdict{record: record, site: h, Want: catalog.ShownBy(record, h.GetGroup()), Certain: !silent}
@@ -111,6 +155,7 @@ func Of(record *catalogv1.Record, g Group, r Report) Verdict {
 	case g.Unsubscribed != None:
 		v.Want, v.Pending, v.Certain = "", nil, true
 		v.Leftover, v.Digest = v.leftover(g)
+		v.OnDemand = g.OnDemand
 		return is(states.Unsubscribed, g.Unsubscribed)
 	case h.GetCloned():
 		v.Pending = nil

@@ -129,8 +129,8 @@ func TestMissing(t *testing.T) {
 	}
 }
 
-// TestConfirm: a site that counts as delivered by its report stays so only if its own answer agrees.
-func TestConfirm(t *testing.T) {
+// TestOf_Answer: a site that counts as delivered by its report stays so only if its own answer agrees.
+func TestOf_Answer(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name, own string
@@ -145,9 +145,44 @@ func TestConfirm(t *testing.T) {
 		{"a record that only the site has", "hq", trust.Receipt{Revision: 8, Digest: other}, states.Drifted},
 		{"a record that a province lacks", "hq/gd", trust.Receipt{Revision: 8, Digest: other}, states.Delivered},
 	} {
-		s := &adminv1.SiteRef{Site: "sz-a", Group: city, State: "delivered", Digest: wanted, Want: wanted}
-		if Confirm(s, record(nil), c.answer, c.own); states.Of(s) != c.want {
+		report := Report{Site: &site{Site: "sz-a", Group: city, State: "synced", Revision: 7}, Answer: &c.answer}
+		if s := Of(record(nil), Group{Reader: c.own}, report).SiteRef(); states.Of(s) != c.want {
 			t.Errorf("%s: %v, want %s", c.name, s, c.want)
+		}
+	}
+}
+
+// TestOf_Hop: the verdict of a site about itself counts, unless the reader knows better.
+func TestOf_Hop(t *testing.T) {
+	t.Parallel()
+	type hop = adminv1.WhyHop
+	purge := &catalogv1.Record{Deleted: true, Lifecycle: &catalogv1.Lifecycle{Purged: []string{wanted}}}
+	purged := &site{Purges: &treev1.PurgeReport{Revision: 7, Done: []uint64{7}}}
+	for _, c := range []struct {
+		name   string
+		record *catalogv1.Record
+		group  Group
+		site   *site
+		hop    *hop
+		want   states.Ref
+		purge  string
+	}{
+		{"newer than the report", nil, Group{}, &site{Revision: 6}, nil, states.Delivered, ""},
+		{"failed since the report", nil, Group{}, nil, &hop{State: "failed"}, states.Failed, ""},
+		{"about the record before", nil, Group{}, nil, &hop{Revision: 6, Digest: other}, states.Waiting, ""},
+		{"about an altered record", nil, Group{Newest: true}, nil, &hop{Digest: other}, states.Drifted, ""},
+		{"about a later record", nil, Group{}, nil, &hop{Revision: 8, Digest: other}, states.Delivered, ""},
+		{"of another history", nil, Group{OtherHistory: true}, nil, nil, states.Unknown, ""},
+		{"of one of two clones", nil, Group{}, &site{Cloned: true}, nil, states.Unknown, ""},
+		{"purged", purge, Group{}, purged, nil, states.Delivered, states.Purged},
+		{"purged, but back again", purge, Group{}, purged, &hop{State: "waiting"}, states.Waiting, states.PurgeWaits},
+		{"only the tag is deleted", purge, Group{}, &site{Revision: 6}, nil, states.Waiting, states.PurgeWaits},
+	} {
+		r := Report{Site: &site{Site: "sz-a", Group: city, State: "synced", Revision: 7}, Hop: &hop{State: "delivered", Revision: 7, Live: true}}
+		proto.Merge(r.Site, c.site)
+		proto.Merge(r.Hop, c.hop)
+		if v := Of(record(c.record), c.group, r); v.State != c.want || v.Purge != c.purge {
+			t.Errorf("%s: %s, purge %q; want %s, %q", c.name, v.State, v.Purge, c.want, c.purge)
 		}
 	}
 }

@@ -71,15 +71,16 @@ func (s *StatusHandlers) WhyWithoutRoot(
 	fix := sentence.New("fix-no-root", "start the members of %s that are down", s.Config.Group)
 	if site == s.Config.Site {
 		resp.Notes = append(resp.Notes, noRoot+": nothing is known of the groups above; "+fix.GetText())
-		s.Diagnosis.Judge(resp, record, desired)
-		if !s.Node.Replayed() {
-			starting := causes.New(cause.NoRoot,
-				sentence.New("log-unconfirmed", "the agent has just started, and a root must confirm its log first"), fix)
-			resp.Hops[0].State, resp.Hops[0].Trouble = string(states.Unknown), starting
-			resp.State = string(states.Unknown)
-			diagnose.Answer(resp, sentence.New("answer-unknown-wanted", "it is not known whether %s should be at %s: %s",
-				ref, site, causes.Summary(starting)), starting)
+		if s.Node.Replayed() {
+			s.Diagnosis.Judge(resp, record, desired)
+			return resp, nil
 		}
+		starting := causes.New(cause.NoRoot,
+			sentence.New("log-unconfirmed", "the agent has just started, and a root must confirm its log first"), fix)
+		resp.Hops[0].State, resp.Hops[0].Trouble = string(states.Unknown), starting
+		s.Diagnosis.Judge(resp, record, desired)
+		diagnose.Answer(resp, sentence.New("answer-unknown-wanted", "it is not known whether %s should be at %s: %s",
+			ref, site, causes.Summary(starting)), starting)
 		return resp, nil
 	}
 	view := s.Node.Health(ref)
@@ -171,13 +172,9 @@ func (s *StatusHandlers) hops(
 		hops = withSite(hops, d.ReportedHop(view, groups[len(groups)-1], sh.GetSite(), ref, record))
 	}
 	// The site is not asked, since it must learn nothing about a repository that it does not get.
-	if v := s.Overview.Fabric(view).At(sh, ref, record); record != nil && v.State == states.Unsubscribed {
+	if v := s.Overview.Fabric(view).TagAt(sh, ref, record); record != nil && v.State == states.Unsubscribed {
 		reported(0)
-		last := hops[len(hops)-1]
-		last.Trouble = cmp.Or(v.LeftoverProblem(), d.WhyUnsubscribed(groups, ref))
-		if states.Of(last) != states.NoRegistry {
-			last.State = string(v.State) // Judge adds the state of a purge
-		}
+		hops[len(hops)-1].Trouble = cmp.Or(v.LeftoverProblem(), d.WhyUnsubscribed(groups, ref))
 		return hops, nil
 	}
 	if len(groups) == 1 {

@@ -1,6 +1,7 @@
 package diagnose
 
 import (
+	"cmp"
 	"strconv"
 	"strings"
 	"time"
@@ -19,7 +20,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/plan"
-	"github.com/fanout-io/fanout/pkg/trust"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 // Judge sets the answer to why: what keeps a ref from a site, and what a person does about it. raw is the record in the
@@ -36,7 +37,7 @@ func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 			h.Trouble = causes.FrozenBack(h.GetTrouble(), w.Node.Catalog().RolledBack(h.GetDigest()))
 		}
 	}
-	view := w.Node.Health()
+	view := w.Node.Health(catalog.RefOf(raw))
 	v := verdict{
 		response: resp, epoch: w.Node.Catalog().Position().GetEpoch(), deleted: catalog.Tombstone(raw),
 		origin:        rec.GetOrigin(),
@@ -56,14 +57,9 @@ func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 		isOutdated := h.GetEpoch() != "" && h.GetEpoch() != reported.GetPosition().GetEpoch()
 		v.other[h.GetGroup()] = !isOutdated && w.Node.OtherHistory(reported)
 	}
-	w.compareShown(resp, raw)
-	if h, last := overview.FindSite(view, resp.GetSite()), v.last(); h != nil && states.Of(last) != states.NoRegistry {
-		if at := w.Overview.Fabric(view).At(h, catalog.RefOf(raw), raw); at.Cause == status.Cloned { // whichever agent has answered
-			s := at.SiteRef()
-			last.State, last.Digest, last.Reason, last.Trouble = s.GetState(), "", s.GetReason(), s.GetTrouble()
-		} else if t := at.OnDemandReason(); t != nil && at.LeftoverProblem() == nil {
-			last.State, last.Trouble = string(at.State), t
-		}
+	var final status.Verdict
+	if last := v.last(); raw != nil {
+		final = w.decide(view, last, raw, v.other[last.GetGroup()])
 	}
 	w.addBudget(resp, raw, view.Groups)
 	w.adviseOnWave(v.last(), raw, w.Overview.Fabric(view))
@@ -71,33 +67,28 @@ func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 		resp.Notes = append(resp.Notes, t.GetSummary()+"; "+t.GetMend())
 	}
 	v.judge()
-	if ref, h := catalog.RefOf(raw), overview.FindSite(view, resp.GetSite()); catalog.IsPurge(raw) && h != nil {
-		v.purged(w.Overview.SiteRef(w.Node.Health(ref), h, ref, raw), w.Overview.Purge(raw).GetKeptBy())
+	if final.Purge != "" {
+		v.purged(final, w.Overview.Purge(raw).GetKeptBy())
 	}
 	v.addUnpublished()
 }
 
-// compareShown compares what the site itself says that it shows with what headquarters published. A group on the route
-// may have changed the record.
-func (w *Why) compareShown(resp *adminv1.WhyResponse, raw *catalogv1.Record) {
-	last := resp.GetHops()[len(resp.GetHops())-1]
-	now, _ := w.Node.Catalog().Get(catalog.RefOf(raw))
-	knowsPublished := raw != nil && w.Config.Headquarters() && now.GetRevision() == raw.GetRevision()
-	saysDelivered := last.GetLive() && last.GetReason() == "" && states.Of(last) == states.Delivered
-	hasOtherDigest := last.GetDigest() != "" && last.GetDigest() != resp.GetDigest()
-	if knowsPublished && saysDelivered && hasOtherDigest {
-		w.showsOther(last, raw)
+// decide returns the final state of a record at a site, and gives it to the site's hop.
+func (w *Why) decide(view tree.HealthView, last *adminv1.WhyHop, raw *catalogv1.Record, otherHistory bool) status.Verdict {
+	ref, fabric := catalog.RefOf(raw), w.Overview.Fabric(view)
+	fabric.OtherHistory = func(*treev1.GroupHealth) bool { return otherHistory }
+	unreported := &treev1.SiteHealth{Site: last.GetSite(), Group: last.GetGroup()}
+	report := fabric.ReportOf(cmp.Or(overview.FindSite(view, last.GetSite()), unreported), ref)
+	report.Hop = last
+	v := fabric.With(report, ref, raw)
+	if v.Cause != status.Relayed {
+		before, explained := states.Of(last), last.GetTrouble()
+		copyVerdict(last, v)
+		if before == v.State {
+			last.Trouble = cmp.Or(last.GetTrouble(), explained)
+		}
 	}
-}
-
-// showsOther sets the state of a site that shows another image than headquarters published. Until it has the record, that
-// is the image before.
-func (w *Why) showsOther(h *adminv1.WhyHop, raw *catalogv1.Record) {
-	if h.GetRevision() < h.GetWant() {
-		waitForRecord(h)
-		return
-	}
-	w.confirm(h, raw, catalog.ShownBy(raw, h.GetGroup()), trust.Receipt{Revision: h.GetRevision(), Digest: h.GetDigest()})
+	return v
 }
 
 // addWave adds details of the wave that a group waits for, where the rollout is known: at headquarters.

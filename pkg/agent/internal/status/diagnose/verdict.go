@@ -15,6 +15,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 )
@@ -72,10 +73,6 @@ func (v *verdict) answer(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.Trou
 		return because(v.unknown(), cmp.Or(v.silentGroup(), t))
 	}
 	if stuck := v.recordStuck(); stuck != nil {
-		if states.Of(last) == states.Delivered && last.GetRevision() < last.GetWant() {
-			waitForRecord(last) // the site has answered about an earlier record
-			v.response.State = last.GetState()
-		}
 		return because(v.missing(), stuck)
 	}
 	switch states.Of(last) {
@@ -195,13 +192,13 @@ func (v *verdict) delivering(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.
 }
 
 // purged replaces the answer about a deleted tag by the state of its purge, as where has it. While the tag is still there,
-// the answer already says what the purge waits for.
-func (v *verdict) purged(s *adminv1.SiteRef, keptBy []string) {
-	r := v.response
-	if s.GetPurge() == "" || s.GetPurge() == states.PurgeWaits && !states.Of(r).Is(states.Delivered, states.Unsubscribed) {
+// or the site is away, the answer already says what the purge waits for.
+func (v *verdict) purged(final status.Verdict, keptBy []string) {
+	isExplained := final.Cause != status.Purging || v.last().GetAway() != ""
+	if final.Purge == states.PurgeWaits && isExplained {
 		return
 	}
-	r.State = s.GetState()
+	r, s := v.response, final.SiteRef()
 	ref, site, t := r.GetRef(), r.GetSite(), s.GetTrouble()
 	switch s.GetPurge() {
 	case states.Purged:

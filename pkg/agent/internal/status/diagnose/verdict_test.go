@@ -9,7 +9,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
@@ -195,18 +194,4 @@ func judged(ref catalog.Ref, deleted bool, change func(hq, gd, sz *adminv1.WhyHo
 	v := verdict{response: &adminv1.WhyResponse{Ref: ref.String(), Site: "sz-a", Digest: "sha256:1", AsOf: ago(0), Hops: routeTo(change)}, epoch: "e", origin: "hq-a", deleted: deleted}
 	v.judge()
 	return agenttest.WhyText(v.response)
-}
-
-// TestShowsOther: right after a push, a site that shows the image before only waits for the record.
-func TestShowsOther(t *testing.T) {
-	t.Parallel()
-	d := doctorOf(agenttest.City())
-	w := &Why{Config: d.Config}
-	raw := &catalogv1.Record{Revision: 7, Target: &catalogv1.Descriptor{Digest: "sha256:2"}}
-	for revision, want := range map[uint64]string{6: "waiting", 7: "drifted"} {
-		h := &adminv1.WhyHop{Group: "hq/gd", Site: "gd-a", State: "delivered", Digest: "sha256:1", Revision: revision, Want: 7}
-		if w.showsOther(h, raw); h.GetState() != want || (h.GetTrouble().GetCause() == cause.Record) != (want == "waiting") {
-			t.Errorf("at revision %d: %v", revision, h)
-		}
-	}
 }

@@ -105,7 +105,7 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 		return h
 	}
 	raw, _ := w.Desired.Record(ref)
-	switch v := w.setOwn(h, ref, raw); {
+	switch v := w.setOwn(h, ref, raw, nil); {
 	case v.Pending != nil:
 		for _, f := range source.Transfers(w.Fetcher.Active()) {
 			if h.Blob == nil && f.Request.Repository == ref.Repository && f.Request.Tag == ref.Tag {
@@ -113,29 +113,30 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 			}
 		}
 		w.addRegistryProblem(h, ref)
-	case status.Confirmable(v.SiteRef()):
+	case v.Confirmable():
 		w.compareRegistry(ctx, h, ref, raw, v)
 	}
 	return h
 }
 
-// setOwn sets the state of a ref at this site, by the report that the site would send now.
-func (w *Why) setOwn(h *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record) status.Verdict {
+// setOwn sets the state of a tag at this site, by the report that the site would send now, and by the answer of its
+// registry, which may be nil. The agent that was asked first adds the state of a purge.
+func (w *Why) setOwn(h *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record, answer *trust.Receipt) status.Verdict {
 	if raw == nil {
+		h.State = string(states.Waiting)
 		w.waitHere(h)
 		return status.Verdict{}
 	}
-	report := w.Refs.Covered()
+	site := w.Refs.Covered()
 	if st, err := w.Refs.Stored(ref); err == nil && st.Known && st.In(w.Node.Catalog()).BaseRevision >= raw.GetRevision() {
-		report = &treev1.SiteHealth{Revision: w.Node.Catalog().Position().GetRevision()} // it has applied this record
+		site = &treev1.SiteHealth{Revision: w.Node.Catalog().Position().GetRevision()} // it has applied this record
 	}
-	report.Site, report.Group, report.State = w.Config.Site, w.Config.Group, string(states.Synced)
-	v := w.Overview.Fabric(w.Node.Health(ref)).With(status.Report{Site: report, Pending: w.Refs.ToDo(ref)}, ref, raw)
-	s := v.SiteRef()
-	h.State, h.Digest, h.Trouble = s.GetState(), s.GetDigest(), s.GetTrouble()
+	site.Site, site.Group, site.State = w.Config.Site, w.Config.Group, string(states.Synced)
+	report := status.Report{Site: site, Pending: w.Refs.ToDo(ref), Answer: answer, TagOnly: true}
+	v := w.Overview.Fabric(w.Node.Health(ref)).With(report, ref, raw)
+	copyVerdict(h, v)
 	switch {
-	case v.Pending != nil:
-		setPending(h, v.Pending)
+	case v.Pending != nil, v.Cause == status.Answered:
 	case v.State == states.Unsubscribed:
 		h.Trouble = w.whyNotKept(w.Config.Group, ref)
 	case v.State == states.Held:
@@ -146,7 +147,23 @@ func (w *Why) setOwn(h *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record) 
 	return v
 }
 
-// compareRegistry corrects the state of a ref that this site should show, by what its registry has.
+// copyVerdict gives a hop the state of a verdict, and what explains it.
+func copyVerdict(h *adminv1.WhyHop, v status.Verdict) {
+	s := v.SiteRef()
+	h.State, h.Digest, h.Trouble = s.GetState(), s.GetDigest(), cmp.Or(s.GetTrouble(), v.OnDemandReason())
+	switch {
+	case v.Cause == status.Listed:
+		setPending(h, v.Pending)
+	case v.Cause == status.NotReceived:
+		h.Trouble = lacksRecord(h.GetGroup())
+	case v.Cause == status.Answered && h.Trouble == nil && v.State == states.Waiting:
+		h.Trouble = causes.New("", causes.ReasonField(s), nil)
+	case v.Cause == status.Answered && h.Trouble == nil, v.Cause == status.Cloned, v.Cause == status.Purging:
+		h.Reason, h.ReasonSentence = s.GetReason(), s.GetReasonSentence()
+	}
+}
+
+// compareRegistry asks the registry for a ref that this site should show.
 func (w *Why) compareRegistry(ctx context.Context, h *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record, v status.Verdict) {
 	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
 	defer cancel()
@@ -160,7 +177,7 @@ func (w *Why) compareRegistry(ctx context.Context, h *adminv1.WhyHop, ref catalo
 			refused = w.Explainer.Explain(ref, refusal)
 			r.Shown, r.Refusal, r.Fix = "", refused.GetSummary(), refused.GetMend()
 		}
-		w.confirm(h, raw, v.Digest, r)
+		w.setOwn(h, ref, raw, &r)
 		if refused != nil && causes.IsPullRule(h.GetTrouble()) { // a receipt has only the plain texts
 			h.Trouble = causes.New(causes.Exact(h.GetTrouble()), causes.Summary(refused), causes.Fix(refused))
 		}
@@ -179,19 +196,6 @@ func (w *Why) compareRegistry(ctx context.Context, h *adminv1.WhyHop, ref catalo
 		h.Trouble = overview.NoPlatform(w.Config.Site, w.Desired.Platforms, func() (store.Manifest, error) {
 			return w.Content.ReadManifest(ctx, ref.Repository, shown)
 		})
-	}
-}
-
-// confirm is status.Confirm for a hop whose site was expected to show a digest.
-func (w *Why) confirm(h *adminv1.WhyHop, raw *catalogv1.Record, expected string, r trust.Receipt) {
-	s := &adminv1.SiteRef{Site: h.GetSite(), Group: h.GetGroup(), State: h.GetState(), Trouble: h.GetTrouble(),
-		Digest: expected, Want: catalog.ShownBy(raw, h.GetGroup())}
-	status.Confirm(s, raw, r, w.Config.Group)
-	h.State, h.Digest, h.Trouble = s.GetState(), s.GetDigest(), s.GetTrouble()
-	if h.Trouble == nil && states.Of(h) == states.Waiting {
-		h.Trouble = causes.New("", causes.ReasonField(s), nil)
-	} else if h.Trouble == nil {
-		h.Reason, h.ReasonSentence = s.GetReason(), s.GetReasonSentence()
 	}
 }
 
@@ -216,15 +220,13 @@ func (w *Why) addRegistryProblem(h *adminv1.WhyHop, ref catalog.Ref) {
 	h.Trouble = w.Explainer.Explain(ref, err)
 }
 
-func waitForRecord(h *adminv1.WhyHop) {
-	h.State = string(states.Waiting)
-	h.Trouble = causes.New(cause.Record,
-		sentence.New("record-not-received", "%s has not received the record yet", h.GetGroup()), nil)
+func lacksRecord(group string) *treev1.Trouble {
+	return causes.New(cause.Record, sentence.New("record-not-received", "%s has not received the record yet", group), nil)
 }
 
-// waitHere is waitForRecord for this site's group.
+// waitHere explains why this site's group lacks a record.
 func (w *Why) waitHere(h *adminv1.WhyHop) {
-	waitForRecord(h)
+	h.Trouble = lacksRecord(h.GetGroup())
 	if why := w.Node.Withheld(); why != "" {
 		h.Reason, h.Trouble = why, causes.Withheld(w.Node.Roster().Parent)
 	}
@@ -254,7 +256,7 @@ func notKept(group string) *treev1.Trouble {
 }
 
 func setPending(h *adminv1.WhyHop, p *treev1.PendingRef) {
-	h.State, h.Digest, h.Reason, h.ReasonSentence = p.GetState(), p.GetDigest(), p.GetReason(), p.GetReasonSentence()
+	h.Reason, h.ReasonSentence = p.GetReason(), p.GetReasonSentence()
 	h.Since, h.Trouble, h.Blob = p.GetSince(), p.GetTrouble(), p.GetBlob()
 	h.BytesLeft, h.Attempts, h.NextAttempt, h.Ahead = p.GetBytesLeft(), p.GetAttempts(), p.GetNextAttempt(), p.GetAhead()
 }
@@ -268,7 +270,7 @@ func (w *Why) RefreshHop(h *adminv1.WhyHop, ref catalog.Ref) {
 		return
 	}
 	own := &adminv1.WhyHop{Group: h.GetGroup()}
-	if !w.setOwn(own, ref, raw).State.HasContent() && h.GetSite() != w.Config.Site {
+	if !w.setOwn(own, ref, raw, nil).State.HasContent() && h.GetSite() != w.Config.Site {
 		return // the hop describes another member, which has the content or fetches it
 	}
 	h.Site, h.Registry = w.Config.Site, w.Explainer.Address
@@ -296,8 +298,7 @@ func (w *Why) ReportedHop(
 		h.Away, h.ReportExpected = g.GetReason(), overview.ReportExpected(g.GetState(), g.GetLastContact())
 	}
 	if raw == nil {
-		h.Site = g.GetCarrier()
-		waitForRecord(h)
+		h.Site, h.State, h.Trouble = g.GetCarrier(), string(states.Waiting), lacksRecord(g.GetGroup())
 		return h
 	}
 	var best *treev1.SiteHealth
@@ -361,8 +362,10 @@ func setReported(
 		h.Trouble = overview.NoReport(sh.GetSite(), h.GetReportExpected(), causes.Fix(away))
 	case h.GetAway() != "":
 		h.Trouble = away
+	case p == nil && states.Of(h) == states.Waiting:
+		h.Trouble = lacksRecord(h.GetGroup())
 	case p == nil:
-		waitForRecord(h)
+		h.Trouble = cmp.Or(s.GetTrouble(), causes.New("", causes.ReasonField(s), nil))
 	}
 }
 

@@ -78,17 +78,16 @@ func dropOne(kept []formerRecord, sites []*treev1.SiteHealth) []formerRecord {
 	return slices.Delete(kept, i, i+1)
 }
 
-// addLastSeen says what the tag showed at the last report of a site that does not answer. v is the state of rec there.
-func (o *Overview) addLastSeen(
-	s *adminv1.SiteRef, view tree.HealthView, h *treev1.SiteHealth, rec *catalogv1.Record, v status.Verdict,
-) {
+// addLastSeen says what the tag showed at the last report of a site that does not answer.
+func (o *Overview) addLastSeen(s *adminv1.SiteRef, view tree.HealthView, h *treev1.SiteHealth, rec *catalogv1.Record) {
 	s.LastSeen = h.GetLastContact()
 	ref := catalog.RefOf(rec)
 	kept, _ := o.former.Get(ref)
+	then := rec
 	if i := slices.IndexFunc(kept, func(f formerRecord) bool { return f.currentAt(h) }); i >= 0 {
-		v = o.Fabric(view).At(h, ref, kept[i].record)
+		then = kept[i].record
 	}
-	switch {
+	switch v := o.Fabric(view).TagAt(h, ref, then); {
 	case v.Pending != nil:
 		s.LastDigest, s.LastUnknown = v.Digest, v.Pending.GetDigestUnknown()
 	case v.State.HasContent():

@@ -476,7 +476,7 @@ func (n meaning) site(r *adminv1.WhyRequest) error {
 		return nil
 	}
 	rec, _ := n.snap.Get(ref)
-	for _, s := range n.o.siteRefs(n.o.Node.Health(ref), ref, rec) {
+	for _, s := range n.o.siteRefs(n.o.Node.Health(ref), ref, rec, nil) {
 		if s.GetGroup() == group && (FindSite(n.view(), r.GetSite()) == nil || states.Of(s) != states.Delivered) {
 			if r.Site = s.GetSite(); states.Of(s) != states.Delivered {
 				return nil

@@ -131,7 +131,7 @@ func (o *Overview) shownAtHeadquarters(ctx context.Context, ref catalog.Ref) map
 	var questions []question
 	for _, h := range o.askedForPushes() {
 		// No registry shows this digest, so that the reply is soon out of date: the push may come now.
-		questions = append(questions, question{group: h.GetGroup(), site: h.GetSite(), ref: ref.String(), digest: "pushed"})
+		questions = append(questions, question{group: h.GetGroup(), site: h.GetSite(), ref: ref, digest: "pushed"})
 	}
 	out := map[string]trust.Receipt{}
 	for q, receipt := range o.shown.get(ctx, questions, false) {

@@ -53,7 +53,7 @@ func (o *Overview) regionalRollouts(records []*catalogv1.Record) (list []*adminv
 	byID, versions := map[string]*adminv1.RegionalRollout{}, o.Versions()
 	for _, rec := range records {
 		ref := catalog.RefOf(rec)
-		sites := o.siteRefs(o.Node.Health(ref), ref, rec)
+		sites := o.siteRefs(o.Node.Health(ref), ref, rec, nil)
 		sites = slices.DeleteFunc(sites, func(s *adminv1.SiteRef) bool { return states.Of(s) == states.Unsubscribed })
 		for i, release := range slices.Backward(rec.GetReleases()) {
 			if len(sites) == 0 || !isPromotion(release) {

@@ -7,7 +7,6 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -35,34 +34,26 @@ func (o *Overview) RolloutSites(ctx context.Context, watch bool, r *catalogv1.Ro
 	for _, g := range r.GetGroups() {
 		groups[g.GetGroup()] = true
 	}
-	var out []*adminv1.RolloutSite
-	var reported []Reported
-	bySite := map[string]*adminv1.RolloutSite{}
-	items := slices.Concat(r.GetItems(), r.GetUnchanged())
-	for i, it := range items {
+	var refs []catalog.Ref
+	var records []*catalogv1.Record
+	for _, it := range slices.Concat(r.GetItems(), r.GetUnchanged()) {
 		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
 		rec, _ := o.Node.Catalog().Get(ref)
-		sites := o.Where(ref, rec).GetSites()
-		sites = slices.DeleteFunc(sites, func(w *adminv1.SiteRef) bool { return !groups[w.GetGroup()] })
-		reported = append(reported, Reported{Record: rec, Sites: sites})
-		for _, w := range sites {
-			site := bySite[w.GetSite()]
-			if site == nil {
-				site = &adminv1.RolloutSite{Site: w.GetSite(), Group: w.GetGroup(), Refs: make([]*adminv1.SiteRef,
-					len(items))}
-				for j := range site.GetRefs() {
-					site.Refs[j] = &adminv1.SiteRef{Site: w.GetSite(), Group: w.GetGroup(), State: string(states.Unknown)}
-				}
-				bySite[w.GetSite()] = site
-				out = append(out, site)
-			}
-			site.Refs[i] = w
-		}
+		refs, records = append(refs, ref), append(records, rec)
 	}
-	o.Confirm(ctx, watch, reported...)
-	versions := o.Versions()
-	for _, x := range reported {
-		versions.AddTo(catalog.RefOf(x.Record), x.Sites...)
+	view, versions := o.Node.Health(refs...), o.Versions()
+	got := o.askSites(ctx, watch, view, func(group string) bool { return groups[group] }, records...)
+	var out []*adminv1.RolloutSite
+	for i, ref := range refs {
+		sites := o.siteRefs(view, ref, records[i], got)
+		sites = slices.DeleteFunc(sites, func(s *adminv1.SiteRef) bool { return !groups[s.GetGroup()] })
+		versions.AddTo(ref, sites...)
+		for n, s := range sites { // all refs have the same sites, in the same order
+			if i == 0 {
+				out = append(out, &adminv1.RolloutSite{Site: s.GetSite(), Group: s.GetGroup()})
+			}
+			out[n].Refs = append(out[n].Refs, s)
+		}
 	}
 	return out
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/fanout-io/fanout/internal/lru"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
+	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/trust"
 )
 
@@ -28,9 +29,10 @@ const (
 
 // question asks whether a site shows what it should by a revision of the catalog.
 type question struct {
-	group, site, ref string
-	revision         uint64
-	digest           string // that it should show
+	group, site string
+	ref         catalog.Ref
+	revision    uint64
+	digest      string // that it should show
 }
 
 // reply is what a site answered. If it did not answer, failed is set.
@@ -141,7 +143,7 @@ func (s *shown) refresh(ctx context.Context, questions []question, known func(qu
 func (s *shown) askSite(ctx context.Context, questions []question) error {
 	refs := make([]string, len(questions))
 	for i, q := range questions {
-		refs[i] = q.ref
+		refs[i] = q.ref.String()
 	}
 	receipts, err := s.ask(ctx, questions[0].group, questions[0].site, refs)
 	if errors.Is(ctx.Err(), context.Canceled) {
@@ -152,7 +154,7 @@ func (s *shown) askSite(ctx context.Context, questions []question) error {
 		byRef[r.Ref] = r
 	}
 	for _, q := range questions {
-		r, ok := byRef[q.ref]
+		r, ok := byRef[q.ref.String()]
 		s.replies.Add(q, reply{at: time.Now(), failed: err != nil || !ok, receipt: r})
 	}
 	return err

@@ -13,12 +13,13 @@ import (
 	"google.golang.org/grpc/status"
 
 	refstatus "github.com/fanout-io/fanout/pkg/agent/internal/status"
+	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/trust"
 )
 
 func ask200() (questions []question) {
 	for i := range 200 {
-		questions = append(questions, question{"hq/gd", fmt.Sprintf("s%03d", i), "app:1", 7, "sha256:a"})
+		questions = append(questions, question{"hq/gd", fmt.Sprintf("s%03d", i), catalog.Ref{Repository: "app", Tag: "1"}, 7, "sha256:a"})
 	}
 	return questions
 }

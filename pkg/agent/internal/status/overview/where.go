@@ -22,8 +22,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Where returns the state of a ref at every site that this root knows.
+// Where returns the state of a ref at every site that this root knows, by their reports.
 func (o *Overview) Where(ref catalog.Ref, rec *catalogv1.Record) *adminv1.WhereResponse {
+	return o.where(ref, rec, func(tree.HealthView) answers { return nil })
+}
+
+// where is Where with the answers that ask gets from the sites.
+func (o *Overview) where(ref catalog.Ref, rec *catalogv1.Record, ask func(tree.HealthView) answers) *adminv1.WhereResponse {
 	w := &adminv1.WhereResponse{Ref: ref.String(), Revision: rec.GetRevision(), AsOf: timestamppb.New(o.Env.Now()),
 		CutOff: o.CutOff(), NoRoot: o.Router.WhyNoRoot()}
 	w.Digest = catalog.TagDigest(o.Desired.Project(rec))
@@ -31,21 +36,12 @@ func (o *Overview) Where(ref catalog.Ref, rec *catalogv1.Record) *adminv1.WhereR
 		w.Held = newestRelease(rec)
 	}
 	view := o.Node.Health(ref)
-	w.Sites = o.siteRefs(view, ref, rec)
-	explainHeld := o.HeldTags().Explainer(rec)
-	for _, s := range w.Sites {
-		if t := explainHeld(s.GetTrouble()); t != s.GetTrouble() {
-			status.SetProblem(s, t)
-		}
-	}
+	w.Sites = o.siteRefs(view, ref, rec, ask(view))
 	w.Unpublished, w.Unread = o.UnpublishedPushesOf(view, ref), o.UnreadRegistries()
 	w.Notes = append(o.UnlistedPushes(view), o.LostPushes(ref)...)
 	w.Purged, w.Notes = rec.GetLifecycle().GetPurged(), append(w.Notes, o.purgeNotes(rec)...)
 	if until := catalog.PinnedUntil(rec); until != nil {
 		w.Notes = append(w.Notes, "it is pinned until "+until.AsTime().Format(time.RFC3339))
-	}
-	if !catalog.Tombstone(rec) && !catalog.Expired(rec) && onlyAtOrigin(w.Sites, view.Sites, rec.GetOrigin()) {
-		explainOnlySource(w.Sites, rec.GetOrigin())
 	}
 	return w
 }
@@ -54,19 +50,27 @@ func newestRelease(rec *catalogv1.Record) string {
 	return rec.GetReleases()[len(rec.GetReleases())-1].GetTarget().GetDigest()
 }
 
-func (o *Overview) siteRefs(view tree.HealthView, ref catalog.Ref, rec *catalogv1.Record) (refs []*adminv1.SiteRef) {
-	again := o.Again(rec)
+// siteRefs returns the state of a ref at each site that has a registry.
+func (o *Overview) siteRefs(view tree.HealthView, ref catalog.Ref, rec *catalogv1.Record, got answers) (refs []*adminv1.SiteRef) {
+	again, explainHeld := o.Again(rec), o.HeldTags().Explainer(rec)
 	for _, h := range view.Sites {
 		if h.GetRegistryType() == "none" {
 			continue
 		}
-		report := ReportFor(view, h)
+		report := o.Fabric(view).ReportOf(ReportFor(view, h), ref)
+		report.Answer = got[refAtSite{ref, h.GetSite()}]
 		s := o.siteRef(view, report, ref, rec, again)
 		s.Site, s.KeepsWhole = h.GetSite(), o.keepsWhole(h, rec)
-		if report != h {
-			s.StandIn = report.GetSite()
+		if report.Site != h {
+			s.StandIn = report.Site.GetSite()
+		}
+		if t := explainHeld(s.GetTrouble()); t != s.GetTrouble() {
+			status.SetProblem(s, t)
 		}
 		refs = append(refs, s)
+	}
+	if !catalog.Tombstone(rec) && !catalog.Expired(rec) && onlyAtOrigin(refs, view.Sites, rec.GetOrigin()) {
+		explainOnlySource(refs, rec.GetOrigin())
 	}
 	return refs
 }
@@ -139,7 +143,7 @@ func (o *Overview) OnlySite(ref catalog.Ref, rec *catalogv1.Record) string {
 		return ""
 	}
 	view := o.Node.Health(ref)
-	if !onlyAtOrigin(o.siteRefs(view, ref, rec), view.Sites, rec.GetOrigin()) {
+	if !onlyAtOrigin(o.siteRefs(view, ref, rec, nil), view.Sites, rec.GetOrigin()) {
 		return ""
 	}
 	return rec.GetOrigin()
@@ -149,17 +153,18 @@ func (o *Overview) OnlySite(ref catalog.Ref, rec *catalogv1.Record) string {
 func (o *Overview) SiteRef(
 	view tree.HealthView, h *treev1.SiteHealth, ref catalog.Ref, raw *catalogv1.Record,
 ) *adminv1.SiteRef {
-	return o.siteRef(view, h, ref, raw, o.Again(raw))
+	return o.siteRef(view, o.Fabric(view).ReportOf(h, ref), ref, raw, o.Again(raw))
 }
 
+// siteRef copies the verdict, and adds the explanations that need more than the site's report.
 func (o *Overview) siteRef(
-	view tree.HealthView, h *treev1.SiteHealth, ref catalog.Ref, raw *catalogv1.Record, again func() causes.Advice,
+	view tree.HealthView, report status.Report, ref catalog.Ref, raw *catalogv1.Record, again func() causes.Advice,
 ) *adminv1.SiteRef {
-	v := o.Fabric(view).At(h, ref, raw)
+	h, v := report.Site, o.Fabric(view).With(report, ref, raw)
 	s := v.SiteRef()
 	s.Offline = status.Offline(h, view.Sites, o.Env.Now())
 	switch {
-	case v.Pending.GetReferrers():
+	case v.Cause == status.Listed && v.Pending.GetReferrers():
 		status.SetReason(s, DescribePush(v.Pending))
 	case v.Cause == status.Silent && v.Pending != nil:
 		reason := causes.ReasonField(s)
@@ -168,11 +173,10 @@ func (o *Overview) siteRef(
 	case v.State == states.Held && desired.HeldReason(raw, catalog.Project(raw, h.GetGroup())) != nil:
 		o.addRelease(s, view, raw, again)
 	}
-	v.AddPurge(s)
 	if states.Of(s) != states.Unsubscribed {
 		s.RegistryRef = naming.RefAt(h, ref)
 		if IsSilent(h) {
-			o.addLastSeen(s, view, h, raw, v)
+			o.addLastSeen(s, view, h, raw)
 		}
 	}
 	if states.Of(s) == states.Delivered && s.GetTrouble() == nil {
