@@ -114,6 +114,7 @@ func (s *sim) watch() {
 	}
 	every(2*time.Second, s.checkTree)
 	every(time.Second, s.checkWhere)
+	every(4*time.Second, s.checkWhy)
 	every(10*time.Second, s.checkCatalog)
 	every(time.Second, s.checkSpool)
 	every(time.Second, s.checkServes)
@@ -161,7 +162,7 @@ func (s *sim) checkTree(r *rand.Rand) {
 			}
 			for _, m := range g.GetMembers() {
 				t := s.site(m.GetSite())
-				t.checkListed(tree, m, began)
+				t.checkListed(at.group, tree, m, began)
 				if m.GetState() != "synced" || t.registry == nil {
 					continue
 				}
@@ -215,20 +216,54 @@ func (s *sim) checkWhere(r *rand.Rand) {
 	}
 	for _, where := range answers {
 		for _, claim := range where.GetSites() {
-			t, digest := s.site(claim.GetSite()), claim.GetDigest()
-			if claim.GetState() != "delivered" || t.registry == nil || t.shows(f) == digest {
-				continue
-			}
-			// A report is old news, so the tag may have moved on, or a fault may have removed it.
-			once := digest == "" || slices.Contains(f.shown[t], digest)
-			hasMovedSince := claim.GetOffline() && t.moved.After(claim.GetLastSeen().AsTime())
-			isExcused := !t.mustShow(f) || s.excused(reportOverlaps, !settled(f, where.GetRevision())) ||
-				s.excused(lossUnnoticed, f.lost[t]) || s.excused(newMachineAhead, hasMovedSince && t.forgot && t.knows(isFrozen))
-			if !once || !isExcused {
-				s.violated("explained: %s reports %s as delivered, but the registry shows %s: %v",
-					at.name, f.name, short(t.shows(f)), claim)
-			}
+			s.checkClaim(at, f, claim, settled(f, where.GetRevision()))
 		}
+	}
+}
+
+// checkWhy is checkWhere for the answer of why about one site.
+func (s *sim) checkWhy(r *rand.Rand) {
+	var refs []*ref
+	s.locked(func() { refs = filter(s.allRefs(), func(f *ref) bool { return f.record != nil }) })
+	if len(refs) == 0 {
+		return
+	}
+	at, t, f := pick(r, s.hq().sites...), pick(r, s.sites...), pick(r, refs...)
+	settled, began := s.settled(), time.Now()
+	ctx, cancel := s.call()
+	defer cancel()
+	why, err := at.running().Why(ctx, &adminv1.WhyRequest{Ref: f.name, Site: t.name})
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err != nil {
+		mayBeUnknown := f.record == nil || catalog.Tombstone(f.record) || f.restored
+		isExplained := s.excused(unknownRef, status.Code(err) == codes.NotFound && mayBeUnknown) ||
+			s.excused(errorByFault, t.group.pathImpairedSince(began))
+		if !isExplained {
+			s.violated("explained: why %s %s fails without a fault: %v", f.name, t.name, err)
+		}
+		return
+	}
+	last := why.GetHops()[len(why.GetHops())-1]
+	claim := &adminv1.SiteRef{Site: t.name, State: why.GetState(), Digest: last.GetDigest(), Reason: why.GetAnswer(),
+		Offline: !last.GetLive(), LastSeen: last.GetLastContact()}
+	s.checkClaim(at, f, claim, settled(f, why.GetRevision()))
+}
+
+// checkClaim checks what an agent says of a ref at a site. s.mu is held.
+func (s *sim) checkClaim(at *site, f *ref, claim *adminv1.SiteRef, isSettled bool) {
+	t, digest := s.site(claim.GetSite()), claim.GetDigest()
+	if claim.GetState() != "delivered" || t.registry == nil || t.shows(f) == digest {
+		return
+	}
+	// A report is old news, so the tag may have moved on, or a fault may have removed it.
+	once := digest == "" || slices.Contains(f.shown[t], digest)
+	hasMovedSince := claim.GetOffline() && t.moved.After(claim.GetLastSeen().AsTime())
+	isExcused := !t.mustShow(f) || s.excused(reportOverlaps, !isSettled) ||
+		s.excused(lossUnnoticed, f.lost[t]) || s.excused(newMachineAhead, hasMovedSince && t.forgot && t.knows(isFrozen))
+	if !once || !isExcused {
+		s.violated("explained: %s reports %s as delivered, but the registry shows %s: %v",
+			at.name, f.name, short(t.shows(f)), claim)
 	}
 }
 

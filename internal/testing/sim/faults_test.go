@@ -75,7 +75,7 @@ func stopRegistry(s *sim, r *rand.Rand) action {
 func breakUplink(s *sim, r *rand.Rand) action {
 	g := pick(r, s.groups[1:]...)
 	how, inject := breakage(r, g.uplink)
-	return s.fault(r, g, g.path+" link", "the link down to "+g.path+" "+how, inject, g.uplink.Heal)
+	return s.lasting(r, g, g.path+" link", "the link down to "+g.path+" "+how, &g.linkDown, inject, g.uplink.Heal)
 }
 
 // isolateMember breaks the link from a member to all other members, to one of them, or to everything.

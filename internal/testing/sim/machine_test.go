@@ -48,9 +48,11 @@ func fillDisk(s *sim, r *rand.Rand) action {
 func (t *site) fillDisk(files string, lasts time.Duration) {
 	s, fails := t.s, needsSpace[files]
 	var refused atomic.Int64 // when the raft log was last not written
+	defer t.logRefused.Store(nil)
 	defer t.host.FillDisk(func(op string) bool {
 		if fails.MatchString(op) && strings.HasPrefix(op, "raft.") {
 			refused.Store(time.Now().UnixNano())
+			t.logRefused.CompareAndSwap(nil, new(time.Now()))
 		}
 		return fails.MatchString(op)
 	})()

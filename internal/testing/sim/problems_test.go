@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"cmp"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -9,6 +8,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/rules/problem"
 )
@@ -29,32 +29,43 @@ func (s *sim) lasting(r *rand.Rand, at *group, lock, what string, since *time.Ti
 	return s.fault(r, at, lock, what, begin, end)
 }
 
-// checkListed checks that an answer has each lasting fault of a site among its problems, whatever else fails there. Since
-// every answer must, no problem ends early. s.mu is held.
-func (t *site) checkListed(tree *adminv1.TreeResponse, m *adminv1.TreeMember, asked time.Time) {
+// checkListed checks that the answer of a group has each lasting fault of a site among its problems, whatever else fails
+// there. Since every answer must, no problem ends early. s.mu is held.
+func (t *site) checkListed(reader *group, tree *adminv1.TreeResponse, m *adminv1.TreeMember, asked time.Time) {
+	g, isSilent := t.group, states.OfSite(m).Silent()
 	hasLasted := func(since time.Time) bool { return !since.IsZero() && asked.Sub(since) > noticeTime }
-	var explains func(problem.Problem) bool
-	switch isSilent := states.OfSite(m).Silent(); {
-	case hasLasted(t.agentDown), hasLasted(t.registryDown) && isSilent:
-		explains = func(p problem.Problem) bool {
-			return isSilent && (p.Subject.Group == t.group.path || slices.Contains(p.Affected, t.group.path))
+
+	// require looks for a cause with a prefix. A silent site shows only that, and without a prefix it must be silent.
+	require := func(fault string, since time.Time, prefix string) {
+		if !hasLasted(since) {
+			return
 		}
-	case hasLasted(t.registryDown) && hasLasted(t.agent.began):
-		explains = func(p problem.Problem) bool {
-			return p.Subject.Site == t.name && strings.HasPrefix(p.Cause, "registry-")
+		explains := func(p problem.Problem) bool {
+			if isSilent {
+				return p.Subject.Group == g.path || slices.Contains(p.Affected, g.path)
+			}
+			return prefix != "" && p.Subject.Site == t.name && strings.HasPrefix(p.Cause, prefix)
 		}
-	default:
-		return
+		listed := errorsIn(tree)
+		if slices.ContainsFunc(listed, explains) {
+			t.s.reach(faultListed)
+			return
+		}
+		mayBeUnnoticed := g.parent.pathImpairedSince(since) && !hasLasted(since.Add(noticeTime))
+		if !t.s.excused(newsDelayed, mayBeUnnoticed) {
+			t.s.violated("explained: %s of %s is not among the problems %v: %v", fault, t.name, idsOf(listed), m)
+		}
 	}
-	listed := errorsIn(tree)
-	if slices.ContainsFunc(listed, explains) {
-		t.s.reach(faultListed)
-		return
+
+	require("the dead agent", t.agentDown, "")
+	if reader != g && !g.fallback {
+		require("the broken link", g.linkDown, "")
 	}
-	since := cmp.Or(t.agentDown, t.registryDown)
-	mayBeUnnoticed := t.group.parent.pathImpairedSince(since) && !hasLasted(since.Add(noticeTime))
-	if !t.s.excused(newsDelayed, mayBeUnnoticed) {
-		t.s.violated("explained: the fault of %s is not among the problems %v: %v", t.name, idsOf(listed), m)
+	if isSilent || hasLasted(t.agent.began) {
+		require("the dead registry", t.registryDown, "registry-")
+	}
+	if refused := t.logRefused.Load(); refused != nil && refused.After(t.agent.began) {
+		require("the full disk", *refused, cause.DiskFull)
 	}
 }
 

@@ -63,6 +63,7 @@ type group struct {
 	sites    []*site
 	founder  *site       // nil unless the group grows
 	uplink   *world.Link // Forward is the way down
+	linkDown time.Time   // since when the uplink is broken; zero if it is not
 	traffic  traffic
 	// rebuilt is set when all its members have new machines, whose files list each other.
 	rebuilt bool
@@ -114,6 +115,8 @@ type site struct {
 	logFull time.Time // since when its raft log can't be written; zero if it can
 	// agentDown and registryDown are the starts of faults that last; zero without one.
 	agentDown, registryDown time.Time
+	// logRefused is when a write to the raft log first failed, during a fault that lasts.
+	logRefused atomic.Pointer[time.Time]
 }
 
 // process is one run of an agent.
