@@ -98,10 +98,7 @@ func (s *BugReportHandlers) reportSources(req *adminv1.BugReportRequest, actor s
 			return &adminv1.DoctorResponse{Checks: s.Sites.examine(ctx, s.Config.Site, examination{actor: actor}).GetChecks()}
 		}),
 		bugreport.Message("health.json", func(context.Context) proto.Message { return s.Node.SiteHealth(s.Config.Site) }),
-		bugreport.JSON("problems.json", func(context.Context) ([]byte, error) {
-			rollouts := view.RolloutsOf(&adminv1.RolloutsResponse{Rollouts: s.Node.Catalog().Rollouts()})
-			return json.Marshal(view.ProblemsOf(view.TreeOf(s.Overview.Tree("")), rollouts, view.Conflicts{}, view.Deletions{}))
-		}),
+		bugreport.JSON("problems.json", func(context.Context) ([]byte, error) { return json.Marshal(s.problems()) }),
 		s.Log.Warnings(),
 		s.Log.All(),
 		bugreport.Goroutines(),
@@ -123,4 +120,19 @@ func (s *BugReportHandlers) versionsText(client string) string {
 	fmt.Fprintf(&out, "time of the agent: %s\n", s.Env.Now().UTC().Format(time.RFC3339))
 	fmt.Fprintf(&out, "time of the machine: %s\n", s.Env.Machine().Format(time.RFC3339))
 	return out.String()
+}
+
+// problems returns the list as fanoutctl status prints it.
+func (s *BugReportHandlers) problems() []view.Problem {
+	f := s.Overview.Facts(s.Overview.Tree(""))
+	var conflicts view.Conflicts
+	var deletions view.Deletions
+	for _, ref := range f.Conflicts {
+		conflicts.Conflicts = append(conflicts.Conflicts, view.Conflict{Ref: ref.Name, NotedAt: ref.Since})
+	}
+	for _, ref := range f.HeldDeletions {
+		deletions.Deletions = append(deletions.Deletions, view.Deletion{Ref: ref.Name, NotedAt: ref.Since, State: "held"})
+	}
+	rollouts := view.RolloutsOf(&adminv1.RolloutsResponse{Rollouts: s.Node.Catalog().Rollouts()})
+	return view.ProblemsOf(view.TreeOf(f.Tree), rollouts, conflicts, deletions)
 }

@@ -15,9 +15,14 @@ func (o *Overview) Problems() []problem.Problem { return o.ProblemsIn(o.Tree("")
 
 // ProblemsIn is Problems for a caller that already has the whole tree.
 func (o *Overview) ProblemsIn(tree *adminv1.TreeResponse) []problem.Problem {
+	return problem.List(o.Facts(tree))
+}
+
+// Facts adds to a tree what only headquarters knows.
+func (o *Overview) Facts(tree *adminv1.TreeResponse) problem.Facts {
 	f, snap := problem.Facts{Tree: tree}, o.Node.Catalog()
 	if !o.Config.Headquarters() || tree.GetNoRoot() != "" {
-		return problem.List(f)
+		return f
 	}
 	for _, r := range snap.Rollouts() {
 		f.Rollouts = append(f.Rollouts, problem.RolloutOf(r))
@@ -31,7 +36,7 @@ func (o *Overview) ProblemsIn(tree *adminv1.TreeResponse) []problem.Problem {
 				problem.Ref{Name: d.GetRepository() + ":" + d.GetTag(), Since: new(d.GetNotedAt().AsTime())})
 		}
 	}
-	return problem.List(f)
+	return f
 }
 
 // DeletionState returns the state of a deletion as commands show it.
