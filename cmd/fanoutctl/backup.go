@@ -67,7 +67,9 @@ func (a *app) backUp(ctx context.Context, config, name string) error {
 	a.flags.server = socket
 	err = a.writeBackup(ctx, contents, name)
 	if err != nil {
-		_ = backup.NoteFailure(cfg.DataDir, err) // the first error is the one to show
+		if noteErr := backup.NoteFailure(cfg.DataDir, err); noteErr != nil {
+			a.printWarnings([]string{"status and the chats will not show that this backup has failed: " + noteErr.Error()})
+		}
 	}
 	return err
 }
