@@ -178,15 +178,15 @@ func TestDocs_Questions(t *testing.T) {
 	}
 }
 
-// TestDocs_Causes: the table of symptoms has each cause that "why", logs and metrics name, and no other word. A test of the agent compares causes.js with them.
+// TestDocs_Causes: the table of symptoms has each cause that "why", logs and metrics name, and no other word. A test of the agent compares translations.js with them.
 func TestDocs_Causes(t *testing.T) {
 	var known, listed []string
-	for _, file := range []string{"causes.js", "problems.js"} {
+	for file, prefix := range map[string]string{"translations.js": `cause\.`, "problems.js": ""} {
 		page, err := os.ReadFile(filepath.Join("..", "..", "pkg", "web", "assets", file))
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, m := range regexp.MustCompile(`(?m)^  "([a-z-]+)": `).FindAllStringSubmatch(string(page), -1) {
+		for _, m := range regexp.MustCompile(`(?m)^  "`+prefix+`([a-z-]+)": `).FindAllStringSubmatch(string(page), -1) {
 			if !slices.Contains(known, m[1]) {
 				known = append(known, m[1])
 			}

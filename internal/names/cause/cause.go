@@ -21,11 +21,6 @@ const (
 	Subscription = "subscription-waits"
 
 	// These concern a site as a whole.
-	NotifyFails          = "notification-fails"
-	BackupFails          = "backup-fails"
-	NotMember            = "not-a-member"
-	ConfigurationDiffers = "configuration-differs"
-	StandbyNotReady      = "standby-not-ready"
 
 	// These follow the loss of a data directory or of headquarters.
 	DataLost          = "data-lost"

@@ -1,6 +1,6 @@
 package cause
 
-// No site reports these causes. Package problem finds them in the facts.
+// Package problem finds these causes in the facts.
 const (
 	AccessOpen                 = "access-open"
 	AccountExpires             = "account-expires"

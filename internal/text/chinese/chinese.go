@@ -14,7 +14,7 @@ import (
 
 // Table has the Chinese texts. It never changes.
 type Table struct {
-	sentences, problems, causes, words map[string]string
+	sentences, problems, words map[string]string
 }
 
 // entry matches a key with its first text. words.js has its Chinese after its English, so the last match counts.
@@ -24,7 +24,7 @@ var entry = regexp.MustCompile(`"([a-z.-]+)": \[?("(?:[^"\\]|\\.)*")`)
 func Load(page fs.FS) (*Table, error) {
 	t := &Table{}
 	for name, texts := range map[string]*map[string]string{
-		"translations.js": &t.sentences, "problems.js": &t.problems, "causes.js": &t.causes, "words.js": &t.words,
+		"translations.js": &t.sentences, "problems.js": &t.problems, "words.js": &t.words,
 	} {
 		source, err := fs.ReadFile(page, name)
 		if err != nil {
@@ -60,7 +60,7 @@ func (t *Table) Text(s *sentence.Sentence) string {
 
 // Cause returns the general words for a problem, or "". They stand for a summary that has no ID.
 func (t *Table) Cause(cause string, args map[string]string) string {
-	return fill(cmp.Or(t.problems[cause], t.causes[cause]), args)
+	return fill(cmp.Or(t.problems[cause], t.sentences["cause."+cause]), args)
 }
 
 var placeholder = regexp.MustCompile(`\{\w+\}`)

@@ -3,8 +3,7 @@
 
 import { h, stateWord, swap, glyph } from "./dom.js";
 import { ago, bytes, count, groupName, short, stamp, timeOfDay } from "./format.js";
-import { causeWords } from "./causes.js";
-import { answerOf, fixOf, original, reasonOf, said } from "./sentences.js";
+import { answerOf, causeWords, fixOf, original, reasonOf, said } from "./sentences.js";
 import { language, t, stateName } from "./words.js";
 import { groupLink, link, loading, refLink, section, versionWord, whyLink, withCommands } from "./parts.js";
 import { over, rolloutsOf } from "./steering.js";

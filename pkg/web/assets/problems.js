@@ -1,9 +1,8 @@
 // The texts of a problem in the language of the page. The table has the Chinese summary by the cause, with the arguments
 // in braces.
 
-import { causeWords } from "./causes.js";
 import { stamp } from "./format.js";
-import { fixOf, reasonOf } from "./sentences.js";
+import { causeWords, fixOf, reasonOf } from "./sentences.js";
 import { language } from "./words.js";
 
 /** @type {Record<string, string>} */
@@ -57,7 +56,7 @@ export function problemWords(p, general) {
   const hasOwnWords = p.state && p.summary && (!silences.includes(p.cause) || p.severity === "advice"); // those of a site or a rollout
   const hasDetails = !p.state && !p.args?.end && p.sentences?.summary; // the table has the better words for an expiry
   if (language() !== "zh" || !zh[p.cause]) return (general && causeWords(p)) || [reasonOf(p), fixOf(p)];
-  // causes.js describes the cause at a ref, which must not stand in for the words about a group.
+  // causeWords describes the cause at a ref, which must not stand in for the words about a group.
   if ((hasOwnWords || hasDetails) && !general) return [reasonOf({ ...p, cause: "" }), fixOf(p)];
   const summary = zh[p.cause].replace(/\{(\w+)\}/g, (_, name) => (name === "end" ? stamp(p.args.end) : p.args[name]));
   return [summary, fixOf(p)];

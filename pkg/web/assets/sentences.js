@@ -2,9 +2,8 @@
 // those of older agents, the texts of older rollouts, events, and errors. The list here and failures.js have the
 // patterns, in which %s is any text. A test compares them with the sources of the agent. Add no patterns: new texts get IDs.
 
-import { causeWords } from "./causes.js";
 import { failures } from "./failures.js";
-import { translations } from "./translations.js";
+import { causes, translations } from "./translations.js";
 import { language, stateName } from "./words.js";
 import { inLocalZone } from "./zone.js";
 
@@ -483,3 +482,7 @@ function translate(text) {
   if (!/[A-Za-z]{2,},? [A-Za-z]{2,}/.test(text)) return { own: text, left: 0 }; // a name or a number
   return best?.left < text.length ? best : { own: open + text + close, left: text.length };
 }
+
+// causeWords returns the texts for the cause of x in the language of the page, or undefined if the agent's English texts
+// are enough.
+export const causeWords = (x) => (language() === "zh" ? causes[`cause.${x.exactCause || x.cause}`] : undefined);

@@ -67,12 +67,8 @@ func TestCauses_ReferrersNotListed(t *testing.T) {
 func names(t *testing.T) map[string]bool {
 	t.Helper()
 	fixes := map[string]bool{}
-	source, err := os.ReadFile(moduleRoot + "/internal/names/cause/cause.go")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, m := range regexp.MustCompile(`(?m)^\t\w+ += "([a-z-]+)"`).FindAllStringSubmatch(string(source), -1) {
-		fixes[m[1]] = false // only some have a fix
+	for _, name := range slices.Concat(constantsIn(t, "cause.go"), constantsIn(t, "conditions.go")) {
+		fixes[name] = false // only some have a fix
 	}
 	for _, k := range All {
 		fixes[k.Name] = k.fix != ""
@@ -83,18 +79,30 @@ func names(t *testing.T) map[string]bool {
 	return fixes
 }
 
+func constantsIn(t *testing.T, file string) (values []string) {
+	t.Helper()
+	source, err := os.ReadFile(filepath.Join(moduleRoot, "internal/names/cause", file))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, m := range regexp.MustCompile(`(?m)^\t\w+ += "([a-z-]+)"`).FindAllStringSubmatch(string(source), -1) {
+		values = append(values, m[1])
+	}
+	return values
+}
+
 // withoutWider has the new causes of problems for which earlier releases had no cause at all.
-var withoutWider = []string{"budget", "clock", "news-withheld", "other-image", "purge-blocked", "record-altered", "record-unsigned",
-	"not-a-member", "configuration-differs", "standby-not-ready", "notification-fails", "backup-fails"}
+var withoutWider = []string{"budget", "clock", "news-withheld", "other-image", "purge-blocked", "record-altered", "record-unsigned"}
 
 // TestSurface_Causes: scripts and older web pages know the causes of earlier releases. So no cause is removed, and a new
 // one comes with one that they know.
 func TestSurface_Causes(t *testing.T) {
 	released, now := surface.Released(t, "causes"), surface.Items{}
+	whollyNew := slices.Concat(withoutWider, constantsIn(t, "conditions.go"))
 	for name := range names(t) {
 		now.Add(name)
 		wider := widerCauses[name]
-		if released[name] == nil && released[wider] == nil && !slices.Contains(withoutWider, name) {
+		if released[name] == nil && released[wider] == nil && !slices.Contains(whollyNew, name) {
 			t.Errorf("older scripts don't know the cause %q: name in widerCauses the one that they got for this problem, "+
 				"instead of %q; if there was none, add it to withoutWider", name, wider)
 		}
@@ -104,26 +112,26 @@ func TestSurface_Causes(t *testing.T) {
 
 // TestCauses_InChinese: the web page has a Chinese sentence for each cause, and another one for each fix.
 func TestCauses_InChinese(t *testing.T) {
-	source, err := os.ReadFile(filepath.Join("..", "..", "..", "..", "web", "assets", "causes.js"))
+	source, err := os.ReadFile(filepath.Join("..", "..", "..", "..", "web", "assets", "translations.js"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	page := map[string][]string{}
-	for _, m := range regexp.MustCompile(`(?m)^  "([a-z-]+)": \["([^"]+)", "([^"]*)"\],$`).FindAllStringSubmatch(string(source), -1) {
+	for _, m := range regexp.MustCompile(`(?m)^  "cause\.([a-z-]+)": \["([^"]+)", "([^"]*)"\],$`).FindAllStringSubmatch(string(source), -1) {
 		page[m[1]] = m[2:]
 	}
 	fixes := names(t)
 	for word, fix := range fixes {
 		switch said := page[word]; {
 		case said == nil:
-			t.Errorf("causes.js does not have %q", word)
+			t.Errorf("translations.js does not have %q", word)
 		case fix && said[1] == "":
-			t.Errorf("causes.js does not say what to do about %q", word)
+			t.Errorf("translations.js does not say what to do about %q", word)
 		}
 	}
 	for word := range page {
 		if _, ok := fixes[word]; !ok {
-			t.Errorf("causes.js has %q, which is not a cause", word)
+			t.Errorf("translations.js has %q, which is not a cause", word)
 		}
 	}
 }

@@ -10,9 +10,6 @@ import (
 // checkNotify finds the targets of notify that no problem or rollout can concern.
 func (d *Doctor) checkNotify() (checks []Check) {
 	const name = "notifications"
-	if len(d.Config.Notify) == 0 {
-		return nil
-	}
 	for _, group := range d.unknownNotifyGroups() {
 		checks = append(checks, Warn(name, "a target is limited to the group "+group+", which is not in the tree, so it gets nothing",
 			"write the path that fanoutctl tree shows into notify, and restart the agent"))

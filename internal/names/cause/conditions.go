@@ -1,0 +1,10 @@
+package cause
+
+// These are conditions of a site as a whole. No ref has one of them as its cause, so they need no wider cause for older scripts.
+const (
+	NotifyFails          = "notification-fails"
+	BackupFails          = "backup-fails"
+	NotMember            = "not-a-member"
+	ConfigurationDiffers = "configuration-differs"
+	StandbyNotReady      = "standby-not-ready"
+)
