@@ -245,6 +245,7 @@ func (m *Machine) unpublish(u *catalogv1.Unpublish, actor string) ([]Ref, *Refus
 	e := m.edit(actor)
 	rec := e.record(ref)
 	e.delete(rec)
+	e.resumePurge(rec)
 	rec.Origin, rec.Traceparent, rec.RemovalTraceparent = u.Origin, "", u.Traceparent
 	return e.commit(ref), nil
 }

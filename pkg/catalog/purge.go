@@ -94,7 +94,7 @@ func Images(rec *catalogv1.Record) []Target {
 }
 
 // purge makes a record the purge of its images, and returns them. A live pin of one of them stays: it keeps the image
-// until it is purged itself.
+// until it is purged or deleted itself.
 func (e *edit) purge(rec *catalogv1.Record) []Target {
 	images := Images(rec)
 	e.delete(rec)
@@ -116,6 +116,22 @@ func (e *edit) purge(rec *catalogv1.Record) []Target {
 	rec.Origin, rec.Traceparent = "", ""
 	rec.Lifecycle = &catalogv1.Lifecycle{Purged: sortedOnce(digests)}
 	return images
+}
+
+// pinPurgeLevel is the feature level from which resumePurge applies.
+const pinPurgeLevel = 11
+
+// resumePurge makes a deleted pin the purge of its image, if the pin has kept the image from the purge of a tag. Otherwise
+// the next push to that tag would end the purge for the sites that are offline.
+func (e *edit) resumePurge(rec *catalogv1.Record) {
+	digest := PinnedDigest(rec.Tag)
+	if digest == "" || e.m.level < pinPurgeLevel {
+		return
+	}
+	if slices.ContainsFunc(e.m.recordsOf(rec.Repository), func(other *catalogv1.Record) bool { return Purges(other, digest) }) {
+		e.purge(rec)
+		e.forget(rec.Repository, digest)
+	}
 }
 
 // forget removes the ways back to a purged image: conflicts that it lost, and rollbacks of the rollouts that replaced

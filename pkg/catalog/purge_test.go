@@ -92,3 +92,18 @@ func TestPurge_RefusesSeveralImages(t *testing.T) {
 		t.Errorf("after its deletion: %v", err)
 	}
 }
+
+func TestPurge_ResumesWhenThePinEnds(t *testing.T) {
+	r := newRetained(t)
+	ref, pin := r.push(Ref{"app/web", "1"}, 1), r.push(PinRef("app/web", numbered(1)), 1)
+	r.must(r.purgeOf(ref))
+	unpin := r.purgeOf(pin)
+	unpin.GetUnpublish().Purge = false
+	if res := r.Apply(&catalogv1.Command{Level: pinPurgeLevel, Changes: []*catalogv1.Change{unpin}}); res[0].Err != nil {
+		t.Fatal(res[0].Err)
+	}
+	r.push(ref, 2)
+	if !r.purged("app/web", numbered(1)) {
+		t.Errorf("the purge is lost: %v", r.record(pin))
+	}
+}
