@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"testing"
 	"time"
 
 	clocks "github.com/fanout-io/fanout/internal/clock"
@@ -162,4 +163,20 @@ func jumpClock(s *sim, r *rand.Rand) action {
 	})
 	a.locks = append(a.locks, trueClocks, t.group.path+" data") // a new headquarters believes its clock
 	return a
+}
+
+// TestEarlierImage_RegistryClockBehind: Harbor dates the push before the image that it replaces, as after a restore.
+func TestEarlierImage_RegistryClockBehind(t *testing.T) {
+	scenario(t, func(s *sim) {
+		hq := s.addGroup(nil, "hq", groupSpec{registries: 1, harbor: true})
+		s.start()
+		r, f := rand.New(rand.NewPCG(1, 1)), s.ref("app/api:latest")
+		earlier := s.newImage(r, f, 1<<10)
+		s.publish(r, f, earlier)
+		s.publish(r, f, s.newImage(r, f, 1<<10))
+		s.sleep(time.Minute)
+		hq.sites[0].fake.Host.SetClock(-time.Hour)
+		s.publish(r, f, earlier)
+		s.converge()
+	})
 }

@@ -161,6 +161,12 @@ func (k *Keeper) answer(ctx context.Context, f *facts, q reconcile.Question) (bo
 // predatesTarget reports whether the registry dates a tag before the push of its record, and before this site saw that
 // record there. These times come from different clocks, and both must agree.
 func (k *Keeper) predatesTarget(ctx context.Context, f *facts) (bool, error) {
+	if k.Refs.NotifiedSince(f.ref, f.observed, f.state.At) {
+		// A restore sends no notification, and a push leaves the image that it replaces. So the registry's clock is behind.
+		if has, err := k.answer(ctx, f, reconcile.HasTarget); has || err != nil {
+			return false, err
+		}
+	}
 	pushed, err := k.Registry.PushTime(ctx, f.ref.Repository, f.ref.Tag, f.observed)
 	if errors.Is(err, registry.ErrUnavailable) || ctx.Err() != nil {
 		return false, cmp.Or(err, ctx.Err())

@@ -114,12 +114,13 @@ type entry struct {
 	delegated *delegated
 
 	// These notes may be dropped at any time.
-	seen       *seenRecord
-	pushed     *notedPush
-	clientPush *notedPush // like pushed, but never ByAgent: see overwritten.go
-	ownPuts    *ownPuts
-	effort     *effort
-	lost       string // see FirstLoss
+	seen         *seenRecord
+	pushed       *notedPush
+	clientPush   *notedPush // like pushed, but never ByAgent: see overwritten.go
+	lastNotified *notedPush // like pushed, but by the order of arrival
+	ownPuts      *ownPuts
+	effort       *effort
+	lost         string // see FirstLoss
 }
 
 // maxNotes bounds the refs that have a note of one kind, and those with an unpublished push.
@@ -136,7 +137,7 @@ func Open(deps Deps) (*Table, error) {
 		return lru.NewUnlocked(maxNotes, func(ref catalog.Ref, _ struct{}) { t.editLocked(ref, drop) })
 	}
 	t.seen = bounded(func(e *entry) { e.seen = nil })
-	t.pushed = bounded(func(e *entry) { e.pushed, e.clientPush, e.ownPuts = nil, nil, nil })
+	t.pushed = bounded(func(e *entry) { e.pushed, e.clientPush, e.lastNotified, e.ownPuts = nil, nil, nil, nil })
 	t.effort = bounded(func(e *entry) { e.effort = nil })
 	t.lost = bounded(func(e *entry) { e.lost = "" })
 	return t, errors.Join(t.loadRepairs(), t.loadUnserved(), t.loadCreated())

@@ -107,11 +107,19 @@ func (t *Table) NotePush(ref catalog.Ref, p Push) {
 		if t.redate(e); e.pushed == nil || p.At.After(e.pushed.At) {
 			e.pushed = &notedPush{p, time.Now()}
 		}
+		e.lastNotified = &notedPush{p, time.Now()}
 		isLatest := e.clientPush == nil || !p.At.Before(e.clientPush.At)
 		if isLatest && !p.ByAgent {
 			e.clientPush = &notedPush{p, time.Now()}
 		}
 	})
+}
+
+// NotifiedSince reports whether the last notification of a ref is about a digest, and came after a time of this agent's
+// clock. The registry's clock has no part in that.
+func (t *Table) NotifiedSince(ref catalog.Ref, digest string, since time.Time) bool {
+	p := t.get(ref).lastNotified
+	return p != nil && p.Digest == digest && time.Since(p.noted) < t.deps.Env.Now().Sub(since)
 }
 
 // LastPush returns the last push of a ref. It is the zero value if none is known.
@@ -135,6 +143,9 @@ func (t *Table) ForgetPush(ref catalog.Ref, digest string) {
 		}
 		if e.clientPush != nil && e.clientPush.Digest == digest {
 			e.clientPush = nil
+		}
+		if e.lastNotified != nil && e.lastNotified.Digest == digest {
+			e.lastNotified = nil
 		}
 	})
 }
