@@ -60,3 +60,17 @@ func TestMaxOffline_HidesNoWithdrawal(t *testing.T) {
 		})
 	}
 }
+
+// TestMaxOffline_City: a province may be offline only as long as all cities behind it may be.
+func TestMaxOffline_City(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "sz", group: "hq/sz"}, spec{name: "ns", group: "hq/sz/ns"})
+		hq := sites["hq"]
+		hq.waitSiteState("ns", "synced")
+		hq.applyGroups(false, offlineAtNight)
+		stepByStep(sites["sz"].kill)
+		hq.requireProblem("unreachable", view.SeverityError)
+		hq.applyGroups(false, `{groups: ["hq/sz/**"], maxOffline: 15m}`)
+		hq.requireProblem("unreachable", view.SeverityAdvice)
+	})
+}

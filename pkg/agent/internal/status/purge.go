@@ -15,7 +15,7 @@ import (
 // withPurge replaces the state of a tag by that of its purge. A site counts as purged only if it says so: an older agent
 // also reports that it has deleted the tag.
 func (v Verdict) withPurge() Verdict {
-	if v.State == states.Unknown {
+	if v.State.Is(states.Unknown, states.NoRegistry) {
 		return v
 	}
 	if v.State == states.Unsubscribed {
