@@ -44,18 +44,20 @@ func TestMaxOffline_HidesNoWithdrawal(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, func(t *testing.T) {
-				sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "sz", group: "hq/sz"})
+				sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"}, spec{name: "sz", group: "hq/gd/sz"})
 				hq, sz := sites["hq"], sites["sz"]
 				sz.waitServes("app/leak:1", hq.push("app/leak:1", image(100, 1)))
 				sz.waitServes("app/web:2", hq.push("app/web:2", image(200, 1)))
-				hq.applyGroups(false, offlineAtNight)
+				hq.applyGroups(false, "{groups: [hq/gd/sz], maxOffline: 15m}")
 				rollout := hq.promote("app/web:2", "live", `{name: all, groups: ["hq/**"]}`)
 				rollout.waitEnded("succeeded")
 
 				stepByStep(sz.kill)
 				hq.requireProblem("unreachable", view.SeverityAdvice)
+				sites["gd"].requireProblem("unreachable", view.SeverityAdvice)
 				stepByStep(func() { withdraw(rollout) })
 				hq.requireProblem("unreachable", view.SeverityError)
+				sites["gd"].requireProblem("unreachable", view.SeverityError)
 			})
 		})
 	}

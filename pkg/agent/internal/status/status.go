@@ -122,12 +122,16 @@ func (v Verdict) Shows() bool {
 // Of returns the final state of a record, as the catalog has it, at a site. Each step takes in one more fact.
 func Of(record *catalogv1.Record, g Group, r Report) Verdict {
 	v := byReport(record, g, r)
+	hop := r.Hop
 	if p := withoutSignature(v, r.Signature); p != nil {
 		r.Pending = p
 		v = byReport(record, g, r)
+		if states.Of(hop) == states.Delivered && hop.GetRevision() < r.Signature.record.GetRevision() {
+			hop = nil // that agent does not know of the signature
+		}
 	}
-	if r.Hop != nil {
-		v = v.withHop(r.Hop, g)
+	if hop != nil {
+		v = v.withHop(hop, g)
 	}
 	if catalog.IsPurge(record) && !r.TagOnly {
 		v = v.withPurge()

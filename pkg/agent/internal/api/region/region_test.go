@@ -71,3 +71,12 @@ func TestRedact(t *testing.T) {
 		}
 	}
 }
+
+// TestLimit_OwnFailure: a region learns why its own city has paused a rollout, although another region has failed first.
+func TestLimit_OwnFailure(t *testing.T) {
+	r := &catalogv1.Rollout{Phase: "paused", Reason: "2 groups failed: hq/hn, hq/gd/sz", Items: []*catalogv1.RolloutItem{{Repository: "app"}},
+		Groups: []*catalogv1.RolloutGroup{{Group: "hq/hn", Phase: "failed"}, {Group: "hq/gd/sz", Phase: "failed", Reason: "quota"}}}
+	if got := guangdong().rollouts([]*catalogv1.Rollout{r})[0].GetReason(); got != "hq/gd/sz: failed: quota" {
+		t.Errorf("the reason is %q", got)
+	}
+}

@@ -7,6 +7,9 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/storedtext"
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // rollouts keeps those that bring something to the region, and of each only the region's part.
@@ -21,12 +24,26 @@ func (r *Region) rollouts(list []*catalogv1.Rollout) (kept []*catalogv1.Rollout)
 		}
 		x.Steps = nil
 		x.Reason, x.Why = r.limitReason(x.Reason, x.Why)
+		if g := failedIn(x); g != nil && x.Why == nil { // the reason was cut, or belongs to a wave of other regions
+			why := storedtext.New("colon", "%s: %s", storedtext.New("group-failed", "%s: failed", g.Group), storedtext.Of(g))
+			x.Reason, x.Why = r.limitReason(why.Text, why)
+		}
 		if x.Undone != nil {
 			x.Undone.Reason, _ = r.limitReason(x.Undone.Reason, nil)
 		}
 		kept = append(kept, x)
 	}
 	return kept
+}
+
+// failedIn returns a group that has failed in a paused rollout, or nil.
+func failedIn(x *catalogv1.Rollout) *catalogv1.RolloutGroup {
+	for _, g := range x.Groups {
+		if g.Phase == catalog.GroupFailed && x.Phase == catalog.RolloutPaused {
+			return g
+		}
+	}
+	return nil
 }
 
 // limitWaves keeps the phase of each wave, since the region waits for them. The gates and reasons of other regions' waves

@@ -84,7 +84,10 @@ func (w *Why) decide(view tree.HealthView, last *adminv1.WhyHop, raw *catalogv1.
 	if v.Cause != status.Relayed {
 		before, explained := states.Of(last), last.GetTrouble()
 		copyVerdict(last, v)
-		if before == v.State {
+		switch {
+		case v.Purge == states.PurgeWaits && last.GetAway() != "": // the purge's own problem may be over
+			last.Trouble = cmp.Or(explained, last.GetTrouble())
+		case before == v.State:
 			last.Trouble = cmp.Or(last.GetTrouble(), explained)
 		}
 	}

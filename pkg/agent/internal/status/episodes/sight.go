@@ -119,7 +119,7 @@ func mayOmit(m *adminv1.TreeMember, e *episode) bool {
 	case e.GetState() == "": // a warning is a condition, unless it comes from a measurement
 		return problem.KindOf(e.GetCause()).Severity == problem.Warning
 	case state == states.Syncing:
-		return e.GetCause() == cause.Drift
+		return e.GetCause() == cause.Drift || e.GetCause() == cause.NewerThanBackup
 	}
 	return hasError
 }

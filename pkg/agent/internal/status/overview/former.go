@@ -5,15 +5,17 @@ package overview
 // a bound. They decide nothing. After a restart they are lost, and what such a site has is reported as unknown.
 
 import (
+	"cmp"
 	"context"
 	"slices"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 const (
@@ -78,15 +80,23 @@ func dropOne(kept []formerRecord, sites []*treev1.SiteHealth) []formerRecord {
 	return slices.Delete(kept, i, i+1)
 }
 
+// recordAt returns the replaced record that a site had at its last report, or nil.
+func (o *Overview) recordAt(h *treev1.SiteHealth, ref catalog.Ref) *catalogv1.Record {
+	kept, _ := o.former.Get(ref)
+	for _, f := range kept {
+		if f.currentAt(h) {
+			return f.record
+		}
+	}
+	return nil
+}
+
 // addLastSeen says what the tag showed at the last report of a site that does not answer.
 func (o *Overview) addLastSeen(s *adminv1.SiteRef, view tree.HealthView, h *treev1.SiteHealth, rec *catalogv1.Record) {
 	s.LastSeen = h.GetLastContact()
 	ref := catalog.RefOf(rec)
 	kept, _ := o.former.Get(ref)
-	then := rec
-	if i := slices.IndexFunc(kept, func(f formerRecord) bool { return f.currentAt(h) }); i >= 0 {
-		then = kept[i].record
-	}
+	then := cmp.Or(o.recordAt(h, ref), rec)
 	switch v := o.Fabric(view).TagAt(h, ref, then); {
 	case v.Pending != nil:
 		s.LastDigest, s.LastUnknown = v.Digest, v.Pending.GetDigestUnknown()

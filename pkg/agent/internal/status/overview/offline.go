@@ -15,6 +15,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/rules/groupconfig"
 	"github.com/fanout-io/fanout/internal/rules/problem"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -35,8 +36,10 @@ func (o *Overview) allowOffline(groups []*adminv1.TreeGroup, sites map[string][]
 		}
 		since := cmp.Or(g.LastContact, recorded()[g.Group]).AsTime() // an unknown start counts as long ago
 		until := since.Add(allowed)
-		missesPurge := func(h *treev1.SiteHealth) bool { return o.missesPurge(h, purges(), since) }
-		if until.After(o.Env.Now()) && !missesRollback(snap, g.Group) && !slices.ContainsFunc(sites[g.Group], missesPurge) {
+		missesOrder := func(h *treev1.SiteHealth) bool {
+			return o.missesPurge(h, purges(), since) || o.missesRollbackByRecords(h, since)
+		}
+		if until.After(o.Env.Now()) && !missesRollback(snap, g.Group) && !slices.ContainsFunc(sites[g.Group], missesOrder) {
 			g.MayBeOfflineUntil = timestamppb.New(until)
 		}
 	}
@@ -72,6 +75,37 @@ func missesRollback(snap *catalog.Snapshot, group string) bool {
 	return slices.ContainsFunc(snap.Rollouts(), func(r *catalogv1.Rollout) bool {
 		return r.GetUndone() != nil && slices.ContainsFunc(r.GetGroups(), hasRelease)
 	})
+}
+
+// recentRevisions bounds the search for what a site has missed, if its last report is not known.
+const recentRevisions = 2000
+
+// missesRollbackByRecords is missesRollback below headquarters. A rollback takes its release out of a record. If the record
+// that the site had is no longer known, the site is assumed to have had that release.
+func (o *Overview) missesRollbackByRecords(h *treev1.SiteHealth, since time.Time) bool {
+	if o.Config.Headquarters() {
+		return false
+	}
+	snap, from := o.Node.Catalog(), h.GetRevision()
+	if !status.HasReported(h) {
+		from = max(snap.Position().GetRevision(), recentRevisions) - recentRevisions
+	}
+	for rec := range snap.Since(from) {
+		id := desired.ChangedBy(rec)
+		if id == "" || !o.InScope(h.GetGroup(), rec.GetRepository()) {
+			continue
+		}
+		mayBeMissed := status.HasReported(h) || rec.GetPublishedAt().AsTime().After(since)
+		if then := o.recordAt(h, catalog.RefOf(rec)); then != nil {
+			had := desired.ReleaseFor(then, h.GetGroup())
+			hasBecomeBase := had.GetTarget().GetDigest() == catalog.TagDigest(rec)
+			id, mayBeMissed = had.GetRollout(), had.GetRollout() != "" && !hasBecomeBase
+		}
+		if mayBeMissed && !slices.ContainsFunc(rec.GetReleases(), func(l *catalogv1.Release) bool { return l.GetRollout() == id }) {
+			return true
+		}
+	}
+	return false
 }
 
 // purgeTime is how long a purge is assumed to take at a site whose last report is not known.

@@ -41,6 +41,9 @@ func (x Outages) Redirect(group string, t *treev1.Trouble) *treev1.Trouble {
 		return t
 	}
 	outage, hidden := x.Hiding(group)
+	if outage.Severity == problem.Advice { // the list has no fix for a group that may be offline
+		outage.Fix = problem.FixUnreachable(outage.Subject.Group)
+	}
 	if !hidden || outage.Fix == nil {
 		return t
 	}
