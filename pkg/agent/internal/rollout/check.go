@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -145,14 +146,37 @@ func (c *Controller) runCheck(
 }
 
 func ask(ctx context.Context, client *http.Client, url string, limit time.Duration) (passed bool, detail string) {
-	err := get(ctx, client, url, limit, func(resp *http.Response) error { // only the status counts
+	err := get(ctx, client, url, limit, func(resp *http.Response) error {
 		passed, detail = resp.StatusCode >= 200 && resp.StatusCode < 300, fmt.Sprintf("status %d", resp.StatusCode)
+		if passed && isRedirectedElsewhere(resp) && isWebPage(resp) {
+			return notAsked("redirected to a web page, probably a login: set rollouts.logins, or check the final address")
+		}
 		return nil
 	})
 	if err != nil {
 		return false, err.Error()
 	}
 	return passed, detail
+}
+
+// isRedirectedElsewhere reports whether an answer comes from another host or path than the one that was asked. A slash at the
+// end makes no difference.
+func isRedirectedElsewhere(resp *http.Response) bool {
+	first := resp.Request
+	for first != nil && first.Response != nil {
+		first = first.Response.Request
+	}
+	place := func(r *http.Request) string { return r.URL.Host + strings.TrimSuffix(r.URL.Path, "/") }
+	return first != resp.Request && place(first) != place(resp.Request)
+}
+
+func isWebPage(resp *http.Response) bool {
+	contentType := resp.Header.Get("Content-Type")
+	if contentType == "" {
+		start, _ := io.ReadAll(io.LimitReader(resp.Body, 512)) // what has arrived is enough
+		contentType = http.DetectContentType(start)
+	}
+	return strings.Contains(strings.ToLower(contentType), "html")
 }
 
 // get requests an address, and calls read with the answer. Its errors can be read by people.

@@ -28,6 +28,8 @@ func TestAsk(t *testing.T) {
 	mux.HandleFunc("/yes", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "secret") })
 	mux.HandleFunc("/no", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(500); _, _ = io.WriteString(w, "secret") })
 	mux.HandleFunc("/there", func(w http.ResponseWriter, r *http.Request) { http.Redirect(w, r, "/yes", http.StatusFound) })
+	mux.HandleFunc("/page/", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "<html>secret") })
+	mux.Handle("/guarded", http.RedirectHandler("/page/", http.StatusFound))
 	secure := httptest.NewTLSServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("the redirect was followed") }))
 	defer secure.Close()
 	mux.HandleFunc("/elsewhere", func(w http.ResponseWriter, r *http.Request) { http.Redirect(w, r, secure.URL, http.StatusFound) })
@@ -46,6 +48,8 @@ func TestAsk(t *testing.T) {
 		server.URL + "/no":                   "status 500",
 		server.URL + "/there":                "status 200",
 		server.URL + "/elsewhere":            "redirected from http to https",
+		server.URL + "/page":                 "status 200",
+		server.URL + "/guarded":              "probably a login",
 		server.URL + "/round":                "more than 5 redirects",
 		server.URL + "/endless":              "status 200",
 		"http://" + agenttest.ClosedAddr(t):  "connection refused",
