@@ -1,14 +1,18 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
+	"regexp"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/durationpb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
@@ -16,7 +20,6 @@ import (
 	"github.com/fanout-io/fanout/internal/auth/reporter"
 	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/pkg/view"
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // reportFlags are the flags of "report".
@@ -126,7 +129,8 @@ func (r *reportFlags) images() (images []*adminv1.ReportedImage, _ error) {
 		for _, ref := range flag.refs {
 			name, digest, _ := strings.Cut(ref, "@")
 			im := &adminv1.ReportedImage{Name: name, Digest: digest, State: flag.state, Reason: running.ShortText(flag.reason)}
-			if _, err := running.ReadImage(im); err != nil {
+			_, err := running.ReadImage(im)
+			if err := cmp.Or(checkReportedName(name, digest), err); err != nil {
 				return nil, wrongUsage("--"+flag.state+": "+err.Error(), "Write NAME@DIGEST, and repeat the flag for each image.")
 			}
 			images = append(images, im)
@@ -141,6 +145,27 @@ func (r *reportFlags) images() (images []*adminv1.ReportedImage, _ error) {
 		return nil, wrongUsage("--empty and --retire say that nothing runs, but the report names images", "Leave out one or the other.")
 	}
 	return images, nil
+}
+
+var (
+	imageID   = regexp.MustCompile(`^(sha\d+:.*|[0-9a-f]{12}|[0-9a-f]{64})$`)
+	imageName = regexp.MustCompile(`^([\w.:\[\]-]+/)?[a-z0-9][a-z0-9._/-]*(:\w[\w.-]*)?$`)
+)
+
+// checkReportedName refuses a name by which the site would find no image, so that a failure would go unnoticed. A digest counts
+// under any name.
+func checkReportedName(name, digest string) error {
+	switch {
+	case strings.ContainsAny(name+digest, ",; \t\n"):
+		return fmt.Errorf("%.80q names more than one image", name)
+	case digest != "":
+		return nil
+	case imageID.MatchString(name):
+		return fmt.Errorf("%.80q is a digest or an ID without a name", name)
+	case !imageName.MatchString(name):
+		return fmt.Errorf("%.80q is not a valid image name", name)
+	}
+	return nil
 }
 
 // sendReport sends a report over a new connection, and reads the files for that again. So a reporter can call it for years.
