@@ -88,7 +88,7 @@ With --skip-offline, offline sites are named, and are no reason for exit code 3.
 	f := cmd.Flags()
 	f.StringVar(&p.req.As, "as", "", "tag to update, instead of the tag in REF")
 	f.StringVar(&p.req.To, "to", "", "repository in which to update the tag, instead of the one in REF")
-	f.StringVar(&p.plan, "plan", "", "file with the plan, - for stdin, or the name of a plan that headquarters keeps (default: one wave with all groups)")
+	f.StringVar(&p.plan, "plan", "", "file with the plan, - for stdin, or the name of a plan that headquarters keeps (default: the policy's plan, or one wave with all groups)")
 	f.BoolVar(&p.req.DryRun, "dry-run", false, "show what would happen without starting the rollout")
 	f.BoolVar(&p.yes, "yes", false, "start the rollout without asking for confirmation")
 	f.BoolVar(&p.wait, "wait", false, "return when the rollout has ended")

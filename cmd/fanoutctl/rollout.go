@@ -322,20 +322,33 @@ func rollbackVerdict(r view.Rollout) error {
 	return endVerdict(r, catalog.RolloutRolledBack, "was rolled back", notBack(r))
 }
 
+// keptVerdict returns an error if a rollback leaves the release in some groups.
+func keptVerdict(r view.Rollout) error {
+	if len(r.KeptBy) == 0 {
+		return nil
+	}
+	return &exitError{code: exitPartial, hint: "To take the image back, run: " + screen.Clean(r.KeptFix),
+		text: fmt.Sprintf("the image of rollout %s stays at %s, which had it before the rollout", r.ID, firstOf(r.KeptBy))}
+}
+
 // endVerdict returns an error unless a rollout is in the wanted phase, and has left out no groups.
 func endVerdict(r view.Rollout, want, result string, groups []string) error {
+	keptHint := ""
+	if len(r.KeptBy) > 0 {
+		keptHint = "\nThe image stays at " + screen.Clean(firstOf(r.KeptBy)+". To take it back, run: "+r.KeptFix)
+	}
 	if r.Phase != want {
 		text := fmt.Sprintf("rollout %s is %s", r.ID, r.Phase)
 		if r.Reason != "" {
 			text += ": " + r.Reason
 		}
-		return &exitError{code: exitFailed, text: text, hint: "For details, run: fanoutctl rollout show " + screen.Clean(r.ID)}
+		return &exitError{code: exitFailed, text: text, hint: "For details, run: fanoutctl rollout show " + screen.Clean(r.ID) + keptHint}
 	}
 	if len(groups) == 0 {
-		return nil
+		return keptVerdict(r)
 	}
 	return &exitError{code: exitPartial, text: fmt.Sprintf("rollout %s %s, except for: %s", r.ID, result, firstOf(groups)),
-		hint: "To see the reasons, run: fanoutctl rollout show " + screen.Clean(r.ID)}
+		hint: "To see the reasons, run: fanoutctl rollout show " + screen.Clean(r.ID) + keptHint}
 }
 
 func going(r *catalogv1.Rollout) bool { return !catalog.Ended(r) }

@@ -73,7 +73,7 @@ You can also run the command again with --frozen later.
 Exit codes with --wait: 0 all groups have returned; 3 some have not, because they are offline, frozen
 or failed, or serve the release by a tag that they no longer follow; 1 the rollback was refused or
 aborted; 5 timed out (--timeout). If you add --frozen after the rollback has ended, a timeout exits
-with 3.`},
+with 3. Even without --wait, the exit code is 3 if groups had the image before the rollout, and keep it.`},
 }
 
 func inPhase(phase string, in bool) func(*catalogv1.Rollout) bool {
@@ -276,7 +276,7 @@ func (a *app) steer(ctx context.Context, c *client.Client, req *adminv1.SteerRol
 	if req.GetPast() == catalog.PastFreezes && r.GetUnchanged() == "" && r.GetRollout().GetUndone().GetFrozen() == nil {
 		fmt.Fprintln(a.stderr, "Frozen groups keep their tags: headquarters is too old to take them back. Upgrade its agents.")
 	}
-	if req.GetVerb() == catalog.SteerRollback {
+	if req.GetVerb() == catalog.SteerRollback && len(r.GetRollout().GetKept()) == 0 { // otherwise it is an error
 		a.warnOfKeptImages(r.GetRollout())
 	}
 	if wait {
@@ -287,5 +287,9 @@ func (a *app) steer(ctx context.Context, c *client.Client, req *adminv1.SteerRol
 		return a.follow(ctx, c, req.GetId(), mode)
 	}
 	now := time.Now()
-	return a.print(view.RolloutOf(r.GetRollout(), nil, &now))
+	doc := view.RolloutOf(r.GetRollout(), nil, &now)
+	if err := a.print(doc); err != nil || req.GetVerb() != catalog.SteerRollback {
+		return err
+	}
+	return keptVerdict(doc)
 }

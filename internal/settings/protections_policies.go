@@ -129,6 +129,9 @@ func policyLosses(was, is *catalogv1.Policy) (lost []string) {
 	case unstaged:
 		lost = append(lost, "no longer waits for a promotion; the next push goes live")
 	}
+	if was.GetPlan() != "" && is.GetPlan() == "" {
+		lost = append(lost, "no longer has the plan "+was.GetPlan()+"; a promotion without --plan reaches all groups at once")
+	}
 	if was.GetRolledBack() != "" && is.GetRolledBack() == "" {
 		lost = append(lost, "no longer refuses an image that was rolled back")
 	}

@@ -134,10 +134,11 @@ func policySpec(p *catalogv1.Policy) any {
 	return struct {
 		Repositories []string `yaml:"repositories,flow"`
 		Delivery     string   `yaml:"delivery"`
+		Plan         string   `yaml:"plan,omitempty"`
 		Approval     string   `yaml:"approval,omitempty"`
 		RolledBack   string   `yaml:"rolledBack,omitempty"`
 		MaxFreeze    string   `yaml:"maxFreeze,omitempty"`
-	}{p.GetRepositories(), p.GetDelivery(), p.GetApproval(), p.GetRolledBack(), maxFreeze}
+	}{p.GetRepositories(), p.GetDelivery(), p.GetPlan(), p.GetApproval(), p.GetRolledBack(), maxFreeze}
 }
 
 // durationText returns a duration as people write it, such as 36h.

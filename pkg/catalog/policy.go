@@ -19,6 +19,9 @@ const (
 // maxPolicies bounds the list, which every publish may scan.
 const maxPolicies = 256
 
+// policyPlanLevel is the feature level from which a policy can name a plan.
+const policyPlanLevel = 11
+
 // setPolicies replaces the policies. If compare is set, the current ones must be as expected. Records keep
 // the policy with which they were published until they change.
 func (m *Machine) setPolicies(set *catalogv1.SetPolicies) *Refusal {
@@ -34,6 +37,9 @@ func (m *Machine) setPolicies(set *catalogv1.SetPolicies) *Refusal {
 	}
 	if m.level < RolloutLevel && slices.ContainsFunc(list, func(p *catalogv1.Policy) bool { return p.RolledBack+p.Approval != "" }) {
 		return refuse(ErrInvalid, "rolledBack or approval in a policy: upgrade all members of headquarters first")
+	}
+	if m.level < policyPlanLevel && slices.ContainsFunc(list, func(p *catalogv1.Policy) bool { return p.Plan != "" }) {
+		return refuse(ErrInvalid, "plan in a policy: upgrade all members of headquarters first")
 	}
 	if samePolicies(list, m.policies) {
 		return refuse(ErrUnchanged, "these policies are already active")
@@ -86,7 +92,7 @@ func validatePolicies(list []*catalogv1.Policy) *Refusal {
 				quote(name), quote(p.Approval), DeliveryStaged)
 		}
 		seen[name] = true
-		if err := validateText(name); err != nil {
+		if err := validateText(name, p.Plan); err != nil {
 			return err
 		}
 		if err := validatePatterns("policy "+quote(name), p.Repositories); err != nil {

@@ -74,7 +74,7 @@ func (v value) policy() *catalogv1.Policy {
 		return nil
 	}
 	p := &catalogv1.Policy{Name: name}
-	o, ok := spec.object("repositories", "delivery", "maxFreeze", "rolledBack", "approval")
+	o, ok := spec.object("repositories", "delivery", "maxFreeze", "rolledBack", "approval", "plan")
 	if !ok {
 		return nil
 	}
@@ -94,6 +94,9 @@ func (v value) policy() *catalogv1.Policy {
 		if p.Approval = d.oneOf("required"); p.Approval != "" && p.Delivery == "cascade" {
 			d.fail("is required, but with delivery cascade a push reaches every group at once; write delivery: staged")
 		}
+	}
+	if d, found := o.get("plan"); found {
+		p.Plan = d.name()
 	}
 	if d, found := o.get("maxFreeze"); found {
 		if most := d.duration(time.Minute, MaxTime); most > 0 {

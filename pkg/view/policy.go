@@ -27,6 +27,8 @@ type Policy struct {
 	RolledBack string `json:"rolledBack,omitempty"`
 	// Approval is "required" if groups below headquarters get a release only after a person has approved it.
 	Approval string `json:"approval,omitempty"`
+	// Plan is the name of the plan for promotions that name none.
+	Plan string `json:"plan,omitempty"`
 }
 
 // PoliciesOf converts policies.
@@ -36,7 +38,7 @@ func PoliciesOf(list []*catalogv1.Policy) Policies {
 		doc.Policies = append(doc.Policies, Policy{
 			Name: p.GetName(), Repositories: append([]string{}, p.GetRepositories()...),
 			Delivery: p.GetDelivery(), MaxFreezeSeconds: seconds(p.GetMaxFreeze()),
-			RolledBack: p.GetRolledBack(), Approval: p.GetApproval(),
+			RolledBack: p.GetRolledBack(), Approval: p.GetApproval(), Plan: p.GetPlan(),
 		})
 	}
 	return doc
@@ -53,6 +55,7 @@ func (d Policies) Text(s Style) string {
 	}
 	rules := slices.DeleteFunc([]column{
 		{"ROLLED BACK", func(p Policy) string { return p.RolledBack }}, {"APPROVAL", func(p Policy) string { return p.Approval }},
+		{"PLAN", func(p Policy) string { return p.Plan }},
 	}, func(c column) bool {
 		return !slices.ContainsFunc(d.Policies, func(p Policy) bool { return c.of(p) != "" })
 	})

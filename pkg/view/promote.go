@@ -113,7 +113,7 @@ func (p Promotion) Text(s Style) string {
 	if !p.DryRun {
 		return p.Rollout.Text(s) + warningsText(s, p.Warnings)
 	}
-	text := p.refsText(s) + "\n" + p.planText(s) + p.sitesText(s)
+	text := p.refsText(s) + "\n" + p.planText(s) + p.sitesText()
 	unready, ready := triage(p.Preflight, PreflightSite.concern)
 	problems := p.preflightText(s, "Not ready", unready)
 	switch {
@@ -127,7 +127,22 @@ func (p Promotion) Text(s Style) string {
 	default:
 		text += problems
 	}
-	return text + warningsText(s, p.Warnings)
+	return p.changesText(s) + text + warningsText(s, p.Warnings)
+}
+
+// changesText says what the groups serve now, and what they will serve.
+func (p Promotion) changesText(s Style) string {
+	if len(p.Preflight) == 0 {
+		return ""
+	}
+	if len(p.Versions) > 0 {
+		return versionsText(s, p.Versions, allOfPromotion(s)) + "\n"
+	}
+	text := ""
+	for i, ref := range p.Refs { // older agents send no versions
+		text += wrap(Clean(ref.Ref)+" now: "+p.shown(i, ref.Digest), 0, textWidth)
+	}
+	return text + "\n"
 }
 
 // refsText lists the refs, or the first ones of many: the table of versions describes what happens to them.
@@ -246,27 +261,18 @@ func (g RolloutGate) short() string {
 	return "approval"
 }
 
-// sitesText returns the current digests, and says so if all sites passed their checks.
-func (p Promotion) sitesText(s Style) string {
-	if len(p.Preflight) == 0 {
-		return ""
-	}
-	var b strings.Builder
-	b.WriteString("\n")
-	refs := p.Refs
-	if len(p.Versions) > 0 {
-		b.WriteString(versionsText(s, p.Versions, allOfPromotion(s)))
-		refs = nil // older agents send no versions
-	}
-	for i, ref := range refs {
-		b.WriteString(wrap(Clean(ref.Ref)+" now: "+p.shown(i, ref.Digest), 0, textWidth))
-	}
-	b.WriteString(p.mixed())
-	if !slices.ContainsFunc(p.Preflight, func(x PreflightSite) bool { return len(x.Checks) == 0 || !x.ready() }) {
-		fmt.Fprintf(&b, "Checked %s: all registries respond, and no shortage of disk space is known.\n",
+// sitesText says how long the tags take to move, and whether all sites passed their checks.
+func (p Promotion) sitesText() string {
+	text := p.mixed()
+	isUnchecked := func(x PreflightSite) bool { return len(x.Checks) == 0 || !x.ready() }
+	if len(p.Preflight) > 0 && !slices.ContainsFunc(p.Preflight, isUnchecked) {
+		text += fmt.Sprintf("Checked %s: all registries respond, and no shortage of disk space is known.\n",
 			Plural(len(p.Preflight), "site"))
 	}
-	return b.String()
+	if text == "" {
+		return ""
+	}
+	return "\n" + text
 }
 
 // preflightText lists some of the sites with their problems, after an empty line and a title.

@@ -51,6 +51,10 @@ type RolloutSummary struct {
 	Awaited []string `json:"awaited,omitempty"`
 	// LeftBehind has the groups that a rollback no longer waits for, and that may still have the release.
 	LeftBehind []string `json:"leftBehind,omitempty"`
+	// KeptBy has the groups that serve the release after its rollback, since they had it before the rollout. KeptFix is the
+	// command that takes it back there.
+	KeptBy  []string `json:"keptBy,omitempty"`
+	KeptFix string   `json:"keptFix,omitempty"`
 	// StillRunning has the groups whose clusters run the release although it was rolled back. MayStillRun has those that ran
 	// it, and have no current report.
 	StillRunning []string `json:"stillRunning,omitempty"`
@@ -250,7 +254,7 @@ func summaryOf(r *catalogv1.Rollout) RolloutSummary {
 	facts := problem.RolloutOf(r)
 	s.Since, s.Awaited, s.LeftBehind = facts.Since, facts.Awaited, facts.LeftBehind
 	s.StillRunning, s.MayStillRun, s.unknownHealth = facts.StillRunning, facts.MayStillRun, facts.UnknownHealth
-	s.failed = facts.Failed
+	s.failed, s.KeptBy, s.KeptFix = facts.Failed, facts.KeptBy, facts.KeptFix
 	return s
 }
 
@@ -529,6 +533,8 @@ func groupOf(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) RolloutGroup {
 	}
 	if kept := catalog.Kept(r, g); reason == "" && len(kept) > 0 {
 		reason = "keeps this image of " + kept[0] + ", which it had before the rollout"
+	} else if reason == "" && g.GetKeepsRelease() && len(r.GetKept()) > 0 {
+		reason = "keeps this image of " + r.GetKept()[0].GetRef() + ", which it had before the rollout"
 	}
 	return RolloutGroup{
 		Group: g.GetGroup(), Phase: g.GetPhase(), Reason: reason, Before: before,

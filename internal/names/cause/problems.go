@@ -16,6 +16,7 @@ const (
 	RegistryDiskLow            = "registry-disk-low"
 	RegistryOpen               = "registry-open"
 	RollbackIncomplete         = "rollback-incomplete"
+	RollbackKept               = "rollback-kept"
 	RollbackStillRuns          = "rollback-still-runs"
 	RolloutApproval            = "rollout-approval"
 	RolloutCanary              = "rollout-canary"

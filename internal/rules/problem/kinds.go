@@ -70,6 +70,7 @@ var kinds = map[string]Kind{
 		Consequence: sentence.New("effect-notify", "People may miss problems and rollouts.")},
 
 	cause.RollbackIncomplete: {Severity: Decision, Consequence: keepsBadRelease},
+	cause.RollbackKept:       {Severity: Decision, Consequence: keepsBadRelease},
 	cause.RollbackStillRuns:  {Severity: Decision, Consequence: keepsBadRelease},
 	cause.RolloutApproval:    {Severity: Decision},
 	cause.RolloutCanary:      {Severity: Decision},

@@ -27,6 +27,8 @@ type Rollout struct {
 
 	Awaited, Failed, LeftBehind, StillRunning, MayStillRun []string
 	UnknownHealth                                          []UnknownHealth
+	KeptBy                                                 []string
+	KeptFix                                                string
 }
 
 // UnknownHealth is a group whose health a wave awaits, and that does not report it.
@@ -39,7 +41,7 @@ type UnknownHealth struct {
 // RolloutOf sums up a stored rollout.
 func RolloutOf(r *catalogv1.Rollout) Rollout {
 	s := Rollout{ID: r.GetId(), Title: Title(r), Phase: r.GetPhase(), Ended: r.GetEnded() != nil,
-		Reason: sentence.Stored(r.GetReason(), r.GetWhy())}
+		Reason: sentence.Stored(r.GetReason(), r.GetWhy()), KeptFix: replaceKept(r.GetKept())}
 	if i := int(r.GetWave()); i < len(r.GetWaves()) {
 		s.Wave = fmt.Sprintf("%d/%d %s", i+1, len(r.GetWaves()), r.GetWaves()[i].GetName())
 	}
@@ -69,6 +71,9 @@ func (s *Rollout) addGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) {
 	if catalog.LeftBehind(r, g) {
 		s.LeftBehind = append(s.LeftBehind, path)
 	}
+	if g.GetKeepsRelease() {
+		s.KeptBy = append(s.KeptBy, path)
+	}
 	holdsUpWave := g.GetPhase() == catalog.GroupRunning && running.AwaitsHealth(r, g)
 	if holdsUpWave && health == running.Unknown {
 		s.UnknownHealth = append(s.UnknownHealth, UnknownHealth{path, g.GetSince().AsTime(), reasons.Running(g.GetRunning())})
@@ -80,6 +85,22 @@ func (s *Rollout) addGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) {
 	default:
 		s.StillRunning = append(s.StillRunning, path)
 	}
+}
+
+// replaceKept returns the commands that take back the images which a rollback has left.
+func replaceKept(kept []*catalogv1.KeptImage) string {
+	var earlier, commands []string
+	for _, k := range kept {
+		if k.GetEarlier() == "" {
+			commands = append(commands, "fanoutctl unpublish "+k.GetRef())
+		} else {
+			earlier = append(earlier, k.GetRef()+"@"+k.GetEarlier())
+		}
+	}
+	if len(earlier) > 0 {
+		commands = slices.Insert(commands, 0, "fanoutctl promote "+strings.Join(earlier, " "))
+	}
+	return strings.Join(commands, " && ")
 }
 
 // Title names what a rollout delivers, with its version: "shop/web:live (2.0) +1".
@@ -122,6 +143,13 @@ func (l *list) addRollout(r Rollout) {
 		behind.Summary = sentence.Quote("may still serve " + r.Title + ", which was rolled back")
 		behind.Fix = sentence.New("fix-rollback-incomplete", "bring these groups back, or end their freeze")
 		l.add(behind)
+	}
+	if groups := l.inTree(r.KeptBy); len(groups) > 0 {
+		kept := p
+		kept.Cause, kept.Affected, kept.Command = cause.RollbackKept, groups, r.KeptFix
+		kept.Summary = sentence.New("rollback-kept", "still serves %s, which was rolled back, since it had that image before the rollout", r.Title)
+		kept.Fix = sentence.New("fix-rollback-kept", "to take the image back, run: %s", r.KeptFix)
+		l.add(kept)
 	}
 	l.addStillRunning(r, p)
 	// A region has no problem only because a rollout waits for somebody at headquarters, or for another region.

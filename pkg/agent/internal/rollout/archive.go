@@ -85,6 +85,9 @@ func List(
 ) error {
 	resp := &adminv1.RolloutsResponse{Rollouts: snap.Rollouts(), AsOf: timestamppb.New(now)}
 	slices.Reverse(resp.Rollouts)
+	for i, r := range resp.Rollouts {
+		resp.Rollouts[i] = WithKept(snap, r)
+	}
 	if !req.GetArchived() {
 		return send(resp)
 	}

@@ -49,13 +49,13 @@ func (f *StepFinder) Update(snap *catalog.Snapshot) {
 		clear(f.last)
 		f.began = snap.Clock()
 		for _, r := range endedSince(snap, f.began.Add(-notify.StepAge)) {
-			f.update(r)
+			f.update(snap, r)
 		}
 	}
 	kept := map[string]bool{}
 	for _, r := range snap.Rollouts() {
 		kept[r.GetId()] = true
-		f.update(r)
+		f.update(snap, r)
 	}
 	for id := range f.last {
 		if !kept[id] {
@@ -79,7 +79,7 @@ func endedSince(snap *catalog.Snapshot, since time.Time) (out []*catalogv1.Rollo
 }
 
 // update reports the new steps of one rollout.
-func (f *StepFinder) update(r *catalogv1.Rollout) {
+func (f *StepFinder) update(snap *catalog.Snapshot, r *catalogv1.Rollout) {
 	last := f.last[r.GetId()]
 	if last == nil {
 		last = &stepPlace{at: f.began.Add(-notify.StepAge), told: map[string]bool{}}
@@ -95,7 +95,7 @@ func (f *StepFinder) update(r *catalogv1.Rollout) {
 			last.at, last.told = at, map[string]bool{}
 		}
 		last.told[id] = true
-		f.report(Step{Id: id, Kind: stepKind(s), rollout: r, step: s, fresh: at.After(f.began)})
+		f.report(Step{Id: id, Kind: stepKind(s), rollout: WithKept(snap, r), step: s, fresh: at.After(f.began)})
 	}
 }
 

@@ -98,14 +98,14 @@ func TestStepFinder_LongHistory(t *testing.T) {
 		return f
 	}
 	same := finder()
-	same.update(r)
+	same.update(catalog.New().Snapshot(), r)
 	r = &catalogv1.Rollout{Id: "r1", Steps: append(r.GetSteps()[2:], &catalogv1.RolloutStep{At: at(3), Text: "resume"})}
-	same.update(r)
+	same.update(catalog.New().Snapshot(), r)
 	if got := strings.Join(told, ", "); got != "started, hq/a: failed, hq/b: failed, hq/c: failed, paused, resume" {
 		t.Errorf("a root reports %s", got)
 	}
 	told = nil
-	finder().update(r)
+	finder().update(catalog.New().Snapshot(), r)
 	if got := strings.Join(told, ", "); got != "hq/b: failed, hq/c: failed, paused, resume" {
 		t.Errorf("the next root reports %s", got)
 	}

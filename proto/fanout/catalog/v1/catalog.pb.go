@@ -6857,7 +6857,9 @@ type Policy struct {
 	RolledBack string `protobuf:"bytes,10,opt,name=rolled_back,json=rolledBack,proto3" json:"rolled_back,omitempty"`
 	// approval is "required" if groups below headquarters get a release only after a person has approved it. The delivery
 	// is staged then. Empty: the plan decides.
-	Approval      string `protobuf:"bytes,11,opt,name=approval,proto3" json:"approval,omitempty"`
+	Approval string `protobuf:"bytes,11,opt,name=approval,proto3" json:"approval,omitempty"`
+	// plan is the name of the stored plan for promotions that name none. Feature level 11.
+	Plan          string `protobuf:"bytes,12,opt,name=plan,proto3" json:"plan,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6934,6 +6936,13 @@ func (x *Policy) GetApproval() string {
 	return ""
 }
 
+func (x *Policy) GetPlan() string {
+	if x != nil {
+		return x.Plan
+	}
+	return ""
+}
+
 // Rollout is the state of one promotion.
 type Rollout struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -6986,7 +6995,10 @@ type Rollout struct {
 	// urgent makes the records that the rollout changes urgent.
 	Urgent bool `protobuf:"varint,30,opt,name=urgent,proto3" json:"urgent,omitempty"`
 	// why is reason with its ID and arguments. Feature level 11.
-	Why           *Reason `protobuf:"bytes,31,opt,name=why,proto3" json:"why,omitempty"`
+	Why *Reason `protobuf:"bytes,31,opt,name=why,proto3" json:"why,omitempty"`
+	// kept are the images that some groups still serve after the rollback, since they had them before the rollout. It is not
+	// stored: headquarters adds it to its answers.
+	Kept          []*KeptImage `protobuf:"bytes,32,rep,name=kept,proto3" json:"kept,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7178,6 +7190,13 @@ func (x *Rollout) GetUrgent() bool {
 func (x *Rollout) GetWhy() *Reason {
 	if x != nil {
 		return x.Why
+	}
+	return nil
+}
+
+func (x *Rollout) GetKept() []*KeptImage {
+	if x != nil {
+		return x.Kept
 	}
 	return nil
 }
@@ -8143,7 +8162,9 @@ type RolloutGroup struct {
 	// is set while the release may still run there. Absent: nothing was reported. Feature level 10.
 	Running *Running `protobuf:"bytes,15,opt,name=running,proto3" json:"running,omitempty"`
 	// why is reason with its ID and arguments. Feature level 11.
-	Why           *Reason `protobuf:"bytes,16,opt,name=why,proto3" json:"why,omitempty"`
+	Why *Reason `protobuf:"bytes,16,opt,name=why,proto3" json:"why,omitempty"`
+	// keeps_release means that the group serves one of Rollout.kept. It is not stored either.
+	KeepsRelease  bool `protobuf:"varint,17,opt,name=keeps_release,json=keepsRelease,proto3" json:"keeps_release,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8288,6 +8309,13 @@ func (x *RolloutGroup) GetWhy() *Reason {
 		return x.Why
 	}
 	return nil
+}
+
+func (x *RolloutGroup) GetKeepsRelease() bool {
+	if x != nil {
+		return x.KeepsRelease
+	}
+	return false
 }
 
 // RolloutReceipt confirms that a site got all items of a rollout, or has returned to what it had before.
@@ -10347,6 +10375,61 @@ func (x *Reason) GetArgs() []*Reason {
 	return nil
 }
 
+// KeptImage is an image that a rollback does not take back.
+type KeptImage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ref has the image.
+	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
+	// earlier is the digest that the ref had before that image. Empty: it had none.
+	Earlier       string `protobuf:"bytes,2,opt,name=earlier,proto3" json:"earlier,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeptImage) Reset() {
+	*x = KeptImage{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[105]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeptImage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeptImage) ProtoMessage() {}
+
+func (x *KeptImage) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[105]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeptImage.ProtoReflect.Descriptor instead.
+func (*KeptImage) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{105}
+}
+
+func (x *KeptImage) GetRef() string {
+	if x != nil {
+		return x.Ref
+	}
+	return ""
+}
+
+func (x *KeptImage) GetEarlier() string {
+	if x != nil {
+		return x.Earlier
+	}
+	return ""
+}
+
 var File_fanout_catalog_v1_catalog_proto protoreflect.FileDescriptor
 
 const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
@@ -10870,7 +10953,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\treferrers\x18\x02 \x03(\v2\x1d.fanout.catalog.v1.DescriptorR\treferrers\x12\x16\n" +
 	"\x06groups\x18\x03 \x03(\tR\x06groups\x12\x18\n" +
 	"\arollout\x18\x04 \x01(\tR\arollout\x12 \n" +
-	"\vtraceparent\x18\x05 \x01(\tR\vtraceparent\"\xd3\x01\n" +
+	"\vtraceparent\x18\x05 \x01(\tR\vtraceparent\"\xe7\x01\n" +
 	"\x06Policy\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\"\n" +
 	"\frepositories\x18\x02 \x03(\tR\frepositories\x12\x1a\n" +
@@ -10880,7 +10963,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\vrolled_back\x18\n" +
 	" \x01(\tR\n" +
 	"rolledBack\x12\x1a\n" +
-	"\bapproval\x18\v \x01(\tR\bapproval\"\x8b\a\n" +
+	"\bapproval\x18\v \x01(\tR\bapproval\x12\x12\n" +
+	"\x04plan\x18\f \x01(\tR\x04plan\"\xbd\a\n" +
 	"\aRollout\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x124\n" +
 	"\x05items\x18\x02 \x03(\v2\x1e.fanout.catalog.v1.RolloutItemR\x05items\x12+\n" +
@@ -10905,7 +10989,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x06undone\x18\x15 \x01(\v2\x19.fanout.catalog.v1.UndoneR\x06undone\x12<\n" +
 	"\tunchanged\x18\x16 \x03(\v2\x1e.fanout.catalog.v1.RolloutItemR\tunchanged\x12\x16\n" +
 	"\x06urgent\x18\x1e \x01(\bR\x06urgent\x12+\n" +
-	"\x03why\x18\x1f \x01(\v2\x19.fanout.catalog.v1.ReasonR\x03why\"\x88\x03\n" +
+	"\x03why\x18\x1f \x01(\v2\x19.fanout.catalog.v1.ReasonR\x03why\x120\n" +
+	"\x04kept\x18  \x03(\v2\x1c.fanout.catalog.v1.KeptImageR\x04kept\"\x88\x03\n" +
 	"\vRolloutItem\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
@@ -10989,7 +11074,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value\x12\x1a\n" +
 	"\bbaseline\x18\x03 \x01(\tR\bbaseline\x12\x18\n" +
 	"\averdict\x18\x04 \x01(\tR\averdict\x12\x1a\n" +
-	"\bdocument\x18\x05 \x01(\fR\bdocument\"\xdc\x04\n" +
+	"\bdocument\x18\x05 \x01(\fR\bdocument\"\x81\x05\n" +
 	"\fRolloutGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04wave\x18\x02 \x01(\rR\x04wave\x12\x14\n" +
@@ -11007,7 +11092,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\bobstacle\x18\r \x01(\x0e2\x1b.fanout.catalog.v1.ObstacleR\bobstacle\x12\x18\n" +
 	"\aawaited\x18\x0e \x01(\bR\aawaited\x124\n" +
 	"\arunning\x18\x0f \x01(\v2\x1a.fanout.catalog.v1.RunningR\arunning\x12+\n" +
-	"\x03why\x18\x10 \x01(\v2\x19.fanout.catalog.v1.ReasonR\x03why\"\x92\x01\n" +
+	"\x03why\x18\x10 \x01(\v2\x19.fanout.catalog.v1.ReasonR\x03why\x12#\n" +
+	"\rkeeps_release\x18\x11 \x01(\bR\fkeepsRelease\"\x92\x01\n" +
 	"\x0eRolloutReceipt\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12*\n" +
 	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x12\n" +
@@ -11204,7 +11290,10 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x06Reason\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12-\n" +
-	"\x04args\x18\x03 \x03(\v2\x19.fanout.catalog.v1.ReasonR\x04args*\x8c\x01\n" +
+	"\x04args\x18\x03 \x03(\v2\x19.fanout.catalog.v1.ReasonR\x04args\"7\n" +
+	"\tKeptImage\x12\x10\n" +
+	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x18\n" +
+	"\aearlier\x18\x02 \x01(\tR\aearlier*\x8c\x01\n" +
 	"\bObstacle\x12\x18\n" +
 	"\x14OBSTACLE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rOBSTACLE_NONE\x10\x01\x12\x13\n" +
@@ -11230,7 +11319,7 @@ func file_fanout_catalog_v1_catalog_proto_rawDescGZIP() []byte {
 }
 
 var file_fanout_catalog_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 109)
+var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 110)
 var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(Obstacle)(0),                 // 0: fanout.catalog.v1.Obstacle
 	(Contact)(0),                  // 1: fanout.catalog.v1.Contact
@@ -11342,50 +11431,51 @@ var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(*SetRecovery)(nil),           // 107: fanout.catalog.v1.SetRecovery
 	(*TakeBack)(nil),              // 108: fanout.catalog.v1.TakeBack
 	(*Reason)(nil),                // 109: fanout.catalog.v1.Reason
-	nil,                           // 110: fanout.catalog.v1.GroupSettings.LabelsEntry
-	nil,                           // 111: fanout.catalog.v1.GroupValues.LabelsEntry
-	nil,                           // 112: fanout.catalog.v1.Group.LabelsEntry
-	nil,                           // 113: fanout.catalog.v1.Wave.MatchLabelsEntry
-	(*timestamppb.Timestamp)(nil), // 114: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 115: google.protobuf.Duration
-	(*Signature)(nil),             // 116: fanout.catalog.v1.Signature
-	(*SetAccess)(nil),             // 117: fanout.catalog.v1.SetAccess
-	(*AddToken)(nil),              // 118: fanout.catalog.v1.AddToken
-	(*DeleteToken)(nil),           // 119: fanout.catalog.v1.DeleteToken
-	(*UseToken)(nil),              // 120: fanout.catalog.v1.UseToken
-	(*SetRevocation)(nil),         // 121: fanout.catalog.v1.SetRevocation
-	(*SetAuthority)(nil),          // 122: fanout.catalog.v1.SetAuthority
-	(*SetBudgets)(nil),            // 123: fanout.catalog.v1.SetBudgets
-	(*SetRateOverride)(nil),       // 124: fanout.catalog.v1.SetRateOverride
-	(*SetPullAccess)(nil),         // 125: fanout.catalog.v1.SetPullAccess
-	(*NoteEpisodes)(nil),          // 126: fanout.catalog.v1.NoteEpisodes
-	(*RestoreAccess)(nil),         // 127: fanout.catalog.v1.RestoreAccess
-	(*NoteCluster)(nil),           // 128: fanout.catalog.v1.NoteCluster
-	(*SetReporterToken)(nil),      // 129: fanout.catalog.v1.SetReporterToken
-	(*Episode)(nil),               // 130: fanout.catalog.v1.Episode
-	(*Cluster)(nil),               // 131: fanout.catalog.v1.Cluster
-	(*ReporterToken)(nil),         // 132: fanout.catalog.v1.ReporterToken
-	(*Access)(nil),                // 133: fanout.catalog.v1.Access
-	(*JoinToken)(nil),             // 134: fanout.catalog.v1.JoinToken
-	(*RateOverride)(nil),          // 135: fanout.catalog.v1.RateOverride
-	(*Running)(nil),               // 136: fanout.catalog.v1.Running
+	(*KeptImage)(nil),             // 110: fanout.catalog.v1.KeptImage
+	nil,                           // 111: fanout.catalog.v1.GroupSettings.LabelsEntry
+	nil,                           // 112: fanout.catalog.v1.GroupValues.LabelsEntry
+	nil,                           // 113: fanout.catalog.v1.Group.LabelsEntry
+	nil,                           // 114: fanout.catalog.v1.Wave.MatchLabelsEntry
+	(*timestamppb.Timestamp)(nil), // 115: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 116: google.protobuf.Duration
+	(*Signature)(nil),             // 117: fanout.catalog.v1.Signature
+	(*SetAccess)(nil),             // 118: fanout.catalog.v1.SetAccess
+	(*AddToken)(nil),              // 119: fanout.catalog.v1.AddToken
+	(*DeleteToken)(nil),           // 120: fanout.catalog.v1.DeleteToken
+	(*UseToken)(nil),              // 121: fanout.catalog.v1.UseToken
+	(*SetRevocation)(nil),         // 122: fanout.catalog.v1.SetRevocation
+	(*SetAuthority)(nil),          // 123: fanout.catalog.v1.SetAuthority
+	(*SetBudgets)(nil),            // 124: fanout.catalog.v1.SetBudgets
+	(*SetRateOverride)(nil),       // 125: fanout.catalog.v1.SetRateOverride
+	(*SetPullAccess)(nil),         // 126: fanout.catalog.v1.SetPullAccess
+	(*NoteEpisodes)(nil),          // 127: fanout.catalog.v1.NoteEpisodes
+	(*RestoreAccess)(nil),         // 128: fanout.catalog.v1.RestoreAccess
+	(*NoteCluster)(nil),           // 129: fanout.catalog.v1.NoteCluster
+	(*SetReporterToken)(nil),      // 130: fanout.catalog.v1.SetReporterToken
+	(*Episode)(nil),               // 131: fanout.catalog.v1.Episode
+	(*Cluster)(nil),               // 132: fanout.catalog.v1.Cluster
+	(*ReporterToken)(nil),         // 133: fanout.catalog.v1.ReporterToken
+	(*Access)(nil),                // 134: fanout.catalog.v1.Access
+	(*JoinToken)(nil),             // 135: fanout.catalog.v1.JoinToken
+	(*RateOverride)(nil),          // 136: fanout.catalog.v1.RateOverride
+	(*Running)(nil),               // 137: fanout.catalog.v1.Running
 }
 var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	5,   // 0: fanout.catalog.v1.Record.target:type_name -> fanout.catalog.v1.Descriptor
 	5,   // 1: fanout.catalog.v1.Record.referrers:type_name -> fanout.catalog.v1.Descriptor
-	114, // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
-	114, // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
+	115, // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
+	115, // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
 	69,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
-	115, // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
-	116, // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
+	116, // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
+	117, // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
 	7,   // 7: fanout.catalog.v1.Record.lifecycle:type_name -> fanout.catalog.v1.Lifecycle
-	114, // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
-	114, // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
-	114, // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
+	115, // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
+	115, // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
+	115, // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
 	8,   // 11: fanout.catalog.v1.Lifecycle.indexes:type_name -> fanout.catalog.v1.Index
-	114, // 12: fanout.catalog.v1.Lifecycle.urgent_until:type_name -> google.protobuf.Timestamp
-	114, // 13: fanout.catalog.v1.Lifecycle.promoted_at:type_name -> google.protobuf.Timestamp
-	114, // 14: fanout.catalog.v1.Lifecycle.promoted_for_all_at:type_name -> google.protobuf.Timestamp
+	115, // 12: fanout.catalog.v1.Lifecycle.urgent_until:type_name -> google.protobuf.Timestamp
+	115, // 13: fanout.catalog.v1.Lifecycle.promoted_at:type_name -> google.protobuf.Timestamp
+	115, // 14: fanout.catalog.v1.Lifecycle.promoted_for_all_at:type_name -> google.protobuf.Timestamp
 	105, // 15: fanout.catalog.v1.Lifecycle.decisions:type_name -> fanout.catalog.v1.Decision
 	105, // 16: fanout.catalog.v1.Lifecycle.withdrawn:type_name -> fanout.catalog.v1.Decision
 	9,   // 17: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
@@ -11396,29 +11486,29 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	17,  // 22: fanout.catalog.v1.Holding.demand:type_name -> fanout.catalog.v1.Scope
 	15,  // 23: fanout.catalog.v1.Holding.partial:type_name -> fanout.catalog.v1.Partial
 	11,  // 24: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
-	114, // 25: fanout.catalog.v1.Member.removed_at:type_name -> google.protobuf.Timestamp
-	110, // 26: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
+	115, // 25: fanout.catalog.v1.Member.removed_at:type_name -> google.protobuf.Timestamp
+	111, // 26: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
 	11,  // 27: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
 	26,  // 28: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
 	27,  // 29: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
-	115, // 30: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
+	116, // 30: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
 	23,  // 31: fanout.catalog.v1.GroupSettings.own:type_name -> fanout.catalog.v1.GroupValues
 	21,  // 32: fanout.catalog.v1.GroupConfigs.configs:type_name -> fanout.catalog.v1.GroupConfig
 	23,  // 33: fanout.catalog.v1.GroupConfig.values:type_name -> fanout.catalog.v1.GroupValues
 	22,  // 34: fanout.catalog.v1.GroupConfig.pull:type_name -> fanout.catalog.v1.PullRules
-	115, // 35: fanout.catalog.v1.GroupConfig.max_offline:type_name -> google.protobuf.Duration
+	116, // 35: fanout.catalog.v1.GroupConfig.max_offline:type_name -> google.protobuf.Duration
 	24,  // 36: fanout.catalog.v1.PullRules.login:type_name -> fanout.catalog.v1.Patterns
-	111, // 37: fanout.catalog.v1.GroupValues.labels:type_name -> fanout.catalog.v1.GroupValues.LabelsEntry
+	112, // 37: fanout.catalog.v1.GroupValues.labels:type_name -> fanout.catalog.v1.GroupValues.LabelsEntry
 	24,  // 38: fanout.catalog.v1.GroupValues.repositories:type_name -> fanout.catalog.v1.Patterns
 	24,  // 39: fanout.catalog.v1.GroupValues.exclude:type_name -> fanout.catalog.v1.Patterns
 	12,  // 40: fanout.catalog.v1.GroupValues.tags:type_name -> fanout.catalog.v1.TagFilter
-	112, // 41: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
+	113, // 41: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
 	17,  // 42: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
 	29,  // 43: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
 	14,  // 44: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
 	23,  // 45: fanout.catalog.v1.Group.own:type_name -> fanout.catalog.v1.GroupValues
 	17,  // 46: fanout.catalog.v1.Group.leftovers:type_name -> fanout.catalog.v1.Scope
-	114, // 47: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
+	115, // 47: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
 	31,  // 48: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
 	36,  // 49: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
 	37,  // 50: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
@@ -11443,40 +11533,40 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	99,  // 69: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
 	100, // 70: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
 	35,  // 71: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
-	117, // 72: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
+	118, // 72: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
 	33,  // 73: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
-	118, // 74: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
-	119, // 75: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
-	120, // 76: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
-	121, // 77: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
-	122, // 78: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
+	119, // 74: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
+	120, // 75: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
+	121, // 76: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
+	122, // 77: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
+	123, // 78: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
 	92,  // 79: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
 	94,  // 80: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
 	97,  // 81: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
 	55,  // 82: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
 	41,  // 83: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
-	123, // 84: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
-	124, // 85: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
+	124, // 84: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
+	125, // 85: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
 	25,  // 86: fanout.catalog.v1.Change.set_group_configs:type_name -> fanout.catalog.v1.SetGroupConfigs
 	32,  // 87: fanout.catalog.v1.Change.apply_settings:type_name -> fanout.catalog.v1.ApplySettings
-	125, // 88: fanout.catalog.v1.Change.set_pull_access:type_name -> fanout.catalog.v1.SetPullAccess
+	126, // 88: fanout.catalog.v1.Change.set_pull_access:type_name -> fanout.catalog.v1.SetPullAccess
 	101, // 89: fanout.catalog.v1.Change.note_freezes:type_name -> fanout.catalog.v1.NoteFreezes
-	126, // 90: fanout.catalog.v1.Change.note_episodes:type_name -> fanout.catalog.v1.NoteEpisodes
+	127, // 90: fanout.catalog.v1.Change.note_episodes:type_name -> fanout.catalog.v1.NoteEpisodes
 	107, // 91: fanout.catalog.v1.Change.set_recovery:type_name -> fanout.catalog.v1.SetRecovery
 	108, // 92: fanout.catalog.v1.Change.take_back:type_name -> fanout.catalog.v1.TakeBack
-	127, // 93: fanout.catalog.v1.Change.restore_access:type_name -> fanout.catalog.v1.RestoreAccess
-	128, // 94: fanout.catalog.v1.Change.note_cluster:type_name -> fanout.catalog.v1.NoteCluster
-	129, // 95: fanout.catalog.v1.Change.set_reporter_token:type_name -> fanout.catalog.v1.SetReporterToken
+	128, // 93: fanout.catalog.v1.Change.restore_access:type_name -> fanout.catalog.v1.RestoreAccess
+	129, // 94: fanout.catalog.v1.Change.note_cluster:type_name -> fanout.catalog.v1.NoteCluster
+	130, // 95: fanout.catalog.v1.Change.set_reporter_token:type_name -> fanout.catalog.v1.SetReporterToken
 	31,  // 96: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
 	70,  // 97: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
 	34,  // 98: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
 	6,   // 99: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
 	5,   // 100: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
 	5,   // 101: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	114, // 102: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	114, // 103: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
+	115, // 102: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	115, // 103: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
 	38,  // 104: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
-	114, // 105: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	115, // 105: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
 	5,   // 106: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
 	105, // 107: fanout.catalog.v1.Unpublish.decided:type_name -> fanout.catalog.v1.Decision
 	6,   // 108: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
@@ -11493,11 +11583,11 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	19,  // 119: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
 	28,  // 120: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
 	5,   // 121: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	114, // 122: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	114, // 123: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	114, // 124: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	115, // 122: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	115, // 123: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	115, // 124: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
 	50,  // 125: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	114, // 126: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	115, // 126: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
 	6,   // 127: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
 	28,  // 128: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
 	10,  // 129: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
@@ -11518,12 +11608,12 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	91,  // 144: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
 	96,  // 145: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
 	102, // 146: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
-	130, // 147: fanout.catalog.v1.SnapshotItem.episode:type_name -> fanout.catalog.v1.Episode
-	131, // 148: fanout.catalog.v1.SnapshotItem.cluster:type_name -> fanout.catalog.v1.Cluster
-	132, // 149: fanout.catalog.v1.SnapshotItem.reporter_token:type_name -> fanout.catalog.v1.ReporterToken
+	131, // 147: fanout.catalog.v1.SnapshotItem.episode:type_name -> fanout.catalog.v1.Episode
+	132, // 148: fanout.catalog.v1.SnapshotItem.cluster:type_name -> fanout.catalog.v1.Cluster
+	133, // 149: fanout.catalog.v1.SnapshotItem.reporter_token:type_name -> fanout.catalog.v1.ReporterToken
 	9,   // 150: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
 	10,  // 151: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	114, // 152: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	115, // 152: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
 	19,  // 153: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
 	17,  // 154: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
 	70,  // 155: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
@@ -11531,115 +11621,116 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	96,  // 157: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
 	42,  // 158: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
 	43,  // 159: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	133, // 160: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	134, // 161: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	134, // 160: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	135, // 161: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
 	93,  // 162: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
 	75,  // 163: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
 	91,  // 164: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
 	77,  // 165: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	135, // 166: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	136, // 166: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
 	15,  // 167: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
 	106, // 168: fanout.catalog.v1.SnapshotHeader.recovery:type_name -> fanout.catalog.v1.Recovery
 	64,  // 169: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	115, // 170: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	116, // 170: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
 	65,  // 171: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
 	65,  // 172: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
 	68,  // 173: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	115, // 174: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	113, // 175: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	116, // 174: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	114, // 175: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
 	66,  // 176: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
 	67,  // 177: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	115, // 178: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	115, // 179: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	116, // 178: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	116, // 179: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
 	5,   // 180: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
 	5,   // 181: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	115, // 182: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	116, // 182: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
 	72,  // 183: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
 	63,  // 184: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
 	78,  // 185: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
 	82,  // 186: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	114, // 187: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	114, // 188: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	115, // 187: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	115, // 188: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
 	84,  // 189: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
 	74,  // 190: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
 	76,  // 191: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
 	72,  // 192: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
 	109, // 193: fanout.catalog.v1.Rollout.why:type_name -> fanout.catalog.v1.Reason
-	5,   // 194: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	5,   // 195: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	73,  // 196: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	2,   // 197: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	114, // 198: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	74,  // 199: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	114, // 200: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	114, // 201: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	79,  // 202: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	76,  // 203: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	114, // 204: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	114, // 205: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	115, // 206: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	80,  // 207: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	79,  // 208: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	109, // 209: fanout.catalog.v1.RolloutWave.why:type_name -> fanout.catalog.v1.Reason
-	114, // 210: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	115, // 211: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	115, // 212: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	114, // 213: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	81,  // 214: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	114, // 215: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	114, // 216: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	114, // 217: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	115, // 218: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	83,  // 219: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	0,   // 220: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	136, // 221: fanout.catalog.v1.RolloutGroup.running:type_name -> fanout.catalog.v1.Running
-	109, // 222: fanout.catalog.v1.RolloutGroup.why:type_name -> fanout.catalog.v1.Reason
-	114, // 223: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	114, // 224: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	114, // 225: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	3,   // 226: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	109, // 227: fanout.catalog.v1.RolloutStep.what:type_name -> fanout.catalog.v1.Reason
-	71,  // 228: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	89,  // 229: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	90,  // 230: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	115, // 231: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	88,  // 232: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	0,   // 233: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	136, // 234: fanout.catalog.v1.ObservedGroup.running:type_name -> fanout.catalog.v1.Running
-	1,   // 235: fanout.catalog.v1.ObservedGroup.contact:type_name -> fanout.catalog.v1.Contact
-	109, // 236: fanout.catalog.v1.ObservedGroup.why:type_name -> fanout.catalog.v1.Reason
-	115, // 237: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	81,  // 238: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	114, // 239: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	91,  // 240: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	114, // 241: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	70,  // 242: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	70,  // 243: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	114, // 244: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	114, // 245: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	97,  // 246: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	114, // 247: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	98,  // 248: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	96,  // 249: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	96,  // 250: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	96,  // 251: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
-	102, // 252: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
-	103, // 253: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
-	104, // 254: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
-	6,   // 255: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
-	114, // 256: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
-	114, // 257: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
-	4,   // 258: fanout.catalog.v1.Recovery.phase:type_name -> fanout.catalog.v1.Recovery.Phase
-	106, // 259: fanout.catalog.v1.SetRecovery.expect:type_name -> fanout.catalog.v1.Recovery
-	106, // 260: fanout.catalog.v1.SetRecovery.recovery:type_name -> fanout.catalog.v1.Recovery
-	6,   // 261: fanout.catalog.v1.TakeBack.record:type_name -> fanout.catalog.v1.Record
-	105, // 262: fanout.catalog.v1.TakeBack.decided:type_name -> fanout.catalog.v1.Decision
-	109, // 263: fanout.catalog.v1.Reason.args:type_name -> fanout.catalog.v1.Reason
-	264, // [264:264] is the sub-list for method output_type
-	264, // [264:264] is the sub-list for method input_type
-	264, // [264:264] is the sub-list for extension type_name
-	264, // [264:264] is the sub-list for extension extendee
-	0,   // [0:264] is the sub-list for field type_name
+	110, // 194: fanout.catalog.v1.Rollout.kept:type_name -> fanout.catalog.v1.KeptImage
+	5,   // 195: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	5,   // 196: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	73,  // 197: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	2,   // 198: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	115, // 199: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	74,  // 200: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	115, // 201: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	115, // 202: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	79,  // 203: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	76,  // 204: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	115, // 205: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	115, // 206: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	116, // 207: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	80,  // 208: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	79,  // 209: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	109, // 210: fanout.catalog.v1.RolloutWave.why:type_name -> fanout.catalog.v1.Reason
+	115, // 211: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	116, // 212: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	116, // 213: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	115, // 214: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	81,  // 215: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	115, // 216: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	115, // 217: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	115, // 218: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	116, // 219: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	83,  // 220: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	0,   // 221: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	137, // 222: fanout.catalog.v1.RolloutGroup.running:type_name -> fanout.catalog.v1.Running
+	109, // 223: fanout.catalog.v1.RolloutGroup.why:type_name -> fanout.catalog.v1.Reason
+	115, // 224: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	115, // 225: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	115, // 226: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	3,   // 227: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	109, // 228: fanout.catalog.v1.RolloutStep.what:type_name -> fanout.catalog.v1.Reason
+	71,  // 229: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	89,  // 230: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	90,  // 231: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	116, // 232: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	88,  // 233: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	0,   // 234: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	137, // 235: fanout.catalog.v1.ObservedGroup.running:type_name -> fanout.catalog.v1.Running
+	1,   // 236: fanout.catalog.v1.ObservedGroup.contact:type_name -> fanout.catalog.v1.Contact
+	109, // 237: fanout.catalog.v1.ObservedGroup.why:type_name -> fanout.catalog.v1.Reason
+	116, // 238: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	81,  // 239: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	115, // 240: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	91,  // 241: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	115, // 242: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	70,  // 243: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	70,  // 244: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	115, // 245: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	115, // 246: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	97,  // 247: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	115, // 248: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	98,  // 249: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	96,  // 250: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	96,  // 251: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	96,  // 252: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
+	102, // 253: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
+	103, // 254: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
+	104, // 255: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
+	6,   // 256: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
+	115, // 257: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
+	115, // 258: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
+	4,   // 259: fanout.catalog.v1.Recovery.phase:type_name -> fanout.catalog.v1.Recovery.Phase
+	106, // 260: fanout.catalog.v1.SetRecovery.expect:type_name -> fanout.catalog.v1.Recovery
+	106, // 261: fanout.catalog.v1.SetRecovery.recovery:type_name -> fanout.catalog.v1.Recovery
+	6,   // 262: fanout.catalog.v1.TakeBack.record:type_name -> fanout.catalog.v1.Record
+	105, // 263: fanout.catalog.v1.TakeBack.decided:type_name -> fanout.catalog.v1.Decision
+	109, // 264: fanout.catalog.v1.Reason.args:type_name -> fanout.catalog.v1.Reason
+	265, // [265:265] is the sub-list for method output_type
+	265, // [265:265] is the sub-list for method input_type
+	265, // [265:265] is the sub-list for extension type_name
+	265, // [265:265] is the sub-list for extension extendee
+	0,   // [0:265] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
@@ -11733,7 +11824,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_catalog_v1_catalog_proto_rawDesc), len(file_fanout_catalog_v1_catalog_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   109,
+			NumMessages:   110,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

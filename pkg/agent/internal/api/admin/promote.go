@@ -99,21 +99,9 @@ func (s *RolloutHandlers) startRollout(
 		return resp, err
 	}
 	s.awaitRollbacks(ctx, req)
-	p, planWarnings, err := plans.Plan(req, s.Node.Health())
+	p, items, warnings, err := s.resolve(ctx, req, actor)
 	if err != nil {
 		return nil, err
-	}
-	items, warnings, err := plans.Items(ctx, req, actor)
-	if err != nil {
-		return nil, err
-	}
-	if err := mayPublish(ctx, items); err != nil { // the request may name another target
-		return nil, err
-	}
-	if policy := s.Node.Catalog().Withholds(p, items); policy != nil && p.GetAllGroups() {
-		p.AllGroups = false
-		warnings = append(warnings, fmt.Sprintf("groups that join later don't get this release: the policy %s "+
-			"requires an approval, and the plan has none before its wave", policy.GetName()))
 	}
 	if r := plans.Running(req, p, items); r != nil {
 		return &adminv1.StartRolloutResponse{Rollout: r, Existing: true}, nil
@@ -125,7 +113,7 @@ func (s *RolloutHandlers) startRollout(
 	if before != nil {
 		// The versions name what was asked for, since before may have more refs, or fewer.
 		asked := &catalogv1.Rollout{Unchanged: unchanged, Groups: before.GetGroups(), Waves: before.GetWaves()}
-		return &adminv1.StartRolloutResponse{Rollout: before, Existing: true, Versions: plans.Versions(ctx, asked)}, nil
+		return &adminv1.StartRolloutResponse{Rollout: before, Existing: true, Versions: plans.Versions(ctx, asked), Warnings: warnings}, nil
 	}
 	ends := plans.Ends(req, items)
 	if err := mayEnd(ctx, ends); err != nil {
@@ -135,10 +123,7 @@ func (s *RolloutHandlers) startRollout(
 	if err != nil {
 		return nil, err
 	}
-	resp := &adminv1.StartRolloutResponse{Warnings: append(warnings, unreported...)}
-	for _, w := range planWarnings {
-		resp.Warnings = append(resp.Warnings, w.String())
-	}
+	resp := &adminv1.StartRolloutResponse{Warnings: slices.Concat(plans.Unprotected(p, items), warnings, unreported)}
 	plans.RolledBack(items, unchanged, resp)
 	id := cmp.Or(req.GetRolloutId(), strings.ToLower(rand.Text()[:rolloutIDLength]))
 	start := &catalogv1.StartRollout{Rollout: &catalogv1.Rollout{Id: id,
@@ -158,6 +143,40 @@ func (s *RolloutHandlers) startRollout(
 		return resp, nil
 	}
 	return s.commitStart(ctx, req, start, resp, actor)
+}
+
+// resolve returns the plan and the images of a request. If a policy chooses the plan, it writes that into the request.
+func (s *RolloutHandlers) resolve(
+	ctx context.Context, req *adminv1.StartRolloutRequest, actor string,
+) (*catalogv1.Plan, []*catalogv1.RolloutItem, []string, error) {
+	p, planWarnings, err := s.Planner.Plan(req, s.Node.Health()) // first, since Items may publish a push
+	if err != nil {
+		return nil, nil, nil, err
+	}
+	items, warnings, err := s.Planner.Items(ctx, req, actor)
+	if err != nil {
+		return nil, nil, nil, err
+	}
+	if err := mayPublish(ctx, items); err != nil { // the request may name another target
+		return nil, nil, nil, err
+	}
+	name, err := s.Planner.PlanOfPolicies(req, items)
+	if name != "" {
+		req.StoredPlan = name
+		p, planWarnings, err = s.Planner.Plan(req, s.Node.Health())
+	}
+	if err != nil {
+		return nil, nil, nil, err
+	}
+	if policy := s.Node.Catalog().Withholds(p, items); policy != nil && p.GetAllGroups() {
+		p.AllGroups = false
+		warnings = append(warnings, fmt.Sprintf("groups that join later don't get this release: the policy %s "+
+			"requires an approval, and the plan has none before its wave", policy.GetName()))
+	}
+	for _, w := range planWarnings {
+		warnings = append(warnings, w.String())
+	}
+	return p, items, warnings, nil
 }
 
 // commitStart starts the rollout that was planned for a request, and completes the response.

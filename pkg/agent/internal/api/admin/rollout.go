@@ -90,6 +90,7 @@ func (s *RolloutHandlers) Rollouts(
 				if r == nil {
 					return noRollout(req.GetId())
 				}
+				r = rollout.WithKept(s.Node.Catalog(), r)
 				return stream.Send(&adminv1.RolloutsResponse{AsOf: timestamppb.New(s.Env.Now()), Rollouts: []*catalogv1.Rollout{r},
 					Sites: s.Overview.RolloutSites(ctx, req.GetWatch(), r), Shared: s.Node.Catalog().Shared(r),
 					WithoutWave: s.Overview.WithoutWave(r), HalfWay: s.Node.Catalog().HalfWay(r)})
@@ -157,8 +158,8 @@ func (s *RolloutHandlers) steerRollout(
 	}
 	s.Logger.Info("a rollout was steered", "rollout", req.GetId(), "verb", req.GetVerb(), "rollout_group",
 		req.GetGroup(), "actor", actor)
-	return &adminv1.SteerRolloutResponse{Rollout: s.Node.Catalog().Rollout(req.GetId()),
-		Unchanged: unchanged}, nil
+	snap := s.Node.Catalog()
+	return &adminv1.SteerRolloutResponse{Rollout: rollout.WithKept(snap, snap.Rollout(req.GetId())), Unchanged: unchanged}, nil
 }
 
 // verbAfterLostApproval returns the verb for the catalog. A paused rollout whose approver has lost the role continues

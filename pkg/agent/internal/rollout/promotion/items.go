@@ -26,9 +26,11 @@ func (pl *Planner) Items(
 	if len(req.GetRefs()) == 0 {
 		return nil, nil, status.Error(codes.InvalidArgument, "no ref is named; write REPOSITORY:TAG")
 	}
-	settings := pl.Node.Catalog().Settings()
-	if settings == nil {
+	if pl.Node.Catalog().Settings() == nil {
 		return nil, nil, overview.NoSettings()
+	}
+	if err := pl.refuseGroupAsTarget(req.GetTo()); err != nil {
+		return nil, nil, err
 	}
 	refs, left, err := pl.expand(ctx, req.GetRefs(), actor)
 	if err != nil {
@@ -47,6 +49,25 @@ func (pl *Planner) Items(
 		}
 		named = append(named, promotable{ref, digest})
 	}
+	advice := asTarget(req, named)
+	items, warnings, err := pl.itemsOf(ctx, req, named, actor)
+	if err != nil && advice != "" {
+		if target, _ := pl.Node.Catalog().Get(named[1].ref); catalog.ShownBy(target, pl.Config.Group) == "" {
+			err = status.Errorf(status.Code(err), "%s; %s", status.Convert(err).Message(), advice)
+		}
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	ofTarget, err := pl.checkTarget(advice, items)
+	return items, slices.Concat(left, warnings, ofTarget), err
+}
+
+// itemsOf finds the image and the target of each ref.
+func (pl *Planner) itemsOf(
+	ctx context.Context, req *adminv1.StartRolloutRequest, named []promotable, actor string,
+) ([]*catalogv1.RolloutItem, []string, error) {
+	settings := pl.Node.Catalog().Settings()
 	news, warnings, err := pl.newest(ctx, named, actor, req)
 	if err != nil {
 		return nil, nil, err
@@ -70,7 +91,7 @@ func (pl *Planner) Items(
 		}
 		out = append(out, it)
 	}
-	return out, append(left, warnings...), nil
+	return out, warnings, nil
 }
 
 // source returns the content that a ref is promoted with: a push that is about to be published, what headquarters

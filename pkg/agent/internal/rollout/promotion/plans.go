@@ -100,3 +100,26 @@ func (pl *Planner) planOf(req *adminv1.StartRolloutRequest) (*plan.Plan, error) 
 	}
 	return p, nil
 }
+
+// PlanOfPolicies returns the name of the plan that the policies give to a request without one. It is "" if they name none.
+func (pl *Planner) PlanOfPolicies(req *adminv1.StartRolloutRequest, items []*catalogv1.RolloutItem) (string, error) {
+	if len(req.GetPlan()) > 0 || req.GetStoredPlan() != "" {
+		return "", nil
+	}
+	snap := pl.Node.Catalog()
+	var first *catalogv1.Policy
+	for _, it := range items {
+		switch p := snap.PolicyFor(it.GetRepository()); {
+		case p.GetPlan() == "":
+		case snap.Plan(p.GetPlan()) == nil:
+			return "", status.Errorf(codes.FailedPrecondition, "the policy %s names the plan %s, which headquarters does not keep: "+
+				"store it with 'fanoutctl apply -f FILE', or name another one with --plan", p.GetName(), p.GetPlan())
+		case first == nil:
+			first = p
+		case first.GetPlan() != p.GetPlan():
+			return "", status.Errorf(codes.FailedPrecondition, "the policies %s and %s name different plans, %s and %s: "+
+				"choose one with --plan", first.GetName(), p.GetName(), first.GetPlan(), p.GetPlan())
+		}
+	}
+	return first.GetPlan(), nil
+}

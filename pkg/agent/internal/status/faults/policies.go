@@ -101,7 +101,9 @@ func stopsPushes(p, other *catalogv1.Policy) bool {
 }
 
 func stopsPromotions(p, other *catalogv1.Policy) bool {
-	return p.GetApproval() != "" && other.GetApproval() == "" || p.GetRolledBack() != "" && other.GetRolledBack() == ""
+	adds := func(rule, otherRule string) bool { return rule != "" && otherRule == "" }
+	return adds(p.GetApproval(), other.GetApproval()) || adds(p.GetRolledBack(), other.GetRolledBack()) ||
+		adds(p.GetPlan(), other.GetPlan())
 }
 
 // Are reports whether ps was made from an equal list of policies. ps may be nil.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/rules/problem"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 )
 
 // Problems returns the list that fanoutctl status makes of this agent's answers.
@@ -25,7 +26,7 @@ func (o *Overview) Facts(tree *adminv1.TreeResponse) problem.Facts {
 		return f
 	}
 	for _, r := range snap.Rollouts() {
-		f.Rollouts = append(f.Rollouts, problem.RolloutOf(r))
+		f.Rollouts = append(f.Rollouts, problem.RolloutOf(rollout.WithKept(snap, r)))
 	}
 	for c := range snap.AllConflicts() {
 		f.Conflicts = append(f.Conflicts, problem.Ref{Name: c.GetRepository() + ":" + c.GetTag(), Since: new(c.GetNotedAt().AsTime())})

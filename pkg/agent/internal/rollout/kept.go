@@ -1,0 +1,85 @@
+package rollout
+
+import (
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// A rollback returns each group to what it had when the rollout started. If a push or another rollout had already brought the
+// bad image, the group keeps it. That lasts until the record changes, so it is found in the catalog, and not stored.
+
+// WithKept returns a rollout with the images that its rollback leaves, and the groups that serve them. It leaves out a staged
+// push at headquarters, and an image that somebody has promoted again since.
+func WithKept(snap *catalog.Snapshot, r *catalogv1.Rollout) *catalogv1.Rollout {
+	if r.GetUndone() == nil {
+		return r
+	}
+	out := r
+	for i, it := range r.GetItems() {
+		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
+		rec, _ := snap.Get(ref)
+		keeping := groupsKeeping(snap, r, i, rec)
+		if len(keeping) == 0 || it.GetSupersededBy() != "" || isPromotedAgain(snap, r, it) {
+			continue
+		}
+		if out == r {
+			out = proto.CloneOf(r)
+		}
+		out.Kept = append(out.Kept, &catalogv1.KeptImage{Ref: ref.String(), Earlier: earlierImage(snap, r, i, rec)})
+		for _, n := range keeping {
+			out.Groups[n].KeepsRelease = true
+		}
+	}
+	return out
+}
+
+// groupsKeeping returns the indexes of the groups that had the image of an item before the rollout, and still have it.
+func groupsKeeping(snap *catalog.Snapshot, r *catalogv1.Rollout, item int, rec *catalogv1.Record) (indexes []int) {
+	digest := r.GetItems()[item].GetTarget().GetDigest()
+	for n, g := range r.GetGroups() {
+		path := g.GetGroup()
+		if item >= len(g.GetBefore()) || g.GetBefore()[item] != digest || catalog.ShownBy(rec, path) != digest {
+			continue
+		}
+		layer, view := desired.ReleaseFor(rec, path), desired.At(snap, grouppath.Headquarters(path))
+		isStagedPush := layer != nil && layer.GetRollout() == ""
+		if !isStagedPush && view.SubscribedAt(path, rec.GetRepository()) && view.SelectedAt(path, catalog.RefOf(rec)) {
+			indexes = append(indexes, n)
+		}
+	}
+	return indexes
+}
+
+func isPromotedAgain(snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv1.RolloutItem) bool {
+	isSame := func(x *catalogv1.RolloutItem) bool {
+		sameRef := x.GetRepository() == it.GetRepository() && x.GetTag() == it.GetTag()
+		return sameRef && x.GetTarget().GetDigest() == it.GetTarget().GetDigest()
+	}
+	return slices.ContainsFunc(snap.Rollouts(), func(later *catalogv1.Rollout) bool {
+		counts := later.GetUndone() == nil && later.GetStarted().AsTime().After(r.GetStarted().AsTime())
+		return counts && slices.ContainsFunc(slices.Concat(later.GetItems(), later.GetUnchanged()), isSame)
+	})
+}
+
+// earlierImage returns the image to which other groups have returned, or else the last good one of the tag.
+func earlierImage(snap *catalog.Snapshot, r *catalogv1.Rollout, item int, rec *catalogv1.Record) string {
+	var candidates []string
+	for _, g := range r.GetGroups() {
+		candidates = append(candidates, catalog.ShownBy(rec, g.GetGroup()))
+	}
+	candidates = append(candidates, catalog.TagDigest(rec))
+	for _, digest := range slices.Compact(append(candidates, rec.GetHistory()...)) {
+		isOther := digest != "" && digest != r.GetItems()[item].GetTarget().GetDigest()
+		if isOther && snap.RolledBack(digest) == nil && !snap.Purged(rec.GetRepository(), digest) {
+			return digest
+		}
+	}
+	return ""
+}
