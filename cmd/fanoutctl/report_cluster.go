@@ -33,6 +33,7 @@ type reportFlags struct {
 
 	kubernetes bool
 	namespaces []string
+	grace      time.Duration
 }
 
 func (a *app) reportCommand() *cobra.Command {
@@ -56,7 +57,7 @@ It needs a token from "fanoutctl token create --reporter", the role operator, or
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if r.kubernetes || len(r.namespaces) > 0 {
+			if r.kubernetes || len(r.namespaces) > 0 || r.grace != 0 {
 				return a.reportKubernetes(cmd, &r)
 			}
 			return a.reportOnce(cmd.Context(), &r)
@@ -75,6 +76,8 @@ It needs a token from "fanoutctl token create --reporter", the role operator, or
 	f.BoolVar(&r.retire, "retire", false, "report that the cluster is gone, so that no wave waits for it")
 	f.BoolVar(&r.kubernetes, "kubernetes", false, "keep reporting what runs in the Kubernetes cluster of this pod")
 	f.StringSliceVar(&r.namespaces, "namespace", nil, "with --kubernetes: namespace whose workloads count; can be repeated")
+	durationFlag(f, &r.grace, "grace", "with --kubernetes: how long failures may continue before an image fails")
+	f.Lookup("grace").DefValue = "1m"
 	return cmd
 }
 

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,11 +9,11 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/types/known/durationpb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/kubereport"
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // reportKubernetes reports what runs in the pod's cluster until the command is stopped.
@@ -28,24 +29,28 @@ func (a *app) reportKubernetes(cmd *cobra.Command, r *reportFlags) error {
 	if err != nil {
 		return err
 	}
-	send := func(ctx context.Context, images []*adminv1.ReportedImage, ttl time.Duration) error {
-		report := &adminv1.ReportClusterRequest{Cluster: req.Cluster, Images: images, Ttl: durationpb.New(ttl)}
+	send := func(ctx context.Context, report *adminv1.ReportClusterRequest) error {
+		report.Cluster = req.Cluster
 		_, err := a.sendReport(ctx, r.tokenFile, report)
 		if p, ok := errors.AsType[*advice.Problem](err); ok && p.Hint != "" {
 			return fmt.Errorf("%w. %s", err, p.Hint)
 		}
 		return err
 	}
-	cluster.Report(cmd.Context(), send, slog.New(slog.NewTextHandler(a.stderr, nil)))
+	cluster.Report(cmd.Context(), cmp.Or(r.grace, kubereport.DefaultGrace), send, slog.New(slog.NewTextHandler(a.stderr, nil)))
 	return nil
 }
 
 func (r *reportFlags) checkKubernetes(cmd *cobra.Command) error {
 	switch {
+	case !r.kubernetes && r.grace != 0:
+		return wrongUsage("--grace is only for --kubernetes", "Leave it out: an image that you report as failing fails at once.")
 	case !r.kubernetes:
 		return wrongUsage("--namespace is only for --kubernetes", "Add that flag, or leave out --namespace.")
 	case len(r.namespaces) == 0:
 		return wrongUsage("--kubernetes needs the namespaces whose workloads count", "Name them with --namespace.")
+	case cmd.Flags().Changed("grace") && (r.grace < 10*time.Second || r.grace > time.Hour):
+		return wrongUsage(fmt.Sprintf("--grace can't be %v", r.grace), "Choose between 10s and 1h.")
 	case r.cluster == "":
 		return wrongUsage("--kubernetes needs a name for the cluster, since that of a pod changes", "Set it with --cluster.")
 	}

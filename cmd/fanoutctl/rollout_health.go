@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"strings"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/internal/rules/running"
@@ -11,10 +12,14 @@ import (
 // printHealth names the groups in which a release is not healthy at the end of its rollout, or still runs after its
 // rollback.
 func (a *app) printHealth(r view.Rollout) {
-	var lines []string
+	var lines, unused []string
 	for _, w := range r.Waves {
 		for _, g := range w.Groups {
 			if g.Running == nil {
+				continue
+			}
+			if g.Running.State == running.Unused {
+				unused = append(unused, g.Group)
 				continue
 			}
 			if what := healthWarning(g.Running.State, r.Undone != nil); what != "" {
@@ -24,6 +29,12 @@ func (a *app) printHealth(r view.Rollout) {
 	}
 	if more := len(lines) - maxSitesNamed; more > 0 {
 		lines = append(lines[:maxSitesNamed], fmt.Sprintf("… and %d more; to see them, run: fanoutctl rollout show %s", more, r.ID))
+	}
+	if len(unused) > 0 && r.Undone == nil {
+		lines = append(lines, "These groups do not run the release: "+nameSites(unused))
+	}
+	if len(r.Untested) > 0 && r.Undone == nil {
+		lines = append(lines, "Warning: no canary ran these images, so they passed it untested: "+strings.Join(r.Untested, ", "))
 	}
 	for _, line := range lines {
 		fmt.Fprintln(a.stderr, screen.Clean(line))

@@ -90,7 +90,7 @@ func (l *rolloutLog) namesWorkloads(w view.RolloutWave, g view.RolloutGroup) boo
 	if g.Running == nil {
 		return false
 	}
-	needsAttention := g.Running.State == running.Failing || w.AwaitHealthy && g.Running.State != running.Healthy
+	needsAttention := g.Running.State == running.Failing || w.AwaitHealthy && !running.IsDone(g.Running.State)
 	if needsAttention && len(l.unhealthy) < maxFailuresLogged && !slices.Contains(l.unhealthy, g.Group) {
 		l.unhealthy = append(l.unhealthy, g.Group)
 	}

@@ -89,6 +89,7 @@ func TestCanary(t *testing.T) {
 		c.Await("only the good pod is left", `kubectl -n shop-sz rollout status --timeout 10s deployment/web
 			test "$(kubectl -n shop-sz get pods -o name | wc -l)" = 1`)
 	}
+	c.releaseWithHelm()
 }
 
 // installCities gives the canary the reporter of its own release. The second city gets one as if its site were elsewhere.

@@ -35,6 +35,9 @@ func (s *site) playCluster(name, digest string) *playedCluster {
 		ctx, cancel := context.WithTimeout(s.t.Context(), 5*time.Second)
 		defer cancel()
 		req := &adminv1.ReportClusterRequest{Cluster: name, Images: *images, Ttl: durationpb.New(15 * time.Second)}
+		if len(*images) > 0 && (*images)[0].Workload != "" {
+			req.Workloads = *images
+		}
 		_, _ = client.ReportCluster(ctx, req) // the next report repeats it
 	}))
 	return c
@@ -231,14 +234,16 @@ func testAwaitHotfix(t *testing.T) {
 	p.waitPhase("succeeded", 1)
 }
 
-// TestAwait_SilentCluster: a healthy cluster does not speak for a silent one, and the preview says so.
+// TestAwait_SilentCluster: a healthy cluster does not speak for a silent one that had the product, and the preview says so.
 func TestAwait_SilentCluster(t *testing.T) { inWorld(t, testAwaitSilentCluster) }
 
 func testAwaitSilentCluster(t *testing.T) {
 	c := startTwoCities(t)
 	c.sz.playCluster("east", c.release)
-	_, err := c.sz.admin.ReportCluster(t.Context(), &adminv1.ReportClusterRequest{Cluster: "west", Ttl: durationpb.New(time.Second)})
-	must(t, err)
+	for name, images := range map[string][]*adminv1.ReportedImage{"west": {{Name: "prod/web", Digest: c.old, State: "healthy"}}, "kiosk": nil} {
+		_, err := c.sz.admin.ReportCluster(t.Context(), &adminv1.ReportClusterRequest{Cluster: name, Images: images, Ttl: durationpb.New(time.Second)})
+		must(t, err)
+	}
 	time.Sleep(time.Minute)
 	got, err := c.hq.admin.StartRollout(t.Context(),
 		&adminv1.StartRolloutRequest{Refs: []string{"prod/web:2"}, As: "live", Plan: awaitingPlan("[hq/sz]")})

@@ -117,6 +117,7 @@ func (a *walk) open(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 		return a.enter(w, WaveAwaitingWindow)
 	}
 	w.Opened = a.now()
+	w.SoaksByGroup = plan.AwaitHealthy && a.m.level >= running.WorkloadLevel
 	a.enter(w, WaveRunning)
 	for g := range a.groupsOf(a.r.Wave) {
 		if g.Phase == GroupPending {
@@ -436,6 +437,10 @@ func (a *walk) underWay() int {
 // addToRelease adds a group to the release.
 func (a *walk) addToRelease(g *catalogv1.RolloutGroup) {
 	a.released[g.Group] = true
+	if g.Attempts == 0 && a.m.level >= running.WorkloadLevel {
+		g.ReleasedRevision = a.m.position.Revision + 1
+	}
+	g.Soaked, g.SoakRestarts = nil, 0
 	g.Attempts++
 	g.Released, g.Moved = a.now(), a.r.Version
 	a.warnLeftOut(g)

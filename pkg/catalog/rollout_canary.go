@@ -58,12 +58,16 @@ func servesRelease(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 
 // awaitCanaries marks the canaries that the open wave waits for, and reports whether there are any.
 func (a *walk) awaitCanaries() bool {
-	if a.m.level < CanaryLevel || !a.r.Plan.Waves[a.r.Wave].NeedsCanary {
+	needsTest := a.r.Plan.Waves[a.r.Wave].NeedsCanary || a.r.Waves[a.r.Wave].SoaksByGroup
+	if a.m.level < CanaryLevel || !needsTest {
 		return false
 	}
 	absent := a.absentCanaries()
 	if len(absent) > 0 && !a.r.Plan.Waves[a.r.Wave].AwaitHealthy && a.testedEarlier() {
 		absent = nil
+	}
+	if len(absent) == 0 {
+		absent = a.onlyUnused()
 	}
 	a.await(absent)
 	return len(absent) > 0
@@ -109,7 +113,7 @@ func (a *walk) absentCanaries() (absent []*catalogv1.RolloutGroup) {
 		switch {
 		case !canTest(a.r, g, a.r.Wave):
 		case g.Phase == GroupSkipped, g.Phase == GroupFailed: // a person or maxFailures has accepted that
-		case g.Phase == GroupSucceeded: // it subscribes to none of the images, so waiting would change nothing
+		case g.Phase == GroupSucceeded: // it subscribes to none of the images, or does not run them
 		case g.Phase == GroupOffline, a.isAway(g), stillAway:
 			absent = append(absent, g)
 		default:
@@ -144,6 +148,9 @@ func (a *walk) showsAll(group string) bool {
 }
 
 func whyAbsent(g *catalogv1.RolloutGroup) *storedtext.Text {
+	if g.Phase == GroupSucceeded && g.Running.GetState() == running.Unused {
+		return storedtext.New("is-unused", "%s does not run it", g.Group)
+	}
 	switch ObstacleOf(g) {
 	case catalogv1.Obstacle_OBSTACLE_FREEZE:
 		return storedtext.New("is-frozen", "%s is frozen", g.Group)

@@ -51,6 +51,7 @@ func (m *Machine) observeRollout(o *catalogv1.ObserveRollout) ([]Ref, *Refusal) 
 		e.addGroupTime(r, o.Elapsed.AsDuration())
 		if r.Phase != RolloutPaused {
 			e.addWaveTime(r, o)
+			addGroupSoaks(r, o.Elapsed.AsDuration(), saw.groups)
 		}
 	}
 	// After a rollout has settled, its refs may have changed, so what groups show says nothing about it.
@@ -64,12 +65,15 @@ func (m *Machine) observeRollout(o *catalogv1.ObserveRollout) ([]Ref, *Refusal) 
 }
 
 // groupState is what can change in a group after its rollout has ended.
-type groupState struct{ phase, running string }
+type groupState struct {
+	phase, running string
+	withoutTag     int
+}
 
 func groupStatesOf(r *catalogv1.Rollout) []groupState {
 	out := make([]groupState, len(r.Groups))
 	for i, g := range r.Groups {
-		out[i] = groupState{g.Phase, g.GetRunning().GetState()}
+		out[i] = groupState{g.Phase, g.GetRunning().GetState(), len(g.GetRunning().GetWithoutTag())}
 	}
 	return out
 }
@@ -297,6 +301,9 @@ func (a *walk) observeGroup(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGrou
 		noteContact(g, o.Contact)
 		g.Running = proto.CloneOf(o.Running)
 	}
+	if a.observeSoak(g, o) {
+		return true
+	}
 	if a.failsLate(g, o) {
 		a.failGroup(g, storedtext.Of(o))
 		return true
@@ -380,6 +387,10 @@ func (a *walk) observeUnreleased(g *catalogv1.RolloutGroup, o *catalogv1.Observe
 
 // observeReleased handles a group that should have the release.
 func (a *walk) observeReleased(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
+	if o.State == ObservedPending && a.outlastsDoubt(g) {
+		a.succeedGroup(g)
+		return true
+	}
 	switch o.State {
 	case ObservedDelivered:
 		a.succeedGroup(g)

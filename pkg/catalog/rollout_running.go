@@ -15,7 +15,7 @@ import (
 // A soak tests a release only while somebody could see it fail.
 //
 // In a wave that awaits health, a group has succeeded only while it is healthy. Otherwise it is running again, so its deadline
-// and onOffline apply, and the soak stops. A group that has failed stays so until a person retries it, because a pod that
+// and onOffline apply, and its soak stops. A group that has failed stays so until a person retries it, because a pod that
 // crashes looks good now and then. It can also fail after its wave, for as long as the rollout runs.
 //
 // Any other wave knows only whether its groups answer. Its soak stops while none of those that have the release does.
@@ -62,12 +62,12 @@ func regainTime(g *catalogv1.RolloutGroup, healthyFor time.Duration) {
 
 // observeSucceeded handles a group of the open wave that has succeeded.
 func (a *walk) observeSucceeded(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
-	notHealthy := o.State != ObservedDelivered && o.Running != nil && o.Running.State != running.Healthy
+	notHealthy := o.State != ObservedDelivered && o.Running != nil && !running.IsDone(o.Running.State)
 	lostInSoak := g.Obstacle == catalogv1.Obstacle_OBSTACLE_SILENCE && a.r.Phase == RolloutSoaking
 	switch {
 	case o.State == ObservedFailed:
 		a.failGroup(g, storedtext.Of(o))
-	case notHealthy && running.AwaitsHealth(a.r, g):
+	case notHealthy && running.AwaitsHealth(a.r, g) && !a.outlastsDoubt(g):
 		waited := g.Waited
 		a.setObserved(g, GroupRunning, o)
 		g.Waited = waited
@@ -100,6 +100,7 @@ func (a *walk) watchSoak(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 	switch {
 	case plan.AwaitHealthy:
 		a.awaitCanaries()
+		a.takeShortestSoak(w)
 		return a.failOverdue()
 	case plan.SoakNeedsContact && w.Phase == WaveSoaking && a.m.level >= running.Level:
 		a.await(a.silentTesters())

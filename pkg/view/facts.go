@@ -45,7 +45,7 @@ func (r RolloutSummary) facts() problem.Rollout {
 		ID: r.ID, Title: r.title(), Wave: r.place(), Phase: r.Phase, Reason: r.Sentences.Reason.Message(r.Reason),
 		Since: cmp.Or(r.Since, r.Started), Ended: r.Ended != nil, Awaited: r.Awaited, LeftBehind: r.LeftBehind,
 		StillRunning: r.StillRunning, MayStillRun: r.MayStillRun, UnknownHealth: r.unknownHealth, Failed: r.failed,
-		KeptBy: r.KeptBy, KeptFix: r.KeptFix,
+		KeptBy: r.KeptBy, KeptFix: r.KeptFix, WithoutTag: r.WithoutTag,
 	}
 	for _, x := range r.Refs {
 		repository, _, _ := strings.Cut(x.Ref, ":")

@@ -59,6 +59,10 @@ type RolloutSummary struct {
 	// it, and have no current report.
 	StillRunning []string `json:"stillRunning,omitempty"`
 	MayStillRun  []string `json:"mayStillRun,omitempty"`
+	// WithoutTag has some workloads that name a tag which the rollback has removed, each with its group.
+	WithoutTag []string `json:"withoutTag,omitempty"`
+	// Untested has the refs that no group ran in the first wave which awaits health.
+	Untested []string `json:"untested,omitempty"`
 	// Sentences has Reason for translations.
 	Sentences Sentences `json:"sentences,omitzero"`
 
@@ -254,6 +258,7 @@ func summaryOf(r *catalogv1.Rollout) RolloutSummary {
 	facts := problem.RolloutOf(r)
 	s.Since, s.Awaited, s.LeftBehind = facts.Since, facts.Awaited, facts.LeftBehind
 	s.StillRunning, s.MayStillRun, s.unknownHealth = facts.StillRunning, facts.MayStillRun, facts.UnknownHealth
+	s.WithoutTag, s.Untested = facts.WithoutTag, running.Untested(r)
 	s.failed, s.KeptBy, s.KeptFix = facts.Failed, facts.KeptBy, facts.KeptFix
 	return s
 }

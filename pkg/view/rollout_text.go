@@ -78,6 +78,9 @@ func (r Rollout) Text(s Style) string {
 	if n := len(r.WithoutWave); n > 0 {
 		b.WriteString(wrap(fmt.Sprintf("%s in no wave, so without this release: %s", Plural(n, "group"), some(r.WithoutWave, 3)), 0, textWidth))
 	}
+	if len(r.Untested) > 0 && r.Undone == nil {
+		b.WriteString(wrap("No canary ran: "+some(r.Untested, foldRefsAbove), 0, textWidth))
+	}
 	if hint := r.hint(); hint != "" {
 		b.WriteString("\n" + hint + "\n")
 	}

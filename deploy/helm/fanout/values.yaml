@@ -49,6 +49,7 @@ reporter:
   namespaces: []             # such as [shop]. This turns it on. They must exist, and it can only read them.
   cluster: ""                # a name that is unique in the group. Default: that of the pods, without their number
   secret: ""                 # secret with the key token. Default: the chart makes one
+  grace: ""                  # how long failures may continue before an image fails. Default: 1m
   # For a cluster whose site is elsewhere: the agents of its group, such as [sz-a.example.com:7400]. The release then
   # has only the reporter, and needs cluster and secret.
   servers: []

@@ -28,6 +28,7 @@ type Rollout struct {
 	Awaited, Failed, LeftBehind, StillRunning, MayStillRun []string
 	UnknownHealth                                          []UnknownHealth
 	KeptBy                                                 []string
+	WithoutTag                                             []string
 	KeptFix                                                string
 }
 
@@ -74,12 +75,15 @@ func (s *Rollout) addGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) {
 	if g.GetKeepsRelease() {
 		s.KeptBy = append(s.KeptBy, path)
 	}
+	for _, workload := range g.GetRunning().GetWithoutTag() {
+		s.WithoutTag = append(s.WithoutTag, workload+" ("+path+")")
+	}
 	holdsUpWave := g.GetPhase() == catalog.GroupRunning && running.AwaitsHealth(r, g)
 	if holdsUpWave && health == running.Unknown {
 		s.UnknownHealth = append(s.UnknownHealth, UnknownHealth{path, g.GetSince().AsTime(), reasons.Running(g.GetRunning())})
 	}
 	switch {
-	case r.GetUndone() == nil, health == "", health == running.NotDeployed:
+	case r.GetUndone() == nil, health == "", health == running.NotDeployed, health == running.Unused:
 	case health == running.Unknown:
 		s.MayStillRun = append(s.MayStillRun, path)
 	default:

@@ -24,6 +24,10 @@ func (l *list) addStillRunning(r Rollout, p Problem) {
 		p.Summary = sentence.New("rollback-still-runs", "still runs %s, which was rolled back", r.Title)
 		p.Fix = sentence.New("fix-rollback-still-runs", "let the clusters deploy the previous release, or stop those workloads")
 	}
+	if len(r.WithoutTag) > 0 {
+		p.Summary = sentence.Join(p.Summary, sentence.New("rollback-removed-tag",
+			"the rollback has removed the tag that these name, so their new pods can't pull it: %s", sentence.List(r.WithoutTag, running.MaxWithoutTag)))
+	}
 	if len(silent) > 0 {
 		names := sentence.List(silent, maxNamedGroups)
 		p.Summary = sentence.Detailed(p.Summary, sentence.New("rollback-no-report", "no current report from %s", names))

@@ -7,16 +7,21 @@ import (
 	"time"
 	"unicode"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
 // The limits of reports.
 const (
-	MaxClusters = 64   // of a group
-	MaxImages   = 2000 // of a cluster
-	DefaultTTL  = 3 * time.Minute
-	MaxTTL      = time.Hour
+	MaxClusters  = 64   // of a group
+	MaxImages    = 2000 // of a cluster
+	MaxWorkloads = 4000 // entries of a cluster
+	DefaultTTL   = 3 * time.Minute
+	MaxTTL       = time.Hour
 
 	maxName   = 512
 	maxReason = 160
@@ -39,7 +44,16 @@ type Image struct {
 	State        string
 	Ready, Total uint32
 	Reason       string
+
+	Workload string // empty if the reporter names none
+	Role     catalogv1.WorkloadRole
+	LastLoss *timestamppb.Timestamp
+	// Since is the revision from which the workload is known to have the image. Remember sets it.
+	Since uint64
 }
+
+// isTemplate reports whether a workload only names the image.
+func (im Image) isTemplate() bool { return im.Role == Scheduled || im.Role == Stopped }
 
 // Reported is an entry as a reporter sends it.
 type Reported interface {
@@ -49,6 +63,9 @@ type Reported interface {
 	GetReady() uint32
 	GetTotal() uint32
 	GetReason() string
+	GetWorkload() string
+	GetRole() catalogv1.WorkloadRole
+	GetLastLoss() *timestamppb.Timestamp
 }
 
 // ReadImage checks an entry of a report.
@@ -56,6 +73,7 @@ func ReadImage(r Reported) (Image, error) {
 	name := r.GetName()
 	im := Image{
 		Digest: r.GetDigest(), State: r.GetState(), Ready: r.GetReady(), Total: r.GetTotal(), Reason: ShortText(r.GetReason()),
+		Workload: ShortText(r.GetWorkload()), Role: r.GetRole(), LastLoss: r.GetLastLoss(),
 	}
 	im.Repository, im.Tag = splitName(name)
 	switch {
@@ -65,7 +83,7 @@ func ReadImage(r Reported) (Image, error) {
 		return Image{}, fmt.Errorf("%q has the state %.20q: write healthy, starting or failing", name, im.State)
 	case im.Digest != "" && !digests.Valid(im.Digest):
 		return Image{}, fmt.Errorf("%q has the digest %.80q: write sha256: and 64 hexadecimal digits", name, im.Digest)
-	case im.Digest == "" && im.State == Healthy:
+	case im.Digest == "" && im.State == Healthy && !im.isTemplate():
 		return Image{}, fmt.Errorf("%q is reported as healthy without a digest: a tag does not say which image runs, "+
 			"so add the digest", name)
 	}

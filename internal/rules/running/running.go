@@ -14,6 +14,9 @@ import (
 // Level is the feature level from which groups store their clusters, and rollouts ask them.
 const Level = 10
 
+// WorkloadLevel is the feature level from which groups store their workloads, and each group has its own soak.
+const WorkloadLevel = 11
+
 // Lapse is how long a group remembers a cluster that no longer reports.
 const Lapse = 7 * 24 * time.Hour
 
@@ -24,7 +27,23 @@ const (
 	Failing     = "failing"
 	NotDeployed = "not-deployed"
 	Unknown     = "unknown"
+	Unused      = "unused" // nothing tests the image, or has to move to it
 )
+
+// The roles of a workload.
+const (
+	Service   = catalogv1.WorkloadRole_WORKLOAD_ROLE_UNSPECIFIED
+	Job       = catalogv1.WorkloadRole_WORKLOAD_ROLE_JOB
+	Scheduled = catalogv1.WorkloadRole_WORKLOAD_ROLE_SCHEDULED
+	Stopped   = catalogv1.WorkloadRole_WORKLOAD_ROLE_STOPPED
+	Present   = catalogv1.WorkloadRole_WORKLOAD_ROLE_PRESENT
+)
+
+// MaxWithoutTag bounds the workloads that a state names.
+const MaxWithoutTag = 5
+
+// IsDone reports whether a wave need not wait for a group in a state.
+func IsDone(state string) bool { return state == Healthy || state == Unused }
 
 // These reasons explain the state Unknown of a cluster.
 const (
@@ -33,7 +52,7 @@ const (
 )
 
 // worstFirst orders the states. One that this version does not know comes before all of them.
-var worstFirst = []string{Failing, Unknown, NotDeployed, Starting, Healthy}
+var worstFirst = []string{Failing, Unknown, NotDeployed, Starting, Healthy, Unused}
 
 // Compare sorts the worst state first.
 func Compare(a, b *catalogv1.Running) int {
@@ -51,5 +70,13 @@ func Worst(a, b *catalogv1.Running) *catalogv1.Running {
 	sum := proto.CloneOf(a)
 	sum.Ready += b.Ready
 	sum.Total += b.Total
+	if b.LastLoss.AsTime().After(a.LastLoss.AsTime()) {
+		sum.LastLoss = b.LastLoss
+	}
+	for _, name := range b.WithoutTag {
+		if len(sum.WithoutTag) < MaxWithoutTag && !slices.Contains(sum.WithoutTag, name) {
+			sum.WithoutTag = append(sum.WithoutTag, name)
+		}
+	}
 	return sum
 }

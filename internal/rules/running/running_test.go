@@ -5,6 +5,7 @@ import (
 	"testing"
 	"unicode"
 
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -37,20 +38,13 @@ func TestSummarize(t *testing.T) {
 		c := Cluster{Name: "east", Images: tt.images, Shown: shown}
 		s := Subject{
 			Repository: "prod/web", Tag: "live", Digest: "new", LocalName: "hq/web", Digests: []string{"new", "amd64"},
-			SourceTag: "2", Earlier: []string{"old"}, RolledBack: tt.rolledBack,
+			SourceTag: "2", Earlier: []string{"old"}, RolledBack: tt.rolledBack, Same: sameImage,
 		}
 		if got := Summarize([]Cluster{c}, s); got.GetState() != tt.want {
 			t.Errorf("%s: got %v, want %q", tt.name, got, tt.want)
 		}
 	}
 }
-
-type reported struct {
-	*catalogv1.Running
-	name string
-}
-
-func (r reported) GetName() string { return r.name }
 
 func TestSplitName(t *testing.T) {
 	for name, want := range map[string]string{
@@ -68,7 +62,7 @@ func FuzzReadImage(f *testing.F) {
 	f.Add("example.com/", "", Starting, "")
 	f.Add("web", "", Failing, strings.Repeat("\x1b[0m 世\n", 100))
 	f.Fuzz(func(t *testing.T, name, digest, state, reason string) {
-		im, err := ReadImage(reported{&catalogv1.Running{Digest: digest, State: state, Reason: reason}, name})
+		im, err := ReadImage(&adminv1.ReportedImage{Name: name, Digest: digest, State: state, Reason: reason})
 		if err != nil {
 			return
 		}
@@ -79,4 +73,51 @@ func FuzzReadImage(f *testing.F) {
 			t.Errorf("the reason is %q", im.Reason)
 		}
 	})
+}
+
+// sameImage knows one image under two digests.
+func sameImage(reported, image string) bool {
+	return image != "" && strings.TrimSuffix(reported, "-rebuilt") == image
+}
+
+// TestSummarize_Workloads has a report from before the release, and one after it.
+func TestSummarize_Workloads(t *testing.T) {
+	entry := func(workload string, role catalogv1.WorkloadRole, digest, state string) Image {
+		return Image{Workload: workload, Role: role, Repository: "web", Tag: "live", Digest: digest, State: state}
+	}
+	runs := func(workload, digest string) Image { return entry(workload, Service, digest, Healthy) }
+	type report = []Image
+	moved, migrated := runs("web", "new"), entry("migrate", Job, "new", Healthy)
+	lastNight, unpulled := entry("nightly", Job, "", Failing), entry("web", Service, "", Failing)
+	for _, tt := range []struct {
+		name          string
+		before, after report
+		want          string
+	}{
+		{"only the migration", nil, report{migrated, runs("web", "old")}, NotDeployed},
+		{"only a worker", nil, report{runs("worker", "new"), runs("web", "old")}, NotDeployed},
+		{"one pod under a moving tag", nil, report{moved, runs("web", "old")}, NotDeployed},
+		{"a pinned workload", report{runs("legacy", "v0")}, report{moved, runs("legacy", "v0")}, Healthy},
+		{"only a pinned workload", report{runs("legacy", "v0")}, report{migrated, runs("legacy", "v0")}, Unused},
+		{"put back further", report{runs("api", "old")}, report{moved, runs("api", "v0")}, NotDeployed},
+		{"another tag's release", report{runs("api", "v0")}, report{moved, runs("api", "beside")}, Healthy},
+		{"an old Job has failed", nil, report{moved, entry("nightly", Job, "old", Failing)}, Healthy},
+		{"the same without its pod", report{lastNight}, report{moved, lastNight}, Healthy},
+		{"a new Job fails", nil, report{moved, lastNight}, Failing},
+		{"the tag was missing before", report{unpulled}, report{unpulled}, Starting},
+		{"a CronJob stays", nil, report{moved, entry("nightly", Scheduled, "old", Healthy)}, NotDeployed},
+		{"a CronJob has not run", nil, report{entry("nightly", Scheduled, "new", Healthy)}, Unused},
+		{"an image only for a Job", nil, report{migrated}, Healthy},
+		{"no replicas", nil, report{migrated, entry("web", Stopped, "new", Healthy)}, Unused},
+		{"stopped before it was ready", nil, report{migrated, entry("web", Stopped, "new", Starting)}, Starting},
+		{"an earlier build's digest", nil, report{runs("web", "new-rebuilt")}, Healthy},
+	} {
+		Remember(Remember(nil, tt.before, 6), tt.after, 7)
+		c := Cluster{Name: "east", Workloads: tt.after, Shown: func(_, _ string) string { return "new" }}
+		s := Subject{Repository: "web", Tag: "live", Digest: "new", Digests: []string{"new"}, Released: 7, Replaced: "old",
+			Beside: []string{"beside"}, Same: sameImage}
+		if got := Summarize([]Cluster{c}, s); got.GetState() != tt.want {
+			t.Errorf("%s: got %v, want %q", tt.name, got, tt.want)
+		}
+	}
 }

@@ -4,16 +4,19 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -24,6 +27,8 @@ const (
 	healthSoak             = 30 * time.Second
 	// silent stands for the state of a cluster that sends no report.
 	silent = ""
+	// podLost is healthy just after the loss of a pod. putBack means that the service has another image again.
+	podLost, putBack = "lost", "put back"
 )
 
 // conduct is how a release behaves at its canary.
@@ -43,8 +48,14 @@ var (
 	crashesInLoop  = conduct{"crashes again and again", false, nil, []string{"healthy", "healthy", "failing"}}
 	neverReady     = conduct{"never becomes ready", false, nil, []string{"starting"}}
 	fallsSilent    = conduct{"falls silent", false, []string{"healthy", "healthy"}, []string{silent}}
+	losesOnePod    = conduct{"loses one pod", true, []string{"healthy", "healthy", podLost}, []string{"healthy"}}
+	losesPods      = conduct{"keeps losing pods", false, nil, []string{"healthy", "healthy", "healthy", podLost}}
+	isRejected     = conduct{"is rejected after its migration", false, []string{"starting"}, []string{putBack}}
 
-	conducts = []conduct{works, flapsAndWorks, pausesAndWorks, crashesAtOnce, crashesInSoak, crashesInLoop, neverReady, fallsSilent}
+	conducts = []conduct{
+		works, flapsAndWorks, pausesAndWorks, losesOnePod,
+		crashesAtOnce, crashesInSoak, crashesInLoop, neverReady, fallsSilent, losesPods, isRejected,
+	}
 )
 
 func (c conduct) stateAfter(d time.Duration) string {
@@ -90,6 +101,9 @@ func (s *sim) hasPassed(x *trial) bool {
 // report sends the report of the only cluster of a group. One action at a time uses it.
 func (g *group) report(images ...*adminv1.ReportedImage) error {
 	req := &adminv1.ReportClusterRequest{Cluster: "shop", Images: images, Ttl: durationpb.New(reportTTL)}
+	if len(images) > 0 && images[0].Workload != "" {
+		req.Images, req.Workloads = images[:1], images
+	}
 	_, err := ask(g, (*process).ReportCluster, req)
 	return err
 }
@@ -101,6 +115,40 @@ func (img *image) reported(state string) *adminv1.ReportedImage {
 		digest = img.parts[0].Digest
 	}
 	return &adminv1.ReportedImage{Name: img.repo, Digest: digest, State: state}
+}
+
+// workloads returns a release's service. Beside it are its migration, which must not speak for it, and failures of an earlier
+// image, which must not count against it.
+func (c conduct) workloads(img *image, deployed time.Time) []*adminv1.ReportedImage {
+	earlier := "sha256:" + strings.Repeat("0", 64)
+	service, migration := img.reported(c.stateAfter(time.Since(deployed))), img.reported("healthy")
+	service.Workload, migration.Workload, migration.Role = "web", "migrate", running.Job
+	switch service.State {
+	case putBack:
+		service.State, service.Digest = "healthy", earlier
+	case podLost:
+		service.State = "healthy"
+	}
+	for d := time.Duration(0); d <= time.Since(deployed); d += reportEvery {
+		if c.stateAfter(d) == podLost {
+			service.LastLoss = timestamppb.New(deployed.Add(d))
+		}
+	}
+	return []*adminv1.ReportedImage{service, migration,
+		{Workload: "nightly", Role: running.Job, Name: img.repo, Digest: earlier, State: "failing"},
+		{Workload: "web", Role: running.Present, Name: img.repo, Digest: earlier, State: "starting"},
+	}
+}
+
+// checkFalseAlarm checks a group that has failed. A fault can let a good release miss its deadline, but never makes it look bad.
+// s.mu is held.
+func (x *rollout) checkFalseAlarm(g *catalogv1.RolloutGroup) {
+	if x.trial == nil || !x.trial.good || g.GetGroup() != x.trial.canary.path {
+		return
+	}
+	if g.GetRunning().GetState() == running.Failing || g.GetSoakRestarts() > 1 {
+		x.violated("false alarm: rollout %s blames a release that %s: %s", x.id, x.trial.what, g.GetReason())
+	}
 }
 
 // runCanary runs a cluster that deploys a release when a tag shows it. After stop, the cluster runs nothing.
@@ -124,8 +172,8 @@ func (s *sim) runCanary(x *trial, live *ref, img *image) (stop func()) {
 		s.locked(func() { x.deployed = deployed })
 		s.say("%s deploys %s, which %s", x.canary.path, short(img.top.Digest), x.what)
 		for ; !stopped.Load(); s.sleep(reportEvery) {
-			if state := x.stateAfter(time.Since(deployed)); state != silent {
-				report(img.reported(state))
+			if x.stateAfter(time.Since(deployed)) != silent {
+				report(x.workloads(img, deployed)...)
 			}
 		}
 	})

@@ -130,6 +130,8 @@ func (x *rollout) observe(next *catalogv1.Rollout) {
 			x.checkGroup(g)
 			if g.GetPhase() != catalog.GroupFailed {
 				x.tried[g.GetGroup()] = time.Now()
+			} else {
+				x.checkFalseAlarm(g)
 			}
 		}
 	}

@@ -41,6 +41,8 @@ func Running(r *catalogv1.Running) *sentence.Sentence {
 	switch r.GetState() {
 	case running.NotDeployed:
 		s = sentence.New("running-not-deployed", "not deployed")
+	case running.Unused:
+		s = sentence.New("running-unused", "none runs the release, or has to")
 	case running.Unknown:
 		s = sentence.New("running-unknown", "health unknown")
 	}

@@ -74,6 +74,7 @@ var (
 		{kind: kindDaemonSet, api: "apis/apps/v1", name: "daemonsets"},
 		{kind: kindJob, api: "apis/batch/v1", name: "jobs"},
 	}
+	cronJobResource    = resource{kind: kindCronJob, api: "apis/batch/v1", name: "cronjobs", optional: true}
 	replicaSetResource = resource{kind: kindReplicaSet, api: "apis/apps/v1", name: "replicasets", onlyMetadata: true}
 	podResource        = resource{kind: kindPod, api: "api/v1", name: "pods"}
 )
@@ -94,6 +95,12 @@ func (c *Cluster) read(ctx context.Context) (*objects, error) {
 		if all.appliers, err = list[applier](ctx, s, applierResources...); err != nil {
 			return nil, err
 		}
+	}
+	all.cronJobs, err = list[cronJob](ctx, s, cronJobResource)
+	if errors.Is(err, errForbidden) { // the Role of an older chart lacks them
+		all.unlisted = err
+	} else if err != nil {
+		return nil, err
 	}
 	if all.controllers, err = list[controller](ctx, s, controllerResources...); err != nil {
 		return nil, err
@@ -180,7 +187,11 @@ func listPages[T any](ctx context.Context, s *session, r resource, namespace str
 	return nil, fmt.Errorf("there are more than %d: delete those that have ended", maxPages*pageSize)
 }
 
-var errUnknownKind = errors.New("the API server does not know this kind")
+var (
+	errUnknownKind = errors.New("the API server does not know this kind")
+	errForbidden   = errors.New(`the service account may not do that: run "helm upgrade" to restore its Role, ` +
+		"or remove the namespace from reporter.namespaces")
+)
 
 func (s *session) get(ctx context.Context, address string, onlyMetadata bool, into any) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
@@ -210,8 +221,7 @@ func (s *session) get(ctx context.Context, address string, onlyMetadata bool, in
 	case http.StatusUnauthorized:
 		return errors.New("the API server refuses the token of the service account: delete the pod, so that it gets a new one")
 	case http.StatusForbidden:
-		return errors.New(`the service account may not do that: run "helm upgrade" to restore its Role, ` +
-			"or remove the namespace from reporter.namespaces")
+		return errForbidden
 	}
 	return fmt.Errorf("the API server answers with the status %d: check its health", resp.StatusCode)
 }

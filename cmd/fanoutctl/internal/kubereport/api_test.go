@@ -20,6 +20,8 @@ func serve(t *testing.T, pods http.HandlerFunc) *Cluster {
 			w.WriteHeader(http.StatusUnauthorized)
 		case strings.Contains(r.URL.Path, "fluxcd"):
 			http.NotFound(w, r)
+		case strings.HasSuffix(r.URL.Path, "/cronjobs"): // as with the Role of 0.6.0
+			w.WriteHeader(http.StatusForbidden)
 		case r.URL.Path == "/api/v1/namespaces/shop/pods":
 			pods(w, r)
 		default:
@@ -56,6 +58,9 @@ func TestRead_PagesWithANewToken(t *testing.T) {
 	all, err := c.read(t.Context())
 	if err != nil || len(all.pods) != 2 || all.pods[1].ref() != (ref{kindPod, "shop", "second"}) {
 		t.Fatalf("got %+v, %v", all, err)
+	}
+	if !strings.Contains(fmt.Sprint(all.unlisted), "listing cronjobs") {
+		t.Errorf("what it may not list is named as %v", all.unlisted)
 	}
 }
 

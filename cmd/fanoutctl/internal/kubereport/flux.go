@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/fanout-io/fanout/internal/rules/running"
 )
 
 const (
@@ -44,8 +46,22 @@ func newFlux(all *objects, workloads []*workload, now time.Time) *flux {
 	for _, s := range all.sources {
 		x.sources[s.ref()] = s
 	}
+	listedBy := map[ref]ref{}
+	for _, a := range all.appliers {
+		for _, r := range a.inventory() {
+			listedBy[r] = a.ref()
+		}
+	}
 	for _, w := range workloads {
+		// Flux labels a custom resource, but neither its pods nor the services that an operator makes for it.
+		top := w.ref
+		if w.controller != nil && top.Kind != kindJob {
+			top = w.controller.owner()
+		}
 		by := appliedBy(w.labels)
+		if by.Name == "" {
+			by = listedBy[top]
+		}
 		x.seen[w.ref] = true
 		x.findings[by] = append(x.findings[by], w.findings...)
 	}
@@ -104,16 +120,40 @@ func (x *flux) judge() (found []finding) {
 		}
 		name := strings.TrimPrefix(s.Spec.URL, "oci://")
 		if digest := x.fetched(&a); digest != "" {
-			found = append(found, finding{image: image{name, digest}, verdict: x.state(&a, map[ref]bool{})})
+			visited := map[ref]bool{}
+			v := x.state(&a, visited)
+			found = append(found, finding{image: image{name, digest}, verdict: v, workload: a.ref(), lastLoss: x.lastLoss(visited)})
 		}
 		for _, digest := range []string{a.attempted(), a.applied()} {
 			if digest != "" {
 				outdated := starting("%s has not replaced these manifests yet", a.ref())
-				found = append(found, finding{image: image{name, digest}, verdict: outdated, onlyPresent: true})
+				found = append(found, finding{image: image{name, digest}, verdict: outdated, workload: a.ref(), role: running.Present})
 			}
 		}
 	}
 	return found
+}
+
+// lastLoss returns the latest loss in the workloads of some appliers.
+func (x *flux) lastLoss(appliers map[ref]bool) (last time.Time) {
+	for r := range appliers {
+		for _, f := range x.findings[r] {
+			if f.lastLoss.After(last) {
+				last = f.lastLoss
+			}
+		}
+	}
+	return last
+}
+
+// inventory returns what an applier has applied.
+func (a *applier) inventory() (all []ref) {
+	for _, entry := range a.Status.Inventory.Entries {
+		if id := strings.Split(entry.ID, "_"); len(id) == 4 { // NAMESPACE_NAME_GROUP_KIND
+			all = append(all, ref{id[3], id[0], id[1]})
+		}
+	}
+	return all
 }
 
 // state judges an applier with all that it has applied. That may include the applier itself.
@@ -131,7 +171,7 @@ func (x *flux) state(a *applier, visited map[ref]bool) verdict {
 		v = worse(v, part)
 	}
 	for _, f := range x.findings[a.ref()] {
-		if !f.onlyPresent {
+		if f.role != running.Present {
 			add(f.verdict)
 		}
 	}
@@ -177,12 +217,8 @@ func (x *flux) seesAll(a *applier) verdict {
 		return healthy
 	}
 	kinds := []string{kindDeployment, kindStatefulSet, kindDaemonSet, kindKustomization, kindHelmRelease}
-	for _, entry := range a.Status.Inventory.Entries {
-		id := strings.Split(entry.ID, "_") // NAMESPACE_NAME_GROUP_KIND
-		if len(id) != 4 || !slices.Contains(kinds, id[3]) {
-			continue
-		}
-		if r := (ref{id[3], id[0], id[1]}); !x.seen[r] {
+	for _, r := range a.inventory() {
+		if slices.Contains(kinds, r.Kind) && !x.seen[r] {
 			return starting("the reporter does not see %s: check that reporter.namespaces has its namespace", r)
 		}
 	}

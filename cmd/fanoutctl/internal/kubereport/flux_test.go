@@ -31,11 +31,6 @@ func (s *scene) attempts(status, reason string) {
 	s.ready(status, reason, 20)
 }
 
-func (s *scene) crashed(age int) {
-	s.restarted(3, 1, age)
-	s.pod.waits("CrashLoopBackOff")
-}
-
 // addChart lets the Kustomization apply a HelmRelease, which installs the Deployment from the chart digest1.
 func (s *scene) addChart() {
 	chart, release := s.sources[0], applier{object: s.applier().object}
@@ -88,7 +83,12 @@ func TestFlux_Workloads(t *testing.T) {
 		{"a late crash", "2 failing, b failing 0/1", "has crashed", func(s *scene) { s.crashed(5) }},
 		{"a stranger's crash", "2 healthy, b failing 0/1", "", func(s *scene) {
 			s.crashed(5)
-			s.owner.Metadata.Labels = nil
+			s.owner.Metadata.Labels, s.applier().Status.Inventory.Entries = nil, nil
+		}},
+		{"a custom workload crashes", "2 failing, b failing 0/1", "has crashed", func(s *scene) {
+			s.become("Rollout")
+			s.controllers, s.applier().Status.Inventory.Entries[0].ID = nil, "shop_web_argoproj.io_Rollout"
+			s.crashed(5)
 		}},
 		{"a crash before the fix", "2 starting, b failing 0/1", "before these manifests", func(s *scene) { s.crashed(90) }},
 		{"a fix that has not helped", "2 failing, b failing 0/1", "ErrImagePull", func(s *scene) {

@@ -40,10 +40,12 @@ type scene struct {
 	owner  *controller
 	pod    *pod
 	status *containerStatus
+	memory *memory
 }
 
 func newScene() *scene {
 	s := &scene{objects: objects{controllers: make([]controller, 1, 4), replicaSets: make([]object, 2), pods: make([]pod, 0, 4)}}
+	s.memory = newMemory(DefaultGrace)
 	s.owner = &s.controllers[0]
 	set(s.owner, `{'kind': 'Deployment', 'metadata': {'namespace': 'shop', 'name': 'web', 'generation': 2,
 		'annotations': {'deployment.kubernetes.io/revision': '2', 'deprecated.daemonset.template.generation': '2'}},
@@ -98,6 +100,17 @@ func (s *scene) restarted(count, lasted, age int) {
 	s.status.State.Running.StartedAt = ago(age)
 }
 
+// wasSeen lets the reporter see the scene as it is, some seconds ago.
+func (s *scene) wasSeen(age int) { s.memory.judge(&s.objects, ago(age)) }
+
+// crashed lets the container wait in a loop of crashes that has lasted for long, and of which the last was some seconds ago.
+func (s *scene) crashed(age int) {
+	s.restarted(1, 1, age+100)
+	s.wasSeen(age + 100)
+	s.restarted(4, 1, age)
+	s.pod.waits("CrashLoopBackOff")
+}
+
 // example is a change of a scene, with the report that it causes and a part of a reason.
 type example struct {
 	name, want, reason string
@@ -111,7 +124,7 @@ func requireReports(t *testing.T, begin func() *scene, examples []example) {
 			s := begin()
 			e.change(s)
 			var states, reasons []string
-			for _, entry := range judge(&s.objects, now) {
+			for _, entry := range s.memory.judge(&s.objects, now).Images {
 				if _, err := running.ReadImage(entry); err != nil {
 					t.Error(err)
 				}

@@ -3,6 +3,8 @@ package kubereport
 import (
 	"slices"
 	"time"
+
+	"github.com/fanout-io/fanout/internal/rules/running"
 )
 
 // Kubernetes may keep what has ended indefinitely, but it no longer runs. So its result counts only for some time.
@@ -58,12 +60,29 @@ func (w *workload) judgeJob(now time.Time) (found []finding) {
 			if p.hasEnded() {
 				return result
 			}
-			return worse(in.startError(now), result)
+			return worse(in.startError(now, w.history.grace), result)
 		})...)
 	}
-	if !hasEnded && w.controller.owner().Kind == kindCronJob { // otherwise each run would interrupt the soak
-		for i := range found {
-			found[i].onlyPresent = !found[i].fails()
+	isRegularRun := !hasEnded && w.controller.owner().Kind == kindCronJob
+	for i := range found {
+		found[i].role = running.Job
+		if isRegularRun && !found[i].fails() { // otherwise each run would interrupt the soak
+			found[i].role = running.Present
+		}
+	}
+	return found
+}
+
+// judgeCronJobs returns the images of their next runs.
+func judgeCronJobs(all []cronJob) (found []finding) {
+	for _, c := range all {
+		if c.Spec.Suspend {
+			continue
+		}
+		template := &pod{Spec: c.Spec.JobTemplate.Spec.Template.Spec}
+		for _, f := range judgePod(template, 0, func(instance) verdict { return healthy }) {
+			f.workload, f.role = c.ref(), running.Scheduled
+			found = append(found, f)
 		}
 	}
 	return found

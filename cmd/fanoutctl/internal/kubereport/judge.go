@@ -3,14 +3,17 @@ package kubereport
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/rules/running"
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // verdict is a state with its reason.
@@ -59,32 +62,80 @@ type finding struct {
 	image
 	verdict
 	ready, total uint32
-	// onlyPresent means that the image is in use, but proves nothing. Any other finding on the image replaces this one.
-	onlyPresent bool
+	workload     ref
+	role         catalogv1.WorkloadRole
+	byDigest     bool // the pod names the digest, so its tag does not matter
+	lastLoss     time.Time
+}
+
+func (f finding) isTemplate() bool { return f.role == running.Scheduled || f.role == running.Stopped }
+
+// as gives some findings a role.
+func as(role catalogv1.WorkloadRole, found []finding) []finding {
+	for i := range found {
+		found[i].role = role
+	}
+	return found
 }
 
 // judge returns the report on some objects.
-func judge(all *objects, now time.Time) []*adminv1.ReportedImage {
+func (m *memory) judge(all *objects, now time.Time) *adminv1.ReportClusterRequest {
 	var found []finding
 	workloads := findWorkloads(all)
 	for _, w := range workloads {
+		w.history = m.historyOf(w, now)
 		w.findings = w.judge(now)
+		for i := range w.findings {
+			w.findings[i].workload = w.ref
+		}
 		found = append(found, w.findings...)
 	}
-	return entries(append(found, newFlux(all, workloads, now).judge()...))
+	found = slices.Concat(found, m.endRound(now), judgeCronJobs(all.cronJobs), newFlux(all, workloads, now).judge())
+	return &adminv1.ReportClusterRequest{Images: entries(byImage(found)), Workloads: entries(byWorkload(found))}
+}
+
+// byImage returns what runs, without its workloads. An image that is only present is left out if another finding judges it.
+func byImage(found []finding) (out []finding) {
+	judged := map[string]bool{}
+	for _, f := range found {
+		if f.role != running.Present && !f.isTemplate() {
+			judged[f.name], judged[f.digest] = true, true
+		}
+	}
+	for _, f := range found {
+		isReplaced := f.role == running.Present && judged[cmp.Or(f.digest, f.name)]
+		if !isReplaced && !f.isTemplate() {
+			out = append(out, finding{image: f.image, verdict: f.verdict, ready: f.ready, total: f.total})
+		}
+	}
+	return out
+}
+
+// byWorkload drops the tags that no pod pulls.
+func byWorkload(found []finding) (out []finding) {
+	for _, f := range found {
+		if colon := strings.LastIndex(f.name, ":"); f.byDigest && colon > strings.LastIndex(f.name, "/") {
+			f.name = f.name[:colon]
+		}
+		out = append(out, f)
+	}
+	return out
 }
 
 // oddName replaces a name that a site would refuse. A digest counts under any name.
 const oddName = "invalid-name"
 
-// entries returns one valid entry for each image.
+// entries returns one valid entry for each image, workload and role.
 func entries(found []finding) (report []*adminv1.ReportedImage) {
-	sums := sumUp(found)
-	byName := func(a, b image) int { return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.digest, b.digest)) }
-	for _, im := range slices.SortedFunc(maps.Keys(sums), byName) {
-		f := sums[im]
+	for _, f := range sumUp(found) {
 		entry := &adminv1.ReportedImage{
-			Name: f.name, Digest: f.digest, State: f.state, Ready: f.ready, Total: f.total, Reason: running.ShortText(f.reason),
+			Name: f.name, Digest: f.digest, State: f.state, Ready: f.ready, Total: f.total, Reason: running.ShortText(f.reason), Role: f.role,
+		}
+		if f.workload != (ref{}) {
+			entry.Workload = f.workload.String()
+		}
+		if !f.lastLoss.IsZero() {
+			entry.LastLoss = timestamppb.New(f.lastLoss)
 		}
 		if _, err := running.ReadImage(entry); err != nil {
 			if entry.Digest == "" {
@@ -97,24 +148,23 @@ func entries(found []finding) (report []*adminv1.ReportedImage) {
 	return report
 }
 
-func sumUp(found []finding) map[image]finding {
-	judged := map[string]bool{}
+func sumUp(found []finding) (sums []finding) {
+	slices.SortStableFunc(found, compareFindings)
 	for _, f := range found {
-		if !f.onlyPresent {
-			judged[f.name], judged[f.digest] = true, true
-		}
-	}
-	sums := map[image]finding{}
-	for _, f := range found {
-		if f.onlyPresent && judged[cmp.Or(f.digest, f.name)] {
+		if len(sums) == 0 || compareFindings(sums[len(sums)-1], f) != 0 {
+			sums = append(sums, f)
 			continue
 		}
-		if sum, ok := sums[f.image]; ok {
-			f.verdict = worse(sum.verdict, f.verdict)
-			f.ready += sum.ready
-			f.total += sum.total
-		}
-		sums[f.image] = f
+		sum := &sums[len(sums)-1]
+		sum.verdict = worse(sum.verdict, f.verdict)
+		sum.ready += f.ready
+		sum.total += f.total
 	}
 	return sums
+}
+
+func compareFindings(a, b finding) int {
+	return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.digest, b.digest), cmp.Compare(a.role, b.role),
+		cmp.Compare(a.workload.Namespace, b.workload.Namespace), cmp.Compare(a.workload.Name, b.workload.Name),
+		cmp.Compare(a.workload.Kind, b.workload.Kind))
 }

@@ -11,19 +11,28 @@ import (
 func TestJudge_Crashes(t *testing.T) {
 	requireReports(t, newScene, []example{
 		{"none", "b healthy 1/1", "", func(s *scene) {}},
-		{"in back-off", "b failing 0/1", "Pod shop/p has crashed: Error, exit code 1", func(s *scene) {
-			s.restarted(1, 1, 5)
+		{"in back-off", "b starting 0/1", "Pod shop/p has crashed: Error, exit code 1", func(s *scene) {
+			s.restarted(2, 1, 5)
 			s.pod.waits("CrashLoopBackOff")
 		}},
-		{"the second one has just happened", "b failing 1/1", "exit code 0", func(s *scene) {
-			s.restarted(1, 1, 5)
-			set(s.status, `{'state': {'running': null, 'terminated': {'exitCode': 0}}}`)
+		{"past the grace period", "b failing 0/1", "has crashed", func(s *scene) { s.crashed(5) }},
+		{"one after it was healthy", "b starting 1/1", "has crashed", func(s *scene) { s.restarted(1, hour, 30) }},
+		{"one, a minute ago", "b healthy 1/1", "", func(s *scene) { s.restarted(1, hour, 60) }},
+		{"ready between two", "b failing 1/1", "has crashed", func(s *scene) {
+			s.restarted(1, 20, 80)
+			s.wasSeen(80)
+			s.restarted(3, 20, 15)
 		}},
-		{"one after it was healthy", "b failing 1/1", "has crashed", func(s *scene) { s.restarted(1, 20, 30) }},
-		{"one at the start", "b starting 1/1", "first start", func(s *scene) { s.restarted(1, 1, 30) }},
-		{"one, a minute ago", "b healthy 1/1", "", func(s *scene) { s.restarted(1, 1, 60) }},
-		{"ready between two", "b failing 1/1", "has crashed", func(s *scene) { s.restarted(2, 20, 15) }},
-		{"a slow loop", "b failing 1/1", "has crashed", func(s *scene) { s.restarted(2, 240, 300) }},
+		{"a slow loop", "b failing 1/1", "has crashed", func(s *scene) {
+			for i, age := range []int{490, 250, 10} {
+				s.restarted(i+1, 240, age)
+				s.wasSeen(age)
+			}
+		}},
+		{"a worker ends on purpose", "b healthy 1/1", "", func(s *scene) {
+			s.restarted(5, 20, 15)
+			s.status.LastState.Terminated.ExitCode = 0
+		}},
 		{"long ago", "b healthy 1/1", "", func(s *scene) { s.restarted(9, hour, 600) }},
 		{"a power cut", "b healthy 1/1", "", func(s *scene) {
 			s.restarted(3, hour, 20)
@@ -51,8 +60,15 @@ func TestJudge_Readiness(t *testing.T) {
 		{"only just ready", "b starting 1/1", "only just", func(s *scene) { s.pod.Status.Conditions.put("Ready", "True", "", 9) }},
 		{"minReadySeconds", "b starting 1/1", "only just", func(s *scene) { s.owner.Spec.MinReadySeconds = 2 * hour }},
 		{"never ready", "b starting 0/1", "is not ready", func(s *scene) { s.pod.unready(hour) }},
-		{"lost for a moment", "b starting 0/1", "is not ready", func(s *scene) { s.pod.unready(29) }},
-		{"lost for a while", "b failing 0/1", "no longer ready", func(s *scene) { s.pod.unready(30) }},
+		{"lost for a moment", "b starting 0/1", "is not ready", func(s *scene) { s.pod.unready(119) }},
+		{"lost for a while", "b failing 0/1", "no longer ready", func(s *scene) { s.pod.unready(120) }},
+		{"one of four is lost", "b healthy 3/4", "", func(s *scene) {
+			for range 3 {
+				s.addPod(2, digestB)
+			}
+			s.wasSeen(300)
+			s.pod.unready(200)
+		}},
 		{"the node is down", "b starting 0/1", "is not ready", func(s *scene) {
 			s.pod.Status.Conditions.put("Ready", "False", "", 200)
 		}},
@@ -94,9 +110,9 @@ func TestJudge_Names(t *testing.T) {
 func TestJudge_Deployments(t *testing.T) {
 	requireReports(t, newScene, []example{
 		{"an old pod is left", "a starting, b starting 1/1", "still has old pods", func(s *scene) { s.addPod(1, digestA) }},
-		{"an old pod is available during a crash", "a starting, b failing 0/1", "CrashLoopBackOff", func(s *scene) {
+		{"an old pod is available during a crash", "a starting, b failing 0/1", "has crashed", func(s *scene) {
 			s.addPod(1, digestA)
-			s.pod.waits("CrashLoopBackOff")
+			s.crashed(5)
 		}},
 		{"an old pod with the same image crashes", "b starting 1/1", "old pods", func(s *scene) {
 			s.addPod(1, digestB).waits("CrashLoopBackOff")
@@ -106,7 +122,13 @@ func TestJudge_Deployments(t *testing.T) {
 		}},
 		{"not observed", "web:live starting 0/1, b starting", "has not begun", func(s *scene) { s.owner.Metadata.Generation++ }},
 		{"paused", "b starting 1/1", "paused", func(s *scene) { s.owner.Spec.Paused = true }},
-		{"a scale-up", "b starting 1/3", "not created all", func(s *scene) { s.owner.Spec.Replicas = 3 }},
+		{"a scale-up", "b healthy 1/3", "", func(s *scene) {
+			s.wasSeen(5)
+			s.owner.Spec.Replicas = 3
+		}},
+		{"a pod overfills its volume", "b starting 1/1", "was lost", func(s *scene) { s.evict() }},
+		{"a node evicts a pod", "b healthy 1/1", "", func(s *scene) { s.evict().Status.Conditions.put("DisruptionTarget", "True", "", 5) }},
+		{"pods are missing", "b starting 1/3", "not created all", func(s *scene) { s.owner.Spec.Replicas = 3 }},
 		{"a scale-down", "b healthy 1/1", "", func(s *scene) { s.addPod(2, digestB).Metadata.DeletionTimestamp = now }},
 		{"no replicas", "", "", func(s *scene) { s.owner.Spec.Replicas, s.pods = 0, nil }},
 		{"an eviction", "b healthy 1/1", "", func(s *scene) { s.addPod(2, digestB).Status.Phase = "Failed" }},
@@ -128,12 +150,12 @@ func TestJudge_Deployments(t *testing.T) {
 func TestJudge_OtherOwners(t *testing.T) {
 	requireReports(t, newScene, []example{
 		{"a StatefulSet", "b healthy 1/1", "", func(s *scene) { s.become(kindStatefulSet) }},
-		{"a partition", "a starting, b starting 1/1", "lower its partition", func(s *scene) {
+		{"a partition", "a starting, b healthy 1/1", "", func(s *scene) {
 			s.addPod(1, digestA)
 			s.become(kindStatefulSet)
 			s.owner.Spec.UpdateStrategy.RollingUpdate.Partition = 1
 		}},
-		{"OnDelete", "web:live starting 0/1, b starting", "delete its old pods", func(s *scene) {
+		{"OnDelete", "b starting", "outdated", func(s *scene) {
 			s.become(kindStatefulSet)
 			set(s.owner, `{'spec': {'updateStrategy': {'type': 'OnDelete'}}, 'status': {'updateRevision': 'web-3'}}`)
 		}},
@@ -211,11 +233,19 @@ func FuzzJudge(f *testing.F) {
 			if json.Unmarshal([]byte(change), into) != nil {
 				return
 			}
-			for _, entry := range judge(&s.objects, now) {
+			report := s.memory.judge(&s.objects, now)
+			for _, entry := range append(report.Images, report.Workloads...) {
 				if _, err := running.ReadImage(entry); err != nil {
 					t.Fatal(err)
 				}
 			}
 		}
 	})
+}
+
+func (s *scene) evict() *pod {
+	p := s.addPod(2, digestB)
+	p.Status.Phase, p.Status.Reason = "Failed", "Evicted"
+	p.unready(5)
+	return p
 }

@@ -11,6 +11,9 @@ type objects struct {
 	controllers []controller
 	replicaSets []object
 	pods        []pod
+	cronJobs    []cronJob
+	// unlisted says what the reporter may not list, although it can report without that.
+	unlisted error
 }
 
 // The kinds of objects.
@@ -36,19 +39,21 @@ func (r ref) String() string { return r.Kind + " " + r.Namespace + "/" + r.Name 
 type object struct {
 	Kind     string
 	Metadata struct {
-		Namespace, Name   string
-		Generation        int64
-		DeletionTimestamp time.Time
-		Labels            map[string]string
-		Annotations       struct {
+		Namespace, Name, UID string
+		Generation           int64
+		DeletionTimestamp    time.Time
+		Labels               map[string]string
+		Annotations          struct {
 			Revision           string `json:"deployment.kubernetes.io/revision"`
 			TemplateGeneration string `json:"deprecated.daemonset.template.generation"`
 		}
-		OwnerReferences []struct {
-			Kind, Name string
-			Controller bool
-		}
+		OwnerReferences []ownerReference
 	}
+}
+
+type ownerReference struct {
+	Kind, Name string
+	Controller bool
 }
 
 func (o *object) setKind(kind string) { o.Kind = kind }
@@ -109,11 +114,19 @@ type controller struct {
 	}
 }
 
+type cronJob struct {
+	object
+	Spec struct {
+		Suspend     bool
+		JobTemplate controller
+	}
+}
+
 type pod struct {
 	object
 	Spec   podSpec
 	Status struct {
-		Phase, Reason                            string
+		Phase, Reason, Message                   string
 		StartTime                                time.Time
 		Conditions                               conditions
 		InitContainerStatuses, ContainerStatuses []containerStatus

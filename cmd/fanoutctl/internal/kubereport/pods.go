@@ -10,12 +10,8 @@ import (
 const (
 	// minReady is how long a pod must be ready. Without a probe, it is ready even in the moment before its first crash.
 	minReady = 10 * time.Second
-	// startGrace lets the kubelet try a second time to pull an image or to find a Secret.
-	startGrace = 20 * time.Second
-	// readinessGrace is how long a container that was ready may fail its probe.
-	readinessGrace = 30 * time.Second
-	// A crash is forgotten when the container has run twice as long as before it, within these bounds.
-	minRecovery, maxRecovery = time.Minute, 10 * time.Minute
+	// startTime is how long a further pod of a healthy workload may take to become ready.
+	startTime = 10 * time.Minute
 	// statusLag is how much later than an event its condition may be written.
 	statusLag = 5 * time.Second
 )
@@ -31,6 +27,26 @@ func (p *pod) hasEnded() bool { return p.Status.Phase == "Succeeded" || p.Status
 // wasDisrupted reports whether Kubernetes has ended the pod, as in an eviction or the shutdown of a node.
 func (p *pod) wasDisrupted() bool {
 	return p.Status.Reason != "" || p.Status.Conditions.get("DisruptionTarget").isTrue()
+}
+
+// keepsRunning reports whether the pod belongs to a service.
+func (p *pod) keepsRunning() bool { return cmp.Or(p.Spec.RestartPolicy, "Always") == "Always" }
+
+// isLost reports whether a pod of a service has ended through its own fault, such as a full volume. Kubernetes marks those that
+// it ends for the sake of their node, and one that a node has refused never had a container.
+func (p *pod) isLost() bool {
+	endedItself := p.Status.Reason == "" && !p.isDeleted()
+	byNode := p.Status.Conditions.get("DisruptionTarget").isTrue() || len(p.Status.ContainerStatuses) == 0
+	return p.keepsRunning() && !byNode && (endedItself || p.Status.Reason == "Evicted")
+}
+
+func (p *pod) readyChanged() time.Time { return p.Status.Conditions.get("Ready").LastTransitionTime }
+
+// isNew reports whether a pod is still in its first start, or waits for a node.
+func (p *pod) isNew(now time.Time) bool {
+	began := p.Status.StartTime
+	wasReady := !p.Status.Conditions.get("Ready").isTrue() && p.readyChanged().Sub(began) > statusLag
+	return began.IsZero() || now.Sub(began) < startTime && !wasReady
 }
 
 // sandboxAt returns when the pod last got or lost its network, which a reboot of its node renews.
@@ -92,46 +108,42 @@ func (in instance) finding(v verdict) finding {
 	if im.digest == "" && in.ImageID != "" { // the site would take this for the image that the tag has now
 		v = starting("the node of %s knows no digest of the image: name the image by its digest", in.pod.ref())
 	}
-	return finding{image: im, verdict: v}
+	return finding{image: im, verdict: v, byDigest: digestOf(in.named) != ""}
 }
 
-// judge is healthy if nothing is wrong with the container itself. Its pod may not be ready yet.
-func (in instance) judge(now time.Time) verdict {
-	if end := in.State.Terminated; end != nil && end.ExitCode == 0 && in.mayEnd {
-		return healthy
-	}
-	return worse(worse(in.startError(now), in.crashes(now)), in.lostReadiness(now))
-}
-
-func (in instance) startError(now time.Time) verdict {
+func (in instance) startError(now time.Time, grace time.Duration) verdict {
 	waiting, status := in.State.Waiting, in.pod.Status
 	if !slices.Contains(startErrors, waiting.Reason) {
 		return healthy
 	}
 	steps := []time.Time{status.StartTime, in.pod.sandboxAt(), status.Conditions.get("Initialized").LastTransitionTime}
 	since := slices.MaxFunc(steps, time.Time.Compare)
-	if now.Sub(since) < startGrace {
+	if now.Sub(since) < grace {
 		return starting("%s: %s", in.pod.ref(), explain(waiting.Reason, waiting.Message))
 	}
 	return failing(since, "%s: %s", in.pod.ref(), explain(waiting.Reason, waiting.Message))
 }
 
-func (in instance) crashes(now time.Time) verdict {
-	end, count := in.LastState.Terminated, in.RestartCount
-	if in.State.Terminated != nil {
-		end = in.State.Terminated
-		count++
-	}
-	backsOff := in.State.Waiting.Reason == "CrashLoopBackOff"
+// lastCrash returns how the container last ended, or nil if that was no crash. A worker may end with 0 after some work.
+func (in instance) lastCrash(now time.Time) *termination {
+	end := cmp.Or(in.State.Terminated, in.LastState.Terminated)
 	switch {
-	case end == nil && backsOff:
-		return failing(time.Time{}, "%s: CrashLoopBackOff", in.pod.ref())
-	case end == nil, in.endedWithNode(end), in.hasRecovered(end, now):
-		return healthy
-	case count < 2 && !backsOff && end.FinishedAt.Sub(end.StartedAt) < minReady: // it may have started before what it needs
-		return starting("%s has crashed at its first start: %s, exit code %d", in.pod.ref(), end.Reason, end.ExitCode)
+	case end == nil && in.backsOff():
+		return &termination{Reason: in.State.Waiting.Reason, StartedAt: now, FinishedAt: now}
+	case end == nil, in.endedWithNode(end), end.ExitCode == 0 && (in.mayEnd || end.lasted() >= minReady):
+		return nil
 	}
-	return failing(end.StartedAt, "%s has crashed: %s, exit code %d", in.pod.ref(), end.Reason, end.ExitCode)
+	return end
+}
+
+func (in instance) backsOff() bool { return in.State.Waiting.Reason == "CrashLoopBackOff" }
+
+// lasted is 0 for a container that could not start.
+func (t *termination) lasted() time.Duration {
+	if t.StartedAt.Unix() <= 0 {
+		return 0
+	}
+	return t.FinishedAt.Sub(t.StartedAt)
 }
 
 func (in instance) endedWithNode(end *termination) bool {
@@ -139,19 +151,15 @@ func (in instance) endedWithNode(end *termination) bool {
 	return wasLost || in.pod.sandboxAt().Sub(end.FinishedAt) > statusLag
 }
 
-func (in instance) hasRecovered(end *termination, now time.Time) bool {
-	lasted := min(end.FinishedAt.Sub(end.StartedAt), maxRecovery/2)
-	return in.State.Running != nil && now.Sub(in.State.Running.StartedAt) >= max(minRecovery, 2*lasted)
-}
-
-// lostReadiness ignores a node that is down, because that changes only the condition Ready of its pods.
-func (in instance) lostReadiness(now time.Time) verdict {
-	ready := in.pod.Status.Conditions.get("ContainersReady")
-	if in.Ready || in.State.Running == nil || !ready.isFalse() {
+// lostReadiness fails a container that was ready, and has not been for some time. It ignores a node that is down, because that
+// changes only the condition Ready of its pods.
+func (in instance) lostReadiness(now time.Time, limit time.Duration) verdict {
+	ready, runs := in.pod.Status.Conditions.get("ContainersReady"), in.State.Running
+	if in.Ready || !ready.isFalse() || now.Sub(ready.LastTransitionTime) < limit {
 		return healthy
 	}
-	wasReady := ready.LastTransitionTime.Sub(in.State.Running.StartedAt) > statusLag
-	if wasReady && now.Sub(ready.LastTransitionTime) >= readinessGrace {
+	failsProbe := runs != nil && ready.LastTransitionTime.Sub(runs.StartedAt) > statusLag
+	if failsProbe || in.backsOff() {
 		return failing(ready.LastTransitionTime, "%s is no longer ready", in.pod.ref())
 	}
 	return healthy

@@ -9,8 +9,11 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/rules/running"
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/rules/running"
 )
 
 const (
@@ -29,20 +32,23 @@ const (
 var errSiteSilent = errors.New("the site has not answered in time: check that the pod can reach its agents, and that they have a leader")
 
 // Send delivers one report to the site.
-type Send func(ctx context.Context, images []*adminv1.ReportedImage, ttl time.Duration) error
+type Send func(ctx context.Context, report *adminv1.ReportClusterRequest) error
 
 // Report sends reports until ctx ends. It sends none while it can't read everything, so the last one expires.
-func (c *Cluster) Report(ctx context.Context, send Send, log *slog.Logger) {
-	reporter{read: c.read, send: send, log: log}.run(ctx)
+func (c *Cluster) Report(ctx context.Context, grace time.Duration, send Send, log *slog.Logger) {
+	r := &reporter{read: c.read, send: send, log: log, memory: newMemory(grace)}
+	r.run(ctx)
 }
 
 type reporter struct {
-	read func(context.Context) (*objects, error)
-	send Send
-	log  *slog.Logger
+	read        func(context.Context) (*objects, error)
+	send        Send
+	log         *slog.Logger
+	memory      *memory
+	warnedOfGap time.Time
 }
 
-func (r reporter) run(ctx context.Context) {
+func (r *reporter) run(ctx context.Context) {
 	var worked bool
 	var warnedAt time.Time
 	for {
@@ -66,7 +72,7 @@ func (r reporter) run(ctx context.Context) {
 }
 
 // round sends one report, and returns the time until the next one.
-func (r reporter) round(ctx context.Context) (pause time.Duration, _ error) {
+func (r *reporter) round(ctx context.Context) (pause time.Duration, _ error) {
 	start := time.Now()
 	reading, stopReading := context.WithTimeout(ctx, readTimeout)
 	defer stopReading()
@@ -76,12 +82,23 @@ func (r reporter) round(ctx context.Context) (pause time.Duration, _ error) {
 		return max(pause, 2*minPause), err
 	}
 
-	images := judge(all, start)
-	if len(images) > running.MaxImages {
+	report := r.memory.judge(all, start)
+	if len(report.Images) > running.MaxImages {
 		return maxPause, fmt.Errorf("the namespaces run %d images, and the limit is %d: divide them among several reporters",
-			len(images), running.MaxImages)
+			len(report.Images), running.MaxImages)
 	}
+	gap := all.unlisted
+	if n := len(report.Workloads); n > running.MaxWorkloads {
+		report.Workloads = nil
+		gap = fmt.Errorf("the workloads have %d images, and only %d can be told apart: divide the namespaces among several reporters",
+			n, running.MaxWorkloads)
+	}
+	if gap != nil && time.Since(r.warnedOfGap) >= repeatLog {
+		r.log.Warn("the reports are incomplete, so waves do not wait for all workloads", "error", gap)
+		r.warnedOfGap = time.Now()
+	}
+	report.Ttl = durationpb.New(ttlFactor * pause)
 	sending, stopSending := context.WithTimeoutCause(ctx, sendTimeout, errSiteSilent)
 	defer stopSending()
-	return pause, r.send(sending, images, ttlFactor*pause)
+	return pause, r.send(sending, report)
 }

@@ -29,14 +29,15 @@ func TestRun(t *testing.T) {
 			return &newScene().objects, nil
 		}
 		var sent []string
-		send := func(_ context.Context, images []*adminv1.ReportedImage, ttl time.Duration) error {
-			sent = append(sent, fmt.Sprintf("%d at %v for %v", len(images), time.Since(start), ttl))
+		send := func(_ context.Context, report *adminv1.ReportClusterRequest) error {
+			sent = append(sent, fmt.Sprintf("%d at %v for %v", len(report.Images), time.Since(start), report.Ttl.AsDuration()))
 			return nil
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		var log strings.Builder
-		reporter{read, send, slog.New(slog.NewTextHandler(&log, nil))}.run(ctx)
+		r := reporter{read: read, send: send, log: slog.New(slog.NewTextHandler(&log, nil)), memory: newMemory(DefaultGrace)}
+		r.run(ctx)
 
 		if want := []string{"1 at 0s for 30s", "1 at 5s for 30s", "1 at 43s for 1m12s", "1 at 58s for 1m12s"}; !slices.Equal(sent, want) {
 			t.Errorf("sent %q, want %q", sent, want)
@@ -52,7 +53,7 @@ func TestRound_TooManyImages(t *testing.T) {
 	for i := range running.MaxImages {
 		s.addPod(2, fmt.Sprintf("sha256:%064d", i))
 	}
-	r := reporter{read: func(context.Context) (*objects, error) { return &s.objects, nil }}
+	r := reporter{memory: s.memory, read: func(context.Context) (*objects, error) { return &s.objects, nil }}
 	if _, err := r.round(t.Context()); err == nil || !strings.Contains(err.Error(), "several reporters") {
 		t.Errorf("got %v", err)
 	}

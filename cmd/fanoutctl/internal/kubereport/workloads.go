@@ -1,8 +1,12 @@
 package kubereport
 
 import (
+	"fmt"
 	"slices"
+	"strings"
 	"time"
+
+	"github.com/fanout-io/fanout/internal/rules/running"
 )
 
 // workload is the pods of one owner.
@@ -13,6 +17,9 @@ type workload struct {
 	labels     map[string]string
 	// current pods have the newest template, and old ones an earlier one. leaving pods were deleted, but still run.
 	current, old, leaving, ended []*pod
+	// lost are the ended pods of the newest template that are to blame for their end.
+	lost    []*pod
+	history *history
 	// superseded means that a later Job of the same CronJob has ended.
 	superseded bool
 	findings   []finding
@@ -43,12 +50,17 @@ func findWorkloads(all *objects) (list []*workload) {
 		if byRef[owner] == nil {
 			add(&workload{ref: owner, labels: p.Metadata.Labels})
 		}
-		switch w := byRef[owner]; {
+		w := byRef[owner]
+		isCurrent := w.controller == nil || w.controller.isCurrent(&p, set)
+		if p.hasEnded() && p.isLost() && isCurrent {
+			w.lost = append(w.lost, &p)
+		}
+		switch {
 		case p.hasEnded():
 			w.ended = append(w.ended, &p)
 		case p.isDeleted():
 			w.leaving = append(w.leaving, &p)
-		case w.controller == nil || w.controller.isCurrent(&p, set):
+		case isCurrent:
 			w.current = append(w.current, &p)
 		default:
 			w.old = append(w.old, &p)
@@ -84,18 +96,43 @@ func (w *workload) missing() int {
 	case c == nil || c.isDeleted():
 		return 0
 	case c.Kind != kindDaemonSet:
-		return max(0, c.Spec.Replicas-len(w.current))
+		return max(0, c.Spec.Replicas-len(w.current)-w.keptOld())
 	case !c.isObserved():
 		return max(1, c.Status.DesiredNumberScheduled)
 	}
-	return max(0, c.Status.DesiredNumberScheduled-len(w.current))
+	return max(0, c.Status.DesiredNumberScheduled-len(w.current)-w.keptOld())
+}
+
+// keptOld returns how many old pods the strategy leaves as they are. Kubernetes' own tools call such an update finished.
+func (w *workload) keptOld() int {
+	switch strategy := w.controller.Spec.UpdateStrategy; {
+	case !w.controller.isObserved():
+		return 0
+	case strategy.Type == "OnDelete":
+		return len(w.old)
+	default:
+		return min(len(w.old), strategy.RollingUpdate.Partition)
+	}
+}
+
+// templateID changes with the template of the workload. It is empty if that is not known.
+func (w *workload) templateID() string {
+	if c := w.controller; c != nil {
+		return fmt.Sprint(c.Metadata.UID, c.Metadata.Annotations, c.Status.UpdateRevision)
+	}
+	var parts []string
+	for _, p := range w.current {
+		parts = append(parts, fmt.Sprint(p.owner(), p.Spec.InitContainers, p.Spec.Containers))
+	}
+	slices.Sort(parts)
+	return strings.Join(slices.Compact(parts), " ")
 }
 
 func (w *workload) judge(now time.Time) (found []finding) {
 	for _, p := range slices.Concat(w.old, w.leaving) {
 		for _, in := range p.instances() {
 			f := in.finding(starting("%s", explain(p.ref().String()+" is outdated", in.State.Waiting.Reason)))
-			f.onlyPresent = true
+			f.role = running.Present
 			found = append(found, f)
 		}
 	}
@@ -103,37 +140,11 @@ func (w *workload) judge(now time.Time) (found []finding) {
 	case w.controller != nil && w.ref.Kind == kindJob:
 		return append(found, w.judgeJob(now)...)
 	case w.ref.Kind == kindPod && len(w.ended) > 0:
-		return judgeEndedPod(w.ended[0], now)
+		return as(running.Job, judgeEndedPod(w.ended[0], now))
+	case len(w.current) > 0 && !slices.ContainsFunc(w.current, (*pod).keepsRunning): // such as the steps of a workflow
+		return append(found, as(running.Job, w.judgeService(now))...)
 	}
 	return append(found, w.judgeService(now)...)
-}
-
-// judgeService judges pods that should keep running. A container fails only its own image, but holds up all others.
-func (w *workload) judgeService(now time.Time) (found []finding) {
-	var atLeast time.Duration
-	if w.controller != nil {
-		atLeast = time.Duration(w.controller.Spec.MinReadySeconds) * time.Second
-	}
-	containers, pods := healthy, healthy
-	for _, p := range w.current {
-		pods = worse(pods, p.readiness(now, atLeast))
-		for _, in := range p.instances() {
-			if v := in.judge(now); v != healthy {
-				containers = worse(containers, starting("%s", v.reason))
-			}
-		}
-	}
-	whole := worse(worse(containers, pods), w.update())
-
-	missing := w.missing()
-	if len(w.current) == 0 && missing > 0 {
-		return judgePod(w.template(), missing, func(instance) verdict { return whole })
-	}
-	for _, p := range w.current {
-		found = append(found, judgePod(p, 1+missing, func(in instance) verdict { return worse(in.judge(now), whole) })...)
-		missing = 0
-	}
-	return found
 }
 
 // template returns a pod that stands for those which the workload has not created.
@@ -152,46 +163,4 @@ func judgePod(p *pod, total int, judge func(instance) verdict) (found []finding)
 		found = append(found, f)
 	}
 	return found
-}
-
-// update is healthy if the workload has all its pods, and no old one.
-func (w *workload) update() verdict {
-	c := w.controller
-	if c == nil {
-		return w.sameImages()
-	}
-	refused := c.Status.Conditions.get("ReplicaFailure")
-	switch hasOld := len(w.old) > 0; {
-	case !c.isObserved():
-		return starting("%s has not begun its update", w.ref)
-	case c.Spec.Paused: // it gives a new template no revision, so its pods look current
-		return starting("%s is paused", w.ref)
-	case c.Status.Conditions.get("Progressing").Reason == "ProgressDeadlineExceeded":
-		return failing(time.Time{}, "%s: %s", w.ref, explain("ProgressDeadlineExceeded", refused.Message))
-	case refused.isTrue():
-		return starting("%s: %s", w.ref, explain(refused.Reason, refused.Message))
-	case hasOld && c.Spec.UpdateStrategy.Type == "OnDelete":
-		return starting("%s has the strategy OnDelete: delete its old pods", w.ref)
-	case hasOld && c.Spec.UpdateStrategy.RollingUpdate.Partition > 0:
-		return starting("%s keeps old pods: lower its partition", w.ref)
-	case hasOld:
-		return starting("%s still has old pods", w.ref)
-	case w.missing() > 0:
-		return starting("%s has not created all its pods", w.ref)
-	}
-	return healthy
-}
-
-// sameImages guesses whether an unknown owner has finished its update: containers of one name then have one image.
-func (w *workload) sameImages() verdict {
-	images := map[string]string{}
-	for _, p := range w.current {
-		for _, c := range slices.Concat(p.Spec.InitContainers, p.Spec.Containers) {
-			if other, ok := images[c.Name]; ok && other != c.Image {
-				return starting("the pods of %s have different images", w.ref)
-			}
-			images[c.Name] = c.Image
-		}
-	}
-	return healthy
 }

@@ -34,6 +34,9 @@ spec:
         - --namespace={{ join "," $reporter.namespaces }}
         - --server={{ join "," $servers }}
         - --token-file=/etc/fanout-reporter/token
+        {{- with $reporter.grace }}
+        - --grace={{ . }}
+        {{- end }}
         {{- with $reporter.resources }}
         resources: {{- toYaml . | nindent 10 }}
         {{- end }}
@@ -71,7 +74,7 @@ metadata:
 rules:
 - {verbs: [list], apiGroups: [""], resources: [pods]}
 - {verbs: [list], apiGroups: [apps], resources: [deployments, replicasets, statefulsets, daemonsets]}
-- {verbs: [list], apiGroups: [batch], resources: [jobs]}
+- {verbs: [list], apiGroups: [batch], resources: [jobs, cronjobs]}
 - {verbs: [list], apiGroups: [source.toolkit.fluxcd.io], resources: [ocirepositories]}
 - {verbs: [list], apiGroups: [kustomize.toolkit.fluxcd.io], resources: [kustomizations]}
 - {verbs: [list], apiGroups: [helm.toolkit.fluxcd.io], resources: [helmreleases]}

@@ -1,8 +1,11 @@
 // Command pause waits for a signal to end. It holds the namespaces of a pod, and serves as a workload.
-// With a duration as its argument, it crashes after that time.
+// With a duration as its argument, it crashes after that time. With "done", it ends at once, as a migration does.
+// With "serve ADDRESS", it plays a database, and with "need ADDRESS", it crashes unless it is connected to one.
 package main
 
 import (
+	"io"
+	"net"
 	"os"
 	"os/signal"
 	"syscall"
@@ -10,7 +13,15 @@ import (
 )
 
 func main() {
-	if len(os.Args) > 1 {
+	switch {
+	case len(os.Args) == 1:
+	case os.Args[1] == "done":
+		return
+	case os.Args[1] == "serve":
+		go serve(os.Args[2])
+	case os.Args[1] == "need":
+		go need(os.Args[2])
+	default:
 		life, err := time.ParseDuration(os.Args[1])
 		if err != nil {
 			panic(err)
@@ -20,4 +31,30 @@ func main() {
 	stop := make(chan os.Signal, 1)
 	signal.Notify(stop, syscall.SIGTERM, os.Interrupt)
 	<-stop
+}
+
+func serve(address string) {
+	listener, err := net.Listen("tcp", address)
+	if err != nil {
+		panic(err)
+	}
+	for {
+		conn, err := listener.Accept()
+		if err != nil {
+			panic(err)
+		}
+		go awaitEnd(conn)
+	}
+}
+
+func need(address string) {
+	if conn, err := net.DialTimeout("tcp", address, 2*time.Second); err == nil {
+		awaitEnd(conn)
+	}
+	os.Exit(1)
+}
+
+func awaitEnd(conn net.Conn) {
+	_, _ = io.Copy(io.Discard, conn)
+	conn.Close()
 }

@@ -65,7 +65,7 @@ type Controller struct {
 
 // progress is what the controller knows of one rollout.
 type progress struct {
-	soakEnd time.Time // since when the soak only waits for its groups to confirm their health; else zero
+	soakEnds map[string]time.Time // since when a group's soak only waits for it to confirm its health
 
 	// at is when an observation was proposed last, by the monotonic clock; zero if none was in this term.
 	at time.Time
@@ -226,13 +226,17 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 	c.check(ctx, p, o.instant, r)
 	seen := &catalogv1.ObserveRollout{Id: r.GetId(), Seen: r.GetVersion(), Check: p.result,
 		WindowOpen: c.windowOpen(r, o.now)}
+	var confirmed map[string]bool
 	if !p.at.IsZero() {
-		seen.Elapsed = durationpb.New(c.confirmedTime(p, r, o.instant))
+		var elapsed time.Duration
+		elapsed, confirmed = c.confirmSoaks(p, r, o.instant)
+		seen.Elapsed = durationpb.New(elapsed)
 	}
 	for _, g := range r.GetGroups() {
 		group := o.group(r, g)
 		c.passFreezes(ctx, o, r, g, group)
 		c.addRunning(o, r, g, group)
+		group.Confirmed = confirmed[g.GetGroup()]
 		group.Reason, group.Why = storedtext.Fields(phrase.PrintableLine(group.GetReason(), maxGroupReason), group.GetWhy())
 		seen.Groups = append(seen.Groups, group)
 	}

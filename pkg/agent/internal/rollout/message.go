@@ -127,6 +127,9 @@ func outcomeOf(s Step, names notify.Names) (n stepNews) {
 		n.what, n.reason = rolledBack, progressOf(r, names)
 		if s.Kind == "succeeded" {
 			n.what = sentence.State(catalog.RolloutSucceeded)
+			if refs := running.Untested(r); len(refs) > 0 {
+				n.todo = append(n.todo, sentence.New("chat-untested", "No canary ran %s", sentence.List(refs, 5)))
+			}
 		}
 		if len(leftOut(r)) > 0 {
 			n.todo = append(n.todo, s.command(sentence.New("chat-left-out", "See the groups that are left out"), "show"))
@@ -155,7 +158,7 @@ func healthOf(r *catalogv1.Rollout, reason string, names notify.Names) *sentence
 	healthy, rolledBack := 0, r.GetPhase() == catalog.RolloutRolledBack
 	for _, g := range r.GetGroups() {
 		switch {
-		case g.GetRunning() == nil:
+		case g.GetRunning() == nil, g.GetRunning().GetState() == running.Unused:
 		case g.GetRunning().GetState() == running.Healthy && !rolledBack:
 			healthy++
 		default:

@@ -51,7 +51,7 @@ func (p *progress) news(o *observer, r *catalogv1.Rollout, seen *catalogv1.Obser
 		finished := false
 		for i, g := range r.GetGroups() {
 			now := seen.GetGroups()[i]
-			runsDifferently := g.GetRunning().GetState() != now.GetRunning().GetState()
+			runsDifferently := !runsAlike(g.GetRunning(), now.GetRunning())
 			finished = finished || runsDifferently || unfinished(r, g) && finishes(g, now)
 		}
 		if o.snap.SettleDue(r, o.believed) || finished && (states || p.version != r.GetVersion()) {
@@ -88,11 +88,15 @@ func changes(before, now []*catalogv1.ObservedGroup) (states, reasons bool) {
 	for i := range now {
 		was, is := before[i], now[i]
 		sameTags := was.GetState() == is.GetState() && slices.Equal(was.GetSites(), is.GetSites())
-		sameHealth := was.GetContact() == is.GetContact() && was.GetRunning().GetState() == is.GetRunning().GetState()
-		states = states || !sameTags || !sameHealth
+		sameHealth := was.GetContact() == is.GetContact() && runsAlike(was.GetRunning(), is.GetRunning())
+		states = states || !sameTags || !sameHealth || is.GetConfirmed()
 		reasons = reasons || was.GetReason() != is.GetReason() || !proto.Equal(was.GetRunning(), is.GetRunning())
 	}
 	return states, reasons
+}
+
+func runsAlike(a, b *catalogv1.Running) bool {
+	return a.GetState() == b.GetState() && len(a.GetWithoutTag()) == len(b.GetWithoutTag())
 }
 
 // timeNews reports whether the time that has passed matters. The last attempt of a check may end after the check's

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -22,6 +23,9 @@ import (
 // deployLag is how long after its rollback a group is still asked, although it does not run the release. Its clusters may
 // have read the tag just before it moved back.
 const deployLag = time.Hour
+
+// firstDeployTime is how long a group gets to deploy a product that it has never had. Flux asks for a missing tag every 15 minutes.
+const firstDeployTime = 20 * time.Minute
 
 // reconnectTime is how long a group may be unreachable before it counts as lost. A new certificate or an election on its route
 // also ends its connection, and must not fail a good release.
@@ -62,17 +66,19 @@ func (c *Controller) addRunning(o *observer, r *catalogv1.Rollout, g *catalogv1.
 	if len(changed) == 0 {
 		return
 	}
-	state, silent, err := c.askRunning(o, r, g, changed)
+	state, tested, err := c.askRunning(o, r, g, changed)
 	if !healthCounts(g, changed, state) {
 		return
 	}
 	if !awaited {
-		seen.Running = printable(lastKnown(g.GetRunning(), state, err))
+		seen.Running = o.printable(lastKnown(g.GetRunning(), state, err))
 		return
 	}
-	ofOthers, _, othersErr := c.askRunning(o, r, g, others)
+	ofOthers, testedOthers, othersErr := c.askRunning(o, r, g, others)
 	state, err = withOthers(g, state, ofOthers), cmp.Or(err, othersErr)
-	seen.Running = printable(awaitedState(g.GetRunning(), state, silent, err))
+	seen.Running = o.printable(o.awaitedState(r, g, changed, state, err))
+	isKnown := func(item uint32) bool { return slices.Contains(r.GetWaves()[g.GetWave()].GetTested(), item) }
+	seen.Tested = slices.DeleteFunc(append(tested, testedOthers...), isKnown)
 	if !isUnreleased(g) {
 		judgeByHealth(g, seen, err)
 	}
@@ -81,7 +87,7 @@ func (c *Controller) addRunning(o *observer, r *catalogv1.Rollout, g *catalogv1.
 // askRunning returns the last answer of a group, and keeps the question open.
 func (c *Controller) askRunning(
 	o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, subjects []subject,
-) (state *catalogv1.Running, silent []string, err error) {
+) (state *catalogv1.Running, healthy []uint32, err error) {
 	switch contact := c.contact(o, g.GetGroup()); {
 	case o.groups[g.GetGroup()] == nil && r.GetUndone() != nil: // a person has removed it
 		return nil, nil, nil
@@ -103,6 +109,8 @@ func (c *Controller) askRunning(
 // lastKnown returns the state to show for a group on which no wave depends. Silence does not end what a cluster has reported.
 func lastKnown(stored, state *catalogv1.Running, err error) *catalogv1.Running {
 	switch {
+	case state.GetState() == running.Unused:
+		return nil
 	case err == nil:
 		return state
 	case errors.Is(err, errNoReporter), stored.GetCluster() == "":
@@ -116,28 +124,50 @@ func lastKnown(stored, state *catalogv1.Running, err error) *catalogv1.Running {
 // withOthers adds the state of the images that a release does not change. They must be healthy, too. But until the group has
 // succeeded, their failure may be what the release fixes, so the wave waits.
 func withOthers(g *catalogv1.RolloutGroup, changed, others *catalogv1.Running) *catalogv1.Running {
-	if changed == nil {
-		return nil
+	if changed == nil || changed.State == running.Unused || others == nil {
+		return changed
 	}
-	hasVerdict := g.GetPhase() == catalog.GroupSucceeded || g.GetPhase() == catalog.GroupFailed
-	if others.GetState() == running.Failing && !hasVerdict {
-		others = proto.CloneOf(others)
+	others = proto.CloneOf(others)
+	others.LastLoss = nil
+	hasVerdict := g.GetPhase() == catalog.GroupSucceeded || g.GetPhase() == catalog.GroupFailed || g.GetSoaked() != nil
+	if others.State == running.Failing && !hasVerdict {
 		others.State = running.Starting
 	}
 	return running.Worst(changed, others)
 }
 
 // awaitedState returns the state of a group whose health is awaited. It is never nil.
-func awaitedState(stored, state *catalogv1.Running, silent []string, err error) *catalogv1.Running {
+func (o *observer) awaitedState(
+	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, changed []subject, state *catalogv1.Running, err error,
+) *catalogv1.Running {
+	stored := g.GetRunning()
+	missing := &catalogv1.Running{State: running.NotDeployed, Reason: reasons.NoDigest.Text}
 	switch {
 	case err != nil:
 		return unknown(stored, err)
-	case len(silent) > 0: // it may have deployed the release since its last report
-		return running.Worst(state, &catalogv1.Running{State: running.Unknown, Cluster: silent[0], Reason: running.ReasonSilent})
+	case state != nil && state.State != running.Unused:
+		return state
+	case !running.SoaksByGroup(r, g):
+		return missing
 	case state != nil:
 		return state
+	case stored.GetCluster() != "": // a script does not see a container that is removed when it crashes
+		missing.Cluster = stored.GetCluster()
+		return missing
+	case o.mayYetDeploy(r, g, changed):
+		return missing
 	}
-	return &catalogv1.Running{State: running.NotDeployed, Reason: reasons.NoDigest.Text}
+	return &catalogv1.Running{State: running.Unused}
+}
+
+// mayYetDeploy reports whether a group has only just got the first release of a product, which nothing there can run yet.
+func (o *observer) mayYetDeploy(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, changed []subject) bool {
+	limit := firstDeployTime
+	if deadline := r.GetPlan().GetWaves()[g.GetWave()].GetDeadline().AsDuration(); deadline > 0 {
+		limit = min(limit, deadline/2)
+	}
+	isFirst := !slices.ContainsFunc(changed, func(s subject) bool { return s.replaced != "" && s.replaced != s.digest })
+	return isFirst && o.believed.Sub(g.GetReleased().AsTime()).Abs() < limit
 }
 
 func unknown(stored *catalogv1.Running, err error) *catalogv1.Running {
@@ -145,15 +175,25 @@ func unknown(stored *catalogv1.Running, err error) *catalogv1.Running {
 }
 
 // printable returns a state with texts that the catalog accepts, so that no group can make it refuse an observation.
-func printable(r *catalogv1.Running) *catalogv1.Running {
+func (o *observer) printable(r *catalogv1.Running) *catalogv1.Running {
 	if r == nil {
 		return nil
 	}
 	short := running.ShortText
-	return &catalogv1.Running{
+	out := &catalogv1.Running{
 		State: short(r.State), Cluster: short(r.Cluster), Digest: short(r.Digest), Ready: r.Ready, Total: r.Total,
 		Reason: short(r.Reason), Repository: short(r.Repository),
 	}
+	if o.snap.Level() < running.WorkloadLevel {
+		return out
+	}
+	if r.LastLoss.IsValid() {
+		out.LastLoss = timestamppb.New(r.LastLoss.AsTime())
+	}
+	for _, name := range r.WithoutTag[:min(len(r.WithoutTag), running.MaxWithoutTag)] {
+		out.WithoutTag = append(out.WithoutTag, short(name))
+	}
+	return out
 }
 
 // judgeByHealth lets a group whose tags have moved count as delivered only if the release is healthy there.
@@ -161,7 +201,7 @@ func judgeByHealth(g *catalogv1.RolloutGroup, seen *catalogv1.ObservedGroup, ask
 	moved := seen.GetState() == catalog.ObservedDelivered || len(seen.GetSites()) > 0 || len(g.GetReceipts()) > 0
 	health := seen.GetRunning().GetState()
 	staysOffline := g.GetPhase() == catalog.GroupOffline && errors.Is(askErr, errNotAnswered)
-	if !moved || health == running.Healthy || seen.GetState() == catalog.ObservedFailed {
+	if !moved || running.IsDone(health) || seen.GetState() == catalog.ObservedFailed {
 		return
 	}
 	seen.Obstacle = catalogv1.Obstacle_OBSTACLE_NONE

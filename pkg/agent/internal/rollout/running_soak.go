@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"cmp"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -9,34 +10,35 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// confirmedTime returns the time since the last proposal. In a wave that awaits health, it withholds the last moment of the soak
-// until each healthy group has answered once more. An open question looks the same whether all is well or the link drops
-// its packets. Call it before the groups are observed, so that the observation has those answers.
-func (c *Controller) confirmedTime(p *progress, r *catalogv1.Rollout, now time.Time) time.Duration {
-	elapsed := now.Sub(p.at)
-	left, soaks := healthSoakLeft(r)
-	if !soaks || elapsed < left {
-		p.soakEnd = time.Time{}
-		return elapsed
-	}
-	if p.soakEnd.IsZero() {
-		p.soakEnd = now
-	}
+// confirmSoaks asks each healthy group once more when the time of its soak is over, and returns those that have answered. An
+// open question looks the same whether all is well or the link drops its packets. It also returns the time since the last
+// proposal. Call it before the groups are observed, so that the observation has those answers.
+func (c *Controller) confirmSoaks(p *progress, r *catalogv1.Rollout, now time.Time) (elapsed time.Duration, confirmed map[string]bool) {
+	elapsed, confirmed = now.Sub(p.at), map[string]bool{}
+	asked := p.soakEnds
+	p.soakEnds = map[string]time.Time{}
 	for _, g := range r.GetGroups() {
-		countsAsHealthy := g.GetWave() == r.GetWave() && g.GetRunning().GetState() == running.Healthy
-		if countsAsHealthy && !c.running.confirm(g.GetGroup(), p.soakEnd) {
+		left, group := running.SoakLeft(r, g), g.GetGroup()
+		if left <= 0 || now.Sub(p.at) < left || !soaksHealthy(r, g) {
+			continue
+		}
+		p.soakEnds[group] = cmp.Or(asked[group], now)
+		confirmed[group] = c.running.confirm(group, p.soakEnds[group])
+		if !confirmed[group] && !running.SoaksByGroup(r, g) { // the wave has one soak, whose last moment must not count yet
 			elapsed = left - time.Nanosecond
 		}
 	}
-	return elapsed
+	return elapsed, confirmed
 }
 
-// healthSoakLeft returns the rest of the soak, if the open wave awaits health and its soak advances.
-func healthSoakLeft(r *catalogv1.Rollout) (left time.Duration, soaks bool) {
-	if catalog.Ended(r) || r.GetUndone() != nil || int(r.GetWave()) >= len(r.GetWaves()) {
-		return 0, false
+// soaksHealthy reports whether a group's health is awaited, and time counts for its soak.
+func soaksHealthy(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
+	isOpen := g.GetWave() == r.GetWave() && !catalog.Ended(r) && r.GetUndone() == nil && r.GetPhase() != catalog.RolloutPaused
+	if !isOpen || !running.AwaitsHealth(r, g) || g.GetRunning().GetState() != running.Healthy {
+		return false
 	}
-	w, plan := r.GetWaves()[r.GetWave()], r.GetPlan().GetWaves()[r.GetWave()]
-	left = plan.GetSoak().AsDuration() - w.GetSoaked().AsDuration()
-	return left, plan.GetAwaitHealthy() && w.GetPhase() == catalog.WaveSoaking && left > 0 && !running.SoakIsStopped(r)
+	if running.SoaksByGroup(r, g) {
+		return g.GetPhase() == catalog.GroupSucceeded || g.GetPhase() == catalog.GroupOffline
+	}
+	return r.GetWaves()[r.GetWave()].GetPhase() == catalog.WaveSoaking && !running.SoakIsStopped(r)
 }

@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"cmp"
 	"slices"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -16,7 +17,7 @@ func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.Ro
 		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
 		return subject{
 			ref: ref, digest: it.GetTarget().GetDigest(), sourceTag: it.GetSourceTag(), rolledBack: rolledBack,
-			onDemand: !o.fabric.Wants(g.GetGroup(), ref),
+			onDemand: !o.fabric.Wants(g.GetGroup(), ref), item: -1,
 		}
 	}
 	for i, it := range r.GetItems() {
@@ -27,6 +28,15 @@ func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.Ro
 		}
 		before := g.GetBefore()[i]
 		hadImage := before == s.digest || before == "" && c.promoted.showsElsewhere(o.snap, r, g.GetGroup(), s)
+		s.item, s.released, s.replaced = i, g.GetReleasedRevision(), before
+		facts := c.promoted.around(o.snap, r, it)
+		s.beside = facts.beside
+		switch before {
+		case "":
+			s.replaced = facts.replacedIn(g.GetGroup())
+		case s.digest: // an earlier attempt has moved the tag, but perhaps not all workloads
+			s.replaced = cmp.Or(otherBefore(r, i), facts.replacedIn(g.GetGroup()))
+		}
 		if hadImage {
 			others = append(others, s)
 		} else {
@@ -40,6 +50,7 @@ func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.Ro
 	}
 	for _, it := range r.GetUnchanged() {
 		s := subjectOf(it)
+		s.released, s.replaced, s.beside = g.GetReleasedRevision(), s.digest, c.promoted.around(o.snap, r, it).beside
 		rec, _ := o.snap.Get(s.ref) // the rollout does not hold it, so it may have moved
 		if o.canPull(g.GetGroup(), s.ref) && catalog.ShownBy(rec, g.GetGroup()) == s.digest {
 			others = append(others, s)
@@ -48,10 +59,27 @@ func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.Ro
 	return changed, others
 }
 
+// otherBefore returns an image that the tag of an item had in some group, other than the item's own. It may be empty.
+func otherBefore(r *catalogv1.Rollout, item int) string {
+	for _, g := range slices.Backward(r.GetGroups()) {
+		if before := g.GetBefore()[item]; before != "" && before != r.GetItems()[item].GetTarget().GetDigest() {
+			return before
+		}
+	}
+	return ""
+}
+
 // promotedTags finds the promoted tags of an image. It remembers them while the catalog has the same revision.
 type promotedTags struct {
 	revision uint64
 	records  map[subject][]*catalogv1.Record
+	items    map[itemKey]surroundings
+}
+
+func (p *promotedTags) forgetOld(snap *catalog.Snapshot) {
+	if revision := snap.Position().GetRevision(); p.records == nil || revision != p.revision {
+		p.revision, p.records, p.items = revision, map[subject][]*catalogv1.Record{}, map[itemKey]surroundings{}
+	}
 }
 
 // showsElsewhere reports whether another rollout has given a group an image under another tag, such as the last version.
@@ -65,9 +93,7 @@ func (p *promotedTags) showsElsewhere(snap *catalog.Snapshot, r *catalogv1.Rollo
 }
 
 func (p *promotedTags) of(snap *catalog.Snapshot, s subject) []*catalogv1.Record {
-	if revision := snap.Position().GetRevision(); p.records == nil || revision != p.revision {
-		p.revision, p.records = revision, map[subject][]*catalogv1.Record{}
-	}
+	p.forgetOld(snap)
 	found, known := p.records[s]
 	if known {
 		return found

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -41,6 +42,10 @@ type subject struct {
 	sourceTag  string
 	rolledBack bool
 	onDemand   bool // the group leaves the ref out, so it need not deploy it
+	item       int  // the index in its rollout, or -1 for an unchanged ref
+	released   uint64
+	replaced   string
+	beside     string // digests, separated by spaces
 }
 
 // question is what all rollouts want to know of a group.
@@ -52,7 +57,6 @@ type question struct {
 // groupAnswer is the last answer of a group.
 type groupAnswer struct {
 	running map[subject]*catalogv1.Running
-	silent  []string // clusters
 	err     error
 	opened  time.Time // of its question
 }
@@ -82,8 +86,9 @@ func newRunningWatch(ask func(context.Context, *adminv1.RunningRequest) (*adminv
 	}
 }
 
-// get returns how the subjects of a question run in a group, and its silent clusters. The state is nil if no cluster runs them.
-func (w *runningWatch) get(group string, q question) (sum *catalogv1.Running, silent []string, err error) {
+// get returns how the subjects of a question run in a group, and the items that are healthy there.
+// The state is nil if no cluster runs them.
+func (w *runningWatch) get(group string, q question) (sum *catalogv1.Running, healthy []uint32, err error) {
 	all := q
 	if earlier, ok := w.wanted[group]; ok {
 		all = question{slices.Concat(earlier.subjects, q.subjects), min(earlier.wait, q.wait)}
@@ -107,9 +112,12 @@ func (w *runningWatch) get(group string, q question) (sum *catalogv1.Running, si
 		if s.onDemand && state.GetState() == running.NotDeployed {
 			continue
 		}
+		if state.GetState() == running.Healthy && s.item >= 0 {
+			healthy = append(healthy, uint32(s.item))
+		}
 		sum = running.Worst(sum, state)
 	}
-	return sum, answer.silent, nil
+	return sum, healthy, nil
 }
 
 // confirm reports whether a group has answered a question that was opened at a time or later. It ends an older question, so
@@ -157,7 +165,7 @@ func (w *runningWatch) follow(ctx context.Context, group string, q question) {
 	for pause := minAskPause; ; {
 		var err error
 		last, err = w.askOnce(ctx, group, q, last)
-		answer := groupAnswer{running: map[subject]*catalogv1.Running{}, silent: last.GetSilent(), err: err, opened: opened}
+		answer := groupAnswer{running: map[subject]*catalogv1.Running{}, err: err, opened: opened}
 		for i, result := range last.GetResults() {
 			answer.running[q.subjects[i]] = result.GetRunning()
 		}
@@ -188,6 +196,7 @@ func (w *runningWatch) askOnce(
 	for _, s := range q.subjects {
 		req.Subjects = append(req.Subjects, &adminv1.RunningSubject{
 			Repository: s.ref.Repository, Tag: s.ref.Tag, Digest: s.digest, SourceTag: s.sourceTag, RolledBack: s.rolledBack,
+			ReleasedRevision: s.released, Replaced: s.replaced, Beside: strings.Fields(s.beside),
 		})
 	}
 	ctx, cancel := context.WithTimeout(ctx, req.GetWait().AsDuration()+answerTimeout)

@@ -11,6 +11,7 @@ import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -33,7 +34,10 @@ type ReportClusterRequest struct {
 	// ttl is how long the states count, up to an hour. Absent: three minutes.
 	Ttl *durationpb.Duration `protobuf:"bytes,3,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	// retire says that the cluster will report no more, so the group forgets it. Then images must be empty.
-	Retire        bool `protobuf:"varint,4,opt,name=retire,proto3" json:"retire,omitempty"`
+	Retire bool `protobuf:"varint,4,opt,name=retire,proto3" json:"retire,omitempty"`
+	// workloads has an entry for each image of each workload, and at most 4,000. If it has any, waves go by them, and not by
+	// images.
+	Workloads     []*ReportedImage `protobuf:"bytes,5,rep,name=workloads,proto3" json:"workloads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -96,6 +100,13 @@ func (x *ReportClusterRequest) GetRetire() bool {
 	return false
 }
 
+func (x *ReportClusterRequest) GetWorkloads() []*ReportedImage {
+	if x != nil {
+		return x.Workloads
+	}
+	return nil
+}
+
 // ReportedImage says how the workloads with an image run.
 type ReportedImage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -111,7 +122,13 @@ type ReportedImage struct {
 	// total is the number that should be ready. 0: they are not counted.
 	Total uint32 `protobuf:"varint,5,opt,name=total,proto3" json:"total,omitempty"`
 	// reason explains a state other than healthy. A long one is shortened.
-	Reason        string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
+	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
+	// workload is a name such as "Deployment shop/web". It is only for ReportClusterRequest.workloads, like the fields below.
+	Workload string `protobuf:"bytes,7,opt,name=workload,proto3" json:"workload,omitempty"`
+	// role says how the workload uses the image.
+	Role v1.WorkloadRole `protobuf:"varint,8,opt,name=role,proto3,enum=fanout.catalog.v1.WorkloadRole" json:"role,omitempty"`
+	// last_loss is when the workload last lost a pod through its own fault. A later time restarts the group's soak.
+	LastLoss      *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=last_loss,json=lastLoss,proto3" json:"last_loss,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -186,6 +203,27 @@ func (x *ReportedImage) GetReason() string {
 		return x.Reason
 	}
 	return ""
+}
+
+func (x *ReportedImage) GetWorkload() string {
+	if x != nil {
+		return x.Workload
+	}
+	return ""
+}
+
+func (x *ReportedImage) GetRole() v1.WorkloadRole {
+	if x != nil {
+		return x.Role
+	}
+	return v1.WorkloadRole(0)
+}
+
+func (x *ReportedImage) GetLastLoss() *timestamppb.Timestamp {
+	if x != nil {
+		return x.LastLoss
+	}
+	return nil
 }
 
 // ReportClusterResponse confirms a report.
@@ -346,7 +384,13 @@ type RunningSubject struct {
 	// rolled_back means that the image should no longer run.
 	RolledBack bool `protobuf:"varint,4,opt,name=rolled_back,json=rolledBack,proto3" json:"rolled_back,omitempty"`
 	// source_tag is the tag from which the image was promoted. A pod that names it can't pull it while that tag is held.
-	SourceTag     string `protobuf:"bytes,5,opt,name=source_tag,json=sourceTag,proto3" json:"source_tag,omitempty"`
+	SourceTag string `protobuf:"bytes,5,opt,name=source_tag,json=sourceTag,proto3" json:"source_tag,omitempty"`
+	// released_revision is the first revision that gave the group the image. 0: workloads are not told apart.
+	ReleasedRevision uint64 `protobuf:"varint,6,opt,name=released_revision,json=releasedRevision,proto3" json:"released_revision,omitempty"`
+	// replaced is the digest whose workloads must move. Empty: all of the repository must.
+	Replaced string `protobuf:"bytes,7,opt,name=replaced,proto3" json:"replaced,omitempty"`
+	// beside are other images of the repository that are released at the same time.
+	Beside        []string `protobuf:"bytes,8,rep,name=beside,proto3" json:"beside,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -414,6 +458,27 @@ func (x *RunningSubject) GetSourceTag() string {
 		return x.SourceTag
 	}
 	return ""
+}
+
+func (x *RunningSubject) GetReleasedRevision() uint64 {
+	if x != nil {
+		return x.ReleasedRevision
+	}
+	return 0
+}
+
+func (x *RunningSubject) GetReplaced() string {
+	if x != nil {
+		return x.Replaced
+	}
+	return ""
+}
+
+func (x *RunningSubject) GetBeside() []string {
+	if x != nil {
+		return x.Beside
+	}
+	return nil
 }
 
 // RunningResponse is signed by the group's leader, unless that has no certificate.
@@ -487,7 +552,7 @@ type RunningAnswer struct {
 	Results []*RunningResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
 	// checksum changes when a state changes.
 	Checksum uint64 `protobuf:"fixed64,2,opt,name=checksum,proto3" json:"checksum,omitempty"`
-	// silent are the clusters whose reports have expired.
+	// silent are the clusters whose reports have expired, and had the repository of a subject.
 	Silent        []string `protobuf:"bytes,3,rep,name=silent,proto3" json:"silent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -612,19 +677,23 @@ var File_fanout_admin_v1_running_proto protoreflect.FileDescriptor
 
 const file_fanout_admin_v1_running_proto_rawDesc = "" +
 	"\n" +
-	"\x1dfanout/admin/v1/running.proto\x12\x0ffanout.admin.v1\x1a\x1ffanout/catalog/v1/cluster.proto\x1a\x1egoogle/protobuf/duration.proto\"\xad\x01\n" +
+	"\x1dfanout/admin/v1/running.proto\x12\x0ffanout.admin.v1\x1a\x1ffanout/catalog/v1/cluster.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xeb\x01\n" +
 	"\x14ReportClusterRequest\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x126\n" +
 	"\x06images\x18\x02 \x03(\v2\x1e.fanout.admin.v1.ReportedImageR\x06images\x12+\n" +
 	"\x03ttl\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x16\n" +
-	"\x06retire\x18\x04 \x01(\bR\x06retire\"\x95\x01\n" +
+	"\x06retire\x18\x04 \x01(\bR\x06retire\x12<\n" +
+	"\tworkloads\x18\x05 \x03(\v2\x1e.fanout.admin.v1.ReportedImageR\tworkloads\"\x9f\x02\n" +
 	"\rReportedImage\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x14\n" +
 	"\x05state\x18\x03 \x01(\tR\x05state\x12\x14\n" +
 	"\x05ready\x18\x04 \x01(\rR\x05ready\x12\x14\n" +
 	"\x05total\x18\x05 \x01(\rR\x05total\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\"G\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x1a\n" +
+	"\bworkload\x18\a \x01(\tR\bworkload\x123\n" +
+	"\x04role\x18\b \x01(\x0e2\x1f.fanout.catalog.v1.WorkloadRoleR\x04role\x127\n" +
+	"\tlast_loss\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\blastLoss\"G\n" +
 	"\x15ReportClusterResponse\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x18\n" +
 	"\adropped\x18\x02 \x03(\tR\adropped\"\xd8\x01\n" +
@@ -634,7 +703,7 @@ const file_fanout_admin_v1_running_proto_rawDesc = "" +
 	"\x05nonce\x18\x03 \x01(\fR\x05nonce\x12\x14\n" +
 	"\x05known\x18\x04 \x01(\x06R\x05known\x12-\n" +
 	"\x04wait\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04wait\x12\x18\n" +
-	"\adetails\x18\x06 \x01(\bR\adetails\"\x9a\x01\n" +
+	"\adetails\x18\x06 \x01(\bR\adetails\"\xfb\x01\n" +
 	"\x0eRunningSubject\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
@@ -644,7 +713,10 @@ const file_fanout_admin_v1_running_proto_rawDesc = "" +
 	"\vrolled_back\x18\x04 \x01(\bR\n" +
 	"rolledBack\x12\x1d\n" +
 	"\n" +
-	"source_tag\x18\x05 \x01(\tR\tsourceTag\"k\n" +
+	"source_tag\x18\x05 \x01(\tR\tsourceTag\x12+\n" +
+	"\x11released_revision\x18\x06 \x01(\x04R\x10releasedRevision\x12\x1a\n" +
+	"\breplaced\x18\a \x01(\tR\breplaced\x12\x16\n" +
+	"\x06beside\x18\b \x03(\tR\x06beside\"k\n" +
 	"\x0fRunningResponse\x12\x16\n" +
 	"\x06answer\x18\x01 \x01(\fR\x06answer\x12\x1c\n" +
 	"\tsignature\x18\x02 \x01(\fR\tsignature\x12\"\n" +
@@ -681,22 +753,27 @@ var file_fanout_admin_v1_running_proto_goTypes = []any{
 	(*RunningAnswer)(nil),         // 6: fanout.admin.v1.RunningAnswer
 	(*RunningResult)(nil),         // 7: fanout.admin.v1.RunningResult
 	(*durationpb.Duration)(nil),   // 8: google.protobuf.Duration
-	(*v1.Running)(nil),            // 9: fanout.catalog.v1.Running
+	(v1.WorkloadRole)(0),          // 9: fanout.catalog.v1.WorkloadRole
+	(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
+	(*v1.Running)(nil),            // 11: fanout.catalog.v1.Running
 }
 var file_fanout_admin_v1_running_proto_depIdxs = []int32{
-	1, // 0: fanout.admin.v1.ReportClusterRequest.images:type_name -> fanout.admin.v1.ReportedImage
-	8, // 1: fanout.admin.v1.ReportClusterRequest.ttl:type_name -> google.protobuf.Duration
-	4, // 2: fanout.admin.v1.RunningRequest.subjects:type_name -> fanout.admin.v1.RunningSubject
-	8, // 3: fanout.admin.v1.RunningRequest.wait:type_name -> google.protobuf.Duration
-	7, // 4: fanout.admin.v1.RunningAnswer.results:type_name -> fanout.admin.v1.RunningResult
-	4, // 5: fanout.admin.v1.RunningResult.subject:type_name -> fanout.admin.v1.RunningSubject
-	9, // 6: fanout.admin.v1.RunningResult.running:type_name -> fanout.catalog.v1.Running
-	9, // 7: fanout.admin.v1.RunningResult.details:type_name -> fanout.catalog.v1.Running
-	8, // [8:8] is the sub-list for method output_type
-	8, // [8:8] is the sub-list for method input_type
-	8, // [8:8] is the sub-list for extension type_name
-	8, // [8:8] is the sub-list for extension extendee
-	0, // [0:8] is the sub-list for field type_name
+	1,  // 0: fanout.admin.v1.ReportClusterRequest.images:type_name -> fanout.admin.v1.ReportedImage
+	8,  // 1: fanout.admin.v1.ReportClusterRequest.ttl:type_name -> google.protobuf.Duration
+	1,  // 2: fanout.admin.v1.ReportClusterRequest.workloads:type_name -> fanout.admin.v1.ReportedImage
+	9,  // 3: fanout.admin.v1.ReportedImage.role:type_name -> fanout.catalog.v1.WorkloadRole
+	10, // 4: fanout.admin.v1.ReportedImage.last_loss:type_name -> google.protobuf.Timestamp
+	4,  // 5: fanout.admin.v1.RunningRequest.subjects:type_name -> fanout.admin.v1.RunningSubject
+	8,  // 6: fanout.admin.v1.RunningRequest.wait:type_name -> google.protobuf.Duration
+	7,  // 7: fanout.admin.v1.RunningAnswer.results:type_name -> fanout.admin.v1.RunningResult
+	4,  // 8: fanout.admin.v1.RunningResult.subject:type_name -> fanout.admin.v1.RunningSubject
+	11, // 9: fanout.admin.v1.RunningResult.running:type_name -> fanout.catalog.v1.Running
+	11, // 10: fanout.admin.v1.RunningResult.details:type_name -> fanout.catalog.v1.Running
+	11, // [11:11] is the sub-list for method output_type
+	11, // [11:11] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_running_proto_init() }

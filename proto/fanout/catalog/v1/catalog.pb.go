@@ -7711,7 +7711,12 @@ type RolloutWave struct {
 	// exceptions are what a person decided to ignore in this wave. Feature level 3.
 	Exceptions []*Exception `protobuf:"bytes,10,rep,name=exceptions,proto3" json:"exceptions,omitempty"`
 	// why is reason with its ID and arguments. Feature level 11.
-	Why           *Reason `protobuf:"bytes,11,opt,name=why,proto3" json:"why,omitempty"`
+	Why *Reason `protobuf:"bytes,11,opt,name=why,proto3" json:"why,omitempty"`
+	// soaks_by_group means that each group has its own soak, and that soaked is the shortest of them. It is set when a wave
+	// that awaits health opens. Feature level 11, like the field below.
+	SoaksByGroup bool `protobuf:"varint,12,opt,name=soaks_by_group,json=soaksByGroup,proto3" json:"soaks_by_group,omitempty"`
+	// tested are the indexes of the items that were healthy in a group of the wave, sorted.
+	Tested        []uint32 `protobuf:"varint,13,rep,packed,name=tested,proto3" json:"tested,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7805,6 +7810,20 @@ func (x *RolloutWave) GetExceptions() []*Exception {
 func (x *RolloutWave) GetWhy() *Reason {
 	if x != nil {
 		return x.Why
+	}
+	return nil
+}
+
+func (x *RolloutWave) GetSoaksByGroup() bool {
+	if x != nil {
+		return x.SoaksByGroup
+	}
+	return false
+}
+
+func (x *RolloutWave) GetTested() []uint32 {
+	if x != nil {
+		return x.Tested
 	}
 	return nil
 }
@@ -8164,7 +8183,15 @@ type RolloutGroup struct {
 	// why is reason with its ID and arguments. Feature level 11.
 	Why *Reason `protobuf:"bytes,16,opt,name=why,proto3" json:"why,omitempty"`
 	// keeps_release means that the group serves one of Rollout.kept. It is not stored either.
-	KeepsRelease  bool `protobuf:"varint,17,opt,name=keeps_release,json=keepsRelease,proto3" json:"keeps_release,omitempty"`
+	KeepsRelease bool `protobuf:"varint,17,opt,name=keeps_release,json=keepsRelease,proto3" json:"keeps_release,omitempty"`
+	// released_revision is the first revision that gave the group the release. Feature level 11, like the fields below.
+	ReleasedRevision uint64 `protobuf:"varint,18,opt,name=released_revision,json=releasedRevision,proto3" json:"released_revision,omitempty"`
+	// soaked is how long the release has been healthy in the group, if its wave has soaks_by_group.
+	Soaked *durationpb.Duration `protobuf:"bytes,19,opt,name=soaked,proto3" json:"soaked,omitempty"`
+	// last_loss is the latest Running.last_loss so far.
+	LastLoss *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=last_loss,json=lastLoss,proto3" json:"last_loss,omitempty"`
+	// soak_restarts is how often a loss has restarted the soak.
+	SoakRestarts  uint32 `protobuf:"varint,21,opt,name=soak_restarts,json=soakRestarts,proto3" json:"soak_restarts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8316,6 +8343,34 @@ func (x *RolloutGroup) GetKeepsRelease() bool {
 		return x.KeepsRelease
 	}
 	return false
+}
+
+func (x *RolloutGroup) GetReleasedRevision() uint64 {
+	if x != nil {
+		return x.ReleasedRevision
+	}
+	return 0
+}
+
+func (x *RolloutGroup) GetSoaked() *durationpb.Duration {
+	if x != nil {
+		return x.Soaked
+	}
+	return nil
+}
+
+func (x *RolloutGroup) GetLastLoss() *timestamppb.Timestamp {
+	if x != nil {
+		return x.LastLoss
+	}
+	return nil
+}
+
+func (x *RolloutGroup) GetSoakRestarts() uint32 {
+	if x != nil {
+		return x.SoakRestarts
+	}
+	return 0
 }
 
 // RolloutReceipt confirms that a site got all items of a rollout, or has returned to what it had before.
@@ -8894,7 +8949,11 @@ type ObservedGroup struct {
 	// contact says whether a group that is delivered still answers.
 	Contact Contact `protobuf:"varint,7,opt,name=contact,proto3,enum=fanout.catalog.v1.Contact" json:"contact,omitempty"`
 	// why is reason with its ID and arguments. Feature level 11.
-	Why           *Reason `protobuf:"bytes,8,opt,name=why,proto3" json:"why,omitempty"`
+	Why *Reason `protobuf:"bytes,8,opt,name=why,proto3" json:"why,omitempty"`
+	// confirmed means that the group has answered a new question since the time of its soak was over.
+	Confirmed bool `protobuf:"varint,9,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
+	// tested are the indexes of the items that are healthy in the group, and not yet in RolloutWave.tested.
+	Tested        []uint32 `protobuf:"varint,10,rep,packed,name=tested,proto3" json:"tested,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8981,6 +9040,20 @@ func (x *ObservedGroup) GetContact() Contact {
 func (x *ObservedGroup) GetWhy() *Reason {
 	if x != nil {
 		return x.Why
+	}
+	return nil
+}
+
+func (x *ObservedGroup) GetConfirmed() bool {
+	if x != nil {
+		return x.Confirmed
+	}
+	return false
+}
+
+func (x *ObservedGroup) GetTested() []uint32 {
+	if x != nil {
+		return x.Tested
 	}
 	return nil
 }
@@ -11034,7 +11107,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x18\n" +
 	"\arollout\x18\x02 \x01(\tR\arollout\x121\n" +
 	"\x06undone\x18\x03 \x01(\v2\x19.fanout.catalog.v1.UndoneR\x06undone\x12\x12\n" +
-	"\x04wave\x18\x04 \x01(\tR\x04wave\"\x8b\x03\n" +
+	"\x04wave\x18\x04 \x01(\tR\x04wave\"\xc9\x03\n" +
 	"\vRolloutWave\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05phase\x18\x02 \x01(\tR\x05phase\x12\x16\n" +
@@ -11047,7 +11120,9 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"exceptions\x18\n" +
 	" \x03(\v2\x1c.fanout.catalog.v1.ExceptionR\n" +
 	"exceptions\x12+\n" +
-	"\x03why\x18\v \x01(\v2\x19.fanout.catalog.v1.ReasonR\x03why\"s\n" +
+	"\x03why\x18\v \x01(\v2\x19.fanout.catalog.v1.ReasonR\x03why\x12$\n" +
+	"\x0esoaks_by_group\x18\f \x01(\bR\fsoaksByGroup\x12\x16\n" +
+	"\x06tested\x18\r \x03(\rR\x06tested\"s\n" +
 	"\tException\x12\x12\n" +
 	"\x04past\x18\x01 \x01(\tR\x04past\x12\x0e\n" +
 	"\x02by\x18\x02 \x01(\tR\x02by\x12*\n" +
@@ -11074,7 +11149,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value\x12\x1a\n" +
 	"\bbaseline\x18\x03 \x01(\tR\bbaseline\x12\x18\n" +
 	"\averdict\x18\x04 \x01(\tR\averdict\x12\x1a\n" +
-	"\bdocument\x18\x05 \x01(\fR\bdocument\"\x81\x05\n" +
+	"\bdocument\x18\x05 \x01(\fR\bdocument\"\xbf\x06\n" +
 	"\fRolloutGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04wave\x18\x02 \x01(\rR\x04wave\x12\x14\n" +
@@ -11093,7 +11168,11 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\aawaited\x18\x0e \x01(\bR\aawaited\x124\n" +
 	"\arunning\x18\x0f \x01(\v2\x1a.fanout.catalog.v1.RunningR\arunning\x12+\n" +
 	"\x03why\x18\x10 \x01(\v2\x19.fanout.catalog.v1.ReasonR\x03why\x12#\n" +
-	"\rkeeps_release\x18\x11 \x01(\bR\fkeepsRelease\"\x92\x01\n" +
+	"\rkeeps_release\x18\x11 \x01(\bR\fkeepsRelease\x12+\n" +
+	"\x11released_revision\x18\x12 \x01(\x04R\x10releasedRevision\x121\n" +
+	"\x06soaked\x18\x13 \x01(\v2\x19.google.protobuf.DurationR\x06soaked\x127\n" +
+	"\tlast_loss\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\blastLoss\x12#\n" +
+	"\rsoak_restarts\x18\x15 \x01(\rR\fsoakRestarts\"\x92\x01\n" +
 	"\x0eRolloutReceipt\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12*\n" +
 	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x12\n" +
@@ -11168,7 +11247,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	" \x03(\v2\x1e.fanout.catalog.v1.JoinedGroupR\x06joined\"7\n" +
 	"\vJoinedGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
-	"\x04wave\x18\x02 \x01(\rR\x04wave\"\xbb\x02\n" +
+	"\x04wave\x18\x02 \x01(\rR\x04wave\"\xf1\x02\n" +
 	"\rObservedGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
@@ -11177,7 +11256,10 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\bobstacle\x18\x05 \x01(\x0e2\x1b.fanout.catalog.v1.ObstacleR\bobstacle\x124\n" +
 	"\arunning\x18\x06 \x01(\v2\x1a.fanout.catalog.v1.RunningR\arunning\x124\n" +
 	"\acontact\x18\a \x01(\x0e2\x1a.fanout.catalog.v1.ContactR\acontact\x12+\n" +
-	"\x03why\x18\b \x01(\v2\x19.fanout.catalog.v1.ReasonR\x03why\"\xe5\x01\n" +
+	"\x03why\x18\b \x01(\v2\x19.fanout.catalog.v1.ReasonR\x03why\x12\x1c\n" +
+	"\tconfirmed\x18\t \x01(\bR\tconfirmed\x12\x16\n" +
+	"\x06tested\x18\n" +
+	" \x03(\rR\x06tested\"\xe5\x01\n" +
 	"\rObservedCheck\x12\x12\n" +
 	"\x04wave\x18\x01 \x01(\rR\x04wave\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\bR\x05after\x12\x14\n" +
@@ -11685,52 +11767,54 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	0,   // 221: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
 	137, // 222: fanout.catalog.v1.RolloutGroup.running:type_name -> fanout.catalog.v1.Running
 	109, // 223: fanout.catalog.v1.RolloutGroup.why:type_name -> fanout.catalog.v1.Reason
-	115, // 224: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	115, // 225: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	115, // 226: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	3,   // 227: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	109, // 228: fanout.catalog.v1.RolloutStep.what:type_name -> fanout.catalog.v1.Reason
-	71,  // 229: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	89,  // 230: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	90,  // 231: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	116, // 232: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	88,  // 233: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	0,   // 234: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	137, // 235: fanout.catalog.v1.ObservedGroup.running:type_name -> fanout.catalog.v1.Running
-	1,   // 236: fanout.catalog.v1.ObservedGroup.contact:type_name -> fanout.catalog.v1.Contact
-	109, // 237: fanout.catalog.v1.ObservedGroup.why:type_name -> fanout.catalog.v1.Reason
-	116, // 238: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	81,  // 239: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	115, // 240: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	91,  // 241: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	115, // 242: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	70,  // 243: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	70,  // 244: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	115, // 245: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	115, // 246: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	97,  // 247: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	115, // 248: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	98,  // 249: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	96,  // 250: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	96,  // 251: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	96,  // 252: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
-	102, // 253: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
-	103, // 254: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
-	104, // 255: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
-	6,   // 256: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
-	115, // 257: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
-	115, // 258: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
-	4,   // 259: fanout.catalog.v1.Recovery.phase:type_name -> fanout.catalog.v1.Recovery.Phase
-	106, // 260: fanout.catalog.v1.SetRecovery.expect:type_name -> fanout.catalog.v1.Recovery
-	106, // 261: fanout.catalog.v1.SetRecovery.recovery:type_name -> fanout.catalog.v1.Recovery
-	6,   // 262: fanout.catalog.v1.TakeBack.record:type_name -> fanout.catalog.v1.Record
-	105, // 263: fanout.catalog.v1.TakeBack.decided:type_name -> fanout.catalog.v1.Decision
-	109, // 264: fanout.catalog.v1.Reason.args:type_name -> fanout.catalog.v1.Reason
-	265, // [265:265] is the sub-list for method output_type
-	265, // [265:265] is the sub-list for method input_type
-	265, // [265:265] is the sub-list for extension type_name
-	265, // [265:265] is the sub-list for extension extendee
-	0,   // [0:265] is the sub-list for field type_name
+	116, // 224: fanout.catalog.v1.RolloutGroup.soaked:type_name -> google.protobuf.Duration
+	115, // 225: fanout.catalog.v1.RolloutGroup.last_loss:type_name -> google.protobuf.Timestamp
+	115, // 226: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	115, // 227: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	115, // 228: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	3,   // 229: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	109, // 230: fanout.catalog.v1.RolloutStep.what:type_name -> fanout.catalog.v1.Reason
+	71,  // 231: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	89,  // 232: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	90,  // 233: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	116, // 234: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	88,  // 235: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	0,   // 236: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	137, // 237: fanout.catalog.v1.ObservedGroup.running:type_name -> fanout.catalog.v1.Running
+	1,   // 238: fanout.catalog.v1.ObservedGroup.contact:type_name -> fanout.catalog.v1.Contact
+	109, // 239: fanout.catalog.v1.ObservedGroup.why:type_name -> fanout.catalog.v1.Reason
+	116, // 240: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	81,  // 241: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	115, // 242: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	91,  // 243: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	115, // 244: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	70,  // 245: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	70,  // 246: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	115, // 247: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	115, // 248: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	97,  // 249: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	115, // 250: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	98,  // 251: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	96,  // 252: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	96,  // 253: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	96,  // 254: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
+	102, // 255: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
+	103, // 256: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
+	104, // 257: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
+	6,   // 258: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
+	115, // 259: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
+	115, // 260: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
+	4,   // 261: fanout.catalog.v1.Recovery.phase:type_name -> fanout.catalog.v1.Recovery.Phase
+	106, // 262: fanout.catalog.v1.SetRecovery.expect:type_name -> fanout.catalog.v1.Recovery
+	106, // 263: fanout.catalog.v1.SetRecovery.recovery:type_name -> fanout.catalog.v1.Recovery
+	6,   // 264: fanout.catalog.v1.TakeBack.record:type_name -> fanout.catalog.v1.Record
+	105, // 265: fanout.catalog.v1.TakeBack.decided:type_name -> fanout.catalog.v1.Decision
+	109, // 266: fanout.catalog.v1.Reason.args:type_name -> fanout.catalog.v1.Reason
+	267, // [267:267] is the sub-list for method output_type
+	267, // [267:267] is the sub-list for method input_type
+	267, // [267:267] is the sub-list for extension type_name
+	267, // [267:267] is the sub-list for extension extendee
+	0,   // [0:267] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }

@@ -22,6 +22,67 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// WorkloadRole says how a workload uses an image.
+type WorkloadRole int32
+
+const (
+	// WORKLOAD_ROLE_UNSPECIFIED is a service, whose pods should keep running.
+	WorkloadRole_WORKLOAD_ROLE_UNSPECIFIED WorkloadRole = 0
+	// WORKLOAD_ROLE_JOB is one run of a Job.
+	WorkloadRole_WORKLOAD_ROLE_JOB WorkloadRole = 1
+	// WORKLOAD_ROLE_SCHEDULED is the template of a CronJob.
+	WorkloadRole_WORKLOAD_ROLE_SCHEDULED WorkloadRole = 2
+	// WORKLOAD_ROLE_STOPPED is a service without a current pod. Its state is starting if it never became ready.
+	WorkloadRole_WORKLOAD_ROLE_STOPPED WorkloadRole = 3
+	// WORKLOAD_ROLE_PRESENT is a pod that proves nothing, such as one of an earlier template.
+	WorkloadRole_WORKLOAD_ROLE_PRESENT WorkloadRole = 4
+)
+
+// Enum value maps for WorkloadRole.
+var (
+	WorkloadRole_name = map[int32]string{
+		0: "WORKLOAD_ROLE_UNSPECIFIED",
+		1: "WORKLOAD_ROLE_JOB",
+		2: "WORKLOAD_ROLE_SCHEDULED",
+		3: "WORKLOAD_ROLE_STOPPED",
+		4: "WORKLOAD_ROLE_PRESENT",
+	}
+	WorkloadRole_value = map[string]int32{
+		"WORKLOAD_ROLE_UNSPECIFIED": 0,
+		"WORKLOAD_ROLE_JOB":         1,
+		"WORKLOAD_ROLE_SCHEDULED":   2,
+		"WORKLOAD_ROLE_STOPPED":     3,
+		"WORKLOAD_ROLE_PRESENT":     4,
+	}
+)
+
+func (x WorkloadRole) Enum() *WorkloadRole {
+	p := new(WorkloadRole)
+	*p = x
+	return p
+}
+
+func (x WorkloadRole) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (WorkloadRole) Descriptor() protoreflect.EnumDescriptor {
+	return file_fanout_catalog_v1_cluster_proto_enumTypes[0].Descriptor()
+}
+
+func (WorkloadRole) Type() protoreflect.EnumType {
+	return &file_fanout_catalog_v1_cluster_proto_enumTypes[0]
+}
+
+func (x WorkloadRole) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use WorkloadRole.Descriptor instead.
+func (WorkloadRole) EnumDescriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_cluster_proto_rawDescGZIP(), []int{0}
+}
+
 // Cluster is what a group stores of the last report of a cluster: which images run there, but not their health.
 type Cluster struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -30,7 +91,9 @@ type Cluster struct {
 	// images are sorted by repository and digest.
 	Images []*ClusterImage `protobuf:"bytes,2,rep,name=images,proto3" json:"images,omitempty"`
 	// reported_at is the time of the report. A report with the same images is stored only every few hours.
-	ReportedAt    *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=reported_at,json=reportedAt,proto3" json:"reported_at,omitempty"`
+	ReportedAt *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=reported_at,json=reportedAt,proto3" json:"reported_at,omitempty"`
+	// workloads are sorted. Feature level 11.
+	Workloads     []*ClusterWorkload `protobuf:"bytes,4,rep,name=workloads,proto3" json:"workloads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -82,6 +145,13 @@ func (x *Cluster) GetImages() []*ClusterImage {
 func (x *Cluster) GetReportedAt() *timestamppb.Timestamp {
 	if x != nil {
 		return x.ReportedAt
+	}
+	return nil
+}
+
+func (x *Cluster) GetWorkloads() []*ClusterWorkload {
+	if x != nil {
+		return x.Workloads
 	}
 	return nil
 }
@@ -200,7 +270,7 @@ func (x *NoteCluster) GetForget() bool {
 // and the counts of all.
 type Running struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// state is healthy, starting, failing, not-deployed or unknown. Clusters report only the first three.
+	// state is healthy, starting, failing, not-deployed, unused or unknown. Clusters report only the first three.
 	State string `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"`
 	// cluster is the name of the cluster. It is empty if the state is about no single cluster.
 	Cluster string `protobuf:"bytes,2,opt,name=cluster,proto3" json:"cluster,omitempty"`
@@ -214,7 +284,11 @@ type Running struct {
 	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
 	// repository is set if the cluster runs another image of it instead. The state is then not-deployed, and reason is that of
 	// the other image.
-	Repository    string `protobuf:"bytes,7,opt,name=repository,proto3" json:"repository,omitempty"`
+	Repository string `protobuf:"bytes,7,opt,name=repository,proto3" json:"repository,omitempty"`
+	// last_loss is the latest ReportedImage.last_loss. Feature level 11, like the field below.
+	LastLoss *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=last_loss,json=lastLoss,proto3" json:"last_loss,omitempty"`
+	// without_tag are a few workloads that name a tag which the rollback has removed.
+	WithoutTag    []string `protobuf:"bytes,9,rep,name=without_tag,json=withoutTag,proto3" json:"without_tag,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -296,6 +370,20 @@ func (x *Running) GetRepository() string {
 		return x.Repository
 	}
 	return ""
+}
+
+func (x *Running) GetLastLoss() *timestamppb.Timestamp {
+	if x != nil {
+		return x.LastLoss
+	}
+	return nil
+}
+
+func (x *Running) GetWithoutTag() []string {
+	if x != nil {
+		return x.WithoutTag
+	}
+	return nil
 }
 
 // ReporterToken is what a group stores of the token of a reporter. Nobody can report with it.
@@ -435,16 +523,108 @@ func (x *SetReporterToken) GetDelete() bool {
 	return false
 }
 
+// ClusterWorkload says since when a workload has an image.
+type ClusterWorkload struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// name is empty if the reporter names no workloads.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// repository is as in ClusterImage.
+	Repository string `protobuf:"bytes,2,opt,name=repository,proto3" json:"repository,omitempty"`
+	// tag is the tag by which the workload names the image.
+	Tag string `protobuf:"bytes,3,opt,name=tag,proto3" json:"tag,omitempty"`
+	// digest is empty if the image was not pulled.
+	Digest string `protobuf:"bytes,4,opt,name=digest,proto3" json:"digest,omitempty"`
+	// since is the revision of the group's catalog at the first report of this.
+	Since uint64 `protobuf:"varint,5,opt,name=since,proto3" json:"since,omitempty"`
+	// failing means that the workload has failed since then, and without a digest.
+	Failing       bool `protobuf:"varint,6,opt,name=failing,proto3" json:"failing,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClusterWorkload) Reset() {
+	*x = ClusterWorkload{}
+	mi := &file_fanout_catalog_v1_cluster_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClusterWorkload) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClusterWorkload) ProtoMessage() {}
+
+func (x *ClusterWorkload) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_cluster_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClusterWorkload.ProtoReflect.Descriptor instead.
+func (*ClusterWorkload) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_cluster_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *ClusterWorkload) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ClusterWorkload) GetRepository() string {
+	if x != nil {
+		return x.Repository
+	}
+	return ""
+}
+
+func (x *ClusterWorkload) GetTag() string {
+	if x != nil {
+		return x.Tag
+	}
+	return ""
+}
+
+func (x *ClusterWorkload) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
+func (x *ClusterWorkload) GetSince() uint64 {
+	if x != nil {
+		return x.Since
+	}
+	return 0
+}
+
+func (x *ClusterWorkload) GetFailing() bool {
+	if x != nil {
+		return x.Failing
+	}
+	return false
+}
+
 var File_fanout_catalog_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_fanout_catalog_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x1ffanout/catalog/v1/cluster.proto\x12\x11fanout.catalog.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\x93\x01\n" +
+	"\x1ffanout/catalog/v1/cluster.proto\x12\x11fanout.catalog.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd5\x01\n" +
 	"\aCluster\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x127\n" +
 	"\x06images\x18\x02 \x03(\v2\x1f.fanout.catalog.v1.ClusterImageR\x06images\x12;\n" +
 	"\vreported_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"reportedAt\"F\n" +
+	"reportedAt\x12@\n" +
+	"\tworkloads\x18\x04 \x03(\v2\".fanout.catalog.v1.ClusterWorkloadR\tworkloads\"F\n" +
 	"\fClusterImage\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
@@ -452,7 +632,7 @@ const file_fanout_catalog_v1_cluster_proto_rawDesc = "" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\"[\n" +
 	"\vNoteCluster\x124\n" +
 	"\acluster\x18\x01 \x01(\v2\x1a.fanout.catalog.v1.ClusterR\acluster\x12\x16\n" +
-	"\x06forget\x18\x02 \x01(\bR\x06forget\"\xb5\x01\n" +
+	"\x06forget\x18\x02 \x01(\bR\x06forget\"\x8f\x02\n" +
 	"\aRunning\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x16\n" +
@@ -462,7 +642,10 @@ const file_fanout_catalog_v1_cluster_proto_rawDesc = "" +
 	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x1e\n" +
 	"\n" +
 	"repository\x18\a \x01(\tR\n" +
-	"repository\"\xae\x01\n" +
+	"repository\x127\n" +
+	"\tlast_loss\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\blastLoss\x12\x1f\n" +
+	"\vwithout_tag\x18\t \x03(\tR\n" +
+	"withoutTag\"\xae\x01\n" +
 	"\rReporterToken\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x1d\n" +
@@ -474,7 +657,22 @@ const file_fanout_catalog_v1_cluster_proto_rawDesc = "" +
 	"created_at\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\"b\n" +
 	"\x10SetReporterToken\x126\n" +
 	"\x05token\x18\x01 \x01(\v2 .fanout.catalog.v1.ReporterTokenR\x05token\x12\x16\n" +
-	"\x06delete\x18\x02 \x01(\bR\x06deleteB?Z=github.com/fanout-io/fanout/proto/fanout/catalog/v1;catalogv1b\x06proto3"
+	"\x06delete\x18\x02 \x01(\bR\x06delete\"\x9f\x01\n" +
+	"\x0fClusterWorkload\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
+	"\n" +
+	"repository\x18\x02 \x01(\tR\n" +
+	"repository\x12\x10\n" +
+	"\x03tag\x18\x03 \x01(\tR\x03tag\x12\x16\n" +
+	"\x06digest\x18\x04 \x01(\tR\x06digest\x12\x14\n" +
+	"\x05since\x18\x05 \x01(\x04R\x05since\x12\x18\n" +
+	"\afailing\x18\x06 \x01(\bR\afailing*\x97\x01\n" +
+	"\fWorkloadRole\x12\x1d\n" +
+	"\x19WORKLOAD_ROLE_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11WORKLOAD_ROLE_JOB\x10\x01\x12\x1b\n" +
+	"\x17WORKLOAD_ROLE_SCHEDULED\x10\x02\x12\x19\n" +
+	"\x15WORKLOAD_ROLE_STOPPED\x10\x03\x12\x19\n" +
+	"\x15WORKLOAD_ROLE_PRESENT\x10\x04B?Z=github.com/fanout-io/fanout/proto/fanout/catalog/v1;catalogv1b\x06proto3"
 
 var (
 	file_fanout_catalog_v1_cluster_proto_rawDescOnce sync.Once
@@ -488,27 +686,32 @@ func file_fanout_catalog_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_fanout_catalog_v1_cluster_proto_rawDescData
 }
 
-var file_fanout_catalog_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_fanout_catalog_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_fanout_catalog_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_fanout_catalog_v1_cluster_proto_goTypes = []any{
-	(*Cluster)(nil),               // 0: fanout.catalog.v1.Cluster
-	(*ClusterImage)(nil),          // 1: fanout.catalog.v1.ClusterImage
-	(*NoteCluster)(nil),           // 2: fanout.catalog.v1.NoteCluster
-	(*Running)(nil),               // 3: fanout.catalog.v1.Running
-	(*ReporterToken)(nil),         // 4: fanout.catalog.v1.ReporterToken
-	(*SetReporterToken)(nil),      // 5: fanout.catalog.v1.SetReporterToken
-	(*timestamppb.Timestamp)(nil), // 6: google.protobuf.Timestamp
+	(WorkloadRole)(0),             // 0: fanout.catalog.v1.WorkloadRole
+	(*Cluster)(nil),               // 1: fanout.catalog.v1.Cluster
+	(*ClusterImage)(nil),          // 2: fanout.catalog.v1.ClusterImage
+	(*NoteCluster)(nil),           // 3: fanout.catalog.v1.NoteCluster
+	(*Running)(nil),               // 4: fanout.catalog.v1.Running
+	(*ReporterToken)(nil),         // 5: fanout.catalog.v1.ReporterToken
+	(*SetReporterToken)(nil),      // 6: fanout.catalog.v1.SetReporterToken
+	(*ClusterWorkload)(nil),       // 7: fanout.catalog.v1.ClusterWorkload
+	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
 }
 var file_fanout_catalog_v1_cluster_proto_depIdxs = []int32{
-	1, // 0: fanout.catalog.v1.Cluster.images:type_name -> fanout.catalog.v1.ClusterImage
-	6, // 1: fanout.catalog.v1.Cluster.reported_at:type_name -> google.protobuf.Timestamp
-	0, // 2: fanout.catalog.v1.NoteCluster.cluster:type_name -> fanout.catalog.v1.Cluster
-	6, // 3: fanout.catalog.v1.ReporterToken.created_at:type_name -> google.protobuf.Timestamp
-	4, // 4: fanout.catalog.v1.SetReporterToken.token:type_name -> fanout.catalog.v1.ReporterToken
-	5, // [5:5] is the sub-list for method output_type
-	5, // [5:5] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	2, // 0: fanout.catalog.v1.Cluster.images:type_name -> fanout.catalog.v1.ClusterImage
+	8, // 1: fanout.catalog.v1.Cluster.reported_at:type_name -> google.protobuf.Timestamp
+	7, // 2: fanout.catalog.v1.Cluster.workloads:type_name -> fanout.catalog.v1.ClusterWorkload
+	1, // 3: fanout.catalog.v1.NoteCluster.cluster:type_name -> fanout.catalog.v1.Cluster
+	8, // 4: fanout.catalog.v1.Running.last_loss:type_name -> google.protobuf.Timestamp
+	8, // 5: fanout.catalog.v1.ReporterToken.created_at:type_name -> google.protobuf.Timestamp
+	5, // 6: fanout.catalog.v1.SetReporterToken.token:type_name -> fanout.catalog.v1.ReporterToken
+	7, // [7:7] is the sub-list for method output_type
+	7, // [7:7] is the sub-list for method input_type
+	7, // [7:7] is the sub-list for extension type_name
+	7, // [7:7] is the sub-list for extension extendee
+	0, // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_cluster_proto_init() }
@@ -521,13 +724,14 @@ func file_fanout_catalog_v1_cluster_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_catalog_v1_cluster_proto_rawDesc), len(file_fanout_catalog_v1_cluster_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   6,
+			NumEnums:      1,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
 		GoTypes:           file_fanout_catalog_v1_cluster_proto_goTypes,
 		DependencyIndexes: file_fanout_catalog_v1_cluster_proto_depIdxs,
+		EnumInfos:         file_fanout_catalog_v1_cluster_proto_enumTypes,
 		MessageInfos:      file_fanout_catalog_v1_cluster_proto_msgTypes,
 	}.Build()
 	File_fanout_catalog_v1_cluster_proto = out.File

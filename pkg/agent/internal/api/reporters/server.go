@@ -27,8 +27,8 @@ import (
 // The limits of reporters.
 const (
 	maxConns   = 2 * running.MaxClusters
-	maxCalls   = 2                       // of a connection: a report, and the question whether the member is ready
-	maxRequest = running.MaxImages << 10 // bytes
+	maxCalls   = 2                          // of a connection: a report, and the question whether the member is ready
+	maxRequest = running.MaxWorkloads << 10 // bytes
 	maxConnAge = time.Minute
 )
 

@@ -118,19 +118,26 @@ func (r *Reports) awaitChange(ctx context.Context, req *adminv1.RunningRequest) 
 }
 
 func (r *Reports) answer(v view, req *adminv1.RunningRequest) *adminv1.RunningAnswer {
-	answer := &adminv1.RunningAnswer{Silent: v.silent}
+	answer := &adminv1.RunningAnswer{}
+	same := r.sameImages()
 	sum := fnv.New64a()
 	for _, asked := range req.GetSubjects() {
 		s := r.subject(asked)
+		s.Same = same
+		for _, c := range v.clusters {
+			if slices.Contains(v.silent, c.Name) && !slices.Contains(answer.Silent, c.Name) && c.Concerns(s) {
+				answer.Silent = append(answer.Silent, c.Name)
+			}
+		}
 		result := &adminv1.RunningResult{Subject: asked, Running: running.Summarize(v.clusters, s)}
 		if req.GetDetails() {
 			result.Details = running.Details(v.clusters, s)
 		}
 		answer.Results = append(answer.Results, result)
 		if s.RolledBack { // it may crash and start for weeks, and only its end is news
-			fmt.Fprintln(sum, result.Running != nil)
+			fmt.Fprintln(sum, result.Running != nil, len(result.Running.GetWithoutTag()))
 		} else {
-			fmt.Fprintln(sum, result.Running.GetState(), len(v.silent) > 0)
+			fmt.Fprintln(sum, result.Running.GetState(), result.Running.GetLastLoss().GetSeconds())
 		}
 	}
 	answer.Checksum = sum.Sum64()
@@ -142,6 +149,7 @@ func (r *Reports) subject(asked *adminv1.RunningSubject) running.Subject {
 	s := running.Subject{
 		Repository: asked.GetRepository(), Tag: asked.GetTag(), Digest: asked.GetDigest(), RolledBack: asked.GetRolledBack(),
 		SourceTag: asked.GetSourceTag(), LocalName: r.Names.Rules.Name(asked.GetRepository()), Digests: r.withPlatforms(asked.GetDigest()),
+		Released: asked.GetReleasedRevision(), Replaced: asked.GetReplaced(), Beside: asked.GetBeside(),
 	}
 	if rec, ok := r.Node.Catalog().Get(catalog.Ref{Repository: s.Repository, Tag: s.Tag}); ok {
 		for _, content := range catalog.Content(rec) {
@@ -160,14 +168,46 @@ func (r *Reports) withPlatforms(digest string) []string {
 	if digest == "" {
 		return nil
 	}
-	all := []string{digest}
-	var index struct{ Manifests []struct{ Digest string } }
+	return append([]string{digest}, r.platforms(digest)...)
+}
+
+// platforms returns the sorted manifests of an index, without its attestations.
+func (r *Reports) platforms(digest string) (all []string) {
+	var index struct {
+		Manifests []struct {
+			Digest   string
+			Platform struct{ OS string }
+		}
+	}
 	stored, err := r.Store.Manifest(digest)
 	if err != nil || json.Unmarshal(stored.Content, &index) != nil {
-		return all
+		return nil
 	}
 	for _, m := range index.Manifests {
-		all = append(all, m.Digest)
+		if m.Platform.OS != "unknown" {
+			all = append(all, m.Digest)
+		}
 	}
+	slices.Sort(all)
 	return all
+}
+
+// sameImages returns running.Subject.Same for one answer. A build from a cache gives the same platforms a new index.
+func (r *Reports) sameImages() func(reported, image string) bool {
+	read := map[string][]string{}
+	platforms := func(digest string) []string {
+		if _, ok := read[digest]; !ok {
+			read[digest] = r.platforms(digest)
+		}
+		return read[digest]
+	}
+	return func(reported, image string) bool {
+		switch {
+		case reported == "" || image == "":
+			return false
+		case reported == image || slices.Contains(platforms(image), reported):
+			return true
+		}
+		return len(platforms(image)) > 0 && slices.Equal(platforms(reported), platforms(image))
+	}
 }

@@ -50,15 +50,15 @@ type Reports struct {
 }
 
 type report struct {
-	images  []running.Image
-	catalog *catalog.Snapshot // when the report arrived
-	term    uint64            // another leader may have got a newer report after this term
-	expires time.Time         // by the monotonic clock
+	images, workloads []running.Image
+	catalog           *catalog.Snapshot // when the report arrived
+	term              uint64            // another leader may have got a newer report after this term
+	expires           time.Time         // by the monotonic clock
 }
 
 // Take replaces the last report of a cluster.
 func (r *Reports) Take(ctx context.Context, req *adminv1.ReportClusterRequest, actor string) error {
-	images, ttl, err := readReport(req)
+	taken, err := readReport(req)
 	if err != nil {
 		return err
 	}
@@ -69,10 +69,11 @@ func (r *Reports) Take(ctx context.Context, req *adminv1.ReportClusterRequest, a
 	if snap.Level() < running.Level {
 		return status.Errorf(codes.FailedPrecondition, "group %s takes no reports yet: upgrade all its agents", r.Config.Group)
 	}
-	if err := r.store(ctx, req.GetCluster(), images, actor); err != nil {
+	taken.catalog = snap
+	if err := r.store(ctx, req.GetCluster(), taken, actor); err != nil {
 		return err
 	}
-	taken := report{images: images, catalog: snap, term: r.Node.Term(), expires: time.Now().Add(ttl)}
+	taken.term = r.Node.Term()
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -93,33 +94,42 @@ func (r *Reports) wakeWaiters() {
 	}
 }
 
-func readReport(req *adminv1.ReportClusterRequest) (images []running.Image, ttl time.Duration, err error) {
+func readReport(req *adminv1.ReportClusterRequest) (report, error) {
 	if err := running.CheckCluster(req.GetCluster()); err != nil {
-		return nil, 0, status.Error(codes.InvalidArgument, err.Error())
+		return report{}, status.Error(codes.InvalidArgument, err.Error())
 	}
-	ttl = cmp.Or(req.GetTtl().AsDuration(), running.DefaultTTL)
+	ttl := cmp.Or(req.GetTtl().AsDuration(), running.DefaultTTL)
 	if ttl < 0 || ttl > running.MaxTTL {
-		return nil, 0, status.Errorf(codes.InvalidArgument, "a report can't count for %v: choose up to an hour, and repeat it", ttl)
+		return report{}, status.Errorf(codes.InvalidArgument, "a report can't count for %v: choose up to an hour, and repeat it", ttl)
 	}
-	if n := len(req.GetImages()); n > running.MaxImages {
-		return nil, 0, status.Errorf(codes.InvalidArgument, "cluster %s reports %d images, and the limit is %d: "+
-			"report parts of it under several names", req.GetCluster(), n, running.MaxImages)
+	images, err := readEntries(req.GetCluster(), req.GetImages(), running.MaxImages)
+	if err != nil {
+		return report{}, err
 	}
-	for _, reported := range req.GetImages() {
+	workloads, err := readEntries(req.GetCluster(), req.GetWorkloads(), running.MaxWorkloads)
+	return report{images: images, workloads: workloads, expires: time.Now().Add(ttl)}, err
+}
+
+func readEntries(cluster string, entries []*adminv1.ReportedImage, limit int) (images []running.Image, _ error) {
+	if len(entries) > limit {
+		return nil, status.Errorf(codes.InvalidArgument, "cluster %s reports %d images, and the limit is %d: "+
+			"report parts of it under several names", cluster, len(entries), limit)
+	}
+	for _, reported := range entries {
 		im, err := running.ReadImage(reported)
 		if err != nil {
-			return nil, 0, status.Error(codes.InvalidArgument, err.Error())
+			return nil, status.Error(codes.InvalidArgument, err.Error())
 		}
 		images = append(images, im)
 	}
-	return images, ttl, nil
+	return images, nil
 }
 
-// store writes the images of a cluster to the raft log, unless they were written recently.
-func (r *Reports) store(ctx context.Context, name string, images []running.Image, actor string) error {
+// store dates the entries of a report, and writes them to the raft log, unless they were written recently.
+func (r *Reports) store(ctx context.Context, name string, taken report, actor string) error {
 	now := r.Env.Believed()
 	next := &catalogv1.Cluster{Name: name, ReportedAt: timestamppb.New(now)}
-	for _, im := range images {
+	for _, im := range taken.images {
 		if im.Digest != "" {
 			next.Images = append(next.Images, &catalogv1.ClusterImage{Repository: im.Repository, Digest: im.Digest})
 		}
@@ -131,11 +141,24 @@ func (r *Reports) store(ctx context.Context, name string, images []running.Image
 		return err
 	}
 	defer r.storing.Unlock()
+	var last *catalogv1.Cluster
 	for _, c := range r.Node.Catalog().Clusters() {
-		isRecent := now.Sub(c.GetReportedAt().AsTime()).Abs() < storeEvery
-		if c.GetName() == name && isRecent && slices.EqualFunc(c.GetImages(), next.Images, sameImage) {
-			return nil
+		if c.GetName() == name {
+			last = c
 		}
+	}
+	entries := taken.workloads
+	if len(entries) == 0 {
+		entries = taken.images
+	}
+	workloads := running.Remember(last.GetWorkloads(), entries, taken.catalog.Position().GetRevision())
+	if taken.catalog.Level() >= running.WorkloadLevel {
+		next.Workloads = workloads
+	}
+	isRecent := now.Sub(last.GetReportedAt().AsTime()).Abs() < storeEvery
+	sameImages := slices.EqualFunc(last.GetImages(), next.Images, sameImage)
+	if isRecent && sameImages && slices.EqualFunc(last.GetWorkloads(), next.Workloads, running.SameWorkload) {
+		return nil
 	}
 	return r.note(ctx, actor, &catalogv1.NoteCluster{Cluster: next})
 }
@@ -181,7 +204,7 @@ func (r *Reports) view() view {
 			last = report{images: unknownImages(c), catalog: snap}
 		}
 		shown := func(repository, tag string) string { return r.shown(last.catalog, repository, tag) }
-		v.clusters = append(v.clusters, running.Cluster{Name: c.GetName(), Images: last.images, Shown: shown})
+		v.clusters = append(v.clusters, running.Cluster{Name: c.GetName(), Images: last.images, Workloads: last.workloads, Shown: shown})
 	}
 	return v
 }

@@ -1,0 +1,88 @@
+package rollout
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// surroundings are the other releases in the repository of an item.
+type surroundings struct {
+	// earlier are the tags that were promoted before, the most likely predecessor first.
+	earlier []*catalogv1.Record
+	// beside are the digests that other tags get at the same time, separated by spaces.
+	beside string
+}
+
+type itemKey struct{ rollout, repository, tag string }
+
+func (p *promotedTags) around(snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv1.RolloutItem) surroundings {
+	p.forgetOld(snap)
+	key := itemKey{r.GetId(), it.GetRepository(), it.GetTag()}
+	if _, known := p.items[key]; !known {
+		p.items[key] = surroundings{promotedBefore(snap, r.GetStarted().AsTime(), it), releasedBeside(snap, r, it)}
+	}
+	return p.items[key]
+}
+
+// replacedIn returns the image that a new tag replaces in a group, or "" for a first release.
+func (s surroundings) replacedIn(group string) string {
+	for _, rec := range s.earlier {
+		if digest := catalog.ShownBy(rec, group); digest != "" {
+			return digest
+		}
+	}
+	return ""
+}
+
+// Replaced returns a function that gives the image which an item would replace in a group, if its rollout started now.
+func Replaced(snap *catalog.Snapshot, now time.Time, it *catalogv1.RolloutItem) func(group string) string {
+	own, _ := snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
+	return surroundings{earlier: append([]*catalogv1.Record{own}, promotedBefore(snap, now, it)...)}.replacedIn
+}
+
+// promotedBefore sorts by the name and then by the time. So 1.5 replaces 1.4 even after 2.0, and web-7 does not replace api-9.
+func promotedBefore(snap *catalog.Snapshot, start time.Time, it *catalogv1.RolloutItem) (earlier []*catalogv1.Record) {
+	promotedAt := func(rec *catalogv1.Record) time.Time { return rec.GetLifecycle().GetPromotedAt().AsTime() }
+	for rec := range snap.Repository(it.GetRepository()) {
+		wasPromoted := rec.GetLifecycle().GetPromotedAt() != nil && promotedAt(rec).Before(start)
+		if wasPromoted && rec.GetTag() != it.GetTag() && catalog.IsRelease(rec.GetTag()) {
+			earlier = append(earlier, rec)
+		}
+	}
+	slices.SortStableFunc(earlier, func(a, b *catalogv1.Record) int {
+		return cmp.Or(commonParts(b.GetTag(), it.GetTag())-commonParts(a.GetTag(), it.GetTag()), promotedAt(b).Compare(promotedAt(a)))
+	})
+	return earlier
+}
+
+// commonParts counts the words and numbers with which two tags begin alike.
+func commonParts(a, b string) (n int) {
+	for i := 0; i < min(len(a), len(b)) && a[i] == b[i]; i++ {
+		if strings.IndexByte(".-_", a[i]) >= 0 {
+			n++
+		}
+	}
+	return n
+}
+
+func releasedBeside(snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv1.RolloutItem) string {
+	var beside []string
+	for _, other := range snap.Rollouts() {
+		endedBefore := catalog.Ended(other) && !other.GetEnded().AsTime().After(r.GetStarted().AsTime())
+		if endedBefore {
+			continue
+		}
+		for _, x := range slices.Concat(other.GetItems(), other.GetUnchanged()) {
+			if x.GetRepository() == it.GetRepository() && x.GetTag() != it.GetTag() {
+				beside = append(beside, x.GetTarget().GetDigest())
+			}
+		}
+	}
+	return strings.Join(beside, " ")
+}
