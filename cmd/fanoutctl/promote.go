@@ -46,8 +46,8 @@ need no copy of the content. Signatures come along.
 A push that is not published yet is published first. If that fails, or a registry at headquarters
 can't be asked, the command fails; you can still promote a digest that was published earlier.
 
-Before the rollout starts, the command shows the waves and their groups, what has to be
-transferred and how long that takes, what the sites have now, and which sites are unhealthy. On a
+Before the rollout starts, the command shows what the groups serve now and what they will serve, the
+waves, what has to be transferred and how long that takes, and which sites are unhealthy. On a
 terminal it then asks for confirmation; in a script, use --yes. The rollout uses exactly the
 digests that were shown, even if someone pushes to the tag in the meantime.
 

@@ -34,7 +34,7 @@ func (a *app) printHealth(r view.Rollout) {
 		lines = append(lines, "These groups do not run the release: "+nameSites(unused))
 	}
 	if len(r.Untested) > 0 && r.Undone == nil {
-		lines = append(lines, "Warning: no canary ran these images, so they passed it untested: "+strings.Join(r.Untested, ", "))
+		lines = append(lines, "Warning: no canary ran these images: "+strings.Join(r.Untested, ", "))
 	}
 	for _, line := range lines {
 		fmt.Fprintln(a.stderr, screen.Clean(line))

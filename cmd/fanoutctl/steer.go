@@ -52,7 +52,7 @@ This needs the role approver. The history of the rollout records who did it, whe
 		long: `Continue the rollout without waiting for the group. If the rollout has not reached the group yet,
 the group keeps its current images. Otherwise it still gets the new ones as soon as it can.`},
 	{verb: catalog.SteerRetry, short: "Retry a group that failed or was skipped", group: true, which: going,
-		long: `Retry the group while its wave is active; the soak time of the wave then starts again. A skipped
+		long: `Retry the group while its wave is active; its soak then starts again. A skipped
 group whose wave has not started is included again.`},
 	{verb: catalog.SteerAbort, short: "Stop a rollout and keep what it changed", which: going, asks: "Abort rollout %s? Groups that have the release keep it.",
 		long: `Stop the rollout. Groups that have the release keep it, and all other groups keep their current
@@ -276,7 +276,7 @@ func (a *app) steer(ctx context.Context, c *client.Client, req *adminv1.SteerRol
 	if req.GetPast() == catalog.PastFreezes && r.GetUnchanged() == "" && r.GetRollout().GetUndone().GetFrozen() == nil {
 		fmt.Fprintln(a.stderr, "Frozen groups keep their tags: headquarters is too old to take them back. Upgrade its agents.")
 	}
-	if req.GetVerb() == catalog.SteerRollback && len(r.GetRollout().GetKept()) == 0 { // otherwise it is an error
+	if req.GetVerb() == catalog.SteerRollback && len(r.GetRollout().GetKept()) == 0 { // otherwise keptVerdict reports them
 		a.warnOfKeptImages(r.GetRollout())
 	}
 	if wait {

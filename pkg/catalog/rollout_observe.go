@@ -387,7 +387,7 @@ func (a *walk) observeUnreleased(g *catalogv1.RolloutGroup, o *catalogv1.Observe
 
 // observeReleased handles a group that should have the release.
 func (a *walk) observeReleased(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
-	if o.State == ObservedPending && a.outlastsDoubt(g) {
+	if o.State == ObservedPending && a.staysSucceeded(g) {
 		a.succeedGroup(g)
 		return true
 	}

@@ -67,7 +67,7 @@ func (a *walk) observeSucceeded(g *catalogv1.RolloutGroup, o *catalogv1.Observed
 	switch {
 	case o.State == ObservedFailed:
 		a.failGroup(g, storedtext.Of(o))
-	case notHealthy && running.AwaitsHealth(a.r, g) && !a.outlastsDoubt(g):
+	case notHealthy && running.AwaitsHealth(a.r, g) && !a.staysSucceeded(g):
 		waited := g.Waited
 		a.setObserved(g, GroupRunning, o)
 		g.Waited = waited

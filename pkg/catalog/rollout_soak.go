@@ -79,9 +79,9 @@ func (a *walk) observeSoak(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup
 	return false
 }
 
-// outlastsDoubt reports whether a group has succeeded although it is starting again: its soak is over, and the release is
+// staysSucceeded reports whether a group has succeeded although it is starting again: its soak is over, and the release is
 // healthy elsewhere. It can still fail.
-func (a *walk) outlastsDoubt(g *catalogv1.RolloutGroup) bool {
+func (a *walk) staysSucceeded(g *catalogv1.RolloutGroup) bool {
 	hasSoaked := g.Soaked.AsDuration() > 0 && running.SoakLeft(a.r, g) <= 0
 	return hasSoaked && g.Running.GetState() == running.Starting && slices.ContainsFunc(a.r.Groups, func(x *catalogv1.RolloutGroup) bool {
 		return x.Wave == g.Wave && isHealthyTester(x)

@@ -536,10 +536,12 @@ func groupOf(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) RolloutGroup {
 	if before == nil {
 		before = []string{}
 	}
-	if kept := catalog.Kept(r, g); reason == "" && len(kept) > 0 {
+	kept := catalog.Kept(r, g)
+	if g.GetKeepsRelease() && len(r.GetKept()) > 0 {
+		kept = append(kept, r.GetKept()[0].GetRef())
+	}
+	if reason == "" && len(kept) > 0 {
 		reason = "keeps this image of " + kept[0] + ", which it had before the rollout"
-	} else if reason == "" && g.GetKeepsRelease() && len(r.GetKept()) > 0 {
-		reason = "keeps this image of " + r.GetKept()[0].GetRef() + ", which it had before the rollout"
 	}
 	return RolloutGroup{
 		Group: g.GetGroup(), Phase: g.GetPhase(), Reason: reason, Before: before,

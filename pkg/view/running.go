@@ -15,7 +15,7 @@ import (
 // workloads says how an image runs at a cluster. In a rollout, it has the worst state in a group, and the counts of all its
 // clusters.
 type workloads struct {
-	// State is healthy, starting, failing, not-deployed or unknown.
+	// State is healthy, starting, failing, not-deployed, unused or unknown.
 	State   string `json:"state"`
 	Cluster string `json:"cluster,omitempty"`
 	Digest  string `json:"digest,omitempty"`

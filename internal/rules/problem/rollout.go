@@ -152,7 +152,7 @@ func (l *list) addRollout(r Rollout) {
 		kept := p
 		kept.Cause, kept.Affected, kept.Command = cause.RollbackKept, groups, r.KeptFix
 		kept.Summary = sentence.New("rollback-kept", "still serves %s, which was rolled back, since it had that image before the rollout", r.Title)
-		kept.Fix = sentence.New("fix-rollback-kept", "to take the image back, run: %s", r.KeptFix)
+		kept.Fix = sentence.New("fix-rollback-kept", "take the image back from these groups")
 		l.add(kept)
 	}
 	l.addStillRunning(r, p)

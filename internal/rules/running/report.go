@@ -47,13 +47,22 @@ type Image struct {
 
 	Workload string // empty if the reporter names none
 	Role     catalogv1.WorkloadRole
+	Hook     bool
 	LastLoss *timestamppb.Timestamp
 	// Since is the revision from which the workload is known to have the image. Remember sets it.
 	Since uint64
 }
 
-// isTemplate reports whether a workload only names the image.
-func (im Image) isTemplate() bool { return im.Role == Scheduled || im.Role == Stopped }
+// IsTemplate reports whether a workload with a role only names its image.
+func IsTemplate(role catalogv1.WorkloadRole) bool { return role == Scheduled || role == Stopped }
+
+// mayHaveFailedEarlier reports whether a failure needs a date: its workload has ended, or its image is not known.
+func (im Image) mayHaveFailedEarlier() bool {
+	if im.Role == Stopped {
+		return im.State != Healthy
+	}
+	return im.State == Failing && (im.Role == Job || im.Digest == "")
+}
 
 // Reported is an entry as a reporter sends it.
 type Reported interface {
@@ -65,6 +74,7 @@ type Reported interface {
 	GetReason() string
 	GetWorkload() string
 	GetRole() catalogv1.WorkloadRole
+	GetHook() bool
 	GetLastLoss() *timestamppb.Timestamp
 }
 
@@ -73,7 +83,7 @@ func ReadImage(r Reported) (Image, error) {
 	name := r.GetName()
 	im := Image{
 		Digest: r.GetDigest(), State: r.GetState(), Ready: r.GetReady(), Total: r.GetTotal(), Reason: ShortText(r.GetReason()),
-		Workload: ShortText(r.GetWorkload()), Role: r.GetRole(), LastLoss: r.GetLastLoss(),
+		Workload: ShortText(r.GetWorkload()), Role: r.GetRole(), Hook: r.GetHook(), LastLoss: r.GetLastLoss(),
 	}
 	im.Repository, im.Tag = splitName(name)
 	switch {
@@ -83,7 +93,7 @@ func ReadImage(r Reported) (Image, error) {
 		return Image{}, fmt.Errorf("%q has the state %.20q: write healthy, starting or failing", name, im.State)
 	case im.Digest != "" && !digests.Valid(im.Digest):
 		return Image{}, fmt.Errorf("%q has the digest %.80q: write sha256: and 64 hexadecimal digits", name, im.Digest)
-	case im.Digest == "" && im.State == Healthy && !im.isTemplate():
+	case im.Digest == "" && im.State == Healthy && !IsTemplate(im.Role):
 		return Image{}, fmt.Errorf("%q is reported as healthy without a digest: a tag does not say which image runs, "+
 			"so add the digest", name)
 	}

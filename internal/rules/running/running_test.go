@@ -88,6 +88,7 @@ func TestSummarize_Workloads(t *testing.T) {
 	runs := func(workload, digest string) Image { return entry(workload, Service, digest, Healthy) }
 	type report = []Image
 	moved, migrated := runs("web", "new"), entry("migrate", Job, "new", Healthy)
+	failed, deleted := entry("nightly", Job, "new", Failing), entry("try", Stopped, "new", Starting)
 	lastNight, unpulled := entry("nightly", Job, "", Failing), entry("web", Service, "", Failing)
 	for _, tt := range []struct {
 		name          string
@@ -103,6 +104,9 @@ func TestSummarize_Workloads(t *testing.T) {
 		{"another tag's release", report{runs("api", "v0")}, report{moved, runs("api", "beside")}, Healthy},
 		{"an old Job has failed", nil, report{moved, entry("nightly", Job, "old", Failing)}, Healthy},
 		{"the same without its pod", report{lastNight}, report{moved, lastNight}, Healthy},
+		{"the same with an unchanged image", report{failed}, report{moved, failed}, Healthy},
+		{"deleted before the release", report{deleted}, report{moved, deleted}, Healthy},
+		{"left by the last attempt", report{runs("api", "unfinished")}, report{moved, runs("api", "unfinished")}, NotDeployed},
 		{"a new Job fails", nil, report{moved, lastNight}, Failing},
 		{"the tag was missing before", report{unpulled}, report{unpulled}, Starting},
 		{"a CronJob stays", nil, report{moved, entry("nightly", Scheduled, "old", Healthy)}, NotDeployed},
@@ -114,10 +118,19 @@ func TestSummarize_Workloads(t *testing.T) {
 	} {
 		Remember(Remember(nil, tt.before, 6), tt.after, 7)
 		c := Cluster{Name: "east", Workloads: tt.after, Shown: func(_, _ string) string { return "new" }}
-		s := Subject{Repository: "web", Tag: "live", Digest: "new", Digests: []string{"new"}, Released: 7, Replaced: "old",
+		s := Subject{Repository: "web", Tag: "live", Digest: "new", Digests: []string{"new"}, Released: 7, Replaced: []string{"old", "unfinished"},
 			Beside: []string{"beside"}, Same: sameImage}
 		if got := Summarize([]Cluster{c}, s); got.GetState() != tt.want {
 			t.Errorf("%s: got %v, want %q", tt.name, got, tt.want)
 		}
+	}
+}
+
+func TestSummarize_HookOfFirstRelease(t *testing.T) {
+	hook := Image{Workload: "migrate", Role: Job, Hook: true, Repository: "web", Digest: "new", State: Healthy}
+	c := Cluster{Name: "east", Workloads: []Image{hook}, Shown: func(_, _ string) string { return "new" }}
+	s := Subject{Repository: "web", Tag: "live", Digest: "new", Digests: []string{"new"}, Released: 7, Same: sameImage}
+	if got := Summarize([]Cluster{c}, s); got != nil {
+		t.Errorf("the hook speaks for a product that was never installed: %v", got)
 	}
 }

@@ -35,8 +35,8 @@ type Subject struct {
 
 	// Released is the first revision that gave the group the image. With 0, workloads are not told apart.
 	Released uint64
-	// Replaced is the image whose workloads must move. If it is empty, all of the repository must.
-	Replaced string
+	// Replaced are the images whose workloads must move. A first release has none, and all of the repository must.
+	Replaced []string
 	// Beside are other images of the repository that are released at the same time.
 	Beside []string
 	// Same reports whether a digest that a cluster reports stands for an image.
@@ -110,22 +110,23 @@ func (c Cluster) state(entries []Image, s Subject) *catalogv1.Running {
 	isStale := c.Shown(s.Repository, s.Tag) != s.Digest
 	for _, im := range entries {
 		digest, concerns := c.digestOf(im, s)
-		if !concerns {
+		precedesFirstService := im.Hook && im.State == Healthy && len(s.Replaced) == 0
+		if !concerns || precedesFirstService {
 			continue
 		}
 		hasRepository, namesWorkloads = true, im.Workload != ""
 		hasService = hasService || im.Role == Service || im.Role == Stopped
 		state := c.stateOf(im, s.Digest)
-		failedBefore := im.State == Failing && im.Digest == "" && im.Since < s.Released
+		failedBefore := im.mayHaveFailedEarlier() && im.Since < s.Released
 		switch {
 		case im.State == Unknown:
 			return state
-		case im.Role == Present, im.isTemplate() && isStale:
+		case im.Role == Present, IsTemplate(im.Role) && isStale:
 		case digest != s.Digest:
 			if s.mustMove(im, digest) {
 				unmoved = cmp.Or(unmoved, c.notDeployed(im, s))
 			}
-		case im.isTemplate() && im.State == Healthy, im.Role == Job && failedBefore:
+		case IsTemplate(im.Role) && im.State == Healthy, im.Role != Service && failedBefore:
 		case im.Role == Job:
 			jobs = Worst(jobs, state)
 		case failedBefore: // the release may be its fix
@@ -157,12 +158,12 @@ func (s Subject) mustMove(im Image, digest string) bool {
 	switch {
 	case im.Role != Service && im.Role != Scheduled:
 		return false
-	case is(s.Replaced):
+	case slices.ContainsFunc(s.Replaced, is):
 		return true
 	case slices.ContainsFunc(s.Beside, is):
 		return false
 	}
-	hadOtherVersion := s.Replaced != "" && im.Since < s.Released
+	hadOtherVersion := len(s.Replaced) > 0 && im.Since < s.Released
 	return !hadOtherVersion
 }
 
@@ -186,7 +187,7 @@ func (c Cluster) afterRollback(entries []Image, s Subject) (sum *catalogv1.Runni
 		switch {
 		case isTagGone && im.Tag == s.Tag && im.Role != Present:
 			state.WithoutTag = []string{cmp.Or(im.Workload, c.Name)}
-		case digest != s.Digest, im.isTemplate():
+		case digest != s.Digest, IsTemplate(im.Role):
 			continue
 		}
 		sum = Worst(sum, state)

@@ -16,7 +16,7 @@ func Remember(stored []*catalogv1.ClusterWorkload, entries []Image, revision uin
 	}
 	for i, im := range entries {
 		w := &catalogv1.ClusterWorkload{Name: im.Workload, Repository: im.Repository, Tag: im.Tag, Digest: im.Digest,
-			Since: revision, Failing: im.State == Failing && im.Digest == ""}
+			Since: revision, Failing: im.mayHaveFailedEarlier()}
 		for _, old := range byName[im.Workload] {
 			if continues(w, old) {
 				w.Since, w.Digest = min(w.Since, old.Since), cmp.Or(w.Digest, old.Digest)

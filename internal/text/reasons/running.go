@@ -42,7 +42,7 @@ func Running(r *catalogv1.Running) *sentence.Sentence {
 	case running.NotDeployed:
 		s = sentence.New("running-not-deployed", "not deployed")
 	case running.Unused:
-		s = sentence.New("running-unused", "none runs the release, or has to")
+		s = sentence.New("running-unused", "the group does not run this product")
 	case running.Unknown:
 		s = sentence.New("running-unknown", "health unknown")
 	}

@@ -26,7 +26,7 @@ const zh = {
   "registry-disk-low": "镜像仓库的磁盘仅剩 {free}",
   "registry-open": "任何人都可以向镜像仓库推送",
   "rollback-incomplete": "可能仍在提供已回滚的 {title}",
-  "rollback-kept": "{title} 已回滚，但这些分组在发布之前就有该镜像，因此仍在提供它",
+  "rollback-kept": "{title} 已回滚，但这些分组在上线之前就有该镜像，因此仍在提供它",
   "rollback-still-runs": "可能仍在运行已回滚的 {title}",
   "rollout-approval": "上线单等待审批",
   "rollout-canary": "上线单等待至少一个分组完成验证",

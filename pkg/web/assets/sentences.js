@@ -46,6 +46,7 @@ const zh = [
   ["the query took too long", "查询耗时过长"],
   ["the query returns no numbers", "查询返回的不是数值"],
   ["redirected from %s to %s", "从 {0} 重定向到 {1}"],
+  ["redirected to a web page, probably a login: set rollouts.logins, or check the final address", "被重定向到一个网页，可能是登录页：请设置 rollouts.logins，或直接检查最终地址"],
   ["more than %s redirects", "重定向超过 {0} 次"],
   ["no answer within %s", "{0} 内无响应"],
   ["status %s", "状态 {0}"],

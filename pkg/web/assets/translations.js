@@ -109,7 +109,7 @@ export const translations = {
   "chat-go-back": ["如需回滚"],
   "chat-healthy": ["{0}的工作负载健康"],
   "chat-kept": ["回滚后仍在提供"],
-  "chat-kept-by": ["{0} 在发布之前就有该镜像"],
+  "chat-kept-by": ["{0} 在上线之前就有该镜像"],
   "chat-left-out": ["查看未完成的分组"],
   "chat-may-run": ["{0} 可能仍在运行该版本：{1}"],
   "chat-newer": ["较新的上线单已开始{0}"],
@@ -127,6 +127,7 @@ export const translations = {
   "chat-refs": ["{0} 等"],
   "chat-repeat-check": ["然后重新检查"],
   "chat-resume": ["然后继续"],
+  "chat-rollback-kept": ["要撤回该镜像，请运行：{0}"],
   "chat-rolling-back": ["正在回滚{0}"],
   "chat-rollout-of": ["{0} 的上线单"],
   "chat-run": ["运行：{0}"],
@@ -509,8 +510,8 @@ export const translations = {
   "fix-registry-lists-not": ["在 {0} 的 registry.repositories 中指定各仓库，并重启其 Agent", "name the repositories in registry.repositories of %s, and restart its agent"],
   "fix-registry-open": ["在其配置中设置 registry: {auth: {htpasswd: FILE}}，并运行 fanoutctl doctor"],
   "rollback-ended-by": ["由 {0} 回滚，不再等待", "rolled back without waiting by %s"],
-  "rollback-kept": ["仍在提供已回滚的 {0}，因为它在发布之前就有该镜像"],
-  "fix-rollback-kept": ["要撤回该镜像，请运行：{0}"],
+  "rollback-kept": ["仍在提供已回滚的 {0}，因为它在上线之前就有该镜像"],
+  "fix-rollback-kept": ["从这些分组撤回该镜像"],
   "rollback-removed-tag": ["回滚已删除这些工作负载所用的标签，它们的新 Pod 无法拉取：{0}"],
   "fix-root-key-online": ["把 root.key 移到不运行 Agent 的机器上妥善保管"],
   "registry-refuses": ["镜像仓库拒绝该请求", "the registry rejects the request"],
@@ -729,6 +730,8 @@ export const translations = {
   "must-accept-history": ["该分组的镜像目录与总部的历史不一致，需要先接受总部当前的镜像目录", "the group has the catalog of another history, and must accept this one first"],
   "notification-fails": ["最近一次发往 {0} 的通知失败：{1}"],
   "fix-notification-fails": ["检查 notify 中的地址、格式和密钥，以及到该地址的网络；然后运行 fanoutctl doctor --test-notify"],
+  "running-unused": ["该分组不运行此产品"],
+  "is-unused": ["{0} 不运行该版本"],
 };
 
 // The general words for each cause, and its fix. They stand for a problem in the history, and for texts that the page can't
@@ -857,6 +860,4 @@ export const causes = {
   "cause.no-platform": ["该镜像没有此站点所订阅的平台，因此站点只有它的索引；无需处理", ""],
   "cause.witness": ["该站点是仲裁节点，没有镜像仓库", ""],
   "cause.foreign-epoch": ["该分组沿用另一纪元的镜像目录", "由运维人员运行 fanoutctl epoch accept"],
-  "running-unused": ["没有工作负载运行该版本，也无需运行"],
-  "is-unused": ["{0} 不运行该版本"],
 };

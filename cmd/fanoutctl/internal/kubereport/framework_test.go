@@ -94,8 +94,7 @@ func (p *pod) waits(reason string) {
 }
 
 // restarted lets the container run again after a run that has lasted for some seconds.
-func (s *scene) restarted(count, lasted, age int) {
-	s.status.RestartCount = count
+func (s *scene) restarted(lasted, age int) {
 	s.status.LastState.Terminated = &termination{ExitCode: 1, Reason: "Error", StartedAt: ago(age + lasted), FinishedAt: ago(age)}
 	s.status.State.Running.StartedAt = ago(age)
 }
@@ -105,9 +104,9 @@ func (s *scene) wasSeen(age int) { s.memory.judge(&s.objects, ago(age)) }
 
 // crashed lets the container wait in a loop of crashes that has lasted for long, and of which the last was some seconds ago.
 func (s *scene) crashed(age int) {
-	s.restarted(1, 1, age+100)
+	s.restarted(1, age+100)
 	s.wasSeen(age + 100)
-	s.restarted(4, 1, age)
+	s.restarted(1, age)
 	s.pod.waits("CrashLoopBackOff")
 }
 

@@ -11,8 +11,8 @@ import (
 const (
 	// DefaultGrace is how long failures may continue before an image fails.
 	DefaultGrace = time.Minute
-	// incidentsCount is how long a workload's incidents are added up.
-	incidentsCount = time.Hour
+	// incidentWindow is how long a workload's incidents are added up.
+	incidentWindow = time.Hour
 	// incidentsPerPod is the number at which a workload fails, although it has recovered from each one.
 	incidentsPerPod = 3
 )
@@ -31,9 +31,11 @@ func newMemory(grace time.Duration) *memory {
 type history struct {
 	grace    time.Duration
 	template string
-	seen     time.Time
-	// finished means that all its pods were ready once. Until then, unproven has its images.
+	// seen and seenBefore are the last two rounds that had the workload.
+	seen, seenBefore time.Time
+	// finished means that its update has finished once.
 	finished bool
+	// unproven has its images until then, and during an incident.
 	unproven []finding
 	// incidents are by container, and by the workload as a whole for lost pods.
 	incidents map[culprit]*incident
@@ -46,6 +48,7 @@ type history struct {
 type culprit struct {
 	pod, container string
 	image
+	cannotStart bool
 }
 
 // incident is a series of failures. It is over when there was none for a grace period.
@@ -57,7 +60,7 @@ func (m *memory) historyOf(w *workload, now time.Time) *history {
 		h = &history{grace: m.grace, template: template, incidents: map[culprit]*incident{}, starts: map[image][]time.Time{}}
 		m.histories[w.ref] = h
 	}
-	h.seen = now
+	h.seen, h.seenBefore = now, h.seen
 	return h
 }
 
@@ -67,7 +70,7 @@ func (m *memory) endRound(now time.Time) (deleted []finding) {
 	for r, h := range m.histories {
 		maps.DeleteFunc(h.incidents, func(_ culprit, x *incident) bool { return x.seen.Before(now) })
 		for im, starts := range h.starts {
-			h.starts[im] = slices.DeleteFunc(starts, func(t time.Time) bool { return now.Sub(t) >= incidentsCount })
+			h.starts[im] = slices.DeleteFunc(starts, func(t time.Time) bool { return now.Sub(t) >= incidentWindow })
 		}
 		maps.DeleteFunc(h.starts, func(_ image, starts []time.Time) bool { return len(starts) == 0 })
 		switch {
@@ -81,13 +84,30 @@ func (m *memory) endRound(now time.Time) (deleted []finding) {
 	return deleted
 }
 
+// startError judges a container that the kubelet can't start. Its status does not say since when.
+func (h *history) startError(in instance, now time.Time) verdict {
+	waiting, status := in.State.Waiting, in.pod.Status
+	if !slices.Contains(startErrors, waiting.Reason) {
+		return healthy
+	}
+	key := culprit{pod: in.pod.Metadata.Name, container: in.Name, cannotStart: true}
+	x := cmp.Or(h.incidents[key], &incident{first: h.seenBefore})
+	x.seen, h.incidents[key] = now, x
+	steps := []time.Time{x.first, status.StartTime, in.pod.sandboxAt(), status.Conditions.get("Initialized").LastTransitionTime}
+	since := slices.MaxFunc(steps, time.Time.Compare)
+	if now.Sub(since) < h.grace {
+		return starting("%s: %s", in.pod.ref(), explain(waiting.Reason, waiting.Message))
+	}
+	return failing(since, "%s: %s", in.pod.ref(), explain(waiting.Reason, waiting.Message))
+}
+
 // crashes judges a container of a workload with some pods. It is starting until it has run for a grace period.
 func (h *history) crashes(in instance, pods int, now time.Time) verdict {
 	end, runs := in.lastCrash(now), in.State.Running
 	if end == nil || runs != nil && now.Sub(runs.StartedAt) >= h.grace {
 		return healthy
 	}
-	key := culprit{in.pod.Metadata.Name, in.Name, in.image()}
+	key := culprit{pod: in.pod.Metadata.Name, container: in.Name, image: in.image()}
 	x := h.incidents[key]
 	hadRecovered := x != nil && end.FinishedAt.After(x.last) && end.lasted() >= h.grace
 	if x == nil || hadRecovered {
@@ -114,7 +134,8 @@ func (h *history) crashes(in instance, pods int, now time.Time) verdict {
 }
 
 // losses judges a workload by the pods that it has lost through their own fault.
-func (h *history) losses(lost []*pod, now time.Time) verdict {
+func (h *history) losses(ended []*pod, now time.Time) verdict {
+	lost := slices.DeleteFunc(slices.Clone(ended), func(p *pod) bool { return !p.isLost(ended) })
 	if len(lost) == 0 {
 		return healthy
 	}

@@ -60,12 +60,13 @@ func (w *workload) judgeJob(now time.Time) (found []finding) {
 			if p.hasEnded() {
 				return result
 			}
-			return worse(in.startError(now, w.history.grace), result)
+			return worse(w.history.startError(in, now), result)
 		})...)
 	}
+	annotations := w.controller.Metadata.Annotations
 	isRegularRun := !hasEnded && w.controller.owner().Kind == kindCronJob
 	for i := range found {
-		found[i].role = running.Job
+		found[i].role, found[i].hook = running.Job, annotations.HelmHook != "" || annotations.ArgoHook != ""
 		if isRegularRun && !found[i].fails() { // otherwise each run would interrupt the soak
 			found[i].role = running.Present
 		}

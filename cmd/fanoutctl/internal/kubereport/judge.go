@@ -64,11 +64,10 @@ type finding struct {
 	ready, total uint32
 	workload     ref
 	role         catalogv1.WorkloadRole
+	hook         bool
 	byDigest     bool // the pod names the digest, so its tag does not matter
 	lastLoss     time.Time
 }
-
-func (f finding) isTemplate() bool { return f.role == running.Scheduled || f.role == running.Stopped }
 
 // as gives some findings a role.
 func as(role catalogv1.WorkloadRole, found []finding) []finding {
@@ -98,20 +97,20 @@ func (m *memory) judge(all *objects, now time.Time) *adminv1.ReportClusterReques
 func byImage(found []finding) (out []finding) {
 	judged := map[string]bool{}
 	for _, f := range found {
-		if f.role != running.Present && !f.isTemplate() {
+		if f.role != running.Present && !running.IsTemplate(f.role) {
 			judged[f.name], judged[f.digest] = true, true
 		}
 	}
 	for _, f := range found {
 		isReplaced := f.role == running.Present && judged[cmp.Or(f.digest, f.name)]
-		if !isReplaced && !f.isTemplate() {
+		if !isReplaced && !running.IsTemplate(f.role) {
 			out = append(out, finding{image: f.image, verdict: f.verdict, ready: f.ready, total: f.total})
 		}
 	}
 	return out
 }
 
-// byWorkload drops the tags that no pod pulls.
+// byWorkload returns the findings for the report by workload. It removes the tag of an image that a pod names by digest.
 func byWorkload(found []finding) (out []finding) {
 	for _, f := range found {
 		if colon := strings.LastIndex(f.name, ":"); f.byDigest && colon > strings.LastIndex(f.name, "/") {
@@ -132,7 +131,7 @@ func entries(found []finding) (report []*adminv1.ReportedImage) {
 			Name: f.name, Digest: f.digest, State: f.state, Ready: f.ready, Total: f.total, Reason: running.ShortText(f.reason), Role: f.role,
 		}
 		if f.workload != (ref{}) {
-			entry.Workload = f.workload.String()
+			entry.Workload, entry.Hook = f.workload.String(), f.hook
 		}
 		if !f.lastLoss.IsZero() {
 			entry.LastLoss = timestamppb.New(f.lastLoss)

@@ -12,34 +12,34 @@ func TestJudge_Crashes(t *testing.T) {
 	requireReports(t, newScene, []example{
 		{"none", "b healthy 1/1", "", func(s *scene) {}},
 		{"in back-off", "b starting 0/1", "Pod shop/p has crashed: Error, exit code 1", func(s *scene) {
-			s.restarted(2, 1, 5)
+			s.restarted(1, 5)
 			s.pod.waits("CrashLoopBackOff")
 		}},
 		{"past the grace period", "b failing 0/1", "has crashed", func(s *scene) { s.crashed(5) }},
-		{"one after it was healthy", "b starting 1/1", "has crashed", func(s *scene) { s.restarted(1, hour, 30) }},
-		{"one, a minute ago", "b healthy 1/1", "", func(s *scene) { s.restarted(1, hour, 60) }},
+		{"one after it was healthy", "b starting 1/1", "has crashed", func(s *scene) { s.restarted(hour, 30) }},
+		{"one, a minute ago", "b healthy 1/1", "", func(s *scene) { s.restarted(hour, 60) }},
 		{"ready between two", "b failing 1/1", "has crashed", func(s *scene) {
-			s.restarted(1, 20, 80)
+			s.restarted(20, 80)
 			s.wasSeen(80)
-			s.restarted(3, 20, 15)
+			s.restarted(20, 15)
 		}},
 		{"a slow loop", "b failing 1/1", "has crashed", func(s *scene) {
-			for i, age := range []int{490, 250, 10} {
-				s.restarted(i+1, 240, age)
+			for _, age := range []int{490, 250, 10} {
+				s.restarted(240, age)
 				s.wasSeen(age)
 			}
 		}},
 		{"a worker ends on purpose", "b healthy 1/1", "", func(s *scene) {
-			s.restarted(5, 20, 15)
+			s.restarted(20, 15)
 			s.status.LastState.Terminated.ExitCode = 0
 		}},
-		{"long ago", "b healthy 1/1", "", func(s *scene) { s.restarted(9, hour, 600) }},
+		{"long ago", "b healthy 1/1", "", func(s *scene) { s.restarted(hour, 600) }},
 		{"a power cut", "b healthy 1/1", "", func(s *scene) {
-			s.restarted(3, hour, 20)
+			s.restarted(hour, 20)
 			s.status.LastState.Terminated.Reason = "Unknown"
 		}},
 		{"a reboot", "b healthy 1/1", "", func(s *scene) {
-			s.restarted(3, hour, 90)
+			s.restarted(hour, 90)
 			s.pod.Status.Conditions.put("PodReadyToStartContainers", "True", "", 30)
 		}},
 		{"an init container has succeeded at last", "a healthy 1/1, b healthy 1/1", "", func(s *scene) { s.addInit("", 0) }},
@@ -128,6 +128,23 @@ func TestJudge_Deployments(t *testing.T) {
 		}},
 		{"a pod overfills its volume", "b starting 1/1", "was lost", func(s *scene) { s.evict() }},
 		{"a node evicts a pod", "b healthy 1/1", "", func(s *scene) { s.evict().Status.Conditions.put("DisruptionTarget", "True", "", 5) }},
+		{"the next node evicts its replacement", "b starting 1/1", "was lost", func(s *scene) {
+			first, second := s.evict(), s.evict()
+			first.unready(600)
+			second.Status.StartTime = ago(599)
+			for _, p := range []*pod{first, second} {
+				p.Status.Conditions.put("DisruptionTarget", "True", "", 5)
+			}
+		}},
+		{"one pull fails in an old pod", "b starting 0/1", "ErrImagePull", func(s *scene) {
+			s.wasSeen(5)
+			s.pod.waits("ErrImagePull")
+		}},
+		{"a liveness probe ends a server", "b starting 1/1", "has crashed", func(s *scene) {
+			set(&s.pod.Spec.Containers[0], `{'livenessProbe': {'httpGet': {}}}`)
+			s.restarted(600, 20)
+			s.status.LastState.Terminated.ExitCode = 0
+		}},
 		{"pods are missing", "b starting 1/3", "not created all", func(s *scene) { s.owner.Spec.Replicas = 3 }},
 		{"a scale-down", "b healthy 1/1", "", func(s *scene) { s.addPod(2, digestB).Metadata.DeletionTimestamp = now }},
 		{"no replicas", "", "", func(s *scene) { s.owner.Spec.Replicas, s.pods = 0, nil }},

@@ -46,6 +46,8 @@ type object struct {
 		Annotations          struct {
 			Revision           string `json:"deployment.kubernetes.io/revision"`
 			TemplateGeneration string `json:"deprecated.daemonset.template.generation"`
+			HelmHook           string `json:"helm.sh/hook"`
+			ArgoHook           string `json:"argocd.argoproj.io/hook"`
 		}
 		OwnerReferences []ownerReference
 	}
@@ -138,12 +140,14 @@ type podSpec struct {
 	InitContainers, Containers []container
 }
 
-type container struct{ Name, Image, RestartPolicy string }
+type container struct {
+	Name, Image, RestartPolicy string
+	LivenessProbe              *struct{ Exec *struct{} }
+}
 
 type containerStatus struct {
 	Name, ImageID    string
 	Ready            bool
-	RestartCount     int
 	State, LastState struct {
 		Waiting    struct{ Reason, Message string }
 		Running    *struct{ StartedAt time.Time }

@@ -10,8 +10,8 @@ import (
 const (
 	// minReady is how long a pod must be ready. Without a probe, it is ready even in the moment before its first crash.
 	minReady = 10 * time.Second
-	// startTime is how long a further pod of a healthy workload may take to become ready.
-	startTime = 10 * time.Minute
+	// newPodTimeout is how long a further pod of a healthy workload may take to become ready.
+	newPodTimeout = 10 * time.Minute
 	// statusLag is how much later than an event its condition may be written.
 	statusLag = 5 * time.Second
 )
@@ -33,12 +33,21 @@ func (p *pod) wasDisrupted() bool {
 func (p *pod) keepsRunning() bool { return cmp.Or(p.Spec.RestartPolicy, "Always") == "Always" }
 
 // isLost reports whether a pod of a service has ended through its own fault, such as a full volume. Kubernetes marks those that
-// it ends for the sake of their node, and one that a node has refused never had a container.
-func (p *pod) isLost() bool {
-	endedItself := p.Status.Reason == "" && !p.isDeleted()
-	byNode := p.Status.Conditions.get("DisruptionTarget").isTrue() || len(p.Status.ContainerStatuses) == 0
-	return p.keepsRunning() && !byNode && (endedItself || p.Status.Reason == "Evicted")
+// it ends for the sake of their node. But if the replacement is evicted, too, the workload probably uses the nodes up.
+func (p *pod) isLost(siblings []*pod) bool {
+	wasRefused := len(p.Status.ContainerStatuses) == 0
+	switch {
+	case !p.keepsRunning() || wasRefused:
+		return false
+	case p.Status.Conditions.get("DisruptionTarget").isTrue():
+		return p.isEvicted() && slices.ContainsFunc(siblings, func(other *pod) bool {
+			return other != p && other.isEvicted() && p.Status.StartTime.Sub(other.readyChanged()).Abs() < time.Minute
+		})
+	}
+	return p.isEvicted() || p.Status.Reason == "" && !p.isDeleted()
 }
+
+func (p *pod) isEvicted() bool { return p.Status.Reason == "Evicted" }
 
 func (p *pod) readyChanged() time.Time { return p.Status.Conditions.get("Ready").LastTransitionTime }
 
@@ -46,7 +55,7 @@ func (p *pod) readyChanged() time.Time { return p.Status.Conditions.get("Ready")
 func (p *pod) isNew(now time.Time) bool {
 	began := p.Status.StartTime
 	wasReady := !p.Status.Conditions.get("Ready").isTrue() && p.readyChanged().Sub(began) > statusLag
-	return began.IsZero() || now.Sub(began) < startTime && !wasReady
+	return began.IsZero() || now.Sub(began) < newPodTimeout && !wasReady
 }
 
 // sandboxAt returns when the pod last got or lost its network, which a reboot of its node renews.
@@ -75,12 +84,15 @@ type instance struct {
 	named string // the image, as the pod names it
 	// mayEnd means that the container is not restarted after it has succeeded.
 	mayEnd bool
+	// isServer means that a liveness probe connects to it. When that kills it, it may end with 0.
+	isServer bool
 }
 
 func (p *pod) instances() (all []instance) {
 	statuses := slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses)
 	add := func(c container, policy string) {
 		in := instance{pod: p, named: c.Image, mayEnd: cmp.Or(c.RestartPolicy, policy, "Always") != "Always"}
+		in.isServer = c.LivenessProbe != nil && c.LivenessProbe.Exec == nil
 		if i := slices.IndexFunc(statuses, func(s containerStatus) bool { return s.Name == c.Name }); i >= 0 {
 			in.containerStatus = statuses[i]
 		}
@@ -111,26 +123,13 @@ func (in instance) finding(v verdict) finding {
 	return finding{image: im, verdict: v, byDigest: digestOf(in.named) != ""}
 }
 
-func (in instance) startError(now time.Time, grace time.Duration) verdict {
-	waiting, status := in.State.Waiting, in.pod.Status
-	if !slices.Contains(startErrors, waiting.Reason) {
-		return healthy
-	}
-	steps := []time.Time{status.StartTime, in.pod.sandboxAt(), status.Conditions.get("Initialized").LastTransitionTime}
-	since := slices.MaxFunc(steps, time.Time.Compare)
-	if now.Sub(since) < grace {
-		return starting("%s: %s", in.pod.ref(), explain(waiting.Reason, waiting.Message))
-	}
-	return failing(since, "%s: %s", in.pod.ref(), explain(waiting.Reason, waiting.Message))
-}
-
 // lastCrash returns how the container last ended, or nil if that was no crash. A worker may end with 0 after some work.
 func (in instance) lastCrash(now time.Time) *termination {
 	end := cmp.Or(in.State.Terminated, in.LastState.Terminated)
 	switch {
 	case end == nil && in.backsOff():
 		return &termination{Reason: in.State.Waiting.Reason, StartedAt: now, FinishedAt: now}
-	case end == nil, in.endedWithNode(end), end.ExitCode == 0 && (in.mayEnd || end.lasted() >= minReady):
+	case end == nil, in.endedWithNode(end), end.ExitCode == 0 && (in.mayEnd || !in.isServer && end.lasted() >= minReady):
 		return nil
 	}
 	return end

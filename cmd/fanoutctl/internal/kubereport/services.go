@@ -27,7 +27,7 @@ func (w *workload) judgeService(now time.Time) (found []finding) {
 		})...)
 		uncounted = 0
 	}
-	whole := worse(worse(h.losses(w.lost, now), doubt), worse(update, readiness))
+	whole := worse(worse(h.losses(w.endedCurrent, now), doubt), worse(update, readiness))
 	switch {
 	case len(w.current) == 0:
 		found = judgePod(w.template(), missing, func(instance) verdict { return worse(whole, w.overdue(time.Time{})) })
@@ -39,7 +39,7 @@ func (w *workload) judgeService(now time.Time) (found []finding) {
 			found[i].verdict, found[i].lastLoss = worse(found[i].verdict, whole), h.lastLoss
 		}
 	}
-	w.noteUnproven(found)
+	w.noteUnproven(found, h.finished && doubt == healthy)
 	return found
 }
 
@@ -61,7 +61,7 @@ func (w *workload) judgeByReady(ready map[*pod]bool) (found []finding) {
 // judgeContainer is healthy if nothing is wrong with the container itself. Its pod may not be ready.
 func (w *workload) judgeContainer(in instance, readiness verdict, now time.Time) verdict {
 	h := w.history
-	v := worse(in.startError(now, h.grace), h.crashes(in, len(w.current), now))
+	v := worse(h.startError(in, now), h.crashes(in, len(w.current), now))
 	if readiness == healthy || v != healthy {
 		return v
 	}
@@ -142,11 +142,11 @@ func (w *workload) sameImages() verdict {
 	return healthy
 }
 
-// noteUnproven remembers the images of a service until it has been ready. To stop it earlier does not make them good.
-func (w *workload) noteUnproven(found []finding) {
+// noteUnproven remembers the images of a service that has not been ready, or that crashes. To stop it does not make them good.
+func (w *workload) noteUnproven(found []finding, isProven bool) {
 	h := w.history
 	h.unproven = nil
-	if h.finished || w.controller == nil || !w.controller.isObserved() {
+	if isProven || w.controller == nil || !w.controller.isObserved() {
 		return
 	}
 	stopped := starting("%s was stopped before it became ready", w.ref)

@@ -17,9 +17,9 @@ type workload struct {
 	labels     map[string]string
 	// current pods have the newest template, and old ones an earlier one. leaving pods were deleted, but still run.
 	current, old, leaving, ended []*pod
-	// lost are the ended pods of the newest template that are to blame for their end.
-	lost    []*pod
-	history *history
+	// endedCurrent are the ended pods of the newest template.
+	endedCurrent []*pod
+	history      *history
 	// superseded means that a later Job of the same CronJob has ended.
 	superseded bool
 	findings   []finding
@@ -52,8 +52,8 @@ func findWorkloads(all *objects) (list []*workload) {
 		}
 		w := byRef[owner]
 		isCurrent := w.controller == nil || w.controller.isCurrent(&p, set)
-		if p.hasEnded() && p.isLost() && isCurrent {
-			w.lost = append(w.lost, &p)
+		if p.hasEnded() && isCurrent {
+			w.endedCurrent = append(w.endedCurrent, &p)
 		}
 		switch {
 		case p.hasEnded():

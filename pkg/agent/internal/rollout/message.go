@@ -104,7 +104,7 @@ func outcomeOf(s Step, names notify.Names) (n stepNews) {
 	case len(facts.KeptBy) > 0 && (s.Kind == "rolled-back" || s.Kind == "back" && isLast(s)):
 		n.what = sentence.New("chat-kept", "is still served after its rollback")
 		n.reason = sentence.New("chat-kept-by", "%s had the image before the rollout", names.List(facts.KeptBy))
-		n.todo = append(n.todo, sentence.New("fix-rollback-kept", "to take the image back, run: %s", facts.KeptFix))
+		n.todo = append(n.todo, sentence.New("chat-rollback-kept", "to take the image back, run: %s", facts.KeptFix))
 	case s.Kind == "started":
 		n.what, n.reason = sentence.New("chat-started", "started%s", s.by()), sentence.New("chat-waves", "waves %s", waveNames(r))
 		n.todo = append(n.todo, s.command(follow, "watch"))

@@ -147,7 +147,7 @@ func (o *observer) awaitedState(
 		return unknown(stored, err)
 	case state != nil && state.State != running.Unused:
 		return state
-	case !running.SoaksByGroup(r, g):
+	case !running.SoaksByGroup(r, g): // older members of headquarters know no unused groups
 		return missing
 	case state != nil:
 		return state

@@ -8,6 +8,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/names/tagorder"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -17,6 +18,8 @@ type surroundings struct {
 	earlier []*catalogv1.Record
 	// beside are the digests that other tags get at the same time, separated by spaces.
 	beside string
+	// unfinished are the digests that workloads may have since earlier rollouts did not succeed, separated by spaces.
+	unfinished string
 }
 
 type itemKey struct{ rollout, repository, tag string }
@@ -25,7 +28,8 @@ func (p *promotedTags) around(snap *catalog.Snapshot, r *catalogv1.Rollout, it *
 	p.forgetOld(snap)
 	key := itemKey{r.GetId(), it.GetRepository(), it.GetTag()}
 	if _, known := p.items[key]; !known {
-		p.items[key] = surroundings{promotedBefore(snap, r.GetStarted().AsTime(), it), releasedBeside(snap, r, it)}
+		earlier := promotedBefore(snap, r.GetStarted().AsTime(), it)
+		p.items[key] = surroundings{earlier, releasedBeside(snap, r, it), strings.Join(unfinishedBefore(snap, r, it, earlier), " ")}
 	}
 	return p.items[key]
 }
@@ -46,7 +50,7 @@ func Replaced(snap *catalog.Snapshot, now time.Time, it *catalogv1.RolloutItem) 
 	return surroundings{earlier: append([]*catalogv1.Record{own}, promotedBefore(snap, now, it)...)}.replacedIn
 }
 
-// promotedBefore sorts by the name and then by the time. So 1.5 replaces 1.4 even after 2.0, and web-7 does not replace api-9.
+// promotedBefore sorts by name, version and time. So 1.5 replaces 1.4 even after 2.0 or 1.3.1, and web-7 does not replace api-9.
 func promotedBefore(snap *catalog.Snapshot, start time.Time, it *catalogv1.RolloutItem) (earlier []*catalogv1.Record) {
 	promotedAt := func(rec *catalogv1.Record) time.Time { return rec.GetLifecycle().GetPromotedAt().AsTime() }
 	for rec := range snap.Repository(it.GetRepository()) {
@@ -56,9 +60,54 @@ func promotedBefore(snap *catalog.Snapshot, start time.Time, it *catalogv1.Rollo
 		}
 	}
 	slices.SortStableFunc(earlier, func(a, b *catalogv1.Record) int {
-		return cmp.Or(commonParts(b.GetTag(), it.GetTag())-commonParts(a.GetTag(), it.GetTag()), promotedAt(b).Compare(promotedAt(a)))
+		return cmp.Or(comparePredecessors(it.GetTag(), a.GetTag(), b.GetTag()), promotedAt(b).Compare(promotedAt(a)))
 	})
 	return earlier
+}
+
+// comparePredecessors is negative if a tag more likely replaces a than b.
+func comparePredecessors(tag, a, b string) int {
+	lowerVersion := func(other string) string {
+		// Without a dot, a tag such as 4711123 may be a commit.
+		if strings.Contains(other, ".") && tagorder.Compare(other, tag) < 0 {
+			return other
+		}
+		return ""
+	}
+	return cmp.Or(commonParts(b, tag)-commonParts(a, tag), tagorder.Compare(lowerVersion(b), lowerVersion(a)))
+}
+
+// unfinishedBefore returns the images of the rollouts since the last successful one, and those that they replaced.
+func unfinishedBefore(snap *catalog.Snapshot, r *catalogv1.Rollout, it *catalogv1.RolloutItem, earlier []*catalogv1.Record) []string {
+	digests, _ := attemptsBefore(snap, r, it.GetRepository(), it.GetTag())
+	if item := slices.Index(r.GetItems(), it); item < 0 || otherBefore(r, item) != "" {
+		return digests
+	}
+	for _, rec := range earlier { // the tag is new
+		attempts, hasSucceeded := attemptsBefore(snap, r, rec.GetRepository(), rec.GetTag())
+		digests = append(digests, attempts...)
+		if hasSucceeded || len(attempts) == 0 {
+			return append(digests, catalog.ShownBy(rec, r.GetGroups()[0].GetGroup()))
+		}
+	}
+	return digests
+}
+
+// attemptsBefore does that for one tag, and reports whether a successful rollout of it is known.
+func attemptsBefore(snap *catalog.Snapshot, r *catalogv1.Rollout, repository, tag string) (digests []string, hasSucceeded bool) {
+	newestFirst := func(a, b *catalogv1.Rollout) int { return b.GetStarted().AsTime().Compare(a.GetStarted().AsTime()) }
+	hasTag := func(x *catalogv1.RolloutItem) bool { return x.GetRepository() == repository && x.GetTag() == tag }
+	for _, other := range slices.SortedFunc(slices.Values(snap.Rollouts()), newestFirst) {
+		item := slices.IndexFunc(other.GetItems(), hasTag)
+		if item < 0 || newestFirst(r, other) >= 0 {
+			continue
+		}
+		if other.GetPhase() == catalog.RolloutSucceeded {
+			return digests, true
+		}
+		digests = append(digests, other.GetItems()[item].GetTarget().GetDigest(), otherBefore(other, item))
+	}
+	return digests, false
 }
 
 // commonParts counts the words and numbers with which two tags begin alike.

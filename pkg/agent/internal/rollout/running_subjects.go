@@ -37,6 +37,9 @@ func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.Ro
 		case s.digest: // an earlier attempt has moved the tag, but perhaps not all workloads
 			s.replaced = cmp.Or(otherBefore(r, i), facts.replacedIn(g.GetGroup()))
 		}
+		if s.replaced != "" {
+			s.unfinished = facts.unfinished
+		}
 		if hadImage {
 			others = append(others, s)
 		} else {

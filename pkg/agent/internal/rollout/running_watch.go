@@ -45,7 +45,8 @@ type subject struct {
 	item       int  // the index in its rollout, or -1 for an unchanged ref
 	released   uint64
 	replaced   string
-	beside     string // digests, separated by spaces
+	// unfinished and beside are those of surroundings.
+	unfinished, beside string
 }
 
 // question is what all rollouts want to know of a group.
@@ -196,7 +197,7 @@ func (w *runningWatch) askOnce(
 	for _, s := range q.subjects {
 		req.Subjects = append(req.Subjects, &adminv1.RunningSubject{
 			Repository: s.ref.Repository, Tag: s.ref.Tag, Digest: s.digest, SourceTag: s.sourceTag, RolledBack: s.rolledBack,
-			ReleasedRevision: s.released, Replaced: s.replaced, Beside: strings.Fields(s.beside),
+			ReleasedRevision: s.released, Replaced: strings.Fields(s.replaced + " " + s.unfinished), Beside: strings.Fields(s.beside),
 		})
 	}
 	ctx, cancel := context.WithTimeout(ctx, req.GetWait().AsDuration()+answerTimeout)

@@ -128,7 +128,9 @@ type ReportedImage struct {
 	// role says how the workload uses the image.
 	Role v1.WorkloadRole `protobuf:"varint,8,opt,name=role,proto3,enum=fanout.catalog.v1.WorkloadRole" json:"role,omitempty"`
 	// last_loss is when the workload last lost a pod through its own fault. A later time restarts the group's soak.
-	LastLoss      *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=last_loss,json=lastLoss,proto3" json:"last_loss,omitempty"`
+	LastLoss *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=last_loss,json=lastLoss,proto3" json:"last_loss,omitempty"`
+	// hook means that the workload is a Job which Helm or Argo CD runs as a step of an installation.
+	Hook          bool `protobuf:"varint,10,opt,name=hook,proto3" json:"hook,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -224,6 +226,13 @@ func (x *ReportedImage) GetLastLoss() *timestamppb.Timestamp {
 		return x.LastLoss
 	}
 	return nil
+}
+
+func (x *ReportedImage) GetHook() bool {
+	if x != nil {
+		return x.Hook
+	}
+	return false
 }
 
 // ReportClusterResponse confirms a report.
@@ -387,8 +396,8 @@ type RunningSubject struct {
 	SourceTag string `protobuf:"bytes,5,opt,name=source_tag,json=sourceTag,proto3" json:"source_tag,omitempty"`
 	// released_revision is the first revision that gave the group the image. 0: workloads are not told apart.
 	ReleasedRevision uint64 `protobuf:"varint,6,opt,name=released_revision,json=releasedRevision,proto3" json:"released_revision,omitempty"`
-	// replaced is the digest whose workloads must move. Empty: all of the repository must.
-	Replaced string `protobuf:"bytes,7,opt,name=replaced,proto3" json:"replaced,omitempty"`
+	// replaced are the digests whose workloads must move. Empty: all of the repository must.
+	Replaced []string `protobuf:"bytes,7,rep,name=replaced,proto3" json:"replaced,omitempty"`
 	// beside are other images of the repository that are released at the same time.
 	Beside        []string `protobuf:"bytes,8,rep,name=beside,proto3" json:"beside,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -467,11 +476,11 @@ func (x *RunningSubject) GetReleasedRevision() uint64 {
 	return 0
 }
 
-func (x *RunningSubject) GetReplaced() string {
+func (x *RunningSubject) GetReplaced() []string {
 	if x != nil {
 		return x.Replaced
 	}
-	return ""
+	return nil
 }
 
 func (x *RunningSubject) GetBeside() []string {
@@ -683,7 +692,7 @@ const file_fanout_admin_v1_running_proto_rawDesc = "" +
 	"\x06images\x18\x02 \x03(\v2\x1e.fanout.admin.v1.ReportedImageR\x06images\x12+\n" +
 	"\x03ttl\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x16\n" +
 	"\x06retire\x18\x04 \x01(\bR\x06retire\x12<\n" +
-	"\tworkloads\x18\x05 \x03(\v2\x1e.fanout.admin.v1.ReportedImageR\tworkloads\"\x9f\x02\n" +
+	"\tworkloads\x18\x05 \x03(\v2\x1e.fanout.admin.v1.ReportedImageR\tworkloads\"\xb3\x02\n" +
 	"\rReportedImage\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x14\n" +
@@ -693,7 +702,9 @@ const file_fanout_admin_v1_running_proto_rawDesc = "" +
 	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x1a\n" +
 	"\bworkload\x18\a \x01(\tR\bworkload\x123\n" +
 	"\x04role\x18\b \x01(\x0e2\x1f.fanout.catalog.v1.WorkloadRoleR\x04role\x127\n" +
-	"\tlast_loss\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\blastLoss\"G\n" +
+	"\tlast_loss\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\blastLoss\x12\x12\n" +
+	"\x04hook\x18\n" +
+	" \x01(\bR\x04hook\"G\n" +
 	"\x15ReportClusterResponse\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x18\n" +
 	"\adropped\x18\x02 \x03(\tR\adropped\"\xd8\x01\n" +
@@ -715,7 +726,7 @@ const file_fanout_admin_v1_running_proto_rawDesc = "" +
 	"\n" +
 	"source_tag\x18\x05 \x01(\tR\tsourceTag\x12+\n" +
 	"\x11released_revision\x18\x06 \x01(\x04R\x10releasedRevision\x12\x1a\n" +
-	"\breplaced\x18\a \x01(\tR\breplaced\x12\x16\n" +
+	"\breplaced\x18\a \x03(\tR\breplaced\x12\x16\n" +
 	"\x06beside\x18\b \x03(\tR\x06beside\"k\n" +
 	"\x0fRunningResponse\x12\x16\n" +
 	"\x06answer\x18\x01 \x01(\fR\x06answer\x12\x1c\n" +

@@ -536,7 +536,7 @@ type ClusterWorkload struct {
 	Digest string `protobuf:"bytes,4,opt,name=digest,proto3" json:"digest,omitempty"`
 	// since is the revision of the group's catalog at the first report of this.
 	Since uint64 `protobuf:"varint,5,opt,name=since,proto3" json:"since,omitempty"`
-	// failing means that the workload has failed since then, and without a digest.
+	// failing means that the workload has had a failure since then which may be older than a release.
 	Failing       bool `protobuf:"varint,6,opt,name=failing,proto3" json:"failing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -105,8 +106,9 @@ func (pl *Planner) askGroups(ctx context.Context, groups []string, items []*cata
 		replacedIn := rollout.Replaced(pl.Node.Catalog(), pl.Env.Now(), it)
 		for i, group := range groups {
 			if pl.subscribes(group, refOfItem(it)) {
+				// The release has no revision yet, so all workloads are older than it.
 				subjects[i] = append(subjects[i], &adminv1.RunningSubject{Repository: it.GetRepository(), Tag: it.GetTag(),
-					Digest: it.GetTarget().GetDigest(), Replaced: replacedIn(group), ReleasedRevision: math.MaxUint64})
+					Digest: it.GetTarget().GetDigest(), Replaced: strings.Fields(replacedIn(group)), ReleasedRevision: math.MaxUint64})
 			}
 		}
 	}

@@ -119,6 +119,9 @@ func (r *Reports) awaitChange(ctx context.Context, req *adminv1.RunningRequest) 
 
 func (r *Reports) answer(v view, req *adminv1.RunningRequest) *adminv1.RunningAnswer {
 	answer := &adminv1.RunningAnswer{}
+	if len(req.GetSubjects()) == 0 {
+		answer.Silent = v.silent
+	}
 	same := r.sameImages()
 	sum := fnv.New64a()
 	for _, asked := range req.GetSubjects() {
