@@ -47,13 +47,17 @@ type twoCities struct {
 	canary, second *shop
 }
 
-// TestCanary: a good release reaches both cities, and bad ones stop at the first. Headquarters can't connect to either.
-func TestCanary(t *testing.T) {
+func startTwoCities(t *testing.T) *twoCities {
 	c := &twoCities{city: &city{cluster: startCluster(t)}}
 	c.startHeadquarters()
 	c.Node.Must("iptables -w -t raw -A PREROUTING -i uplink -p tcp --syn -j DROP")
 	c.installCities()
+	return c
+}
 
+// TestCanary: a good release reaches both cities, and bad ones stop at the first. Headquarters can't connect to either.
+func TestCanary(t *testing.T) {
+	c := startTwoCities(t)
 	if r := c.release("good", c.variant(c.Pause)); r.err != nil {
 		t.Fatal(r.err, r.output)
 	}
@@ -89,7 +93,6 @@ func TestCanary(t *testing.T) {
 		c.Await("only the good pod is left", `kubectl -n shop-sz rollout status --timeout 10s deployment/web
 			test "$(kubectl -n shop-sz get pods -o name | wc -l)" = 1`)
 	}
-	c.releaseWithHelm()
 }
 
 // installCities gives the canary the reporter of its own release. The second city gets one as if its site were elsewhere.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"testing"
 
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 
@@ -39,15 +40,16 @@ spec:
   - {name: rest, groups: [hq/gz]}
 `
 
-// releaseWithHelm deploys by the manual's script. A good release survives a restart of its database. One that Helm rejects after
+// TestHelm deploys by the manual's script. A good release survives a restart of its database. One that Helm rejects after
 // its migration never leaves the canary.
-func (c *twoCities) releaseWithHelm() {
+func TestHelm(t *testing.T) {
+	c := startTwoCities(t)
 	c.Headquarters.WriteFile(c.Headquarters.Dir+"/plan.yaml", helmPlan)
 	c.atHeadquarters("fanoutctl apply -f ~/plan.yaml")
 	c.Node.Must(`kubectl -n shop-sz create deployment db --image kube.test/pause:1 --port 5432 -- /pause serve :5432
 		kubectl -n shop-sz expose deployment db
 		kubectl -n shop-sz rollout status --timeout 2m deployment/db`)
-	page, err := os.ReadFile("../../docs/deploy.md")
+	page, err := os.ReadFile("docs/deploy.md")
 	c.must(err)
 	_, script, _ := strings.Cut(string(page), "# deploy.sh")
 	script, _, _ = strings.Cut(script, "```")
@@ -61,17 +63,17 @@ func (c *twoCities) releaseWithHelm() {
 	c.Await("the application crashes again and again", "kubectl -n shop-sz get pods -l app=app -o yaml | grep 'restartCount: [2-9]'")
 	c.Node.Must("kubectl -n shop-sz scale deployment/db --replicas 1")
 	if out := c.atHeadquarters("fanoutctl rollout watch prod/app --timeout 5m 2>&1"); !strings.Contains(out, "has crashed") {
-		c.t.Errorf("the rollout has not seen the crashes:\n%s", out)
+		t.Errorf("the rollout has not seen the crashes:\n%s", out)
 	}
 
 	c.promoteChart("2.0.0", "readinessProbe: {tcpSocket: {port: 1}}")
 	if out, err := c.Node.Shell(nil, "sh ~/deploy.sh"); err == nil {
-		c.t.Fatalf("Helm has accepted the release:\n%s", out)
+		t.Fatalf("Helm has accepted the release:\n%s", out)
 	}
 	c.Node.Must("kubectl -n shop-sz get job migrate -o wide | grep 'Complete.*app:2.0.0'")
 	out, err := c.Headquarters.Shell(nil, "fanoutctl rollout watch prod/app --timeout 5m 2>&1")
 	if err == nil || !strings.Contains(out, "rolled-back") || !strings.Contains(out, "Deployment shop-sz/app") {
-		c.t.Fatalf("the rejected release ends with %v:\n%s", err, out)
+		t.Fatalf("the rejected release ends with %v:\n%s", err, out)
 	}
 	c.atHeadquarters("fanoutctl rollout show prod/app | grep '^rest  *skipped'")
 	c.Node.Must("sh ~/deploy.sh && kubectl -n shop-sz get job migrate -o wide | grep app:1.0.0")
