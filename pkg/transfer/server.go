@@ -103,6 +103,7 @@ type Server struct {
 	log     *slog.Logger
 	metrics *serveMetrics
 	link    scheduler
+	upward  scheduler    // only for the budget of content that returns to a group above
 	sending atomic.Int64 // when content last waited for or used the budget, in Unix nanoseconds
 	// answered has the offset up to which recent requests were answered: see recalled.go.
 	answered lru.Cache[requestID, int64]
@@ -144,6 +145,9 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 
 // SetBudget limits the content that goes to all groups below together, in addition to ServerConfig.Upload.
 func (s *Server) SetBudget(b Budget) { s.link.setBudget(b) }
+
+// SetUpwardBudget limits the content that returns to a group above, which has lost it.
+func (s *Server) SetUpwardBudget(b Budget) { s.upward.setBudget(b) }
 
 // LastSent returns when content for a group below last asked for its turn.
 func (s *Server) LastSent() time.Time { return time.Unix(0, s.sending.Load()) }

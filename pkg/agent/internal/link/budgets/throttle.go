@@ -68,6 +68,7 @@ func (t *Throttle) Hold() {
 	t.began, t.link, t.total = time.Now(), budget.Unlimited, budget.Unlimited
 	t.Fetcher.SetBudget(transfer.Budget{Limited: true})
 	t.Server.SetBudget(transfer.Budget{Limited: true})
+	t.Server.SetUpwardBudget(transfer.Budget{Limited: true})
 }
 
 // Run applies the rates whenever they may have changed, until ctx ends.
@@ -118,6 +119,7 @@ func (t *Throttle) apply(now time.Time) time.Duration {
 		}
 	}
 	t.Fetcher.SetBudget(b)
+	t.Server.SetUpwardBudget(b)
 	if b.Stop != t.stop || b.UrgentExceeds != t.exceeds {
 		t.stop, t.exceeds = b.Stop, b.UrgentExceeds
 		t.Queue.Wake(queue.Link)
