@@ -40,11 +40,14 @@ func (s *PublishHandlers) countCopies(w *adminv1.WhereResponse, skipOffline bool
 	byStorage := map[string][]*adminv1.SiteRef{}
 	var below []*adminv1.SiteRef
 	for _, site := range w.GetSites() {
-		switch state := states.Of(site); {
+		state := states.Of(site)
+		showsIt := state == states.Held && site.GetDigest() == w.GetDigest() // it holds the image of a rollout that has just begun
+		canHaveIt := showsIt || !state.Left()
+		switch {
 		case state == states.Unsubscribed:
 		case site.GetGroup() != s.Config.Group:
 			below = append(below, site)
-		case !state.Left() && !s.Desired.ProbablySharesWith(site.GetSite()):
+		case canHaveIt && !s.Desired.ProbablySharesWith(site.GetSite()):
 			// A stand-in's report is about its own storage, also if this member does not know yet that the two share.
 			reporter := cmp.Or(site.GetStandIn(), site.GetSite())
 			storage := s.Desired.Storage(reporter)
@@ -60,7 +63,7 @@ func (s *PublishHandlers) countCopies(w *adminv1.WhereResponse, skipOffline bool
 
 // addRegistry counts a registry of headquarters by the members that use it.
 func (c *copyCount) addRegistry(members []*adminv1.SiteRef) {
-	delivered := func(s *adminv1.SiteRef) bool { return states.Of(s) == states.Delivered }
+	delivered := func(s *adminv1.SiteRef) bool { return states.Of(s).HasContent() }
 	online := func(s *adminv1.SiteRef) bool { return !s.GetOffline() }
 	c.registries++
 	if slices.ContainsFunc(members, delivered) {
