@@ -5881,7 +5881,9 @@ func (*ConflictsRequest) Descriptor() ([]byte, []int) {
 type ConflictsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// conflicts are sorted by ref.
-	Conflicts     []*ConflictInfo `protobuf:"bytes,1,rep,name=conflicts,proto3" json:"conflicts,omitempty"`
+	Conflicts []*ConflictInfo `protobuf:"bytes,1,rep,name=conflicts,proto3" json:"conflicts,omitempty"`
+	// undecided counts the tags that are undecided or in conflict since a restore of headquarters.
+	Undecided     uint32 `protobuf:"varint,2,opt,name=undecided,proto3" json:"undecided,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5921,6 +5923,13 @@ func (x *ConflictsResponse) GetConflicts() []*ConflictInfo {
 		return x.Conflicts
 	}
 	return nil
+}
+
+func (x *ConflictsResponse) GetUndecided() uint32 {
+	if x != nil {
+		return x.Undecided
+	}
+	return 0
 }
 
 // ConflictInfo describes a push that lost to another push of the same ref.
@@ -15178,9 +15187,10 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	" \x03(\tR\awaiting\x12<\n" +
 	"\vrolled_back\x18\v \x01(\v2\x1b.fanout.admin.v1.RolledBackR\n" +
 	"rolledBack\"\x12\n" +
-	"\x10ConflictsRequest\"P\n" +
+	"\x10ConflictsRequest\"n\n" +
 	"\x11ConflictsResponse\x12;\n" +
-	"\tconflicts\x18\x01 \x03(\v2\x1d.fanout.admin.v1.ConflictInfoR\tconflicts\"\x8c\x02\n" +
+	"\tconflicts\x18\x01 \x03(\v2\x1d.fanout.admin.v1.ConflictInfoR\tconflicts\x12\x1c\n" +
+	"\tundecided\x18\x02 \x01(\rR\tundecided\"\x8c\x02\n" +
 	"\fConflictInfo\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x123\n" +
 	"\x05loser\x18\x02 \x01(\v2\x1d.fanout.admin.v1.ConflictSideR\x05loser\x125\n" +

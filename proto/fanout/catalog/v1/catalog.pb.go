@@ -10174,7 +10174,14 @@ type Recovery struct {
 	// successor is the fabric address of the headquarters that has replaced this one.
 	Successor string `protobuf:"bytes,7,opt,name=successor,proto3" json:"successor,omitempty"`
 	// move_back_to applies below headquarters. It is the epoch for which a person has given up all that is newer.
-	MoveBackTo    string `protobuf:"bytes,8,opt,name=move_back_to,json=moveBackTo,proto3" json:"move_back_to,omitempty"`
+	MoveBackTo string `protobuf:"bytes,8,opt,name=move_back_to,json=moveBackTo,proto3" json:"move_back_to,omitempty"`
+	// awaited_groups are the provinces at the end of the restore, until one of them has followed. Feature level 11.
+	AwaitedGroups []string `protobuf:"bytes,9,rep,name=awaited_groups,json=awaitedGroups,proto3" json:"awaited_groups,omitempty"`
+	// finished_at is when the restore was last finished. Feature level 11.
+	FinishedAt *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=finished_at,json=finishedAt,proto3" json:"finished_at,omitempty"`
+	// former_alive is an address at which the old headquarters has answered after that, and before any group had followed.
+	// The phase is PHASE_WAITING again. Feature level 11.
+	FormerAlive   string `protobuf:"bytes,11,opt,name=former_alive,json=formerAlive,proto3" json:"former_alive,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10265,6 +10272,27 @@ func (x *Recovery) GetMoveBackTo() string {
 	return ""
 }
 
+func (x *Recovery) GetAwaitedGroups() []string {
+	if x != nil {
+		return x.AwaitedGroups
+	}
+	return nil
+}
+
+func (x *Recovery) GetFinishedAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.FinishedAt
+	}
+	return nil
+}
+
+func (x *Recovery) GetFormerAlive() string {
+	if x != nil {
+		return x.FormerAlive
+	}
+	return ""
+}
+
 // SetRecovery replaces the Recovery of a group.
 type SetRecovery struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -10323,12 +10351,17 @@ func (x *SetRecovery) GetRecovery() *Recovery {
 // TakeBack gives a restored headquarters a record that it has published after its backup.
 type TakeBack struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// record has the image of all groups as its base, and at most the release of a staged push.
+	// record has the image of all groups as its base, and at most the release of a staged push, unless undecided is set.
 	Record *Record `protobuf:"bytes,1,opt,name=record,proto3" json:"record,omitempty"`
 	// decided is when that base was chosen.
 	Decided *Decision `protobuf:"bytes,2,opt,name=decided,proto3" json:"decided,omitempty"`
 	// keep_rollouts means that the restored record gives all groups that image already, so its rollouts stay.
-	KeepRollouts  bool `protobuf:"varint,3,opt,name=keep_rollouts,json=keepRollouts,proto3" json:"keep_rollouts,omitempty"`
+	KeepRollouts bool `protobuf:"varint,3,opt,name=keep_rollouts,json=keepRollouts,proto3" json:"keep_rollouts,omitempty"`
+	// expect is the revision of the record that a late answer changes. Feature level 11.
+	Expect uint64 `protobuf:"varint,4,opt,name=expect,proto3" json:"expect,omitempty"`
+	// undecided means that the releases of record go on top of those that headquarters has, and that its base stays.
+	// Feature level 11.
+	Undecided     bool `protobuf:"varint,5,opt,name=undecided,proto3" json:"undecided,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10380,6 +10413,20 @@ func (x *TakeBack) GetDecided() *Decision {
 func (x *TakeBack) GetKeepRollouts() bool {
 	if x != nil {
 		return x.KeepRollouts
+	}
+	return false
+}
+
+func (x *TakeBack) GetExpect() uint64 {
+	if x != nil {
+		return x.Expect
+	}
+	return 0
+}
+
+func (x *TakeBack) GetUndecided() bool {
+	if x != nil {
+		return x.Undecided
 	}
 	return false
 }
@@ -11343,7 +11390,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\bDecision\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\tR\x05epoch\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\x98\x03\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\x9f\x04\n" +
 	"\bRecovery\x127\n" +
 	"\x05phase\x18\x01 \x01(\x0e2!.fanout.catalog.v1.Recovery.PhaseR\x05phase\x12\x1e\n" +
 	"\n" +
@@ -11355,7 +11402,12 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x10without_policies\x18\x06 \x01(\bR\x0fwithoutPolicies\x12\x1c\n" +
 	"\tsuccessor\x18\a \x01(\tR\tsuccessor\x12 \n" +
 	"\fmove_back_to\x18\b \x01(\tR\n" +
-	"moveBackTo\"m\n" +
+	"moveBackTo\x12%\n" +
+	"\x0eawaited_groups\x18\t \x03(\tR\rawaitedGroups\x12;\n" +
+	"\vfinished_at\x18\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"finishedAt\x12!\n" +
+	"\fformer_alive\x18\v \x01(\tR\vformerAlive\"m\n" +
 	"\x05Phase\x12\x15\n" +
 	"\x11PHASE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rPHASE_LOADING\x10\x01\x12\x11\n" +
@@ -11364,11 +11416,13 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x0ePHASE_REPLACED\x10\x04\"{\n" +
 	"\vSetRecovery\x123\n" +
 	"\x06expect\x18\x01 \x01(\v2\x1b.fanout.catalog.v1.RecoveryR\x06expect\x127\n" +
-	"\brecovery\x18\x02 \x01(\v2\x1b.fanout.catalog.v1.RecoveryR\brecovery\"\x99\x01\n" +
+	"\brecovery\x18\x02 \x01(\v2\x1b.fanout.catalog.v1.RecoveryR\brecovery\"\xcf\x01\n" +
 	"\bTakeBack\x121\n" +
 	"\x06record\x18\x01 \x01(\v2\x19.fanout.catalog.v1.RecordR\x06record\x125\n" +
 	"\adecided\x18\x02 \x01(\v2\x1b.fanout.catalog.v1.DecisionR\adecided\x12#\n" +
-	"\rkeep_rollouts\x18\x03 \x01(\bR\fkeepRollouts\"[\n" +
+	"\rkeep_rollouts\x18\x03 \x01(\bR\fkeepRollouts\x12\x16\n" +
+	"\x06expect\x18\x04 \x01(\x04R\x06expect\x12\x1c\n" +
+	"\tundecided\x18\x05 \x01(\bR\tundecided\"[\n" +
 	"\x06Reason\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12-\n" +
@@ -11805,16 +11859,17 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	115, // 259: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
 	115, // 260: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
 	4,   // 261: fanout.catalog.v1.Recovery.phase:type_name -> fanout.catalog.v1.Recovery.Phase
-	106, // 262: fanout.catalog.v1.SetRecovery.expect:type_name -> fanout.catalog.v1.Recovery
-	106, // 263: fanout.catalog.v1.SetRecovery.recovery:type_name -> fanout.catalog.v1.Recovery
-	6,   // 264: fanout.catalog.v1.TakeBack.record:type_name -> fanout.catalog.v1.Record
-	105, // 265: fanout.catalog.v1.TakeBack.decided:type_name -> fanout.catalog.v1.Decision
-	109, // 266: fanout.catalog.v1.Reason.args:type_name -> fanout.catalog.v1.Reason
-	267, // [267:267] is the sub-list for method output_type
-	267, // [267:267] is the sub-list for method input_type
-	267, // [267:267] is the sub-list for extension type_name
-	267, // [267:267] is the sub-list for extension extendee
-	0,   // [0:267] is the sub-list for field type_name
+	115, // 262: fanout.catalog.v1.Recovery.finished_at:type_name -> google.protobuf.Timestamp
+	106, // 263: fanout.catalog.v1.SetRecovery.expect:type_name -> fanout.catalog.v1.Recovery
+	106, // 264: fanout.catalog.v1.SetRecovery.recovery:type_name -> fanout.catalog.v1.Recovery
+	6,   // 265: fanout.catalog.v1.TakeBack.record:type_name -> fanout.catalog.v1.Record
+	105, // 266: fanout.catalog.v1.TakeBack.decided:type_name -> fanout.catalog.v1.Decision
+	109, // 267: fanout.catalog.v1.Reason.args:type_name -> fanout.catalog.v1.Reason
+	268, // [268:268] is the sub-list for method output_type
+	268, // [268:268] is the sub-list for method input_type
+	268, // [268:268] is the sub-list for extension type_name
+	268, // [268:268] is the sub-list for extension extendee
+	0,   // [0:268] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }

@@ -38,8 +38,10 @@ type PullAccess struct {
 	// withheld_projects were private before a restore, and have been public in Harbor ever since. They count as private,
 	// since Harbor may come from an older backup.
 	WithheldProjects []string `protobuf:"bytes,171,rep,name=withheld_projects,json=withheldProjects,proto3" json:"withheld_projects,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// absent_projects are the public projects from before a restore that Harbor has not listed since.
+	AbsentProjects []string `protobuf:"bytes,172,rep,name=absent_projects,json=absentProjects,proto3" json:"absent_projects,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *PullAccess) Reset() {
@@ -103,6 +105,13 @@ func (x *PullAccess) GetProjectsRestored() bool {
 func (x *PullAccess) GetWithheldProjects() []string {
 	if x != nil {
 		return x.WithheldProjects
+	}
+	return nil
+}
+
+func (x *PullAccess) GetAbsentProjects() []string {
+	if x != nil {
+		return x.AbsentProjects
 	}
 	return nil
 }
@@ -312,14 +321,15 @@ var File_fanout_catalog_v1_pull_proto protoreflect.FileDescriptor
 
 const file_fanout_catalog_v1_pull_proto_rawDesc = "" +
 	"\n" +
-	"\x1cfanout/catalog/v1/pull.proto\x12\x11fanout.catalog.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf8\x01\n" +
+	"\x1cfanout/catalog/v1/pull.proto\x12\x11fanout.catalog.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa2\x02\n" +
 	"\n" +
 	"PullAccess\x12'\n" +
 	"\x0fpublic_projects\x18\x01 \x03(\tR\x0epublicProjects\x12:\n" +
 	"\baccounts\x18\x02 \x03(\v2\x1e.fanout.catalog.v1.PullAccountR\baccounts\x12)\n" +
 	"\x10projects_unknown\x18\x03 \x01(\bR\x0fprojectsUnknown\x12,\n" +
 	"\x11projects_restored\x18\xaa\x01 \x01(\bR\x10projectsRestored\x12,\n" +
-	"\x11withheld_projects\x18\xab\x01 \x03(\tR\x10withheldProjects\"\x96\x01\n" +
+	"\x11withheld_projects\x18\xab\x01 \x03(\tR\x10withheldProjects\x12(\n" +
+	"\x0fabsent_projects\x18\xac\x01 \x03(\tR\x0eabsentProjects\"\x96\x01\n" +
 	"\vPullAccount\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\tR\x06groups\x12\"\n" +

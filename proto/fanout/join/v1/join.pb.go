@@ -227,7 +227,7 @@ type JoinResponse struct {
 	// Absent: the default.
 	CertificateLifetime *durationpb.Duration `protobuf:"bytes,21,opt,name=certificate_lifetime,json=certificateLifetime,proto3" json:"certificate_lifetime,omitempty"`
 	// htpasswd is the file registry.auth.htpasswd of the member that admits the site, encrypted like trust_key. Only
-	// members of headquarters whose token has a host for the registry get it. Empty: there is none.
+	// members of headquarters whose token has a host for the registry get it, and standbys. Empty: there is none.
 	Htpasswd []byte `protobuf:"bytes,30,opt,name=htpasswd,proto3" json:"htpasswd,omitempty"`
 	// new_member means that the site's group does not count on a raft log of the site, or that the site creates the group.
 	// An older agent leaves it unset.

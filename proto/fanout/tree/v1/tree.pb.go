@@ -1174,9 +1174,13 @@ type Hello struct {
 	Partial *v1.Partial `protobuf:"bytes,51,opt,name=partial,proto3" json:"partial,omitempty"`
 	// refs has a hash of four bytes for each ref in the child's catalog, sorted. With them, a resync of a partial
 	// catalog can leave out the records that the child neither needs nor has. Absent: not known.
-	Refs          []byte `protobuf:"bytes,52,opt,name=refs,proto3,oneof" json:"refs,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Refs []byte `protobuf:"bytes,52,opt,name=refs,proto3,oneof" json:"refs,omitempty"`
+	// heard_headquarters is how long ago the child last heard from the headquarters of its epoch. Absent: that is not known.
+	HeardHeadquarters *durationpb.Duration `protobuf:"bytes,60,opt,name=heard_headquarters,json=heardHeadquarters,proto3" json:"heard_headquarters,omitempty"`
+	// headquarters_address is where that was.
+	HeadquartersAddress string `protobuf:"bytes,61,opt,name=headquarters_address,json=headquartersAddress,proto3" json:"headquarters_address,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *Hello) Reset() {
@@ -1319,6 +1323,20 @@ func (x *Hello) GetRefs() []byte {
 		return x.Refs
 	}
 	return nil
+}
+
+func (x *Hello) GetHeardHeadquarters() *durationpb.Duration {
+	if x != nil {
+		return x.HeardHeadquarters
+	}
+	return nil
+}
+
+func (x *Hello) GetHeadquartersAddress() string {
+	if x != nil {
+		return x.HeadquartersAddress
+	}
+	return ""
 }
 
 // Ack reports what the child group has committed to its raft log.
@@ -3886,9 +3904,13 @@ type Safekeeping struct {
 	// last_backup is when the last backup was made there. Absent: none was made.
 	LastBackup *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=last_backup,json=lastBackup,proto3" json:"last_backup,omitempty"`
 	// has_root_key means that the private root key is still beside the agent.
-	HasRootKey    bool `protobuf:"varint,2,opt,name=has_root_key,json=hasRootKey,proto3" json:"has_root_key,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	HasRootKey bool `protobuf:"varint,2,opt,name=has_root_key,json=hasRootKey,proto3" json:"has_root_key,omitempty"`
+	// push_passwords is a checksum of the member's htpasswd file. Empty: it has none.
+	PushPasswords string `protobuf:"bytes,3,opt,name=push_passwords,json=pushPasswords,proto3" json:"push_passwords,omitempty"`
+	// standby_htpasswd is where a standby keeps that file. Other members leave it empty.
+	StandbyHtpasswd string `protobuf:"bytes,4,opt,name=standby_htpasswd,json=standbyHtpasswd,proto3" json:"standby_htpasswd,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Safekeeping) Reset() {
@@ -3933,6 +3955,20 @@ func (x *Safekeeping) GetHasRootKey() bool {
 		return x.HasRootKey
 	}
 	return false
+}
+
+func (x *Safekeeping) GetPushPasswords() string {
+	if x != nil {
+		return x.PushPasswords
+	}
+	return ""
+}
+
+func (x *Safekeeping) GetStandbyHtpasswd() string {
+	if x != nil {
+		return x.StandbyHtpasswd
+	}
+	return ""
 }
 
 // Expiry is the end of a certificate, a key or an account.
@@ -5664,9 +5700,13 @@ func (x *ChangeResult) GetRecord() *v1.Record {
 	return nil
 }
 
-// IdentifyRequest has no fields.
+// IdentifyRequest is empty unless a restored headquarters asks.
 type IdentifyRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// claimant is the fabric address of the caller, if that is a restored headquarters which no group has followed.
+	Claimant string `protobuf:"bytes,1,opt,name=claimant,proto3" json:"claimant,omitempty"`
+	// claimed_epoch is the epoch whose place it would take.
+	ClaimedEpoch  string `protobuf:"bytes,2,opt,name=claimed_epoch,json=claimedEpoch,proto3" json:"claimed_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5701,6 +5741,20 @@ func (*IdentifyRequest) Descriptor() ([]byte, []int) {
 	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{61}
 }
 
+func (x *IdentifyRequest) GetClaimant() string {
+	if x != nil {
+		return x.Claimant
+	}
+	return ""
+}
+
+func (x *IdentifyRequest) GetClaimedEpoch() string {
+	if x != nil {
+		return x.ClaimedEpoch
+	}
+	return ""
+}
+
 // IdentifyResponse identifies an agent.
 type IdentifyResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5733,7 +5787,9 @@ type IdentifyResponse struct {
 	// epoch is that of the agent's catalog. Empty: it has none, or its headquarters was replaced. Absent: an older agent.
 	Epoch *string `protobuf:"bytes,20,opt,name=epoch,proto3,oneof" json:"epoch,omitempty"`
 	// standby means that the agent must get no vote.
-	Standby       bool `protobuf:"varint,180,opt,name=standby,proto3" json:"standby,omitempty"`
+	Standby bool `protobuf:"varint,180,opt,name=standby,proto3" json:"standby,omitempty"`
+	// successor is the signed revision of a restored headquarters that groups follow. Only members of headquarters get it.
+	Successor     *Trust `protobuf:"bytes,21,opt,name=successor,proto3" json:"successor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5864,6 +5920,13 @@ func (x *IdentifyResponse) GetStandby() bool {
 		return x.Standby
 	}
 	return false
+}
+
+func (x *IdentifyResponse) GetSuccessor() *Trust {
+	if x != nil {
+		return x.Successor
+	}
+	return nil
 }
 
 // RaftHello is the first message of every connection to a raft listener. It follows one byte 0xFA and its own
@@ -6265,7 +6328,9 @@ type RecoveryAnswer struct {
 	// succession is the number of the headquarters that the group follows.
 	Succession uint32 `protobuf:"varint,2,opt,name=succession,proto3" json:"succession,omitempty"`
 	// freeze is the freeze of headquarters, as the group knows it.
-	Freeze        *v1.Freeze `protobuf:"bytes,3,opt,name=freeze,proto3" json:"freeze,omitempty"`
+	Freeze *v1.Freeze `protobuf:"bytes,3,opt,name=freeze,proto3" json:"freeze,omitempty"`
+	// budgets are those that the group has. They are not signed, so they are only compared.
+	Budgets       []*v1.Budget `protobuf:"bytes,4,rep,name=budgets,proto3" json:"budgets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6317,6 +6382,13 @@ func (x *RecoveryAnswer) GetSuccession() uint32 {
 func (x *RecoveryAnswer) GetFreeze() *v1.Freeze {
 	if x != nil {
 		return x.Freeze
+	}
+	return nil
+}
+
+func (x *RecoveryAnswer) GetBudgets() []*v1.Budget {
+	if x != nil {
+		return x.Budgets
 	}
 	return nil
 }
@@ -6426,7 +6498,11 @@ type RecoveryReport struct {
 	// unverified counts the records that were ignored, because their signatures could not be verified.
 	Unverified uint32 `protobuf:"varint,14,opt,name=unverified,proto3" json:"unverified,omitempty"`
 	// settings names the kinds of settings that were newer in the tree, and are taken back.
-	Settings      []string `protobuf:"bytes,15,rep,name=settings,proto3" json:"settings,omitempty"`
+	Settings []string `protobuf:"bytes,15,rep,name=settings,proto3" json:"settings,omitempty"`
+	// unfollowed means that the restore is finished, and that no group has followed yet.
+	Unfollowed bool `protobuf:"varint,16,opt,name=unfollowed,proto3" json:"unfollowed,omitempty"`
+	// lost_budgets are the names of budgets that groups have, and that headquarters lacks or has with other values.
+	LostBudgets   []string `protobuf:"bytes,17,rep,name=lost_budgets,json=lostBudgets,proto3" json:"lost_budgets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6566,13 +6642,33 @@ func (x *RecoveryReport) GetSettings() []string {
 	return nil
 }
 
+func (x *RecoveryReport) GetUnfollowed() bool {
+	if x != nil {
+		return x.Unfollowed
+	}
+	return false
+}
+
+func (x *RecoveryReport) GetLostBudgets() []string {
+	if x != nil {
+		return x.LostBudgets
+	}
+	return nil
+}
+
 // NewerRef is a ref that has changed since the backup of headquarters.
 type NewerRef struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ref has the form REPOSITORY:TAG.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
 	// images are what the groups show.
-	Images        []*ShownImage `protobuf:"bytes,2,rep,name=images,proto3" json:"images,omitempty"`
+	Images []*ShownImage `protobuf:"bytes,2,rep,name=images,proto3" json:"images,omitempty"`
+	// rollout is the restored rollout that decides an undecided ref.
+	Rollout string `protobuf:"bytes,3,opt,name=rollout,proto3" json:"rollout,omitempty"`
+	// plan is the plan that the ref's policy names.
+	Plan string `protobuf:"bytes,4,opt,name=plan,proto3" json:"plan,omitempty"`
+	// needs_approval means that its policy refuses a plan without an approval.
+	NeedsApproval bool `protobuf:"varint,5,opt,name=needs_approval,json=needsApproval,proto3" json:"needs_approval,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6619,6 +6715,27 @@ func (x *NewerRef) GetImages() []*ShownImage {
 		return x.Images
 	}
 	return nil
+}
+
+func (x *NewerRef) GetRollout() string {
+	if x != nil {
+		return x.Rollout
+	}
+	return ""
+}
+
+func (x *NewerRef) GetPlan() string {
+	if x != nil {
+		return x.Plan
+	}
+	return ""
+}
+
+func (x *NewerRef) GetNeedsApproval() bool {
+	if x != nil {
+		return x.NeedsApproval
+	}
+	return false
 }
 
 // ShownImage is an image that some groups show by a tag.
@@ -6749,7 +6866,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x05hello\x18\x01 \x01(\v2\x15.fanout.tree.v1.HelloH\x00R\x05hello\x12'\n" +
 	"\x03ack\x18\x02 \x01(\v2\x13.fanout.tree.v1.AckH\x00R\x03ack\x126\n" +
 	"\x06health\x18\x03 \x01(\v2\x1c.fanout.tree.v1.HealthUpdateH\x00R\x06healthB\x06\n" +
-	"\x04kind\"\x98\x05\n" +
+	"\x04kind\"\x95\x06\n" +
 	"\x05Hello\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x127\n" +
@@ -6766,7 +6883,9 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x05rests\x18( \x01(\bR\x05rests\x124\n" +
 	"\aholding\x182 \x01(\v2\x1a.fanout.catalog.v1.HoldingR\aholding\x124\n" +
 	"\apartial\x183 \x01(\v2\x1a.fanout.catalog.v1.PartialR\apartial\x12\x17\n" +
-	"\x04refs\x184 \x01(\fH\x00R\x04refs\x88\x01\x01\x1a9\n" +
+	"\x04refs\x184 \x01(\fH\x00R\x04refs\x88\x01\x01\x12H\n" +
+	"\x12heard_headquarters\x18< \x01(\v2\x19.google.protobuf.DurationR\x11heardHeadquarters\x121\n" +
+	"\x14headquarters_address\x18= \x01(\tR\x13headquartersAddress\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\a\n" +
@@ -6998,12 +7117,14 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\atrusted\x18\x02 \x03(\aR\atrusted\"O\n" +
 	"\rMemberRemoval\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12*\n" +
-	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\"l\n" +
+	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\"\xbe\x01\n" +
 	"\vSafekeeping\x12;\n" +
 	"\vlast_backup\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"lastBackup\x12 \n" +
 	"\fhas_root_key\x18\x02 \x01(\bR\n" +
-	"hasRootKey\"\x80\x01\n" +
+	"hasRootKey\x12%\n" +
+	"\x0epush_passwords\x18\x03 \x01(\tR\rpushPasswords\x12)\n" +
+	"\x10standby_htpasswd\x18\x04 \x01(\tR\x0fstandbyHtpasswd\"\x80\x01\n" +
 	"\x06Expiry\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x127\n" +
 	"\tnot_after\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x12)\n" +
@@ -7150,8 +7271,10 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x18\n" +
 	"\arefusal\x18\x02 \x01(\tR\arefusal\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x121\n" +
-	"\x06record\x18\x04 \x01(\v2\x19.fanout.catalog.v1.RecordR\x06record\"\x11\n" +
-	"\x0fIdentifyRequest\"\x8d\x05\n" +
+	"\x06record\x18\x04 \x01(\v2\x19.fanout.catalog.v1.RecordR\x06record\"R\n" +
+	"\x0fIdentifyRequest\x12\x1a\n" +
+	"\bclaimant\x18\x01 \x01(\tR\bclaimant\x12#\n" +
+	"\rclaimed_epoch\x18\x02 \x01(\tR\fclaimedEpoch\"\xc2\x05\n" +
 	"\x10IdentifyResponse\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12 \n" +
@@ -7168,7 +7291,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x03run\x18\v \x01(\tR\x03run\x12Z\n" +
 	"\x0eraft_addresses\x18\f \x03(\v23.fanout.tree.v1.IdentifyResponse.RaftAddressesEntryR\rraftAddresses\x12\x19\n" +
 	"\x05epoch\x18\x14 \x01(\tH\x00R\x05epoch\x88\x01\x01\x12\x19\n" +
-	"\astandby\x18\xb4\x01 \x01(\bR\astandby\x1a;\n" +
+	"\astandby\x18\xb4\x01 \x01(\bR\astandby\x123\n" +
+	"\tsuccessor\x18\x15 \x01(\v2\x15.fanout.tree.v1.TrustR\tsuccessor\x1a;\n" +
 	"\rFoundingEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a@\n" +
@@ -7200,18 +7324,19 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\arefusal\x18\x01 \x01(\tR\arefusal\x12<\n" +
 	"\bidentify\x18\x02 \x01(\v2 .fanout.tree.v1.IdentifyResponseR\bidentify\x120\n" +
 	"\x04join\x18\x03 \x01(\v2\x1c.fanout.tree.v1.JoinResponseR\x04join\x12\x18\n" +
-	"\aremoved\x18\x04 \x01(\bR\aremoved\"y\n" +
+	"\aremoved\x18\x04 \x01(\bR\aremoved\"\xae\x01\n" +
 	"\x0eRecoveryAnswer\x12\x14\n" +
 	"\x05rival\x18\x01 \x01(\tR\x05rival\x12\x1e\n" +
 	"\n" +
 	"succession\x18\x02 \x01(\rR\n" +
 	"succession\x121\n" +
-	"\x06freeze\x18\x03 \x01(\v2\x19.fanout.catalog.v1.FreezeR\x06freeze\"\x90\x01\n" +
+	"\x06freeze\x18\x03 \x01(\v2\x19.fanout.catalog.v1.FreezeR\x06freeze\x123\n" +
+	"\abudgets\x18\x04 \x03(\v2\x19.fanout.catalog.v1.BudgetR\abudgets\"\x90\x01\n" +
 	"\rRecoveryOrder\x12\x17\n" +
 	"\adry_run\x18\x01 \x01(\bR\x06dryRun\x12!\n" +
 	"\fskip_offline\x18\x02 \x01(\bR\vskipOffline\x12\x18\n" +
 	"\areplace\x18\x03 \x03(\tR\areplace\x12)\n" +
-	"\x10without_policies\x18\x04 \x01(\bR\x0fwithoutPolicies\"\xe9\x03\n" +
+	"\x10without_policies\x18\x04 \x01(\bR\x0fwithoutPolicies\"\xac\x04\n" +
 	"\x0eRecoveryReport\x12\x1a\n" +
 	"\bfinished\x18\x01 \x01(\bR\bfinished\x12\x1e\n" +
 	"\n" +
@@ -7233,10 +7358,17 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\n" +
 	"unverified\x18\x0e \x01(\rR\n" +
 	"unverified\x12\x1a\n" +
-	"\bsettings\x18\x0f \x03(\tR\bsettings\"P\n" +
+	"\bsettings\x18\x0f \x03(\tR\bsettings\x12\x1e\n" +
+	"\n" +
+	"unfollowed\x18\x10 \x01(\bR\n" +
+	"unfollowed\x12!\n" +
+	"\flost_budgets\x18\x11 \x03(\tR\vlostBudgets\"\xa5\x01\n" +
 	"\bNewerRef\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x122\n" +
-	"\x06images\x18\x02 \x03(\v2\x1a.fanout.tree.v1.ShownImageR\x06images\"<\n" +
+	"\x06images\x18\x02 \x03(\v2\x1a.fanout.tree.v1.ShownImageR\x06images\x12\x18\n" +
+	"\arollout\x18\x03 \x01(\tR\arollout\x12\x12\n" +
+	"\x04plan\x18\x04 \x01(\tR\x04plan\x12%\n" +
+	"\x0eneeds_approval\x18\x05 \x01(\bR\rneedsApproval\"<\n" +
 	"\n" +
 	"ShownImage\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x16\n" +
@@ -7355,12 +7487,12 @@ var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*v1.ResyncProgress)(nil),     // 82: fanout.catalog.v1.ResyncProgress
 	(*v1.Holding)(nil),            // 83: fanout.catalog.v1.Holding
 	(*v1.Partial)(nil),            // 84: fanout.catalog.v1.Partial
-	(*v1.Ancestor)(nil),           // 85: fanout.catalog.v1.Ancestor
-	(*v1.Freeze)(nil),             // 86: fanout.catalog.v1.Freeze
-	(*v11.Manifest)(nil),          // 87: fanout.transfer.v1.Manifest
-	(*v1.FrozenTag)(nil),          // 88: fanout.catalog.v1.FrozenTag
-	(*timestamppb.Timestamp)(nil), // 89: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 90: google.protobuf.Duration
+	(*durationpb.Duration)(nil),   // 85: google.protobuf.Duration
+	(*v1.Ancestor)(nil),           // 86: fanout.catalog.v1.Ancestor
+	(*v1.Freeze)(nil),             // 87: fanout.catalog.v1.Freeze
+	(*v11.Manifest)(nil),          // 88: fanout.transfer.v1.Manifest
+	(*v1.FrozenTag)(nil),          // 89: fanout.catalog.v1.FrozenTag
+	(*timestamppb.Timestamp)(nil), // 90: google.protobuf.Timestamp
 	(*v1.GroupSite)(nil),          // 91: fanout.catalog.v1.GroupSite
 	(*v1.KeepRule)(nil),           // 92: fanout.catalog.v1.KeepRule
 	(*v1.RateOverride)(nil),       // 93: fanout.catalog.v1.RateOverride
@@ -7368,6 +7500,7 @@ var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(v11.DeltaStep)(0),            // 95: fanout.transfer.v1.DeltaStep
 	(*v1.Member)(nil),             // 96: fanout.catalog.v1.Member
 	(*v1.Change)(nil),             // 97: fanout.catalog.v1.Change
+	(*v1.Budget)(nil),             // 98: fanout.catalog.v1.Budget
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
 	50,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
@@ -7388,156 +7521,159 @@ var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
 	82,  // 15: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
 	83,  // 16: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
 	84,  // 17: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
-	80,  // 18: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
-	20,  // 19: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
-	21,  // 20: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
-	25,  // 21: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
-	26,  // 22: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
-	22,  // 23: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
-	80,  // 24: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
-	85,  // 25: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	22,  // 26: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
-	86,  // 27: fanout.tree.v1.Welcome.freezes:type_name -> fanout.catalog.v1.Freeze
-	8,   // 28: fanout.tree.v1.Welcome.trust:type_name -> fanout.tree.v1.Trust
-	24,  // 29: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
-	23,  // 30: fanout.tree.v1.Parents.all:type_name -> fanout.tree.v1.GroupAddresses
-	23,  // 31: fanout.tree.v1.Parents.above:type_name -> fanout.tree.v1.GroupAddresses
-	78,  // 32: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
-	87,  // 33: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
-	80,  // 34: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
-	81,  // 35: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
-	88,  // 36: fanout.tree.v1.Records.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
-	80,  // 37: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
-	89,  // 38: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
-	86,  // 39: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
-	27,  // 40: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
-	28,  // 41: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
-	79,  // 42: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
-	8,   // 43: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
-	90,  // 44: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
-	89,  // 45: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
-	48,  // 46: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
-	29,  // 47: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	89,  // 48: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
-	31,  // 49: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
-	32,  // 50: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
-	48,  // 51: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
-	53,  // 52: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
-	80,  // 53: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
-	74,  // 54: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
-	89,  // 55: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
-	81,  // 56: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
-	91,  // 57: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
-	86,  // 58: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
-	89,  // 59: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
-	39,  // 60: fanout.tree.v1.GroupHealth.removals:type_name -> fanout.tree.v1.MemberRemoval
-	81,  // 61: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
-	92,  // 62: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	93,  // 63: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	94,  // 64: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
-	50,  // 65: fanout.tree.v1.GroupHealth.troubles:type_name -> fanout.tree.v1.Trouble
-	89,  // 66: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
-	47,  // 67: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
-	47,  // 68: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	89,  // 69: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	89,  // 70: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	89,  // 71: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	89,  // 72: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	81,  // 73: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	89,  // 74: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
-	50,  // 75: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
-	46,  // 76: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	89,  // 77: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
-	45,  // 78: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	89,  // 79: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
-	43,  // 80: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
-	42,  // 81: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
-	50,  // 82: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
-	41,  // 83: fanout.tree.v1.SiteHealth.expiries:type_name -> fanout.tree.v1.Expiry
-	51,  // 84: fanout.tree.v1.SiteHealth.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	50,  // 85: fanout.tree.v1.SiteHealth.other_troubles:type_name -> fanout.tree.v1.Trouble
-	38,  // 86: fanout.tree.v1.SiteHealth.authorities:type_name -> fanout.tree.v1.AuthorityKeys
-	40,  // 87: fanout.tree.v1.SiteHealth.safekeeping:type_name -> fanout.tree.v1.Safekeeping
-	37,  // 88: fanout.tree.v1.SiteHealth.projects:type_name -> fanout.tree.v1.HarborProjects
-	35,  // 89: fanout.tree.v1.SiteHealth.pull:type_name -> fanout.tree.v1.PullState
-	89,  // 90: fanout.tree.v1.SiteHealth.read_only_since:type_name -> google.protobuf.Timestamp
-	33,  // 91: fanout.tree.v1.SiteHealth.leftovers:type_name -> fanout.tree.v1.Leftovers
-	34,  // 92: fanout.tree.v1.Leftovers.tags:type_name -> fanout.tree.v1.LeftoverTag
-	81,  // 93: fanout.tree.v1.Leftovers.followed:type_name -> fanout.catalog.v1.Scope
-	36,  // 94: fanout.tree.v1.PullState.robots:type_name -> fanout.tree.v1.RobotDifference
-	89,  // 95: fanout.tree.v1.MemberRemoval.at:type_name -> google.protobuf.Timestamp
-	89,  // 96: fanout.tree.v1.Safekeeping.last_backup:type_name -> google.protobuf.Timestamp
-	89,  // 97: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
-	44,  // 98: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
-	50,  // 99: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
-	89,  // 100: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
-	89,  // 101: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	89,  // 102: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	50,  // 103: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	52,  // 104: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	49,  // 105: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	51,  // 106: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	51,  // 107: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
-	51,  // 108: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	89,  // 109: fanout.tree.v1.Trouble.since:type_name -> google.protobuf.Timestamp
-	51,  // 110: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
-	89,  // 111: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	95,  // 112: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
-	96,  // 113: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	30,  // 114: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	55,  // 115: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	75,  // 116: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	57,  // 117: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	24,  // 118: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	24,  // 119: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	27,  // 120: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	28,  // 121: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	55,  // 122: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	8,   // 123: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	23,  // 124: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
-	23,  // 125: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
-	97,  // 126: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	60,  // 127: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	78,  // 128: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	76,  // 129: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	77,  // 130: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	64,  // 131: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	61,  // 132: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	65,  // 133: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	96,  // 134: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	62,  // 135: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	66,  // 136: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	86,  // 137: fanout.tree.v1.RecoveryAnswer.freeze:type_name -> fanout.catalog.v1.Freeze
-	71,  // 138: fanout.tree.v1.RecoveryReport.taken:type_name -> fanout.tree.v1.NewerRef
-	71,  // 139: fanout.tree.v1.RecoveryReport.undecided:type_name -> fanout.tree.v1.NewerRef
-	72,  // 140: fanout.tree.v1.NewerRef.images:type_name -> fanout.tree.v1.ShownImage
-	16,  // 141: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	54,  // 142: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	58,  // 143: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	11,  // 144: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	9,   // 145: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
-	13,  // 146: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	61,  // 147: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	6,   // 148: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	4,   // 149: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
-	2,   // 150: fanout.tree.v1.TreeService.FindRecords:input_type -> fanout.tree.v1.FindRecordsRequest
-	0,   // 151: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
-	19,  // 152: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	56,  // 153: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	59,  // 154: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	12,  // 155: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	10,  // 156: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
-	15,  // 157: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	62,  // 158: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	7,   // 159: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	5,   // 160: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
-	3,   // 161: fanout.tree.v1.TreeService.FindRecords:output_type -> fanout.tree.v1.FindRecordsResponse
-	1,   // 162: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
-	152, // [152:163] is the sub-list for method output_type
-	141, // [141:152] is the sub-list for method input_type
-	141, // [141:141] is the sub-list for extension type_name
-	141, // [141:141] is the sub-list for extension extendee
-	0,   // [0:141] is the sub-list for field type_name
+	85,  // 18: fanout.tree.v1.Hello.heard_headquarters:type_name -> google.protobuf.Duration
+	80,  // 19: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
+	20,  // 20: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
+	21,  // 21: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
+	25,  // 22: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
+	26,  // 23: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
+	22,  // 24: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
+	80,  // 25: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
+	86,  // 26: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	22,  // 27: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
+	87,  // 28: fanout.tree.v1.Welcome.freezes:type_name -> fanout.catalog.v1.Freeze
+	8,   // 29: fanout.tree.v1.Welcome.trust:type_name -> fanout.tree.v1.Trust
+	24,  // 30: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
+	23,  // 31: fanout.tree.v1.Parents.all:type_name -> fanout.tree.v1.GroupAddresses
+	23,  // 32: fanout.tree.v1.Parents.above:type_name -> fanout.tree.v1.GroupAddresses
+	78,  // 33: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
+	88,  // 34: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
+	80,  // 35: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
+	81,  // 36: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
+	89,  // 37: fanout.tree.v1.Records.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	80,  // 38: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
+	90,  // 39: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
+	87,  // 40: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
+	27,  // 41: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
+	28,  // 42: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
+	79,  // 43: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
+	8,   // 44: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
+	85,  // 45: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
+	90,  // 46: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
+	48,  // 47: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
+	29,  // 48: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	90,  // 49: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
+	31,  // 50: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
+	32,  // 51: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
+	48,  // 52: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
+	53,  // 53: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
+	80,  // 54: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
+	74,  // 55: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
+	90,  // 56: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
+	81,  // 57: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
+	91,  // 58: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
+	87,  // 59: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
+	90,  // 60: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
+	39,  // 61: fanout.tree.v1.GroupHealth.removals:type_name -> fanout.tree.v1.MemberRemoval
+	81,  // 62: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
+	92,  // 63: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	93,  // 64: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	94,  // 65: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
+	50,  // 66: fanout.tree.v1.GroupHealth.troubles:type_name -> fanout.tree.v1.Trouble
+	90,  // 67: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	47,  // 68: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
+	47,  // 69: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
+	90,  // 70: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	90,  // 71: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	90,  // 72: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	90,  // 73: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	81,  // 74: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	90,  // 75: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	50,  // 76: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
+	46,  // 77: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
+	90,  // 78: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	45,  // 79: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
+	90,  // 80: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	43,  // 81: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
+	42,  // 82: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
+	50,  // 83: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
+	41,  // 84: fanout.tree.v1.SiteHealth.expiries:type_name -> fanout.tree.v1.Expiry
+	51,  // 85: fanout.tree.v1.SiteHealth.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	50,  // 86: fanout.tree.v1.SiteHealth.other_troubles:type_name -> fanout.tree.v1.Trouble
+	38,  // 87: fanout.tree.v1.SiteHealth.authorities:type_name -> fanout.tree.v1.AuthorityKeys
+	40,  // 88: fanout.tree.v1.SiteHealth.safekeeping:type_name -> fanout.tree.v1.Safekeeping
+	37,  // 89: fanout.tree.v1.SiteHealth.projects:type_name -> fanout.tree.v1.HarborProjects
+	35,  // 90: fanout.tree.v1.SiteHealth.pull:type_name -> fanout.tree.v1.PullState
+	90,  // 91: fanout.tree.v1.SiteHealth.read_only_since:type_name -> google.protobuf.Timestamp
+	33,  // 92: fanout.tree.v1.SiteHealth.leftovers:type_name -> fanout.tree.v1.Leftovers
+	34,  // 93: fanout.tree.v1.Leftovers.tags:type_name -> fanout.tree.v1.LeftoverTag
+	81,  // 94: fanout.tree.v1.Leftovers.followed:type_name -> fanout.catalog.v1.Scope
+	36,  // 95: fanout.tree.v1.PullState.robots:type_name -> fanout.tree.v1.RobotDifference
+	90,  // 96: fanout.tree.v1.MemberRemoval.at:type_name -> google.protobuf.Timestamp
+	90,  // 97: fanout.tree.v1.Safekeeping.last_backup:type_name -> google.protobuf.Timestamp
+	90,  // 98: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
+	44,  // 99: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
+	50,  // 100: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
+	90,  // 101: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
+	90,  // 102: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	90,  // 103: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	50,  // 104: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	52,  // 105: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	49,  // 106: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	51,  // 107: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	51,  // 108: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
+	51,  // 109: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	90,  // 110: fanout.tree.v1.Trouble.since:type_name -> google.protobuf.Timestamp
+	51,  // 111: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
+	90,  // 112: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	95,  // 113: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
+	96,  // 114: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	30,  // 115: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	55,  // 116: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	75,  // 117: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	57,  // 118: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	24,  // 119: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	24,  // 120: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	27,  // 121: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	28,  // 122: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	55,  // 123: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	8,   // 124: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	23,  // 125: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
+	23,  // 126: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
+	97,  // 127: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	60,  // 128: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	78,  // 129: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	76,  // 130: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	77,  // 131: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	8,   // 132: fanout.tree.v1.IdentifyResponse.successor:type_name -> fanout.tree.v1.Trust
+	64,  // 133: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	61,  // 134: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	65,  // 135: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	96,  // 136: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	62,  // 137: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	66,  // 138: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	87,  // 139: fanout.tree.v1.RecoveryAnswer.freeze:type_name -> fanout.catalog.v1.Freeze
+	98,  // 140: fanout.tree.v1.RecoveryAnswer.budgets:type_name -> fanout.catalog.v1.Budget
+	71,  // 141: fanout.tree.v1.RecoveryReport.taken:type_name -> fanout.tree.v1.NewerRef
+	71,  // 142: fanout.tree.v1.RecoveryReport.undecided:type_name -> fanout.tree.v1.NewerRef
+	72,  // 143: fanout.tree.v1.NewerRef.images:type_name -> fanout.tree.v1.ShownImage
+	16,  // 144: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	54,  // 145: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	58,  // 146: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	11,  // 147: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	9,   // 148: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
+	13,  // 149: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	61,  // 150: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	6,   // 151: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	4,   // 152: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
+	2,   // 153: fanout.tree.v1.TreeService.FindRecords:input_type -> fanout.tree.v1.FindRecordsRequest
+	0,   // 154: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
+	19,  // 155: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	56,  // 156: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	59,  // 157: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	12,  // 158: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	10,  // 159: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
+	15,  // 160: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	62,  // 161: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	7,   // 162: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	5,   // 163: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
+	3,   // 164: fanout.tree.v1.TreeService.FindRecords:output_type -> fanout.tree.v1.FindRecordsResponse
+	1,   // 165: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
+	155, // [155:166] is the sub-list for method output_type
+	144, // [144:155] is the sub-list for method input_type
+	144, // [144:144] is the sub-list for extension type_name
+	144, // [144:144] is the sub-list for extension extendee
+	0,   // [0:144] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }
