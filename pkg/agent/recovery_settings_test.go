@@ -280,3 +280,23 @@ func testOlderHarborOpensNothing(t *testing.T) {
 	setPublic("payroll", true)
 	requirePublic("payroll", true)
 }
+
+func TestRecoverySettings_EmptyHarbor(t *testing.T) { inWorld(t, testEmptyHarborClosesNothing) }
+
+func testEmptyHarborClosesNothing(t *testing.T) {
+	sites := start(t, withKeys(t, spec{name: "hq", group: "hq", fake: true, harbor: true}, spec{name: "gd", group: "hq/gd"})...)
+	hq, gd := sites["hq"], sites["gd"]
+	hq.faulty.SetProject("base", harbortest.Project{Metadata: map[string]string{"public": "true"}})
+	hq.applyPull("{private: login}")
+	pause := pushAndWait(hq, "base/pause:1", gd)
+	saved := hq.saveCatalog()
+	hq.loseCatalog()
+	hq.faulty.Wipe()
+	hq.faulty.RemoveProject("base")
+	hq.restoreCatalog(saved)
+	hq.waitServes("base/pause:1", pause)
+	time.Sleep(6 * time.Minute)
+	if pull.For(gd.agent.Node.Catalog(), "hq/gd").NeedsLogin("base/pause") {
+		t.Error("the public project needs a login")
+	}
+}

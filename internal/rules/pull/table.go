@@ -35,6 +35,8 @@ type Table struct {
 	ProjectsRestored bool
 	// WithheldProjects are public in Harbor, but count as private, as they were before a restore.
 	WithheldProjects []string
+	// AbsentProjects are the public projects from before a restore that Harbor has not listed since.
+	AbsentProjects []string
 	// Accounts are sorted by name. Each has at least one secret.
 	Accounts []*catalogv1.PullAccount
 
@@ -60,6 +62,7 @@ func TableOf(access *catalogv1.Access) Table {
 	}
 	t.PublicProjects, t.ProjectsUnknown = stored.GetPublicProjects(), stored.GetProjectsUnknown()
 	t.ProjectsRestored, t.WithheldProjects = stored.GetProjectsRestored(), stored.GetWithheldProjects()
+	t.AbsentProjects = stored.GetAbsentProjects()
 	for _, a := range stored.GetAccounts() {
 		a.Secrets = slices.DeleteFunc(a.Secrets, func(s *catalogv1.PullSecret) bool {
 			return !s.GetCreatedAt().AsTime().After(t.revoked[a.GetName()])
@@ -215,7 +218,7 @@ func RestoreProjects(access *catalogv1.Access, from Table) {
 func Restored(saved *catalog.Snapshot) *catalogv1.Change {
 	t := TableOf(saved.Access())
 	t.PublicProjects, t.ProjectsUnknown = nil, NeedsProjects(saved.GroupConfigs())
-	t.ProjectsRestored = false
+	t.ProjectsRestored, t.AbsentProjects = false, nil
 	t.version = 0 // the new catalog counts its own versions
 	if len(t.Accounts) == 0 && !t.ProjectsUnknown {
 		return nil
@@ -229,7 +232,7 @@ func (t Table) Change() *catalogv1.Change {
 	// It fails only for text that is not UTF-8. All text is from other messages, or from JSON.
 	set.Pull, _ = proto.MarshalOptions{Deterministic: true}.Marshal(&catalogv1.PullAccess{
 		PublicProjects: t.PublicProjects, ProjectsUnknown: t.ProjectsUnknown, Accounts: t.Accounts,
-		ProjectsRestored: t.ProjectsRestored, WithheldProjects: t.WithheldProjects,
+		ProjectsRestored: t.ProjectsRestored, WithheldProjects: t.WithheldProjects, AbsentProjects: t.AbsentProjects,
 	})
 	for _, a := range t.Accounts {
 		set.Hashes = append(set.Hashes, t.hashesOf(a)...)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 
 	"google.golang.org/grpc/codes"
@@ -54,6 +55,9 @@ func (n *Neighbors) NewProject(ctx context.Context, repo string) (registry.Proje
 	switch rules.Visibility {
 	case config.Same:
 		out.Metadata["public"] = above.Metadata["public"]
+		if above.Metadata == nil && n.wasPublicBeforeRestore(repo) {
+			out.Metadata["public"] = "true"
+		}
 	default:
 		out.Metadata["public"] = fmt.Sprint(rules.Visibility == config.Public)
 	}
@@ -68,6 +72,13 @@ func (n *Neighbors) NewProject(ctx context.Context, repo string) (registry.Proje
 		out.StorageLimit = above.StorageLimit
 	}
 	return out, nil
+}
+
+// wasPublicBeforeRestore reports whether the project of a repository was public in a Harbor that headquarters has lost.
+func (n *Neighbors) wasPublicBeforeRestore(repo string) bool {
+	table, project := pull.TableOf(n.Node.Catalog().Access()), naming.ProjectOf(repo)
+	isRestored := table.ProjectsRestored || slices.Contains(table.AbsentProjects, project)
+	return isRestored && slices.Contains(table.PublicProjects, project) && !n.renamed(repo)
 }
 
 // needsLogin reports whether the settings forbid a public project for a repository. above is the answer about its

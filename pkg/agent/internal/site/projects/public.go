@@ -29,6 +29,7 @@ const (
 func WantedTable(snap *catalog.Snapshot, headquarters string, sites []*treev1.SiteHealth) (_ pull.Table, leftOut []string) {
 	table := pull.TableOf(snap.Access())
 	if !pull.NeedsProjects(snap.GroupConfigs()) {
+		table.AbsentProjects = nil
 		return table.WithProjects(nil)
 	}
 	if AwaitsHarbor(headquarters, sites) {
@@ -48,6 +49,14 @@ func WantedTable(snap *catalog.Snapshot, headquarters string, sites []*treev1.Si
 			private = append(private, h.GetProjects().GetPrivate()...)
 		}
 	}
+	// A new Harbor gets its projects only when the images return. Until then, it says nothing about them.
+	if table.ProjectsRestored {
+		table.AbsentProjects = table.PublicProjects
+	}
+	table.AbsentProjects = slices.DeleteFunc(slices.Clone(table.AbsentProjects), func(project string) bool {
+		return slices.Contains(public, project) || slices.Contains(private, project)
+	})
+	public = append(public, table.AbsentProjects...)
 	// Members may have different Harbors, and one may have asked later than another.
 	slices.Sort(private)
 	return table.WithProjects(slices.DeleteFunc(public, func(project string) bool {
