@@ -14,6 +14,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
+	"github.com/fanout-io/fanout/internal/auth/htpasswd"
 	"github.com/fanout-io/fanout/internal/auth/validity"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/install/existing"
@@ -220,7 +221,7 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, given func(flag
 // addPushLogin plans a password for an embedded registry that serves its network, unless the settings say who may push.
 func (s *firstSite) addPushLogin() {
 	if len(s.RegistryHosts) > 0 && !s.Registry.Auth.Enabled() {
-		s.Registry.Auth.Htpasswd = filepath.Join(s.Dir, "htpasswd")
+		s.Registry.Auth.Htpasswd = filepath.Join(s.Dir, htpasswd.FileName)
 		s.pushPassword = filepath.Join(filepath.Dir(s.certificate().Cert), "password")
 	}
 }

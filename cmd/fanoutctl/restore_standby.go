@@ -296,6 +296,8 @@ func (s *standbySite) changesForPipelines() []string {
 		"  Push to:    " + cmp.Or(strings.Join(serving.URLs(cfg), ", "), cfg.Registry.Listen)}
 	if config.Readable(s.pushPassword) == nil {
 		lines = append(lines, "  Log in as:  "+s.user+", with the password in "+s.pushPassword)
+	} else if cfg.Registry.Auth.Htpasswd != "" {
+		lines = append(lines, "  Log in:     with the same passwords")
 	}
 	if serving.CertFile(cfg) != "" {
 		lines = append(lines, "  Trust:      "+cfg.TLS.CA)

@@ -14,6 +14,9 @@ import (
 	"strings"
 	"time"
 
+	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
+
+	"github.com/fanout-io/fanout/internal/auth/htpasswd"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
@@ -21,7 +24,6 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
-	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
 )
 
 // retryEvery is how long Enroll waits before it asks all agents again.
@@ -269,15 +271,18 @@ func (e *Enrollment) write(file string, key crypto.Signer, res *joinv1.JoinRespo
 // settings say who may push. A file that exists stays as it is.
 func (s *Site) writePushPasswords(key crypto.Signer, sealed []byte) error {
 	headquarters := s.Group == grouppath.Headquarters(s.Group)
-	if len(sealed) == 0 || !headquarters || len(s.RegistryHosts) == 0 || s.Registry.Auth.Enabled() {
+	if len(sealed) == 0 || !headquarters || len(s.RegistryHosts) == 0 && !s.standby || s.Registry.Auth.Enabled() {
 		return nil
 	}
 	users, err := unseal(key, sealed)
 	if err != nil {
 		return err
 	}
-	s.Registry.Auth.Htpasswd = filepath.Join(s.Dir, "htpasswd")
-	if err := atomicfile.Create(s.Registry.Auth.Htpasswd, users, 0o600); !errors.Is(err, fs.ErrExist) {
+	file := filepath.Join(s.Dir, htpasswd.FileName)
+	if !s.standby { // which has no registry until it takes over
+		s.Registry.Auth.Htpasswd = file
+	}
+	if err := atomicfile.Create(file, users, 0o600); !errors.Is(err, fs.ErrExist) {
 		return err
 	}
 	return nil

@@ -97,7 +97,8 @@ func (m Member) facts() *adminv1.TreeMember {
 			&treev1.Expiry{Kind: string(kind), NotAfter: timestamp(&e.NotAfter), LifetimeSeconds: e.LifetimeSeconds})
 	}
 	if s := m.Safekeeping; s.Reported {
-		f.Safekeeping = &treev1.Safekeeping{LastBackup: timestamp(&s.LastBackup), HasRootKey: s.HasRootKey}
+		f.Safekeeping = &treev1.Safekeeping{LastBackup: timestamp(&s.LastBackup), HasRootKey: s.HasRootKey,
+			PushPasswords: s.PushPasswords, StandbyHtpasswd: s.StandbyHtpasswd}
 	}
 	if m.TakenOverRepositories != nil {
 		f.Shadow = &treev1.Shadow{Repositories: *m.TakenOverRepositories}

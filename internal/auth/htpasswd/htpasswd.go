@@ -2,8 +2,10 @@
 package htpasswd
 
 import (
+	"crypto/sha256"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"golang.org/x/crypto/bcrypt"
@@ -16,6 +18,9 @@ const MaxCost = 14
 
 // hashLength is the length of every bcrypt hash.
 const hashLength = 60
+
+// FileName is the name of the file in the directory that init or join has written.
+const FileName = "htpasswd"
 
 // Users are the users of a file.
 type Users struct {
@@ -108,4 +113,10 @@ func otherHash(text string) string {
 		}
 	}
 	return "not a bcrypt hash"
+}
+
+// Checksum is equal for files with the same lines. It reveals no password, since the hashes have random salts.
+func Checksum(data []byte) string {
+	lines := slices.Sorted(strings.FieldsSeq(string(data)))
+	return fmt.Sprintf("%.8x", sha256.Sum256([]byte(strings.Join(lines, "\n"))))
 }

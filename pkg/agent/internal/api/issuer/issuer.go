@@ -189,11 +189,11 @@ func (i *Service) admitSite(
 	return res, nil
 }
 
-// pushPasswords returns the users of this site's registry, encrypted for a new member whose registry serves its
-// network. People can then push there when this machine is lost.
+// pushPasswords returns the users of this site's registry, encrypted for a standby, or for a new member whose registry
+// serves its network. People can then push there when this machine is lost.
 func (i *Issuer) pushPasswords(app *join.Application, token *catalogv1.JoinToken) ([]byte, error) {
 	file := i.Config.Registry.Auth.Htpasswd
-	if file == "" || len(token.GetRegistryHosts()) == 0 {
+	if file == "" || len(token.GetRegistryHosts()) == 0 && !token.GetStandby() {
 		return nil, nil
 	}
 	users, err := files.ReadFile(file)

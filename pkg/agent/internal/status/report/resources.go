@@ -2,12 +2,15 @@ package report
 
 import (
 	"cmp"
+	"path/filepath"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/auth/htpasswd"
+	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/install/backup"
 	"github.com/fanout-io/fanout/internal/rules/notice"
 	"github.com/fanout-io/fanout/internal/text/wording"
@@ -43,10 +46,17 @@ func (r *Health) readSafekeeping() *treev1.Safekeeping {
 	if !r.Config.Headquarters() || r.Identity == nil {
 		return nil
 	}
-	return &treev1.Safekeeping{
+	s := &treev1.Safekeeping{
 		LastBackup: wording.Timestamp(backup.Last(r.Config.DataDir)),
 		HasRootKey: backup.RootKey(r.Config) != "",
 	}
+	if r.Config.Raft.Standby { // where "fanoutd join" puts the file, and a takeover finds it
+		s.StandbyHtpasswd = filepath.Join(filepath.Dir(r.Config.Authority.Dir), htpasswd.FileName)
+	}
+	if users, err := files.ReadFile(cmp.Or(s.StandbyHtpasswd, r.Config.Registry.Auth.Htpasswd)); err == nil {
+		s.PushPasswords = htpasswd.Checksum(users)
+	}
+	return s
 }
 
 // measure returns what to report of the disk of a folder. told is what was reported before.
