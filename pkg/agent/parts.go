@@ -150,7 +150,7 @@ func (a *Agent) buildHistory() (err error) {
 	})
 	a.recorder = &episodes.Recorder{
 		Config: a.Config, Env: a.env, Node: a.Node, Overview: a.overview, Events: a.Events, Logger: a.Logger, RanUntil: a.ranUntil,
-		Notify: a.notify, Suspended: a.member.Suspended,
+		Notify: a.notify, Muted: a.member.Unofficial,
 	}
 	return err
 }

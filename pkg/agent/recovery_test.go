@@ -12,6 +12,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/rules/recovery"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
 
 const everyGroup = `{name: all, groups: ["**"]}`
@@ -107,18 +108,16 @@ func testRecoveryKeepsACanary(t *testing.T) {
 	hn.start()
 	waitAllServe("app/early:1", early, sz, hn)
 	hq.waitForProblem(cause.NewerThanBackup)
-	hq.requireWhy("prod/web:live", "sz", "newer than the backup", "promote prod/web@"+canary)
+	hq.requireWhy("prod/web:live", "hq", "undecided", "restore --finish --dry-run")
 
 	_, err = hq.admin.SteerRollout(t.Context(), &adminv1.SteerRolloutRequest{Id: restored.id, Verb: "rollback"})
 	must(t, checkContains(fmt.Sprint(err), "is from the backup", "promote prod/web@"+stable))
-	hq.waitServes("prod/web:live", stable)
-	hq.push("prod/web:live", image(100, 1)) // a staged push changes the record, and moves no tag
+	must(t, hq.checkGone("prod/web:live"))
+	staged := hq.push("prod/web:live", image(100, 1)) // a staged push changes the record, and moves no tag
 	time.Sleep(time.Minute)
+	hq.waitRefStatus("prod/web:live", "hq", inState("delivered"))
+	hq.waitServes("prod/web:live", staged)
 	allow()
-	_, err = sz.admin.AcceptEpoch(t.Context(), &adminv1.AcceptEpochRequest{MoveBack: true})
-	must(t, err)
-	sz.waitServes("prod/web:live", stable)
-	gd.waitServes("prod/web:live", canary)
 	hq.promote("prod/web@"+stable, "live", everyGroup).waitPhase("succeeded", 1)
 	gd.waitServes("prod/web:live", stable)
 }
@@ -201,9 +200,10 @@ func testRecoveryUnsigned(t *testing.T) {
 	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"})
 	hq, gd := sites["hq"], sites["gd"]
 	old := pushAndWait(hq, "app/web:latest", gd)
+	hq.promote("app/web:latest", "kept", everyGroup).waitPhase("succeeded", 1)
 	saved := hq.saveCatalog()
 	pushAndWait(hq, "app/web:latest", gd)
-	forbidImage("app/web:latest", old, gd)
+	allow := forbidImage("app/web:latest", old, gd)
 	hq.destroy()
 	hq.startEmpty()
 	if report := hq.restoreCatalog(saved); report.GetTakenTotal() > 0 || !slices.Equal(report.GetUnsigned(), []string{"hq/gd"}) {
@@ -216,6 +216,10 @@ func testRecoveryUnsigned(t *testing.T) {
 	must(t, err)
 	gd.waitServes("app/fix:1", fix)
 	gd.waitForProblem(cause.NewerThanBackup)
+	allow()
+	_, err = gd.admin.AcceptEpoch(t.Context(), &adminv1.AcceptEpochRequest{MoveBack: true})
+	must(t, err)
+	gd.waitServes("app/web:latest", old)
 }
 
 // The province knows the addresses of two headquarters. The second one is first a drill, and then the successor.
@@ -246,6 +250,10 @@ func testRecoveryBesideALiveTree(t *testing.T) {
 	must(t, gd.checkGone("app/second:1"))
 
 	first.kill()
+	time.Sleep(2 * time.Minute)
+	must(t, gd.checkGone("app/second:1")) // the province has told it that the first was alive
+	_, err = second.finishRestore(nil)
+	must(t, err)
 	gd.waitServes("app/second:1", fromSecond)
 	first.start()
 	time.Sleep(2 * time.Minute)
@@ -304,4 +312,28 @@ func testRecoveryFixReachesAKeptTag(t *testing.T) {
 	fix := hq.push("prod/web:v4", image(100, 1))
 	hq.promote("prod/web:v4", "live", `{name: first, groups: [hq/hn], soak: 20s}`, everyGroup).waitPhase("succeeded", 2)
 	waitAllServe("prod/web:live", fix, gd, sz, hn)
+}
+
+// The drill has production's registry, and reaches no agent.
+func TestRecovery_DrillLeavesTheRegistry(t *testing.T) {
+	inWorld(t, testRecoveryDrillLeavesTheRegistry)
+}
+
+func testRecoveryDrillLeavesTheRegistry(t *testing.T) {
+	sites := start(t, withKeys(t, spec{name: "hq", group: "hq", fake: true, harbor: true}, spec{name: "gd", group: "hq/gd"})...)
+	hq, gd := sites["hq"], sites["gd"]
+	hq.faulty.SetProject("app", harbortest.Project{})
+	yesterday := pushAndWait(hq, "app/web:latest", gd)
+	saved := hq.saveCatalog()
+	today := pushAndWait(hq, "app/web:latest", gd)
+	forbidImage("app/web:latest", yesterday, hq)
+	gd.linkTo(hq).Cut()
+	hq.loseCatalog()
+	if report := hq.restoreCatalog(saved); !report.GetUnfollowed() {
+		t.Fatal(report)
+	}
+	time.Sleep(10 * time.Minute)
+	hq.waitForProblem(cause.RestoreUnfinished)
+	gd.linkTo(hq).Heal() // it was no drill
+	hq.waitDeliveredEverywhere("app/web:latest", today)
 }

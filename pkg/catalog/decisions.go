@@ -16,9 +16,9 @@ import (
 // decide notes in which change an image of a ref was chosen.
 func (e *edit) decide(ref Ref, d *catalogv1.Decision) {
 	if e.decided == nil {
-		e.decided = map[Ref]*catalogv1.Decision{}
+		e.decided = map[Ref][]*catalogv1.Decision{}
 	}
-	e.decided[ref] = d
+	e.decided[ref] = slices.Insert(e.decided[ref], 0, d) // the last one for a digest counts
 }
 
 // decideNow notes that this edit chooses an image for a ref, or with an empty digest that it deletes the tag.
@@ -26,6 +26,10 @@ func (e *edit) decideNow(ref Ref, digest string) { e.decide(ref, e.m.nextChange(
 
 func (m *Machine) nextChange(digest string) *catalogv1.Decision {
 	return &catalogv1.Decision{Digest: digest, Epoch: m.position.Epoch, Revision: m.position.Revision + 1}
+}
+
+func (m *Machine) recoveryHistory() recovery.History {
+	return recovery.History{Epoch: m.position.Epoch, Ancestors: m.ancestors}
 }
 
 func (m *Machine) datesImages() bool { return m.level >= recovery.Level && len(m.ancestors) > 0 }
@@ -56,11 +60,11 @@ func (e *edit) dateImages(held, rec *catalogv1.Record, rolledBack []string) {
 	if !e.m.datesImages() {
 		return
 	}
-	history := recovery.History{Epoch: e.m.position.Epoch, Ancestors: e.m.ancestors}
+	history := e.m.recoveryHistory()
 	var decisions, withdrawn []*catalogv1.Decision
 	for _, digest := range shownDigests(rec) {
-		d := e.decided[RefOf(rec)]
-		if d == nil || d.Digest != digest {
+		d := recovery.Find(e.decided[RefOf(rec)], digest)
+		if d == nil {
 			// Nobody has chosen it now. If held lacks it, it is a staged push, or the end of an expired tag.
 			d = &catalogv1.Decision{Digest: digest}
 			if held != nil && slices.Contains(shownDigests(held), digest) {

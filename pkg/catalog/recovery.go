@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -83,7 +84,8 @@ func (m *Machine) takeBack(t *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	if !m.founded || m.recovery == nil || recovery.IsReplaced(m.recovery) {
 		return nil, refuse(ErrStale, "this is no restored headquarters")
 	}
-	if held, known := m.get(RefOf(t.GetRecord())); known && !recovery.IsPending(m.recovery) {
+	held, known := m.get(RefOf(t.GetRecord()))
+	if known && !recovery.IsPending(m.recovery) && t.GetExpect() != held.Revision {
 		return nil, refuse(ErrConflict, "%s has a record, and the restore is finished", RefOf(held))
 	}
 	if t.GetRecord() == nil || t.GetDecided() == nil {
@@ -104,6 +106,9 @@ func (m *Machine) takeBack(t *catalogv1.TakeBack) ([]Ref, *Refusal) {
 		}
 	}
 	e := m.edit(rec.PublishedBy)
+	if t.Undecided {
+		return e.addCandidates(held, rec, t.Decided)
+	}
 	if restored := e.record(ref); restored != nil && t.KeepRollouts {
 		rec = withRolloutsOf(restored, rec)
 	} else {
@@ -116,6 +121,54 @@ func (m *Machine) takeBack(t *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	e.records[ref], e.touched[ref], e.lost = rec, true, t.Record.History
 	e.decide(ref, proto.CloneOf(t.Decided))
 	return e.commit(ref), nil
+}
+
+// addCandidates gives a record the releases of another one in place of its own candidates and its staged push. held may be nil.
+func (e *edit) addCandidates(held, from *catalogv1.Record, chosen *catalogv1.Decision) ([]Ref, *Refusal) {
+	ref := RefOf(from)
+	rec := e.record(ref)
+	if rec == nil {
+		rec = copyRecord(from)
+		rec.Deleted, rec.Releases = true, nil
+	}
+	e.abortRollouts(rec)
+	e.settleAll(rec)
+	expireOnlyBase(held, rec)
+	rec.Releases = slices.DeleteFunc(rec.Releases, func(l *layer) bool { return l.Rollout == "" || recovery.IsCandidate(l) })
+	rec.Releases, rec.Origin = append(rec.Releases, from.Releases...), ""
+	if err := validateRecord(rec); err != nil {
+		return nil, err
+	}
+	history := e.m.recoveryHistory()
+	for _, l := range from.Releases {
+		digest := l.Target.GetDigest()
+		isNew := held == nil || !slices.Contains(shownDigests(held), digest)
+		if isNew || history.Compare(history.Decided(held, digest), chosen) < 0 {
+			e.decide(ref, &catalogv1.Decision{Digest: digest, Epoch: chosen.Epoch, Revision: chosen.Revision})
+		}
+	}
+	e.records[ref], e.touched[ref], e.lost = rec, true, from.History
+	return e.commit(ref), nil
+}
+
+// Undecided returns the records for which a person must choose an image after a restore, ordered by ref.
+func (s *Snapshot) Undecided() (records []*catalogv1.Record) {
+	s.records.whole.Ascend(wholeRecord{rollout: recovery.CandidatePrefix}, func(w wholeRecord) bool {
+		hasCandidates := strings.HasPrefix(w.rollout, recovery.CandidatePrefix)
+		if hasCandidates && (recovery.IsUndecided(w.rec) || s.lastRolloutGaveUp(w.rec)) {
+			records = append(records, w.rec)
+		}
+		return hasCandidates
+	})
+	slices.SortFunc(records, func(a, b *catalogv1.Record) int { return RefOf(a).Compare(RefOf(b)) })
+	return records
+}
+
+// lastRolloutGaveUp reports whether the last rollout of a record has ended without success. It must have one.
+func (s *Snapshot) lastRolloutGaveUp(rec *catalogv1.Record) bool {
+	ids := rolloutsOf(rec)
+	r := s.rollout(ids[len(ids)-1])
+	return r != nil && Ended(r) && r.Phase != RolloutSucceeded
 }
 
 // withRolloutsOf returns a restored record with the staged push and the referrers of a later one.

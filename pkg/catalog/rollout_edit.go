@@ -31,7 +31,7 @@ type edit struct {
 	// make it a new revision.
 	lost []string
 	// decided are the images that this edit chooses: see decisions.go.
-	decided map[Ref]*catalogv1.Decision
+	decided map[Ref][]*catalogv1.Decision
 }
 
 func (m *Machine) edit(by string) *edit {

@@ -16,6 +16,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
@@ -23,7 +26,6 @@ import (
 	"github.com/fanout-io/fanout/internal/transport/known"
 	"github.com/fanout-io/fanout/pkg/tree/internal/health"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 // Bounds of what a parent may send.
@@ -222,6 +224,7 @@ func (a *attachClient) session(ctx context.Context, addr string,
 	}
 	h.call = stream.Context()
 	h.touch()
+	defer a.noteHeard(h, welcome, addr)
 	routes := a.newRoutes(welcome, addr, fallback)
 	a.welcomed(welcome, addr, fallback)
 	wg.Go(func() { routes.run(h.ctx) })
@@ -255,6 +258,13 @@ func (a *attachClient) session(ctx context.Context, addr string,
 		wg.Go(func() { a.keepSigned(h, conn) })
 	}
 	return true, "", why(a.receive(h, stream, welcome, routes, hello, report))
+}
+
+// noteHeard remembers the last message of a stream that has ended, if that came from the group's own headquarters.
+func (a *attachClient) noteHeard(h *liveStream, w *treev1.Welcome, addr string) {
+	if grouppath.Parent(w.GetGroup()) == "" && isFollowed(w) {
+		a.heard.Store(&contact{addr, *h.lastReceived.Load()})
+	}
 }
 
 // newRoutes returns the routes to the parent that has sent a welcome.
@@ -301,6 +311,9 @@ func (a *attachClient) hello() *treev1.Hello {
 		Accepted: snap.Accepted(), Progress: snap.Progress(),
 		Stream: randomID(), FabricAddress: n.cfg.FabricAdvertise, Cloned: a.clonedReason(), Rests: true,
 		Holding: snap.Holding(), Partial: n.wantedPartial(snap),
+	}
+	if c := a.heard.Load(); c != nil {
+		hello.HeardHeadquarters, hello.HeadquartersAddress = durationpb.New(time.Since(c.at)), c.addr
 	}
 	if hello.Partial != nil {
 		hello.Refs = n.refsToTell(snap, hello.Demand)

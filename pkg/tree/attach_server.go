@@ -61,6 +61,9 @@ func (l *leadership) serveChild(h *liveStream, stream attachServerStream) (err e
 	if err := l.admit(h.ctx, hello); err != nil {
 		return err
 	}
+	if err := l.yieldIfChildHeardFormer(h.ctx, hello); err != nil {
+		return err
+	}
 	c, err := l.addChild(hello, h)
 	if err != nil {
 		return err
@@ -80,6 +83,11 @@ func (l *leadership) serveChild(h *liveStream, stream attachServerStream) (err e
 		l.table.NoteContact(c.src)
 		if req, err = stream.Recv(); err != nil {
 			return err
+		}
+		if s.welcomedFirstFollower.Swap(false) { // it answers, so it has not refused the welcome
+			if err := l.stopAwaiting(h.ctx); err != nil {
+				return err
+			}
 		}
 		switch k := req.GetKind().(type) {
 		case *treev1.AttachRequest_Ack:
@@ -111,7 +119,7 @@ func (l *leadership) checkHello(ctx context.Context, h *treev1.Hello) error {
 	case h == nil:
 		return message.Errorf("the first message is not a hello")
 	case !message.ValidText(h.GetGroup(), h.GetSite(), h.GetVersion(), h.GetPosition().GetEpoch(),
-		h.GetPosition().GetScope(), h.GetAccepted(), h.GetStream(), h.GetFabricAddress()) ||
+		h.GetPosition().GetScope(), h.GetAccepted(), h.GetStream(), h.GetFabricAddress(), h.GetHeadquartersAddress()) ||
 		len(h.GetPosition().GetSum()) > 64:
 		return message.Errorf("malformed hello")
 	case h.GetSite() == "":

@@ -5,18 +5,20 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree/internal/health"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 // Bounds of one message of records. They are small because a slow link carries nothing else meanwhile.
@@ -68,6 +70,8 @@ type childSender struct {
 	rests bool
 	rest  restingSender
 	src   *health.Source // of the child's reports
+	// welcomedFirstFollower means that the child may be the first to follow a restored headquarters. The receiver reads it.
+	welcomedFirstFollower atomic.Bool
 }
 
 func newChildSender(l *leadership, stream attachServerStream, hello *treev1.Hello, src *health.Source) *childSender {
@@ -159,6 +163,7 @@ func (s *childSender) welcome() error {
 	}
 	s.recovering = recovery.IsPending(snap.Recovery())
 	s.foreign = s.relation(v) == catalog.RelationForeign
+	s.welcomedFirstFollower.Store(!s.foreign && awaitsGroup(snap.Recovery(), s.group))
 	s.parents = s.l.parentMembers()
 	if s.foreign && !s.recovering {
 		n.log.Warn("a group holds a foreign epoch", "epoch", s.feed.At.GetEpoch(), "revision", s.feed.At.GetRevision())

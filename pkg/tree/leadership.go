@@ -161,6 +161,7 @@ func (l *leadership) run() {
 	wg.Go(l.requestChecksums)
 	if n.cfg.headquarters() {
 		wg.Go(l.finishByItself)
+		wg.Go(l.watchOtherHeadquarters)
 	} else {
 		wg.Go(l.attach.run)
 	}

@@ -103,6 +103,8 @@ type Node struct {
 	// otherGroup explains why the group on this root's disk may not be the configured one; nil or "" if it
 	// is.
 	otherGroup atomic.Pointer[string]
+	// claimant is the restored headquarters that has last asked whether this one is alive.
+	claimant atomic.Pointer[contact]
 	// campaign starts an election immediately.
 	campaign func(context.Context)
 	stopped  chan struct{}

@@ -35,6 +35,8 @@ type attachClient struct {
 	pause atomic.Int64
 	// preferred is where the group's own headquarters has answered, while it was attached to another one.
 	preferred atomic.Pointer[string]
+	// heard is the last contact with the group's own headquarters, if that is its parent.
+	heard atomic.Pointer[contact]
 	// acked triggers an acknowledgement to the parent.
 	acked notify.Notifier
 

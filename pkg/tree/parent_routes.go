@@ -145,7 +145,7 @@ func (p *parentRoutes) publish(members []*treev1.ParentMember, found map[string]
 func (a *attachClient) identify(ctx context.Context, addr string, timeout time.Duration) *treev1.IdentifyResponse {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	id := a.l.n.identifyPeer(ctx, addr)
+	id := a.l.n.identifyPeer(ctx, addr, &treev1.IdentifyRequest{})
 	if grouppath.Below(a.l.n.cfg.Group, id.GetGroup()) && message.ValidText(id.GetFabricAddress()) {
 		a.l.n.known.NoteRoute(addr, id.GetFabricAddress())
 	}

@@ -10,6 +10,10 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/rules/recovery"
@@ -17,8 +21,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/tree/internal/lost"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 )
 
 // This file is the root's side of a recovery at headquarters. internal/rules/recovery has the model.
@@ -125,12 +128,14 @@ func (a *answers) plan(
 		report.Succession = max(report.Succession, min(answer.GetSuccession(), maxSuccession)+1)
 	}
 	taken, undecided := a.records.Decide(snap, headquarters, groups)
+	changes := changesFor(taken)
+	taken = slices.DeleteFunc(taken, (*catalogv1.TakeBack).GetUndecided)
+	report.LostBudgets = a.lostBudgets(snap)
 	report.TakenTotal, report.UndecidedTotal = uint32(len(taken)), uint32(len(undecided))
 	report.Undecided = undecided[:min(len(undecided), maxReportedRefs)]
 	for _, t := range slices.Backward(taken[max(0, len(taken)-maxReportedRefs):]) {
 		report.Taken = append(report.Taken, describeTaken(t.GetRecord()))
 	}
-	changes := changesFor(taken)
 	freeze := a.commonFreeze()
 	if freeze.GetGroup() == headquarters && freeze.GetUntil().AsTime().After(snap.Freeze().GetUntil().AsTime()) {
 		report.Settings = append(report.Settings, "the freeze of "+headquarters)
@@ -148,6 +153,20 @@ func describeTaken(rec *catalogv1.Record) *treev1.NewerRef {
 		out.Images = append(out.Images, &treev1.ShownImage{Digest: staged.GetTarget().GetDigest(), Groups: staged.GetGroups()})
 	}
 	return out
+}
+
+// lostBudgets returns the names of the budgets that groups have in another form than a catalog. a.mu is held.
+func (a *answers) lostBudgets(snap *catalog.Snapshot) (names []string) {
+	for _, answer := range a.byGroup {
+		for _, b := range answer.GetBudgets() {
+			isKept := slices.ContainsFunc(snap.Budgets(), func(own *catalogv1.Budget) bool { return proto.Equal(own, b) })
+			if !isKept && message.ValidText(b.GetName()) {
+				names = append(names, b.GetName())
+			}
+		}
+	}
+	names = slices.Compact(slices.Sorted(slices.Values(names)))
+	return names[:min(len(names), maxReportedRefs)]
 }
 
 // commonFreeze returns the freeze of headquarters if all answers agree on it, since it is not signed. a.mu is held.
@@ -170,6 +189,22 @@ func (n *Node) FinishRestore(ctx context.Context, actor string, order *treev1.Re
 	if l == nil {
 		return nil, ErrNotRoot
 	}
+	report, err := l.applyRecoveryOrder(ctx, actor, order)
+	if err != nil {
+		return nil, err
+	}
+	l.describeObstacles(report)
+	followsSoon := func(group string) bool { return !slices.Contains(report.Unsigned, group) }
+	if !order.GetDryRun() && slices.ContainsFunc(report.GetAnswered(), followsSoon) {
+		l.awaitFollower(ctx)
+	}
+	report.Unfollowed = recovery.IsUnfollowed(n.Catalog().Recovery())
+	return report, nil
+}
+
+// applyRecoveryOrder carries out an order, and returns the report of the restore itself.
+func (l *leadership) applyRecoveryOrder(ctx context.Context, actor string, order *treev1.RecoveryOrder) (*treev1.RecoveryReport, error) {
+	n := l.n
 	if err := l.restoring.Lock(ctx); err != nil {
 		return nil, err
 	}
@@ -193,7 +228,6 @@ func (n *Node) FinishRestore(ctx context.Context, actor string, order *treev1.Re
 			return nil, err
 		}
 	}
-	l.describeObstacles(report)
 	return report, nil
 }
 
@@ -206,9 +240,7 @@ func (l *leadership) finishRestore(
 		defer a.mu.Unlock()
 		return proto.CloneOf(cmp.Or(a.report, &treev1.RecoveryReport{Finished: true})), nil
 	}
-	former := l.n.findLeader(ctx, snap.Recovery().GetFormerAddresses(), func(id *treev1.IdentifyResponse) bool {
-		return id.Epoch == nil || ancestorOf(snap.Ancestors(), id.GetEpoch()) != nil
-	})
+	former := l.n.findFormer(ctx, snap, &treev1.IdentifyRequest{})
 	snap = l.n.Catalog() // more purges and groups may have arrived
 	report, changes := a.plan(snap, l.n.expectedGroups(snap), l.n.cfg.Group)
 	report.Former = former
@@ -222,7 +254,13 @@ func (l *leadership) finishRestore(
 		return nil, err
 	}
 	if err := l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) {
-		r.Phase, r.FormerAddresses = catalogv1.Recovery_PHASE_UNSPECIFIED, nil
+		r.Phase, r.FormerAlive = catalogv1.Recovery_PHASE_UNSPECIFIED, ""
+		if snap.Level() >= recovery.UndecidedLevel {
+			r.AwaitedGroups, r.FinishedAt = slices.Concat(report.GetAnswered(), report.GetMissing()), timestamppb.New(l.n.cfg.Env.Now())
+		}
+		if len(r.AwaitedGroups) == 0 {
+			r.FormerAddresses = nil
+		}
 		r.Succession, r.Replaces = report.GetSuccession(), report.GetRivals()
 	}); err != nil {
 		return nil, err
@@ -296,8 +334,14 @@ func (l *leadership) describeObstacles(report *treev1.RecoveryReport) {
 	report.Succession = max(report.GetSuccession(), snap.Recovery().GetSuccession())
 	report.Held = slices.DeleteFunc(slices.Clone(snap.Recovery().GetHeld()), func(repo string) bool { return hasPolicy(snap, repo) })
 	report.Settings = append(report.Settings, snap.Access().GetMerged()...)
+	if report.GetFinished() && snap.Level() >= recovery.UndecidedLevel {
+		listUndecided(report, snap)
+	}
 	signs := l.n.trust.signingKey(snap) != nil
 	for _, g := range l.n.Health().Groups {
+		if report.GetFinished() && g.GetPosition().GetEpoch() == snap.Position().GetEpoch() { // it may have answered late
+			report.Missing = slices.DeleteFunc(report.Missing, func(group string) bool { return group == g.GetGroup() })
+		}
 		switch {
 		case g.GetGroup() == l.n.cfg.Group || g.GetPosition().GetEpoch() == "" || !snap.Foreign(g.GetPosition()):
 		case g.FollowsSuccessors == nil:
@@ -306,6 +350,17 @@ func (l *leadership) describeObstacles(report *treev1.RecoveryReport) {
 			report.Unsigned = append(report.Unsigned, g.GetGroup())
 		}
 	}
+}
+
+// listUndecided replaces the undecided refs of a report by those that still wait for a person.
+func listUndecided(report *treev1.RecoveryReport, snap *catalog.Snapshot) {
+	refs := slices.DeleteFunc(report.Undecided, func(ref *treev1.NewerRef) bool {
+		return snap.Rollout(ref.GetRollout()).GetPhase() != catalog.RolloutPaused
+	})
+	for _, rec := range snap.Undecided() {
+		refs = append(refs, lost.Describe(snap, rec))
+	}
+	report.Undecided, report.UndecidedTotal = refs[:min(len(refs), maxReportedRefs)], uint32(len(refs))
 }
 
 func hasPolicy(snap *catalog.Snapshot, repository string) bool {

@@ -105,7 +105,7 @@ func (n *Node) reminders(w *treev1.Welcome) (parts []*treev1.RemindRequest) {
 	if !w.GetRecovering() {
 		return parts
 	}
-	answer := &treev1.RecoveryAnswer{Freeze: freezeOf(snap, w.GetGroup())}
+	answer := &treev1.RecoveryAnswer{Freeze: freezeOf(snap, w.GetGroup()), Budgets: snap.Budgets()}
 	table := snap.Access()
 	switch {
 	case isRival:
@@ -175,7 +175,7 @@ func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev
 		return nil, toStatus(errAgain)
 	}
 	if req.GetSuccessor() != nil {
-		if err := l.noteSuccessor(ctx, req); err != nil {
+		if err := l.noteSuccessor(ctx, req.GetSuccessor(), req.GetSuccessorAddress()); err != nil {
 			return nil, toStatus(err)
 		}
 		return &treev1.RemindResponse{}, nil
@@ -197,7 +197,7 @@ func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev
 	}
 	if snap := n.Catalog(); recovery.IsPending(snap.Recovery()) {
 		l.answersFor(snap).collect(snap, req, verified)
-	} else if err := r.takeNewRefs(ctx, verified); err != nil {
+	} else if err := r.takeLate(ctx, verified); err != nil {
 		return nil, toStatus(err)
 	}
 	if n.cfg.headquarters() { // another parent may still have the table of the old epoch
@@ -239,20 +239,21 @@ func (r *reminder) verifiedRecords() (verified []*catalogv1.Record) {
 	return verified
 }
 
-// takeNewRefs takes back the refs of a late child that headquarters does not have at all. That can replace nothing.
-func (r *reminder) takeNewRefs(ctx context.Context, verified []*catalogv1.Record) error {
+// takeLate takes the records of a child that answers after the end of the restore.
+func (r *reminder) takeLate(ctx context.Context, verified []*catalogv1.Record) error {
 	n := r.l.n
-	snap, unknown := n.Catalog(), lost.Records{}
-	for _, rec := range verified {
-		if _, known := snap.Get(catalog.RefOf(rec)); !known {
-			unknown.Add(recovery.HistoryOf(snap), r.req.GetGroup(), rec)
-		}
-	}
-	if len(unknown) == 0 || successionOf(snap) == 0 {
+	if len(verified) == 0 || successionOf(n.Catalog()) == 0 {
 		return nil
 	}
-	taken, _ := unknown.Decide(snap, n.cfg.Group, n.expectedGroups(snap))
-	return r.l.takeBack(ctx, actor, changesFor(taken))
+	if err := r.l.restoring.Lock(ctx); err != nil { // two answers may concern the same tag
+		return err
+	}
+	defer r.l.restoring.Unlock()
+	snap, late := n.Catalog(), lost.Records{}
+	for _, rec := range verified {
+		late.Add(recovery.HistoryOf(snap), r.req.GetGroup(), rec)
+	}
+	return r.l.takeBack(ctx, actor, changesFor(late.DecideLate(snap, n.cfg.Group, n.expectedGroups(snap))))
 }
 
 // holdRepositories lets the pushes wait that a lost policy might have staged.

@@ -123,7 +123,10 @@ func testRemindPurges(t *testing.T) {
 			t.Errorf("%q is not purged", content)
 		}
 	}
-	if !r.gd.shows("app", "moved", "harmless") || !r.gd.shows("app", "again", "wanted") || r.hq.position().GetRevision() != reached {
+	if r.gd.shows("app", "moved", "harmless") {
+		t.Error("the deleted tag is back with the image of the backup")
+	}
+	if r.gd.node.Catalog().Purged("app", digest("harmless")) || !r.gd.shows("app", "again", "wanted") || r.hq.position().GetRevision() != reached {
 		t.Errorf("too much was purged, or after revision %d: %s", reached, everything(r.hq))
 	}
 }

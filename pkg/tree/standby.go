@@ -138,6 +138,6 @@ func (n *Node) FindHeadquarters(ctx context.Context) (string, error) {
 			addrs = append(addrs, m.GetFabricAddress())
 		}
 	}
-	found := n.findLeader(ctx, addrs, func(id *treev1.IdentifyResponse) bool { return id.GetEpoch() != "" })
+	found := n.findLeader(ctx, addrs, nil, func(id *treev1.IdentifyResponse) bool { return id.GetEpoch() != "" })
 	return found, ctx.Err()
 }

@@ -37,7 +37,7 @@ func (n *Node) Register(r grpc.ServiceRegistrar) {
 // Identify implements the tree service. Members learn everything. The groups below look for a parent: they
 // learn whether this group has a root, and nothing about its other members. With TLS, no one else gets an
 // answer.
-func (s *service) Identify(ctx context.Context, _ *treev1.IdentifyRequest) (*treev1.IdentifyResponse, error) {
+func (s *service) Identify(ctx context.Context, req *treev1.IdentifyRequest) (*treev1.IdentifyResponse, error) {
 	own := s.n.identity()
 	snap := s.n.Catalog()
 	own.Epoch = new(snap.Position().GetEpoch())
@@ -51,6 +51,8 @@ func (s *service) Identify(ctx context.Context, _ *treev1.IdentifyRequest) (*tre
 	caller, secure := identity.PeerID(ctx)
 	switch {
 	case !secure || caller.IsSite() && caller.Group == own.GetGroup():
+		s.n.noteClaimant(snap, req)
+		own.Successor = s.n.successorProof(snap)
 		return own, nil
 	case caller.IsSite() && grouppath.Below(caller.Group, own.GetGroup()):
 		if isReplaced {

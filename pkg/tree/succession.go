@@ -5,14 +5,16 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/transport/known"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/trust"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 // This file decides which headquarters a group follows after a restore. internal/rules/recovery has the model.
@@ -92,25 +94,29 @@ func (a *attachClient) checkOwnHeadquarters(ctx context.Context, w *treev1.Welco
 	n := a.l.n
 	own, parents := n.Catalog().Position().GetEpoch(), n.known.Addresses(known.Parent)
 	offeredByCurrentAgent := w.GetRecovering() || w.GetTrust() != nil
-	addr := n.findLeader(ctx, slices.Concat(parents.Configured, parents.Learned), func(id *treev1.IdentifyResponse) bool {
+	addr := n.findLeader(ctx, slices.Concat(parents.Configured, parents.Learned), nil, func(id *treev1.IdentifyResponse) bool {
 		return id.GetEpoch() == own || id.Epoch == nil && offeredByCurrentAgent
 	})
 	if addr == "" {
 		return nil
 	}
+	a.heard.Store(&contact{addr, time.Now()})
 	a.preferred.Store(&addr)
 	return fmt.Errorf("%w: this group's own headquarters answers at %s", errAgain, addr)
 }
 
 // findLeader returns one of the addresses at which a matching member of headquarters answers that it has a leader, or "".
-func (n *Node) findLeader(ctx context.Context, addrs []string, matches func(*treev1.IdentifyResponse) bool) string {
+// req may be nil.
+func (n *Node) findLeader(
+	ctx context.Context, addrs []string, req *treev1.IdentifyRequest, matches func(*treev1.IdentifyResponse) bool,
+) string {
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeouts.Call)
 	defer cancel()
 	found := make(chan string, len(addrs))
 	var asking sync.WaitGroup
 	for _, addr := range addrs {
 		asking.Go(func() {
-			id := n.identifyPeer(ctx, addr)
+			id := n.identifyPeer(ctx, addr, req)
 			if id.GetGroup() == grouppath.Headquarters(n.cfg.Group) && id.GetRoot() != "" && matches(id) {
 				found <- addr
 				cancel()
@@ -123,12 +129,12 @@ func (n *Node) findLeader(ctx context.Context, addrs []string, matches func(*tre
 }
 
 // identifyPeer returns who answers at a fabric address, or nil.
-func (n *Node) identifyPeer(ctx context.Context, addr string) *treev1.IdentifyResponse {
+func (n *Node) identifyPeer(ctx context.Context, addr string, req *treev1.IdentifyRequest) *treev1.IdentifyResponse {
 	conn, err := n.cfg.Dial(ctx, addr)
 	if err != nil {
 		return nil
 	}
-	id, _ := treev1.NewTreeServiceClient(conn).Identify(ctx, &treev1.IdentifyRequest{})
+	id, _ := treev1.NewTreeServiceClient(conn).Identify(ctx, req)
 	return id
 }
 
@@ -171,7 +177,8 @@ func (a *attachClient) followSuccessor(ctx context.Context, w *treev1.Welcome, t
 // After the group has followed a successor, it tells the former headquarters if that returns.
 func (a *attachClient) watchHeadquarters(h *liveStream, w *treev1.Welcome, addr string) {
 	n := a.l.n
-	others := slices.DeleteFunc(slices.Clone(n.cfg.Parents), func(other string) bool { return other == addr })
+	others := slices.Compact(slices.Sorted(slices.Values(slices.Concat(n.cfg.Parents, n.known.Departed()))))
+	others = slices.DeleteFunc(others, func(other string) bool { return other == addr })
 	for {
 		every := n.cfg.Timeouts.Probe
 		_, newest := n.trust.known()
@@ -203,7 +210,7 @@ func (a *attachClient) tellFormer(ctx context.Context, addr, successor string) (
 	}
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeouts.Call)
 	defer cancel()
-	id := n.identifyPeer(ctx, addr)
+	id := n.identifyPeer(ctx, addr, &treev1.IdentifyRequest{})
 	if !succeeds(newest, id.GetEpoch()) {
 		return id.GetEpoch() == newest.Epoch
 	}
@@ -217,22 +224,6 @@ func (a *attachClient) tellFormer(ctx context.Context, addr, successor string) (
 	_, err = treev1.NewTreeServiceClient(conn).Remind(ctx, &treev1.RemindRequest{
 		Group: n.cfg.Group, Site: n.cfg.Site, Successor: n.trust.current(), SuccessorAddress: successor})
 	return err == nil
-}
-
-// noteSuccessor stops this headquarters for good if a child proves that it follows a successor.
-func (l *leadership) noteSuccessor(ctx context.Context, req *treev1.RemindRequest) error {
-	newest, err := l.n.trust.open(req.GetSuccessor())
-	if err != nil {
-		return refused("the proof of a successor: %v", err)
-	}
-	if !l.n.cfg.headquarters() || !succeeds(newest, l.n.Catalog().Position().GetEpoch()) {
-		return refused("epoch %.40q is no successor of this catalog", newest.Epoch)
-	}
-	l.n.log.Warn("another headquarters has replaced this one, which publishes nothing more", "child", req.GetGroup(),
-		"address", req.GetSuccessorAddress())
-	return l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) {
-		r.Phase, r.Successor = catalogv1.Recovery_PHASE_REPLACED, req.GetSuccessorAddress()
-	})
 }
 
 // formerMemberRuns is the problem of a restored headquarters whose old members have elected a leader again.

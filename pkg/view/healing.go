@@ -133,6 +133,8 @@ func (c Changed) Text(s Style) string {
 type Conflicts struct {
 	SchemaVersion int        `json:"schemaVersion"`
 	Conflicts     []Conflict `json:"conflicts"`
+	// Undecided counts the tags that are undecided or in conflict since a restore.
+	Undecided int `json:"undecided,omitempty"`
 }
 
 // Conflict is a push that was replaced by another one, with the current digest of the ref.
@@ -184,6 +186,7 @@ func ConflictsOf(r *adminv1.ConflictsResponse) Conflicts {
 		}
 	}
 	doc := Conflicts{SchemaVersion: SchemaVersion, Conflicts: []Conflict{}}
+	doc.Undecided = int(r.GetUndecided())
 	for _, c := range r.GetConflicts() {
 		doc.Conflicts = append(doc.Conflicts, Conflict{
 			Ref: c.GetRef(), Winner: side(c.GetWinner()), Loser: side(c.GetLoser()), Now: side(c.GetNow()),
@@ -197,6 +200,9 @@ func ConflictsOf(r *adminv1.ConflictsResponse) Conflicts {
 // conflict. The conflicts of a ref are listed together, followed by its current digest if that is another
 // one.
 func (c Conflicts) Text(s Style) string {
+	if len(c.Conflicts) == 0 && c.Undecided > 0 {
+		return "Undecided or in conflict since a restore: " + Plural(c.Undecided, "tag") + ". See: fanoutctl restore --finish --dry-run\n"
+	}
 	if len(c.Conflicts) == 0 {
 		return "No conflicts.\n"
 	}

@@ -58,6 +58,7 @@ const (
 const (
 	AgentError          = "agent-error"
 	ContentAltered      = "content-altered"
+	OnlyRegistryLacks   = "only-registry-lacks"
 	ContentNowhere      = "content-nowhere"
 	DiskError           = "disk-error"
 	DiskFull            = "disk-full"
@@ -77,3 +78,6 @@ const (
 	RegistryTakesNoPush = "registry-takes-no-push"
 	SourcesUnreachable  = "sources-unreachable"
 )
+
+// IsContentLost reports whether an exact cause says that no site which answers has the content of an image.
+func IsContentLost(exact string) bool { return exact == OnlyRegistryLacks || exact == ContentNowhere }

@@ -6,5 +6,6 @@ const (
 	BackupFails          = "backup-fails"
 	NotMember            = "not-a-member"
 	ConfigurationDiffers = "configuration-differs"
+	SecondHeadquarters   = "second-headquarters"
 	StandbyNotReady      = "standby-not-ready"
 )

@@ -11,6 +11,9 @@ import (
 // Level is the feature level from which a group stores a Recovery, and its sites keep newer tags.
 const Level = 10
 
+// UndecidedLevel is the feature level from which headquarters keeps undecided tags, and knows whether a group has followed it.
+const UndecidedLevel = 11
+
 // CatalogFile in the data directory is a saved catalog, which an agent of headquarters restores by itself.
 const CatalogFile = "restore.catalog"
 
@@ -21,6 +24,11 @@ func IsPending(r *catalogv1.Recovery) bool {
 
 // IsReplaced reports whether a headquarters knows that it has a successor.
 func IsReplaced(r *catalogv1.Recovery) bool { return r.GetPhase() == catalogv1.Recovery_PHASE_REPLACED }
+
+// IsUnfollowed reports whether a restore is finished, and no group has followed that headquarters yet.
+func IsUnfollowed(r *catalogv1.Recovery) bool {
+	return r.GetPhase() == catalogv1.Recovery_PHASE_UNSPECIFIED && len(r.GetAwaitedGroups()) > 0
+}
 
 // Catalog is what this package reads of a catalog. *catalog.Snapshot implements it.
 type Catalog interface {
@@ -119,4 +127,12 @@ func (h History) Keeps(delivered *catalogv1.Decision, rec *catalogv1.Record, wan
 	}
 	withdrawn := Find(rec.GetLifecycle().GetWithdrawn(), digest)
 	return h.Compare(h.Decided(rec, wanted), delivered) < 0 && h.Compare(withdrawn, delivered) < 0
+}
+
+// IsSuperseded reports whether an image of a record is from before the last restore, and a rollout has begun since. That rollout
+// does not wait for the image, which may be on its way back or lost for good.
+func (h History) IsSuperseded(rec *catalogv1.Record, digest string) bool {
+	return h.IsRestored(rec, digest) && slices.ContainsFunc(rec.GetReleases(), func(l *catalogv1.Release) bool {
+		return l.GetRollout() != "" && !h.IsRestored(rec, l.GetTarget().GetDigest())
+	})
 }

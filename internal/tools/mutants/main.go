@@ -78,7 +78,7 @@ var mutants = []mutant{
 		file:      "pkg/reconcile/merge.go",
 		old:       "if in.BaseIsNewer {",
 		broken:    "if false {",
-		pkg:       "./pkg/agent", test: "TestRecovery_LateProvince",
+		pkg:       "./pkg/agent", test: "TestRecovery_Unsigned",
 		says: "has moved app/web:latest back",
 	},
 	{

@@ -67,6 +67,8 @@ type groupAbove struct {
 	Configured []string `json:"configured,omitempty"`
 	Group      string   `json:"group,omitempty"`
 	Members    []string `json:"members,omitempty"`
+	// Departed are the last addresses that have left Members. A headquarters that was replaced may return there.
+	Departed []string `json:"departed,omitempty"`
 	// LeadsTo maps a configured address to the one that the agent behind it advertises.
 	LeadsTo map[string]string `json:"leadsTo,omitempty"`
 	// Enabled means that the members are used although no address is configured.
@@ -140,12 +142,26 @@ func (b *Book) Learn(role Role, group string, addrs []string) {
 		return
 	}
 	b.changed.Set()
-	g.Group, g.Members = group, addrs
+	departed := slices.DeleteFunc(slices.Concat(g.Members, g.Departed), func(addr string) bool { return slices.Contains(addrs, addr) })
+	g.Group, g.Members, g.Departed = group, addrs, departed[:min(len(departed), maxDeparted)]
 	for _, addr := range addrs {
 		if g.LeadsTo[addr] == "" {
 			g.noteRoute(addr, addr)
 		}
 	}
+}
+
+// maxDeparted bounds the addresses that Departed returns.
+const maxDeparted = 8
+
+// Departed returns the addresses of former members of the parent group, as this site dials them.
+func (b *Book) Departed() (addrs []string) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, addr := range b.state.Parent.Departed {
+		addrs = append(addrs, b.state.Parent.routeTo(addr))
+	}
+	return addrs
 }
 
 // NoteRoute records which address the agent advertises that has answered at addr. If addr is configured, it stands for

@@ -35,12 +35,17 @@ type Report struct {
 	Unverified     int      `json:"unverified,omitempty"`
 	Former         string   `json:"former,omitempty"`
 	Rivals         []string `json:"rivals,omitempty"`
+	Unfollowed     bool     `json:"unfollowed,omitempty"`
+	LostBudgets    []string `json:"lostBudgets,omitempty"`
 }
 
 // Ref is a ref that has changed since the backup.
 type Ref struct {
-	Ref    string  `json:"ref"`
-	Images []Image `json:"images"`
+	Ref           string  `json:"ref"`
+	Images        []Image `json:"images"`
+	Rollout       string  `json:"rollout,omitempty"`
+	Plan          string  `json:"plan,omitempty"`
+	NeedsApproval bool    `json:"needsApproval,omitempty"`
 }
 
 // Image is what some groups show by a ref. Without groups, all do. Without a digest, they lack the tag.
@@ -58,12 +63,13 @@ func Of(r *treev1.RecoveryReport) Report {
 		Undecided: refsOf(r.GetUndecided()), UndecidedTotal: int(r.GetUndecidedTotal()),
 		Settings: r.GetSettings(), Held: r.GetHeld(), TooOld: r.GetTooOld(), Unsigned: r.GetUnsigned(),
 		Unverified: int(r.GetUnverified()), Former: r.GetFormer(), Rivals: r.GetRivals(),
+		Unfollowed: r.GetUnfollowed(), LostBudgets: r.GetLostBudgets(),
 	}
 }
 
 func refsOf(list []*treev1.NewerRef) (refs []Ref) {
 	for _, r := range list {
-		ref := Ref{Ref: r.GetRef()}
+		ref := Ref{Ref: r.GetRef(), Rollout: r.GetRollout(), Plan: r.GetPlan(), NeedsApproval: r.GetNeedsApproval()}
 		for _, image := range r.GetImages() {
 			ref.Images = append(ref.Images, Image{image.GetDigest(), image.GetGroups()})
 		}
@@ -101,6 +107,12 @@ func (r Report) Text(view.Style) string {
 	l.addNames("Pushes to %s wait, since a policy may be lost. Apply it, or run: fanoutctl restore --finish --without-policies", r.Held)
 	l.addNames("These groups follow when you have upgraded their agents: %s.", r.TooOld)
 	l.addNames("These groups can't verify this headquarters: %s. Run this at each, from the top down: fanoutctl epoch accept", r.Unsigned)
+	l.addNames("Warning: the groups had other budgets than this headquarters: %s.", r.LostBudgets)
+	l.add("Policies, plans and budgets are those of the backup. To apply later ones, run: fanoutctl apply -f DIR")
+	if r.Unfollowed {
+		l.add("No group has followed yet. Until one does, this headquarters changes no registry but an embedded one, and it " +
+			"suspends itself if the old one answers.")
+	}
 	if r.Finished {
 		l.add("The restore is finished, as succession %d. To see the groups follow, run: fanoutctl status", r.Succession)
 		return l.String()
@@ -109,7 +121,6 @@ func (r Report) Text(view.Style) string {
 	if r.Former != "" {
 		l.add("The old headquarters still answers at %s, so this one can't take its place.", r.Former)
 	}
-	l.add("Policies, plans and budgets are those of the backup. To apply later ones, run: fanoutctl apply -f DIR")
 	l.add("The restore is not finished, so nothing is published.")
 	return l.String()
 }
@@ -143,20 +154,39 @@ func (r Report) addUndecided(l *lines) {
 	}
 	l.add("For %s, the groups differ or some have not answered. Each keeps its image until you choose one:",
 		phrase.Count(r.UndecidedTotal, "ref"))
+	if !r.Finished {
+		l.add("  These commands work once the restore is finished.")
+	}
 	for _, ref := range r.Undecided {
-		repository, tag, _ := strings.Cut(ref.Ref, ":")
 		for _, image := range ref.Images {
 			l.add("  %s: %s", ref.Ref, image)
-			if image.Digest == "" {
-				l.add("    fanoutctl unpublish %s", ref.Ref)
-			} else {
-				l.add("    fanoutctl promote %s@%s --as %s", repository, image.Digest, tag)
+			if ref.Rollout == "" {
+				l.add("    %s", ref.choose(image))
 			}
+		}
+		if ref.Rollout != "" {
+			l.add("    fanoutctl rollout resume %s", ref.Rollout)
+			l.add("    fanoutctl rollout rollback %s", ref.Rollout)
 		}
 	}
 	if more := r.UndecidedTotal - len(r.Undecided); more > 0 {
-		l.add("  and %d more, which status will list", more)
+		l.add("  and %d more, which this command lists after those", more)
 	}
+}
+
+// choose returns the command that gives all groups an image, with a comment unless it has waves.
+func (r Ref) choose(image Image) string {
+	repository, tag, _ := strings.Cut(r.Ref, ":")
+	promote := fmt.Sprintf("fanoutctl promote %s@%s --as %s", repository, image.Digest, tag)
+	switch {
+	case image.Digest == "":
+		return "fanoutctl unpublish " + r.Ref + "  # at all groups at once"
+	case r.Plan != "":
+		return promote + " --plan " + r.Plan
+	case r.NeedsApproval:
+		return promote + " --plan PLAN  # the policy requires one with an approval"
+	}
+	return promote + "  # to all groups at once, unless you add --plan"
 }
 
 func (i Image) String() string {

@@ -6,6 +6,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/plan"
@@ -19,8 +20,8 @@ func Missed(
 	again func() causes.Advice,
 ) (here string, t *treev1.Trouble) {
 	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()
-	if id == "" {
-		return "", nil // a push, which waits for a promotion
+	if id == "" || recovery.IsUndecided(raw) {
+		return "", nil // it waits for a promotion
 	}
 	first := behind(snap, r, plan.Group{Path: group, Labels: labels})
 	i := slices.IndexFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == group })

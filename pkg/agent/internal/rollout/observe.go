@@ -11,6 +11,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
@@ -420,7 +421,7 @@ func (o *observer) site(
 		return catalog.ObservedFailed, sentence.New("pushed-over-release", "%s was changed there meanwhile, and shows %s: push the "+
 			"release there again, or continue without it",
 			ref, sentence.Quote(shownIn(p)))
-	case v.State.Is(states.Held, states.Unpublished):
+	case v.State.Is(states.Held, states.Unpublished), isUnreleased(g) && o.waitsForRefill(g.GetGroup(), ref, p):
 		return catalog.ObservedStaged, causes.ReasonField(p)
 	case v.State == states.Drifted && g.GetAttempts() == 0 && causes.Exact(p.GetTrouble()) == cause.NewerThanBackup:
 		return catalog.ObservedStaged, causes.ReasonField(p) // its wave will move the tag
@@ -434,6 +435,15 @@ func (o *observer) site(
 		return catalog.ObservedFailed, sentence.Colon(ref, causes.ReasonField(p))
 	}
 	return catalog.ObservedPending, sentence.Colon(ref, cmp.Or(causes.ReasonField(p), sentence.State(p.GetState())))
+}
+
+// waitsForRefill reports whether a site is still busy with the image that its tag had before a restore. Headquarters may need hours
+// to get that back, and it may be lost for all. The wave ends that delivery.
+func (o *observer) waitsForRefill(group string, ref catalog.Ref, p *treev1.PendingRef) bool {
+	rec, _ := o.snap.Get(ref)
+	previous := catalog.ShownBy(rec, group)
+	lacksPrevious := previous != "" && p.GetDigest() != previous && recovery.HistoryOf(o.snap).IsSuperseded(rec, previous)
+	return lacksPrevious && (group == o.own || cause.IsContentLost(causes.Exact(p.GetTrouble())))
 }
 
 // shownIn names what the tag of a pending ref shows.

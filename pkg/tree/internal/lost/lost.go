@@ -63,7 +63,7 @@ func (r Records) Add(history recovery.History, child string, rec *catalogv1.Reco
 // groups are those below headquarters whose tags count.
 func (r Records) Decide(
 	snap *catalog.Snapshot, headquarters string, groups []*catalogv1.Group,
-) (taken []*catalogv1.TakeBack, undecided []*treev1.NewerRef) {
+) (changes []*catalogv1.TakeBack, undecided []*treev1.NewerRef) {
 	history := recovery.HistoryOf(snap)
 	for _, ref := range slices.SortedFunc(maps.Keys(r), catalog.Ref.Compare) {
 		n := r[ref]
@@ -71,35 +71,53 @@ func (r Records) Decide(
 		if isSettled(history, restored, n.record) {
 			continue
 		}
-		shown, complete := n.shown(restored, groups)
-		if len(shown) > 1 || !complete {
-			if differs(restored, shown) {
-				undecided = append(undecided, &treev1.NewerRef{Ref: ref.String(), Images: shown})
-			}
+		var change *catalogv1.TakeBack
+		switch shown, complete := n.shown(restored, groups); {
+		case len(shown) == 1 && complete:
+			change = n.takeBack(history, shown[0].GetDigest(), n.pushedTo(restored, groups, headquarters))
+			rollout := topRollout(restored).GetRollout()
+			sameRollout := snap.Rollout(rollout) != nil && rollout == topRollout(n.record).GetRollout()
+			change.KeepRollouts = sameRollout && !differs(restored, shown)
+		case !differs(restored, shown) && hasImage(restored, topRollout(n.record).GetTarget().GetDigest()):
+			continue // the backup has this image, and gives each group what it shows
+		case n.continuesRollout(snap, shown):
+			undecided = append(undecided, &treev1.NewerRef{Ref: ref.String(), Images: shown, Rollout: snap.ActiveRollout(ref).GetId()})
+		case n.canBeUndecided(snap):
+			change = n.keepUndecided(n.candidates(nil, shown), lastPush(n.record, headquarters))
+		default:
+			undecided = append(undecided, &treev1.NewerRef{Ref: ref.String(), Images: shown})
+		}
+		if change == nil || r.bringsPurged(snap, n, change) {
 			continue
 		}
-		digest := shown[0].GetDigest()
-		decided := ChangeOf(n.record)
-		decided.Digest = digest
-		decided.Revision-- // an unknown group may have got another image from this very record, and then keeps that
-		if earlier := recovery.Find(n.record.GetLifecycle().GetDecisions(), digest); earlier != nil &&
-			history.Compare(earlier, decided) < 0 {
-			decided = earlier // the record comes from another restore
+		changes = append(changes, change)
+		if change.Undecided {
+			undecided = append(undecided, Describe(snap, change.Record))
 		}
-		flat := flatten(n.record, digest, n.pushedTo(restored, groups, headquarters))
-		missesPurge := func(image catalog.Target) bool { return r.missesPurge(snap, n, image.Descriptor.GetDigest()) }
-		if slices.ContainsFunc(catalog.Content(flat), missesPurge) {
-			continue
-		}
-		rollout := topRollout(restored).GetRollout()
-		sameRollout := snap.Rollout(rollout) != nil && rollout == topRollout(n.record).GetRollout()
-		taken = append(taken, &catalogv1.TakeBack{
-			Record: flat, Decided: decided,
-			KeepRollouts: sameRollout && !differs(restored, shown),
-		})
 	}
-	slices.SortStableFunc(taken, func(x, y *catalogv1.TakeBack) int { return cmp.Compare(x.Record.Revision, y.Record.Revision) })
-	return taken, undecided
+	slices.SortStableFunc(changes, func(x, y *catalogv1.TakeBack) int { return cmp.Compare(x.Record.Revision, y.Record.Revision) })
+	return changes, undecided
+}
+
+// takeBack returns the change that gives all groups one image of the record.
+func (n *newest) takeBack(history recovery.History, digest string, pushedTo []string) *catalogv1.TakeBack {
+	decided := n.decision(digest)
+	if earlier := recovery.Find(n.record.GetLifecycle().GetDecisions(), digest); earlier != nil &&
+		history.Compare(earlier, decided) < 0 {
+		decided = earlier // the record comes from another restore
+	}
+	return &catalogv1.TakeBack{Record: flatten(n.record, digest, pushedTo), Decided: decided}
+}
+
+// decision dates an image just before the record. An unknown group may have got another image from this very record, and
+// then keeps that.
+func (n *newest) decision(digest string) *catalogv1.Decision {
+	return &catalogv1.Decision{Digest: digest, Epoch: ChangeOf(n.record).Epoch, Revision: n.record.GetRevision() - 1}
+}
+
+func (r Records) bringsPurged(snap *catalog.Snapshot, n *newest, change *catalogv1.TakeBack) bool {
+	missesPurge := func(image catalog.Target) bool { return r.missesPurge(snap, n, image.Descriptor.GetDigest()) }
+	return slices.ContainsFunc(catalog.Content(change.Record), missesPurge)
 }
 
 // missesPurge reports whether a record may have a purged image only because its children have not heard of the purge.
@@ -154,11 +172,15 @@ func isSettled(history recovery.History, restored, returned *catalogv1.Record) b
 	if catalog.IsPurge(restored) && catalog.Tombstone(returned) {
 		return true
 	}
-	digest := catalog.TagDigest(restored)
-	if l := topRollout(restored); l != nil {
-		digest = l.GetTarget().GetDigest()
+	return history.Compare(lastDecision(history, restored), ChangeOf(returned)) > 0
+}
+
+// lastDecision returns when the image of a record's last rollout was chosen, or else its base.
+func lastDecision(history recovery.History, rec *catalogv1.Record) *catalogv1.Decision {
+	if l := topRollout(rec); l != nil {
+		return history.Decided(rec, l.GetTarget().GetDigest())
 	}
-	return history.Compare(history.Decided(restored, digest), ChangeOf(returned)) > 0
+	return history.Decided(rec, catalog.TagDigest(rec))
 }
 
 // shown returns the images that the record gives to the groups. complete is false if that is not known for some group.
@@ -187,7 +209,7 @@ func (n *newest) shown(restored *catalogv1.Record, groups []*catalogv1.Group) (i
 // reached the group before the backup, and is not going back.
 func (n *newest) shownBy(restored *catalogv1.Record, group string) (digest string, known bool) {
 	if rec := n.formOf(group); rec != nil {
-		return catalog.ShownBy(rec, group), true
+		return catalog.ShownBy(rec, group), !recovery.IsUnknownAt(rec, group)
 	}
 	top := topRollout(n.record)
 	hadReached := slices.ContainsFunc(restored.GetReleases(), func(l *catalogv1.Release) bool {
@@ -222,10 +244,8 @@ func topRollout(rec *catalogv1.Record) *catalogv1.Release {
 func flatten(rec *catalogv1.Record, digest string, pushedTo []string) *catalogv1.Record {
 	out := proto.CloneOf(rec)
 	out.Releases, out.Signature, out.Deleted = nil, nil, digest == ""
-	for _, image := range catalog.Content(rec) {
-		if image.Descriptor.GetDigest() == digest {
-			out.Target, out.Referrers = image.Descriptor, image.Referrers
-		}
+	if image := imageOf(rec, digest); image.Descriptor != nil {
+		out.Target, out.Referrers = image.Descriptor, image.Referrers
 	}
 	if out.Lifecycle != nil && topRollout(rec) != nil && digest != "" {
 		out.Lifecycle.PromotedForAllAt, out.Lifecycle.ExpiredAt = out.Lifecycle.PromotedAt, nil

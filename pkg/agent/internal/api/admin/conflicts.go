@@ -35,6 +35,7 @@ func (s *RecordHandlers) Conflicts(
 	return atHeadquarters(ctx, s.Base, "ask for conflicts", route.ReadCatalog, req, adminv1.AdminServiceClient.Conflicts,
 		func(context.Context, *adminv1.ConflictsRequest, string) (*adminv1.ConflictsResponse, error) {
 			resp, versions := &adminv1.ConflictsResponse{}, s.Overview.Versions()
+			resp.Undecided = uint32(len(s.Node.Catalog().Undecided()))
 			for c := range s.Node.Catalog().AllConflicts() {
 				resp.Conflicts = append(resp.Conflicts, conflictInfo(s.Desired, versions, c))
 			}

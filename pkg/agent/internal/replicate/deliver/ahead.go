@@ -34,6 +34,13 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	if len(record.GetReleases()) == 0 {
 		return dr.holdPin(ctx, record)
 	}
+	for _, t := range catalog.Content(record) {
+		if digest := t.Descriptor.GetDigest(); dr.Desired.OnlyForRollback(record, digest) && dr.Desired.Released(record, digest) {
+			if err := dr.Registry.Hold(ctx, ref.Repository, digest); err != nil {
+				return err
+			}
+		}
+	}
 	var refused error // an image that has no location must not delay those that are released
 	for _, t := range dr.Desired.Needed(record) {
 		if err := dr.fetchTarget(ctx, ref, record, t); errors.As(err, new(*causes.PrivateError)) {

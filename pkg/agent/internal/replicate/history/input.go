@@ -40,6 +40,7 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 		in.Existing = h.isOld(ref, rec, st, observed)
 		h.compareWithRestored(&in, snap, st)
 	}
+	in.BaseIsNewer = in.BaseIsNewer || h.awaitsDecision(ref, in, snap)
 	return in
 }
 

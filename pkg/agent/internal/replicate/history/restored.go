@@ -1,6 +1,8 @@
 package history
 
 import (
+	"slices"
+
 	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -33,4 +35,16 @@ func (h *History) compareWithRestored(in *reconcile.Input, snap *catalog.Snapsho
 	stored, _ := snap.Get(ref)
 	isAdopted := history.Ancestors[len(history.Ancestors)-1].GetAdopted()
 	in.BaseIsNewer = rec.GetDeleted() && !catalog.Tombstone(stored) && (isAdopted || snap.ActiveRollout(ref) != nil)
+}
+
+// awaitsDecision reports whether an undecided tag stays as it is here, since the record has only the backup's image for it.
+func (h *History) awaitsDecision(ref catalog.Ref, in reconcile.Input, snap *catalog.Snapshot) bool {
+	history, shows := recovery.HistoryOf(snap), in.Ours.Digest
+	if len(history.Ancestors) == 0 || snap.Recovery().GetMoveBackTo() == history.Epoch {
+		return false
+	}
+	stored, _ := snap.Get(ref)
+	isNewImage := shows != "" && !slices.Contains(in.Theirs.GetHistory(), shows)
+	isPush := h.Config.Headquarters() && (isNewImage || in.PushedAt.After(stored.GetPublishedAt().AsTime()))
+	return !isPush && history.Stays(stored, h.Config.Group, shows, catalog.TagDigest(in.Theirs))
 }

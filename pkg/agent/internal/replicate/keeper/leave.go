@@ -45,7 +45,8 @@ func (k *Keeper) report(ctx context.Context, f *facts, v reconcile.Verdict) erro
 		return k.Publisher.EndDeletion(ctx, f.wanted)
 	}
 	if f.BaseIsNewer {
-		newer := causes.NewerThanBackup(f.ref, cmp.Or(f.state.LastChange(f.observed).GetDigest(), f.observed))
+		record, _ := k.Desired.Record(f.ref)
+		newer := causes.NewerThanBackup(cmp.Or(record, f.wanted), cmp.Or(f.state.LastChange(f.observed).GetDigest(), f.observed))
 		k.leave(f, refs.Drifted, newer.GetSummary(), newer)
 		return nil
 	}

@@ -13,6 +13,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
@@ -97,12 +99,29 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 			site.Checks = append(site.Checks, diagnose.Warn("shadow mode", detail, "when all is as you want it, take the "+
 				"repositories over with 'fanoutctl harbor cutover'; the rollout does not wait for this site").Message())
 		}
+		if refs := pl.notRefilled(snap, r, site); len(refs) > 0 {
+			site.Checks = append(site.Checks, diagnose.Warn("rollback", "since the restore, it lacks the previous image of "+
+				phrase.List(refs, 5), "the rollout does not wait for that, but a rollback waits until a site has returned it").Message())
+		}
 		if why := observer.Frozen(r, site.GetGroup()).GetText(); why != "" {
 			site.Checks = append(site.Checks, diagnose.Warn("freeze", "its tags are frozen "+why,
 				"run fanoutctl thaw, or start after the freeze; until then it counts as offline").Message())
 		}
 	}
 	return out
+}
+
+// notRefilled returns the refs of a rollout whose restored image has not returned to a site of headquarters.
+func (pl *Planner) notRefilled(snap *catalog.Snapshot, r *catalogv1.Rollout, site *adminv1.PreflightSite) (refs []string) {
+	for i, it := range r.GetItems() {
+		rec, _ := snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
+		previous := catalog.ShownBy(rec, site.GetGroup())
+		isMissing := previous != "" && site.GetShows()[i] != previous
+		if site.GetGroup() == pl.Config.Group && isMissing && recovery.HistoryOf(snap).IsRestored(rec, previous) {
+			refs = append(refs, catalog.RefOf(rec).String())
+		}
+	}
+	return refs
 }
 
 // askAllReady asks the sites whether they are ready, many at a time, and sets their checks. It returns their answers,

@@ -13,9 +13,9 @@ import (
 // adviceTime is how long a site that has refilled by itself reports the loss of its data.
 const adviceTime = 24 * time.Hour
 
-// Problem returns why this headquarters is suspended, or nil.
+// Problem returns why this headquarters is suspended or has no follower, or nil.
 func (l *Loader) Problem() *treev1.Trouble {
-	if !l.Node.Replayed() || !l.Node.Suspended() {
+	if !l.Node.Replayed() || !l.Node.Unofficial() {
 		return nil
 	}
 	snap := l.Node.Catalog()
@@ -23,6 +23,10 @@ func (l *Loader) Problem() *treev1.Trouble {
 	switch state := snap.Recovery(); {
 	case recovery.IsReplaced(state):
 		return causes.Replaced(state.GetSuccessor())
+	case recovery.IsUnfollowed(state):
+		return causes.Unfollowed()
+	case state.GetFormerAlive() != "":
+		return causes.FormerAlive(state.GetFormerAlive())
 	case err != nil:
 		return causes.RestoreFailed(l.filePath(), err)
 	case !loading && (snap.Restoring() || state.GetPhase() == catalogv1.Recovery_PHASE_LOADING):
@@ -40,6 +44,9 @@ func (l *Loader) Notices() (out []*treev1.Trouble) {
 	}
 	if since := l.EmptySince(); !since.IsZero() && l.Env.Since(since) < adviceTime {
 		out = append(out, causes.FoundEmpty(l.config.DataDir))
+	}
+	if addr := l.Node.SecondHeadquarters(); addr != "" {
+		out = append(out, causes.SecondHeadquarters(addr))
 	}
 	snap := l.Node.Catalog()
 	hasPolicy := func(repo string) bool { return snap.PolicyFor(repo) != nil }

@@ -7,6 +7,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -80,7 +81,7 @@ func HeldReason(record, rec *catalogv1.Record) *sentence.Sentence {
 	switch newest := record.GetReleases()[len(record.GetReleases())-1]; {
 	case newest.GetTarget().GetDigest() == catalog.TagDigest(rec):
 		return nil
-	case newest.GetRollout() == "":
+	case newest.GetRollout() == "", recovery.IsCandidate(newest):
 		return sentence.New("wait-promotion", "waits for a promotion; its content is here")
 	default:
 		return sentence.New("wait-wave", "waits for a wave of rollout %s; its content is here", newest.GetRollout())
@@ -155,9 +156,9 @@ func HoldsContent(record *catalogv1.Record) bool {
 
 // Needed returns the content of a record that this site must have. Below headquarters, that leaves out the image of a
 // rollout that a later one has followed before it reached this group: a correction must not wait for the mistake. The image is
-// needed again if the group is to show it after all, or if the later rollout goes back.
+// needed again if the group is to show it after all, or if the later rollout goes back. See also OnlyForRollback.
 func (v *View) Needed(record *catalogv1.Record) []catalog.Target {
-	content := catalog.Content(record)
+	content := slices.DeleteFunc(catalog.Content(record), func(t catalog.Target) bool { return v.OnlyForRollback(record, t.Descriptor.GetDigest()) })
 	if v.config.Headquarters() {
 		return content
 	}
@@ -172,6 +173,12 @@ func (v *View) Needed(record *catalogv1.Record) []catalog.Target {
 		digest := t.Descriptor.GetDigest()
 		return !coming[digest] && !v.Released(record, digest)
 	})
+}
+
+// OnlyForRollback reports whether an image from before a restore of headquarters would only serve a rollback. The site keeps it if it
+// has it, but fetches it only for that rollback.
+func (v *View) OnlyForRollback(record *catalogv1.Record, digest string) bool {
+	return digest != catalog.ShownBy(record, v.config.Group) && recovery.HistoryOf(v.Catalog()).IsSuperseded(record, digest)
 }
 
 // Needs reports whether an image is among those that Needed returns.

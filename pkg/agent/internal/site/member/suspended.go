@@ -14,7 +14,7 @@ type Boot interface {
 }
 
 // Suspended reports whether this is a headquarters that must change nothing but its own catalog. It has lost its data, its
-// restore is not finished, or it was replaced.
+// restore is not finished, or it was replaced. So is a successor that no group follows, unless the registry is its own.
 func (m *Member) Suspended() bool {
 	if !m.config.Headquarters() {
 		return false
@@ -24,13 +24,21 @@ func (m *Member) Suspended() bool {
 	if snap.Restoring() || recovery.IsPending(snap.Recovery()) || recovery.IsReplaced(snap.Recovery()) {
 		return true
 	}
+	if recovery.IsUnfollowed(snap.Recovery()) {
+		return m.config.Registry.Type != "embedded" && !m.config.Witness()
+	}
 	return !snap.Founded() && m.Boot != nil && m.Boot.AwaitsRestore() && (replayed || m.Boot.StartsOver())
+}
+
+// Unofficial reports whether this is a headquarters that is suspended, or that no group follows yet.
+func (m *Member) Unofficial() bool {
+	return m.Suspended() || recovery.IsUnfollowed(m.Catalog().Recovery())
 }
 
 // AccessInDoubt reports whether this headquarters may lack revocations and rules that its groups know.
 func (m *Member) AccessInDoubt() bool {
 	state := m.Catalog().Recovery()
-	if !m.Suspended() || recovery.IsReplaced(state) {
+	if !m.Suspended() || recovery.IsReplaced(state) || recovery.IsUnfollowed(state) {
 		return false
 	}
 	return !recovery.IsPending(state) || !m.GroupsHaveAnswered()

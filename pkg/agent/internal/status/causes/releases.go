@@ -7,6 +7,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -20,6 +21,9 @@ func Staged(why *sentence.Sentence) *sentence.Sentence {
 
 // Held explains why a group does not show the newest release of a record yet.
 func Held(raw *catalogv1.Record) *treev1.Trouble {
+	if recovery.IsUndecided(raw) {
+		return New(cause.NewerThanBackup, undecidedTag, fixUndecided)
+	}
 	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()
 	if id == "" {
 		return New(cause.Promotion,

@@ -47,8 +47,8 @@ type Recorder struct {
 	Events   *telemetry.Events
 	Logger   *slog.Logger
 	Notify   *notify.Targets
-	// Suspended reports whether this is a headquarters that must not act, such as one that was replaced.
-	Suspended func() bool
+	// Muted reports whether this is a headquarters that must send no notifications, such as one that was replaced.
+	Muted func() bool
 	// RanUntil is when this agent last ran before its start; zero if that is not known.
 	RanUntil time.Time
 
@@ -145,7 +145,7 @@ func (r *Recorder) look(j *journal, now time.Time) int {
 
 // sendNotifications queues them before their marks are saved, so a crash may repeat one, but loses none.
 func (r *Recorder) sendNotifications(j *journal, now time.Time) {
-	if !r.Notify.WantProblems() || r.Suspended() || time.Since(r.notified) < notifyPause {
+	if !r.Notify.WantProblems() || r.Muted() || time.Since(r.notified) < notifyPause {
 		return
 	}
 	if news := j.takeNotifications(now, r.Notify.Want); len(news) > 0 {

@@ -54,7 +54,7 @@ func (c *conditions) addRef(p *treev1.PendingRef, reason *sentence.Sentence) {
 func (r *Health) conditions(h *treev1.SiteHealth, pending *Tally) (c conditions) {
 	r.addMembership(&c)
 	r.addStorage(&c)
-	delivers := !r.Config.Witness() && !r.Node.Suspended()
+	delivers := !r.Config.Witness() && !r.Node.Unofficial()
 	if delivers && !h.GetStarting() {
 		r.addSettings(&c)
 	}
@@ -82,7 +82,7 @@ func (r *Health) conditions(h *treev1.SiteHealth, pending *Tally) (c conditions)
 
 // findsAll reports whether the site can tell all its conditions now.
 func (r *Health) findsAll(h *treev1.SiteHealth) bool {
-	return !h.GetStarting() && !r.Node.Suspended() && r.Checks.State().Err == nil
+	return !h.GetStarting() && !r.Node.Unofficial() && r.Checks.State().Err == nil
 }
 
 func (r *Health) addMembership(c *conditions) {
@@ -144,6 +144,8 @@ func (r *Health) addFailures(c *conditions, h *treev1.SiteHealth, pending *Tally
 		case !isOwn(p.GetTrouble()):
 		case states.Of(p) == states.Unpublished:
 			c.addRef(p, describeUnpublished(ref, p, refs.Len()))
+		case r.Config.Headquarters() && cause.IsContentLost(causes.Exact(p.GetTrouble())):
+			c.add(causes.ImagesLost(causes.Exact(p.GetTrouble()), refs.Keys()))
 		default:
 			c.addRef(p, describeFailure(ref, p, refs.Len()))
 		}
@@ -163,6 +165,7 @@ func (r *Health) addDecisions(c *conditions, pending *Tally) {
 	if n := r.lostPushes(); n > 0 {
 		c.add(causes.New(cause.Conflict, describeLost(n), nil))
 	}
+	c.add(causes.Undecided(r.Node.Catalog()))
 	for _, refs := range pending.drifted.sorted() {
 		ref, p, _ := refs.Min()
 		c.addRef(p, describeDrift(ref, p, refs.Len()))

@@ -1,0 +1,54 @@
+package recovery
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"slices"
+	"strings"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// The record of an undecided tag has a release for each candidate image. It names the groups that are known to show that
+// image. To older agents, these look like the releases of a rollout that was aborted.
+
+// CandidatePrefix begins the rollout ID in the release of a candidate. No such rollout exists.
+const CandidatePrefix = "undecided-"
+
+// CandidateID returns that ID for a ref. Each has its own, since sites move the refs of one rollout together.
+func CandidateID(ref string) string {
+	return fmt.Sprintf("%s%.8x", CandidatePrefix, sha256.Sum256([]byte(ref)))
+}
+
+// IsCandidate reports whether a release is one of the images among which a person must choose.
+func IsCandidate(l *catalogv1.Release) bool {
+	return strings.HasPrefix(l.GetRollout(), CandidatePrefix)
+}
+
+// IsUndecided reports whether a record has candidates, and no later rollout.
+func IsUndecided(rec *catalogv1.Record) bool {
+	for _, l := range slices.Backward(rec.GetReleases()) {
+		if l.GetRollout() != "" {
+			return IsCandidate(l)
+		}
+	}
+	return false
+}
+
+// IsUnknownAt reports whether a record has candidates, and neither they nor a later release name a group.
+func IsUnknownAt(rec *catalogv1.Record, group string) bool {
+	first := slices.IndexFunc(rec.GetReleases(), IsCandidate)
+	namesGroup := func(l *catalogv1.Release) bool { return slices.Contains(l.GetGroups(), group) }
+	return first >= 0 && !slices.ContainsFunc(rec.GetReleases()[first:], namesGroup)
+}
+
+// Stays reports whether a group's tag keeps what it shows, since the image that the record wants there is only the backup's.
+func (h History) Stays(rec *catalogv1.Record, group, shows, wanted string) bool {
+	if !IsUnknownAt(rec, group) || shows == wanted || !h.IsRestored(rec, wanted) {
+		return false
+	}
+	// A rollback may remove the tag, or return to an image that some group still had. Any other may itself have been rolled back.
+	isWanted := func(l *catalogv1.Release) bool { return IsCandidate(l) && l.GetTarget().GetDigest() == wanted }
+	mayGoBack := wanted == "" || slices.ContainsFunc(rec.GetReleases(), isWanted)
+	return !mayGoBack || Find(rec.GetLifecycle().GetWithdrawn(), shows) == nil
+}

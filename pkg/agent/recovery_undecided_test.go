@@ -1,0 +1,114 @@
+package agent
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/cause"
+)
+
+func (s *site) requireUndecided(want int) {
+	s.t.Helper()
+	report, err := s.finishRestore(&treev1.RecoveryOrder{DryRun: true})
+	if err != nil || len(report.GetUndecided()) != want {
+		s.t.Fatalf("want %d undecided tags: %v, %v", want, report, err)
+	}
+}
+
+// A bad release is live at the backup. One province is away at the restore, and a city has missed the fix.
+func TestRecovery_LateAnswerSettles(t *testing.T) { inWorld(t, testRecoveryLateAnswerSettles) }
+
+func testRecoveryLateAnswerSettles(t *testing.T) {
+	hq, gd, sz, hn := startSignedTree(t)
+	_, bad := releaseTwice(hq)
+	saved := hq.saveCatalog()
+	sz.stop()
+	fix := hq.push("prod/web:v3", image(100, 1))
+	for _, tag := range []string{"live", "v3"} {
+		hq.promote("prod/web:v3", tag, everyGroup).waitPhase("succeeded", 1)
+	}
+	hn.stop()
+	hq.destroy()
+	hq.startEmpty()
+	forbidImage("prod/web:live", bad, hq, gd)
+	hq.restoreCatalog(saved)
+	hq.requireUndecided(2)
+	sz.start()
+	sz.waitServes("prod/web:live", fix)
+	sz.waitServes("prod/web:v3", fix)
+
+	hq.kill() // the first answers are in the catalog
+	hq.start()
+	hn.start()
+	hq.waitDeliveredEverywhere("prod/web:live", fix)
+	hq.waitDeliveredEverywhere("prod/web:v3", fix)
+	hq.requireUndecided(0)
+}
+
+// No site has the image that a tag had at the backup.
+func TestRecovery_FixPassesALostImage(t *testing.T) { inWorld(t, testRecoveryFixPassesALostImage) }
+
+func testRecoveryFixPassesALostImage(t *testing.T) {
+	hq, gd, sz, hn := startSignedTree(t)
+	gd.stop()
+	hn.stop()
+	hq.push("app/web:live", image(100, 1))
+	hq.waitRefStatus("app/web:live", "hq", inState("delivered"))
+	saved := hq.saveCatalog()
+	hq.destroy()
+	gd.start()
+	hn.start()
+	hq.startEmpty()
+	hq.restoreCatalog(saved)
+	hq.waitForProblem(cause.OnlyRegistryLacks)
+
+	fix := hq.push("app/web:fix", image(100, 1))
+	release := hq.promote("app/web:fix", "live", everyGroup)
+	release.waitPhase("succeeded", 1)
+	waitAllServe("app/web:live", fix, hq, gd, sz, hn)
+
+	requireNoRollback(hq, release.id, "hq", "hq/gd")
+}
+
+// requireNoRollback orders a rollback, which must not count some groups as done.
+func requireNoRollback(hq *site, id string, groups ...string) {
+	_, err := hq.admin.SteerRollout(hq.t.Context(), &adminv1.SteerRolloutRequest{Id: id, Verb: "rollback"})
+	must(hq.t, err)
+	time.Sleep(5 * time.Minute)
+	for _, g := range hq.agent.Node.Catalog().Rollout(id).GetGroups() {
+		if g.GetPhase() == "rolled-back" && slices.Contains(groups, g.GetGroup()) {
+			hq.t.Errorf("%s counts as rolled back", g.GetGroup())
+		}
+	}
+}
+
+// A release of an undecided tag is rolled back. Headquarters has never learned what the late province had.
+func TestRecovery_RollbackAvoidsTheBackup(t *testing.T) {
+	inWorld(t, testRecoveryRollbackAvoidsTheBackup)
+}
+
+func testRecoveryRollbackAvoidsTheBackup(t *testing.T) {
+	hq, gd, _, hn := startSignedTree(t)
+	_, bad := releaseTwice(hq)
+	saved := hq.saveCatalog()
+	fix := hq.push("prod/web:v3", image(100, 1))
+	hq.promote("prod/web:v3", "live", everyGroup).waitPhase("succeeded", 1)
+	hn.stop()
+	hq.destroy()
+	hq.startEmpty()
+	forbidImage("prod/web:live", bad, hq, gd, hn)
+	hq.restoreCatalog(saved)
+	next := hq.push("prod/web:v4", image(100, 1))
+	release := hq.promote("prod/web:v4", "live", everyGroup)
+	release.waitPhase("succeeded", 1)
+	hn.start()
+	hn.waitServes("prod/web:live", next)
+
+	requireNoRollback(hq, release.id, "hq", "hq/hn")
+	gd.waitServes("prod/web:live", fix)
+	hq.requireUndecided(1)
+}

@@ -1,0 +1,221 @@
+package lost
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+// This file keeps the candidates of undecided tags, and adds the answers that arrive after the end of the restore.
+
+// canBeUndecided leaves out what nobody could promote, such as pins, signatures and expired tags.
+func (n *newest) canBeUndecided(snap *catalog.Snapshot) bool {
+	current, _ := snap.Get(catalog.RefOf(n.record))
+	hasExpired := catalog.Optional(n.record) || n.record.GetDeleted() && n.record.GetLifecycle().GetExpiredAt() != nil
+	return snap.Level() >= recovery.UndecidedLevel && catalog.IsRelease(n.record.GetTag()) && !hasExpired && !catalog.IsPurge(current)
+}
+
+// continuesRollout reports whether the groups only are further in a rollout that headquarters still runs.
+func (n *newest) continuesRollout(snap *catalog.Snapshot, shown []*treev1.ShownImage) bool {
+	ref, top := catalog.RefOf(n.record), topRollout(n.record)
+	if top == nil || snap.ActiveRollout(ref).GetId() != top.GetRollout() {
+		return false
+	}
+	current, _ := snap.Get(ref)
+	isRelease := func(image *treev1.ShownImage) bool { return image.GetDigest() == top.GetTarget().GetDigest() }
+	return !differs(current, slices.DeleteFunc(slices.Clone(shown), isRelease))
+}
+
+// candidates adds what some groups show to earlier candidates. The image of the last rollout is one even without a group,
+// since a group that has not answered may have it. It comes last.
+func (n *newest) candidates(earlier []*catalogv1.Release, shown []*treev1.ShownImage) []*catalogv1.Release {
+	byDigest := map[string]*catalogv1.Release{}
+	for _, l := range earlier {
+		byDigest[l.GetTarget().GetDigest()] = proto.CloneOf(l)
+	}
+	lastReleased := topRollout(n.record).GetTarget().GetDigest()
+	if lastReleased != "" && len(earlier) == 0 {
+		shown = append(slices.Clone(shown), &treev1.ShownImage{Digest: lastReleased})
+	}
+	for _, image := range shown {
+		for _, l := range byDigest {
+			l.Groups = slices.DeleteFunc(l.Groups, func(group string) bool { return slices.Contains(image.Groups, group) })
+		}
+		target := imageOf(n.record, image.Digest)
+		l := cmp.Or(byDigest[image.Digest], &catalogv1.Release{
+			Target: target.Descriptor, Referrers: target.Referrers, Rollout: recovery.CandidateID(catalog.RefOf(n.record).String())})
+		l.Groups = slices.Sorted(slices.Values(slices.Concat(l.Groups, image.Groups)))
+		byDigest[image.Digest] = l
+	}
+	var list []*catalogv1.Release
+	for _, digest := range slices.Sorted(maps.Keys(byDigest)) {
+		if digest == lastReleased {
+			list = append(list, byDigest[digest])
+		} else {
+			list = slices.Insert(list, 0, byDigest[digest])
+		}
+	}
+	return list
+}
+
+func (n *newest) keepUndecided(candidates, push []*catalogv1.Release) *catalogv1.TakeBack {
+	rec := proto.CloneOf(n.record)
+	rec.Releases, rec.Signature, rec.Deleted = slices.Concat(candidates, push), nil, true
+	return &catalogv1.TakeBack{Record: rec, Decided: n.decision(""), Undecided: true}
+}
+
+// lastPush returns the staged push of a record, unless a rollout may have replaced it at headquarters.
+func lastPush(rec *catalogv1.Record, headquarters string) (push []*catalogv1.Release) {
+	for _, l := range rec.GetReleases() {
+		switch {
+		case l.GetRollout() == "":
+			push = []*catalogv1.Release{{Target: l.Target, Referrers: l.Referrers, Groups: []string{headquarters}}}
+		case len(push) > 0 && l.GetTarget().GetDigest() != push[0].GetTarget().GetDigest():
+			push = nil
+		}
+	}
+	return push
+}
+
+// DecideLate returns the changes for the records that one child has returned after the end of the restore.
+func (r Records) DecideLate(snap *catalog.Snapshot, headquarters string, groups []*catalogv1.Group) []*catalogv1.TakeBack {
+	unknown := Records{}
+	var changes []*catalogv1.TakeBack
+	for _, ref := range slices.SortedFunc(maps.Keys(r), catalog.Ref.Compare) {
+		n := r[ref]
+		current, known := snap.Get(ref)
+		if !known { // it can replace nothing
+			unknown[ref] = n
+			continue
+		}
+		if change := n.answerLate(snap, current, headquarters, groups); change != nil && !r.bringsPurged(snap, n, change) {
+			change.Expect = current.GetRevision()
+			changes = append(changes, change)
+		}
+	}
+	added, _ := unknown.Decide(snap, headquarters, groups)
+	return append(added, changes...)
+}
+
+// answerLate adds the child's groups to the candidates of a tag, and settles it if all groups then agree. It moves no other
+// group: that may have found its tag equal to the backup's, and no longer knows that it has it from a later rollback.
+func (n *newest) answerLate(
+	snap *catalog.Snapshot, current *catalogv1.Record, headquarters string, groups []*catalogv1.Group,
+) *catalogv1.TakeBack {
+	groups = slices.DeleteFunc(slices.Clone(groups), func(g *catalogv1.Group) bool {
+		return !catalog.MatchScope(g.GetDemand(), current.GetRepository())
+	})
+	shown := n.newsFor(snap, current, groups)
+	if len(shown) == 0 || !n.canBeUndecided(snap) || n.continuesRollout(snap, shown) {
+		return nil
+	}
+	history := recovery.HistoryOf(snap)
+	candidates, push := n.candidates(candidatesOf(current), shown), lastPush(current, headquarters)
+	if isDecidedAnew(history, current) { // a conflict
+		return n.keepUndecided(candidates, push)
+	}
+	for _, l := range candidates {
+		lacksGroup := func(g *catalogv1.Group) bool { return !slices.Contains(l.Groups, g.GetPath()) }
+		if slices.ContainsFunc(groups, lacksGroup) {
+			continue
+		}
+		digest := l.GetTarget().GetDigest()
+		change := n.takeBack(history, digest, []string{headquarters})
+		if len(push) > 0 && push[0].GetTarget().GetDigest() != digest {
+			change.Record.Releases = push
+		}
+		return change
+	}
+	return n.keepUndecided(candidates, push)
+}
+
+// newsFor returns what the child's groups show, if that changes the record at headquarters.
+func (n *newest) newsFor(snap *catalog.Snapshot, current *catalogv1.Record, groups []*catalogv1.Group) (shown []*treev1.ShownImage) {
+	history := recovery.HistoryOf(snap)
+	isNewer := history.Compare(lastDecision(history, current), ChangeOf(n.record)) < 0
+	isConflict := n.wasChosenAfter(snap.Recovery()) && snap.ActiveRollout(catalog.RefOf(current)) == nil
+	isNews := false
+	for _, g := range groups {
+		path := g.GetPath()
+		if !grouppath.Within(path, n.children[0]) || recovery.IsUnknownAt(n.record, path) {
+			continue
+		}
+		digest := catalog.ShownBy(n.record, path)
+		isCandidate := slices.ContainsFunc(candidatesOf(current), func(l *catalogv1.Release) bool {
+			return l.GetTarget().GetDigest() == digest
+		})
+		isUnheardOf := !hasImage(current, digest) && !slices.Contains(current.GetHistory(), digest)
+		if isNewer || isCandidate || isConflict && isUnheardOf {
+			shown = append(shown, &treev1.ShownImage{Digest: digest, Groups: []string{path}})
+			isNews = isNews || recovery.IsUnknownAt(current, path) || catalog.ShownBy(current, path) != digest
+		}
+	}
+	if !isNews {
+		return nil
+	}
+	return shown
+}
+
+// wasChosenAfter reports whether somebody has pushed or promoted at the old headquarters after the end of the restore.
+func (n *newest) wasChosenAfter(r *catalogv1.Recovery) bool {
+	at := cmp.Or(n.record.GetPushedAt(), n.record.GetPublishedAt())
+	if len(n.record.GetReleases()) > 0 {
+		at = n.record.GetLifecycle().GetPromotedAt()
+	}
+	return r.GetFinishedAt() != nil && at.AsTime().After(r.GetFinishedAt().AsTime())
+}
+
+// isDecidedAnew reports whether somebody has chosen an image for the groups since the restore.
+func isDecidedAnew(history recovery.History, rec *catalogv1.Record) bool {
+	without := proto.CloneOf(rec)
+	without.Releases = slices.DeleteFunc(without.Releases, recovery.IsCandidate)
+	return lastDecision(history, without).GetEpoch() == history.Epoch
+}
+
+func candidatesOf(rec *catalogv1.Record) []*catalogv1.Release {
+	if !recovery.IsUndecided(rec) {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(rec.GetReleases()), func(l *catalogv1.Release) bool { return !recovery.IsCandidate(l) })
+}
+
+func imageOf(rec *catalogv1.Record, digest string) catalog.Target {
+	for _, image := range catalog.Content(rec) {
+		if image.Descriptor.GetDigest() == digest {
+			return image
+		}
+	}
+	return catalog.Target{}
+}
+
+func hasImage(rec *catalogv1.Record, digest string) bool {
+	return digest == "" || imageOf(rec, digest).Descriptor != nil
+}
+
+// Describe returns the choices for an undecided record, the newest first.
+func Describe(snap *catalog.Snapshot, rec *catalogv1.Record) *treev1.NewerRef {
+	policy := snap.PolicyFor(rec.GetRepository())
+	out := &treev1.NewerRef{
+		Ref: catalog.RefOf(rec).String(), Plan: policy.GetPlan(), NeedsApproval: policy.GetApproval() == catalog.ApprovalRequired,
+	}
+	for _, l := range slices.Backward(rec.GetReleases()) {
+		if recovery.IsCandidate(l) {
+			out.Images = append(out.Images, &treev1.ShownImage{Digest: l.GetTarget().GetDigest(), Groups: l.GetGroups()})
+		}
+	}
+	// In a conflict, the image that was chosen since the restore is a choice, too.
+	history := recovery.HistoryOf(snap)
+	current, _ := snap.Get(catalog.RefOf(rec))
+	if base := catalog.TagDigest(current); base != "" && !history.IsRestored(current, base) {
+		out.Images = append(out.Images, &treev1.ShownImage{Digest: base})
+	}
+	return out
+}
