@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -10,17 +11,18 @@ import (
 
 	"github.com/spf13/cobra"
 
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/internal/names/pasted"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/view"
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 func (a *app) unpublishCommand() *cobra.Command {
-	var wait, yes, purge bool
+	var wait, yes, purge, lost, skipOffline bool
 	cmd := &cobra.Command{
 		Use:   "unpublish REF",
 		Short: "Delete a tag at every site",
@@ -38,6 +40,10 @@ the command then names them, and exits with 3. With --wait, it also exits with 3
 is too old, or still has a tag of the image in a repository that it no longer gets. It does not wait
 for the garbage collection of the registries.
 
+With --lost, it deletes the tags whose images neither headquarters nor any other site has, as after a
+restore. It spares a tag that a site serves with another image, or that a site may have which does
+not answer. It then says what to do, and exits with 3.
+
 Exit codes with --wait: 3 if the tag is deleted at some sites only and the others won't delete it,
 for example because someone changed the tag there and the configuration keeps such changes, or
 because all others had failed at the --timeout; 5 if deletions were still in progress at the
@@ -46,9 +52,22 @@ because all others had failed at the --timeout; 5 if deletions were still in pro
   fanoutctl unpublish team/app:1.4 --wait --timeout 10m
   fanoutctl unpublish team/app:1.4 --purge --wait
   fanoutctl undo team/app:1.4`,
-		Args:              tagged,
+		Args: func(cmd *cobra.Command, given []string) error {
+			switch {
+			case lost:
+				return noArgs(cmd, given)
+			case skipOffline:
+				return errors.New("--skip-offline needs --lost")
+			}
+			return tagged(cmd, given)
+		},
 		ValidArgsFunction: a.completeRefs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if lost {
+				return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+					return a.unpublishLost(ctx, c, skipOffline, !yes && a.asks)
+				})
+			}
 			ref, err := parseRef(args[0])
 			if err != nil {
 				return err
@@ -62,6 +81,10 @@ because all others had failed at the --timeout; 5 if deletions were still in pro
 	cmd.Flags().BoolVar(&wait, "wait", false, "return when every site has deleted the tag")
 	cmd.Flags().BoolVar(&purge, "purge", false, "also remove the image for good, without an undo")
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
+	cmd.Flags().BoolVar(&lost, "lost", false, "delete all tags whose images no site has, in place of REF")
+	cmd.Flags().BoolVar(&skipOffline, "skip-offline", false, "with --lost: also delete what a site that does not answer may have")
+	cmd.MarkFlagsMutuallyExclusive("lost", "purge")
+	cmd.MarkFlagsMutuallyExclusive("lost", "wait")
 	return cmd
 }
 

@@ -1,0 +1,180 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// maxNamedLost bounds the sites or refs in one sentence of "unpublish --lost".
+const maxNamedLost = 10
+
+// lostImages is the document of "unpublish --lost".
+type lostImages struct {
+	SchemaVersion int         `json:"schemaVersion"`
+	Deleted       []string    `json:"deleted"`
+	Spared        []sparedTag `json:"spared"`
+	// Silent are the sites that get one of the tags, and have not answered.
+	Silent []string `json:"silentSites,omitempty"`
+}
+
+type sparedTag struct {
+	Ref    string `json:"ref"`
+	Reason string `json:"reason"`
+}
+
+// Text returns the document for a terminal.
+func (d lostImages) Text(view.Style) string {
+	var b strings.Builder
+	for _, ref := range d.Deleted {
+		fmt.Fprintln(&b, view.Clean(ref+": deleted"))
+	}
+	for _, tag := range d.Spared {
+		fmt.Fprintln(&b, view.Clean(tag.Ref+": spared, since "+tag.Reason))
+	}
+	if len(d.Silent) > 0 {
+		fmt.Fprintln(&b, view.Clean("No answer from "+phrase.List(d.Silent, maxNamedLost)+"."))
+	}
+	return cmp.Or(b.String(), "Headquarters knows of no lost image.\n")
+}
+
+// unpublishLost deletes the tags whose images headquarters has sought in vain, and that no site serves.
+func (a *app) unpublishLost(ctx context.Context, c *client.Client, skipOffline, ask bool) error {
+	refs, err := lostAtHeadquarters(ctx, c)
+	if err != nil {
+		return err
+	}
+	doc := lostImages{SchemaVersion: view.SchemaVersion, Deleted: []string{}, Spared: []sparedTag{}}
+	var doomed []string
+	for _, ref := range refs {
+		reason, err := doc.whySpared(ctx, c, ref, skipOffline)
+		switch {
+		case err != nil:
+			return err
+		case reason != "":
+			doc.Spared = append(doc.Spared, sparedTag{ref, reason})
+		default:
+			doomed = append(doomed, ref)
+		}
+	}
+	if ask && len(doomed) > 0 {
+		if err := a.confirm(ctx, "Delete "+phrase.List(doomed, maxNamedLost)+"?", "no tag was deleted"); err != nil {
+			return err
+		}
+	}
+	for _, ref := range doomed {
+		if err := doc.delete(a.traced(ctx), c, ref, skipOffline); err != nil {
+			return cmp.Or(a.print(doc), err)
+		}
+	}
+	if err := a.print(doc); err != nil || len(doc.Spared) == 0 {
+		return err
+	}
+	return &exitError{code: exitPartial, text: "spared " + phrase.Count(len(doc.Spared), "tag")}
+}
+
+// delete looks at a tag again, since somebody may have pushed it while the question was open.
+func (d *lostImages) delete(ctx context.Context, c *client.Client, ref string, skipOffline bool) error {
+	reason, err := d.whySpared(ctx, c, ref, skipOffline)
+	if err != nil {
+		return err
+	}
+	if reason != "" {
+		d.Spared = append(d.Spared, sparedTag{ref, reason})
+		return nil
+	}
+	if _, err := client.Call(ctx, c.Unpublish, &adminv1.UnpublishRequest{Ref: ref}); err != nil {
+		return err
+	}
+	d.Deleted = append(d.Deleted, ref)
+	return nil
+}
+
+// lostAtHeadquarters returns the refs whose content some member of headquarters has found nowhere.
+func lostAtHeadquarters(ctx context.Context, c *client.Client) (refs []string, _ error) {
+	tree, err := client.One(ctx, c.Tree, &adminv1.TreeRequest{})
+	if err != nil {
+		return nil, err
+	}
+	groups := tree.GetGroups()
+	if len(groups) == 0 || grouppath.Parent(groups[0].GetGroup()) != "" {
+		return nil, &advice.Problem{What: "--lost needs to see the whole tree", Hint: "Run the command at headquarters."}
+	}
+	for _, m := range groups[0].GetMembers() {
+		if m.GetTrouble().GetExactCause() == cause.RestoreUnfinished {
+			return nil, &advice.Problem{What: "no group follows this headquarters yet, so every image looks lost", Hint: "Run: fanoutctl status"}
+		}
+		if m.GetPending() == 0 || states.OfSite(m).Silent() {
+			continue
+		}
+		req := &adminv1.PendingRequest{Site: m.GetSite(), All: true}
+		err := client.Each(ctx, client.Silence, c.Pending, req, func(page *adminv1.PendingResponse) error {
+			for _, p := range page.GetRefs() {
+				if t := p.GetTrouble(); cause.IsContentLost(cmp.Or(t.GetExactCause(), t.GetCause())) {
+					refs = append(refs, p.GetRef())
+				}
+			}
+			return nil
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(refs))), nil
+}
+
+const pushAgain = "push or promote an image to this tag"
+
+// whySpared returns why a lost tag must stay and what to do, or "". It notes the sites that do not answer.
+func (d *lostImages) whySpared(ctx context.Context, c *client.Client, ref string, skipOffline bool) (string, error) {
+	where, err := client.One(ctx, c.Where, &adminv1.WhereRequest{Ref: ref})
+	if err != nil {
+		return "", err
+	}
+	if where.GetNoRoot() != "" {
+		return "", &advice.Problem{What: "headquarters has no leader, so it can't ask the sites", Hint: "Try again later."}
+	}
+	var silent []string
+	for _, s := range where.GetSites() {
+		switch state := states.Of(s); {
+		case state == states.Unsubscribed:
+		case s.GetOffline() || state == states.Unknown:
+			silent = append(silent, s.GetSite())
+		case state.Is(states.Delivered, states.Held):
+			return s.GetSite() + " has the image; see: fanoutctl where " + ref, nil
+		case s.GetDigest() != "":
+			return s.GetSite() + " serves an earlier image; " + pushAgain, nil
+		}
+	}
+	d.Silent = slices.Compact(slices.Sorted(slices.Values(append(d.Silent, silent...))))
+	if len(silent) > 0 && !skipOffline {
+		return phrase.List(silent, maxNamedLost) + " may have it; wait, or add --skip-offline", nil
+	}
+	if id := underRollout(ctx, c, ref); id != "" {
+		return "it is under a rollout; repeat this command after: fanoutctl rollout rollback " + id, nil
+	}
+	if len(silent) == 0 {
+		return "", nil
+	}
+	described, err := client.Call(ctx, c.Describe, &adminv1.DescribeRequest{Name: ref})
+	if err != nil {
+		return "", err
+	}
+	if rec := described.GetRecord(); len(rec.GetHistory()) > 0 || len(catalog.Content(rec)) > 1 {
+		return phrase.List(silent, maxNamedLost) + " may serve an earlier image; " + pushAgain, nil
+	}
+	return "", nil
+}
