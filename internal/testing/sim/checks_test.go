@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -8,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -16,6 +18,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -30,6 +33,7 @@ func (t *site) checkMove(name, digest string) {
 	defer s.mu.Unlock()
 	f, img := s.refs[name], s.images[digest]
 	switch {
+	case t.isSpare():
 	case digest == "" && registry.IsHoldTag(tag): // a hold ends, also after the subscription has
 	case !t.group.demands(repo) && !s.excused(demandChanges, t.group.wavers):
 		s.violated("least reach: %s has written %s, to which it does not subscribe", t.name, name)
@@ -40,7 +44,7 @@ func (t *site) checkMove(name, digest string) {
 	case f == nil:
 		s.violated("least reach: %s shows %s as %s, which was not published", t.name, name, short(digest))
 	case s.excused(onlyInBackup, f.onlyAtHeadquarters):
-	case s.excused(undecidedTag, f.undecided && t.group.parent == nil):
+	case t.group.parent == nil && f.pushing[t.registry] == "" && s.mayReturnAs(f, digest):
 		f.shown[t] = append(f.shown[t], digest)
 	default:
 		s.note("%s shows %s as %s", t.name, name, short(digest))
@@ -103,11 +107,17 @@ func (t *site) overwritesPush(f *ref, digest string) bool {
 
 // watch runs the checks that no move of a tag triggers, until the run ends.
 func (s *sim) watch() {
+	ctx, stop := context.WithCancel(s.ctx)
+	var checks sync.WaitGroup
+	defer s.background.Go(checks.Wait)
+	s.stopWatching = func() {
+		stop()
+		checks.Wait()
+	}
 	every := func(interval time.Duration, check func(*rand.Rand)) {
 		r := s.hq().sites[0].host.Env().Rand
-		s.background.Go(func() {
-			for {
-				s.sleep(between(r, 0, 2*interval))
+		checks.Go(func() {
+			for wait.Sleep(ctx, between(r, 0, 2*interval)) {
 				check(r)
 			}
 		})
@@ -123,6 +133,13 @@ func (s *sim) watch() {
 		pick(r, s.sites...).readCounters()
 		s.checkLinks()
 	})
+}
+
+// rearrange changes which machines the tree has, while no check runs.
+func (s *sim) rearrange(change func()) {
+	s.stopWatching()
+	s.locked(change)
+	s.watch()
 }
 
 // asked returns the agent for a question, which is most often one of headquarters.
@@ -162,6 +179,9 @@ func (s *sim) checkTree(r *rand.Rand) {
 			}
 			for _, m := range g.GetMembers() {
 				t := s.site(m.GetSite())
+				if t.isSpare() {
+					continue
+				}
 				t.checkListed(at.group, tree, m, began)
 				if m.GetState() != "synced" || t.registry == nil {
 					continue
@@ -253,7 +273,7 @@ func (s *sim) checkWhy(r *rand.Rand) {
 // checkClaim checks what an agent says of a ref at a site. s.mu is held.
 func (s *sim) checkClaim(at *site, f *ref, claim *adminv1.SiteRef, isSettled bool) {
 	t, digest := s.site(claim.GetSite()), claim.GetDigest()
-	if claim.GetState() != "delivered" || t.registry == nil || t.shows(f) == digest {
+	if claim.GetState() != "delivered" || t.isSpare() || t.registry == nil || t.shows(f) == digest {
 		return
 	}
 	// A report is old news, so the tag may have moved on, or a fault may have removed it.
@@ -384,7 +404,7 @@ func (s *sim) reportedSynced(sites ...*site) error {
 		}
 	}
 	for _, t := range sites {
-		if m := members[t.name]; m.GetState() != "synced" && m.GetState() != "witness" && !s.awaitsDecision(m) {
+		if m := members[t.name]; m.GetState() != "synced" && m.GetState() != "witness" {
 			return fmt.Errorf("%s is %q: %s", t.name, m.GetState(), m.GetReason())
 		}
 	}

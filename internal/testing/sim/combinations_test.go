@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -48,7 +49,8 @@ func TestRestoreKeepsLiveAndPinnedImages(t *testing.T) {
 // revisions are higher than its own, but they lack its new push.
 func TestOtherEpochIsNotSynced(t *testing.T) {
 	scenario(t, func(s *sim) {
-		province := s.addGroup(s.addGroup(nil, "hq", groupSpec{registries: 1}), "province", groupSpec{registries: 1})
+		hq := s.addGroup(nil, "hq", groupSpec{registries: 1, embedded: true}) // with another registry, it would publish nothing
+		province := s.addGroup(hq, "province", groupSpec{registries: 1})
 		city := s.addGroup(province, "city", groupSpec{registries: 1})
 		s.start()
 		p, saved := newPipeline(s, "app/web"), s.backUp()
@@ -214,7 +216,7 @@ func TestThawBeforeTheFreezeIsBack(t *testing.T) {
 }
 
 // TestRestoreAfterARolloutHasEndedHalfway: a fix supersedes a release at its canary, and is rolled back. The canary keeps the
-// release through a restore, and no other group gets it.
+// release through a restore, and no other group gets it until a person decides.
 func TestRestoreAfterARolloutHasEndedHalfway(t *testing.T) {
 	scenario(t, func(s *sim) {
 		_, city, p := startChain(s, "app/web")
@@ -234,6 +236,26 @@ func TestRestoreAfterARolloutHasEndedHalfway(t *testing.T) {
 		s.destroyHeadquarters()
 		s.restore(saved)
 		s.sleep(30 * time.Second)
-		s.converge()
+		s.convergeAt(s.sites[1:])
+		s.cleanUp(p.r)
+	})
+}
+
+// TestPublishBeforeAWave: a promotion to a tag begins before its pipeline has confirmed the last push.
+func TestPublishBeforeAWave(t *testing.T) {
+	scenario(t, func(s *sim) {
+		hq := s.addGroup(nil, "hq", groupSpec{registries: 1})
+		province := s.addGroup(hq, "province", groupSpec{registries: 1})
+		s.start()
+		p, f := newPipeline(s, "app/web"), s.ref("app/web:live")
+		s.push(p.r, f, s.newImage(p.r, f, 1<<10))
+		next := p.build()
+		provinceFirst := strings.Replace(fmt.Sprintf(plan, 1, "", province.path), "[hq, ", "[", 1)
+		s.newRollout(p.r, province).add(next, next.firstTag, f.tag).promote(&adminv1.StartRolloutRequest{Plan: []byte(provinceFirst)})
+		s.sleep(5 * time.Second)
+		progress, err := ask(hq, all((*process).Publish), &adminv1.PublishRequest{Ref: f.name})
+		s.must(err)
+		done := progress[len(progress)-1]
+		s.must(unless(done.GetCopies() == 1, "durable: publish does not count the registry: %v", done))
 	})
 }

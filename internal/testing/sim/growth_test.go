@@ -33,6 +33,9 @@ func (s *sim) addFounder(g *group) {
 // configuredMembers returns the members that the site's file lists: those that were there when it joined.
 func (t *site) configuredMembers() []*site {
 	g := t.group
+	if t.standby {
+		return append(slices.Clone(t.s.hq().sites), t)
+	}
 	if g.founder == nil || g.rebuilt {
 		return g.sites
 	}

@@ -43,11 +43,19 @@ const (
 	frozenBehindRefilled situation = "a frozen site that was behind gets a signed image back"
 	frozenDataLost       situation = "a frozen agent loses its data"
 	faultListed          situation = "a lasting fault is among the problems"
+	drillFinished        situation = "a drill finishes beside production"
+	mistakenTakeover     situation = "a standby takes over by mistake"
+	standbyTookOver      situation = "a standby takes over, and the old headquarters returns"
+	lostDuringRollout    situation = "headquarters is lost during a rollout"
+	lostWithProvinceAway situation = "headquarters is lost while a province is away"
+	tagDecided           situation = "the admin decides a tag"
+	imageLost            situation = "an image is lost with headquarters"
 )
 
 var situations = []situation{
 	securedTree, harborAtHeadquarters, ordersOverlap, pushDuringRollout, rolloutSuperseded, badReleaseStopped, recordExpired,
 	purgeCompleted, purgedImagePushed, frozenTagRefilled, frozenBehindRefilled, frozenDataLost, faultListed,
+	drillFinished, mistakenTakeover, standbyTookOver, lostDuringRollout, lostWithProvinceAway, tagDecided, imageLost,
 }
 
 // allMarks returns each mark that exists, at zero.

@@ -41,8 +41,12 @@ type ref struct {
 	restored bool
 	// onlyAtHeadquarters is set if headquarters was lost while no other group got the tag. Only the backup knows it then.
 	onlyAtHeadquarters bool
-	// undecided is set if headquarters was lost after a rollout had left the groups with different images.
-	undecided bool
+	// survives has the index of the value that each group's province knew then. unreturned is set if no province that was
+	// connected had the last record.
+	survives   map[*group]int
+	unreturned bool
+	// chosen are the digests that the admin's last command since then may give the groups.
+	chosen []string
 
 	// reached is the index of the earliest value that each site may still show.
 	reached map[*site]int
@@ -90,6 +94,11 @@ func (s *sim) allRefs() []*ref { return s.refList }
 
 // last returns what a group must show in the end. s.mu is held.
 func (f *ref) last(g *group) string { return f.values[g][len(f.values[g])-1] }
+
+// give adds the next value of a group. s.mu is held.
+func (f *ref) give(g *group, digest string) {
+	f.values[g], f.times[g] = append(f.values[g], digest), append(f.times[g], time.Now())
+}
 
 // current returns what headquarters must show in the end.
 func (s *sim) current(f *ref) (digest string) {
@@ -163,7 +172,6 @@ func (t *site) mustShow(f *ref) bool {
 	case !g.demands(f.repo):
 	case s.excused(demandChanges, g.wavers && isSecret(f.repo)):
 	case s.excused(onlyInBackup, f.onlyAtHeadquarters):
-	case s.excused(undecidedTag, f.undecided && g.parent == nil):
 	case s.excused(expiredTag, t.mayLack(f)):
 	case s.excused(trimmedTag, t.shows(f) == "" && t.mayLeaveOut(f)):
 	case t.strays(f):

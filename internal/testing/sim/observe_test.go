@@ -30,7 +30,7 @@ func (t *site) applied(p *process, index uint64, snap *catalog.Snapshot) {
 	for len(p.states) > 1 && time.Since(p.states[1].at) >= inFlight {
 		p.states = slices.Delete(p.states, 0, 1)
 	}
-	if t.group.parent == nil && index > s.observed {
+	if t.group == s.hq() && index > s.observed {
 		s.observed = index
 		s.observe(snap)
 	}
@@ -85,10 +85,16 @@ func (s *sim) observe(snap *catalog.Snapshot) {
 // s.mu is held.
 func (s *sim) observeRestored(seen uint64) {
 	for rec := range s.catalog.Since(seen) {
+		s.allowRecord(rec)
 		f := s.refLocked(catalog.RefOf(rec).String())
-		if slices.ContainsFunc(f.orders, func(o *order) bool { return o.digest == catalog.TagDigest(rec) }) {
+		if slices.ContainsFunc(f.orders, func(o *order) bool { return o.digest == catalog.ShownBy(rec, s.hq().path) }) {
 			f.restored = false
 			s.observeRecord(rec)
+		}
+		for _, g := range s.groups {
+			if digest := catalog.ShownBy(rec, g.path); digest != f.last(g) && slices.Contains(f.chosen, digest) {
+				f.give(g, digest)
+			}
 		}
 	}
 }
@@ -105,7 +111,7 @@ func (s *sim) observeRecord(rec *catalogv1.Record) {
 			continue
 		}
 		s.checkOrdered(f, g, digest)
-		f.values[g], f.times[g] = append(f.values[g], digest), append(f.times[g], time.Now())
+		f.give(g, digest)
 		s.note("revision %d gives %s %s as %s", rec.GetRevision(), g.path, f, short(digest))
 		if g.parent == nil {
 			s.movedAtHeadquarters(f)

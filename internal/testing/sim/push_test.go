@@ -30,7 +30,7 @@ func (s *sim) enter(r *rand.Rand, f *ref, n int) (at []*site, leave func()) {
 		defer s.mu.Unlock()
 		at = slices.DeleteFunc(slices.Clone(sites), func(t *site) bool {
 			isClosed, isUnsure := t.closed > 0 || t.broken.Load(), t.unsure && f.changes > 0
-			return isClosed || s.excused(masterAvoided, isUnsure || !t.isCurrent(f))
+			return isClosed || s.excused(masterAvoided, isUnsure || !t.isCurrent(f) && !f.restored)
 		})
 		if len(at) < n {
 			return fmt.Errorf("only %d of them do", len(at))

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -17,6 +18,13 @@ import (
 var alwaysSecured = flag.Bool("sim.secured", false, "secure the tree of each seed, so that each loses its headquarters")
 
 type backup []*adminv1.SaveCatalogResponse
+
+func (b backup) bytes() (data []byte) {
+	for _, part := range b {
+		data = append(data, part.GetData()...)
+	}
+	return data
+}
 
 func (s *sim) backUp() (saved backup) {
 	s.command(s.hq(), "save the catalog", func() (err error) {
@@ -69,24 +77,6 @@ func (s *sim) loseHeadquarters(r *rand.Rand, saved backup) {
 	s.converge()
 }
 
-// isHalfway reports whether a rollout has ended without giving its image to all groups, and they still differ. s.mu is held.
-func (s *sim) isHalfway(f *ref) bool {
-	endedHalfway := func(x *rollout) bool {
-		return x.state.GetPhase() == catalog.RolloutAborted || x.resumed && len(x.failedGroups()) > 0
-	}
-	differs := func(g *group) bool { return f.last(g) != f.last(s.hq()) }
-	return slices.ContainsFunc(f.rollouts, endedHalfway) && slices.ContainsFunc(s.groups, differs)
-}
-
-// awaitsDecision reports whether a site rightly asks a person which image a tag should have after a restore.
-func (s *sim) awaitsDecision(m *adminv1.TreeMember) bool {
-	if m.GetTrouble().GetExactCause() != "newer-than-backup" {
-		return false
-	}
-	isUndecided := func(f *ref) bool { return f.undecided }
-	return s.excused(undecidedTag, s.is(func() bool { return slices.ContainsFunc(s.allRefs(), isUndecided) }))
-}
-
 // confirmPolicies lets the pushes continue that wait since their repository had a promotion, and perhaps a policy.
 func (s *sim) confirmPolicies() {
 	var held []string
@@ -128,24 +118,91 @@ func (s *sim) unpublishDestroyed() {
 	}
 }
 
-func (s *sim) destroyHeadquarters() {
+// stopHeadquarters turns off its machines, and notes what the provinces can return. away are the groups that are cut off.
+func (s *sim) stopHeadquarters(away []*group) {
 	hq := s.hq()
-	s.locked(func() {
-		for _, g := range s.groups { // all records come down again, and so do the requests for the images, but no blob
-			g.traffic.allowed += overheadPerImage * int64(len(s.images))
-		}
-		for _, f := range s.refs {
-			f.restored, f.undecided = true, s.isHalfway(f)
-			f.changes++
-			f.onlyAtHeadquarters = !slices.ContainsFunc(hq.children, func(g *group) bool { return g.demands(f.repo) })
-			for _, t := range withRegistry(hq.sites) {
-				t.loses(f)
-			}
-		}
-	})
+	known := map[*group]*catalog.Snapshot{}
 	for _, t := range hq.sites {
 		t.crash(true)
+	}
+	s.sleep(inFlight)
+	for _, province := range hq.children {
+		known[province] = s.root(province).catalog()
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, g := range s.groups { // all records come down again, and so do the requests for the images, but no blob
+		g.traffic.allowed += overheadPerImage * int64(len(s.images))
+	}
+	for _, f := range s.allRefs() {
+		f.restored, f.survives, f.unreturned = true, map[*group]int{}, true
+		f.changes++
+		f.onlyAtHeadquarters = !slices.ContainsFunc(hq.children, func(g *group) bool { return g.demands(f.repo) })
+		for _, t := range withRegistry(hq.sites) {
+			t.loses(f)
+		}
+		for _, province := range filter(hq.children, func(g *group) bool { return g.demands(f.repo) }) {
+			snap := known[province]
+			isCurrent := snap.Position().GetRevision() >= f.record.GetRevision()
+			f.unreturned = f.unreturned && (!isCurrent || slices.Contains(away, province))
+			for _, g := range append([]*group{province}, province.children...) {
+				f.survives[g] = len(f.values[g]) - 1
+				if !isCurrent {
+					f.survives[g] = max(0, slices.Index(f.values[g], catalog.ShownBy(f.in(snap), g.path)))
+				}
+				// A city that has missed a bad release and its fix must not get the bad one from the backup.
+				if g != province && slices.Contains(away, g) && !slices.Contains(away, province) && !g.trims {
+					for _, t := range g.sites {
+						f.reached[t] = max(f.reached[t], f.survives[g])
+					}
+				}
+			}
+		}
+	}
+}
+
+// in returns the tag's record in a catalog, or nil.
+func (f *ref) in(snap *catalog.Snapshot) *catalogv1.Record {
+	rec, _ := snap.Get(catalog.Ref{Repository: f.repo, Tag: f.tag})
+	return rec
+}
+
+// mayReturnAs reports whether a new headquarters may show another image than the lost one did. No group knows which that
+// was. So it may be any that a group has, or any at all if no group has returned the last record. s.mu is held.
+func (s *sim) mayReturnAs(f *ref, digest string) bool {
+	hasIt := func(g *group) bool { return g.demands(f.repo) && slices.Contains(f.values[g][f.survives[g]:], digest) }
+	return f.restored && digest != f.last(s.hq()) && s.excused(ownImageUnknown, f.unreturned || slices.ContainsFunc(s.groups[1:], hasIt))
+}
+
+// awaitFollowers waits until all sites have the catalog of the new headquarters.
+func (s *sim) awaitFollowers() {
+	for _, t := range s.sites {
+		s.until(t.name+" follows", func() error {
+			return unless(t.catalog().Position().GetEpoch() == s.hq().sites[0].catalog().Position().GetEpoch(), "it does not")
+		})
+	}
+}
+
+// acceptLosses takes the changes out of the model that had not reached a group's province. s.mu is held.
+func (s *sim) acceptLosses() {
+	for _, f := range filter(s.allRefs(), func(f *ref) bool { return f.restored }) {
+		for _, g := range s.groups {
+			digest := catalog.ShownBy(f.in(s.catalog), g.path)
+			isExplained := g.parent == nil && s.mayReturnAs(f, digest) ||
+				g.parent != nil && digest != f.last(g) && s.excused(changeLost, slices.Contains(f.values[g][f.survives[g]:], digest))
+			if isExplained {
+				f.give(g, digest)
+			}
+		}
+	}
+}
+
+func (s *sim) destroyHeadquarters(away ...*group) {
+	hq := s.hq()
+	s.stopHeadquarters(away)
+	for _, t := range hq.sites {
 		s.must(os.RemoveAll(t.dataDir()))
+		s.locked(func() { t.unsure = false }) // its registry is new, too
 	}
 	s.still(func() {
 		for _, t := range withRegistry(hq.sites) {

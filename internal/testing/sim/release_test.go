@@ -227,6 +227,13 @@ func rollBackImage(s *sim, r *rand.Rand) action {
 
 // rollBack orders the rollback, and waits for its end.
 func (x *rollout) rollBack() {
+	if x.orderRollback() {
+		x.follow(0)
+	}
+}
+
+// orderRollback reports whether the rollout goes back.
+func (x *rollout) orderRollback() bool {
 	x.say("roll back %s", x.id)
 	x.locked(x.openRollback)
 	succeeded := x.attempt(x.hq(), "roll back "+x.id, x.mayBeFinal,
@@ -234,14 +241,14 @@ func (x *rollout) rollBack() {
 	x.locked(func() { x.commands-- })
 	if catalog.UndoneOf(x.stored()) == nil {
 		x.must(unless(!succeeded, "explained: the rollback of %s has succeeded, but has had no effect", x.id))
-		return
+		return false
 	}
 	if succeeded {
 		for _, it := range x.items {
 			x.touch(it.img, verbRollBack)
 		}
 	}
-	x.follow(0)
+	return true
 }
 
 // openRollback adds the order to the model. s.mu is held.

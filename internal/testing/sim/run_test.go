@@ -45,12 +45,15 @@ type sim struct {
 	// quiet is held by the one goroutine that may call synctest.Wait.
 	quiet chan struct{}
 
-	// These do not change after start.
+	// These change after start only by rearrange.
 	treeSpec
 	groups   []*group // parents first
 	sites    []*site
 	founders []*site // of the groups that grow
+	spares   []*site
 	schedule []action
+	// stopWatching ends the periodic checks.
+	stopWatching func()
 
 	// mu guards the model, and all that changes in groups and sites. It is never held while something blocks.
 	mu     sync.Mutex
@@ -117,7 +120,7 @@ func newSim(t *testing.T, seed uint64, dir string) *sim {
 // stop ends the run.
 func (s *sim) stop() {
 	s.cancel()
-	for _, site := range slices.Concat(s.founders, s.sites) {
+	for _, site := range slices.Concat(s.founders, s.spares, s.sites) {
 		site.host.PowerOff()
 	}
 	s.background.Wait()

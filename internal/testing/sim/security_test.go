@@ -57,9 +57,14 @@ func (s *sim) writeKeys() {
 	s.must(identity.InitCA(ca, "sim.example"))
 	s.must(identity.Issue(ca, identity.ID{User: "ci"}, identity.IssueOptions{OutDir: filepath.Join(s.dir, "ci")}))
 	for _, t := range slices.Concat(s.founders, s.sites) {
-		s.must(identity.Issue(ca, identity.ID{Group: t.group.path, Site: t.name},
-			identity.IssueOptions{OutDir: filepath.Join(s.dir, t.name), TTL: s.certificates}))
+		t.issueCertificate()
 	}
+}
+
+func (t *site) issueCertificate() {
+	s := t.s
+	s.must(identity.Issue(filepath.Join(s.dir, "ca"), identity.ID{Group: t.group.path, Site: t.name},
+		identity.IssueOptions{OutDir: filepath.Join(s.dir, t.name), TTL: s.certificates}))
 }
 
 // securityConfig returns the keys of a site in a secured tree.

@@ -143,7 +143,7 @@ func runSeed(t *testing.T, seed uint64) {
 		s.checkHoldsEnd() // first, since a city with subscribe.keep fetches older versions when it loses newer ones
 		s.checkQuietLinks()
 		if s.secured() {
-			s.loseHeadquarters(recovery, saved())
+			s.haveBadDay(recovery, saved())
 		}
 		s.locked(func() { s.say("%d images; %d layers were rebuilt from deltas", len(s.images), s.rebuilt) })
 	})

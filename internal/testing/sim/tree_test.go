@@ -98,8 +98,9 @@ type site struct {
 	registry siteRegistry    // nil at a witness
 	fake     *world.Registry // the same, unless it is embedded
 
-	agent *process // the latest one
-	boots int
+	agent   *process // the latest one
+	boots   int
+	standby bool
 	// broken is set while it is known to stay broken. Clients then use other members.
 	broken atomic.Bool
 
@@ -227,7 +228,7 @@ func (t *site) config(dataDir string) string {
 	defer t.s.mu.Unlock()
 	line("site: %s\ngroup: %s\ndataDir: %s", t.name, g.path, dataDir)
 	line("limits: {spool: %dKiB}\nsweep: {interval: 1m}\nhttp: {listen: %q}", g.spool>>10, t.host.Addr(httpPort))
-	line("raft:\n  listen: %q\n  members:", t.host.Addr(raftPort))
+	line("raft:\n  listen: %q\n  standby: %v\n  members:", t.host.Addr(raftPort), t.standby)
 	for _, member := range t.configuredMembers() {
 		line("    %s: %q", member.name, member.host.Addr(raftPort))
 	}
@@ -482,7 +483,7 @@ func (s *sim) root(g *group) (root *site) {
 }
 
 func (s *sim) site(name string) *site {
-	sites := slices.Concat(s.sites, s.founders)
+	sites := slices.Concat(s.sites, s.founders, s.spares)
 	return sites[slices.IndexFunc(sites, func(t *site) bool { return t.name == name })]
 }
 

@@ -1,0 +1,193 @@
+package sim
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// badDay is the end of a secured run. People release while provinces go away and others practise a recovery. Then
+// headquarters is lost, with all that is under way.
+type badDay struct {
+	pipeline
+	saved   backup
+	standby *site // nil: the backup is restored
+	away    []*group
+	heals   []func()
+	// release is the last rollout. Nobody waits for it.
+	release *rollout
+}
+
+func (s *sim) haveBadDay(r *rand.Rand, saved backup) {
+	d := &badDay{pipeline: pipeline{s, r, stagedProject + "day"}, saved: saved}
+	for _, g := range s.groups {
+		defer s.disturb(g)()
+	}
+	if r.IntN(3) == 0 {
+		d.standby = s.addStandby("hq-dr")
+	}
+	d.promoteAs(d.build(), "live")
+	s.converge()
+	d.cutOff(pick(r, s.cities()...))
+
+	steps := []func(){d.promote, d.pushLatest}
+	for range 2 + r.IntN(5) {
+		steps = append(steps, pick(r, d.promote, d.advance, d.advance, d.rollBack, d.pushLatest, d.save))
+	}
+	steps = append(steps, pick(r, d.loseProvince, d.advance), pick(r, d.drill, d.takeOverByMistake, d.save, d.save))
+	for _, i := range r.Perm(len(steps)) {
+		steps[i]()
+		s.sleep(between(r, 0, pick(r, 200*time.Millisecond, 10*time.Second)))
+	}
+	if r.IntN(3) == 0 {
+		d.loseProvince()
+	}
+	d.recover()
+}
+
+func (d *badDay) cutOff(g *group) {
+	d.say("%s is cut off", g.path)
+	d.away = append(d.away, g)
+	for _, link := range g.traffic.links {
+		link.Cut()
+		d.heals = append(d.heals, link.Heal)
+	}
+}
+
+func (d *badDay) loseProvince() {
+	if len(d.away) == 1 {
+		d.cutOff(pick(d.r, d.hq().children...))
+	}
+}
+
+// save makes the copy from which headquarters will return. A standby falls behind from now on.
+func (d *badDay) save() {
+	if d.standby == nil {
+		d.saved = d.backUp()
+		return
+	}
+	d.say("the standby is cut off")
+	for _, t := range d.hq().sites {
+		d.world.Link(d.standby.name, t.name).Cut()
+	}
+}
+
+func (d *badDay) pushLatest() {
+	f := d.ref("app/day:latest")
+	d.push(d.r, f, d.newImage(d.r, f, pick(d.r, 1<<10, 200<<10)))
+}
+
+func (d *badDay) promote() {
+	req := &adminv1.StartRolloutRequest{Supersede: true, Others: "finish"}
+	canary := pick(d.r, nil, pick(d.r, d.groups[1:]...))
+	if canary != nil {
+		req.Plan = fmt.Appendf(nil, plan, 2, "", canary.path)
+	}
+	img := d.build()
+	x := d.newRollout(d.r, canary).add(img, img.firstTag, pick(d.r, "live", "live", img.firstTag.tag))
+	if x.promote(req) {
+		d.release = x
+	}
+}
+
+func (d *badDay) advance() {
+	if x := d.release; x != nil && x.stored().GetPhase() == catalog.RolloutAwaitingApproval {
+		d.locked(func() { x.approved = true })
+		x.steer(x.stored(), "approve", "")
+	}
+}
+
+func (d *badDay) rollBack() {
+	if x := d.release; x != nil {
+		x.orderRollback()
+	}
+}
+
+// drill restores a backup beside production's registry, on a machine that reaches nothing else.
+func (d *badDay) drill() {
+	d.reach(drillFinished)
+	d.runBeside(d.addSpare("hq-drill"), d.saved.bytes())
+}
+
+func (d *badDay) takeOverByMistake() {
+	d.reach(mistakenTakeover)
+	t := d.addStandby("hq-hasty")
+	d.runBeside(t, t.leaveStandby())
+}
+
+// runBeside finishes the restore of a second headquarters that is cut off. Later its network returns, perhaps only to the
+// provinces, and the agents of the real one restart. Each move of a tag is checked all the while.
+func (d *badDay) runBeside(t *site, saved []byte) {
+	hq := d.hq()
+	for _, other := range d.sites {
+		d.world.Link(t.name, other.name).Cut()
+	}
+	d.pushLatest()
+	if hq.embedded {
+		t.addRegistry()
+	} else {
+		t.registry, t.fake = hq.sites[0].registry, hq.sites[0].fake
+	}
+	t.bootFrom(saved)
+	d.finishRestore(t.group)
+	d.sleep(between(d.r, 30*time.Second, time.Minute))
+
+	healed := pick(d.r, d.sites, d.sites[len(hq.sites):])
+	for _, other := range healed {
+		d.world.Link(t.name, other.name).Heal()
+	}
+	if len(healed) == len(d.sites) {
+		d.awaitCause(hq, "second-headquarters")
+	}
+	for _, member := range hq.sites {
+		member.stop()
+	}
+	d.sleep(between(d.r, time.Second, 40*time.Second))
+	for _, member := range hq.sites {
+		member.boot()
+	}
+	d.pushLatest()
+	for _, other := range d.sites {
+		if other.catalog().Position().GetEpoch() == t.catalog().Position().GetEpoch() {
+			d.fail("does no harm: %s follows %s, although headquarters was alive", other.name, t.name)
+		}
+	}
+	t.crash(true)
+}
+
+// recover loses headquarters, and does what the product then asks of an admin.
+func (d *badDay) recover() {
+	d.locked(func() {
+		if slices.ContainsFunc(d.rollouts, (*rollout).isActive) {
+			d.reach(lostDuringRollout)
+		}
+	})
+	if len(d.away) > 1 {
+		d.reach(lostWithProvinceAway)
+	}
+	var former *group
+	if d.standby == nil {
+		d.destroyHeadquarters(d.away...)
+		d.sleep(between(d.r, 0, time.Minute))
+		d.restore(d.saved)
+	} else {
+		former = d.takeOver(d.standby, d.away)
+	}
+	d.sleep(between(d.r, 0, 40*time.Second))
+	for _, i := range d.r.Perm(len(d.heals)) {
+		d.heals[i]()
+		d.sleep(between(d.r, 0, 20*time.Second))
+	}
+	d.awaitFollowers()
+	if former != nil {
+		d.letReturn(former)
+	}
+	d.cleanUp(d.r)
+	d.pushLatest()
+	d.converge()
+}

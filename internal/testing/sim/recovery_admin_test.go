@@ -1,0 +1,136 @@
+package sim
+
+import (
+	"cmp"
+	"errors"
+	"math/rand/v2"
+	"slices"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// After a recovery, the admin acts only on what headquarters lists: undecided tags, rollouts that wait, and lost images.
+
+// cleanUp does that until all sites have converged.
+func (s *sim) cleanUp(r *rand.Rand) {
+	s.unpublishDestroyed()
+	s.confirmPolicies()
+	s.locked(s.acceptLosses)
+	s.decideTags(r)
+	s.until("nothing waits for a person", func() error {
+		lost := s.lostRefs()
+		rollouts := s.endRollouts(r, lost)
+		for _, f := range lost {
+			s.replaceLost(r, f)
+		}
+		return errors.Join(rollouts, s.equal(), s.synced())
+	})
+	s.converge()
+}
+
+// decideTags chooses an image for each tag that "restore --finish" lists. No such command may be refused.
+func (s *sim) decideTags(r *rand.Rand) {
+	var resp *adminv1.FinishRestoreResponse
+	s.command(s.hq(), "restore --finish --dry-run", func() (err error) {
+		resp, err = ask(s.hq(), (*process).FinishRestore, &adminv1.FinishRestoreRequest{Order: &treev1.RecoveryOrder{DryRun: true}})
+		return err
+	})
+	for _, tag := range resp.GetReport().GetUndecided() {
+		if tag.GetRollout() == "" {
+			s.reach(tagDecided)
+			s.choose(s.ref(tag.GetRef()), pick(r, tag.GetImages()...).GetDigest())
+		}
+	}
+}
+
+// choose gives all groups an image under a tag, or deletes it.
+func (s *sim) choose(f *ref, digest string) {
+	s.say("the admin chooses %s for %s", short(digest), f)
+	s.locked(func() { f.chosen = []string{digest} })
+	call := send(s.hq(), (*process).StartRollout, &adminv1.StartRolloutRequest{Refs: []string{f.repo + "@" + digest}, As: f.tag})
+	if digest == "" {
+		call = send(s.hq(), (*process).Unpublish, &adminv1.UnpublishRequest{Ref: f.name})
+	}
+	if err := call(); err != nil {
+		s.fail("explained: the printed command for %s fails: %v", f, err)
+	}
+}
+
+// endRollouts steers the rollouts that wait for a person. It returns an error until all have ended.
+func (s *sim) endRollouts(r *rand.Rand, lost []*ref) (err error) {
+	var rollouts []*catalogv1.Rollout
+	s.locked(func() { rollouts = slices.DeleteFunc(slices.Clone(s.catalog.Rollouts()), catalog.Ended) })
+	for _, x := range rollouts {
+		err = unless(false, "rollout %s is %s: %s", x.GetId(), x.GetPhase(), x.GetReason())
+		refOf := func(it *catalogv1.RolloutItem) *ref { return s.ref(it.GetRepository() + ":" + it.GetTag()) }
+		isLost := slices.ContainsFunc(x.GetItems(), func(it *catalogv1.RolloutItem) bool { return slices.Contains(lost, refOf(it)) })
+		goesBack, verb := catalog.UndoneOf(x) != nil, ""
+		switch {
+		case isLost && !goesBack:
+			verb = "rollback"
+		case x.GetPhase() == catalog.RolloutAwaitingApproval:
+			verb = "approve"
+		case x.GetPhase() != catalog.RolloutPaused:
+			continue
+		case goesBack || x.GetItems()[0].GetRepository() != stagedProject+"day":
+			verb = "resume"
+		default:
+			verb = pick(r, "resume", "rollback")
+		}
+		for i, it := range x.GetItems() {
+			f := refOf(it)
+			s.locked(func() {
+				f.chosen = []string{it.GetTarget().GetDigest()}
+				if goesBack || verb == "rollback" {
+					f.chosen = nil
+					for _, g := range x.GetGroups() {
+						f.chosen = append(f.chosen, g.GetBefore()[i])
+					}
+				}
+			})
+		}
+		_, refusal := ask(s.hq(), (*process).SteerRollout, &adminv1.SteerRolloutRequest{Id: x.GetId(), Verb: verb, Reason: "test"})
+		s.say("the admin orders %s of %s: %v", verb, x.GetId(), refusal)
+	}
+	return err
+}
+
+// lostRefs returns those for which headquarters finds no content, if the model agrees that no registry has it.
+func (s *sim) lostRefs() (lost []*ref) {
+	pages, _ := ask(s.hq(), all((*process).Pending), &adminv1.PendingRequest{Site: s.hq().sites[0].name, All: true})
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	isNowhere := func(content catalog.Target) bool {
+		has := func(t *site) bool { return t.lacks(s.images[content.Descriptor.GetDigest()]) == nil }
+		return !slices.ContainsFunc(withRegistry(s.sites), has)
+	}
+	for _, page := range pages {
+		for _, p := range page.GetRefs() {
+			f := s.refLocked(p.GetRef())
+			isListed := cause.IsContentLost(cmp.Or(p.GetTrouble().GetExactCause(), p.GetTrouble().GetCause()))
+			if isListed && slices.ContainsFunc(catalog.Content(f.in(s.catalog)), isNowhere) {
+				lost = append(lost, f)
+			}
+		}
+	}
+	return lost
+}
+
+// replaceLost deletes a lost version, and gives a moving tag a new image.
+func (s *sim) replaceLost(r *rand.Rand, f *ref) {
+	s.reach(imageLost)
+	switch {
+	case s.is(func() bool { return s.catalog.ActiveRollout(catalog.RefOf(f.in(s.catalog))) != nil }):
+	case f.isVersion() || f.isPin():
+		s.choose(f, "")
+	case isStaged(f.repo):
+		s.choose(f, pipeline{s, r, f.repo}.build().top.Digest)
+	default:
+		s.push(r, f, s.newImage(r, f, 1<<10))
+	}
+}
