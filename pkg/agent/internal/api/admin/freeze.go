@@ -43,7 +43,7 @@ func (s *GroupHandlers) SetFreeze(
 	}
 	before := s.Node.Catalog().Freeze()
 	awaitsCatalog := !s.Config.Headquarters() && s.Node.Catalog().Position().GetEpoch() == ""
-	if req.GetThaw() && before == nil && awaitsCatalog {
+	if req.GetThaw() && awaitsCatalog { // until then, each new connection returns the freeze
 		return nil, status.Errorf(codes.Unavailable, "%s has no catalog yet, and its parent may still return a freeze that it "+
 			"has lost; thaw it when it has connected", group)
 	}
