@@ -98,7 +98,7 @@ func (a *attachClient) checkOwnHeadquarters(ctx context.Context, w *treev1.Welco
 		return id.GetEpoch() == own || id.Epoch == nil && offeredByCurrentAgent
 	})
 	if addr == "" {
-		return nil
+		return context.Cause(ctx) // a search that was cut short proves nothing
 	}
 	a.heard.Store(&contact{addr, time.Now()})
 	a.preferred.Store(&addr)
