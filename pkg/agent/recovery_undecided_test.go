@@ -112,3 +112,33 @@ func testRecoveryRollbackAvoidsTheBackup(t *testing.T) {
 	gd.waitServes("prod/web:live", fix)
 	hq.requireUndecided(1)
 }
+
+// A person steers a restored rollout while a province is away that has a later record of it.
+func TestRecovery_LateAnswerUndoesNothing(t *testing.T) {
+	for _, verb := range []string{"rollback", "resume"} {
+		subtestInWorld(t, verb, func(t *testing.T) { testLateAnswerUndoesNothing(t, verb) })
+	}
+}
+
+func testLateAnswerUndoesNothing(t *testing.T, verb string) {
+	hq, gd, sz, hn := startSignedTree(t)
+	_, want := releaseTwice(hq)
+	next := hq.push("prod/web:v3", image(100, 1))
+	release := hq.promote("prod/web:v3", "live", `{name: a, groups: [hq/hn], soak: 20s}`,
+		`{name: b, groups: [hq, hq/gd], soak: 1m}`, everyGroup)
+	hn.waitServes("prod/web:live", next)
+	saved := hq.saveCatalog()
+	gd.waitServes("prod/web:live", next)
+	gd.stop()
+	hq.destroy()
+	hq.startEmpty()
+	hq.restoreCatalog(saved)
+	release.steer(verb)
+	if verb == "resume" {
+		want = next
+	}
+	time.Sleep(10 * time.Minute)
+	gd.start()
+	waitAllServe("prod/web:live", want, hq, gd, sz, hn)
+	hq.requireUndecided(0)
+}

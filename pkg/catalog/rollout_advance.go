@@ -443,6 +443,7 @@ func (a *walk) addToRelease(g *catalogv1.RolloutGroup) {
 	g.Soaked, g.SoakRestarts = nil, 0
 	g.Attempts++
 	g.Released, g.Moved = a.now(), a.r.Version
+	a.decideAgain(a.r)
 	a.warnLeftOut(g)
 }
 

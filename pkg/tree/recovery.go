@@ -241,6 +241,9 @@ func (l *leadership) finishRestore(
 		return proto.CloneOf(cmp.Or(a.report, &treev1.RecoveryReport{Finished: true})), nil
 	}
 	former := l.n.findFormer(ctx, snap, &treev1.IdentifyRequest{})
+	if ctx.Err() != nil { // the search was cut short
+		return nil, context.Cause(ctx)
+	}
 	snap = l.n.Catalog() // more purges and groups may have arrived
 	report, changes := a.plan(snap, l.n.expectedGroups(snap), l.n.cfg.Group)
 	report.Former = former
@@ -256,7 +259,7 @@ func (l *leadership) finishRestore(
 	if err := l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) {
 		r.Phase, r.FormerAlive = catalogv1.Recovery_PHASE_UNSPECIFIED, ""
 		if snap.Level() >= recovery.UndecidedLevel {
-			r.AwaitedGroups, r.FinishedAt = slices.Concat(report.GetAnswered(), report.GetMissing()), timestamppb.New(l.n.cfg.Env.Now())
+			r.AwaitedGroups, r.FinishedAt = l.n.possibleFollowers(snap, report), timestamppb.New(l.n.cfg.Env.Now())
 		}
 		if len(r.AwaitedGroups) == 0 {
 			r.FormerAddresses = nil

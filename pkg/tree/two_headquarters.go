@@ -57,7 +57,8 @@ func (l *leadership) lookForFormer(ctx context.Context, snap *catalog.Snapshot) 
 		return l.yieldToFormer(ctx, addr)
 	}
 	isAwaited := func(g *catalogv1.Group) bool { return slices.Contains(snap.Recovery().GetAwaitedGroups(), g.GetPath()) }
-	if slices.ContainsFunc(l.n.expectedGroups(snap), isAwaited) {
+	awaitsAnyGroup := slices.Contains(snap.Recovery().GetAwaitedGroups(), l.n.cfg.Group)
+	if awaitsAnyGroup || slices.ContainsFunc(l.n.expectedGroups(snap), isAwaited) {
 		return nil
 	}
 	return l.stopAwaiting(ctx) // a person has forgotten or revoked them all
@@ -94,6 +95,20 @@ func (l *leadership) yieldIfChildHeardFormer(ctx context.Context, hello *treev1.
 		return nil
 	}
 	return l.yieldToFormer(ctx, cmp.Or(message.Shorten(hello.GetHeadquartersAddress()), hello.GetGroup()))
+}
+
+// possibleFollowers returns the groups of which one must follow a finished restore.
+func (n *Node) possibleFollowers(snap *catalog.Snapshot, report *treev1.RecoveryReport) []string {
+	health, ancestors := n.Health(), snap.Ancestors()
+	mayHaveJoinedDrill := func(group string) bool { return health.Group(group).GetPosition().GetEpoch() == "" }
+	provinces := slices.Concat(slices.DeleteFunc(slices.Clone(report.GetAnswered()), mayHaveJoinedDrill), report.GetMissing())
+	switch {
+	case len(provinces) > 0:
+		return provinces
+	case ancestors[len(ancestors)-1].GetAdopted(): // it has provinces, but does not know them
+		return []string{n.cfg.Group}
+	}
+	return report.GetAnswered()
 }
 
 // awaitsGroup reports whether a successor has no follower yet, and a group would count as one. One that has only joined a

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/rules/recovery"
@@ -141,7 +142,9 @@ func (n *newest) answerLate(
 func (n *newest) newsFor(snap *catalog.Snapshot, current *catalogv1.Record, groups []*catalogv1.Group) (shown []*treev1.ShownImage) {
 	history := recovery.HistoryOf(snap)
 	isNewer := history.Compare(lastDecision(history, current), ChangeOf(n.record)) < 0
-	isConflict := n.wasChosenAfter(snap.Recovery()) && snap.ActiveRollout(catalog.RefOf(current)) == nil
+	// The restore may have been finished a second time since the current image was pushed.
+	ranBeside := n.wasChosenAfter(snap.Recovery().GetFinishedAt()) || n.wasChosenAfter(current.GetPublishedAt())
+	isConflict := ranBeside && snap.ActiveRollout(catalog.RefOf(current)) == nil
 	isNews := false
 	for _, g := range groups {
 		path := g.GetPath()
@@ -149,6 +152,9 @@ func (n *newest) newsFor(snap *catalog.Snapshot, current *catalogv1.Record, grou
 			continue
 		}
 		digest := catalog.ShownBy(n.record, path)
+		if withdrawn := recovery.Find(current.GetLifecycle().GetWithdrawn(), digest); history.Compare(withdrawn, ChangeOf(n.record)) > 0 {
+			continue // it was rolled back since the restore
+		}
 		isCandidate := slices.ContainsFunc(candidatesOf(current), func(l *catalogv1.Release) bool {
 			return l.GetTarget().GetDigest() == digest
 		})
@@ -164,13 +170,13 @@ func (n *newest) newsFor(snap *catalog.Snapshot, current *catalogv1.Record, grou
 	return shown
 }
 
-// wasChosenAfter reports whether somebody has pushed or promoted at the old headquarters after the end of the restore.
-func (n *newest) wasChosenAfter(r *catalogv1.Recovery) bool {
+// wasChosenAfter reports whether somebody has pushed or promoted at the old headquarters after a time, which may be nil.
+func (n *newest) wasChosenAfter(t *timestamppb.Timestamp) bool {
 	at := cmp.Or(n.record.GetPushedAt(), n.record.GetPublishedAt())
 	if len(n.record.GetReleases()) > 0 {
 		at = n.record.GetLifecycle().GetPromotedAt()
 	}
-	return r.GetFinishedAt() != nil && at.AsTime().After(r.GetFinishedAt().AsTime())
+	return t != nil && at.AsTime().After(t.AsTime())
 }
 
 // isDecidedAnew reports whether somebody has chosen an image for the groups since the restore.
