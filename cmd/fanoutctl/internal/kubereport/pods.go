@@ -129,10 +129,15 @@ func (in instance) lastCrash(now time.Time) *termination {
 	switch {
 	case end == nil && in.backsOff():
 		return &termination{Reason: in.State.Waiting.Reason, StartedAt: now, FinishedAt: now}
-	case end == nil, in.endedWithNode(end), end.ExitCode == 0 && (in.mayEnd || !in.isServer && end.lasted() >= minReady):
+	case end == nil, in.endedWithNode(end), in.endedAsDesigned(end):
 		return nil
 	}
 	return end
+}
+
+func (in instance) endedAsDesigned(end *termination) bool {
+	isWorkerDone := !in.isServer && end.lasted() >= minReady
+	return end.ExitCode == 0 && (in.mayEnd || isWorkerDone)
 }
 
 func (in instance) backsOff() bool { return in.State.Waiting.Reason == "CrashLoopBackOff" }

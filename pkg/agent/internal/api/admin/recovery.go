@@ -105,7 +105,8 @@ func (s *RolloutHandlers) checkNoLostRelease(r *catalogv1.Rollout) error {
 		rec, _ := snap.Get(ref)
 		base := catalog.TagDigest(rec)
 		wasTakenBack := r.GetSettled() && base != "" && base != digest && history.IsRestored(rec, base)
-		if wasTakenBack || recovery.IsUndecided(rec) || history.IsRestored(rec, digest) && s.keepsOtherImage(rec) {
+		isNewerAtASite := history.IsRestored(rec, digest) && s.keepsOtherImage(rec)
+		if wasTakenBack || recovery.IsUndecided(rec) || isNewerAtASite {
 			return status.Errorf(codes.FailedPrecondition, "rollout %s is from the backup of headquarters, and %s has changed "+
 				"since; promote the image that you want, such as this rollout's: fanoutctl promote %s@%s --as %s",
 				r.GetId(), ref, ref.Repository, digest, ref.Tag)
