@@ -157,7 +157,6 @@ func (l *leadership) run() {
 	wg.Go(l.reportSelf)
 	wg.Go(l.reconcile)
 	wg.Go(l.membership)
-	wg.Go(l.forwardHealth)
 	wg.Go(l.requestChecksums)
 	if n.cfg.headquarters() {
 		wg.Go(l.finishByItself)
@@ -165,7 +164,7 @@ func (l *leadership) run() {
 	} else {
 		wg.Go(l.attach.run)
 	}
-	<-l.ctx.Done()
+	l.forwardHealth() // until the term ends
 	n.leadership.Store(nil)
 	n.lastRoster.Store(l.roster.Load()) // kept until the next root sends its own
 	wg.Wait()
