@@ -87,9 +87,13 @@ func (s *sim) watchPurge(img *image) {
 			return fmt.Errorf("there is no current answer: %v", err)
 		}
 		var open []error
+		var unheard []*site
 		for _, claim := range answers[0].GetSites() {
 			t := s.site(claim.GetSite())
+			mayHaveSubscribed := t.group.wavers && t.group.pathImpairedSince(began)
 			switch {
+			case claim.GetState() == "unsubscribed" && s.excused(demandChanges, mayHaveSubscribed):
+				unheard = append(unheard, t)
 			case claim.GetState() == "delivered" || claim.GetState() == "unsubscribed":
 				t.checkPurgedTags(img)
 			case !s.excused(leftoverTag, claim.GetPurge() == "refused" && t.hasDropped(img.repo)):
@@ -98,6 +102,9 @@ func (s *sim) watchPurge(img *image) {
 		}
 		if open == nil {
 			s.reach(purgeCompleted)
+			for _, t := range unheard { // its province has had the image, too, and has reported since
+				t.checkPurgedTags(img)
+			}
 		}
 		return errors.Join(open...)
 	})
