@@ -11,22 +11,24 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// badDay is the end of a secured run. People release while provinces go away and others practise a recovery. Then
-// headquarters is lost, with all that is under way.
+// badDay is the end of a secured run. People release while provinces go away and others practise a recovery. All
+// other actions and faults are drawn, too. Then headquarters is lost, with all that is under way.
 type badDay struct {
 	pipeline
-	saved   backup
-	standby *site // nil: the backup is restored
-	away    []*group
-	heals   []func()
+	stream            *actionStream
+	saved             backup
+	standby           *site // nil: the backup is restored
+	away              []*group
+	heals, afterHeals []func()
 	// release is the last rollout. Nobody waits for it.
 	release *rollout
 }
 
 func (s *sim) haveBadDay(r *rand.Rand, saved backup) {
 	d := &badDay{pipeline: pipeline{s, r, stagedProject + "day"}, saved: saved}
-	for _, g := range s.groups {
-		defer s.disturb(g)()
+	defer s.disturb(s.hq())()
+	for _, g := range s.groups[1:] {
+		defer s.allowResends(g)()
 	}
 	if r.IntN(3) == 0 {
 		d.standby = s.addStandby("hq-dr")
@@ -34,6 +36,7 @@ func (s *sim) haveBadDay(r *rand.Rand, saved backup) {
 	d.promoteAs(d.build(), "live")
 	s.converge()
 	d.cutOff(pick(r, s.cities()...))
+	d.stream = s.startStream(rand.New(rand.NewPCG(r.Uint64(), 0)))
 
 	steps := []func(){d.promote, d.pushLatest}
 	for range 2 + r.IntN(5) {
@@ -42,7 +45,7 @@ func (s *sim) haveBadDay(r *rand.Rand, saved backup) {
 	steps = append(steps, pick(r, d.loseProvince, d.advance), pick(r, d.drill, d.takeOverByMistake, d.save, d.save))
 	for _, i := range r.Perm(len(steps)) {
 		steps[i]()
-		s.sleep(between(r, 0, pick(r, 200*time.Millisecond, 10*time.Second)))
+		d.pause()
 	}
 	if r.IntN(3) == 0 {
 		d.loseProvince()
@@ -50,19 +53,53 @@ func (s *sim) haveBadDay(r *rand.Rand, saved backup) {
 	d.recover()
 }
 
+func (d *badDay) pause() { d.sleep(between(d.r, 0, pick(d.r, 200*time.Millisecond, 10*time.Second))) }
+
 func (d *badDay) cutOff(g *group) {
+	unlock := d.lock(g.path + " link")
+	healed := d.impair(g)
 	d.say("%s is cut off", g.path)
 	d.away = append(d.away, g)
 	for _, link := range g.traffic.links {
 		link.Cut()
 		d.heals = append(d.heals, link.Heal)
 	}
+	d.afterHeals = append(d.afterHeals, healed, unlock)
 }
 
 func (d *badDay) loseProvince() {
 	if len(d.away) == 1 {
-		d.cutOff(pick(d.r, d.hq().children...))
+		province := pick(d.r, d.hq().children...)
+		d.keepCatalog(province)
+		d.cutOff(province)
 	}
+}
+
+// keepCatalog keeps a province of one member from losing its catalog together with headquarters. No group could then return it.
+func (d *badDay) keepCatalog(province *group) {
+	if len(province.sites) > 1 || slices.Contains(d.away, province) {
+		return
+	}
+	d.lock(shared(province.path + " data"))
+	d.until(province.path+" has its catalog", func() error {
+		return unless(province.sites[0].catalog().Position().GetRevision() > 0, "it has none")
+	})
+}
+
+// awaitCalm waits until no drawn fault is active, and lets none begin until resume is called.
+func (d *badDay) awaitCalm() (resume func()) {
+	d.stream.paused.Store(true)
+	d.sleep(streamPatience + time.Second)
+	hasDrawnFault := func(g *group) bool {
+		if g == d.hq() || slices.Contains(d.away, g) {
+			return g.faults > 1
+		}
+		return g.faults > 0
+	}
+	d.until("the drawn faults have ended", func() error {
+		return unless(!d.is(func() bool { return slices.ContainsFunc(d.groups, hasDrawnFault) }), "they have not")
+	})
+	return func() { d.stream.paused.Store(false) }
 }
 
 // save makes the copy from which headquarters will return. A standby falls behind from now on.
@@ -135,6 +172,7 @@ func (d *badDay) runBeside(t *site, saved []byte) {
 	}
 	t.bootFrom(saved)
 	d.finishRestore(t.group)
+	defer d.awaitCalm()() // a group that can't reach the real one would be right to follow
 	d.sleep(between(d.r, 30*time.Second, time.Minute))
 
 	healed := pick(d.r, d.sites, d.sites[len(hq.sites):])
@@ -143,6 +181,9 @@ func (d *badDay) runBeside(t *site, saved []byte) {
 	}
 	if len(healed) == len(d.sites) {
 		d.awaitCause(hq, "second-headquarters")
+	}
+	for _, member := range hq.sites {
+		defer d.lock(member.name)()
 	}
 	for _, member := range hq.sites {
 		member.stop()
@@ -160,29 +201,69 @@ func (d *badDay) runBeside(t *site, saved []byte) {
 	t.crash(true)
 }
 
+// reserveHeadquarters waits for the end of the faults at the machines that will be lost, since their healing would start them
+// again. After release, their successors may crash.
+func (d *badDay) reserveHeadquarters() (release func()) {
+	hq := d.hq()
+	d.lock(shared(trueClocks))
+	d.lock(shared(hq.path + " data"))
+	for _, province := range hq.children {
+		d.keepCatalog(province)
+	}
+	machines := slices.Clone(hq.sites)
+	if d.standby != nil {
+		machines = append(machines, d.standby)
+	}
+	for _, t := range machines {
+		for _, part := range []string{"", " link", " disk", " registry"} {
+			d.lock(t.name + part)
+		}
+	}
+	return func() {
+		for _, t := range hq.sites {
+			d.unlock(t.name)
+		}
+	}
+}
+
 // recover loses headquarters, and does what the product then asks of an admin.
 func (d *badDay) recover() {
+	release := d.reserveHeadquarters()
+	pick(d.r, d.promote, d.advance, d.rollBack, d.pushLatest, d.pause)()
+	d.pause()
 	d.locked(func() {
 		if slices.ContainsFunc(d.rollouts, (*rollout).isActive) {
 			d.reach(lostDuringRollout)
+		}
+		hasDrawnFault := func(g *group) bool { return g.faults > 0 && !slices.Contains(d.away, g) }
+		if slices.ContainsFunc(d.groups[1:], hasDrawnFault) {
+			d.reach(lostDuringFault)
 		}
 	})
 	if len(d.away) > 1 {
 		d.reach(lostWithProvinceAway)
 	}
+	d.stopHeadquarters()
+	d.stream.interrupt()
+	d.noteSurvivors(d.away)
 	var former *group
 	if d.standby == nil {
-		d.destroyHeadquarters(d.away...)
+		d.wipeHeadquarters()
 		d.sleep(between(d.r, 0, time.Minute))
 		d.restore(d.saved)
 	} else {
-		former = d.takeOver(d.standby, d.away)
+		former = d.takeOver(d.standby)
 	}
+	release()
 	d.sleep(between(d.r, 0, 40*time.Second))
 	for _, i := range d.r.Perm(len(d.heals)) {
 		d.heals[i]()
 		d.sleep(between(d.r, 0, 20*time.Second))
 	}
+	for _, end := range d.afterHeals {
+		end()
+	}
+	d.stream.stop()
 	d.awaitFollowers()
 	if former != nil {
 		d.letReturn(former)

@@ -124,7 +124,9 @@ func (g *group) checkFreezeReported(frozen bool) error {
 		return f.GetGroup() == g.path && f.GetUntil().AsTime().After(time.Now())
 	}
 	for above := g.parent; above != nil; above = above.parent {
-		for _, t := range above.sites {
+		var members []*site
+		g.sites[0].s.locked(func() { members = above.sites }) // a standby may take over
+		for _, t := range members {
 			p := t.running()
 			if p == nil || p.alive.Err() != nil || p.supervisor.Agent() == nil {
 				return fmt.Errorf("%s is down", t.name)

@@ -47,6 +47,7 @@ const (
 	mistakenTakeover     situation = "a standby takes over by mistake"
 	standbyTookOver      situation = "a standby takes over, and the old headquarters returns"
 	lostDuringRollout    situation = "headquarters is lost during a rollout"
+	lostDuringFault      situation = "headquarters is lost during another fault"
 	lostWithProvinceAway situation = "headquarters is lost while a province is away"
 	tagDecided           situation = "the admin decides a tag"
 	imageLost            situation = "an image is lost with headquarters"
@@ -55,7 +56,7 @@ const (
 var situations = []situation{
 	securedTree, harborAtHeadquarters, ordersOverlap, pushDuringRollout, rolloutSuperseded, badReleaseStopped, recordExpired,
 	purgeCompleted, purgedImagePushed, frozenTagRefilled, frozenBehindRefilled, frozenDataLost, faultListed,
-	drillFinished, mistakenTakeover, standbyTookOver, lostDuringRollout, lostWithProvinceAway, tagDecided, imageLost,
+	drillFinished, mistakenTakeover, standbyTookOver, lostDuringRollout, lostDuringFault, lostWithProvinceAway, tagDecided, imageLost,
 }
 
 // allMarks returns each mark that exists, at zero.

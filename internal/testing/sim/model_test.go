@@ -41,10 +41,9 @@ type ref struct {
 	restored bool
 	// onlyAtHeadquarters is set if headquarters was lost while no other group got the tag. Only the backup knows it then.
 	onlyAtHeadquarters bool
-	// survives has the index of the value that each group's province knew then. unreturned is set if no province that was
-	// connected had the last record.
-	survives   map[*group]int
-	unreturned bool
+	// survives has the index of the value that each group's province knew then. knownBy are the provinces with the last record.
+	survives map[*group]int
+	knownBy  []*group
 	// chosen are the digests that the admin's last command since then may give the groups.
 	chosen []string
 

@@ -11,6 +11,7 @@ import (
 
 // order is a client's wish that some groups show a digest under a tag. Rollouts have a type of their own.
 type order struct {
+	client *sim
 	ref    *ref
 	digest string // empty: no tag
 	groups []*group
@@ -30,7 +31,7 @@ type order struct {
 func (s *sim) expect(f *ref, digest string, groups ...*group) *order {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	o := &order{ref: f, digest: digest, groups: groups, opened: time.Now(), overlapped: s.overlap(f)}
+	o := &order{client: s, ref: f, digest: digest, groups: groups, opened: time.Now(), overlapped: s.overlap(f)}
 	o.repeats = s.fulfills(o)
 	o.done = o.repeats
 	f.orders, f.ordered = append(f.orders, o), time.Now()

@@ -50,9 +50,11 @@ func (s *sim) enter(r *rand.Rand, f *ref, n int) (at []*site, leave func()) {
 	}
 }
 
-// push pushes an image as a client does, the tag last. It tries again until the registry has accepted it.
-func (t *site) push(f *ref, img *image) {
-	s, c := t.s, t.registry.Client()
+func (t *site) push(f *ref, img *image) { t.s.pushTo(t, f, img) }
+
+// pushTo pushes an image as a client does, the tag last. It tries again until the registry has accepted it.
+func (s *sim) pushTo(t *site, f *ref, img *image) {
+	c := t.registry.Client()
 	defer c.CloseIdle()
 	s.locked(func() { f.pushing[t.registry] = img.top.Digest })
 	defer s.locked(func() { delete(f.pushing, t.registry) })
@@ -114,7 +116,7 @@ func (s *sim) pushAnd(r *rand.Rand, f *ref, img *image, then func(*site, *order)
 		}
 	})
 	defer s.locked(func() { img.pushes-- })
-	at[0].push(f, img)
+	s.pushTo(at[0], f, img)
 	then(at[0], o)
 	at[0].awaitPush(o, img)
 	return at[0]
@@ -122,7 +124,7 @@ func (s *sim) pushAnd(r *rand.Rand, f *ref, img *image, then func(*site, *order)
 
 // awaitPush waits until a push is published. One that overlaps another order may lose, but a new image never in silence.
 func (t *site) awaitPush(o *order, img *image) {
-	s, f, listed := t.s, o.ref, false
+	s, f, listed := o.client, o.ref, false
 	s.until(fmt.Sprintf("the push of %s to %s is published", img, f), func() error {
 		if slices.Contains(s.losers(f), o.digest) && s.is(func() bool { return o.overlapped }) {
 			listed = true
@@ -145,7 +147,7 @@ func (t *site) awaitPush(o *order, img *image) {
 
 // confirm runs publish for a push, and checks that its success is durable.
 func (t *site) confirm(o *order, img *image, began time.Time) {
-	s, f := t.s, o.ref
+	s, f := o.client, o.ref
 	var done *adminv1.PublishResponse
 	mayRefuse := func() bool { return o.overlapped || img.purgeChanged.After(o.opened) }
 	succeeded := s.attempt(s.hq(), "publish "+f.name+" at "+t.name, mayRefuse, func() error {

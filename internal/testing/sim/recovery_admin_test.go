@@ -77,6 +77,8 @@ func (s *sim) endRollouts(r *rand.Rand, lost []*ref) (err error) {
 			verb = "approve"
 		case x.GetPhase() != catalog.RolloutPaused:
 			continue
+		case !goesBack && x.GetPlan().GetName() == "health": // its cluster reports no more
+			verb = "rollback"
 		case goesBack || x.GetItems()[0].GetRepository() != stagedProject+"day":
 			verb = "resume"
 		default:

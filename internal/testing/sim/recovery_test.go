@@ -118,13 +118,17 @@ func (s *sim) unpublishDestroyed() {
 	}
 }
 
-// stopHeadquarters turns off its machines, and notes what the provinces can return. away are the groups that are cut off.
-func (s *sim) stopHeadquarters(away []*group) {
-	hq := s.hq()
-	known := map[*group]*catalog.Snapshot{}
-	for _, t := range hq.sites {
+func (s *sim) stopHeadquarters() {
+	for _, t := range s.hq().sites {
 		t.crash(true)
 	}
+	s.locked(func() { s.lostAt = time.Now() })
+}
+
+// noteSurvivors notes what the provinces can return after stopHeadquarters. away are the groups that are cut off.
+func (s *sim) noteSurvivors(away []*group) {
+	hq := s.hq()
+	known := map[*group]*catalog.Snapshot{}
 	s.sleep(inFlight)
 	for _, province := range hq.children {
 		known[province] = s.root(province).catalog()
@@ -135,7 +139,8 @@ func (s *sim) stopHeadquarters(away []*group) {
 		g.traffic.allowed += overheadPerImage * int64(len(s.images))
 	}
 	for _, f := range s.allRefs() {
-		f.restored, f.survives, f.unreturned = true, map[*group]int{}, true
+		f.restored, f.survives = true, map[*group]int{}
+		clear(f.pushedOver)
 		f.changes++
 		f.onlyAtHeadquarters = !slices.ContainsFunc(hq.children, func(g *group) bool { return g.demands(f.repo) })
 		for _, t := range withRegistry(hq.sites) {
@@ -144,7 +149,9 @@ func (s *sim) stopHeadquarters(away []*group) {
 		for _, province := range filter(hq.children, func(g *group) bool { return g.demands(f.repo) }) {
 			snap := known[province]
 			isCurrent := snap.Position().GetRevision() >= f.record.GetRevision()
-			f.unreturned = f.unreturned && (!isCurrent || slices.Contains(away, province))
+			if isCurrent {
+				f.knownBy = append(f.knownBy, province)
+			}
 			for _, g := range append([]*group{province}, province.children...) {
 				f.survives[g] = len(f.values[g]) - 1
 				if !isCurrent {
@@ -168,10 +175,14 @@ func (f *ref) in(snap *catalog.Snapshot) *catalogv1.Record {
 }
 
 // mayReturnAs reports whether a new headquarters may show another image than the lost one did. No group knows which that
-// was. So it may be any that a group has, or any at all if no group has returned the last record. s.mu is held.
+// was. So it may be any that a group has, or any at all if no group has returned the last record. During a restored
+// rollout, it may also be its own earlier one. s.mu is held.
 func (s *sim) mayReturnAs(f *ref, digest string) bool {
 	hasIt := func(g *group) bool { return g.demands(f.repo) && slices.Contains(f.values[g][f.survives[g]:], digest) }
-	return f.restored && digest != f.last(s.hq()) && s.excused(ownImageUnknown, f.unreturned || slices.ContainsFunc(s.groups[1:], hasIt))
+	isReturned := slices.ContainsFunc(f.knownBy, func(g *group) bool { return !g.impairedSince(s.lostAt) })
+	awaitsWave := s.catalog.ActiveRollout(catalog.Ref{Repository: f.repo, Tag: f.tag}) != nil && slices.Contains(f.values[s.hq()], digest)
+	isExplained := !isReturned || awaitsWave || slices.ContainsFunc(s.groups[1:], hasIt)
+	return f.restored && digest != f.last(s.hq()) && s.excused(ownImageUnknown, isExplained)
 }
 
 // awaitFollowers waits until all sites have the catalog of the new headquarters.
@@ -197,9 +208,14 @@ func (s *sim) acceptLosses() {
 	}
 }
 
-func (s *sim) destroyHeadquarters(away ...*group) {
+func (s *sim) destroyHeadquarters() {
+	s.stopHeadquarters()
+	s.noteSurvivors(nil)
+	s.wipeHeadquarters()
+}
+
+func (s *sim) wipeHeadquarters() {
 	hq := s.hq()
-	s.stopHeadquarters(away)
 	for _, t := range hq.sites {
 		s.must(os.RemoveAll(t.dataDir()))
 		s.locked(func() { t.unsure = false }) // its registry is new, too
@@ -232,6 +248,11 @@ func (s *sim) restore(saved backup) {
 	resp, err := stream.CloseAndRecv()
 	s.must(err)
 	s.say("headquarters is restored: %v", resp)
+	s.applyBudgetsAgain()
+}
+
+func (s *sim) applyBudgetsAgain() {
+	hq := s.hq()
 	s.countExcuse(budgetsApplied)
 	s.command(hq, "apply the budgets again, as the command advises", send(hq, (*process).SetBudgets, &adminv1.SetBudgetsRequest{}))
 }

@@ -149,7 +149,7 @@ func (t *site) collect(ownClients int) {
 	s.still(func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if s.excused(clientPushes, !t.hasClients(ownClients)) || s.excused(lastCopy, t.hasLastCopy()) {
+		if t.isSpare() || s.excused(clientPushes, !t.hasClients(ownClients)) || s.excused(lastCopy, t.hasLastCopy()) {
 			return
 		}
 		done = true

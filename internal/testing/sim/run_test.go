@@ -32,8 +32,15 @@ type treeSpec struct {
 // hop is the least time that a message takes.
 const hop = 500 * time.Microsecond
 
-// sim is one run.
+// sim is the handle by which actions use a run.
 type sim struct {
+	*runState
+	// interrupted ends the actions of this handle at their next wait. It may be nil.
+	interrupted <-chan struct{}
+}
+
+// runState is what all actions of a run share.
+type runState struct {
 	t      *testing.T
 	ctx    context.Context // ends with the run, or with its first failure
 	cancel func()
@@ -71,6 +78,8 @@ type sim struct {
 	catalog  *catalog.Snapshot
 	observed uint64
 	restored bool
+	// lostAt is when headquarters was lost.
+	lostAt time.Time
 	// rebuilt counts the layers that have come as deltas.
 	rebuilt int64
 	// versions is the last number of nextVersion.
@@ -106,11 +115,11 @@ func tempDir(t *testing.T) string {
 }
 
 func newSim(t *testing.T, seed uint64, dir string) *sim {
-	s := &sim{
+	s := &sim{runState: &runState{
 		t: t, began: time.Now(), world: world.New(t, seed), dir: dir, quiet: make(chan struct{}, 1),
 		refs: map[string]*ref{}, images: map[string]*image{}, locks: map[string]int{},
 		catalog: catalog.New().Snapshot(), marks: allMarks(),
-	}
+	}}
 	s.ctx, s.cancel = context.WithCancel(t.Context())
 	// With a delay on every way, time stands still between all steps, and so a crash can fall between any two.
 	s.world.Link(world.Anywhere, world.Anywhere).Shape(0, hop)
@@ -198,11 +207,13 @@ func (s *sim) report(t *testing.T, repeat string) {
 	s.t.Logf("%sstory:\n%slog: %s\nto repeat: %s", &b, &s.story, file, repeat)
 }
 
-// sleep ends the calling goroutine if the run ends meanwhile.
+// sleep ends the calling goroutine if the run ends meanwhile, or its action is interrupted.
 func (s *sim) sleep(d time.Duration) {
 	select {
 	case <-time.After(d):
 	case <-s.ctx.Done():
+		runtime.Goexit()
+	case <-s.interrupted:
 		runtime.Goexit()
 	}
 }

@@ -77,11 +77,10 @@ func (s *sim) finishRestore(g *group) {
 	s.command(g, "restore --finish", send(g, (*process).FinishRestore, req))
 }
 
-// takeOver turns off the machines of headquarters, and puts a standby in their place. It returns their group.
-func (s *sim) takeOver(standby *site, away []*group) (former *group) {
+// takeOver puts a standby in the place of the stopped machines of headquarters. It returns their group.
+func (s *sim) takeOver(standby *site) (former *group) {
 	s.reach(standbyTookOver)
 	hq, former := s.hq(), s.otherHeadquarters()
-	s.stopHeadquarters(away)
 	saved := standby.leaveStandby()
 	standby.addRegistry()
 	s.rearrange(func() {
@@ -98,6 +97,7 @@ func (s *sim) takeOver(standby *site, away []*group) (former *group) {
 	})
 	standby.bootFrom(saved)
 	s.finishRestore(hq)
+	s.applyBudgetsAgain()
 	return former
 }
 

@@ -37,52 +37,61 @@ type kind struct {
 	// perHour is how often the action begins on average.
 	perHour int
 	// draw chooses the details. It must depend only on the generator and on the shape of the tree.
-	draw func(*sim, *rand.Rand) action
+	draw  func(*sim, *rand.Rand) action
+	needs dependency
 }
+
+// dependency says whether an action gives orders to headquarters. Those that do end when it is lost.
+type dependency int
+
+const (
+	needsNothing dependency = iota
+	needsHeadquarters
+)
 
 // workloads are what clients do. Most of them pick an existing image.
 var workloads = []kind{
-	{"push a version", 60, pushNew},
-	{"push to a moving tag", 50, pushAgain},
-	{"push edits of a layer", 35, pushEdits},
-	{"push rivals", 25, pushRivals},
-	{"publish, and lose the site", 25, publishAndLose},
-	{"push builds", 35, pushBuilds},
-	{"push builds behind a budget", 25, buildBehindBudget},
-	{"push an image again", 60, pushImage},
-	{"push over an image", 50, pushOverImage},
-	{"promote", 120, promoteImage},
-	{"promote, and await health", 40, promoteToCluster},
-	{"roll back", 60, rollBackImage},
-	{"pin", 55, pinImage},
-	{"purge", 55, purgeImage},
-	{"expire", 60, expireImage},
-	{"unpublish", 40, unpublishImage},
-	{"freeze", 45, freezeImage},
-	{"run", 45, runImage},
-	{"change keep at a city", 20, changeKeep},
-	{"change keep at headquarters", 25, applyKeep},
-	{"change the repositories of a city", 20, changeRepositories},
+	{"push a version", 60, pushNew, needsHeadquarters},
+	{"push to a moving tag", 50, pushAgain, needsHeadquarters},
+	{"push edits of a layer", 35, pushEdits, needsHeadquarters},
+	{"push rivals", 25, pushRivals, needsHeadquarters},
+	{"publish, and lose the site", 25, publishAndLose, needsHeadquarters},
+	{"push builds", 35, pushBuilds, needsHeadquarters},
+	{"push builds behind a budget", 25, buildBehindBudget, needsHeadquarters},
+	{"push an image again", 60, pushImage, needsHeadquarters},
+	{"push over an image", 50, pushOverImage, needsHeadquarters},
+	{"promote", 120, promoteImage, needsHeadquarters},
+	{"promote, and await health", 40, promoteToCluster, needsHeadquarters},
+	{"roll back", 60, rollBackImage, needsHeadquarters},
+	{"pin", 55, pinImage, needsHeadquarters},
+	{"purge", 55, purgeImage, needsHeadquarters},
+	{"expire", 60, expireImage, needsHeadquarters},
+	{"unpublish", 40, unpublishImage, needsHeadquarters},
+	{"freeze", 45, freezeImage, needsNothing},
+	{"run", 45, runImage, needsNothing},
+	{"change keep at a city", 20, changeKeep, needsNothing},
+	{"change keep at headquarters", 25, applyKeep, needsHeadquarters},
+	{"change the repositories of a city", 20, changeRepositories, needsHeadquarters},
 }
 
 var faults = []kind{
-	{"crash an agent", 70, crashAgent},
-	{"crash an agent as it writes", 50, crashWhileWriting},
-	{"restart an agent", 20, restartAgent},
-	{"lose an agent's data", 25, loseAgentData},
-	{"damage a database", 40, damageDatabase},
-	{"fill a disk", 50, fillDisk},
-	{"hang a disk", 40, hangDisk},
-	{"jump a clock", 40, jumpClock},
-	{"stop a registry", 30, stopRegistry},
-	{"wipe a registry", 35, wipeRegistry},
-	{"wipe a frozen site", 15, wipeFrozenSite},
-	{"delete a tag at a site", 15, deleteBelow},
-	{"collect garbage", 40, collectGarbage},
-	{"break a link", 60, breakUplink},
-	{"slow a link", 30, slowUplink},
-	{"apply a budget", 50, applyBudget},
-	{"isolate a member", 50, isolateMember},
+	{"crash an agent", 70, crashAgent, needsNothing},
+	{"crash an agent as it writes", 50, crashWhileWriting, needsNothing},
+	{"restart an agent", 20, restartAgent, needsNothing},
+	{"lose an agent's data", 25, loseAgentData, needsNothing},
+	{"damage a database", 40, damageDatabase, needsNothing},
+	{"fill a disk", 50, fillDisk, needsNothing},
+	{"hang a disk", 40, hangDisk, needsNothing},
+	{"jump a clock", 40, jumpClock, needsHeadquarters},
+	{"stop a registry", 30, stopRegistry, needsNothing},
+	{"wipe a registry", 35, wipeRegistry, needsNothing},
+	{"wipe a frozen site", 15, wipeFrozenSite, needsHeadquarters},
+	{"delete a tag at a site", 15, deleteBelow, needsNothing},
+	{"collect garbage", 40, collectGarbage, needsNothing},
+	{"break a link", 60, breakUplink, needsNothing},
+	{"slow a link", 30, slowUplink, needsNothing},
+	{"apply a budget", 50, applyBudget, needsHeadquarters},
+	{"isolate a member", 50, isolateMember, needsNothing},
 }
 
 var actions = slices.Concat(workloads, faults)
@@ -308,17 +317,20 @@ func (s *sim) play(schedule []action) {
 	defer running.Wait()
 	for i, a := range schedule {
 		s.sleep(time.Until(start.Add(a.at)))
-		running.Go(func() {
-			if !s.prepare(a, start.Add(*length)) {
-				return
-			}
-			defer s.unlock(a.locks...)
-			s.say("#%d begins: %s", i, a.what)
-			s.mark(marks.Action, a.kind)
-			a.do()
-			s.say("#%d has ended", i)
-		})
+		running.Go(func() { s.perform(i, a, start.Add(*length)) })
 	}
+}
+
+// perform runs an action, unless it can't begin before a deadline.
+func (s *sim) perform(number int, a action, deadline time.Time) {
+	if !s.prepare(a, deadline) {
+		return
+	}
+	defer s.unlock(a.locks...)
+	s.say("#%d begins: %s", number, a.what)
+	s.mark(marks.Action, a.kind)
+	a.do()
+	s.say("#%d has ended", number)
 }
 
 // prepare waits until an action has its locks and its image. It reports whether that was before a deadline.

@@ -28,7 +28,7 @@ func changeKeep(s *sim, r *rand.Rand) action {
 func (s *sim) restart(g *group) {
 	defer s.disturb(g)()
 	for _, t := range g.sites {
-		unlock := s.lock(t.name)
+		unlock := t.s.lock(t.name) // no interruption leaves the members with different files
 		t.stop()
 		t.boot()
 		unlock()

@@ -133,9 +133,9 @@ func pushRivals(s *sim, r *rand.Rand) action {
 		defer s.closeOrders(s.expectRivals(f, first, second)...)
 		earlier := 0
 		s.locked(func() { earlier = len(f.values[s.hq()]) })
-		at[0].push(f, first)
+		s.pushTo(at[0], f, first)
 		s.sleep(apart)
-		at[1].push(f, second)
+		s.pushTo(at[1], f, second)
 		winner, listed := "", false
 		// An agent may put the first image over the second, and learn of that push only from its notification.
 		s.until("durable: the later push to "+f.name+" wins, or is listed as a conflict", func() error {
