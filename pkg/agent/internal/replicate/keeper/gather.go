@@ -85,6 +85,10 @@ func (k *Keeper) gather(f *facts, observed string) {
 	if f.Unkept && adoptable && k.Refs.HadImage(f.record, f.state) {
 		f.Unkept = false // a new agent adopts what the frozen group kept, so that it can remove that after the freeze
 	}
+	isFromLostRecord := f.BaseRevision == 0 && f.state.BaseRevision > 0
+	if f.Unkept && isFromLostRecord && !f.BaseIsNewer {
+		f.BaseRevision = 1 // a restore has lost that revision, but this site has still put the tag
+	}
 	f.Stays = f.Unkept && observed != "" && !k.mayGo(snap, f.record)
 	if f.wanted != nil && observed == "" && f.Drift.Deleted == "accept" {
 		current := k.Desired.Current(snap, f.ref.Repository)

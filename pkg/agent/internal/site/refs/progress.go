@@ -162,6 +162,11 @@ func (t *Table) Dismiss(ref catalog.Ref, revision uint64) {
 	t.edit(ref, func(e *entry) {
 		if e.pending.GetRevision() <= revision {
 			e.pending = nil
+			return
+		}
+		// After a restore of headquarters, the current record can have a lower revision than the one that was wanted.
+		if record, _ := t.deps.Desired.Record(ref); record != nil && record.GetRevision() == revision {
+			e.pending = nil
 		}
 	})
 }
