@@ -124,6 +124,7 @@ func (m *masters) waitPublished(at *site, ref string) {
 type balancer struct {
 	t    testing.TB
 	addr string
+	pid  int
 
 	mu  sync.Mutex
 	log bytes.Buffer
@@ -147,8 +148,15 @@ func masterVariables(letter, registry, agent string) []string {
 	return []string{prefix + "_REGISTRY=" + registry, prefix + "_AGENT_HOST=" + host, prefix + "_AGENT_PORT=" + port}
 }
 
-// runBalancer starts HAProxy on a free address, with more variables.
+// runBalancer starts HAProxy on a free address, with more variables. It keeps the test's user: only root can change
+// that, and the change would cancel the signal that ends HAProxy with the test.
 func runBalancer(t testing.TB, variables ...string) *balancer {
+	t.Helper()
+	return runHAProxy(t, append([]string{"FANOUT_LB_USER="}, variables...))
+}
+
+// runHAProxy starts HAProxy on a free address, and adds no other variable.
+func runHAProxy(t testing.TB, variables []string) *balancer {
 	t.Helper()
 	path, err := exec.LookPath("haproxy")
 	if err != nil {
@@ -166,6 +174,7 @@ func runBalancer(t testing.TB, variables ...string) *balancer {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+	b.pid = cmd.Process.Pid
 	t.Cleanup(func() {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
