@@ -149,6 +149,8 @@ type Client struct {
 	// noDeletion is the registry's last refusal to delete manifests, and noDeletionSince its time.
 	noDeletion      *Error
 	noDeletionSince time.Time
+
+	storageFailed atomic.Pointer[time.Time] // see StoredSize
 }
 
 // New checks cfg. It sends no request; see Ping.
