@@ -1,11 +1,13 @@
 package world
 
 import (
+	"errors"
 	"maps"
 	"net/http"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
@@ -21,6 +23,9 @@ type Registry struct {
 	Addr, URL string
 	// Host is its machine.
 	Host *Host
+
+	files       sync.Map // of damagedFile, by digest
+	jobsStopped atomic.Bool
 
 	mu      sync.Mutex
 	process *Process
@@ -94,7 +99,9 @@ func (r *Registry) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	if req.Method == http.MethodPut && !strings.Contains(req.URL.Path, "/blobs/uploads/") || req.Method == http.MethodDelete {
 		defer r.reportMoves()
 	}
-	r.Harbor.ServeHTTP(w, req)
+	if !r.serveDamaged(w, req) {
+		r.Harbor.ServeHTTP(w, req)
+	}
 }
 
 func (r *Registry) reportMoves() {
@@ -131,6 +138,9 @@ type hookTransport struct{ r *Registry }
 
 // RoundTrip implements http.RoundTripper.
 func (t hookTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+	if t.r.jobsStopped.Load() {
+		return nil, errors.New("the jobservice is stopped")
+	}
 	once := t.r.running().Env.Transport()
 	once.DisableKeepAlives = true
 	return once.RoundTrip(req)
