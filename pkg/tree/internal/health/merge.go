@@ -3,6 +3,7 @@ package health
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -10,12 +11,13 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/pattern"
 	"github.com/fanout-io/fanout/internal/names/tagfilter"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 func splitRef(ref string) (repository, tag string) {
@@ -418,6 +420,11 @@ func dropInvalidLists(h *treev1.SiteHealth) {
 	}
 	if p := h.GetProjects(); !message.ValidText(p.GetPublic()...) || !message.ValidText(p.GetPrivate()...) {
 		h.Projects = nil
+	}
+	for _, s := range h.GetProjects().GetSettings() {
+		if !message.ValidText(slices.AppendSeq([]string{s.GetKind(), s.GetProject()}, maps.Keys(s.GetChecksums()))...) {
+			h.Projects.Settings = nil
+		}
 	}
 	if !message.ValidText(h.GetPull().GetLogin()...) || slices.ContainsFunc(h.GetPull().GetLogin(),
 		func(p string) bool { return pattern.Syntax(p) != nil }) {

@@ -3738,7 +3738,9 @@ type HarborProjects struct {
 	// public are those from which everybody may pull.
 	Public []string `protobuf:"bytes,1,rep,name=public,proto3" json:"public,omitempty"`
 	// private are the others. Only members of headquarters report them.
-	Private       []string `protobuf:"bytes,2,rep,name=private,proto3" json:"private,omitempty"`
+	Private []string `protobuf:"bytes,2,rep,name=private,proto3" json:"private,omitempty"`
+	// settings are the lists that a master could read. Only a headquarters with several Harbors reports them.
+	Settings      []*HarborSettings `protobuf:"bytes,3,rep,name=settings,proto3" json:"settings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3787,6 +3789,77 @@ func (x *HarborProjects) GetPrivate() []string {
 	return nil
 }
 
+func (x *HarborProjects) GetSettings() []*HarborSettings {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+// HarborSettings is one list of robots or rules in a Harbor.
+type HarborSettings struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// kind is "robot", "retention" or "immutability".
+	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// project is empty for the robots of the whole Harbor.
+	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
+	// checksums has one entry for each robot, by its name. All rules of a kind together have the empty name.
+	Checksums     map[string]uint32 `protobuf:"bytes,3,rep,name=checksums,proto3" json:"checksums,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"fixed32,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HarborSettings) Reset() {
+	*x = HarborSettings{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HarborSettings) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HarborSettings) ProtoMessage() {}
+
+func (x *HarborSettings) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HarborSettings.ProtoReflect.Descriptor instead.
+func (*HarborSettings) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *HarborSettings) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *HarborSettings) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *HarborSettings) GetChecksums() map[string]uint32 {
+	if x != nil {
+		return x.Checksums
+	}
+	return nil
+}
+
 // AuthorityKeys names certificate authorities by the first four bytes of their key IDs, which keeps reports small. That
 // tells the authorities of a fabric apart, but proves nothing.
 type AuthorityKeys struct {
@@ -3801,7 +3874,7 @@ type AuthorityKeys struct {
 
 func (x *AuthorityKeys) Reset() {
 	*x = AuthorityKeys{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3813,7 +3886,7 @@ func (x *AuthorityKeys) String() string {
 func (*AuthorityKeys) ProtoMessage() {}
 
 func (x *AuthorityKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3826,7 +3899,7 @@ func (x *AuthorityKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthorityKeys.ProtoReflect.Descriptor instead.
 func (*AuthorityKeys) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *AuthorityKeys) GetIssuers() []uint32 {
@@ -3856,7 +3929,7 @@ type MemberRemoval struct {
 
 func (x *MemberRemoval) Reset() {
 	*x = MemberRemoval{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3868,7 +3941,7 @@ func (x *MemberRemoval) String() string {
 func (*MemberRemoval) ProtoMessage() {}
 
 func (x *MemberRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3881,7 +3954,7 @@ func (x *MemberRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberRemoval.ProtoReflect.Descriptor instead.
 func (*MemberRemoval) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *MemberRemoval) GetSite() string {
@@ -3915,7 +3988,7 @@ type Safekeeping struct {
 
 func (x *Safekeeping) Reset() {
 	*x = Safekeeping{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3927,7 +4000,7 @@ func (x *Safekeeping) String() string {
 func (*Safekeeping) ProtoMessage() {}
 
 func (x *Safekeeping) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3940,7 +4013,7 @@ func (x *Safekeeping) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Safekeeping.ProtoReflect.Descriptor instead.
 func (*Safekeeping) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Safekeeping) GetLastBackup() *timestamppb.Timestamp {
@@ -3986,7 +4059,7 @@ type Expiry struct {
 
 func (x *Expiry) Reset() {
 	*x = Expiry{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3998,7 +4071,7 @@ func (x *Expiry) String() string {
 func (*Expiry) ProtoMessage() {}
 
 func (x *Expiry) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4011,7 +4084,7 @@ func (x *Expiry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expiry.ProtoReflect.Descriptor instead.
 func (*Expiry) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Expiry) GetKind() string {
@@ -4051,7 +4124,7 @@ type Deferred struct {
 
 func (x *Deferred) Reset() {
 	*x = Deferred{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4063,7 +4136,7 @@ func (x *Deferred) String() string {
 func (*Deferred) ProtoMessage() {}
 
 func (x *Deferred) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4076,7 +4149,7 @@ func (x *Deferred) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
 func (*Deferred) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Deferred) GetLast() uint64 {
@@ -4115,7 +4188,7 @@ type PurgeReport struct {
 
 func (x *PurgeReport) Reset() {
 	*x = PurgeReport{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4127,7 +4200,7 @@ func (x *PurgeReport) String() string {
 func (*PurgeReport) ProtoMessage() {}
 
 func (x *PurgeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4140,7 +4213,7 @@ func (x *PurgeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeReport.ProtoReflect.Descriptor instead.
 func (*PurgeReport) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PurgeReport) GetRevision() uint64 {
@@ -4179,7 +4252,7 @@ type OpenPurge struct {
 
 func (x *OpenPurge) Reset() {
 	*x = OpenPurge{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4191,7 +4264,7 @@ func (x *OpenPurge) String() string {
 func (*OpenPurge) ProtoMessage() {}
 
 func (x *OpenPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4204,7 +4277,7 @@ func (x *OpenPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenPurge.ProtoReflect.Descriptor instead.
 func (*OpenPurge) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *OpenPurge) GetRevision() uint64 {
@@ -4242,7 +4315,7 @@ type Shadow struct {
 
 func (x *Shadow) Reset() {
 	*x = Shadow{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4254,7 +4327,7 @@ func (x *Shadow) String() string {
 func (*Shadow) ProtoMessage() {}
 
 func (x *Shadow) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4267,7 +4340,7 @@ func (x *Shadow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shadow.ProtoReflect.Descriptor instead.
 func (*Shadow) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Shadow) GetTakenOver() []string {
@@ -4297,7 +4370,7 @@ type RegistryName struct {
 
 func (x *RegistryName) Reset() {
 	*x = RegistryName{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4309,7 +4382,7 @@ func (x *RegistryName) String() string {
 func (*RegistryName) ProtoMessage() {}
 
 func (x *RegistryName) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4322,7 +4395,7 @@ func (x *RegistryName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistryName.ProtoReflect.Descriptor instead.
 func (*RegistryName) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{46}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RegistryName) GetMatch() string {
@@ -4354,7 +4427,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4366,7 +4439,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4379,7 +4452,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{47}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Disk) GetFree() int64 {
@@ -4469,7 +4542,7 @@ type PendingRef struct {
 
 func (x *PendingRef) Reset() {
 	*x = PendingRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4481,7 +4554,7 @@ func (x *PendingRef) String() string {
 func (*PendingRef) ProtoMessage() {}
 
 func (x *PendingRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4494,7 +4567,7 @@ func (x *PendingRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRef.ProtoReflect.Descriptor instead.
 func (*PendingRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{48}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *PendingRef) GetSite() string {
@@ -4679,7 +4752,7 @@ type PendingRuns struct {
 
 func (x *PendingRuns) Reset() {
 	*x = PendingRuns{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4691,7 +4764,7 @@ func (x *PendingRuns) String() string {
 func (*PendingRuns) ProtoMessage() {}
 
 func (x *PendingRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4704,7 +4777,7 @@ func (x *PendingRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRuns.ProtoReflect.Descriptor instead.
 func (*PendingRuns) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{49}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *PendingRuns) GetRuns() []uint32 {
@@ -4808,7 +4881,7 @@ type Trouble struct {
 
 func (x *Trouble) Reset() {
 	*x = Trouble{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4820,7 +4893,7 @@ func (x *Trouble) String() string {
 func (*Trouble) ProtoMessage() {}
 
 func (x *Trouble) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4833,7 +4906,7 @@ func (x *Trouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trouble.ProtoReflect.Descriptor instead.
 func (*Trouble) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{50}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Trouble) GetCause() string {
@@ -4944,7 +5017,7 @@ type Sentence struct {
 
 func (x *Sentence) Reset() {
 	*x = Sentence{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4956,7 +5029,7 @@ func (x *Sentence) String() string {
 func (*Sentence) ProtoMessage() {}
 
 func (x *Sentence) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4969,7 +5042,7 @@ func (x *Sentence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sentence.ProtoReflect.Descriptor instead.
 func (*Sentence) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{51}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Sentence) GetId() string {
@@ -5016,7 +5089,7 @@ type BlobProgress struct {
 
 func (x *BlobProgress) Reset() {
 	*x = BlobProgress{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5028,7 +5101,7 @@ func (x *BlobProgress) String() string {
 func (*BlobProgress) ProtoMessage() {}
 
 func (x *BlobProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5041,7 +5114,7 @@ func (x *BlobProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlobProgress.ProtoReflect.Descriptor instead.
 func (*BlobProgress) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{52}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *BlobProgress) GetDigest() string {
@@ -5108,7 +5181,7 @@ type SettledRef struct {
 
 func (x *SettledRef) Reset() {
 	*x = SettledRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5120,7 +5193,7 @@ func (x *SettledRef) String() string {
 func (*SettledRef) ProtoMessage() {}
 
 func (x *SettledRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5133,7 +5206,7 @@ func (x *SettledRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettledRef.ProtoReflect.Descriptor instead.
 func (*SettledRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{53}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SettledRef) GetSite() string {
@@ -5173,7 +5246,7 @@ type FollowRequest struct {
 
 func (x *FollowRequest) Reset() {
 	*x = FollowRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5185,7 +5258,7 @@ func (x *FollowRequest) String() string {
 func (*FollowRequest) ProtoMessage() {}
 
 func (x *FollowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5198,7 +5271,7 @@ func (x *FollowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowRequest.ProtoReflect.Descriptor instead.
 func (*FollowRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{54}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *FollowRequest) GetMember() *v1.Member {
@@ -5239,7 +5312,7 @@ type Checksums struct {
 
 func (x *Checksums) Reset() {
 	*x = Checksums{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5251,7 +5324,7 @@ func (x *Checksums) String() string {
 func (*Checksums) ProtoMessage() {}
 
 func (x *Checksums) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5264,7 +5337,7 @@ func (x *Checksums) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checksums.ProtoReflect.Descriptor instead.
 func (*Checksums) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{55}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Checksums) GetId() string {
@@ -5308,7 +5381,7 @@ type FollowResponse struct {
 
 func (x *FollowResponse) Reset() {
 	*x = FollowResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5320,7 +5393,7 @@ func (x *FollowResponse) String() string {
 func (*FollowResponse) ProtoMessage() {}
 
 func (x *FollowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5333,7 +5406,7 @@ func (x *FollowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowResponse.ProtoReflect.Descriptor instead.
 func (*FollowResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{56}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *FollowResponse) GetRoster() *Roster {
@@ -5390,7 +5463,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[57]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5402,7 +5475,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[57]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5415,7 +5488,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{57}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Roster) GetCarrier() string {
@@ -5531,7 +5604,7 @@ type ProposeRequest struct {
 
 func (x *ProposeRequest) Reset() {
 	*x = ProposeRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[58]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5543,7 +5616,7 @@ func (x *ProposeRequest) String() string {
 func (*ProposeRequest) ProtoMessage() {}
 
 func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[58]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5556,7 +5629,7 @@ func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeRequest.ProtoReflect.Descriptor instead.
 func (*ProposeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{58}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ProposeRequest) GetSite() string {
@@ -5591,7 +5664,7 @@ type ProposeResponse struct {
 
 func (x *ProposeResponse) Reset() {
 	*x = ProposeResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[59]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5603,7 +5676,7 @@ func (x *ProposeResponse) String() string {
 func (*ProposeResponse) ProtoMessage() {}
 
 func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[59]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5616,7 +5689,7 @@ func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeResponse.ProtoReflect.Descriptor instead.
 func (*ProposeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{59}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ProposeResponse) GetResults() []*ChangeResult {
@@ -5644,7 +5717,7 @@ type ChangeResult struct {
 
 func (x *ChangeResult) Reset() {
 	*x = ChangeResult{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[60]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5656,7 +5729,7 @@ func (x *ChangeResult) String() string {
 func (*ChangeResult) ProtoMessage() {}
 
 func (x *ChangeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[60]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5669,7 +5742,7 @@ func (x *ChangeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeResult.ProtoReflect.Descriptor instead.
 func (*ChangeResult) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{60}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ChangeResult) GetRevision() uint64 {
@@ -5713,7 +5786,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[61]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5725,7 +5798,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[61]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5738,7 +5811,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{61}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *IdentifyRequest) GetClaimant() string {
@@ -5796,7 +5869,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[62]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5808,7 +5881,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[62]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5821,7 +5894,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{62}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *IdentifyResponse) GetSite() string {
@@ -5958,7 +6031,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[63]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5970,7 +6043,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[63]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5983,7 +6056,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{63}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RaftHello) GetGroup() string {
@@ -6094,7 +6167,7 @@ type RaftChannel struct {
 
 func (x *RaftChannel) Reset() {
 	*x = RaftChannel{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[64]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6106,7 +6179,7 @@ func (x *RaftChannel) String() string {
 func (*RaftChannel) ProtoMessage() {}
 
 func (x *RaftChannel) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[64]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6119,7 +6192,7 @@ func (x *RaftChannel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftChannel.ProtoReflect.Descriptor instead.
 func (*RaftChannel) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{64}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RaftChannel) GetTo() string {
@@ -6152,7 +6225,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[65]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6164,7 +6237,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[65]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6177,7 +6250,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{65}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *JoinRequest) GetMember() *v1.Member {
@@ -6212,7 +6285,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[66]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6224,7 +6297,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[66]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6237,7 +6310,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{66}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *JoinResponse) GetAccepted() bool {
@@ -6264,7 +6337,7 @@ type RaftReply struct {
 
 func (x *RaftReply) Reset() {
 	*x = RaftReply{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[67]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6276,7 +6349,7 @@ func (x *RaftReply) String() string {
 func (*RaftReply) ProtoMessage() {}
 
 func (x *RaftReply) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[67]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6289,7 +6362,7 @@ func (x *RaftReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftReply.ProtoReflect.Descriptor instead.
 func (*RaftReply) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{67}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *RaftReply) GetRefusal() string {
@@ -6337,7 +6410,7 @@ type RecoveryAnswer struct {
 
 func (x *RecoveryAnswer) Reset() {
 	*x = RecoveryAnswer{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[68]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6349,7 +6422,7 @@ func (x *RecoveryAnswer) String() string {
 func (*RecoveryAnswer) ProtoMessage() {}
 
 func (x *RecoveryAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[68]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6362,7 +6435,7 @@ func (x *RecoveryAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoveryAnswer.ProtoReflect.Descriptor instead.
 func (*RecoveryAnswer) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{68}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *RecoveryAnswer) GetRival() string {
@@ -6410,7 +6483,7 @@ type RecoveryOrder struct {
 
 func (x *RecoveryOrder) Reset() {
 	*x = RecoveryOrder{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[69]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6422,7 +6495,7 @@ func (x *RecoveryOrder) String() string {
 func (*RecoveryOrder) ProtoMessage() {}
 
 func (x *RecoveryOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[69]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6435,7 +6508,7 @@ func (x *RecoveryOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoveryOrder.ProtoReflect.Descriptor instead.
 func (*RecoveryOrder) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{69}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RecoveryOrder) GetDryRun() bool {
@@ -6509,7 +6582,7 @@ type RecoveryReport struct {
 
 func (x *RecoveryReport) Reset() {
 	*x = RecoveryReport{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[70]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6521,7 +6594,7 @@ func (x *RecoveryReport) String() string {
 func (*RecoveryReport) ProtoMessage() {}
 
 func (x *RecoveryReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[70]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6534,7 +6607,7 @@ func (x *RecoveryReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoveryReport.ProtoReflect.Descriptor instead.
 func (*RecoveryReport) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{70}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RecoveryReport) GetFinished() bool {
@@ -6675,7 +6748,7 @@ type NewerRef struct {
 
 func (x *NewerRef) Reset() {
 	*x = NewerRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[71]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6687,7 +6760,7 @@ func (x *NewerRef) String() string {
 func (*NewerRef) ProtoMessage() {}
 
 func (x *NewerRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[71]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6700,7 +6773,7 @@ func (x *NewerRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewerRef.ProtoReflect.Descriptor instead.
 func (*NewerRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{71}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *NewerRef) GetRef() string {
@@ -6751,7 +6824,7 @@ type ShownImage struct {
 
 func (x *ShownImage) Reset() {
 	*x = ShownImage{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[72]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6763,7 +6836,7 @@ func (x *ShownImage) String() string {
 func (*ShownImage) ProtoMessage() {}
 
 func (x *ShownImage) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[72]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6776,7 +6849,7 @@ func (x *ShownImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShownImage.ProtoReflect.Descriptor instead.
 func (*ShownImage) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{72}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ShownImage) GetDigest() string {
@@ -7108,10 +7181,18 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\aaccount\x18\x01 \x01(\tR\aaccount\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x17\n" +
-	"\aby_hand\x18\x04 \x01(\bR\x06byHand\"B\n" +
+	"\aby_hand\x18\x04 \x01(\bR\x06byHand\"~\n" +
 	"\x0eHarborProjects\x12\x16\n" +
 	"\x06public\x18\x01 \x03(\tR\x06public\x12\x18\n" +
-	"\aprivate\x18\x02 \x03(\tR\aprivate\"C\n" +
+	"\aprivate\x18\x02 \x03(\tR\aprivate\x12:\n" +
+	"\bsettings\x18\x03 \x03(\v2\x1e.fanout.tree.v1.HarborSettingsR\bsettings\"\xc9\x01\n" +
+	"\x0eHarborSettings\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x18\n" +
+	"\aproject\x18\x02 \x01(\tR\aproject\x12K\n" +
+	"\tchecksums\x18\x03 \x03(\v2-.fanout.tree.v1.HarborSettings.ChecksumsEntryR\tchecksums\x1a<\n" +
+	"\x0eChecksumsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\aR\x05value:\x028\x01\"C\n" +
 	"\rAuthorityKeys\x12\x18\n" +
 	"\aissuers\x18\x01 \x03(\aR\aissuers\x12\x18\n" +
 	"\atrusted\x18\x02 \x03(\aR\atrusted\"O\n" +
@@ -7400,7 +7481,7 @@ func file_fanout_tree_v1_tree_proto_rawDescGZIP() []byte {
 	return file_fanout_tree_v1_tree_proto_rawDescData
 }
 
-var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 78)
+var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 80)
 var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*ReportDownRequest)(nil),     // 0: fanout.tree.v1.ReportDownRequest
 	(*ReportDownResponse)(nil),    // 1: fanout.tree.v1.ReportDownResponse
@@ -7440,240 +7521,244 @@ var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*PullState)(nil),             // 35: fanout.tree.v1.PullState
 	(*RobotDifference)(nil),       // 36: fanout.tree.v1.RobotDifference
 	(*HarborProjects)(nil),        // 37: fanout.tree.v1.HarborProjects
-	(*AuthorityKeys)(nil),         // 38: fanout.tree.v1.AuthorityKeys
-	(*MemberRemoval)(nil),         // 39: fanout.tree.v1.MemberRemoval
-	(*Safekeeping)(nil),           // 40: fanout.tree.v1.Safekeeping
-	(*Expiry)(nil),                // 41: fanout.tree.v1.Expiry
-	(*Deferred)(nil),              // 42: fanout.tree.v1.Deferred
-	(*PurgeReport)(nil),           // 43: fanout.tree.v1.PurgeReport
-	(*OpenPurge)(nil),             // 44: fanout.tree.v1.OpenPurge
-	(*Shadow)(nil),                // 45: fanout.tree.v1.Shadow
-	(*RegistryName)(nil),          // 46: fanout.tree.v1.RegistryName
-	(*Disk)(nil),                  // 47: fanout.tree.v1.Disk
-	(*PendingRef)(nil),            // 48: fanout.tree.v1.PendingRef
-	(*PendingRuns)(nil),           // 49: fanout.tree.v1.PendingRuns
-	(*Trouble)(nil),               // 50: fanout.tree.v1.Trouble
-	(*Sentence)(nil),              // 51: fanout.tree.v1.Sentence
-	(*BlobProgress)(nil),          // 52: fanout.tree.v1.BlobProgress
-	(*SettledRef)(nil),            // 53: fanout.tree.v1.SettledRef
-	(*FollowRequest)(nil),         // 54: fanout.tree.v1.FollowRequest
-	(*Checksums)(nil),             // 55: fanout.tree.v1.Checksums
-	(*FollowResponse)(nil),        // 56: fanout.tree.v1.FollowResponse
-	(*Roster)(nil),                // 57: fanout.tree.v1.Roster
-	(*ProposeRequest)(nil),        // 58: fanout.tree.v1.ProposeRequest
-	(*ProposeResponse)(nil),       // 59: fanout.tree.v1.ProposeResponse
-	(*ChangeResult)(nil),          // 60: fanout.tree.v1.ChangeResult
-	(*IdentifyRequest)(nil),       // 61: fanout.tree.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),      // 62: fanout.tree.v1.IdentifyResponse
-	(*RaftHello)(nil),             // 63: fanout.tree.v1.RaftHello
-	(*RaftChannel)(nil),           // 64: fanout.tree.v1.RaftChannel
-	(*JoinRequest)(nil),           // 65: fanout.tree.v1.JoinRequest
-	(*JoinResponse)(nil),          // 66: fanout.tree.v1.JoinResponse
-	(*RaftReply)(nil),             // 67: fanout.tree.v1.RaftReply
-	(*RecoveryAnswer)(nil),        // 68: fanout.tree.v1.RecoveryAnswer
-	(*RecoveryOrder)(nil),         // 69: fanout.tree.v1.RecoveryOrder
-	(*RecoveryReport)(nil),        // 70: fanout.tree.v1.RecoveryReport
-	(*NewerRef)(nil),              // 71: fanout.tree.v1.NewerRef
-	(*ShownImage)(nil),            // 72: fanout.tree.v1.ShownImage
-	nil,                           // 73: fanout.tree.v1.Hello.LabelsEntry
-	nil,                           // 74: fanout.tree.v1.GroupHealth.LabelsEntry
-	nil,                           // 75: fanout.tree.v1.Checksums.PartsEntry
-	nil,                           // 76: fanout.tree.v1.IdentifyResponse.FoundingEntry
-	nil,                           // 77: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	(*v1.Record)(nil),             // 78: fanout.catalog.v1.Record
-	(*v1.Access)(nil),             // 79: fanout.catalog.v1.Access
-	(*v1.Position)(nil),           // 80: fanout.catalog.v1.Position
-	(*v1.Scope)(nil),              // 81: fanout.catalog.v1.Scope
-	(*v1.ResyncProgress)(nil),     // 82: fanout.catalog.v1.ResyncProgress
-	(*v1.Holding)(nil),            // 83: fanout.catalog.v1.Holding
-	(*v1.Partial)(nil),            // 84: fanout.catalog.v1.Partial
-	(*durationpb.Duration)(nil),   // 85: google.protobuf.Duration
-	(*v1.Ancestor)(nil),           // 86: fanout.catalog.v1.Ancestor
-	(*v1.Freeze)(nil),             // 87: fanout.catalog.v1.Freeze
-	(*v11.Manifest)(nil),          // 88: fanout.transfer.v1.Manifest
-	(*v1.FrozenTag)(nil),          // 89: fanout.catalog.v1.FrozenTag
-	(*timestamppb.Timestamp)(nil), // 90: google.protobuf.Timestamp
-	(*v1.GroupSite)(nil),          // 91: fanout.catalog.v1.GroupSite
-	(*v1.KeepRule)(nil),           // 92: fanout.catalog.v1.KeepRule
-	(*v1.RateOverride)(nil),       // 93: fanout.catalog.v1.RateOverride
-	(*v1.GroupValues)(nil),        // 94: fanout.catalog.v1.GroupValues
-	(v11.DeltaStep)(0),            // 95: fanout.transfer.v1.DeltaStep
-	(*v1.Member)(nil),             // 96: fanout.catalog.v1.Member
-	(*v1.Change)(nil),             // 97: fanout.catalog.v1.Change
-	(*v1.Budget)(nil),             // 98: fanout.catalog.v1.Budget
+	(*HarborSettings)(nil),        // 38: fanout.tree.v1.HarborSettings
+	(*AuthorityKeys)(nil),         // 39: fanout.tree.v1.AuthorityKeys
+	(*MemberRemoval)(nil),         // 40: fanout.tree.v1.MemberRemoval
+	(*Safekeeping)(nil),           // 41: fanout.tree.v1.Safekeeping
+	(*Expiry)(nil),                // 42: fanout.tree.v1.Expiry
+	(*Deferred)(nil),              // 43: fanout.tree.v1.Deferred
+	(*PurgeReport)(nil),           // 44: fanout.tree.v1.PurgeReport
+	(*OpenPurge)(nil),             // 45: fanout.tree.v1.OpenPurge
+	(*Shadow)(nil),                // 46: fanout.tree.v1.Shadow
+	(*RegistryName)(nil),          // 47: fanout.tree.v1.RegistryName
+	(*Disk)(nil),                  // 48: fanout.tree.v1.Disk
+	(*PendingRef)(nil),            // 49: fanout.tree.v1.PendingRef
+	(*PendingRuns)(nil),           // 50: fanout.tree.v1.PendingRuns
+	(*Trouble)(nil),               // 51: fanout.tree.v1.Trouble
+	(*Sentence)(nil),              // 52: fanout.tree.v1.Sentence
+	(*BlobProgress)(nil),          // 53: fanout.tree.v1.BlobProgress
+	(*SettledRef)(nil),            // 54: fanout.tree.v1.SettledRef
+	(*FollowRequest)(nil),         // 55: fanout.tree.v1.FollowRequest
+	(*Checksums)(nil),             // 56: fanout.tree.v1.Checksums
+	(*FollowResponse)(nil),        // 57: fanout.tree.v1.FollowResponse
+	(*Roster)(nil),                // 58: fanout.tree.v1.Roster
+	(*ProposeRequest)(nil),        // 59: fanout.tree.v1.ProposeRequest
+	(*ProposeResponse)(nil),       // 60: fanout.tree.v1.ProposeResponse
+	(*ChangeResult)(nil),          // 61: fanout.tree.v1.ChangeResult
+	(*IdentifyRequest)(nil),       // 62: fanout.tree.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),      // 63: fanout.tree.v1.IdentifyResponse
+	(*RaftHello)(nil),             // 64: fanout.tree.v1.RaftHello
+	(*RaftChannel)(nil),           // 65: fanout.tree.v1.RaftChannel
+	(*JoinRequest)(nil),           // 66: fanout.tree.v1.JoinRequest
+	(*JoinResponse)(nil),          // 67: fanout.tree.v1.JoinResponse
+	(*RaftReply)(nil),             // 68: fanout.tree.v1.RaftReply
+	(*RecoveryAnswer)(nil),        // 69: fanout.tree.v1.RecoveryAnswer
+	(*RecoveryOrder)(nil),         // 70: fanout.tree.v1.RecoveryOrder
+	(*RecoveryReport)(nil),        // 71: fanout.tree.v1.RecoveryReport
+	(*NewerRef)(nil),              // 72: fanout.tree.v1.NewerRef
+	(*ShownImage)(nil),            // 73: fanout.tree.v1.ShownImage
+	nil,                           // 74: fanout.tree.v1.Hello.LabelsEntry
+	nil,                           // 75: fanout.tree.v1.GroupHealth.LabelsEntry
+	nil,                           // 76: fanout.tree.v1.HarborSettings.ChecksumsEntry
+	nil,                           // 77: fanout.tree.v1.Checksums.PartsEntry
+	nil,                           // 78: fanout.tree.v1.IdentifyResponse.FoundingEntry
+	nil,                           // 79: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	(*v1.Record)(nil),             // 80: fanout.catalog.v1.Record
+	(*v1.Access)(nil),             // 81: fanout.catalog.v1.Access
+	(*v1.Position)(nil),           // 82: fanout.catalog.v1.Position
+	(*v1.Scope)(nil),              // 83: fanout.catalog.v1.Scope
+	(*v1.ResyncProgress)(nil),     // 84: fanout.catalog.v1.ResyncProgress
+	(*v1.Holding)(nil),            // 85: fanout.catalog.v1.Holding
+	(*v1.Partial)(nil),            // 86: fanout.catalog.v1.Partial
+	(*durationpb.Duration)(nil),   // 87: google.protobuf.Duration
+	(*v1.Ancestor)(nil),           // 88: fanout.catalog.v1.Ancestor
+	(*v1.Freeze)(nil),             // 89: fanout.catalog.v1.Freeze
+	(*v11.Manifest)(nil),          // 90: fanout.transfer.v1.Manifest
+	(*v1.FrozenTag)(nil),          // 91: fanout.catalog.v1.FrozenTag
+	(*timestamppb.Timestamp)(nil), // 92: google.protobuf.Timestamp
+	(*v1.GroupSite)(nil),          // 93: fanout.catalog.v1.GroupSite
+	(*v1.KeepRule)(nil),           // 94: fanout.catalog.v1.KeepRule
+	(*v1.RateOverride)(nil),       // 95: fanout.catalog.v1.RateOverride
+	(*v1.GroupValues)(nil),        // 96: fanout.catalog.v1.GroupValues
+	(v11.DeltaStep)(0),            // 97: fanout.transfer.v1.DeltaStep
+	(*v1.Member)(nil),             // 98: fanout.catalog.v1.Member
+	(*v1.Change)(nil),             // 99: fanout.catalog.v1.Change
+	(*v1.Budget)(nil),             // 100: fanout.catalog.v1.Budget
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
-	50,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
-	78,  // 1: fanout.tree.v1.FindRecordsResponse.records:type_name -> fanout.catalog.v1.Record
-	78,  // 2: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
-	78,  // 3: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
-	79,  // 4: fanout.tree.v1.RemindRequest.access:type_name -> fanout.catalog.v1.Access
-	78,  // 5: fanout.tree.v1.RemindRequest.records:type_name -> fanout.catalog.v1.Record
-	68,  // 6: fanout.tree.v1.RemindRequest.answer:type_name -> fanout.tree.v1.RecoveryAnswer
+	51,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
+	80,  // 1: fanout.tree.v1.FindRecordsResponse.records:type_name -> fanout.catalog.v1.Record
+	80,  // 2: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
+	80,  // 3: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
+	81,  // 4: fanout.tree.v1.RemindRequest.access:type_name -> fanout.catalog.v1.Access
+	80,  // 5: fanout.tree.v1.RemindRequest.records:type_name -> fanout.catalog.v1.Record
+	69,  // 6: fanout.tree.v1.RemindRequest.answer:type_name -> fanout.tree.v1.RecoveryAnswer
 	8,   // 7: fanout.tree.v1.RemindRequest.successor:type_name -> fanout.tree.v1.Trust
 	14,  // 8: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
 	17,  // 9: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
 	18,  // 10: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
 	30,  // 11: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	80,  // 12: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
-	81,  // 13: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
-	73,  // 14: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
-	82,  // 15: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	83,  // 16: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
-	84,  // 17: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
-	85,  // 18: fanout.tree.v1.Hello.heard_headquarters:type_name -> google.protobuf.Duration
-	80,  // 19: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
+	82,  // 12: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
+	83,  // 13: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
+	74,  // 14: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
+	84,  // 15: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	85,  // 16: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
+	86,  // 17: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
+	87,  // 18: fanout.tree.v1.Hello.heard_headquarters:type_name -> google.protobuf.Duration
+	82,  // 19: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
 	20,  // 20: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
 	21,  // 21: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
 	25,  // 22: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
 	26,  // 23: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
 	22,  // 24: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
-	80,  // 25: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
-	86,  // 26: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	82,  // 25: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
+	88,  // 26: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
 	22,  // 27: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
-	87,  // 28: fanout.tree.v1.Welcome.freezes:type_name -> fanout.catalog.v1.Freeze
+	89,  // 28: fanout.tree.v1.Welcome.freezes:type_name -> fanout.catalog.v1.Freeze
 	8,   // 29: fanout.tree.v1.Welcome.trust:type_name -> fanout.tree.v1.Trust
 	24,  // 30: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
 	23,  // 31: fanout.tree.v1.Parents.all:type_name -> fanout.tree.v1.GroupAddresses
 	23,  // 32: fanout.tree.v1.Parents.above:type_name -> fanout.tree.v1.GroupAddresses
-	78,  // 33: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
-	88,  // 34: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
-	80,  // 35: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
-	81,  // 36: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
-	89,  // 37: fanout.tree.v1.Records.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
-	80,  // 38: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
-	90,  // 39: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
-	87,  // 40: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
+	80,  // 33: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
+	90,  // 34: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
+	82,  // 35: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
+	83,  // 36: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
+	91,  // 37: fanout.tree.v1.Records.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	82,  // 38: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
+	92,  // 39: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
+	89,  // 40: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
 	27,  // 41: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
 	28,  // 42: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
-	79,  // 43: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
+	81,  // 43: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
 	8,   // 44: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
-	85,  // 45: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
-	90,  // 46: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
-	48,  // 47: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
+	87,  // 45: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
+	92,  // 46: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
+	49,  // 47: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
 	29,  // 48: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	90,  // 49: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
+	92,  // 49: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
 	31,  // 50: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
 	32,  // 51: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
-	48,  // 52: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
-	53,  // 53: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
-	80,  // 54: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
-	74,  // 55: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
-	90,  // 56: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
-	81,  // 57: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
-	91,  // 58: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
-	87,  // 59: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
-	90,  // 60: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
-	39,  // 61: fanout.tree.v1.GroupHealth.removals:type_name -> fanout.tree.v1.MemberRemoval
-	81,  // 62: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
-	92,  // 63: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	93,  // 64: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	94,  // 65: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
-	50,  // 66: fanout.tree.v1.GroupHealth.troubles:type_name -> fanout.tree.v1.Trouble
-	90,  // 67: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
-	47,  // 68: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
-	47,  // 69: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	90,  // 70: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	90,  // 71: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	90,  // 72: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	90,  // 73: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	81,  // 74: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	90,  // 75: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
-	50,  // 76: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
-	46,  // 77: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	90,  // 78: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
-	45,  // 79: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	90,  // 80: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
-	43,  // 81: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
-	42,  // 82: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
-	50,  // 83: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
-	41,  // 84: fanout.tree.v1.SiteHealth.expiries:type_name -> fanout.tree.v1.Expiry
-	51,  // 85: fanout.tree.v1.SiteHealth.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	50,  // 86: fanout.tree.v1.SiteHealth.other_troubles:type_name -> fanout.tree.v1.Trouble
-	38,  // 87: fanout.tree.v1.SiteHealth.authorities:type_name -> fanout.tree.v1.AuthorityKeys
-	40,  // 88: fanout.tree.v1.SiteHealth.safekeeping:type_name -> fanout.tree.v1.Safekeeping
+	49,  // 52: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
+	54,  // 53: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
+	82,  // 54: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
+	75,  // 55: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
+	92,  // 56: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
+	83,  // 57: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
+	93,  // 58: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
+	89,  // 59: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
+	92,  // 60: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
+	40,  // 61: fanout.tree.v1.GroupHealth.removals:type_name -> fanout.tree.v1.MemberRemoval
+	83,  // 62: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
+	94,  // 63: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	95,  // 64: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	96,  // 65: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
+	51,  // 66: fanout.tree.v1.GroupHealth.troubles:type_name -> fanout.tree.v1.Trouble
+	92,  // 67: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	48,  // 68: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
+	48,  // 69: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
+	92,  // 70: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	92,  // 71: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	92,  // 72: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	92,  // 73: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	83,  // 74: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	92,  // 75: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	51,  // 76: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
+	47,  // 77: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
+	92,  // 78: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	46,  // 79: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
+	92,  // 80: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	44,  // 81: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
+	43,  // 82: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
+	51,  // 83: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
+	42,  // 84: fanout.tree.v1.SiteHealth.expiries:type_name -> fanout.tree.v1.Expiry
+	52,  // 85: fanout.tree.v1.SiteHealth.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	51,  // 86: fanout.tree.v1.SiteHealth.other_troubles:type_name -> fanout.tree.v1.Trouble
+	39,  // 87: fanout.tree.v1.SiteHealth.authorities:type_name -> fanout.tree.v1.AuthorityKeys
+	41,  // 88: fanout.tree.v1.SiteHealth.safekeeping:type_name -> fanout.tree.v1.Safekeeping
 	37,  // 89: fanout.tree.v1.SiteHealth.projects:type_name -> fanout.tree.v1.HarborProjects
 	35,  // 90: fanout.tree.v1.SiteHealth.pull:type_name -> fanout.tree.v1.PullState
-	90,  // 91: fanout.tree.v1.SiteHealth.read_only_since:type_name -> google.protobuf.Timestamp
+	92,  // 91: fanout.tree.v1.SiteHealth.read_only_since:type_name -> google.protobuf.Timestamp
 	33,  // 92: fanout.tree.v1.SiteHealth.leftovers:type_name -> fanout.tree.v1.Leftovers
 	34,  // 93: fanout.tree.v1.Leftovers.tags:type_name -> fanout.tree.v1.LeftoverTag
-	81,  // 94: fanout.tree.v1.Leftovers.followed:type_name -> fanout.catalog.v1.Scope
+	83,  // 94: fanout.tree.v1.Leftovers.followed:type_name -> fanout.catalog.v1.Scope
 	36,  // 95: fanout.tree.v1.PullState.robots:type_name -> fanout.tree.v1.RobotDifference
-	90,  // 96: fanout.tree.v1.MemberRemoval.at:type_name -> google.protobuf.Timestamp
-	90,  // 97: fanout.tree.v1.Safekeeping.last_backup:type_name -> google.protobuf.Timestamp
-	90,  // 98: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
-	44,  // 99: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
-	50,  // 100: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
-	90,  // 101: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
-	90,  // 102: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	90,  // 103: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	50,  // 104: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	52,  // 105: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	49,  // 106: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	51,  // 107: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	51,  // 108: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
-	51,  // 109: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	90,  // 110: fanout.tree.v1.Trouble.since:type_name -> google.protobuf.Timestamp
-	51,  // 111: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
-	90,  // 112: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	95,  // 113: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
-	96,  // 114: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	30,  // 115: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	55,  // 116: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	75,  // 117: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	57,  // 118: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	24,  // 119: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	24,  // 120: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	27,  // 121: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	28,  // 122: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	55,  // 123: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	8,   // 124: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	23,  // 125: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
-	23,  // 126: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
-	97,  // 127: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	60,  // 128: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	78,  // 129: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	76,  // 130: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	77,  // 131: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	8,   // 132: fanout.tree.v1.IdentifyResponse.successor:type_name -> fanout.tree.v1.Trust
-	64,  // 133: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	61,  // 134: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	65,  // 135: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	96,  // 136: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	62,  // 137: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	66,  // 138: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	87,  // 139: fanout.tree.v1.RecoveryAnswer.freeze:type_name -> fanout.catalog.v1.Freeze
-	98,  // 140: fanout.tree.v1.RecoveryAnswer.budgets:type_name -> fanout.catalog.v1.Budget
-	71,  // 141: fanout.tree.v1.RecoveryReport.taken:type_name -> fanout.tree.v1.NewerRef
-	71,  // 142: fanout.tree.v1.RecoveryReport.undecided:type_name -> fanout.tree.v1.NewerRef
-	72,  // 143: fanout.tree.v1.NewerRef.images:type_name -> fanout.tree.v1.ShownImage
-	16,  // 144: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	54,  // 145: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	58,  // 146: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	11,  // 147: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	9,   // 148: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
-	13,  // 149: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	61,  // 150: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	6,   // 151: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	4,   // 152: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
-	2,   // 153: fanout.tree.v1.TreeService.FindRecords:input_type -> fanout.tree.v1.FindRecordsRequest
-	0,   // 154: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
-	19,  // 155: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	56,  // 156: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	59,  // 157: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	12,  // 158: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	10,  // 159: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
-	15,  // 160: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	62,  // 161: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	7,   // 162: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	5,   // 163: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
-	3,   // 164: fanout.tree.v1.TreeService.FindRecords:output_type -> fanout.tree.v1.FindRecordsResponse
-	1,   // 165: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
-	155, // [155:166] is the sub-list for method output_type
-	144, // [144:155] is the sub-list for method input_type
-	144, // [144:144] is the sub-list for extension type_name
-	144, // [144:144] is the sub-list for extension extendee
-	0,   // [0:144] is the sub-list for field type_name
+	38,  // 96: fanout.tree.v1.HarborProjects.settings:type_name -> fanout.tree.v1.HarborSettings
+	76,  // 97: fanout.tree.v1.HarborSettings.checksums:type_name -> fanout.tree.v1.HarborSettings.ChecksumsEntry
+	92,  // 98: fanout.tree.v1.MemberRemoval.at:type_name -> google.protobuf.Timestamp
+	92,  // 99: fanout.tree.v1.Safekeeping.last_backup:type_name -> google.protobuf.Timestamp
+	92,  // 100: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
+	45,  // 101: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
+	51,  // 102: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
+	92,  // 103: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
+	92,  // 104: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	92,  // 105: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	51,  // 106: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	53,  // 107: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	50,  // 108: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	52,  // 109: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	52,  // 110: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
+	52,  // 111: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	92,  // 112: fanout.tree.v1.Trouble.since:type_name -> google.protobuf.Timestamp
+	52,  // 113: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
+	92,  // 114: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	97,  // 115: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
+	98,  // 116: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	30,  // 117: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	56,  // 118: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	77,  // 119: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	58,  // 120: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	24,  // 121: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	24,  // 122: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	27,  // 123: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	28,  // 124: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	56,  // 125: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	8,   // 126: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	23,  // 127: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
+	23,  // 128: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
+	99,  // 129: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	61,  // 130: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	80,  // 131: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	78,  // 132: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	79,  // 133: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	8,   // 134: fanout.tree.v1.IdentifyResponse.successor:type_name -> fanout.tree.v1.Trust
+	65,  // 135: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	62,  // 136: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	66,  // 137: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	98,  // 138: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	63,  // 139: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	67,  // 140: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	89,  // 141: fanout.tree.v1.RecoveryAnswer.freeze:type_name -> fanout.catalog.v1.Freeze
+	100, // 142: fanout.tree.v1.RecoveryAnswer.budgets:type_name -> fanout.catalog.v1.Budget
+	72,  // 143: fanout.tree.v1.RecoveryReport.taken:type_name -> fanout.tree.v1.NewerRef
+	72,  // 144: fanout.tree.v1.RecoveryReport.undecided:type_name -> fanout.tree.v1.NewerRef
+	73,  // 145: fanout.tree.v1.NewerRef.images:type_name -> fanout.tree.v1.ShownImage
+	16,  // 146: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	55,  // 147: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	59,  // 148: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	11,  // 149: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	9,   // 150: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
+	13,  // 151: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	62,  // 152: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	6,   // 153: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	4,   // 154: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
+	2,   // 155: fanout.tree.v1.TreeService.FindRecords:input_type -> fanout.tree.v1.FindRecordsRequest
+	0,   // 156: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
+	19,  // 157: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	57,  // 158: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	60,  // 159: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	12,  // 160: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	10,  // 161: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
+	15,  // 162: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	63,  // 163: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	7,   // 164: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	5,   // 165: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
+	3,   // 166: fanout.tree.v1.TreeService.FindRecords:output_type -> fanout.tree.v1.FindRecordsResponse
+	1,   // 167: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
+	157, // [157:168] is the sub-list for method output_type
+	146, // [146:157] is the sub-list for method input_type
+	146, // [146:146] is the sub-list for extension type_name
+	146, // [146:146] is the sub-list for extension extendee
+	0,   // [0:146] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }
@@ -7701,8 +7786,8 @@ func file_fanout_tree_v1_tree_proto_init() {
 	file_fanout_tree_v1_tree_proto_msgTypes[25].OneofWrappers = []any{}
 	file_fanout_tree_v1_tree_proto_msgTypes[31].OneofWrappers = []any{}
 	file_fanout_tree_v1_tree_proto_msgTypes[35].OneofWrappers = []any{}
-	file_fanout_tree_v1_tree_proto_msgTypes[62].OneofWrappers = []any{}
-	file_fanout_tree_v1_tree_proto_msgTypes[63].OneofWrappers = []any{
+	file_fanout_tree_v1_tree_proto_msgTypes[63].OneofWrappers = []any{}
+	file_fanout_tree_v1_tree_proto_msgTypes[64].OneofWrappers = []any{
 		(*RaftHello_Channel)(nil),
 		(*RaftHello_Identify)(nil),
 		(*RaftHello_Join)(nil),
@@ -7713,7 +7798,7 @@ func file_fanout_tree_v1_tree_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_tree_v1_tree_proto_rawDesc), len(file_fanout_tree_v1_tree_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   78,
+			NumMessages:   80,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
