@@ -371,6 +371,7 @@ var masterOutages = map[string]func(s *site, others ...*site) (end func()){
 		s.setReadOnly(true)
 		return func() { s.setReadOnly(false) }
 	},
+	"full disk": func(s *site, _ ...*site) func() { return s.faulty.FillDisk() },
 	"network": func(s *site, others ...*site) func() {
 		for _, other := range others {
 			s.linkTo(other).Silence()

@@ -60,3 +60,19 @@ func TestHosts_OnlyForPage(t *testing.T) {
 		}
 	}
 }
+
+func TestPageFromLoopback(t *testing.T) {
+	handler := guard.OnlyLocalPage(&config.Config{HTTP: config.HTTP{PageFrom: "loopback"}}, http.NotFoundHandler())
+	for request, isServed := range map[string]bool{
+		"10.0.0.2:1 /": false, "10.0.0.2:1 /api/v1/tree": false, "10.0.0.2:1 /metrics/../": false,
+		"10.0.0.2:1 /metrics": true, "10.0.0.2:1 /readyz?for=balancer": true, "10.0.0.2:1 /hooks/harbor": true,
+		"127.0.0.1:1 /": true, "[::1]:1 /api/v1/tree": true,
+	} {
+		client, path, _ := strings.Cut(request, " ")
+		w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, path, nil)
+		r.RemoteAddr = client
+		if handler.ServeHTTP(w, r); (w.Code != http.StatusForbidden) != isServed {
+			t.Errorf("%s: status %d", request, w.Code)
+		}
+	}
+}

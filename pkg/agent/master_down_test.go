@@ -2,14 +2,19 @@ package agent
 
 import (
 	"fmt"
+	"net/http"
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
 
 func TestMasterDown_Pipelines(t *testing.T) {
@@ -21,7 +26,7 @@ func TestMasterDown_Pipelines(t *testing.T) {
 				begin(a, b, all["hq-w"], all["gd-a"])
 				b.requireStaysOffered(5 * time.Second)
 				asked := b
-				if name == "registry" || name == "read-only" {
+				if name != "machine" && name != "network" {
 					asked = a // its agent is the pipeline's first address, and still answers
 				}
 				for _, ref := range []string{"app/web:2", "app/web:live"} {
@@ -147,5 +152,67 @@ func TestMasterDown_EarlierPushes(t *testing.T) {
 		must(t, publish("app/web:1", false))
 		must(t, publish("app/web:1", true))
 		must(t, promote("app/web:1", true))
+	})
+}
+
+func TestMasterDown_FullDiskWithoutBalancer(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		m := startMasters(t, spec{fake: true, webhooks: true})
+		m.push(m.a, "app/web:1")
+		m.waitSettled()
+		isLayer := func(r *http.Request) bool { return world.NeedsSpace(r) && r.ContentLength > mib/2 } // a little is left
+		free := m.b.faulty.AddFault(harbortest.Fault{Match: isLayer, Status: 500, ContentType: "application/json", Body: world.NoSpace})
+		m.pushed["app/web:2"] = m.a.push("app/web:2", image(mib, 1))
+		m.a.publishSkippingOffline("app/web:2", m.pushed["app/web:2"], "gd-a")
+		free()
+		m.waitSettled()
+	})
+}
+
+// TestPublish_WaitsForRestartingAgent: a registry takes a push while its agent is away.
+func TestPublish_WaitsForRestartingAgent(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		a, b, _ := startBalancedMasters(t, spec{name: "gd-a", group: "hq/gd"})
+		for _, exact := range []bool{false, true} {
+			for _, ref := range []string{fmt.Sprint("app/web:", exact), "app/web:live"} {
+				b.waitServes("app/web:live", a.push("app/web:live", image(1<<10, 1)))
+				time.Sleep(5 * time.Second)
+				b.stop()
+				digest := b.push(ref, image(1<<10, 1))
+				req := &adminv1.PublishRequest{Ref: ref, Wait: true, Goal: &adminv1.WaitGoal{SkipOffline: true}}
+				if exact {
+					req.Ref, req.ExactRef = "", ref+"@"+digest
+				}
+				var job sync.WaitGroup
+				job.Go(func() {
+					if all, err := a.publish(req); err != nil || all[len(all)-1].GetDigest() != digest {
+						t.Errorf("%v: %v, %v", req, all, err)
+					}
+				})
+				time.Sleep(20 * time.Second)
+				b.start()
+				job.Wait()
+			}
+		}
+		b.stop()
+		_, err := a.publish(&adminv1.PublishRequest{Ref: "app/web:never"})
+		must(t, checkContains(fmt.Sprint(err), "hq-b can't be asked"))
+	})
+}
+
+// TestPublish_PushWithoutWebhook: the master of the push lacks the build before it, and only Harbor's API has the time.
+func TestPublish_PushWithoutWebhook(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		a, b, _ := startBalancedMasters(t)
+		b.faulty.Turn(func(k *harbortest.Knobs) { k.ArtifactRight = true })
+		b.faulty.StopJobs()
+		repair := b.faulty.AddFault(harbortest.Fault{Match: harbortest.On(http.MethodPost, "/app/web/"), Status: 500})
+		a.push("app/web:live", image(1<<10, 1))
+		time.Sleep(25 * time.Second)
+		repair()
+		newest := b.push("app/web:live", image(1<<10, 1))
+		_, err := a.publish(&adminv1.PublishRequest{ExactRef: "app/web:live@" + newest})
+		must(t, err)
+		a.waitServes("app/web:live", newest)
 	})
 }

@@ -1,11 +1,15 @@
 package agent
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/view"
 	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/pkg/harbor"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/pkg/view"
 )
 
 func TestMastersDiffer_Visibility(t *testing.T) { inWorld(t, testMastersDifferVisibility) }
@@ -95,4 +99,29 @@ func testMastersDifferIntendedDeletions(t *testing.T) {
 	})
 	h.awaitStatus(time.Minute, nil)
 	h.restoreAll(0)
+}
+
+func TestMastersDiffer_RobotsAndRules(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		h := startHarborPair(t)
+		createRobot := func(at *site, name string, rights ...harbor.Right) {
+			admin, err := harbor.New(harbor.Config{URL: at.faulty.URL, Username: "admin", Password: harbortest.AdministratorPassword,
+				Transport: at.faulty.Host.Env().Transport()})
+			must(t, err)
+			defer admin.Close()
+			_, _, err = admin.CreateRobot(t.Context(), name, "", rights)
+			must(t, err)
+		}
+		pull, push := harbor.Right{Resource: "repository", Action: "pull"}, harbor.Right{Resource: "repository", Action: "push"}
+		const rules = `[{"template": "latestPushedK", "params": {"latestPushedK": %d}}]`
+		createRobot(h.a, "builder", pull, push)
+		h.a.faulty.SetRetention("shop", fmt.Sprintf(rules, 5))
+		h.b.faulty.SetRetention("shop", fmt.Sprintf(rules, 50))
+		h.awaitStatus(time.Minute, []string{"masters-differ"}, "robot$builder exists at hq-a, but not at hq-b",
+			"retention policy of shop is not the same", "are not compared")
+
+		createRobot(h.b, "builder", push, pull)
+		h.b.faulty.SetRetention("shop", fmt.Sprintf(rules, 5))
+		h.awaitStatus(time.Minute, nil)
+	})
 }

@@ -176,6 +176,9 @@ func (a *Agent) buildActions(underway *deliver.Underway, promotions *desired.Pro
 		Has: a.content.HasAll, AskProgress: a.overview.ProgressOf, Heavy: a.content.Heavy, Underway: underway, Deltas: a.deltas,
 		RecheckSharing: a.sharing.Recheck, Counts: a.Counts, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
 		Disk: a.space, Window: a.sites.Window, Reorder: a.sites.Fetcher.Reorder, CloseProject: a.harborGuard.BeforeDelivery,
+		FindAtOtherMaster: func(ctx context.Context, repo, digest string) (catalog.Target, error) {
+			return a.admin.FindAtOtherMaster(ctx, repo, digest)
+		},
 		Dates: &holds.Dates{
 			Config: a.Config, Env: a.env, Registry: a.registry, Content: a.content, Desired: a.desired, Refs: a.refs,
 			Due: queue.NewQueue(), Logger: a.Logger,
@@ -201,7 +204,7 @@ func (a *Agent) buildActions(underway *deliver.Underway, promotions *desired.Pro
 		Policies: a.faults.Policies, Promotions: promotions, HasRemoved: a.purger.HasRemoved, Published: a.deltas.Published,
 		CheckProject: a.projects.BeforePublish, Counts: a.Counts, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
 	})
-	return err
+	return errors.Join(err, a.deliverer.LoadSkipped())
 }
 
 // buildKeeper creates the workers, and the parts that find work for them.
@@ -283,7 +286,7 @@ func (a *Agent) buildReports() error {
 		Boot: a.loader, Sweeper: a.sweeper, Faults: a.faults, Issuer: a.issuer, Purger: a.purger, Throttle: a.throttle,
 		Expiring: report.Expiring{Certificates: certificates, Harbor: a.webhooks.Harbor, NoteRobot: a.harborGuard.NoteOwnRobot},
 		Projects: a.projects.Last, Pull: a.pullState, CatchingUp: a.balancer.catchingUp, Leftovers: a.leftovers.Report,
-		Notify: a.notify, Logger: a.Logger,
+		NoClients: a.whyNoClients, Notify: a.notify, Logger: a.Logger,
 	}
 	measures := &report.Measures{
 		Version: a.Version, Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Refs: a.refs,

@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"errors"
 	"io"
 	"net/http"
 	"slices"
@@ -12,7 +11,9 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 )
 
@@ -29,9 +30,8 @@ const (
 )
 
 var (
-	errNotCompared = errors.New("the site has no contact with a leader of its group; run fanoutctl doctor --here")
-	errReturning   = errors.New("the registry was away, and is being compared with the catalog")
-	errReadOnly    = errors.New("the registry is read-only; turn that mode off")
+	notCompared = sentence.New("master-not-compared", "the site has no contact with a leader of its group; run fanoutctl doctor --here")
+	returning   = sentence.New("master-returning", "the registry was away, and is being compared with the catalog")
 )
 
 // balancerReadiness has the answer to /readyz?for=balancer: whether a load balancer should send clients to this registry
@@ -41,16 +41,17 @@ type balancerReadiness struct {
 
 	mu       sync.Mutex
 	askedAt  time.Time
-	absences int // counts the events after which the registry may lack images
+	servedAt time.Time // of the last health check that succeeded, or of the first one
+	absences int       // counts the events after which the registry may lack images
 	last     comparison
 }
 
 // comparison is the result of comparing this site with the other members.
 type comparison struct {
 	began    time.Time
-	absences int   // before it began
-	behind   error // why the site has not caught up; nil: it has
-	offered  bool  // clients should use it, because it has caught up, or no member is better
+	absences int                // before it began
+	behind   *sentence.Sentence // why the site has not caught up; nil: it has
+	offered  bool               // clients should use it, because it has caught up, or no member is better
 }
 
 func newBalancerReadiness() *balancerReadiness { return &balancerReadiness{asked: wait.NewNotifier()} }
@@ -68,8 +69,24 @@ func (b *balancerReadiness) noteAsked() (first bool) {
 	defer b.mu.Unlock()
 	first = time.Since(b.askedAt) >= balancerIdle
 	b.askedAt = time.Now()
+	if first {
+		b.servedAt = b.askedAt
+	}
 	b.asked.Set()
 	return first
+}
+
+func (b *balancerReadiness) noteServed() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.servedAt = time.Now()
+}
+
+// staysRefused reports whether health checks have failed for longer than they do after a restart.
+func (b *balancerReadiness) staysRefused() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return time.Since(b.askedAt) < balancerIdle && b.askedAt.Sub(b.servedAt) >= balancerLease
 }
 
 func (b *balancerReadiness) isAsked() bool {
@@ -84,9 +101,9 @@ func (b *balancerReadiness) current() comparison {
 	defer b.mu.Unlock()
 	switch {
 	case time.Since(b.last.began) >= balancerLease:
-		return comparison{absences: b.absences, behind: errNotCompared}
+		return comparison{absences: b.absences, behind: notCompared}
 	case b.last.absences != b.absences:
-		return comparison{absences: b.absences, behind: errReturning}
+		return comparison{absences: b.absences, behind: returning}
 	}
 	return b.last
 }
@@ -102,29 +119,38 @@ func (b *balancerReadiness) catchingUp() bool { return b.isAsked() && b.current(
 
 // readyForBalancer answers /readyz?for=balancer.
 func (a *Agent) readyForBalancer(w http.ResponseWriter, r *http.Request) {
-	if err := a.checkForBalancer(r.Context()); err != nil {
-		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+	if a.Registry == nil {
+		http.Error(w, "the site is a witness, and has no registry; check the agents of the masters instead", http.StatusServiceUnavailable)
 		return
 	}
+	if first := a.balancer.noteAsked(); first && a.Checks.State().Err == nil {
+		a.awaitComparison(r.Context())
+	}
+	if why := a.whyWithdrawn(); why != nil {
+		http.Error(w, why.GetText(), http.StatusServiceUnavailable)
+		return
+	}
+	a.balancer.noteServed()
 	_, _ = io.WriteString(w, "OK\n")
 }
 
-// checkForBalancer returns why clients should use another member, or nil.
-func (a *Agent) checkForBalancer(ctx context.Context) error {
-	if a.Registry == nil {
-		return errors.New("the site is a witness, and has no registry; check the agents of the masters instead")
-	}
-	first := a.balancer.noteAsked()
+// whyWithdrawn returns why clients should use another member, or nil.
+func (a *Agent) whyWithdrawn() *sentence.Sentence {
 	if err := a.Checks.State().Err; err != nil {
-		return errors.New(a.explainer.Summarize(err))
-	}
-	if first {
-		a.awaitComparison(ctx)
+		return a.explainer.Describe(err)
 	}
 	if c := a.balancer.current(); !c.offered {
 		return c.behind
 	}
 	return nil
+}
+
+// whyNoClients is whyWithdrawn for the site's report.
+func (a *Agent) whyNoClients() *sentence.Sentence {
+	if !a.balancer.staysRefused() {
+		return nil
+	}
+	return a.whyWithdrawn()
 }
 
 // awaitComparison gives the first comparison a moment, so that a single request gets a true answer.
@@ -138,25 +164,37 @@ func (a *Agent) awaitComparison(ctx context.Context) {
 	}
 }
 
-// compareForBalancer keeps the answer for a load balancer up to date while one asks, until ctx ends.
+// compareForBalancer keeps the answer for a load balancer up to date while one asks, until ctx ends. Without one it still
+// tests uploads, so that commands can skip a full master.
 func (a *Agent) compareForBalancer(ctx context.Context) {
+	uploads, missed := &uploadProbe{agent: a}, &missedImages{agent: a, completeAt: a.env.Now()}
 	for {
+		var due <-chan time.Time
+		if a.Config.Headquarters() || uploads.failures > 0 {
+			due = time.After(uploadEvery)
+		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-a.balancer.asked:
+		case <-due:
 		}
 		if !a.balancer.isAsked() {
+			if uploads.failures > 0 || a.desired.HasOtherMaster() {
+				uploads.run(ctx)
+			}
 			continue
 		}
-		probe := &registryProbe{agent: a}
-		probe.run(ctx) // the first answer must know whether it is read-only
+		a.probeMode(ctx) // the first answer must know whether it accepts pushes
+		for range uploadFailures {
+			uploads.run(ctx)
+		}
 		var probing sync.WaitGroup
-		probing.Go(func() { a.whileBalancerAsks(ctx, func() { probe.run(ctx) }) })
-		missed := &missedImages{agent: a}
+		probing.Go(func() { a.whileBalancerAsks(ctx, func() { a.probeMode(ctx) }) })
+		probing.Go(func() { a.whileBalancerAsks(ctx, func() { uploads.run(ctx) }) })
 		a.whileBalancerAsks(ctx, func() { a.compareOnce(ctx, missed) })
 		probing.Wait()
-		probe.setReadOnly(false)
+		a.noteProbe(func(s *local.RegistryState) { s.HasReadOnlyMode = false })
 	}
 }
 
@@ -184,9 +222,12 @@ func (a *Agent) compareOnce(ctx context.Context, missed *missedImages) {
 	}
 	next := comparison{began: began, absences: last.absences}
 	if readOnly {
-		next.behind = errReadOnly
+		next.behind = a.whyNoPushes()
 	} else if last.behind != nil {
 		next.behind = missed.check(ctx)
+	}
+	if next.behind == nil {
+		missed.completeAt = a.env.Now()
 	}
 	next.offered = next.behind == nil || !a.hasBetterMember(members, last.offered)
 	a.balancer.store(next)
@@ -194,7 +235,7 @@ func (a *Agent) compareOnce(ctx context.Context, missed *missedImages) {
 	case next.offered && !last.offered:
 		a.Logger.Info("the registry is offered to the load balancer")
 	case last.offered && !next.offered:
-		a.Logger.Info("the registry is withdrawn from the load balancer", "reason", next.behind)
+		a.Logger.Info("the registry is withdrawn from the load balancer", "reason", next.behind.GetText())
 	}
 }
 

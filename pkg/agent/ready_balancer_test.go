@@ -7,9 +7,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/status"
-	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/status"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
 
 // TestBalancer_ReturningMaster: a master is withdrawn before commands skip it, and offered when it has what it missed.
@@ -176,5 +178,87 @@ func TestBalancer_UnnoticedRestore(t *testing.T) {
 		must(t, err)
 		h.a.waitOffered()
 		h.a.requireIntact("shop/web", digest)
+	})
+}
+
+// TestBalancer_FullDisks: status says why a master gets no clients. A quota takes none out, and neither do two full disks.
+func TestBalancer_FullDisks(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		a, b, _ := startBalancedMasters(t)
+		b.faulty.SetProject("other", harbortest.Project{Quota: 1})
+		a.push("other/web:1", image(1<<10, 1))
+		b.requireStaysOffered(30 * time.Second)
+
+		b.faulty.FillDisk()
+		within(t, 30*time.Second, "the tree has the reason", func() error {
+			_, _ = b.get(balancerReady)
+			return checkContains(a.groups()["hq"].String(), "sends it no clients: the disk of the registry is full")
+		})
+		a.faulty.FillDisk()
+		a.requireStaysOffered(time.Minute)
+	})
+}
+
+// TestBalancer_DeletedTag: a person deletes an image at one master, before its agent restarts or meanwhile.
+func TestBalancer_DeletedTag(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		h := startHarborPair(t)
+		digest := h.push(h.a, "shop/web:1")
+		h.push(h.a, "shop/web:2")
+		h.b.stop()
+		h.b.faulty.RemoveManifest("shop/web", digest)
+		h.b.start()
+		h.awaitStatus(time.Minute, []string{"tags-lost"})
+		h.b.waitOffered()
+
+		h.b.faulty.CollectGarbage()
+		time.Sleep(10 * time.Second)
+		h.b.stop()
+		h.b.start()
+		h.b.waitOffered()
+	})
+}
+
+// TestBalancer_SkippedDigests: a returning master gets the earlier images of a tag, except for those that are gone on purpose.
+func TestBalancer_SkippedDigests(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		a, b, _ := startBalancedMasters(t, spec{name: "gd-a", group: "hq/gd"})
+		b.kill()
+		var builds []string
+		for range 4 {
+			builds = append(builds, a.push("app/web:live", image(1<<10, 1)))
+			a.publishSkippingOffline("app/web:live", builds[len(builds)-1], "gd-a")
+		}
+		_, err := a.admin.Purge(t.Context(), &adminv1.PurgeRequest{Ref: catalog.PinRef("app/web", builds[0]).String()})
+		must(t, err)
+		a.faulty.RemoveManifest("app/web", builds[1])
+		b.start()
+		b.waitOffered()
+		for i, digest := range builds {
+			if _, has := b.faulty.Content("app/web", digest); has != (i >= 2) {
+				t.Errorf("hq-b has build %d: %v", i, has)
+			}
+		}
+	})
+}
+
+// TestBalancer_SkippedDigestsComeLater: the other master is down at the return, and this one restarts before it is back.
+func TestBalancer_SkippedDigestsComeLater(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		a, b, all := startBalancedMasters(t, spec{name: "gd-a", group: "hq/gd"})
+		b.kill()
+		first := a.push("app/web:live", image(1<<10, 1))
+		all["gd-a"].waitServes("app/web:live", first)
+		last := a.push("app/web:live", image(1<<10, 1))
+		all["gd-a"].waitServes("app/web:live", last)
+		a.kill()
+		b.start()
+		b.waitServes("app/web:live", last)
+		b.stop()
+		b.start()
+		time.Sleep(time.Minute)
+		a.start()
+		time.Sleep(time.Minute)
+		b.requireIntact("app/web", first)
 	})
 }

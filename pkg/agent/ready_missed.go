@@ -2,11 +2,11 @@ package agent
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"time"
 
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
@@ -20,22 +20,25 @@ const missedPatience = queue.BackoffMax + time.Minute
 // commands wait for the site again, and it would never catch up with busy pipelines.
 type missedImages struct {
 	agent *Agent
+	// completeAt is when the site last had everything, or when its agent started.
+	completeAt time.Time
 
 	synced     bool
-	revision   uint64    // the newest one when the site returned, if synced
-	listedAt   time.Time // when all records up to that one were delivered or pending; zero: they are not yet
-	expectedAt time.Time // when the site last waited for an image that should arrive
+	revision   uint64               // the newest one when the site returned, if synced
+	listedAt   time.Time            // when all records up to that one were delivered or pending; zero: they are not yet
+	expectedAt time.Time            // when the site last waited for an image that should arrive
+	deliberate map[catalog.Ref]bool // the results of wasDeleted
 }
 
 // reset makes the next check take its own time for the site's return.
-func (m *missedImages) reset() { *m = missedImages{agent: m.agent} }
+func (m *missedImages) reset() { *m = missedImages{agent: m.agent, completeAt: m.completeAt} }
 
 // check returns what the site still lacks, or nil. The leader must already know that the site is back.
-func (m *missedImages) check(ctx context.Context) error {
+func (m *missedImages) check(ctx context.Context) *sentence.Sentence {
 	a := m.agent
 	if !m.synced {
 		if !a.Node.CaughtUp() || a.Node.Sync(ctx) != nil {
-			return errNotCompared
+			return notCompared
 		}
 		m.synced, m.revision = true, a.Node.Catalog().Position().GetRevision()
 	}
@@ -44,10 +47,10 @@ func (m *missedImages) check(ctx context.Context) error {
 	}
 	sweepIsDue := len(a.history.Stale) > 0
 	if m.listedAt.IsZero() || sweepIsDue || a.sweeper.Comparing() {
-		return errReturning
+		return returning
 	}
-	if m.hasLostTags() {
-		return errors.New("the registry has lost tags while it was away; see fanoutctl status")
+	if m.hasLostTags(ctx) {
+		return sentence.New("master-lost-tags", "the registry has lost tags while it was away; see fanoutctl deletions list")
 	}
 	expected, doubtful := m.outlook()
 	if expected || m.expectedAt.IsZero() {
@@ -55,22 +58,50 @@ func (m *missedImages) check(ctx context.Context) error {
 	}
 	if expected || doubtful && time.Since(m.expectedAt) < missedPatience {
 		// The answer needs no login, so it names no repository.
-		return fmt.Errorf("the registry lacks images that it has missed; see fanoutctl describe %s", a.Config.Site)
+		return sentence.New("master-lacks-images", "the registry lacks images that it has missed; see fanoutctl describe %s", a.Config.Site)
 	}
 	return nil
 }
 
 // hasLostTags reports whether the registry has returned without tags that another master has, as after a restore that
 // the marker has missed. They count as deleted there, so they are not pending.
-func (m *missedImages) hasLostTags() bool {
+func (m *missedImages) hasLostTags(ctx context.Context) bool {
 	snap, since := m.agent.Node.Catalog(), m.listedAt.Add(-missedPatience)
+	if m.completeAt.After(since) {
+		since = m.completeAt.Add(-causes.MaxClockDifference)
+	}
 	for d := range snap.AllDeletions() {
-		foundOnReturn := d.GetSite() == m.agent.Config.Site && d.GetNotedAt().AsTime().After(since)
-		if foundOnReturn && (d.GetRestore() || overview.IsLost(snap, d)) {
+		if d.GetSite() != m.agent.Config.Site || !d.GetNotedAt().AsTime().After(since) {
+			continue
+		}
+		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
+		if d.GetRestore() || overview.IsLost(snap, d) && !m.wasDeleted(ctx, ref) {
 			return true
 		}
 	}
 	return false
+}
+
+// wasDeleted reports whether somebody has deleted a missing tag. That leaves its manifest or its blobs in the registry,
+// while a restore takes them along.
+func (m *missedImages) wasDeleted(ctx context.Context, ref catalog.Ref) bool {
+	if deleted, known := m.deliberate[ref]; known {
+		return deleted
+	}
+	a := m.agent
+	_, wanted := a.desired.Record(ref)
+	deleted, err := keeper.HasManifest(ctx, a.registry, ref.Repository, wanted.GetTarget().GetDigest())
+	if err == nil && !deleted {
+		deleted, err = a.history.LeftContent(ctx, wanted)
+	}
+	if err != nil {
+		return false
+	}
+	if m.deliberate == nil {
+		m.deliberate = map[catalog.Ref]bool{}
+	}
+	m.deliberate[ref] = deleted
+	return deleted
 }
 
 // outlook reports whether a missed image should still arrive, or else whether one may do so. That is doubtful while
@@ -98,5 +129,5 @@ func (m *missedImages) outlook() (expected, doubtful bool) {
 			return true, false
 		}
 	}
-	return false, doubtful
+	return false, doubtful || m.agent.deliverer.LacksSkipped()
 }

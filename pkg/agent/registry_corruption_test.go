@@ -2,16 +2,20 @@ package agent
 
 import (
 	"errors"
+	"fmt"
 	"io"
+	"net/http"
 	"os"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
 	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	"github.com/fanout-io/fanout/pkg/view"
-	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // A new image has a layer of which the registry has a cut file. The embedded registry gets the layer again.
@@ -124,6 +128,83 @@ func TestDamage_Repair(t *testing.T) {
 		}
 		for ref, digest := range digests {
 			gd.waitServes(ref, digest)
+		}
+	})
+}
+
+// Harbor's cache hides a damaged file. Once the agent has seen it, it counts until the manual's repair, also after a restart.
+func TestDamage_Harbor(t *testing.T) {
+	layer := registrytest.Bytes(1, 5000)
+	blob := registry.DigestOf(layer)
+	for name, content := range map[string][]byte{"empty": nil, "cut": layer[:100], "wrong": make([]byte, len(layer))} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
+				sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", fake: true, harbor: true})
+				hq, gd := sites["hq"], sites["gd"]
+				isDamaged := func(w view.Site) error { return checkContains(w.Reason, "damaged") }
+				first := hq.push("app/web:1", registrytest.NewImage(1, layer))
+				hq.waitDeliveredEverywhere("app/web:1", first)
+				gd.faulty.DamageFile(blob, content)
+				must(t, checkContains(fmt.Sprint(gd.differences(&adminv1.VerifyRequest{Deep: name == "wrong"})), "wrong-bytes"))
+				hq.waitRefStatus("app/web:1", "gd", isDamaged)
+
+				gd.stop()
+				gd.start()
+				second := hq.push("app/api:1", registrytest.NewImage(2, layer))
+				time.Sleep(time.Minute)
+				hq.waitRefStatus("app/web:1", "gd", isDamaged)
+				hq.requireWhy("app/api:1", "gd", blobFile(blob), "--repair", "Redis")
+				must(t, gd.checkGone("app/api:1"))
+				must(t, checkContains(fmt.Sprint(gd.differences(&adminv1.VerifyRequest{Repair: true})), blobFile(blob)))
+
+				gd.faulty.RemoveFile(blob)
+				if left := gd.differences(&adminv1.VerifyRequest{Repair: true}); len(left) > 0 {
+					t.Errorf("after the repair: %v", left)
+				}
+				hq.waitDeliveredEverywhere("app/web:1", first)
+				hq.waitDeliveredEverywhere("app/api:1", second)
+			})
+		})
+	}
+}
+
+// A push with a damaged layer is not published, and the earlier images with that layer no longer count as delivered.
+func TestDamage_AtTheSource(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq := start(t, spec{name: "hq", group: "hq", fake: true, webhooks: true})["hq"]
+		layer := registrytest.Bytes(1, 5000)
+		hq.waitDeliveredEverywhere("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, layer)))
+		hq.faulty.DamageFile(registry.DigestOf(layer), make([]byte, len(layer)))
+		hq.push("app/api:1", registrytest.NewImage(2, layer))
+		_, err := hq.publish(&adminv1.PublishRequest{Ref: "app/api:1"})
+		must(t, checkContains(fmt.Sprint(err), "damaged file"))
+		hq.waitRefStatus("app/web:1", "hq", func(w view.Site) error { return checkContains(w.Reason, "damaged") })
+	})
+}
+
+// A registry that sends no blob at all has an outage, and nobody should remove its files.
+func TestDamage_NotDuringAnOutage(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq := start(t, spec{name: "hq", group: "hq", fake: true, webhooks: true})["hq"]
+		hq.waitDeliveredEverywhere("app/web:1", hq.push("app/web:1", image(1<<10, 1)))
+		hq.faulty.AddFault(harbortest.Fault{Match: harbortest.On(http.MethodGet, "/blobs/"), Status: http.StatusBadGateway})
+		found := fmt.Sprint(hq.differences(&adminv1.VerifyRequest{}))
+		if !strings.Contains(found, "unreadable") || strings.Contains(found, "wrong-bytes") {
+			t.Error(found)
+		}
+	})
+}
+
+func TestDamage_NotAfterOneBrokenRead(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq := start(t, spec{name: "hq", group: "hq", fake: true, webhooks: true})["hq"]
+		hq.waitDeliveredEverywhere("app/web:1", hq.push("app/web:1", image(1<<10, 1)))
+		isWholeRead := func(r *http.Request) bool {
+			return harbortest.On(http.MethodGet, "/web/blobs/")(r) && r.Header.Get("Range") == ""
+		}
+		hq.faulty.AddFault(harbortest.Fault{Match: isWholeRead, Times: 1, Status: http.StatusBadGateway})
+		if found := hq.differences(&adminv1.VerifyRequest{Deep: true}); len(found) > 0 {
+			t.Error(found)
 		}
 	})
 }

@@ -132,11 +132,12 @@ func (a *Agent) openRegistry(neighbors *source.Neighbors, underway *deliver.Unde
 		Client: a.Registry, Headquarters: a.Config.Headquarters(), Store: a.Store, Stored: a.refs.Stored, Logger: a.Logger,
 		Tenant: a.Names.Tenant, WantsPrivate: a.refs.HoldsPrivately, Platforms: a.desired.Platforms,
 		NeedsPrivate: a.refs.MustStayPrivate,
+		RepairImages: func(ctx context.Context, digest string) error { return a.auditor.RepairImages(ctx, digest) },
 	}
 	if a.Embedded != nil {
 		a.registry.Embedded = a.Embedded
 	}
-	return address, err
+	return address, errors.Join(err, a.registry.LoadSuspects())
 }
 
 // mayWrite is asked before each request that changes the registry.

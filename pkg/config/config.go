@@ -111,6 +111,8 @@ type HTTP struct {
 	Hosts Names `yaml:"hosts"`
 	// HostsOnlyForPage lets health checks, metrics and webhooks answer under all names.
 	HostsOnlyForPage bool `yaml:"hostsOnlyForPage"`
+	// PageFrom says from where the page and the HTTP API can be read without a login: "anywhere" or "loopback"; empty: anywhere.
+	PageFrom string `yaml:"pageFrom"`
 }
 
 // Reporter admits a reporter whose token was made by another tool, such as the Helm chart.

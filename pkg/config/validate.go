@@ -326,6 +326,7 @@ func (c *Config) validatePolicy(v *validator) {
 			v.fail(path, "%q is not one of %s", value, strings.Join(allowed, ", "))
 		}
 	}
+	oneOf("http.pageFrom", cmp.Or(c.HTTP.PageFrom, "anywhere"), "anywhere", "loopback")
 	oneOf("publish.existing", c.Publish.Existing, "ignore", "publish")
 	oneOf("publish.deletes", c.Publish.Deletes, "ignore", "propagate")
 	oneOf("drift.changed", c.Drift.Changed, "repair", "report", "accept")

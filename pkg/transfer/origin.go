@@ -141,7 +141,15 @@ func readPresent(r *store.Reader, p []byte, off int64) (int, error) {
 
 // damageChecker is a Local that can tell a damaged blob from a request with a wrong size.
 type damageChecker interface {
-	IsDamaged(ctx context.Context, repository, digest string, size int64) bool
+	// CheckBlob is StatBlob that returns ErrNotFound for a damaged blob.
+	CheckBlob(ctx context.Context, repository, digest string, size int64) (int64, error)
+}
+
+func (s *Server) localSize(ctx context.Context, req *transferv1.FetchRequest) (int64, error) {
+	if c, ok := s.cfg.Local.(damageChecker); ok {
+		return c.CheckBlob(ctx, req.GetPurpose().GetRepository(), req.GetDigest(), req.GetSize())
+	}
+	return s.cfg.Local.StatBlob(ctx, req.GetPurpose().GetRepository(), req.GetDigest())
 }
 
 // smallReader is a Local that reads a small blob once for all who ask for it. It returns ErrSize for other blobs, and for
@@ -167,12 +175,11 @@ func (s *Server) fromLocal(ctx context.Context, req *transferv1.FetchRequest, en
 		}
 	}
 	if req.GetOffset() == 0 || end == req.GetSize() { // once or twice per blob
-		size, err := s.cfg.Local.StatBlob(ctx, req.GetPurpose().GetRepository(), req.GetDigest())
+		size, err := s.localSize(ctx, req)
+		if errors.Is(err, ErrNotFound) {
+			return nil, err
+		}
 		if err == nil && size != req.GetSize() {
-			c, ok := s.cfg.Local.(damageChecker)
-			if ok && c.IsDamaged(ctx, req.GetPurpose().GetRepository(), req.GetDigest(), req.GetSize()) {
-				return nil, ErrNotFound
-			}
 			return nil, &sizeError{digest: req.GetDigest(), has: size, asked: req.GetSize()}
 		}
 	}

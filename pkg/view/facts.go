@@ -74,6 +74,10 @@ func (g Group) facts() *adminv1.TreeGroup {
 	for _, p := range g.MixedProjects {
 		f.MixedProjects = append(f.MixedProjects, &adminv1.MixedProject{Project: p.Project, PrivateAt: p.PrivateAt, PublicAt: p.PublicAt})
 	}
+	for _, s := range g.MixedSettings {
+		f.MixedSettings = append(f.MixedSettings,
+			&adminv1.MixedSetting{Kind: s.Kind, Name: s.Name, PresentAt: s.PresentAt, MissingAt: s.MissingAt})
+	}
 	for _, x := range g.LostTags {
 		f.LostTags = append(f.LostTags, &adminv1.LostTags{Site: x.Site, Count: x.Count, KeptAt: x.KeptAt, Since: timestamp(x.Since)})
 	}

@@ -20,6 +20,21 @@ func mixedProjectsOf(g *adminv1.TreeGroup) (all []mixedProject) {
 	return all
 }
 
+// mixedSetting is a robot, or the rules of a project, in which the Harbors of headquarters differ.
+type mixedSetting struct {
+	Kind      string   `json:"kind"`
+	Name      string   `json:"name"`
+	PresentAt []string `json:"presentAt"`
+	MissingAt []string `json:"missingAt,omitempty"`
+}
+
+func mixedSettingsOf(g *adminv1.TreeGroup) (all []mixedSetting) {
+	for _, s := range g.GetMixedSettings() {
+		all = append(all, mixedSetting{Kind: s.GetKind(), Name: s.GetName(), PresentAt: s.GetPresentAt(), MissingAt: s.GetMissingAt()})
+	}
+	return all
+}
+
 // lostTags counts the recent tags that have disappeared from one registry of headquarters, and that others still have.
 type lostTags struct {
 	Site   string     `json:"site"`

@@ -58,8 +58,9 @@ type Group struct {
 	NoFallback bool `json:"noFallback,omitempty"`
 	// OpenProjects are private at headquarters, but a site of the group serves them without a login.
 	OpenProjects []string `json:"openProjects,omitempty"`
-	// MixedProjects and LostTags are differences between the registries of headquarters.
+	// MixedProjects, MixedSettings and LostTags are differences between the registries of headquarters.
 	MixedProjects []mixedProject `json:"mixedProjects,omitempty"`
+	MixedSettings []mixedSetting `json:"mixedSettings,omitempty"`
 	LostTags      []lostTags     `json:"lostTags,omitempty"`
 	// MissedImages are published, and clients have repeatedly failed to pull them from the group.
 	MissedImages []string `json:"missedImages,omitempty"`
@@ -205,7 +206,7 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 			Worst: g.GetWorst(), WorstAt: g.GetWorstAt(), BytesLeft: g.GetBytesLeft(),
 			EtaSeconds: finite(g.GetEtaSeconds()), DetachedSince: moment(g.GetDetachedSince()),
 			Answers: g.GetAnswers(), DisplayName: g.GetDisplayName(), Sentences: groupSentences(g),
-			OpenProjects: g.GetOpenProjects(), MixedProjects: mixedProjectsOf(g), LostTags: lostTagsOf(g),
+			OpenProjects: g.GetOpenProjects(), MixedProjects: mixedProjectsOf(g), MixedSettings: mixedSettingsOf(g), LostTags: lostTagsOf(g),
 			Robots: robotsOf(g), IgnoredLogins: g.GetIgnoredLogins(), UnlistedProjects: g.GetUnlistedProjects(),
 			MissedImages: g.GetMissedImages(), OnDemand: g.GetOnDemand(),
 			NoFallback: g.GetNoFallback(), Causes: otherCausesOf(g.GetTroubles()), MayBeOfflineUntil: moment(g.GetMayBeOfflineUntil()),

@@ -5,10 +5,20 @@ package harborrights
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/fanout-io/fanout/internal/install/harborversion"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
+
+// AgentDescription begins the description of each account that "harbor setup" makes for an agent. It is the whole
+// description of one that several agents may use.
+const AgentDescription = "agent of fanout"
+
+// IsAgent reports whether a robot is the account of the agent with a login, or of another one.
+func IsAgent(r *harbor.Robot, login string) bool {
+	return r.Name == login || strings.HasPrefix(r.Description, AgentDescription)
+}
 
 // An agent has these rights only where they are needed.
 var (

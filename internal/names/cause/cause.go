@@ -75,6 +75,7 @@ const (
 	ReadOnly            = "read-only"
 	RecordUnsigned      = "record-unsigned"
 	RegistryDisk        = "registry-disk"
+	BlobDamaged         = "blob-damaged"
 	RegistryTakesNoPush = "registry-takes-no-push"
 	SourcesUnreachable  = "sources-unreachable"
 )

@@ -4,6 +4,7 @@ package cause
 const (
 	NotifyFails          = "notification-fails"
 	BackupFails          = "backup-fails"
+	NoClients            = "no-clients"
 	NotMember            = "not-a-member"
 	ConfigurationDiffers = "configuration-differs"
 	SecondHeadquarters   = "second-headquarters"

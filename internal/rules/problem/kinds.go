@@ -69,6 +69,7 @@ var kinds = map[string]Kind{
 	cause.BackupMissing:      {Severity: Advice, NotInTree: true, Command: "fanoutctl backup FILE"},
 	cause.RootKeyOnline:      {Severity: Advice, NotInTree: true, StatusHasFix: true, Command: doctor},
 
+	cause.NoClients: {Severity: Warning, Consequence: sentence.New("effect-one-master", "Pushes and pulls depend on the other master.")},
 	cause.NotifyFails: {Severity: Warning, StatusHasFix: true, Command: doctor + " --test-notify",
 		Consequence: sentence.New("effect-notify", "People may miss problems and rollouts.")},
 
@@ -89,6 +90,7 @@ var kinds = map[string]Kind{
 	cause.SettingsFaulty:        {Severity: Decision},
 	cause.ExistingImages:        {Severity: Decision, Command: "fanoutctl publish --existing --dry-run"},
 	cause.TagsLost:              {Severity: Decision, StatusHasFix: true, Command: "fanoutctl deletions restore --all"},
+	cause.MastersDiffer:         {Severity: Decision, StatusHasFix: true, Command: wholeTree},
 	cause.VisibilityDiffers:     {Severity: Decision, StatusHasFix: true, Command: wholeTree},
 	cause.TooManyPublicProjects: {Severity: Decision, StatusHasFix: true, Command: wholeTree},
 	cause.RobotDiffers:          {Severity: Decision, StatusHasFix: true},

@@ -3,6 +3,8 @@ package problem
 import (
 	"strings"
 
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
@@ -10,8 +12,8 @@ import (
 // These problems are differences between the registries of headquarters. Behind a load balancer, they give clients
 // different answers. They are decisions, because only a person knows which registry is right.
 
-// maxDescribedProjects bounds the mixed projects in a summary. The group has all of them.
-const maxDescribedProjects = 3
+// maxDescribed bounds the mixed projects or settings in a summary. The group has all of them.
+const maxDescribed = 3
 
 // addMixedProjects adds one problem for all mixed projects of a group.
 func (l *list) addMixedProjects(g *group) {
@@ -19,7 +21,7 @@ func (l *list) addMixedProjects(g *group) {
 		return
 	}
 	var summary, steps *sentence.Sentence
-	described := g.MixedProjects[:min(len(g.MixedProjects), maxDescribedProjects)]
+	described := g.MixedProjects[:min(len(g.MixedProjects), maxDescribed)]
 	for _, mixed := range described {
 		private, public := strings.Join(mixed.PrivateAt, ", "), strings.Join(mixed.PublicAt, ", ")
 		summary = sentence.Join(summary,
@@ -34,6 +36,48 @@ func (l *list) addMixedProjects(g *group) {
 	p.Summary = summary
 	p.Fix = sentence.New("fix-visibility-differs", "in Harbor, under the project's Configuration, %s", steps)
 	l.add(p)
+}
+
+// The kinds of settings that masters compare.
+const (
+	SettingRobot        = "robot"
+	SettingRetention    = "retention"
+	SettingImmutability = "immutability"
+)
+
+// NotCompared names the settings that nobody compares.
+var NotCompared = sentence.New("not-compared", "secrets, users, members, quotas, schedules and pull rules are not compared, "+
+	"and the robots of single projects only if the agents may list them")
+
+// addMixedSettings adds one problem for all robots and rules in which the Harbors of a group differ.
+func (l *list) addMixedSettings(g *group) {
+	if len(g.MixedSettings) == 0 {
+		return
+	}
+	p := Problem{Cause: cause.MastersDiffer, Subject: Subject{Group: g.Group}}
+	for _, mixed := range g.MixedSettings[:min(len(g.MixedSettings), maxDescribed)] {
+		p.Summary = sentence.Join(p.Summary, describeMixed(mixed))
+	}
+	if len(g.MixedSettings) > maxDescribed {
+		p.Summary = sentence.Join(p.Summary, sentence.New("more-settings-differ", "more settings differ"))
+	}
+	p.Fix = sentence.New("fix-masters-differ", "open each Harbor by its own address, and make them equal; %s", NotCompared)
+	l.add(p)
+}
+
+func describeMixed(mixed *adminv1.MixedSetting) *sentence.Sentence {
+	what := sentence.New("setting-robot", "the enabled robot %s", mixed.Name)
+	switch mixed.Kind {
+	case SettingRetention:
+		what = sentence.New("setting-retention", "the retention policy of %s", mixed.Name)
+	case SettingImmutability:
+		what = sentence.New("setting-immutability", "the tag immutability of %s", mixed.Name)
+	}
+	present := strings.Join(mixed.PresentAt, ", ")
+	if len(mixed.MissingAt) == 0 {
+		return sentence.New("setting-unequal", "%s is not the same at %s", what, present)
+	}
+	return sentence.New("setting-missing", "%s exists at %s, but not at %s", what, present, strings.Join(mixed.MissingAt, ", "))
 }
 
 // addLostTags adds a problem for each site of a group that has lost tags.

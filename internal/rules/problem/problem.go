@@ -83,6 +83,7 @@ func List(f Facts) []Problem {
 	}
 	for _, g := range f.Tree.GetGroups() {
 		l.addMixedProjects(g)
+		l.addMixedSettings(g)
 		l.addLostTags(g)
 		l.addMisses(g)
 		l.addUnlistedProjects(g)

@@ -204,6 +204,11 @@ var samples = map[string]sample{
 			{Project: "shop", PrivateAt: []string{"hq-a"}, PublicAt: []string{"hq-b"}},
 		}
 	}},
+	"masters-differ": {"exists at hq-a", "存在于 hq-a", "make them equal", func(f *Facts, _ *adminv1.TreeMember) {
+		f.Tree.Groups[0].MixedSettings = []*adminv1.MixedSetting{
+			{Kind: "robot", Name: "builder", PresentAt: []string{"hq-a"}, MissingAt: []string{"hq-b"}},
+		}
+	}},
 	"tags-lost": {"lost 14 of", "丢失了 14 个标签", "deletions restore --all", func(f *Facts, _ *adminv1.TreeMember) {
 		f.Tree.Groups[0].LostTags = []*adminv1.LostTags{{Site: "hq-a", Count: 14, KeptAt: []string{"hq-b"}, Since: timestamppb.Now()}}
 	}},

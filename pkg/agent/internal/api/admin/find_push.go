@@ -13,11 +13,14 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout/promotion"
 	sitestatus "github.com/fanout-io/fanout/pkg/agent/internal/status"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -44,9 +47,14 @@ type look struct {
 	err    error
 }
 
+// isSilent reports whether the member or its registry has given no answer.
+func (l *look) isSilent() bool {
+	return slices.Contains([]codes.Code{codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Unknown}, status.Code(l.err))
+}
+
 // ownRegistryError returns why this member's registry can't be used, if the other registries should answer for it.
 func (s *PublishHandlers) ownRegistryError(ctx context.Context) error {
-	hasOther := slices.ContainsFunc(s.otherRegistries(), func(site string) bool { return !s.isUnreadable(site) })
+	hasOther := slices.ContainsFunc(s.Desired.OtherRegistries(), func(site string) bool { return !s.isUnreadable(site) })
 	if !hasOther || peers.Forwarded(ctx) {
 		return nil
 	}
@@ -62,7 +70,7 @@ func (s *PublishHandlers) ownRegistryError(ctx context.Context) error {
 // It fails if the push is likely to be in a registry that can't be asked. That may be the one of the member that the
 // caller wanted to ask, after a failover or with ownErr. For a moving tag, it may also be one that has just failed.
 func (s *PublishHandlers) findPush(
-	ctx context.Context, req *adminv1.PublishRequest, ref catalog.Ref, actor string, ownErr error,
+	ctx context.Context, req *adminv1.PublishRequest, ref catalog.Ref, actor string, ownErr error, mayWait bool,
 ) (site string, err error) {
 	looks := s.lookElsewhere(ctx, ref, actor)
 	if len(looks) == 0 {
@@ -87,7 +95,12 @@ func (s *PublishHandlers) findPush(
 	meansPublished := req.GetGoal().GetSkipOffline() && promotion.NeverMoved(rec)
 	mayBeAtWanted := wantedIsDown && !meansPublished
 	mayBeAtOther := isMovingTag && slices.ContainsFunc(looks, s.hasJustFailed)
-	if !mayBeAtWanted && !mayBeAtOther {
+	restarting := slices.IndexFunc(looks, func(l *look) bool {
+		// A new tag that has come since the member fell silent is the caller's. Any other may have been pushed again.
+		isCallers := !isMovingTag && rec.GetPublishedAt().AsTime().After(s.unreadSince(l.site))
+		return mayWait && !isCallers && s.mayBeRestarting(l)
+	})
+	if !mayBeAtWanted && !mayBeAtOther && restarting < 0 {
 		return "", nil
 	}
 	if ownErr == nil {
@@ -95,7 +108,15 @@ func (s *PublishHandlers) findPush(
 			return "", err
 		}
 	}
+	if restarting >= 0 {
+		return "", &silentMemberError{site: looks[restarting].site}
+	}
 	return "", s.ruleOutLostPush(ref, append(looks, &look{site: s.Config.Site, err: ownErr}))
+}
+
+// mayBeRestarting reports whether a member has fallen silent so recently that its answer is worth a wait.
+func (s *PublishHandlers) mayBeRestarting(l *look) bool {
+	return l.isSilent() && s.hasJustFailed(l) && s.Env.Since(s.unreadSince(l.site)) < restartTime
 }
 
 // preferOwnPush returns "" if this member has a push of a ref, too, and else the other member that has one.
@@ -142,7 +163,7 @@ func (s *PublishHandlers) ruleOutLostPush(ref catalog.Ref, looks []*look) error 
 		// A push that another registry took just before this one was lost, or since then, is that of the caller.
 		recent := rec.GetPublishedAt().AsTime().After(s.unreadSince(l.site).Add(-pushToPublish))
 		if !originAnswers || !recent {
-			return unknownPush(l, ref, rec)
+			return &silentMemberError{site: l.site, final: unknownPush(l, ref, rec)}
 		}
 	}
 	return nil
@@ -153,7 +174,7 @@ func (s *PublishHandlers) lookElsewhere(ctx context.Context, ref catalog.Ref, ac
 	ctx, cancel := context.WithTimeout(ctx, findTimeout)
 	defer cancel()
 	var asking sync.WaitGroup
-	for _, site := range s.otherRegistries() {
+	for _, site := range s.Desired.OtherRegistries() {
 		l := &look{site: site}
 		looks = append(looks, l)
 		if s.isUnreadable(site) { // each job would wait for findTimeout
@@ -166,15 +187,19 @@ func (s *PublishHandlers) lookElsewhere(ctx context.Context, ref catalog.Ref, ac
 	return looks
 }
 
-// otherRegistries returns the members that have another registry than this one's.
-func (s *PublishHandlers) otherRegistries() (sites []string) {
-	for _, m := range s.Node.Catalog().Members() {
-		hasRegistry := m.GetIncarnation() != "" && m.GetRegistryType() != "none"
-		if hasRegistry && s.Desired.Storage(m.GetSite()) != s.Desired.Storage(s.Config.Site) {
-			sites = append(sites, m.GetSite())
+// FindAtOtherMaster returns an image of a repository with its referrers. It has no descriptor if no other registry of
+// headquarters has all of it.
+func (s *PublishHandlers) FindAtOtherMaster(ctx context.Context, repo, digest string) (_ catalog.Target, unanswered error) {
+	for _, l := range s.lookElsewhere(ctx, catalog.PinRef(repo, digest), access.Local) {
+		if l.answer.GetTarget() != nil {
+			return catalog.Target{Descriptor: l.answer.GetTarget(), Referrers: l.answer.GetReferrers()}, nil
+		}
+		mayEnd := func(t *treev1.Trouble) bool { return !causes.LastsForImage(t) }
+		if l.isSilent() || hasProblem(l.err, mayEnd) {
+			unanswered = l.err
 		}
 	}
-	return sites
+	return catalog.Target{}, unanswered
 }
 
 // isUnreadable reports whether a member's registry can't be read, and not only for a moment.

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/wait"
@@ -21,6 +22,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout/promotion"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/reconcile"
@@ -92,7 +94,10 @@ func (s *PublishHandlers) judge(ctx context.Context, ref catalog.Ref) (string, r
 	if err != nil {
 		return "", reconcile.Verdict{}, err
 	}
-	in := s.History.MergeInput(ref, rec, st, digest)
+	in, err := s.mergeInput(ctx, ref, rec, st, digest)
+	if err != nil {
+		return "", reconcile.Verdict{}, err
+	}
 	in.Distrusted = s.History.Distrusted(ref, st, digest)
 	if rec == nil {
 		in.Existing = false // the user names it
@@ -107,6 +112,18 @@ func (s *PublishHandlers) judge(ctx context.Context, ref catalog.Ref) (string, r
 		in.Distrusted = !has
 	}
 	return digest, reconcile.Merge(in), nil
+}
+
+// mergeInput returns what is known of a ref, with Harbor's push time if no webhook has come.
+func (s *PublishHandlers) mergeInput(
+	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string,
+) (reconcile.Input, error) {
+	in := s.History.MergeInput(ref, rec, st, observed)
+	dated, err := s.History.DatePush(ctx, ref, in)
+	if !dated {
+		return in, err
+	}
+	return s.History.MergeInput(ref, rec, st, observed), nil
 }
 
 // whyRefused returns why a publish of what the registry shows would be refused; empty if it would not.

@@ -113,12 +113,12 @@ func (s *PublishHandlers) Publish(
 	if !desired.Publishable(settings.GetPublish(), ref) {
 		return overview.NotPublishable(ref)
 	}
-	return s.publishTag(req, ref, actor, stream)
+	return s.awaitingMembers(ref, stream, func(mayWait bool) error { return s.publishTag(req, ref, actor, mayWait, stream) })
 }
 
 // publishTag publishes the push of a tag, at the member whose registry has it.
 func (s *PublishHandlers) publishTag(
-	req *adminv1.PublishRequest, ref catalog.Ref, actor string, stream grpc.ServerStreamingServer[adminv1.PublishResponse],
+	req *adminv1.PublishRequest, ref catalog.Ref, actor string, mayWait bool, stream grpc.ServerStreamingServer[adminv1.PublishResponse],
 ) error {
 	ctx := stream.Context()
 	relay := func(site string) error {
@@ -130,7 +130,7 @@ func (s *PublishHandlers) publishTag(
 	}
 	ownErr := s.ownRegistryError(ctx)
 	if mayBePushedElsewhere(ctx, req) {
-		site, err := s.findPush(ctx, req, ref, actor, ownErr)
+		site, err := s.findPush(ctx, req, ref, actor, ownErr, mayWait)
 		if err != nil {
 			return err
 		}
@@ -188,10 +188,13 @@ func (s *PublishHandlers) publishScanned(
 }
 
 // isPullRule reports whether an error of PublishHere says that the registry refuses to serve the image.
-func isPullRule(err error) bool {
+func isPullRule(err error) bool { return hasProblem(err, causes.IsPullRule) }
+
+// hasProblem reports whether the details of an error have a problem that matches.
+func hasProblem(err error, matches func(*treev1.Trouble) bool) bool {
 	return slices.ContainsFunc(status.Convert(err).Details(), func(detail any) bool {
-		t, _ := detail.(*treev1.Trouble)
-		return causes.IsPullRule(t)
+		t, isProblem := detail.(*treev1.Trouble)
+		return isProblem && matches(t)
 	})
 }
 
@@ -271,15 +274,30 @@ func (s *PublishHandlers) publishOnce(
 		}
 		return rec, nil
 	}
-	v := reconcile.Merge(s.History.MergeInput(ref, rec, st, observed))
+	in, err := s.mergeInput(ctx, ref, rec, st, observed)
+	if err != nil {
+		return nil, err
+	}
+	v := reconcile.Merge(in)
+	mayBeCallers := want == "" && in.PublishMatch && !in.Existing
+	if v.Action == reconcile.Conflict && (want == observed || mayBeCallers) {
+		return nil, status.Errorf(codes.FailedPrecondition, "this push of %s is in conflict with another one at %s: %s; "+
+			"push it again, or see fanoutctl conflicts", ref, s.Config.Site, v.Reason)
+	}
 	if v.Action == reconcile.Deliver || v.Action == reconcile.Conflict {
 		return nil, errNothingNew // the catalog is newer; another site may have a push
 	}
 	if want != "" && want != observed {
-		return nil, overview.OtherDigest(ref, want, observed)
+		return nil, &otherPushError{shows: observed}
 	}
 	return s.Publisher.Publish(ctx, ref, observed, rec, actor, observedAt)
 }
+
+// otherPushError is errNothingNew for a registry whose unpublished push is not the one that the caller names.
+type otherPushError struct{ shows string }
+
+func (e *otherPushError) Error() string { return "the registry has another push: " + e.shows }
+func (e *otherPushError) Unwrap() error { return errNothingNew }
 
 // publishElsewhere asks the other members, unless one of them has forwarded the call. here is why this site can't
 // publish the ref.
@@ -301,6 +319,15 @@ func (s *PublishHandlers) publishElsewhere(
 		return notFound
 	}
 	want, older := wantedDigest(req), ""
+	isExplained := errors.As(here, new(*causes.IncompleteError)) || errors.Is(here, registry.ErrProxyCache)
+	other, hasOtherPush := errors.AsType[*otherPushError](here)
+	if hasOtherPush {
+		notFound = overview.OtherDigest(ref, want, other.shows)
+	}
+	silent := s.Desired.OtherRegistries()
+	if s.Registry != nil && s.Checks.State().Err != nil {
+		silent = append(silent, s.Config.Site)
+	}
 	for _, m := range s.otherMembers() {
 		from, err := s.Router.Member(ctx, m.Addr).Publish(peers.OnBehalf(ctx, actor), req)
 		err = route.Relay(from, err, stream.Send)
@@ -309,14 +336,23 @@ func (s *PublishHandlers) publishElsewhere(
 		} else if c != codes.NotFound && c != codes.Unavailable {
 			return err
 		}
+		if status.Code(err) != codes.Unavailable {
+			silent = slices.DeleteFunc(silent, func(site string) bool { return s.Desired.Storage(site) == s.Desired.Storage(m.Site) })
+		}
 	}
-	if record, desired := s.Desired.Record(ref); catalog.Expired(record) {
+	record, desired := s.Desired.Record(ref)
+	isLive := catalog.TagDigest(desired) != "" && !catalog.Expired(record)
+	isPublished := isLive && (want == "" || want == catalog.TagDigest(desired))
+	switch {
+	case !isPublished && !isExplained && len(silent) > 0:
+		return &silentMemberError{site: silent[0], final: unaskedPush(ref, silent[0], isLive)}
+	case catalog.Expired(record):
 		return overview.Expired(ref)
-	} else if older != "" && catalog.TagDigest(desired) != want {
+	case older != "" && !isPublished:
 		return status.Errorf(codes.FailedPrecondition, "%s may have this push, but its agent is too old to compare the "+
 			"digest; upgrade it, or publish %s without the digest", older, ref)
-	} else if desired != nil && !desired.GetDeleted() {
-		return s.followPublish(ctx, req, ref, desired, stream) // it is published already
+	case isLive && !hasOtherPush:
+		return s.followPublish(ctx, req, ref, desired, stream)
 	}
 	return notFound
 }

@@ -43,6 +43,22 @@ func OnlyHosts(c config.HTTP, next http.Handler) http.Handler {
 	})
 }
 
+// OnlyLocalPage applies http.pageFrom. With a login, the page protects itself.
+func OnlyLocalPage(c *config.Config, next http.Handler) http.Handler {
+	if c.HTTP.PageFrom != "loopback" || c.OIDC.Enabled() {
+		return next
+	}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		client, _ := netip.ParseAddrPort(r.RemoteAddr)
+		if !client.Addr().IsLoopback() && !forMachines(r.URL.Path) {
+			http.Error(w, "this page has no login, so it answers only on the agent's own machine; run fanoutctl ui, set up oidc, "+
+				"or remove http.pageFrom from the agent's configuration", http.StatusForbidden)
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
 // forMachines reports whether a path serves probes, Prometheus or registries. They may use any name for the agent.
 func forMachines(path string) bool {
 	return slices.Contains([]string{"/healthz", "/readyz", "/metrics", "/hooks/harbor", "/hooks/distribution"}, path)

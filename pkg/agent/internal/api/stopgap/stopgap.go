@@ -65,7 +65,7 @@ func (s *Server) reason() string {
 // not know. socket may be nil, since a disk that can't be written has none.
 func (s *Server) Start(web, socket net.Listener, handler http.Handler) (stop func()) {
 	var serving sync.WaitGroup
-	pages := &http.Server{Handler: guard.OnlyHosts(s.Config.HTTP, handler), ReadTimeout: 10 * time.Second,
+	pages := &http.Server{Handler: guard.OnlyHosts(s.Config.HTTP, guard.OnlyLocalPage(s.Config, handler)), ReadTimeout: 10 * time.Second,
 		ErrorLog: slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug)}
 	serving.Go(func() { _ = pages.Serve(web) })
 	refuse := func() error {

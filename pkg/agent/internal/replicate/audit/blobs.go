@@ -15,13 +15,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 )
 
-const (
-	// hashBuffer is the size of the buffer for each blob that is being hashed.
-	hashBuffer = 256 << 10
-	// maxSound bounds the digests that a checker remembers as correct. Beyond it, a blob in several
-	// repositories is read once for each.
-	maxSound = 1 << 20
-)
+// maxSound bounds the digests that a checker remembers as correct. Beyond it, a blob in several repositories is read once
+// for each.
+const maxSound = 1 << 20
 
 // checkBlob checks a blob in the repository. It is safe for concurrent use.
 func (c *checker) checkBlob(ctx context.Context, b *catalogv1.Descriptor) (*local.Fault, error) {
@@ -31,16 +27,20 @@ func (c *checker) checkBlob(ctx context.Context, b *catalogv1.Descriptor) (*loca
 		return t, nil
 	}
 	c.counts.blobs.Add(1)
-	size, err := c.site.Registry.StatBlob(ctx, c.repo, digest)
-	t = c.site.faultOf(err, local.KindMissingBlob)
+	size, err := c.site.Registry.StoredSize(ctx, c.repo, digest, b.GetSize())
+	isCut := errors.Is(err, registry.ErrCutShort)
+	if !isCut {
+		t = c.site.faultOf(err, local.KindMissingBlob)
+	}
 	if t == nil && size != b.GetSize() {
 		t = &local.Fault{
 			Kind:   local.KindWrongBytes,
 			Reason: fmt.Sprintf("it has %d bytes in the registry, not %d", size, b.GetSize()),
 		}
 	}
-	if t == nil && c.deep {
-		t = c.hash(ctx, digest)
+	needsRead := c.deep || isCut || c.site.Registry.IsSuspect(digest)
+	if t == nil && needsRead {
+		t = c.hash(ctx, digest, size)
 	}
 	return c.keep(ctx, digest, t)
 }
@@ -66,7 +66,7 @@ func (c *checker) keep(ctx context.Context, digest string, t *local.Fault) (*loc
 
 // hash checks the bytes of a blob. It reads them once for all repositories, because a registry stores them
 // once.
-func (c *checker) hash(ctx context.Context, digest string) *local.Fault {
+func (c *checker) hash(ctx context.Context, digest string, size int64) *local.Fault {
 	sum := sha256.Sum256([]byte(digest))
 	c.mu.Lock()
 	sound, wrong := c.sound[sum], c.wrong[digest]
@@ -74,10 +74,14 @@ func (c *checker) hash(ctx context.Context, digest string) *local.Fault {
 	if sound || wrong != nil {
 		return wrong
 	}
-	got, err := c.read(ctx, digest)
+	hash := digests.New(digest)
+	n, err := c.site.Registry.ReadFile(ctx, c.repo, digest, io.MultiWriter(hash, pacer{ctx, c}))
 	t := c.site.faultOf(err, local.KindMissingBlob)
-	if err == nil && got != digest {
+	if got := digests.Sum(hash); err == nil && got != digest {
 		t = &local.Fault{Kind: local.KindWrongBytes, Reason: "its bytes in the registry have the digest " + got}
+		if n < size {
+			t.Reason = fmt.Sprintf("the registry lists it with %d bytes, but sends only %d", size, n)
+		}
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -89,30 +93,15 @@ func (c *checker) hash(ctx context.Context, digest string) *local.Fault {
 	return t
 }
 
-// read returns the digest of a blob's bytes, by the same algorithm as the expected digest.
-func (c *checker) read(ctx context.Context, digest string) (got string, err error) {
-	r, err := c.site.Registry.OpenBlob(ctx, c.repo, digest, 0, -1)
-	if err != nil {
-		return "", err
-	}
-	defer r.Close()
-	h, buf := digests.New(digest), make([]byte, hashBuffer)
-	for {
-		n, err := r.Read(buf)
-		h.Write(buf[:n])
-		c.counts.bytes.Add(int64(n))
-		if n > 0 {
-			if werr := c.pace.WaitN(ctx, n); werr != nil {
-				return "", werr
-			}
-		}
-		if errors.Is(err, io.EOF) {
-			return digests.Sum(h), nil
-		}
-		if err != nil {
-			return "", fmt.Errorf("reading %s: %w", digest, err)
-		}
-	}
+// pacer counts the bytes that a checker reads, and limits their rate.
+type pacer struct {
+	ctx context.Context
+	*checker
+}
+
+func (p pacer) Write(b []byte) (int, error) {
+	p.counts.bytes.Add(int64(len(b)))
+	return len(b), p.pace.WaitN(p.ctx, len(b))
 }
 
 // checkForeign checks a foreign layer. It is missing only if the repository had it, or a source has it now.

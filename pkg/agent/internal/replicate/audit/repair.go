@@ -9,6 +9,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
@@ -42,19 +43,78 @@ func (x *Auditor) repair(ctx context.Context, list []local.Defect) (obstacles ma
 				obstacles[d.Digest] = why
 			}
 		}
-		switch d.Kind {
-		case local.KindMissingManifest, local.KindMissingBlob, local.KindWrongBytes, local.KindMissingReferrer,
-			local.KindUnreadable:
-			err := errors.Join(x.Store.Forget(d.Ref.Repository, d.Digest), x.Store.Forget(registry.HeldRepository, d.Digest))
-			if err != nil {
-				return obstacles, err
-			}
+		if err := x.forget(d); err != nil {
+			return obstacles, err
 		}
 		if err := x.Refs.RequestRepair(d.Ref); err != nil {
 			return obstacles, err
 		}
 	}
 	return obstacles, nil
+}
+
+// forget forgets that the registry has the content of a defect.
+func (x *Auditor) forget(d local.Defect) (err error) {
+	if !isLoss(d) && d.Kind != local.KindMissingReferrer && d.Kind != local.KindUnreadable {
+		return nil
+	}
+	if d.Kind == local.KindWrongBytes && !d.Manifest {
+		err = x.Registry.Suspect(d.Digest)
+	}
+	return errors.Join(err, x.Store.Forget(d.Ref.Repository, d.Digest), x.Store.Forget(registry.HeldRepository, d.Digest))
+}
+
+// isLoss reports whether a defect keeps an image from being pulled, although its tag is there.
+func isLoss(d local.Defect) bool {
+	return slices.Contains([]string{local.KindMissingManifest, local.KindMissingBlob, local.KindWrongBytes}, d.Kind)
+}
+
+// noteLosses makes the refs fail that have lost content, and leaves their repair to the next sweep.
+func (x *Auditor) noteLosses(list []local.Defect) error {
+	for _, d := range list {
+		if !isLoss(d) || d.Accepted || x.Desired.Shadows(d.Ref.Repository) {
+			continue
+		}
+		err := x.forget(d)
+		// An image that is on its way does not count as delivered anyway.
+		if p := x.Refs.Pending(d.Ref); p == nil || states.Of(p).Left() {
+			err = errors.Join(err, x.Refs.NoteLoss(d.Ref, causes.ContentDamaged(x.Config.Site)))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// RepairImages queues a repair of each image that contains a blob.
+func (x *Auditor) RepairImages(ctx context.Context, digest string) error {
+	locations := append(x.repositoriesWith(digest), registry.HeldRepository)
+	slices.Sort(locations)
+	for _, rec := range x.refsContaining(ctx, digest, locations) {
+		if x.Desired.Shadows(rec.GetRepository()) || x.Refs.Repair(catalog.RefOf(rec)) > 0 {
+			continue
+		}
+		if err := x.Refs.RequestRepair(catalog.RefOf(rec)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// repositoriesWith returns those of the catalog that are known to have a blob here.
+func (x *Auditor) repositoriesWith(digest string) (repos []string) {
+	names, err := x.Store.BlobRepositories(digest)
+	if err != nil {
+		x.Logger.Warn("listing the repositories of a blob failed", "error", err)
+	}
+	slices.Sort(names)
+	for repo := range x.Desired.Catalog().Repositories("**") {
+		if _, has := slices.BinarySearch(names, x.Store.Name(repo)); has {
+			repos = append(repos, repo)
+		}
+	}
+	return repos
 }
 
 // dropDamaged removes damaged content from the registry, so that it can be put again. It returns why that is
@@ -70,6 +130,9 @@ func (x *Auditor) dropDamaged(ctx context.Context, d local.Defect) (why string, 
 	advice := "remove the file " + causes.BlobFile(d.Digest) + " from the registry's storage, and it is sent again"
 	if digests.Long(d.Digest) {
 		advice = "remove it from the registry's storage, and it is sent again"
+	}
+	if x.Config.Registry.Type == registry.TypeHarbor && !d.Manifest && d.Kind == local.KindWrongBytes {
+		return "", nil // the delivery fails with the advice
 	}
 	if d.Kind == local.KindUnreadable && d.Manifest {
 		if _, err := x.Registry.Manifest(ctx, d.Ref.Repository, d.Digest); err == nil {

@@ -65,15 +65,10 @@ func (w *Scrubbing) wasRead(digest string) bool {
 // withSharers returns the item of a blob with all repositories that are known to have it. What is lost or damaged in
 // one of them mostly is in all, and must not wait for their turns.
 func (w *Scrubbing) withSharers(item scrubItem) scrubItem {
-	names, err := w.A.Store.BlobRepositories(digests.FromHex(item.Digest))
-	if err != nil {
-		w.A.Logger.Warn("listing the repositories of a blob failed", "error", err)
-	}
-	slices.Sort(names)
 	own := item.Repos
 	item.Prefix, item.Repos = "", slices.Clone(own)
-	for repo := range w.A.Desired.Catalog().Repositories("**") {
-		if _, has := slices.BinarySearch(names, w.A.Store.Name(repo)); has && !slices.Contains(own, repo) {
+	for _, repo := range w.A.repositoriesWith(digests.FromHex(item.Digest)) {
+		if !slices.Contains(own, repo) {
 			item.Repos = append(item.Repos, repo)
 		}
 	}

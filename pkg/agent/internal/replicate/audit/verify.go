@@ -1,6 +1,7 @@
 package audit
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/wait"
@@ -84,6 +86,11 @@ func (x *Auditor) Verify(
 		v.siteDefects = append(v.siteDefects, defectOf(catalog.Ref{}, false, "", x.unreadable(err), ""))
 	} else if err := v.checkAll(ctx); err != nil {
 		return err
+	}
+	if req.GetRepair() {
+		x.Registry.RetrySuspects()
+	} else if err := x.noteLosses(v.defects()); err != nil {
+		x.Logger.Warn("storing what verify has found failed", "error", err)
 	}
 	// A damaged tag or manifest can hide damage under it, which shows only after its repair.
 	tried := map[[3]string]bool{}
@@ -273,10 +280,14 @@ func (v *verifying) repair(ctx context.Context) error {
 
 // recheck checks the refs that differed against the current catalog.
 func (v *verifying) recheck(ctx context.Context) error {
-	before, failing := v.found, map[string]string{}
+	before, failing, fixes := v.found, map[string]string{}, map[string]string{}
 	pending, _ := v.site.Refs.AllPending()
 	for id, p := range pending {
 		failing[id] = p.GetReason()
+		if causes.Exact(p.GetTrouble()) == cause.BlobDamaged {
+			failing[id] = p.GetTrouble().GetSummary()
+			fixes[id] = p.GetTrouble().GetMend()
+		}
 	}
 	was := v.check
 	v.check, v.found = v.site.newChecker(was.deep, was.pace), map[catalog.Ref]refResult{}
@@ -303,7 +314,7 @@ func (v *verifying) recheck(ctx context.Context) error {
 			if why := failing[ref.String()]; why != "" {
 				f.diffs[i].Reason += "; repairing it fails: " + why
 			}
-			if why := v.obstacles[f.diffs[i].Digest]; why != "" {
+			if why := cmp.Or(v.obstacles[f.diffs[i].Digest], fixes[ref.String()]); why != "" {
 				f.diffs[i].Reason += "; " + why
 			}
 		}
@@ -321,6 +332,9 @@ func (v *verifying) recheck(ctx context.Context) error {
 		for i := range v.held[ref] {
 			if why := failing[ref.String()]; why != "" {
 				v.held[ref][i].Reason += "; repairing it fails: " + why
+			}
+			if fix := fixes[ref.String()]; fix != "" {
+				v.held[ref][i].Reason += "; " + fix
 			}
 		}
 	}

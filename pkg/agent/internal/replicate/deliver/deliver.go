@@ -46,6 +46,8 @@ type Deliverer struct {
 	Has func(ctx context.Context, repo, digest string) bool
 	// AskProgress returns the state of a ref at another member, or "". Only a shared storage needs it.
 	AskProgress func(ctx context.Context, ref catalog.Ref, site string) (progress string, delivered bool)
+	// FindAtOtherMaster returns an image if another registry of headquarters has it. An error means that one may have it.
+	FindAtOtherMaster func(ctx context.Context, repo, digest string) (catalog.Target, error)
 	// RecheckSharing finds out again which members share the storage.
 	RecheckSharing func(context.Context)
 	// CloseProject makes the project of a repository private if the settings ask for that. It may be nil.
@@ -66,6 +68,7 @@ type Deliverer struct {
 	Logger *slog.Logger
 
 	sets       moveSets
+	skipped    skippedImages
 	reordered  atomic.Int64 // the second of the last Reorder
 	uploads    wait.Locks   // by digest: see awaitTurn
 	unwritable atomic.Bool  // the last upload found the registry read-only or down

@@ -15,6 +15,8 @@ import (
 
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -38,6 +40,7 @@ type delivery struct {
 	again       bool          // the registry has the image already, so the delivery saves no transfer
 	observed    string        // the digest that the tag showed before
 	holdOnly    bool          // put the target under a hold, and leave the tag as it is
+	untagged    bool          // put the target only by its digest
 	recheckHold bool          // ask the registry whether the hold exists
 	alone       bool          // the tag moves by itself, and not in a set
 	inOrder     bool          // the tag waits for older ones
@@ -59,6 +62,8 @@ type delivery struct {
 	absentForeign map[string]bool             // those that no source has: see findForeign
 	wrongSize     map[string]bool             // those that have another size at the sources
 	older         *transfer.OlderVersionError // the source whose version can't send some of them
+
+	damaged atomic.Pointer[causes.DamagedError] // a file that the delivery has found damaged
 
 	unlisted   unlistedReferrers
 	bytesLeft  atomic.Int64 // still to be fetched
@@ -117,6 +122,19 @@ func (d *delivery) attempt(ctx context.Context) (err error) {
 		}
 	}
 	d.holdAfter(ctx, err)
+	return d.withDamage(err)
+}
+
+// withDamage adds a damaged file to the failure of its replacement, since a person must remove it in any case.
+func (d *delivery) withDamage(err error) error {
+	_, waits := errors.AsType[*refs.Wait](err)
+	_, isStopped := transfer.StopOf(err)
+	hasFailed := err != nil && !waits && !isStopped
+	damaged := d.damaged.Load()
+	staysDamaged := damaged != nil && d.site.Registry.IsSuspect(damaged.Blob)
+	if hasFailed && staysDamaged && !local.IsKept(err) {
+		return fmt.Errorf("%w; replacing it: %w", damaged, err)
+	}
 	return err
 }
 
@@ -302,6 +320,9 @@ func (d *delivery) step(ctx context.Context, s reconcile.Step) error {
 	case reconcile.PutReferrer:
 		return d.putReferrer(ctx, s.Digest)
 	case reconcile.PutTag:
+		if d.untagged {
+			return d.putByDigest(ctx, d.wanted.GetTarget().GetDigest())
+		}
 		if d.holdOnly {
 			return d.putHold(ctx)
 		}

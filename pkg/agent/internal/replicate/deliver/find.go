@@ -9,6 +9,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 )
 
@@ -37,11 +38,16 @@ func (d *delivery) askForBlobs(ctx context.Context, repo string, digests []strin
 	err := wait.Each(ctx, len(digests), func(ctx context.Context, i int) error {
 		digest := digests[i]
 		size, err := d.site.Registry.CheckBlob(ctx, repo, digest, d.blobSizes[digest])
+		if damaged, ok := errors.AsType[*causes.DamagedError](err); ok {
+			d.damaged.Store(damaged)
+		}
 		switch {
-		case errors.As(err, new(*causes.DamagedError)):
+		case local.IsKept(err):
 			return err
 		case errors.Is(err, registry.ErrNotFound), errors.Is(err, registry.ErrUnauthorized), errors.Is(err, registry.ErrDenied):
-			return d.forgetOtherSize(repo, digest) // not there, or no permission to ask: then the upload shows it
+			return d.forgetDoubtful(repo, digest) // not there, or no permission to ask: then the upload shows it
+		case registry.IsInternal(err) && d.canMount(digest):
+			return nil // a mount on a full disk leaves an empty link, which only the next mount replaces
 		case err != nil:
 			return err
 		}
@@ -56,10 +62,16 @@ func (d *delivery) askForBlobs(ctx context.Context, repo string, digests []strin
 	return d.site.Store.AddSizedBlobs(repo, found)
 }
 
-// forgetOtherSize forgets a blob that the store has with another size, and that the registry did not confirm.
-func (d *delivery) forgetOtherSize(repo, digest string) error {
+func (d *delivery) canMount(digest string) bool {
+	repos, _ := d.site.Store.BlobRepositories(digest)
+	return len(repos) > 0 && !d.site.Registry.IsSuspect(digest)
+}
+
+// forgetDoubtful forgets a blob that is suspect or has another size in the store, and that the registry did not confirm.
+func (d *delivery) forgetDoubtful(repo, digest string) error {
 	size, known, err := d.site.Store.BlobSize(repo, digest)
-	if !known || size == d.blobSizes[digest] {
+	hasOtherSize := known && size != d.blobSizes[digest]
+	if !hasOtherSize && !d.site.Registry.IsSuspect(digest) {
 		return err
 	}
 	return d.site.Store.Forget(repo, digest)

@@ -1,10 +1,13 @@
 package history
 
 import (
+	"context"
+
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -69,4 +72,27 @@ func (h *History) PushedHere(rec *catalogv1.Record) bool {
 		since = seen
 	}
 	return !since.Before(h.DistrustNow().At)
+}
+
+// DatePush asks Harbor when a tag was pushed, if only the lack of a notification makes that a conflict. It notes the time,
+// and reports true, if the push is then the later one. An earlier one stays a conflict, so a wrong clock loses nothing.
+func (h *History) DatePush(ctx context.Context, ref catalog.Ref, in reconcile.Input) (bool, error) {
+	if !in.PushedAt.IsZero() || reconcile.Merge(in).Action != reconcile.Conflict {
+		return false, nil
+	}
+	knowsOwnPuts := in.Base.Known && !h.Desired.Shared()
+	if catalog.HistoryFull(in.Theirs) && !knowsOwnPuts {
+		return false, nil // it may be the late delivery of an image that the record no longer names
+	}
+	pushed, err := h.Registry.PushTime(ctx, ref.Repository, ref.Tag, in.Ours.Digest)
+	if local.IsTemporary(err) {
+		return false, err
+	}
+	in.PushedAt = pushed
+	isAhead := pushed.Sub(h.Env.Now()) > in.ClockBound
+	if isAhead || reconcile.Merge(in).Action != reconcile.Publish {
+		return false, nil
+	}
+	h.Refs.NotePush(ref, refs.Push{At: pushed, Digest: in.Ours.Digest})
+	return true, nil
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -31,6 +32,13 @@ func (k *Keeper) reconcileTag(ctx context.Context, ref catalog.Ref, why queue.Ca
 	}
 	k.checkSharing(ctx, f, observed)
 	k.gather(f, observed)
+	dated, err := k.History.DatePush(ctx, ref, f.Input)
+	if err != nil {
+		return err
+	}
+	if dated {
+		k.gather(f, observed)
+	}
 	k.Announced.NoteShown(f.key, observed, f.since)
 	if err := k.checkServed(ctx, f, refusal); err != nil {
 		return err
@@ -88,12 +96,33 @@ func (k *Keeper) decideAndAct(ctx context.Context, f *facts) error {
 			return err
 		}
 	}
+	if err := k.fetchSkipped(ctx, f, d); err != nil {
+		return err
+	}
 	if f.Shared && (d.Turn || d.Action == reconcile.Trim) {
 		if err := k.checkCurrent(ctx, f); err != nil {
 			return err
 		}
 	}
 	return k.carryOut(ctx, f, d)
+}
+
+// fetchSkipped lists the images that a master's tag is about to skip, and fetches them before an ordinary push.
+func (k *Keeper) fetchSkipped(ctx context.Context, f *facts, d reconcile.Decision) error {
+	isBehind := f.Distrusted || f.wanted.GetRevision() > f.BaseRevision
+	if !k.Config.Headquarters() || !isBehind || !d.Action.Changes() {
+		return nil
+	}
+	if err := k.Deliverer.NoteSkipped(f.wanted, f.state.Base); err != nil {
+		return err
+	}
+	if d.Action != reconcile.Deliver || desired.ChangedBy(f.record) != "" {
+		return nil
+	}
+	if err := k.Deliverer.FetchSkipped(ctx, f.ref); !refs.WaitsFor(err, queue.Timeout) {
+		return err
+	}
+	return nil // the worker tries again after the tag
 }
 
 // carryOut carries out a verdict.

@@ -40,6 +40,7 @@ type Node interface {
 // History knows the past of the registry. *history.History implements it.
 type History interface {
 	MergeInput(ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, observed string) reconcile.Input
+	DatePush(context.Context, catalog.Ref, reconcile.Input) (bool, error)
 	Distrusted(ref catalog.Ref, st refs.Stored, observed string) bool
 	Intact(context.Context) (bool, error)
 	HasMarker() bool
@@ -70,6 +71,8 @@ type Deliverer interface {
 	Trim(context.Context, *catalogv1.Record) error
 	MoveWithRollout(ctx context.Context, record *catalogv1.Record, observed string) (bool, error)
 	Freeze(ctx context.Context, record *catalogv1.Record, observed string, f *catalogv1.Freeze, until time.Time) error
+	NoteSkipped(wanted *catalogv1.Record, base string) error
+	FetchSkipped(context.Context, catalog.Ref) error
 	FetchAhead(context.Context, catalog.Ref) error
 	HoldContent(context.Context, *catalogv1.Record) error
 	SignsHeld(*catalogv1.Record) (bool, error)

@@ -31,6 +31,9 @@ func (k *Keeper) attempt(ctx context.Context, key queue.Key) queue.Result {
 	if err == nil {
 		err = k.Refs.Refusal(key.Ref()) // last, so that it delays no other work for the ref
 	}
+	if err == nil && k.Config.Headquarters() {
+		tag = tag.Or(k.retrySkipped(ctx, key))
+	}
 	if ctx.Err() != nil {
 		return queue.Result{}
 	}
@@ -38,6 +41,18 @@ func (k *Keeper) attempt(ctx context.Context, key queue.Key) queue.Result {
 		tag.Wait |= queue.Thaw // then the tag may need other work
 	}
 	return k.conclude(key, err).Or(tag)
+}
+
+// retrySkipped fetches the earlier images of a ref that a master still lacks. The ref's state does not depend on them.
+func (k *Keeper) retrySkipped(ctx context.Context, key queue.Key) queue.Result {
+	err := k.Deliverer.FetchSkipped(ctx, key.Ref())
+	if w, waits := errors.AsType[*refs.Wait](err); waits {
+		return queue.Result{Wait: w.For, After: w.After}
+	}
+	if err != nil {
+		return queue.Result{Wait: queue.Timeout, After: queue.FetchBackoffMax}
+	}
+	return queue.Result{}
 }
 
 // priority returns the priority of the work for a key. A deletion, and a change that the registry has reported, go

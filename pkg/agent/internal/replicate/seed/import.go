@@ -242,7 +242,7 @@ func (im *session) upload(ctx context.Context, repo string, b *blob) (read bool,
 	if _, err := b.ask(0, 0); err != nil {
 		return false, err
 	}
-	if size, err := im.Registry.StatBlob(ctx, repo, digest); err == nil && size == b.Size() {
+	if size, err := im.Registry.CheckBlob(ctx, repo, digest, b.Size()); err == nil && size == b.Size() {
 		return false, nil
 	}
 	if err := im.Registry.EnsureRepository(ctx, repo); err != nil {

@@ -69,7 +69,9 @@ func (srv *Server) Authorize(
 		}
 	}
 	root := cmp.Or(srv.recent.rootOf(rec, p.GetRoot()), frozenRoot(snap, ref, p.GetRoot()))
-	if root == nil {
+	// Only frozen groups and other masters fetch former images.
+	isMaster := sameGroup && srv.Config.Headquarters()
+	if root == nil && (isMaster || srv.hasFreezes(snap)) {
 		var err error
 		if root, err = srv.formerReferrer(ctx, snap, rec, p.GetRoot(), elsewhere); err != nil {
 			return err

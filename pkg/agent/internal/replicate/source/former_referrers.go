@@ -16,11 +16,11 @@ import (
 const maxSubjects = 8
 
 // formerReferrer returns the root for a referrer of a former image of a record, or nil for any other digest. No record
-// lists these referrers, so they are recognized by their subjects. They are served only during a freeze.
+// lists these referrers, so they are recognized by their subjects.
 func (srv *Server) formerReferrer(
 	ctx context.Context, snap *catalog.Snapshot, rec *catalogv1.Record, digest string, elsewhere findManifest,
 ) (*catalogv1.Descriptor, error) {
-	if rec == nil || len(snap.AllFreezes(srv.Sites.Neighbors.Env.Now())) == 0 {
+	if rec == nil {
 		return nil, nil
 	}
 	ref, images := catalog.RefOf(rec), formerImages(snap, rec)
@@ -43,6 +43,10 @@ func (srv *Server) formerReferrer(
 		}
 	}
 	return nil, nil
+}
+
+func (srv *Server) hasFreezes(snap *catalog.Snapshot) bool {
+	return len(snap.AllFreezes(srv.Sites.Neighbors.Env.Now())) > 0
 }
 
 // formerImages returns the images that a frozen tag may show, except for purged ones.

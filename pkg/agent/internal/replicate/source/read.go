@@ -126,7 +126,8 @@ func (l *Local) ReadToPublish(
 	if err == nil {
 		err = l.refusePlaceholder(ctx, repo, closure)
 	}
-	if errors.Is(err, registry.ErrNotFound) && !errors.As(err, new(*causes.IncompleteError)) {
+	isExplained := errors.As(err, new(*causes.IncompleteError)) || errors.As(err, new(*causes.DamagedError))
+	if errors.Is(err, registry.ErrNotFound) && !isExplained {
 		err = &causes.IncompleteError{What: "the manifest " + digest, Err: err} // a tag or an index names it
 	}
 	return target, closure, err

@@ -55,14 +55,13 @@ func (srv *Server) StatBlob(ctx context.Context, repo, digest string) (size int6
 	return size, err
 }
 
-// IsDamaged reports whether a blob has another size than it should because its file is damaged.
-func (srv *Server) IsDamaged(ctx context.Context, repo, digest string, size int64) (damaged bool) {
-	err := srv.wherever(ctx, repo, digest, func(ctx context.Context, repo string) error {
-		_, err := srv.Local.Registry.CheckBlob(ctx, repo, digest, size)
-		damaged = damaged || errors.Is(err, local.ErrDamaged)
+// CheckBlob is StatBlob for a blob that should have a size. A damaged one is not found, so it is fetched from elsewhere.
+func (srv *Server) CheckBlob(ctx context.Context, repo, digest string, size int64) (has int64, err error) {
+	err = srv.wherever(ctx, repo, digest, func(ctx context.Context, repo string) (err error) {
+		has, err = srv.Local.Registry.CheckBlob(ctx, repo, digest, size)
 		return err
 	})
-	return damaged || errors.Is(err, transfer.ErrNotFound) // another request has had it dropped
+	return has, err
 }
 
 // wherever calls read for the repository of a blob. If that lacks it, a private hold may have it, or the repository from

@@ -135,13 +135,19 @@ func (srv *Server) ReadSmall(ctx context.Context, repo, digest string, size int6
 	if refusal, ok := errors.AsType[*registry.Error](err); ok && refusal.Status == http.StatusRequestedRangeNotSatisfiable {
 		return nil, transfer.ErrSize
 	}
+	if registry.MayBeDamage(err) {
+		return nil, transfer.ErrSize
+	}
 	if err != nil {
 		return nil, err
 	}
 	defer body.Close()
 	content := make([]byte, size)
-	if _, err := io.ReadFull(body, content); err != nil || digests.Of(content, digest) != digest {
+	if _, err := io.ReadFull(body, content); err != nil {
 		return nil, transfer.ErrSize
+	}
+	if digests.Of(content, digest) != digest {
+		return nil, errors.Join(transfer.ErrSize, srv.Local.Registry.Suspect(digest))
 	}
 	small.put(key, content, true)
 	return content, nil
@@ -149,18 +155,24 @@ func (srv *Server) ReadSmall(ctx context.Context, repo, digest string, size int6
 
 // checkByReading is Registry.CheckBlob for a blob that other sites are about to fetch. It keeps a small one for them.
 func (l *Local) checkByReading(ctx context.Context, repo, digest string, size int64) (int64, error) {
-	if isSmall(size) && l.small.reserve(int(size)) {
+	if isSmall(size) && !l.Registry.IsSuspect(digest) && l.small.reserve(int(size)) {
 		defer l.small.release(int(size))
-		if content, intact := l.readWhole(ctx, repo, digest, size); intact {
+		content, hasSize := l.readWhole(ctx, repo, digest, size)
+		if hasSize && digests.Of(content, digest) == digest {
 			l.small.put(smallKey(repo, digest, size), content, false)
 			return size, nil
+		}
+		if hasSize {
+			if err := l.Registry.Suspect(digest); err != nil {
+				return 0, err
+			}
 		}
 	}
 	return l.Registry.CheckBlob(ctx, repo, digest, size) // it also finds out what is wrong
 }
 
-// readWhole returns a blob if the registry has exactly that content.
-func (l *Local) readWhole(ctx context.Context, repo, digest string, size int64) (content []byte, intact bool) {
+// readWhole returns a blob, and whether it has the expected size.
+func (l *Local) readWhole(ctx context.Context, repo, digest string, size int64) (content []byte, hasSize bool) {
 	body, err := l.Registry.OpenBlob(ctx, repo, digest, 0, -1)
 	if err != nil {
 		return nil, false
@@ -168,6 +180,5 @@ func (l *Local) readWhole(ctx context.Context, repo, digest string, size int64) 
 	defer body.Close()
 	content = make([]byte, size+1) // the extra byte shows a file that is too long
 	n, _ := io.ReadFull(body, content)
-	content = content[:n]
-	return content, int64(n) == size && digests.Of(content, digest) == digest
+	return content[:n], int64(n) == size
 }

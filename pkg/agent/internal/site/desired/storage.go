@@ -122,3 +122,17 @@ func StorageWord(name string) string {
 	word, _, _ := strings.Cut(name, layoutMark)
 	return word
 }
+
+// OtherRegistries returns the members that have another registry than this one's.
+func (v *View) OtherRegistries() (sites []string) {
+	for _, m := range v.Catalog().Members() {
+		hasRegistry := m.GetIncarnation() != "" && m.GetRegistryType() != "none"
+		if hasRegistry && v.Storage(m.GetSite()) != v.Storage(v.config.Site) {
+			sites = append(sites, m.GetSite())
+		}
+	}
+	return sites
+}
+
+// HasOtherMaster reports whether this site is at headquarters, and that has another registry.
+func (v *View) HasOtherMaster() bool { return v.config.Headquarters() && len(v.OtherRegistries()) > 0 }

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"sync"
+	"time"
 
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/registry"
@@ -13,93 +13,136 @@ import (
 )
 
 // A power cut can leave a registry with a file that is empty or cut. The registry still answers that it has the blob,
-// mounts it, and discards every upload of it. Only the size shows that.
+// mounts it, and discards every upload of it. Only a read shows that.
 
 // ErrDamaged means that a registry has a damaged file in place of a blob. It is also registry.ErrNotFound.
 var ErrDamaged = fmt.Errorf("its file in the registry is damaged: %w", registry.ErrNotFound)
 
-// oddBlob is a blob whose size in the registry is not the one that a manifest names.
-type oddBlob struct {
-	size  int64
-	sound bool // its bytes match the digest, so the manifest is wrong
-	kept  bool // an upload has not replaced it
-}
+// rereadFactor limits the share of time in which a damaged blob is being read. Hundreds of refs may wait for it.
+const rereadFactor = 50
 
-// oddBlobs keeps each attempt from reading and uploading such a blob again.
-type oddBlobs struct {
-	mu sync.Mutex
-	by map[string]oddBlob // by digest
-}
-
-// maxOdd bounds oddBlobs.
-const maxOdd = 10_000
-
-func (o *oddBlobs) get(digest string, size int64) (oddBlob, bool) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	b, ok := o.by[digest]
-	return b, ok && b.size == size
-}
-
-func (o *oddBlobs) put(digest string, b oddBlob) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.by == nil || len(o.by) >= maxOdd {
-		o.by = map[string]oddBlob{}
-	}
-	o.by[digest] = b
-}
-
-// KnowsBlob reports whether the store says that a repository has a blob, and knows no other size of it.
+// KnowsBlob reports whether the store says that a repository has a blob, and nothing speaks against that.
 func (r *Registry) KnowsBlob(repo, digest string, size int64) (bool, error) {
+	if r.IsSuspect(digest) {
+		return false, nil
+	}
 	if has, known, err := r.Store.BlobSize(repo, digest); known || err != nil {
 		return known && has == size, err
 	}
 	return r.Store.HasBlob(repo, digest)
 }
 
-// CheckBlob is StatBlob for a blob that should have a size. It returns another size only if the blob is intact. For a
-// damaged one it returns ErrDamaged, and the embedded registry drops it. That is a *causes.DamagedError if the registry
-// is known to keep the file.
-func (r *Registry) CheckBlob(ctx context.Context, repo, digest string, size int64) (int64, error) {
-	has, err := r.StatBlob(ctx, repo, digest)
-	if err != nil || has == size {
-		return has, err
-	}
-	odd, known := r.odd.get(digest, has)
-	if !known {
-		odd = oddBlob{size: has}
-		if odd.sound, err = r.matches(ctx, repo, digest, has); err != nil {
-			return 0, err
-		}
-		r.odd.put(digest, odd)
-	}
-	if odd.sound {
-		return has, nil
-	}
+// StoredSize is registry.StoredSize. The embedded registry has no cache, so it needs no read.
+func (r *Registry) StoredSize(ctx context.Context, repo, digest string, size int64) (int64, error) {
 	if r.Embedded != nil {
-		_, err = r.Embedded.DropDamaged(ctx, digest)
+		return r.StatBlob(ctx, repo, digest)
 	}
-	if err := errors.Join(err, r.Store.ForgetDigest(digest)); err != nil {
-		return 0, err
-	}
-	if odd.kept {
-		return 0, &causes.DamagedError{Blob: digest, Has: has, Named: size, Err: ErrDamaged}
-	}
-	r.Logger.Warn("a blob in the registry is damaged", "repository", repo, "digest", digest, "size", has)
-	return has, fmt.Errorf("blob %s: %w", digest, ErrDamaged)
+	return registry.StoredSize(ctx, r.Client, repo, digest, size)
 }
 
-// matches reports whether the bytes of a blob have its digest.
-func (r *Registry) matches(ctx context.Context, repo, digest string, size int64) (bool, error) {
-	body, err := r.OpenBlob(ctx, repo, digest, 0, size)
+// CheckBlob is StatBlob for a blob that should have a size. It returns another size only if the blob is intact. For a
+// damaged one it returns ErrDamaged. The embedded registry drops it; at another one, that is a *causes.DamagedError.
+func (r *Registry) CheckBlob(ctx context.Context, repo, digest string, size int64) (int64, error) {
+	stated, err := r.StoredSize(ctx, repo, digest, size)
+	isCut := errors.Is(err, registry.ErrCutShort)
+	if err != nil && !isCut {
+		return 0, err
+	}
+	if !isCut && stated == size && !r.IsSuspect(digest) {
+		return size, nil
+	}
+	odd, err := r.examine(ctx, repo, digest, stated, size)
+	if err != nil || !odd.suspect {
+		return odd.bytes, err
+	}
+	if err := r.discard(ctx, digest); err != nil {
+		return 0, err
+	}
+	if r.Embedded != nil {
+		return 0, fmt.Errorf("blob %s: %w", digest, ErrDamaged)
+	}
+	return 0, &causes.DamagedError{Blob: digest, Has: odd.bytes, Named: size, Kept: odd.kept, Err: ErrDamaged}
+}
+
+// examine reads a whole blob, unless the last result still holds.
+func (r *Registry) examine(ctx context.Context, repo, digest string, stated, named int64) (oddBlob, error) {
+	done, err := r.odd.reading.Lock(ctx, digest)
 	if err != nil {
-		return false, err
+		return oddBlob{}, err
+	}
+	defer done()
+	last, known := r.odd.get(digest)
+	wasIntact := known && !last.suspect && last.bytes == stated
+	manifestIsWrong := wasIntact && stated != named
+	if manifestIsWrong || time.Now().Before(last.nextRead) {
+		return last, nil
+	}
+	began, hash := time.Now(), digests.New(digest)
+	bytes, err := r.ReadFile(ctx, repo, digest, hash)
+	if err != nil {
+		return oddBlob{}, err
+	}
+	next := oddBlob{bytes: bytes, suspect: digests.Sum(hash) != digest}
+	if next.suspect {
+		next.kept = last.kept && last.bytes == bytes // else somebody has changed the file
+		next.nextRead = time.Now().Add(rereadFactor * time.Since(began))
+		if !next.kept {
+			r.Logger.Warn("a blob in the registry is damaged", "repository", repo, "digest", digest, "size", bytes)
+		}
+	}
+	return next, r.setOdd(digest, next)
+}
+
+// ReadFile copies what the registry has of a blob that it lists. A file that ends early is no error. That looks like a
+// broken connection or an outage. So it counts only if two reads end at the same byte, while another blob can be read.
+func (r *Registry) ReadFile(ctx context.Context, repo, digest string, to io.Writer) (int64, error) {
+	total, err := r.copyBlob(ctx, repo, digest, 0, to)
+	for registry.MayBeDamage(err) && r.sendsOtherBlob(ctx, digest) {
+		var more int64
+		more, err = r.copyBlob(ctx, repo, digest, total, to)
+		if more == 0 && registry.MayBeDamage(err) && r.sendsOtherBlob(ctx, digest) {
+			return total, nil
+		}
+		total += more
+	}
+	return total, err
+}
+
+func (r *Registry) copyBlob(ctx context.Context, repo, digest string, from int64, to io.Writer) (int64, error) {
+	body, err := r.OpenBlob(ctx, repo, digest, from, -1)
+	if err != nil {
+		return 0, err
 	}
 	defer body.Close()
-	h := digests.New(digest)
-	_, err = io.Copy(h, body)
-	return digests.Sum(h) == digest, err
+	return io.Copy(to, body)
+}
+
+// sendsOtherBlob reports whether the registry sends a blob of the marker, or says that it has none.
+func (r *Registry) sendsOtherBlob(ctx context.Context, digest string) bool {
+	other := registry.DigestOf([]byte(EmptyLayer))
+	if other == digest {
+		other = registry.DigestOf([]byte(ownConfig))
+	}
+	_, err := r.copyBlob(ctx, registry.MarkerRepository, other, 0, io.Discard)
+	return !IsTemporary(err) && ctx.Err() == nil
+}
+
+// discard forgets a damaged blob in all repositories, and has their images repaired.
+func (r *Registry) discard(ctx context.Context, digest string) error {
+	repos, err := r.Store.BlobRepositories(digest)
+	if err == nil && len(repos) > 0 && r.RepairImages != nil {
+		err = r.RepairImages(context.WithoutCancel(ctx), digest) // another blob's error must not end it halfway
+	}
+	if err == nil && r.Embedded != nil {
+		_, err = r.Embedded.DropDamaged(ctx, digest)
+	}
+	return errors.Join(err, r.Store.ForgetDigest(digest))
+}
+
+// IsKept reports whether an error is about a damaged file that an upload has not replaced.
+func IsKept(err error) bool {
+	damaged, ok := errors.AsType[*causes.DamagedError](err)
+	return ok && damaged.Kept
 }
 
 // PushBlob is that of the client, and checks what the registry has afterwards. If that is damaged, it uploads the blob
@@ -112,15 +155,21 @@ func (r *Registry) PushBlob(
 		if mounted, err = r.Client.PushBlob(ctx, repo, digest, src, mountFrom...); err != nil {
 			return false, err
 		}
-		has, err := r.CheckBlob(ctx, repo, digest, src.Size())
+		if r.IsSuspect(digest) {
+			r.odd.edit(digest, func(b *oddBlob) { b.nextRead = time.Time{} })
+		}
+		_, err := r.CheckBlob(ctx, repo, digest, src.Size())
+		damaged, fileStays := errors.AsType[*causes.DamagedError](err)
+		mountedNothing := mounted && errors.Is(err, registry.ErrNotFound) // a cache has answered for a file that is gone
 		switch {
-		case IsTemporary(err), errors.As(err, new(*causes.DamagedError)):
+		case IsTemporary(err), IsKept(err):
 			return false, err
-		case !errors.Is(err, ErrDamaged):
+		case !errors.Is(err, ErrDamaged) && !mountedNothing:
 			return mounted, nil // also if the account may not ask
-		case !mounted && r.Embedded == nil:
-			r.odd.put(digest, oddBlob{size: has, kept: true})
-			return false, &causes.DamagedError{Blob: digest, Has: has, Named: src.Size(), Err: ErrDamaged}
+		case !mounted && fileStays:
+			r.odd.edit(digest, func(b *oddBlob) { b.kept = true })
+			damaged.Kept = true
+			return false, damaged
 		case once:
 			return false, err
 		}

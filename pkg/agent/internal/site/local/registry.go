@@ -34,6 +34,8 @@ type Registry struct {
 	WantsPrivate func(repo, digest string) (bool, error)
 	// NeedsPrivate reports whether an image must not get into its repository instead; nil: never.
 	NeedsPrivate func(repo, digest string) (bool, error)
+	// RepairImages delivers the images again that contain a damaged blob. It may be nil.
+	RepairImages func(ctx context.Context, digest string) error
 	Platforms    registry.PlatformSelector // those that this site subscribes to
 	Logger       *slog.Logger
 

@@ -22,8 +22,11 @@ type RegistryState struct {
 	Compared   time.Time // all tags were compared with the catalog since then
 	Sweep      SweepCost // of the last whole sweep
 
-	// ReadOnlySince is zero while the registry accepts pushes. That is checked only while a load balancer asks the agent.
+	// ReadOnlySince is zero while the registry accepts pushes. That is checked only at a master, or while a load balancer asks the agent.
 	ReadOnlySince time.Time
+	// HasReadOnlyMode and UploadErr are the two reasons for it: Harbor says so, or test uploads fail.
+	HasReadOnlyMode bool
+	UploadErr       error
 }
 
 // SweepCost is what a sweep cost.

@@ -24,6 +24,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
+	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
@@ -53,7 +54,8 @@ type Watcher struct {
 	Report wait.Notifier // set when there is a new answer
 	Logger *slog.Logger
 
-	last atomic.Pointer[treev1.HarborProjects]
+	last     atomic.Pointer[treev1.HarborProjects]
+	settings settingsReader
 }
 
 // Last returns the last answer, or nil if there is none.
@@ -89,12 +91,11 @@ func (w *Watcher) Run(ctx context.Context) {
 	}
 }
 
-// hasOtherHarbor reports whether this site is at headquarters, and another member there has another Harbor.
-func (w *Watcher) hasOtherHarbor() bool {
-	snap := w.Node.Catalog()
-	storage := snap.Member(w.Config.Site).GetShared()
-	return w.Config.Headquarters() && slices.ContainsFunc(snap.Members(), func(m *catalogv1.Member) bool {
-		sameRegistry := m.GetSite() == w.Config.Site || storage != "" && m.GetShared() == storage
+// HasOtherHarbor reports whether this site is at headquarters, and another member there has another Harbor.
+func HasOtherHarbor(cfg *config.Config, snap *catalog.Snapshot) bool {
+	storage := snap.Member(cfg.Site).GetShared()
+	return cfg.Headquarters() && slices.ContainsFunc(snap.Members(), func(m *catalogv1.Member) bool {
+		sameRegistry := m.GetSite() == cfg.Site || storage != "" && m.GetShared() == storage
 		return m.GetRegistryType() == registry.TypeHarbor && !sameRegistry
 	})
 }
@@ -105,7 +106,7 @@ func (w *Watcher) awaitTurn(ctx context.Context, pause time.Duration) bool {
 	for left := pause; left > 0; left -= compareInterval {
 		prompted, alive := w.Again.Wait(ctx, minInterval, min(left, compareInterval))
 		sitesFollow := w.Config.Headquarters() && pull.NeedsProjects(w.Node.Catalog().GroupConfigs())
-		isDue := prompted || sitesFollow || w.hasOtherHarbor()
+		isDue := prompted || sitesFollow || HasOtherHarbor(w.Config, w.Node.Catalog())
 		if isDue || !alive {
 			return alive
 		}
@@ -139,5 +140,8 @@ func (w *Watcher) list(ctx context.Context, client *harbor.Client) (*treev1.Harb
 	}
 	slices.Sort(out.Public)
 	slices.Sort(out.Private)
+	if HasOtherHarbor(w.Config, w.Node.Catalog()) {
+		out.Settings = w.readSettings(ctx, client, all)
+	}
 	return out, nil
 }

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/sentence"
@@ -38,6 +39,29 @@ const repairKeys = "amend/"
 // RequestRepair stores that the registry has lost content under a ref, and queues it. The ref is delivered again
 // even if its tag is correct.
 func (t *Table) RequestRepair(ref catalog.Ref) error {
+	if err := t.storeRepair(ref); err != nil {
+		return err
+	}
+	t.deps.Queue.Renew(queue.KeyOf(ref))
+	return nil
+}
+
+// NoteLoss is RequestRepair without queueing the ref. It is Failed until its next attempt.
+func (t *Table) NoteLoss(ref catalog.Ref, why *treev1.Trouble) error {
+	_, wanted := t.deps.Desired.Record(ref)
+	if wanted == nil {
+		return nil
+	}
+	if err := t.storeRepair(ref); err != nil {
+		return err
+	}
+	t.apply(ref, transition{from: isAny, to: Failed, skipped: true}, func(p *treev1.PendingRef) {
+		p.Revision, p.Reason, p.Trouble = wanted.GetRevision(), why.GetSummary(), why
+	})
+	return nil
+}
+
+func (t *Table) storeRepair(ref catalog.Ref) error {
 	t.repairMu.Lock()
 	defer t.repairMu.Unlock()
 	if err := t.deps.Store.PutValue(repairKeys+ref.String(), []byte(t.deps.Env.Now().UTC().Format(time.RFC3339))); err != nil {
@@ -52,7 +76,6 @@ func (t *Table) openRepair(ref catalog.Ref) {
 		t.repairs++
 		e.repair = t.repairs
 	})
-	t.deps.Queue.Add(queue.KeyOf(ref))
 }
 
 func (t *Table) loadRepairs() error {
@@ -60,6 +83,7 @@ func (t *Table) loadRepairs() error {
 	for id := range open {
 		if ref := parseRef(id); ref.Tag != "" {
 			t.openRepair(ref)
+			t.deps.Queue.Add(queue.KeyOf(ref))
 		}
 	}
 	return err

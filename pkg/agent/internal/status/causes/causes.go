@@ -30,7 +30,7 @@ import (
 // wider one, so it stays the cause in documents and metrics, and the exact one stands beside it.
 var widerCauses = map[string]string{
 	cause.NoAccount:                "credentials",
-	"blob-damaged":                 "registry-digest",
+	cause.BlobDamaged:              "registry-digest",
 	cause.Ended:                    cause.Unreachable,
 	cause.Revoked:                  cause.Unreachable,
 	cause.Expired:                  cause.Accepted,
@@ -100,7 +100,7 @@ var All = []Cause{
 	{"frozen-image-lost", of(ErrFrozenLost),
 		"the group is frozen, and no site provides the image that {ref} had before the freeze",
 		"if that image is gone for good, end the freeze, so that {site} gets the current one"},
-	{"blob-damaged", as[*DamagedError],
+	{cause.BlobDamaged, as[*DamagedError],
 		"the registry keeps a damaged file of a layer{figures}",
 		"remove the file {file} from the storage of {registry}"},
 	{"image-incomplete", as[*IncompleteError],

@@ -146,14 +146,18 @@ func (e *SizeError) GRPCStatus() *status.Status {
 // Is makes it an error of the image itself, which no retry fixes.
 func (e *SizeError) Is(target error) bool { return target == registry.ErrInvalid }
 
-// DamagedError means that a registry has a damaged file in place of a blob, and keeps it when the blob is uploaded.
+// DamagedError means that a registry has a damaged file in place of a blob.
 type DamagedError struct {
 	Blob       string
 	Has, Named int64
+	Kept       bool // an upload has not replaced it
 	Err        error
 }
 
 func (e *DamagedError) Error() string {
+	if e.Has == e.Named {
+		return fmt.Sprintf("blob %s has wrong bytes: %v", e.Blob, e.Err)
+	}
 	return fmt.Sprintf("blob %s has %d bytes, not %d: %v", e.Blob, e.Has, e.Named, e.Err)
 }
 func (e *DamagedError) Unwrap() error { return e.Err }

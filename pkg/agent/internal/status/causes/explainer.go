@@ -237,6 +237,9 @@ func (x *Explainer) addDetails(v values, c Cause, err error) {
 	}
 	if damaged := new(DamagedError); errors.As(err, &damaged) {
 		v["{figures}"] = sentence.New("damaged-figures", "%s of %s bytes", damaged.Has, damaged.Named)
+		if damaged.Has == damaged.Named {
+			v["{figures}"] = sentence.New("wrong-bytes", "its bytes do not match its digest")
+		}
 		v["{file}"] = BlobFile(damaged.Blob)
 	}
 	if errors.As(err, &taken) {

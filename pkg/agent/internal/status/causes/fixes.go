@@ -21,6 +21,8 @@ var (
 	fixHarborSetup   = template{"fix-harbor-setup", "as an administrator of Harbor, run at {site}: {setup}"}
 	fixHarborAccount = template{"fix-harbor-account", "{username} has expired or is disabled, or {passwordFile} has the " +
 		"wrong password; as an administrator of Harbor, run at {site}: {setup}"}
+	fixHarborFile = template{"fix-harbor-file", "remove the file {file} from the storage of {registry}, and run fanoutctl verify " +
+		"{site} --repair; if no other site has the layer, also empty the Redis cache of Harbor's registry, and push {ref} again"}
 	fixPasswordRights = template{"fix-password-rights",
 		"let the user of fanoutd read {passwordFile}; under systemd it must not be in /home or /root"}
 	fixPassword = template{"fix-password", "write the password of {username} into {passwordFile}"}
@@ -44,6 +46,9 @@ func (x *Explainer) fixOf(c Cause, err error) template {
 	isHarbor := x.Config.Registry.Type == registry.TypeHarbor
 	if c.Name == cause.NoAccount && isHarbor {
 		return fixHarborSetup
+	}
+	if c.Name == cause.BlobDamaged && isHarbor {
+		return fixHarborFile
 	}
 	if c.Name == "credentials" && errors.Is(err, fs.ErrPermission) {
 		return fixPasswordRights

@@ -10,7 +10,7 @@ import (
 
 // lastingForImage are the causes that concern only an image or its project, and that no further attempt removes.
 var lastingForImage = []string{
-	"blob-damaged", "blob-larger-than-spool", "build-cache", "content-invalid", "digest-algorithm", "foreign-layers",
+	cause.BlobDamaged, "blob-larger-than-spool", "build-cache", "content-invalid", "digest-algorithm", "foreign-layers",
 	"frozen-image-lost", "holds-refused", "image-does-not-fit", "immutable-tag", "manifest-refused", "name-taken",
 	"name-without-project", "old-format", "platforms-refused", "project-name", "proxy-cache", "quota",
 	"registry-deletes-not", "registry-refuses", "repository-name", "rights-delete", "too-large",
@@ -23,7 +23,12 @@ func LastsForImage(t *treev1.Trouble) bool { return slices.Contains(lastingForIm
 // WaitsForSet reports whether a tag only waits for the other tags of its rollout.
 func WaitsForSet(t *treev1.Trouble) bool { return Exact(t) == cause.Together }
 
-// SuggestsReadOnly reports whether a problem may mean that the registry accepts no push at all.
+// SuggestsReadOnly reports whether a problem may mean that the registry is set to accept no push at all.
 func SuggestsReadOnly(t *treev1.Trouble) bool {
 	return Exact(t) == cause.ReadOnly || Exact(t) == cause.RegistryTakesNoPush
+}
+
+// SuggestsNoStorage reports whether a problem may mean that the registry can store nothing, in any project.
+func SuggestsNoStorage(t *treev1.Trouble) bool {
+	return SuggestsReadOnly(t) || slices.Contains([]string{cause.RegistryDisk, "registry-error", "registry-hangs"}, t.GetCause())
 }

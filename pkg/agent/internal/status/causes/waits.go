@@ -287,3 +287,9 @@ func Clock(site string, d *clock.Doubt) *treev1.Trouble {
 		sentence.New("fix-clock-unconfirmed", "check the date at %s: correct it if it is wrong, and run fanoutctl clock "+
 			"accept there if it is right", site))
 }
+
+// ContentDamaged is the problem of an image in which verify has found lost or damaged content.
+func ContentDamaged(site string) *treev1.Trouble {
+	return New("registry-lacks", sentence.New("verify-found-loss", "the registry has lost or damaged a part of the image"),
+		sentence.New("fix-verify-found-loss", "run fanoutctl verify %s --repair, or wait for the next sweep", site))
+}

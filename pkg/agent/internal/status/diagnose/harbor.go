@@ -18,6 +18,10 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
+	harborprojects "github.com/fanout-io/fanout/pkg/agent/internal/site/projects"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
@@ -27,6 +31,7 @@ const (
 	rightsInHarbor     = "registry: rights in Harbor"
 
 	asAdministrator = "as an administrator of Harbor, run: "
+	allowWebhooks   = "if Harbor refuses private addresses, " + harborrights.AllowWebhooks
 	// HookWait is how long Harbor may take to report a push: it looks for new ones every five seconds.
 	HookWait = 8 * time.Second
 	// hookRecent is how long a webhook that arrived proves that others will.
@@ -58,7 +63,10 @@ func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 	if err := harborrights.Check(version); err != nil {
 		out = append(out, Warn(rightsInHarbor, err.Error(), "after the upgrade, "+asAdministrator+command))
 	} else if len(projects) > 0 {
-		out = append(out, checkHarborRights(ctx, client, projects[0], rights, command))
+		isTeams := func(p harbor.Project) bool { return p.Name != naming.ProjectOf(registry.MarkerRepository) }
+		project := projects[max(0, slices.IndexFunc(projects, isTeams))] // CheckRights tries fanout's own
+		out = append(out, checkHarborRights(ctx, client, project, rights, command))
+		out = append(out, d.tryImage(ctx, client, command)...)
 	}
 	out = append(out, d.checkAccount(ctx, client, rights, command)...)
 	out = append(out, d.checkFollowsPrivate(ctx, client, command)...)
@@ -66,6 +74,10 @@ func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 	if d.Config.Headquarters() {
 		out = append(out, d.checkProjects(ctx, client, projects, command))
 		out = append(out, d.checkRemovedMembers(ctx, client, projects)...)
+	}
+	if harborprojects.HasOtherHarbor(d.Config, d.Node.Catalog()) {
+		out = append(out, ok("masters", "status compares the visibility, the robots and the tag rules that their agents may read; "+
+			problem.NotCompared.GetText()))
 	}
 	return out
 }
@@ -76,6 +88,11 @@ func checkHarborRights(ctx context.Context, client *harbor.Client, p harbor.Proj
 	if err != nil {
 		return Unknown(rightsInHarbor, "Harbor does not tell them: "+wording.Error(err))
 	}
+	system := slices.DeleteFunc(slices.Clone(rights), func(r harbor.Right) bool { return !r.System })
+	if robot, _ := client.OwnRobot(ctx); robot != nil { // checkAccount reports a failure
+		missing = append(missing, robot.Lacks(system)...)
+		system = nil
+	}
 	var texts []string
 	for _, r := range missing {
 		texts = append(texts, fmt.Sprintf("%s (%s)", r, r.For))
@@ -83,16 +100,47 @@ func checkHarborRights(ctx context.Context, client *harbor.Client, p harbor.Proj
 	if len(texts) > 0 {
 		return Warn(rightsInHarbor, "the account lacks "+strings.Join(texts, ", "), asAdministrator+command)
 	}
-	for _, r := range rights {
-		if r.System {
-			texts = append(texts, r.String())
-		}
+	for _, r := range system {
+		texts = append(texts, r.String())
 	}
 	detail := "the account has all that the agent needs in project " + p.Name
 	if len(texts) > 0 {
 		detail += "; Harbor does not tell whether it also has " + strings.Join(texts, ", ")
 	}
 	return ok(rightsInHarbor, detail)
+}
+
+// tryImage reads an image that this site has, in each way that the agent needs. A new version of Harbor may list a right
+// for all projects, and still refuse it.
+func (d *Doctor) tryImage(ctx context.Context, client *harbor.Client, command string) []Check {
+	const name = "registry: read an image"
+	var ref catalog.Ref
+	var digest string
+	_ = d.Refs.Each(func(r catalog.Ref, st refs.Stored) bool { // another check reports a store that fails
+		ref, digest = r, st.Base
+		return digest == ""
+	})
+	if digest == "" {
+		return nil
+	}
+	_, pullErr := d.Registry.Observe(ctx, ref)
+	_, readErr := d.Registry.PushTime(ctx, ref.Repository, ref.Tag, digest)
+	_, listErr := client.HasTags(ctx, d.Registry.Store.Name(ref.Repository))
+	var refused []string
+	for right, err := range map[string]error{"repository pull": pullErr, "artifact read": readErr, "artifact list": listErr} {
+		if local.IsTemporary(err) {
+			return []Check{Unknown(name, d.Explainer.Summarize(err))}
+		}
+		isDenied := errors.Is(err, registry.ErrUnauthorized) || errors.Is(err, registry.ErrDenied)
+		if isDenied || harbor.IsForbidden(err) {
+			refused = append(refused, right)
+		}
+	}
+	if len(refused) > 0 {
+		slices.Sort(refused)
+		return []Check{Warn(name, "Harbor refuses "+strings.Join(refused, ", ")+" outside of fanout's own project", asAdministrator+command)}
+	}
+	return []Check{ok(name, "Harbor refuses no request for an image outside of fanout's own project")}
 }
 
 // checkAccount asks when the robot account expires. rights are those that it can have in this Harbor.
@@ -131,6 +179,9 @@ func (d *Doctor) checkProjects(ctx context.Context, client *harbor.Client, proje
 	}
 	if d.Config.Webhook.URL != "" {
 		if err := d.Webhooks.Ensure(ctx, true); err != nil {
+			if harborrights.RefusesAddress(err) {
+				fix = allowWebhooks
+			}
 			return Warn(name, "the agent can't give all projects a webhook, so "+lacks+": "+wording.Error(err), fix)
 		}
 		arrives, untested := d.webhookArrives(ctx)
@@ -139,7 +190,8 @@ func (d *Doctor) checkProjects(ctx context.Context, client *harbor.Client, proje
 			return ok(name, fmt.Sprintf("each project has a webhook to %s; whether Harbor reaches that address was not tested, since %s", d.Config.Webhook.URL, untested))
 		case !arrives:
 			return Warn(name, "Harbor did not report a push to "+d.Config.Webhook.URL+", so "+lacks,
-				"let Harbor's containers reach that address, or set another one with: "+d.Explainer.HarborSetup(true)+" --webhook ADDRESS")
+				"let Harbor's containers reach that address, or set another one with: "+d.Explainer.HarborSetup(true)+" --webhook ADDRESS; "+
+					"check that its jobservice runs; "+allowWebhooks)
 		}
 		return ok(name, "each project reports its pushes to "+d.Config.Webhook.URL)
 	}

@@ -47,6 +47,7 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 		o.addMisses(out, sites[path])
 		if path == o.Config.Group && o.Config.Headquarters() {
 			out.MixedProjects, out.LostTags = mixedProjects(sites[path]), lostTags(o.Node.Catalog())
+			out.MixedSettings = mixedSettings(sites[path])
 		}
 		t.Groups, out.DisplayName = append(t.Groups, out), names[path]
 	}

@@ -64,6 +64,10 @@ func (r *Health) conditions(h *treev1.SiteHealth, pending *Tally) (c conditions)
 	if delivers && !h.GetStarting() {
 		r.addDecisions(&c, pending)
 	}
+	if why := r.NoClients(); why != nil {
+		c.add(causes.New(cause.NoClients, sentence.New("no-clients", "the load balancer sends it no clients: %s", why),
+			sentence.New("fix-no-clients", "remove that reason; the master then gets clients again by itself")))
+	}
 	if doubt := r.Env.ClockDoubt(); doubt != nil {
 		c.add(causes.Clock(r.Config.Site, doubt))
 	}

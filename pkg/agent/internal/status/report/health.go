@@ -79,6 +79,7 @@ type Health struct {
 	Projects    func() *treev1.HarborProjects
 	Pull        func() *treev1.PullState
 	CatchingUp  func() bool
+	NoClients   func() *sentence.Sentence // why a load balancer sends none, or nil
 	Leftovers   func() *treev1.Leftovers
 	Logger      *slog.Logger
 	Changed     wait.Notifier // set when the site has something new to report

@@ -1,0 +1,19 @@
+package harborrights
+
+import (
+	"errors"
+	"net/http"
+
+	"github.com/fanout-io/fanout/pkg/harbor"
+)
+
+// AllowWebhooks says how an administrator lets Harbor send webhooks to a private address.
+const AllowWebhooks = "set network.allow_private_network_access: true in harbor.yml, or from Harbor 2.16 on add the agent to " +
+	"webhook_egress.allowlist, and apply that with ./prepare and a restart"
+
+// RefusesAddress reports whether the error of storing a webhook may mean that Harbor sends none to its address. Harbor has no
+// code of its own for that.
+func RefusesAddress(err error) bool {
+	refusal, ok := errors.AsType[*harbor.Error](err)
+	return ok && refusal.Status == http.StatusBadRequest
+}

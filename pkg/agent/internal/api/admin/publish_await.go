@@ -1,0 +1,73 @@
+package admin
+
+import (
+	"errors"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// A registry takes pushes while its agent restarts. So a publish waits for that agent before it denies a push.
+
+const (
+	// restartTime bounds that wait, and restartPoll is the time between two attempts.
+	restartTime = 30 * time.Second
+	restartPoll = time.Second
+	// goneAfter is the silence after which a member is not waited for.
+	goneAfter = 5 * time.Minute
+)
+
+// silentMemberError means that a push may be in the registry of a member that does not answer.
+type silentMemberError struct {
+	site  string
+	final error // what the caller gets if the wait has ended
+}
+
+func (e *silentMemberError) Error() string { return e.site + " does not answer, and may have the push" }
+
+// awaitingMembers repeats an attempt while it returns a silentMemberError. The last one ends before the caller's deadline.
+func (s *PublishHandlers) awaitingMembers(
+	ref catalog.Ref, stream grpc.ServerStreamingServer[adminv1.PublishResponse], attempt func(mayWait bool) error,
+) error {
+	ctx, began, limit := stream.Context(), time.Now(), restartTime
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = min(limit, time.Until(deadline)-3*restartPoll)
+	}
+	for first := true; ; first = false {
+		mayWait := time.Since(began) < limit
+		err := attempt(mayWait)
+		unknown, isUnknown := errors.AsType[*silentMemberError](err)
+		if !isUnknown {
+			return err
+		}
+		isGone := unknown.final != nil && s.Env.Since(s.unreadSince(unknown.site)) > goneAfter
+		if !mayWait || isGone {
+			return unknown.final
+		}
+		if first {
+			if err := stream.Send(&adminv1.PublishResponse{Ref: ref.String(), Message: unknown.Error() + "; waiting for it"}); err != nil {
+				return err
+			}
+		}
+		if !wait.Sleep(ctx, restartPoll) {
+			return ctx.Err()
+		}
+	}
+}
+
+// unaskedPush is the error for a push that none of the reachable registries has. hasTag means that the tag has another image.
+func unaskedPush(ref catalog.Ref, silent string, hasTag bool) error {
+	code, what := codes.NotFound, ref.String()
+	if hasTag {
+		code, what = codes.FailedPrecondition, "this push of "+what
+	}
+	return status.Errorf(code, "no registry of headquarters that answers has %s, and %s can't be asked; push it again, or "+
+		"try again when %s is back", what, silent, silent)
+}

@@ -1,0 +1,163 @@
+package deliver
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/store"
+)
+
+// A tag may move several times while a master is away. Clients behind the load balancer pull these images by their digests,
+// so the master fetches each one that it has skipped, as long as the record names it and another master has it.
+//
+// They come before the tag, since retention rules take the last push for the newest image. But they hold up neither a rollout
+// nor a push here, and one that can't be had now does not hold up the tag: the store lists it, and the ref's worker tries again.
+
+const (
+	skippedKeys = "skipped/"
+	// skippedRetry is the time until that next attempt.
+	skippedRetry = 30 * time.Second
+)
+
+// skippedImages has the digests that are still to be fetched for each ref, the oldest first.
+type skippedImages struct {
+	mu sync.Mutex
+	by map[catalog.Ref][]string
+}
+
+func (s *skippedImages) get(ref catalog.Ref) []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.by[ref]
+}
+
+func (s *skippedImages) set(ref catalog.Ref, digests []string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(digests) == 0 {
+		delete(s.by, ref)
+		return
+	}
+	if s.by == nil {
+		s.by = map[catalog.Ref][]string{}
+	}
+	s.by[ref] = digests
+}
+
+// LoadSkipped queues the refs whose skipped images an earlier run has not fetched.
+func (dr *Deliverer) LoadSkipped() error {
+	stored, err := dr.Store.Values(skippedKeys)
+	for name, digests := range stored {
+		repo, tag, _ := strings.Cut(name, ":")
+		ref := catalog.Ref{Repository: repo, Tag: tag}
+		dr.skipped.set(ref, strings.Fields(string(digests)))
+		dr.Queue.Add(queue.KeyOf(ref))
+	}
+	return err
+}
+
+// LacksSkipped reports whether a skipped image is still to be fetched.
+func (dr *Deliverer) LacksSkipped() bool {
+	dr.skipped.mu.Lock()
+	defer dr.skipped.mu.Unlock()
+	return len(dr.skipped.by) > 0
+}
+
+// NoteSkipped lists the earlier images of a record that have come since the tag showed base.
+func (dr *Deliverer) NoteSkipped(wanted *catalogv1.Record, base string) error {
+	if !dr.Desired.HasOtherMaster() || catalog.TagDigest(wanted) == "" {
+		return nil
+	}
+	ref, missed := catalog.RefOf(wanted), wanted.GetHistory()
+	if i := slices.Index(missed, base); i >= 0 {
+		missed = missed[:i]
+	}
+	listed := dr.stillWanted(ref)
+	for _, digest := range slices.Backward(missed) {
+		if !slices.Contains(listed, digest) && !dr.hasHad(ref.Repository, digest) {
+			listed = append(listed, digest)
+		}
+	}
+	return dr.storeSkipped(ref, listed)
+}
+
+// stillWanted returns the listed images of a ref that its record names, except for purged ones.
+func (dr *Deliverer) stillWanted(ref catalog.Ref) []string {
+	_, wanted := dr.Desired.Record(ref)
+	return slices.DeleteFunc(slices.Clone(dr.skipped.get(ref)), func(digest string) bool {
+		return wanted.GetDeleted() || !slices.Contains(wanted.GetHistory(), digest) || dr.Desired.Catalog().Purged(ref.Repository, digest)
+	})
+}
+
+// FetchSkipped fetches the listed images of a ref. It returns a *refs.Wait if some are left.
+func (dr *Deliverer) FetchSkipped(ctx context.Context, ref catalog.Ref) error {
+	if len(dr.skipped.get(ref)) == 0 {
+		return nil
+	}
+	_, wanted := dr.Desired.Record(ref)
+	for left := dr.stillWanted(ref); ; left = left[1:] {
+		if err := dr.storeSkipped(ref, left); err != nil || len(left) == 0 {
+			return err
+		}
+		if _, now := dr.Desired.Record(ref); now.GetRevision() != wanted.GetRevision() {
+			return causes.ErrChanged // it may be a rollback, which goes first
+		}
+		err := dr.fetchEarlier(ctx, wanted, left[0])
+		switch {
+		case err == nil:
+		case refs.WaitsFor(err, queue.Permit):
+			return err
+		case errors.As(err, new(*registry.Error)) && causes.LastsForImage(dr.Tracer.Explain(ref, err)):
+			dr.Events.ReportError("Lost", ref.String(), "its earlier image "+left[0]+" stays only at another master: ", err)
+		default:
+			dr.Logger.Debug("an earlier image was not fetched", "ref", ref.String(), "digest", left[0], "error", err)
+			return &refs.Wait{For: queue.Timeout, After: skippedRetry}
+		}
+	}
+}
+
+// hasHad reports whether a repository is known to have had an image. If somebody has deleted it, it must not return.
+func (dr *Deliverer) hasHad(repo, digest string) bool {
+	had, err := dr.Store.Marked(repo, store.HasManifest, digest)
+	return err == nil && had
+}
+
+func (dr *Deliverer) storeSkipped(ref catalog.Ref, digests []string) error {
+	var value []byte
+	if len(digests) > 0 {
+		value = []byte(strings.Join(digests, " "))
+	}
+	if slices.Equal(digests, dr.skipped.get(ref)) {
+		return nil
+	}
+	if err := dr.Store.PutValue(skippedKeys+ref.String(), value); err != nil {
+		return err
+	}
+	dr.skipped.set(ref, digests)
+	return nil
+}
+
+// fetchEarlier puts an earlier image of a record without a tag.
+func (dr *Deliverer) fetchEarlier(ctx context.Context, wanted *catalogv1.Record, digest string) error {
+	ref := catalog.RefOf(wanted)
+	image, err := dr.FindAtOtherMaster(ctx, ref.Repository, digest)
+	if image.Descriptor == nil {
+		return err
+	}
+	d := newDelivery(dr, ref, &catalogv1.Record{
+		Repository: ref.Repository, Tag: ref.Tag, Revision: wanted.GetRevision(), Target: image.Descriptor, Referrers: image.Referrers,
+	}, "")
+	d.untagged = true
+	return d.carryOut(ctx)
+}

@@ -1,0 +1,64 @@
+package overview
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+// maxMixedSettings bounds the list of a group.
+const maxMixedSettings = 100
+
+// mixedSettings returns the robots and rules in which the reports of the members of headquarters differ.
+func mixedSettings(members []*treev1.SiteHealth) (mixed []*adminv1.MixedSetting) {
+	type key struct{ kind, project string }
+	lists := map[key]map[string]*treev1.HarborSettings{} // then by site
+	var counted []string                                 // one member for each Harbor
+	for _, h := range members {
+		isCounted := func(site string) bool { return slices.Contains(counted, site) }
+		if len(h.GetProjects().GetSettings()) == 0 || slices.ContainsFunc(h.GetSharesRegistryWith(), isCounted) {
+			continue
+		}
+		counted = append(counted, h.GetSite())
+		for _, list := range h.GetProjects().GetSettings() {
+			k := key{list.GetKind(), list.GetProject()}
+			if lists[k] == nil {
+				lists[k] = map[string]*treev1.HarborSettings{}
+			}
+			lists[k][h.GetSite()] = list
+		}
+	}
+	for k, bySite := range lists {
+		mixed = append(mixed, compareLists(k.kind, k.project, bySite)...)
+	}
+	slices.SortFunc(mixed, func(x, y *adminv1.MixedSetting) int { // robots come first
+		return cmp.Or(cmp.Compare(y.GetKind(), x.GetKind()), cmp.Compare(x.GetName(), y.GetName()))
+	})
+	return mixed[:min(len(mixed), maxMixedSettings)]
+}
+
+func compareLists(kind, project string, bySite map[string]*treev1.HarborSettings) (mixed []*adminv1.MixedSetting) {
+	all := map[string]uint32{}
+	for _, list := range bySite {
+		maps.Copy(all, list.GetChecksums())
+	}
+	for name, checksum := range all {
+		setting, differs := &adminv1.MixedSetting{Kind: kind, Name: cmp.Or(name, project)}, false
+		for _, site := range slices.Sorted(maps.Keys(bySite)) {
+			own, found := bySite[site].GetChecksums()[name]
+			if found {
+				setting.PresentAt = append(setting.PresentAt, site)
+			} else {
+				setting.MissingAt = append(setting.MissingAt, site)
+			}
+			differs = differs || !found || own != checksum
+		}
+		if differs {
+			mixed = append(mixed, setting)
+		}
+	}
+	return mixed
+}
