@@ -487,3 +487,20 @@ func TestHarborSetup_ThreeMembers(t *testing.T) {
 		t.Errorf("the last member has lost something:\n%s", out)
 	}
 }
+
+// TestHarborSetup_PrivateAddress: the port opens for Harbor, but the page does not. A newer Harbor refuses that address.
+func TestHarborSetup_PrivateAddress(t *testing.T) {
+	t.Parallel()
+	h, url := startHarbor(t)
+	h.SetProject("app", harbortest.Project{})
+	h.AddFault(harbortest.Fault{Match: harbortest.On(http.MethodPost, "/webhook/policies"), Status: http.StatusBadRequest,
+		Code: "BAD_REQUEST", Message: "the target is not public"})
+	file := writeConfig(t, t.TempDir(), "insecure: true\n")
+	text := strings.Replace(secretIn(t, file), ":7400'", ":7400', advertise: 'hq.example.com:7400'", 1)
+	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	r := asAdministrator(t, "harbor", "setup", "--url", url, "--config", file, "--write")
+	contains(t, r.err, "allow_private_network_access")
+	contains(t, secretIn(t, file), "listen: 0.0.0.0:7402", "pageFrom: loopback")
+}

@@ -21,7 +21,7 @@ func (a *app) verifyCommand() *cobra.Command {
 		Long: `Check that SITE, or every site that the agent can reach, matches the catalog. The command compares
 the site's catalog, then asks its registry for each tag and for each manifest and blob of its
 image. It relies on nothing that the agent remembers. With --deep, every manifest and blob is read
-and hashed.
+and hashed. An image with lost or damaged content no longer counts as delivered.
 
 With --repair, missing or damaged content is delivered again from other sites. The command waits
 until that succeeds or fails, and checks again. Tags that someone deleted or changed are left

@@ -213,7 +213,7 @@ func (s *Setup) correctAccount(ctx context.Context, x *account, missing []harbor
 	}
 	borrowed := s.agent.borrows(x)
 	if borrowed {
-		r.Description = sharedDescription
+		r.Description = harborrights.AgentDescription
 		s.note("Another site has created the account. It %s marked as shared, so that no site deletes it or changes its password.", now)
 	}
 	rightsMatch := len(missing)+len(revoked) == 0

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/install/harborrights"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
@@ -86,12 +87,9 @@ func (a agent) accountNames(chosen, prefix string) []string {
 	return slices.Compact(names)
 }
 
-// sharedDescription is the description of an account that several agents may use.
-const sharedDescription = "agent of fanout"
-
 // description returns the description of the site's account. It shows who uses the account.
 func (a agent) description() string {
-	return strings.TrimSuffix(sharedDescription+" at "+a.config.Site, " at ")
+	return strings.TrimSuffix(harborrights.AgentDescription+" at "+a.config.Site, " at ")
 }
 
 // owns reports whether no other agent uses an account.
@@ -101,7 +99,7 @@ func (a agent) owns(r *harbor.Robot) bool {
 
 // borrows reports whether the agent has the password of an account that another site takes for its own.
 func (a agent) borrows(x *account) bool {
-	ofOtherSite := strings.HasPrefix(x.robot.Description, sharedDescription+" at ") && !a.owns(x.robot)
+	ofOtherSite := strings.HasPrefix(x.robot.Description, harborrights.AgentDescription+" at ") && !a.owns(x.robot)
 	return a.config.Site != "" && x.works() && ofOtherSite
 }
 

@@ -7,12 +7,14 @@ import (
 	"slices"
 	"strings"
 
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/internal/install/harborrights"
 	"github.com/fanout-io/fanout/internal/install/pullrobot"
 	"github.com/fanout-io/fanout/internal/names/rename"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/view"
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // Fabric is the running agent, which knows the pull accounts.
@@ -241,7 +243,7 @@ func (s *Setup) disableRobot(ctx context.Context, r *harbor.Robot, why string) e
 
 // isAgent reports whether a robot is the account of this agent or of another one.
 func (s *Setup) isAgent(r *harbor.Robot) bool {
-	return r.Name == s.agent.username || strings.HasPrefix(r.Description, sharedDescription)
+	return harborrights.IsAgent(r, s.agent.username)
 }
 
 func (s *Setup) listRobot(name string, change harbor.Change, projects []string, why string) {

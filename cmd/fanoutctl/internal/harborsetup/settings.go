@@ -36,9 +36,13 @@ func (t target) missing(have *config.Config) []setting {
 		{"registry", "passwordFile", r.PasswordFile, t.passwordFile},
 		{"registry", "caFile", r.CAFile, t.caFile},
 	}
+	if t.hook != "" && t.listen != "" && t.listen != have.HTTP.Listen { // only Harbor needs that, so the page stays where it was
+		all = append(all,
+			setting{"http", "listen", have.HTTP.Listen, t.listen},
+			setting{"http", "pageFrom", have.HTTP.PageFrom, cmp.Or(have.HTTP.PageFrom, "loopback")})
+	}
 	if t.hook != "" {
 		all = append(all,
-			setting{"http", "listen", have.HTTP.Listen, cmp.Or(t.listen, have.HTTP.Listen)},
 			setting{"webhook", "url", have.Webhook.URL, t.hook},
 			setting{"webhook", "secretFile", have.Webhook.SecretFile, t.hookSecretFile})
 	}
@@ -51,9 +55,6 @@ func describe(settings []setting) string {
 	for i, x := range settings {
 		if i == 0 || x.section != settings[i-1].section {
 			out.WriteString(x.section + ":\n")
-		}
-		if x.section == "http" {
-			out.WriteString("  # for Harbor. Let a firewall keep others out: the web page may have no login\n")
 		}
 		value, _ := yaml.Marshal(x.want) // it never fails for a string
 		fmt.Fprintf(&out, "  %s: %s", x.key, value)

@@ -276,11 +276,7 @@ func (s *Setup) connectAgent(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	if failed != nil {
-		return &advice.Problem{What: "project " + failed.Project + ": " + failed.Error,
-			Hint: "Run the command again: it continues where something is missing."}
-	}
-	return nil
+	return failed
 }
 
 // adoptFiles copies the files that the agent's service can't read.

@@ -10,6 +10,7 @@ import (
 	"net/url"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/internal/install/harborrights"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -54,9 +55,7 @@ func (s *Setup) setUpHookSecret(ctx context.Context, projects []harbor.Project) 
 }
 
 // setUpWebhooks gives each project the webhook. A failure does not stop the others; it returns the first one.
-func (s *Setup) setUpWebhooks(ctx context.Context, projects []harbor.Project, hook harbor.Webhook) (
-	failed *view.HarborProject, err error,
-) {
+func (s *Setup) setUpWebhooks(ctx context.Context, projects []harbor.Project, hook harbor.Webhook) (failed, err error) {
 	for _, p := range projects {
 		change, err := s.harbor.EnsureWebhook(ctx, p, hook, s.opts.DryRun)
 		done := view.HarborProject{Project: p.Name, Change: string(change)}
@@ -64,7 +63,8 @@ func (s *Setup) setUpWebhooks(ctx context.Context, projects []harbor.Project, ho
 			if ctx.Err() != nil {
 				return nil, context.Cause(ctx)
 			}
-			done.Error, failed = err.Error(), cmp.Or(failed, &done)
+			done.Error = err.Error()
+			failed = cmp.Or(failed, webhookProblem(p, err))
 		}
 		s.doc.Webhook.Projects = append(s.doc.Webhook.Projects, done)
 	}
@@ -73,6 +73,15 @@ func (s *Setup) setUpWebhooks(ctx context.Context, projects []harbor.Project, ho
 			"Set --webhook to an address of this machine that it can reach.", hook.Address)
 	}
 	return failed, nil
+}
+
+func webhookProblem(p harbor.Project, err error) error {
+	hint := "Run the command again: it continues where something is missing."
+	if harborrights.RefusesAddress(err) {
+		hint = "If Harbor refuses private addresses, " + harborrights.AllowWebhooks + ". Then run the command again. " +
+			"Until then, the restarted agent finds a push only with 'fanoutctl publish' or its next sweep."
+	}
+	return &advice.Problem{What: "project " + p.Name + ": " + err.Error(), Hint: hint}
 }
 
 // hookAddress returns the address at which Harbor probably reaches an agent: the one at which other agents do.
