@@ -8,6 +8,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -15,11 +16,12 @@ import (
 // other actions and faults are drawn, too. Then headquarters is lost, with all that is under way.
 type badDay struct {
 	pipeline
-	stream            *actionStream
-	saved             backup
-	standby           *site // nil: the backup is restored
-	away              []*group
-	heals, afterHeals []func()
+	stream     *actionStream
+	saved      backup
+	standby    *site // nil: the backup is restored
+	away       []*group
+	cutLinks   []*world.Link
+	afterHeals []func()
 	// release is the last rollout. Nobody waits for it.
 	release *rollout
 }
@@ -62,9 +64,27 @@ func (d *badDay) cutOff(g *group) {
 	d.away = append(d.away, g)
 	for _, link := range g.traffic.links {
 		link.Cut()
-		d.heals = append(d.heals, link.Heal)
+		d.cutLinks = append(d.cutLinks, link)
 	}
 	d.afterHeals = append(d.afterHeals, healed, unlock)
+}
+
+// unblock heals the cut links if a step lasts longer than any fault, until done is called. It then waits for a drawn action
+// that needs an absent group.
+func (d *badDay) unblock() (done func()) {
+	links := slices.Clone(d.cutLinks)
+	timer := time.AfterFunc(3*time.Minute, func() {
+		d.say("the absent groups return for a while")
+		for _, link := range links {
+			link.Heal()
+		}
+	})
+	return func() {
+		timer.Stop()
+		for _, link := range links {
+			link.Cut()
+		}
+	}
 }
 
 func (d *badDay) loseProvince() {
@@ -88,6 +108,7 @@ func (d *badDay) keepCatalog(province *group) {
 
 // awaitCalm waits until no drawn fault is active, and lets none begin until resume is called.
 func (d *badDay) awaitCalm() (resume func()) {
+	defer d.unblock()()
 	d.stream.paused.Store(true)
 	d.sleep(streamPatience + time.Second)
 	hasDrawnFault := func(g *group) bool {
@@ -115,11 +136,13 @@ func (d *badDay) save() {
 }
 
 func (d *badDay) pushLatest() {
+	defer d.unblock()()
 	f := d.ref("app/day:latest")
 	d.push(d.r, f, d.newImage(d.r, f, pick(d.r, 1<<10, 200<<10)))
 }
 
 func (d *badDay) promote() {
+	defer d.unblock()()
 	req := &adminv1.StartRolloutRequest{Supersede: true, Others: "finish"}
 	canary := pick(d.r, nil, pick(d.r, d.groups[1:]...))
 	if canary != nil {
@@ -204,6 +227,7 @@ func (d *badDay) runBeside(t *site, saved []byte) {
 // reserveHeadquarters waits for the end of the faults at the machines that will be lost, since their healing would start them
 // again. After release, their successors may crash.
 func (d *badDay) reserveHeadquarters() (release func()) {
+	defer d.unblock()()
 	hq := d.hq()
 	d.lock(shared(trueClocks))
 	d.lock(shared(hq.path + " data"))
@@ -256,8 +280,8 @@ func (d *badDay) recover() {
 	}
 	release()
 	d.sleep(between(d.r, 0, 40*time.Second))
-	for _, i := range d.r.Perm(len(d.heals)) {
-		d.heals[i]()
+	for _, i := range d.r.Perm(len(d.cutLinks)) {
+		d.cutLinks[i].Heal()
 		d.sleep(between(d.r, 0, 20*time.Second))
 	}
 	for _, end := range d.afterHeals {

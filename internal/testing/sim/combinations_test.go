@@ -11,6 +11,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -257,5 +258,83 @@ func TestPublishBeforeAWave(t *testing.T) {
 		s.must(err)
 		done := progress[len(progress)-1]
 		s.must(unless(done.GetCopies() == 1, "durable: publish does not count the registry: %v", done))
+	})
+}
+
+// TestRestoreWhileKeptTagsChange: a city is away while newer builds replace its own, and the backup has none of them. One of
+// its tags was still on its way.
+func TestRestoreWhileKeptTagsChange(t *testing.T) {
+	scenario(t, func(s *sim) {
+		s.certificates = 24 * time.Hour
+		province := s.addGroup(s.addGroup(nil, "hq", groupSpec{registries: 1}), "province", groupSpec{registries: 1})
+		city := s.addGroup(province, "city", groupSpec{registries: 1, keep: 1})
+		city.trims = true
+		s.start()
+		p, saved, other := newPipeline(s, "app/web"), s.backUp(), s.ref("app/api:latest")
+		for range 8 { // so that the restored records get lower revisions
+			s.push(p.r, other, s.newImage(p.r, other, 1<<10))
+		}
+		p.build()
+		s.converge()
+		defer s.disturb(city)()
+		city.sites[0].registry.Stop()
+		p.build()
+		city.uplink.Cut()
+		p.build()
+
+		defer s.disturb(s.hq())()
+		s.destroyHeadquarters()
+		s.restore(saved)
+		s.sleep(30 * time.Second)
+		city.uplink.Heal()
+		s.awaitFollowers()
+		city.sites[0].registry.Start()
+		s.converge()
+	})
+}
+
+// TestRefillKeepsToTheBudget: headquarters loses its registry while the link to the only other copy is shut.
+func TestRefillKeepsToTheBudget(t *testing.T) {
+	scenario(t, func(s *sim) {
+		hq := s.addGroup(nil, "hq", groupSpec{registries: 1})
+		province := s.addGroup(hq, "province", groupSpec{registries: 1})
+		s.start()
+		img, t := newPipeline(s, "app/web").build(), hq.sites[0]
+		s.converge()
+		lift := s.limitLink(province, 0)
+		s.sleep(time.Minute)
+		defer s.disturb(hq)()
+		s.must(unless(t.wipe(), "the registry is not wiped"))
+		t.registry.Start()
+		if s.sleep(2 * time.Minute); t.shows(img.firstTag) != "" {
+			s.fail("%s has returned over a link that is shut", img)
+		}
+		lift()
+		s.converge()
+	})
+}
+
+// TestThawBetweenFreezeAndCatalog: a city that has lost its data has its freeze back, and then loses its link again.
+func TestThawBetweenFreezeAndCatalog(t *testing.T) {
+	scenario(t, func(s *sim) {
+		_, city, p := startChain(s, "app/web")
+		for range 5 {
+			p.build()
+		}
+		thaw, t := s.freeze(city, 5*time.Second, true), city.sites[0]
+		defer s.disturb(city)()
+		city.uplink.Cut()
+		t.lose(wholeDataDir, false, 0)
+		city.uplink.Shape(64*world.Kbit, 100*time.Millisecond)
+		city.uplink.Heal()
+		for t.catalog().Freeze() == nil {
+			s.sleep(time.Millisecond)
+		}
+		city.uplink.Cut()
+		s.must(unless(t.catalog().Position().GetEpoch() == "", "the city has its catalog already"))
+		time.AfterFunc(20*time.Second, city.uplink.Heal)
+		thaw()
+		p.build()
+		s.converge()
 	})
 }

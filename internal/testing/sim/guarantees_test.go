@@ -100,18 +100,19 @@ func TestNoOldAnswers(t *testing.T) {
 	})
 }
 
-// TestWrongBytesAreNotKept: for a minute, headquarters' registry returns other bytes for a layer.
+// TestWrongBytesAreNotKept: for a minute, headquarters' registry returns other bytes for a layer. It is too large for
+// that agent to check it itself.
 func TestWrongBytesAreNotKept(t *testing.T) {
 	scenario(t, func(s *sim) {
 		hq := s.addGroup(nil, "hq", groupSpec{registries: 1})
 		province := s.addGroup(hq, "province", groupSpec{registries: 1})
 		s.addGroup(province, "city", groupSpec{registries: 1})
 		s.start()
-		r, f, layer := rand.New(rand.NewPCG(1, 1)), s.ref("app/web:v1"), []byte("right")
+		r, f, layer := rand.New(rand.NewPCG(1, 1)), s.ref("app/web:v1"), registrytest.Bytes(1, 1<<20+1)
 		img := &image{repo: f.repo, blobs: map[string][]byte{}}
 		img.top = img.add(registrytest.NewImage(1, layer))
 		heal := hq.sites[0].fake.AddFault(harbortest.Fault{
-			Match: harbortest.On(http.MethodGet, registry.DigestOf(layer)), Status: http.StatusOK, Body: "wrong",
+			Match: harbortest.On(http.MethodGet, registry.DigestOf(layer)), Status: http.StatusOK, Body: strings.Repeat("x", len(layer)),
 		})
 		s.publish(r, f, s.register(img))
 		for range 600 {

@@ -30,32 +30,36 @@ func pairName(a, b verb) string { return fmt.Sprintf("%s + %s", min(a, b), max(a
 type situation string
 
 const (
-	securedTree          situation = "the tree is secured"
-	harborAtHeadquarters situation = "headquarters has Harbor"
-	ordersOverlap        situation = "two orders overlap on one tag"
-	pushDuringRollout    situation = "a tag is pushed during its rollout"
-	rolloutSuperseded    situation = "a rollout is superseded"
-	badReleaseStopped    situation = "a bad release is rolled back at its canary"
-	recordExpired        situation = "a record expires"
-	purgeCompleted       situation = "a purge reaches all sites"
-	purgedImagePushed    situation = "a purged image is pushed again"
-	frozenTagRefilled    situation = "a frozen site gets a lost tag back"
-	frozenBehindRefilled situation = "a frozen site that was behind gets a signed image back"
-	frozenDataLost       situation = "a frozen agent loses its data"
-	faultListed          situation = "a lasting fault is among the problems"
-	drillFinished        situation = "a drill finishes beside production"
-	mistakenTakeover     situation = "a standby takes over by mistake"
-	standbyTookOver      situation = "a standby takes over, and the old headquarters returns"
-	lostDuringRollout    situation = "headquarters is lost during a rollout"
-	lostDuringFault      situation = "headquarters is lost during another fault"
-	lostWithProvinceAway situation = "headquarters is lost while a province is away"
-	tagDecided           situation = "the admin decides a tag"
-	imageLost            situation = "an image is lost with headquarters"
+	securedTree           situation = "the tree is secured"
+	harborAtHeadquarters  situation = "headquarters has Harbor"
+	ordersOverlap         situation = "two orders overlap on one tag"
+	pushDuringRollout     situation = "a tag is pushed during its rollout"
+	rolloutSuperseded     situation = "a rollout is superseded"
+	badReleaseStopped     situation = "a bad release is rolled back at its canary"
+	recordExpired         situation = "a record expires"
+	purgeCompleted        situation = "a purge reaches all sites"
+	purgedImagePushed     situation = "a purged image is pushed again"
+	frozenTagRefilled     situation = "a frozen site gets a lost tag back"
+	frozenBehindRefilled  situation = "a frozen site that was behind gets a signed image back"
+	frozenDataLost        situation = "a frozen agent loses its data"
+	faultListed           situation = "a lasting fault is among the problems"
+	severalMasters        situation = "headquarters has several masters"
+	fullMasterWithdrawn   situation = "a master with a full disk gets no clients"
+	pushedAtLaggingMaster situation = "a client pushes to a master that lacks the tag's last image"
+	drillFinished         situation = "a drill finishes beside production"
+	mistakenTakeover      situation = "a standby takes over by mistake"
+	standbyTookOver       situation = "a standby takes over, and the old headquarters returns"
+	lostDuringRollout     situation = "headquarters is lost during a rollout"
+	lostDuringFault       situation = "headquarters is lost during another fault"
+	lostWithProvinceAway  situation = "headquarters is lost while a province is away"
+	tagDecided            situation = "the admin decides a tag"
+	imageLost             situation = "an image is lost with headquarters"
 )
 
 var situations = []situation{
 	securedTree, harborAtHeadquarters, ordersOverlap, pushDuringRollout, rolloutSuperseded, badReleaseStopped, recordExpired,
 	purgeCompleted, purgedImagePushed, frozenTagRefilled, frozenBehindRefilled, frozenDataLost, faultListed,
+	severalMasters, fullMasterWithdrawn, pushedAtLaggingMaster,
 	drillFinished, mistakenTakeover, standbyTookOver, lostDuringRollout, lostDuringFault, lostWithProvinceAway, tagDecided, imageLost,
 }
 
@@ -65,7 +69,7 @@ func allMarks() marks.Counts {
 	for _, name := range situations {
 		c.Add(marks.Situation, string(name), 0)
 	}
-	for _, row := range actions {
+	for _, row := range slices.Concat(actions, masterFaults) {
 		c.Add(marks.Action, row.name, 0)
 	}
 	for i, a := range verbs {

@@ -17,6 +17,17 @@ import (
 // enter waits for n registries of headquarters that are open to clients and show a ref's current value. They lose
 // no data until leave is called, since fanout promises nothing for a push that is not published yet.
 func (s *sim) enter(r *rand.Rand, f *ref, n int) (at []*site, leave func()) {
+	return s.enterIf(r, f, n, func(t *site) bool { return !s.excused(masterAvoided, t.lags(f)) })
+}
+
+// lags reports whether the site's agent may take a push to a ref for a rival of its last value. s.mu is held.
+func (t *site) lags(f *ref) bool {
+	isUnsure, isBehind := t.unsure && f.changes > 0, !t.isCurrent(f) && !f.restored
+	return isUnsure || isBehind
+}
+
+// enterIf is enter with another condition, which is called with s.mu held.
+func (s *sim) enterIf(r *rand.Rand, f *ref, n int, fits func(*site) bool) (at []*site, leave func()) {
 	sites := withRegistry(s.hq().sites)
 	r.Shuffle(len(sites), func(i, j int) { sites[i], sites[j] = sites[j], sites[i] })
 	s.until("registries of headquarters show "+f.name, func() error {
@@ -29,8 +40,7 @@ func (s *sim) enter(r *rand.Rand, f *ref, n int) (at []*site, leave func()) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		at = slices.DeleteFunc(slices.Clone(sites), func(t *site) bool {
-			isClosed, isUnsure := t.closed > 0 || t.broken.Load(), t.unsure && f.changes > 0
-			return isClosed || s.excused(masterAvoided, isUnsure || !t.isCurrent(f) && !f.restored)
+			return t.closed > 0 || t.broken.Load() || !fits(t)
 		})
 		if len(at) < n {
 			return fmt.Errorf("only %d of them do", len(at))
@@ -101,11 +111,20 @@ func (s *sim) publish(r *rand.Rand, f *ref, img *image) *site {
 
 // pushAnd pushes an image, calls then, and waits for the result of the push. It returns the site of the push.
 func (s *sim) pushAnd(r *rand.Rand, f *ref, img *image, then func(*site, *order)) *site {
-	at, leave := s.enter(r, f, 1)
+	// The model can judge a push to a lagging master only if its image is new, and the clocks are true.
+	mayLag := s.is(func() bool { return img.orders == 0 && !s.hq().jumped && s.locks[trueClocks] == 0 })
+	at, leave := s.enterIf(r, f, 1, func(t *site) bool {
+		followsBalancer := t.offered && mayLag
+		return t.getsClients() && (followsBalancer || !s.excused(masterAvoided, t.lags(f)))
+	})
 	defer leave()
 	o := s.expect(f, img.top.Digest, s.audience(f)...)
 	defer s.closeOrders(o)
 	s.locked(func() {
+		if at[0].offered && at[0].lags(f) && f.changes > 1 {
+			s.reach(pushedAtLaggingMaster)
+			o.rival, o.overlapped = true, true
+		}
 		img.pushes++
 		img.pushed = time.Now()
 		if img.purged {

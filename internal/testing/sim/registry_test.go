@@ -29,6 +29,7 @@ type siteRegistry interface {
 
 	Stop()
 	Start()
+	FillDisk() (free func())
 	deleteTag(repo, tag string)
 	wipe()
 	collect()
@@ -123,6 +124,7 @@ type embedded struct {
 	clients *world.Host
 	dir     string
 	stopped atomic.Bool // its disk does not answer
+	full    atomic.Bool
 	put     atomic.Pointer[func()]
 
 	mu   sync.Mutex
@@ -137,6 +139,10 @@ func (r *embedded) wrap(p *process, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		if time.Sleep(hop); p.crashed.Load() || r.stopped.Load() {
 			panic(http.ErrAbortHandler)
+		}
+		if r.full.Load() && world.NeedsSpace(req) {
+			http.Error(w, world.NoSpace, http.StatusInternalServerError)
+			return
 		}
 		if f := r.put.Load(); f != nil && req.Method == http.MethodPut {
 			(*f)()
@@ -217,6 +223,11 @@ func (r *embedded) onPut(f func()) (remove func()) {
 
 func (r *embedded) Stop()  { r.stopped.Store(true) }
 func (r *embedded) Start() { r.stopped.Store(false) }
+
+func (r *embedded) FillDisk() (free func()) {
+	r.full.Store(true)
+	return func() { r.full.Store(false) }
+}
 
 func (r *embedded) deleteTag(repo, tag string) {
 	r.mu.Lock()

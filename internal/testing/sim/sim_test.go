@@ -143,11 +143,14 @@ func runSeed(t *testing.T, seed uint64) {
 		s.watch()
 		recovery := rand.New(rand.NewPCG(seed, 6))
 		saved := s.backUpAfter(between(recovery, 0, *length))
+		stopBalancer := s.startBalancer()
 		s.play(s.schedule)
+		stopBalancer()
 		if r := rand.New(rand.NewPCG(seed, 3)); r.IntN(2) == 0 {
 			s.breakMinority(r)
 		}
 		s.converge()
+		s.checkEarlierImages()
 		s.checkProblemsEnd()
 		s.checkHoldsEnd() // first, since a city with subscribe.keep fetches older versions when it loses newer ones
 		s.checkQuietLinks()
@@ -268,8 +271,13 @@ func (s *sim) drawSchedule(r *rand.Rand, length time.Duration) (schedule []actio
 		a.kind = workloads[0].name
 		schedule = append(schedule, a)
 	}
-	factors := drawFactors(r)
-	for i, row := range actions {
+	kinds, factors := actions, drawFactors(r)
+	if len(s.masters()) > 0 {
+		s.reach(severalMasters)
+		kinds = slices.Concat(actions, masterFaults)
+		factors = append(factors, slices.Repeat([]float64{1}, len(masterFaults))...)
+	}
+	for i, row := range kinds {
 		r := rand.New(rand.NewPCG(r.Uint64(), 0))
 		perHour := float64(row.perHour) * factors[i]
 		next := func() time.Duration { return time.Duration(r.ExpFloat64() / perHour * float64(time.Hour)) }

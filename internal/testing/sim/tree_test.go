@@ -101,6 +101,8 @@ type site struct {
 	agent   *process // the latest one
 	boots   int
 	standby bool
+	// offered is the result of the load balancer's last check.
+	offered bool
 	// broken is set while it is known to stay broken. Clients then use other members.
 	broken atomic.Bool
 
