@@ -284,6 +284,7 @@ func (d *badDay) recover() {
 		d.cutLinks[i].Heal()
 		d.sleep(between(d.r, 0, 20*time.Second))
 	}
+	d.cutLinks = nil
 	for _, end := range d.afterHeals {
 		end()
 	}

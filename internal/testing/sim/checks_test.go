@@ -231,7 +231,9 @@ func (s *sim) checkWhere(r *rand.Rand) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	isUnknown := status.Code(err) == codes.NotFound && (wasUnknown || mayBeUnknown() || at.group.pathImpairedSince(began))
-	if !s.excused(unknownRef, isUnknown) {
+	// A group that is cut off does not deny a ref that it lacks.
+	isCutOff := status.Code(err) == codes.Unavailable && wasUnknown && at.group.pathImpairedSince(began)
+	if !s.excused(unknownRef, isUnknown || isCutOff) {
 		s.checkError(at.group, "where "+f.name, began, err)
 	}
 	for _, where := range answers {
