@@ -86,7 +86,9 @@ func Open(path string, cfg Config) *Book {
 		s = state{Group: cfg.Group}
 	}
 	if !slices.Equal(s.Parent.Configured, cfg.Parents) {
-		s.Parent = groupAbove{Configured: cfg.Parents}
+		// After a takeover, a person may name the new headquarters. The old one must still be told if it returns.
+		departed := slices.Concat(s.Parent.Configured, s.Parent.Departed)
+		s.Parent = groupAbove{Configured: cfg.Parents, Departed: departed[:min(len(departed), maxDeparted)]}
 	}
 	if !slices.Equal(s.Fallback.Configured, cfg.Fallbacks) {
 		s.Fallback = groupAbove{Configured: cfg.Fallbacks}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -123,5 +124,19 @@ func TestAsk(t *testing.T) {
 				t.Errorf("%s: %q, %v after %s", c.addrs, got, err, time.Since(began))
 			}
 		})
+	}
+}
+
+func TestOpen_RemembersReplacedParents(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "known.json")
+	before := Open(path, Config{Group: "hq/gd", Parents: []string{"old:7400"}})
+	before.Learn(Parent, "hq", []string{"old:7400"})
+	if err := before.Save(); err != nil {
+		t.Fatal(err)
+	}
+	after := Open(path, Config{Group: "hq/gd", Parents: []string{"new:7400"}})
+	after.Learn(Parent, "hq", []string{"new:7400"})
+	if got := after.Departed(); !slices.Equal(got, []string{"old:7400"}) {
+		t.Errorf("departed: %v", got)
 	}
 }
