@@ -138,6 +138,10 @@ func (s *sim) noteSurvivors(away []*group) {
 	for _, g := range s.groups { // all records come down again, and so do the requests for the images, but no blob
 		g.traffic.allowed += overheadPerImage * int64(len(s.images))
 	}
+	for _, img := range s.imageList {
+		hasPurge := func(province *group) bool { return known[province].Purged(img.repo, img.top.Digest) }
+		img.purgeUnheard = img.purged && !slices.ContainsFunc(hq.children, hasPurge)
+	}
 	for _, f := range s.allRefs() {
 		f.restored, f.survives = true, map[*group]int{}
 		clear(f.pushedOver)
@@ -204,6 +208,12 @@ func (s *sim) acceptLosses() {
 			if isExplained {
 				f.give(g, digest)
 			}
+		}
+	}
+	for _, img := range s.imageList {
+		isGone := img.purged && !s.catalog.Purged(img.repo, img.top.Digest)
+		if isGone && s.excused(changeLost, img.purgeUnheard) {
+			img.purged = false
 		}
 	}
 }
