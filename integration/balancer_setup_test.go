@@ -27,12 +27,8 @@ type stubMaster struct {
 	checkedHost     atomic.Value // the Host of the last check of the registry
 }
 
-// startStubMasters skips a short test.
 func startStubMasters(t *testing.T) (a, b *stubMaster) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("long: make test-long runs it")
-	}
 	a, b = &stubMaster{letter: "A"}, &stubMaster{letter: "B"}
 	for _, m := range []*stubMaster{a, b} {
 		m.registry = httptest.NewServer(http.HandlerFunc(m.serveRegistry))
@@ -129,6 +125,9 @@ func answerNameQuery(query []byte, names *sync.Map) ([]byte, error) {
 
 // TestBalancerStartsWithoutAMastersName_Long: clients reach the other master.
 func TestBalancerStartsWithoutAMastersName_Long(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
+	}
 	a, b := startStubMasters(t)
 	gone := strings.Repeat("b", 64) + ".invalid" // too long for DNS, so no name server is asked
 	lb := runBalancer(t, slices.Concat(a.at("127.0.0.1"), b.at(gone))...)
@@ -138,6 +137,9 @@ func TestBalancerStartsWithoutAMastersName_Long(t *testing.T) {
 
 // TestBalancerFollowsNames_Long: with FANOUT_LB_DNS, a master gets clients when its name returns.
 func TestBalancerFollowsNames_Long(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
+	}
 	a, b := startStubMasters(t)
 	var names sync.Map
 	names.Store("a.test.", true)
@@ -152,6 +154,9 @@ func TestBalancerFollowsNames_Long(t *testing.T) {
 
 // TestBalancerChecksRegistriesUnderTheirNames_Long: an ingress would answer 404 to any other name.
 func TestBalancerChecksRegistriesUnderTheirNames_Long(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
+	}
 	a, b := startStubMasters(t)
 	runBalancer(t, append(slices.Concat(a.at("127.0.0.1"), b.at("127.0.0.1")), "FANOUT_B_TLS_NAME=b.test")...)
 	for m, want := range map[*stubMaster]string{a: a.registry.Listener.Addr().String(), b: "b.test"} {
@@ -166,6 +171,9 @@ func TestBalancerChecksRegistriesUnderTheirNames_Long(t *testing.T) {
 
 // TestBalancerShowsAgentsThatItCannotReach_Long: the manual's check fails from the start, although clients are served.
 func TestBalancerShowsAgentsThatItCannotReach_Long(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
+	}
 	a, b := startStubMasters(t)
 	b.agent.Close()
 	lb := runBalancer(t, slices.Concat(a.at("127.0.0.1"), b.at("127.0.0.1"))...)
@@ -182,6 +190,9 @@ func TestBalancerShowsAgentsThatItCannotReach_Long(t *testing.T) {
 
 // TestBalancerDoesNotServeAsRoot_Long: that needs no variable.
 func TestBalancerDoesNotServeAsRoot_Long(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
+	}
 	a, b := startStubMasters(t)
 	want, err := user.Lookup("haproxy")
 	if err != nil || os.Geteuid() != 0 {

@@ -495,7 +495,7 @@ func TestHarborSetup_PrivateAddress(t *testing.T) {
 	h.SetProject("app", harbortest.Project{})
 	h.AddFault(harbortest.Fault{Match: harbortest.On(http.MethodPost, "/webhook/policies"), Status: http.StatusBadRequest,
 		Code: "BAD_REQUEST", Message: "the target is not public"})
-	file := writeConfig(t, t.TempDir(), "insecure: true\n")
+	file := writeConfig(t, t.TempDir(), "tls: {cert: site.crt, key: site.key, ca: ca.crt, trustDomain: example.com}\n")
 	text := strings.Replace(secretIn(t, file), ":7400'", ":7400', advertise: 'hq.example.com:7400'", 1)
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)

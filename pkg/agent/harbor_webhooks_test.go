@@ -43,7 +43,7 @@ func testHarborWebhooks(t *testing.T) {
 		}
 		return nil
 	})
-	for name, want := range map[string]string{rights: "does not tell whether it also has project create", projects: "each project reports its pushes"} {
+	for name, want := range map[string]string{rights: "has all that the agent needs", projects: "each project reports its pushes"} {
 		if c := m.checkHarbor(t, name); c.State != diagnose.CheckOK || !strings.Contains(c.Detail, want) {
 			t.Errorf("%+v", c)
 		}

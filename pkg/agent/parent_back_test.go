@@ -22,7 +22,9 @@ func testParentThatIsBackIsAskedAtOnce(t *testing.T) {
 	gd := m.start().waitReady().site.inside()
 
 	g.refuseRequests(func(r *http.Request) bool { // the parent goes away while it sends the layers
-		sends := r.Method == http.MethodGet && strings.HasPrefix(r.URL.Path, "/v2/app/web/blobs/")
+		first, last, _ := strings.Cut(strings.TrimPrefix(r.Header.Get("Range"), "bytes="), "-")
+		checksSize := first != "" && first == last
+		sends := r.Method == http.MethodGet && strings.HasPrefix(r.URL.Path, "/v2/app/web/blobs/") && !checksSize
 		if sends {
 			<-r.Context().Done()
 		}

@@ -176,7 +176,7 @@ func (s *Server) fromLocal(ctx context.Context, req *transferv1.FetchRequest, en
 	}
 	if req.GetOffset() == 0 || end == req.GetSize() { // once or twice per blob
 		size, err := s.localSize(ctx, req)
-		if errors.Is(err, ErrNotFound) {
+		if _, checksDamage := s.cfg.Local.(damageChecker); checksDamage && errors.Is(err, ErrNotFound) {
 			return nil, err
 		}
 		if err == nil && size != req.GetSize() {

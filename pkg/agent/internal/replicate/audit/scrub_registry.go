@@ -241,6 +241,9 @@ func (w *Scrubbing) repair(ctx context.Context, item scrubItem, digest string, f
 // them alone.
 func (w *Scrubbing) shouldHave(ctx context.Context, rec *catalogv1.Record) (bool, error) {
 	ref := catalog.RefOf(rec)
+	if w.A.Refs.Repair(ref) > 0 {
+		return true, nil // verify may have noted the loss, and left it
+	}
 	if s := w.A.Refs.Pending(ref).GetState(); s != "" && s != refs.Drifted && s != refs.Accepted && s != refs.Held {
 		return false, nil
 	}

@@ -126,8 +126,10 @@ func TestTable_Transitions(t *testing.T) {
 		{"a freeze", func() { f.Leave(v1, 1, Difference{State: Held, Reason: "frozen"}) }, Held, true},
 		{"a held tag does not wait for the link", func() { f.Await(v1, &Wait{For: queue.Link, Reason: sentence.Value("stopped")}) }, Held, true},
 		{"a new record is decided again", func() { f.Want(v1, 3) }, Waiting, false},
-		{"the old record ends nothing", func() { f.Done(v1, 1) }, Waiting, false},
+		{"the old record ends nothing", func() { f.Done(v1, 2) }, Waiting, false},
 		{"the new one does", func() { f.Done(v1, 3) }, "", false},
+		{"a record arrives that a restore will lose", func() { f.Want(v1, 4) }, Waiting, false},
+		{"the catalog's record ends that", func() { f.Done(v1, 1) }, "", false},
 	} {
 		step.do()
 		all := f.reports()
