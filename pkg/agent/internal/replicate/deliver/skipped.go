@@ -96,7 +96,9 @@ func (dr *Deliverer) NoteSkipped(wanted *catalogv1.Record, base string) error {
 func (dr *Deliverer) stillWanted(ref catalog.Ref) []string {
 	_, wanted := dr.Desired.Record(ref)
 	return slices.DeleteFunc(slices.Clone(dr.skipped.get(ref)), func(digest string) bool {
-		return wanted.GetDeleted() || !slices.Contains(wanted.GetHistory(), digest) || dr.Desired.Catalog().Purged(ref.Repository, digest)
+		// This member may not have applied the record of its own push yet.
+		isNamed := slices.Contains(wanted.GetHistory(), digest) || digest == catalog.TagDigest(wanted)
+		return wanted.GetDeleted() || !isNamed || dr.Desired.Catalog().Purged(ref.Repository, digest)
 	})
 }
 
