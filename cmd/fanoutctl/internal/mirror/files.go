@@ -110,6 +110,9 @@ func (m *Mirror) replace(file, old string, f File) ([]File, error) {
 			"merge the two", file)
 	case isEdited && sum == checksum(f.body):
 		m.warn(kept, file)
+		if f.Path == RegistriesFile(m.Runtime) {
+			m.warnOfFallbacks(file, old)
+		}
 		return nil, nil
 	case isEdited:
 		return nil, fmt.Errorf(edited, file)

@@ -15,6 +15,10 @@ const authorityFile = "fanout-ca.crt"
 // ContainerdDir has the files for containerd. Its config_path must name it.
 const ContainerdDir = "/etc/containerd/certs.d"
 
+// rancherFallback is a part of the steps for k3s and RKE2.
+const rancherFallback = `For a mirror in registries.yaml, it then falls back to the original host only
+if that host has an entry under configs.`
+
 // runtimes add the files and the steps of each runtime.
 var runtimes = map[string]func(*Mirror){
 	"containerd": func(m *Mirror) {
@@ -38,11 +42,11 @@ site's registry, and pull the image under that registry's name.`
 	},
 	"k3s": func(m *Mirror) {
 		m.rancherFiles("/etc/rancher/k3s")
-		m.Steps = []string{"Then restart k3s or k3s-agent. It no longer falls back to the original host for\nany mirror in registries.yaml."}
+		m.Steps = []string{"Then restart k3s or k3s-agent.\n" + rancherFallback}
 	},
 	"rke2": func(m *Mirror) {
 		m.rancherFiles("/etc/rancher/rke2")
-		m.Steps = []string{"Then restart rke2-server or rke2-agent. It no longer falls back to the original\nhost for any mirror in registries.yaml."}
+		m.Steps = []string{"Then restart rke2-server or rke2-agent.\n" + rancherFallback}
 	},
 	"cri-o": func(m *Mirror) {
 		m.containersFiles()
@@ -229,7 +233,7 @@ func (m *Mirror) rancherFiles(dir string) {
 	if configs != "" {
 		text += "configs:\n" + configs
 	}
-	m.add(dir+"/registries.yaml", text)
+	m.add(RegistriesFile(m.Runtime), text)
 	m.add(dir+"/config.yaml.d/50-fanout.yaml", "disable-default-registry-endpoint: true\n")
 	m.addAuthorities(dir)
 }

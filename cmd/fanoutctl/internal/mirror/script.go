@@ -14,7 +14,24 @@ root=${1:-}
 refuse() {
 	echo "Error: $1" >&2
 	echo "Nothing was changed." >&2
+	warn_of_fallbacks
 	exit 1
+}
+
+# configs_words prints the words of the section "configs" in registries.yaml, one in each line and without quotes.
+configs_words() {
+	tr -d "\"'\r" <"$root$registries_file" | sed -E -e 's/(^|[[:space:]])#.*//' -e 's/ +:/:/g' |
+		sed -n -e '/^configs:/,/^[[:alpha:]]/p' | sed -e '/^mirrors:/d' | tr '{,\t ' '\n\n\n\n'
+}
+
+# warn_of_fallbacks names the entries with which k3s and RKE2 still pull from the original host.
+warn_of_fallbacks() {
+	[ -n "$registries_file" ] && [ -r "$root$registries_file" ] || return 0
+	printf '%s\n' "$replaced_names" | while read -r name; do
+		if [ -n "$name" ] && configs_words | grep -q -x -F -e "$name:"; then
+			printf "Warning: $falls_back\n" "$registries_file" "$name" "$runtime" >&2
+		fi
+	done
 }
 
 checksum() { sha256sum | cut -c 1-16; }
@@ -100,6 +117,8 @@ func (m *Mirror) Script() string {
 		{"secret_file", SecretFile}, {"copies_dir", copiesDir},
 		{"names_in_file", namesInFile}, {"checksum_in_line", checksumInLine}, {"login_in_line", loginInLine},
 		{"dropped", dropped}, {"edited", edited}, {"loses_login", losesLogin}, {"kept", kept}, {"copied", copied},
+		{"runtime", m.Runtime}, {"registries_file", RegistriesFile(m.Runtime)},
+		{"replaced_names", strings.Join(m.replacedNames(), "\n")}, {"falls_back", fallbackWarning},
 	} {
 		fmt.Fprintf(&b, "%s=%s\n", v[0], quoted(v[1]))
 	}
@@ -117,7 +136,7 @@ func (m *Mirror) Script() string {
 	for i, f := range slices.Backward(m.Files) { // a file comes before those that it needs
 		fmt.Fprintf(&b, "put %s \"$file%d\"\n", quoted(f.Path), i)
 	}
-	fmt.Fprintf(&b, "printf '%%s\\n' %s\n}\nmain\n", quoted(strings.Join(m.Steps, "\n")))
+	fmt.Fprintf(&b, "printf '%%s\\n' %s\nwarn_of_fallbacks\n}\nmain\n", quoted(strings.Join(m.Steps, "\n")))
 	return b.String()
 }
 

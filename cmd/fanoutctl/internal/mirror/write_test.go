@@ -152,6 +152,41 @@ func TestWrite_LosesNoEdit(t *testing.T) {
 	}
 }
 
+func TestWrite_NamesAFallbackEntry(t *testing.T) {
+	const warning = `has the entry "hq.test" under configs`
+	for added, warns := range map[string]bool{
+		"configs:\n  \"hq.test\":\n    auth: {username: u, password: hidden}\n": true,
+		"configs:\r\n# mine\r\n\r\n    hq.test: # old\r\n      tls: {}\r\n":     true,
+		"configs: {other.test: {}, 'hq.test': {tls: {}}}\n":                     true,
+		"configs:\n  hq.test:5000: {}\n  my.hq.test: {}\n  '*': {}\n":           false,
+		"configs:\n  # hq.test:\n":                                              false,
+		"configs: {}\nother:\n  hq.test: {}\n":                                  false,
+	} {
+		for how, write := range writers {
+			for _, runtime := range []string{"k3s", "rke2"} {
+				m, dir := filesFor(t, "gd-a", runtime, "hq.test"), t.TempDir()
+				mirrors, _, _ := strings.Cut(m.Files[0].Content, "configs:")
+				writeFile(t, filepath.Join(dir, RegistriesFile(runtime)), mirrors+added)
+				said, err := write(m, dir)
+				if err != nil || strings.Contains(said, warning) != warns || strings.Contains(said, "hidden") {
+					t.Errorf("%s, %s, %q: %v: %s", how, runtime, added, err, said)
+				}
+			}
+		}
+	}
+}
+
+func TestScript_NamesAFallbackEntryBeforeTheMerge(t *testing.T) {
+	for name, warns := range map[string]bool{"hq.test": true, "gd.example.com": false} { // the second is the site itself
+		dir := t.TempDir()
+		writeFile(t, filepath.Join(dir, RegistriesFile("k3s")), "configs:\n  "+name+": {}\n")
+		said, err := runScript(filesFor(t, "gd-a", "k3s", name).Script(), dir)
+		if err == nil || strings.Contains(said, "remove that entry") != warns {
+			t.Errorf("%s: %v: %s", name, err, said)
+		}
+	}
+}
+
 func TestScript_Login(t *testing.T) {
 	for _, runtime := range Runtimes() {
 		m, err := New(tree(), Options{Site: "gd-a", Runtime: runtime, Authority: authority, PullAccount: "robot$nodes", Logins: closedFor("**")})

@@ -45,11 +45,14 @@ type Options struct {
 
 	root string           // stands for / in tests
 	now  func() time.Time // the node's clock
+
+	originalURL func(name string) string // the address of a registry without any mirror
 }
 
 // Check checks the runtimes of this machine.
 func Check(ctx context.Context, o Options) (*view.Node, error) {
 	o.now = time.Now
+	o.originalURL = func(name string) string { return "https://" + name }
 	doc := &view.Node{SchemaVersion: view.SchemaVersion}
 	for _, name := range mirror.Runtimes() {
 		if o.Runtime != "" && o.Runtime != name {
@@ -133,6 +136,7 @@ func (c *checker) run(ctx context.Context) {
 	if !c.checkFiles() {
 		return
 	}
+	c.checkRegistriesFile()
 	usable := c.checkRegistries(ctx)
 	askCtx, cancel := context.WithTimeout(ctx, askTime)
 	defer cancel()

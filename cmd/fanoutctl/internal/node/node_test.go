@@ -91,6 +91,9 @@ func newScene(t *testing.T) *scene {
 		Group: "hq/gd", Forbidden: "hq", Names: []string{"hq.test"}, Foreign: []string{"foreign.test"}, Files: []string{"ca.crt"},
 		Registries: []mirror.Registry{{Site: "gd-a", URL: site.URL, CA: "ca.crt", Marker: "own/marker"}},
 	}}
+	headquarters := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { serveManifest(w) }))
+	t.Cleanup(headquarters.Close)
+	s.originalURL = func(string) string { return headquarters.URL }
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: site.Certificate().Raw})
 	must(t, os.WriteFile(filepath.Join(s.root, "ca.crt"), ca, 0o600))
 	return s
@@ -119,6 +122,15 @@ func (s *scene) useHarbor(t *testing.T) {
 		case r.URL.Path != "/v2/":
 			http.NotFound(w, r)
 		}
+	}
+}
+
+// withRegistriesFile returns a change that gives the node k3s or RKE2, with a registries.yaml.
+func withRegistriesFile(runtime, text string) func(*testing.T, *scene) {
+	return func(t *testing.T, s *scene) {
+		s.name = runtime
+		file := filepath.Join(s.root, mirror.RegistriesFile(runtime))
+		must(t, errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), os.WriteFile(file, []byte(text), 0o600)))
 	}
 }
 
@@ -157,6 +169,19 @@ func TestCheck(t *testing.T) {
 			"site gd-a ok, " + pulls + ", fallback hq.test fail fallback"},
 		{"it may fall back", func(_ *testing.T, s *scene) { s.fake.groups, s.setup.Forbidden = []string{"hq/gd", "hq"}, "" },
 			"site gd-a ok, " + pulls},
+		{"headquarters is down", func(t *testing.T, s *scene) { s.originalURL = func(string) string { return deadRegistry(t).URL } },
+			"site gd-a ok, " + pulls + ", fallback hq.test unknown"},
+		{"headquarters has no probe", func(_ *testing.T, s *scene) {
+			s.originalURL = func(string) string { return s.setup.Registries[0].URL }
+		}, "site gd-a ok, " + pulls + ", fallback hq.test unknown"},
+		{"k3s has a login for headquarters", withRegistriesFile("k3s", "configs: {hq.test: {auth: {username: u}}}"),
+			"configs hq.test fail configs-entry, site gd-a ok, " + pulls},
+		{"RKE2 has an empty entry for a foreign name", withRegistriesFile("rke2", "configs: {foreign.test: , gd.test: {}}"),
+			"configs foreign.test warn configs-entry, site gd-a ok, " + pulls},
+		{"k3s needs the entry for an endpoint",
+			withRegistriesFile("k3s", "{mirrors: {hq.test: {endpoint: ['https://hq.test']}}, configs: {hq.test: {}}}"),
+			"site gd-a ok, " + pulls},
+		{"registries.yaml is damaged", withRegistriesFile("k3s", "configs: {"), "configs warn unproven, site gd-a ok, " + pulls},
 		{"Harbor without a login", func(t *testing.T, s *scene) { s.useHarbor(t) }, "site gd-a ok, pull warn unproven"},
 		{"Harbor and a bad setting", func(t *testing.T, s *scene) { s.useHarbor(t); s.fake.badSetting = colon },
 			"site gd-a ok, pull warn unproven, settings fail config-path-colon"},
@@ -334,7 +359,11 @@ func TestBadDockerSetting(t *testing.T) {
 func FuzzParse(f *testing.F) {
 	f.Add([]byte("{group: hq, names: [a], registries: [{site: a}]}"))
 	f.Add([]byte("[plugins.'io.containerd.cri.v1.images'.registry]\nconfig_path = ':'"))
+	f.Add([]byte("{mirrors: {a: {endpoint: ['https://b']}}, configs: {a: {}}}"))
 	f.Fuzz(func(t *testing.T, data []byte) {
+		if names, _ := mirror.FallbackEntries(data, []string{"a"}); len(names) > 1 {
+			t.Errorf("one name has the entries %v", names)
+		}
 		if setup, err := parseSetup(data); err == nil && len(setup.Registries) == 0 {
 			t.Error("a setup without a registry is accepted")
 		}

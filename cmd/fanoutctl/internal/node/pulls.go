@@ -72,28 +72,6 @@ func (c *checker) failedPull(image testImage, err error, badSetting *problem) *p
 
 var errSlow = errors.New("the pull takes too long")
 
-// checkFallback returns false if the runtime gets an image from headquarters. A pull that fails proves nothing, and is not
-// reported: it also fails while the link is down, or if headquarters has no embedded registry.
-func (c *checker) checkFallback(ctx context.Context, badSetting *problem) bool {
-	if c.setup.Forbidden == "" {
-		return true
-	}
-	ctx, cancel := context.WithTimeout(ctx, askTime)
-	defer cancel()
-	for _, name := range c.setup.Names {
-		if c.try(ctx, name+"/"+probeOf(c.setup.Forbidden), c.givenLogin()) != nil {
-			continue
-		}
-		p := &problem{cause: "fallback", detail: "the runtime gets from headquarters what the site lacks, also before its wave"}
-		if badSetting == nil {
-			p.fix = "remove other sources for " + name + " from the runtime's settings, and " + c.runtime.reloadHint()
-		}
-		c.report("fallback "+name, view.CheckFail, p)
-		return false
-	}
-	return true
-}
-
 func probeOf(group string) string { return probe.Repository + ":" + probe.NewTag(group) }
 
 // tryAny tries images until a pull succeeds. Otherwise it returns the first error.

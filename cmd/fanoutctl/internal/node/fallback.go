@@ -1,0 +1,81 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"slices"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/mirror"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/probe"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// checkUnknown is the state of a check that can't be made from here, as in "fanoutctl doctor". It is not a warning,
+// because a healthy node below a Harbor always has it.
+const checkUnknown = "unknown"
+
+// checkFallback returns false if the runtime gets an image from headquarters. A pull that fails proves the opposite only
+// if headquarters serves that image now. Otherwise the result is unknown.
+func (c *checker) checkFallback(ctx context.Context, badSetting *problem) bool {
+	if c.setup.Forbidden == "" {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(ctx, askTime)
+	defer cancel()
+	for _, name := range c.setup.Names {
+		if c.try(ctx, name+"/"+probeOf(c.setup.Forbidden), c.givenLogin()) != nil {
+			continue
+		}
+		p := &problem{cause: "fallback", detail: "the runtime gets from headquarters what the site lacks, also before its wave"}
+		if badSetting == nil {
+			p.fix = "remove other sources for " + name + " from the runtime's settings, and " + c.runtime.reloadHint()
+		}
+		c.report("fallback "+name, view.CheckFail, p)
+		return false
+	}
+	for _, name := range c.setup.Names {
+		if !c.headquartersServesProbe(ctx, name) {
+			c.report("fallback "+name, checkUnknown, &problem{
+				detail: "not tested by a pull, because headquarters can't be reached or has no embedded registry"})
+		}
+	}
+	return true
+}
+
+// headquartersServesProbe asks the original host of a name directly. Embedded registries usually have the same CA.
+func (c *checker) headquartersServesProbe(ctx context.Context, name string) bool {
+	original := mirror.Registry{URL: c.originalURL(name), CA: c.setup.Registries[0].CA}
+	return c.has(ctx, original, login{}, probe.Repository, probe.NewTag(c.setup.Forbidden)) == nil
+}
+
+// checkRegistriesFile reports the entries that let k3s or RKE2 fall back. No pull shows a fallback to a Harbor.
+func (c *checker) checkRegistriesFile() {
+	file := mirror.RegistriesFile(c.name)
+	if file == "" {
+		return
+	}
+	names, err := c.fallbackEntries(file)
+	if err != nil {
+		c.report("configs", view.CheckWarn, &problem{cause: "unproven", err: err,
+			detail: "not checked, because " + file + " can't be read", fix: "run this command as root, or correct that file"})
+	}
+	for _, name := range names {
+		state := view.CheckWarn
+		bypassesWaves := c.setup.Forbidden != "" && slices.Contains(c.setup.Names, name)
+		if bypassesWaves {
+			state = view.CheckFail
+		}
+		c.report("configs "+name, state, &problem{cause: "configs-entry", detail: fmt.Sprintf(mirror.FallbackEntry, file, name),
+			fix: "remove that entry, and " + c.runtime.reloadHint() + "; " + mirror.FallbackLoginHint})
+	}
+}
+
+func (c *checker) fallbackEntries(file string) ([]string, error) {
+	data, err := files.ReadFile(filepath.Join(c.root, file))
+	if err != nil {
+		return nil, err
+	}
+	return mirror.FallbackEntries(data, slices.Concat(c.setup.Names, c.setup.Foreign))
+}
