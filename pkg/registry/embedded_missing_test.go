@@ -29,6 +29,7 @@ func TestEmbedded_WhyMissing(t *testing.T) {
 	t.Cleanup(own.CloseIdle)
 	registrytest.Push(t, own, "app/web", "1", registrytest.NewImage(1, []byte("layer")))
 	hex := strings.Repeat("a", 64)
+	const docker = "docker/28.5.2 os/linux arch/amd64 containerd-client/2.1.9 storage-driver/overlayfs"
 	for _, tt := range []struct{ name, method, path, header, value, want string }{
 		{"containerd", "HEAD", "2?ns=hq", "", "", "409 it is late"},
 		{"GET", "GET", "2", "", "", `404 Not Found{"errors":[{"code":"MANIFEST_UNKNOWN","message":"manifest unknown: it is late"`},
@@ -38,6 +39,9 @@ func TestEmbedded_WhyMissing(t *testing.T) {
 		{"digest", "HEAD", "sha256:" + hex + "?ns=hq", "", "", "404"},
 		{"signature", "HEAD", "sha256-" + hex + ".sig?ns=hq", "", "", "404"},
 		{"push", "HEAD", "2?ns=hq", "Accept", registry.MediaTypeOCIManifest + ", */*", "404"},
+		{"Docker", "HEAD", "2?ns=hq", "User-Agent", docker, "409 it is late"},
+		{"Docker without a mirror", "HEAD", "2", "User-Agent", docker, "404"},
+		{"Docker's classic store", "HEAD", "2?ns=hq", "User-Agent", "docker/28.5.2 os/linux arch/amd64", "404"},
 		{"other client", "HEAD", "2?ns=hq", "User-Agent", "buildkit/v0.20", "404"},
 		{"proxy", "HEAD", "2?ns=hq", "X-Forwarded-Proto", "https", "404"},
 		{"no login", "GET", "2", "Authorization", "", "401"},

@@ -110,13 +110,16 @@ func serveMiss(w http.ResponseWriter, code errcode.ErrorCode, miss *registry.Mis
 	_ = errcode.ServeJSON(w, code.WithMessage(code.Message()+": "+miss.Reason).WithDetail(detail))
 }
 
-// resolvesAtMirror reports whether containerd resolves a tag of another registry here, with no proxy in between.
-// Before a push it accepts only the type that it pushes.
+// resolvesAtMirror reports whether containerd resolves a tag of another registry here, with no proxy in between. Docker
+// uses the same code if it has containerd's image store. Before a push, both accept only the type that they push.
 func resolvesAtMirror(r *http.Request) bool {
-	h, accept := r.Header, r.Header.Get("Accept")
-	return r.Method == http.MethodHead && strings.HasPrefix(r.UserAgent(), "containerd/") && r.URL.Query().Has("ns") &&
-		strings.Contains(accept, "oci.image.manifest") && strings.Contains(accept, "oci.image.index") &&
-		h.Get("Via")+h.Get("Forwarded")+h.Get("X-Forwarded-For")+h.Get("X-Forwarded-Proto") == ""
+	h, accept, agent := r.Header, r.Header.Get("Accept"), r.UserAgent()
+	isDocker := strings.HasPrefix(agent, "docker/") && strings.Contains(agent, " containerd-client/")
+	usesContainerd := isDocker || strings.HasPrefix(agent, "containerd/")
+	asksMirror := r.Method == http.MethodHead && r.URL.Query().Has("ns")
+	isPull := strings.Contains(accept, "oci.image.manifest") && strings.Contains(accept, "oci.image.index")
+	isDirect := h.Get("Via")+h.Get("Forwarded")+h.Get("X-Forwarded-For")+h.Get("X-Forwarded-Proto") == ""
+	return usesContainerd && asksMirror && isPull && isDirect
 }
 
 // writeStatusLine responds with a reason in the status line, and reports whether the connection allows that. containerd
