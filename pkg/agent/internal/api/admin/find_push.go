@@ -13,7 +13,6 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/access"
@@ -194,8 +193,10 @@ func (s *PublishHandlers) FindAtOtherMaster(ctx context.Context, repo, digest st
 		if l.answer.GetTarget() != nil {
 			return catalog.Target{Descriptor: l.answer.GetTarget(), Referrers: l.answer.GetReferrers()}, nil
 		}
-		mayEnd := func(t *treev1.Trouble) bool { return !causes.LastsForImage(t) }
-		if l.isSilent() || hasProblem(l.err, mayEnd) {
+		// Any other error may end, such as the refusal of a member that has lost its data.
+		tooOldToLook := status.Code(l.err) == codes.InvalidArgument
+		isFinal := !l.isSilent() && (tooOldToLook || hasProblem(l.err, causes.LastsForImage))
+		if l.err != nil && !isFinal {
 			unanswered = l.err
 		}
 	}
