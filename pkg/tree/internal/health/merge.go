@@ -439,6 +439,9 @@ func dropInvalidLists(h *treev1.SiteHealth) {
 	if misses := h.GetPull().GetMisses(); len(misses) > maxNames || !message.ValidText(misses...) {
 		h.Pull.Misses = nil
 	}
+	if awaited := h.GetPull().GetAwaited(); len(awaited) > maxNames || !message.ValidText(awaited...) {
+		h.Pull.Awaited = nil
+	}
 	if len(h.GetPlatforms()) > maxNames || !message.ValidText(h.GetPlatforms()...) {
 		h.Platforms = nil
 	}

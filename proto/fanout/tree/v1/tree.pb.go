@@ -3560,7 +3560,9 @@ type PullState struct {
 	OnDemand *bool `protobuf:"varint,8,opt,name=on_demand,json=onDemand,proto3,oneof" json:"on_demand,omitempty"`
 	// misses are images that clients have repeatedly failed to pull, as REPOSITORY:TAG or REPOSITORY@DIGEST. The site can't
 	// always tell whether they exist.
-	Misses        []string `protobuf:"bytes,9,rep,name=misses,proto3" json:"misses,omitempty"`
+	Misses []string `protobuf:"bytes,9,rep,name=misses,proto3" json:"misses,omitempty"`
+	// awaited are the first refs that are on their way to the site while a client waits for them.
+	Awaited       []string `protobuf:"bytes,10,rep,name=awaited,proto3" json:"awaited,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3654,6 +3656,13 @@ func (x *PullState) GetOnDemand() bool {
 func (x *PullState) GetMisses() []string {
 	if x != nil {
 		return x.Misses
+	}
+	return nil
+}
+
+func (x *PullState) GetAwaited() []string {
+	if x != nil {
+		return x.Awaited
 	}
 	return nil
 }
@@ -7164,7 +7173,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"repository\x18\x01 \x01(\tR\n" +
 	"repository\x12\x10\n" +
 	"\x03tag\x18\x02 \x01(\tR\x03tag\x12\x16\n" +
-	"\x06digest\x18\x03 \x01(\tR\x06digest\"\xce\x02\n" +
+	"\x06digest\x18\x03 \x01(\tR\x06digest\"\xe8\x02\n" +
 	"\tPullState\x12\x18\n" +
 	"\aprivate\x18\x01 \x01(\bR\aprivate\x12\x14\n" +
 	"\x05login\x18\x02 \x03(\tR\x05login\x12\x1a\n" +
@@ -7174,7 +7183,9 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x0frobots_checksum\x18\x06 \x01(\aR\x0erobotsChecksum\x127\n" +
 	"\x06robots\x18\a \x03(\v2\x1f.fanout.tree.v1.RobotDifferenceR\x06robots\x12 \n" +
 	"\ton_demand\x18\b \x01(\bH\x00R\bonDemand\x88\x01\x01\x12\x16\n" +
-	"\x06misses\x18\t \x03(\tR\x06missesB\f\n" +
+	"\x06misses\x18\t \x03(\tR\x06misses\x12\x18\n" +
+	"\aawaited\x18\n" +
+	" \x03(\tR\aawaitedB\f\n" +
 	"\n" +
 	"_on_demand\"t\n" +
 	"\x0fRobotDifference\x12\x18\n" +
