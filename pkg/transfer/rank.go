@@ -15,17 +15,41 @@ type Rank struct {
 	Priority transferv1.Priority
 	// Left is how many bytes of the whole image are still expected on the link. 0 means that it is not known.
 	Left int64
+	// Pulled means that a client waits for the image. It then goes before all pushes, and after rollouts.
+	Pulled bool
 }
 
 // LastInClass is the Left of content that goes after all other content of its priority. No image is that large.
 const LastInClass = 1 << 56
 
-const urgent = transferv1.Priority_PRIORITY_URGENT
+const (
+	push   = transferv1.Priority_PRIORITY_PUSH
+	urgent = transferv1.Priority_PRIORITY_URGENT
+	// maxClass is the class of urgent content.
+	maxClass = int(urgent) + 1
+)
+
+// class numbers the priorities with pulls among them. Older agents know only the priorities, and take a pull for a push.
+func (r Rank) class() int {
+	if r.Pulled || r.Priority > push {
+		return int(r.Priority) + 1
+	}
+	return int(r.Priority)
+}
+
+// withPull returns the rank of the same content when a client waits for it, or when none does.
+func (r Rank) withPull(pulled bool) Rank {
+	r.Pulled = pulled && r.Priority <= push
+	if r.Pulled {
+		r.Priority = push
+	}
+	return r
+}
 
 // compare returns a negative number if r goes first. Images of about the same size are equal, so that all sites
 // take the blobs of an image in the same order, however far they are.
 func (r Rank) compare(other Rank) int {
-	return cmp.Or(cmp.Compare(other.Priority, r.Priority), cmp.Compare(r.magnitude(), other.magnitude()))
+	return cmp.Or(cmp.Compare(other.class(), r.class()), cmp.Compare(r.magnitude(), other.magnitude()))
 }
 
 func (r Rank) magnitude() int { return bits.Len64(uint64(r.Left)) }
@@ -35,12 +59,12 @@ func (r Rank) SizeClass() int { return r.magnitude() / 3 }
 
 // rankOf returns what a function of a configuration says of a request, with a known priority.
 func rankOf(rank func(Request) Rank, req Request) Rank {
-	r := Rank{Priority: transferv1.Priority_PRIORITY_PUSH}
+	r := Rank{Priority: push}
 	if rank != nil {
 		r = rank(req)
 	}
 	r.Priority = min(max(r.Priority, transferv1.Priority_PRIORITY_BACKLOG), urgent)
-	return r
+	return r.withPull(r.Pulled)
 }
 
 // askedRank returns the rank of another site's request. Urgent content may exceed a budget, so this site's own
@@ -51,7 +75,7 @@ func (s *Server) askedRank(req *transferv1.FetchRequest) Rank {
 		r.Priority = min(asked, urgent-1)
 	}
 	r.Left = max(req.GetLeft(), req.GetSize()-req.GetOffset())
-	return r
+	return r.withPull(req.GetPulled())
 }
 
 // requestOf returns what another site requests.
@@ -115,7 +139,7 @@ func (fl *flight) updateRank() (risen bool) {
 	fl.f.mu.Unlock()
 	for _, req := range reqs {
 		r := rankOf(fl.f.cfg.Rank, req)
-		if r.Left == 0 && r.Priority == best.Priority {
+		if r.Left == 0 && r.class() == best.class() {
 			continue // this site fetches it only for others
 		}
 		if r.Left = max(r.Left, fl.left()); r.compare(best) < 0 {

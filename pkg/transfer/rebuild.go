@@ -54,6 +54,9 @@ func (fl *flight) rebuild(src Source, req Request) (committed bool, err error) {
 // Priority returns the priority of the blob now.
 func (r *Rebuild) Priority() transferv1.Priority { return r.fl.rank().Priority }
 
+// Pulled reports whether a client waits for the blob.
+func (r *Rebuild) Pulled() bool { return r.fl.rank().Pulled }
+
 // SetStep sets the DeltaStep of the blob's Progress.
 func (r *Rebuild) SetStep(step transferv1.DeltaStep) { r.fl.deltaStep.Store(int32(step)) }
 
@@ -74,7 +77,7 @@ func (r *Rebuild) Left() (own, others int64) {
 func (r *Rebuild) Overtakes() bool {
 	return slices.ContainsFunc(r.fl.f.allFlights(), func(other *flight) bool {
 		rank := other.ranked.Load()
-		return rank != nil && rank.Priority < r.Priority() && other.left() > 0
+		return rank != nil && rank.class() < r.fl.rank().class() && other.left() > 0
 	})
 }
 

@@ -15,7 +15,8 @@ import (
 // Each of them waits for a turn. A turn begins when the limits have paid for all earlier ones, and when the pacer has
 // room for it. Among the turns that may begin, the highest priority goes first. Within a priority, groups get equal
 // shares. Then the smaller image goes first, and then the blob that lacks less, so that blobs finish one after another
-// and can be passed on. A small share goes to the turn that has waited longest.
+// and can be passed on. A small share goes to the turn that has waited longest, and pulls leave a larger one to what they
+// overtake.
 type scheduler struct {
 	configured limit // applies to all turns; its owner may change it
 
@@ -26,6 +27,7 @@ type scheduler struct {
 	waiting []*turn
 	loose   map[*turn]bool // those that have left the pacer, and whose content may come at any time
 	share   share
+	pulled  int64            // the bytes of pulls for which lower classes have not had their share
 	served  map[string]int64 // by group: where its last turn ended, on the scale of front
 	front   int64            // where the last turn began that was chosen by the order
 	timer   *time.Timer      // for the limits
@@ -131,9 +133,9 @@ func (s *scheduler) grant(now time.Time) bool {
 	}
 	spent := s.allowed.delay(now) > 0
 	may := func(t *turn) bool { return !spent || !s.budgets(t) }
-	t, oldest := pick(&s.share, s.waiting, may, (*turn).compare, s.sizeOf)
+	t, oldest := s.next(may)
 	if t != nil && t.paced && !s.pacer.hasRoom(t.ranked.Priority, s.sizeOf(t)) {
-		t, oldest = pick(&s.share, s.waiting, func(t *turn) bool { return !t.paced && may(t) }, (*turn).compare, s.sizeOf)
+		t, oldest = s.next(func(t *turn) bool { return !t.paced && may(t) })
 	}
 	if t == nil {
 		return false
@@ -145,14 +147,40 @@ func (s *scheduler) grant(now time.Time) bool {
 	t.budgeted, t.paid = s.budgets(t), t.size
 	s.charge(t, now, t.size)
 	s.share.took(t.size, oldest)
+	if t.ranked.Pulled {
+		s.pulled += t.size
+	} else if t.ranked.Priority <= push {
+		s.pulled = max(min(s.pulled, maxPulled)-(pushShare-1)*t.size, 0)
+	}
 	s.serve(t)
 	s.waiting = without(s.waiting, t)
 	close(t.ready)
 	return true
 }
 
+const (
+	// pushShare is the part of a link that pulls leave to pushes and the backlog, as 1/pushShare.
+	pushShare = 4
+	// maxPulled bounds what those save up while they have nothing to send.
+	maxPulled = 1 << 20
+)
+
+// next is pick for the turns that may begin.
+func (s *scheduler) next(may func(*turn) bool) (_ *turn, isOldest bool) {
+	t, isOldest := pick(&s.share, s.waiting, may, (*turn).compare, s.sizeOf)
+	if t == nil || !t.ranked.Pulled {
+		return t, isOldest
+	}
+	isNoPull := func(t *turn) bool { return !t.ranked.Pulled && may(t) }
+	other, isOldestOther := pick(&s.share, s.waiting, isNoPull, (*turn).compare, s.sizeOf)
+	if other != nil && s.pulled >= (pushShare-1)*s.sizeOf(other) {
+		return other, isOldestOther
+	}
+	return t, isOldest
+}
+
 func (t *turn) compare(other *turn) int {
-	return cmp.Or(cmp.Compare(other.ranked.Priority, t.ranked.Priority), cmp.Compare(t.start, other.start),
+	return cmp.Or(cmp.Compare(other.ranked.class(), t.ranked.class()), cmp.Compare(t.start, other.start),
 		t.ranked.compare(other.ranked), cmp.Compare(t.lacks, other.lacks), cmp.Compare(t.off, other.off))
 }
 
@@ -160,7 +188,7 @@ func (t *turn) compare(other *turn) int {
 func (s *scheduler) serve(t *turn) {
 	s.front = t.start
 	for _, other := range s.waiting {
-		if other.ranked.Priority >= t.ranked.Priority {
+		if other.ranked.class() >= t.ranked.class() {
 			s.front = min(s.front, other.start)
 		}
 	}
@@ -326,7 +354,7 @@ func (t *turn) recallIfOutdated() {
 	}
 	now := t.rank()
 	noLongerLast := t.ranked.Left >= LastInClass && now.compare(t.ranked) < 0
-	if t.unused || now.Priority > t.ranked.Priority || noLongerLast {
+	if t.unused || now.class() > t.ranked.class() || noLongerLast {
 		t.recall()
 	}
 }

@@ -81,11 +81,11 @@ func (s *slots) change(fn func()) {
 
 // slotCounts has the number of running flights that count against a flight: by the kind of its blob, its priority,
 // and the size of its image in powers of eight.
-type slotCounts [2][urgent + 1][22]int
+type slotCounts [2][maxClass + 1][22]int
 
 // of returns the count for a slot, followed by those for larger images.
 func (c *slotCounts) of(s *slot) []int {
-	return c[min(s.fl.size/SmallBlob, 1)][s.rank.Priority][s.rank.SizeClass():]
+	return c[min(s.fl.size/SmallBlob, 1)][s.rank.class()][s.rank.SizeClass():]
 }
 
 func (c *slotCounts) add(s *slot) {
