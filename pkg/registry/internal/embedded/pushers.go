@@ -1,0 +1,25 @@
+package embedded
+
+import (
+	"net/http"
+	"strings"
+)
+
+// checksBeforePush reports whether a client may be asking if it can skip the push of a manifest. Nodes begin their pulls
+// with the same request, so only the habits of each client tell.
+func (g *gate) checksBeforePush(r *http.Request) bool {
+	if r.Method != http.MethodHead {
+		return false
+	}
+	agent, accepted := r.UserAgent(), strings.Split(strings.Join(r.Header.Values("Accept"), ","), ",")
+	switch {
+	case len(accepted) == 2 && strings.TrimSpace(accepted[1]) == "*/*":
+		return true // containerd, Docker and BuildKit name only the type that they push
+	case strings.Contains(agent, "go-containerregistry"): // crane logs in first, and uses GET if a HEAD finds nothing
+		c, _ := g.login(r, g.rules())
+		return g.open || c.user
+	case strings.HasPrefix(agent, "oras/"), strings.HasPrefix(agent, "regclient/"): // they log in only after a refusal
+		return g.open || g.users != nil
+	}
+	return false
+}
