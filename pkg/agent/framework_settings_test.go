@@ -100,6 +100,11 @@ func (s *site) pullStatus(ref, login string) int {
 	if name, secret, ok := strings.Cut(login, ":"); ok {
 		req.SetBasicAuth(name, secret)
 	}
+	return s.statusOf(req)
+}
+
+// statusOf returns 0 if a request gets no answer.
+func (s *site) statusOf(req *http.Request) int {
 	resp, err := s.http.Do(req)
 	if err != nil {
 		return 0

@@ -459,7 +459,7 @@ func (s *site) checkConflictLoser(loser string) error {
 func (s *site) requireWhy(ref, at string, words ...string) {
 	s.t.Helper()
 	why, err := s.admin.Why(s.t.Context(), &adminv1.WhyRequest{Ref: ref, Site: at})
-	must(s.t, errors.Join(err, checkContains(why.GetAnswer()+" "+why.GetMend(), words...)))
+	must(s.t, errors.Join(err, checkContains(why.GetAnswer()+" "+why.GetMend()+" "+strings.Join(why.GetNotes(), " "), words...)))
 }
 
 // waitDoctorCheck waits until one of doctor's checks has a name, a state and some words.

@@ -8,6 +8,8 @@ import (
 
 	"golang.org/x/time/rate"
 
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/notify"
@@ -99,8 +101,14 @@ func (a *Agent) buildSources(neighbors *source.Neighbors) (err error) {
 	server := &source.Server{Sites: a.sites, Desired: a.desired}
 	a.onDemand = ondemand.New(ondemand.Deps{
 		Config: a.Config, Env: a.env, Node: a.member, Desired: a.desired, Names: a.Names, Content: server, Disk: a.space,
+		Queue:  func(snap *catalog.Snapshot, record *catalogv1.Record) { a.follower.QueueRecord(snap, record) },
 		Report: a.report, Logger: a.Logger,
 	})
+	if a.Embedded != nil {
+		if err := a.onDemand.Register(a.Metrics); err != nil {
+			return err
+		}
+	}
 	a.sites.OnDemand, a.space.EndPulls = a.onDemand, a.onDemand.GiveWay
 	a.deltas, err = deltas.New(deltas.Deps{
 		Config: a.Config, Content: server, Metrics: a.Metrics, Logger: a.Logger,

@@ -65,7 +65,7 @@ func (a *Agent) pullState() *treev1.PullState {
 		state = a.embedded.pulls.State()
 	}
 	state = proto.CloneOf(state)
-	state.OnDemand, state.Misses = new(a.onDemand.On()), a.onDemand.Misses()
+	state.OnDemand, state.Misses, state.Awaited = new(a.onDemand.On()), a.onDemand.Misses(), a.onDemand.Awaited()
 	return state
 }
 

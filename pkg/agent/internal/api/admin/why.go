@@ -134,6 +134,9 @@ func (s *StatusHandlers) why(ctx context.Context, ref catalog.Ref, site, actor s
 	if !s.Config.Headquarters() {
 		resp.Notes = append(resp.Notes, s.noteAbove(resp.Hops[0]))
 	}
+	if slices.Contains(sh.GetPull().GetAwaited(), ref.String()) && !overview.IsSilent(sh) {
+		resp.Notes = append(resp.Notes, "a client waits for this image at "+sh.GetSite()+", so it goes before pushes on each link")
+	}
 	if push != "" {
 		resp.Notes = append(resp.Notes, push)
 	}

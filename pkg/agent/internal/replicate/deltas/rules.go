@@ -39,6 +39,7 @@ type facts struct {
 	rate      int64 // of the link, in bytes per second; 0: not known
 	limited   bool  // a budget or a configured limit applies
 	priority  transferv1.Priority
+	pulled    bool          // a client waits for the layer
 	overtakes bool          // blobs of a lower priority are being fetched
 	waited    time.Duration // how much of the patience is used
 	layer     int64         // the bytes that the layer still lacks
@@ -158,13 +159,15 @@ func (f facts) downloadsDuringSearch(isUpdate func() bool) bool {
 func (f facts) awaitsBase(priority transferv1.Priority, lacks, expectedDelta int64) bool {
 	// On a fast link, a limit justifies this wait only while the layer has patience.
 	bytesMatter := f.always || f.rate < slowLink || f.patience() > 0
-	return bytesMatter && priority >= f.priority && lacks <= 2*f.layer && expectedDelta < f.layer/2
+	ranksAsHigh := priority > f.priority || priority == f.priority && !f.pulled
+	comesAsSoon := ranksAsHigh && lacks <= 2*f.layer
+	return bytesMatter && comesAsSoon && expectedDelta < f.layer/2
 }
 
-// patience returns how much later than without a delta the layer may still arrive. Rollouts and urgent layers have none.
+// patience returns how much later than without a delta the layer may still arrive. Pulls, rollouts and urgent layers have none.
 func (f facts) patience() time.Duration {
 	isRolloutOrUrgent := f.priority >= transferv1.Priority_PRIORITY_ROLLOUT
-	if isRolloutOrUrgent || f.bytesAreFree() {
+	if f.pulled || isRolloutOrUrgent || f.bytesAreFree() {
 		return 0
 	}
 	return max(maxPatience-f.waited, 0)

@@ -25,6 +25,8 @@ const (
 	askBurst, askEvery = 200, 5 * time.Second
 	// absentFor is how long an empty answer is reused, and failedFor how long a failure is.
 	absentFor, failedFor = time.Minute, 5 * time.Second
+
+	tooManyQuestions = "%s gets too many requests for images that it lacks; try again in a minute"
 )
 
 // name is a repository with a tag or a digest.
@@ -77,16 +79,22 @@ func (s *Site) ask(ctx context.Context, n name) ([]*catalogv1.Record, error) {
 	snap := s.Node.Catalog()
 	a, known := s.answers.byName.Get(n)
 	asksParent := snap.Partial() != nil
-	// Clients retry a mistyped name without end. That must leave half of the questions for other names.
+	// Clients poll cached tags, and retry mistyped ones, without end. That must leave half of the questions for other names.
+	ref := catalog.Ref{Repository: n.repo, Tag: n.reference}
+	isNoted := s.noteOf(ref).record != nil
 	wasAbsent := known && a.err == nil && len(a.records) == 0
 	questionsAreScarce := s.answers.limit.Tokens() < askBurst/2
 	switch {
-	case known && a.isCurrent(snap.Position()), wasAbsent && questionsAreScarce:
+	case known && a.isCurrent(snap.Position()):
 		return a.records, a.err
+	case isNoted && questionsAreScarce: // the note answers instead
+		return nil, s.postpone(tooManyQuestions)
+	case wasAbsent && questionsAreScarce:
+		return nil, nil
 	case asksParent && s.isDetached():
 		return nil, s.postpone(linkDown)
 	case asksParent && !s.answers.limit.Allow():
-		return nil, s.postpone("%s gets too many requests for images that it lacks; try again in a minute")
+		return nil, s.postpone(tooManyQuestions)
 	}
 
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), askTime) // other clients wait for this answer
@@ -96,6 +104,8 @@ func (s *Site) ask(ctx context.Context, n name) ([]*catalogv1.Record, error) {
 		err = registry.ErrNotFound // the parent is older
 	} else if err != nil {
 		err = s.explain(err)
+	} else if len(records) == 0 {
+		s.noteAbsent(ref)
 	}
 	s.answers.byName.Add(n, answer{records: records, err: err, at: time.Now(), position: snap.Position()})
 	return records, err
@@ -114,9 +124,7 @@ func (s *Site) Record(ctx context.Context, ref catalog.Ref) (*catalogv1.Record, 
 	switch {
 	case len(records) > 0:
 		return s.newest(records[0]), nil
-	case err == nil:
-		s.dropNote(ref)
-	case noted != nil:
+	case err != nil && noted != nil:
 		return noted, nil
 	}
 	return nil, err

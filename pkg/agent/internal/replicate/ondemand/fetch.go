@@ -9,10 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
-
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
@@ -21,6 +18,8 @@ const (
 	maxArriving = 64
 	// checkEvery is how often a fetch or a reader checks that it may continue.
 	checkEvery = time.Second
+	// sourceEvery is how often a fetch checks that it has a source, while the way to headquarters is cut.
+	sourceEvery = 5 * time.Second
 	// givesWayFor is how long no fetch starts after a delivery has needed its space. Otherwise a client would take
 	// the space before the delivery tries again.
 	givesWayFor = 30 * time.Second
@@ -34,9 +33,9 @@ type fetch struct {
 	ctx   context.Context // ends with the reason if the fetch fails, or must give way
 	stop  context.CancelCauseFunc
 	begun chan struct{} // closed when flight is set
-	ended chan struct{} // closed when the flight is released
 
 	flight   *transfer.Flight
+	travels  atomic.Bool // it is coming from another site
 	complete atomic.Bool
 	readers  int // guarded by fetches.mu
 }
@@ -48,6 +47,7 @@ type fetches struct {
 	mu       sync.Mutex
 	ctx      context.Context // nil before Start
 	byDigest map[string]*fetch
+	running  sync.WaitGroup
 }
 
 func (all *fetches) start(ctx context.Context) {
@@ -62,10 +62,19 @@ func (all *fetches) started() bool {
 	return all.ctx != nil && all.ctx.Err() == nil
 }
 
-// wait waits for all fetches, after the context of start has ended.
+// background runs some work, unless the context of start has ended.
+func (all *fetches) background(work func(context.Context)) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if ctx := all.ctx; ctx.Err() == nil {
+		all.running.Go(func() { work(ctx) })
+	}
+}
+
+// wait waits for all work, after the context of start has ended.
 func (all *fetches) wait() {
-	for _, f := range all.list() {
-		<-f.ended
+	if !all.started() { // its lock orders this after the start of the last work
+		all.running.Wait()
 	}
 }
 
@@ -73,18 +82,6 @@ func (all *fetches) list() []*fetch {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	return slices.Collect(maps.Values(all.byDigest))
-}
-
-// Rank returns the place on the link of a ref that is being fetched on demand.
-func (s *Site) Rank(ref catalog.Ref) (_ transfer.Rank, isPulled bool) {
-	s.fetches.mu.Lock()
-	defer s.fetches.mu.Unlock()
-	for _, f := range s.fetches.byDigest {
-		if catalog.RefOf(f.record) == ref {
-			return transfer.Rank{Priority: transferv1.Priority_PRIORITY_PUSH, Left: f.imageBytes}, true
-		}
-	}
-	return transfer.Rank{}, false
 }
 
 // GiveWay ends all fetches, so that the spool can evict their blobs. It reports whether there were any.
@@ -115,10 +112,10 @@ func (s *Site) join(c content) (*fetch, error) {
 	if err := errors.Join(refusal, all.ctx.Err()); err != nil {
 		return nil, err
 	}
-	f := &fetch{content: c, begun: make(chan struct{}), ended: make(chan struct{}), readers: 1}
+	f := &fetch{content: c, begun: make(chan struct{}), readers: 1}
 	f.ctx, f.stop = context.WithCancelCause(all.ctx)
 	all.byDigest[digest] = f
-	go s.run(f)
+	all.running.Go(func() { s.run(f) })
 	return f, nil
 }
 
@@ -130,29 +127,71 @@ func (s *Site) leave(f *fetch) {
 
 // run fetches a blob, and holds it until it is complete and has no readers.
 func (s *Site) run(f *fetch) {
-	defer close(f.ended)
 	defer s.remove(f)
 	defer wait.Repeat(f.ctx, checkEvery, func() { s.review(f) })()
 	s.dropIfDamaged(f.ctx, f.request.Digest)
-	wasSpooled := s.isSpooled(f.request.Digest)
-	flight, err := s.Content.Fetcher.Fetch(f.ctx, f.request)
+	err := s.copyFromRegistry(f.ctx, f.request)
+	if err == nil {
+		err = s.fill(f)
+	}
+	if f.flight != nil {
+		defer f.flight.Release()
+	}
 	if err != nil {
 		f.stop(s.explain(err))
 		return
 	}
-	defer flight.Release()
-	f.flight = flight
-	close(f.begun)
-	if err := flight.Wait(f.ctx); err != nil {
-		f.stop(s.explain(err))
-		return
-	}
 	f.complete.Store(true)
+	<-f.ctx.Done()
+}
+
+// fill sets the flight of a fetch, and waits until the spool has the whole blob.
+func (s *Site) fill(f *fetch) (err error) {
+	wasSpooled := s.isSpooled(f.request.Digest)
+	if !wasSpooled {
+		if s.lacksSource(f) { // before the client gets a header, so that it can get the reason
+			return s.postpone(linkDown)
+		}
+		defer s.watchTransfer(f)()
+	}
+	if f.flight, err = s.Content.Fetcher.Fetch(f.ctx, f.request); err != nil {
+		return err
+	}
+	close(f.begun)
+	if err := f.flight.Wait(f.ctx); err != nil {
+		return err
+	}
 	if !wasSpooled { // a manifest or a cached blob does not show that pulls work again
 		s.misses.forget(name{f.request.Repository, f.request.Tag}, name{f.request.Repository, f.request.Root})
+	}
+	return nil
+}
+
+// watchTransfer reports a fetch as awaited, and ends it if it loses its source, until stop is called.
+func (s *Site) watchTransfer(f *fetch) (stop func()) {
+	f.travels.Store(true)
+	s.Report.Set()
+	stopChecks := wait.Repeat(f.ctx, sourceEvery, func() {
+		if s.lacksSource(f) {
+			f.stop(s.postpone(linkDown))
+		}
+	})
+	return func() {
+		stopChecks()
+		f.travels.Store(false)
 		s.Report.Set()
 	}
-	<-f.ctx.Done()
+}
+
+// lacksSource reports whether the way to headquarters is cut, and no site on this side of the cut has a blob.
+func (s *Site) lacksSource(f *fetch) bool {
+	if !s.isCutOff() {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(f.ctx, cutOffTime)
+	defer cancel()
+	has, _ := s.Content.Has(ctx, f.request)
+	return !has && !s.isSpooled(f.request.Digest)
 }
 
 // dropIfDamaged removes a cached blob that has changed on the disk, so that it is fetched again. A client that gets wrong
@@ -171,12 +210,8 @@ func (s *Site) dropIfDamaged(ctx context.Context, digest string) {
 	}
 }
 
-// review ends a fetch that is no longer needed, or can't succeed.
+// review ends a fetch that is no longer needed.
 func (s *Site) review(f *fetch) {
-	hasNoSource := s.isDetached() && len(s.Node.Roster().Members) == 0
-	if hasNoSource && !s.isSpooled(f.request.Digest) {
-		f.stop(s.postpone(linkDown))
-	}
 	isWanted := !f.complete.Load() && s.stillPermits(f.content) == nil // a reader checks its own image
 	s.fetches.mu.Lock()
 	defer s.fetches.mu.Unlock()

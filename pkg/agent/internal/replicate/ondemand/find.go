@@ -107,16 +107,25 @@ func (s *Site) findUnder(ctx context.Context, record *catalogv1.Record, digest s
 
 // isKnownPart reports whether the manifests at this site show that a digest lies under a record.
 func (s *Site) isKnownPart(ctx context.Context, record *catalogv1.Record, digest string) bool {
+	return slices.ContainsFunc(s.knownImages(ctx, record), func(img image) bool {
+		_, has := img.parts[digest]
+		return has
+	})
+}
+
+// knownImages returns the roots of a record whose manifests are at this site.
+func (s *Site) knownImages(ctx context.Context, record *catalogv1.Record) (images []image) {
 	cached := func(_ context.Context, req transfer.Request) (registry.Manifest, error) {
 		m, err := s.Content.Local.Store.PeekManifest(req.Digest)
 		return registry.Manifest(m), err
 	}
 	shown := s.Desired.Project(record)
-	return slices.ContainsFunc(desired.Roots(shown), func(root *catalogv1.Descriptor) bool {
-		img, _ := s.imageOf(ctx, shown, root, cached)
-		_, has := img.parts[digest]
-		return has
-	})
+	for _, root := range desired.Roots(shown) {
+		if img, err := s.imageOf(ctx, shown, root, cached); err == nil {
+			images = append(images, img)
+		}
+	}
+	return images
 }
 
 // stillPermits returns an error if some content has been purged, rolled back or deleted since it was found.

@@ -70,6 +70,17 @@ func (s *Site) keepNote(record *catalogv1.Record, served string) {
 	s.storeNote(ref, value)
 }
 
+// noteAbsent notes that the parent has no record of a ref. Some clients pull no image unless they learn whether it is signed.
+// So a signature keeps a note, with a deletion from before all revisions.
+func (s *Site) noteAbsent(ref catalog.Ref) {
+	if s.noteOf(ref).record.GetRevision() > 0 {
+		s.dropNote(ref)
+	}
+	if catalog.SignedDigest(ref.Tag) != "" {
+		s.keepNote(&catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Deleted: true}, "")
+	}
+}
+
 func (s *Site) dropNote(ref catalog.Ref) {
 	s.notes.mu.Lock()
 	defer s.notes.mu.Unlock()

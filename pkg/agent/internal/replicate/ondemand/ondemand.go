@@ -12,6 +12,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/time/rate"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -39,6 +40,8 @@ const (
 	maxImages = 256
 	// findTime bounds the search for an image and its manifests. containerd waits 30 seconds for an answer.
 	findTime = 15 * time.Second
+	// cutOffTime bounds a question to other sites while the way to headquarters is cut. Clients try several times.
+	cutOffTime = 4 * time.Second
 )
 
 // Deps is what a Site needs.
@@ -50,22 +53,27 @@ type Deps struct {
 	Names   *naming.Names
 	Content *source.Server
 	Disk    *space.Disk
-	Report  wait.Notifier // set when Misses has more
-	Logger  *slog.Logger
+	// Queue makes a record pending, also if the backlog has deferred it.
+	Queue  func(*catalog.Snapshot, *catalogv1.Record)
+	Report wait.Notifier // set when Misses or Awaited have changed
+	Logger *slog.Logger
 }
 
 // Site answers the pulls for which the embedded registry has no content. It implements registry.Missing, and is safe for
 // concurrent use.
 type Site struct {
 	Deps
-	notes   notes
-	answers answers
-	images  lru.Cache[string, image] // by root
-	fetches fetches
-	misses  misses
+	notes    notes
+	answers  answers
+	images   lru.Cache[string, image] // by root
+	fetches  fetches
+	misses   misses
+	requests *prometheus.CounterVec
 
-	verified lru.Cache[string, time.Time] // when each cached blob last matched its digest
-	warnings rate.Sometimes               // so that clients can't flood the log
+	hurried  lru.Cache[catalog.Ref, catalog.Ref] // the last kept refs that clients have missed
+	copied   lru.Cache[string, bool]             // the manifests for which cacheSharedLayers has run
+	verified lru.Cache[string, time.Time]        // when each cached blob last matched its digest
+	warnings rate.Sometimes                      // so that clients can't flood the log
 }
 
 // New returns a site. It serves nothing until Start is called.
@@ -75,6 +83,7 @@ func New(deps Deps) *Site {
 		fetches:  fetches{byDigest: map[string]*fetch{}},
 		misses:   misses{counts: lru.NewUnlocked[name, count](maxRemembered, nil), reported: map[name]time.Time{}},
 		verified: lru.New[string, time.Time](maxRemembered), warnings: rate.Sometimes{Interval: time.Minute},
+		hurried: lru.New[catalog.Ref, catalog.Ref](maxRemembered), copied: lru.New[string, bool](maxRemembered), requests: newRequests(),
 	}
 	s.loadNotes()
 	return s
@@ -125,7 +134,7 @@ func (s *Site) explain(err error) *registry.Miss {
 		return s.postpone("%s can't fetch the image now, because a budget has stopped its link")
 	case transfer.SpoolTooSmall(err):
 		return s.postpone(noRoom)
-	case s.Node.Roster().CutOff != nil, s.isDetached():
+	case s.isCutOff():
 		return s.postpone(linkDown)
 	}
 	if !errors.Is(err, context.Canceled) { // the client gets a fixed text, so only the log has the cause
@@ -141,13 +150,23 @@ const (
 
 func (s *Site) isDetached() bool { return s.Node.Roster().Parent == "" }
 
+// isCutOff reports whether this group, or one above it, is attached to no parent.
+func (s *Site) isCutOff() bool { return s.Node.Roster().CutOff != nil || s.isDetached() }
+
+func (s *Site) withFindTime(ctx context.Context) (context.Context, context.CancelFunc) {
+	if s.isCutOff() {
+		return context.WithTimeout(ctx, cutOffTime)
+	}
+	return context.WithTimeout(ctx, findTime)
+}
+
 // Manifest implements registry.Missing.
 func (s *Site) Manifest(ctx context.Context, nameHere, reference string) (registry.Manifest, error) {
 	repo, known := s.Names.CatalogName(nameHere)
 	if !known || !s.fetches.started() {
 		return registry.Manifest{}, registry.ErrNotFound
 	}
-	ctx, cancel := context.WithTimeout(ctx, findTime)
+	ctx, cancel := s.withFindTime(ctx)
 	defer cancel()
 	if oci.IsDigestTag(reference) {
 		return s.attachment(ctx, repo, reference)
@@ -155,6 +174,8 @@ func (s *Site) Manifest(ctx context.Context, nameHere, reference string) (regist
 	m, err := s.manifest(ctx, repo, reference)
 	if err != nil {
 		s.countMiss(name{repo, reference})
+		s.countFailure(err)
+		s.hurry(repo, reference)
 	}
 	return m, err
 }
@@ -172,6 +193,7 @@ func (s *Site) manifest(ctx context.Context, repo, reference string) (registry.M
 	if !s.fits(ctx, repo, parsed.Blobs) {
 		return m, s.postpone(noRoom)
 	}
+	s.cacheSharedLayers(found, parsed.Blobs)
 	return m, nil
 }
 
@@ -214,16 +236,24 @@ func (s *Site) Blob(ctx context.Context, nameHere, digest string) (io.ReadSeekCl
 	if !known || !s.fetches.started() {
 		return nil, registry.ErrNotFound
 	}
-	finding, cancel := context.WithTimeout(ctx, findTime)
+	finding, cancel := s.withFindTime(ctx)
 	defer cancel()
 	found, err := s.find(finding, repo, digest, false)
 	if err != nil {
+		s.countFailure(err)
 		return nil, err
+	}
+	result := resultMiss
+	if s.isHere(ctx, found.request) {
+		result = resultHit
 	}
 	blob, err := s.open(ctx, found)
 	if err != nil {
+		miss := s.explain(err)
 		s.countMiss(name{repo, found.shown.GetTag()})
-		return nil, s.explain(err)
+		s.countFailure(miss)
+		return nil, miss
 	}
+	s.requests.WithLabelValues(result).Inc()
 	return blob, nil
 }

@@ -87,3 +87,8 @@ func (s *Site) inRegistry(ctx context.Context, repo, digest string, size int64) 
 	found, err := s.Content.StatBlob(ctx, repo, digest)
 	return err == nil && found == size
 }
+
+// isHere reports whether a blob needs no other site.
+func (s *Site) isHere(ctx context.Context, req transfer.Request) bool {
+	return s.isSpooled(req.Digest) || s.inRegistry(ctx, req.Repository, req.Digest, req.Size)
+}

@@ -5,17 +5,25 @@ import (
 )
 
 // permits is how many deliveries of one priority fetch at once, by their class of size: below 1 MiB, 8 MiB, 64 MiB,
-// 512 MiB, 4 GiB, and more. It takes many small images to fill a link, and few large ones. The last number is for
-// those that go last in their class, whatever their size.
-var permits = [...]int{32, 16, 8, 8, 8, 8, 16}
+// 512 MiB, 4 GiB, and more. It takes many small images to fill a link, and few large ones. The last two numbers are for
+// the lanes below, whatever the size.
+var permits = [...]int{32, 16, 8, 8, 8, 8, 16, 16}
+
+const (
+	lastInClassSize = len(permits) - 1
+	pulledSize      = len(permits)
+)
 
 // permitLane returns the lane of the deliveries that fetch with a rank.
 func permitLane(r transfer.Rank) lane {
-	if r.Left >= transfer.LastInClass {
-		return lane{priority: r.Priority, size: len(permits)}
+	switch {
+	case r.Pulled:
+		return lane{priority: r.Priority, size: pulledSize}
+	case r.Left >= transfer.LastInClass:
+		return lane{priority: r.Priority, size: lastInClassSize}
 	}
 	above := r.SizeClass() - transfer.Rank{Left: 1<<20 - 1}.SizeClass()
-	return lane{priority: r.Priority, size: min(1+max(above, 0), len(permits)-1)}
+	return lane{priority: r.Priority, size: min(1+max(above, 0), lastInClassSize-1)}
 }
 
 // Acquire reports whether the attempt for k may fetch content. It exchanges the worker for a permit, so that no worker

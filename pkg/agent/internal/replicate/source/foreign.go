@@ -88,6 +88,9 @@ func (x *Sites) askForeign(
 	case err != nil:
 		return false, false, fmt.Errorf("asking %s for %s: %w", s.Site, digest, err)
 	}
+	if len(resp.GetArriving()) > 0 && !s.ReadThrough {
+		return false, false, nil // it may be waiting for this site
+	}
 	return len(resp.GetMissing()) == 0, resp.GetCertain(), nil
 }
 

@@ -32,6 +32,8 @@ type Sites struct {
 
 // OnDemand knows the images that clients pull although the group does not keep them.
 type OnDemand interface {
+	// On reports whether the site fetches on demand.
+	On() bool
 	// Rank returns the rank of a ref, if it is being pulled.
 	Rank(catalog.Ref) (transfer.Rank, bool)
 	// Record returns a record that a partial catalog lacks, or nil.
@@ -51,12 +53,15 @@ func NewSites(n *Neighbors, l *Local, table *refs.Table, cfg transfer.FetcherCon
 // rank returns the rank of the ref for which content is requested.
 func (x *Sites) rank(req transfer.Request) transfer.Rank {
 	ref := catalog.Ref{Repository: req.Repository, Tag: req.Tag}
-	if x.OnDemand != nil {
-		if rank, isPulled := x.OnDemand.Rank(ref); isPulled && x.Refs.Pending(ref) == nil { // a delivery keeps its own
-			return rank
-		}
+	delivery := x.Refs.Rank(ref)
+	if x.OnDemand == nil {
+		return delivery
 	}
-	return x.Refs.Rank(ref)
+	pull, isPulled := x.OnDemand.Rank(ref)
+	if !isPulled || delivery.Priority > pull.Priority && x.Refs.Pending(ref) != nil {
+		return delivery
+	}
+	return pull
 }
 
 // Manifest implements Source.
@@ -75,11 +80,13 @@ func (x *Sites) Open(ctx context.Context, req transfer.Request, acquire func() e
 	if err := acquire(); err != nil {
 		return nil, err
 	}
+	before, _ := x.Local.Store.Spool().Stat(req.Digest) // zero if it is not there
+	isCached := before.Committed && x.OnDemand != nil && x.OnDemand.On()
 	flight, err := x.Fetcher.Fetch(ctx, req)
 	if err != nil {
 		return nil, x.offerWindow(req, err)
 	}
-	return &spooled{Reader: flight.Reader(), sites: x, req: req, flight: flight}, nil
+	return &spooled{Reader: flight.Reader(), sites: x, req: req, flight: flight, isCached: isCached}, nil
 }
 
 // offerWindow turns the error for a blob that does not fit into the spool into a *TooLargeError.
@@ -109,6 +116,8 @@ type spooled struct {
 	sites  *Sites
 	req    transfer.Request
 	flight *transfer.Flight
+	// isCached means that an image on demand may need the blob for longer than the registry has it.
+	isCached bool
 }
 
 // Wait implements Blob. If the fetch fails, it returns that error.
@@ -142,7 +151,8 @@ func (b *spooled) Close(ctx context.Context, result error) (sent map[string]int6
 	if have, size := b.flight.Progress(); result == nil && have == size {
 		_ = b.flight.Wait(ctx) // a delta is counted when the blob is committed, which the upload may overtake
 	}
-	if result == nil && b.sites.IsLeaf() && b.flight.Wait(ctx) == nil {
+	isNeeded := b.isCached || !b.sites.IsLeaf()
+	if result == nil && !isNeeded && b.flight.Wait(ctx) == nil {
 		defer spool.Evict(b.req.Digest)
 	}
 	defer b.flight.Release()

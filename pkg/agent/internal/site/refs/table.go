@@ -104,6 +104,7 @@ type entry struct {
 	noRoom   bool               // its last failure was a causes.NoRoomError
 	earlier  uint64             // the pending revision, if that is an earlier build: see earlier.go
 	running  *running           // the delivery in progress
+	pulled   time.Time          // when a client has last asked for the pending image: see pulled.go
 	putting  bool               // it puts the tag just now
 
 	ahead     uint64 // the revision whose content is all here, whatever the tag shows
@@ -188,6 +189,9 @@ func (t *Table) editLocked(ref catalog.Ref, change func(*entry)) {
 	was := *e
 	change(e)
 	e.noRoom = e.noRoom && e.pending.GetRefused()
+	if e.pending == nil {
+		e.pulled = time.Time{}
+	}
 	t.updateOrder(ref, e)
 	if *e == was {
 		return

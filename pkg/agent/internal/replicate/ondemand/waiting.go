@@ -1,0 +1,91 @@
+package ondemand
+
+import (
+	"slices"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// A client waits either for a fetch, or for the delivery of an image that the group keeps. Both have the same rank.
+
+// Rank returns the place on the link of a ref that is being fetched on demand.
+func (s *Site) Rank(ref catalog.Ref) (_ transfer.Rank, isPulled bool) {
+	s.fetches.mu.Lock()
+	defer s.fetches.mu.Unlock()
+	for _, f := range s.fetches.byDigest {
+		if catalog.RefOf(f.record) == ref {
+			return transfer.Rank{Priority: transferv1.Priority_PRIORITY_PUSH, Left: f.imageBytes, Pulled: true}, true
+		}
+	}
+	return transfer.Rank{}, false
+}
+
+// hurry raises the delivery of a tag or a digest that a client did not get, unless a wave or a freeze holds it back.
+func (s *Site) hurry(repo, reference string) {
+	if !s.On() {
+		return
+	}
+	snap, now := s.Node.Catalog(), s.Env.Now()
+	for _, record := range s.recordsOf(snap, repo, reference) {
+		ref := catalog.RefOf(record)
+		if desired.OnDemand(snap, record, s.Config.Group, snap.Freezes(now), now) != desired.Available || !s.Desired.KeepsIn(snap, ref) {
+			continue
+		}
+		for _, tag := range catalog.SignatureTags(catalog.ShownBy(record, s.Config.Group)) { // the tag moves only with them
+			if signature, listed := snap.Get(catalog.Ref{Repository: repo, Tag: tag}); listed {
+				s.raise(snap, signature)
+			}
+		}
+		s.hurried.Add(ref, ref)
+		s.raise(snap, record)
+	}
+}
+
+// recordsOf returns the record of a tag, or those that show a digest at this group.
+func (s *Site) recordsOf(snap *catalog.Snapshot, repo, reference string) (records []*catalogv1.Record) {
+	if record, listed := snap.Get(catalog.Ref{Repository: repo, Tag: reference}); listed {
+		return append(records, record)
+	}
+	if !catalog.ValidDigest(reference) {
+		return nil
+	}
+	for record := range snap.Repository(repo) {
+		if catalog.ShownBy(record, s.Config.Group) == reference {
+			records = append(records, record)
+		}
+	}
+	return records
+}
+
+func (s *Site) raise(snap *catalog.Snapshot, record *catalogv1.Record) {
+	table, ref := s.Content.Refs, catalog.RefOf(record)
+	if table.IsDeferred(ref.Repository) && table.Pending(ref) == nil {
+		s.Queue(snap, record)
+	}
+	if table.NotePull(ref) {
+		s.Content.Fetcher.Reorder()
+		s.Report.Set()
+	}
+}
+
+// Awaited returns the first refs, by name, that are on their way while a client waits for them.
+func (s *Site) Awaited() (names []string) {
+	for _, f := range s.fetches.list() {
+		if f.travels.Load() {
+			names = append(names, catalog.RefOf(f.record).String())
+		}
+	}
+	for _, ref := range s.hurried.Values() {
+		if s.Content.Refs.IsPulled(ref) {
+			names = append(names, ref.String())
+		}
+	}
+	slices.Sort(names)
+	names = slices.Compact(names)
+	return names[:min(len(names), maxReported)]
+}
