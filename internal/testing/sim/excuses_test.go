@@ -49,6 +49,9 @@ var (
 	rollbackOverlaps = newExcuse("explained: a rollback that overlaps other orders returns to another earlier image")
 	reportMissed     = newExcuse("explained: a fault keeps a member from hearing that an image runs")
 	bytesAfterPurge  = newExcuse("explained: a blob that a purge has removed may cross a link again")
+	bytesOnDemand    = newExcuse("explained: a blob that subscribe.keep has removed may cross a link again for a client")
+	pullOverlaps     = newExcuse("explained: a pull fails, and its site does not know the last change of the repository or the logins")
+	pullBrokenOff    = newExcuse("explained: a fault above breaks off a layer after its headers, so only the next pull gets the reason")
 	purgeUnderWay    = newExcuse("explained: a tag is removed or incomplete, since its image is being purged")
 )
 

@@ -54,6 +54,11 @@ const (
 	lostWithProvinceAway  situation = "headquarters is lost while a province is away"
 	tagDecided            situation = "the admin decides a tag"
 	imageLost             situation = "an image is lost with headquarters"
+	imagePulled           situation = "a client pulls a kept image"
+	pulledOnDemand        situation = "a client pulls on demand"
+	pullForbidden         situation = "a client's login is not enough"
+	pullNotEntitled       situation = "a client asks in vain for an image that is staged or withdrawn"
+	pullExplained         situation = "a pull fails with a reason"
 )
 
 var situations = []situation{
@@ -61,6 +66,7 @@ var situations = []situation{
 	purgeCompleted, purgedImagePushed, frozenTagRefilled, frozenBehindRefilled, frozenDataLost, faultListed,
 	severalMasters, fullMasterWithdrawn, pushedAtLaggingMaster,
 	drillFinished, mistakenTakeover, standbyTookOver, lostDuringRollout, lostDuringFault, lostWithProvinceAway, tagDecided, imageLost,
+	imagePulled, pulledOnDemand, pullForbidden, pullNotEntitled, pullExplained,
 }
 
 // allMarks returns each mark that exists, at zero.

@@ -16,6 +16,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
 	"github.com/fanout-io/fanout/internal/testing/sim/marks"
 	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -59,6 +61,8 @@ type runState struct {
 	founders []*site // of the groups that grow
 	spares   []*site
 	schedule []action
+	// pullSettings are part of each apply.
+	pullSettings []*catalogv1.GroupConfig
 	// stopWatching ends the periodic checks.
 	stopWatching func()
 

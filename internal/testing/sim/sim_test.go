@@ -139,23 +139,31 @@ func runSeed(t *testing.T, seed uint64) {
 		growth := rand.New(rand.NewPCG(seed, 5))
 		s.drawGrowth(growth)
 		s.start()
+		s.allowPulls()
 		s.loseFounders(growth)
 		s.watch()
 		recovery := rand.New(rand.NewPCG(seed, 6))
 		saved := s.backUpAfter(between(recovery, 0, *length))
 		stopBalancer := s.startBalancer()
+		pulls := rand.New(rand.NewPCG(seed, 7))
+		stopClients, awaitRevocation := s.startClients(pulls), s.revokeAfter(between(pulls, 0, *length))
 		s.play(s.schedule)
 		stopBalancer()
+		awaitRevocation()
 		if r := rand.New(rand.NewPCG(seed, 3)); r.IntN(2) == 0 {
 			s.breakMinority(r)
 		}
 		s.converge()
+		stopClients()
+		s.checkOnDemand()
 		s.checkEarlierImages()
 		s.checkProblemsEnd()
 		s.checkHoldsEnd() // first, since a city with subscribe.keep fetches older versions when it loses newer ones
 		s.checkQuietLinks()
 		if s.secured() {
+			stopClients = s.startClients(pulls)
 			s.haveBadDay(recovery, saved())
+			stopClients()
 		}
 		s.locked(func() { s.say("%d images; %d layers were rebuilt from deltas", len(s.images), s.rebuilt) })
 	})

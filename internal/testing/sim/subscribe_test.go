@@ -122,7 +122,9 @@ func (s *sim) applyToCities(values *catalogv1.GroupValues, allowRemovals bool) {
 			s.unapprovedKeep = true
 		}
 	})
-	s.command(s.hq(), "apply the settings of the cities", send(s.hq(), (*process).SetGroupConfigs, citiesRequest(values, allowRemovals)))
+	req := citiesRequest(values, allowRemovals)
+	req.Configs.Configs = append(req.Configs.Configs, s.pullSettings...)
+	s.command(s.hq(), "apply the settings of the cities", send(s.hq(), (*process).SetGroupConfigs, req))
 }
 
 // awaitDemand waits until those of the sites that subscribe to a secret have it, and the others have no such record.

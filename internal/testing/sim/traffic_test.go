@@ -32,6 +32,7 @@ type traffic struct {
 	resent  int64           // what agents have counted
 	saved   int64           // by deltas
 	blobs   map[string]bool // that are part of allowed
+	pulled  map[string]bool // those that are part of it once more, for a client
 	faults  int             // that can disturb the group's transfers now
 }
 
