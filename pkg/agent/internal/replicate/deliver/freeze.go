@@ -28,6 +28,9 @@ func (dr *Deliverer) Freeze(
 			return err
 		}
 	}
+	if err := dr.Refs.NoteShared(record, observed); err != nil {
+		return err
+	}
 	lead, err := dr.planReturn(ctx, record)
 	switch {
 	case err != nil:

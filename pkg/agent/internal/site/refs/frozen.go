@@ -98,6 +98,25 @@ func (t *Table) Had(record *catalogv1.Record, st Stored) (Had, error) {
 	return t.DescribeHad(snap, record, digest)
 }
 
+// NoteShared stores an earlier image of a frozen tag as its base, if another member has put that into the shared registry
+// while this one was away. After a wipe, this member would otherwise bring back an older image.
+func (t *Table) NoteShared(record *catalogv1.Record, observed string) error {
+	view := t.deps.Desired
+	wanted := view.Project(record)
+	newestFirst := append([]string{wanted.GetTarget().GetDigest()}, wanted.GetHistory()...)
+	at := slices.Index(newestFirst, observed)
+	if !view.Shared() || observed == "" || at < 0 {
+		return nil
+	}
+	st, err := t.Stored(catalog.RefOf(record))
+	isBehind := st.BaseRevision < record.GetRevision() && !slices.Contains(newestFirst[:at+1], st.Base)
+	if err != nil || st.IsOld() || !isBehind {
+		return err
+	}
+	shown := &catalogv1.Record{Repository: record.GetRepository(), Tag: record.GetTag(), Target: &catalogv1.Descriptor{Digest: observed}}
+	return t.Returned(shown, t.deps.Env.Now())
+}
+
 // DescribeHad returns the record with which a tag gets an image again. Only an image that headquarters has published under
 // the tag qualifies, with the referrers that it had.
 func (t *Table) DescribeHad(snap *catalog.Snapshot, record *catalogv1.Record, digest string) (Had, error) {
