@@ -2,6 +2,7 @@ package sim
 
 import (
 	"errors"
+	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -14,14 +15,10 @@ import (
 
 // begin notes what the site knows before a pull.
 func (p *clientPull) begin() {
-	s, g := p.s, p.group
+	g := p.group
 	p.began, p.changes = time.Now(), p.repositoryChanges()
-	p.isKnown = !(g.wavers && isSecret(p.ref.repo)) && !slices.ContainsFunc(p.repositoryRefs(), func(f *ref) bool {
-		return f.restored || !p.knows(func(snap *catalog.Snapshot) bool {
-			position := snap.Position()
-			return position.GetEpoch() == s.catalog.Position().GetEpoch() && position.GetRevision() >= f.record.GetRevision()
-		})
-	})
+	subscriptionMayChange := g.wavers && isSecret(p.ref.repo)
+	p.isKnown = !subscriptionMayChange && !slices.ContainsFunc(p.repositoryRefs(), p.mayLackRecord)
 	p.isForbidden = p.knows(p.forbids)
 	p.isAdmitted = p.knowsLogin()
 	p.hadLoss = p.hasLoss()
@@ -29,10 +26,18 @@ func (p *clientPull) begin() {
 	g.traffic.allowed += overheadPerRecord
 }
 
+func (t *site) mayLackRecord(f *ref) bool {
+	return f.restored || !t.knows(func(snap *catalog.Snapshot) bool {
+		position := snap.Position()
+		return position.GetEpoch() == t.s.catalog.Position().GetEpoch() && position.GetRevision() >= f.record.GetRevision()
+	})
+}
+
 func (p *clientPull) forbids(snap *catalog.Snapshot) bool {
 	rules := pull.For(snap, p.group.path)
 	hasAccount := slices.ContainsFunc(rules.Accounts, func(a pull.Account) bool { return a.Name == p.login })
-	return rules.Closes() && strings.HasPrefix(p.ref.repo, stagedProject) && (!hasAccount || p.login == appsLogin)
+	needsLogin := rules.Closes() && strings.HasPrefix(p.ref.repo, stagedProject)
+	return needsLogin && (!hasAccount || p.login == appsLogin)
 }
 
 // knowsLogin reports whether the site has the settings, and they admit the client.
@@ -104,7 +109,7 @@ func (p *clientPull) checkServed(digest string) *image {
 // allowFetch lets the blobs cross the link once more that subscribe.keep may have removed. A large spool then keeps them.
 func (p *clientPull) allowFetch(img *image) {
 	a := &p.group.traffic
-	if a.pulled == nil || p.group.spool <= 1<<20 {
+	if a.pulled == nil || p.group.hasSmallSpool() {
 		a.pulled = map[string]bool{}
 	}
 	for digest, content := range img.blobs {
@@ -125,6 +130,7 @@ func (p *clientPull) checkEnd(img *image, err error) {
 		wanted = p.ref.last(g)
 	}
 	answer, isAnswer := errors.AsType[*refusal](err)
+	hasFault := g.traffic.faults > 0 || g.pathImpairedSince(p.began)
 	switch {
 	case err == nil && slices.Contains(p.stored, wanted):
 		s.reach(imagePulled)
@@ -136,10 +142,14 @@ func (p *clientPull) checkEnd(img *image, err error) {
 		s.reach(pullNotEntitled)
 	case isAnswer && strings.Contains(answer.body, "fanout site "+p.name):
 		s.reach(pullExplained)
+		hasCause := hasFault || g.hasSmallSpool() || !p.isSettled()
+		if answer.status == http.StatusServiceUnavailable && !hasCause {
+			s.violated("explained: %s is postponed without a fault: %v", p, err)
+		}
 	case s.excused(pullOverlaps, !p.isSettled() || !p.isAdmitted || !p.knowsLogin()):
 	case s.excused(lossUnnoticed, p.hadLoss || p.hasLoss()):
 	case s.excused(errorByFault, g.impairedSince(p.began)):
-	case s.excused(pullBrokenOff, !isAnswer && (g.traffic.faults > 0 || g.pathImpairedSince(p.began))):
+	case s.excused(pullBrokenOff, !isAnswer && hasFault):
 	default:
 		s.violated("explained: %s fails without a reason: %v", p, err)
 	}

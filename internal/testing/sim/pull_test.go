@@ -106,7 +106,7 @@ func (s *sim) startClients(r *rand.Rand) (stop func()) {
 
 // checkOnDemand waits until each site serves all that its group leaves out, unless its spool is too small.
 func (s *sim) checkOnDemand() {
-	for _, t := range filter(s.pullSites(), func(t *site) bool { return t.group.spool > 1<<20 }) {
+	for _, t := range filter(s.pullSites(), func(t *site) bool { return !t.group.hasSmallSpool() }) {
 		var left []*ref
 		s.locked(func() {
 			left = filter(s.allRefs(), func(f *ref) bool { return t.shows(f) == "" && t.group.isGiven(f) })
@@ -121,6 +121,8 @@ func (s *sim) checkOnDemand() {
 		}
 	}
 }
+
+func (g *group) hasSmallSpool() bool { return g.spool <= 1<<20 }
 
 // isGiven reports whether the group would show a tag without subscribe.keep. s.mu is held.
 func (g *group) isGiven(f *ref) bool { return g.demands(f.repo) && f.last(g) != "" && !f.expired[g] }
