@@ -60,6 +60,22 @@ func testPullGoesBeforePushes(t *testing.T, busy string) {
 	}
 }
 
+func TestOnDemand_SpoolFullOfPushes(t *testing.T) { inWorld(t, testOnDemandSpoolFullOfPushes) }
+
+func testOnDemandSpoolFullOfPushes(t *testing.T) {
+	d := startDemandTree(t, spec{name: "sz", group: "hq/gd/sz", extra: "limits: {spool: 16MiB}\n"})
+	d.pushOld(image(4*mib, 1))
+	d.gd.linkTo(d.sz).Shape(busyRate, 10*time.Millisecond)
+	for i := range 12 {
+		d.hq.push(fmt.Sprintf("ci/app%d:1", i), image(3*mib, 1))
+	}
+	time.Sleep(40 * time.Second)
+	must(t, d.pull("1"))
+	if builds := d.arrivedBuilds(); builds > 5 {
+		t.Errorf("the pull has waited for %d pushes", builds)
+	}
+}
+
 func TestOnDemand_RaisesAKeptImage(t *testing.T) { inWorld(t, testOnDemandRaisesAKeptImage) }
 
 func testOnDemandRaisesAKeptImage(t *testing.T) {
@@ -132,7 +148,8 @@ func testOnDemandAgainWithoutALink(t *testing.T) {
 	d.sz.start()
 	time.Sleep(time.Minute)
 	must(t, d.pull("1"))
-	for ref, want := range map[string]int{absent: 404, neverAsked: 503} {
+	ofUnknownImage := "app/web:" + catalog.SignatureTags(registry.DigestOf(nil))[0]
+	for ref, want := range map[string]int{absent: 404, ofUnknownImage: 503, neverAsked: 503} {
 		if got := d.sz.pullStatus(ref, ""); got != want {
 			t.Errorf("%s: status %d, want %d", ref, got, want)
 		}
@@ -193,6 +210,8 @@ func testOnDemandHidesFromPushers(t *testing.T) {
 		{"crane/0.21 go-containerregistry/0.21", all, http.StatusNotFound},
 		{"oras/1.3.0", all, http.StatusNotFound},
 		{"regclient/regctl (v0.9)", all, http.StatusNotFound},
+		{"Helm/4.2.0", all, http.StatusNotFound},
+		{"kyverno go-containerregistry/0.21", all, http.StatusOK},
 		{"curl/8", "*/*", http.StatusOK},
 	} {
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodHead, "http://"+d.sz.addr(5000)+"/v2/app/web/manifests/1", nil)

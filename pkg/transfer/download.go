@@ -330,7 +330,7 @@ func (d *download) ask(ctx context.Context, r *request) error {
 		Caller: d.fl.f.cfg.Self, Purpose: d.req.Purpose(),
 		Digest: d.fl.digest, Size: d.fl.size, Offset: r.pos, Length: r.end - r.pos, ReadThrough: d.src.ReadThrough,
 		Suspect: d.fl.f.bad.suspect(d.src, d.fl.claim()), ReportWaiting: d.src.ReadThrough,
-		Priority: r.turn.ranked.Priority, Left: r.turn.ranked.Left, Pulled: r.turn.ranked.Pulled,
+		Priority: r.turn.ranked.Priority, Left: r.turn.ranked.Left, ClientWaits: r.turn.ranked.ClientWaits,
 		Delta: d.req.Delta.Message(), Id: r.id,
 	})
 	if err != nil {

@@ -121,10 +121,15 @@ func (fl *flight) open() (whole bool, err error) {
 			}
 		case errors.Is(err, store.ErrSizeMismatch):
 			return false, fmt.Errorf("%w: %w", ErrSize, err)
+		case errors.Is(err, store.ErrSpoolFull) && rankOf(fl.f.cfg.Rank, fl.request(0)).ClientWaits:
+			// A client of this site can't read from a window, so the flight takes the next space that becomes free.
+			if fl.askForSpace() {
+				try = 0
+			}
 		case !errors.Is(err, store.ErrBusy):
 			return false, err
 		}
-		// Another writer has the blob, or it was evicted between two checks.
+		// Another writer has the blob, others are releasing their space, or the blob was evicted between two checks.
 		if try == busyTries {
 			return false, fmt.Errorf("opening %s in the spool: %w", fl.digest, err)
 		}

@@ -102,7 +102,7 @@ func (f *Fetcher) notePassed(digest string, front int64) {
 // openWindow waits for free space in the spool. The flight holds no slot meanwhile, because the flights that
 // use the space may need one to finish.
 func (fl *flight) openWindow() error {
-	asked := transferv1.Priority_PRIORITY_BACKLOG // the priority with which it has asked for space
+	asked := Rank{Priority: transferv1.Priority_PRIORITY_BACKLOG}.class() // the class with which it has asked for space
 	for pause := busyPause; ; pause = min(2*pause, pauseMax) {
 		w, err := fl.f.cfg.Spool.Window(fl.digest, fl.size, fl.from)
 		if err == nil {
@@ -116,8 +116,8 @@ func (fl *flight) openWindow() error {
 			return err
 		}
 		fl.setSource(Source{}, err)
-		if p := fl.rank().Priority; p > asked {
-			asked, pause = p, busyPause
+		if class := fl.rank().class(); class > asked {
+			asked, pause = class, busyPause
 			fl.askForSpace()
 		}
 		if err := fl.pause(pause); err != nil {

@@ -15,8 +15,8 @@ type Rank struct {
 	Priority transferv1.Priority
 	// Left is how many bytes of the whole image are still expected on the link. 0 means that it is not known.
 	Left int64
-	// Pulled means that a client waits for the image. It then goes before all pushes, and after rollouts.
-	Pulled bool
+	// ClientWaits means that a client waits for the image. It then goes before all pushes, and after rollouts.
+	ClientWaits bool
 }
 
 // LastInClass is the Left of content that goes after all other content of its priority. No image is that large.
@@ -31,16 +31,16 @@ const (
 
 // class numbers the priorities with pulls among them. Older agents know only the priorities, and take a pull for a push.
 func (r Rank) class() int {
-	if r.Pulled || r.Priority > push {
+	if r.ClientWaits || r.Priority > push {
 		return int(r.Priority) + 1
 	}
 	return int(r.Priority)
 }
 
 // withPull returns the rank of the same content when a client waits for it, or when none does.
-func (r Rank) withPull(pulled bool) Rank {
-	r.Pulled = pulled && r.Priority <= push
-	if r.Pulled {
+func (r Rank) withPull(clientWaits bool) Rank {
+	r.ClientWaits = clientWaits && r.Priority <= push
+	if r.ClientWaits {
 		r.Priority = push
 	}
 	return r
@@ -64,7 +64,7 @@ func rankOf(rank func(Request) Rank, req Request) Rank {
 		r = rank(req)
 	}
 	r.Priority = min(max(r.Priority, transferv1.Priority_PRIORITY_BACKLOG), urgent)
-	return r.withPull(r.Pulled)
+	return r.withPull(r.ClientWaits)
 }
 
 // askedRank returns the rank of another site's request. Urgent content may exceed a budget, so this site's own
@@ -75,7 +75,7 @@ func (s *Server) askedRank(req *transferv1.FetchRequest) Rank {
 		r.Priority = min(asked, urgent-1)
 	}
 	r.Left = max(req.GetLeft(), req.GetSize()-req.GetOffset())
-	return r.withPull(req.GetPulled())
+	return r.withPull(req.GetClientWaits())
 }
 
 // requestOf returns what another site requests.

@@ -54,8 +54,8 @@ func (fl *flight) rebuild(src Source, req Request) (committed bool, err error) {
 // Priority returns the priority of the blob now.
 func (r *Rebuild) Priority() transferv1.Priority { return r.fl.rank().Priority }
 
-// Pulled reports whether a client waits for the blob.
-func (r *Rebuild) Pulled() bool { return r.fl.rank().Pulled }
+// ClientWaits reports whether a client waits for the blob.
+func (r *Rebuild) ClientWaits() bool { return r.fl.rank().ClientWaits }
 
 // SetStep sets the DeltaStep of the blob's Progress.
 func (r *Rebuild) SetStep(step transferv1.DeltaStep) { r.fl.deltaStep.Store(int32(step)) }

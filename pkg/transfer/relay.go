@@ -134,7 +134,7 @@ func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, e
 		Caller:  f.cfg.Self,
 		Purpose: req.Purpose(),
 		Digest:  req.Digest, Size: req.Size, Offset: off, Length: end - off, ReadThrough: src.ReadThrough,
-		Suspect: f.bad.suspect(src, claim{req.Digest, req.Size}), Priority: rank.Priority, Left: rank.Left, Pulled: rank.Pulled,
+		Suspect: f.bad.suspect(src, claim{req.Digest, req.Size}), Priority: rank.Priority, Left: rank.Left, ClientWaits: rank.ClientWaits,
 	})
 	if err != nil {
 		release()

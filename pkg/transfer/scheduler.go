@@ -20,17 +20,17 @@ import (
 type scheduler struct {
 	configured limit // applies to all turns; its owner may change it
 
-	mu      sync.Mutex
-	budget  Budget
-	allowed limit // by the budget
-	pacer   pacer
-	waiting []*turn
-	loose   map[*turn]bool // those that have left the pacer, and whose content may come at any time
-	share   share
-	pulled  int64            // the bytes of pulls for which lower classes have not had their share
-	served  map[string]int64 // by group: where its last turn ended, on the scale of front
-	front   int64            // where the last turn began that was chosen by the order
-	timer   *time.Timer      // for the limits
+	mu         sync.Mutex
+	budget     Budget
+	allowed    limit // by the budget
+	pacer      pacer
+	waiting    []*turn
+	loose      map[*turn]bool // those that have left the pacer, and whose content may come at any time
+	share      share
+	pushCredit int64            // the bytes of pulls for which lower classes have not had their share
+	served     map[string]int64 // by group: where its last turn ended, on the scale of front
+	front      int64            // where the last turn began that was chosen by the order
+	timer      *time.Timer      // for the limits
 
 	carries   int64 // bytes per second: see capacity.go
 	carriedAt time.Time
@@ -147,11 +147,7 @@ func (s *scheduler) grant(now time.Time) bool {
 	t.budgeted, t.paid = s.budgets(t), t.size
 	s.charge(t, now, t.size)
 	s.share.took(t.size, oldest)
-	if t.ranked.Pulled {
-		s.pulled += t.size
-	} else if t.ranked.Priority <= push {
-		s.pulled = max(min(s.pulled, maxPulled)-(pushShare-1)*t.size, 0)
-	}
+	s.countPushCredit(t)
 	s.serve(t)
 	s.waiting = without(s.waiting, t)
 	close(t.ready)
@@ -159,21 +155,31 @@ func (s *scheduler) grant(now time.Time) bool {
 }
 
 const (
-	// pushShare is the part of a link that pulls leave to pushes and the backlog, as 1/pushShare.
-	pushShare = 4
-	// maxPulled bounds what those save up while they have nothing to send.
-	maxPulled = 1 << 20
+	// pullBytesPerPushByte leaves a quarter of a link to pushes and the backlog.
+	pullBytesPerPushByte = 3
+	// maxPushCredit bounds what those save up while they have nothing to send.
+	maxPushCredit = 1 << 20
 )
 
-// next is pick for the turns that may begin.
+func (s *scheduler) countPushCredit(t *turn) {
+	switch {
+	case t.ranked.ClientWaits:
+		s.pushCredit += t.size
+	case t.ranked.Priority <= push:
+		saved := min(s.pushCredit, maxPushCredit)
+		s.pushCredit = max(saved-pullBytesPerPushByte*t.size, 0)
+	}
+}
+
+// next returns the turn to begin, as pick does. While pulls wait, lower classes get their part of the bytes.
 func (s *scheduler) next(may func(*turn) bool) (_ *turn, isOldest bool) {
 	t, isOldest := pick(&s.share, s.waiting, may, (*turn).compare, s.sizeOf)
-	if t == nil || !t.ranked.Pulled {
+	if t == nil || !t.ranked.ClientWaits {
 		return t, isOldest
 	}
-	isNoPull := func(t *turn) bool { return !t.ranked.Pulled && may(t) }
+	isNoPull := func(t *turn) bool { return !t.ranked.ClientWaits && may(t) }
 	other, isOldestOther := pick(&s.share, s.waiting, isNoPull, (*turn).compare, s.sizeOf)
-	if other != nil && s.pulled >= (pushShare-1)*s.sizeOf(other) {
+	if other != nil && s.pushCredit >= pullBytesPerPushByte*s.sizeOf(other) {
 		return other, isOldestOther
 	}
 	return t, isOldest

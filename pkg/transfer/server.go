@@ -237,7 +237,7 @@ func (s *Server) findMissing(ctx context.Context, req *transferv1.FindMissingReq
 	for i, d := range digests {
 		if st, err := s.cfg.Spool.Stat(d); err == nil && st.Committed {
 			states[i] = here
-		} else if s.isArriving(req.GetCaller(), d) && !req.GetAskSources() { // its source may be gone
+		} else if s.isArriving(req.GetCaller(), d) && !req.GetAskSources() { // else its own source must still have it
 			states[i] = arriving
 		} else if s.cfg.Local != nil {
 			g.Go(func() error {

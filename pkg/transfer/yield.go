@@ -16,16 +16,21 @@ var errYielded = errors.New("other content needs the spool first")
 const yieldPause = 2 * time.Second
 
 // askForSpace makes the flights of lower priorities yield. That includes those that wait for a slot, since they would
-// take the space next.
-func (fl *flight) askForSpace() {
+// take the space next. It reports whether others of them are under way, and will release their space at their end.
+func (fl *flight) askForSpace() (moreLater bool) {
 	var lower []*flight
 	for _, other := range fl.f.allFlights() {
-		if r := other.ranked.Load(); r != nil && r.Priority < fl.rank().Priority && other.have.Load() == 0 {
-			lower = append(lower, other)
-			select {
-			case other.yield <- struct{}{}:
-			default:
-			}
+		if r := other.ranked.Load(); r == nil || r.class() >= fl.rank().class() {
+			continue
+		}
+		if other.have.Load() > 0 {
+			moreLater = moreLater || other.left() > 0
+			continue
+		}
+		lower = append(lower, other)
+		select {
+		case other.yield <- struct{}{}:
+		default:
 		}
 	}
 	for _, other := range lower {
@@ -35,6 +40,7 @@ func (fl *flight) askForSpace() {
 		}
 		other.mu.Unlock()
 	}
+	return moreLater
 }
 
 // yields reports whether the flight was asked to yield, and still can. No stream of it may run.

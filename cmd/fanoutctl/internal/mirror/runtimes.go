@@ -41,11 +41,11 @@ site's registry, and pull the image under that registry's name.`
 		}
 	},
 	"k3s": func(m *Mirror) {
-		m.rancherFiles("/etc/rancher/k3s")
+		m.rancherFiles()
 		m.Steps = []string{"Then restart k3s or k3s-agent.\n" + rancherFallback}
 	},
 	"rke2": func(m *Mirror) {
-		m.rancherFiles("/etc/rancher/rke2")
+		m.rancherFiles()
 		m.Steps = []string{"Then restart rke2-server or rke2-agent.\n" + rancherFallback}
 	},
 	"cri-o": func(m *Mirror) {
@@ -203,7 +203,8 @@ func (m *Mirror) registryTables(name string) (text string) {
 }
 
 // rancherFiles adds the registries.yaml of k3s or RKE2.
-func (m *Mirror) rancherFiles(dir string) {
+func (m *Mirror) rancherFiles() {
+	dir := path.Dir(RegistriesFile(m.Runtime))
 	first := m.Sources[0]
 	m.Sources = slices.DeleteFunc(m.Sources, func(s Source) bool {
 		differs := !slices.Equal(s.rules, first.rules)

@@ -28,7 +28,7 @@ func (e *Registry) answerMisses(next http.Handler) http.Handler {
 		var answer func(w http.ResponseWriter, r *http.Request, repo, reference string) bool
 		switch {
 		case repo == "", isOwn(r.Context()), isPush(r):
-		case kind == "manifests" && e.gate.checksBeforePush(r): // it would take the image for stored, and upload nothing
+		case kind == "manifests" && e.gate.checksBeforePush(r): // the client would skip its upload
 		case kind == "manifests" && (oci.ValidTag(reference) || digests.Valid(reference)):
 			answer = e.answerManifest
 		case kind == "blobs" && digests.Valid(reference) && r.Method == http.MethodGet:

@@ -12,13 +12,14 @@ func (g *gate) checksBeforePush(r *http.Request) bool {
 		return false
 	}
 	agent, accepted := r.UserAgent(), strings.Split(strings.Join(r.Header.Values("Accept"), ","), ",")
+	isFrom := func(product string) bool { return strings.HasPrefix(agent, product) }
 	switch {
-	case len(accepted) == 2 && strings.TrimSpace(accepted[1]) == "*/*":
-		return true // containerd, Docker and BuildKit name only the type that they push
-	case strings.Contains(agent, "go-containerregistry"): // crane logs in first, and uses GET if a HEAD finds nothing
+	case strings.TrimSpace(accepted[len(accepted)-1]) == "*/*":
+		return len(accepted) == 2 // containerd, Docker and BuildKit name only the type that they push
+	case strings.Contains(agent, "go-containerregistry"): // it logs in first, and crane uses GET if a HEAD finds nothing
 		c, _ := g.login(r, g.rules())
-		return g.open || c.user
-	case strings.HasPrefix(agent, "oras/"), strings.HasPrefix(agent, "regclient/"): // they log in only after a refusal
+		return c.user || g.open && isFrom("crane")
+	case isFrom("oras/"), isFrom("regclient/"), isFrom("Helm/"): // they log in only after a refusal
 		return g.open || g.users != nil
 	}
 	return false

@@ -314,8 +314,8 @@ type FetchRequest struct {
 	// id tells this request from the caller's others. 0: it has none. A request for an empty range with the ID of a recent
 	// one asks how far the server has answered that. The response, if there is one, has only the offset after the last byte.
 	Id uint64 `protobuf:"varint,13,opt,name=id,proto3" json:"id,omitempty"`
-	// pulled means that a client waits for the image. It then goes before the rest of PRIORITY_PUSH.
-	Pulled        bool `protobuf:"varint,14,opt,name=pulled,proto3" json:"pulled,omitempty"`
+	// client_waits means that a client waits for the image. It then goes before the rest of PRIORITY_PUSH.
+	ClientWaits   bool `protobuf:"varint,14,opt,name=client_waits,json=clientWaits,proto3" json:"client_waits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -441,9 +441,9 @@ func (x *FetchRequest) GetId() uint64 {
 	return 0
 }
 
-func (x *FetchRequest) GetPulled() bool {
+func (x *FetchRequest) GetClientWaits() bool {
 	if x != nil {
-		return x.Pulled
+		return x.ClientWaits
 	}
 	return false
 }
@@ -1374,7 +1374,7 @@ const file_fanout_transfer_v1_transfer_proto_rawDesc = "" +
 	"\x06Caller\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12!\n" +
-	"\fchecks_bases\x18\x03 \x01(\bR\vchecksBases\"\xe0\x03\n" +
+	"\fchecks_bases\x18\x03 \x01(\bR\vchecksBases\"\xeb\x03\n" +
 	"\fFetchRequest\x122\n" +
 	"\x06caller\x18\x01 \x01(\v2\x1a.fanout.transfer.v1.CallerR\x06caller\x125\n" +
 	"\apurpose\x18\x02 \x01(\v2\x1b.fanout.transfer.v1.PurposeR\apurpose\x12\x16\n" +
@@ -1389,8 +1389,8 @@ const file_fanout_transfer_v1_transfer_proto_rawDesc = "" +
 	" \x01(\x0e2\x1c.fanout.transfer.v1.PriorityR\bpriority\x12\x12\n" +
 	"\x04left\x18\v \x01(\x03R\x04left\x12/\n" +
 	"\x05delta\x18\f \x01(\v2\x19.fanout.transfer.v1.DeltaR\x05delta\x12\x0e\n" +
-	"\x02id\x18\r \x01(\x04R\x02id\x12\x16\n" +
-	"\x06pulled\x18\x0e \x01(\bR\x06pulled\"\xb8\x01\n" +
+	"\x02id\x18\r \x01(\x04R\x02id\x12!\n" +
+	"\fclient_waits\x18\x0e \x01(\bR\vclientWaits\"\xb8\x01\n" +
 	"\x05Delta\x12\x12\n" +
 	"\x04base\x18\x01 \x01(\tR\x04base\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x1f\n" +

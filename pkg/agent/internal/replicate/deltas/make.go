@@ -1,7 +1,6 @@
 package deltas
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"errors"
@@ -15,7 +14,6 @@ import (
 	"github.com/fanout-io/fanout/internal/delta/recompress"
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/pkg/config"
-	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
@@ -223,19 +221,5 @@ func (s *Site) spool(delta *layerdelta.Delta) (string, error) {
 		return "", err
 	}
 	digest := digests.Sum(hash)
-	in, err := s.Content.Local.Store.Spool().Ingest(digest, delta.Size)
-	if errors.Is(err, store.ErrExists) {
-		return digest, nil
-	} else if err != nil {
-		return "", err
-	}
-	defer in.Close()
-	pieces := bufio.NewWriterSize(io.NewOffsetWriter(in, 0), store.PieceSize)
-	if _, err = pieces.ReadFrom(delta.Reader()); err == nil {
-		err = pieces.Flush()
-	}
-	if err != nil {
-		return "", err
-	}
-	return digest, in.Commit()
+	return digest, s.Content.Local.SpoolBlob(digest, delta.Size, delta.Reader())
 }

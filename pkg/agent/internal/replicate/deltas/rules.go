@@ -35,15 +35,15 @@ const (
 
 // facts is what is known about a layer at one moment.
 type facts struct {
-	always    bool  // the site has "delta: always", so time does not matter
-	rate      int64 // of the link, in bytes per second; 0: not known
-	limited   bool  // a budget or a configured limit applies
-	priority  transferv1.Priority
-	pulled    bool          // a client waits for the layer
-	overtakes bool          // blobs of a lower priority are being fetched
-	waited    time.Duration // how much of the patience is used
-	layer     int64         // the bytes that the layer still lacks
-	others    int64         // the bytes of the other blobs that do not come after it
+	always      bool  // the site has "delta: always", so time does not matter
+	rate        int64 // of the link, in bytes per second; 0: not known
+	limited     bool  // a budget or a configured limit applies
+	priority    transferv1.Priority
+	clientWaits bool          // a client waits for the layer
+	overtakes   bool          // blobs of a lower priority are being fetched
+	waited      time.Duration // how much of the patience is used
+	layer       int64         // the bytes that the layer still lacks
+	others      int64         // the bytes of the other blobs that do not come after it
 
 	base  *candidate  // nil: none is chosen yet
 	offer *offerFacts // nil: the source has not been asked about the base yet
@@ -159,7 +159,10 @@ func (f facts) downloadsDuringSearch(isUpdate func() bool) bool {
 func (f facts) awaitsBase(priority transferv1.Priority, lacks, expectedDelta int64) bool {
 	// On a fast link, a limit justifies this wait only while the layer has patience.
 	bytesMatter := f.always || f.rate < slowLink || f.patience() > 0
-	ranksAsHigh := priority > f.priority || priority == f.priority && !f.pulled
+	ranksAsHigh := priority >= f.priority
+	if f.clientWaits {
+		ranksAsHigh = priority > f.priority
+	}
 	comesAsSoon := ranksAsHigh && lacks <= 2*f.layer
 	return bytesMatter && comesAsSoon && expectedDelta < f.layer/2
 }
@@ -167,7 +170,7 @@ func (f facts) awaitsBase(priority transferv1.Priority, lacks, expectedDelta int
 // patience returns how much later than without a delta the layer may still arrive. Pulls, rollouts and urgent layers have none.
 func (f facts) patience() time.Duration {
 	isRolloutOrUrgent := f.priority >= transferv1.Priority_PRIORITY_ROLLOUT
-	if f.pulled || isRolloutOrUrgent || f.bytesAreFree() {
+	if f.clientWaits || isRolloutOrUrgent || f.bytesAreFree() {
 		return 0
 	}
 	return max(maxPatience-f.waited, 0)

@@ -25,8 +25,6 @@ const (
 	askBurst, askEvery = 200, 5 * time.Second
 	// absentFor is how long an empty answer is reused, and failedFor how long a failure is.
 	absentFor, failedFor = time.Minute, 5 * time.Second
-
-	tooManyQuestions = "%s gets too many requests for images that it lacks; try again in a minute"
 )
 
 // name is a repository with a tag or a digest.
@@ -79,22 +77,28 @@ func (s *Site) ask(ctx context.Context, n name) ([]*catalogv1.Record, error) {
 	snap := s.Node.Catalog()
 	a, known := s.answers.byName.Get(n)
 	asksParent := snap.Partial() != nil
-	// Clients poll cached tags, and retry mistyped ones, without end. That must leave half of the questions for other names.
 	ref := catalog.Ref{Repository: n.repo, Tag: n.reference}
-	isNoted := s.noteOf(ref).record != nil
-	wasAbsent := known && a.err == nil && len(a.records) == 0
-	questionsAreScarce := s.answers.limit.Tokens() < askBurst/2
+	isNoted, isRecent := s.noteOf(ref).record != nil, known && time.Since(a.at) < absentFor
+	// Clients poll cached tags, and retry mistyped ones, without end. They must leave questions for new names.
+	reserved := 0.0
+	switch {
+	case isNoted, isRecent:
+		reserved = askBurst / 2
+	case known:
+		reserved = askBurst / 4
+	}
+	areScarce := s.answers.limit.Tokens() < reserved
+	wasJustAbsent := isRecent && a.err == nil && len(a.records) == 0
 	switch {
 	case known && a.isCurrent(snap.Position()):
 		return a.records, a.err
-	case isNoted && questionsAreScarce: // the note answers instead
-		return nil, s.postpone(tooManyQuestions)
-	case wasAbsent && questionsAreScarce:
+	case !asksParent:
+	case areScarce && wasJustAbsent && !isNoted:
 		return nil, nil
-	case asksParent && s.isDetached():
+	case s.isDetached():
 		return nil, s.postpone(linkDown)
-	case asksParent && !s.answers.limit.Allow():
-		return nil, s.postpone(tooManyQuestions)
+	case areScarce || !s.answers.limit.Allow(): // a note answers instead, if there is one
+		return nil, s.postpone("%s gets too many requests for images that it lacks; try again in a minute")
 	}
 
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), askTime) // other clients wait for this answer

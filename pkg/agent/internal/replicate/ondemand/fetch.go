@@ -34,10 +34,10 @@ type fetch struct {
 	stop  context.CancelCauseFunc
 	begun chan struct{} // closed when flight is set
 
-	flight   *transfer.Flight
-	travels  atomic.Bool // it is coming from another site
-	complete atomic.Bool
-	readers  int // guarded by fetches.mu
+	flight      *transfer.Flight
+	downloading atomic.Bool // it is coming from another site
+	complete    atomic.Bool
+	readers     int // guarded by fetches.mu
 }
 
 type fetches struct {
@@ -73,9 +73,10 @@ func (all *fetches) background(work func(context.Context)) {
 
 // wait waits for all work, after the context of start has ended.
 func (all *fetches) wait() {
-	if !all.started() { // its lock orders this after the start of the last work
-		all.running.Wait()
-	}
+	all.mu.Lock()
+	<-all.ctx.Done() // work starts only with the lock, so none can start after this
+	all.mu.Unlock()
+	all.running.Wait()
 }
 
 func (all *fetches) list() []*fetch {
@@ -130,10 +131,7 @@ func (s *Site) run(f *fetch) {
 	defer s.remove(f)
 	defer wait.Repeat(f.ctx, checkEvery, func() { s.review(f) })()
 	s.dropIfDamaged(f.ctx, f.request.Digest)
-	err := s.copyFromRegistry(f.ctx, f.request)
-	if err == nil {
-		err = s.fill(f)
-	}
+	err := s.fill(f)
 	if f.flight != nil {
 		defer f.flight.Release()
 	}
@@ -147,6 +145,9 @@ func (s *Site) run(f *fetch) {
 
 // fill sets the flight of a fetch, and waits until the spool has the whole blob.
 func (s *Site) fill(f *fetch) (err error) {
+	if err := s.copyFromRegistry(f.ctx, f.request); err != nil {
+		return err
+	}
 	wasSpooled := s.isSpooled(f.request.Digest)
 	if !wasSpooled {
 		if s.lacksSource(f) { // before the client gets a header, so that it can get the reason
@@ -169,18 +170,25 @@ func (s *Site) fill(f *fetch) (err error) {
 
 // watchTransfer reports a fetch as awaited, and ends it if it loses its source, until stop is called.
 func (s *Site) watchTransfer(f *fetch) (stop func()) {
-	f.travels.Store(true)
+	f.downloading.Store(true)
 	s.Report.Set()
 	stopChecks := wait.Repeat(f.ctx, sourceEvery, func() {
-		if s.lacksSource(f) {
+		if s.isCutOff() && !s.isReceiving(f) && s.lacksSource(f) {
 			f.stop(s.postpone(linkDown))
 		}
 	})
 	return func() {
 		stopChecks()
-		f.travels.Store(false)
+		f.downloading.Store(false)
 		s.Report.Set()
 	}
+}
+
+// isReceiving reports whether bytes arrive for the image of a fetch. One slow answer must not end such a transfer.
+func (s *Site) isReceiving(f *fetch) bool {
+	return slices.ContainsFunc(s.Content.Fetcher.Active(), func(p transfer.Progress) bool {
+		return p.Rate > 0 && (p.Digest == f.request.Digest || p.Request.Root == f.request.Root)
+	})
 }
 
 // lacksSource reports whether the way to headquarters is cut, and no site on this side of the cut has a blob.

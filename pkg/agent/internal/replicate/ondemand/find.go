@@ -17,7 +17,7 @@ import (
 type content struct {
 	record, shown *catalogv1.Record // as the catalog has it, and as this group would show it
 	request       transfer.Request
-	imageBytes    int64
+	image         image
 }
 
 // permit returns a record as this group would show it, if a client may get its image on demand now.
@@ -99,7 +99,7 @@ func (s *Site) findUnder(ctx context.Context, record *catalogv1.Record, digest s
 			s.keepNote(record, catalog.TagDigest(shown))
 			request := requestFor(shown, root.GetDigest(), digest)
 			request.Size = p.size
-			return content{record: record, shown: shown, request: request, imageBytes: img.bytes}, nil
+			return content{record: record, shown: shown, request: request, image: img}, nil
 		}
 	}
 	return content{}, registry.ErrNotFound

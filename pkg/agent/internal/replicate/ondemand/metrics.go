@@ -6,8 +6,6 @@ import (
 	"maps"
 
 	"github.com/prometheus/client_golang/prometheus"
-
-	"github.com/fanout-io/fanout/internal/registry"
 )
 
 // The results of requests. docs/reference/metrics.md explains them.
@@ -42,7 +40,7 @@ func (s *Site) countFailure(err error) {
 		return
 	}
 	result := resultRefused
-	if miss, explained := errors.AsType[*registry.Miss](err); explained && miss.Temporary {
+	if isTemporary(err) {
 		result = resultFailed
 	}
 	s.requests.WithLabelValues(result).Inc()

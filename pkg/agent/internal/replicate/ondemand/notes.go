@@ -71,7 +71,7 @@ func (s *Site) keepNote(record *catalogv1.Record, served string) {
 }
 
 // noteAbsent notes that the parent has no record of a ref. Some clients pull no image unless they learn whether it is signed.
-// So a signature keeps a note, with a deletion from before all revisions.
+// So a missing signature is stored as a deleted record with revision 0, which any real record replaces.
 func (s *Site) noteAbsent(ref catalog.Ref) {
 	if s.noteOf(ref).record.GetRevision() > 0 {
 		s.dropNote(ref)

@@ -10,6 +10,7 @@ import (
 	"io"
 	"log/slog"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -70,10 +71,9 @@ type Site struct {
 	misses   misses
 	requests *prometheus.CounterVec
 
-	hurried  lru.Cache[catalog.Ref, catalog.Ref] // the last kept refs that clients have missed
-	copied   lru.Cache[string, bool]             // the manifests for which cacheSharedLayers has run
-	verified lru.Cache[string, time.Time]        // when each cached blob last matched its digest
-	warnings rate.Sometimes                      // so that clients can't flood the log
+	copying  sync.Map                     // the roots for which cacheSharedLayers is running
+	verified lru.Cache[string, time.Time] // when each cached blob last matched its digest
+	warnings rate.Sometimes               // so that clients can't flood the log
 }
 
 // New returns a site. It serves nothing until Start is called.
@@ -83,7 +83,7 @@ func New(deps Deps) *Site {
 		fetches:  fetches{byDigest: map[string]*fetch{}},
 		misses:   misses{counts: lru.NewUnlocked[name, count](maxRemembered, nil), reported: map[name]time.Time{}},
 		verified: lru.New[string, time.Time](maxRemembered), warnings: rate.Sometimes{Interval: time.Minute},
-		hurried: lru.New[catalog.Ref, catalog.Ref](maxRemembered), copied: lru.New[string, bool](maxRemembered), requests: newRequests(),
+		requests: newRequests(),
 	}
 	s.loadNotes()
 	return s
@@ -120,6 +120,11 @@ func (s *Site) postpone(format string) *registry.Miss {
 	miss := s.refuse(format)
 	miss.Temporary = true
 	return miss
+}
+
+func isTemporary(err error) bool {
+	miss, explained := errors.AsType[*registry.Miss](err)
+	return explained && miss.Temporary
 }
 
 // explain turns the error of a question or a transfer into a reason.
@@ -175,7 +180,7 @@ func (s *Site) Manifest(ctx context.Context, nameHere, reference string) (regist
 	if err != nil {
 		s.countMiss(name{repo, reference})
 		s.countFailure(err)
-		s.hurry(repo, reference)
+		s.prioritizeDelivery(repo, reference)
 	}
 	return m, err
 }
@@ -193,7 +198,6 @@ func (s *Site) manifest(ctx context.Context, repo, reference string) (registry.M
 	if !s.fits(ctx, repo, parsed.Blobs) {
 		return m, s.postpone(noRoom)
 	}
-	s.cacheSharedLayers(found, parsed.Blobs)
 	return m, nil
 }
 
@@ -206,6 +210,9 @@ func (s *Site) attachment(ctx context.Context, repo, tag string) (registry.Manif
 		return registry.Manifest{}, registry.ErrNotFound
 	}
 	found, err := s.find(ctx, repo, subject, true)
+	if isTemporary(err) && !s.isStored(context.WithoutCancel(ctx), repo, subject) {
+		return registry.Manifest{}, err // it is not known whether the image is signed
+	}
 	if err != nil {
 		return registry.Manifest{}, registry.ErrNotFound
 	}
@@ -221,6 +228,12 @@ func (s *Site) attachment(ctx context.Context, repo, tag string) (registry.Manif
 		referrers = append(referrers, m)
 	}
 	return registry.ReferrersIndex(subject, referrers)
+}
+
+// isStored reports whether the registry has a manifest, such as that of one platform, or one that was pushed here.
+func (s *Site) isStored(ctx context.Context, repo, digest string) bool {
+	_, err := s.Content.Local.Registry.Resolve(ctx, repo, digest)
+	return err == nil
 }
 
 // isKept reports whether the group keeps a record that has an image, also as a staged one.
@@ -255,5 +268,6 @@ func (s *Site) Blob(ctx context.Context, nameHere, digest string) (io.ReadSeekCl
 		return nil, miss
 	}
 	s.requests.WithLabelValues(result).Inc()
+	s.cacheSharedLayers(found)
 	return blob, nil
 }

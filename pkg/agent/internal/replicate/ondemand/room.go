@@ -9,19 +9,21 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// room returns how many more bytes the spool may take for pulls. They may evict complete blobs that nobody reads. They may
-// use neither the reserve of the disk, nor what deliveries have claimed or begun.
+// room returns how many more bytes the spool may take for pulls. They may evict complete blobs that nobody reads, and wait for the
+// space of those that are arriving. They may use neither the reserve of the disk, nor what deliveries have claimed on it.
 func (s *Site) room() int64 {
 	spool := s.Content.Local.Store.Spool()
-	var complete int64
+	var complete, arriving int64
 	for _, b := range spool.List() {
 		if b.Committed {
 			complete += b.Size
+		} else {
+			arriving += b.Size
 		}
 	}
 	used, limit := spool.Usage()
 	footprint := spool.Footprint()
-	return min(limit-used, s.Disk.DataRoom()-footprint.Unwritten) + min(complete, footprint.Idle)
+	return min(limit-used+arriving, s.Disk.DataRoom()-footprint.Unwritten) + min(complete, footprint.Idle)
 }
 
 // share returns how many bytes of the spool all fetches together may hold.
@@ -91,4 +93,8 @@ func (s *Site) inRegistry(ctx context.Context, repo, digest string, size int64) 
 // isHere reports whether a blob needs no other site.
 func (s *Site) isHere(ctx context.Context, req transfer.Request) bool {
 	return s.isSpooled(req.Digest) || s.inRegistry(ctx, req.Repository, req.Digest, req.Size)
+}
+
+func (s *Site) onlyInRegistry(ctx context.Context, req transfer.Request) bool {
+	return !s.isSpooled(req.Digest) && s.inRegistry(ctx, req.Repository, req.Digest, req.Size)
 }

@@ -2,57 +2,52 @@ package ondemand
 
 import (
 	"context"
-	"io"
 
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
-	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
 // An image on demand gets some layers from kept images. The registry removes those when subscribe.keep moves on, so the
 // spool gets copies of them.
 
-// cacheSharedLayers copies the blobs of a manifest that the registry has, in the background. It does so only once, so that
-// clients which poll don't evict other images again and again.
-func (s *Site) cacheSharedLayers(manifest content, blobs []*catalogv1.Descriptor) {
-	digest := manifest.request.Digest
-	if _, done := s.copied.Get(digest); done {
+// cacheSharedLayers copies the blobs of an image that only the registry has, in the background. Requests for blobs call it, and
+// those for manifests do not, so that clients which poll evict nothing.
+func (s *Site) cacheSharedLayers(c content) {
+	root := c.request.Root
+	if _, isRunning := s.copying.LoadOrStore(root, true); isRunning {
 		return
 	}
-	s.copied.Add(digest, true)
 	s.fetches.background(func(ctx context.Context) {
-		if err := s.copyAll(ctx, manifest, blobs); err != nil {
-			s.copied.Remove(digest)
-			s.Logger.Debug("the shared layers of an image on demand are not cached", "digest", digest, "error", err)
+		defer s.copying.Delete(root)
+		if err := s.copySharedLayers(ctx, c); err != nil {
+			s.Logger.Debug("the shared layers of an image on demand are not cached", "digest", root, "error", err)
 		}
 	})
 }
 
-func (s *Site) copyAll(ctx context.Context, c content, blobs []*catalogv1.Descriptor) error {
+func (s *Site) copySharedLayers(ctx context.Context, c content) error {
 	var lacking int64
-	for _, b := range blobs {
-		if !s.hasBegun(b.GetDigest()) {
-			lacking += b.GetSize()
+	for digest, p := range c.image.parts {
+		if !s.hasBegun(digest) {
+			lacking += p.size
 		}
 	}
 	if lacking > min(s.share(), s.room()) {
-		return s.postpone(noRoom) // the layers that the client needs come first
+		return s.postpone(noRoom) // the layers that must travel come first
 	}
-	for _, b := range blobs {
-		c.request.Digest, c.request.Size = b.GetDigest(), b.GetSize()
-		if s.isSpooled(b.GetDigest()) || !s.isHere(ctx, c.request) {
+	for digest, p := range c.image.parts {
+		c.request.Digest, c.request.Size = digest, p.size
+		if p.isManifest || !s.onlyInRegistry(ctx, c.request) {
 			continue
 		}
-		if err := s.awaitFetch(c); err != nil {
+		if err := s.startFetch(c); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// awaitFetch returns when the fetch of a blob has begun. One from the registry is complete by then.
-func (s *Site) awaitFetch(c content) error {
+// startFetch starts a fetch, and waits until its blob can be read. A copy from the registry is then complete.
+func (s *Site) startFetch(c content) error {
 	f, err := s.join(c)
 	if err != nil {
 		return err
@@ -68,7 +63,7 @@ func (s *Site) awaitFetch(c content) error {
 
 // copyFromRegistry copies a blob to the spool, if only the registry has it.
 func (s *Site) copyFromRegistry(ctx context.Context, req transfer.Request) error {
-	if s.isSpooled(req.Digest) || !s.isHere(ctx, req) {
+	if !s.onlyInRegistry(ctx, req) {
 		return nil
 	}
 	blob, err := s.Content.OpenBlob(ctx, req.Repository, req.Digest, 0, -1)
@@ -76,20 +71,5 @@ func (s *Site) copyFromRegistry(ctx context.Context, req transfer.Request) error
 		return err
 	}
 	defer blob.Close()
-	ingest, err := s.Content.Local.Store.Spool().Ingest(req.Digest, req.Size)
-	if err != nil {
-		return err
-	}
-	defer ingest.Close()
-	buffer := make([]byte, min(store.PieceSize, req.Size))
-	for offset := int64(0); offset < req.Size; offset += store.PieceSize {
-		piece := buffer[:min(store.PieceSize, req.Size-offset)]
-		if _, err := io.ReadFull(blob, piece); err != nil {
-			return err
-		}
-		if _, err := ingest.WriteAt(piece, offset); err != nil {
-			return err
-		}
-	}
-	return ingest.Commit()
+	return s.Content.Local.SpoolBlob(req.Digest, req.Size, blob)
 }

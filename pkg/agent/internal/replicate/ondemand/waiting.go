@@ -19,21 +19,21 @@ func (s *Site) Rank(ref catalog.Ref) (_ transfer.Rank, isPulled bool) {
 	defer s.fetches.mu.Unlock()
 	for _, f := range s.fetches.byDigest {
 		if catalog.RefOf(f.record) == ref {
-			return transfer.Rank{Priority: transferv1.Priority_PRIORITY_PUSH, Left: f.imageBytes, Pulled: true}, true
+			return transfer.Rank{Priority: transferv1.Priority_PRIORITY_PUSH, Left: f.image.bytes, ClientWaits: true}, true
 		}
 	}
 	return transfer.Rank{}, false
 }
 
-// hurry raises the delivery of a tag or a digest that a client did not get, unless a wave or a freeze holds it back.
-func (s *Site) hurry(repo, reference string) {
+// prioritizeDelivery raises the delivery of a tag or a digest that a client did not get, unless a wave or a freeze holds it back.
+func (s *Site) prioritizeDelivery(repo, reference string) {
 	if !s.On() {
 		return
 	}
 	snap, now := s.Node.Catalog(), s.Env.Now()
 	for _, record := range s.recordsOf(snap, repo, reference) {
-		ref := catalog.RefOf(record)
-		if desired.OnDemand(snap, record, s.Config.Group, snap.Freezes(now), now) != desired.Available || !s.Desired.KeepsIn(snap, ref) {
+		isAvailable := desired.OnDemand(snap, record, s.Config.Group, snap.Freezes(now), now) == desired.Available
+		if !isAvailable || !s.Desired.KeepsIn(snap, catalog.RefOf(record)) {
 			continue
 		}
 		for _, tag := range catalog.SignatureTags(catalog.ShownBy(record, s.Config.Group)) { // the tag moves only with them
@@ -41,7 +41,6 @@ func (s *Site) hurry(repo, reference string) {
 				s.raise(snap, signature)
 			}
 		}
-		s.hurried.Add(ref, ref)
 		s.raise(snap, record)
 	}
 }
@@ -76,14 +75,12 @@ func (s *Site) raise(snap *catalog.Snapshot, record *catalogv1.Record) {
 // Awaited returns the first refs, by name, that are on their way while a client waits for them.
 func (s *Site) Awaited() (names []string) {
 	for _, f := range s.fetches.list() {
-		if f.travels.Load() {
+		if f.downloading.Load() {
 			names = append(names, catalog.RefOf(f.record).String())
 		}
 	}
-	for _, ref := range s.hurried.Values() {
-		if s.Content.Refs.IsPulled(ref) {
-			names = append(names, ref.String())
-		}
+	for _, ref := range s.Content.Refs.Awaited() {
+		names = append(names, ref.String())
 	}
 	slices.Sort(names)
 	names = slices.Compact(names)

@@ -9,21 +9,23 @@ import (
 // the lanes below, whatever the size.
 var permits = [...]int{32, 16, 8, 8, 8, 8, 16, 16}
 
+// These are values of lane.size.
 const (
-	lastInClassSize = len(permits) - 1
-	pulledSize      = len(permits)
+	largestImageLane = len(permits) - 2
+	lastInClassLane  = len(permits) - 1
+	clientLane       = len(permits)
 )
 
 // permitLane returns the lane of the deliveries that fetch with a rank.
 func permitLane(r transfer.Rank) lane {
 	switch {
-	case r.Pulled:
-		return lane{priority: r.Priority, size: pulledSize}
+	case r.ClientWaits:
+		return lane{priority: r.Priority, size: clientLane}
 	case r.Left >= transfer.LastInClass:
-		return lane{priority: r.Priority, size: lastInClassSize}
+		return lane{priority: r.Priority, size: lastInClassLane}
 	}
 	above := r.SizeClass() - transfer.Rank{Left: 1<<20 - 1}.SizeClass()
-	return lane{priority: r.Priority, size: min(1+max(above, 0), lastInClassSize-1)}
+	return lane{priority: r.Priority, size: min(1+max(above, 0), largestImageLane)}
 }
 
 // Acquire reports whether the attempt for k may fetch content. It exchanges the worker for a permit, so that no worker

@@ -1,9 +1,11 @@
 package source
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
@@ -100,3 +102,22 @@ func (l *Local) HasWhole(p *transferv1.Purpose) bool {
 
 // IsIndexed reports whether this site knows that a repository of its registry has a manifest.
 func (l *Local) IsIndexed(repo, digest string) (bool, error) { return l.Store.MayHold(repo, digest) }
+
+// SpoolBlob puts a blob into the spool, unless it is there.
+func (l *Local) SpoolBlob(digest string, size int64, content io.Reader) error {
+	in, err := l.Store.Spool().Ingest(digest, size)
+	if errors.Is(err, store.ErrExists) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	defer in.Close()
+	pieces := bufio.NewWriterSize(io.NewOffsetWriter(in, 0), store.PieceSize)
+	if _, err := pieces.ReadFrom(content); err != nil {
+		return err
+	}
+	if err := pieces.Flush(); err != nil {
+		return err
+	}
+	return in.Commit()
+}

@@ -58,7 +58,10 @@ func (x *Sites) rank(req transfer.Request) transfer.Rank {
 		return delivery
 	}
 	pull, isPulled := x.OnDemand.Rank(ref)
-	if !isPulled || delivery.Priority > pull.Priority && x.Refs.Pending(ref) != nil {
+	if !isPulled {
+		return delivery
+	}
+	if delivery.Priority > pull.Priority && x.Refs.Pending(ref) != nil {
 		return delivery
 	}
 	return pull

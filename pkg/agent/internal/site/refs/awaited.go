@@ -7,17 +7,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// pullLasts is how long a client counts as waiting for an image that it did not get. The kubelet tries again after at
+// awaitedFor is how long a client counts as waiting for an image that it did not get. The kubelet tries again after at
 // most five minutes.
-const pullLasts = 6 * time.Minute
+const awaitedFor = 6 * time.Minute
 
 // NotePull notes that a client waits for a ref, if that is pending. It reports whether a rank has risen.
 func (t *Table) NotePull(ref catalog.Ref) (risen bool) {
 	for _, ref := range append(t.imagesOf(ref), ref) {
 		isNew := false
 		t.edit(ref, func(e *entry) {
-			isNew = e.pending != nil && !e.isPulled()
-			e.pulled = time.Now()
+			isNew = e.pending != nil && !e.isAwaited()
+			e.lastAsked = time.Now()
 		})
 		if isNew { // only then, so that no client can shorten the wait after a failure
 			t.deps.Queue.Add(queue.KeyOf(ref))
@@ -27,13 +27,21 @@ func (t *Table) NotePull(ref catalog.Ref) (risen bool) {
 	return risen
 }
 
-// IsPulled reports whether a client waits for a pending ref.
-func (t *Table) IsPulled(ref catalog.Ref) bool {
-	e := t.get(ref)
-	return e.isPulled()
+// Awaited returns the pending refs for which a client waits.
+func (t *Table) Awaited() (refs []catalog.Ref) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for ref, e := range t.asked {
+		if e.isAwaited() {
+			refs = append(refs, ref)
+		}
+	}
+	return refs
 }
 
-func (e *entry) isPulled() bool { return !e.pulled.IsZero() && time.Since(e.pulled) < pullLasts }
+func (e *entry) isAwaited() bool {
+	return !e.lastAsked.IsZero() && time.Since(e.lastAsked) < awaitedFor
+}
 
 // imagesOf returns the images for which a chart waits.
 func (t *Table) imagesOf(chart catalog.Ref) (images []catalog.Ref) {

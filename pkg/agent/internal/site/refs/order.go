@@ -107,8 +107,8 @@ func (t *Table) CheckOrder(ref catalog.Ref, again bool) error {
 		if t.updateOrder(ref, e); e.position == nil {
 			return
 		}
-		if e.isPulled() {
-			return // that happens only at an embedded registry, which has no retention rules
+		if e.isAwaited() {
+			return // only embedded registries have such images, and they have no retention rules
 		}
 		first, since := t.firstFrom(ref.Repository), e.pending.GetSince().AsTime()
 		_, wanted := t.deps.Desired.Record(ref)

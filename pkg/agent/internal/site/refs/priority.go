@@ -23,7 +23,7 @@ func (t *Table) Priority(ref catalog.Ref) (_ transferv1.Priority, left int64) {
 	if class == transferv1.Priority_PRIORITY_BACKLOG && p != nil && t.isFresh(record, p.GetSince().AsTime()) {
 		class = transferv1.Priority_PRIORITY_PUSH
 	}
-	if t.IsPulled(ref) {
+	if e := t.get(ref); e.isAwaited() {
 		class = max(class, transferv1.Priority_PRIORITY_PUSH)
 	}
 	return class, p.GetBytesLeft()
@@ -34,8 +34,8 @@ func (t *Table) Rank(ref catalog.Ref) transfer.Rank {
 	priority, left := t.Priority(ref)
 	e := t.get(ref)
 	switch {
-	case e.isPulled() && priority == transferv1.Priority_PRIORITY_PUSH:
-		return transfer.Rank{Priority: priority, Left: left, Pulled: true}
+	case e.isAwaited() && priority == transferv1.Priority_PRIORITY_PUSH:
+		return transfer.Rank{Priority: priority, Left: left, ClientWaits: true}
 	case e.running.goesFirst():
 		// It counts half, so that it goes before other builds of its size. If they shared the link, none might arrive.
 		return transfer.Rank{Priority: max(priority, e.running.priority), Left: (e.running.left.Load() + 1) / 2}

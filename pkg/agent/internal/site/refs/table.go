@@ -76,6 +76,7 @@ type Table struct {
 	// Indexes of the entries. edit keeps them up to date.
 	pending    pendingRefs
 	pushes     map[catalog.Ref]*entry // those with an unpublished push
+	asked      map[catalog.Ref]*entry // those with lastAsked
 	deliveries map[catalog.Ref]*running
 	// The entries with a note of each bounded kind.
 	seen, pushed, effort, lost lru.Cache[catalog.Ref, struct{}]
@@ -97,15 +98,15 @@ type Table struct {
 
 // entry is the part of a ref's state that is in memory. Most refs have none.
 type entry struct {
-	pending  *treev1.PendingRef // nil: the ref is synced. It is replaced, never changed.
-	push     *unpublished       // a change in this registry that the catalog lacks
-	position *position          // in the order, or nil
-	skipped  bool               // it has left the order, although it is pending
-	noRoom   bool               // its last failure was a causes.NoRoomError
-	earlier  uint64             // the pending revision, if that is an earlier build: see earlier.go
-	running  *running           // the delivery in progress
-	pulled   time.Time          // when a client has last asked for the pending image: see pulled.go
-	putting  bool               // it puts the tag just now
+	pending   *treev1.PendingRef // nil: the ref is synced. It is replaced, never changed.
+	push      *unpublished       // a change in this registry that the catalog lacks
+	position  *position          // in the order, or nil
+	skipped   bool               // it has left the order, although it is pending
+	noRoom    bool               // its last failure was a causes.NoRoomError
+	earlier   uint64             // the pending revision, if that is an earlier build: see earlier.go
+	running   *running           // the delivery in progress
+	lastAsked time.Time          // when a client has last asked for the pending image: see awaited.go
+	putting   bool               // it puts the tag just now
 
 	ahead     uint64 // the revision whose content is all here, whatever the tag shows
 	repair    uint64 // the number of the last loss that is not repaired
@@ -132,6 +133,7 @@ func Open(deps Deps) (*Table, error) {
 	t := &Table{
 		deps: deps, Written: wait.NewNotifier(), OldChanged: wait.NewNotifier(), order: newOrder(), opened: deps.Env.Now(),
 		entries: map[catalog.Ref]*entry{}, pending: newPendingRefs(), pushes: map[catalog.Ref]*entry{},
+		asked:     map[catalog.Ref]*entry{},
 		shortages: map[string]Shortage{}, deliveries: map[catalog.Ref]*running{}, charts: map[catalog.Ref]map[catalog.Ref]bool{},
 	}
 	bounded := func(drop func(*entry)) lru.Cache[catalog.Ref, struct{}] {
@@ -190,7 +192,7 @@ func (t *Table) editLocked(ref catalog.Ref, change func(*entry)) {
 	change(e)
 	e.noRoom = e.noRoom && e.pending.GetRefused()
 	if e.pending == nil {
-		e.pulled = time.Time{}
+		e.lastAsked = time.Time{}
 	}
 	t.updateOrder(ref, e)
 	if *e == was {
@@ -198,6 +200,7 @@ func (t *Table) editLocked(ref catalog.Ref, change func(*entry)) {
 	}
 	index(t.entries, ref, e, *e != entry{})
 	index(t.pushes, ref, e, e.push != nil)
+	index(t.asked, ref, e, !e.lastAsked.IsZero())
 	index(t.deliveries, ref, e.running, e.running != nil)
 	if was.pending != nil && e.pending == nil { // another worker may have done it
 		t.deps.Queue.WakeKey(queue.OlderTags|queue.Set|queue.Space, queue.KeyOf(ref))
