@@ -37,7 +37,7 @@ func (d *delivery) askForBlobs(ctx context.Context, repo string, digests []strin
 	found := map[string]int64{}
 	err := wait.Each(ctx, len(digests), func(ctx context.Context, i int) error {
 		digest := digests[i]
-		size, err := d.site.Registry.CheckBlob(ctx, repo, digest, d.blobSizes[digest])
+		size, err := d.site.Registry.FindBlob(ctx, repo, digest, d.blobSizes[digest])
 		if damaged, ok := errors.AsType[*causes.DamagedError](err); ok {
 			d.damaged.Store(damaged)
 		}

@@ -64,6 +64,17 @@ func (r *Registry) CheckBlob(ctx context.Context, repo, digest string, size int6
 	return 0, &causes.DamagedError{Blob: digest, Has: odd.bytes, Named: size, Kept: odd.kept, Err: ErrDamaged}
 }
 
+// FindBlob is CheckBlob for a blob that is probably missing. Harbor denies a HEAD from its database, which costs it half as
+// much as a read.
+func (r *Registry) FindBlob(ctx context.Context, repo, digest string, size int64) (int64, error) {
+	if r.Embedded == nil && !r.IsSuspect(digest) {
+		if _, err := r.StatBlob(ctx, repo, digest); err != nil {
+			return 0, err
+		}
+	}
+	return r.CheckBlob(ctx, repo, digest, size)
+}
+
 // examine reads a whole blob, unless the last result still holds.
 func (r *Registry) examine(ctx context.Context, repo, digest string, stated, named int64) (oddBlob, error) {
 	done, err := r.odd.reading.Lock(ctx, digest)
