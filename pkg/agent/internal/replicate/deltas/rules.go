@@ -31,6 +31,9 @@ const (
 	guessTime   = 100 * time.Millisecond
 	guessSpeed  = 50e6
 	guessFactor = 5
+	// leastUnrelated is the smallest layer for which an unrelated base is tried. On a busy machine every link seems slow, and
+	// the first question costs an agent the test of all its encoders.
+	leastUnrelated = 1 << 20
 )
 
 // facts is what is known about a layer at one moment.
@@ -105,7 +108,7 @@ func (f facts) judgeBase() verdict {
 	switch {
 	case f.base.similarity > 0:
 		return takeDelta
-	case f.base.unrelated && f.priority == transferv1.Priority_PRIORITY_URGENT:
+	case f.base.unrelated && (f.priority == transferv1.Priority_PRIORITY_URGENT || f.layer < leastUnrelated):
 		return takeLayer // such a delta only compresses the layer a little better
 	case f.transferTime(f.layer) < guessFactor*guess:
 		return takeLayer

@@ -44,6 +44,7 @@ func TestDecide(t *testing.T) {
 
 		{"similar base", facts{rate: 20 * mbit, layer: 100 * kB, base: similar}, takeDelta},
 		{"unrelated base, small layer", facts{rate: 20 * mbit, layer: 100 * kB, base: unrelated(100 * kB)}, takeLayer},
+		{"unrelated base, busy machine", facts{rate: 50 * kB, layer: 200 * kB, base: unrelated(200 * kB)}, takeLayer},
 		{"unrelated base, large layer", facts{rate: 20 * mbit, layer: 10 * mB, base: unrelated(10 * mB)}, takeDelta},
 		{"unrelated base, urgent", facts{rate: 20 * mbit, priority: urgent, layer: 10 * mB, base: unrelated(10 * mB)}, takeLayer},
 		{"unrelated base, always", facts{always: true, layer: 100 * kB, base: unrelated(100 * kB)}, takeDelta},
