@@ -65,6 +65,29 @@ func (c *coder) flag(o *odds, v bool) bool {
 	return v
 }
 
+// trueFlags codes up to most flags that are true, and returns their number. It is a shortcut for flag, and leaves the rare
+// cases to that: new odds, a flag that completes a byte, and a decoded flag that is false.
+func (c *coder) trueFlags(o *odds, most int) (n int) {
+	if o.seen < 63 {
+		return 0
+	}
+	least := uint64(c.low|(1<<24-1)) + 1 - uint64(c.low) // a narrower range completes a byte
+	if c.decoding {
+		least = max(least, uint64(c.x-c.low))
+	}
+	width, p := uint64(c.high-c.low), o.p
+	for ; n < most; n++ {
+		next := width * uint64(p+1<<23) >> 24
+		if next < least {
+			break
+		}
+		width = next
+		p += (1<<23 - 64 - p) >> 7
+	}
+	c.high, o.p = c.low+uint32(width), p
+	return n
+}
+
 // symbol codes a value below len(tree), which is a power of 2.
 func (c *coder) symbol(tree []odds, v int) int {
 	i := 1

@@ -148,6 +148,21 @@ func (m *matcher) find(at, best, most, tries int) (found token) {
 	return found
 }
 
+// unmatched returns how many positions in a row certainly have no match, up to most. It looks only at the first candidate
+// of each, and has no branch that is hard to predict.
+func (m *matcher) unmatched(at, most int) int {
+	text, mask, reach := m.text, m.mask, m.reach
+	for i := at; i < at+most; i++ {
+		distance := int(m.link[uint16(i)])
+		candidate := max(i-distance, 0)
+		hasSecond := distance+int(m.link[uint16(candidate)]) <= reach
+		if hasSecond || (load32(text, candidate)^load32(text, i))&mask == 0 {
+			return i - at
+		}
+	}
+	return most
+}
+
 // predict returns the token at a position of a block that ends at end.
 func (m *matcher) predict(at, end int) token {
 	switch m.id {

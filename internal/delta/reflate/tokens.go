@@ -15,6 +15,11 @@ const (
 // maxCandidates is the number of positions of a chain that spell offers.
 const maxCandidates = 48
 
+const (
+	pollEvery = 256 // tokens
+	leastRun  = 8   // after so many literals, more are likely to follow
+)
+
 // lengthClass groups the lengths of candidates.
 var lengthClass = [33]uint8{5: 1, 2, 3, 4, 4, 4, 4, 5, 5, 5, 5, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 7}
 
@@ -33,10 +38,11 @@ func (c *codec) block(tokens []token, end int) ([]token, error) {
 	m, missed := &c.matcher, 0
 	m.ahead = 0
 	m.fast.begin(c.at)
+	lastMatch := c.at // where it ended
 	for i, at := 0, c.at; at < end; i++ {
-		if i%256 == 0 {
+		if i%pollEvery == 0 {
 			if c.at = at; c.decoding {
-				tokens = reserve(tokens, 256, maxTokens+256)
+				tokens = reserve(tokens, pollEvery, maxTokens+pollEvery)
 			}
 			if err := c.poll(); err != nil {
 				return nil, err
@@ -44,6 +50,14 @@ func (c *codec) block(tokens []token, end int) ([]token, error) {
 		}
 		if at+maxMatch+1 >= m.hashed {
 			m.index(at)
+		}
+		inRun := at-lastMatch >= leastRun && missed == 0 && m.ahead == 0
+		if inRun && m.tries > 0 {
+			// One more token follows before the end of the block, the next poll and the next call of index.
+			most := min(end-at, pollEvery-i%pollEvery, m.hashed-maxMatch-1-at) - 1
+			var n int
+			tokens, n = c.literals(tokens, i, at, most)
+			i, at = i+n, at+n
 		}
 		var t token
 		if !c.decoding {
@@ -64,10 +78,35 @@ func (c *codec) block(tokens []token, end int) ([]token, error) {
 			tokens = append(tokens, t)
 		}
 		at, m.fast.matched = at+t.length(), t.dist() > 0
+		if t.dist() > 0 {
+			lastMatch = at
+		}
 		c.tokens++
 	}
 	c.at = end
 	return tokens, c.err
+}
+
+// literals codes up to most literals that a model with chains predicts rightly, from the i-th token on. It returns their
+// number. This shortcut gives the same recipe, and matters for text that is compressed already, such as a jar.
+func (c *codec) literals(tokens []token, i, at, most int) (_ []token, n int) {
+	n = c.unmatched(at, most)
+	if !c.decoding {
+		for k, t := range tokens[i:min(i+n, len(tokens))] {
+			if t.dist() > 0 {
+				n = k
+				break
+			}
+		}
+	}
+	n = c.trueFlags(&c.odds.right[0], n)
+	if c.decoding {
+		for _, b := range c.text[at : at+n] {
+			tokens = append(tokens, token(b))
+		}
+	}
+	c.tokens += n
+	return tokens, n
 }
 
 // spell codes a token without a prediction. It offers the candidates in the chain one by one, then a literal, and then
