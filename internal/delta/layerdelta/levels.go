@@ -48,6 +48,14 @@ func (s *side) find(ctx context.Context) (text int64) {
 	return text
 }
 
+// confirm removes the streams that are not what their zip file declares.
+func (s *side) confirm(ctx context.Context) {
+	_ = cores.Run(func() error {
+		s.streams = confirmed(ctx, s.File, s.streams)
+		return nil
+	})
+}
+
 func sizes(streams []stream) (packed, text int64) {
 	for _, s := range streams {
 		packed, text = packed+s.size, text+s.plain
@@ -58,7 +66,7 @@ func sizes(streams []stream) (packed, text int64) {
 // without returns the streams of which others has no copy.
 func without(streams, others []stream) []stream {
 	has := make(map[stream]bool, len(others))
-	anywhere := func(s stream) stream { s.at = 0; return s }
+	anywhere := func(s stream) stream { return stream{span: span{size: s.size}, plain: s.plain, sum: s.sum} }
 	for _, s := range others {
 		has[anywhere(s)] = true
 	}
@@ -94,6 +102,8 @@ func (d *Delta) openStreams(ctx context.Context, base File, open Opener, o Optio
 			searched += old.find(ctx) + next.find(ctx)
 		}
 		old.streams, next.streams = without(old.streams, next.streams), without(next.streams, old.streams)
+		old.confirm(ctx)
+		next.confirm(ctx)
 		packed, text := sizes(next.streams)
 		if len(old.streams) == 0 || packed < max(least, d.diff.Size()/20) {
 			break

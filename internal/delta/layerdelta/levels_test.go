@@ -115,6 +115,8 @@ func FuzzStreams(f *testing.F) {
 		old, next := newSide(&memory{file}), newSide(&memory{file})
 		old.find(t.Context())
 		next.find(t.Context())
+		old.confirm(t.Context())
+		next.confirm(t.Context())
 		var temporary, parts files
 		if err := unpackLevel(t.Context(), old, next, &temporary, &parts, options()); errors.Is(err, reflate.ErrDeclined) {
 			return

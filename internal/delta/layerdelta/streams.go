@@ -29,13 +29,14 @@ type span struct{ at, size int64 }
 // A stream is a raw deflate stream in a file.
 type stream struct {
 	span
-	plain int64  // the size of its text
-	sum   uint32 // the CRC-32 of that
+	plain    int64  // the size of its text
+	sum      uint32 // the CRC-32 of that
+	declared bool   // a zip file states these values, and they may be wrong
 }
 
 // findStreams returns the streams within some spans of a file, in order. It knows the starts of zip entries, gzip and
-// zlib, and confirms each by unpacking it. It ends when it has unpacked about budget bytes. Streams that it misses only
-// make a delta larger, so it reports no errors. It calls onFound after each stream.
+// zlib, and unpacks each stream that no zip file declares. It ends after about budget bytes of text. Streams that it misses
+// only make a delta larger, so it reports no errors. It calls onFound after each stream.
 func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int64, onFound func()) (found []stream) {
 	in, buf := newInflater(file), make([]byte, bufferSize)
 	for _, sp := range spans {
@@ -53,15 +54,17 @@ func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int
 				if i += int64(skipped); header == 0 {
 					break
 				}
-				sum := crc32.NewIEEE()
-				s, err := in.inflate(ctx, span{at + i + header, end - at - i - header}, &bounded{sum, budget})
+				rest := span{at + i + header, end - at - i - header}
+				s, valid := declaredStream(buf[i:n], header, rest)
+				if !valid || s.plain > budget {
+					s, valid = in.measure(ctx, rest, budget)
+				}
 				if budget -= max(s.size, s.plain, trialCost); budget < 0 || len(found) == maxStreams {
 					return found
-				} else if err != nil {
+				} else if !valid {
 					continue
 				}
 				if i += header + s.size - 1; s.size >= leastStream {
-					s.sum = sum.Sum32()
 					found = append(found, s)
 					onFound()
 				}
@@ -92,7 +95,7 @@ func streamHeader(b []byte) int64 {
 	case len(b) < leastStream:
 	case b[0] == 0x78 && b[1]&0x20 == 0 && binary.BigEndian.Uint16(b)%31 == 0: // zlib, as in debug sections
 		return 2
-	case string(b[:4]) == "PK\x03\x04" && le.Uint16(b[8:]) == 8:
+	case string(b[:4]) == zipHeader && le.Uint16(b[8:]) == 8:
 		return 30 + int64(le.Uint16(b[26:])) + int64(le.Uint16(b[28:]))
 	case string(b[:3]) == "\x1f\x8b\x08" && b[3] < 32:
 		b, n := b[:min(len(b), maxStreamHeader)], 10
@@ -120,6 +123,14 @@ type inflater struct {
 func newInflater(file io.ReaderAt) *inflater {
 	in := bufio.NewReaderSize(nil, 8<<10)
 	return &inflater{file: file, in: in, flate: flate.NewReader(in), buf: make([]byte, 32<<10)}
+}
+
+// measure unpacks the stream with which a span begins. It reports whether that is valid, and has at most limit bytes of text.
+func (f *inflater) measure(ctx context.Context, within span, limit int64) (s stream, valid bool) {
+	sum := crc32.NewIEEE()
+	s, err := f.inflate(ctx, within, &bounded{sum, limit})
+	s.sum = sum.Sum32()
+	return s, err == nil
 }
 
 // inflate writes the text of the stream with which a span begins. After an error, s says how far it came.
