@@ -7,6 +7,7 @@ import (
 	"io"
 	"math"
 	"slices"
+	"sync"
 
 	"github.com/klauspost/compress/flate"
 )
@@ -41,7 +42,9 @@ var gear = func() (table [256]uint64) {
 // SketchOf reads a layer, and returns its sketch. It runs at the usual priority, since even a first layer waits for it.
 func SketchOf(ctx context.Context, open Opener) (s Sketch, err error) {
 	w := &sketcher{limit: math.MaxUint64, left: sketchedBytes}
-	err = withTar(open, func(tar io.Reader) error { return w.read(ctx, io.LimitReader(tar, sketchedBytes), 0) })
+	err = withTar(open, func(tar io.Reader) error {
+		return readAhead(ctx, io.LimitReader(tar, sketchedBytes), func(tar io.Reader) error { return w.read(ctx, tar, 0) })
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -49,6 +52,16 @@ func SketchOf(ctx context.Context, open Opener) (s Sketch, err error) {
 		s = binary.BigEndian.AppendUint32(s, math.Float32bits(float32(h)))
 	}
 	return s, nil
+}
+
+// readAhead calls use with the content of a reader, which another goroutine reads meanwhile. use may return early.
+func readAhead(ctx context.Context, from io.Reader, use func(io.Reader) error) error {
+	r, w := io.Pipe()
+	var reading sync.WaitGroup
+	reading.Go(func() { w.CloseWithError(copyAll(ctx, w, from)) })
+	defer reading.Wait()
+	defer r.Close()
+	return use(bufio.NewReaderSize(r, bufferSize))
 }
 
 type sketcher struct {
