@@ -43,11 +43,12 @@ type Estimate struct {
 	Make, Rebuild time.Duration
 }
 
-func (m method) estimate(tar, recipe, diff int64) Estimate {
+// estimate leaves out the size of the difference, and the time to find it.
+func (m method) estimate(tar, recipe int64) Estimate {
 	both := takes(tar, unpackSpeed) + takes(tar, m.speed)
 	return Estimate{
-		Builder: m.builder, Size: recipe + diff, Recipe: recipe, Tar: tar,
-		Make: both + diffTime(tar, diff), Rebuild: both + takes(tar, patchSpeed),
+		Builder: m.builder, Size: recipe, Recipe: recipe, Tar: tar,
+		Make: both, Rebuild: both + takes(tar, patchSpeed),
 	}
 }
 
@@ -61,6 +62,16 @@ func diffTime(tar, diff int64) time.Duration {
 		search /= 20 // random bytes are skipped
 	}
 	return takes(tar, diffSpeed) + search
+}
+
+// findTime returns how long it takes to find some streams.
+func findTime(streams []stream) (sum time.Duration) {
+	for _, s := range streams {
+		if !s.declared {
+			sum += takes(s.plain, scanSpeed)
+		}
+	}
+	return sum
 }
 
 // Guess estimates the delta to a target of some size from the starts of both blobs. It takes about 0.1 s.
@@ -81,10 +92,13 @@ func Guess(ctx context.Context, base, target []byte, size int64, libraries recom
 			return err
 		}
 		times := float64(size) / float64(max(used, 1))
-		e = m.estimate(int64(times*float64(len(next))), int64(m.share*float64(size)), int64(times*float64(diff.n)))
+		e = m.estimate(int64(times*float64(len(next))), int64(m.share*float64(size)))
+		diffSize := int64(times * float64(diff.n))
+		e.Size += diffSize
+		e.Make += diffTime(e.Tar, diffSize)
 		if libraries&Version2 != 0 {
-			_, text := sizes(findStreams(ctx, bytes.NewReader(next), []span{{0, int64(len(next))}}, unpackBudget(0), func() {}))
-			e.Make += takes(int64(2*times*float64(text)), scanSpeed)
+			streams := findStreams(ctx, bytes.NewReader(next), []span{{0, int64(len(next))}}, unpackBudget(0))
+			e.Make += time.Duration(2 * times * float64(findTime(streams)))
 		}
 		return nil
 	})

@@ -6,6 +6,7 @@ import (
 	"io"
 	"slices"
 	"sync"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -16,6 +17,14 @@ import (
 // maxLevels is how deep streams are unpacked. A war has two levels: its jars, and their classes.
 const maxLevels = 2
 
+const (
+	// If one in manyChanges bytes of a tar is in changed streams whose text resembles that of the base, opening
+	// the streams usually pays.
+	manyChanges = 500
+	// One in minorPart bytes of a delta is not worth another pass over the tars.
+	minorPart = 20
+)
+
 // unpackBudget bounds the text of the streams that one level finds in a tar of some size.
 func unpackBudget(tar int64) int64 { return 8*tar + 16<<20 }
 
@@ -25,35 +34,42 @@ func maxUnpacked(tar int64) int64 { return tar + maxLevels*unpackBudget(tar) }
 // side is the base or the target, with the streams of some levels unpacked.
 type side struct {
 	File
-	budget  int64
-	spans   []span        // where the next level may have streams
-	streams []stream      // of the next level
-	hasSome chan struct{} // closed as soon as a stream is found
-	onFound func()
+	budget    int64
+	spans     []span   // where the next level may have streams
+	streams   []stream // of the next level
+	sketch    Sketch   // of their text
+	temporary files    // one for each unpacked level
 }
 
 func newSide(tar File) *side {
-	s := &side{File: tar, budget: unpackBudget(tar.Size()), spans: []span{{0, tar.Size()}}, hasSome: make(chan struct{})}
-	s.onFound = sync.OnceFunc(func() { close(s.hasSome) })
-	return s
+	return &side{File: tar, budget: unpackBudget(tar.Size()), spans: []span{{0, tar.Size()}}}
 }
 
-// find looks for the streams of the next level, and returns the size of their text.
-func (s *side) find(ctx context.Context) (text int64) {
-	_ = cores.Run(func() error {
-		s.streams = findStreams(ctx, s.File, s.spans, s.budget, s.onFound)
-		return nil
-	})
-	_, text = sizes(s.streams)
-	return text
-}
+// find looks for the streams of the next level.
+func (s *side) find(ctx context.Context) { s.streams = findStreams(ctx, s.File, s.spans, s.budget) }
 
-// confirm removes the streams that are not what their zip file declares.
+// confirm unpacks the streams, and sketches their text. It removes those that are not what their zip file declares.
 func (s *side) confirm(ctx context.Context) {
-	_ = cores.Run(func() error {
-		s.streams = confirmed(ctx, s.File, s.streams)
-		return nil
+	in, text := newInflater(s.File), newSketcher()
+	s.streams = slices.DeleteFunc(s.streams, func(one stream) bool {
+		actual, err := in.inflate(ctx, one.span, &bounded{text, one.plain})
+		return err != nil || actual.size != one.size || actual.plain != one.plain
 	})
+	s.sketch = text.sketch()
+}
+
+// together runs some steps at the same time, on threads of low priority.
+func together(ctx context.Context, steps ...func(context.Context)) {
+	var running sync.WaitGroup
+	for _, step := range steps {
+		running.Go(func() {
+			_ = cores.Run(func() error {
+				step(ctx)
+				return nil
+			})
+		})
+	}
+	running.Wait()
 }
 
 func sizes(streams []stream) (packed, text int64) {
@@ -73,123 +89,112 @@ func without(streams, others []stream) []stream {
 	return slices.DeleteFunc(slices.Clone(streams), func(s stream) bool { return has[anywhere(s)] })
 }
 
-// descend replaces the file by the one in which its streams are unpacked.
-func (s *side) descend(unpacked File) {
+// descend replaces the file by the one that unpack writes, in which its streams are unpacked.
+func (s *side) descend(o Options, unpack func(io.Writer) error) error {
+	unpacked, err := s.temporary.write(o, unpack)
+	if err != nil {
+		return err
+	}
 	s.File, s.spans = unpacked, s.spans[:0]
 	shift := int64(0)
 	for _, one := range s.streams {
 		s.spans = append(s.spans, span{one.at + shift, one.plain})
 		shift += one.plain - one.size
 	}
+	return nil
 }
 
-// openStreams turns a delta into one of version 2, if that is smaller. It unpacks only the streams that the other side
-// lacks, so unchanged libraries cost no recipe, and no time at the receiver.
-func (d *Delta) openStreams(ctx context.Context, base File, open Opener, o Options) error {
+// compare gives a delta the difference of the tars, with their streams packed or opened. Each way reads both tars. So it
+// begins with the more promising one, and tries the other only if that may be better.
+func (d *Delta) compare(ctx context.Context, base, tar File, o Options) error {
 	least := 4<<10 + d.Tar>>13 // about what a level costs
-	if d.diff.Size() < least {
-		return nil
-	}
-	var temporary, parts files
-	defer func() { _, _ = temporary.close(), parts.close() }()
-	old, next, searched, err := d.findFirstLevel(ctx, base, open, &temporary, o)
-	if err != nil {
-		return err
-	}
 	rebuild := d.Rebuild
-	for level := range maxLevels {
-		if level > 0 {
-			searched += old.find(ctx) + next.find(ctx)
+	old, next := newSide(base), newSide(tar)
+	changed := d.findChanged(ctx, old, next)
+	similarity, _ := next.sketch.Similarity(old.sketch)
+	opensFirst := similarity > 0 && changed >= max(least, d.Tar/manyChanges)
+	if opensFirst {
+		err := d.openStreams(ctx, old, next, max(least, changed/minorPart), o)
+		cheapLevels := d.levels.size() <= d.Size/minorPart // otherwise they may cost more than they save
+		if err == nil && cheapLevels {
+			return nil
 		}
-		old.streams, next.streams = without(old.streams, next.streams), without(next.streams, old.streams)
-		old.confirm(ctx)
-		next.confirm(ctx)
-		packed, text := sizes(next.streams)
-		if len(old.streams) == 0 || packed < max(least, d.diff.Size()/20) {
-			break
-		}
-		if err := unpackLevel(ctx, old, next, &temporary, &parts, o); err != nil {
-			return err
-		}
-		rebuild += takes(text, packSpeed) + takes(text, scanSpeed) + takes(old.Size()+next.Size(), patchSpeed)
 	}
-	if d.Make += takes(d.Tar, unpackSpeed) + takes(searched, scanSpeed) + rebuild - d.Rebuild; len(parts) == 0 {
-		return nil
-	}
-	diff, err := parts.write(o, func(w io.Writer) error { return o.diff(ctx, old.File, whole(next.File), w) })
-	if err != nil {
+	if err := d.tryDiff(ctx, base, tar, nil, rebuild, o); err != nil {
 		return err
 	}
-	d.Make += diffTime(next.Size(), diff.Size())
-	size := int64(headerSize) + d.Recipe + int64(8*(len(parts)-1))
-	for _, f := range parts {
-		size += f.Size()
-	}
-	if size < d.Size {
-		d.Size, d.Rebuild = size, rebuild
-		d.levels, d.diff, parts = parts[:len(parts)-1], diff, files{d.diff}
+	worthOpening := max(least, d.diff.Size()/minorPart)
+	if !opensFirst && d.diff.Size() >= least && changed >= worthOpening {
+		_ = d.openStreams(ctx, old, next, worthOpening, o) // the delta is valid without that
 	}
 	return nil
 }
 
-var errNoStreams = errors.New("the base has no streams")
+// findChanged finds the streams of the next level that the other side lacks. It returns their packed size in the target,
+// or 0 if the base has none to compare them with.
+func (d *Delta) findChanged(ctx context.Context, old, next *side) (packed int64) {
+	together(ctx, old.find, next.find)
+	d.Make += findTime(old.streams) + findTime(next.streams)
+	old.streams, next.streams = without(old.streams, next.streams), without(next.streams, old.streams)
+	if len(old.streams) == 0 {
+		return 0
+	}
+	together(ctx, old.confirm, next.confirm)
+	packed, _ = sizes(next.streams)
+	return packed
+}
 
-// findFirstLevel finds the streams of both sides at the same time, since each search unpacks all of them on one core.
-// searched is the size of their text.
-func (d *Delta) findFirstLevel(
-	ctx context.Context, base File, open Opener, temporary *files, o Options,
-) (old, next *side, searched int64, err error) {
-	old = newSide(base)
-	var oldText, nextText int64
-	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error {
-		oldText = old.find(ctx)
-		if oldText == 0 {
-			return errNoStreams
+// openStreams tries a difference of version 2. It unpacks only the streams that findChanged has left, so unchanged
+// libraries cost no recipe, and no time at the receiver. A further level needs least bytes of changed streams.
+func (d *Delta) openStreams(ctx context.Context, old, next *side, least int64, o Options) error {
+	defer func() { _, _ = old.temporary.close(), next.temporary.close() }()
+	var levels files
+	rebuild := d.Rebuild
+	for level := range maxLevels {
+		if level > 0 && d.findChanged(ctx, old, next) < least {
+			break
 		}
-		return nil
-	})
-	g.Go(func() error {
-		select {
-		case <-old.hasSome: // otherwise the target need not be unpacked
-		case <-ctx.Done():
-			return context.Cause(ctx)
+		if err := unpackLevel(ctx, old, next, &levels, o); err != nil {
+			return errors.Join(err, levels.close())
 		}
-		tar, err := temporary.write(o, func(w io.Writer) error {
-			return withTar(open, func(tar io.Reader) error { return copyAll(ctx, &bounded{w, d.Tar}, tar) })
-		})
-		if err != nil {
-			return err
-		}
-		next = newSide(tar)
-		nextText = next.find(ctx)
-		return nil
-	})
-	err = g.Wait()
-	return old, next, oldText + nextText, err
+		_, text := sizes(next.streams)
+		work := takes(text, packSpeed) + takes(text, scanSpeed) + takes(old.Size()+next.Size(), patchSpeed)
+		d.Make += work
+		rebuild += work
+	}
+	return d.tryDiff(ctx, old.File, next.File, levels, rebuild, o)
+}
+
+// tryDiff computes the difference of two files, and keeps it if the delta has no smaller one. It takes over the levels.
+func (d *Delta) tryDiff(ctx context.Context, base, target File, levels files, rebuild time.Duration, o Options) error {
+	var written files
+	diff, err := written.write(o, func(w io.Writer) error { return o.diff(ctx, base, whole(target), w) })
+	if err != nil {
+		return errors.Join(err, written.close(), levels.close())
+	}
+	d.Make += diffTime(target.Size(), diff.Size())
+	d.keepSmaller(levels, diff, rebuild)
+	return nil
 }
 
 // unpackLevel unpacks the streams of both sides, and adds the list and the recipe to parts.
-func unpackLevel(ctx context.Context, old, next *side, temporary, parts *files, o Options) error {
+func unpackLevel(ctx context.Context, old, next *side, parts *files, o Options) error {
 	list, err := parts.write(o, func(w io.Writer) error { return writeList(w, old.streams) })
 	if err != nil {
 		return err
 	}
-	unpacked, err := temporary.write(o, func(w io.Writer) error { return unpackListed(ctx, old.File, whole(list), w) })
-	if err != nil {
-		return err
-	}
-	old.descend(unpacked)
+	var g errgroup.Group
+	g.Go(func() error {
+		return old.descend(o, func(w io.Writer) error { return unpackListed(ctx, old.File, whole(list), w) })
+	})
 	offsets := make([]int64, len(next.streams))
 	for i, s := range next.streams {
 		offsets[i] = s.at
 	}
-	_, err = parts.write(o, func(recipe io.Writer) (err error) {
-		unpacked, err = temporary.write(o, func(w io.Writer) error {
+	_, err = parts.write(o, func(recipe io.Writer) error {
+		return next.descend(o, func(w io.Writer) error {
 			return reflate.SplitStreams(ctx, whole(next.File), next.Size(), offsets, w, recipe, o.Workers)
 		})
-		return err
 	})
-	next.descend(unpacked)
-	return err
+	return errors.Join(err, g.Wait())
 }

@@ -4,9 +4,11 @@ import (
 	"archive/zip"
 	"bytes"
 	"compress/zlib"
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"testing"
 
@@ -94,6 +96,56 @@ func TestMake_LeavesStreams(t *testing.T) {
 	}
 }
 
+// Streams that differ only at their ends have a smaller difference while they are packed.
+func TestMake_KeepsTheSmallerVersion(t *testing.T) {
+	file := func(end string) []byte {
+		return append([]byte("tar"), gzipped([]int{2}, append(text(1, 900_000), end...))...)
+	}
+	older := options()
+	older.Libraries = recompress.Available()
+	want, _ := mustMake(t, file("old"), file("new"), older)
+	if got, _ := mustMake(t, file("old"), file("new"), options()); !bytes.Equal(got, want) {
+		t.Errorf("%d levels take %d bytes, and version 1 takes %d", levelsOf(got), len(got), len(want))
+	}
+}
+
+func TestMake_OpensFewStreamsOfALargeTar(t *testing.T) {
+	rest := make([]byte, 12<<20)
+	base, tar := slices.Concat(archives(1)["jar"], rest), slices.Concat(archives(2)["jar"], rest)
+	delta, _ := mustMake(t, base, tar, options())
+	if got, err := apply(t, base, delta, len(tar)); err != nil || !bytes.Equal(got, tar) || levelsOf(delta) != 1 {
+		t.Errorf("%d levels: %v", levelsOf(delta), err)
+	}
+}
+
+// Space for the base and a delta of version 1 is enough. Wherever the space ends, no file is left.
+func TestUnpackAndMake_LittleSpace(t *testing.T) {
+	base, tar := slices.Concat(archives(1)["war"], text(5, 50_000)), slices.Concat(archives(2)["war"], text(5, 50_000))
+	for limit := 0; limit < 9*len(base); limit += len(base) / 4 {
+		o, s := options(), &Scratch{Dir: t.TempDir(), Limit: int64(limit)}
+		o.Scratch = s.File
+		d, err := UnpackAndMake(t.Context(), func(context.Context) (File, error) {
+			f, _ := s.File()
+			if _, err := f.Write(base); err != nil {
+				return nil, errors.Join(err, f.Close())
+			}
+			return f, nil
+		}, opener(tar), o)
+		if err == nil {
+			delta, _ := io.ReadAll(d.Reader())
+			d.Close()
+			if got, err := apply(t, base, delta, len(tar)); err != nil || !bytes.Equal(got, tar) {
+				t.Errorf("limit %d: the blob differs: %v", limit, err)
+			}
+		} else if !errors.Is(err, ErrNoScratch) || limit > len(base)*4/3 {
+			t.Errorf("limit %d: %v", limit, err)
+		}
+		if s.used.Load() != 0 {
+			t.Errorf("limit %d: %d bytes of files are left", limit, s.used.Load())
+		}
+	}
+}
+
 // A false list can't make a receiver unpack more than the bound.
 func TestApply_BoundsTheBase(t *testing.T) {
 	base := gzipped([]int{6}, make([]byte, 40<<20))
@@ -117,8 +169,8 @@ func FuzzStreams(f *testing.F) {
 		next.find(t.Context())
 		old.confirm(t.Context())
 		next.confirm(t.Context())
-		var temporary, parts files
-		if err := unpackLevel(t.Context(), old, next, &temporary, &parts, options()); errors.Is(err, reflate.ErrDeclined) {
+		var parts files
+		if err := unpackLevel(t.Context(), old, next, &parts, options()); errors.Is(err, reflate.ErrDeclined) {
 			return
 		} else if err != nil {
 			t.Fatal(err)

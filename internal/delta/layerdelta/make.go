@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -33,7 +34,6 @@ type Delta struct {
 	label        [sha256.Size]byte
 	recipe, diff File
 	levels       files // a list and a recipe for each
-	largeRecipe  bool  // for its method
 }
 
 func (d *Delta) header() []byte {
@@ -61,21 +61,109 @@ func (d *Delta) Reader() io.Reader {
 func (d *Delta) Close() error { return d.parts().close() }
 
 // Make returns the delta from the tar of a base to a target blob, which it may read several times, also at once.
-func Make(ctx context.Context, base File, open Opener, o Options) (d *Delta, err error) {
+func Make(ctx context.Context, base File, open Opener, o Options) (*Delta, error) {
+	return UnpackAndMake(ctx, func(context.Context) (File, error) { return borrowed{base}, nil }, open, o)
+}
+
+// An Unpacker returns a new file with the tar of a base.
+type Unpacker func(context.Context) (File, error)
+
+// UnpackAndMake is Make for a base that is still packed. It works on the target while the base is being unpacked.
+func UnpackAndMake(ctx context.Context, unpack Unpacker, open Opener, o Options) (*Delta, error) {
+	if o.Libraries&Version2 != 0 {
+		d, err := makeInFiles(ctx, unpack, open, o)
+		if !errors.Is(err, ErrNoScratch) {
+			return d, err
+		}
+	}
+	// Version 1 needs no space for the tar of the target.
+	base, err := unpack(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer base.Close()
+	d, err := splitTarget(ctx, open, o, func(ctx context.Context, tar io.Reader, diff io.Writer) error {
+		return o.diff(ctx, base, tar, diff)
+	})
+	if err != nil {
+		return nil, err
+	}
+	d.Make += diffTime(d.Tar, d.output.Size())
+	d.keepSmaller(nil, d.output, d.Rebuild)
+	return d.Delta, nil
+}
+
+// makeInFiles writes both tars to files, and then compares them.
+func makeInFiles(ctx context.Context, unpack Unpacker, open Opener, o Options) (*Delta, error) {
+	var base File
+	var d *draft
+	g, unpacking := errgroup.WithContext(ctx)
+	g.Go(func() (err error) {
+		base, err = unpack(unpacking)
+		return err
+	})
+	g.Go(func() (err error) {
+		d, err = splitTarget(unpacking, open, o, func(ctx context.Context, tar io.Reader, file io.Writer) error {
+			return copyAll(ctx, file, tar)
+		})
+		return err
+	})
+	err := g.Wait()
+	if base != nil {
+		defer base.Close()
+	}
+	if d == nil {
+		return nil, err
+	}
+	defer d.output.Close()
+	if err == nil {
+		err = d.compare(ctx, base, d.output, o)
+	}
+	if err := cmp.Or(context.Cause(ctx), err); err != nil {
+		return nil, errors.Join(err, d.Close())
+	}
+	return d.Delta, nil
+}
+
+// keepSmaller gives the delta these levels and this difference, unless it has smaller ones. It closes the other files.
+func (d *Delta) keepSmaller(levels files, diff File, rebuild time.Duration) {
+	size := int64(headerSize+8*len(levels)) + d.Recipe + levels.size() + diff.Size()
+	if d.diff == nil || size < d.Size {
+		d.Size, d.Rebuild = size, rebuild
+		d.levels, levels = levels, d.levels
+		d.diff, diff = diff, d.diff
+	}
+	_ = append(levels, diff).close()
+}
+
+// A draft is a delta that has its recipe, but no difference yet.
+type draft struct {
+	*Delta
+	output      File // what a tarFilter has written
+	largeRecipe bool // for its method
+}
+
+func (d *draft) discard() error { return files{d.recipe, d.output}.close() }
+
+// A tarFilter reads the tar of the target, and writes what is needed of it.
+type tarFilter func(ctx context.Context, tar io.Reader, output io.Writer) error
+
+// splitTarget splits the target with the method that gives the smallest recipe.
+func splitTarget(ctx context.Context, open Opener, o Options, filter tarFilter) (d *draft, err error) {
 	head, err := readHead(open)
 	if err != nil {
 		return nil, err
 	}
 	for m, unfit := range methodsFor(head, o.Libraries) { // the start of a blob may fit a method that the rest does not
-		var other *Delta
+		var other *draft
 		if err = unfit; err == nil {
-			other, err = makeWith(ctx, m, base, open, o)
+			other, err = splitWith(ctx, m, open, o, filter)
 		}
-		if d == nil || other != nil && other.Size < d.Size {
+		if d == nil || other != nil && other.Recipe < d.Recipe {
 			d, other = other, d
 		}
 		if other != nil {
-			_ = other.Close()
+			_ = other.discard()
 		}
 		if err == nil && !d.largeRecipe || err != nil && !errors.Is(err, recompress.ErrDiffers) {
 			break
@@ -84,11 +172,8 @@ func Make(ctx context.Context, base File, open Opener, o Options) (d *Delta, err
 	if d == nil {
 		return nil, err
 	}
-	if o.Libraries&Version2 != 0 {
-		_ = d.openStreams(ctx, base, open, o) // the delta is valid without that
-	}
-	if ctx.Err() != nil {
-		return nil, errors.Join(context.Cause(ctx), d.Close())
+	if ctx.Err() != nil || errors.Is(err, ErrNoScratch) {
+		return nil, errors.Join(cmp.Or(context.Cause(ctx), err), d.discard())
 	}
 	return d, nil
 }
@@ -102,8 +187,7 @@ func readHead(open Opener) ([]byte, error) {
 	return io.ReadAll(io.LimitReader(blob, TargetHead))
 }
 
-// makeWith makes a delta of version 1.
-func makeWith(ctx context.Context, m method, base File, open Opener, o Options) (_ *Delta, err error) {
+func splitWith(ctx context.Context, m method, open Opener, o Options, filter tarFilter) (_ *draft, err error) {
 	target, err := open()
 	if err != nil {
 		return nil, err
@@ -111,26 +195,26 @@ func makeWith(ctx context.Context, m method, base File, open Opener, o Options) 
 	defer target.Close()
 	read := &counter{w: io.Discard}
 	blob := bufio.NewReaderSize(io.TeeReader(target, read), bufferSize)
-	d := &Delta{method: m.id, label: sha256.Sum256([]byte(o.Target))}
+	d := &draft{Delta: &Delta{method: m.id, label: sha256.Sum256([]byte(o.Target))}}
 	if d.recipe, err = o.Scratch(); err != nil {
 		return nil, err
 	}
-	if d.diff, err = o.Scratch(); err != nil {
+	if d.output, err = o.Scratch(); err != nil {
 		return nil, errors.Join(err, d.recipe.Close())
 	}
 	tar := new(counter)
 	err = pipe(ctx, func(ctx context.Context, w io.Writer) error {
 		tar.w = w
 		return m.split(ctx, blob, open, tar, d.recipe, o.Workers)
-	}, func(ctx context.Context, r io.Reader) error { return o.diff(ctx, base, r, d.diff) })
+	}, func(ctx context.Context, r io.Reader) error { return filter(ctx, r, d.output) })
 	if err == nil && tar.n/maxGrowth > read.n {
 		err = fmt.Errorf("%w: it unpacks to more than %d times its size", ErrNoRecipe, maxGrowth)
 	}
 	if err != nil {
-		return nil, errors.Join(err, d.Close())
+		return nil, errors.Join(err, d.discard())
 	}
 	d.largeRecipe = float64(d.recipe.Size()) > 1000+m.maxShare*float64(read.n)
-	d.Estimate = m.estimate(tar.n, d.recipe.Size(), int64(headerSize)+d.diff.Size())
+	d.Estimate = m.estimate(tar.n, d.recipe.Size())
 	return d, nil
 }
 

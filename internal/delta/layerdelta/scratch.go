@@ -20,6 +20,11 @@ type File interface {
 
 func whole(f File) *io.SectionReader { return io.NewSectionReader(f, 0, f.Size()) }
 
+// borrowed is a file that its owner closes.
+type borrowed struct{ File }
+
+func (borrowed) Close() error { return nil }
+
 // files are temporary files that are removed together.
 type files []File
 
@@ -37,9 +42,18 @@ func (fs *files) write(o Options, fill func(io.Writer) error) (File, error) {
 	return f, w.Flush()
 }
 
+func (fs files) size() (sum int64) {
+	for _, f := range fs {
+		sum += f.Size()
+	}
+	return sum
+}
+
 func (fs files) close() (err error) {
 	for _, f := range fs {
-		err = errors.Join(err, f.Close())
+		if f != nil {
+			err = errors.Join(err, f.Close())
+		}
 	}
 	return err
 }

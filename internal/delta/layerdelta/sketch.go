@@ -40,18 +40,15 @@ var gear = func() (table [256]uint64) {
 }()
 
 // SketchOf reads a layer, and returns its sketch. It runs at the usual priority, since even a first layer waits for it.
-func SketchOf(ctx context.Context, open Opener) (s Sketch, err error) {
-	w := &sketcher{limit: math.MaxUint64, left: sketchedBytes}
-	err = withTar(open, func(tar io.Reader) error {
+func SketchOf(ctx context.Context, open Opener) (Sketch, error) {
+	w := newSketcher()
+	err := withTar(open, func(tar io.Reader) error {
 		return readAhead(ctx, io.LimitReader(tar, sketchedBytes), func(tar io.Reader) error { return w.read(ctx, tar, 0) })
 	})
 	if err != nil {
 		return nil, err
 	}
-	for _, h := range w.lowest {
-		s = binary.BigEndian.AppendUint32(s, math.Float32bits(float32(h)))
-	}
-	return s, nil
+	return w.sketch(), nil
 }
 
 // readAhead calls use with the content of a reader, which another goroutine reads meanwhile. use may return early.
@@ -72,6 +69,15 @@ type sketcher struct {
 	flate       [maxLevels]io.ReadCloser
 }
 
+func newSketcher() *sketcher { return &sketcher{limit: math.MaxUint64, left: sketchedBytes} }
+
+func (s *sketcher) sketch() (sketch Sketch) {
+	for _, h := range s.lowest {
+		sketch = binary.BigEndian.AppendUint32(sketch, math.Float32bits(float32(h)))
+	}
+	return sketch
+}
+
 // read hashes the text of some level. It does not go back after a start that is no stream, so it skips a few bytes there.
 func (s *sketcher) read(ctx context.Context, text io.Reader, level int) error {
 	if s.in[level] == nil {
@@ -90,7 +96,7 @@ func (s *sketcher) read(ctx context.Context, text io.Reader, level int) error {
 		if level < maxLevels {
 			n, header = nextStream(buf, n)
 		}
-		s.write(buf[:n])
+		_, _ = s.Write(buf[:n])
 		if _, _ = in.Discard(n + int(header)); header == 0 {
 			continue
 		}
@@ -123,7 +129,8 @@ func (f *firstError) unlessEOF() error {
 	return f.err
 }
 
-func (s *sketcher) write(p []byte) {
+// Write hashes text, without a search for streams.
+func (s *sketcher) Write(p []byte) (int, error) {
 	hash, limit := s.hash, s.limit
 	for _, b := range p {
 		if hash = hash<<2 + gear[b]; hash < limit {
@@ -131,6 +138,7 @@ func (s *sketcher) write(p []byte) {
 		}
 	}
 	s.hash, s.limit, s.left = hash, limit, s.left-len(p)
+	return len(p), nil
 }
 
 // add returns the new limit.

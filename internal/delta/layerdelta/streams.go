@@ -36,8 +36,8 @@ type stream struct {
 
 // findStreams returns the streams within some spans of a file, in order. It knows the starts of zip entries, gzip and
 // zlib, and unpacks each stream that no zip file declares. It ends after about budget bytes of text. Streams that it misses
-// only make a delta larger, so it reports no errors. It calls onFound after each stream.
-func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int64, onFound func()) (found []stream) {
+// only make a delta larger, so it reports no errors.
+func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int64) (found []stream) {
 	in, buf := newInflater(file), make([]byte, bufferSize)
 	for _, sp := range spans {
 		for at, end := sp.at, sp.at+sp.size; at < end && ctx.Err() == nil; {
@@ -66,7 +66,6 @@ func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int
 				}
 				if i += header + s.size - 1; s.size >= leastStream {
 					found = append(found, s)
-					onFound()
 				}
 			}
 			at += i

@@ -2,10 +2,7 @@ package layerdelta
 
 import (
 	"bytes"
-	"context"
 	"encoding/binary"
-	"io"
-	"slices"
 )
 
 // A zip file declares the checksum and the sizes of each entry. That is enough to see that both sides have an entry, so
@@ -54,16 +51,4 @@ func parseDeclared(b []byte) stream {
 		plain:    int64(le.Uint32(b[8:])),
 		declared: true,
 	}
-}
-
-// confirmed unpacks the declared streams, and removes those that are invalid or have other sizes.
-func confirmed(ctx context.Context, file io.ReaderAt, streams []stream) []stream {
-	in := newInflater(file)
-	return slices.DeleteFunc(streams, func(s stream) bool {
-		if !s.declared {
-			return false
-		}
-		actual, valid := in.measure(ctx, s.span, s.plain)
-		return !valid || actual.size != s.size || actual.plain != s.plain
-	})
 }

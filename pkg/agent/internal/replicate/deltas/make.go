@@ -193,12 +193,8 @@ func (s *Site) estimate(ctx context.Context, p pair) (e layerdelta.Estimate, err
 
 // make makes a delta, and puts it into the spool.
 func (s *Site) make(ctx context.Context, p pair, j *job) (*transferv1.OfferDeltaResponse, error) {
-	tar, err := s.unpack(ctx, p.base)
-	if err != nil {
-		return nil, err
-	}
-	defer tar.Close()
-	delta, err := layerdelta.Make(ctx, tar, s.opener(ctx, p.target), layerdelta.Options{
+	unpack := func(ctx context.Context) (layerdelta.File, error) { return s.unpack(ctx, p.base) }
+	delta, err := layerdelta.UnpackAndMake(ctx, unpack, s.opener(ctx, p.target), layerdelta.Options{
 		Target: p.target.Digest, Libraries: p.libraries, Workers: workers(), Scratch: s.scratch.File,
 		Memory: int64(cmp.Or(s.Config.Limits.DeltaMemory, 2*config.LeastDeltaMemory)),
 	})
