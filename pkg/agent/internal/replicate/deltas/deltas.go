@@ -49,6 +49,7 @@ type Site struct {
 	sketches sketches
 	// These limit concurrent work. A sketch takes much longer than an estimate.
 	estimating, sketching chan struct{}
+	unpackingEarly        chan struct{}
 	rebuilds              *prometheus.CounterVec
 	made                  *prometheus.CounterVec
 
@@ -76,7 +77,7 @@ func New(d Deps) (*Site, error) {
 		return c
 	}
 	s := &Site{
-		Deps: d, estimating: make(chan struct{}, 2), sketching: make(chan struct{}, 2),
+		Deps: d, estimating: make(chan struct{}, 2), sketching: make(chan struct{}, 2), unpackingEarly: make(chan struct{}, 1),
 		offers: map[offerKey]*offer{}, failed: map[string]time.Time{},
 		attempts: map[string]*attempt{}, costs: map[string][]cost{}, askers: map[string]uint64{},
 		sketches: sketches{store: d.Content.Local.Store.Store, logger: d.Logger},

@@ -21,6 +21,7 @@ func (a *attempt) negotiate(ctx context.Context, bases []candidate) error {
 	var deadline time.Time // zero for tryBoth: the download starts at once
 	if f := a.facts(); decide(f) == takeDelta {
 		deadline = time.Now().Add(seconds(a.offer.GetWaitSeconds()) + f.slack())
+		a.early = a.unpackEarly(ctx, a.base.layer)
 	}
 	// The source answers when the delta is made, or after some seconds with a new estimate.
 	for a.offer != nil && !isMade(a.offer) && decide(a.facts()) != takeLayer {

@@ -28,6 +28,7 @@ type attempt struct {
 	patientSince time.Time // when the patience began to run
 	libraries    recompress.Set
 	lastRate     atomic.Int64 // see rate
+	early        *earlyBase   // or nil
 
 	// Only the attempt writes these, under Site.mu.
 	base    candidate
@@ -155,6 +156,7 @@ func (a *attempt) run(ctx context.Context) (result string, err error) {
 }
 
 func (a *attempt) rebuildFrom(ctx context.Context, bases []candidate) (result string, err error) {
+	defer a.dropEarlyBase()
 	switch err := a.negotiate(ctx, bases); {
 	case err != nil:
 		return "", err
@@ -182,7 +184,7 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 	a.SetStep(transferv1.DeltaStep_DELTA_STEP_UNSPECIFIED)
 	delta, err := a.Fetch(ctx, a.delta(a.base), a.offer.GetDigest(), a.offer.GetSize(), func() error {
 		baseErr = a.runUnlessBehind(ctx, timeFor(a.offer.GetSize(), a.rate())+a.job().cost/2, func(ctx context.Context) (err error) {
-			tar, err = a.unpack(ctx, a.base.layer)
+			tar, err = a.takeBase(ctx)
 			return err
 		})
 		return baseErr
