@@ -137,7 +137,7 @@ func (w *bitWriter) tokens(tokens []token, lengths *codeLengths, last bool) bool
 	if !canonical(lengths[:litSymbols], codes[:]) || !canonical(lengths[litSymbols:], codes[litSymbols:]) {
 		return false
 	}
-	// The tables treat literals like matches, so that the loop has no branch that depends on the data.
+	// The tables treat literals like matches, so that a mix of both needs no branch for each token.
 	var value [1024]uint32 // the code and its extra bits, above their number
 	for v := range values {
 		s := valueInfo[v].symbol
@@ -152,12 +152,24 @@ func (w *bitWriter) tokens(tokens []token, lengths *codeLengths, last bool) bool
 	}
 	buf, i, acc, n := reserve(w.buf, 6*len(tokens)+8, maxOutput), len(w.buf), w.acc, w.n
 	buf = buf[:cap(buf)]
-	for _, t := range tokens {
-		v, d := value[t.value()], &dist[distSymbol[t.dist()]%distSymbols]
-		acc |= uint64(v>>8) << (n & 63)
-		n += uint(v & 255)
-		acc |= (uint64(d.code) | uint64(uint16(t.dist())-d.base)<<(d.size&63)) << (n & 63)
-		n += uint(d.total)
+	for k := 0; k < len(tokens); {
+		t := tokens[k]
+		threeLiterals := k+2 < len(tokens) && (t|tokens[k+1]|tokens[k+2]).dist() == 0
+		if threeLiterals { // they take at most 45 bits
+			a, b, c := value[uint8(t)], value[uint8(tokens[k+1])], value[uint8(tokens[k+2])]
+			joined := uint64(c>>8)<<(b&63) | uint64(b>>8)
+			joined = joined<<(a&63) | uint64(a>>8)
+			acc |= joined << (n & 63)
+			n += uint((a + b + c) & 255)
+			k += 3
+		} else {
+			v, d := value[t.value()], &dist[distSymbol[t.dist()]%distSymbols]
+			acc |= uint64(v>>8) << (n & 63)
+			n += uint(v & 255)
+			acc |= (uint64(d.code) | uint64(uint16(t.dist())-d.base)<<(d.size&63)) << (n & 63)
+			n += uint(d.total)
+			k++
+		}
 		binary.LittleEndian.PutUint64(buf[i:i+8:i+8], acc)
 		i, acc, n = i+int(n>>3), acc>>(n&56), n&7
 	}

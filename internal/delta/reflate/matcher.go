@@ -84,7 +84,7 @@ func (m *matcher) index(at int) {
 		}
 	}
 	if m.tries > 0 {
-		for i := uint16(from); i != uint16(max(from, to)); i++ {
+		for i, end := uint16(from), uint16(max(from, to)); i != end; i++ {
 			m.rank[i] = m.rank[i-m.link[i]] + 1
 		}
 	}
