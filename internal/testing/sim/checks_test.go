@@ -78,6 +78,7 @@ func (t *site) checkMoveOf(f *ref, digest string) {
 	case t.recoversPush(f, digest):
 	case !slices.Contains(f.values[g], digest):
 		s.violated("least reach: %s shows %s as %s, which was not published for it", t.name, f, short(digest))
+	case steps < 0 && f.lost[t] && digest == t.lastMove(f): // a city that was away during a restore gets back what it had
 	case steps < 0:
 		s.violated("monotonic: %s has moved %s back to %s, from number %d of %v",
 			t.name, f, short(digest), f.reached[t], shorts(f.values[g]))

@@ -140,6 +140,7 @@ func applyBudget(s *sim, r *rand.Rand) action {
 			periods[0].From = uint32(next.Hour()*60 + next.Minute())
 			periods[0].To, lasts = periods[0].From+1, time.Until(next)+time.Minute
 		}
+		s.locked(func() { g.hadBudget = true })
 		remove := s.setBudget(budget)
 		s.sleep(lasts)
 		if !scheduled {

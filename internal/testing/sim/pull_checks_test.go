@@ -142,7 +142,8 @@ func (p *clientPull) checkEnd(img *image, err error) {
 		s.reach(pullNotEntitled)
 	case isAnswer && strings.Contains(answer.body, "fanout site "+p.name):
 		s.reach(pullExplained)
-		hasCause := hasFault || g.hasSmallSpool() || !p.isSettled()
+		isLimited := g.hasSmallSpool() || g.pathHadBudget()
+		hasCause := hasFault || isLimited || !p.isSettled()
 		if answer.status == http.StatusServiceUnavailable && !hasCause {
 			s.violated("explained: %s is postponed without a fault: %v", p, err)
 		}
@@ -154,3 +155,5 @@ func (p *clientPull) checkEnd(img *image, err error) {
 		s.violated("explained: %s fails without a reason: %v", p, err)
 	}
 }
+
+func (g *group) pathHadBudget() bool { return g != nil && (g.hadBudget || g.parent.pathHadBudget()) }

@@ -108,7 +108,8 @@ func (s *sim) lostRefs() (lost []*ref) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	isNowhere := func(content catalog.Target) bool {
-		has := func(t *site) bool { return t.lacks(s.images[content.Descriptor.GetDigest()]) == nil }
+		img := s.images[content.Descriptor.GetDigest()]
+		has := func(t *site) bool { return t.group.demands(img.repo) && t.lacks(img) == nil }
 		return !slices.ContainsFunc(withRegistry(s.sites), has)
 	}
 	for _, page := range pages {

@@ -152,7 +152,8 @@ func (s *sim) noteSurvivors(away []*group) {
 		}
 		for _, province := range filter(hq.children, func(g *group) bool { return g.demands(f.repo) }) {
 			snap := known[province]
-			isCurrent := snap.Position().GetRevision() >= f.record.GetRevision()
+			hasJustSubscribed := province.wavers && isSecret(f.repo) && f.in(snap) == nil
+			isCurrent := snap.Position().GetRevision() >= f.record.GetRevision() && !hasJustSubscribed
 			if isCurrent {
 				f.knownBy = append(f.knownBy, province)
 			}

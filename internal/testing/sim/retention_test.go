@@ -181,7 +181,11 @@ func (t *site) undoable() (list []*image) {
 		}
 		values, shown := f.values[t.group], f.shown[t]
 		if last := shown[len(shown)-2:]; last[1] == "" && slices.Equal(last, values[len(values)-2:]) {
-			if img := t.s.images[last[0]]; last[0] == f.undoable && !img.hadPurge() && t.hasManifest(img) {
+			img := t.s.images[last[0]]
+			if last[0] != f.undoable || t.destroyed[img].After(f.times[t.group][len(values)-1]) {
+				continue // after a wipe, a master may have it again as an earlier image of another tag
+			}
+			if !img.hadPurge() && t.hasManifest(img) {
 				list = append(list, img)
 			}
 		}

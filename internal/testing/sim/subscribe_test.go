@@ -44,6 +44,10 @@ func changeRepositories(s *sim, r *rand.Rand) action {
 		f, sites := s.ref(marker), slices.Concat(g.sites, g.parent.sites)
 		s.pushOrPublish(r, f, s.newImage(r, f, 1<<10))
 		s.awaitDemand(f, sites)
+		s.until("headquarters is refilled", func() error { // the city may have the last copies
+			isRefilling := s.is(func() bool { return slices.ContainsFunc(s.hq().sites, func(t *site) bool { return t.closed > 0 }) })
+			return unless(!s.excused(lastCopy, isRefilling && g.secrets), "it is not")
+		})
 		s.locked(func() {
 			g.toggleSecrets()
 			s.say("%s subscribes to secrets: %v", g.path, g.secrets)

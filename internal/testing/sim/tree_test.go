@@ -71,6 +71,8 @@ type group struct {
 	givenKeep int
 	// ownKeeps has each subscribe.keep with which a member has started.
 	ownKeeps []int
+	// hadBudget is set once its link or those of its children have had a budget.
+	hadBudget bool
 	// jumped is set once one of its clocks has jumped.
 	jumped bool
 	// trims is set once it has had a subscribe.keep.
