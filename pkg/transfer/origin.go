@@ -8,8 +8,10 @@ import (
 	"io"
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/store"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/pkg/store"
 )
 
 // origin is the place from which a blob's bytes are served.
@@ -43,7 +45,9 @@ func (s *Server) origin(ctx context.Context, req *transferv1.FetchRequest, end i
 		fl.Release()
 	}
 	refusal := fmt.Errorf("%w: %s", ErrNotFound, req.GetDigest())
-	if busy {
+	// If all members of headquarters search for a lost blob, each must learn that the others lack it.
+	onlySearches := busy && fl.fl.have.Load() == 0 && grouppath.Parent(s.cfg.Self.GetGroup()) == ""
+	if busy && !onlySearches {
 		refusal = fmt.Errorf("%w: %s is still arriving here, and %s cannot wait for it", ErrUnavailable,
 			req.GetDigest(), req.GetCaller().GetGroup())
 	}
