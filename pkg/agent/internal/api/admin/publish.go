@@ -272,6 +272,9 @@ func (s *PublishHandlers) publishOnce(
 		if want != "" && want != observed {
 			return nil, errNothingNew // another site may have the push
 		}
+		if s.Node.Catalog().Lapsed(ref, s.Config.Site) { // the tag is back, so this registry counts as a copy again
+			return rec, s.Publisher.WithdrawDeletion(ctx, ref)
+		}
 		return rec, nil
 	}
 	in, err := s.mergeInput(ctx, ref, rec, st, observed)
