@@ -3,7 +3,10 @@ package history
 import (
 	"slices"
 
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
 	"github.com/fanout-io/fanout/internal/rules/recovery"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/reconcile"
@@ -45,6 +48,18 @@ func (h *History) awaitsDecision(ref catalog.Ref, in reconcile.Input, snap *cata
 	}
 	stored, _ := snap.Get(ref)
 	isNewImage := shows != "" && !slices.Contains(in.Theirs.GetHistory(), shows)
+	hasForgotten := !in.Base.Known && !h.Config.Headquarters()
+	if hasForgotten && h.awaitsLostWave(history, stored, shows) {
+		return true
+	}
 	isPush := h.Config.Headquarters() && (isNewImage || in.PushedAt.After(stored.GetPublishedAt().AsTime()))
 	return !isPush && history.Stays(stored, h.Config.Group, shows, catalog.TagDigest(in.Theirs))
+}
+
+// awaitsLostWave reports whether an image is that of a restored rollout, whose wave for this group the backup lacks.
+func (h *History) awaitsLostWave(history recovery.History, record *catalogv1.Record, digest string) bool {
+	isNotReleasedHere := desired.WithdrawnBy(record, h.Config.Group, digest) != ""
+	isRolledBack := recovery.Find(record.GetLifecycle().GetWithdrawn(), digest) != nil
+	wantsBackup := history.IsRestored(record, catalog.ShownBy(record, h.Config.Group))
+	return isNotReleasedHere && wantsBackup && !isRolledBack
 }
