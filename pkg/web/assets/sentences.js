@@ -175,6 +175,7 @@ const zh = [
   ["%s is attached to no parent since %s: what headquarters has published since is not known here", "{0} 自 {1} 起与上级断开，尚未同步总部此后的发布"],
   ["asked at %s; %s is attached to no parent since %s: what headquarters has published since is not known here", "结果来自 {0}；{1} 自 {2} 起与上级断开，尚未同步总部此后的发布"],
   ["asked at %s, which is attached to no parent since %s: newer revisions above are not known here", "结果来自 {0}，它自 {1} 起与上级断开，尚未同步此后的变更"],
+  ["a client waits for this image at %s, so it goes before pushes on each link", "{0} 有客户端正在等待此镜像，因此它在每条链路上都优先于普通推送"],
   ["asked at %s: the groups above are not in the answer; for all of the route, ask an agent of %s", "结果来自 {0}，不含上级分组；如需完整路径，请连接 {1} 的 Agent"],
   ["%s: nothing is known of the groups above; %s", "{0}：上级分组的状态未知；{1}"],
   ["the site itself says that it %s", "站点自行上报：{0}"],

@@ -48,6 +48,7 @@ type fetches struct {
 	ctx      context.Context // nil before Start
 	byDigest map[string]*fetch
 	running  sync.WaitGroup
+	stopped  bool // wait has begun
 }
 
 func (all *fetches) start(ctx context.Context) {
@@ -62,11 +63,11 @@ func (all *fetches) started() bool {
 	return all.ctx != nil && all.ctx.Err() == nil
 }
 
-// background runs some work, unless the context of start has ended.
+// background runs some work, unless the site is stopping.
 func (all *fetches) background(work func(context.Context)) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	if ctx := all.ctx; ctx.Err() == nil {
+	if ctx := all.ctx; !all.stopped {
 		all.running.Go(func() { work(ctx) })
 	}
 }
@@ -74,7 +75,7 @@ func (all *fetches) background(work func(context.Context)) {
 // wait waits for all work, after the context of start has ended.
 func (all *fetches) wait() {
 	all.mu.Lock()
-	<-all.ctx.Done() // work starts only with the lock, so none can start after this
+	all.stopped = true
 	all.mu.Unlock()
 	all.running.Wait()
 }
