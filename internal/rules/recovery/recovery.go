@@ -3,6 +3,7 @@ package recovery
 
 import (
 	"cmp"
+	"hash/crc32"
 	"slices"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -136,3 +137,6 @@ func (h History) IsSuperseded(rec *catalogv1.Record, digest string) bool {
 		return l.GetRollout() != "" && !h.IsRestored(rec, l.GetTarget().GetDigest())
 	})
 }
+
+// EpochChecksum returns what stands for an epoch in the report of a site. It is 0 for no epoch.
+func EpochChecksum(epoch string) uint32 { return crc32.ChecksumIEEE([]byte(epoch)) }

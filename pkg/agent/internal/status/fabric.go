@@ -9,6 +9,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -69,7 +70,7 @@ func (f Fabric) judge(r Report, record *catalogv1.Record) Verdict {
 		Reader:       f.Own,
 		Unsubscribed: f.unsubscribed(path, record),
 		Receiving:    !includes(health.GetReceived(), ref.Repository),
-		OtherHistory: f.OtherHistory(health),
+		OtherHistory: f.OtherHistory(health) || hasOtherEpoch(r.Site, health),
 		KeptSince:    func(revision uint64) bool { return f.Desired.KeptSince(path, record, revision) },
 	}
 	g.Stored, _ = f.Desired.Catalog().Group(path) // snap may be older than the subscription that was just read
@@ -94,6 +95,13 @@ func (f Fabric) judge(r Report, record *catalogv1.Record) Verdict {
 		g.OnDemand = desired.OnDemand(snap, record, path, f.Freezes(path), f.Now)
 	}
 	return Of(record, g, r)
+}
+
+// hasOtherEpoch reports whether a site's revision is not of its group's epoch. A member may be away while its group follows a
+// restored headquarters, which uses the lost revisions again.
+func hasOtherEpoch(site *treev1.SiteHealth, group *treev1.GroupHealth) bool {
+	own, groups := site.GetEpochChecksum(), recovery.EpochChecksum(group.GetPosition().GetEpoch())
+	return own != 0 && groups != 0 && own != groups
 }
 
 // keepsLess reports whether a group has reported a subscribe.keep or subscribe.tags that may leave out more than those in

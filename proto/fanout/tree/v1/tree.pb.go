@@ -2907,7 +2907,9 @@ type SiteHealth struct {
 	// headquarters, has no registry, or has an older agent.
 	Leftovers *Leftovers `protobuf:"bytes,200,opt,name=leftovers,proto3" json:"leftovers,omitempty"`
 	// has_clusters means that a cluster has reported to the site's group within the last seven days.
-	HasClusters   bool `protobuf:"varint,230,opt,name=has_clusters,json=hasClusters,proto3" json:"has_clusters,omitempty"`
+	HasClusters bool `protobuf:"varint,230,opt,name=has_clusters,json=hasClusters,proto3" json:"has_clusters,omitempty"`
+	// epoch_checksum is the CRC-32 of the epoch to which revision belongs. Older agents omit it.
+	EpochChecksum uint32 `protobuf:"fixed32,231,opt,name=epoch_checksum,json=epochChecksum,proto3" json:"epoch_checksum,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3388,6 +3390,13 @@ func (x *SiteHealth) GetHasClusters() bool {
 		return x.HasClusters
 	}
 	return false
+}
+
+func (x *SiteHealth) GetEpochChecksum() uint32 {
+	if x != nil {
+		return x.EpochChecksum
+	}
+	return 0
 }
 
 // Leftovers are tags that a site still serves, although its group no longer wants them. They are all tags of the
@@ -7089,7 +7098,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x15\n" +
-	"\x13_follows_successors\"\xc6\x16\n" +
+	"\x13_follows_successors\"\xee\x16\n" +
 	"\n" +
 	"SiteHealth\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -7160,7 +7169,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\vcatching_up\x18\xbf\x01 \x01(\bR\n" +
 	"catchingUp\x128\n" +
 	"\tleftovers\x18\xc8\x01 \x01(\v2\x19.fanout.tree.v1.LeftoversR\tleftovers\x12\"\n" +
-	"\fhas_clusters\x18\xe6\x01 \x01(\bR\vhasClusters\"\xc9\x01\n" +
+	"\fhas_clusters\x18\xe6\x01 \x01(\bR\vhasClusters\x12&\n" +
+	"\x0eepoch_checksum\x18\xe7\x01 \x01(\aR\repochChecksum\"\xc9\x01\n" +
 	"\tLeftovers\x12/\n" +
 	"\x04tags\x18\x01 \x03(\v2\x1b.fanout.tree.v1.LeftoverTagR\x04tags\x12\x1a\n" +
 	"\bunlisted\x18\x02 \x03(\tR\bunlisted\x124\n" +

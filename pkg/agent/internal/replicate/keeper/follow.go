@@ -131,6 +131,7 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 			f.queueDeferred(snap)
 			seen = pos.GetRevision()
 			f.Refs.Reach(seen, f.covered(snap))
+			f.Refs.NoteEpoch(epoch)
 			f.keepBookmark(snap)
 		}
 		again := bookmarkEvery

@@ -5,6 +5,7 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
@@ -87,7 +88,17 @@ func (t *Table) HasDeferred() bool {
 func (t *Table) Covered() *treev1.SiteHealth {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return &treev1.SiteHealth{Revision: t.revision, Deferred: t.beyond, Received: t.received}
+	return &treev1.SiteHealth{Revision: t.revision, Deferred: t.beyond, Received: t.received, EpochChecksum: t.epoch}
+}
+
+// NoteEpoch notes to which epoch the revision of the last Reach belongs.
+func (t *Table) NoteEpoch(epoch string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if sum := recovery.EpochChecksum(epoch); sum != t.epoch {
+		t.epoch = sum
+		t.deps.Report.Set()
+	}
 }
 
 // Processed reports whether the record with a revision is either delivered or pending.

@@ -89,6 +89,7 @@ type Table struct {
 
 	repairs  uint64           // the number of the last repair
 	revision uint64           // see Reached
+	epoch    uint32           // see NoteEpoch
 	received *catalogv1.Scope // see Covers
 	beyond   *treev1.Deferred // see Deferred
 	deferred deferred
