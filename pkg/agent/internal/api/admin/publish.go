@@ -113,7 +113,7 @@ func (s *PublishHandlers) Publish(
 	if !desired.Publishable(settings.GetPublish(), ref) {
 		return overview.NotPublishable(ref)
 	}
-	return s.awaitingMembers(ref, stream, func(mayWait bool) error { return s.publishTag(req, ref, actor, mayWait, stream) })
+	return s.awaitingMembers(ctx, ref, func(mayWait bool) error { return s.publishTag(req, ref, actor, mayWait, stream) })
 }
 
 // publishTag publishes the push of a tag, at the member whose registry has it.

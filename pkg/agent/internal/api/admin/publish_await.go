@@ -1,14 +1,12 @@
 package admin
 
 import (
+	"context"
 	"errors"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -33,10 +31,8 @@ type silentMemberError struct {
 func (e *silentMemberError) Error() string { return e.site + " does not answer, and may have the push" }
 
 // awaitingMembers repeats an attempt while it returns a silentMemberError. The last one ends before the caller's deadline.
-func (s *PublishHandlers) awaitingMembers(
-	ref catalog.Ref, stream grpc.ServerStreamingServer[adminv1.PublishResponse], attempt func(mayWait bool) error,
-) error {
-	ctx, began, limit := stream.Context(), time.Now(), restartTime
+func (s *PublishHandlers) awaitingMembers(ctx context.Context, ref catalog.Ref, attempt func(mayWait bool) error) error {
+	began, limit := time.Now(), restartTime
 	if deadline, ok := ctx.Deadline(); ok {
 		limit = min(limit, time.Until(deadline)-3*restartPoll)
 	}
@@ -51,10 +47,8 @@ func (s *PublishHandlers) awaitingMembers(
 		if !mayWait || isGone {
 			return unknown.final
 		}
-		if first {
-			if err := stream.Send(&adminv1.PublishResponse{Ref: ref.String(), Message: unknown.Error() + "; waiting for it"}); err != nil {
-				return err
-			}
+		if first { // the caller gets no message yet, since the first one means that the image is published
+			s.Logger.Info("a publish waits for a member that may have its push", "ref", ref.String(), "member", unknown.site)
 		}
 		if !wait.Sleep(ctx, restartPoll) {
 			return ctx.Err()
