@@ -1,17 +1,20 @@
 package transfer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/fanout-io/fanout/pkg/store"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/pkg/store"
 )
 
 // segmentSize returns the size of the range that one stream requests at a time. It depends only on the blob's
@@ -58,6 +61,14 @@ func (s *segments) next(most int64) (store.Range, bool) {
 	}
 	s.todo = s.todo[1:]
 	return r, true
+}
+
+// putBack returns a range that a stream will not request.
+func (s *segments) putBack(r store.Range) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	i, _ := slices.BinarySearchFunc(s.todo, r, func(a, b store.Range) int { return cmp.Compare(a.Off, b.Off) })
+	s.todo = slices.Insert(s.todo, i, r)
 }
 
 // download is a flight's attempt to get the missing ranges from one source.
@@ -259,18 +270,20 @@ func (fl *flight) segment() int64 {
 // request is the state of a stream. It describes the current request, or the last one.
 type request struct {
 	expected
-	client transferv1.TransferServiceClient
-	turn   *turn
-	id     uint64
-	rate   float64 // bytes per second of the last request that has ended
+	client     transferv1.TransferServiceClient
+	turn       *turn
+	id         uint64
+	segmentEnd int64
+	rate       float64 // bytes per second of the last request that has ended
 }
 
 // fetch gets one segment: with one request, or with several if its turns are shorter. After an error the
 // complete blocks are kept.
 func (d *download) fetch(ctx context.Context, r *request, seg store.Range) (err error) {
 	r.expected = expected{pos: seg.Off}
-	for end := seg.Off + seg.Len; r.pos < end && err == nil; {
-		err = d.fetchInTurn(ctx, r, end)
+	r.segmentEnd = seg.Off + seg.Len
+	for r.pos < r.segmentEnd && err == nil {
+		err = d.fetchInTurn(ctx, r)
 		kept := d.fl.parts.kept(r.pos)
 		d.lost(r.pos - kept)
 		r.pos = kept
@@ -278,12 +291,12 @@ func (d *download) fetch(ctx context.Context, r *request, seg store.Range) (err 
 	return err
 }
 
-// fetchInTurn waits for a turn, and requests as much of the bytes up to end as that allows.
-func (d *download) fetchInTurn(ctx context.Context, r *request, end int64) (err error) {
+// fetchInTurn waits for a turn, and requests as much of the segment as that allows.
+func (d *download) fetchInTurn(ctx context.Context, r *request) (err error) {
 	asking, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer cancel(nil)
 	d.fl.updateRank()
-	w := d.wish(r.pos, end-r.pos)
+	w := d.wish(r.pos, r.segmentEnd-r.pos)
 	w.recall = func() { cancel(errRecalled) }
 	if r.turn, err = d.fl.f.link.take(ctx, w); err != nil {
 		return err
@@ -297,6 +310,11 @@ func (d *download) fetchInTurn(ctx context.Context, r *request, end int64) (err 
 		return errEnough
 	}
 	r.end, r.id = r.pos+r.turn.size, d.fl.f.requests.Add(1)
+	// A client reads in order. If the link has become slower, one stream would bring its next bytes at a fraction of the rate.
+	if turn.ranked.ClientWaits && !d.fl.passing && r.end < r.segmentEnd {
+		d.segs.putBack(store.Range{Off: r.end, Len: r.segmentEnd - r.end})
+		r.segmentEnd = r.end
+	}
 	// What is under way crosses the link even if nobody wants it now. So it is kept for the next flight.
 	defer context.AfterFunc(ctx, func() {
 		if w.paced && context.Cause(ctx) == ErrReleased {
