@@ -166,6 +166,7 @@ func testHarborFollowsPrivateConfirms(t *testing.T) {
 	h.setPublic(h.hq, "shop", false)
 	time.Sleep(6 * time.Minute)
 	h.require("{private: login}")
+	time.Sleep(2 * time.Second) // the new setting makes headquarters list its projects at once
 	h.setPublic(h.hq, "shop", true)
 	h.setPublic(h.hq, "opened", true)
 	h.grant()
