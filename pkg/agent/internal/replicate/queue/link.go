@@ -70,3 +70,10 @@ func (q *Queue) probeLink() {
 	p.alarm.set(&q.mu, lastProbe, q.probeLink)
 	q.addLocked(next.key, Prompted)
 }
+
+// LinkProbe returns the key that is being tried as a probe, or the zero key.
+func (q *Queue) LinkProbe() Key {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.link.probe
+}

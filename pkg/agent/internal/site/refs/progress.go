@@ -216,3 +216,6 @@ func (t *Table) Reached() uint64 {
 
 // Pending returns the report of a ref, or nil if it is synced. The result never changes.
 func (t *Table) Pending(ref catalog.Ref) *treev1.PendingRef { return t.get(ref).pending }
+
+// LinkProbe returns the ref whose attempt only tests whether a budget still stops the link, or the zero ref.
+func (t *Table) LinkProbe() catalog.Ref { return t.deps.Queue.LinkProbe().Ref() }

@@ -121,7 +121,11 @@ func (r *Health) Run(ctx context.Context) {
 		began := time.Now()
 		// These come before the refs that they are about.
 		starting, comparing, covered := r.starting(), r.Sweeper.Comparing(), r.Refs.Covered()
+		probe := r.Refs.LinkProbe()
 		pending, revision := r.changes()
+		if p := pending[probe]; p.GetState() == refs.Delivering && p.GetBlob().GetHave() == 0 {
+			delete(pending, probe) // it will probably wait again at once, and both reports would cross the stopped link
+		}
 		rate := r.rate()
 		if !r.Config.Headquarters() { // its reports cross no link
 			rate = r.held.hold(pending, rate)
