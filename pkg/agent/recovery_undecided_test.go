@@ -142,3 +142,29 @@ func testLateAnswerUndoesNothing(t *testing.T, verb string) {
 	waitAllServe("prod/web:live", want, hq, gd, sz, hn)
 	hq.requireUndecided(0)
 }
+
+// An image is purged after the backup, and its tag gets a fix. One province has missed both, and the other one answers late.
+func TestRecovery_LateFixOfAPurgedTag(t *testing.T) { inWorld(t, testRecoveryLateFixOfAPurgedTag) }
+
+func testRecoveryLateFixOfAPurgedTag(t *testing.T) {
+	hq, gd, sz, hn := startSignedTree(t)
+	leaked := pushAndWait(hq, "app/key:1", sz, hn)
+	saved := hq.saveCatalog()
+	hn.stop()
+	hq.purge("app/key:1")
+	gd.waitManifestsGone("app/key", leaked)
+	fix := pushAndWait(hq, "app/key:1", sz)
+	gd.stop()
+	hq.destroy()
+	hq.startEmpty()
+	hq.restoreCatalog(saved)
+
+	gd.start()
+	hq.waitForProblem(cause.NewerThanBackup)
+	hq.requireUndecided(1)
+	hn.start()
+	hn.waitGone("app/key:1")
+	hn.waitManifestsGone("app/key", leaked)
+	hq.promote("app/key@"+fix, "1", everyGroup).waitPhase("succeeded", 1)
+	hq.waitDeliveredEverywhere("app/key:1", fix)
+}

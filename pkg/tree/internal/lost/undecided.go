@@ -17,11 +17,13 @@ import (
 
 // This file keeps the candidates of undecided tags, and adds the answers that arrive after the end of the restore.
 
-// canBeUndecided leaves out what nobody could promote, such as pins, signatures and expired tags.
+// canBeUndecided reports whether a person could promote the tag. That excludes pins, signatures and expired tags, and a tag
+// that was purged since the restore. An earlier purge is no obstacle, since the usual fix for a leak is a push to the same tag.
 func (n *newest) canBeUndecided(snap *catalog.Snapshot) bool {
 	current, _ := snap.Get(catalog.RefOf(n.record))
 	hasExpired := catalog.Optional(n.record) || n.record.GetDeleted() && n.record.GetLifecycle().GetExpiredAt() != nil
-	return snap.Level() >= recovery.UndecidedLevel && catalog.IsRelease(n.record.GetTag()) && !hasExpired && !catalog.IsPurge(current)
+	isPurgedSince := catalog.IsPurge(current) && isDecidedAnew(recovery.HistoryOf(snap), current)
+	return snap.Level() >= recovery.UndecidedLevel && catalog.IsRelease(n.record.GetTag()) && !hasExpired && !isPurgedSince
 }
 
 // continuesRollout reports whether the groups only are further in a rollout that headquarters still runs.

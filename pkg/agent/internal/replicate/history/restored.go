@@ -53,7 +53,16 @@ func (h *History) awaitsDecision(ref catalog.Ref, in reconcile.Input, snap *cata
 		return true
 	}
 	isPush := h.Config.Headquarters() && (isNewImage || in.PushedAt.After(stored.GetPublishedAt().AsTime()))
-	return !isPush && history.Stays(stored, h.Config.Group, shows, catalog.TagDigest(in.Theirs))
+	wanted := catalog.TagDigest(in.Theirs)
+	removesPurged := wanted == "" && isPurgedFrom(snap, stored, shows)
+	return !isPush && !removesPurged && history.Stays(stored, h.Config.Group, shows, wanted)
+}
+
+// isPurgedFrom reports whether a purge lists an image, and a record does not keep it.
+func isPurgedFrom(snap *catalog.Snapshot, record *catalogv1.Record, digest string) bool {
+	pin, _ := snap.Get(catalog.PinRef(record.GetRepository(), digest))
+	isImage := func(image catalog.Target) bool { return image.Descriptor.GetDigest() == digest }
+	return catalog.Purges(pin, digest) && !slices.ContainsFunc(catalog.Content(record), isImage)
 }
 
 // awaitsLostWave reports whether an image is that of a restored rollout, whose wave for this group the backup lacks.
