@@ -251,3 +251,19 @@ func TestPurge_PartElsewhere(t *testing.T) {
 		}
 	})
 }
+
+// A pipeline publishes its push after the purge, and before the agent has removed the tag.
+func TestPurge_PublishDoesNotEndIt(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq := start(t, spec{name: "hq", group: "hq", fake: true})["hq"]
+		leaked := hq.push("app/web:1", image(1000, 1))
+		hq.publishAndRequireCopies("app/web:1", 1)
+		hq.setReadOnly(true)
+		hq.purge("app/web:1")
+
+		_, err := hq.publish(&adminv1.PublishRequest{Ref: "app/web:1"})
+		requireError(t, "publish", err, "was purged")
+		hq.setReadOnly(false)
+		hq.waitManifestsGone("app/web", leaked)
+	})
+}

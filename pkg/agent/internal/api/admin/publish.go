@@ -293,6 +293,11 @@ func (s *PublishHandlers) publishOnce(
 	if want != "" && want != observed {
 		return nil, &otherPushError{shows: observed}
 	}
+	isPurged := catalog.Purges(rec, observed) || s.Node.Catalog().Purged(ref.Repository, observed)
+	if v.Action == reconcile.Remove && isPurged { // the tag is only not removed yet, and a publish would end the purge
+		return nil, status.Errorf(codes.FailedPrecondition, "%s: %s was purged, which can't be undone: push another image",
+			ref, observed)
+	}
 	return s.Publisher.Publish(ctx, ref, observed, rec, actor, observedAt)
 }
 
