@@ -24,8 +24,8 @@ func (e *edit) decide(ref Ref, d *catalogv1.Decision) {
 // decideNow notes that this edit chooses an image for a ref, or with an empty digest that it deletes the tag.
 func (e *edit) decideNow(ref Ref, digest string) { e.decide(ref, e.m.nextChange(digest)) }
 
-// decideAgain chooses the images of a rollout that reaches another group. If it is from a backup, a person has resumed it. With
-// the date of its start, a site that has seen a lost wave would take its own previous image for the newer one.
+// decideAgain dates the images of a rollout to this change when it reaches another group. Otherwise, after a restore, a site
+// that has seen a lost wave would keep its previous image as the newer one.
 func (e *edit) decideAgain(r *catalogv1.Rollout) {
 	if !e.m.datesImages() || e.m.level < recovery.UndecidedLevel || Ended(r) {
 		return

@@ -164,10 +164,9 @@ func (s *Snapshot) Undecided() (records []*catalogv1.Record) {
 	return records
 }
 
-// lastRolloutGaveUp reports whether the last rollout of a record has ended without success. It must have one.
+// lastRolloutGaveUp reports whether the last rollout of a record has ended without success.
 func (s *Snapshot) lastRolloutGaveUp(rec *catalogv1.Record) bool {
-	ids := rolloutsOf(rec)
-	r := s.rollout(ids[len(ids)-1])
+	r := s.rollout(recovery.LastRollout(rec).GetRollout())
 	return r != nil && Ended(r) && r.Phase != RolloutSucceeded
 }
 

@@ -49,7 +49,8 @@ func (n *Node) findFormer(ctx context.Context, snap *catalog.Snapshot, req *tree
 	})
 }
 
-// lookForFormer suspends a successor that no group follows if the old headquarters answers. The question tells that one of it.
+// lookForFormer suspends a successor that no group follows if the old headquarters answers.
+// The request also tells the old headquarters that this successor exists.
 func (l *leadership) lookForFormer(ctx context.Context, snap *catalog.Snapshot) error {
 	ancestors := snap.Ancestors()
 	req := &treev1.IdentifyRequest{Claimant: l.n.cfg.FabricAdvertise, ClaimedEpoch: ancestors[len(ancestors)-1].GetPosition().GetEpoch()}
@@ -136,8 +137,8 @@ func (l *leadership) isDeserted(snap *catalog.Snapshot) bool {
 	return false
 }
 
-// lookForSuccessor asks at the addresses of all members. Its own may be a name that now leads to the successor, and then no
-// province can tell it.
+// lookForSuccessor asks at the addresses of all members. This member's address may be a DNS name that now leads to the
+// successor. The provinces then no longer reach the old headquarters to tell it.
 func (l *leadership) lookForSuccessor(ctx context.Context, snap *catalog.Snapshot) error {
 	if len(l.n.cfg.Trust.Roots) == 0 {
 		return nil // nothing could prove one

@@ -26,13 +26,16 @@ func IsCandidate(l *catalogv1.Release) bool {
 }
 
 // IsUndecided reports whether a record has candidates, and no later rollout.
-func IsUndecided(rec *catalogv1.Record) bool {
+func IsUndecided(rec *catalogv1.Record) bool { return IsCandidate(LastRollout(rec)) }
+
+// LastRollout returns the release of the last rollout in a record, or nil. A candidate counts as one.
+func LastRollout(rec *catalogv1.Record) *catalogv1.Release {
 	for _, l := range slices.Backward(rec.GetReleases()) {
 		if l.GetRollout() != "" {
-			return IsCandidate(l)
+			return l
 		}
 	}
-	return false
+	return nil
 }
 
 // IsUnknownAt reports whether a record has candidates, and neither they nor a later release name a group.

@@ -100,5 +100,6 @@ var (
 	lastCopy      = newExcuse("left out: a wipe or a collection at the last copy of an image, which nobody could restore")
 	clientPushes  = newExcuse("left out: a collection during a client's push, which would break that push")
 	masterAvoided = newExcuse("delayed: a client avoids a master that is behind, unless the load balancer sends a new image there")
+	dropDelayed   = newExcuse("delayed: a city drops a repository only when headquarters has its images back")
 	lossDelayed   = newExcuse("delayed: a loss of data waits until the pushes at its site are published")
 )

@@ -46,7 +46,7 @@ func changeRepositories(s *sim, r *rand.Rand) action {
 		s.awaitDemand(f, sites)
 		s.until("headquarters is refilled", func() error { // the city may have the last copies
 			isRefilling := s.is(func() bool { return slices.ContainsFunc(s.hq().sites, func(t *site) bool { return t.closed > 0 }) })
-			return unless(!s.excused(lastCopy, isRefilling && g.secrets), "it is not")
+			return unless(!s.excused(dropDelayed, isRefilling && g.secrets), "it is not")
 		})
 		s.locked(func() {
 			g.toggleSecrets()

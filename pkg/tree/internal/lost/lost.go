@@ -75,10 +75,10 @@ func (r Records) Decide(
 		switch shown, complete := n.shown(restored, groups); {
 		case len(shown) == 1 && complete:
 			change = n.takeBack(history, shown[0].GetDigest(), n.pushedTo(restored, groups, headquarters))
-			rollout := topRollout(restored).GetRollout()
-			sameRollout := snap.Rollout(rollout) != nil && rollout == topRollout(n.record).GetRollout()
+			rollout := recovery.LastRollout(restored).GetRollout()
+			sameRollout := snap.Rollout(rollout) != nil && rollout == recovery.LastRollout(n.record).GetRollout()
 			change.KeepRollouts = sameRollout && !differs(restored, shown)
-		case !differs(restored, shown) && hasImage(restored, topRollout(n.record).GetTarget().GetDigest()):
+		case !differs(restored, shown) && hasImage(restored, recovery.LastRollout(n.record).GetTarget().GetDigest()):
 			continue // the backup has this image, and gives each group what it shows
 		case n.continuesRollout(snap, shown):
 			undecided = append(undecided, &treev1.NewerRef{Ref: ref.String(), Images: shown, Rollout: snap.ActiveRollout(ref).GetId()})
@@ -177,7 +177,7 @@ func isSettled(history recovery.History, restored, returned *catalogv1.Record) b
 
 // lastDecision returns when the image of a record's last rollout was chosen, or else its base.
 func lastDecision(history recovery.History, rec *catalogv1.Record) *catalogv1.Decision {
-	if l := topRollout(rec); l != nil {
+	if l := recovery.LastRollout(rec); l != nil {
 		return history.Decided(rec, l.GetTarget().GetDigest())
 	}
 	return history.Decided(rec, catalog.TagDigest(rec))
@@ -185,7 +185,7 @@ func lastDecision(history recovery.History, rec *catalogv1.Record) *catalogv1.De
 
 // shown returns the images that the record gives to the groups. complete is false if that is not known for some group.
 func (n *newest) shown(restored *catalogv1.Record, groups []*catalogv1.Group) (images []*treev1.ShownImage, complete bool) {
-	if topRollout(n.record) == nil {
+	if recovery.LastRollout(n.record) == nil {
 		return []*treev1.ShownImage{{Digest: catalog.TagDigest(n.record)}}, true
 	}
 	byDigest, complete := map[string][]string{}, true
@@ -211,7 +211,7 @@ func (n *newest) shownBy(restored *catalogv1.Record, group string) (digest strin
 	if rec := n.formOf(group); rec != nil {
 		return catalog.ShownBy(rec, group), !recovery.IsUnknownAt(rec, group)
 	}
-	top := topRollout(n.record)
+	top := recovery.LastRollout(n.record)
 	hadReached := slices.ContainsFunc(restored.GetReleases(), func(l *catalogv1.Release) bool {
 		return l.GetRollout() == top.GetRollout() && slices.Contains(l.GetGroups(), group)
 	})
@@ -230,16 +230,6 @@ func differs(restored *catalogv1.Record, shown []*treev1.ShownImage) bool {
 	return false
 }
 
-// topRollout returns the release of the last rollout in a record, or nil.
-func topRollout(rec *catalogv1.Record) *catalogv1.Release {
-	for _, l := range slices.Backward(rec.GetReleases()) {
-		if l.GetRollout() != "" {
-			return l
-		}
-	}
-	return nil
-}
-
 // flatten returns a record whose base is the image with a digest. Of its releases, only a later staged push stays.
 func flatten(rec *catalogv1.Record, digest string, pushedTo []string) *catalogv1.Record {
 	out := proto.CloneOf(rec)
@@ -247,7 +237,7 @@ func flatten(rec *catalogv1.Record, digest string, pushedTo []string) *catalogv1
 	if image := imageOf(rec, digest); image.Descriptor != nil {
 		out.Target, out.Referrers = image.Descriptor, image.Referrers
 	}
-	if out.Lifecycle != nil && topRollout(rec) != nil && digest != "" {
+	if out.Lifecycle != nil && recovery.LastRollout(rec) != nil && digest != "" {
 		out.Lifecycle.PromotedForAllAt, out.Lifecycle.ExpiredAt = out.Lifecycle.PromotedAt, nil
 	}
 	for i, l := range rec.GetReleases() {
@@ -278,7 +268,7 @@ func Adopted(rec *catalogv1.Record, headquarters string) *catalogv1.Record {
 			decisions = append(decisions, &catalogv1.Decision{Digest: l.Target.GetDigest()})
 		}
 	}
-	if topRollout(rec) != nil {
+	if recovery.LastRollout(rec) != nil {
 		rec.Lifecycle = cmp.Or(rec.Lifecycle, &catalogv1.Lifecycle{})
 		rec.Lifecycle.Decisions = decisions
 	}
@@ -288,7 +278,7 @@ func Adopted(rec *catalogv1.Record, headquarters string) *catalogv1.Record {
 // NamesGroups reports whether the releases of a record name groups below headquarters, or may do so.
 func NamesGroups(rec *catalogv1.Record) bool {
 	isStagedPin := catalog.IsPin(rec) && len(rec.GetReleases()) > 0
-	return isStagedPin || topRollout(rec) != nil
+	return isStagedPin || recovery.LastRollout(rec) != nil
 }
 
 // SuggestsPolicy reports whether a record was staged or promoted, so that its repository may have had a policy.

@@ -28,7 +28,7 @@ func (n *newest) canBeUndecided(snap *catalog.Snapshot) bool {
 
 // continuesRollout reports whether the groups only are further in a rollout that headquarters still runs.
 func (n *newest) continuesRollout(snap *catalog.Snapshot, shown []*treev1.ShownImage) bool {
-	ref, top := catalog.RefOf(n.record), topRollout(n.record)
+	ref, top := catalog.RefOf(n.record), recovery.LastRollout(n.record)
 	if top == nil || snap.ActiveRollout(ref).GetId() != top.GetRollout() {
 		return false
 	}
@@ -44,7 +44,7 @@ func (n *newest) candidates(earlier []*catalogv1.Release, shown []*treev1.ShownI
 	for _, l := range earlier {
 		byDigest[l.GetTarget().GetDigest()] = proto.CloneOf(l)
 	}
-	lastReleased := topRollout(n.record).GetTarget().GetDigest()
+	lastReleased := recovery.LastRollout(n.record).GetTarget().GetDigest()
 	if lastReleased != "" && len(earlier) == 0 {
 		shown = append(slices.Clone(shown), &treev1.ShownImage{Digest: lastReleased})
 	}
@@ -109,7 +109,7 @@ func (r Records) DecideLate(snap *catalog.Snapshot, headquarters string, groups 
 }
 
 // answerLate adds the child's groups to the candidates of a tag, and settles it if all groups then agree. It moves no other
-// group: that may have found its tag equal to the backup's, and no longer knows that it has it from a later rollback.
+// group. Such a group may show the backup's image because of a later rollback, and no longer knows that.
 func (n *newest) answerLate(
 	snap *catalog.Snapshot, current *catalogv1.Record, headquarters string, groups []*catalogv1.Group,
 ) *catalogv1.TakeBack {

@@ -14,7 +14,8 @@ type Boot interface {
 }
 
 // Suspended reports whether this is a headquarters that must change nothing but its own catalog. It has lost its data, its
-// restore is not finished, or it was replaced. So is a successor that no group follows, unless the registry is its own.
+// restore is not finished, or it was replaced. A successor that no group follows is also suspended, unless its registry is
+// embedded or it is a witness.
 func (m *Member) Suspended() bool {
 	if !m.config.Headquarters() {
 		return false

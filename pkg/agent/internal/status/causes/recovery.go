@@ -77,7 +77,7 @@ func FormerAlive(addr string) *treev1.Trouble {
 		sentence.New("fix-former-alive", "stop this agent; or, if the old headquarters is gone now, run: fanoutctl restore --finish"))
 }
 
-// SecondHeadquarters is the problem of the old headquarters then.
+// SecondHeadquarters is the problem of a headquarters beside which a restored one runs.
 func SecondHeadquarters(addr string) *treev1.Trouble {
 	return New(cause.SecondHeadquarters,
 		sentence.New("second-headquarters", "a second headquarters runs at %s; no group follows it, and it is suspended", addr),
