@@ -154,3 +154,29 @@ func TestOvertakingReleasesAreDatedInOrder(t *testing.T) {
 		until(t, "no tag keeps the deleted release", func() bool { return dateOf(images[4]) == 0 })
 	})
 }
+
+// After a wipe, the repair of a released tag waits for an older tag. It must not keep the registry busy meanwhile.
+func TestRepairWaitsQuietlyForOlderTags(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq-a", group: "hq"},
+			spec{name: "gd-a", group: "hq/gd", fake: true, extra: "delta: never\nsweep: {interval: 20s}\nlimits: {spool: 1MiB}\n"})
+		hq, gd := sites["hq-a"], sites["gd-a"]
+		gd.waitServes("app/web:1", hq.push("app/web:1", image(2*mib, 1)))
+		released := pushAndWait(hq, "app/web:2", gd)
+		hq.promote("app/web:2", "live", `{name: all, groups: ["**"], soak: 1h}`)
+		gd.waitServes("app/web:live", released)
+
+		hq.linkTo(gd).Shape(32<<10, time.Millisecond)
+		gd.faulty.Wipe()
+		until(t, "the tag waits", func() bool {
+			return gd.agent.refs.Pending(refOf("app/web:live")).GetReasonSentence().GetId() == "wait-older-tags"
+		})
+		gd.faulty.Requests()
+		must(t, gd.agent.refs.RequestRepair(refOf("app/web:live")))
+		time.Sleep(5 * time.Second)
+		if n := len(gd.faulty.Requests()); n > 50 {
+			t.Errorf("the registry got %d requests", n)
+		}
+		hq.waitDeliveredEverywhere("app/web:live", released)
+	})
+}

@@ -25,14 +25,15 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 		dr.Refs.SetAhead(ref, 0)
 		return dr.holdSignature(ctx, record)
 	}
-	if !dr.Desired.Keeps(ref) || dr.Refs.HasAhead(record) && dr.Refs.Repair(ref) == 0 {
+	if !dr.Desired.Keeps(ref) || dr.Refs.HasAhead(record) {
 		return nil
 	}
+	repair := dr.Refs.Repair(ref)
 	if err := dr.Node.CheckRecord(record); err != nil {
 		return err
 	}
 	if len(record.GetReleases()) == 0 {
-		return dr.holdPin(ctx, record)
+		return dr.holdPin(ctx, record, repair)
 	}
 	for _, t := range catalog.Content(record) {
 		if digest := t.Descriptor.GetDigest(); dr.Desired.OnlyForRollback(record, digest) && dr.Desired.Released(record, digest) {
@@ -52,7 +53,7 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	if refused != nil {
 		return refused
 	}
-	dr.Refs.SetAhead(ref, record.GetRevision())
+	dr.Refs.ConfirmAhead(record, repair)
 	dr.Events.Normal("Held", ref.String(), fmt.Sprintf("all content of revision %d is here", record.GetRevision()))
 	dr.Queue.Add(queue.KeyOf(ref)) // it may be complete now
 	for _, r := range record.GetReleases() {
@@ -67,14 +68,14 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 }
 
 // holdPin holds the image of a pin, so that the tag can be put back without a transfer.
-func (dr *Deliverer) holdPin(ctx context.Context, wanted *catalogv1.Record) error {
+func (dr *Deliverer) holdPin(ctx context.Context, wanted *catalogv1.Record, repair uint64) error {
 	repo, digest := wanted.GetRepository(), wanted.GetTarget().GetDigest()
 	held, err := dr.Registry.HoldsAll(dr.Registry.LocationOf(repo, digest), repo, digest)
 	if err == nil && (!held || len(wanted.GetReferrers()) > 0) { // they may be newer than the hold
 		err = dr.HoldContent(ctx, wanted)
 	}
 	if err == nil {
-		dr.Refs.SetAhead(catalog.RefOf(wanted), wanted.GetRevision())
+		dr.Refs.ConfirmAhead(wanted, repair)
 		dr.queueSignatures(repo, catalog.Target{Descriptor: wanted.GetTarget(), Referrers: wanted.GetReferrers()})
 	}
 	return err

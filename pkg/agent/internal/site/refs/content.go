@@ -23,6 +23,16 @@ func (t *Table) SetAhead(ref catalog.Ref, revision uint64) {
 	t.edit(ref, func(e *entry) { e.ahead = revision })
 }
 
+// ConfirmAhead is SetAhead for a fetch that began during the repair with a number, which may be 0. It does nothing if a
+// loss was found since then.
+func (t *Table) ConfirmAhead(record *catalogv1.Record, repair uint64) {
+	t.edit(catalog.RefOf(record), func(e *entry) {
+		if e.repair == repair {
+			e.ahead = record.GetRevision()
+		}
+	})
+}
+
 // ForgetAhead notes that the registry may have lost any content.
 func (t *Table) ForgetAhead() { t.editAll(func(_ catalog.Ref, e *entry) { e.ahead = 0 }) }
 
@@ -75,6 +85,7 @@ func (t *Table) openRepair(ref catalog.Ref) {
 	t.edit(ref, func(e *entry) {
 		t.repairs++
 		e.repair = t.repairs
+		e.ahead = 0 // the loss may concern any image of the record
 	})
 }
 
