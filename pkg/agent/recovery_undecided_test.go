@@ -9,6 +9,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 func (s *site) requireUndecided(want int) {
@@ -167,4 +168,35 @@ func testRecoveryLateFixOfAPurgedTag(t *testing.T) {
 	hn.waitManifestsGone("app/key", leaked)
 	hq.promote("app/key@"+fix, "1", everyGroup).waitPhase("succeeded", 1)
 	hq.waitDeliveredEverywhere("app/key:1", fix)
+}
+
+// A wave passes after the backup, and its province is away when the restored rollout is rolled back.
+func TestRecovery_RollbackAwaitsALostWave(t *testing.T) {
+	inWorld(t, testRecoveryRollbackAwaitsALostWave)
+}
+
+func testRecoveryRollbackAwaitsALostWave(t *testing.T) {
+	hq, gd, _, hn := startSignedTree(t)
+	_, good := releaseTwice(hq)
+	bad := hq.push("prod/web:v3", image(100, 1))
+	release := hq.promote("prod/web:v3", "live", `{name: a, groups: [hq/gd], soak: 20s}`,
+		`{name: b, groups: [hq/hn], soak: 1h}`, everyGroup)
+	gd.waitServes("prod/web:live", bad)
+	saved := hq.saveCatalog()
+	hn.waitServes("prod/web:live", bad)
+	hn.stop()
+	hq.destroy()
+	hq.startEmpty()
+	hq.restoreCatalog(saved)
+
+	release.steer("rollback")
+	for _, g := range release.waitPhase("rolled-back", 0).GetGroups() {
+		isAway := g.GetGroup() == "hq/hn"
+		if catalog.LeftBehind(hq.agent.Node.Catalog().Rollout(release.id), g) != isAway {
+			t.Errorf("the rollback ends with %v", g)
+		}
+	}
+	hn.start()
+	hn.waitServes("prod/web:live", good)
+	release.waitGroupPhase("hq/hn", "rolled-back")
 }

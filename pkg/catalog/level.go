@@ -41,7 +41,8 @@ import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 //   - 11: a restore can take back a tag although a purge lists its image: see recovery.go.
 //     The reasons and steps of rollouts have IDs: see edit.store. The end of a pin resumes a purge: see edit.resumePurge.
 //     A policy can name a plan. A group stores its workloads, and has its own soak: see rollout_soak.go.
-//     A restore keeps undecided tags, takes late answers, and awaits a follower.
+//     A restore keeps undecided tags, takes late answers, and awaits a follower. The rollback of a restored rollout
+//     waits for all its groups.
 //
 // Level 10 was released with version 0.6.0. Raise the constant when a released level would need another rule.
 const FeatureLevel = 11

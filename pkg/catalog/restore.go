@@ -95,6 +95,9 @@ func (m *Machine) haltRollouts() {
 			continue
 		}
 		a := &walk{edit: e, r: e.revise(r.Id)}
+		if m.level >= recovery.UndecidedLevel && !isBack(r) {
+			a.r.Restored = true
+		}
 		kind := catalogv1.RolloutStep_KIND_PAUSED
 		switch {
 		case slices.ContainsFunc(r.Items, func(it *catalogv1.RolloutItem) bool {

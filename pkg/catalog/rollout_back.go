@@ -135,7 +135,12 @@ func (current) rollBackGroups(a *walk) bool {
 		moved = a.failOverdueRollbacks(uint32(wave), plan) || moved
 	}
 	for _, g := range a.r.Groups {
-		if a.released[g.Group] {
+		// A wave may have reached the group after the backup. So it must confirm its return, like one that is known to have the release.
+		mayHaveLostWave := a.r.Restored && g.Attempts == 0
+		if mayHaveLostWave {
+			g.Attempts = 1
+		}
+		if a.released[g.Group] || mayHaveLostWave {
 			a.takeBack(g)
 			moved = true
 		}

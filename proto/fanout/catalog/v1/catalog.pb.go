@@ -6998,7 +6998,10 @@ type Rollout struct {
 	Why *Reason `protobuf:"bytes,31,opt,name=why,proto3" json:"why,omitempty"`
 	// kept are the images that some groups still serve after the rollback, since they had them before the rollout. It is not
 	// stored: headquarters adds it to its answers.
-	Kept          []*KeptImage `protobuf:"bytes,32,rep,name=kept,proto3" json:"kept,omitempty"`
+	Kept []*KeptImage `protobuf:"bytes,32,rep,name=kept,proto3" json:"kept,omitempty"`
+	// restored means that the rollout was under way when the backup was made from which headquarters was restored. So any of
+	// its groups may have got the release. Feature level 11.
+	Restored      bool `protobuf:"varint,33,opt,name=restored,proto3" json:"restored,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7199,6 +7202,13 @@ func (x *Rollout) GetKept() []*KeptImage {
 		return x.Kept
 	}
 	return nil
+}
+
+func (x *Rollout) GetRestored() bool {
+	if x != nil {
+		return x.Restored
+	}
+	return false
 }
 
 // RolloutItem is a ref that the rollout changes.
@@ -11084,7 +11094,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	" \x01(\tR\n" +
 	"rolledBack\x12\x1a\n" +
 	"\bapproval\x18\v \x01(\tR\bapproval\x12\x12\n" +
-	"\x04plan\x18\f \x01(\tR\x04plan\"\xbd\a\n" +
+	"\x04plan\x18\f \x01(\tR\x04plan\"\xd9\a\n" +
 	"\aRollout\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x124\n" +
 	"\x05items\x18\x02 \x03(\v2\x1e.fanout.catalog.v1.RolloutItemR\x05items\x12+\n" +
@@ -11110,7 +11120,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\tunchanged\x18\x16 \x03(\v2\x1e.fanout.catalog.v1.RolloutItemR\tunchanged\x12\x16\n" +
 	"\x06urgent\x18\x1e \x01(\bR\x06urgent\x12+\n" +
 	"\x03why\x18\x1f \x01(\v2\x19.fanout.catalog.v1.ReasonR\x03why\x120\n" +
-	"\x04kept\x18  \x03(\v2\x1c.fanout.catalog.v1.KeptImageR\x04kept\"\x88\x03\n" +
+	"\x04kept\x18  \x03(\v2\x1c.fanout.catalog.v1.KeptImageR\x04kept\x12\x1a\n" +
+	"\brestored\x18! \x01(\bR\brestored\"\x88\x03\n" +
 	"\vRolloutItem\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
