@@ -14,9 +14,9 @@ type loop = func(ctx context.Context)
 func (a *Agent) loops() []loop {
 	loops := []loop{
 		a.runWithCatalog, a.health.Run, a.follower.FollowRoster, a.loader.Run, a.watchFaults, a.space.Run,
-		a.recorder.Run,
+		a.recorder.Run, a.sendNotifications,
 	}
-	acting := []loop{a.rollouts.Run, a.notify.Run, a.applyInitialAccess}
+	acting := []loop{a.rollouts.Run, a.applyInitialAccess}
 	if a.env.Clock != nil {
 		checker := &timesync.Checker{
 			Config: a.Config, Clock: a.env.Clock, Node: a.member, Router: a.router, Changed: a.clockChanged, Logger: a.Logger,
@@ -53,6 +53,9 @@ func (a *Agent) unlessSuspended(loops []loop) []loop {
 	}
 	return []loop{func(ctx context.Context) { a.member.UnlessSuspended(ctx, loops...) }}
 }
+
+// sendNotifications waits at a restored headquarters until a group follows it. It may be a drill, with production's addresses.
+func (a *Agent) sendNotifications(ctx context.Context) { a.member.UnlessUnofficial(ctx, a.notify.Run) }
 
 // clockChanged reports a new judgment of the clock, and closes the connections whose certificates have ended by it.
 func (a *Agent) clockChanged() {

@@ -314,6 +314,29 @@ func testRecoveryFixReachesAKeptTag(t *testing.T) {
 	waitAllServe("prod/web:live", fix, gd, sz, hn)
 }
 
+// The drill has an embedded registry, so it is not suspended. But it has production's chat.
+func TestRecovery_DrillTellsNoChat(t *testing.T) { inWorld(t, testRecoveryDrillTellsNoChat) }
+
+func testRecoveryDrillTellsNoChat(t *testing.T) {
+	chat := newChatRoom(t)
+	notify := fmt.Sprintf("notify: [{url: %q, format: slack, about: all}]\n", chat.url)
+	sites := start(t, withKeys(t, spec{name: "hq", group: "hq", extra: notify}, spec{name: "gd", group: "hq/gd"})...)
+	hq, gd := sites["hq"], sites["gd"]
+	digest := pushAndWait(hq, "app/web:1", gd)
+	hq.promote("app/web:1", "live", `{name: all, groups: ["**"], soak: 1h}`)
+	gd.waitServes("app/web:live", digest)
+	saved := hq.saveCatalog()
+	gd.linkTo(hq).Cut()
+	hq.loseCatalog()
+	chat.take()
+
+	hq.restoreCatalog(saved)
+	time.Sleep(10 * time.Minute)
+	chat.requireNew()
+	gd.linkTo(hq).Heal() // it was no drill
+	eventually(t, "the chat hears of the pause", func() error { return checkContains(fmt.Sprint(chat.take()), "paused") })
+}
+
 // The drill has production's registry, and reaches no agent.
 func TestRecovery_DrillLeavesTheRegistry(t *testing.T) {
 	inWorld(t, testRecoveryDrillLeavesTheRegistry)

@@ -89,6 +89,14 @@ var mutants = []mutant{
 		sim:       "TestLostHeadquarters", simSays: "monotonic",
 	},
 	{
+		guarantee: "a drill does no harm: let a successor that no group follows write to Harbor",
+		file:      "pkg/agent/internal/site/member/suspended.go",
+		old:       "	if recovery.IsUnfollowed(snap.Recovery()) {",
+		broken:    "	if false {",
+		pkg:       "./pkg/agent", test: "TestRecovery_DrillLeavesTheRegistry",
+		says: "has moved app/web:latest back",
+	},
+	{
 		guarantee: "a site knows what it did itself: forget the base",
 		file:      "pkg/agent/internal/site/refs/stored.go",
 		old:       "	if err := t.put(catalog.RefOf(wanted), st); err != nil {\n",
