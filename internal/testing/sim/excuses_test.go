@@ -60,7 +60,7 @@ var (
 	copyDestroyed     = newExcuse("guarantee 1: publish counts a complete copy that a fault has just destroyed")
 	strayTag          = newExcuse("guarantee 2: an agent that has lost its data keeps a tag that it does not follow")
 	falseConflict     = newExcuse("guarantee 2: an agent that has lost its data takes a very old image for a rival")
-	onlyInBackup      = newExcuse("guarantee 2: a tag that only the lost headquarters had is unpublished, and not checked")
+	onlyInBackup      = newExcuse("guarantee 2: the moves of a tag that only the lost headquarters had are not checked")
 	budgetsApplied    = newExcuse("guarantee 2: the budgets are applied again after a restore")
 	policiesConfirmed = newExcuse("guarantee 2: after a restore, a person confirms that a promoted repository had no policy")
 	changeLost        = newExcuse("guarantee 1: a change is lost with headquarters before a province has it")

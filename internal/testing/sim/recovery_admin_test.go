@@ -18,7 +18,6 @@ import (
 
 // cleanUp does that until all sites have converged.
 func (s *sim) cleanUp(r *rand.Rand) {
-	s.unpublishDestroyed()
 	s.confirmPolicies()
 	s.locked(s.acceptLosses)
 	s.decideTags(r)
@@ -102,7 +101,8 @@ func (s *sim) endRollouts(r *rand.Rand, lost []*ref) (err error) {
 	return err
 }
 
-// lostRefs returns those for which headquarters finds no content, if the model agrees that no registry has it.
+// lostRefs returns those for which headquarters finds no content. If some registry has it, the admin waits, so the run fails
+// unless the image returns by itself.
 func (s *sim) lostRefs() (lost []*ref) {
 	pages, _ := ask(s.hq(), all((*process).Pending), &adminv1.PendingRequest{Site: s.hq().sites[0].name, All: true})
 	s.mu.Lock()

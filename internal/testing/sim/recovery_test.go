@@ -65,7 +65,6 @@ func (s *sim) loseHeadquarters(r *rand.Rand, saved backup) {
 	s.sleep(between(r, 0, time.Minute))
 	began := time.Now()
 	s.restore(saved)
-	s.unpublishDestroyed()
 	s.convergeAt(reachable)
 	s.t.Logf("%d groups have recovered after %s", len(s.groups)-1, time.Since(began).Round(time.Second))
 	for _, link := range away.traffic.links {
@@ -92,29 +91,6 @@ func (s *sim) confirmPolicies() {
 	if len(held) > 0 {
 		req := &adminv1.FinishRestoreRequest{Order: &treev1.RecoveryOrder{WithoutPolicies: true}}
 		s.command(s.hq(), "restore --finish --without-policies", send(s.hq(), (*process).FinishRestore, req))
-	}
-}
-
-// unpublishDestroyed gives up the tags whose only copies were at headquarters. Until a person does that or pushes them again,
-// headquarters is right to report them as lost.
-func (s *sim) unpublishDestroyed() {
-	var names []string
-	s.locked(func() {
-		for _, f := range s.refs {
-			if f.onlyAtHeadquarters {
-				names = append(names, f.name)
-			}
-		}
-	})
-	slices.Sort(names)
-	for _, name := range names {
-		ref, err := catalog.ParseRef(name)
-		s.must(err)
-		mayRefuse := func() bool {
-			_, isInBackup := s.catalog.Get(ref)
-			return !isInBackup || s.catalog.ActiveRollout(ref) != nil
-		}
-		s.attempt(s.hq(), "unpublish "+name, mayRefuse, send(s.hq(), (*process).Unpublish, &adminv1.UnpublishRequest{Ref: name}))
 	}
 }
 
