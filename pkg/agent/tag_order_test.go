@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // A site that was away, and one that was wiped, put the tags oldest first, although the newer images are smaller. A
@@ -178,5 +179,34 @@ func TestRepairWaitsQuietlyForOlderTags(t *testing.T) {
 			t.Errorf("the registry got %d requests", n)
 		}
 		hq.waitDeliveredEverywhere("app/web:live", released)
+	})
+}
+
+// Headquarters is refilled, and the tag of a held, signed image waits. Each attempt puts the signature again, and Harbor
+// reports that as a push.
+func TestSignedImageWaitsQuietlyForOlderTags(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "gd-a", group: "hq/gd"},
+			spec{name: "hq-a", group: "hq", fake: true, harbor: true, webhooks: true, extra: "sweep: {interval: 20s}\n"})
+		hq, gd := sites["hq-a"], sites["gd-a"]
+		hq.faulty.SetProject("app", harbortest.Project{})
+		gd.waitServes("app/web:1", hq.push("app/web:1", image(6*mib, 1)))
+		signed := image(1<<10, 1)
+		newer := hq.push("app/web:2", signed)
+		gd.waitReferrers("app/web", signed.Manifest, hq.sign("app/web", signed.Manifest, "release"))
+		_, err := hq.publish(&adminv1.PublishRequest{Ref: pinTag("app/web", newer)})
+		must(t, err)
+		hq.waitDeliveredEverywhere(pinTag("app/web", newer), newer)
+
+		hq.linkTo(gd).Shape(64<<10, time.Millisecond)
+		hq.faulty.Wipe()
+		hq.waitServes(pinTag("app/web", newer), newer)
+		hq.faulty.Requests()
+		time.Sleep(40 * time.Second)
+		must(t, hq.checkGone("app/web:2"))
+		if n := len(hq.faulty.Requests()); n > 300 {
+			t.Errorf("the registry got %d requests", n)
+		}
+		hq.waitServes("app/web:2", newer)
 	})
 }

@@ -105,7 +105,7 @@ func (p *Publisher) reportMissing(k queue.Key, n Announcement, missing bool) {
 func (p *Publisher) QueueChanged(ctx context.Context, k queue.Key) {
 	if subject, ok := registry.IsFallbackTag(k.Tag); ok {
 		p.Registry.NoteSubject(k.Repository, subject)
-		p.subjectChanged(ctx, k.Repository, subject)
+		p.subjectChanged(ctx, k.Repository, subject, "")
 		return
 	}
 	p.Queue.Add(k)

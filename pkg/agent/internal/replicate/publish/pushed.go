@@ -11,6 +11,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -37,7 +38,7 @@ func (p *Publisher) ManifestPushed(ctx context.Context, repo, digest string) err
 		MediaType: m.MediaType, Digest: digest, Size: int64(len(m.Content)), ArtifactType: push.ArtifactType,
 	})
 	p.Registry.NoteSubject(repo, push.Subject.GetDigest())
-	p.subjectChanged(ctx, repo, push.Subject.GetDigest())
+	p.subjectChanged(ctx, repo, push.Subject.GetDigest(), digest)
 	return nil
 }
 
@@ -71,15 +72,27 @@ func (n *pushedReferrers) get(repo, subject string) []*catalogv1.Descriptor {
 	return slices.Clone(n.by[repo+"@"+subject])
 }
 
-// subjectChanged queues the refs whose records contain a manifest.
-func (p *Publisher) subjectChanged(ctx context.Context, repo, subject string) {
+// subjectChanged queues the refs whose records contain a manifest. referrer is the one that was pushed, or empty.
+func (p *Publisher) subjectChanged(ctx context.Context, repo, subject, referrer string) {
 	p.referrerNews.note(repo) // first, so that a record which is not in the catalog yet finds it
 	for rec := range p.Desired.Catalog().Repository(repo) {
-		if !catalog.Tombstone(rec) && p.Content.IsUnder(ctx, rec, subject) {
+		if !catalog.Tombstone(rec) && !p.isDelivering(rec, referrer) && p.Content.IsUnder(ctx, rec, subject) {
 			p.Queue.Add(queue.Key{Repository: repo, Tag: rec.GetTag()})
 		}
 	}
 	if p.Config.Headquarters() {
 		p.queuePromoted(ctx, repo, subject)
 	}
+}
+
+// isDelivering reports whether a referrer belongs to a record that is on its way to this registry. Harbor also reports the
+// agent's own puts, so each attempt for a tag that waits would otherwise cause the next one.
+func (p *Publisher) isDelivering(rec *catalogv1.Record, referrer string) bool {
+	if state := p.Refs.Pending(catalog.RefOf(rec)).GetState(); state != refs.Delivering && state != refs.Waiting {
+		return false
+	}
+	isReferrer := func(d *catalogv1.Descriptor) bool { return d.GetDigest() == referrer }
+	return slices.ContainsFunc(catalog.Content(rec), func(image catalog.Target) bool {
+		return slices.ContainsFunc(image.Referrers, isReferrer)
+	})
 }
