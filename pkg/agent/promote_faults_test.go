@@ -428,3 +428,20 @@ func TestPromote_RightAfterARollback(t *testing.T) {
 		must(t, err)
 	})
 }
+
+// Headquarters has collected an earlier image with its signature. Its agent still remembers the image, and a site has it.
+func TestPromote_CollectedImage(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq", fake: true, harbor: true, webhooks: true}, spec{name: "gd", group: "hq/gd"})
+		hq, gd := sites["hq"], sites["gd"]
+		hq.faulty.SetProject("app", harbortest.Project{})
+		signed := image(1<<10, 1)
+		earlier := hq.push("app/web:latest", signed)
+		gd.waitReferrers("app/web", signed.Manifest, hq.sign("app/web", signed.Manifest, "release"))
+		pushAndWait(hq, "app/web:latest", gd)
+		hq.faulty.CollectGarbage()
+
+		_, err := hq.admin.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"app/web:latest@" + earlier}, As: "live"})
+		requireError(t, "promote", err, "push it again, with its signatures")
+	})
+}

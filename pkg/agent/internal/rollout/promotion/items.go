@@ -137,6 +137,15 @@ func (pl *Planner) source(ctx context.Context, p promotable, news *newPush) (*ca
 	if err := pl.Registry.Restore(ctx, ref.Repository, digest); err != nil {
 		return nil, pl.Explainer.CallerError(ctx, ref, err)
 	}
+	// ReadToPublish trusts the store, which knows of no garbage collection. The image would then be released without its signatures.
+	present, err := pl.Registry.Observe(ctx, catalog.Ref{Repository: ref.Repository, Tag: digest})
+	if err != nil {
+		return nil, pl.Explainer.CallerError(ctx, ref, err)
+	}
+	if present == "" {
+		return nil, status.Errorf(codes.FailedPrecondition,
+			"the registry of headquarters' root %s no longer has %s; push it again, with its signatures", pl.Config.Site, digest)
+	}
 	target, closure, err := pl.Content.ReadToPublish(ctx, ref.Repository, digest)
 	if err != nil {
 		return nil, status.Errorf(codes.FailedPrecondition,
