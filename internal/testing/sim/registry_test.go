@@ -65,6 +65,11 @@ func (t *site) addRegistry() {
 			user.checkMove(ref, digest)
 		}
 	})
+	requests := new(pace)
+	t.fake.AddFault(harbortest.Fault{Match: func(req *http.Request) bool {
+		t.checkPace(requests, req)
+		return false
+	}})
 	t.registry = fake{t.fake}
 	t.s.must(os.WriteFile(filepath.Join(t.s.dir, "password"), []byte(t.fake.Password()), 0o600))
 }
@@ -126,6 +131,7 @@ type embedded struct {
 	stopped atomic.Bool // its disk does not answer
 	full    atomic.Bool
 	put     atomic.Pointer[func()]
+	pace    pace
 
 	mu   sync.Mutex
 	seen map[string]map[string]string // the tags of each repository, as checkMove knows them
@@ -140,6 +146,7 @@ func (r *embedded) wrap(p *process, next http.Handler) http.Handler {
 		if time.Sleep(hop); p.crashed.Load() || r.stopped.Load() {
 			panic(http.ErrAbortHandler)
 		}
+		r.site.checkPace(&r.pace, req)
 		if r.full.Load() && world.NeedsSpace(req) {
 			http.Error(w, world.NoSpace, http.StatusInternalServerError)
 			return
