@@ -91,6 +91,9 @@ func (s *sim) isLive(f *ref, g *group) bool {
 
 // mayBeLive reports whether a tag has been promoted, and has not certainly been replaced. s.mu is held.
 func (s *sim) mayBeLive(f *ref, g *group) bool {
+	if len(f.chosen) > 0 { // after a restore, the admin decides a tag by a promotion
+		return true
+	}
 	if len(f.rollouts) != 1 || !f.isVersion() {
 		return len(f.rollouts) > 0
 	}

@@ -3,6 +3,7 @@ package sim
 import (
 	"cmp"
 	"errors"
+	"maps"
 	"math/rand/v2"
 	"slices"
 
@@ -109,7 +110,10 @@ func (s *sim) lostRefs() (lost []*ref) {
 	defer s.mu.Unlock()
 	isNowhere := func(content catalog.Target) bool {
 		img := s.images[content.Descriptor.GetDigest()]
-		has := func(t *site) bool { return t.group.demands(img.repo) && t.lacks(img) == nil }
+		has := func(t *site) bool {
+			isTagged := slices.Contains(slices.Collect(maps.Values(t.registry.Tags())), img.top.Digest) // else it is garbage there
+			return t.group.demands(img.repo) && t.lacks(img) == nil && isTagged
+		}
 		return !slices.ContainsFunc(withRegistry(s.sites), has)
 	}
 	for _, page := range pages {
