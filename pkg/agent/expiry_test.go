@@ -211,3 +211,26 @@ func TestExpiry_OfTheNewestImage(t *testing.T) {
 		hq.waitDeliveredEverywhere("app/web:live", old)
 	})
 }
+
+// A site is away while a version is rolled back, and then expires at headquarters.
+func TestExpiry_KeepsNoRolledBackTag(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq", fake: true, extra: quickSweeps}, spec{name: "p", group: "hq/p"})
+		hq, p := sites["hq"], sites["p"]
+		hq.setStagedPolicy()
+		bad := hq.push("prod/web:1", image(100, 1))
+		release := hq.promote("prod/web:1", "1", everyGroup)
+		release.waitPhase("succeeded", 1)
+		p.waitServes("prod/web:1", bad)
+		hq.push("prod/web:2", image(100, 1)) // the newest image would not expire
+		p.stop()
+		release.steer("rollback")
+		release.waitPhase("rolled-back", 1)
+		hq.deleteByRetention("prod/web:1")
+		hq.waitRecordState("prod/web:1", "expired")
+
+		p.start()
+		release.waitGroupPhase("hq/p", "rolled-back")
+		must(t, p.checkGone("prod/web:1"))
+	})
+}

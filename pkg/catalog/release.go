@@ -40,6 +40,9 @@ func Project(rec *catalogv1.Record, group string) *catalogv1.Record {
 	} else if ExpiredBase(rec) != "" {
 		setExpiry(out, rec.PublishedAt)
 	}
+	if out.Deleted && Optional(out) { // only images expire, so a site that has missed a rollback must still remove the tag
+		setExpiry(out, nil)
+	}
 	out.History = nil
 	for _, d := range knownDigests(rec) {
 		if d != out.Target.GetDigest() {

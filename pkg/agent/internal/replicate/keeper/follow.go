@@ -257,11 +257,12 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 	}
 	st, err := f.Refs.Stored(ref)
 	delivered := st.HasApplied(snap, wanted) && f.Refs.HasAhead(record) && st.HasPlatforms(wanted, f.Desired.Platforms)
+	missedRollback := st.Shows() && !catalog.Optional(wanted)
 	switch {
 	case st.Base == "" && f.Refs.HadImage(record, st): // a new site must get what its frozen group had
 		f.Refs.Want(ref, wanted.GetRevision())
 		f.Queue.Renew(queue.KeyOf(ref))
-	case catalog.Optional(record):
+	case catalog.Optional(record) && !missedRollback:
 		f.Refs.Unkeep(ref)
 		if err != nil || f.Refs.Pending(ref) != nil || st.Shows() && (!delivered || !f.Desired.KeepsIn(snap, ref)) {
 			f.Queue.Renew(queue.KeyOf(ref))
