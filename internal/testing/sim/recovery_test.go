@@ -107,7 +107,11 @@ func (s *sim) noteSurvivors(away []*group) {
 	known := map[*group]*catalog.Snapshot{}
 	s.sleep(inFlight)
 	for _, province := range hq.children {
-		known[province] = s.root(province).catalog()
+		if len(province.sites) > 1 && slices.Contains(away, province) {
+			known[province] = province.newestCatalog()
+		} else {
+			known[province] = s.root(province).catalog()
+		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -147,6 +151,17 @@ func (s *sim) noteSurvivors(away []*group) {
 			}
 		}
 	}
+}
+
+// newestCatalog needs no leader. A group that is cut off has none once its certificates have expired.
+func (g *group) newestCatalog() *catalog.Snapshot {
+	newest := catalog.New().Snapshot()
+	for _, t := range g.sites {
+		if snap := t.catalog(); snap.Position().GetRevision() >= newest.Position().GetRevision() {
+			newest = snap
+		}
+	}
+	return newest
 }
 
 // in returns the tag's record in a catalog, or nil.
