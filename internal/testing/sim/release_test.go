@@ -79,7 +79,7 @@ func promoteImage(s *sim, r *rand.Rand) action {
 
 // newRollout returns a rollout without items. It has its ID already, so that its request is safe to repeat.
 func (s *sim) newRollout(r *rand.Rand, canary *group) *rollout {
-	x := &rollout{sim: s, canary: canary, tried: map[string]time.Time{}}
+	x := &rollout{s, &rolloutState{canary: canary, tried: map[string]time.Time{}}}
 	for range 10 {
 		x.id += string(rune('a' + r.IntN(26)))
 	}
@@ -221,7 +221,7 @@ func rollBackImage(s *sim, r *rand.Rand) action {
 	return s.onImage(r, "roll back an image", isReleased, func(img *image) {
 		var list []*rollout
 		s.locked(func() { list = rolloutsOf(img) })
-		list[len(list)-1].rollBack()
+		list[len(list)-1].steeredBy(s).rollBack()
 	})
 }
 
@@ -270,7 +270,9 @@ func (x *rollout) openRollback() {
 }
 
 // laterAt returns the rollouts of a tag that were ordered after this one. s.mu is held.
-func (x *rollout) laterAt(f *ref) []*rollout { return f.rollouts[slices.Index(f.rollouts, x)+1:] }
+func (x *rollout) laterAt(f *ref) []*rollout {
+	return f.rollouts[slices.IndexFunc(f.rollouts, x.isSame)+1:]
+}
 
 // mayBeFinal reports whether something has happened after which the manual promises no rollback. s.mu is held.
 func (x *rollout) mayBeFinal() bool {

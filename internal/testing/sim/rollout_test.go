@@ -9,9 +9,19 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// rollout is the order to promote some images, and what has become of it. sim.mu guards its fields.
+// rollout is the handle by which one client steers a rollout.
 type rollout struct {
 	*sim
+	*rolloutState
+}
+
+// steeredBy returns the handle of another client, whose waits end when that client is interrupted.
+func (x *rollout) steeredBy(client *sim) *rollout { return &rollout{client, x.rolloutState} }
+
+func (x *rollout) isSame(other *rollout) bool { return x.rolloutState == other.rolloutState }
+
+// rolloutState is the order to promote some images, and what has become of it. sim.mu guards its fields.
+type rolloutState struct {
 	id    string
 	items []*item
 	// canary gets the images together with headquarters, and the other groups wait for an approval or a trial. It is nil
@@ -101,7 +111,7 @@ func (x *rollout) isEntangled() bool { return x.overlapped || len(x.repetitions(
 // repetitions returns the other rollouts that bring one of its images to the same tag. They may go back together.
 func (x *rollout) repetitions() (list []*rollout) {
 	for _, it := range x.items {
-		repeats := func(other *rollout) bool { return other != x && other.itemOf(it.target).img == it.img }
+		repeats := func(other *rollout) bool { return !x.isSame(other) && other.itemOf(it.target).img == it.img }
 		list = append(list, filter(it.target.rollouts, repeats)...)
 	}
 	return list
