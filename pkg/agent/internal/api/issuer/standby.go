@@ -37,7 +37,11 @@ func (i *Issuer) StandbyProblem() *sentence.Sentence {
 	if problem := i.Node.StandbyProblem(); problem != nil {
 		return problem
 	}
-	if why := i.AuthorityProblem(); i.Config.Raft.Standby && why != "" {
+	why := i.AuthorityProblem()
+	if why == "" && i.Config.Authority.Dir != "" && i.missing() { // a takeover would fail, so it is not ready
+		why = "it has not arrived yet"
+	}
+	if i.Config.Raft.Standby && why != "" {
 		return sentence.New("standby-authority", "the standby lacks the current certificate authority: %s", why)
 	}
 	return nil
