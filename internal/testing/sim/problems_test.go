@@ -35,8 +35,8 @@ func (t *site) checkListed(reader *group, tree *adminv1.TreeResponse, m *adminv1
 	g, isSilent := t.group, states.OfSite(m).Silent()
 	hasLasted := func(since time.Time) bool { return !since.IsZero() && asked.Sub(since) > noticeTime }
 
-	// require looks for a cause with a prefix. A silent site shows only that, and without a prefix it must be silent.
-	require := func(fault string, since time.Time, prefix string) {
+	// require looks for a cause with one of some prefixes. A silent site shows only that, and without any it must be silent.
+	require := func(fault string, since time.Time, prefixes ...string) {
 		if !hasLasted(since) {
 			return
 		}
@@ -44,7 +44,8 @@ func (t *site) checkListed(reader *group, tree *adminv1.TreeResponse, m *adminv1
 			if isSilent {
 				return p.Subject.Group == g.path || slices.Contains(p.Affected, g.path)
 			}
-			return prefix != "" && p.Subject.Site == t.name && strings.HasPrefix(p.Cause, prefix)
+			isPrefix := func(prefix string) bool { return strings.HasPrefix(p.Cause, prefix) }
+			return p.Subject.Site == t.name && slices.ContainsFunc(prefixes, isPrefix)
 		}
 		listed := errorsIn(tree)
 		if slices.ContainsFunc(listed, explains) {
@@ -57,12 +58,13 @@ func (t *site) checkListed(reader *group, tree *adminv1.TreeResponse, m *adminv1
 		}
 	}
 
-	require("the dead agent", t.agentDown, "")
+	require("the dead agent", t.agentDown)
 	if reader != g && !g.fallback {
-		require("the broken link", g.linkDown, "")
+		require("the broken link", g.linkDown)
 	}
 	if isSilent || hasLasted(t.agent.began) {
-		require("the dead registry", t.registryDown, "registry-")
+		// The manual lists timed-out among the causes of a registry that does not answer. A silent link to it gives that one.
+		require("the dead registry", t.registryDown, "registry-", "timed-out")
 	}
 	if refused := t.logRefused.Load(); refused != nil && refused.After(t.agent.began) {
 		require("the full disk", *refused, cause.DiskFull)
