@@ -14,9 +14,12 @@ type loop = func(ctx context.Context)
 func (a *Agent) loops() []loop {
 	loops := []loop{
 		a.runWithCatalog, a.health.Run, a.follower.FollowRoster, a.loader.Run, a.watchFaults, a.space.Run,
-		a.recorder.Run, a.sendNotifications,
+		a.recorder.Run,
 	}
 	acting := []loop{a.rollouts.Run, a.applyInitialAccess}
+	if len(a.Config.Notify) > 0 {
+		loops = append(loops, a.sendNotifications)
+	}
 	if a.env.Clock != nil {
 		checker := &timesync.Checker{
 			Config: a.Config, Clock: a.env.Clock, Node: a.member, Router: a.router, Changed: a.clockChanged, Logger: a.Logger,
