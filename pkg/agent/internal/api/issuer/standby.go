@@ -37,12 +37,14 @@ func (i *Issuer) StandbyProblem() *sentence.Sentence {
 	if problem := i.Node.StandbyProblem(); problem != nil {
 		return problem
 	}
-	why := i.AuthorityProblem()
-	if why == "" && i.Config.Authority.Dir != "" && i.missing() { // a takeover would fail, so it is not ready
-		why = "it has not arrived yet"
+	if !i.Config.Raft.Standby {
+		return nil
 	}
-	if i.Config.Raft.Standby && why != "" {
+	if why := i.AuthorityProblem(); why != "" {
 		return sentence.New("standby-authority", "the standby lacks the current certificate authority: %s", why)
+	}
+	if i.Config.Authority.Dir != "" && i.missing() { // a takeover would fail, so it is not ready
+		return sentence.New("standby-awaits-authority", "the certificate authority has not reached the standby yet")
 	}
 	return nil
 }
