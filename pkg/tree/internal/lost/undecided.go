@@ -20,10 +20,13 @@ import (
 // canBeUndecided reports whether a person could promote the tag. That excludes pins, signatures and expired tags, and a tag
 // that was purged since the restore. An earlier purge is no obstacle, since the usual fix for a leak is a push to the same tag.
 func (n *newest) canBeUndecided(snap *catalog.Snapshot) bool {
+	if snap.Level() < recovery.UndecidedLevel || !catalog.IsRelease(n.record.GetTag()) {
+		return false
+	}
 	current, _ := snap.Get(catalog.RefOf(n.record))
 	hasExpired := catalog.Optional(n.record) || n.record.GetDeleted() && n.record.GetLifecycle().GetExpiredAt() != nil
 	isPurgedSince := catalog.IsPurge(current) && isDecidedAnew(recovery.HistoryOf(snap), current)
-	return snap.Level() >= recovery.UndecidedLevel && catalog.IsRelease(n.record.GetTag()) && !hasExpired && !isPurgedSince
+	return !hasExpired && !isPurgedSince
 }
 
 // continuesRollout reports whether the groups only are further in a rollout that headquarters still runs.
