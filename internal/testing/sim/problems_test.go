@@ -13,8 +13,13 @@ import (
 	"github.com/fanout-io/fanout/internal/rules/problem"
 )
 
-// noticeTime is how long a fault may take to get into the list of problems.
-const noticeTime = 45 * time.Second
+const (
+	// noticeTime is how long a fault may take to get into the list of problems.
+	noticeTime = 45 * time.Second
+	// linkCheckDelay is what a silent link may take in addition. By the manual it counts as dead only after noticeTime, and
+	// a stream checks that every three seconds. Messages that were under way arrive for up to one more.
+	linkCheckDelay = 4 * time.Second
+)
 
 // lasting returns a fault that has its start in since for as long as it lasts.
 func (s *sim) lasting(r *rand.Rand, at *group, lock, what string, since *time.Time, inject, heal func()) action {
@@ -59,8 +64,8 @@ func (t *site) checkListed(reader *group, tree *adminv1.TreeResponse, m *adminv1
 	}
 
 	require("the dead agent", t.agentDown)
-	if reader != g && !g.fallback {
-		require("the broken link", g.linkDown)
+	if reader != g && !g.fallback && !g.linkDown.IsZero() {
+		require("the broken link", g.linkDown.Add(linkCheckDelay))
 	}
 	if isSilent || hasLasted(t.agent.began) {
 		// The manual lists timed-out among the causes of a registry that does not answer. A silent link to it gives that one.
