@@ -352,11 +352,17 @@ func testRecoveryDrillLeavesTheRegistry(t *testing.T) {
 	forbidImage("app/web:latest", yesterday, hq)
 	gd.linkTo(hq).Cut()
 	hq.loseCatalog()
+	hq.faulty.Requests()
 	if report := hq.restoreCatalog(saved); !report.GetUnfollowed() {
 		t.Fatal(report)
 	}
 	time.Sleep(10 * time.Minute)
 	hq.waitForProblem(cause.RestoreUnfinished)
+	for _, r := range hq.faulty.Requests() {
+		if r.Method != "GET" && r.Method != "HEAD" {
+			t.Errorf("a successor that no group follows has changed the registry: %s %s", r.Method, r.Path)
+		}
+	}
 	gd.linkTo(hq).Heal() // it was no drill
 	hq.waitDeliveredEverywhere("app/web:latest", today)
 }

@@ -94,7 +94,7 @@ var mutants = []mutant{
 		old:       "	if recovery.IsUnfollowed(snap.Recovery()) {",
 		broken:    "	if false {",
 		pkg:       "./pkg/agent", test: "TestRecovery_DrillLeavesTheRegistry",
-		says: "has moved app/web:latest back",
+		says: "has changed the registry",
 	},
 	{
 		guarantee: "a site knows what it did itself: forget the base",
@@ -103,7 +103,7 @@ var mutants = []mutant{
 		broken:    "	if err := t.put(catalog.RefOf(wanted), store.RefState{}); err != nil {\n",
 		pkg:       "./integration", test: "TestDrift",
 		says: "where says drifted of app/web:changes at rp-a: not within",
-		sim:  "TestThreeTiers", simSays: "monotonic: ",
+		sim:  "TestThreeTiers", simSays: "times a second", // it takes the same step again and again
 	},
 	{
 		guarantee: "a repository in the registry belongs to one in the catalog: let another have it too",
