@@ -2,6 +2,7 @@ package agent
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -98,6 +99,63 @@ func testCostOfSmallImage(t *testing.T, mbit int) {
 	}
 	if made := sumMetric(deltasMade, hq) + sumMetric(`fanout_delta_made_total{result="unwanted"}`, hq); made > 0 {
 		t.Errorf("headquarters began %v deltas between layers that have nothing in common", made)
+	}
+}
+
+// Harbor also notifies of the agent's own put. A second such notification is from a client with the agent's account.
+func TestNotificationOfOwnPut(t *testing.T) { inWorld(t, testNotificationOfOwnPut) }
+
+func testNotificationOfOwnPut(t *testing.T) {
+	h := startTwoHarbors(t, nil, "shop")
+	time.Sleep(90 * time.Second) // the first sweep is over
+	digest := h.hq.push("shop/web:1", image(1<<10, 1))
+	time.Sleep(4 * time.Second)
+	h.gd.waitServes("shop/web:1", digest)
+	readsAfterNotification := func() (reads int) {
+		h.gd.faulty.Requests()
+		h.gd.agent.handleEvent(t.Context(), registry.Event{
+			Action: registry.ActionPush, Repository: "shop/web", Tag: "1", Digest: digest, Actor: h.gd.faulty.Username(),
+		})
+		time.Sleep(time.Second)
+		for _, r := range h.gd.faulty.Requests() {
+			if r.Path == "/v2/shop/web/manifests/1" {
+				reads++
+			}
+		}
+		return reads
+	}
+	if n := readsAfterNotification(); n != 0 {
+		t.Errorf("the notification of the delivery has cost %d requests", n)
+	}
+	if readsAfterNotification() == 0 {
+		t.Error("the tag was not read after a later push")
+	}
+}
+
+// Under a login rule, a site asks once for each small image whether its project is public.
+func TestRequestsUnderLoginRule(t *testing.T) { inWorld(t, testRequestsUnderLoginRule) }
+
+func testRequestsUnderLoginRule(t *testing.T) {
+	h := startTwoHarbors(t, nil)
+	h.setPublic(h.hq, "shop", false)
+	h.require("{private: login}")
+	h.grant()
+	var lists []int // periodic work falls into the time of some images, so the cheapest of them counts
+	for v := range 6 {
+		ref := fmt.Sprint("shop/web:", v)
+		h.gd.faulty.Requests()
+		digest := h.hq.push(ref, image(1<<10, 1))
+		time.Sleep(10 * time.Second)
+		lists = append(lists, 0)
+		for _, r := range h.gd.faulty.Requests() {
+			if r.Path == "/api/v2.0/projects" {
+				lists[v]++
+			}
+		}
+		h.gd.waitServes(ref, digest)
+	}
+	if slices.Min(lists) != 1 {
+		t.Errorf("the images took %v lists of projects, want 1", lists)
 	}
 }
 

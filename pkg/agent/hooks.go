@@ -102,8 +102,12 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 		if ev.Action == registry.ActionPush {
 			ref := catalog.Ref{Repository: ev.Repository, Tag: ev.Tag}
 			byAgent := a.Config.Registry.Type == registry.TypeHarbor && ev.Actor == a.Config.Registry.Username
+			isOwnPut := byAgent && a.refs.HasJustPut(ref, ev.Digest) // before the push is noted
 			a.refs.NotePush(ref, refs.Push{At: at, Digest: ev.Digest, Actor: ev.Actor, ByAgent: byAgent})
 			a.history.StorePush(ref, ev.Digest, at)
+			if isOwnPut {
+				return // the delivery has read the tag already
+			}
 		}
 		a.Logger.Debug("the registry reported a change", "ref", ev.Repository+":"+ev.Tag, "action", ev.Action)
 		a.publisher.ExpectChange(k, change, publish.FirstCheck)

@@ -31,6 +31,16 @@ type leftOpen struct {
 	table *catalogv1.Access
 }
 
+// notPublicMemory is how long deliveries rely on the finding that a project is not public. Each of them asks twice, before
+// its content and before its tag. For a small image, one answer serves both.
+const notPublicMemory = 5 * time.Second
+
+// notPublic says when a project was found to be private or missing.
+type notPublic struct {
+	project string
+	at      time.Time
+}
+
 // mayChange reports whether this site's agent changes the visibility of projects at all.
 func (g *Guard) mayChange() bool {
 	return !g.Config.Headquarters() && g.Config.Mode != config.ModeShadow
@@ -108,8 +118,13 @@ func (g *Guard) BeforeDelivery(ctx context.Context, repo string) error {
 		return nil
 	}
 	project := naming.ProjectOf(g.Names.Rules.Name(repo))
+	if last := g.lastNotPublic.Load(); last != nil && last.project == project && time.Since(last.at) < notPublicMemory {
+		return nil
+	}
+	asked := time.Now()
 	p, err := client.PublicProject(ctx, project)
 	if p == nil && err == nil {
+		g.lastNotPublic.Store(&notPublic{project: project, at: asked})
 		return nil
 	}
 	may := false

@@ -54,7 +54,8 @@ type Guard struct {
 	closing wait.Lock           // one project is closed at a time; it guards left
 	left    map[string]leftOpen // by project
 
-	lacksRight atomic.Bool // the agent is known to lack the right to make projects private
+	lacksRight    atomic.Bool // the agent is known to lack the right to make projects private
+	lastNotPublic atomic.Pointer[notPublic]
 
 	mu    sync.Mutex
 	state *treev1.PullState

@@ -122,6 +122,21 @@ func (t *Table) NotifiedSince(ref catalog.Ref, digest string, since time.Time) b
 	return p != nil && p.Digest == digest && time.Since(p.noted) < t.deps.Env.Now().Sub(since)
 }
 
+// ownPutNotifiedIn is the time after the start of a delivery in which a notification can count as that of its put.
+const ownPutNotifiedIn = time.Minute
+
+// HasJustPut reports whether this site has just delivered a digest under a ref, and no notification has come since. A
+// client may use the agent's account, so only the first notification can be taken for that of the delivery.
+func (t *Table) HasJustPut(ref catalog.Ref, digest string) bool {
+	st, err := t.Stored(ref)
+	if err != nil || digest == "" || st.Base != digest || t.Pending(ref) != nil {
+		return false
+	}
+	age, last := t.deps.Env.Since(st.At), t.get(ref).lastNotified
+	isFirst := last == nil || time.Since(last.noted) > age
+	return isFirst && age >= 0 && age < ownPutNotifiedIn
+}
+
 // LastPush returns the last push of a ref. It is the zero value if none is known.
 func (t *Table) LastPush(ref catalog.Ref) (last Push) {
 	if t.get(ref).pushed == nil {
