@@ -206,16 +206,25 @@ func (n *newest) shown(restored *catalogv1.Record, groups []*catalogv1.Group) (i
 }
 
 // shownBy returns the image of one group. Without an answer for it, that is known only if the record's last rollout had
-// reached the group before the backup, and is not going back.
+// reached the group before the backup and is not going back, or if that rollout changes no image.
 func (n *newest) shownBy(restored *catalogv1.Record, group string) (digest string, known bool) {
 	if rec := n.formOf(group); rec != nil {
 		return catalog.ShownBy(rec, group), !recovery.IsUnknownAt(rec, group)
 	}
 	top := recovery.LastRollout(n.record)
+	if base := catalog.TagDigest(n.record); base == catalog.ShownBy(restored, group) && hasOnlyImage(n.record, base) {
+		return base, true // such a rollout still makes the tag live, which the backup does not know
+	}
 	hadReached := slices.ContainsFunc(restored.GetReleases(), func(l *catalogv1.Release) bool {
 		return l.GetRollout() == top.GetRollout() && slices.Contains(l.GetGroups(), group)
 	})
 	return top.GetTarget().GetDigest(), hadReached && len(top.GetGroups()) > 0
+}
+
+// hasOnlyImage reports whether the base and all releases of a record have one digest.
+func hasOnlyImage(rec *catalogv1.Record, digest string) bool {
+	isOther := func(l *catalogv1.Release) bool { return l.GetTarget().GetDigest() != digest }
+	return digest != "" && !slices.ContainsFunc(rec.GetReleases(), isOther)
 }
 
 // differs reports whether a restored record gives some group another image than it shows.
