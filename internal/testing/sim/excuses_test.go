@@ -40,6 +40,7 @@ var (
 	failureAccepted  = newExcuse("explained: a rollout succeeds without a group whose failure a person has accepted")
 	notBackByFault   = newExcuse("explained: a rollback ends without a group that had a fault or a freeze")
 	notBackByAction  = newExcuse("explained: a rollback ends without headquarters, where another action has changed the tag")
+	notBackBeforeFix = newExcuse("explained: a promotion supersedes a rollback, which names the groups that have not gone back yet")
 	leftoverTag      = newExcuse("explained: a purge or a rollback names a group that has dropped the repository")
 	purgeKept        = newExcuse("explained: a purge does not complete, since another tag or a new push has the image")
 	removalsApproved = newExcuse("explained: a lower keep from headquarters removes ten tags or more, and is approved")

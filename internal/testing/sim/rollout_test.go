@@ -280,6 +280,7 @@ func (x *rollout) checkRolledBack() {
 		case !catalog.LeftBehind(x.state, stored):
 		case x.excused(leftoverTag, hasSecret && g.wavered):
 		case x.excused(notBackByAction, g.parent == nil && x.overlapped):
+		case x.excused(notBackBeforeFix, x.mayAbort && x.state.GetSupersededBy() != ""):
 		case x.excused(notBackByFault, g.pathImpairedSince(x.wentBack) || g.frozenSince(x.wentBack)):
 		default:
 			x.violated("explained: the rollback of %s has missed %s without a fault: %s", x.id, g.path, stored.GetReason())
