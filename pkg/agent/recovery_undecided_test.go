@@ -171,6 +171,34 @@ func testRecoveryLateFixOfAPurgedTag(t *testing.T) {
 }
 
 // A wave passes after the backup, and its province is away when the restored rollout is rolled back.
+// A wave passes after the backup, and one of its groups is away. So the restored catalog does not know where the image is live.
+func TestRecovery_LostWaveKeepsItsVersion(t *testing.T) {
+	inWorld(t, testRecoveryLostWaveKeepsItsVersion)
+}
+
+func testRecoveryLostWaveKeepsItsVersion(t *testing.T) {
+	sites := start(t, withKeys(t, spec{name: "hq", group: "hq"}, spec{name: "hn", group: "hq/hn"},
+		spec{name: "gd", group: "hq/gd", extra: "subscribe: {keep: 1}\n"}, spec{name: "away", group: "hq/away"})...)
+	hq, gd, hn := sites["hq"], sites["gd"], sites["hn"]
+	live := pushAndWait(hq, "app/web:1.0", gd, hn)
+	pushAndWait(hq, "app/web:2.0", gd, hn)
+	hq.promote("app/web:1.0", "live", `{name: a, groups: [hq/hn], soak: 20s}`, `{name: b, groups: [hq/gd, hq/away], soak: 1h}`)
+	hn.waitServes("app/web:live", live)
+	saved := hq.saveCatalog()
+	gd.waitServes("app/web:live", live)
+	gd.waitServes("app/web:1.0", live)
+	sites["away"].stop()
+	hq.destroy()
+	hq.startEmpty()
+	hq.restoreCatalog(saved)
+	for range 120 {
+		time.Sleep(time.Second)
+		if gd.checkGone("app/web:1.0") == nil {
+			t.Fatal("gd has removed the version of its live image")
+		}
+	}
+}
+
 func TestRecovery_RollbackAwaitsALostWave(t *testing.T) {
 	inWorld(t, testRecoveryRollbackAwaitsALostWave)
 }

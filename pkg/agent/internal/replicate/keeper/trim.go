@@ -82,7 +82,11 @@ func (k *Keeper) trim(ctx context.Context, f *facts) error {
 	if err != nil {
 		return err
 	}
-	if needed || k.Deliverer.SignsUnderway(f.ref) {
+	outlives, err := k.outlivesRestore(f.ref, f.observed)
+	if err != nil {
+		return err
+	}
+	if needed || outlives || k.Deliverer.SignsUnderway(f.ref) {
 		k.Queue.Later(f.key, trimAgain)
 		return nil
 	}
@@ -91,6 +95,34 @@ func (k *Keeper) trim(ctx context.Context, f *facts) error {
 	}
 	k.queueSignatures(f.ref.Repository, f.observed)
 	return nil
+}
+
+// outlivesRestore reports whether another tag than ref keeps an image here, since it is newer than a restored catalog. That
+// catalog may not know that the image is live in this group, so its other tags stay, too.
+func (k *Keeper) outlivesRestore(ref catalog.Ref, image string) (bool, error) {
+	snap := k.Desired.Catalog()
+	if len(snap.Ancestors()) == 0 { // no restore so far
+		return false, nil
+	}
+	shown, err := k.shownRecords(snap, ref.Repository)
+	if err != nil {
+		return false, err
+	}
+	for _, s := range shown {
+		other := catalog.RefOf(s.record)
+		if other == ref || s.image != image || catalog.ShownBy(s.record, k.Config.Group) == image {
+			continue
+		}
+		f, err := k.recall(other, queue.Swept)
+		if err != nil {
+			return false, err
+		}
+		k.gather(f, image)
+		if f.BaseIsNewer {
+			return true, nil
+		}
+	}
+	return false, nil
 }
 
 // signsShownImage reports whether a ref is the signature of an image that runs, or that keeps a tag here for now.
