@@ -636,7 +636,7 @@ export const translations = {
   "spool-full": ["本地缓存已被正在使用的内容占满", "the spool is full of content that is in use"],
   "fix-spool-full": ["提高 {0} 的 limits.spool，并重启其 Agent", "raise limits.spool of %s, and restart its agent"],
   "staged": ["{0}；数据已就绪", "%s; its content is there"],
-  "standby-awaits-authority": ["证书颁发机构尚未送达灾备节点", "the certificate authority has not reached the standby yet"],
+  "standby-awaits-authority": ["灾备节点尚未收到证书颁发机构", "the certificate authority has not reached the standby yet"],
   "standby-authority": ["灾备节点缺少当前的证书颁发机构：{0}", "the standby lacks the current certificate authority: %s"],
   "standby-key": ["灾备节点缺少当前的签名密钥；请从总部把 trust.key 的文件复制给它", "the standby lacks the current signing key; copy the file of trust.key to it from headquarters"],
   "standby-lags": ["灾备节点落后超过一分钟；请检查从总部到它的 raft 地址的链路", "the standby is more than a minute behind; check the link from headquarters to its raft address"],
