@@ -129,7 +129,11 @@ const ownPutNotifiedIn = time.Minute
 // client may use the agent's account, so only the first notification can be taken for that of the delivery.
 func (t *Table) HasJustPut(ref catalog.Ref, digest string) bool {
 	st, err := t.Stored(ref)
-	if err != nil || digest == "" || st.Base != digest || t.Pending(ref) != nil {
+	if err != nil {
+		return false // the worker reads the tag, and reports the store's error
+	}
+	isDelivered := digest != "" && st.Base == digest && t.Pending(ref) == nil
+	if !isDelivered {
 		return false
 	}
 	age, last := t.deps.Env.Since(st.At), t.get(ref).lastNotified
