@@ -12,17 +12,18 @@ func (sp *Spool) limitLocked() int64 {
 	if sp.room == nil {
 		return sp.limit
 	}
-	room := sp.room()
-	if room >= sp.limit {
+	if sp.room() >= sp.limit {
 		return sp.limit
 	}
 	written := sp.used - sp.footprintLocked().Unwritten
+	room := min(sp.room(), sp.limit) // measured again: see Footprint.Unwritten
 	return min(max(written+room, sp.least), sp.limit)
 }
 
 // Footprint describes the bytes that Spool.Usage counts.
 type Footprint struct {
-	// Unwritten bytes are reserved, and may not be on the disk yet.
+	// Unwritten bytes are reserved, and may not be on the disk yet. Read them before you measure the disk. In the other
+	// order, the bytes that arrive in between count as free space, and as reserved by nobody.
 	Unwritten int64
 	// Idle bytes belong to blobs that nobody reads or writes. Shrink can evict them.
 	Idle int64

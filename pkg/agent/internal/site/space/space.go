@@ -118,7 +118,9 @@ func (d *Disk) lack(bytes int64) int64 {
 		return -left
 	}
 	if used, _ := d.Spool.Usage(); left < used && d.registryOnDataDisk() {
-		left -= d.Spool.Footprint().Unwritten
+		unwritten := d.Spool.Footprint().Unwritten
+		room, _ = d.measure(d.Config.Registry.Data) // measured again: see Footprint.Unwritten
+		left = room - claimed - bytes - unwritten
 	}
 	if left >= 0 && left < max(reserve, claimed+bytes) { // the spool would like as much again
 		d.Short.Set()
