@@ -81,6 +81,14 @@ type checker struct {
 	broken  []string
 }
 
+func newChecker(root fs.FS, pages map[string]string) *checker {
+	c := &checker{root: root, anchors: map[string][]string{}}
+	for name, page := range pages {
+		c.anchors[name] = anchors(page)
+	}
+	return c
+}
+
 // check notes a link that is broken. at is its file and line, and base the file to which it is relative.
 func (c *checker) check(at, base, target string) {
 	u, err := url.Parse(target)
@@ -116,10 +124,8 @@ func (c *checker) check(at, base, target string) {
 // brokenLinks checks the links and pictures of all pages, and the pages that programs name.
 func brokenLinks(t *testing.T, root fs.FS) []string {
 	t.Helper()
-	c, pages := &checker{root: root, anchors: map[string][]string{}}, files(t, root, ".md")
-	for name, page := range pages {
-		c.anchors[name] = anchors(page)
-	}
+	pages := files(t, root, ".md")
+	c := newChecker(root, pages)
 	for _, name := range slices.Sorted(maps.Keys(pages)) {
 		for _, part := range Parts(pages[name]) {
 			if part.Code {
