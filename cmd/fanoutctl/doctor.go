@@ -21,7 +21,7 @@ func (a *app) doctorCommand() *cobra.Command {
 		Short: "Check a group or a site for problems and show how to fix them",
 		Long: `Check the agent and all other members of its group that can be reached: configuration, quorum,
 clocks, certificates, free disk space, parents, and permissions at the registry. Permissions are
-tested in the repository fanout/doctor. Each problem is shown with its fix.
+tested in the repository fanout/doctor.
 
 With SITE, check only that site. With GROUP, check all its members. Both may be below the agent's
 group, and need no open port. A site that can't be asked has one failed check that says why.
@@ -29,8 +29,9 @@ group, and need no open port. A site that can't be asked has one failed check th
 With --test-notify, each member sends a test message to the chats and web services in its key
 notify, and makes no other check. That needs the role operator.
 
-On a terminal, failed checks come first, and checks that are ok are only counted; --all lists them.
-Piped output, JSON and YAML are always complete.
+The text ends with what needs attention: each failed check and each warning, with its fix. On a
+terminal, checks that are ok are only counted; --all lists them. Piped output, JSON and YAML are
+always complete.
 
 Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 		Example: `  fanoutctl doctor

@@ -23,7 +23,7 @@ func TestDoctorExit(t *testing.T) {
 			return s.Send(&adminv1.DoctorResponse{Site: "hq-a", Group: "hq", Checks: []*adminv1.Check{c}})
 		}})
 		r := runCtl(t, "--server", server, "doctor", "--here")
-		if r.code != code || !strings.Contains(r.out, "two members") || strings.Contains(r.out, "hq-a, quorum: add a third member") != (state != "ok") {
+		if r.code != code || !strings.Contains(r.out, "two members") || strings.Contains(r.out, "Fix: add a third member") != (state != "ok") {
 			t.Errorf("%s: %+v", state, r)
 		}
 	}
@@ -34,7 +34,7 @@ func TestDoctorSite(t *testing.T) {
 		checks := []*adminv1.Check{{Name: "disk", State: "fail", Mend: "free space"}}
 		return &adminv1.ExamineResponse{Sites: []*adminv1.DoctorResponse{{Site: req.GetSite(), Checks: checks}}}
 	}})
-	if r := runCtl(t, "--server", server, "doctor", "sz-a"); r.code != 1 || !strings.Contains(r.out, "sz-a, disk: free space") {
+	if r := runCtl(t, "--server", server, "doctor", "sz-a"); r.code != 1 || !strings.Contains(r.out, "Failed at sz-a (disk)") {
 		t.Errorf("%+v", r)
 	}
 	if r := runCtl(t, "--server", server, "doctor", "sz-a", "--here"); r.code != 2 {

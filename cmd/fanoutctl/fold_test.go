@@ -80,7 +80,7 @@ func TestFold(t *testing.T) {
 		inOrder      []string
 		hidden, well string
 	}{
-		{"doctor", []string{"fail", "warn", "4 more checks are ok; --all lists them.", "free space", "watch it"},
+		{"doctor", []string{"4 checks are ok; --all lists them.", "the disk is full", "free space", "1 GiB is free", "watch it"},
 			"quorum", "Checked 3 sites: 6 checks are ok; --all"},
 		{"tree", []string{"hq-a", "hq/p29 ", "hq/p29/c299", "the disk is full", "… 9 groups", "… 319 groups",
 			"328 hidden groups are healthy; --all lists them.", "331 groups, 331 sites"},

@@ -96,28 +96,84 @@ func (c Check) concern() concern {
 	return concernUnknown
 }
 
-// Text returns one line for each check, and then what to do.
+// Text returns one line for each check, or with Style.Fold only a count. It ends with what needs attention.
 func (d *Doctor) Text(s Style) string {
-	var checks, passed []siteCheck
+	var checks []siteCheck
+	var rows [][]cell
 	for _, x := range d.Sites {
 		for _, c := range x.Checks {
 			checks = append(checks, siteCheck{c, x.Site})
+			rows = append(rows, []cell{plain(x.Site), plain(c.Name), {text: c.State, color: checkColor(c.State)}, plain(c.Detail)})
 		}
 	}
-	if s.Fold {
-		checks, passed = triage(checks, siteCheck.concern)
+	if len(checks) == 0 {
+		return "Nothing was checked.\n"
 	}
-	var rows [][]cell
-	var todo todos
+	notOK, passed := triage(checks, siteCheck.concern)
+	ending := findingsText(s, findingsOf(notOK))
+	if !s.Fold {
+		return table(s, []string{"SITE", "CHECK", "STATE", "DETAIL"}, rows) + "\n" + ending
+	}
+	count := cmp.Or(foldedText("check", slices.Repeat([]string{CheckOK}, len(passed)), false), "no check is ok.\n")
+	return "Checked " + Plural(len(d.Sites), "site") + ": " + count + "\n" + ending
+}
+
+// finding is a check that is not ok, with all sites at which it has the same result.
+type finding struct {
+	Check
+	sites []string
+}
+
+// findingsOf merges equal checks. Findings with the same fix follow each other, and the others keep their order.
+func findingsOf(checks []siteCheck) (findings []finding) {
 	for _, c := range checks {
-		rows = append(rows, []cell{plain(c.site), plain(c.Name), {text: c.State, color: checkColor(c.State)}, plain(c.Detail)})
+		c.Error = "" // it is not shown
+		if i := slices.IndexFunc(findings, func(f finding) bool { return f.Check == c.Check }); i >= 0 {
+			findings[i].sites = append(findings[i].sites, c.site)
+			continue
+		}
+		at := len(findings)
+		for i, f := range findings {
+			if f.sharesFix(c.Check) {
+				at = i + 1
+			}
+		}
+		findings = slices.Insert(findings, at, finding{c.Check, []string{c.site}})
 	}
-	for _, c := range slices.Concat(checks, passed) {
-		todo.add(c.site+", "+c.Name, c.Mend)
+	return findings
+}
+
+func (f finding) sharesFix(c Check) bool { return f.Mend != "" && f.Mend == c.Mend }
+
+// label is not the state itself, so that a script that searches the table for "warn" finds each check once.
+func (f finding) label() string {
+	switch f.State {
+	case CheckFail:
+		return "Failed"
+	case CheckWarn:
+		return "Warning"
 	}
-	text := foldedText("check", slices.Repeat([]string{CheckOK}, len(passed)), len(rows) > 0)
-	if len(rows) == 0 && len(passed) > 0 {
-		return "Checked " + Plural(len(d.Sites), "site") + ": " + text + todo.text(s, 0)
+	return "Not checked"
+}
+
+// findingsText says what is wrong and how to fix it. Several findings with the same fix form one paragraph.
+func findingsText(s Style, findings []finding) string {
+	if len(findings) == 0 {
+		return "Nothing needs attention.\n"
 	}
-	return table(s, []string{"SITE", "CHECK", "STATE", "DETAIL"}, rows) + text + todo.text(s, 0)
+	var paragraphs []string
+	text := ""
+	for i, f := range findings {
+		what := " at " + strings.Join(f.sites, ", ") + " (" + f.Name + "): " + f.Detail
+		text += s.paint(checkColor(f.State), f.label()) + Clean(what) + "\n"
+		if i+1 < len(findings) && f.sharesFix(findings[i+1].Check) {
+			continue
+		}
+		if f.Mend != "" {
+			text += "  Fix: " + Clean(f.Mend) + "\n"
+		}
+		paragraphs = append(paragraphs, text)
+		text = ""
+	}
+	return s.paint(bold, "What to do") + "\n" + strings.Join(paragraphs, "\n")
 }
