@@ -15,6 +15,7 @@ import (
 	"github.com/fanout-io/fanout/internal/install/backup"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/view"
 	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
@@ -67,28 +68,59 @@ func (w *doctorWarnings) Send(r *adminv1.DoctorResponse) error {
 	return nil
 }
 
-// TestDoctor_FirstMachine: each member names what depends on the first machine. After the fix for raft.members, that
-// machine returns to its group with an empty disk.
+// TestDoctor_FirstMachine: each member names what depends on the first machine. Without an edit of raft.members, that
+// machine returns to its group with an empty dataDir.
 func TestDoctor_FirstMachine(t *testing.T) { inWorld(t, testDoctorFirstMachine) }
 
 func testDoctorFirstMachine(t *testing.T) {
 	all := newIssuingFabric(t, time.Hour).addMembers()
 	first := all[0]
 	must(t, backup.Note(first.Config.DataDir))
-	var fix string
 	for _, asked := range all {
 		w := &doctorWarnings{t: t, fixes: map[string]string{}}
 		must(t, asked.admin.Doctor(&adminv1.DoctorRequest{}, w))
 		for check, want := range map[string]bool{"hq-a: backup": false, "hq-b: backup": true, "hq-c: backup": true,
-			"hq-a: membership": true, "hq-b: membership": false} {
+			"hq-a: membership": false, "hq-b: membership": false} {
 			if _, warns := w.fixes[check]; warns != want {
 				t.Fatalf("doctor at %s, %s: %q", asked.Config.Site, check, w.fixes)
 			}
 		}
-		fix = w.fixes["hq-a: membership"]
 	}
-	members := fix[strings.Index(fix, "{") : strings.Index(fix, "}")+1]
-	first.restartWith("members:\n    hq-a:", "members: "+members+" #")
 	first.restartWith(first.Config.DataDir, t.TempDir())
 	first.voters(len(all))
+}
+
+// TestJoin_CommonKeys: new members get the chat of the first one, and a province does not. A later difference is a problem.
+func TestJoin_CommonKeys(t *testing.T) { inWorld(t, testJoinCommonKeys) }
+
+func testJoinCommonKeys(t *testing.T) {
+	const chat = "https://chat.example.com/secret"
+	f, file := newIssuingFabric(t, time.Hour), filepath.Join(t.TempDir(), "chat.url")
+	must(t, os.WriteFile(file, []byte(chat), 0o600))
+	f.hq.restartWith("holds:", fmt.Sprintf("notify: [{urlFile: %q, format: wecom, language: zh}]\nholds:", file))
+	second := f.addMembers()[1]
+	if got := f.join("hq/gd", "gd-a").Config.Notify; len(got) > 0 {
+		t.Errorf("a province has %+v", got)
+	}
+	requireDifference := func(want string) {
+		t.Helper()
+		time.Sleep(30 * time.Second)
+		stream, err := f.userClient("alice", f.hq).Tree(t.Context(), &adminv1.TreeRequest{})
+		must(t, err)
+		tree, err := stream.Recv()
+		must(t, err)
+		text := view.StatusOf(view.TreeOf(tree), view.Rollouts{}, view.Conflicts{}, view.Deletions{}).Text(view.Style{})
+		if strings.Contains(text, "members-differ") != (want != "") || !strings.Contains(text, want) {
+			t.Fatalf("want the difference %q, but status says:\n%s", want, text)
+		}
+	}
+	requireDifference("")
+
+	copied := filepath.Join(filepath.Dir(second.file), "chat.url")
+	must(t, os.WriteFile(copied, []byte(chat+"2"), 0o600))
+	requireDifference("hq-b: it differs from hq-a, hq-c in notify")
+	must(t, os.WriteFile(copied, []byte(chat+"\n"), 0o600))
+	requireDifference("")
+	second.restartWith("wecom", "slack")
+	requireDifference("in notify.format")
 }

@@ -254,11 +254,15 @@ func (e *Enrollment) write(file string, key crypto.Signer, res *joinv1.JoinRespo
 	if err := s.writePushPasswords(key, res.GetHtpasswd()); err != nil {
 		return fmt.Errorf("the passwords for pushes: %w", err)
 	}
-	text, err := s.Config()
-	if err != nil {
+	if err := cert.write(s.Dir); err != nil {
 		return err
 	}
-	if err := cert.write(s.Dir); err != nil {
+	// Their files come after the site's own, since they take only names that are free.
+	if err := s.takeCommonKeys(key, slices.Concat(cert.chain, cert.told), res); err != nil {
+		return fmt.Errorf("the configuration that the members of headquarters have in common: %w", err)
+	}
+	text, err := s.Config()
+	if err != nil {
 		return err
 	}
 	if e.Again {

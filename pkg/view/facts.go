@@ -101,8 +101,10 @@ func (m Member) facts() *adminv1.TreeMember {
 			&treev1.Expiry{Kind: string(kind), NotAfter: timestamp(&e.NotAfter), LifetimeSeconds: e.LifetimeSeconds})
 	}
 	if s := m.Safekeeping; s.Reported {
-		f.Safekeeping = &treev1.Safekeeping{LastBackup: timestamp(&s.LastBackup), HasRootKey: s.HasRootKey,
-			PushPasswords: s.PushPasswords, StandbyHtpasswd: s.StandbyHtpasswd}
+		f.Safekeeping = &treev1.Safekeeping{LastBackup: timestamp(&s.LastBackup), HasRootKey: s.HasRootKey}
+		if s.Checksums != nil {
+			f.Safekeeping.Checksums = *s.Checksums
+		}
 	}
 	if m.TakenOverRepositories != nil {
 		f.Shadow = &treev1.Shadow{Repositories: *m.TakenOverRepositories}

@@ -8,16 +8,17 @@ import (
 
 // safekeeping says how well a member of headquarters is prepared for the loss of its machine.
 type safekeeping struct {
-	Reported        bool      `json:"reported"`
-	LastBackup      time.Time `json:"lastBackup,omitzero"`
-	HasRootKey      bool      `json:"hasRootKey,omitempty"`
-	PushPasswords   string    `json:"pushPasswordsChecksum,omitempty"`
-	StandbyHtpasswd string    `json:"standbyHtpasswd,omitempty"`
+	Reported   bool      `json:"reported"`
+	LastBackup time.Time `json:"lastBackup,omitzero"`
+	HasRootKey bool      `json:"hasRootKey,omitempty"`
+	// Checksums is a pointer, so that a Member can be compared with ==.
+	Checksums *map[string]string `json:"checksums,omitempty"`
 }
 
 func safekeepingOf(s *treev1.Safekeeping) safekeeping {
-	doc := safekeeping{
-		Reported: s != nil, HasRootKey: s.GetHasRootKey(), PushPasswords: s.GetPushPasswords(), StandbyHtpasswd: s.GetStandbyHtpasswd(),
+	doc := safekeeping{Reported: s != nil, HasRootKey: s.GetHasRootKey()}
+	if sums := s.GetChecksums(); len(sums) > 0 {
+		doc.Checksums = &sums
 	}
 	if last := moment(s.GetLastBackup()); last != nil {
 		doc.LastBackup = *last

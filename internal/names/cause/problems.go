@@ -30,6 +30,7 @@ const (
 	RobotNotVerified           = "robot-not-verified"
 	LoginIgnored               = "login-ignored"
 	TooManyPublicProjects      = "too-many-public-projects"
+	MembersDiffer              = "members-differ"
 	MastersDiffer              = "masters-differ"
 	VisibilityDiffers          = "visibility-differs"
 )

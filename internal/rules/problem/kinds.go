@@ -70,6 +70,8 @@ var kinds = map[string]Kind{
 	cause.RootKeyOnline:      {Severity: Advice, NotInTree: true, StatusHasFix: true, Command: doctor},
 
 	cause.NoClients: {Severity: Warning, Consequence: sentence.New("effect-one-master", "Pushes and pulls depend on the other master.")},
+	cause.MembersDiffer: {Severity: Warning, NotInTree: true, StatusHasFix: true, Command: doctor,
+		Consequence: sentence.New("effect-members-differ", "Headquarters behaves differently when another member takes over.")},
 	cause.NotifyFails: {Severity: Warning, StatusHasFix: true, Command: doctor + " --test-notify",
 		Consequence: sentence.New("effect-notify", "People may miss problems and rollouts.")},
 

@@ -88,6 +88,7 @@ func List(f Facts) []Problem {
 		l.addMisses(g)
 		l.addUnlistedProjects(g)
 		l.addSafekeeping(g)
+		l.addDifferences(g)
 	}
 	l.addOpenProjects()
 	l.addIgnoredLogins()

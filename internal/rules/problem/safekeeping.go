@@ -1,7 +1,9 @@
 package problem
 
 import (
+	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
@@ -31,7 +33,6 @@ func (l *list) addSafekeeping(g *group) {
 			Fix:     sentence.New("fix-backup-missing", "make one at a member every day, as fanout-backup.timer does")})
 	}
 	for _, s := range g.Members {
-		l.addStandbyPasswords(g, s)
 		if s.Safekeeping.GetHasRootKey() && !states.OfSite(s).Silent() {
 			l.add(Problem{Cause: cause.RootKeyOnline, Subject: Subject{Group: g.Group, Site: s.Site},
 				Summary: sentence.Quote("root.key is still beside the agent"),
@@ -40,21 +41,43 @@ func (l *list) addSafekeeping(g *group) {
 	}
 }
 
-// addStandbyPasswords adds the problem of a standby whose passwords for pushes are those of no other member.
-func (l *list) addStandbyPasswords(g *group, s *site) {
-	file := s.Safekeeping.GetStandbyHtpasswd()
-	isListed := func(p Problem) bool { return p.Cause == cause.StandbyNotReady && p.Subject.Site == s.Site }
-	if file == "" || states.OfSite(s).Silent() || slices.ContainsFunc(l.all, isListed) {
-		return
+// addDifferences adds a problem for each member of headquarters that has other values than most members. It can't know which
+// are right. A silent member does not count, since it may have been corrected.
+func (l *list) addDifferences(g *group) {
+	members := slices.DeleteFunc(slices.Clone(g.Members), func(s *site) bool { return states.OfSite(s).Silent() })
+	slices.SortFunc(members, func(a, b *site) int { return strings.Compare(a.Site, b.Site) })
+	for _, s := range members {
+		var keys, others []string
+		for _, key := range slices.Sorted(maps.Keys(s.Safekeeping.GetChecksums())) {
+			if most := withUsualValue(members, key); !slices.Contains(most, s.Site) {
+				keys = append(keys, key)
+				others = append(others, most...)
+			}
+		}
+		if len(keys) == 0 {
+			continue
+		}
+		slices.Sort(others)
+		l.add(Problem{Cause: cause.MembersDiffer, Subject: Subject{Group: g.Group, Site: s.Site},
+			Summary: sentence.New("members-differ", "it differs from %s in %s",
+				strings.Join(slices.Compact(others), ", "), strings.Join(keys, ", ")),
+			Fix: sentence.New("fix-members-differ",
+				"give all members and the standby the same keys and files; restart an agent whose configuration you change")})
 	}
-	sources := slices.DeleteFunc(slices.Clone(g.Members), func(m *site) bool {
-		return m.Safekeeping.GetPushPasswords() == "" || m.Safekeeping.GetStandbyHtpasswd() != ""
-	})
-	hasSame := func(m *site) bool { return m.Safekeeping.GetPushPasswords() == s.Safekeeping.GetPushPasswords() }
-	if len(sources) > 0 && !slices.ContainsFunc(sources, hasSame) {
-		l.add(Problem{Cause: cause.StandbyNotReady, Subject: Subject{Group: g.Group, Site: s.Site},
-			Summary: sentence.New("standby-passwords", "the standby lacks the current passwords for pushes (htpasswd)"),
-			Fix: sentence.New("fix-standby-passwords", "copy the file of registry.auth.htpasswd from %s to %s at the standby",
-				sources[0].Site, file)})
+}
+
+// withUsualValue returns the members that have the most frequent value of a key.
+func withUsualValue(members []*site, key string) (most []string) {
+	byValue := map[string][]string{}
+	for _, s := range members {
+		value, applies := s.Safekeeping.GetChecksums()[key]
+		if !applies {
+			continue
+		}
+		byValue[value] = append(byValue[value], s.Site)
+		if len(byValue[value]) > len(most) {
+			most = byValue[value]
+		}
 	}
+	return most
 }

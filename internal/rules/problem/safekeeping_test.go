@@ -12,15 +12,33 @@ import (
 	"github.com/fanout-io/fanout/internal/names/cause"
 )
 
-func TestStandbyPasswords(t *testing.T) {
-	for passwords, isProblem := range map[string]bool{"current": false, "older": true, "": true} {
+func TestMembersDiffer(t *testing.T) {
+	type sums = map[string]string
+	usual := sums{"notify": "1", "oidc": "1", "mode": "1"}
+	for name, tt := range map[string]struct {
+		state string
+		has   sums
+		want  []string
+	}{
+		"the same":                  {"synced", usual, nil},
+		"an older agent":            {"synced", nil, nil},
+		"a key that does not apply": {"witness", sums{"notify": "1"}, nil},
+		"a silent member":           {"unreachable", sums{"notify": "2"}, nil},
+		"two keys":                  {"synced", sums{"notify": "2", "oidc": ""}, []string{"hq-a: it differs from hq-b, hq-c in notify, oidc"}},
+	} {
 		hq := &adminv1.TreeGroup{Group: "hq", Members: []*adminv1.TreeMember{
-			{Site: "hq-a", State: "synced", Safekeeping: &treev1.Safekeeping{PushPasswords: "current"}},
-			{Site: "hq-dr", State: "witness", Safekeeping: &treev1.Safekeeping{PushPasswords: passwords, StandbyHtpasswd: "htpasswd"}},
+			{Site: "hq-a", State: tt.state, Safekeeping: &treev1.Safekeeping{Checksums: tt.has}},
+			{Site: "hq-c", State: "synced", Safekeeping: &treev1.Safekeeping{Checksums: usual}},
+			{Site: "hq-b", State: "synced", Safekeeping: &treev1.Safekeeping{Checksums: usual}},
 		}}
-		listed := List(Facts{Tree: &adminv1.TreeResponse{AsOf: timestamppb.Now(), Groups: []*adminv1.TreeGroup{hq, {Group: "hq/gd"}}}})
-		if slices.ContainsFunc(listed, func(p Problem) bool { return p.Cause == cause.StandbyNotReady }) != isProblem {
-			t.Errorf("with the passwords %q: %v", passwords, listed)
+		var got []string
+		for _, p := range List(Facts{Tree: &adminv1.TreeResponse{AsOf: timestamppb.Now(), Groups: []*adminv1.TreeGroup{hq}}}) {
+			if p.Cause == cause.MembersDiffer {
+				got = append(got, p.Subject.Site+": "+p.Summary.GetText())
+			}
+		}
+		if !slices.Equal(got, tt.want) {
+			t.Errorf("%s: got %q, want %q", name, got, tt.want)
 		}
 	}
 }

@@ -204,6 +204,11 @@ var samples = map[string]sample{
 			{Project: "shop", PrivateAt: []string{"hq-a"}, PublicAt: []string{"hq-b"}},
 		}
 	}},
+	"members-differ": {"in notify", "不一致", "", func(f *Facts, m *adminv1.TreeMember) {
+		m.Safekeeping = &treev1.Safekeeping{Checksums: map[string]string{"notify": "1"}}
+		other := &treev1.Safekeeping{Checksums: map[string]string{"notify": "2"}}
+		f.Tree.Groups[0].Members = append(f.Tree.Groups[0].Members, &adminv1.TreeMember{Site: "dr", State: "witness", Safekeeping: other})
+	}},
 	"masters-differ": {"exists at hq-a", "存在于 hq-a", "make them equal", func(f *Facts, _ *adminv1.TreeMember) {
 		f.Tree.Groups[0].MixedSettings = []*adminv1.MixedSetting{
 			{Kind: "robot", Name: "builder", PresentAt: []string{"hq-a"}, MissingAt: []string{"hq-b"}},

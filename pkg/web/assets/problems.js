@@ -42,6 +42,7 @@ const zh = {
   "subscription-waits": "订阅变更待确认",
   "tags-lost": "镜像仓库丢失了总部其他镜像仓库仍有的标签",
   "unreachable": "无法取得联系",
+  "members-differ": "总部各成员的配置不一致",
   "masters-differ": "总部各 Harbor 的机器人账户或规则不一致",
   "visibility-differs": "项目在总部的一个 Harbor 中是私有的，在另一个中是公开的",
 };

@@ -229,6 +229,11 @@ type JoinResponse struct {
 	// htpasswd is the file registry.auth.htpasswd of the member that admits the site, encrypted like trust_key. Only
 	// members of headquarters whose token has a host for the registry get it, and standbys. Empty: there is none.
 	Htpasswd []byte `protobuf:"bytes,30,opt,name=htpasswd,proto3" json:"htpasswd,omitempty"`
+	// common_keys are keys of the configuration of the member that admits the site, such as notify, with the files that they
+	// name. They are JSON, encrypted like trust_key. Only members of headquarters get them, and standbys.
+	CommonKeys []byte `protobuf:"bytes,31,opt,name=common_keys,json=commonKeys,proto3" json:"common_keys,omitempty"`
+	// common_keys_signature is to common_keys what trust_signature is to trust_root.
+	CommonKeysSignature []byte `protobuf:"bytes,32,opt,name=common_keys_signature,json=commonKeysSignature,proto3" json:"common_keys_signature,omitempty"`
 	// new_member means that the site's group does not count on a raft log of the site, or that the site creates the group.
 	// An older agent leaves it unset.
 	NewMember bool `protobuf:"varint,40,opt,name=new_member,json=newMember,proto3" json:"new_member,omitempty"`
@@ -341,6 +346,20 @@ func (x *JoinResponse) GetCertificateLifetime() *durationpb.Duration {
 func (x *JoinResponse) GetHtpasswd() []byte {
 	if x != nil {
 		return x.Htpasswd
+	}
+	return nil
+}
+
+func (x *JoinResponse) GetCommonKeys() []byte {
+	if x != nil {
+		return x.CommonKeys
+	}
+	return nil
+}
+
+func (x *JoinResponse) GetCommonKeysSignature() []byte {
+	if x != nil {
+		return x.CommonKeysSignature
 	}
 	return nil
 }
@@ -680,7 +699,7 @@ const file_fanout_join_v1_join_proto_rawDesc = "" +
 	"\arequest\x18\x03 \x01(\fR\arequest\x12!\n" +
 	"\fraft_address\x18\x04 \x01(\tR\vraftAddress\x12\x12\n" +
 	"\x04user\x18\x05 \x01(\tR\x04user\x12\x15\n" +
-	"\x05level\x18\xb4\x01 \x01(\rR\x05level\"\xee\x04\n" +
+	"\x05level\x18\xb4\x01 \x01(\rR\x05level\"\xc3\x05\n" +
 	"\fJoinResponse\x12\x14\n" +
 	"\x05chain\x18\x01 \x03(\fR\x05chain\x12 \n" +
 	"\vauthorities\x18\x02 \x03(\fR\vauthorities\x12\x18\n" +
@@ -693,7 +712,10 @@ const file_fanout_join_v1_join_proto_rawDesc = "" +
 	"\ttrust_key\x18\b \x01(\fR\btrustKey\x12D\n" +
 	"\x0erollout_checks\x18\x14 \x01(\v2\x1d.fanout.join.v1.RolloutChecksR\rrolloutChecks\x12L\n" +
 	"\x14certificate_lifetime\x18\x15 \x01(\v2\x19.google.protobuf.DurationR\x13certificateLifetime\x12\x1a\n" +
-	"\bhtpasswd\x18\x1e \x01(\fR\bhtpasswd\x12\x1d\n" +
+	"\bhtpasswd\x18\x1e \x01(\fR\bhtpasswd\x12\x1f\n" +
+	"\vcommon_keys\x18\x1f \x01(\fR\n" +
+	"commonKeys\x122\n" +
+	"\x15common_keys_signature\x18  \x01(\fR\x13commonKeysSignature\x12\x1d\n" +
 	"\n" +
 	"new_member\x18( \x01(\bR\tnewMember\x12\x19\n" +
 	"\astandby\x18\xb4\x01 \x01(\bR\astandby\x1a:\n" +

@@ -4000,8 +4000,11 @@ type Safekeeping struct {
 	PushPasswords string `protobuf:"bytes,3,opt,name=push_passwords,json=pushPasswords,proto3" json:"push_passwords,omitempty"`
 	// standby_htpasswd is where a standby keeps that file. Other members leave it empty.
 	StandbyHtpasswd string `protobuf:"bytes,4,opt,name=standby_htpasswd,json=standbyHtpasswd,proto3" json:"standby_htpasswd,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// checksums stand for the values that all members should have in common, by the key of the configuration. A key that does
+	// not apply to this member is absent.
+	Checksums     map[string]string `protobuf:"bytes,5,rep,name=checksums,proto3" json:"checksums,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Safekeeping) Reset() {
@@ -4060,6 +4063,13 @@ func (x *Safekeeping) GetStandbyHtpasswd() string {
 		return x.StandbyHtpasswd
 	}
 	return ""
+}
+
+func (x *Safekeeping) GetChecksums() map[string]string {
+	if x != nil {
+		return x.Checksums
+	}
+	return nil
 }
 
 // Expiry is the end of a certificate, a key or an account.
@@ -7219,14 +7229,18 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\atrusted\x18\x02 \x03(\aR\atrusted\"O\n" +
 	"\rMemberRemoval\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12*\n" +
-	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\"\xbe\x01\n" +
+	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\"\xc6\x02\n" +
 	"\vSafekeeping\x12;\n" +
 	"\vlast_backup\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"lastBackup\x12 \n" +
 	"\fhas_root_key\x18\x02 \x01(\bR\n" +
 	"hasRootKey\x12%\n" +
 	"\x0epush_passwords\x18\x03 \x01(\tR\rpushPasswords\x12)\n" +
-	"\x10standby_htpasswd\x18\x04 \x01(\tR\x0fstandbyHtpasswd\"\x80\x01\n" +
+	"\x10standby_htpasswd\x18\x04 \x01(\tR\x0fstandbyHtpasswd\x12H\n" +
+	"\tchecksums\x18\x05 \x03(\v2*.fanout.tree.v1.Safekeeping.ChecksumsEntryR\tchecksums\x1a<\n" +
+	"\x0eChecksumsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x80\x01\n" +
 	"\x06Expiry\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x127\n" +
 	"\tnot_after\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x12)\n" +
@@ -7502,7 +7516,7 @@ func file_fanout_tree_v1_tree_proto_rawDescGZIP() []byte {
 	return file_fanout_tree_v1_tree_proto_rawDescData
 }
 
-var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 80)
+var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 81)
 var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*ReportDownRequest)(nil),     // 0: fanout.tree.v1.ReportDownRequest
 	(*ReportDownResponse)(nil),    // 1: fanout.tree.v1.ReportDownResponse
@@ -7581,113 +7595,114 @@ var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	nil,                           // 74: fanout.tree.v1.Hello.LabelsEntry
 	nil,                           // 75: fanout.tree.v1.GroupHealth.LabelsEntry
 	nil,                           // 76: fanout.tree.v1.HarborSettings.ChecksumsEntry
-	nil,                           // 77: fanout.tree.v1.Checksums.PartsEntry
-	nil,                           // 78: fanout.tree.v1.IdentifyResponse.FoundingEntry
-	nil,                           // 79: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	(*v1.Record)(nil),             // 80: fanout.catalog.v1.Record
-	(*v1.Access)(nil),             // 81: fanout.catalog.v1.Access
-	(*v1.Position)(nil),           // 82: fanout.catalog.v1.Position
-	(*v1.Scope)(nil),              // 83: fanout.catalog.v1.Scope
-	(*v1.ResyncProgress)(nil),     // 84: fanout.catalog.v1.ResyncProgress
-	(*v1.Holding)(nil),            // 85: fanout.catalog.v1.Holding
-	(*v1.Partial)(nil),            // 86: fanout.catalog.v1.Partial
-	(*durationpb.Duration)(nil),   // 87: google.protobuf.Duration
-	(*v1.Ancestor)(nil),           // 88: fanout.catalog.v1.Ancestor
-	(*v1.Freeze)(nil),             // 89: fanout.catalog.v1.Freeze
-	(*v11.Manifest)(nil),          // 90: fanout.transfer.v1.Manifest
-	(*v1.FrozenTag)(nil),          // 91: fanout.catalog.v1.FrozenTag
-	(*timestamppb.Timestamp)(nil), // 92: google.protobuf.Timestamp
-	(*v1.GroupSite)(nil),          // 93: fanout.catalog.v1.GroupSite
-	(*v1.KeepRule)(nil),           // 94: fanout.catalog.v1.KeepRule
-	(*v1.RateOverride)(nil),       // 95: fanout.catalog.v1.RateOverride
-	(*v1.GroupValues)(nil),        // 96: fanout.catalog.v1.GroupValues
-	(v11.DeltaStep)(0),            // 97: fanout.transfer.v1.DeltaStep
-	(*v1.Member)(nil),             // 98: fanout.catalog.v1.Member
-	(*v1.Change)(nil),             // 99: fanout.catalog.v1.Change
-	(*v1.Budget)(nil),             // 100: fanout.catalog.v1.Budget
+	nil,                           // 77: fanout.tree.v1.Safekeeping.ChecksumsEntry
+	nil,                           // 78: fanout.tree.v1.Checksums.PartsEntry
+	nil,                           // 79: fanout.tree.v1.IdentifyResponse.FoundingEntry
+	nil,                           // 80: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	(*v1.Record)(nil),             // 81: fanout.catalog.v1.Record
+	(*v1.Access)(nil),             // 82: fanout.catalog.v1.Access
+	(*v1.Position)(nil),           // 83: fanout.catalog.v1.Position
+	(*v1.Scope)(nil),              // 84: fanout.catalog.v1.Scope
+	(*v1.ResyncProgress)(nil),     // 85: fanout.catalog.v1.ResyncProgress
+	(*v1.Holding)(nil),            // 86: fanout.catalog.v1.Holding
+	(*v1.Partial)(nil),            // 87: fanout.catalog.v1.Partial
+	(*durationpb.Duration)(nil),   // 88: google.protobuf.Duration
+	(*v1.Ancestor)(nil),           // 89: fanout.catalog.v1.Ancestor
+	(*v1.Freeze)(nil),             // 90: fanout.catalog.v1.Freeze
+	(*v11.Manifest)(nil),          // 91: fanout.transfer.v1.Manifest
+	(*v1.FrozenTag)(nil),          // 92: fanout.catalog.v1.FrozenTag
+	(*timestamppb.Timestamp)(nil), // 93: google.protobuf.Timestamp
+	(*v1.GroupSite)(nil),          // 94: fanout.catalog.v1.GroupSite
+	(*v1.KeepRule)(nil),           // 95: fanout.catalog.v1.KeepRule
+	(*v1.RateOverride)(nil),       // 96: fanout.catalog.v1.RateOverride
+	(*v1.GroupValues)(nil),        // 97: fanout.catalog.v1.GroupValues
+	(v11.DeltaStep)(0),            // 98: fanout.transfer.v1.DeltaStep
+	(*v1.Member)(nil),             // 99: fanout.catalog.v1.Member
+	(*v1.Change)(nil),             // 100: fanout.catalog.v1.Change
+	(*v1.Budget)(nil),             // 101: fanout.catalog.v1.Budget
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
 	51,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
-	80,  // 1: fanout.tree.v1.FindRecordsResponse.records:type_name -> fanout.catalog.v1.Record
-	80,  // 2: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
-	80,  // 3: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
-	81,  // 4: fanout.tree.v1.RemindRequest.access:type_name -> fanout.catalog.v1.Access
-	80,  // 5: fanout.tree.v1.RemindRequest.records:type_name -> fanout.catalog.v1.Record
+	81,  // 1: fanout.tree.v1.FindRecordsResponse.records:type_name -> fanout.catalog.v1.Record
+	81,  // 2: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
+	81,  // 3: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
+	82,  // 4: fanout.tree.v1.RemindRequest.access:type_name -> fanout.catalog.v1.Access
+	81,  // 5: fanout.tree.v1.RemindRequest.records:type_name -> fanout.catalog.v1.Record
 	69,  // 6: fanout.tree.v1.RemindRequest.answer:type_name -> fanout.tree.v1.RecoveryAnswer
 	8,   // 7: fanout.tree.v1.RemindRequest.successor:type_name -> fanout.tree.v1.Trust
 	14,  // 8: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
 	17,  // 9: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
 	18,  // 10: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
 	30,  // 11: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	82,  // 12: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
-	83,  // 13: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
+	83,  // 12: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
+	84,  // 13: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
 	74,  // 14: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
-	84,  // 15: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	85,  // 16: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
-	86,  // 17: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
-	87,  // 18: fanout.tree.v1.Hello.heard_headquarters:type_name -> google.protobuf.Duration
-	82,  // 19: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
+	85,  // 15: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	86,  // 16: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
+	87,  // 17: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
+	88,  // 18: fanout.tree.v1.Hello.heard_headquarters:type_name -> google.protobuf.Duration
+	83,  // 19: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
 	20,  // 20: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
 	21,  // 21: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
 	25,  // 22: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
 	26,  // 23: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
 	22,  // 24: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
-	82,  // 25: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
-	88,  // 26: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	83,  // 25: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
+	89,  // 26: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
 	22,  // 27: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
-	89,  // 28: fanout.tree.v1.Welcome.freezes:type_name -> fanout.catalog.v1.Freeze
+	90,  // 28: fanout.tree.v1.Welcome.freezes:type_name -> fanout.catalog.v1.Freeze
 	8,   // 29: fanout.tree.v1.Welcome.trust:type_name -> fanout.tree.v1.Trust
 	24,  // 30: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
 	23,  // 31: fanout.tree.v1.Parents.all:type_name -> fanout.tree.v1.GroupAddresses
 	23,  // 32: fanout.tree.v1.Parents.above:type_name -> fanout.tree.v1.GroupAddresses
-	80,  // 33: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
-	90,  // 34: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
-	82,  // 35: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
-	83,  // 36: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
-	91,  // 37: fanout.tree.v1.Records.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
-	82,  // 38: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
-	92,  // 39: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
-	89,  // 40: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
+	81,  // 33: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
+	91,  // 34: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
+	83,  // 35: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
+	84,  // 36: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
+	92,  // 37: fanout.tree.v1.Records.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	83,  // 38: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
+	93,  // 39: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
+	90,  // 40: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
 	27,  // 41: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
 	28,  // 42: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
-	81,  // 43: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
+	82,  // 43: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
 	8,   // 44: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
-	87,  // 45: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
-	92,  // 46: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
+	88,  // 45: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
+	93,  // 46: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
 	49,  // 47: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
 	29,  // 48: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	92,  // 49: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
+	93,  // 49: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
 	31,  // 50: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
 	32,  // 51: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
 	49,  // 52: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
 	54,  // 53: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
-	82,  // 54: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
+	83,  // 54: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
 	75,  // 55: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
-	92,  // 56: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
-	83,  // 57: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
-	93,  // 58: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
-	89,  // 59: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
-	92,  // 60: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
+	93,  // 56: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
+	84,  // 57: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
+	94,  // 58: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
+	90,  // 59: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
+	93,  // 60: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
 	40,  // 61: fanout.tree.v1.GroupHealth.removals:type_name -> fanout.tree.v1.MemberRemoval
-	83,  // 62: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
-	94,  // 63: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	95,  // 64: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	96,  // 65: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
+	84,  // 62: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
+	95,  // 63: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	96,  // 64: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	97,  // 65: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
 	51,  // 66: fanout.tree.v1.GroupHealth.troubles:type_name -> fanout.tree.v1.Trouble
-	92,  // 67: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	93,  // 67: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
 	48,  // 68: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
 	48,  // 69: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	92,  // 70: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	92,  // 71: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	92,  // 72: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	92,  // 73: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	83,  // 74: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	92,  // 75: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	93,  // 70: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	93,  // 71: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	93,  // 72: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	93,  // 73: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	84,  // 74: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	93,  // 75: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
 	51,  // 76: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
 	47,  // 77: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	92,  // 78: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	93,  // 78: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
 	46,  // 79: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	92,  // 80: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	93,  // 80: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
 	44,  // 81: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
 	43,  // 82: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
 	51,  // 83: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
@@ -7698,88 +7713,89 @@ var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
 	41,  // 88: fanout.tree.v1.SiteHealth.safekeeping:type_name -> fanout.tree.v1.Safekeeping
 	37,  // 89: fanout.tree.v1.SiteHealth.projects:type_name -> fanout.tree.v1.HarborProjects
 	35,  // 90: fanout.tree.v1.SiteHealth.pull:type_name -> fanout.tree.v1.PullState
-	92,  // 91: fanout.tree.v1.SiteHealth.read_only_since:type_name -> google.protobuf.Timestamp
+	93,  // 91: fanout.tree.v1.SiteHealth.read_only_since:type_name -> google.protobuf.Timestamp
 	33,  // 92: fanout.tree.v1.SiteHealth.leftovers:type_name -> fanout.tree.v1.Leftovers
 	34,  // 93: fanout.tree.v1.Leftovers.tags:type_name -> fanout.tree.v1.LeftoverTag
-	83,  // 94: fanout.tree.v1.Leftovers.followed:type_name -> fanout.catalog.v1.Scope
+	84,  // 94: fanout.tree.v1.Leftovers.followed:type_name -> fanout.catalog.v1.Scope
 	36,  // 95: fanout.tree.v1.PullState.robots:type_name -> fanout.tree.v1.RobotDifference
 	38,  // 96: fanout.tree.v1.HarborProjects.settings:type_name -> fanout.tree.v1.HarborSettings
 	76,  // 97: fanout.tree.v1.HarborSettings.checksums:type_name -> fanout.tree.v1.HarborSettings.ChecksumsEntry
-	92,  // 98: fanout.tree.v1.MemberRemoval.at:type_name -> google.protobuf.Timestamp
-	92,  // 99: fanout.tree.v1.Safekeeping.last_backup:type_name -> google.protobuf.Timestamp
-	92,  // 100: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
-	45,  // 101: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
-	51,  // 102: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
-	92,  // 103: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
-	92,  // 104: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	92,  // 105: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	51,  // 106: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	53,  // 107: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	50,  // 108: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	52,  // 109: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	52,  // 110: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
-	52,  // 111: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	92,  // 112: fanout.tree.v1.Trouble.since:type_name -> google.protobuf.Timestamp
-	52,  // 113: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
-	92,  // 114: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	97,  // 115: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
-	98,  // 116: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	30,  // 117: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	56,  // 118: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	77,  // 119: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	58,  // 120: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	24,  // 121: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	24,  // 122: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	27,  // 123: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	28,  // 124: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	56,  // 125: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	8,   // 126: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	23,  // 127: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
-	23,  // 128: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
-	99,  // 129: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	61,  // 130: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	80,  // 131: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	78,  // 132: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	79,  // 133: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	8,   // 134: fanout.tree.v1.IdentifyResponse.successor:type_name -> fanout.tree.v1.Trust
-	65,  // 135: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	62,  // 136: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	66,  // 137: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	98,  // 138: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	63,  // 139: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	67,  // 140: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	89,  // 141: fanout.tree.v1.RecoveryAnswer.freeze:type_name -> fanout.catalog.v1.Freeze
-	100, // 142: fanout.tree.v1.RecoveryAnswer.budgets:type_name -> fanout.catalog.v1.Budget
-	72,  // 143: fanout.tree.v1.RecoveryReport.taken:type_name -> fanout.tree.v1.NewerRef
-	72,  // 144: fanout.tree.v1.RecoveryReport.undecided:type_name -> fanout.tree.v1.NewerRef
-	73,  // 145: fanout.tree.v1.NewerRef.images:type_name -> fanout.tree.v1.ShownImage
-	16,  // 146: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	55,  // 147: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	59,  // 148: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	11,  // 149: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	9,   // 150: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
-	13,  // 151: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	62,  // 152: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	6,   // 153: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	4,   // 154: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
-	2,   // 155: fanout.tree.v1.TreeService.FindRecords:input_type -> fanout.tree.v1.FindRecordsRequest
-	0,   // 156: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
-	19,  // 157: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	57,  // 158: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	60,  // 159: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	12,  // 160: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	10,  // 161: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
-	15,  // 162: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	63,  // 163: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	7,   // 164: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	5,   // 165: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
-	3,   // 166: fanout.tree.v1.TreeService.FindRecords:output_type -> fanout.tree.v1.FindRecordsResponse
-	1,   // 167: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
-	157, // [157:168] is the sub-list for method output_type
-	146, // [146:157] is the sub-list for method input_type
-	146, // [146:146] is the sub-list for extension type_name
-	146, // [146:146] is the sub-list for extension extendee
-	0,   // [0:146] is the sub-list for field type_name
+	93,  // 98: fanout.tree.v1.MemberRemoval.at:type_name -> google.protobuf.Timestamp
+	93,  // 99: fanout.tree.v1.Safekeeping.last_backup:type_name -> google.protobuf.Timestamp
+	77,  // 100: fanout.tree.v1.Safekeeping.checksums:type_name -> fanout.tree.v1.Safekeeping.ChecksumsEntry
+	93,  // 101: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
+	45,  // 102: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
+	51,  // 103: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
+	93,  // 104: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
+	93,  // 105: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	93,  // 106: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	51,  // 107: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	53,  // 108: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	50,  // 109: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	52,  // 110: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	52,  // 111: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
+	52,  // 112: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	93,  // 113: fanout.tree.v1.Trouble.since:type_name -> google.protobuf.Timestamp
+	52,  // 114: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
+	93,  // 115: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	98,  // 116: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
+	99,  // 117: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	30,  // 118: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	56,  // 119: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	78,  // 120: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	58,  // 121: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	24,  // 122: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	24,  // 123: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	27,  // 124: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	28,  // 125: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	56,  // 126: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	8,   // 127: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	23,  // 128: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
+	23,  // 129: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
+	100, // 130: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	61,  // 131: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	81,  // 132: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	79,  // 133: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	80,  // 134: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	8,   // 135: fanout.tree.v1.IdentifyResponse.successor:type_name -> fanout.tree.v1.Trust
+	65,  // 136: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	62,  // 137: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	66,  // 138: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	99,  // 139: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	63,  // 140: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	67,  // 141: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	90,  // 142: fanout.tree.v1.RecoveryAnswer.freeze:type_name -> fanout.catalog.v1.Freeze
+	101, // 143: fanout.tree.v1.RecoveryAnswer.budgets:type_name -> fanout.catalog.v1.Budget
+	72,  // 144: fanout.tree.v1.RecoveryReport.taken:type_name -> fanout.tree.v1.NewerRef
+	72,  // 145: fanout.tree.v1.RecoveryReport.undecided:type_name -> fanout.tree.v1.NewerRef
+	73,  // 146: fanout.tree.v1.NewerRef.images:type_name -> fanout.tree.v1.ShownImage
+	16,  // 147: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	55,  // 148: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	59,  // 149: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	11,  // 150: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	9,   // 151: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
+	13,  // 152: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	62,  // 153: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	6,   // 154: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	4,   // 155: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
+	2,   // 156: fanout.tree.v1.TreeService.FindRecords:input_type -> fanout.tree.v1.FindRecordsRequest
+	0,   // 157: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
+	19,  // 158: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	57,  // 159: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	60,  // 160: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	12,  // 161: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	10,  // 162: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
+	15,  // 163: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	63,  // 164: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	7,   // 165: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	5,   // 166: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
+	3,   // 167: fanout.tree.v1.TreeService.FindRecords:output_type -> fanout.tree.v1.FindRecordsResponse
+	1,   // 168: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
+	158, // [158:169] is the sub-list for method output_type
+	147, // [147:158] is the sub-list for method input_type
+	147, // [147:147] is the sub-list for extension type_name
+	147, // [147:147] is the sub-list for extension extendee
+	0,   // [0:147] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }
@@ -7819,7 +7835,7 @@ func file_fanout_tree_v1_tree_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_tree_v1_tree_proto_rawDesc), len(file_fanout_tree_v1_tree_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   80,
+			NumMessages:   81,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -20,14 +20,12 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
 
-	"github.com/fanout-io/fanout/internal/auth/htpasswd"
 	"github.com/fanout-io/fanout/internal/clock"
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/files"
@@ -162,12 +160,8 @@ func (i *Service) admitSite(
 	}
 	res.Chain, res.Authorities = join.EncodeChain(chain), join.EncodeChain(a.Certificates())
 	if app.GetGroup() == i.Config.Group {
-		res.Standby = token.GetStandby()
-		allowed := i.Config.Rollouts.Checks
-		res.RolloutChecks = &joinv1.RolloutChecks{Any: allowed == nil, Origins: allowed}
-		res.CertificateLifetime = durationpb.New(i.Config.Authority.Lifetime)
-		if res.Htpasswd, err = i.pushPasswords(app, token); err != nil {
-			return nil, status.Errorf(codes.Internal, "copying registry.auth.htpasswd of %s: %v", i.Config.Site, err)
+		if err := i.equipMember(res, a, app, token); err != nil {
+			return nil, status.Error(codes.Internal, err.Error())
 		}
 	}
 	if file := i.Config.Trust.Root; file != "" && i.Config.Trust.Key != "" {
@@ -187,23 +181,6 @@ func (i *Service) admitSite(
 	i.Events.Normal("SiteJoined", "", fmt.Sprintf("%s of %s got its certificate, with a token of %s", app.GetSite(), app.GetGroup(),
 		token.GetCreatedBy()))
 	return res, nil
-}
-
-// pushPasswords returns the users of this site's registry, encrypted for a standby, or for a new member whose registry
-// serves its network. People can then push there when this machine is lost.
-func (i *Issuer) pushPasswords(app *join.Application, token *catalogv1.JoinToken) ([]byte, error) {
-	file := i.Config.Registry.Auth.Htpasswd
-	if file == "" || len(token.GetRegistryHosts()) == 0 && !token.GetStandby() {
-		return nil, nil
-	}
-	users, err := files.ReadFile(file)
-	if err != nil {
-		return nil, err
-	}
-	if _, err := htpasswd.Parse(file, users); err != nil { // the new agent would not start
-		return nil, err
-	}
-	return join.Seal(app.Key, users)
 }
 
 // tokenOf returns the token with a key, or an error if it does not admit a site or user. The catalog checks whether
@@ -260,12 +237,17 @@ func (i *Issuer) AddressesAbove(ctx context.Context, groups Groups, group string
 	if err != nil {
 		i.Logger.Info("the members of a group are not known now", "child", group, "error", err)
 	}
+	var witnesses []string // they come last, since they can't give a new member the keys of a registry
 	for _, m := range got.GetMembers() {
-		if m.GetFabricAddress() != "" && m.GetRole() != StandbyRole {
+		switch {
+		case m.GetFabricAddress() == "" || m.GetRole() == StandbyRole:
+		case m.GetRegistryType() == "none":
+			witnesses = append(witnesses, m.GetFabricAddress())
+		default:
 			out = append(out, m.GetFabricAddress())
 		}
 	}
-	return out
+	return append(out, witnesses...)
 }
 
 // issue signs a certificate. It counts as issued after any revocation of its name.

@@ -9,13 +9,15 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/auth/htpasswd"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/install/backup"
+	"github.com/fanout-io/fanout/internal/install/common"
 	"github.com/fanout-io/fanout/internal/install/serving"
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/hosts"
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/rules/problem"
-	"github.com/fanout-io/fanout/pkg/trust"
 )
 
 // Essentials returns what this member needs on its own machine if another member has it, and whether it has it.
@@ -27,6 +29,9 @@ func (d *Doctor) Essentials() (out []*adminv1.Essential) {
 	if c.Trust.Key != "" {
 		out = append(out, d.signingKey())
 	}
+	if file, needed := common.PasswordFile(c); needed && c.Headquarters() {
+		out = append(out, pushPasswords(file))
+	}
 	if !c.Headquarters() || c.Witness() {
 		return out
 	}
@@ -36,9 +41,6 @@ func (d *Doctor) Essentials() (out []*adminv1.Essential) {
 		return append(out, d.harborWebhooks())
 	case registry.TypeOCI:
 		return append(out, d.otherWebhooks())
-	}
-	if c.Registry.Auth.Enabled() {
-		out = append(out, d.pushPasswords())
 	}
 	return append(out, d.reachableMetrics()) // beside another registry, the port is open for its webhooks
 }
@@ -56,19 +58,10 @@ func (d *Doctor) recentBackup(now time.Time) *adminv1.Essential {
 		Problem: "{site} has made a backup in the last week, but this machine has not", Mend: makeBackups}
 }
 
-// signingKey reports the file, and not the keys that this member has learned: it needs the file when it leads.
 func (d *Doctor) signingKey() *adminv1.Essential {
-	e := &adminv1.Essential{Name: "signed records",
+	return &adminv1.Essential{Name: "signed records", Version: common.SigningKeyVersion(d.Config),
 		Problem: "{site} has a newer signing key in trust.key, and each member signs with its own file while it leads",
 		Mend:    "copy the file of trust.key from {site} to " + d.Config.Trust.Key + ", and let the agent's user read it"}
-	data, err := files.ReadFile(d.Config.Trust.Key)
-	if err != nil {
-		return e
-	}
-	if _, _, keys, err := trust.DecodeSigning(nil, data); err == nil { // checkTrust reports a wrong signature
-		e.Version = keys.Version
-	}
-	return e
 }
 
 func (d *Doctor) reachableRegistry() *adminv1.Essential {
@@ -92,20 +85,22 @@ func (d *Doctor) otherWebhooks() *adminv1.Essential {
 
 // pushPasswords takes the file that was changed last as the right one. Its checksum reveals no password, since the
 // file has random salts.
-func (d *Doctor) pushPasswords() *adminv1.Essential {
-	file := d.Config.Registry.Auth.Htpasswd
+func pushPasswords(file string) *adminv1.Essential {
 	e := &adminv1.Essential{Name: "passwords for pushes",
 		Problem: "the passwords in the htpasswd file of {site} do not work at this registry",
 		Mend:    "copy the file of registry.auth.htpasswd from {site}, set that key here, and restart the agent"}
+	if file == "" {
+		return e
+	}
+	e.Mend = "check that the file of registry.auth.htpasswd at {site} has the right users, and copy it to " + file
 	data, err := files.ReadFile(file)
 	info, statErr := os.Stat(file)
 	if err != nil || statErr != nil {
 		return e
 	}
 	e.Version = uint64(max(info.ModTime().UnixNano(), 1))
-	e.Checksum = checksum(slices.Sorted(strings.FieldsSeq(string(data))))
+	e.Checksum = htpasswd.Checksum(data)
 	e.Problem = "the htpasswd file of {site} is newer and differs, so other passwords work there than here"
-	e.Mend = "check that the file of registry.auth.htpasswd at {site} has the right users, and copy it to " + file
 	return e
 }
 
@@ -117,7 +112,11 @@ func (d *Doctor) reachableMetrics() *adminv1.Essential {
 
 // Compare adds a warning to the answer of each member that could not take over from another one.
 func Compare(members []*adminv1.DoctorResponse) {
+	listsDifference := func(c *adminv1.Check) bool { return c.GetName() == "problem: "+cause.MembersDiffer }
 	for _, m := range members {
+		if len(members) > 1 { // the comparison finds the same, and knows which file is newer
+			m.Checks = slices.DeleteFunc(m.Checks, listsDifference)
+		}
 		compareSettings(m, members)
 		for _, own := range m.GetEssentials() {
 			site, best := newest(members, own.GetName())

@@ -42,7 +42,8 @@ func (d *Doctor) checkMembership() Check {
 			"with fanoutctl member remove, "+
 			"move 'raft' and 'store' out of its dataDir, and add it again with fanoutctl member add")
 	}
-	if members := d.unlistedMembers(); members != "" {
+	// An agent that renews its certificate remembers the other members beside it. Any other one forgets them with its dataDir.
+	if members := d.unlistedMembers(); members != "" && !d.Config.TLS.Renew {
 		return Warn(name, "raft.members lists no other member, so a new machine with this file would not find "+
 			"its group, and could create a second one", "set raft.members to "+members+", and restart the agent")
 	}

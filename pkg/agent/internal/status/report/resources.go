@@ -2,7 +2,7 @@ package report
 
 import (
 	"cmp"
-	"path/filepath"
+	"strconv"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -12,6 +12,7 @@ import (
 	"github.com/fanout-io/fanout/internal/auth/htpasswd"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/install/backup"
+	"github.com/fanout-io/fanout/internal/install/common"
 	"github.com/fanout-io/fanout/internal/rules/notice"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
@@ -49,12 +50,19 @@ func (r *Health) readSafekeeping() *treev1.Safekeeping {
 	s := &treev1.Safekeeping{
 		LastBackup: wording.Timestamp(backup.Last(r.Config.DataDir)),
 		HasRootKey: backup.RootKey(r.Config) != "",
+		Checksums:  common.Checksums(r.Config),
 	}
-	if r.Config.Raft.Standby { // where "fanoutd join" puts the file, and a takeover finds it
-		s.StandbyHtpasswd = filepath.Join(filepath.Dir(r.Config.Authority.Dir), htpasswd.FileName)
+	if r.Config.Trust.Key != "" {
+		s.Checksums["trust.key"] = strconv.FormatUint(common.SigningKeyVersion(r.Config), 10)
 	}
-	if users, err := files.ReadFile(cmp.Or(s.StandbyHtpasswd, r.Config.Registry.Auth.Htpasswd)); err == nil {
-		s.PushPasswords = htpasswd.Checksum(users)
+	if file, needed := common.PasswordFile(r.Config); needed {
+		if r.Config.Raft.Standby {
+			s.StandbyHtpasswd = file
+		}
+		if users, err := files.ReadFile(file); err == nil {
+			s.PushPasswords = htpasswd.Checksum(users)
+		}
+		s.Checksums["registry.auth.htpasswd"] = s.PushPasswords
 	}
 	return s
 }

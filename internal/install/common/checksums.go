@@ -1,0 +1,129 @@
+package common
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/fanout-io/fanout/internal/auth/htpasswd"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/trust"
+)
+
+// Checksums returns a checksum for each key that applies to a member, and should be equal at the other members of its group.
+// Members of different versions compare them. So a checksum never changes, and a new detail gets a key of its own.
+func Checksums(c *config.Config) map[string]string {
+	v := values{"trust.records": {c.Trust.Records}}
+	v.addOIDC(c)
+	v.addNotify(c.Notify)
+	if c.Headquarters() {
+		v.addHeadquarters(c)
+	}
+	if !c.Witness() {
+		v.addRegistry(c)
+	}
+	sums := map[string]string{}
+	for key, lines := range v {
+		sums[key] = Checksum(lines...)
+	}
+	return sums
+}
+
+// Checksum stands for a value, which may contain secrets.
+func Checksum(lines ...string) string {
+	sum := sha256.Sum256([]byte(strings.Join(lines, "\n")))
+	return hex.EncodeToString(sum[:8])
+}
+
+// values has the lines of each key.
+type values map[string][]string
+
+// addSorted adds lines to a key whose order does not matter.
+func (v values) addSorted(key string, lines ...string) {
+	v[key] = append(v[key], lines...)
+	slices.Sort(v[key])
+}
+
+func (v values) addOIDC(c *config.Config) {
+	v["oidc"] = []string{c.OIDC.Issuer, c.OIDC.ClientID, c.OIDC.UsernameClaim, c.OIDC.TeamsClaim}
+	if c.Headquarters() {
+		v["oidc"] = append(v["oidc"], slices.Sorted(strings.FieldsSeq(c.OIDC.Scopes))...)
+	}
+	if c.OIDC.Enabled() {
+		v["oidc.clientSecretFile"] = []string{secretIn(c.OIDC.ClientSecretFile)}
+	}
+}
+
+func (v values) addNotify(targets []config.Notify) {
+	v["notify"] = nil
+	for _, n := range targets {
+		target, _ := n.Address()            // doctor reports a file that can't be read
+		if n.About != "" || n.Group != "" { // without them, the line equals that of older versions
+			target += " " + n.About + " " + n.Group
+		}
+		v.addSorted("notify", target)
+		v.addSorted("notify.format", cmp.Or(n.Format, "cloudevents"))
+		v.addSorted("notify.language", cmp.Or(n.Language, "en"))
+		v.addSorted("notify.secretFile", secretIn(n.SecretFile))
+	}
+}
+
+// secretIn returns the content of a file, or "" if there is none.
+func secretIn(file string) string {
+	data, _ := files.ReadFile(file)
+	return textfile.Value(data)
+}
+
+func (v values) addHeadquarters(c *config.Config) {
+	v.addSorted("rollouts.checks", c.Rollouts.Checks...)
+	if c.Rollouts.Checks == nil {
+		v["rollouts.checks"] = []string{"any"}
+	}
+	v["rollouts.logins"] = nil
+	for _, l := range c.Rollouts.Logins { // each member may have a token of its own
+		v.addSorted("rollouts.logins", l.URL+" "+l.Username)
+	}
+	if c.Authority.Dir != "" {
+		v["authority.lifetime"] = []string{c.Authority.Lifetime.String()}
+	}
+}
+
+func (v values) addRegistry(c *config.Config) {
+	v["mode"] = []string{strconv.FormatBool(c.Mode == config.ModeShadow)}
+	switch r := c.Registry; {
+	case r.Type == "harbor":
+		v["registry.projects"] = []string{fmt.Sprint(r.Projects)}
+	case r.Type == "oci" && c.Headquarters():
+		v["registry.repositories"] = []string{strings.Join(slices.Sorted(slices.Values(r.Repositories.List())), " ")}
+	}
+}
+
+// PasswordFile returns where a member has the passwords for pushes, and whether it needs them. A standby has no registry yet,
+// so it keeps them where a takeover finds them.
+func PasswordFile(c *config.Config) (file string, needed bool) {
+	if c.Raft.Standby {
+		return filepath.Join(filepath.Dir(c.Authority.Dir), htpasswd.FileName), true
+	}
+	return c.Registry.Auth.Htpasswd, c.Registry.Auth.Enabled()
+}
+
+// SigningKeyVersion returns the version of the file in trust.key, or 0 if that can't be read. The keys that a member has
+// learned do not count, since it signs with its file while it leads.
+func SigningKeyVersion(c *config.Config) uint64 {
+	data, err := files.ReadFile(c.Trust.Key)
+	if err != nil {
+		return 0
+	}
+	_, _, keys, err := trust.DecodeSigning(nil, data) // doctor reports a wrong signature
+	if err != nil {
+		return 0
+	}
+	return keys.Version
+}
