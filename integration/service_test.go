@@ -38,3 +38,25 @@ func TestPackages_CheckBeforeRestart_Long(t *testing.T) {
 	h.run("chown root: /etc/fanout/tls.key")
 	upgrade(true, "fanoutd.yaml: ok")
 }
+
+// TestServiceUnits_Long checks that a reload needs no program kill, and that a failed backup is tried again.
+func TestServiceUnits_Long(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
+	}
+	t.Parallel()
+	h := newCable(t).packagedHost("hq-a")
+	h.run("rm -f /bin/kill /usr/bin/kill")
+	h.run("fanoutctl init --site hq-a")
+	h.run("systemctl reload fanoutd")
+
+	const retries = "systemctl list-timers --all fanout-backup-retry.timer"
+	h.run("sed -i 's/--on-active=1h/--on-active=1s --timer-property=AccuracySec=1ms/' /usr/lib/systemd/system/fanout-backup.service")
+	h.run("systemctl daemon-reload")
+	h.run("systemctl stop fanoutd")
+	h.requireFails("systemctl start fanout-backup", "failed")
+	h.waitOutput("journalctl --unit fanout-backup", `(?s)(Failed to start.*){3}`)
+	h.run("systemctl start fanoutd")
+	h.waitOutput("ls /var/lib/fanout-backup", `headquarters-\d.tar\n`)
+	h.waitOutput(retries, `(?m)^0 timers`)
+}
