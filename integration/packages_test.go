@@ -50,7 +50,9 @@ func TestPackages_Long(t *testing.T) {
 	checkPackages(t, dist)
 	deb := filepath.Join(dist, "fanout_1.4.0~rc.1_"+runtime.GOARCH+".deb")
 	run("dpkg-deb", "--extract", deb, root)
-	run("diff", "--recursive", "docs", filepath.Join(root, "usr/share/doc/fanout/docs"))
+	for _, dir := range []string{"docs", "deploy/ansible", "deploy/helm"} {
+		run("diff", "--recursive", dir, filepath.Join(root, "usr/share/doc/fanout", dir))
+	}
 	net, home := fmt.Sprintf("127.%d.%d", 1+rand.IntN(250), 1+rand.IntN(250)), t.TempDir()
 	at := func(n int) *machine {
 		return &machine{t: t, host: fmt.Sprintf("%s.%d", net, n), dir: t.TempDir(), installed: filepath.Join(root, "usr", "bin")}

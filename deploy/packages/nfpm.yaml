@@ -35,6 +35,19 @@ contents:
 - {src: README.zh-CN.md, dst: /usr/share/doc/fanout/README.zh-CN.md, file_info: {mode: 0644}}
 - {src: CHANGELOG.md, dst: /usr/share/doc/fanout/CHANGELOG.md, file_info: {mode: 0644}}
 - {src: SECURITY.md, dst: /usr/share/doc/fanout/SECURITY.md, file_info: {mode: 0644}}
+- {src: CONTRIBUTING.md, dst: /usr/share/doc/fanout/CONTRIBUTING.md, file_info: {mode: 0644}}
+- {src: LICENSE, dst: /usr/share/doc/fanout/LICENSE, file_info: {mode: 0644}}
+# The examples that the manual links to.
+- {src: deploy/ansible, dst: /usr/share/doc/fanout/deploy/ansible, file_info: {mode: 0644}}
+- {src: deploy/apply-settings.sh, dst: /usr/share/doc/fanout/deploy/apply-settings.sh, file_info: {mode: 0755}}
+- {src: deploy/compose, dst: /usr/share/doc/fanout/deploy/compose, file_info: {mode: 0644}}
+- {src: deploy/compose.yaml, dst: /usr/share/doc/fanout/deploy/compose.yaml, file_info: {mode: 0644}}
+- {src: deploy/fabric, dst: /usr/share/doc/fanout/deploy/fabric, file_info: {mode: 0644}}
+- {src: deploy/fanoutd.yaml, dst: /usr/share/doc/fanout/deploy/fanoutd.yaml, file_info: {mode: 0644}}
+- {src: deploy/grafana, dst: /usr/share/doc/fanout/deploy/grafana, file_info: {mode: 0644}}
+- {src: deploy/haproxy, dst: /usr/share/doc/fanout/deploy/haproxy, file_info: {mode: 0644}}
+- {src: deploy/helm/fanout, dst: /usr/share/doc/fanout/deploy/helm/fanout, file_info: {mode: 0644}}
+- {src: deploy/prometheus/fanout.rules.yml, dst: /usr/share/doc/fanout/deploy/prometheus/fanout.rules.yml, file_info: {mode: 0644}}
 scripts:
   preinstall: deploy/packages/preinstall.sh
   postinstall: deploy/packages/postinstall.sh
