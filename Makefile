@@ -1,7 +1,7 @@
 GO ?= go
 TOOL = $(GO) tool -modfile=tools/go.mod
-# Without a Git tag, VERSION is empty, and the version comes from internal/version.
-VERSION ?= $(shell git describe --tags --match 'v[0-9]*' --match '[0-9]*.*' --abbrev=12 --dirty 2>/dev/null)
+# The version comes from internal/version, and never from a Git tag. Set VERSION to give a build another one.
+VERSION ?=
 LDFLAGS = $(if $(VERSION),-ldflags "-X main.version=$(VERSION)")
 BUF ?= $(TOOL) buf
 

@@ -43,3 +43,18 @@ func TestChartHasTheNumber(t *testing.T) {
 		}
 	}
 }
+
+// TestChangelogHasTheNumber keeps later changes from being built under the number of a release.
+func TestChangelogHasTheNumber(t *testing.T) {
+	changelog, err := os.ReadFile("../../CHANGELOG.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	want := Number
+	if strings.HasSuffix(Number, "-dev") {
+		want = "Unreleased"
+	}
+	if _, sections, _ := strings.Cut(string(changelog), "\n## "); !strings.HasPrefix(sections, want) {
+		t.Errorf("Number is %s, so the first section of CHANGELOG.md must be %q: see Release in CONTRIBUTING.md", Number, want)
+	}
+}

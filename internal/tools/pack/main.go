@@ -49,7 +49,8 @@ func main() {
 // pack builds a release. A target is an architecture of Linux, or a client such as windows/amd64. An empty
 // name stands for the version of the source tree.
 func pack(name, dir string, targets []string) error {
-	r := release{dir: dir, version: name, commit: git("rev-parse", "HEAD")}
+	commit := checkedOut()
+	r := release{dir: dir, version: cmp.Or(name, commit.Version()), commit: commit.Hash, time: commit.Time}
 	for _, target := range targets {
 		if system, arch, isClient := strings.Cut(target, "/"); isClient {
 			r.clients = append(r.clients, client{system, arch})
@@ -57,13 +58,12 @@ func pack(name, dir string, targets []string) error {
 			r.archs = append(r.archs, target)
 		}
 	}
-	seconds, err := strconv.ParseInt(cmp.Or(os.Getenv("SOURCE_DATE_EPOCH"), git("log", "-1", "--format=%ct"), "0"), 10, 64)
-	if err != nil {
-		return fmt.Errorf("SOURCE_DATE_EPOCH: %w", err)
-	}
-	r.time = time.Unix(seconds, 0).UTC()
-	if r.version == "" {
-		r.version = version.Commit{Hash: r.commit, Time: r.time, Dirty: git("status", "--porcelain") != ""}.Version()
+	if epoch := os.Getenv("SOURCE_DATE_EPOCH"); epoch != "" {
+		seconds, err := strconv.ParseInt(epoch, 10, 64)
+		if err != nil {
+			return fmt.Errorf("SOURCE_DATE_EPOCH: %w", err)
+		}
+		r.time = time.Unix(seconds, 0).UTC()
 	}
 	sortable, err := packageVersion(r.version, r.time)
 	if err != nil {
@@ -85,6 +85,12 @@ func pack(name, dir string, targets []string) error {
 		}
 	}
 	return nil
+}
+
+// checkedOut returns the commit of the working directory, as "go build" would record it.
+func checkedOut() version.Commit {
+	seconds, _ := strconv.ParseInt(git("log", "-1", "--no-show-signature", "--format=%ct"), 10, 64) // 0 without Git
+	return version.Commit{Hash: git("rev-parse", "HEAD"), Time: time.Unix(seconds, 0).UTC(), Dirty: git("status", "--porcelain") != ""}
 }
 
 // git returns the output of a git command, or "" without a repository.
@@ -136,12 +142,17 @@ func (r release) clientProgram(c client) string {
 
 func (r release) programs(arch string) string { return filepath.Join(r.dir, "linux-"+arch) }
 
+// buildEnv returns the environment in which Go builds for a platform.
+func buildEnv(system, arch string) []string {
+	return []string{"CGO_ENABLED=0", "GOFLAGS=", "GOEXPERIMENT=", "GOAMD64=v1", "GOARM64=v8.0", "GOOS=" + system, "GOARCH=" + arch}
+}
+
 // compile builds programs that need no library of the system, and contain nothing of this machine.
 func (r release) compile(system, arch, out, packages string) error {
 	if err := os.MkdirAll(out, 0o755); err != nil {
 		return err
 	}
-	_, err := run([]string{"CGO_ENABLED=0", "GOFLAGS=", "GOEXPERIMENT=", "GOAMD64=v1", "GOARM64=v8.0", "GOOS=" + system, "GOARCH=" + arch},
+	_, err := run(buildEnv(system, arch),
 		goCommand(), "build", "-trimpath", "-buildvcs=false", "-ldflags", "-s -w -X main.version="+r.version, "-o", out+string(filepath.Separator), packages)
 	return err
 }

@@ -22,9 +22,14 @@ const authoritiesModule = "golang.org/x/crypto/x509roots/fallback"
 // unknown is what a list of parts says of what nobody knows.
 const unknown = "NOASSERTION"
 
+// sourceNotice says how to get the source of the parts. The Mozilla Public License requires that.
+const sourceNotice = `It contains the parts below, without changes. The source code of each is available under its license. That includes
+the parts under the Mozilla Public License (MPL-2.0). To get it, run "go mod download -json MODULE@VERSION" with the
+name and the version of the part. The source code of std is at https://go.dev/dl/.`
+
 var (
 	// licenseFile matches the names of files with the license of a module's code, noticeFile those of what to pass on, too.
-	licenseFile = regexp.MustCompile(`(?i)^(licen[cs]e|copying)(\.(md|txt|libyaml))?$`)
+	licenseFile = regexp.MustCompile(`(?i)^(licen[cs]e|copying)(\.(md|txt|libyaml)|_list)?$`)
 	noticeFile  = regexp.MustCompile(`(?i)^(notice|patents)(\.(md|txt))?$`)
 )
 
@@ -46,7 +51,7 @@ func (r release) parts() error {
 		return err
 	}
 	var text bytes.Buffer
-	fmt.Fprintf(&text, "fanout is free software:\n\n%s\n\nIt contains the parts below.\n", bytes.TrimRight(own, "\n"))
+	fmt.Fprintf(&text, "fanout is free software:\n\n%s\n\n%s\n", bytes.TrimRight(own, "\n"), sourceNotice)
 	for _, p := range found {
 		fmt.Fprintf(&text, "\n\n---- %s %s: %s\n\n%s\n", p.module, p.version, p.license, p.text)
 	}
@@ -100,11 +105,15 @@ func (r release) modules() ([]part, error) {
 	if err := std.read(strings.TrimSpace(string(root))); err != nil {
 		return nil, err
 	}
+	linked, err := r.linkedDirs()
+	if err != nil {
+		return nil, err
+	}
 	out := []part{std}
 	for line := range strings.Lines(string(dirs)) {
 		name, dir, _ := strings.Cut(strings.TrimSpace(line), "\t")
 		p := part{module: name, version: versions[name]}
-		if err := p.read(dir); err != nil {
+		if err := p.read(append([]string{dir}, linked[name]...)...); err != nil {
 			return nil, err
 		}
 		out = append(out, p)
@@ -112,19 +121,59 @@ func (r release) modules() ([]part, error) {
 	return out, nil
 }
 
-// read reads the licenses of a module from its directory.
-func (p *part) read(dir string) error {
-	files, err := os.ReadDir(dir)
-	if err != nil {
-		return fmt.Errorf("reading the license of %s: %w", p.module, err)
+// linkedDirs returns, for each module, the subdirectories that have or lead to code of the programs. Code that a
+// module has copied from elsewhere has its license there.
+func (r release) linkedDirs() (map[string][]string, error) {
+	programs := map[client]string{}
+	for _, c := range r.clients {
+		programs[c] = "./cmd/fanoutctl"
+	}
+	for _, arch := range r.archs {
+		programs[client{"linux", arch}] = "./cmd/..."
+	}
+	linked := map[string][]string{}
+	for platform, packages := range programs {
+		list, err := run(buildEnv(platform.system, platform.arch), goCommand(), "list", "-buildvcs=false", "-deps",
+			"-f", "{{if .Module}}{{.Module.Path}}\t{{.Module.Dir}}\t{{.Dir}}{{end}}", packages)
+		if err != nil {
+			return nil, err
+		}
+		for line := range strings.Lines(string(list)) {
+			module, dirs, _ := strings.Cut(strings.TrimSpace(line), "\t")
+			root, dir, _ := strings.Cut(dirs, "\t")
+			for ; len(dir) > len(root); dir = filepath.Dir(dir) {
+				linked[module] = append(linked[module], dir)
+			}
+		}
+	}
+	for module, dirs := range linked {
+		slices.Sort(dirs)
+		linked[module] = slices.Compact(dirs)
+	}
+	return linked, nil
+}
+
+// read reads the licenses of a module from its directories.
+func (p *part) read(dirs ...string) error {
+	var files []string
+	for _, dir := range dirs {
+		entries, err := os.ReadDir(dir)
+		if err != nil {
+			return fmt.Errorf("reading the license of %s: %w", p.module, err)
+		}
+		for _, entry := range entries {
+			if !entry.IsDir() {
+				files = append(files, filepath.Join(dir, entry.Name()))
+			}
+		}
 	}
 	ids := map[string]bool{}
-	for _, f := range files {
-		license := licenseFile.MatchString(f.Name())
-		if f.IsDir() || !license && !noticeFile.MatchString(f.Name()) {
+	for _, file := range files {
+		license := licenseFile.MatchString(filepath.Base(file))
+		if !license && !noticeFile.MatchString(filepath.Base(file)) {
 			continue
 		}
-		text, err := os.ReadFile(filepath.Join(dir, f.Name()))
+		text, err := os.ReadFile(file)
 		if err != nil {
 			return err
 		}

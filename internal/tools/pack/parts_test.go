@@ -57,7 +57,10 @@ func TestParts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"Apache License", "---- std ", "Copyright 2009 The Go Authors"} {
+	for _, want := range []string{
+		"Apache License", "---- std ", "Copyright 2009 The Go Authors", "go mod download",
+		"Caleb Spare", // only in zstd/internal/xxhash of github.com/klauspost/compress
+	} {
 		if !strings.Contains(string(text), want) {
 			t.Errorf("licenses.txt lacks %q", want)
 		}

@@ -2,8 +2,12 @@ package main
 
 import (
 	"os/exec"
+	"path/filepath"
+	"strings"
 	"testing"
 	"time"
+
+	"github.com/fanout-io/fanout/internal/testing/testcache"
 )
 
 func TestPackageVersion(t *testing.T) {
@@ -57,5 +61,38 @@ func TestPackageVersion(t *testing.T) {
 		if got, err := packageVersion(bad, commit); err == nil {
 			t.Errorf("%q: got %q, want an error", bad, got)
 		}
+	}
+}
+
+func TestVersionIgnoresTags(t *testing.T) {
+	for _, program := range []string{"git", "make"} {
+		if _, err := exec.LookPath(program); err != nil {
+			t.Skipf("this test needs %s", program)
+		}
+	}
+	makefile, err := filepath.Abs("../../../Makefile")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := testcache.DependOn("Makefile"); err != nil {
+		t.Fatal(err)
+	}
+	t.Chdir(t.TempDir())
+	output := func(program string, args ...string) string {
+		out, err := run([]string{"GIT_CONFIG_GLOBAL=/dev/null"}, program, args...)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return string(out)
+	}
+	build := func() string {
+		return output("make", "--dry-run", "--file", makefile, "build", "package") + checkedOut().Version()
+	}
+	output("git", "init")
+	output("git", strings.Fields("-c user.name=test -c user.email=test@example.com commit --allow-empty -m first")...)
+	without := build()
+	output("git", "tag", "v0.5.0")
+	if with := build(); with != without {
+		t.Errorf("a tag changes the build from\n%s\nto\n%s", without, with)
 	}
 }
