@@ -4,6 +4,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call: # for a release
   schedule:
     - cron: "23 3 * * 1" # vulnerabilities are also found in code that has not changed
 
@@ -19,9 +20,10 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 90
     # .ci/run installs Debian's packages, and some tests create namespaces or keep their files in memory.
+    # They do that only while /dev/shm has 8 GiB free. Its size is a limit, and reserves nothing.
     container:
       image: golang:1.26-bookworm
-      options: --privileged --init --tmpfs /dev/shm:exec,size=4g
+      options: --privileged --init --tmpfs /dev/shm:exec,size=12g
     env:
       GOCACHE: /go/cache
     steps:
@@ -47,6 +49,9 @@ jobs:
           key: ${{ steps.prepare.outputs.go }}-${{ steps.prepare.outputs.week }}-${{ hashFiles('**/go.sum') }}
           restore-keys: ${{ steps.prepare.outputs.go }}-
       - run: .ci/run
+      - name: Test the chart and the alerts of a release
+        if: github.ref_type == 'tag'
+        run: .ci/run deploy
 
   vulnerabilities:
     runs-on: ubuntu-latest
