@@ -8,6 +8,21 @@ import (
 	"testing"
 )
 
+// rolloutsPageSettings are the policy and the plan that docs/rollouts.md assumes.
+const rolloutsPageSettings = `apiVersion: fanout/v1
+kind: Policy
+metadata: {name: releases}
+spec: {repositories: [prod/**], delivery: staged, plan: canary}
+---
+apiVersion: fanout/v1
+kind: Plan
+metadata: {name: canary}
+spec:
+  waves:
+  - {name: canary, groups: [hq/guangdong/shenzhen], soak: 30m}
+  - {name: all, groups: ["**"]}
+`
+
 // TestRolloutsPage types the commands of docs/rollouts.md at a terminal, in their order and with the files of the page.
 func TestRolloutsPage(t *testing.T) {
 	t.Parallel()
@@ -17,6 +32,12 @@ func TestRolloutsPage(t *testing.T) {
 	}
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/guangdong"}, spec{name: "sz-a", group: "hq/guangdong/shenzhen"})
 	hq, dir, typed := sites["hq-a"], t.TempDir(), 0
+	if err := os.WriteFile(filepath.Join(dir, "settings.yaml"), []byte(rolloutsPageSettings), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if screen, code := hq.shellInTerminal(dir, "fanoutctl apply -f settings.yaml").confirmAll(); code != 0 {
+		t.Fatalf("apply: exit %d: %s", code, screen)
+	}
 	pushes := func(ref string) {
 		push(t, hq, ref, image(t, 1<<14, 1))
 		hq.waitStaged(ref, "gd-a", "sz-a")

@@ -39,7 +39,7 @@ var varying = regexp.MustCompile(strings.Join([]string{
 
 // repeatable matches the commands that are run again until their output is that of the page. They only read, or do no
 // more the second time.
-var repeatable = regexp.MustCompile(`^crane export |--dry-run|^fanoutctl (status|tree|where|why|links|\w+ list|rollout (show|watch)|publish|token create)\b`)
+var repeatable = regexp.MustCompile(`^crane (export|ls|catalog) |--dry-run|^fanoutctl (status|tree|where|why|links|\w+ list|rollout (show|watch)|publish|token create)\b`)
 
 // tokenFlags matches the part of a printed command that a reader copies.
 var tokenFlags = regexp.MustCompile(`--token \w+ --authority \S+`)
@@ -194,7 +194,7 @@ func (s *session) follow(steps []step) {
 }
 
 // TestTutorial_Long types the commands of docs/tutorial.md into a shell, and compares their output with the page. Before
-// the tutorial cleans up, the test follows docs/region.md on the same tree.
+// the tutorial cleans up, the test follows the other pages that use its tree.
 func TestTutorial_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
@@ -209,7 +209,12 @@ func TestTutorial_Long(t *testing.T) {
 	if cleanUp < 0 {
 		t.Fatal("the tutorial does not stop its agents")
 	}
-	newSession(t, binaries+":"+tools).follow(slices.Insert(tutorial, cleanUp, pageSteps(t, "region.md")...))
+	// region.md is the last, because its reader becomes an operator, who may not publish.
+	var others []step
+	for _, page := range []string{"publish.md", "release.md", "retention.md", "deletions.md", "region.md"} {
+		others = append(others, pageSteps(t, page)...)
+	}
+	newSession(t, binaries+":"+tools).follow(slices.Insert(tutorial, cleanUp, others...))
 }
 
 func TestTutorial_SameOutput(t *testing.T) {
