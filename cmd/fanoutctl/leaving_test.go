@@ -22,6 +22,10 @@ func TestRevoke_PrintsWarnings(t *testing.T) {
 	if r.code != exitOK || r.err != "Warning: alice has a password\n" {
 		t.Errorf("%+v", r)
 	}
+	r = runCtl(t, "--server", onSocket(t, &revoker{}), "ca", "revoke", "user", "alice", "-o", "json")
+	if !strings.Contains(r.out, "\"warnings\": [\n    \"alice has a password\"") {
+		t.Errorf("as JSON: %+v", r)
+	}
 }
 
 // TestMember_RemoveWarns: only a child group that is away as a whole can miss a change of the members.

@@ -18,8 +18,13 @@ func (a *app) caRevokeCommand(undo bool) *cobra.Command {
 		Long: `Refuse the certificates of a site or user that were issued until now. All agents close their connections
 within seconds, as soon as they are connected to headquarters, and a revoked site can't renew its certificate.
 
-To let it in again, give it a new certificate: a site joins with a new token (fanoutctl token create), and a
-user gets one from "fanoutctl ca issue". The old ones stay refused. With SPIRE, cert-manager or Vault, also stop
+For a user, the command then asks all agents which ways in remain, and says how to end each: passwords for
+pushes, other names and logins, certificates that were issued for the user's tokens, and the pull secrets and
+reporter tokens that the user created. It names the agents that did not answer within 8 seconds. Repeat it to
+check again. These warnings do not change the exit code. JSON and YAML have them in "warnings".
+
+To let a site or user in again, give them a new certificate, with "fanoutctl token create" or
+"fanoutctl ca issue". The old ones stay refused. With SPIRE, cert-manager or Vault, also stop
 these from issuing new ones.
 
 A site of headquarters has the CA, too. If it was stolen, then replace that with "fanoutctl ca rotate".`,
@@ -40,8 +45,10 @@ A site of headquarters has the CA, too. If it was stolen, then replace that with
 				if err != nil {
 					return err
 				}
-				a.printWarnings(r.GetWarnings())
-				return a.print(view.Revocation{SchemaVersion: view.SchemaVersion, ID: r.GetId(), Revoked: !undo})
+				warnings := append([]string{}, r.GetWarnings()...) // never null in JSON
+				err = a.print(view.Revocation{SchemaVersion: view.SchemaVersion, ID: r.GetId(), Revoked: !undo, Warnings: &warnings})
+				a.printWarnings(warnings)
+				return err
 			})
 		},
 	}

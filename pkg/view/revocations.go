@@ -6,6 +6,8 @@ type Revocation struct {
 	// ID is the SPIFFE ID without the trust domain.
 	ID      string `json:"id"`
 	Revoked bool   `json:"revoked"`
+	// Warnings name the access that remains. It is a pointer, so that a Revocation can be compared with ==.
+	Warnings *[]string `json:"warnings,omitempty"`
 }
 
 // Text returns the result in one line.

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -42,6 +43,9 @@ func New(hashes map[string][][]byte) *Users {
 	}
 	return u
 }
+
+// Names returns the names of all users, in order.
+func (u *Users) Names() []string { return slices.Sorted(maps.Keys(u.hashes)) }
 
 // CheckHash returns an error unless a hash is one of bcrypt that can be verified in time.
 func CheckHash(hash []byte) error {

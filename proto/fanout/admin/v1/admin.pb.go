@@ -12061,6 +12061,170 @@ func (x *RevokeResponse) GetWarnings() []string {
 	return nil
 }
 
+// CredentialsRequest names a person.
+type CredentialsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// user is one name of the person. Similar names count, too.
+	User string `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	// people is the list in headquarters' access table. It says which other names belong to the person.
+	People []*v11.Person `protobuf:"bytes,2,rep,name=people,proto3" json:"people,omitempty"`
+	// here asks only this agent. Otherwise it also asks the other members and the groups below.
+	Here          bool `protobuf:"varint,3,opt,name=here,proto3" json:"here,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CredentialsRequest) Reset() {
+	*x = CredentialsRequest{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CredentialsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CredentialsRequest) ProtoMessage() {}
+
+func (x *CredentialsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CredentialsRequest.ProtoReflect.Descriptor instead.
+func (*CredentialsRequest) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{140}
+}
+
+func (x *CredentialsRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *CredentialsRequest) GetPeople() []*v11.Person {
+	if x != nil {
+		return x.People
+	}
+	return nil
+}
+
+func (x *CredentialsRequest) GetHere() bool {
+	if x != nil {
+		return x.Here
+	}
+	return false
+}
+
+// CredentialsResponse has no secrets. It has only lists, so that answers can be merged.
+type CredentialsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// passwords are those of the person.
+	Passwords []*CredentialsResponse_Password `protobuf:"bytes,1,rep,name=passwords,proto3" json:"passwords,omitempty"`
+	// reporters are the tokens that the person created.
+	Reporters []*CredentialsResponse_Reporter `protobuf:"bytes,2,rep,name=reporters,proto3" json:"reporters,omitempty"`
+	// token_calls are the entries in headquarters' audit log in which the person created a token.
+	TokenCalls []*CallsResponse `protobuf:"bytes,3,rep,name=token_calls,json=tokenCalls,proto3" json:"token_calls,omitempty"`
+	// joins are the entries in that log in which anybody got a certificate for a token.
+	Joins []*CallsResponse `protobuf:"bytes,4,rep,name=joins,proto3" json:"joins,omitempty"`
+	// login_servers has the OIDC issuer of each agent that has one.
+	LoginServers []string `protobuf:"bytes,5,rep,name=login_servers,json=loginServers,proto3" json:"login_servers,omitempty"`
+	// absent are the agents that did not answer.
+	Absent []*Absent `protobuf:"bytes,6,rep,name=absent,proto3" json:"absent,omitempty"`
+	// unreadable are the agents that could not read one of their files.
+	Unreadable    []*Absent `protobuf:"bytes,7,rep,name=unreadable,proto3" json:"unreadable,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CredentialsResponse) Reset() {
+	*x = CredentialsResponse{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CredentialsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CredentialsResponse) ProtoMessage() {}
+
+func (x *CredentialsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CredentialsResponse.ProtoReflect.Descriptor instead.
+func (*CredentialsResponse) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141}
+}
+
+func (x *CredentialsResponse) GetPasswords() []*CredentialsResponse_Password {
+	if x != nil {
+		return x.Passwords
+	}
+	return nil
+}
+
+func (x *CredentialsResponse) GetReporters() []*CredentialsResponse_Reporter {
+	if x != nil {
+		return x.Reporters
+	}
+	return nil
+}
+
+func (x *CredentialsResponse) GetTokenCalls() []*CallsResponse {
+	if x != nil {
+		return x.TokenCalls
+	}
+	return nil
+}
+
+func (x *CredentialsResponse) GetJoins() []*CallsResponse {
+	if x != nil {
+		return x.Joins
+	}
+	return nil
+}
+
+func (x *CredentialsResponse) GetLoginServers() []string {
+	if x != nil {
+		return x.LoginServers
+	}
+	return nil
+}
+
+func (x *CredentialsResponse) GetAbsent() []*Absent {
+	if x != nil {
+		return x.Absent
+	}
+	return nil
+}
+
+func (x *CredentialsResponse) GetUnreadable() []*Absent {
+	if x != nil {
+		return x.Unreadable
+	}
+	return nil
+}
+
 // TakeOverRequest names a replication rule of Harbor, and what it replicates.
 type TakeOverRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -12078,7 +12242,7 @@ type TakeOverRequest struct {
 
 func (x *TakeOverRequest) Reset() {
 	*x = TakeOverRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12090,7 +12254,7 @@ func (x *TakeOverRequest) String() string {
 func (*TakeOverRequest) ProtoMessage() {}
 
 func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12103,7 +12267,7 @@ func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverRequest.ProtoReflect.Descriptor instead.
 func (*TakeOverRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{140}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *TakeOverRequest) GetRule() string {
@@ -12143,7 +12307,7 @@ type TakeOverResponse struct {
 
 func (x *TakeOverResponse) Reset() {
 	*x = TakeOverResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12155,7 +12319,7 @@ func (x *TakeOverResponse) String() string {
 func (*TakeOverResponse) ProtoMessage() {}
 
 func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12168,7 +12332,7 @@ func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverResponse.ProtoReflect.Descriptor instead.
 func (*TakeOverResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 // CreateTokenRequest describes a site that may join.
@@ -12201,7 +12365,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12213,7 +12377,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12226,7 +12390,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{142}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *CreateTokenRequest) GetGroup() string {
@@ -12316,7 +12480,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12328,7 +12492,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12341,7 +12505,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{143}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *CreateTokenResponse) GetToken() *v11.JoinToken {
@@ -12384,7 +12548,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12396,7 +12560,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12409,7 +12573,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *TokensRequest) GetGroup() string {
@@ -12434,7 +12598,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12446,7 +12610,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12459,7 +12623,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *TokensResponse) GetTokens() []*v11.JoinToken {
@@ -12498,7 +12662,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12510,7 +12674,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12523,7 +12687,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *DeleteTokenRequest) GetKey() []byte {
@@ -12556,7 +12720,7 @@ type DeleteTokenResponse struct {
 
 func (x *DeleteTokenResponse) Reset() {
 	*x = DeleteTokenResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12568,7 +12732,7 @@ func (x *DeleteTokenResponse) String() string {
 func (*DeleteTokenResponse) ProtoMessage() {}
 
 func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12581,7 +12745,7 @@ func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{147}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{149}
 }
 
 // BudgetsRequest has no fields.
@@ -12593,7 +12757,7 @@ type BudgetsRequest struct {
 
 func (x *BudgetsRequest) Reset() {
 	*x = BudgetsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12605,7 +12769,7 @@ func (x *BudgetsRequest) String() string {
 func (*BudgetsRequest) ProtoMessage() {}
 
 func (x *BudgetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12618,7 +12782,7 @@ func (x *BudgetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BudgetsRequest.ProtoReflect.Descriptor instead.
 func (*BudgetsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{148}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{150}
 }
 
 // BudgetsResponse lists the budgets.
@@ -12632,7 +12796,7 @@ type BudgetsResponse struct {
 
 func (x *BudgetsResponse) Reset() {
 	*x = BudgetsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12644,7 +12808,7 @@ func (x *BudgetsResponse) String() string {
 func (*BudgetsResponse) ProtoMessage() {}
 
 func (x *BudgetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12657,7 +12821,7 @@ func (x *BudgetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BudgetsResponse.ProtoReflect.Descriptor instead.
 func (*BudgetsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{149}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *BudgetsResponse) GetBudgets() []*v11.Budget {
@@ -12699,7 +12863,7 @@ type ApplySettingsRequest struct {
 
 func (x *ApplySettingsRequest) Reset() {
 	*x = ApplySettingsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12711,7 +12875,7 @@ func (x *ApplySettingsRequest) String() string {
 func (*ApplySettingsRequest) ProtoMessage() {}
 
 func (x *ApplySettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12724,7 +12888,7 @@ func (x *ApplySettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySettingsRequest.ProtoReflect.Descriptor instead.
 func (*ApplySettingsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{150}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *ApplySettingsRequest) GetBudgets() []*v11.Budget {
@@ -12819,7 +12983,7 @@ type PlanDocument struct {
 
 func (x *PlanDocument) Reset() {
 	*x = PlanDocument{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12831,7 +12995,7 @@ func (x *PlanDocument) String() string {
 func (*PlanDocument) ProtoMessage() {}
 
 func (x *PlanDocument) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12844,7 +13008,7 @@ func (x *PlanDocument) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanDocument.ProtoReflect.Descriptor instead.
 func (*PlanDocument) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{151}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *PlanDocument) GetName() string {
@@ -12889,7 +13053,7 @@ type ApplySettingsResponse struct {
 
 func (x *ApplySettingsResponse) Reset() {
 	*x = ApplySettingsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12901,7 +13065,7 @@ func (x *ApplySettingsResponse) String() string {
 func (*ApplySettingsResponse) ProtoMessage() {}
 
 func (x *ApplySettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12914,7 +13078,7 @@ func (x *ApplySettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySettingsResponse.ProtoReflect.Descriptor instead.
 func (*ApplySettingsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{152}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *ApplySettingsResponse) GetChanges() []*SettingChange {
@@ -12980,7 +13144,7 @@ type SettingChange struct {
 
 func (x *SettingChange) Reset() {
 	*x = SettingChange{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12992,7 +13156,7 @@ func (x *SettingChange) String() string {
 func (*SettingChange) ProtoMessage() {}
 
 func (x *SettingChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13005,7 +13169,7 @@ func (x *SettingChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingChange.ProtoReflect.Descriptor instead.
 func (*SettingChange) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{153}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *SettingChange) GetKind() string {
@@ -13069,7 +13233,7 @@ type CheckSettingsRequest struct {
 
 func (x *CheckSettingsRequest) Reset() {
 	*x = CheckSettingsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13081,7 +13245,7 @@ func (x *CheckSettingsRequest) String() string {
 func (*CheckSettingsRequest) ProtoMessage() {}
 
 func (x *CheckSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13094,7 +13258,7 @@ func (x *CheckSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSettingsRequest.ProtoReflect.Descriptor instead.
 func (*CheckSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{154}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *CheckSettingsRequest) GetBudgets() *SetBudgetsRequest {
@@ -13145,7 +13309,7 @@ type CheckSettingsResponse struct {
 
 func (x *CheckSettingsResponse) Reset() {
 	*x = CheckSettingsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13157,7 +13321,7 @@ func (x *CheckSettingsResponse) String() string {
 func (*CheckSettingsResponse) ProtoMessage() {}
 
 func (x *CheckSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13170,7 +13334,7 @@ func (x *CheckSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSettingsResponse.ProtoReflect.Descriptor instead.
 func (*CheckSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{155}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *CheckSettingsResponse) GetWarnings() []string {
@@ -13208,7 +13372,7 @@ type GroupEffect struct {
 
 func (x *GroupEffect) Reset() {
 	*x = GroupEffect{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13220,7 +13384,7 @@ func (x *GroupEffect) String() string {
 func (*GroupEffect) ProtoMessage() {}
 
 func (x *GroupEffect) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13233,7 +13397,7 @@ func (x *GroupEffect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupEffect.ProtoReflect.Descriptor instead.
 func (*GroupEffect) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{156}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *GroupEffect) GetGroups() []string {
@@ -13287,7 +13451,7 @@ type GroupConfigsRequest struct {
 
 func (x *GroupConfigsRequest) Reset() {
 	*x = GroupConfigsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13299,7 +13463,7 @@ func (x *GroupConfigsRequest) String() string {
 func (*GroupConfigsRequest) ProtoMessage() {}
 
 func (x *GroupConfigsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13312,7 +13476,7 @@ func (x *GroupConfigsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupConfigsRequest.ProtoReflect.Descriptor instead.
 func (*GroupConfigsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{157}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{159}
 }
 
 // GroupConfigsResponse has the agent's copy of the settings of groups.
@@ -13326,7 +13490,7 @@ type GroupConfigsResponse struct {
 
 func (x *GroupConfigsResponse) Reset() {
 	*x = GroupConfigsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13338,7 +13502,7 @@ func (x *GroupConfigsResponse) String() string {
 func (*GroupConfigsResponse) ProtoMessage() {}
 
 func (x *GroupConfigsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13351,7 +13515,7 @@ func (x *GroupConfigsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupConfigsResponse.ProtoReflect.Descriptor instead.
 func (*GroupConfigsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{158}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *GroupConfigsResponse) GetConfigs() *v11.GroupConfigs {
@@ -13372,7 +13536,7 @@ type SetGroupConfigsRequest struct {
 
 func (x *SetGroupConfigsRequest) Reset() {
 	*x = SetGroupConfigsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13384,7 +13548,7 @@ func (x *SetGroupConfigsRequest) String() string {
 func (*SetGroupConfigsRequest) ProtoMessage() {}
 
 func (x *SetGroupConfigsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13397,7 +13561,7 @@ func (x *SetGroupConfigsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroupConfigsRequest.ProtoReflect.Descriptor instead.
 func (*SetGroupConfigsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{159}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *SetGroupConfigsRequest) GetConfigs() *v11.GroupConfigs {
@@ -13418,7 +13582,7 @@ type SetGroupConfigsResponse struct {
 
 func (x *SetGroupConfigsResponse) Reset() {
 	*x = SetGroupConfigsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13430,7 +13594,7 @@ func (x *SetGroupConfigsResponse) String() string {
 func (*SetGroupConfigsResponse) ProtoMessage() {}
 
 func (x *SetGroupConfigsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13443,7 +13607,7 @@ func (x *SetGroupConfigsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroupConfigsResponse.ProtoReflect.Descriptor instead.
 func (*SetGroupConfigsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{160}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *SetGroupConfigsResponse) GetRemovedProtections() []string {
@@ -13470,7 +13634,7 @@ type GroupValue struct {
 
 func (x *GroupValue) Reset() {
 	*x = GroupValue{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13482,7 +13646,7 @@ func (x *GroupValue) String() string {
 func (*GroupValue) ProtoMessage() {}
 
 func (x *GroupValue) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13495,7 +13659,7 @@ func (x *GroupValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupValue.ProtoReflect.Descriptor instead.
 func (*GroupValue) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{161}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *GroupValue) GetKey() string {
@@ -13541,7 +13705,7 @@ type SetBudgetsRequest struct {
 
 func (x *SetBudgetsRequest) Reset() {
 	*x = SetBudgetsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13553,7 +13717,7 @@ func (x *SetBudgetsRequest) String() string {
 func (*SetBudgetsRequest) ProtoMessage() {}
 
 func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13566,7 +13730,7 @@ func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsRequest.ProtoReflect.Descriptor instead.
 func (*SetBudgetsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{162}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *SetBudgetsRequest) GetBudgets() []*v11.Budget {
@@ -13605,7 +13769,7 @@ type SetBudgetsResponse struct {
 
 func (x *SetBudgetsResponse) Reset() {
 	*x = SetBudgetsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13617,7 +13781,7 @@ func (x *SetBudgetsResponse) String() string {
 func (*SetBudgetsResponse) ProtoMessage() {}
 
 func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13630,7 +13794,7 @@ func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsResponse.ProtoReflect.Descriptor instead.
 func (*SetBudgetsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{163}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *SetBudgetsResponse) GetBudgets() []*v11.Budget {
@@ -13667,7 +13831,7 @@ type OverrideRateRequest struct {
 
 func (x *OverrideRateRequest) Reset() {
 	*x = OverrideRateRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13679,7 +13843,7 @@ func (x *OverrideRateRequest) String() string {
 func (*OverrideRateRequest) ProtoMessage() {}
 
 func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13692,7 +13856,7 @@ func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateRequest.ProtoReflect.Descriptor instead.
 func (*OverrideRateRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{164}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *OverrideRateRequest) GetGroup() string {
@@ -13722,7 +13886,7 @@ type OverrideRateResponse struct {
 
 func (x *OverrideRateResponse) Reset() {
 	*x = OverrideRateResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13734,7 +13898,7 @@ func (x *OverrideRateResponse) String() string {
 func (*OverrideRateResponse) ProtoMessage() {}
 
 func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13747,7 +13911,7 @@ func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateResponse.ProtoReflect.Descriptor instead.
 func (*OverrideRateResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{165}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *OverrideRateResponse) GetGroup() string {
@@ -13779,7 +13943,7 @@ type LinksRequest struct {
 
 func (x *LinksRequest) Reset() {
 	*x = LinksRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13791,7 +13955,7 @@ func (x *LinksRequest) String() string {
 func (*LinksRequest) ProtoMessage() {}
 
 func (x *LinksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13804,7 +13968,7 @@ func (x *LinksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksRequest.ProtoReflect.Descriptor instead.
 func (*LinksRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{166}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *LinksRequest) GetGroup() string {
@@ -13843,7 +14007,7 @@ type LinksResponse struct {
 
 func (x *LinksResponse) Reset() {
 	*x = LinksResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13855,7 +14019,7 @@ func (x *LinksResponse) String() string {
 func (*LinksResponse) ProtoMessage() {}
 
 func (x *LinksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13868,7 +14032,7 @@ func (x *LinksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksResponse.ProtoReflect.Descriptor instead.
 func (*LinksResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{167}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *LinksResponse) GetAsOf() *timestamppb.Timestamp {
@@ -13935,7 +14099,7 @@ type Link struct {
 
 func (x *Link) Reset() {
 	*x = Link{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13947,7 +14111,7 @@ func (x *Link) String() string {
 func (*Link) ProtoMessage() {}
 
 func (x *Link) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13960,7 +14124,7 @@ func (x *Link) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Link.ProtoReflect.Descriptor instead.
 func (*Link) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{168}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *Link) GetGroup() string {
@@ -14105,7 +14269,7 @@ type LinkBudget struct {
 
 func (x *LinkBudget) Reset() {
 	*x = LinkBudget{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14117,7 +14281,7 @@ func (x *LinkBudget) String() string {
 func (*LinkBudget) ProtoMessage() {}
 
 func (x *LinkBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14130,7 +14294,7 @@ func (x *LinkBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBudget.ProtoReflect.Descriptor instead.
 func (*LinkBudget) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{169}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *LinkBudget) GetName() string {
@@ -14199,7 +14363,7 @@ type LinkBacklog struct {
 
 func (x *LinkBacklog) Reset() {
 	*x = LinkBacklog{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14211,7 +14375,7 @@ func (x *LinkBacklog) String() string {
 func (*LinkBacklog) ProtoMessage() {}
 
 func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14224,7 +14388,7 @@ func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBacklog.ProtoReflect.Descriptor instead.
 func (*LinkBacklog) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{170}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *LinkBacklog) GetPriority() v12.Priority {
@@ -14270,7 +14434,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14282,7 +14446,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14295,7 +14459,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{171}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *LinkSample) GetStart() *timestamppb.Timestamp {
@@ -14328,7 +14492,7 @@ type CheckStandbyRequest struct {
 
 func (x *CheckStandbyRequest) Reset() {
 	*x = CheckStandbyRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14340,7 +14504,7 @@ func (x *CheckStandbyRequest) String() string {
 func (*CheckStandbyRequest) ProtoMessage() {}
 
 func (x *CheckStandbyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14353,7 +14517,7 @@ func (x *CheckStandbyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckStandbyRequest.ProtoReflect.Descriptor instead.
 func (*CheckStandbyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{172}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{174}
 }
 
 // CheckStandbyResponse is empty if nothing speaks against that.
@@ -14369,7 +14533,7 @@ type CheckStandbyResponse struct {
 
 func (x *CheckStandbyResponse) Reset() {
 	*x = CheckStandbyResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14381,7 +14545,7 @@ func (x *CheckStandbyResponse) String() string {
 func (*CheckStandbyResponse) ProtoMessage() {}
 
 func (x *CheckStandbyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14394,7 +14558,7 @@ func (x *CheckStandbyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckStandbyResponse.ProtoReflect.Descriptor instead.
 func (*CheckStandbyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{173}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *CheckStandbyResponse) GetHeadquarters() string {
@@ -14424,7 +14588,7 @@ type FinishRestoreRequest struct {
 
 func (x *FinishRestoreRequest) Reset() {
 	*x = FinishRestoreRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14436,7 +14600,7 @@ func (x *FinishRestoreRequest) String() string {
 func (*FinishRestoreRequest) ProtoMessage() {}
 
 func (x *FinishRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14449,7 +14613,7 @@ func (x *FinishRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRestoreRequest.ProtoReflect.Descriptor instead.
 func (*FinishRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{174}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *FinishRestoreRequest) GetOrder() *v1.RecoveryOrder {
@@ -14479,7 +14643,7 @@ type FinishRestoreResponse struct {
 
 func (x *FinishRestoreResponse) Reset() {
 	*x = FinishRestoreResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14491,7 +14655,7 @@ func (x *FinishRestoreResponse) String() string {
 func (*FinishRestoreResponse) ProtoMessage() {}
 
 func (x *FinishRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14504,7 +14668,7 @@ func (x *FinishRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRestoreResponse.ProtoReflect.Descriptor instead.
 func (*FinishRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{175}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *FinishRestoreResponse) GetReport() *v1.RecoveryReport {
@@ -14540,7 +14704,7 @@ type VersionChange_Now struct {
 
 func (x *VersionChange_Now) Reset() {
 	*x = VersionChange_Now{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14552,7 +14716,7 @@ func (x *VersionChange_Now) String() string {
 func (*VersionChange_Now) ProtoMessage() {}
 
 func (x *VersionChange_Now) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14618,7 +14782,7 @@ type RegionalRollout_Ref struct {
 
 func (x *RegionalRollout_Ref) Reset() {
 	*x = RegionalRollout_Ref{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[182]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14630,7 +14794,7 @@ func (x *RegionalRollout_Ref) String() string {
 func (*RegionalRollout_Ref) ProtoMessage() {}
 
 func (x *RegionalRollout_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[182]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14682,7 +14846,7 @@ type SetFreezeResponse_Shorter struct {
 
 func (x *SetFreezeResponse_Shorter) Reset() {
 	*x = SetFreezeResponse_Shorter{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[184]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14694,7 +14858,7 @@ func (x *SetFreezeResponse_Shorter) String() string {
 func (*SetFreezeResponse_Shorter) ProtoMessage() {}
 
 func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[184]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14729,6 +14893,134 @@ func (x *SetFreezeResponse_Shorter) GetExample() string {
 		return x.Example
 	}
 	return ""
+}
+
+// Password is a user in an htpasswd file.
+type CredentialsResponse_Password struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// site has the file.
+	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
+	// file is its path.
+	File string `protobuf:"bytes,2,opt,name=file,proto3" json:"file,omitempty"`
+	// user is the name in the file.
+	User string `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
+	// only_user means that the file has nobody else.
+	OnlyUser      bool `protobuf:"varint,4,opt,name=only_user,json=onlyUser,proto3" json:"only_user,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CredentialsResponse_Password) Reset() {
+	*x = CredentialsResponse_Password{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[188]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CredentialsResponse_Password) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CredentialsResponse_Password) ProtoMessage() {}
+
+func (x *CredentialsResponse_Password) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[188]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CredentialsResponse_Password.ProtoReflect.Descriptor instead.
+func (*CredentialsResponse_Password) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141, 0}
+}
+
+func (x *CredentialsResponse_Password) GetSite() string {
+	if x != nil {
+		return x.Site
+	}
+	return ""
+}
+
+func (x *CredentialsResponse_Password) GetFile() string {
+	if x != nil {
+		return x.File
+	}
+	return ""
+}
+
+func (x *CredentialsResponse_Password) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *CredentialsResponse_Password) GetOnlyUser() bool {
+	if x != nil {
+		return x.OnlyUser
+	}
+	return false
+}
+
+// Reporter is the token of a reporter.
+type CredentialsResponse_Reporter struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// group has the token.
+	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// token lacks its secret part.
+	Token         *v11.ReporterToken `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CredentialsResponse_Reporter) Reset() {
+	*x = CredentialsResponse_Reporter{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[189]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CredentialsResponse_Reporter) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CredentialsResponse_Reporter) ProtoMessage() {}
+
+func (x *CredentialsResponse_Reporter) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[189]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CredentialsResponse_Reporter.ProtoReflect.Descriptor instead.
+func (*CredentialsResponse_Reporter) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141, 1}
+}
+
+func (x *CredentialsResponse_Reporter) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *CredentialsResponse_Reporter) GetToken() *v11.ReporterToken {
+	if x != nil {
+		return x.Token
+	}
+	return nil
 }
 
 var File_fanout_admin_v1_admin_proto protoreflect.FileDescriptor
@@ -15733,7 +16025,30 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"<\n" +
 	"\x0eRevokeResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"s\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"o\n" +
+	"\x12CredentialsRequest\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x121\n" +
+	"\x06people\x18\x02 \x03(\v2\x19.fanout.catalog.v1.PersonR\x06people\x12\x12\n" +
+	"\x04here\x18\x03 \x01(\bR\x04here\"\xf4\x04\n" +
+	"\x13CredentialsResponse\x12K\n" +
+	"\tpasswords\x18\x01 \x03(\v2-.fanout.admin.v1.CredentialsResponse.PasswordR\tpasswords\x12K\n" +
+	"\treporters\x18\x02 \x03(\v2-.fanout.admin.v1.CredentialsResponse.ReporterR\treporters\x12?\n" +
+	"\vtoken_calls\x18\x03 \x03(\v2\x1e.fanout.admin.v1.CallsResponseR\n" +
+	"tokenCalls\x124\n" +
+	"\x05joins\x18\x04 \x03(\v2\x1e.fanout.admin.v1.CallsResponseR\x05joins\x12#\n" +
+	"\rlogin_servers\x18\x05 \x03(\tR\floginServers\x12/\n" +
+	"\x06absent\x18\x06 \x03(\v2\x17.fanout.admin.v1.AbsentR\x06absent\x127\n" +
+	"\n" +
+	"unreadable\x18\a \x03(\v2\x17.fanout.admin.v1.AbsentR\n" +
+	"unreadable\x1ac\n" +
+	"\bPassword\x12\x12\n" +
+	"\x04site\x18\x01 \x01(\tR\x04site\x12\x12\n" +
+	"\x04file\x18\x02 \x01(\tR\x04file\x12\x12\n" +
+	"\x04user\x18\x03 \x01(\tR\x04user\x12\x1b\n" +
+	"\tonly_user\x18\x04 \x01(\bR\bonlyUser\x1aX\n" +
+	"\bReporter\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x126\n" +
+	"\x05token\x18\x02 \x01(\v2 .fanout.catalog.v1.ReporterTokenR\x05token\"s\n" +
 	"\x0fTakeOverRequest\x12\x12\n" +
 	"\x04rule\x18\x01 \x01(\tR\x04rule\x12\x14\n" +
 	"\x05sites\x18\x02 \x03(\tR\x05sites\x12\"\n" +
@@ -15908,7 +16223,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05fresh\x18\xa0\x01 \x01(\bR\x05fresh\"j\n" +
 	"\x15FinishRestoreResponse\x126\n" +
 	"\x06report\x18\x01 \x01(\v2\x1e.fanout.tree.v1.RecoveryReportR\x06report\x12\x19\n" +
-	"\aloading\x18\xa0\x01 \x01(\bR\aloading2\xf2,\n" +
+	"\aloading\x18\xa0\x01 \x01(\bR\aloading2\xcc-\n" +
 	"\fAdminService\x12N\n" +
 	"\aPublish\x12\x1f.fanout.admin.v1.PublishRequest\x1a .fanout.admin.v1.PublishResponse0\x01\x12E\n" +
 	"\x04Tree\x12\x1c.fanout.admin.v1.TreeRequest\x1a\x1d.fanout.admin.v1.TreeResponse0\x01\x12H\n" +
@@ -15959,7 +16274,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x06Access\x12\x1e.fanout.admin.v1.AccessRequest\x1a\x1f.fanout.admin.v1.AccessResponse\x12R\n" +
 	"\tSetAccess\x12!.fanout.admin.v1.SetAccessRequest\x1a\".fanout.admin.v1.SetAccessResponse\x12H\n" +
 	"\x05Calls\x12\x1d.fanout.admin.v1.CallsRequest\x1a\x1e.fanout.admin.v1.CallsResponse0\x01\x12I\n" +
-	"\x06Revoke\x12\x1e.fanout.admin.v1.RevokeRequest\x1a\x1f.fanout.admin.v1.RevokeResponse\x12[\n" +
+	"\x06Revoke\x12\x1e.fanout.admin.v1.RevokeRequest\x1a\x1f.fanout.admin.v1.RevokeResponse\x12X\n" +
+	"\vCredentials\x12#.fanout.admin.v1.CredentialsRequest\x1a$.fanout.admin.v1.CredentialsResponse\x12[\n" +
 	"\fPullAccounts\x12$.fanout.admin.v1.PullAccountsRequest\x1a%.fanout.admin.v1.PullAccountsResponse\x12j\n" +
 	"\x11ChangePullAccount\x12).fanout.admin.v1.ChangePullAccountRequest\x1a*.fanout.admin.v1.ChangePullAccountResponse\x12O\n" +
 	"\bTakeOver\x12 .fanout.admin.v1.TakeOverRequest\x1a!.fanout.admin.v1.TakeOverResponse\x12X\n" +
@@ -15992,608 +16308,623 @@ func file_fanout_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_fanout_admin_v1_admin_proto_rawDescData
 }
 
-var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 186)
+var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 190)
 var file_fanout_admin_v1_admin_proto_goTypes = []any{
-	(*ProbeRegistryRequest)(nil),      // 0: fanout.admin.v1.ProbeRegistryRequest
-	(*ProbeRegistryResponse)(nil),     // 1: fanout.admin.v1.ProbeRegistryResponse
-	(*RegistryUser)(nil),              // 2: fanout.admin.v1.RegistryUser
-	(*UnusedRequest)(nil),             // 3: fanout.admin.v1.UnusedRequest
-	(*UnusedResponse)(nil),            // 4: fanout.admin.v1.UnusedResponse
-	(*ReceiptsRequest)(nil),           // 5: fanout.admin.v1.ReceiptsRequest
-	(*ReceiptsResponse)(nil),          // 6: fanout.admin.v1.ReceiptsResponse
-	(*DeliveryReceipt)(nil),           // 7: fanout.admin.v1.DeliveryReceipt
-	(*PublishRequest)(nil),            // 8: fanout.admin.v1.PublishRequest
-	(*WaitGoal)(nil),                  // 9: fanout.admin.v1.WaitGoal
-	(*PublishResponse)(nil),           // 10: fanout.admin.v1.PublishResponse
-	(*TreeRequest)(nil),               // 11: fanout.admin.v1.TreeRequest
-	(*TreeResponse)(nil),              // 12: fanout.admin.v1.TreeResponse
-	(*TreeGroup)(nil),                 // 13: fanout.admin.v1.TreeGroup
-	(*MixedSetting)(nil),              // 14: fanout.admin.v1.MixedSetting
-	(*MixedProject)(nil),              // 15: fanout.admin.v1.MixedProject
-	(*LostTags)(nil),                  // 16: fanout.admin.v1.LostTags
-	(*TreeMember)(nil),                // 17: fanout.admin.v1.TreeMember
-	(*WhereRequest)(nil),              // 18: fanout.admin.v1.WhereRequest
-	(*WhereResponse)(nil),             // 19: fanout.admin.v1.WhereResponse
-	(*GroupRunning)(nil),              // 20: fanout.admin.v1.GroupRunning
-	(*SiteRef)(nil),                   // 21: fanout.admin.v1.SiteRef
-	(*PendingRequest)(nil),            // 22: fanout.admin.v1.PendingRequest
-	(*PendingResponse)(nil),           // 23: fanout.admin.v1.PendingResponse
-	(*PendingAtSite)(nil),             // 24: fanout.admin.v1.PendingAtSite
-	(*WhyRequest)(nil),                // 25: fanout.admin.v1.WhyRequest
-	(*WhyResponse)(nil),               // 26: fanout.admin.v1.WhyResponse
-	(*WhyHop)(nil),                    // 27: fanout.admin.v1.WhyHop
-	(*Receipt)(nil),                   // 28: fanout.admin.v1.Receipt
-	(*TopRequest)(nil),                // 29: fanout.admin.v1.TopRequest
-	(*TopResponse)(nil),               // 30: fanout.admin.v1.TopResponse
-	(*Transfer)(nil),                  // 31: fanout.admin.v1.Transfer
-	(*Absent)(nil),                    // 32: fanout.admin.v1.Absent
-	(*DescribeRequest)(nil),           // 33: fanout.admin.v1.DescribeRequest
-	(*DescribeResponse)(nil),          // 34: fanout.admin.v1.DescribeResponse
-	(*ImagesRequest)(nil),             // 35: fanout.admin.v1.ImagesRequest
-	(*ImagesResponse)(nil),            // 36: fanout.admin.v1.ImagesResponse
-	(*EventsRequest)(nil),             // 37: fanout.admin.v1.EventsRequest
-	(*EventsResponse)(nil),            // 38: fanout.admin.v1.EventsResponse
-	(*EpisodesRequest)(nil),           // 39: fanout.admin.v1.EpisodesRequest
-	(*EpisodesResponse)(nil),          // 40: fanout.admin.v1.EpisodesResponse
-	(*MembersRequest)(nil),            // 41: fanout.admin.v1.MembersRequest
-	(*MembersResponse)(nil),           // 42: fanout.admin.v1.MembersResponse
-	(*MemberInfo)(nil),                // 43: fanout.admin.v1.MemberInfo
-	(*VersionRequest)(nil),            // 44: fanout.admin.v1.VersionRequest
-	(*VersionResponse)(nil),           // 45: fanout.admin.v1.VersionResponse
-	(*AcceptClockRequest)(nil),        // 46: fanout.admin.v1.AcceptClockRequest
-	(*AcceptClockResponse)(nil),       // 47: fanout.admin.v1.AcceptClockResponse
-	(*UnpublishRequest)(nil),          // 48: fanout.admin.v1.UnpublishRequest
-	(*UnpublishResponse)(nil),         // 49: fanout.admin.v1.UnpublishResponse
-	(*PurgeRequest)(nil),              // 50: fanout.admin.v1.PurgeRequest
-	(*PurgeResponse)(nil),             // 51: fanout.admin.v1.PurgeResponse
-	(*UndoRequest)(nil),               // 52: fanout.admin.v1.UndoRequest
-	(*UndoResponse)(nil),              // 53: fanout.admin.v1.UndoResponse
-	(*ConflictsRequest)(nil),          // 54: fanout.admin.v1.ConflictsRequest
-	(*ConflictsResponse)(nil),         // 55: fanout.admin.v1.ConflictsResponse
-	(*ConflictInfo)(nil),              // 56: fanout.admin.v1.ConflictInfo
-	(*ConflictSide)(nil),              // 57: fanout.admin.v1.ConflictSide
-	(*SettleConflictRequest)(nil),     // 58: fanout.admin.v1.SettleConflictRequest
-	(*SettleConflictResponse)(nil),    // 59: fanout.admin.v1.SettleConflictResponse
-	(*DeletionsRequest)(nil),          // 60: fanout.admin.v1.DeletionsRequest
-	(*DeletionsResponse)(nil),         // 61: fanout.admin.v1.DeletionsResponse
-	(*WaitingSubscription)(nil),       // 62: fanout.admin.v1.WaitingSubscription
-	(*DeletionInfo)(nil),              // 63: fanout.admin.v1.DeletionInfo
-	(*AllowDeletionsRequest)(nil),     // 64: fanout.admin.v1.AllowDeletionsRequest
-	(*AllowDeletionsResponse)(nil),    // 65: fanout.admin.v1.AllowDeletionsResponse
-	(*RestoreDeletionsRequest)(nil),   // 66: fanout.admin.v1.RestoreDeletionsRequest
-	(*RestoreDeletionsResponse)(nil),  // 67: fanout.admin.v1.RestoreDeletionsResponse
-	(*AddMemberRequest)(nil),          // 68: fanout.admin.v1.AddMemberRequest
-	(*AddMemberResponse)(nil),         // 69: fanout.admin.v1.AddMemberResponse
-	(*RemoveMemberRequest)(nil),       // 70: fanout.admin.v1.RemoveMemberRequest
-	(*RemoveMemberResponse)(nil),      // 71: fanout.admin.v1.RemoveMemberResponse
-	(*ForgetGroupRequest)(nil),        // 72: fanout.admin.v1.ForgetGroupRequest
-	(*ForgetGroupResponse)(nil),       // 73: fanout.admin.v1.ForgetGroupResponse
-	(*LeadRequest)(nil),               // 74: fanout.admin.v1.LeadRequest
-	(*LeadResponse)(nil),              // 75: fanout.admin.v1.LeadResponse
-	(*SaveCatalogRequest)(nil),        // 76: fanout.admin.v1.SaveCatalogRequest
-	(*SaveCatalogResponse)(nil),       // 77: fanout.admin.v1.SaveCatalogResponse
-	(*RestoreCatalogRequest)(nil),     // 78: fanout.admin.v1.RestoreCatalogRequest
-	(*RestoreCatalogResponse)(nil),    // 79: fanout.admin.v1.RestoreCatalogResponse
-	(*AcceptEpochRequest)(nil),        // 80: fanout.admin.v1.AcceptEpochRequest
-	(*AcceptEpochResponse)(nil),       // 81: fanout.admin.v1.AcceptEpochResponse
-	(*ViewRequest)(nil),               // 82: fanout.admin.v1.ViewRequest
-	(*ViewResponse)(nil),              // 83: fanout.admin.v1.ViewResponse
-	(*VerifyRequest)(nil),             // 84: fanout.admin.v1.VerifyRequest
-	(*VerifyResponse)(nil),            // 85: fanout.admin.v1.VerifyResponse
-	(*VerifyProgress)(nil),            // 86: fanout.admin.v1.VerifyProgress
-	(*VerifiedRef)(nil),               // 87: fanout.admin.v1.VerifiedRef
-	(*Difference)(nil),                // 88: fanout.admin.v1.Difference
-	(*VerifyDone)(nil),                // 89: fanout.admin.v1.VerifyDone
-	(*DoctorRequest)(nil),             // 90: fanout.admin.v1.DoctorRequest
-	(*DoctorResponse)(nil),            // 91: fanout.admin.v1.DoctorResponse
-	(*ExamineRequest)(nil),            // 92: fanout.admin.v1.ExamineRequest
-	(*ExamineResponse)(nil),           // 93: fanout.admin.v1.ExamineResponse
-	(*BugReportRequest)(nil),          // 94: fanout.admin.v1.BugReportRequest
-	(*BugReportResponse)(nil),         // 95: fanout.admin.v1.BugReportResponse
-	(*Essential)(nil),                 // 96: fanout.admin.v1.Essential
-	(*Check)(nil),                     // 97: fanout.admin.v1.Check
-	(*StartRolloutRequest)(nil),       // 98: fanout.admin.v1.StartRolloutRequest
-	(*StartRolloutResponse)(nil),      // 99: fanout.admin.v1.StartRolloutResponse
-	(*SupersededRollout)(nil),         // 100: fanout.admin.v1.SupersededRollout
-	(*ImageVersion)(nil),              // 101: fanout.admin.v1.ImageVersion
-	(*VersionChange)(nil),             // 102: fanout.admin.v1.VersionChange
-	(*RolledBack)(nil),                // 103: fanout.admin.v1.RolledBack
-	(*PreflightSite)(nil),             // 104: fanout.admin.v1.PreflightSite
-	(*RegistryAuthorityRequest)(nil),  // 105: fanout.admin.v1.RegistryAuthorityRequest
-	(*RegistryAuthorityResponse)(nil), // 106: fanout.admin.v1.RegistryAuthorityResponse
-	(*NodeLogins)(nil),                // 107: fanout.admin.v1.NodeLogins
-	(*ReadyRequest)(nil),              // 108: fanout.admin.v1.ReadyRequest
-	(*Need)(nil),                      // 109: fanout.admin.v1.Need
-	(*ReadyResponse)(nil),             // 110: fanout.admin.v1.ReadyResponse
-	(*RolloutsRequest)(nil),           // 111: fanout.admin.v1.RolloutsRequest
-	(*RolloutsResponse)(nil),          // 112: fanout.admin.v1.RolloutsResponse
-	(*RegionalRollout)(nil),           // 113: fanout.admin.v1.RegionalRollout
-	(*RolloutSite)(nil),               // 114: fanout.admin.v1.RolloutSite
-	(*SteerRolloutRequest)(nil),       // 115: fanout.admin.v1.SteerRolloutRequest
-	(*SteerRolloutResponse)(nil),      // 116: fanout.admin.v1.SteerRolloutResponse
-	(*PoliciesRequest)(nil),           // 117: fanout.admin.v1.PoliciesRequest
-	(*PoliciesResponse)(nil),          // 118: fanout.admin.v1.PoliciesResponse
-	(*SetPoliciesRequest)(nil),        // 119: fanout.admin.v1.SetPoliciesRequest
-	(*SetPoliciesResponse)(nil),       // 120: fanout.admin.v1.SetPoliciesResponse
-	(*PlansRequest)(nil),              // 121: fanout.admin.v1.PlansRequest
-	(*PlansResponse)(nil),             // 122: fanout.admin.v1.PlansResponse
-	(*SetPlanRequest)(nil),            // 123: fanout.admin.v1.SetPlanRequest
-	(*SetPlanResponse)(nil),           // 124: fanout.admin.v1.SetPlanResponse
-	(*AccessRequest)(nil),             // 125: fanout.admin.v1.AccessRequest
-	(*AccessResponse)(nil),            // 126: fanout.admin.v1.AccessResponse
-	(*LoginRequired)(nil),             // 127: fanout.admin.v1.LoginRequired
-	(*SetAccessRequest)(nil),          // 128: fanout.admin.v1.SetAccessRequest
-	(*SetAccessResponse)(nil),         // 129: fanout.admin.v1.SetAccessResponse
-	(*CallsRequest)(nil),              // 130: fanout.admin.v1.CallsRequest
-	(*CallsResponse)(nil),             // 131: fanout.admin.v1.CallsResponse
-	(*SetFreezeRequest)(nil),          // 132: fanout.admin.v1.SetFreezeRequest
-	(*SetFreezeResponse)(nil),         // 133: fanout.admin.v1.SetFreezeResponse
-	(*RevokeRequest)(nil),             // 134: fanout.admin.v1.RevokeRequest
-	(*PullAccountsRequest)(nil),       // 135: fanout.admin.v1.PullAccountsRequest
-	(*PullAccountsResponse)(nil),      // 136: fanout.admin.v1.PullAccountsResponse
-	(*ChangePullAccountRequest)(nil),  // 137: fanout.admin.v1.ChangePullAccountRequest
-	(*ChangePullAccountResponse)(nil), // 138: fanout.admin.v1.ChangePullAccountResponse
-	(*RevokeResponse)(nil),            // 139: fanout.admin.v1.RevokeResponse
-	(*TakeOverRequest)(nil),           // 140: fanout.admin.v1.TakeOverRequest
-	(*TakeOverResponse)(nil),          // 141: fanout.admin.v1.TakeOverResponse
-	(*CreateTokenRequest)(nil),        // 142: fanout.admin.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),       // 143: fanout.admin.v1.CreateTokenResponse
-	(*TokensRequest)(nil),             // 144: fanout.admin.v1.TokensRequest
-	(*TokensResponse)(nil),            // 145: fanout.admin.v1.TokensResponse
-	(*DeleteTokenRequest)(nil),        // 146: fanout.admin.v1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),       // 147: fanout.admin.v1.DeleteTokenResponse
-	(*BudgetsRequest)(nil),            // 148: fanout.admin.v1.BudgetsRequest
-	(*BudgetsResponse)(nil),           // 149: fanout.admin.v1.BudgetsResponse
-	(*ApplySettingsRequest)(nil),      // 150: fanout.admin.v1.ApplySettingsRequest
-	(*PlanDocument)(nil),              // 151: fanout.admin.v1.PlanDocument
-	(*ApplySettingsResponse)(nil),     // 152: fanout.admin.v1.ApplySettingsResponse
-	(*SettingChange)(nil),             // 153: fanout.admin.v1.SettingChange
-	(*CheckSettingsRequest)(nil),      // 154: fanout.admin.v1.CheckSettingsRequest
-	(*CheckSettingsResponse)(nil),     // 155: fanout.admin.v1.CheckSettingsResponse
-	(*GroupEffect)(nil),               // 156: fanout.admin.v1.GroupEffect
-	(*GroupConfigsRequest)(nil),       // 157: fanout.admin.v1.GroupConfigsRequest
-	(*GroupConfigsResponse)(nil),      // 158: fanout.admin.v1.GroupConfigsResponse
-	(*SetGroupConfigsRequest)(nil),    // 159: fanout.admin.v1.SetGroupConfigsRequest
-	(*SetGroupConfigsResponse)(nil),   // 160: fanout.admin.v1.SetGroupConfigsResponse
-	(*GroupValue)(nil),                // 161: fanout.admin.v1.GroupValue
-	(*SetBudgetsRequest)(nil),         // 162: fanout.admin.v1.SetBudgetsRequest
-	(*SetBudgetsResponse)(nil),        // 163: fanout.admin.v1.SetBudgetsResponse
-	(*OverrideRateRequest)(nil),       // 164: fanout.admin.v1.OverrideRateRequest
-	(*OverrideRateResponse)(nil),      // 165: fanout.admin.v1.OverrideRateResponse
-	(*LinksRequest)(nil),              // 166: fanout.admin.v1.LinksRequest
-	(*LinksResponse)(nil),             // 167: fanout.admin.v1.LinksResponse
-	(*Link)(nil),                      // 168: fanout.admin.v1.Link
-	(*LinkBudget)(nil),                // 169: fanout.admin.v1.LinkBudget
-	(*LinkBacklog)(nil),               // 170: fanout.admin.v1.LinkBacklog
-	(*LinkSample)(nil),                // 171: fanout.admin.v1.LinkSample
-	(*CheckStandbyRequest)(nil),       // 172: fanout.admin.v1.CheckStandbyRequest
-	(*CheckStandbyResponse)(nil),      // 173: fanout.admin.v1.CheckStandbyResponse
-	(*FinishRestoreRequest)(nil),      // 174: fanout.admin.v1.FinishRestoreRequest
-	(*FinishRestoreResponse)(nil),     // 175: fanout.admin.v1.FinishRestoreResponse
-	nil,                               // 176: fanout.admin.v1.TreeGroup.LabelsEntry
-	nil,                               // 177: fanout.admin.v1.GroupRunning.VersionsEntry
-	nil,                               // 178: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
-	nil,                               // 179: fanout.admin.v1.DoctorResponse.SettingsEntry
-	(*VersionChange_Now)(nil),         // 180: fanout.admin.v1.VersionChange.Now
-	nil,                               // 181: fanout.admin.v1.RolloutsResponse.SharedEntry
-	(*RegionalRollout_Ref)(nil),       // 182: fanout.admin.v1.RegionalRollout.Ref
-	nil,                               // 183: fanout.admin.v1.RegionalRollout.GroupsEntry
-	(*SetFreezeResponse_Shorter)(nil), // 184: fanout.admin.v1.SetFreezeResponse.Shorter
-	nil,                               // 185: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
-	(*v1.Trouble)(nil),                // 186: fanout.tree.v1.Trouble
-	(*durationpb.Duration)(nil),       // 187: google.protobuf.Duration
-	(*v11.Descriptor)(nil),            // 188: fanout.catalog.v1.Descriptor
-	(*timestamppb.Timestamp)(nil),     // 189: google.protobuf.Timestamp
-	(*v1.CutOff)(nil),                 // 190: fanout.tree.v1.CutOff
-	(*v1.PendingRef)(nil),             // 191: fanout.tree.v1.PendingRef
-	(*v1.UnreadRegistry)(nil),         // 192: fanout.tree.v1.UnreadRegistry
-	(*v11.Freeze)(nil),                // 193: fanout.catalog.v1.Freeze
-	(*v1.Disk)(nil),                   // 194: fanout.tree.v1.Disk
-	(*v1.Safekeeping)(nil),            // 195: fanout.tree.v1.Safekeeping
-	(*v1.Shadow)(nil),                 // 196: fanout.tree.v1.Shadow
-	(*v1.RegistryName)(nil),           // 197: fanout.tree.v1.RegistryName
-	(*v1.Expiry)(nil),                 // 198: fanout.tree.v1.Expiry
-	(*v1.Sentence)(nil),               // 199: fanout.tree.v1.Sentence
-	(*v1.AuthorityKeys)(nil),          // 200: fanout.tree.v1.AuthorityKeys
-	(*v1.RobotDifference)(nil),        // 201: fanout.tree.v1.RobotDifference
-	(*v11.Running)(nil),               // 202: fanout.catalog.v1.Running
-	(*v1.BlobProgress)(nil),           // 203: fanout.tree.v1.BlobProgress
-	(*v11.Scope)(nil),                 // 204: fanout.catalog.v1.Scope
-	(*v11.Record)(nil),                // 205: fanout.catalog.v1.Record
-	(*v11.Rollout)(nil),               // 206: fanout.catalog.v1.Rollout
-	(*v11.Policy)(nil),                // 207: fanout.catalog.v1.Policy
-	(*v11.GroupSettings)(nil),         // 208: fanout.catalog.v1.GroupSettings
-	(*v11.KeepRule)(nil),              // 209: fanout.catalog.v1.KeepRule
-	(*v11.Episode)(nil),               // 210: fanout.catalog.v1.Episode
-	(*v1.RecoveryReport)(nil),         // 211: fanout.tree.v1.RecoveryReport
-	(*v11.Partial)(nil),               // 212: fanout.catalog.v1.Partial
-	(*v11.ReleaseFile)(nil),           // 213: fanout.catalog.v1.ReleaseFile
-	(*v11.StoredPlan)(nil),            // 214: fanout.catalog.v1.StoredPlan
-	(*v11.Access)(nil),                // 215: fanout.catalog.v1.Access
-	(*v11.FreezeException)(nil),       // 216: fanout.catalog.v1.FreezeException
-	(*v11.PullAccount)(nil),           // 217: fanout.catalog.v1.PullAccount
-	(*v11.PullSecret)(nil),            // 218: fanout.catalog.v1.PullSecret
-	(*v11.ReporterToken)(nil),         // 219: fanout.catalog.v1.ReporterToken
-	(*v11.JoinToken)(nil),             // 220: fanout.catalog.v1.JoinToken
-	(*v11.Budget)(nil),                // 221: fanout.catalog.v1.Budget
-	(*v11.GroupConfig)(nil),           // 222: fanout.catalog.v1.GroupConfig
-	(*v11.GroupConfigs)(nil),          // 223: fanout.catalog.v1.GroupConfigs
-	(*v11.RateOverride)(nil),          // 224: fanout.catalog.v1.RateOverride
-	(v12.Priority)(0),                 // 225: fanout.transfer.v1.Priority
-	(*v1.RecoveryOrder)(nil),          // 226: fanout.tree.v1.RecoveryOrder
-	(*ReportClusterRequest)(nil),      // 227: fanout.admin.v1.ReportClusterRequest
-	(*RunningRequest)(nil),            // 228: fanout.admin.v1.RunningRequest
-	(*ReportClusterResponse)(nil),     // 229: fanout.admin.v1.ReportClusterResponse
-	(*RunningResponse)(nil),           // 230: fanout.admin.v1.RunningResponse
+	(*ProbeRegistryRequest)(nil),         // 0: fanout.admin.v1.ProbeRegistryRequest
+	(*ProbeRegistryResponse)(nil),        // 1: fanout.admin.v1.ProbeRegistryResponse
+	(*RegistryUser)(nil),                 // 2: fanout.admin.v1.RegistryUser
+	(*UnusedRequest)(nil),                // 3: fanout.admin.v1.UnusedRequest
+	(*UnusedResponse)(nil),               // 4: fanout.admin.v1.UnusedResponse
+	(*ReceiptsRequest)(nil),              // 5: fanout.admin.v1.ReceiptsRequest
+	(*ReceiptsResponse)(nil),             // 6: fanout.admin.v1.ReceiptsResponse
+	(*DeliveryReceipt)(nil),              // 7: fanout.admin.v1.DeliveryReceipt
+	(*PublishRequest)(nil),               // 8: fanout.admin.v1.PublishRequest
+	(*WaitGoal)(nil),                     // 9: fanout.admin.v1.WaitGoal
+	(*PublishResponse)(nil),              // 10: fanout.admin.v1.PublishResponse
+	(*TreeRequest)(nil),                  // 11: fanout.admin.v1.TreeRequest
+	(*TreeResponse)(nil),                 // 12: fanout.admin.v1.TreeResponse
+	(*TreeGroup)(nil),                    // 13: fanout.admin.v1.TreeGroup
+	(*MixedSetting)(nil),                 // 14: fanout.admin.v1.MixedSetting
+	(*MixedProject)(nil),                 // 15: fanout.admin.v1.MixedProject
+	(*LostTags)(nil),                     // 16: fanout.admin.v1.LostTags
+	(*TreeMember)(nil),                   // 17: fanout.admin.v1.TreeMember
+	(*WhereRequest)(nil),                 // 18: fanout.admin.v1.WhereRequest
+	(*WhereResponse)(nil),                // 19: fanout.admin.v1.WhereResponse
+	(*GroupRunning)(nil),                 // 20: fanout.admin.v1.GroupRunning
+	(*SiteRef)(nil),                      // 21: fanout.admin.v1.SiteRef
+	(*PendingRequest)(nil),               // 22: fanout.admin.v1.PendingRequest
+	(*PendingResponse)(nil),              // 23: fanout.admin.v1.PendingResponse
+	(*PendingAtSite)(nil),                // 24: fanout.admin.v1.PendingAtSite
+	(*WhyRequest)(nil),                   // 25: fanout.admin.v1.WhyRequest
+	(*WhyResponse)(nil),                  // 26: fanout.admin.v1.WhyResponse
+	(*WhyHop)(nil),                       // 27: fanout.admin.v1.WhyHop
+	(*Receipt)(nil),                      // 28: fanout.admin.v1.Receipt
+	(*TopRequest)(nil),                   // 29: fanout.admin.v1.TopRequest
+	(*TopResponse)(nil),                  // 30: fanout.admin.v1.TopResponse
+	(*Transfer)(nil),                     // 31: fanout.admin.v1.Transfer
+	(*Absent)(nil),                       // 32: fanout.admin.v1.Absent
+	(*DescribeRequest)(nil),              // 33: fanout.admin.v1.DescribeRequest
+	(*DescribeResponse)(nil),             // 34: fanout.admin.v1.DescribeResponse
+	(*ImagesRequest)(nil),                // 35: fanout.admin.v1.ImagesRequest
+	(*ImagesResponse)(nil),               // 36: fanout.admin.v1.ImagesResponse
+	(*EventsRequest)(nil),                // 37: fanout.admin.v1.EventsRequest
+	(*EventsResponse)(nil),               // 38: fanout.admin.v1.EventsResponse
+	(*EpisodesRequest)(nil),              // 39: fanout.admin.v1.EpisodesRequest
+	(*EpisodesResponse)(nil),             // 40: fanout.admin.v1.EpisodesResponse
+	(*MembersRequest)(nil),               // 41: fanout.admin.v1.MembersRequest
+	(*MembersResponse)(nil),              // 42: fanout.admin.v1.MembersResponse
+	(*MemberInfo)(nil),                   // 43: fanout.admin.v1.MemberInfo
+	(*VersionRequest)(nil),               // 44: fanout.admin.v1.VersionRequest
+	(*VersionResponse)(nil),              // 45: fanout.admin.v1.VersionResponse
+	(*AcceptClockRequest)(nil),           // 46: fanout.admin.v1.AcceptClockRequest
+	(*AcceptClockResponse)(nil),          // 47: fanout.admin.v1.AcceptClockResponse
+	(*UnpublishRequest)(nil),             // 48: fanout.admin.v1.UnpublishRequest
+	(*UnpublishResponse)(nil),            // 49: fanout.admin.v1.UnpublishResponse
+	(*PurgeRequest)(nil),                 // 50: fanout.admin.v1.PurgeRequest
+	(*PurgeResponse)(nil),                // 51: fanout.admin.v1.PurgeResponse
+	(*UndoRequest)(nil),                  // 52: fanout.admin.v1.UndoRequest
+	(*UndoResponse)(nil),                 // 53: fanout.admin.v1.UndoResponse
+	(*ConflictsRequest)(nil),             // 54: fanout.admin.v1.ConflictsRequest
+	(*ConflictsResponse)(nil),            // 55: fanout.admin.v1.ConflictsResponse
+	(*ConflictInfo)(nil),                 // 56: fanout.admin.v1.ConflictInfo
+	(*ConflictSide)(nil),                 // 57: fanout.admin.v1.ConflictSide
+	(*SettleConflictRequest)(nil),        // 58: fanout.admin.v1.SettleConflictRequest
+	(*SettleConflictResponse)(nil),       // 59: fanout.admin.v1.SettleConflictResponse
+	(*DeletionsRequest)(nil),             // 60: fanout.admin.v1.DeletionsRequest
+	(*DeletionsResponse)(nil),            // 61: fanout.admin.v1.DeletionsResponse
+	(*WaitingSubscription)(nil),          // 62: fanout.admin.v1.WaitingSubscription
+	(*DeletionInfo)(nil),                 // 63: fanout.admin.v1.DeletionInfo
+	(*AllowDeletionsRequest)(nil),        // 64: fanout.admin.v1.AllowDeletionsRequest
+	(*AllowDeletionsResponse)(nil),       // 65: fanout.admin.v1.AllowDeletionsResponse
+	(*RestoreDeletionsRequest)(nil),      // 66: fanout.admin.v1.RestoreDeletionsRequest
+	(*RestoreDeletionsResponse)(nil),     // 67: fanout.admin.v1.RestoreDeletionsResponse
+	(*AddMemberRequest)(nil),             // 68: fanout.admin.v1.AddMemberRequest
+	(*AddMemberResponse)(nil),            // 69: fanout.admin.v1.AddMemberResponse
+	(*RemoveMemberRequest)(nil),          // 70: fanout.admin.v1.RemoveMemberRequest
+	(*RemoveMemberResponse)(nil),         // 71: fanout.admin.v1.RemoveMemberResponse
+	(*ForgetGroupRequest)(nil),           // 72: fanout.admin.v1.ForgetGroupRequest
+	(*ForgetGroupResponse)(nil),          // 73: fanout.admin.v1.ForgetGroupResponse
+	(*LeadRequest)(nil),                  // 74: fanout.admin.v1.LeadRequest
+	(*LeadResponse)(nil),                 // 75: fanout.admin.v1.LeadResponse
+	(*SaveCatalogRequest)(nil),           // 76: fanout.admin.v1.SaveCatalogRequest
+	(*SaveCatalogResponse)(nil),          // 77: fanout.admin.v1.SaveCatalogResponse
+	(*RestoreCatalogRequest)(nil),        // 78: fanout.admin.v1.RestoreCatalogRequest
+	(*RestoreCatalogResponse)(nil),       // 79: fanout.admin.v1.RestoreCatalogResponse
+	(*AcceptEpochRequest)(nil),           // 80: fanout.admin.v1.AcceptEpochRequest
+	(*AcceptEpochResponse)(nil),          // 81: fanout.admin.v1.AcceptEpochResponse
+	(*ViewRequest)(nil),                  // 82: fanout.admin.v1.ViewRequest
+	(*ViewResponse)(nil),                 // 83: fanout.admin.v1.ViewResponse
+	(*VerifyRequest)(nil),                // 84: fanout.admin.v1.VerifyRequest
+	(*VerifyResponse)(nil),               // 85: fanout.admin.v1.VerifyResponse
+	(*VerifyProgress)(nil),               // 86: fanout.admin.v1.VerifyProgress
+	(*VerifiedRef)(nil),                  // 87: fanout.admin.v1.VerifiedRef
+	(*Difference)(nil),                   // 88: fanout.admin.v1.Difference
+	(*VerifyDone)(nil),                   // 89: fanout.admin.v1.VerifyDone
+	(*DoctorRequest)(nil),                // 90: fanout.admin.v1.DoctorRequest
+	(*DoctorResponse)(nil),               // 91: fanout.admin.v1.DoctorResponse
+	(*ExamineRequest)(nil),               // 92: fanout.admin.v1.ExamineRequest
+	(*ExamineResponse)(nil),              // 93: fanout.admin.v1.ExamineResponse
+	(*BugReportRequest)(nil),             // 94: fanout.admin.v1.BugReportRequest
+	(*BugReportResponse)(nil),            // 95: fanout.admin.v1.BugReportResponse
+	(*Essential)(nil),                    // 96: fanout.admin.v1.Essential
+	(*Check)(nil),                        // 97: fanout.admin.v1.Check
+	(*StartRolloutRequest)(nil),          // 98: fanout.admin.v1.StartRolloutRequest
+	(*StartRolloutResponse)(nil),         // 99: fanout.admin.v1.StartRolloutResponse
+	(*SupersededRollout)(nil),            // 100: fanout.admin.v1.SupersededRollout
+	(*ImageVersion)(nil),                 // 101: fanout.admin.v1.ImageVersion
+	(*VersionChange)(nil),                // 102: fanout.admin.v1.VersionChange
+	(*RolledBack)(nil),                   // 103: fanout.admin.v1.RolledBack
+	(*PreflightSite)(nil),                // 104: fanout.admin.v1.PreflightSite
+	(*RegistryAuthorityRequest)(nil),     // 105: fanout.admin.v1.RegistryAuthorityRequest
+	(*RegistryAuthorityResponse)(nil),    // 106: fanout.admin.v1.RegistryAuthorityResponse
+	(*NodeLogins)(nil),                   // 107: fanout.admin.v1.NodeLogins
+	(*ReadyRequest)(nil),                 // 108: fanout.admin.v1.ReadyRequest
+	(*Need)(nil),                         // 109: fanout.admin.v1.Need
+	(*ReadyResponse)(nil),                // 110: fanout.admin.v1.ReadyResponse
+	(*RolloutsRequest)(nil),              // 111: fanout.admin.v1.RolloutsRequest
+	(*RolloutsResponse)(nil),             // 112: fanout.admin.v1.RolloutsResponse
+	(*RegionalRollout)(nil),              // 113: fanout.admin.v1.RegionalRollout
+	(*RolloutSite)(nil),                  // 114: fanout.admin.v1.RolloutSite
+	(*SteerRolloutRequest)(nil),          // 115: fanout.admin.v1.SteerRolloutRequest
+	(*SteerRolloutResponse)(nil),         // 116: fanout.admin.v1.SteerRolloutResponse
+	(*PoliciesRequest)(nil),              // 117: fanout.admin.v1.PoliciesRequest
+	(*PoliciesResponse)(nil),             // 118: fanout.admin.v1.PoliciesResponse
+	(*SetPoliciesRequest)(nil),           // 119: fanout.admin.v1.SetPoliciesRequest
+	(*SetPoliciesResponse)(nil),          // 120: fanout.admin.v1.SetPoliciesResponse
+	(*PlansRequest)(nil),                 // 121: fanout.admin.v1.PlansRequest
+	(*PlansResponse)(nil),                // 122: fanout.admin.v1.PlansResponse
+	(*SetPlanRequest)(nil),               // 123: fanout.admin.v1.SetPlanRequest
+	(*SetPlanResponse)(nil),              // 124: fanout.admin.v1.SetPlanResponse
+	(*AccessRequest)(nil),                // 125: fanout.admin.v1.AccessRequest
+	(*AccessResponse)(nil),               // 126: fanout.admin.v1.AccessResponse
+	(*LoginRequired)(nil),                // 127: fanout.admin.v1.LoginRequired
+	(*SetAccessRequest)(nil),             // 128: fanout.admin.v1.SetAccessRequest
+	(*SetAccessResponse)(nil),            // 129: fanout.admin.v1.SetAccessResponse
+	(*CallsRequest)(nil),                 // 130: fanout.admin.v1.CallsRequest
+	(*CallsResponse)(nil),                // 131: fanout.admin.v1.CallsResponse
+	(*SetFreezeRequest)(nil),             // 132: fanout.admin.v1.SetFreezeRequest
+	(*SetFreezeResponse)(nil),            // 133: fanout.admin.v1.SetFreezeResponse
+	(*RevokeRequest)(nil),                // 134: fanout.admin.v1.RevokeRequest
+	(*PullAccountsRequest)(nil),          // 135: fanout.admin.v1.PullAccountsRequest
+	(*PullAccountsResponse)(nil),         // 136: fanout.admin.v1.PullAccountsResponse
+	(*ChangePullAccountRequest)(nil),     // 137: fanout.admin.v1.ChangePullAccountRequest
+	(*ChangePullAccountResponse)(nil),    // 138: fanout.admin.v1.ChangePullAccountResponse
+	(*RevokeResponse)(nil),               // 139: fanout.admin.v1.RevokeResponse
+	(*CredentialsRequest)(nil),           // 140: fanout.admin.v1.CredentialsRequest
+	(*CredentialsResponse)(nil),          // 141: fanout.admin.v1.CredentialsResponse
+	(*TakeOverRequest)(nil),              // 142: fanout.admin.v1.TakeOverRequest
+	(*TakeOverResponse)(nil),             // 143: fanout.admin.v1.TakeOverResponse
+	(*CreateTokenRequest)(nil),           // 144: fanout.admin.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),          // 145: fanout.admin.v1.CreateTokenResponse
+	(*TokensRequest)(nil),                // 146: fanout.admin.v1.TokensRequest
+	(*TokensResponse)(nil),               // 147: fanout.admin.v1.TokensResponse
+	(*DeleteTokenRequest)(nil),           // 148: fanout.admin.v1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),          // 149: fanout.admin.v1.DeleteTokenResponse
+	(*BudgetsRequest)(nil),               // 150: fanout.admin.v1.BudgetsRequest
+	(*BudgetsResponse)(nil),              // 151: fanout.admin.v1.BudgetsResponse
+	(*ApplySettingsRequest)(nil),         // 152: fanout.admin.v1.ApplySettingsRequest
+	(*PlanDocument)(nil),                 // 153: fanout.admin.v1.PlanDocument
+	(*ApplySettingsResponse)(nil),        // 154: fanout.admin.v1.ApplySettingsResponse
+	(*SettingChange)(nil),                // 155: fanout.admin.v1.SettingChange
+	(*CheckSettingsRequest)(nil),         // 156: fanout.admin.v1.CheckSettingsRequest
+	(*CheckSettingsResponse)(nil),        // 157: fanout.admin.v1.CheckSettingsResponse
+	(*GroupEffect)(nil),                  // 158: fanout.admin.v1.GroupEffect
+	(*GroupConfigsRequest)(nil),          // 159: fanout.admin.v1.GroupConfigsRequest
+	(*GroupConfigsResponse)(nil),         // 160: fanout.admin.v1.GroupConfigsResponse
+	(*SetGroupConfigsRequest)(nil),       // 161: fanout.admin.v1.SetGroupConfigsRequest
+	(*SetGroupConfigsResponse)(nil),      // 162: fanout.admin.v1.SetGroupConfigsResponse
+	(*GroupValue)(nil),                   // 163: fanout.admin.v1.GroupValue
+	(*SetBudgetsRequest)(nil),            // 164: fanout.admin.v1.SetBudgetsRequest
+	(*SetBudgetsResponse)(nil),           // 165: fanout.admin.v1.SetBudgetsResponse
+	(*OverrideRateRequest)(nil),          // 166: fanout.admin.v1.OverrideRateRequest
+	(*OverrideRateResponse)(nil),         // 167: fanout.admin.v1.OverrideRateResponse
+	(*LinksRequest)(nil),                 // 168: fanout.admin.v1.LinksRequest
+	(*LinksResponse)(nil),                // 169: fanout.admin.v1.LinksResponse
+	(*Link)(nil),                         // 170: fanout.admin.v1.Link
+	(*LinkBudget)(nil),                   // 171: fanout.admin.v1.LinkBudget
+	(*LinkBacklog)(nil),                  // 172: fanout.admin.v1.LinkBacklog
+	(*LinkSample)(nil),                   // 173: fanout.admin.v1.LinkSample
+	(*CheckStandbyRequest)(nil),          // 174: fanout.admin.v1.CheckStandbyRequest
+	(*CheckStandbyResponse)(nil),         // 175: fanout.admin.v1.CheckStandbyResponse
+	(*FinishRestoreRequest)(nil),         // 176: fanout.admin.v1.FinishRestoreRequest
+	(*FinishRestoreResponse)(nil),        // 177: fanout.admin.v1.FinishRestoreResponse
+	nil,                                  // 178: fanout.admin.v1.TreeGroup.LabelsEntry
+	nil,                                  // 179: fanout.admin.v1.GroupRunning.VersionsEntry
+	nil,                                  // 180: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	nil,                                  // 181: fanout.admin.v1.DoctorResponse.SettingsEntry
+	(*VersionChange_Now)(nil),            // 182: fanout.admin.v1.VersionChange.Now
+	nil,                                  // 183: fanout.admin.v1.RolloutsResponse.SharedEntry
+	(*RegionalRollout_Ref)(nil),          // 184: fanout.admin.v1.RegionalRollout.Ref
+	nil,                                  // 185: fanout.admin.v1.RegionalRollout.GroupsEntry
+	(*SetFreezeResponse_Shorter)(nil),    // 186: fanout.admin.v1.SetFreezeResponse.Shorter
+	nil,                                  // 187: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
+	(*CredentialsResponse_Password)(nil), // 188: fanout.admin.v1.CredentialsResponse.Password
+	(*CredentialsResponse_Reporter)(nil), // 189: fanout.admin.v1.CredentialsResponse.Reporter
+	(*v1.Trouble)(nil),                   // 190: fanout.tree.v1.Trouble
+	(*durationpb.Duration)(nil),          // 191: google.protobuf.Duration
+	(*v11.Descriptor)(nil),               // 192: fanout.catalog.v1.Descriptor
+	(*timestamppb.Timestamp)(nil),        // 193: google.protobuf.Timestamp
+	(*v1.CutOff)(nil),                    // 194: fanout.tree.v1.CutOff
+	(*v1.PendingRef)(nil),                // 195: fanout.tree.v1.PendingRef
+	(*v1.UnreadRegistry)(nil),            // 196: fanout.tree.v1.UnreadRegistry
+	(*v11.Freeze)(nil),                   // 197: fanout.catalog.v1.Freeze
+	(*v1.Disk)(nil),                      // 198: fanout.tree.v1.Disk
+	(*v1.Safekeeping)(nil),               // 199: fanout.tree.v1.Safekeeping
+	(*v1.Shadow)(nil),                    // 200: fanout.tree.v1.Shadow
+	(*v1.RegistryName)(nil),              // 201: fanout.tree.v1.RegistryName
+	(*v1.Expiry)(nil),                    // 202: fanout.tree.v1.Expiry
+	(*v1.Sentence)(nil),                  // 203: fanout.tree.v1.Sentence
+	(*v1.AuthorityKeys)(nil),             // 204: fanout.tree.v1.AuthorityKeys
+	(*v1.RobotDifference)(nil),           // 205: fanout.tree.v1.RobotDifference
+	(*v11.Running)(nil),                  // 206: fanout.catalog.v1.Running
+	(*v1.BlobProgress)(nil),              // 207: fanout.tree.v1.BlobProgress
+	(*v11.Scope)(nil),                    // 208: fanout.catalog.v1.Scope
+	(*v11.Record)(nil),                   // 209: fanout.catalog.v1.Record
+	(*v11.Rollout)(nil),                  // 210: fanout.catalog.v1.Rollout
+	(*v11.Policy)(nil),                   // 211: fanout.catalog.v1.Policy
+	(*v11.GroupSettings)(nil),            // 212: fanout.catalog.v1.GroupSettings
+	(*v11.KeepRule)(nil),                 // 213: fanout.catalog.v1.KeepRule
+	(*v11.Episode)(nil),                  // 214: fanout.catalog.v1.Episode
+	(*v1.RecoveryReport)(nil),            // 215: fanout.tree.v1.RecoveryReport
+	(*v11.Partial)(nil),                  // 216: fanout.catalog.v1.Partial
+	(*v11.ReleaseFile)(nil),              // 217: fanout.catalog.v1.ReleaseFile
+	(*v11.StoredPlan)(nil),               // 218: fanout.catalog.v1.StoredPlan
+	(*v11.Access)(nil),                   // 219: fanout.catalog.v1.Access
+	(*v11.FreezeException)(nil),          // 220: fanout.catalog.v1.FreezeException
+	(*v11.PullAccount)(nil),              // 221: fanout.catalog.v1.PullAccount
+	(*v11.PullSecret)(nil),               // 222: fanout.catalog.v1.PullSecret
+	(*v11.Person)(nil),                   // 223: fanout.catalog.v1.Person
+	(*v11.ReporterToken)(nil),            // 224: fanout.catalog.v1.ReporterToken
+	(*v11.JoinToken)(nil),                // 225: fanout.catalog.v1.JoinToken
+	(*v11.Budget)(nil),                   // 226: fanout.catalog.v1.Budget
+	(*v11.GroupConfig)(nil),              // 227: fanout.catalog.v1.GroupConfig
+	(*v11.GroupConfigs)(nil),             // 228: fanout.catalog.v1.GroupConfigs
+	(*v11.RateOverride)(nil),             // 229: fanout.catalog.v1.RateOverride
+	(v12.Priority)(0),                    // 230: fanout.transfer.v1.Priority
+	(*v1.RecoveryOrder)(nil),             // 231: fanout.tree.v1.RecoveryOrder
+	(*ReportClusterRequest)(nil),         // 232: fanout.admin.v1.ReportClusterRequest
+	(*RunningRequest)(nil),               // 233: fanout.admin.v1.RunningRequest
+	(*ReportClusterResponse)(nil),        // 234: fanout.admin.v1.ReportClusterResponse
+	(*RunningResponse)(nil),              // 235: fanout.admin.v1.RunningResponse
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: fanout.admin.v1.ProbeRegistryRequest.member:type_name -> fanout.admin.v1.RegistryUser
 	2,   // 1: fanout.admin.v1.ProbeRegistryResponse.member:type_name -> fanout.admin.v1.RegistryUser
 	7,   // 2: fanout.admin.v1.ReceiptsResponse.receipts:type_name -> fanout.admin.v1.DeliveryReceipt
-	186, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
-	187, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
+	190, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
+	191, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
 	9,   // 5: fanout.admin.v1.PublishRequest.goal:type_name -> fanout.admin.v1.WaitGoal
 	21,  // 6: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
-	188, // 7: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
-	188, // 8: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
-	189, // 9: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	189, // 10: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
+	192, // 7: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
+	192, // 8: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
+	193, // 9: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	193, // 10: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
 	13,  // 11: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
-	190, // 12: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	191, // 13: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	192, // 14: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	189, // 15: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
+	194, // 12: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	195, // 13: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	196, // 14: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	193, // 15: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
 	17,  // 16: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
-	189, // 17: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
-	176, // 18: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
-	193, // 19: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
-	189, // 20: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
+	193, // 17: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
+	178, // 18: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
+	197, // 19: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
+	193, // 20: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
 	15,  // 21: fanout.admin.v1.TreeGroup.mixed_projects:type_name -> fanout.admin.v1.MixedProject
 	16,  // 22: fanout.admin.v1.TreeGroup.lost_tags:type_name -> fanout.admin.v1.LostTags
 	14,  // 23: fanout.admin.v1.TreeGroup.mixed_settings:type_name -> fanout.admin.v1.MixedSetting
-	186, // 24: fanout.admin.v1.TreeGroup.troubles:type_name -> fanout.tree.v1.Trouble
-	189, // 25: fanout.admin.v1.TreeGroup.may_be_offline_until:type_name -> google.protobuf.Timestamp
-	189, // 26: fanout.admin.v1.LostTags.since:type_name -> google.protobuf.Timestamp
-	189, // 27: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
-	194, // 28: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
-	194, // 29: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
-	189, // 30: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
-	189, // 31: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
-	186, // 32: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
-	189, // 33: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
-	195, // 34: fanout.admin.v1.TreeMember.safekeeping:type_name -> fanout.tree.v1.Safekeeping
-	196, // 35: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
-	197, // 36: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
-	189, // 37: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
-	198, // 38: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
-	199, // 39: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	186, // 40: fanout.admin.v1.TreeMember.other_troubles:type_name -> fanout.tree.v1.Trouble
-	200, // 41: fanout.admin.v1.TreeMember.authorities:type_name -> fanout.tree.v1.AuthorityKeys
-	201, // 42: fanout.admin.v1.TreeMember.robots:type_name -> fanout.tree.v1.RobotDifference
-	189, // 43: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	190, // 24: fanout.admin.v1.TreeGroup.troubles:type_name -> fanout.tree.v1.Trouble
+	193, // 25: fanout.admin.v1.TreeGroup.may_be_offline_until:type_name -> google.protobuf.Timestamp
+	193, // 26: fanout.admin.v1.LostTags.since:type_name -> google.protobuf.Timestamp
+	193, // 27: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
+	198, // 28: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
+	198, // 29: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
+	193, // 30: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
+	193, // 31: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
+	190, // 32: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
+	193, // 33: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
+	199, // 34: fanout.admin.v1.TreeMember.safekeeping:type_name -> fanout.tree.v1.Safekeeping
+	200, // 35: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
+	201, // 36: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
+	193, // 37: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
+	202, // 38: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
+	203, // 39: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	190, // 40: fanout.admin.v1.TreeMember.other_troubles:type_name -> fanout.tree.v1.Trouble
+	204, // 41: fanout.admin.v1.TreeMember.authorities:type_name -> fanout.tree.v1.AuthorityKeys
+	205, // 42: fanout.admin.v1.TreeMember.robots:type_name -> fanout.tree.v1.RobotDifference
+	193, // 43: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
 	21,  // 44: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	190, // 45: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	191, // 46: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	192, // 47: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	194, // 45: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	195, // 46: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	196, // 47: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
 	20,  // 48: fanout.admin.v1.WhereResponse.running:type_name -> fanout.admin.v1.GroupRunning
-	202, // 49: fanout.admin.v1.GroupRunning.running:type_name -> fanout.catalog.v1.Running
-	177, // 50: fanout.admin.v1.GroupRunning.versions:type_name -> fanout.admin.v1.GroupRunning.VersionsEntry
-	189, // 51: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	189, // 52: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	186, // 53: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	189, // 54: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
-	199, // 55: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	189, // 56: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	206, // 49: fanout.admin.v1.GroupRunning.running:type_name -> fanout.catalog.v1.Running
+	179, // 50: fanout.admin.v1.GroupRunning.versions:type_name -> fanout.admin.v1.GroupRunning.VersionsEntry
+	193, // 51: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	193, // 52: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	190, // 53: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	193, // 54: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
+	203, // 55: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	193, // 56: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
 	24,  // 57: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
 	21,  // 58: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	186, // 59: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	189, // 60: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	190, // 59: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	193, // 60: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
 	27,  // 61: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	191, // 62: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	199, // 63: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
-	199, // 64: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	189, // 65: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	189, // 66: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	186, // 67: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	203, // 68: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	189, // 69: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	189, // 70: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	195, // 62: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	203, // 63: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
+	203, // 64: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	193, // 65: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	193, // 66: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	190, // 67: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	207, // 68: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	193, // 69: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	193, // 70: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
 	28,  // 71: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	199, // 72: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	189, // 73: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	189, // 74: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	203, // 72: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	193, // 73: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	193, // 74: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
 	31,  // 75: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
 	32,  // 76: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	189, // 77: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	189, // 78: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	193, // 77: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	193, // 78: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
 	13,  // 79: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	204, // 80: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	208, // 80: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
 	13,  // 81: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
 	23,  // 82: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	205, // 83: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	209, // 83: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
 	21,  // 84: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
 	56,  // 85: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	206, // 86: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	207, // 87: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	210, // 86: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	211, // 87: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
 	38,  // 88: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
 	43,  // 89: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
 	31,  // 90: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	205, // 91: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	208, // 92: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	209, // 93: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	161, // 94: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
-	189, // 95: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	189, // 96: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	189, // 97: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	189, // 98: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
-	199, // 99: fanout.admin.v1.EventsResponse.message_sentence:type_name -> fanout.tree.v1.Sentence
-	189, // 100: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
-	187, // 101: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
-	210, // 102: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
-	189, // 103: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
-	189, // 104: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
-	189, // 105: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
-	178, // 106: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	209, // 91: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	212, // 92: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	213, // 93: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	163, // 94: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
+	193, // 95: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	193, // 96: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	193, // 97: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	193, // 98: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	203, // 99: fanout.admin.v1.EventsResponse.message_sentence:type_name -> fanout.tree.v1.Sentence
+	193, // 100: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
+	191, // 101: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
+	214, // 102: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
+	193, // 103: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
+	193, // 104: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
+	193, // 105: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
+	180, // 106: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
 	43,  // 107: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	189, // 108: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	189, // 109: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
-	189, // 110: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
-	189, // 111: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	189, // 112: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	193, // 108: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	193, // 109: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
+	193, // 110: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
+	193, // 111: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	193, // 112: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
 	49,  // 113: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
 	103, // 114: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
 	56,  // 115: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
 	57,  // 116: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
 	57,  // 117: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	189, // 118: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	193, // 118: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
 	57,  // 119: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	189, // 120: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	193, // 120: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
 	63,  // 121: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
 	62,  // 122: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
-	189, // 123: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	193, // 123: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
 	43,  // 124: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
 	43,  // 125: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	208, // 126: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	211, // 127: fanout.admin.v1.RestoreCatalogResponse.report:type_name -> fanout.tree.v1.RecoveryReport
-	204, // 128: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	204, // 129: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	212, // 130: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
-	204, // 131: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	212, // 126: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	215, // 127: fanout.admin.v1.RestoreCatalogResponse.report:type_name -> fanout.tree.v1.RecoveryReport
+	208, // 128: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	208, // 129: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	216, // 130: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
+	208, // 131: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
 	86,  // 132: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
 	87,  // 133: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
 	88,  // 134: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
 	89,  // 135: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
 	97,  // 136: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	179, // 137: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	181, // 137: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
 	96,  // 138: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
 	91,  // 139: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
-	213, // 140: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	206, // 141: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	217, // 140: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	210, // 141: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
 	104, // 142: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
 	102, // 143: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
 	103, // 144: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
 	100, // 145: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	189, // 146: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	193, // 146: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
 	101, // 147: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	180, // 148: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	189, // 149: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	182, // 148: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	193, // 149: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
 	97,  // 150: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
 	107, // 151: fanout.admin.v1.RegistryAuthorityResponse.logins:type_name -> fanout.admin.v1.NodeLogins
 	109, // 152: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
 	97,  // 153: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	206, // 154: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	189, // 155: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	210, // 154: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	193, // 155: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
 	114, // 156: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	181, // 157: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	183, // 157: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
 	113, // 158: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
-	182, // 159: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
-	183, // 160: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
+	184, // 159: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
+	185, // 160: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
 	21,  // 161: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	206, // 162: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	207, // 163: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	207, // 164: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	207, // 165: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	214, // 166: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	214, // 167: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	215, // 168: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	215, // 169: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	215, // 170: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	189, // 171: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	189, // 172: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	189, // 173: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	216, // 174: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	193, // 175: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	184, // 176: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	193, // 177: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
-	217, // 178: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
-	218, // 179: fanout.admin.v1.PullAccountsResponse.secret:type_name -> fanout.catalog.v1.PullSecret
-	185, // 180: fanout.admin.v1.PullAccountsResponse.revoked_until:type_name -> fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
-	217, // 181: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
-	187, // 182: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	187, // 183: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
-	219, // 184: fanout.admin.v1.CreateTokenRequest.reporter:type_name -> fanout.catalog.v1.ReporterToken
-	220, // 185: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	220, // 186: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	219, // 187: fanout.admin.v1.TokensResponse.reporters:type_name -> fanout.catalog.v1.ReporterToken
-	221, // 188: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	221, // 189: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	207, // 190: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
-	151, // 191: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
-	222, // 192: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
-	215, // 193: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
-	153, // 194: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
-	156, // 195: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	162, // 196: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
-	119, // 197: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
-	123, // 198: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
-	128, // 199: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
-	159, // 200: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
-	156, // 201: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	223, // 202: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	223, // 203: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	221, // 204: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	221, // 205: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	224, // 206: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	224, // 207: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	189, // 208: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	168, // 209: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
-	32,  // 210: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	169, // 211: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	169, // 212: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	170, // 213: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	171, // 214: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	189, // 215: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	224, // 216: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	225, // 217: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	189, // 218: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	189, // 219: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	226, // 220: fanout.admin.v1.FinishRestoreRequest.order:type_name -> fanout.tree.v1.RecoveryOrder
-	211, // 221: fanout.admin.v1.FinishRestoreResponse.report:type_name -> fanout.tree.v1.RecoveryReport
-	189, // 222: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
-	101, // 223: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	189, // 224: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	189, // 225: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry.value:type_name -> google.protobuf.Timestamp
-	8,   // 226: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	11,  // 227: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	18,  // 228: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	22,  // 229: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	25,  // 230: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	29,  // 231: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	166, // 232: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	148, // 233: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	157, // 234: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
-	159, // 235: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
-	150, // 236: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
-	154, // 237: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
-	162, // 238: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	164, // 239: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	33,  // 240: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	35,  // 241: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	37,  // 242: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	39,  // 243: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
-	41,  // 244: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	44,  // 245: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	48,  // 246: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	50,  // 247: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	52,  // 248: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	54,  // 249: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	58,  // 250: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	60,  // 251: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	64,  // 252: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	66,  // 253: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	68,  // 254: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	70,  // 255: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	74,  // 256: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	72,  // 257: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	76,  // 258: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	78,  // 259: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	80,  // 260: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	174, // 261: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
-	172, // 262: fanout.admin.v1.AdminService.CheckStandby:input_type -> fanout.admin.v1.CheckStandbyRequest
-	46,  // 263: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
-	98,  // 264: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	111, // 265: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	115, // 266: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	117, // 267: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	119, // 268: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	121, // 269: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	123, // 270: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	125, // 271: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	128, // 272: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	130, // 273: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	134, // 274: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	135, // 275: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
-	137, // 276: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
-	140, // 277: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	142, // 278: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	144, // 279: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	146, // 280: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	132, // 281: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	82,  // 282: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	84,  // 283: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	90,  // 284: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	92,  // 285: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
-	94,  // 286: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
-	108, // 287: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	105, // 288: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
-	5,   // 289: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	3,   // 290: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	0,   // 291: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
-	227, // 292: fanout.admin.v1.AdminService.ReportCluster:input_type -> fanout.admin.v1.ReportClusterRequest
-	228, // 293: fanout.admin.v1.AdminService.Running:input_type -> fanout.admin.v1.RunningRequest
-	10,  // 294: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	12,  // 295: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	19,  // 296: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	23,  // 297: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	26,  // 298: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	30,  // 299: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	167, // 300: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	149, // 301: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	158, // 302: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
-	160, // 303: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
-	152, // 304: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
-	155, // 305: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
-	163, // 306: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	165, // 307: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	34,  // 308: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	36,  // 309: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	38,  // 310: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	40,  // 311: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
-	42,  // 312: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	45,  // 313: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	49,  // 314: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	51,  // 315: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	53,  // 316: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	55,  // 317: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	59,  // 318: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	61,  // 319: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	65,  // 320: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	67,  // 321: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	69,  // 322: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	71,  // 323: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	75,  // 324: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	73,  // 325: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	77,  // 326: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	79,  // 327: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	81,  // 328: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	175, // 329: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
-	173, // 330: fanout.admin.v1.AdminService.CheckStandby:output_type -> fanout.admin.v1.CheckStandbyResponse
-	47,  // 331: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
-	99,  // 332: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	112, // 333: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	116, // 334: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	118, // 335: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	120, // 336: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	122, // 337: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	124, // 338: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	126, // 339: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	129, // 340: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	131, // 341: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	139, // 342: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	136, // 343: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
-	138, // 344: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
-	141, // 345: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	143, // 346: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	145, // 347: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	147, // 348: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	133, // 349: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	83,  // 350: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	85,  // 351: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	91,  // 352: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	93,  // 353: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
-	95,  // 354: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
-	110, // 355: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	106, // 356: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
-	6,   // 357: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	4,   // 358: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	1,   // 359: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
-	229, // 360: fanout.admin.v1.AdminService.ReportCluster:output_type -> fanout.admin.v1.ReportClusterResponse
-	230, // 361: fanout.admin.v1.AdminService.Running:output_type -> fanout.admin.v1.RunningResponse
-	294, // [294:362] is the sub-list for method output_type
-	226, // [226:294] is the sub-list for method input_type
-	226, // [226:226] is the sub-list for extension type_name
-	226, // [226:226] is the sub-list for extension extendee
-	0,   // [0:226] is the sub-list for field type_name
+	210, // 162: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	211, // 163: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	211, // 164: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	211, // 165: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	218, // 166: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	218, // 167: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	219, // 168: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	219, // 169: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	219, // 170: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	193, // 171: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	193, // 172: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	193, // 173: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	220, // 174: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	197, // 175: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	186, // 176: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	197, // 177: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
+	221, // 178: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
+	222, // 179: fanout.admin.v1.PullAccountsResponse.secret:type_name -> fanout.catalog.v1.PullSecret
+	187, // 180: fanout.admin.v1.PullAccountsResponse.revoked_until:type_name -> fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
+	221, // 181: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
+	223, // 182: fanout.admin.v1.CredentialsRequest.people:type_name -> fanout.catalog.v1.Person
+	188, // 183: fanout.admin.v1.CredentialsResponse.passwords:type_name -> fanout.admin.v1.CredentialsResponse.Password
+	189, // 184: fanout.admin.v1.CredentialsResponse.reporters:type_name -> fanout.admin.v1.CredentialsResponse.Reporter
+	131, // 185: fanout.admin.v1.CredentialsResponse.token_calls:type_name -> fanout.admin.v1.CallsResponse
+	131, // 186: fanout.admin.v1.CredentialsResponse.joins:type_name -> fanout.admin.v1.CallsResponse
+	32,  // 187: fanout.admin.v1.CredentialsResponse.absent:type_name -> fanout.admin.v1.Absent
+	32,  // 188: fanout.admin.v1.CredentialsResponse.unreadable:type_name -> fanout.admin.v1.Absent
+	191, // 189: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	191, // 190: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
+	224, // 191: fanout.admin.v1.CreateTokenRequest.reporter:type_name -> fanout.catalog.v1.ReporterToken
+	225, // 192: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	225, // 193: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	224, // 194: fanout.admin.v1.TokensResponse.reporters:type_name -> fanout.catalog.v1.ReporterToken
+	226, // 195: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	226, // 196: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	211, // 197: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
+	153, // 198: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
+	227, // 199: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
+	219, // 200: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
+	155, // 201: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
+	158, // 202: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	164, // 203: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
+	119, // 204: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
+	123, // 205: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
+	128, // 206: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
+	161, // 207: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
+	158, // 208: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	228, // 209: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	228, // 210: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	226, // 211: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	226, // 212: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	229, // 213: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	229, // 214: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	193, // 215: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	170, // 216: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	32,  // 217: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	171, // 218: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	171, // 219: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	172, // 220: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	173, // 221: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	193, // 222: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	229, // 223: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	230, // 224: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	193, // 225: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	193, // 226: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	231, // 227: fanout.admin.v1.FinishRestoreRequest.order:type_name -> fanout.tree.v1.RecoveryOrder
+	215, // 228: fanout.admin.v1.FinishRestoreResponse.report:type_name -> fanout.tree.v1.RecoveryReport
+	193, // 229: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
+	101, // 230: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	193, // 231: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	193, // 232: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry.value:type_name -> google.protobuf.Timestamp
+	224, // 233: fanout.admin.v1.CredentialsResponse.Reporter.token:type_name -> fanout.catalog.v1.ReporterToken
+	8,   // 234: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	11,  // 235: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	18,  // 236: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	22,  // 237: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	25,  // 238: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	29,  // 239: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	168, // 240: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	150, // 241: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	159, // 242: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
+	161, // 243: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
+	152, // 244: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
+	156, // 245: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
+	164, // 246: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	166, // 247: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	33,  // 248: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	35,  // 249: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	37,  // 250: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	39,  // 251: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
+	41,  // 252: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	44,  // 253: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	48,  // 254: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	50,  // 255: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	52,  // 256: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	54,  // 257: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	58,  // 258: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	60,  // 259: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	64,  // 260: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	66,  // 261: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	68,  // 262: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	70,  // 263: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	74,  // 264: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	72,  // 265: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	76,  // 266: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	78,  // 267: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	80,  // 268: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	176, // 269: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
+	174, // 270: fanout.admin.v1.AdminService.CheckStandby:input_type -> fanout.admin.v1.CheckStandbyRequest
+	46,  // 271: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
+	98,  // 272: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	111, // 273: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	115, // 274: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	117, // 275: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	119, // 276: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	121, // 277: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	123, // 278: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	125, // 279: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	128, // 280: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	130, // 281: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	134, // 282: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	140, // 283: fanout.admin.v1.AdminService.Credentials:input_type -> fanout.admin.v1.CredentialsRequest
+	135, // 284: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
+	137, // 285: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
+	142, // 286: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	144, // 287: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	146, // 288: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	148, // 289: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	132, // 290: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	82,  // 291: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	84,  // 292: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	90,  // 293: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	92,  // 294: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
+	94,  // 295: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
+	108, // 296: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	105, // 297: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	5,   // 298: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	3,   // 299: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	0,   // 300: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
+	232, // 301: fanout.admin.v1.AdminService.ReportCluster:input_type -> fanout.admin.v1.ReportClusterRequest
+	233, // 302: fanout.admin.v1.AdminService.Running:input_type -> fanout.admin.v1.RunningRequest
+	10,  // 303: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	12,  // 304: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	19,  // 305: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	23,  // 306: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	26,  // 307: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	30,  // 308: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	169, // 309: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	151, // 310: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	160, // 311: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
+	162, // 312: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
+	154, // 313: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
+	157, // 314: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
+	165, // 315: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	167, // 316: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	34,  // 317: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	36,  // 318: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	38,  // 319: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	40,  // 320: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
+	42,  // 321: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	45,  // 322: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	49,  // 323: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	51,  // 324: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	53,  // 325: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	55,  // 326: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	59,  // 327: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	61,  // 328: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	65,  // 329: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	67,  // 330: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	69,  // 331: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	71,  // 332: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	75,  // 333: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	73,  // 334: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	77,  // 335: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	79,  // 336: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	81,  // 337: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	177, // 338: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
+	175, // 339: fanout.admin.v1.AdminService.CheckStandby:output_type -> fanout.admin.v1.CheckStandbyResponse
+	47,  // 340: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
+	99,  // 341: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	112, // 342: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	116, // 343: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	118, // 344: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	120, // 345: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	122, // 346: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	124, // 347: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	126, // 348: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	129, // 349: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	131, // 350: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	139, // 351: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	141, // 352: fanout.admin.v1.AdminService.Credentials:output_type -> fanout.admin.v1.CredentialsResponse
+	136, // 353: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
+	138, // 354: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
+	143, // 355: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	145, // 356: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	147, // 357: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	149, // 358: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	133, // 359: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	83,  // 360: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	85,  // 361: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	91,  // 362: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	93,  // 363: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
+	95,  // 364: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
+	110, // 365: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	106, // 366: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	6,   // 367: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	4,   // 368: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	1,   // 369: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
+	234, // 370: fanout.admin.v1.AdminService.ReportCluster:output_type -> fanout.admin.v1.ReportClusterResponse
+	235, // 371: fanout.admin.v1.AdminService.Running:output_type -> fanout.admin.v1.RunningResponse
+	303, // [303:372] is the sub-list for method output_type
+	234, // [234:303] is the sub-list for method input_type
+	234, // [234:234] is the sub-list for extension type_name
+	234, // [234:234] is the sub-list for extension extendee
+	0,   // [0:234] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }
@@ -16610,14 +16941,14 @@ func file_fanout_admin_v1_admin_proto_init() {
 		(*VerifyResponse_Difference)(nil),
 		(*VerifyResponse_Done)(nil),
 	}
-	file_fanout_admin_v1_admin_proto_msgTypes[168].OneofWrappers = []any{}
+	file_fanout_admin_v1_admin_proto_msgTypes[170].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_admin_v1_admin_proto_rawDesc), len(file_fanout_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   186,
+			NumMessages:   190,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -70,6 +70,7 @@ const (
 	AdminService_SetAccess_FullMethodName         = "/fanout.admin.v1.AdminService/SetAccess"
 	AdminService_Calls_FullMethodName             = "/fanout.admin.v1.AdminService/Calls"
 	AdminService_Revoke_FullMethodName            = "/fanout.admin.v1.AdminService/Revoke"
+	AdminService_Credentials_FullMethodName       = "/fanout.admin.v1.AdminService/Credentials"
 	AdminService_PullAccounts_FullMethodName      = "/fanout.admin.v1.AdminService/PullAccounts"
 	AdminService_ChangePullAccount_FullMethodName = "/fanout.admin.v1.AdminService/ChangePullAccount"
 	AdminService_TakeOver_FullMethodName          = "/fanout.admin.v1.AdminService/TakeOver"
@@ -235,6 +236,8 @@ type AdminServiceClient interface {
 	// Headquarters only.
 	// FAILED_PRECONDITION: nothing would change, or the site leads headquarters.
 	Revoke(ctx context.Context, in *RevokeRequest, opts ...grpc.CallOption) (*RevokeResponse, error)
+	// Credentials finds the credentials of a person that a revocation does not end. Only agents call it.
+	Credentials(ctx context.Context, in *CredentialsRequest, opts ...grpc.CallOption) (*CredentialsResponse, error)
 	// PullAccounts lists the pull accounts, as this group knows them.
 	PullAccounts(ctx context.Context, in *PullAccountsRequest, opts ...grpc.CallOption) (*PullAccountsResponse, error)
 	// ChangePullAccount creates, changes or revokes a pull account, at headquarters.
@@ -876,6 +879,16 @@ func (c *adminServiceClient) Revoke(ctx context.Context, in *RevokeRequest, opts
 	return out, nil
 }
 
+func (c *adminServiceClient) Credentials(ctx context.Context, in *CredentialsRequest, opts ...grpc.CallOption) (*CredentialsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CredentialsResponse)
+	err := c.cc.Invoke(ctx, AdminService_Credentials_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminServiceClient) PullAccounts(ctx context.Context, in *PullAccountsRequest, opts ...grpc.CallOption) (*PullAccountsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(PullAccountsResponse)
@@ -1237,6 +1250,8 @@ type AdminServiceServer interface {
 	// Headquarters only.
 	// FAILED_PRECONDITION: nothing would change, or the site leads headquarters.
 	Revoke(context.Context, *RevokeRequest) (*RevokeResponse, error)
+	// Credentials finds the credentials of a person that a revocation does not end. Only agents call it.
+	Credentials(context.Context, *CredentialsRequest) (*CredentialsResponse, error)
 	// PullAccounts lists the pull accounts, as this group knows them.
 	PullAccounts(context.Context, *PullAccountsRequest) (*PullAccountsResponse, error)
 	// ChangePullAccount creates, changes or revokes a pull account, at headquarters.
@@ -1450,6 +1465,9 @@ func (UnimplementedAdminServiceServer) Calls(*CallsRequest, grpc.ServerStreaming
 }
 func (UnimplementedAdminServiceServer) Revoke(context.Context, *RevokeRequest) (*RevokeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Revoke not implemented")
+}
+func (UnimplementedAdminServiceServer) Credentials(context.Context, *CredentialsRequest) (*CredentialsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Credentials not implemented")
 }
 func (UnimplementedAdminServiceServer) PullAccounts(context.Context, *PullAccountsRequest) (*PullAccountsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method PullAccounts not implemented")
@@ -2337,6 +2355,24 @@ func _AdminService_Revoke_Handler(srv interface{}, ctx context.Context, dec func
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AdminService_Credentials_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CredentialsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).Credentials(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_Credentials_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).Credentials(ctx, req.(*CredentialsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AdminService_PullAccounts_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(PullAccountsRequest)
 	if err := dec(in); err != nil {
@@ -2820,6 +2856,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Revoke",
 			Handler:    _AdminService_Revoke_Handler,
+		},
+		{
+			MethodName: "Credentials",
+			Handler:    _AdminService_Credentials_Handler,
 		},
 		{
 			MethodName: "PullAccounts",

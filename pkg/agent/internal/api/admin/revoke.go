@@ -58,7 +58,7 @@ func (s *AccessHandlers) revoke(
 	}
 	resp := &adminv1.RevokeResponse{Id: id.String()}
 	if !req.GetUndo() {
-		resp.Warnings = s.revocationWarnings(id)
+		resp.Warnings = s.revocationWarnings(ctx, id)
 	}
 	return resp, nil
 }

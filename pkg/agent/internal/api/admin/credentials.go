@@ -1,0 +1,129 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/auth/htpasswd"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/install/common"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+)
+
+// credentialsTimeout bounds the search of the whole tree.
+const credentialsTimeout = 8 * time.Second
+
+// person is somebody who may have several names.
+type person struct {
+	name   string
+	people []*catalogv1.Person // of the access table
+}
+
+// hasName reports whether a name belongs to the person, by the rule of approvals.
+func (p person) hasName(name string) bool {
+	table := &catalogv1.Access{People: p.people, Bindings: []*catalogv1.AccessBinding{{}}} // the rule needs a binding
+	return access.MayApprove(table, access.Person{Name: name}, p.name) != nil
+}
+
+// Credentials implements adminv1.AdminServiceServer.
+func (s *AccessHandlers) Credentials(ctx context.Context, req *adminv1.CredentialsRequest) (*adminv1.CredentialsResponse, error) {
+	who := person{req.GetUser(), req.GetPeople()}
+	if req.GetHere() {
+		return s.ownCredentials(who), nil
+	}
+	return s.gatherCredentials(ctx, who), nil
+}
+
+// gatherCredentials runs at a leader, and searches its group and those below. Each link carries one question.
+func (s *AccessHandlers) gatherCredentials(ctx context.Context, who person) *adminv1.CredentialsResponse {
+	ctx, cancel := route.WithTierTimeout(ctx, credentialsTimeout)
+	defer cancel()
+	const asAgent = "" // users may not call Credentials
+	answers, absent := route.Each(ctx, s.Router, asAgent,
+		func(*treev1.SiteHealth) bool { return true }, func(string) bool { return true },
+		func(ctx context.Context, c adminv1.AdminServiceClient, group string) (*adminv1.CredentialsResponse, error) {
+			return c.Credentials(ctx, &adminv1.CredentialsRequest{User: who.name, People: who.people, Here: group == s.Config.Group})
+		})
+	found := s.ownCredentials(who)
+	found.Absent = absent
+	for _, t := range s.reporterTokens() {
+		if who.hasName(t.GetCreatedBy()) {
+			found.Reporters = append(found.Reporters, &adminv1.CredentialsResponse_Reporter{Group: s.Config.Group, Token: t})
+		}
+	}
+	for _, answer := range answers {
+		proto.Merge(found, answer)
+	}
+	return found
+}
+
+// ownCredentials returns what is in this member's own files.
+func (s *AccessHandlers) ownCredentials(who person) *adminv1.CredentialsResponse {
+	found := &adminv1.CredentialsResponse{}
+	if server := s.Config.OIDC.Issuer; server != "" {
+		found.LoginServers = []string{server}
+	}
+	for _, err := range []error{s.addPasswords(found, who), s.addTokenCalls(found, who)} {
+		if err != nil {
+			found.Unreadable = append(found.Unreadable,
+				&adminv1.Absent{Group: s.Config.Group, Site: s.Config.Site, Reason: wording.OneLine(err.Error())})
+		}
+	}
+	return found
+}
+
+// addPasswords searches the users of the embedded registry. A standby has them for the day when it takes over.
+func (s *AccessHandlers) addPasswords(found *adminv1.CredentialsResponse, who person) error {
+	file, _ := common.PasswordFile(s.Config)
+	if file == "" {
+		return nil
+	}
+	content, err := files.ReadFile(file)
+	if s.Config.Raft.Standby && errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	users, err := htpasswd.Parse(file, content)
+	if err != nil {
+		return err
+	}
+	names := users.Names()
+	for _, name := range names {
+		if who.hasName(name) {
+			found.Passwords = append(found.Passwords,
+				&adminv1.CredentialsResponse_Password{Site: s.Config.Site, File: file, User: name, OnlyUser: len(names) == 1})
+		}
+	}
+	return nil
+}
+
+// addTokenCalls searches the audit log, since the catalog forgets a join token when it ends or its creator loses the role.
+// One member may have created a token, and another one admitted its holder. So the leader matches the two.
+func (s *AccessHandlers) addTokenCalls(found *adminv1.CredentialsResponse, who person) error {
+	if !s.Config.Headquarters() {
+		return nil
+	}
+	entries, err := s.ownCalls(&adminv1.CallsRequest{})
+	for _, c := range entries {
+		switch {
+		case c.GetAction() == "Join" && c.GetResult() == calls.Done:
+			found.Joins = append(found.Joins, c)
+		case c.GetAction() == "CreateToken" && c.GetResult() != calls.Denied && who.hasName(c.GetUser()):
+			found.TokenCalls = append(found.TokenCalls, c) // a call that timed out may have stored its token
+		}
+	}
+	return err
+}
