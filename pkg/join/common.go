@@ -9,7 +9,7 @@ import (
 
 	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
 
-	"github.com/fanout-io/fanout/internal/install/common"
+	"github.com/fanout-io/fanout/internal/install/commonkeys"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
@@ -28,7 +28,7 @@ func (s *Site) takeCommonKeys(key crypto.Signer, certs []*x509.Certificate, res 
 	if err != nil {
 		return err
 	}
-	if s.common, err = common.Decode(data); err != nil {
+	if s.common, err = commonkeys.Decode(data); err != nil {
 		return err
 	}
 	return s.common.WriteFiles(s.Dir)

@@ -13,7 +13,7 @@ import (
 
 	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
 
-	"github.com/fanout-io/fanout/internal/install/common"
+	"github.com/fanout-io/fanout/internal/install/commonkeys"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
@@ -68,7 +68,7 @@ func sendKeys(t *testing.T, from *config.Config, to *Site, forged bool) error {
 	must(t, err)
 	chain, err := authority.IssueWithHosts(identity.ID{Group: "hq", Site: to.Name}, nil, key.Public(), time.Now(), time.Hour)
 	must(t, err)
-	keys, err := common.Encode(from)
+	keys, err := commonkeys.Encode(from)
 	must(t, err)
 	res := &joinv1.JoinResponse{}
 	res.CommonKeys, err = Seal(key.Public(), keys)
@@ -90,9 +90,9 @@ func TestCommonKeys_MembersAgree(t *testing.T) {
 			must(t, sendKeys(t, first, s, false))
 		}
 		got := parsedConfig(t, s)
-		for key, sum := range common.Checksums(got) {
+		for key, sum := range commonkeys.Checksums(got) {
 			cannotBeSet := key == "mode" && registry == "embedded"
-			if sum != common.Checksums(first)[key] && !cannotBeSet {
+			if sum != commonkeys.Checksums(first)[key] && !cannotBeSet {
 				t.Errorf("%s: %s differs", registry, key)
 			}
 		}

@@ -16,7 +16,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/fanout-io/fanout/internal/auth/origin"
-	"github.com/fanout-io/fanout/internal/install/common"
+	"github.com/fanout-io/fanout/internal/install/commonkeys"
 	"github.com/fanout-io/fanout/internal/names/hosts"
 	"github.com/fanout-io/fanout/internal/rules/groupconfig"
 	"github.com/fanout-io/fanout/internal/text/phrase"
@@ -96,7 +96,7 @@ type Site struct {
 	// Checks are the addresses that the checks of rollouts may ask, at headquarters; nil: none, until a plan needs one.
 	Checks *joinv1.RolloutChecks
 	// common are the keys that a member of headquarters has got from another one. Extra comes first.
-	common *common.Keys
+	common *commonkeys.Keys
 	// Extra has further keys, as YAML. They replace those that would follow from Settings. The others are completed by what
 	// is known besides, such as Registry: see addExtra.
 	Extra []byte

@@ -14,7 +14,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/auth/htpasswd"
 	"github.com/fanout-io/fanout/internal/files"
-	"github.com/fanout-io/fanout/internal/install/common"
+	"github.com/fanout-io/fanout/internal/install/commonkeys"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
@@ -85,7 +85,7 @@ func (s *AccessHandlers) ownCredentials(who person) *adminv1.CredentialsResponse
 
 // addPasswords searches the users of the embedded registry. A standby has them for the day when it takes over.
 func (s *AccessHandlers) addPasswords(found *adminv1.CredentialsResponse, who person) error {
-	file, _ := common.PasswordFile(s.Config)
+	file, _ := commonkeys.PasswordFile(s.Config)
 	if file == "" {
 		return nil
 	}

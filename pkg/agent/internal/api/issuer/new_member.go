@@ -10,7 +10,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/auth/htpasswd"
 	"github.com/fanout-io/fanout/internal/files"
-	"github.com/fanout-io/fanout/internal/install/common"
+	"github.com/fanout-io/fanout/internal/install/commonkeys"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/join"
 )
@@ -26,7 +26,7 @@ func (i *Issuer) equipMember(
 	if res.Htpasswd, err = i.pushPasswords(app, token); err != nil {
 		return fmt.Errorf("copying registry.auth.htpasswd of %s: %w", i.Config.Site, err)
 	}
-	keys, err := common.Encode(i.Config)
+	keys, err := commonkeys.Encode(i.Config)
 	if err != nil {
 		return fmt.Errorf("copying notify, oidc and rollouts.logins of %s: %w", i.Config.Site, err)
 	}

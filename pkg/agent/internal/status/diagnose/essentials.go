@@ -12,7 +12,7 @@ import (
 	"github.com/fanout-io/fanout/internal/auth/htpasswd"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/install/backup"
-	"github.com/fanout-io/fanout/internal/install/common"
+	"github.com/fanout-io/fanout/internal/install/commonkeys"
 	"github.com/fanout-io/fanout/internal/install/serving"
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/hosts"
@@ -29,7 +29,7 @@ func (d *Doctor) Essentials() (out []*adminv1.Essential) {
 	if c.Trust.Key != "" {
 		out = append(out, d.signingKey())
 	}
-	if file, needed := common.PasswordFile(c); needed && c.Headquarters() {
+	if file, needed := commonkeys.PasswordFile(c); needed && c.Headquarters() {
 		out = append(out, pushPasswords(file))
 	}
 	if !c.Headquarters() || c.Witness() {
@@ -59,7 +59,7 @@ func (d *Doctor) recentBackup(now time.Time) *adminv1.Essential {
 }
 
 func (d *Doctor) signingKey() *adminv1.Essential {
-	return &adminv1.Essential{Name: "signed records", Version: common.SigningKeyVersion(d.Config),
+	return &adminv1.Essential{Name: "signed records", Version: commonkeys.SigningKeyVersion(d.Config),
 		Problem: "{site} has a newer signing key in trust.key, and each member signs with its own file while it leads",
 		Mend:    "copy the file of trust.key from {site} to " + d.Config.Trust.Key + ", and let the agent's user read it"}
 }

@@ -8,7 +8,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/internal/install/common"
+	"github.com/fanout-io/fanout/internal/install/commonkeys"
 )
 
 // The catalog has the settings of a group on which all members agree, and checkSettings compares them. There are more
@@ -16,12 +16,12 @@ import (
 
 // Settings returns checksums of these settings, by key: they may contain secrets.
 func (d *Doctor) Settings() map[string]string {
-	out := common.Checksums(d.Config)
+	out := commonkeys.Checksums(d.Config)
 	if d.Desired.Shared() {
-		out["holds.staged"] = common.Checksum(d.Config.Holds.Staged)
+		out["holds.staged"] = commonkeys.Checksum(d.Config.Holds.Staged)
 	}
 	if !d.Config.Headquarters() && !d.Config.Witness() { // any such member can become the carrier
-		out["limits.download"] = common.Checksum(strconv.FormatBool(d.limitsDownload()))
+		out["limits.download"] = commonkeys.Checksum(strconv.FormatBool(d.limitsDownload()))
 	}
 	return out
 }

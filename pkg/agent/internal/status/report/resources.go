@@ -12,7 +12,7 @@ import (
 	"github.com/fanout-io/fanout/internal/auth/htpasswd"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/install/backup"
-	"github.com/fanout-io/fanout/internal/install/common"
+	"github.com/fanout-io/fanout/internal/install/commonkeys"
 	"github.com/fanout-io/fanout/internal/rules/notice"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
@@ -50,12 +50,12 @@ func (r *Health) readSafekeeping() *treev1.Safekeeping {
 	s := &treev1.Safekeeping{
 		LastBackup: wording.Timestamp(backup.Last(r.Config.DataDir)),
 		HasRootKey: backup.RootKey(r.Config) != "",
-		Checksums:  common.Checksums(r.Config),
+		Checksums:  commonkeys.Checksums(r.Config),
 	}
 	if r.Config.Trust.Key != "" {
-		s.Checksums["trust.key"] = strconv.FormatUint(common.SigningKeyVersion(r.Config), 10)
+		s.Checksums["trust.key"] = strconv.FormatUint(commonkeys.SigningKeyVersion(r.Config), 10)
 	}
-	if file, needed := common.PasswordFile(r.Config); needed {
+	if file, needed := commonkeys.PasswordFile(r.Config); needed {
 		if r.Config.Raft.Standby {
 			s.StandbyHtpasswd = file
 		}

@@ -1,9 +1,9 @@
-// Package common has the keys of the configuration that all members of headquarters must have in common, and that are not in
+// Package commonkeys has the keys of the configuration that all members of headquarters must have in common, and that are not in
 // the catalog. Whichever member leads uses its own values, and so does a standby after a takeover.
 //
 // The member that admits a new one sends its values once, with the files that they name. From then on each machine owns its
 // configuration, and no agent rewrites it. The members report checksums, so that status and doctor can name a difference.
-package common
+package commonkeys
 
 import (
 	"encoding/json"
