@@ -32,7 +32,19 @@
       block:
         - ansible.builtin.import_tasks: tasks/copy.yml
         - name: Install the package
-          ansible.builtin.command: "{{ package.install }}"
+          ansible.builtin.shell: "{{ with_lock }} {{ package.install }}"
+          register: installation
+
+        # dpkg exits with 0 if it skips the package because a newer one is half installed.
+        - name: Read the version again
+          ansible.builtin.shell: "{{ package.installed_version }}"
+          register: accepted
+          changed_when: false
+
+        - name: Check that the package was accepted
+          ansible.builtin.fail:
+            msg: The package was not installed. Finish or remove the earlier install. {{ installation.stderr }}
+          when: not accepted.stdout
 
     - name: Write the further settings
       ansible.builtin.copy:

@@ -13,3 +13,6 @@
 
     - name: Copy the package
       ansible.builtin.copy: {src: "{{ found[0] }}", dest: "{{ package.file }}", mode: "0644"}
+
+    - name: Copy the script that waits for the package manager
+      ansible.builtin.copy: {src: with-lock.py, dest: "{{ cache }}/with-lock.py", mode: "0644"}

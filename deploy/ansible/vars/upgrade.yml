@@ -2,6 +2,11 @@
 
 batch_sizes: "{{ fanout_batch_sizes | default([3, 10, 50]) }}"
 
+# A site has the package only if it has the same build of the same version.
+same_version: "{{ installed.stdout == offered.stdout }}"
+offered_build: "{{ builds.results[1].stdout }}"
+has_package: "{{ same_version and builds.results[0].stdout == offered_build }}"
+
 # Failures are rescued, so only unreachable sites leave the play.
 unreachable_sites: "{{ ansible_play_hosts_all | difference(ansible_play_hosts) }}"
 upgraded_sites: "{{ groups.fanout_upgraded | default([]) }}"

@@ -4,6 +4,11 @@
     ready_others: "{{ other.results | default([]) | selectattr('rc', 'defined') | rejectattr('rc') | list }}"
     others_are_ready: "{{ ready_others | length == others | length }}"
   block:
+    # This comes first, because the answers of the other members would be stale after a long wait.
+    - name: Wait for the package manager's lock
+      ansible.builtin.shell: "{{ with_lock }} true"
+      changed_when: false
+
     # If another member is down, this restart could cost the group its majority.
     - name: Check that the other members are ready
       ansible.builtin.command: fanoutd --config {{ config }} --ready
@@ -23,7 +28,7 @@
       changed_when: false
 
     - name: Install the package, which restarts the agent
-      ansible.builtin.command: timeout {{ wait_seconds }} {{ package.install }}
+      ansible.builtin.shell: timeout {{ wait_seconds }} {{ with_lock }} {{ package.reinstall if same_version else package.install }}
       when: others_are_ready
       register: installation
 

@@ -6,16 +6,23 @@
   register: offered
   changed_when: false
 
+- name: Compare two builds of one version
+  ansible.builtin.shell: "{{ package[item] }}"
+  loop: [installed_build, file_build]
+  when: same_version
+  register: builds
+  changed_when: false
+
 # An agent that is down can't be saved, and the new package may be what repairs it.
 - name: Save headquarters
   vars:
-    backup: /var/backups/fanout/before-{{ offered.stdout }}.tar
+    backup: /var/backups/fanout/before-{{ offered.stdout }}{{ '-' ~ offered_build[:8] if same_version else '' }}.tar
   ansible.builtin.shell:
     cmd: |
       systemctl --quiet is-active fanoutd || exit 0
       mkdir -p {{ backup | dirname }} && fanoutctl backup {{ backup | quote }}
     creates: "{{ backup }}"
-  when: installed.stdout != offered.stdout and inventory_hostname in headquarters
+  when: not has_package and inventory_hostname in headquarters
 
 - name: Check the configuration with the new program
   ansible.builtin.shell: |
@@ -25,12 +32,12 @@
     test -s {{ cache }}/fanoutd
     chmod +x {{ cache }}/fanoutd
     {{ cache }}/fanoutd --config {{ config }} --check
-  when: installed.stdout != offered.stdout
+  when: not has_package
   changed_when: false
 
 - name: Ask whether the agent is ready before its upgrade
   ansible.builtin.command: fanoutd --config {{ config }} --ready
-  when: installed.stdout != offered.stdout
+  when: not has_package
   register: before
   changed_when: false
   failed_when: false
@@ -43,4 +50,4 @@
 # With this check, a second run stops at the same failure as the first, and gives a bad package to no further site.
 - name: Check the sites that already have the package
   ansible.builtin.include_tasks: verify.yml
-  when: installed.stdout == offered.stdout
+  when: has_package

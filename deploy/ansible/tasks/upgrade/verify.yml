@@ -27,6 +27,18 @@
       The reload checks the configuration. {{ installation.stderr | default('') }}
   when: running != packaged
 
+# The versions are also equal if an earlier build of this version still runs.
+- name: Check that the service runs the installed build
+  ansible.builtin.shell: |
+    process=/proc/$(systemctl show --property MainPID --value fanoutd)
+    grep -qsx fanoutd "$process/comm" || exit 0 # Your own unit may start the agent through another program.
+    if [ "$(sha256sum <"$process/exe")" != "$(sha256sum </usr/bin/fanoutd)" ]; then
+      echo "Process ${process#/proc/} is another build of the agent. Remove /usr/local/bin/fanoutd if it exists," \
+        "and run: systemctl reload fanoutd && systemctl restart fanoutd" >&2
+      exit 1
+    fi
+  changed_when: false
+
 - name: Count the site as upgraded
   ansible.builtin.group_by: {key: fanout_upgraded}
   changed_when: false
