@@ -17,6 +17,9 @@ const (
 
 // checkBackup checks the age of the last backup on this machine of headquarters.
 func (d *Doctor) checkBackup(now time.Time) Check {
+	if d.Config.Raft.Standby {
+		return ok(backupCheck, "a standby makes none")
+	}
 	snap, due := d.Node.Catalog(), false
 	for oldest := range snap.Since(0) {
 		due = now.Sub(oldest.GetPublishedAt().AsTime()) > problem.BackupAge

@@ -23,7 +23,7 @@ import (
 // Essentials returns what this member needs on its own machine if another member has it, and whether it has it.
 func (d *Doctor) Essentials() (out []*adminv1.Essential) {
 	c := d.Config
-	if c.Headquarters() {
+	if c.Headquarters() && !c.Raft.Standby {
 		out = append(out, d.recentBackup(d.Env.Now()))
 	}
 	if c.Trust.Key != "" {

@@ -59,6 +59,7 @@ func TestCompare_Essentials(t *testing.T) {
 		"nothing":             {same, same, ""},
 		"one makes backups":   {backUp, same, "fanout-backup.timer"},
 		"both make backups":   {backUp, backUp, ""},
+		"a standby":           {backUp, func(c *config.Config) { c.Raft.Standby = true }, ""},
 		"a renewed key":       {keys(2), keys(1), "trust.key from hq-a"},
 		"a copied key":        {keys(2), keys(2), ""},
 		"no passwords":        {users("a:1\n", 2020), same, "htpasswd from hq-a"},
