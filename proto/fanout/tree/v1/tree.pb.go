@@ -3996,10 +3996,6 @@ type Safekeeping struct {
 	LastBackup *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=last_backup,json=lastBackup,proto3" json:"last_backup,omitempty"`
 	// has_root_key means that the private root key is still beside the agent.
 	HasRootKey bool `protobuf:"varint,2,opt,name=has_root_key,json=hasRootKey,proto3" json:"has_root_key,omitempty"`
-	// push_passwords is a checksum of the member's htpasswd file. Empty: it has none.
-	PushPasswords string `protobuf:"bytes,3,opt,name=push_passwords,json=pushPasswords,proto3" json:"push_passwords,omitempty"`
-	// standby_htpasswd is where a standby keeps that file. Other members leave it empty.
-	StandbyHtpasswd string `protobuf:"bytes,4,opt,name=standby_htpasswd,json=standbyHtpasswd,proto3" json:"standby_htpasswd,omitempty"`
 	// checksums stand for the values that all members should have in common, by the key of the configuration. A key that does
 	// not apply to this member is absent.
 	Checksums     map[string]string `protobuf:"bytes,5,rep,name=checksums,proto3" json:"checksums,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -4049,20 +4045,6 @@ func (x *Safekeeping) GetHasRootKey() bool {
 		return x.HasRootKey
 	}
 	return false
-}
-
-func (x *Safekeeping) GetPushPasswords() string {
-	if x != nil {
-		return x.PushPasswords
-	}
-	return ""
-}
-
-func (x *Safekeeping) GetStandbyHtpasswd() string {
-	if x != nil {
-		return x.StandbyHtpasswd
-	}
-	return ""
 }
 
 func (x *Safekeeping) GetChecksums() map[string]string {
@@ -7229,18 +7211,16 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\atrusted\x18\x02 \x03(\aR\atrusted\"O\n" +
 	"\rMemberRemoval\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12*\n" +
-	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\"\xc6\x02\n" +
+	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\"\x80\x02\n" +
 	"\vSafekeeping\x12;\n" +
 	"\vlast_backup\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"lastBackup\x12 \n" +
 	"\fhas_root_key\x18\x02 \x01(\bR\n" +
-	"hasRootKey\x12%\n" +
-	"\x0epush_passwords\x18\x03 \x01(\tR\rpushPasswords\x12)\n" +
-	"\x10standby_htpasswd\x18\x04 \x01(\tR\x0fstandbyHtpasswd\x12H\n" +
+	"hasRootKey\x12H\n" +
 	"\tchecksums\x18\x05 \x03(\v2*.fanout.tree.v1.Safekeeping.ChecksumsEntryR\tchecksums\x1a<\n" +
 	"\x0eChecksumsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x80\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\x03\x10\x04J\x04\b\x04\x10\x05\"\x80\x01\n" +
 	"\x06Expiry\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x127\n" +
 	"\tnot_after\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x12)\n" +

@@ -56,13 +56,8 @@ func (r *Health) readSafekeeping() *treev1.Safekeeping {
 		s.Checksums["trust.key"] = strconv.FormatUint(commonkeys.SigningKeyVersion(r.Config), 10)
 	}
 	if file, needed := commonkeys.PasswordFile(r.Config); needed {
-		if r.Config.Raft.Standby {
-			s.StandbyHtpasswd = file
-		}
-		if users, err := files.ReadFile(file); err == nil {
-			s.PushPasswords = htpasswd.Checksum(users)
-		}
-		s.Checksums["registry.auth.htpasswd"] = s.PushPasswords
+		users, _ := files.ReadFile(file) // a missing file has no users
+		s.Checksums["registry.auth.htpasswd"] = htpasswd.Checksum(users)
 	}
 	return s
 }
