@@ -33,7 +33,7 @@ func TestReferenceProblems_Long(t *testing.T) {
 	}
 }
 
-// finishManual follows "Survive the loss of a machine" of docs/checklist.md.
+// finishManual follows "Keep the backups and the root key elsewhere" of docs/production.md.
 func (r *referenceTree) finishManual() {
 	first := r.machines["hq-a"]
 	r.carol.appendFile("root/root.key", first.run("cat /etc/fanout/trust/root.key"))

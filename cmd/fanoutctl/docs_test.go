@@ -55,6 +55,9 @@ func parses(args []string) error {
 	return cmd.Args(cmd, cmd.Flags().Args())
 }
 
+// prompt matches "$ ", or a prompt that names a machine, such as "hq-a# ".
+var prompt = regexp.MustCompile(`^(\$|[a-z-]+[#$]) `)
+
 // shown gives the commands in the code blocks of a document, by the heading above them.
 func shown(t *testing.T, file string) map[string][]string {
 	t.Helper()
@@ -70,7 +73,8 @@ func shown(t *testing.T, file string) map[string][]string {
 			heading = strings.Trim(part.Text, "# \n")
 		case part.Code && part.Language != "text": // a text, such as the help, may have a sentence that starts with the name
 			for line := range strings.Lines(part.Text) {
-				if c, ok := strings.CutPrefix(strings.TrimPrefix(strings.TrimSpace(line), "$ "), "fanoutctl "); ok {
+				c, ok := strings.CutPrefix(prompt.ReplaceAllString(strings.TrimSpace(line), ""), "fanoutctl ")
+				if ok && !strings.HasPrefix(c, "join …") { // the reader copies that line from another command
 					out[heading] = append(out[heading], c)
 				}
 			}
