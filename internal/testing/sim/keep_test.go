@@ -259,6 +259,14 @@ func (t *site) checkKept() error {
 	return errors.Join(errs...)
 }
 
+// namesOf returns the tags by which the site may know an image. An expired tag counts while the site shows it, since
+// headquarters' retention does not end a release there. s.mu is held.
+func (t *site) namesOf(img *image) []*ref {
+	s := t.s
+	staysExpired := func(f *ref) bool { return f.expired[t.group] && t.shows(f) == img.top.Digest }
+	return slices.Concat(s.tagsOf(img, t.group), s.tagsOf(img, s.hq()), filter(s.allRefs(), staysExpired))
+}
+
 // checkKeptOf checks the tags of one repository. The site must show those of the live and the pinned images, and
 // those of keep images. These are the newest, as far as the model knows the order. s.mu is held.
 func (t *site) checkKeptOf(refs []*ref, keep int) error {
@@ -278,7 +286,7 @@ func (t *site) checkKeptOf(refs []*ref, keep int) error {
 		case !isShown:
 			lacking[img] = f
 		case isSpared, t.strays(f):
-		case s.excused(uncertainRelease, slices.ContainsFunc(slices.Concat(s.tagsOf(img, g), s.tagsOf(img, s.hq())), maySpare)):
+		case s.excused(uncertainRelease, slices.ContainsFunc(t.namesOf(img), maySpare)):
 		default:
 			counted[img] = f
 		}
