@@ -44,6 +44,8 @@ if is_selected long; then
 	need ansible-playbook ansible-core
 	need /lib/systemd/systemd systemd
 	need sudo
+	need htpasswd apache2-utils
+	need openssl
 	need ssh openssh-client
 	need sshd libwrap0 # the library that the unpacked sshd lacks
 fi
