@@ -45,34 +45,36 @@ func Checksum(lines ...string) string {
 // values has the lines of each key.
 type values map[string][]string
 
-// addSorted adds lines to a key whose order does not matter.
-func (v values) addSorted(key string, lines ...string) {
-	v[key] = append(v[key], lines...)
-	slices.Sort(v[key])
-}
+// add adds a key, or more lines to it.
+func (v values) add(key string, lines ...string) { v[key] = append(v[key], lines...) }
 
 func (v values) addOIDC(c *config.Config) {
-	v["oidc"] = []string{c.OIDC.Issuer, c.OIDC.ClientID, c.OIDC.UsernameClaim, c.OIDC.TeamsClaim}
+	v.add("oidc", c.OIDC.Issuer, c.OIDC.ClientID, c.OIDC.UsernameClaim, c.OIDC.TeamsClaim)
 	if c.Headquarters() {
-		v["oidc"] = append(v["oidc"], slices.Sorted(strings.FieldsSeq(c.OIDC.Scopes))...)
+		v.add("oidc", slices.Sorted(strings.FieldsSeq(c.OIDC.Scopes))...)
 	}
 	if c.OIDC.Enabled() {
-		v["oidc.clientSecretFile"] = []string{secretIn(c.OIDC.ClientSecretFile)}
+		v.add("oidc.clientSecretFile", secretIn(c.OIDC.ClientSecretFile))
 	}
 }
 
 func (v values) addNotify(targets []config.Notify) {
-	v["notify"] = nil
-	for _, n := range targets {
-		target, _ := n.Address()            // doctor reports a file that can't be read
-		if n.About != "" || n.Group != "" { // without them, the line equals that of older versions
-			target += " " + n.About + " " + n.Group
-		}
-		v.addSorted("notify", target)
-		v.addSorted("notify.format", cmp.Or(n.Format, "cloudevents"))
-		v.addSorted("notify.language", cmp.Or(n.Language, "en"))
-		v.addSorted("notify.secretFile", secretIn(n.SecretFile))
+	byTarget := func(a, b config.Notify) int { return strings.Compare(targetLine(a), targetLine(b)) }
+	v.add("notify")
+	for _, n := range slices.SortedFunc(slices.Values(targets), byTarget) {
+		v.add("notify", targetLine(n))
+		v.add("notify.format", cmp.Or(n.Format, "cloudevents"))
+		v.add("notify.language", cmp.Or(n.Language, "en"))
+		v.add("notify.secretFile", secretIn(n.SecretFile))
 	}
+}
+
+func targetLine(n config.Notify) string {
+	line, _ := n.Address()              // doctor reports a file that can't be read
+	if n.About != "" || n.Group != "" { // without them, the line equals that of older versions
+		line += " " + n.About + " " + n.Group
+	}
+	return line
 }
 
 // secretIn returns the content of a file, or "" if there is none.
@@ -82,26 +84,27 @@ func secretIn(file string) string {
 }
 
 func (v values) addHeadquarters(c *config.Config) {
-	v.addSorted("rollouts.checks", c.Rollouts.Checks...)
+	v.add("rollouts.checks", slices.Sorted(slices.Values(c.Rollouts.Checks))...)
 	if c.Rollouts.Checks == nil {
-		v["rollouts.checks"] = []string{"any"}
+		v.add("rollouts.checks", "any")
 	}
-	v["rollouts.logins"] = nil
+	v.add("rollouts.logins")
 	for _, l := range c.Rollouts.Logins { // each member may have a token of its own
-		v.addSorted("rollouts.logins", l.URL+" "+l.Username)
+		v.add("rollouts.logins", l.URL+" "+l.Username)
 	}
+	slices.Sort(v["rollouts.logins"])
 	if c.Authority.Dir != "" {
-		v["authority.lifetime"] = []string{c.Authority.Lifetime.String()}
+		v.add("authority.lifetime", c.Authority.Lifetime.String())
 	}
 }
 
 func (v values) addRegistry(c *config.Config) {
-	v["mode"] = []string{strconv.FormatBool(c.Mode == config.ModeShadow)}
+	v.add("mode", strconv.FormatBool(c.Mode == config.ModeShadow))
 	switch r := c.Registry; {
 	case r.Type == "harbor":
-		v["registry.projects"] = []string{fmt.Sprint(r.Projects)}
+		v.add("registry.projects", fmt.Sprint(r.Projects))
 	case r.Type == "oci" && c.Headquarters():
-		v["registry.repositories"] = []string{strings.Join(slices.Sorted(slices.Values(r.Repositories.List())), " ")}
+		v.add("registry.repositories", strings.Join(slices.Sorted(slices.Values(r.Repositories.List())), " "))
 	}
 }
 

@@ -44,37 +44,48 @@ func (l *list) addSafekeeping(g *group) {
 // addDifferences adds a problem for each member of headquarters that has other values than most members. It can't know which
 // are right. A silent member does not count, since it may have been corrected.
 func (l *list) addDifferences(g *group) {
-	members := slices.DeleteFunc(slices.Clone(g.Members), func(s *site) bool { return states.OfSite(s).Silent() })
-	slices.SortFunc(members, func(a, b *site) int { return strings.Compare(a.Site, b.Site) })
-	for _, s := range members {
-		var keys, others []string
-		for _, key := range slices.Sorted(maps.Keys(s.Safekeeping.GetChecksums())) {
-			if most := withUsualValue(members, key); !slices.Contains(most, s.Site) {
-				keys = append(keys, key)
-				others = append(others, most...)
-			}
+	sums := MemberChecksums{}
+	for _, s := range g.Members {
+		if !states.OfSite(s).Silent() {
+			sums[s.Site] = s.Safekeeping.GetChecksums()
 		}
+	}
+	for _, s := range g.Members {
+		keys, others := sums.Differences(s.Site)
 		if len(keys) == 0 {
 			continue
 		}
-		slices.Sort(others)
 		l.add(Problem{Cause: cause.MembersDiffer, Subject: Subject{Group: g.Group, Site: s.Site},
-			Summary: sentence.New("members-differ", "it differs from %s in %s",
-				strings.Join(slices.Compact(others), ", "), strings.Join(keys, ", ")),
+			Summary: sentence.New("members-differ", "it differs from %s in %s", strings.Join(others, ", "), strings.Join(keys, ", ")),
 			Fix: sentence.New("fix-members-differ",
-				"give all members and the standby the same keys and files; restart an agent whose configuration you change")})
+				"repeat the latest change at all members and the standby; doctor says which htpasswd or signing key is the newest")})
 	}
 }
 
-// withUsualValue returns the members that have the most frequent value of a key.
-func withUsualValue(members []*site, key string) (most []string) {
+// MemberChecksums stand for the values that the members of a group should have in common, by site and key.
+type MemberChecksums map[string]map[string]string
+
+// Differences returns the keys in which a site differs from most members, and those members.
+func (c MemberChecksums) Differences(site string) (keys, others []string) {
+	for _, key := range slices.Sorted(maps.Keys(c[site])) {
+		if most := c.withUsualValue(key); !slices.Contains(most, site) {
+			keys = append(keys, key)
+			others = append(others, most...)
+		}
+	}
+	slices.Sort(others)
+	return keys, slices.Compact(others)
+}
+
+// withUsualValue returns the sites that have the most frequent value of a key.
+func (c MemberChecksums) withUsualValue(key string) (most []string) {
 	byValue := map[string][]string{}
-	for _, s := range members {
-		value, applies := s.Safekeeping.GetChecksums()[key]
+	for _, site := range slices.Sorted(maps.Keys(c)) {
+		value, applies := c[site][key]
 		if !applies {
 			continue
 		}
-		byValue[value] = append(byValue[value], s.Site)
+		byValue[value] = append(byValue[value], site)
 		if len(byValue[value]) > len(most) {
 			most = byValue[value]
 		}

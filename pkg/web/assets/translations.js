@@ -643,7 +643,7 @@ export const translations = {
   "standby-lags": ["灾备节点落后超过一分钟；请检查从总部到它的 raft 地址的链路", "the standby is more than a minute behind; check the link from headquarters to its raft address"],
   "standby-level": ["{1} 的所有 Agent 升级之后，{0} 才能成为灾备节点", "%s can't be a standby until all agents of %s are upgraded"],
   "members-differ": ["它与 {0} 在这些配置项上不一致：{1}"],
-  "fix-members-differ": ["让所有成员和灾备节点使用相同的配置项和文件；修改配置后重启该 Agent"],
+  "fix-members-differ": ["在所有成员和灾备节点上重复最近的修改；doctor 会指出哪个 htpasswd 或签名密钥是最新的"],
   "standby-votes": ["已设置 raft.standby，但该成员有投票权；请把它移出分组，再重新加入", "raft.standby is set, but this member has a vote; remove it from the group, and let it join again"],
   "started-despite-rollback": ["已开始，其中包含曾被回滚的镜像：{0}", "started although images were rolled back: %s"],
   "starting": ["Agent 刚启动，正在读取分组的日志", "the agent has just started, and reads the log of its group"],

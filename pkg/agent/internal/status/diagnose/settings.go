@@ -1,14 +1,13 @@
 package diagnose
 
 import (
-	"maps"
-	"slices"
 	"strconv"
 	"strings"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/install/commonkeys"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 )
 
 // The catalog has the settings of a group on which all members agree, and checkSettings compares them. There are more
@@ -36,23 +35,18 @@ func (d *Doctor) limitsDownload() bool {
 	return d.Config.Limits.Download > 0
 }
 
-// compareSettings adds a check to the answer of a member if a setting differs from that of the first member that
-// reports it.
+// compareSettings adds a check to the answer of a member if a setting differs from that of most members.
 func compareSettings(r *adminv1.DoctorResponse, members []*adminv1.DoctorResponse) {
-	differ := map[string][]string{} // keys, by the other member
-	for _, key := range slices.Sorted(maps.Keys(r.GetSettings())) {
-		first := members[slices.IndexFunc(members, func(m *adminv1.DoctorResponse) bool {
-			_, reported := m.GetSettings()[key]
-			return reported
-		})]
-		if first.GetSettings()[key] != r.GetSettings()[key] {
-			differ[first.GetSite()] = append(differ[first.GetSite()], key)
-		}
+	sums := problem.MemberChecksums{}
+	for _, m := range members {
+		sums[m.GetSite()] = m.GetSettings()
 	}
-	for _, site := range slices.Sorted(maps.Keys(differ)) {
-		keys := strings.Join(differ[site], ", ")
-		r.Checks = append(r.Checks, Warn("settings of all members", "it has other values than "+site+" in "+keys+
-			", so the group behaves differently when another member takes over",
-			"set "+keys+" to the same in the configuration of all members of "+r.GetGroup()+", and restart them").Message())
+	differing, others := sums.Differences(r.GetSite())
+	if len(differing) == 0 {
+		return
 	}
+	keys := strings.Join(differing, ", ")
+	r.Checks = append(r.Checks, Warn("settings of all members", "it has other values than "+strings.Join(others, ", ")+" in "+keys+
+		", so the group behaves differently when another member takes over",
+		"set "+keys+" to the same in the configuration of all members of "+r.GetGroup()+", and restart them").Message())
 }
