@@ -28,7 +28,9 @@
       changed_when: false
 
     - name: Install the package, which restarts the agent
-      ansible.builtin.shell: timeout {{ wait_seconds }} {{ with_lock }} {{ package.reinstall if same_version else package.install }}
+      # The installation has its full time, even if the lock comes at the last moment.
+      ansible.builtin.shell: >-
+        timeout {{ 2 * (wait_seconds | int) }} {{ with_lock }} {{ package.reinstall if same_version else package.install }}
       when: others_are_ready
       register: installation
 
