@@ -124,7 +124,7 @@ func (m *member) unreachable(server string, err error) error {
 	case errors.Is(cause, identity.ErrNoLogin):
 		return problem("the agent at "+server+" takes no logins", "Set oidc in its configuration, or use a certificate: --tls-cert and --tls-key.")
 	case callerr.CertificateRefused(cause):
-		return problem("the agent at "+server+" rejected your certificate", "The certificate in --tls-cert was revoked, or has ended, or is not from the agent's certificate authority and trust domain. An administrator can issue another one: fanoutctl ca issue")
+		return problem("the agent at "+server+" rejected your certificate", "The certificate in --tls-cert was revoked, or has ended, or is not from the agent's certificate authority and trust domain. An administrator can give you another one with 'fanoutctl token create --user NAME', or from the files of the CA: fanoutctl ca issue")
 	case callerr.Terminated(cause):
 		return problem("can't reach the agent at "+server+": "+said, "What to do: "+callerr.TerminatedFix)
 	case errors.As(cause, &handshake) &&
