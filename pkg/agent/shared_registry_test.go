@@ -19,6 +19,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+	"github.com/fanout-io/fanout/pkg/tree"
 	"github.com/fanout-io/fanout/pkg/view"
 	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -367,4 +368,31 @@ func testOneHarborProbeIsRefused(t *testing.T) {
 	a.notify("app/web", "1", digest)
 	b.waitServes("app/web:1", digest)
 	must(t, checkContains(fmt.Sprint(b.agent.doctor.Examine(t.Context())), "not known whether other members use this registry", "registry.shared"))
+}
+
+// The roster says that only the other members reach the Harbor, but they take no calls. That is so just after a leader has died.
+func TestOneHarbor_ReadersAreGone(t *testing.T) { inWorld(t, testOneHarborReadersAreGone) }
+
+func testOneHarborReadersAreGone(t *testing.T) {
+	g := besideOneHarbor(t, "hq")
+	a := g.members[0]
+	a.waitSharing("a", "b", "c")
+	a.becomeRoot()
+	a.waitDeliveredEverywhere("app/web:1", a.push("app/web:1", image(200, 1)))
+	isFromA := func(r *http.Request) bool { return strings.HasPrefix(r.RemoteAddr, a.host.IP.String()+":") }
+	heal := g.AddFault(harbortest.Fault{Match: isFromA, Status: http.StatusBadGateway})
+	for _, other := range g.members[1:] {
+		other.restartWith("fabric: {", "fabric: {advertise: '"+other.host.Addr(1)+"', ")
+		other.waitReady()
+	}
+	a.waitSiteState("a", "degraded")
+	eventually(t, "only the others count as readers", func() error {
+		readers := a.agent.Node.Roster().Sharing
+		if len(readers) == 0 || slices.ContainsFunc(readers, func(p tree.Peer) bool { return p.Site == "a" }) {
+			return fmt.Errorf("they are %v", readers)
+		}
+		return nil
+	})
+	heal()
+	a.publishAndRequireCopies("app/web:1", 1)
 }

@@ -121,12 +121,18 @@ func (s *PublishHandlers) publishTag(
 	req *adminv1.PublishRequest, ref catalog.Ref, actor string, mayWait bool, stream grpc.ServerStreamingServer[adminv1.PublishResponse],
 ) error {
 	ctx := stream.Context()
+	ask := func(site string) (grpc.ServerStreamingClient[adminv1.PublishResponse], error) {
+		return s.Router.Site(ctx, site).Publish(peers.OnBehalf(ctx, actor), req)
+	}
 	relay := func(site string) error {
-		from, err := s.Router.Site(ctx, site).Publish(peers.OnBehalf(ctx, actor), req)
+		from, err := ask(site)
 		return route.Relay(from, err, stream.Send)
 	}
 	if other, worksHere := s.otherReader(ctx); other != "" && !worksHere {
-		return relay(other)
+		// The roster may be that of a leader that has just died, and name only that leader. Then this member tries it itself.
+		if from, err := ask(other); err == nil {
+			return route.Relay(from, nil, stream.Send)
+		}
 	}
 	ownErr := s.ownRegistryError(ctx)
 	if mayBePushedElsewhere(ctx, req) {
