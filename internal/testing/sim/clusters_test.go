@@ -98,6 +98,18 @@ func (s *sim) hasPassed(x *trial) bool {
 	return soaked >= x.provenAfter() || s.excused(gapUnnoticed, isHealthyAgain && x.canary.pathImpairedSince(x.deployed))
 }
 
+// waitsForLostReports reports whether the rollout waits for a person, because a fault has taken the few reports that its
+// canary sent before it fell silent. The group then knows only that the cluster ran nothing. s.mu is held.
+func (x *rollout) waitsForLostReports() bool {
+	test := x.trial
+	if test == nil || test.deployed.IsZero() || test.repeats[0] != silent {
+		return false
+	}
+	isUnused := func(g *catalogv1.RolloutGroup) bool { return g.GetAwaited() && g.GetRunning().GetState() == running.Unused }
+	waits := x.state.GetPhase() == catalog.RolloutRunning && slices.ContainsFunc(x.state.GetGroups(), isUnused)
+	return waits && x.excused(reportsLost, test.canary.impairedSince(test.deployed))
+}
+
 // report sends the report of the only cluster of a group. One action at a time uses it.
 func (g *group) report(images ...*adminv1.ReportedImage) error {
 	req := &adminv1.ReportClusterRequest{Cluster: "shop", Images: images, Ttl: durationpb.New(reportTTL)}

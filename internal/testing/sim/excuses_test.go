@@ -37,6 +37,7 @@ var (
 	unknownRef       = newExcuse("explained: where does not find a ref that its group has not got")
 	pauseByFault     = newExcuse("explained: a rollout pauses, since a group has failed during a fault there or above")
 	pauseByAction    = newExcuse("explained: a rollout pauses, since another action has changed one of its tags")
+	reportsLost      = newExcuse("explained: a rollout waits for a person, since a fault has taken all reports of a canary that fell silent")
 	failureAccepted  = newExcuse("explained: a rollout succeeds without a group whose failure a person has accepted")
 	notBackByFault   = newExcuse("explained: a rollback ends without a group that had a fault or a freeze")
 	notBackByAction  = newExcuse("explained: a rollback ends without headquarters, where another action has changed the tag")

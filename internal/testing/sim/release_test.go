@@ -174,6 +174,10 @@ func (x *rollout) follow(approveAfter time.Duration) {
 			x.steer(state, "approve", "")
 		case catalog.RolloutPaused: // checkPause has accepted the reason
 			x.resume(state)
+		case catalog.RolloutRunning:
+			if x.is(x.waitsForLostReports) {
+				x.orderRollback()
+			}
 		}
 		var groups []string
 		for _, g := range state.GetGroups() {
