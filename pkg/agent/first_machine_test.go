@@ -28,6 +28,8 @@ func testJoinPushPasswords(t *testing.T) {
 	must(t, err)
 	users, line := filepath.Join(t.TempDir(), "htpasswd"), fmt.Sprintf("root:%s\n", hash)
 	must(t, os.WriteFile(users, []byte(line), 0o600))
+	changed := time.Now()
+	must(t, os.Chtimes(users, changed, changed))
 	machine, _, _ := strings.Cut(f.hq.Config.Fabric.Listen, ":")
 	f.hq.restartWith("type: none", fmt.Sprintf("type: embedded\n  listen: %s:5000\n  auth: {htpasswd: %q}", machine, users))
 	for _, tt := range []struct{ group, site, before, want string }{
@@ -46,6 +48,9 @@ func testJoinPushPasswords(t *testing.T) {
 		s.start()
 		if got, _ := os.ReadFile(s.Config.Registry.Auth.Htpasswd); string(got) != tt.want {
 			t.Errorf("%s has the users %q, want %q", tt.site, got, tt.want)
+		}
+		if info, _ := os.Stat(s.Config.Registry.Auth.Htpasswd); tt.want == line && !info.ModTime().Equal(changed) {
+			t.Errorf("the copy is from %s, so doctor would take it for the newest file", info.ModTime())
 		}
 	}
 }

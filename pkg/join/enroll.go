@@ -251,7 +251,7 @@ func (e *Enrollment) write(file string, key crypto.Signer, res *joinv1.JoinRespo
 			return err
 		}
 	}
-	if err := s.writePushPasswords(key, res.GetHtpasswd()); err != nil {
+	if err := s.writePushPasswords(key, res); err != nil {
 		return fmt.Errorf("the passwords for pushes: %w", err)
 	}
 	if err := cert.write(s.Dir); err != nil {
@@ -273,7 +273,8 @@ func (e *Enrollment) write(file string, key crypto.Signer, res *joinv1.JoinRespo
 
 // writePushPasswords gives a new member of headquarters the users of the other members' registries, unless its own
 // settings say who may push. A file that exists stays as it is.
-func (s *Site) writePushPasswords(key crypto.Signer, sealed []byte) error {
+func (s *Site) writePushPasswords(key crypto.Signer, res *joinv1.JoinResponse) error {
+	sealed := res.GetHtpasswd()
 	headquarters := s.Group == grouppath.Headquarters(s.Group)
 	if len(sealed) == 0 || !headquarters || len(s.RegistryHosts) == 0 && !s.standby || s.Registry.Auth.Enabled() {
 		return nil
@@ -286,8 +287,12 @@ func (s *Site) writePushPasswords(key crypto.Signer, sealed []byte) error {
 	if !s.standby { // which has no registry until it takes over
 		s.Registry.Auth.Htpasswd = file
 	}
-	if err := atomicfile.Create(file, users, 0o600); !errors.Is(err, fs.ErrExist) {
+	err = atomicfile.Create(file, users, 0o600)
+	switch {
+	case errors.Is(err, fs.ErrExist):
+		return nil
+	case err != nil || res.GetHtpasswdChangedAt() == nil:
 		return err
 	}
-	return nil
+	return os.Chtimes(file, time.Time{}, res.GetHtpasswdChangedAt().AsTime())
 }

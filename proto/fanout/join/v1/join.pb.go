@@ -234,6 +234,8 @@ type JoinResponse struct {
 	CommonKeys []byte `protobuf:"bytes,31,opt,name=common_keys,json=commonKeys,proto3" json:"common_keys,omitempty"`
 	// common_keys_signature is to common_keys what trust_signature is to trust_root.
 	CommonKeysSignature []byte `protobuf:"bytes,32,opt,name=common_keys_signature,json=commonKeysSignature,proto3" json:"common_keys_signature,omitempty"`
+	// htpasswd_changed_at is when that file was last changed. The copy keeps this time, so that it does not count as newer.
+	HtpasswdChangedAt *timestamppb.Timestamp `protobuf:"bytes,33,opt,name=htpasswd_changed_at,json=htpasswdChangedAt,proto3" json:"htpasswd_changed_at,omitempty"`
 	// new_member means that the site's group does not count on a raft log of the site, or that the site creates the group.
 	// An older agent leaves it unset.
 	NewMember bool `protobuf:"varint,40,opt,name=new_member,json=newMember,proto3" json:"new_member,omitempty"`
@@ -360,6 +362,13 @@ func (x *JoinResponse) GetCommonKeys() []byte {
 func (x *JoinResponse) GetCommonKeysSignature() []byte {
 	if x != nil {
 		return x.CommonKeysSignature
+	}
+	return nil
+}
+
+func (x *JoinResponse) GetHtpasswdChangedAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.HtpasswdChangedAt
 	}
 	return nil
 }
@@ -699,7 +708,7 @@ const file_fanout_join_v1_join_proto_rawDesc = "" +
 	"\arequest\x18\x03 \x01(\fR\arequest\x12!\n" +
 	"\fraft_address\x18\x04 \x01(\tR\vraftAddress\x12\x12\n" +
 	"\x04user\x18\x05 \x01(\tR\x04user\x12\x15\n" +
-	"\x05level\x18\xb4\x01 \x01(\rR\x05level\"\xc3\x05\n" +
+	"\x05level\x18\xb4\x01 \x01(\rR\x05level\"\x8f\x06\n" +
 	"\fJoinResponse\x12\x14\n" +
 	"\x05chain\x18\x01 \x03(\fR\x05chain\x12 \n" +
 	"\vauthorities\x18\x02 \x03(\fR\vauthorities\x12\x18\n" +
@@ -715,7 +724,8 @@ const file_fanout_join_v1_join_proto_rawDesc = "" +
 	"\bhtpasswd\x18\x1e \x01(\fR\bhtpasswd\x12\x1f\n" +
 	"\vcommon_keys\x18\x1f \x01(\fR\n" +
 	"commonKeys\x122\n" +
-	"\x15common_keys_signature\x18  \x01(\fR\x13commonKeysSignature\x12\x1d\n" +
+	"\x15common_keys_signature\x18  \x01(\fR\x13commonKeysSignature\x12J\n" +
+	"\x13htpasswd_changed_at\x18! \x01(\v2\x1a.google.protobuf.TimestampR\x11htpasswdChangedAt\x12\x1d\n" +
 	"\n" +
 	"new_member\x18( \x01(\bR\tnewMember\x12\x19\n" +
 	"\astandby\x18\xb4\x01 \x01(\bR\astandby\x1a:\n" +
@@ -779,19 +789,20 @@ var file_fanout_join_v1_join_proto_depIdxs = []int32{
 	10, // 2: fanout.join.v1.JoinResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
 	3,  // 3: fanout.join.v1.JoinResponse.rollout_checks:type_name -> fanout.join.v1.RolloutChecks
 	11, // 4: fanout.join.v1.JoinResponse.certificate_lifetime:type_name -> google.protobuf.Duration
-	9,  // 5: fanout.join.v1.RenewRequest.time:type_name -> google.protobuf.Timestamp
-	12, // 6: fanout.join.v1.CopyAuthorityRequest.have:type_name -> fanout.catalog.v1.Authority
-	0,  // 7: fanout.join.v1.JoinService.Join:input_type -> fanout.join.v1.JoinRequest
-	4,  // 8: fanout.join.v1.JoinService.Renew:input_type -> fanout.join.v1.RenewRequest
-	6,  // 9: fanout.join.v1.JoinService.CopyAuthority:input_type -> fanout.join.v1.CopyAuthorityRequest
-	2,  // 10: fanout.join.v1.JoinService.Join:output_type -> fanout.join.v1.JoinResponse
-	5,  // 11: fanout.join.v1.JoinService.Renew:output_type -> fanout.join.v1.RenewResponse
-	7,  // 12: fanout.join.v1.JoinService.CopyAuthority:output_type -> fanout.join.v1.CopyAuthorityResponse
-	10, // [10:13] is the sub-list for method output_type
-	7,  // [7:10] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	9,  // 5: fanout.join.v1.JoinResponse.htpasswd_changed_at:type_name -> google.protobuf.Timestamp
+	9,  // 6: fanout.join.v1.RenewRequest.time:type_name -> google.protobuf.Timestamp
+	12, // 7: fanout.join.v1.CopyAuthorityRequest.have:type_name -> fanout.catalog.v1.Authority
+	0,  // 8: fanout.join.v1.JoinService.Join:input_type -> fanout.join.v1.JoinRequest
+	4,  // 9: fanout.join.v1.JoinService.Renew:input_type -> fanout.join.v1.RenewRequest
+	6,  // 10: fanout.join.v1.JoinService.CopyAuthority:input_type -> fanout.join.v1.CopyAuthorityRequest
+	2,  // 11: fanout.join.v1.JoinService.Join:output_type -> fanout.join.v1.JoinResponse
+	5,  // 12: fanout.join.v1.JoinService.Renew:output_type -> fanout.join.v1.RenewResponse
+	7,  // 13: fanout.join.v1.JoinService.CopyAuthority:output_type -> fanout.join.v1.CopyAuthorityResponse
+	11, // [11:14] is the sub-list for method output_type
+	8,  // [8:11] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_fanout_join_v1_join_proto_init() }

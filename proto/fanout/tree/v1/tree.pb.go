@@ -7211,7 +7211,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\atrusted\x18\x02 \x03(\aR\atrusted\"O\n" +
 	"\rMemberRemoval\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12*\n" +
-	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\"\x80\x02\n" +
+	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\"\xf4\x01\n" +
 	"\vSafekeeping\x12;\n" +
 	"\vlast_backup\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"lastBackup\x12 \n" +
@@ -7220,7 +7220,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\tchecksums\x18\x05 \x03(\v2*.fanout.tree.v1.Safekeeping.ChecksumsEntryR\tchecksums\x1a<\n" +
 	"\x0eChecksumsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\x03\x10\x04J\x04\b\x04\x10\x05\"\x80\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x80\x01\n" +
 	"\x06Expiry\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x127\n" +
 	"\tnot_after\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x12)\n" +

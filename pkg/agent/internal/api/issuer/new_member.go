@@ -2,8 +2,10 @@ package issuer
 
 import (
 	"fmt"
+	"os"
 
 	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
@@ -25,6 +27,9 @@ func (i *Issuer) equipMember(
 	res.CertificateLifetime = durationpb.New(i.Config.Authority.Lifetime)
 	if res.Htpasswd, err = i.pushPasswords(app, token); err != nil {
 		return fmt.Errorf("copying registry.auth.htpasswd of %s: %w", i.Config.Site, err)
+	}
+	if info, err := os.Stat(i.Config.Registry.Auth.Htpasswd); err == nil {
+		res.HtpasswdChangedAt = timestamppb.New(info.ModTime())
 	}
 	keys, err := commonkeys.Encode(i.Config)
 	if err != nil {
