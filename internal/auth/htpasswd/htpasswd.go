@@ -56,7 +56,8 @@ func CheckHash(hash []byte) error {
 	return nil
 }
 
-// Parse reads a file. name is its name in errors, which are joined, one per line.
+// Parse reads a file. name is its name in errors, which are joined, one per line. A file without users is valid,
+// so that the last password can be removed.
 func Parse(name string, data []byte) (*Users, error) {
 	text, flaw := textfile.Decode(data)
 	if flaw != nil {
@@ -79,9 +80,6 @@ func Parse(name string, data []byte) (*Users, error) {
 			continue
 		}
 		lines[user], u.hashes[user], u.decoy = i+1, [][]byte{hash}, hash
-	}
-	if len(errs) == 0 && len(u.hashes) == 0 {
-		errs = append(errs, fmt.Errorf("%s: has no users; add one with: htpasswd -B %s NAME", name, name))
 	}
 	return u, errors.Join(errs...)
 }

@@ -92,10 +92,19 @@ func TestVerify_Bounded(t *testing.T) {
 	}
 }
 
+func TestParse_NoUsers(t *testing.T) {
+	u, err := Parse("users", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if hash, err := u.Verify(t.Context(), "", ""); hash != nil || err != nil {
+		t.Errorf("got %q, %v; want a refusal", hash, err)
+	}
+}
+
 func TestParse_Errors(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct{ name, text, want string }{
-		{"empty", "# nobody\n", "users: has no users; add one with: htpasswd -B users NAME"},
 		{"no colon", alice + "\nbob\n", "users:2: is not NAME:HASH"},
 		{"no name", ":x", "users:1: is not NAME:HASH"},
 		{"MD5", "bob:$apr1$x$y", "users:1: the password of bob is an MD5 hash, which is not safe enough; write it again with: htpasswd -B users bob"},
@@ -118,8 +127,8 @@ func FuzzParse(f *testing.F) {
 		f.Add([]byte(text))
 	}
 	f.Fuzz(func(t *testing.T, text []byte) {
-		if u, err := Parse("users", text); err == nil && (len(u.hashes) == 0 || u.decoy == nil) {
-			t.Error("accepted without users")
+		if u, err := Parse("users", text); err == nil && len(u.hashes) > 0 && u.decoy == nil {
+			t.Error("accepted without a decoy")
 		}
 	})
 }

@@ -82,7 +82,7 @@ func LoadRegistryAccess(
 			return access.Check(roles, user, action)
 		}
 	}
-	return a, checkUsers(r.Auth.Htpasswd)
+	return a, CheckUsers(r.Auth.Htpasswd)
 }
 
 // openKey is the key in the store of the result of RegistryOpenSince.
@@ -101,8 +101,8 @@ func RegistryOpenSince(cfg *config.Config, s naming.Store) (since time.Time, err
 	return since, s.WriteValue(openKey, since)
 }
 
-// checkUsers checks the file registry.auth.htpasswd.
-func checkUsers(file string) error {
+// CheckUsers checks the file registry.auth.htpasswd.
+func CheckUsers(file string) error {
 	if file == "" {
 		return nil
 	}

@@ -14903,9 +14903,7 @@ type CredentialsResponse_Password struct {
 	// file is its path.
 	File string `protobuf:"bytes,2,opt,name=file,proto3" json:"file,omitempty"`
 	// user is the name in the file.
-	User string `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
-	// only_user means that the file has nobody else.
-	OnlyUser      bool `protobuf:"varint,4,opt,name=only_user,json=onlyUser,proto3" json:"only_user,omitempty"`
+	User          string `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -14959,13 +14957,6 @@ func (x *CredentialsResponse_Password) GetUser() string {
 		return x.User
 	}
 	return ""
-}
-
-func (x *CredentialsResponse_Password) GetOnlyUser() bool {
-	if x != nil {
-		return x.OnlyUser
-	}
-	return false
 }
 
 // Reporter is the token of a reporter.
@@ -16029,7 +16020,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x12CredentialsRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x121\n" +
 	"\x06people\x18\x02 \x03(\v2\x19.fanout.catalog.v1.PersonR\x06people\x12\x12\n" +
-	"\x04here\x18\x03 \x01(\bR\x04here\"\xf4\x04\n" +
+	"\x04here\x18\x03 \x01(\bR\x04here\"\xd7\x04\n" +
 	"\x13CredentialsResponse\x12K\n" +
 	"\tpasswords\x18\x01 \x03(\v2-.fanout.admin.v1.CredentialsResponse.PasswordR\tpasswords\x12K\n" +
 	"\treporters\x18\x02 \x03(\v2-.fanout.admin.v1.CredentialsResponse.ReporterR\treporters\x12?\n" +
@@ -16040,12 +16031,11 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x06absent\x18\x06 \x03(\v2\x17.fanout.admin.v1.AbsentR\x06absent\x127\n" +
 	"\n" +
 	"unreadable\x18\a \x03(\v2\x17.fanout.admin.v1.AbsentR\n" +
-	"unreadable\x1ac\n" +
+	"unreadable\x1aF\n" +
 	"\bPassword\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x12\n" +
 	"\x04file\x18\x02 \x01(\tR\x04file\x12\x12\n" +
-	"\x04user\x18\x03 \x01(\tR\x04user\x12\x1b\n" +
-	"\tonly_user\x18\x04 \x01(\bR\bonlyUser\x1aX\n" +
+	"\x04user\x18\x03 \x01(\tR\x04user\x1aX\n" +
 	"\bReporter\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x126\n" +
 	"\x05token\x18\x02 \x01(\v2 .fanout.catalog.v1.ReporterTokenR\x05token\"s\n" +

@@ -100,11 +100,9 @@ func (s *AccessHandlers) addPasswords(found *adminv1.CredentialsResponse, who pe
 	if err != nil {
 		return err
 	}
-	names := users.Names()
-	for _, name := range names {
+	for _, name := range users.Names() {
 		if who.hasName(name) {
-			found.Passwords = append(found.Passwords,
-				&adminv1.CredentialsResponse_Password{Site: s.Config.Site, File: file, User: name, OnlyUser: len(names) == 1})
+			found.Passwords = append(found.Passwords, &adminv1.CredentialsResponse_Password{Site: s.Config.Site, File: file, User: name})
 		}
 	}
 	return nil

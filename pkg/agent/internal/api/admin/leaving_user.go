@@ -47,7 +47,8 @@ func (s *AccessHandlers) userWarnings(ctx context.Context, user string) []string
 		limitWarnings(l.reporters(), "reporter token"),
 		limitWarnings(l.unreadable(), "unreadable file"),
 		l.absent(),
-		[]string{"fanout can't see accounts in Harbor, shell access to the agents' machines, or joins that its audit log has lost"},
+		[]string{"fanout can't see accounts in Harbor, shell access to the agents' machines, copies of backups or of " +
+			"root.key, or joins that its audit log has lost"},
 	)
 }
 
@@ -70,9 +71,6 @@ func (l leaver) passwords() (warnings []string) {
 	sitesByFix := map[string][]string{}
 	for _, p := range l.found.GetPasswords() {
 		fix := "run there: htpasswd -D " + phrase.ShellQuote(p.GetFile()) + " " + phrase.ShellQuote(p.GetUser())
-		if p.GetOnlyUser() { // an agent refuses an empty file, and keeps the old users
-			fix = "add another user, since the file must not be empty, and then " + fix
-		}
 		sitesByFix[fix] = append(sitesByFix[fix], p.GetSite())
 	}
 	for fix, sites := range sitesByFix {

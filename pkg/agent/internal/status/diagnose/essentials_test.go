@@ -93,6 +93,14 @@ func TestCompare_Essentials(t *testing.T) {
 	}
 }
 
+func TestCheckConfig_UnusablePasswords(t *testing.T) {
+	c := &config.Config{Registry: config.Registry{Auth: config.RegistryAuth{Htpasswd: fileOf(t, "htpasswd", "bob:plain", 2020)}}}
+	namesLine := func(c Check) bool { return c.State == CheckWarn && strings.Contains(c.Detail, "htpasswd:1") }
+	if got := doctorOf(c).checkConfig(); !slices.ContainsFunc(got, namesLine) {
+		t.Errorf("got %+v", got)
+	}
+}
+
 func TestCheckRootKey(t *testing.T) {
 	for _, tt := range []struct {
 		file              string

@@ -35,6 +35,10 @@ func (d *Doctor) checkConfig() []Check {
 			checks = append(checks, Warn(name, "the file has changed since the agent started", "restart the agent"))
 		}
 	}
+	if err := setup.CheckUsers(d.Config.Registry.Auth.Htpasswd); err != nil {
+		checks = append(checks, Warn(name, "the earlier passwords still work, and the agent would not start again: "+
+			wording.FirstLine(err.Error()), "correct that file, and let the agent's user read it"))
+	}
 	if keys := d.Config.NotInForce(); len(keys) > 0 {
 		checks = append(checks, Warn(name, "this version ignores "+strings.Join(keys, ", "),
 			"remove these keys from the file"))
