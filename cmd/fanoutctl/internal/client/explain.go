@@ -92,7 +92,9 @@ func (m *member) unreachable(server string, err error) error {
 	said := screen.Clean(wording.Of(err))
 	var call *callerr.Error
 	if !errors.As(err, &call) || call.Answered() || errors.Is(call.Cause(), callerr.ErrLost) {
-		return problem("the agent at "+server+" can't answer now: "+said, "It may be starting or stopping, or its group may have no root. Try again, or run: fanoutctl tree")
+		return problem("the agent at "+server+" can't answer now: "+said,
+			"It may be starting or stopping, or its group may have no root. Try again, or run: fanoutctl tree\n"+
+				"If machines are lost, see docs/emergencies.md.")
 	}
 	cause, tcp, plain := call.Cause(), m.addr.Socket == "", m.cfg.plain() && m.addr.Socket == ""
 	var (
