@@ -143,6 +143,28 @@ func forgetFreezes(sites ...*site) {
 	}
 }
 
+// A parent that has missed the thaw still sends frozen tags. They must not stay, since they keep holds.
+func TestFreeze_FrozenTagsAfterTheThaw(t *testing.T) { inWorld(t, testFreezeFrozenTagsAfterTheThaw) }
+
+func testFreezeFrozenTagsAfterTheThaw(t *testing.T) {
+	hq, gd, city := startWithCity(t, spec{})
+	city.waitServes("app/web:main", hq.pushBuilds("app/web", "main"))
+	hq.freezeGroup(frozenCity, time.Hour)
+	hq.pushBuilds("app/web", "main")
+	time.Sleep(10 * time.Second)
+
+	link := gd.linkTo(city)
+	link.Cut()
+	city.freezeGroup(frozenCity, 0)
+	forgetFreezes(city)
+	gd.waitServes("app/new:main", hq.pushBuilds("app/new", "main"))
+	last := hq.pushBuilds("app/new", "main")
+	gd.waitServes("app/new:main", last)
+	link.Heal()
+	city.waitServes("app/new:main", last)
+	forgetFreezes(hq, gd, city)
+}
+
 // TestFreeze_ReleaseWasOnItsWay: a release that the freeze has stopped on its way does not reach a new machine either.
 func TestFreeze_ReleaseWasOnItsWay(t *testing.T) {
 	inWorld(t, func(t *testing.T) {

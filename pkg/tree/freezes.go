@@ -27,14 +27,16 @@ const (
 	// by frozenTagCost for each tag, so that a large tree does not keep its root busy.
 	frozenTagsEvery = time.Second
 	frozenTagCost   = time.Millisecond
+	// tidyEvery is the least time between two attempts to drop the frozen tags while nothing is frozen.
+	tidyEvery = time.Minute
 	// reportDelay is how long a site may take to report that a tag has moved.
 	reportDelay = 2 * time.Second
 )
 
 // freezeNotes is what a root remembers between two rounds of upkeep.
 type freezeNotes struct {
-	tidied   bool
-	active   []*catalogv1.Freeze // when the frozen tags were tidied last
+	tidied   time.Time           // when the frozen tags were tidied last
+	active   []*catalogv1.Freeze // at that time
 	nextTags time.Time
 }
 
@@ -51,7 +53,9 @@ func (l *leadership) rememberFreezes(last *freezeNotes) error {
 		note.Tags, compared = l.unexpectedTags(snap, active)
 		last.nextTags = time.Now().Add(frozenTagsEvery + time.Duration(compared)*frozenTagCost)
 	}
-	mustTidy := snap.HasFrozenTags() && !(last.tidied && slices.Equal(active, last.active))
+	// Frozen tags can still arrive after the last freeze, from a parent that has not heard of its end.
+	mayBeLeftOver := len(active) == 0 && time.Since(last.tidied) >= tidyEvery
+	mustTidy := snap.HasFrozenTags() && (mayBeLeftOver || !slices.Equal(active, last.active))
 	if proto.Size(note) == 0 && !mustTidy {
 		return nil
 	}
@@ -60,7 +64,7 @@ func (l *leadership) rememberFreezes(last *freezeNotes) error {
 	if err := l.proposeAll(ctx, []*catalogv1.Change{noteFreezesChange(note)}); err != nil {
 		return err
 	}
-	last.tidied, last.active = true, active
+	last.tidied, last.active = time.Now(), active
 	return nil
 }
 
