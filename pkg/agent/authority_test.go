@@ -255,6 +255,19 @@ func testRotateLeaked(t *testing.T) {
 	f.join("hq/hn", "hn-a")
 }
 
+// A token must not name the leaked authority, although the leader's own certificate is still from that.
+func TestRotate_TokenNamesNewAuthority(t *testing.T) { inWorld(t, testRotateTokenNamesNewAuthority) }
+
+func testRotateTokenNamesNewAuthority(t *testing.T) {
+	f := newIssuingFabric(t, time.Hour)
+	f.join("hq/gd", "gd-a")
+	must(t, errors.Join(identity.RotateCA(f.ca), identity.RetireCA(f.ca, true)))
+	e := f.token("hq/hn", "hn-a", time.Hour)
+	f.hq.waitCertificate(keyOf(t, f.ca), 1)
+	_, err := e.Enroll(t.Context())
+	must(t, err)
+}
+
 // TestRotate_LeakedAtOnce: if the old authority is not trusted for another moment, the agent that has the new one gets a
 // certificate by itself. The other members of headquarters need one from a person, and all other sites join again.
 func TestRotate_LeakedAtOnce(t *testing.T) { inWorld(t, testRotateLeakedAtOnce) }

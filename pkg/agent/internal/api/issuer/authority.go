@@ -69,6 +69,19 @@ func (i *Issuer) Authority(ctx context.Context) (*identity.Authority, error) {
 	return a, nil
 }
 
+// AuthoritySums returns the checksums by which a new site recognizes the fabric. Just after the authority was replaced, this
+// agent's own files still have the old one, whose key may be stolen.
+func (i *Issuer) AuthoritySums(ctx context.Context) (sums [][]byte) {
+	a, err := i.Authority(ctx)
+	if err != nil || !i.Config.TLS.Renew {
+		return i.Identity.AuthoritySums()
+	}
+	for _, c := range identity.Trusted(a.Certificates()) {
+		sums = append(sums, identity.KeySum(c))
+	}
+	return sums
+}
+
 // judge compares an authority with the current one. It returns errOutdated if it is older.
 func (i *Issuer) judge(a *identity.Authority) (newer bool, err error) {
 	own, active := describe(a), i.active()
