@@ -1,14 +1,10 @@
 package integration
 
 import (
-	"errors"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
-
-	"go.yaml.in/yaml/v3"
 )
 
 // TestReferenceProblems_Long: the tree that the manual builds has no problem, and then one for each machine that is off.
@@ -43,34 +39,4 @@ func (r *referenceTree) finishManual() {
 			m.run("fanoutctl backup /root/headquarters.tar")
 		}
 	}
-	first.listMembers()
-	r.machines["gd-a"].listMembers()
-}
-
-// listMembers sets raft.members to the value that doctor prints, and restarts the agent.
-func (m *siteHost) listMembers() {
-	out, err := m.try("fanoutctl doctor --here -o json")
-	fix := regexp.MustCompile(`set raft.members to (.*), and restart`).FindStringSubmatch(strings.ReplaceAll(out, `\"`, `"`))
-	if fix == nil {
-		m.t.Fatalf("doctor at %s does not ask for raft.members: %v\n%s", m.name, err, out)
-	}
-	var config, members map[string]any
-	file := m.run("cat /etc/fanout/fanoutd.yaml")
-	if err := errors.Join(yaml.Unmarshal([]byte(file), &config), yaml.Unmarshal([]byte(fix[1]), &members)); err != nil {
-		m.t.Fatal(err)
-	}
-	raft := map[string]any{}
-	if old, ok := config["raft"].(map[string]any); ok {
-		raft = old
-	}
-	raft["members"], config["raft"] = members, raft
-	edited, err := yaml.Marshal(config)
-	if err != nil {
-		m.t.Fatal(err)
-	}
-	m.appendFile("root/edited.yaml", string(edited))
-	m.run("cp edited.yaml /etc/fanout/fanoutd.yaml")
-	m.end("TERM")
-	m.start(startAgent)
-	m.waitOutput(startAgent+" --ready", "")
 }
