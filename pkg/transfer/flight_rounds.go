@@ -108,6 +108,7 @@ func (fl *flight) round(req Request) error {
 		}
 	}
 	all := &SourcesError{Digest: fl.digest}
+	awaitsMember := false
 	for _, choose := range fl.f.choices() {
 		sources, err := choose(fl.ctx, req)
 		if err != nil {
@@ -121,11 +122,15 @@ func (fl *flight) round(req Request) error {
 				return err
 			}
 			all.add(src, failed.err)
+			if !src.Upstream && errors.Is(failed.err, ErrLater) {
+				awaitsMember = true
+			}
 		}
 		if _, stopped := StopOf(all); stopped || req.Delta != (Delta{}) {
 			break // the content is not lost
 		}
 	}
+	fl.fromMember.Store(awaitsMember) // that member must not follow this flight during the pause
 	return all
 }
 

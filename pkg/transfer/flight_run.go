@@ -31,7 +31,7 @@ type flight struct {
 	yield      chan struct{} // has a value while another flight asks for its space
 	have       atomic.Int64
 	upstream   atomic.Bool // content comes from outside the group
-	fromMember atomic.Bool // a member of the group is being asked
+	fromMember atomic.Bool // a member of the group is being asked, or has answered that it will have the blob later
 	queued     atomic.Bool
 	seen       bool // this process has committed the blob before
 	meter      meter

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -105,6 +106,29 @@ func TestPass_ThreeGroupsAndABrokenLink(t *testing.T) {
 			t.Errorf("link %s carried %d bytes, the layer has %d", link, n, size)
 		}
 	}
+}
+
+// The carrier has told another member to ask again later. It must not follow that member's flight, which waits for it.
+func TestPass_MemberWaitsForCarrier(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, b := newFabric(t), newBlob(5, 2*smallSpool)
+		f.serve("hq-a", goodFake(b))
+		sources := append([]transfer.Source{{Site: "gd-b", Addr: "gd-b"}}, upstream("hq-a")...)
+		carrier := newSite(f, "hq/gd", "gd-a", sources, spool(t, smallSpool), later)
+		member := newSite(f, "hq/gd", "gd-b", members("gd-a"))
+		done := make(chan error, 1)
+		go func() { done <- member.fetch(t.Context(), b) }()
+		time.Sleep(time.Second) // the member pauses now
+
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		if err := carrier.receive(ctx, b); err != nil {
+			t.Fatal(err)
+		}
+		if err := <-done; err != nil {
+			t.Fatal(err)
+		}
+	})
 }
 
 // A site without a registry relays a layer that is larger than its spool to one site at a time. The others
