@@ -396,3 +396,30 @@ func testOneHarborReadersAreGone(t *testing.T) {
 	heal()
 	a.publishAndRequireCopies("app/web:1", 1)
 }
+
+// Retention has deleted a tag, which is pushed again. A member that has not seen that must not deny the copy.
+func TestOneHarbor_DeletedTagIsPushedAgain(t *testing.T) {
+	inWorld(t, testOneHarborDeletedTagIsPushedAgain)
+}
+
+func testOneHarborDeletedTagIsPushedAgain(t *testing.T) {
+	const ref = "app/web:live"
+	g := besideOneHarbor(t, "hq")
+	a, img := g.members[0], image(200, 1)
+	a.waitSharing("a", "b", "c")
+	a.becomeRoot()
+	a.push("app/web:1", img)
+	a.promote("app/web:1", "live", everywhere).waitEnded("succeeded") // so the tag does not expire
+	time.Sleep(time.Minute)
+	a.deleteTag(ref)
+	time.Sleep(6 * time.Minute) // a sweep
+	isDeletedAtB := func() bool { return a.agent.Node.Catalog().Lapsed(refOf(ref), "b") }
+	until(t, "b lists the deletion", isDeletedAtB)
+
+	g.members[1].stop()
+	a.push(ref, img)
+	a.publishAndRequireCopies(ref, 1)
+	if isDeletedAtB() {
+		t.Error("the tag still counts as deleted at b")
+	}
+}

@@ -278,10 +278,7 @@ func (s *PublishHandlers) publishOnce(
 		if want != "" && want != observed {
 			return nil, errNothingNew // another site may have the push
 		}
-		if s.Node.Catalog().Lapsed(ref, s.Config.Site) { // the tag is back, so this registry counts as a copy again
-			return rec, s.Publisher.WithdrawDeletion(ctx, ref)
-		}
-		return rec, nil
+		return rec, s.Publisher.WithdrawLapses(ctx, ref)
 	}
 	in, err := s.mergeInput(ctx, ref, rec, st, observed)
 	if err != nil {

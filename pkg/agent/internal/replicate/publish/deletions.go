@@ -133,6 +133,20 @@ func (p *Publisher) WithdrawDeletion(ctx context.Context, ref catalog.Ref) error
 	return nil
 }
 
+// WithdrawLapses notes that this registry has a deleted tag again, so that it counts as a copy. It does so for all members that
+// share the storage, since the report of any of them may count for this site.
+func (p *Publisher) WithdrawLapses(ctx context.Context, ref catalog.Ref) error {
+	for _, site := range append(p.Desired.SharingMembers(), p.Config.Site) {
+		if !p.Desired.Catalog().Lapsed(ref, site) {
+			continue
+		}
+		if err := p.Node.Change(ctx, p.Actor(ref), unlist(ref, site)); err != nil {
+			return fmt.Errorf("withdraw the deletion of %s at %s: %w", ref, site, err)
+		}
+	}
+	return nil
+}
+
 // unlist returns the change that removes a site's deletion of a ref from the list.
 func unlist(ref catalog.Ref, site string) *catalogv1.Change {
 	return &catalogv1.Change{Kind: &catalogv1.Change_SettleDeletion{SettleDeletion: &catalogv1.SettleDeletion{
