@@ -170,7 +170,6 @@ func testRecoveryLateFixOfAPurgedTag(t *testing.T) {
 	hq.waitDeliveredEverywhere("app/key:1", fix)
 }
 
-// A wave passes after the backup, and its province is away when the restored rollout is rolled back.
 // A wave passes after the backup, and one of its groups is away. So the restored catalog does not know where the image is live.
 func TestRecovery_LostWaveKeepsItsVersion(t *testing.T) {
 	inWorld(t, testRecoveryLostWaveKeepsItsVersion)
@@ -199,6 +198,39 @@ func testRecoveryLostWaveKeepsItsVersion(t *testing.T) {
 	}
 }
 
+// A released image is pinned after the backup. One of its provinces answers only after the restore.
+func TestRecovery_LateProvinceKeepsItsPin(t *testing.T) {
+	inWorld(t, testRecoveryLateProvinceKeepsItsPin)
+}
+
+func testRecoveryLateProvinceKeepsItsPin(t *testing.T) {
+	sites := start(t, withKeys(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"},
+		spec{name: "away", group: "hq/away"}, spec{name: "other", group: "hq/other"})...)
+	hq, away := sites["hq"], sites["away"]
+	hq.setStagedPolicy()
+	digest := hq.push("prod/web:1.0", image(1<<10, 1))
+	hq.promote("prod/web:1.0", "live", `{name: a, groups: [hq, hq/gd, hq/away]}`).waitEnded(catalog.RolloutSucceeded)
+	saved := hq.saveCatalog()
+	_, err := hq.publish(&adminv1.PublishRequest{Ref: "prod/web@" + digest})
+	must(t, err)
+	pin := catalog.PinRef("prod/web", digest)
+	sites["gd"].waitServes(pin.String(), digest)
+	away.waitServes(pin.String(), digest)
+	away.stop()
+	hq.destroy()
+	hq.startEmpty()
+	hq.restoreCatalog(saved)
+	time.Sleep(2 * time.Minute)
+
+	away.start()
+	hq.waitRefStatus(pin.String(), "away", inState("delivered"))
+	hq.waitSiteState("away", "synced")
+	if rec, _ := hq.agent.Node.Catalog().Get(pin); catalog.ShownBy(rec, "hq/other") != "" || catalog.ShownBy(rec, "hq/gd") != digest {
+		t.Errorf("the pin has changed in other groups: %v", rec)
+	}
+}
+
+// A wave passes after the backup, and its province is away when the restored rollout is rolled back.
 func TestRecovery_RollbackAwaitsALostWave(t *testing.T) {
 	inWorld(t, testRecoveryRollbackAwaitsALostWave)
 }

@@ -119,6 +119,9 @@ func (n *newest) answerLate(
 	groups = slices.DeleteFunc(slices.Clone(groups), func(g *catalogv1.Group) bool {
 		return !catalog.MatchScope(g.GetDemand(), current.GetRepository())
 	})
+	if catalog.IsPin(current) {
+		return n.widenPin(recovery.HistoryOf(snap), current, groups)
+	}
 	shown := n.newsFor(snap, current, groups)
 	if len(shown) == 0 || !n.canBeUndecided(snap) || n.continuesRollout(snap, shown) {
 		return nil
@@ -141,6 +144,25 @@ func (n *newest) answerLate(
 		return change
 	}
 	return n.keepUndecided(candidates, push)
+}
+
+// widenPin adds the child's groups that have a pin in a staged repository to its record. It returns nil if none is missing.
+func (n *newest) widenPin(history recovery.History, current *catalogv1.Record, groups []*catalogv1.Group) *catalogv1.TakeBack {
+	var missing []string
+	for _, g := range groups {
+		path := g.GetPath()
+		hasPin := grouppath.Within(path, n.children[0]) && catalog.ShownBy(n.record, path) != ""
+		if hasPin && catalog.ShownBy(current, path) == "" {
+			missing = append(missing, path)
+		}
+	}
+	if len(missing) == 0 {
+		return nil
+	}
+	rec := proto.CloneOf(current)
+	release := rec.Releases[0] // a pin that leaves out a group has one
+	release.Groups = slices.Sorted(slices.Values(slices.Concat(release.Groups, missing)))
+	return &catalogv1.TakeBack{Record: rec, Decided: history.Decided(current, "")}
 }
 
 // newsFor returns what the child's groups show, if that changes the record at headquarters.
