@@ -58,7 +58,7 @@ func testLeavingUser(t *testing.T) {
 		}
 		warnsOnlyOf(t, r, err, want...)
 	}
-	revoke(&adminv1.RevokeRequest{User: "alice"}, "must not be empty, and then run there: htpasswd -D "+passwords+" alice")
+	revoke(&adminv1.RevokeRequest{User: "alice"}, "at hq-a; run there: htpasswd -D "+passwords+" alice")
 	revoke(&adminv1.RevokeRequest{User: "alice", Undo: true})
 	revoke(&adminv1.RevokeRequest{User: "bob"}, "does not cover hq/gd/bob")
 	revoke(&adminv1.RevokeRequest{User: "hq/gd/bob"})
