@@ -105,7 +105,9 @@ func (x *rollout) waitsForLostReports() bool {
 	if test == nil || test.deployed.IsZero() || test.repeats[0] != silent {
 		return false
 	}
-	isUnused := func(g *catalogv1.RolloutGroup) bool { return g.GetAwaited() && g.GetRunning().GetState() == running.Unused }
+	isUnused := func(g *catalogv1.RolloutGroup) bool {
+		return g.GetAwaited() && g.GetRunning().GetState() == running.Unused
+	}
 	waits := x.state.GetPhase() == catalog.RolloutRunning && slices.ContainsFunc(x.state.GetGroups(), isUnused)
 	return waits && x.excused(reportsLost, test.canary.impairedSince(test.deployed))
 }
