@@ -122,6 +122,12 @@ func (g *group) report(images ...*adminv1.ReportedImage) error {
 	return err
 }
 
+// undeploy ends what the cluster of a group runs.
+func (s *sim) undeploy(g *group) {
+	s.command(g, "report that nothing runs", func() error { return g.report() })
+	s.locked(func() { g.deployed = nil })
+}
+
 // reported returns an image as a runtime reports it that knows only its own platform.
 func (img *image) reported(state string) *adminv1.ReportedImage {
 	digest := img.top.Digest
@@ -183,7 +189,10 @@ func (s *sim) runCanary(x *trial, live *ref, img *image) (stop func()) {
 			report()
 		}
 		deployed := time.Now()
-		s.locked(func() { x.deployed = deployed })
+		s.locked(func() {
+			x.deployed = deployed
+			x.canary.deployed = img
+		})
 		s.say("%s deploys %s, which %s", x.canary.path, short(img.top.Digest), x.what)
 		for ; !stopped.Load(); s.sleep(reportEvery) {
 			if x.stateAfter(time.Since(deployed)) != silent {
@@ -194,7 +203,7 @@ func (s *sim) runCanary(x *trial, live *ref, img *image) (stop func()) {
 	return func() {
 		stopped.Store(true)
 		reporter.Wait()
-		s.command(x.canary, "report that nothing runs", func() error { return x.canary.report() })
+		s.undeploy(x.canary)
 	}
 }
 
@@ -267,6 +276,7 @@ func (t *site) showsImage(img *image) bool {
 // run reports once that an image runs. Each site must keep it that has heard of that, and still has it then.
 func (s *sim) run(g *group, img *image) (stop func()) {
 	running := img.reported("healthy")
+	s.locked(func() { g.deployed = img })
 	s.command(g, "report "+img.String(), func() error { return g.report(running) })
 	s.say("%s runs %s", g.path, img)
 	s.sleep(inFlight + time.Second)
@@ -289,7 +299,7 @@ func (s *sim) run(g *group, img *image) (stop func()) {
 				t.runs = nil
 			}
 		})
-		s.command(g, "report that nothing runs", func() error { return g.report() })
+		s.undeploy(g)
 	}
 }
 

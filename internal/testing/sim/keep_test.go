@@ -268,7 +268,8 @@ func (t *site) namesOf(img *image) []*ref {
 }
 
 // checkKeptOf checks the tags of one repository. The site must show those of the live and the pinned images, and
-// those of keep images. These are the newest, as far as the model knows the order. s.mu is held.
+// those of keep images. These are the newest, as far as the model knows the order. The image that its cluster runs
+// stays besides, but is not fetched for that. s.mu is held.
 func (t *site) checkKeptOf(refs []*ref, keep int) error {
 	s, g := t.s, t.group
 	images := map[*image]bool{}
@@ -285,7 +286,7 @@ func (t *site) checkKeptOf(refs []*ref, keep int) error {
 			return fmt.Errorf("lacks %s, whose image is live or pinned", f)
 		case !isShown:
 			lacking[img] = f
-		case isSpared, t.strays(f):
+		case isSpared, t.strays(f), img == g.deployed:
 		case s.excused(uncertainRelease, slices.ContainsFunc(t.namesOf(img), maySpare)):
 		default:
 			counted[img] = f

@@ -77,6 +77,9 @@ type group struct {
 	jumped bool
 	// trims is set once it has had a subscribe.keep.
 	trims bool
+	// deployed is the image that its cluster runs, until it has reported that nothing runs. If the loss of headquarters
+	// interrupts the action, the image runs to the end.
+	deployed *image
 	// wavers is set while a change of secrets, here or below, is not known everywhere. wavered stays set.
 	wavers, wavered bool
 	// freezing is set from the order of a freeze until its end, which was last at thawed.
