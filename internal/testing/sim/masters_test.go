@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"testing"
 	"time"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -135,5 +136,39 @@ func (s *sim) checkEarlierImages() {
 			}
 		}
 		return err
+	})
+}
+
+// TestFullMasterDuringARollout: a full master is refused a small image that it has skipped, and then the larger one of the same
+// tag. The image of a rollout waits behind them. checkPace fails if they keep waking each other.
+func TestFullMasterDuringARollout(t *testing.T) {
+	scenario(t, func(s *sim) {
+		hq := s.addGroup(nil, "hq", groupSpec{registries: 3, embedded: true})
+		s.start()
+		p, latest, full := newPipeline(s, stagedProject+"web"), s.ref("app/web:latest"), hq.sites[1]
+		push := func(f *ref, size int) *image {
+			img := s.newImage(p.r, f, size)
+			s.push(p.r, f, img)
+			s.sleep(2 * time.Second)
+			return img
+		}
+		push(latest, 1<<10)
+		s.converge()
+
+		calm := s.disturb(hq)
+		s.locked(func() { full.closed++ })
+		free := full.registry.FillDisk()
+		push(latest, 1<<10)
+		push(latest, 200<<10)
+		release := push(s.nextVersion(p.repo), 600<<10)
+		x := s.newRollout(p.r, nil).add(release, release.firstTag, release.firstTag.tag)
+		x.promote(&adminv1.StartRolloutRequest{})
+		s.sleep(20 * time.Second)
+
+		free()
+		s.locked(func() { full.closed-- })
+		calm()
+		x.follow(0)
+		s.converge()
 	})
 }

@@ -128,7 +128,9 @@ func (d *delivery) checkSpace(bytes int64) error {
 	if isNew && awaited {
 		return nil
 	}
-	if isNew || awaited {
+	// A refusal can wake this ref. If it answered each one with a new attempt, the two refs would wake each other without end.
+	asksAgain := awaited && !s.IsFresh()
+	if isNew || asksAgain {
 		dr.Queue.WakeKey(queue.Recovery, queue.KeyOf(s.Ref))
 	}
 	return s

@@ -29,6 +29,9 @@ type Shortage struct {
 func (s Shortage) Error() string { return s.Err.Error() }
 func (s Shortage) Unwrap() error { return s.Err }
 
+// IsFresh reports whether the registry has refused the ref only just now, so that another attempt would tell nothing new.
+func (s Shortage) IsFresh() bool { return time.Since(s.at) < time.Second }
+
 // blocks reports whether a ref that lacks some bytes would be refused, too.
 func (s Shortage) blocks(ref catalog.Ref, bytes int64) bool {
 	return time.Since(s.at) < shortageLasts && ref != s.Ref && bytes >= s.Bytes
