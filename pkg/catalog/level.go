@@ -40,6 +40,7 @@ import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 //     A group stores its clusters: see clusters.go. Waves await health, and a soak needs contact: see rollout_running.go.
 //   - 11: a restore can take back a tag although a purge lists its image: see recovery.go.
 //     The reasons and steps of rollouts have IDs: see edit.store. The end of a pin resumes a purge: see edit.resumePurge.
+//     A repeated purge ends the rollbacks that keep its image: see edit.repeatPurge.
 //     A policy can name a plan. A group stores its workloads, and has its own soak: see rollout_soak.go.
 //     A restore keeps undecided tags, takes late answers, and awaits a follower. The rollback of a restored rollout
 //     waits for all its groups.

@@ -51,7 +51,7 @@ func (m *Machine) purge(u *catalogv1.Unpublish, held *catalogv1.Record, actor st
 	case m.level < LifecycleLevel:
 		return nil, refuse(ErrInvalid, "%s can't be purged yet: upgrade all agents of headquarters", ref)
 	case IsPurge(held):
-		return nil, refuse(ErrUnchanged, "%s is purged already", ref)
+		return e.repeatPurge(held)
 	case held == nil:
 		if err := validateDescriptor(ref.String(), u.Target); err != nil {
 			return nil, err
@@ -118,8 +118,27 @@ func (e *edit) purge(rec *catalogv1.Record) []Target {
 	return images
 }
 
-// pinPurgeLevel is the feature level from which resumePurge applies.
+// pinPurgeLevel is the feature level from which repeatPurge and resumePurge apply.
 const pinPurgeLevel = 11
+
+// repeatPurge removes the ways back to a purged image that have appeared since the purge. A live tag may have kept the
+// image then. If a fix was promoted meanwhile, only the rollback of that fix still keeps it.
+func (e *edit) repeatPurge(purge *catalogv1.Record) ([]Ref, *Refusal) {
+	var replaced []string
+	for _, digest := range purge.Lifecycle.Purged {
+		hasReplaced := func(rec *catalogv1.Record) bool { return promotedOver(rec, digest) }
+		if slices.ContainsFunc(e.m.recordsOf(purge.Repository), hasReplaced) {
+			replaced = append(replaced, digest)
+		}
+	}
+	if len(replaced) == 0 || e.m.level < pinPurgeLevel {
+		return nil, refuse(ErrUnchanged, "%s is purged already", RefOf(purge))
+	}
+	for _, digest := range replaced {
+		e.forget(purge.Repository, digest)
+	}
+	return e.commit(RefOf(purge)), nil
+}
 
 // resumePurge makes a deleted pin the purge of its image, if the pin has kept the image from the purge of a tag. Otherwise
 // the next push to that tag would end the purge for the sites that are offline.
@@ -146,7 +165,7 @@ func (e *edit) forget(repository, digest string) {
 				e.m.conflicts.Delete(c)
 			}
 		}
-		if rec := e.readRecord(ref); hasDigest(rec, digest) && promotedOver(rec, digest) {
+		if promotedOver(e.readRecord(ref), digest) {
 			e.settleAll(e.record(ref))
 		}
 		kept = kept || hasDigest(e.readRecord(ref), digest)
@@ -161,11 +180,11 @@ func (e *edit) forget(repository, digest string) {
 	}
 }
 
-// promotedOver reports whether the last rollout of a record has brought another image.
+// promotedOver reports whether a record has an image, although its last rollout has brought another one.
 func promotedOver(rec *catalogv1.Record, digest string) bool {
 	for _, l := range slices.Backward(rec.Releases) {
 		if l.Rollout != "" {
-			return l.Target.GetDigest() != digest
+			return l.Target.GetDigest() != digest && hasDigest(rec, digest)
 		}
 	}
 	return false

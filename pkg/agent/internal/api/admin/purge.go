@@ -44,7 +44,7 @@ func (s *RecordHandlers) purge(
 		if err == nil {
 			parts = s.Overview.SharedParts(rec)
 		}
-		if err == nil && !already && !req.GetDryRun() {
+		if err == nil && !req.GetDryRun() {
 			rec, err = s.Publisher.Purge(ctx, rec, actor)
 		}
 		if errors.Is(err, causes.ErrChanged) {
