@@ -170,6 +170,38 @@ func testRecoveryLateFixOfAPurgedTag(t *testing.T) {
 	hq.waitDeliveredEverywhere("app/key:1", fix)
 }
 
+// The live tag keeps an image from its purge. Its replacement has reached one province, and the other one answers late.
+func TestRecovery_UndecidedTagKeepsItsImageFromAPurge(t *testing.T) {
+	inWorld(t, testRecoveryUndecidedTagKeepsItsImageFromAPurge)
+}
+
+func testRecoveryUndecidedTagKeepsItsImageFromAPurge(t *testing.T) {
+	hq, gd, sz, hn := startSignedTree(t)
+	saved := hq.saveCatalog()
+	img := image(100, 1)
+	live := hq.push("app/web:1", img)
+	hq.push("app/web:live", img)
+	hq.waitDeliveredEverywhere("app/web:live", live)
+	hq.purge("app/web:1")
+	hn.waitGone("app/web:1")
+	hn.stop()
+	fix := pushAndWait(hq, "app/web:2", sz)
+	hq.promote("app/web:2", "live", `{name: a, groups: [hq/gd, hq/gd/sz], soak: 1h}`, everyGroup)
+	waitAllServe("app/web:live", fix, gd, sz)
+	hq.destroy()
+	hq.startEmpty()
+	hq.restoreCatalog(saved)
+
+	hn.start()
+	time.Sleep(5 * time.Minute)
+	hn.waitServes("app/web:live", live)
+	hq.requireUndecided(1)
+
+	hq.promote("app/web:2", "live", everyGroup).waitPhase("succeeded", 1)
+	hq.purge("app/web@" + live)
+	hn.waitManifestsGone("app/web", live)
+}
+
 // A wave passes after the backup, and one of its groups is away. So the restored catalog does not know where the image is live.
 func TestRecovery_LostWaveKeepsItsVersion(t *testing.T) {
 	inWorld(t, testRecoveryLostWaveKeepsItsVersion)

@@ -6,6 +6,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -68,6 +69,7 @@ func (s *sim) observe(snap *catalog.Snapshot) {
 	s.catalog = snap
 	if s.restored {
 		s.observeRestored(seen)
+		s.observeResumedPurges()
 		return
 	}
 	changed := slices.Collect(snap.Since(seen))
@@ -212,15 +214,39 @@ func (s *sim) observePurges(changed []*catalogv1.Record) {
 		if !purged && isPushedLater {
 			img.purgeOrdered = false
 		}
-		for _, t := range s.sites {
-			if t.runs == img { // the purge is an order to remove it
-				t.runs = nil
-			}
-		}
-		if purged {
-			s.allowAgain(img)
-		}
-		s.say("%s is purged: %v", img, purged)
-		img.purged, img.purgeChanged, img.purgeRevision = purged, time.Now(), s.catalog.Position().GetRevision()
+		s.setPurged(img, purged)
 	}
+}
+
+// observeResumedPurges follows the ordered purges that take effect after a restore, which ends the rollbacks that have kept
+// their images. That is wrong for an image that a group must still show. s.mu is held.
+func (s *sim) observeResumedPurges() {
+	if recovery.IsPending(s.catalog.Recovery()) {
+		return // the tags that keep images have not returned yet
+	}
+	for _, img := range s.imageList {
+		if img.purged || !img.purgeOrdered || !s.catalog.Purged(img.repo, img.top.Digest) {
+			continue
+		}
+		needsImage := func(f *ref) bool {
+			return slices.ContainsFunc(s.groups[1:], func(g *group) bool { return f.last(g) == img.top.Digest })
+		}
+		if !slices.ContainsFunc(s.allRefs(), needsImage) {
+			s.setPurged(img, true)
+		}
+	}
+}
+
+// setPurged notes that the purge of an image begins or ends. s.mu is held.
+func (s *sim) setPurged(img *image, purged bool) {
+	for _, t := range s.sites {
+		if t.runs == img { // the purge is an order to remove it
+			t.runs = nil
+		}
+	}
+	if purged {
+		s.allowAgain(img)
+	}
+	s.say("%s is purged: %v", img, purged)
+	img.purged, img.purgeChanged, img.purgeRevision = purged, time.Now(), s.catalog.Position().GetRevision()
 }

@@ -83,6 +83,9 @@ func (r Records) Decide(
 		case n.continuesRollout(snap, shown):
 			undecided = append(undecided, &treev1.NewerRef{Ref: ref.String(), Images: shown, Rollout: snap.ActiveRollout(ref).GetId()})
 		case n.canBeUndecided(snap):
+			if !complete {
+				shown = append(shown, r.keptFromPurges(snap, n)...)
+			}
 			change = n.keepUndecided(n.candidates(nil, shown), lastPush(n.record, headquarters))
 		default:
 			undecided = append(undecided, &treev1.NewerRef{Ref: ref.String(), Images: shown})
@@ -118,6 +121,18 @@ func (n *newest) decision(digest string) *catalogv1.Decision {
 func (r Records) bringsPurged(snap *catalog.Snapshot, n *newest, change *catalogv1.TakeBack) bool {
 	missesPurge := func(image catalog.Target) bool { return r.missesPurge(snap, n, image.Descriptor.GetDigest()) }
 	return slices.ContainsFunc(catalog.Content(change.Record), missesPurge)
+}
+
+// keptFromPurges returns the images that a record has kept from their purges, without groups. A group that has not answered
+// may still show one of them. If the record lost it, the purge would take that group's tag before a person has chosen another image.
+func (r Records) keptFromPurges(snap *catalog.Snapshot, n *newest) (images []*treev1.ShownImage) {
+	for _, image := range catalog.Content(n.record) {
+		digest := image.Descriptor.GetDigest()
+		if snap.Purged(n.record.GetRepository(), digest) && !r.missesPurge(snap, n, digest) {
+			images = append(images, &treev1.ShownImage{Digest: digest})
+		}
+	}
+	return images
 }
 
 // missesPurge reports whether a record may have a purged image only because its children have not heard of the purge.
