@@ -133,7 +133,8 @@ func (h History) Keeps(delivered *catalogv1.Decision, rec *catalogv1.Record, wan
 // IsSuperseded reports whether an image of a record is from before the last restore, and a rollout has begun since. That rollout
 // does not wait for the image, which may be on its way back or lost for good.
 func (h History) IsSuperseded(rec *catalogv1.Record, digest string) bool {
-	return h.IsRestored(rec, digest) && slices.ContainsFunc(rec.GetReleases(), func(l *catalogv1.Release) bool {
+	isFromBefore := h.IsRestored(rec, digest) || isRejectedCandidate(rec, digest)
+	return isFromBefore && slices.ContainsFunc(rec.GetReleases(), func(l *catalogv1.Release) bool {
 		return l.GetRollout() != "" && !h.IsRestored(rec, l.GetTarget().GetDigest())
 	})
 }

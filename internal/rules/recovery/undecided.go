@@ -38,6 +38,18 @@ func LastRollout(rec *catalogv1.Record) *catalogv1.Release {
 	return nil
 }
 
+// isRejectedCandidate reports whether an image is a candidate, and the last rollout has another image. A person may have
+// promoted the candidate first, and then found that it is lost. That promotion has given it a new decision.
+func isRejectedCandidate(rec *catalogv1.Record, digest string) bool {
+	return hasCandidate(rec, digest) && !IsUndecided(rec) && LastRollout(rec).GetTarget().GetDigest() != digest
+}
+
+func hasCandidate(rec *catalogv1.Record, digest string) bool {
+	return slices.ContainsFunc(rec.GetReleases(), func(l *catalogv1.Release) bool {
+		return IsCandidate(l) && l.GetTarget().GetDigest() == digest
+	})
+}
+
 // IsUnknownAt reports whether a record has candidates, and neither they nor a later release name a group.
 func IsUnknownAt(rec *catalogv1.Record, group string) bool {
 	first := slices.IndexFunc(rec.GetReleases(), IsCandidate)
@@ -51,7 +63,6 @@ func (h History) Stays(rec *catalogv1.Record, group, shows, wanted string) bool 
 		return false
 	}
 	// A rollback may remove the tag, or return to an image that some group still had. Any other may itself have been rolled back.
-	isWanted := func(l *catalogv1.Release) bool { return IsCandidate(l) && l.GetTarget().GetDigest() == wanted }
-	mayGoBack := wanted == "" || slices.ContainsFunc(rec.GetReleases(), isWanted)
+	mayGoBack := wanted == "" || hasCandidate(rec, wanted)
 	return !mayGoBack || Find(rec.GetLifecycle().GetWithdrawn(), shows) == nil
 }

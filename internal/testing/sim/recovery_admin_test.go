@@ -68,7 +68,9 @@ func (s *sim) endRollouts(r *rand.Rand, lost []*ref) (err error) {
 	for _, x := range rollouts {
 		err = unless(false, "rollout %s is %s: %s", x.GetId(), x.GetPhase(), x.GetReason())
 		refOf := func(it *catalogv1.RolloutItem) *ref { return s.ref(it.GetRepository() + ":" + it.GetTag()) }
-		isLost := slices.ContainsFunc(x.GetItems(), func(it *catalogv1.RolloutItem) bool { return slices.Contains(lost, refOf(it)) })
+		isLost := slices.ContainsFunc(x.GetItems(), func(it *catalogv1.RolloutItem) bool {
+			return slices.Contains(lost, refOf(it)) && s.is(func() bool { return s.isNowhere(it.GetTarget().GetDigest()) })
+		})
 		goesBack, verb := catalog.UndoneOf(x) != nil, ""
 		switch {
 		case isLost && !goesBack:
@@ -108,14 +110,7 @@ func (s *sim) lostRefs() (lost []*ref) {
 	pages, _ := ask(s.hq(), all((*process).Pending), &adminv1.PendingRequest{Site: s.hq().sites[0].name, All: true})
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	isNowhere := func(content catalog.Target) bool {
-		img := s.images[content.Descriptor.GetDigest()]
-		has := func(t *site) bool {
-			isTagged := slices.Contains(slices.Collect(maps.Values(t.registry.Tags())), img.top.Digest) // else it is garbage there
-			return t.group.demands(img.repo) && t.lacks(img) == nil && isTagged
-		}
-		return !slices.ContainsFunc(withRegistry(s.sites), has)
-	}
+	isNowhere := func(content catalog.Target) bool { return s.isNowhere(content.Descriptor.GetDigest()) }
 	for _, page := range pages {
 		for _, p := range page.GetRefs() {
 			f := s.refLocked(p.GetRef())
@@ -126,6 +121,16 @@ func (s *sim) lostRefs() (lost []*ref) {
 		}
 	}
 	return lost
+}
+
+// isNowhere reports whether no registry can give an image back. s.mu is held.
+func (s *sim) isNowhere(digest string) bool {
+	img := s.images[digest]
+	has := func(t *site) bool {
+		isTagged := slices.Contains(slices.Collect(maps.Values(t.registry.Tags())), digest) // else it is garbage there
+		return t.group.demands(img.repo) && t.lacks(img) == nil && isTagged
+	}
+	return !slices.ContainsFunc(withRegistry(s.sites), has)
 }
 
 // replaceLost deletes a lost version, and gives a moving tag a new image.

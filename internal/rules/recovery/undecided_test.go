@@ -1,0 +1,31 @@
+package recovery
+
+import (
+	"testing"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// A candidate was promoted and rolled back, so the record no longer dates it before the restore.
+func TestIsSuperseded_CandidateThatWasPromoted(t *testing.T) {
+	history := History{Epoch: "new", Ancestors: []*catalogv1.Ancestor{{Position: &catalogv1.Position{Epoch: "old", Revision: 5}}}}
+	release := func(rollout, digest string) *catalogv1.Release {
+		return &catalogv1.Release{Rollout: rollout, Target: &catalogv1.Descriptor{Digest: digest}}
+	}
+	candidates := []*catalogv1.Release{release(CandidateID("app:live"), "lost"), release(CandidateID("app:live"), "other")}
+	for _, c := range []struct {
+		name  string
+		later []*catalogv1.Release
+		want  bool
+	}{
+		{"undecided", nil, false},
+		{"promoted again", []*catalogv1.Release{release("a", "lost")}, false},
+		{"followed by a fix", []*catalogv1.Release{release("a", "fix")}, true},
+		{"promoted after a fix", []*catalogv1.Release{release("a", "fix"), release("b", "lost")}, false},
+	} {
+		rec := &catalogv1.Record{Revision: 9, Releases: append(candidates, c.later...)}
+		if got := history.IsSuperseded(rec, "lost"); got != c.want {
+			t.Errorf("%s: IsSuperseded = %t, want %t", c.name, got, c.want)
+		}
+	}
+}
