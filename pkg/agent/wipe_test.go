@@ -45,3 +45,25 @@ func TestWipe_IsNoDeletion(t *testing.T) {
 		})
 	}
 }
+
+// Somebody else puts a tag back after a wipe, such as a client or a member that shares the registry. Its later deletion counts.
+func TestWipe_TagThatWasPushedAgainCanBeDeleted(t *testing.T) {
+	for name, delay := range map[string]time.Duration{"before the loss is noticed": 0, "after it": time.Minute} {
+		subtestInWorld(t, name, func(t *testing.T) {
+			const ref = "app/web:1"
+			hq := start(t, spec{name: "hq-a", group: "hq", fake: true, extra: quickSweeps + "publish: {deletes: propagate}\n"})["hq-a"]
+			img := image(100, 1)
+			digest := hq.push(ref, img)
+			hq.waitDeliveredEverywhere(ref, digest)
+			time.Sleep(15 * time.Second) // the marker is raised
+			hq.faulty.Wipe()
+			time.Sleep(delay)
+			hq.push(ref, img)
+			hq.notify("app/web", "1", digest)
+			time.Sleep(time.Minute)
+
+			hq.deleteByRetention(ref)
+			hq.waitRecordState(ref, "deleted")
+		})
+	}
+}

@@ -41,6 +41,12 @@ func (h *History) DistrustNow() Distrust {
 	return h.marker.distrust
 }
 
+// IsFromBeforeLoss reports whether a state was stored before the last loss of the registry.
+func (h *History) IsFromBeforeLoss(st refs.Stored) bool {
+	lostAt := h.DistrustNow().At
+	return st.Known && !lostAt.IsZero() && !st.At.After(lostAt)
+}
+
 // Distrusted reports whether the digest that the registry shows for a ref says nothing, since the registry
 // was lost. A push with a notification counts, also one from just before the loss was noticed: often it is
 // what made the agent check. A missing tag counts only if this site has seen it since the loss: neither the time of

@@ -50,8 +50,9 @@ func (k *Keeper) leaveExpired(f *facts) error {
 		}
 		return err
 	}
-	if f.observed != "" && f.observed == catalog.TagDigest(f.wanted) && !f.Unkept && (f.Distrusted || f.state.Base != f.observed ||
-		f.state.BaseRevision != f.wanted.GetRevision()) {
+	showsRecord := f.observed != "" && f.observed == catalog.TagDigest(f.wanted)
+	isStored := f.state.Base == f.observed && f.state.BaseRevision == f.wanted.GetRevision() && !f.unconfirmed
+	if showsRecord && !isStored && !f.Unkept {
 		return k.Refs.Delivered(f.wanted, f.since)
 	}
 	k.markDone(f)

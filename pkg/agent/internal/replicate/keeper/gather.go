@@ -39,6 +39,8 @@ type facts struct {
 	state    refs.Stored       // what this site did last with the ref
 	observed string            // the digest that the registry shows; empty: the tag is not there
 	since    time.Time         // the registry was asked after this time
+	// unconfirmed means that the state is from before a loss of the registry, and its record has not changed since.
+	unconfirmed bool
 
 	freeze      *catalogv1.Freeze // nil: the tag is not frozen
 	frozenUntil time.Time
@@ -79,6 +81,7 @@ func (k *Keeper) gather(f *facts, observed string) {
 		NotificationDelay: history.NotificationDelay, DeletionTime: DeletionTime, RecordDelay: recordDelay,
 	}
 	f.Distrusted = k.History.Distrusted(f.ref, f.state, observed)
+	f.unconfirmed = k.History.IsFromBeforeLoss(f.state) && f.wanted.GetRevision() == f.state.BaseRevision
 	f.HadImage = observed == "" && k.Refs.HadImage(f.record, f.state)
 	f.Unkept = f.wanted != nil && !f.wanted.GetDeleted() && !k.Desired.KeepsIn(snap, f.ref)
 	adoptable := !f.state.Known && observed == catalog.TagDigest(f.wanted)

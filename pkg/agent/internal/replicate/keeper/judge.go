@@ -26,7 +26,7 @@ func (k *Keeper) Agrees(ref catalog.Ref, shown string) (bool, error) {
 	}
 	k.gather(f, shown)
 	switch d := reconcile.Decide(f.Facts); {
-	case f.Distrusted, d.Next != reconcile.Act && d.Next != reconcile.Watch:
+	case f.Distrusted, f.unconfirmed, d.Next != reconcile.Act && d.Next != reconcile.Watch:
 		return false, nil
 	case d.Action == reconcile.Foreign && f.wanted == nil && !k.isNewOld(f):
 		return k.Content.IsIndexed(ref.Repository, shown)

@@ -42,6 +42,7 @@ type History interface {
 	MergeInput(ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, observed string) reconcile.Input
 	DatePush(context.Context, catalog.Ref, reconcile.Input) (bool, error)
 	Distrusted(ref catalog.Ref, st refs.Stored, observed string) bool
+	IsFromBeforeLoss(st refs.Stored) bool
 	Intact(context.Context) (bool, error)
 	HasMarker() bool
 	DeletionReported(wanted *catalogv1.Record, shown bool) bool

@@ -134,6 +134,7 @@ func (s *site) Observe(context.Context, catalog.Ref) (string, error)            
 func (s *site) IsListed(context.Context, catalog.Ref) (bool, error)                { return false, nil }
 func (s *site) Intact(context.Context) (bool, error)                               { return !s.wiped, nil }
 func (s *site) Distrusted(catalog.Ref, refs.Stored, string) bool                   { return s.lost }
+func (s *site) IsFromBeforeLoss(st refs.Stored) bool                               { return s.lost && st.Known }
 func (s *site) Expects(queue.Key, string) bool                                     { return false }
 func (s *site) Get(queue.Key) (a publish.Announcement, ok bool)                    { return a, false }
 func (s *site) NoteShown(queue.Key, string, time.Time)                             {}

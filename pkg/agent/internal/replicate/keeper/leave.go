@@ -115,7 +115,7 @@ func (k *Keeper) leaveEqual(ctx context.Context, f *facts) error {
 	if f.wanted == nil && absent && f.state.IsOld() && k.Config.Headquarters() {
 		return k.History.ForgetOld(ctx, f.ref)
 	}
-	if f.Distrusted && f.state.Known && f.wanted.GetRevision() == f.state.BaseRevision {
+	if f.unconfirmed {
 		// The tag was found correct since the registry was lost, so a later change to it counts again.
 		if err := k.Refs.Confirm(f.ref, f.state, f.since); err != nil {
 			return err
