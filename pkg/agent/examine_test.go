@@ -26,6 +26,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/install/commonkeys"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
@@ -180,7 +181,7 @@ rollouts: {checks: ["https://metrics.example"], logins: [{url: "https://metrics.
 		must(t, os.WriteFile(hq.dir+"/password", []byte("hush-registry"), 0o600))
 		hq.faulty.SetPassword("hush-registry")
 		login := base64.StdEncoding.EncodeToString([]byte(hq.faulty.Username() + ":" + hq.faulty.Password()))
-		secrets := []string{"hush", login}
+		secrets := []string{"hush", login, commonkeys.Checksums(hq.agent.Config)["notify.secretFile"]}
 		leaks := []string{hq.faulty.Password(), login, "hush-webhook", "hush-in-a-query", "hush-in-a-path", "hush-signing",
 			"hush-check", "hush-proxy", "Authorization: Bearer hush-session", "https://store.example/blob?sig=hush"}
 		for _, file := range []string{id.Key, f.dir + "/ca/ca.key"} {

@@ -11,7 +11,8 @@ type safekeeping struct {
 	Reported   bool      `json:"reported"`
 	LastBackup time.Time `json:"lastBackup,omitzero"`
 	HasRootKey bool      `json:"hasRootKey,omitempty"`
-	// Checksums is a pointer, so that a Member can be compared with ==.
+	// Checksums has a number for each key. Members with the same value have the same number. It is a pointer, so that a
+	// Member can be compared with ==.
 	Checksums *map[string]string `json:"checksums,omitempty"`
 }
 

@@ -1841,7 +1841,7 @@ type TreeMember struct {
 	RegistryOpen bool `protobuf:"varint,33,opt,name=registry_open,json=registryOpen,proto3" json:"registry_open,omitempty"`
 	// registry_open_since is since when that is known. Absent if registry_open is not set, or if not known.
 	RegistryOpenSince *timestamppb.Timestamp `protobuf:"bytes,36,opt,name=registry_open_since,json=registryOpenSince,proto3" json:"registry_open_since,omitempty"`
-	// safekeeping is as in the site's health.
+	// safekeeping is as in the site's health, but numbers stand for its checksums.
 	Safekeeping *v1.Safekeeping `protobuf:"bytes,220,opt,name=safekeeping,proto3" json:"safekeeping,omitempty"`
 	// faults describe settings that can't do what their author meant, each with its fix.
 	Faults []string `protobuf:"bytes,120,rep,name=faults,proto3" json:"faults,omitempty"`

@@ -97,7 +97,11 @@ func (s *BugReportHandlers) reportSources(req *adminv1.BugReportRequest, actor s
 			// The rest of the answer has checksums, against which somebody could test guessed secrets.
 			return &adminv1.DoctorResponse{Checks: s.Sites.examine(ctx, s.Config.Site, examination{actor: actor}).GetChecks()}
 		}),
-		bugreport.Message("health.json", func(context.Context) proto.Message { return s.Node.SiteHealth(s.Config.Site) }),
+		bugreport.Message("health.json", func(context.Context) proto.Message {
+			health := proto.CloneOf(s.Node.SiteHealth(s.Config.Site))
+			clear(health.GetSafekeeping().GetChecksums()) // for the same reason
+			return health
+		}),
 		bugreport.JSON("problems.json", func(context.Context) ([]byte, error) { return json.Marshal(s.problems()) }),
 		s.Log.Warnings(),
 		s.Log.All(),

@@ -1,6 +1,8 @@
 package overview
 
 import (
+	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -85,6 +87,7 @@ func (o *Overview) Members() *adminv1.TreeResponse {
 			own.Members = append(own.Members, o.treeMember(h, head))
 		}
 	}
+	numberChecksums(own.GetMembers())
 	return &adminv1.TreeResponse{Groups: []*adminv1.TreeGroup{own}, NoRoot: o.Router.WhyNoRoot()}
 }
 
@@ -155,6 +158,7 @@ func (o *Overview) TreeGroup(g *treev1.GroupHealth, sites []*treev1.SiteHealth, 
 			out.State, out.Reason = m.GetState(), m.GetReason()
 		}
 	}
+	numberChecksums(out.GetMembers())
 	out.OwnReason = new(out.GetReason())
 	for _, m := range out.GetMembers() {
 		repeats := out.GetReason() == m.GetReason() || out.GetReason() == m.GetSite()+": "+m.GetReason()
@@ -190,7 +194,7 @@ func (o *Overview) treeMember(h *treev1.SiteHealth, head uint64) *adminv1.TreeMe
 		CertificateRenews: h.GetCertificateRenews(), Shadow: h.GetShadow(),
 		AcceptedMissing: h.GetAcceptedMissing(), AcceptedChanged: h.GetAcceptedChanged(),
 		Since: h.GetStateSince(), RegistryNames: h.GetRegistryNames(), RegistryOpenSince: h.GetRegistryOpenSince(),
-		Safekeeping: h.GetSafekeeping(),
+		Safekeeping: proto.CloneOf(h.GetSafekeeping()),
 		Faults:      h.GetFaults(), Expiries: h.GetExpiries(), ReasonSentence: h.GetReasonSentence(),
 		Authorities: h.GetAuthorities(), CatchingUp: h.GetCatchingUp(),
 		RegistryFails: h.GetRegistryFailingSince() != nil, ReadOnly: h.GetReadOnlySince() != nil,
@@ -217,6 +221,21 @@ func (o *Overview) treeMember(h *treev1.SiteHealth, head uint64) *adminv1.TreeMe
 		m.Since = nil
 	}
 	return m
+}
+
+// numberChecksums replaces the checksums of members with numbers, which are equal where the checksums are. A reader could
+// test guessed secrets against a checksum.
+func numberChecksums(members []*adminv1.TreeMember) {
+	seen := map[string][]string{} // the different checksums of each key
+	for _, m := range members {
+		checksums := m.GetSafekeeping().GetChecksums()
+		for key, sum := range checksums {
+			if !slices.Contains(seen[key], sum) {
+				seen[key] = append(seen[key], sum)
+			}
+			checksums[key] = strconv.Itoa(slices.Index(seen[key], sum) + 1)
+		}
+	}
 }
 
 // refusedBy reports whether the others refuse a site because of its certificate.
