@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -25,6 +27,20 @@ func TestRevoke_PrintsWarnings(t *testing.T) {
 	r = runCtl(t, "--server", onSocket(t, &revoker{}), "ca", "revoke", "user", "alice", "-o", "json")
 	if !strings.Contains(r.out, "\"warnings\": [\n    \"alice has a password\"") {
 		t.Errorf("as JSON: %+v", r)
+	}
+}
+
+// cutOff is an agent that revokes its caller, and so closes the connection before it can answer.
+type cutOff struct{ fake }
+
+func (*cutOff) Revoke(context.Context, *adminv1.RevokeRequest) (*adminv1.RevokeResponse, error) {
+	return nil, status.Error(codes.Unavailable, "error reading from server: EOF")
+}
+
+func TestRevoke_OwnCertificate(t *testing.T) {
+	r := runCtl(t, "--server", onSocket(t, &cutOff{}), "ca", "revoke", "user", "root")
+	if r.code != exitFailed || !strings.Contains(r.err, "If you have revoked yourself") {
+		t.Errorf("%+v", r)
 	}
 }
 

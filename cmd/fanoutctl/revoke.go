@@ -5,10 +5,15 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
+
+// hintAfterLostRevocation does not advise "fanoutctl audit", since an agent cuts the connection of a user who revokes themselves.
+const hintAfterLostRevocation = "Repeat the command: it then names the access that remains. If you have revoked yourself, ask " +
+	"another admin, or run it on a member with --server unix:" + dataSocket
 
 func (a *app) caRevokeCommand(undo bool) *cobra.Command {
 	req := &adminv1.RevokeRequest{Undo: undo}
@@ -18,7 +23,7 @@ func (a *app) caRevokeCommand(undo bool) *cobra.Command {
 		Long: `Refuse the certificates of a site or user that were issued until now. All agents close their connections
 within seconds, as soon as they are connected to headquarters, and a revoked site can't renew its certificate.
 
-For a user, the command then asks all agents which ways in remain, and says how to end each: passwords for
+For a user, the command then asks all agents what access remains, and says how to end it: passwords for
 pushes, other names and logins, certificates that were issued for the user's tokens, and the pull secrets and
 reporter tokens that the user created. It names the agents that did not answer within 8 seconds. Repeat it to
 check again. These warnings do not change the exit code. JSON and YAML have them in "warnings".
@@ -42,6 +47,9 @@ A site of headquarters has the CA, too. If it was stolen, then replace that with
 			}
 			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := client.Call(ctx, c.Revoke, req)
+				if client.Lost(err) && req.GetUser() != "" && !undo {
+					return &advice.Problem{What: c.Explain(err).Error(), Err: err, Hint: hintAfterLostRevocation}
+				}
 				if err != nil {
 					return err
 				}

@@ -60,12 +60,12 @@ func testLeavingUser(t *testing.T) {
 	}
 	revoke(&adminv1.RevokeRequest{User: "alice"}, "at hq-a; run there: htpasswd -D "+passwords+" alice")
 	revoke(&adminv1.RevokeRequest{User: "alice", Undo: true})
-	revoke(&adminv1.RevokeRequest{User: "bob"}, "does not cover hq/gd/bob")
+	revoke(&adminv1.RevokeRequest{User: "bob"}, "no role, join or password has the name bob", "does not cover hq/gd/bob")
 	revoke(&adminv1.RevokeRequest{User: "hq/gd/bob"})
 	revoke(&adminv1.RevokeRequest{User: "carol"}, "does not cover oidc:carol@example.com")
 	revoke(&adminv1.RevokeRequest{User: "dave"})
 	must(t, os.Remove(passwords))
-	revoke(&adminv1.RevokeRequest{User: "erin"}, "hq-a was not fully checked")
+	revoke(&adminv1.RevokeRequest{User: "erin"}, "has the name erin", "hq-a was not fully checked")
 	_, err = f.hq.admin.Revoke(t.Context(), &adminv1.RevokeRequest{User: "oidc:carol@example.com"})
 	if err == nil || !strings.Contains(err.Error(), "their join tokens stay valid") {
 		t.Errorf("revoking a person who logs in: %v", err)
@@ -161,7 +161,7 @@ func testLeavingSilentLink(t *testing.T) {
 	f.sites["sz-a"].linkTo(f.sites["gd-a"]).Shape(1e6, time.Hour)
 	began := time.Now()
 	r, err := f.sites["hq-a"].admin.Revoke(t.Context(), &adminv1.RevokeRequest{User: "alice"})
-	warnsOnlyOf(t, r, err, "not checked at hq/gd/sz/**; ", cannotSee)
+	warnsOnlyOf(t, r, err, "has the name alice", "not checked at hq/gd/sz/**; ", cannotSee)
 	if took := time.Since(began); took > 8*time.Second {
 		t.Errorf("the answer took %s", took)
 	}
@@ -182,4 +182,29 @@ func testLeavingSite(t *testing.T) {
 	warnsOnlyOf(t, removed, err)
 	removed, err = f.hq.admin.RemoveMember(t.Context(), &adminv1.RemoveMemberRequest{Site: "hq-b"})
 	warnsOnlyOf(t, removed, err, "fanoutctl ca revoke site hq-b --group hq")
+}
+
+// A group that is away during a restore may still have a revocation that the new headquarters undoes.
+func TestLeaving_UndoAfterARestore(t *testing.T) { inWorld(t, testLeavingUndoAfterARestore) }
+
+func testLeavingUndoAfterARestore(t *testing.T) {
+	hq, _, _, _ := startSignedTree(t)
+	revoke := func(undo bool) (*adminv1.RevokeResponse, error) {
+		tick(t)
+		return hq.admin.Revoke(t.Context(), &adminv1.RevokeRequest{User: "alice", Undo: undo})
+	}
+	saved := hq.saveCatalog()
+	_, err := revoke(false)
+	must(t, err)
+	time.Sleep(time.Minute) // the provinces get the revocation
+	hq.destroy()
+	hq.startEmpty()
+	hq.restoreCatalog(saved)
+	r, err := revoke(true)
+	warnsOnlyOf(t, r, err, "older than the restore")
+
+	_, err = revoke(false)
+	must(t, err)
+	r, err = revoke(true)
+	warnsOnlyOf(t, r, err)
 }

@@ -8,6 +8,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
@@ -24,6 +25,20 @@ func (s *AccessHandlers) revocationWarnings(ctx context.Context, id identity.ID)
 			"if somebody else can read that disk, replace both (docs/security.md#when-a-key-is-stolen)", id.Site)}
 	}
 	return nil
+}
+
+// undoWarnings warns if a revocation that was just undone can return. Headquarters takes back each revocation from a table of
+// its predecessor, and a revoked site has had no chance to get a newer table.
+func undoWarnings(before *catalog.Snapshot, id identity.ID) []string {
+	restored := before.Recovery().GetFinishedAt()
+	isFromPredecessor := func(r *catalogv1.Revocation) bool {
+		return r.GetId() == id.String() && r.GetAt().AsTime().Before(restored.AsTime())
+	}
+	if restored == nil || !slices.ContainsFunc(before.Access().GetRevocations(), isFromPredecessor) {
+		return nil
+	}
+	return []string{"this revocation is older than the restore of headquarters, so a group that has been away since then can " +
+		"bring it back; if 'fanoutctl access list' shows it again, get a new certificate with 'fanoutctl token create'"}
 }
 
 // removalWarnings warns if a member that was removed has never been revoked.

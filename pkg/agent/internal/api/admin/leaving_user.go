@@ -32,12 +32,13 @@ type leaver struct {
 	found *adminv1.CredentialsResponse
 }
 
-// userWarnings names each way in that a user has besides their certificates, and what could not be checked.
+// userWarnings names all access that a user has besides their certificates, and what could not be checked.
 func (s *AccessHandlers) userWarnings(ctx context.Context, user string) []string {
 	snap := s.Node.Catalog()
 	who := person{user, snap.Access().GetPeople()}
 	l := leaver{who, snap.Access(), s.gatherCredentials(ctx, who)}
 	return slices.Concat(
+		l.unknownName(),
 		limitWarnings(l.passwords(), "password"),
 		l.namesakes(),
 		l.logins(),
@@ -65,6 +66,18 @@ func limitWarnings(warnings []string, kind string) []string {
 // listOnce lists names in order, each once.
 func listOnce(names []string) string {
 	return phrase.List(slices.Compact(slices.Sorted(slices.Values(names))), maxRemaining)
+}
+
+// unknownName warns of a name that may be mistyped. It is not refused, since headquarters has no list of all certificates.
+func (l leaver) unknownName() []string {
+	givesRole := func(b *catalogv1.AccessBinding) bool { return slices.Contains(b.GetUsers(), l.name) }
+	isJoin := func(joined *adminv1.CallsResponse) bool { return joined.GetUser() == l.name }
+	isKnown := slices.ContainsFunc(l.table.GetBindings(), givesRole) || slices.ContainsFunc(l.found.GetJoins(), isJoin) ||
+		len(l.found.GetPasswords()) > 0 || len(l.found.GetTokenCalls()) > 0
+	if isKnown {
+		return nil
+	}
+	return []string{fmt.Sprintf("no role, join or password has the name %s; check its spelling with: fanoutctl access list", l.name)}
 }
 
 func (l leaver) passwords() (warnings []string) {

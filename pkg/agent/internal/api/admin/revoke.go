@@ -40,6 +40,7 @@ func (s *AccessHandlers) revoke(
 	if err := s.mayRevoke(ctx); err != nil {
 		return nil, err
 	}
+	before := s.Node.Catalog()
 	unchanged, err := s.Node.ChangeOrReason(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{
 		SetRevocation: &catalogv1.SetRevocation{Revocation: &catalogv1.Revocation{Id: id.String()}, Undo: req.GetUndo()}}})
 	switch {
@@ -57,7 +58,9 @@ func (s *AccessHandlers) revoke(
 			"believe its clock; see 'fanoutctl doctor', and repeat this command afterwards", id, s.Env.Now().UTC().Format(time.RFC3339), s.Config.Site)
 	}
 	resp := &adminv1.RevokeResponse{Id: id.String()}
-	if !req.GetUndo() {
+	if req.GetUndo() {
+		resp.Warnings = undoWarnings(before, id)
+	} else {
 		resp.Warnings = s.revocationWarnings(ctx, id)
 	}
 	return resp, nil
