@@ -188,3 +188,14 @@ func testStandbyLink(t *testing.T) {
 	hq.waitSiteState("dr", "witness")
 	t.Logf("it has caught up with %.1f MB in %s", float64(link.Back.Bytes()-before)/1e6, time.Since(began))
 }
+
+// A standby holds no election, so it names a lost root for up to a minute.
+func TestStandby_AnswersWithoutHeadquarters(t *testing.T) { inWorld(t, testStandbyAnswersWithoutHeadquarters) }
+
+func testStandbyAnswersWithoutHeadquarters(t *testing.T) {
+	voters, standby, _, _ := startWithStandby(t, 1)
+	voters[0].kill()
+	time.Sleep(time.Second) // the connection is reset
+	_, err := receiveAll[adminv1.TreeResponse](standby.admin.Tree(t.Context(), &adminv1.TreeRequest{}))
+	must(t, checkContains(fmt.Sprint(err), "group hq has no root that dr can reach"))
+}

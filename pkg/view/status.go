@@ -220,7 +220,11 @@ func (d Status) Text(s Style) string {
 	}
 	b.WriteString("\n")
 	if !d.WholeFabric && !d.hasRollouts {
-		b.WriteString("Rollouts and conflicts are left out: only headquarters' status has them.\n")
+		reason := "only headquarters' status has them"
+		if len(d.Groups) == 1 && parentPath(d.Groups[0]) == "" {
+			reason = "headquarters has no root"
+		}
+		b.WriteString("Rollouts and conflicts are left out: " + reason + ".\n")
 	}
 	section := func(title string, items []statusItem) {
 		if len(items) > 0 {
