@@ -40,7 +40,7 @@ func cleaningPair(t *testing.T, headquarters string) *pair {
 		h.removeAtEnd(p.project)
 		h.createProject(p.project, -1)
 		h.retain(p.project, retention("latestPushedK", "matches", "**"))
-		if out := h.setUp(); !strings.Contains(out, p.project) || !strings.Contains(out, "matching fanout-pin.*") {
+		if out := h.setUp(); !strings.Contains(out, p.project) || !strings.Contains(out, "matching fanout-*") {
 			t.Errorf("setup does not name the rule for pins:\n%s", out)
 		}
 	}
@@ -110,9 +110,9 @@ func cleanupPins(t *testing.T, p *pair) {
 		tags = append(tags, catalog.PinRef("", digest).Tag)
 	}
 	p.b.waitTags(p.project, "ops", tags...)
-	p.rulesAre(t, "warn", "exclude the tags fanout-pin.*", "retain always with tags matching fanout-pin.*")
+	p.rulesAre(t, "warn", "exclude the tags fanout-*", "retain always with tags matching fanout-*")
 	for _, h := range []*realHarbor{p.a, p.b} {
-		h.retain(p.project, retention("latestPushedK", "excludes", "fanout-pin.*"), retention("always", "matches", "fanout-pin.*"))
+		h.retain(p.project, retention("latestPushedK", "excludes", "fanout-*"), retention("always", "matches", "fanout-*"))
 		h.waitTags(p.project, "ops", tags...)
 		before := h.pushTimes(p.project, "ops")
 		h.cleanUp(p.project)

@@ -218,7 +218,7 @@ func (c repoCase) deleting() rule {
 // would begin to delete in them.
 func (c repoCase) newest(n int) rule {
 	return rule{template: latestPushed, n: n * (1 + len(c.Attached)), repositories: c.deleting().repositories,
-		tags: selector{c.ownPattern(), true}}
+		tags: selector{ownPattern, true}}
 }
 
 func (c repoCase) own() (out []Finding) {
@@ -291,13 +291,8 @@ func (c repoCase) ownTags() []string {
 	return []string{pinTag}
 }
 
-// ownPattern returns the pattern of ownTags. A rule can have only one.
-func (c repoCase) ownPattern() string {
-	if c.Holds {
-		return "fanout-*"
-	}
-	return pinPrefix + "*"
-}
+// ownPattern matches all tags of fanout. A rule can have only one pattern, so the advice also covers holds that come later.
+const ownPattern = "fanout-*"
 
 // ownFinding returns a finding about ownTags. does is what a rule does to them.
 func (c repoCase) ownFinding(r rule, does, fix string) Finding {
@@ -314,14 +309,14 @@ func (c repoCase) ownTagsRetained() Finding {
 	r, counted := find(c.retention, func(r rule) bool { return r.counts() && r.selects(c.ownTags()...) })
 	if counted && c.allRetained() < unlimited {
 		does, fixes = append(does, "counts"), append(fixes,
-			"let that rule exclude the tags "+c.ownPattern()+" with "+box+" ticked")
+			"let that rule exclude the tags "+ownPattern+" with "+box+" ticked")
 	}
 	if slices.ContainsFunc(c.ownTags(), func(tag string) bool { return c.retained(tag) < unlimited }) {
 		if len(does) == 0 {
 			r = c.deleting()
 		}
 		does = append(does, "can delete")
-		keeps := rule{template: always, repositories: r.repositories, tags: selector{pattern: c.ownPattern()}}
+		keeps := rule{template: always, repositories: r.repositories, tags: selector{pattern: ownPattern}}
 		fixes = append(fixes, "add the rule "+keeps.advice())
 	}
 	if len(does) == 0 {
@@ -387,7 +382,7 @@ func (c repoCase) ownTagsImmutable() Finding {
 	if !found {
 		return Finding{}
 	}
-	return c.ownFinding(r, "prevents the agent from removing", "let the rule for immutable tags exclude "+c.ownPattern())
+	return c.ownFinding(r, "prevents the agent from removing", "let the rule for immutable tags exclude "+ownPattern)
 }
 
 // blocks finds a rule under which the agent can't move or delete the team's tags.

@@ -94,7 +94,7 @@ func TestJudge(t *testing.T) {
 			[]string{"retain always with tags matching fanout-pin.*|newest image"}},
 
 		{"pins are counted and deleted", accepts, "latestPushedK 3 ** w*", pinned, []string{"counts and can delete|" +
-			`exclude the tags fanout-pin.*|"for the repositories matching w*, retain always with tags matching fanout-pin.*"`}},
+			`exclude the tags fanout-*|"for the repositories matching w*, retain always with tags matching fanout-*"`}},
 		{"no pins yet", accepts, "latestPushedK 3", plain, []string{"latent|fanout-pin.*"}},
 		{"pins in the second repository", hq, "latestPushedK 3", append(web(Repository{}), pinned...), []string{"counts"}},
 		{"pins are counted", hq, "latestPushedK 3; always 0 fanout-pin.*", pinned, []string{"counts the tags|exclude"}},
@@ -113,7 +113,7 @@ func TestJudge(t *testing.T) {
 		{"untagged images stay forever", accepts, "latestPushedK 3 !fanout-pin.*; always+ 0 fanout-pin.*", plain,
 			[]string{`every untagged image forever|clear the box`}},
 		{"the advice names the box", accepts, "nDaysSinceLastPush 7", pinned, []string{
-			`excluding fanout-pin.*" with the box "untagged artifacts" ticked`, `matching fanout-pin.*" with the box "untagged artifacts" cleared`}},
+			`excluding fanout-*" with the box "untagged artifacts" ticked`, `matching fanout-*" with the box "untagged artifacts" cleared`}},
 		{"attestations are counted", below("repair", 3), advised, attested, []string{"delivers them again|.att|most recently pushed 6"}},
 		{"room for attestations", below("repair", 3), "latestPushedK 6 !fanout-pin.*; always 0 fanout-pin.*", attested, nil},
 		{"attestations are deleted", below("repair", 3), "latestPushedK 3 v*; always 0 fanout-pin.*", attested, []string{"delivers them again"}},
@@ -123,7 +123,7 @@ func TestJudge(t *testing.T) {
 
 		{"immutable versions", repairs, "immutable 0 v*", pinned, []string{"latent|purges"}},
 		{"immutable tags that nobody has", repairs, "immutable 0 rel-*", pinned, nil},
-		{"immutable pins", hq, "immutable 0 !{v*,latest}", pinned, []string{"removing the tags fanout-pin.*|exclude fanout-pin.*"}},
+		{"immutable pins", hq, "immutable 0 !{v*,latest}", pinned, []string{"removing the tags fanout-pin.*|exclude fanout-*"}},
 		{"immutable holds", repairs, "immutable 0 fanout-h*", web(Repository{Holds: true}), []string{"fanout-hold.*|exclude fanout-*"}},
 		{"a moving tag", repairs, "immutable 0 l*", web(Repository{Moving: []string{"latest"}}), []string{"moving tags such as latest"}},
 		{"a tag that no longer moves", hq, "immutable 0 l*", web(Repository{Moving: []string{"latest"}}), []string{"latent|purges"}},
