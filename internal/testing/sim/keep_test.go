@@ -133,8 +133,14 @@ func (t *site) lastShown(f *ref) string {
 	return ""
 }
 
-// ahead returns the values that clients have given a tag after the one that the site has reached. s.mu is held.
-func (t *site) ahead(f *ref) []string { return f.values[t.group][f.reached[t]+1:] }
+// ahead returns the values that clients have given a tag, and that the site has yet to show. s.mu is held.
+func (t *site) ahead(f *ref) []string {
+	values := f.values[t.group][f.reached[t]:]
+	if shown := t.lastMove(f); shown != "" && shown != values[0] {
+		return values // noteSurvivors has moved the site to a value that it has missed
+	}
+	return values[1:]
+}
 
 // mayDelete reports whether a person has deleted a tag after the value that the site has reached. s.mu is held.
 func (t *site) mayDelete(f *ref) bool { return slices.Contains(t.ahead(f), "") }
