@@ -22,11 +22,18 @@ func (s *sim) cleanUp(r *rand.Rand) {
 	s.confirmPolicies()
 	s.locked(s.acceptLosses)
 	s.decideTags(r)
+	mayBeUndecided := false // the rollback of a choice makes its tag undecided again
 	s.until("nothing waits for a person", func() error {
 		lost := s.lostRefs()
-		rollouts := s.endRollouts(r, lost)
+		rolledBack, rollouts := s.endRollouts(r, lost)
 		for _, f := range lost {
 			s.replaceLost(r, f)
+		}
+		mayBeUndecided = mayBeUndecided || rolledBack
+		if mayBeUndecided && rollouts == nil && len(lost) == 0 {
+			s.decideTags(r)
+			mayBeUndecided = false
+			return errors.New("the admin has just chosen again")
 		}
 		return errors.Join(rollouts, s.equal(), s.synced())
 	})
@@ -62,7 +69,7 @@ func (s *sim) choose(f *ref, digest string) {
 }
 
 // endRollouts steers the rollouts that wait for a person. It returns an error until all have ended.
-func (s *sim) endRollouts(r *rand.Rand, lost []*ref) (err error) {
+func (s *sim) endRollouts(r *rand.Rand, lost []*ref) (rolledBack bool, err error) {
 	var rollouts []*catalogv1.Rollout
 	s.locked(func() { rollouts = slices.DeleteFunc(slices.Clone(s.catalog.Rollouts()), catalog.Ended) })
 	for _, x := range rollouts {
@@ -100,8 +107,9 @@ func (s *sim) endRollouts(r *rand.Rand, lost []*ref) (err error) {
 		}
 		_, refusal := ask(s.hq(), (*process).SteerRollout, &adminv1.SteerRolloutRequest{Id: x.GetId(), Verb: verb, Reason: "test"})
 		s.say("the admin orders %s of %s: %v", verb, x.GetId(), refusal)
+		rolledBack = rolledBack || verb == "rollback"
 	}
-	return err
+	return rolledBack, err
 }
 
 // lostRefs returns those for which headquarters finds no content. If some registry has it, the admin waits, so the run fails
