@@ -41,7 +41,7 @@ type kind struct {
 	needs dependency
 }
 
-// dependency says whether an action gives orders to headquarters. Those that do end when it is lost.
+// dependency reports whether an action gives orders to headquarters. Those that do end when it is lost.
 type dependency int
 
 const (

@@ -37,7 +37,7 @@ type Group struct {
 	KnownUpTo uint64
 	// KeptSince reports whether subscribe.keep has certainly included the record at an earlier revision, too. Nil: it has.
 	KeptSince func(revision uint64) bool
-	// OnDemand says whether the site fetches a tag that the group leaves out when a client pulls it.
+	// OnDemand reports whether the site fetches a tag that the group leaves out when a client pulls it.
 	OnDemand desired.Availability
 	// Reader is the reader's own group.
 	Reader string
@@ -99,9 +99,9 @@ type Verdict struct {
 	Want, Digest string
 	// Pending is what the site has reported about the ref, unless that is out of date.
 	Pending *treev1.PendingRef
-	// Leftover says whether the site still serves the tag, if the state is Unsubscribed.
+	// Leftover reports whether the site still serves the tag, if the state is Unsubscribed.
 	Leftover Leftover
-	// OnDemand says whether the site fetches the image when a client pulls it, if the state is Unsubscribed.
+	// OnDemand reports whether the site fetches the image when a client pulls it, if the state is Unsubscribed.
 	OnDemand desired.Availability
 	// Purge is the state of the purge, if the record is one.
 	Purge string
