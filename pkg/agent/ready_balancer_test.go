@@ -12,6 +12,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 )
 
 // TestBalancer_ReturningMaster: a master is withdrawn before commands skip it, and offered when it has what it missed.
@@ -239,6 +240,28 @@ func TestBalancer_SkippedDigests(t *testing.T) {
 				t.Errorf("hq-b has build %d: %v", i, has)
 			}
 		}
+	})
+}
+
+// TestBalancer_SkippedDigestBehindAnOlderOne: the history names the master's own image before the one that it has missed.
+func TestBalancer_SkippedDigestBehindAnOlderOne(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		const ref = "app/web:live"
+		a, b, all := startBalancedMasters(t, spec{name: "gd-a", group: "hq/gd"})
+		push := func(img registrytest.Image) string {
+			digest := a.push(ref, img)
+			all["gd-a"].waitServes(ref, digest)
+			return digest
+		}
+		own := image(1<<10, 1)
+		a.waitDeliveredEverywhere(ref, push(own))
+		b.kill()
+		missed := push(image(1<<10, 1))
+		push(own)
+		last := push(image(1<<10, 1))
+		b.start()
+		b.waitServes(ref, last)
+		b.requireIntact("app/web", missed)
 	})
 }
 

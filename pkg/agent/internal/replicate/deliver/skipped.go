@@ -74,17 +74,15 @@ func (dr *Deliverer) LacksSkipped() bool {
 	return len(dr.skipped.by) > 0
 }
 
-// NoteSkipped lists the earlier images of a record that have come since the tag showed base.
-func (dr *Deliverer) NoteSkipped(wanted *catalogv1.Record, base string) error {
+// NoteSkipped lists the earlier images of a record that this registry has never had. Their place in the history does not show
+// whether they came after the image that the tag has here: an image moves to the front while a release names it.
+func (dr *Deliverer) NoteSkipped(wanted *catalogv1.Record) error {
 	if !dr.Desired.HasOtherMaster() || catalog.TagDigest(wanted) == "" {
 		return nil
 	}
-	ref, missed := catalog.RefOf(wanted), wanted.GetHistory()
-	if i := slices.Index(missed, base); i >= 0 {
-		missed = missed[:i]
-	}
+	ref := catalog.RefOf(wanted)
 	listed := dr.stillWanted(ref)
-	for _, digest := range slices.Backward(missed) {
+	for _, digest := range slices.Backward(wanted.GetHistory()) {
 		if !slices.Contains(listed, digest) && !dr.hasHad(ref.Repository, digest) {
 			listed = append(listed, digest)
 		}

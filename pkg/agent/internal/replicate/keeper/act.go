@@ -113,7 +113,7 @@ func (k *Keeper) fetchSkipped(ctx context.Context, f *facts, d reconcile.Decisio
 	if !k.Config.Headquarters() || !isBehind || !d.Action.Changes() {
 		return nil
 	}
-	if err := k.Deliverer.NoteSkipped(f.wanted, f.state.Base); err != nil {
+	if err := k.Deliverer.NoteSkipped(f.wanted); err != nil {
 		return err
 	}
 	if d.Action != reconcile.Deliver || desired.ChangedBy(f.record) != "" {

@@ -72,7 +72,7 @@ type Deliverer interface {
 	Trim(context.Context, *catalogv1.Record) error
 	MoveWithRollout(ctx context.Context, record *catalogv1.Record, observed string) (bool, error)
 	Freeze(ctx context.Context, record *catalogv1.Record, observed string, f *catalogv1.Freeze, until time.Time) error
-	NoteSkipped(wanted *catalogv1.Record, base string) error
+	NoteSkipped(wanted *catalogv1.Record) error
 	FetchSkipped(context.Context, catalog.Ref) error
 	FetchAhead(context.Context, catalog.Ref) error
 	HoldContent(context.Context, *catalogv1.Record) error

@@ -139,7 +139,7 @@ func (s *site) Expects(queue.Key, string) bool                                  
 func (s *site) Get(queue.Key) (a publish.Announcement, ok bool)                    { return a, false }
 func (s *site) NoteShown(queue.Key, string, time.Time)                             {}
 func (s *site) AwaitsPush(queue.Key, string) bool                                  { return false }
-func (s *site) NoteSkipped(*catalogv1.Record, string) error                        { return nil }
+func (s *site) NoteSkipped(*catalogv1.Record) error                                { return nil }
 func (s *site) FetchSkipped(context.Context, catalog.Ref) error                    { return nil }
 func (s *site) FetchAhead(context.Context, catalog.Ref) error                      { return nil }
 func (*site) Overwritten(catalog.Ref, *catalogv1.Record, refs.Stored, string) bool { return false }

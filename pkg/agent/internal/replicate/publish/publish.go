@@ -59,7 +59,7 @@ func (p *Publisher) Publish(
 	p.Events.Normal("Published", ref.String(), fmt.Sprintf("%s as revision %d, by %s", digest, got.GetRevision(), actor))
 	st, err := p.Refs.Stored(ref)
 	if err == nil && rec != nil && st.BaseRevision < rec.GetRevision() { // the push replaces an image that may not have come here
-		err = p.Deliverer.NoteSkipped(p.Desired.Project(got), st.Base)
+		err = p.Deliverer.NoteSkipped(p.Desired.Project(got))
 		p.Queue.Add(queue.KeyOf(ref))
 	}
 	if err != nil {

@@ -42,7 +42,7 @@ type History interface {
 type Deliverer interface {
 	CheckTurn(context.Context, *catalogv1.Record) error
 	Deliver(ctx context.Context, rec *catalogv1.Record, observed string) error
-	NoteSkipped(wanted *catalogv1.Record, base string) error
+	NoteSkipped(wanted *catalogv1.Record) error
 }
 
 // Deps is what a Publisher needs.
