@@ -150,6 +150,33 @@ func TestPins_FromBelow(t *testing.T) {
 	})
 }
 
+// Headquarters has collected an earlier image with its signature, which no record lists.
+func TestPins_CollectedImageSaysThatSignaturesAreLost(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq", fake: true, harbor: true, webhooks: true}, spec{name: "gd", group: "hq/gd"})
+		hq, gd := sites["hq"], sites["gd"]
+		hq.faulty.SetProject("app", harbortest.Project{})
+		signed := image(1<<10, 1)
+		earlier := hq.push("app/web:latest", signed)
+		gd.waitReferrers("app/web", signed.Manifest, hq.sign("app/web", signed.Manifest, "release"))
+		latest := pushAndWait(hq, "app/web:latest", gd)
+		hq.faulty.CollectGarbage()
+
+		for digest, warns := range map[string]bool{earlier: true, latest: false} {
+			answers, err := hq.publish(&adminv1.PublishRequest{Ref: "app/web@" + digest})
+			must(t, err)
+			if message := answers[len(answers)-1].GetMessage(); strings.Contains(message, "sign it again") != warns {
+				t.Errorf("the pin of %s says %q", digest, message)
+			}
+		}
+		again := hq.sign("app/web", signed.Manifest, "again")
+		eventually(t, "the new signature travels", func() error {
+			_, err := gd.registry.Resolve(t.Context(), "app/web", again.Digest)
+			return err
+		})
+	})
+}
+
 func TestPins_Pushes(t *testing.T) {
 	for name, hqSpec := range map[string]spec{"notified": {own: true}, "listed": {fake: true, harbor: true}} {
 		t.Run(name, func(t *testing.T) {

@@ -68,6 +68,7 @@ var (
 	changeLost        = newExcuse("guarantee 1: a change is lost with headquarters before a province has it")
 	ownImageUnknown   = newExcuse("guarantee 3: a new headquarters shows what the groups have returned, and not its own last image")
 	backAfterLoss     = newExcuse("guarantee 3: a lone city with a fallback parent loses its data, and may go back")
+	pinUnsigned       = newExcuse("guarantee 4: the pin of an earlier image that headquarters has lost has no referrers")
 	bytesAfterLoss    = newExcuse("guarantee 5: a fault lets the blobs that a group lacks cross its link again")
 	forgottenCity     = newExcuse("guarantee 8: a province that has lost its data is synced without what only a city needs")
 	lossUnnoticed     = newExcuse("guarantee 8: a report does not know yet that a fault has removed a tag")

@@ -83,9 +83,21 @@ func (s *sim) drawImage(r *rand.Rand, f *ref, size int) *image {
 	return img
 }
 
+func (img *image) signature() registrytest.Image {
+	return registrytest.NewArtifact("application/x.signature", "ok", &img.top)
+}
+
 func (img *image) sign() *image {
-	img.signed = append(img.signed, img.add(registrytest.NewArtifact("application/x.signature", "ok", &img.top)))
+	img.signed = append(img.signed, img.add(img.signature()))
 	return img
+}
+
+// dropSignatures undoes sign. s.mu is held.
+func (img *image) dropSignatures() {
+	img.signed, img.blobs = nil, maps.Clone(img.blobs) // a push may be reading them
+	for _, b := range img.signature().Blobs {
+		delete(img.blobs, registry.DigestOf(b))
+	}
 }
 
 // add adds the blobs of a part to the image, and returns the part's manifest.

@@ -106,6 +106,9 @@ func (s *sim) observeRecord(rec *catalogv1.Record) {
 	f := s.refLocked(catalog.RefOf(rec).String())
 	f.record = rec
 	f.changes++
+	if f.isPin() {
+		s.observePin(rec)
+	}
 	for _, g := range s.groups {
 		s.observeExpiry(f, g, catalog.Optional(catalog.Project(rec, g.path)))
 		digest := catalog.ShownBy(rec, g.path)

@@ -28,6 +28,7 @@ func (r *Request) find(ctx context.Context, snap *catalog.Snapshot, pin catalog.
 	digest := catalog.PinnedDigest(pin.Tag)
 	var former *catalogv1.Record          // a record that once had the image
 	var referrers []*catalogv1.Descriptor // of the image in that record
+	onlyInHistory := true                 // which does not list referrers
 	for rec := range snap.Repository(pin.Repository) {
 		for _, t := range catalog.Images(rec) {
 			switch {
@@ -35,7 +36,7 @@ func (r *Request) find(ctx context.Context, snap *catalog.Snapshot, pin catalog.
 			case !catalog.Tombstone(rec) && !catalog.Expired(rec):
 				return t, nil
 			case len(t.Referrers) >= len(referrers):
-				former, referrers = rec, t.Referrers
+				former, referrers, onlyInHistory = rec, t.Referrers, false
 			}
 		}
 		if former == nil && slices.Contains(rec.GetHistory(), digest) {
@@ -55,6 +56,9 @@ func (r *Request) find(ctx context.Context, snap *catalog.Snapshot, pin catalog.
 	}
 	if image.Descriptor == nil && former != nil {
 		image.Descriptor = r.findBelow(ctx, former, digest)
+		if onlyInHistory {
+			r.unknownReferrers.Store(pin, true)
+		}
 	}
 	for _, d := range referrers {
 		same := func(x *catalogv1.Descriptor) bool { return x.GetDigest() == d.GetDigest() }

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -90,6 +91,8 @@ type Request struct {
 	duration time.Duration // 0: the pins do not end
 	// showed returns the groups that showed each image by a rollout. It reads all archived rollouts.
 	showed func() map[catalog.Ref][]string
+	// unknownReferrers has the pins whose images were found only below headquarters, and without a list of their referrers.
+	unknownReferrers sync.Map
 }
 
 // Begin starts a request for pins with a minimum duration. With 0, the pins do not end.
@@ -240,8 +243,18 @@ func showedByRollouts(snap *catalog.Snapshot) map[catalog.Ref][]string {
 	return showed
 }
 
-// Note returns what a person should know about the reach of a pin. It may be empty.
-func (p *Pinner) Note(rec *catalogv1.Record) string {
+// Note returns what the caller must know about a pin that it has got, or "".
+func (r *Request) Note(rec *catalogv1.Record) string {
+	note := r.limitsOf(rec)
+	if _, unknown := r.unknownReferrers.Load(catalog.RefOf(rec)); unknown {
+		const lost = "headquarters had lost this image, so the pin brings none of its referrers; if it was signed, sign it again"
+		return strings.TrimSuffix(lost+"; "+note, "; ")
+	}
+	return note
+}
+
+// limitsOf returns what a person should know about the reach of a pin. It may be empty.
+func (p *Pinner) limitsOf(rec *catalogv1.Record) string {
 	snap := p.Node.Catalog()
 	if expired := p.expiredSignatures(snap, rec); catalog.IsPin(rec) && len(expired) > 0 {
 		return "its signature " + expired[0].GetTag() + " has expired, and could not be fetched from any site: " +
