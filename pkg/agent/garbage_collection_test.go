@@ -12,6 +12,7 @@ import (
 	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -141,4 +142,24 @@ func testStagedOnlyTagsMove(t *testing.T) {
 	if n := puts.Load(); n != 2*4 {
 		t.Errorf("two sites have put %d tags for one push and three moves", n)
 	}
+}
+
+// A registry for some platforms accepts an index without its parts, so the agent must notice itself that they are gone.
+func TestCollectedIndexReturnsWithItsParts(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		const ref = "app/web:latest"
+		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", fake: true})
+		hq, gd := sites["hq"], sites["gd"]
+		gd.faulty.Turn(func(k *harbortest.Knobs) { k.AcceptIncomplete = true })
+		part := image(100, 1)
+		hq.pushByDigest("app/web", part)
+		index := hq.pushIndex("app/web", "latest", part.Manifest)
+		gd.waitServes(ref, index)
+		pushAndWait(hq, ref, gd)
+		gd.faulty.CollectGarbage()
+
+		hq.pushIndex("app/web", "latest", part.Manifest)
+		gd.waitServes(ref, index)
+		gd.requireIntact("app/web", index)
+	})
 }

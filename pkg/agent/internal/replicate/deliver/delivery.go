@@ -15,6 +15,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
@@ -102,6 +103,9 @@ func (d *delivery) attempt(ctx context.Context) (err error) {
 		return err
 	}
 	if err := d.chooseLocation(ctx); err != nil {
+		return err
+	}
+	if err := d.forgetLostIndex(ctx); err != nil {
 		return err
 	}
 	if err := d.forgetLostReferrers(ctx); err != nil {
@@ -360,6 +364,26 @@ func (d *delivery) forgetMissing(err error) bool {
 		return false
 	}
 	return d.forget(d.repo) == nil
+}
+
+// forgetLostIndex forgets the parts of an index that the store remembers, but the registry has lost. A garbage collection or
+// another member's purge may have removed them. A registry that is set up for some platforms accepts the index without them.
+func (d *delivery) forgetLostIndex(ctx context.Context) error {
+	target := d.wanted.GetTarget()
+	if d.holdOnly || d.observed == target.GetDigest() || !desired.IsIndex(target) {
+		return nil
+	}
+	if remembered, err := d.site.Store.Marked(d.repo, store.HasManifest, target.GetDigest()); !remembered {
+		return err
+	}
+	_, err := d.site.Registry.Resolve(ctx, d.repo, target.GetDigest())
+	switch {
+	case errors.Is(err, registry.ErrNotFound):
+		return d.forget(d.repo)
+	case errors.Is(err, registry.ErrUnavailable):
+		return err
+	}
+	return nil // the put shows what else is wrong
 }
 
 // forget forgets that any part of the image is in a repository.
