@@ -88,6 +88,7 @@ var (
 	lowerKeep         = newExcuse("model: a removal is right only by an earlier, lower subscribe.keep")
 	uncertainOrder    = newExcuse("model: an image counts as newer, since the order of two images is not certain")
 	uncertainRelease  = newExcuse("model: a city keeps a promoted or pinned image that it may no longer need")
+	keptAsExpired     = newExcuse("model: a city keeps the other tags of an image that it also shows by an expired tag")
 	expiredTag        = newExcuse("model: a site need not get a tag that has expired, or that its retention has deleted")
 	demandChanges     = newExcuse("model: it is not known whether a changed subscription has reached a site")
 	tombstoneStays    = newExcuse("model: a group keeps the tombstones of a repository that it has dropped")

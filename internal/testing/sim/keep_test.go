@@ -294,6 +294,7 @@ func (t *site) checkKeptOf(refs []*ref, keep int) error {
 			lacking[img] = f
 		case isSpared, t.strays(f), img == g.deployed:
 		case s.excused(uncertainRelease, slices.ContainsFunc(t.namesOf(img), maySpare)):
+		case s.excused(keptAsExpired, slices.ContainsFunc(t.namesOf(img), func(by *ref) bool { return by.expired[g] })):
 		default:
 			counted[img] = f
 		}
