@@ -197,5 +197,5 @@ func testStandbyAnswersWithoutHeadquarters(t *testing.T) {
 	voters[0].kill()
 	time.Sleep(time.Second) // the connection is reset
 	_, err := receiveAll[adminv1.TreeResponse](standby.admin.Tree(t.Context(), &adminv1.TreeRequest{}))
-	must(t, checkContains(fmt.Sprint(err), "group hq has no root that dr can reach"))
+	must(t, checkContains(fmt.Sprint(err), "group hq has no root now"))
 }

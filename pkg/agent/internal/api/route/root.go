@@ -255,7 +255,7 @@ func (r *Router) Root(ctx context.Context, how Call) (adminv1.AdminServiceClient
 				if time.Since(begin) < electionTimeout && wait.Sleep(ctx, WatchInterval) {
 					continue
 				}
-				return nil, rootError{r.rootIsSilent()}
+				return nil, rootError{r.noRoot()} // a standby holds no election, so it names a lost root for a while
 			}
 			root = adminv1.NewAdminServiceClient(conn)
 		}
@@ -319,12 +319,6 @@ func (r *Router) dialRoot(ctx context.Context) (grpc.ClientConnInterface, error)
 func (r *Router) noRoot() error {
 	return status.Errorf(codes.Unavailable,
 		"group %s has no root now; it is being elected, or a majority of its members is down", r.Config.Group)
-}
-
-// rootIsSilent is the error for a root that takes no connection. A standby holds no election, so it names a lost root for a while.
-func (r *Router) rootIsSilent() error {
-	return status.Errorf(codes.Unavailable, "group %s has no root that %s can reach; check the other members, and the network to them",
-		r.Config.Group, r.Config.Site)
 }
 
 // electedRoster returns the roster. If this member was elected and does not act as the root yet, it waits for that:
