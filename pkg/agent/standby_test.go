@@ -190,7 +190,9 @@ func testStandbyLink(t *testing.T) {
 }
 
 // A standby holds no election, so it names a lost root for up to a minute.
-func TestStandby_AnswersWithoutHeadquarters(t *testing.T) { inWorld(t, testStandbyAnswersWithoutHeadquarters) }
+func TestStandby_AnswersWithoutHeadquarters(t *testing.T) {
+	inWorld(t, testStandbyAnswersWithoutHeadquarters)
+}
 
 func testStandbyAnswersWithoutHeadquarters(t *testing.T) {
 	voters, standby, _, _ := startWithStandby(t, 1)
