@@ -201,9 +201,14 @@ func (i *image) endsHold(held string) bool {
 // isManaged reports whether a tag shows the image because of a record. At headquarters, a tag that this site has not
 // delivered or published may be a new push, and the keeper decides about it.
 func (i *image) isManaged(ref catalog.Ref) (bool, error) {
-	st, err := i.Refs.Stored(ref)
 	snap := i.Node.Catalog()
-	rec, _ := snap.Get(ref)
+	rec, hasRecord := snap.Get(ref)
+	if !hasRecord && !i.Config.Headquarters() {
+		// A group that has lost its catalog gets the records in the order of their revisions. So the purge can arrive before
+		// the record that keeps the image.
+		return false, nil
+	}
+	st, err := i.Refs.Stored(ref)
 	delivered := st.IsOwn(i.digest) && !st.IsOld() && st.In(snap).BaseRevision <= snap.Position().GetRevision()
 	return delivered || !i.Config.Headquarters() && i.had(rec), err
 }

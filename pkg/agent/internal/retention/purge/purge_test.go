@@ -158,6 +158,21 @@ func TestPurge_KeepsImageOfAnotherRecord(t *testing.T) {
 	})
 }
 
+// A city has lost its catalog, and gets the purge again before the record of a tag that it has delivered.
+func TestPurge_AwaitsRecordOfDeliveredTag(t *testing.T) {
+	atSite(t, func(t *testing.T, s *site) {
+		leak := s.push("live")
+		target := &catalogv1.Descriptor{MediaType: leak.MediaType, Digest: leak.Digest}
+		s.must(s.Refs.Delivered(&catalogv1.Record{Repository: "app", Tag: "live", Revision: 1, Target: target}, time.Now()))
+		purge := s.purge(leak)
+		s.wantState(time.Second, purge, states.PurgeWaits)
+		s.wantPresent(true, leak)
+
+		s.must(s.Registry.DeleteTag(t.Context(), "app", "live")) // as the keeper does if the tag was deleted
+		s.wantState(2*maxDelay, purge, states.PurgeAwaitsGC)
+	})
+}
+
 func TestPurge_KeepsSharedPlatform(t *testing.T) {
 	atSite(t, func(t *testing.T, s *site) {
 		own, shared := s.push(""), s.push("")
