@@ -189,6 +189,24 @@ func TestFreeze_ReleaseWasOnItsWay(t *testing.T) {
 	})
 }
 
+// TestFreeze_OneMemberWasBehind: a member that had the release does not go back to the image of one that had not.
+func TestFreeze_OneMemberWasBehind(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		all := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"},
+			spec{name: "gd-b", group: "hq/gd", fake: true}, spec{name: "gd-w", group: "hq/gd", extra: witness})
+		hq, current, behind := all["hq-a"], all["gd-a"], all["gd-b"]
+		pushAndWait(hq, "app/web:main", current, behind)
+		behind.rejectTag("main")
+		release := pushAndWait(hq, "app/web:main", current)
+		time.Sleep(time.Minute)
+		hq.freezeGroup("hq/gd", time.Hour)
+		time.Sleep(time.Minute)
+		current.destroy()
+		current.start()
+		current.waitServes("app/web:main", release)
+	})
+}
+
 // TestFreeze_ImageIsLost: a new machine serves nothing instead of the newer image, and says why.
 func TestFreeze_ImageIsLost(t *testing.T) {
 	inWorld(t, func(t *testing.T) {

@@ -114,8 +114,8 @@ func formerAt(t *catalogv1.FrozenTag, f *catalogv1.Freeze) *catalogv1.FormerReco
 	return nil
 }
 
-// ReportedFrozen returns the image that a group has reported for a tag during a freeze, if that is not the one of
-// AtFreeze. Otherwise it returns "".
+// ReportedFrozen returns the image that a group has reported for a tag during a freeze, if one of its sites does not have
+// the one of AtFreeze. Otherwise it returns "".
 func (s *Snapshot) ReportedFrozen(f *catalogv1.Freeze, ref Ref, group string) string {
 	for _, r := range s.frozenTag(ref).GetReports() {
 		if r.Group == group && proto.Equal(r.Since, f.Since) {

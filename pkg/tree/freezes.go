@@ -11,6 +11,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/tree/internal/health"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -118,7 +119,10 @@ func (l *leadership) unexpectedTags(
 		for _, site := range g.Sites {
 			for _, p := range l.table.PendingRefs(site.GetSite()) {
 				compared++
-				if t := unexpectedTag(snap, freezes, g.Path, p, now); t != nil && len(tags) < maxNotedTags {
+				if len(tags) == maxNotedTags {
+					continue
+				}
+				if t := l.unexpectedTag(snap, freezes, g, p, now); t != nil {
 					tags = append(tags, t)
 				}
 			}
@@ -128,13 +132,13 @@ func (l *leadership) unexpectedTags(
 }
 
 // unexpectedTag returns the report to store for a pending ref of a frozen group, or nil.
-func unexpectedTag(
-	snap *catalog.Snapshot, freezes []*catalogv1.Freeze, group string, p *treev1.PendingRef, now time.Time,
+func (l *leadership) unexpectedTag(
+	snap *catalog.Snapshot, freezes []*catalogv1.Freeze, g *catalogv1.Group, p *treev1.PendingRef, now time.Time,
 ) *catalogv1.FrozenTag {
 	if p.GetDigest() == "" || states.Of(p).Is(states.Drifted, states.Accepted) || Unpublished(p) {
 		return nil
 	}
-	ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
+	ref, group := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}, g.GetPath()
 	rec, ok := snap.Get(ref)
 	f := catalog.FirstFreeze(freezes, rec, now)
 	if !ok || f == nil || snap.ReportedFrozen(f, ref, group) != "" {
@@ -145,14 +149,38 @@ func unexpectedTag(
 		return nil
 	}
 	then, _ := snap.AtFreeze(f, rec)
-	expected := then != nil && catalog.ShownBy(then, group) == p.GetDigest()
 	wanted := catalog.Project(rec, group)
-	published := wanted.GetTarget().GetDigest() == p.GetDigest() || slices.Contains(wanted.GetHistory(), p.GetDigest())
-	if expected || !published {
+	newestFirst := append([]string{wanted.GetTarget().GetDigest()}, wanted.GetHistory()...)
+	digest := p.GetDigest()
+	if digest == catalog.ShownBy(then, group) || !slices.Contains(newestFirst, digest) {
 		return nil
 	}
+	if len(g.GetSites()) > 1 {
+		// A group has one report. If only some of its sites were behind, the others must not go back when they lose the tag.
+		// Even the expected image is stored then, since such a loss also ends the report of that site.
+		shown := append(l.imagesShown(snap, rec, group), digest)
+		digest = newestFirst[slices.IndexFunc(newestFirst, func(d string) bool { return slices.Contains(shown, d) })]
+	}
 	return &catalogv1.FrozenTag{Repository: ref.Repository, Tag: ref.Tag,
-		Reports: []*catalogv1.FrozenReport{{Group: group, Digest: p.GetDigest(), Since: f.GetSince()}}}
+		Reports: []*catalogv1.FrozenReport{{Group: group, Digest: digest, Since: f.GetSince()}}}
+}
+
+// imagesShown returns the images that the sites of a group are known to have under the tag of a record.
+func (l *leadership) imagesShown(snap *catalog.Snapshot, rec *catalogv1.Record, group string) (digests []string) {
+	ref := catalog.RefOf(rec)
+	_, sites, pending := l.table.Read([]catalog.Ref{ref})
+	for _, h := range sites {
+		if h.GetGroup() != group || h.GetRegistry() == "" || h.GetStarting() {
+			continue
+		}
+		switch p := pending.Get(h.GetSite(), ref, snap); {
+		case p != nil && !states.Of(p).Is(states.Drifted, states.Accepted):
+			digests = append(digests, p.GetDigest())
+		case p == nil && health.Processed(h, rec.GetRevision()) && !health.HasGaps(h):
+			digests = append(digests, catalog.ShownBy(rec, group))
+		}
+	}
+	return slices.DeleteFunc(digests, func(d string) bool { return d == "" })
 }
 
 // lostFreezes returns the freezes of the child and of the groups below it, if the child has no catalog.

@@ -161,20 +161,21 @@ func (t *Table) hasIndex(h *treev1.SiteHealth) bool {
 // list has no gaps. With a part of it, nothing follows from a list with gaps.
 func (t *Table) withIndex(h *treev1.SiteHealth) *treev1.SiteHealth {
 	whole := t.hasIndex(h)
-	if h.GetIndexSum() == 0 || whole && !hasGaps(h) {
+	if h.GetIndexSum() == 0 || whole && !HasGaps(h) {
 		return h
 	}
 	h = proto.CloneOf(h)
 	switch {
 	case whole:
 		h.PendingFrom, h.UnlistedBelow = 0, 0
-	case hasGaps(h):
+	case HasGaps(h):
 		h.PendingFrom, h.IndexSum = 1, 0
 	}
 	return h
 }
 
-func hasGaps(h *treev1.SiteHealth) bool { return h.GetPendingFrom() > 0 || h.GetUnlistedBelow() > 0 }
+// HasGaps reports whether a ref may be pending at a site although its report lacks it.
+func HasGaps(h *treev1.SiteHealth) bool { return h.GetPendingFrom() > 0 || h.GetUnlistedBelow() > 0 }
 
 // siteIndex is the whole index of a site at one moment.
 type siteIndex struct {

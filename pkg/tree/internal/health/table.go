@@ -355,7 +355,7 @@ func (t *Table) Diff(c *Cursor) (u *treev1.HealthUpdate, more bool) {
 	for site := range removed {
 		// A ref that is removed from a list with gaps may still be pending. Until the site's own entry tells
 		// where the gaps begin, the reader must conclude nothing from the list.
-		if e := t.sites[site]; more && e.known() && hasGaps(t.reported(e.msg.(*treev1.SiteHealth))) {
+		if e := t.sites[site]; more && e.known() && HasGaps(t.reported(e.msg.(*treev1.SiteHealth))) {
 			u.Sites = append(u.Sites, listedBelow(t.unlessCloned(e.msg.(*treev1.SiteHealth)), 1))
 		}
 	}
