@@ -230,6 +230,33 @@ func testRecoveryLostWaveKeepsItsVersion(t *testing.T) {
 	}
 }
 
+// A version is promoted to its own tag after the backup. The only province answers after the restore.
+func TestRecovery_LateProvinceKeepsItsVersion(t *testing.T) {
+	inWorld(t, testRecoveryLateProvinceKeepsItsVersion)
+}
+
+func testRecoveryLateProvinceKeepsItsVersion(t *testing.T) {
+	sites := start(t, withKeys(t, spec{name: "hq", group: "hq"},
+		spec{name: "away", group: "hq/away", extra: "subscribe: {keep: 1}\n"})...)
+	hq, away := sites["hq"], sites["away"]
+	live := pushAndWait(hq, "app/web:1.0", away)
+	saved := hq.saveCatalog()
+	hq.promote("app/web:1.0", "1.0", everyGroup).waitEnded(catalog.RolloutSucceeded)
+	away.stop()
+	hq.destroy()
+	hq.startEmpty()
+	hq.restoreCatalog(saved)
+	time.Sleep(2 * time.Minute)
+
+	away.start()
+	hq.waitDeliveredEverywhere("app/web:1.0", live)
+	_, err := hq.finishRestore(&treev1.RecoveryOrder{WithoutPolicies: true})
+	must(t, err)
+	pushAndWait(hq, "app/web:2.0", away)
+	time.Sleep(5 * time.Minute)
+	away.waitServes("app/web:1.0", live)
+}
+
 // A released image is pinned after the backup. One of its provinces answers only after the restore.
 func TestRecovery_LateProvinceKeepsItsPin(t *testing.T) {
 	inWorld(t, testRecoveryLateProvinceKeepsItsPin)

@@ -123,7 +123,10 @@ func (n *newest) answerLate(
 		return n.widenPin(recovery.HistoryOf(snap), current, groups)
 	}
 	shown := n.newsFor(snap, current, groups)
-	if len(shown) == 0 || !n.canBeUndecided(snap) || n.continuesRollout(snap, shown) {
+	if len(shown) == 0 {
+		return n.addPromotion(recovery.HistoryOf(snap), current)
+	}
+	if !n.canBeUndecided(snap) || n.continuesRollout(snap, shown) {
 		return nil
 	}
 	history := recovery.HistoryOf(snap)
@@ -144,6 +147,22 @@ func (n *newest) answerLate(
 		return change
 	}
 	return n.keepUndecided(candidates, push)
+}
+
+// addPromotion takes back a promotion that has moved no tag, such as that of a version to its own tag. It still keeps the image
+// from subscribe.keep. addPromotion returns nil if the child knows of no such promotion that the record lacks.
+func (n *newest) addPromotion(history recovery.History, current *catalogv1.Record) *catalogv1.TakeBack {
+	digest := catalog.TagDigest(current)
+	hasSameImage := catalog.TagDigest(n.record) == digest && hasOnlyImage(n.record, digest)
+	wasPromoted := len(current.GetReleases()) > 0 || current.GetLifecycle().GetPromotedAt() != nil
+	if !hasSameImage || wasPromoted || n.record.GetLifecycle().GetPromotedAt() == nil {
+		return nil
+	}
+	promotion := flatten(n.record, digest, nil).GetLifecycle()
+	rec := proto.CloneOf(current)
+	rec.Lifecycle = cmp.Or(rec.Lifecycle, &catalogv1.Lifecycle{})
+	rec.Lifecycle.PromotedAt, rec.Lifecycle.PromotedForAllAt = promotion.PromotedAt, promotion.PromotedForAllAt
+	return &catalogv1.TakeBack{Record: rec, Decided: history.Decided(current, digest)}
 }
 
 // widenPin adds the child's groups that have a pin in a staged repository to its record. It returns nil if none is missing.
