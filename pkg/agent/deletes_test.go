@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -51,6 +52,23 @@ func testDeletedAtHeadquarters(t *testing.T, policy string) {
 	hq.waitServes("app/web:1", digest)
 	gd.waitServes("app/web:1", digest)
 	gd.waitServes("app/web:2", hq.push("app/web:2", img))
+}
+
+// The agent loses its store while a deletion waits for the end of its grace period.
+func TestDeletedAtHeadquarters_StoreIsLost(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		all := start(t, spec{name: "hq-a", group: "hq", own: true, supervised: true, extra: "publish: {deletes: propagate}\n"},
+			spec{name: "gd-a", group: "hq/gd"})
+		hq, gd := all["hq-a"], all["gd-a"]
+		pushAndWait(hq, "app/web:1", gd)
+		hq.deleteTag("app/web:1")
+		time.Sleep(catalog.DeletionGrace / 2)
+		hq.kill()
+		hq.damageFile("store/meta.db", "zeros")
+		hq.start()
+		gd.waitGone("app/web:1")
+		must(t, hq.checkGone("app/web:1"))
+	})
 }
 
 // A registry is wiped while a sweep asks for its marker, and notifications about its tags arrive before the answer. That

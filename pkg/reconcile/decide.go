@@ -157,8 +157,8 @@ func Decide(f Facts) Decision {
 		d.Withdraw, d.Deletion = f.Deletion != nil, nil
 	}
 	rules := []func(){
-		d.overwritten, d.newest, d.platforms, d.expiry, d.signature, d.refill, d.sweep, d.announced, d.losses,
-		d.earlierImage, d.intact, d.setBack, d.conflict, d.freeze, d.shared,
+		d.overwritten, d.listedDeletion, d.newest, d.platforms, d.expiry, d.signature, d.refill, d.sweep, d.announced,
+		d.losses, d.earlierImage, d.intact, d.setBack, d.conflict, d.freeze, d.shared,
 	}
 	if f.Shadow {
 		rules = []func(){d.overwritten, d.deletedUnseen, d.onlyPublish, d.sweep, d.announced, d.intact, d.byUser}
@@ -244,6 +244,15 @@ func (d *decider) signature() {
 	}
 	if left, _ := d.ask(LeftWithImage); left {
 		d.Verdict, d.Withdraw = verdict(Accept, "deleted with its image; both are held"), d.Deletion != nil
+	}
+}
+
+// listedDeletion continues a deletion that this site has listed before it lost its store. The catalog drops that entry when
+// the tag gets another image, so the registry has shown the image of Theirs.
+func (d *decider) listedDeletion() {
+	propagates := d.Deletion != nil && !d.Deletion.GetRestore() && !d.Deletion.GetExpires()
+	if propagates && !d.Base.Known && d.live() {
+		d.Next = Recall
 	}
 }
 

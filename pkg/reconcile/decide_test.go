@@ -118,6 +118,10 @@ func TestDecide(t *testing.T) {
 			{"deletion", "act none withdraw"},
 			{"gone deletion -listed +intact", "act unpublish"},
 		},
+		"a listed deletion outlives the store": {
+			{"gone no-base deletion", "recall deliver"},
+			{"gone no-base restore -listed", "act deliver moves"},
+		},
 		"an overwritten push comes first": {
 			{"overwritten swept below index no-base", "republish adopt"},
 			{"overwritten shadow gone no-base image-deleted", "republish deliver"},
