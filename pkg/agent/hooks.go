@@ -101,7 +101,7 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 	case ev.Tag != "":
 		if ev.Action == registry.ActionPush {
 			ref := catalog.Ref{Repository: ev.Repository, Tag: ev.Tag}
-			byAgent := a.Config.Registry.Type == registry.TypeHarbor && ev.Actor == a.Config.Registry.Username
+			byAgent := a.isByAgent(ref, ev)
 			isOwnPut := byAgent && a.refs.HasJustPut(ref, ev.Digest) // before the push is noted
 			a.refs.NotePush(ref, refs.Push{At: at, Digest: ev.Digest, Actor: ev.Actor, ByAgent: byAgent})
 			a.history.StorePush(ref, ev.Digest, at)
@@ -120,4 +120,13 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 		k.Digest = ev.Digest
 		a.queue.Later(k, keeper.DeletionTime) // its tags may be deleted next
 	}
+}
+
+// isByAgent reports whether the notification of a push is taken for that of the agent's own put. Call it once for each. Those
+// with the agent's user agent have been dropped before. Harbor names only the account, and some registries name nobody.
+func (a *Agent) isByAgent(ref catalog.Ref, ev registry.Event) bool {
+	if a.Config.Registry.Type == registry.TypeHarbor {
+		return ev.Actor == a.Config.Registry.Username
+	}
+	return ev.UserAgent == "" && a.refs.TakeOwnPut(ref, ev.Digest)
 }

@@ -74,3 +74,26 @@ func TestOverwrittenPush_LaterRevision(t *testing.T) {
 		m.a.requireNoConflicts()
 	})
 }
+
+// The registry does not say who has pushed, so the notification of the agent's own put looks like that of a client.
+func TestOverwrittenPush_UnnamedSender(t *testing.T) {
+	t.Parallel()
+	// notifyInTurn lets the notifications arrive before the agent looks at the tag.
+	notifyInTurn := func(m *masters, push registry.Event, digests ...string) {
+		for _, push.Digest = range digests {
+			m.b.agent.handleEvent(m.b.t.Context(), push)
+		}
+	}
+	subtestInWorld(t, "the put does not hide the push", func(t *testing.T) {
+		m, delivered, push := overwrite(t)
+		notifyInTurn(m, push, push.Digest, delivered.Manifest.Digest)
+		m.pushed[overwrittenRef] = push.Digest
+		m.waitSettled()
+	})
+	subtestInWorld(t, "a client pushes the delivered image again", func(t *testing.T) {
+		m, delivered, push := overwrite(t)
+		notifyInTurn(m, push, push.Digest, delivered.Manifest.Digest, delivered.Manifest.Digest)
+		time.Sleep(time.Minute)
+		m.waitSettled()
+	})
+}

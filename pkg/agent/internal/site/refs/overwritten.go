@@ -18,7 +18,12 @@ import (
 type ownPuts struct {
 	since    time.Time // of the first put
 	replaced string    // the digest that the tag showed before it
+	// unnotified has the digests of the last puts that no notification has been taken for, oldest first.
+	unnotified []string
 }
+
+// maxUnnotified bounds ownPuts.unnotified. With most registries, nothing ever takes a digest from it.
+const maxUnnotified = 4
 
 // mayHaveOverwritten reports whether a push came during the series. The time of a push is not exact: it is from the
 // registry's clock, and Harbor reports only whole seconds.
@@ -26,16 +31,39 @@ func (o *ownPuts) mayHaveOverwritten(p Push) bool {
 	return p.Digest != o.replaced && p.At.After(o.since.Add(-causes.MaxClockDifference))
 }
 
-// notePut starts or continues the series of a tag that shows a digest.
-func (t *Table) notePut(ref catalog.Ref, st Stored, shows string) {
+// notePut starts or continues the series of a tag that shows one digest, and is about to get another.
+func (t *Table) notePut(ref catalog.Ref, st Stored, shows, next string) {
 	if !t.deps.Headquarters {
 		return
 	}
 	t.note(t.pushed, ref, func(e *entry) {
-		if e.ownPuts == nil || !st.IsOwn(shows) {
-			e.ownPuts = &ownPuts{since: t.deps.Env.Now(), replaced: shows}
+		series := ownPuts{since: t.deps.Env.Now(), replaced: shows}
+		if e.ownPuts != nil && st.IsOwn(shows) {
+			series = *e.ownPuts
+		}
+		digests := append(without(series.unnotified, next), next) // a put that has failed is repeated
+		series.unnotified = digests[max(0, len(digests)-maxUnnotified):]
+		e.ownPuts = &series
+	})
+}
+
+// TakeOwnPut reports whether a notification that does not name its sender is that of a put by this site. Only the first one
+// of a digest is, since a client may push the same image afterwards.
+func (t *Table) TakeOwnPut(ref catalog.Ref, digest string) (isOwn bool) {
+	t.edit(ref, func(e *entry) {
+		isOwn = e.ownPuts != nil && slices.Contains(e.ownPuts.unnotified, digest)
+		if isOwn {
+			series := *e.ownPuts
+			series.unnotified = without(series.unnotified, digest)
+			e.ownPuts = &series
 		}
 	})
+	return isOwn
+}
+
+// without returns a copy of a list that lacks a digest.
+func without(digests []string, digest string) []string {
+	return slices.DeleteFunc(slices.Clone(digests), func(d string) bool { return d == digest })
 }
 
 // noteShown ends the series if somebody else has made the tag show a record. It also forgets a client's push that the

@@ -153,7 +153,7 @@ func (t *Table) Intend(wanted *catalogv1.Record, shows string) error {
 	if err != nil {
 		return err
 	}
-	t.notePut(ref, st, shows)
+	t.notePut(ref, st, shows, wanted.GetTarget().GetDigest())
 	if st = st.In(snap); st.Existing {
 		st.Base, st.Existing = shows, false // now the digest from before the agent is known
 	}

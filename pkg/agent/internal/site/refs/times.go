@@ -55,7 +55,7 @@ type Push struct {
 	At     time.Time
 	Digest string // empty: not known
 	Actor  string // who pushed it, as the registry names them; empty: not known
-	// ByAgent means that Actor is the account of this agent at its Harbor, which also reports the agent's own puts.
+	// ByAgent means that the push is taken for a put of this agent, which the registry reports, too.
 	ByAgent bool
 }
 
