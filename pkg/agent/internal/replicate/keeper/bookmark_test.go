@@ -49,6 +49,12 @@ func (s *site) restart(backlog int) (reads int, stop func()) {
 	var err error
 	s.Refs, err = refs.Open(refs.Deps{Store: disk, Desired: s.Desired, Queue: s.Queue, Report: s.Report})
 	s.must(err)
+	stop = s.follow()
+	return disk.reads, stop
+}
+
+// follow follows the catalog until stop is called.
+func (s *site) follow() (stop func()) {
 	f := &Follower{
 		Config: s.Config, Node: watchedTree{}, Desired: s.Desired, Refs: s.Refs, Names: &naming.Names{}, Queue: s.Queue,
 		Store: s.Store, Checks: new(local.Checks), SweptBefore: func() bool { return true }, Report: s.Report, Logger: s.Logger,
@@ -56,7 +62,7 @@ func (s *site) restart(backlog int) (reads int, stop func()) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	go f.FollowCatalog(ctx)
 	synctest.Wait()
-	return disk.reads, func() { cancel(); synctest.Wait() }
+	return func() { cancel(); synctest.Wait() }
 }
 
 // TestBookmark: a start reads the states of the recent and the open refs, however many others there are.
@@ -109,5 +115,20 @@ func TestFollower_Backlog(t *testing.T) {
 			t.Errorf("revision %d is reached, and %d keys are queued", s.Refs.Reached(), n)
 		}
 		s.Queue.Stop()
+	})
+}
+
+// TestFollower_BacklogOfAnotherEpoch: a revision that went first in the last epoch does not make a deferred record count as
+// delivered.
+func TestFollower_BacklogOfAnotherEpoch(t *testing.T) {
+	withSite(t, func(t *testing.T, s *site) {
+		revision := s.addRecords(20)[10].GetRevision()
+		time.Sleep(recentRecord)
+		s.Queue.Backlog = 5
+		s.Refs.Prefer(revision)
+		defer s.follow()()
+		if !s.Refs.IsDeferred("10") || s.Refs.Processed(revision) {
+			t.Errorf("revision %d should be deferred, but the report is %v", revision, s.Refs.Covered())
+		}
 	})
 }

@@ -97,6 +97,7 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 			// Records with old revisions may be new here, so all are read.
 			epoch, scope, seen, read, replaced = pos.GetEpoch(), pos.GetScope(), 0, 0, true
 			f.quiet = pos.GetRevision()
+			f.Refs.ForgetPreferred()
 		}
 		if snap.Keep() != keep || !proto.Equal(snap.KeepRule(), rule) {
 			keep, rule, seen = snap.Keep(), snap.KeepRule(), 0

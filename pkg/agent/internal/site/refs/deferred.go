@@ -48,6 +48,13 @@ func (t *Table) Prefer(revision uint64) {
 	}
 }
 
+// ForgetPreferred drops what Prefer has noted. In another epoch, those revisions belong to other records.
+func (t *Table) ForgetPreferred() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.deferred.preferred = nil
+}
+
 // report returns what the site reports once it has read the catalog up to a revision; nil: nothing is deferred.
 func (d *deferred) report(followed uint64) *treev1.Deferred {
 	if len(d.order) == 0 {
