@@ -148,6 +148,9 @@ func jumpClock(s *sim, r *rand.Rand) action {
 	a := s.onRef(r, what, func(f *ref) {
 		defer s.lock(f.purgeLock())()
 		defer s.impair(t.group)()
+		// After a crash, a push may wait until the site is synced. With a wrong clock it never is, so that wait comes first.
+		_, leave := s.enterIf(r, f, 1, func(t *site) bool { return t.getsClients() && !t.lags(f) })
+		leave()
 		s.locked(func() { t.group.jumped = true })
 		set(ahead)
 		s.pushOrPublish(r, f, s.newImage(r, f, 1<<10))
