@@ -162,8 +162,8 @@ func WatchAtRoot[Req, Res any](
 	}
 }
 
-// relayStatus forwards the root's answers. It returns errRootChanged if the root changes before its first answer: a machine
-// that loses power closes no connection, and the group elects a new root long before that connection times out.
+// relayStatus forwards the root's answers. It returns errRootChanged if the root changes before its first answer. A status
+// changes nothing, so there is no need to find out whether the former root is lost.
 func relayStatus[Req, Res any](
 	r *Router, root adminv1.AdminServiceClient, actor string, req *Req, stream grpc.ServerStreamingServer[Res],
 	call StreamMethod[Req, Res],
@@ -173,7 +173,7 @@ func relayStatus[Req, Res any](
 	unanswered, answered := context.WithCancel(ctx)
 	defer answered()
 	go func() {
-		if r.awaitOtherRoot(unanswered) {
+		if r.awaitOtherRoot(unanswered, r.Node.Roster().Root) {
 			cancel(errRootChanged)
 		}
 	}()
@@ -190,11 +190,11 @@ func relayStatus[Req, Res any](
 	return err
 }
 
-// awaitOtherRoot waits until the group has another root than now, or none. It reports false if ctx ends first.
-func (r *Router) awaitOtherRoot(ctx context.Context) bool {
+// awaitOtherRoot waits until the group has another root than a site, or none. It reports false if ctx ends first.
+func (r *Router) awaitOtherRoot(ctx context.Context, site string) bool {
 	changed, stop := r.Node.WatchRoster()
 	defer stop()
-	for root := r.Node.Roster().Root; root != "" && r.Node.Roster().Root == root; {
+	for site != "" && r.Node.Roster().Root == site {
 		select {
 		case <-ctx.Done():
 			return false
@@ -248,7 +248,7 @@ func RelayUp[Req, Res any](
 // Root returns a client of the root, or nil if this member is the root. All errors are a rootError.
 func (r *Router) Root(ctx context.Context, how Call) (adminv1.AdminServiceClient, error) {
 	for begin := time.Now(); ; {
-		conn, err := r.dialRoot(ctx)
+		site, conn, err := r.dialRoot(ctx)
 		var root adminv1.AdminServiceClient
 		if conn != nil {
 			if !peers.Forwarded(ctx) && !connects(ctx, conn) {
@@ -257,7 +257,7 @@ func (r *Router) Root(ctx context.Context, how Call) (adminv1.AdminServiceClient
 				}
 				return nil, rootError{r.noRoot()} // a standby holds no election, so it names a lost root for a while
 			}
-			root = adminv1.NewAdminServiceClient(conn)
+			root = adminv1.NewAdminServiceClient(rootConn{conn: conn, router: r, site: site})
 		}
 		switch {
 		case err != nil:
@@ -300,20 +300,21 @@ func connects(ctx context.Context, conn grpc.ClientConnInterface) bool {
 	}
 }
 
-// dialRoot returns a connection to the member that is the root now, or nil if it is this one.
-func (r *Router) dialRoot(ctx context.Context) (grpc.ClientConnInterface, error) {
+// dialRoot returns the member that is the root now, and a connection to it. That is nil if it is this member.
+func (r *Router) dialRoot(ctx context.Context) (site string, conn grpc.ClientConnInterface, err error) {
 	roster, err := r.electedRoster(ctx)
 	switch {
 	case err != nil:
-		return nil, err
+		return "", nil, err
 	case roster.IsRoot:
-		return nil, nil
+		return roster.Root, nil, nil
 	case r.Node.Removed():
-		return nil, status.Error(codes.FailedPrecondition, r.Node.RemovedReason())
+		return "", nil, status.Error(codes.FailedPrecondition, r.Node.RemovedReason())
 	case roster.RootAddr == "":
-		return nil, r.noRoot()
+		return "", nil, r.noRoot()
 	}
-	return r.dial(ctx, roster.RootAddr)
+	conn, err = r.dial(ctx, roster.RootAddr)
+	return roster.Root, conn, err
 }
 
 func (r *Router) noRoot() error {

@@ -1,0 +1,108 @@
+package route
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/wait"
+)
+
+const (
+	// probeTimeout is how long a former root may take to show that it is up.
+	probeTimeout = 3 * time.Second
+	// probeInterval is the time between two probes of a former root.
+	probeInterval = 2 * time.Second
+)
+
+// errRootLost is the cause of a call that was canceled because its root is down.
+var errRootLost = errors.New("the root is lost")
+
+// rootConn is the connection to the member that was the root when a call began.
+//
+// A machine that loses power closes no connection, and gRPC notices that only after fanoutctl has given up. So a call
+// fails as unavailable once that member is no longer the root and does not respond. A change of the root alone ends
+// nothing, since a former root that is up still answers, as it does for "member lead".
+type rootConn struct {
+	conn   grpc.ClientConnInterface
+	router *Router
+	site   string
+}
+
+// Invoke implements grpc.ClientConnInterface.
+func (c rootConn) Invoke(ctx context.Context, method string, req, reply any, opts ...grpc.CallOption) error {
+	ctx, stop := c.untilLost(ctx)
+	defer stop()
+	return c.explain(ctx, c.conn.Invoke(ctx, method, req, reply, opts...))
+}
+
+// NewStream implements grpc.ClientConnInterface.
+func (c rootConn) NewStream(
+	ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
+	ctx, stop := c.untilLost(ctx)
+	stream, err := c.conn.NewStream(ctx, desc, method, opts...)
+	if err != nil {
+		stop()
+		return nil, c.explain(ctx, err)
+	}
+	return &rootStream{ClientStream: stream, root: c, ctx: ctx, stop: stop, oneAnswer: !desc.ServerStreams}, nil
+}
+
+// untilLost returns a context that is canceled with errRootLost if the root is lost.
+func (c rootConn) untilLost(ctx context.Context) (_ context.Context, stop func()) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	go func() {
+		for c.router.awaitOtherRoot(ctx, c.site) {
+			if !c.responds(ctx) {
+				cancel(errRootLost)
+				return
+			}
+			if !wait.Sleep(ctx, probeInterval) {
+				return
+			}
+		}
+	}()
+	return ctx, func() { cancel(nil) }
+}
+
+// responds reports whether a probe ends in time. Its error does not matter: a broken connection also ends the call.
+func (c rootConn) responds(ctx context.Context) bool {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	timeout := time.AfterFunc(probeTimeout, cancel)
+	_, _ = adminv1.NewAdminServiceClient(c.conn).Version(ctx, &adminv1.VersionRequest{})
+	return timeout.Stop()
+}
+
+// explain replaces the error of a call that untilLost has canceled.
+func (c rootConn) explain(ctx context.Context, err error) error {
+	if status.Code(err) != codes.Canceled || !errors.Is(context.Cause(ctx), errRootLost) {
+		return err
+	}
+	return status.Errorf(codes.Unavailable, "%s was the root of group %s, and does not respond", c.site, c.router.Config.Group)
+}
+
+// rootStream is a stream of a rootConn.
+type rootStream struct {
+	grpc.ClientStream
+	root      rootConn
+	ctx       context.Context
+	stop      func()
+	oneAnswer bool
+}
+
+// RecvMsg implements grpc.ClientStream.
+func (s *rootStream) RecvMsg(m any) error {
+	err := s.ClientStream.RecvMsg(m)
+	if err != nil || s.oneAnswer {
+		s.stop()
+	}
+	return s.root.explain(s.ctx, err)
+}
