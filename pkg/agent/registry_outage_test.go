@@ -37,6 +37,49 @@ func testRegistryThatIsBackIsUsedAtOnce(t *testing.T) {
 	hq.waitSiteState("gd-a", "synced")
 }
 
+// TestRegistryRestartSendsNoBlobAgain: a city wants a layer while the registry of its province restarts. The province does
+// not fetch the layer from headquarters a second time, unless its registry stays down.
+func TestRegistryRestartSendsNoBlobAgain(t *testing.T) {
+	const ref, layerSize = "app/web:1", 1 << 20
+	// cityAsksDuringOutage returns when the city begins to ask for a layer that its province has only in the registry.
+	cityAsksDuringOutage := func(t *testing.T) (province, city *site, digest string) {
+		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", own: true},
+			spec{name: "sz-a", group: "hq/gd/sz"})
+		hq, province, city := sites["hq-a"], sites["gd-a"], sites["sz-a"]
+		city.stop()
+		digest = hq.push(ref, image(layerSize, 1))
+		hq.waitRefStatus(ref, "gd-a", inState("delivered"))
+		province.stop()
+		must(t, os.RemoveAll(province.dir+"/data/store/spool"))
+		stepByStep(province.start)
+		province.killRegistry()
+		city.start()
+		return province, city, digest
+	}
+
+	t.Run("it is back soon", func(t *testing.T) {
+		inWorld(t, func(t *testing.T) {
+			province, city, digest := cityAsksDuringOutage(t)
+			time.Sleep(20 * time.Second) // the restart
+			province.startRegistry(true)
+			city.waitServes(ref, digest)
+			if n := receivedBytes(province); n > 0 {
+				t.Errorf("the province has fetched %.0f bytes again", n)
+			}
+		})
+	})
+	t.Run("it stays down", func(t *testing.T) {
+		inWorld(t, func(t *testing.T) {
+			province, city, digest := cityAsksDuringOutage(t)
+			began := time.Now()
+			city.waitServes(ref, digest)
+			if took := time.Since(began); took > time.Minute || receivedBytes(province) < layerSize {
+				t.Errorf("the city has waited for %v, and the province has fetched %.0f bytes", took, receivedBytes(province))
+			}
+		})
+	})
+}
+
 // TestPushBeforeARegistrysDeathIsFound: a registry acknowledged a push, but stopped before it reported it.
 // The push is published when the registry is back.
 func TestPushBeforeARegistrysDeathIsFound(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
@@ -114,9 +115,32 @@ func (srv *Server) ReadThrough(ctx context.Context, req *transferv1.FetchRequest
 	if req.GetCaller().GetGroup() == srv.Config.Group && !mine {
 		return nil, fmt.Errorf("%w: %s does not fetch from outside of the group", transfer.ErrNotFound, srv.Config.Site)
 	}
+	if srv.awaitsRegistry(ctx, req.GetDigest()) {
+		return nil, fmt.Errorf("%w: the registry of %s has %s, but has just stopped responding", transfer.ErrUnavailable,
+			srv.Config.Site, req.GetDigest())
+	}
 	r := requestOf(req.GetPurpose(), req.GetDigest())
 	r.Size, r.Delta = req.GetSize(), transfer.DeltaOf(req.GetDelta())
 	return srv.Fetcher.Fetch(ctx, r)
+}
+
+// restartTime is how long a registry may be down before the blobs in it are fetched again for other sites.
+const restartTime = 30 * time.Second
+
+// awaitsRegistry reports whether a blob is in this site's registry, and that registry may only be restarting. To fetch
+// the blob now would send it over a link a second time. The caller can ask another member meanwhile.
+func (srv *Server) awaitsRegistry(ctx context.Context, digest string) bool {
+	if repos, _ := srv.Local.Store.BlobRepositories(digest); len(repos) == 0 || srv.Local.Registry == nil {
+		return false
+	}
+	if state := srv.Local.Checks.State(); state.Err != nil {
+		down := srv.Env.Since(state.Since)
+		return down >= 0 && down < restartTime // the clock may have been set back
+	}
+	// The checks may not have noticed the outage yet. If there is none, the registry has lost the blob or can't read it.
+	ctx, cancel := context.WithTimeout(ctx, local.CheckEvery)
+	defer cancel()
+	return errors.Is(srv.Local.Registry.Ping(ctx), registry.ErrUnavailable)
 }
 
 // ServeManifest returns a manifest that another site requested. It is the Manifests of transfer.ServerConfig.
