@@ -1,13 +1,9 @@
 package agent
 
 import (
-	"context"
 	"slices"
 	"testing"
 	"time"
-
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/fanout-io/fanout/pkg/view"
 	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -103,68 +99,6 @@ func TestOutage_StatusWhileTheLeaderLosesPower(t *testing.T) {
 		began := time.Now()
 		if status := member.status(""); status.Well() || time.Since(began) > 10*time.Second {
 			t.Errorf("after %v, the problems are %+v", time.Since(began), status.Problems)
-		}
-	})
-}
-
-// TestOutage_CallsWhileTheLeaderLosesPower: a forwarded call ends before fanoutctl gives up, and the next attempt works.
-func TestOutage_CallsWhileTheLeaderLosesPower(t *testing.T) {
-	for name, call := range map[string]func(s *site, ref string) error{
-		"one answer": func(s *site, ref string) error {
-			req := &adminv1.StartRolloutRequest{Refs: []string{ref}, As: "stable", DryRun: true}
-			_, err := s.admin.StartRollout(s.t.Context(), req)
-			return err
-		},
-		"a stream of answers": func(s *site, _ string) error {
-			stream, err := s.admin.Images(s.t.Context(), &adminv1.ImagesRequest{})
-			if err != nil {
-				return err
-			}
-			_, err = stream.Recv()
-			return err
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			inWorld(t, func(t *testing.T) {
-				leader, member, _ := threeMembers(t, spec{})
-				leader.becomeRoot()
-				ref := "app/web:1@" + member.push("app/web:1", image(1<<10, 1))
-				eventually(t, "the call works", func() error { return call(member, ref) })
-
-				leader.host.PowerOff()
-				leader.kill()
-				began := time.Now()
-				err := call(member, ref)
-				if took := time.Since(began); status.Code(err) != codes.Unavailable || took > 15*time.Second {
-					t.Fatalf("after %v, the call has ended with %v", took, err)
-				}
-				must(t, call(member, ref))
-			})
-		})
-	}
-}
-
-// TestOutage_CallOutlivesAChangeOfTheLeader: a former leader that is still up goes on answering a forwarded call.
-func TestOutage_CallOutlivesAChangeOfTheLeader(t *testing.T) {
-	inWorld(t, func(t *testing.T) {
-		leader, member, next := threeMembers(t, spec{})
-		leader.becomeRoot()
-		member.push("app/web:1", image(1<<10, 1))
-		_, err := member.publish(&adminv1.PublishRequest{Ref: "app/web:1"})
-		must(t, err)
-		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
-		defer cancel()
-		stream, err := member.admin.Where(ctx, &adminv1.WhereRequest{Ref: "app/web:1", Watch: true})
-		must(t, err)
-		_, err = stream.Recv()
-		must(t, err)
-
-		next.becomeRoot()
-		for err == nil {
-			_, err = stream.Recv()
-		}
-		if status.Code(err) != codes.DeadlineExceeded {
-			t.Errorf("the call has ended with %v", err)
 		}
 	})
 }

@@ -34,7 +34,7 @@ func (s *LinkHandlers) Links(ctx context.Context, req *adminv1.LinksRequest) (*a
 	if req.Group = strings.TrimRight(req.GetGroup(), "/"); req.GetHere() {
 		return s.Traffic.Part(req), nil
 	}
-	r, err := route.AtRoot(ctx, s.Router, actor, route.Ask, req, adminv1.AdminServiceClient.Links,
+	r, err := route.AtRoot(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Links,
 		func(ctx context.Context) (*adminv1.LinksResponse, error) {
 			top := cmp.Or(req.GetGroup(), s.Config.Group)
 			if view := s.Node.Health(); view.Group(top) == nil && !grouppath.Within(s.Config.Group, top) {

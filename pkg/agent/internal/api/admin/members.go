@@ -154,7 +154,7 @@ func (s *GroupHandlers) Members(ctx context.Context, req *adminv1.MembersRequest
 	if err != nil {
 		return nil, err
 	}
-	return route.AtRoot(ctx, s.Router, actor, route.Call{}, req, adminv1.AdminServiceClient.Members,
+	return route.AtRoot(ctx, s.Router, actor, route.ReadStatus, req, adminv1.AdminServiceClient.Members,
 		func(ctx context.Context) (*adminv1.MembersResponse, error) {
 			if g := req.GetGroup(); g != "" && g != s.Config.Group {
 				if _, ok := s.Node.Toward(g); !ok {
@@ -213,7 +213,7 @@ func (s *GroupHandlers) Tree(req *adminv1.TreeRequest, stream grpc.ServerStreami
 	if err != nil {
 		return err
 	}
-	return route.WatchAtRoot(s.Router, actor, route.Call{}, req, req.GetWatch(), stream, adminv1.AdminServiceClient.Tree,
+	return route.WatchAtRoot(s.Router, actor, route.ReadStatus, req, req.GetWatch(), stream, adminv1.AdminServiceClient.Tree,
 		func(noRoot string) error {
 			if req.GetMembersOnly() && req.GetGroup() == s.Config.Group {
 				return stream.Send(s.Overview.Members())

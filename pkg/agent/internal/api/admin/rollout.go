@@ -68,7 +68,7 @@ func (s *RolloutHandlers) Rollouts(
 	}
 	if req.GetRegional() && req.GetId() == "" && !s.Config.Headquarters() {
 		list := s.Overview.RegionalRollouts()
-		return route.WatchAtRoot(s.Router, actor, route.Call{}, req, req.GetWatch(), stream,
+		return route.WatchAtRoot(s.Router, actor, route.ReadStatus, req, req.GetWatch(), stream,
 			adminv1.AdminServiceClient.Rollouts,
 			func(string) error {
 				return stream.Send(&adminv1.RolloutsResponse{AsOf: timestamppb.New(s.Env.Now()), Regional: list()})

@@ -40,7 +40,7 @@ func (s *StatusHandlers) Top(ctx context.Context, req *adminv1.TopRequest) (*adm
 	if req.GetHere() {
 		return s.ownTransfers(), nil
 	}
-	t, err := route.AtRoot(ctx, s.Router, actor, route.Ask, req, adminv1.AdminServiceClient.Top,
+	t, err := route.AtRoot(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Top,
 		func(ctx context.Context) (*adminv1.TopResponse, error) {
 			return s.gatherTop(ctx, actor, topScope{}), nil
 		})

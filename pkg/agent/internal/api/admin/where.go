@@ -86,7 +86,7 @@ func (s *StatusHandlers) Pending(
 	if err != nil {
 		return err
 	}
-	return route.WatchAtRoot(s.Router, actor, route.Call{}, req, req.GetWatch(), stream,
+	return route.WatchAtRoot(s.Router, actor, route.ReadStatus, req, req.GetWatch(), stream,
 		adminv1.AdminServiceClient.Pending,
 		func(string) error {
 			limit := maxPendingShown

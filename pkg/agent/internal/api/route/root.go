@@ -33,34 +33,6 @@ const (
 	rootTimeout = 20 * time.Second
 )
 
-// Call says what a call needs of the root.
-type Call struct {
-	// current: the root first makes sure that it still leads, and that its catalog has everything that was
-	// acknowledged.
-	current bool
-	// once: a call that another member forwarded is not forwarded again. If the root has changed meanwhile, the caller
-	// gets codes.Unavailable.
-	once bool
-	// wait: while the group has no root, the call waits for one.
-	wait bool
-	// elects: the call waits for an election. It is not repeated once a root has it.
-	elects bool
-	// repeats: the call changes nothing, so it is repeated if the root has changed.
-	repeats bool
-	// refresh: a watch also sends its status after this time, since sites do not report every change.
-	refresh time.Duration
-}
-
-// The kinds of calls.
-var (
-	Ask           = Call{once: true}
-	Explain       = Call{once: true, repeats: true}
-	ReadCatalog   = Call{current: true}
-	ChangeCatalog = Call{current: true, once: true, elects: true}
-	ChangeMembers = Call{once: true, wait: true}
-	ReadSites     = Call{current: true, refresh: RefreshInterval}
-)
-
 // rootError means that the root was not found, so that nothing was asked and nothing was done.
 type rootError struct{ error }
 
@@ -97,9 +69,7 @@ func AtRoot[Req, Res any](
 		default:
 			res, err = here(ctx)
 		}
-		again := how.wait || time.Since(begin) < electionTimeout && (how.elects && WithoutRoot(err) || how.repeats && root != nil)
-		// The member that forwarded a call looks for the next root itself.
-		if !again || status.Code(err) != codes.Unavailable || peers.Forwarded(ctx) || !wait.Sleep(ctx, WatchInterval) {
+		if !how.again(ctx, begin, root != nil, err) {
 			return res, err
 		}
 	}
@@ -111,15 +81,24 @@ func StreamAtRoot[Req, Res any](
 	call StreamMethod[Req, Res], here func() error,
 ) error {
 	ctx := stream.Context()
-	root, err := r.Root(ctx, how)
-	switch {
-	case err != nil:
-		return err
-	case root != nil:
+	for begin := time.Now(); ; {
+		root, err := r.Root(ctx, how)
+		if err != nil {
+			return err
+		}
+		if root == nil {
+			return here()
+		}
+		answered := false
 		from, err := call(root, peers.OnBehalf(ctx, actor), req)
-		return Relay(from, err, stream.Send)
+		err = Relay(from, err, func(m *Res) error {
+			answered = true
+			return stream.Send(m)
+		})
+		if answered || !how.again(ctx, begin, true, err) {
+			return err
+		}
 	}
-	return here()
 }
 
 // errRootChanged ends the answers of this member, since another one gives them now.
@@ -144,12 +123,16 @@ func WatchAtRoot[Req, Res any](
 			return err
 		})
 	}
-	for {
+	for begin := time.Now(); ; {
 		root, err := r.Root(stream.Context(), how)
 		switch {
 		case err != nil:
 		case root != nil:
-			err = relayStatus(r, root, actor, req, stream, call)
+			var answered bool
+			answered, err = relayStatus(r, root, actor, req, stream, call)
+			if !answered && how.again(stream.Context(), begin, true, err) {
+				continue
+			}
 		default:
 			err = here(false)
 		}
@@ -167,27 +150,26 @@ func WatchAtRoot[Req, Res any](
 func relayStatus[Req, Res any](
 	r *Router, root adminv1.AdminServiceClient, actor string, req *Req, stream grpc.ServerStreamingServer[Res],
 	call StreamMethod[Req, Res],
-) error {
+) (answered bool, _ error) {
 	ctx, cancel := context.WithCancelCause(stream.Context())
 	defer cancel(nil)
-	unanswered, answered := context.WithCancel(ctx)
-	defer answered()
+	unanswered, keepRoot := context.WithCancel(ctx)
+	defer keepRoot()
 	go func() {
 		if r.awaitOtherRoot(unanswered, r.Node.Roster().Root) {
 			cancel(errRootChanged)
 		}
 	}()
-	sent := false
 	from, err := call(root, peers.OnBehalf(ctx, actor), req)
 	err = Relay(from, err, func(m *Res) error {
-		answered()
-		sent = true
+		keepRoot()
+		answered = true
 		return stream.Send(m)
 	})
-	if err != nil && !sent && errors.Is(context.Cause(ctx), errRootChanged) {
-		return errRootChanged
+	if err != nil && !answered && errors.Is(context.Cause(ctx), errRootChanged) {
+		return false, errRootChanged
 	}
-	return err
+	return answered, err
 }
 
 // awaitOtherRoot waits until the group has another root than a site, or none. It reports false if ctx ends first.

@@ -86,7 +86,8 @@ func (c rootConn) explain(ctx context.Context, err error) error {
 	if status.Code(err) != codes.Canceled || !errors.Is(context.Cause(ctx), errRootLost) {
 		return err
 	}
-	return status.Errorf(codes.Unavailable, "%s was the root of group %s, and does not respond", c.site, c.router.Config.Group)
+	return status.Errorf(codes.Unavailable, "%s was the root of group %s, and does not respond; try again, "+
+		"but if the command changes something, check first whether it has", c.site, c.router.Config.Group)
 }
 
 // rootStream is a stream of a rootConn.
