@@ -91,6 +91,36 @@ func testCanaryUnsubscribed(t *testing.T) {
 	p.waitPhase("succeeded", 3)
 }
 
+// TestCanary_OwnTag: a pushed tag is promoted while its canary is away. Another group that has it from the push replaces
+// the canary. One that does not subscribe to the tag, does not keep it, or is in shadow mode has tested nothing.
+func TestCanary_OwnTag(t *testing.T) {
+	for config, hasTag := range map[string]bool{
+		"subscribe: {keep: 2}":                  true,
+		"subscribe: {keep: 1}":                  false,
+		"subscribe: {repositories: [other/**]}": false,
+		"mode: shadow":                          false,
+	} {
+		t.Run(config, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
+				sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "sz-a", group: "hq/sz"},
+					spec{name: "hn-a", group: "hq/hn", own: true, extra: config + "\n"})
+				c := twoCities{hq: sites["hq-a"], sz: sites["sz-a"], hn: sites["hn-a"]}
+				time.Sleep(time.Minute)
+				c.loseCanary("offline")
+				stepByStep(func() { c.hq.push("app/api:1", image(1<<10, 1)) }, func() { c.hq.push("app/api:2", image(1<<10, 1)) })
+
+				p := c.hq.promote("app/api:1", "1", canaryWave, lastWave)
+				if hasTag {
+					p.waitPhase("succeeded", 2)
+					return
+				}
+				time.Sleep(time.Minute)
+				p.waitDecisions("no group has tested the release: hq/sz is offline")
+			})
+		})
+	}
+}
+
 // TestCanary_TestedEarlier: a canary that has the release from an earlier rollout may be away. It does not count if
 // that rollout has not reached it, or was rolled back.
 func TestCanary_TestedEarlier(t *testing.T) { inWorld(t, testCanaryTestedEarlier) }

@@ -43,7 +43,7 @@ import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 //     A repeated purge ends the rollbacks that keep its image: see edit.repeatPurge.
 //     A policy can name a plan. A group stores its workloads, and has its own soak: see rollout_soak.go.
 //     A restore keeps undecided tags, takes late answers, and awaits a follower. The rollback of a restored rollout
-//     waits for all its groups.
+//     waits for all its groups. A group with nothing to stage replaces no canary: see servesRelease.
 //
 // Level 10 was released with version 0.6.0. Raise the constant when a released level would need another rule.
 const FeatureLevel = 11

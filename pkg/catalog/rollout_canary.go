@@ -19,6 +19,9 @@ import (
 // CanaryLevel is the feature level from which a wave waits for its canaries.
 const CanaryLevel = 9
 
+// nothingToStageLevel is the feature level from which a group with nothing to stage never counts as having the images.
+const nothingToStageLevel = 11
+
 // IsCanary reports whether later waves still depend on a group, or on another one of its wave, to test the release.
 func IsCanary(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	return needsCanary(r, g.GetWave()) && canTest(r, g, g.GetWave())
@@ -49,7 +52,7 @@ func canTest(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, wave uint32) bool 
 // before the rollout.
 func servesRelease(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	if g.Phase == GroupStaged {
-		return slices.EqualFunc(g.Before, r.Items, func(before string, it *catalogv1.RolloutItem) bool {
+		return !g.NothingToStage && slices.EqualFunc(g.Before, r.Items, func(before string, it *catalogv1.RolloutItem) bool {
 			return before == it.Target.GetDigest()
 		})
 	}

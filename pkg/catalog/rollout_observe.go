@@ -370,6 +370,9 @@ func (a *walk) observeUnreleased(g *catalogv1.RolloutGroup, o *catalogv1.Observe
 	}
 	switch o.State {
 	case ObservedStaged, ObservedDelivered:
+		if o.NothingToStage && a.m.level >= nothingToStageLevel {
+			g.NothingToStage = true
+		}
 		return a.set(g, GroupStaged, nil)
 	case ObservedFailed:
 		if open && a.r.Phase != RolloutPaused {

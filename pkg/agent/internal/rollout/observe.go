@@ -174,6 +174,7 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 		return out
 	}
 	unreleased := isUnreleased(g)
+	out.NothingToStage = unreleased && !o.wantsAny(r, g)
 	var unreachable *sentence.Sentence
 	for _, h := range sites {
 		unreachable = cmp.Or(unreachable, o.whyOffline(h))
@@ -211,6 +212,13 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 		out.State = catalog.ObservedStaged
 	}
 	return out
+}
+
+// wantsAny reports whether a group subscribes to an item of a rollout, and keeps its tag.
+func (o *observer) wantsAny(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
+	return slices.ContainsFunc(r.GetItems(), func(it *catalogv1.RolloutItem) bool {
+		return o.fabric.Wants(g.GetGroup(), catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
+	})
 }
 
 // see sets the state of an observed group, and the reason for it.

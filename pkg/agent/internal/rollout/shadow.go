@@ -59,6 +59,7 @@ func (o *observer) watched(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *cat
 	out := &catalogv1.ObservedGroup{Group: g.GetGroup(), State: catalog.ObservedStaged,
 		Obstacle: catalogv1.Obstacle_OBSTACLE_NONE}
 	if isUnreleased(g) {
+		out.NothingToStage = true
 		return out
 	}
 	out.State = catalog.ObservedDelivered

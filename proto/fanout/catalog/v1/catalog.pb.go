@@ -8201,9 +8201,12 @@ type RolloutGroup struct {
 	// last_loss is the latest Running.last_loss so far.
 	LastLoss *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=last_loss,json=lastLoss,proto3" json:"last_loss,omitempty"`
 	// soak_restarts is how often a loss has restarted the soak.
-	SoakRestarts  uint32 `protobuf:"varint,21,opt,name=soak_restarts,json=soakRestarts,proto3" json:"soak_restarts,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	SoakRestarts uint32 `protobuf:"varint,21,opt,name=soak_restarts,json=soakRestarts,proto3" json:"soak_restarts,omitempty"`
+	// nothing_to_stage means that the group was ready only because it wanted none of the images, or was in shadow mode.
+	// So it may lack those in before, too.
+	NothingToStage bool `protobuf:"varint,22,opt,name=nothing_to_stage,json=nothingToStage,proto3" json:"nothing_to_stage,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RolloutGroup) Reset() {
@@ -8381,6 +8384,13 @@ func (x *RolloutGroup) GetSoakRestarts() uint32 {
 		return x.SoakRestarts
 	}
 	return 0
+}
+
+func (x *RolloutGroup) GetNothingToStage() bool {
+	if x != nil {
+		return x.NothingToStage
+	}
+	return false
 }
 
 // RolloutReceipt confirms that a site got all items of a rollout, or has returned to what it had before.
@@ -8963,9 +8973,11 @@ type ObservedGroup struct {
 	// confirmed means that the group has answered a new question since the time of its soak was over.
 	Confirmed bool `protobuf:"varint,9,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
 	// tested are the indexes of the items that are healthy in the group, and not yet in RolloutWave.tested.
-	Tested        []uint32 `protobuf:"varint,10,rep,packed,name=tested,proto3" json:"tested,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Tested []uint32 `protobuf:"varint,10,rep,packed,name=tested,proto3" json:"tested,omitempty"`
+	// nothing_to_stage is as in RolloutGroup.
+	NothingToStage bool `protobuf:"varint,11,opt,name=nothing_to_stage,json=nothingToStage,proto3" json:"nothing_to_stage,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ObservedGroup) Reset() {
@@ -9066,6 +9078,13 @@ func (x *ObservedGroup) GetTested() []uint32 {
 		return x.Tested
 	}
 	return nil
+}
+
+func (x *ObservedGroup) GetNothingToStage() bool {
+	if x != nil {
+		return x.NothingToStage
+	}
+	return false
 }
 
 // ObservedCheck is one attempt of a check.
@@ -11207,7 +11226,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value\x12\x1a\n" +
 	"\bbaseline\x18\x03 \x01(\tR\bbaseline\x12\x18\n" +
 	"\averdict\x18\x04 \x01(\tR\averdict\x12\x1a\n" +
-	"\bdocument\x18\x05 \x01(\fR\bdocument\"\xbf\x06\n" +
+	"\bdocument\x18\x05 \x01(\fR\bdocument\"\xe9\x06\n" +
 	"\fRolloutGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04wave\x18\x02 \x01(\rR\x04wave\x12\x14\n" +
@@ -11230,7 +11249,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x11released_revision\x18\x12 \x01(\x04R\x10releasedRevision\x121\n" +
 	"\x06soaked\x18\x13 \x01(\v2\x19.google.protobuf.DurationR\x06soaked\x127\n" +
 	"\tlast_loss\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\blastLoss\x12#\n" +
-	"\rsoak_restarts\x18\x15 \x01(\rR\fsoakRestarts\"\x92\x01\n" +
+	"\rsoak_restarts\x18\x15 \x01(\rR\fsoakRestarts\x12(\n" +
+	"\x10nothing_to_stage\x18\x16 \x01(\bR\x0enothingToStage\"\x92\x01\n" +
 	"\x0eRolloutReceipt\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12*\n" +
 	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x12\n" +
@@ -11305,7 +11325,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	" \x03(\v2\x1e.fanout.catalog.v1.JoinedGroupR\x06joined\"7\n" +
 	"\vJoinedGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
-	"\x04wave\x18\x02 \x01(\rR\x04wave\"\xf1\x02\n" +
+	"\x04wave\x18\x02 \x01(\rR\x04wave\"\x9b\x03\n" +
 	"\rObservedGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
@@ -11317,7 +11337,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x03why\x18\b \x01(\v2\x19.fanout.catalog.v1.ReasonR\x03why\x12\x1c\n" +
 	"\tconfirmed\x18\t \x01(\bR\tconfirmed\x12\x16\n" +
 	"\x06tested\x18\n" +
-	" \x03(\rR\x06tested\"\xe5\x01\n" +
+	" \x03(\rR\x06tested\x12(\n" +
+	"\x10nothing_to_stage\x18\v \x01(\bR\x0enothingToStage\"\xe5\x01\n" +
 	"\rObservedCheck\x12\x12\n" +
 	"\x04wave\x18\x01 \x01(\rR\x04wave\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\bR\x05after\x12\x14\n" +
