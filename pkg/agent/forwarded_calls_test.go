@@ -40,8 +40,9 @@ func forEachRead(t *testing.T, test func(t *testing.T, leader, member *site, rea
 			inWorld(t, func(t *testing.T) {
 				leader, member, _ := threeMembers(t, spec{})
 				leader.becomeRoot()
-				member.push("app/web:1", image(1<<10, 1))
-				eventually(t, "the call works", func() error { return read(member) })
+				digest := member.push("app/web:1", image(1<<10, 1))
+				member.waitDeliveredEverywhere("app/web:1", digest) // without a leader, a status is what the member knows
+				must(t, read(member))
 				test(t, leader, member, func() error { return read(member) })
 			})
 		})
