@@ -47,7 +47,9 @@ func (how Call) again(ctx context.Context, began time.Time, sentToRoot bool, err
 	if status.Code(err) != codes.Unavailable || peers.Forwarded(ctx) {
 		return false
 	}
-	isSafe := how.elects && WithoutRoot(err) || how.repeats && sentToRoot
+	awaitsElection := how.elects && WithoutRoot(err)
+	isLostQuery := how.repeats && sentToRoot
+	isSafe := awaitsElection || isLostQuery
 	if how.wait || isSafe && time.Since(began) < electionTimeout {
 		return wait.Sleep(ctx, WatchInterval)
 	}
