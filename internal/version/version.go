@@ -8,7 +8,7 @@ import (
 )
 
 // Number is the version of the source tree. Between releases, it is that of the next one with "-dev".
-const Number = "0.7.0"
+const Number = "0.8.0-dev"
 
 // Commit is what Git says of the source of a build. It is zero without Git.
 type Commit struct {

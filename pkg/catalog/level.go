@@ -45,7 +45,7 @@ import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 //     A restore keeps undecided tags, takes late answers, and awaits a follower. The rollback of a restored rollout
 //     waits for all its groups. A group with nothing to stage replaces no canary: see servesRelease.
 //
-// Level 10 was released with version 0.6.0. Raise the constant when a released level would need another rule.
+// Level 11 was released with version 0.7.0. Raise the constant when a released level would need another rule.
 const FeatureLevel = 11
 
 // RolloutLevel is the feature level from which a rollout can continue after a takeover or past a gate, takes in
