@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/internal/rules/notice"
+	"github.com/fanout-io/fanout/internal/text/advice"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 

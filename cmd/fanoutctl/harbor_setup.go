@@ -5,10 +5,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/harborsetup"
+	"github.com/fanout-io/fanout/internal/install/harborsetup"
 	"github.com/fanout-io/fanout/internal/install/pod"
 	"github.com/fanout-io/fanout/internal/install/service"
+	"github.com/fanout-io/fanout/internal/text/advice"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 

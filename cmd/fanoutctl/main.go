@@ -16,9 +16,9 @@ import (
 	"time"
 	_ "time/tzdata" // for the time zones of plans and TZ, if the machine has no database
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/internal/names/pasted"
+	"github.com/fanout-io/fanout/internal/text/advice"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 

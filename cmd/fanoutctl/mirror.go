@@ -13,9 +13,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/mirror"
+	"github.com/fanout-io/fanout/internal/text/advice"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 

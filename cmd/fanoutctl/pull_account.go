@@ -10,11 +10,11 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/crypto/bcrypt"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/harborsetup"
 	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/install/harborsetup"
 	"github.com/fanout-io/fanout/internal/rules/pull"
+	"github.com/fanout-io/fanout/internal/text/advice"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )

@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/term"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/internal/text/advice"
 )
 
 // maxAnswer is the maximum length of an answer, in bytes.

@@ -12,8 +12,8 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/kubereport"
+	"github.com/fanout-io/fanout/internal/text/advice"
 )
 
 // reportKubernetes reports what runs in the pod's cluster until the command is stopped.

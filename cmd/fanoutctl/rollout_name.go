@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/internal/text/advice"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 

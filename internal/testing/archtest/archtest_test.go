@@ -429,9 +429,9 @@ func TestEnvironment(t *testing.T) {
 	}
 }
 
-// commandLogic are packages of fanoutctl that know nothing of its command line, its terminal and its connection.
+// commandLogic are packages of commands that know nothing of the command line, the terminal and the connection.
 var commandLogic = []string{
-	"cmd/fanoutctl/internal/replication", "cmd/fanoutctl/internal/harborsetup", "cmd/fanoutctl/internal/kubereport",
+	"cmd/fanoutctl/internal/replication", "internal/install/harborsetup", "cmd/fanoutctl/internal/kubereport",
 }
 
 func TestCommandLogic(t *testing.T) {

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/internal/names/pattern"
 	"github.com/fanout-io/fanout/internal/probe"
+	"github.com/fanout-io/fanout/internal/text/advice"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 

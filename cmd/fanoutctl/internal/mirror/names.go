@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/internal/names/hosts"
 	"github.com/fanout-io/fanout/internal/names/rename"
+	"github.com/fanout-io/fanout/internal/text/advice"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 

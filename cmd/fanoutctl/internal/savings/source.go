@@ -14,10 +14,10 @@ import (
 	"path"
 	"strings"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/internal/delta/layerdelta"
 	"github.com/fanout-io/fanout/internal/names/pasted"
 	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/text/advice"
 	"github.com/fanout-io/fanout/internal/text/wording"
 )
 

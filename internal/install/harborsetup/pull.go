@@ -9,10 +9,10 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/internal/install/harborrights"
 	"github.com/fanout-io/fanout/internal/install/pullrobot"
 	"github.com/fanout-io/fanout/internal/names/rename"
+	"github.com/fanout-io/fanout/internal/text/advice"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/view"
 )

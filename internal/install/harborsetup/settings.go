@@ -11,11 +11,11 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/yamledit"
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
 	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/files/yamledit"
 	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/text/advice"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )

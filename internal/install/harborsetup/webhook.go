@@ -9,8 +9,8 @@ import (
 	"net"
 	"net/url"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/internal/install/harborrights"
+	"github.com/fanout-io/fanout/internal/text/advice"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/view"

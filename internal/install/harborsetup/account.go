@@ -10,10 +10,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/internal/install/harborrights"
 	"github.com/fanout-io/fanout/internal/install/harborversion"
 	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/text/advice"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/view"
 )

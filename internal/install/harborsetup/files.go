@@ -6,10 +6,10 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
 	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/text/advice"
 )
 
 // secretFile is a file for a secret, as it was read.
