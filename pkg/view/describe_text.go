@@ -285,7 +285,7 @@ func (d Describe) writeSite(b *described) {
 		b.line("Known from", "its last report, at "+stamp(m.LastContact))
 	}
 	b.line("Certificate", untilText(d.AsOf, m.CertificateExpires))
-	b.line("Disk", disksText(m))
+	b.line("Agent disk", disksText(m))
 	switch {
 	case m.Stale && m.BytesLeft > 0:
 		b.line("Bytes left", "unknown; "+Bytes(m.BytesLeft)+" in its last report")
