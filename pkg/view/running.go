@@ -123,8 +123,12 @@ func (w Where) clusterRows() (rows []clusterRow) {
 		if g.Reason != "" {
 			rows = append(rows, clusterRow{group: g.Group, workloads: workloads{State: running.Unknown, Reason: g.Reason}})
 		}
+
+		// A group that no longer subscribes to the tag wants no digest, but its clusters may still run the image.
+		tagDigest := cmp.Or(wanted[g.Group], w.Digest)
 		for _, x := range g.Images {
-			rows = append(rows, clusterRow{workloads: x, group: g.Group, isOther: x.Digest != "" && x.Digest != wanted[g.Group]})
+			isOther := x.Digest != "" && x.Digest != tagDigest
+			rows = append(rows, clusterRow{workloads: x, group: g.Group, isOther: isOther})
 		}
 	}
 	return rows

@@ -32,6 +32,24 @@ func TestWhere_ManyClusters(t *testing.T) {
 	requireOnce(t, WhereOf(r).Text(Style{Fold: true}), "east", "hq/c98 failing", "50 healthy with another image, 49 healthy;")
 }
 
+// TestWhere_SparedTag: a tag that keep has spared only because it runs is still the image of that tag.
+func TestWhere_SparedTag(t *testing.T) {
+	r := &adminv1.WhereResponse{
+		Ref:    "prod/web:1",
+		Digest: "one",
+		Sites:  []*adminv1.SiteRef{{Group: "hq/sz", State: "unsubscribed"}},
+		Running: []*adminv1.GroupRunning{{
+			Group: "hq/sz",
+			Running: []*catalogv1.Running{
+				{State: "healthy", Cluster: "east", Digest: "one"},
+				{State: "healthy", Cluster: "west", Digest: "two"},
+			},
+		}},
+	}
+
+	requireOnce(t, WhereOf(r).Text(Style{}), "not the image of this tag", "two not the image of this tag")
+}
+
 func TestRollout_Workloads(t *testing.T) {
 	r := &catalogv1.Rollout{
 		Phase: "running", Plan: &catalogv1.Plan{Waves: []*catalogv1.Wave{{AwaitHealthy: true}}},

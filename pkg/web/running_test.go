@@ -25,6 +25,8 @@ func deploying() *fabric {
 		Sites: []*adminv1.SiteRef{{Site: "gd-a", Group: "hq/gd", State: "delivered", Digest: release, Want: release}},
 		Running: []*adminv1.GroupRunning{
 			{Group: "hq/hn", Error: "the group is unreachable"},
+			// This group does not subscribe to the tag, but runs its image.
+			{Group: "hq/sz", Running: []*catalogv1.Running{{State: "healthy", Cluster: "south", Digest: release}}},
 			{Group: "hq/gd", Versions: map[string]string{old: "2.4.0"}, Running: []*catalogv1.Running{
 				{State: "failing", Cluster: "east", Digest: release, Total: 1, Reason: "CrashLoopBackOff <b>"},
 				{State: "healthy", Cluster: "east", Digest: old, Ready: 2, Total: 2},

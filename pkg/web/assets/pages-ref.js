@@ -37,7 +37,7 @@ export function refPage(live, ref, go) {
       way.firstChild.textContent = t("ref.path");
       diagram.show(steps(groupsOf(live.get("tree")), sites));
       const running = [...parts].filter(([key]) => key.startsWith("r/")).map(([, x]) => x);
-      swap(late, notYet(sites, ref, live), runningSection(running, sites, all ? Infinity : listed));
+      swap(late, notYet(sites, ref, live), runningSection(running, sites, doc.digest, all ? Infinity : listed));
       const rollouts = [...rolloutsOf(live, ref).map(rolloutCard), ...regionalOf(live, ref).map(regionalCard)].slice(0, rolloutsListed);
       swap(rest, rollouts.length > 0 ? section(t("rollouts.title"), h("ul", { class: "cards" }, rollouts)) : null,
         matrix(sites, ref), all ? section(t("ref.all"), listOf(sites, ref, live)) : h("p", {}, h("button", { type: "button", "data-all": true, "data-key": "all" }, t("ref.more", count(sites.length)))));

@@ -17,15 +17,17 @@ const worstFirst = ["failing", "unknown", "not-deployed", "starting", "healthy"]
  * runningSection lists what each cluster runs of a repository, the worst first. It is null if no cluster reports.
  * @param {{group: string, images: Workloads[], reason?: string}[]} groups
  * @param {{group: string, want: string, digest: string}[]} sites
+ * @param {string} digest is the image of the tag, for groups that no longer subscribe to it
  * @param {number} most is the number of rows
  */
-export function runningSection(groups, sites, most) {
+export function runningSection(groups, sites, digest, most) {
   if (groups.length === 0) return null;
   const wanted = new Map(sites.map((x) => [x.group, x.want || x.digest]));
   const rows = groups.flatMap((g) => {
     /** @type {Workloads[]} */
     const list = g.reason ? [{ ...g, state: "unknown" }] : g.images;
-    return list.map((x) => ({ ...x, group: g.group, isOther: Boolean(x.digest) && x.digest !== wanted.get(g.group) }));
+    const tagDigest = wanted.get(g.group) || digest;
+    return list.map((x) => ({ ...x, group: g.group, isOther: Boolean(x.digest) && x.digest !== tagDigest }));
   });
   if (rows.length === 0) return section(t("running.title"), h("p", { class: "quiet" }, t("running.none")));
   rows.sort((a, b) => worstFirst.indexOf(a.state) - worstFirst.indexOf(b.state) ||
