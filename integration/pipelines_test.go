@@ -131,7 +131,7 @@ func TestPipelines(t *testing.T) {
 	stop()
 	push("team/app:2")
 	out := runJob(t, dir, "fanoutctl publish team/app:2 --wait --skip-offline --group 'hq/**'", env...)
-	if err := checkContains(out, "1 of 2 sites ready", "Left out (offline): gd-a"); err != nil {
+	if err := checkContains(out, "1 of 2 sites delivered", "Left out (offline): gd-a"); err != nil {
 		t.Error(err)
 	}
 }

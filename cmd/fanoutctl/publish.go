@@ -127,11 +127,12 @@ func (a *app) publishCommand() *cobra.Command {
 
 // published is the result for one ref.
 type published struct {
-	last  *adminv1.PublishResponse // nil if there was no response
-	sites *[]view.Site
-	asOf  time.Time        // time of sites
-	goal  *waitgoal.Result // nil without a goal, or without sites
-	err   error
+	last   *adminv1.PublishResponse // nil if there was no response
+	sites  *[]view.Site
+	asOf   time.Time        // time of sites
+	goal   *waitgoal.Result // nil without a goal, or without sites
+	staged bool             // the goal counts sites that have only the content
+	err    error
 }
 
 // publish publishes each ref with the options of a request.
@@ -285,6 +286,7 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.Pub
 		p.sites, p.asOf = new(view.SitesOf(where)), time.Now()
 		if req.GetGoal() != nil {
 			p.goal = new(waitgoal.Judge(req.GetGoal(), where))
+			p.staged = req.GetGoal().GetStaged()
 		}
 	}
 	return p
@@ -312,6 +314,7 @@ func (a *app) printPublished(ref string, p published, notes string) error {
 	}
 	if p.goal != nil {
 		doc.Wait = waitOf(p.goal)
+		doc.Wait.Staged = p.staged
 		doc.Wait.CopiesBelow = p.last.GetCopiesBelow()
 	}
 	if a.flags.output == "table" {

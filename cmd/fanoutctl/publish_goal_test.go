@@ -32,10 +32,11 @@ func TestPublish_Goal(t *testing.T) {
 		code int
 		text string
 	}{
-		{"--skip-offline", exitOK, "318 of 330 sites ready\n  Left out (offline): s0, s1, s2, s3, s4, s5, s6, s7, s8, s9 and 2 more\n"},
+		{"--skip-offline", exitOK, "318 of 330 sites delivered\n  Left out (offline): s0, s1, s2, s3, s4, s5, s6, s7, s8, s9 and 2 more\n"},
 		{"--skip-offline -o json", exitOK, `"s11"],"otherGroups":[],"copiesBelow":["s20"]`},
 		{"--skip-offline", exitOK, "Counted as a copy below headquarters: s20\n"},
-		{"--min 95%", exitOK, "(not ready): s0"},
+		{"--min 95%", exitOK, "(not delivered): s0"},
+		{"--min 95% --staged", exitOK, "318 of 330 sites ready\n  Left out (not ready): s0"},
 		{"--min 318", exitOK, "too old"}, // the fake does not set sites_wanted
 		{"--group hq/g{20,21}", exitOK, "(other groups): s0"},
 		{"--skip-offline --min 99%", exitPartial, "318 sites instead of 327"},

@@ -14,12 +14,22 @@ type PublishWait struct {
 	// Ready is how many of the selected sites have the image, and Wanted how many must have it.
 	Ready  int `json:"ready"`
 	Wanted int `json:"wanted"`
+	// Staged means that a site counts as soon as it has the content, even without the tag.
+	Staged bool `json:"staged,omitempty"`
 	// These sites lack the image: the selected ones, those that --skip-offline left out, and those outside of --group.
 	Missing     []string `json:"missing"`
 	Offline     []string `json:"offline"`
 	OtherGroups []string `json:"otherGroups"`
 	// CopiesBelow are the sites that count as copies in place of offline registries of headquarters.
 	CopiesBelow []string `json:"copiesBelow,omitempty"`
+}
+
+// state returns the word for the sites that count. Only a site that has the tag is called delivered.
+func (w *PublishWait) state() string {
+	if w.Staged {
+		return "ready"
+	}
+	return "delivered"
 }
 
 // leftOut names the first sites that lack the image, with one line for each reason.
@@ -32,7 +42,7 @@ func (w *PublishWait) leftOut() (text string) {
 	}
 	add("offline", w.Offline)
 	add("other groups", w.OtherGroups)
-	add("not ready", w.Missing)
+	add("not "+w.state(), w.Missing)
 	return text
 }
 

@@ -338,7 +338,8 @@ func (p Publish) Text(s Style) string {
 	}
 	details := ""
 	if w := p.Wait; w != nil {
-		line += fmt.Sprintf("  %d of %s ready", w.Ready, Plural(w.Ready+len(w.Missing)+len(w.Offline), "site"))
+		selected := w.Ready + len(w.Missing) + len(w.Offline)
+		line += fmt.Sprintf("  %d of %s %s", w.Ready, Plural(selected, "site"), w.state())
 		details = w.leftOut() + w.copiesBelow()
 	} else if p.Sites != nil {
 		line += "  " + SitesSummary(*p.Sites)
