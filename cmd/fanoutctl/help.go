@@ -19,8 +19,26 @@ const helpWidth = 80
 var habits = map[string]string{
 	"rollback": "rollout rollback", "approve": "rollout approve", "pause": "rollout pause", "resume": "rollout resume",
 	"ls": "images", "list": "images", "logs": "events", "health": "status", "create": "apply", "deploy": "promote",
-	"push": "publish", "delete": "unpublish", "group list": "tree", "group ls": "tree",
+	"push": "publish", "delete": "unpublish", "group list": "tree", "group ls": "tree", "unfreeze": "thaw",
 	"config use-context": "config use", "config set-context": "config set", "config current-context": "config contexts",
+}
+
+// meantCommand returns the command that a user probably means with words that are no subcommand of parent. It returns
+// an empty string if the words are no known habit.
+func meantCommand(parent *cobra.Command, words []string) string {
+	// kubectl puts the verb first, as in "delete plan", and accepts the plural.
+	if !parent.HasParent() && len(words) > 1 {
+		verb := words[0]
+		for _, noun := range []string{words[1], strings.TrimSuffix(words[1], "s")} {
+			cmd, rest, err := parent.Find([]string{noun, verb})
+			if err == nil && len(rest) == 0 {
+				return noun + " " + cmd.Name()
+			}
+		}
+	}
+
+	typed := strings.TrimPrefix(parent.CommandPath()+" "+words[0], "fanoutctl ")
+	return habits[typed]
 }
 
 // setRootHelp makes the help of the program begin with the daily commands. It lists the others by name only.

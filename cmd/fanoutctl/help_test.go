@@ -46,3 +46,21 @@ func TestHabits(t *testing.T) {
 		}
 	}
 }
+
+// TestHabits_Suggestions: a suggestion never does the opposite, and never acts on another kind of thing.
+func TestHabits_Suggestions(t *testing.T) {
+	for typed, want := range map[string]string{
+		"unfreeze hq/gd":       "thaw",
+		"delete plan canary":   "plan delete",
+		"delete policy shop":   "policy delete",
+		"list tokens":          "token list",
+		"create token":         "token create",
+		"delete shop/web:1.0":  "unpublish",
+		"rollback rollout abc": "rollout rollback",
+	} {
+		r := runCtl(t, strings.Fields(typed)...)
+		if r.code != exitUsage || !strings.Contains(r.err, `did you mean "fanoutctl `+want+`"?`) {
+			t.Errorf("%s: got %+v, want the suggestion %s", typed, r, want)
+		}
+	}
+}

@@ -256,7 +256,7 @@ func noArgs(cmd *cobra.Command, args []string) error {
 	if cmd.HasAvailableSubCommands() {
 		cmd.SuggestionsMinimumDistance = 2
 		text := fmt.Sprintf("unknown command %q for %q", args[0], cmd.CommandPath())
-		if other := habits[strings.TrimPrefix(cmd.CommandPath()+" "+args[0], "fanoutctl ")]; other != "" {
+		if other := meantCommand(cmd, args); other != "" {
 			text += fmt.Sprintf("; did you mean %q?", "fanoutctl "+other)
 		} else if near := cmd.SuggestionsFor(args[0]); len(near) > 0 {
 			text += fmt.Sprintf("; did you mean %q?", near[0])
