@@ -1,6 +1,12 @@
 package view
 
-import "slices"
+import (
+	"slices"
+	"strings"
+)
+
+// checkNotMade is the state of a check that can't be made on this node.
+const checkNotMade = "unknown"
 
 // Node is the document of `node check`.
 type Node struct {
@@ -21,12 +27,22 @@ func (n *Node) Failed() bool {
 	return slices.ContainsFunc(n.Checks, func(c NodeCheck) bool { return c.State == CheckFail })
 }
 
-// Text returns one line for each check, then the errors, and then what to do.
+// Text returns one line for each check, then the errors, and then what to do. Checks that can't be made on this node
+// share one note, because a healthy node below a Harbor always has them.
 func (n *Node) Text(s Style) string {
 	var rows [][]cell
 	var todo todos
 	errors := ""
+	notes := ""
 	for _, c := range n.Checks {
+		if c.State == checkNotMade {
+			note := "\n" + wrap("Note: "+Clean(c.Detail)+".", 0, textWidth)
+			if !strings.Contains(notes, note) {
+				notes += note
+			}
+			continue
+		}
+
 		rows = append(rows, []cell{plain(c.Runtime), plain(c.Name), {text: c.State, color: checkColor(c.State)}, plain(c.Detail)})
 		todo.add(c.Runtime+", "+c.Name, c.Mend)
 		if c.Error != "" {
@@ -36,5 +52,5 @@ func (n *Node) Text(s Style) string {
 	if errors != "" {
 		errors = "\n" + s.paint(bold, "Errors") + "\n" + errors
 	}
-	return table(s, []string{"RUNTIME", "CHECK", "STATE", "DETAIL"}, rows) + errors + todo.text(s, 0)
+	return table(s, []string{"RUNTIME", "CHECK", "STATE", "DETAIL"}, rows) + notes + errors + todo.text(s, 0)
 }

@@ -38,7 +38,7 @@ func (c *checker) checkFallback(ctx context.Context, badSetting *problem) bool {
 	for _, name := range c.setup.Names {
 		if !c.headquartersServesProbe(ctx, name) {
 			c.report("fallback "+name, checkUnknown, &problem{
-				detail: "not tested by a pull, because headquarters can't be reached or has no embedded registry"})
+				detail: "a fallback to headquarters was not tested, which is normal if that has a Harbor or can't be reached"})
 		}
 	}
 	return true
