@@ -52,6 +52,7 @@ func testStagedContentAheadOfTags(t *testing.T) {
 		}
 	}
 	hq.waitServes("prod/web:1", one)
+	const advice = "with the role publisher, run fanoutctl promote prod/web:1, with --as TAG if your clusters pull another tag"
 	eventually(t, "headquarters reports all sites", func() error {
 		raw, _ := hq.desired.Record(refOf("prod/web:1"))
 		sites := hq.overview.Where(refOf("prod/web:1"), raw).GetSites()
@@ -62,7 +63,7 @@ func testStagedContentAheadOfTags(t *testing.T) {
 			if want := map[bool]string{true: "delivered", false: "held"}[s.GetGroup() == "hq"]; s.GetState() != want {
 				return fmt.Errorf("%s is reported as %s %s, want %s", s.GetSite(), s.GetState(), s.GetReason(), want)
 			}
-			if fix := s.GetTrouble().GetMend(); s.GetState() == "held" && fix != "run fanoutctl promote prod/web:1" {
+			if fix := s.GetTrouble().GetMend(); s.GetState() == "held" && fix != advice {
 				return fmt.Errorf("%s: %s: the advice is to %s", s.GetSite(), s.GetReason(), fix)
 			}
 		}

@@ -17,6 +17,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/testing/agenttest"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/pkg/view"
 	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	"github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -267,4 +268,21 @@ func testWhyWaits(t *testing.T) {
 		Repository: "app/web", Tag: "1", Target: &catalogv1.Descriptor{MediaType: "application/vnd.oci.image.manifest.v1+json", Digest: digest, Size: 1}, Site: "s9", Winner: "sha256:" + strings.Repeat("0", 64), Reason: "test",
 	}}}})
 	golden(t, "conflict", agenttest.WhyText(hq.why("app/web:1", "s0")))
+}
+
+// TestWhy_AdvisesTheUsualPromotion: the advice for a staged version moves the tag that the last promotion has moved.
+func TestWhy_AdvisesTheUsualPromotion(t *testing.T) { inWorld(t, testWhyAdvisesTheUsualPromotion) }
+
+func testWhyAdvisesTheUsualPromotion(t *testing.T) {
+	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"})
+	hq := sites["hq-a"]
+	hq.setStagedPolicy()
+	hq.push("prod/web:1", image(1<<10, 1))
+	hq.waitRefStatus("prod/web:1", "gd-a", func(s view.Site) error { return checkContains(s.Summary, "not been promoted") })
+	hq.promote("prod/web:1", "live", `{name: all, groups: ["**"]}`).waitPhase("succeeded", 1)
+
+	hq.push("prod/web:2", image(2<<10, 1))
+	hq.waitRefStatus("prod/web:2", "gd-a", func(s view.Site) error {
+		return checkContains(s.Mend, "with the role publisher, run fanoutctl promote prod/web:2 --as live")
+	})
 }

@@ -429,6 +429,8 @@ export const translations = {
   "fix-project-name": ["以另一个项目名称推送镜像：由小写字母和数字组成，其间可有单个 .、_ 或 -", "push the image under another project name, of lower-case letters and digits with a single '.', '_' or '-' between them"],
   "projects": ["项目 {0}", "projects %s"],
   "fix-promote": ["运行 fanoutctl promote {0}", "run fanoutctl promote %s"],
+  "fix-promote-as": ["{0}；如果集群拉取的是另一个标签，请用 --as 指定它"],
+  "fix-as-publisher": ["以 publisher 角色{0}"],
   "fix-promote-a-fix": ["推送修复后的镜像并重新上线", "push a fixed image and promote that"],
   "fix-promote-again": ["重新上线 {0}，上线计划和其他镜像见 fanoutctl rollout show {1}", "promote %s again, with the plan and the other refs that fanoutctl rollout show %s lists"],
   "fix-promote-with-plan": ["运行 fanoutctl promote {0} --plan FILE，其中 FILE 是该计划的文件：{1}", "run fanoutctl promote %s --plan FILE, with the file of plan %s"],

@@ -21,6 +21,8 @@ type HeldTags struct {
 	repository string
 	promotedAs map[string]catalog.Ref // by digest: the tag to which a rollout brings the image
 	earlierOf  map[string]catalog.Ref // by digest: a promoted tag that has the image in its history
+
+	lastPromotion *catalogv1.RolloutItem // the newest one from the repository
 }
 
 // HeldTags returns a new HeldTags.
@@ -40,12 +42,42 @@ func (x *HeldTags) Explainer(raw *catalogv1.Record) func(*treev1.Trouble) *treev
 		if causes.Exact(t) != cause.Promotion {
 			return t
 		}
-		why := x.underOtherTag(catalog.RefOf(raw), newestRelease(raw))
-		if why == nil {
+
+		ref := catalog.RefOf(raw)
+		fix := causes.Fix(t)
+		atHeadquarters := x.overview.Config.Headquarters()
+		if why := x.underOtherTag(ref, newestRelease(raw)); why != nil {
+			if atHeadquarters {
+				fix = asPublisher(fix)
+			}
+			return causes.New(cause.Promotion, why, sentence.New("fix-tag-too", "if sites need this tag, too, %s", fix))
+		}
+		if !atHeadquarters {
 			return t
 		}
-		return causes.New(cause.Promotion, why, sentence.New("fix-tag-too", "if sites need this tag, too, %s", causes.Fix(t)))
+		return causes.New(cause.Promotion, causes.Summary(t), asPublisher(promoteLike(x.lastPromotion, ref)))
 	}
+}
+
+// asPublisher names the role that a promotion needs. Everybody who may view an image reads the advice.
+func asPublisher(fix *sentence.Sentence) *sentence.Sentence {
+	return sentence.New("fix-as-publisher", "with the role publisher, %s", fix)
+}
+
+// promoteLike advises to promote a ref in the way of the last promotion from its repository, which may be nil.
+func promoteLike(last *catalogv1.RolloutItem, ref catalog.Ref) *sentence.Sentence {
+	if last == nil {
+		return sentence.New("fix-promote-as", "%s, with --as TAG if your clusters pull another tag", causes.Promote(ref.String()))
+	}
+
+	args := ref.String()
+	if last.GetTag() != last.GetSourceTag() && last.GetTag() != ref.Tag {
+		args += " --as " + last.GetTag()
+	}
+	if last.GetRepository() != ref.Repository {
+		args += " --to " + last.GetRepository()
+	}
+	return causes.Promote(args)
 }
 
 // underOtherTag names another tag that got the image of a held ref. It returns nil if none is known.
@@ -64,11 +96,15 @@ func (x *HeldTags) underOtherTag(held catalog.Ref, digest string) *sentence.Sent
 
 func (x *HeldTags) read(repository string) {
 	x.repository, x.promotedAs, x.earlierOf = repository, map[string]catalog.Ref{}, map[string]catalog.Ref{}
+	x.lastPromotion = nil
 	snap := x.overview.Node.Catalog()
 	for _, r := range snap.Rollouts() { // only they know of promotions into other repositories
 		for _, it := range r.GetItems() {
 			if it.GetSourceRepository() == repository {
 				x.promotedAs[it.GetTarget().GetDigest()] = catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
+				if catalog.PinnedDigest(it.GetTag()) == "" {
+					x.lastPromotion = it
+				}
 			}
 		}
 	}
