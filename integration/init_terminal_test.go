@@ -29,8 +29,10 @@ func TestInit_AtATerminal(t *testing.T) {
 		return k
 	}
 	const password, account = "Its password", "Account of the agent there"
+	const offer = "(yes or no) [yes]"
 
 	k := asked(harbor.URL)
+	k.answer(offer, "no\n")
 	k.answer(account, h.Username()+"\n")
 	k.waitNoEcho()
 	seen, _ := k.answerAndWait(password, h.Password()+"\x03")
@@ -46,6 +48,7 @@ func TestInit_AtATerminal(t *testing.T) {
 	}
 
 	k = asked(harbor.URL)
+	k.answer(offer, "no\n")
 	k.answer(account, h.Username()+"\n")
 	k.waitNoEcho()
 	seen, _ = k.answerAndWait(password, h.Password()+"\n")

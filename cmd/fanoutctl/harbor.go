@@ -12,12 +12,13 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/install/harborsetup"
 	"github.com/fanout-io/fanout/internal/text/advice"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
 // harborPassword is the environment variable with the password of an administrator.
-const harborPassword = "FANOUT_HARBOR_PASSWORD"
+const harborPassword = harborsetup.PasswordVariable
 
 // harborCommand has the commands that use Harbor's own API with an administrator's login. It is never stored.
 func (a *app) harborCommand() *cobra.Command {
@@ -39,12 +40,18 @@ type harborFlags struct {
 	usernames, passwordFiles []string
 }
 
-// harborLogin adds the flags for the login to a command.
+// harborLogin adds the flags for the address and the login to a command.
 func (a *app) harborLogin(cmd *cobra.Command) *harborFlags {
+	f := harborAccount(cmd)
+	a.harborAddress(cmd, f)
+	return f
+}
+
+// harborAccount adds the flags for the login to a command.
+func harborAccount(cmd *cobra.Command) *harborFlags {
 	f := &harborFlags{usernames: make([]string, 1), passwordFiles: make([]string, 1)}
 	cmd.Flags().StringVar(&f.usernames[0], "username", "admin", "name of an administrator")
 	cmd.Flags().StringVar(&f.passwordFiles[0], "password-file", "", "file with the password (default: $"+harborPassword+", or you are asked)")
-	a.harborAddress(cmd, f)
 	return f
 }
 

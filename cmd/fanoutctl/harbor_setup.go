@@ -20,6 +20,8 @@ since the rights depend on its version, which must be 2.5 or later. Additional r
 are kept, unless they prevent it from working. If the account has expired, or expires within 30 days, the
 command removes its expiry.
 
+A new site does not need this command: "fanoutctl init" and "fanoutd join" do the same with --harbor-setup.
+
 The command also creates the project fanout, where the agent keeps its holds, and makes sure that it is private
 and has no quota. It names the rules for tag retention and immutable tags that work against the agent, and changes
 none of them.
@@ -47,20 +49,20 @@ func (a *app) harborSetupCommand() *cobra.Command {
 		return value, value != ""
 	}}
 	cmd := &cobra.Command{
-		Use:   "setup --url URL",
+		Use:   "setup [--url URL]",
 		Short: "Create the account and the webhooks that an agent needs",
 		Long:  harborSetupHelp,
-		Example: `  fanoutctl harbor setup --url https://harbor.example.com --dry-run
+		Example: `  fanoutctl harbor setup --dry-run
   fanoutctl harbor setup --url https://harbor.example.com --write
-  fanoutctl harbor setup --url https://harbor.example.com --webhook http://10.0.0.1:7402/hooks/harbor
-  fanoutctl harbor setup --url https://harbor.example.com --pull-account 'robot$clusters' --pull-secret-file secret`,
+  fanoutctl harbor setup --webhook http://10.0.0.1:7402/hooks/harbor
+  fanoutctl harbor setup --pull-account 'robot$clusters' --pull-secret-file secret`,
 		Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if pod.Find(a.env) != nil {
 				return &advice.Problem{What: "a pod takes Harbor's account from a secret, which this command can't write",
 					Hint: "Run it on your own machine, with --secrets-dir: see \"Beside Harbor\" in docs/kubernetes.md."}
 			}
-			o.URL, o.CAFile, o.NeedConfig = login.url, login.caFile, cmd.Flags().Changed("config")
+			o.NeedConfig = cmd.Flags().Changed("config")
 			var err error
 			if o.PullAccounts, err = a.harborPullAccounts(pullAccounts, pullSecretFiles); err != nil {
 				return err
@@ -70,7 +72,7 @@ func (a *app) harborSetupCommand() *cobra.Command {
 				return err
 			}
 			login.caFile = setup.CAFile()
-			clients, err := a.harborClients(login, login.url)
+			clients, err := a.harborClients(login, setup.URL())
 			if err != nil {
 				return err
 			}
@@ -84,8 +86,10 @@ func (a *app) harborSetupCommand() *cobra.Command {
 			return err
 		},
 	}
-	login = a.harborLogin(cmd)
+	login = harborAccount(cmd)
 	f := cmd.Flags()
+	f.StringVar(&o.URL, "url", "", "address of Harbor, such as https://harbor.example.com (default: that of the configuration)")
+	f.StringVar(&o.CAFile, "ca-file", "", "CA of Harbor's certificate, if the system does not trust it (default: that of the configuration)")
 	f.StringVar(&o.Robot, "robot", "", "name of the robot account, without Harbor's prefix (default: that of the configuration, or fanout-SITE)")
 	f.StringVar(&o.PasswordFile, "registry-password-file", "", "file for the secret of the robot account (default: that of the configuration, or /etc/fanout/registry-password)")
 	f.StringVar(&o.SecretsDir, "secrets-dir", "", "directory for this secret and that of the webhooks (default: that of the configuration)")

@@ -42,7 +42,7 @@ func TestHarborLogin(t *testing.T) {
 		{config + url, exitUsage, "--password-file"},
 		{config + "nowhere", exitUsage, "https://HOST"},
 		{config + url + " --password-file " + wrong, exitFailed, "check the name and the password"},
-		{"", exitUsage, `"url"`},
+		{strings.TrimSuffix(config, " --url "), exitUsage, "--url is missing"},
 	} {
 		r := runCtl(t, append([]string{"harbor", "setup"}, strings.Fields(tt.args)...)...)
 		if r.code != tt.code || !strings.Contains(r.err, tt.want) {

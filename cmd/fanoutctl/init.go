@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -17,6 +18,7 @@ import (
 	"github.com/fanout-io/fanout/internal/auth/validity"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/install/existing"
+	"github.com/fanout-io/fanout/internal/install/harborsetup"
 	"github.com/fanout-io/fanout/internal/install/pod"
 	"github.com/fanout-io/fanout/internal/install/service"
 	"github.com/fanout-io/fanout/internal/install/serving"
@@ -48,6 +50,10 @@ type firstSite struct {
 	systemd            *service.Systemd // runs the agent; nil: nothing does
 	notes              []string         // what was found out, for the printed configuration
 	config             *config.Config   // what was written
+
+	harbor       harborsetup.Request
+	installer    *harborsetup.Installer // it is nil unless Harbor is to be set up
+	harborResult *view.HarborSetup
 }
 
 // file returns the path of the configuration.
@@ -75,6 +81,9 @@ choose another --dir.
 The embedded registry serves only this machine. With --registry-host it serves the network, over HTTPS:
 anybody there can pull, and you get a password with which you push.
 
+With --harbor-setup, it also does the work of "fanoutctl harbor setup --write" before the agent starts. That needs
+the password of an administrator of Harbor, which is not stored. If it fails, run the same command again.
+
 All other sites join with "fanoutctl token create". An existing configuration is never overwritten. Move
 trust/root.key to a safe place; it is only needed to replace the signing key.
 
@@ -84,7 +93,8 @@ starts its service if needed. With -o json, "changed" says whether it did anythi
 In a pod of the Helm chart, the chart's values describe the site: see docs/kubernetes.md.`,
 		Example: `  fanoutctl init
   fanoutctl init --site hq-a --registry-host hq.example.com
-  fanoutctl init --site hq-a --registry https://harbor.example.com --registry-username 'robot$fanout' \
+  fanoutctl init --site hq-a --registry https://harbor.example.com --harbor-setup
+  fanoutctl init --site hq-a --registry https://registry.example.com --registry-username fanout \
     --registry-password-file /etc/fanout/registry-password`,
 		Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -95,6 +105,10 @@ In a pod of the Helm chart, the chart's values describe the site: see docs/kuber
 				if err := s.ReadSettings(settings); err != nil {
 					return err
 				}
+			}
+			s.harbor.Env = a.env
+			if a.asks {
+				s.harbor.Ask = a.questionSecret
 			}
 			return a.createFirstSite(cmd.Context(), s, cmd.Flags().Changed)
 		},
@@ -109,6 +123,7 @@ In a pod of the Helm chart, the chart's values describe the site: see docs/kuber
 	f.StringVar(&s.TrustDomain, "trust-domain", "fanout.internal", "name of the fabric in all certificates")
 	f.StringVar(&s.user, "user", defaultUser(a.env), "your name, as administrator")
 	registryFlags(f, &s.Registry)
+	s.harbor.AddFlags(f)
 	f.StringSliceVar(&s.RegistryHosts, "registry-host", nil, registryHostHelp)
 	f.StringVar(&settings, "settings", "", `file with further keys of the configuration, such as one of "fanoutctl harbor import-rules"`)
 	f.BoolVar(&s.print, "print", false, "write the configuration to standard output, and nothing else")
@@ -170,6 +185,9 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, given func(flag
 			return err
 		}
 	}
+	if err := s.harbor.Check(s.Registry, given); err != nil {
+		return err
+	}
 	if err := a.findRegistry(ctx, s); err != nil {
 		return err
 	}
@@ -192,13 +210,7 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, given func(flag
 		return err
 	}
 	if s.print {
-		for _, note := range s.notes {
-			if _, err := fmt.Fprintln(a.stdout, "# "+screen.Clean(note)); err != nil {
-				return err
-			}
-		}
-		_, err := a.stdout.Write(text)
-		return err
+		return a.printFirstSite(ctx, s, text)
 	}
 	if err := ctx.Err(); err != nil {
 		return context.Cause(ctx)
@@ -210,12 +222,30 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, given func(flag
 	doc := view.FirstSite{SchemaVersion: view.SchemaVersion, Site: s.Name, Group: s.Group, Config: s.file(), User: s.user,
 		Address: s.Host, Registry: s.RegistryAddress(), RegistryType: s.Registry.Type, Changed: true}
 	doc.Clients, doc.PasswordFile = serving.Clients(s.config), s.pushPassword
+	doc.Harbor = s.harborResult
+	doc.HarborCommand = harborsetup.NextCommand(s.file(), s.config.Registry)
 	s.addNextSteps(&doc)
 	a.flags.server, a.flags.context, a.flags.tls = s.FabricAddress(), "", s.certificate() // there may be no context
 	if err := a.startFirstSite(ctx, s, &doc); err != nil {
 		return err
 	}
 	return a.print(doc)
+}
+
+// printFirstSite prints the configuration that the command would write, with what it has found out.
+func (a *app) printFirstSite(ctx context.Context, s *firstSite, text []byte) error {
+	text, err := a.setUpHarbor(ctx, s, text)
+	if err != nil {
+		return err
+	}
+
+	for _, note := range s.notes {
+		if _, err := fmt.Fprintln(a.stdout, "# "+screen.Clean(note)); err != nil {
+			return err
+		}
+	}
+	_, err = a.stdout.Write(text)
+	return err
 }
 
 // addPushLogin plans a password for an embedded registry that serves its network, unless the settings say who may push.
@@ -333,9 +363,12 @@ func (s *firstSite) place() error {
 		return nil
 	}
 	if !errors.Is(err, fs.ErrNotExist) {
-		return &advice.Problem{What: s.file() + " exists; it is not overwritten",
-			Hint: "To start its agent, run: " + start + "\nFor another site, choose another directory with --dir." +
-				"\nIn a script that may run twice, add --if-missing.", Err: err}
+		hint := "To start its agent, run: " + start + "\nFor another site, choose another directory with --dir." +
+			"\nIn a script that may run twice, add --if-missing."
+		if site, _ := existing.Read(s.Dir, os.LookupEnv); site != nil { // a file that is not valid gets no further hint
+			hint = strings.TrimSpace(hint + "\n" + site.RegistryHint(s.Registry))
+		}
+		return &advice.Problem{What: s.file() + " exists; it is not overwritten", Hint: hint, Err: err}
 	}
 	if err := writable(s.Dir); err != nil {
 		return &advice.Problem{What: err.Error(), Hint: "Run the command as root, or choose another directory with --dir.", Err: err}

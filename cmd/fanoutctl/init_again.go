@@ -12,9 +12,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// keepFirstSite is "init --if-missing" for a site that exists. It writes no file. It starts a service that does not
-// run, since the first run may have ended before that step.
+// keepFirstSite is "init --if-missing" for a site that exists. It writes files only for a missing account at Harbor. It
+// starts a service that does not run, since the first run may have ended before that step.
 func (a *app) keepFirstSite(ctx context.Context, s *firstSite, site *existing.Site, given func(flag string) bool) error {
+	if err := s.harbor.Check(s.Registry, given); err != nil {
+		return err
+	}
+
 	want := s.Site
 	if !given("trust-domain") {
 		want.TrustDomain = ""
@@ -26,7 +30,12 @@ func (a *app) keepFirstSite(ctx context.Context, s *firstSite, site *existing.Si
 	if given("user") && s.createdForOtherUser() {
 		differences = append(differences, "--user is "+s.user+", but the site was created for another administrator")
 	}
-	if err := site.Conflict(differences); err != nil {
+	if err := site.Conflict(differences, want.Registry); err != nil {
+		return err
+	}
+
+	setup, err := a.resumeHarbor(ctx, s, site)
+	if err != nil {
 		return err
 	}
 
@@ -35,6 +44,8 @@ func (a *app) keepFirstSite(ctx context.Context, s *firstSite, site *existing.Si
 	doc := view.FirstSite{SchemaVersion: view.SchemaVersion, Site: cfg.Site, Group: cfg.Group, Config: site.File,
 		User: s.user, Address: s.Host, Registry: s.RegistryAddress(), RegistryType: cfg.Registry.Type,
 		Clients: serving.Clients(cfg), Existed: true}
+	doc.Harbor = setup
+	doc.Changed = setup != nil
 	if s.systemd != nil && s.systemd.Started(ctx) {
 		doc.Service = s.systemd.State(ctx)
 		return a.print(doc)
@@ -43,7 +54,7 @@ func (a *app) keepFirstSite(ctx context.Context, s *firstSite, site *existing.Si
 	if err := a.startFirstSite(ctx, s, &doc); err != nil {
 		return err
 	}
-	doc.Changed = doc.Start == ""
+	doc.Changed = doc.Changed || doc.Start == ""
 	return a.print(doc)
 }
 

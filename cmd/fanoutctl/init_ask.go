@@ -79,6 +79,7 @@ func validRegistry(address string) error {
 
 // findRegistry finds out what the registry is, and asks on the terminal for what it needs.
 func (a *app) findRegistry(ctx context.Context, s *firstSite) error {
+	s.Registry.URL = s.harbor.Address(s.Registry.URL)
 	r, given := &s.Registry, s.Registry
 	for try := 1; ; try++ {
 		r.Type = given.Type // an answer may tell more
@@ -97,9 +98,20 @@ func (a *app) findRegistry(ctx context.Context, s *firstSite) error {
 			if r.CAFile != "" {
 				continue
 			}
+			if s.harbor.Wanted {
+				return s.connectHarbor(ctx, f)
+			}
+		case s.harbor.Wanted:
+			return s.connectHarbor(ctx, f)
 		case asks && given.PasswordFile == "" && (f.Login == discover.LoginMissing || f.Login == discover.LoginRefused):
 			a.found(s, f.Text)
 			if noAccount {
+				if err := a.offerHarborSetup(ctx, s); err != nil {
+					return err
+				}
+				if s.harbor.Wanted {
+					return s.connectHarbor(ctx, f)
+				}
 				a.found(s, `Press Enter to let "fanoutctl harbor setup" create the agent's account afterwards. It needs none of a person.`)
 			}
 			answered, err := a.askLogin(ctx, s)

@@ -120,7 +120,7 @@ func TestInit_Harbor(t *testing.T) {
 	t.Cleanup(func() { h.Close(); s.Close() })
 	address := strings.TrimPrefix(s.URL, "http://")
 	m := aMachine(t)
-	r := m.init("HQ A\nhq-a\n\n" + address + "\n" + h.Username() + "\nguess\n\n" + h.Password() + "\n")
+	r := m.init("HQ A\nhq-a\n\n" + address + "\nno\n" + h.Username() + "\nguess\n\n" + h.Password() + "\n")
 	if r.code != 0 {
 		t.Fatalf("%+v", r)
 	}
@@ -141,7 +141,7 @@ func TestInit_HarborLater(t *testing.T) {
 	m := aMachine(t)
 	file := filepath.Join(m.dir(), "fanoutd.yaml")
 	command := []string{"harbor", "setup", "--url", url, "--config", file, "--write"}
-	r := m.init("hq-a\n\n" + url + "\n\n")
+	r := m.init("hq-a\n\n" + url + "\nno\n\n")
 	if r.code != 0 {
 		t.Fatalf("%+v", r)
 	}
@@ -157,7 +157,7 @@ func TestInit_HarborLater(t *testing.T) {
 	file = filepath.Join(m.dir(), "fanoutd.yaml")
 	command[5] = file
 	const admin, password = harbortest.Administrator, harbortest.AdministratorPassword
-	if r := m.init("hq-a\n\n" + url + "\n" + admin + "\n" + password + "\n"); r.code != 0 {
+	if r := m.init("hq-a\n\n" + url + "\nno\n" + admin + "\n" + password + "\n"); r.code != 0 {
 		t.Fatalf("%+v", r)
 	}
 	contains(t, m.read("etc/fanoutd.yaml"), "username: "+admin+"\n")

@@ -71,9 +71,22 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 			a.found(s, "The earlier content of "+s.Registry.PasswordFile+" is in "+old+".")
 		}
 	}
-	if err := a.checkFirstSite(s, text); err != nil {
+
+	// Harbor is changed only for a configuration that is valid.
+	if err := s.checkConfig(text); err != nil {
 		return err
 	}
+	text, err := a.setUpHarbor(ctx, s, text)
+	if err != nil {
+		return err
+	}
+	if err := s.checkConfig(text); err != nil {
+		return err
+	}
+	for _, doubt := range agent.Doubts(s.config) {
+		a.found(s, "Warning: "+doubt)
+	}
+
 	if s.systemd != nil {
 		if err := s.systemd.Install(ctx, s.Dir, s.DataDir, s.Registry.Data); err != nil {
 			return &advice.Problem{What: "preparing the service: " + err.Error(), Err: err,
@@ -153,8 +166,8 @@ func freeContext(conf *userconf.File, site, cert string) string {
 	}
 }
 
-// checkFirstSite checks the configuration as "fanoutd --check" does, and shows its warnings.
-func (a *app) checkFirstSite(s *firstSite, text []byte) error {
+// checkConfig checks the configuration as "fanoutd --check" does, and keeps it.
+func (s *firstSite) checkConfig(text []byte) error {
 	readable := func(file string) error {
 		err := config.Readable(file)
 		if file == s.Registry.PasswordFile && errors.Is(err, fs.ErrNotExist) { // the agent notices when it is there
@@ -170,9 +183,6 @@ func (a *app) checkFirstSite(s *firstSite, text []byte) error {
 		return &advice.Problem{What: err.Error(), Hint: "There is no " + s.file() + " yet. Correct that, and run the command again.", Err: err}
 	}
 	s.config = cfg
-	for _, doubt := range agent.Doubts(cfg) {
-		a.found(s, "Warning: "+doubt)
-	}
 	return nil
 }
 

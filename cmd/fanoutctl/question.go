@@ -9,9 +9,8 @@ import (
 	"os"
 	"strings"
 
-	"golang.org/x/term"
-
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/internal/install/terminal"
 	"github.com/fanout-io/fanout/internal/text/advice"
 )
 
@@ -20,7 +19,7 @@ const maxAnswer = 4096
 
 // readLine reads a line from the terminal, without its end. The error is io.EOF if there is none.
 func (a *app) readLine(ctx context.Context) (string, error) {
-	return a.await(ctx, func() (string, error) {
+	return terminal.Await(ctx, a.stderr, func() (string, error) {
 		var line []byte
 		for b := make([]byte, 1); ; {
 			n, err := a.stdin.Read(b)
@@ -34,27 +33,6 @@ func (a *app) readLine(ctx context.Context) (string, error) {
 			}
 		}
 	})
-}
-
-// await returns what read returns, or an error when ctx ends. Reading from a terminal can't be canceled; the process
-// ends soon if nothing waits for the answer.
-func (a *app) await(ctx context.Context, read func() (string, error)) (string, error) {
-	type answer struct {
-		text string
-		err  error
-	}
-	done := make(chan answer, 1)
-	go func() {
-		text, err := read()
-		done <- answer{text, err}
-	}()
-	select {
-	case <-ctx.Done():
-		fmt.Fprintln(a.stderr)
-		return "", context.Cause(ctx)
-	case r := <-done:
-		return r.text, r.err
-	}
 }
 
 // question asks the user on the terminal until the answer is valid. Enter alone means the default.
@@ -87,21 +65,5 @@ func (a *app) questionSecret(ctx context.Context, text string) (string, error) {
 	if !ok {
 		return a.readLine(ctx)
 	}
-	terminal := int(f.Fd())
-	before, err := term.GetState(terminal)
-	if err != nil {
-		return "", err
-	}
-	secret, err := a.await(ctx, func() (string, error) {
-		b, err := term.ReadPassword(terminal)
-		fmt.Fprintln(a.stderr)
-		return string(b), err
-	})
-	if ctx.Err() != nil { // nobody else switches the echo on again
-		return "", errors.Join(context.Cause(ctx), term.Restore(terminal, before))
-	}
-	if errors.Is(err, io.EOF) {
-		return "", nil
-	}
-	return secret, err
+	return terminal.Secret(ctx, f, a.stderr)
 }

@@ -102,9 +102,9 @@ func (a *app) restoreFromStandby(ctx context.Context, s *standbySite, finishing 
 		err = a.talk(ctx, func(ctx context.Context, c *client.Client) error { return a.leaveStandby(ctx, c, s) })
 	case backup.WasStandby(s.config): // the command is repeated
 		site := existing.Site{File: s.configFile, Config: s.config}
-		err = site.Conflict(site.Differences(join.Site{Registry: s.Registry}))
+		err = site.Conflict(site.Differences(join.Site{Registry: s.Registry}), s.Registry)
 		if len(s.RegistryHosts) > 0 && serving.CertFile(s.config) == "" {
-			err = site.Conflict([]string{"its registry was set up without --registry-host"})
+			err = site.Conflict([]string{"its registry was set up without --registry-host"}, s.Registry)
 		}
 	default:
 		err = &advice.Problem{What: s.Name + " is no standby", Hint: where}

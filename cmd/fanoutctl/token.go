@@ -38,6 +38,9 @@ The group may be new. If it exists, the site becomes another member of it.
 
 A site that lost its disk, or whose certificate was revoked, joins again in the same way.
 
+For a site with a Harbor, add "--registry URL --harbor-setup" to the line, and --registry-ca-file for a private
+CA. It then also creates the agent's account there.
+
 With --registry-host, the site's embedded registry serves its network over HTTPS. Anybody there can pull, and
 nobody can push without a login. A host that another site has is refused.
 

@@ -14,6 +14,7 @@ import (
 	"github.com/fanout-io/fanout/internal/files/textfile"
 	"github.com/fanout-io/fanout/internal/install/discover"
 	"github.com/fanout-io/fanout/internal/install/existing"
+	"github.com/fanout-io/fanout/internal/install/harborsetup"
 	"github.com/fanout-io/fanout/internal/install/service"
 	"github.com/fanout-io/fanout/internal/install/serving"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
@@ -34,6 +35,9 @@ type newcomer struct {
 	noStart, service bool
 	ifMissing        bool // a site that exists needs no token, and must match the flags
 	stderr           io.Writer
+
+	harbor    harborsetup.Request
+	installer *harborsetup.Installer // it is nil unless Harbor is to be set up
 }
 
 // joinCommand makes this machine a site of a fabric.
@@ -46,13 +50,19 @@ func joinCommand(stderr io.Writer) *cobra.Command {
 prints the whole command. The private key is made here and never leaves this machine. The command finds out
 what the registry is, and which ports are free.
 
+With --harbor-setup, it also does the work of "fanoutctl harbor setup --write" before the agent starts. That needs
+the password of an administrator of Harbor, which is checked before the token is used, and is not stored.
+
 Run the same command again to continue after an interruption. Existing files are never overwritten.
 
 In a script, pass the token with --token-file, so that the list of processes does not show it, and add
 --if-missing. A site that has joined before then needs no ADDRESS, token or checksum, and the command fails if
 the site does not match the flags. With -o json, "changed" says whether the command did anything.`,
 		Example: `  fanoutd join hq-a.example.com:7400 --group hq/guangdong --site gd-a \
-    --token 3f9a01c2de5b7a886f2c4d1e0b9a7c35 --authority sha256:5d0c...`,
+    --token 3f9a01c2de5b7a886f2c4d1e0b9a7c35 --authority sha256:5d0c...
+  fanoutd join hq-a.example.com:7400 --group hq/guangdong --site gd-a \
+    --token 3f9a01c2de5b7a886f2c4d1e0b9a7c35 --authority sha256:5d0c... \
+    --registry https://harbor.gd.example.com --harbor-setup --service`,
 		Args:          cobra.ArbitraryArgs,
 		SilenceUsage:  true,
 		SilenceErrors: true,
@@ -77,6 +87,7 @@ func (n *newcomer) flags(cmd *cobra.Command) {
 	f.StringVar(&s.Registry.Username, "registry-username", "", "account at the registry")
 	f.StringVar(&s.Registry.PasswordFile, "registry-password-file", "", "file with the password of the account")
 	f.StringVar(&s.Registry.CAFile, "registry-ca-file", "", "CA of the registry's certificate, if this machine does not trust it")
+	n.harbor.AddFlags(f)
 	f.StringSliceVar(&s.RegistryHosts, "registry-host", nil, "name or IP address under which the embedded registry serves this network; the token must have it")
 	f.StringVar(&n.settings, "settings", "", `file with further keys of the configuration, such as one of "fanoutctl harbor import-rules"`)
 	f.BoolVar(&n.noStart, "no-start", false, "do not run the agent, but print how to start it")
@@ -90,7 +101,8 @@ func (n *newcomer) flags(cmd *cobra.Command) {
 	}
 }
 
-func (n *newcomer) run(cmd *cobra.Command, addresses []string) (err error) {
+// readFlags checks the flags, and completes them from the file of --settings.
+func (n *newcomer) readFlags(cmd *cobra.Command) error {
 	if _, err := newLogger(io.Discard, n.level); err != nil {
 		return err
 	}
@@ -112,6 +124,17 @@ func (n *newcomer) run(cmd *cobra.Command, addresses []string) (err error) {
 	if err := files.Abs(&s.Dir, &s.DataDir, &s.Registry.Data); err != nil {
 		return err
 	}
+
+	n.harbor.Env = os.Getenv
+	n.harbor.Ask = askSecret(cmd.InOrStdin())
+	return n.harbor.Check(s.Registry, cmd.Flags().Changed)
+}
+
+func (n *newcomer) run(cmd *cobra.Command, addresses []string) error {
+	if err := n.readFlags(cmd); err != nil {
+		return err
+	}
+	s := &n.Site
 	systemd := service.Find(s.Dir)
 	if n.service && systemd == nil {
 		return errors.New("--service needs systemd, root, and the usual --dir " + service.ConfigDir + "; run the command without it to run the agent here")
@@ -130,16 +153,24 @@ func (n *newcomer) run(cmd *cobra.Command, addresses []string) (err error) {
 			return err
 		}
 	}
-	file, err := n.enroll(cmd.Context(), systemd, site == nil)
+	file, err := n.enroll(cmd.Context(), systemd, site)
 	if err != nil {
 		return err
 	}
-	if n.runsHere() {
-		n.warnOfForeground(systemd, file)
-		return runAgent(cmd.Context(), n.stderr, configFile(file), n.level)
-	}
+
 	doc := view.JoinedSite{SchemaVersion: view.SchemaVersion, Site: s.Name, Group: s.Group, Config: file,
 		Start: "fanoutd --config " + phrase.ShellQuote(file), Existed: site != nil, Changed: site == nil}
+	if err := n.setUpHarbor(cmd.Context(), systemd, &doc); err != nil {
+		return err
+	}
+
+	if n.runsHere() {
+		if doc.Harbor != nil {
+			fmt.Fprint(n.stderr, doc.Harbor.Summary())
+		}
+		n.warnOfForeground(systemd, file)
+		return n.becomeAgent(cmd.Context(), file)
+	}
 	if n.service {
 		if err := n.setUpService(cmd.Context(), systemd, &doc); err != nil {
 			return err
@@ -226,8 +257,8 @@ func (n *newcomer) setUpService(ctx context.Context, systemd *service.Systemd, d
 }
 
 // enroll gets the certificate and writes the configuration, unless the site has them. It returns the path of the
-// configuration.
-func (n *newcomer) enroll(ctx context.Context, systemd *service.Systemd, isNew bool) (string, error) {
+// configuration. site is nil if there is none yet.
+func (n *newcomer) enroll(ctx context.Context, systemd *service.Systemd, site *existing.Site) (_ string, err error) {
 	said := ""
 	n.Waiting = func(why error) {
 		if text := why.Error(); text != said {
@@ -236,11 +267,17 @@ func (n *newcomer) enroll(ctx context.Context, systemd *service.Systemd, isNew b
 		}
 	}
 	n.Found = func(note string) { fmt.Fprintln(n.stderr, note) }
+
+	isNew := site == nil
 	if isNew {
-		if err := n.prepareNewSite(ctx, systemd); err != nil {
-			return "", err
-		}
+		err = n.prepareNewSite(ctx, systemd)
+	} else {
+		n.installer, err = n.harbor.Resume(ctx, site.File, site.Config)
 	}
+	if err != nil {
+		return "", err
+	}
+
 	file, err := n.Enroll(ctx)
 	if err != nil {
 		return "", err
@@ -259,13 +296,21 @@ func (n *newcomer) prepareNewSite(ctx context.Context, systemd *service.Systemd)
 	if err := agent.CheckData(n.Site.DataDir, n.Site.Name, false); err != nil {
 		return err
 	}
+
+	n.Site.Registry.URL = n.harbor.Address(n.Site.Registry.URL)
 	found, err := discover.Registry(ctx, &n.Site.Registry, "", filepath.Join(n.Site.Dir, join.ConfigFile))
 	if err != nil {
 		return err
 	}
-	if text := found.String(); text != "" {
+	if n.harbor.Wanted {
+		n.installer, err = n.harbor.Connect(ctx, n.Site.Registry, found)
+		if err != nil {
+			return err
+		}
+	} else if text := found.String(); text != "" {
 		n.Found(text)
 	}
+
 	if !n.service {
 		return nil
 	}

@@ -23,13 +23,21 @@ func (n *newcomer) compare(site *existing.Site, given func(flag string) bool) er
 	if ca := site.Config.TLS.CA; len(n.sums) > 0 && !hasAuthority(ca, n.sums) {
 		differences = append(differences, "--authority is not in "+ca+", so it is of another fabric or was replaced")
 	}
-	if n.ifMissing {
-		return site.Conflict(differences)
+
+	// The user would believe that the other Harbor was set up.
+	hint := site.RegistryHint(want.Registry)
+	otherHarbor := n.harbor.Wanted && hint != ""
+	if n.ifMissing || otherHarbor {
+		return site.Conflict(differences, want.Registry)
 	}
+
 	sameSite := site.Config.Site == want.Name && site.Config.Group == want.Group // Enroll refuses another one
 	if sameSite && len(differences) > 0 {
 		fmt.Fprintf(n.stderr, "Warning: some flags have no effect, because %s exists: %s.\n",
 			site.File, strings.Join(differences, "; "))
+		if hint != "" {
+			fmt.Fprintln(n.stderr, hint)
+		}
 	}
 	return nil
 }

@@ -3,6 +3,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -20,6 +21,7 @@ import (
 	"google.golang.org/grpc/grpclog"
 
 	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/text/advice"
 	"github.com/fanout-io/fanout/internal/transport/deflate"
 	buildversion "github.com/fanout-io/fanout/internal/version"
 	"github.com/fanout-io/fanout/pkg/agent"
@@ -68,6 +70,9 @@ func main() {
 	if err := command(stderr).ExecuteContext(ctx); err != nil {
 		stop()
 		fmt.Fprintln(stderr, "Error:", err)
+		if problem, ok := errors.AsType[*advice.Problem](err); ok && problem.Hint != "" {
+			fmt.Fprintln(stderr, problem.Hint)
+		}
 		os.Exit(1)
 	}
 }

@@ -160,6 +160,29 @@ func (d HarborSetup) Text(s Style) string {
 	return text + "\nNow restart the agent: " + d.Restart + "\n"
 }
 
+// Summary is the short form of Text, for the commands that set up Harbor as one of their steps.
+func (d HarborSetup) Summary() string {
+	text := fmt.Sprintf("Robot account %s: %s.\n", d.Account.Name, d.Account.Change)
+	if w := d.Webhook; w != nil {
+		text += "Webhook " + w.URL + ":\n" + w.projects(func(change string) string { return change })
+	}
+	for _, note := range d.Notes {
+		text += note + "\n"
+	}
+	return text + "\n"
+}
+
+// harborStep says what "init" or "join" has done in Harbor, or what is left to do there. Both may be empty.
+func harborStep(setup *HarborSetup, command string) string {
+	switch {
+	case setup != nil:
+		return setup.Summary()
+	case command != "":
+		return "The agent has no account at Harbor yet. Create it, and restart the agent if it runs:\n\n  " + command + "\n\n"
+	}
+	return ""
+}
+
 // secretKeys says what the secret for the Helm chart has.
 func (d HarborSetup) secretKeys() string {
 	if d.Webhook == nil {

@@ -28,13 +28,17 @@ type FirstSite struct {
 	Image string `json:"image,omitempty"`
 	// Shadow means that the site is in shadow mode, beside Harbor's replication.
 	Shadow bool `json:"shadow,omitempty"`
+	// Harbor is what --harbor-setup has done. It is nil if there was nothing to do.
+	Harbor *HarborSetup `json:"harbor,omitempty"`
+	// HarborCommand gives the agent its account at Harbor. It is empty if the site needs none.
+	HarborCommand string `json:"harborCommand,omitempty"`
 	// Start is the command that starts the agent; empty: it runs.
 	Start string `json:"start,omitempty"`
 	// Service is the state of the agent's service, such as "active"; empty: it was not started.
 	Service string `json:"service,omitempty"`
 	// Existed means that the site was there before the command.
 	Existed bool `json:"existed,omitempty"`
-	// Changed means that the command has created the site, or started its service.
+	// Changed means that the command has created the site, set up its Harbor, or started its service.
 	Changed bool `json:"changed"`
 }
 
@@ -42,12 +46,16 @@ type FirstSite struct {
 func (d FirstSite) Text(Style) string {
 	if d.Existed {
 		text := "Site " + d.Site + " of " + d.Group + " exists already. "
+		if d.Harbor != nil {
+			return d.Harbor.Summary() + text + "It now has its account at Harbor.\n"
+		}
 		if d.Changed {
 			return text + "Its service fanoutd was started.\n"
 		}
 		return text + "Nothing was changed.\n"
 	}
 	var b strings.Builder
+	b.WriteString(harborStep(d.Harbor, d.HarborCommand))
 	b.WriteString("Created site " + d.Site + " of " + d.Group + " at " + d.Address + ", with " + d.User + " as administrator. ")
 	if d.Start == "" {
 		b.WriteString("Its agent runs: the service fanoutd is " + d.Service + ".\n\n")
@@ -72,7 +80,7 @@ func (d FirstSite) Text(Style) string {
 		if d.RegistryType == "harbor" {
 			notifies = `Harbor notifies the agent of pushes ("fanoutctl harbor setup")`
 		}
-		if d.RegistryType != "" && d.RegistryType != "embedded" {
+		if d.RegistryType != "" && d.RegistryType != "embedded" && d.Harbor == nil {
 			b.WriteString("Until " + notifies + ", a push may be found only after some minutes.\n" +
 				"To publish an image at once, run:\n\n  fanoutctl publish " + d.Image + "\n\n")
 		}
@@ -83,6 +91,9 @@ func (d FirstSite) Text(Style) string {
 		b.WriteString(" --registry-host HOST")
 	}
 	b.WriteString("\n")
+	if d.RegistryType == "harbor" {
+		b.WriteString("\nFor a site with a Harbor, add to that command: --registry URL --harbor-setup\n")
+	}
 	if d.Shadow {
 		url := "URL"
 		if d.RegistryType == "harbor" {

@@ -113,22 +113,34 @@ type JoinedSite struct {
 	Site          string `json:"site"`
 	Group         string `json:"group"`
 	Config        string `json:"config"`
+	// Harbor is what --harbor-setup has done. It is nil if there was nothing to do.
+	Harbor *HarborSetup `json:"harbor,omitempty"`
+	// HarborCommand gives the agent its account at Harbor. It is empty if the site needs none.
+	HarborCommand string `json:"harborCommand,omitempty"`
 	// Start is the command that starts the agent. It is empty if the service is started.
 	Start string `json:"start,omitempty"`
 	// Existed means that the site had joined before the command.
 	Existed bool `json:"existed,omitempty"`
-	// Changed means that the site has joined now, or that its service was installed or started.
+	// Changed means that the site has joined now, that its Harbor was set up, or that its service was installed or started.
 	Changed bool `json:"changed"`
 }
 
 // Text says how the agent starts.
 func (d JoinedSite) Text(Style) string {
-	joined := d.Site + " joined " + d.Group
+	joined := harborStep(d.Harbor, d.HarborCommand) + d.Site + " joined " + d.Group
+	if d.Existed {
+		joined += " before"
+	}
+
 	switch {
+	case d.Start != "" && !d.Changed:
+		return joined + ". Nothing was changed. To start its agent, run as the user who owns these files:\n  " + d.Start + "\n"
 	case d.Start != "":
 		return joined + ". Start its agent, as the user who owns these files:\n  " + d.Start + "\n"
 	case !d.Changed:
-		return joined + " before. Nothing was changed.\n"
+		return joined + ". Nothing was changed.\n"
+	case d.Existed:
+		return joined + ", and keeps its settings. To see how its service does:\n  systemctl status fanoutd\n"
 	}
 	return joined + ". Its agent starts as the service fanoutd. To see how it does:\n  systemctl status fanoutd\n"
 }

@@ -46,6 +46,8 @@ type Finding struct {
 	Text string
 	// Fix is what to set in the configuration; empty: nothing.
 	Fix string
+	// Type is what the registry says that it is. It is empty if the registry gave no answer.
+	Type string
 	// Login says whether the login works.
 	Login Login
 	// Untrusted: the certificate of the registry needs a caFile.
@@ -89,7 +91,9 @@ func (f finder) registry(ctx context.Context, r *config.Registry, password strin
 			if r.Type == "" {
 				r.Type = id.Type
 			}
-			return f.describe(ctx, *r, id, password), nil
+			found := f.describe(ctx, *r, id, password)
+			found.Type = id.Type
+			return found, nil
 		}
 		if ctx.Err() != nil {
 			return Finding{}, context.Cause(ctx)
@@ -106,8 +110,13 @@ func (f finder) registry(ctx context.Context, r *config.Registry, password strin
 		r.Type, fix = registry.TypeOCI, "If it is a Harbor, set registry.type to harbor."
 	}
 	if errors.As(first, new(x509.UnknownAuthorityError)) {
-		return Finding{Text: "The certificate of " + r.URL + " is signed by an authority that this machine does not trust.",
-			Fix: strings.TrimSpace("Set registry.caFile to the certificate of that authority. " + fix), Untrusted: true}, nil
+		return Finding{
+			Text: "The certificate of " + r.URL + " is signed by an authority that this machine does not trust.",
+			Fix: "The agent can't use the registry without the certificate of that authority, which --registry-ca-file names. " +
+				"To add it afterwards, set registry.caFile. For a Harbor, run instead: " +
+				harbor.SetupCommand(r.URL, f.file, true) + " --ca-file FILE",
+			Untrusted: true,
+		}, nil
 	}
 	first = wording.WithoutURL(first) // the sentence has it already
 	return Finding{Text: "The registry at " + r.URL + " could not be asked: " + wording.Of(first) + ".", Fix: fix}, nil

@@ -24,7 +24,10 @@ import (
 	"github.com/fanout-io/fanout/internal/files/textfile"
 	"github.com/fanout-io/fanout/internal/install/serving"
 	"github.com/fanout-io/fanout/internal/names/hosts"
+	"github.com/fanout-io/fanout/internal/text/advice"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/join"
 )
 
@@ -58,13 +61,37 @@ func (s *Site) Host() string {
 	return host
 }
 
-// Conflict returns the error for some differences, or nil if there are none.
-func (s *Site) Conflict(differences []string) error {
+// Conflict returns the error for some differences, or nil if there are none. want is the registry that the flags name.
+func (s *Site) Conflict(differences []string, want config.Registry) error {
 	if len(differences) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%s exists and is not overwritten: %s; correct the flags, or edit that file and restart the agent",
-		s.File, strings.Join(differences, "; "))
+	return &advice.Problem{
+		What: fmt.Sprintf("%s exists and is not overwritten: %s; correct the flags, or edit that file and restart the agent",
+			s.File, strings.Join(differences, "; ")),
+		Hint: s.RegistryHint(want),
+	}
+}
+
+// RegistryHint says how the site gets the registry that the flags name. It returns "" if they name no other one.
+func (s *Site) RegistryHint(want config.Registry) string {
+	have := s.Config.Registry
+	hasAddress := want.URL != "" && want.URL != "embedded" && want.URL != "none"
+	sameCA := want.CAFile == "" || sameFile(want.CAFile, have.CAFile)
+	same := sameAddress(want.URL, have.URL) && sameCA
+	if !hasAddress || same {
+		return ""
+	}
+
+	url := want.URL
+	if !strings.Contains(url, "://") {
+		url = "https://" + url
+	}
+	command := harbor.SetupCommand(phrase.ShellQuote(url), s.File, true)
+	if want.CAFile != "" {
+		command += " --ca-file " + phrase.ShellQuote(want.CAFile)
+	}
+	return "To change the site's registry, edit \"registry\" in that file, and restart the agent. For a Harbor, this edits it:\n  " + command
 }
 
 // Differences describes each flag that the site does not match. Empty fields of want match everything.

@@ -25,13 +25,16 @@ type agent struct {
 	here     bool       // its registry is the Harbor that is set up
 }
 
-// readAgent reads a configuration, and the password that it names. The configuration need not exist.
-func readAgent(file, harborURL string, env func(string) (string, bool)) (a agent, err error) {
+// readAgent reads a configuration, and the password that it names. The configuration need not exist. If text is
+// not nil, it stands for the content of the file.
+func readAgent(file string, text []byte, env func(string) (string, bool)) (a agent, err error) {
 	a = agent{file: file, config: &config.Config{}}
 	if err := files.Abs(&a.file); err != nil {
 		return a, err
 	}
-	text, err := files.ReadFile(a.file)
+	if text == nil {
+		text, err = files.ReadFile(a.file)
+	}
 	if errors.Is(err, fs.ErrNotExist) {
 		return a, nil
 	}
@@ -42,8 +45,8 @@ func readAgent(file, harborURL string, env func(string) (string, bool)) (a agent
 		return a, err
 	}
 	r := a.config.Registry
-	url, _ := harbor.CleanURL(r.URL) // an embedded registry has none
-	a.text, a.username, a.here = text, r.Username, url == harborURL
+	a.text = text
+	a.username = r.Username
 	if r.PasswordFile != "" {
 		err = files.Abs(&r.PasswordFile)
 		a.password = readSecret(r.PasswordFile)

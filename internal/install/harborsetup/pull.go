@@ -39,6 +39,10 @@ func (s *Setup) Socket() string { return s.agent.config.Fabric.Socket }
 // readPulls reads the robots and the pull accounts, and checks the accounts that the user has named. Without such
 // accounts a failure is only noted, since the agent works without all this.
 func (s *Setup) readPulls(ctx context.Context, fabric Fabric) error {
+	if fabric == nil {
+		return nil
+	}
+
 	named := len(s.opts.PullAccounts) > 0
 	if err := s.readRobots(ctx); err != nil {
 		if named {

@@ -22,6 +22,7 @@ import (
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/install/service"
 	"github.com/fanout-io/fanout/internal/install/tagrules"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/text/advice"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/harbor"
@@ -30,11 +31,12 @@ import (
 
 // Options are what the user asks for. What is empty follows from the agent's configuration.
 type Options struct {
-	URL    string // of Harbor; required
+	URL    string // of Harbor
 	CAFile string // the authority of Harbor's certificate
 
 	ConfigFile string // of the agent; required
 	NeedConfig bool   // it is an error if that file does not exist
+	planned    []byte // the text of that file, if it is not written yet
 
 	Robot        string // the name of the account, without Harbor's prefix
 	PasswordFile string // for its secret
@@ -113,17 +115,22 @@ type target struct {
 
 // New reads the agent's configuration, and checks the options. It does not need Harbor yet.
 func New(o Options) (*Setup, error) {
-	url, err := harbor.CleanURL(o.URL)
-	if err != nil {
-		return nil, &advice.Problem{What: err.Error(), Usage: true}
-	}
 	if err := o.checkSite(); err != nil {
 		return nil, err
 	}
-	s := &Setup{opts: o}
-	if s.agent, err = readAgent(o.ConfigFile, url, o.Env); err != nil {
+
+	a, err := readAgent(o.ConfigFile, o.planned, o.Env)
+	if err != nil {
 		return nil, err
 	}
+	url, err := harborURL(o.URL, a)
+	if err != nil {
+		return nil, err
+	}
+	agentURL, _ := harbor.CleanURL(a.config.Registry.URL) // an embedded registry has none
+	a.here = agentURL == url
+
+	s := &Setup{opts: o, agent: a}
 	if s.agent.configured() {
 		s.systemd = o.FindService(filepath.Dir(s.agent.file))
 	} else if o.NeedConfig || o.Write {
@@ -155,6 +162,19 @@ func New(o Options) (*Setup, error) {
 	return s, nil
 }
 
+// harborURL returns the address that the user has given, or else that of the agent's Harbor.
+func harborURL(given string, a agent) (string, error) {
+	if given == "" && a.config.Registry.Type != registry.TypeHarbor {
+		return "", wrongUsage("--url is missing, and "+a.file+" names no Harbor", "Set it, as in: --url https://harbor.example.com")
+	}
+
+	url, err := harbor.CleanURL(cmp.Or(given, a.config.Registry.URL))
+	if err != nil {
+		return "", wrongUsage(err.Error(), "")
+	}
+	return url, nil
+}
+
 func (o Options) checkSite() error {
 	switch {
 	case o.Site == "":
@@ -182,7 +202,7 @@ func targetOf(o Options, url string, a agent) (t target, err error) {
 	}
 	if a.configured() && have.Headquarters() {
 		if t.hook = cmp.Or(t.hook, have.Webhook.URL); t.hook == "" {
-			t.hook = hookAddress(have, o.URL)
+			t.hook = hookAddress(have, url)
 			t.listen = hookListen(have, t.hook)
 		}
 		if t.hook == "" && !o.Remove {
@@ -197,11 +217,14 @@ func targetOf(o Options, url string, a agent) (t target, err error) {
 	return t, files.Abs(&t.passwordFile, &t.caFile, &t.hookSecretFile)
 }
 
+// URL returns the address of the Harbor.
+func (s *Setup) URL() string { return s.want.url }
+
 // CAFile returns the authority that a client for this Harbor must trust, or "" for those of the system.
 func (s *Setup) CAFile() string { return s.want.caFile }
 
 // Run carries out the setup. Once the account is done, it returns a document even with an error: the user needs
-// the settings that it lists.
+// the settings that it lists. fabric is nil if the agent has never run.
 func (s *Setup) Run(ctx context.Context, h Harbor, fabric Fabric) (doc *view.HarborSetup, err error) {
 	s.harbor = h
 	if s.prefix, err = h.RobotPrefix(ctx); err != nil {

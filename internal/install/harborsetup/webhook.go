@@ -79,7 +79,7 @@ func webhookProblem(p harbor.Project, err error) error {
 	hint := "Run the command again: it continues where something is missing."
 	if harborrights.RefusesAddress(err) {
 		hint = "If Harbor refuses private addresses, " + harborrights.AllowWebhooks + ". Then run the command again. " +
-			"Until then, the restarted agent finds a push only with 'fanoutctl publish' or its next sweep."
+			"Until then, the agent finds a push only with 'fanoutctl publish' or its next sweep."
 	}
 	return &advice.Problem{What: "project " + p.Name + ": " + err.Error(), Hint: hint}
 }

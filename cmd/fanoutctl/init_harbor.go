@@ -1,0 +1,64 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"strings"
+
+	"github.com/fanout-io/fanout/internal/install/discover"
+	"github.com/fanout-io/fanout/internal/install/existing"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// offerHarborSetup asks whether the command should create the agent's account in the Harbor that it has found.
+func (a *app) offerHarborSetup(ctx context.Context, s *firstSite) error {
+	answer, err := a.question(ctx, "Create the agent's account and webhooks there now, as an administrator of Harbor? (yes or no)", "yes", validYesOrNo)
+	if err != nil {
+		return err
+	}
+	s.harbor.Wanted = strings.HasPrefix(strings.ToLower(answer), "y")
+	if !s.harbor.Wanted {
+		return nil
+	}
+
+	s.harbor.Username, err = a.question(ctx, "Name of the administrator", s.harbor.Username, func(string) error { return nil })
+	return err
+}
+
+func validYesOrNo(answer string) error {
+	switch strings.ToLower(answer) {
+	case "y", "yes", "n", "no":
+		return nil
+	}
+	return errors.New("answer yes or no")
+}
+
+// connectHarbor checks that the registry is a Harbor that accepts the administrator's login.
+func (s *firstSite) connectHarbor(ctx context.Context, found discover.Finding) (err error) {
+	s.installer, err = s.harbor.Connect(ctx, s.Registry, found)
+	return err
+}
+
+// resumeHarbor gives a site that exists its account, if the user wants that and the site has none.
+func (a *app) resumeHarbor(ctx context.Context, s *firstSite, site *existing.Site) (*view.HarborSetup, error) {
+	installer, err := s.harbor.Resume(ctx, site.File, site.Config)
+	if err != nil || installer == nil {
+		return nil, err
+	}
+
+	ctx, cancel := a.bounded(ctx)
+	defer cancel()
+	return installer.Update(ctx, site.File, s.systemd)
+}
+
+// setUpHarbor creates the account and the webhooks if the user wants that, and returns the configuration with them.
+func (a *app) setUpHarbor(ctx context.Context, s *firstSite, text []byte) (_ []byte, err error) {
+	if s.installer == nil {
+		return text, nil
+	}
+
+	ctx, cancel := a.bounded(ctx)
+	defer cancel()
+	text, s.harborResult, err = s.installer.Complete(ctx, s.file(), text, s.systemd, s.print)
+	return text, err
+}

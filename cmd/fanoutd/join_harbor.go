@@ -1,0 +1,71 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"syscall"
+
+	"golang.org/x/term"
+
+	"github.com/fanout-io/fanout/internal/install/harborsetup"
+	"github.com/fanout-io/fanout/internal/install/service"
+	"github.com/fanout-io/fanout/internal/install/terminal"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// askSecret returns a function that asks for a password on the terminal, or nil if there is no terminal.
+func askSecret(stdin io.Reader) func(context.Context, string) (string, error) {
+	in, isFile := stdin.(*os.File)
+	if !isFile || !term.IsTerminal(int(in.Fd())) || !term.IsTerminal(int(os.Stderr.Fd())) {
+		return nil
+	}
+
+	return func(ctx context.Context, question string) (string, error) {
+		fmt.Fprint(os.Stderr, view.Clean(question)+": ")
+		return terminal.Secret(ctx, in, os.Stderr)
+	}
+}
+
+// setUpHarbor gives the site its account if the user wants that. Otherwise it notes the command that would.
+func (n *newcomer) setUpHarbor(ctx context.Context, systemd *service.Systemd, doc *view.JoinedSite) (err error) {
+	if n.installer == nil {
+		if cfg, err := load(doc.Config, nil); err == nil {
+			doc.HarborCommand = harborsetup.NextCommand(doc.Config, cfg.Registry)
+		}
+		return nil
+	}
+
+	if !n.service {
+		systemd = nil
+	}
+	doc.Harbor, err = n.installer.Update(ctx, doc.Config, systemd)
+	if err != nil {
+		return fmt.Errorf("the site has joined, but this failed: %w", err)
+	}
+
+	n.installer = nil // it has the administrator's password, and this process may become the agent
+	doc.Changed = true
+	return nil
+}
+
+// becomeAgent runs the agent in this process.
+func (n *newcomer) becomeAgent(ctx context.Context, file string) error {
+	if !n.harbor.Wanted || os.Getenv(harborsetup.PasswordVariable) == "" {
+		return runAgent(ctx, n.stderr, configFile(file), n.level)
+	}
+
+	// The kernel shows the environment with which a program has started, so only a new start removes the password.
+	program, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	if err := os.Unsetenv(harborsetup.PasswordVariable); err != nil {
+		return err
+	}
+	if ctx.Err() != nil { // the new program would not know of the signal
+		return context.Cause(ctx)
+	}
+	return syscall.Exec(program, []string{os.Args[0], "--config", file, "--log-level", n.level}, os.Environ())
+}

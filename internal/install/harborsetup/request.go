@@ -1,0 +1,101 @@
+package harborsetup
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/text/advice"
+	"github.com/fanout-io/fanout/pkg/config"
+)
+
+// PasswordVariable is the environment variable with the password of an administrator.
+const PasswordVariable = "FANOUT_HARBOR_PASSWORD"
+
+// Request has the flags with which "init" and "join" are asked to set up Harbor.
+type Request struct {
+	Wanted       bool
+	Username     string // of an administrator
+	PasswordFile string
+
+	// Env returns the value of an environment variable.
+	Env func(name string) string
+	// Ask asks the user for a password. It is nil if there is no terminal.
+	Ask func(ctx context.Context, question string) (string, error)
+}
+
+// FlagSet is the part of a command's flags that a Request needs.
+type FlagSet interface {
+	BoolVar(p *bool, name string, value bool, usage string)
+	StringVar(p *string, name, value, usage string)
+}
+
+// AddFlags adds the flags of the request to a command.
+func (r *Request) AddFlags(f FlagSet) {
+	f.BoolVar(&r.Wanted, "harbor-setup", false,
+		"create the agent's account in the Harbor of --registry, and at headquarters its webhooks")
+	f.StringVar(&r.Username, "harbor-username", "admin", "with --harbor-setup: name of an administrator of Harbor")
+	f.StringVar(&r.PasswordFile, "harbor-password-file", "",
+		"with --harbor-setup: file with the administrator's password (default: $"+PasswordVariable+", or you are asked)")
+}
+
+// Check returns an error if the flags contradict each other, or the settings of the site's registry. given reports
+// whether a flag was set.
+func (r *Request) Check(reg config.Registry, given func(flag string) bool) error {
+	if !r.Wanted {
+		for _, flag := range []string{"harbor-username", "harbor-password-file"} {
+			if given(flag) {
+				return wrongUsage("--"+flag+" needs --harbor-setup", "Add --harbor-setup to create the agent's account in Harbor.")
+			}
+		}
+		return nil
+	}
+
+	hasAddress := reg.URL != "" && reg.URL != "embedded" && reg.URL != "none"
+	switch {
+	case reg.URL == "none" || reg.Type == "none":
+		return wrongUsage("--harbor-setup is not for a witness or a standby, which has no registry", "Leave the flag out.")
+	case !hasAddress:
+		return wrongUsage("--harbor-setup needs the address of a Harbor", "Set it, as in: --registry https://harbor.example.com")
+	case reg.Type != "" && reg.Type != registry.TypeHarbor:
+		return wrongUsage("--harbor-setup needs a Harbor, but the registry's type is "+reg.Type, "Leave out the flag or the type.")
+	case reg.Username != "" || reg.PasswordFile != "":
+		return wrongUsage("--harbor-setup creates the agent's account, so it can't be used with --registry-username or --registry-password-file",
+			"Leave them out, also in --settings. For the administrator's login, use --harbor-username and --harbor-password-file.")
+	}
+	return nil
+}
+
+// Address returns the address under which the registry is looked for. Without a scheme, HTTP would be tried after HTTPS.
+// But the administrator's password is sent without TLS only if the user says so.
+func (r *Request) Address(url string) string {
+	if r.Wanted && !strings.Contains(url, "://") {
+		return "https://" + url
+	}
+	return url
+}
+
+// password returns the password of the administrator of a Harbor.
+func (r *Request) password(ctx context.Context, url string) (string, error) {
+	if r.PasswordFile != "" {
+		text, err := files.ReadFile(r.PasswordFile)
+		if err != nil {
+			return "", fmt.Errorf("--harbor-password-file: %w", err)
+		}
+		return textfile.Value(text), nil
+	}
+	if password := r.Env(PasswordVariable); password != "" {
+		return password, nil
+	}
+	if r.Ask == nil {
+		return "", nil
+	}
+	return r.Ask(ctx, "Password of "+r.Username+" at "+url)
+}
+
+func wrongUsage(what, hint string) error {
+	return &advice.Problem{What: what, Hint: hint, Usage: true}
+}
