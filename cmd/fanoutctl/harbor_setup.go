@@ -2,9 +2,11 @@ package main
 
 import (
 	"errors"
+	"fmt"
 
 	"github.com/spf13/cobra"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/internal/install/harborsetup"
 	"github.com/fanout-io/fanout/internal/install/pod"
 	"github.com/fanout-io/fanout/internal/install/service"
@@ -37,7 +39,8 @@ keeps its rights. Once --pull-account has named it, it follows the account's sec
 
 With --follow-private, the agent may make a project private when the settings require a login for it.
 
-With --remove, it deletes the account, its webhooks and their secrets again. Stop the agent first. An account
+With --remove, it deletes the account, and then its webhooks and their secrets. Stop the agent first. If Harbor
+still has jobs for a webhook, the command waits for up to four minutes, and a second run continues. An account
 that other agents may use stays, unless --robot names it. The robots of pull accounts stay, too. If the site's
 machine is lost, run the command on another one, and name the site with --site.`
 
@@ -63,6 +66,7 @@ func (a *app) harborSetupCommand() *cobra.Command {
 					Hint: "Run it on your own machine, with --secrets-dir: see \"Beside Harbor\" in docs/kubernetes.md."}
 			}
 			o.NeedConfig = cmd.Flags().Changed("config")
+			o.Waiting = func(why string) { fmt.Fprintln(a.stderr, screen.Clean(why)) }
 			var err error
 			if o.PullAccounts, err = a.harborPullAccounts(pullAccounts, pullSecretFiles); err != nil {
 				return err

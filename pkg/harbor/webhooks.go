@@ -109,25 +109,67 @@ func (c *Client) WebhookSecret(ctx context.Context, projects []Project, address 
 }
 
 // RemoveWebhook removes the webhook of a project that EnsureWebhook created, but not that of another site. With dryRun it
-// only returns what it would do.
+// only returns what it would do. Harbor refuses that with status 412 while the webhook has unfinished jobs.
 func (c *Client) RemoveWebhook(ctx context.Context, p Project, w Webhook, dryRun bool) (Change, error) {
-	policies, err := c.hookPolicies(ctx, p)
+	policies, err := c.ownPolicies(ctx, p, w)
 	if err != nil {
 		return "", err
 	}
-	change := Unchanged
+	if len(policies) == 0 {
+		return Unchanged, nil
+	}
+	if dryRun {
+		return Removed, nil
+	}
+
 	for _, h := range policies {
-		ofOther := w.Name != WebhookName("") && strings.HasPrefix(h.Name, WebhookName("")+"-")
-		if h.Name != w.Name && (h.target(w.Address) < 0 || len(h.Targets) > 1 || ofOther) {
-			continue
-		}
-		if change = Removed; !dryRun {
-			if _, err := c.call(ctx, http.MethodDelete, fmt.Sprintf("%s/%d", hooksPath(p), h.ID), nil, nil); err != nil && !IsNotFound(err) {
-				return "", err
-			}
+		_, err := c.call(ctx, http.MethodDelete, fmt.Sprintf("%s/%d", hooksPath(p), h.ID), nil, nil)
+		if err != nil && !IsNotFound(err) {
+			return "", err
 		}
 	}
+	return Removed, nil
+}
+
+// DisableWebhook disables what RemoveWebhook would remove, so that Harbor starts no more jobs for it.
+func (c *Client) DisableWebhook(ctx context.Context, p Project, w Webhook) (Change, error) {
+	policies, err := c.ownPolicies(ctx, p, w)
+	if err != nil {
+		return "", err
+	}
+
+	change := Unchanged
+	for _, h := range policies {
+		if !h.Enabled {
+			continue
+		}
+		h.Enabled = false
+		_, err := c.call(ctx, http.MethodPut, fmt.Sprintf("%s/%d", hooksPath(p), h.ID), h, nil)
+		if err != nil && !IsNotFound(err) {
+			return "", err
+		}
+		change = Updated
+	}
 	return change, nil
+}
+
+// ownPolicies returns the policies of a project that have the name of a webhook, or that serve only its address and are
+// not named after another site.
+func (c *Client) ownPolicies(ctx context.Context, p Project, w Webhook) ([]hookPolicy, error) {
+	policies, err := c.hookPolicies(ctx, p)
+	if err != nil {
+		return nil, err
+	}
+
+	var own []hookPolicy
+	for _, h := range policies {
+		onlyThisAddress := h.target(w.Address) >= 0 && len(h.Targets) == 1
+		namedAfterSite := w.Name != WebhookName("") && strings.HasPrefix(h.Name, WebhookName("")+"-")
+		if h.Name == w.Name || (onlyThisAddress && !namedAfterSite) {
+			own = append(own, h)
+		}
+	}
+	return own, nil
 }
 
 func (c *Client) createHook(ctx context.Context, p Project, w Webhook) error {

@@ -12,47 +12,41 @@ import (
 
 const unchanged, removed = string(harbor.Unchanged), string(harbor.Removed)
 
-// remove deletes the webhooks, the account and their secrets.
-func (s *Setup) remove(ctx context.Context) error {
-	projects, err := s.harbor.Projects(ctx)
-	if err != nil {
-		return err
+// remove deletes the account, the webhooks and their secrets. The account comes first: it may push, and an agent that still
+// runs would use it to restore its webhooks. Once that is done, remove returns a document even with an error.
+func (s *Setup) remove(ctx context.Context) (*view.HarborSetup, error) {
+	s.doc.Webhook = &view.HarborWebhook{URL: s.want.hook, SecretChange: unchanged, Projects: []view.HarborProject{}}
+	if err := s.removeAccount(ctx); err != nil {
+		return nil, err
 	}
-	w := &view.HarborWebhook{URL: s.want.hook, SecretChange: unchanged, Projects: []view.HarborProject{}}
-	for _, p := range projects {
-		change, err := s.harbor.RemoveWebhook(ctx, p, s.webhook(), s.opts.DryRun)
-		if err != nil {
-			return err
-		}
-		w.Projects = append(w.Projects, view.HarborProject{Project: p.Name, Change: string(change)})
+
+	errs := []error{s.removeWebhooks(ctx), s.removeHookSecret()}
+	if ctx.Err() == nil {
+		s.notePullsStay(ctx)
 	}
-	if s.want.hook != "" {
-		w.SecretFile = s.want.hookSecretFile
-		if w.SecretChange, err = s.removeFile(w.SecretFile); err != nil {
-			return err
-		}
-	}
-	s.doc.Webhook = w
-	return s.removeAccount(ctx)
+	return s.result(), errors.Join(errs...)
 }
 
-// removeAccount deletes the site's account and its password. An account that other agents may use stays, unless
-// the user has named it.
+// removeAccount deletes the site's account. An account that other agents may use stays, unless the user has named it.
 func (s *Setup) removeAccount(ctx context.Context) error {
-	names, doc := s.agent.accountNames(s.opts.Robot, s.prefix), &s.doc.Account
-	*doc = view.HarborAccount{Name: s.prefix + names[0], Change: unchanged, Rights: []view.HarborRight{},
-		PasswordFile: s.want.passwordFile, PasswordChange: unchanged}
+	names := s.agent.accountNames(s.opts.Robot, s.prefix)
+	s.doc.Account = view.HarborAccount{
+		Name:           s.prefix + names[0],
+		Change:         unchanged,
+		Rights:         []view.HarborRight{},
+		PasswordFile:   s.want.passwordFile,
+		PasswordChange: unchanged,
+	}
+
+	doc := &s.doc.Account
 	for _, name := range names {
-		switch x, err := s.readAccount(ctx, name); {
+		x, err := s.readAccount(ctx, name)
+		switch {
 		case err != nil:
 			return err
 		case x.robot == nil:
 		case s.opts.Robot != "" || s.agent.owns(x.robot):
-			doc.Name, doc.Change, doc.Note = x.login, removed, ""
-			if err := s.removePassword(ctx, x); err != nil || s.opts.DryRun {
-				return err
-			}
-			return s.harbor.DeleteRobot(ctx, x.robot)
+			return s.deleteAccount(ctx, x)
 		case doc.Note == "":
 			doc.Name = x.login
 			doc.Note = "Other agents may use this account, so it stays. To delete it, add --robot " + name + "."
@@ -61,26 +55,62 @@ func (s *Setup) removeAccount(ctx context.Context) error {
 	return nil
 }
 
-// removePassword removes the file with the password of an account.
-func (s *Setup) removePassword(ctx context.Context, x *account) error {
-	if s.want.passwordFile == "" { // it was on another machine
-		return nil
-	}
-	if !x.robot.Usable() { // no login can show which file has it
-		return nil
-	}
-	secret, err := s.findSecret(ctx, x)
-	if err != nil || secret == "" {
-		return err
-	}
-	for _, path := range []string{s.want.passwordFile, s.otherPasswordFile()} {
-		if f := readSecret(path); f.err == nil && f.text == secret {
-			s.doc.Account.PasswordFile = path
-			s.doc.Account.PasswordChange, err = s.removeFile(path)
+// deleteAccount deletes an account and the file with its password. A file that stays is only noted, since its password no
+// longer works.
+func (s *Setup) deleteAccount(ctx context.Context, x *account) error {
+	// Only a login shows which file has the password, so that comes first.
+	file, fileErr := s.findPasswordFile(ctx, x)
+
+	if !s.opts.DryRun {
+		if err := s.harbor.DeleteRobot(ctx, x.robot); err != nil {
 			return err
 		}
 	}
+	doc := &s.doc.Account
+	doc.Name = x.login
+	doc.Change = removed
+	doc.Note = ""
+
+	if file != "" {
+		doc.PasswordFile = file
+		doc.PasswordChange, fileErr = s.removeFile(file)
+	}
+	if fileErr != nil {
+		s.note("Warning: the file with the account's password stays, so remove it yourself: %s", view.Clean(fileErr.Error()))
+	}
 	return nil
+}
+
+// findPasswordFile returns the file with the password of an account, or "" if none is known.
+func (s *Setup) findPasswordFile(ctx context.Context, x *account) (string, error) {
+	if s.want.passwordFile == "" { // it was on another machine
+		return "", nil
+	}
+	if !x.robot.Usable() { // no login can show which file has it
+		return "", nil
+	}
+
+	secret, err := s.findSecret(ctx, x)
+	if err != nil || secret == "" {
+		return "", err
+	}
+	for _, path := range []string{s.want.passwordFile, s.otherPasswordFile()} {
+		if f := readSecret(path); f.err == nil && f.text == secret {
+			return path, nil
+		}
+	}
+	return "", nil
+}
+
+// removeHookSecret removes the file with the secret of the webhooks.
+func (s *Setup) removeHookSecret() (err error) {
+	if s.want.hook == "" {
+		return nil
+	}
+	w := s.doc.Webhook
+	w.SecretFile = s.want.hookSecretFile
+	w.SecretChange, err = s.removeFile(w.SecretFile)
+	return err
 }
 
 // removeFile removes a file if it exists.
@@ -91,5 +121,8 @@ func (s *Setup) removeFile(path string) (change string, err error) {
 	if err == nil && !s.opts.DryRun {
 		err = os.Remove(path)
 	}
-	return removed, err
+	if err != nil {
+		return unchanged, err
+	}
+	return removed, nil
 }

@@ -53,6 +53,9 @@ type Options struct {
 	// Site makes Remove delete the account and the webhooks of another site, whose machine is gone.
 	Site string
 
+	// Waiting tells the user why the command takes long. It may be nil.
+	Waiting func(why string)
+
 	// Env looks up the variables in the configuration.
 	Env func(name string) (string, bool)
 	// FindService returns what runs the agent that has its configuration in a directory, or nil if it is unknown.
@@ -87,6 +90,7 @@ type Harbor interface {
 	Projects(ctx context.Context) ([]harbor.Project, error)
 	WebhookSecret(ctx context.Context, projects []harbor.Project, address string) (string, error)
 	EnsureWebhook(ctx context.Context, p harbor.Project, w harbor.Webhook, dryRun bool) (harbor.Change, error)
+	DisableWebhook(ctx context.Context, p harbor.Project, w harbor.Webhook) (harbor.Change, error)
 	RemoveWebhook(ctx context.Context, p harbor.Project, w harbor.Webhook, dryRun bool) (harbor.Change, error)
 }
 
@@ -231,11 +235,7 @@ func (s *Setup) Run(ctx context.Context, h Harbor, fabric Fabric) (doc *view.Har
 		return nil, err
 	}
 	if s.opts.Remove {
-		if err := s.remove(ctx); err != nil {
-			return nil, err
-		}
-		s.notePullsStay(ctx)
-		return s.result(), nil
+		return s.remove(ctx)
 	}
 	if err := s.readPulls(ctx, fabric); err != nil {
 		return nil, err

@@ -86,6 +86,9 @@ type Knobs struct {
 	ArtifactRight bool
 	// WebhookRight allows the account to list, create and update webhooks.
 	WebhookRight bool
+	// WebhookJobTime is how long the job of a webhook counts as unfinished after an event. Until then the webhook can't be
+	// deleted. In Harbor that takes up to 30 s, and minutes if the receiver is down.
+	WebhookJobTime time.Duration
 	// MetadataRight allows the account to make projects private or public.
 	MetadataRight bool
 	// Version that the API reports; empty: v2.15.2. With another one, it behaves as before that version: only

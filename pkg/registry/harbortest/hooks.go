@@ -23,7 +23,11 @@ type hooks struct {
 	mu       sync.Mutex
 	queues   map[string]chan *hook   // by address
 	policies map[string][]HookPolicy // by project
+	lastJobs map[policyKey]time.Time // when each webhook got its last event
 }
+
+// policyKey identifies the webhook of a project.
+type policyKey struct{ project, name string }
 
 // hook is a webhook to send.
 type hook struct {
@@ -34,6 +38,7 @@ type hook struct {
 
 func newHooks(cfg Config) *hooks {
 	h := &hooks{cfg: cfg, queues: map[string]chan *hook{}, policies: map[string][]HookPolicy{}}
+	h.lastJobs = map[policyKey]time.Time{}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	return h
 }
@@ -98,7 +103,7 @@ func (h *hooks) send(kind, repo, tag, digest string) {
 	}
 }
 
-// targets returns where an event goes.
+// targets returns where an event goes, and notes the jobs that it starts.
 func (h *hooks) targets(kind, repo string) (out []hook) {
 	if h.cfg.HookURL != "" {
 		out = append(out, hook{to: HookTarget{Address: h.cfg.HookURL, AuthHeader: h.cfg.HookAuth}, cloud: h.cfg.CloudEvents})
@@ -109,6 +114,7 @@ func (h *hooks) targets(kind, repo string) (out []hook) {
 	for _, p := range h.policies[project] {
 		for _, t := range p.Targets {
 			if p.Enabled && slices.Contains(p.EventTypes, kind) {
+				h.lastJobs[policyKey{project, p.Name}] = time.Now()
 				out = append(out, hook{to: t, cloud: t.PayloadFormat == "CloudEvents"})
 			}
 		}

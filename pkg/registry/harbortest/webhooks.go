@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // HookPolicy is a webhook of a project.
@@ -88,6 +89,7 @@ func (h *Harbor) serveWebhooks(w http.ResponseWriter, r *http.Request, parts []s
 			project = name
 		}
 	}
+	jobTime := h.knobs.WebhookJobTime
 	may := h.knobs.WebhookRight || h.administrates(r)
 	h.mu.Unlock()
 	switch {
@@ -106,7 +108,7 @@ func (h *Harbor) serveWebhooks(w http.ResponseWriter, r *http.Request, parts []s
 		return
 	}
 	if r.Method == http.MethodDelete {
-		h.hooks.policies[project] = slices.DeleteFunc(slices.Clone(policies), func(p HookPolicy) bool { return fmt.Sprint(p.ID) == parts[len(parts)-1] })
+		h.hooks.deletePolicy(w, project, parts[len(parts)-1], jobTime)
 		return
 	}
 	in, ok := readHook(w, r)
@@ -131,6 +133,22 @@ func (h *Harbor) serveWebhooks(w http.ResponseWriter, r *http.Request, parts []s
 		h.hooks.policies[project] = append(policies, in)
 		w.WriteHeader(http.StatusCreated)
 	}
+}
+
+// deletePolicy deletes a webhook, unless it has had an event within jobTime. h.mu is held.
+func (h *hooks) deletePolicy(w http.ResponseWriter, project, id string, jobTime time.Duration) {
+	policies := h.policies[project]
+	i := slices.IndexFunc(policies, func(p HookPolicy) bool { return fmt.Sprint(p.ID) == id })
+	if i < 0 {
+		return
+	}
+
+	lastJob := h.lastJobs[policyKey{project, policies[i].Name}]
+	if time.Since(lastJob) < jobTime {
+		fail(w, http.StatusPreconditionFailed, "PRECONDITION", "the webhook has executions that are not finished")
+		return
+	}
+	h.policies[project] = slices.Delete(slices.Clone(policies), i, i+1)
 }
 
 // readHook reads a webhook from a request, and refuses what Harbor refuses.

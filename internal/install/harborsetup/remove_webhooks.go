@@ -1,0 +1,122 @@
+package harborsetup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/text/advice"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/harbor"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// Harbor deletes no webhook that has unfinished jobs. Its API can't stop those of one webhook, but only all that are
+// queued, which would lose other people's events. So a removal disables its webhooks, and waits.
+const (
+	// jobsTimeout bounds that wait. A job's three attempts take up to three minutes, and Harbor notices its end within 30 seconds.
+	jobsTimeout = 4 * time.Minute
+	// jobsPause is the time between two attempts to delete a webhook.
+	jobsPause = 3 * time.Second
+)
+
+// hookRemoval is the state of the site's webhook in one project.
+type hookRemoval struct {
+	project harbor.Project
+	change  harbor.Change
+	err     error // of the last attempt to delete it
+}
+
+// busy reports whether Harbor has refused the deletion because of unfinished jobs.
+func (r *hookRemoval) busy() bool {
+	refusal, ok := errors.AsType[*harbor.Error](r.err)
+	return ok && refusal.Status == http.StatusPreconditionFailed
+}
+
+// removeWebhooks deletes the site's webhook in all projects. A failure does not stop the others.
+func (s *Setup) removeWebhooks(ctx context.Context) error {
+	projects, err := s.harbor.Projects(ctx)
+	if err != nil {
+		return err
+	}
+
+	var removals []*hookRemoval
+	for _, p := range projects {
+		removals = append(removals, &hookRemoval{project: p, change: s.disableWebhook(ctx, p)})
+	}
+	interrupted := s.deleteWebhooks(ctx, removals)
+
+	var failed []*hookRemoval
+	for _, r := range removals {
+		done := view.HarborProject{Project: r.project.Name, Change: string(r.change)}
+		if r.err != nil {
+			done.Error = r.err.Error()
+			failed = append(failed, r)
+		}
+		s.doc.Webhook.Projects = append(s.doc.Webhook.Projects, done)
+	}
+	if interrupted != nil || len(failed) == 0 {
+		return interrupted
+	}
+	return removalProblem(failed[0])
+}
+
+// disableWebhook lets Harbor start no more jobs. A failure does not count, since the deletion may still succeed: a Harbor
+// that forbids private addresses refuses each change of such a webhook.
+func (s *Setup) disableWebhook(ctx context.Context, p harbor.Project) harbor.Change {
+	if s.opts.DryRun {
+		return harbor.Unchanged
+	}
+	change, err := s.harbor.DisableWebhook(ctx, p, s.webhook())
+	if err != nil {
+		return harbor.Unchanged
+	}
+	return change
+}
+
+// deleteWebhooks tries each deletion, and repeats those that are busy until jobsTimeout. It returns an error only if ctx ends.
+func (s *Setup) deleteWebhooks(ctx context.Context, removals []*hookRemoval) error {
+	busy := s.tryDeletions(ctx, removals)
+	if len(busy) > 0 && s.opts.Waiting != nil {
+		s.opts.Waiting(fmt.Sprintf("Harbor still has jobs for the webhook of project %s. Waiting for them, at most %.0f minutes.",
+			busy[0].project.Name, jobsTimeout.Minutes()))
+	}
+
+	deadline := time.Now().Add(jobsTimeout)
+	for len(busy) > 0 && time.Now().Before(deadline) {
+		if err := wait.For(ctx, jobsPause); err != nil {
+			break
+		}
+		busy = s.tryDeletions(ctx, busy)
+	}
+	return context.Cause(ctx)
+}
+
+// tryDeletions tries each deletion once, and returns those that are busy.
+func (s *Setup) tryDeletions(ctx context.Context, removals []*hookRemoval) (busy []*hookRemoval) {
+	for _, r := range removals {
+		change, err := s.harbor.RemoveWebhook(ctx, r.project, s.webhook(), s.opts.DryRun)
+		r.err = err
+		if change == harbor.Removed {
+			r.change = change
+		}
+		if r.busy() {
+			busy = append(busy, r)
+		}
+	}
+	return busy
+}
+
+func removalProblem(r *hookRemoval) error {
+	const again = "Run the command again: it continues with the webhooks that are left."
+	if r.busy() {
+		return &advice.Problem{
+			What: "project " + r.project.Name + ": Harbor does not delete the webhook while it has unfinished jobs",
+			Hint: "Check that Harbor's jobservice runs, and that its queue WEBHOOK is not paused.\n" + again,
+			Err:  r.err,
+		}
+	}
+	return &advice.Problem{What: "project " + r.project.Name + ": " + r.err.Error(), Hint: again, Err: r.err}
+}
