@@ -501,6 +501,6 @@ func TestHarborSetup_PrivateAddress(t *testing.T) {
 		t.Fatal(err)
 	}
 	r := asAdministrator(t, "harbor", "setup", "--url", url, "--config", file, "--write")
-	contains(t, r.err, "allow_private_network_access")
+	contains(t, r.err, "allow_private_network_access", "HARBOR_ALLOW_PRIVATE_NETWORK_ACCESS")
 	contains(t, secretIn(t, file), "listen: 0.0.0.0:7402", "pageFrom: loopback")
 }

@@ -123,13 +123,23 @@ func (e *Error) Error() string {
 	}
 	switch e.Status {
 	case http.StatusUnauthorized:
-		return text + fmt.Sprintf("; Harbor does not accept the login of %q: check the name and the password", e.Username)
+		text += fmt.Sprintf("; Harbor does not accept the login of %q: check the name and the password", e.Username)
+		if mayUseOIDC(e.Username) {
+			text += "; if Harbor's users log in with OIDC, use its local account admin, since a CLI secret does not work here"
+		}
+		return text
 	case http.StatusForbidden:
 		return text + fmt.Sprintf("; %q lacks a right: use an administrator of Harbor", e.Username)
 	case http.StatusMovedPermanently, http.StatusFound, http.StatusTemporaryRedirect, http.StatusPermanentRedirect:
 		return text + "; use the address to which it redirects"
 	}
 	return text
+}
+
+// mayUseOIDC reports whether a login may be a person's account at an identity provider. Harbor accepts the CLI secret of such
+// an account only for pulls, pushes and a few lists. Its own admin and its robots always have a password.
+func mayUseOIDC(username string) bool {
+	return username != "" && username != "admin" && !strings.Contains(username, "$")
 }
 
 // IsNotFound reports whether Harbor does not have what a request was about.

@@ -25,3 +25,13 @@ func TestList_Endless(t *testing.T) {
 		t.Errorf("got %v, want an error about too many pages", err)
 	}
 }
+
+// TestError_OIDC: a refused login names OIDC only for an account that can come from there.
+func TestError_OIDC(t *testing.T) {
+	for username, want := range map[string]bool{"alice": true, "admin": false, "robot$fanout-hq-a": false} {
+		refusal := &Error{Status: http.StatusUnauthorized, Username: username}
+		if text := refusal.Error(); strings.Contains(text, "CLI secret") != want {
+			t.Errorf("%s: %s", username, text)
+		}
+	}
+}
