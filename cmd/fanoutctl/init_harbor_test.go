@@ -88,6 +88,9 @@ func TestInit_HarborSetupRefused(t *testing.T) {
 	plain, plainURL := startHarbor(t)
 	plain.Turn(func(k *harbortest.Knobs) { k.Plain, k.Open = true, true })
 	starting, startingURL := startHarbor(t)
+	// Without its database, Harbor refuses each login.
+	toRobots := func(r *http.Request) bool { return strings.HasSuffix(r.URL.Path, "/robots") }
+	starting.AddFault(harbortest.Fault{Match: toRobots, Status: http.StatusUnauthorized})
 	toAPI := func(r *http.Request) bool { return strings.HasPrefix(r.URL.Path, "/api/") }
 	starting.AddFault(harbortest.Fault{Match: toAPI, Status: http.StatusInternalServerError})
 
@@ -100,7 +103,7 @@ func TestInit_HarborSetupRefused(t *testing.T) {
 		{"a wrong password", "guess", "--registry " + url, `does not accept the login of "admin"`, exitFailed},
 		{"another user", right, "--harbor-username bob --registry " + url, `"bob"`, exitFailed},
 		{"Harbor is down", right, "--registry-type harbor --registry http://" + closedPort(t), "could not be asked", exitFailed},
-		{"Harbor is starting", right, "--registry " + startingURL, "500", exitFailed},
+		{"Harbor is starting", right, "--registry " + startingURL, "is starting", exitFailed},
 		{"read-only", right, "--registry " + readOnlyURL, "read-only mode", exitFailed},
 		{"a private CA", right, "--registry " + untrusted, "--registry-ca-file", exitFailed},
 		{"HTTP without a scheme", right, "--registry " + strings.TrimPrefix(url, "http://"), "https://", exitFailed},

@@ -3,7 +3,9 @@ package harborsetup
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
+	"net/http"
 	"os"
 	"strings"
 
@@ -110,7 +112,7 @@ func checkFinding(url string, found discover.Finding) error {
 func checkHarbor(ctx context.Context, client *harbor.Client) error {
 	// Most requests answer a wrong password with what everybody may see. This one needs an administrator.
 	if _, err := client.Robot(ctx, commonRobot); err != nil {
-		return err
+		return explainRefusal(ctx, client, err)
 	}
 
 	version, err := client.Version(ctx)
@@ -129,6 +131,17 @@ func checkHarbor(ctx context.Context, client *harbor.Client) error {
 		return errors.New(client.URL() + " is in read-only mode, so it can't create the agent's account")
 	}
 	return nil
+}
+
+// explainRefusal returns why a request has failed. A Harbor without its database refuses the right password, too. But then it
+// also fails to list its projects, which needs no login.
+func explainRefusal(ctx context.Context, client *harbor.Client, refusal error) error {
+	_, err := client.Projects(ctx)
+	answer, ok := errors.AsType[*harbor.Error](err)
+	if ok && answer.Status >= http.StatusInternalServerError {
+		return fmt.Errorf("%s is starting, or a part of it is down: %w", client.URL(), err)
+	}
+	return refusal
 }
 
 // Complete sets up Harbor for a configuration that will be written to file, and returns it with the account and the
