@@ -4,6 +4,7 @@ import "time"
 
 type repository struct {
 	id        int
+	created   time.Time
 	updated   time.Time
 	pushed    bool // a manifest was uploaded; before that Harbor does not list the repository
 	blobs     map[string][]byte
@@ -78,7 +79,7 @@ func (h *Harbor) PutManifest(repo, tag, mediaType string, content []byte) string
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	r, digest := h.repo(repo), digestOf(content)
-	r.pushed, r.manifests[digest] = true, manifest{mediaType: mediaType, content: content}
+	r.pushed, r.manifests[digest] = true, manifest{mediaType: mediaType, content: content, pushed: h.cfg.now()}
 	if tag != "" {
 		r.putTag(tag, digest, h.cfg.now())
 	}

@@ -307,6 +307,7 @@ func (h *Harbor) Sessions() int {
 // ServeHTTP implements http.Handler.
 func (h *Harbor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	f := h.note(r)
+	w.Header().Set("Date", h.cfg.now().UTC().Format(http.TimeFormat))
 	if r.Header.Get("Expect") != "" || r.ContentLength < 0 {
 		h.violation(r)
 		fail(w, http.StatusInternalServerError, "UNKNOWN",

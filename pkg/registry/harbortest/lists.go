@@ -51,13 +51,25 @@ func (h *Harbor) listRepositories(w http.ResponseWriter, r *http.Request, known 
 		ID        int    `json:"id"`
 		Name      string `json:"name"`
 		Artifacts int    `json:"artifact_count"`
+		Created   string `json:"creation_time"`
 		Updated   string `json:"update_time"`
 	}
+	wanted, hasFilter := strings.CutPrefix(r.URL.Query().Get("q"), "name=")
 	out := []entry{}
 	for name, rp := range h.repos {
-		if known && len(rp.manifests) > 0 {
-			out = append(out, entry{rp.id, name, len(rp.manifests), rp.updated.UTC().Format(timeFormat)})
+		projectName, _, _ := strings.Cut(name, "/")
+		project := h.projects[projectName]
+		isVisible := known || project != nil && project.Metadata["public"] == "true"
+		if !isVisible || len(rp.manifests) == 0 || hasFilter && name != wanted {
+			continue
 		}
+		out = append(out, entry{
+			ID:        rp.id,
+			Name:      name,
+			Artifacts: len(rp.manifests),
+			Created:   rp.created.UTC().Format(timeFormat),
+			Updated:   rp.updated.UTC().Format(timeFormat),
+		})
 	}
 	slices.SortFunc(out, func(a, b entry) int { return cmp.Compare(a.ID, b.ID) })
 	if r.URL.Query().Get("sort") == "-update_time" {
@@ -87,21 +99,26 @@ func (h *Harbor) listArtifacts(w http.ResponseWriter, r *http.Request, parts []s
 		return
 	}
 	type tag struct {
-		Name string `json:"name"`
+		Name   string `json:"name"`
+		Pushed string `json:"push_time"`
 	}
 	type entry struct {
 		Digest string `json:"digest"`
+		Pushed string `json:"push_time"`
 		Tags   []tag  `json:"tags"`
 	}
 	tags := map[string][]tag{}
 	for _, name := range slices.Sorted(maps.Keys(rp.tags)) {
 		if !strings.HasSuffix(name, ".sig") { // a signature is an accessory, which is not listed
-			tags[rp.tags[name]] = append(tags[rp.tags[name]], tag{name})
+			tags[rp.tags[name]] = append(tags[rp.tags[name]], tag{name, rp.pushTimes[name].UTC().Format(timeFormat)})
 		}
 	}
 	out := []entry{}
 	for _, digest := range slices.Sorted(maps.Keys(tags)) {
-		out = append(out, entry{digest, tags[digest]})
+		out = append(out, entry{digest, rp.manifests[digest].pushed.UTC().Format(timeFormat), tags[digest]})
+	}
+	if r.URL.Query().Get("sort") == "-push_time" {
+		slices.SortStableFunc(out, func(a, b entry) int { return cmp.Compare(b.Pushed, a.Pushed) })
 	}
 	writePage(w, r, out)
 }

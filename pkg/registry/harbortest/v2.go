@@ -138,7 +138,7 @@ func (h *Harbor) repo(name string) *repository {
 	r := h.repos[name]
 	if r == nil {
 		h.lastRepo++
-		r = &repository{id: h.lastRepo, updated: time.Now(), pushTimes: map[string]time.Time{},
+		r = &repository{id: h.lastRepo, created: h.cfg.now(), updated: time.Now(), pushTimes: map[string]time.Time{},
 			blobs:     map[string][]byte{},
 			manifests: map[string]manifest{}, tags: map[string]string{}}
 		h.repos[name] = r

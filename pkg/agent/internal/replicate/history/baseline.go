@@ -24,10 +24,15 @@ import (
 // The baseline is kept for each repository, so one that can't be listed affects itself alone: it gets its
 // baseline when it can be listed. A repository that was not in the first complete list of repositories is
 // new: all of its tags are pushes. The old tags are kept in the store, as states of refs.
+//
+// A registry may hide what the account may not see. So that something was missing counts only for the account that
+// has looked. Harbor is also asked for its dates: see installed.go.
 
 const (
-	// BaselineKey marks in the store that a first sweep has ended. Earlier versions had no other baseline.
+	// BaselineKey holds the time at which a first sweep ended, even if it could not read everything.
 	BaselineKey = "baseline"
+	// SweepKey holds the progress of the sweeps.
+	SweepKey = "sweep"
 	// reposListedKey holds the BaselineEntry of the first complete list of repositories.
 	reposListedKey = "baselineCatalog"
 	// BaselinePrefix and a repository's name make the key of its BaselineEntry.
@@ -49,6 +54,14 @@ type BaselineEntry struct {
 	Pending bool `json:"pending,omitempty"`
 	// At is when the list was read. Earlier versions did not store it.
 	At time.Time `json:"at,omitzero"`
+	// MissingFor is set if the entry relies on something that the registry did not show. It is the name of the account,
+	// which is empty for a client without one. Earlier versions did not store it.
+	MissingFor *string `json:"missingFor,omitempty"`
+}
+
+// isOfOtherAccount reports whether the entry relies on what another account could not see.
+func (e BaselineEntry) isOfOtherAccount(account string) bool {
+	return e.MissingFor != nil && *e.MissingFor != account
 }
 
 // Baseline is what is known of the registry's repositories. It is a copy of what is in the store.
@@ -60,15 +73,23 @@ type Baseline struct {
 	// reposListed is nil until a complete list of repositories was read.
 	reposListed  *BaselineEntry
 	repositories map[string]BaselineEntry
+	// installed is when the agent first reached its Harbor, or zero.
+	installed time.Time
+	// confirmedNew has the repositories that Harbor has created since then. It only saves requests, and is not stored.
+	confirmedNew map[string]bool
 }
 
 // loadBaseline reads what an earlier process stored.
 func (h *History) loadBaseline() error {
 	b := &h.baseline
-	b.repositories, b.lists = map[string]BaselineEntry{}, make(chan struct{}, baselinesAtOnce)
+	b.repositories = map[string]BaselineEntry{}
+	b.confirmedNew = map[string]bool{}
+	b.lists = make(chan struct{}, baselinesAtOnce)
 	if !h.Config.Headquarters() {
 		return nil
 	}
+
+	account := h.Config.Registry.Username
 	stored, err := h.Store.Values(BaselinePrefix)
 	if err != nil {
 		return err
@@ -78,23 +99,56 @@ func (h *History) loadBaseline() error {
 		if err := json.Unmarshal(v, &e); err != nil {
 			return fmt.Errorf("%w: the baseline of %s: %w", naming.ErrDamagedValue, repo, err)
 		}
+		if e.isOfOtherAccount(account) {
+			e = BaselineEntry{Losses: e.Losses, Pending: true}
+		}
 		b.repositories[repo] = e
 	}
-	if err := h.Store.ReadValue(reposListedKey, &b.reposListed); err != nil || b.reposListed != nil {
+
+	if err := h.Store.ReadValue(reposListedKey, &b.reposListed); err != nil {
 		return err
 	}
+	if b.reposListed != nil && b.reposListed.isOfOtherAccount(account) {
+		b.reposListed = nil
+	}
+	if b.reposListed == nil {
+		if err := h.skipBaselineIfNeedless(); err != nil {
+			return err
+		}
+	}
+	return h.loadInstalled(h.firstSweptAt())
+}
+
+// skipBaselineIfNeedless notes that all tags of which nothing is known are pushes. That is true if the configuration says
+// so, or if the first release has read the whole registry.
+func (h *History) skipBaselineIfNeedless() error {
+	// The first release stored BaselineKey only after it had read everything. Later ones also store the progress of their
+	// sweeps, and entries for repositories.
+	stored := map[string]bool{}
+	for _, key := range []string{BaselineKey, SweepKey} {
+		_, err := h.Store.Value(key)
+		if err != nil && !errors.Is(err, store.ErrNotFound) {
+			return err
+		}
+		stored[key] = err == nil
+	}
+	isOfFirstRelease := stored[BaselineKey] && !stored[SweepKey] && len(h.baseline.repositories) == 0
+
 	d := h.DistrustNow()
-	publishesOld := h.Config.Publish.Existing == "publish" && !h.isSuspended()
-	_, err = h.Store.Value(BaselineKey)
-	switch {
-	case err == nil && (d.At.IsZero() || d.Swept): // an earlier version has read all of this registry
-	case errors.Is(err, store.ErrNotFound) && d.At.IsZero() && publishesOld: // old tags are pushes, too
-	case err != nil && !errors.Is(err, store.ErrNotFound):
-		return err
-	default:
+	wasLost := !d.At.IsZero()
+	hasReadAll := isOfFirstRelease && (!wasLost || d.Swept)
+	publishesOld := h.Config.Publish.Existing == "publish" && !wasLost && !h.isSuspended()
+	if !hasReadAll && !publishesOld {
 		return nil
 	}
 	return h.EnterBaseline(nil, nil, true)
+}
+
+// firstSweptAt returns when the first sweep ended, or zero.
+func (h *History) firstSweptAt() time.Time {
+	text, _ := h.Store.Value(BaselineKey)
+	at, _ := time.Parse(time.RFC3339, string(text))
+	return at
 }
 
 // SweptBefore reports whether a sweep of this registry has ever ended.
@@ -121,6 +175,25 @@ func (h *History) HasBaseline(repo string) bool {
 	return h.ReposListed()
 }
 
+// isPresumedNew reports whether a repository counts as new only because the registry did not show it earlier.
+func (h *History) isPresumedNew(repo string) bool {
+	e, _ := h.InBaseline(repo)
+	wasListed := !e.At.IsZero() && e.MissingFor == nil
+	if wasListed || !h.HasBaseline(repo) {
+		return false
+	}
+	h.baseline.mu.Lock()
+	defer h.baseline.mu.Unlock()
+	return !h.baseline.confirmedNew[repo]
+}
+
+// confirmNew notes that a repository was created after the installation.
+func (h *History) confirmNew(repo string) {
+	h.baseline.mu.Lock()
+	defer h.baseline.mu.Unlock()
+	h.baseline.confirmedNew[repo] = true
+}
+
 // BaselineAt returns when the old tags of a repository were listed, or zero. Its other tags were pushed later.
 func (h *History) BaselineAt(repo string) time.Time {
 	b := &h.baseline
@@ -142,10 +215,9 @@ func (h *History) ReposListed() bool {
 	return b.reposListed != nil && b.reposListed.Losses == losses
 }
 
-// EnterBaseline enters repositories that have no entry yet. Those of found are new if a complete list was
-// read earlier, else their tags are to be listed. Those of named are to be listed in any case: the registry
-// does not list them, so nothing says that they are new. All is durable at once, so that a restart does not
-// make a new repository an old one.
+// EnterBaseline enters repositories that have no entry yet. The repositories in found are new if an earlier complete list
+// lacked them. Otherwise their old tags must be listed. So must those of the named repositories, since the registry
+// does not list them. All entries are stored at once, so that a restart does not make a new repository an old one.
 func (h *History) EnterBaseline(found, named []string, complete bool) error {
 	losses := h.DistrustNow().Losses
 	b := &h.baseline
@@ -163,7 +235,8 @@ func (h *History) EnterBaseline(found, named []string, complete bool) error {
 	}
 	enter(found, !listed)
 	enter(named, true)
-	if complete = complete && !listed; !complete && len(entries) == 0 {
+	isFirstCompleteList := complete && !listed
+	if !isFirstCompleteList && len(entries) == 0 {
 		return nil
 	}
 	values := map[string][]byte{}
@@ -176,8 +249,8 @@ func (h *History) EnterBaseline(found, named []string, complete bool) error {
 			return err
 		}
 	}
-	all := BaselineEntry{Losses: losses, At: h.Env.Now()}
-	if complete {
+	all := BaselineEntry{Losses: losses, At: h.Env.Now(), MissingFor: &h.Config.Registry.Username}
+	if isFirstCompleteList {
 		if err := put(reposListedKey, all); err != nil {
 			return err
 		}
@@ -186,7 +259,7 @@ func (h *History) EnterBaseline(found, named []string, complete bool) error {
 		return err
 	}
 	maps.Copy(b.repositories, entries)
-	if complete {
+	if isFirstCompleteList {
 		b.reposListed = &all
 	}
 	return nil
@@ -218,6 +291,15 @@ func (h *History) EnteredRepositories() []string {
 // ListBaseline lists the old tags of a repository. After an error it stays pending. The list does not begin
 // once start has ended.
 func (h *History) ListBaseline(ctx, start context.Context, repo string) error {
+	isPending := func() bool {
+		e, ok := h.InBaseline(repo)
+		return ok && e.Pending
+	}
+	return h.listBaseline(ctx, start, repo, isPending)
+}
+
+// listBaseline is ListBaseline for a repository that needs the list as long as isNeeded says so.
+func (h *History) listBaseline(ctx, start context.Context, repo string, isNeeded func() bool) error {
 	done, err := h.baseline.turn.Lock(start, repo)
 	if err != nil {
 		return err
@@ -229,19 +311,13 @@ func (h *History) ListBaseline(ctx, start context.Context, repo string) error {
 	case h.baseline.lists <- struct{}{}:
 		defer func() { <-h.baseline.lists }()
 	}
-	if e, ok := h.InBaseline(repo); !ok || !e.Pending {
+	if !isNeeded() {
 		return nil // another goroutine has just listed them, so newer tags are pushes
 	}
 	d := h.DistrustNow()
-	tags := map[string]bool{}
-	for tag, err := range h.Registry.Tags(ctx, repo) {
-		if errors.Is(err, registry.ErrNotFound) || errors.Is(err, registry.ErrProxyCache) {
-			break // all tags that a proxy cache has once it is an ordinary project are pushes
-		}
-		if err != nil {
-			return err
-		}
-		tags[tag] = true
+	tags, exists, err := h.listOldTags(ctx, repo)
+	if err != nil {
+		return err
 	}
 	if err := h.Refs.ListOld(repo, tags, d.At); err != nil {
 		return err
@@ -249,15 +325,42 @@ func (h *History) ListBaseline(ctx, start context.Context, repo string) error {
 	b := &h.baseline
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.repositories[repo].Losses != d.Losses {
+	if b.repositories[repo].Losses > d.Losses {
 		return nil // the registry was lost meanwhile: they are listed again
 	}
 	e := BaselineEntry{Losses: d.Losses, At: h.Env.Now()}
+	if !exists {
+		e.MissingFor = &h.Config.Registry.Username
+	}
 	if err := h.Store.WriteValue(BaselinePrefix+repo, e); err != nil {
 		return err
 	}
 	b.repositories[repo] = e
 	return nil
+}
+
+// listOldTags returns the tags of a repository, without those that are known to be pushes. exists is false if the registry
+// denies that it has the repository.
+func (h *History) listOldTags(ctx context.Context, repo string) (tags map[string]bool, exists bool, err error) {
+	tags = map[string]bool{}
+	for tag, err := range h.Registry.Tags(ctx, repo) {
+		switch {
+		case errors.Is(err, registry.ErrProxyCache):
+			return nil, true, nil // all tags that a proxy cache has once it is an ordinary project are pushes
+		case errors.Is(err, registry.ErrNotFound):
+			// A proxy may answer 404 to everything while the registry behind it starts.
+			return nil, false, h.Registry.Ping(ctx)
+		case err != nil:
+			return nil, false, err
+		}
+		tags[tag] = true
+	}
+
+	pushed, err := h.pushedSinceInstalled(ctx, repo)
+	for _, tag := range pushed {
+		delete(tags, tag)
+	}
+	return tags, true, err
 }
 
 // BeforePublish lists the old tags of a repository that the agent did not know, as when the registry does not

@@ -38,6 +38,10 @@ func (s *Sweeper) repositories(ctx context.Context) []string {
 		}
 		return found
 	}
+	if err := s.Baseline.NoteInstalled(ctx); err != nil {
+		s.failed(ctx, "", err)
+		return nil
+	}
 	losses, named := s.Baseline.DistrustNow().Losses, s.Config.Registry.Repositories.List()
 	found, err := s.listRepositories(ctx)
 	switch {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 )
@@ -195,9 +196,6 @@ func (s *Sweeper) noteCompared() {
 	}
 }
 
-// progressKey is the key in the store of the progress.
-const progressKey = "sweep"
-
 // progress is what a restart must not forget.
 type progress struct {
 	// Losses is the number of the last loss of the registry after which all tags were compared; -1: none.
@@ -206,7 +204,7 @@ type progress struct {
 }
 
 func (s *Sweeper) load() {
-	if err := s.Store.ReadValue(progressKey, &s.stored); err != nil {
+	if err := s.Store.ReadValue(history.SweepKey, &s.stored); err != nil {
 		s.Logger.Warn("reading the progress of the sweeps failed; they start from the beginning", "error", err)
 		s.stored = progress{}
 	}
@@ -219,7 +217,7 @@ func (s *Sweeper) load() {
 
 func (s *Sweeper) save() {
 	s.stored.Round = s.share.round
-	if err := s.Store.WriteValue(progressKey, s.stored); err != nil {
+	if err := s.Store.WriteValue(history.SweepKey, s.stored); err != nil {
 		s.Logger.Warn("storing the progress of the sweeps failed; a restart repeats some of their work", "error", err)
 	}
 }

@@ -1,0 +1,111 @@
+package registry
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"time"
+)
+
+// Dates asks a Harbor when its content came. All times are those of Harbor's clock.
+type Dates struct{ c *Client }
+
+// DatesOf returns the dates of a client's registry. It returns nil if that is not a Harbor.
+func DatesOf(c *Client) *Dates {
+	if !c.harbor {
+		return nil
+	}
+	return &Dates{c}
+}
+
+// Now returns Harbor's time, in whole seconds. It needs no account, and any answer will do.
+func (d *Dates) Now(ctx context.Context) (time.Time, error) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+
+	target := *d.c.base
+	target.Path = harborAPI + "/ping"
+	resp, err := d.c.auth.out.RoundTrip(call{method: http.MethodGet}.request(ctx, &target))
+	if err != nil {
+		return time.Time{}, fmt.Errorf("ask for Harbor's time: %w", err)
+	}
+	closeBody(resp)
+
+	now, err := http.ParseTime(resp.Header.Get("Date"))
+	if err != nil {
+		return time.Time{}, fmt.Errorf("ask for Harbor's time: its answer has no valid date: %w", ErrInvalid)
+	}
+	return now, nil
+}
+
+// Created returns when a repository got its first image. Each account that sees the repository may ask for that. The
+// time is zero if Harbor does not list the repository for this account.
+func (d *Dates) Created(ctx context.Context, repo string) (time.Time, error) {
+	type repository struct {
+		Name    string    `json:"name"`
+		Created time.Time `json:"creation_time"`
+	}
+	name := d.c.name(repo)
+	in := call{op: OpListRepositories, path: harborAPI + "/repositories"}
+	for r, err := range apiPages[repository](ctx, d.c, in, url.Values{"q": {"name=" + name}}) {
+		if err != nil {
+			return time.Time{}, err
+		}
+		if r.Name == name {
+			return r.Created, nil
+		}
+	}
+	return time.Time{}, nil
+}
+
+// PushedTag is a tag with the time at which it was made to show its digest.
+type PushedTag struct {
+	Tag    string
+	Digest string
+	At     time.Time
+}
+
+// PushedAfter returns the tags of a repository that were pushed after a time. The account must be allowed to list
+// artifacts. Harbor does not list the tags of signatures. A new tag of an earlier image is found only if that image is
+// among the hundred newest, so that a repository without new images costs one request.
+func (d *Dates) PushedAfter(ctx context.Context, repo string, after time.Time) ([]PushedTag, error) {
+	path, err := d.c.harborArtifactPath(repo, "")
+	if err != nil {
+		return nil, err
+	}
+	type artifact struct {
+		Digest string    `json:"digest"`
+		Pushed time.Time `json:"push_time"`
+		Tags   []struct {
+			Name   string    `json:"name"`
+			Pushed time.Time `json:"push_time"`
+		} `json:"tags"`
+	}
+	in := call{op: OpListTags, repo: repo, path: path[:len(path)-len("/")]}
+	query := url.Values{
+		"q":        {"tags=*"},
+		"sort":     {"-push_time"},
+		"with_tag": {"true"},
+	}
+
+	var pushed []PushedTag
+	read := 0
+	for a, err := range apiPages[artifact](ctx, d.c, in, query) {
+		if err != nil {
+			return nil, err
+		}
+		for _, tag := range a.Tags {
+			if tag.Pushed.After(after) {
+				pushed = append(pushed, PushedTag{Tag: tag.Name, Digest: a.Digest, At: tag.Pushed})
+			}
+		}
+
+		read++
+		endsPage := read%harborPageSize == 0
+		if endsPage && !a.Pushed.After(after) {
+			break
+		}
+	}
+	return pushed, nil
+}

@@ -1,0 +1,182 @@
+package history
+
+import (
+	"context"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/reconcile"
+)
+
+// A list can be incomplete without an error. Harbor leaves out the projects that the account may not see, and lists only
+// the public ones for a missing account. But it dates its content, so the agent notes when it was installed:
+//
+//   - A repository that the lists lacked is new only if Harbor has created it after that time. Otherwise it was hidden,
+//     and its old tags are listed now.
+//   - A tag that Harbor dates after that time is a push, however late its repository is listed.
+//
+// The time is that of Harbor's clock, since a new machine may not have the right time yet.
+
+// installedKey holds the time at which the agent first reached its Harbor.
+const installedKey = "installed"
+
+// dates returns nil unless the registry is a Harbor of headquarters.
+func (h *History) dates() *registry.Dates {
+	if h.Registry == nil || !h.Config.Headquarters() {
+		return nil
+	}
+	return registry.DatesOf(h.Registry.Client)
+}
+
+// installedAt returns when the agent first reached its Harbor. It returns zero if that is not known.
+func (h *History) installedAt() time.Time {
+	h.baseline.mu.Lock()
+	defer h.baseline.mu.Unlock()
+	return h.baseline.installed
+}
+
+// setInstalled stores the time of the installation, unless one is stored.
+func (h *History) setInstalled(at time.Time) error {
+	b := &h.baseline
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !b.installed.IsZero() {
+		return nil
+	}
+	if err := h.Store.WriteValue(installedKey, at); err != nil {
+		return err
+	}
+	b.installed = at
+	return nil
+}
+
+// NoteInstalled stores the time of the installation when Harbor answers for the first time. Call it before each list of
+// repositories.
+func (h *History) NoteInstalled(ctx context.Context) error {
+	dates := h.dates()
+	if dates == nil || !h.installedAt().IsZero() {
+		return nil
+	}
+
+	harborNow, err := dates.Now(ctx)
+	if err != nil {
+		// The list that follows fails too, and reports why. If it does not, the next one asks again.
+		h.Logger.Debug("Harbor did not tell its time", "error", err)
+		return nil
+	}
+
+	// Harbor states whole seconds. The agent's clock gives the rest if it agrees.
+	at := h.Env.Now()
+	if latest := harborNow.Add(time.Second); at.Before(harborNow) || at.After(latest) {
+		at = latest
+	}
+	return h.setInstalled(at)
+}
+
+// loadInstalled reads the time of the installation. An earlier version has stored none, so the time of its baseline
+// stands in for it. swept is when its first sweep ended, or zero.
+func (h *History) loadInstalled(swept time.Time) error {
+	b := &h.baseline
+	if err := h.Store.ReadValue(installedKey, &b.installed); err != nil {
+		return err
+	}
+	if h.dates() == nil || b.reposListed == nil {
+		return nil
+	}
+
+	at := b.reposListed.At
+	if at.IsZero() || !swept.IsZero() && swept.Before(at) {
+		at = swept
+	}
+	if at.IsZero() || at.After(h.Env.Now()) {
+		return nil
+	}
+	return h.setInstalled(at)
+}
+
+// IsHidden reports whether a tag that looks like a push without a notification is an old one, which the lists had hidden.
+// Its state has then changed. in is the input that was made with st.
+func (h *History) IsHidden(ctx context.Context, ref catalog.Ref, st refs.Stored, in reconcile.Input) (bool, error) {
+	isUnexplained := in.Theirs == nil && !st.Known && in.PushedAt.IsZero()
+	if !isUnexplained || reconcile.Merge(in).Action != reconcile.Publish {
+		return false, nil
+	}
+
+	if err := h.listIfHidden(ctx, ref.Repository); err != nil {
+		return false, err
+	}
+
+	// Another goroutine may have listed the repository since st was read.
+	now, err := h.Refs.Stored(ref)
+	return now.Known, err
+}
+
+// listIfHidden lists the old tags of a repository that counts as new, but that Harbor had before the installation.
+func (h *History) listIfHidden(ctx context.Context, repo string) error {
+	dates := h.dates()
+	if dates == nil || h.Config.Publish.Existing == "publish" || !h.isPresumedNew(repo) {
+		return nil
+	}
+	if err := h.NoteInstalled(ctx); err != nil {
+		return err
+	}
+	installed := h.installedAt()
+	if installed.IsZero() {
+		return nil
+	}
+
+	created, err := dates.Created(ctx, repo)
+	if err != nil && (local.IsTemporary(err) || ctx.Err() != nil) {
+		return err
+	}
+	isAPIClosed := err != nil // such as by a proxy, so only the lists can tell
+	if isAPIClosed || created.After(installed) {
+		h.confirmNew(repo)
+		return nil
+	}
+
+	isUnlisted := func() bool { return h.isPresumedNew(repo) }
+	if err := h.listBaseline(ctx, ctx, repo, isUnlisted); err != nil {
+		return err
+	}
+	if isUnlisted() {
+		return causes.ErrChanged // Harbor has just shown a tag, and now denies the repository
+	}
+	return nil
+}
+
+// pushedSinceInstalled returns the tags of a repository that Harbor dates after the installation, with those of their
+// signatures. It returns none for other registries.
+func (h *History) pushedSinceInstalled(ctx context.Context, repo string) ([]string, error) {
+	dates := h.dates()
+	installed := h.installedAt()
+	if dates == nil || installed.IsZero() {
+		return nil, nil
+	}
+	if !h.DistrustNow().At.IsZero() {
+		return nil, nil // a restored backup has such tags, too
+	}
+
+	pushed, err := dates.PushedAfter(ctx, repo, installed)
+	if err != nil && (local.IsTemporary(err) || ctx.Err() != nil) {
+		return nil, err
+	}
+	if err != nil {
+		h.Logger.Debug("Harbor does not list the artifacts, so all tags count as old", "repository", repo, "error", err)
+	}
+
+	var tags []string
+	latest := h.Env.Now().Add(causes.MaxClockDifference)
+	for _, p := range pushed {
+		if p.At.After(latest) {
+			continue // a date in the future proves nothing
+		}
+		tags = append(tags, p.Tag)
+		tags = append(tags, catalog.SignatureTags(p.Digest)...)
+	}
+	return tags, nil
+}
