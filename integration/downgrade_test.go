@@ -14,6 +14,7 @@ func TestDowngrade_Long(t *testing.T) {
 		{"0.4.0", "33054cca9b5379a2097c49ba45a87cc5252962eb"},
 		{"0.5.0", "db5cd02bf2cb36173b0667c39e63ffaedf743e82"},
 		{"0.6.0", "99b681a01c0c0e658c1f913e74744f4f4f120da0"},
+		{"0.7.0", "1ac0702d73c414f1d77449320d2977338f3738a5"},
 	} {
 		t.Run(release.version, func(t *testing.T) {
 			old := releasePrograms(t, release.commit)

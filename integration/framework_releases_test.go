@@ -191,7 +191,7 @@ var storageFormats = []struct {
 	{9, "33054cca9b5379a2097c49ba45a87cc5252962eb", true},
 	{10, "db5cd02bf2cb36173b0667c39e63ffaedf743e82", true},
 	{11, "99b681a01c0c0e658c1f913e74744f4f4f120da0", true},
-	{12, "1ac0702d73c414f1d77449320d2977338f3738a5", false},
+	{12, "1ac0702d73c414f1d77449320d2977338f3738a5", true},
 }
 
 // Files that users of the first release have written.

@@ -44,9 +44,10 @@ import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 //     A policy can name a plan. A group stores its workloads, and has its own soak: see rollout_soak.go.
 //     A restore keeps undecided tags, takes late answers, and awaits a follower. The rollback of a restored rollout
 //     waits for all its groups. A group with nothing to stage replaces no canary: see servesRelease.
+//   - 12: the reason of a failed wave has the cause: see walk.failures.
 //
 // Level 11 was released with version 0.7.0. Raise the constant when a released level would need another rule.
-const FeatureLevel = 11
+const FeatureLevel = 12
 
 // RolloutLevel is the feature level from which a rollout can continue after a takeover or past a gate, takes in
 // groups that join, has unchanged refs, and waits for signatures.

@@ -334,6 +334,9 @@ func (a *walk) failGroup(g *catalogv1.RolloutGroup, reason *storedtext.Text) {
 	a.warn(a.r, withDetail(storedtext.New("group-failed", "%s: failed", g.Group), storedtext.Of(g)))
 }
 
+// failureCauseLevel is the feature level from which each wave that fails names the cause in its first failed group.
+const failureCauseLevel = 12
+
 // failures reports whether more groups of a wave failed than the plan allows.
 func (a *walk) failures(wave uint32) (reason *storedtext.Text, over bool) {
 	if a.m.groupRules().ignores(a.r.Waves[wave], PastFailures) {
@@ -354,7 +357,7 @@ func (a *walk) failures(wave uint32) (reason *storedtext.Text, over bool) {
 		names += ", …"
 	}
 	list := storedtext.Value(names)
-	if plan.AwaitHealthy { // a rollback replaces the reasons of the groups
+	if plan.AwaitHealthy || a.m.level >= failureCauseLevel { // a rollback or a late success replaces the reasons of the groups
 		list = storedtext.New("colon", "%s: %s", list, storedtext.Of(groupOf(a.r, failed[0])))
 	}
 	switch {
