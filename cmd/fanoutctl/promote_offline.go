@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -55,6 +56,9 @@ func (a *app) skipOffline(
 		return partial
 	case len(lack.offline) > 0:
 		fmt.Fprintln(a.stderr, "Left out (offline): "+nameSites(lack.offline))
+		for _, outage := range lack.outages[:min(len(lack.outages), maxSitesNamed)] {
+			fmt.Fprintln(a.stderr, "  "+screen.Clean(outage))
+		}
 	}
 	return nil
 }
@@ -81,6 +85,7 @@ func nameSites(sites []string) string { return screen.Clean(phrase.List(sites, m
 // missingSites says who lacks the release of a rollout that has ended.
 type missingSites struct {
 	offline, online    []string // sites; those that are online get it by themselves
+	outages            []string // a line for each offline site whose registry is the reason
 	hasOtherFailure    bool     // a group was skipped or is frozen, or a site has failed or stays as it is
 	someGroupSucceeded bool
 }
@@ -109,6 +114,11 @@ func missingSitesOf(r *adminv1.RolloutsResponse) (lack missingSites) {
 		case len(missing) == 0:
 		case missing[0].GetOffline():
 			lack.offline = append(lack.offline, site.GetSite())
+			if outage := missing[0].GetOutage(); outage != "" {
+				lack.outages = append(lack.outages, site.GetSite()+": "+outage)
+			}
+		case slices.ContainsFunc(missing, meetsOutage): // it is soon offline, or gets the release
+			lack.online = append(lack.online, site.GetSite())
 		case notAwaited[site.GetGroup()] && !slices.ContainsFunc(missing, isStuck):
 			lack.online = append(lack.online, site.GetSite())
 		case notAwaited[site.GetGroup()], slices.ContainsFunc(missing, isUnserved):
@@ -122,6 +132,12 @@ func missingSitesOf(r *adminv1.RolloutsResponse) (lack missingSites) {
 func servesRelease(s *adminv1.SiteRef) bool {
 	shows := states.Of(s).HasContent() && s.GetDigest() == s.GetWant() && !isUnserved(s)
 	return shows || states.Of(s) == states.Unsubscribed
+}
+
+// meetsOutage reports whether a ref waits for a registry that fails as a whole, or has just done so.
+func meetsOutage(s *adminv1.SiteRef) bool {
+	exact := cmp.Or(s.GetTrouble().GetExactCause(), s.GetTrouble().GetCause())
+	return s.GetOutage() != "" || cause.IsOutage(exact)
 }
 
 // isStuck reports whether a ref will not arrive without a person.

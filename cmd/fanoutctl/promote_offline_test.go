@@ -7,6 +7,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 func TestPromote_SkipOffline(t *testing.T) {
@@ -14,7 +15,10 @@ func TestPromote_SkipOffline(t *testing.T) {
 		delivered = &adminv1.SiteRef{State: "delivered", Digest: digestA, Want: digestA}
 		waiting   = &adminv1.SiteRef{State: "waiting", Want: digestA}
 		failed    = &adminv1.SiteRef{State: "failed", Want: digestA, Attempts: 5}
-		offline   = &adminv1.SiteRef{State: "waiting", Want: digestA, Offline: true}
+		offline   = &adminv1.SiteRef{State: "waiting", Want: digestA, Offline: true, Outage: "the registry is read-only"}
+		// The registry has only just failed, or is only just back.
+		inOutage    = &adminv1.SiteRef{State: "failed", Want: digestA, Attempts: 5, Outage: "the registry has an internal error"}
+		afterOutage = &adminv1.SiteRef{State: "failed", Want: digestA, Attempts: 5, Trouble: &treev1.Trouble{Cause: "read-only"}}
 	)
 	type answers = []*adminv1.SiteRef
 	const skip = "--wait --skip-offline"
@@ -25,7 +29,8 @@ func TestPromote_SkipOffline(t *testing.T) {
 		code           int
 		text           string
 	}{
-		"with the flag":            {skip, "succeeded", false, answers{delivered}, exitOK, "Left out (offline): hq-b\n"},
+		"with the flag":            {skip, "succeeded", false, answers{delivered}, exitOK, "Left out (offline): hq-b\n  hq-b: the registry is read-only\n"},
+		"a registry restarts":      {skip, "succeeded", false, answers{inOutage, inOutage, afterOutage, delivered}, exitOK, "Waiting for hq-a"},
 		"without the flag":         {"--wait", "succeeded", false, answers{delivered}, exitPartial, "except for: hq"},
 		"without --wait":           {"--skip-offline", "succeeded", false, nil, exitUsage, "requires --wait"},
 		"the other master fails":   {skip, "succeeded", false, answers{waiting, waiting, failed}, exitPartial, "except for: hq"},

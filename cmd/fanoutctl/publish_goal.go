@@ -26,7 +26,7 @@ func (f *goalFlags) add(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.StringArrayVar(&f.goal.Groups, "group", nil, "with --wait: wait only for groups that match this `PATTERN`; can be repeated")
 	flags.StringVar(&f.min, "min", "", "with --wait: how many sites must have the image, such as 300 or 95%")
-	flags.BoolVar(&f.goal.SkipOffline, "skip-offline", false, "with --wait: do not wait for sites that are offline")
+	flags.BoolVar(&f.goal.SkipOffline, "skip-offline", false, "with --wait: do not wait for sites that are offline, or whose registry can store nothing")
 	flags.BoolVar(&f.goal.Staged, "staged", false, "with --wait: also count sites that have the content and wait for a promotion")
 }
 
@@ -93,8 +93,26 @@ func waitOf(r *waitgoal.Result) *view.PublishWait {
 		}
 		return all
 	}
-	return &view.PublishWait{Met: r.Met(), Ready: r.Delivered, Wanted: r.Wanted,
-		Missing: names(r.Missing), Offline: names(r.Offline), OtherGroups: names(r.Outside)}
+	return &view.PublishWait{
+		Met:         r.Met(),
+		Ready:       r.Delivered,
+		Wanted:      r.Wanted,
+		Missing:     names(r.Missing),
+		Offline:     names(r.Offline),
+		OtherGroups: names(r.Outside),
+		Outages:     outagesOf(r.Offline),
+	}
+}
+
+// outagesOf returns why the registries of some sites can store nothing, by site.
+func outagesOf(sites []*adminv1.SiteRef) map[string]string {
+	outages := map[string]string{}
+	for _, s := range sites {
+		if s.GetOutage() != "" {
+			outages[s.GetSite()] = s.GetOutage()
+		}
+	}
+	return outages
 }
 
 // goalVerdict returns the exit code of a wait for a goal that has ended or timed out, and the text of its error.

@@ -18,6 +18,9 @@ func TestPublish_Goal(t *testing.T) {
 		if i < 12 {
 			s.State, s.Offline = "waiting", true
 		}
+		if i == 11 {
+			s.Outage = "the registry is in read-only mode"
+		}
 		sites, groups = append(sites, s), append(groups, &adminv1.TreeGroup{Group: s.Group, Members: []*adminv1.TreeMember{{}}})
 	}
 	var called atomic.Bool
@@ -33,7 +36,8 @@ func TestPublish_Goal(t *testing.T) {
 		text string
 	}{
 		{"--skip-offline", exitOK, "318 of 330 sites delivered\n  Left out (offline): s0, s1, s2, s3, s4, s5, s6, s7, s8, s9 and 2 more\n"},
-		{"--skip-offline -o json", exitOK, `"s11"],"otherGroups":[],"copiesBelow":["s20"]`},
+		{"--skip-offline -o json", exitOK, `"s11"],"otherGroups":[],"outages":{"s11":"the registry is in read-only mode"},"copiesBelow":["s20"]`},
+		{"--skip-offline", exitOK, " and 2 more\n    s11: the registry is in read-only mode\n"},
 		{"--skip-offline", exitOK, "Counted as a copy below headquarters: s20\n"},
 		{"--min 95%", exitOK, "(not delivered): s0"},
 		{"--min 95% --staged", exitOK, "318 of 330 sites ready\n  Left out (not ready): s0"},

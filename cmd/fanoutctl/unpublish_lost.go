@@ -149,9 +149,12 @@ func (d *lostImages) whySpared(ctx context.Context, c *client.Client, ref string
 	}
 	var silent []string
 	for _, s := range where.GetSites() {
+		// A site with a read-only or full registry is offline, but still knows what that serves.
+		knowsImage := s.GetOutage() != "" && s.GetDigest() != ""
+		isSilent := s.GetOffline() && !knowsImage
 		switch state := states.Of(s); {
 		case state == states.Unsubscribed:
-		case s.GetOffline() || state == states.Unknown:
+		case isSilent || state == states.Unknown:
 			silent = append(silent, s.GetSite())
 		case state.Is(states.Delivered, states.Held):
 			return s.GetSite() + " has the image; see: fanoutctl where " + ref, nil

@@ -186,6 +186,7 @@ type Agent struct {
 	follower         *keeper.Follower
 	sweeper          *sweep.Sweeper
 	monitor          *keeper.Monitor
+	refused          wait.Notifier // set when a delivery suggests that the registry stores nothing
 	missing          *keeper.Missing
 	webhooks         *keeper.Webhooks
 	rollouts         *rollout.Runner

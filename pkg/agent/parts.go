@@ -223,9 +223,10 @@ func (a *Agent) buildKeeper() {
 		Checks: a.Checks, Env: a.env, Report: a.report, Events: a.Events, Logger: a.Logger,
 	}
 	a.missing = &keeper.Missing{Registry: a.registry, Desired: a.desired, Refs: a.refs, Explainer: a.explainer, Queue: a.queue}
+	a.refused = wait.NewNotifier()
 	reporter := &keeper.Reporter{
 		Config: a.Config, Env: a.env, Refs: a.refs, Explainer: a.explainer, DiskError: a.Node.DiskTrouble,
-		Recheck: a.monitor.Recheck, Counts: a.Counts, Events: a.Events, Logger: a.Logger,
+		Recheck: a.monitor.Recheck, Refused: a.refused, Counts: a.Counts, Events: a.Events, Logger: a.Logger,
 	}
 	a.keeper = &keeper.Keeper{
 		Config: a.Config, Env: a.env, Desired: a.desired, Refs: a.refs, Queue: a.queue, Checks: a.Checks, Node: a.Node,

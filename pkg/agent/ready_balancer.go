@@ -165,24 +165,19 @@ func (a *Agent) awaitComparison(ctx context.Context) {
 }
 
 // compareForBalancer keeps the answer for a load balancer up to date while one asks, until ctx ends. Without one it still
-// tests uploads, so that commands can skip a full master.
+// tests uploads, so that commands and waves can skip a registry that stores nothing.
 func (a *Agent) compareForBalancer(ctx context.Context) {
 	uploads, missed := &uploadProbe{agent: a}, &missedImages{agent: a, completeAt: a.env.Now()}
 	for {
-		var due <-chan time.Time
-		if a.Config.Headquarters() || uploads.failures > 0 {
-			due = time.After(uploadEvery)
-		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-a.balancer.asked:
-		case <-due:
+		case <-a.refused:
+		case <-uploads.due():
 		}
 		if !a.balancer.isAsked() {
-			if uploads.failures > 0 || a.desired.HasOtherMaster() {
-				uploads.run(ctx)
-			}
+			uploads.run(ctx)
 			continue
 		}
 		a.probeMode(ctx) // the first answer must know whether it accepts pushes

@@ -16,7 +16,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// These probes find a master that accepts no pushes. No delivery shows that while all pushes go there.
+// These probes find a registry that answers, but can store nothing. A refused delivery does not prove that, and a master
+// has no deliveries while all pushes go there.
 
 const (
 	// uploadEvery is the time between two test uploads that have the same result.
@@ -25,6 +26,8 @@ const (
 	uploadSize = 64 << 10
 	// uploadFailures is how many test uploads in a row must fail.
 	uploadFailures = 2
+	// uploadAgain is the time after the first of them.
+	uploadAgain = time.Second
 )
 
 // probeMode asks a Harbor whether it is read-only. It also tells the monitor sooner that a registry has failed.
@@ -62,34 +65,61 @@ type uploadProbe struct {
 	uploadFailed bool // the last time
 }
 
+// isUnconfirmed reports whether the registry has failed, but not yet often enough.
+func (p *uploadProbe) isUnconfirmed() bool { return p.failures > 0 && p.failures < uploadFailures }
+
+// due returns a channel that fires when run must be called again. It returns nil if only a refusal can make that necessary.
+func (p *uploadProbe) due() <-chan time.Time {
+	switch {
+	case p.isUnconfirmed():
+		return time.After(uploadAgain)
+	case p.failures > 0:
+		return time.After(uploadEvery)
+	case time.Since(p.last) < uploadEvery: // a refusal may have come too soon
+		return time.After(uploadEvery - time.Since(p.last))
+	}
+	return nil
+}
+
 // run makes a test upload if one is due. Without a load balancer, it does so only after a refusal.
 func (p *uploadProbe) run(ctx context.Context) {
 	a := p.agent
-	isUnconfirmed := p.failures > 0 && p.failures < uploadFailures
-	isDue := isUnconfirmed || time.Since(p.last) >= uploadEvery
+	isDue := p.isUnconfirmed() || time.Since(p.last) >= uploadEvery
 	if !isDue || a.Checks.State().Err != nil {
 		return
 	}
-	refused, diskFull := p.refusedDeliveries()
-	if !refused && p.failures == 0 && !a.balancer.isAsked() {
+	found := p.refusals()
+	if found == noRefusal && p.failures == 0 && !a.balancer.isAsked() {
 		return
 	}
-	err := p.upload(ctx)
-	if err == nil && p.uploadFailed {
-		a.retryRefused()
-	}
-	p.last, p.uploadFailed = time.Now(), err != nil
-	if err == nil && diskFull { // what is left is too little for images
-		err = registry.ErrDiskFull
-	}
+
+	err := p.check(ctx, found)
+	p.last = time.Now()
 	if err == nil {
 		p.failures = 0
 	} else {
 		p.failures++
 	}
-	if err == nil || p.failures >= uploadFailures {
+	if !p.isUnconfirmed() {
 		a.noteProbe(func(s *local.RegistryState) { s.UploadErr = err })
 	}
+}
+
+// check returns why the registry can store nothing, or nil.
+func (p *uploadProbe) check(ctx context.Context, found evidence) error {
+	if found == rateLimited {
+		return registry.ErrTooMany // a test upload would use up what the limit allows next
+	}
+
+	err := p.upload(ctx)
+	if err == nil && p.uploadFailed {
+		p.agent.retryRefused()
+	}
+	p.uploadFailed = err != nil
+	if err == nil && found == diskFull {
+		return registry.ErrDiskFull // what is left is too little for images
+	}
+	return err
 }
 
 // upload returns an error only if the registry as a whole refuses a blob.
@@ -111,19 +141,35 @@ func (p *uploadProbe) upload(ctx context.Context) error {
 	return err
 }
 
-// refusedDeliveries reports whether one has failed as if the registry could store nothing, and whether for a full disk.
-func (p *uploadProbe) refusedDeliveries() (refused, diskFull bool) {
+// evidence is what the failed deliveries suggest about the registry. A higher one says more.
+type evidence int
+
+const (
+	noRefusal   evidence = iota
+	unexplained          // only a test upload can tell whether it concerns all images
+	diskFull
+	rateLimited // and the registry has accepted nothing of that image since
+)
+
+// refusals returns the highest evidence among the pending refs.
+func (p *uploadProbe) refusals() evidence {
 	if counts, _ := p.agent.refs.Counts(); counts[refs.Failed] == 0 && p.failures == 0 {
-		return false, false // a backlog may be long
+		return noRefusal // a backlog may be long
 	}
+
+	found := noRefusal
 	pending, _ := p.agent.refs.PendingRefs()
 	for ref := range pending {
-		if causes.Exact(ref.GetTrouble()) == cause.RegistryDisk {
-			return true, true
+		switch exact := causes.Exact(ref.GetTrouble()); {
+		case exact == cause.RateLimited && ref.GetRefused():
+			return rateLimited
+		case exact == cause.RegistryDisk:
+			found = diskFull
+		case causes.SuggestsNoStorage(ref.GetTrouble()):
+			found = max(found, unexplained)
 		}
-		refused = refused || causes.SuggestsNoStorage(ref.GetTrouble())
 	}
-	return refused, false
+	return found
 }
 
 func (a *Agent) retryRefused() {
@@ -143,7 +189,12 @@ func (a *Agent) noteProbe(change func(*local.RegistryState)) {
 			s.ReadOnlySince = a.env.Now()
 		}
 	})
-	if accepts && !was.ReadOnlySince.IsZero() {
+	if accepts == was.ReadOnlySince.IsZero() {
+		return
+	}
+	a.report.Set()
+	wasLimited := errors.Is(was.UploadErr, registry.ErrTooMany) // the queue then adds one image at a time
+	if accepts && !wasLimited {
 		a.retryRefused()
 	}
 }

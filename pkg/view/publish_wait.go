@@ -2,6 +2,8 @@ package view
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/fanout-io/fanout/internal/text/phrase"
@@ -20,6 +22,8 @@ type PublishWait struct {
 	Missing     []string `json:"missing"`
 	Offline     []string `json:"offline"`
 	OtherGroups []string `json:"otherGroups"`
+	// Outages has the cause for each offline site that answers, but whose registry can store nothing.
+	Outages map[string]string `json:"outages,omitempty"`
 	// CopiesBelow are the sites that count as copies in place of offline registries of headquarters.
 	CopiesBelow []string `json:"copiesBelow,omitempty"`
 }
@@ -41,6 +45,9 @@ func (w *PublishWait) leftOut() (text string) {
 		}
 	}
 	add("offline", w.Offline)
+	for _, site := range slices.Sorted(maps.Keys(w.Outages))[:min(len(w.Outages), most)] {
+		text += fmt.Sprintf("    %s: %s\n", Clean(site), Clean(w.Outages[site]))
+	}
 	add("other groups", w.OtherGroups)
 	add("not "+w.state(), w.Missing)
 	return text

@@ -2,6 +2,8 @@
 // none may change. They are untyped, because the released messages and documents carry them as strings.
 package cause
 
+import "slices"
+
 // These causes are no errors: a site waits for something, or is meant to differ.
 const (
 	Wave      = "held-by-wave"
@@ -78,7 +80,22 @@ const (
 	BlobDamaged         = "blob-damaged"
 	RegistryTakesNoPush = "registry-takes-no-push"
 	SourcesUnreachable  = "sources-unreachable"
+	RateLimited         = "rate-limited"
+	RegistryBusy        = "registry-busy"
+	RegistryError       = "registry-error"
 )
+
+// outages are the exact causes that concern a registry as a whole. They say nothing about the image that has met them.
+var outages = []string{
+	RateLimited, ReadOnly, RegistryBusy, RegistryDisk, RegistryTakesNoPush,
+	"registry-gateway", "registry-hangs", "registry-silent", "registry-storage", "registry-unreachable",
+}
+
+// IsOutage reports whether an exact cause says that a registry is down, read-only, full or overloaded.
+func IsOutage(exact string) bool { return slices.Contains(outages, exact) }
+
+// MayBeOutage returns the exact causes that an outage of a registry can have. Some can also concern only one image.
+func MayBeOutage() []string { return append(slices.Clone(outages), RegistryError, ImageDoesNotFit) }
 
 // IsContentLost reports whether an exact cause says that no site which answers has the content of an image.
 func IsContentLost(exact string) bool { return exact == OnlyRegistryLacks || exact == ContentNowhere }

@@ -128,6 +128,11 @@ func (c *failureCounter) since(k failureKey, reported uint32) uint32 {
 	return reported - earlier
 }
 
+// restart lets the failures that a site has reported so far no longer count.
+func (c *failureCounter) restart(k failureKey, reported uint32) {
+	c.earlier[k] = reported
+}
+
 // keep forgets all rollouts that are not active any more.
 func (c *failureCounter) keep(active map[string]bool) {
 	for k := range c.earlier {
@@ -208,7 +213,7 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 	if out.GetState() != catalog.ObservedDelivered || unreleased {
 		o.addObstacle(out, r, g, unreachable)
 	}
-	if testsWithOtherSites(r, g, out, sites) {
+	if o.testsWithOtherSites(r, g, out, sites) {
 		out.State = catalog.ObservedStaged
 	}
 	return out
@@ -281,16 +286,16 @@ func (o *observer) isNew(h *treev1.GroupHealth) bool {
 
 // testsWithOtherSites reports whether a canary has lost only some of its sites. It does not count as offline until one
 // of the others has the release.
-func testsWithOtherSites(
+func (o *observer) testsWithOtherSites(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, seen *catalogv1.ObservedGroup, sites []*treev1.SiteHealth,
 ) bool {
 	if seen.GetState() != catalog.ObservedOffline || len(seen.GetSites()) > 0 {
 		return false
 	}
-	reports := func(h *treev1.SiteHealth) bool {
-		return states.OfSite(h) != states.Unreachable && states.OfSite(h) != states.SiteUnknown
+	isOnline := func(h *treev1.SiteHealth) bool {
+		return states.OfSite(h) != states.SiteUnknown && o.whyOffline(h) == nil
 	}
-	return slices.ContainsFunc(sites, reports) && catalog.IsCanary(r, g)
+	return slices.ContainsFunc(sites, isOnline) && catalog.IsCanary(r, g)
 }
 
 // addObstacle names what keeps the release from a group: a freeze, a site that is unreachable, or a budget.
@@ -350,7 +355,7 @@ func (o *observer) whyOffline(h *treev1.SiteHealth) *sentence.Sentence {
 	case unreachable:
 		return sentence.New("unreachable-because", "%s is unreachable: %s", h.GetSite(), causes.ReasonField(h))
 	case status.Offline(h, o.sites[h.GetGroup()], o.now):
-		return sentence.New("registry-down", "the registry of %s is down or read-only", h.GetSite())
+		return sentence.New("registry-outage", "%s can store nothing: %s", h.GetSite(), status.Outage(h, o.sites[h.GetGroup()]))
 	}
 	return nil
 }
@@ -393,10 +398,18 @@ var noReport = sentence.New("no-report-since-election", "no report since the roo
 func (o *observer) site(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, h *treev1.SiteHealth, ref catalog.Ref, v status.Verdict,
 ) (state string, reason *sentence.Sentence) {
-	p, failures := v.Pending, uint32(0)
-	if v.Received {
-		failures = o.failures.since(failureKey{r.GetId(), h.GetSite(), ref, g.GetMoved()}, p.GetAttempts())
+	p := v.Pending
+	outage := status.Outage(h, o.sites[h.GetGroup()])
+
+	// What fails in an outage of the registry says nothing about the release.
+	var failures uint32
+	key := failureKey{r.GetId(), h.GetSite(), ref, g.GetMoved()}
+	if outage != nil || cause.IsOutage(causes.Exact(p.GetTrouble())) {
+		o.failures.restart(key, p.GetAttempts())
+	} else if v.Received {
+		failures = o.failures.since(key, p.GetAttempts())
 	}
+
 	accepted := v.Received && v.State.Is(states.Accepted, states.Expired) // by the settings, so no wave waits for it
 	switch {
 	case accepted && causes.IsShadow(p.GetTrouble()) && !Watches(o.takeovers, h, ref.Repository):
@@ -415,8 +428,8 @@ func (o *observer) site(
 			sentence.New("must-accept-history", "the group has the catalog of another history, and must accept this one first")
 	case o.whyOffline(h) != nil:
 		return catalog.ObservedOffline, o.whyOffline(h)
-	case status.MasterDown(h, o.sites[h.GetGroup()]): // it is soon back or offline, so its failures do not count
-		return catalog.ObservedPending, causes.ReasonField(h)
+	case outage != nil: // it is soon back or offline
+		return catalog.ObservedPending, outage
 	case !v.Received:
 		return catalog.ObservedPending, sentence.New("lacks-record", "has not received the record yet")
 	case v.Cause == status.LeftUnlisted, v.Cause == status.Unread: // nothing is left to fetch, but the tag is not known

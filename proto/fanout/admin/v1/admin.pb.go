@@ -2610,9 +2610,11 @@ type SiteRef struct {
 	// bytes_saved is how much more that would have been without deltas.
 	BytesSaved int64 `protobuf:"varint,32,opt,name=bytes_saved,json=bytesSaved,proto3" json:"bytes_saved,omitempty"`
 	// offline means that the site is unreachable, or the group through which it reports. A site from which a new
-	// root has not heard yet is not offline. A site of headquarters is also offline if its registry is down or
-	// read-only while another one works.
+	// root has not heard yet is not offline. A site is also offline if its registry can store nothing.
 	Offline bool `protobuf:"varint,40,opt,name=offline,proto3" json:"offline,omitempty"`
+	// outage says why the registry can store nothing. It is set some seconds before offline is. Empty: the registry
+	// works, or the site is unreachable.
+	Outage string `protobuf:"bytes,43,opt,name=outage,proto3" json:"outage,omitempty"`
 	// keeps_whole means that the site takes all platforms of the image, and does not remove it for newer ones.
 	// Absent: that is not known.
 	KeepsWhole *bool `protobuf:"varint,41,opt,name=keeps_whole,json=keepsWhole,proto3,oneof" json:"keeps_whole,omitempty"`
@@ -2786,6 +2788,13 @@ func (x *SiteRef) GetOffline() bool {
 		return x.Offline
 	}
 	return false
+}
+
+func (x *SiteRef) GetOutage() string {
+	if x != nil {
+		return x.Outage
+	}
+	return ""
 }
 
 func (x *SiteRef) GetKeepsWhole() bool {
@@ -15257,7 +15266,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\bversions\x18\x04 \x03(\v2+.fanout.admin.v1.GroupRunning.VersionsEntryR\bversions\x1a;\n" +
 	"\rVersionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe4\x06\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xfc\x06\n" +
 	"\aSiteRef\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x14\n" +
@@ -15279,7 +15288,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x0ebytes_received\x18\x1f \x01(\x03R\rbytesReceived\x12\x1f\n" +
 	"\vbytes_saved\x18  \x01(\x03R\n" +
 	"bytesSaved\x12\x18\n" +
-	"\aoffline\x18( \x01(\bR\aoffline\x12$\n" +
+	"\aoffline\x18( \x01(\bR\aoffline\x12\x16\n" +
+	"\x06outage\x18+ \x01(\tR\x06outage\x12$\n" +
 	"\vkeeps_whole\x18) \x01(\bH\x00R\n" +
 	"keepsWhole\x88\x01\x01\x12\x19\n" +
 	"\bstand_in\x18* \x01(\tR\astandIn\x12\x18\n" +

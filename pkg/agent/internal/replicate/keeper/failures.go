@@ -30,6 +30,7 @@ type Reporter struct {
 	// DiskError returns why the raft log can't be written, or nil.
 	DiskError func() error
 	Recheck   wait.Notifier // set when the registry may not answer
+	Refused   wait.Notifier // set when the registry may store nothing
 	Counts    *telemetry.Counts
 	Events    *telemetry.Events
 	Logger    *slog.Logger
@@ -67,6 +68,9 @@ func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duratio
 		r.Recheck.Set()
 	}
 	r.Refs.Fail(ref, failure)
+	if causes.SuggestsNoStorage(why) {
+		r.Refused.Set()
+	}
 }
 
 const (

@@ -22,7 +22,7 @@ type RegistryState struct {
 	Compared   time.Time // all tags were compared with the catalog since then
 	Sweep      SweepCost // of the last whole sweep
 
-	// ReadOnlySince is zero while the registry accepts pushes. That is checked only at a master, or while a load balancer asks the agent.
+	// ReadOnlySince is zero while the registry accepts pushes. That is checked after a refusal, and while a load balancer asks.
 	ReadOnlySince time.Time
 	// HasReadOnlyMode and UploadErr are the two reasons for it: Harbor says so, or test uploads fail.
 	HasReadOnlyMode bool

@@ -30,5 +30,5 @@ func SuggestsReadOnly(t *treev1.Trouble) bool {
 
 // SuggestsNoStorage reports whether a problem may mean that the registry can store nothing, in any project.
 func SuggestsNoStorage(t *treev1.Trouble) bool {
-	return SuggestsReadOnly(t) || slices.Contains([]string{cause.RegistryDisk, "registry-error", "registry-hangs"}, t.GetCause())
+	return slices.Contains(cause.MayBeOutage(), Exact(t))
 }

@@ -163,6 +163,7 @@ func (o *Overview) siteRef(
 	h, v := report.Site, o.Fabric(view).With(report, ref, raw)
 	s := v.SiteRef()
 	s.Offline = status.Offline(h, view.Sites, o.Env.Now())
+	s.Outage = status.Outage(h, view.Sites).GetText()
 	switch {
 	case v.Cause == status.Listed && v.Pending.GetReferrers():
 		status.SetReason(s, DescribePush(v.Pending))

@@ -64,6 +64,7 @@ func (r *Health) conditions(h *treev1.SiteHealth, pending *Tally) (c conditions)
 	if delivers && !h.GetStarting() {
 		r.addDecisions(&c, pending)
 	}
+	r.addUploadFailure(&c)
 	if why := r.NoClients(); why != nil {
 		c.add(causes.New(cause.NoClients, sentence.New("no-clients", "the load balancer sends it no clients: %s", why),
 			sentence.New("fix-no-clients", "remove that reason; the master then gets clients again by itself")))
@@ -115,6 +116,19 @@ func (r *Health) addStorage(c *conditions) {
 	if err := r.Node.DiskTrouble(); err != nil {
 		t := r.Explainer.ExplainWithError(err)
 		c.addDetailed(t, sentence.New("raft-log-fails", "raft log: %s; written again every second", causes.Summary(t)))
+	}
+}
+
+// addUploadFailure says why the registry can store nothing, unless a failed delivery or a load balancer's check has said so.
+// The site counts as offline for that reason.
+func (r *Health) addUploadFailure(c *conditions) {
+	checked := r.Checks.State()
+	if checked.UploadErr == nil || checked.Err != nil || r.NoClients() != nil {
+		return
+	}
+	isExplained := slices.ContainsFunc(*c, func(x condition) bool { return causes.SuggestsNoStorage(x.Trouble) })
+	if !isExplained {
+		c.add(r.Explainer.ExplainWithError(checked.UploadErr))
 	}
 }
 
