@@ -150,6 +150,7 @@ func (a *Agent) buildHistory() (err error) {
 	})
 	a.clusters = &clusters.Reports{
 		Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Router: a.router, Store: a.Store, Names: a.Names,
+		Checks: a.Checks,
 	}
 	a.overview = overview.New(overview.Deps{
 		Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Desired: a.desired, Refs: a.refs, Registry: a.registry,

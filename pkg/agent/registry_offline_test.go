@@ -175,3 +175,31 @@ func TestRegistryOffline_RefusedImage(t *testing.T) {
 		})
 	}
 }
+
+// TestRegistryOffline_PodsCannotPull: pods that can't pull during an outage of their registry, or soon after it, fail no wave.
+func TestRegistryOffline_PodsCannotPull(t *testing.T) {
+	t.Parallel()
+	for _, want := range []string{catalog.RolloutSucceeded, catalog.RolloutRolledBack} {
+		subtestInWorld(t, want, func(t *testing.T) {
+			p := startHarborProvince(t)
+			cluster := p.gd.playCluster("east", p.old)
+			rollout := p.hq.promote("prod/web:2", "live", "{name: canary, groups: [hq/gd], await: healthy, onFailure: rollback}", lastWave)
+			p.gd.waitServes(liveRef, p.release)
+
+			p.gd.faulty.Stop()
+			time.Sleep(time.Minute)
+			cluster.has(&adminv1.ReportedImage{Name: liveRef, Digest: p.release, State: "failing", CannotPull: true})
+			time.Sleep(time.Minute)
+			p.gd.faulty.Start()
+			time.Sleep(5 * time.Minute)
+			rollout.waitGroupPhase("hq/gd", catalog.GroupRunning)
+
+			// The kubelet has tried again by now.
+			if want == catalog.RolloutSucceeded {
+				cluster.runs(p.release, "healthy")
+			}
+			time.Sleep(2 * time.Minute)
+			rollout.waitEnded(want)
+		})
+	}
+}

@@ -44,6 +44,7 @@ type Image struct {
 	State        string
 	Ready, Total uint32
 	Reason       string
+	CannotPull   bool // a failed pull is the reason for the state
 
 	Workload string // empty if the reporter names none
 	Role     catalogv1.WorkloadRole
@@ -75,6 +76,7 @@ type Reported interface {
 	GetWorkload() string
 	GetRole() catalogv1.WorkloadRole
 	GetHook() bool
+	GetCannotPull() bool
 	GetLastLoss() *timestamppb.Timestamp
 }
 
@@ -85,6 +87,7 @@ func ReadImage(r Reported) (Image, error) {
 		Digest: r.GetDigest(), State: r.GetState(), Ready: r.GetReady(), Total: r.GetTotal(), Reason: ShortText(r.GetReason()),
 		Workload: ShortText(r.GetWorkload()), Role: r.GetRole(), Hook: r.GetHook(), LastLoss: r.GetLastLoss(),
 	}
+	im.CannotPull = r.GetCannotPull()
 	im.Repository, im.Tag = splitName(name)
 	switch {
 	case im.Repository == "" || len(name) > maxName || strings.Contains(name, "@"):

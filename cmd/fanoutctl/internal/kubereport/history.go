@@ -95,10 +95,13 @@ func (h *history) startError(in instance, now time.Time) verdict {
 	x.seen, h.incidents[key] = now, x
 	steps := []time.Time{x.first, status.StartTime, in.pod.sandboxAt(), status.Conditions.get("Initialized").LastTransitionTime}
 	since := slices.MaxFunc(steps, time.Time.Compare)
+
+	v := failing(since, "%s: %s", in.pod.ref(), explain(waiting.Reason, waiting.Message))
 	if now.Sub(since) < h.grace {
-		return starting("%s: %s", in.pod.ref(), explain(waiting.Reason, waiting.Message))
+		v = starting("%s", v.reason)
 	}
-	return failing(since, "%s: %s", in.pod.ref(), explain(waiting.Reason, waiting.Message))
+	v.cannotPull = slices.Contains(pullErrors, waiting.Reason)
+	return v
 }
 
 // crashes judges a container of a workload with some pods. It is starting until it has run for a grace period.

@@ -21,6 +21,8 @@ type verdict struct {
 	state, reason string
 	// since is when the attempt began that has failed. It is zero if that is not known.
 	since time.Time
+	// cannotPull means that the reason is a failed pull.
+	cannotPull bool
 }
 
 var healthy = verdict{state: running.Healthy}
@@ -35,9 +37,16 @@ func failing(since time.Time, format string, args ...any) verdict {
 
 func (v verdict) fails() bool { return v.state == running.Failing }
 
-// worse returns the worse verdict, or the first of two equal ones.
+// worse returns the worse verdict, or the first of two equal ones. A failed pull is the least of failures, since the
+// registry may be its cause.
 func worse(a, b verdict) verdict {
-	if a.state == running.Healthy || b.fails() && !a.fails() {
+	if a.state == running.Healthy {
+		return b
+	}
+	if b.fails() && !a.fails() {
+		return b
+	}
+	if b.fails() && a.cannotPull && !b.cannotPull {
 		return b
 	}
 	return a
@@ -130,6 +139,7 @@ func entries(found []finding) (report []*adminv1.ReportedImage) {
 		entry := &adminv1.ReportedImage{
 			Name: f.name, Digest: f.digest, State: f.state, Ready: f.ready, Total: f.total, Reason: running.ShortText(f.reason), Role: f.role,
 		}
+		entry.CannotPull = f.cannotPull
 		if f.workload != (ref{}) {
 			entry.Workload, entry.Hook = f.workload.String(), f.hook
 		}

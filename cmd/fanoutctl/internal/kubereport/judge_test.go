@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
 	"github.com/fanout-io/fanout/internal/rules/running"
 )
 
@@ -105,6 +107,22 @@ func TestJudge_Names(t *testing.T) {
 			s.pod.Spec.Containers[0].Image = "init@" + digestA
 		}},
 	})
+}
+
+// TestJudge_CannotPull: a site excuses failed pulls while its registry is down, so that mark must hide no other failure.
+func TestJudge_CannotPull(t *testing.T) {
+	for other, want := range map[string]bool{"ErrImagePull": true, "CreateContainerConfigError": false} {
+		s := newScene()
+		s.pod.waits("ImagePullBackOff")
+		s.addPod(2, digestB).waits(other)
+
+		report := s.memory.judge(&s.objects, now)
+		for _, entry := range []*adminv1.ReportedImage{report.Images[0], report.Workloads[0]} {
+			if entry.State != running.Failing || entry.CannotPull != want {
+				t.Errorf("beside %s: %v", other, entry)
+			}
+		}
+	}
 }
 
 func TestJudge_Deployments(t *testing.T) {

@@ -16,11 +16,14 @@ const (
 	statusLag = 5 * time.Second
 )
 
+// pullErrors are the reasons with which the kubelet says that the registry has not given it an image.
+var pullErrors = []string{"ErrImagePull", "ImagePullBackOff", "RegistryUnavailable"}
+
 // startErrors are the reasons with which the kubelet says that it can't start a container.
-var startErrors = []string{
-	"ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName", "ImageInspectError", "RegistryUnavailable",
+var startErrors = append([]string{
+	"ErrImageNeverPull", "InvalidImageName", "ImageInspectError",
 	"SignatureValidationFailed", "CreateContainerConfigError", "CreateContainerError", "RunContainerError",
-}
+}, pullErrors...)
 
 func (p *pod) hasEnded() bool { return p.Status.Phase == "Succeeded" || p.Status.Phase == "Failed" }
 

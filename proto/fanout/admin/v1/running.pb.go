@@ -130,7 +130,9 @@ type ReportedImage struct {
 	// last_loss is when the workload last lost a pod through its own fault. A later time restarts the group's soak.
 	LastLoss *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=last_loss,json=lastLoss,proto3" json:"last_loss,omitempty"`
 	// hook means that the workload is a Job which Helm or Argo CD runs as a step of an installation.
-	Hook          bool `protobuf:"varint,10,opt,name=hook,proto3" json:"hook,omitempty"`
+	Hook bool `protobuf:"varint,10,opt,name=hook,proto3" json:"hook,omitempty"`
+	// cannot_pull means that the state is not healthy because a node has failed to pull the image, and that nothing else fails.
+	CannotPull    bool `protobuf:"varint,11,opt,name=cannot_pull,json=cannotPull,proto3" json:"cannot_pull,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -231,6 +233,13 @@ func (x *ReportedImage) GetLastLoss() *timestamppb.Timestamp {
 func (x *ReportedImage) GetHook() bool {
 	if x != nil {
 		return x.Hook
+	}
+	return false
+}
+
+func (x *ReportedImage) GetCannotPull() bool {
+	if x != nil {
+		return x.CannotPull
 	}
 	return false
 }
@@ -692,7 +701,7 @@ const file_fanout_admin_v1_running_proto_rawDesc = "" +
 	"\x06images\x18\x02 \x03(\v2\x1e.fanout.admin.v1.ReportedImageR\x06images\x12+\n" +
 	"\x03ttl\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x16\n" +
 	"\x06retire\x18\x04 \x01(\bR\x06retire\x12<\n" +
-	"\tworkloads\x18\x05 \x03(\v2\x1e.fanout.admin.v1.ReportedImageR\tworkloads\"\xb3\x02\n" +
+	"\tworkloads\x18\x05 \x03(\v2\x1e.fanout.admin.v1.ReportedImageR\tworkloads\"\xd4\x02\n" +
 	"\rReportedImage\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x14\n" +
@@ -704,7 +713,9 @@ const file_fanout_admin_v1_running_proto_rawDesc = "" +
 	"\x04role\x18\b \x01(\x0e2\x1f.fanout.catalog.v1.WorkloadRoleR\x04role\x127\n" +
 	"\tlast_loss\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\blastLoss\x12\x12\n" +
 	"\x04hook\x18\n" +
-	" \x01(\bR\x04hook\"G\n" +
+	" \x01(\bR\x04hook\x12\x1f\n" +
+	"\vcannot_pull\x18\v \x01(\bR\n" +
+	"cannotPull\"G\n" +
 	"\x15ReportClusterResponse\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x18\n" +
 	"\adropped\x18\x02 \x03(\tR\adropped\"\xd8\x01\n" +

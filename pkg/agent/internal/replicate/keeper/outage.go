@@ -72,6 +72,9 @@ func (m *Monitor) SetRegistryError(err error) {
 		if s.Err == nil {
 			s.Since = m.Env.Now()
 		}
+		if err != nil {
+			s.FailedAt = time.Now()
+		}
 		s.Err = err
 	}).Err
 	if (err == nil) == (was == nil) {

@@ -21,6 +21,7 @@ import (
 	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -40,6 +41,7 @@ type Reports struct {
 	Router   *route.Router
 	Store    naming.Store
 	Names    *naming.Names
+	Checks   *local.Checks
 
 	storing wait.Lock             // no cluster is forgotten while its report is stored; it also guards overdue
 	overdue map[overdue]time.Time // since when, by the monotonic clock
@@ -47,6 +49,8 @@ type Reports struct {
 	mu      sync.Mutex
 	last    map[string]report
 	changed chan struct{} // closed by the next report; nil if nobody waits
+	// lastOutage is when a report last came while a registry of the group was down, by the monotonic clock.
+	lastOutage time.Time
 }
 
 type report struct {
@@ -70,6 +74,7 @@ func (r *Reports) Take(ctx context.Context, req *adminv1.ReportClusterRequest, a
 		return status.Errorf(codes.FailedPrecondition, "group %s takes no reports yet: upgrade all its agents", r.Config.Group)
 	}
 	taken.catalog = snap
+	r.excusePulls(taken)
 	if err := r.store(ctx, req.GetCluster(), taken, actor); err != nil {
 		return err
 	}

@@ -16,6 +16,7 @@ const CheckEvery = 10 * time.Second
 type RegistryState struct {
 	Err        error     // of the last check
 	Since      time.Time // when checks began to fail, or to succeed again
+	FailedAt   time.Time // when a check last failed, by the monotonic clock
 	SweptSince time.Time // when the first sweep ended; zero: none has ended
 	SweepErr   error     // of the last sweep
 	NextSweep  time.Time

@@ -1,0 +1,48 @@
+package clusters
+
+import (
+	"slices"
+	"time"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/rules/running"
+)
+
+// A pod can't pull while its site's registry is down. That says nothing about its image, so the workload counts as starting
+// instead of failing. A wave then waits for it, until its deadline. A crash still fails at once.
+
+// pullBackoff is how long after an outage a pod may still wait to pull again. The kubelet pauses for up to five minutes.
+const pullBackoff = 7 * time.Minute
+
+// excusePulls changes the entries of a report that may fail only because of an outage of the registry.
+func (r *Reports) excusePulls(taken report) {
+	cannotPull := func(im running.Image) bool { return im.CannotPull }
+	if !slices.ContainsFunc(taken.images, cannotPull) || !r.hadOutage() {
+		return
+	}
+
+	for _, entries := range [][]running.Image{taken.images, taken.workloads} {
+		for i, im := range entries {
+			if im.CannotPull && im.State == running.Failing {
+				entries[i].State = running.Starting
+			}
+		}
+	}
+}
+
+// hadOutage reports whether a registry of the group is down, or was so within pullBackoff. The leader knows the past of its own
+// registry. Of the other members it knows what it has seen when a report came.
+func (r *Reports) hadOutage() bool {
+	isDown := func(h *treev1.SiteHealth) bool {
+		return h.GetGroup() == r.Config.Group && h.GetRegistryFailingSince() != nil
+	}
+	isDownNow := slices.ContainsFunc(r.Node.Health().Sites, isDown)
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if isDownNow {
+		r.lastOutage = time.Now()
+	}
+	return time.Since(r.lastOutage) < pullBackoff || time.Since(r.Checks.State().FailedAt) < pullBackoff
+}
