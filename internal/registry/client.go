@@ -150,7 +150,7 @@ type Client struct {
 	noDeletion      *Error
 	noDeletionSince time.Time
 
-	storageFailed atomic.Pointer[time.Time] // see StoredSize
+	endReads endReads // see StoredSize
 }
 
 // New checks cfg. It sends no request; see Ping.

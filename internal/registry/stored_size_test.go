@@ -32,21 +32,36 @@ func TestStoredSize(t *testing.T) {
 	answer := func(code int) http.HandlerFunc {
 		return func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(code) }
 	}
+	failRanges := func(code int) http.HandlerFunc {
+		return func(w http.ResponseWriter, r *http.Request) {
+			if r.Header.Get("Range") != "" {
+				w.WriteHeader(code)
+				return
+			}
+			serve(blob, 10)(w, r)
+		}
+	}
 	for name, c := range map[string]struct {
 		get  http.HandlerFunc
 		want error
 	}{
-		"intact":                 {serve(blob, 10), nil},
-		"cut":                    {serve("01", 10), ErrCutShort},
-		"cut, behind a proxy":    {answer(http.StatusBadGateway), ErrCutShort},
-		"missing":                {answer(http.StatusNotFound), ErrNotFound},
-		"outage":                 {answer(http.StatusServiceUnavailable), ErrUnavailable},
-		"no ranges":              {ignoreRange(serve(blob, 10)), nil},
-		"no ranges, cut":         {ignoreRange(serve("01", 10)), ErrCutShort},
-		"storage":                {redirect(serve(blob, 10)), nil},
-		"storage, cut":           {redirect(serve("01", 2)), ErrCutShort},
-		"storage, missing":       {redirect(answer(http.StatusNotFound)), ErrCutShort},
-		"storage refuses agents": {redirect(answer(http.StatusForbidden)), nil},
+		"intact":                  {serve(blob, 10), nil},
+		"cut":                     {serve("01", 10), ErrCutShort},
+		"cut, behind a proxy":     {answer(http.StatusBadGateway), ErrCutShort},
+		"missing":                 {answer(http.StatusNotFound), ErrNotFound},
+		"outage":                  {answer(http.StatusServiceUnavailable), ErrUnavailable},
+		"no ranges":               {ignoreRange(serve(blob, 10)), nil},
+		"no ranges, cut":          {ignoreRange(serve("01", 10)), ErrCutShort},
+		"storage":                 {redirect(serve(blob, 10)), nil},
+		"storage, cut":            {redirect(serve("01", 2)), ErrCutShort},
+		"storage, missing":        {redirect(answer(http.StatusNotFound)), ErrCutShort},
+		"storage is not followed": {http.RedirectHandler("ftp://127.0.0.1:1/blob", http.StatusFound).ServeHTTP, nil},
+		"storage is down":         {answer(http.StatusInternalServerError), ErrUnavailable},
+		"ranges fail":             {failRanges(http.StatusInternalServerError), ErrCutShort},
+		"ranges are refused":      {failRanges(http.StatusNotImplemented), nil},
+		"proxy gives up":          {answer(http.StatusGatewayTimeout), nil},
+		"rate limit":              {answer(http.StatusTooManyRequests), ErrTooMany},
+		"storage refuses agents":  {redirect(answer(http.StatusForbidden)), nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

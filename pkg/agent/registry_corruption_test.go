@@ -208,3 +208,33 @@ func TestDamage_NotAfterOneBrokenRead(t *testing.T) {
 		}
 	})
 }
+
+// A registry that takes minutes for a last byte delays a delivery only a little. Damage is found again when it is quick.
+func TestDamage_SlowLastByte(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", fake: true, harbor: true})
+		hq, gd := sites["hq"], sites["gd"]
+		hq.waitSiteState("gd", "synced")
+		speedUp := gd.faulty.AddFault(harbortest.Fault{Match: func(r *http.Request) bool {
+			if r.Method == http.MethodGet && r.Header.Get("Range") != "" {
+				<-r.Context().Done()
+			}
+			return false
+		}})
+
+		layer := registrytest.Bytes(1, 5000)
+		img := registrytest.NewImage(1, layer)
+		took := gd.timeUntilServed("app/web:1", img.Manifest.Digest, func() { hq.push("app/web:1", img) })
+		if took > 10*time.Second {
+			t.Errorf("the delivery took %s", took)
+		}
+		if found := gd.differences(&adminv1.VerifyRequest{}); len(found) > 0 {
+			t.Errorf("verify finds %v", found)
+		}
+
+		speedUp()
+		time.Sleep(time.Minute)
+		gd.faulty.DamageFile(registry.DigestOf(layer), nil)
+		must(t, checkContains(fmt.Sprint(gd.differences(&adminv1.VerifyRequest{})), "wrong-bytes"))
+	})
+}
