@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"net/http"
@@ -51,7 +52,8 @@ type comparison struct {
 	began    time.Time
 	absences int                // before it began
 	behind   *sentence.Sentence // why the site has not caught up; nil: it has
-	offered  bool               // clients should use it, because it has caught up, or no member is better
+	damage   damageVerdict
+	offered  bool // clients should use it, because it has caught up, or no member is better
 }
 
 func newBalancerReadiness() *balancerReadiness { return &balancerReadiness{asked: wait.NewNotifier()} }
@@ -115,7 +117,13 @@ func (b *balancerReadiness) store(c comparison) {
 }
 
 // catchingUp reports whether the other members should not leave their clients to this one.
-func (b *balancerReadiness) catchingUp() bool { return b.isAsked() && b.current().behind != nil }
+func (b *balancerReadiness) catchingUp() bool {
+	c := b.current()
+	return b.isAsked() && (c.behind != nil || c.damage.reported)
+}
+
+// reason returns why a site is not offered.
+func (c comparison) reason() *sentence.Sentence { return cmp.Or(c.behind, c.damage.reason) }
 
 // readyForBalancer answers /readyz?for=balancer.
 func (a *Agent) readyForBalancer(w http.ResponseWriter, r *http.Request) {
@@ -140,7 +148,7 @@ func (a *Agent) whyWithdrawn() *sentence.Sentence {
 		return a.explainer.Describe(err)
 	}
 	if c := a.balancer.current(); !c.offered {
-		return c.behind
+		return c.reason()
 	}
 	return nil
 }
@@ -168,6 +176,7 @@ func (a *Agent) awaitComparison(ctx context.Context) {
 // tests uploads, so that commands and waves can skip a registry that stores nothing.
 func (a *Agent) compareForBalancer(ctx context.Context) {
 	uploads, missed := &uploadProbe{agent: a}, &missedImages{agent: a, completeAt: a.env.Now()}
+	damaged := &damagedLayers{agent: a}
 	for {
 		select {
 		case <-ctx.Done():
@@ -187,7 +196,7 @@ func (a *Agent) compareForBalancer(ctx context.Context) {
 		var probing sync.WaitGroup
 		probing.Go(func() { a.whileBalancerAsks(ctx, func() { a.probeMode(ctx) }) })
 		probing.Go(func() { a.whileBalancerAsks(ctx, func() { uploads.run(ctx) }) })
-		a.whileBalancerAsks(ctx, func() { a.compareOnce(ctx, missed) })
+		a.whileBalancerAsks(ctx, func() { a.compareOnce(ctx, missed, damaged) })
 		probing.Wait()
 		a.noteProbe(func(s *local.RegistryState) { s.HasReadOnlyMode = false })
 	}
@@ -201,7 +210,7 @@ func (a *Agent) whileBalancerAsks(ctx context.Context, step func()) {
 }
 
 // compareOnce renews the comparison, if the leader answers and knows that this site can serve.
-func (a *Agent) compareOnce(ctx context.Context, missed *missedImages) {
+func (a *Agent) compareOnce(ctx context.Context, missed *missedImages, damaged *damagedLayers) {
 	ctx, cancel := context.WithTimeout(ctx, balancerTimeout)
 	defer cancel()
 	began := time.Now()
@@ -224,29 +233,35 @@ func (a *Agent) compareOnce(ctx context.Context, missed *missedImages) {
 	if next.behind == nil {
 		missed.completeAt = a.env.Now()
 	}
-	next.offered = next.behind == nil || !a.hasBetterMember(members, last.offered)
+	mayWithdraw := !last.offered || members[own].GetCatchingUp()
+	next.damage = damaged.judge(ctx, members, next.behind == nil, mayWithdraw)
+	if next.behind == nil {
+		next.offered = !next.damage.withdraws
+	} else {
+		next.offered = !a.hasBetterMember(members, last.offered)
+	}
 	a.balancer.store(next)
 	switch {
 	case next.offered && !last.offered:
 		a.Logger.Info("the registry is offered to the load balancer")
 	case last.offered && !next.offered:
-		a.Logger.Info("the registry is withdrawn from the load balancer", "reason", next.behind.GetText())
+		a.Logger.Info("the registry is withdrawn from the load balancer", "reason", next.reason().GetText())
 	}
 }
 
 // hasBetterMember reports whether this site, which has not caught up, should leave its clients to another member. If none
 // has caught up, the furthest one is offered. It stays so, because each change breaks uploads.
 func (a *Agent) hasBetterMember(members []*adminv1.TreeMember, offered bool) bool {
-	isWell := func(m *adminv1.TreeMember) bool {
-		isCurrent := !m.GetCatchingUp() && !m.GetReadOnly()
-		return m.GetSite() != a.Config.Site && canServe(m) && isCurrent
-	}
-	if slices.ContainsFunc(members, isWell) {
+	isBetter := func(m *adminv1.TreeMember) bool { return m.GetSite() != a.Config.Site && isWell(m) }
+	if slices.ContainsFunc(members, isBetter) {
 		return true
 	}
 	ahead, _ := memberAhead(members, a.Config.Site)
 	return !offered && (ahead != "" || slices.ContainsFunc(members, a.mayBeRestarting))
 }
+
+// isWell reports whether a member can take all clients.
+func isWell(m *adminv1.TreeMember) bool { return canServe(m) && !m.GetCatchingUp() && !m.GetReadOnly() }
 
 // mayBeRestarting reports whether the agent of a member has fallen silent just now. Its registry may still serve.
 func (a *Agent) mayBeRestarting(m *adminv1.TreeMember) bool {

@@ -287,6 +287,7 @@ export const translations = {
   "manifest-refused": ["镜像仓库不接受这种清单", "the registry does not accept this kind of manifest"],
   "fix-manifest-refused": ["在 {0} 中允许这种清单", "allow this kind of manifest in %s"],
   "master-disk-full": ["镜像仓库的磁盘已满；请释放空间"],
+  "master-damaged": ["镜像仓库中有损坏的层；请运行 fanoutctl verify {0} --repair"],
   "master-lacks-images": ["镜像仓库缺少离线期间错过的镜像；请查看 fanoutctl describe {0}"],
   "master-lost-tags": ["镜像仓库在离线期间丢失了标签；请查看 fanoutctl deletions list"],
   "master-not-compared": ["该站点与本组的领导者没有联系；请运行 fanoutctl doctor --here"],

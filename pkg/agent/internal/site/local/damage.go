@@ -76,6 +76,18 @@ func (r *Registry) IsSuspect(digest string) bool {
 	return b.suspect
 }
 
+// Suspects returns the digests of all suspect blobs.
+func (r *Registry) Suspects() (digests []string) {
+	r.odd.mu.Lock()
+	defer r.odd.mu.Unlock()
+	for digest, b := range r.odd.by {
+		if b.suspect {
+			digests = append(digests, digest)
+		}
+	}
+	return digests
+}
+
 // Suspect notes that a read of a blob has returned wrong bytes.
 func (r *Registry) Suspect(digest string) error {
 	if r.IsSuspect(digest) {
