@@ -198,12 +198,13 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 		if p.req.GetDryRun() || !p.yes || table {
 			req := proto.CloneOf(p.req)
 			req.DryRun = true
+			req.PublishReferrers = !p.req.GetDryRun()
 			look, err := a.startRollout(ctx, c, req)
 			if err != nil {
 				return err
 			}
 			if look.GetExisting() {
-				return a.skipOffline(ctx, c, p, look, a.continueRelease(ctx, c, p, look))
+				return a.finishExisting(ctx, c, p, look)
 			}
 			now := time.Now()
 			doc := view.PromotionOf(look, true, &now)
@@ -239,7 +240,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 			return err
 		}
 		if r.GetExisting() {
-			return a.skipOffline(ctx, c, p, r, a.continueRelease(ctx, c, p, r))
+			return a.finishExisting(ctx, c, p, r)
 		}
 		now := time.Now()
 		doc := view.PromotionOf(r, false, &now)
@@ -258,7 +259,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 			return a.print(doc)
 		}
 		fmt.Fprintf(a.stderr, "Rollout %s has started.\n", screen.Clean(doc.ID))
-		return a.skipOffline(ctx, c, p, r, a.follow(ctx, c, doc.ID, awaitSuccess))
+		return a.finishPromotion(ctx, c, p, r, a.follow(ctx, c, doc.ID, awaitSuccess))
 	})
 }
 

@@ -256,6 +256,9 @@ func TestPromote_Repeated(t *testing.T) {
 			rollouts: func(_ *adminv1.RolloutsRequest, s rolloutsStream) error {
 				return s.Send(&adminv1.RolloutsResponse{Rollouts: []*catalogv1.Rollout{release(phase, phase, phase)}})
 			},
+			where: func(_ *adminv1.WhereRequest, s grpc.ServerStreamingServer[adminv1.WhereResponse]) error {
+				return s.Send(&adminv1.WhereResponse{Sites: []*adminv1.SiteRef{{Site: "a", Group: "hq/a", State: "delivered"}}})
+			},
 		})
 		for _, output := range []string{"table", "json"} {
 			r := runCtl(t, "--server", server, "promote", "prod/web:2.0", "--yes", "--wait", "-o", output)

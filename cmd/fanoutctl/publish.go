@@ -34,7 +34,8 @@ const (
 const publishHelp = `Publish the image that the registry at headquarters has for each REF (REPOSITORY:TAG). The command
 returns when enough registries at headquarters have the image (publish.copies); fanout then
 delivers it to all other sites. With --wait, the command returns when every site has it. JSON output
-then includes a delivery receipt: the digest and state at each site at the time in asOf.
+then includes a delivery receipt: the digest and state at each site at the time in asOf. The wait
+covers the signatures and other referrers that headquarters' registries had when the command began.
 
 To wait for fewer sites, add --group, --min or --skip-offline. The output names the sites that were
 left out; they still get the image. With both --skip-offline and --min, all sites that are online

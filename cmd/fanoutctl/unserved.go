@@ -25,10 +25,7 @@ func askUnserved(
 ) (text string, failure error) {
 	const atOnce, mostLines = 8, 10
 	if len(images) == 0 {
-		for _, it := range slices.Concat(x.GetItems(), x.GetUnchanged()) {
-			images = append(images, &adminv1.VersionChange{Ref: it.GetRepository() + ":" + it.GetTag(),
-				To: &adminv1.ImageVersion{Digest: it.GetTarget().GetDigest()}})
-		}
+		images = imagesOfItems(slices.Concat(x.GetItems(), x.GetUnchanged()))
 	}
 	answers := make([][]view.Site, len(images))
 	var g errgroup.Group

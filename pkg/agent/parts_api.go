@@ -118,6 +118,7 @@ func (a *Agent) buildAdminServers(authority *issuer.Issuer) {
 			},
 			RolloutHandlers: &admin.RolloutHandlers{
 				Base: base, Planner: planner, Releases: releases, Tracer: a.spans(), CheckProject: a.projects.BeforePublish,
+				Publishing: publishing,
 			},
 			SettingsHandlers: &admin.SettingsHandlers{
 				Base: base, Turn: settings, Faults: a.faults, Commands: commands, Promotions: planner, Content: a.content,

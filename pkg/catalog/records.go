@@ -113,9 +113,12 @@ func (r *recordSet) opened(all iter.Seq[packed]) iter.Seq[*catalogv1.Record] {
 func (r *recordSet) find(ref Ref) (packed, bool) { return r.byRef.Get(packed(head(ref, 0, 0))) }
 
 // of yields the records of a repository, by tag.
-func (r *recordSet) of(repository string) iter.Seq[packed] {
+func (r *recordSet) of(repository string) iter.Seq[packed] { return r.withPrefix(repository, "") }
+
+// withPrefix yields the records of a repository whose tags begin with a text.
+func (r *recordSet) withPrefix(repository, prefix string) iter.Seq[packed] {
 	return func(yield func(packed) bool) {
-		from := packed(head(Ref{Repository: repository}, 0, 0))
+		from := packed(head(Ref{Repository: repository, Tag: prefix}, 0, 0))
 		r.byRef.Ascend(from, func(p packed) bool { return strings.HasPrefix(p.key(), from.key()) && yield(p) })
 	}
 }

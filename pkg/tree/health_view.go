@@ -26,7 +26,31 @@ type HealthView struct {
 	Sites   []*treev1.SiteHealth
 	pending health.Pending
 	records *catalog.Snapshot
+	node    *Node
 }
+
+// Children returns the digests of the manifests below an index, as far as this member has them.
+func (v HealthView) Children(index *catalogv1.Descriptor) []string {
+	if v.node == nil || v.node.cfg.Manifests == nil {
+		return nil
+	}
+	children, known := v.node.indexChildren.Get(index.GetDigest())
+	if known {
+		return children
+	}
+	for _, m := range v.node.cfg.Manifests.Closure(&catalogv1.Record{Target: index}) {
+		if m.GetDigest() != index.GetDigest() {
+			children = append(children, m.GetDigest())
+		}
+	}
+	if len(children) > 0 {
+		v.node.indexChildren.Add(index.GetDigest(), children)
+	}
+	return children
+}
+
+// maxIndexes bounds the indexes whose children a member remembers.
+const maxIndexes = 4096
 
 // Pending returns a ref if it is pending at a site, or nil. The view knows only the refs that were passed to
 // Health, and their signatures. If the site has very many pending refs, the result may have only the state.
@@ -98,8 +122,8 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 	if l != nil {
 		t = l.table
 	}
-	v := HealthView{AsOf: n.cfg.Env.Now()}
-	v.Groups, v.Sites, v.pending = t.Read(withSignatures(n.Catalog(), refs))
+	v := HealthView{AsOf: n.cfg.Env.Now(), node: n}
+	v.Groups, v.Sites, v.pending = t.Read(v.withSignatures(n.Catalog(), refs))
 	snap := n.Catalog() // after the reports, so that it has the records that they are about
 	v.records = snap
 	groups, sites := map[string]bool{}, map[string]bool{}
@@ -138,14 +162,13 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 }
 
 // withSignatures adds to some refs the signatures of their images that have cosign's tags.
-func withSignatures(snap *catalog.Snapshot, refs []catalog.Ref) []catalog.Ref {
+func (v HealthView) withSignatures(snap *catalog.Snapshot, refs []catalog.Ref) []catalog.Ref {
 	all := slices.Clip(refs)
 	for _, ref := range refs {
 		rec, _ := snap.Get(ref)
 		for _, image := range catalog.Content(rec) {
-			ref.Tag = catalog.SignatureTags(image.Descriptor.GetDigest())[0]
-			if _, ok := snap.Get(ref); ok {
-				all = append(all, ref)
+			for _, signature := range snap.SignaturesOf(rec, image.Descriptor.GetDigest(), v.Children) {
+				all = append(all, catalog.RefOf(signature))
 			}
 		}
 	}

@@ -46,6 +46,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/fanout-io/fanout/internal/lru"
 	"github.com/fanout-io/fanout/internal/transport/known"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree/internal/health"
@@ -64,6 +65,8 @@ type Node struct {
 	fsm     *fsm
 	own     *health.Table  // this site's health only
 	self    *health.Source // of own
+	// indexChildren has the results of HealthView.Children.
+	indexChildren lru.Cache[string, []string]
 
 	trust *trustState
 
@@ -140,6 +143,7 @@ func New(cfg Config) (*Node, error) {
 		stopped: make(chan struct{}), waiting: "starting", level: catalog.FeatureLevel,
 	}
 	n.known = openKnown(&cfg)
+	n.indexChildren = lru.New[string, []string](maxIndexes)
 	n.own.Env = cfg.Env
 	n.stored.Store(new(readServers(cfg.DataDir)))
 	n.self = n.own.Join(cfg.Group, cfg.Site)

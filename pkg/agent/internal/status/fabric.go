@@ -29,6 +29,8 @@ type Fabric struct {
 	Reports Reports
 	// OtherHistory reports whether the catalog of a group is not in the history of the agent's.
 	OtherHistory func(*treev1.GroupHealth) bool
+	// Children is that of catalog.Snapshot.SignaturesOf.
+	Children func(index *catalogv1.Descriptor) []string
 }
 
 // At returns the state of a ref at a site. Its record is nil if the catalog has none.
@@ -53,11 +55,8 @@ func (f Fabric) With(r Report, ref catalog.Ref, record *catalogv1.Record) Verdic
 	if record == nil {
 		record = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag}
 	}
-	if want := catalog.ShownBy(record, r.Site.GetGroup()); want != "" {
-		ref.Tag = catalog.SignatureTags(want)[0]
-		if signature, ok := f.Desired.Catalog().Get(ref); ok {
-			r.Signature = new(f.judge(f.ReportOf(r.Site, ref), signature))
-		}
+	for _, signature := range f.Desired.Catalog().SignaturesOf(record, awaitedImage(record, r), f.Children) {
+		r.Signatures = append(r.Signatures, f.judge(f.ReportOf(r.Site, catalog.RefOf(signature)), signature))
 	}
 	return f.judge(r, record)
 }

@@ -51,8 +51,8 @@ type Report struct {
 	Pending *treev1.PendingRef // nil: the report does not have the ref
 	// Lapsed means that this registry of headquarters has deleted the tag, which stays deleted there.
 	Lapsed bool
-	// Signature is the verdict about the image's signature, if that has a record of its own.
-	Signature *Verdict
+	// Signatures are the verdicts about those signatures of awaitedImage that have records of their own.
+	Signatures []Verdict
 	// Hop is the verdict of an agent that knows more than the report: the site itself, or a leader nearer to it.
 	Hop *adminv1.WhyHop
 	// Answer is what the site has said just now about its registry. Nil: it was not asked, or did not answer.
@@ -123,10 +123,10 @@ func (v Verdict) Shows() bool {
 func Of(record *catalogv1.Record, g Group, r Report) Verdict {
 	v := byReport(record, g, r)
 	hop := r.Hop
-	if p := withoutSignature(v, r.Signature); p != nil {
-		r.Pending = p
+	if signature := missingSignature(v, r); signature != nil {
+		r.Pending = withoutSignature(v, signature)
 		v = byReport(record, g, r)
-		if states.Of(hop) == states.Delivered && hop.GetRevision() < r.Signature.record.GetRevision() {
+		if states.Of(hop).HasContent() && hop.GetRevision() < signature.record.GetRevision() {
 			hop = nil // that agent does not know of the signature
 		}
 	}

@@ -609,7 +609,11 @@ type PublishRequest struct {
 	// the other members before it accepts the image in its own. An older agent ignores it.
 	Failover bool `protobuf:"varint,43,opt,name=failover,proto3" json:"failover,omitempty"`
 	// resumed means that the caller has seen the ref published, and only continues to wait. failover has no effect then.
-	Resumed       bool `protobuf:"varint,44,opt,name=resumed,proto3" json:"resumed,omitempty"`
+	Resumed bool `protobuf:"varint,44,opt,name=resumed,proto3" json:"resumed,omitempty"`
+	// subjects turns look into a question about what is attached to these manifests in the ref's repository. The first
+	// one is the ref's image. The response has referrers, signature_tags and subjects. An older agent ignores the field,
+	// and answers without subjects.
+	Subjects      []string `protobuf:"bytes,45,rep,name=subjects,proto3" json:"subjects,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -726,6 +730,13 @@ func (x *PublishRequest) GetResumed() bool {
 		return x.Resumed
 	}
 	return false
+}
+
+func (x *PublishRequest) GetSubjects() []string {
+	if x != nil {
+		return x.Subjects
+	}
+	return nil
 }
 
 // WaitGoal says which sites must have an image. It does not change where the image goes.
@@ -862,7 +873,12 @@ type PublishResponse struct {
 	Urgent bool `protobuf:"varint,41,opt,name=urgent,proto3" json:"urgent,omitempty"`
 	// copies_below are the sites below headquarters that count as copies in place of its offline registries. That
 	// needs a goal with skip_offline.
-	CopiesBelow   []string `protobuf:"bytes,42,rep,name=copies_below,json=copiesBelow,proto3" json:"copies_below,omitempty"`
+	CopiesBelow []string `protobuf:"bytes,42,rep,name=copies_below,json=copiesBelow,proto3" json:"copies_below,omitempty"`
+	// subjects are the manifests that a look with subjects has examined: those of the request, the manifests below them,
+	// and what is attached to any of these.
+	Subjects []string `protobuf:"bytes,43,rep,name=subjects,proto3" json:"subjects,omitempty"`
+	// signature_tags are their tags of cosign's scheme that the registry has, and that are not published.
+	SignatureTags []string `protobuf:"bytes,44,rep,name=signature_tags,json=signatureTags,proto3" json:"signature_tags,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1047,6 +1063,20 @@ func (x *PublishResponse) GetUrgent() bool {
 func (x *PublishResponse) GetCopiesBelow() []string {
 	if x != nil {
 		return x.CopiesBelow
+	}
+	return nil
+}
+
+func (x *PublishResponse) GetSubjects() []string {
+	if x != nil {
+		return x.Subjects
+	}
+	return nil
+}
+
+func (x *PublishResponse) GetSignatureTags() []string {
+	if x != nil {
+		return x.SignatureTags
 	}
 	return nil
 }
@@ -9028,9 +9058,12 @@ type StartRolloutRequest struct {
 	AcceptRunning bool `protobuf:"varint,41,opt,name=accept_running,json=acceptRunning,proto3" json:"accept_running,omitempty"`
 	// skip_offline accepts the published image of a tag that has never moved, even if a registry of headquarters can't
 	// be asked for a newer push.
-	SkipOffline   bool `protobuf:"varint,42,opt,name=skip_offline,json=skipOffline,proto3" json:"skip_offline,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	SkipOffline bool `protobuf:"varint,42,opt,name=skip_offline,json=skipOffline,proto3" json:"skip_offline,omitempty"`
+	// publish_referrers is for a dry run that precedes a start. If the rollout exists, no start follows, so the dry run
+	// publishes the new signatures and other referrers of its images. An older agent ignores it.
+	PublishReferrers bool `protobuf:"varint,43,opt,name=publish_referrers,json=publishReferrers,proto3" json:"publish_referrers,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *StartRolloutRequest) Reset() {
@@ -9171,6 +9204,13 @@ func (x *StartRolloutRequest) GetAcceptRunning() bool {
 func (x *StartRolloutRequest) GetSkipOffline() bool {
 	if x != nil {
 		return x.SkipOffline
+	}
+	return false
+}
+
+func (x *StartRolloutRequest) GetPublishReferrers() bool {
+	if x != nil {
+		return x.PublishReferrers
 	}
 	return false
 }
@@ -15064,7 +15104,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\vbytes_saved\x18\t \x01(\x03R\n" +
 	"bytesSaved\x121\n" +
 	"\arefusal\x18\n" +
-	" \x01(\v2\x17.fanout.tree.v1.TroubleR\arefusal\"\xf5\x02\n" +
+	" \x01(\v2\x17.fanout.tree.v1.TroubleR\arefusal\"\x91\x03\n" +
 	"\x0ePublishRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x12\n" +
 	"\x04wait\x18\x02 \x01(\bR\x04wait\x12\x1a\n" +
@@ -15077,14 +15117,15 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\texact_ref\x18) \x01(\tR\bexactRef\x12-\n" +
 	"\x04goal\x18* \x01(\v2\x19.fanout.admin.v1.WaitGoalR\x04goal\x12\x1a\n" +
 	"\bfailover\x18+ \x01(\bR\bfailover\x12\x18\n" +
-	"\aresumed\x18, \x01(\bR\aresumed\"\x9b\x01\n" +
+	"\aresumed\x18, \x01(\bR\aresumed\x12\x1a\n" +
+	"\bsubjects\x18- \x03(\tR\bsubjects\"\x9b\x01\n" +
 	"\bWaitGoal\x12\x16\n" +
 	"\x06groups\x18\x01 \x03(\tR\x06groups\x12\x1b\n" +
 	"\tmin_sites\x18\x02 \x01(\rR\bminSites\x12\x1f\n" +
 	"\vmin_percent\x18\x03 \x01(\rR\n" +
 	"minPercent\x12!\n" +
 	"\fskip_offline\x18\x04 \x01(\bR\vskipOffline\x12\x16\n" +
-	"\x06staged\x18\x05 \x01(\bR\x06staged\"\xcd\x05\n" +
+	"\x06staged\x18\x05 \x01(\bR\x06staged\"\x90\x06\n" +
 	"\x0fPublishResponse\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x1a\n" +
@@ -15109,7 +15150,9 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\fpinned_until\x18  \x01(\v2\x1a.google.protobuf.TimestampR\vpinnedUntil\x12!\n" +
 	"\fsites_wanted\x18( \x01(\rR\vsitesWanted\x12\x16\n" +
 	"\x06urgent\x18) \x01(\bR\x06urgent\x12!\n" +
-	"\fcopies_below\x18* \x03(\tR\vcopiesBelow\"\\\n" +
+	"\fcopies_below\x18* \x03(\tR\vcopiesBelow\x12\x1a\n" +
+	"\bsubjects\x18+ \x03(\tR\bsubjects\x12%\n" +
+	"\x0esignature_tags\x18, \x03(\tR\rsignatureTags\"\\\n" +
 	"\vTreeRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05watch\x18\x02 \x01(\bR\x05watch\x12!\n" +
@@ -15777,7 +15820,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
 	"\x06detail\x18\x03 \x01(\tR\x06detail\x12\x12\n" +
 	"\x04mend\x18\x04 \x01(\tR\x04mend\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error\"\xe6\x03\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\"\x93\x04\n" +
 	"\x13StartRolloutRequest\x12\x12\n" +
 	"\x04refs\x18\x01 \x03(\tR\x04refs\x12\x0e\n" +
 	"\x02as\x18\x02 \x01(\tR\x02as\x12\x0e\n" +
@@ -15797,7 +15840,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"rollout_id\x18( \x01(\tR\trolloutId\x12%\n" +
 	"\x0eaccept_running\x18) \x01(\bR\racceptRunning\x12!\n" +
-	"\fskip_offline\x18* \x01(\bR\vskipOffline\"\x80\x03\n" +
+	"\fskip_offline\x18* \x01(\bR\vskipOffline\x12+\n" +
+	"\x11publish_referrers\x18+ \x01(\bR\x10publishReferrers\"\x80\x03\n" +
 	"\x14StartRolloutResponse\x124\n" +
 	"\arollout\x18\x01 \x01(\v2\x1a.fanout.catalog.v1.RolloutR\arollout\x12\x1a\n" +
 	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12<\n" +

@@ -177,13 +177,27 @@ func (s *PublishHandlers) lookElsewhere(ctx context.Context, ref catalog.Ref, ac
 		l := &look{site: site}
 		looks = append(looks, l)
 		if s.isUnreadable(site) { // each job would wait for findTimeout
-			l.err = errors.New("its agent or its registry is down")
+			l.err = errDown
 			continue
 		}
 		asking.Go(func() { l.answer, l.err = s.LookAt(ctx, l.site, ref, actor) })
 	}
 	asking.Wait()
 	return looks
+}
+
+// IsPushed reports whether a registry of headquarters that answers has an unpublished push of a ref, or the image of a pin.
+// Afterwards this member's catalog has what was published meanwhile.
+func (s *PublishHandlers) IsPushed(ctx context.Context, ref catalog.Ref) bool {
+	ctx, cancel := context.WithTimeout(ctx, 2*findTimeout)
+	defer cancel()
+	looks := s.lookElsewhere(ctx, ref, access.Local)
+	if s.Checks.State().Err == nil {
+		here, _ := s.Look(ctx, ref.String())
+		looks = append(looks, &look{site: s.Config.Site, answer: here})
+	}
+	_ = s.Router.Sync(ctx) // the call itself fails without a root
+	return slices.ContainsFunc(looks, func(l *look) bool { return l.answer.GetDigest() != "" || l.answer.GetTarget() != nil })
 }
 
 // FindAtOtherMaster returns an image of a repository with its referrers. It has no descriptor if no other registry of
@@ -210,12 +224,18 @@ func (s *PublishHandlers) isUnreadable(site string) bool {
 
 // unreadSince returns since when a member's registry can't be read. That is now if the root has not noticed it yet.
 func (s *PublishHandlers) unreadSince(site string) time.Time {
+	since, _ := s.downSince(site)
+	return since
+}
+
+// downSince is unreadSince that also reports whether the root has noticed an outage.
+func (s *PublishHandlers) downSince(site string) (since time.Time, isDown bool) {
 	for _, r := range s.Overview.UnreadRegistries() {
 		if r.GetSite() == site && !r.GetPolled() && r.GetSince() != nil {
-			return r.GetSince().AsTime()
+			return r.GetSince().AsTime(), true
 		}
 	}
-	return s.Env.Now()
+	return s.Env.Now(), false
 }
 
 // unknownPush is the error for a push that may be in the registry of a silent member. rec may be nil.

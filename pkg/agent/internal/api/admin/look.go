@@ -34,6 +34,14 @@ const lookInterval = 50 * time.Millisecond
 // newer are the verdicts on a registry that shows something which the catalog doesn't have.
 var newer = []reconcile.Action{reconcile.Publish, reconcile.Conflict, reconcile.Report, reconcile.Foreign}
 
+// answerLook answers the question of another member.
+func (s *PublishHandlers) answerLook(ctx context.Context, req *adminv1.PublishRequest) (*adminv1.PublishResponse, error) {
+	if len(req.GetSubjects()) > 0 {
+		return s.lookForReferrers(ctx, req)
+	}
+	return s.Look(ctx, req.GetLook())
+}
+
 // Look returns what a publish of a ref would add to the catalog. It changes nothing.
 func (s *PublishHandlers) Look(ctx context.Context, name string) (*adminv1.PublishResponse, error) {
 	ref, err := overview.ParseRef(name)

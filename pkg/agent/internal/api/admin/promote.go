@@ -95,8 +95,13 @@ func (s *RolloutHandlers) startRollout(
 		}
 		defer done()
 	}
-	if resp, err := plans.Released(ctx, req); resp != nil || err != nil {
-		return resp, err
+	released, err := plans.Released(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	if released != nil {
+		r := released.GetRollout()
+		return s.existing(ctx, req, released, slices.Concat(r.GetItems(), r.GetUnchanged()), actor)
 	}
 	s.awaitRollbacks(ctx, req)
 	p, items, warnings, err := s.resolve(ctx, req, actor)
@@ -104,7 +109,7 @@ func (s *RolloutHandlers) startRollout(
 		return nil, err
 	}
 	if r := plans.Running(req, p, items); r != nil {
-		return &adminv1.StartRolloutResponse{Rollout: r, Existing: true}, nil
+		return s.existing(ctx, req, &adminv1.StartRolloutResponse{Rollout: r, Existing: true}, items, actor)
 	}
 	if err := plans.CheckUnderWay(req); err != nil {
 		return nil, err
@@ -113,7 +118,8 @@ func (s *RolloutHandlers) startRollout(
 	if before != nil {
 		// The versions name what was asked for, since before may have more refs, or fewer.
 		asked := &catalogv1.Rollout{Unchanged: unchanged, Groups: before.GetGroups(), Waves: before.GetWaves()}
-		return &adminv1.StartRolloutResponse{Rollout: before, Existing: true, Versions: plans.Versions(ctx, asked), Warnings: warnings}, nil
+		resp := &adminv1.StartRolloutResponse{Rollout: before, Existing: true, Versions: plans.Versions(ctx, asked), Warnings: warnings}
+		return s.existing(ctx, req, resp, unchanged, actor)
 	}
 	ends := plans.Ends(req, items)
 	if err := mayEnd(ctx, ends); err != nil {
@@ -193,6 +199,12 @@ func (s *RolloutHandlers) commitStart(
 			}
 		}
 	}
+	warnings, err := s.completeReferrers(ctx, req, start.GetRollout(), actor)
+	if err != nil {
+		return nil, err
+	}
+	resp.Warnings = append(resp.Warnings, warnings...)
+
 	ctx, span := s.Tracer.Start(s.Tracer.Join(ctx, peers.CallerTrace(ctx)), rollout.SpanPromote)
 	start.Rollout.Traceparent = span.Traceparent()
 	if err := s.Node.Change(ctx, actor,

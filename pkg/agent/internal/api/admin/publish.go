@@ -79,7 +79,7 @@ func (s *PublishHandlers) Publish(
 		case req.GetExisting():
 			return s.listExisting(req, actor, stream)
 		case req.GetLook() != "":
-			p, err := s.Look(ctx, req.GetLook())
+			p, err := s.answerLook(ctx, req)
 			if err != nil {
 				return err
 			}
@@ -159,12 +159,6 @@ func (s *PublishHandlers) publishTag(
 		return err
 	}
 	s.Tracer.LinkTrace(ctx, ref, rec)
-	if req.GetWait() { // for the signature, too, of which no notification may have come
-		signature := catalog.Ref{Repository: ref.Repository, Tag: catalog.SignatureTags(rec.GetTarget().GetDigest())[0]}
-		if _, err := s.PublishHere(ctx, signature, "", actor); err != nil && !errors.Is(err, errNothingNew) {
-			return status.Errorf(status.Code(err), "%s is published, but not its signature: %s", ref, status.Convert(err).Message())
-		}
-	}
 	return s.followPublish(ctx, req, ref, rec, stream)
 }
 

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -34,14 +35,70 @@ func (s *PublishHandlers) followPublish(
 	if has := rec.GetTarget().GetDigest(); want != "" && want != has && !catalog.IsPin(rec) {
 		return overview.OtherDigest(ref, want, has)
 	}
-	root, err := s.Router.Root(ctx, route.Call{})
-	if err == nil && req.GetUrgent() {
-		rec, err = s.raise(ctx, rec)
+	if req.GetUrgent() {
+		raised, err := s.raise(ctx, rec)
+		if err != nil {
+			return err
+		}
+		rec = raised
+	}
+	if req.GetWait() {
+		return s.followWithReferrers(ctx, req, rec, stream.Send)
+	}
+	return s.followRecord(ctx, req, rec, stream.Send)
+}
+
+// followWithReferrers first publishes the referrers of a record's image, of which no notification may have come.
+func (s *PublishHandlers) followWithReferrers(
+	ctx context.Context, req *adminv1.PublishRequest, rec *catalogv1.Record, send func(*adminv1.PublishResponse) error,
+) error {
+	actor, err := s.actor(ctx)
+	if err != nil {
+		return err
+	}
+	ref, image := catalog.RefOf(rec), rec.GetTarget().GetDigest()
+	search := s.newReferrerSearch(ref, image, actor, req.GetGoal().GetSkipOffline())
+
+	err = search.run(ctx, restartDeadline(ctx))
+	if errors.As(err, new(*unaskedError)) {
+		// The wait may include that master, so ask it again when the image has arrived.
+		err = s.followRecord(ctx, req, rec, func(p *adminv1.PublishResponse) error {
+			if p.GetDone() {
+				p = proto.CloneOf(p)
+				p.Done = false
+				p.Where = nil
+			}
+			return send(p)
+		})
+		if err != nil {
+			return err
+		}
+		err = search.run(ctx, restartDeadline(ctx))
 	}
 	if err != nil {
 		return err
 	}
-	f := &publishFollower{handlers: s, ref: ref, rec: rec, wait: req.GetWait(), exact: want != "", send: stream.Send,
+
+	if _, now := s.Desired.Record(ref); catalog.TagDigest(now) == image && now.GetRevision() > rec.GetRevision() {
+		rec = now
+	}
+	return s.followRecord(ctx, req, rec, func(p *adminv1.PublishResponse) error {
+		p = proto.CloneOf(p) // the follower compares it with the next one
+		p.Message = joinNotes(append([]string{p.GetMessage()}, search.notes...)...)
+		return send(p)
+	})
+}
+
+// followRecord sends the progress of a record until the request is fulfilled.
+func (s *PublishHandlers) followRecord(
+	ctx context.Context, req *adminv1.PublishRequest, rec *catalogv1.Record, send func(*adminv1.PublishResponse) error,
+) error {
+	root, err := s.Router.Root(ctx, route.Call{})
+	if err != nil {
+		return err
+	}
+	ref := catalog.RefOf(rec)
+	f := &publishFollower{handlers: s, ref: ref, rec: rec, wait: req.GetWait(), exact: wantedDigest(req) != "", send: send,
 		goal: req.GetGoal(), deliveredAt: map[string]*timestamppb.Timestamp{}}
 	where := &adminv1.WhereRequest{Ref: ref.String(), Watch: true, Reported: !req.GetWait()}
 	if root != nil {

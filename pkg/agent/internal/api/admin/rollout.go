@@ -28,9 +28,10 @@ import (
 // RolloutHandlers store plans, and start, show and steer rollouts.
 type RolloutHandlers struct {
 	*Base
-	Planner  *promotion.Planner
-	Releases *promotion.Turns
-	Tracer   telemetry.Tracer
+	Planner    *promotion.Planner
+	Releases   *promotion.Turns
+	Publishing *PublishHandlers
+	Tracer     telemetry.Tracer
 	// CheckProject returns an error while the groups would let too many pull a repository.
 	CheckProject func(ctx context.Context, repo string) error
 }

@@ -171,6 +171,8 @@ func (p *Publisher) concernsOne(ctx context.Context, ref catalog.Ref, err error)
 		return true
 	case !errors.As(err, new(*registry.Error)):
 		return source.InvalidContent(err)
+	case ref.Tag == "": // a command asks, and has no earlier attempts to go by
+		return errors.Is(err, registry.ErrPullRule)
 	case p.Queue.Failures(queue.KeyOf(ref)) < triesBeforeLeftOut:
 		return false
 	}
@@ -239,16 +241,24 @@ func (p *Publisher) PublishReferrers(
 		}
 		return false, here.unlisted(rec), err
 	}
-	actor := p.Actor(ref)
+	err = p.AddReferrers(ctx, rec, fresh, p.Config.Site, p.Actor(ref))
+	return err == nil, nil, err
+}
+
+// AddReferrers publishes more referrers of the image that a record has at headquarters. origin is as in Propose.
+func (p *Publisher) AddReferrers(
+	ctx context.Context, rec *catalogv1.Record, fresh []*catalogv1.Descriptor, origin, actor string,
+) error {
+	ref := catalog.RefOf(rec)
 	propose := func(ctx context.Context) (*catalogv1.Record, error) {
-		return p.Propose(ctx, ref, rec, rec.GetTarget(), fresh, p.Config.Site, rec.GetPushedAt().AsTime(), actor)
+		return p.Propose(ctx, ref, rec, rec.GetTarget(), fresh, origin, rec.GetPushedAt().AsTime(), actor)
 	}
 	got, err := p.Tracer.TracePublish(ctx, telemetry.SpanReferrers, ref, rec.GetTraceparent(), actor, propose)
 	if err != nil {
-		return false, nil, err
+		return err
 	}
 	p.Events.Normal("ReferrersPublished", ref.String(),
 		fmt.Sprintf("%s, revision %d", phrase.Count(len(fresh), "new referrer"), got.GetRevision()))
 	p.Queue.Add(queue.KeyOf(ref))
-	return true, nil, nil
+	return nil
 }

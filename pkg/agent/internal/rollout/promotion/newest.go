@@ -64,24 +64,6 @@ func (pl *Planner) inCatalog(x promotable) bool {
 	return x.digest != "" && (rec.GetTarget().GetDigest() == x.digest || slices.Contains(rec.GetHistory(), x.digest))
 }
 
-// registries returns the registries at which somebody may have pushed, each as the members that use it. A member that was
-// added and has never run has no known registry.
-func (pl *Planner) registries() (registries [][]string) {
-	index := map[string]int{} // by storage
-	for _, m := range pl.Node.Catalog().Members() {
-		if m.GetIncarnation() == "" || m.GetRegistryType() == "none" {
-			continue
-		}
-		storage := pl.Desired.Storage(m.GetSite())
-		if _, known := index[storage]; !known {
-			index[storage] = len(registries)
-			registries = append(registries, nil)
-		}
-		registries[index[storage]] = append(registries[index[storage]], m.GetSite())
-	}
-	return registries
-}
-
 // look is what a member has answered about a ref in its registry.
 type look struct {
 	site   string
@@ -131,7 +113,7 @@ func (pl *Planner) newest(ctx context.Context, refs []promotable, actor string, 
 		if pl.inCatalog(p) {
 			continue
 		}
-		for _, sites := range pl.registries() {
+		for _, sites := range pl.Desired.Registries() {
 			questions = append(questions, &question{of: p, sites: sites})
 		}
 	}

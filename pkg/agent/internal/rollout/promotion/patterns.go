@@ -137,7 +137,7 @@ func (pl *Planner) unknown(ctx context.Context) (added, unread []string) {
 // pushed returns those refs that registries of headquarters show, and why pushes may be missing.
 func (pl *Planner) pushed(ctx context.Context, refs []catalog.Ref, user string) (found []catalog.Ref, missed string) {
 	users := map[string][]string{} // of each registry, by the first of them
-	for _, sites := range pl.registries() {
+	for _, sites := range pl.Desired.Registries() {
 		users[sites[0]] = sites
 	}
 	shows := func(ctx context.Context, first string, ref catalog.Ref) (bool, error) {

@@ -134,5 +134,23 @@ func (v *View) OtherRegistries() (sites []string) {
 	return sites
 }
 
+// Registries returns the registries of this group, each as the members that use it. A member that was
+// added and has never run has no known registry.
+func (v *View) Registries() (registries [][]string) {
+	index := map[string]int{} // by storage
+	for _, m := range v.Catalog().Members() {
+		if m.GetIncarnation() == "" || m.GetRegistryType() == "none" {
+			continue
+		}
+		storage := v.Storage(m.GetSite())
+		if _, known := index[storage]; !known {
+			index[storage] = len(registries)
+			registries = append(registries, nil)
+		}
+		registries[index[storage]] = append(registries[index[storage]], m.GetSite())
+	}
+	return registries
+}
+
 // HasOtherMaster reports whether this site is at headquarters, and that has another registry.
 func (v *View) HasOtherMaster() bool { return v.config.Headquarters() && len(v.OtherRegistries()) > 0 }

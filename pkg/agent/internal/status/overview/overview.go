@@ -99,6 +99,7 @@ func (o *Overview) InScope(group, repository string) bool {
 func (o *Overview) Fabric(view tree.HealthView) status.Fabric {
 	return status.Fabric{
 		Own: o.Config.Group, Now: view.AsOf, Desired: o.Desired, Reports: view, OtherHistory: o.Node.OtherHistory,
+		Children: view.Children,
 	}
 }
 

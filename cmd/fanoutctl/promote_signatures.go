@@ -1,0 +1,137 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// A rollout waits for the signatures that its images had at its start. This file waits for the others: those of images
+// that were promoted before, and may have been signed since.
+
+// finishPromotion returns the result of a promotion, given that of its rollout.
+func (a *app) finishPromotion(
+	ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse, result error,
+) error {
+	if err := a.skipOffline(ctx, c, p, started, result); err != nil {
+		return err
+	}
+	return a.checkSignatures(ctx, c, p, started)
+}
+
+// finishExisting shows a rollout that another command has started, and returns the result of the promotion.
+func (a *app) finishExisting(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
+	if started.GetRollout().GetPhase() != catalog.RolloutSucceeded {
+		return a.finishPromotion(ctx, c, p, started, a.continueRelease(ctx, c, p, started))
+	}
+
+	// Wait first. Otherwise the output would name the sites that are just getting a signature as not serving the image.
+	lack := a.checkSignatures(ctx, c, p, started)
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	result := a.skipOffline(ctx, c, p, started, a.continueRelease(ctx, c, p, started))
+	return cmp.Or(result, lack)
+}
+
+// checkSignatures waits for the images that were promoted before, and returns an error if a site still lacks a part.
+func (a *app) checkSignatures(ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse) error {
+	if !p.wait || p.req.GetDryRun() {
+		return nil
+	}
+	for _, image := range promotedBefore(started) {
+		lacking, err := a.awaitSignatures(ctx, c, started.GetRollout(), image)
+		if err != nil {
+			return err
+		}
+		isOnline := func(s *adminv1.SiteRef) bool { return !s.GetOffline() }
+		ref := screen.Clean(image.GetRef())
+		switch {
+		case len(lacking) == 0:
+		case p.req.GetSkipOffline() && !slices.ContainsFunc(lacking, isOnline):
+			fmt.Fprintf(a.stderr, "Not seen to have %s with its signatures (offline): %s\n", ref, nameSitesOf(lacking))
+		default:
+			return &exitError{
+				code: exitPartial,
+				text: fmt.Sprintf("not all sites have %s with its signatures: %s", ref, nameSitesOf(lacking)),
+				hint: "To see the reason, run: fanoutctl where " + ref,
+			}
+		}
+	}
+	return nil
+}
+
+// promotedBefore returns the images of a promotion that no new rollout brings.
+func promotedBefore(started *adminv1.StartRolloutResponse) []*adminv1.VersionChange {
+	r := started.GetRollout()
+	switch {
+	case !started.GetExisting():
+		return imagesOfItems(r.GetUnchanged())
+	case len(started.GetVersions()) > 0: // the rollout may have more refs than the command, or fewer
+		return started.GetVersions()
+	}
+	return imagesOfItems(slices.Concat(r.GetItems(), r.GetUnchanged()))
+}
+
+func imagesOfItems(items []*catalogv1.RolloutItem) (images []*adminv1.VersionChange) {
+	for _, it := range items {
+		images = append(images, &adminv1.VersionChange{
+			Ref: it.GetRepository() + ":" + it.GetTag(),
+			To:  &adminv1.ImageVersion{Digest: it.GetTarget().GetDigest()},
+		})
+	}
+	return images
+}
+
+// awaitSignatures waits until nothing of an image is on its way to the sites of a rollout. It returns those that still
+// lack something, because they are offline or have failed.
+func (a *app) awaitSignatures(
+	ctx context.Context, c *client.Client, r *catalogv1.Rollout, image *adminv1.VersionChange,
+) ([]*adminv1.SiteRef, error) {
+	isComplete := func(s *adminv1.SiteRef) bool {
+		inPlan := slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == s.GetGroup() })
+		isPending := states.Of(s).Is(states.Waiting, states.Delivering, states.Failed)
+		return !inPlan || !isPending || s.GetWant() != image.GetTo().GetDigest()
+	}
+	isOnItsWay := func(s *adminv1.SiteRef) bool { return !s.GetOffline() && !isStuck(s) }
+
+	said := seen{}
+	for {
+		w, err := client.One(ctx, c.Where, &adminv1.WhereRequest{Ref: image.GetRef(), Reported: true})
+		lacking := slices.DeleteFunc(w.GetSites(), isComplete)
+		isCurrent := err == nil && w.GetNoRoot() == ""
+		switch {
+		case status.Code(err) == codes.NotFound:
+			return nil, nil // it was deleted since
+		case err != nil && !client.Lost(err) && ctx.Err() == nil:
+			return nil, err
+		case isCurrent && !slices.ContainsFunc(lacking, isOnItsWay):
+			return lacking, nil
+		case isCurrent && said.first(image.GetRef()):
+			fmt.Fprintf(a.stderr, "Waiting for %s with its signatures at %s\n", screen.Clean(image.GetRef()), nameSitesOf(lacking))
+		}
+		if !wait.Sleep(ctx, offlinePoll) {
+			return nil, context.Cause(ctx)
+		}
+	}
+}
+
+func nameSitesOf(list []*adminv1.SiteRef) string {
+	var names []string
+	for _, s := range list {
+		names = append(names, s.GetSite())
+	}
+	return nameSites(names)
+}

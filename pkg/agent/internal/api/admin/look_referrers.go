@@ -1,0 +1,208 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/reconcile"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// This file reads what one registry has attached to an image. The registry need not have the image itself: behind a load
+// balancer, a signature can arrive first.
+
+// maxTagProbes is the number of tags up to which asking for each one is cheaper than listing a large repository.
+const maxTagProbes = 24
+
+// lookForReferrers answers a look with subjects. It changes nothing.
+func (s *PublishHandlers) lookForReferrers(ctx context.Context, req *adminv1.PublishRequest) (*adminv1.PublishResponse, error) {
+	ref, err := overview.ParseRef(req.GetLook())
+	if err != nil {
+		return nil, err
+	}
+	subjects := req.GetSubjects()
+	isInvalid := func(digest string) bool { return !registry.ValidDigest(digest) }
+	if slices.ContainsFunc(subjects, isInvalid) || len(subjects) > registry.MaxClosureManifests+catalog.MaxReferrers {
+		return nil, status.Error(codes.InvalidArgument, "subjects must be the digests of one image and its referrers")
+	}
+
+	nothing := &adminv1.PublishResponse{Ref: ref.String(), Subjects: subjects, Done: true}
+	if s.Registry == nil {
+		return nothing, nil
+	}
+	p, err := s.readReferrers(ctx, ref, subjects)
+	if local.IsClosed(err) {
+		return nothing, nil
+	}
+	return p, s.Explainer.CallerError(ctx, ref, err)
+}
+
+// readReferrers returns what this registry has attached to some manifests. The first one is the image.
+func (s *PublishHandlers) readReferrers(ctx context.Context, ref catalog.Ref, subjects []string) (*adminv1.PublishResponse, error) {
+	image := subjects[0]
+	parts, err := s.readParts(ctx, ref.Repository, image)
+	if err != nil {
+		return nil, err
+	}
+	subjects = union(subjects, parts)
+
+	var manifests []registry.Manifest
+	for _, digest := range subjects {
+		manifests = append(manifests, registry.Manifest{Digest: digest})
+	}
+	var known []*catalogv1.Descriptor
+	record, _ := s.Desired.Record(ref)
+	for _, t := range catalog.Content(record) {
+		if t.Descriptor.GetDigest() == image {
+			known = t.Referrers
+		}
+	}
+	// Without a tag, a failed read never counts as a referrer that is left out.
+	repository := catalog.Ref{Repository: ref.Repository}
+	here, err := s.Publisher.FindReferrers(ctx, repository, manifests, known, s.Publisher.ReferrersLeft(ref, image))
+	if err != nil {
+		return nil, err
+	}
+
+	p := &adminv1.PublishResponse{Ref: ref.String(), Referrers: here.Found, Done: true}
+	if !here.Out.Empty() {
+		p.Message = here.Out.Error()
+	}
+	p.Subjects = union(subjects, digestsOf(here.Found))
+	p.SignatureTags, err = s.findSignatureTags(ctx, ref.Repository, p.GetSubjects())
+	return p, err
+}
+
+// readParts returns the manifests below an image, as far as this site has its indexes.
+func (s *PublishHandlers) readParts(ctx context.Context, repo, image string) (parts []string, err error) {
+	indexes := []string{image}
+	for i := 0; i < len(indexes) && len(parts) < registry.MaxClosureManifests; i++ { // the list grows
+		m, err := s.Content.ReadManifest(ctx, repo, indexes[i])
+		if errors.Is(err, transfer.ErrNotFound) || errors.Is(err, registry.ErrPullRule) {
+			continue // the site that has published the image names its parts
+		}
+		if err != nil {
+			return nil, err
+		}
+		parsed, err := registry.ParseManifest(registry.Manifest(m))
+		if err != nil {
+			return nil, err
+		}
+		for _, child := range parsed.Children {
+			parts = append(parts, child.GetDigest())
+			if desired.IsIndex(child) {
+				indexes = append(indexes, child.GetDigest())
+			}
+		}
+	}
+	return parts, nil
+}
+
+// findSignatureTags returns the unpublished tags of cosign's scheme for some manifests, and for those signatures in turn.
+func (s *PublishHandlers) findSignatureTags(ctx context.Context, repo string, subjects []string) (unpublished []string, err error) {
+	for seen := subjects; len(subjects) > 0; {
+		tags, err := s.possibleTags(ctx, repo, subjects)
+		if err != nil {
+			return nil, err
+		}
+		shown := make([]string, len(tags))
+		isNew := make([]bool, len(tags))
+		err = wait.Each(ctx, len(tags), func(ctx context.Context, i int) (err error) {
+			shown[i], isNew[i], err = s.readSignatureTag(ctx, catalog.Ref{Repository: repo, Tag: tags[i]})
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
+
+		for i, tag := range tags {
+			if isNew[i] {
+				unpublished = append(unpublished, tag)
+			}
+		}
+		subjects = slices.DeleteFunc(shown, func(digest string) bool { return digest == "" || slices.Contains(seen, digest) })
+		seen = union(seen, subjects)
+	}
+	return unpublished, nil
+}
+
+// possibleTags returns the tags of cosign's scheme that this registry may have for some manifests.
+func (s *PublishHandlers) possibleTags(ctx context.Context, repo string, subjects []string) ([]string, error) {
+	var tags []string
+	for _, digest := range subjects {
+		tags = append(tags, catalog.SignatureTags(digest)...)
+	}
+	tags = slices.DeleteFunc(tags, func(tag string) bool {
+		return catalog.SignedDigest(tag) == "" || !s.Desired.Publishes(catalog.Ref{Repository: repo, Tag: tag})
+	})
+	if len(tags) <= maxTagProbes {
+		return tags, nil
+	}
+
+	listed := map[string]bool{}
+	for tag, err := range s.Registry.Tags(ctx, repo) {
+		if errors.Is(err, registry.ErrNotFound) {
+			break
+		}
+		if err != nil {
+			return nil, err
+		}
+		listed[tag] = true
+	}
+	return slices.DeleteFunc(tags, func(tag string) bool { return !listed[tag] }), nil
+}
+
+// readSignatureTag returns what this registry shows under a tag, and whether the catalog has yet to get that.
+func (s *PublishHandlers) readSignatureTag(ctx context.Context, ref catalog.Ref) (digest string, isNew bool, err error) {
+	digest, err = s.Registry.Observe(ctx, ref)
+	if errors.Is(err, registry.ErrPullRule) {
+		return "", true, nil // it exists, and a publish explains the refusal
+	}
+	if err != nil {
+		return "", false, err
+	}
+	if s.Publisher.Announced.Expects(queue.KeyOf(ref), digest) {
+		return digest, true, nil // the registry is about to show a push, and a publish waits for it
+	}
+	_, rec := s.Desired.Record(ref)
+	isPublished := catalog.TagDigest(rec) == digest && !catalog.Expired(rec)
+	if digest == "" || isPublished {
+		return digest, false, nil
+	}
+
+	digest, verdict, err := s.judge(ctx, ref)
+	isOutdated := verdict.Action == reconcile.Deliver || verdict.Action == reconcile.Remove
+	return digest, digest != "" && !isOutdated, err
+}
+
+// union returns the digests of a list, followed by the other ones of a second list.
+func union(first, more []string) []string {
+	all := slices.Clone(first)
+	for _, digest := range more {
+		if !slices.Contains(all, digest) {
+			all = append(all, digest)
+		}
+	}
+	return all
+}
+
+func digestsOf(list []*catalogv1.Descriptor) (digests []string) {
+	for _, d := range list {
+		digests = append(digests, d.GetDigest())
+	}
+	return digests
+}

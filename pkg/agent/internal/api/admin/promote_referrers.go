@@ -1,0 +1,135 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+const (
+	// searchTimeout bounds the search for the referrers of a promotion. fanoutctl waits 30 seconds for the whole call.
+	searchTimeout = 20 * time.Second
+	// searchesAtOnce is the number of images whose referrers are searched for at the same time.
+	searchesAtOnce = 16
+	// copyTime is how long rollouts may take to copy a signature into another repository, and copyPoll the time between
+	// two checks.
+	copyTime = 2 * time.Second
+	copyPoll = 20 * time.Millisecond
+)
+
+// existing completes the response for a rollout that has brought the images of a request, or is doing so. They may have
+// been signed since it started.
+func (s *RolloutHandlers) existing(
+	ctx context.Context, req *adminv1.StartRolloutRequest, resp *adminv1.StartRolloutResponse, items []*catalogv1.RolloutItem,
+	actor string,
+) (*adminv1.StartRolloutResponse, error) {
+	hasFailed := catalog.Ended(resp.GetRollout()) && resp.GetRollout().GetPhase() != catalog.RolloutSucceeded
+	onlyAsks := req.GetDryRun() && !req.GetPublishReferrers()
+	if hasFailed || onlyAsks || len(items) == 0 {
+		return resp, nil
+	}
+	if err := mayPublish(ctx, items); err != nil {
+		return nil, err
+	}
+	_, warnings, err := s.publishReferrers(ctx, req, items, actor)
+	if err != nil {
+		return nil, err
+	}
+	resp.Warnings = append(resp.Warnings, warnings...)
+	return resp, nil
+}
+
+// completeReferrers gives the items of a new rollout all referrers that headquarters' registries have.
+func (s *RolloutHandlers) completeReferrers(
+	ctx context.Context, req *adminv1.StartRolloutRequest, r *catalogv1.Rollout, actor string,
+) (warnings []string, err error) {
+	found, warnings, err := s.publishReferrers(ctx, req, slices.Concat(r.GetItems(), r.GetUnchanged()), actor)
+	if err != nil {
+		return nil, err
+	}
+	for i, it := range r.GetItems() {
+		it.Referrers = slices.Concat(it.GetReferrers(), without(found[i], it.GetReferrers()))
+	}
+	return warnings, nil
+}
+
+// publishReferrers publishes the referrers and the signature tags of some items. It returns the referrers of each one.
+func (s *RolloutHandlers) publishReferrers(
+	ctx context.Context, req *adminv1.StartRolloutRequest, items []*catalogv1.RolloutItem, actor string,
+) (found [][]*catalogv1.Descriptor, warnings []string, err error) {
+	searchCtx, cancel := context.WithTimeout(ctx, searchTimeout)
+	defer cancel()
+	g, searchCtx := errgroup.WithContext(searchCtx)
+	g.SetLimit(searchesAtOnce)
+	until := restartDeadline(searchCtx)
+
+	found = make([][]*catalogv1.Descriptor, len(items))
+	notes := make([][]string, len(items))
+	for i, it := range items {
+		g.Go(func() (err error) {
+			found[i], notes[i], err = s.Publishing.publishForItem(searchCtx, it, actor, req.GetSkipOffline(), until)
+			return err
+		})
+	}
+	err = g.Wait()
+	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
+		err = status.Errorf(codes.FailedPrecondition,
+			"the registries of headquarters did not list the signatures of the images within %s; try again", searchTimeout)
+	}
+	return found, slices.Concat(notes...), err
+}
+
+// publishForItem searches the repository from which an image is promoted, and the one to which it was promoted before.
+func (s *PublishHandlers) publishForItem(
+	ctx context.Context, it *catalogv1.RolloutItem, actor string, skipOffline bool, until time.Time,
+) (referrers []*catalogv1.Descriptor, notes []string, err error) {
+	image := it.GetTarget().GetDigest()
+	source := catalog.Ref{Repository: it.GetSourceRepository(), Tag: it.GetSourceTag()}
+	target := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
+	if image == "" || source.Repository == "" {
+		return nil, nil, nil // the item removes a tag, or takes back another rollout
+	}
+
+	search := s.newReferrerSearch(source, image, actor, skipOffline)
+	if err := search.run(ctx, until); err != nil {
+		return nil, nil, err
+	}
+	if err := search.addTo(ctx, target); err != nil {
+		return nil, nil, err
+	}
+	if _, rec := s.Desired.Record(target); target.Repository == source.Repository || catalog.TagDigest(rec) != image {
+		return search.referrers, search.notes, nil
+	}
+
+	s.awaitCopies(ctx, source.Repository, target.Repository, search.published)
+	atTarget := s.newReferrerSearch(target, image, actor, skipOffline)
+	err = atTarget.run(ctx, until)
+	return search.referrers, slices.Concat(search.notes, atTarget.notes), err
+}
+
+// awaitCopies gives rollouts a moment to copy new signature tags to where their image was promoted. They copy none that a
+// person has deleted or replaced there.
+func (s *PublishHandlers) awaitCopies(ctx context.Context, from, to string, tags []string) {
+	isMissing := func(tag string) bool {
+		_, original := s.Desired.Record(catalog.Ref{Repository: from, Tag: tag})
+		_, copied := s.Desired.Record(catalog.Ref{Repository: to, Tag: tag})
+		return catalog.TagDigest(copied) != catalog.TagDigest(original)
+	}
+	began := time.Now()
+	for slices.ContainsFunc(tags, isMissing) && time.Since(began) < copyTime {
+		if !wait.Sleep(ctx, copyPoll) {
+			return
+		}
+	}
+}

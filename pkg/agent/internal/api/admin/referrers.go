@@ -1,0 +1,297 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// A pipeline signs an image, and then waits for it or promotes it. The signature may be in any registry of headquarters,
+// and its notification may be late or lost. So these commands ask each registry, and publish what they find.
+
+// referrerSearch publishes the referrers of one image, and its signatures that have tags.
+type referrerSearch struct {
+	handlers    *PublishHandlers
+	ref         catalog.Ref
+	image       string
+	actor       string
+	skipOffline bool
+	began       time.Time
+	pushedAt    time.Time // of the image; zero if the ref has another one
+
+	masters []*master
+	// subjects are the manifests to which something may be attached. The first one is the image.
+	subjects []string
+
+	referrers []*catalogv1.Descriptor // all that were found, also those that the catalog had
+	published []string                // the tags of signatures
+	notes     []string                // what the caller must know
+}
+
+// master is a registry of headquarters in a search.
+type master struct {
+	members  []string // that use it
+	examined []string // the subjects for which it has answered
+	leftOut  bool
+}
+
+// newReferrerSearch prepares a search for an image that a ref has or had.
+func (s *PublishHandlers) newReferrerSearch(ref catalog.Ref, image, actor string, skipOffline bool) *referrerSearch {
+	r := &referrerSearch{
+		handlers:    s,
+		ref:         ref,
+		image:       image,
+		actor:       actor,
+		skipOffline: skipOffline,
+		began:       s.Env.Now(),
+		subjects:    []string{image},
+	}
+	if _, rec := s.Desired.Record(ref); catalog.TagDigest(rec) == image {
+		r.pushedAt = cmp.Or(rec.GetPushedAt(), rec.GetPublishedAt()).AsTime()
+	}
+	for _, members := range s.Desired.Registries() {
+		if slices.Contains(members, s.Config.Site) && s.Registry != nil && s.Checks.State().Err == nil {
+			members = []string{s.Config.Site}
+		}
+		r.masters = append(r.masters, &master{members: members})
+	}
+	return r
+}
+
+// restartDeadline returns until when a search waits for a master that restarts. That leaves half of the caller's time for
+// the rest of the command.
+func restartDeadline(ctx context.Context) time.Time {
+	limit := restartTime
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = min(limit, time.Until(deadline)/2)
+	}
+	return time.Now().Add(limit)
+}
+
+// run repeats the search until each master has answered or may be left out. It waits for a silent one until a time.
+func (r *referrerSearch) run(ctx context.Context, until time.Time) error {
+	for {
+		pending := slices.DeleteFunc(slices.Clone(r.masters), r.isDone)
+		if len(pending) == 0 {
+			return nil
+		}
+
+		mayWait := time.Now().Before(until)
+		var silent *look
+		for i, l := range r.askAll(ctx, pending) {
+			if l.err == nil {
+				l.err = r.take(ctx, pending[i], l)
+			}
+			switch {
+			case ctx.Err() != nil:
+				return ctx.Err()
+			case l.err == nil:
+			case r.mayLeaveOut(l, mayWait):
+				pending[i].leftOut = true
+				r.note(fmt.Sprintf("%s can't say whether it has more signatures of %s: %s", l.site, r.ref, wording.Of(l.err)))
+			case !l.isSilent():
+				return status.Errorf(codes.FailedPrecondition, "the signatures of %s at %s can't be published: %s",
+					r.ref, l.site, wording.Of(l.err))
+			default:
+				silent = l
+			}
+		}
+		if err := r.addTo(ctx, r.ref); err != nil {
+			return err
+		}
+
+		switch {
+		case silent == nil:
+		case !mayWait:
+			return &unaskedError{ref: r.ref, look: silent, skipOffline: r.skipOffline}
+		case !wait.Sleep(ctx, restartPoll):
+			return ctx.Err()
+		}
+	}
+}
+
+// isDone reports whether a master need not be asked again. One that lacks the image learns of its platforms only from the
+// answer of another one.
+func (r *referrerSearch) isDone(m *master) bool {
+	return m.leftOut || len(union(m.examined, r.subjects)) == len(m.examined)
+}
+
+// askAll asks some masters at the same time, and returns their answers in the same order.
+func (r *referrerSearch) askAll(ctx context.Context, masters []*master) []*look {
+	looks := make([]*look, len(masters))
+	var asking sync.WaitGroup
+	for i, m := range masters {
+		asking.Go(func() { looks[i] = r.askAny(ctx, m.members) })
+	}
+	asking.Wait()
+	return looks
+}
+
+// askAny returns the first answer of the members that use one registry, or else an error of one of them.
+func (r *referrerSearch) askAny(ctx context.Context, members []string) (failed *look) {
+	var asking sync.WaitGroup
+	defer asking.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	looks := make(chan *look, len(members))
+	for _, site := range members {
+		asking.Go(func() {
+			answer, err := r.ask(ctx, site)
+			looks <- &look{site: site, answer: answer, err: err}
+		})
+	}
+	for range members {
+		l := <-looks
+		if l.err == nil {
+			return l
+		}
+		if failed == nil || errors.Is(failed.err, errTooOld) {
+			failed = l
+		}
+	}
+	return failed
+}
+
+var (
+	errDown   = status.Error(codes.Unavailable, "its agent or its registry is down")
+	errTooOld = status.Error(codes.Unimplemented, "its agent has an older version")
+)
+
+// ask asks one member. A large image takes its time, so the call ends early only if the member turns out to be down.
+func (r *referrerSearch) ask(ctx context.Context, site string) (answer *adminv1.PublishResponse, err error) {
+	s := r.handlers
+	if s.isUnreadable(site) {
+		return nil, errDown
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	go func() {
+		for wait.Sleep(ctx, restartPoll) {
+			if s.isUnreadable(site) {
+				cancel(errDown)
+			}
+		}
+	}()
+
+	req := &adminv1.PublishRequest{Look: r.ref.String(), Subjects: r.subjects}
+	if site == s.Config.Site {
+		answer, err = s.lookForReferrers(ctx, req)
+	} else {
+		answer, err = firstAnswer(ctx, s.Router.Site(ctx, site), r.actor, req)
+	}
+	switch {
+	case err != nil && ctx.Err() != nil:
+		return nil, context.Cause(ctx)
+	case status.Code(err) == codes.InvalidArgument, err == nil && len(answer.GetSubjects()) == 0:
+		return nil, errTooOld
+	}
+	return answer, err
+}
+
+// take publishes the signature tags in the answer of a master, and keeps its referrers.
+func (r *referrerSearch) take(ctx context.Context, m *master, l *look) error {
+	for _, tag := range l.answer.GetSignatureTags() {
+		err := r.handlers.PublishAt(ctx, l.site, catalog.Ref{Repository: r.ref.Repository, Tag: tag}, r.actor)
+		switch {
+		case err == nil, errors.Is(err, errNothingNew), status.Code(err) == codes.NotFound: // a worker may have been faster
+			r.published = append(r.published, tag)
+		case isPullRule(err) && tag != catalog.SignatureTags(catalog.SignedDigest(tag))[0]:
+			// Harbor's rules refuse attestations and SBOMs, which nobody scans or signs. That must not stop each release.
+			r.note(fmt.Sprintf("%s is left out at %s: %s", tag, l.site, wording.Of(err)))
+		default:
+			return err
+		}
+	}
+
+	r.referrers = append(r.referrers, without(l.answer.GetReferrers(), r.referrers)...)
+	m.examined = union(r.subjects[:1], l.answer.GetSubjects())
+	r.subjects = union(r.subjects, m.examined)
+	if leftOut := l.answer.GetMessage(); leftOut != "" {
+		r.note(fmt.Sprintf("%s has referrers of %s that were %s", l.site, r.ref, leftOut))
+	}
+	return nil
+}
+
+func (r *referrerSearch) note(text string) {
+	if !slices.Contains(r.notes, text) {
+		r.notes = append(r.notes, text)
+	}
+}
+
+// mayLeaveOut reports whether the command continues without the answer of a master.
+func (r *referrerSearch) mayLeaveOut(l *look, mayWait bool) bool {
+	s := r.handlers
+	if errors.Is(l.err, errTooOld) || s.Desired.ProbablySharesWith(l.site) {
+		return true
+	}
+	since, isDown := s.downSince(l.site)
+	if !isDown {
+		return false
+	}
+
+	// A master that has failed before the pipeline signed can't have its signature.
+	failedEarlier := since.Before(r.pushedAt) || r.began.Sub(since) >= pushToPublish
+	isRestarting := mayWait && s.Env.Since(since) < restartTime
+	isSkipped := r.skipOffline && !isRestarting
+	return failedEarlier || isSkipped
+}
+
+// addTo adds the referrers that were found to the record of a ref, if headquarters shows the image under it.
+func (r *referrerSearch) addTo(ctx context.Context, ref catalog.Ref) error {
+	s := r.handlers
+	_, err := keeper.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (struct{}, error) {
+		_, rec := s.Desired.Record(ref)
+		fresh := without(r.referrers, rec.GetReferrers())
+		fresh = fresh[:min(len(fresh), s.Publisher.ReferrersLeft(ref, r.image))]
+		if len(fresh) == 0 || catalog.TagDigest(rec) != r.image || catalog.Optional(rec) {
+			return struct{}{}, nil
+		}
+		return struct{}{}, s.Publisher.AddReferrers(ctx, rec, fresh, rec.GetOrigin(), r.actor)
+	})
+	if err == nil && len(r.referrers) > 0 && !s.Node.IsRoot() {
+		err = s.Router.Sync(ctx) // the caller reads the new revision here
+	}
+	return s.Explainer.CallerError(ctx, ref, err)
+}
+
+// without returns the descriptors of a list that another one lacks.
+func without(list, known []*catalogv1.Descriptor) []*catalogv1.Descriptor {
+	digests := digestsOf(known)
+	return slices.DeleteFunc(slices.Clone(list), func(d *catalogv1.Descriptor) bool { return slices.Contains(digests, d.GetDigest()) })
+}
+
+// unaskedError means that a master which may have a signature has not answered in time.
+type unaskedError struct {
+	ref         catalog.Ref
+	look        *look
+	skipOffline bool
+}
+
+func (e *unaskedError) Error() string {
+	fix := "try again when it answers"
+	if !e.skipOffline {
+		fix += ", or add --skip-offline if it is down"
+	}
+	return fmt.Sprintf("%s can't say whether it has signatures of %s: %s; %s", e.look.site, e.ref, wording.Of(e.look.err), fix)
+}
+
+// GRPCStatus makes the error final. Callers would try another member after codes.Unavailable.
+func (e *unaskedError) GRPCStatus() *status.Status {
+	return status.New(codes.FailedPrecondition, e.Error())
+}

@@ -1,0 +1,70 @@
+package catalog
+
+import (
+	"slices"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// SignaturesOf returns the records of cosign's tags that belong to one of a record's images: those of the image, of its
+// platforms, of its referrers, and of those signatures in turn. Tombstones are left out.
+//
+// children returns the digests below an index whose children the record does not list, as after a promotion. It may be nil.
+func (s *Snapshot) SignaturesOf(
+	rec *catalogv1.Record, image string, children func(index *catalogv1.Descriptor) []string,
+) (found []*catalogv1.Record) {
+	repo := rec.GetRepository()
+	if image == "" || !s.hasFallbackPrefix(repo) {
+		return nil
+	}
+
+	subjects := partsOf(rec, image, children)
+	for i := 0; i < len(subjects); i++ { // the list grows
+		for signature := range s.records.opened(s.records.withPrefix(repo, fallbackPrefix+subjects[i])) {
+			if SignedDigest(signature.GetTag()) == "" || Tombstone(signature) {
+				continue
+			}
+			found = append(found, signature)
+			if next := shortDigest(signature.GetTarget().GetDigest()); !slices.Contains(subjects, next) {
+				subjects = append(subjects, next)
+			}
+		}
+	}
+	return found
+}
+
+// hasFallbackPrefix reports whether a repository has any tag that begins like those of cosign.
+func (s *Snapshot) hasFallbackPrefix(repo string) bool {
+	for range s.records.withPrefix(repo, fallbackPrefix) {
+		return true
+	}
+	return false
+}
+
+// partsOf returns the short digests of an image, and of its children and referrers.
+func partsOf(rec *catalogv1.Record, image string, children func(*catalogv1.Descriptor) []string) []string {
+	parts := []string{shortDigest(image)}
+	isListed := false
+	for _, index := range rec.GetLifecycle().GetIndexes() {
+		if index.GetDigest() == parts[0] {
+			parts = append(parts, index.GetChildren()...)
+			isListed = true
+		}
+	}
+
+	for _, c := range Content(rec) {
+		if c.Descriptor.GetDigest() != image {
+			continue
+		}
+		for _, referrer := range c.Referrers {
+			parts = append(parts, shortDigest(referrer.GetDigest()))
+		}
+		if isIndex(c.Descriptor) && !isListed && children != nil {
+			for _, child := range children(c.Descriptor) {
+				parts = append(parts, shortDigest(child))
+			}
+		}
+	}
+	slices.Sort(parts)
+	return slices.Compact(parts)
+}
