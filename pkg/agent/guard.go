@@ -9,6 +9,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // guard returns the guard of the calls that arrive on one way.
@@ -27,7 +28,11 @@ func (a *Agent) understand(ctx context.Context, req any) error {
 	if a.Config.Headquarters() && overview.ChangesByDigest(req) {
 		outdated = a.overview.Router.Sync(ctx)
 	}
-	unclear := a.overview.Understand(req) // the check of roles needs the names in any case
+	var isPushed func(catalog.Ref) bool
+	if a.Config.Headquarters() {
+		isPushed = func(ref catalog.Ref) bool { return a.admin.IsPushed(ctx, ref) }
+	}
+	unclear := a.overview.UnderstandPushes(req, isPushed) // the check of roles needs the names in any case
 	return cmp.Or(outdated, unclear)
 }
 

@@ -43,12 +43,18 @@ type meaning struct {
 	use  use
 	// as is the tag that a promotion moves, if it names one.
 	as string
+	// isPushed is that of UnderstandPushes, or nil.
+	isPushed func(catalog.Ref) bool
 }
 
 // Understand replaces what a person may have pasted into a request by names of the catalog: refs with the host of a
 // registry or with a digest, names that a repository has in a site's registry, pages of Harbor, the last part of a
 // group's path, and its display name. It is the only place that does this, for all commands and for the web page.
-func (o *Overview) Understand(req any) error {
+func (o *Overview) Understand(req any) error { return o.UnderstandPushes(req, nil) }
+
+// UnderstandPushes is Understand for a request that may name a push which is not published yet. isPushed reports whether
+// a registry of headquarters has one.
+func (o *Overview) UnderstandPushes(req any, isPushed func(catalog.Ref) bool) error {
 	m, ok := req.(proto.Message)
 	if !ok {
 		return nil
@@ -61,8 +67,11 @@ func (o *Overview) Understand(req any) error {
 		n.use = reads
 	case *adminv1.StartRolloutRequest:
 		n.use, n.as = promotes, r.GetAs()
+		n.isPushed = isPushed
+		r.To = n.target(r)
 	case *adminv1.PublishRequest:
 		n.use = enters
+		n.isPushed = isPushed
 	}
 	for _, f := range []struct {
 		field protoreflect.Name
@@ -224,7 +233,7 @@ func (n meaning) repository(p pasted.Name) (string, error) {
 	if name == "" || !p.Page && n.known(name) {
 		return name, nil
 	}
-	if p.Maybe && (n.isRegistry(p.Host) || n.use != enters && n.known(p.Repository)) {
+	if p.Maybe && n.hasHost(p) {
 		name = p.Repository
 	}
 	matches := func(repository string) bool { return repository == name || strings.HasSuffix(repository, "/"+name) }
@@ -259,6 +268,48 @@ func (n meaning) repository(p pasted.Name) (string, error) {
 			"'fanoutctl images' lists them", name)
 	}
 	return name, nil
+}
+
+// hasHost reports whether the first part of a name that the catalog does not have is the host of a registry. Often no site
+// knows that host, because it is the name of a load balancer.
+func (n meaning) hasHost(p pasted.Name) bool {
+	if n.isRegistry(p.Host) || n.use != enters && n.known(p.Repository) {
+		return true
+	}
+
+	// A new repository may begin with a part such as docker.io. Only the registries can tell that from a host.
+	ref := catalog.Ref{Repository: p.Whole(), Tag: cmp.Or(p.Tag, "latest")}
+	if p.Tag == "" && registry.ValidDigest(p.Digest) {
+		ref = catalog.PinRef(p.Whole(), p.Digest)
+	}
+	if n.isPushed == nil || !registry.ValidRepository(ref.Repository) || n.isNamespace(p.Host) {
+		return false
+	}
+	return !n.isPushed(ref) && !n.isNamespace(p.Host) // the push may have been published meanwhile
+}
+
+// isNamespace reports whether a repository of the current catalog begins with a part.
+func (n meaning) isNamespace(part string) bool {
+	for range n.o.Node.Catalog().Repositories(part + "/*/**") {
+		return true
+	}
+	return false
+}
+
+// target returns the repository into which a request promotes, without the host that its images are named with.
+func (n meaning) target(r *adminv1.StartRolloutRequest) string {
+	to := pasted.Parse(r.GetTo())
+	if !to.Maybe || n.known(to.Whole()) {
+		return r.GetTo()
+	}
+	sharesHost := func(text string) bool {
+		p := pasted.Parse(text)
+		return p.Host == to.Host && !n.known(p.Whole()) && n.hasHost(p)
+	}
+	if n.isRegistry(to.Host) || slices.ContainsFunc(r.GetRefs(), sharesHost) {
+		return to.Repository
+	}
+	return r.GetTo()
 }
 
 // RepositoryFinder returns a function that finds the repository of the catalog for the name that a cluster pulls. Its result is
