@@ -33,7 +33,13 @@ func (h *Harbor) may(w http.ResponseWriter, r *http.Request, repo, action string
 	k := h.behaviour()
 	h.mu.Lock()
 	lost := h.rightsLost() && !h.administrates(r)
+	project := h.projects[grantedFor(repo, k)]
+	isPublic := project != nil && project.Metadata["public"] == "true"
 	h.mu.Unlock()
+
+	if k.AnonymousPulls && isPublic && action == "pull" {
+		return true
+	}
 	if !lost && (action != "delete" || k.DeleteRight || k.Plain) {
 		if known && (g.user && g.actions == nil || strings.Contains(g.actions[grantedFor(repo, k)], action)) {
 			return true

@@ -13,7 +13,7 @@
 //   - A wrong password is refused immediately; Harbor waits 1.5 s.
 //   - There are no other accounts than the administrator and robot accounts. Those that may push have all rights of the
 //     first one.
-//   - Nobody can pull without a login, even from a public project.
+//   - Nobody can pull without a login, even from a public project, unless Knobs.AnonymousPulls is set.
 //   - A replication rule copies a push immediately, and pushes by event only.
 //
 // It is a test double, not a registry for real use. It is safe for concurrent use, and faults of many kinds
@@ -67,6 +67,8 @@ type Knobs struct {
 	Plain bool
 	// Open requires no credentials.
 	Open bool
+	// AnonymousPulls lets everybody pull from public projects, as Harbor does.
+	AnonymousPulls bool
 	// BasicChallenge requires basic authentication instead of a token.
 	BasicChallenge bool
 	// AcceptIncomplete accepts a manifest although the repository lacks what it names.
