@@ -19,7 +19,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
 
-// This file builds the reference tree with the commands of docs/production.md for Harbor.
+// This file builds the reference tree beside Harbor, with "harbor setup" as docs/harbor.md shows it.
 // It writes no configuration.
 // The hosts have no systemd, so agents are started and restarted as the manual says for that case.
 

@@ -1,15 +1,17 @@
-# The comments of docs/production.md and docs/emergencies.md use these functions to prepare what the pages show.
-# TestProduction_Long runs them on hosts whose files are in memory.
+# The comments of docs/production*.md and docs/emergencies.md use these functions to prepare what the pages show.
+# The tests of those pages run them on hosts whose files are in memory.
+
+registry=${registry:-hq-a.example.com:5000}
 
 # build REF [SIZE] makes a new image with headquarters' name.
 build() {
 	head -c "${2:-1K}" /dev/urandom >content
-	tar -c content | podman import --quiet - "hq-a.example.com:5000/$1"
+	tar -c content | podman import --quiet - "$registry/$1"
 }
 
 # push REF [SIZE] builds an image, and pushes it.
 push() {
-	build "$@" && podman push --quiet "hq-a.example.com:5000/$1"
+	build "$@" && podman push --quiet "$registry/$1"
 }
 
 # lose_machine ends the agent without a goodbye, and leaves the host as the package has installed it.
@@ -24,4 +26,18 @@ lose_machine() {
 leave_free() {
 	used=$(df --block-size 1M --output=used /var/lib/fanoutd | tail -n 1)
 	mount -o "remount,size=$((used + $1))m" /var/lib/fanoutd
+}
+
+# open_page runs "fanoutctl ui", loads its page as a browser would, and prints what the command has printed.
+open_page() {
+	fanoutctl ui >page.log 2>&1 &
+	until address=$(grep -o 'http://[^ ]*' page.log); do
+		kill -0 $! || return
+		sleep 0.1
+	done
+	cat page.log
+	curl --fail --silent --show-error --location --cookie-jar cookies --output page.html "$address"
+	loaded=$?
+	kill $!
+	return $loaded
 }
