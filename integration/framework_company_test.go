@@ -35,11 +35,8 @@ type company struct {
 	pasted map[string]string
 }
 
-// skipWithoutPrograms skips a long test of the manual if it is not wanted, or if a program is missing.
+// skipWithoutPrograms skips a test if a program is missing.
 func skipWithoutPrograms(t *testing.T, programs ...string) {
-	if testing.Short() {
-		t.Skip("long: make test-long runs it")
-	}
 	for _, program := range programs {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skipf("this test needs %s", program)

@@ -34,6 +34,9 @@ var harborWalkSites = []string{"hq-a", "hq-b", "hq-c", "gd-a", "sz-a"}
 // TestProductionHarbor_TwoMasters_Long follows docs/production-harbor.md beside a Harbor that is in use. It then loses a master as
 // docs/emergencies.md shows, and removes fanout again.
 func TestProductionHarbor_TwoMasters_Long(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
+	}
 	w := newHarborWalk(t)
 	w.installWithout(withOneMaster)
 	w.requireImagesAt("harbor-a", "harbor-b", "harbor-gd", "harbor-sz")
@@ -53,6 +56,9 @@ func TestProductionHarbor_TwoMasters_Long(t *testing.T) {
 // TestProductionHarbor_OneMaster_Long follows the other choice of that page. It then adds the second master, as
 // docs/two-masters.md shows.
 func TestProductionHarbor_OneMaster_Long(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
+	}
 	w := newHarborWalk(t)
 	w.installWithout(withTwoMasters)
 	w.requireImagesAt("harbor-a", "harbor-gd", "harbor-sz")

@@ -8,6 +8,9 @@ import (
 // TestProduction_Long types the commands of docs/production.md on hosts with the package and systemd, and
 // compares their output with the page. It then follows docs/emergencies.md on the same tree.
 func TestProduction_Long(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
+	}
 	skipWithoutPrograms(t, "containerd", "podman", "htpasswd", "openssl", "curl")
 	t.Parallel()
 
