@@ -95,8 +95,11 @@ func (x *HeldTags) underOtherTag(held catalog.Ref, digest string) *sentence.Sent
 }
 
 func (x *HeldTags) read(repository string) {
-	x.repository, x.promotedAs, x.earlierOf = repository, map[string]catalog.Ref{}, map[string]catalog.Ref{}
+	x.repository = repository
+	x.promotedAs = map[string]catalog.Ref{}
+	x.earlierOf = map[string]catalog.Ref{}
 	x.lastPromotion = nil
+
 	snap := x.overview.Node.Catalog()
 	for _, r := range snap.Rollouts() { // only they know of promotions into other repositories
 		for _, it := range r.GetItems() {
@@ -108,6 +111,7 @@ func (x *HeldTags) read(repository string) {
 			}
 		}
 	}
+
 	for rec := range snap.Releases(repository) {
 		ref := catalog.RefOf(rec)
 		for _, release := range rec.GetReleases() {
