@@ -195,6 +195,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 	p.req.AcceptRunning = p.wait
 	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
 		table := a.flags.output == "table"
+		var previewed []string // warnings
 		if p.req.GetDryRun() || !p.yes || table {
 			req := proto.CloneOf(p.req)
 			req.DryRun = true
@@ -208,6 +209,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 			}
 			now := time.Now()
 			doc := view.PromotionOf(look, true, &now)
+			previewed = doc.Warnings
 			switch {
 			case p.req.GetDryRun():
 				return a.print(doc)
@@ -245,11 +247,10 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 		now := time.Now()
 		doc := view.PromotionOf(r, false, &now)
 		if table {
-			doc.Warnings = nil // they were shown before
+			a.printWarnings(slices.DeleteFunc(doc.Warnings, func(w string) bool { return slices.Contains(previewed, w) }))
+			doc.Warnings = nil
 		} else if p.yes && p.wait { // the document at the end has no warnings
-			for _, warning := range doc.Warnings {
-				fmt.Fprintf(a.stderr, "Warning: %s\n", screen.Clean(warning))
-			}
+			a.printWarnings(doc.Warnings)
 		} else if p.yes {
 			for _, list := range byRollout(doc.RolledBack) {
 				fmt.Fprintf(a.stderr, "Warning: %s\n", describeBack(list))

@@ -56,3 +56,18 @@ func TestPromote_WaitsForLaterSignatures(t *testing.T) {
 		})
 	}
 }
+
+// Only the start looks for signatures, so the preview does not have its warnings.
+func TestPromote_WarningOfTheStart(t *testing.T) {
+	agent := &fake{start: func(req *adminv1.StartRolloutRequest) (*adminv1.StartRolloutResponse, error) {
+		resp := &adminv1.StartRolloutResponse{Rollout: release("pending"), Warnings: []string{"of both"}}
+		if !req.GetDryRun() {
+			resp.Warnings = append(resp.Warnings, "of the start")
+		}
+		return resp, nil
+	}}
+	r := runInVirtualTime(t, agent, "promote", "prod/web:2.0", "--yes")
+	if all := r.out + r.err; strings.Count(all, "of both") != 1 || strings.Count(all, "of the start") != 1 {
+		t.Errorf("%+v", r)
+	}
+}

@@ -117,6 +117,7 @@ func (a *app) continueRunning(ctx context.Context, c *client.Client, p *promotio
 		fmt.Fprintf(a.stderr, "These images were promoted before; their rollout %s %s.\n", id, underWay(x.GetPhase(), id))
 	}
 	if p.wait && !p.req.GetDryRun() {
+		a.printWarnings(r.GetWarnings())
 		return a.follow(ctx, c, x.GetId(), awaitSuccess)
 	}
 	now := time.Now()

@@ -197,13 +197,13 @@ func TestPublishWait_MasterWithTheSignatureFails(t *testing.T) {
 				time.Sleep(time.Minute)
 				signature = m.a.sign("app/web", img.Manifest, "before an outage")
 				begin(m.b, m.a, m.w, m.gd)
-				_, err := m.a.admin.StartRollout(t.Context(),
-					&adminv1.StartRolloutRequest{Refs: []string{ref}, As: "live", SkipOffline: true})
+				started, err := m.a.admin.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{ref}, As: "live"})
 				must(t, err)
 				last := m.a.publishAndWait(ref, skip)
 				m.gd.requireHasNow("app/web", signature)
 				if canBeRead := name == "read-only" || name == "full disk"; !canBeRead {
 					must(t, checkContains(last.GetMessage(), "hq-b can't say whether it has more signatures"))
+					must(t, checkContains(fmt.Sprint(started.GetWarnings()), "hq-b can't say whether it has more signatures"))
 				}
 			})
 		})

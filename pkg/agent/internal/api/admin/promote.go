@@ -199,7 +199,7 @@ func (s *RolloutHandlers) commitStart(
 			}
 		}
 	}
-	warnings, err := s.completeReferrers(ctx, req, start.GetRollout(), actor)
+	warnings, err := s.completeReferrers(ctx, start.GetRollout(), actor)
 	if err != nil {
 		return nil, err
 	}

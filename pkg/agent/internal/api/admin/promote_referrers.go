@@ -42,7 +42,7 @@ func (s *RolloutHandlers) existing(
 	if err := mayPublish(ctx, items); err != nil {
 		return nil, err
 	}
-	_, warnings, err := s.publishReferrers(ctx, req, items, actor)
+	_, warnings, err := s.publishReferrers(ctx, items, actor)
 	if err != nil {
 		return nil, err
 	}
@@ -52,9 +52,9 @@ func (s *RolloutHandlers) existing(
 
 // completeReferrers gives the items of a new rollout all referrers that headquarters' registries have.
 func (s *RolloutHandlers) completeReferrers(
-	ctx context.Context, req *adminv1.StartRolloutRequest, r *catalogv1.Rollout, actor string,
+	ctx context.Context, r *catalogv1.Rollout, actor string,
 ) (warnings []string, err error) {
-	found, warnings, err := s.publishReferrers(ctx, req, slices.Concat(r.GetItems(), r.GetUnchanged()), actor)
+	found, warnings, err := s.publishReferrers(ctx, slices.Concat(r.GetItems(), r.GetUnchanged()), actor)
 	if err != nil {
 		return nil, err
 	}
@@ -66,7 +66,7 @@ func (s *RolloutHandlers) completeReferrers(
 
 // publishReferrers publishes the referrers and the signature tags of some items. It returns the referrers of each one.
 func (s *RolloutHandlers) publishReferrers(
-	ctx context.Context, req *adminv1.StartRolloutRequest, items []*catalogv1.RolloutItem, actor string,
+	ctx context.Context, items []*catalogv1.RolloutItem, actor string,
 ) (found [][]*catalogv1.Descriptor, warnings []string, err error) {
 	searchCtx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
@@ -78,7 +78,7 @@ func (s *RolloutHandlers) publishReferrers(
 	notes := make([][]string, len(items))
 	for i, it := range items {
 		g.Go(func() (err error) {
-			found[i], notes[i], err = s.Publishing.publishForItem(searchCtx, it, actor, req.GetSkipOffline(), until)
+			found[i], notes[i], err = s.Publishing.publishForItem(searchCtx, it, actor, until)
 			return err
 		})
 	}
@@ -92,7 +92,7 @@ func (s *RolloutHandlers) publishReferrers(
 
 // publishForItem searches the repository from which an image is promoted, and the one to which it was promoted before.
 func (s *PublishHandlers) publishForItem(
-	ctx context.Context, it *catalogv1.RolloutItem, actor string, skipOffline bool, until time.Time,
+	ctx context.Context, it *catalogv1.RolloutItem, actor string, until time.Time,
 ) (referrers []*catalogv1.Descriptor, notes []string, err error) {
 	image := it.GetTarget().GetDigest()
 	source := catalog.Ref{Repository: it.GetSourceRepository(), Tag: it.GetSourceTag()}
@@ -101,6 +101,8 @@ func (s *PublishHandlers) publishForItem(
 		return nil, nil, nil // the item removes a tag, or takes back another rollout
 	}
 
+	// An urgent fix must be possible while a master is down. The planner has already refused images that may be outdated.
+	const skipOffline = true
 	search := s.newReferrerSearch(source, image, actor, skipOffline)
 	if err := search.run(ctx, until); err != nil {
 		return nil, nil, err
