@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"time"
 
 	"golang.org/x/time/rate"
 
@@ -150,7 +151,7 @@ func (a *Agent) buildHistory() (err error) {
 	})
 	a.clusters = &clusters.Reports{
 		Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Router: a.router, Store: a.Store, Names: a.Names,
-		Checks: a.Checks,
+		RegistryFailedAt: func() time.Time { return a.Checks.State().FailedAt },
 	}
 	a.overview = overview.New(overview.Deps{
 		Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Desired: a.desired, Refs: a.refs, Registry: a.registry,

@@ -44,5 +44,5 @@ func (r *Reports) hadOutage() bool {
 	if isDownNow {
 		r.lastOutage = time.Now()
 	}
-	return time.Since(r.lastOutage) < pullBackoff || time.Since(r.Checks.State().FailedAt) < pullBackoff
+	return time.Since(r.lastOutage) < pullBackoff || time.Since(r.RegistryFailedAt()) < pullBackoff
 }

@@ -21,7 +21,6 @@ import (
 	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
-	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -41,7 +40,8 @@ type Reports struct {
 	Router   *route.Router
 	Store    naming.Store
 	Names    *naming.Names
-	Checks   *local.Checks
+	// RegistryFailedAt returns when this site's registry last failed a check, by the monotonic clock.
+	RegistryFailedAt func() time.Time
 
 	storing wait.Lock             // no cluster is forgotten while its report is stored; it also guards overdue
 	overdue map[overdue]time.Time // since when, by the monotonic clock
