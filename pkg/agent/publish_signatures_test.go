@@ -88,9 +88,6 @@ var signingKinds = []func(at *site, repo string, index, platform registry.Manife
 	},
 }
 
-// signedReferrer is the index of the last kind. Rollouts do not copy it into another repository.
-const signedReferrer = 5
-
 // Each kind of signature counts, whichever master has it, and whichever member answers.
 func TestPublishWait_Signatures(t *testing.T) {
 	for _, harbor := range []bool{true, false} {
@@ -237,7 +234,7 @@ func TestPromote_Signatures(t *testing.T) {
 			m.a.publishAndWait("app/web:"+tag, nil)
 			signature := sign(m.b, "app/web", index, platform)
 
-			to := []string{"prod/web", "app/web"}[i/signedReferrer]
+			const to = "prod/web"
 			started, err := m.a.admin.StartRollout(t.Context(),
 				&adminv1.StartRolloutRequest{Refs: []string{"app/web:" + tag + "@" + index.Digest}, To: to, As: "live"})
 			must(t, err)
@@ -263,7 +260,7 @@ func TestPromote_SignedSince(t *testing.T) {
 				req.DryRun = true
 				for i, sign := range signingKinds {
 					time.Sleep(time.Minute)
-					signature := sign(m.b, []string{"app/web", "prod/web"}[i/signedReferrer], index, platform)
+					signature := sign(m.b, "app/web", index, platform)
 					before := m.w.agent.Node.Catalog().Position().GetRevision()
 					for _, req.PublishReferrers = range []bool{false, true} {
 						again, err := m.a.admin.StartRollout(t.Context(), req)

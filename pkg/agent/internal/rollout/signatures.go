@@ -63,10 +63,15 @@ func (s *signatures) signed(image *catalogv1.Descriptor) []string {
 	return list
 }
 
-// allSigned returns the digests that signatures of an image in a repository may name: also signatures, attestations and SBOMs
-// can be signed.
-func (s *signatures) allSigned(snap *catalog.Snapshot, repo string, image *catalogv1.Descriptor) []string {
+// allSigned returns the digests that signatures of an image in a repository may name: also its referrers, signatures,
+// attestations and SBOMs can be signed.
+func (s *signatures) allSigned(
+	snap *catalog.Snapshot, repo string, image *catalogv1.Descriptor, referrers []*catalogv1.Descriptor,
+) []string {
 	list := slices.Clone(s.signed(image))
+	for _, referrer := range referrers {
+		list = append(list, referrer.GetDigest())
+	}
 	for i := 0; i < len(list); i++ { // the list grows
 		for _, rec := range tagsOf(snap, repo, list[i]) {
 			if digest := catalog.ShownBy(rec, s.own); digest != "" && !slices.Contains(list, digest) {
@@ -75,6 +80,17 @@ func (s *signatures) allSigned(snap *catalog.Snapshot, repo string, image *catal
 		}
 	}
 	return list
+}
+
+// sourceReferrers returns the referrers that a promoted image has at its source.
+func sourceReferrers(snap *catalog.Snapshot, p desired.Promotion) []*catalogv1.Descriptor {
+	source, _ := snap.Get(p.From)
+	for _, t := range catalog.Content(source) {
+		if t.Descriptor.GetDigest() == p.Target.GetDigest() {
+			return t.Referrers
+		}
+	}
+	return nil
 }
 
 // tagsOf returns the records of the signatures of a digest that have their own tags.
@@ -93,7 +109,7 @@ func (s *signatures) of(snap *catalog.Snapshot, r *catalogv1.Rollout) (refs []ca
 		return nil
 	}
 	for _, it := range r.GetItems() {
-		for _, digest := range s.allSigned(snap, it.GetRepository(), it.GetTarget()) {
+		for _, digest := range s.allSigned(snap, it.GetRepository(), it.GetTarget(), it.GetReferrers()) {
 			for _, rec := range tagsOf(snap, it.GetRepository(), digest) {
 				if catalog.TagDigest(rec) != "" {
 					refs = append(refs, catalog.RefOf(rec))
@@ -170,7 +186,7 @@ func (s *signatures) missing(snap *catalog.Snapshot) (todo []wanted, placed map[
 		if s.placed[p.Key()] && !signed[p.From.Repository] {
 			continue
 		}
-		all := s.allSigned(snap, p.From.Repository, p.Target)
+		all := s.allSigned(snap, p.From.Repository, p.Target, sourceReferrers(snap, p))
 		for _, digest := range all {
 			images[digest] = append(images[digest], p)
 		}
@@ -182,11 +198,14 @@ func (s *signatures) missing(snap *catalog.Snapshot) (todo []wanted, placed map[
 		ref, digest := catalog.RefOf(rec), catalog.SignedDigest(rec.GetTag())
 		for _, p := range refs[ref] {
 			add(s.referrersAt(snap, p), publisher(p))
+			if ref == p.From { // a signature may have been published before the referrer that it signs
+				follow(p, s.allSigned(snap, ref.Repository, p.Target, sourceReferrers(snap, p)))
+			}
 		}
 		for _, p := range images[digest] {
 			if s.placed[p.Key()] && p.From.Repository == ref.Repository {
 				add(s.tagAt(snap, rec, p), publisher(p))
-				follow(p, s.allSigned(snap, ref.Repository, rec.GetTarget())) // may have been published before it
+				follow(p, s.allSigned(snap, ref.Repository, rec.GetTarget(), rec.GetReferrers())) // may have been published before it
 			}
 		}
 		if digest != "" && snap.ActiveRollout(ref) == nil && catalog.TagDigest(rec) != catalog.ShownBy(rec, s.own) {
