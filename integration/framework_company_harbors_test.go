@@ -24,7 +24,8 @@ import (
 	"testing"
 
 	"github.com/google/go-containerregistry/pkg/authn"
-	"github.com/google/go-containerregistry/pkg/crane"
+	regname "github.com/google/go-containerregistry/pkg/name"
+	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
 
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
@@ -40,8 +41,6 @@ var walkHarbors = flag.String("walk.harbors", "", "TestProductionHarbor: a progr
 // harborNames are in the order of their addresses.
 var harborNames = []string{"harbor-a", "harbor-b", "harbor-gd", "harbor-sz"}
 
-var harborAdmin = pullLogin{name: harbortest.Administrator, secret: harbortest.AdministratorPassword}
-
 // robotSecret is the secret of the company's own robots.
 const robotSecret = "Secret12345"
 
@@ -51,6 +50,9 @@ type companyHarbors struct {
 	host      *host
 	dir       string // has the certificates
 	transport *http.Transport
+
+	pusher           *remote.Pusher
+	admin, anonymous *remote.Puller
 
 	// stop and start take the name of a Harbor. Its data stays.
 	stop, start func(name string)
@@ -94,6 +96,7 @@ func startCompanyHarbors(c *company, h *host) *companyHarbors {
 		x.startDoubles(addresses)
 	}
 	roots.AppendCertsFromPEM([]byte(x.file("ca.crt")))
+	x.connect()
 	return x
 }
 
@@ -219,7 +222,7 @@ func (x *companyHarbors) call(name, method, path string, body, result any) {
 	request, err := http.NewRequest(method, "https://"+name+".example.com/api/v2.0/"+path, bytes.NewReader(content))
 	x.must(err)
 	request.Header.Set("Content-Type", "application/json")
-	request.SetBasicAuth(harborAdmin.name, harborAdmin.secret)
+	request.SetBasicAuth(harbortest.Administrator, harbortest.AdministratorPassword)
 
 	response, err := x.transport.RoundTrip(request)
 	x.must(err)
@@ -286,26 +289,42 @@ func (x *companyHarbors) requireNoAgent(name string) {
 	}
 }
 
-func (x *companyHarbors) options(login pullLogin) []crane.Option {
-	auth := authn.Anonymous
-	if login.name != "" {
-		auth = &authn.Basic{Username: login.name, Password: login.secret}
-	}
-	return []crane.Option{crane.WithAuth(auth), crane.WithTransport(x.transport)}
+// connect creates the clients of the registries. They keep their tokens, because a real Harbor is slow to check a password.
+func (x *companyHarbors) connect() {
+	network := remote.WithTransport(x.transport)
+	admin := remote.WithAuth(&authn.Basic{Username: harbortest.Administrator, Password: harbortest.AdministratorPassword})
+
+	var err error
+	x.pusher, err = remote.NewPusher(network, admin)
+	x.must(err)
+	x.admin, err = remote.NewPuller(network, admin)
+	x.must(err)
+	x.anonymous, err = remote.NewPuller(network)
+	x.must(err)
+}
+
+func (x *companyHarbors) tag(harbor, ref string) regname.Tag {
+	tag, err := regname.NewTag(harbor + ".example.com/" + ref)
+	x.must(err)
+	return tag
 }
 
 // push pushes a new image that a runtime can unpack.
 func (x *companyHarbors) push(name, ref string) {
-	x.must(crane.Push(namedImage(x.t, ref), name+".example.com/"+ref, x.options(harborAdmin)...))
+	x.must(x.pusher.Push(x.t.Context(), x.tag(name, ref), namedImage(x.t, ref)))
 }
 
 // digest reads the digest of a ref at a Harbor.
-func (x *companyHarbors) digest(name, ref string, login pullLogin) (string, error) {
-	return crane.Digest(name+".example.com/"+ref, x.options(login)...)
+func (x *companyHarbors) digest(name, ref string, client *remote.Puller) (string, error) {
+	manifest, err := client.Head(x.t.Context(), x.tag(name, ref))
+	if err != nil {
+		return "", err
+	}
+	return manifest.Digest.String(), nil
 }
 
-// isUnauthorized reports whether a registry has answered with 401.
-func isUnauthorized(err error) bool {
-	refusal, ok := errors.AsType[*transport.Error](err)
-	return ok && refusal.StatusCode == http.StatusUnauthorized
+// hasStatus reports whether a registry has answered with a status.
+func hasStatus(err error, status int) bool {
+	answer, ok := errors.AsType[*transport.Error](err)
+	return ok && answer.StatusCode == status
 }

@@ -4,6 +4,7 @@ import (
 	"flag"
 	"fmt"
 	"maps"
+	"net/http"
 	"os"
 	"slices"
 	"strings"
@@ -186,25 +187,27 @@ func (w *harborWalk) requireNothingOldHasMoved() {
 
 	for _, name := range []string{"harbor-b", "harbor-gd", "harbor-sz"} {
 		for _, ref := range w.images[:old] {
-			if _, err := w.harbors.digest(name, ref, harborAdmin); err == nil {
-				w.t.Errorf("%s has reached %s, although nobody has published it", ref, name)
+			// Harbor answers 401 if it lacks the project, too.
+			_, err := w.harbors.digest(name, ref, w.harbors.admin)
+			if !hasStatus(err, http.StatusNotFound) && !hasStatus(err, http.StatusUnauthorized) {
+				w.t.Errorf("nobody has published %s, but reading it at %s gives %v", ref, name, err)
 			}
 		}
 	}
-	if _, err := w.harbors.digest("harbor-sz", fresh, harborAdmin); err != nil {
+	if _, err := w.harbors.digest("harbor-sz", fresh, w.harbors.admin); err != nil {
 		w.t.Errorf("a new push has not reached the city: %v", err)
 	}
 }
 
 // requireLoginAtCity checks that only the public project is open at the city, and that a node pulls with its old secret.
 func (w *harborWalk) requireLoginAtCity() {
-	if _, err := w.harbors.digest("harbor-sz", "library/base:0.1", pullLogin{}); err != nil {
+	if _, err := w.harbors.digest("harbor-sz", "library/base:0.1", w.harbors.anonymous); err != nil {
 		w.t.Errorf("a public image needs a login at the city: %v", err)
 	}
 
 	const pull = "ctr images pull --snapshotter native --hosts-dir /etc/containerd/certs.d "
 	for _, ref := range []string{"shop/web:0.1", "shop/web:1.0"} {
-		if _, err := w.harbors.digest("harbor-sz", ref, pullLogin{}); !isUnauthorized(err) {
+		if _, err := w.harbors.digest("harbor-sz", ref, w.harbors.anonymous); !hasStatus(err, http.StatusUnauthorized) {
 			w.t.Errorf("reading %s at the city without a login: got %v, want a refusal", ref, err)
 		}
 		w.hosts["node"].run(pull + "--user 'robot$clusters:" + robotSecret + "' harbor.example.com/" + ref)
@@ -217,7 +220,7 @@ func (w *harborWalk) requireImagesAt(names ...string) {
 	for _, name := range names {
 		digests := map[string]string{}
 		for _, ref := range w.images {
-			digest, err := w.harbors.digest(name, ref, harborAdmin)
+			digest, err := w.harbors.digest(name, ref, w.harbors.admin)
 			if err != nil {
 				w.t.Fatalf("%s lacks %s: %v", name, ref, err)
 			}
