@@ -25,7 +25,8 @@ func (s *Snapshot) SignaturesOf(
 				continue
 			}
 			found = append(found, signature)
-			if next := shortDigest(signature.GetTarget().GetDigest()); !slices.Contains(subjects, next) {
+			next := shortDigest(signature.GetTarget().GetDigest())
+			if next != "" && !slices.Contains(subjects, next) {
 				subjects = append(subjects, next)
 			}
 		}

@@ -31,7 +31,7 @@ type FirstSite struct {
 	// Harbor is what --harbor-setup has done. It is nil if there was nothing to do.
 	Harbor *HarborSetup `json:"harbor,omitempty"`
 	// HarborCommand gives the agent its account at Harbor. It is empty if the site needs none.
-	HarborCommand string `json:"harborCommand,omitempty"`
+	HarborCommand string `json:"-"`
 	// Start is the command that starts the agent; empty: it runs.
 	Start string `json:"start,omitempty"`
 	// Service is the state of the agent's service, such as "active"; empty: it was not started.

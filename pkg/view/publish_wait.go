@@ -17,7 +17,7 @@ type PublishWait struct {
 	Ready  int `json:"ready"`
 	Wanted int `json:"wanted"`
 	// Staged means that a site counts as soon as it has the content, even without the tag.
-	Staged bool `json:"staged,omitempty"`
+	Staged bool `json:"-"`
 	// These sites lack the image: the selected ones, those that --skip-offline left out, and those outside of --group.
 	Missing     []string `json:"missing"`
 	Offline     []string `json:"offline"`

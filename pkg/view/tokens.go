@@ -116,7 +116,7 @@ type JoinedSite struct {
 	// Harbor is what --harbor-setup has done. It is nil if there was nothing to do.
 	Harbor *HarborSetup `json:"harbor,omitempty"`
 	// HarborCommand gives the agent its account at Harbor. It is empty if the site needs none.
-	HarborCommand string `json:"harborCommand,omitempty"`
+	HarborCommand string `json:"-"`
 	// Start is the command that starts the agent. It is empty if the service is started.
 	Start string `json:"start,omitempty"`
 	// Existed means that the site had joined before the command.

@@ -60,7 +60,7 @@ func (r *Request) Connect(ctx context.Context, reg config.Registry, found discov
 // Resume is Connect for a site that has its configuration. It returns nil if the site has an account already, since the
 // command that starts an agent each time must not depend on Harbor.
 func (r *Request) Resume(ctx context.Context, file string, cfg *config.Config) (*Installer, error) {
-	if !r.Wanted || HasAccount(cfg) {
+	if !r.Wanted || hasAccount(cfg) {
 		return nil, nil
 	}
 
@@ -72,8 +72,8 @@ func (r *Request) Resume(ctx context.Context, file string, cfg *config.Config) (
 	return r.Connect(ctx, reg, found)
 }
 
-// HasAccount reports whether a configuration has a login for its registry.
-func HasAccount(cfg *config.Config) bool {
+// hasAccount reports whether a configuration has a login for its registry.
+func hasAccount(cfg *config.Config) bool {
 	if cfg.Registry.Username == "" {
 		return false
 	}

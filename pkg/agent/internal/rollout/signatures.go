@@ -64,7 +64,8 @@ func (s *signatures) signed(image *catalogv1.Descriptor) []string {
 }
 
 // allSigned returns the digests that signatures of an image in a repository may name: also its referrers, signatures,
-// attestations and SBOMs can be signed.
+// attestations and SBOMs can be signed. Unlike Snapshot.SignaturesOf, it includes those that have no signature yet, since
+// a later one must follow the promotion.
 func (s *signatures) allSigned(
 	snap *catalog.Snapshot, repo string, image *catalogv1.Descriptor, referrers []*catalogv1.Descriptor,
 ) []string {

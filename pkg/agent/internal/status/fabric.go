@@ -29,7 +29,7 @@ type Fabric struct {
 	Reports Reports
 	// OtherHistory reports whether the catalog of a group is not in the history of the agent's.
 	OtherHistory func(*treev1.GroupHealth) bool
-	// Children is that of catalog.Snapshot.SignaturesOf.
+	// Children returns the digests of the manifests below an index.
 	Children func(index *catalogv1.Descriptor) []string
 }
 

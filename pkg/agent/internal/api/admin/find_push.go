@@ -228,7 +228,8 @@ func (s *PublishHandlers) unreadSince(site string) time.Time {
 	return since
 }
 
-// downSince is unreadSince that also reports whether the root has noticed an outage.
+// downSince returns since when a member's registry can't be read. If the leader knows of no outage, it returns the
+// current time and false.
 func (s *PublishHandlers) downSince(site string) (since time.Time, isDown bool) {
 	for _, r := range s.Overview.UnreadRegistries() {
 		if r.GetSite() == site && !r.GetPolled() && r.GetSince() != nil {

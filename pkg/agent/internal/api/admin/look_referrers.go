@@ -37,7 +37,8 @@ func (s *PublishHandlers) lookForReferrers(ctx context.Context, req *adminv1.Pub
 	subjects := req.GetSubjects()
 	isInvalid := func(digest string) bool { return !registry.ValidDigest(digest) }
 	if slices.ContainsFunc(subjects, isInvalid) || len(subjects) > registry.MaxClosureManifests+catalog.MaxReferrers {
-		return nil, status.Error(codes.InvalidArgument, "subjects must be the digests of one image and its referrers")
+		// InvalidArgument is the answer of an older agent, which the caller leaves out.
+		return nil, status.Error(codes.FailedPrecondition, "subjects must be the digests of one image and its referrers")
 	}
 
 	nothing := &adminv1.PublishResponse{Ref: ref.String(), Subjects: subjects, Done: true}

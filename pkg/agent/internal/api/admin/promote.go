@@ -101,7 +101,7 @@ func (s *RolloutHandlers) startRollout(
 	}
 	if released != nil {
 		r := released.GetRollout()
-		return s.existing(ctx, req, released, slices.Concat(r.GetItems(), r.GetUnchanged()), actor)
+		return s.publishForExisting(ctx, req, released, slices.Concat(r.GetItems(), r.GetUnchanged()), actor)
 	}
 	s.awaitRollbacks(ctx, req)
 	p, items, warnings, err := s.resolve(ctx, req, actor)
@@ -109,7 +109,7 @@ func (s *RolloutHandlers) startRollout(
 		return nil, err
 	}
 	if r := plans.Running(req, p, items); r != nil {
-		return s.existing(ctx, req, &adminv1.StartRolloutResponse{Rollout: r, Existing: true}, items, actor)
+		return s.publishForExisting(ctx, req, &adminv1.StartRolloutResponse{Rollout: r, Existing: true}, items, actor)
 	}
 	if err := plans.CheckUnderWay(req); err != nil {
 		return nil, err
@@ -119,7 +119,7 @@ func (s *RolloutHandlers) startRollout(
 		// The versions name what was asked for, since before may have more refs, or fewer.
 		asked := &catalogv1.Rollout{Unchanged: unchanged, Groups: before.GetGroups(), Waves: before.GetWaves()}
 		resp := &adminv1.StartRolloutResponse{Rollout: before, Existing: true, Versions: plans.Versions(ctx, asked), Warnings: warnings}
-		return s.existing(ctx, req, resp, unchanged, actor)
+		return s.publishForExisting(ctx, req, resp, unchanged, actor)
 	}
 	ends := plans.Ends(req, items)
 	if err := mayEnd(ctx, ends); err != nil {

@@ -28,9 +28,9 @@ const (
 	copyPoll = 20 * time.Millisecond
 )
 
-// existing completes the response for a rollout that has brought the images of a request, or is doing so. They may have
+// publishForExisting completes the response for a rollout that has brought the images of a request, or is doing so. They may have
 // been signed since it started.
-func (s *RolloutHandlers) existing(
+func (s *RolloutHandlers) publishForExisting(
 	ctx context.Context, req *adminv1.StartRolloutRequest, resp *adminv1.StartRolloutResponse, items []*catalogv1.RolloutItem,
 	actor string,
 ) (*adminv1.StartRolloutResponse, error) {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -211,7 +212,7 @@ func (r *referrerSearch) take(ctx context.Context, m *master, l *look) error {
 		switch {
 		case err == nil, errors.Is(err, errNothingNew), status.Code(err) == codes.NotFound: // a worker may have been faster
 			r.published = append(r.published, tag)
-		case isPullRule(err) && tag != catalog.SignatureTags(catalog.SignedDigest(tag))[0]:
+		case isPullRule(err) && !strings.HasSuffix(tag, ".sig"):
 			// Harbor's rules refuse attestations and SBOMs, which nobody scans or signs. That must not stop each release.
 			r.note(fmt.Sprintf("%s is left out at %s: %s", tag, l.site, wording.Of(err)))
 		default:

@@ -25,8 +25,8 @@ import (
 // baseline when it can be listed. A repository that was not in the first complete list of repositories is
 // new: all of its tags are pushes. The old tags are kept in the store, as states of refs.
 //
-// A registry may hide what the account may not see. So that something was missing counts only for the account that
-// has looked. Harbor is also asked for its dates: see installed.go.
+// A registry may hide what the account may not see. If a list lacked something, that holds only for the account
+// that read the list. Harbor is also asked for its dates: see installed.go.
 
 const (
 	// BaselineKey holds the time at which a first sweep ended, even if it could not read everything.
@@ -120,28 +120,37 @@ func (h *History) loadBaseline() error {
 }
 
 // skipBaselineIfNeedless notes that all tags of which nothing is known are pushes. That is true if the configuration says
-// so, or if the first release has read the whole registry.
+// so, or if version 0.1.0 has read the whole registry.
 func (h *History) skipBaselineIfNeedless() error {
-	// The first release stored BaselineKey only after it had read everything. Later ones also store the progress of their
-	// sweeps, and entries for repositories.
-	stored := map[string]bool{}
-	for _, key := range []string{BaselineKey, SweepKey} {
-		_, err := h.Store.Value(key)
-		if err != nil && !errors.Is(err, store.ErrNotFound) {
-			return err
-		}
-		stored[key] = err == nil
+	// That version stored BaselineKey only after it had read everything. Later ones also store the progress of their sweeps,
+	// and entries for repositories.
+	hasSwept, err := h.hasValue(BaselineKey)
+	if err != nil {
+		return err
 	}
-	isOfFirstRelease := stored[BaselineKey] && !stored[SweepKey] && len(h.baseline.repositories) == 0
+	hasProgress, err := h.hasValue(SweepKey)
+	if err != nil {
+		return err
+	}
+	isOfFirstVersion := hasSwept && !hasProgress && len(h.baseline.repositories) == 0
 
 	d := h.DistrustNow()
 	wasLost := !d.At.IsZero()
-	hasReadAll := isOfFirstRelease && (!wasLost || d.Swept)
+	hasReadAll := isOfFirstVersion && (!wasLost || d.Swept)
 	publishesOld := h.Config.Publish.Existing == "publish" && !wasLost && !h.isSuspended()
 	if !hasReadAll && !publishesOld {
 		return nil
 	}
 	return h.EnterBaseline(nil, nil, true)
+}
+
+// hasValue reports whether the store has a key.
+func (h *History) hasValue(key string) (bool, error) {
+	_, err := h.Store.Value(key)
+	if errors.Is(err, store.ErrNotFound) {
+		return false, nil
+	}
+	return err == nil, err
 }
 
 // firstSweptAt returns when the first sweep ended, or zero.

@@ -89,7 +89,8 @@ func (h *History) loadInstalled(swept time.Time) error {
 	}
 
 	at := b.reposListed.At
-	if at.IsZero() || !swept.IsZero() && swept.Before(at) {
+	sweptEarlier := !swept.IsZero() && swept.Before(at)
+	if at.IsZero() || sweptEarlier {
 		at = swept
 	}
 	if at.IsZero() || at.After(h.Env.Now()) {
@@ -98,9 +99,9 @@ func (h *History) loadInstalled(swept time.Time) error {
 	return h.setInstalled(at)
 }
 
-// IsHidden reports whether a tag that looks like a push without a notification is an old one, which the lists had hidden.
-// Its state has then changed. in is the input that was made with st.
-func (h *History) IsHidden(ctx context.Context, ref catalog.Ref, st refs.Stored, in reconcile.Input) (bool, error) {
+// MarkIfOld reports whether a tag that looks like a new push is an old one that earlier lists lacked. If so, it has stored
+// the tag as old, and the caller must read the state again. in is the input that was made with st.
+func (h *History) MarkIfOld(ctx context.Context, ref catalog.Ref, st refs.Stored, in reconcile.Input) (bool, error) {
 	isUnexplained := in.Theirs == nil && !st.Known && in.PushedAt.IsZero()
 	if !isUnexplained || reconcile.Merge(in).Action != reconcile.Publish {
 		return false, nil
@@ -130,7 +131,7 @@ func (h *History) listIfHidden(ctx context.Context, repo string) error {
 	}
 
 	created, err := dates.Created(ctx, repo)
-	if err != nil && (local.IsTemporary(err) || ctx.Err() != nil) {
+	if isTemporary(ctx, err) {
 		return err
 	}
 	isAPIClosed := err != nil // such as by a proxy, so only the lists can tell
@@ -162,7 +163,7 @@ func (h *History) pushedSinceInstalled(ctx context.Context, repo string) ([]stri
 	}
 
 	pushed, err := dates.PushedAfter(ctx, repo, installed)
-	if err != nil && (local.IsTemporary(err) || ctx.Err() != nil) {
+	if isTemporary(ctx, err) {
 		return nil, err
 	}
 	if err != nil {
@@ -179,4 +180,9 @@ func (h *History) pushedSinceInstalled(ctx context.Context, repo string) ([]stri
 		tags = append(tags, catalog.SignatureTags(p.Digest)...)
 	}
 	return tags, nil
+}
+
+// isTemporary reports whether a request has failed, and may succeed later.
+func isTemporary(ctx context.Context, err error) bool {
+	return err != nil && (local.IsTemporary(err) || ctx.Err() != nil)
 }

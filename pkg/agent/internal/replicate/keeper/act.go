@@ -32,11 +32,11 @@ func (k *Keeper) reconcileTag(ctx context.Context, ref catalog.Ref, why queue.Ca
 	}
 	k.checkSharing(ctx, f, observed)
 	k.gather(f, observed)
-	isHidden, err := k.History.IsHidden(ctx, ref, f.state, f.Input)
+	isOld, err := k.History.MarkIfOld(ctx, ref, f.state, f.Input)
 	if err != nil {
 		return err
 	}
-	if isHidden {
+	if isOld {
 		return k.reconcileTag(ctx, ref, why)
 	}
 	dated, err := k.History.DatePush(ctx, ref, f.Input)

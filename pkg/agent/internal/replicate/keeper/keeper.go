@@ -40,7 +40,7 @@ type Node interface {
 // History knows the past of the registry. *history.History implements it.
 type History interface {
 	MergeInput(ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, observed string) reconcile.Input
-	IsHidden(context.Context, catalog.Ref, refs.Stored, reconcile.Input) (bool, error)
+	MarkIfOld(context.Context, catalog.Ref, refs.Stored, reconcile.Input) (bool, error)
 	DatePush(context.Context, catalog.Ref, reconcile.Input) (bool, error)
 	Distrusted(ref catalog.Ref, st refs.Stored, observed string) bool
 	IsFromBeforeLoss(st refs.Stored) bool

@@ -144,7 +144,7 @@ func (s *site) FetchSkipped(context.Context, catalog.Ref) error                 
 func (s *site) FetchAhead(context.Context, catalog.Ref) error                      { return nil }
 func (*site) Overwritten(catalog.Ref, *catalogv1.Record, refs.Stored, string) bool { return false }
 
-func (*site) IsHidden(context.Context, catalog.Ref, refs.Stored, reconcile.Input) (bool, error) {
+func (*site) MarkIfOld(context.Context, catalog.Ref, refs.Stored, reconcile.Input) (bool, error) {
 	return false, nil
 }
 

@@ -31,8 +31,8 @@ func (r *Reports) excusePulls(taken report) {
 	}
 }
 
-// hadOutage reports whether a registry of the group is down, or was so within pullBackoff. The leader knows the past of its own
-// registry. Of the other members it knows what it has seen when a report came.
+// hadOutage reports whether a registry of the group is down, or was so within pullBackoff. The leader knows when its own
+// registry last failed. It learns of other members' outages only while it handles a report with a failed pull.
 func (r *Reports) hadOutage() bool {
 	isDown := func(h *treev1.SiteHealth) bool {
 		return h.GetGroup() == r.Config.Group && h.GetRegistryFailingSince() != nil

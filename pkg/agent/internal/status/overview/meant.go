@@ -43,7 +43,7 @@ type meaning struct {
 	use  use
 	// as is the tag that a promotion moves, if it names one.
 	as string
-	// isPushed is that of UnderstandPushes, or nil.
+	// isPushed reports whether a registry of headquarters has an unpublished push. It may be nil.
 	isPushed func(catalog.Ref) bool
 }
 
