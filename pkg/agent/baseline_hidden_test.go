@@ -147,6 +147,39 @@ func testBaselineLeastRights(t *testing.T) {
 	u.requireOnlyPushesPublished()
 }
 
+// TestBaseline_RestartWhileAsking: a refusal of the question about a hidden repository does not prove that it is new.
+func TestBaseline_RestartWhileAsking(t *testing.T) { inWorld(t, testBaselineRestartWhileAsking) }
+
+func testBaselineRestartWhileAsking(t *testing.T) {
+	u := newUsedHarbor(t, harbortest.Config{Knobs: harbortest.Knobs{ArtifactRight: true}})
+	u.giveAccount()
+	var shown atomic.Bool
+	var restartsAt atomic.Pointer[time.Time]
+	front := func(w http.ResponseWriter, r *http.Request) bool {
+		if r.URL.Path == "/v2/_catalog" && !shown.Load() {
+			_, _ = w.Write([]byte(`{"repositories":["library/base"]}`))
+			return true
+		}
+		if r.URL.Query().Get("q") == "name=payroll/app" {
+			restartsAt.CompareAndSwap(nil, new(time.Now()))
+		}
+		at := restartsAt.Load()
+		isRestarting := at != nil && time.Since(*at) < 20*time.Second
+		if isRestarting {
+			http.NotFound(w, r)
+		}
+		return isRestarting
+	}
+	u.front.Store(&front)
+	u.start().waitOldImages("library/base:old")
+
+	shown.Store(true)
+	u.requireOnlyPushesPublished()
+	if restartsAt.Load() == nil {
+		t.Error("the agent has not asked")
+	}
+}
+
 // TestBaseline_UpgradeAfterIncompleteLook: version 0.7.0 has run without an account, and has taken the list of public
 // repositories for a complete one.
 func TestBaseline_UpgradeAfterIncompleteLook(t *testing.T) {

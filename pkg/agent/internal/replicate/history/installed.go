@@ -131,6 +131,13 @@ func (h *History) listIfHidden(ctx context.Context, repo string) error {
 	}
 
 	created, err := dates.Created(ctx, repo)
+	if err != nil && !isTemporary(ctx, err) {
+		// A proxy may refuse everything while Harbor restarts. So a refusal counts only if it repeats while Harbor works.
+		if err := h.Registry.Ping(ctx); err != nil {
+			return err
+		}
+		created, err = dates.Created(ctx, repo)
+	}
 	if isTemporary(ctx, err) {
 		return err
 	}
