@@ -264,8 +264,19 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 	})
 }
 
+// startTimeout returns how long the start of a rollout may take. Headquarters asks its registries for the signatures of
+// each image, and a pattern or a release file can name hundreds.
+func startTimeout(req *adminv1.StartRolloutRequest) time.Duration {
+	const fewImages = 16
+	isPattern := func(ref string) bool { return strings.ContainsAny(ref, "*?[{") }
+	if req.GetRelease() != nil || len(req.GetRefs()) > fewImages || slices.ContainsFunc(req.GetRefs(), isPattern) {
+		return 10 * client.Silence
+	}
+	return client.Silence
+}
+
 func (a *app) startRollout(ctx context.Context, c *client.Client, req *adminv1.StartRolloutRequest) (*adminv1.StartRolloutResponse, error) {
-	r, err := client.Call(a.traced(ctx), c.StartRollout, req)
+	r, err := client.CallWithin(a.traced(ctx), startTimeout(req), c.StartRollout, req)
 	if err == nil && req.GetUrgent() && !r.GetRollout().GetUrgent() {
 		if r.GetExisting() {
 			fmt.Fprintln(a.stderr, "Warning: the rollout exists already, and is not urgent. To raise its images, run: fanoutctl publish REF --urgent")

@@ -1,8 +1,10 @@
 package agent
 
 import (
+	"context"
 	"fmt"
 	"net/http"
+	"strings"
 	"testing"
 	"time"
 
@@ -207,6 +209,48 @@ func TestPublishWait_MasterWithTheSignatureFails(t *testing.T) {
 	}
 }
 
+// No flag skips a master that may have the only signature of an image.
+func TestPromote_OnlySignatureIsAway(t *testing.T) {
+	t.Parallel()
+	promote := func(at *site, ref string) error {
+		_, err := at.admin.StartRollout(at.t.Context(), &adminv1.StartRolloutRequest{Refs: []string{ref}, As: "live", SkipOffline: true})
+		return err
+	}
+
+	subtestInWorld(t, "one master", func(t *testing.T) {
+		hq := start(t, spec{name: "hq-a", group: "hq", fake: true, harbor: true})["hq-a"]
+		hq.faulty.SetProject("app", harbortest.Project{})
+		img := image(1000, 1)
+		ref := "app/web:1@" + hq.push("app/web:1", img)
+		hq.publishAndWait(ref, nil)
+		time.Sleep(10 * time.Second)
+		hq.sign("app/web", img.Manifest, "before a restart")
+		hq.faulty.Stop()
+		must(t, checkContains(fmt.Sprint(promote(hq, ref)), "hq-a can't say whether it has signatures"))
+	})
+
+	subtestInWorld(t, "two masters", func(t *testing.T) {
+		m := startSilentMasters(t, true)
+		earlier, img := image(1000, 1), image(1000, 2)
+		m.a.push("app/web:1", earlier)
+		m.a.sign("app/web", earlier.Manifest, "as usual")
+		m.a.publishAndWait("app/web:1", nil)
+		ref := "app/web:2@" + m.a.push("app/web:2", img)
+		m.a.publishAndWait(ref, nil)
+		time.Sleep(10 * time.Second)
+		m.b.sign("app/web", img.Manifest, "before an outage")
+		m.b.faulty.Stop()
+
+		time.Sleep(10 * time.Minute)
+		_, err := m.a.publish(&adminv1.PublishRequest{Ref: ref, Wait: true, Goal: &adminv1.WaitGoal{SkipOffline: true}})
+		must(t, checkContains(fmt.Sprint(err), "hq-b can't say", "sign the image again"))
+		must(t, checkContains(fmt.Sprint(promote(m.a, ref)), "hq-b can't say", "sign the image again"))
+
+		m.a.sign("app/web", img.Manifest, "again")
+		must(t, promote(m.a, ref))
+	})
+}
+
 // Without --skip-offline, a wait for all sites outlasts an outage, and then finds the signature.
 func TestPublishWait_MasterReturnsLate(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
@@ -276,4 +320,26 @@ func TestPromote_SignedSince(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A slow registry does not stop the promotion of many images, if the caller waits long enough.
+func TestPromote_SlowSearch(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq := start(t, spec{name: "hq-a", group: "hq", fake: true, harbor: true})["hq-a"]
+		hq.faulty.SetProject("app", harbortest.Project{})
+		ref := "app/web:1@" + hq.push("app/web:1", image(1000, 1))
+		hq.publishAndWait(ref, nil)
+		hq.faulty.AddFault(harbortest.Fault{Match: func(r *http.Request) bool {
+			if strings.Contains(r.URL.Path, "/app/web/referrers/") {
+				time.Sleep(25 * time.Second)
+			}
+			return false
+		}})
+
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+		defer cancel()
+		_, err := hq.admin.StartRollout(ctx, &adminv1.StartRolloutRequest{Refs: []string{ref}, As: "live"})
+		must(t, err)
+		time.Sleep(time.Minute)
+	})
 }

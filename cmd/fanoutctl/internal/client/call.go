@@ -21,7 +21,14 @@ var ErrSilence = errors.New("no answer")
 func Call[Req, Resp any](ctx context.Context,
 	method func(context.Context, *Req, ...grpc.CallOption) (*Resp, error), req *Req,
 ) (*Resp, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, Silence, ErrSilence)
+	return CallWithin(ctx, Silence, method, req)
+}
+
+// CallWithin is Call with another limit.
+func CallWithin[Req, Resp any](ctx context.Context, limit time.Duration,
+	method func(context.Context, *Req, ...grpc.CallOption) (*Resp, error), req *Req,
+) (*Resp, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, ErrSilence)
 	defer cancel()
 	r, err := method(ctx, req)
 	return r, silent(ctx, err)

@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	// searchTimeout bounds the search for the referrers of a promotion. fanoutctl waits 30 seconds for the whole call.
-	searchTimeout = 20 * time.Second
+	// defaultSearchTimeout bounds the search for the referrers of a promotion if the call has no deadline.
+	defaultSearchTimeout = 20 * time.Second
 	// searchesAtOnce is the number of images whose referrers are searched for at the same time.
 	searchesAtOnce = 16
 	// copyTime is how long rollouts may take to copy a signature into another repository, and copyPoll the time between
@@ -68,6 +68,10 @@ func (s *RolloutHandlers) completeReferrers(
 func (s *RolloutHandlers) publishReferrers(
 	ctx context.Context, items []*catalogv1.RolloutItem, actor string,
 ) (found [][]*catalogv1.Descriptor, warnings []string, err error) {
+	searchTimeout := defaultSearchTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		searchTimeout = time.Until(deadline) * 2 / 3 // the rest of the call needs some time, too
+	}
 	searchCtx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
 	g, searchCtx := errgroup.WithContext(searchCtx)
@@ -85,7 +89,8 @@ func (s *RolloutHandlers) publishReferrers(
 	err = g.Wait()
 	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
 		err = status.Errorf(codes.FailedPrecondition,
-			"the registries of headquarters did not list the signatures of the images within %s; try again", searchTimeout)
+			"the registries of headquarters did not list the signatures of the images within %s; try again",
+			searchTimeout.Round(time.Second))
 	}
 	return found, slices.Concat(notes...), err
 }

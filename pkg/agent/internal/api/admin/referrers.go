@@ -25,6 +25,10 @@ import (
 // A pipeline signs an image, and then waits for it or promotes it. The signature may be in any registry of headquarters,
 // and its notification may be late or lost. So these commands ask each registry, and publish what they find.
 
+// pushToSignature is how long after its push an image may be signed without the catalog knowing it. A sweep has found the
+// signature by then.
+const pushToSignature = time.Hour
+
 // referrerSearch publishes the referrers of one image, and its signatures that have tags.
 type referrerSearch struct {
 	handlers    *PublishHandlers
@@ -94,10 +98,13 @@ func (r *referrerSearch) run(ctx context.Context, until time.Time) error {
 
 		mayWait := time.Now().Before(until)
 		var silent *look
-		for i, l := range r.askAll(ctx, pending) {
+		looks := r.askAll(ctx, pending)
+		for i, l := range looks {
 			if l.err == nil {
 				l.err = r.take(ctx, pending[i], l)
 			}
+		}
+		for i, l := range looks {
 			switch {
 			case ctx.Err() != nil:
 				return ctx.Err()
@@ -119,7 +126,7 @@ func (r *referrerSearch) run(ctx context.Context, until time.Time) error {
 		switch {
 		case silent == nil:
 		case !mayWait:
-			return &unaskedError{ref: r.ref, look: silent, skipOffline: r.skipOffline}
+			return &unaskedError{ref: r.ref, look: silent, skipOffline: r.skipOffline, hasOtherMaster: len(r.masters) > 1}
 		case !wait.Sleep(ctx, restartPoll):
 			return ctx.Err()
 		}
@@ -246,11 +253,49 @@ func (r *referrerSearch) mayLeaveOut(l *look, mayWait bool) bool {
 		return false
 	}
 
-	// A master that has failed before the pipeline signed can't have its signature.
-	failedEarlier := since.Before(r.pushedAt) || r.began.Sub(since) >= pushToPublish
+	// A master that has failed before the push can't have the signature.
+	if since.Before(r.pushedAt) {
+		return true
+	}
+	hasJustFailed := r.began.Sub(since) < pushToPublish
+	if r.mayHaveOnlySignature(since, hasJustFailed) {
+		return false
+	}
 	isRestarting := mayWait && s.Env.Since(since) < restartTime
 	isSkipped := r.skipOffline && !isRestarting
-	return failedEarlier || isSkipped
+	return !hasJustFailed || isSkipped
+}
+
+// mayHaveOnlySignature reports whether an image without a known signature may have got one at a master that has been down
+// since some time. No flag skips such a master, since clusters would refuse the image.
+func (r *referrerSearch) mayHaveOnlySignature(since time.Time, hasJustFailed bool) bool {
+	snap := r.handlers.Desired.Catalog()
+	record, _ := snap.Get(r.ref)
+	if len(r.referrers) > 0 || len(r.published) > 0 || isSigned(snap, record, r.image) {
+		return false
+	}
+	if hasJustFailed && len(r.masters) == 1 {
+		return true
+	}
+	mayBeUnreported := hasJustFailed || since.Sub(r.pushedAt) < pushToSignature
+	return mayBeUnreported && signsImages(snap, r.ref.Repository, r.image)
+}
+
+// isSigned reports whether the catalog has a referrer or a signature tag for one of a record's images.
+func isSigned(snap *catalog.Snapshot, record *catalogv1.Record, image string) bool {
+	hasReferrers := func(t catalog.Target) bool { return t.Descriptor.GetDigest() == image && len(t.Referrers) > 0 }
+	return slices.ContainsFunc(catalog.Content(record), hasReferrers) || len(snap.SignaturesOf(record, image, nil)) > 0
+}
+
+// signsImages reports whether the image that a repository has got last is signed, apart from the given one.
+func signsImages(snap *catalog.Snapshot, repo, except string) bool {
+	var last *catalogv1.Record
+	for record := range snap.Releases(repo) {
+		if record.GetTarget().GetDigest() != except && record.GetRevision() > last.GetRevision() {
+			last = record
+		}
+	}
+	return isSigned(snap, last, last.GetTarget().GetDigest())
 }
 
 // addTo adds the referrers that were found to the record of a ref, if headquarters shows the image under it.
@@ -279,14 +324,19 @@ func without(list, known []*catalogv1.Descriptor) []*catalogv1.Descriptor {
 
 // unaskedError means that a master which may have a signature has not answered in time.
 type unaskedError struct {
-	ref         catalog.Ref
-	look        *look
-	skipOffline bool
+	ref            catalog.Ref
+	look           *look
+	skipOffline    bool
+	hasOtherMaster bool
 }
 
 func (e *unaskedError) Error() string {
 	fix := "try again when it answers"
-	if !e.skipOffline {
+	switch {
+	case !e.hasOtherMaster:
+	case e.skipOffline:
+		fix += ", or sign the image again at another master"
+	default:
 		fix += ", or add --skip-offline if it is down"
 	}
 	return fmt.Sprintf("%s can't say whether it has signatures of %s: %s; %s", e.look.site, e.ref, wording.Of(e.look.err), fix)
