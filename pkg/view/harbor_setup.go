@@ -202,7 +202,7 @@ func (w *HarborWebhook) projects(did func(string) string) (text string) {
 		by[change] = append(by[change], p.Project)
 	}
 	if n := len(by[unchanged]); n > 0 {
-		text = fmt.Sprintf("  unchanged in %d projects\n", n)
+		text = "  unchanged in " + Plural(n, "project") + "\n"
 	}
 	for _, change := range []string{"created", "updated", "removed", "failed"} {
 		if names := by[change]; len(names) > 0 {
