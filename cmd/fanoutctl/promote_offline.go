@@ -25,6 +25,8 @@ import (
 const (
 	// offlinePoll is the time between two questions about the sites of a rollout that has ended.
 	offlinePoll = time.Second
+	// outageTimeout is how long a site may fail as in an outage without becoming offline. Then the image is the reason.
+	outageTimeout = 10 * time.Minute
 	// maxSitesNamed bounds the sites in one line of output.
 	maxSitesNamed = 10
 )
@@ -65,9 +67,16 @@ func (a *app) skipOffline(
 
 // awaitOnlineSites waits until the release of a rollout that has ended is on its way to no site that is online.
 func (a *app) awaitOnlineSites(ctx context.Context, c *client.Client, id string) (missingSites, error) {
+	lastCalm := time.Now()
 	for first := true; ; first = false {
 		r, err := rollouts(ctx, c, id)
 		lack := missingSitesOf(r)
+		if !lack.hasFailingRegistry {
+			lastCalm = time.Now()
+		}
+		if time.Since(lastCalm) > outageTimeout {
+			lack.hasOtherFailure = true
+		}
 		if err != nil || lack.hasOtherFailure || len(lack.online) == 0 {
 			return lack, err
 		}
@@ -87,6 +96,7 @@ type missingSites struct {
 	offline, online    []string // sites; those that are online get it by themselves
 	outages            []string // a line for each offline site whose registry is the reason
 	hasOtherFailure    bool     // a group was skipped or is frozen, or a site has failed or stays as it is
+	hasFailingRegistry bool     // a site is online, but fails as in an outage
 	someGroupSucceeded bool
 }
 
@@ -118,6 +128,7 @@ func missingSitesOf(r *adminv1.RolloutsResponse) (lack missingSites) {
 				lack.outages = append(lack.outages, site.GetSite()+": "+outage)
 			}
 		case slices.ContainsFunc(missing, meetsOutage): // it is soon offline, or gets the release
+			lack.hasFailingRegistry = true
 			lack.online = append(lack.online, site.GetSite())
 		case notAwaited[site.GetGroup()] && !slices.ContainsFunc(missing, isStuck):
 			lack.online = append(lack.online, site.GetSite())

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"time"
 
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/text/sentence"
@@ -163,13 +165,20 @@ func (p *uploadProbe) refusals() evidence {
 		switch exact := causes.Exact(ref.GetTrouble()); {
 		case exact == cause.RateLimited && ref.GetRefused():
 			return rateLimited
-		case exact == cause.RegistryDisk:
+		case exact == cause.RegistryDisk && p.isTooFull(ref):
 			found = diskFull
 		case causes.SuggestsNoStorage(ref.GetTrouble()):
 			found = max(found, unexplained)
 		}
 	}
 	return found
+}
+
+// isTooFull reports whether a ref that the registry had no space for speaks for all images. It does not once a smaller image
+// has fitted. A master must still leave its clients to another one, which has room for all their pushes.
+func (p *uploadProbe) isTooFull(ref *treev1.PendingRef) bool {
+	a := p.agent
+	return a.desired.HasOtherMaster() || !a.refs.HasStoredSince(ref.GetSince().AsTime())
 }
 
 func (a *Agent) retryRefused() {

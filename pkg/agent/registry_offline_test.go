@@ -176,6 +176,57 @@ func TestRegistryOffline_RefusedImage(t *testing.T) {
 	}
 }
 
+func hasLargeBody(r *http.Request) bool { return r.ContentLength > 500<<10 }
+
+// TestRegistryOffline_OneLayerTimesOut: a registry that stores other images is online, and fails the wave of the one that it can't.
+func TestRegistryOffline_OneLayerTimesOut(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		p := startHarborProvince(t)
+		p.gd.faulty.AddFault(harbortest.Fault{Match: hasLargeBody, Status: http.StatusGatewayTimeout})
+		p.hq.push("prod/web:large", image(1<<20, 1))
+		rollout := p.hq.promote("prod/web:large", "live", strictCanary, strictRemainder)
+		within(t, time.Hour, "the rollout fails", func() error {
+			return checkContains(rollout.document().Phase, catalog.RolloutRolledBack)
+		})
+		p.hq.requireSkipped("prod/web:3", "")
+	})
+}
+
+// TestRegistryOffline_NearlyFull: a registry without room for a large image is offline only until it has stored a smaller one.
+func TestRegistryOffline_NearlyFull(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		p := startHarborProvince(t)
+		p.gd.faulty.AddFault(harbortest.Fault{
+			Match:   hasLargeBody,
+			Status:  http.StatusInternalServerError,
+			Code:    "UNKNOWN",
+			Message: "write /storage/x: no space left on device",
+		})
+		p.hq.push("prod/web:large", image(1<<20, 1))
+		p.hq.promote("prod/web:large", "live", strictCanary, strictRemainder).waitEnded(catalog.RolloutSucceeded)
+
+		p.hq.push("prod/api:1", image(1<<10, 1))
+		p.hq.promote("prod/api:1", "live", "{name: canary, groups: [hq/gd]}", strictRemainder).waitEnded(catalog.RolloutSucceeded)
+		time.Sleep(10 * time.Minute)
+		p.hq.requireSkipped("prod/api:2", "")
+	})
+}
+
+// TestRegistryOffline_ProxyDeniesAll: the monitor notices such an outage before the wave fails, whenever it has last checked.
+func TestRegistryOffline_ProxyDeniesAll(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		p := startHarborProvince(t)
+		for i := range 20 {
+			time.Sleep(30 * time.Second)
+			end := answersAll(http.StatusNotFound)(p.gd)
+			ref := fmt.Sprint("prod/web:new", i)
+			p.hq.push(ref, image(1<<10, 1))
+			p.hq.promote(ref, "live", strictRemainder).waitEnded(catalog.RolloutSucceeded)
+			end()
+		}
+	})
+}
+
 // TestRegistryOffline_PodsCannotPull: pods that can't pull during an outage of their registry, or soon after it, fail no wave.
 func TestRegistryOffline_PodsCannotPull(t *testing.T) {
 	t.Parallel()

@@ -404,7 +404,7 @@ func (o *observer) site(
 	// What fails in an outage of the registry says nothing about the release.
 	var failures uint32
 	key := failureKey{r.GetId(), h.GetSite(), ref, g.GetMoved()}
-	if outage != nil || cause.IsOutage(causes.Exact(p.GetTrouble())) {
+	if outage != nil {
 		o.failures.restart(key, p.GetAttempts())
 	} else if v.Received {
 		failures = o.failures.since(key, p.GetAttempts())
@@ -452,10 +452,22 @@ func (o *observer) site(
 	case v.State == states.Failed && failures >= states.FailedAttempts && causes.Exact(p.GetTrouble()) == cause.Quota:
 		// Harbor's own words are longer than a reason may be, and do not name the quota.
 		return catalog.ObservedFailed, sentence.Colon(ref, causes.Reason(p))
-	case v.State == states.Failed && failures >= states.FailedAttempts:
+	case v.State == states.Failed && failures >= allowedFailures(p):
 		return catalog.ObservedFailed, sentence.Colon(ref, causes.ReasonField(p))
 	}
 	return catalog.ObservedPending, sentence.Colon(ref, cmp.Or(causes.ReasonField(p), sentence.State(p.GetState())))
+}
+
+// overloadedAttempts is states.FailedAttempts for a registry that seems overloaded, but accepts test uploads. They take
+// some minutes. What still fails then concerns the image, as when a proxy gives up on its largest layer.
+const overloadedAttempts = 12
+
+// allowedFailures returns after how many failed attempts a ref fails its group.
+func allowedFailures(p *treev1.PendingRef) uint32 {
+	if cause.IsOutage(causes.Exact(p.GetTrouble())) {
+		return overloadedAttempts
+	}
+	return states.FailedAttempts
 }
 
 // waitsForRefill reports whether a site is still busy with the image that its tag had before a restore. Headquarters may need hours

@@ -213,6 +213,9 @@ func (d *delivery) runPlan(ctx context.Context) error {
 			return err
 		}
 	}
+	if plan.BytesToFetch > 0 {
+		d.site.Refs.NoteStored()
+	}
 	d.offerAsBases()
 	return nil
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/lru"
 	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/wait"
@@ -64,7 +65,10 @@ func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duratio
 		"attempts", failures, "retry_in", wait)
 	r.Counts.Failed(why.GetCause())
 	r.Events.Add("Warning", "Failed", ref.String(), why.GetSummary(), wording.Error(err))
-	if errors.Is(err, registry.ErrUnavailable) {
+	// A proxy may answer 404 or 401 to everything while the registry restarts. The monitor must know before a wave fails.
+	mayBeProxy := errors.Is(err, registry.ErrNotFound) || errors.Is(err, registry.ErrUnauthorized)
+	isEarly := failures < states.FailedAttempts
+	if errors.Is(err, registry.ErrUnavailable) || (mayBeProxy && isEarly) {
 		r.Recheck.Set()
 	}
 	r.Refs.Fail(ref, failure)

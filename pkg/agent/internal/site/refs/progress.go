@@ -68,6 +68,15 @@ func (t *Table) SetBytesLeft(ref catalog.Ref, n int64) {
 	t.apply(ref, amend, func(p *treev1.PendingRef) { p.BytesLeft = n })
 }
 
+// NoteStored notes that the registry has stored a new image whole.
+func (t *Table) NoteStored() { t.storedAt.Store(new(t.deps.Env.Now())) }
+
+// HasStoredSince reports whether the registry has stored a new image whole after a time.
+func (t *Table) HasStoredSince(since time.Time) bool {
+	at := t.storedAt.Load()
+	return at != nil && at.After(since)
+}
+
 // ClearRefused notes that the registry accepts content of a ref again.
 func (t *Table) ClearRefused(ref catalog.Ref) {
 	if t.Pending(ref).GetRefused() {

@@ -12,6 +12,7 @@ package refs
 import (
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -66,6 +67,8 @@ type Table struct {
 
 	deps     Deps
 	repairMu sync.Mutex // a repair changes in the store and in memory together
+
+	storedAt atomic.Pointer[time.Time] // see NoteStored
 
 	createdMu sync.Mutex
 	created   time.Time // see NoteFirstRecord
