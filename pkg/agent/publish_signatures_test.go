@@ -209,6 +209,23 @@ func TestPublishWait_MasterWithTheSignatureFails(t *testing.T) {
 	}
 }
 
+// A promotion continues without a master that has just died as the leader, before the new one has called it unreachable.
+func TestPromote_LeaderHasJustDied(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		m := startSilentMasters(t, true)
+		m.a.becomeRoot()
+		ref := "app/web:1@" + m.a.push("app/web:1", image(1000, 1))
+		m.a.publishAndWait(ref, nil)
+		m.a.kill()
+
+		ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
+		defer cancel()
+		started, err := m.b.admin.StartRollout(ctx, &adminv1.StartRolloutRequest{Refs: []string{ref}, As: "live"})
+		must(t, err)
+		must(t, checkContains(fmt.Sprint(started.GetWarnings()), "hq-a can't say whether it has more signatures"))
+	})
+}
+
 // No flag skips a master that may have the only signature of an image.
 func TestPromote_OnlySignatureIsAway(t *testing.T) {
 	t.Parallel()

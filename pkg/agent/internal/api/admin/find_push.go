@@ -13,6 +13,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/access"
@@ -49,6 +50,11 @@ type look struct {
 // isSilent reports whether the member or its registry has given no answer.
 func (l *look) isSilent() bool {
 	return slices.Contains([]codes.Code{codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Unknown}, status.Code(l.err))
+}
+
+// isAgentSilent reports whether the member itself has given no answer. An agent explains each failure of its registry.
+func (l *look) isAgentSilent() bool {
+	return l.isSilent() && !hasProblem(l.err, func(*treev1.Trouble) bool { return true })
 }
 
 // ownRegistryError returns why this member's registry can't be used, if the other registries should answer for it.

@@ -248,8 +248,11 @@ func (r *referrerSearch) mayLeaveOut(l *look, mayWait bool) bool {
 	if errors.Is(l.err, errTooOld) || s.Desired.ProbablySharesWith(l.site) {
 		return true
 	}
+
+	// A new leader needs longer to call a member unreachable than a promotion may wait.
 	since, isDown := s.downSince(l.site)
-	if !isDown {
+	hasStayedSilent := !mayWait && l.isAgentSilent()
+	if !isDown && !hasStayedSilent {
 		return false
 	}
 
