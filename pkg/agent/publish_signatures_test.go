@@ -254,6 +254,7 @@ func TestPromote_OnlySignatureIsAway(t *testing.T) {
 		m.a.publishAndWait("app/web:1", nil)
 		ref := "app/web:2@" + m.a.push("app/web:2", img)
 		m.a.publishAndWait(ref, nil)
+		m.a.publishAndWait("app/web:unsigned@"+m.a.push("app/web:unsigned", image(1000, 3)), nil)
 		time.Sleep(10 * time.Second)
 		m.b.sign("app/web", img.Manifest, "before an outage")
 		m.b.faulty.Stop()

@@ -281,7 +281,7 @@ func (r *referrerSearch) mayHaveOnlySignature(since time.Time, hasJustFailed boo
 		return true
 	}
 	mayBeUnreported := hasJustFailed || since.Sub(r.pushedAt) < pushToSignature
-	return mayBeUnreported && signsImages(snap, r.ref.Repository, r.image)
+	return mayBeUnreported && signsImages(snap, r.ref.Repository)
 }
 
 // isSigned reports whether the catalog has a referrer or a signature tag for one of a record's images.
@@ -290,15 +290,15 @@ func isSigned(snap *catalog.Snapshot, record *catalogv1.Record, image string) bo
 	return slices.ContainsFunc(catalog.Content(record), hasReferrers) || len(snap.SignaturesOf(record, image, nil)) > 0
 }
 
-// signsImages reports whether the image that a repository has got last is signed, apart from the given one.
-func signsImages(snap *catalog.Snapshot, repo, except string) bool {
-	var last *catalogv1.Record
-	for record := range snap.Releases(repo) {
-		if record.GetTarget().GetDigest() != except && record.GetRevision() > last.GetRevision() {
-			last = record
-		}
-	}
-	return isSigned(snap, last, last.GetTarget().GetDigest())
+// signsImages reports whether one of the images that a repository has got last is signed. The very last may be that of
+// another pipeline, which has yet to sign it.
+func signsImages(snap *catalog.Snapshot, repo string) bool {
+	const recentImages = 10
+	newestFirst := func(a, b *catalogv1.Record) int { return cmp.Compare(b.GetRevision(), a.GetRevision()) }
+	records := slices.SortedFunc(snap.Releases(repo), newestFirst)
+	return slices.ContainsFunc(records[:min(len(records), recentImages)], func(record *catalogv1.Record) bool {
+		return isSigned(snap, record, record.GetTarget().GetDigest())
+	})
 }
 
 // addTo adds the referrers that were found to the record of a ref, if headquarters shows the image under it.
