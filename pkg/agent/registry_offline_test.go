@@ -212,6 +212,31 @@ func TestRegistryOffline_NearlyFull(t *testing.T) {
 	})
 }
 
+// TestRegistryOffline_Source: a site that needs layers from a registry that is down waits for it, and fails no wave.
+func TestRegistryOffline_Source(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq-a", group: "hq", fake: true, harbor: true}, spec{name: "gd-a", group: "hq/gd"})
+		hq, gd := sites["hq-a"], sites["gd-a"]
+		hq.faulty.SetProject("prod", harbortest.Project{})
+		hq.push(liveRef, image(1<<10, 1))
+		hq.publishAndWait(liveRef, nil)
+
+		gd.stop()
+		release := hq.push("prod/web:2", image(1<<10, 2))
+		time.Sleep(time.Hour) // the spool has a fresh push for a while
+		rollout := hq.promote("prod/web:2@"+release, "live", "{name: all, groups: ['**'], onFailure: rollback, onOffline: wait}")
+		time.Sleep(3 * time.Second)
+		hq.faulty.Stop()
+		gd.start()
+		time.Sleep(20 * time.Minute)
+		rollout.waitGroupReason("waits for the registry of hq-a: the registry does not answer")
+
+		hq.faulty.Start()
+		rollout.waitEnded(catalog.RolloutSucceeded)
+		gd.waitServes(liveRef, release)
+	})
+}
+
 // TestRegistryOffline_ProxyDeniesAll: the monitor notices such an outage before the wave fails, whenever it has last checked.
 func TestRegistryOffline_ProxyDeniesAll(t *testing.T) {
 	inWorld(t, func(t *testing.T) {

@@ -526,6 +526,7 @@ export const translations = {
   "registry-down": ["{0} 的镜像仓库已停止或处于只读模式", "the registry of %s is down or read-only"],
   "registry-accepts-nothing": ["镜像仓库不接受任何推送"],
   "registry-outage": ["{0} 无法存储任何内容：{1}"],
+  "waits-for-source": ["等待 {0} 的镜像仓库：{1}"],
   "registry-busy": ["镜像仓库过载或尚未就绪"],
   "fix-registry-busy": ["检查 {0} 的负载和日志"],
   "registry-error": ["镜像仓库内部错误", "the registry has an internal error"],

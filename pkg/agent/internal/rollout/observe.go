@@ -10,6 +10,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/text/sentence"
@@ -184,7 +185,8 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 	for _, h := range sites {
 		unreachable = cmp.Or(unreachable, o.whyOffline(h))
 		note := func(state string, reason *sentence.Sentence) {
-			if len(sites) > 1 && reason != nil {
+			namesSite := state == catalog.ObservedOffline
+			if len(sites) > 1 && reason != nil && !namesSite {
 				reason = sentence.Colon(h.GetSite(), reason)
 			}
 			if observedRank[state] > observedRank[out.GetState()] {
@@ -399,9 +401,9 @@ func (o *observer) site(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, h *treev1.SiteHealth, ref catalog.Ref, v status.Verdict,
 ) (state string, reason *sentence.Sentence) {
 	p := v.Pending
-	outage := status.Outage(h, o.sites[h.GetGroup()])
+	outage := cmp.Or(status.Outage(h, o.sites[h.GetGroup()]), o.sourceOutage(h, p))
 
-	// What fails in an outage of the registry says nothing about the release.
+	// What fails in an outage of a registry says nothing about the release.
 	var failures uint32
 	key := failureKey{r.GetId(), h.GetSite(), ref, g.GetMoved()}
 	if outage != nil {
@@ -428,7 +430,7 @@ func (o *observer) site(
 			sentence.New("must-accept-history", "the group has the catalog of another history, and must accept this one first")
 	case o.whyOffline(h) != nil:
 		return catalog.ObservedOffline, o.whyOffline(h)
-	case outage != nil: // it is soon back or offline
+	case outage != nil: // the registry is soon back, or its site is offline
 		return catalog.ObservedPending, outage
 	case !v.Received:
 		return catalog.ObservedPending, sentence.New("lacks-record", "has not received the record yet")
@@ -458,13 +460,30 @@ func (o *observer) site(
 	return catalog.ObservedPending, sentence.Colon(ref, cmp.Or(causes.ReasonField(p), sentence.State(p.GetState())))
 }
 
-// overloadedAttempts is states.FailedAttempts for a registry that seems overloaded, but accepts test uploads. They take
-// some minutes. What still fails then concerns the image, as when a proxy gives up on its largest layer.
+// sourceOutage returns why a site can't fetch a pending ref, if a registry from which it may need the content is down. It
+// returns nil otherwise.
+func (o *observer) sourceOutage(h *treev1.SiteHealth, p *treev1.PendingRef) *sentence.Sentence {
+	if !causes.IsSourceProblem(p.GetTrouble()) {
+		return nil
+	}
+	for group := h.GetGroup(); group != ""; group = grouppath.Parent(group) {
+		for _, source := range o.sites[group] {
+			outage := status.Outage(source, o.sites[group])
+			if outage != nil && source.GetRegistryFailingSince() != nil {
+				return sentence.New("waits-for-source", "waits for the registry of %s: %s", source.GetSite(), outage)
+			}
+		}
+	}
+	return nil
+}
+
+// overloadedAttempts is states.FailedAttempts for a failure that looks like an outage which no site reports, here or at a
+// source. They take some minutes. What still fails then concerns the image, as when a proxy gives up on its largest layer.
 const overloadedAttempts = 12
 
 // allowedFailures returns after how many failed attempts a ref fails its group.
 func allowedFailures(p *treev1.PendingRef) uint32 {
-	if cause.IsOutage(causes.Exact(p.GetTrouble())) {
+	if cause.IsOutage(causes.Exact(p.GetTrouble())) || p.GetTrouble().GetCause() == cause.SourcesUnreachable {
 		return overloadedAttempts
 	}
 	return states.FailedAttempts

@@ -20,6 +20,14 @@ var lastingForImage = []string{
 // LastsForImage reports whether a problem keeps an image from a site until a person acts, while other images arrive.
 func LastsForImage(t *treev1.Trouble) bool { return slices.Contains(lastingForImage, Exact(t)) }
 
+// IsSourceProblem reports whether a site lacks content because of others, not because of a problem of its own.
+func IsSourceProblem(t *treev1.Trouble) bool {
+	return slices.Contains([]string{
+		cause.OnlySource, cause.NoParent, cause.NoMember, cause.ContentNowhere,
+		cause.SourcesUnreachable, cause.ContentAltered,
+	}, t.GetCause())
+}
+
 // WaitsForSet reports whether a tag only waits for the other tags of its rollout.
 func WaitsForSet(t *treev1.Trouble) bool { return Exact(t) == cause.Together }
 

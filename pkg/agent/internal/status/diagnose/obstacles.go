@@ -95,7 +95,7 @@ func (v *verdict) contentStuck() *treev1.Trouble {
 		case h.GetSiteAway() && !last: // others of the group answer
 		case h.GetAway() != "":
 			return reworded(v.unreachableGroup(h), unreachableSince(h))
-		case !last && states.Of(h) == states.Failed && overview.IsSourceProblem(h.GetTrouble()):
+		case !last && states.Of(h) == states.Failed && causes.IsSourceProblem(h.GetTrouble()):
 			if h.GetTrouble().GetSummary() == "" { // one of many refs, which is reported without its texts
 				return nil
 			}

@@ -85,7 +85,7 @@ func (v *verdict) answer(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.Trou
 	case states.Held, states.Drifted, states.Accepted:
 		return because(v.missing(), t)
 	case states.Failed:
-		if above := v.contentStuck(); above != nil && overview.IsSourceProblem(t) {
+		if above := v.contentStuck(); above != nil && causes.IsSourceProblem(t) {
 			return because(v.missing(), above)
 		}
 		return sentence.Join(sentence.Colon(v.missing(), causes.Summary(t)), v.attempts(last)), t

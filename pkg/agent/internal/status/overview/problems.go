@@ -1,7 +1,6 @@
 package overview
 
 import (
-	"slices"
 	"strings"
 	"time"
 
@@ -118,14 +117,6 @@ func FixRevoked(group, site string) *sentence.Sentence {
 func OnlySource(site string) *treev1.Trouble {
 	return causes.New(cause.OnlySource, sentence.New("only-source", "%s has it and does not answer", site),
 		causes.Fix(Unreachable(site)))
-}
-
-// IsSourceProblem reports whether a site lacks content because of others, not because of a problem of its own.
-func IsSourceProblem(t *treev1.Trouble) bool {
-	return slices.Contains([]string{
-		cause.OnlySource, cause.NoParent, cause.NoMember, cause.ContentNowhere,
-		cause.SourcesUnreachable, cause.ContentAltered,
-	}, t.GetCause())
 }
 
 // NoPlatform explains why a site that has an index has none of its platforms. It returns nil if the site has one, or if

@@ -127,7 +127,7 @@ func explainOnlySource(refs []*adminv1.SiteRef, origin string) {
 		switch t := s.GetTrouble(); {
 		case s.GetSite() == origin:
 			status.SetReason(s, sentence.New("only-here", "only this site is known to have the content, and it does not answer"))
-		case states.Of(s).Missing() && (t == nil || IsSourceProblem(t)):
+		case states.Of(s).Missing() && (t == nil || causes.IsSourceProblem(t)):
 			status.SetReason(s, sentence.New("only-at", "only at %s, which does not answer", origin))
 		default:
 			continue
