@@ -142,7 +142,9 @@ func checkNothingLost(was, is any, moving ...string) error {
 			if slices.Contains(moving, key) {
 				continue
 			}
-			if _, ok := now[key]; !ok {
+			// An object is left out when it is empty, so only its keys show whether something is lost.
+			object, _ := value.(map[string]any)
+			if _, ok := now[key]; !ok && len(object) == 0 {
 				return fmt.Errorf("%s is missing", key)
 			}
 			if err := checkNothingLost(value, now[key], moving...); err != nil {
@@ -168,6 +170,16 @@ func checkNothingLost(was, is any, moving ...string) error {
 		}
 	}
 	return nil
+}
+
+// TestCheckNothingLost: a group's reason also stands in its sentences, which go when the reason has ended.
+func TestCheckNothingLost(t *testing.T) {
+	for key, isLost := range map[string]bool{"reason": false, "text": true} {
+		was := map[string]any{"sentences": map[string]any{key: "waits"}}
+		if err := checkNothingLost(was, map[string]any{}, "reason"); (err != nil) != isLost {
+			t.Errorf("without %s: %v", key, err)
+		}
+	}
 }
 
 // storageFormats are the formats that releases have written, each with its first commit, and with the
