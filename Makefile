@@ -182,7 +182,7 @@ breaking: ## compare the protos with those of an earlier commit: AGAINST=main, a
 	$(BUF) breaking --against '.git#ref=$(shell git rev-parse $(AGAINST))'
 	@$(FAST) GO="$(GO)" .ci/api $(RELEASES)
 
-SURFACE = ./internal/testing/surface ./cmd/fanoutctl ./cmd/fanoutd ./pkg/agent ./pkg/agent/internal/status/causes ./pkg/agent/internal/rollout \
+SURFACE = ./internal/testing/surface ./cmd/fanoutctl ./cmd/fanoutd ./pkg/agent ./pkg/agent/internal/model/causes ./pkg/agent/internal/rollout \
 	./pkg/web
 .PHONY: surface
 surface: ## after a release: append what is new to the lists of what users rely on

@@ -10,7 +10,7 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/docs/schemas"
-	"github.com/fanout-io/fanout/internal/settings"
+	"github.com/fanout-io/fanout/internal/app/settings"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"

@@ -12,7 +12,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/internal/settings"
+	"github.com/fanout-io/fanout/internal/app/settings"
 )
 
 // busyHeadquarters gets the policy of another team right after the first dry run.

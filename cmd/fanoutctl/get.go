@@ -11,7 +11,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
-	"github.com/fanout-io/fanout/internal/settings"
+	"github.com/fanout-io/fanout/internal/app/settings"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
-	"github.com/fanout-io/fanout/internal/install/harborsetup"
+	"github.com/fanout-io/fanout/internal/app/install/harborsetup"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 

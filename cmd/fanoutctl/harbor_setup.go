@@ -7,9 +7,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
-	"github.com/fanout-io/fanout/internal/install/harborsetup"
-	"github.com/fanout-io/fanout/internal/install/pod"
-	"github.com/fanout-io/fanout/internal/install/service"
+	"github.com/fanout-io/fanout/internal/app/install/harborsetup"
+	"github.com/fanout-io/fanout/internal/app/install/pod"
+	"github.com/fanout-io/fanout/internal/app/install/service"
 	"github.com/fanout-io/fanout/internal/text/advice"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )

@@ -6,9 +6,9 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/fanout-io/fanout/internal/install/existing"
-	"github.com/fanout-io/fanout/internal/install/service"
-	"github.com/fanout-io/fanout/internal/install/serving"
+	"github.com/fanout-io/fanout/internal/app/install/existing"
+	"github.com/fanout-io/fanout/internal/app/install/service"
+	"github.com/fanout-io/fanout/internal/domain/serving"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"strings"
 
-	"github.com/fanout-io/fanout/internal/install/discover"
-	"github.com/fanout-io/fanout/internal/install/existing"
+	"github.com/fanout-io/fanout/internal/app/install/discover"
+	"github.com/fanout-io/fanout/internal/app/install/existing"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 

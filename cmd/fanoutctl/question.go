@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
-	"github.com/fanout-io/fanout/internal/install/terminal"
+	"github.com/fanout-io/fanout/internal/app/install/terminal"
 	"github.com/fanout-io/fanout/internal/text/advice"
 )
 

@@ -20,10 +20,10 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/internal/app/install/backup"
+	"github.com/fanout-io/fanout/internal/app/install/pod"
+	"github.com/fanout-io/fanout/internal/app/install/service"
 	"github.com/fanout-io/fanout/internal/files"
-	"github.com/fanout-io/fanout/internal/install/backup"
-	"github.com/fanout-io/fanout/internal/install/pod"
-	"github.com/fanout-io/fanout/internal/install/service"
 	"github.com/fanout-io/fanout/internal/text/advice"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/config"

@@ -10,13 +10,13 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/fanout-io/fanout/internal/app/install/discover"
+	"github.com/fanout-io/fanout/internal/app/install/existing"
+	"github.com/fanout-io/fanout/internal/app/install/harborsetup"
+	"github.com/fanout-io/fanout/internal/app/install/service"
+	"github.com/fanout-io/fanout/internal/domain/serving"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/files/textfile"
-	"github.com/fanout-io/fanout/internal/install/discover"
-	"github.com/fanout-io/fanout/internal/install/existing"
-	"github.com/fanout-io/fanout/internal/install/harborsetup"
-	"github.com/fanout-io/fanout/internal/install/service"
-	"github.com/fanout-io/fanout/internal/install/serving"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/agent"

@@ -9,9 +9,9 @@ import (
 
 	"golang.org/x/term"
 
-	"github.com/fanout-io/fanout/internal/install/harborsetup"
-	"github.com/fanout-io/fanout/internal/install/service"
-	"github.com/fanout-io/fanout/internal/install/terminal"
+	"github.com/fanout-io/fanout/internal/app/install/harborsetup"
+	"github.com/fanout-io/fanout/internal/app/install/service"
+	"github.com/fanout-io/fanout/internal/app/install/terminal"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 

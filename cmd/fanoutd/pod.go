@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/fanout-io/fanout/internal/install/pod"
+	"github.com/fanout-io/fanout/internal/app/install/pod"
 	"github.com/fanout-io/fanout/pkg/agent"
 )
 

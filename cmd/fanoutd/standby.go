@@ -8,7 +8,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/install/backup"
+	"github.com/fanout-io/fanout/internal/app/install/backup"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/config"
 )

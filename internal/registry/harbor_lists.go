@@ -8,7 +8,7 @@ import (
 	"net/url"
 	"strconv"
 
-	"github.com/fanout-io/fanout/internal/install/harborversion"
+	"github.com/fanout-io/fanout/internal/names/harborversion"
 )
 
 // Harbor's own API lists a hundred repositories, or a hundred artifacts with their tags, at once. It reads

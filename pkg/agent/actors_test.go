@@ -16,8 +16,8 @@ import (
 
 	"github.com/fanout-io/fanout/internal/auth/login"
 	"github.com/fanout-io/fanout/pkg/access"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/calls"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/guard"
 	enroll "github.com/fanout-io/fanout/pkg/join"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/fanout-io/fanout/internal/names/keyid"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/diagnose"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 

@@ -3,7 +3,7 @@ package agent
 import (
 	"errors"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/setup"
 	"github.com/fanout-io/fanout/pkg/config"
 )
 

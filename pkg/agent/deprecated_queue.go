@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 )
 
 // releasedQueue is the type of Agent.Queue. It adds what the queue had in earlier releases.

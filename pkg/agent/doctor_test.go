@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/diagnose"
 )
 
 // TestDoctor_NoRegistry: if the registry is down, /readyz, doctor and the preflight of a rollout give the

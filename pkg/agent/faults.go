@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/faults"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 )
 
 // repeatFaults is how often the log repeats a fault.

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/rules/budget"
+	"github.com/fanout-io/fanout/internal/domain/budget"
 	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/plan"
 	"github.com/fanout-io/fanout/proto/fanout/admin/v1"

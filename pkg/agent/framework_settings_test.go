@@ -14,8 +14,8 @@ import (
 
 	"golang.org/x/crypto/bcrypt"
 
-	"github.com/fanout-io/fanout/internal/rules/pull"
-	"github.com/fanout-io/fanout/internal/settings"
+	"github.com/fanout-io/fanout/internal/app/settings"
+	"github.com/fanout-io/fanout/internal/domain/pull"
 	"github.com/fanout-io/fanout/pkg/plan"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/view"

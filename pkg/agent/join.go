@@ -1,7 +1,7 @@
 package agent
 
 import (
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
 	enroll "github.com/fanout-io/fanout/pkg/join"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/calls"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 	enroll "github.com/fanout-io/fanout/pkg/join"

@@ -12,7 +12,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/internal/install/pod"
+	"github.com/fanout-io/fanout/internal/app/install/pod"
 	"github.com/fanout-io/fanout/pkg/identity"
 	enroll "github.com/fanout-io/fanout/pkg/join"
 )

@@ -11,7 +11,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/testing/world"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/diagnose"
 )
 
 // TestKnownParents: headquarters grows after a province has joined, and its first machine becomes silent for good.

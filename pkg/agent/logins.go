@@ -19,7 +19,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/auth/login"
 	"github.com/fanout-io/fanout/internal/transport/halfopen"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/guard"
 )
 
 // People who log in share the fabric address with the agents, and have a server of their own there. It has only the

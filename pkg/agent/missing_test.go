@@ -8,7 +8,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/diagnose"
 )
 
 // TestMissing: a registry creates no repositories on a push. why, tree and doctor name all missing

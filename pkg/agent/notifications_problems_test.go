@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/app/install/backup"
 	"github.com/fanout-io/fanout/internal/env"
-	"github.com/fanout-io/fanout/internal/install/backup"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/view"
 )

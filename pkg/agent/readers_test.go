@@ -18,7 +18,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/auth/login/logintest"
 	"github.com/fanout-io/fanout/internal/testing/surface"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/calls"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 )

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/env"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )

@@ -7,7 +7,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
-	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/setup"
 	"github.com/fanout-io/fanout/pkg/config"
 )
 

@@ -17,8 +17,8 @@ import (
 
 	"github.com/fanout-io/fanout/internal/auth/reporter"
 	"github.com/fanout-io/fanout/pkg/access"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
-	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/calls"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/setup"
 	"github.com/fanout-io/fanout/pkg/config"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fanout-io/fanout/internal/auth/login"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/guard"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	enroll "github.com/fanout-io/fanout/pkg/join"
 	"github.com/fanout-io/fanout/proto/fanout/admin/v1"

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/install/backup"
+	"github.com/fanout-io/fanout/internal/app/install/backup"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 

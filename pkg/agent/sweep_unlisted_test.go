@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/diagnose"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
 

@@ -15,7 +15,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/report"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/report"
 )
 
 // TestTree_WorstAndLag: a group reports its own state, and the worst state below it with its place. The lag

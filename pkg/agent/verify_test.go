@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/auth/login"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )

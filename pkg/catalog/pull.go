@@ -11,7 +11,7 @@ import (
 const PullLevel = 9
 
 // setPullAccess replaces the pull accounts and the public projects. They are a part of the access table, which takes
-// them to all groups. The machine does not look into them: internal/rules/pull has their rules.
+// them to all groups. The machine does not look into them: internal/domain/pull has their rules.
 func (m *Machine) setPullAccess(set *catalogv1.SetPullAccess, actor string) *Refusal {
 	sameHashes := slices.EqualFunc(set.GetHashes(), m.access.GetPullHashes(), bytes.Equal)
 	switch {

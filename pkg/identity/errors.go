@@ -1,10 +1,14 @@
 package identity
 
-import "errors"
+import (
+	"errors"
+
+	"github.com/fanout-io/fanout/internal/auth/peerid"
+)
 
 var (
 	// ErrID means that a name is not a SPIFFE ID in the form described in the package comment.
-	ErrID = errors.New("not the identity of a site or user")
+	ErrID = peerid.ErrInvalid
 	// ErrTrustDomain means that an identity belongs to another trust domain.
 	ErrTrustDomain = errors.New("other trust domain")
 	// ErrExpired means that a certificate is no longer valid.

@@ -12,8 +12,8 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/fanout-io/fanout/internal/domain/serving"
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
-	"github.com/fanout-io/fanout/internal/install/serving"
 	"github.com/fanout-io/fanout/pkg/identity"
 	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
 )

@@ -13,7 +13,7 @@ import (
 
 	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
 
-	"github.com/fanout-io/fanout/internal/install/commonkeys"
+	"github.com/fanout-io/fanout/internal/domain/commonkeys"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 )

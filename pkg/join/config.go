@@ -16,9 +16,9 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/fanout-io/fanout/internal/auth/origin"
-	"github.com/fanout-io/fanout/internal/install/commonkeys"
+	"github.com/fanout-io/fanout/internal/domain/commonkeys"
+	"github.com/fanout-io/fanout/internal/domain/groupconfig"
 	"github.com/fanout-io/fanout/internal/names/hosts"
-	"github.com/fanout-io/fanout/internal/rules/groupconfig"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"

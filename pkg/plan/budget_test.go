@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/docs/schemas"
-	"github.com/fanout-io/fanout/internal/rules/budget"
+	"github.com/fanout-io/fanout/internal/domain/budget"
 	"github.com/fanout-io/fanout/pkg/plan"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )

@@ -15,8 +15,8 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/domain/groupconfig"
 	"github.com/fanout-io/fanout/internal/names/tagfilter"
-	"github.com/fanout-io/fanout/internal/rules/groupconfig"
 )
 
 // maxDisplayName is the largest number of characters in a display name.

@@ -3,7 +3,7 @@ package tree
 import (
 	"context"
 
-	"github.com/fanout-io/fanout/internal/rules/groupconfig"
+	"github.com/fanout-io/fanout/internal/domain/groupconfig"
 	"github.com/fanout-io/fanout/internal/transport/known"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )

@@ -10,7 +10,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/internal/rules/problem"
+	"github.com/fanout-io/fanout/internal/domain/problem"
 )
 
 // The rules for problems read the agent's answers. A document may come from a file, so this file turns the fields that the

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/rules/budget"
+	"github.com/fanout-io/fanout/internal/domain/budget"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/domain/problem"
 	"github.com/fanout-io/fanout/internal/names/cause"
-	"github.com/fanout-io/fanout/internal/rules/problem"
 )
 
 // Problem is something that needs attention.

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/rules/problem"
+	"github.com/fanout-io/fanout/internal/domain/problem"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"

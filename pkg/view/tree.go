@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/domain/problem"
 	"github.com/fanout-io/fanout/internal/names/states"
-	"github.com/fanout-io/fanout/internal/rules/problem"
 )
 
 // Picture is a Tree with the options for its text. As a document, it is the whole tree.

@@ -141,7 +141,7 @@ func TestChinese(t *testing.T) {
 	t.Parallel()
 	s := newScript(t)
 	answers := 0
-	for _, dir := range []string{"../agent/testdata/why", "../agent/internal/status/diagnose/testdata/why"} {
+	for _, dir := range []string{"../agent/testdata/why", "../agent/internal/observe/diagnose/testdata/why"} {
 		files, err := filepath.Glob(dir + "/*.txt")
 		if err != nil {
 			t.Fatal(err)
@@ -152,7 +152,7 @@ func TestChinese(t *testing.T) {
 			answers++
 		}
 	}
-	advice := stored(t, "../agent/internal/status/causes/testdata/advice.txt", `(?m)^    ([a-z-]+): (.*)\n    to do: (.*)$`)
+	advice := stored(t, "../agent/internal/model/causes/testdata/advice.txt", `(?m)^    ([a-z-]+): (.*)\n    to do: (.*)$`)
 	for _, m := range advice {
 		checkChinese(t, m[1], s.call(`(x) => { const el = document.createElement("p"); el.append(...require("pages-why.js").because(x).filter(Boolean)); return texts(el); }`, map[string]string{"cause": m[1], "summary": m[2], "mend": m[3]}))
 	}

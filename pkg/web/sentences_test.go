@@ -18,15 +18,15 @@ import (
 // spoken are the sources of texts that reach the page without an ID. The summaries of causes have one, but also become
 // events and reasons of rollouts, which don't.
 var spoken = []string{
-	"agent/internal/status/overview/purge.go",
+	"agent/internal/observe/overview/purge.go",
 	"catalog/rollout_advance.go", "catalog/rollout_gate.go", "catalog/rollout_observe.go", "catalog/rollout_start.go", "catalog/rollout_steer.go",
 	"catalog/rollout_back.go", "catalog/rollout_join.go", "catalog/rollout_cover.go", "catalog/rollout_settle.go",
 	"catalog/rollout_explain.go", "catalog/rules_level0.go",
-	"reconcile/merge.go", "tree/group_health.go", "agent/internal/status/overview/unpublished.go",
-	"agent/internal/status/overview/where.go", "agent/internal/api/admin/why.go", "view/unread.go",
+	"reconcile/merge.go", "tree/group_health.go", "agent/internal/observe/overview/unpublished.go",
+	"agent/internal/observe/overview/where.go", "agent/internal/api/admin/why.go", "view/unread.go",
 	"agent/internal/rollout/freeze.go", "agent/internal/rollout/frozen.go", "agent/internal/rollout/missed.go",
 	"agent/internal/rollout/observe.go", "agent/internal/rollout/shadow.go",
-	"agent/internal/status/causes/releases.go",
+	"agent/internal/model/causes/releases.go",
 }
 
 // failing are the sources of errors that reach the page: those of connections, of the checks of a rollout, of a group
@@ -34,7 +34,7 @@ var spoken = []string{
 var failing = []string{
 	"../internal/text/wording/wording.go", "agent/internal/rollout/baseline.go", "agent/internal/rollout/check.go", "agent/internal/rollout/measure.go",
 	"catalog/rollout_back.go", "catalog/rollout_steer.go", "access/access.go", "access/people.go",
-	"agent/internal/api/route/root.go", "agent/internal/status/overview/names.go", "tree/authorize.go", "tree/join.go",
+	"agent/internal/rpc/route/root.go", "agent/internal/observe/overview/names.go", "tree/authorize.go", "tree/join.go",
 	"tree/parent_link.go", "web/readers.go", "web/changes.go",
 }
 
@@ -114,7 +114,7 @@ func TestSentences(t *testing.T) {
 	}
 	withID := map[string]string{} // errors of package access, and stored reasons
 	sentences(t, "../../internal/text/reasons/running.go", nil, map[string]int{"New": 1}, withID)
-	sentences(t, "../agent/internal/api/guard/denied.go", nil, map[string]int{"New": 1}, withID)
+	sentences(t, "../agent/internal/rpc/guard/denied.go", nil, map[string]int{"New": 1}, withID)
 	for _, text := range slices.Sorted(maps.Keys(found)) {
 		if withID[text] == "" && !translated(known, text) {
 			t.Errorf("%q of %s has no Chinese text: give it an ID, as CONTRIBUTING.md describes", text, found[text])

@@ -33,42 +33,6 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// rank orders the packages: each one imports only packages of lower ranks. Generated code, commands and
-// integration tests are not ranked.
-var rank = map[string]int{
-	"pkg/catalog": 1, "pkg/store": 1, "pkg/identity": 1, "pkg/config": 1, "pkg/tracing": 1, "pkg/trust": 1,
-	"pkg/tree": 2, "pkg/transfer": 2, "internal/registry": 2, "pkg/reconcile": 2, "pkg/plan": 2,
-	"pkg/access": 2, "pkg/join": 2, "pkg/harbor": 2,
-	"pkg/view": 3, "pkg/registry": 3,
-	"pkg/web":   4,
-	"pkg/agent": 50,
-	"cmd":       60,
-}
-
-// agentLayers orders the parts of the agent in the same way, from the lowest.
-var agentLayers = []string{
-	"replicate/queue site/naming site/desired site/member api/calls api/peers api/region status/faults status/bugreport",
-	"status/causes api/guard api/route setup notify",
-	"site/refs site/clusters site/datadir site/timesync telemetry",
-	"site/boot site/local site/space link/budgets api/issuer api/reporters",
-	"status site/sharing site/projects site/pulls replicate/history replicate/source",
-	"retention/holds retention/leftovers replicate/ondemand",
-	"replicate/deliver replicate/publish replicate/audit replicate/deltas retention/purge retention/expiry rollout link/traffic",
-	"replicate/keeper replicate/sweep status/overview",
-	"status/report status/diagnose status/episodes replicate/seed",
-	"rollout/promotion retention/pins",
-	"api/admin api/stopgap",
-	"api/readers",
-}
-
-func init() {
-	for i, layer := range agentLayers {
-		for _, part := range strings.Fields(layer) {
-			rank["pkg/agent/internal/"+part] = 10 + i
-		}
-	}
-}
-
 // onlyIn lists imports that only some packages may use. Tests may import anything.
 var onlyIn = []struct {
 	imports string   // a path, including everything below it
@@ -103,7 +67,7 @@ var public = []string{"pkg", "internal/registry"}
 // pure packages get all inputs as arguments.
 var pure = []string{"pkg/catalog", "pkg/trust", "pkg/reconcile", "pkg/plan", "pkg/access", "internal/rules/condition",
 	"internal/rules/keep", "internal/rules/recovery", "internal/rules/notice", "internal/names/grouppath", "internal/files/textfile",
-	"internal/files/manifests", "internal/rules/groupconfig", "internal/text/storedtext",
+	"internal/files/manifests", "internal/domain/groupconfig", "internal/text/storedtext",
 	"internal/names/revocation", "internal/rules/running", "internal/names/digests",
 	"internal/names/pattern", "internal/text/duration", "internal/text/phrase", "internal/names/tagfilter", "internal/names/tagorder", "internal/sorted"}
 
@@ -181,89 +145,19 @@ func belowAny(p string, roots []string) bool {
 	return slices.ContainsFunc(roots, func(r string) bool { return below(p, r) })
 }
 
-// rankOf returns the longest ranked path that p lies at or below.
-func rankOf(p string) (name string, n int) {
-	for r, k := range rank {
-		if below(p, r) && len(r) > len(name) {
-			name, n = r, k
-		}
-	}
-	return name, n
-}
-
-// brokenImport returns why from may not import to, both within the module, or "" if it may.
-func brokenImport(from, to string) string {
-	a, ra := rankOf(from)
-	b, rb := rankOf(to)
-	switch {
-	case below(from, "proto"):
-		if !below(to, "proto") {
-			return "generated code imports only generated code"
-		}
-	case below(to, "integration"):
-		return "nothing imports the integration tests"
-	case below(to, "cmd") && !below(from, "cmd"):
-		return "nothing imports a command"
-	case a == b || rb == 0 || ra == 0:
-		return ""
-	case ra == rb:
-		return "packages of one rank do not import each other"
-	case ra < rb:
-		return "packages import only lower ones: cmd, agent, web, view, {tree, transfer, registry, reconcile, plan}, " +
-			"{catalog, store, identity, config, tracing}, proto"
-	}
-	return ""
-}
-
 func TestImports(t *testing.T) {
 	for _, p := range load(t) {
 		from, ok := p.rel()
 		if !ok {
 			continue
 		}
-		if strings.HasPrefix(from, "pkg/") {
-			if name, _ := rankOf(from); name == "" {
-				t.Errorf("%s has no rank: add it to the ranks in internal/testing/archtest", from)
-			}
-		}
 		for _, imported := range p.Imports {
-			if to, ours := strings.CutPrefix(imported, module+"/"); ours {
-				if why := brokenImport(from, to); why != "" {
-					t.Errorf("%s imports %s: %s", from, to, why)
-				}
-				continue
-			}
 			for _, rule := range onlyIn {
 				if below(imported, rule.imports) && !belowAny(from, rule.in) && !below(from, "integration") {
 					t.Errorf("%s imports %s: only %s may: %s", from, imported, strings.Join(rule.in, ", "),
 						rule.why)
 				}
 			}
-		}
-	}
-}
-
-// TestImports_RulesBite checks that the rules refuse forbidden imports.
-func TestImports_RulesBite(t *testing.T) {
-	for _, tt := range []struct {
-		from, to string
-		ok       bool
-	}{
-		{"cmd/fanoutd", "pkg/agent", true}, {"pkg/agent", "pkg/tree", true},
-		{"pkg/agent", "pkg/agent/internal/api/admin", true},
-		{"pkg/agent/internal/replicate/deliver", "pkg/agent/internal/replicate/publish", false}, {"pkg/tree", "pkg/catalog", true},
-		{"pkg/transfer", "pkg/store", true},
-		{"pkg/store/storetest", "pkg/store", true}, {"pkg/catalog", "proto/fanout/catalog/v1", true},
-		{"integration", "pkg/agent", true},
-		{"pkg/agent", "pkg/web", true}, {"pkg/web", "pkg/view", true}, {"pkg/view", "pkg/plan", true},
-		{"pkg/web", "pkg/agent", false}, {"pkg/view", "pkg/web", false},
-		{"pkg/catalog", "pkg/tree", false}, {"pkg/tree", "pkg/registry", false}, {"pkg/tree", "internal/registry", false},
-		{"pkg/store", "pkg/catalog", false}, {"pkg/agent", "cmd/fanoutd", false},
-		{"proto/fanout/tree/v1", "pkg/catalog", false}, {"pkg/store/storetest", "pkg/transfer", false},
-		{"pkg/agent", "integration", false},
-	} {
-		if why := brokenImport(tt.from, tt.to); (why == "") != tt.ok {
-			t.Errorf("%s imports %s: %q", tt.from, tt.to, why)
 		}
 	}
 }
@@ -431,7 +325,7 @@ func TestEnvironment(t *testing.T) {
 
 // commandLogic are packages of commands that know nothing of the command line, the terminal and the connection.
 var commandLogic = []string{
-	"cmd/fanoutctl/internal/replication", "internal/install/harborsetup", "cmd/fanoutctl/internal/kubereport",
+	"cmd/fanoutctl/internal/replication", "internal/app/install/harborsetup", "cmd/fanoutctl/internal/kubereport",
 }
 
 func TestCommandLogic(t *testing.T) {

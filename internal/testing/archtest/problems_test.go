@@ -12,7 +12,7 @@ import (
 	"testing"
 )
 
-// TestOneListOfProblems: only internal/rules/problem decides what needs attention, the page reads that from its feed,
+// TestOneListOfProblems: only internal/domain/problem decides what needs attention, the page reads that from its feed,
 // and doctor asks the list about what it measures.
 func TestOneListOfProblems(t *testing.T) {
 	for _, p := range load(t) {
@@ -31,7 +31,7 @@ func TestOneListOfProblems(t *testing.T) {
 		t.Fatal(err)
 	}
 	if found := regexp.MustCompile(`get\("(tree|conflicts)"\)|fabric\.js|\.now\(`).Find(script); found != nil {
-		t.Errorf("needs.js uses %s; add the rule to internal/rules/problem instead", found)
+		t.Errorf("needs.js uses %s; add the rule to internal/domain/problem instead", found)
 	}
 }
 

@@ -16,7 +16,7 @@ var coverage = []string{"GetPendingFrom", "PendingFrom", "GetUnlistedBelow", "Un
 
 // knowReports are the packages that write, carry or judge reports.
 var knowReports = []string{
-	"pkg/agent/internal/status", "pkg/agent/internal/site/refs", "pkg/agent/internal/status/report", "pkg/tree", "proto",
+	"pkg/agent/internal/site/status", "pkg/agent/internal/site/refs", "pkg/agent/internal/observe/report", "pkg/tree", "proto",
 }
 
 // TestOneVerdict: only package status turns a site's report into a state.

@@ -17,7 +17,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/internal/rules/problem"
+	"github.com/fanout-io/fanout/internal/domain/problem"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 

@@ -61,7 +61,7 @@ var mutants = []mutant{
 	},
 	{
 		guarantee: "a purge names the sites that keep the image: ignore those that no longer subscribe",
-		file:      "pkg/agent/internal/status/purge.go",
+		file:      "pkg/agent/internal/site/status/purge.go",
 		old:       "return v.withUnreachedPurge()",
 		broken:    "return v",
 		sim:       "TestDroppedRepository", simSays: "explained: the purge",
@@ -90,7 +90,7 @@ var mutants = []mutant{
 	},
 	{
 		guarantee: "a drill does no harm: let a successor that no group follows write to Harbor",
-		file:      "pkg/agent/internal/site/member/suspended.go",
+		file:      "pkg/agent/internal/model/member/suspended.go",
 		old:       "	if recovery.IsUnfollowed(snap.Recovery()) {",
 		broken:    "	if false {",
 		pkg:       "./pkg/agent", test: "TestRecovery_DrillLeavesTheRegistry",
@@ -107,7 +107,7 @@ var mutants = []mutant{
 	},
 	{
 		guarantee: "a repository in the registry belongs to one in the catalog: let another have it too",
-		file:      "pkg/agent/internal/site/naming/names.go",
+		file:      "pkg/agent/internal/model/naming/names.go",
 		old:       "	if owner == \"\" || owner == repo {\n",
 		broken:    "	if true {\n",
 		pkg:       "./pkg/agent", test: "TestOtherNamesAtASite",

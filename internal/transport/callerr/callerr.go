@@ -22,7 +22,7 @@ import (
 	"google.golang.org/grpc/stats"
 	"google.golang.org/grpc/status"
 
-	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/internal/auth/peerid"
 )
 
 var (
@@ -83,7 +83,7 @@ const (
 // certificate without an ID of fanout, or has refused what all agents accept.
 func Terminated(err error) bool {
 	// protocol_version, unrecognized_name, no_application_protocol.
-	return errors.As(err, new(*HandshakeError)) && (errors.Is(err, identity.ErrID) || isAlert(err, 70, 112, 120))
+	return errors.As(err, new(*HandshakeError)) && (errors.Is(err, peerid.ErrInvalid) || isAlert(err, 70, 112, 120))
 }
 
 // isAlert reports whether the server has sent one of some TLS alerts. Their numbers are in RFC 8446, section 6.

@@ -4,7 +4,7 @@ import (
 	"net/http"
 	"slices"
 
-	"github.com/fanout-io/fanout/internal/install/harborversion"
+	"github.com/fanout-io/fanout/internal/names/harborversion"
 )
 
 // What earlier versions do differently is taken from their source code, and not compared with their responses.

@@ -8,7 +8,7 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/budgets"
 )
 
 // freezeReporter adds events for freezes of the groups below headquarters, so that users who wait for such a group

@@ -10,7 +10,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/notify"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/notify"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 

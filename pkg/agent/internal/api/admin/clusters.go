@@ -9,7 +9,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
 )
 
 // ReportCluster implements adminv1.AdminServiceServer.

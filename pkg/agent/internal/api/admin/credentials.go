@@ -13,12 +13,12 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/auth/htpasswd"
+	"github.com/fanout-io/fanout/internal/domain/commonkeys"
 	"github.com/fanout-io/fanout/internal/files"
-	"github.com/fanout-io/fanout/internal/install/commonkeys"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/access"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/calls"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
 )
 
 // credentialsTimeout bounds the search of the whole tree.

@@ -13,14 +13,14 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/diagnose"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/expiry"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/clusters"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/sharing"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 )
 
 // SiteHandlers examine single sites: their agents, their catalogs and their registries.

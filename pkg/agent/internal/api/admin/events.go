@@ -12,12 +12,12 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/episodes"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
-	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/episodes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/view"
 )

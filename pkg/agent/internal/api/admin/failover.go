@@ -8,8 +8,8 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/text/wording"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
 )
 
 // This file serves clients that know several members of the group, and call another one when theirs fails.

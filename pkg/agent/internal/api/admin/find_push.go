@@ -17,10 +17,10 @@ import (
 
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/access"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
-	"github.com/fanout-io/fanout/pkg/agent/internal/rollout/promotion"
-	sitestatus "github.com/fanout-io/fanout/pkg/agent/internal/status"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/operation/promotion"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
+	sitestatus "github.com/fanout-io/fanout/pkg/agent/internal/site/status"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 

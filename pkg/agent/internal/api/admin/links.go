@@ -10,9 +10,9 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/text/wording"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
-	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
-	"github.com/fanout-io/fanout/pkg/agent/internal/link/traffic"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/traffic"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/budgets"
 )
 
 // LinkHandlers show the traffic on links, and manage their budgets.

@@ -5,14 +5,14 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/internal/rules/pull"
-	"github.com/fanout-io/fanout/internal/settings"
+	"github.com/fanout-io/fanout/internal/app/settings"
+	"github.com/fanout-io/fanout/internal/domain/pull"
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
-	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/faults"
+	"github.com/fanout-io/fanout/pkg/agent/internal/operation/promotion"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
-	"github.com/fanout-io/fanout/pkg/agent/internal/rollout/promotion"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/budgets"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 

@@ -8,7 +8,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/text/wording"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
 )
 
 // unanswered reports whether a call has failed because the next agent on its route is unreachable or too old.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/region"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/region"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 

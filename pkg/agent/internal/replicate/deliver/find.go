@@ -9,8 +9,8 @@ import (
 
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 )
 
 // The store knows the blobs that this agent has put. The registry may have others: from a disk, from another tool, or from

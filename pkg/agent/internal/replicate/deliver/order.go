@@ -3,7 +3,7 @@ package deliver
 import (
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 )
 

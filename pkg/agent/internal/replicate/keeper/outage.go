@@ -10,7 +10,7 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/telemetry"
 )
 
 // checkAgain is the time between two checks of a registry that does not answer, and the least between any two.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/telemetry"
 )
 
 // The agent finds the damage of its own power cut by itself, and says how to find that of another machine.

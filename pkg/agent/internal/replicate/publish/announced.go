@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/registry"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 )
 
 // A registry may send a notification before it shows the change: the distribution registry reports a push and

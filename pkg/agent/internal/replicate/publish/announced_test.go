@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/registry"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 )
 
 // TestAnnouncedChecks: the registry is asked again after growing waits, for about a minute. The checks end when a

@@ -9,7 +9,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/registry"
-	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 )
 
 // Closure has the digests under a root, and the root itself. The value is true for manifests. Foreign layers

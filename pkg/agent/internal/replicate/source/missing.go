@@ -7,7 +7,7 @@ import (
 	"iter"
 
 	"github.com/fanout-io/fanout/internal/registry"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 )
 
 // asLackError returns a IncompleteError, which names the missing part of an image, if the registry lacks something.

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/fanout-io/fanout/internal/registry"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 )
 
 // Harbor and distribution 2.8 can't delete a single tag through the OCI API. There, regctl and regbot push an empty

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 )
 
 // listRepositories lists the registry's repositories. After an error it returns those that came before it.

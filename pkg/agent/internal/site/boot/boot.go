@@ -12,7 +12,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
 	"github.com/fanout-io/fanout/internal/rules/recovery"
-	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/naming"
 	"github.com/fanout-io/fanout/pkg/config"
 )
 

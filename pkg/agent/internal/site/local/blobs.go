@@ -9,7 +9,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/registry"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 )
 
 // A power cut can leave a registry with a file that is empty or cut. The registry still answers that it has the blob,

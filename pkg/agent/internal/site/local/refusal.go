@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/fanout-io/fanout/internal/registry"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 

@@ -13,10 +13,10 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/internal/install/harborrights"
-	"github.com/fanout-io/fanout/internal/install/pullrobot"
-	"github.com/fanout-io/fanout/internal/rules/problem"
-	"github.com/fanout-io/fanout/internal/rules/pull"
+	"github.com/fanout-io/fanout/internal/app/install/harborrights"
+	"github.com/fanout-io/fanout/internal/app/install/pullrobot"
+	"github.com/fanout-io/fanout/internal/domain/problem"
+	"github.com/fanout-io/fanout/internal/domain/pull"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 

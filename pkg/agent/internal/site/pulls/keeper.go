@@ -1,4 +1,4 @@
-// Package pulls keeps the rules that say who may pull from the embedded registry. internal/rules/pull decides them.
+// Package pulls keeps the rules that say who may pull from the embedded registry. internal/domain/pull decides them.
 //
 // The registry outlives its agent, and must keep checking while the agent has no leader or can't read its databases. So
 // the last known rules are also in a file beside the registry. The registry asks for the rules before each request,
@@ -25,12 +25,12 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/domain/pull"
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
 	"github.com/fanout-io/fanout/internal/names/pattern"
 	"github.com/fanout-io/fanout/internal/probe"
 	"github.com/fanout-io/fanout/internal/registry"
-	"github.com/fanout-io/fanout/internal/rules/pull"
-	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/naming"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 

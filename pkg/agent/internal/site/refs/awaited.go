@@ -3,7 +3,7 @@ package refs
 import (
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 

@@ -8,7 +8,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/sorted"
 	"github.com/fanout-io/fanout/internal/text/sentence"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/reconcile"
 )

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/transfer"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"

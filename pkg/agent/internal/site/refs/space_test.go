@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/fanout-io/fanout/internal/registry"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 )
 
 // A ref waits behind the one that needs the least space, until that one is pushed again with a larger image.

@@ -20,10 +20,10 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
-	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
-	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/store"
@@ -230,7 +230,7 @@ func TestWaits(t *testing.T) {
 		f.must(err)
 		return regexp.MustCompile(pattern).FindAllStringSubmatch(string(text), -1)
 	}
-	events := find("../../replicate/queue/wait.go", `(?m)^\t(\w+)(?: Event = 1 << iota)?$`)
+	events := find("../../model/queue/wait.go", `(?m)^\t(\w+)(?: Event = 1 << iota)?$`)
 	events = slices.DeleteFunc(events, func(m []string) bool { return !token.IsExported(m[1]) })
 	rows := find("../../../DESIGN.md", "(?m)^\\| `([A-Z]\\w+)` \\| (?:`(\\w+)`|unchanged) ")
 	if len(rows) != len(events) || len(waits) != len(events) {

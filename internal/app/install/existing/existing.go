@@ -1,0 +1,230 @@
+// Package existing compares a site that is installed with what a repeated "init" or "join" asks for.
+//
+// It compares only what the user has named. The first run has found out the rest, such as free ports, and "harbor
+// setup" or a person may have added more since.
+package existing
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"net"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/fanout-io/fanout/internal/domain/serving"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/names/hosts"
+	"github.com/fanout-io/fanout/internal/text/advice"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/harbor"
+	"github.com/fanout-io/fanout/pkg/join"
+)
+
+// Site is a site that has a configuration.
+type Site struct {
+	File   string
+	Config *config.Config
+	text   []byte
+}
+
+// Read returns the site in a directory, or nil if there is none. lookup returns environment variables.
+func Read(dir string, lookup func(string) (string, bool)) (*Site, error) {
+	file := filepath.Join(dir, join.ConfigFile)
+	text, err := files.ReadFileUpTo(file, config.MaxBytes)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	cfg, err := config.Parse(file, text, lookup)
+	if err != nil {
+		return nil, fmt.Errorf("%s exists and is not overwritten, but is not valid: %w", file, err)
+	}
+	return &Site{File: file, Config: cfg, text: text}, nil
+}
+
+// Host returns the name or IP address at which other machines reach the site.
+func (s *Site) Host() string {
+	host, _, _ := net.SplitHostPort(cmp.Or(s.Config.Fabric.Advertise, s.Config.Fabric.Listen))
+	return host
+}
+
+// Conflict returns the error for some differences, or nil if there are none. want is the registry that the flags name.
+func (s *Site) Conflict(differences []string, want config.Registry) error {
+	if len(differences) == 0 {
+		return nil
+	}
+	return &advice.Problem{
+		What: fmt.Sprintf("%s exists and is not overwritten: %s; correct the flags, or edit that file and restart the agent",
+			s.File, strings.Join(differences, "; ")),
+		Hint: s.RegistryHint(want),
+	}
+}
+
+// RegistryHint says how the site gets the registry that the flags name. It returns "" if they name no other one.
+func (s *Site) RegistryHint(want config.Registry) string {
+	have := s.Config.Registry
+	hasAddress := want.URL != "" && want.URL != "embedded" && want.URL != "none"
+	sameCA := want.CAFile == "" || sameFile(want.CAFile, have.CAFile)
+	same := sameAddress(want.URL, have.URL) && sameCA
+	if !hasAddress || same {
+		return ""
+	}
+
+	url := want.URL
+	if !strings.Contains(url, "://") {
+		url = "https://" + url
+	}
+	command := harbor.SetupCommand(phrase.ShellQuote(url), s.File, true)
+	if want.CAFile != "" {
+		command += " --ca-file " + phrase.ShellQuote(want.CAFile)
+	}
+	return "To change the site's registry, edit \"registry\" in that file, and restart the agent. For a Harbor, this edits it:\n  " + command
+}
+
+// Differences describes each flag that the site does not match. Empty fields of want match everything.
+func (s *Site) Differences(want join.Site) (found []string) {
+	have, registry := s.Config, want.Registry
+	if registry.URL == "embedded" || registry.URL == "none" {
+		registry.Type, registry.URL = registry.URL, ""
+	}
+	if s.hasOwnRobot() { // it has replaced the login of the first run
+		registry.Username, registry.PasswordFile = "", ""
+	}
+	equal := func(want, have string) bool { return want == have }
+	for _, x := range []struct {
+		flag, want, have string
+		same             func(want, have string) bool
+	}{
+		{"--site", want.Name, have.Site, equal},
+		{"--group", want.Group, have.Group, equal},
+		{"--trust-domain", want.TrustDomain, have.TLS.TrustDomain, equal},
+		{"--host", want.Host, s.Host(), strings.EqualFold},
+		{"--data-dir", want.DataDir, filepath.Clean(have.DataDir), equal},
+		{"--registry", registry.URL, have.Registry.URL, sameAddress},
+		{"--registry-type", registry.Type, have.Registry.Type, equal},
+		{"--registry-username", registry.Username, have.Registry.Username, equal},
+		{"--registry-password-file", registry.PasswordFile, have.Registry.PasswordFile, sameFile},
+		{"--registry-ca-file", registry.CAFile, have.Registry.CAFile, sameFile},
+	} {
+		if x.want != "" && !x.same(x.want, x.have) {
+			found = append(found, fmt.Sprintf("%s is %s, but the site has %s", x.flag, x.want, cmp.Or(x.have, "none")))
+		}
+	}
+	return slices.Concat(found, s.missingHosts(want.RegistryHosts), s.otherSettings(want.Extra))
+}
+
+// hasOwnRobot reports whether the site logs in with the account that "harbor setup" makes for it. Harbor puts a prefix of
+// its own before that name.
+func (s *Site) hasOwnRobot() bool {
+	return strings.HasSuffix(s.Config.Registry.Username, "fanout-"+s.Config.Site)
+}
+
+// sameAddress compares the addresses of registries. The user may leave the scheme out.
+func sameAddress(want, have string) bool {
+	if !strings.Contains(want, "://") {
+		_, have, _ = strings.Cut(have, "://")
+	}
+	return strings.EqualFold(strings.TrimRight(want, "/"), strings.TrimRight(have, "/"))
+}
+
+// sameFile also accepts a copy, which the first run makes if the service can't read the user's file.
+func sameFile(want, have string) bool {
+	if path, err := filepath.Abs(want); err == nil && path == have {
+		return true
+	}
+	original, err := files.ReadFileUpTo(want, files.MaxBundle)
+	if err != nil {
+		return false
+	}
+	copied, err := files.ReadFileUpTo(have, files.MaxBundle)
+	return err == nil && bytes.Equal(bytes.TrimSpace(original), bytes.TrimSpace(copied))
+}
+
+// missingHosts describes the hosts of the embedded registry that the site's certificate lacks.
+func (s *Site) missingHosts(want []string) (found []string) {
+	want, err := hosts.Parse(want)
+	if err != nil {
+		return []string{"--registry-host: " + err.Error()}
+	}
+	certs, _ := serving.ReadCertificates(s.Config.TLS.Cert) // without a certificate, all hosts are missing
+	for _, host := range want {
+		if len(certs) == 0 || certs[0].VerifyHostname(host) != nil {
+			found = append(found, fmt.Sprintf("--registry-host is %s, but %s is not for that host", host, s.Config.TLS.Cert))
+		}
+	}
+	return found
+}
+
+// adjusted are the keys of --settings that the first run may write with another value: a free port, an absolute path,
+// or the value of a flag. Differences compares those that have a flag.
+var adjusted = []string{"dataDir", "http.listen", "registry.listen", "registry.data", "registry.type", "registry.url",
+	"registry.username", "registry.passwordFile", "registry.caFile"}
+
+// otherSettings describes the keys of --settings that have another value in the configuration. It prints no values,
+// since one may be a secret.
+func (s *Site) otherSettings(settings []byte) (found []string) {
+	if len(settings) == 0 {
+		return nil
+	}
+	var want, have map[string]any
+	if err := errors.Join(decode(settings, &want), decode(s.text, &have)); err != nil {
+		return []string{"--settings can't be compared: " + err.Error()}
+	}
+	for _, key := range otherKeys("", want, have) {
+		if !slices.Contains(adjusted, key) {
+			found = append(found, "--settings has another value for "+key)
+		}
+	}
+	return found
+}
+
+func decode(text []byte, keys *map[string]any) error {
+	_, doc, err := textfile.ParseYAML(text)
+	if err != nil {
+		return err
+	}
+	asTexts(doc)
+	return doc.Decode(keys)
+}
+
+// asTexts marks all values as texts, and gives each boolean one spelling. To the agent, the label 12 is the same
+// as "12", but 1.10 differs from 1.1.
+func asTexts(n *yaml.Node) {
+	switch n.ShortTag() {
+	case "!!int", "!!float", "!!bool", "!!timestamp":
+		n.Tag = "!!str"
+	}
+	for i, child := range n.Content {
+		asTexts(child)
+		isKey := n.Kind == yaml.MappingNode && i%2 == 0
+		if on, isBoolean := textfile.Boolean(child.Value); isBoolean && !isKey {
+			child.Value = strconv.FormatBool(on)
+		}
+	}
+}
+
+// otherKeys returns the full names of the keys in want that have another value in have.
+func otherKeys(prefix string, want, have map[string]any) (keys []string) {
+	for _, key := range slices.Sorted(maps.Keys(want)) {
+		if section, nested := want[key].(map[string]any); nested {
+			other, _ := have[key].(map[string]any)
+			keys = append(keys, otherKeys(prefix+key+".", section, other)...)
+		} else if !reflect.DeepEqual(want[key], have[key]) {
+			keys = append(keys, prefix+key)
+		}
+	}
+	return keys
+}

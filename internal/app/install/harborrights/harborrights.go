@@ -1,0 +1,71 @@
+// Package harborrights knows which rights an agent's robot account can have in each version of Harbor. A version
+// without numbers counts as the newest.
+package harborrights
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/fanout-io/fanout/internal/names/harborversion"
+	"github.com/fanout-io/fanout/pkg/harbor"
+)
+
+// AgentDescription begins the description of each account that "harbor setup" makes for an agent. It is the whole
+// description of one that several agents may use.
+const AgentDescription = "agent of fanout"
+
+// IsAgent reports whether a robot is the account of the agent with a login, or of another one.
+func IsAgent(r *harbor.Robot, login string) bool {
+	return r.Name == login || strings.HasPrefix(r.Description, AgentDescription)
+}
+
+// An agent has these rights only where they are needed.
+var (
+	// MakePrivate is granted by "harbor setup --follow-private".
+	MakePrivate = harbor.Right{Resource: "metadata", Action: "update", For: "make a project private when it needs a login"}
+	// ListProjectRobots is granted if a pull account has the name of a project's robot.
+	ListProjectRobots = harbor.Right{Resource: "robot", Action: "list", For: "notice a project's robot whose pull account is revoked"}
+)
+
+// Check returns an error if a version is too old for an agent.
+func Check(version string) error {
+	if harborversion.Before(version, 2, 5, 0) {
+		return fmt.Errorf("this Harbor has version %s, and fanout needs v2.5.0 or later; upgrade Harbor", version)
+	}
+	return nil
+}
+
+// For returns the rights that an agent needs and that a robot account can have in a version.
+func For(version string, webhooks bool) []harbor.Right {
+	return slices.DeleteFunc(harbor.AgentRights(webhooks), func(r harbor.Right) bool {
+		refused := r.Resource == "robot" && harborversion.Before(version, 2, 12, 0)
+		ignored := (r.Resource == "project" || r.Resource == "quota") && harborversion.Before(version, 2, 8, 0)
+		return refused || ignored || harms(r, version)
+	})
+}
+
+// RevokeHarmful removes the rights with which an account does not work in a version, and returns them.
+func RevokeHarmful(r *harbor.Robot, version string) (revoked []harbor.Right) {
+	for i := range r.Permissions {
+		p := &r.Permissions[i]
+		p.Access = slices.DeleteFunc(p.Access, func(a harbor.Access) bool {
+			right := harbor.Right{System: p.Kind == "system", Resource: a.Resource, Action: a.Action}
+			if harms(right, version) {
+				revoked = append(revoked, right)
+			}
+			return harms(right, version)
+		})
+	}
+	r.Permissions = slices.DeleteFunc(r.Permissions, func(p harbor.Permission) bool { return len(p.Access) == 0 })
+	return revoked
+}
+
+// harms reports whether a right does harm in a version. Before 2.10, an account with a system right loses all its
+// rights in projects. Version 2.10.0 refuses to store an account with a right to quotas.
+func harms(r harbor.Right, version string) bool {
+	if harborversion.Before(version, 2, 10, 0) {
+		return r.System
+	}
+	return r.Resource == "quota" && harborversion.Before(version, 2, 10, 1)
+}

@@ -1,0 +1,316 @@
+package harborsetup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/app/install/harborrights"
+	"github.com/fanout-io/fanout/internal/names/harborversion"
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/text/advice"
+	"github.com/fanout-io/fanout/pkg/harbor"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// account is a robot account that the site has, or can have.
+type account struct {
+	name   string        // without Harbor's prefix
+	login  string        // with it
+	robot  *harbor.Robot // nil: it does not exist
+	secret string        // "": no file has it. While the account can't log in, this is a guess
+}
+
+func (x *account) works() bool { return x.secret != "" && x.robot.Usable() }
+
+// setUpAccount creates or corrects the site's account, and stores its secret.
+func (s *Setup) setUpAccount(ctx context.Context) (*account, error) {
+	version, err := s.harbor.Version(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := harborrights.Check(version); err != nil {
+		return nil, err
+	}
+	rights := harborrights.For(version, s.want.hook != "")
+	s.noteVersion(version, rights)
+	if err := s.checkFiles(); err != nil {
+		return nil, err
+	}
+	x, err := s.findAccount(ctx)
+	if err != nil {
+		return nil, err
+	}
+	rights = append(rights, s.optionalRights(x, version)...)
+	change, missing := harbor.Created, rights
+	if x.robot != nil {
+		missing = x.robot.Lacks(rights)
+		if change, err = s.correctAccount(ctx, x, missing, version); err != nil {
+			return nil, err
+		}
+	}
+	passwordChange, err := s.setUpPassword(ctx, x, rights)
+	if err != nil {
+		return nil, err
+	}
+	s.want.username = x.login
+	s.doc.Account = view.HarborAccount{Name: x.login, Change: string(change),
+		PasswordFile: s.want.passwordFile, PasswordChange: string(passwordChange)}
+	for _, r := range rights {
+		s.doc.Account.Rights = append(s.doc.Account.Rights,
+			view.HarborRight{Right: r.String(), Change: string(createdIf(slices.Contains(missing, r))), For: r.For})
+	}
+	return x, nil
+}
+
+// optionalRights returns the rights that only some agents have. The account may not exist yet.
+func (s *Setup) optionalRights(x *account, version string) (rights []harbor.Right) {
+	has := func(r harbor.Right) bool { return x.robot != nil && len(x.robot.Lacks([]harbor.Right{r})) == 0 }
+	if s.opts.FollowPrivate || has(harborrights.MakePrivate) {
+		rights = append(rights, harborrights.MakePrivate)
+	}
+	mayListRobots := !harborversion.Before(version, 2, 12, 0)
+	if mayListRobots && s.pulls.hasProjectRobots() {
+		rights = append(rights, harborrights.ListProjectRobots)
+	}
+	return rights
+}
+
+func createdIf(created bool) harbor.Change {
+	if created {
+		return harbor.Created
+	}
+	return harbor.Unchanged
+}
+
+// noteVersion notes the rights that an account can't have in a version of Harbor. given are the others.
+func (s *Setup) noteVersion(version string, given []harbor.Right) {
+	if !harborversion.Known(version) {
+		s.note("Harbor reports the version %q, so it is taken to be the newest.", view.Clean(version))
+	}
+	var lacking []string
+	for _, r := range harbor.AgentRights(s.want.hook != "") {
+		if !slices.Contains(given, r) {
+			lacking = append(lacking, fmt.Sprintf("  %s: %s", r, r.For))
+		}
+	}
+	if len(lacking) > 0 {
+		s.note("In Harbor %s the account can't have these rights. Run this command again after an upgrade of Harbor.\n%s",
+			view.Clean(version), strings.Join(lacking, "\n"))
+	}
+	if !slices.ContainsFunc(given, func(r harbor.Right) bool { return r.System }) {
+		s.note("The agent still lists the repositories, with more requests. It creates projects if Harbor's setting " +
+			"Project Creation is Everyone.\nOtherwise create them yourself, and also the project fanout.")
+	}
+}
+
+// readAccount returns the account with a name, without its secret.
+func (s *Setup) readAccount(ctx context.Context, name string) (x *account, err error) {
+	x = &account{name: name, login: s.prefix + name}
+	if x.robot, err = s.harbor.Robot(ctx, name); x.robot != nil {
+		x.login = x.robot.Name
+	}
+	return x, err
+}
+
+// findAccount returns the site's account, which may not exist yet.
+func (s *Setup) findAccount(ctx context.Context) (*account, error) {
+	var candidates []*account
+	for _, name := range s.agent.accountNames(s.opts.Robot, s.prefix) {
+		x, err := s.readAccount(ctx, name)
+		if err == nil && x.robot != nil {
+			x.secret, err = s.findSecret(ctx, x)
+		}
+		if err != nil {
+			return nil, err
+		}
+		if candidates = append(candidates, x); x.works() {
+			break // don't try to log in to the others
+		}
+	}
+	x, ok := s.agent.chooseAccount(candidates, s.opts.Robot != "")
+	if !ok {
+		return nil, s.noPassword(x)
+	}
+	return x, nil
+}
+
+// noPassword returns the error for an account that others may use, and whose password is not known here.
+func (s *Setup) noPassword(x *account) error {
+	return &advice.Problem{What: fmt.Sprintf("%s exists, and its password is not in %s", x.login, s.want.passwordFile),
+		Hint: "If another agent uses the account, copy the file with the password from there, or choose another " +
+			"name with --robot.\nIf none does, delete the account first: add --remove --robot " + x.name}
+}
+
+// findSecret returns the secret of an account that exists, if a file has it. While the account can't log in,
+// it returns the first secret that it finds.
+func (s *Setup) findSecret(ctx context.Context, x *account) (string, error) {
+	files := []string{s.want.passwordFile, s.agent.password.path}
+	if files[0] == files[1] {
+		files[1] = s.otherPasswordFile()
+	}
+	tried := []string{""}
+	for _, path := range files {
+		if path == "" || s.agent.needs(path, x) { // the password of another account is not sent anywhere
+			continue
+		}
+		f := readSecret(path)
+		switch {
+		case f.err != nil && path != s.agent.password.path: // setUpPassword explains it for the agent's file
+			return "", f.err
+		case f.err != nil || slices.Contains(tried, f.text):
+			continue
+		case !x.robot.Usable():
+			return f.text, nil
+		}
+		if works, err := logsIn(ctx, s.want.url, s.want.caFile, x.login, f.text); err != nil || works {
+			return f.text, err
+		}
+		tried = append(tried, f.text)
+	}
+	return "", nil
+}
+
+// logsIn reports whether Harbor's registry accepts a login.
+func logsIn(ctx context.Context, url, caFile, username, secret string) (bool, error) {
+	c, err := registry.New(registry.Config{Type: registry.TypeHarbor, URL: url, CAFile: caFile, Username: username,
+		Password: func() (string, error) { return secret, nil }})
+	if err != nil {
+		return false, err
+	}
+	defer c.CloseIdle()
+	if err = c.Ping(ctx); errors.Is(err, registry.ErrUnauthorized) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// correctAccount gives an account the rights that it needs, and lets it log in again.
+func (s *Setup) correctAccount(ctx context.Context, x *account, missing []harbor.Right, version string) (
+	change harbor.Change, err error,
+) {
+	r, usable, now := x.robot, x.robot.Usable(), "is now"
+	if s.opts.DryRun {
+		now = "would be"
+	}
+	revoked := harborrights.RevokeHarmful(r, version)
+	for _, right := range revoked {
+		s.note("The right %s %s removed, since the account does not work with it in this version of Harbor.", right, now)
+	}
+	if r.Disable {
+		s.note("The account was disabled, and %s enabled.", now)
+	}
+	switch expiry := r.Expiry().Format(time.DateOnly); {
+	case r.ExpiresSoon():
+		s.note("The account's expiry was %s, and %s set to never.", expiry, now)
+	case !r.Expiry().IsZero():
+		s.note("The account expires on %s. Before that day, extend it in Harbor.", expiry)
+	}
+	borrowed := s.agent.borrows(x)
+	if borrowed {
+		r.Description = harborrights.AgentDescription
+		s.note("Another site has created the account. It %s marked as shared, so that no site deletes it or changes its password.", now)
+	}
+	rightsMatch := len(missing)+len(revoked) == 0
+	staysEnabled := !r.Disable && !r.ExpiresSoon()
+	if rightsMatch && staysEnabled && !borrowed {
+		return harbor.Unchanged, nil
+	}
+	if !s.opts.DryRun {
+		r.Grant(missing)
+		if err = s.harbor.UpdateRobot(ctx, r); err == nil && !usable {
+			x.secret, err = s.findSecret(ctx, x) // now the guess can be tested
+		}
+	}
+	return harbor.Updated, err
+}
+
+// setUpPassword stores the secret of an account. If none is known, it first gets a new one from Harbor.
+func (s *Setup) setUpPassword(ctx context.Context, x *account, rights []harbor.Right) (harbor.Change, error) {
+	file, err := s.passwordFile(x)
+	if err != nil {
+		return "", err
+	}
+	s.want.passwordFile = file.path
+	change, used := createdIf(x.secret == "" || x.secret != file.text), s.agent.password
+	switch {
+	case x.secret != "" || x.robot == nil:
+	case !s.agent.owns(x.robot):
+		return "", s.noPassword(x)
+	case used.err != nil && s.agent.uses(x):
+		return "", &advice.Problem{What: fmt.Sprintf("the agent uses %s, and its password can't be read: %v", x.login, used.err),
+			Hint: "Run the command as root, or choose another account with --robot.", Err: used.err}
+	}
+	if s.opts.DryRun {
+		return change, nil
+	}
+	if x.secret == "" {
+		if err := s.newSecret(ctx, x, rights); err != nil {
+			return "", err
+		}
+	}
+	if x.secret != file.text {
+		if err := s.writeSecret(file.path, x.secret); err != nil {
+			return "", err
+		}
+	}
+	// The running agent reads another file, whose password no longer works. If this user may not repair that file,
+	// the agent works again with the new settings.
+	if used.path != file.path && s.agent.here && s.agent.uses(x) && used.text != "" && used.text != x.secret {
+		if err := s.writeSecret(used.path, x.secret); !errors.Is(err, fs.ErrPermission) {
+			return change, err
+		}
+	}
+	return change, nil
+}
+
+// passwordFile returns the file for the secret of an account.
+func (s *Setup) passwordFile(x *account) (secretFile, error) {
+	usual := readSecret(s.want.passwordFile)
+	f, ok := s.agent.choosePasswordFile(x, usual, readSecret(s.otherPasswordFile()))
+	if f.err == nil && !ok {
+		what := fmt.Sprintf("%s is not the password of %s", f.path, x.login)
+		if x.robot == nil {
+			what = fmt.Sprintf("%s exists, but the account %s does not, so the file is for another one", f.path, x.login)
+		}
+		return f, &advice.Problem{What: what,
+			Hint: "Choose another file with --registry-password-file, or remove this one if nothing needs it."}
+	}
+	if f.path != usual.path && usual.path == s.agent.password.path && s.agent.username != "" {
+		s.note("The agent used the account %s. After its restart it no longer needs %s.", s.agent.username, usual.path)
+	}
+	return f, f.err
+}
+
+// newSecret creates an account, or renews its secret.
+func (s *Setup) newSecret(ctx context.Context, x *account, rights []harbor.Right) (err error) {
+	if err := checkSecretFile(s.want.passwordFile); err != nil { // Harbor never shows the secret again
+		return err
+	}
+	if x.robot == nil {
+		x.login, x.secret, err = s.harbor.CreateRobot(ctx, x.name, s.agent.description(), rights)
+	} else {
+		x.secret, err = s.harbor.RenewSecret(ctx, x.robot)
+	}
+	return err
+}
+
+// wakeAgent makes the agent try a refused password again at once, and read its rights and the robots of pull accounts
+// again. It watches the time of its file.
+func (s *Setup) wakeAgent(x *account) {
+	if s.opts.DryRun {
+		return
+	}
+	files := []string{s.want.passwordFile}
+	if s.agent.uses(x) {
+		files = append(files, s.agent.password.path)
+	}
+	for _, file := range files {
+		_ = os.Chtimes(file, time.Time{}, time.Now()) // otherwise the agent tries again after some minutes
+	}
+}

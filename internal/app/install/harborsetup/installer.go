@@ -1,0 +1,218 @@
+package harborsetup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"strings"
+
+	"github.com/fanout-io/fanout/internal/app/install/discover"
+	"github.com/fanout-io/fanout/internal/app/install/harborrights"
+	"github.com/fanout-io/fanout/internal/app/install/service"
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/text/advice"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/harbor"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// Installer sets up Harbor for "init" and "join", before the agent first starts. It has the login of an administrator
+// that Harbor has accepted, so those commands make it before they write a file or use a token.
+//
+// The configuration gets the account only when all else has succeeded. So a site without one is unfinished, and the same
+// command continues it.
+type Installer struct {
+	client *harbor.Client
+	env    func(name string) string
+}
+
+// Connect logs in to a registry, and checks that it is a Harbor that can be set up now. It changes nothing. found is what
+// discover has found out about the registry.
+func (r *Request) Connect(ctx context.Context, reg config.Registry, found discover.Finding) (*Installer, error) {
+	if err := checkFinding(reg.URL, found); err != nil {
+		return nil, err
+	}
+
+	password, err := r.password(ctx, reg.URL)
+	if err != nil {
+		return nil, err
+	}
+	if password == "" {
+		return nil, wrongUsage("the password of "+r.Username+" at "+reg.URL+" is missing",
+			"Put it into the file of --harbor-password-file, or into the environment variable "+PasswordVariable+".")
+	}
+
+	client, err := harbor.New(harbor.Config{URL: reg.URL, Username: r.Username, Password: password, CAFile: reg.CAFile})
+	if err != nil {
+		return nil, err
+	}
+	defer client.Close()
+
+	if err := checkHarbor(ctx, client); err != nil {
+		return nil, &advice.Problem{What: err.Error(), Hint: nothingChanged, Err: err}
+	}
+	return &Installer{client: client, env: r.Env}, nil
+}
+
+// Resume is Connect for a site that has its configuration. It returns nil if the site has an account already, since the
+// command that starts an agent each time must not depend on Harbor.
+func (r *Request) Resume(ctx context.Context, file string, cfg *config.Config) (*Installer, error) {
+	if !r.Wanted || hasAccount(cfg) {
+		return nil, nil
+	}
+
+	reg := cfg.Registry
+	found, err := discover.Registry(ctx, &reg, "", file)
+	if err != nil {
+		return nil, err
+	}
+	return r.Connect(ctx, reg, found)
+}
+
+// hasAccount reports whether a configuration has a login for its registry.
+func hasAccount(cfg *config.Config) bool {
+	if cfg.Registry.Username == "" {
+		return false
+	}
+
+	// "harbor setup --remove" deletes the password, and leaves the name.
+	_, err := os.Stat(cfg.Registry.PasswordFile)
+	return !errors.Is(err, os.ErrNotExist)
+}
+
+// NextCommand returns the command that gives a site its account, or "" if it has no Harbor or names an account.
+func NextCommand(file string, reg config.Registry) string {
+	if reg.Type != registry.TypeHarbor || reg.Username != "" {
+		return ""
+	}
+	return harbor.SetupCommand(reg.URL, file, true)
+}
+
+const nothingChanged = "Nothing was changed. Correct that, and run the same command again."
+
+// checkFinding returns an error unless a Harbor has answered.
+func checkFinding(url string, found discover.Finding) error {
+	what := "Harbor can't be set up. " + strings.TrimSuffix(found.Text, ".")
+	switch {
+	case found.Untrusted:
+		return &advice.Problem{What: what, Hint: "Nothing was changed. Name the certificate of that authority with --registry-ca-file."}
+	case found.Type == "":
+		return &advice.Problem{What: what, Hint: "Nothing was changed. Check --registry, or wait until Harbor has started. Then run the command again."}
+	case found.Type != registry.TypeHarbor:
+		return wrongUsage("--harbor-setup needs a Harbor, but "+url+" is another registry",
+			"Leave the flag out, and name the agent's account with --registry-username and --registry-password-file.")
+	}
+	return nil
+}
+
+// checkHarbor returns an error if a setup would fail for its login, or for Harbor's version or mode.
+func checkHarbor(ctx context.Context, client *harbor.Client) error {
+	// Most requests answer a wrong password with what everybody may see. This one needs an administrator.
+	if _, err := client.Robot(ctx, commonRobot); err != nil {
+		return explainRefusal(ctx, client, err)
+	}
+
+	version, err := client.Version(ctx)
+	if err != nil {
+		return err
+	}
+	if err := harborrights.Check(version); err != nil {
+		return err
+	}
+
+	readOnly, err := client.ReadOnly(ctx)
+	if err != nil {
+		return err
+	}
+	if readOnly {
+		return errors.New(client.URL() + " is in read-only mode, so it can't create the agent's account")
+	}
+	return nil
+}
+
+// explainRefusal returns why a request has failed. A Harbor without its database refuses the right password, too. But then it
+// also fails to list its projects, which needs no login.
+func explainRefusal(ctx context.Context, client *harbor.Client, refusal error) error {
+	_, err := client.Projects(ctx)
+	answer, ok := errors.AsType[*harbor.Error](err)
+	if ok && answer.Status >= http.StatusInternalServerError {
+		return fmt.Errorf("%s is starting, or a part of it is down: %w", client.URL(), err)
+	}
+	return refusal
+}
+
+// Complete sets up Harbor for a configuration that will be written to file, and returns it with the account and the
+// webhook. With dryRun it changes nothing. systemd is nil unless it will run the agent.
+func (i *Installer) Complete(ctx context.Context, file string, text []byte, systemd *service.Systemd, dryRun bool) (
+	[]byte, *view.HarborSetup, error,
+) {
+	s, err := i.run(ctx, Options{ConfigFile: file, planned: text, DryRun: dryRun}, systemd)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	edited, _, err := s.agent.edit(s.want.missing(s.agent.config))
+	if err != nil {
+		return nil, nil, err
+	}
+	s.doc.Written = true
+	return []byte(edited), s.result(), nil
+}
+
+// Update is Complete for a configuration that exists, and changes it.
+func (i *Installer) Update(ctx context.Context, file string, systemd *service.Systemd) (*view.HarborSetup, error) {
+	s, err := i.run(ctx, Options{ConfigFile: file, NeedConfig: true}, systemd)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.writeConfig(s.want.missing(s.agent.config)); err != nil {
+		return nil, err
+	}
+
+	// The site may be an older one that has run without an account.
+	if _, err := os.Stat(s.Socket()); err == nil && s.doc.Written {
+		s.note("The agent seems to run. Restart it, so that it uses the account.")
+	}
+	return s.result(), nil
+}
+
+// run does all of a setup but for the change of the configuration.
+func (i *Installer) run(ctx context.Context, o Options, systemd *service.Systemd) (*Setup, error) {
+	defer i.client.Close()
+
+	o.URL = i.client.URL()
+	o.FindService = func(string) *service.Systemd { return systemd }
+	o.Env = func(name string) (string, bool) {
+		value := i.env(name)
+		return value, value != ""
+	}
+
+	s, err := New(o)
+	if err == nil {
+		_, err = s.Run(ctx, i.client, nil)
+	}
+	if err != nil {
+		return nil, unfinished(err)
+	}
+
+	s.doc.Restart = ""
+	opensPort := s.want.listen != "" && s.want.listen != s.agent.config.HTTP.Listen
+	if opensPort {
+		_, port, _ := net.SplitHostPort(s.want.listen)
+		s.note("For the webhooks, the agent opens port %s on all addresses. The health checks and the metrics are there, too.", port)
+	}
+	return s, nil
+}
+
+// unfinished explains the error of a setup. Its own hint may name flags that only "harbor setup" has.
+func unfinished(err error) error {
+	hint := "The agent was not started. The same command continues the setup.\n" +
+		`For the flags of "fanoutctl harbor setup", replace --harbor-setup by --no-start, and run that command afterwards.`
+	if problem, ok := errors.AsType[*advice.Problem](err); ok && problem.Hint != "" {
+		hint = problem.Hint + "\n" + hint
+	}
+	return &advice.Problem{What: "setting up Harbor: " + err.Error(), Hint: hint, Err: err}
+}

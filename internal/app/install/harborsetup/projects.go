@@ -1,0 +1,107 @@
+package harborsetup
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/fanout-io/fanout/internal/app/install/tagrules"
+	"github.com/fanout-io/fanout/internal/names/pattern"
+	"github.com/fanout-io/fanout/pkg/harbor"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// setUpProjects prepares fanout's own project, and notes the rules that work against the agent. The agent works
+// without both, so a failure is only noted.
+func (s *Setup) setUpProjects(ctx context.Context) {
+	projects, err := s.harbor.ProjectDetails(ctx)
+	if err != nil {
+		s.note("The projects were not checked: %s", view.Clean(err.Error()))
+		return
+	}
+	own := tagrules.OwnRepositories(s.agent.config)
+	if name, _, inProject := strings.Cut(own[0], "/"); inProject {
+		if err := s.setUpOwnProject(ctx, projects, name, own); err != nil {
+			s.note("Make sure that the project %s is private and has no quota. That failed here: %s", name, view.Clean(err.Error()))
+		}
+	}
+	used := tagrules.Usage{}
+	for _, p := range projects {
+		if s.agent.mayUse(p.Name) {
+			used[p.Name] = nil
+		}
+	}
+	findings, err := tagrules.Examine(ctx, s.harbor, s.agent.config, projects, used)
+	for _, f := range findings {
+		head := "Warning: in"
+		if f.Latent {
+			head = "Before you pin or purge an image: in"
+		}
+		s.note("%s %s, %s.\n  Fix: %s.", head, view.Clean(f.Where()), view.Clean(f.Problem), view.Clean(f.Fix))
+	}
+	if err != nil {
+		s.note("Not all rules for retention and immutable tags were checked: %s", view.Clean(err.Error()))
+	}
+}
+
+// setUpOwnProject makes sure that nobody else reads held content, and that no quota refuses it. A project that has other
+// repositories than fanout's own stays as it is, since people may depend on its settings.
+func (s *Setup) setUpOwnProject(ctx context.Context, projects []harbor.ProjectDetails, name string, own []string) error {
+	i := slices.IndexFunc(projects, func(p harbor.ProjectDetails) bool { return p.Name == name })
+	if i < 0 {
+		return s.changeProject(name, "created, private and without a quota",
+			func() error { return s.harbor.CreatePrivateProject(ctx, name) })
+	}
+	p, public := projects[i].Project, projects[i].Metadata.Public == "true"
+	limited, err := s.harbor.HasQuota(ctx, p)
+	if err != nil || !public && !limited {
+		return err
+	}
+	repositories, err := s.harbor.SomeRepositories(ctx, p)
+	if err != nil {
+		return err
+	}
+	if i := slices.IndexFunc(repositories, func(r string) bool { return !slices.Contains(own, r) }); i >= 0 {
+		s.note("Warning: the project %s must be private and have no quota, since the agent holds images of all projects "+
+			"there. It was not changed, because it also has %s.\n  Fix: change the project in Harbor, or move the other "+
+			"repositories and run this command again.", name, view.Clean(repositories[i]))
+		return nil
+	}
+	if public {
+		err = s.changeProject(name, "made private", func() error { return s.harbor.MakePrivate(ctx, p) })
+	}
+	if limited && err == nil {
+		err = s.changeProject(name, "freed of its quota", func() error { return s.harbor.RemoveQuota(ctx, p) })
+	}
+	return err
+}
+
+// changeProject makes a change unless this is a dry run, and notes it.
+func (s *Setup) changeProject(name, what string, change func() error) error {
+	was := "would be"
+	if !s.opts.DryRun {
+		if err := change(); err != nil {
+			return err
+		}
+		was = "was"
+	}
+	s.doc.Changed = true
+	s.note("The project %s, where the agent holds images, %s %s.", name, was, what)
+	return nil
+}
+
+// mayUse reports whether the agent may publish from a project, or deliver to it.
+func (a agent) mayUse(project string) bool {
+	c := a.config
+	patterns, exclude := c.Subscribe.Repositories, c.Subscribe.Exclude
+	if c.Headquarters() {
+		patterns, exclude = c.Publish.Repositories, c.Publish.Exclude
+	}
+	if !a.configured() || c.Registry.Names != "" {
+		return true
+	}
+	all := project + "/**"
+	return !slices.Contains(exclude, all) && slices.ContainsFunc(patterns, func(p string) bool {
+		return slices.ContainsFunc(pattern.Alternatives(p), func(p string) bool { return pattern.Overlap(p, all) })
+	})
+}

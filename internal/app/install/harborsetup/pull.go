@@ -1,0 +1,266 @@
+package harborsetup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/app/install/harborrights"
+	"github.com/fanout-io/fanout/internal/app/install/pullrobot"
+	"github.com/fanout-io/fanout/internal/names/rename"
+	"github.com/fanout-io/fanout/internal/text/advice"
+	"github.com/fanout-io/fanout/pkg/harbor"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// Fabric is the running agent, which knows the pull accounts.
+type Fabric interface {
+	// Expected reports whether an agent is likely to answer. Otherwise it is asked only if the setup needs the answer.
+	Expected() bool
+	PullAccounts(ctx context.Context, req *adminv1.PullAccountsRequest) (*adminv1.PullAccountsResponse, error)
+	// Repositories returns those that have images.
+	Repositories(ctx context.Context) ([]string, error)
+}
+
+// pulls is what a setup knows about pull accounts.
+type pulls struct {
+	harbor pullrobot.Harbor // with the robots of the system, and of all projects
+	site   *pullrobot.Site  // nil: the agent was not asked, or gave no answer
+	wanted []wantedRobot
+}
+
+// Socket returns the socket that the agent's configuration names, or "" if there is no configuration.
+func (s *Setup) Socket() string { return s.agent.config.Fabric.Socket }
+
+// readPulls reads the robots and the pull accounts, and checks the accounts that the user has named. Without such
+// accounts a failure is only noted, since the agent works without all this.
+func (s *Setup) readPulls(ctx context.Context, fabric Fabric) error {
+	if fabric == nil {
+		return nil
+	}
+
+	named := len(s.opts.PullAccounts) > 0
+	if err := s.readRobots(ctx); err != nil {
+		if named {
+			return err
+		}
+		s.note("The robots of pull accounts were not checked: %s", view.Clean(err.Error()))
+		return nil
+	}
+	marked := s.markedRobots()
+	if !named && len(marked) == 0 && !fabric.Expected() {
+		return nil
+	}
+	var err error
+	s.pulls.site, err = s.askAgent(ctx, fabric)
+	switch {
+	case err != nil && named:
+		return &advice.Problem{What: "--pull-account needs an answer of the agent: " + err.Error(), Err: err,
+			Hint: "Run the command without it first, and start the agent. For an agent on another machine, set --server."}
+	case err != nil && len(marked) > 0:
+		s.note("Warning: these robots were not compared with their pull accounts, and work even if those are revoked: %s.\n"+
+			"  The agent gave no answer: %s", view.Clean(strings.Join(marked, ", ")), view.Clean(err.Error()))
+	}
+	for _, a := range s.opts.PullAccounts {
+		w, err := s.planRobot(ctx, fabric, a)
+		if err != nil {
+			return err
+		}
+		s.pulls.wanted = append(s.pulls.wanted, w)
+	}
+	return nil
+}
+
+func (s *Setup) readRobots(ctx context.Context) error {
+	robots, err := s.harbor.Robots(ctx)
+	if err != nil {
+		return err
+	}
+	projects, err := s.harbor.ProjectDetails(ctx)
+	if err != nil {
+		return err
+	}
+	for _, p := range projects {
+		more, err := s.harbor.ProjectRobots(ctx, p.Project)
+		if err != nil {
+			return err
+		}
+		robots = append(robots, more...)
+	}
+	s.pulls.harbor = pullrobot.Harbor{Prefix: s.prefix, Robots: robots, Projects: projects}
+	return nil
+}
+
+// markedRobots returns the names of the robots that an earlier run has set up for pull accounts.
+func (s *Setup) markedRobots() (names []string) {
+	for _, r := range s.pulls.harbor.Robots {
+		if _, marked := pullrobot.MarkOf(&r); marked {
+			names = append(names, r.Name)
+		}
+	}
+	return names
+}
+
+// askAgent returns the pull accounts. The configuration decides the group, since any agent knows all accounts.
+func (s *Setup) askAgent(ctx context.Context, fabric Fabric) (*pullrobot.Site, error) {
+	answer, err := fabric.PullAccounts(ctx, &adminv1.PullAccountsRequest{})
+	if err != nil {
+		return nil, err
+	}
+	site := &pullrobot.Site{
+		Group: answer.GetGroup(), Accounts: answer.GetAccounts(), Revoked: answer.GetRevoked(), RevokedUntil: answer.GetRevokedUntil(),
+	}
+	if s.agent.configured() {
+		site.Group = s.agent.config.Group
+	}
+	var rules []rename.Rule
+	for _, r := range s.agent.config.Registry.Names.List() {
+		rules = append(rules, rename.Rule(r))
+	}
+	if len(rules) == 0 || len(site.Accounts) == 0 {
+		return site, nil
+	}
+	repositories, err := fabric.Repositories(ctx)
+	if err != nil {
+		return nil, err
+	}
+	names, _ := rename.New(rules) // the configuration is valid
+	site.Layout = pullrobot.LayoutOf(names, slices.Values(repositories))
+	return site, nil
+}
+
+// hasProjectRobots reports whether a pull account has the name of a project's robot.
+func (p pulls) hasProjectRobots() bool {
+	return p.site != nil && slices.ContainsFunc(p.site.Names(), pullrobot.OfProject)
+}
+
+// setUpPulls ends or narrows the robots that may pull too much, and sets up those that the user has named.
+func (s *Setup) setUpPulls(ctx context.Context) error {
+	if s.pulls.site == nil {
+		return nil
+	}
+	var errs []error // one robot must not keep another from being ended
+	for _, r := range s.pulls.harbor.Robots {
+		if !slices.ContainsFunc(s.pulls.wanted, func(w wantedRobot) bool { return w.Name == r.Name }) {
+			errs = append(errs, s.restrictRobot(ctx, &r))
+		}
+	}
+	for _, w := range s.pulls.wanted {
+		errs = append(errs, s.setUpRobot(ctx, w))
+	}
+	s.doc.WantedPullAccounts = s.pulls.site.Wanted(s.pulls.harbor)
+	return errors.Join(append(errs, s.noteDifferences(ctx))...)
+}
+
+// noteDifferences names the robots that still differ from their accounts.
+func (s *Setup) noteDifferences(ctx context.Context) error {
+	var changed []string
+	for _, a := range s.doc.PullAccounts {
+		if a.Change != string(harbor.Unchanged) {
+			changed = append(changed, a.Name)
+		}
+	}
+	if len(changed) > 0 && !s.opts.DryRun {
+		if err := s.readRobots(ctx); err != nil {
+			return fmt.Errorf("reading the robots again: %w", err)
+		}
+	}
+	for _, r := range s.pulls.site.Compare(s.pulls.harbor) {
+		wouldChange := s.opts.DryRun && slices.Contains(changed, r.Account)
+		if !wouldChange && r.Account != s.agent.username {
+			fix := r.Fix("fanoutctl harbor setup --url " + s.want.url)
+			s.note("Warning: %s.\n  Fix: %s", view.Clean(r.Summary().GetText()), view.Clean(fix.GetText()))
+		}
+	}
+	return nil
+}
+
+// restrictRobot takes from a robot what its account does not allow. It never adds anything.
+func (s *Setup) restrictRobot(ctx context.Context, r *harbor.Robot) error {
+	site := s.pulls.site
+	mark, marked := pullrobot.MarkOf(r)
+	account, ended := site.Account(r.Name), site.Ended(r)
+	switch {
+	case !marked:
+		wasNamed := !pullrobot.RecordedSecret(r).IsZero()
+		if wasNamed && ended != "" && r.Usable() {
+			return s.disableRobot(ctx, r, ended)
+		}
+		return nil
+	case mark.Group != site.Group && !s.agent.here:
+		s.note("%s was not checked, since it is for %s, and not for %s. Run the command at a site of that group.",
+			view.Clean(r.Name), view.Clean(mark.Group), site.Group)
+		return nil
+	case ended != "":
+		return s.deleteRobot(ctx, r, ended)
+	case account == nil:
+		s.note("%s stays, although the agent knows no such pull account. If there is none, delete it in Harbor.", view.Clean(r.Name))
+		return nil
+	}
+	projects, _ := r.Pulls()
+	if !site.TooWide(r) {
+		s.listRobot(r.Name, harbor.Unchanged, projects, "")
+		return nil
+	}
+	if slices.Contains(projects, harbor.AllProjects) && !site.Layout.Allows(account, harbor.AllProjects) {
+		projects = s.pulls.harbor.ProjectNames()
+	}
+	projects = slices.DeleteFunc(projects, func(p string) bool { return !site.Layout.Allows(account, p) })
+	if len(projects) == 0 {
+		return s.deleteRobot(ctx, r, "its pull account allows none of its projects completely")
+	}
+	if !s.opts.DryRun {
+		r.LimitToPulls(projects)
+		if err := s.harbor.StoreRobot(ctx, r); err != nil {
+			return fmt.Errorf("narrowing %s: %w", r.Name, err)
+		}
+	}
+	s.listRobot(r.Name, harbor.Updated, projects, "its pull account allows less")
+	return nil
+}
+
+func (s *Setup) deleteRobot(ctx context.Context, r *harbor.Robot, why string) error {
+	if !s.opts.DryRun {
+		if err := s.harbor.DeleteRobot(ctx, r); err != nil {
+			return fmt.Errorf("deleting %s: %w", r.Name, err)
+		}
+	}
+	s.listRobot(r.Name, harbor.Removed, nil, why)
+	return nil
+}
+
+// disableRobot ends a robot that was made by hand. Its maker can enable it again.
+func (s *Setup) disableRobot(ctx context.Context, r *harbor.Robot, why string) error {
+	if !s.opts.DryRun {
+		r.Disable = true
+		if err := s.harbor.StoreRobot(ctx, r); err != nil {
+			return fmt.Errorf("disabling %s: %w", r.Name, err)
+		}
+	}
+	s.listRobot(r.Name, harbor.Updated, nil, "it is disabled, because "+why)
+	return nil
+}
+
+// isAgent reports whether a robot is the account of this agent or of another one.
+func (s *Setup) isAgent(r *harbor.Robot) bool {
+	return harborrights.IsAgent(r, s.agent.username)
+}
+
+func (s *Setup) listRobot(name string, change harbor.Change, projects []string, why string) {
+	s.doc.PullAccounts = append(s.doc.PullAccounts,
+		view.HarborPullAccount{Name: name, Change: string(change), Projects: projects, Reason: why})
+}
+
+// notePullsStay says that the robots of pull accounts outlive the agent. Clusters may still pull with them.
+func (s *Setup) notePullsStay(ctx context.Context) {
+	if err := s.readRobots(ctx); err != nil {
+		s.note("The robots of pull accounts stay, and were not listed: %s", view.Clean(err.Error()))
+	} else if marked := s.markedRobots(); len(marked) > 0 {
+		s.note("The robots of these pull accounts stay: %s. Without an agent nothing reports their revocation, so delete "+
+			"them in Harbor when no cluster needs them.", view.Clean(strings.Join(marked, ", ")))
+	}
+}

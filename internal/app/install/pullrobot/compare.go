@@ -1,0 +1,204 @@
+package pullrobot
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/domain/problem"
+	"github.com/fanout-io/fanout/internal/domain/pull"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/pkg/harbor"
+)
+
+// ownProject has the agents' holds and markers. No cluster needs it.
+const ownProject = "fanout"
+
+// Harbor is what a Harbor shows.
+type Harbor struct {
+	Prefix   string // of the names of its robots
+	Robots   []harbor.Robot
+	Projects []harbor.ProjectDetails
+	// Hidden are the names of accounts whose robots the caller may not list.
+	Hidden []string
+}
+
+// Robot returns the robot with a name, or nil.
+func (h Harbor) Robot(name string) *harbor.Robot {
+	for i := range h.Robots {
+		if h.Robots[i].Name == name {
+			return &h.Robots[i]
+		}
+	}
+	return nil
+}
+
+// ProjectNames returns the sorted names of the projects, without proxy caches.
+func (h Harbor) ProjectNames() (names []string) {
+	for _, p := range h.Projects {
+		if p.Upstream == 0 {
+			names = append(names, p.Name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// robotName matches what follows Harbor's prefix. It captures the project, if there is one, and the name.
+var robotName = regexp.MustCompile(`^(?:([a-z0-9]+(?:[._-][a-z0-9]+)*)\+)?([a-z0-9]+(?:[._-][a-z0-9]+)*)$`)
+
+// SplitName returns the project to which a robot belongs, if any, and its short name. ok is false if no robot can have the login.
+func (h Harbor) SplitName(login string) (owner, short string, ok bool) {
+	rest, hasPrefix := strings.CutPrefix(login, h.Prefix)
+	parts := robotName.FindStringSubmatch(rest)
+	if !hasPrefix || parts == nil {
+		return "", "", false
+	}
+	return parts[1], parts[2], true
+}
+
+// IsOriginal reports whether a robot was made by hand at headquarters. It belongs to its account even if that is not
+// valid at headquarters.
+func (s Site) IsOriginal(r *harbor.Robot) bool {
+	if r == nil {
+		return false
+	}
+	_, marked := MarkOf(r)
+	return !marked && grouppath.Parent(s.Group) == ""
+}
+
+// Wanted returns the names of the accounts that should and can have a robot in a Harbor.
+func (s Site) Wanted(h Harbor) (names []string) {
+	for _, a := range s.Accounts {
+		projects, _ := s.expected(a, h)
+		if len(projects) > 0 || s.IsOriginal(h.Robot(a.GetName())) {
+			names = append(names, a.GetName())
+		}
+	}
+	return names
+}
+
+// expected returns the projects that "harbor setup" gives to the robot of an account. There are none if the Harbor needs no
+// such robot yet, or can't have one. exact is false if they fall short of what the account may pull there.
+func (s Site) expected(a *catalogv1.PullAccount, h Harbor) (projects []string, exact bool) {
+	if !pull.ValidAt(a, s.Group) {
+		return nil, true
+	}
+	existing := h.ProjectNames()
+	owner, _, validName := h.SplitName(a.GetName())
+	projects, _, err := s.Layout.Projects(a, existing)
+	switch {
+	case !validName || err != nil:
+		return nil, false
+	case owner == "":
+		return projects, true
+	case slices.Contains(existing, owner) && s.Layout.Allows(a, owner):
+		return []string{owner}, slices.Equal(projects, []string{owner})
+	}
+	return nil, len(projects) == 0
+}
+
+// Compare returns the worst difference between a Harbor and each account, also each revoked one. The worst come first.
+func (s Site) Compare(h Harbor) (found []problem.Robot) {
+	for _, name := range s.Names() {
+		difference := problem.Robot{Account: name}
+		if r := h.Robot(name); r == nil {
+			difference.State = s.withoutRobot(name, h)
+		} else {
+			_, marked := MarkOf(r)
+			difference.State, difference.Project = s.compareRobot(r, h)
+			difference.ByHand = !marked
+		}
+		if difference.State != "" {
+			found = append(found, difference)
+		}
+	}
+	slices.SortStableFunc(found, func(a, b problem.Robot) int { return b.State.Rank() - a.State.Rank() })
+	return found
+}
+
+// withoutRobot returns the state of an account for which Harbor shows no robot, or "" if that is right.
+func (s Site) withoutRobot(name string, h Harbor) problem.RobotState {
+	account := s.Account(name)
+	projects, exact := s.expected(account, h)
+	_, _, validName := h.SplitName(name)
+	mayHaveOriginal := grouppath.Parent(s.Group) == ""
+	matters := account == nil || len(projects) > 0 || mayHaveOriginal
+	switch {
+	case validName && matters && slices.Contains(h.Hidden, name):
+		return problem.RobotNotVisible
+	case len(projects) > 0:
+		return problem.RobotMissing
+	case !exact:
+		return problem.RobotImpossible
+	}
+	return ""
+}
+
+// compareRobot returns the state of a robot that has the name of an account, or "" if they agree.
+func (s Site) compareRobot(r *harbor.Robot, h Harbor) (_ problem.RobotState, lackedProject string) {
+	account := s.Account(r.Name)
+	_, marked := MarkOf(r)
+	validHere := pull.ValidAt(account, s.Group)
+	standsForAccount := validHere || account != nil && s.IsOriginal(r)
+	if !standsForAccount {
+		if r.Usable() && s.Ended(r) != "" {
+			return problem.RobotRevoked, ""
+		}
+		return "", ""
+	}
+
+	secret := s.secretState(r, account)
+	lacked := s.lackedProject(r, account, h)
+	expected, exact := s.expected(account, h)
+	setupCanAdd := exact || slices.Contains(expected, lacked)
+	switch {
+	case marked && RecordedSecret(r).IsZero(): // its setup was interrupted
+		return problem.RobotMissing, ""
+	case !r.Usable() && secret == problem.RobotSecretRevoked: // nobody must enable it before it has a new secret
+		return problem.RobotMissing, ""
+	case !r.Usable():
+		return problem.RobotDisabled, ""
+	case secret == problem.RobotSecretRevoked:
+		return secret, ""
+	case validHere && s.TooWide(r):
+		return problem.RobotTooWide, ""
+	case lacked != "" && (setupCanAdd || s.IsOriginal(r)):
+		return problem.RobotTooNarrow, lacked
+	case marked && !exact:
+		return problem.RobotImpossible, ""
+	}
+	return secret, ""
+}
+
+// secretState returns "" if a robot is known to have a valid secret of its account.
+func (s Site) secretState(r *harbor.Robot, a *catalogv1.PullAccount) problem.RobotState {
+	recorded := RecordedSecret(r)
+	until, hasRevoked := s.RevokedUntil[r.Name]
+	// A robot that has not changed since the revoked secret was created still has that secret.
+	predatesRevoked := hasRevoked && !r.Updated.After(until.AsTime())
+	switch {
+	case hasSecret(a, recorded):
+		return ""
+	case !recorded.IsZero(), predatesRevoked:
+		return problem.RobotSecretRevoked
+	}
+	return problem.RobotSecretNotVerified
+}
+
+// lackedProject returns a private project that an account may pull and its robot may not, or "".
+func (s Site) lackedProject(r *harbor.Robot, a *catalogv1.PullAccount, h Harbor) string {
+	has, _ := r.Pulls()
+	if slices.Contains(has, harbor.AllProjects) {
+		return ""
+	}
+	for _, p := range h.Projects {
+		needsRight := p.Metadata.Public != "true" && p.Upstream == 0 && p.Name != s.Layout.here(ownProject)
+		if needsRight && !slices.Contains(has, p.Name) && s.Layout.Allows(a, p.Name) {
+			return p.Name
+		}
+	}
+	return ""
+}

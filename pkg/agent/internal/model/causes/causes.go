@@ -1,0 +1,372 @@
+// Package causes explains errors to operators. Each explanation has a cause that scripts know, a sentence that says
+// what is wrong, and the action that fixes it.
+package causes
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"io/fs"
+	"net/http"
+	"syscall"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/naming"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/reconcile"
+	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/pkg/transfer"
+	"github.com/fanout-io/fanout/pkg/tree"
+	"github.com/fanout-io/fanout/pkg/trust"
+)
+
+// widerCauses maps an exact cause to the wider one that earlier releases reported for it. Scripts and alerts know the
+// wider one, so it stays the cause in documents and metrics, and the exact one stands beside it.
+var widerCauses = map[string]string{
+	cause.NoAccount:                "credentials",
+	cause.BlobDamaged:              "registry-digest",
+	cause.Ended:                    cause.Unreachable,
+	cause.Revoked:                  cause.Unreachable,
+	cause.Expired:                  cause.Accepted,
+	"frozen-image-lost":            cause.ContentNowhere,
+	"holds-refused":                "registry-refuses",
+	cause.ImageDoesNotFit:          cause.RegistryDisk,
+	"manifest-refused":             "registry-refuses",
+	cause.NewerThanBackup:          cause.Drift,
+	cause.DataLost:                 cause.RaftLog,
+	cause.FoundEmpty:               cause.RaftLog,
+	cause.RestoreUnfinished:        cause.Foreign,
+	cause.Replaced:                 cause.Foreign,
+	cause.PolicyLost:               cause.RefusedByCatalog,
+	cause.NewerData:                cause.Older,
+	cause.OnlyRegistryLacks:        cause.NoMember,
+	"old-format":                   "content-invalid",
+	"policy-faulty":                cause.RefusedByCatalog,
+	cause.LogDamaged:               cause.RaftLog,
+	"registry-certificate-expired": "registry-certificate",
+	"registry-certificate-name":    "registry-certificate",
+	"registry-damaged":             "registry-digest",
+	cause.RegistryBusy:             cause.RegistryError,
+	"registry-gateway":             cause.RegistryError,
+	"registry-storage":             cause.RegistryError,
+	"rights-delete":                "rights",
+	"rights-read":                  "rights",
+	cause.Back:                     cause.Promotion,
+	cause.Subscription:             cause.Deletion,
+	cause.Shadow:                   cause.Accepted,
+	cause.Cloned:                   cause.Unheard,
+	"source-failing":               cause.SourcesUnreachable,
+	"transfer-stalls":              cause.OnlySource,
+	"spool-full":                   cause.DiskFull,
+	"upload-lost":                  "registry-refuses",
+}
+
+// IsPullRule reports whether a problem is that a rule of the registry refuses a pull.
+func IsPullRule(t *treev1.Trouble) bool { return t.GetCause() == cause.PullRule }
+
+// Refusal returns such a problem from the words of the site that has it, or nil without a summary.
+func Refusal(summary, fix string) *treev1.Trouble {
+	if summary == "" {
+		return nil
+	}
+	return New(cause.PullRule, sentence.Quote(summary), sentence.Quote(fix))
+}
+
+// Cause is a reason why a ref can't be delivered or published. Names in braces in summary and fix are placeholders,
+// see Explainer.placeholders. Their order is part of a translation, and stays the same.
+type Cause struct {
+	Name string // the same in all releases
+	is   func(error) bool
+	// summary says in one sentence what is wrong. It follows "REF is not at SITE: ".
+	summary string
+	fix     string // what a person does about it
+}
+
+// All causes of errors, checked in this order: exact ones come before wide ones, and the last one matches every error.
+// TestAdvice lists what each answer of a registry leads to.
+//
+// If errors get a new cause, scripts and alerts still expect the one that they had: it goes into widerCauses. Tests ask
+// for that and for the rest: Chinese texts in pkg/web/assets, and a row in docs/reference/causes.md.
+var All = []Cause{
+	// The image itself, whatever the registry answered about its parts.
+	{"referrers-left-out", as[*LeftOutError],
+		"some signatures or other referrers of {ref} can't be carried",
+		"push them again in a valid format"},
+	{"frozen-image-lost", of(ErrFrozenLost),
+		"the group is frozen, and no site provides the image that {ref} had before the freeze",
+		"if that image is gone for good, end the freeze, so that {site} gets the current one"},
+	{cause.BlobDamaged, as[*DamagedError],
+		"the registry keeps a damaged file of a layer{figures}",
+		"remove the file {file} from the storage of {registry}"},
+	{"image-incomplete", as[*IncompleteError],
+		"the registry has the tag, but not the whole image{figures}",
+		"push {ref} again"},
+	{"old-format", of(registry.ErrSchema1),
+		"the image is in Docker's schema 1, an old format that can't be copied",
+		"pull {ref} and push it again with a client that converts it, such as skopeo copy --format v2s2"},
+	{"name-taken", as[*naming.TakenError],
+		"{owner} and {repository} would both be named {there} in the registry",
+		"give one of them another name with registry.names in the configuration of {site}, and restart its agent"},
+	{"platforms-refused", as[*PlatformsRefusedError],
+		"the registry accepts an index only with all its platforms, but {site} subscribes to some",
+		"remove subscribe.platforms from the configuration of {site}, and restart its agent"},
+
+	// Answers of the registry. What they mean depends on the request.
+	{"registry-storage", of(registry.ErrStorage),
+		"the registry redirects to its storage at {registry}, which does not serve the content{figures}",
+		"check the storage at {registry}, the registry's keys for it, and the clocks of both"},
+	{cause.Quota, when(opsWrite, both(of(registry.ErrQuota), answered(400, 499))),
+		"the quota of project {project} is used up{figures}",
+		"raise the quota of project {project} in {registry}"},
+	{"holds-refused", as[*PrivateError],
+		"staged content can't be kept private in {there}{figures}",
+		"run fanoutctl doctor at {site}, and follow its advice on holds"},
+	{cause.PullRule, when(opsRead, of(registry.ErrPullRule)),
+		"a policy of the registry forbids pulling {ref}{said}",
+		"scan, sign or fix the image, as project {project} in {registry} requires"},
+	{"immutable-tag", when(opsTag, of(registry.ErrImmutable)),
+		"a rule of the registry makes {ref} immutable",
+		"change the rule for immutable tags of {there} in {registry}"},
+	{cause.ReadOnly, when(opsChange, of(registry.ErrReadOnly)),
+		"the registry is in read-only mode",
+		"turn off read-only mode in {registry}"},
+	{"proxy-cache", when(opsNamed, of(registry.ErrProxyCache)),
+		"project {project} is a proxy cache and accepts no pushes",
+		"push the image to another project"},
+	{cause.NoProject, of(registry.ErrNoProject),
+		"the registry has no project {project}, and the agent's account may not create it",
+		"create {projects} in {registry}"},
+	{"upload-lost", when(opsUpload, coded("BLOB_UPLOAD_UNKNOWN", "BLOB_UPLOAD_INVALID", "RANGE_INVALID")),
+		"the registry lost an upload before it was complete",
+		"let all replicas of {registry} use the same storage and the same http.secret"},
+	{cause.NoRepository, when(opsWrite, of(registry.ErrNotFound)),
+		"the registry has no repository {there}, and does not create repositories on push",
+		"create {repositories} in {registry}"},
+	{"repository-name", when(opsNamed, of(registry.ErrName)),
+		"the registry does not accept the repository name {there}",
+		"push the image under a name that {registry} accepts, such as one with fewer parts"},
+	{"name-without-project", of(registry.ErrNameWithoutProject),
+		"repositories in Harbor are named PROJECT/NAME, but {repository} has no project",
+		"push the image with a project in its name, such as library/{repository}"},
+	{"project-name", of(registry.ErrProjectName),
+		"Harbor does not accept the project name {project}",
+		"push the image under another project name, of lower-case letters and digits with a single '.', '_' or '-' between them"},
+	{"foreign-layers", of(registry.ErrForeignLayer),
+		"the registry rejects images with foreign layers, such as Windows images",
+		"allow the URLs of the layers in {registry} (distribution registry: validation.manifests.urls.allow)"},
+	{"build-cache", of(registry.ErrBuildCache),
+		"the registry does not accept an index of layers, which is how build caches are stored",
+		"export the cache with image-manifest=true"},
+	{"digest-algorithm", of(registry.ErrDigestAlgorithm),
+		"the registry does not support SHA-512 digests",
+		"build the image with SHA-256 digests"},
+	{"blob-unknown", when(opsPut, of(registry.ErrBlobUnknown)),
+		"the registry lost content that was just pushed to it",
+		"do not run the garbage collector of {registry} while images are pushed"},
+	{cause.NoAccount, as[*noAccountError],
+		"the registry requires an account, but registry.username is not set",
+		"set registry.username and registry.passwordFile of {site}, and restart its agent"},
+	{"credentials", either(passwordRefused, when(opsLogin, either(of(registry.ErrUnauthorized),
+		of(registry.ErrDenied)))),
+		"the registry does not accept the agent's credentials",
+		"set registry.username and registry.passwordFile of {site} to an account of {registry}, and restart its agent"},
+	{cause.RateLimited, of(registry.ErrTooMany),
+		"the registry limits the rate of requests",
+		"raise the request limit of {registry}"},
+	{"too-large", when(opsWrite, of(registry.ErrTooLarge)),
+		"the registry, or a proxy in front of it, rejects requests of this size",
+		"raise the limit for request bodies in front of {registry} (nginx: client_max_body_size 0)"},
+	{"registry-lists-not", when(opsList, Refuses),
+		"the registry does not list its repositories for the agent's account",
+		"name the repositories in registry.repositories of {site}, and restart its agent"},
+	{"rights", when(opsWrite, notAllowed),
+		"the agent's account may not push to {there}",
+		"give the agent's account the right to push to {there} in {registry}"},
+	{"rights-delete", when(opsDelete, notAllowed),
+		"the agent's account may not delete tags in {there}",
+		"give the agent's account the right to delete tags in {there} in {registry}"},
+	{"rights-read", when(opsNamed, notAllowed),
+		"the agent's account may not read {there}",
+		"give the agent's account the right to pull from {there} in {registry}"},
+	{"registry-digest", when(opsWrite, either(of(registry.ErrDigest), coded("SIZE_INVALID"))),
+		"the registry received other bytes than the agent sent",
+		"check whether a proxy between {site} and {registry} changes content"},
+	{"registry-damaged", when(opsRead, both(of(registry.ErrDigest), answered(0, 399))),
+		"the registry returns content that does not match its digest",
+		"run fanoutctl verify {site} --deep --repair"},
+	{cause.ImageDoesNotFit, as[*NoRoomError],
+		"the disk of the registry is full, and the image needs {lacks} more",
+		"free space on the disk of {storage}"},
+	{cause.RegistryDisk, either(as[*DiskFullError], of(registry.ErrDiskFull)),
+		"the disk of the registry is full",
+		"free space on the disk of {storage}"},
+	{"registry-certificate-expired", certificateExpired,
+		"the certificate of {certified} has expired",
+		"renew the certificate of {registry}"},
+	{"registry-certificate-name", as[x509.HostnameError],
+		"the certificate of {certified} is not valid for the name {registry}",
+		"set registry.url of {site} to a name in the certificate, and restart its agent"},
+	{"registry-certificate", as[*tls.CertificateVerificationError],
+		"the certificate of {certified} is not trusted",
+		"set registry.caFile of {site} to the authority of that certificate, and restart its agent"},
+	{"token-service", as[*registry.TokenServiceError],
+		"the registry sends the agent to another private address for its tokens, {tokenService}",
+		"if the password may be sent there, set registry.tokenService: {tokenService} in the configuration of " +
+			"{site}, and restart its agent"},
+	{"registry-hangs", of(registry.ErrHangs),
+		"the registry accepts requests but does not answer them",
+		"check the storage and the database of {registry}"},
+	{"registry-silent", of(ErrSilent),
+		"the registry does not answer in time",
+		"check {registry}, its storage and the network to it"},
+	{"registry-deletes-not", when(opsDelete, of(registry.ErrUnsupported)),
+		"deletion is disabled in the registry",
+		"enable deletion in {registry}"},
+	{cause.RegistryTakesNoPush, when(opsWrite, answered(http.StatusMethodNotAllowed, http.StatusMethodNotAllowed)),
+		"the registry accepts no pushes; it may be a mirror",
+		"set registry.url of {site} to a registry that accepts pushes, and restart its agent"},
+	{"manifest-refused", when(opsPut, otherManifest),
+		"the registry does not accept this kind of manifest{said}",
+		"allow this kind of manifest in {registry}"},
+	{"registry-lacks", when(opsExisting, of(registry.ErrNotFound)),
+		"the registry has lost content",
+		"run fanoutctl verify {site} --repair"},
+	{"registry-answer", either(
+		when(opsAlways, either(of(registry.ErrNotFound), of(registry.ErrUnsupported))),
+		both(as[*registry.Error], of(registry.ErrInvalid))),
+		"the server at {registry} does not answer like the configured registry",
+		"correct registry.url and registry.type of {site}, and restart its agent"},
+	{"registry-gateway", either(
+		answered(http.StatusBadGateway, http.StatusBadGateway),
+		answered(http.StatusGatewayTimeout, http.StatusGatewayTimeout)),
+		"the proxy in front of the registry gets no answer from it",
+		"check that the registry behind {registry} works"},
+	{cause.RegistryBusy, answered(http.StatusServiceUnavailable, http.StatusServiceUnavailable),
+		"the registry is overloaded or not ready{said}",
+		"check the load and the log of {registry}"},
+	{cause.RegistryError, both(of(registry.ErrUnavailable), answered(400, 999)),
+		"the registry has an internal error{said}",
+		"check the log of {registry}"},
+	{"referrers-overwritten", when([]registry.Operation{registry.OpEnterReferrer}, answered(0, 0)),
+		"other clients keep overwriting the list of signatures of an image in {there}",
+		"find out what else writes to {there} in {registry}"},
+	{"registry-unreachable", both(of(registry.ErrUnavailable), as[*registry.Error]),
+		"the registry does not answer",
+		"start {registry}, or fix the network between it and {site}"},
+	{"registry-refuses", as[*registry.Error],
+		"the registry rejects the request{said}",
+		"check the log of {registry}"},
+
+	// The disk of this site.
+	{"blob-larger-than-spool", of(store.ErrTooLarge),
+		"a blob is larger than the spool",
+		"raise limits.spool of {site} above the size of the blob, and restart its agent"},
+	{cause.DiskFull, either(of(syscall.ENOSPC), of(syscall.EDQUOT)),
+		"the disk of the agent is full",
+		"free space on the disk of {disk}"},
+	{"spool-full", of(store.ErrNoSpace),
+		"the spool is full of content that is in use",
+		"raise limits.spool of {site}, and restart its agent"},
+	{cause.DiskError, either(as[*fs.PathError], files.IsDiskFault, of(store.ErrDamaged)),
+		"the disk of the agent fails",
+		"check the disk of {disk}"},
+
+	// No site sends the content.
+	{cause.Older, func(err error) bool { return transfer.OlderVersionOf(err) != nil },
+		"{older} runs a version that does not carry {kind}",
+		"upgrade the agent of {older}"},
+	{cause.ContentAltered, either(of(transfer.ErrBadSource), anySource(transfer.ErrCorrupt),
+		of(store.ErrDigestMismatch)),
+		"the received content does not match its digest",
+		"run fanoutctl verify{source} --deep --repair"},
+	{"transfer-stalls", of(errSourceRuns),
+		"the agent of {silent} is connected, but transfers from it stall",
+		"check the network between {site} and {silent}; if it drops large packets, as a VPN with a wrong MTU does, " +
+			"set net.ipv4.tcp_mtu_probing=1 at both ends"},
+	{cause.OnlySource, func(err error) bool { return len(transfer.SilentSites(err)) > 0 },
+		"{silent} does not answer, and no other site has the content",
+		"start the agent of {silent}, or fix the network to it"},
+	{"source-failing", func(err error) bool { return len(transfer.FailingSites(err)) > 0 },
+		"{failing} answers, but can't send the content",
+		"check the registry and the disk of {failing}"},
+	{cause.NoParent, anySource(ErrNoParent),
+		"no site with a registry in the group above can be reached, and no member of this group has the content",
+		"start the agents beside the registries of {parent}, or fix the network to them"},
+	{cause.OnlyRegistryLacks, anySource(ErrAlone),
+		"the only registry of {group} lacks the content, and no connected group has returned it",
+		"push {ref} again, or unpublish it"},
+	{cause.NoMember, anySource(ErrNoMember),
+		"no other member of {group} can be reached",
+		"start the other agents of {group}, or fix the network to them"},
+	{cause.ContentNowhere, of(transfer.ErrNotFound),
+		"no site that can be reached has the content",
+		"push {ref} again at headquarters"},
+	{"not-in-scope", of(transfer.ErrDenied),
+		"the group above does not provide it to this group",
+		"add {repository} to subscribe.repositories in the Group document for {parent}, or, if the configuration of its agents sets it, change that and restart them"},
+	{cause.SourcesUnreachable, either(
+		of(transfer.ErrUnavailable), of(transfer.ErrStalled), of(transfer.ErrTruncated), of(transfer.ErrProtocol)),
+		"no source can provide the content now",
+		"run fanoutctl tree at headquarters to see which site has a problem"},
+	{"content-invalid", either(
+		of(registry.ErrInvalid), of(reconcile.ErrMalformed),
+		of(transfer.ErrSize), of(transfer.ErrInvalid), of(store.ErrSizeMismatch)),
+		"the image itself is invalid{figures}",
+		"build the image again, and push it at headquarters"},
+
+	// Signed records.
+	{"record-altered", of(trust.ErrForged),
+		"its record is not as headquarters signed it, so {site} keeps what it has",
+		"check the agents of {parent}: one of them, or of a group above it, changed the record"},
+	{cause.RecordUnsigned, of(trust.ErrUnsigned),
+		"headquarters has not signed its record, and trust.records of {site} requires that",
+		"set trust.key at headquarters, and upgrade all agents between it and {site}"},
+
+	// Publishing, and everything else.
+	{cause.NoRoot, either(of(tree.ErrNoRoot), of(tree.ErrNotRoot), of(tree.ErrUnknownOutcome), of(tree.ErrStopped)),
+		"the group has no root now, so nothing can be published",
+		"start the members of {group} that are down"},
+	{"refused-by-root", either(of(tree.ErrRefused), of(tree.ErrRubbish), of(tree.ErrRemoved)),
+		"the root of {group} refuses this site",
+		"run fanoutctl doctor at {site}"},
+	{"policy-faulty", as[*PolicyError],
+		"a policy that seems to be meant for {repository} has a fault, so pushes to it wait",
+		"correct the policy that fanoutctl doctor names at headquarters, and apply it again"},
+	{cause.RefusedByCatalog, as[*catalog.Refusal],
+		"the catalog rejects the change{said}",
+		"run fanoutctl where {ref} to see what it conflicts with"},
+	{cause.RaftLog, of(ErrBehind),
+		"the raft log of {site} can't be written, so its catalog is out of date",
+		"check the disk of {disk}"},
+	{"keeps-changing", of(ErrChanged),
+		"it changes in the registry or in the catalog before an attempt is complete",
+		"find out what keeps changing {ref} in {registry}"},
+	{"timed-out", of(context.DeadlineExceeded),
+		"the operation timed out",
+		"check the load of {site} and of {registry}"},
+	{cause.AgentError, func(error) bool { return true },
+		"the agent has an internal error{said}",
+		"report it with the log of {site}"},
+}
+
+// causeOf returns the cause of an error.
+func causeOf(err error) Cause {
+	for _, c := range All {
+		if c.is(err) {
+			return c
+		}
+	}
+	return All[len(All)-1]
+}
+
+// Refuses reports whether the registry refuses a request or does not support it, as opposed to having failed.
+func Refuses(err error) bool {
+	return errors.Is(err, registry.ErrUnauthorized) || errors.Is(err, registry.ErrDenied) ||
+		errors.Is(err, registry.ErrNotFound) || errors.Is(err, registry.ErrUnsupported)
+}

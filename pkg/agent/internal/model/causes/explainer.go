@@ -1,0 +1,359 @@
+package causes
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/naming"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/harbor"
+	"github.com/fanout-io/fanout/pkg/transfer"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+// MaxClockDifference is how much the clocks of two sites of headquarters may differ.
+const MaxClockDifference = 2 * time.Second
+
+// Explainer explains errors of one site.
+type Explainer struct {
+	Config  *config.Config
+	Names   *naming.Names
+	Missing *Missing
+	// HeldBytes returns how much of a project is held content; nil: none.
+	HeldBytes func(project string) int64
+	// Roster returns the agents that are connected now; nil: that is not known.
+	Roster func() tree.Roster
+
+	Address    string // of the registry; empty at a witness
+	ConfigFile string // the agent's configuration; empty: it is not known
+}
+
+// Explain returns what an error means for a ref, and what a person does about it. Without a ref it takes the repository
+// from the registry's answer.
+func (x *Explainer) Explain(ref catalog.Ref, err error) *treev1.Trouble {
+	if signature := new(SignatureError); errors.As(err, &signature) {
+		t := x.Explain(signature.Ref, signature.Err)
+		t.Summary, t.SummarySentence = sentence.Fields(SignatureMissing(signature.Ref.Tag, Summary(t)))
+		return t
+	}
+	err = x.withContact(x.withoutAccount(registryFailure(err)))
+	c := causeOf(err)
+	var e *registry.Error
+	if errors.As(err, &e) && ref == (catalog.Ref{}) {
+		ref.Repository = e.Repository
+	}
+	refused := new(RefusedError)
+	if errors.As(err, &refused) {
+		ref = refused.Ref // it may be another ref of the same set
+	}
+	if errors.As(err, new(*PrivateError)) {
+		ref = catalog.Ref{Repository: registry.HeldRepository}
+	}
+	v := x.placeholders(ref)
+	x.addDetails(v, c, err)
+	var stays *sentence.Sentence
+	if refused.Next != "" {
+		v["{ref}"] = ref.Repository + "@" + digests.Short(refused.Next)
+		stays = sentence.New("tag-stays", "the tag %s stays as it is", ref)
+	}
+	t := New(c.Name, sentence.Join(c.summaryTemplate().fill(v), stays), x.fixOf(c, err).fill(v))
+	if e != nil {
+		t.Status, t.Code, t.Message = uint32(e.Status), e.Code, e.Message
+	}
+	return t
+}
+
+// ExplainWithError is Explain without a ref, for reports that have no other place for the error itself.
+func (x *Explainer) ExplainWithError(err error) *treev1.Trouble {
+	t := x.Explain(catalog.Ref{}, err)
+	t.Error = wording.Error(err)
+	return t
+}
+
+// Summarize returns the text of Describe.
+func (x *Explainer) Summarize(err error) string { return x.Describe(err).GetText() }
+
+// Describe returns what an error means, in one sentence. Everything that people read about an error begins with it;
+// the whole error is in JSON documents and in the log.
+func (x *Explainer) Describe(err error) *sentence.Sentence {
+	var answer interface{ GRPCStatus() *status.Status }
+	if errors.As(err, &answer) && !errors.As(err, new(*transfer.SourcesError)) {
+		return sentence.Quote(wording.Of(err)) // another agent has explained it
+	}
+	return Summary(x.Explain(catalog.Ref{}, err))
+}
+
+// CallerError returns what the caller of a command gets for an error: one sentence, with the action in its details. An
+// error that was written for callers stays as it is.
+func (x *Explainer) CallerError(ctx context.Context, ref catalog.Ref, err error) error {
+	var answer interface{ GRPCStatus() *status.Status }
+	if err == nil || ctx.Err() != nil || errors.As(err, &answer) {
+		return err
+	}
+	if refusal := new(catalog.Refusal); errors.As(err, &refusal) {
+		return status.Error(codes.FailedPrecondition, refusal.Message) // it says what is wrong, and the fix
+	}
+	t := x.Explain(ref, err)
+	code := codes.FailedPrecondition
+	if errors.Is(err, registry.ErrUnavailable) || t.GetCause() == cause.NoRoot {
+		code = codes.Unavailable
+	}
+	st := status.New(code, t.GetSummary())
+	if with, err := st.WithDetails(t); err == nil {
+		st = with
+	}
+	return st.Err()
+}
+
+// withoutAccount marks the refusal of a request by a registry for which no account is configured.
+func (x *Explainer) withoutAccount(err error) error {
+	if x.Config.Registry.Type != "embedded" && x.Config.Registry.Username == "" && notAllowed(err) {
+		return &noAccountError{Err: err}
+	}
+	return err
+}
+
+// withContact marks the silence of sources whose heartbeats still arrive. Nobody needs to start those.
+func (x *Explainer) withContact(err error) error {
+	silent := transfer.SilentSites(err)
+	if len(silent) == 0 || x.Roster == nil {
+		return err
+	}
+	roster := x.Roster()
+	connected := roster.Members
+	if roster.Parent != "" { // otherwise they are the last known ones
+		connected = slices.Concat(connected, roster.Parents)
+	}
+	for _, site := range silent {
+		if !slices.ContainsFunc(connected, func(p tree.Peer) bool { return p.Site == site }) {
+			return err
+		}
+	}
+	return fmt.Errorf("%w: %w", errSourceRuns, err)
+}
+
+// HarborSetup returns the command that gives the agent what it lacks in Harbor. With write, or if something is missing in
+// the agent's configuration, it also changes that.
+func (x *Explainer) HarborSetup(write bool) string {
+	c := x.Config
+	return harbor.SetupCommand(c.Registry.URL, x.ConfigFile, write || c.Registry.Username == "" || c.Headquarters() && c.Webhook.URL == "")
+}
+
+// FixFor returns what a person does now about a cause that a ref has.
+func (x *Explainer) FixFor(cause string, ref catalog.Ref) *sentence.Sentence {
+	i := slices.IndexFunc(All, func(c Cause) bool { return c.Name == cause })
+	return All[i].fixTemplate().fill(x.placeholders(ref))
+}
+
+// ProjectHere returns the first part of the name that a repository has in the registry.
+func (x *Explainer) ProjectHere(repo string) string {
+	return naming.ProjectOf(x.Names.Rules.Name(repo))
+}
+
+// placeholders returns the values that do not depend on the error.
+func (x *Explainer) placeholders(ref catalog.Ref) values {
+	v := values{
+		"{ref}":          ref.Repository,
+		"{repository}":   ref.Repository,
+		"{there}":        x.Names.Rules.Name(ref.Repository), // the repository's name in the registry
+		"{project}":      x.ProjectHere(ref.Repository),
+		"{registry}":     x.Address,
+		"{certified}":    sentence.New("the-registry", "the registry"), // what presented a certificate
+		"{storage}":      x.Address,
+		"{disk}":         x.Config.DataDir,
+		"{username}":     x.Config.Registry.Username,
+		"{passwordFile}": x.Config.Registry.PasswordFile,
+		"{site}":         x.Config.Site,
+		"{setup}":        x.HarborSetup(true),
+		"{group}":        x.Config.Group,
+		"{parent}":       cmp.Or(grouppath.Parent(x.Config.Group), x.Config.Group),
+		"{source}":       "", // the site that sent wrong bytes, as an argument
+
+		"{repositories}": x.ToCreate(cause.NoRepository, ref.Repository, maxToCreate),
+		"{projects}":     x.ToCreate(cause.NoProject, ref.Repository, maxToCreate),
+	}
+	if ref.Tag != "" {
+		v["{ref}"] = ref.String()
+	}
+	if x.Config.Registry.Type == "embedded" {
+		v["{storage}"] = x.Config.Registry.Data
+	}
+	return v
+}
+
+// addDetails adds the values that come from the error.
+func (x *Explainer) addDetails(v values, c Cause, err error) {
+	var (
+		taken      *naming.TakenError
+		size       *SizeError
+		incomplete *IncompleteError
+		tokens     *registry.TokenServiceError
+		full       *DiskFullError
+		redirect   *registry.RedirectError
+	)
+	if errors.As(err, &redirect) {
+		v["{certified}"] = sentence.New("redirect-target", "%s, to which the registry redirects,", redirect.Host)
+		v["{registry}"] = redirect.Host
+		if errors.Is(err, registry.ErrStorage) {
+			v["{figures}"] = sentence.Quote(redirect.Err.Error())
+		}
+	}
+	if private := new(PrivateError); c.Name == "holds-refused" && errors.As(err, &private) {
+		v["{figures}"] = quote(private.Err)
+	}
+	if q, ok := registry.QuotaOf(err); ok && q.Limit != "" {
+		v["{figures}"] = sentence.New("quota-figures", "%s of %s, and %s more are needed", q.Used, q.Limit, q.Adding)
+		if x.HeldBytes != nil {
+			if n := x.HeldBytes(q.Project); n > 0 {
+				v["{figures}"] = sentence.New("quota-figures-held",
+					"%s of %s, of which %s are held content, and %s more are needed", q.Used, q.Limit, phrase.Bytes(n), q.Adding)
+			}
+		}
+	}
+	if errors.As(err, &size) {
+		v["{figures}"] = sentence.Quote(size.What())
+	}
+	if errors.As(err, &incomplete) {
+		v["{figures}"] = sentence.New("part-missing", "%s is missing", sentence.Quote(incomplete.What))
+	}
+	if damaged := new(DamagedError); errors.As(err, &damaged) {
+		v["{figures}"] = sentence.New("damaged-figures", "%s of %s bytes", damaged.Has, damaged.Named)
+		if damaged.Has == damaged.Named {
+			v["{figures}"] = sentence.New("wrong-bytes", "its bytes do not match its digest")
+		}
+		v["{file}"] = BlobFile(damaged.Blob)
+	}
+	if errors.As(err, &taken) {
+		v["{owner}"], v["{there}"] = taken.Owner, taken.Name
+	}
+	if errors.As(err, &tokens) {
+		v["{tokenService}"] = tokens.Service
+	}
+	if errors.As(err, &full) {
+		v["{storage}"] = sentence.New("disk-left", "%s, which has %s left", x.Config.Registry.Data, phrase.Bytes(full.Left))
+	}
+	if noRoom, ok := errors.AsType[*NoRoomError](err); ok {
+		v["{lacks}"] = phrase.Bytes(noRoom.Lacks)
+	}
+	if older := transfer.OlderVersionOf(err); older != nil {
+		v["{older}"], v["{kind}"] = older.Site, sentence.Quote(older.What)
+	}
+	if sites := transfer.SilentSites(err); len(sites) > 0 {
+		v["{silent}"] = strings.Join(sites, ", ")
+	}
+	if sites := transfer.FailingSites(err); len(sites) > 0 {
+		v["{failing}"] = strings.Join(sites, ", ")
+	}
+	if site := badSource(err); site != "" {
+		v["{source}"] = " " + site
+	}
+	if strings.Contains(c.summary, "{said}") {
+		v["{said}"] = quote(err)
+	} else if c.Name == "content-invalid" && v["{figures}"] == nil {
+		v["{figures}"] = quote(err)
+	}
+}
+
+// badSource returns the site that sent content with wrong bytes, or "" if it is not known.
+func badSource(err error) string {
+	var all *transfer.SourcesError
+	if errors.As(err, &all) {
+		for i, err := range all.Errs {
+			if s := all.Sources[i]; s.Site != "" && (errors.Is(err, transfer.ErrBadSource) || errors.Is(err,
+				transfer.ErrCorrupt)) {
+				return s.Site
+			}
+		}
+	}
+	return ""
+}
+
+// maxQuote bounds what a sentence quotes of an error, in bytes.
+const maxQuote = 120
+
+// quote returns what distinguishes an error from others with the same cause: the message of a registry
+// without its error code, or the innermost error of a chain.
+func quote(err error) *sentence.Sentence {
+	var (
+		e       *registry.Error
+		refusal *catalog.Refusal
+		text    string
+	)
+	switch {
+	case errors.As(err, &e):
+		text = e.Message
+		if e.Code == "" && e.Status != 0 { // from a proxy, and often a whole page
+			text = ""
+		} else if e.Status < http.StatusInternalServerError {
+			text = afterCode(e.Code, text)
+		} else {
+			text = lastPart(text)
+		}
+		text, _, _ = strings.Cut(text, harborSetting)
+		text = cmp.Or(text, strings.TrimSpace(fmt.Sprintf("status %d %s", e.Status, e.Code)))
+	case errors.As(err, &refusal):
+		text = refusal.Message
+	default:
+		text = wording.Error(innermost(err))
+	}
+	text = phrase.Clip(text, maxQuote)
+	return sentence.Quote(strings.TrimRight(text, "."))
+}
+
+// afterCode returns the first part of a message that says more than its error code.
+func afterCode(code, message string) string {
+	parts := strings.Split(message, ": ")
+	for len(parts) > 1 && strings.EqualFold(strings.ReplaceAll(code, "_", " "), parts[0]) {
+		parts = parts[1:]
+	}
+	return parts[0]
+}
+
+// lastPart returns the end of a chain of errors in the message of a registry.
+func lastPart(text string) string {
+	text = wording.FirstLine(text)
+	return strings.TrimSpace(text[strings.LastIndex(text, ": ")+1:])
+}
+
+// innermost returns the last error of a chain that wraps another one. The very last one is often only a kind, such as
+// registry.ErrInvalid.
+func innermost(err error) error {
+	for unwrap(unwrap(err)) != nil {
+		err = unwrap(err)
+	}
+	return err
+}
+
+// unwrap is errors.Unwrap, but takes the last one of several errors.
+func unwrap(err error) error {
+	var all []error
+	switch e := err.(type) {
+	case *transfer.SourcesError:
+		all = e.Errs
+	case interface{ Unwrap() []error }:
+		all = e.Unwrap()
+	}
+	if len(all) > 0 {
+		return all[len(all)-1]
+	}
+	return errors.Unwrap(err)
+}

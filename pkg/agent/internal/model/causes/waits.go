@@ -1,0 +1,295 @@
+package causes
+
+import (
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/clock"
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// Reasons why a site does not show what the catalog has, though nothing failed. Those of rollouts are in releases.go.
+
+// ExplainDrift explains why a change that somebody made in the registry here is left alone. shown is the digest that
+// the tag has now; empty if it was deleted.
+func (x *Explainer) ExplainDrift(ref catalog.Ref, shown string) *treev1.Trouble {
+	if x.Config.Headquarters() && shown == "" {
+		return New(cause.Drift,
+			sentence.New("deletion-unpublished",
+				"it was deleted in that registry, and by publish.deletes such a deletion is not published"),
+			sentence.New("fix-deletion-unpublished", "run fanoutctl unpublish %s to delete it everywhere", ref))
+	}
+	summary := sentence.New("drift-changed", "the tag was changed there, and drift is set to report")
+	if shown == "" {
+		summary = sentence.New("drift-deleted", "the tag was deleted there, and drift is set to report")
+	}
+	return New(cause.Drift, summary, sentence.New("fix-drift", "set drift to repair in the Group document for %s, or, if the "+
+		"configuration of its agents sets it, change that and restart them", x.Config.Group))
+}
+
+// DifferenceAccepted explains a change in a registry that the settings accept.
+func DifferenceAccepted() *treev1.Trouble {
+	return New(cause.Accepted, sentence.New("drift-accepted", "the tag was changed there, and drift is set to accept"),
+		sentence.New("fix-drift-accepted", "set drift to repair in the Group document for the group, or, if the "+
+			"configuration of its agents sets it, change that and restart them"))
+}
+
+// NotSelected is the reason of a tag that a group does not subscribe to.
+func NotSelected(group, tag string) *sentence.Sentence {
+	return sentence.New("not-selected", "subscribe.tags of %s does not select the tag %s", group, tag)
+}
+
+// Expired explains why a site need not have a tag. everywhere is false if only its own registry has deleted the tag.
+func Expired(ref catalog.Ref, everywhere bool) *treev1.Trouble {
+	if everywhere {
+		return New(cause.Expired,
+			sentence.New("expired", "headquarters has deleted the tag, so only the sites that have the image keep it"),
+			sentence.New("fix-expired", "to deliver it again, push it, or run fanoutctl undo %s", ref))
+	}
+	return New(cause.Expired,
+		sentence.New("expired-there", "that registry has deleted the tag, and other sites still get the image"),
+		sentence.New("fix-expired-there", "to get it back there, run fanoutctl deletions restore %s", ref))
+}
+
+// maxPurgeNames bounds the names in the explanation of a purge.
+const maxPurgeNames = 5
+
+// PurgeBlocked explains that tags which a purge does not delete need its image.
+func PurgeBlocked(tags []string) *treev1.Trouble {
+	return New(cause.Purge,
+		sentence.New("purge-blocked", "the image stays, since other tags in that registry need it: %s",
+			sentence.List(tags, maxPurgeNames)),
+		sentence.New("fix-purge-blocked", "delete these tags in the site's registry, or purge them if they are published"))
+}
+
+// PurgeShared explains that other images have manifests of a purged one.
+func PurgeShared(images []string) *treev1.Trouble {
+	return New(cause.Purge,
+		sentence.New("purge-shared", "the image or a part of it stays, since these have it, too: %s",
+			sentence.List(images, maxPurgeNames)),
+		sentence.New("fix-purge-shared", "purge each of them, or delete it in the site's registry if it was never "+
+			"published: fanoutctl unpublish %s --purge", images[0]))
+}
+
+// PurgePartStays explains that a purged image is deleted, except for the manifests that published refs need.
+func PurgePartStays(refs []string) *treev1.Trouble {
+	return New(cause.Purge,
+		sentence.New("purge-part-stays", "the image is deleted, except for the manifests that these have, too: %s",
+			sentence.List(refs, maxPurgeNames)),
+		sentence.New("fix-purge-part-stays",
+			"if those manifests must go too, purge each of them: fanoutctl unpublish %s --purge", refs[0]))
+}
+
+// PurgeReferenced explains that an index, which the agent can't find, keeps a manifest of a purged image.
+func PurgeReferenced(repo string) *treev1.Trouble {
+	return New(cause.Purge,
+		sentence.New("purge-referenced", "the image or a part of it stays, since an index without a tag names it"),
+		sentence.New("fix-purge-referenced", "delete the artifacts without a tag of %s in the site's registry", repo))
+}
+
+// PurgeIgnored explains that a registry accepts a deletion, and does not carry it out.
+func PurgeIgnored() *treev1.Trouble {
+	return New(cause.Purge, sentence.New("purge-ignored", "the registry still serves a manifest that it has deleted"),
+		sentence.New("fix-purge-ignored", "clear the cache of the registry, or of a proxy in front of it"))
+}
+
+// PurgeUnknown explains that a site only deletes the tag of a purge.
+func PurgeUnknown(site string) *treev1.Trouble {
+	return New(cause.Older,
+		sentence.New("purge-unknown", "the image stays, since the agent there, or one above it, is too old to purge"),
+		sentence.New("fix-purge-unknown", "upgrade the agent of %s, and those above it", site))
+}
+
+// Upgrade is the advice for a site whose version is too old.
+func Upgrade(site string) *sentence.Sentence {
+	return sentence.New("fix-older-version", "upgrade the agent of %s", site)
+}
+
+// Shadow explains a tag that a site in shadow mode leaves as it is. why is the reason of the decision.
+func Shadow(would *sentence.Sentence, why string) *treev1.Trouble {
+	return New(cause.Shadow,
+		sentence.New("shadow-mode", "the site is in shadow mode; otherwise it %s: %s", would, sentence.Quote(why)),
+		sentence.New("fix-shadow-mode", "when all is as you want it, take the repositories over with 'fanoutctl harbor cutover'"))
+}
+
+// Would returns what a site in shadow mode would do to make a tag show a digest, or none.
+func Would(digest string) *sentence.Sentence {
+	if digest == "" {
+		return sentence.New("would-delete", "would delete the tag")
+	}
+	return sentence.New("would-deliver", "would deliver %s", digest)
+}
+
+// IsShadow reports whether a tag is left as it is because of the shadow mode.
+func IsShadow(t *treev1.Trouble) bool { return t.GetExactCause() == cause.Shadow }
+
+// SignatureHeld explains a signature that a registry has collected with its image.
+func SignatureHeld() *treev1.Trouble {
+	return New(cause.Accepted,
+		sentence.New("signature-held", "the signature was deleted with its image, and comes back with it"), nil)
+}
+
+// SignatureMissing returns the reason of an image whose signature has a tag of its own, and is not delivered.
+func SignatureMissing(tag string, why *sentence.Sentence) *sentence.Sentence {
+	return sentence.New("signature-missing", "its signature %s is missing: %s", tag, why)
+}
+
+// Queued is the reason of a ref that waits, if no other is known.
+func Queued() *sentence.Sentence { return sentence.New("queued", "it is queued there") }
+
+// SharedStorage explains why a site leaves a delivery to another one.
+func SharedStorage(deliverer string) *treev1.Trouble {
+	t := New(cause.Shared,
+		sentence.New("shared-storage", "%s delivers to the storage that this site shares with it", deliverer), nil)
+	t.Deliverer = deliverer
+	return t
+}
+
+// Witness explains why nothing is delivered to a witness.
+func Witness() *treev1.Trouble {
+	return New(cause.Witness, sentence.New("witness", "it is a witness: it has no registry"), nil)
+}
+
+// Stop returns the error with which a budget stops transfers. The error crosses links, and Stopped reads it.
+func Stop(why *treev1.Trouble, until time.Time) transfer.StoppedError {
+	// Encoding fails only for invalid text. The plain texts are enough then.
+	encoded, _ := proto.Marshal(&treev1.Trouble{SummarySentence: why.GetSummarySentence(), MendSentence: why.GetMendSentence()})
+	return transfer.StoppedError{Reason: why.GetSummary(), Fix: why.GetMend(), Sentences: string(encoded), Until: until}
+}
+
+// Stopped explains why a ref waits for a budget.
+func Stopped(stop transfer.StoppedError) *treev1.Trouble {
+	sent := &treev1.Trouble{}
+	if err := proto.Unmarshal([]byte(stop.Sentences), sent); err != nil {
+		sent = nil
+	}
+	return New(cause.Budget, sentence.Of(stop.Reason, sent.GetSummarySentence()), sentence.Of(stop.Fix, sent.GetMendSentence()))
+}
+
+// DeletionWaits explains why a ref that is gone from a registry of headquarters still exists elsewhere.
+func DeletionWaits(ref catalog.Ref) *treev1.Trouble {
+	return New(cause.Deletion,
+		sentence.New("deletion-waits",
+			"it disappeared from that registry, and the deletion of many tags, or of one that a release "+
+				"or its rollback needs, waits for approval"),
+		sentence.New("fix-deletion-waits", "run fanoutctl deletions restore %s to get it back, or fanoutctl deletions "+
+			"allow %s to delete it everywhere", ref, ref))
+}
+
+// SubscriptionWaits explains why a changed subscription waits. It returns nil if nothing would be lost.
+func SubscriptionWaits(l *desired.Loss) *treev1.Trouble {
+	var summary *sentence.Sentence
+	switch {
+	case l == nil:
+		return nil
+	case len(l.Emptied) > 0:
+		summary = sentence.New("subscription-empties", "the changed subscription waits for approval, because it would "+
+			"remove all tags of repositories such as %s", strings.Join(l.Emptied, ", "))
+	case l.Tags > 0:
+		summary = sentence.New("subscription-removes-tags", "the changed subscription waits for approval, because it "+
+			"would remove %s tags, which is more than half of all", l.Tags)
+	default:
+		summary = sentence.New("subscription-removes-live", "the changed subscription waits for approval, because it "+
+			"would remove the live release %s", l.Live)
+	}
+	if l.Central {
+		return New(cause.Subscription, summary, sentence.New("fix-subscription-documents", "correct the Group documents and "+
+			"apply them again, or allow the change with fanoutctl apply --allow-removals or with fanoutctl deletions "+
+			"allow --group %s; until then the earlier values apply", l.Group))
+	}
+	return New(cause.Subscription, summary, sentence.New("fix-subscription-configuration", "correct subscribe.tags and "+
+		"subscribe.keep at all members and restart them, or allow the change with fanoutctl deletions allow --group %s; "+
+		"until then the earlier values apply", l.Group))
+}
+
+// Withheld explains why nothing new reaches a group that is attached to a parent.
+func Withheld(parent string) *treev1.Trouble {
+	return New(cause.Withheld, sentence.New("news-withheld", "%s passes on nothing new that headquarters signed", parent),
+		sentence.New("fix-news-withheld", "check the agents of %s, trust.key at headquarters, and the clocks", parent))
+}
+
+// Cloned is the problem of a site that two agents claim to be. reason names them.
+func Cloned(reason string) *treev1.Trouble {
+	return New(cause.Cloned, sentence.Quote(reason), sentence.New("fix-site-cloned", "stop the agent that is the copy; "+
+		"if it should be another site, let it join under a new name with an empty dataDir"))
+}
+
+// OtherHistory is the problem of a group whose catalog is not in the history of the one here.
+func OtherHistory(group string) *treev1.Trouble {
+	return New(cause.Foreign,
+		sentence.New("foreign-epoch",
+			"%s has the catalog of another history, so it is not known here what its sites show", group),
+		sentence.New("fix-foreign-epoch",
+			"if this is the right headquarters, run fanoutctl epoch accept at an agent of %s; see docs/operations.md", group))
+}
+
+// LogNeeded is the problem of a member whose raft log is damaged, and can't be had again.
+func LogNeeded(site string) *treev1.Trouble {
+	return New(cause.LogDamaged,
+		sentence.New("raft-log-damaged", "the raft log of %s is damaged, and its group can't do without it", site),
+		sentence.New("fix-raft-log-damaged", "follow the section 'Damaged files' of docs/operations.md"))
+}
+
+// NewerData is the problem of an agent that has found data of a newer version.
+func NewerData(site string) *treev1.Trouble {
+	return New(cause.NewerData, sentence.New("newer-data", "%s has data of a newer version; upgrade its agent", site),
+		sentence.New("fix-newer-data",
+			"install the newer version, or follow the section 'Go back to an earlier version' of docs/upgrade.md"))
+}
+
+// StateDiffers is the problem of a member whose catalog differs from that of the others.
+func StateDiffers(site string) *treev1.Trouble {
+	return New(cause.StateDiffers,
+		sentence.New("state-differs", "the state of %s differs from that of the other members", site),
+		sentence.New("fix-state-differs",
+			"stop the agent of %s, move 'raft' and 'store' out of its dataDir, and start it again", site))
+}
+
+// Clock is the problem of a site that does not believe its clock.
+func Clock(site string, d *clock.Doubt) *treev1.Trouble {
+	offset := d.Offset
+	if d.RefutedBy != "" {
+		offset = d.Difference
+	}
+	by, sign := offset.Abs().Round(time.Minute), "+"
+	if by > 72*time.Hour {
+		by = by.Round(24 * time.Hour)
+	}
+	if offset < 0 {
+		sign = "-"
+	}
+	if d.Blamed {
+		return New(cause.Clock,
+			sentence.New("clock-wrong", "the clock of %s is wrong by %s, compared with that of %s",
+				site, sign+wording.Days(by), d.RefutedBy),
+			sentence.New("fix-clock-wrong", "synchronise the clock of %s with NTP; if it is right, run fanoutctl clock "+
+				"accept there, and check that of %s", site, d.RefutedBy))
+	}
+	if d.RefutedBy != "" {
+		return New(cause.Clock,
+			sentence.New("clocks-differ", "the clocks of %s and %s differ by %s, and either may be wrong",
+				site, d.RefutedBy, wording.Days(by)),
+			sentence.New("fix-clocks-differ", "check the date at %s and at %s: synchronise the wrong clock with NTP, and "+
+				"then run fanoutctl clock accept there", site, d.RefutedBy))
+	}
+	return New(cause.Clock,
+		sentence.New("clock-unconfirmed", "the clock of %s differs by %s from the last time that it knew, and no other "+
+			"agent has confirmed it", site, sign+wording.Days(by)),
+		sentence.New("fix-clock-unconfirmed", "check the date at %s: correct it if it is wrong, and run fanoutctl clock "+
+			"accept there if it is right", site))
+}
+
+// ContentDamaged is the problem of an image in which verify has found lost or damaged content.
+func ContentDamaged(site string) *treev1.Trouble {
+	return New("registry-lacks", sentence.New("verify-found-loss", "the registry has lost or damaged a part of the image"),
+		sentence.New("fix-verify-found-loss", "run fanoutctl verify %s --repair, or wait for the next sweep", site))
+}

@@ -1,0 +1,141 @@
+package desired
+
+import (
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/domain/groupconfig"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+const (
+	// maxCompared bounds the records that Effects reads, and maxMeasured the images whose blobs it asks for.
+	maxCompared, maxMeasured = 2_000_000, 5000
+)
+
+// Effect is what other settings would do at each of some groups.
+type Effect struct {
+	Groups []string
+	// These count tags. Those that are left stay in the registry, and no longer follow headquarters.
+	Fetched, Removed, Left uint64
+	// Bytes are those of the blobs to fetch; 0 if that is not known.
+	Bytes int64
+	// Loss is why the removals would wait for approval, or nil.
+	Loss *Loss
+}
+
+// Effects compares what the groups below headquarters have now with what they would have under some documents. Groups with
+// the same settings share an effect, which is computed for the first of them. skipped are those for which the work was
+// too much. blobs returns the blobs of an image.
+func Effects(snap *catalog.Snapshot, next *catalogv1.GroupConfigs, blobs func(*catalogv1.Record) []*catalogv1.Descriptor) (
+	effects []*Effect, skipped []string) {
+	before, after := slices.Collect(snap.Groups()), groupsUnder(snap, next)
+	shared, compared := map[string]*Effect{}, 0
+	c := comparison{snap: snap, blobs: blobs}
+	for _, was := range before {
+		will := after[was.GetPath()]
+		settings := func(g *catalogv1.Group) string { return fmt.Sprint(g.GetDemand(), g.GetKeep(), g.GetKeepRule()) }
+		key := fmt.Sprint(settings(was), settings(will), catalog.Granted(snap.Access(), was.GetPath()))
+		switch e := shared[key]; {
+		case settings(was) == settings(will):
+		case e != nil:
+			e.Groups = append(e.Groups, was.GetPath())
+		case compared > maxCompared:
+			skipped = append(skipped, was.GetPath())
+		default:
+			e, compared = c.effect(was, will), compared+snap.Len()
+			if shared[key] = e; e.Fetched+e.Removed+e.Left > 0 {
+				effects = append(effects, e)
+			}
+		}
+	}
+	return effects, skipped
+}
+
+// groupsUnder returns the groups below headquarters as they would report themselves under some documents.
+func groupsUnder(snap *catalog.Snapshot, next *catalogv1.GroupConfigs) map[string]*catalogv1.Group {
+	groups, below := map[string]*catalogv1.Group{}, map[string][]*catalogv1.Scope{}
+	for _, g := range slices.Backward(slices.Collect(snap.Groups())) { // each before the one above it
+		g = proto.CloneOf(g)
+		if g.Own != nil {
+			s := groupconfig.Subscription(groupconfig.Resolve(g.Own, next, g.Path))
+			g.Demand = &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: s.Repositories, Exclude: s.Exclude}}}
+			// A group without a rule does not report whether it keeps live images. Assume that it does.
+			live := g.KeepRule == nil || g.KeepRule.Live
+			if g.Keep, g.KeepRule = s.Keep, nil; s.Keep > 0 || s.Tags != nil {
+				g.KeepRule = &catalogv1.KeepRule{Tags: s.Tags, Live: live}
+			}
+		}
+		g.Demand = catalog.Union(snap.Cut(g.Path, catalog.Union(append(below[g.Path], g.Demand)...)))
+		groups[g.Path], below[grouppath.Parent(g.Path)] = g, append(below[grouppath.Parent(g.Path)], g.Demand)
+	}
+	return groups
+}
+
+// comparison computes effects.
+type comparison struct {
+	snap     *catalog.Snapshot
+	blobs    func(*catalogv1.Record) []*catalogv1.Descriptor
+	measured int
+}
+
+func (c *comparison) effect(was, will *catalogv1.Group) *Effect {
+	group := was.GetPath()
+	follows := func(g *catalogv1.Group, repo string) bool {
+		return catalog.MatchScope(g.GetDemand(), repo) && catalog.MayHave(c.snap.Access(), group, repo)
+	}
+	change := keepChange{
+		group: group, central: true, follows: func(repo string) bool { return follows(was, repo) },
+		before: c.snap.Newest(was.GetKeep()).For(group).Under(was.GetKeepRule()),
+		after:  c.snap.Newest(will.GetKeep()).For(group).Under(will.GetKeepRule()),
+	}
+	e := &Effect{Groups: []string{group}, Loss: change.loss(c.snap)}
+	var present, wanted []*catalogv1.Record
+	for repo := range c.snap.Repositories("**") {
+		followed, follow, others, fetched := follows(was, repo), follows(will, repo), len(present), e.Fetched
+		for record := range c.snap.Repository(repo) {
+			ref := catalog.RefOf(record)
+			switch has, keeps := followed && change.before.Has(ref), change.after.Has(ref); {
+			case catalog.Tombstone(record):
+			case has:
+				if present = append(present, record); !keeps && catalog.ShownBy(record, group) != "" {
+					e.Removed++
+				} else if !follow && catalog.ShownBy(record, group) != "" {
+					e.Left++
+				}
+			case keeps && follow && !catalog.Expired(record):
+				if e.Fetched++; len(wanted) <= maxMeasured {
+					wanted = append(wanted, record)
+				}
+			}
+		}
+		if e.Fetched == fetched || others > maxMeasured { // its images probably share no blob with the new ones
+			present = present[:others]
+		}
+	}
+	e.Bytes = c.missing(present, wanted)
+	return e
+}
+
+// missing returns the size of the blobs that only the wanted images have, or 0 if there are too many images.
+func (c *comparison) missing(present, wanted []*catalogv1.Record) (bytes int64) {
+	if c.measured+len(present)+len(wanted) > maxMeasured {
+		return 0
+	}
+	seen := map[string]bool{}
+	for i, record := range slices.Concat(present, wanted) {
+		c.measured++
+		for _, b := range c.blobs(record) {
+			if !seen[b.GetDigest()] && i >= len(present) {
+				bytes += b.GetSize()
+			}
+			seen[b.GetDigest()] = true
+		}
+	}
+	return bytes
+}

@@ -1,0 +1,162 @@
+package desired
+
+import (
+	"iter"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/domain/groupconfig"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// A change of subscribe.keep or subscribe.tags waits while it would remove too much. The group's settings keep their
+// earlier values until then. Nothing else is stored: see ../refs/DESIGN.md.
+
+const (
+	// manyRepositories is the number of repositories that a change must not empty without an approval.
+	manyRepositories = 5
+	// manyTags is the number of tags from which a change by headquarters must not remove more than half of all.
+	manyTags = 10
+	// judgeEvery is the least time between two judgments of a change, since each may read the whole catalog.
+	judgeEvery = time.Minute
+)
+
+// Loss is what a changed subscription would remove, and must not without an approval.
+type Loss struct {
+	Group string
+	// Live is a live release.
+	Live catalog.Ref
+	// Emptied are the first repositories that would lose all their tags. Then Live is not set.
+	Emptied []string
+	// Tags is the number of tags that would be removed, if that is the only reason.
+	Tags int
+	// Central means that headquarters has made the change.
+	Central bool
+}
+
+// judgment is the last answer to whether the change waits.
+type judgment struct {
+	mu     sync.Mutex
+	of     *catalog.Snapshot
+	at     time.Time
+	reason *Loss
+}
+
+// SubscriptionLoss returns why the subscription that this site wants waits for approval, or nil. The answer
+// may be a minute old.
+func (v *View) SubscriptionLoss() *Loss { return v.judge(v.Catalog(), false) }
+
+// HoldsSubscription reports whether the group must keep its active subscribe.keep and subscribe.tags.
+func (v *View) HoldsSubscription(snap *catalog.Snapshot) bool { return v.judge(snap, true) != nil }
+
+// judge returns why the change waits. With strict, only snap itself can show that it need not.
+func (v *View) judge(snap *catalog.Snapshot, strict bool) *Loss {
+	wanted := v.wanted(snap)
+	active, next := snap.Settings().GetSubscribe(), wanted.GetSubscribe()
+	if v.config.Headquarters() || active == nil ||
+		active.GetKeep() == next.GetKeep() && proto.Equal(active.GetTags(), next.GetTags()) ||
+		snap.GroupConfigs().GetAllowRemovals() && groupconfig.ByHeadquarters(wanted, snap.Settings()) {
+		return nil
+	}
+	j := &v.judgment
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	fresh := j.of != nil && j.of.Settings() == snap.Settings() && j.of.GroupConfigs() == snap.GroupConfigs() &&
+		time.Since(j.at) < judgeEvery
+	if j.of != snap && (!fresh || strict && j.reason == nil) {
+		j.of, j.at, j.reason = snap, time.Now(), v.change(snap).loss(snap)
+	}
+	return j.reason
+}
+
+// wanted returns the settings by this site's configuration and by headquarters.
+func (v *View) wanted(snap *catalog.Snapshot) *catalogv1.GroupSettings {
+	return groupconfig.Wanted(v.settings, snap, v.config.Group)
+}
+
+// keepChange is a change of the tags that a group keeps.
+type keepChange struct {
+	group         string
+	before, after *catalog.Newest
+	follows       func(repository string) bool // nil: the group follows all that the catalog has
+	central       bool                         // headquarters has made the change
+}
+
+// change returns the change from the active settings to the wanted ones.
+func (v *View) change(snap *catalog.Snapshot) keepChange {
+	group, wanted := v.config.Group, v.wanted(snap)
+	keep, rule := wanted.GetSubscribe().GetKeep(), &catalogv1.KeepRule{Tags: wanted.GetSubscribe().GetTags(), Live: true}
+	if rule.Tags == nil && snap.Level() < catalog.LifecycleLevel { // as in Snapshot.KeepRule
+		rule = nil
+	}
+	return keepChange{
+		group: group, central: groupconfig.ByHeadquarters(wanted, snap.Settings()),
+		before: v.keptSet(snap), after: snap.Newest(keep).For(group).Under(rule),
+	}
+}
+
+// loss returns the first reason for which a person must approve the change, or nil.
+func (c keepChange) loss(snap *catalog.Snapshot) *Loss {
+	group, before, after := c.group, c.before, c.after
+	var emptied []string
+	repositories, tags, removed := 0, 0, 0
+	for repo := range snap.Repositories("**") {
+		if c.follows != nil && !c.follows(repo) {
+			continue
+		}
+		var shown []*catalogv1.Record
+		for record := range snap.Releases(repo) {
+			if catalog.ShownBy(record, group) != "" && before.Has(catalog.RefOf(record)) {
+				shown = append(shown, record)
+			}
+		}
+		if len(shown) == 0 {
+			continue
+		}
+		stays := func(record *catalogv1.Record) bool { return after.Has(catalog.RefOf(record)) }
+		for _, live := range before.Tags(repo).Live() {
+			if ref := (catalog.Ref{Repository: repo, Tag: live.Name}); before.Has(ref) && !after.Has(ref) {
+				return &Loss{Group: group, Central: c.central, Live: ref}
+			}
+		}
+		all := len(shown)
+		gone := len(slices.DeleteFunc(shown, stays))
+		if repositories, tags, removed = repositories+1, tags+all, removed+gone; gone == all {
+			if emptied = append(emptied, repo); len(emptied) == manyRepositories {
+				return &Loss{Group: group, Central: c.central, Emptied: emptied}
+			}
+		}
+	}
+	if 2*len(emptied) > repositories { // in a small group, that is many
+		return &Loss{Group: group, Central: c.central, Emptied: emptied}
+	}
+	if c.central && removed >= manyTags && 2*removed > tags {
+		return &Loss{Group: group, Central: true, Tags: removed}
+	}
+	return nil
+}
+
+// WouldRemove returns the records of the tags that the group shows, and would not show with the subscription that
+// this site wants. They are sorted, and begin after a ref.
+func (v *View) WouldRemove(snap *catalog.Snapshot, last catalog.Ref) iter.Seq[*catalogv1.Record] {
+	return func(yield func(*catalogv1.Record) bool) {
+		c := v.change(snap)
+		for repo := range snap.Repositories("**") {
+			if repo < last.Repository {
+				continue
+			}
+			for record := range snap.Repository(repo) {
+				ref := catalog.RefOf(record)
+				if ref.Compare(last) > 0 && !catalog.Tombstone(record) && catalog.ShownBy(record, v.config.Group) != "" &&
+					c.before.Has(ref) && !c.after.Has(ref) && !yield(record) {
+					return
+				}
+			}
+		}
+	}
+}

@@ -1,0 +1,164 @@
+package faults
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/domain/pull"
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+const embedded = "embedded"
+
+// siteWarnings has the names of sites or groups by the start of their warning.
+type siteWarnings map[string][]string
+
+func (s siteWarnings) add(h *treev1.SiteHealth, format string, args ...any) {
+	text := fmt.Sprintf(format, args...)
+	s[text] = append(s[text], h.GetSite())
+}
+
+func (s siteWarnings) list() (out []string) {
+	for _, text := range slices.Sorted(maps.Keys(s)) {
+		out = append(out, text+": "+phrase.List(s[text], maxNamed))
+	}
+	return out
+}
+
+// PullRules returns the warnings about the sites at which the settings require a login.
+func (f Fabric) PullRules(sites []*treev1.SiteHealth) []string {
+	all, table, headquarters := f.snap.GroupConfigs(), pull.TableOf(f.snap.Access()), f.groups[0].Path
+	found, hasHarbor := siteWarnings{}, false
+	for _, h := range sites {
+		kind := h.GetRegistryType()
+		hasHarbor = hasHarbor || h.GetGroup() == headquarters && kind == registry.TypeHarbor
+		if !hasRegistry(h) || !pull.Closes(pull.Setting(all, h.GetGroup())) {
+			continue
+		}
+		validHere := func(a *catalogv1.PullAccount) bool { return pull.ValidAt(a, h.GetGroup()) }
+		switch {
+		case kind != embedded && kind != registry.TypeHarbor:
+			found.add(h, "pull: fanout can't require a login at the registries of these sites, so do that in each registry")
+		case h.GetVersion() == "":
+			found.add(h, "pull: these sites have not reported, and stay open if their agents are too old")
+		case h.GetPull() == nil:
+			found.add(h, "pull: these sites are too old to require a login, and stay open until they are upgraded")
+		case kind == registry.TypeHarbor && h.GetGroup() != headquarters && !h.GetPull().GetMayMakePrivate():
+			found.add(h, "pull: these sites have not reported the right to make projects private, so public ones stay public; "+
+				"run 'fanoutctl harbor setup --follow-private' there")
+		case kind == embedded && !slices.ContainsFunc(table.Accounts, validHere):
+			found.add(h, "pull: no pull account is valid at these sites, so their nodes can't pull what needs a login; "+
+				"create one with 'fanoutctl pull-account create'")
+		}
+	}
+	w := append(found.list(), f.ignoredLogins()...)
+	if pull.NeedsProjects(all) && !hasHarbor {
+		w = append(w, "pull.private: headquarters has no Harbor, so no project is public, and all repositories need a login; "+
+			"to name some, use pull.login")
+	}
+	return w
+}
+
+// ignoredLogins warns of the lists in pull.login that an earlier list hides.
+func (f Fabric) ignoredLogins() []string {
+	found := siteWarnings{}
+	for _, g := range f.groups {
+		first, ignored := pull.IgnoredLogins(f.snap.GroupConfigs(), g.Path)
+		for _, name := range ignored {
+			text := fmt.Sprintf("Group %s: pull.login closes nothing at these groups, because they use only the list of "+
+				"Group %s; add the patterns there", name, first)
+			found[text] = append(found[text], g.Path)
+		}
+	}
+	return found.list()
+}
+
+// NewLogins says what needs a login in this fabric, and needed none in an earlier catalog.
+func (f Fabric) NewLogins(before *catalog.Snapshot, sites []*treev1.SiteHealth) []string {
+	was, is := pull.TableOf(before.Access()), pull.TableOf(f.snap.Access())
+	was.Accounts, is.Accounts = nil, nil // they do not matter, and there may be hundreds
+	found := siteWarnings{}
+	closedByChange := map[string][]string{} // hundreds of groups have only a few different changes
+	for _, h := range sites {
+		isEmbedded := h.GetRegistryType() == embedded
+		isHarborBelow := h.GetRegistryType() == registry.TypeHarbor && h.GetGroup() != f.groups[0].Path
+		if !isEmbedded && !isHarborBelow {
+			continue
+		}
+		old, next := was.For(before.GroupConfigs(), h.GetGroup()), is.For(f.snap.GroupConfigs(), h.GetGroup())
+		change := fmt.Sprint(old.Private, old.Login, next.Private, next.Login)
+		if _, known := closedByChange[change]; !known {
+			closedByChange[change] = f.closedProjects(old, next)
+		}
+		if closed := closedByChange[change]; len(closed) > 0 {
+			found.add(h, "pull: this requires a login for images in %s; nodes pull the pause image and those of other registries "+
+				"without a pod's secret, so they may need 'fanoutctl mirror --pull-account' at these sites",
+				phrase.List(closed, maxNamed))
+		}
+		if isEmbedded && next.Private && !old.Private {
+			found.add(h, "pull.private: this also closes a site's own images, unless their project is public at headquarters; "+
+				"pull accounts must include them at these sites")
+		}
+	}
+	return found.list()
+}
+
+// closedProjects returns the sorted projects with a repository that needs a login only by the later of two rules.
+func (f Fabric) closedProjects(old, next pull.Rules) []string {
+	closed := map[string]bool{}
+	for repo := range f.snap.Repositories("**") {
+		if next.NeedsLogin(repo) && !old.NeedsLogin(repo) {
+			project, _, _ := strings.Cut(repo, "/")
+			closed[project] = true
+		}
+	}
+	return slices.Sorted(maps.Keys(closed))
+}
+
+// PullAccount returns the warnings about a change of an account. before and after are nil if it does not exist.
+func (f Fabric) PullAccount(before, after *catalogv1.PullAccount, sites []*treev1.SiteHealth) []string {
+	var w warnings
+	w.each("groups", after.GetGroups(), func(one string) string { return f.noGroup(one, nil, nil) })
+	w.each("repositories", after.GetRepositories(), func(one string) string { return f.noRepository(one, nil) })
+	found := siteWarnings{}
+	for _, h := range sites {
+		was, is := pull.ValidAt(before, h.GetGroup()), pull.ValidAt(after, h.GetGroup())
+		isHarbor := h.GetRegistryType() == registry.TypeHarbor
+		atHeadquarters := h.GetGroup() == f.groups[0].Path
+		needsRobot := isHarbor && is
+		mayHaveOriginal := isHarbor && atHeadquarters
+		losesSecret := after != nil && len(after.GetSecrets()) < len(before.GetSecrets())
+		revoked := before != nil && after == nil
+		tooOld := h.GetRegistryType() == embedded && h.GetVersion() != "" && h.GetPull() == nil
+		switch {
+		case needsRobot && len(after.GetSecrets()) > 1:
+			found.add(h, "a robot has only one secret, so the old one ends when you run 'fanoutctl harbor setup --pull-account'; "+
+				"do that when the clusters of these sites change their pull secret")
+		case losesSecret && (needsRobot || mayHaveOriginal):
+			found.add(h, "a robot that has the removed secret keeps it until you run 'fanoutctl harbor setup --pull-account'; "+
+				"'fanoutctl status' says which of these sites need that")
+		case needsRobot:
+			found.add(h, "Harbor does not follow by itself; run 'fanoutctl harbor setup --pull-account' at these sites")
+		case mayHaveOriginal && revoked:
+			found.add(h, "if headquarters' Harbor has a robot of this name, it keeps working until you disable it there; "+
+				"'fanoutctl harbor setup' does that if --pull-account has named it before")
+		case isHarbor && was && !is:
+			found.add(h, "a robot of this name keeps working in Harbor until you run 'fanoutctl harbor setup' at these sites")
+		case is && tooOld:
+			found.add(h, "these sites are too old for pull accounts")
+		}
+	}
+	return append(w, found.list()...)
+}
+
+// hasRegistry reports whether a site is known to have a registry. A witness has none.
+func hasRegistry(h *treev1.SiteHealth) bool {
+	return h.GetRegistryType() != "" && h.GetRegistryType() != "none"
+}

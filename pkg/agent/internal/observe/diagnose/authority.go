@@ -1,0 +1,85 @@
+package diagnose
+
+import (
+	"context"
+	"errors"
+	"strings"
+
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/setup"
+	"github.com/fanout-io/fanout/pkg/identity"
+)
+
+// checkAuthority checks whether certificates still renew when a member of headquarters is lost. There is no check if
+// no member issues certificates.
+func (d *Doctor) checkAuthority(ctx context.Context) []Check {
+	if !d.Config.Headquarters() || d.Node.Catalog().Access().GetAuthority() == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
+	defer cancel()
+	_, err := d.Issuer.Authority(ctx)
+	if errors.Is(err, identity.ErrNotYetValid) {
+		return []Check{Warn("authority", "this agent issues no certificates: "+wording.Error(err), setup.FixEarlyAuthority)}
+	}
+	h := holders{own: err == nil, dir: d.Config.Authority.Dir, problem: d.Issuer.AuthorityProblem()}
+	var sites, addrs []string
+	for _, m := range d.Node.Catalog().Members() {
+		if m.GetSite() != d.Config.Site && m.GetFabricAddress() != "" {
+			sites, addrs = append(sites, m.GetSite()), append(addrs, m.GetFabricAddress())
+		}
+	}
+	states := inParallel(len(sites), func(i int) Check {
+		switch has, err := d.Issuer.Holds(ctx, addrs[i]); {
+		case err != nil:
+			return Check{State: checkUnknown}
+		case has:
+			return Check{State: CheckOK}
+		}
+		return Check{State: CheckFail}
+	})
+	for i, s := range states {
+		switch s.State {
+		case CheckOK:
+			h.have = append(h.have, sites[i])
+		case CheckFail:
+			h.lack = append(h.lack, sites[i])
+		default:
+			h.silent = append(h.silent, sites[i])
+		}
+	}
+	if c := h.judge(); c.State != checkUnknown { // other checks report members that can't be asked
+		return []Check{c}
+	}
+	return nil
+}
+
+// holders is which members of headquarters have the current authority.
+type holders struct {
+	own                bool   // this one has it
+	dir, problem       string // authority.dir here, and why it has no current authority
+	have, lack, silent []string
+}
+
+func (h holders) judge() Check {
+	const name = "authority"
+	all := strings.Join(h.have, ", ")
+	switch {
+	case !h.own && h.dir != "" && h.problem != "":
+		return Warn(name, "this agent issues no certificates: "+wording.OneLine(h.problem),
+			"let the agent's user write to "+h.dir+", and move away what does not belong there; then the agent gets the authority from another member")
+	case h.own && len(h.have) > 0:
+		return ok(name, "this site issues certificates, and so does "+all)
+	case len(h.have) > 0:
+		return ok(name, all+" issues certificates")
+	case h.own && len(h.lack) > 0:
+		return Warn(name, "only this site can issue certificates: if its disk is lost, none renews any more", "set authority.dir at "+
+			strings.Join(h.lack, ", ")+" to a directory such as /etc/fanout/ca, and restart the agent, which copies the authority")
+	case len(h.silent) > 0:
+		return Unknown(name, strings.Join(h.silent, ", ")+" can't be asked for the authority now")
+	case h.own:
+		return ok(name, "this site issues certificates")
+	}
+	return Fail(name, "no member of headquarters has the current authority, so no certificate renews",
+		"copy its directory from a backup to authority.dir; if there is only an older one, run fanoutctl ca rotate there")
+}

@@ -1,0 +1,53 @@
+package diagnose
+
+import (
+	"time"
+
+	"github.com/fanout-io/fanout/internal/app/install/backup"
+	"github.com/fanout-io/fanout/internal/domain/problem"
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+)
+
+const (
+	backupCheck = "backup"
+	makeBackups = "run fanoutctl backup FILE on this machine every day, or: " +
+		"systemctl enable --now fanout-backup.timer && systemctl start fanout-backup"
+)
+
+// checkBackup checks the age of the last backup on this machine of headquarters.
+func (d *Doctor) checkBackup(now time.Time) Check {
+	if d.Config.Raft.Standby {
+		return ok(backupCheck, "a standby makes none")
+	}
+	snap, due := d.Node.Catalog(), false
+	for oldest := range snap.Since(0) {
+		due = now.Sub(oldest.GetPublishedAt().AsTime()) > problem.BackupAge
+		break
+	}
+	servesOthers := d.Config.TLS.Cert != "" && d.hasGroupsBelow() // without TLS, all sites are on this machine
+	return judgeBackup(d.Config.DataDir, due || servesOthers, now).about(cause.BackupMissing)
+}
+
+func (d *Doctor) hasGroupsBelow() bool {
+	for range d.Node.Catalog().Groups() {
+		return true
+	}
+	return false
+}
+
+// judgeBackup is checkBackup for a data directory. due means that there should be a backup by now.
+func judgeBackup(dataDir string, due bool, now time.Time) Check {
+	const name = backupCheck
+	last := backup.Last(dataDir)
+	hours := int(max(now.Sub(last), 0).Hours())
+	switch {
+	case last.IsZero() && due:
+		return Warn(name, "none was made on this machine", makeBackups)
+	case last.IsZero():
+		return ok(name, "none was made on this machine yet; fanoutctl backup makes one")
+	case now.Sub(last) > problem.BackupAge:
+		return Warn(name, "the last one on this machine is "+phrase.Count(hours/24, "day")+" old", makeBackups)
+	}
+	return ok(name, "the last one on this machine is less than "+phrase.Count(hours+1, "hour")+" old")
+}

@@ -1,0 +1,31 @@
+package diagnose
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/app/install/backup"
+)
+
+func TestJudgeBackup(t *testing.T) {
+	never, once := t.TempDir(), t.TempDir()
+	if err := backup.Note(once); err != nil {
+		t.Fatal(err)
+	}
+	for _, tt := range []struct {
+		dir           string
+		due           bool
+		age           time.Duration
+		state, detail string
+	}{
+		{never, false, 0, CheckOK, "none"},
+		{never, true, 0, CheckWarn, "none"},
+		{once, true, 90 * time.Minute, CheckOK, "less than 2 hours"},
+		{once, false, 8 * 24 * time.Hour, CheckWarn, "8 days"},
+	} {
+		if c := judgeBackup(tt.dir, tt.due, backup.Last(once).Add(tt.age)); c.State != tt.state || !strings.Contains(c.Detail, tt.detail) {
+			t.Errorf("%+v: got %+v", tt, c)
+		}
+	}
+}

@@ -1,0 +1,37 @@
+package diagnose
+
+import (
+	"slices"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/budgets"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// addBudget names the budget that keeps content from the site: as the cause if it stops the content and nothing else is
+// wrong, and otherwise in a note.
+func (w *Why) addBudget(resp *adminv1.WhyResponse, raw *catalogv1.Record, reports []*treev1.GroupHealth) {
+	hops, now := resp.GetHops(), w.Env.Now()
+	last := hops[len(hops)-1]
+	lacks := func(group string) bool {
+		return !slices.ContainsFunc(hops, func(h *adminv1.WhyHop) bool {
+			return h.GetGroup() == group && states.Of(h).HasContent()
+		})
+	}
+	fetches := states.Of(last) == states.Delivering && last.GetBytesLeft() > 0 ||
+		states.Of(last) == states.Waiting && last.GetTrouble() == nil
+	if !fetches || catalog.Tombstone(raw) || !lacks(last.GetGroup()) {
+		return
+	}
+	limits := budgets.NewLimits(w.Node.Catalog(), w.Config.Group, reports)
+	switch why, stops := limits.To(last.GetGroup(), catalog.Urgent(raw, now), lacks).Explain(now); {
+	case stops && last.GetLive() && last.GetAttempts() == 0 && last.GetTrouble() == nil:
+		last.Trouble = why
+	case why != nil:
+		resp.Notes = append(resp.Notes, why.GetSummary()+"; "+why.GetMend())
+	}
+}

@@ -1,0 +1,48 @@
+package diagnose
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/fanout-io/fanout/internal/domain/pull"
+	"github.com/fanout-io/fanout/internal/domain/serving"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+)
+
+// maxNamedAccounts bounds the pull accounts and the patterns in a check.
+const maxNamedAccounts = 5
+
+// checkClients says who can pull from the embedded registry.
+func (d *Doctor) checkClients() []Check {
+	const name = "registry clients"
+	who := serving.Clients(d.Config)
+	if who == "" {
+		return nil
+	}
+	rules := pull.For(d.Node.Catalog(), d.Config.Group)
+	if d.Pull().GetChecksum() != rules.State().GetChecksum() {
+		return []Check{Warn(name, "the registry keeps its last rules for pulls, because the agent has no newer ones",
+			"if headquarters was restored or set up again, apply a Group document that sets pull for this group")}
+	}
+	var accounts []string
+	for _, a := range rules.Accounts {
+		accounts = append(accounts, a.Name)
+	}
+	closed := slices.Clone(rules.Login)
+	if rules.Private {
+		closed = slices.Insert(closed, 0, "private projects")
+	}
+	parts := []string{who}
+	if len(closed) > 0 {
+		parts = []string{"a login is required for " + phrase.List(closed, maxNamedAccounts), "for the rest, " + who}
+	}
+	if len(accounts) > 0 {
+		parts = append(parts, "pull accounts: "+phrase.List(accounts, maxNamedAccounts))
+	}
+	detail := strings.Join(parts, "; ")
+	if len(closed) > 0 && len(accounts) == 0 && d.Config.Registry.Auth.Htpasswd == "" {
+		return []Check{Warn(name, detail+", and no pull account is valid here",
+			"at headquarters, run fanoutctl pull-account create")}
+	}
+	return []Check{ok(name, detail)}
+}

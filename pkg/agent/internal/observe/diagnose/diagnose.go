@@ -1,0 +1,225 @@
+// Package diagnose finds out what is wrong: with this agent and its registry (doctor), with a site that is about to
+// receive content (readiness), and with a ref at a site (why).
+//
+// Package problem decides what is a problem, and how severe it is. Doctor and Why present its list: see problems.go.
+// Doctor adds the results of its own probes, and what only this machine knows, such as the names of files.
+//
+// A group must survive the loss of any machine. The agents replicate the catalog and the authority. Everything else on
+// a machine belongs to the people who run it: join copies it once, and no agent overwrites it. So each member tells
+// doctor what it has, and the member that was asked compares the answers: see Compare. Settings must be equal.
+// Essentials, such as the signing key, have a version, and a member with a lower one gets a warning. Members that do
+// not report an item are left out of its comparison. Nothing of this is stored.
+package diagnose
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/auth/login"
+	"github.com/fanout-io/fanout/internal/domain/problem"
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/faults"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/issuer"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/notify"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/projects"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/sharing"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/space"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+const (
+	// doctorTimeout bounds one question to another agent.
+	doctorTimeout = 5 * time.Second
+	// rightsTimeout bounds the check of what the registry allows.
+	rightsTimeout = 12 * time.Second
+	// MemberTimeout bounds all checks of another member. fanoutctl waits longer.
+	MemberTimeout = 25 * time.Second
+)
+
+// Doctor finds out what is wrong with this agent, its group and its registry.
+type Doctor struct {
+	Config   *config.Config
+	Env      *env.Env
+	Identity *identity.Source // nil without TLS
+	Login    *login.Provider  // nil: people can't log in
+	Node     *member.Member
+	Peers    *peers.Peers
+	Issuer   *issuer.Issuer
+	Router   *route.Router
+	Overview *overview.Overview
+	Notify   *notify.Targets
+	Desired  *desired.View
+	Refs     *refs.Table
+	Spool    *store.Spool
+	Disk     *space.Disk
+	Faults   *faults.Known
+	Fetcher  *transfer.Fetcher
+	Guard    *projects.Guard
+	// Conditions returns those that the site has now.
+	Conditions func() problem.Report
+	// Pull returns what the site reports about its rules for pulls.
+	Pull func() *treev1.PullState
+	// ImageSaving returns how many of the missing bytes of an image deltas are expected to save.
+	ImageSaving func(repo string, missing int64) int64
+	Explainer   *causes.Explainer
+
+	Registry  *local.Registry // nil at a witness
+	Checks    *local.Checks
+	Sharing   *sharing.Detector
+	Publisher *publish.Publisher
+	Missing   *keeper.Missing
+	Existing  *history.Existing
+	Webhooks  *keeper.Webhooks
+
+	// HookWait replaces the constant in tests, where no webhook will come; 0: the constant.
+	HookWait time.Duration
+
+	// File reads the configuration file again; nil if there is none.
+	File interface {
+		Load() (*config.Config, error)
+	}
+}
+
+// States of a check.
+const (
+	CheckOK   = "ok"
+	CheckWarn = "warn"
+	CheckFail = "fail"
+	// checkUnknown means that something can't be found out from here.
+	checkUnknown = "unknown"
+)
+
+// Check is the result of one check.
+type Check struct {
+	Name, State, Detail string
+	Fix                 string // what a person does; empty if all is well
+	err                 string // the whole error, if Detail is a summary
+	cause               string // of the problem that the check is about, if any
+	manual              string // the link of that problem, while it is listed
+}
+
+func ok(name, detail string) Check { return Check{Name: name, State: CheckOK, Detail: detail} }
+
+// Warn returns a check that found a risk.
+func Warn(name, detail, fix string) Check {
+	return Check{Name: name, State: CheckWarn, Detail: detail, Fix: fix}
+}
+
+// Fail returns a check that found a problem.
+func Fail(name, detail, fix string) Check {
+	return Check{Name: name, State: CheckFail, Detail: detail, Fix: fix}
+}
+
+// Unknown returns a check that could not be made.
+func Unknown(name, detail string) Check {
+	return Check{Name: name, State: checkUnknown, Detail: detail}
+}
+
+// with adds the whole error.
+func (c Check) with(err error) Check {
+	c.err = wording.Error(err)
+	return c
+}
+
+// about sets the cause of the problem that the check is about, so that this problem gets no second check.
+func (c Check) about(cause string) Check {
+	c.cause = cause
+	return c
+}
+
+// Message returns the check as it is sent.
+func (c Check) Message() *adminv1.Check {
+	if c.manual != "" {
+		c.Fix += "; see " + c.manual
+	}
+	return &adminv1.Check{Name: c.Name, State: c.State, Detail: c.Detail, Mend: c.Fix, Error: c.err}
+}
+
+// inParallel makes checks at the same time, and returns them in order.
+func inParallel(n int, check func(i int) Check) []Check {
+	out := make([]Check, n)
+	var wg sync.WaitGroup
+	for i := range n {
+		wg.Go(func() { out[i] = check(i) })
+	}
+	wg.Wait()
+	return out
+}
+
+// Examine makes all checks of this site, in a fixed order.
+func (d *Doctor) Examine(ctx context.Context) []Check {
+	checks := append(d.checkConfig(), d.checkSettings(), d.checkMembership(), d.checkEpoch())
+	checks = append(checks, d.checkQuorum(ctx).about(cause.NoRoot))
+	checks = append(checks, d.checkClones()...)
+	checks = append(checks, d.checkNotify()...)
+	checks = append(checks, d.checkPorts(ctx)...)
+	checks = append(checks, d.checkClocks(ctx)...)
+	checks = append(checks, d.checkCertificates(d.Env.Now())...)
+	checks = append(checks, d.checkAuthority(ctx)...)
+	checks = append(checks, d.checkOldAuthority()...)
+	checks = append(checks, d.checkAccess(), d.checkDisk())
+	checks = append(checks, d.checkLogin(ctx)...)
+	checks = append(checks, d.checkTrust(d.Env.Now())...)
+	alone := len(d.Node.Catalog().Members()) < 2 && !d.hasGroupsBelow()
+	checks = append(checks, checkRootKey(d.Config, alone)...)
+	checks = append(checks, d.checkParents(ctx)...)
+	checks = append(checks, d.checkClients()...)
+	if d.Registry != nil && d.Node.Suspended() {
+		checks = append(checks, Unknown("registry", "it is not tested while this headquarters must change nothing there"))
+	} else if d.Registry != nil {
+		checks = append(checks, d.CheckRights(ctx)...)
+		checks = append(checks, d.checkSharing()...)
+		checks = append(checks, d.CheckMissing(ctx)...)
+		checks = append(checks, d.checkTagRules(ctx)...)
+		checks = append(append(checks, d.checkPulls()...), d.checkRescans(ctx)...)
+		checks = append(append(checks, d.CheckNotifications(ctx)...), d.CheckSweep())
+		if d.Config.Headquarters() {
+			checks = append(checks, d.CheckExisting(), d.CheckPushes())
+		}
+	}
+	if d.Config.Headquarters() {
+		checks = append(append(checks, d.checkBackup(d.Env.Now()), d.checkAllowed()), d.checkUnused()...)
+	}
+	checks = append(checks, d.checkPullsBelow()...)
+	checks = d.withFaults(append(checks, d.CheckWebhooksBelow()...))
+	return withProblems(withConditions(checks, d.Conditions()), d.Overview.ProblemsForDoctor(), d.Config.Group)
+}
+
+// inexact lists causes of which a check knows more than the general explanation: what it tried, and the right for it.
+var inexact = []string{
+	"rights", "rights-read", "rights-delete", "registry-lacks", "registry-refuses",
+	"registry-answer", "agent-error",
+}
+
+// registryFailed returns a check of the registry that failed, with the same explanation as why gives. fix is used where
+// only the check knows what to do.
+func (d *Doctor) registryFailed(name string, err error, fix string) Check {
+	t := d.Explainer.Explain(catalog.Ref{Repository: registry.ScratchRepository, Tag: registry.MarkerTag(d.Config.Site)}, err)
+	if !slices.Contains(inexact, causes.Exact(t)) {
+		fix = t.GetMend()
+	}
+	return Fail(name, d.Explainer.Summarize(err), fix).with(err).about(causes.Exact(t))
+}

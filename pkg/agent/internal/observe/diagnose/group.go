@@ -1,0 +1,282 @@
+package diagnose
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/clock"
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+// lostMajority is the section of the manual for a group that can't elect a root any more.
+const lostMajority = `"A group that lost its majority for good" in docs/members.md`
+
+// checkSettings passes if the group's settings are known. A condition replaces it if they differ from the configuration.
+func (d *Doctor) checkSettings() Check {
+	const name = "group's settings"
+	if !d.Node.Replayed() || d.Node.Catalog().Settings() == nil {
+		return Warn(name, "the group's settings are not known here yet",
+			"wait until the group has a root, then check again")
+	}
+	return ok(name, "this site's configuration matches them")
+}
+
+// checkMembership checks whether this site belongs to its group.
+func (d *Doctor) checkMembership() Check {
+	const name = "membership"
+	if why := d.Node.Roster().Split; why != "" {
+		return Fail(name, why, "run 'fanoutctl images --local' at each member to find the wrong one; remove it "+
+			"with fanoutctl member remove, "+
+			"move 'raft' and 'store' out of its dataDir, and add it again with fanoutctl member add")
+	}
+	// An agent that renews its certificate remembers the other members beside it. Any other one forgets them with its dataDir.
+	if members := d.unlistedMembers(); members != "" && !d.Config.TLS.Renew {
+		return Warn(name, "raft.members lists no other member, so a new machine with this file would not find "+
+			"its group, and could create a second one", "set raft.members to "+members+", and restart the agent")
+	}
+	return ok(name, "a member of "+d.Config.Group)
+}
+
+// unlistedMembers returns a value for raft.members if the group has other members, and that key lists none of them.
+// That is so on the first machine of a group that has grown.
+func (d *Doctor) unlistedMembers() string {
+	var entries []string
+	for _, m := range d.Node.Catalog().Members() {
+		if m.GetStandby() { // no new machine could join through it
+			continue
+		}
+		if _, listed := d.Config.Raft.Members[m.GetSite()]; listed && m.GetSite() != d.Config.Site {
+			return ""
+		}
+		if m.GetRaftAddress() != "" {
+			entries = append(entries, fmt.Sprintf("%s: %q", m.GetSite(), m.GetRaftAddress()))
+		}
+	}
+	if len(entries) < 2 {
+		return ""
+	}
+	return "{" + strings.Join(entries, ", ") + "}"
+}
+
+// checkClones returns a failed check for each machine that was cloned, in this group or below it.
+func (d *Doctor) checkClones() (checks []Check) {
+	reasons := map[string]bool{d.Node.Roster().Cloned: true}
+	for _, h := range d.Node.Health().Sites {
+		if h.GetCloned() {
+			reasons[h.GetReason()] = true
+		}
+	}
+	delete(reasons, "")
+	for _, reason := range slices.Sorted(maps.Keys(reasons)) {
+		t := causes.Cloned(reason)
+		checks = append(checks, Fail("cloned machine", reason+"; nothing counts as delivered there", t.GetMend()).
+			about(causes.Exact(t)))
+	}
+	return checks
+}
+
+// checkEpoch checks whether this group, and those below it, have a catalog that follows the one above. Only a root knows
+// that.
+func (d *Doctor) checkEpoch() Check {
+	const name = "epoch"
+	if problem, fix := d.Node.EpochProblem(); problem != "" {
+		if loses := d.Node.EpochLoss(""); loses != "" {
+			problem += "; if it is accepted, the group loses " + loses
+		}
+		return Fail(name, problem, fix)
+	}
+	var other []string
+	for _, g := range d.Node.Health().Groups {
+		if d.Node.OtherHistory(g) && !d.Node.Suspended() {
+			other = append(other, g.GetGroup())
+		}
+	}
+	if len(other) == 0 {
+		return ok(name, "no other history of the catalog is known here")
+	}
+	t := causes.OtherHistory(other[0])
+	if len(other) > 1 {
+		t.Summary += "; so have " + phrase.Count(len(other)-1, "other group")
+	}
+	return Warn(name, t.GetSummary(), t.GetMend())
+}
+
+// checkQuorum checks which losses the group can survive, and which it already has.
+func (d *Doctor) checkQuorum(ctx context.Context) Check {
+	const name = "quorum"
+	voters := map[string]bool{}
+	for _, s := range d.Node.Servers() {
+		if s.Voter {
+			voters[s.Site] = true
+		}
+	}
+	n := len(voters)
+	if d.Node.Roster().Root == "" || n == 0 {
+		return d.noRoot(ctx, n)
+	}
+	consequence := "no new records arrive"
+	if d.Config.Headquarters() {
+		consequence = "nothing is published"
+	}
+	switch n {
+	case 1:
+		if !d.Config.Headquarters() {
+			return ok(name, "one member: while it is down, "+consequence+"; it catches up afterwards")
+		}
+		return ok(name, "one member: while it is down, "+consequence+", and only a backup replaces its disk; "+
+			"docs/members.md shows how to add two members") // checkBackup warns if there is none
+	case 2:
+		return Warn(name, "two members with a vote: while either is down, "+consequence,
+			"let a third site join this group, such as a witness (docs/members.md)")
+	}
+	var down []string // as the root knows it; another member knows only itself
+	for _, h := range d.Node.Health().Sites {
+		if voters[h.GetSite()] && states.OfSite(h) == states.Unreachable {
+			down = append(down, h.GetSite())
+		}
+	}
+	text := phrase.Count(n, "member") + " with a vote"
+	if len(down) > 0 {
+		text += fmt.Sprintf(", of which %s can't be reached now", strings.Join(down, ", "))
+		if spare := (n-1)/2 - len(down); spare > 0 {
+			text += fmt.Sprintf("; %d more may fail", spare)
+		} else {
+			text += "; while one more is down, " + consequence
+		}
+		return Warn(name, text, d.FixUnreachable(down[0]))
+	}
+	text += fmt.Sprintf(", of which %d may be down", (n-1)/2)
+	if d.Node.Roster().Root != d.Config.Site {
+		text += ", including those that are down now"
+	}
+	return ok(name, text)
+}
+
+// noRoot is the check of the quorum of a group without a root, which has n members with a vote.
+func (d *Doctor) noRoot(ctx context.Context, n int) Check {
+	const name = "quorum"
+	const meanwhile = "; registries keep serving meanwhile"
+	majority := n/2 + 1
+	text := fmt.Sprintf("the group has no root: of its %s with a vote, %d must be up", phrase.Count(n, "member"), majority)
+	if why := d.Node.Waiting(); why != "" {
+		text += "; " + wording.OneLine(why)
+	}
+	if d.Node.FormerName() != "" {
+		return Fail(name, text, "give this site its earlier name, or an empty dataDir"+meanwhile)
+	}
+	if lost := d.Node.Replaced(ctx); n > 0 && n-len(lost) < majority {
+		text += fmt.Sprintf("; the disk of %s was lost, so the other members can never elect a root",
+			strings.Join(lost, ", "))
+		return Fail(name, text, "create the group again, see "+lostMajority+meanwhile)
+	}
+	return Fail(name, text, "start the members that are down, or fix the network between them"+meanwhile)
+}
+
+// MemberUnreachable is the check of a member that can't be asked.
+func (d *Doctor) MemberUnreachable(name, site string, err error) Check {
+	if t := d.Overview.Refused(site); t != nil {
+		return Fail(name, "it can't be asked: "+t.GetSummary(), t.GetMend())
+	}
+	if detail, fix := peers.ExplainHandshake(err); detail != "" {
+		return Fail(name, "it can't be asked: "+detail, fix)
+	}
+	return Fail(name, "it can't be asked ("+wording.Of(err)+")", d.FixUnreachable(site))
+}
+
+// FixUnreachable returns what a person does about a member that does not answer.
+func (d *Doctor) FixUnreachable(site string) string {
+	if t := d.Overview.Refused(site); t != nil {
+		return t.GetMend()
+	}
+	if h := d.Node.SiteHealth(site); h != nil && tree.Diverged(h) { // known at the root
+		return overview.UnreachableSite(h).GetMend()
+	}
+	if slices.ContainsFunc(d.Node.Roster().Members, func(p tree.Peer) bool { return p.Site == site }) {
+		return "the agent of " + site + " reports to its group, so check the firewall and the network from here to it"
+	}
+	fix := "start the agent of " + site +
+		", or fix the network to it; its log and fanoutctl doctor show there why it does not answer. "
+	if d.Node.Roster().Root == "" { // no member can be removed now
+		return fix + "Only if its disk is lost for good: see " + lostMajority
+	}
+	return fix + "Only if it never comes back: run fanoutctl member remove " + site
+}
+
+// checkClocks compares the clock with those of the other members, unless a condition says that it is wrong.
+func (d *Doctor) checkClocks(ctx context.Context) []Check {
+	if d.Env.ClockDoubt() != nil {
+		return nil
+	}
+	var sites []string
+	for _, m := range d.Node.Catalog().Members() {
+		if m.GetSite() != d.Config.Site {
+			sites = append(sites, m.GetSite())
+		}
+	}
+	return append(d.checkParentClock(ctx), inParallel(len(sites), func(i int) Check {
+		name := "clock of " + sites[i]
+		least, most, err := d.clockDifference(ctx, sites[i])
+		if err != nil {
+			return d.MemberUnreachable(name, sites[i], err)
+		}
+		return judgeClock(name, least, most)
+	})...)
+}
+
+// checkParentClock reports if this site and its parent believe different times. Then one was wrong from the start.
+func (d *Doctor) checkParentClock(ctx context.Context) []Check {
+	parents := d.Node.Roster().Parents
+	if len(parents) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
+	defer cancel()
+	v, err := d.Router.Member(ctx, parents[0].Addr).Version(peers.Forward(ctx), &adminv1.VersionRequest{})
+	ahead := d.Env.Since(v.GetNow().AsTime())
+	if err != nil || v.GetNow() == nil || v.GetMachineTime() != nil || ahead.Abs() <= clock.Tolerance {
+		return nil
+	}
+	return []Check{Fail("clock", fmt.Sprintf("it differs by %s from that of %s", ahead.Round(time.Minute), v.GetSite()),
+		"synchronise the clocks of both machines with NTP")}
+}
+
+// judgeClock checks a clock that differs from the one here by least to most.
+func judgeClock(name string, least, most time.Duration) Check {
+	text := fmt.Sprintf("it differs by %s to %s from the clock here", least.Round(time.Millisecond),
+		most.Round(time.Millisecond))
+	if least > causes.MaxClockDifference || most < -causes.MaxClockDifference {
+		return Fail(name, fmt.Sprintf("%s; more than %s can put pushes of one tag at two members in the wrong order", text, causes.MaxClockDifference),
+			"synchronise the clocks of both machines with NTP")
+	}
+	return ok(name, text)
+}
+
+// clockDifference asks a member for its time. The answer was made between the question and its arrival, so the
+// difference is known to within a round trip.
+func (d *Doctor) clockDifference(ctx context.Context, site string) (least, most time.Duration, err error) {
+	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
+	defer cancel()
+	begin := d.Env.Now()
+	v, err := d.Router.Site(ctx, site).Version(peers.Forward(ctx), &adminv1.VersionRequest{})
+	if err != nil {
+		return 0, 0, err
+	}
+	end, there := d.Env.Now(), v.GetNow().AsTime()
+	if v.GetNow() == nil {
+		return 0, 0, errors.New("its agent has a version that does not report its time")
+	}
+	return there.Sub(end), there.Sub(begin), nil
+}

@@ -1,0 +1,38 @@
+package diagnose
+
+import (
+	"context"
+
+	"github.com/fanout-io/fanout/internal/app/install/harborrights"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/harbor"
+)
+
+// checkPullRobots names the robots that differ from their pull accounts. command is that of "harbor setup".
+func (d *Doctor) checkPullRobots(ctx context.Context, client *harbor.Client, command string) (out []Check) {
+	const name = "registry: pull accounts in Harbor"
+	robots, err := d.Guard.CheckRobots(ctx, client)
+	if err != nil {
+		return []Check{Unknown(name, "Harbor does not list its robots: "+wording.Error(err))}
+	}
+	for _, r := range robots {
+		out = append(out, Warn(name, r.Summary().GetText(), r.Fix(command).GetText()).about(r.State.Cause()))
+	}
+	return out
+}
+
+// checkFollowsPrivate checks whether the agent can make projects private, if the settings ask for that.
+func (d *Doctor) checkFollowsPrivate(ctx context.Context, client *harbor.Client, command string) []Check {
+	const name = "registry: private projects"
+	if !d.Guard.Closes() {
+		return nil
+	}
+	switch may, err := d.Guard.MayMakePrivate(ctx, client); {
+	case err != nil:
+		return []Check{Unknown(name, "Harbor does not tell the rights of the account: "+wording.Error(err))}
+	case !may:
+		return []Check{Warn(name, "the settings require a login, but a public project stays public, since the account lacks "+
+			harborrights.MakePrivate.String(), asAdministrator+command+" --follow-private")}
+	}
+	return []Check{ok(name, "the agent makes a project private if all its repositories are from fanout, and need a login")}
+}

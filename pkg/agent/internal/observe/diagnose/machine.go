@@ -1,0 +1,198 @@
+package diagnose
+
+import (
+	"cmp"
+	"crypto/x509"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/domain/problem"
+	"github.com/fanout-io/fanout/internal/domain/serving"
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/rules/notice"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/faults"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/setup"
+	"github.com/fanout-io/fanout/pkg/identity"
+)
+
+// checkConfig checks the configuration file.
+func (d *Doctor) checkConfig() []Check {
+	const name = "configuration"
+	var checks []Check
+	if d.File != nil {
+		if cfg, err := d.File.Load(); err != nil {
+			checks = append(checks, Warn(name, "the agent would not start again: "+wording.FirstLine(err.Error()),
+				"correct the file, and check it with fanoutd --check"))
+		} else if setup.NeedsRestart(d.Config, cfg) {
+			checks = append(checks, Warn(name, "the file has changed since the agent started", "restart the agent"))
+		}
+	}
+	if err := setup.CheckUsers(d.Config.Registry.Auth.Htpasswd); err != nil {
+		checks = append(checks, Warn(name, "the earlier passwords still work, and the agent would not start again: "+
+			wording.FirstLine(err.Error()), "correct that file, and let the agent's user read it"))
+	}
+	if keys := d.Config.NotInForce(); len(keys) > 0 {
+		checks = append(checks, Warn(name, "this version ignores "+strings.Join(keys, ", "),
+			"remove these keys from the file"))
+	}
+	for _, w := range setup.Warnings(d.Config) {
+		if w.Cause == "" { // the list of problems has the others
+			checks = append(checks, Warn(name, w.Problem, w.Fix))
+		}
+	}
+	if len(checks) == 0 {
+		checks = append(checks, ok(name, "the agent runs with what the file says"))
+	}
+	return checks
+}
+
+// withFaults adds a check for each fault, with the kind of file as its name.
+func (d *Doctor) withFaults(checks []Check) []Check {
+	for _, f := range d.Faults.All() {
+		checks = withFinding(checks, Fail(f.Of, f.Text, f.Fix).about(cause.SettingsFaulty)) // scripts rely on the exit code
+	}
+	return checks
+}
+
+// checkUnused names the parts of headquarters' budgets, policies, plans and grants that select nothing now, and such
+// subscriptions of the groups below.
+func (d *Doctor) checkUnused() (checks []Check) {
+	snap := d.Node.Catalog()
+	f := faults.FabricOf(snap, d.Config.Group)
+	for _, text := range slices.Concat(f.Budgets(snap.Budgets()), f.Policies(), f.Plans(), f.Access()) {
+		checks = append(checks, Warn("likely mistakes", text,
+			"unless that is intended, correct the file and apply it again"))
+	}
+	for _, text := range f.Subscriptions() {
+		checks = append(checks, Warn("likely mistakes", text,
+			"unless that is intended, correct the configuration of all agents of these groups, and restart them"))
+	}
+	return checks
+}
+
+// checkAllowed checks whether people who start a rollout can make headquarters ask any address.
+func (d *Doctor) checkAllowed() Check {
+	const name = "checks of rollouts"
+	switch {
+	case d.Config.Rollouts.Checks != nil:
+		return ok(name, "they may ask only addresses in rollouts.checks")
+	case d.Identity == nil:
+		return ok(name, "they may ask any address; without TLS, only users of this machine can start a rollout")
+	}
+	return Warn(name, "whoever starts a rollout can make this agent ask any address that it reaches",
+		"set rollouts.checks to the addresses that plans need, such as [https://metrics.example.com]; [] allows none")
+}
+
+// checkCertificates reads the files of the certificates.
+func (d *Doctor) checkCertificates(now time.Time) []Check {
+	out := []Check{ok("certificate", "no TLS: only loopback addresses are used")}
+	if d.Identity != nil {
+		authority := judge(readCertificate("certificate authority", d.Config.TLS.CA, notice.Authority, now))
+		out = []Check{d.checkOwnCertificate(now), authority.about(cause.AuthorityExpires)}
+	}
+	if file := d.Config.HTTP.TLS.Cert; file != "" {
+		c := judge(readCertificate("http.tls certificate", file, notice.HTTP, now))
+		out = append(out, c.about(cause.HTTPCertificateExpires))
+	}
+	if file := d.Config.Registry.TLS.Cert; file != "" {
+		c := judge(readCertificate("registry.tls certificate", file, notice.Registry, now))
+		out = append(out, c.about(cause.RegistryCertificateExpires))
+	}
+	return out
+}
+
+// checkOwnCertificate checks the certificate of this site.
+func (d *Doctor) checkOwnCertificate(now time.Time) Check {
+	const name = "certificate"
+	if err := d.Issuer.Refuse(d.Identity.ID(), d.Identity.Certificate().Leaf); err != nil {
+		return Fail(name, err.Error(), overview.FixRevoked(d.Config.Group, d.Config.Site).GetText()).about(cause.Revoked)
+	}
+	if why := ClockBehind(d.Env, d.Identity); why != "" {
+		return Fail(name, why, "check the date here, and correct it with NTP; if it is right, the certificate was issued "+
+			"while the clock of headquarters was ahead: correct that one, and wait until the certificate is renewed or begins")
+	}
+	if d.Config.TLS.Renew {
+		return checkRenewal(d.Issuer.Problem(), d.Identity.NotAfter(), now)
+	}
+	c, found := readCertificate(name, d.Config.TLS.Cert, notice.Fabric, now)
+	c.Fix = cmp.Or(c.Fix, "renew "+d.Config.TLS.Cert+"; the agent reads it again by itself, or on SIGHUP")
+	return judge(c.about(cause.CertificateExpires), found)
+}
+
+// ClockBehind returns a sentence if the certificate of a site has not begun by a clock that is believed, and otherwise "".
+func ClockBehind(e *env.Env, id *identity.Source) string {
+	if begins, now := id.Certificate().Leaf.NotBefore, e.Now(); now.Before(begins) && e.ClockDoubt() == nil {
+		return fmt.Sprintf("the clock of this machine shows %s, and the certificate begins at %s",
+			now.UTC().Format(time.RFC3339), begins.UTC().Format(time.RFC3339))
+	}
+	return ""
+}
+
+// readCertificate returns the arguments of judge for the first certificate in a file.
+// If the file has several authorities, it takes the one that is valid for longest.
+// The check fails only if the file has no certificate.
+func readCertificate(name, file string, kind notice.Kind, now time.Time) (Check, []problem.Problem) {
+	certs, err := serving.ReadCertificates(file)
+	if err != nil {
+		return Fail(name, err.Error(), "put a certificate into "+file), nil
+	}
+	var last *x509.Certificate
+	for _, cert := range certs {
+		if last == nil || cert.IsCA && last.IsCA && cert.NotAfter.After(last.NotAfter) {
+			last = cert
+		}
+	}
+	if last == nil {
+		return Fail(name, file+" has no certificate", "put a certificate into "+file), nil
+	}
+	found := problem.OfExpiry(kind, last.NotAfter, last.NotAfter.Sub(last.NotBefore), now)
+	return ok(name, file+" "+validity(last.NotAfter, now)), found
+}
+
+// validity describes the end of a certificate or a key.
+func validity(end, now time.Time) string {
+	if now.Before(end) {
+		return "is valid until " + end.UTC().Format(time.RFC3339)
+	}
+	return "expired at " + end.UTC().Format(time.RFC3339)
+}
+
+// checkRenewal checks a certificate that renews itself. failure is why that failed last; empty: it did not.
+func checkRenewal(failure string, end, now time.Time) Check {
+	c := ok("certificate", "it "+validity(end, now)+"; it renews itself").about(cause.CertificateExpires)
+	if failure == "" && now.Before(end) {
+		return c
+	}
+	if failure != "" {
+		c.State, c.Detail = CheckWarn, "it "+validity(end, now)+" and can't be renewed now: "+failure
+	}
+	c.Fix = "make sure that this agent reaches a group above; a site that was revoked or removed joins again with a new token"
+	return judge(c, problem.OfExpiry(notice.Fabric, end, 0, now))
+}
+
+// checkDisk measures the disk of dataDir, in the steps of the site's reports.
+func (d *Doctor) checkDisk() Check {
+	const name = "disk"
+	dir := d.Config.DataDir
+	if err := d.Node.DiskTrouble(); err != nil {
+		t := d.Explainer.ExplainWithError(err)
+		return Fail(name, "the raft log can't be written: "+t.GetSummary(), t.GetMend()).with(err).about(causes.Exact(t))
+	}
+	disk := local.DiskOf(d.Env, dir)
+	if disk == nil {
+		return Warn(name, "the free space of "+dir+" can't be determined", "check it with df")
+	}
+	used, limit := d.Spool.Usage()
+	c := ok(name, fmt.Sprintf("%s has %s left; the spool uses %s of %s", dir, phrase.Bytes(disk.GetFree()),
+		phrase.Bytes(used), phrase.Bytes(limit)))
+	c.Fix = "free space on the disk of " + dir + ", enlarge it, or keep fewer images there"
+	return judge(c.about(cause.DiskLow), problem.OfDisk(disk))
+}

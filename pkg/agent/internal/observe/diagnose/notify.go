@@ -1,0 +1,50 @@
+package diagnose
+
+import (
+	"context"
+	"slices"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/notify"
+)
+
+// checkNotify finds the targets of notify that no problem or rollout can concern.
+func (d *Doctor) checkNotify() (checks []Check) {
+	const name = "notifications"
+	for _, group := range d.unknownNotifyGroups() {
+		checks = append(checks, Warn(name, "a target is limited to the group "+group+", which is not in the tree, so it gets nothing",
+			"write the path that fanoutctl tree shows into notify, and restart the agent"))
+	}
+	return checks
+}
+
+// unknownNotifyGroups returns the groups in notify that the tree lacks. Only the leader knows the tree.
+func (d *Doctor) unknownNotifyGroups() (unknown []string) {
+	for _, n := range d.Config.Notify {
+		if n.Group != "" {
+			unknown = append(unknown, n.Group)
+		}
+	}
+	if len(unknown) == 0 || !d.Node.IsRoot() {
+		return nil
+	}
+	for _, g := range d.Node.Health().Groups {
+		unknown = slices.DeleteFunc(unknown, func(group string) bool { return group == g.GetGroup() })
+	}
+	return unknown
+}
+
+// TestNotify sends a test message, and returns a check for each target.
+func (d *Doctor) TestNotify(ctx context.Context, actor string) (checks []Check) {
+	const name = "test message"
+	if len(d.Config.Notify) == 0 {
+		return []Check{Fail(name, "this agent has no target", "add notify to its configuration, and restart it")}
+	}
+	for _, r := range d.Notify.SendTest(ctx, d.Config.Site, actor) {
+		c := ok(name, r.Target+" has taken it")
+		if r.Err != nil {
+			c = Fail(name, r.Target+" has not taken it: "+r.Err.Error(), notify.Fix.GetText())
+		}
+		checks = append(checks, c)
+	}
+	return checks
+}

@@ -1,0 +1,194 @@
+package diagnose
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/domain/problem"
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+)
+
+// judge lets a check stand for the problem that the rules find in its measurement, which may be newer than the site's last
+// report. A fix of the check replaces the problem's, since it can name files.
+func judge(c Check, found []problem.Problem) Check {
+	for _, p := range found {
+		c.State, c.Fix, c.manual = CheckWarn, cmp.Or(c.Fix, problemFix(p)), p.Manual()
+		if p.Severity == problem.Error {
+			c.State = CheckFail
+		}
+	}
+	if c.State == CheckOK {
+		c.Fix = ""
+	}
+	return c
+}
+
+// conditionChecks has the released names of the checks that fail if the site has a condition.
+var conditionChecks = map[string]string{
+	cause.NotMember: "membership", cause.Clock: "clock",
+	cause.Subscription: "group's settings", cause.ConfigurationDiffers: "group's settings",
+	cause.DataLost: "epoch", cause.RestoreUnfinished: "epoch", cause.Replaced: "epoch",
+}
+
+// withConditions adds those checks.
+func withConditions(checks []Check, site problem.Report) []Check {
+	for _, cause := range slices.Sorted(maps.Keys(conditionChecks)) {
+		if t := problem.Condition(site, cause); t != nil {
+			checks = withFinding(checks, Fail(conditionChecks[cause], t.GetSummary(), t.GetMend()).about(cause))
+		}
+	}
+	return checks
+}
+
+// checkNames are the released names of the checks for some problems that need no probe.
+var checkNames = map[string]string{
+	cause.AccessOpen: "access", cause.RegistryOpen: "configuration", cause.NotifyFails: "notifications", cause.BackupFails: backupCheck,
+}
+
+// withProblems adds the listed problems to the checks of a site in a group. A problem that a check is about only adds
+// its link to that check. The others become warnings, since only a failed check changes the exit code.
+func withProblems(checks []Check, problems []problem.Problem, group string) []Check {
+	for _, list := range byCause(problems, group) {
+		p := list[0]
+		if isBelow(p, group) {
+			checks = append(checks, problemCheck("below: "+p.Cause, list, group))
+			continue
+		}
+		covered := false
+		for i, c := range checks {
+			covered = covered || c.cause == p.Cause
+			if c.cause == p.Cause && c.Fix != "" {
+				checks[i].manual = p.Manual()
+			}
+		}
+		if !covered {
+			checks = withFinding(checks, problemCheck(cmp.Or(checkNames[p.Cause], "problem: "+p.Cause), list, group))
+		}
+	}
+	return checks
+}
+
+// withFinding adds a check, and removes the passed checks of the same name.
+func withFinding(checks []Check, found Check) []Check {
+	return append(slices.DeleteFunc(checks, func(c Check) bool { return c.Name == found.Name && c.State == CheckOK }), found)
+}
+
+func isBelow(p problem.Problem, group string) bool {
+	return p.Subject.Group != group && grouppath.Within(p.Subject.Group, group)
+}
+
+// byCause returns one list for each cause, and another one for that cause in the groups below.
+func byCause(problems []problem.Problem, group string) (lists [][]problem.Problem) {
+	for _, p := range problems {
+		if mayBeOffline := p.Cause == cause.Unreachable && p.Severity == problem.Advice; mayBeOffline {
+			continue
+		}
+		i := slices.IndexFunc(lists, func(list []problem.Problem) bool {
+			return list[0].Cause == p.Cause && isBelow(list[0], group) == isBelow(p, group)
+		})
+		if i < 0 {
+			i, lists = len(lists), append(lists, nil)
+		}
+		lists[i] = append(lists[i], p)
+	}
+	return lists
+}
+
+// maxNamedGroups bounds the groups that a check names.
+const maxNamedGroups = 5
+
+// problemCheck returns one warning for problems with the same cause. It describes the first of them.
+func problemCheck(name string, list []problem.Problem, group string) Check {
+	p, subject := list[0], list[0].Subject
+	c := Warn(name, cmp.Or(p.Summary.GetText(), p.State), problemFix(p))
+	if other := cmp.Or(subject.Ref, subject.Rollout, subject.Site, subject.Group); other != "" && subject.Group != group {
+		c.Detail = other + ": " + c.Detail
+	}
+	if subject == (problem.Subject{}) && len(p.Affected) > 0 {
+		c.Detail = phrase.List(p.Affected, maxNamedGroups) + ": " + c.Detail
+	}
+	if len(list) > 1 {
+		c.Detail += fmt.Sprintf("; fanoutctl status lists %d more", len(list)-1)
+	}
+	c.manual = p.Manual()
+	return c
+}
+
+// problemFix returns what to do about a problem.
+func problemFix(p problem.Problem) string {
+	command := cmp.Or(p.Command, "fanoutctl describe "+cmp.Or(p.Subject.Site, p.Subject.Group))
+	return cmp.Or(p.Fix.GetText(), "run "+command)
+}
+
+var (
+	noRecord  = []string{cause.Record}
+	noContact = []string{cause.Unreachable, cause.Unheard, cause.NoParent}
+)
+
+// effects has the problems that hold up an image without failing its delivery. For each of them, it lists the causes
+// that the hops show instead.
+var effects = map[string][]string{
+	cause.DiskFull:           noRecord,
+	cause.DiskError:          noRecord,
+	cause.RaftLog:            noRecord,
+	cause.SigningKeyExpires:  {cause.RecordUnsigned, cause.Withheld},
+	cause.AuthorityExpires:   noContact,
+	cause.CertificateExpires: noContact,
+}
+
+// blocker returns the problem at some hops that has an effect, or nil. It skips the sites that do not answer, since they
+// may have fixed their problems meanwhile.
+func blocker(problems []problem.Problem, hops []*adminv1.WhyHop, effect string) *problem.Problem {
+	for _, p := range problems {
+		isAt := func(h *adminv1.WhyHop) bool {
+			if p.Subject.Site != "" {
+				return h.GetAway() == "" && (p.Subject.Site == h.GetSite() || p.Subject.Site == h.GetRoot())
+			}
+			return p.Subject.Group == h.GetGroup() || slices.Contains(p.Affected, h.GetGroup())
+		}
+		if p.Severity == problem.Error && slices.Contains(effects[p.Cause], effect) && slices.ContainsFunc(hops, isAt) {
+			return &p
+		}
+	}
+	return nil
+}
+
+// recordProblem returns the problem that keeps records from a hop, or nil if none is known.
+func (w *Why) recordProblem(h *adminv1.WhyHop) *treev1.Trouble {
+	p := blocker(w.Overview.Problems(), []*adminv1.WhyHop{h}, cause.Record)
+	if p == nil {
+		return nil
+	}
+	summary := sentence.Colon(cmp.Or(p.Subject.Site, p.Subject.Group), p.Summary)
+	return causes.New(p.Cause, summary, p.Fix)
+}
+
+// NameProblem completes an answer of Judge whose cause is only the effect of a problem on the route.
+func (w *Why) NameProblem(resp *adminv1.WhyResponse) {
+	if resp.GetCause() != "" && states.Of(resp) != states.Delivered {
+		nameProblem(resp, w.Overview.Problems())
+	}
+}
+
+// nameProblem keeps the cause that scripts know, and makes the problem the exact cause.
+func nameProblem(resp *adminv1.WhyResponse, problems []problem.Problem) {
+	p := blocker(problems, resp.GetHops(), cmp.Or(resp.GetExactCause(), resp.GetCause()))
+	if p == nil {
+		return
+	}
+	resp.Answer, resp.AnswerSentence = sentence.Fields(sentence.New("answer-and-problem", "%s At %s, %s.",
+		sentence.Of(resp.GetAnswer(), resp.GetAnswerSentence()), cmp.Or(p.Subject.Site, p.Subject.Group),
+		p.Summary))
+	resp.ExactCause = p.Cause
+	setFix(resp, p.Fix)
+}

@@ -1,0 +1,104 @@
+package diagnose
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+)
+
+// checkPulls names the refs that a rule of the registry refuses to serve. It returns nothing if there are none.
+func (d *Doctor) checkPulls() []Check {
+	var texts []string
+	c, n := Warn("pulls", "", "").about(cause.PullRule), 0
+	pending, _ := d.Refs.PendingRefs()
+	for p := range pending {
+		if !causes.IsPullRule(p.GetTrouble()) {
+			continue
+		}
+		if p.GetState() == refs.Failed {
+			c.State = CheckFail
+		}
+		if text := causes.Reason(p).GetText(); !slices.Contains(texts, text) { // the refs of a set have the same one
+			if n++; n <= overview.MaxPushesNamed {
+				texts, c.Fix = append(texts, text), p.GetTrouble().GetMend()
+			}
+		}
+	}
+	if n == 0 {
+		return nil
+	}
+	if n > len(texts) {
+		texts = append(texts, fmt.Sprintf("%d more", n-len(texts)))
+	}
+	c.Detail = strings.Join(texts, "; ")
+	return []Check{c}
+}
+
+// checkPullsBelow names the sites below this group that report a refusal. Only a root knows them.
+func (d *Doctor) checkPullsBelow() (out []Check) {
+	for _, h := range d.Node.Health().Sites {
+		if t := h.GetTrouble(); h.GetGroup() != d.Config.Group && causes.IsPullRule(t) {
+			out = append(out, Warn("pulls at "+h.GetSite(), t.GetSummary(), t.GetMend()))
+		}
+	}
+	return out
+}
+
+// maxProjectsAsked bounds the requests of checkRescans.
+const maxProjectsAsked = 20
+
+// checkRescans warns of projects with staged releases in which Harbor refuses pulls after each move of a tag,
+// or after the end of a hold.
+func (d *Doctor) checkRescans(ctx context.Context) (checks []Check) {
+	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
+	defer cancel()
+	var found []string
+	needsReports := false
+	asked := map[string]bool{}
+	for rec := range d.Desired.Catalog().Marked() {
+		project := d.Explainer.ProjectHere(rec.GetRepository())
+		if asked[project] || !desired.HoldsContent(rec) || len(asked) == maxProjectsAsked {
+			continue
+		}
+		asked[project] = true
+		rules, err := d.Registry.PullRules(ctx, rec.GetRepository())
+		if err != nil || !rules.Scanned {
+			continue
+		}
+		needsReports = true
+		if rules.ScanOnPush {
+			found = append(found, project)
+		}
+	}
+	if needsReports {
+		checks = d.checkScansOfHolds(ctx)
+	}
+	if len(found) == 0 || d.Config.Headquarters() { // which needs it for its pushes
+		return checks
+	}
+	return append(checks, Warn("registry: scan on push",
+		fmt.Sprintf("in %s (%s), Harbor scans an image again when a tag moves to it, and refuses pulls until that scan ends",
+			phrase.Count(len(found), "project"), strings.Join(found, ", ")),
+		`turn off "Automatically scan images on push" there; the agent asks for the scans that are missing`))
+}
+
+// checkScansOfHolds warns if Harbor scans the copies of images that holds keep.
+func (d *Doctor) checkScansOfHolds(ctx context.Context) []Check {
+	rules, err := d.Registry.PullRules(ctx, registry.HeldRepository)
+	if err != nil || !rules.ScanOnPush {
+		return nil // checkHolds reports a project that can't be read
+	}
+	return []Check{Warn("registry: scans of holds",
+		"Harbor scans held images, and discards the result when a hold ends. It then refuses the image in each project that "+
+			"prevents vulnerable images",
+		`turn off "Automatically scan images on push" in the project `+d.Explainer.ProjectHere(registry.HeldRepository))}
+}

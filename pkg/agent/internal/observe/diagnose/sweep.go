@@ -1,0 +1,45 @@
+package diagnose
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/sweep"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// CheckSweep says how old this site's knowledge of its registry is, and what keeps it so old.
+func (d *Doctor) CheckSweep() Check {
+	const name = "sweep"
+	state := d.Checks.State()
+	cost, tags := state.Sweep, "all tags"
+	if state.SweepErr != nil && !sweep.Unlisted(state.SweepErr) {
+		tags = "all other tags"
+	}
+	text := "not all tags have been compared with the catalog yet"
+	if !state.Compared.IsZero() {
+		text = fmt.Sprintf("%s were compared with the catalog since %s; the last sweep took %s and %s", tags,
+			overview.FormatTime(wording.Timestamp(state.Compared)), cost.Took.Round(time.Millisecond),
+			phrase.Count(cost.Requests, "request"))
+	}
+	if cost.Sweeps > 1 {
+		text += fmt.Sprintf(". The registry must be asked for each of %d tags, so %d sweeps take turns", cost.Tags, cost.Sweeps)
+	}
+	if err := state.SweepErr; err != nil {
+		t := d.Explainer.Explain(catalog.Ref{}, err)
+		return Warn(name, "the last sweep could not read everything: "+t.GetSummary()+"; "+text, t.GetMend()).
+			with(err).about(causes.Exact(t))
+	}
+	return ok(name, text)
+}
+
+// listed reports whether a sweep has ended, and the last one could list the repositories of the registry. Otherwise there
+// may be images and pushes that are not known.
+func (d *Doctor) listed() bool {
+	state := d.Checks.State()
+	return state.Swept() && !sweep.Unlisted(state.SweepErr)
+}

@@ -1,0 +1,193 @@
+package diagnose
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/app/install/tagrules"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/harbor"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+const (
+	rulesInHarbor = "registry: rules in Harbor"
+	// rulesTimeout bounds reading the rules of all projects.
+	rulesTimeout = 10 * time.Second
+	// maxFindings bounds the rules that are named, and maxLatent those that do no harm yet.
+	maxFindings, maxLatent = 10, 2
+	// maxJudged is about how many tags are compared with the rules.
+	maxJudged = 50_000
+)
+
+// checkTagRules names the rules for retention and immutable tags that work against this agent.
+func (d *Doctor) checkTagRules(ctx context.Context) []Check {
+	ctx, cancel := context.WithTimeout(ctx, rulesTimeout)
+	defer cancel()
+	client, err := d.Webhooks.Harbor()
+	if client == nil || err != nil {
+		return nil // CheckHarbor reports the error
+	}
+	var findings []tagrules.Finding
+	var skipped int
+	projects, err := client.ProjectDetails(ctx)
+	if err == nil {
+		cfg := *d.Config
+		if s := d.Node.Catalog().Settings(); s.GetOwn() != nil { // headquarters has set some of them
+			cfg.Subscribe.Keep, cfg.Drift.Deleted = int(s.GetSubscribe().GetKeep()), s.GetDrift().GetDeleted()
+		}
+		findings, err = tagrules.Examine(ctx, client, &cfg, projects, d.usage(&skipped))
+	}
+	var out []Check
+	var latent []string
+	for _, f := range findings {
+		if text := "in " + f.Where() + ", " + f.Problem; !f.Latent {
+			out = append(out, Warn(rulesInHarbor, text, f.Fix))
+		} else if len(latent) < maxLatent {
+			latent = append(latent, text+": "+f.Fix)
+		}
+	}
+	if more := len(out) - maxFindings; more > 0 {
+		out = append(out[:maxFindings], Warn(rulesInHarbor, "there are "+phrase.Count(more, "further problem"),
+			"change the rules above, and run doctor again"))
+	}
+	if skipped > 0 {
+		out = append(out, Unknown(rulesInHarbor, fmt.Sprintf("they were compared with the first repositories of each "+
+			"project, but not with the other %d", skipped)))
+	}
+	refusal := new(harbor.Error)
+	switch {
+	case errors.As(err, &refusal) && refusal.Status == http.StatusForbidden:
+		return append(out, Unknown(rulesInHarbor, "the account may not read them, so a rule can delete images unnoticed; "+
+			asAdministrator+d.Explainer.HarborSetup(false)))
+	case err != nil:
+		return append(out, Unknown(rulesInHarbor, "not all of them were read: "+wording.Error(err)))
+	case len(out) > 0:
+		return out
+	}
+	detail := "no rule for retention or immutable tags works against the agent"
+	if len(latent) > 0 {
+		detail += " now. Before you pin or purge an image, note that " + strings.Join(latent, "; ")
+	}
+	return []Check{ok(rulesInHarbor, detail)}
+}
+
+// usage returns what this site keeps in each repository, by the names in its registry. Each project gets an equal share
+// of maxJudged, and skipped counts the repositories beyond that.
+func (d *Doctor) usage(skipped *int) tagrules.Usage {
+	snap, held := d.Desired.Catalog(), d.holdTags()
+	kept := func(raw *catalogv1.Record) bool {
+		return !catalog.Tombstone(raw) && !isSignature(raw.GetTag()) && d.Desired.KeepsIn(snap, catalog.RefOf(raw))
+	}
+	used, read := tagrules.Usage{}, map[string]int{}
+	for repo := range snap.Repositories("**") {
+		name := d.Explainer.Names.Rules.Name(repo)
+		project, _, _ := strings.Cut(name, "/")
+		describe := func(r *tagrules.Repository) bool {
+			if read[project] > maxJudged/len(used) {
+				*skipped++
+				return false
+			}
+			records := slices.Collect(snap.Repository(repo))
+			read[project] += len(records)
+			x := describeRepository(records, kept, d.Config.Group)
+			r.Images, r.Moving, r.Pins, r.Redated = x.Images, x.Moving, x.Pins, x.Redated
+			r.Untagged, r.Attached = x.Untagged, x.Attached
+			r.Staged = snap.PolicyFor(repo).GetDelivery() == catalog.DeliveryStaged
+			return true
+		}
+		for raw := range snap.Repository(repo) {
+			if kept(raw) {
+				used.Add(tagrules.Repository{Name: name, Holds: held[repo], Describe: describe})
+				break
+			}
+		}
+	}
+	return used
+}
+
+// isSignature reports whether Harbor shows a tag as a part of its image. Retention does not count these.
+func isSignature(tag string) bool {
+	return catalog.SignedDigest(tag) != "" && strings.HasSuffix(tag, ".sig")
+}
+
+// holdTags returns the teams' repositories that have tags of holds.
+func (d *Doctor) holdTags() map[string]bool {
+	holds, _ := d.Registry.Holds(false) // other checks report a store that fails
+	repositories := map[string]bool{}
+	for hold := range holds {
+		repo, _, _ := strings.Cut(hold, "@")
+		repositories[repo] = true
+	}
+	return repositories
+}
+
+// describeRepository returns the images, moving tags and pins that a group has of the records of a repository.
+func describeRepository(
+	records []*catalogv1.Record, kept func(*catalogv1.Record) bool, group string,
+) (r tagrules.Repository) {
+	tagged := map[string]bool{} // also by tags that the group does not keep: those images are older than the kept ones
+	for _, rec := range records {
+		if !catalog.Tombstone(rec) {
+			tagged[catalog.ShownBy(rec, group)] = true
+		}
+	}
+	records = slices.DeleteFunc(records, func(rec *catalogv1.Record) bool { return !kept(rec) })
+	slices.SortFunc(records, catalog.CompareAge)
+	place := map[string]int{} // of a digest in r.Images
+	var pins []*catalogv1.Record
+	var newest time.Time
+	var earlier, attached []string // the digests that tags had before, and the tags of attestations
+	for _, rec := range records {
+		digest := catalog.ShownBy(rec, group)
+		if catalog.PinnedDigest(rec.GetTag()) != "" {
+			pins = append(pins, rec)
+			continue
+		}
+		if digest == "" || catalog.Expired(rec) {
+			continue
+		}
+		earlier = append(earlier, rec.GetHistory()...)
+		if catalog.SignedDigest(rec.GetTag()) != "" {
+			attached = append(attached, rec.GetTag())
+			continue
+		}
+		if len(r.Images) == 0 {
+			newest = rec.GetPublishedAt().AsTime()
+		}
+		if _, known := place[digest]; !known {
+			place[digest], r.Images = len(r.Images), append(r.Images, nil)
+		}
+		r.Images[place[digest]] = append(r.Images[place[digest]], rec.GetTag())
+		if len(rec.GetHistory()) > 0 || len(catalog.Content(rec)) > 1 {
+			r.Moving = append(r.Moving, rec.GetTag())
+		}
+	}
+	r.Pins, r.Attached = len(pins) > 0, attachedToOne(attached, len(r.Images))
+	r.Untagged = slices.ContainsFunc(earlier, func(digest string) bool { return !tagged[digest] })
+	for _, pin := range pins {
+		if place[catalog.PinnedDigest(pin.GetTag())] > 0 && pin.GetPublishedAt().AsTime().After(newest) {
+			r.Redated++
+		}
+	}
+	return r
+}
+
+// attachedToOne returns examples of the attestations and SBOMs that one of some images can have. Each platform of an
+// image can have its own.
+func attachedToOne(tags []string, images int) (out []string) {
+	for _, kind := range []string{".att", ".sbom"} {
+		of := slices.DeleteFunc(slices.Clone(tags), func(tag string) bool { return !strings.HasSuffix(tag, kind) })
+		if images > 0 {
+			out = append(out, of[:(len(of)+images-1)/images]...)
+		}
+	}
+	return out
+}

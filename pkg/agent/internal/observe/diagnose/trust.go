@@ -1,0 +1,59 @@
+package diagnose
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/app/install/backup"
+	"github.com/fanout-io/fanout/internal/domain/problem"
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/rules/notice"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+// checkTrust checks the keys for signed records, if they are configured.
+func (d *Doctor) checkTrust(now time.Time) []Check {
+	if d.Config.Trust.Root == "" {
+		return nil
+	}
+	if why := d.Node.Withheld(); why != "" {
+		return []Check{Fail("signed records", why, "run fanoutctl doctor at an agent of "+d.Node.Roster().Parent)}
+	}
+	if d.Node.Suspended() && !d.Node.Catalog().Founded() {
+		return nil // there is nothing to sign
+	}
+	return []Check{judgeTrust(d.Node.TrustStatus(), d.Config.Headquarters() && d.Config.Trust.Key == "", now)}
+}
+
+// judgeTrust checks what this site knows of the signing keys. keyless: it is at headquarters and has none.
+func judgeTrust(st tree.TrustStatus, keyless bool, now time.Time) Check {
+	const name = "signed records"
+	detail := fmt.Sprintf("version %d of the signing keys %s", st.Version, validity(st.Ends, now))
+	keys := judge(ok(name, detail).about(cause.SigningKeyExpires), problem.OfExpiry(notice.SigningKey, st.Ends, 0, now))
+	switch {
+	case keys.State == CheckFail: // nothing is signed any more, which also causes errors
+		return keys
+	case st.Err != nil:
+		return Warn(name, wording.Error(st.Err), "copy the newest file of trust.key to all agents of headquarters; trust.root must be "+
+			"the same file everywhere")
+	case keyless:
+		return Warn(name, "while this site is the root of headquarters, records are not signed", "set trust.key")
+	case st.Version == 0:
+		return Warn(name, "headquarters does not sign its records", "set trust.key at headquarters")
+	}
+	return keys
+}
+
+// checkRootKey warns if the private root key is still where init has written it. A site that is alone in its fabric
+// gets no such warning, since checkQuorum already says that all depends on this machine.
+func checkRootKey(c *config.Config, alone bool) []Check {
+	file := backup.RootKey(c)
+	if file == "" || alone {
+		return nil
+	}
+	return []Check{Warn("root key", file+" is still on this machine; neither the other members nor backups get it, "+
+		"and without it nobody can renew the signing key", "move "+file+" to a safe place on a machine that runs no agent").
+		about(cause.RootKeyOnline)}
+}

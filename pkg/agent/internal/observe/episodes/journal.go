@@ -1,0 +1,253 @@
+// Package episodes records when problems begin and end.
+//
+// The leader of each group compares the present list of problems with its journal, and commits the difference to the
+// group's raft log. The next leader continues from there. The list comes from the reports that the leader has anyway, so
+// each group records its whole subtree, and nothing crosses a link. pkg/agent/DESIGN.md has the reasons for the rules.
+package episodes
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/domain/problem"
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+)
+
+const (
+	// A problem is recorded when it was seen for notableAfter, or has occurred notableCount times. A shorter one is
+	// usually a restart or an election.
+	notableAfter, notableCount = 10 * time.Second, 3
+	// samePause is the longest pause after which a problem continues its episode.
+	samePause = 10 * time.Minute
+	// maxBackdating is how long before it was seen a problem may start. An earlier time may be that of a wrong clock.
+	maxBackdating = 2 * time.Minute
+	// maxSummary is in bytes.
+	maxSummary = 400
+)
+
+// episode is never modified once the journal has it.
+type episode = catalogv1.Episode
+
+// journal has the episodes of one group during one term of its leader. It uses no clock and does no I/O.
+type journal struct {
+	group string
+	sight sight
+
+	episodes map[uint64]*episode // by number
+	unsaved  map[uint64]bool     // the numbers of those that were changed or dropped
+	bytes    int                 // of all episodes
+	number   uint64              // the highest so far
+
+	origins map[string]*episode        // by group
+	recent  map[string]*track          // by problem
+	looked  time.Time                  // the last call of update
+	present map[string]problem.Problem // what that call has seen, by the problem of its episode
+}
+
+// track follows a problem until samePause after its end. Its episode has no number while it is not notable.
+type track struct {
+	episode *episode
+	seen    time.Duration
+}
+
+// isOver reports whether the problem has paused for so long that its return would be a new episode.
+func (t *track) isOver(now time.Time) bool {
+	end := t.episode.GetEnd()
+	return end != nil && now.Sub(end.AsTime()).Abs() > samePause
+}
+
+// newJournal continues the stored episodes.
+func newJournal(group string, stored []*episode, now time.Time) *journal {
+	j := &journal{group: group, sight: sight{own: group}, looked: now, episodes: map[uint64]*episode{},
+		unsaved: map[uint64]bool{}, origins: map[string]*episode{}, recent: map[string]*track{}}
+	for _, e := range stored {
+		j.put(e)
+		if isOrigin(e) {
+			j.origins[e.GetGroup()] = e
+		} else {
+			j.recent[e.GetProblem()] = &track{episode: e}
+		}
+	}
+	clear(j.unsaved)
+	return j
+}
+
+// isOrigin reports whether an episode stands for all the time before its group was first seen.
+func isOrigin(e *episode) bool { return e.GetStart() == nil }
+
+// noteOrigins keeps one origin for each group of the tree.
+func (j *journal) noteOrigins(tree *adminv1.TreeResponse, now time.Time) {
+	present := make(map[string]bool, len(tree.Groups))
+	for _, g := range tree.Groups {
+		present[g.Group] = true
+		if j.origins[g.Group] == nil {
+			j.origins[g.Group] = &episode{Cause: cause.NotRecorded, Group: g.Group, End: timestamppb.New(now)}
+			j.put(j.origins[g.Group])
+		}
+	}
+	for group, origin := range j.origins {
+		if !present[group] {
+			j.drop(origin)
+			delete(j.origins, group)
+		}
+	}
+}
+
+// noteGap records a time in which the group had no leader that could look.
+func (j *journal) noteGap(from, to time.Time) {
+	j.put(&episode{Problem: cause.NotRecorded, Cause: cause.NotRecorded, Severity: string(problem.Warning), Group: j.group,
+		Summary: "nothing was recorded, because the group was down or had no leader", Count: 1,
+		Start: timestamppb.New(from), LastStart: timestamppb.New(from), End: timestamppb.New(to)})
+	j.sight, j.looked = sight{own: j.group}, to
+}
+
+// update compares the journal with the present problems, and returns the episodes that have begun or ended.
+func (j *journal) update(tree *adminv1.TreeResponse, problems []problem.Problem, now time.Time) (news []*episode) {
+	j.noteOrigins(tree, now)
+	j.sight.update(tree, problems, now)
+	j.present = map[string]problem.Problem{}
+	for _, p := range problems {
+		e := j.describe(p)
+		worthRecording := p.Severity != problem.Advice || isOutage(e) // also one that maxOffline allows
+		if !worthRecording || !j.sight.believes(e) || j.isPresent(e.GetProblem()) {
+			continue
+		}
+		j.present[e.GetProblem()] = p
+		if j.observe(e, j.startOf(p, e, now), now) {
+			news = append(news, e)
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(j.recent)) {
+		switch t := j.recent[id]; {
+		case j.isPresent(id):
+		case t.isOver(now):
+			delete(j.recent, id)
+		case t.episode.GetEnd() != nil:
+		case t.episode.GetNumber() == 0 && j.echoesOutage(t.episode):
+			delete(j.recent, id)
+		case t.episode.GetNumber() == 0:
+			t.episode = ended(t.episode, now)
+		case j.sight.wouldShow(t.episode):
+			t.episode = ended(t.episode, now)
+			j.put(t.episode)
+			news = append(news, t.episode)
+		}
+	}
+	j.looked = now
+	return news
+}
+
+func (j *journal) isPresent(problem string) bool {
+	_, found := j.present[problem]
+	return found
+}
+
+// describe returns a problem as an episode without times.
+func (j *journal) describe(p problem.Problem) *episode {
+	s := p.Subject
+	e := &episode{Problem: p.ID(), Cause: p.Cause, Args: p.Args, Severity: string(p.Severity), State: p.State,
+		Group: cmp.Or(s.Group, j.group), Site: s.Site, Ref: s.Ref, Rollout: s.Rollout,
+		Summary: phrase.Clip(p.Summary.GetText(), maxSummary), Affected: p.Affected}
+	e.GroupLost = isOutage(e) && j.sight.subjects[subject{group: s.Group}].silent
+	if s.Ref != "" { // thousands of deletions can wait at once
+		e.Problem = p.Cause
+	}
+	return e
+}
+
+func isOutage(e *episode) bool { return states.OfSite(e) == states.Unreachable }
+
+// echoesOutage reports whether a short problem only repeats an outage. The first report of a group that has just attached
+// may still say that it has no parent.
+func (j *journal) echoesOutage(e *episode) bool {
+	return e.GetCause() == cause.NoParent && e.GetGroup() != j.group
+}
+
+// startOf returns when a problem has begun, if it is new.
+func (j *journal) startOf(p problem.Problem, e *episode, now time.Time) time.Time {
+	start, s := now, j.sight.subjects[subjectOf(e)]
+	if isOutage(e) && s.silent {
+		start = s.since
+	}
+	if p.Since != nil && p.Since.Before(start) && now.Sub(*p.Since) < maxBackdating {
+		start = *p.Since
+	}
+	return later(start, s.hidden)
+}
+
+// observe notes that a problem exists, and reports whether its start is news.
+func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
+	t := j.recent[e.GetProblem()]
+	if t == nil || t.isOver(start) {
+		t = &track{}
+		j.recent[e.GetProblem()] = t
+	}
+	old := t.episode
+	e.Number, e.Count, e.PauseSeconds = old.GetNumber(), old.GetCount(), old.GetPauseSeconds()
+	e.Start, e.LastStart, e.Notified = old.GetStart(), old.GetLastStart(), old.GetNotified()
+	e.Affected = slices.Compact(slices.Sorted(slices.Values(slices.Concat(old.GetAffected(), e.GetAffected()))))
+	switch {
+	case old == nil:
+		e.Count, e.Start, e.LastStart = 1, timestamppb.New(start), timestamppb.New(start)
+		if s := j.sight.subjects[subjectOf(e)]; isOutage(e) && s.silent {
+			t.seen = now.Sub(s.since)
+		}
+	case old.GetEnd() != nil:
+		start = later(start, old.GetEnd().AsTime())
+		e.Count, e.LastStart = e.GetCount()+1, timestamppb.New(start)
+		e.PauseSeconds += start.Sub(old.GetEnd().AsTime()).Seconds()
+	case old.GetNumber() == 0:
+		t.seen += max(0, now.Sub(j.looked))
+	default:
+		// Texts change all the time, so they alone are no reason to write.
+		escalated := e.GetSeverity() != old.GetSeverity() && e.GetSeverity() == string(problem.Error)
+		if escalated { // people were told that something will fail, and now it does
+			e.Notified = false
+		}
+		if escalated || len(e.GetAffected()) > len(old.GetAffected()) {
+			t.episode = e
+			j.put(e)
+		}
+		return false
+	}
+	t.episode = e
+	notable := t.seen >= notableAfter || e.GetCount() >= notableCount
+	if e.GetNumber() == 0 && (!notable || j.full()) {
+		return false
+	}
+	j.put(e)
+	return true
+}
+
+// undecided reports whether a problem may soon be recorded or ended, only because time passes.
+func (j *journal) undecided() bool {
+	for _, t := range j.recent {
+		if t.episode.GetNumber() == 0 && t.episode.GetEnd() == nil {
+			return true
+		}
+	}
+	return j.sight.changedLately()
+}
+
+func ended(e *episode, now time.Time) *episode {
+	e = proto.CloneOf(e)
+	e.End = timestamppb.New(later(now, e.GetLastStart().AsTime())) // the clock may have been set back
+	return e
+}
+
+func later(a, b time.Time) time.Time {
+	if b.After(a) {
+		return b
+	}
+	return a
+}

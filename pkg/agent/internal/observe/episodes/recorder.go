@@ -1,0 +1,215 @@
+package episodes
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/domain/groupconfig"
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/notify"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/telemetry"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+const (
+	// The leader looks at the problems after lookEvery, and a little later for each group. While nothing changes, it
+	// looks after idleEvery, since problems also begin by the passing of time.
+	lookEvery, pausePerGroup, idleEvery = 2 * time.Second, 5 * time.Millisecond, 30 * time.Second
+	// minGap is the shortest time without a leader that is recorded. After a crash, RanUntil is up to a minute early.
+	minGap = 90 * time.Second
+	// flappingEvery is how often problems that come and go are saved.
+	flappingEvery = time.Minute
+	saveTimeout   = 5 * time.Second
+)
+
+// Recorder keeps the journal while this agent leads its group.
+type Recorder struct {
+	Config   *config.Config
+	Env      *env.Env
+	Node     *tree.Node
+	Overview *overview.Overview
+	Events   *telemetry.Events
+	Logger   *slog.Logger
+	Notify   *notify.Targets
+	// Muted reports whether this is a headquarters that must send no notifications, such as one that was replaced.
+	Muted func() bool
+	// RanUntil is when this agent last ran before its start; zero if that is not known.
+	RanUntil time.Time
+
+	covered  time.Time                  // when the group was last known to have a leader
+	notified time.Time                  // when the last notification was queued
+	current  atomic.Pointer[[]*episode] // of the journal; nil unless this agent leads
+}
+
+// Run runs until ctx ends.
+func (r *Recorder) Run(ctx context.Context) {
+	changed, stop := r.Node.WatchRoster()
+	defer stop()
+	r.covered = r.RanUntil
+	var term uint64
+	for {
+		if leading, ok := r.Node.RootContext(ctx); ok {
+			if now := r.Node.Term(); now != term {
+				term = now
+				r.Events.Normal("Elected", "", fmt.Sprintf("%s is the root of %s, in term %d", r.Config.Site, r.Config.Group, term))
+			}
+			r.lead(leading)
+		}
+		if root := r.Node.Roster().Root; root != "" && root != r.Config.Site {
+			r.covered = r.now()
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-changed:
+		case <-time.After(idleEvery):
+		}
+	}
+}
+
+// now has no monotonic reading, so that differences include the time in which the machine was suspended.
+func (r *Recorder) now() time.Time { return r.Env.Now().Round(0) }
+
+// lead records for one term.
+func (r *Recorder) lead(ctx context.Context) {
+	reported, stop := r.Node.WatchHealth()
+	defer stop()
+	defer r.current.Store(nil)
+	snap := r.Node.Catalog()
+	j := newJournal(r.Config.Group, snap.Episodes(), r.now())
+	var looked, saved time.Time
+	for pause := time.Duration(0); wait.Sleep(ctx, pause); {
+		now := r.now()
+		if !r.covered.IsZero() && now.Sub(r.covered) > minGap {
+			j.noteGap(r.covered, now)
+		}
+		r.covered = now
+
+		changed := received(reported) || snap != r.Node.Catalog()
+		if changed || j.undecided() || time.Since(looked) >= idleEvery {
+			snap, looked = r.Node.Catalog(), time.Now()
+			groups := r.look(j, now)
+			pause = lookEvery + time.Duration(groups)*pausePerGroup
+		}
+
+		due := !j.onlyFlapping() || r.notified.After(saved) || time.Since(saved) >= flappingEvery
+		if len(j.unsaved) > 0 && due && r.canSave() {
+			saved = time.Now()
+			r.save(ctx, j)
+		}
+	}
+}
+
+func received(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
+
+// look updates the journal, and returns the number of groups.
+func (r *Recorder) look(j *journal, now time.Time) int {
+	t := r.Overview.Tree("")
+	if !r.Node.IsRoot() || t.NoRoot != "" { // then the tree may be that of a member
+		return 0
+	}
+	news := j.update(t, r.Overview.ProblemsIn(t), now)
+	r.sendNotifications(j, now)
+	if len(j.unsaved) > 0 { // old episodes alone are no reason to write
+		j.trim(r.Env.Believed())
+		r.current.Store(new(j.all()))
+	}
+	for _, e := range news {
+		r.announce(e)
+	}
+	return len(t.Groups)
+}
+
+// sendNotifications queues them before their marks are saved, so a crash may repeat one, but loses none.
+func (r *Recorder) sendNotifications(j *journal, now time.Time) {
+	if !r.Notify.WantProblems() || r.Muted() || time.Since(r.notified) < notifyPause {
+		return
+	}
+	if news := j.takeNotifications(now, r.Notify.Want); len(news) > 0 {
+		r.Notify.AddProblems(news, groupconfig.DisplayNames(r.Node.Catalog().GroupConfigs()))
+		r.notified = time.Now()
+	}
+}
+
+// announce adds outages and clones to this agent's own events. The texts are always the same, so that equal events are
+// counted.
+func (r *Recorder) announce(e *episode) {
+	group, began := e.GetGroup(), e.GetEnd() == nil
+	switch {
+	case e.GetCause() == cause.Cloned && began:
+		r.Events.Warning("SiteCloned", "", e.GetSummary())
+	case e.GetGroupLost() && began:
+		r.Events.Warning("GroupLost", "", fmt.Sprintf("%s is not attached to %s any more", group, grouppath.Parent(group)))
+	case e.GetGroupLost():
+		r.Events.Normal("GroupBack", "", fmt.Sprintf("%s is attached to %s again", group, grouppath.Parent(group)))
+	case !isOutage(e) || group != r.Config.Group:
+	case began:
+		r.Events.Warning("MemberLost", "", fmt.Sprintf("%s of %s does not respond any more", e.GetSite(), group))
+	default:
+		r.Events.Normal("MemberBack", "", fmt.Sprintf("%s of %s responds again", e.GetSite(), group))
+	}
+}
+
+func (r *Recorder) canSave() bool {
+	return r.Node.Catalog().Level() >= catalog.EpisodeLevel && r.Node.DiskTrouble() == nil
+}
+
+// save commits one batch. If that fails, its episodes stay unsaved.
+func (r *Recorder) save(ctx context.Context, j *journal) {
+	ctx, cancel := context.WithTimeout(ctx, saveTimeout)
+	defer cancel()
+	note, numbers := j.nextBatch()
+	results, err := r.Node.Propose(ctx, "fanout", &catalogv1.Change{Kind: &catalogv1.Change_NoteEpisodes{NoteEpisodes: note}})
+	if err == nil {
+		err = results[0].Err
+	}
+	if err != nil { // other parts report a disk or a majority that fails
+		r.Logger.Debug("the history of problems was not stored", "error", err)
+		return
+	}
+	for _, n := range numbers {
+		delete(j.unsaved, n)
+	}
+}
+
+// Since returns the episodes that have not ended before a time. They are read only.
+func (r *Recorder) Since(since time.Time) *adminv1.EpisodesResponse {
+	now := r.now()
+	since = later(since, now.Add(-Kept))
+	out := &adminv1.EpisodesResponse{Since: timestamppb.New(since), AsOf: timestamppb.New(now), Site: r.Config.Site,
+		Volatile: r.Node.IsRoot() && !r.canSave(), GroupRecordedSince: map[string]*timestamppb.Timestamp{}}
+	for _, e := range *cmp.Or(r.current.Load(), new(r.Node.Catalog().Episodes())) {
+		switch {
+		case isOrigin(e):
+			out.GroupRecordedSince[e.GetGroup()] = e.GetEnd()
+		case e.GetEnd() == nil || !e.GetEnd().AsTime().Before(since):
+			out.Episodes = append(out.Episodes, e)
+		}
+	}
+	out.RecordedSince = out.GetGroupRecordedSince()[r.Config.Group]
+	slices.SortStableFunc(out.GetEpisodes(), func(a, b *episode) int { return a.GetStart().AsTime().Compare(b.GetStart().AsTime()) })
+	return out
+}

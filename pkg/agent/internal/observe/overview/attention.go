@@ -1,0 +1,77 @@
+package overview
+
+import (
+	"slices"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/domain/problem"
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
+)
+
+// Problems returns the list that fanoutctl status makes of this agent's answers.
+func (o *Overview) Problems() []problem.Problem { return o.ProblemsIn(o.Tree("")) }
+
+// ProblemsIn is Problems for a caller that already has the whole tree.
+func (o *Overview) ProblemsIn(tree *adminv1.TreeResponse) []problem.Problem {
+	return problem.List(o.Facts(tree))
+}
+
+// Facts adds to a tree what only headquarters knows.
+func (o *Overview) Facts(tree *adminv1.TreeResponse) problem.Facts {
+	f, snap := problem.Facts{Tree: tree}, o.Node.Catalog()
+	if !o.Config.Headquarters() || tree.GetNoRoot() != "" {
+		return f
+	}
+	for _, r := range snap.Rollouts() {
+		f.Rollouts = append(f.Rollouts, problem.RolloutOf(rollout.WithKept(snap, r)))
+	}
+	for c := range snap.AllConflicts() {
+		f.Conflicts = append(f.Conflicts, problem.Ref{Name: c.GetRepository() + ":" + c.GetTag(), Since: new(c.GetNotedAt().AsTime())})
+	}
+	for d := range snap.AllDeletions() {
+		if DeletionState(d) == "held" {
+			f.HeldDeletions = append(f.HeldDeletions,
+				problem.Ref{Name: d.GetRepository() + ":" + d.GetTag(), Since: new(d.GetNotedAt().AsTime())})
+		}
+	}
+	return f
+}
+
+// DeletionState returns the state of a deletion as commands show it.
+func DeletionState(d *catalogv1.Deletion) string {
+	switch {
+	case d.GetRestore():
+		return "restoring"
+	case d.GetExpires():
+		return "expiring"
+	case d.GetHeld():
+		return "held"
+	}
+	return "noted"
+}
+
+// ProblemsForDoctor returns the problems that doctor presents for this site. Those of the other members are left out,
+// since doctor asks each of them. Only the leader adds the groups below, the rollouts and the refs.
+func (o *Overview) ProblemsForDoctor() []problem.Problem {
+	tree := o.Tree(o.Config.Group)
+	i := slices.IndexFunc(tree.Groups, func(g *adminv1.TreeGroup) bool { return g.Group == o.Config.Group })
+	if i < 0 {
+		return nil
+	}
+	own := tree.Groups[i]
+	own.Members = slices.DeleteFunc(own.Members, func(m *adminv1.TreeMember) bool { return m.Site != o.Config.Site })
+	own.State, own.Troubles = string(states.Synced), nil // other checks probe the group as a whole
+	for _, m := range own.Members {
+		if states.Site(m.State).Silent() { // the agent answers, so it has only just started
+			m.State = string(states.Synced)
+		}
+	}
+	if own.Root == o.Config.Site {
+		return o.ProblemsIn(tree)
+	}
+	tree.Groups = []*adminv1.TreeGroup{own}
+	return problem.List(problem.Facts{Tree: tree})
+}

@@ -1,0 +1,232 @@
+package overview
+
+import (
+	"cmp"
+	"context"
+	"iter"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/pasted"
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/region"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+const (
+	// maxCounted bounds the states of refs at sites that one list of images counts. The newest images come first.
+	maxCounted = 200_000
+	// countBatch is the number of images per request.
+	countBatch = 100
+)
+
+// Newest returns the records of a repository, the newest release first.
+func Newest(records iter.Seq[*catalogv1.Record]) []*catalogv1.Record {
+	return slices.SortedFunc(records, catalog.CompareAge)
+}
+
+// published is the place of an image in lists by time.
+type published struct {
+	ref      catalog.Ref
+	at       time.Time
+	revision uint64
+}
+
+func publishedOf(rec *catalogv1.Record) published {
+	return published{catalog.RefOf(rec), rec.GetPublishedAt().AsTime(), rec.GetRevision()}
+}
+
+// compare puts the image first that changed last.
+func (x published) compare(y published) int {
+	return cmp.Or(y.at.Compare(x.at), cmp.Compare(y.revision, x.revision), x.ref.Compare(y.ref))
+}
+
+// selection is the records that a request for images selects.
+type selection struct {
+	ctx      context.Context // when it ends, so do the records
+	snap     *catalog.Snapshot
+	pattern  string
+	selected func(*catalogv1.Record) bool
+}
+
+// byName yields the records in the order of "repository:tag".
+func (s selection) byName(yield func(*catalogv1.Record) bool) {
+	byRef := func(x, y string) int { return strings.Compare(x+":", y+":") }
+	for _, repository := range slices.SortedFunc(s.snap.Repositories(s.pattern), byRef) {
+		for raw := range s.snap.Repository(repository) {
+			if s.ctx.Err() != nil || s.selected(raw) && !yield(raw) {
+				return
+			}
+		}
+	}
+}
+
+// newest returns up to n images, the one that changed last first. In the whole catalog it reads only the end.
+func (s selection) newest(n int) (top []published) {
+	keep := func() {
+		slices.SortFunc(top, published.compare)
+		top = top[:min(n, len(top))]
+	}
+	add := func(raw *catalogv1.Record) bool {
+		if top = append(top, publishedOf(raw)); len(top) >= 2*n {
+			keep()
+		}
+		return true
+	}
+	if s.pattern != "**" {
+		s.byName(add)
+	} else {
+		for end, step := s.snap.Position().GetRevision(), uint64(n); end > 0 && len(top) < n; step *= 2 {
+			start := end - min(end, step)
+			for raw := range s.snap.Since(start) {
+				if raw.GetRevision() > end || s.ctx.Err() != nil {
+					break
+				}
+				if s.selected(raw) {
+					add(raw)
+				}
+			}
+			end = start
+		}
+	}
+	keep()
+	return top
+}
+
+// Images sends the images that a request selects, sorted by name, and at how many sites of a region each is. It keeps
+// only one batch in memory. size returns the size of an image.
+func (o *Overview) Images(
+	ctx context.Context, req *adminv1.ImagesRequest, in *region.Region, size func(*catalogv1.Record) int64,
+	send func(*adminv1.ImagesResponse) error,
+) error {
+	found := pasted.Finder(req.GetContains())
+	s := selection{ctx, o.Node.Catalog(), cmp.Or(req.GetRepository(), "**"), func(raw *catalogv1.Record) bool {
+		if !in.Gets(raw.GetRepository()) {
+			return false
+		}
+		image := o.image(raw, in)
+		return (req.GetAll() || !image.Deleted && catalog.SignedDigest(raw.GetTag()) == "") && found(image.Ref, image.Digest)
+	}}
+	counted := 0 // only the root knows the sites
+	if o.Node.IsRoot() {
+		counted = maxCounted / max(1, len(o.Node.Health().Sites))
+	}
+	records, top := iter.Seq[*catalogv1.Record](s.byName), []published(nil)
+	if n := int(req.GetNewest()); n > 0 {
+		top = s.newest(n)
+		named := slices.SortedFunc(slices.Values(top), func(x, y published) int {
+			return strings.Compare(x.ref.String(), y.ref.String())
+		})
+		records = func(yield func(*catalogv1.Record) bool) {
+			for _, x := range named {
+				if raw, _ := s.snap.Get(x.ref); !yield(raw) {
+					return
+				}
+			}
+		}
+	} else if counted > 0 && s.snap.Len() > counted {
+		top = s.newest(counted)
+	}
+	isCounted := func(*catalogv1.Record) bool { return counted > 0 }
+	if counted > 0 && len(top) >= counted {
+		last := top[counted-1]
+		isCounted = func(raw *catalogv1.Record) bool { return publishedOf(raw).compare(last) <= 0 }
+	}
+	versions := o.Versions()
+	var batch []*catalogv1.Record
+	for raw := range records {
+		if batch = append(batch, raw); len(batch) == countBatch {
+			if err := o.sendImages(batch, in, versions, isCounted, size, send); err != nil {
+				return err
+			}
+			batch = batch[:0]
+		}
+	}
+	if ctx.Err() != nil {
+		return status.FromContextError(ctx.Err()).Err()
+	}
+	return o.sendImages(batch, in, versions, isCounted, size, send)
+}
+
+func (o *Overview) sendImages(
+	batch []*catalogv1.Record, in *region.Region, versions *Versions, isCounted func(*catalogv1.Record) bool,
+	size func(*catalogv1.Record) int64, send func(*adminv1.ImagesResponse) error,
+) error {
+	counts := o.count(in, slices.DeleteFunc(slices.Clone(batch), func(raw *catalogv1.Record) bool { return !isCounted(raw) }))
+	for _, raw := range batch {
+		image := o.image(raw, in)
+		ref := catalog.RefOf(raw)
+		image.Version, image.HeldVersion = versions.Of(ref, image.Digest), versions.Of(ref, image.Held)
+		if image.Size = size(o.Desired.Project(raw)); !image.Deleted && !image.Expired {
+			image.Delivered, image.Sites = counts[raw].delivered, counts[raw].sites
+		}
+		if err := send(image); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// image describes a record, without its size and its sites.
+func (o *Overview) image(raw *catalogv1.Record, in *region.Region) *adminv1.ImagesResponse {
+	rec := o.Desired.Project(raw)
+	if in != nil {
+		rec = catalog.Project(raw, in.Top())
+	}
+	image := &adminv1.ImagesResponse{
+		Ref: catalog.RefOf(rec).String(), Digest: rec.GetTarget().GetDigest(),
+		MediaType: rec.GetTarget().GetMediaType(), Revision: rec.GetRevision(),
+		PublishedAt: rec.GetPublishedAt(), PublishedBy: rec.GetPublishedBy(), Origin: rec.GetOrigin(),
+		Referrers: uint32(len(rec.GetReferrers())), Deleted: rec.GetDeleted(), Expired: catalog.Expired(raw),
+		PinnedUntil: catalog.PinnedUntil(raw),
+	}
+	if desired.HeldReason(raw, rec) != nil {
+		image.Digest, image.Held, image.Deleted = catalog.TagDigest(rec), newestRelease(raw), false
+	}
+	return image
+}
+
+// count is at how many sites a ref is, and at how many it should be.
+type count struct{ delivered, sites uint32 }
+
+// count counts the sites of some records.
+func (o *Overview) count(in *region.Region, list []*catalogv1.Record) map[*catalogv1.Record]count {
+	if len(list) == 0 {
+		return nil
+	}
+	out := map[*catalogv1.Record]count{}
+	refs := make([]catalog.Ref, len(list))
+	for i, rec := range list {
+		refs[i] = catalog.RefOf(rec)
+	}
+	view := o.Node.Health(refs...)
+	fabric := o.Fabric(view)
+	var reports []*treev1.SiteHealth
+	for _, h := range view.Sites {
+		if h.GetRegistryType() != "none" && in.Has(h.GetGroup()) {
+			reports = append(reports, ReportFor(view, h))
+		}
+	}
+	for i, rec := range list {
+		var c count
+		for _, h := range reports {
+			switch fabric.At(h, refs[i], rec).State {
+			case states.Unsubscribed, states.Expired:
+				continue
+			case states.Delivered:
+				c.delivered++
+			}
+			c.sites++
+		}
+		out[rec] = c
+	}
+	return out
+}

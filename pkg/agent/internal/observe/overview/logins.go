@@ -1,0 +1,42 @@
+package overview
+
+import (
+	"slices"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/app/install/pullrobot"
+	"github.com/fanout-io/fanout/internal/domain/problem"
+	"github.com/fanout-io/fanout/internal/domain/pull"
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/projects"
+)
+
+// addLogins adds to each group where its logins differ from the accounts and the documents. sites are the reports by
+// group, in the order of its members.
+func (o *Overview) addLogins(groups []*adminv1.TreeGroup, sites map[string][]*treev1.SiteHealth) {
+	snap := o.Node.Catalog()
+	table := pull.TableOf(snap.Access())
+	for _, g := range groups {
+		path := g.GetGroup()
+		_, g.IgnoredLogins = pull.IgnoredLogins(snap.GroupConfigs(), path)
+		if o.Config.Headquarters() && path == o.Config.Group {
+			_, g.UnlistedProjects = projects.WantedTable(snap, path, sites[path])
+		}
+		for i, h := range sites[path] {
+			if h.GetRegistryType() == registry.TypeHarbor {
+				g.Members[i].Robots = robotsOf(h, table)
+			}
+		}
+	}
+}
+
+// robotsOf returns the differences that a site with a Harbor has reported. Silence about an account is a difference, too.
+func robotsOf(h *treev1.SiteHealth, table pull.Table) []*treev1.RobotDifference {
+	state := h.GetPull()
+	if state.GetRobotsChecksum() == pullrobot.SiteOf(table, h.GetGroup()).FullChecksum() {
+		return state.GetRobots()
+	}
+	return append(slices.Clone(state.GetRobots()), &treev1.RobotDifference{State: string(problem.RobotNotCompared)})
+}

@@ -1,0 +1,304 @@
+package overview
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/domain/groupconfig"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/names/pasted"
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/tree"
+	"github.com/fanout-io/fanout/pkg/trust"
+)
+
+const (
+	// maxNearest bounds the names that are offered in place of an unknown one.
+	maxNearest = 3
+	// maxNames bounds the refs of a repository that are compared with an unknown name.
+	maxNames = 10_000
+)
+
+// FindSite returns a site that is known here, or nil.
+func FindSite(view tree.HealthView, site string) *treev1.SiteHealth {
+	for _, h := range view.Sites {
+		if h.GetSite() == site {
+			return h
+		}
+	}
+	return nil
+}
+
+// SiteNames returns the sites of a group, or all sites if no group is given.
+func SiteNames(view tree.HealthView, group string) (names []string) {
+	for _, h := range view.Sites {
+		if group == "" || h.GetGroup() == group {
+			names = append(names, h.GetSite())
+		}
+	}
+	return names
+}
+
+// GroupNames returns the paths of all groups that are known here.
+func GroupNames(view tree.HealthView) (names []string) {
+	for _, g := range view.Groups {
+		names = append(names, g.GetGroup())
+	}
+	return names
+}
+
+// groupsNamed returns the group with a path. Otherwise it returns the groups whose paths end with the text, or else those
+// that have it as their display name.
+func (o *Overview) groupsNamed(view tree.HealthView, text string) []string {
+	groups := GroupNames(view)
+	if slices.Contains(groups, text) {
+		return []string{text}
+	}
+	matches := func(g string) bool { return strings.HasSuffix(g, "/"+text) }
+	if text != "" && !slices.ContainsFunc(groups, matches) {
+		names := groupconfig.DisplayNames(o.Node.Catalog().GroupConfigs())
+		matches = func(g string) bool { return strings.EqualFold(names[g], text) }
+	}
+	return slices.DeleteFunc(groups, func(g string) bool { return !matches(g) })
+}
+
+// FindRef returns the ref of the catalog that a name stands for.
+func (o *Overview) FindRef(name string) (catalog.Ref, bool) {
+	ref, err := ParseRef(name)
+	if err != nil {
+		return catalog.Ref{}, false
+	}
+	_, ok := o.Node.Catalog().Get(ref)
+	return ref, ok
+}
+
+// RefsLike returns refs of the catalog that a name may be meant as: those of its repository, or else of repositories
+// with similar names.
+func (o *Overview) RefsLike(name string) []string {
+	snap, repository := o.Node.Catalog(), pasted.Parse(name).Whole()
+	if own := refsIn(snap, repository); len(own) > 0 {
+		return own
+	}
+	return refsIn(snap, nearest(repository, slices.Collect(snap.Repositories("**")))...)
+}
+
+// refsIn returns the refs of repositories, up to a limit for each.
+func refsIn(snap *catalog.Snapshot, repositories ...string) (names []string) {
+	for _, repository := range repositories {
+		n := 0
+		for rec := range snap.Repository(repository) {
+			if n++; n > maxNames {
+				break
+			}
+			if !catalog.Tombstone(rec) {
+				names = append(names, catalog.RefOf(rec).String())
+			}
+		}
+	}
+	return names
+}
+
+// HostHint explains a ref that is not found and seems to begin with the host of a registry. It may be empty.
+func HostHint(ref catalog.Ref) string {
+	if !registry.MayBeHost(ref.Repository) {
+		return ""
+	}
+	first, rest, _ := strings.Cut(ref.Repository, "/")
+	return fmt.Sprintf(" (if %s is the host of a registry, leave it out: %s:%s)", first, rest, ref.Tag)
+}
+
+// UnknownName explains that no site, group or ref has a name, where the names are listed, and which are similar.
+func UnknownName(kind, name string, known []string, lists string) string {
+	text := fmt.Sprintf("no %s %q is known here; %s", kind, name, lists)
+	if near := nearest(name, known); len(near) > 0 {
+		text += "; similar names: " + strings.Join(near, ", ")
+	}
+	return text
+}
+
+// UnknownSite explains that no site has a name. If it is the name of something else, the error says so, with the
+// command that was probably meant. command is the command before the name of the site.
+func (o *Overview) UnknownSite(view tree.HealthView, name, command string) error {
+	if groups := o.groupsNamed(view, name); len(groups) > 0 {
+		text := groups[0] + " is a group, not a site"
+		if sites := SiteNames(view, groups[0]); len(sites) > 0 {
+			text += fmt.Sprintf("; run 'fanoutctl %s %s'", command, sites[0])
+			if others := sites[1:]; len(others) > 0 {
+				text += ", or use another of its sites: " + strings.Join(others[:min(len(others), maxNearest)], ", ")
+			}
+		}
+		return status.Error(codes.NotFound, text)
+	}
+	if ref, ok := o.FindRef(name); ok {
+		return status.Errorf(codes.NotFound,
+			"%s is a ref, not a site; to see where it is, run 'fanoutctl where %s'", name, ref)
+	}
+	return status.Error(codes.NotFound, UnknownName("site", name, SiteNames(view, ""),
+		"'fanoutctl tree' lists them")+o.WhyIncomplete())
+}
+
+// UnknownGroup explains that no group has a name.
+func (o *Overview) UnknownGroup(view tree.HealthView, name string) error {
+	if h := FindSite(view, name); h != nil {
+		return status.Errorf(codes.NotFound,
+			"%s is a site of %s, not a group; run 'fanoutctl describe %s' or 'fanoutctl tree %s'",
+			name, h.GetGroup(), name, h.GetGroup())
+	}
+	if ref, ok := o.FindRef(name); ok {
+		return status.Errorf(codes.NotFound, "%s is a ref, not a group; run 'fanoutctl where %s'", name, ref)
+	}
+	return status.Error(codes.NotFound, UnknownName("group", name, GroupNames(view),
+		"'fanoutctl tree' lists them")+o.WhyIncomplete())
+}
+
+// UnknownRef explains that a ref is not in the catalog, and why if that is known.
+func (o *Overview) UnknownRef(view tree.HealthView, ref catalog.Ref) error {
+	return o.unknownRef(view, ref, nil)
+}
+
+// unknownRef is UnknownRef with the answers of shownAtHeadquarters.
+func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, shown map[string]trust.Receipt) error {
+	if catalog.PinnedDigest(ref.Tag) != "" {
+		return o.notPinned(ref)
+	}
+	if ref.Tag == "latest" { // the default, if the name has no tag
+		name := ref.Repository
+		if h := FindSite(view, name); h != nil {
+			return status.Errorf(codes.NotFound,
+				"%s is a site of %s, not a ref; to see what it lacks, run 'fanoutctl describe %s'", name, h.GetGroup(), name)
+		}
+		if groups := o.groupsNamed(view, name); len(groups) > 0 {
+			return status.Errorf(codes.NotFound,
+				"%s is a group, not a ref; to see its sites, run 'fanoutctl tree %[1]s'", groups[0])
+		}
+	}
+	if why := o.whyNotInCatalog(ref); why != "" {
+		return status.Errorf(codes.NotFound, "%s is not in the catalog: %s", ref, why)
+	}
+	if why := o.whyNotHeld(ref); why != "" {
+		return status.Errorf(codes.NotFound, "%s is not in the catalog of %s: %s, and the group holds no records of "+
+			"other tags; ask an agent of %s whether it exists%s", ref, o.Config.Group, why,
+			grouppath.Parent(o.Config.Group), o.Nearby(ref)+o.WhyIncomplete())
+	}
+	for _, site := range slices.Sorted(maps.Keys(shown)) {
+		if shown[site].Shown != "" {
+			return status.Errorf(codes.NotFound, "%s is not in the catalog: the registry of %s has it, but it is not published yet; "+
+				"to publish it now, run: fanoutctl publish %[1]s", ref, site)
+		}
+	}
+	notes := []string{"'fanoutctl images' lists what is" + HostHint(ref) + o.Nearby(ref) + o.WhyIncomplete()}
+	if o.History.HasExisting(ref.Repository) {
+		notes = append(notes, fmt.Sprintf("'fanoutctl publish --existing %s' publishes its images from before fanout", ref.Repository))
+	}
+	polled := false
+	for _, r := range o.UnreadRegistries() {
+		if _, asked := shown[r.GetSite()]; asked && r.GetPolled() {
+			notes = append(notes, fmt.Sprintf("the registry of %s does not have it", r.GetSite()))
+			continue
+		}
+		notes, polled = append(notes, DescribeUnread([]*treev1.UnreadRegistry{r})...), polled || r.GetPolled()
+	}
+	if polled {
+		notes = append(notes, fmt.Sprintf("'fanoutctl publish %s' at headquarters publishes a push at once", ref))
+	}
+	return status.Errorf(codes.NotFound, "%s is not in the catalog; %s", ref, strings.Join(notes, "; "))
+}
+
+// whyNotHeld returns why the group's partial catalog may lack a ref that exists; empty if it would have its record.
+func (o *Overview) whyNotHeld(ref catalog.Ref) string {
+	snap := o.Node.Catalog()
+	switch p := snap.Partial(); {
+	case p == nil || !catalog.MatchScope(snap.Demand(), ref.Repository):
+	case !o.Desired.SelectedAt(o.Config.Group, ref):
+		return "subscribe.tags does not select it"
+	case catalog.SignedDigest(ref.Tag) != "":
+		return "only the signatures of the images that it keeps are delivered"
+	case p.GetKeep() > 0:
+		for range snap.Refs(ref.Repository) { // it has some of each repository that exists
+			return "subscribe.keep limits it to the newest " + phrase.Count(p.GetKeep(), "image") + " of each repository"
+		}
+	}
+	return ""
+}
+
+// Swapped explains that a site and a ref were given in the wrong order, or returns nil.
+func (o *Overview) Swapped(view tree.HealthView, ref catalog.Ref, site string) error {
+	other, ok := o.FindRef(site)
+	if h := FindSite(view, ref.Repository); h == nil || !ok {
+		return nil
+	}
+	return status.Errorf(codes.NotFound, "the site comes last: run 'fanoutctl why %s %s'", other, ref.Repository)
+}
+
+// Nearby names refs that are similar to an unknown one, from the same repository if that is known. It may be empty.
+func (o *Overview) Nearby(ref catalog.Ref) string {
+	names := o.RefsLike(ref.String())
+	near := nearest(ref.String(), names)
+	if len(names) > 0 && strings.HasPrefix(names[0], ref.Repository+":") {
+		near = nearestWithin(ref.String(), names, math.MaxInt)
+	}
+	if len(near) == 0 {
+		return ""
+	}
+	return "; similar names: " + strings.Join(near, ", ")
+}
+
+// nearest returns the known names that are most similar to a name, best first. Names that differ too much are left out.
+func nearest(name string, known []string) []string {
+	return nearestWithin(name, known, max(2, len(name)/3))
+}
+
+// nearestWithin is nearest with the largest distance of names that do not contain each other.
+func nearestWithin(name string, known []string, most int) []string {
+	type candidate struct {
+		name     string
+		distance int
+	}
+	var found []candidate
+	for _, k := range known {
+		d := distance(name, k)
+		contained := len(name) >= 2 && (strings.Contains(k, name) || strings.Contains(name, k))
+		if d <= most || contained {
+			found = append(found, candidate{k, d})
+		}
+	}
+	slices.SortFunc(found, func(x, y candidate) int {
+		return cmp.Or(cmp.Compare(x.distance, y.distance), cmp.Compare(x.name, y.name))
+	})
+	var out []string
+	for _, f := range found[:min(len(found), maxNearest)] {
+		out = append(out, f.name)
+	}
+	return out
+}
+
+// distance returns the Levenshtein distance of two names, in bytes.
+func distance(x, y string) int {
+	row := make([]int, len(y)+1)
+	for j := range row {
+		row[j] = j
+	}
+	for i := range len(x) {
+		left := row[0]
+		row[0] = i + 1
+		for j := range len(y) {
+			cost := 1
+			if x[i] == y[j] {
+				cost = 0
+			}
+			left, row[j+1] = row[j+1], min(row[j+1]+1, row[j]+1, left+cost)
+		}
+	}
+	return row[len(y)]
+}

@@ -1,0 +1,129 @@
+package overview
+
+import (
+	"cmp"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/domain/groupconfig"
+	"github.com/fanout-io/fanout/internal/domain/problem"
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/status"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// allowOffline marks the groups that are down for no longer than their key maxOffline allows. That changes only the severity
+// of their problem. sites are the reports by group.
+func (o *Overview) allowOffline(groups []*adminv1.TreeGroup, sites map[string][]*treev1.SiteHealth) {
+	snap := o.Node.Catalog()
+	recorded := sync.OnceValue(func() map[string]*timestamppb.Timestamp { return recordedOutages(snap) })
+	purges := sync.OnceValue(func() []*catalogv1.Record { return purgesIn(snap) })
+	for _, g := range groups {
+		if !problem.IsDown(g) {
+			continue
+		}
+		allowed := groupconfig.MaxOffline(snap.GroupConfigs(), g.Group)
+		if allowed == 0 {
+			continue
+		}
+		since := cmp.Or(g.LastContact, recorded()[g.Group]).AsTime() // an unknown start counts as long ago
+		until := since.Add(allowed)
+		missesOrder := func(h *treev1.SiteHealth) bool {
+			return o.missesPurge(h, purges(), since) || o.missesRollbackByRecords(h, since)
+		}
+		if until.After(o.Env.Now()) && !missesRollback(snap, g.Group) && !slices.ContainsFunc(sites[g.Group], missesOrder) {
+			g.MayBeOfflineUntil = timestamppb.New(until)
+		}
+	}
+}
+
+// recordedOutages returns since when the history has each group as lost. A new leader has no last contact.
+func recordedOutages(snap *catalog.Snapshot) map[string]*timestamppb.Timestamp {
+	since := map[string]*timestamppb.Timestamp{}
+	for _, e := range snap.Episodes() {
+		if e.GetGroupLost() && e.GetEnd() == nil {
+			for _, group := range append([]string{e.GetGroup()}, e.GetAffected()...) {
+				since[group] = cmp.Or(since[group], e.GetLastStart())
+			}
+		}
+	}
+	return since
+}
+
+func purgesIn(snap *catalog.Snapshot) (purges []*catalogv1.Record) {
+	for rec := range snap.Marked() {
+		if catalog.IsPurge(rec) {
+			purges = append(purges, rec)
+		}
+	}
+	return purges
+}
+
+// missesRollback reports whether a group may still have a release that was rolled back. Only headquarters knows that.
+func missesRollback(snap *catalog.Snapshot, group string) bool {
+	hasRelease := func(g *catalogv1.RolloutGroup) bool {
+		return g.GetGroup() == group && g.GetAttempts() > 0 && g.GetPhase() != catalog.GroupRolledBack
+	}
+	return slices.ContainsFunc(snap.Rollouts(), func(r *catalogv1.Rollout) bool {
+		return r.GetUndone() != nil && slices.ContainsFunc(r.GetGroups(), hasRelease)
+	})
+}
+
+// recentRevisions bounds the search for what a site has missed, if its last report is not known.
+const recentRevisions = 2000
+
+// missesRollbackByRecords is missesRollback below headquarters. A rollback takes its release out of a record. If the record
+// that the site had is no longer known, the site is assumed to have had that release.
+func (o *Overview) missesRollbackByRecords(h *treev1.SiteHealth, since time.Time) bool {
+	if o.Config.Headquarters() {
+		return false
+	}
+	snap, from := o.Node.Catalog(), h.GetRevision()
+	if !status.HasReported(h) {
+		from = max(snap.Position().GetRevision(), recentRevisions) - recentRevisions
+	}
+	for rec := range snap.Since(from) {
+		id := desired.ChangedBy(rec)
+		if id == "" || !o.InScope(h.GetGroup(), rec.GetRepository()) {
+			continue
+		}
+		mayBeMissed := status.HasReported(h) || rec.GetPublishedAt().AsTime().After(since)
+		if then := o.recordAt(h, catalog.RefOf(rec)); then != nil {
+			had := desired.ReleaseFor(then, h.GetGroup())
+			hasBecomeBase := had.GetTarget().GetDigest() == catalog.TagDigest(rec)
+			id, mayBeMissed = had.GetRollout(), had.GetRollout() != "" && !hasBecomeBase
+		}
+		if mayBeMissed && !slices.ContainsFunc(rec.GetReleases(), func(l *catalogv1.Release) bool { return l.GetRollout() == id }) {
+			return true
+		}
+	}
+	return false
+}
+
+// purgeTime is how long a purge is assumed to take at a site whose last report is not known.
+const purgeTime = time.Hour
+
+// missesPurge reports whether a site that has been offline since a time may still serve a purged image.
+func (o *Overview) missesPurge(h *treev1.SiteHealth, purges []*catalogv1.Record, since time.Time) bool {
+	isUnfinished := func(p *treev1.OpenPurge) bool {
+		return p.GetState() == states.PurgeWaits || p.GetState() == states.PurgeRefused
+	}
+	isMissed := func(rec *catalogv1.Record) bool {
+		switch {
+		case h.GetRegistryType() == "none", !o.InScope(h.GetGroup(), rec.GetRepository()):
+			return false
+		case status.HasReported(h):
+			return rec.GetRevision() > h.GetPurges().GetRevision()
+		}
+		return rec.GetPublishedAt().AsTime().After(since.Add(-purgeTime))
+	}
+	return slices.ContainsFunc(h.GetPurges().GetOpen(), isUnfinished) || slices.ContainsFunc(purges, isMissed)
+}

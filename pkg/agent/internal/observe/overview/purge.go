@@ -1,0 +1,130 @@
+package overview
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/names/pasted"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// Purge describes the purge of a record, or what a purge of it would be.
+func (o *Overview) Purge(rec *catalogv1.Record) *adminv1.PurgeResponse {
+	ref := catalog.RefOf(rec)
+	r := &adminv1.PurgeResponse{Purged: rec.GetLifecycle().GetPurged(), Deletion: &adminv1.UnpublishResponse{Ref: typed(ref)}}
+	if d := r.Deletion; catalog.IsPurge(rec) {
+		d.Digest, d.Revision = rec.GetTarget().GetDigest(), rec.GetRevision()
+		d.DeletedBy, d.DeletedAt = rec.GetPublishedBy(), rec.GetPublishedAt()
+	} else {
+		for _, image := range catalog.Images(rec) {
+			r.Purged = append(r.Purged, image.Descriptor.GetDigest())
+		}
+	}
+	purged := func(l *catalogv1.Release) bool { return slices.Contains(r.Purged, l.GetTarget().GetDigest()) }
+	for other := range o.Node.Catalog().Mentioning(r.Purged...) {
+		if !slices.Contains(r.Purged, catalog.TagDigest(other)) && !slices.ContainsFunc(other.GetReleases(), purged) {
+			continue
+		}
+		if other.GetRepository() != ref.Repository {
+			r.Elsewhere = append(r.Elsewhere, typed(catalog.RefOf(other)))
+		} else if other.GetTag() != ref.Tag {
+			r.KeptBy = append(r.KeptBy, typed(catalog.RefOf(other)))
+		}
+	}
+	return r
+}
+
+// SharedParts describes the other images that have a manifest of a record's images.
+type SharedParts struct {
+	Manifests []string // those that stay in the record's repository
+	With      []string // the refs that have them
+	Elsewhere []string // the refs of other repositories
+}
+
+// SharedParts leaves out the refs that have a whole image, which Purge names. It reads the whole catalog. A purge removes
+// the manifests from the cache, so ask before it.
+func (o *Overview) SharedParts(rec *catalogv1.Record) (shared SharedParts) {
+	var images, parts []string
+	for _, t := range catalog.Images(rec) {
+		digest := t.Descriptor.GetDigest()
+		images, parts = append(images, digest), slices.Concat(parts, []string{digest}, o.Refs.Children(digest))
+	}
+	isImage := func(t catalog.Target) bool { return slices.Contains(images, t.Descriptor.GetDigest()) }
+	for other := range o.Node.Catalog().Records() {
+		content := catalog.Content(other)
+		if slices.ContainsFunc(content, isImage) {
+			continue
+		}
+		var common []string
+		for _, t := range content {
+			common = append(common, o.manifestsAmong(parts, other, t.Descriptor)...)
+		}
+		switch {
+		case len(common) == 0:
+		case other.GetRepository() != rec.GetRepository():
+			shared.Elsewhere = append(shared.Elsewhere, typed(catalog.RefOf(other)))
+		default:
+			shared.Manifests, shared.With = append(shared.Manifests, common...), append(shared.With, typed(catalog.RefOf(other)))
+		}
+	}
+	slices.Sort(shared.Manifests)
+	shared.Manifests = slices.Compact(shared.Manifests)
+	return shared
+}
+
+// manifestsAmong returns those of some digests that an image of a record has. It reads an index from the cache only if
+// the record does not list its children, which it does by the first digits of their digests.
+func (o *Overview) manifestsAmong(digests []string, rec *catalogv1.Record, image *catalogv1.Descriptor) (found []string) {
+	is := func(digest, short string) bool {
+		return strings.HasPrefix(strings.TrimPrefix(digest, "sha256:"), strings.TrimPrefix(short, "sha256:"))
+	}
+	var children []string
+	for _, index := range rec.GetLifecycle().GetIndexes() {
+		if is(image.GetDigest(), index.GetDigest()) {
+			children = index.GetChildren()
+		}
+	}
+	if children == nil && desired.IsIndex(image) {
+		children = o.Refs.Children(image.GetDigest())
+	}
+	for _, d := range digests {
+		if d == image.GetDigest() || slices.ContainsFunc(children, func(child string) bool { return is(d, child) }) {
+			found = append(found, d)
+		}
+	}
+	return found
+}
+
+// typed returns a ref as people write it.
+func typed(ref catalog.Ref) string { return pasted.Pins(ref.String()) }
+
+// purgeNotes says what keeps the images of a purge. Of another record, it names the images that were purged.
+func (o *Overview) purgeNotes(rec *catalogv1.Record) (notes []string) {
+	if catalog.IsPurge(rec) {
+		r := o.Purge(rec)
+		return view.PurgeWarnings(r.GetKeptBy(), r.GetElsewhere())
+	}
+	snap := o.Node.Catalog()
+	digests := slices.Clone(rec.GetHistory())
+	for _, image := range catalog.Images(rec) {
+		digests = append(digests, image.Descriptor.GetDigest())
+	}
+	for _, digest := range digests {
+		switch pin, _ := snap.Get(catalog.PinRef(rec.GetRepository(), digest)); {
+		case !catalog.IsPurge(pin):
+		case desired.HasContent(rec, digest):
+			notes = append(notes, fmt.Sprintf("%s was purged, but stays as long as this tag has it; to remove it, run: "+
+				"fanoutctl unpublish %s --purge", digest, catalog.RefOf(rec)))
+		default:
+			notes = append(notes, fmt.Sprintf("an earlier image of it was purged; to see each site, run: fanoutctl where %s",
+				typed(catalog.RefOf(pin))))
+		}
+	}
+	return notes
+}

@@ -1,0 +1,151 @@
+package overview
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/lru"
+	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/internal/text/reasons"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// maxRunningReplies bounds the replies in memory.
+const maxRunningReplies = 2000
+
+// runningAt returns what the clusters in the groups of some sites run of a ref's repository.
+func (o *Overview) runningAt(
+	ctx context.Context, sites []*adminv1.SiteRef, ref catalog.Ref, rec *catalogv1.Record, watch bool,
+) (groups []*adminv1.GroupRunning) {
+	hasClusters, reachable := map[string]bool{}, map[string]bool{}
+	for _, h := range o.Node.Health().Sites {
+		hasClusters[h.GetGroup()] = hasClusters[h.GetGroup()] || h.GetHasClusters()
+		reachable[h.GetGroup()] = reachable[h.GetGroup()] || !IsSilent(h)
+	}
+	var questions []runningQuestion
+	for _, s := range sites {
+		group := s.GetGroup()
+		if !hasClusters[group] || !o.InScope(group, ref.Repository) { // a group must not learn the names of other images
+			continue
+		}
+		delete(hasClusters, group)
+		groups = append(groups, &adminv1.GroupRunning{Group: group})
+		if reachable[group] {
+			questions = append(questions, runningQuestion{group: group, ref: ref, digest: catalog.ShownBy(rec, group)})
+		}
+	}
+	replies, versions := o.running.get(ctx, questions, watch), o.Versions()
+	for _, g := range groups {
+		reply, asked := replies[g.GetGroup()]
+		if !asked {
+			reply.failure = reasons.GroupUnreachable().GetText()
+		}
+		g.Running, g.Error, g.Versions = reply.details, reply.failure, map[string]string{}
+		for _, r := range reply.details {
+			if version := versions.Of(catalog.Ref{Repository: ref.Repository}, r.GetDigest()); version != "" {
+				g.Versions[r.GetDigest()] = version
+			}
+		}
+	}
+	return groups
+}
+
+// runningQuestion asks what a group runs while it should show a digest under a ref.
+type runningQuestion struct {
+	group  string
+	ref    catalog.Ref
+	digest string
+}
+
+// runningReply is what a group answered, or why it did not.
+type runningReply struct {
+	at      time.Time
+	details []*catalogv1.Running
+	failure string
+}
+
+// holds returns for how long a reply can be used. A watch asks again sooner while a group deploys.
+func (r runningReply) holds(q runningQuestion, watch bool) time.Duration {
+	deploys := func(x *catalogv1.Running) bool { return x.GetState() != running.Healthy || x.GetDigest() != q.digest }
+	switch {
+	case !watch:
+		return time.Second
+	case slices.ContainsFunc(r.details, deploys):
+		return 10 * time.Second
+	}
+	return 30 * time.Second
+}
+
+type askRunning func(context.Context, *adminv1.RunningRequest) (*adminv1.RunningAnswer, error)
+
+// runningPoll asks groups what their clusters run, and remembers that for a while. It has the bounds of shown.
+type runningPoll struct {
+	ask     askRunning
+	limit   *rate.Limiter
+	poller  route.Poller
+	replies lru.Cache[runningQuestion, runningReply]
+}
+
+func newRunningPoll(ask askRunning) *runningPoll {
+	return &runningPoll{
+		ask: ask, limit: rate.NewLimiter(askedPerSecond, askedBurst), replies: lru.New[runningQuestion, runningReply](maxRunningReplies),
+	}
+}
+
+// get returns a reply for the group of each question.
+func (p *runningPoll) get(ctx context.Context, questions []runningQuestion, watch bool) map[string]runningReply {
+	replies := map[string]runningReply{}
+	var open []runningQuestion
+	var groups []string
+	for _, q := range questions {
+		known, ok := p.replies.Get(q)
+		switch {
+		case ok && time.Since(known.at) < known.holds(q, watch):
+			replies[q.group] = known
+		case !p.limit.Allow():
+			replies[q.group] = runningReply{failure: reasons.TooManyQuestions().GetText()}
+		default:
+			open, groups = append(open, q), append(groups, q.group)
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, shownTimeout)
+	defer cancel()
+	answers := route.Poll(ctx, &p.poller, groups, siteTimeout, func(ctx context.Context, i int) (runningReply, error) {
+		return p.askGroup(ctx, open[i])
+	})
+	for i, a := range answers {
+		if !a.Done {
+			a.Value.failure = reasons.GroupLate().GetText()
+		}
+		replies[groups[i]] = a.Value
+	}
+	return replies
+}
+
+// askGroup asks one group, and stores its reply.
+func (p *runningPoll) askGroup(ctx context.Context, q runningQuestion) (runningReply, error) {
+	subject := &adminv1.RunningSubject{Repository: q.ref.Repository, Tag: q.ref.Tag, Digest: q.digest}
+	answer, err := p.ask(ctx, &adminv1.RunningRequest{Group: q.group, Subjects: []*adminv1.RunningSubject{subject}, Details: true})
+	reply := runningReply{at: time.Now()}
+	switch {
+	case err == nil:
+		reply.details = answer.GetResults()[0].GetDetails()
+	case ctx.Err() != nil:
+		reply.failure = reasons.GroupLate().GetText()
+	default:
+		reply.failure = wording.Of(err)
+	}
+	if !errors.Is(ctx.Err(), context.Canceled) { // else the user has left
+		p.replies.Add(q, reply)
+	}
+	return reply, err
+}

@@ -1,0 +1,161 @@
+package overview
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/fanout-io/fanout/internal/lru"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/status"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/trust"
+)
+
+const (
+	// shownTimeout bounds the wait for all sites of one answer, and siteTimeout the wait for one site.
+	shownTimeout = 3 * time.Second
+	siteTimeout  = 2 * time.Second
+	// askedPerSecond bounds the sites that are asked for all users together, of which askedBurst may come at once.
+	askedPerSecond = 50
+	askedBurst     = 1000
+	// refsAtOnce bounds the refs in one request.
+	refsAtOnce = 100
+	// maxShown bounds the replies in memory.
+	maxShown = 20_000
+)
+
+// question asks whether a site shows what it should by a revision of the catalog.
+type question struct {
+	group, site string
+	ref         catalog.Ref
+	revision    uint64
+	digest      string // that it should show
+}
+
+// reply is what a site answered. If it did not answer, failed is set.
+type reply struct {
+	at      time.Time
+	failed  bool
+	receipt trust.Receipt
+}
+
+// holds returns for how long a reply can be used. A watch asks again and again, so it uses replies for longer.
+func (r reply) holds(q question, watch bool) time.Duration {
+	switch {
+	case r.failed && !watch:
+		return 10 * time.Second
+	case !r.failed && status.Shown(r.receipt) != q.digest: // the site may be about to repair that
+		return time.Second
+	case watch:
+		return 30 * time.Second
+	}
+	return 3 * time.Second
+}
+
+// shown asks sites what they show, and remembers that for a while.
+//
+// Sites report only the refs that they do not show as they should, and the reports pass through the groups above them.
+// So only the site itself knows what it shows.
+type shown struct {
+	ask func(ctx context.Context, group, site string, refs []string) ([]trust.Receipt, error)
+
+	turn    chan struct{} // whoever asks has it, so that the next one finds the replies
+	limit   *rate.Limiter
+	poller  route.Poller
+	replies lru.Cache[question, reply]
+}
+
+func newShown(ask func(ctx context.Context, group, site string, refs []string) ([]trust.Receipt, error)) *shown {
+	replies := lru.New[question, reply](maxShown)
+	return &shown{ask: ask, turn: make(chan struct{}, 1), limit: rate.NewLimiter(askedPerSecond, askedBurst), replies: replies}
+}
+
+// get returns the receipts for those questions that have one. Questions about a site must follow each other.
+func (s *shown) get(ctx context.Context, questions []question, watch bool) map[question]trust.Receipt {
+	began := time.Now()
+	known := func(q question) (reply, bool) {
+		r, ok := s.replies.Get(q)
+		return r, ok && began.Sub(r.at) < r.holds(q, watch)
+	}
+	ctx, cancel := context.WithTimeout(ctx, shownTimeout)
+	defer cancel()
+	for _, q := range questions {
+		if _, ok := known(q); !ok {
+			s.refresh(ctx, questions, func(q question) bool { _, ok := known(q); return ok })
+			break
+		}
+	}
+	out := map[question]trust.Receipt{}
+	for _, q := range questions {
+		if r, ok := known(q); ok && !r.failed {
+			out[q] = r.receipt
+		}
+	}
+	return out
+}
+
+// refresh asks the sites for what is not known.
+func (s *shown) refresh(ctx context.Context, questions []question, known func(question) bool) {
+	select {
+	case s.turn <- struct{}{}:
+		defer func() { <-s.turn }()
+	case <-ctx.Done():
+		return
+	}
+	var sites []string
+	var asked [][]question
+	for len(questions) > 0 {
+		n := 1
+		for n < len(questions) && questions[n].site == questions[0].site {
+			n++
+		}
+		var open []question
+		for _, q := range questions[:n] {
+			if !known(q) && len(open) < refsAtOnce {
+				open = append(open, q)
+			}
+		}
+		questions = questions[n:]
+		if len(open) == 0 {
+			continue
+		}
+		if ctx.Err() != nil || !s.limit.Allow() {
+			break
+		}
+		sites, asked = append(sites, open[0].site), append(asked, open)
+	}
+	answers := route.Poll(ctx, &s.poller, sites, siteTimeout, func(ctx context.Context, i int) (any, error) {
+		return nil, s.askSite(ctx, asked[i])
+	})
+	for i, a := range answers {
+		for _, q := range asked[i] {
+			if !a.Done && ctx.Err() == nil && !known(q) { // so that nobody else waits for it
+				s.replies.Add(q, reply{at: time.Now(), failed: true})
+			}
+		}
+	}
+}
+
+// askSite asks one site, and stores its replies.
+func (s *shown) askSite(ctx context.Context, questions []question) error {
+	refs := make([]string, len(questions))
+	for i, q := range questions {
+		refs[i] = q.ref.String()
+	}
+	receipts, err := s.ask(ctx, questions[0].group, questions[0].site, refs)
+	if errors.Is(ctx.Err(), context.Canceled) {
+		return ctx.Err() // the user has left
+	}
+	byRef := map[string]trust.Receipt{}
+	for _, r := range receipts {
+		byRef[r.Ref] = r
+	}
+	for _, q := range questions {
+		r, ok := byRef[q.ref.String()]
+		s.replies.Add(q, reply{at: time.Now(), failed: err != nil || !ok, receipt: r})
+	}
+	return err
+}

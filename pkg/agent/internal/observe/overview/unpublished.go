@@ -1,0 +1,156 @@
+package overview
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/tree"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+const (
+	// maxUnpublished bounds the unpublished pushes that a status of the tree lists.
+	maxUnpublished = 20
+	// MaxPushesNamed bounds the unpublished pushes that doctor names.
+	MaxPushesNamed = 5
+)
+
+// UnpublishedPushes returns the pushes that registries of headquarters have and that are not published yet, the oldest
+// first, and how many there are. Below headquarters these are the ones that the groups above pass on to this group.
+func (o *Overview) UnpublishedPushes(known tree.HealthView) (list []*treev1.PendingRef, total uint64) {
+	if o.Config.Headquarters() {
+		for _, h := range known.Sites {
+			if h.GetUnpublished() == 0 || h.GetGroup() != o.Config.Group || ReportFor(known, h) != h {
+				continue
+			}
+			total += h.GetUnpublished()
+			list = append(list, o.Node.PendingAt(h.GetSite())...)
+		}
+	} else {
+		received := o.Node.Roster().Unpublished
+		list, total = slices.Clone(received.GetRefs()), received.GetTotal()
+	}
+	list = slices.DeleteFunc(list, func(p *treev1.PendingRef) bool { return !tree.Unpublished(p) })
+	slices.SortStableFunc(list, func(x,
+		y *treev1.PendingRef) int {
+		return x.GetSince().AsTime().Compare(y.GetSince().AsTime())
+	})
+	return list, max(total, uint64(len(list)))
+}
+
+// UnpublishedPushesOf returns the unpublished pushes of one ref, the newest first; known must be a view of that ref.
+// Below headquarters they include what the settings leave unpublished, since no site in the answer shows that.
+func (o *Overview) UnpublishedPushesOf(known tree.HealthView, ref catalog.Ref) (list []*treev1.PendingRef) {
+	if o.Config.Headquarters() {
+		for _, h := range known.Sites {
+			if p := known.Pending(h.GetSite(), ref); tree.Unpublished(p) && ReportFor(known, h) == h {
+				list = append(list, p)
+			}
+		}
+	} else {
+		for _, p := range o.Node.Roster().Unpublished.GetRefs() {
+			if p.GetRepository() == ref.Repository && p.GetTag() == ref.Tag {
+				list = append(list, p)
+			}
+		}
+	}
+	slices.SortStableFunc(list, func(x,
+		y *treev1.PendingRef) int {
+		return y.GetSince().AsTime().Compare(x.GetSince().AsTime())
+	})
+	return list
+}
+
+// UnlistedPushes returns a note if there are more unpublished pushes than are known by their refs: any ref may be one
+// of them.
+func (o *Overview) UnlistedPushes(known tree.HealthView) []string {
+	list, total := o.UnpublishedPushes(known)
+	if more := total - uint64(len(list)); more > 0 {
+		return []string{fmt.Sprintf("headquarters has %s, of refs that are not known here",
+			phrase.Count(more, "more unpublished push", "more unpublished pushes"))}
+	}
+	return nil
+}
+
+// UnreadRegistries returns the registries of headquarters that can't be read now, so that newer pushes there are not
+// known.
+func (o *Overview) UnreadRegistries() []*treev1.UnreadRegistry {
+	if o.Router.WhyNoRoot() != "" {
+		return nil // everything here is from before, and the answer says so
+	}
+	return o.Node.Roster().Unpublished.GetUnread()
+}
+
+// DescribeUnread returns one sentence for each registry that can't be read.
+func DescribeUnread(list []*treev1.UnreadRegistry) (texts []string) {
+	for _, r := range view.UnreadOf(list) {
+		texts = append(texts, r.Text(nil))
+	}
+	return texts
+}
+
+// DescribePush returns what a registry of headquarters has of a ref that is not published, and why it is not.
+func DescribePush(p *treev1.PendingRef) *sentence.Sentence {
+	var what *sentence.Sentence
+	switch since := FormatTime(p.GetSince()); {
+	case p.GetUnread():
+		what = sentence.New("push-unread", "%s can't read it since %s, so newer pushes are not known", p.GetSite(), since)
+	case p.GetReferrers():
+		what = sentence.New("push-of-referrers", "%s has referrers of it, such as a signature, that are not published since %s",
+			p.GetSite(), since)
+	case p.GetDigestUnknown():
+		what = sentence.New("push-unnamed", "%s shows an image that is not published", p.GetSite())
+	case p.GetDigest() == "":
+		what = sentence.New("push-of-deletion", "it was deleted at %s by %s, and the deletion is not published", p.GetSite(), since)
+	default:
+		what = sentence.New("push", "%s shows %s since %s, which is not published",
+			p.GetSite(), digests.Short(p.GetDigest()), since)
+	}
+	return sentence.Colon(what, causes.Reason(p))
+}
+
+// LostPushes returns a note if pushes of a ref lost a conflict that is not resolved: their authors ask why they are not
+// published.
+func (o *Overview) LostPushes(ref catalog.Ref) []string {
+	var sites []string
+	for c := range o.Node.Catalog().Conflicts(ref) {
+		sites = append(sites, c.GetSite())
+	}
+	if len(sites) == 0 {
+		return nil
+	}
+	slices.Sort(sites)
+	return []string{fmt.Sprintf("another push of it, at %s, lost a conflict that is not resolved: "+
+		"'fanoutctl conflicts' shows both, and 'fanoutctl conflicts settle %s --keep DIGEST' resolves it",
+		strings.Join(slices.Compact(sites), ", "), ref)}
+}
+
+// whyNotInCatalog returns why a ref has no record; empty if that is not known.
+func (o *Overview) whyNotInCatalog(ref catalog.Ref) string {
+	if list := o.UnpublishedPushesOf(o.Node.Health(ref), ref); len(list) > 0 {
+		p := list[0]
+		text := DescribePush(p).GetText()
+		if p.GetNextAttempt() != nil {
+			text += "; next attempt at " + FormatTime(p.GetNextAttempt())
+		}
+		if fix := p.GetTrouble().GetMend(); fix != "" {
+			text += "; what to do: " + fix
+		}
+		return text
+	}
+	if set := o.Node.Catalog().Settings(); o.Config.Headquarters() && set != nil &&
+		!desired.Publishable(set.GetPublish(), ref) {
+		return ref.Repository + " is not published: see publish.repositories and publish.exclude in the " +
+			"configuration of " + o.Config.Group
+	}
+	return o.History.DescribeExisting(ref)
+}

@@ -1,0 +1,201 @@
+package overview
+
+import (
+	"cmp"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/status"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+// Where returns the state of a ref at every site that this root knows, by their reports.
+func (o *Overview) Where(ref catalog.Ref, rec *catalogv1.Record) *adminv1.WhereResponse {
+	return o.where(ref, rec, func(tree.HealthView) answers { return nil })
+}
+
+// where is Where with the answers that ask gets from the sites.
+func (o *Overview) where(ref catalog.Ref, rec *catalogv1.Record, ask func(tree.HealthView) answers) *adminv1.WhereResponse {
+	w := &adminv1.WhereResponse{Ref: ref.String(), Revision: rec.GetRevision(), AsOf: timestamppb.New(o.Env.Now()),
+		CutOff: o.CutOff(), NoRoot: o.Router.WhyNoRoot()}
+	w.Digest = catalog.TagDigest(o.Desired.Project(rec))
+	if !catalog.Expired(rec) && desired.HeldReason(rec, o.Desired.Project(rec)) != nil {
+		w.Held = newestRelease(rec)
+	}
+	view := o.Node.Health(ref)
+	w.Sites = o.siteRefs(view, ref, rec, ask(view))
+	w.Unpublished, w.Unread = o.UnpublishedPushesOf(view, ref), o.UnreadRegistries()
+	w.Notes = append(o.UnlistedPushes(view), o.LostPushes(ref)...)
+	w.Purged, w.Notes = rec.GetLifecycle().GetPurged(), append(w.Notes, o.purgeNotes(rec)...)
+	if until := catalog.PinnedUntil(rec); until != nil {
+		w.Notes = append(w.Notes, "it is pinned until "+until.AsTime().Format(time.RFC3339))
+	}
+	return w
+}
+
+func newestRelease(rec *catalogv1.Record) string {
+	return rec.GetReleases()[len(rec.GetReleases())-1].GetTarget().GetDigest()
+}
+
+// siteRefs returns the state of a ref at each site that has a registry.
+func (o *Overview) siteRefs(view tree.HealthView, ref catalog.Ref, rec *catalogv1.Record, got answers) (refs []*adminv1.SiteRef) {
+	again, explainHeld := o.Again(rec), o.HeldTags().Explainer(rec)
+	for _, h := range view.Sites {
+		if h.GetRegistryType() == "none" {
+			continue
+		}
+		report := o.Fabric(view).ReportOf(ReportFor(view, h), ref)
+		report.Answer = got[refAtSite{ref, h.GetSite()}]
+		s := o.siteRef(view, report, ref, rec, again)
+		s.Site, s.KeepsWhole = h.GetSite(), o.keepsWhole(h, rec)
+		if report.Site != h {
+			s.StandIn = report.Site.GetSite()
+		}
+		if t := explainHeld(s.GetTrouble()); t != s.GetTrouble() {
+			status.SetProblem(s, t)
+		}
+		refs = append(refs, s)
+	}
+	if !catalog.Tombstone(rec) && !catalog.Expired(rec) && onlyAtOrigin(refs, view.Sites, rec.GetOrigin()) {
+		explainOnlySource(refs, rec.GetOrigin())
+	}
+	return refs
+}
+
+// keepsWhole reports whether headquarters could get all of a record's image back from a site, also after further pushes.
+// It returns nil if the site has not reported.
+func (o *Overview) keepsWhole(h *treev1.SiteHealth, rec *catalogv1.Record) *bool {
+	group, _ := o.Node.Catalog().Group(h.GetGroup())
+	removesOlder := group.GetKeep() > 0 && !catalog.IsPin(rec)
+	omitsPlatforms := len(h.GetPlatforms()) > 0 && desired.IsIndex(o.Desired.Project(rec).GetTarget())
+	onlyCompares := h.GetShadow() != nil &&
+		rollout.Watches(catalog.Takeovers(o.Node.Catalog().Access()), h, rec.GetRepository())
+	switch {
+	case removesOlder, omitsPlatforms, onlyCompares:
+		return new(false)
+	case !status.HasReported(h):
+		return nil
+	}
+	return new(true)
+}
+
+// ReportFor returns the report that counts for a site's registry: its own, or that of its status.StandIn.
+func ReportFor(view tree.HealthView, h *treev1.SiteHealth) *treev1.SiteHealth {
+	return cmp.Or(status.StandIn(h, view.Group(h.GetGroup()), view.Sites), h)
+}
+
+// Again returns how the newest release of a record comes to groups that did not get it. It is found out when it is needed, and
+// once for all groups.
+func (o *Overview) Again(raw *catalogv1.Record) func() causes.Advice {
+	return sync.OnceValue(func() causes.Advice { return rollout.Again(o.Node.Catalog(), raw, o.Config.Group) })
+}
+
+// onlyAtOrigin reports whether the site where a ref was pushed does not answer, and no site that answers has the
+// content.
+func onlyAtOrigin(refs []*adminv1.SiteRef, sites []*treev1.SiteHealth, origin string) bool {
+	answers := map[string]bool{}
+	for _, h := range sites {
+		answers[h.GetSite()] = !IsSilent(h)
+	}
+	known := false // else a person published it, or the site was removed
+	for _, s := range refs {
+		has := states.Of(s).HasContent()
+		if known = known || s.GetSite() == origin; has && answers[s.GetSite()] || s.GetSite() == origin &&
+			answers[origin] {
+			return false
+		}
+	}
+	return known
+}
+
+// explainOnlySource explains at each site that waits that only the site of the push has the content.
+func explainOnlySource(refs []*adminv1.SiteRef, origin string) {
+	for _, s := range refs {
+		switch t := s.GetTrouble(); {
+		case s.GetSite() == origin:
+			status.SetReason(s, sentence.New("only-here", "only this site is known to have the content, and it does not answer"))
+		case states.Of(s).Missing() && (t == nil || causes.IsSourceProblem(t)):
+			status.SetReason(s, sentence.New("only-at", "only at %s, which does not answer", origin))
+		default:
+			continue
+		}
+		s.Trouble = OnlySource(origin)
+	}
+}
+
+// OnlySite returns the only site that has the content of a ref, if that site does not answer. It is empty if there is
+// another, or if that is not known.
+func (o *Overview) OnlySite(ref catalog.Ref, rec *catalogv1.Record) string {
+	if rec == nil || catalog.Tombstone(rec) || o.Router.WhyNoRoot() != "" {
+		return ""
+	}
+	view := o.Node.Health(ref)
+	if !onlyAtOrigin(o.siteRefs(view, ref, rec, nil), view.Sites, rec.GetOrigin()) {
+		return ""
+	}
+	return rec.GetOrigin()
+}
+
+// SiteRef returns the state of a ref at a site, compared with what the site's group should show.
+func (o *Overview) SiteRef(
+	view tree.HealthView, h *treev1.SiteHealth, ref catalog.Ref, raw *catalogv1.Record,
+) *adminv1.SiteRef {
+	return o.siteRef(view, o.Fabric(view).ReportOf(h, ref), ref, raw, o.Again(raw))
+}
+
+// siteRef copies the verdict, and adds the explanations that need more than the site's report.
+func (o *Overview) siteRef(
+	view tree.HealthView, report status.Report, ref catalog.Ref, raw *catalogv1.Record, again func() causes.Advice,
+) *adminv1.SiteRef {
+	h, v := report.Site, o.Fabric(view).With(report, ref, raw)
+	s := v.SiteRef()
+	s.Offline = status.Offline(h, view.Sites, o.Env.Now())
+	s.Outage = status.Outage(h, view.Sites).GetText()
+	switch {
+	case v.Cause == status.Listed && v.Pending.GetReferrers():
+		status.SetReason(s, DescribePush(v.Pending))
+	case v.Cause == status.Silent && v.Pending != nil:
+		reason := causes.ReasonField(s)
+		s.Trouble = o.Away(h)
+		s.Trouble.Summary, s.Trouble.SummarySentence = sentence.Fields(reason)
+	case v.State == states.Held && desired.HeldReason(raw, catalog.Project(raw, h.GetGroup())) != nil:
+		o.addRelease(s, view, raw, again)
+	}
+	if states.Of(s) != states.Unsubscribed {
+		s.RegistryRef = naming.RefAt(h, ref)
+		if IsSilent(h) {
+			o.addLastSeen(s, view, h, raw)
+		}
+	}
+	if states.Of(s) == states.Delivered && s.GetTrouble() == nil {
+		s.Trouble = o.noPlatformAt(h, s.GetDigest())
+	}
+	return s
+}
+
+// addRelease names the release that a site holds, and says so if its rollout will not come there. again is as in
+// rollout.Missed.
+func (o *Overview) addRelease(s *adminv1.SiteRef, view tree.HealthView, raw *catalogv1.Record, again func() causes.Advice) {
+	s.Held = newestRelease(raw)
+	snap := o.Node.Catalog()
+	r := snap.Rollout(raw.GetReleases()[len(raw.GetReleases())-1].GetRollout())
+	if r == nil && !o.Config.Headquarters() {
+		return
+	}
+	if here, t := rollout.Missed(snap, raw, r, s.GetGroup(), rollout.Labels(snap, view.Group(s.GetGroup())), again); t != nil {
+		s.Reason, s.Trouble = here, t
+	}
+}

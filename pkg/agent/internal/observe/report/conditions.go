@@ -1,0 +1,224 @@
+package report
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/domain/problem"
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/notify"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/setup"
+)
+
+// A condition is something that is wrong at this site now. Each has its own cause, and is found whatever the others are.
+// Nothing is stored: after a restart, the site finds them again. DESIGN.md of package status says how to add one.
+
+// maxConditions bounds the list. Leaders keep no more.
+const maxConditions = 8
+
+// conditions has each cause once, the most basic one first.
+type conditions []condition
+
+type condition struct {
+	*treev1.Trouble
+	reason *sentence.Sentence // the summary with details, such as the ref and the next attempt
+}
+
+// add adds a condition, unless t is nil.
+func (c *conditions) add(t *treev1.Trouble) { c.addDetailed(t, causes.Summary(t)) }
+
+func (c *conditions) addDetailed(t *treev1.Trouble, reason *sentence.Sentence) {
+	isListed := slices.ContainsFunc(*c, func(x condition) bool { return causes.Exact(x.Trouble) == causes.Exact(t) })
+	if t != nil && !isListed {
+		*c = append(*c, condition{proto.CloneOf(t), reason}) // other parts may share t
+	}
+}
+
+// addRef adds the condition of a pending ref.
+func (c *conditions) addRef(p *treev1.PendingRef, reason *sentence.Sentence) {
+	c.addDetailed(cmp.Or(causes.PendingProblem(p), causes.New(string(states.Degraded), reason, nil)), reason)
+}
+
+// conditions finds those of this site. While it starts, its catalog may be out of date.
+func (r *Health) conditions(h *treev1.SiteHealth, pending *Tally) (c conditions) {
+	r.addMembership(&c)
+	r.addStorage(&c)
+	delivers := !r.Config.Witness() && !r.Node.Unofficial()
+	if delivers && !h.GetStarting() {
+		r.addSettings(&c)
+	}
+	if delivers {
+		r.addFailures(&c, h, pending)
+	}
+	if delivers && !h.GetStarting() {
+		r.addDecisions(&c, pending)
+	}
+	r.addUploadFailure(&c)
+	if why := r.NoClients(); why != nil {
+		c.add(causes.New(cause.NoClients, sentence.New("no-clients", "the load balancer sends it no clients: %s", why),
+			sentence.New("fix-no-clients", "remove that reason; the master then gets clients again by itself")))
+	}
+	if doubt := r.Env.ClockDoubt(); doubt != nil {
+		c.add(causes.Clock(r.Config.Site, doubt))
+	}
+	if failures := r.Notify.Failures(); failures != nil {
+		c.add(causes.New(cause.NotifyFails, failures, notify.Fix))
+	}
+	if why := r.backupFailure.Load(); why != nil && *why != "" {
+		c.add(causes.New(cause.BackupFails, sentence.New("backup-fails", "its backups keep failing: %s", sentence.Quote(*why)),
+			sentence.New("fix-backup-fails", "fix that, and make a backup there; journalctl -u fanout-backup has the timer's output")))
+	}
+	for _, t := range r.Boot.Notices() {
+		c.add(t)
+	}
+	return c
+}
+
+// findsAll reports whether the site can tell all its conditions now.
+func (r *Health) findsAll(h *treev1.SiteHealth) bool {
+	return !h.GetStarting() && !r.Node.Unofficial() && r.Checks.State().Err == nil
+}
+
+func (r *Health) addMembership(c *conditions) {
+	if r.Node.Removed() {
+		c.add(causes.New(cause.NotMember, sentence.Quote(r.Node.RemovedReason()),
+			sentence.New("fix-removed", "run fanoutctl member add %s %s at a member", r.Config.Site, r.Config.Raft.Advertise)))
+	}
+	if why := r.Node.Estranged(); why != "" {
+		c.add(causes.New(cause.NotMember, sentence.Quote(why),
+			sentence.New("fix-estranged", "check raft.members in the configuration of all members")))
+	}
+	c.add(r.Boot.Problem())
+	if r.Config.Raft.Standby && r.Issuer.StandbyProblem() != nil {
+		c.add(causes.New(cause.StandbyNotReady, r.Issuer.StandbyProblem(), nil))
+	}
+}
+
+func (r *Health) addStorage(c *conditions) {
+	if err := r.Checks.State().Err; err != nil && !r.Config.Witness() {
+		t, retry := r.Explainer.ExplainWithError(err), sentence.New("asked-each-second", "asked again every second")
+		if e, ok := errors.AsType[*registry.Error](err); ok && !e.NextLogin.IsZero() {
+			retry = sentence.New("next-login", "next try at %s", clock(e.NextLogin))
+		}
+		c.addDetailed(t, sentence.Join(causes.Summary(t), retry))
+	}
+	if err := r.Node.DiskTrouble(); err != nil {
+		t := r.Explainer.ExplainWithError(err)
+		c.addDetailed(t, sentence.New("raft-log-fails", "raft log: %s; written again every second", causes.Summary(t)))
+	}
+}
+
+// addUploadFailure says why the registry can store nothing, unless a failed delivery or a load balancer's check has said so.
+// The site counts as offline for that reason.
+func (r *Health) addUploadFailure(c *conditions) {
+	checked := r.Checks.State()
+	if checked.UploadErr == nil || checked.Err != nil || r.NoClients() != nil {
+		return
+	}
+	isExplained := slices.ContainsFunc(*c, func(x condition) bool { return causes.SuggestsNoStorage(x.Trouble) })
+	if !isExplained {
+		c.add(r.Explainer.ExplainWithError(checked.UploadErr))
+	}
+}
+
+func (r *Health) addSettings(c *conditions) {
+	if site := setup.IgnoresTags(r.Config, r.Desired); site != "" {
+		c.add(causes.New(cause.ConfigurationDiffers, sentence.New("tags-ignored", "subscribe.tags is set, but the agent of %s "+
+			"is too old for it, so the group may get all tags; upgrade that agent", site), causes.Upgrade(site)))
+	}
+	waits := causes.SubscriptionWaits(r.Desired.SubscriptionLoss())
+	c.add(waits)
+	if key := setup.DifferentSetting(r.Config, r.Desired); key != "" && waits == nil { // a change that waits differs, too
+		c.add(causes.New(cause.ConfigurationDiffers,
+			sentence.New("setting-differs", "the configuration differs from the group's settings in %s", key),
+			sentence.New("fix-setting-differs", "set %s to the same in the configuration of all members, and restart them", key)))
+	}
+}
+
+// addFailures adds a condition for each cause for which purges, deliveries, pushes or sweeps fail. While the whole registry
+// fails, most of them only repeat that in other words.
+func (r *Health) addFailures(c *conditions, h *treev1.SiteHealth, pending *Tally) {
+	checked := r.Checks.State()
+	isOwn := func(t *treev1.Trouble) bool { return checked.Err == nil || causes.LastsForImage(t) }
+	for _, p := range h.GetPurges().GetOpen() {
+		if t := p.GetTrouble(); p.GetState() != states.PurgeKept && isOwn(t) { // a site must keep what a published tag needs
+			c.addDetailed(t, sentence.New("purged-image-stays", "a purged image is still here: %s", causes.Summary(t)))
+		}
+	}
+	for _, refs := range pending.failed.sorted() {
+		ref, p, _ := refs.Min()
+		switch {
+		case !isOwn(p.GetTrouble()):
+		case states.Of(p) == states.Unpublished:
+			c.addRef(p, describeUnpublished(ref, p, refs.Len()))
+		case r.Config.Headquarters() && cause.IsContentLost(causes.Exact(p.GetTrouble())):
+			c.add(causes.ImagesLost(causes.Exact(p.GetTrouble()), refs.Keys()))
+		default:
+			c.addRef(p, describeFailure(ref, p, refs.Len()))
+		}
+	}
+	if err := checked.SweepErr; err != nil && checked.Err == nil {
+		c.addDetailed(r.Explainer.ExplainWithError(err),
+			sentence.New("sweep-fails", "sweep: %s; next attempt at %s", r.Explainer.Describe(err), clock(checked.NextSweep)))
+	}
+}
+
+// addDecisions adds what stays as it is until a person acts.
+func (r *Health) addDecisions(c *conditions, pending *Tally) {
+	if n := r.Publisher.HeldDeletions(); n > 0 {
+		c.add(causes.New(cause.Deletion, sentence.New("deletions-wait",
+			"deletions here that wait for approval: %s; see 'fanoutctl deletions list' and publish.deleteLimit", n), nil))
+	}
+	if n := r.lostPushes(); n > 0 {
+		c.add(causes.New(cause.Conflict, describeLost(n), nil))
+	}
+	c.add(causes.Undecided(r.Node.Catalog()))
+	for _, refs := range pending.drifted.sorted() {
+		ref, p, _ := refs.Min()
+		c.addRef(p, describeDrift(ref, p, refs.Len()))
+	}
+	c.add(causes.NewerSettings(r.Node.Catalog(), r.Config.Group))
+}
+
+// fill puts the conditions into a report. The first error gives the site its state.
+func (c conditions) fill(h *treev1.SiteHealth, complete bool) {
+	h.AllTroubles = complete && len(c) <= maxConditions
+	for _, x := range c[:min(len(c), maxConditions)] {
+		exact := causes.Exact(x.Trouble)
+		if h.Trouble != nil || problem.KindOf(exact).Severity != problem.Error {
+			h.OtherTroubles = append(h.OtherTroubles, causes.New(exact, x.reason, causes.Fix(x.Trouble)))
+			continue
+		}
+		h.Trouble = x.Trouble
+		setState(h, states.Degraded, x.reason)
+		if exact == cause.Conflict {
+			h.State = string(states.Conflict)
+		}
+	}
+}
+
+// starts has the time at which each cause in the last report began. A site can stay degraded while its causes change.
+type starts map[string]*timestamppb.Timestamp
+
+// date sets the start of each condition of a report, and returns the starts for the next one.
+func (earlier starts) date(h *treev1.SiteHealth, now time.Time) starts {
+	current := starts{}
+	for _, t := range append([]*treev1.Trouble{h.GetTrouble()}, h.GetOtherTroubles()...) {
+		if t != nil {
+			t.Since = cmp.Or(earlier[causes.Exact(t)], timestamppb.New(now))
+			current[causes.Exact(t)] = t.GetSince()
+		}
+	}
+	return current
+}

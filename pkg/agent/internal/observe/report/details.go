@@ -1,0 +1,141 @@
+package report
+
+import (
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// A report crosses every link up to headquarters. News, such as another state or cause, is reported at once. Details
+// that change all the time are not: the progress of a transfer, and the retries of a ref that keeps failing. The site
+// repeats what it has reported until it can afford to update them. So a few refs are current, and hundreds cost little.
+
+const (
+	// siteBytes is about the size of a report without refs.
+	siteBytes = 600
+	// watchedFailures is how many failures of a rollout's ref are news. Headquarters fails a group after five, and
+	// may begin to count a little later than the site.
+	watchedFailures = 8
+)
+
+// allowance limits how often one kind of detail is updated.
+type allowance struct {
+	rate    int64         // bytes a second, before compression
+	burst   int64         // bytes that may be spent in advance
+	longest time.Duration // no update waits longer, whatever it costs
+}
+
+var (
+	forProgress = allowance{rate: 500, burst: 8 << 10, longest: 10 * time.Second}
+	forRetries  = allowance{rate: 20, burst: 64 << 10, longest: 10 * time.Minute}
+)
+
+// spend calls update if an update may be sent now, and reports whether it did. update returns its size in bytes, by
+// which the time moves from which the next one may be sent.
+func (a allowance) spend(from *time.Time, update func() int) bool {
+	now := time.Now()
+	if now.Before(*from) {
+		return false
+	}
+	takes := func(bytes int64) time.Duration { return time.Duration(bytes) * time.Second / time.Duration(a.rate) }
+	wait := max(from.Sub(now), -takes(a.burst)) + takes(int64(siteBytes+update()))
+	*from = now.Add(min(wait, a.longest))
+	return true
+}
+
+// details holds back the details of one site's reports.
+type details struct {
+	// watched reports whether a rollout counts the failures of a ref.
+	watched func(*treev1.PendingRef) bool
+
+	told              map[catalog.Ref]toldRef // the refs that have details
+	moved, retried    changes                 // held back
+	rate              int64                   // as reported
+	progress, retries time.Time               // from when each may be updated
+}
+
+// changes has the new reports of some refs. nil is a synced ref.
+type changes = map[catalog.Ref]*treev1.PendingRef
+
+// toldRef is a ref as it was reported.
+type toldRef struct {
+	*treev1.PendingRef
+	watchedUntil uint32 // up to this number of attempts, each failure is news
+}
+
+// hold takes those changes out whose details must wait, and adds those that have waited. It returns the site's rate to
+// report.
+func (d *details) hold(pending changes, rate int64) int64 {
+	if d.told == nil {
+		d.told, d.moved, d.retried = map[catalog.Ref]toldRef{}, changes{}, changes{}
+	}
+	for ref, p := range pending {
+		delete(d.moved, ref)
+		delete(d.retried, ref)
+		switch told := d.told[ref]; {
+		case !hasDetails(p):
+			delete(d.told, ref)
+		case p == told.PendingRef:
+		case told.PendingRef == nil || p.GetRevision() != told.GetRevision() || p.GetAttempts() < told.GetAttempts():
+			if told = (toldRef{PendingRef: p}); d.watched(p) {
+				told.watchedUntil = p.GetAttempts() + watchedFailures
+			}
+			d.told[ref] = told
+		case isNews(p, told):
+			d.told[ref] = toldRef{p, told.watchedUntil}
+		default:
+			if delete(pending, ref); p.GetAttempts() > 0 && p.GetBytesLeft() >= told.GetBytesLeft() {
+				d.retried[ref] = p
+			} else if !proto.Equal(p, told.PendingRef) {
+				d.moved[ref] = p
+			}
+		}
+	}
+	release := func(held changes) func() int {
+		return func() (bytes int) {
+			for ref, p := range held {
+				pending[ref], d.told[ref] = p, toldRef{p, d.told[ref].watchedUntil}
+				bytes += proto.Size(p)
+			}
+			clear(held)
+			return bytes
+		}
+	}
+	if (len(d.moved) > 0 || rate != d.rate) && forProgress.spend(&d.progress, release(d.moved)) || rate == 0 {
+		d.rate = rate
+	}
+	if len(d.retried) > 0 {
+		forRetries.spend(&d.retries, release(d.retried))
+	}
+	return d.rate
+}
+
+func hasDetails(p *treev1.PendingRef) bool {
+	return p.GetAttempts() > 0 || p.GetState() == refs.Delivering || p.GetBlob() != nil
+}
+
+// isNews reports whether a ref differs from its last report in more than details.
+func isNews(p *treev1.PendingRef, told toldRef) bool {
+	now, was := p.GetTrouble(), told.GetTrouble()
+	switch {
+	case p.GetDigest() != told.GetDigest(), p.GetAhead() != told.GetAhead(), p.GetPushed() != told.GetPushed(),
+		causes.Exact(now) != causes.Exact(was), now.GetMend() != was.GetMend():
+		return true
+	case told.GetAttempts() == 0 || !isTried(p) || !isTried(told.PendingRef):
+		return p.GetState() != told.GetState() || p.GetReason() != told.GetReason()
+	case p.GetState() == refs.Failed && told.GetState() == refs.Delivering: // the last update was made during an attempt
+		return true
+	}
+	return p.GetState() == refs.Failed && p.GetAttempts() > told.GetAttempts() && told.GetAttempts() < told.watchedUntil
+}
+
+// isTried reports whether a ref is in one of the states between which each retry moves it.
+func isTried(p *treev1.PendingRef) bool {
+	return p.GetState() == refs.Failed || p.GetState() == refs.Delivering
+}

@@ -1,0 +1,138 @@
+package report
+
+import (
+	"context"
+	"crypto/tls"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/app/install/harborrights"
+	"github.com/fanout-io/fanout/internal/domain/serving"
+	"github.com/fanout-io/fanout/internal/rules/notice"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/harbor"
+)
+
+const (
+	// accountInterval is how often Harbor is asked when the robot account ends.
+	accountInterval = time.Hour
+	// accountRetry replaces it while the end is announced, so that a renewal shows soon, and while Harbor is down.
+	accountRetry = time.Minute
+	// accountTimeout bounds the requests.
+	accountTimeout = 30 * time.Second
+)
+
+// Expiring is what Health needs to report the things that end. Readers of the report judge them.
+type Expiring struct {
+	// Certificates returns those of the other listeners, by their kind. A function or its result may be nil.
+	Certificates map[string]func() *tls.Certificate
+	Harbor       func() (*harbor.Client, error)
+	// NoteRobot is called with the agent's account whenever that was read.
+	NoteRobot func(*harbor.Robot)
+
+	account   atomic.Pointer[treev1.Expiry]
+	authority *treev1.Expiry // only Health.Run uses it
+}
+
+func expiry(kind notice.Kind, end time.Time, lifetime time.Duration) *treev1.Expiry {
+	return &treev1.Expiry{Kind: string(kind), NotAfter: timestamppb.New(end), LifetimeSeconds: int64(lifetime.Seconds())}
+}
+
+// expiries returns what ends at this site, in a fixed order.
+func (r *Health) expiries() (out []*treev1.Expiry) {
+	if r.Identity != nil {
+		lifetime := r.Identity.Lifetime()
+		if r.Config.TLS.Renew && r.Issuer.Problem() != "" {
+			lifetime = 0 // a short lifetime must not delay the warning about a renewal that has already failed
+		}
+		out = append(out, expiry(notice.Fabric, r.Identity.NotAfter(), lifetime), r.authorityExpiry())
+	}
+	for _, kind := range []notice.Kind{notice.HTTP, notice.Registry} {
+		load := r.Expiring.Certificates[string(kind)]
+		if load == nil {
+			continue
+		}
+		if c := load(); c != nil && c.Leaf != nil {
+			out = append(out, expiry(kind, c.Leaf.NotAfter, c.Leaf.NotAfter.Sub(c.Leaf.NotBefore)))
+		}
+	}
+	if keys := r.Node.TrustStatus(); keys.Version > 0 {
+		out = append(out, expiry(notice.SigningKey, keys.Ends, 0))
+	}
+	if account := r.Expiring.account.Load(); account != nil {
+		out = append(out, account)
+	}
+	return out
+}
+
+// authorityExpiry reads the file for the lifetime only when the authority has changed.
+func (r *Health) authorityExpiry() *treev1.Expiry {
+	end := r.Identity.AuthorityNotAfter()
+	if known := r.Expiring.authority; known != nil && known.GetNotAfter().AsTime().Equal(end) {
+		return known
+	}
+	r.Expiring.authority = expiry(notice.Authority, end, authorityLifetime(r.Config.TLS.CA, end))
+	return r.Expiring.authority
+}
+
+// authorityLifetime returns the lifetime of the authority in a file that ends at a time, or 0 if it is not known.
+func authorityLifetime(file string, end time.Time) (lifetime time.Duration) {
+	certs, _ := serving.ReadCertificates(file) // doctor reports a file that can't be read
+	for _, c := range certs {
+		if c.NotAfter.Equal(end) {
+			lifetime = end.Sub(c.NotBefore)
+		}
+	}
+	return lifetime
+}
+
+// WatchAccount keeps asking Harbor when the agent's robot account ends, until ctx ends.
+func (r *Health) WatchAccount(ctx context.Context) {
+	client, err := r.Expiring.Harbor()
+	if client == nil || err != nil {
+		return // the registry is no Harbor, or its checks report the error
+	}
+	for pause := accountRetry; wait.Sleep(ctx, pause); {
+		if r.Checks.State().Err != nil {
+			pause = accountRetry
+			continue
+		}
+		pause = accountInterval
+		account, err := r.accountExpiry(ctx, client)
+		if err != nil {
+			continue // the last answer stays, and doctor says why Harbor gives none
+		}
+		r.Expiring.account.Store(account)
+		left := -r.Env.Since(account.GetNotAfter().AsTime())
+		if account != nil && left < notice.Account.Period(time.Duration(account.GetLifetimeSeconds())*time.Second) {
+			pause = accountRetry
+		}
+	}
+}
+
+// accountExpiry returns nil if the account does not expire, or if this version of Harbor does not tell.
+func (r *Health) accountExpiry(ctx context.Context, client *harbor.Client) (*treev1.Expiry, error) {
+	ctx, cancel := context.WithTimeout(ctx, accountTimeout)
+	defer cancel()
+	version, err := client.Version(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if !slices.ContainsFunc(harborrights.For(version, false), func(r harbor.Right) bool { return r.Resource == "robot" }) {
+		return nil, nil
+	}
+	robot, err := client.OwnRobot(ctx)
+	if err != nil || robot == nil {
+		return nil, err
+	}
+	r.Expiring.NoteRobot(robot)
+	if robot.Expiry().IsZero() {
+		return nil, nil
+	}
+	return expiry(notice.Account, robot.Expiry(), notice.AccountLifetime(robot.Duration, time.Until(robot.Expiry()))), nil
+}

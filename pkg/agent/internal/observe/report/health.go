@@ -1,0 +1,266 @@
+// Package report says how this site is: to its group in a health report, and to Prometheus in metrics. It only reads
+// the other parts.
+package report
+
+import (
+	"context"
+	"crypto/x509"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/domain/problem"
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/faults"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/sweep"
+	"github.com/fanout-io/fanout/pkg/agent/internal/retention/purge"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/boot"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/budgets"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/issuer"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/notify"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/transfer"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+const (
+	// reportEvery is the shortest time between two health reports.
+	reportEvery = 200 * time.Millisecond
+	// repeatAfter is the time after which a report is sent although it has not changed.
+	repeatAfter = 5 * time.Second
+	// diskInterval is the time between two measurements of the free space.
+	diskInterval = 10 * time.Second
+)
+
+// Health reports the state of this site to its group.
+type Health struct {
+	Version     string    // of the software
+	Incarnation string    // of the store
+	OpenSince   time.Time // since when everybody can push to the embedded registry; zero: a push needs a login
+	Config      *config.Config
+	Env         *env.Env
+	Identity    *identity.Source // nil without TLS
+	Node        *member.Member
+	Boot        *boot.Loader
+	Fetcher     *transfer.Fetcher
+	Publisher   *publish.Publisher
+	Desired     *desired.View
+	Refs        *refs.Table
+	Checks      *local.Checks
+	Existing    *history.Existing
+	Sweeper     *sweep.Sweeper
+	Faults      *faults.Known
+	Purger      *purge.Purger
+	Throttle    *budgets.Throttle
+	Issuer      *issuer.Service
+	Explainer   *causes.Explainer
+	Notify      *notify.Targets
+	Expiring    Expiring
+	Projects    func() *treev1.HarborProjects
+	Pull        func() *treev1.PullState
+	CatchingUp  func() bool
+	NoClients   func() *sentence.Sentence // why a load balancer sends none, or nil
+	Leftovers   func() *treev1.Leftovers
+	Logger      *slog.Logger
+	Changed     wait.Notifier // set when the site has something new to report
+
+	started       atomic.Bool
+	backupFailure atomic.Pointer[string] // read with the disks
+
+	// Only Run uses the rest.
+	measured               time.Time
+	dataDisk, registryDisk *treev1.Disk
+	safekeeping            *treev1.Safekeeping
+	issuedLeaf             *x509.Certificate // the certificate for which issuers was computed
+	issuers                []uint32
+	starts                 starts
+	last                   sentReport
+	held                   details
+	ledger                 *tree.Ledger  // the pending refs as they are reported
+	tally                  Tally         // of the ledger
+	fetching               []catalog.Ref // those that may be reported with a blob
+}
+
+// sentReport is a report, with the catalog and the time at which it was sent.
+type sentReport struct {
+	health  *treev1.SiteHealth
+	catalog *catalog.Snapshot
+	at      time.Time
+}
+
+// Started reports whether this site has processed what it knew before it was started.
+func (r *Health) Started() bool { return r.started.Load() }
+
+// Run reports the state of this site to the group whenever it changes, until ctx ends.
+func (r *Health) Run(ctx context.Context) {
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	state, since := "", timestamppb.New(r.Env.Now())
+	r.held, r.ledger = details{watched: r.inRollout}, tree.NewLedger(r.Config.Group)
+	for {
+		began := time.Now()
+		// These come before the refs that they are about.
+		starting, comparing, covered := r.starting(), r.Sweeper.Comparing(), r.Refs.Covered()
+		probe := r.Refs.LinkProbe()
+		pending, revision := r.changes()
+		if p := pending[probe]; p.GetState() == refs.Delivering && p.GetBlob().GetHave() == 0 {
+			delete(pending, probe) // it will probably wait again at once, and both reports would cross the stopped link
+		}
+		rate := r.rate()
+		if !r.Config.Headquarters() { // its reports cross no link
+			rate = r.held.hold(pending, rate)
+		}
+		snap, changed := r.Node.Catalog(), false
+		r.ledger.Update(snap, pending, func(was, now *treev1.PendingRef) {
+			r.tally.replace(was, now)
+			changed = true
+		})
+		health := r.Describe(&r.tally, revision, starting)
+		health.Rate, health.Deferred, health.EpochChecksum = rate, covered.GetDeferred(), covered.GetEpochChecksum()
+		if health.Received = covered.GetReceived(); states.OfSite(health) == states.Synced && r.Node.ExpectsMore(health.Received) {
+			setState(health, states.Behind, sentence.New("subscription-grows",
+				"the group subscribes to more repositories, and has not received all their records yet"))
+		}
+		if comparing && states.OfSite(health) == states.Synced {
+			setState(health, states.Syncing, sentence.New("comparing", "the registry is being compared with the catalog"))
+		}
+		if health.GetState() != state {
+			state, since = health.GetState(), timestamppb.New(r.Env.Now())
+		}
+		health.StateSince = since
+		r.starts = r.starts.date(health, r.Env.Now())
+		r.addResources(health)
+		if l := r.last; changed || snap != l.catalog || time.Since(l.at) >= repeatAfter || !proto.Equal(health, l.health) {
+			r.last = sentReport{health, snap, time.Now()}
+			r.Node.ReportLedger(health, r.ledger)
+		}
+		next := time.Now().Add(max(reportEvery, 4*time.Since(began))) // very many changes take time
+		select {
+		case <-ctx.Done():
+			return
+		case <-r.Changed:
+		case <-tick.C:
+		}
+		if early := time.Until(next); early > 0 && !wait.Sleep(ctx, early) {
+			return
+		}
+	}
+}
+
+// inRollout reports whether a rollout may be waiting for a ref.
+func (r *Health) inRollout(p *treev1.PendingRef) bool {
+	rec, _ := r.Node.Catalog().Get(catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()})
+	return len(rec.GetReleases()) > 0
+}
+
+// rate returns the bytes a second at which this site receives content.
+func (r *Health) rate() int64 {
+	if len(r.Fetcher.Active()) == 0 {
+		return 0 // the fetcher's rate is a mean of the last seconds
+	}
+	return r.Fetcher.Rate()
+}
+
+// changes returns the refs that may have changed, and the revision that was reached. It adds to each delivery the blob
+// that it waits for. Those refs are cloned, since others read them.
+func (r *Health) changes() (changes, uint64) {
+	transfers, before := source.Transfers(r.Fetcher.Active()), r.fetching
+	r.fetching = nil
+	for _, f := range transfers {
+		r.fetching = append(r.fetching, catalog.Ref{Repository: f.Request.Repository, Tag: f.Request.Tag})
+	}
+	pending, revision := r.Refs.TakeChanges(append(before, r.fetching...)...)
+	for i, ref := range r.fetching {
+		p := pending[ref]
+		if p == nil || p.GetBlob() != nil || !states.Of(p).Is(states.Delivering, states.Waiting) {
+			continue
+		}
+		p = proto.CloneOf(p)
+		p.Blob = source.BlobProgress(transfers[i])
+		pending[ref] = p
+	}
+	return pending, revision
+}
+
+// starting reports whether this site has not yet processed what it knew before it was started. It never becomes true
+// again.
+func (r *Health) starting() bool {
+	if r.started.Load() {
+		return false
+	}
+	if !r.Node.Replayed() {
+		return true
+	}
+	snap := r.Node.Catalog() // after the log was read
+	if snap.Resyncing() == "" && r.Refs.Reached() < snap.Position().GetRevision() && !r.Refs.HasDeferred() {
+		return true
+	}
+	r.started.Store(true)
+	return false
+}
+
+// Describe returns the state of this site, given its pending refs.
+func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev1.SiteHealth {
+	state := r.Checks.State()
+	h := &treev1.SiteHealth{
+		Site: r.Config.Site, Group: r.Config.Group, Registry: r.Explainer.Address, RegistryType: r.Config.Registry.Type,
+		RegistryOk: !r.Config.Witness() && state.Err == nil, Revision: revision, Rate: r.rate(),
+		FabricAddress: r.Config.Fabric.Advertise, Version: r.Version, Incarnation: r.Incarnation,
+		Starting: starting, RegistryOpen: r.Config.OpenRegistry(), RegistryOpenSince: wording.Timestamp(r.OpenSince),
+		ExistingImages: uint64(r.Existing.Images.Load()), ExistingSince: wording.Timestamp(r.Existing.Since()),
+		Platforms: strings.Fields(r.Desired.Platforms.String()), SharesRegistryWith: r.Desired.SharingMembers(),
+		Compared: wording.Timestamp(r.Publisher.PolledAt()), Shadow: r.Desired.Shadow(),
+	}
+	if state.Err != nil {
+		h.RegistryFailingSince = wording.Timestamp(state.Since)
+	}
+	h.Purges, h.Sending = r.Purger.Report(), r.Throttle.Sending()
+	h.Projects = r.Projects()
+	h.PullNeedsLogin = r.Config.Registry.Auth.Enabled() && !r.Config.Registry.Auth.AnonymousPull
+	h.Pull = r.Pull()
+	h.Leftovers = r.Leftovers()
+	h.HasClusters = len(r.Node.Catalog().Clusters()) > 0
+	h.CatchingUp, h.ReadOnlySince = r.CatchingUp(), wording.Timestamp(state.ReadOnlySince)
+	r.Publisher.ReportWebhooks(h)
+	AddNames(h, r.Config)
+	for _, f := range r.Faults.All() {
+		h.Faults = append(h.Faults, f.Text)
+	}
+	h.BytesLeft, h.Unpublished = pending.bytesLeft, uint64(pending.unpublished)
+	h.AcceptedMissing, h.AcceptedChanged = uint64(pending.acceptedMissing), uint64(pending.acceptedChanged)
+	r.conditions(h, pending).fill(h, r.findsAll(h))
+	if h.GetState() == "" {
+		r.setProgress(h, pending)
+	}
+	return h
+}
+
+// Conditions returns those that the site has now, without those of its refs.
+func (r *Health) Conditions() problem.Report { return r.Describe(&Tally{}, 0, !r.Node.Replayed()) }
+
+// AddNames adds registry.names to a report.
+func AddNames(h *treev1.SiteHealth, cfg *config.Config) {
+	for _, r := range cfg.Registry.Names.List() {
+		h.RegistryNames = append(h.RegistryNames, &treev1.RegistryName{Match: r.Match, As: r.As})
+	}
+}

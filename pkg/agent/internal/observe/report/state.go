@@ -1,0 +1,112 @@
+package report
+
+import (
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+)
+
+// This file has the state of a site without errors, and the words for its refs.
+
+func setState(h *treev1.SiteHealth, state states.Site, reason *sentence.Sentence) {
+	h.State = string(state)
+	h.Reason, h.ReasonSentence = sentence.Fields(reason)
+}
+
+// setProgress sets the state if nothing is wrong.
+func (r *Health) setProgress(h *treev1.SiteHealth, pending *Tally) {
+	head := r.Node.Roster().Head
+	switch {
+	case r.Config.Witness():
+		setState(h, states.Witness, nil)
+	case h.GetStarting():
+		setState(h, states.SiteUnknown, sentence.New("starting", "the agent has just started, and reads the log of its group"))
+	case pending.todo > 0:
+		reason := sentence.New("refs-to-deliver", "refs to deliver: %s", pending.todo)
+		if _, p, ok := pending.forbidden.Min(); ok {
+			reason, h.Trouble = sentence.Join(reason, causes.Reason(p)), proto.CloneOf(p.GetTrouble())
+		}
+		setState(h, states.Syncing, reason)
+	case pending.publishing.Len() > 0:
+		id, p, _ := pending.publishing.Min()
+		setState(h, states.Syncing, describeUnpublished(id, p, pending.publishing.Len()))
+	case h.GetRevision()+1 == head:
+		setState(h, states.Behind, sentence.New("revision-behind", "%s revision behind", 1))
+	case h.GetRevision() < head:
+		setState(h, states.Behind, sentence.New("revisions-behind", "%s revisions behind", head-h.GetRevision()))
+	default:
+		setState(h, states.Synced, nil)
+	}
+}
+
+// describeFailure describes the first of n refs that fail.
+func describeFailure(first string, p *treev1.PendingRef, n int) *sentence.Sentence {
+	retry := nextAttempt(p)
+	if retry == nil && states.Of(p) == states.Delivering {
+		retry = sentence.New("tried-now", "tried again now")
+	}
+	var others *sentence.Sentence
+	if n > 1 {
+		others = sentence.New("more-fail", "%s more fail", n-1)
+	}
+	return sentence.Join(sentence.Colon(first, causes.Reason(p)), retry, others)
+}
+
+// describeUnpublished describes the first of n pushes that are not published.
+func describeUnpublished(first string, p *treev1.PendingRef, n int) *sentence.Sentence {
+	var what, others *sentence.Sentence
+	switch {
+	case p.GetUnread():
+		what = sentence.New("pushes-unknown", "newer pushes to %s are not known", first)
+	case p.GetReferrers():
+		what = sentence.New("unpublished-referrers", "new referrers of %s are not published", first)
+	case p.GetDigest() == "":
+		what = sentence.New("unpublished-deletion", "the deletion of %s is not published", first)
+	default:
+		what = sentence.New("unpublished-push", "a push to %s is not published", first)
+	}
+	if n > 1 {
+		others = sentence.New("more", "%s more", n-1)
+	}
+	return sentence.Join(sentence.Colon(what, causes.Reason(p)), nextAttempt(p), others)
+}
+
+// nextAttempt says when a ref is tried again. It returns nil while an attempt is running.
+func nextAttempt(p *treev1.PendingRef) *sentence.Sentence {
+	if p.GetNextAttempt() == nil {
+		return nil
+	}
+	return sentence.New("next-attempt", "next attempt at %s", clock(p.GetNextAttempt().AsTime()))
+}
+
+func describeDrift(first string, p *treev1.PendingRef, n int) *sentence.Sentence {
+	if n == 1 {
+		return sentence.New("ref-differs", "%s differs: %s", first, causes.Reason(p))
+	}
+	return sentence.New("refs-differ", "%s refs differ, such as %s: %s", n, first, causes.Reason(p))
+}
+
+// lostPushes returns the number of this site's pushes that lost a conflict which is not resolved.
+func (r *Health) lostPushes() (n int) {
+	for c := range r.Node.Catalog().AllConflicts() {
+		if c.GetSite() == r.Config.Site {
+			n++
+		}
+	}
+	return n
+}
+
+func describeLost(n int) *sentence.Sentence {
+	if n == 1 {
+		return sentence.New("push-lost", "a push here lost a conflict that is not resolved: see 'fanoutctl conflicts'")
+	}
+	return sentence.New("pushes-lost", "%s pushes here lost conflicts that are not resolved: see 'fanoutctl conflicts'", n)
+}
+
+func clock(t time.Time) string { return t.UTC().Format(time.TimeOnly) + " UTC" }

@@ -1,0 +1,138 @@
+package traffic
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/store"
+)
+
+const (
+	// sampleImages bounds the images of a class whose manifests are read. The size of the others is estimated.
+	sampleImages = 1000
+	// keepPerRef is how long a count is used again, for each pending ref: a minute for 100,000 refs.
+	keepPerRef = 600 * time.Microsecond
+)
+
+// Backlog counts the content that this site lacks. A ref knows its bytes only while it is delivered, and refs share
+// blobs, so it reads the manifests. It is safe for concurrent use.
+type Backlog struct {
+	Refs    *refs.Table
+	Desired *desired.View
+	Store   *store.Store
+	// Saving returns how many of a blob's missing bytes a delta is expected to save.
+	Saving func(repo, digest string, size int64) int64
+
+	mu      sync.Mutex
+	classes []class
+	until   time.Time // when classes is out of date
+}
+
+// image is an image or a referrer of a pending ref.
+type image struct {
+	*registry.Descriptor
+	repository string
+}
+
+// class is the backlog of one priority.
+type class struct {
+	priority transferv1.Priority
+	refs     uint64
+	bytes    int64
+}
+
+// count returns the classes that have pending refs, the highest first.
+func (b *Backlog) count(now time.Time) (out []*adminv1.LinkBacklog) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !now.Before(b.until) {
+		var pending int
+		b.classes, pending = b.recount()
+		b.until = now.Add(time.Duration(pending) * keepPerRef)
+	}
+	for _, c := range b.classes {
+		out = append(out, &adminv1.LinkBacklog{Priority: c.priority, Refs: c.refs, Bytes: c.bytes})
+	}
+	return out
+}
+
+func (b *Backlog) recount() (classes []class, pending int) {
+	all, _ := b.Refs.PendingRefs()
+	snap := b.Desired.Catalog()
+	counts, images := map[transferv1.Priority]uint64{}, map[transferv1.Priority][]image{}
+	for p := range all {
+		pending++
+		ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
+		raw, _ := snap.Get(ref)
+		content := b.Desired.Needed(raw)
+		if s := p.GetState(); len(content) == 0 || s != refs.Waiting && s != refs.Delivering && s != refs.Failed {
+			continue
+		}
+		priority, _ := b.Refs.Priority(ref)
+		counts[priority]++
+		for _, t := range content {
+			for _, root := range append([]*registry.Descriptor{t.Descriptor}, t.Referrers...) {
+				images[priority] = append(images[priority], image{root, ref.Repository})
+			}
+		}
+	}
+	seen := map[string]bool{}
+	for _, priority := range slices.Backward(slices.Sorted(maps.Keys(counts))) {
+		classes = append(classes, class{priority, counts[priority], b.lacking(images[priority], seen)})
+	}
+	return classes, pending
+}
+
+// lacking returns the bytes of some images that are neither here nor seen, and adds their blobs to seen.
+//
+// Digests are evenly distributed, so the first ones are a fair sample that changes little between two counts. A blob
+// that only one image of the sample has is taken to be its own, and the other images have as much of their own.
+func (b *Backlog) lacking(images []image, seen map[string]bool) int64 {
+	slices.SortFunc(images, func(x, y image) int { return strings.Compare(x.GetDigest(), y.GetDigest()) })
+	images = slices.CompactFunc(images, func(x, y image) bool { return x.GetDigest() == y.GetDigest() })
+	cached := func(_ context.Context, digest string) (registry.Manifest, error) {
+		m, err := b.Store.Manifest(digest)
+		return registry.Manifest(m), err
+	}
+	var bytes, ownBytes, read int64
+	own := map[string]int64{}
+	for _, image := range images[:min(len(images), sampleImages)] {
+		closure, err := b.Desired.Platforms.Survey(context.Background(), cached, image.Descriptor)
+		if err != nil {
+			continue // its manifests are not here yet, so it is estimated
+		}
+		read++
+		for _, blob := range closure.Blobs {
+			if digest := blob.GetDigest(); seen[digest] {
+				delete(own, digest)
+			} else {
+				seen[digest], own[digest] = true, b.left(image.repository, blob)
+				bytes += own[digest]
+			}
+		}
+	}
+	for _, n := range own {
+		ownBytes += n
+	}
+	return bytes + ownBytes/max(read, 1)*(int64(len(images))-read)
+}
+
+// left returns the bytes of a blob that are neither in the registry nor in the spool, and that no delta will save.
+func (b *Backlog) left(repo string, blob *registry.Descriptor) int64 {
+	if repos, _ := b.Store.BlobRepositories(blob.GetDigest()); len(repos) > 0 {
+		return 0
+	}
+	status, _ := b.Store.Spool().Stat(blob.GetDigest()) // zero if it is not there
+	return max(blob.GetSize()-status.Received-b.Saving(repo, blob.GetDigest(), blob.GetSize()), 0)
+}

@@ -1,0 +1,48 @@
+package traffic
+
+import (
+	"time"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/naming"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// rateKey is the key of the link's rate in the store.
+const rateKey = "link-rate"
+
+// StoredRate keeps the measured rate of the link across restarts, since measuring it again would cost bytes.
+type StoredRate struct {
+	Fetcher *transfer.Fetcher
+	Store   naming.Store
+	Env     *env.Env
+
+	stored measurement
+}
+
+// measurement is stored as JSON.
+type measurement struct {
+	BytesPerSecond int64     `json:"bytesPerSecond"`
+	At             time.Time `json:"at"`
+}
+
+// Restore gives the stored rate to the Fetcher, if there is one.
+func (r *StoredRate) Restore() {
+	if r.Store.ReadValue(rateKey, &r.stored) == nil && r.stored.BytesPerSecond > 0 {
+		r.Fetcher.SetMeasurement(r.stored.BytesPerSecond, max(r.Env.Now().Sub(r.stored.At), 0))
+	}
+}
+
+// save stores the rate if it has changed by a tenth, or was confirmed much later.
+func (r *StoredRate) save() error {
+	rate, age := r.Fetcher.Measurement()
+	m := measurement{rate, r.Env.Now().Add(-age)}
+	if change := rate - r.stored.BytesPerSecond; rate == 0 || max(change, -change) < rate/10 && m.At.Sub(r.stored.At) < time.Hour {
+		return nil
+	}
+	err := r.Store.WriteValue(rateKey, m)
+	if err == nil {
+		r.stored = m
+	}
+	return err
+}

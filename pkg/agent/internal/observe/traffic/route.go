@@ -1,0 +1,44 @@
+package traffic
+
+import (
+	"cmp"
+	"math"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/budgets"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/status"
+)
+
+// AddRoutes delays the estimates of links by the limits further up: the total of the parent, and the links of the groups
+// above that lack content. fetching has those groups. No more than the parent's backlog has to cross their links.
+func AddRoutes(links []*adminv1.Link, limits *budgets.Limits, fetching map[string]bool, now time.Time) {
+	backlogs := map[string]int64{}
+	for _, link := range links {
+		for _, c := range link.GetBacklog() {
+			backlogs[link.GetGroup()] += c.GetBytes()
+		}
+	}
+	above := func(group string) status.Link {
+		if !fetching[group] {
+			return status.Link{}
+		}
+		return status.Link{Bytes: cmp.Or(backlogs[group], math.MaxInt64), Capacity: status.FastLink}
+	}
+	for _, link := range links {
+		own := status.Link{Capacity: status.FastLink} // its site has counted its speed
+		for _, c := range link.GetBacklog() {
+			own.Bytes += c.GetBytes()
+			route, _ := status.Route(limits, link.GetGroup(), c.GetPriority() == transferv1.Priority_PRIORITY_URGENT, own, above)
+			if end, known := status.Finish(now, route...); !known {
+				c.DoneAt = nil
+			} else if c.DoneAt != nil && end.After(c.DoneAt.AsTime()) {
+				c.DoneAt = timestamppb.New(end)
+			}
+		}
+	}
+}

@@ -1,0 +1,222 @@
+package pins
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// find returns the image of a pin: from a live record, from a registry of headquarters, or from the sites below.
+// codes.NotFound means that the image is unknown.
+func (r *Request) find(ctx context.Context, snap *catalog.Snapshot, pin catalog.Ref) (catalog.Target, error) {
+	digest := catalog.PinnedDigest(pin.Tag)
+	var former *catalogv1.Record          // a record that once had the image
+	var referrers []*catalogv1.Descriptor // of the image in that record
+	onlyInHistory := true                 // which does not list referrers
+	for rec := range snap.Repository(pin.Repository) {
+		for _, t := range catalog.Images(rec) {
+			switch {
+			case t.Descriptor.GetDigest() != digest:
+			case !catalog.Tombstone(rec) && !catalog.Expired(rec):
+				return t, nil
+			case len(t.Referrers) >= len(referrers):
+				former, referrers, onlyInHistory = rec, t.Referrers, false
+			}
+		}
+		if former == nil && slices.Contains(rec.GetHistory(), digest) {
+			former = rec
+		}
+	}
+	if snap.Purged(pin.Repository, digest) {
+		return catalog.Target{}, status.Errorf(codes.FailedPrecondition, "%s was purged, and can't be pinned", pin)
+	}
+	image, failure := r.Read(ctx, pin)
+	for _, m := range r.Node.Roster().Members {
+		if image.Descriptor == nil && m.Site != r.Config.Site {
+			var err error
+			image, err = r.readAt(ctx, m.Site, pin)
+			failure = cmp.Or(failure, err)
+		}
+	}
+	if image.Descriptor == nil && former != nil {
+		image.Descriptor = r.findBelow(ctx, former, digest)
+		if onlyInHistory {
+			r.unknownReferrers.Store(pin, true)
+		}
+	}
+	for _, d := range referrers {
+		same := func(x *catalogv1.Descriptor) bool { return x.GetDigest() == d.GetDigest() }
+		if !slices.ContainsFunc(image.Referrers, same) && r.findBelow(ctx, former, d.GetDigest()) != nil {
+			image.Referrers = append(image.Referrers, d)
+		}
+	}
+	switch {
+	case image.Descriptor != nil:
+		return image, nil
+	case failure != nil:
+		return image, failure
+	case former != nil:
+		return image, status.Errorf(codes.FailedPrecondition, "%s had this image, but no registry that answers, at "+
+			"headquarters or below, still has all of it; push it again", catalog.RefOf(former))
+	}
+	return image, status.Errorf(codes.NotFound, "no registry of headquarters that answers has %s; push it first%s", pin,
+		overview.HostHint(pin))
+}
+
+// images returns the digests of the images that a record has or had, the current ones first.
+func images(rec *catalogv1.Record) (digests []string) {
+	for _, t := range catalog.Images(rec) {
+		digests = append(digests, t.Descriptor.GetDigest())
+	}
+	return append(digests, rec.GetHistory()...)
+}
+
+// Read reads the image of a pin from this site's registry. It has no descriptor if the registry does not have it.
+func (p *Pinner) Read(ctx context.Context, pin catalog.Ref) (catalog.Target, error) {
+	if p.Registry == nil {
+		return catalog.Target{}, nil
+	}
+	digest := catalog.PinnedDigest(pin.Tag)
+	shown, err := p.Registry.Observe(ctx, catalog.Ref{Repository: pin.Repository, Tag: digest})
+	if local.IsClosed(err) || err == nil && shown == "" {
+		return catalog.Target{}, nil
+	}
+	if err != nil {
+		return catalog.Target{}, err
+	}
+	target, closure, err := p.Content.ReadToPublish(ctx, pin.Repository, digest)
+	if err != nil {
+		return catalog.Target{}, err
+	}
+	referrers, err := p.Publisher.ReferrersOf(ctx, pin, digest, closure.Manifests)
+	if err != nil {
+		return catalog.Target{}, err
+	}
+	return catalog.Target{Descriptor: target, Referrers: referrers}, nil
+}
+
+// readAt is Read at another member.
+func (r *Request) readAt(ctx context.Context, site string, pin catalog.Ref) (catalog.Target, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stream, err := r.Router.Site(ctx, site).Publish(peers.OnBehalf(ctx, r.actor),
+		&adminv1.PublishRequest{Look: pin.String()})
+	if err != nil {
+		return catalog.Target{}, err
+	}
+	found, err := stream.Recv()
+	return catalog.Target{Descriptor: found.GetTarget(), Referrers: found.GetReferrers()}, err
+}
+
+// findBelow returns a root that a record had, or nil unless the sites below still have all of it. Headquarters then
+// fetches it from there, like any content that it has lost.
+func (p *Pinner) findBelow(ctx context.Context, former *catalogv1.Record, digest string) *catalogv1.Descriptor {
+	repo := former.GetRepository()
+	purpose := &transferv1.Purpose{Repository: repo, Tag: former.GetTag(), Revision: former.GetRevision(), Root: digest}
+	get := func(ctx context.Context, d string) (registry.Manifest, error) {
+		m, err := p.Sites.AskManifests(ctx, p.Sites.ChildrenWith(repo), purpose, d, false)
+		return registry.Manifest(m), err
+	}
+	m, err := get(ctx, digest)
+	if err != nil {
+		return nil
+	}
+	target := &catalogv1.Descriptor{MediaType: m.MediaType, Digest: digest, Size: int64(len(m.Content))}
+	closure, err := registry.PlatformSelector{}.Survey(ctx, get, target)
+	if err != nil {
+		return nil
+	}
+	for _, b := range closure.Blobs {
+		found, _ := p.Sites.FindBelow(ctx, transfer.Request{Repository: repo, Tag: former.GetTag(), Revision: former.GetRevision(),
+			Root: digest, Digest: b.GetDigest(), Size: b.GetSize()})
+		if len(found) == 0 {
+			return nil
+		}
+	}
+	return target
+}
+
+// wholeImages maps each manifest that the records of a repository have or had to the image that it belongs to: itself, or
+// the index above it. A pinned index comes before others. An index that can't be read maps only itself.
+func (p *Pinner) wholeImages(ctx context.Context, repo string) map[string]string {
+	whole := map[string]string{}
+	var pinned, others []string // indexes
+	for rec := range p.Node.Catalog().Repository(repo) {
+		for _, d := range images(rec) {
+			whole[d] = d
+		}
+		switch {
+		case !slices.ContainsFunc(desired.Roots(rec), desired.IsIndex):
+			others = append(others, rec.GetHistory()...) // a record does not say which of these were indexes
+		case catalog.IsPin(rec):
+			pinned = append(pinned, images(rec)...)
+		default:
+			others = append(others, images(rec)...)
+		}
+	}
+	for _, index := range append(pinned, others...) {
+		parts, _ := p.parts(ctx, repo, index)
+		for _, part := range parts {
+			whole[part] = cmp.Or(whole[part], index)
+		}
+	}
+	return whole
+}
+
+// parts returns the manifests below a manifest, each once. It stops at the size of the largest image that can be
+// published, since nothing has checked a push yet.
+func (p *Pinner) parts(ctx context.Context, repo, digest string) (digests []string, err error) {
+	seen := map[string]bool{digest: true}
+	for indexes := []string{digest}; len(indexes) > 0; indexes = indexes[1:] {
+		children, err := p.children(ctx, repo, indexes[0])
+		if err != nil {
+			return nil, err
+		}
+		for _, child := range children {
+			if seen[child.GetDigest()] {
+				continue
+			}
+			seen[child.GetDigest()] = true
+			digests = append(digests, child.GetDigest())
+			if len(digests) == registry.MaxClosureManifests {
+				return digests, nil
+			}
+			if desired.IsIndex(child) {
+				indexes = append(indexes, child.GetDigest())
+			}
+		}
+	}
+	return digests, nil
+}
+
+// children returns the manifests that an index lists. One that is gone has none.
+func (p *Pinner) children(ctx context.Context, repo, digest string) ([]*registry.Descriptor, error) {
+	m, err := p.Content.ReadManifest(ctx, repo, digest)
+	if errors.Is(err, transfer.ErrNotFound) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	parsed, err := registry.ParseManifest(registry.Manifest(m))
+	if err != nil {
+		return nil, nil //nolint:nilerr // it is no index
+	}
+	return parsed.Children, nil
+}

@@ -1,0 +1,323 @@
+// Package pins publishes digests at headquarters: those that people name, those that clusters run, and those that are
+// pushed without a tag. It also ends pins whose time has passed. A pin is an ordinary record, so the other parts deliver
+// it. See ../../site/refs/DESIGN.md.
+package pins
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/telemetry"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+// The outcomes of a request to pin an image, as in PublishResponse.outcome.
+const (
+	Pinned    = "pinned"
+	Extended  = "extended"
+	Unchanged = "unchanged"
+	Skipped   = "skipped"
+	Failed    = "failed"
+)
+
+const (
+	// marginDivisor makes a pin last a fifth longer than requested. So a job that renews a pin each night rarely
+	// writes a new revision.
+	marginDivisor = 5
+	// maxDuration bounds the requested time.
+	maxDuration = 101 * 365 * 24 * time.Hour
+)
+
+// Node is this site's member of its group. *tree.Node implements it.
+type Node interface {
+	Catalog() *catalog.Snapshot
+	Watch() (changed <-chan struct{}, stop func())
+	Roster() tree.Roster
+	IsRoot() bool
+	DiskTrouble() error
+}
+
+// Pinner pins digests. It owns the list of pushes that may have no tag, which is in the store.
+type Pinner struct {
+	Config    *config.Config
+	Env       *env.Env
+	Node      Node
+	Registry  *local.Registry // nil at a witness
+	Store     naming.Store
+	Desired   *desired.View
+	Content   *source.Local
+	Sites     *source.Sites
+	Publisher *publish.Publisher
+	Router    *route.Router
+	// CatalogName translates the name of a repository in the registry.
+	CatalogName func(name string) (repo string, known bool)
+	// Pushed is set when a push was added to the list.
+	Pushed wait.Notifier
+
+	Explainer *causes.Explainer
+	Events    *telemetry.Events
+	Logger    *slog.Logger
+}
+
+// Request pins digests for one caller. It is safe for concurrent use.
+type Request struct {
+	*Pinner
+	actor    string
+	duration time.Duration // 0: the pins do not end
+	// showed returns the groups that showed each image by a rollout. It reads all archived rollouts.
+	showed func() map[catalog.Ref][]string
+	// unknownReferrers has the pins whose images were found only below headquarters, and without a list of their referrers.
+	unknownReferrers sync.Map
+}
+
+// Begin starts a request for pins with a minimum duration. With 0, the pins do not end.
+func (p *Pinner) Begin(actor string, least time.Duration) (*Request, error) {
+	snap := p.Node.Catalog()
+	switch {
+	case least < 0 || least > maxDuration:
+		return nil, status.Errorf(codes.InvalidArgument, "a pin can't last %v", least)
+	case snap.Settings() == nil:
+		return nil, overview.NoSettings()
+	case snap.Level() < catalog.LifecycleLevel:
+		return nil, status.Error(codes.FailedPrecondition,
+			"digests can't be pinned yet: upgrade all agents of headquarters")
+	}
+	showed := sync.OnceValue(func() map[catalog.Ref][]string { return showedByRollouts(p.Node.Catalog()) })
+	return &Request{Pinner: p, actor: actor, duration: least, showed: showed}, nil
+}
+
+// Pin creates or extends a pin, and returns its record and the outcome.
+func (r *Request) Pin(ctx context.Context, ref catalog.Ref) (rec *catalogv1.Record, outcome string, err error) {
+	switch {
+	case !r.Desired.Publishes(catalog.Ref{Repository: ref.Repository}):
+		return nil, "", overview.NotPublishable(ref)
+	case r.Desired.Shadows(ref.Repository):
+		return nil, "", status.Errorf(codes.FailedPrecondition,
+			"%s is in shadow mode, and a pin needs a tag in the registry; cut the repository over first", ref.Repository)
+	}
+	rec, err = keeper.WhileChanged(ctx, r.Env, r.Node.DiskTrouble, func() (rec *catalogv1.Record, err error) {
+		rec, outcome, err = r.attempt(ctx, ref)
+		return rec, err
+	})
+	if err == nil {
+		r.reviveSignatures(ctx, rec)
+	}
+	return rec, outcome, r.Explainer.CallerError(ctx, ref, err)
+}
+
+// expiredSignatures returns the signatures and attestations of a pin's image that have expired.
+func (p *Pinner) expiredSignatures(snap *catalog.Snapshot, pin *catalogv1.Record) []*catalogv1.Record {
+	all := desired.Signatures(snap, pin.GetRepository(), p.Content.Manifests(pin.GetTarget().GetDigest())...)
+	return slices.DeleteFunc(all, func(rec *catalogv1.Record) bool { return !catalog.Expired(rec) })
+}
+
+// reviveSignatures publishes the expired signatures of a pin again, if a registry still has them. Note names the others.
+func (r *Request) reviveSignatures(ctx context.Context, pin *catalogv1.Record) {
+	snap := r.Node.Catalog()
+	for _, rec := range r.expiredSignatures(snap, pin) {
+		rec = r.Desired.Project(rec)
+		_, err := r.find(ctx, snap, catalog.PinRef(rec.GetRepository(), rec.GetTarget().GetDigest()))
+		if err == nil {
+			_, err = r.Publisher.Undo(ctx, rec, r.actor)
+		}
+		if err != nil {
+			r.Logger.Warn("a signature of a pinned image stays expired", "ref", catalog.RefOf(rec).String(), "error", err)
+		}
+	}
+}
+
+func (r *Request) attempt(ctx context.Context, ref catalog.Ref) (*catalogv1.Record, string, error) {
+	snap := r.Node.Catalog()
+	existing, _ := snap.Get(ref)
+	pin, outcome := &catalogv1.Pin{Until: catalog.PinnedUntil(existing)}, Pinned
+	if catalog.TagDigest(existing) == "" {
+		pin.Groups, pin.AllGroups = r.approved(snap, ref)
+	}
+	var least, until *timestamppb.Timestamp
+	if r.duration > 0 {
+		end := r.Env.Latest().Add(r.duration)
+		least, until = timestamppb.New(end), timestamppb.New(end.Add(r.duration/marginDivisor))
+	}
+	switch {
+	case !catalog.IsPin(existing):
+		pin.Until = until
+	case pin.Until != nil && (least == nil || pin.Until.AsTime().Before(least.AsTime())):
+		pin.Until, outcome = until, Extended
+	case catalog.LacksGroups(existing, pin) && snap.ActiveRollout(ref) == nil:
+		outcome = Extended
+	default:
+		return existing, Unchanged, nil
+	}
+	image, err := r.find(ctx, snap, ref)
+	if err != nil {
+		return nil, "", err
+	}
+	// The change has no origin, since no registry has the tag yet.
+	rec, err := r.Publisher.ProposePublish(ctx, &catalogv1.Publish{Expect: existing.GetRevision(), Repository: ref.Repository,
+		Tag: ref.Tag, Target: image.Descriptor, Referrers: image.Referrers, Pin: pin}, r.actor)
+	if err == nil && outcome == Pinned {
+		r.Events.Normal("Published", ref.String(), fmt.Sprintf("pinned as revision %d, by %s", rec.GetRevision(), r.actor))
+	}
+	return rec, outcome, err
+}
+
+// approved returns the groups below headquarters that may have a pin. With staged delivery those are the groups that
+// show the image by a promotion, or showed it and were not rolled back from it.
+func (r *Request) approved(snap *catalog.Snapshot, pin catalog.Ref) (groups []string, all bool) {
+	if snap.PolicyFor(pin.Repository).GetDelivery() != catalog.DeliveryStaged {
+		return nil, true
+	}
+	digest := catalog.PinnedDigest(pin.Tag)
+	rolledBack := snap.RolledBack(digest) != nil
+	for rec := range snap.Repository(pin.Repository) {
+		if catalog.SignedDigest(rec.GetTag()) != "" {
+			continue // such tags reach all groups without an approval
+		}
+		if catalog.TagDigest(rec) == digest && !rolledBack {
+			return nil, true
+		}
+		for g := range snap.Groups() {
+			if catalog.ShownBy(rec, g.GetPath()) == digest {
+				groups = append(groups, g.GetPath())
+			}
+		}
+	}
+	if !rolledBack {
+		groups = append(groups, r.showed()[pin]...)
+	}
+	slices.Sort(groups)
+	return slices.Compact(groups), false
+}
+
+// showedByRollouts returns the groups that showed each image, before a rollout or as its result. The key is the
+// ref of the image's pin.
+func showedByRollouts(snap *catalog.Snapshot) map[catalog.Ref][]string {
+	showed := map[catalog.Ref][]string{}
+	add := func(r *catalogv1.Rollout) {
+		for i, it := range r.GetItems() {
+			for _, g := range r.GetGroups() {
+				if i < len(g.GetBefore()) && g.GetBefore()[i] != "" {
+					pin := catalog.PinRef(it.GetRepository(), g.GetBefore()[i])
+					showed[pin] = append(showed[pin], g.GetGroup())
+				}
+				if g.GetPhase() == catalog.GroupSucceeded && it.GetSupersededBy() == "" {
+					pin := catalog.PinRef(it.GetRepository(), it.GetTarget().GetDigest())
+					showed[pin] = append(showed[pin], g.GetGroup())
+				}
+			}
+		}
+	}
+	for _, r := range snap.Rollouts() {
+		add(r)
+	}
+	for _, a := range snap.Archived() {
+		if r, err := catalog.Unarchive(a); err == nil { // one that can't be read approves nothing
+			add(r)
+		}
+	}
+	return showed
+}
+
+// Note returns what the caller must know about a pin that it has got, or "".
+func (r *Request) Note(rec *catalogv1.Record) string {
+	note := r.limitsOf(rec)
+	if _, unknown := r.unknownReferrers.Load(catalog.RefOf(rec)); unknown {
+		const lost = "headquarters had lost this image, so the pin brings none of its referrers; if it was signed, sign it again"
+		return strings.TrimSuffix(lost+"; "+note, "; ")
+	}
+	return note
+}
+
+// limitsOf returns what a person should know about the reach of a pin. It may be empty.
+func (p *Pinner) limitsOf(rec *catalogv1.Record) string {
+	snap := p.Node.Catalog()
+	if expired := p.expiredSignatures(snap, rec); catalog.IsPin(rec) && len(expired) > 0 {
+		return "its signature " + expired[0].GetTag() + " has expired, and could not be fetched from any site: " +
+			"pin the image again when all sites answer, or sign it again"
+	}
+	lacks := func(g *catalogv1.Group) bool { return catalog.ShownBy(rec, g.GetPath()) == "" }
+	if !catalog.IsPin(rec) || !rec.GetDeleted() || !slices.ContainsFunc(slices.Collect(snap.Groups()), lacks) {
+		return ""
+	}
+	if back := snap.RolledBack(catalog.PinnedDigest(rec.GetTag())); back != nil {
+		return "it was " + catalog.DescribeFault(back) + ", so it is pinned only in groups that still show it"
+	}
+	return "delivery is staged, so it is pinned only at headquarters and in groups that it was promoted to"
+}
+
+// endRetry is the wait between two attempts to end a pin.
+const endRetry = time.Minute
+
+// EndPins unpublishes pins whose time has passed, until ctx ends. Only the root does that.
+func (p *Pinner) EndPins(ctx context.Context) {
+	changed, stop := p.Node.Watch()
+	defer stop()
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	var seen *catalogv1.Position // up to which the records are included in next
+	var next time.Time           // no pin ends before it; zero: none ends
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-changed:
+		case <-timer.C:
+			seen = nil
+		}
+		snap := p.Node.Catalog()
+		if seen.GetEpoch() != snap.Position().GetEpoch() {
+			seen, next = nil, time.Time{}
+		}
+		for rec := range snap.MarkedSince(seen.GetRevision()) {
+			if at, ends := p.endIfDue(ctx, rec); ends && (next.IsZero() || at.Before(next)) {
+				next = at
+			}
+		}
+		if seen = snap.Position(); !next.IsZero() {
+			timer.Reset(p.Env.Pause(next))
+		}
+	}
+}
+
+// endIfDue ends a pin whose time has passed. If the record is still a pin with an end, it returns when to try again.
+func (p *Pinner) endIfDue(ctx context.Context, rec *catalogv1.Record) (again time.Time, ends bool) {
+	until := catalog.PinnedUntil(rec)
+	if until == nil || p.Env.Believed().Before(until.AsTime()) {
+		return until.AsTime(), until != nil
+	}
+	if p.Node.IsRoot() {
+		_, err := p.Publisher.Unpublish(ctx, catalog.RefOf(rec), rec, "", "the end of its time")
+		if err == nil {
+			return time.Time{}, false
+		}
+		if !errors.Is(err, causes.ErrChanged) {
+			p.Logger.Debug("a pin can't be ended now", "ref", catalog.RefOf(rec).String(), "error", err)
+		}
+	}
+	return p.Env.Now().Add(endRetry), true
+}

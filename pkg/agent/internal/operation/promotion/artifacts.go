@@ -1,0 +1,111 @@
+package promotion
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/files/manifests"
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// artifactsTimeout bounds the time for all artifacts of a release.
+const artifactsTimeout = 10 * time.Second
+
+// CheckArtifacts warns of Kubernetes manifests and Helm charts that clusters can't deploy after a rollout. It names
+// what it could not read.
+func (pl *Planner) CheckArtifacts(ctx context.Context, r *catalogv1.Rollout) (warnings []string) {
+	ctx, cancel := context.WithTimeout(ctx, artifactsTimeout)
+	defer cancel()
+	after := pl.outcomeOf(r)
+	var unread []string
+	var firstReason string
+	for _, it := range after.items {
+		found, err := pl.checkArtifact(ctx, it, after)
+		warnings = append(warnings, found...)
+		if err != nil {
+			unread = append(unread, refOfItem(it).String())
+			firstReason = cmp.Or(firstReason, pl.whyUnread(ctx, err))
+		}
+	}
+	if len(unread) > 0 {
+		warnings = append(warnings, fmt.Sprintf("Kubernetes manifests in %s were not fully checked for missing images: %s",
+			phrase.List(unread, maxDetailed), firstReason))
+	}
+	return warnings
+}
+
+// checkArtifact returns the warnings about one item, and an error if it has not read all of it.
+func (pl *Planner) checkArtifact(ctx context.Context, it *catalogv1.RolloutItem, after *outcome) ([]string, error) {
+	if desired.IsIndex(it.GetTarget()) {
+		return nil, nil
+	}
+	m, err := pl.Content.ReadManifest(ctx, it.GetSourceRepository(), it.GetTarget().GetDigest())
+	if err != nil {
+		return nil, err
+	}
+	artifact, err := manifests.ArtifactOf(m.Content)
+	if err != nil {
+		return nil, err
+	}
+	if artifact.IsChart {
+		return chartWarnings(it, artifact), nil
+	}
+	images, err := artifact.Images(func(digest string) (io.ReadCloser, error) {
+		return pl.openLayer(ctx, it.GetSourceRepository(), digest)
+	})
+	if len(images) == 0 {
+		return nil, err
+	}
+	warnings := after.missingImages(ctx, refOfItem(it), images)
+	return warnings, cmp.Or(err, ctx.Err())
+}
+
+func (pl *Planner) openLayer(ctx context.Context, repository, digest string) (io.ReadCloser, error) {
+	if pl.Registry == nil {
+		return nil, registry.ErrNotFound
+	}
+	blob, err := pl.Registry.OpenBlob(ctx, repository, digest, 0, -1)
+	if pl.Registry.MayBeHeld(repository, err) {
+		return pl.Registry.OpenBlob(ctx, registry.HeldRepository, digest, 0, -1)
+	}
+	return blob, err
+}
+
+func (pl *Planner) whyUnread(ctx context.Context, err error) string {
+	switch {
+	case pl.Registry == nil:
+		return "the leader " + pl.Config.Site + " is a witness, and has no registry to read them from"
+	case ctx.Err() != nil:
+		return fmt.Sprintf("reading the release took more than %v", artifactsTimeout)
+	}
+	return wording.Of(err)
+}
+
+// chartWarnings returns a warning if a chart gets a tag that is no version.
+func chartWarnings(it *catalogv1.RolloutItem, chart manifests.Artifact) []string {
+	if manifests.IsChartTag(it.GetTag()) || catalog.PinnedDigest(it.GetTag()) != "" {
+		return nil
+	}
+	command := "fanoutctl promote " + it.GetSourceRepository() + ":" + it.GetSourceTag()
+	if !manifests.IsChartTag(it.GetSourceTag()) {
+		command += " --as " + cmp.Or(chart.ChartTag, "VERSION")
+	}
+	if it.GetRepository() != it.GetSourceRepository() {
+		command += " --to " + it.GetRepository()
+	}
+	return []string{fmt.Sprintf("%s is a Helm chart, and Helm can't pull it by the tag %s, which is no version; "+
+		"promote it under its version: %s", refOfItem(it), it.GetTag(), command)}
+}
+
+func refOfItem(it *catalogv1.RolloutItem) catalog.Ref {
+	return catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
+}

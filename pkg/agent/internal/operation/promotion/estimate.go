@@ -1,0 +1,78 @@
+package promotion
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/diagnose"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/budgets"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/status"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+// missingBytes returns how much of an item a site lacks, as far as is known.
+func (pl *Planner) missingBytes(
+	snap *catalog.Snapshot, view tree.HealthView, h *treev1.SiteHealth, it *catalogv1.RolloutItem, c content,
+) int64 {
+	if !pl.Overview.InScope(h.GetGroup(), it.GetRepository()) {
+		return 0 // nothing of it is delivered there
+	}
+	rec, _ := snap.Get(c.ref)
+	isItem := func(t catalog.Target) bool { return t.Descriptor.GetDigest() == it.GetTarget().GetDigest() }
+	if !slices.ContainsFunc(catalog.Content(rec), isItem) {
+		return c.bytes
+	}
+	return pl.Overview.Fabric(view).At(h, c.ref, rec).Missing(c.bytes)
+}
+
+// estimate sets how long each site needs for what it lacks: -1 if that is not known. It warns of a site whose content a
+// budget stops now, or slows too much for the deadline of its wave. ready has the answers of the sites.
+func estimate(
+	r *catalogv1.Rollout, sites []*adminv1.PreflightSite, ready []*adminv1.ReadyResponse, limits *budgets.Limits, now time.Time,
+) {
+	links, savings := map[string]status.Link{}, map[string]int64{}
+	for i, s := range sites { // only a carrier uses deltas
+		savings[s.GetGroup()] = max(savings[s.GetGroup()], ready[i].GetExpectedSaving())
+	}
+	toFetch := func(s *adminv1.PreflightSite) int64 {
+		return max(s.GetBytesMissing()-savings[s.GetGroup()], min(s.GetBytesMissing(), 1))
+	}
+	for i, s := range sites { // a group fetches only what none of its members has
+		l, seen := links[s.GetGroup()]
+		if !seen || toFetch(s) < l.Bytes {
+			l.Bytes = toFetch(s)
+		}
+		l.Capacity = max(l.Capacity, ready[i].GetRate()) // only a carrier has measured it
+		links[s.GetGroup()] = l
+	}
+	deadlines := map[string]time.Duration{}
+	for _, w := range r.GetPlan().GetWaves() {
+		deadlines[w.GetName()] = w.GetDeadline().AsDuration()
+	}
+	for _, s := range sites {
+		own := status.Link{Bytes: toFetch(s), Capacity: links[s.GetGroup()].Capacity}
+		route, limited := []status.Link{own}, budgets.Route(nil)
+		if links[s.GetGroup()].Bytes > 0 {
+			route, limited = status.Route(limits, s.GetGroup(), r.GetUrgent(), own, func(g string) status.Link { return links[g] })
+		}
+		end, known := status.Finish(now, route...)
+		if s.Seconds = -1; known {
+			s.Seconds = end.Sub(now).Seconds()
+		}
+		why, stops := limited.Explain(now)
+		switch limit := deadlines[s.GetWave()]; {
+		case stops:
+			s.Checks = append(s.Checks, diagnose.Warn("budget", why.GetSummary()+"; that time does not count for the "+
+				"deadline", why.GetMend()).Message())
+		case why != nil && known && limit > 0 && end.Sub(now)-limited.Schedules().Stopped(now, end) > limit:
+			s.Checks = append(s.Checks, diagnose.Warn("budget", fmt.Sprintf("%s, which is too slow for the deadline of %v",
+				why.GetSummary(), limit), why.GetMend()+"; or raise the deadline in the plan").Message())
+		}
+	}
+}

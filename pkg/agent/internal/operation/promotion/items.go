@@ -1,0 +1,212 @@
+package promotion
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// Items returns what each ref that the user named should change to, with warnings.
+func (pl *Planner) Items(
+	ctx context.Context, req *adminv1.StartRolloutRequest, actor string,
+) ([]*catalogv1.RolloutItem, []string, error) {
+	if len(req.GetRefs()) == 0 {
+		return nil, nil, status.Error(codes.InvalidArgument, "no ref is named; write REPOSITORY:TAG")
+	}
+	if pl.Node.Catalog().Settings() == nil {
+		return nil, nil, overview.NoSettings()
+	}
+	if err := pl.refuseGroupAsTarget(req.GetTo()); err != nil {
+		return nil, nil, err
+	}
+	refs, left, err := pl.expand(ctx, req.GetRefs(), actor)
+	if err != nil {
+		return nil, nil, err
+	}
+	var named []promotable
+	for _, text := range refs {
+		name, digest, _ := strings.Cut(text, "@")
+		ref, err := overview.ParseRef(name)
+		if err != nil {
+			return nil, nil, err
+		}
+		if digest != "" && !catalog.ValidDigest(digest) {
+			return nil, nil, status.Errorf(codes.InvalidArgument,
+				"%q is not a valid digest; write sha256: and 64 hex digits", digest)
+		}
+		named = append(named, promotable{ref, digest})
+	}
+	advice := asTarget(req, named)
+	items, warnings, err := pl.itemsOf(ctx, req, named, actor)
+	if err != nil && advice != "" {
+		if target, _ := pl.Node.Catalog().Get(named[1].ref); catalog.ShownBy(target, pl.Config.Group) == "" {
+			err = status.Errorf(status.Code(err), "%s; %s", status.Convert(err).Message(), advice)
+		}
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	ofTarget, err := pl.checkTarget(advice, items)
+	return items, slices.Concat(left, warnings, ofTarget), err
+}
+
+// itemsOf finds the image and the target of each ref.
+func (pl *Planner) itemsOf(
+	ctx context.Context, req *adminv1.StartRolloutRequest, named []promotable, actor string,
+) ([]*catalogv1.RolloutItem, []string, error) {
+	settings := pl.Node.Catalog().Settings()
+	news, warnings, err := pl.newest(ctx, named, actor, req)
+	if err != nil {
+		return nil, nil, err
+	}
+	var out []*catalogv1.RolloutItem
+	for _, p := range named {
+		it, err := pl.source(ctx, p, news[p.ref])
+		if err != nil {
+			return nil, nil, err
+		}
+		it.Repository, it.Tag = cmp.Or(req.GetTo(), p.ref.Repository), cmp.Or(req.GetAs(), p.ref.Tag)
+		target, err := overview.ParseRef(it.Repository + ":" + it.Tag)
+		if err != nil {
+			return nil, nil, err
+		}
+		if !desired.Publishable(settings.GetPublish(), target) && !isPinOfPublished(settings, target) {
+			return nil, nil, overview.NotPublishable(target)
+		}
+		if fault := pl.Faults.Policies().StopsPromotion(target.Repository); fault != "" {
+			return nil, nil, &causes.PolicyError{Ref: target, Fault: fault}
+		}
+		out = append(out, it)
+	}
+	return out, warnings, nil
+}
+
+// source returns the content that a ref is promoted with: a push that is about to be published, what headquarters
+// shows of the ref, or a digest that its record remembers.
+func (pl *Planner) source(ctx context.Context, p promotable, news *newPush) (*catalogv1.RolloutItem, error) {
+	ref, digest := p.ref, p.digest
+	it := &catalogv1.RolloutItem{SourceRepository: ref.Repository, SourceTag: ref.Tag}
+	if news != nil {
+		it.Target, it.Referrers = news.GetTarget(), news.GetReferrers()
+		return it, nil
+	}
+	rec, err := pl.Overview.Named(ref)
+	if err != nil {
+		return nil, err
+	}
+	if catalog.Expired(rec) {
+		return nil, overview.Expired(ref)
+	}
+	shown := catalog.Project(rec, pl.Config.Group)
+	if digest == "" {
+		if shown.GetDeleted() {
+			return nil, status.Errorf(codes.FailedPrecondition,
+				"headquarters shows nothing under %s; push it first, or name a digest as %s@sha256:…", ref, ref)
+		}
+		it.Target, it.Referrers = shown.GetTarget(), shown.GetReferrers()
+		return it, nil
+	}
+	for _, t := range catalog.Content(rec) {
+		if t.Descriptor.GetDigest() == digest {
+			it.Target, it.Referrers = t.Descriptor, t.Referrers
+			return it, nil
+		}
+	}
+	if shown.GetTarget().GetDigest() != digest && !slices.Contains(shown.GetHistory(), digest) && !releasedBefore(pl.Node.Catalog(), ref, digest) {
+		return nil, pl.neverWas(ctx, ref, rec, digest)
+	}
+	// No group shows this digest any more, so its content may be gone.
+	if pl.Registry == nil {
+		return nil, status.Errorf(codes.FailedPrecondition,
+			"%s is a witness without a registry, and can't check whether %s still exists; ask another agent of "+
+				"headquarters, or push it again", pl.Config.Site, digest)
+	}
+	if err := pl.Registry.Restore(ctx, ref.Repository, digest); err != nil {
+		return nil, pl.Explainer.CallerError(ctx, ref, err)
+	}
+	// ReadToPublish trusts the store, which knows of no garbage collection. The image would then be released without its signatures.
+	present, err := pl.Registry.Observe(ctx, catalog.Ref{Repository: ref.Repository, Tag: digest})
+	if err != nil {
+		return nil, pl.Explainer.CallerError(ctx, ref, err)
+	}
+	if present == "" {
+		return nil, status.Errorf(codes.FailedPrecondition,
+			"the registry of headquarters' root %s no longer has %s; push it again, with its signatures", pl.Config.Site, digest)
+	}
+	target, closure, err := pl.Content.ReadToPublish(ctx, ref.Repository, digest)
+	if err != nil {
+		return nil, status.Errorf(codes.FailedPrecondition,
+			"the registry of headquarters' root %s no longer has all of %s (%s); push it again", pl.Config.Site, digest, pl.Explainer.Summarize(err))
+	}
+	found, err := pl.Publisher.ReferrersOf(ctx, ref, digest, closure.Manifests)
+	if err != nil {
+		return nil, pl.Explainer.CallerError(ctx, ref, err)
+	}
+	it.Target, it.Referrers = target, found
+	return it, nil
+}
+
+// releasedBefore reports whether a ref had an image by a rollout that is still kept, or before one. A record remembers only the last
+// digests.
+func releasedBefore(snap *catalog.Snapshot, ref catalog.Ref, digest string) bool {
+	has := func(r *catalogv1.Rollout) bool {
+		for i, it := range r.GetItems() {
+			if it.GetRepository() == ref.Repository && it.GetTag() == ref.Tag && (it.GetTarget().GetDigest() == digest ||
+				slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return i < len(g.GetBefore()) && g.GetBefore()[i] == digest })) {
+				return true
+			}
+		}
+		return false
+	}
+	return slices.ContainsFunc(snap.Rollouts(), has) || slices.ContainsFunc(snap.Archived(), func(a *catalogv1.ArchivedRollout) bool {
+		r, err := catalog.Outline(a)
+		return err == nil && has(r)
+	})
+}
+
+// neverWas is the error for a digest that a ref never had. People copy the digest that a node shows, which is that of one
+// platform.
+func (pl *Planner) neverWas(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, digest string) error {
+	shown := catalog.Project(rec, pl.Config.Group)
+	for i, whole := range append([]string{catalog.TagDigest(shown)}, shown.GetHistory()...) {
+		index, err := pl.Content.ReadManifest(ctx, ref.Repository, whole)
+		if err != nil {
+			continue // it is gone, or the tag does not exist
+		}
+		p, err := registry.ParseManifest(registry.Manifest(index))
+		if err != nil || !slices.ContainsFunc(p.Children, func(d *registry.Descriptor) bool { return d.GetDigest() == digest }) {
+			continue
+		}
+		part := "a part"
+		if platform := registry.PlatformOf(index.Content, digest); platform != "" {
+			part = "platform " + platform
+		}
+		image := ref.String()
+		if i > 0 {
+			image += "@" + whole
+		}
+		return status.Errorf(codes.FailedPrecondition, "%s is only %s of %s; promote the whole image as %s", digest, part,
+			image, image)
+	}
+	return status.Errorf(codes.FailedPrecondition, "%s never was %s, as far as is remembered; name a digest that "+
+		"'fanoutctl describe %s' lists, or push the whole image under a tag first", ref, digest, ref)
+}
+
+// isPinOfPublished reports whether a ref is that of a pin in a repository that is published.
+func isPinOfPublished(settings *catalogv1.GroupSettings, ref catalog.Ref) bool {
+	return catalog.PinnedDigest(ref.Tag) != "" &&
+		desired.Publishable(settings.GetPublish(), catalog.Ref{Repository: ref.Repository})
+}

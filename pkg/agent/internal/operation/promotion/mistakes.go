@@ -1,0 +1,117 @@
+package promotion
+
+import (
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/domain/groupconfig"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// This file finds the promotions that would succeed, but not do what the user probably means.
+
+// refuseGroupAsTarget refuses to create a repository with the name of a group.
+func (pl *Planner) refuseGroupAsTarget(to string) error {
+	if to == "" {
+		return nil
+	}
+	snap := pl.Node.Catalog()
+	for range snap.Repository(to) {
+		return nil
+	}
+	displayNames := groupconfig.DisplayNames(snap.GroupConfigs())
+	for _, g := range pl.Node.Health().Groups {
+		group := g.GetGroup()
+		if strings.HasSuffix("/"+group, "/"+to) || strings.EqualFold(displayNames[group], to) {
+			return status.Errorf(codes.InvalidArgument, "--to takes a repository, but %s is a group; to release to it and the groups "+
+				"below it, replace --to with --plan FILE, and write into that file: {apiVersion: fanout/v1, kind: Plan, "+
+				`metadata: {name: region}, spec: {waves: [{name: region, groups: ["%s/**"]}]}}`, to, group)
+		}
+	}
+	return nil
+}
+
+// asTarget returns the advice for a request that looks like "docker tag SOURCE TARGET", or "".
+func asTarget(req *adminv1.StartRolloutRequest, named []promotable) string {
+	if len(named) != 2 || req.GetAs() != "" || req.GetTo() != "" || req.GetRelease() != nil {
+		return ""
+	}
+	source, target := named[0].ref, named[1].ref
+	if path.Base(source.Repository) != path.Base(target.Repository) || named[1].digest != "" {
+		return ""
+	}
+	command := "fanoutctl promote " + req.GetRefs()[0]
+	if target.Tag != source.Tag {
+		command += " --as " + target.Tag
+	}
+	if target.Repository != source.Repository {
+		command += " --to " + target.Repository
+	}
+	return fmt.Sprintf("to give %s the image of %s, run: %s", target, source, command)
+}
+
+// checkTarget judges such a request by its items. If the second tag has its image from a promotion out of the first repository,
+// it is certainly meant as the target. Two tags that were pushed may well be released together.
+func (pl *Planner) checkTarget(advice string, items []*catalogv1.RolloutItem) (warnings []string, _ error) {
+	if advice == "" || items[0].GetTarget().GetDigest() == items[1].GetTarget().GetDigest() {
+		return nil, nil
+	}
+	source, target := items[0], items[1]
+	text := fmt.Sprintf("each ref is released with its own image, so this does not move %s; %s", refOfItem(target), advice)
+	promotedIt := func(x *catalogv1.RolloutItem) bool {
+		fromElsewhere := x.GetSourceTag() != x.GetTag() || x.GetSourceRepository() != x.GetRepository()
+		return sameImage(x, target) && fromElsewhere && x.GetSourceRepository() == source.GetRepository()
+	}
+	for _, r := range pl.Node.Catalog().Rollouts() {
+		if slices.ContainsFunc(r.GetItems(), promotedIt) {
+			return nil, status.Errorf(codes.InvalidArgument, "%s; to release both as they are, write %s@%s",
+				text, refOfItem(target), target.GetTarget().GetDigest())
+		}
+	}
+	if source.GetTag() == target.GetTag() || numbered.MatchString(target.GetTag()) {
+		return nil, nil
+	}
+	return []string{"each ref is released with its own image; " + advice}, nil
+}
+
+// Unprotected returns a warning if pushes have already brought the images of a promotion to groups below headquarters.
+func (pl *Planner) Unprotected(p *catalogv1.Plan, items []*catalogv1.RolloutItem) []string {
+	snap := pl.Node.Catalog()
+	var refs, repositories []string
+	for _, it := range items {
+		ref := refOfItem(it)
+		rec, _ := snap.Get(ref)
+		hasPush := func(group string) bool {
+			return group != pl.Config.Group && desired.ReleaseFor(rec, group) == nil && pl.subscribes(group, ref)
+		}
+		inWave := func(w *catalogv1.Wave) bool { return slices.ContainsFunc(w.GetGroups(), hasPush) }
+		isOwnPush := it.GetSourceTag() == ref.Tag && it.GetSourceRepository() == ref.Repository
+		if !isOwnPush || catalog.TagDigest(rec) != it.GetTarget().GetDigest() || !slices.ContainsFunc(p.GetWaves(), inWave) {
+			continue
+		}
+		refs = append(refs, ref.String())
+		if snap.PolicyFor(ref.Repository).GetDelivery() != catalog.DeliveryStaged {
+			repositories = append(repositories, ref.Repository)
+		}
+	}
+	if len(refs) == 0 {
+		return nil
+	}
+	text := "the groups already have this image of " + phrase.List(refs, maxDetailed) +
+		", so waves protect nothing, and a rollback does not take it back"
+	if len(repositories) > 0 {
+		text += "; to let pushes wait for their waves, stage the repository: write a Policy with {repositories: [" +
+			repositories[0] + "], delivery: staged}, and run fanoutctl apply -f FILE"
+	}
+	return []string{text}
+}

@@ -1,0 +1,254 @@
+package promotion
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// To promote a tag means to promote its newest push. A pipeline promotes right after it has pushed, and the catalog
+// may not have that push yet. So the root first asks all registries of headquarters, and publishes what is new there.
+
+const (
+	// lookTimeout bounds the questions to all members, publishTimeout what is published after them. Together with
+	// the start of a rollout they take less than fanoutctl waits for an answer.
+	lookTimeout    = 8 * time.Second
+	publishTimeout = 15 * time.Second
+	// looksAtOnce is how many questions are asked at the same time.
+	looksAtOnce = 16
+)
+
+// What a registry of headquarters shows under a ref, as an answer to PublishRequest.look.
+const (
+	FoundNothing = "nothing" // nothing that is newer than the catalog
+	FoundNew     = "new"     // a push that is not published yet
+	FoundKept    = "kept"    // something that is not published; the message says why
+)
+
+// newPush is a push that a registry of headquarters shows and the catalog doesn't have.
+type newPush struct {
+	site string
+	*adminv1.PublishResponse
+}
+
+// promotable is a ref that is to be promoted.
+type promotable struct {
+	ref    catalog.Ref
+	digest string // that the user named; empty for the newest push
+}
+
+// inCatalog reports whether the catalog knows the digest that the user named, so that no registry has to be asked for
+// it.
+func (pl *Planner) inCatalog(x promotable) bool {
+	raw, rec := pl.Desired.Record(x.ref)
+	for _, t := range catalog.Content(raw) {
+		if t.Descriptor.GetDigest() == x.digest {
+			return true
+		}
+	}
+	return x.digest != "" && (rec.GetTarget().GetDigest() == x.digest || slices.Contains(rec.GetHistory(), x.digest))
+}
+
+// look is what a member has answered about a ref in its registry.
+type look struct {
+	site   string
+	answer *adminv1.PublishResponse
+	err    error
+}
+
+// lookAtAny asks the members of one registry at the same time, and returns the first answer, so that a member that is down
+// delays nothing. A refusal counts only if no member has a better answer: a new member may take a push for an old tag.
+func (pl *Planner) lookAtAny(ctx context.Context, sites []string, ref catalog.Ref, actor string) (best look) {
+	var asking sync.WaitGroup
+	defer asking.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	looks := make(chan look, len(sites))
+	for _, site := range sites {
+		asking.Go(func() {
+			answer, err := pl.Look(ctx, site, ref, actor)
+			looks <- look{site, answer, err}
+		})
+	}
+	for range sites {
+		l := <-looks
+		if l.err == nil && l.answer.GetFound() != FoundKept {
+			return l
+		}
+		if best.answer == nil {
+			best = l
+		}
+	}
+	return best
+}
+
+// newest asks the registries of headquarters for pushes of some refs that the catalog doesn't have yet, and publishes
+// them; for a dry run it returns them instead, by ref. It fails where something newer than the catalog can't be
+// promoted, or can't be ruled out.
+func (pl *Planner) newest(ctx context.Context, refs []promotable, actor string, req *adminv1.StartRolloutRequest) (
+	news map[catalog.Ref]*newPush, warnings []string, err error,
+) {
+	type question struct {
+		of    promotable
+		sites []string
+		look
+	}
+	var questions []*question
+	for _, p := range refs {
+		if pl.inCatalog(p) {
+			continue
+		}
+		for _, sites := range pl.Desired.Registries() {
+			questions = append(questions, &question{of: p, sites: sites})
+		}
+	}
+	lctx, cancel := context.WithTimeout(ctx, lookTimeout)
+	defer cancel()
+	var g errgroup.Group
+	g.SetLimit(looksAtOnce)
+	for _, q := range questions {
+		g.Go(func() error {
+			q.look = pl.lookAtAny(lctx, q.sites, q.of.ref, actor)
+			return nil
+		})
+	}
+	_ = g.Wait() // each answer has its own error
+	if ctx.Err() != nil {
+		return nil, nil, ctx.Err()
+	}
+	news = map[catalog.Ref]*newPush{}
+	for _, q := range questions {
+		site, other := q.site, news[q.of.ref]
+		switch {
+		case q.err != nil, q.answer.GetFound() == FoundNothing, q.of.digest != "" &&
+			q.answer.GetDigest() != q.of.digest:
+		case q.answer.GetFound() == FoundKept:
+			return nil, nil, status.Errorf(codes.FailedPrecondition,
+				"the registry of %s shows %s under %s, which can't be published: %s%s",
+				site, q.answer.GetDigest(), q.of.ref, q.answer.GetMessage(), pl.offerPublished(q.of))
+		case other == nil:
+			news[q.of.ref] = &newPush{site, q.answer}
+		case other.GetDigest() != q.answer.GetDigest():
+			return nil, nil, status.Errorf(codes.FailedPrecondition,
+				"two pushes of %s are not published yet: %s at %s and %s at %s; push the right one again, then promote it%s",
+				q.of.ref, other.GetDigest(), other.site, q.answer.GetDigest(), site, pl.offerPublished(q.of))
+		}
+	}
+	for _, q := range questions {
+		if q.err == nil || q.of.digest != "" && news[q.of.ref] != nil {
+			continue
+		}
+		_, rec := pl.Desired.Record(q.of.ref)
+		skipped := req.GetSkipOffline() && q.of.digest == "" && NeverMoved(rec)
+		warning, err := pl.judgeSilent(q.of, q.site, q.err, news[q.of.ref] != nil || skipped)
+		if err != nil {
+			return nil, nil, err
+		}
+		warnings = append(warnings, warning)
+	}
+	if req.GetDryRun() {
+		for ref, n := range news {
+			warnings = append(warnings,
+				fmt.Sprintf("%s was pushed at %s and is not published yet; the start publishes it first", ref, n.site))
+		}
+		return news, warnings, nil
+	}
+	return nil, warnings, pl.publishFound(ctx, news, actor)
+}
+
+// NeverMoved reports whether a tag has had only one image, as the tag of a version does. A caller who skips offline
+// sites means that image, and not a newer push that an offline registry may have.
+func NeverMoved(rec *catalogv1.Record) bool {
+	digest := catalog.TagDigest(rec)
+	return digest != "" && !slices.ContainsFunc(rec.GetHistory(), func(earlier string) bool { return earlier != digest })
+}
+
+// judgeSilent decides about a member that can't say what its registry shows. It refuses the promotion, unless the image
+// was found without that member, or was published after the contact was lost, and so is newer than anything there.
+func (pl *Planner) judgeSilent(p promotable, site string, err error, found bool) (warning string, refusal error) {
+	if status.Code(err) == codes.InvalidArgument { // it does not know PublishRequest.look
+		return fmt.Sprintf("the agent of %s has an older version and can't say whether a newer %s was pushed there",
+			site, p.ref), nil
+	}
+	why := fmt.Sprintf("%s can't say whether a newer %s was pushed there: %s", site, p.ref, wording.Of(err))
+	_, rec := pl.Desired.Record(p.ref)
+	if found || pl.publishedAfterLoss(rec, site) || pl.Desired.ProbablySharesWith(site) {
+		return why, nil
+	}
+	return "", status.Errorf(codes.FailedPrecondition, "%s%s", why, pl.offerPublished(p))
+}
+
+// publishedAfterLoss reports whether a record was published after the contact with a member was lost.
+func (pl *Planner) publishedAfterLoss(rec *catalogv1.Record, site string) bool {
+	published := rec.GetPublishedAt().AsTime()
+	if lost := pl.lostSince(site); !lost.IsZero() {
+		return published.Sub(lost) > causes.MaxClockDifference
+	}
+	// A root knows no last contact with a member that failed before its election, such as the previous root.
+	h := overview.FindSite(pl.Node.Health(), site)
+	neverReported := states.OfSite(h).Silent()
+	elected := pl.Node.RootSince()
+	sinceElection := !elected.IsZero() && !published.Before(elected)
+	return neverReported && sinceElection && rec.GetOrigin() != site
+}
+
+// lostSince returns since when a member is away or can't read its registry; zero if it can, or if that is not known.
+func (pl *Planner) lostSince(site string) time.Time {
+	h := overview.FindSite(pl.Node.Health(), site)
+	switch {
+	case h.GetRegistryFailingSince() != nil:
+		return h.GetRegistryFailingSince().AsTime()
+	case states.OfSite(h) == states.Unreachable && h.GetLastContact() != nil:
+		return h.GetLastContact().AsTime()
+	}
+	return time.Time{}
+}
+
+// offerPublished returns how to promote what the catalog has, as the end of an error about something newer.
+func (pl *Planner) offerPublished(p promotable) string {
+	_, rec := pl.Desired.Record(p.ref)
+	if p.digest != "" || rec == nil || rec.GetDeleted() {
+		return ""
+	}
+	if back := pl.Node.Catalog().RolledBack(rec.GetTarget().GetDigest()); back != nil {
+		return "; what was published before was " + catalog.DescribeFault(back)
+	}
+	return fmt.Sprintf("; to promote what was published before, name it: %s@%s", p.ref, rec.GetTarget().GetDigest())
+}
+
+// publishFound publishes what was found, each at the member that has it.
+func (pl *Planner) publishFound(ctx context.Context, news map[catalog.Ref]*newPush, actor string) error {
+	ctx, cancel := context.WithTimeout(ctx, publishTimeout)
+	defer cancel()
+	g, gctx := errgroup.WithContext(ctx)
+	g.SetLimit(looksAtOnce)
+	for ref, n := range news {
+		g.Go(func() error {
+			if err := pl.Publish(gctx, n.site, ref, actor); err != nil {
+				code := status.Code(err)
+				if code == codes.Unknown {
+					code = codes.FailedPrecondition
+				}
+				return status.Errorf(code, "%s was pushed at %s as %s and can't be published: %s",
+					ref, n.site, n.GetDigest(), wording.Of(err))
+			}
+			return nil
+		})
+	}
+	return g.Wait()
+}

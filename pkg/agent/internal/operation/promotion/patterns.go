@@ -1,0 +1,207 @@
+package promotion
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/pattern"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/plan"
+)
+
+const (
+	// patternTimeout bounds the questions to the members of headquarters about pushes that the catalog doesn't have.
+	patternTimeout = 2 * time.Second
+	// maxNamed bounds the repositories that a warning names.
+	maxNamed = 10
+)
+
+// expand replaces patterns by the refs that match: those that headquarters shows, and those that were
+// pushed there and are not published yet. A warning names the repositories that match and don't have the tag. A ref that
+// is named itself replaces what patterns find in its repository.
+func (pl *Planner) expand(ctx context.Context, refs []string, user string) (out, warnings []string, err error) {
+	named, own := map[string]bool{}, map[string]bool{} // refs, and repositories
+	for _, text := range refs {
+		name, _, _ := strings.Cut(text, "@")
+		named[name] = true
+		own[name[:max(strings.LastIndexByte(name, ':'), 0)]] = true
+	}
+	isOwn := func(ref catalog.Ref) bool { return own[ref.Repository] }
+	unknown := sync.OnceValues(func() ([]string, []string) { return pl.unknown(ctx) })
+	for _, text := range refs {
+		colon := strings.LastIndexByte(text, ':')
+		if colon < 0 || !plan.IsPattern(text[:colon]) {
+			out = append(out, text)
+			continue
+		}
+		wanted, tag := text[:colon], text[colon+1:]
+		if err := pattern.Repositories.Check(wanted); err != nil {
+			return nil, nil, status.Error(codes.InvalidArgument, err.Error())
+		}
+		added, unread := unknown()
+		found, without := pl.matching(wanted, tag, added)
+		all := len(found) + len(without)
+		found, without = slices.DeleteFunc(found, isOwn), slices.DeleteFunc(without, isOwn)
+		pushed, missed := pl.pushed(ctx, without, user)
+		found = append(found, pushed...)
+		without = slices.DeleteFunc(without, func(ref catalog.Ref) bool { return slices.Contains(pushed, ref) })
+		var unsure []string
+		if missed != "" {
+			unsure = append(unsure, "a push for "+text+" may be missing: "+missed)
+		}
+		for _, why := range unread {
+			unsure = append(unsure, text+" may leave out new repositories, unless you name them: "+why)
+		}
+		if len(found) == 0 && (len(without) > 0 || all == 0) {
+			return nil, nil, status.Errorf(codes.NotFound, "%s matches no image: %s, and none has the tag %s; %s", text,
+				phrase.Count(len(without), "repository matches", "repositories match"), tag,
+				strings.Join(append(unsure, "'fanoutctl images' lists the tags"), "; "))
+		}
+		slices.SortFunc(found, catalog.Ref.Compare)
+		for _, ref := range found {
+			if !named[ref.String()] { // else another pattern has found it
+				out, named[ref.String()] = append(out, ref.String()), true
+			}
+		}
+		if len(without) > 0 {
+			warnings = append(warnings, fmt.Sprintf("%s leaves out %s, without a tag %s", text, repositories(without), tag))
+		}
+		warnings = append(warnings, unsure...)
+	}
+	return out, warnings, nil
+}
+
+// matching returns the refs of the repositories that match a pattern: those that headquarters shows, and the others. added
+// are repositories that the catalog doesn't have.
+func (pl *Planner) matching(pattern, tag string, added []string) (found, without []catalog.Ref) {
+	snap := pl.Node.Catalog()
+	for repository := range snap.Repositories(pattern) {
+		ref := catalog.Ref{Repository: repository, Tag: tag}
+		if rec, _ := snap.Get(ref); catalog.ShownBy(rec, pl.Config.Group) != "" {
+			found = append(found, ref)
+		} else {
+			without = append(without, ref)
+		}
+	}
+	for _, repository := range added {
+		ref := catalog.Ref{Repository: repository, Tag: tag}
+		if catalog.MatchPatterns([]string{pattern}, nil, repository) && desired.Publishable(snap.Settings().GetPublish(), ref) {
+			without = append(without, ref)
+		}
+	}
+	slices.SortFunc(without, catalog.Ref.Compare)
+	return found, without
+}
+
+// unknown returns the repositories in this site's registry that the catalog doesn't have: notifications may be late or
+// missing. unread says which registries of headquarters may have more.
+func (pl *Planner) unknown(ctx context.Context) (added, unread []string) {
+	ctx, cancel := context.WithTimeout(ctx, patternTimeout)
+	defer cancel()
+	known, listed := map[string]bool{}, pl.Registry != nil
+	for repository := range pl.Node.Catalog().Repositories(pattern.Everything) {
+		known[repository] = true
+	}
+	if pl.Registry != nil {
+		for name, err := range pl.Registry.Repositories(ctx) {
+			if err != nil {
+				listed = false
+				break
+			}
+			if repository, ok := pl.Names.CatalogName(name); ok && !known[repository] {
+				added, known[repository] = append(added, repository), true
+			}
+		}
+	}
+	others := slices.DeleteFunc(slices.Clone(pl.Overview.UnreadRegistries()), func(r *treev1.UnreadRegistry) bool {
+		return listed && r.GetSite() == pl.Config.Site
+	})
+	return added, overview.DescribeUnread(others)
+}
+
+// pushed returns those refs that registries of headquarters show, and why pushes may be missing.
+func (pl *Planner) pushed(ctx context.Context, refs []catalog.Ref, user string) (found []catalog.Ref, missed string) {
+	users := map[string][]string{} // of each registry, by the first of them
+	for _, sites := range pl.Desired.Registries() {
+		users[sites[0]] = sites
+	}
+	shows := func(ctx context.Context, first string, ref catalog.Ref) (bool, error) {
+		l := pl.lookAtAny(ctx, users[first], ref, user)
+		return l.answer.GetFound() != FoundNothing, l.err
+	}
+	return askAll(ctx, slices.Sorted(maps.Keys(users)), refs, shows)
+}
+
+// askAll returns those refs that some member shows, and which member could not be asked about all. Time is the only bound,
+// since a release must not leave out a service because there are many. A member that hangs does not keep others from being asked.
+func askAll(
+	ctx context.Context, members []string, refs []catalog.Ref, shows func(context.Context, string, catalog.Ref) (bool, error),
+) (found []catalog.Ref, missed string) {
+	ctx, cancel := context.WithTimeout(ctx, patternTimeout)
+	defer cancel()
+	type answer struct {
+		shows bool
+		err   error
+	}
+	answers := make([][]answer, len(members))
+	var asked sync.WaitGroup
+	for m, site := range members {
+		answers[m] = make([]answer, len(refs))
+		asked.Go(func() {
+			var g errgroup.Group
+			g.SetLimit(looksAtOnce)
+			for i, ref := range refs {
+				g.Go(func() error {
+					a := &answers[m][i]
+					if a.err = ctx.Err(); a.err == nil {
+						a.shows, a.err = shows(ctx, site, ref)
+					}
+					return nil
+				})
+			}
+			_ = g.Wait() // each answer has its own error
+		})
+	}
+	asked.Wait()
+	for i, ref := range refs {
+		if slices.ContainsFunc(answers, func(of []answer) bool { return of[i].err == nil && of[i].shows }) {
+			found = append(found, ref)
+		}
+	}
+	for m, site := range members {
+		failed := slices.DeleteFunc(answers[m], func(a answer) bool { return a.err == nil })
+		switch {
+		case len(failed) == 0:
+		case len(failed) < len(refs) && ctx.Err() != nil:
+			return found, fmt.Sprintf("%s could check only %d of %d repositories in time; name the new images, or use a narrower pattern",
+				site, len(refs)-len(failed), len(refs))
+		default:
+			return found, site + " can't be asked: " + wording.Of(failed[0].err)
+		}
+	}
+	return found, ""
+}
+
+// repositories lists the repositories of some refs, shortened.
+func repositories(refs []catalog.Ref) string {
+	var names []string
+	for _, ref := range refs {
+		names = append(names, ref.Repository)
+	}
+	return phrase.List(names, maxNamed)
+}

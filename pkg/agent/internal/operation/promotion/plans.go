@@ -1,0 +1,125 @@
+package promotion
+
+import (
+	"cmp"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/domain/groupconfig"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/plan"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+// CheckPlan returns the warnings and the changes for a request, and changes nothing. next are the settings of groups
+// that come with it, or nil.
+func (pl *Planner) CheckPlan(
+	snap *catalog.Snapshot, req *adminv1.SetPlanRequest, next *catalogv1.GroupConfigs,
+) (warnings []string, changes []*catalogv1.SetPlan, err error) {
+	if len(req.GetFile()) > 0 {
+		p, err := plan.Parse(cmp.Or(req.GetFileName(), "plan"), req.GetFile(), time.LoadLocation)
+		if err != nil {
+			return nil, nil, status.Error(codes.InvalidArgument, err.Error())
+		}
+		groups := pl.groups(pl.Node.Health())
+		if next != nil {
+			labels := groupconfig.Labels(snap, pl.Config.Group, next)
+			for i, g := range groups {
+				groups[i].Labels = labels[g.Path]
+			}
+		}
+		resolved, advice, err := plan.Resolve(p, groups)
+		if err == nil {
+			err = rollout.AllowedChecks(pl.Config.Rollouts.Checks, pl.Node.Catalog().Level(), resolved)
+		}
+		if err != nil { // the groups or the configuration may follow
+			warnings = append(warnings, "promotions with this plan fail until this is fixed: "+
+				strings.ReplaceAll(err.Error(), "\n", "; "))
+		}
+		for _, w := range advice {
+			warnings = append(warnings, w.String())
+		}
+		changes = append(changes, &catalogv1.SetPlan{Name: p.Name, File: req.GetFile()})
+	}
+	for _, name := range req.GetRemove() {
+		if snap.Plan(name) == nil {
+			return nil, nil, noPlan(name)
+		}
+		changes = append(changes, &catalogv1.SetPlan{Name: name})
+	}
+	return warnings, changes, nil
+}
+
+func noPlan(name string) error {
+	return status.Errorf(codes.NotFound, "headquarters keeps no plan %q; 'fanoutctl get plans' lists those that it keeps", name)
+}
+
+// groups returns the groups that headquarters knows, with the labels that plans select them by.
+func (pl *Planner) groups(health tree.HealthView) (out []plan.Group) {
+	snap := pl.Node.Catalog()
+	for _, g := range health.Groups {
+		labels := rollout.Labels(snap, g)
+		if g.GetGroup() == pl.Config.Group {
+			labels = groupconfig.Resolve(groupconfig.Own(snap.Settings()), snap.GroupConfigs(), g.GetGroup()).GetLabels()
+		}
+		out = append(out, plan.Group{Path: g.GetGroup(), Labels: labels})
+	}
+	return out
+}
+
+// planOf returns the plan that a promotion names: a file, the plan in a release file, or one that headquarters keeps.
+func (pl *Planner) planOf(req *adminv1.StartRolloutRequest) (*plan.Plan, error) {
+	name, file := cmp.Or(req.GetPlanName(), "plan"), req.GetPlan()
+	if len(file) > 0 && req.GetRelease() != nil {
+		r, err := plan.ParseRelease(name, file, time.LoadLocation)
+		if err != nil {
+			return nil, status.Error(codes.InvalidArgument, err.Error())
+		}
+		return cmp.Or(r.Plan, plan.Default()), nil
+	}
+	if len(file) == 0 && req.GetStoredPlan() != "" {
+		stored := pl.Node.Catalog().Plan(req.GetStoredPlan())
+		if stored == nil {
+			return nil, noPlan(req.GetStoredPlan())
+		}
+		name, file = "plan "+stored.GetName(), stored.GetFile()
+	}
+	if len(file) == 0 {
+		return plan.Default(), nil
+	}
+	p, err := plan.Parse(name, file, time.LoadLocation)
+	if err != nil {
+		return nil, status.Error(codes.InvalidArgument, err.Error())
+	}
+	return p, nil
+}
+
+// PlanOfPolicies returns the name of the plan that the policies give to a request without one. It is "" if they name none.
+func (pl *Planner) PlanOfPolicies(req *adminv1.StartRolloutRequest, items []*catalogv1.RolloutItem) (string, error) {
+	if len(req.GetPlan()) > 0 || req.GetStoredPlan() != "" {
+		return "", nil
+	}
+	snap := pl.Node.Catalog()
+	var first *catalogv1.Policy
+	for _, it := range items {
+		switch p := snap.PolicyFor(it.GetRepository()); {
+		case p.GetPlan() == "":
+		case snap.Plan(p.GetPlan()) == nil:
+			return "", status.Errorf(codes.FailedPrecondition, "the policy %s names the plan %s, which headquarters does not keep: "+
+				"store it with 'fanoutctl apply -f FILE', or name another one with --plan", p.GetName(), p.GetPlan())
+		case first == nil:
+			first = p
+		case first.GetPlan() != p.GetPlan():
+			return "", status.Errorf(codes.FailedPrecondition, "the policies %s and %s name different plans, %s and %s: "+
+				"choose one with --plan", first.GetName(), p.GetName(), first.GetPlan(), p.GetPlan())
+		}
+	}
+	return first.GetPlan(), nil
+}

@@ -1,0 +1,177 @@
+package promotion
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/diagnose"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/budgets"
+	verdicts "github.com/fanout-io/fanout/pkg/agent/internal/site/status"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+const (
+	// preflightTimeout bounds the questions to all sites of a rollout.
+	preflightTimeout = 20 * time.Second
+	// readyTimeout bounds the question to one of them.
+	readyTimeout = 10 * time.Second
+)
+
+// content is what an item of a rollout brings.
+type content struct {
+	ref            catalog.Ref // from which it is taken
+	bytes, largest int64       // in total, and of the largest blob; 0 if not known
+}
+
+// Preflight returns for each site that a rollout would reach its state, what it shows, what it lacks, and whether it
+// is ready to receive that.
+func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor string) []*adminv1.PreflightSite {
+	snap := pl.Node.Catalog()
+	var refs []catalog.Ref
+	var contents []content
+	for _, it := range r.GetItems() {
+		ref := catalog.Ref{Repository: it.GetSourceRepository(), Tag: it.GetSourceTag()}
+		refs = append(refs, ref)
+		bytes, largest := pl.Content.ContentSize(ctx, it.GetSourceRepository(), it.GetTarget())
+		contents = append(contents, content{ref, bytes, largest})
+	}
+	waves := map[string]string{}
+	for _, g := range r.GetGroups() {
+		waves[g.GetGroup()] = r.GetWaves()[g.GetWave()].GetName()
+	}
+	shows := map[string][]*adminv1.SiteRef{}
+	for _, s := range pl.Overview.RolloutSites(ctx, false, r) {
+		shows[s.GetSite()] = s.GetRefs()[:len(refs)] // without those that do not change
+	}
+	view := pl.Node.Health(refs...)
+	var out []*adminv1.PreflightSite
+	var needs [][]*adminv1.Need
+	takeovers, watching := catalog.Takeovers(snap.Access()), map[string]string{}
+	for _, h := range view.Sites {
+		wave, in := waves[h.GetGroup()]
+		if !in || !verdicts.CountsInRollouts(h, view.Group(h.GetGroup()), view.Sites) {
+			continue
+		}
+		site := &adminv1.PreflightSite{
+			Site: h.GetSite(), Group: h.GetGroup(), Wave: wave, State: string(states.OfSite(h)),
+			Reason: h.GetReason(), Shows: make([]string, len(refs)),
+		}
+		for i, ref := range shows[h.GetSite()] {
+			site.Shows[i] = ref.GetDigest()
+		}
+		watching[h.GetSite()] = pl.watching(takeovers, r, h, site.Shows)
+		var list []*adminv1.Need
+		for i, it := range r.GetItems() {
+			if rollout.Watches(takeovers, h, it.GetRepository()) {
+				continue // nothing is delivered there
+			}
+			n := &adminv1.Need{Repository: it.GetRepository(), Bytes: pl.missingBytes(snap, view, h, it,
+				contents[i]), Largest: contents[i].largest, Digest: it.GetTarget().GetDigest()}
+			if it.GetRepository() != it.GetSourceRepository() && site.Shows[i] != it.GetTarget().GetDigest() &&
+				pl.Overview.InScope(h.GetGroup(), it.GetRepository()) {
+				n.Counted = contents[i].bytes // mounted from the other repository, which a quota counts
+			}
+			site.BytesMissing += n.GetBytes()
+			list = append(list, n)
+		}
+		out, needs = append(out, site), append(needs, list)
+	}
+	ready := pl.askAllReady(ctx, out, needs, actor)
+	estimate(r, out, ready, budgets.NewLimits(snap, pl.Config.Group, view.Groups), pl.Env.Now())
+	observer := rollout.NewObserver(pl.Config.Group, pl.Env.Now(), snap, rollout.FabricView{Groups: view.Groups}, nil)
+	for _, site := range out {
+		if detail := watching[site.GetSite()]; detail != "" {
+			site.Checks = append(site.Checks, diagnose.Warn("shadow mode", detail, "when all is as you want it, take the "+
+				"repositories over with 'fanoutctl harbor cutover'; the rollout does not wait for this site").Message())
+		}
+		if refs := pl.notRefilled(snap, r, site); len(refs) > 0 {
+			site.Checks = append(site.Checks, diagnose.Warn("rollback", "since the restore, it lacks the previous image of "+
+				phrase.List(refs, 5), "the rollout does not wait for that, but a rollback waits until a site has returned it").Message())
+		}
+		if why := observer.Frozen(r, site.GetGroup()).GetText(); why != "" {
+			site.Checks = append(site.Checks, diagnose.Warn("freeze", "its tags are frozen "+why,
+				"run fanoutctl thaw, or start after the freeze; until then it counts as offline").Message())
+		}
+	}
+	return out
+}
+
+// notRefilled returns the refs of a rollout whose restored image has not returned to a site of headquarters.
+func (pl *Planner) notRefilled(snap *catalog.Snapshot, r *catalogv1.Rollout, site *adminv1.PreflightSite) (refs []string) {
+	for i, it := range r.GetItems() {
+		rec, _ := snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
+		previous := catalog.ShownBy(rec, site.GetGroup())
+		isMissing := previous != "" && site.GetShows()[i] != previous
+		if site.GetGroup() == pl.Config.Group && isMissing && recovery.HistoryOf(snap).IsRestored(rec, previous) {
+			refs = append(refs, catalog.RefOf(rec).String())
+		}
+	}
+	return refs
+}
+
+// askAllReady asks the sites whether they are ready, many at a time, and sets their checks. It returns their answers,
+// of which some may be nil.
+func (pl *Planner) askAllReady(
+	ctx context.Context, sites []*adminv1.PreflightSite, needs [][]*adminv1.Need, actor string,
+) []*adminv1.ReadyResponse {
+	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
+	defer cancel()
+	names, ready := make([]string, len(sites)), make([]*adminv1.ReadyResponse, len(sites))
+	for i, site := range sites {
+		names[i] = site.GetSite()
+	}
+	began := time.Now()
+	answers := route.Poll(ctx, &pl.Overview.Ready, names, readyTimeout,
+		func(ctx context.Context, i int) (*adminv1.ReadyResponse, error) {
+			return pl.askReady(ctx, names[i], actor, needs[i])
+		})
+	for i, a := range answers {
+		site := sites[i]
+		site.Checks, ready[i], site.MixedSeconds = a.Value.GetChecks(), a.Value, a.Value.GetMixedSeconds()
+		if !a.Done {
+			site.Checks = []*adminv1.Check{diagnose.Warn("agent",
+				fmt.Sprintf("it has not answered within %s", time.Since(began).Round(10*time.Millisecond)),
+				"run the preview again in ten seconds: it then waits for a site that is only slow; else check its agent and "+
+					"the network to it").Message()}
+		} else if a.Err != nil {
+			site.Checks = []*adminv1.Check{pl.notAsked(names[i], a.Err).Message()}
+		}
+	}
+	return ready
+}
+
+// askReady asks a site whether it is ready.
+func (pl *Planner) askReady(ctx context.Context, site, actor string, needs []*adminv1.Need) (*adminv1.ReadyResponse, error) {
+	if site == pl.Config.Site {
+		return pl.Doctor.Readiness(ctx, needs), nil
+	}
+	return pl.Router.Site(ctx, site).Ready(peers.OnBehalf(ctx, actor), &adminv1.ReadyRequest{Site: site, Needs: needs})
+}
+
+// notAsked is the check of a site that can't be asked.
+func (pl *Planner) notAsked(site string, err error) diagnose.Check {
+	switch status.Code(err) {
+	case codes.Unimplemented:
+		return diagnose.Unknown("agent", "its agent, or one on the route to it, has a version that does not support this check")
+	case codes.DeadlineExceeded:
+		return diagnose.Fail("agent", fmt.Sprintf("it did not answer within %s", readyTimeout), pl.Doctor.FixUnreachable(site))
+	}
+	return diagnose.Fail("agent", "it can't be asked ("+wording.Of(err)+")",
+		cmp.Or(pl.Overview.Refused(site).GetMend(), "start its agent, or fix the network to it")+
+			"; else the rollout waits for it or skips it, as onOffline says")
+}

@@ -1,0 +1,46 @@
+// Package promotion finds out what a promotion does, before it starts: which images the refs get, in which waves, and
+// whether the sites are ready for them.
+package promotion
+
+import (
+	"context"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/faults"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/diagnose"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+)
+
+// Planner plans promotions at headquarters' root.
+type Planner struct {
+	Config    *config.Config
+	Env       *env.Env
+	Node      *member.Member
+	Router    *route.Router
+	Registry  *local.Registry // nil at a witness
+	Content   *source.Local
+	Desired   *desired.View
+	Faults    *faults.Known
+	Names     *naming.Names
+	Publisher *publish.Publisher
+	Doctor    *diagnose.Doctor
+	Overview  *overview.Overview
+	Explainer *causes.Explainer
+
+	// Look asks a site of headquarters what its registry shows under a ref, for a user.
+	Look func(ctx context.Context, site string, ref catalog.Ref, user string) (*adminv1.PublishResponse, error)
+	// Publish asks a site of headquarters to publish what its registry shows under a ref, for a user.
+	Publish func(ctx context.Context, site string, ref catalog.Ref, user string) error
+}

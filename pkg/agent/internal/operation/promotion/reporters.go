@@ -1,0 +1,167 @@
+package promotion
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// maxWithoutReporter bounds the groups that a message names.
+const maxWithoutReporter = 40
+
+// askTimeout bounds how long the groups of a wave are asked what they run.
+const askTimeout = 2 * time.Second
+
+// CheckReporters warns of the groups whose health a plan awaits, but to which no cluster reports. It refuses a wave in which
+// no group could report.
+func (pl *Planner) CheckReporters(
+	ctx context.Context, p *catalogv1.Plan, items []*catalogv1.RolloutItem,
+) (warnings []string, err error) {
+	isFirst := true
+	for _, w := range p.GetWaves() {
+		if !w.GetAwaitHealthy() || len(items) == 0 {
+			continue
+		}
+		subscribed := slices.DeleteFunc(slices.Clone(w.GetGroups()), func(group string) bool { return !pl.getsAny(group, items) })
+		if len(subscribed) == 0 {
+			return nil, status.Errorf(codes.FailedPrecondition, "wave %s awaits health, but none of its groups subscribes to "+
+				"these images, so it would test nothing: use a plan with other groups", w.GetName())
+		}
+		lacking := pl.withoutReporter(subscribed)
+		names := phrase.List(lacking, maxWithoutReporter)
+		switch len(lacking) {
+		case 0:
+		case len(subscribed):
+			return nil, status.Errorf(codes.FailedPrecondition, "wave %s awaits health, but none of its groups has a reporter: %s; "+
+				"set one up (see 'fanoutctl report --help'), or write 'await: delivered' in that wave", w.GetName(), names)
+		default:
+			warnings = append(warnings, fmt.Sprintf("wave %s awaits health, and will wait for groups that have no reporter: %s; "+
+				"set one up there, or move them to a wave with 'await: delivered'", w.GetName(), names))
+		}
+		reporting := slices.DeleteFunc(subscribed, func(group string) bool { return slices.Contains(lacking, group) })
+		warnings = append(warnings, pl.askUse(ctx, reporting, items).warnings(w.GetName(), isFirst)...)
+		isFirst = false
+	}
+	return warnings, nil
+}
+
+// use is what the groups of a wave run of a release's repositories.
+type use struct {
+	groups   int
+	silent   []string // clusters
+	unused   []string // groups
+	untested []string // refs; empty unless all groups have answered
+}
+
+// askUse leaves out the groups that do not answer in time, since the preflight names those.
+func (pl *Planner) askUse(ctx context.Context, groups []string, items []*catalogv1.RolloutItem) use {
+	u := use{groups: len(groups)}
+	used, allAnswered := map[string]bool{}, true
+	for i, answer := range pl.askGroups(ctx, groups, items) {
+		if answer == nil {
+			allAnswered = false
+			continue
+		}
+		for _, cluster := range answer.GetSilent() {
+			u.silent = append(u.silent, running.ShortText(cluster)+" in "+groups[i])
+		}
+		usesAny := false
+		for _, result := range answer.GetResults() {
+			if result.GetRunning() != nil && result.GetRunning().GetState() != running.Unused {
+				used[result.GetSubject().GetRepository()], usesAny = true, true
+			}
+		}
+		if !usesAny {
+			u.unused = append(u.unused, groups[i])
+		}
+	}
+	for _, it := range items {
+		if allAnswered && !used[it.GetRepository()] {
+			u.untested = append(u.untested, refOfItem(it).String())
+		}
+	}
+	return u
+}
+
+// askGroups asks each group how it would judge a release. An answer is nil if it does not come in time.
+func (pl *Planner) askGroups(ctx context.Context, groups []string, items []*catalogv1.RolloutItem) []*adminv1.RunningAnswer {
+	subjects := make([][]*adminv1.RunningSubject, len(groups))
+	for _, it := range items {
+		replacedIn := rollout.Replaced(pl.Node.Catalog(), pl.Env.Now(), it)
+		for i, group := range groups {
+			if pl.subscribes(group, refOfItem(it)) {
+				// The release has no revision yet, so all workloads are older than it.
+				subjects[i] = append(subjects[i], &adminv1.RunningSubject{Repository: it.GetRepository(), Tag: it.GetTag(),
+					Digest: it.GetTarget().GetDigest(), Replaced: strings.Fields(replacedIn(group)), ReleasedRevision: math.MaxUint64})
+			}
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	answers := make([]*adminv1.RunningAnswer, len(groups))
+	var asking sync.WaitGroup
+	for i, group := range groups {
+		asking.Go(func() {
+			answers[i], _ = pl.Overview.Clusters.Ask(ctx, &adminv1.RunningRequest{Group: group, Subjects: subjects[i]})
+		})
+	}
+	asking.Wait()
+	return answers
+}
+
+func (u use) warnings(wave string, isCanary bool) (all []string) {
+	add := func(format string, names []string) {
+		if len(names) > 0 {
+			all = append(all, fmt.Sprintf(format, wave, phrase.List(names, maxWithoutReporter)))
+		}
+	}
+	add("wave %s awaits health, and will wait for clusters whose reporters are silent: %s; "+
+		"start them, or run 'fanoutctl report --cluster NAME --retire' there", u.silent)
+	if len(u.unused) == u.groups {
+		add("no group of wave %s runs what this release replaces, so the wave will wait until one deploys it: %s", u.unused)
+		return all
+	}
+	add("in wave %s, these groups do not run what this release replaces, and test it only if they deploy it: %s", u.unused)
+	if isCanary {
+		add("no group of wave %s runs these images now, so they may pass it untested: %s", u.untested)
+	}
+	return all
+}
+
+// withoutReporter returns those of some groups that have said that no cluster reports to them.
+func (pl *Planner) withoutReporter(groups []string) []string {
+	heard, hasClusters := map[string]bool{}, map[string]bool{}
+	for _, h := range pl.Node.Health().Sites {
+		group := h.GetGroup()
+		heard[group] = heard[group] || !overview.IsSilent(h) && !h.GetStarting()
+		hasClusters[group] = hasClusters[group] || h.GetHasClusters()
+	}
+	return slices.DeleteFunc(slices.Clone(groups), func(group string) bool { return !heard[group] || hasClusters[group] })
+}
+
+func (pl *Planner) getsAny(group string, items []*catalogv1.RolloutItem) bool {
+	return slices.ContainsFunc(items, func(it *catalogv1.RolloutItem) bool {
+		return pl.subscribes(group, refOfItem(it))
+	})
+}
+
+// subscribes reports whether a group subscribes to a ref.
+func (pl *Planner) subscribes(group string, ref catalog.Ref) bool {
+	return pl.Overview.InScope(group, ref.Repository) && pl.Desired.SelectedAt(group, ref)
+}

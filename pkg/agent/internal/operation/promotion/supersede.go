@@ -1,0 +1,133 @@
+package promotion
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// Supersede adds the rollouts that a promotion ends or takes refs from to the response, with a warning for each.
+func (pl *Planner) Supersede(
+	start *catalogv1.StartRollout, ends []*catalogv1.Rollout, resp *adminv1.StartRolloutResponse,
+) error {
+	snap := pl.Node.Catalog()
+	resp.Warnings = append(resp.Warnings, stayPaused(snap.Rollouts(), start.GetRollout().GetItems())...)
+	switch {
+	case start.GetOthers() == "" && !start.GetSupersede():
+		return nil
+	case !start.GetSupersede():
+		return status.Error(codes.InvalidArgument, "what happens to the other refs can be chosen only with --supersede")
+	case !slices.Contains([]string{"", catalog.OthersFinish, catalog.OthersRollback}, start.GetOthers()):
+		return status.Errorf(codes.InvalidArgument, "--others %q: write %s or %s", start.GetOthers(), catalog.OthersFinish,
+			catalog.OthersRollback)
+	case start.GetOthers() != "" && snap.Level() < catalog.RolloutLevel:
+		return Older("choose what happens to the other refs")
+	}
+	file := start.GetRollout().GetRelease()
+	for _, r := range ends {
+		this, last := "this", r.GetRelease()
+		switch { // the answer is also for "release diff", which ends nothing
+		case file != nil && file.GetName() == last.GetName() && file.GetVersion() == last.GetVersion() && file.GetSha256() != last.GetSha256():
+			this = "with --supersede, this changed file"
+		case file != nil:
+			this = "with --supersede, this release"
+		}
+		s := superseded(r, start.GetRollout().GetItems())
+		resp.Superseded = append(resp.Superseded, s)
+		resp.Warnings = append(resp.Warnings, this+" "+describeSuperseded(r, s, start.GetOthers(), snap.Level() >= catalog.RolloutLevel))
+	}
+	return nil
+}
+
+// stayPaused warns of paused rollouts that lost refs of a promotion to an earlier one, such as a hotfix that failed. The
+// promotion replaces that one, and does not continue them.
+func stayPaused(rollouts []*catalogv1.Rollout, items []*catalogv1.RolloutItem) (warnings []string) {
+	for _, r := range rollouts {
+		var lost []string
+		for _, it := range r.GetItems() {
+			if it.GetSupersededBy() != "" && slices.ContainsFunc(items, func(given *catalogv1.RolloutItem) bool {
+				return given.GetRepository() == it.GetRepository() && given.GetTag() == it.GetTag()
+			}) {
+				lost = append(lost, it.GetRepository()+":"+it.GetTag())
+			}
+		}
+		if len(lost) > 0 && r.GetPhase() == catalog.RolloutPaused {
+			warnings = append(warnings, fmt.Sprintf("rollout %s, which had %s at first, stays paused: resume it to continue with its "+
+				"other refs", r.GetId(), strings.Join(lost, ", ")))
+		}
+	}
+	return warnings
+}
+
+// rollsBack reports whether a rollout is rolling back, or will when it is resumed.
+func rollsBack(r *catalogv1.Rollout) bool {
+	return r.GetPhase() == catalog.RolloutRollingBack || r.GetResumePhase() == catalog.RolloutRollingBack
+}
+
+// Older is the error for what needs a newer version at every member of headquarters.
+func Older(what string) error {
+	return status.Error(codes.FailedPrecondition, "to "+what+", upgrade all members of headquarters first")
+}
+
+// superseded describes a rollout that loses the refs of some items.
+func superseded(r *catalogv1.Rollout, items []*catalogv1.RolloutItem) *adminv1.SupersededRollout {
+	s := &adminv1.SupersededRollout{Id: r.GetId(), Phase: r.GetPhase(), Groups: uint32(len(r.GetGroups()))}
+	for _, it := range r.GetItems() {
+		lost := it.GetSupersededBy() != "" || slices.ContainsFunc(items, func(given *catalogv1.RolloutItem) bool {
+			return given.GetRepository() == it.GetRepository() && given.GetTag() == it.GetTag()
+		})
+		if !lost && !rollsBack(r) {
+			s.Left = append(s.Left, it.GetRepository()+":"+it.GetTag())
+		}
+	}
+	for _, g := range r.GetGroups() {
+		if g.GetAttempts() > 0 {
+			s.Released++
+		}
+	}
+	return s
+}
+
+// describeSuperseded continues a sentence about a promotion.
+func describeSuperseded(r *catalogv1.Rollout, s *adminv1.SupersededRollout, others string, choice bool) string {
+	phase := r.GetPhase()
+	if i := int(r.GetWave()); i < len(r.GetWaves()) {
+		phase += fmt.Sprintf(", wave %d of %d %s", i+1, len(r.GetWaves()), r.GetWaves()[i].GetName())
+	}
+	product := ""
+	if f := r.GetRelease(); f != nil {
+		product = " of " + f.GetName() + " " + f.GetVersion()
+	}
+	which := fmt.Sprintf("rollout %s (%s)%s, which %s started at %s", r.GetId(), phase, product, r.GetActor(),
+		overview.FormatTime(r.GetStarted()))
+	left := strings.Join(s.GetLeft(), ", ")
+	switch {
+	case left != "" && others == catalog.OthersFinish && r.GetPhase() == catalog.RolloutPaused:
+		return fmt.Sprintf("takes refs from %s; resume it to continue with %s", which, left)
+	case left != "" && others == catalog.OthersFinish:
+		return fmt.Sprintf("takes refs from %s; it continues with %s", which, left)
+	case left != "" && others == catalog.OthersRollback:
+		return fmt.Sprintf("ends %s; it rolls back %s", which, left)
+	case s.GetReleased() == 0:
+		return fmt.Sprintf("ends %s; it has released nothing yet", which)
+	case rollsBack(r) && choice: // the catalog tells all groups at once
+		return fmt.Sprintf("ends %s; its groups still go back, until the new waves reach them", which)
+	case left == "":
+		return fmt.Sprintf("ends %s; what it has released stays until the new waves reach it", which)
+	}
+	text := fmt.Sprintf("ends %s; %s stay half way, with its release in %d of %d groups", which, left, s.GetReleased(),
+		s.GetGroups())
+	if choice {
+		text += ": to complete them, use --others finish, and to undo them, --others rollback"
+	}
+	return text
+}

@@ -1,0 +1,220 @@
+package promotion
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+const (
+	// imagesTimeout bounds the time for the labels of all images of a rollout. What comes later is shown by its digest.
+	imagesTimeout = 10 * time.Second
+	imagesAtOnce  = 16
+	// maxDetailed bounds the refs that a warning describes.
+	maxDetailed = 5
+)
+
+// shown is what some groups show of a ref: the ref itself, or else the newest tag of its repository.
+type shown struct{ digest, tag string }
+
+// Preview adds to the answer to a dry run what the waves show now, and whether the sites are ready.
+func (pl *Planner) Preview(ctx context.Context, resp *adminv1.StartRolloutResponse, user string) {
+	var reading sync.WaitGroup
+	reading.Go(func() { resp.Versions = pl.Versions(ctx, resp.GetRollout()) })
+	var ofArtifacts []string
+	reading.Go(func() { ofArtifacts = pl.CheckArtifacts(ctx, resp.GetRollout()) })
+	resp.Preflight = pl.Preflight(ctx, resp.GetRollout(), user)
+	reading.Wait()
+	resp.Warnings = append(resp.Warnings, ofArtifacts...)
+	resp.Warnings = append(resp.Warnings, backwards(resp.GetVersions())...)
+	resp.Warnings = append(resp.Warnings, aheadOfWave(pl.Node.Catalog(), resp.GetRollout(), pl.Config.Group)...)
+	previewCanaries(resp, pl.Node.Catalog().Level(), pl.subscribes)
+	if pl.changesNothing(resp.GetRollout()) {
+		resp.Warnings = append(resp.Warnings, "this changes no registry: all its sites are in shadow mode")
+	}
+}
+
+// Versions describes for each ref of a rollout what the waves show now, and what they would show.
+func (pl *Planner) Versions(ctx context.Context, r *catalogv1.Rollout) []*adminv1.VersionChange {
+	ctx, cancel := context.WithTimeout(ctx, imagesTimeout)
+	defer cancel()
+	var g errgroup.Group
+	g.SetLimit(imagesAtOnce)
+	items := slices.Concat(r.GetItems(), r.GetUnchanged())
+	out := make([]*adminv1.VersionChange, len(items))
+	for i, it := range items {
+		c := pl.change(r, it)
+		out[i] = c
+		g.Go(func() error {
+			c.To = pl.image(ctx, cmp.Or(it.GetSourceRepository(), it.GetRepository()), it.GetTarget().GetDigest())
+			return nil
+		})
+		for _, now := range c.GetNow() {
+			if digest := now.GetImage().GetDigest(); digest != "" {
+				g.Go(func() error {
+					now.Image = pl.image(ctx, it.GetRepository(), digest)
+					return nil
+				})
+			}
+		}
+	}
+	_ = g.Wait() // what can't be read is left out
+	tags := sourceTags(pl.Node.Catalog())
+	for i, c := range out {
+		it := items[i]
+		if it.GetSourceTag() != it.GetTag() || numbered.MatchString(it.GetTag()) { // "latest" would say nothing
+			c.To.Version = cmp.Or(c.GetTo().GetVersion(), it.GetSourceTag())
+		}
+		for _, now := range c.GetNow() {
+			now.Image.Version = cmp.Or(now.GetImage().GetVersion(),
+				tags[promoted{it.GetRepository(), it.GetTag(), now.GetImage().GetDigest()}])
+			now.Backwards = goesBack(c.GetTo(), now)
+		}
+	}
+	return out
+}
+
+// promoted is an image that a rollout brought to a ref.
+type promoted struct{ repository, tag, digest string }
+
+// sourceTags returns the tags from which images were promoted: a ref such as web:live does not say what it shows.
+func sourceTags(snap *catalog.Snapshot) map[promoted]string {
+	out := map[promoted]string{}
+	for _, r := range snap.Rollouts() { // the last one counts
+		for _, it := range r.GetItems() {
+			if it.GetSourceTag() != it.GetTag() {
+				out[promoted{it.GetRepository(), it.GetTag(), it.GetTarget().GetDigest()}] = it.GetSourceTag()
+			}
+		}
+	}
+	return out
+}
+
+// goesBack reports whether an image is older than what some groups show now. Under a tag of its own, a fix of an old version stands
+// beside the new one.
+func goesBack(to *adminv1.ImageVersion, now *adminv1.VersionChange_Now) bool {
+	return older(to, withTag(now.GetImage(), now.GetTag())) && (now.GetTag() == "" || !builtLater(to, now.GetImage()))
+}
+
+// withTag takes the tag of an image as its version if it has no label.
+func withTag(v *adminv1.ImageVersion, tag string) *adminv1.ImageVersion {
+	return &adminv1.ImageVersion{Digest: v.GetDigest(), Version: cmp.Or(v.GetVersion(), tag), Created: v.GetCreated()}
+}
+
+// change returns which digests the waves show of one item. Groups that don't subscribe to it are left out.
+func (pl *Planner) change(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *adminv1.VersionChange {
+	snap := pl.Node.Catalog()
+	ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
+	rec, _ := snap.Get(ref)
+	tags := overview.Newest(snap.Repository(ref.Repository))
+	out := &adminv1.VersionChange{Ref: ref.String()}
+	found := map[shown]*adminv1.VersionChange_Now{}
+	for _, g := range r.GetGroups() { // in the order of the waves
+		if !pl.Overview.InScope(g.GetGroup(), ref.Repository) {
+			continue
+		}
+		s := shown{digest: catalog.ShownBy(rec, g.GetGroup())}
+		if s.digest == "" {
+			s = newestTag(tags, g.GetGroup())
+		}
+		now := found[s]
+		if now == nil {
+			now = &adminv1.VersionChange_Now{Image: &adminv1.ImageVersion{Digest: s.digest}, Tag: s.tag}
+			found[s] = now
+			out.Now = append(out.Now, now)
+		}
+		if wave := r.GetWaves()[g.GetWave()].GetName(); !slices.Contains(now.GetWaves(), wave) {
+			now.Waves = append(now.Waves, wave)
+		}
+		now.Groups++
+	}
+	return out
+}
+
+// newestTag returns the first tag that a group shows, except for pushes at headquarters that wait for a promotion.
+func newestTag(tags []*catalogv1.Record, group string) shown {
+	for _, rec := range tags {
+		if !catalog.IsRelease(rec.GetTag()) {
+			continue
+		}
+		if digest := catalog.ShownBy(rec, group); digest != "" && !onlyPushed(rec, group) {
+			return shown{digest, rec.GetTag()}
+		}
+	}
+	return shown{}
+}
+
+// onlyPushed reports whether a group has an image by a push, and other groups wait for its promotion.
+func onlyPushed(rec *catalogv1.Record, group string) bool {
+	for _, rel := range slices.Backward(rec.GetReleases()) {
+		if slices.Contains(rel.GetGroups(), group) {
+			return rel.GetRollout() == ""
+		}
+	}
+	return false
+}
+
+// aheadOfWave returns a warning if a push has already moved tags at headquarters, although the plan lets other groups
+// test the release first. A new tag needs none, since no server pulls it yet.
+func aheadOfWave(snap *catalog.Snapshot, r *catalogv1.Rollout, headquarters string) []string {
+	goesFirst := func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == headquarters && g.GetWave() == 0 }
+	if slices.ContainsFunc(r.GetGroups(), goesFirst) {
+		return nil
+	}
+	var moved []string
+	for _, it := range r.GetItems() {
+		ref, digest := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}, it.GetTarget().GetDigest()
+		rec, _ := snap.Get(ref)
+		hasOtherImage := func(g *catalogv1.RolloutGroup) bool {
+			has := catalog.ShownBy(rec, g.GetGroup())
+			return has != "" && has != digest
+		}
+		pushed := onlyPushed(rec, headquarters) && catalog.ShownBy(rec, headquarters) == digest
+		if pushed && slices.ContainsFunc(r.GetGroups(), hasOtherImage) {
+			moved = append(moved, ref.String())
+		}
+	}
+	if len(moved) == 0 {
+		return nil
+	}
+	return []string{"the push has already moved " + phrase.List(moved, maxDetailed) + " at headquarters, so servers that " +
+		"pull there wait for no wave; to avoid that, push another tag and promote it with --as"}
+}
+
+// backwards returns a warning about the refs that would go back to an older image; none if none does.
+func backwards(changes []*adminv1.VersionChange) []string {
+	var back []string
+	for _, c := range changes {
+		for _, now := range c.GetNow() {
+			if now.GetBackwards() {
+				back = append(back, fmt.Sprintf("%s from %s to %s", c.GetRef(), name(now.GetImage()), name(c.GetTo())))
+				break
+			}
+		}
+	}
+	if len(back) == 0 {
+		return nil
+	}
+	return []string{"this goes back to older images: " + phrase.List(back, maxDetailed)}
+}
+
+// name returns the version of an image, or else when it was built, or its digest.
+func name(v *adminv1.ImageVersion) string {
+	built := ""
+	if v.GetCreated() != nil {
+		built = "the build of " + v.GetCreated().AsTime().UTC().Format("2006-01-02 15:04Z")
+	}
+	return cmp.Or(v.GetVersion(), built, digests.Short(v.GetDigest()))
+}

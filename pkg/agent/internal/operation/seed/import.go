@@ -1,0 +1,269 @@
+package seed
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
+
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/space"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// parallelBlobs is the number of blobs that are read from a disk at a time.
+const parallelBlobs = 4
+
+type importStream = grpc.BidiStreamingServer[seedv1.ImportSeedRequest, seedv1.ImportSeedResponse]
+
+// ImportSeed implements the SeedService.
+func (s *Service) ImportSeed(stream importStream) error {
+	other, ctx, err := s.at(stream.Context(), s.importer())
+	if err != nil {
+		return err
+	}
+	if other != nil {
+		to, err := other.ImportSeed(ctx)
+		if err != nil {
+			return err
+		}
+		go func() { // it ends with the call, whose error comes from the other direction
+			_ = copyStream(stream.Recv, to.Send)
+			_ = to.CloseSend()
+		}()
+		return copyStream(to.Recv, stream.Send)
+	}
+	needs, err := s.needsHere()
+	if err != nil {
+		return err
+	}
+	im := &session{Service: s, disk: &disk{stream: stream}, unusable: map[string]bool{}}
+	defer func() {
+		s.Content.Fetcher.NoteImport()
+		s.Events.Normal("Seeded", "", fmt.Sprintf("%s imported %s with %s from a disk", caller(ctx),
+			phrase.Count(im.blobs, "blob"), phrase.Bytes(im.bytes)))
+	}()
+	for _, n := range needs {
+		// An import takes hours, so the record may have changed.
+		if n.record, _ = s.Desired.Record(catalog.RefOf(n.record)); n.record == nil || !s.lacksHere(n.record) {
+			continue
+		}
+		for _, t := range targets(s.Node.Catalog(), n.record) {
+			if err := im.putImage(ctx, n, t); err != nil {
+				return err
+			}
+		}
+		if err := im.putEarlier(ctx, n); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// session is the import of one disk.
+type session struct {
+	*Service
+	disk *disk
+
+	mu       sync.Mutex
+	unusable map[string]bool // blobs that the disk lacks, or that are damaged there
+	blobs    int             // that were imported
+	bytes    int64
+}
+
+// putImage puts the blobs of an image and its referrers that the disk has, and restarts whatever waits for them.
+func (im *session) putImage(ctx context.Context, n need, t catalog.Target) error {
+	ref, blobs := catalog.RefOf(n.record), map[string]*catalogv1.Descriptor{}
+	for _, root := range roots(t) {
+		p, _ := im.partsOf(ctx, n.record, root, n.lacking) // the list of what is left names the error
+		for _, b := range slices.Concat(p.blobs, p.foreign) {
+			blobs[b.GetDigest()] = b
+		}
+	}
+	repo, err := im.location(ctx, n.record, t.Descriptor.GetDigest())
+	if err != nil {
+		return im.refused(ctx, ref, nil, err)
+	}
+	release, err := im.claimSpace(ctx, ref, repo, slices.Collect(maps.Values(blobs)))
+	if err != nil {
+		return im.refused(ctx, ref, nil, err)
+	}
+	defer release()
+	present := map[string]int64{}
+	g, gctx := errgroup.WithContext(ctx)
+	g.SetLimit(parallelBlobs)
+	for _, b := range blobs {
+		g.Go(func() error {
+			has, err := im.putBlob(gctx, ref, repo, b)
+			if has {
+				im.mu.Lock()
+				defer im.mu.Unlock()
+				present[b.GetDigest()] = b.GetSize()
+			}
+			return err
+		})
+	}
+	err = g.Wait()
+	if len(present) == 0 {
+		return err
+	}
+	err = errors.Join(err, im.Content.Local.Store.AddSizedBlobs(repo, present))
+	im.hold(ctx, ref, t.Descriptor.GetDigest(), blobs)
+	im.Refs.Interrupt(ref)
+	for digest := range present {
+		im.Content.Fetcher.Cancel(digest, causes.ErrChanged) // members and children wait for it, too
+	}
+	return err
+}
+
+// claimSpace reserves space in the registry for the blobs that it lacks and that the seed contains.
+func (im *session) claimSpace(ctx context.Context, ref catalog.Ref, repo string, blobs []*catalogv1.Descriptor) (func(), error) {
+	if im.Registry.Embedded == nil {
+		return func() {}, nil
+	}
+	store, missing := im.Content.Local.Store, map[string]int64{}
+	for _, b := range blobs {
+		if repos, _ := store.BlobRepositories(b.GetDigest()); len(repos) > 0 {
+			continue
+		}
+		if _, err := (&blob{ctx: ctx, disk: im.disk, ref: ref.String(), desc: b}).ask(0, 0); err == nil {
+			missing[b.GetDigest()] = b.GetSize()
+		}
+	}
+	return im.Space.Claim(ctx, &space.Claim{Repo: store.Name(repo), Missing: missing})
+}
+
+// putEarlier puts the blobs of an earlier image of a tag, if the disk has that one in place of the current one. They are
+// the bases for deltas.
+func (im *session) putEarlier(ctx context.Context, n need) error {
+	ref, store := catalog.RefOf(n.record), im.Content.Local.Store
+	current, _ := im.partsOf(ctx, n.record, n.record.GetTarget(), n.lacking)
+	if !slices.ContainsFunc(current.blobs, func(b *catalogv1.Descriptor) bool {
+		repos, _ := store.BlobRepositories(b.GetDigest())
+		return len(repos) == 0
+	}) {
+		return nil
+	}
+	for _, digest := range n.record.GetHistory() {
+		root := &catalogv1.Descriptor{Digest: digest}
+		_, err := (&blob{ctx: ctx, disk: im.disk, ref: ref.String(), desc: root}).ask(0, 0)
+		if errors.Is(err, errAbsent) || im.Node.Catalog().Purged(ref.Repository, digest) {
+			continue
+		} else if err != nil {
+			return err
+		}
+		earlier, _ := im.partsOf(ctx, n.record, root, n.lacking)
+		release, err := im.claimSpace(ctx, ref, ref.Repository, earlier.blobs)
+		if err != nil {
+			return im.refused(ctx, ref, nil, err)
+		}
+		defer release()
+		present := map[string]int64{}
+		for _, b := range earlier.blobs {
+			if has, err := im.putBlob(ctx, ref, ref.Repository, b); err != nil {
+				return err
+			} else if has {
+				present[b.GetDigest()] = b.GetSize()
+			}
+		}
+		return store.AddSizedBlobs(ref.Repository, present)
+	}
+	return nil
+}
+
+// hold keeps what the registry has of an image from garbage collection, since its tag may wait for days.
+func (im *session) hold(ctx context.Context, ref catalog.Ref, digest string, blobs map[string]*catalogv1.Descriptor) {
+	if !im.Desired.MayHoldPrivately() {
+		return
+	}
+	sizes := map[string]int64{}
+	for digest, b := range blobs {
+		sizes[digest] = b.GetSize()
+	}
+	if err := im.Registry.HoldBlobs(ctx, ref.Repository, digest, sizes); err != nil {
+		im.Registry.Logger.Debug("content that waits for its tag is not held", "ref", ref.String(), "error", err)
+	}
+}
+
+// location returns the repository into which a delivery puts the content of an image.
+func (im *session) location(ctx context.Context, record *catalogv1.Record, digest string) (string, error) {
+	frozen, _ := im.Desired.Frozen(record)
+	if im.Desired.StagesPrivately() && (frozen != nil || digest != catalog.ShownBy(record, im.Config.Group)) {
+		return im.Registry.LocationAhead(ctx, record.GetRepository(), digest)
+	}
+	return record.GetRepository(), nil
+}
+
+// putBlob reports whether the disk has a blob, and the repository has it now. An error ends the import.
+func (im *session) putBlob(ctx context.Context, ref catalog.Ref, repo string, b *catalogv1.Descriptor) (bool, error) {
+	im.mu.Lock()
+	unusable := im.unusable[b.GetDigest()]
+	im.mu.Unlock()
+	if unusable {
+		return false, nil
+	}
+	read, err := im.upload(ctx, repo, &blob{ctx: ctx, disk: im.disk, ref: ref.String(), desc: b})
+	damaged := errors.Is(err, registry.ErrDigest)
+	im.mu.Lock()
+	if damaged || errors.Is(err, errAbsent) {
+		im.unusable[b.GetDigest()] = true
+	} else if read {
+		im.blobs, im.bytes = im.blobs+1, im.bytes+b.GetSize()
+	}
+	im.mu.Unlock()
+	switch {
+	case errors.Is(err, errAbsent):
+		return false, nil
+	case damaged:
+		return false, im.disk.report(ctx, &seedv1.ImportSeedResponse{Kind: seedv1.ImportSeedResponse_KIND_DAMAGED, Ref: ref.String(), Blob: b})
+	case err != nil:
+		return false, im.refused(ctx, ref, b, err)
+	case read:
+		return true, im.disk.report(ctx, &seedv1.ImportSeedResponse{Kind: seedv1.ImportSeedResponse_KIND_IMPORTED, Ref: ref.String(), Blob: b})
+	}
+	return true, nil
+}
+
+// upload puts a blob of the disk into a repository, and reports whether its bytes were needed for that. It asks the
+// registry and not the store, because a garbage collection may have removed what an earlier import brought.
+func (im *session) upload(ctx context.Context, repo string, b *blob) (read bool, err error) {
+	digest := b.desc.GetDigest()
+	if _, err := b.ask(0, 0); err != nil {
+		return false, err
+	}
+	if size, err := im.Registry.CheckBlob(ctx, repo, digest, b.Size()); err == nil && size == b.Size() {
+		return false, nil
+	}
+	if err := im.Registry.EnsureRepository(ctx, repo); err != nil {
+		return false, err
+	}
+	from, _ := im.Content.Local.Store.BlobRepositories(digest)
+	mounted, err := im.Registry.PushBlob(ctx, repo, digest, b, from...)
+	if err == nil {
+		im.Space.Progress(digest, 0)
+	}
+	return !mounted && err == nil, err
+}
+
+// refused reports an error of the registry, such as a full quota. It ends the import only if nothing else can succeed.
+func (im *session) refused(ctx context.Context, ref catalog.Ref, b *catalogv1.Descriptor, err error) error {
+	if errors.Is(err, errClient) || ctx.Err() != nil {
+		return err
+	}
+	if down := im.checkRegistry(ctx); down != nil {
+		return down
+	}
+	return im.disk.report(ctx, &seedv1.ImportSeedResponse{Kind: seedv1.ImportSeedResponse_KIND_REFUSED, Ref: ref.String(), Blob: b,
+		Reason: fmt.Sprintf("the registry of %s did not take it: %s", im.Config.Site, wording.Error(err))})
+}

@@ -1,0 +1,329 @@
+package seed
+
+import (
+	"context"
+	"iter"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// healthBatch is the number of refs whose states at all sites are read at a time.
+const healthBatch = 1000
+
+// need is a record, and the values of subscribe.platforms at the sites that lack it and at those that have it. Each
+// value is joined by spaces.
+type need struct {
+	record       *catalogv1.Record
+	lacking, has []string
+}
+
+// ListSeed implements the SeedService. The root lists for groups below, because only it knows what they report.
+func (s *Service) ListSeed(req *seedv1.ListSeedRequest, out grpc.ServerStreamingServer[seedv1.ListSeedResponse]) error {
+	group, site := strings.TrimRight(req.GetGroup(), "/"), s.importer()
+	if group != "" {
+		if err := s.needRegistry(); err != nil && !peers.Forwarded(out.Context()) { // this agent is to send the content
+			return err
+		}
+		site = s.Node.Roster().Root
+	}
+	other, ctx, err := s.at(out.Context(), site)
+	if err != nil {
+		return err
+	}
+	if other != nil {
+		from, err := other.ListSeed(ctx, req)
+		if err != nil {
+			return err
+		}
+		return copyStream(from.Recv, out.Send)
+	}
+	var needs []need
+	if group == "" {
+		needs, err = s.needsHere()
+	} else {
+		needs, err = s.needsBelow(group)
+	}
+	if err != nil || len(needs) == 0 {
+		return err
+	}
+	l := &lister{Service: s, group: group, snap: s.Node.Catalog(), listed: map[string]bool{}, denied: map[string]bool{}}
+	for _, n := range needs {
+		l.leaveOutDelivered(ctx, n)
+	}
+	for _, n := range needs {
+		if err := l.list(ctx, n, out.Send); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// needsHere returns the records whose content this site lacks, the newest first.
+func (s *Service) needsHere() (needs []need, _ error) {
+	if err := s.needRegistry(); err != nil {
+		return nil, err
+	}
+	snap := s.Node.Catalog()
+	switch {
+	case !desired.IsComplete(snap):
+		return nil, status.Errorf(codes.FailedPrecondition, "group %s has not received all records yet, so it does not know "+
+			"what it needs; they come over the link: wait until 'fanoutctl tree' shows it attached", s.Config.Group)
+	case s.Config.Mode == config.ModeShadow && s.Desired.Takeovers() == "":
+		return nil, status.Errorf(codes.FailedPrecondition, "%s is in shadow mode, and does not change its registry", s.Config.Site)
+	}
+	platforms := []string{strings.Join(s.Config.Subscribe.Platforms, " ")}
+	for repo := range snap.Repositories("**") {
+		for ref, revision := range snap.Refs(repo) {
+			if s.awaits(ref, revision) {
+				if record, _ := snap.Get(ref); s.lacksHere(record) {
+					needs = append(needs, need{record: record, lacking: platforms})
+				}
+			}
+		}
+	}
+	return newestFirst(needs), nil
+}
+
+// awaits reports whether this site has still to deliver a record. It needs no decoded record.
+func (s *Service) awaits(ref catalog.Ref, revision uint64) bool {
+	switch s.Refs.Pending(ref).GetState() {
+	case refs.Held, refs.Accepted, refs.Drifted:
+		return false
+	case "":
+		return revision > s.Refs.Reached()
+	}
+	return true
+}
+
+func (s *Service) lacksHere(record *catalogv1.Record) bool {
+	ref := catalog.RefOf(record)
+	return s.awaits(ref, record.GetRevision()) && !s.Desired.MayLack(s.Config.Site, record) && s.Desired.Keeps(ref) &&
+		!s.Desired.Shadows(ref.Repository) && s.Node.CheckRecord(record) == nil
+}
+
+// needsBelow returns the records that a site of a group has, or that a site of it or below it lacks, the newest first.
+func (s *Service) needsBelow(group string) (needs []need, _ error) {
+	snap := s.Node.Catalog()
+	if !s.Node.IsRoot() {
+		return nil, status.Errorf(codes.Unavailable, "group %s has no root now", s.Config.Group)
+	}
+	if _, known := snap.Group(group); !known {
+		return nil, s.unknownGroup(group)
+	}
+	groups := s.Node.Subtree(group)
+	subscribed := func(repo string) bool {
+		return slices.ContainsFunc(groups, func(g *catalogv1.Group) bool { return s.InScope(g.GetPath(), repo) })
+	}
+	for batch := range batches(snap, subscribed) {
+		names := make([]catalog.Ref, len(batch))
+		for i, record := range batch {
+			names[i] = catalog.RefOf(record)
+		}
+		view := s.Node.Health(names...)
+		for i, record := range batch {
+			n := need{record: record}
+			for _, h := range view.Sites {
+				if h.GetRegistryType() == "none" || !grouppath.Within(h.GetGroup(), group) {
+					continue
+				}
+				switch states.Of(s.SiteRef(view, h, names[i], record)) {
+				case states.Unsubscribed, states.Expired, states.Accepted, states.Drifted: // the first includes grants, keep and tag filters
+				case states.Delivered, states.Held:
+					if h.GetGroup() == group { // what a group below has would still cross the link
+						n.has = with(n.has, h.GetPlatforms())
+					}
+				default:
+					n.lacking = with(n.lacking, h.GetPlatforms())
+				}
+			}
+			n.lacking = slices.DeleteFunc(n.lacking, func(p string) bool { return slices.Contains(n.has, p) || slices.Contains(n.has, "") })
+			if len(n.lacking)+len(n.has) > 0 {
+				needs = append(needs, n)
+			}
+		}
+	}
+	return newestFirst(needs), nil
+}
+
+// batches yields the records of some repositories, healthBatch at a time, so that they are not all unpacked at once.
+func batches(snap *catalog.Snapshot, wanted func(repo string) bool) iter.Seq[[]*catalogv1.Record] {
+	return func(yield func([]*catalogv1.Record) bool) {
+		var batch []*catalogv1.Record
+		for repo := range snap.Repositories("**") {
+			if !wanted(repo) {
+				continue
+			}
+			for rec := range snap.Repository(repo) {
+				if batch = append(batch, rec); len(batch) == healthBatch {
+					if !yield(batch) {
+						return
+					}
+					batch = nil
+				}
+			}
+		}
+		yield(batch)
+	}
+}
+
+func (s *Service) unknownGroup(group string) error {
+	view := s.Node.Health()
+	switch {
+	case grouppath.Within(s.Config.Group, group):
+		return status.Errorf(codes.InvalidArgument, "%s is not below group %s, which this agent belongs to; connect to an agent "+
+			"of a group above it", group, s.Config.Group)
+	case overview.FindSite(view, group) != nil:
+		return status.Errorf(codes.InvalidArgument, "%s is a site, not a group; use --for %s", group,
+			overview.FindSite(view, group).GetGroup())
+	}
+	return status.Error(codes.NotFound, overview.UnknownName("group", group, overview.GroupNames(view),
+		"a new group is known once its agent has connected to its parent and has said what it subscribes to, so start that "+
+			"agent first; 'fanoutctl tree' lists the groups"))
+}
+
+func with(values, platforms []string) []string {
+	if p := strings.Join(platforms, " "); !slices.Contains(values, p) {
+		return append(values, p)
+	}
+	return values
+}
+
+func newestFirst(needs []need) []need {
+	slices.SortStableFunc(needs, func(a, b need) int { return catalog.CompareAge(a.record, b.record) })
+	return needs
+}
+
+// targets returns the images of a record that sites fetch: also staged ones, but none that has expired or was purged.
+func targets(snap *catalog.Snapshot, record *catalogv1.Record) []catalog.Target {
+	return slices.DeleteFunc(catalog.Content(record), func(t catalog.Target) bool {
+		digest := t.Descriptor.GetDigest()
+		return catalog.Optional(record) || digest == catalog.ExpiredBase(record) || snap.Purged(record.GetRepository(), digest)
+	})
+}
+
+// roots returns an image and its referrers.
+func roots(t catalog.Target) []*catalogv1.Descriptor {
+	return append([]*catalogv1.Descriptor{t.Descriptor}, t.Referrers...)
+}
+
+// parts are what lies under a root, each digest once.
+type parts struct{ manifests, blobs, foreign []*catalogv1.Descriptor }
+
+// partsOf returns the parts under a root that sites with some values of subscribe.platforms need.
+func (s *Service) partsOf(ctx context.Context, record *catalogv1.Record, root *catalogv1.Descriptor, platforms []string) (parts, error) {
+	get := func(ctx context.Context, digest string) (registry.Manifest, error) {
+		m, err := s.Content.Local.ReadManifest(ctx, record.GetRepository(), digest)
+		if err != nil {
+			req := transfer.Request{Repository: record.GetRepository(), Tag: record.GetTag(), Revision: record.GetRevision(), Root: root.GetDigest()}
+			m, err = s.Content.ManifestFromPeers(ctx, req.Purpose(), digest)
+		}
+		return registry.Manifest(m), err
+	}
+	var all parts
+	seen := map[string]bool{}
+	add := func(to *[]*catalogv1.Descriptor, list ...*catalogv1.Descriptor) {
+		for _, d := range list {
+			if !seen[d.GetDigest()] {
+				seen[d.GetDigest()], *to = true, append(*to, d)
+			}
+		}
+	}
+	for _, names := range platforms {
+		selector, _ := registry.ParsePlatforms(strings.Fields(names)) // after an error it selects all
+		err := selector.Walk(ctx, get, root, func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
+			add(&all.manifests, &catalogv1.Descriptor{MediaType: m.MediaType, Digest: m.Digest, Size: int64(len(m.Content))})
+			add(&all.blobs, p.Blobs...)
+			add(&all.foreign, p.Foreign...)
+			return nil
+		})
+		if err != nil {
+			return all, err
+		}
+	}
+	return all, nil
+}
+
+// lister makes one list.
+type lister struct {
+	*Service
+	group  string // empty: this site
+	snap   *catalog.Snapshot
+	listed map[string]bool // blobs that were listed, or that the group has
+	denied map[string]bool // repositories that the caller may not read
+}
+
+// leaveOutDelivered notes the blobs of a record that the group has. What can't be read now is listed again at worst.
+func (l *lister) leaveOutDelivered(ctx context.Context, n need) {
+	for _, t := range targets(l.snap, n.record) {
+		for _, root := range roots(t) {
+			p, _ := l.partsOf(ctx, n.record, root, n.has)
+			for _, b := range p.blobs {
+				l.listed[b.GetDigest()] = true
+			}
+		}
+	}
+}
+
+// list sends the images of a record that is lacking.
+func (l *lister) list(ctx context.Context, n need, send func(*seedv1.ListSeedResponse) error) error {
+	ref, images := catalog.RefOf(n.record), targets(l.snap, n.record)
+	if len(n.lacking) == 0 || len(images) == 0 || l.denied[ref.Repository] {
+		return nil
+	}
+	if l.group != "" {
+		if err := guard.Allow(ctx, access.Action{Verb: access.Publish, Repositories: []string{ref.Repository}}); err != nil {
+			l.denied[ref.Repository] = true
+			return send(&seedv1.ListSeedResponse{Ref: ref.Repository, Problem: status.Convert(err).Message()})
+		}
+	}
+	for _, t := range images {
+		for _, root := range roots(t) {
+			image := &seedv1.ListSeedResponse{Ref: ref.String(), Root: root, Tagged: root.GetDigest() == catalog.ShownBy(n.record, l.group)}
+			if p, err := l.partsOf(ctx, n.record, root, n.lacking); err != nil {
+				image.Problem = "its manifests can't be read: " + wording.Error(err)
+			} else {
+				image.Manifests, image.Blobs = p.manifests, l.unlisted(p)
+			}
+			if err := send(image); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// unlisted returns the blobs that are lacking and not listed yet. A foreign layer counts only if this site has it.
+func (l *lister) unlisted(p parts) (blobs []*catalogv1.Descriptor) {
+	for i, b := range slices.Concat(p.blobs, p.foreign) {
+		if l.listed[b.GetDigest()] {
+			continue
+		}
+		repos, _ := l.Content.Local.Store.BlobRepositories(b.GetDigest())
+		if here := len(repos) > 0; here && l.group == "" || !here && i >= len(p.blobs) {
+			continue
+		}
+		l.listed[b.GetDigest()], blobs = true, append(blobs, b)
+	}
+	return blobs
+}

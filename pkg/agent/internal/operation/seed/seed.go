@@ -1,0 +1,162 @@
+// Package seed fills a group from a disk instead of over its link. fanoutctl reads and writes the disk, and this
+// package says what is lacking, sends content and takes it.
+//
+// The package has no state. What is lacking follows from the catalog and from what sites report. Only the files on the
+// disk and the blobs in the registry are durable, and both appear only after their digest was verified. So after a crash
+// on either side, the same command continues.
+//
+// An import is not a source of deliveries, because a delivery needs all blobs of its image and may wait for the link.
+// It puts each blob into the repository of a pending record, where deliveries, members and children find it.
+package seed
+
+import (
+	"context"
+	"errors"
+	"io"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
+
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/space"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/telemetry"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+const (
+	// partSize is the most content in one message.
+	partSize = 2 << 20
+	// pingTimeout bounds the check whether the registry still works.
+	pingTimeout = 10 * time.Second
+)
+
+// Service implements the SeedService.
+type Service struct {
+	seedv1.UnimplementedSeedServiceServer
+	*overview.Overview
+
+	Content *source.Server
+	Space   *space.Disk // may be nil
+	Events  *telemetry.Events
+}
+
+// ReadSeed implements the SeedService. The guard has checked that the caller may read the repository of the ref.
+func (s *Service) ReadSeed(req *seedv1.ReadSeedRequest, out grpc.ServerStreamingServer[seedv1.ReadSeedResponse]) error {
+	ctx := out.Context()
+	ref, err := overview.ParseRef(req.GetRef())
+	if err != nil {
+		return err
+	}
+	if err := s.needRegistry(); err != nil {
+		return err
+	}
+	record, _ := s.Desired.Record(ref)
+	if record == nil || catalog.Tombstone(record) || !s.Content.Local.IsUnder(ctx, record, req.GetDigest()) {
+		return status.Errorf(codes.NotFound, "%s does not know it as a part of %s", s.Config.Site, ref)
+	}
+	if req.GetManifest() {
+		m, err := s.Content.Local.ReadManifest(ctx, ref.Repository, req.GetDigest())
+		if err != nil {
+			return s.unread(ctx, err)
+		}
+		return out.Send(&seedv1.ReadSeedResponse{Data: m.Content[min(max(req.GetOffset(), 0), int64(len(m.Content))):]})
+	}
+	blob, err := s.Content.OpenBlob(ctx, ref.Repository, req.GetDigest(), req.GetOffset(), -1)
+	if err != nil {
+		return s.unread(ctx, err)
+	}
+	defer blob.Close()
+	for {
+		data, err := io.ReadAll(io.LimitReader(blob, partSize))
+		if err != nil {
+			return s.unread(ctx, err)
+		}
+		if len(data) == 0 {
+			return nil
+		}
+		if err := out.Send(&seedv1.ReadSeedResponse{Data: data}); err != nil {
+			return err
+		}
+	}
+}
+
+// unread returns the error for content that could not be read. With codes.NotFound the client continues with other
+// content.
+func (s *Service) unread(ctx context.Context, err error) error {
+	if down := s.checkRegistry(ctx); down != nil {
+		return down
+	}
+	return status.Errorf(codes.NotFound, "the registry of %s can't read it: %s", s.Config.Site, wording.Error(err))
+}
+
+// checkRegistry returns an error if the registry does not work at all.
+func (s *Service) checkRegistry(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
+	defer cancel()
+	if err := s.Registry.Ping(ctx); err != nil {
+		return status.Errorf(codes.FailedPrecondition, "the registry of %s does not work: %s", s.Config.Site, wording.Error(err))
+	}
+	return nil
+}
+
+func (s *Service) needRegistry() error {
+	if s.Registry == nil {
+		return status.Errorf(codes.FailedPrecondition, "%s is a witness and has no registry; use --server to connect to "+
+			"another member of %s", s.Config.Site, s.Config.Group)
+	}
+	return nil
+}
+
+// at returns a client of another member, and the context for a call in the name of the caller. The client is nil if
+// this agent answers the call itself.
+func (s *Service) at(ctx context.Context, site string) (seedv1.SeedServiceClient, context.Context, error) {
+	if err := s.Node.CheckReplayed(); err != nil || site == "" || site == s.Config.Site || peers.Forwarded(ctx) {
+		return nil, ctx, err
+	}
+	conn, err := s.Router.Peers.Conn(ctx, s.Node.Catalog().Member(site).GetFabricAddress())
+	if err != nil {
+		return nil, ctx, status.Errorf(codes.Unavailable, "%s can't be reached: %s", site, wording.Error(err))
+	}
+	return seedv1.NewSeedServiceClient(conn), peers.OnBehalf(ctx, caller(ctx)), nil
+}
+
+// importer returns the member that imports for this group. A disk takes the place of the link, so that is the carrier,
+// from which the other members fetch.
+func (s *Service) importer() string {
+	if s.Config.Headquarters() {
+		return s.Config.Site
+	}
+	return s.Node.Roster().Carrier
+}
+
+func caller(ctx context.Context) string {
+	if c, ok := guard.From(ctx); ok {
+		return c.Name
+	}
+	return access.Local
+}
+
+// copyStream sends all messages of one stream to another one.
+func copyStream[T any](recv func() (*T, error), send func(*T) error) error {
+	for {
+		m, err := recv()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err == nil {
+			err = send(m)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}

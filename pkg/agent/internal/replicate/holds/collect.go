@@ -1,0 +1,151 @@
+package holds
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/telemetry"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/store"
+)
+
+// errNotSwept means that no sweep has ended yet, so it is not known what the registry needs.
+var errNotSwept = errors.New("the registry was not swept yet")
+
+// Collection tells the garbage collection of the embedded registry what is needed.
+type Collection struct {
+	Desired *desired.View
+	Refs    *refs.Table
+	Names   *naming.Names
+	Store   *store.Store
+	Checks  *local.Checks
+	// Holds is local.Registry.Holds.
+	Holds func(private bool) (map[string]local.HoldState, error)
+	// Underway adds the digests that deliveries in progress put into a repository.
+	Underway func(repo string, keep map[string]bool)
+}
+
+// Keep returns the digests that the embedded registry must not collect from a repository, whatever
+// its tags show: the images that this site wants or holds, and under deliveries in progress. So a delivery that
+// takes longer than the grace period, with breaks and restarts, finds what it has put there.
+func (c *Collection) Keep(repo string) (map[string]bool, error) {
+	repo, _ = c.Names.CatalogName(repo)
+	snap := c.Desired.Catalog()
+	if !c.Checks.State().Swept() || snap.Resyncing() != "" || snap.Position().GetEpoch() == "" {
+		return nil, errNotSwept
+	}
+	keep := map[string]bool{}
+	get := func(_ context.Context, digest string) (registry.Manifest, error) {
+		m, err := c.Store.Manifest(digest)
+		return registry.Manifest(m), err
+	}
+	add := func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
+		keep[m.Digest] = true
+		for _, b := range slices.Concat(p.Blobs, p.Foreign) {
+			keep[b.GetDigest()] = true
+		}
+		return nil
+	}
+	records, held := snap.Repository(repo), repo == registry.HeldRepository
+	if held {
+		records = snap.Marked() // staged content has no tag there until all of it has arrived
+	}
+	for rec := range records {
+		if catalog.Tombstone(rec) || held && len(rec.GetReleases()) == 0 {
+			continue
+		}
+		for _, t := range catalog.Content(rec) {
+			stage, err := c.Refs.Stage(snap, rec.GetRepository(), t.Descriptor.GetDigest())
+			if err != nil {
+				return nil, err
+			} else if stage < refs.Wanted {
+				continue
+			}
+			for _, root := range append([]*registry.Descriptor{t.Descriptor}, t.Referrers...) {
+				keep[root.GetDigest()] = true
+				// If a manifest is not in the cache, either nothing under it was delivered yet, or a tag shows all of it.
+				_ = c.Desired.Platforms.Walk(context.Background(), get, root, add)
+			}
+		}
+	}
+	for _, root := range frozenRoots(snap, repo) {
+		keep[root.GetDigest()] = true
+		_ = c.Desired.Platforms.Walk(context.Background(), get, root, add)
+	}
+	if held { // a hold that was begun, as during a freeze, has no tag either
+		stored, err := c.Holds(true)
+		if err != nil {
+			return nil, err
+		}
+		for key, state := range stored {
+			if state == local.HoldBegun {
+				root := &registry.Descriptor{Digest: parseHold(key, true).digest}
+				_ = c.Desired.Platforms.Walk(context.Background(), get, root, add)
+			}
+		}
+	}
+	for _, image := range c.Refs.ImagesUnderway(repo) { // a paused delivery may have an image that is no longer wanted
+		_ = c.Desired.Platforms.Walk(context.Background(), get, &registry.Descriptor{Digest: image}, add)
+	}
+	c.Underway(repo, keep)
+	return keep, nil
+}
+
+// frozenRoots returns the images and referrers that headquarters keeps for new machines in frozen groups.
+func frozenRoots(snap *catalog.Snapshot, repo string) (roots []*registry.Descriptor) {
+	if !snap.Founded() || !snap.HasFrozenTags() {
+		return nil
+	}
+	for ref := range snap.Refs(repo) {
+		for _, t := range snap.FrozenContent(ref) {
+			if !snap.Purged(repo, t.Descriptor.GetDigest()) {
+				roots = append(append(roots, t.Descriptor), t.Referrers...)
+			}
+		}
+	}
+	return roots
+}
+
+// CollectionReporter returns a function that reports each garbage collection of the embedded registry as
+// metrics and events.
+func CollectionReporter(metrics prometheus.Registerer) func(*telemetry.Events, registry.Collection, error) {
+	counter := func(name, help string) prometheus.Counter {
+		c := prometheus.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
+		metrics.MustRegister(c)
+		return c
+	}
+	size := counter("fanout_registry_collected_bytes_total", "Bytes that garbage collection removed from the embedded registry.")
+	blobs := counter("fanout_registry_collected_blobs_total", "Blobs and manifests that garbage collection removed from the embedded registry.")
+	manifests := counter("fanout_registry_collected_manifests_total", "Manifests that garbage collection removed from repositories of the embedded registry.")
+	failures := counter("fanout_registry_collection_failures_total", "Incomplete garbage collections of the embedded registry.")
+	last := prometheus.NewGauge(prometheus.GaugeOpts{
+		Name: "fanout_registry_collection_last_timestamp_seconds",
+		Help: "Last garbage collection of the embedded registry; 0 if there was none since the start.",
+	})
+	metrics.MustRegister(last)
+	return func(to *telemetry.Events, c registry.Collection, err error) {
+		size.Add(float64(c.Bytes))
+		blobs.Add(float64(c.Blobs))
+		manifests.Add(float64(c.Manifests))
+		last.Set(float64(time.Now().Unix()))
+		if c.Blobs+c.Manifests+c.Links > 0 {
+			to.Normal("Collected", "", fmt.Sprintf("%s with %s, and %s of repositories",
+				phrase.Count(c.Blobs, "blob"), phrase.Bytes(c.Bytes), phrase.Count(c.Manifests, "manifest")))
+		}
+		if err != nil {
+			failures.Inc()
+			to.ReportError("CollectFailed", "", "", err)
+		}
+	}
+}

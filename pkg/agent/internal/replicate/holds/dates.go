@@ -1,0 +1,219 @@
+package holds
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+)
+
+// A retention rule keeps the most recently pushed images, and a fix may overtake older releases. So after an older tag is
+// put, the newer images get new dates in the order of headquarters. The newest gets one at once, and all of them when no
+// older release is on its way any more.
+//
+// Harbor dates an image by its newest tag, in whole seconds, and a tag that is put again keeps its time. So each image has
+// two tags that take turns. They have the form of holds, which every version of fanout leaves out of the catalog.
+
+const (
+	// dateKeys is the prefix of the store's keys for the repositories whose images are out of order.
+	dateKeys = "dates/"
+	// datePrefix begins the tags that date images.
+	datePrefix = registry.HoldPrefix + "00000"
+	// dateStep is the least time between a put and the next date.
+	dateStep = time.Second
+	// olderPoll is the time between two checks whether older releases are still on their way.
+	olderPoll = 10 * time.Second
+)
+
+func isDateTag(tag string) bool { return strings.HasPrefix(tag, datePrefix) }
+
+// needsDate reports whether an image is among those whose order is kept.
+func needsDate(view *desired.View, h hold) bool {
+	snap := view.Catalog()
+	return !desired.IsComplete(snap) || slices.ContainsFunc(view.Current(snap, h.repo).Latest,
+		func(record *catalogv1.Record) bool { return catalog.TagDigest(view.Project(record)) == h.digest })
+}
+
+// disorder is what the store has of a repository whose images are out of order. It is stored before the older tag is put.
+type disorder struct {
+	Undated     []string  `json:"undated"` // digests. The images that are newer than one of them need a date, too.
+	NewestDated bool      `json:"newestDated,omitempty"`
+	LastPut     time.Time `json:"lastPut"`
+}
+
+// Dates keeps the images of each repository in the order of headquarters.
+type Dates struct {
+	Config   *config.Config
+	Env      *env.Env
+	Registry *local.Registry
+	Content  *source.Local
+	Desired  *desired.View
+	Refs     *refs.Table
+	Due      *queue.Queue // of repositories; Run stops it
+	Logger   *slog.Logger
+
+	locks wait.Locks // by repository: no tag is put while an image gets its date
+}
+
+// matters reports whether this site may have retention rules that go by the dates of tags.
+func (d *Dates) matters() bool {
+	return d != nil && d.Config.Registry.Type == registry.TypeHarbor &&
+		d.Desired.Catalog().Settings().GetDrift().GetDeleted() == "accept"
+}
+
+// shown returns the latest releases of a repository that this site has put, newest first, and their digests.
+func (d *Dates) shown(repo string) (records []*catalogv1.Record, images []string) {
+	for _, record := range d.Desired.Current(d.Desired.Catalog(), repo).Latest {
+		digest := catalog.ShownBy(record, d.Config.Group)
+		if st, _ := d.Refs.Stored(catalog.RefOf(record)); st.IsOwn(digest) {
+			records, images = append(records, record), append(images, digest)
+		}
+	}
+	return records, images
+}
+
+// BeforePut notes which images need a new date once the tag of a record is put. The caller must call done after that. A
+// live release counts as new.
+func (d *Dates) BeforePut(ctx context.Context, record *catalogv1.Record) (done func(), err error) {
+	if !d.matters() || !catalog.IsRelease(record.GetTag()) {
+		return func() {}, nil
+	}
+	repo, digest := record.GetRepository(), catalog.TagDigest(record)
+	unlock, err := d.locks.Lock(ctx, repo)
+	if err != nil {
+		return nil, err
+	}
+	var o disorder
+	err = d.Registry.Store.ReadValue(dateKeys+repo, &o)
+	records, images := d.shown(repo)
+	live := d.Desired.Current(d.Desired.Catalog(), repo).Live[digest]
+	var undated []string
+	for i, image := range images {
+		newer := !live && catalog.CompareAge(records[i], record) < 0 && !slices.Contains(images[:i], digest)
+		if image != digest && (newer || slices.Contains(o.Undated, image)) {
+			undated = append(undated, image)
+		}
+	}
+	if err == nil && len(undated)+len(o.Undated) == 0 {
+		return unlock, nil
+	}
+	if err := cmp.Or(err, d.save(repo, disorder{Undated: undated})); err != nil {
+		unlock()
+		return nil, err
+	}
+	return func() {
+		defer unlock()
+		_ = d.save(repo, disorder{Undated: undated}) // only its time is new
+		d.Due.After(queue.Key{Repository: repo}, dateStep)
+	}, nil
+}
+
+func (d *Dates) save(repo string, o disorder) error {
+	if o.LastPut = d.Env.Now(); len(o.Undated) == 0 {
+		return d.Registry.Store.PutValue(dateKeys+repo, nil)
+	}
+	return d.Registry.Store.WriteValue(dateKeys+repo, o)
+}
+
+// Run gives images their dates until ctx ends. The site must have its catalog.
+func (d *Dates) Run(ctx context.Context) {
+	defer d.Due.Stop()
+	stored, _ := d.Registry.Store.Values(dateKeys) // else the next put finds them
+	for repo := range stored {
+		d.Due.After(queue.Key{Repository: repo}, olderPoll)
+	}
+	d.Due.Serve(ctx, queue.PerRepository, func(k queue.Key) {
+		next, err := d.step(ctx, k.Repository)
+		result, failures := queue.Result{Wait: queue.Timeout, After: next}, d.Due.Failures(k)
+		if err != nil {
+			if failures == 0 && ctx.Err() == nil {
+				d.Logger.Info("images wait for their dates", "repository", k.Repository, "error", err)
+			}
+			result = queue.Retry(dateStep + queue.Delay(d.Env, failures, queue.BackoffMax, registry.RetryAfter(err)))
+		}
+		d.Due.Finish(k, result)
+	})
+}
+
+// step dates one image of a repository, and returns the time until the next step; 0: all are in order.
+func (d *Dates) step(ctx context.Context, repo string) (next time.Duration, err error) {
+	unlock, err := d.locks.Lock(ctx, repo)
+	if err != nil {
+		return 0, err
+	}
+	defer unlock()
+	var o disorder
+	if err := d.Registry.Store.ReadValue(dateKeys+repo, &o); err != nil || len(o.Undated) == 0 {
+		return 0, err
+	}
+	if passed := d.Env.Since(o.LastPut); passed >= 0 && passed < dateStep {
+		return dateStep - passed, nil
+	}
+	records, images := d.shown(repo)
+	i := len(images) - 1
+	for i >= 0 && !slices.Contains(o.Undated, images[i]) {
+		i--
+	}
+	switch {
+	case i < 0 || !d.matters() || d.Desired.Shadows(repo):
+		return 0, d.save(repo, disorder{})
+	case !d.Refs.AwaitsOlder(records[i]):
+		o = disorder{Undated: images[:i]}
+	case o.NewestDated:
+		return olderPoll, nil
+	default:
+		i, o.NewestDated = 0, true
+	}
+	if err := d.redate(ctx, catalog.RefOf(records[i]), images[i]); local.IsTemporary(err) {
+		return 0, err
+	} else if err != nil { // the newer images must still get their dates
+		d.Logger.Warn("an image may not be dated in the order of headquarters", "repository", repo, "digest", images[i], "error", err)
+	}
+	return dateStep, d.save(repo, o)
+}
+
+// redate makes an image the most recently pushed one, if a ref still shows it. It keeps a date tag in between.
+func (d *Dates) redate(ctx context.Context, ref catalog.Ref, digest string) error {
+	if shown, err := d.Registry.Observe(ctx, ref); err != nil || shown != digest {
+		return err
+	}
+	repo, tag := ref.Repository, datePrefix+digests.Hex(digest)[:6]
+	next, last := tag+"1", tag+"2"
+	if shown, err := d.Registry.Observe(ctx, catalog.Ref{Repository: repo, Tag: next}); err != nil {
+		return err
+	} else if shown != "" {
+		next, last = last, next
+		// After an attempt that ended between its put and its deletion, this one exists too, and would keep its old time.
+		if err := d.Registry.DeleteTag(ctx, repo, next); err != nil && !errors.Is(err, registry.ErrNotFound) {
+			return err
+		}
+	}
+	m, err := d.Content.ReadManifest(ctx, repo, digest)
+	if err == nil {
+		err = d.Registry.PutManifest(ctx, repo, next, registry.Manifest(m))
+	}
+	if err == nil {
+		err = d.Registry.DeleteTag(ctx, repo, last)
+	}
+	if errors.Is(err, registry.ErrNotFound) {
+		return nil
+	}
+	return err
+}

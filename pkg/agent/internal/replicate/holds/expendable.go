@@ -1,0 +1,71 @@
+package holds
+
+import (
+	"context"
+	"errors"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// A site that is short of space does not wait for a sweep to release the holds that have ended. It can also give up the holds
+// of deletions, because headquarters keeps its own, and an undo fetches the image from there.
+
+// isExpendable reports whether nothing needs a hold. With undo, a deletion that can be undone does not count as a need.
+func (r *Reconciler) isExpendable(h hold, undo bool) bool {
+	snap := r.Desired.Catalog()
+	stage, err := r.Refs.StageOfHold(snap, h.repo, h.digest, h.private)
+	if err != nil || !desired.IsComplete(snap) {
+		return false
+	}
+	if stage.IsUndoable() {
+		return undo && !r.Config.Headquarters()
+	}
+	return !stage.NeedsHold()
+}
+
+func (r *Reconciler) expendable(undo bool) (map[hold]local.HoldState, error) {
+	found := map[hold]local.HoldState{}
+	for _, private := range []bool{false, true} {
+		stored, err := r.Registry.Holds(private)
+		if err != nil {
+			return nil, err
+		}
+		for key, state := range stored {
+			if h := parseHold(key, private); r.isExpendable(h, undo) {
+				found[h] = state
+			}
+		}
+	}
+	return found, nil
+}
+
+// Expendable implements space.Holds.
+func (r *Reconciler) Expendable() (map[catalog.Ref]bool, error) {
+	found, err := r.expendable(true)
+	tags := map[catalog.Ref]bool{}
+	for h := range found {
+		tags[catalog.Ref{Repository: r.Registry.Store.Name(h.location()), Tag: h.tag()}] = true
+	}
+	return tags, err
+}
+
+// ReleaseExpendable implements space.Holds.
+func (r *Reconciler) ReleaseExpendable(ctx context.Context, undo bool) error {
+	if err := r.running.Lock(ctx); err != nil {
+		return err
+	}
+	defer r.running.Unlock()
+	found, err := r.expendable(undo)
+	if len(found) == 0 || !r.sync(ctx) {
+		return err
+	}
+	p := &pass{Reconciler: r, releaser: r.Registry.Releaser()}
+	for h, state := range found {
+		if r.recallPlatforms(ctx, h) == nil && r.isExpendable(h, undo) { // the catalog may be newer now
+			err = errors.Join(err, p.release(ctx, h, state))
+		}
+	}
+	return err
+}

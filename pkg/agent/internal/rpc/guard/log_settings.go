@@ -1,0 +1,105 @@
+package guard
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/app/settings"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/calls"
+	"github.com/fanout-io/fanout/pkg/plan"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// kindActions has the method that changes each kind of settings.
+var kindActions = map[string]string{
+	settings.KindBudget: "SetBudgets",
+	settings.KindPolicy: "SetPolicies",
+	settings.KindPlan:   "SetPlan",
+	settings.KindGroup:  "SetGroupConfigs",
+	settings.KindAccess: "SetAccess",
+}
+
+// logKinds adds an entry for each kind that a call of ApplySettings has changed. So a search for the action SetAccess
+// finds each change of the roles, whichever command has made it. entry is that of the call.
+func (g *Guard) logKinds(entry calls.Call, resp *adminv1.ApplySettingsResponse) {
+	for _, kind := range settings.Kinds {
+		var subjects, changes []string
+		for _, c := range resp.GetChanges() {
+			if c.GetKind() == kind && c.GetAction() != view.SettingUnchanged {
+				subjects = append(subjects, c.GetName())
+				changes = append(changes, c.GetName()+" "+c.GetAction())
+			}
+		}
+		if kind == settings.KindGroup && resp.GetAllowsRemovals() {
+			subjects = slices.Insert(subjects, 0, "--allow-removals")
+		}
+		if len(subjects) == 0 {
+			continue
+		}
+		if kind == settings.KindAccess { // as for a call of SetAccess
+			subjects = []string{g.Group}
+		}
+		entry.Action, entry.Subjects = kindActions[kind], subjects
+		entry.Result, entry.Message = calls.Done, phrase.Clip(strings.Join(changes, ", "), calls.MaxText)
+		g.Log.Begin(entry)
+	}
+}
+
+// warningsOf returns the protections that a call has removed. It joins them into messages that fit the log.
+func warningsOf(resp any) (messages []string) {
+	r, ok := resp.(interface{ GetRemovedProtections() []string })
+	if !ok {
+		return nil
+	}
+	const separator = ". "
+	for _, text := range r.GetRemovedProtections() {
+		text = phrase.Clip("warning: "+text, calls.MaxText)
+		if last := len(messages) - 1; last >= 0 && len(messages[last]+separator+text) <= calls.MaxText {
+			messages[last] += separator + text
+		} else {
+			messages = append(messages, text)
+		}
+	}
+	return messages
+}
+
+// settingsIn returns the options of a request that changes settings, and the names of its documents.
+func settingsIn(req any) (out []string) {
+	option := func(name string, set bool) {
+		if set {
+			out = append(out, name)
+		}
+	}
+	switch r := req.(type) {
+	case *adminv1.ApplySettingsRequest:
+		option("--allow-removals", r.GetAllowRemovals())
+		option("--prune", r.GetPrune())
+		option("--prune-all", r.GetPruneAll())
+		option("access", r.GetAccess() != nil)
+		return slices.Concat(out, namesOf(r.GetBudgets()), namesOf(r.GetPolicies()), namesOf(r.GetPlans()), namesOf(r.GetGroups()))
+	case *adminv1.SetPoliciesRequest:
+		return append(namesOf(r.GetPolicies()), r.GetRemove()...)
+	case *adminv1.SetBudgetsRequest:
+		return append(namesOf(r.GetBudgets()), r.GetRemove()...)
+	case *adminv1.SetGroupConfigsRequest:
+		option("--allow-removals", r.GetConfigs().GetAllowRemovals())
+		return append(out, namesOf(r.GetConfigs().GetConfigs())...)
+	case *adminv1.SetPlanRequest:
+		if p, err := plan.Parse("plan", r.GetFile(), time.LoadLocation); err == nil {
+			out = append(out, p.Name)
+		}
+		return append(out, r.GetRemove()...)
+	}
+	return nil
+}
+
+func namesOf[T interface{ GetName() string }](documents []T) (names []string) {
+	for _, d := range documents {
+		names = append(names, d.GetName())
+	}
+	return names
+}

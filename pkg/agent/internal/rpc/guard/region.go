@@ -1,0 +1,80 @@
+package guard
+
+import (
+	"context"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/region"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// RegionOf returns what the caller of a call may view. It is nil if that is all that this agent knows.
+func RegionOf(ctx context.Context) *region.Region {
+	c, _ := From(ctx)
+	return c.region()
+}
+
+// region reads the roles at each call, since they may change during a watch. A role for a group also shows those below it,
+// as that group's own agents would.
+func (c Caller) region() *region.Region {
+	g := c.guard
+	knowsGroups := g != nil && g.Catalog != nil
+	needsRole := !c.trusted && c.Agent.Site == ""
+	if !knowsGroups || !needsRole {
+		return nil
+	}
+	patterns, all := access.Views(g.Tables.Access(), c.Person)
+	if all || catalog.MatchPatterns(patterns, nil, g.Group) {
+		return nil
+	}
+	return region.New(g.Catalog(), func(group string) bool {
+		for ; grouppath.Below(group, g.Group); group = grouppath.Parent(group) {
+			if catalog.MatchPatterns(patterns, nil, group) {
+				return true
+			}
+		}
+		return false
+	})
+}
+
+// isAnsweredByRegion reports whether a request has no field for a group, and is answered for the caller's region instead.
+func isAnsweredByRegion(req any) bool {
+	switch r := req.(type) {
+	case *adminv1.DescribeRequest, *adminv1.ImagesRequest, *adminv1.RolloutsRequest, *adminv1.TopRequest:
+		return true
+	case *adminv1.EventsRequest:
+		return r.GetOf() != "" && !r.GetHere()
+	}
+	return false
+}
+
+// limit returns an answer as the caller may see it, or nil.
+func (c Caller) limit(m access.Method, answer any) any {
+	message, isMessage := answer.(proto.Message)
+	if !isMessage || m.Verb != access.View {
+		return answer
+	}
+	if r := c.region(); r != nil {
+		return r.Limit(message)
+	}
+	return answer
+}
+
+// limitError removes other regions from the names that an error suggests.
+func (c Caller) limitError(err error) error {
+	code := status.Code(err)
+	if code != codes.NotFound && code != codes.InvalidArgument {
+		return err
+	}
+	if r := c.region(); r != nil {
+		return status.Error(code, r.Redact(status.Convert(err).Message()))
+	}
+	return err
+}

@@ -1,0 +1,114 @@
+// Package reporters serves the clients that show the token of a reporter. They share the fabric address with the agents,
+// and have a server of their own there, which can only take reports.
+package reporters
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/tap"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/auth/reporter"
+	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/internal/transport/alpn"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/guard"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// The limits of reporters.
+const (
+	maxConns   = 2 * running.MaxClusters
+	maxCalls   = 2                          // of a connection: a report, and the question whether the member is ready
+	maxRequest = running.MaxWorkloads << 10 // bytes
+	maxConnAge = time.Minute
+)
+
+// Server is the server for reporters.
+type Server struct {
+	*alpn.Port
+	catalog   func() *catalog.Snapshot
+	tokenFile string
+	server    *grpc.Server
+}
+
+// New returns a server that passes reports on to admin. It accepts the tokens of the catalog, and the one in tokenFile
+// unless that is "".
+func New(admin adminv1.AdminServiceServer, catalog func() *catalog.Snapshot, tokenFile string, handshake time.Duration) *Server {
+	s := &Server{catalog: catalog, tokenFile: tokenFile}
+	s.Port = alpn.NewPort(reporter.Protocol, reporter.ServerTLS(s.tokens))
+	s.server = grpc.NewServer(
+		grpc.Creds(newSessions()), grpc.InTapHandle(s.admit), grpc.ConnectionTimeout(handshake),
+		grpc.MaxRecvMsgSize(maxRequest), grpc.MaxConcurrentStreams(maxCalls), grpc.MaxHeaderListSize(8<<10),
+		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionAge: maxConnAge, MaxConnectionAgeGrace: maxConnAge}),
+		grpc.WaitForHandlers(true),
+	)
+	adminv1.RegisterAdminServiceServer(s.server, service{admin: admin})
+	return s
+}
+
+// Run serves until ctx ends.
+func (s *Server) Run(ctx context.Context) error {
+	stop := context.AfterFunc(ctx, func() { _ = s.Close() })
+	defer stop()
+	defer s.server.Stop()
+	if err := s.server.Serve(s.Port); ctx.Err() == nil {
+		return err
+	}
+	return nil
+}
+
+// tokens returns the tokens that are valid now. A file that was emptied or removed has none.
+func (s *Server) tokens() []*catalogv1.ReporterToken {
+	stored := s.catalog().ReporterTokens()
+	if s.tokenFile == "" {
+		return stored
+	}
+	t, err := reporter.ReadToken(s.tokenFile)
+	if err != nil {
+		return stored
+	}
+	return append(slices.Clone(stored), t.Stored("with reporter.tokenFile"))
+}
+
+// admit decides about a call before its request is read. The token may have been deleted since the handshake.
+func (s *Server) admit(ctx context.Context, call *tap.Info) (context.Context, error) {
+	t := reporter.Find(s.tokens(), stateOf(ctx))
+	if t == nil {
+		return ctx, status.Error(codes.Unauthenticated, reporter.ErrUnknownToken.Error())
+	}
+	switch call.FullMethodName {
+	case adminv1.AdminService_ReportCluster_FullMethodName, adminv1.AdminService_Version_FullMethodName:
+		ctx = metadata.NewIncomingContext(ctx, nil) // the headers with which agents forward calls must not count
+		return guard.For(ctx, "reporter "+t.GetName()), nil
+	}
+	return ctx, status.Error(codes.PermissionDenied, "the token of a reporter can only report")
+}
+
+// service has the only methods of admin that a reporter reaches.
+type service struct {
+	adminv1.UnimplementedAdminServiceServer
+	admin adminv1.AdminServiceServer
+}
+
+// ReportCluster implements adminv1.AdminServiceServer.
+func (s service) ReportCluster(ctx context.Context, req *adminv1.ReportClusterRequest) (*adminv1.ReportClusterResponse, error) {
+	return s.admin.ReportCluster(ctx, req)
+}
+
+// Version implements adminv1.AdminServiceServer. It says only what a reporter needs to choose a member.
+func (s service) Version(ctx context.Context, req *adminv1.VersionRequest) (*adminv1.VersionResponse, error) {
+	v, err := s.admin.Version(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	return &adminv1.VersionResponse{Site: v.GetSite(), Group: v.GetGroup(), Unavailable: v.GetUnavailable()}, nil
+}

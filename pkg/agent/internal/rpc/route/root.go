@@ -1,0 +1,379 @@
+package route
+
+import (
+	"context"
+	"errors"
+	"io"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+const (
+	// WatchInterval is the shortest time between two answers of a watch.
+	WatchInterval = 250 * time.Millisecond
+	// RefreshInterval is the longest time between two answers of a watch that asks the sites themselves.
+	RefreshInterval = 5 * time.Second
+	// electedTimeout bounds how long a call waits for a member that was elected, and still applies what was committed.
+	electedTimeout = 5 * time.Second
+	// electionTimeout bounds how long a call waits for an election. After a root has failed, this member still names
+	// it for a moment. Without any root, only changes of the catalog wait. Queries get what is known here.
+	electionTimeout = 10 * time.Second
+	// rootTimeout bounds how long a call waits for a root if Call.wait is set.
+	rootTimeout = 20 * time.Second
+)
+
+// rootError means that the root was not found, so that nothing was asked and nothing was done.
+type rootError struct{ error }
+
+func (e rootError) Unwrap() error { return e.error }
+
+// GRPCStatus returns what the caller gets.
+func (e rootError) GRPCStatus() *status.Status {
+	if st, ok := status.FromError(e.error); ok {
+		return st
+	}
+	return status.FromContextError(e.error)
+}
+
+// WithoutRoot reports whether a call failed because the root was not found.
+func WithoutRoot(err error) bool { return errors.As(err, new(rootError)) }
+
+// AtRoot answers a call at the root: with here if this member is the root, or else by forwarding it.
+func AtRoot[Req, Res any](
+	ctx context.Context, r *Router, actor string, how Call, req *Req, call Method[Req, Res],
+	here func(context.Context) (*Res, error),
+) (*Res, error) {
+	if how.wait {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, rootTimeout)
+		defer cancel()
+	}
+	for begin := time.Now(); ; {
+		var res *Res
+		root, err := r.Root(ctx, how)
+		switch {
+		case err != nil:
+		case root != nil:
+			res, err = call(root, peers.OnBehalf(ctx, actor), req)
+		default:
+			res, err = here(ctx)
+		}
+		if !how.again(ctx, begin, root != nil, err) {
+			return res, err
+		}
+	}
+}
+
+// StreamAtRoot is AtRoot for calls with a stream of answers.
+func StreamAtRoot[Req, Res any](
+	r *Router, actor string, how Call, req *Req, stream grpc.ServerStreamingServer[Res],
+	call StreamMethod[Req, Res], here func() error,
+) error {
+	ctx := stream.Context()
+	for begin := time.Now(); ; {
+		root, err := r.Root(ctx, how)
+		if err != nil {
+			return err
+		}
+		if root == nil {
+			return here()
+		}
+		answered := false
+		from, err := call(root, peers.OnBehalf(ctx, actor), req)
+		err = Relay(from, err, func(m *Res) error {
+			answered = true
+			return stream.Send(m)
+		})
+		if answered || !how.again(ctx, begin, true, err) {
+			return err
+		}
+	}
+}
+
+// errRootChanged ends the answers of this member, since another one gives them now.
+var errRootChanged = errors.New("the root changed")
+
+// WatchAtRoot is StreamAtRoot for a status that show sends: once, or with watch whenever something changes. While the
+// group has no root, this member shows what it knows itself, and why there is no root.
+func WatchAtRoot[Req, Res any](
+	r *Router, actor string, how Call, req *Req, watch bool, stream grpc.ServerStreamingServer[Res],
+	call StreamMethod[Req, Res], show func(noRoot string) error,
+) error {
+	here := func(alone bool) error {
+		return r.Repeat(stream.Context(), watch, how.refresh, func() error {
+			noRoot := r.WhyNoRoot()
+			if alone != (noRoot != "") || !alone && !r.Node.IsRoot() {
+				return errRootChanged
+			}
+			err := show(noRoot)
+			if alone && status.Code(err) == codes.NotFound { // it is only not known here
+				return status.Error(codes.Unavailable, status.Convert(err).Message())
+			}
+			return err
+		})
+	}
+	for begin := time.Now(); ; {
+		root, err := r.Root(stream.Context(), how)
+		switch {
+		case err != nil:
+		case root != nil:
+			var answered bool
+			answered, err = relayStatus(r, root, actor, req, stream, call)
+			if !answered && how.again(stream.Context(), begin, true, err) {
+				continue
+			}
+		default:
+			err = here(false)
+		}
+		if WithoutRoot(err) && r.WhyNoRoot() != "" {
+			err = here(true)
+		}
+		if !errors.Is(err, errRootChanged) {
+			return err
+		}
+	}
+}
+
+// relayStatus forwards the root's answers. It returns errRootChanged if the root changes before its first answer. A status
+// changes nothing, so there is no need to find out whether the former root is lost.
+func relayStatus[Req, Res any](
+	r *Router, root adminv1.AdminServiceClient, actor string, req *Req, stream grpc.ServerStreamingServer[Res],
+	call StreamMethod[Req, Res],
+) (answered bool, _ error) {
+	ctx, cancel := context.WithCancelCause(stream.Context())
+	defer cancel(nil)
+	unanswered, keepRoot := context.WithCancel(ctx)
+	defer keepRoot()
+	go func() {
+		if r.awaitOtherRoot(unanswered, r.Node.Roster().Root) {
+			cancel(errRootChanged)
+		}
+	}()
+	from, err := call(root, peers.OnBehalf(ctx, actor), req)
+	err = Relay(from, err, func(m *Res) error {
+		keepRoot()
+		answered = true
+		return stream.Send(m)
+	})
+	if err != nil && !answered && errors.Is(context.Cause(ctx), errRootChanged) {
+		return false, errRootChanged
+	}
+	return answered, err
+}
+
+// awaitOtherRoot waits until the group has another root than a site, or none. It reports false if ctx ends first.
+func (r *Router) awaitOtherRoot(ctx context.Context, site string) bool {
+	changed, stop := r.Node.WatchRoster()
+	defer stop()
+	for site != "" && r.Node.Roster().Root == site {
+		select {
+		case <-ctx.Done():
+			return false
+		case <-changed:
+		}
+	}
+	return ctx.Err() == nil
+}
+
+// Relay forwards a stream of answers.
+func Relay[T any](from grpc.ServerStreamingClient[T], err error, to func(*T) error) error {
+	if err != nil {
+		return err
+	}
+	for {
+		m, err := from.Recv()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		if err := to(m); err != nil {
+			return err
+		}
+	}
+}
+
+// RelayUp forwards a stream of requests, and its answer back.
+func RelayUp[Req, Res any](
+	from grpc.ClientStreamingServer[Req, Res], to grpc.ClientStreamingClient[Req, Res], err error,
+) error {
+	for err == nil {
+		var m *Req
+		if m, err = from.Recv(); err == nil {
+			err = to.Send(m)
+		} else if !errors.Is(err, io.EOF) {
+			return err
+		}
+	}
+	if !errors.Is(err, io.EOF) { // from Recv, it is the end of the requests; from Send, the answer has the error
+		return err
+	}
+	res, err := to.CloseAndRecv()
+	if err != nil {
+		return err
+	}
+	return from.SendAndClose(res)
+}
+
+// Root returns a client of the root, or nil if this member is the root. All errors are a rootError.
+func (r *Router) Root(ctx context.Context, how Call) (adminv1.AdminServiceClient, error) {
+	for begin := time.Now(); ; {
+		site, conn, err := r.dialRoot(ctx)
+		var root adminv1.AdminServiceClient
+		if conn != nil {
+			if !peers.Forwarded(ctx) && !connects(ctx, conn) {
+				if time.Since(begin) < electionTimeout && wait.Sleep(ctx, WatchInterval) {
+					continue
+				}
+				return nil, rootError{r.noRoot()} // a standby holds no election, so it names a lost root for a while
+			}
+			root = adminv1.NewAdminServiceClient(rootConn{conn: conn, router: r, site: site})
+		}
+		switch {
+		case err != nil:
+			return nil, rootError{err}
+		case root != nil && how.once && peers.Forwarded(ctx):
+			return nil, rootError{status.Errorf(codes.Unavailable, "the root of group %s has just changed",
+				r.Config.Group)}
+		case root != nil || !how.current:
+			return root, nil
+		}
+		if err := r.Sync(ctx); err != nil {
+			return nil, rootError{err}
+		}
+		if r.Node.IsRoot() {
+			return nil, nil
+		}
+	}
+}
+
+// connects reports whether a connection is ready. It waits a few seconds for one that is being made.
+func connects(ctx context.Context, conn grpc.ClientConnInterface) bool {
+	c, ok := conn.(*grpc.ClientConn)
+	if !ok {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(ctx, electedTimeout)
+	defer cancel()
+	for {
+		switch state := c.GetState(); state {
+		case connectivity.Ready:
+			return true
+		case connectivity.TransientFailure, connectivity.Shutdown:
+			return false
+		default:
+			c.Connect()
+			if !c.WaitForStateChange(ctx, state) {
+				return false
+			}
+		}
+	}
+}
+
+// dialRoot returns the member that is the root now, and a connection to it. That is nil if it is this member.
+func (r *Router) dialRoot(ctx context.Context) (site string, conn grpc.ClientConnInterface, err error) {
+	roster, err := r.electedRoster(ctx)
+	switch {
+	case err != nil:
+		return "", nil, err
+	case roster.IsRoot:
+		return roster.Root, nil, nil
+	case r.Node.Removed():
+		return "", nil, status.Error(codes.FailedPrecondition, r.Node.RemovedReason())
+	case roster.RootAddr == "":
+		return "", nil, r.noRoot()
+	}
+	conn, err = r.dial(ctx, roster.RootAddr)
+	return roster.Root, conn, err
+}
+
+func (r *Router) noRoot() error {
+	return status.Errorf(codes.Unavailable,
+		"group %s has no root now; it is being elected, or a majority of its members is down", r.Config.Group)
+}
+
+// electedRoster returns the roster. If this member was elected and does not act as the root yet, it waits for that:
+// otherwise it would forward calls to itself.
+func (r *Router) electedRoster(ctx context.Context) (tree.Roster, error) {
+	changed, stop := r.Node.WatchRoster()
+	defer stop()
+	t := time.NewTimer(electedTimeout)
+	defer t.Stop()
+	for {
+		roster := r.Node.Roster()
+		if roster.IsRoot || roster.Root != r.Config.Site {
+			return roster, nil
+		}
+		select {
+		case <-ctx.Done():
+			return roster, ctx.Err()
+		case <-t.C:
+			return roster, status.Errorf(codes.Unavailable, "%s was elected root of group %s, but is not ready yet",
+				r.Config.Site, r.Config.Group)
+		case <-changed:
+		}
+	}
+}
+
+// Sync waits until the catalog here has everything that was acknowledged before the call.
+func (r *Router) Sync(ctx context.Context) error {
+	sctx, cancel := context.WithTimeout(ctx, electedTimeout)
+	defer cancel()
+	err := r.Node.Sync(sctx)
+	switch {
+	case err == nil:
+		return nil
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case r.Node.Removed():
+		return status.Error(codes.FailedPrecondition, r.Node.RemovedReason())
+	case errors.Is(err, tree.ErrNoRoot):
+		return r.noRoot()
+	}
+	return status.Errorf(codes.Unavailable, "the current catalog of group %s is not known here: %s",
+		r.Config.Group, wording.Error(err))
+}
+
+// Repeat calls show once. With watch, it also calls it after each change, and at the interval refresh unless that is 0.
+func (r *Router) Repeat(ctx context.Context, watch bool, refresh time.Duration, show func() error) error {
+	var tick <-chan time.Time
+	if watch && refresh > 0 {
+		t := time.NewTicker(refresh)
+		defer t.Stop()
+		tick = t.C
+	}
+	health, stopHealth := r.Node.WatchHealth()
+	defer stopHealth()
+	changed, stopChanged := r.Node.Watch()
+	defer stopChanged()
+	roster, stopRoster := r.Node.WatchRoster()
+	defer stopRoster()
+	for {
+		if err := show(); err != nil || !watch {
+			return err
+		}
+		if !wait.Sleep(ctx, WatchInterval) {
+			return ctx.Err()
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-health:
+		case <-changed:
+		case <-roster:
+		case <-tick:
+		}
+	}
+}

@@ -1,0 +1,141 @@
+// Package route sends calls of the admin service to other agents. No other part creates a client of that service.
+//
+// A Router returns a client for the root of the group, for a site, or for a group below. The members of the group are
+// called directly. A group below is called through its tunnel, and passes the call on.
+//
+// The root answers most calls: it alone hears from all sites below, and its catalog has everything that was
+// acknowledged. AtRoot, StreamAtRoot and WatchAtRoot forward a call to it, in the name of the user who called.
+// Each and Poll ask many agents at once.
+package route
+
+import (
+	"context"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
+	"github.com/fanout-io/fanout/pkg/config"
+)
+
+// Router finds the way to other agents. If there is none, each call of the client that it returns fails with the
+// reason. So a caller handles only one error. The caller marks its context with peers.OnBehalf or peers.Forward.
+type Router struct {
+	Config *config.Config
+	Node   *member.Member
+	Peers  *peers.Peers
+}
+
+// Method is a method of the admin service with one answer, such as adminv1.AdminServiceClient.Why.
+type Method[Req, Res any] = func(adminv1.AdminServiceClient, context.Context, *Req, ...grpc.CallOption) (*Res, error)
+
+// StreamMethod is a method of the admin service with a stream of answers.
+type StreamMethod[Req, Res any] = func(
+	adminv1.AdminServiceClient, context.Context, *Req, ...grpc.CallOption,
+) (grpc.ServerStreamingClient[Res], error)
+
+// Member returns a client of the member at a fabric address.
+func (r *Router) Member(ctx context.Context, addr string) adminv1.AdminServiceClient {
+	conn, err := r.dial(ctx, addr)
+	if err != nil {
+		conn = failedConn{err}
+	}
+	return adminv1.NewAdminServiceClient(conn)
+}
+
+func (r *Router) dial(ctx context.Context, addr string) (grpc.ClientConnInterface, error) {
+	conn, err := r.Peers.Conn(ctx, addr)
+	if err != nil {
+		return nil, status.Error(codes.Unavailable, wording.Error(err))
+	}
+	return conn, nil
+}
+
+// Knows reports whether a site is known in this group or below it.
+func (r *Router) Knows(site string) bool {
+	return r.Node.Catalog().Member(site).GetFabricAddress() != "" || r.Node.SiteHealth(site) != nil
+}
+
+// Site returns a client that leads to another site. For a site below, that is the root of the next group on the route.
+func (r *Router) Site(ctx context.Context, site string) adminv1.AdminServiceClient {
+	if addr := r.Node.Catalog().Member(site).GetFabricAddress(); addr != "" {
+		return r.Member(ctx, addr)
+	}
+	h := r.Node.SiteHealth(site)
+	switch {
+	case h == nil:
+		return noRoute(codes.NotFound, "no site %q is known here; 'fanoutctl tree' lists them", site)
+	case h.GetGroup() == r.Config.Group:
+		return noRoute(codes.Unavailable, "the fabric address of %s is not known; its agent has not joined yet", site)
+	}
+	if t, ok := r.Node.Toward(h.GetGroup()); ok {
+		return adminv1.NewAdminServiceClient(t.Conn)
+	}
+	return noRoute(codes.Unavailable,
+		"%s is in group %s, which can't be reached from here now: the group on the route is not attached", site, h.GetGroup())
+}
+
+// Group returns a client that leads to a group below: the root of that group, or of the next one on the route.
+func (r *Router) Group(group string) adminv1.AdminServiceClient {
+	if t, ok := r.Node.Toward(group); ok {
+		group = t.Group
+	}
+	return r.Child(group)
+}
+
+// Child returns a client of the root of a group that is attached to this agent. No other group answers in its place.
+func (r *Router) Child(group string) adminv1.AdminServiceClient {
+	if t, ok := r.Node.Toward(group); ok && t.Group == group {
+		return adminv1.NewAdminServiceClient(t.Conn)
+	}
+	return noRoute(codes.Unavailable, "%s is not attached here", group)
+}
+
+// ChangeGroup asks a group below to change something in a person's name, such as its freeze.
+func ChangeGroup[Req, Res any](
+	ctx context.Context, r *Router, group, actor string, req *Req, call Method[Req, Res],
+) (*Res, error) {
+	t, ok := r.Node.Toward(group)
+	if !ok {
+		return nil, status.Errorf(codes.Unavailable, "%s is not connected now, so nothing was changed there", group)
+	}
+	if actor == access.Local {
+		actor += " at " + r.Config.Group // the group below has a local user of its own
+	}
+	resp, err := call(adminv1.NewAdminServiceClient(t.Conn), peers.OnBehalf(ctx, actor), req)
+	if err != nil {
+		return nil, changeError(t.Group, err)
+	}
+	return resp, nil
+}
+
+// WhyNoRoot returns why no root can be asked. It is empty if there is a root, or if this agent is no longer a member.
+func (r *Router) WhyNoRoot() string {
+	if roster := r.Node.Roster(); roster.IsRoot || roster.Root != "" || r.Node.Removed() {
+		return ""
+	}
+	text := "group " + r.Config.Group + " has no root now"
+	if why := r.Node.Waiting(); why != "" {
+		text += ": " + wording.OneLine(why)
+	}
+	return text
+}
+
+// tierTimeout is how much less time each tier has than the one above. So the lowest one gives up first, and the
+// others can still answer.
+const tierTimeout = time.Second
+
+// WithTierTimeout limits a call to the next tier, so that this agent has time to answer without it.
+func WithTierTimeout(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
+	if end, ok := ctx.Deadline(); ok {
+		limit = max(min(limit, time.Until(end)-tierTimeout), tierTimeout/10)
+	}
+	return context.WithTimeout(ctx, limit)
+}

@@ -1,0 +1,104 @@
+package budgets
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/domain/budget"
+	"github.com/fanout-io/fanout/internal/domain/groupconfig"
+	"github.com/fanout-io/fanout/internal/names/pattern"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/faults"
+)
+
+const (
+	// maxListed bounds the names in a warning.
+	maxListed = 5
+	reorder   = "put the more specific budget first, and apply all of them with --prune"
+)
+
+// Check refuses a budget that is given now and could never do what its author meant, whichever groups join later.
+func Check(all, given []*catalogv1.Budget, headquarters string) error {
+	selections := make([]selection, len(all))
+	for i, b := range all {
+		selections[i] = selectionOf(b)
+		if !slices.Contains(given, b) {
+			continue
+		}
+		if _, err := time.LoadLocation(b.GetTimezone()); err != nil || b.GetTimezone() == "Local" {
+			return fmt.Errorf("budget %s: %q is not a known time zone; write one such as Asia/Shanghai", b.GetName(),
+				b.GetTimezone())
+		}
+		for _, p := range b.GetGroups() {
+			if err := pattern.Groups(headquarters).Check(p); err != nil {
+				return fmt.Errorf("budget %s: %w", b.GetName(), err)
+			}
+		}
+		if first := slices.IndexFunc(selections[:i], func(earlier selection) bool { return earlier.hides(b) }); first >= 0 {
+			return fmt.Errorf("budget %s would never apply, because the earlier budget %s selects all of its groups; %s",
+				b.GetName(), all[first].GetName(), reorder)
+		}
+	}
+	return nil
+}
+
+// selection is what a budget selects. It is prepared once, since each budget is compared with all later ones.
+type selection struct {
+	labels *catalogv1.Budget // has only the selector
+	groups pattern.List
+}
+
+func selectionOf(b *catalogv1.Budget) selection {
+	s := selection{labels: &catalogv1.Budget{MatchLabels: b.GetMatchLabels()}}
+	for _, p := range patternsOf(b) {
+		s.groups.Add(p, 0)
+	}
+	return s
+}
+
+// hides reports whether s has every group that a later budget can select.
+func (s selection) hides(later *catalogv1.Budget) bool {
+	return budget.Selects(s.labels, "", later.GetMatchLabels()) &&
+		!slices.ContainsFunc(patternsOf(later), func(p string) bool { return len(s.groups.Hiders(p)) == 0 })
+}
+
+func patternsOf(b *catalogv1.Budget) []string {
+	if len(b.GetGroups()) == 0 {
+		return []string{pattern.Everything}
+	}
+	return b.GetGroups()
+}
+
+// Warnings describes the budgets and their parts that limit none of the groups that exist now, and the sites that may
+// not keep theirs. next are the settings of groups that come with the budgets, or nil.
+func (c *Commands) Warnings(all []*catalogv1.Budget, next *catalogv1.GroupConfigs) []string {
+	snap := c.Node.Catalog()
+	labels := groupconfig.Labels(snap, c.Config.Group, next)
+	out := faults.FabricOf(snap, c.Config.Group).WithLabels(labels).Budgets(all)
+	applies, limited := map[string]bool{}, map[string]bool{} // by budget, and by group
+	for group, labels := range labels {
+		first := budget.For(all, group, labels)
+		limited[group] = len(first.GetChildren()) > 0 || len(first.GetLink()) > 0 && group != c.Config.Group
+		applies[first.GetName()] = applies[first.GetName()] || limited[group]
+	}
+	for _, b := range all {
+		if !applies[b.GetName()] {
+			out = append(out, fmt.Sprintf("budget %s limits no link now; check its groups and labels with 'fanoutctl tree "+
+				"-o json', and put more specific budgets first. Headquarters has only links to its children", b.GetName()))
+		}
+	}
+	var others []string
+	for _, h := range c.Node.Health().Sites {
+		if limited[h.GetGroup()] && h.GetVersion() != "" && h.GetVersion() != c.Version {
+			others = append(others, h.GetSite()+" ("+h.GetVersion()+")")
+		}
+	}
+	if len(others) > 0 {
+		out = append(out, "an agent from before budgets ignores them, and these sites run another version than "+
+			"headquarters: "+phrase.List(others, maxListed))
+	}
+	return out
+}

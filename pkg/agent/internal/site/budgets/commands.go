@@ -1,0 +1,83 @@
+package budgets
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/domain/budget"
+	"github.com/fanout-io/fanout/internal/rules/named"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/telemetry"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+)
+
+// Commands checks budgets and changes overrides for users. Its errors are gRPC statuses, or those of the catalog.
+type Commands struct {
+	Version string // of the software
+	Config  *config.Config
+	Node    *member.Member
+	Events  *telemetry.Events
+	Logger  *slog.Logger
+}
+
+// Merge returns the budgets after a request.
+func Merge(held []*catalogv1.Budget, req *adminv1.SetBudgetsRequest) ([]*catalogv1.Budget, error) {
+	if !req.GetUpsert() && len(req.GetRemove()) == 0 {
+		return req.GetBudgets(), nil
+	}
+	all, unknown, ok := named.Apply(held, req.GetBudgets(), req.GetRemove())
+	if !ok {
+		return nil, status.Errorf(codes.NotFound, "there is no budget %q; 'fanoutctl get budgets' lists them", unknown)
+	}
+	return all, nil
+}
+
+// Override sets the override of this site's group, or ends it if o is nil.
+func (c *Commands) Override(
+	ctx context.Context, o *catalogv1.RateOverride, actor string,
+) (*adminv1.OverrideRateResponse, error) {
+	group := c.Config.Group
+	if c.Config.Headquarters() {
+		return nil, status.Errorf(codes.FailedPrecondition, "%s has no link to a parent; name a group below it", group)
+	}
+	if !c.Node.WaitForLevel(ctx, catalog.LifecycleLevel) { // an older root would not know the change
+		return nil, status.Errorf(codes.FailedPrecondition, "budgets can't be stored yet: upgrade all members of %s first", group)
+	}
+	if o = proto.CloneOf(o); o != nil {
+		o.By = actor
+	}
+	unchanged, err := c.Node.ChangeOrReason(ctx, actor, &catalogv1.Change{
+		Kind: &catalogv1.Change_SetRateOverride{SetRateOverride: &catalogv1.SetRateOverride{Override: o}}})
+	switch {
+	case err != nil:
+		return nil, err
+	case o != nil:
+		c.Logger.Info("the budget was overridden", "actor", actor, "link", budget.FormatRate(o.GetRate()), "until",
+			o.GetUntil().AsTime(), "reason", o.GetReason())
+		c.Events.Normal("RateOverridden", "", group+": "+DescribeOverride(o))
+	case unchanged == "":
+		c.Logger.Info("the override of the budget was ended", "actor", actor)
+		c.Events.Normal("RateOverrideEnded", "", group+", by "+actor)
+	}
+	return &adminv1.OverrideRateResponse{Group: group, Override: o}, nil
+}
+
+// DescribeOverride returns the rate of an override, its end, who set it and why.
+func DescribeOverride(o *catalogv1.RateOverride) string {
+	text := fmt.Sprintf("its rate is %s until %s, set by %s", budget.FormatRate(o.GetRate()),
+		o.GetUntil().AsTime().UTC().Format(time.RFC3339), o.GetBy())
+	if o.GetReason() != "" {
+		text += " (" + o.GetReason() + ")"
+	}
+	return text
+}

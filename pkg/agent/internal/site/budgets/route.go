@@ -1,0 +1,129 @@
+package budgets
+
+import (
+	"slices"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/domain/budget"
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// Limits finds the limits on the way of content, as far as one group knows them.
+type Limits struct {
+	snap   *catalog.Snapshot
+	own    string
+	health map[string]*treev1.GroupHealth
+	groups map[string]budget.Group // those that were asked for
+}
+
+// NewLimits returns the limits that a group knows from its catalog. The reports of groups add their overrides and
+// their current parents.
+func NewLimits(snap *catalog.Snapshot, own string, reports []*treev1.GroupHealth) *Limits {
+	l := &Limits{snap: snap, own: own, health: map[string]*treev1.GroupHealth{}, groups: map[string]budget.Group{}}
+	for _, g := range reports {
+		l.health[g.GetGroup()] = g
+	}
+	return l
+}
+
+func (l *Limits) of(group string) budget.Group {
+	if g, ok := l.groups[group]; ok {
+		return g
+	}
+	all, labels := l.snap.Budgets(), l.snap.Settings().GetLabels()
+	if group != l.own {
+		g, known := l.snap.Group(group)
+		labels = g.GetLabels()
+		// The labels of a group above are not known, and neither is its budget if labels may decide.
+		if i := slices.IndexFunc(all, func(b *catalogv1.Budget) bool {
+			return len(b.GetMatchLabels()) > 0 && budget.Selects(b, group, b.GetMatchLabels())
+		}); !known && i >= 0 {
+			all = all[:i]
+		}
+	}
+	l.groups[group] = budget.Of(all, group, labels, l.health[group].GetRateOverride())
+	return l.groups[group]
+}
+
+// To returns the limits between a group and the nearest group above it that does not lack some content.
+func (l *Limits) To(group string, urgent bool, lacks func(group string) bool) (r Route) {
+	for first := true; grouppath.Parent(group) != "" && (first || grouppath.Within(group, l.own) && lacks(group)); first = false {
+		parent := grouppath.Parent(group)
+		if p := l.health[group].GetParent(); p != "" && grouppath.Below(group, p) {
+			parent = p
+		}
+		below, above := l.of(group), l.of(parent)
+		r = append(r, Limit{below.Link, group, below.Name, false, below.UrgentExceeds},
+			Limit{above.Children, parent, above.Name, true, above.UrgentExceeds})
+		group = parent
+	}
+	return slices.DeleteFunc(r, func(x Limit) bool {
+		return len(x.Periods) == 0 && x.Override == nil || urgent && x.urgentExceeds
+	})
+}
+
+// Route is the limits that content must pass. It is empty if there are none.
+type Route []Limit
+
+// Limit is the schedule of the link to a group, or of all links from a group to its children.
+type Limit struct {
+	budget.Schedule
+	group, budget        string
+	total, urgentExceeds bool
+}
+
+// Schedules returns the schedules of all limits.
+func (r Route) Schedules() (all budget.Series) {
+	for _, l := range r {
+		all = append(all, l.Schedule)
+	}
+	return all
+}
+
+// Explain describes the lowest limit at a time, and how to lift it. stops reports whether no content passes. It returns
+// nil if there is no limit then.
+func (r Route) Explain(now time.Time) (_ *treev1.Trouble, stops bool) {
+	all := r.Schedules()
+	rate := all.At(now)
+	if rate == budget.Unlimited {
+		return nil, false
+	}
+	l := r[slices.IndexFunc(r, func(l Limit) bool { return l.At(now) == rate })]
+	who := sentence.New("budget-named", "budget %s", l.budget)
+	what := sentence.New("link-to", "the link to %s", l.group)
+	if l.Overridden(now) {
+		who = sentence.New("override-by", "an override by %s", l.Override.GetBy())
+	}
+	fix := sentence.New("fix-budget",
+		"to change that for some time, run fanoutctl budget override %s --rate RATE --for 2h", l.group)
+	if l.total {
+		what = sentence.New("links-from", "all links from %s", l.group)
+		fix = sentence.New("fix-budget-total", "change the budget at headquarters, with fanoutctl apply -f FILE")
+	}
+	var text *sentence.Sentence
+	switch next := all.Next(now); {
+	case rate > 0:
+		text = sentence.New("budget-limits", "%s limits %s to %s", who, what, budget.FormatRate(rate))
+	case next.IsZero():
+		text = sentence.New("budget-stops", "%s stops %s, and no time of the week lets content pass", who, what)
+	default:
+		text = sentence.New("budget-stops-until", "%s stops %s, so content waits for %s", who, what, l.wallClock(now, next))
+	}
+	return causes.New(cause.Budget, text, fix), rate == 0
+}
+
+// wallClock returns a time in the zone of the schedule, with the date unless it is within a day.
+func (l Limit) wallClock(now, at time.Time) string {
+	layout := "15:04"
+	if at.Sub(now) >= 24*time.Hour {
+		layout = "2006-01-02 15:04"
+	}
+	return at.In(l.Zone).Format(layout) + " " + l.Zone.String()
+}

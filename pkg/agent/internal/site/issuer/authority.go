@@ -1,0 +1,294 @@
+package issuer
+
+import (
+	"context"
+	"crypto/sha256"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
+
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/calls"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/join"
+)
+
+// errOutdated means that another member of headquarters has a newer authority.
+var errOutdated = errors.New("its authority is older than that of another member")
+
+// active returns the authority that issues certificates, as all groups know it; nil: none is known.
+func (i *Issuer) active() *catalogv1.Authority { return i.Node.Catalog().Access().GetAuthority() }
+
+// Authority returns the authority of this agent, if it has the current one. New files become current.
+func (i *Issuer) Authority(ctx context.Context) (*identity.Authority, error) {
+	dir := i.Config.Authority.Dir
+	switch {
+	case dir == "":
+		return nil, errors.New("this agent has no authority")
+	case i.Node.Removed():
+		return nil, errors.New("this site was removed from headquarters")
+	}
+	a, err := i.Identity.LoadAuthority(dir)
+	if err != nil {
+		return nil, err
+	}
+	if newer, err := i.judge(a); err != nil || !newer || i.Node.Roster().Root == "" { // without a root, the others learn of it later
+		return a, err
+	}
+	sctx, cancel := context.WithTimeout(ctx, syncTimeout)
+	defer cancel()
+	if err := i.Node.Sync(sctx); err != nil {
+		return nil, err
+	}
+	if newer, err := i.judge(a); err != nil || !newer { // what was known here after a start was old
+		return a, err
+	}
+	first := i.active() == nil
+	if err := i.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetAuthority{
+		SetAuthority: &catalogv1.SetAuthority{Authority: describe(a)}}}); err != nil {
+		return nil, err
+	}
+	if !first {
+		i.Calls.Begin(calls.Call{User: actor, Action: "ReplaceAuthority", Subjects: []string{i.Config.Site}, From: dir,
+			Result: calls.Done, Message: "the files of the authority were changed there"})
+	}
+	return a, nil
+}
+
+// AuthoritySums returns the checksums by which a new site recognizes the fabric. Just after the authority was replaced, this
+// agent's own files still have the old one, whose key may be stolen.
+func (i *Issuer) AuthoritySums(ctx context.Context) (sums [][]byte) {
+	a, err := i.Authority(ctx)
+	if err != nil || !i.Config.TLS.Renew {
+		return i.Identity.AuthoritySums()
+	}
+	for _, c := range identity.Trusted(a.Certificates()) {
+		sums = append(sums, identity.KeySum(c))
+	}
+	return sums
+}
+
+// judge compares an authority with the current one. It returns errOutdated if it is older.
+func (i *Issuer) judge(a *identity.Authority) (newer bool, err error) {
+	own, active := describe(a), i.active()
+	switch {
+	case active != nil && catalog.SameAuthority(own, active):
+		return false, nil
+	case active != nil && (!catalog.NewerAuthority(own, active) || a.ReplacedBy(active.GetKey(), i.known())):
+		return false, errOutdated
+	}
+	return true, nil
+}
+
+// known returns the certificates of authorities that came with this site's own certificate. They show which one came
+// after which, also when old files were restored and look new.
+func (i *Issuer) known() []*x509.Certificate {
+	chain, err := join.ParseChain(i.Identity.Certificate().Certificate)
+	if err != nil {
+		return i.Identity.Authorities()
+	}
+	return append(chain[1:], i.Identity.Authorities()...)
+}
+
+// describe returns what all groups learn about an authority.
+func describe(a *identity.Authority) *catalogv1.Authority {
+	out := &catalogv1.Authority{Key: a.Key(), ChangedAt: timestamppb.New(a.Changed())}
+	out.Trusted = sumsOf(identity.Trusted(a.Certificates()))
+	return out
+}
+
+// sumsOf returns the checksums of certificates, sorted.
+func sumsOf(certs []*x509.Certificate) (sums [][]byte) {
+	for _, c := range certs {
+		sum := sha256.Sum256(c.Raw)
+		sums = append(sums, sum[:])
+	}
+	slices.SortFunc(sums, slices.Compare)
+	return sums
+}
+
+const (
+	// authorityEvery is how often the files of the authority are checked for changes.
+	authorityEvery = 2 * time.Second
+	// copyPause is the longest pause after no other member could send the current ones. The first one is twice authorityEvery.
+	copyPause = 30 * time.Second
+	// copyTimeout bounds the question to one member.
+	copyTimeout = 10 * time.Second
+)
+
+// AuthorityProblem returns why this agent issues no certificates although it should; "" if all is well.
+func (i *Issuer) AuthorityProblem() string {
+	if p := i.authorityProblem.Load(); p != nil {
+		return *p
+	}
+	return ""
+}
+
+// WatchAuthority keeps this agent's authority the same as that of the other members of headquarters, until ctx ends. It
+// tells all groups when the files here change, and gets them from another member when those there are newer.
+func (i *Issuer) WatchAuthority(ctx context.Context) {
+	for pause := authorityEvery; wait.Sleep(ctx, pause); {
+		last := pause
+		pause = authorityEvery
+		_, err := i.Authority(ctx)
+		if errors.Is(err, errOutdated) || i.missing() {
+			if i.Node.Roster().Root == "" || i.Node.Catalog().Member(i.Config.Site) == nil {
+				continue // the others do not know this member yet
+			}
+			if err = i.copyAuthority(ctx); err != nil {
+				pause = min(2*last, copyPause)
+			}
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		text := wording.Error(err)
+		if text != "" && text != i.AuthorityProblem() {
+			i.Logger.Warn("this agent issues no certificates", "error", err)
+		}
+		i.authorityProblem.Store(&text)
+	}
+}
+
+// missing reports whether this agent should have an authority, and has none yet.
+func (i *Issuer) missing() bool {
+	_, err := os.Stat(filepath.Join(i.Config.Authority.Dir, identity.CACertFile))
+	return errors.Is(err, fs.ErrNotExist)
+}
+
+// copyAuthority gets the current authority from another member of headquarters.
+func (i *Issuer) copyAuthority(ctx context.Context) error {
+	active := i.active()
+	if active == nil {
+		return errors.New("no member of headquarters has an authority")
+	}
+	var errs []error
+	for _, addr := range i.next() {
+		res, err := i.askAuthority(ctx, addr, nil)
+		if err != nil {
+			errs = append(errs, fmt.Errorf("%s: %s", addr, wording.Of(err)))
+			continue
+		}
+		a, err := i.Identity.ParseAuthority(identity.AuthorityFiles{Certificates: res.GetCertificates(), Key: res.GetKey(),
+			Retired: res.GetRetired()}, active.GetChangedAt().AsTime())
+		if err == nil && !catalog.SameAuthority(describe(a), active) {
+			err = errors.New("it has another authority than the current one")
+		}
+		if err == nil {
+			err = i.takeAuthority(ctx, a)
+		}
+		if err == nil {
+			i.Logger.Info("this agent issues certificates, too: it got the authority from another member", "address", addr)
+			return nil
+		}
+		errs = append(errs, fmt.Errorf("%s: %w", addr, err))
+	}
+	return fmt.Errorf("getting the current authority from another member: %w", errors.Join(errs...))
+}
+
+// takeAuthority replaces the files of this agent's authority, unless a person has changed them meanwhile, or has put an
+// authority there that has nothing to do with the new one: its key may be nowhere else.
+func (i *Issuer) takeAuthority(ctx context.Context, a *identity.Authority) error {
+	if _, err := i.Authority(ctx); err == nil {
+		return nil
+	}
+	dir := i.Config.Authority.Dir
+	own, err := i.Identity.LoadAuthority(dir)
+	if err == nil && !own.Related(a) {
+		return fmt.Errorf("%s has another authority, which is older; move it away", dir)
+	}
+	return a.Write(dir)
+}
+
+// askAuthority asks another member of headquarters for its authority. The answer has no files if it is the one in have.
+func (i *Issuer) askAuthority(ctx context.Context, addr string, have *catalogv1.Authority) (*joinv1.CopyAuthorityResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, copyTimeout)
+	defer cancel()
+	conn, err := i.Peers.Conn(ctx, addr)
+	if err != nil {
+		return nil, err
+	}
+	return joinv1.NewJoinServiceClient(conn).CopyAuthority(ctx, &joinv1.CopyAuthorityRequest{Have: have})
+}
+
+// Holds reports whether another member of headquarters has the current authority.
+func (i *Issuer) Holds(ctx context.Context, addr string) (bool, error) {
+	_, err := i.askAuthority(ctx, addr, i.active())
+	if status.Code(err) == codes.FailedPrecondition {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// CopyAuthority implements joinv1.JoinServiceServer.
+func (i *Service) CopyAuthority(ctx context.Context, req *joinv1.CopyAuthorityRequest) (*joinv1.CopyAuthorityResponse, error) {
+	id, chain, ok := identity.PeerChain(ctx)
+	if !ok || !i.Config.Headquarters() || !id.IsSite() || id.Group != i.Config.Group {
+		return nil, status.Error(codes.PermissionDenied, "only members of headquarters get the authority")
+	}
+	call := callOf(ctx, id, "CopyAuthority")
+	a, err := i.authorityFor(ctx, id, chain)
+	if err != nil {
+		if status.Code(err) == codes.PermissionDenied {
+			call.Result, call.Message = calls.Denied, status.Convert(err).Message()
+			i.Calls.Begin(call)
+		}
+		return nil, err
+	}
+	if catalog.SameAuthority(describe(a), req.GetHave()) {
+		return &joinv1.CopyAuthorityResponse{}, nil
+	}
+	f, err := a.Files()
+	if err != nil {
+		return nil, status.Error(codes.Internal, wording.Error(err))
+	}
+	i.Calls.Begin(call)(calls.Done, "")
+	return &joinv1.CopyAuthorityResponse{Certificates: f.Certificates, Key: f.Key, Retired: f.Retired}, nil
+}
+
+// authorityFor returns the authority for another member of headquarters. After it was replaced because of a stolen key,
+// this agent accepts certificates of the old one until it has a new one itself. They are not enough here.
+func (i *Service) authorityFor(ctx context.Context, id identity.ID, chain []*x509.Certificate) (*identity.Authority, error) {
+	if err := i.mayCopy(ctx, id, chain[0]); err != nil {
+		return nil, err
+	}
+	a, err := i.Authority(ctx)
+	if err != nil {
+		return nil, status.Error(codes.FailedPrecondition, i.Config.Site+" does not have the current authority: "+wording.Error(err))
+	}
+	if _, err := a.Verify(chain); err != nil {
+		return nil, status.Error(codes.PermissionDenied, "the current authority does not accept the certificate: "+wording.Error(err))
+	}
+	return a, nil
+}
+
+// mayCopy returns an error unless a site is a member of headquarters now.
+func (i *Service) mayCopy(ctx context.Context, id identity.ID, cert *x509.Certificate) error {
+	sctx, cancel := context.WithTimeout(ctx, syncTimeout)
+	defer cancel()
+	if err := i.Node.Sync(sctx); err != nil {
+		return status.Error(codes.Unavailable, "headquarters has no root now: "+wording.Error(err))
+	}
+	m := i.Node.Catalog().Member(id.Site)
+	if m == nil || m.GetRemoved() {
+		return status.Errorf(codes.PermissionDenied, "%s is not a member of headquarters", id.Site)
+	}
+	if err := i.Refuse(id, cert); err != nil {
+		return status.Error(codes.PermissionDenied, wording.Error(err))
+	}
+	return nil
+}

@@ -1,0 +1,60 @@
+package issuer
+
+import (
+	"fmt"
+	"os"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
+
+	"github.com/fanout-io/fanout/internal/auth/htpasswd"
+	"github.com/fanout-io/fanout/internal/domain/commonkeys"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/join"
+)
+
+// equipMember adds to an answer what a new member or standby of headquarters needs to take over from this one.
+func (i *Issuer) equipMember(
+	res *joinv1.JoinResponse, a *identity.Authority, app *join.Application, token *catalogv1.JoinToken,
+) (err error) {
+	res.Standby = token.GetStandby()
+	allowed := i.Config.Rollouts.Checks
+	res.RolloutChecks = &joinv1.RolloutChecks{Any: allowed == nil, Origins: allowed}
+	res.CertificateLifetime = durationpb.New(i.Config.Authority.Lifetime)
+	if res.Htpasswd, err = i.pushPasswords(app, token); err != nil {
+		return fmt.Errorf("copying registry.auth.htpasswd of %s: %w", i.Config.Site, err)
+	}
+	if info, err := os.Stat(i.Config.Registry.Auth.Htpasswd); err == nil {
+		res.HtpasswdChangedAt = timestamppb.New(info.ModTime())
+	}
+	keys, err := commonkeys.Encode(i.Config)
+	if err != nil {
+		return fmt.Errorf("copying notify, oidc and rollouts.logins of %s: %w", i.Config.Site, err)
+	}
+	if res.CommonKeys, err = join.Seal(app.Key, keys); err != nil {
+		return err
+	}
+	res.CommonKeysSignature, err = a.Sign(res.GetCommonKeys())
+	return err
+}
+
+// pushPasswords returns the users of this site's registry, encrypted for a standby, or for a new member whose registry
+// serves its network. People can then push there when this machine is lost.
+func (i *Issuer) pushPasswords(app *join.Application, token *catalogv1.JoinToken) ([]byte, error) {
+	file := i.Config.Registry.Auth.Htpasswd
+	if file == "" || len(token.GetRegistryHosts()) == 0 && !token.GetStandby() {
+		return nil, nil
+	}
+	users, err := files.ReadFile(file)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := htpasswd.Parse(file, users); err != nil { // the new agent would not start
+		return nil, err
+	}
+	return join.Seal(app.Key, users)
+}

@@ -1,0 +1,378 @@
+package notify
+
+import (
+	"bytes"
+	"context"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"net/url"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/text/chinese"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
+	"github.com/fanout-io/fanout/pkg/config"
+)
+
+const (
+	// signatureHeader carries "sha256=" and the HMAC-SHA256 of the body in hex.
+	signatureHeader = "Fanout-Signature"
+	// maxNotices bounds the events that wait for one address. If there are more, the oldest are dropped.
+	maxNotices = 1000
+	// StepAge is for how long the step of a rollout is retried, and how far back a new leader begins.
+	// A problem for a web service is retried as long.
+	StepAge = time.Hour
+	// problemAge is for how long a problem is retried for a chat. The outage that it reports may also keep it from being sent.
+	problemAge = 24 * time.Hour
+	// maxRedirects bounds the redirects that one attempt follows.
+	maxRedirects = 5
+	// noticeTimeout bounds one attempt.
+	noticeTimeout = 10 * time.Second
+	// maxAnswer bounds what is read of an answer, in bytes.
+	maxAnswer = 4 << 10
+	// noticeBackoffMax bounds the wait between two attempts.
+	noticeBackoffMax = time.Minute
+	// maxRefusals is how often a chat may refuse a message before later ones are tried.
+	maxRefusals = 3
+	// maxPassed is how many later messages one attempt tries then.
+	maxPassed = 4
+	// lateAfter is how long a message may wait before it says how old it is.
+	lateAfter = time.Minute
+)
+
+// Event is a CloudEvent 1.0 in its structured form.
+type Event struct {
+	SpecVersion     string    `json:"specversion"`
+	ID              string    `json:"id"`
+	Source          string    `json:"source"`
+	Type            string    `json:"type"`
+	Subject         string    `json:"subject,omitempty"`
+	Time            time.Time `json:"time"`
+	DataContentType string    `json:"datacontenttype"`
+	Data            any       `json:"data"`
+}
+
+// notice is an event that waits to be sent. Its message is for people.
+type notice struct {
+	event   Event
+	message string
+	since   time.Time
+	problem bool // otherwise it is the step of a rollout
+}
+
+// isTooOld reports whether a notice is given up. A web service gets less time, since no event can pass one that it refuses.
+func (n *notifier) isTooOld(x notice) bool {
+	if x.problem && n.isChat() {
+		return time.Since(x.since) > problemAge
+	}
+	return time.Since(x.since) > StepAge
+}
+
+// notifier sends events to one address, in their order: the next one waits until the address accepts the event, or
+// until it is too old. It is safe for concurrent use.
+type notifier struct {
+	to     config.Notify
+	env    *env.Env
+	secret func() (string, error) // empty: requests are not signed
+	Client *http.Client
+	Logger *slog.Logger
+	Count  *prometheus.CounterVec
+	// store keeps the notices that the next leader would not repeat. See waiting.go.
+	store func([]waiting) error
+	// requests has the times at which the last requests to a chat with a rate limit ended. Only Run uses it.
+	requests []time.Time
+	// failed is nil unless the last attempt has failed.
+	failed atomic.Pointer[failure]
+	table  *chinese.Table // nil for English
+
+	mu    sync.Mutex
+	queue []notice
+	wake  chan struct{}
+}
+
+func newNotifiers(e *env.Env, list []config.Notify, logger *slog.Logger, r prometheus.Registerer) ([]*notifier, error) {
+	count := prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "fanout_notifications_total", Help: "Notifications about rollouts and problems, by outcome: sent, again (to be retried), dropped.",
+	}, []string{"outcome"})
+	if err := r.Register(count); err != nil {
+		return nil, err
+	}
+	for _, outcome := range []string{"sent", "again", "dropped"} {
+		count.WithLabelValues(outcome) // so that the first one is an increase from 0
+	}
+	var out []*notifier
+	for _, n := range list {
+		out = append(out, &notifier{
+			to: n, env: e, Client: newClient(e), Logger: logger, Count: count,
+			wake: make(chan struct{}, 1),
+			secret: func() (string, error) {
+				if n.SecretFile == "" {
+					return "", nil
+				}
+				b, err := files.ReadFile(n.SecretFile)
+				if err != nil {
+					return "", fmt.Errorf("reading notify.secretFile: %w", err)
+				}
+				secret := textfile.Value(b)
+				if secret == "" { // while it is being replaced
+					return "", fmt.Errorf("notify.secretFile is empty")
+				}
+				return secret, nil
+			},
+		})
+	}
+	return out, nil
+}
+
+// newClient returns a client that follows no redirect that changes the scheme or drops the body. It keeps no connection,
+// since one may die unnoticed in the hours between two requests.
+func newClient(e *env.Env) *http.Client {
+	transport := e.Transport()
+	transport.DialContext, transport.DisableKeepAlives = e.DialWithin(noticeTimeout), true
+	return &http.Client{Transport: transport, CheckRedirect: func(req *http.Request, via []*http.Request) error {
+		switch {
+		case req.URL.Scheme != via[0].URL.Scheme:
+			return fmt.Errorf("redirected from %s to %s", via[0].URL.Scheme, req.URL.Scheme)
+		case req.Method != http.MethodPost:
+			return fmt.Errorf("status %d: the address redirects to a page, which would not get the message", req.Response.StatusCode)
+		case len(via) > maxRedirects:
+			return fmt.Errorf("more than %d redirects", maxRedirects)
+		}
+		return nil
+	}}
+}
+
+// add queues notices. A chat gets only those that have a message.
+func (n *notifier) add(list ...notice) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	mustStore := false
+	for _, x := range list {
+		waitsAlready := slices.ContainsFunc(n.queue, func(y notice) bool { return y.event.ID == x.event.ID })
+		if waitsAlready || n.isChat() && x.message == "" {
+			continue
+		}
+		x.since = time.Now()
+		n.queue = append(n.queue, x)
+		mustStore = mustStore || !n.isRepeated(x)
+	}
+	if excess := len(n.queue) - maxNotices; excess > 0 {
+		n.queue = n.queue[excess:]
+		n.Count.WithLabelValues("dropped").Add(float64(excess))
+	}
+	if mustStore {
+		n.keep()
+	}
+	select {
+	case n.wake <- struct{}{}:
+	default:
+	}
+}
+
+// first returns the events to send next. most limits their number.
+func (n *notifier) first(most int) []notice {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return slices.Clone(n.queue[:min(most, len(n.queue))])
+}
+
+// done removes the first event, unless it was dropped meanwhile.
+func (n *notifier) done(id string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if len(n.queue) == 0 || n.queue[0].event.ID != id {
+		return
+	}
+	wasStored := !n.isRepeated(n.queue[0])
+	n.queue = n.queue[1:]
+	if wasStored {
+		n.keep()
+	}
+}
+
+// drop gives up the first event.
+func (n *notifier) drop(id string, reason error) {
+	n.Count.WithLabelValues("dropped").Inc()
+	n.Logger.Warn("dropped a notification that could not be sent", "address", loggable(n.to), "id", id, "error", reason)
+	n.done(id)
+}
+
+// Run sends events until ctx ends.
+func (n *notifier) Run(ctx context.Context) {
+	for failures, refusals := 0, 0; ; {
+		most := 1
+		if refusals >= maxRefusals {
+			most += maxPassed
+		}
+		next := n.first(most)
+		if len(next) == 0 {
+			select {
+			case <-ctx.Done():
+				return
+			case <-n.wake:
+			}
+			continue
+		}
+		oldest := next[0]
+		if oldest.problem && n.isTooOld(oldest) { // another leader may have reported its end
+			n.drop(oldest.event.ID, errors.New("it is too old"))
+			continue
+		}
+		err := n.sendOneOf(ctx, next)
+		n.noteResult(err)
+		if err == nil {
+			failures, refusals = 0, 0
+			continue
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		pause := queue.Delay(n.env, failures, noticeBackoffMax, 0)
+		if asked, ok := errors.AsType[retryAfter](err); ok {
+			pause = max(pause, time.Duration(asked))
+		}
+		failures++
+		if errors.As(err, new(refusal)) {
+			refusals++
+		}
+		if n.isTooOld(oldest) {
+			n.drop(oldest.event.ID, err)
+		} else {
+			n.Count.WithLabelValues("again").Inc()
+			n.Logger.Info("failed to send a notification", "address", loggable(n.to), "id", oldest.event.ID, "error", err, "retry_in", pause)
+		}
+		if !wait.Sleep(ctx, pause) {
+			return
+		}
+	}
+}
+
+// sendOneOf sends the first of some events that is not refused. If a chat takes a message right after it has refused
+// others, their texts were the reason. They are dropped, since a message must never arrive after a later one.
+func (n *notifier) sendOneOf(ctx context.Context, list []notice) error {
+	var refused []error
+	for _, x := range list {
+		err := n.sendPaced(ctx, x)
+		if errors.As(err, new(refusal)) {
+			refused = append(refused, err)
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		for i, reason := range refused {
+			n.drop(list[i].event.ID, reason)
+		}
+		n.Count.WithLabelValues("sent").Inc()
+		n.done(x.event.ID)
+		return nil
+	}
+	return refused[0]
+}
+
+// sendPaced sends an event as soon as the rate limit of the chat allows it.
+func (n *notifier) sendPaced(ctx context.Context, next notice) error {
+	limit := chats[n.to.Format].perMinute
+	if limit == 0 {
+		return n.send(ctx, next)
+	}
+	if len(n.requests) == limit {
+		if !wait.Sleep(ctx, time.Until(n.requests[0].Add(time.Minute+time.Second))) {
+			return ctx.Err()
+		}
+		n.requests = n.requests[1:]
+	}
+	err := n.send(ctx, next)
+	n.requests = append(n.requests, time.Now())
+	return err
+}
+
+func (n *notifier) send(ctx context.Context, next notice) error {
+	secret, err := n.secret()
+	if err != nil {
+		return err
+	}
+	address, err := n.to.Address()
+	if err != nil {
+		return err
+	}
+	contentType, check := "application/cloudevents+json; charset=UTF-8", func([]byte) error { return nil }
+	var content any = next.event
+	if c, isChat := chats[n.to.Format]; isChat {
+		now := n.env.Now()
+		if time.Since(next.since) > lateAfter { // a new root may have sent later messages meanwhile
+			next.message += "\n" + Message{sentence.New("chat-delayed", "Delayed since %s", localTime(next.since))}.in(n.table)
+		}
+		content, contentType, check = c.body(next.message, secret, now), "application/json; charset=UTF-8", c.check
+		if c.sign != nil && secret != "" {
+			address = c.sign(address, secret, now)
+		}
+	}
+	body, err := json.Marshal(content)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, noticeTimeout)
+	defer cancel()
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, address, bytes.NewReader(body))
+	if err != nil {
+		return err
+	}
+	req.Header.Set("Content-Type", contentType)
+	req.Header.Set("User-Agent", "fanoutd")
+	if !n.isChat() {
+		req.Header.Set(signatureHeader, signature(secret, body))
+	}
+	resp, err := n.Client.Do(req)
+	if err != nil {
+		return wording.WithoutURL(err)
+	}
+	defer resp.Body.Close()
+	answer, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
+	switch {
+	case resp.StatusCode == http.StatusTooManyRequests:
+		return tooManyRequests(resp.Header)
+	case resp.StatusCode == http.StatusBadRequest && n.isChat(): // Slack and Teams refuse a message so
+		if err := check(answer); errors.Is(err, errBusy) {
+			return err
+		}
+		return refusal("status 400")
+	case resp.StatusCode < 200 || resp.StatusCode > 299:
+		return fmt.Errorf("status %d", resp.StatusCode)
+	case err != nil:
+		return wording.WithoutURL(err)
+	}
+	return check(answer)
+}
+
+// loggable returns what may be logged of an address: its host, or the file that has it.
+func loggable(n config.Notify) string {
+	if u, err := url.Parse(n.URL); err == nil && n.URLFile == "" {
+		return u.Host
+	}
+	return n.URLFile
+}
+
+// signature returns the value of the signature header for a body.
+func signature(secret string, body []byte) string {
+	mac := hmac.New(sha256.New, []byte(secret))
+	mac.Write(body)
+	return "sha256=" + hex.EncodeToString(mac.Sum(nil))
+}

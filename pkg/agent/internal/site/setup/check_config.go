@@ -1,0 +1,154 @@
+// Package setup turns a configuration into what an agent is built from: certificates, keys, the socket, and the
+// settings of its libraries. It reads files and checks them. It has no state and makes no connections.
+package setup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"google.golang.org/grpc"
+
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/faults"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+// Check reports why an agent can't start with a configuration. It reads the files that the configuration
+// names. It writes nothing and connects to nothing. anyTime accepts a certificate that is not valid now.
+func Check(cfg *config.Config, anyTime bool) error {
+	id, identityErr := LoadIdentity(nil, cfg, anyTime, nil)
+	_, certErr := LoadHTTPCert(cfg)
+	_, accessErr := LoadRegistryAccess(cfg, id, nil, slog.New(slog.DiscardHandler))
+	_, loginErr := LoadLogin(nil, cfg)
+	_, trustErr := LoadTrust(cfg, slog.New(slog.DiscardHandler))
+	_, initialErr := LoadInitialAccess(cfg)
+	return errors.Join(identityErr, certErr, accessErr, loginErr, trustErr, initialErr, checkPaths(cfg),
+		checkRegistryConfig(cfg.Registry),
+		checkTreeConfig(cfg), CheckReporterToken(cfg))
+}
+
+// Warnings returns the settings with which an agent starts, but does not work as the file intends.
+func Warnings(cfg *config.Config) []config.Warning {
+	warnings := cfg.Warnings()
+	if err := catalog.ValidateSettings(desired.Settings(cfg)); err != nil {
+		warnings = append(warnings, config.Warning{Fix: "correct that key", Problem: fmt.Sprintf(
+			"the group will not take labels, subscribe, publish and drift from this file: %v", err)})
+	}
+	if file := cfg.Webhook.SecretFile; file != "" {
+		if secret, err := files.ReadFile(file); err == nil && textfile.Value(secret) == "" {
+			warnings = append(warnings, config.Warning{Fix: "write the secret into it", Problem: fmt.Sprintf(
+				"webhook.secretFile %s is empty, so notifications are taken from anybody", file)})
+		}
+	}
+	for _, n := range cfg.Notify {
+		if _, err := n.Address(); err != nil {
+			warnings = append(warnings, config.Warning{Fix: "correct that file; it is read for each notification", Problem: fmt.Sprintf(
+				"notifications are not sent: %v", err)})
+		}
+	}
+	if dir := cfg.Authority.Dir; dir != "" {
+		_, err := identity.LoadAuthority(dir, cfg.TLS.TrustDomain)
+		_, missing := os.Stat(filepath.Join(dir, identity.CACertFile))
+		if err != nil && (!errors.Is(missing, fs.ErrNotExist) || len(cfg.Raft.Members) < 2) { // else another member sends it
+			fix := "correct authority.dir"
+			if errors.Is(err, identity.ErrNotYetValid) {
+				fix = FixEarlyAuthority
+			}
+			warnings = append(warnings, config.Warning{Fix: fix, Problem: fmt.Sprintf(
+				"this agent can't issue certificates: %v", err)})
+		}
+	}
+	return append(append(warnings, warnRegistryCert(cfg)...), readableSecrets(cfg)...)
+}
+
+// FixEarlyAuthority is what a person does about a certificate authority that is not valid yet.
+const FixEarlyAuthority = "check the date here; if it is right, the certificate authority was made while a clock was ahead: " +
+	"wait until it begins, or install headquarters again if it is new"
+
+// checkPaths reports files in the place of folders or of the socket.
+func checkPaths(cfg *config.Config) error {
+	var errs []error
+	for _, p := range []struct{ key, path string }{
+		{"dataDir", cfg.DataDir}, {"registry.data", cfg.Registry.Data}, {"fabric.socket", filepath.Dir(cfg.Fabric.Socket)},
+	} {
+		if file := fileInPath(p.path); file != "" {
+			errs = append(errs, fmt.Errorf("%s: %s is a file, and must be a folder; choose another path", p.key, file))
+		}
+	}
+	if _, err := socketGroup(cfg.Fabric); err != nil {
+		errs = append(errs, err)
+	}
+	if fi, err := os.Lstat(cfg.Fabric.Socket); err == nil && fi.Mode()&os.ModeSocket == 0 {
+		errs = append(errs, fmt.Errorf("fabric.socket: %s exists and is not a socket; choose another path", cfg.Fabric.Socket))
+	}
+	return errors.Join(errs...)
+}
+
+// fileInPath returns the part of a path that is a file; empty: there is none.
+func fileInPath(path string) string {
+	for path != "" {
+		if fi, err := os.Stat(path); err == nil {
+			if fi.IsDir() {
+				return ""
+			}
+			return path
+		}
+		above := filepath.Dir(path)
+		if above == path {
+			return ""
+		}
+		path = above
+	}
+	return ""
+}
+
+func checkRegistryConfig(r config.Registry) error {
+	if r.Type == "none" {
+		return nil
+	}
+	rc := ConfiguredRegistry(r)
+	if r.Type == "embedded" {
+		rc.URL = "http://127.0.0.1" // the real one is known once it listens
+	}
+	_, err := registry.New(rc)
+	return err
+}
+
+func checkTreeConfig(cfg *config.Config) error {
+	tc := ConfiguredTree(cfg)
+	tc.Incarnation = "unknown" // it is in the data directory
+	tc.Dial = func(context.Context, string) (grpc.ClientConnInterface, error) {
+		return nil, errors.New("not connected")
+	}
+	return tree.Check(tc)
+}
+
+// Faults returns the faults of a configuration, and of the access file that it names.
+func Faults(cfg *config.Config) []string {
+	out := slices.Clone(cfg.Faults)
+	table, _ := LoadInitialAccess(cfg) // Check reports the error
+	for _, text := range append(faults.Patterns(table, cfg.Group), faults.GrantsOnly(table)...) {
+		out = append(out, "access.initial: "+cfg.Access.Initial+": "+text)
+	}
+	return out
+}
+
+// RefuseFaults returns an error if a configuration has faults. An agent still starts with them.
+func RefuseFaults(cfg *config.Config) error {
+	if found := Faults(cfg); len(found) > 0 {
+		return errors.New(faults.Join(found))
+	}
+	return nil
+}

@@ -1,0 +1,144 @@
+package setup
+
+import (
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/auth/htpasswd"
+	"github.com/fanout-io/fanout/internal/domain/serving"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/names/hosts"
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/naming"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/identity"
+)
+
+// RegistryAccess is how the embedded registry is reached, and by whom.
+type RegistryAccess struct {
+	// TLS is nil if it serves plain HTTP, which only loopback addresses and registries without users do.
+	TLS *tls.Config
+	// Cert returns the certificate of registry.tls. It is nil if none is configured.
+	Cert func() *tls.Certificate
+	// Auth is nil if everybody may push.
+	Auth *registry.EmbeddedAuth
+}
+
+// LoadRegistryAccess reads the certificate and the users of the embedded registry. id may be nil. table returns the
+// roles of users with a certificate.
+func LoadRegistryAccess(
+	cfg *config.Config, id *identity.Source, table func(cs tls.ConnectionState, push bool) (*catalogv1.Access, error),
+	log *slog.Logger,
+) (a RegistryAccess, err error) {
+	r := cfg.Registry
+	if r.Type != "embedded" {
+		return a, nil
+	}
+	if r.TLS.Cert != "" {
+		pair, err := files.NewReloaded(log, func(contents [][]byte) (*tls.Certificate, error) {
+			cert, err := tls.X509KeyPair(contents[0], contents[1])
+			return &cert, err
+		}, r.TLS.Cert, r.TLS.Key)
+		if err != nil {
+			return a, fmt.Errorf("loading registry.tls: %w", err)
+		}
+		a.Cert = pair.Get
+		a.TLS = &tls.Config{MinVersion: tls.VersionTLS12,
+			GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return pair.Get(), nil }}
+	}
+	if !r.Auth.Enabled() {
+		return a, nil
+	}
+	a.Auth = &registry.EmbeddedAuth{Htpasswd: r.Auth.Htpasswd, AnonymousPull: r.Auth.AnonymousPull}
+	if id != nil {
+		if a.TLS == nil {
+			a.TLS = &tls.Config{MinVersion: tls.VersionTLS12,
+				GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+					cert, _ := id.RegistryCertificate()
+					return cert, nil
+				}}
+		}
+		a.TLS.ClientAuth = tls.RequestClientCert
+		a.Auth.Certificate = func(cs tls.ConnectionState, repository string, push bool) error {
+			user, err := certificateUser(id, cfg.Group, cs)
+			if err != nil {
+				return err
+			}
+			action := access.Action{Verb: access.View, Group: cfg.Group}
+			if push {
+				action.Verb, action.Repositories = access.Publish, []string{repository}
+			}
+			roles, err := table(cs, push)
+			if err != nil {
+				return err
+			}
+			return access.Check(roles, user, action)
+		}
+	}
+	return a, CheckUsers(r.Auth.Htpasswd)
+}
+
+// openKey is the key in the store of the result of RegistryOpenSince.
+const openKey = "registry-open"
+
+// RegistryOpenSince returns since when everybody can push to the embedded registry: since the first start of the
+// agent that found it open. It is zero if a push needs a login.
+func RegistryOpenSince(cfg *config.Config, s naming.Store) (since time.Time, err error) {
+	if err := s.ReadValue(openKey, &since); err != nil || cfg.OpenRegistry() != since.IsZero() {
+		return since, err
+	}
+	if !since.IsZero() {
+		return time.Time{}, s.PutValue(openKey, nil)
+	}
+	since = time.Now()
+	return since, s.WriteValue(openKey, since)
+}
+
+// CheckUsers checks the file registry.auth.htpasswd.
+func CheckUsers(file string) error {
+	if file == "" {
+		return nil
+	}
+	content, err := files.ReadFile(file)
+	if err == nil {
+		_, err = htpasswd.Parse(file, content)
+	}
+	if err != nil {
+		return fmt.Errorf("registry.auth.htpasswd: %w", err)
+	}
+	return nil
+}
+
+// certificateUser returns the owner of a client certificate: a user of the whole tree, of this group, or of one above
+// it. Sites are refused: agents exchange images among themselves, and each gets only what its group subscribes to.
+func certificateUser(id *identity.Source, group string, cs tls.ConnectionState) (p access.Person, err error) {
+	peer, err := id.Verify(cs)
+	switch {
+	case err != nil:
+		return p, fmt.Errorf("the client certificate is not accepted: %w", err)
+	case !peer.IsUser():
+		return p, errors.New("the client certificate is of a site; use one of a user")
+	case peer.Group != "" && !grouppath.Within(group, peer.Group):
+		return p, fmt.Errorf("%s may use registries of %s only", peer.User, peer.Group)
+	}
+	return access.Person{Name: access.NameOf(peer.Group, peer.User)}, nil
+}
+
+// warnRegistryCert warns of a certificate with which docker would refuse the embedded registry.
+func warnRegistryCert(cfg *config.Config) []config.Warning {
+	file := serving.CertFile(cfg)
+	if certs, _ := serving.ReadCertificates(file); len(certs) == 0 || len(hosts.Of(certs[0])) > 0 {
+		return nil
+	}
+	return []config.Warning{{
+		Problem: fmt.Sprintf("registry.listen serves HTTPS with %s, which names no host, so docker refuses it", file),
+		Fix:     "give the site a host name (docs/embedded.md), issue the certificate again with --dns HOST, or set registry.tls",
+	}}
+}

@@ -1,0 +1,63 @@
+package setup
+
+import (
+	"fmt"
+	"log/slog"
+	"strings"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/calls"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/tree"
+	"github.com/fanout-io/fanout/pkg/trust"
+)
+
+// signingKey is the content of trust.key.
+type signingKey struct {
+	signer   *trust.Signer
+	document []byte
+}
+
+// LoadTrust reads the keys for signed records. A changed signing key is read again.
+func LoadTrust(cfg *config.Config, log *slog.Logger) (t tree.Trust, err error) {
+	c := cfg.Trust
+	if c.Root == "" {
+		return t, nil
+	}
+	data, err := files.ReadFile(c.Root)
+	if err != nil {
+		return t, fmt.Errorf("reading trust.root: %w", err)
+	}
+	if t.Roots, err = trust.DecodePublic(data); err != nil {
+		return t, fmt.Errorf("trust.root: %s: %w", c.Root, err)
+	}
+	t.Signed = c.Records == "signed"
+	if c.Key == "" {
+		return t, nil
+	}
+	file, err := files.NewReloaded(log, func(contents [][]byte) (k signingKey, err error) {
+		k.signer, k.document, _, err = trust.DecodeSigning(t.Roots, contents[0])
+		return k, err
+	}, c.Key)
+	if err != nil {
+		return t, fmt.Errorf("trust.key: %s: %w", c.Key, err)
+	}
+	t.Signing = func() (*trust.Signer, []byte, error) {
+		k := file.Get()
+		return k.signer, k.document, nil
+	}
+	return t, nil
+}
+
+// LogSigningKeys adds to the log of calls that headquarters takes over another list of signing keys. fanoutctl trust
+// creates such lists, and calls no agent.
+func LogSigningKeys(log *calls.Log, cfg *config.Config, signer *trust.Signer, d *trust.Document) {
+	ids := make([]string, len(d.Keys))
+	for i, k := range d.Keys {
+		ids[i] = trust.KeyID(k)
+	}
+	log.Begin(calls.Call{User: "fanoutd", Action: "ReplaceSigningKeys", Subjects: []string{cfg.Site},
+		From: cfg.Trust.Key, Result: calls.Done, Message: fmt.Sprintf("list %d names %s until %s; %s signs", d.Version,
+			strings.Join(ids, " and "), d.Ends.UTC().Format(time.DateOnly), signer.ID())})
+}

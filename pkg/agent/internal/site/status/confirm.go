@@ -1,0 +1,131 @@
+package status
+
+import (
+	"slices"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/trust"
+)
+
+// Confirmable reports whether a site should show a ref by its report, or may still show it. Its registry may have
+// changed since, so it is worth asking.
+func (v Verdict) Confirmable() bool {
+	return v.State.Is(states.Delivered, states.Held, states.Expired)
+}
+
+// Shown returns the digest that a site shows, as far as it knows.
+func Shown(r trust.Receipt) string {
+	if r.Asked {
+		return r.Shown
+	}
+	return r.Digest
+}
+
+// withHop takes the verdict of another agent, except where the reader knows better. That agent may have an older record,
+// another history, or a record that a group on the route has changed.
+func (v Verdict) withHop(hop *adminv1.WhyHop, g Group) Verdict {
+	state := states.Of(hop)
+	switch {
+	case state == states.NoRegistry:
+	case v.Cause == Cloned, // whichever agent has answered
+		v.State == states.Unsubscribed && state != states.Unknown,
+		catalog.IsPurge(v.record) && !hop.GetLive(): // such a hop does not say whether the tag is deleted
+		return v
+	}
+	v.State, v.Cause, v.Digest, v.Pending = state, Relayed, hop.GetDigest(), nil
+	showsOther := hop.GetLive() && hop.GetReason() == "" && v.Digest != "" && v.Digest != v.Want
+	switch {
+	case state != states.Delivered:
+	case hop.GetRevision() < v.record.GetRevision():
+		v.State, v.Cause = states.Waiting, NotReceived
+	case g.OtherHistory:
+		v.State, v.Cause = states.Unknown, OtherHistory
+	case showsOther && g.Newest:
+		v.Digest = v.Want
+		return v.withAnswer(trust.Receipt{Revision: hop.GetRevision(), Digest: hop.GetDigest()}, g.Reader)
+	}
+	return v
+}
+
+// withAnswer compares the digest that a site is expected to show with its own answer.
+func (v Verdict) withAnswer(r trust.Receipt, reader string) Verdict {
+	expected, shown := v.Digest, Shown(r)
+	isRefused := r.Refusal != "" && shown == "" && r.Digest == expected
+	hasNews := r.Revision > v.record.GetRevision() && grouppath.Parent(reader) != ""
+	knowsNothing := !r.Asked && r.Revision == 0
+	is := func(state states.Ref, reason *sentence.Sentence, problem *treev1.Trouble) Verdict {
+		v.State, v.Cause, v.reason, v.problem = state, Answered, reason, problem
+		return v
+	}
+	v.answer = &r
+	switch {
+	case v.State == states.Expired:
+		v.Digest = shown
+		if shown != "" && shown == v.Want {
+			return is(states.Delivered, causes.Summary(v.expired()), nil)
+		}
+		return v
+	case isRefused:
+		return is(states.Failed, nil, causes.Refusal(r.Refusal, r.Fix))
+	case shown == expected:
+		return v
+	case hasNews, knowsNothing:
+		v.answer = nil
+		return v
+	}
+
+	v.Digest = shown
+	rec := catalog.Project(v.record, v.site.GetGroup())
+	wasDelivered := shown == rec.GetTarget().GetDigest() || slices.Contains(rec.GetHistory(), shown)
+	isUsersPush := !wasDelivered || grouppath.Parent(v.site.GetGroup()) == ""
+	switch {
+	case catalog.Purges(v.record, shown):
+		v.Purge = states.PurgeWaits
+		return is(states.Waiting, DescribeChange(shown), nil)
+	case expected == "" && isUsersPush: // the deletion was carried out
+		return is(v.State, sentence.New("set-after-deletion", "the tag was set there after its deletion"), nil)
+	case catalog.Optional(rec):
+		t := causes.Expired(catalog.RefOf(rec), true)
+		if catalog.Tombstone(v.record) {
+			t.Mend, t.MendSentence = "", nil // there is nothing to undo
+		}
+		return is(states.Expired, nil, t)
+	case r.Accepted:
+		return is(states.Accepted, nil, causes.DifferenceAccepted())
+	case r.Digest == expected:
+		return is(states.Waiting, DescribeChange(shown), nil)
+	case r.Revision < v.record.GetRevision():
+		return is(states.Waiting, nil, otherImage(v.site, shown, reader))
+	}
+	return is(states.Drifted, nil, otherImage(v.site, shown, reader))
+}
+
+// otherImage is the problem of a site that took another image for the one that headquarters published, or none.
+func otherImage(s *treev1.SiteHealth, shown, reader string) *treev1.Trouble {
+	what := sentence.New("other-image", "the site itself says that it shows another image than headquarters published")
+	if shown == "" {
+		what = sentence.New("no-image", "the site itself says that it does not show the image that headquarters published")
+	}
+	fix := sentence.New("fix-run-doctor", "run fanoutctl doctor at %s", s.GetSite())
+	if s.GetGroup() != reader {
+		fix = sentence.New("fix-other-image", "check the agents of %s: they, or a group above them, pass on other records "+
+			"than headquarters published; signed records prevent that", grouppath.Parent(s.GetGroup()))
+	}
+	return causes.New(cause.OtherImage, what, fix)
+}
+
+// DescribeChange describes what a registry shows that its agent has not processed yet.
+func DescribeChange(digest string) *sentence.Sentence {
+	if digest == "" {
+		return sentence.New("lost-just-now", "its registry does not have it now, which the agent is about to check")
+	}
+	return sentence.New("changed-just-now", "its registry shows %s now, which the agent is about to check", digest)
+}

@@ -1,0 +1,68 @@
+package status
+
+import (
+	"slices"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/domain/budget"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/budgets"
+)
+
+// FastLink stands in for a capacity that is not known, in bytes per second. The estimate is then a lower bound.
+const FastLink = 1 << 37
+
+// Link is what is known of the link from a group to its parent.
+type Link struct {
+	// Bytes have still to cross it.
+	Bytes int64
+	// Capacity is the bytes per second that it was measured to carry, and Rate those that it carries now. 0: not known.
+	Capacity, Rate int64
+	// Limits are the budgets and the configured limits that the content must pass.
+	Limits budget.Series
+}
+
+// Finish returns when content that begins now has crossed some links. Sites forward content while they receive it, so
+// the slowest link counts. It returns false if that takes more than a year, or if the speed of a link is not known and
+// no limit applies now.
+func Finish(now time.Time, links ...Link) (end time.Time, known bool) {
+	end = now
+	limited := slices.ContainsFunc(links, func(l Link) bool { return l.Limits.At(now) != budget.Unlimited })
+	for _, l := range links {
+		speed, limit := l.Capacity, l.Limits.At(now)
+		switch {
+		case l.Rate > 0 && (limit == budget.Unlimited || 8*l.Rate < limit/2): // else it shows only the limit
+			speed = l.Rate
+		case speed == 0 && limited:
+			speed = FastLink
+		}
+		t, known := l.Limits.Finish(now, l.Bytes, 8*speed)
+		if !known {
+			return time.Time{}, false
+		}
+		if t.After(end) {
+			end = t
+		}
+	}
+	return end, true
+}
+
+// Route returns the links that content crosses to a group, and all limits on them. own is the link of that group, and
+// above returns that of a group above it. The route ends below the first link that has no bytes to carry. No link
+// counts with more bytes than the one below it.
+func Route(
+	limits *budgets.Limits, group string, urgent bool, own Link, above func(group string) Link,
+) ([]Link, budgets.Route) {
+	own.Limits = limits.To(group, urgent, func(string) bool { return false }).Schedules()
+	links := []Link{own}
+	all := limits.To(group, urgent, func(group string) bool {
+		l := above(group)
+		if l.Bytes = min(l.Bytes, links[len(links)-1].Bytes); l.Bytes > 0 {
+			links = append(links, l)
+		}
+		return l.Bytes > 0
+	})
+	for i := range links[1:] {
+		links[i+1].Limits = all.Schedules()
+	}
+	return links, all
+}

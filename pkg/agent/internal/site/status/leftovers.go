@@ -1,0 +1,119 @@
+package status
+
+import (
+	"slices"
+	"strings"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/names/tagfilter"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// Leftover says whether a site still serves a tag that its group no longer wants.
+type Leftover int
+
+// What a report says of such a tag.
+const (
+	NoLeftover         Leftover = iota // also if the agent is too old to report any
+	LeftoverListed                     // the site serves it
+	LeftoverUnlisted                   // the repository has more leftovers than the site lists
+	LeftoverUnreported                 // the report is from before the group stopped wanting the tag, or there is none
+)
+
+// knowsLeftovers reports whether a site's list of leftovers would have a record that its group does not want.
+func knowsLeftovers(h *treev1.SiteHealth, record *catalogv1.Record, g Group) bool {
+	report := h.GetLeftovers()
+	switch {
+	case g.Unsubscribed != NotKept && !catalog.MatchScope(g.Stored.GetLeftovers(), record.GetRepository()):
+		return true
+	case !HasReported(h):
+		return false
+	case report == nil: // an older agent never lists any
+		return true
+	case g.Unsubscribed == NotSubscribed:
+		return !includes(report.GetFollowed(), record.GetRepository())
+	case g.Unsubscribed == NotSelected:
+		return report.GetFilterSum() == tagfilter.Sum(g.Stored.GetKeepRule().GetTags())
+	}
+	return report.GetFollowed() != nil && (g.Stored.GetKeep() == 0 || report.GetRevision() >= record.GetRevision())
+}
+
+func searchLeftovers(report *treev1.Leftovers, repo string, match func(*treev1.LeftoverTag) bool) (Leftover, *treev1.LeftoverTag) {
+	for _, tag := range report.GetTags() {
+		if tag.GetRepository() == repo && match(tag) {
+			return LeftoverListed, tag
+		}
+	}
+	covers := func(name string) bool {
+		prefix, isPrefix := strings.CutSuffix(name, "**")
+		return name == repo || isPrefix && strings.HasPrefix(repo, prefix)
+	}
+	if slices.ContainsFunc(report.GetUnlisted(), covers) {
+		return LeftoverUnlisted, nil
+	}
+	return NoLeftover, nil
+}
+
+// leftover returns what the site still shows of a record that its group does not want.
+func (v Verdict) leftover(g Group) (Leftover, string) {
+	if !knowsLeftovers(v.site, v.record, g) {
+		return LeftoverUnreported, ""
+	}
+	report := v.site.GetLeftovers()
+	isTag := func(t *treev1.LeftoverTag) bool { return t.GetTag() == v.record.GetTag() }
+	state, tag := searchLeftovers(report, v.record.GetRepository(), isTag)
+	if state != LeftoverUnlisted || g.Unsubscribed == NotSubscribed {
+		return state, tag.GetDigest()
+	}
+	// Tags of followed repositories come first. So all of them are listed if the list has room for another one.
+	isDropped := func(t *treev1.LeftoverTag) bool { return !includes(report.GetFollowed(), t.GetRepository()) }
+	if slices.ContainsFunc(report.GetTags(), isDropped) {
+		return NoLeftover, ""
+	}
+	return LeftoverUnlisted, ""
+}
+
+// LeftoverProblem describes a tag that the site still serves, or may serve. It returns nil if the site reports none.
+func (v Verdict) LeftoverProblem() *treev1.Trouble {
+	group, tag := v.site.GetGroup(), v.record.GetTag()
+	switch {
+	case v.Leftover != LeftoverListed && v.Leftover != LeftoverUnlisted:
+		return nil
+	case v.Cause == NotSubscribed:
+		return droppedProblem(group, v.record, tag, v.Digest)
+	}
+	name := cause.NotKept
+	if v.Cause == NotSelected {
+		name = cause.Unsubscribed
+	}
+	return causes.New(name,
+		sentence.Join(stillServes(tag, v.Digest), sentence.New("leftover-unkept", "%s no longer keeps this tag", group)),
+		sentence.New("fix-leftover-unkept",
+			"the site removes the tag when its group is not frozen, and the images that replace it have arrived"))
+}
+
+// droppedProblem describes a leftover in a repository that a group no longer gets.
+func droppedProblem(group string, record *catalogv1.Record, tag, digest string) *treev1.Trouble {
+	repo := record.GetRepository()
+	fix := sentence.New("fix-leftover-dropped", "let the group get the repository again; or leave it out of its "+
+		"subscription, and remove its tags there: fanoutctl deletions allow --group %s %s", group, repo)
+	if catalog.IsPurge(record) { // without its tag, the image could still be pulled by its digest
+		fix = sentence.New("fix-leftover-purged", "let the group get the repository again until the purge is done")
+	}
+	return causes.New(cause.Unsubscribed,
+		sentence.Join(stillServes(tag, digest), sentence.New("leftover-dropped", "%s no longer gets %s", group, repo)), fix)
+}
+
+// stillServes names a leftover. The digest is empty if the site does not list it.
+func stillServes(tag, digest string) *sentence.Sentence {
+	if digest == "" {
+		return sentence.New("leftover-unlisted", "the site may still serve it, since it has more leftover tags than it lists")
+	}
+	return sentence.New("leftover", "the site still serves %s with the tag %s", digests.Short(digest), tag)
+}

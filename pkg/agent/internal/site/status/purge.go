@@ -1,0 +1,75 @@
+package status
+
+import (
+	"cmp"
+	"slices"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// withPurge replaces the state of a tag by that of its purge. A site counts as purged only if it says so: an older agent
+// also reports that it has deleted the tag.
+func (v Verdict) withPurge() Verdict {
+	if v.State.Is(states.Unknown, states.NoRegistry) {
+		return v
+	}
+	if v.State == states.Unsubscribed {
+		return v.withUnreachedPurge()
+	}
+	h, report, revision := v.site, v.site.GetPurges(), v.record.GetRevision()
+	deleted := v.State == states.Delivered
+	var open *treev1.OpenPurge
+	if i := slices.IndexFunc(report.GetOpen(), func(p *treev1.OpenPurge) bool { return p.GetRevision() == revision }); i >= 0 {
+		open = report.GetOpen()[i]
+	}
+	v.Purge = states.PurgeWaits
+	switch state, t := open.GetState(), open.GetTrouble(); {
+	case slices.Contains(report.GetDone(), revision) && deleted:
+		v.Purge = states.Purged
+	case state == states.PurgeAwaitsGC && deleted:
+		return v.purging(states.Delivered, state,
+			sentence.New("purge-awaits-gc", "the image is deleted; its layers stay until the registry's garbage collection"), nil)
+	case state == states.PurgeKept:
+		kept := sentence.New("purge-kept", "the image stays, since another tag or a pin has it")
+		return v.purging(states.Accepted, state, cmp.Or(causes.Summary(t), kept), t)
+	case states.OfSite(h).Silent() && !deleted: // the reason of the tag is also that of the purge
+	case state == states.PurgeRefused:
+		return v.purging(states.Failed, state, causes.Summary(t), t)
+	case report == nil && h.GetRevision() >= revision, deleted && state == "" && report.GetRevision() >= revision:
+		t = causes.PurgeUnknown(h.GetSite())
+		return v.purging(states.Accepted, states.PurgeTooOld, causes.Summary(t), t)
+	case t != nil:
+		return v.purging(states.Waiting, states.PurgeWaits, causes.Summary(t), t)
+	case deleted:
+		return v.purging(states.Waiting, states.PurgeWaits,
+			sentence.New("purge-waits", "the tag is deleted, and the image is not removed yet"), nil)
+	}
+	return v
+}
+
+// withUnreachedPurge is withPurge for a site that gets no records of the repository. It counts only if it may still
+// serve a purged image by a tag.
+func (v Verdict) withUnreachedPurge() Verdict {
+	if v.Leftover == LeftoverUnreported {
+		return v.purging(states.Waiting, states.PurgeWaits, sentence.New("leftover-unreported",
+			"the site does not get the repository, but has not reported yet whether it still has tags of it"), nil)
+	}
+	isPurged := func(t *treev1.LeftoverTag) bool { return catalog.Purges(v.record, t.GetDigest()) }
+	state, tag := searchLeftovers(v.site.GetLeftovers(), v.record.GetRepository(), isPurged)
+	if state == NoLeftover {
+		return v
+	}
+	v.Digest = tag.GetDigest()
+	return v.purging(states.Failed, states.PurgeRefused, nil, droppedProblem(v.site.GetGroup(), v.record, tag.GetTag(), v.Digest))
+}
+
+func (v Verdict) purging(state states.Ref, purge string, reason *sentence.Sentence, problem *treev1.Trouble) Verdict {
+	v.State, v.Cause, v.Purge = state, Purging, purge
+	v.reason, v.problem = reason, problem
+	return v
+}

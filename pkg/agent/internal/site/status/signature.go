@@ -1,0 +1,71 @@
+package status
+
+import (
+	"cmp"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// Referrers are part of an image's record. But a signature with cosign's tag has a record of its own, and an image is
+// delivered only together with that.
+
+// awaitedImage returns the image whose signatures a site must have. Where a release is staged, that is the new one.
+func awaitedImage(record *catalogv1.Record, r Report) string {
+	if !isStaged(record, r) {
+		return catalog.ShownBy(record, r.Site.GetGroup())
+	}
+	releases := record.GetReleases()
+	return releases[len(releases)-1].GetTarget().GetDigest()
+}
+
+// isStaged reports whether a site keeps a release without its tag, and the caller asks about more than the tag.
+func isStaged(record *catalogv1.Record, r Report) bool {
+	if r.TagOnly || len(record.GetReleases()) == 0 {
+		return false
+	}
+	return desired.HeldReason(record, catalog.Project(record, r.Site.GetGroup())) != nil
+}
+
+// missingSignature returns a signature that a site lacks although it has the image, or nil.
+func missingSignature(image Verdict, r Report) *Verdict {
+	complete := states.Delivered
+	if len(r.Signatures) > 0 && isStaged(image.record, r) {
+		complete = states.Held
+	}
+	if image.State != complete {
+		return nil
+	}
+	for i, signature := range r.Signatures {
+		if isMissing(signature) {
+			return &r.Signatures[i]
+		}
+	}
+	return nil
+}
+
+// isMissing reports whether a site lacks a signature. One that somebody has changed at the site is there, since a site may
+// add its own.
+func isMissing(signature Verdict) bool {
+	isExpected := signature.Want != "" && !signature.State.Is(states.Expired, states.Unknown, states.Unpublished)
+	hasTag := signature.Digest != "" || signature.Pending.GetDigestUnknown()
+	isChanged := signature.State.Left() && hasTag
+	return isExpected && !signature.Shows() && !isChanged
+}
+
+// withoutSignature returns what a site would report of an image that lacks a signature.
+func withoutSignature(image Verdict, signature *Verdict) *treev1.PendingRef {
+	s := signature.SiteRef()
+	reason := causes.SignatureMissing(signature.record.GetTag(),
+		cmp.Or(causes.Summary(s.GetTrouble()), causes.ReasonField(s), causes.Queued()))
+	return &treev1.PendingRef{
+		State: s.GetState(), Revision: image.record.GetRevision(), Digest: image.Digest, Reason: reason.GetText(), Since: s.GetSince(),
+		BytesLeft: s.GetBytesLeft(), Attempts: s.GetAttempts(), NextAttempt: s.GetNextAttempt(),
+		Trouble: causes.New(causes.Exact(s.GetTrouble()), reason, causes.Fix(s.GetTrouble())),
+	}
+}
