@@ -3,9 +3,8 @@ package agent
 import (
 	"context"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
-	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // applyInitialAccess applies the table of access.initial while headquarters has none. Later only people change it.
@@ -18,7 +17,7 @@ func (a *Agent) applyInitialAccess(ctx context.Context) {
 		if snap.Access().GetDecided() {
 			return
 		}
-		if snap.Founded() && snap.Level() >= catalog.AccessLevel && a.Node.IsRoot() {
+		if snap.Founded() && snap.Level() >= feature.Access && a.Node.IsRoot() {
 			err := a.member.Change(ctx, "access.initial", &catalogv1.Change{Kind: &catalogv1.Change_SetAccess{
 				SetAccess: &catalogv1.SetAccess{Access: a.initialAccess}}})
 			if err != nil && ctx.Err() == nil && !logged {

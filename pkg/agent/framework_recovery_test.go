@@ -8,11 +8,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -23,7 +23,7 @@ func (s *site) startEmpty() {
 	s.t.Helper()
 	s.start()
 	eventually(s.t, s.name+" leads", func() error {
-		if level := s.agent.Node.Catalog().Level(); level < recovery.Level {
+		if level := s.agent.Node.Catalog().Level(); level < feature.Recovery {
 			return fmt.Errorf("it is at feature level %d", level)
 		}
 		return nil

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/pattern"
 	"github.com/fanout-io/fanout/internal/rules/recovery"
@@ -25,8 +26,6 @@ const (
 var Roles = []string{RoleViewer, RoleOperator, RolePublisher, RoleApprover, RoleAdmin}
 
 const (
-	// AccessLevel is the feature level at which a group can store who may do what.
-	AccessLevel = 2
 	// maxBindings bounds the bindings and the grants, which every call may scan.
 	maxBindings = 1024
 	// maxAccess is the largest table in bytes, since every heartbeat that announces a change contains it.
@@ -36,7 +35,7 @@ const (
 // setAccess replaces the table of who may do what. Headquarters counts its versions; below it the table is as
 // the parent reported it.
 func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
-	if m.level < AccessLevel {
+	if m.level < feature.Access {
 		return refuse(ErrUnknown, "a member of this group is too old to know who may do what: upgrade its agent")
 	}
 	next := &catalogv1.Access{}
@@ -55,16 +54,16 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 		if next.Authority = m.access.GetAuthority(); m.access.GetDecided() || len(next.Revocations) == 0 {
 			next.Revocations = m.access.GetRevocations()
 		}
-		if m.level >= LifecycleLevel {
+		if m.level >= feature.Lifecycle {
 			next.Budgets = m.access.GetBudgets()
 		}
-		if m.level >= GroupConfigLevel {
+		if m.level >= feature.GroupConfigs {
 			next.GroupConfigs = m.access.GetGroupConfigs()
 		}
-		if m.level >= PullLevel {
+		if m.level >= feature.PullAccounts {
 			next.Pull, next.PullHashes = m.access.GetPull(), m.access.GetPullHashes()
 		}
-		if m.level >= recovery.Level {
+		if m.level >= feature.Recovery {
 			next.Origins, next.Merged = m.access.GetOrigins(), m.access.GetMerged()
 			recovery.NoteChanges(m.access, next)
 		}

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/names/tagorder"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -56,7 +57,7 @@ func OrderedAt(rec *catalogv1.Record) time.Time {
 
 // order sets ordered_at of a record that this edit changes.
 func (e *edit) order(rec *catalogv1.Record, at *timestamppb.Timestamp) {
-	if e.m.level < LifecycleLevel {
+	if e.m.level < feature.Lifecycle {
 		return
 	}
 	rec.Lifecycle = proto.CloneOf(cmp.Or(rec.Lifecycle, &catalogv1.Lifecycle{}))

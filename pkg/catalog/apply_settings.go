@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -13,13 +14,10 @@ import (
 // change. A SettingsDraft tries such changes on a snapshot, with the rules of the machine, so a dry run refuses what the
 // machine would. ApplySettings then makes them in one step, unless the settings differ from those of that snapshot.
 
-// ApplySettingsLevel is the feature level from which the machine changes settings of several kinds in one step.
-const ApplySettingsLevel = 9
-
 // applySettings makes all changes or none.
 func (m *Machine) applySettings(set *catalogv1.ApplySettings, actor string) *Refusal {
 	switch {
-	case m.level < ApplySettingsLevel:
+	case m.level < feature.ApplySettings:
 		return refuse(ErrUnknown, "a member of this group is too old to change settings in one step: upgrade its agent")
 	case !m.founded:
 		return refuse(ErrNotHeadquarters, "settings are applied at headquarters only")
@@ -99,10 +97,10 @@ func (d *SettingsDraft) Result() *Snapshot {
 	return &result
 }
 
-// Proposal returns what to propose in one call. Below ApplySettingsLevel the machine does not compare the settings with
-// those that were read, so the caller must not let another change of settings come in between.
+// Proposal returns what to propose in one call. Below feature.ApplySettings the machine does not compare the
+// settings with those that were read, so the caller must not let another change of settings come in between.
 func (d *SettingsDraft) Proposal() []*catalogv1.Change {
-	if len(d.changes) == 0 || d.base.groupLevel < ApplySettingsLevel {
+	if len(d.changes) == 0 || d.base.groupLevel < feature.ApplySettings {
 		return d.changes
 	}
 	return []*catalogv1.Change{{Kind: &catalogv1.Change_ApplySettings{ApplySettings: &catalogv1.ApplySettings{

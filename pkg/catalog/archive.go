@@ -15,11 +15,9 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
-
-// ArchiveLevel is the feature level at which headquarters keeps ended rollouts for a year, in little space.
-const ArchiveLevel = 3
 
 const (
 	archivedFor = 366 * 24 * time.Hour
@@ -39,7 +37,7 @@ const (
 
 // Archivable returns the ended rollouts that are to be archived, oldest first.
 func (s *Snapshot) Archivable() (out []*catalogv1.Rollout) {
-	if s.groupLevel < ArchiveLevel {
+	if s.groupLevel < feature.RolloutArchive {
 		return nil
 	}
 	ended := s.endedRollouts()
@@ -213,7 +211,7 @@ func (s *state) archivedAt(id string) int {
 // archive stores the archived form of a rollout in place of the whole one. A restore brings only the archived form.
 func (m *Machine) archive(a *catalogv1.ArchivedRollout) *Refusal {
 	switch {
-	case m.level < ArchiveLevel:
+	case m.level < feature.RolloutArchive:
 		return refuse(ErrUnknown, "a member of this group is too old to archive rollouts: upgrade its agent")
 	case !m.founded && m.restoring == "":
 		return refuse(ErrNotHeadquarters, "rollouts exist at headquarters only")

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -13,7 +14,7 @@ const (
 	// MaxRateOverride is the longest time for which a group can override its budget.
 	MaxRateOverride = 7 * 24 * time.Hour
 	// WaitsForBudget begins the reason of a group in a rollout whose content a budget stops. Headquarters' root
-	// observes that only from LifecycleLevel on. Below feature level 6, these words stop the group's deadline.
+	// observes that only from feature.Lifecycle on. Below feature level 6, these words stop the group's deadline.
 	WaitsForBudget = "waits for a budget: "
 	// MaxBudgetBytes bounds the budgets, so that they leave room in the access table for roles and revocations.
 	MaxBudgetBytes = maxAccess / 4
@@ -26,7 +27,7 @@ const (
 func (m *Machine) setBudgets(list []*catalogv1.Budget, actor string) *Refusal {
 	next := proto.CloneOf(&catalogv1.SetBudgets{Budgets: list})
 	switch {
-	case m.level < LifecycleLevel:
+	case m.level < feature.Lifecycle:
 		return refuse(ErrUnknown, "a member of this group is too old for budgets: upgrade its agent")
 	case !m.founded:
 		return refuse(ErrNotHeadquarters, "budgets are set at headquarters only")
@@ -73,7 +74,7 @@ func validateBudget(b *catalogv1.Budget) *Refusal {
 // setRateOverride replaces the budget of this group's link for some time. nil ends the override.
 func (m *Machine) setRateOverride(o *catalogv1.RateOverride) *Refusal {
 	switch {
-	case m.level < LifecycleLevel:
+	case m.level < feature.Lifecycle:
 		return refuse(ErrUnknown, "a member of this group is too old for budgets: upgrade its agent")
 	case m.founded:
 		return refuse(ErrFounded, "headquarters has no link to a parent")

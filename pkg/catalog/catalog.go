@@ -113,7 +113,7 @@ type Machine struct {
 	recent *recentDeletions
 	// snap is the last snapshot, while nothing has changed since.
 	snap *Snapshot
-	// level of the current command: see FeatureLevel. It is set during Apply only.
+	// level of the current command: see package feature. It is set during Apply only.
 	level uint32
 	// written is the time of the current command; zero if it has none.
 	written time.Time
@@ -232,7 +232,7 @@ func unknownChange(cmd *catalogv1.Command) int {
 }
 
 // Apply applies a command and returns one result per change. Each change is accepted or refused on its own,
-// and as a whole. If any change is of an unknown kind, or the command's level is above FeatureLevel, nothing
+// and as a whole. If any change is of an unknown kind, or the command's level is above feature.Latest, nothing
 // is applied and every result is ErrUnknown: the caller must stop, see DecodeCommand.
 func (m *Machine) Apply(cmd *catalogv1.Command) []Result {
 	results := make([]Result, len(cmd.GetChanges()))

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -14,15 +15,15 @@ const (
 	// clockSlack is how much the clocks of two leaders may differ without consequences. Within it, time never
 	// goes back.
 	clockSlack = 10 * time.Second
-	// clockLevel is the feature level from which the clock goes back if it is more than farAhead after a leader's time.
-	clockLevel, farAhead = 7, 10 * time.Minute
+	// farAhead is how far the clock may be ahead of a leader's time before it goes back.
+	farAhead = 10 * time.Minute
 )
 
 // setClock advances the machine's clock. A single command of a leader whose clock was ahead would stop it for as long.
-// So from level 1 on, a leader's own time counts if it is clearly behind the clock: see time. From clockLevel on, the
-// clock itself goes back.
+// So from feature.CommandTime on, a leader's own time counts if it is clearly behind the clock: see time. From
+// feature.ClockCorrection on, the clock itself goes back.
 func (m *Machine) setClock(cmd *catalogv1.Command) {
-	m.written, m.doubted = time.Time{}, m.level >= clockLevel && cmd.GetTimeDoubted()
+	m.written, m.doubted = time.Time{}, m.level >= feature.ClockCorrection && cmd.GetTimeDoubted()
 	t := cmd.GetTime()
 	if t == nil || !t.IsValid() {
 		return
@@ -32,7 +33,7 @@ func (m *Machine) setClock(cmd *catalogv1.Command) {
 		m.clock = m.written
 	case m.doubted: // a revocation with that time would miss the certificates since then
 		m.written = m.clock
-	case m.level >= clockLevel && m.clock.Sub(m.written) > farAhead:
+	case m.level >= feature.ClockCorrection && m.clock.Sub(m.written) > farAhead:
 		m.turnClockBack(m.written)
 	}
 }
@@ -77,7 +78,7 @@ func eachTime(msg protoreflect.Message, visit func(*timestamppb.Timestamp)) {
 // time returns the current command's time for records, deletions, conflicts and freezes. Rollouts use the
 // clock, since they depend on the order of their steps.
 func (m *Machine) time() time.Time {
-	if m.level >= 1 && !m.written.IsZero() && m.clock.Sub(m.written) > clockSlack {
+	if m.level >= feature.CommandTime && !m.written.IsZero() && m.clock.Sub(m.written) > clockSlack {
 		return m.written
 	}
 	return m.clock

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/rules/running"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -14,8 +15,8 @@ import (
 func (s *Snapshot) Clusters() []*catalogv1.Cluster { return s.clusters }
 
 func (m *Machine) noteCluster(n *catalogv1.NoteCluster) *Refusal {
-	if m.level < running.Level {
-		return refuse(ErrInvalid, "reports of clusters need feature level %d", running.Level)
+	if m.level < feature.Clusters {
+		return refuse(ErrInvalid, "reports of clusters need feature level %d", feature.Clusters)
 	}
 	name := n.GetCluster().GetName()
 	if err := running.CheckCluster(name); err != nil {

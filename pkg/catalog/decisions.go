@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/rules/recovery"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -27,7 +28,7 @@ func (e *edit) decideNow(ref Ref, digest string) { e.decide(ref, e.m.nextChange(
 // decideAgain dates the images of a rollout to this change when it reaches another group. Otherwise, after a restore, a site
 // that has seen a lost wave would keep its previous image as the newer one.
 func (e *edit) decideAgain(r *catalogv1.Rollout) {
-	if !e.m.datesImages() || e.m.level < recovery.UndecidedLevel || Ended(r) {
+	if !e.m.datesImages() || e.m.level < feature.UndecidedTags || Ended(r) {
 		return
 	}
 	for _, it := range r.Items {
@@ -45,7 +46,7 @@ func (m *Machine) recoveryHistory() recovery.History {
 	return recovery.History{Epoch: m.position.Epoch, Ancestors: m.ancestors}
 }
 
-func (m *Machine) datesImages() bool { return m.level >= recovery.Level && len(m.ancestors) > 0 }
+func (m *Machine) datesImages() bool { return m.level >= feature.Recovery && len(m.ancestors) > 0 }
 
 // noteRollbacks notes the images that this edit rolls back. Their records change even if no layer named a group, since a
 // wave may have passed after the backup.

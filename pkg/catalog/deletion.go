@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -52,7 +53,7 @@ func (m *Machine) noteDeletion(n *catalogv1.NoteDeletion) *Refusal {
 	}
 	ref := Ref{n.GetRepository(), n.GetTag()}
 	d := deletionAt(ref, n.GetSite())
-	d.NotedAt, d.Expires = m.now(), n.GetExpires() && m.level >= LifecycleLevel
+	d.NotedAt, d.Expires = m.now(), n.GetExpires() && m.level >= feature.Lifecycle
 	if err := validateDeletion(d); err != nil {
 		return err
 	}
@@ -68,7 +69,7 @@ func (m *Machine) noteDeletion(n *catalogv1.NoteDeletion) *Refusal {
 	if old, listed := m.deletions.Get(d); listed && !m.notedAhead(old) && old.Expires == d.Expires {
 		return refuse(ErrUnchanged, "the deletion of %s at %s is listed", ref, n.Site)
 	}
-	if m.level >= liveLevel && !d.Expires {
+	if m.level >= feature.LiveImages && !d.Expires {
 		d.Held = m.isInUse(rec)
 	}
 	m.deletions.Set(d)
@@ -84,7 +85,7 @@ func (m *Machine) tooManyDeletions(rec *catalogv1.Record) bool {
 	r.add(rec)
 	all := m.deletions.vanished + len(r.propagated)
 	limit := max(deletionsFree, (m.records.live+len(r.propagated))/deletionsShare)
-	if m.level < LifecycleLevel {
+	if m.level < feature.Lifecycle {
 		return all > limit
 	}
 	if all > cmp.Or(int(m.settings.GetPublish().GetDeleteLimit()), limit) {
@@ -97,7 +98,7 @@ func (m *Machine) tooManyDeletions(rec *catalogv1.Record) bool {
 // notedAhead reports whether a leader whose clock was ahead listed a deletion. It may then be listed again,
 // since its grace period would last until that time.
 func (m *Machine) notedAhead(d *catalogv1.Deletion) bool {
-	return m.level >= 1 && !d.Held && !d.Restore && d.NotedAt.AsTime().Sub(m.time()) > clockSlack
+	return m.level >= feature.CommandTime && !d.Held && !d.Restore && d.NotedAt.AsTime().Sub(m.time()) > clockSlack
 }
 
 // holdDeletions holds all listed deletions except those that will be restored.

@@ -3,13 +3,13 @@ package catalog
 import (
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/sorted"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// EpisodeLevel is the feature level from which a group stores the history of its problems. The machine only stores the
-// episodes. The leader decides what they are and which ones go, so those rules can change without a new level.
-const EpisodeLevel = 9
+// The machine only stores the episodes. The leader decides what they are and which ones are removed, so those
+// rules can change without a new feature level.
 
 func newEpisodes() sorted.Set[*catalogv1.Episode] {
 	return sorted.New(func(a, b *catalogv1.Episode) bool { return a.Number < b.Number })
@@ -19,8 +19,8 @@ func newEpisodes() sorted.Set[*catalogv1.Episode] {
 func (s *Snapshot) Episodes() []*catalogv1.Episode { return s.episodes.Items() }
 
 func (m *Machine) noteEpisodes(n *catalogv1.NoteEpisodes) *Refusal {
-	if m.level < EpisodeLevel {
-		return refuse(ErrInvalid, "episodes need feature level %d", EpisodeLevel)
+	if m.level < feature.Episodes {
+		return refuse(ErrInvalid, "episodes need feature level %d", feature.Episodes)
 	}
 	for _, e := range n.GetEpisodes() {
 		m.episodes.Set(proto.CloneOf(e))

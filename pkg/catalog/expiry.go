@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -137,7 +138,7 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 			}
 		}
 	}
-	if x.snap.groupLevel >= liveLevel {
+	if x.snap.groupLevel >= feature.LiveImages {
 		promoted := onlyPromoted(settled)
 		for g := range groups {
 			for _, t := range x.snap.Newest(0).For(g).tagsAmong(promoted, nil).Live() {

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -26,7 +27,7 @@ func (m *Machine) imports(im *catalogv1.Import) ([]Ref, *Refusal) {
 	if err := m.validateDifference(im); err != nil {
 		return nil, err
 	}
-	if err := validateFrozenTags(im.FrozenTags...); err != nil && m.level >= FreezeMemoryLevel {
+	if err := validateFrozenTags(im.FrozenTags...); err != nil && m.level >= feature.FreezeMemory {
 		return nil, err
 	}
 	if m.mayReplace(im) {
@@ -180,7 +181,7 @@ func (m *Machine) adoptAncestors(im *catalogv1.Import) {
 // applyRecords applies the records that are newer than the current ones, and calls named for each record.
 // Records of an epoch that is being replaced are older than any other.
 func (m *Machine) applyRecords(im *catalogv1.Import, named func(Ref)) []Ref {
-	if m.level >= FreezeMemoryLevel {
+	if m.level >= feature.FreezeMemory {
 		m.addFrozenTags(im.FrozenTags...)
 	}
 	var refs []Ref
@@ -306,14 +307,14 @@ func (m *Machine) prune(through uint64, early bool) ([]Ref, *Refusal) {
 		if m.frozenTag(RefOf(rec)) != nil {
 			continue
 		}
-		if Tombstone(rec) && (m.level < LifecycleLevel || !StillPurges(rec, m.time())) {
+		if Tombstone(rec) && (m.level < feature.Lifecycle || !StillPurges(rec, m.time())) {
 			refs = append(refs, RefOf(rec))
 		}
 	}
 	for _, ref := range refs {
 		m.records.drop(ref)
 	}
-	if m.pruned = through; early && m.level >= LifecycleLevel {
+	if m.pruned = through; early && m.level >= feature.Lifecycle {
 		m.prunedEarly = through
 	}
 	return refs, nil

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -22,14 +23,11 @@ const (
 	maxReturnPaths = 64 << 10
 )
 
-// ExceptionLevel is the feature level at which a rollback can change tags in spite of a freeze.
-const ExceptionLevel = 3
-
 // setFreeze starts or ends a freeze of this group. It changes no record: the group's members leave their tags
 // as they are while it is active.
 func (m *Machine) setFreeze(set *catalogv1.SetFreeze) *Refusal {
 	f := set.GetFreeze()
-	if set.GetRestored() && m.level >= FreezeMemoryLevel {
+	if set.GetRestored() && m.level >= feature.FreezeMemory {
 		return m.restoreFreeze(f)
 	}
 	if f == nil {
@@ -51,18 +49,18 @@ func (m *Machine) setFreeze(set *catalogv1.SetFreeze) *Refusal {
 	}
 	f = proto.CloneOf(f)
 	f.Since = m.now()
-	if m.level >= ExceptionLevel {
+	if m.level >= feature.FreezeExceptions {
 		f.Exceptions = nil
 	}
-	if m.level >= FreezeMemoryLevel {
+	if m.level >= feature.FreezeMemory {
 		f.Revision = new((&Snapshot{state: m.state}).Reached().GetRevision())
 	}
 	if m.freeze != nil && m.freeze.Group == f.Group && m.freeze.Until.AsTime().After(now) {
 		f.Since = m.freeze.Since // it continues
-		if m.level >= ExceptionLevel {
+		if m.level >= feature.FreezeExceptions {
 			f.Exceptions = m.freeze.Exceptions
 		}
-		if m.level >= FreezeMemoryLevel {
+		if m.level >= feature.FreezeMemory {
 			f.Revision = m.freeze.Revision
 		}
 	}
@@ -73,7 +71,7 @@ func (m *Machine) setFreeze(set *catalogv1.SetFreeze) *Refusal {
 // addFreezeException lets a rollout that was rolled back go back in this group, too, in spite of its freeze.
 func (m *Machine) addFreezeException(x *catalogv1.FreezeException, actor string) *Refusal {
 	switch {
-	case m.level < ExceptionLevel:
+	case m.level < feature.FreezeExceptions:
 		return refuse(ErrUnknown, "a member of this group is too old for exceptions from a freeze: upgrade its agent")
 	case m.freeze == nil || !m.freeze.Until.AsTime().After(m.time()):
 		return refuse(ErrUnchanged, "nothing is frozen here")
@@ -173,7 +171,7 @@ func (m *Machine) setFreezesAbove(list []*catalogv1.Freeze) *Refusal {
 		return err
 	}
 	for _, f := range list {
-		if err := validateExceptions(f); err != nil && m.level >= ExceptionLevel {
+		if err := validateExceptions(f); err != nil && m.level >= feature.FreezeExceptions {
 			return err
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/sorted"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -15,9 +16,6 @@ import (
 
 // This file keeps what a frozen group needs after it has lost a machine: its freeze, and what its tags showed.
 // DESIGN.md has the model.
-
-// FreezeMemoryLevel is the feature level from which a catalog remembers the freezes below it, and frozen tags.
-const FreezeMemoryLevel = 9
 
 // maxFrozenTag bounds what is stored of one tag, in bytes. For further freezes, the tag is not known.
 const maxFrozenTag = 512 << 10
@@ -206,7 +204,7 @@ func neededBy(t *catalogv1.FrozenTag, freezes []*catalogv1.Freeze) *catalogv1.Fr
 // image, so nothing is stored of them until they do.
 func (m *Machine) keepForFreezes(next *catalogv1.Record) {
 	freezes := m.allFreezes(m.time())
-	if m.level < FreezeMemoryLevel || len(freezes) == 0 {
+	if m.level < feature.FreezeMemory || len(freezes) == 0 {
 		return
 	}
 	ref := RefOf(next)
@@ -267,7 +265,7 @@ func (m *Machine) setFrozenTag(t *catalogv1.FrozenTag) {
 
 // noteFreezes stores what the frozen groups report, and drops what no freeze needs any more.
 func (m *Machine) noteFreezes(n *catalogv1.NoteFreezes) *Refusal {
-	if m.level < FreezeMemoryLevel {
+	if m.level < feature.FreezeMemory {
 		return refuse(ErrUnknown, "a member of this group is too old to remember freezes: upgrade its agent")
 	}
 	for _, f := range n.GetBelow() {

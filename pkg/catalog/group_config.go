@@ -5,15 +5,13 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-const (
-	// GroupConfigLevel is the feature level from which headquarters stores settings for groups, and a group obeys them.
-	GroupConfigLevel = 8
-	// MaxGroupConfigBytes bounds them, so that they leave room in the access table for budgets and roles.
-	MaxGroupConfigBytes = maxAccess / 2
-)
+// MaxGroupConfigBytes bounds the settings for groups, so that they leave room in the access table for budgets
+// and roles.
+const MaxGroupConfigBytes = maxAccess / 2
 
 // GroupConfigs returns the settings that headquarters gives to groups; nil if there are none.
 func (s *Snapshot) GroupConfigs() *catalogv1.GroupConfigs { return s.groupConfigs }
@@ -34,7 +32,7 @@ func GroupConfigsChange(all *catalogv1.GroupConfigs) (*catalogv1.Change, error) 
 func (m *Machine) setGroupConfigs(data []byte, actor string) *Refusal {
 	all, err := decodeGroupConfigs(data)
 	switch {
-	case m.level < GroupConfigLevel:
+	case m.level < feature.GroupConfigs:
 		return refuse(ErrUnknown, "a member of this group is too old for the settings of groups: upgrade its agent")
 	case !m.founded:
 		return refuse(ErrNotHeadquarters, "the settings of groups are set at headquarters only")

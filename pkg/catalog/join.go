@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/rules/recovery"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -46,7 +47,7 @@ func (m *Machine) changeCertificates(change *catalogv1.Change, actor string) *Re
 // joins returns an error if this group can't decide who joins.
 func (m *Machine) joins() *Refusal {
 	switch {
-	case m.level < AccessLevel:
+	case m.level < feature.Access:
 		return refuse(ErrUnknown, "a member of this group is too old to know certificates: upgrade its agent")
 	case !m.founded:
 		return refuse(ErrNotHeadquarters, "only headquarters decides who has a certificate")
@@ -210,7 +211,7 @@ func (m *Machine) changeAccess(actor string, change func(*catalogv1.Access)) *Re
 	next.Version, next.Epoch = m.access.GetVersion()+1, m.position.GetEpoch()
 	next.ChangedBy, next.ChangedAt = actor, m.now()
 	next.Signature = nil // it is signed when it is sent
-	if m.level >= recovery.Level {
+	if m.level >= feature.Recovery {
 		recovery.NoteChanges(m.access, next)
 	}
 	if err := validateAccess(next); err != nil {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/names/tagfilter"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -13,12 +14,12 @@ import (
 // tags does not wait for that: only the older members then deliver what it excludes.
 func (s *Snapshot) KeepRule() *catalogv1.KeepRule {
 	tags := s.settings.GetSubscribe().GetTags()
-	if s.founded || tags == nil && (s.Keep() == 0 || s.groupLevel < LifecycleLevel) {
+	if s.founded || tags == nil && (s.Keep() == 0 || s.groupLevel < feature.Lifecycle) {
 		return nil
 	}
 	// An older parent does not send the records of old live tags, so the group can't promise to fetch them.
 	getsLive := s.partial.GetKeep() == 0 || s.partial.GetLive()
-	return &catalogv1.KeepRule{Tags: tags, Live: s.groupLevel >= liveLevel && getsLive}
+	return &catalogv1.KeepRule{Tags: tags, Live: s.groupLevel >= feature.LiveImages && getsLive}
 }
 
 // Under changes the set to that of a group that reports a rule, and returns it. A nil rule changes nothing.

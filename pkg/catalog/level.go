@@ -1,57 +1,54 @@
 package catalog
 
-import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+import (
+	"github.com/fanout-io/fanout/internal/feature"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
 
 // FeatureLevel is the newest set of rules that this version can apply. During an upgrade, the members of a
 // group run different versions, and an entry of the raft log must have the same effect on each of them. So
-// the group has a feature level, which the leader raises when all members support the next one, and writes
-// into each command. A changed rule applies only if the command's level allows it:
-//
-//	if m.level >= 1 {
-//		// the new rule
-//	}
-//
-// Texts that are stored in the state, such as the steps and reasons of rollouts, are rules, too. The old rule
-// stays in the code, since old entries are applied again after a restart. Rollouts have too many such rules for
-// branches, so they keep the old ones apart: see rules. What each level changes:
-//
-//   - 0: the rules of the first release.
-//   - 1: a command's own time counts if it is clearly behind the machine's clock: see Machine.time.
-//   - 2: who may do what is stored: see SetAccess. So are tokens, revocations and the authority: see AddToken.
-//     Records that can't be verified are replaced: see ReplaceRecords.
-//   - 3: a rollback moves all groups at once; a rollout can lose a ref to another and continue, and take in groups
-//     that join; gates have conditions; ended rollouts are archived, and plans are stored; a rollback can be an
-//     exception from a freeze: see the fields of feature level 3 in catalog.proto.
-//   - 4: rollouts store in typed fields what only the text of their steps said before: see migrate.go. An
-//     unapproved release for headquarters alone does not become the base: see Snapshot.Withholds.
-//   - 5: records have a lifecycle: see lifecycle.go. The reason for too many failed groups has other words.
-//     Links have budgets, and deadlines wait for them: see budget.go. Records can be urgent: see urgent.go.
-//     A resync can be a difference, and a catalog can be partial: see resync.go and partial.go.
-//   - 6: the groups of a rollout store their obstacle, and its steps their reason: see ObstacleOf and StepReason.
-//   - 7: a clock that is far ahead goes back, and a time that the leader doubts counts less: see setClock.
-//   - 8: headquarters stores settings for groups, and a group obeys them: see group_config.go.
-//   - 9: a record remembers its promotion, and subscribe.keep spares live and pinned images: see live.go.
-//     A registry's deletion of a live release waits for an approval: see deletion_live.go.
-//     A wave waits for its canaries: see rollout_canary.go. A rollback notices that a skipped group has returned.
-//     Settings of several kinds change in one step: see apply_settings.go.
-//     A catalog remembers the freezes below it, and what frozen tags show: see freeze_memory.go.
-//     A group stores the history of its problems: see episodes.go. Headquarters stores pull accounts: see pull.go.
-//   - 10: a restored headquarters takes back what its groups know, and dates older images: see recovery.go and decisions.go.
-//     A group stores its clusters: see clusters.go. Waves await health, and a soak needs contact: see rollout_running.go.
-//   - 11: a restore can take back a tag although a purge lists its image: see recovery.go.
-//     The reasons and steps of rollouts have IDs: see edit.store. The end of a pin resumes a purge: see edit.resumePurge.
-//     A repeated purge ends the rollbacks that keep its image: see edit.repeatPurge.
-//     A policy can name a plan. A group stores its workloads, and has its own soak: see rollout_soak.go.
-//     A restore keeps undecided tags, takes late answers, and awaits a follower. The rollback of a restored rollout
-//     waits for all its groups. A group with nothing to stage replaces no canary: see servesRelease.
-//   - 12: the reason of a failed wave has the cause: see walk.failures.
-//
-// Level 11 was released with version 0.7.0. Raise the constant when a released level would need another rule.
-const FeatureLevel = 12
+// the group has a feature level, which the leader raises when all members support the next one.
+const FeatureLevel = feature.Latest
 
-// RolloutLevel is the feature level from which a rollout can continue after a takeover or past a gate, takes in
-// groups that join, has unchanged refs, and waits for signatures.
-const RolloutLevel = 3
+// These levels are for programs that use this package, to compare with Snapshot.Level. The code of this module
+// uses the names in internal/feature, which declares all levels.
+const (
+	// AccessLevel is the feature level at which a group can store who may do what.
+	AccessLevel = feature.Access
+	// ReplaceLevel is the feature level at which a group can replace records that it can't verify.
+	ReplaceLevel = feature.ReplaceRecords
+	// RolloutLevel is the feature level from which a rollout can continue after a takeover or past a gate, takes
+	// in groups that join, has unchanged refs, and waits for signatures.
+	RolloutLevel = feature.FlexibleRollouts
+	// GateLevel is the feature level from which gates have conditions.
+	GateLevel = feature.GateConditions
+	// ArchiveLevel is the feature level at which headquarters keeps ended rollouts for a year, in little space.
+	ArchiveLevel = feature.RolloutArchive
+	// PlanLevel is the feature level at which headquarters keeps plans, and remembers release files.
+	PlanLevel = feature.Plans
+	// ExceptionLevel is the feature level at which a rollback can change tags in spite of a freeze.
+	ExceptionLevel = feature.FreezeExceptions
+	// LifecycleLevel is the feature level from which records have a lifecycle.
+	LifecycleLevel = feature.Lifecycle
+	// GroupConfigLevel is the feature level from which headquarters stores settings for groups, and a group obeys
+	// them.
+	GroupConfigLevel = feature.GroupConfigs
+	// CanaryLevel is the feature level from which a wave waits for its canaries.
+	CanaryLevel = feature.Canaries
+	// LeftBehindLevel is the feature level from which a rollback notices that a skipped group has returned, or
+	// that a group has got the same images from a later release.
+	LeftBehindLevel = feature.LeftBehindGroups
+	// ApplySettingsLevel is the feature level from which the machine changes settings of several kinds in one
+	// step.
+	ApplySettingsLevel = feature.ApplySettings
+	// FreezeMemoryLevel is the feature level from which a catalog remembers the freezes below it, and frozen tags.
+	FreezeMemoryLevel = feature.FreezeMemory
+	// EpisodeLevel is the feature level from which a group stores the history of its problems.
+	EpisodeLevel = feature.Episodes
+	// PullLevel is the feature level from which headquarters stores pull accounts and the list of its public
+	// projects.
+	PullLevel = feature.PullAccounts
+)
 
 // checkLevel refuses a command whose rules this version doesn't support.
 func checkLevel(cmd *catalogv1.Command) error {
@@ -59,9 +56,9 @@ func checkLevel(cmd *catalogv1.Command) error {
 	for _, c := range cmd.GetChanges() {
 		level = max(level, c.GetSetLevel().GetLevel())
 	}
-	if level > FeatureLevel {
+	if level > feature.Latest {
 		return refuse(ErrUnknown, "written at feature level %d, and this version knows %d: upgrade this agent",
-			level, FeatureLevel)
+			level, feature.Latest)
 	}
 	return nil
 }
@@ -74,7 +71,7 @@ func (s *Snapshot) Level() uint32 { return s.groupLevel }
 // group at any level can restore them, and every version can read them.
 func (s *Snapshot) Portable() *Snapshot {
 	portable := *s
-	portable.groupLevel = 0
+	portable.groupLevel = feature.FirstRelease
 	portable.reporterTokens = nil // a restore must not bring back a deleted one
 	portable.episodes, portable.clusters = newEpisodes(), nil
 	portable.freezesBelow, portable.frozenTags = nil, newFrozenTags() // the groups report their freezes again

@@ -7,13 +7,11 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // A record is live, expired, deleted or purged, and may be a pin. pkg/agent/internal/site/refs/DESIGN.md has the model.
-
-// LifecycleLevel is the feature level from which records have a lifecycle.
-const LifecycleLevel = 5
 
 const (
 	// pinPrefix is the prefix of the tag of a pin. The hexadecimal part of the digest follows.
@@ -49,7 +47,7 @@ func Purges(rec *catalogv1.Record, digest string) bool {
 func (s *Snapshot) HoldTime() time.Duration { return s.holdTime() }
 
 func (s *state) holdTime() time.Duration {
-	if d := s.settings.GetHoldTime(); d != nil && s.groupLevel >= LifecycleLevel {
+	if d := s.settings.GetHoldTime(); d != nil && s.groupLevel >= feature.Lifecycle {
 		return d.AsDuration()
 	}
 	return DefaultHoldTime

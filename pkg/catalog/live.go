@@ -8,15 +8,13 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/names/tagfilter"
 	"github.com/fanout-io/fanout/internal/rules/keep"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // Package keep decides which images are live. This file stores and collects what it needs to know.
-
-// liveLevel is the feature level from which a record remembers its promotion, and a group fetches its live images.
-const liveLevel = 9
 
 // promotedAt returns when the last rollout of a tag started; zero if there was none. For a record from before feature
 // level 9 it is an estimate.
@@ -58,7 +56,7 @@ func onlyPromoted(records []*catalogv1.Record) []*catalogv1.Record {
 
 // notePromotion makes a record the last promoted one of its repository, even if the clock has gone back.
 func (e *edit) notePromotion(rec *catalogv1.Record) {
-	if e.m.level < liveLevel {
+	if e.m.level < feature.LiveImages {
 		return
 	}
 	at := e.m.clock
@@ -73,7 +71,7 @@ func (e *edit) notePromotion(rec *catalogv1.Record) {
 
 // notePromotionForAll notes that the layer of a rollout has become the base of a record.
 func (e *edit) notePromotionForAll(rec *catalogv1.Record) {
-	if e.m.level >= liveLevel {
+	if e.m.level >= feature.LiveImages {
 		setPromotion(rec, promotedAt(rec), promotedAt(rec))
 	}
 }
@@ -81,7 +79,7 @@ func (e *edit) notePromotionForAll(rec *catalogv1.Record) {
 // keepPromotion lets a changed record remember its promotion. So a channel stays one after a signature or a push.
 func (e *edit) keepPromotion(held, rec *catalogv1.Record) {
 	forgotten := rec.GetLifecycle().GetPromotedAt() == nil && !promotedAt(held).IsZero()
-	if e.m.level >= liveLevel && forgotten {
+	if e.m.level >= feature.LiveImages && forgotten {
 		setPromotion(rec, promotedAt(held), promotedForAllAt(held))
 	}
 }
@@ -89,7 +87,7 @@ func (e *edit) keepPromotion(held, rec *catalogv1.Record) {
 // marksRelease reports whether only a layer says that a tag was promoted for its groups. It must stay then, even if the
 // base has the same image, as in a repository that is not staged.
 func (e *edit) marksRelease(rec *catalogv1.Record, l *layer) bool {
-	return e.m.level >= liveLevel && l.Rollout != "" && promotedForAllAt(rec).Before(promotedAt(rec))
+	return e.m.level >= feature.LiveImages && l.Rollout != "" && promotedForAllAt(rec).Before(promotedAt(rec))
 }
 
 func setPromotion(rec *catalogv1.Record, at, forAll time.Time) {
@@ -160,7 +158,7 @@ func hasPin(rec *catalogv1.Record, image string, pinned map[string]bool) bool {
 // MakesLive reports whether the promotion of an item protects it from subscribe.keep in some group of a plan. Then it
 // has an effect even if the catalog gives that image to all groups already.
 func (s *Snapshot) MakesLive(p *catalogv1.Plan, it *catalogv1.RolloutItem) bool {
-	if s.groupLevel < liveLevel || !IsRelease(it.GetTag()) {
+	if s.groupLevel < feature.LiveImages || !IsRelease(it.GetTag()) {
 		return false
 	}
 	repo := it.GetRepository()

@@ -6,23 +6,19 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Before typedLevel, some facts about a rollout were stored only in the text of its steps. This file has all code
-// that reads such text. The machine migrates its rollouts when the group reaches that level, and when it restores
-// an older catalog. Archived rollouts are never rewritten, and an older headquarters still sends rollouts without
-// typed fields. So TypedStep, TakenOver and UndoneOf derive the same facts when they are missing.
+// Before feature.TypedRollouts, some facts about a rollout were stored only in the text of its steps. This
+// file has all code that reads such text.
+//
+// The machine migrates its rollouts when the group reaches that level, and when it restores an older catalog.
+// Archived rollouts are never rewritten, and an older headquarters still sends rollouts without typed fields.
+// So TypedStep, TakenOver and UndoneOf derive the same facts when they are missing.
+// The fields of feature.TypedReasons are never migrated: ObstacleOf and StepReason derive them.
 
-const (
-	// typedLevel is the feature level from which rollouts store these facts in typed fields.
-	typedLevel = 4
-	// reasonLevel is the feature level from which groups store their obstacle, and steps their reason. These are
-	// not migrated: ObstacleOf and StepReason derive them when they are missing.
-	reasonLevel = 6
-)
-
-// raiseLevel raises the group's feature level, and migrates the rollouts if it reaches typedLevel.
+// raiseLevel raises the group's feature level, and migrates the rollouts if it reaches feature.TypedRollouts.
 func (m *Machine) raiseLevel(level uint32) {
 	if level <= m.groupLevel {
 		return
@@ -36,7 +32,7 @@ func (m *Machine) raiseLevel(level uint32) {
 // migrated returns a copy of a rollout in the form that the group's level requires.
 func (s *state) migrated(r *catalogv1.Rollout) *catalogv1.Rollout {
 	r = proto.CloneOf(r)
-	if s.groupLevel < typedLevel {
+	if s.groupLevel < feature.TypedRollouts {
 		return r
 	}
 	for i, step := range r.Steps {

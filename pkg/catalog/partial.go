@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/names/tagfilter"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -25,10 +26,10 @@ func (s *Snapshot) ResyncedAt() uint64 { return s.resyncedAt }
 // WantedPartial returns the partial catalog that is enough for this group with a subscription; nil if it needs all
 // records.
 func (s *Snapshot) WantedPartial(group string, sub *catalogv1.Subscription) *catalogv1.Partial {
-	if s.founded || s.groupLevel < LifecycleLevel || s.groups.Len() > 0 || sub.GetKeep() == 0 && sub.GetTags() == nil {
+	if s.founded || s.groupLevel < feature.Lifecycle || s.groups.Len() > 0 || sub.GetKeep() == 0 && sub.GetTags() == nil {
 		return nil
 	}
-	live := s.groupLevel >= liveLevel && sub.GetKeep() > 0
+	live := s.groupLevel >= feature.LiveImages && sub.GetKeep() > 0
 	return &catalogv1.Partial{Group: group, Keep: sub.GetKeep(), Tags: sub.GetTags(), Live: live}
 }
 

@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -30,7 +31,7 @@ func LacksGroups(rec *catalogv1.Record, want *catalogv1.Pin) bool {
 
 // checkPinTarget refuses to give the tag of a pin another image.
 func (m *Machine) checkPinTarget(ref Ref, digest string) *Refusal {
-	if pinned := PinnedDigest(ref.Tag); m.level >= LifecycleLevel && pinned != "" && pinned != digest {
+	if pinned := PinnedDigest(ref.Tag); m.level >= feature.Lifecycle && pinned != "" && pinned != digest {
 		return refuse(ErrInvalid, "the tag %s pins %s, and can't show %s: use another tag", ref.Tag, pinned, digest)
 	}
 	return nil

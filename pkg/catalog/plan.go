@@ -5,12 +5,11 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 const (
-	// PlanLevel is the feature level at which headquarters keeps plans, and remembers release files.
-	PlanLevel = 3
 	// MaxPlan is the largest plan that is stored, in bytes. MaxPlans and maxPlanBytes bound all of them, since they are
 	// in the header of a snapshot.
 	MaxPlan      = 64 << 10
@@ -22,7 +21,7 @@ const (
 // machine keeps only its text.
 func (m *Machine) setPlan(set *catalogv1.SetPlan, actor string) *Refusal {
 	switch {
-	case m.level < PlanLevel:
+	case m.level < feature.Plans:
 		return refuse(ErrUnknown, "a member of this group is too old to keep plans: upgrade its agent")
 	case !m.founded:
 		return refuse(ErrNotHeadquarters, "plans are kept at headquarters only")

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -18,9 +19,6 @@ const (
 
 // maxPolicies bounds the list, which every publish may scan.
 const maxPolicies = 256
-
-// policyPlanLevel is the feature level from which a policy can name a plan.
-const policyPlanLevel = 11
 
 // setPolicies replaces the policies. If compare is set, the current ones must be as expected. Records keep
 // the policy with which they were published until they change.
@@ -35,10 +33,10 @@ func (m *Machine) setPolicies(set *catalogv1.SetPolicies) *Refusal {
 	if err := validatePolicies(list); err != nil {
 		return err
 	}
-	if m.level < RolloutLevel && slices.ContainsFunc(list, func(p *catalogv1.Policy) bool { return p.RolledBack+p.Approval != "" }) {
+	if m.level < feature.FlexibleRollouts && slices.ContainsFunc(list, func(p *catalogv1.Policy) bool { return p.RolledBack+p.Approval != "" }) {
 		return refuse(ErrInvalid, "rolledBack or approval in a policy: upgrade all members of headquarters first")
 	}
-	if m.level < policyPlanLevel && slices.ContainsFunc(list, func(p *catalogv1.Policy) bool { return p.Plan != "" }) {
+	if m.level < feature.PolicyPlans && slices.ContainsFunc(list, func(p *catalogv1.Policy) bool { return p.Plan != "" }) {
 		return refuse(ErrInvalid, "plan in a policy: upgrade all members of headquarters first")
 	}
 	if samePolicies(list, m.policies) {
@@ -146,7 +144,7 @@ func (s *state) staged(repository string) bool {
 // level 3, tags of cosign's scheme go to all sites at once, like the content of a staged push. They show nothing by
 // themselves, and a cluster that verifies signatures needs them before the image.
 func (m *Machine) stages(ref Ref) bool {
-	return m.staged(ref.Repository) && (m.level < RolloutLevel || SignedDigest(ref.Tag) == "")
+	return m.staged(ref.Repository) && (m.level < feature.FlexibleRollouts || SignedDigest(ref.Tag) == "")
 }
 
 // maxFreeze returns the maximum duration of freezes for records of the repository; nil: no limit.

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -92,7 +93,7 @@ func (m *Machine) publish(p *catalogv1.Publish, actor string) ([]Ref, *Refusal) 
 		return nil, refuse(ErrUnchanged, "no such conflict over %s is listed", ref)
 	}
 	e := m.edit(actor)
-	if p.Pin != nil && m.level >= LifecycleLevel {
+	if p.Pin != nil && m.level >= feature.Lifecycle {
 		err = e.pin(held, p)
 	} else if held != nil && shownDigest(held, p.Group) == p.Target.Digest && !m.widens(held, p) &&
 		!Optional(Project(held, p.Group)) {
@@ -111,7 +112,7 @@ func (m *Machine) publish(p *catalogv1.Publish, actor string) ([]Ref, *Refusal) 
 		return nil, err
 	}
 	rec := e.records[ref]
-	if m.level >= LifecycleLevel {
+	if m.level >= feature.Lifecycle {
 		listIndexes(rec, held, p)
 		e.endPurges(held, p)
 	}
@@ -185,7 +186,7 @@ func (e *edit) push(held *catalogv1.Record, p *catalogv1.Publish) *Refusal {
 	}
 	rec.PushedAt, rec.Lifecycle = proto.CloneOf(p.PushedAt), nil
 	e.order(rec, cmp.Or(p.OrderedAt, p.PushedAt, e.now()))
-	if e.m.level >= LifecycleLevel && PinnedDigest(ref.Tag) != "" {
+	if e.m.level >= feature.Lifecycle && PinnedDigest(ref.Tag) != "" {
 		// An older group counts a pin for subscribe.keep. As the oldest tag, it displaces no release there.
 		rec.PushedAt = &timestamppb.Timestamp{}
 	}

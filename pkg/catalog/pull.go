@@ -4,18 +4,16 @@ import (
 	"bytes"
 	"slices"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
-
-// PullLevel is the feature level from which headquarters stores pull accounts and the list of its public projects.
-const PullLevel = 9
 
 // setPullAccess replaces the pull accounts and the public projects. They are a part of the access table, which takes
 // them to all groups. The machine does not look into them: internal/domain/pull has their rules.
 func (m *Machine) setPullAccess(set *catalogv1.SetPullAccess, actor string) *Refusal {
 	sameHashes := slices.EqualFunc(set.GetHashes(), m.access.GetPullHashes(), bytes.Equal)
 	switch {
-	case m.level < PullLevel:
+	case m.level < feature.PullAccounts:
 		return refuse(ErrUnknown, "a member of this group is too old for pull accounts: upgrade its agent")
 	case !m.founded:
 		return refuse(ErrNotHeadquarters, "pull accounts are set at headquarters only")

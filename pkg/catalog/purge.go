@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -48,7 +49,7 @@ func (m *Machine) purge(u *catalogv1.Unpublish, held *catalogv1.Record, actor st
 	ref := Ref{u.Repository, u.Tag}
 	e := m.edit(actor)
 	switch {
-	case m.level < LifecycleLevel:
+	case m.level < feature.Lifecycle:
 		return nil, refuse(ErrInvalid, "%s can't be purged yet: upgrade all agents of headquarters", ref)
 	case IsPurge(held):
 		return e.repeatPurge(held)
@@ -118,9 +119,6 @@ func (e *edit) purge(rec *catalogv1.Record) []Target {
 	return images
 }
 
-// pinPurgeLevel is the feature level from which repeatPurge and resumePurge apply.
-const pinPurgeLevel = 11
-
 // repeatPurge removes the ways back to a purged image that have appeared since the purge. A live tag may have kept the
 // image then. If a fix was promoted meanwhile, only the rollback of that fix still keeps it.
 func (e *edit) repeatPurge(purge *catalogv1.Record) ([]Ref, *Refusal) {
@@ -131,7 +129,7 @@ func (e *edit) repeatPurge(purge *catalogv1.Record) ([]Ref, *Refusal) {
 			replaced = append(replaced, digest)
 		}
 	}
-	if len(replaced) == 0 || e.m.level < pinPurgeLevel {
+	if len(replaced) == 0 || e.m.level < feature.ResumePurge {
 		return nil, refuse(ErrUnchanged, "%s is purged already", RefOf(purge))
 	}
 	for _, digest := range replaced {
@@ -144,7 +142,7 @@ func (e *edit) repeatPurge(purge *catalogv1.Record) ([]Ref, *Refusal) {
 // the next push to that tag would end the purge for the sites that are offline.
 func (e *edit) resumePurge(rec *catalogv1.Record) {
 	digest := PinnedDigest(rec.Tag)
-	if digest == "" || e.m.level < pinPurgeLevel {
+	if digest == "" || e.m.level < feature.ResumePurge {
 		return
 	}
 	if slices.ContainsFunc(e.m.recordsOf(rec.Repository), func(other *catalogv1.Record) bool { return Purges(other, digest) }) {
@@ -193,7 +191,7 @@ func promotedOver(rec *catalogv1.Record, digest string) bool {
 // checkNotPurged refuses to give a ref a purged image that no registry of headquarters shows under it. Only a new push
 // brings such an image back.
 func (m *Machine) checkNotPurged(ref Ref, digest string) *Refusal {
-	if held, _ := m.get(ref); m.level >= LifecycleLevel && (Purges(held, digest) || m.purged(ref.Repository, digest)) {
+	if held, _ := m.get(ref); m.level >= feature.Lifecycle && (Purges(held, digest) || m.purged(ref.Repository, digest)) {
 		return refuse(ErrInvalid, "%s: %s was purged, which can't be undone: push another image", ref, digest)
 	}
 	return nil

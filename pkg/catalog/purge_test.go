@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -99,7 +100,7 @@ func TestPurge_ResumesWhenThePinEnds(t *testing.T) {
 	r.must(r.purgeOf(ref))
 	unpin := r.purgeOf(pin)
 	unpin.GetUnpublish().Purge = false
-	if res := r.Apply(&catalogv1.Command{Level: pinPurgeLevel, Changes: []*catalogv1.Change{unpin}}); res[0].Err != nil {
+	if res := r.Apply(&catalogv1.Command{Level: feature.ResumePurge, Changes: []*catalogv1.Change{unpin}}); res[0].Err != nil {
 		t.Fatal(res[0].Err)
 	}
 	r.push(ref, 2)

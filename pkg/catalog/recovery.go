@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/rules/recovery"
@@ -17,15 +18,12 @@ import (
 // maxRecovery bounds a Recovery, in bytes.
 const maxRecovery = 256 << 10
 
-// keptImageLevel is the feature level from which a restore takes back a record whose image a purge lists.
-const keptImageLevel = 11
-
 // Recovery returns what the group stores about a restore of headquarters, or nil.
 func (s *Snapshot) Recovery() *catalogv1.Recovery { return s.recovery }
 
 func (m *Machine) setRecovery(set *catalogv1.SetRecovery) *Refusal {
 	switch size := proto.Size(set.GetRecovery()); {
-	case m.level < recovery.Level:
+	case m.level < feature.Recovery:
 		return refuse(ErrUnknown, "a member of this group is too old to store a recovery: upgrade its agent")
 	case !proto.Equal(set.GetExpect(), m.recovery):
 		return refuse(ErrConflict, "the state of the restore has changed since it was read")
@@ -39,7 +37,7 @@ func (m *Machine) setRecovery(set *catalogv1.SetRecovery) *Refusal {
 // restoreAccess replaces the settings in the access table. Unlike other changes, it does not count as a new decision.
 func (m *Machine) restoreAccess(r *catalogv1.RestoreAccess, actor string) *Refusal {
 	switch {
-	case m.level < recovery.Level:
+	case m.level < feature.Recovery:
 		return refuse(ErrUnknown, "a member of this group is too old to store a recovery: upgrade its agent")
 	case !m.founded:
 		return refuse(ErrNotHeadquarters, "settings are applied at headquarters only")
@@ -98,7 +96,7 @@ func (m *Machine) takeBack(t *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	rec.Origin, rec.Signature = "", nil // no registry here may take it for its own push
 	// Purges return before all other records. So an image looks purged until the tags that have kept it are back. Only the
 	// leader can tell those from outdated records, so it decides that.
-	if m.level < keptImageLevel {
+	if m.level < feature.RecoverKeptImages {
 		for _, image := range Content(rec) {
 			if err := m.checkNotPurged(ref, image.Descriptor.GetDigest()); err != nil {
 				return nil, err

@@ -3,17 +3,15 @@ package catalog
 import (
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
-
-// ReplaceLevel is the feature level at which a group can replace records that it can't verify.
-const ReplaceLevel = 2
 
 // replaceRecords replaces records that this group can't verify. They may have been changed on their way here, so
 // even their revisions may be wrong, and imports would leave them as they are.
 func (m *Machine) replaceRecords(r *catalogv1.ReplaceRecords) ([]Ref, *Refusal) {
 	switch {
-	case m.level < ReplaceLevel:
+	case m.level < feature.ReplaceRecords:
 		return nil, refuse(ErrUnknown, "a member of this group is too old to replace records: upgrade its agent")
 	case m.founded || m.restoring != "":
 		return nil, refuse(ErrFounded, "headquarters imports nothing")

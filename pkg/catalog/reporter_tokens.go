@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/rules/running"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -24,7 +25,7 @@ func (m *Machine) setReporterToken(set *catalogv1.SetReporterToken) *Refusal {
 	t := set.GetToken()
 	i := slices.IndexFunc(m.reporterTokens, func(x *catalogv1.ReporterToken) bool { return bytes.Equal(x.Key, t.GetKey()) })
 	switch {
-	case m.level < running.Level:
+	case m.level < feature.Clusters:
 		return refuse(ErrUnknown, "a member of this group is too old for reporters: upgrade its agent")
 	case set.GetDelete() && i < 0:
 		return refuse(ErrUnchanged, "there is no such token")

@@ -7,13 +7,13 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // TestReporterTokens: the tokens are checked and bounded. A snapshot has them, and a saved catalog does not.
 func TestReporterTokens(t *testing.T) {
-	m, level := New(), uint32(running.Level-1)
+	m, level := New(), uint32(feature.Clusters-1)
 	require := func(want error, name string, key []byte, remove bool) {
 		t.Helper()
 		set := &catalogv1.SetReporterToken{Token: &catalogv1.ReporterToken{Name: name, Key: key, AgentSeed: sum(1)}, Delete: remove}
@@ -23,7 +23,7 @@ func TestReporterTokens(t *testing.T) {
 		}
 	}
 	require(ErrUnknown, "shop", sum(0), false)
-	level = running.Level
+	level = feature.Clusters
 	require(ErrInvalid, "a shop", sum(0), false)
 	require(ErrInvalid, "shop", []byte{1}, false)
 	for key := range byte(maxReporterTokens) {

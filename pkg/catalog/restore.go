@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/rules/recovery"
@@ -18,7 +19,7 @@ func (m *Machine) restoreCatalog(r *catalogv1.RestoreCatalog) ([]Ref, *Refusal) 
 	if err := m.validateRestore(r); err != nil {
 		return nil, err
 	}
-	if err := validateReleased(r.Released); err != nil && m.level >= PlanLevel {
+	if err := validateReleased(r.Released); err != nil && m.level >= feature.Plans {
 		return nil, err
 	}
 	var refs []Ref
@@ -60,7 +61,7 @@ func (m *Machine) restoreCatalog(r *catalogv1.RestoreCatalog) ([]Ref, *Refusal) 
 		m.ancestors[i] = proto.CloneOf(a)
 	}
 	m.founded, m.restoring, m.pruned = true, "", min(r.Pruned, saved.Revision)
-	if m.level >= LifecycleLevel {
+	if m.level >= feature.Lifecycle {
 		m.prunedEarly = min(r.PrunedEarly, m.pruned)
 	}
 	m.moveTo(&catalogv1.Position{Epoch: r.Epoch, Revision: saved.Revision, Sum: saved.Sum})
@@ -70,12 +71,12 @@ func (m *Machine) restoreCatalog(r *catalogv1.RestoreCatalog) ([]Ref, *Refusal) 
 	if r.Freeze != nil {
 		m.freeze = proto.CloneOf(r.Freeze)
 	}
-	if m.level >= PlanLevel {
+	if m.level >= feature.Plans {
 		for _, x := range r.Released {
 			m.released = append(m.released, proto.CloneOf(x))
 		}
 	}
-	if m.level >= recovery.Level {
+	if m.level >= feature.Recovery {
 		m.recovery = proto.CloneOf(r.Recovery)
 	}
 	m.haltRollouts()
@@ -95,7 +96,7 @@ func (m *Machine) haltRollouts() {
 			continue
 		}
 		a := &walk{edit: e, r: e.revise(r.Id)}
-		if m.level >= recovery.UndecidedLevel && !isBack(r) {
+		if m.level >= feature.UndecidedTags && !isBack(r) {
 			a.r.Restored = true
 		}
 		kind := catalogv1.RolloutStep_KIND_PAUSED

@@ -3,6 +3,7 @@ package catalog
 import (
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -126,8 +127,8 @@ func (m *Machine) validateDifference(im *catalogv1.Import) *Refusal {
 	switch {
 	case !im.Difference && im.Partial == nil:
 		return nil
-	case im.Resync == "" || m.level < LifecycleLevel:
-		return refuse(ErrInvalid, "a difference or a partial catalog needs a resync at feature level %d", LifecycleLevel)
+	case im.Resync == "" || m.level < feature.Lifecycle:
+		return refuse(ErrInvalid, "a difference or a partial catalog needs a resync at feature level %d", feature.Lifecycle)
 	case im.Difference && (!m.holds() || m.mayReplace(im) && im.Position.Epoch != m.position.Epoch):
 		return refuse(ErrResync, "the group holds nothing to which a difference applies: attach again")
 	case im.Position.Scope != partialHash(scopeHash("", im.Demand), im.Partial):
@@ -143,7 +144,7 @@ func (s *state) holds() bool { return s.wasComplete || s.complete() }
 // Holding returns what the group has received completely; nil if it can't apply a difference.
 func (s *Snapshot) Holding() *catalogv1.Holding {
 	switch {
-	case s.groupLevel < LifecycleLevel:
+	case s.groupLevel < feature.Lifecycle:
 		return nil
 	case !s.holds():
 		return &catalogv1.Holding{}
@@ -161,7 +162,7 @@ func (v View) holding(at *catalogv1.Position) *catalogv1.Holding {
 
 // beginResync stores what was complete before the first import of a resync changes it.
 func (m *Machine) beginResync(im *catalogv1.Import) {
-	m.wasComplete, m.difference = m.level >= LifecycleLevel && m.holds(), im.Difference
+	m.wasComplete, m.difference = m.level >= feature.Lifecycle && m.holds(), im.Difference
 	if m.resync == "" && m.complete() && m.partial == nil {
 		m.served = &catalogv1.Served{Position: m.position, Demand: m.demand}
 	}

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/rules/running"
@@ -117,7 +118,7 @@ func (a *walk) open(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 		return a.enter(w, WaveAwaitingWindow)
 	}
 	w.Opened = a.now()
-	w.SoaksByGroup = plan.AwaitHealthy && a.m.level >= running.WorkloadLevel
+	w.SoaksByGroup = plan.AwaitHealthy && a.m.level >= feature.Workloads
 	a.enter(w, WaveRunning)
 	for g := range a.groupsOf(a.r.Wave) {
 		if g.Phase == GroupPending {
@@ -334,9 +335,6 @@ func (a *walk) failGroup(g *catalogv1.RolloutGroup, reason *storedtext.Text) {
 	a.warn(a.r, withDetail(storedtext.New("group-failed", "%s: failed", g.Group), storedtext.Of(g)))
 }
 
-// failureCauseLevel is the feature level from which each wave that fails names the cause in its first failed group.
-const failureCauseLevel = 12
-
 // failures reports whether more groups of a wave failed than the plan allows.
 func (a *walk) failures(wave uint32) (reason *storedtext.Text, over bool) {
 	if a.m.groupRules().ignores(a.r.Waves[wave], PastFailures) {
@@ -357,11 +355,11 @@ func (a *walk) failures(wave uint32) (reason *storedtext.Text, over bool) {
 		names += ", …"
 	}
 	list := storedtext.Value(names)
-	if plan.AwaitHealthy || a.m.level >= failureCauseLevel { // a rollback or a late success replaces the reasons of the groups
+	if plan.AwaitHealthy || a.m.level >= feature.WaveFailureCause { // a rollback or a late success replaces the reasons of the groups
 		list = storedtext.New("colon", "%s: %s", list, storedtext.Of(groupOf(a.r, failed[0])))
 	}
 	switch {
-	case a.m.level < LifecycleLevel: // the text is stored, so older members must get the same
+	case a.m.level < feature.Lifecycle: // the text is stored, so older members must get the same
 		return storedtext.New("groups-failed-old", "failed are %s of at most %s groups: %s", len(failed), plan.MaxFailures, list), true
 	case len(failed) == 1:
 		return storedtext.New("one-group-failed", "1 group failed, and the limit is 0: %s", list), true
@@ -440,7 +438,7 @@ func (a *walk) underWay() int {
 // addToRelease adds a group to the release.
 func (a *walk) addToRelease(g *catalogv1.RolloutGroup) {
 	a.released[g.Group] = true
-	if g.Attempts == 0 && a.m.level >= running.WorkloadLevel {
+	if g.Attempts == 0 && a.m.level >= feature.Workloads {
 		g.ReleasedRevision = a.m.position.Revision + 1
 	}
 	g.Soaked, g.SoakRestarts = nil, 0

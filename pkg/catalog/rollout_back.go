@@ -103,10 +103,6 @@ func keepsRelease(g *catalogv1.RolloutGroup) bool {
 	return g.GetAttempts() > 0 && g.GetPhase() != GroupRolledBack
 }
 
-// LeftBehindLevel is the feature level from which a rollback notices that a skipped group has returned, or that a
-// group has got the same images from a later release.
-const LeftBehindLevel = 9
-
 // LeftBehind reports whether a rollback no longer waits for a group that may still have the release.
 func LeftBehind(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	if r.GetPhase() == RolloutRolledBack {

@@ -3,6 +3,7 @@ package catalog
 import (
 	"slices"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
@@ -15,12 +16,6 @@ import (
 // canaries as usual while another one can still get the release. If none can, the absent ones are awaited: the wave
 // stays open, without a deadline, until one of them has the release or a person has skipped them all.
 // A wave that awaits health needs a healthy group of its own, even if it is the last one.
-
-// CanaryLevel is the feature level from which a wave waits for its canaries.
-const CanaryLevel = 9
-
-// nothingToStageLevel is the feature level from which a group with nothing to stage never counts as having the images.
-const nothingToStageLevel = 11
 
 // IsCanary reports whether later waves still depend on a group, or on another one of its wave, to test the release.
 func IsCanary(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
@@ -62,7 +57,7 @@ func servesRelease(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 // awaitCanaries marks the canaries that the open wave waits for, and reports whether there are any.
 func (a *walk) awaitCanaries() bool {
 	needsTest := a.r.Plan.Waves[a.r.Wave].NeedsCanary || a.r.Waves[a.r.Wave].SoaksByGroup
-	if a.m.level < CanaryLevel || !needsTest {
+	if a.m.level < feature.Canaries || !needsTest {
 		return false
 	}
 	absent := a.absentCanaries()
@@ -166,7 +161,7 @@ func whyAbsent(g *catalogv1.RolloutGroup) *storedtext.Text {
 // canaryReturned reports whether a canary that went offline after its release is back. Its failures and its deadline
 // then count again. The same goes for each group that has the release, if its wave awaits health.
 func (a *walk) canaryReturned(g *catalogv1.RolloutGroup) bool {
-	if a.m.level < CanaryLevel || g.Phase != GroupOffline || a.isAway(g) {
+	if a.m.level < feature.Canaries || g.Phase != GroupOffline || a.isAway(g) {
 		return false
 	}
 	mustBeHealthy := running.AwaitsHealth(a.r, g) && len(g.Receipts) > 0

@@ -258,7 +258,7 @@ func (e *edit) warn(r *catalogv1.Rollout, text *storedtext.Text) {
 }
 
 // addStep adds a step that has more fields than step sets. The text is only for people. It is still part of the
-// replicated state, so another wording is a changed rule: see FeatureLevel.
+// replicated state, so another wording is a changed rule: see package feature.
 func (e *edit) addStep(r *catalogv1.Rollout, s *catalogv1.RolloutStep) {
 	s.At, s.Reason = e.now(), clip(s.Reason, maxText)
 	s.Text, s.What = e.store(s.What, maxText)

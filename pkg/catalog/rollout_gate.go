@@ -10,9 +10,6 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// GateLevel is the feature level from which gates have conditions.
-const GateLevel = 3
-
 // Verdicts of an answer. An answer for which neither condition holds has none.
 const (
 	AnswerGood = "good"

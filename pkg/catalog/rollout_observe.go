@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/rules/running"
@@ -287,7 +288,7 @@ func (current) lateReturn(a *walk, g *catalogv1.RolloutGroup) bool {
 // noteReturn records that a rollback has nothing left to do in a group.
 func (a *walk) noteReturn(g *catalogv1.RolloutGroup) bool {
 	text := storedtext.New("back-without-release", "back: %s: no longer shows the release", g.Group)
-	if _, stands := standing(a.r, g, a.record, a.m.covered); !stands && a.m.level >= LeftBehindLevel {
+	if _, stands := standing(a.r, g, a.record, a.m.covered); !stands && a.m.level >= feature.LeftBehindGroups {
 		text = storedtext.New("back-later-change", "back: %s: has followed a later change", g.Group) // perhaps of the same images
 	}
 	a.step(a.r, fanout, catalogv1.RolloutStep_KIND_BACK, text)
@@ -345,7 +346,7 @@ func (a *walk) observeGroup(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGrou
 		a.step(a.r, fanout, catalogv1.RolloutStep_KIND_BACK, storedtext.New("back-with-release", "back: %s: shows the release", g.Group))
 		return a.set(g, GroupSucceeded, nil)
 	case GroupSkipped:
-		if a.m.level >= LeftBehindLevel && o.State == ObservedDelivered && LeftBehind(a.r, g) {
+		if a.m.level >= feature.LeftBehindGroups && o.State == ObservedDelivered && LeftBehind(a.r, g) {
 			return a.noteReturn(g)
 		}
 	case GroupSucceeded:
@@ -370,7 +371,7 @@ func (a *walk) observeUnreleased(g *catalogv1.RolloutGroup, o *catalogv1.Observe
 	}
 	switch o.State {
 	case ObservedStaged, ObservedDelivered:
-		if o.NothingToStage && a.m.level >= nothingToStageLevel {
+		if o.NothingToStage && a.m.level >= feature.NothingToStage {
 			g.NothingToStage = true
 		}
 		return a.set(g, GroupStaged, nil)

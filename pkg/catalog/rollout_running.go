@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/rules/running"
@@ -22,8 +23,8 @@ import (
 
 // refuseAwait refuses a plan that awaits health while older members would ignore that.
 func (m *Machine) refuseAwait(p *catalogv1.Plan) *Refusal {
-	if m.level < running.Level && slices.ContainsFunc(p.GetWaves(), (*catalogv1.Wave).GetAwaitHealthy) {
-		return refuse(ErrInvalid, "await: healthy needs feature level %d: upgrade all agents of headquarters", running.Level)
+	if m.level < feature.Clusters && slices.ContainsFunc(p.GetWaves(), (*catalogv1.Wave).GetAwaitHealthy) {
+		return refuse(ErrInvalid, "await: healthy needs feature level %d: upgrade all agents of headquarters", feature.Clusters)
 	}
 	return nil
 }
@@ -102,7 +103,7 @@ func (a *walk) watchSoak(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 		a.awaitCanaries()
 		a.takeShortestSoak(w)
 		return a.failOverdue()
-	case plan.SoakNeedsContact && w.Phase == WaveSoaking && a.m.level >= running.Level:
+	case plan.SoakNeedsContact && w.Phase == WaveSoaking && a.m.level >= feature.Clusters:
 		a.await(a.silentTesters())
 	}
 	return false

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/text/storedtext"
@@ -81,7 +82,7 @@ func (current) start(e *edit, s *catalogv1.StartRollout, actor string) *Refusal 
 		return err
 	}
 	r.Release = proto.CloneOf(s.Rollout.Release)
-	r.Urgent = s.Rollout.Urgent && e.m.level >= LifecycleLevel
+	r.Urgent = s.Rollout.Urgent && e.m.level >= feature.Lifecycle
 	for _, it := range s.Rollout.Unchanged {
 		r.Unchanged = append(r.Unchanged, proto.CloneOf(it))
 	}

@@ -3,17 +3,15 @@ package catalog
 import (
 	"strings"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// textIDLevel is the feature level from which the texts of a rollout are stored with their IDs.
-const textIDLevel = 11
-
 // store returns the two fields of a text whose English has at most n bytes.
 func (e *edit) store(t *storedtext.Text, n int) (string, *storedtext.Text) {
-	if e.m.level < textIDLevel {
+	if e.m.level < feature.TextIDs {
 		return clip(t.GetText(), n), nil
 	}
 	return storedtext.Fields(clip(t.GetText(), n), t)

@@ -3,6 +3,7 @@ package catalog
 import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -48,17 +49,17 @@ type rules interface {
 	dropEnded(e *edit, r *catalogv1.Rollout, ended int)
 }
 
-// current has the rules of FeatureLevel.
+// current has the rules of feature.Latest.
 type current struct{}
 
 // rulesOf is the only place that chooses the rules of rollouts by a feature level.
 func rulesOf(level uint32) rules {
 	switch {
-	case level >= reasonLevel:
+	case level >= feature.TypedReasons:
 		return current{}
-	case level >= typedLevel:
+	case level >= feature.TypedRollouts:
 		return level5{}
-	case level == RolloutLevel:
+	case level == feature.FlexibleRollouts:
 		return level3{}
 	}
 	return level0{}
@@ -71,8 +72,8 @@ func (s *state) groupRules() rules { return rulesOf(s.groupLevel) }
 // command just before the group's level rose. If rollouts have typed fields by now, the command must fill
 // them, too.
 func (m *Machine) commandRules() rules {
-	if m.groupLevel >= typedLevel {
+	if m.groupLevel >= feature.TypedRollouts {
 		return m.groupRules()
 	}
-	return rulesOf(min(m.level, typedLevel-1))
+	return rulesOf(min(m.level, feature.TypedRollouts-1))
 }

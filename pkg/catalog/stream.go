@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -59,10 +60,10 @@ func (s *Snapshot) items(put func(*catalogv1.SnapshotItem)) {
 		Partial: s.partial, WasComplete: s.wasComplete, Difference: s.difference, PrunedEarly: s.prunedEarly,
 		Recovery: s.recovery,
 	}
-	if s.groupLevel > 0 {
+	if s.groupLevel > feature.FirstRelease {
 		header.Format = leveledFormat
 	}
-	if s.groupLevel >= ArchiveLevel {
+	if s.groupLevel >= feature.RolloutArchive {
 		header.Archived = nil
 	}
 	if !s.clock.IsZero() {
@@ -99,7 +100,7 @@ func (s *Snapshot) items(put func(*catalogv1.SnapshotItem)) {
 		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Rollout{Rollout: r}})
 		return true
 	})
-	if s.groupLevel >= ArchiveLevel {
+	if s.groupLevel >= feature.RolloutArchive {
 		for _, a := range s.archived {
 			put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Archived{Archived: a}})
 		}
@@ -339,10 +340,10 @@ func (m *Machine) restoreHeader(h *catalogv1.SnapshotHeader) error {
 	case h.Format > leveledFormat:
 		return fmt.Errorf("%w: format %d, and this version reads up to %d: upgrade it", ErrNewer, h.Format,
 			leveledFormat)
-	case h.Level > FeatureLevel:
+	case h.Level > feature.Latest:
 		return fmt.Errorf("%w: feature level %d, and this version knows %d: upgrade it", ErrNewer, h.Level,
-			FeatureLevel)
-	case h.Format < snapshotFormat, h.Format == snapshotFormat && h.Level > 0:
+			feature.Latest)
+	case h.Format < snapshotFormat, h.Format == snapshotFormat && h.Level > feature.FirstRelease:
 		return corrupt("format %d at feature level %d", h.Format, h.Level)
 	}
 	p := h.Position

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -27,7 +28,7 @@ func setUrgent(rec *catalogv1.Record, until *timestamppb.Timestamp) {
 
 // raise makes a record urgent, and reports whether it has changed. A repeated call changes nothing within an hour.
 func (e *edit) raise(rec *catalogv1.Record) bool {
-	if e.m.level < LifecycleLevel || Urgent(rec, e.m.clock.Add(urgentTime-time.Hour)) {
+	if e.m.level < feature.Lifecycle || Urgent(rec, e.m.clock.Add(urgentTime-time.Hour)) {
 		return false
 	}
 	setUrgent(rec, timestamppb.New(e.m.clock.Add(urgentTime)))

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/pkg/identity"
 	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
 )
@@ -36,7 +36,7 @@ var ErrRequest = errors.New("not a valid request for a certificate")
 
 // NewRequest returns the request of a new site, signed with its token. key is the site's own.
 func NewRequest(t Token, key crypto.Signer, group, site, raftAddress string) (*joinv1.JoinRequest, error) {
-	return newRequest(t, key, &joinv1.Application{Group: group, Site: site, RaftAddress: raftAddress, Level: catalog.FeatureLevel})
+	return newRequest(t, key, &joinv1.Application{Group: group, Site: site, RaftAddress: raftAddress, Level: feature.Latest})
 }
 
 func newRequest(t Token, key crypto.Signer, a *joinv1.Application) (_ *joinv1.JoinRequest, err error) {

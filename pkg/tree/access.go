@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/internal/domain/pull"
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -19,32 +20,32 @@ import (
 
 // checkAccessLevel refuses a change that a member could not apply. Such an entry would stop that member.
 func (l *leadership) checkAccessLevel(c *catalogv1.Change) error {
-	if c.GetReplaceRecords() != nil && l.n.Catalog().Level() < catalog.ReplaceLevel {
+	if c.GetReplaceRecords() != nil && l.n.Catalog().Level() < feature.ReplaceRecords {
 		return refused("a member of group %s is too old to replace records: upgrade all of its agents", l.n.cfg.Group)
 	}
-	if c.GetSetPlan() != nil && l.n.Catalog().Level() < catalog.PlanLevel {
+	if c.GetSetPlan() != nil && l.n.Catalog().Level() < feature.Plans {
 		return refused("plans can't be stored yet: upgrade all members of %s first", l.n.cfg.Group)
 	}
-	if c.GetAddFreezeException() != nil && l.n.Catalog().Level() < catalog.ExceptionLevel {
+	if c.GetAddFreezeException() != nil && l.n.Catalog().Level() < feature.FreezeExceptions {
 		return refused("a rollback can't pass the freeze of %s yet: upgrade all of its agents", l.n.cfg.Group)
 	}
-	if c.GetUnpublish().GetPurge() && l.n.Catalog().Level() < catalog.LifecycleLevel {
+	if c.GetUnpublish().GetPurge() && l.n.Catalog().Level() < feature.Lifecycle {
 		return refused("images can't be purged yet: upgrade all members of %s first", l.n.cfg.Group)
 	}
-	if (c.GetSetBudgets() != nil || c.GetSetRateOverride() != nil) && l.n.Catalog().Level() < catalog.LifecycleLevel {
+	if (c.GetSetBudgets() != nil || c.GetSetRateOverride() != nil) && l.n.Catalog().Level() < feature.Lifecycle {
 		return refused("budgets can't be stored yet: upgrade all members of %s first", l.n.cfg.Group)
 	}
-	if c.GetSetGroupConfigs() != nil && l.n.Catalog().Level() < catalog.GroupConfigLevel {
+	if c.GetSetGroupConfigs() != nil && l.n.Catalog().Level() < feature.GroupConfigs {
 		return refused("the settings of groups can't be stored yet: upgrade all members of %s first", l.n.cfg.Group)
 	}
-	if c.GetApplySettings() != nil && l.n.Catalog().Level() < catalog.ApplySettingsLevel {
+	if c.GetApplySettings() != nil && l.n.Catalog().Level() < feature.ApplySettings {
 		return refused("settings can't be changed in one step yet: upgrade all members of %s first", l.n.cfg.Group)
 	}
-	if c.GetSetPullAccess() != nil && l.n.Catalog().Level() < catalog.PullLevel {
+	if c.GetSetPullAccess() != nil && l.n.Catalog().Level() < feature.PullAccounts {
 		return refused("pull accounts can't be stored yet: upgrade all members of %s first", l.n.cfg.Group)
 	}
 	isRecovery := c.GetSetRecovery() != nil || c.GetTakeBack() != nil || c.GetRestoreAccess() != nil
-	if isRecovery && l.n.Catalog().Level() < recovery.Level {
+	if isRecovery && l.n.Catalog().Level() < feature.Recovery {
 		return refused("a decision about a restore can't be stored yet: upgrade all members of %s first", l.n.cfg.Group)
 	}
 	switch c.GetKind().(type) {
@@ -53,7 +54,7 @@ func (l *leadership) checkAccessLevel(c *catalogv1.Change) error {
 	default:
 		return nil
 	}
-	if l.n.Catalog().Level() >= catalog.AccessLevel {
+	if l.n.Catalog().Level() >= feature.Access {
 		return nil
 	}
 	return refused("a member of group %s is too old to store who may do what: upgrade all of its agents",
@@ -118,7 +119,7 @@ func (a *attachClient) noteAccess(ctx context.Context, w *treev1.Welcome, told *
 	if otherEpoch && (w.GetForeignEpoch() || w.GetPosition().GetEpoch() == "" || outdated) {
 		return nil
 	}
-	if told == nil || snap.Level() < catalog.AccessLevel {
+	if told == nil || snap.Level() < feature.Access {
 		return nil
 	}
 	if held := snap.Access(); !catalog.NewerAccess(told, held) && !differsInOrigins(told, held) && !n.trust.provesAccess(told, held) {

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -44,7 +45,7 @@ type freezeNotes struct {
 // rememberFreezes updates the catalog to what the frozen groups report.
 func (l *leadership) rememberFreezes(last *freezeNotes) error {
 	snap := l.n.Catalog()
-	if snap.Level() < catalog.FreezeMemoryLevel {
+	if snap.Level() < feature.FreezeMemory {
 		return nil
 	}
 	active := snap.AllFreezes(l.n.cfg.Env.Believed())
@@ -253,7 +254,7 @@ func (a *attachClient) restoreFreezes(ctx context.Context, lost []*catalogv1.Fre
 			continue
 		case f.GetGroup() == n.cfg.Group:
 			change = &catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{Freeze: f, Restored: true}}}
-		case n.Catalog().Level() >= catalog.FreezeMemoryLevel:
+		case n.Catalog().Level() >= feature.FreezeMemory:
 			change = noteFreezesChange(&catalogv1.NoteFreezes{Below: []*catalogv1.Freeze{f}})
 		default:
 			continue

@@ -5,7 +5,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// commonLevel returns the lowest feature level of all servers of the group: see catalog.FeatureLevel. A
+// commonLevel returns the lowest feature level of all servers of the group: see package feature. A
 // connected member reports its own, one that is down counts with the last that it reported, and one that
 // never reported counts as the oldest. The caller holds membersLock, or calls it again while holding it, so
 // that no older server joins meanwhile.

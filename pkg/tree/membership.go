@@ -10,7 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/fanout-io/fanout/internal/rules/recovery"
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/tree/internal/health"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
@@ -41,7 +41,7 @@ func (n *Node) acceptJoin(join *treev1.JoinRequest) error {
 	if err := l.checkMemberLevel(m); err != nil {
 		return err
 	}
-	if m.GetStandby() && n.Catalog().Level() < recovery.Level { // an older root would give it a vote
+	if m.GetStandby() && n.Catalog().Level() < feature.Recovery { // an older root would give it a vote
 		why, _ := sentence.Fields(sentence.New("standby-level", "%s can't be a standby until all agents of %s are upgraded",
 			m.GetSite(), n.cfg.Group))
 		return refused("%s", why)

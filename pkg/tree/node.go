@@ -46,6 +46,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/lru"
 	"github.com/fanout-io/fanout/internal/transport/known"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -140,7 +141,7 @@ func New(cfg Config) (*Node, error) {
 	n = &Node{
 		cfg: cfg, id: serverID(cfg.Site, cfg.Incarnation), run: randomID(), log: cfg.Logger, metrics: m,
 		fsm: newFSM(cfg.DataDir, cfg.SnapshotBytes), own: health.NewTable(func(string) bool { return true }),
-		stopped: make(chan struct{}), waiting: "starting", level: catalog.FeatureLevel,
+		stopped: make(chan struct{}), waiting: "starting", level: feature.Latest,
 	}
 	n.known = openKnown(&cfg)
 	n.indexChildren = lru.New[string, []string](maxIndexes)

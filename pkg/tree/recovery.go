@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
@@ -258,7 +259,7 @@ func (l *leadership) finishRestore(
 	}
 	if err := l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) {
 		r.Phase, r.FormerAlive = catalogv1.Recovery_PHASE_UNSPECIFIED, ""
-		if snap.Level() >= recovery.UndecidedLevel {
+		if snap.Level() >= feature.UndecidedTags {
 			r.AwaitedGroups, r.FinishedAt = l.n.possibleFollowers(snap, report), timestamppb.New(l.n.cfg.Env.Now())
 		}
 		if len(r.AwaitedGroups) == 0 {
@@ -337,7 +338,7 @@ func (l *leadership) describeObstacles(report *treev1.RecoveryReport) {
 	report.Succession = max(report.GetSuccession(), snap.Recovery().GetSuccession())
 	report.Held = slices.DeleteFunc(slices.Clone(snap.Recovery().GetHeld()), func(repo string) bool { return hasPolicy(snap, repo) })
 	report.Settings = append(report.Settings, snap.Access().GetMerged()...)
-	if report.GetFinished() && snap.Level() >= recovery.UndecidedLevel {
+	if report.GetFinished() && snap.Level() >= feature.UndecidedTags {
 		listUndecided(report, snap)
 	}
 	signs := l.n.trust.signingKey(snap) != nil

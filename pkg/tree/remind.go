@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
@@ -381,7 +382,7 @@ func (n *Node) EpochLoss(epoch string) string {
 			images = append(images, image)
 		}
 	}
-	keepsTags := snap.Level() >= recovery.Level && len(offered.ancestors) > 0
+	keepsTags := snap.Level() >= feature.Recovery && len(offered.ancestors) > 0
 	if len(refs) > 0 && !keepsTags {
 		lost = append(lost, fmt.Sprintf("%s (%s)", phrase.Count(len(refs), "record"), phrase.List(refs, maxNamedLosses)))
 	}

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/internal/domain/pull"
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree/internal/lost"
@@ -232,7 +233,7 @@ func (n *Node) restoredSettings(l *leadership, saved *catalog.Snapshot) (parts [
 		}
 	}
 	for _, r := range saved.Archived() {
-		if n.Catalog().Level() < catalog.ArchiveLevel {
+		if n.Catalog().Level() < feature.RolloutArchive {
 			break // they are for people only
 		}
 		parts = append(parts, &catalogv1.Change{Kind: &catalogv1.Change_ArchiveRollout{

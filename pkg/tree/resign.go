@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -32,7 +33,7 @@ func (a *attachClient) keepSigned(h *liveStream, conn grpc.ClientConnInterface) 
 	checked, left := uint64(0), false // left: not all up to checked could be replaced
 	var again <-chan time.Time        // when those are asked for again
 	for {
-		if document, _ := n.trust.known(); document != nil && n.Catalog().Level() >= catalog.ReplaceLevel {
+		if document, _ := n.trust.known(); document != nil && n.Catalog().Level() >= feature.ReplaceRecords {
 			snap := n.Catalog()
 			mark := n.trust.currentMark(snap)
 			if !left {

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/internal/domain/groupconfig"
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -28,7 +29,7 @@ func (n *Node) allSettings(snap *catalog.Snapshot) *catalogv1.GroupSettings {
 
 // ownValues returns what the group reports of its configuration; nil if it does not obey headquarters.
 func ownValues(snap *catalog.Snapshot) *catalogv1.GroupValues {
-	if snap.Level() < catalog.GroupConfigLevel || snap.Settings() == nil {
+	if snap.Level() < feature.GroupConfigs || snap.Settings() == nil {
 		return nil
 	}
 	return groupconfig.Own(snap.Settings())
@@ -66,7 +67,7 @@ func setSettings(s *catalogv1.GroupSettings) *catalogv1.Change {
 
 // settingsAt returns settings without the fields that a feature level does not have.
 func settingsAt(s *catalogv1.GroupSettings, level uint32) *catalogv1.GroupSettings {
-	if s == nil || level >= catalog.LifecycleLevel {
+	if s == nil || level >= feature.Lifecycle {
 		return s
 	}
 	s = proto.CloneOf(s)

@@ -7,11 +7,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
-	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/transport/known"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/trust"
@@ -30,7 +30,7 @@ func succeeds(newest *trust.Newest, epoch string) bool {
 
 // followsSuccessors returns the value of that field in the group's health.
 func (n *Node) followsSuccessors(snap *catalog.Snapshot) *bool {
-	if snap.Level() < recovery.Level {
+	if snap.Level() < feature.Recovery {
 		return nil
 	}
 	return new(len(n.cfg.Trust.Roots) > 0)
@@ -159,7 +159,7 @@ func (a *attachClient) followSuccessor(ctx context.Context, w *treev1.Welcome, t
 		a.explainForeignEpoch("this group follows another headquarters", "stop the wrong one; if that is the group's own, "+
 			"run this at the other: fanoutctl restore --finish --replace "+snap.Position().GetEpoch())
 		return nil
-	case snap.Level() < recovery.Level:
+	case snap.Level() < feature.Recovery:
 		a.explainForeignEpoch("an older member of this group would move its tags back", "upgrade all agents of "+n.cfg.Group)
 		return nil
 	}

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree/internal/health"
@@ -40,7 +41,7 @@ func (l *leadership) prunable(snap *catalog.Snapshot, now time.Time, limit int) 
 	if snap.Position().GetEpoch() == "" || snap.Resyncing() != "" {
 		return nil, 0
 	}
-	passed, current := l.passed(snap), snap.Level() >= catalog.LifecycleLevel
+	passed, current := l.passed(snap), snap.Level() >= feature.Lifecycle
 	var old []uint64 // of which the first are due
 	due, needless := 0, passed
 	least := max(l.n.cfg.Timeouts.Tombstone, snap.Settings().GetHoldTime().AsDuration())

@@ -4,7 +4,7 @@
 //
 // Headquarters stores the documents in the access table, which reaches all groups. The root of each group computes its
 // settings from that and from its own configuration, and stores them with the values of the configuration. So all
-// members, and the groups above, know where each value comes from. A group obeys from catalog.GroupConfigLevel on.
+// members, and the groups above, know where each value comes from. A group obeys from feature.GroupConfigs on.
 package groupconfig
 
 import (
@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
@@ -120,7 +121,7 @@ func withOwn(s *catalogv1.GroupSettings, own *catalogv1.GroupValues) *catalogv1.
 
 // Wanted returns the settings that a group should have. file has those of its configuration, and may be nil.
 func Wanted(file *catalogv1.GroupSettings, snap *catalog.Snapshot, group string) *catalogv1.GroupSettings {
-	if file == nil || snap.GroupConfigs() == nil || snap.Level() < catalog.GroupConfigLevel {
+	if file == nil || snap.GroupConfigs() == nil || snap.Level() < feature.GroupConfigs {
 		return file
 	}
 	own := Own(file)

@@ -9,12 +9,6 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Level is the feature level from which a group stores a Recovery, and its sites keep newer tags.
-const Level = 10
-
-// UndecidedLevel is the feature level from which headquarters keeps undecided tags, and knows whether a group has followed it.
-const UndecidedLevel = 11
-
 // CatalogFile in the data directory is a saved catalog, which an agent of headquarters restores by itself.
 const CatalogFile = "restore.catalog"
 

@@ -11,12 +11,6 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Level is the feature level from which groups store their clusters, and rollouts ask them.
-const Level = 10
-
-// WorkloadLevel is the feature level from which groups store their workloads, and each group has its own soak.
-const WorkloadLevel = 11
-
 // Lapse is how long a group remembers a cluster that no longer reports.
 const Lapse = 7 * 24 * time.Hour
 

@@ -68,7 +68,7 @@ var public = []string{"pkg", "internal/registry"}
 var pure = []string{"pkg/catalog", "pkg/trust", "pkg/reconcile", "pkg/plan", "pkg/access", "internal/rules/condition",
 	"internal/rules/keep", "internal/rules/recovery", "internal/rules/notice", "internal/names/grouppath", "internal/files/textfile",
 	"internal/files/manifests", "internal/domain/groupconfig", "internal/text/storedtext",
-	"internal/names/revocation", "internal/rules/running", "internal/names/digests",
+	"internal/names/revocation", "internal/rules/running", "internal/names/digests", "internal/feature",
 	"internal/names/pattern", "internal/text/duration", "internal/text/phrase", "internal/names/tagfilter", "internal/names/tagorder", "internal/sorted"}
 
 // impure lists imports that a pure package may not use.

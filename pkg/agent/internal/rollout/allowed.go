@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/auth/origin"
@@ -53,7 +54,7 @@ func AllowedChecks(allowed []string, level uint32, p *catalogv1.Plan) error {
 		for _, g := range slices.Concat(w.GetBefore(), w.GetAfter()) {
 			check := g.GetCheck().GetUrl()
 			judged := catalog.Conditional(g.GetCheck())
-			if judged && level < catalog.GateLevel {
+			if judged && level < feature.GateConditions {
 				return errors.New("the plan has gates with conditions, which older versions don't know; " +
 					"upgrade all members of headquarters first")
 			}

@@ -3,6 +3,7 @@ package rollout
 import (
 	"slices"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
@@ -15,7 +16,7 @@ import (
 // waitsForBudget returns the reason of a group that waits for content of a rollout which a budget stops, or nil. The
 // catalog does not count that time for the group's deadline.
 func (o *observer) waitsForBudget(r *catalogv1.Rollout, group string) *sentence.Sentence {
-	if o.snap.Level() < catalog.LifecycleLevel {
+	if o.snap.Level() < feature.Lifecycle {
 		return nil
 	}
 	urgent := true

@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -150,7 +151,7 @@ func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (gr
 	var todo []*catalogv1.Rollout
 	var refs []catalog.Ref
 	active, signed := map[string]bool{}, map[string][]catalog.Ref{}
-	late := snap.Level() >= catalog.RolloutLevel && now.Sub(c.joinedAt) >= joinEvery
+	late := snap.Level() >= feature.FlexibleRollouts && now.Sub(c.joinedAt) >= joinEvery
 	if late {
 		c.joinedAt = now
 	}

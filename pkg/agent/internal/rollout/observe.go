@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
@@ -334,7 +335,7 @@ func (o *observer) isBack(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool 
 				return false
 			}
 			rec, _ := o.snap.Get(ref)
-			releasedAgain := o.snap.Level() >= catalog.LeftBehindLevel && catalog.ShownBy(rec, g.GetGroup()) == v.Digest
+			releasedAgain := o.snap.Level() >= feature.LeftBehindGroups && catalog.ShownBy(rec, g.GetGroup()) == v.Digest
 			if v.Digest == it.GetTarget().GetDigest() && !releasedAgain {
 				return false
 			}

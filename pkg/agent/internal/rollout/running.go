@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
@@ -46,7 +47,7 @@ func isAskedAfterRollback(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, now t
 
 // addRunning adds to the observation of a group's tags whether the group answers, and how the release runs there.
 func (c *Controller) addRunning(o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, seen *catalogv1.ObservedGroup) {
-	if o.snap.Level() < running.Level || g.GetAttempts() == 0 {
+	if o.snap.Level() < feature.Clusters || g.GetAttempts() == 0 {
 		return
 	}
 	rolledBack := r.GetUndone() != nil
@@ -184,7 +185,7 @@ func (o *observer) printable(r *catalogv1.Running) *catalogv1.Running {
 		State: short(r.State), Cluster: short(r.Cluster), Digest: short(r.Digest), Ready: r.Ready, Total: r.Total,
 		Reason: short(r.Reason), Repository: short(r.Repository),
 	}
-	if o.snap.Level() < running.WorkloadLevel {
+	if o.snap.Level() < feature.Workloads {
 		return out
 	}
 	if r.LastLoss.IsValid() {

@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/registry"
@@ -106,7 +107,7 @@ func tagsOf(snap *catalog.Snapshot, repo, digest string) (recs []*catalogv1.Reco
 
 // of returns the signatures, with a tag each, of what a rollout still has to release.
 func (s *signatures) of(snap *catalog.Snapshot, r *catalogv1.Rollout) (refs []catalog.Ref) {
-	if s == nil || snap.Level() < catalog.RolloutLevel || !slices.ContainsFunc(r.GetGroups(), isUnreleased) {
+	if s == nil || snap.Level() < feature.FlexibleRollouts || !slices.ContainsFunc(r.GetGroups(), isUnreleased) {
 		return nil
 	}
 	for _, it := range r.GetItems() {
@@ -131,7 +132,7 @@ type wanted struct {
 // changed the catalog.
 func (s *signatures) publish(ctx context.Context, snap *catalog.Snapshot) (changed bool) {
 	revision := snap.Position().GetRevision()
-	if s == nil || snap.Level() < catalog.RolloutLevel || revision == s.seen {
+	if s == nil || snap.Level() < feature.FlexibleRollouts || revision == s.seen {
 		return false
 	}
 	todo, placed := s.missing(snap)

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -20,7 +21,7 @@ import (
 // canBeUndecided reports whether a person could promote the tag. That excludes pins, signatures and expired tags, and a tag
 // that was purged since the restore. An earlier purge is no obstacle, since the usual fix for a leak is a push to the same tag.
 func (n *newest) canBeUndecided(snap *catalog.Snapshot) bool {
-	if snap.Level() < recovery.UndecidedLevel || !catalog.IsRelease(n.record.GetTag()) {
+	if snap.Level() < feature.UndecidedTags || !catalog.IsRelease(n.record.GetTag()) {
 		return false
 	}
 	current, _ := snap.Get(catalog.RefOf(n.record))

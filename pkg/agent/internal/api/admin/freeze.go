@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -101,7 +102,7 @@ func (s *GroupHandlers) awaitRemembered(ctx context.Context, group string, want 
 	defer cancel()
 	changed, stop := s.Node.Watch()
 	defer stop()
-	for snap := s.Node.Catalog(); snap.Level() >= catalog.FreezeMemoryLevel; snap = s.Node.Catalog() {
+	for snap := s.Node.Catalog(); snap.Level() >= feature.FreezeMemory; snap = s.Node.Catalog() {
 		var stored *catalogv1.Freeze
 		for _, f := range snap.FreezesBelow() {
 			if f.GetGroup() == group {

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -135,7 +136,7 @@ func (s *RolloutHandlers) startRollout(
 	start := &catalogv1.StartRollout{Rollout: &catalogv1.Rollout{Id: id,
 		Items: items, Unchanged: unchanged, Plan: p, Release: req.GetRelease()}, Supersede: req.GetSupersede(), Others: req.GetOthers(),
 		DespiteRollback: req.GetDespiteRollback()}
-	start.Rollout.Urgent = req.GetUrgent() && s.Node.Catalog().Level() >= catalog.LifecycleLevel
+	start.Rollout.Urgent = req.GetUrgent() && s.Node.Catalog().Level() >= feature.Lifecycle
 	if err := plans.Supersede(start, ends, resp); err != nil {
 		return nil, err
 	}

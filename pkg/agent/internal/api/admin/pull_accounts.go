@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
@@ -85,7 +86,7 @@ func (s *AccessHandlers) ChangePullAccount(
 func (s *AccessHandlers) changePullAccount(
 	ctx context.Context, req *adminv1.ChangePullAccountRequest, actor string,
 ) (*adminv1.ChangePullAccountResponse, error) {
-	if !s.Node.WaitForLevel(ctx, catalog.PullLevel) {
+	if !s.Node.WaitForLevel(ctx, feature.PullAccounts) {
 		return nil, status.Errorf(codes.FailedPrecondition, "pull accounts can't be stored yet: upgrade all members of %s first",
 			s.Config.Group)
 	}

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
@@ -29,7 +30,7 @@ func (s *RecordHandlers) purge(
 	if err != nil {
 		return nil, err
 	}
-	if s.Node.Catalog().Level() < catalog.LifecycleLevel {
+	if s.Node.Catalog().Level() < feature.Lifecycle {
 		return nil, status.Errorf(codes.FailedPrecondition, "nothing was purged: upgrade all agents of %s first; "+
 			"until then, 'fanoutctl unpublish' without --purge deletes only the tag", s.Config.Group)
 	}

@@ -13,10 +13,10 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
@@ -48,7 +48,7 @@ func (s *AccessHandlers) createReporterToken(
 		return nil, status.Error(codes.InvalidArgument, "the token of a reporter names no site and no user")
 	case s.Identity == nil:
 		return nil, status.Errorf(codes.FailedPrecondition, "%s uses no TLS, so a reporter on its machine needs no token", group)
-	case !s.Node.WaitForLevel(ctx, running.Level):
+	case !s.Node.WaitForLevel(ctx, feature.Clusters):
 		return nil, status.Errorf(codes.FailedPrecondition, "group %s takes no reports yet: upgrade all its agents", group)
 	}
 	asked := req.GetReporter()

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -125,7 +126,7 @@ func (s *RolloutHandlers) steerRollout(
 	if r == nil {
 		return s.steerArchived(req)
 	}
-	if req.GetVerb() == catalog.SteerContinue && s.Node.Catalog().Level() < catalog.RolloutLevel {
+	if req.GetVerb() == catalog.SteerContinue && s.Node.Catalog().Level() < feature.FlexibleRollouts {
 		return nil, promotion.Older("continue past a check, a window or failures")
 	}
 	if req.GetVerb() == catalog.SteerApprove || req.GetVerb() == catalog.SteerContinue {
@@ -197,7 +198,7 @@ func (s *RolloutHandlers) steerArchived(req *adminv1.SteerRolloutRequest) (*admi
 // mayPassFreezes returns an error unless the caller could thaw every group of a rollout, and the groups above them.
 // A freeze of any of these could stop the rollback.
 func (s *RolloutHandlers) mayPassFreezes(ctx context.Context, r *catalogv1.Rollout) error {
-	if s.Node.Catalog().Level() < catalog.ExceptionLevel {
+	if s.Node.Catalog().Level() < feature.FreezeExceptions {
 		return promotion.Older("take back groups that are frozen")
 	}
 	checked := map[string]bool{}

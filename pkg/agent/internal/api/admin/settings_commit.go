@@ -21,7 +21,7 @@ import (
 )
 
 // commit prepares a change and makes it. Calls take turns, so that they don't make each other start again, and so that
-// none is lost below catalog.ApplySettingsLevel. A conflict then comes from another root, or from a revocation.
+// none is lost below feature.ApplySettings. A conflict then comes from another root, or from a revocation.
 func (s *SettingsHandlers) commit(ctx context.Context, actor string, edit settingsEdit) (*settingsChange, error) {
 	if err := s.Turn.Lock(ctx); err != nil {
 		return nil, status.FromContextError(err).Err()

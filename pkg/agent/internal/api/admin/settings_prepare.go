@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -99,17 +100,17 @@ func (s *SettingsHandlers) warnOfRemovedProtections(c *settingsChange) {
 func levelFor(req *adminv1.CheckSettingsRequest) (level uint32, what string) {
 	switch {
 	case pull.AnyCloses(req.GetGroups().GetConfigs()):
-		return catalog.PullLevel, "settings that require a login for pulls"
+		return feature.PullAccounts, "settings that require a login for pulls"
 	case req.GetGroups() != nil:
-		return catalog.GroupConfigLevel, "the settings of groups"
+		return feature.GroupConfigs, "the settings of groups"
 	case req.GetBudgets() != nil:
-		return catalog.LifecycleLevel, "budgets"
+		return feature.Lifecycle, "budgets"
 	case len(req.GetPlans()) > 0:
-		return catalog.PlanLevel, "plans"
+		return feature.Plans, "plans"
 	case req.GetAccess() != nil:
-		return catalog.AccessLevel, "roles"
+		return feature.Access, "roles"
 	}
-	return 0, ""
+	return feature.FirstRelease, ""
 }
 
 func (s *SettingsHandlers) draftGroups(c *settingsChange, all *catalogv1.GroupConfigs) error {

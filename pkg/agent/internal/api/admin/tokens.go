@@ -11,11 +11,11 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
-	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/guard"
@@ -64,7 +64,7 @@ func (s *AccessHandlers) createToken(
 			issuer.MaxTokenValid, valid)
 	}
 	if req.GetStandby() {
-		s.Node.WaitForLevel(ctx, recovery.Level)
+		s.Node.WaitForLevel(ctx, feature.Recovery)
 	}
 	t, err := s.Issuer.NewToken(req)
 	if err != nil {
@@ -82,7 +82,7 @@ func (s *AccessHandlers) createToken(
 	if why := issuer.Void(table, t); why != "" { // the member that forwarded the call did not know yet
 		return nil, status.Error(codes.PermissionDenied, "the token would not be valid: "+why)
 	}
-	s.Node.WaitForLevel(ctx, catalog.AccessLevel)
+	s.Node.WaitForLevel(ctx, feature.Access)
 	if err := s.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_AddToken{
 		AddToken: &catalogv1.AddToken{Token: t}}}); err != nil && !errors.Is(err, catalog.ErrUnchanged) {
 		return nil, changeStatus(err)

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/domain/groupconfig"
@@ -91,7 +92,7 @@ type keepChange struct {
 func (v *View) change(snap *catalog.Snapshot) keepChange {
 	group, wanted := v.config.Group, v.wanted(snap)
 	keep, rule := wanted.GetSubscribe().GetKeep(), &catalogv1.KeepRule{Tags: wanted.GetSubscribe().GetTags(), Live: true}
-	if rule.Tags == nil && snap.Level() < catalog.LifecycleLevel { // as in Snapshot.KeepRule
+	if rule.Tags == nil && snap.Level() < feature.Lifecycle { // as in Snapshot.KeepRule
 		rule = nil
 	}
 	return keepChange{

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
@@ -201,7 +202,7 @@ func IsDropped(snap *catalog.Snapshot, repo string) bool {
 
 // MayHoldPrivately reports whether this site may use registry.HeldRepository. Older members would not find content there.
 func (v *View) MayHoldPrivately() bool {
-	return v.Catalog().Level() >= catalog.LifecycleLevel && !v.Shadows(registry.HeldRepository)
+	return v.Catalog().Level() >= feature.Lifecycle && !v.Shadows(registry.HeldRepository)
 }
 
 // StagesPrivately reports whether content must stay out of its repository until a tag moves to it.

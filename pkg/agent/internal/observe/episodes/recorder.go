@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -22,7 +23,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/notify"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/telemetry"
-	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
@@ -174,7 +174,7 @@ func (r *Recorder) announce(e *episode) {
 }
 
 func (r *Recorder) canSave() bool {
-	return r.Node.Catalog().Level() >= catalog.EpisodeLevel && r.Node.DiskTrouble() == nil
+	return r.Node.Catalog().Level() >= feature.Episodes && r.Node.DiskTrouble() == nil
 }
 
 // save commits one batch. If that fails, its episodes stay unsaved.

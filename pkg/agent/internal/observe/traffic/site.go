@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
@@ -24,10 +25,6 @@ import (
 
 // saveMinutes is the time between two writes of the counts. A crash loses at most that much of them.
 const saveMinutes = 5
-
-// lastMonthLevel is the feature level from which all members know last month. An older root would pass on the carrier's
-// part of it as the sum.
-const lastMonthLevel = 8
 
 // Node is this site's member of its group. *member.Member implements it.
 type Node interface {
@@ -148,7 +145,7 @@ func (s *Site) Own(day bool) *adminv1.Link {
 	link.Parent, link.Rate = cmp.Or(roster.Parent, link.Parent), s.Meter.rate(now)
 	link.BytesToday, link.BytesMonth = s.Meter.totals(now)
 	link.SavedToday, link.SavedMonth = s.Meter.savings(now)
-	if s.Node.Catalog().Level() >= lastMonthLevel {
+	if s.Node.Catalog().Level() >= feature.LastMonthTraffic {
 		link.BytesLastMonth, link.SavedLastMonth = s.Meter.lastMonth(now)
 	}
 	if roster.IsCarrier || roster.Carrier == "" && roster.IsRoot {

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
@@ -103,7 +104,7 @@ func (p *Pinner) Begin(actor string, least time.Duration) (*Request, error) {
 		return nil, status.Errorf(codes.InvalidArgument, "a pin can't last %v", least)
 	case snap.Settings() == nil:
 		return nil, overview.NoSettings()
-	case snap.Level() < catalog.LifecycleLevel:
+	case snap.Level() < feature.Lifecycle:
 		return nil, status.Error(codes.FailedPrecondition,
 			"digests can't be pinned yet: upgrade all agents of headquarters")
 	}

@@ -3,6 +3,7 @@ package promotion
 import (
 	"fmt"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
@@ -29,7 +30,7 @@ func previewCanaries(resp *adminv1.StartRolloutResponse, level uint32, subscribe
 		case !w.GetNeedsCanary():
 		case below && !subscribed:
 			why = "tests nothing: none of its groups below headquarters subscribes to these images"
-		case level < catalog.CanaryLevel:
+		case level < feature.Canaries:
 			why = "does not wait if all its groups are offline: upgrade all agents of headquarters"
 		}
 		if why != "" {

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -25,7 +26,7 @@ func (pl *Planner) Released(ctx context.Context, req *adminv1.StartRolloutReques
 	if file == nil {
 		return nil, nil
 	}
-	if !pl.Node.WaitForLevel(ctx, catalog.PlanLevel) {
+	if !pl.Node.WaitForLevel(ctx, feature.Plans) {
 		return nil, status.Errorf(codes.FailedPrecondition, "release files can't be used yet: upgrade all members of %s first",
 			pl.Config.Group)
 	}

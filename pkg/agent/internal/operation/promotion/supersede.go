@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -29,7 +30,7 @@ func (pl *Planner) Supersede(
 	case !slices.Contains([]string{"", catalog.OthersFinish, catalog.OthersRollback}, start.GetOthers()):
 		return status.Errorf(codes.InvalidArgument, "--others %q: write %s or %s", start.GetOthers(), catalog.OthersFinish,
 			catalog.OthersRollback)
-	case start.GetOthers() != "" && snap.Level() < catalog.RolloutLevel:
+	case start.GetOthers() != "" && snap.Level() < feature.FlexibleRollouts:
 		return Older("choose what happens to the other refs")
 	}
 	file := start.GetRollout().GetRelease()
@@ -43,7 +44,7 @@ func (pl *Planner) Supersede(
 		}
 		s := superseded(r, start.GetRollout().GetItems())
 		resp.Superseded = append(resp.Superseded, s)
-		resp.Warnings = append(resp.Warnings, this+" "+describeSuperseded(r, s, start.GetOthers(), snap.Level() >= catalog.RolloutLevel))
+		resp.Warnings = append(resp.Warnings, this+" "+describeSuperseded(r, s, start.GetOthers(), snap.Level() >= feature.FlexibleRollouts))
 	}
 	return nil
 }

@@ -3,6 +3,7 @@ package promotion
 import (
 	"slices"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/rules/recovery"
@@ -17,7 +18,7 @@ func (pl *Planner) Changing(
 	p *catalogv1.Plan, items []*catalogv1.RolloutItem, file *catalogv1.ReleaseFile,
 ) (changing, unchanged []*catalogv1.RolloutItem, before *catalogv1.Rollout) {
 	snap := pl.Node.Catalog()
-	if snap.Level() < catalog.RolloutLevel {
+	if snap.Level() < feature.FlexibleRollouts {
 		return items, nil, nil
 	}
 	for _, it := range items {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -13,7 +14,7 @@ import (
 // gatherLapse adds the facts about a tag that is missing at headquarters. Without a marker, a wiped registry would
 // look like retention, so its deletions are only reported.
 func (k *Keeper) gatherLapse(f *facts, snap *catalog.Snapshot) {
-	if !k.Config.Headquarters() || f.observed != "" || f.wanted == nil || snap.Level() < catalog.LifecycleLevel {
+	if !k.Config.Headquarters() || f.observed != "" || f.wanted == nil || snap.Level() < feature.Lifecycle {
 		return
 	}
 	f.MayLapse = k.History.HasMarker()

@@ -6,6 +6,7 @@ import (
 	"iter"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/names/tagorder"
@@ -30,7 +31,7 @@ var undated = time.Unix(0, 0)
 // result is zero if the catalog needs none.
 func (p *Publisher) orderedAt(ctx context.Context, ref catalog.Ref, digest string, pushed time.Time) (time.Time, error) {
 	snap := p.Desired.Catalog()
-	if snap.Level() < catalog.LifecycleLevel || !catalog.IsRelease(ref.Tag) {
+	if snap.Level() < feature.Lifecycle || !catalog.IsRelease(ref.Tag) {
 		return time.Time{}, nil
 	}
 	// An error only leaves a time unknown. It must not keep a push from being published.

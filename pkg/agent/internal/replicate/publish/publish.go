@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/text/wording"
@@ -127,7 +128,7 @@ func (p *Publisher) ProposePublish(ctx context.Context, push *catalogv1.Publish,
 			return nil, err
 		}
 	}
-	if p.Desired.Catalog().Level() >= catalog.LifecycleLevel {
+	if p.Desired.Catalog().Level() >= feature.Lifecycle {
 		push.Children = p.Content.Manifests(push.GetTarget().GetDigest())[1:]
 	}
 	change := &catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: push}}

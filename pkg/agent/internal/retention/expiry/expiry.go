@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/text/phrase"
@@ -98,7 +99,7 @@ func (c *Collector) warn(ctx context.Context, err error) {
 
 // decides reports whether this site is the root of a headquarters whose records can expire.
 func (c *Collector) decides() bool {
-	return c.Config.Headquarters() && c.Node.IsRoot() && c.Node.Catalog().Level() >= catalog.LifecycleLevel
+	return c.Config.Headquarters() && c.Node.IsRoot() && c.Node.Catalog().Level() >= feature.Lifecycle
 }
 
 // watch lets records and clusters expire soon after they are due. It waits a moment, so that many go into one change.

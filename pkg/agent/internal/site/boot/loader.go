@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/wait"
@@ -89,9 +90,9 @@ func (l *Loader) load(ctx context.Context) (err error) {
 	case wasUsed && !recovery.IsPending(snap.Recovery()):
 		l.Logger.Warn("the saved catalog is removed, since this headquarters has a catalog", "path", l.filePath())
 		return l.removeFile()
-	case len(snap.Members()) > 1 && (!l.Node.IsRoot() || snap.Level() < recovery.Level):
+	case len(snap.Members()) > 1 && (!l.Node.IsRoot() || snap.Level() < feature.Recovery):
 		return errors.New("this member must be the root, and all members must be upgraded")
-	case !l.Node.IsRoot() || snap.Level() < recovery.Level:
+	case !l.Node.IsRoot() || snap.Level() < feature.Recovery:
 		return nil
 	}
 	return l.restoreFile(ctx)

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -17,7 +18,6 @@ import (
 	"github.com/fanout-io/fanout/internal/rules/named"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/telemetry"
-	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
@@ -50,7 +50,7 @@ func (c *Commands) Override(
 	if c.Config.Headquarters() {
 		return nil, status.Errorf(codes.FailedPrecondition, "%s has no link to a parent; name a group below it", group)
 	}
-	if !c.Node.WaitForLevel(ctx, catalog.LifecycleLevel) { // an older root would not know the change
+	if !c.Node.WaitForLevel(ctx, feature.Lifecycle) { // an older root would not know the change
 		return nil, status.Errorf(codes.FailedPrecondition, "budgets can't be stored yet: upgrade all members of %s first", group)
 	}
 	if o = proto.CloneOf(o); o != nil {

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -70,7 +71,7 @@ func (r *Reports) Take(ctx context.Context, req *adminv1.ReportClusterRequest, a
 		return status.Errorf(codes.Unavailable, "group %s has no leader now: repeat the report", r.Config.Group)
 	}
 	snap := r.Node.Catalog()
-	if snap.Level() < running.Level {
+	if snap.Level() < feature.Clusters {
 		return status.Errorf(codes.FailedPrecondition, "group %s takes no reports yet: upgrade all its agents", r.Config.Group)
 	}
 	taken.catalog = snap
@@ -157,7 +158,7 @@ func (r *Reports) store(ctx context.Context, name string, taken report, actor st
 		entries = taken.images
 	}
 	workloads := running.Remember(last.GetWorkloads(), entries, taken.catalog.Position().GetRevision())
-	if taken.catalog.Level() >= running.WorkloadLevel {
+	if taken.catalog.Level() >= feature.Workloads {
 		next.Workloads = workloads
 	}
 	isRecent := now.Sub(last.GetReportedAt().AsTime()).Abs() < storeEvery

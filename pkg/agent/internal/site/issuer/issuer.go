@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
@@ -31,7 +32,6 @@ import (
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/hosts"
-	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/calls"
@@ -106,7 +106,7 @@ func (i *Service) join(
 	if err != nil {
 		return nil, err
 	}
-	if token.GetStandby() && app.GetLevel() < recovery.Level {
+	if token.GetStandby() && app.GetLevel() < feature.Recovery {
 		return nil, status.Error(codes.FailedPrecondition, "this token is for a standby, which needs a newer fanoutd")
 	}
 	err = i.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_UseToken{UseToken: &catalogv1.UseToken{

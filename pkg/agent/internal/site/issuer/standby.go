@@ -4,10 +4,10 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
@@ -23,9 +23,9 @@ func (i *Issuer) newStandbyToken(req *adminv1.CreateTokenRequest) (*catalogv1.Jo
 		return nil, status.Errorf(codes.InvalidArgument, "only headquarters, %s, can have a standby", group)
 	case req.GetUser() != "" || len(req.GetRegistryHosts()) > 0:
 		return nil, status.Error(codes.InvalidArgument, "a standby is a site without a registry")
-	case snap.Level() < recovery.Level:
+	case snap.Level() < feature.Recovery:
 		return nil, status.Errorf(codes.FailedPrecondition, "a standby needs feature level %d, and %s is at %d; upgrade all its agents",
-			recovery.Level, group, snap.Level())
+			feature.Recovery, group, snap.Level())
 	case member.GetIncarnation() != "" && !member.GetRemoved() && !member.GetStandby():
 		return nil, status.Errorf(codes.FailedPrecondition, "%s is a member with a vote; first run 'fanoutctl member remove %[1]s'", site)
 	}

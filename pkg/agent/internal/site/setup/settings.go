@@ -7,8 +7,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/internal/domain/groupconfig"
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
-	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
@@ -35,7 +35,7 @@ func DifferentSetting(cfg *config.Config, v *desired.View) string {
 		return "publish"
 	case !proto.Equal(in.GetDrift(), own.GetDrift()):
 		return "drift"
-	case v.Catalog().Level() >= catalog.LifecycleLevel && !proto.Equal(in.GetHoldTime(), own.GetHoldTime()):
+	case v.Catalog().Level() >= feature.Lifecycle && !proto.Equal(in.GetHoldTime(), own.GetHoldTime()):
 		return "holds.duration"
 	case v.SharesDifferently():
 		return "registry.names or subscribe.platforms, though they share a storage"
@@ -46,9 +46,9 @@ func DifferentSetting(cfg *config.Config, v *desired.View) string {
 // IgnoresTags returns a member of the group whose agent is too old for this site's subscribe.tags; empty: there is none.
 // Such a member delivers all tags. While it is root, the group's settings have no filter at all.
 func IgnoresTags(cfg *config.Config, v *desired.View) string {
-	if snap := v.Catalog(); cfg.Subscribe.Tags.Filter() != nil && snap.Level() < catalog.LifecycleLevel {
+	if snap := v.Catalog(); cfg.Subscribe.Tags.Filter() != nil && snap.Level() < feature.Lifecycle {
 		for _, m := range snap.Members() {
-			if m.GetIncarnation() != "" && !m.GetRemoved() && m.GetLevel() < catalog.LifecycleLevel && m.GetSite() != cfg.Site {
+			if m.GetIncarnation() != "" && !m.GetRemoved() && m.GetLevel() < feature.Lifecycle && m.GetSite() != cfg.Site {
 				return m.GetSite()
 			}
 		}

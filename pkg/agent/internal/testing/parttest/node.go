@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/registry"
@@ -31,7 +32,7 @@ type Node struct {
 // Found starts the catalog at the newest feature level, and returns its node.
 func (s *State) Found(t testing.TB) *Node {
 	n := &Node{t: t, machine: s.Catalog, changed: wait.NewNotifier()}
-	n.Apply(&catalogv1.Change{Kind: &catalogv1.Change_SetLevel{SetLevel: &catalogv1.SetLevel{Level: catalog.FeatureLevel}}})
+	n.Apply(&catalogv1.Change{Kind: &catalogv1.Change_SetLevel{SetLevel: &catalogv1.SetLevel{Level: feature.Latest}}})
 	n.Apply(&catalogv1.Change{Kind: &catalogv1.Change_Found{Found: &catalogv1.Found{Epoch: "e1"}}})
 	return n
 }

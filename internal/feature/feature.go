@@ -1,0 +1,90 @@
+package feature
+
+// Latest is the highest level that this version supports. Level 11 was released with version 0.7.0. Raise the
+// constant when a released level would need another rule.
+const Latest = 12
+
+// Each constant is the lowest level that has the feature. Levels are stored in logs and snapshots, so a released
+// value never changes.
+const (
+	// FirstRelease is the level of a group that applies only the rules of the first release.
+	FirstRelease = 0
+
+	// CommandTime lets a command's own time count if it is clearly behind the machine's clock.
+	CommandTime = 1
+
+	// Access lets a group store who may do what, and its tokens, revocations and authority.
+	Access = 2
+	// ReplaceRecords lets a group replace records that it can't verify.
+	ReplaceRecords = 2
+
+	// FlexibleRollouts lets a rollout continue after a takeover or past a gate, take in groups that join, have
+	// unchanged refs, and wait for signatures.
+	FlexibleRollouts = 3
+	// GateConditions lets gates have conditions.
+	GateConditions = 3
+	// RolloutArchive lets headquarters keep ended rollouts for a year, in little space.
+	RolloutArchive = 3
+	// Plans lets headquarters store plans and remember release files.
+	Plans = 3
+	// FreezeExceptions lets a rollback change tags in spite of a freeze.
+	FreezeExceptions = 3
+
+	// TypedRollouts lets rollouts store in typed fields what only the text of their steps said before.
+	TypedRollouts = 4
+
+	// Lifecycle allows expiry, pins and purges of records, and also budgets, urgent records and partial catalogs.
+	Lifecycle = 5
+
+	// TypedReasons lets a rollout store the Obstacle of each group and the reason of each step.
+	TypedReasons = 6
+
+	// ClockCorrection lets the machine's clock go back if it is far ahead of the leader's time.
+	ClockCorrection = 7
+
+	// GroupConfigs lets headquarters store settings for groups, and makes a group obey them.
+	GroupConfigs = 8
+	// LastMonthTraffic lets a site report last month's traffic, of which an older leader would pass on the
+	// carrier's part as the sum.
+	LastMonthTraffic = 8
+
+	// LiveImages lets a record remember its promotion, and a group fetch its live images.
+	LiveImages = 9
+	// Canaries makes a wave wait for its canaries.
+	Canaries = 9
+	// LeftBehindGroups lets a rollback notice that a skipped group has returned, or that a group has received the
+	// same images from a later release.
+	LeftBehindGroups = 9
+	// ApplySettings lets the machine change settings of several kinds in one step.
+	ApplySettings = 9
+	// FreezeMemory lets a catalog remember the freezes below it, and what frozen tags serve.
+	FreezeMemory = 9
+	// Episodes lets a group store the history of its problems.
+	Episodes = 9
+	// PullAccounts lets headquarters store pull accounts and the list of its public projects.
+	PullAccounts = 9
+
+	// Recovery lets a group store a Recovery after a restore of headquarters, and its sites keep newer tags.
+	Recovery = 10
+	// Clusters lets a group store its clusters, and a rollout ask them.
+	Clusters = 10
+
+	// UndecidedTags lets a restored headquarters keep undecided tags, and know whether a group has followed it.
+	UndecidedTags = 11
+	// RecoverKeptImages lets a restore take back a record although a purge lists its image.
+	RecoverKeptImages = 11
+	// Workloads lets a group store its workloads and have its own soak.
+	Workloads = 11
+	// TextIDs lets a rollout store its texts with their IDs.
+	TextIDs = 11
+	// ResumePurge lets the end of a pin resume a purge, and a repeated purge end the rollbacks that keep its
+	// image.
+	ResumePurge = 11
+	// PolicyPlans lets a policy name a plan.
+	PolicyPlans = 11
+	// NothingToStage prevents a group with nothing to stage from counting as one that has the images.
+	NothingToStage = 11
+
+	// WaveFailureCause makes each failed wave name the cause in its first failed group.
+	WaveFailureCause = 12
+)
