@@ -39,7 +39,7 @@ func (d *delivery) acquire(bytes int64) error {
 
 // project returns the project in the registry into which the content goes.
 func (d *delivery) project() string {
-	project, _, _ := strings.Cut(d.site.Store.Name(d.repo), "/")
+	project, _, _ := strings.Cut(d.site.Store.Name(d.progress.repo), "/")
 	return project
 }
 
@@ -49,10 +49,10 @@ func (d *delivery) checkWritable(ctx context.Context) error {
 		return nil
 	}
 	digest := registry.DigestOf([]byte(local.EmptyLayer))
-	_, err := d.site.Registry.PushBlob(ctx, d.repo, digest, local.InMemory(local.EmptyLayer))
+	_, err := d.site.Registry.PushBlob(ctx, d.progress.repo, digest, local.InMemory(local.EmptyLayer))
 	// A registry may finish an upload after its proxy has stopped waiting.
 	if e, ok := errors.AsType[*registry.Error](err); ok && e.Status == http.StatusGatewayTimeout {
-		if _, missing := d.site.Registry.StatBlob(ctx, d.repo, digest); missing == nil {
+		if _, missing := d.site.Registry.StatBlob(ctx, d.progress.repo, digest); missing == nil {
 			err = nil
 		}
 	}
@@ -75,7 +75,7 @@ func isFetch(s reconcile.Step) bool { return s.Kind == reconcile.FetchBlob }
 // claimRank is the Rank of the delivery's space.Claim.
 func (d *delivery) claimRank() transfer.Rank {
 	rank := d.site.Refs.Rank(d.ref)
-	rank.Left = cmp.Or(rank.Left, d.bytesLeft.Load())
+	rank.Left = cmp.Or(rank.Left, d.progress.bytesLeft.Load())
 	return rank
 }
 
@@ -94,7 +94,12 @@ func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke f
 		missing[s.Digest] = size
 		bytes += size
 	}
-	release, err = dr.Disk.Claim(ctx, &space.Claim{Repo: dr.Store.Name(d.repo), Missing: missing, Rank: d.claimRank, Revoke: revoke})
+	release, err = dr.Disk.Claim(ctx, &space.Claim{
+		Repo:    dr.Store.Name(d.progress.repo),
+		Missing: missing,
+		Rank:    d.claimRank,
+		Revoke:  revoke,
+	})
 	noRoom, full := errors.AsType[*causes.NoRoomError](err)
 	switch {
 	case err == nil:

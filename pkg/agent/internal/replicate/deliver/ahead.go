@@ -121,8 +121,7 @@ func (dr *Deliverer) fetchTarget(ctx context.Context, worker catalog.Ref, record
 			return err
 		}
 		dr.Refs.BeginAhead(ref, record.GetRevision(), shows, dr.aheadReason(record))
-		d := newDelivery(dr, ref, wanted, "")
-		d.worker, d.holdOnly = worker, true
+		d := newDelivery(dr, order{kind: kindHold, ref: ref, wanted: wanted, worker: worker})
 		return d.carryOut(ctx)
 	})
 }
@@ -144,8 +143,8 @@ func (dr *Deliverer) HoldContent(ctx context.Context, wanted *catalogv1.Record) 
 	if err := dr.checkTurnToHold(ctx, wanted); err != nil {
 		return err
 	}
-	d := newDelivery(dr, catalog.RefOf(wanted), wanted, "")
-	d.holdOnly, d.recheckHold = true, true
+	ref := catalog.RefOf(wanted)
+	d := newDelivery(dr, order{kind: kindRecheckHold, ref: ref, wanted: wanted, worker: ref})
 	return d.carryOut(ctx)
 }
 
@@ -153,23 +152,27 @@ func (dr *Deliverer) HoldContent(ctx context.Context, wanted *catalogv1.Record) 
 // collects what no tag keeps, so what this site remembers of such content does not count.
 func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 	reg, repo, digest := d.site.Registry, d.ref.Repository, d.wanted.GetTarget().GetDigest()
-	d.repo, d.other = repo, ""
-	if d.holdOnly {
-		if d.repo, err = d.holdLocation(ctx); err != nil {
+	d.progress.repo = repo
+	d.progress.otherRepo = ""
+	if d.kind.isHold() {
+		d.progress.repo, err = d.holdLocation(ctx)
+		if err != nil {
 			return err
 		}
 	}
 	switch held := reg.LocationOf(repo, digest); {
-	case d.repo != repo:
-		d.other = repo
-		if d.again, err = d.site.Store.MayHold(repo, digest); err != nil || held == d.repo {
+	case d.progress.repo != repo:
+		d.progress.otherRepo = repo
+		d.progress.hadImage, err = d.site.Store.MayHold(repo, digest)
+		if err != nil || held == d.progress.repo {
 			return err
 		}
-		return errors.Join(reg.BeginHold(d.repo, repo, digest), d.forget(d.repo))
+		return errors.Join(reg.BeginHold(d.progress.repo, repo, digest), d.forget(d.progress.repo))
 	case held != repo:
-		d.other, d.again = held, true
+		d.progress.otherRepo = held
+		d.progress.hadImage = true
 		shown := d.observed
-		if d.holdOnly { // otherwise each attempt puts the referrers again, and their notifications cause the next one
+		if d.kind.isHold() { // otherwise each attempt puts the referrers again, and their notifications cause the next one
 			shown, err = reg.Observe(ctx, local.HoldRef(repo, repo, digest))
 		}
 		if err != nil || shown == digest {
@@ -183,22 +186,22 @@ func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 // putHold keeps delivered content from the registry's garbage collection while no other tag shows it.
 func (d *delivery) putHold(ctx context.Context) error {
 	repo, digest := d.ref.Repository, d.wanted.GetTarget().GetDigest()
-	if d.recheckHold {
+	if d.kind == kindRecheckHold {
 		// Ask first: where tags are immutable, the registry refuses even the digest that the tag shows.
-		now, err := d.site.Registry.Observe(ctx, local.HoldRef(d.repo, repo, digest))
-		if err != nil || now == digest && d.repo == repo {
+		now, err := d.site.Registry.Observe(ctx, local.HoldRef(d.progress.repo, repo, digest))
+		if err != nil || now == digest && d.progress.repo == repo {
 			return err
 		}
-	} else if held, err := d.site.Registry.HoldsAll(d.repo, repo, digest); err != nil || held {
+	} else if held, err := d.site.Registry.HoldsAll(d.progress.repo, repo, digest); err != nil || held {
 		return err
 	}
 	m, err := d.manifest(ctx, digest)
 	if err != nil {
 		return err
 	}
-	d.wrote.Store(true)
-	if err := d.site.Registry.TagHold(ctx, d.repo, repo, digest, m); err != nil {
+	d.progress.wrote.Store(true)
+	if err := d.site.Registry.TagHold(ctx, d.progress.repo, repo, digest, m); err != nil {
 		return err
 	}
-	return d.site.Store.MarkManifests(d.repo, store.HasManifest, digest)
+	return d.site.Store.MarkManifests(d.progress.repo, store.HasManifest, digest)
 }

@@ -52,9 +52,9 @@ func (d *delivery) pushBlob(ctx context.Context, s reconcile.Step, span *tracing
 		}
 	}
 	// If another tag of this repository has brought the blob meanwhile, there is nothing left to mount or to upload.
-	inRepository := slices.Contains(from, d.site.Store.Name(d.repo))
+	inRepository := slices.Contains(from, d.site.Store.Name(d.progress.repo))
 	if err == nil && !inRepository {
-		mounted, err = d.site.Registry.PushBlob(ctx, d.repo, s.Digest, up, from...)
+		mounted, err = d.site.Registry.PushBlob(ctx, d.progress.repo, s.Digest, up, from...)
 	}
 	if large := new(source.TooLargeError); errors.As(err, &large) {
 		up.close(ctx, err)
@@ -69,13 +69,13 @@ func (d *delivery) pushBlob(ctx context.Context, s reconcile.Step, span *tracing
 		up.arrived.upTo(req.Size)
 	}
 	if isFetch(s) || !mounted {
-		defer d.unheld.Add(req.Size)
-	} else if !d.again {
+		defer d.progress.bytesUnheld.Add(req.Size)
+	} else if !d.progress.hadImage {
 		d.site.Counts.Saved.WithLabelValues(telemetry.SavedMounted).Add(float64(req.Size))
 		d.site.Logger.Debug("mounted a blob", "ref", d.ref.String(), "digest", s.Digest)
 	}
 	// Before the blob is closed: another delivery that waits for it mounts it from this repository.
-	return d.site.Store.AddBlobs(d.repo, s.Digest)
+	return d.site.Store.AddBlobs(d.progress.repo, s.Digest)
 }
 
 // upload is a blob for the registry. It is opened when the registry needs the first byte.
@@ -168,7 +168,7 @@ func (a *arrived) upTo(n int64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if n > a.n {
-		a.d.bytesLeft.Add(a.n - n)
+		a.d.progress.bytesLeft.Add(a.n - n)
 		a.d.reportLeft()
 		a.n = n
 	}

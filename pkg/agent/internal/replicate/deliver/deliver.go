@@ -78,10 +78,7 @@ type Deliverer struct {
 // tag shows now. After an interruption at any point it can be called again. Like all steps, it may return a *refs.Wait.
 func (dr *Deliverer) Deliver(ctx context.Context, wanted *catalogv1.Record, observed string) error {
 	m := dr.newMove(wanted, observed, dr.Env.Now())
-	if m.d != nil {
-		m.d.alone = true
-		m.d.inOrder = dr.Config.Registry.Type != "embedded" // that has no retention rules
-	}
+	m.kind = kindTagAlone
 	return dr.Refs.WhileKept(ctx, wanted, false, func(ctx context.Context) error {
 		if !dr.Refs.IsReplaced(m.ref) {
 			dr.Refs.Begin(m.ref, wanted.GetRevision(), observed)

@@ -11,8 +11,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
@@ -20,7 +18,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/telemetry"
-	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/reconcile"
 	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/transfer"
@@ -30,57 +27,44 @@ import (
 // this site remembered there.
 const maxPlans = 3
 
-// delivery is one attempt to make this site's registry show a record, or hold its content.
+// delivery is one attempt to bring an image into this site's registry.
 type delivery struct {
-	site        *Deliverer
-	ref         catalog.Ref
-	worker      catalog.Ref // the ref whose attempt this is a part of; zero: it must not wait for the link
-	wanted      *catalogv1.Record
-	repo        string        // into which the content goes: that of the ref, or the location of the hold
-	other       string        // the other one of these two, if it may have the content
-	again       bool          // the registry has the image already, so the delivery saves no transfer
-	observed    string        // the digest that the tag showed before
-	holdOnly    bool          // put the target under a hold, and leave the tag as it is
-	untagged    bool          // put the target only by its digest
-	recheckHold bool          // ask the registry whether the hold exists
-	alone       bool          // the tag moves by itself, and not in a set
-	inOrder     bool          // the tag waits for older ones
-	signs       []catalog.Ref // the refs that wait for this delivery, since it restores their signature
-	prove       bool          // the tag moves only if the registry serves the image: see needsProof
-	served      bool          // the registry has served the image by its tag
-	// start is called before the tag moves, and waits for the tags that move together with it.
-	start func(context.Context) error
+	site *Deliverer
 
-	// What lies under the record, by digest.
-	manifests     map[string]registry.Manifest // without Content beyond maxManifestBytes: use manifest
-	manifestBytes atomic.Int64                 // of the Content in manifests
-	manifestSizes map[string]int64
-	parsed        map[string]reconcile.Manifest
-	blobSizes     map[string]int64  // of all blobs, also of foreign layers
-	rootOf        map[string]string // the root under which a manifest or blob was found first
-
-	foreign       map[string]bool             // foreign layers: the image is shown without those that no source has
-	absentForeign map[string]bool             // those that no source has: see findForeign
-	wrongSize     map[string]bool             // those that have another size at the sources
-	older         *transfer.OlderVersionError // the source whose version can't send some of them
-
-	damaged atomic.Pointer[causes.DamagedError] // a file that the delivery has found damaged
-
-	unlisted   unlistedReferrers
-	bytesLeft  atomic.Int64 // still to be fetched
-	saving     atomic.Int64 // how many of those deltas are expected to save
-	unheld     atomic.Int64 // bytes that it has uploaded: see holdArrived
-	wrote      atomic.Bool  // something was sent to the registry, even if it was refused
-	askedPeers atomic.Bool  // a manifest was requested from other sites
-	present    int64        // bytes of blobs that the repository had at the first plan; -1: there was no plan yet
+	order             // what it was asked to do
+	contents          // what the image consists of
+	progress progress // what has happened so far
 }
 
-func newDelivery(dr *Deliverer, ref catalog.Ref, wanted *catalogv1.Record, observed string) *delivery {
+// contents describes the manifests and blobs under a record. gather fills it, and all its maps are keyed by digest.
+type contents struct {
+	manifests     map[string]registry.Manifest // those beyond maxManifestBytes lack their Content: use delivery.manifest
+	manifestBytes atomic.Int64                 // the total size of the Content in manifests
+	manifestSizes map[string]int64
+	parsed        map[string]reconcile.Manifest
+	blobSizes     map[string]int64  // includes foreign layers
+	rootOf        map[string]string // the image or referrer under which a manifest or blob was found first
+	foreign       map[string]bool   // the blobs that are foreign layers
+}
+
+func newDelivery(dr *Deliverer, o order) *delivery {
 	return &delivery{
-		site: dr, ref: ref, worker: ref, wanted: wanted, repo: ref.Repository, observed: observed, present: -1,
-		manifests: map[string]registry.Manifest{}, manifestSizes: map[string]int64{},
-		parsed: map[string]reconcile.Manifest{}, blobSizes: map[string]int64{}, rootOf: map[string]string{},
-		foreign: map[string]bool{}, wrongSize: map[string]bool{},
+		site:  dr,
+		order: o,
+		contents: contents{
+			manifests:     map[string]registry.Manifest{},
+			manifestSizes: map[string]int64{},
+			parsed:        map[string]reconcile.Manifest{},
+			blobSizes:     map[string]int64{},
+			rootOf:        map[string]string{},
+			foreign:       map[string]bool{},
+		},
+		progress: progress{
+			record:           o.wanted,
+			repo:             o.ref.Repository,
+			wrongSizeForeign: map[string]bool{},
+			bytesPresent:     notPlanned,
+		},
 	}
 }
 
@@ -88,8 +72,10 @@ func newDelivery(dr *Deliverer, ref catalog.Ref, wanted *catalogv1.Record, obser
 func (d *delivery) carryOut(ctx context.Context) error {
 	ctx, span := d.site.traceDelivery(ctx, d)
 	err := d.attempt(ctx)
-	if again := false; err != nil && d.repo != d.ref.Repository {
-		if again, err = d.site.Registry.FallsBack(ctx, d.ref.Repository, d.wanted.GetTarget().GetDigest(), err); again {
+	if err != nil && d.progress.repo != d.ref.Repository {
+		var fallsBack bool
+		fallsBack, err = d.site.Registry.FallsBack(ctx, d.ref.Repository, d.wanted.GetTarget().GetDigest(), err)
+		if fallsBack {
 			err = d.attempt(ctx) // in the repository of the ref
 		}
 	}
@@ -134,7 +120,7 @@ func (d *delivery) withDamage(err error) error {
 	_, waits := errors.AsType[*refs.Wait](err)
 	_, isStopped := transfer.StopOf(err)
 	hasFailed := err != nil && !waits && !isStopped
-	damaged := d.damaged.Load()
+	damaged := d.progress.damaged.Load()
 	staysDamaged := damaged != nil && d.site.Registry.IsSuspect(damaged.Blob)
 	if hasFailed && staysDamaged && !local.IsKept(err) {
 		return fmt.Errorf("%w; replacing it: %w", damaged, err)
@@ -154,11 +140,11 @@ func (d *delivery) runPlan(ctx context.Context) error {
 	if err := d.ensureProject(ctx); err != nil {
 		return err
 	}
-	if err := d.findBlobs(ctx, d.repo); err != nil {
+	if err := d.findBlobs(ctx, d.progress.repo); err != nil {
 		return err
 	}
-	if d.other != "" {
-		if err := d.findBlobs(ctx, d.other); err != nil {
+	if d.progress.otherRepo != "" {
+		if err := d.findBlobs(ctx, d.progress.otherRepo); err != nil {
 			return err
 		}
 	}
@@ -169,13 +155,13 @@ func (d *delivery) runPlan(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if d.present < 0 {
-		d.present = d.presentIn(plan)
+	if d.progress.bytesPresent < 0 { // still notPlanned
+		d.progress.bytesPresent = d.presentIn(plan)
 		if err := d.countPresent(); err != nil {
 			return err
 		}
 	}
-	d.bytesLeft.Store(plan.BytesToFetch)
+	d.progress.bytesLeft.Store(plan.BytesToFetch)
 	d.updateSaving(plan)
 	claimed, revoke := context.WithCancel(ctx)
 	defer revoke()
@@ -244,22 +230,22 @@ func (d *delivery) runStage(ctx context.Context, stage []reconcile.Step) error {
 
 // plan lists what the repository still needs, from what this site remembers of it.
 func (d *delivery) plan() (reconcile.Plan, error) {
-	repo := d.repo
+	repo := d.progress.repo
 	marked := func(mark store.Mark) func(string) bool {
 		return func(digest string) bool {
 			ok, err := d.site.Store.Marked(repo, mark, digest)
 			return err == nil && ok
 		}
 	}
-	return reconcile.NewPlan(d.ref, d.wanted, d.parsed, reconcile.Have{
+	return reconcile.NewPlan(d.ref, d.progress.record, d.parsed, reconcile.Have{
 		Manifest: marked(store.HasManifest), Referrer: marked(store.Listed),
 		Blob: func(digest string) bool {
 			ok, err := d.site.Store.HasBlob(repo, digest)
-			return err == nil && ok || d.absentForeign[digest]
+			return err == nil && ok || d.progress.absentForeign[digest]
 		},
 		BlobElsewhere: func(digest string) []string {
 			repos, _ := d.site.Store.BlobRepositories(digest)
-			if i := slices.Index(repos, d.site.Store.Name(d.other)); i > 0 {
+			if i := slices.Index(repos, d.site.Store.Name(d.progress.otherRepo)); i > 0 {
 				repos[0], repos[i] = repos[i], repos[0] // only the first few are tried
 			}
 			return slices.DeleteFunc(repos, func(from string) bool { return from == d.site.Store.Name(repo) })
@@ -270,7 +256,7 @@ func (d *delivery) plan() (reconcile.Plan, error) {
 // presentIn returns how many bytes of blobs need not be put, by a plan.
 func (d *delivery) presentIn(plan reconcile.Plan) (n int64) {
 	for digest, size := range d.blobSizes {
-		if !d.absentForeign[digest] {
+		if !d.progress.absentForeign[digest] {
 			n += size
 		}
 	}
@@ -291,26 +277,26 @@ func (d *delivery) countPresent() error {
 	if first, err := d.isFirstDelivery(); !first {
 		return err
 	}
-	if err := d.site.Store.MarkManifests(d.repo, store.Begun, d.wanted.GetTarget().GetDigest()); err != nil {
+	if err := d.site.Store.MarkManifests(d.progress.repo, store.Begun, d.wanted.GetTarget().GetDigest()); err != nil {
 		return err
 	}
-	d.site.Counts.Saved.WithLabelValues(telemetry.SavedPresent).Add(float64(d.present))
+	d.site.Counts.Saved.WithLabelValues(telemetry.SavedPresent).Add(float64(d.progress.bytesPresent))
 	return nil
 }
 
 // isFirstDelivery reports whether the repository is not known to have had the target, and no delivery of it has made a plan.
 func (d *delivery) isFirstDelivery() (bool, error) {
 	digest := d.wanted.GetTarget().GetDigest()
-	if has, err := d.site.Store.MayHold(d.repo, digest); err != nil || has || d.again {
+	if has, err := d.site.Store.MayHold(d.progress.repo, digest); err != nil || has || d.progress.hadImage {
 		return false, err
 	}
-	begun, err := d.site.Store.Marked(d.repo, store.Begun, digest)
+	begun, err := d.site.Store.Marked(d.progress.repo, store.Begun, digest)
 	return !begun && err == nil, err
 }
 
 func (d *delivery) step(ctx context.Context, s reconcile.Step) error {
 	if s.Kind != reconcile.PutTag {
-		d.wrote.Store(true)
+		d.progress.wrote.Store(true)
 	}
 	if s.Kind == reconcile.PutManifest || s.Kind == reconcile.PutReferrer {
 		done, err := d.site.Heavy.Take(ctx, d.manifestSizes[s.Digest])
@@ -327,36 +313,50 @@ func (d *delivery) step(ctx context.Context, s reconcile.Step) error {
 	case reconcile.PutReferrer:
 		return d.putReferrer(ctx, s.Digest)
 	case reconcile.PutTag:
-		if d.untagged {
-			return d.putByDigest(ctx, d.wanted.GetTarget().GetDigest())
-		}
-		if d.holdOnly {
-			return d.putHold(ctx)
-		}
-		if err := d.restoreSignatures(ctx); err != nil {
-			return err
-		}
-		if err := d.checkImages(); err != nil {
-			return err
-		}
-		if err := d.checkOrder(); err != nil {
-			return err
-		}
-		if d.prove {
-			if err := d.proveServed(ctx); err != nil {
-				return err
-			}
-		}
-		if err := d.start(ctx); err != nil {
-			return err
-		}
-		ctx, span := d.site.Tracer.Start(ctx, telemetry.SpanTag)
-		err := d.putTag(ctx)
-		d.site.Tracer.EndSpan(ctx, span, d.ref, err)
-		d.served = err == nil && d.site.Registry.CheckPull(ctx, d.ref, d.ref.Tag, d.wanted.GetTarget().GetDigest()) == nil
-		return err
+		return d.putTarget(ctx)
 	}
 	return fmt.Errorf("the plan has a step of unknown kind %s", s.Kind)
+}
+
+// putTarget is the last step of a plan. It puts the image's own manifest in the way that the kind of the order asks for.
+func (d *delivery) putTarget(ctx context.Context) error {
+	switch {
+	case d.kind == kindUntagged:
+		return d.putByDigest(ctx, d.wanted.GetTarget().GetDigest())
+	case d.kind.isHold():
+		return d.putHold(ctx)
+	default:
+		return d.putTagWhenReady(ctx)
+	}
+}
+
+// putTagWhenReady moves the tag if nothing has to come before it, and notes whether the registry then serves the image.
+func (d *delivery) putTagWhenReady(ctx context.Context) error {
+	if err := d.restoreSignatures(ctx); err != nil {
+		return err
+	}
+	if err := d.checkImages(); err != nil {
+		return err
+	}
+	if err := d.checkOrder(); err != nil {
+		return err
+	}
+	if d.mustProve {
+		if err := d.proveServed(ctx); err != nil {
+			return err
+		}
+	}
+	if err := d.beforeTag(ctx); err != nil {
+		return err
+	}
+
+	ctx, span := d.site.Tracer.Start(ctx, telemetry.SpanTag)
+	err := d.putTag(ctx)
+	d.site.Tracer.EndSpan(ctx, span, d.ref, err)
+
+	digest := d.wanted.GetTarget().GetDigest()
+	d.progress.served = err == nil && d.site.Registry.CheckPull(ctx, d.ref, d.ref.Tag, digest) == nil
+	return err
 }
 
 // forgetMissing reports whether the registry refused a manifest because content under it is missing. It then
@@ -366,23 +366,23 @@ func (d *delivery) forgetMissing(err error) bool {
 	if !errors.Is(err, registry.ErrBlobUnknown) || errors.As(err, new(*causes.PlatformsRefusedError)) {
 		return false
 	}
-	return d.forget(d.repo) == nil
+	return d.forget(d.progress.repo) == nil
 }
 
 // forgetLostIndex forgets the parts of an index that the store remembers, but the registry has lost. A garbage collection or
 // another member's purge may have removed them. A registry that is set up for some platforms accepts the index without them.
 func (d *delivery) forgetLostIndex(ctx context.Context) error {
 	target := d.wanted.GetTarget()
-	if d.holdOnly || d.observed == target.GetDigest() || !desired.IsIndex(target) {
+	if d.kind.isHold() || d.observed == target.GetDigest() || !desired.IsIndex(target) {
 		return nil
 	}
-	if remembered, err := d.site.Store.Marked(d.repo, store.HasManifest, target.GetDigest()); !remembered {
+	if remembered, err := d.site.Store.Marked(d.progress.repo, store.HasManifest, target.GetDigest()); !remembered {
 		return err
 	}
-	_, err := d.site.Registry.Resolve(ctx, d.repo, target.GetDigest())
+	_, err := d.site.Registry.Resolve(ctx, d.progress.repo, target.GetDigest())
 	switch {
 	case errors.Is(err, registry.ErrNotFound):
-		return d.forget(d.repo)
+		return d.forget(d.progress.repo)
 	case errors.Is(err, registry.ErrUnavailable):
 		return err
 	}

@@ -22,8 +22,8 @@ type Deltas interface {
 
 // reportLeft reports the bytes that are still expected to cross the link.
 func (d *delivery) reportLeft() {
-	n := max(d.bytesLeft.Load(), 0)
-	d.site.Refs.SetBytesLeft(d.ref, max(n-d.saving.Load(), min(n, 1)))
+	n := max(d.progress.bytesLeft.Load(), 0)
+	d.site.Refs.SetBytesLeft(d.ref, max(n-d.progress.deltaSaving.Load(), min(n, 1)))
 }
 
 // updateSaving asks how many bytes of a plan deltas are expected to save, and reports whether that has changed.
@@ -36,7 +36,7 @@ func (d *delivery) updateSaving(plan reconcile.Plan) bool {
 			}
 		}
 	}
-	return d.saving.Swap(n) != n
+	return d.progress.deltaSaving.Swap(n) != n
 }
 
 // offerAsBases notes the blobs of a delivery that has succeeded, however they came.

@@ -20,7 +20,7 @@ import (
 func (d *delivery) findBlobs(ctx context.Context, repo string) error {
 	var unknown []string
 	for _, digest := range slices.Sorted(maps.Keys(d.blobSizes)) {
-		has, err := d.hasBlob(digest, d.repo, repo)
+		has, err := d.hasBlob(digest, d.progress.repo, repo)
 		if err != nil {
 			return err
 		}
@@ -39,7 +39,7 @@ func (d *delivery) askForBlobs(ctx context.Context, repo string, digests []strin
 		digest := digests[i]
 		size, err := d.site.Registry.FindBlob(ctx, repo, digest, d.blobSizes[digest])
 		if damaged, ok := errors.AsType[*causes.DamagedError](err); ok {
-			d.damaged.Store(damaged)
+			d.progress.damaged.Store(damaged)
 		}
 		switch {
 		case local.IsKept(err):

@@ -31,23 +31,25 @@ func (d *delivery) addForeign(root string, m parsedManifest) (all []*catalogv1.D
 // findForeign finds the foreign layers that neither the registry nor any source has. The image is shown
 // without them.
 func (d *delivery) findForeign(ctx context.Context) error {
-	d.absentForeign, d.older = map[string]bool{}, nil
+	d.progress.absentForeign = map[string]bool{}
+	d.progress.olderSource = nil
 	for digest := range d.foreign {
-		if has, err := d.hasBlob(digest, d.repo, cmp.Or(d.other, d.repo)); err != nil || has {
-			if err != nil {
-				return err
-			}
+		inRegistry, err := d.hasBlob(digest, d.progress.repo, cmp.Or(d.progress.otherRepo, d.progress.repo))
+		if err != nil {
+			return err
+		}
+		if inRegistry {
 			continue
 		}
-		if d.wrongSize[digest] {
-			d.absentForeign[digest] = true
+		if d.progress.wrongSizeForeign[digest] {
+			d.progress.absentForeign[digest] = true
 			continue
 		}
 		has, err := d.site.Source.Has(ctx, d.request(d.rootOf[digest], digest))
-		if err != nil && !errors.As(err, &d.older) {
+		if err != nil && !errors.As(err, &d.progress.olderSource) {
 			return fmt.Errorf("foreign layer: %w", err)
 		}
-		d.absentForeign[digest] = !has
+		d.progress.absentForeign[digest] = !has
 	}
 	return nil
 }
@@ -56,9 +58,9 @@ func (d *delivery) findForeign(ctx context.Context) error {
 // from the one in the manifest. The delivery continues without that layer.
 func (d *delivery) leaveOutWrongForeign(err error) bool {
 	var size *causes.SizeError
-	if !errors.As(err, &size) || !d.foreign[size.Blob] || d.wrongSize[size.Blob] {
+	if !errors.As(err, &size) || !d.foreign[size.Blob] || d.progress.wrongSizeForeign[size.Blob] {
 		return false
 	}
-	d.wrongSize[size.Blob] = true
+	d.progress.wrongSizeForeign[size.Blob] = true
 	return true
 }

@@ -25,10 +25,10 @@ const (
 
 // holdArrived holds the blobs that the registry has of the image, if enough of them are new. A failure only costs bytes.
 func (d *delivery) holdArrived(ctx context.Context) {
-	if d.unheld.Load() < leastHeld || !d.site.Desired.MayHoldPrivately() {
+	if d.progress.bytesUnheld.Load() < leastHeld || !d.site.Desired.MayHoldPrivately() {
 		return
 	}
-	d.unheld.Store(0)
+	d.progress.bytesUnheld.Store(0)
 	if err := d.site.Registry.HoldBlobs(ctx, d.ref.Repository, d.wanted.GetTarget().GetDigest(), d.blobSizes); err != nil {
 		d.site.Logger.Debug("content that waits for its tag is not held", "ref", d.ref.String(), "error", err)
 	}
@@ -44,12 +44,12 @@ func (d *delivery) holdAfter(ctx context.Context, err error) {
 		held, _ := d.site.Registry.HasHold(d.ref.Repository, d.wanted.GetTarget().GetDigest())
 		switch {
 		case held: // it is extended now, since a later attempt would not know what it lacks
-		case d.wrote.Load():
+		case d.progress.wrote.Load():
 			// In a backlog, most tags wait only until the deliveries beside them end. A hold would double their requests.
 			w.After = holdDelay
 			return
 		default:
-			d.unheld.Add(d.present) // an earlier attempt may have ended before it could hold them
+			d.progress.bytesUnheld.Add(d.progress.bytesPresent) // an earlier attempt may have ended before it could hold them
 		}
 	}
 	if err != nil && ctx.Err() == nil && !(errors.As(err, new(*registry.Error)) && local.IsTemporary(err)) {

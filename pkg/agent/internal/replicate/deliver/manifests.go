@@ -28,11 +28,11 @@ const maxManifestBytes = 1 << 20
 func (d *delivery) gather(ctx context.Context) (err error) {
 	ctx, span := d.site.Tracer.Start(ctx, telemetry.SpanGather)
 	defer func() {
-		if err != nil || d.askedPeers.Load() || !d.holdOnly {
+		if err != nil || d.progress.askedPeers.Load() || !d.kind.isHold() {
 			d.site.Tracer.EndSpan(ctx, span, d.ref, err)
 		}
 	}()
-	all := desired.Roots(d.wanted)
+	all := desired.Roots(d.progress.record)
 	found, errs := make([][]parsedManifest, len(all)), make([]error, len(all))
 	err = wait.Each(ctx, len(all), func(ctx context.Context, i int) (err error) {
 		found[i], err = d.gatherRoot(ctx, all[i])
@@ -90,7 +90,7 @@ func (d *delivery) gatherRoot(ctx context.Context, root *catalogv1.Descriptor) (
 func (d *delivery) read(ctx context.Context, root, digest string) (registry.Manifest, error) {
 	m, err := d.site.Source.Manifest(ctx, d.request(root, digest))
 	if m.Fetched {
-		d.askedPeers.Store(true)
+		d.progress.askedPeers.Store(true)
 	}
 	return m.Manifest, err
 }

@@ -47,7 +47,7 @@ func TestGather_KeepsFewBytes(t *testing.T) {
 	wanted := &catalogv1.Record{Repository: "app", Tag: "1", Target: &catalogv1.Descriptor{
 		MediaType: registry.MediaTypeOCIIndex, Digest: index["digest"].(string), Size: int64(index["size"].(int)),
 	}}
-	d := newDelivery(dr, catalog.RefOf(wanted), wanted, "")
+	d := newDelivery(dr, order{kind: kindGatherOnly, ref: catalog.RefOf(wanted), wanted: wanted})
 	if err := d.gather(t.Context()); err != nil {
 		t.Fatal(err)
 	}

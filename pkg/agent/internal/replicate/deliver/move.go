@@ -22,26 +22,40 @@ type move struct {
 	wanted   *catalogv1.Record // what the tag shows afterwards
 	observed string            // the digest that it showed before
 	seenAt   time.Time         // when it did
-	d        *delivery         // nil: the tag is removed
 	// returns means that wanted is not the catalog's record, but what a frozen tag goes back to.
 	returns bool
 	back    bool  // it undoes a release: see classify
 	phase   phase // see classify
+
+	// apply copies these fields into the order of the delivery.
+	kind       kind // kindTag or kindTagAlone
+	worker     catalog.Ref
+	signedRefs []catalog.Ref
+
+	// delivery is set by apply, unless the move removes the tag.
+	delivery *delivery
 }
 
 func (dr *Deliverer) newMove(wanted *catalogv1.Record, observed string, seenAt time.Time) *move {
-	m := &move{ref: catalog.RefOf(wanted), wanted: wanted, observed: observed, seenAt: seenAt}
-	if !wanted.GetDeleted() {
-		m.d = newDelivery(dr, m.ref, wanted, observed)
+	ref := catalog.RefOf(wanted)
+	return &move{
+		ref:      ref,
+		wanted:   wanted,
+		observed: observed,
+		seenAt:   seenAt,
+		kind:     kindTag,
+		worker:   ref,
 	}
-	return m
 }
 
-// forWorker sets delivery.worker.
+// removes reports whether the move removes its tag.
+func (m *move) removes() bool {
+	return m.wanted.GetDeleted()
+}
+
+// forWorker sets the ref whose worker carries out the move: see order.worker.
 func (m *move) forWorker(ref catalog.Ref) *move {
-	if m.d != nil {
-		m.d.worker = ref
-	}
+	m.worker = ref
 	return m
 }
 
@@ -55,9 +69,18 @@ func (dr *Deliverer) moveAlone(ctx context.Context, m *move, rollout string) err
 
 // apply prepares a move, calls start, and changes the tag.
 func (dr *Deliverer) apply(ctx context.Context, m *move, start func(context.Context) error) error {
-	if m.d != nil {
-		m.d.start, m.d.prove = start, dr.needsProof(m)
-		return m.d.carryOut(ctx)
+	if !m.removes() {
+		m.delivery = newDelivery(dr, order{
+			kind:       m.kind,
+			ref:        m.ref,
+			wanted:     m.wanted,
+			worker:     m.worker,
+			observed:   m.observed,
+			mustProve:  dr.needsProof(m),
+			signedRefs: m.signedRefs,
+			beforeTag:  start,
+		})
+		return m.delivery.carryOut(ctx)
 	}
 	if err := start(ctx); err != nil {
 		return err
@@ -70,24 +93,24 @@ func (dr *Deliverer) finish(m *move, rollout string) error {
 	digest := catalog.TagDigest(m.wanted)
 	text := fmt.Sprintf("%s, revision %d", digest, m.wanted.GetRevision())
 	switch {
-	case m.d == nil && rollout == "":
+	case m.removes() && rollout == "":
 		text = "deleted at headquarters"
-	case m.d == nil:
+	case m.removes():
 		text = "taken back by rollout " + rollout
 	case m.returns:
 		text = fmt.Sprintf("%s again, since rollout %s was rolled back", digest, rollout)
-		m.wanted.Target.MediaType = m.d.manifests[digest].MediaType
+		m.wanted.Target.MediaType = m.delivery.manifests[digest].MediaType
 	case rollout != "":
 		text += ", by rollout " + rollout
 	}
-	if m.d == nil {
+	if m.removes() {
 		dr.Events.Normal("Removed", m.ref.String(), text)
 	} else {
-		if m.d.served {
+		if m.delivery.progress.served {
 			dr.Events.Normal("Delivered", m.ref.String(), text)
 		}
 		dr.Counts.Delivered(m.seenAt)
-		dr.Refs.SetLacking(m.ref, digest, m.d.older)
+		dr.Refs.SetLacking(m.ref, digest, m.delivery.progress.olderSource)
 	}
 	if err := dr.noteServed(m); err != nil {
 		return err
@@ -116,8 +139,8 @@ func (d *delivery) putTag(ctx context.Context) error {
 		return err
 	}
 	dr.holdInUse(ctx, d.ref.Repository, d.observed)
-	if d.inOrder && d.observed != digest {
-		done, err := dr.Dates.BeforePut(ctx, d.wanted)
+	if d.waitsForOlderTags() && d.observed != digest {
+		done, err := dr.Dates.BeforePut(ctx, d.progress.record)
 		if err != nil {
 			return err
 		}
@@ -134,10 +157,10 @@ func (d *delivery) putTag(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if !dr.freezeAllows(d.wanted, st, d.observed) {
+	if !dr.freezeAllows(d.progress.record, st, d.observed) {
 		return fmt.Errorf("%w: a freeze began", causes.ErrChanged)
 	}
-	if err := dr.Refs.Intend(d.wanted, d.observed); err != nil {
+	if err := dr.Refs.Intend(d.progress.record, d.observed); err != nil {
 		return err
 	}
 	began := time.Now()

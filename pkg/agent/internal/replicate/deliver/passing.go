@@ -47,7 +47,9 @@ type passingSource struct {
 	stuck   bool // the registry has accepted nothing since
 }
 
-func (d *delivery) uploadKey(digest string) string { return UploadKeys + d.repo + "@" + digest }
+func (d *delivery) uploadKey(digest string) string {
+	return UploadKeys + d.progress.repo + "@" + digest
+}
 
 // uploaded returns how many bytes of a blob the registry has got in the session of an earlier attempt.
 func (d *delivery) uploaded(digest string) int64 {
@@ -87,7 +89,7 @@ func (d *delivery) passBlob(ctx context.Context, up *upload, window source.Windo
 	if err := p.recall(); err != nil {
 		return err
 	}
-	if _, err := d.site.Registry.PushBlob(ctx, d.repo, up.req.Digest, p); err != nil {
+	if _, err := d.site.Registry.PushBlob(ctx, d.progress.repo, up.req.Digest, p); err != nil {
 		p.failed(err)
 		return err
 	}

@@ -46,7 +46,7 @@ func (dr *Deliverer) classify(ctx context.Context, m *move) error {
 	found, err := dr.Source.Manifest(ctx, transfer.Request{
 		Repository: m.ref.Repository, Tag: m.ref.Tag, Revision: m.wanted.GetRevision(), Root: digest, Digest: digest,
 	})
-	if err != nil && m.d != nil { // a tag can be removed without its manifest
+	if err != nil && !m.removes() { // a tag can be removed without its manifest
 		return fmt.Errorf("gathering manifests: %w", err)
 	}
 	parsed, _ := registry.ParseManifest(found.Manifest) // the delivery reports an invalid one
@@ -63,7 +63,7 @@ func (dr *Deliverer) classify(ctx context.Context, m *move) error {
 // goesBack reports whether a move undoes a release. A rollback that has ended leaves no trace in the record, so a site
 // that was away recognizes it by what the tag showed earlier.
 func (dr *Deliverer) goesBack(m *move) bool {
-	if m.d == nil || m.returns {
+	if m.removes() || m.returns {
 		return true
 	}
 	record, _ := dr.Desired.Record(m.ref)

@@ -15,8 +15,8 @@ func (d *delivery) ensureProject(ctx context.Context) error {
 	if err := d.closeProject(ctx); err != nil {
 		return err
 	}
-	if d.repo != d.ref.Repository && d.hadRepository() {
-		return d.site.Registry.EnsureRepository(ctx, d.repo)
+	if d.progress.repo != d.ref.Repository && d.hadRepository() {
+		return d.site.Registry.EnsureRepository(ctx, d.progress.repo)
 	}
 	return d.site.Registry.EnsureRepository(ctx, d.ref.Repository)
 }

@@ -47,24 +47,24 @@ func (d *delivery) putReferrer(ctx context.Context, digest string) error {
 	if err != nil {
 		return err
 	}
-	listed, err := d.site.Registry.PutReferrer(ctx, d.repo, m)
+	listed, err := d.site.Registry.PutReferrer(ctx, d.progress.repo, m)
 	if err != nil {
 		return err
 	}
-	if err := d.site.Store.MarkManifests(d.repo, store.HasManifest, digest); err != nil {
+	if err := d.site.Store.MarkManifests(d.progress.repo, store.HasManifest, digest); err != nil {
 		return err
 	}
 	if listed {
-		return d.site.Store.MarkManifests(d.repo, store.Listed, digest)
+		return d.site.Store.MarkManifests(d.progress.repo, store.Listed, digest)
 	}
-	d.unlisted.add(d.parsed[digest].Subject, digest)
+	d.progress.unlisted.add(d.parsed[digest].Subject, digest)
 	return nil
 }
 
 // listReferrers adds the referrers that were put to the lists of their subjects. If something else is in the
 // place of a list, it reports an event, and the image is delivered all the same.
 func (d *delivery) listReferrers(ctx context.Context) error {
-	for subject, digests := range d.unlisted.take() {
+	for subject, digests := range d.progress.unlisted.take() {
 		for len(digests) > 0 {
 			n, err := d.listSome(ctx, subject, digests)
 			if errors.Is(err, registry.ErrNoList) {
@@ -74,7 +74,7 @@ func (d *delivery) listReferrers(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
-			if err := d.site.Store.MarkManifests(d.repo, store.Listed, digests[:n]...); err != nil {
+			if err := d.site.Store.MarkManifests(d.progress.repo, store.Listed, digests[:n]...); err != nil {
 				return err
 			}
 			digests = digests[n:]
@@ -97,18 +97,23 @@ func (d *delivery) listSome(ctx context.Context, subject string, digests []strin
 		ms = append(ms, m)
 		size += len(m.Content)
 	}
-	return n, d.site.Registry.EnterReferrers(ctx, d.repo, subject, ms...)
+	return n, d.site.Registry.EnterReferrers(ctx, d.progress.repo, subject, ms...)
 }
 
 // leaveOutReferrer removes a referrer from the record that an earlier version published although it is
 // invalid. It reports whether the error is about one.
 func (d *delivery) leaveOutReferrer(root string, err error) bool {
-	i := slices.IndexFunc(d.wanted.GetReferrers(), func(r *catalogv1.Descriptor) bool { return r.GetDigest() == root })
+	record := d.progress.record
+	i := slices.IndexFunc(record.GetReferrers(), func(r *catalogv1.Descriptor) bool { return r.GetDigest() == root })
 	if i < 0 || root == d.wanted.GetTarget().GetDigest() || !source.InvalidContent(err) {
 		return false
 	}
-	d.wanted = proto.CloneOf(d.wanted)
-	d.wanted.Referrers = slices.Delete(d.wanted.Referrers, i, i+1)
+
+	// The record is shared with the order and its caller, so only a copy may change.
+	record = proto.CloneOf(record)
+	record.Referrers = slices.Delete(record.Referrers, i, i+1)
+	d.progress.record = record
+
 	d.site.Logger.Warn("a referrer is left out", "ref", d.ref.String(), "digest", root, "error", err)
 	d.site.Events.ReportError("ReferrerLeftOut", d.ref.String(), "referrer "+root+": ", err)
 	return true

@@ -77,7 +77,7 @@ func (dr *Deliverer) deliverFormer(ctx context.Context, record, wanted *catalogv
 		return err
 	}
 	if target := wanted.GetTarget(); target.GetMediaType() == "" {
-		target.MediaType = m.d.manifests[target.GetDigest()].MediaType
+		target.MediaType = m.delivery.manifests[target.GetDigest()].MediaType
 	}
 	defer dr.Queue.Add(queue.KeyOf(m.ref)) // its record still waits for the end of the freeze
 	return dr.finish(m, "")

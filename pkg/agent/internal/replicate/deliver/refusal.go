@@ -40,8 +40,8 @@ func (d *delivery) proveServed(ctx context.Context) error {
 // a new scan at each put.
 func (d *delivery) putByDigest(ctx context.Context, digest string) error {
 	there := false
-	if d.prove {
-		err := d.site.Registry.Client.CheckPull(ctx, d.repo, digest)
+	if d.mustProve {
+		err := d.site.Registry.Client.CheckPull(ctx, d.progress.repo, digest)
 		there = err == nil || errors.Is(err, registry.ErrPullRule)
 	}
 	if !there {
@@ -49,17 +49,17 @@ func (d *delivery) putByDigest(ctx context.Context, digest string) error {
 		if err != nil {
 			return err
 		}
-		d.wrote.Store(true)
-		if err := d.site.Registry.PutManifest(ctx, d.repo, digest, m); err != nil {
+		d.progress.wrote.Store(true)
+		if err := d.site.Registry.PutManifest(ctx, d.progress.repo, digest, m); err != nil {
 			return err
 		}
 	}
-	return d.site.Store.MarkManifests(d.repo, store.HasManifest, digest)
+	return d.site.Store.MarkManifests(d.progress.repo, store.HasManifest, digest)
 }
 
 // noteServed stores whether the registry was seen to serve a tag that has moved. If not, the ref stays pending.
 func (dr *Deliverer) noteServed(m *move) error {
-	if m.d == nil || m.d.served || m.returns { // a tag that returns stays pending in any case
+	if m.removes() || m.delivery.progress.served || m.returns { // a tag that returns stays pending in any case
 		return dr.Refs.ClearUnserved(m.ref)
 	}
 	return dr.Refs.SetUnserved(m.ref, m.wanted.GetRevision(), catalog.TagDigest(m.wanted), nil)

@@ -19,7 +19,7 @@ const reviewEvery = time.Second
 func (dr *Deliverer) keepReviewing(ctx context.Context, wanted *catalogv1.Record) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	ref := catalog.RefOf(wanted)
-	var successor *delivery // only its manifests are gathered
+	var successor *delivery
 	review := func() {
 		dr.Refs.ReviewKept(ref)
 		if dr.Refs.GoesFirst(ref) {
@@ -31,7 +31,7 @@ func (dr *Deliverer) keepReviewing(ctx context.Context, wanted *catalogv1.Record
 			return
 		}
 		if successor == nil || catalog.TagDigest(successor.wanted) != image {
-			d := newDelivery(dr, ref, next, "")
+			d := newDelivery(dr, order{kind: kindGatherOnly, ref: ref, wanted: next, worker: ref})
 			if d.gather(ctx) != nil {
 				return // the running delivery is the only one that can arrive
 			}

@@ -175,7 +175,7 @@ func (dr *Deliverer) applyAll(
 		switch {
 		case errs[i] == nil:
 			moved = append(moved, m)
-		case m.d == nil && errors.Is(errs[i], registry.ErrUnsupported):
+		case m.removes() && errors.Is(errs[i], registry.ErrUnsupported):
 			if m.ref == ref {
 				unsupported = errs[i]
 			}

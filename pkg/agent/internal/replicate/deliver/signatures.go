@@ -93,24 +93,24 @@ func (dr *Deliverer) holdForUndo(ctx context.Context, m *move) error {
 // forgetLostReferrers forgets the referrers that the registry no longer lists, before a tag moves to their image.
 // Nothing else shows their loss, since the registry accepts an image without them.
 func (d *delivery) forgetLostReferrers(ctx context.Context) error {
-	if d.holdOnly || d.observed == d.wanted.GetTarget().GetDigest() {
+	if d.kind.isHold() || d.observed == d.wanted.GetTarget().GetDigest() {
 		return nil
 	}
 	known := map[string][]string{} // by subject
 	for digest, m := range d.parsed {
-		if has, _ := d.site.Store.MayHold(d.repo, digest); has && m.Subject != "" {
+		if has, _ := d.site.Store.MayHold(d.progress.repo, digest); has && m.Subject != "" {
 			known[m.Subject] = append(known[m.Subject], digest)
 		}
 	}
 	for subject, digests := range known {
-		listed, err := d.site.Registry.Referrers(ctx, d.repo, subject)
+		listed, err := d.site.Registry.Referrers(ctx, d.progress.repo, subject)
 		if errors.Is(err, registry.ErrUnavailable) {
 			return err
 		}
 		for _, r := range listed { // what can't be listed is put again
 			digests = slices.DeleteFunc(digests, func(digest string) bool { return digest == r.GetDigest() })
 		}
-		if err := d.site.Store.Forget(d.repo, digests...); err != nil {
+		if err := d.site.Store.Forget(d.progress.repo, digests...); err != nil {
 			return err
 		}
 	}
@@ -127,7 +127,7 @@ func (d *delivery) restoreSignatures(ctx context.Context) error {
 	image, _ := dr.Desired.Record(d.ref)
 	for _, record := range desired.Signatures(dr.Desired.Catalog(), d.ref.Repository, slices.Sorted(maps.Keys(d.parsed))...) {
 		ref := catalog.RefOf(record)
-		if ref == d.ref || slices.Contains(d.signs, ref) { // tags can form a cycle
+		if ref == d.ref || slices.Contains(d.signedRefs, ref) { // tags can form a cycle
 			continue
 		}
 		if err := d.restoreSignature(ctx, record, desired.HoldsContent(image)); err != nil {
@@ -165,7 +165,8 @@ func (d *delivery) restoreSignature(ctx context.Context, record *catalogv1.Recor
 	}
 	defer dr.Queue.Add(queue.KeyOf(ref)) // its own worker may have seen it missing, and its deletion may be listed
 	m := dr.newMove(wanted, "", seenAt)
-	m.d.worker, m.d.signs = d.worker, append(slices.Clone(d.signs), d.ref)
+	m.worker = d.worker
+	m.signedRefs = append(slices.Clone(d.signedRefs), d.ref)
 	err = dr.apply(ctx, m, func(context.Context) error {
 		if now, _ := dr.Desired.Record(ref); now.GetRevision() != record.GetRevision() {
 			return causes.ErrChanged

@@ -155,9 +155,13 @@ func (dr *Deliverer) fetchEarlier(ctx context.Context, wanted *catalogv1.Record,
 	if image.Descriptor == nil {
 		return err
 	}
-	d := newDelivery(dr, ref, &catalogv1.Record{
-		Repository: ref.Repository, Tag: ref.Tag, Revision: wanted.GetRevision(), Target: image.Descriptor, Referrers: image.Referrers,
-	}, "")
-	d.untagged = true
+	earlier := &catalogv1.Record{
+		Repository: ref.Repository,
+		Tag:        ref.Tag,
+		Revision:   wanted.GetRevision(),
+		Target:     image.Descriptor,
+		Referrers:  image.Referrers,
+	}
+	d := newDelivery(dr, order{kind: kindUntagged, ref: ref, wanted: earlier, worker: ref})
 	return d.carryOut(ctx)
 }

@@ -46,7 +46,7 @@ func (dr *Deliverer) traceDelivery(ctx context.Context, d *delivery) (context.Co
 		return ctx, nil
 	}
 	from, name := tracing.From{Parent: d.wanted.GetTraceparent()}, telemetry.SpanDeliver
-	if d.holdOnly {
+	if d.kind.isHold() {
 		name = telemetry.SpanHold
 	} else {
 		record, _ := dr.Desired.Record(d.ref)
@@ -64,7 +64,7 @@ func (dr *Deliverer) traceDelivery(ctx context.Context, d *delivery) (context.Co
 // hadBefore reports whether this registry showed, or held, the target of a delivery before.
 func (dr *Deliverer) hadBefore(d *delivery) bool {
 	digest := d.wanted.GetTarget().GetDigest()
-	if d.holdOnly {
+	if d.kind.isHold() {
 		held, err := dr.Registry.HasHoldIn(dr.Registry.LocationOf(d.ref.Repository, digest), d.ref.Repository, digest)
 		return err == nil && held
 	}
@@ -76,10 +76,10 @@ func (dr *Deliverer) hadBefore(d *delivery) bool {
 // endTrace ends the span of a delivery. It drops the span of a hold if there was nothing to do: holds are
 // checked with each change of their record.
 func (d *delivery) endTrace(ctx context.Context, span *tracing.Span, err error) {
-	if d.holdOnly && err == nil && !d.askedPeers.Load() && !d.wrote.Load() {
+	if d.kind.isHold() && err == nil && !d.progress.askedPeers.Load() && !d.progress.wrote.Load() {
 		return
 	}
-	span.Number(tracing.Present, max(0, d.present))
+	span.Number(tracing.Present, max(0, d.progress.bytesPresent))
 	d.site.Tracer.EndSpan(ctx, span, d.ref, err)
 }
 

@@ -31,7 +31,7 @@ func (u *Underway) AddDigests(repo string, keep map[string]bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for d := range u.deliveries {
-		if d.ref.Repository != repo && d.repo != repo {
+		if d.ref.Repository != repo && d.progress.repo != repo {
 			continue
 		}
 		for digest := range d.blobSizes {

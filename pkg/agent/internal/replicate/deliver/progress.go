@@ -1,0 +1,48 @@
+package deliver
+
+import (
+	"sync/atomic"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// notPlanned is the value of progress.bytesPresent before the first plan.
+const notPlanned = -1
+
+// progress is what a delivery has found out and done so far. The steps of a stage run concurrently, so the fields that
+// they share are atomic or have a lock.
+type progress struct {
+	// record is the ordered record without the referrers that have turned out to be invalid.
+	record *catalogv1.Record
+
+	// repo is the repository into which the content goes: that of the ref, or the location of the hold.
+	repo string
+	// otherRepo is the other one of these two if it may have the content. Otherwise it is empty.
+	otherRepo string
+	// hadImage means that the registry had the image already, so what the delivery finds there is no saved transfer.
+	hadImage bool
+
+	// absentForeign has the foreign layers that the image is delivered without: see findForeign.
+	absentForeign map[string]bool
+	// wrongSizeForeign has the foreign layers whose size at the sources differs from that in the manifest.
+	wrongSizeForeign map[string]bool
+	// olderSource names a source whose version is too old to send some foreign layers. It may be nil.
+	olderSource *transfer.OlderVersionError
+
+	// damaged is a file of the registry that the delivery has found damaged.
+	damaged atomic.Pointer[causes.DamagedError]
+	// unlisted has the referrers that were put, but are not yet in the list of their subject.
+	unlisted unlistedReferrers
+
+	bytesPresent int64        // bytes of blobs that the repository had at the first plan, or notPlanned
+	bytesLeft    atomic.Int64 // bytes that are still to be fetched
+	deltaSaving  atomic.Int64 // how many of bytesLeft deltas are expected to save
+	bytesUnheld  atomic.Int64 // bytes that were uploaded and have no hold yet: see holdArrived
+
+	askedPeers atomic.Bool // a manifest was requested from other sites
+	wrote      atomic.Bool // something was sent to the registry, even if the registry refused it
+	served     bool        // the tag has moved, and the registry has served the image by that tag
+}
