@@ -42,7 +42,7 @@ AGENTS = ./pkg/agent ./integration
 CORE = "^($$(grep '^Test' .ci/core-tests | paste -sd'|' -))$$"
 
 # These packages start first, so that no core is idle while the last of them ends.
-SLOW = ./internal/testing/sim ./pkg/registry ./pkg/transfer ./pkg/tree ./pkg/web
+SLOW = ./internal/testing/sim ./internal/registry ./pkg/registry ./pkg/transfer ./pkg/tree ./pkg/web
 
 .PHONY: test
 test: ## run the tests of all packages, and whole agents for the main path and for each guarantee

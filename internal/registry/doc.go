@@ -1,5 +1,5 @@
 // Package registry is the client of a container registry. Package pkg/registry exports it together with the embedded
-// registry, and has its invariants, its design and most of its tests.
+// registry, and has its invariants and its design.
 //
 // Import this package unless you run the embedded registry, whose libraries take seconds to link.
 //

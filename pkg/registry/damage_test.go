@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	"github.com/fanout-io/fanout/pkg/registry"
-	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 )
 
@@ -74,14 +73,4 @@ func dropDamaged(t *testing.T, digestOf func([]byte) string) {
 	if _, err := e.DropDamaged(t.Context(), "sha256:../../x"); !errors.Is(err, registry.ErrInvalid) {
 		t.Fatalf("a digest that is none: %v", err)
 	}
-}
-
-func TestHarbor_DeleteBlobIsNeverSent(t *testing.T) {
-	_, c := harbor(t, harbortest.Config{Knobs: harbortest.Knobs{DeleteRight: true}})
-	img := registrytest.NewImage(1, registrytest.Bytes(1, 100))
-	registrytest.Push(t, c, repo, "v1", img)
-	digest := registry.DigestOf(registrytest.Bytes(1, 100))
-	wantIs(t, c.DeleteBlob(t.Context(), repo, digest), registry.ErrUnsupported)
-	_, err := c.StatBlob(t.Context(), repo, digest)
-	must(t, err)
 }

@@ -8,7 +8,8 @@ import (
 // runRegistries are the packages that run an embedded registry or a whole agent, or whose tests do.
 var runRegistries = []string{
 	"cmd/fanoutctl", "cmd/fanoutctl/internal/demo", "cmd/fanoutd", "integration", "internal/distribution",
-	"internal/testing/sim", "pkg/agent", "pkg/registry", "pkg/registry/internal/embedded",
+	"internal/registry", "internal/testing/registryfixture", "internal/testing/sim",
+	"pkg/agent", "pkg/registry", "pkg/registry/internal/embedded",
 }
 
 // TestDistribution: no other package links the distribution registry, which adds seconds to the build of each test program.
