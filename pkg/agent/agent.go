@@ -64,6 +64,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/notify"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/projects"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/remote"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/setup"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/sharing"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/space"
@@ -177,6 +178,7 @@ type Agent struct {
 	purger           *purge.Purger
 	leftovers        *leftovers.Tracker
 	onDemand         *ondemand.Site
+	remote           *remote.Registries
 	clusters         *clusters.Reports
 	pins             *pins.Pinner
 	projects         *projects.Watcher

@@ -35,6 +35,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/clusters"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/notify"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/projects"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/remote"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/sharing"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -149,6 +150,9 @@ func (a *Agent) buildHistory() (err error) {
 		Suspended:   a.member.Suspended,
 		NoteMissing: a.explainer.NoteMissing, Lost: a.registryMayHaveChanged, Report: a.report, Events: a.Events, Logger: a.Logger,
 	})
+	a.remote = &remote.Registries{
+		Config: a.Config, Env: a.env, Node: a.member, Desired: a.desired, Router: a.router,
+	}
 	a.clusters = &clusters.Reports{
 		Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Router: a.router, Store: a.Store, Names: a.Names,
 		RegistryFailedAt: func() time.Time { return a.Checks.State().FailedAt },
@@ -183,12 +187,10 @@ func (a *Agent) buildActions(underway *deliver.Underway, promotions *desired.Pro
 	a.deliverer = &deliver.Deliverer{
 		Config: a.Config, Env: a.env, Registry: a.registry, Store: a.Store, Desired: a.desired, Refs: a.refs, Node: a.Node,
 		Source: source.Chain{a.content, a.sites}, Queue: a.queue, MergeInput: a.history.MergeInput,
-		Has: a.content.HasAll, AskProgress: a.overview.ProgressOf, Heavy: a.content.Heavy, Underway: underway, Deltas: a.deltas,
+		Has: a.content.HasAll, Heavy: a.content.Heavy, Underway: underway, Deltas: a.deltas,
 		RecheckSharing: a.sharing.Recheck, Counts: a.Counts, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
 		Disk: a.space, Window: a.sites.Window, Reorder: a.sites.Fetcher.Reorder, CloseProject: a.harborGuard.BeforeDelivery,
-		FindAtOtherMaster: func(ctx context.Context, repo, digest string) (catalog.Target, error) {
-			return a.admin.FindAtOtherMaster(ctx, repo, digest)
-		},
+		Remote: a.remote,
 		Dates: &holds.Dates{
 			Config: a.Config, Env: a.env, Registry: a.registry, Content: a.content, Desired: a.desired, Refs: a.refs,
 			Due: queue.NewQueue(), Logger: a.Logger,

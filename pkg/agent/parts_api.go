@@ -87,7 +87,7 @@ func (a *Agent) buildAdminServers(authority *issuer.Issuer) {
 		groups := &admin.GroupHandlers{Base: base, Publisher: a.publisher, Issuer: authority}
 		publishing := &admin.PublishHandlers{
 			Base: base, Registry: a.registry, Checks: a.Checks, Desired: a.desired, Refs: a.refs, Queue: a.queue,
-			Content: a.content, History: a.history, Pins: a.pins, Publisher: a.publisher,
+			Content: a.content, Remote: a.remote, History: a.history, Pins: a.pins, Publisher: a.publisher,
 			Groups: groups, Explainer: a.explainer, Tracer: a.spans(),
 		}
 		planner := &promotion.Planner{

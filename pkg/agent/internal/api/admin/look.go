@@ -3,7 +3,6 @@ package admin
 import (
 	"context"
 	"errors"
-	"io"
 	"slices"
 	"time"
 
@@ -163,24 +162,7 @@ func (s *PublishHandlers) LookAt(
 	if site == s.Config.Site {
 		return s.Look(ctx, ref.String())
 	}
-	return firstAnswer(ctx, s.Router.Site(ctx, site), actor, &adminv1.PublishRequest{Look: ref.String()})
-}
-
-// firstAnswer returns the first answer to a publish.
-func firstAnswer(ctx context.Context, client adminv1.AdminServiceClient, actor string, req *adminv1.PublishRequest) (
-	*adminv1.PublishResponse, error,
-) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	stream, err := client.Publish(peers.OnBehalf(ctx, actor), req)
-	if err != nil {
-		return nil, err
-	}
-	p, err := stream.Recv()
-	if errors.Is(err, io.EOF) {
-		return nil, errors.New("its agent did not answer")
-	}
-	return p, err
+	return s.Remote.LookAt(ctx, site, ref, actor)
 }
 
 // PublishAt asks one member to publish what its registry shows under a ref.
@@ -193,6 +175,6 @@ func (s *PublishHandlers) PublishAt(ctx context.Context, site string, ref catalo
 		_, err := s.PublishHere(s.Tracer.Join(ctx, peers.CallerTrace(ctx)), ref, "", actor)
 		return err
 	}
-	_, err := firstAnswer(ctx, s.Router.Site(ctx, site), actor, &adminv1.PublishRequest{Ref: ref.String()})
+	_, err := s.Router.FirstPublishAnswer(ctx, site, actor, &adminv1.PublishRequest{Ref: ref.String()})
 	return err
 }

@@ -14,7 +14,6 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/rules/waitgoal"
@@ -32,6 +31,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/remote"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/reconcile"
@@ -46,6 +46,7 @@ type PublishHandlers struct {
 	Refs      *refs.Table
 	Queue     *queue.Queue
 	Content   *source.Local
+	Remote    *remote.Registries
 	History   *history.History
 	Pins      *pins.Pinner
 	Publisher *publish.Publisher
@@ -188,15 +189,7 @@ func (s *PublishHandlers) publishScanned(
 }
 
 // isPullRule reports whether an error of PublishHere says that the registry refuses to serve the image.
-func isPullRule(err error) bool { return hasProblem(err, causes.IsPullRule) }
-
-// hasProblem reports whether the details of an error have a problem that matches.
-func hasProblem(err error, matches func(*treev1.Trouble) bool) bool {
-	return slices.ContainsFunc(status.Convert(err).Details(), func(detail any) bool {
-		t, isProblem := detail.(*treev1.Trouble)
-		return isProblem && matches(t)
-	})
-}
+func isPullRule(err error) bool { return route.HasProblem(err, causes.IsPullRule) }
 
 // refToPublish returns the ref of a request, without the digest that it must have.
 func refToPublish(req *adminv1.PublishRequest) (catalog.Ref, error) {

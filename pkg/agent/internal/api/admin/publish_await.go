@@ -43,7 +43,7 @@ func (s *PublishHandlers) awaitingMembers(ctx context.Context, ref catalog.Ref, 
 		if !isUnknown {
 			return err
 		}
-		isGone := unknown.final != nil && s.Env.Since(s.unreadSince(unknown.site)) > goneAfter
+		isGone := unknown.final != nil && s.Env.Since(s.Remote.UnreadSince(unknown.site)) > goneAfter
 		if !mayWait || isGone {
 			return unknown.final
 		}

@@ -19,6 +19,7 @@ import (
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/remote"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -97,24 +98,24 @@ func (r *referrerSearch) run(ctx context.Context, until time.Time) error {
 		}
 
 		mayWait := time.Now().Before(until)
-		var silent *look
+		var silent *remote.Look
 		looks := r.askAll(ctx, pending)
 		for i, l := range looks {
-			if l.err == nil {
-				l.err = r.take(ctx, pending[i], l)
+			if l.Err == nil {
+				l.Err = r.take(ctx, pending[i], l)
 			}
 		}
 		for i, l := range looks {
 			switch {
 			case ctx.Err() != nil:
 				return ctx.Err()
-			case l.err == nil:
+			case l.Err == nil:
 			case r.mayLeaveOut(l, mayWait):
 				pending[i].leftOut = true
-				r.note(fmt.Sprintf("%s can't say whether it has more signatures of %s: %s", l.site, r.ref, wording.Of(l.err)))
-			case !l.isSilent():
+				r.note(fmt.Sprintf("%s can't say whether it has more signatures of %s: %s", l.Site, r.ref, wording.Of(l.Err)))
+			case !l.IsSilent():
 				return status.Errorf(codes.FailedPrecondition, "the signatures of %s at %s can't be published: %s",
-					r.ref, l.site, wording.Of(l.err))
+					r.ref, l.Site, wording.Of(l.Err))
 			default:
 				silent = l
 			}
@@ -140,8 +141,8 @@ func (r *referrerSearch) isDone(m *master) bool {
 }
 
 // askAll asks some masters at the same time, and returns their answers in the same order.
-func (r *referrerSearch) askAll(ctx context.Context, masters []*master) []*look {
-	looks := make([]*look, len(masters))
+func (r *referrerSearch) askAll(ctx context.Context, masters []*master) []*remote.Look {
+	looks := make([]*remote.Look, len(masters))
 	var asking sync.WaitGroup
 	for i, m := range masters {
 		asking.Go(func() { looks[i] = r.askAny(ctx, m.members) })
@@ -151,48 +152,45 @@ func (r *referrerSearch) askAll(ctx context.Context, masters []*master) []*look 
 }
 
 // askAny returns the first answer of the members that use one registry, or else an error of one of them.
-func (r *referrerSearch) askAny(ctx context.Context, members []string) (failed *look) {
+func (r *referrerSearch) askAny(ctx context.Context, members []string) (failed *remote.Look) {
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	looks := make(chan *look, len(members))
+	looks := make(chan *remote.Look, len(members))
 	for _, site := range members {
 		asking.Go(func() {
 			answer, err := r.ask(ctx, site)
-			looks <- &look{site: site, answer: answer, err: err}
+			looks <- &remote.Look{Site: site, Answer: answer, Err: err}
 		})
 	}
 	for range members {
 		l := <-looks
-		if l.err == nil {
+		if l.Err == nil {
 			return l
 		}
-		if failed == nil || errors.Is(failed.err, errTooOld) {
+		if failed == nil || errors.Is(failed.Err, errTooOld) {
 			failed = l
 		}
 	}
 	return failed
 }
 
-var (
-	errDown   = status.Error(codes.Unavailable, "its agent or its registry is down")
-	errTooOld = status.Error(codes.Unimplemented, "its agent has an older version")
-)
+var errTooOld = status.Error(codes.Unimplemented, "its agent has an older version")
 
 // ask asks one member. A large image takes its time, so the call ends early only if the member turns out to be down.
 func (r *referrerSearch) ask(ctx context.Context, site string) (answer *adminv1.PublishResponse, err error) {
 	s := r.handlers
-	if s.isUnreadable(site) {
-		return nil, errDown
+	if s.Remote.IsUnreadable(site) {
+		return nil, remote.ErrDown
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() {
 		for wait.Sleep(ctx, restartPoll) {
-			if s.isUnreadable(site) {
-				cancel(errDown)
+			if s.Remote.IsUnreadable(site) {
+				cancel(remote.ErrDown)
 			}
 		}
 	}()
@@ -201,7 +199,7 @@ func (r *referrerSearch) ask(ctx context.Context, site string) (answer *adminv1.
 	if site == s.Config.Site {
 		answer, err = s.lookForReferrers(ctx, req)
 	} else {
-		answer, err = firstAnswer(ctx, s.Router.Site(ctx, site), r.actor, req)
+		answer, err = s.Router.FirstPublishAnswer(ctx, site, r.actor, req)
 	}
 	switch {
 	case err != nil && ctx.Err() != nil:
@@ -213,25 +211,25 @@ func (r *referrerSearch) ask(ctx context.Context, site string) (answer *adminv1.
 }
 
 // take publishes the signature tags in the answer of a master, and keeps its referrers.
-func (r *referrerSearch) take(ctx context.Context, m *master, l *look) error {
-	for _, tag := range l.answer.GetSignatureTags() {
-		err := r.handlers.PublishAt(ctx, l.site, catalog.Ref{Repository: r.ref.Repository, Tag: tag}, r.actor)
+func (r *referrerSearch) take(ctx context.Context, m *master, l *remote.Look) error {
+	for _, tag := range l.Answer.GetSignatureTags() {
+		err := r.handlers.PublishAt(ctx, l.Site, catalog.Ref{Repository: r.ref.Repository, Tag: tag}, r.actor)
 		switch {
 		case err == nil, errors.Is(err, errNothingNew), status.Code(err) == codes.NotFound: // a worker may have been faster
 			r.published = append(r.published, tag)
 		case isPullRule(err) && !strings.HasSuffix(tag, ".sig"):
 			// Harbor's rules refuse attestations and SBOMs, which nobody scans or signs. That must not stop each release.
-			r.note(fmt.Sprintf("%s is left out at %s: %s", tag, l.site, wording.Of(err)))
+			r.note(fmt.Sprintf("%s is left out at %s: %s", tag, l.Site, wording.Of(err)))
 		default:
 			return err
 		}
 	}
 
-	r.referrers = append(r.referrers, without(l.answer.GetReferrers(), r.referrers)...)
-	m.examined = union(r.subjects[:1], l.answer.GetSubjects())
+	r.referrers = append(r.referrers, without(l.Answer.GetReferrers(), r.referrers)...)
+	m.examined = union(r.subjects[:1], l.Answer.GetSubjects())
 	r.subjects = union(r.subjects, m.examined)
-	if leftOut := l.answer.GetMessage(); leftOut != "" {
-		r.note(fmt.Sprintf("%s has referrers of %s that were %s", l.site, r.ref, leftOut))
+	if leftOut := l.Answer.GetMessage(); leftOut != "" {
+		r.note(fmt.Sprintf("%s has referrers of %s that were %s", l.Site, r.ref, leftOut))
 	}
 	return nil
 }
@@ -243,15 +241,15 @@ func (r *referrerSearch) note(text string) {
 }
 
 // mayLeaveOut reports whether the command continues without the answer of a master.
-func (r *referrerSearch) mayLeaveOut(l *look, mayWait bool) bool {
+func (r *referrerSearch) mayLeaveOut(l *remote.Look, mayWait bool) bool {
 	s := r.handlers
-	if errors.Is(l.err, errTooOld) || s.Desired.ProbablySharesWith(l.site) {
+	if errors.Is(l.Err, errTooOld) || s.Desired.ProbablySharesWith(l.Site) {
 		return true
 	}
 
 	// A new leader needs longer to call a member unreachable than a promotion may wait.
-	since, isDown := s.downSince(l.site)
-	hasStayedSilent := !mayWait && l.isAgentSilent()
+	since, isDown := s.Remote.DownSince(l.Site)
+	hasStayedSilent := !mayWait && l.IsAgentSilent()
 	if !isDown && !hasStayedSilent {
 		return false
 	}
@@ -328,7 +326,7 @@ func without(list, known []*catalogv1.Descriptor) []*catalogv1.Descriptor {
 // unaskedError means that a master which may have a signature has not answered in time.
 type unaskedError struct {
 	ref            catalog.Ref
-	look           *look
+	look           *remote.Look
 	skipOffline    bool
 	hasOtherMaster bool
 }
@@ -342,7 +340,7 @@ func (e *unaskedError) Error() string {
 	default:
 		fix += ", or add --skip-offline if it is down"
 	}
-	return fmt.Sprintf("%s can't say whether it has signatures of %s: %s; %s", e.look.site, e.ref, wording.Of(e.look.err), fix)
+	return fmt.Sprintf("%s can't say whether it has signatures of %s: %s; %s", e.look.Site, e.ref, wording.Of(e.look.Err), fix)
 }
 
 // GRPCStatus makes the error final. Callers would try another member after codes.Unavailable.

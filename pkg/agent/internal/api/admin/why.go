@@ -26,6 +26,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
+	sitestatus "github.com/fanout-io/fanout/pkg/agent/internal/site/status"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
@@ -124,7 +125,7 @@ func (s *StatusHandlers) why(ctx context.Context, ref catalog.Ref, site, actor s
 		view = s.Node.Health(ref)
 	}
 	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.New(s.Env.Now())}
-	sh = overview.ReportFor(view, sh)
+	sh = sitestatus.ReportFor(view, sh)
 	groups := s.Diagnosis.Route(view, sh.GetGroup())
 	resp.Hops, resp.Notes = s.hops(ctx, view, groups, sh, ref, record, actor)
 	s.addTransfer(resp.Hops)

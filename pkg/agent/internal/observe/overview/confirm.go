@@ -8,6 +8,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/status"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
 	"github.com/fanout-io/fanout/pkg/trust"
@@ -61,7 +62,7 @@ func (o *Overview) askSites(
 		}
 		for _, rec := range records {
 			ref := catalog.RefOf(rec)
-			if v := o.Fabric(view).At(ReportFor(view, h), ref, rec); rec != nil && v.Confirmable() {
+			if v := o.Fabric(view).At(status.ReportFor(view, h), ref, rec); rec != nil && v.Confirmable() {
 				questions = append(questions, question{h.GetGroup(), h.GetSite(), ref, rec.GetRevision(), v.Digest})
 			}
 		}

@@ -18,6 +18,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/region"
+	sitestatus "github.com/fanout-io/fanout/pkg/agent/internal/site/status"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -212,7 +213,7 @@ func (o *Overview) count(in *region.Region, list []*catalogv1.Record) map[*catal
 	var reports []*treev1.SiteHealth
 	for _, h := range view.Sites {
 		if h.GetRegistryType() != "none" && in.Has(h.GetGroup()) {
-			reports = append(reports, ReportFor(view, h))
+			reports = append(reports, sitestatus.ReportFor(view, h))
 		}
 	}
 	for i, rec := range list {

@@ -97,10 +97,7 @@ func (o *Overview) InScope(group, repository string) bool {
 
 // Fabric returns what decides about the state of refs at the sites of a view.
 func (o *Overview) Fabric(view tree.HealthView) status.Fabric {
-	return status.Fabric{
-		Own: o.Config.Group, Now: view.AsOf, Desired: o.Desired, Reports: view, OtherHistory: o.Node.OtherHistory,
-		Children: view.Children,
-	}
+	return status.NewFabric(o.Config.Group, o.Desired, view, o.Node.OtherHistory)
 }
 
 // Without returns the sites that subscribe to a ref and are not to show the image that headquarters shows, sorted.

@@ -12,6 +12,8 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/remote"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/status"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -29,7 +31,7 @@ const (
 func (o *Overview) UnpublishedPushes(known tree.HealthView) (list []*treev1.PendingRef, total uint64) {
 	if o.Config.Headquarters() {
 		for _, h := range known.Sites {
-			if h.GetUnpublished() == 0 || h.GetGroup() != o.Config.Group || ReportFor(known, h) != h {
+			if h.GetUnpublished() == 0 || h.GetGroup() != o.Config.Group || status.ReportFor(known, h) != h {
 				continue
 			}
 			total += h.GetUnpublished()
@@ -52,7 +54,7 @@ func (o *Overview) UnpublishedPushes(known tree.HealthView) (list []*treev1.Pend
 func (o *Overview) UnpublishedPushesOf(known tree.HealthView, ref catalog.Ref) (list []*treev1.PendingRef) {
 	if o.Config.Headquarters() {
 		for _, h := range known.Sites {
-			if p := known.Pending(h.GetSite(), ref); tree.Unpublished(p) && ReportFor(known, h) == h {
+			if p := known.Pending(h.GetSite(), ref); tree.Unpublished(p) && status.ReportFor(known, h) == h {
 				list = append(list, p)
 			}
 		}
@@ -84,10 +86,7 @@ func (o *Overview) UnlistedPushes(known tree.HealthView) []string {
 // UnreadRegistries returns the registries of headquarters that can't be read now, so that newer pushes there are not
 // known.
 func (o *Overview) UnreadRegistries() []*treev1.UnreadRegistry {
-	if o.Router.WhyNoRoot() != "" {
-		return nil // everything here is from before, and the answer says so
-	}
-	return o.Node.Roster().Unpublished.GetUnread()
+	return remote.Unread(o.Router)
 }
 
 // DescribeUnread returns one sentence for each registry that can't be read.

@@ -1,7 +1,6 @@
 package overview
 
 import (
-	"cmp"
 	"sync"
 	"time"
 
@@ -57,7 +56,7 @@ func (o *Overview) siteRefs(view tree.HealthView, ref catalog.Ref, rec *catalogv
 		if h.GetRegistryType() == "none" {
 			continue
 		}
-		report := o.Fabric(view).ReportOf(ReportFor(view, h), ref)
+		report := o.Fabric(view).ReportOf(status.ReportFor(view, h), ref)
 		report.Answer = got[refAtSite{ref, h.GetSite()}]
 		s := o.siteRef(view, report, ref, rec, again)
 		s.Site, s.KeepsWhole = h.GetSite(), o.keepsWhole(h, rec)
@@ -90,11 +89,6 @@ func (o *Overview) keepsWhole(h *treev1.SiteHealth, rec *catalogv1.Record) *bool
 		return nil
 	}
 	return new(true)
-}
-
-// ReportFor returns the report that counts for a site's registry: its own, or that of its status.StandIn.
-func ReportFor(view tree.HealthView, h *treev1.SiteHealth) *treev1.SiteHealth {
-	return cmp.Or(status.StandIn(h, view.Group(h.GetGroup()), view.Sites), h)
 }
 
 // Again returns how the newest release of a record comes to groups that did not get it. It is found out when it is needed, and

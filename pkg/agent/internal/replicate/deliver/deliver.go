@@ -20,6 +20,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/remote"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/space"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -44,10 +45,8 @@ type Deliverer struct {
 	MergeInput func(ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, observed string) reconcile.Input
 	// Has reports whether the registry has everything under a manifest. Only a shared storage needs it.
 	Has func(ctx context.Context, repo, digest string) bool
-	// AskProgress returns the state of a ref at another member, or "". Only a shared storage needs it.
-	AskProgress func(ctx context.Context, ref catalog.Ref, site string) (progress string, delivered bool)
-	// FindAtOtherMaster returns an image if another registry of headquarters has it. An error means that one may have it.
-	FindAtOtherMaster func(ctx context.Context, repo, digest string) (catalog.Target, error)
+	// Remote asks the other members about their registries.
+	Remote *remote.Registries
 	// RecheckSharing finds out again which members share the storage.
 	RecheckSharing func(context.Context)
 	// CloseProject makes the project of a repository private if the settings ask for that. It may be nil.

@@ -21,7 +21,7 @@ func (dr *Deliverer) CheckTurn(ctx context.Context, wanted *catalogv1.Record) er
 		return nil
 	}
 	progress := func() string {
-		text, delivered := dr.AskProgress(ctx, ref, first)
+		text, delivered := dr.Remote.ProgressOf(ctx, ref, first)
 		if delivered { // but not to this registry, so one of the two may have been replaced
 			dr.RecheckSharing(ctx)
 		}

@@ -151,7 +151,7 @@ func (dr *Deliverer) storeSkipped(ref catalog.Ref, digests []string) error {
 // fetchEarlier puts an earlier image of a record without a tag.
 func (dr *Deliverer) fetchEarlier(ctx context.Context, wanted *catalogv1.Record, digest string) error {
 	ref := catalog.RefOf(wanted)
-	image, err := dr.FindAtOtherMaster(ctx, ref.Repository, digest)
+	image, err := dr.Remote.FindAtOtherMaster(ctx, ref.Repository, digest)
 	if image.Descriptor == nil {
 		return err
 	}

@@ -2,6 +2,7 @@ package route
 
 import (
 	"context"
+	"slices"
 	"strings"
 
 	"google.golang.org/grpc"
@@ -9,6 +10,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/transport/callerr"
@@ -47,4 +50,12 @@ func changeError(child string, err error) error {
 		text = child + ": " + text
 	}
 	return status.Error(code, text)
+}
+
+// HasProblem reports whether the details of an error have a problem that matches.
+func HasProblem(err error, matches func(*treev1.Trouble) bool) bool {
+	return slices.ContainsFunc(status.Convert(err).Details(), func(detail any) bool {
+		t, isProblem := detail.(*treev1.Trouble)
+		return isProblem && matches(t)
+	})
 }

@@ -1,0 +1,85 @@
+package remote
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// LookTimeout bounds the search for a ref in the registries of headquarters.
+const LookTimeout = 8 * time.Second
+
+// ErrDown is the error for a member whose registry is known to be unreadable.
+var ErrDown = status.Error(codes.Unavailable, "its agent or its registry is down")
+
+// Look is what a member has said about a ref in its registry.
+type Look struct {
+	Site   string
+	Answer *adminv1.PublishResponse
+	Err    error
+}
+
+// IsSilent reports whether the member or its registry has given no answer.
+func (l *Look) IsSilent() bool {
+	silent := []codes.Code{codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Unknown}
+	return slices.Contains(silent, status.Code(l.Err))
+}
+
+// IsAgentSilent reports whether the member itself has given no answer. An agent explains each failure of its registry.
+func (l *Look) IsAgentSilent() bool {
+	return l.IsSilent() && !route.HasProblem(l.Err, func(*treev1.Trouble) bool { return true })
+}
+
+// LookAt asks another member what its registry serves under a ref.
+func (r *Registries) LookAt(ctx context.Context, site string, ref catalog.Ref, actor string) (*adminv1.PublishResponse, error) {
+	return r.Router.FirstPublishAnswer(ctx, site, actor, &adminv1.PublishRequest{Look: ref.String()})
+}
+
+// LookAtAll asks each member that has another registry than this site what it serves under a ref.
+func (r *Registries) LookAtAll(ctx context.Context, ref catalog.Ref, actor string) (looks []*Look) {
+	ctx, cancel := context.WithTimeout(ctx, LookTimeout)
+	defer cancel()
+
+	var asking sync.WaitGroup
+	for _, site := range r.Desired.OtherRegistries() {
+		l := &Look{Site: site}
+		looks = append(looks, l)
+		if r.IsUnreadable(site) { // each job would wait for LookTimeout
+			l.Err = ErrDown
+			continue
+		}
+		asking.Go(func() { l.Answer, l.Err = r.LookAt(ctx, l.Site, ref, actor) })
+	}
+	asking.Wait()
+	return looks
+}
+
+// FindAtOtherMaster returns an image of a repository with its referrers. The result has no descriptor if no other
+// registry of headquarters has all of the image. An error means that one of them may have it.
+func (r *Registries) FindAtOtherMaster(ctx context.Context, repo, digest string) (_ catalog.Target, unanswered error) {
+	for _, l := range r.LookAtAll(ctx, catalog.PinRef(repo, digest), access.Local) {
+		if l.Answer.GetTarget() != nil {
+			return catalog.Target{Descriptor: l.Answer.GetTarget(), Referrers: l.Answer.GetReferrers()}, nil
+		}
+
+		// Any other error may end, such as the refusal of a member that has lost its data.
+		tooOldToLook := status.Code(l.Err) == codes.InvalidArgument
+		isFinal := !l.IsSilent() && (tooOldToLook || route.HasProblem(l.Err, causes.LastsForImage))
+		if l.Err != nil && !isFinal {
+			unanswered = l.Err
+		}
+	}
+	return catalog.Target{}, unanswered
+}

@@ -1,0 +1,70 @@
+package remote
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/status"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// progressTimeout bounds the request for the progress of another member.
+const progressTimeout = 5 * time.Second
+
+// ProgressOf asks the leader for the progress of another member with a ref. The text differs whenever there was progress;
+// it is empty if the member failed or is unreachable, or if the leader can't be asked. delivered means that the member's
+// registry has the ref.
+func (r *Registries) ProgressOf(ctx context.Context, ref catalog.Ref, site string) (progress string, delivered bool) {
+	roster := r.Node.Roster()
+	if roster.IsRoot {
+		return progressIn(r.reportedState(ref, site), site)
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, progressTimeout)
+	defer cancel()
+	stream, err := r.Router.Member(ctx, roster.RootAddr).Where(peers.Forward(ctx),
+		&adminv1.WhereRequest{Ref: ref.String(), Reported: true})
+	if err != nil {
+		return "", false
+	}
+	w, err := stream.Recv()
+	if err != nil {
+		return "", false
+	}
+	return progressIn(w, site)
+}
+
+// reportedState returns the state of a ref at one site, by the reports that the leader has. It is the part of the
+// answer to Where that progressIn reads.
+func (r *Registries) reportedState(ref catalog.Ref, site string) *adminv1.WhereResponse {
+	record, _ := r.Desired.Record(ref)
+	view := r.Node.Health(ref)
+	fabric := status.NewFabric(r.Config.Group, r.Desired, view, r.Node.OtherHistory)
+
+	where := &adminv1.WhereResponse{Revision: record.GetRevision()}
+	for _, health := range view.Sites {
+		if health.GetSite() != site || health.GetRegistryType() == "none" {
+			continue
+		}
+		report := fabric.ReportOf(status.ReportFor(view, health), ref)
+		state := fabric.With(report, ref, record).SiteRef()
+		state.Site = site // the report may be that of a stand-in
+		where.Sites = append(where.Sites, state)
+	}
+	return where
+}
+
+func progressIn(w *adminv1.WhereResponse, site string) (progress string, delivered bool) {
+	for _, s := range w.GetSites() {
+		if s.GetSite() == site && states.Of(s) != states.Failed {
+			progress = fmt.Sprintf("%s %s %d %d", s.GetState(), s.GetDigest(), s.GetBytesLeft(), w.GetRevision())
+			return progress, states.Of(s) == states.Delivered
+		}
+	}
+	return "", false
+}

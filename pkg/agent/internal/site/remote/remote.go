@@ -1,0 +1,56 @@
+// Package remote finds out what the registries of the other members of the group have: which images the other masters
+// serve, and how far a member is with a delivery.
+package remote
+
+import (
+	"time"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/status"
+	"github.com/fanout-io/fanout/pkg/config"
+)
+
+// Registries answers questions about the registries of the other members. It has no state of its own.
+type Registries struct {
+	Config  *config.Config
+	Env     *env.Env
+	Node    *member.Member
+	Desired *desired.View
+	Router  *route.Router
+}
+
+// Unread returns the registries of headquarters that can't be read now. It returns nil while the group has no leader,
+// because all reports are out of date then.
+func Unread(router *route.Router) []*treev1.UnreadRegistry {
+	if router.WhyNoRoot() != "" {
+		return nil
+	}
+	return router.Node.Roster().Unpublished.GetUnread()
+}
+
+// IsUnreadable reports whether a member's registry can't be read, and not only for a moment.
+func (r *Registries) IsUnreadable(site string) bool {
+	return r.Env.Since(r.UnreadSince(site)) >= status.OfflineAfter
+}
+
+// UnreadSince returns since when a member's registry can't be read. That is now if the leader has not noticed it yet.
+func (r *Registries) UnreadSince(site string) time.Time {
+	since, _ := r.DownSince(site)
+	return since
+}
+
+// DownSince returns since when a member's registry can't be read. If the leader knows of no outage, it returns the
+// current time and false.
+func (r *Registries) DownSince(site string) (since time.Time, isDown bool) {
+	for _, unread := range Unread(r.Router) {
+		if unread.GetSite() == site && !unread.GetPolled() && unread.GetSince() != nil {
+			return unread.GetSince().AsTime(), true
+		}
+	}
+	return r.Env.Now(), false
+}
