@@ -138,7 +138,7 @@ type Agent struct {
 	// RegistryOpenSince is since when everybody can push to the embedded registry; zero: a push needs a login.
 	RegistryOpenSince time.Time
 
-	// The owners of state: see openState and openRegistry.
+	// The owners of state: see openNode, buildModel and buildSite.
 	Peers        *peers.Peers
 	member       *member.Member
 	router       *route.Router
@@ -161,6 +161,7 @@ type Agent struct {
 
 	// The parts that do the work: see parts.go.
 	loader           *boot.Loader
+	neighbors        *source.Neighbors
 	content          *source.Local
 	sites            *source.Sites
 	transfer         *transfer.Server
@@ -173,6 +174,7 @@ type Agent struct {
 	ranUntil         time.Time // when the agent last ran before this start; zero if that is not known
 	deliverer        *deliver.Deliverer
 	publisher        *publish.Publisher
+	holds            *holds.Reconciler
 	collection       *holds.Collection
 	countCollection  func(*telemetry.Events, registry.Collection, error)
 	purger           *purge.Purger
@@ -191,13 +193,16 @@ type Agent struct {
 	refused          wait.Notifier // set when a delivery suggests that the registry stores nothing
 	missing          *keeper.Missing
 	webhooks         *keeper.Webhooks
+	promotions       *desired.Promotions
 	rollouts         *rollout.Runner
+	budgetCommands   *budgets.Commands
 	throttle         *budgets.Throttle
 	deltas           *deltas.Site
 	issuer           *issuer.Service
 	links            *traffic.Site
 	health           *report.Health
 	balancer         *balancerReadiness
+	diagnosis        *diagnose.Why
 	doctor           *diagnose.Doctor
 	expiry           *expiry.Collector
 	admin            *admin.Server // for the agent itself, without a guard

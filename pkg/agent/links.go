@@ -4,7 +4,6 @@ import (
 	"net"
 	"slices"
 
-	"golang.org/x/time/rate"
 	"google.golang.org/grpc/stats"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -43,22 +42,4 @@ func (a *Agent) isMember(addr string) bool {
 	r := a.Node.Roster()
 	return addr == r.RootAddr || slices.ContainsFunc(r.Members, func(p tree.Peer) bool { return p.Addr == addr }) ||
 		slices.ContainsFunc(a.Node.Catalog().Members(), func(m *catalogv1.Member) bool { return m.GetFabricAddress() == addr })
-}
-
-// buildLinks creates the part that reports what the link to the parent carries.
-func (a *Agent) buildLinks() error {
-	bits := func(l *rate.Limiter) int64 {
-		if bytes := l.Limit(); bytes != rate.Inf {
-			return 8 * int64(bytes)
-		}
-		return 0
-	}
-	a.links = &traffic.Site{
-		Config: a.Config, Env: a.env, Node: a.member, Meter: a.meter, Capacity: a.sites.Fetcher.LinkRate, Logger: a.Logger,
-		Backlog: &traffic.Backlog{Refs: a.refs, Desired: a.desired, Store: a.Store.Store, Saving: a.deltas.Saving},
-		Stored:  &traffic.StoredRate{Fetcher: a.sites.Fetcher, Store: a.Store, Env: a.env},
-		Limits:  func() (download, upload int64) { return bits(a.download), bits(a.upload) },
-	}
-	a.links.Stored.Restore()
-	return a.Metrics.Register(a.links)
 }

@@ -1,0 +1,415 @@
+package agent
+
+import (
+	"context"
+	"errors"
+
+	"golang.org/x/time/rate"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deliver"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deltas"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/holds"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/ondemand"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/sweep"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/budgets"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/telemetry"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// buildReplicate creates the main path, which keeps the registry equal to the catalog.
+func (a *Agent) buildReplicate() error {
+	if err := errors.Join(a.buildSources(), a.openHistory()); err != nil {
+		return err
+	}
+	a.buildDeliverer()
+	a.buildHolds()
+	if err := errors.Join(a.openPublisher(), a.deliverer.LoadSkipped()); err != nil {
+		return err
+	}
+	a.buildKeeper()
+	a.buildFeeders()
+	return nil
+}
+
+// buildSources creates the parts that fetch content and serve it to other sites.
+func (a *Agent) buildSources() (err error) {
+	a.download = rate.NewLimiter(rate.Inf, 0)
+	a.upload = rate.NewLimiter(rate.Inf, 0)
+	a.setLimits(a.Config.Limits)
+
+	a.neighbors = &source.Neighbors{
+		Config:   a.Config,
+		Node:     a.Node,
+		Names:    a.Names.Rules,
+		Dial:     a.Peers.Transfer,
+		DialMore: a.Peers.TransferOn,
+		Env:      a.env,
+	}
+	a.content = &source.Local{
+		Registry:  a.registry,
+		Checks:    a.Checks,
+		Store:     a.Store,
+		Platforms: a.desired.Platforms,
+		Heavy:     source.NewHeavy(),
+		Logger:    a.Logger,
+	}
+	a.sites, err = source.NewSites(a.neighbors, a.content, a.refs, transfer.FetcherConfig{
+		Download: a.download,
+		// A fetch may rebuild its blob from a delta, which is fetched in turn.
+		Rebuild:    func(ctx context.Context, r *transfer.Rebuild) error { return a.deltas.Rebuild(ctx, r) },
+		Logger:     a.Logger,
+		Registerer: a.Metrics,
+	})
+	if err != nil {
+		return err
+	}
+
+	server := &source.Server{Sites: a.sites, Desired: a.desired}
+	if err := a.buildOnDemand(server); err != nil {
+		return err
+	}
+	return a.buildTransferServer(server)
+}
+
+// buildOnDemand creates the part that serves images which this site does not keep.
+func (a *Agent) buildOnDemand(server *source.Server) error {
+	a.onDemand = ondemand.New(ondemand.Deps{
+		Config:  a.Config,
+		Env:     a.env,
+		Node:    a.member,
+		Desired: a.desired,
+		Names:   a.Names,
+		Content: server,
+		Disk:    a.space,
+		// The follower needs the publisher, which needs the sources.
+		Queue:  func(snap *catalog.Snapshot, record *catalogv1.Record) { a.follower.QueueRecord(snap, record) },
+		Report: a.report,
+		Logger: a.Logger,
+	})
+	if a.Embedded == nil {
+		return nil
+	}
+	return a.onDemand.Register(a.Metrics)
+}
+
+// buildTransferServer creates the server of blobs and deltas, and the throttle. The throttle belongs to the site, but
+// it steers the fetcher and this server.
+func (a *Agent) buildTransferServer(server *source.Server) (err error) {
+	a.deltas, err = deltas.New(deltas.Deps{
+		Config:   a.Config,
+		Content:  server,
+		Metrics:  a.Metrics,
+		Logger:   a.Logger,
+		DiskFull: func() bool { return a.space.DataRoom() < 0 },
+		// The meter only counts here. It exists already, because the connections of the node use it.
+		Saved: func(n int64) {
+			a.Counts.Saved.WithLabelValues(telemetry.SavedDelta).Add(float64(n))
+			a.meter.AddSaved(n)
+		},
+	})
+	if err != nil {
+		return err
+	}
+
+	a.transfer, err = server.Transfer(transfer.ServerConfig{
+		Upload:     a.upload,
+		Deltas:     a.deltas,
+		Logger:     a.Logger,
+		Registerer: a.Metrics,
+	})
+	a.throttle = &budgets.Throttle{
+		Config:  a.Config,
+		Env:     a.env,
+		Node:    a.member,
+		Fetcher: a.sites.Fetcher,
+		Server:  a.transfer,
+		Report:  a.report,
+		Queue:   a.queue,
+		Logger:  a.Logger,
+	}
+	return err
+}
+
+// openHistory loads what this site knows of the earlier content of its registry.
+func (a *Agent) openHistory() (err error) {
+	a.history, err = history.Open(history.Deps{
+		Config:      a.Config,
+		Env:         a.env,
+		Registry:    a.registry,
+		Store:       a.Store,
+		Desired:     a.desired,
+		Refs:        a.refs,
+		Watch:       a.Node.Watch,
+		Suspended:   a.member.Suspended,
+		NoteMissing: a.explainer.NoteMissing,
+		Lost:        a.registryMayHaveChanged,
+		Report:      a.report,
+		Events:      a.Events,
+		Logger:      a.Logger,
+	})
+	return err
+}
+
+// buildDeliverer creates the part that changes the registry, and the auditor that checks and repairs its content.
+func (a *Agent) buildDeliverer() {
+	a.deliverer = &deliver.Deliverer{
+		Config:         a.Config,
+		Env:            a.env,
+		Registry:       a.registry,
+		Store:          a.Store,
+		Desired:        a.desired,
+		Refs:           a.refs,
+		Node:           a.Node,
+		Source:         source.Chain{a.content, a.sites},
+		Queue:          a.queue,
+		MergeInput:     a.history.MergeInput,
+		Has:            a.content.HasAll,
+		Heavy:          a.content.Heavy,
+		Underway:       new(deliver.Underway),
+		Deltas:         a.deltas,
+		RecheckSharing: a.sharing.Recheck,
+		Counts:         a.Counts,
+		Events:         a.Events,
+		Tracer:         a.spans(),
+		Logger:         a.Logger,
+		Disk:           a.space,
+		Window:         a.sites.Window,
+		Reorder:        a.sites.Fetcher.Reorder,
+		CloseProject:   a.harborGuard.BeforeDelivery,
+		Remote:         a.remote,
+		Dates: &holds.Dates{
+			Config:   a.Config,
+			Env:      a.env,
+			Registry: a.registry,
+			Content:  a.content,
+			Desired:  a.desired,
+			Refs:     a.refs,
+			Due:      queue.NewQueue(),
+			Logger:   a.Logger,
+		},
+	}
+
+	a.auditor = &audit.Auditor{
+		Config:      a.Config,
+		Env:         a.env,
+		Registry:    a.registry,
+		Store:       a.Store,
+		Desired:     a.desired,
+		Refs:        a.refs,
+		Content:     a.content,
+		Sites:       a.sites,
+		HoldContent: a.deliverer.HoldContent,
+		Failures:    a.queue.Failures,
+		FirstSweep:  a.Checks.FirstSweep(),
+		Summarize:   a.explainer.Summarize,
+		Scrub:       a.Counts.Scrub,
+		Events:      a.Events,
+		Logger:      a.Logger,
+	}
+}
+
+// buildHolds creates the parts that protect images from garbage collection.
+func (a *Agent) buildHolds() {
+	a.holds = &holds.Reconciler{
+		Config:    a.Config,
+		Env:       a.env,
+		Node:      a.member,
+		Registry:  a.registry,
+		Desired:   a.desired,
+		Refs:      a.refs,
+		Names:     a.Names,
+		Queue:     a.queue,
+		Explainer: a.explainer,
+		Events:    a.Events,
+		Logger:    a.Logger,
+	}
+	if a.Embedded == nil {
+		return
+	}
+
+	a.countCollection = holds.CollectionReporter(a.Metrics)
+	a.collection = &holds.Collection{
+		Desired:  a.desired,
+		Refs:     a.refs,
+		Names:    a.Names,
+		Store:    a.Store.Store,
+		Checks:   a.Checks,
+		Underway: a.deliverer.Underway.AddDigests,
+		Holds:    a.registry.Holds,
+	}
+}
+
+// openPublisher creates the part that changes the catalog.
+func (a *Agent) openPublisher() (err error) {
+	a.publisher, err = publish.Open(publish.Deps{
+		Config:     a.Config,
+		Env:        a.env,
+		Registry:   a.registry,
+		Checks:     a.Checks,
+		Content:    a.content,
+		Store:      a.Store,
+		Desired:    a.desired,
+		Refs:       a.refs,
+		Node:       a.member,
+		History:    a.history,
+		Deliverer:  a.deliverer,
+		Queue:      a.queue,
+		Policies:   a.faults.Policies,
+		Promotions: a.promotions,
+		// The publisher must tell a copy that awaits its purge from a new push of the same image. Only the purger, in the
+		// layer above, knows whether it has removed the image here.
+		HasRemoved:   func(repo, digest string) (bool, error) { return a.purger.HasRemoved(repo, digest) },
+		Published:    a.deltas.Published,
+		CheckProject: a.projects.BeforePublish,
+		Counts:       a.Counts,
+		Events:       a.Events,
+		Tracer:       a.spans(),
+		Logger:       a.Logger,
+	})
+	return err
+}
+
+// buildKeeper creates the workers, and the monitor of the registry.
+func (a *Agent) buildKeeper() {
+	a.monitor = &keeper.Monitor{
+		Ping:        a.Registry.Ping,
+		CheckMarker: a.history.CheckMarker,
+		Recheck:     wait.NewNotifier(),
+		Address:     a.explainer.Address,
+		Embedded:    a.Embedded != nil,
+		Back:        a.registryIsBack,
+		Checks:      a.Checks,
+		Env:         a.env,
+		Report:      a.report,
+		Events:      a.Events,
+		Logger:      a.Logger,
+	}
+	a.missing = &keeper.Missing{
+		Registry:  a.registry,
+		Desired:   a.desired,
+		Refs:      a.refs,
+		Explainer: a.explainer,
+		Queue:     a.queue,
+	}
+
+	a.refused = wait.NewNotifier()
+	reporter := &keeper.Reporter{
+		Config:    a.Config,
+		Env:       a.env,
+		Refs:      a.refs,
+		Explainer: a.explainer,
+		DiskError: a.Node.DiskTrouble,
+		Recheck:   a.monitor.Recheck,
+		Refused:   a.refused,
+		Counts:    a.Counts,
+		Events:    a.Events,
+		Logger:    a.Logger,
+	}
+	a.keeper = &keeper.Keeper{
+		Config:       a.Config,
+		Env:          a.env,
+		Desired:      a.desired,
+		Refs:         a.refs,
+		Queue:        a.queue,
+		Checks:       a.Checks,
+		Node:         a.Node,
+		Registry:     a.registry,
+		Content:      a.content,
+		History:      a.history,
+		Sharing:      a.sharing,
+		Announced:    a.publisher.Announced,
+		Deliverer:    a.deliverer,
+		Publisher:    a.publisher,
+		RepairHolds:  a.auditor.RepairHolds,
+		Failed:       reporter.Failed,
+		ExplainDrift: a.explainer.ExplainDrift,
+		Events:       a.Events,
+		Logger:       a.Logger,
+	}
+}
+
+// buildFeeders creates the parts that find work for the workers: in webhooks, in the catalog, and in the registry.
+func (a *Agent) buildFeeders() {
+	a.webhooks = &keeper.Webhooks{Config: a.Config, Registry: a.registry, Secret: a.webhookSecret, Logger: a.Logger}
+
+	a.follower = &keeper.Follower{
+		Config:      a.Config,
+		Node:        a.Node,
+		Desired:     a.desired,
+		Refs:        a.refs,
+		Names:       a.Names,
+		Queue:       a.queue,
+		Store:       a.Store,
+		Checks:      a.Checks,
+		Env:         a.env,
+		Own:         a.publisher,
+		SweptBefore: a.history.SweptBefore,
+		Stale:       a.history.Stale,
+		Report:      a.report,
+		Events:      a.Events,
+		Logger:      a.Logger,
+	}
+	if a.Registry != nil {
+		a.follower.FollowClusters = a.holds.FollowClusters
+	}
+
+	a.sweeper = sweep.New(sweep.Deps{
+		Config:      a.Config,
+		Env:         a.env,
+		Registry:    a.registry,
+		Checks:      a.Checks,
+		Content:     a.content,
+		Store:       a.Store,
+		Names:       a.Names,
+		Desired:     a.desired,
+		Refs:        a.refs,
+		Baseline:    a.history,
+		Node:        a.member,
+		Judge:       a.keeper,
+		Publisher:   a.publisher,
+		Queue:       a.queue,
+		CheckMarker: a.history.CheckMarker,
+		Stale:       a.history.Stale,
+		Report:      a.report,
+		Explainer:   a.explainer,
+		Counts:      a.Counts,
+		Events:      a.Events,
+		Logger:      a.Logger,
+		Holds:       a.holds,
+	})
+}
+
+// isResumable reports whether an upload in the embedded registry is that of a blob which this site still wants. In doubt it is.
+func (a *Agent) isResumable(repo, id string) bool {
+	digest, err := a.deliverer.BlobOfUpload(id)
+	if digest == "" {
+		return err != nil
+	}
+	wanted, err := a.collection.Keep(repo)
+	return err != nil || wanted[digest]
+}
+
+// registryMayHaveChanged discards what was concluded from the registry's content before an outage or a loss.
+func (a *Agent) registryMayHaveChanged() {
+	a.sharing.Forget()
+	a.balancer.noteAbsence()
+}
+
+// registryIsBack resumes the work after an outage, in which the registry may have changed in any way.
+func (a *Agent) registryIsBack() {
+	a.registryMayHaveChanged()
+	a.refs.Rejoin()
+	a.queue.Hurry()
+	a.queue.Wake(queue.Registry)
+	a.history.Stale.Set()
+}

@@ -1,0 +1,39 @@
+package agent
+
+import (
+	"context"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
+)
+
+// buildRollout creates the part that moves tags wave by wave.
+func (a *Agent) buildRollout() (err error) {
+	c := rollout.Config{
+		Group:        a.Config.Group,
+		Headquarters: a.Config.Headquarters(),
+		Rollouts:     a.Config.Rollouts,
+		Notify:       a.notify,
+		AskRunning:   a.clusters.Ask,
+		Node:         a.member,
+		Store:        a.Store,
+		Router:       a.router,
+		Promotions:   a.promotions,
+		// This site's own receipts are signed by the overview, which also answers that call for other agents.
+		AskReceipts: func(ctx context.Context, site string, refs []string) (*adminv1.ReceiptsResponse, error) {
+			return a.overview.AskReceipts(ctx, site, refs)
+		},
+		Events:  a.Events,
+		Logger:  a.Logger,
+		Metrics: a.Metrics,
+		Tracer:  a.Tracer,
+		Env:     a.env,
+	}
+	if a.Config.Trust.Records == "signed" && a.Identity != nil {
+		c.VerifySigned = a.Identity.VerifySigned
+	}
+
+	a.rollouts, err = rollout.New(c)
+	return err
+}
