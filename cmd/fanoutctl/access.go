@@ -33,7 +33,7 @@ copy. Until a file is applied, everybody with a user certificate may do everythi
 		Long:    `List who has which role, which repositories groups may have, and whose certificates were revoked.`,
 		Example: "  fanoutctl access list\n  fanoutctl access list -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := accessTable(ctx, c)
 				if err != nil {
 					return err
@@ -57,7 +57,7 @@ func accessTable(ctx context.Context, c *client.Client) (*adminv1.AccessResponse
 }
 
 func (a *app) setAccess(ctx context.Context, req *adminv1.SetAccessRequest) error {
-	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		r, err := client.Call(ctx, c.SetAccess, req)
 		if err != nil {
 			return err
@@ -156,7 +156,7 @@ for the user. The exit code is 0 if the command is allowed, and 1 if not.`,
 			if err != nil {
 				return err
 			}
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := accessTable(ctx, c)
 				if err != nil {
 					return err

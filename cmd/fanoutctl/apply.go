@@ -46,7 +46,7 @@ their names, and a new one comes as early as that order allows.
 			if err != nil {
 				return err
 			}
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error { return a.apply(ctx, c, files, o) })
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error { return a.apply(ctx, c, files, o) })
 		},
 	}
 	f := cmd.Flags()
@@ -186,12 +186,12 @@ func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Sett
 	if mayDelete && !o.yes {
 		req.Expect = preview.GetChecksum()
 	}
-	var shown []string
+	var displayed []string
 	if deletes && !o.yes {
 		if err := a.confirmApply(ctx, preview); err != nil {
 			return err
 		}
-		shown = preview.GetWarnings()
+		displayed = preview.GetWarnings()
 	}
 
 	req.DryRun = false
@@ -199,7 +199,7 @@ func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Sett
 	if err != nil {
 		return err
 	}
-	a.printWarnings(slices.DeleteFunc(slices.Clone(resp.GetWarnings()), func(w string) bool { return slices.Contains(shown, w) }))
+	a.printWarnings(slices.DeleteFunc(slices.Clone(resp.GetWarnings()), func(w string) bool { return slices.Contains(displayed, w) }))
 	return a.print(view.AppliedOf(resp, false))
 }
 

@@ -82,7 +82,7 @@ func (a *app) writeBackup(ctx context.Context, contents *backup.Contents, name s
 	}
 	defer done()
 	var saved *checkedCatalog
-	if err := a.talk(ctx, func(ctx context.Context, c *client.Client) (err error) {
+	if err := a.withClient(ctx, func(ctx context.Context, c *client.Client) (err error) {
 		saved, err = a.download(ctx, c, temp)
 		return err
 	}); err != nil {

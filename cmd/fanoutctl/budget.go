@@ -35,7 +35,7 @@ a group applies.`,
 		Example: "  fanoutctl budget list\n  fanoutctl budget list -o json",
 		Args:    noArgs, ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				list, err := budgets(ctx, c)
 				if err != nil {
 					return err
@@ -49,7 +49,7 @@ a group applies.`,
 		Long: `Delete budgets. The next budget that selects a group then applies to it; without one, its links
 have no limit.`,
 		Example: "  fanoutctl budget delete offices",
-		Args:    args(1, most, "at least one NAME"), ValidArgsFunction: completeNames(a, budgets),
+		Args:    args(1, unlimitedArgs, "at least one NAME"), ValidArgsFunction: completeNames(a, budgets),
 		RunE: func(cmd *cobra.Command, names []string) error {
 			return a.setBudgets(cmd.Context(), &adminv1.SetBudgetsRequest{Upsert: true, Remove: names})
 		},
@@ -62,7 +62,7 @@ func budgets(ctx context.Context, c *client.Client) ([]*catalogv1.Budget, error)
 }
 
 func (a *app) setBudgets(ctx context.Context, req *adminv1.SetBudgetsRequest) error {
-	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		r, err := client.Call(ctx, c.SetBudgets, req)
 		if err != nil {
 			return err
@@ -124,7 +124,7 @@ unreachable.`,
 			default:
 				req.Override = &catalogv1.RateOverride{Rate: bits, Reason: reason, Until: timestamppb.New(time.Now().Add(lasts))}
 			}
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := client.Call(ctx, c.OverrideRate, req)
 				if err != nil {
 					return err

@@ -41,7 +41,7 @@ report is about the agent itself. You need the role operator for the site's grou
 			if len(args) > 0 {
 				req.Site = args[0]
 			}
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				site, archive, err := fetchBugReport(ctx, c, req)
 				if err != nil {
 					return err

@@ -142,7 +142,7 @@ func (a *app) checkSites(ctx context.Context, retiring retirement) (view.Rotatio
 		defer cancel()
 	}
 	var tree *adminv1.TreeResponse
-	err := a.talk(ctx, func(ctx context.Context, c *client.Client) (err error) {
+	err := a.withClient(ctx, func(ctx context.Context, c *client.Client) (err error) {
 		tree, err = client.One(ctx, c.Tree, &adminv1.TreeRequest{})
 		return err
 	})

@@ -52,7 +52,7 @@ those, too.`,
 		Args:              args(1, 1, "one FILE"),
 		ValidArgsFunction: completeFiles,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error { return a.saveCatalog(ctx, c, args[0]) })
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error { return a.saveCatalog(ctx, c, args[0]) })
 		},
 	}
 }
@@ -119,7 +119,7 @@ the command reports which part it is and requires --yes.`,
 			defer done()
 			server := a.flags.server
 			a.flags.server = from
-			err = a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+			err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 				_, err := a.download(ctx, c, file)
 				return err
 			})
@@ -172,7 +172,7 @@ To withdraw an acceptance, accept the epoch that the group already has.`,
 			if len(args) > 0 {
 				req.Epoch = args[0]
 			}
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := client.Call(ctx, c.AcceptEpoch, req)
 				if err != nil {
 					return err
@@ -338,7 +338,7 @@ func tempCatalog(dataDir string) (f *os.File, done func(), err error) {
 
 // restoreCatalog sends a saved catalog to headquarters. If it is incomplete, yes is required.
 func (a *app) restoreCatalog(ctx context.Context, in io.Reader, name string, yes bool) error {
-	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		own := currentAuthority(ctx, c) // the restored roles may not let this user ask
 		var saved checkedCatalog
 		r, err := upload(ctx, c, in, func(r io.Reader) (err error) {

@@ -29,7 +29,7 @@ The command affects only the agent that it calls. Other agents then learn the ti
 		Example: `  fanoutctl --server hq-a:7400 clock accept`,
 		Args:    args(0, 0, "no arguments"), ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := client.Call(ctx, c.AcceptClock, &adminv1.AcceptClockRequest{})
 				if err != nil {
 					return err

@@ -17,7 +17,7 @@ import (
 // Limits of a completion, because the user is waiting.
 const (
 	completionTimeout = time.Second
-	completionMost    = 500
+	maxCompletions    = 500
 )
 
 type completer = func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective)
@@ -75,9 +75,9 @@ func (a *app) completeContexts(_ *cobra.Command, args []string, start string) ([
 }
 
 // completeRefs returns refs of the catalog, for a command with at most most arguments.
-func (a *app) completeRefs(most int) completer {
+func (a *app) completeRefs(maxArgs int) completer {
 	return func(cmd *cobra.Command, args []string, start string) ([]string, cobra.ShellCompDirective) {
-		if len(args) >= most {
+		if len(args) >= maxArgs {
 			return nil, noFiles
 		}
 		return withPrefix(a.refs(cmd.Context(), start), start), noFiles
@@ -126,7 +126,7 @@ func (a *app) refs(ctx context.Context, start string) (refs []string) {
 			if strings.HasPrefix(r.GetRef(), start) {
 				refs = append(refs, r.GetRef())
 			}
-			if len(refs) >= completionMost {
+			if len(refs) >= maxCompletions {
 				return errEnough
 			}
 			return nil
@@ -145,13 +145,13 @@ func (a *app) ask(ctx context.Context, f func(context.Context, *client.Client) e
 	}
 	ctx, cancel := context.WithTimeout(ctx, completionTimeout)
 	defer cancel()
-	_ = a.talk(ctx, f)
+	_ = a.withClient(ctx, f)
 }
 
 func withPrefix(words []string, start string) []string {
 	var out []string
 	for _, w := range words {
-		if strings.HasPrefix(w, start) && len(out) < completionMost {
+		if strings.HasPrefix(w, start) && len(out) < maxCompletions {
 			out = append(out, w)
 		}
 	}

@@ -14,7 +14,7 @@ import (
 
 func (a *app) conflictsCommand() *cobra.Command {
 	list := func(cmd *cobra.Command, _ []string) error {
-		return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+		return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 			r, err := client.Call(ctx, c.Conflicts, &adminv1.ConflictsRequest{})
 			if err != nil {
 				return err
@@ -60,7 +60,7 @@ conflicts of REF. After that, registries may garbage-collect the other images.`,
 			if !registry.ValidDigest(keep) {
 				return wrongUsage(fmt.Sprintf("--keep %q is not a digest (sha256: and 64 hexadecimal digits)", keep), "To list the digests, run: fanoutctl conflicts")
 			}
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := client.Call(ctx, c.SettleConflict, &adminv1.SettleConflictRequest{Ref: ref, Keep: keep})
 				if err != nil {
 					return err

@@ -21,7 +21,7 @@ const deletionsPage = 5000
 func (a *app) deletionsCommand() *cobra.Command {
 	var group string
 	list := func(cmd *cobra.Command, _ []string) error {
-		return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+		return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 			all := &adminv1.DeletionsResponse{}
 			for more := true; more; more = all.Next != "" {
 				req := &adminv1.DeletionsRequest{Limit: deletionsPage, After: all.Next, Group: group}
@@ -153,7 +153,7 @@ func (a *app) decideDeletionsCommand(name, short, long string, decide func(conte
 				}
 				refs = append(refs, ref)
 			}
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := decide(ctx, c, refs, all)
 				if err != nil {
 					return err

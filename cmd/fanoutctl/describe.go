@@ -32,7 +32,7 @@ its group and below, even if headquarters is unreachable.`,
 		Args:              args(1, 1, "one GROUP, SITE or REF"),
 		ValidArgsFunction: a.completeNames,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := client.Call(ctx, c.Describe, &adminv1.DescribeRequest{Name: args[0]})
 				if err != nil {
 					return err

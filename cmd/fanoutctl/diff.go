@@ -33,7 +33,7 @@ Exit codes: 0 equal, 4 different, 3 one of the sites could not be checked.`,
 		Args:              args(2, 2, "two sites or groups"),
 		ValidArgsFunction: a.completeSites(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				doc, err := a.diff(ctx, c, args[0], args[1])
 				if err != nil {
 					return err

@@ -48,7 +48,7 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 		},
 		ValidArgsFunction: a.completeSites(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				var doc *view.Doctor
 				name := strings.Join(args, "")
 				err := inRegion(ctx, c, &name, func() (err error) {

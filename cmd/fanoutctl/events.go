@@ -26,8 +26,8 @@ import (
 const (
 	// defaultHistory is how far back problems are shown without --since.
 	defaultHistory = 24 * time.Hour
-	// historyPatience is how long the leader is waited for if the history was not asked for by --since.
-	historyPatience = 5 * time.Second
+	// historyTimeout is how long the leader is waited for if the history was not asked for by --since.
+	historyTimeout = 5 * time.Second
 	// historyEvery is how often --follow asks for the history.
 	historyEvery = 2 * time.Second
 	// historyOverlap is how much of the previous answer it asks for again, since the clocks of two leaders may differ.
@@ -62,7 +62,7 @@ listed as a NotAsked event. If a name is ambiguous, write group/NAME, site/NAME 
 			if err := l.parseSince(); err != nil {
 				return err
 			}
-			err := a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			err := a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				p := a.newDisplay()
 				p.frame = nil
 				return a.persist(ctx, c, &l.came, p.note, func(ctx context.Context) error { return l.show(ctx, c) })
@@ -90,11 +90,11 @@ type eventList struct {
 	next  adminv1.EpisodesRequest // asks for the part of the history that may have news
 	first *view.History           // the first answer
 
-	mu      sync.Mutex // guards the output, and the following fields
-	came    bool       // the agent has answered on this connection
-	history view.HistoryCursor
-	waiting []view.Event // of the history; each is printed before the first later event of an agent
-	shown   view.EventCursor
+	mu        sync.Mutex // guards the output, and the following fields
+	came      bool       // the agent has answered on this connection
+	history   view.HistoryCursor
+	waiting   []view.Event // of the history; each is printed before the first later event of an agent
+	displayed view.EventCursor
 }
 
 // parseSince leaves a duration to the agent, since the clock of this machine may differ.
@@ -172,7 +172,7 @@ func noteLimits(out io.Writer, h view.History) {
 func (l *eventList) askHistory(ctx context.Context, c *client.Client) (*adminv1.EpisodesResponse, error) {
 	if l.since == "" && !l.follow {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, historyPatience)
+		ctx, cancel = context.WithTimeout(ctx, historyTimeout)
 		defer cancel()
 	}
 	r, err := client.Call(ctx, c.Episodes, &l.next)
@@ -211,7 +211,7 @@ func (l *eventList) followHistory(ctx context.Context, c *client.Client) error {
 
 // showAgents prints the events that agents have in memory. withHistory leaves out the outages that the history tells.
 func (l *eventList) showAgents(ctx context.Context, c *client.Client, withHistory bool) error {
-	before := l.shown.Clone() // events up to here were shown before the connection was lost
+	before := l.displayed.Clone() // events up to here were shown before the connection was lost
 	req := &adminv1.EventsRequest{Follow: l.follow, Of: l.next.GetOf()}
 	show := func(r *adminv1.EventsResponse) error {
 		l.mu.Lock()
@@ -220,11 +220,11 @@ func (l *eventList) showAgents(ctx context.Context, c *client.Client, withHistor
 		if !before.Before(r) {
 			return nil
 		}
-		l.shown.Note(r)
+		l.displayed.Note(r)
 		e, at := view.EventOf(r), r.GetTime().AsTime()
-		toldByHistory := withHistory && l.first.Tells(e)
+		reportedByHistory := withHistory && l.first.Tells(e)
 		tooOld := l.since != "" && at.Before(l.first.Since)
-		if toldByHistory || tooOld {
+		if reportedByHistory || tooOld {
 			return nil
 		}
 		if err := l.printWaiting(func(w view.Event) bool { return !w.Time.After(at) }); err != nil {

@@ -48,7 +48,7 @@ print them as "fanoutctl apply" reads them. Only an agent of headquarters has al
 					return wrongUsage(fmt.Sprintf("%q is no kind of setting", word), hint)
 				}
 			}
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				stored, _, err := storedSettings(ctx, c)
 				if err != nil {
 					return err

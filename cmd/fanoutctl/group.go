@@ -55,7 +55,7 @@ func (a *app) forgetGroup(ctx context.Context, group string, yes bool) error {
 	if !yes && !a.asks {
 		return wrongUsage("confirmation is required, but this is not a terminal", "To remove the group without confirmation, use --yes.")
 	}
-	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		forget := func(dry bool) (view.ForgottenGroups, error) {
 			r, err := client.Call(ctx, c.ForgetGroup, &adminv1.ForgetGroupRequest{Group: group, DryRun: dry})
 			return view.ForgottenOf(r, dry), err

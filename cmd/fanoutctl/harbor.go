@@ -107,7 +107,7 @@ func (a *app) migrate(ctx context.Context, flags *harborFlags, f func(context.Co
 		return err
 	}
 	defer clients[0].Close()
-	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		return f(ctx, replication.Migration{Harbor: clients[0], Fabric: client.Fabric{Agent: c},
 			Notify: func(text string) { fmt.Fprintln(a.stderr, screen.Clean(text)) }})
 	})

@@ -52,12 +52,12 @@ func (s setupAgent) Expected() bool {
 	return s.named() || !errors.Is(err, fs.ErrNotExist)
 }
 
-// talk is app.talk, but prefers the agent of the configuration to that of the current context.
-func (s setupAgent) talk(ctx context.Context, f func(context.Context, *client.Client) error) error {
+// withClient is app.talk, but prefers the agent of the configuration to that of the current context.
+func (s setupAgent) withClient(ctx context.Context, f func(context.Context, *client.Client) error) error {
 	if s.socket != "" && !s.named() {
 		s.app.flags.server = "unix:" + s.socket
 	}
-	return s.app.talk(ctx, f)
+	return s.app.withClient(ctx, f)
 }
 
 // PullAccounts implements harborsetup.Fabric.
@@ -66,7 +66,7 @@ func (s setupAgent) PullAccounts(
 ) (answer *adminv1.PullAccountsResponse, err error) {
 	ctx, cancel := context.WithTimeout(ctx, setupAgentTimeout)
 	defer cancel()
-	err = s.talk(ctx, func(ctx context.Context, c *client.Client) (err error) {
+	err = s.withClient(ctx, func(ctx context.Context, c *client.Client) (err error) {
 		answer, err = client.Call(ctx, c.PullAccounts, req)
 		return err
 	})
@@ -75,7 +75,7 @@ func (s setupAgent) PullAccounts(
 
 // Repositories implements harborsetup.Fabric.
 func (s setupAgent) Repositories(ctx context.Context) (repositories []string, err error) {
-	err = s.talk(ctx, func(ctx context.Context, c *client.Client) error {
+	err = s.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		refs, err := client.Fabric{Agent: c}.Images(ctx)
 		for _, ref := range refs {
 			repositories = append(repositories, ref.Repository)

@@ -82,7 +82,7 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, own *pod.Pod, fl
 
 // awaitPod waits until the pod has noticed its new files, and its agent leads. The user's next command needs that.
 func (a *app) awaitPod(ctx context.Context) error {
-	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		for began := time.Now(); time.Since(began) < serviceTime; {
 			r, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{Members: true, Confirm: true})
 			if err == nil && r.GetUnavailable() == "" {

@@ -210,7 +210,7 @@ func (a *app) startFirstSite(ctx context.Context, s *firstSite, doc *view.FirstS
 
 // awaitAgent waits until the agent that a.flags name answers, or its service fails.
 func (a *app) awaitAgent(ctx context.Context, s *firstSite) error {
-	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		for began := time.Now(); ; {
 			_, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{})
 			if !client.Lost(err) || time.Since(began) > serviceTime {

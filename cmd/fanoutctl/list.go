@@ -37,7 +37,7 @@ to list what this agent has, which may be out of date.`,
 			if len(args) > 0 {
 				req.Repository = args[0]
 			}
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				var trailer metadata.MD
 				doc, err := listImages(ctx, c, req, grpc.Trailer(&trailer))
 				if err != nil {
@@ -53,7 +53,7 @@ to list what this agent has, which may be out of date.`,
 				if err := a.print(doc); err != nil || len(doc.Images) > 0 {
 					return err
 				}
-				return a.tellBelow(ctx, c, req)
+				return a.suggestRepositoriesBelow(ctx, c, req)
 			})
 		},
 	}
@@ -62,8 +62,8 @@ to list what this agent has, which may be out of date.`,
 	return cmd
 }
 
-// tellBelow says how to list the repositories below a name, if there is none with that name, such as a project.
-func (a *app) tellBelow(ctx context.Context, c *client.Client, req *adminv1.ImagesRequest) error {
+// suggestRepositoriesBelow says how to list the repositories below a name, if there is none with that name, such as a project.
+func (a *app) suggestRepositoriesBelow(ctx context.Context, c *client.Client, req *adminv1.ImagesRequest) error {
 	name := strings.TrimRight(req.GetRepository(), "/")
 	if name == "" || strings.ContainsAny(name, `*?[{\`) {
 		return nil

@@ -207,7 +207,7 @@ func (a *app) login(ctx context.Context, f loginFlags) error {
 	if err := saved.Save(userconf.LoginPath(a.env, t.tls.TrustDomain)); err != nil {
 		return err
 	}
-	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		r, err := accessTable(ctx, c)
 		if err != nil {
 			return err

@@ -150,7 +150,7 @@ leads only while no member has a working registry.`,
 
 // memberCall makes a call and prints the result.
 func (a *app) memberCall(ctx context.Context, call func(context.Context, *client.Client) (texter, error)) error {
-	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		doc, err := call(ctx, c)
 		if err != nil {
 			return err

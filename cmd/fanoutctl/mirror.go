@@ -60,7 +60,7 @@ A runtime can ignore the files without a message. To find that out, run "fanoutc
 			if o.PullAccount != "" && !script {
 				return wrongUsage("--pull-account needs --script", "Only the script reads the secret on the node.")
 			}
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				m, err := askMirror(ctx, c, o)
 				if err == nil && dir != "" {
 					err = m.Write(dir)

@@ -29,7 +29,7 @@ which it started; a change applies to the next one.`,
 		Long:    `List the plans that headquarters keeps. The JSON and YAML output has the file of each plan.`,
 		Example: "  fanoutctl plan list\n  fanoutctl plan list -o json | jq -r '.plans[] | select(.name == \"canary\") | .file'",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				list, err := plans(ctx, c)
 				if err != nil {
 					return err
@@ -47,7 +47,7 @@ func plans(ctx context.Context, c *client.Client) ([]*catalogv1.StoredPlan, erro
 }
 
 func (a *app) setPlan(ctx context.Context, req *adminv1.SetPlanRequest) error {
-	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		r, err := client.Call(ctx, c.SetPlan, req)
 		if err != nil {
 			return err
@@ -80,7 +80,7 @@ func (a *app) planDeleteCommand() *cobra.Command {
 		Short:             "Delete plans",
 		Long:              `Delete plans that headquarters keeps. Rollouts that started with them continue.`,
 		Example:           "  fanoutctl plan delete canary",
-		Args:              args(1, most, "at least one NAME"),
+		Args:              args(1, unlimitedArgs, "at least one NAME"),
 		ValidArgsFunction: completeNames(a, plans),
 		RunE: func(cmd *cobra.Command, names []string) error {
 			return a.setPlan(cmd.Context(), &adminv1.SetPlanRequest{Remove: names})

@@ -20,7 +20,7 @@ import (
 
 func (a *app) policyCommand() *cobra.Command {
 	list := func(cmd *cobra.Command, _ []string) error {
-		return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+		return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 			r, err := policies(ctx, c)
 			if err != nil {
 				return err
@@ -77,7 +77,7 @@ repository can match it or because earlier policies match all its repositories.`
 	}
 	cmd.Flags().BoolVar(&prune, "prune", false, "delete all policies that are not in the file")
 	return a.applyKind(cmd, settings.KindPolicy, "policies", func(ctx context.Context, s settings.Settings) error {
-		return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+		return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 			return a.setPolicies(ctx, c, &adminv1.SetPoliciesRequest{Policies: s.Policies, Upsert: !prune})
 		})
 	})
@@ -90,10 +90,10 @@ func (a *app) policyDeleteCommand() *cobra.Command {
 		Long: `Delete policies. The next policy that matches a repository then applies to it; without one, it is
 delivered as with "cascade". Images that are already published are not affected.`,
 		Example:           "  fanoutctl policy delete releases",
-		Args:              args(1, most, "at least one NAME"),
+		Args:              args(1, unlimitedArgs, "at least one NAME"),
 		ValidArgsFunction: completeNames(a, policies),
 		RunE: func(cmd *cobra.Command, names []string) error {
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				return a.setPolicies(ctx, c, &adminv1.SetPoliciesRequest{Upsert: true, Remove: names})
 			})
 		},
@@ -117,7 +117,7 @@ Run the command at an agent of GROUP or of a group above it, such as headquarter
 		Args:              args(1, 1, "one GROUP"),
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			at, err := moment(until, time.Now())
+			at, err := parseTimeOrDuration(until, time.Now())
 			if err != nil {
 				return err
 			}
@@ -134,8 +134,8 @@ Run the command at an agent of GROUP or of a group above it, such as headquarter
 	return cmd
 }
 
-// moment parses an RFC 3339 time or a duration from now.
-func moment(text string, now time.Time) (time.Time, error) {
+// parseTimeOrDuration parses an RFC 3339 time or a duration from now.
+func parseTimeOrDuration(text string, now time.Time) (time.Time, error) {
 	if d, err := duration.Parse(text); err == nil {
 		if d <= 0 {
 			return time.Time{}, wrongUsage(fmt.Sprintf("--until %s is in the past", text), "")
@@ -170,7 +170,7 @@ Run the command at an agent of GROUP or of a group above it, such as headquarter
 }
 
 func (a *app) setFreeze(ctx context.Context, req *adminv1.SetFreezeRequest) error {
-	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		r, err := client.Call(ctx, c.SetFreeze, req)
 		if err != nil {
 			return err

@@ -17,14 +17,14 @@ const maxBars = 100
 // progress shows the progress of publishes on stderr: as bars on a terminal, otherwise as a few lines for each
 // ref. It is safe for concurrent use.
 type progress struct {
-	a     *app
-	refs  []string
-	wait  bool
-	board *screen.Board
-	logs  []refLog // by ref
-	said  seen     // notes that concern all refs
-	mu    sync.Mutex
-	most  []int64 // largest number of bytes left so far
+	a            *app
+	refs         []string
+	wait         bool
+	board        *screen.Board
+	logs         []refLog // by ref
+	said         seen     // notes that concern all refs
+	mu           sync.Mutex
+	maxBytesLeft []int64 // largest number of bytes left so far
 }
 
 // refLog is the progress of one ref without a terminal.
@@ -48,7 +48,7 @@ func (s *seen) newNotes(message string) string {
 }
 
 func (a *app) newProgress(refs []string, wait bool) *progress {
-	p := &progress{a: a, refs: refs, wait: wait, logs: make([]refLog, len(refs)), most: make([]int64, len(refs))}
+	p := &progress{a: a, refs: refs, wait: wait, logs: make([]refLog, len(refs)), maxBytesLeft: make([]int64, len(refs))}
 	if a.err.Terminal && len(refs) <= maxBars {
 		p.board = screen.NewBoard(a.stderr, a.err, refs)
 	}
@@ -57,12 +57,12 @@ func (a *app) newProgress(refs []string, wait bool) *progress {
 
 func (p *progress) update(i int, r *adminv1.PublishResponse) {
 	p.mu.Lock()
-	most := max(p.most[i], r.GetBytesLeft())
-	p.most[i] = most
+	maxBytesLeft := max(p.maxBytesLeft[i], r.GetBytesLeft())
+	p.maxBytesLeft[i] = maxBytesLeft
 	p.mu.Unlock()
 	switch text, log := progressText(r, p.wait), &p.logs[i]; {
 	case p.board != nil:
-		p.show(i, fraction(r, p.wait, most), withNotes(text, r.GetMessage()), r.GetBytesLeft())
+		p.show(i, fraction(r, p.wait, maxBytesLeft), withNotes(text, r.GetMessage()), r.GetBytesLeft())
 	case !r.GetDone() && (r.GetRevision() > 0 || r.GetMessage() != ""):
 		log.Set(text+r.GetMessage(), func() { p.line(i, withNotes(text, log.said.newNotes(r.GetMessage()))) })
 	}
@@ -139,7 +139,7 @@ func withNotes(text, notes string) string {
 }
 
 // fraction returns the share of completed sites or copies. It includes the bytes of transfers in progress.
-func fraction(r *adminv1.PublishResponse, wait bool, most int64) float64 {
+func fraction(r *adminv1.PublishResponse, wait bool, maxBytesLeft int64) float64 {
 	if r.GetDone() {
 		return 1
 	}
@@ -151,8 +151,8 @@ func fraction(r *adminv1.PublishResponse, wait bool, most int64) float64 {
 		return 0
 	}
 	whole := min(float64(have)/float64(want), 1)
-	if most > 0 {
-		whole += (1 - whole) * (1 - float64(r.GetBytesLeft())/float64(most))
+	if maxBytesLeft > 0 {
+		whole += (1 - whole) * (1 - float64(r.GetBytesLeft())/float64(maxBytesLeft))
 	}
 	return min(whole, 0.999)
 }

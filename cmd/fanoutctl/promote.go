@@ -71,9 +71,9 @@ With --skip-offline, offline sites are named, and are no reason for exit code 3.
 			if p.schema {
 				return noArgs(cmd, given)
 			}
-			return args(1, most, "at least one REF")(cmd, given)
+			return args(1, unlimitedArgs, "at least one REF")(cmd, given)
 		},
-		ValidArgsFunction: a.completeRefs(most),
+		ValidArgsFunction: a.completeRefs(unlimitedArgs),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if p.schema {
 				_, err := io.WriteString(a.stdout, schemas.Plan)
@@ -193,7 +193,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 		return wrongUsage("--skip-offline requires --wait", "Add --wait. The plan says what a rollout does about offline groups.")
 	}
 	p.req.AcceptRunning = p.wait
-	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		table := a.flags.output == "table"
 		var previewed []string // warnings
 		if p.req.GetDryRun() || !p.yes || table {
@@ -289,17 +289,17 @@ func (a *app) startRollout(ctx context.Context, c *client.Client, req *adminv1.S
 }
 
 // fixDigests sets the digests that were shown, so that the rollout ignores later pushes.
-func fixDigests(req *adminv1.StartRolloutRequest, shown *catalogv1.Rollout) {
+func fixDigests(req *adminv1.StartRolloutRequest, displayed *catalogv1.Rollout) {
 	if req.GetRelease() != nil { // its patterns may match more by now
 		req.Refs = nil
-		for _, it := range slices.Concat(shown.GetItems(), shown.GetUnchanged()) {
+		for _, it := range slices.Concat(displayed.GetItems(), displayed.GetUnchanged()) {
 			req.Refs = append(req.Refs, it.GetSourceRepository()+":"+it.GetSourceTag()+"@"+it.GetTarget().GetDigest())
 		}
 		return
 	}
 	for i, ref := range req.GetRefs() {
 		name, _, pinned := strings.Cut(ref, "@")
-		for _, it := range slices.Concat(shown.GetItems(), shown.GetUnchanged()) {
+		for _, it := range slices.Concat(displayed.GetItems(), displayed.GetUnchanged()) {
 			if !pinned && it.GetSourceRepository()+":"+it.GetSourceTag() == name && it.GetTarget().GetDigest() != "" {
 				req.Refs[i] = name + "@" + it.GetTarget().GetDigest()
 			}

@@ -85,8 +85,8 @@ func (a *app) publishCommand() *cobra.Command {
   kubectl get pods -A -o jsonpath='{..imageID}' | fanoutctl publish -f - --for 30d
   fanoutctl publish --existing --dry-run
   fanoutctl publish --existing 'team/**' --wait`,
-		Args:              pins.args(old.args(args(1, most, "at least one REF, or --existing"))),
-		ValidArgsFunction: a.completeRefs(most),
+		Args:              pins.args(old.args(args(1, unlimitedArgs, "at least one REF, or --existing"))),
+		ValidArgsFunction: a.completeRefs(unlimitedArgs),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if urgent && (old.existing || pins.file != "") {
 				return wrongUsage("--urgent can't be combined with --existing or --file", "Name each urgent image as a REF.")
@@ -139,7 +139,7 @@ type published struct {
 // publish publishes each ref with the options of a request.
 func (a *app) publish(ctx context.Context, refs []string, options *adminv1.PublishRequest) error {
 	results, wait := make([]published, len(refs)), options.GetWait()
-	err := a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+	err := a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		if err := checkGoal(ctx, c, options.GetGoal()); err != nil {
 			return err
 		}

@@ -77,7 +77,7 @@ func lowestVersionFirst(a, b string) int {
 // listExisting returns the refs. If the list may be incomplete, message has the reason.
 func (a *app) listExisting(ctx context.Context, patterns []string) (refs []string, message string, err error) {
 	refs = []string{}
-	err = a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		done := false
 		err := client.Each(ctx, 0, c.Publish, &adminv1.PublishRequest{Existing: true, Repositories: patterns}, func(r *adminv1.PublishResponse) error {
 			if done, message = r.GetDone(), r.GetMessage(); r.GetRef() != "" {

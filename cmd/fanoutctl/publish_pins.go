@@ -97,9 +97,9 @@ func (a *app) readImageIDs(name string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	text, flaw := textfile.Decode(data)
-	if flaw != nil {
-		return nil, fmt.Errorf("%s: line %d %s", name, flaw.Line, flaw.Text)
+	text, invalid := textfile.Decode(data)
+	if invalid != nil {
+		return nil, fmt.Errorf("%s: line %d %s", name, invalid.Line, invalid.Text)
 	}
 	ids := imageIDs(text)
 	if len(ids) == 0 { // the command before it may have failed, and pins would end unnoticed
@@ -115,7 +115,7 @@ func (a *app) pinFile(ctx context.Context, f *pinFlags) error {
 		return err
 	}
 	counts := map[string]int{}
-	err = a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		for part := range slices.Chunk(ids, idsPerCall) {
 			req := &adminv1.PublishRequest{ImageIds: part, PinFor: f.duration()}
 			reported := seen{} // a member that takes over reports all images again

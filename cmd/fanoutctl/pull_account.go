@@ -142,7 +142,7 @@ func (a *app) pullAccountListCommand() *cobra.Command {
 named while a robot there is missing, or differs from its account.`,
 		Example: "  fanoutctl pull-account list",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := client.Call(ctx, c.PullAccounts, &adminv1.PullAccountsRequest{})
 				if err != nil {
 					return err
@@ -175,7 +175,7 @@ func (a *app) changePullAccount(ctx context.Context, change *pullAccountChange) 
 			return err
 		}
 	}
-	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		r, err := client.Call(ctx, c.ChangePullAccount, req)
 		if err != nil {
 			return err

@@ -21,7 +21,7 @@ func (a *app) purge(ctx context.Context, ref string, wait, ask bool) error {
 	if p := pasted.Parse(ref); p.Digest != "" && p.Whole() != "" { // the image is meant, whatever its tag shows now
 		ref = catalog.PinRef(p.Whole(), p.Digest).String()
 	}
-	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		if ask {
 			if err := a.confirmPurge(ctx, c, ref); err != nil {
 				return err

@@ -220,7 +220,7 @@ Exit codes: 0 no difference, 4 different.`,
 			if err := a.prepareRelease(req, file); err != nil {
 				return err
 			}
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := a.startRollout(ctx, c, req)
 				if err != nil {
 					return err
@@ -261,7 +261,7 @@ offline, skipped or failed; 4 not applied, or not at its end yet.`,
 			if err := a.prepareRelease(req, file); err != nil {
 				return err
 			}
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				return a.releaseStatus(ctx, c, req.GetRelease())
 			})
 		},

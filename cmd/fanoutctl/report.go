@@ -28,7 +28,7 @@ same document as that of "fanoutctl rollout show".`,
 		Annotations:       map[string]string{moreFormats: "md html"},
 		ValidArgsFunction: a.completeRollouts(func(*catalogv1.Rollout) bool { return true }, false),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.talkAbout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
+			return a.withRollout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
 				r, err := rollouts(ctx, c, id)
 				if err != nil {
 					return err

@@ -69,10 +69,10 @@ starts an empty catalog instead, without policies, roles and revocations. docs/b
 		ValidArgsFunction: completeFiles,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if finish {
-				return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error { return a.finishRestore(ctx, c, &finishing) })
+				return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error { return a.finishRestore(ctx, c, &finishing) })
 			}
 			if fresh {
-				return a.talk(cmd.Context(), a.startFresh)
+				return a.withClient(cmd.Context(), a.startFresh)
 			}
 			return a.restoreFiles(cmd.Context(), args[0], dirs, noService)
 		},

@@ -99,7 +99,7 @@ func (a *app) restoreFromStandby(ctx context.Context, s *standbySite, finishing 
 	case !finishing.yes && !a.asks:
 		err = wrongUsage("confirmation is required, but this is not a terminal", "To finish without confirmation, use --yes.")
 	case s.config.Raft.Standby:
-		err = a.talk(ctx, func(ctx context.Context, c *client.Client) error { return a.leaveStandby(ctx, c, s) })
+		err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error { return a.leaveStandby(ctx, c, s) })
 	case backup.WasStandby(s.config): // the command is repeated
 		site := existing.Site{File: s.configFile, Config: s.config}
 		err = site.Conflict(site.Differences(join.Site{Registry: s.Registry}), s.Registry)
@@ -118,7 +118,7 @@ func (a *app) restoreFromStandby(ctx context.Context, s *standbySite, finishing 
 	if err := s.certifyHosts(); err != nil { // the standby may have renewed its certificate in its last second
 		return err
 	}
-	if err := a.talk(ctx, func(ctx context.Context, c *client.Client) error { return a.finishRestore(ctx, c, finishing) }); err != nil {
+	if err := a.withClient(ctx, func(ctx context.Context, c *client.Client) error { return a.finishRestore(ctx, c, finishing) }); err != nil {
 		return err
 	}
 	if s.systemd != nil && s.systemd.HasUnit(ctx) {
@@ -274,7 +274,7 @@ func (a *app) awaitRestart(ctx context.Context, s *standbySite) error {
 		return err
 	}
 	for began := time.Now(); time.Since(began) < restartTime; {
-		if !backup.IsLeavingStandby(s.config) && a.talk(ctx, askMembers) == nil {
+		if !backup.IsLeavingStandby(s.config) && a.withClient(ctx, askMembers) == nil {
 			return nil
 		}
 		if err := wait.For(ctx, time.Second/4); err != nil {

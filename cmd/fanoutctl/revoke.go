@@ -45,7 +45,7 @@ A site of headquarters has the CA, too. If it was stolen, then replace that with
 			default:
 				return wrongUsage(`"`+args[0]+`" is neither site nor user`, "To see examples, run: "+cmd.CommandPath()+" --help")
 			}
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := client.Call(ctx, c.Revoke, req)
 				if client.Lost(err) && req.GetUser() != "" && !undo {
 					return &advice.Problem{What: c.Explain(err).Error(), Err: err, Hint: hintAfterLostRevocation}

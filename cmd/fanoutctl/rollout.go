@@ -56,7 +56,7 @@ An agent below headquarters lists how far the recent rollouts are in its region,
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := listRollouts(ctx, c, archived)
 				isBelow := status.Code(err) == codes.FailedPrecondition
 				isForScript := a.flags.output == "json" || a.flags.output == "yaml" // it would find no phase, and go on
@@ -132,7 +132,7 @@ The JSON and YAML output also has every group, the history (steps), and the deli
 		Args:              args(1, 1, "the ID of a rollout"),
 		ValidArgsFunction: a.completeRollouts(func(*catalogv1.Rollout) bool { return true }, false),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.talkAbout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
+			return a.withRollout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
 				r, err := rollouts(ctx, c, id)
 				if err != nil {
 					return err
@@ -163,7 +163,7 @@ were offline, skipped or failed; 5 timed out (--timeout).`,
 		Args:              args(1, 1, "the ID of a rollout"),
 		ValidArgsFunction: a.completeRollouts(going, false),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.talkAbout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
+			return a.withRollout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
 				return a.follow(ctx, c, id, watchAll)
 			})
 		},
@@ -299,12 +299,12 @@ func notBack(r view.Rollout, except ...string) (groups []string) {
 
 // printFailedGroups says why the first few groups have failed to return. The reasons name the sites.
 func (a *app) printFailedGroups(r view.Rollout) {
-	const most = 10
+	const maxGroups = 10
 	printed := 0
 	for _, w := range r.Waves {
 		for _, g := range w.Groups {
 			failed := g.Attempts > 0 && g.Phase == catalog.GroupFailed
-			if failed && g.Reason != "" && printed < most {
+			if failed && g.Reason != "" && printed < maxGroups {
 				fmt.Fprintln(a.stderr, screen.Clean(g.Group+": "+g.Reason))
 				printed++
 			}

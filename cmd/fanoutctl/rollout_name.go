@@ -14,9 +14,9 @@ import (
 // An ID has idLength characters. From minPrefix characters, its start names a rollout.
 const idLength, minPrefix = 10, 3
 
-// talkAbout is talk for a command about one rollout, which is named as rolloutID accepts it.
-func (a *app) talkAbout(ctx context.Context, name string, f func(ctx context.Context, c *client.Client, id string) error) error {
-	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+// withRollout is talk for a command about one rollout, which is named as rolloutID accepts it.
+func (a *app) withRollout(ctx context.Context, name string, f func(ctx context.Context, c *client.Client, id string) error) error {
+	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		id, err := rolloutID(ctx, c, name)
 		if err != nil {
 			return err

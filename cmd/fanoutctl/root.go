@@ -267,13 +267,13 @@ func noArgs(cmd *cobra.Command, args []string) error {
 }
 
 // args requires between least and most arguments. what describes them in errors.
-func args(least, most int, what string) cobra.PositionalArgs {
+func args(minArgs, maxArgs int, what string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, given []string) error {
 		switch {
-		case len(given) < least:
+		case len(given) < minArgs:
 			return fmt.Errorf("%s needs %s", cmd.CommandPath(), what)
-		case len(given) > most:
-			return fmt.Errorf("%s takes %s, but also got %q", cmd.CommandPath(), what, given[most])
+		case len(given) > maxArgs:
+			return fmt.Errorf("%s takes %s, but also got %q", cmd.CommandPath(), what, given[maxArgs])
 		}
 		return nil
 	}
@@ -298,8 +298,8 @@ func (a *app) bounded(ctx context.Context) (context.Context, context.CancelFunc)
 	return context.WithTimeoutCause(ctx, a.flags.timeout, errTimeout)
 }
 
-// talk calls f with a connection to the agent, and explains its errors.
-func (a *app) talk(ctx context.Context, f func(context.Context, *client.Client) error) error {
+// withClient calls f with a connection to the agent, and explains its errors.
+func (a *app) withClient(ctx context.Context, f func(context.Context, *client.Client) error) error {
 	c, err := a.connect()
 	if err != nil {
 		return err
@@ -336,19 +336,19 @@ func explain(ctx context.Context, c *client.Client, err error) error {
 	return err
 }
 
-// retryMost is the longest wait before connecting again.
-const retryMost = 5 * time.Second
+// maxRetryDelay is the longest wait before connecting again.
+const maxRetryDelay = 5 * time.Second
 
 // persist calls once again each time the connection is lost, provided that the agent has responded before.
 // Otherwise it returns the error.
 func (a *app) persist(ctx context.Context, c *client.Client, came *bool, lost func(reason string), once func(context.Context) error) error {
-	pause := retryMost / 10
+	pause := maxRetryDelay / 10
 	ever := false
 	for {
 		*came = false
 		err := once(ctx)
 		if *came {
-			ever, pause = true, retryMost/10
+			ever, pause = true, maxRetryDelay/10
 		}
 		if err == nil || !ever || !client.Lost(err) {
 			return err
@@ -360,7 +360,7 @@ func (a *app) persist(ctx context.Context, c *client.Client, came *bool, lost fu
 		if wait.For(ctx, pause) != nil {
 			return context.Cause(ctx)
 		}
-		pause = min(2*pause, retryMost)
+		pause = min(2*pause, maxRetryDelay)
 	}
 }
 

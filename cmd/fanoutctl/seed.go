@@ -126,7 +126,7 @@ func (a *app) runSeed(
 		}
 		p.show(0, float64(done)/float64(total), text, total-done)
 	}
-	err = a.talk(ctx, func(ctx context.Context, c *client.Client) (err error) {
+	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) (err error) {
 		agent, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{})
 		if err != nil && status.Code(err) != codes.PermissionDenied { // a role for a group below is enough for an export
 			return err

@@ -27,12 +27,12 @@ the default. Only headquarters shows rollouts, and it shows conflicts only for t
 		Args:              args(0, 1, "at most one GROUP"),
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				doc, noRoot, err := statusOf(ctx, c, strings.Join(args, ""))
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+				doc, noLeaderReason, err := statusOf(ctx, c, strings.Join(args, ""))
 				if err == nil {
 					err = a.print(doc)
 				}
-				if err = cmp.Or(err, client.Partial(noRoot)); err == nil && !doc.Well() {
+				if err = cmp.Or(err, client.Partial(noLeaderReason)); err == nil && !doc.Well() {
 					return &exitError{code: exitPartial}
 				}
 				return err
@@ -42,11 +42,11 @@ the default. Only headquarters shows rollouts, and it shows conflicts only for t
 }
 
 // statusOf asks for all that `status` shows. noRoot is set if the agent knows only about itself.
-func statusOf(ctx context.Context, c *client.Client, group string) (_ view.Status, noRoot string, err error) {
+func statusOf(ctx context.Context, c *client.Client, group string) (_ view.Status, noLeaderReason string, err error) {
 	var tree view.Tree
 	err = inRegion(ctx, c, &group, func() error {
 		return client.Each(ctx, client.Silence, c.Tree, &adminv1.TreeRequest{Group: group}, func(r *adminv1.TreeResponse) error {
-			tree, noRoot = view.TreeOf(r), r.GetNoRoot()
+			tree, noLeaderReason = view.TreeOf(r), r.GetNoRoot()
 			return nil
 		})
 	})
@@ -61,8 +61,8 @@ func statusOf(ctx context.Context, c *client.Client, group string) (_ view.Statu
 		if err == nil {
 			deletions, err = client.Call(ctx, c.Deletions, &adminv1.DeletionsRequest{Limit: deletionsPage})
 		}
-	} else if group != "" && noRoot == "" && len(tree.Groups) > 0 {
+	} else if group != "" && noLeaderReason == "" && len(tree.Groups) > 0 {
 		rollouts, err = rolloutsIn(ctx, c, tree.Groups[0].Group)
 	}
-	return view.StatusOf(tree, view.RolloutsOf(rollouts), view.ConflictsOf(conflicts), view.DeletionsOf(deletions)), noRoot, err
+	return view.StatusOf(tree, view.RolloutsOf(rollouts), view.ConflictsOf(conflicts), view.DeletionsOf(deletions)), noLeaderReason, err
 }

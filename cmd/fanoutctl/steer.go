@@ -108,7 +108,7 @@ func (a *app) steerCommand(s steer) *cobra.Command {
 			if s.asks != "" && !yes && !a.asks {
 				return wrongUsage("confirmation is required, but this is not a terminal", "To "+strings.Replace(s.verb, "rollback", "roll back", 1)+" without confirmation, use --yes.")
 			}
-			return a.talkAbout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
+			return a.withRollout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
 				if id != args[0] {
 					fmt.Fprintf(a.stderr, "%s names rollout %s.\n", screen.Clean(args[0]), screen.Clean(id))
 				}
@@ -246,9 +246,9 @@ func addedBy(r view.Rollout) (refs []string) {
 
 // firstOf lists some refs, shortened.
 func firstOf(refs []string) string {
-	const most = 5
-	if n := len(refs); n > most {
-		refs = append(refs[:most:most], fmt.Sprintf("and %d more", n-most))
+	const limit = 5
+	if n := len(refs); n > limit {
+		refs = append(refs[:limit:limit], fmt.Sprintf("and %d more", n-limit))
 	}
 	return strings.Join(refs, ", ")
 }

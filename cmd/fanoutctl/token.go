@@ -82,7 +82,7 @@ func (a *app) tokenCreateCommand() *cobra.Command {
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if reporter != "" {
-				return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+				return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 					return a.printReporterToken(ctx, c, reporter, req.Group)
 				})
 			}
@@ -100,7 +100,7 @@ func (a *app) tokenCreateCommand() *cobra.Command {
 			if ttl != 0 {
 				req.Valid = durationpb.New(time.Duration(ttl))
 			}
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				return a.printNewToken(ctx, c, req, &helm)
 			})
 		},
@@ -183,7 +183,7 @@ func (a *app) tokenListCommand() *cobra.Command {
 Headquarters has those of sites and users. Each group has those of its own reporters.`,
 		Example: "  fanoutctl token list\n  fanoutctl token list --group hq/guangdong/shenzhen",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := listTokens(ctx, c, group)
 				if err != nil {
 					return err
@@ -216,7 +216,7 @@ func (a *app) tokenDeleteCommand() *cobra.Command {
 remove". A reporter that has it can report no more.`,
 		Example: "  fanoutctl token delete 3f9a01c2de",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := listTokens(ctx, c, group)
 				if err != nil {
 					return err

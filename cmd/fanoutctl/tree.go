@@ -18,7 +18,7 @@ import (
 
 func (a *app) treeCommand() *cobra.Command {
 	var watch bool
-	var shown view.Picture
+	var displayed view.Picture
 	cmd := &cobra.Command{
 		Use:   "tree [GROUP]",
 		Short: "Show groups and sites: state, lag, rate and last contact",
@@ -58,19 +58,19 @@ this agent knows itself, and the exit code is 1.`,
 			if len(args) > 0 {
 				req.Group = args[0]
 			}
-			if shown.Depth < 0 {
-				return wrongUsage(fmt.Sprintf("--depth %d is negative: use a number of levels, such as 2, or 0 for all", shown.Depth), "")
+			if displayed.Depth < 0 {
+				return wrongUsage(fmt.Sprintf("--depth %d is negative: use a number of levels, such as 2, or 0 for all", displayed.Depth), "")
 			}
 			noted := false
 			return a.stream(cmd.Context(), watch, func(ctx context.Context, c *client.Client, show func(texter) error) error {
 				each := func(r *adminv1.TreeResponse) error {
-					shown.Tree = view.TreeOf(r)
-					if top := shown.Groups; !noted && len(top) > 0 && strings.HasPrefix(top[0].Group, req.GetGroup()+"/") {
+					displayed.Tree = view.TreeOf(r)
+					if top := displayed.Groups; !noted && len(top) > 0 && strings.HasPrefix(top[0].Group, req.GetGroup()+"/") {
 						noted = true
 						fmt.Fprintf(a.stderr, "This agent only knows %s and the groups below it. To see all of %s, "+
 							"connect to an agent of %[2]s.\n", screen.Clean(top[0].Group), screen.Clean(req.GetGroup()))
 					}
-					return errors.Join(show(shown), partly(watch, r.GetNoRoot()))
+					return errors.Join(show(displayed), partly(watch, r.GetNoRoot()))
 				}
 				return inRegion(ctx, c, &req.Group, func() error { return client.Each(ctx, limit(watch), c.Tree, req, each) })
 			})
@@ -78,20 +78,20 @@ this agent knows itself, and the exit code is 1.`,
 	}
 	f := cmd.Flags()
 	f.BoolVarP(&watch, "watch", "w", false, "keep running and show changes")
-	f.IntVar(&shown.Depth, "depth", 0, "number of levels to show; 0 means all")
-	f.BoolVar(&shown.Unhealthy, "unhealthy", false, "show only what needs attention")
-	f.BoolVar(&shown.Wide, "wide", false, "also show registries, disks, certificates and versions")
+	f.IntVar(&displayed.Depth, "depth", 0, "number of levels to show; 0 means all")
+	f.BoolVar(&displayed.Unhealthy, "unhealthy", false, "show only what needs attention")
+	f.BoolVar(&displayed.Wide, "wide", false, "also show registries, disks, certificates and versions")
 	a.foldFlag(cmd, "show healthy subtrees in a large tree too")
 	return cmd
 }
 
 // partly returns an error if the output shows only what one agent knows. A watch continues instead, until
 // there is a root again.
-func partly(watch bool, noRoot string) error {
+func partly(watch bool, noLeaderReason string) error {
 	if watch {
 		return nil
 	}
-	return client.Partial(noRoot)
+	return client.Partial(noLeaderReason)
 }
 
 func (a *app) whereCommand() *cobra.Command {
@@ -164,10 +164,10 @@ code is 1.`,
 // command.
 func (a *app) stream(ctx context.Context, watch bool, call func(context.Context, *client.Client, func(texter) error) error) error {
 	if !watch {
-		return a.talk(ctx, func(ctx context.Context, c *client.Client) error { return call(ctx, c, a.print) })
+		return a.withClient(ctx, func(ctx context.Context, c *client.Client) error { return call(ctx, c, a.print) })
 	}
 	came, ever := false, false
-	err := a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+	err := a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		p := a.newDisplay()
 		return a.persist(ctx, c, &came, p.note, func(ctx context.Context) error {
 			return call(ctx, c, func(doc texter) error {
@@ -190,5 +190,5 @@ func limit(watch bool) time.Duration {
 	return client.Silence
 }
 
-// most is for commands with any number of arguments.
-const most = math.MaxInt
+// unlimitedArgs is for commands with any number of arguments.
+const unlimitedArgs = math.MaxInt

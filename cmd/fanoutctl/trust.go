@@ -107,7 +107,7 @@ func createKeys(dir string, ttl time.Duration) (view.SigningKeys, error) {
 				Hint: "To replace the signing key, run fanoutctl trust rotate.", Err: err}
 		}
 	}
-	public, root, err := ed25519.GenerateKey(nil)
+	public, rootKey, err := ed25519.GenerateKey(nil)
 	if err != nil {
 		return view.SigningKeys{}, err
 	}
@@ -115,7 +115,7 @@ func createKeys(dir string, ttl time.Duration) (view.SigningKeys, error) {
 	if err != nil {
 		return view.SigningKeys{}, err
 	}
-	rootFile, err := trust.EncodePrivate(root, nil)
+	encodedRootKey, err := trust.EncodePrivate(rootKey, nil)
 	if err != nil {
 		return view.SigningKeys{}, err
 	}
@@ -123,13 +123,13 @@ func createKeys(dir string, ttl time.Duration) (view.SigningKeys, error) {
 	if err != nil {
 		return view.SigningKeys{}, err
 	}
-	if err := errors.Join(writeKeyFile(filepath.Join(dir, rootKeyFile), rootFile),
+	if err := errors.Join(writeKeyFile(filepath.Join(dir, rootKeyFile), encodedRootKey),
 		writeKeyFile(filepath.Join(dir, rootPublicFile), publicFile),
 		os.Chmod(filepath.Join(dir, rootPublicFile), 0o644)); err != nil {
 		return view.SigningKeys{}, err
 	}
 	d := &trust.Document{Version: 1, Ends: time.Now().Add(ttl), Keys: []ed25519.PublicKey{signingPublic}}
-	return writeSigning(dir, root, signing, d)
+	return writeSigning(dir, rootKey, signing, d)
 }
 
 // changeKeys writes a new list of signing keys. keys returns them, and may replace the signing key.
@@ -139,7 +139,7 @@ func changeKeys(dir string, ttl time.Duration,
 	if err != nil {
 		return none, fmt.Errorf("reading the root key: %w", err)
 	}
-	root, _, err := trust.DecodePrivate(data)
+	rootKey, _, err := trust.DecodePrivate(data)
 	if err != nil {
 		return none, fmt.Errorf("%s: %w", filepath.Join(dir, rootKeyFile), err)
 	}
@@ -147,7 +147,7 @@ func changeKeys(dir string, ttl time.Duration,
 	if data, err = files.ReadFile(path); err != nil {
 		return none, fmt.Errorf("reading the signing key: %w", err)
 	}
-	_, _, d, err := trust.DecodeSigning([]ed25519.PublicKey{root.Public().(ed25519.PublicKey)}, data)
+	_, _, d, err := trust.DecodeSigning([]ed25519.PublicKey{rootKey.Public().(ed25519.PublicKey)}, data)
 	if err != nil {
 		return none, fmt.Errorf("%s: %w", path, err)
 	}
@@ -159,16 +159,16 @@ func changeKeys(dir string, ttl time.Duration,
 	if next.Keys, err = keys(&signing, slices.Clone(d.Keys)); err != nil {
 		return none, err
 	}
-	return writeSigning(dir, root, signing, next)
+	return writeSigning(dir, rootKey, signing, next)
 }
 
-func writeSigning(dir string, root, signing ed25519.PrivateKey, d *trust.Document) (none view.SigningKeys, err error) {
+func writeSigning(dir string, rootKey, signingKey ed25519.PrivateKey, d *trust.Document) (none view.SigningKeys, err error) {
 	d.Ends = d.Ends.UTC().Truncate(time.Second)
-	signed, err := d.Sign(root)
+	signed, err := d.Sign(rootKey)
 	if err != nil {
 		return none, err
 	}
-	file, err := trust.EncodePrivate(signing, signed)
+	file, err := trust.EncodePrivate(signingKey, signed)
 	if err != nil {
 		return none, err
 	}

@@ -35,7 +35,7 @@ region, that is the default.`,
 		Args:              args(0, 1, "at most one GROUP"),
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				user, err := pageUser(ctx, c, strings.Join(args, ""))
 				if err != nil {
 					return err

@@ -64,7 +64,7 @@ because all others had failed at the --timeout; 5 if deletions were still in pro
 		ValidArgsFunction: a.completeRefs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if lost {
-				return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+				return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 					return a.unpublishLost(ctx, c, skipOffline, !yes && a.asks)
 				})
 			}
@@ -115,7 +115,7 @@ headquarters has the tag again, and the command says which sites need a promotio
 			if err != nil {
 				return err
 			}
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := client.Call(a.traced(ctx), c.Undo, &adminv1.UndoRequest{Ref: ref})
 				if err != nil {
 					return err
@@ -128,7 +128,7 @@ headquarters has the tag again, and the command says which sites need a promotio
 
 // unpublish deletes a tag everywhere. With ask, it first asks on the terminal.
 func (a *app) unpublish(ctx context.Context, ref string, wait, ask bool) error {
-	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		if ask {
 			if err := a.confirmUnpublish(ctx, c, ref); err != nil {
 				return err
@@ -185,16 +185,16 @@ func (a *app) confirmUnpublish(ctx context.Context, c *client.Client, ref string
 	if sites == nil {
 		return a.confirm(ctx, fmt.Sprintf("Delete %s at every site?", ref), "the tag was not deleted")
 	}
-	shown := 0
+	servingSites := 0
 	for _, s := range view.SitesOf(sites) {
 		if s.Digest != "" && states.Ref(s.State) != states.Unsubscribed {
-			shown++
+			servingSites++
 		}
 	}
-	if shown == 0 {
+	if servingSites == 0 {
 		return nil
 	}
-	return a.confirm(ctx, fmt.Sprintf("Delete %s at %s at once, without waves?", ref, view.Plural(shown, "site")), "the tag was not deleted")
+	return a.confirm(ctx, fmt.Sprintf("Delete %s at %s at once, without waves?", ref, view.Plural(servingSites, "site")), "the tag was not deleted")
 }
 
 // tagBehindDigest returns the ref that a digest without a tag stands for. It is empty for a pin, for any other kind of

@@ -23,7 +23,7 @@ import (
 func askUnserved(
 	ctx context.Context, c *client.Client, x *catalogv1.Rollout, images []*adminv1.VersionChange,
 ) (text string, failure error) {
-	const atOnce, mostLines = 8, 10
+	const atOnce, maxLines = 8, 10
 	if len(images) == 0 {
 		images = imagesOfItems(slices.Concat(x.GetItems(), x.GetUnchanged()))
 	}
@@ -59,8 +59,8 @@ func askUnserved(
 	if len(lines) == 0 {
 		return "", nil
 	}
-	if more := len(lines) - mostLines; more > 0 {
-		lines = append(lines[:mostLines], fmt.Sprintf("and %d more", more))
+	if more := len(lines) - maxLines; more > 0 {
+		lines = append(lines[:maxLines], fmt.Sprintf("and %d more", more))
 	}
 	return fmt.Sprintf("No rollout starts: rollout %s has brought these images. But some sites are not seen to serve them now:\n  %s",
 		screen.Clean(x.GetId()), strings.Join(lines, "\n  ")), failure

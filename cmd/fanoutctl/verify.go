@@ -40,7 +40,7 @@ leader doesn't answer; 1 unknown site, or the agent can't answer.`,
 			if len(args) > 0 {
 				req.Site = args[0]
 			}
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				doc, err := a.verify(ctx, c, req)
 				if err != nil {
 					return err
@@ -107,9 +107,9 @@ func (a *app) verifyProgress(site string, p *adminv1.VerifyProgress) {
 }
 
 // completeSites returns the sites that the agent knows, for a command with at most most arguments.
-func (a *app) completeSites(most int) completer {
+func (a *app) completeSites(maxArgs int) completer {
 	return func(cmd *cobra.Command, args []string, start string) ([]string, cobra.ShellCompDirective) {
-		if len(args) >= most {
+		if len(args) >= maxArgs {
 			return nil, noFiles
 		}
 		var sites []string

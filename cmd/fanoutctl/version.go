@@ -37,7 +37,7 @@ and the exit code is still 0.`,
 			}
 			ctx, cancel := context.WithTimeoutCause(cmd.Context(), versionTimeout, client.ErrSilence)
 			defer cancel()
-			err := a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+			err := a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 				r, err := c.Version(ctx, &adminv1.VersionRequest{})
 				if err != nil {
 					return err

@@ -100,8 +100,8 @@ func (e *Env) Transport() *http.Transport {
 }
 
 // Between returns a random duration from least to most, both included.
-func (e *Env) Between(least, most time.Duration) time.Duration {
-	return least + time.Duration(e.OrReal().Rand.Int64N(int64(max(most-least, 0))+1))
+func (e *Env) Between(minDuration, maxDuration time.Duration) time.Duration {
+	return minDuration + time.Duration(e.OrReal().Rand.Int64N(int64(max(maxDuration-minDuration, 0))+1))
 }
 
 // Seeded returns a generator that is safe for concurrent use. The same seed gives the same numbers.

@@ -392,14 +392,14 @@ func retryAfter(h http.Header) time.Duration {
 }
 
 // readAll reads a response of bounded size, and closes it.
-func (c *Client) readAll(ctx context.Context, in call, resp *http.Response, most int64) ([]byte, error) {
+func (c *Client) readAll(ctx context.Context, in call, resp *http.Response, limit int64) ([]byte, error) {
 	defer resp.Body.Close()
-	body, err := io.ReadAll(io.LimitReader(resp.Body, most+1))
+	body, err := io.ReadAll(io.LimitReader(resp.Body, limit+1))
 	if err != nil {
 		return nil, c.requestError(ctx, in, &trace{}, err)
 	}
-	if int64(len(body)) > most {
-		return nil, in.invalidResponse(resp, fmt.Sprintf("the answer exceeds %d bytes", most))
+	if int64(len(body)) > limit {
+		return nil, in.invalidResponse(resp, fmt.Sprintf("the answer exceeds %d bytes", limit))
 	}
 	return body, nil
 }

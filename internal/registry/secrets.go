@@ -59,7 +59,7 @@ func inBase64(text string) []string {
 
 // addSpellings adds words to a list in every spelling that a response may have. The oldest are dropped if the
 // list is full.
-func addSpellings(list []string, most int, words []string) []string {
+func addSpellings(list []string, limit int, words []string) []string {
 	for _, w := range words {
 		quoted, _ := json.Marshal(w) // a string can always be encoded
 		inner := string(quoted[1 : len(quoted)-1])
@@ -70,7 +70,7 @@ func addSpellings(list []string, most int, words []string) []string {
 			}
 		}
 	}
-	return list[max(0, len(list)-most):]
+	return list[max(0, len(list)-limit):]
 }
 
 // redact redacts the secrets in a registry's text.

@@ -151,11 +151,11 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 		}
 	}
 	for {
-		least, most := u.bounds()
-		if have, err = u.wait(ctx, have, least); err != nil {
+		minSize, maxSize := u.bounds()
+		if have, err = u.wait(ctx, have, minSize); err != nil {
 			return false, err
 		}
-		n := u.next(have, least, most)
+		n := u.next(have, minSize, maxSize)
 		if u.passing != nil && u.way != inParts {
 			n = u.size
 		}
@@ -182,29 +182,29 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 }
 
 // bounds returns the minimum and maximum size of a request.
-func (u *upload) bounds() (least, most int64) {
+func (u *upload) bounds() (minSize, maxSize int64) {
 	if u.way != inParts {
 		if u.passing != nil {
 			return 1, u.size
 		}
 		return u.size, u.size
 	}
-	most = u.c.chunk
-	if u.most > 0 {
-		most = min(most, u.most)
+	maxSize = u.c.chunk
+	if u.maxPartSize > 0 {
+		maxSize = min(maxSize, u.maxPartSize)
 	}
-	most = max(most, u.least)
-	least = max(PartBytes, (u.least+PartBytes-1)/PartBytes*PartBytes)
+	maxSize = max(maxSize, u.least)
+	minSize = max(PartBytes, (u.least+PartBytes-1)/PartBytes*PartBytes)
 	if u.passing != nil {
-		most = min(most, u.passingPart())
+		maxSize = min(maxSize, u.passingPart())
 	}
-	return min(least, most), most
+	return min(minSize, maxSize), maxSize
 }
 
 // next returns how many of the available bytes the next request carries.
-func (u *upload) next(have, least, most int64) int64 {
-	n := min(have, most)
-	if even := n - n%PartBytes; u.off+n < u.size && even >= least {
+func (u *upload) next(have, minSize, maxSize int64) int64 {
+	n := min(have, maxSize)
+	if even := n - n%PartBytes; u.off+n < u.size && even >= minSize {
 		return even
 	}
 	return n

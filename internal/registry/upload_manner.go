@@ -35,8 +35,8 @@ const (
 // one.
 type manner struct {
 	way way
-	// most bytes of a part, since a larger one was refused; 0 if no limit is known.
-	most int64
+	// maxPartSize bytes of a part, since a larger one was refused; 0 if no limit is known.
+	maxPartSize int64
 }
 
 // partSizes are tried one after another when a larger part is refused.
@@ -78,8 +78,8 @@ func (m *manners) keep(now time.Time, worked manner) {
 		return
 	}
 	m.last.way = max(m.last.way, worked.way)
-	if worked.most > 0 && (m.last.most == 0 || worked.most < m.last.most) {
-		m.last.most = worked.most
+	if worked.maxPartSize > 0 && (m.last.maxPartSize == 0 || worked.maxPartSize < m.last.maxPartSize) {
+		m.last.maxPartSize = worked.maxPartSize
 	}
 }
 
@@ -103,7 +103,7 @@ func (t *trial) unlikelyChance() bool {
 func (t *trial) reduceParts(n, least int64) bool {
 	for _, size := range partSizes {
 		if size < n && size >= least && t.way == inParts {
-			t.most = size
+			t.maxPartSize = size
 			return true
 		}
 	}

@@ -44,9 +44,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deltas"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/holds"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/ondemand"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/reconciler"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/sweep"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/expiry"
@@ -186,13 +186,13 @@ type Agent struct {
 	projects         *projects.Watcher
 	harborGuard      *projects.Guard
 	auditor          *audit.Auditor
-	keeper           *keeper.Keeper
-	follower         *keeper.Follower
+	reconciler       *reconciler.Reconciler
+	follower         *reconciler.Follower
 	sweeper          *sweep.Sweeper
-	monitor          *keeper.Monitor
+	monitor          *reconciler.Monitor
 	refused          wait.Notifier // set when a delivery suggests that the registry stores nothing
-	missing          *keeper.Missing
-	webhooks         *keeper.Webhooks
+	missing          *reconciler.Missing
+	webhooks         *reconciler.Webhooks
 	promotions       *desired.Promotions
 	rollouts         *rollout.Runner
 	budgetCommands   *budgets.Commands

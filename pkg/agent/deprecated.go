@@ -144,8 +144,8 @@ func (a *Agent) Explain(ref catalog.Ref, err error) *treev1.Trouble {
 }
 
 // Deprecated: ExplainDrift is internal to the agent.
-func (a *Agent) ExplainDrift(ref catalog.Ref, shown string) *treev1.Trouble {
-	return a.Explainer.ExplainDrift(ref, shown)
+func (a *Agent) ExplainDrift(ref catalog.Ref, served string) *treev1.Trouble {
+	return a.Explainer.ExplainDrift(ref, served)
 }
 
 // Deprecated: ExplainWithError is internal to the agent.
@@ -333,8 +333,8 @@ func (a *Agent) TakenOver() string { return a.desired.Takeovers() }
 func (a *Agent) Tenant(repo string) string { return a.Names.Tenant(repo) }
 
 // Deprecated: ToCreate is internal to the agent.
-func (a *Agent) ToCreate(cause, repo string, most int) string {
-	return a.Explainer.ToCreate(cause, repo, most).GetText()
+func (a *Agent) ToCreate(cause, repo string, limit int) string {
+	return a.Explainer.ToCreate(cause, repo, limit).GetText()
 }
 
 // Deprecated: TracePublish is internal to the agent.

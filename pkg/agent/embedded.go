@@ -55,7 +55,7 @@ type hostedRegistry struct {
 
 	readiness *registryReadiness               // nil unless the site has an embedded registry
 	lastRoles atomic.Pointer[catalogv1.Access] // nil: they were never known
-	pulls     *pulls.Keeper                    // nil unless the site has an embedded registry
+	pulls     *pulls.Store                     // nil unless the site has an embedded registry
 
 	mu       sync.Mutex
 	registry *registry.Embedded

@@ -28,7 +28,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/reconciler"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -229,7 +229,7 @@ func (l *live) meanRetryPause(ref, cause string) time.Duration {
 		})
 		return p
 	}
-	first := failed(keeper.ChangedFailed)
+	first := failed(reconciler.ChangedFailed)
 	next := failed(first.GetAttempts() + 1)
 	passed := next.GetNextAttempt().AsTime().Sub(first.GetNextAttempt().AsTime())
 	return passed / time.Duration(next.GetAttempts()-first.GetAttempts())
@@ -553,7 +553,7 @@ func (l *live) whyPublished(ref, site string) (w *adminv1.WhyResponse) {
 }
 
 // leastPause is the shortest wait after ChangedFailed attempts that met ErrChanged.
-const leastPause = keeper.ChangedFirst << (keeper.ChangedFailed - keeper.ChangedAtOnce) / 2
+const leastPause = reconciler.ChangedFirst << (reconciler.ChangedFailed - reconciler.ChangedAtOnce) / 2
 
 // foreignLayer is a descriptor of a layer that names a URL.
 func foreignLayer(content []byte) map[string]any {

@@ -11,8 +11,8 @@ import (
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/reconciler"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -118,7 +118,7 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 		a.queue.Add(k)
 	case ev.Digest != "" && ev.Action == registry.ActionDelete:
 		k.Digest = ev.Digest
-		a.queue.Later(k, keeper.DeletionTime) // its tags may be deleted next
+		a.queue.Later(k, reconciler.DeletionTime) // its tags may be deleted next
 	}
 }
 

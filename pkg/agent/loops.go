@@ -80,7 +80,7 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 	}
 	if a.Registry != nil {
 		loops = append(loops, a.deliverer.Dates.Run) // only deliveries give it work
-		acting = append(acting, a.keeper.Work, a.missing.Run, a.history.CountExisting,
+		acting = append(acting, a.reconciler.Work, a.missing.Run, a.history.CountExisting,
 			a.publisher.CheckAnnounced, a.pins.PinPushes, a.sharing.Run, a.harborGuard.Run)
 	}
 	if a.Registry != nil && !a.Config.Headquarters() {

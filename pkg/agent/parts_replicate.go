@@ -15,9 +15,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deltas"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/holds"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/ondemand"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/reconciler"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/sweep"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/budgets"
@@ -36,7 +36,7 @@ func (a *Agent) buildReplicate() error {
 	if err := errors.Join(a.openPublisher(), a.deliverer.LoadSkipped()); err != nil {
 		return err
 	}
-	a.buildKeeper()
+	a.buildReconciler()
 	a.buildFeeders()
 	return nil
 }
@@ -279,9 +279,9 @@ func (a *Agent) openPublisher() (err error) {
 	return err
 }
 
-// buildKeeper creates the workers, and the monitor of the registry.
-func (a *Agent) buildKeeper() {
-	a.monitor = &keeper.Monitor{
+// buildReconciler creates the workers, and the monitor of the registry.
+func (a *Agent) buildReconciler() {
+	a.monitor = &reconciler.Monitor{
 		Ping:        a.Registry.Ping,
 		CheckMarker: a.history.CheckMarker,
 		Recheck:     wait.NewNotifier(),
@@ -294,7 +294,7 @@ func (a *Agent) buildKeeper() {
 		Events:      a.Events,
 		Logger:      a.Logger,
 	}
-	a.missing = &keeper.Missing{
+	a.missing = &reconciler.Missing{
 		Registry:  a.registry,
 		Desired:   a.desired,
 		Refs:      a.refs,
@@ -303,7 +303,7 @@ func (a *Agent) buildKeeper() {
 	}
 
 	a.refused = wait.NewNotifier()
-	reporter := &keeper.Reporter{
+	reporter := &reconciler.Reporter{
 		Config:    a.Config,
 		Env:       a.env,
 		Refs:      a.refs,
@@ -315,7 +315,7 @@ func (a *Agent) buildKeeper() {
 		Events:    a.Events,
 		Logger:    a.Logger,
 	}
-	a.keeper = &keeper.Keeper{
+	a.reconciler = &reconciler.Reconciler{
 		Config:       a.Config,
 		Env:          a.env,
 		Desired:      a.desired,
@@ -340,9 +340,9 @@ func (a *Agent) buildKeeper() {
 
 // buildFeeders creates the parts that find work for the workers: in webhooks, in the catalog, and in the registry.
 func (a *Agent) buildFeeders() {
-	a.webhooks = &keeper.Webhooks{Config: a.Config, Registry: a.registry, Secret: a.webhookSecret, Logger: a.Logger}
+	a.webhooks = &reconciler.Webhooks{Config: a.Config, Registry: a.registry, Secret: a.webhookSecret, Logger: a.Logger}
 
-	a.follower = &keeper.Follower{
+	a.follower = &reconciler.Follower{
 		Config:      a.Config,
 		Node:        a.Node,
 		Desired:     a.desired,
@@ -375,7 +375,7 @@ func (a *Agent) buildFeeders() {
 		Refs:        a.refs,
 		Baseline:    a.history,
 		Node:        a.member,
-		Judge:       a.keeper,
+		Judge:       a.reconciler,
 		Publisher:   a.publisher,
 		Queue:       a.queue,
 		CheckMarker: a.history.CheckMarker,

@@ -88,7 +88,7 @@ func TestProblems_OfHeadquarters(t *testing.T) {
 		time.Sleep(10 * time.Minute)
 		a.requireProblem(cause.Deletion, view.SeverityDecision, ":app/web:")
 		b.stop()
-		a.requireProblem(cause.NoRoot, view.SeverityError, ":hq")
+		a.requireProblem(cause.NoLeader, view.SeverityError, ":hq")
 	})
 }
 

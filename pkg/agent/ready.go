@@ -110,14 +110,14 @@ func (a *Agent) checks() map[string]string {
 		}
 		checks[name] = why
 	}
-	noRoot := "the group has no root now"
+	noLeaderReason := "the group has no root now"
 	if why := a.Node.Waiting(); why != "" {
-		noRoot += ": " + wording.OneLine(why)
+		noLeaderReason += ": " + wording.OneLine(why)
 	}
 	if a.Identity != nil {
 		checks["certificate"] = cmp.Or(certificateProblem(a.env, a.Identity), "ok")
 	}
-	check("raft", roster.Root != "", noRoot)
+	check("raft", roster.Root != "", noLeaderReason)
 	if a.Node.Removed() {
 		checks["raft"] = a.member.RemovedReason()
 	}

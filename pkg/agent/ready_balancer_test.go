@@ -53,7 +53,7 @@ func TestBalancer_WipedRegistry(t *testing.T) {
 		repair := b.faulty.AddFault(harbortest.Fault{Match: harbortest.On(http.MethodPut, "/app/web/"), Status: 500})
 		b.faulty.Wipe()
 		b.waitWithdrawn(time.Minute)
-		for range missedPatience/time.Minute + 2 { // two images fail, so the registry as a whole may be broken
+		for range missedTimeout/time.Minute + 2 { // two images fail, so the registry as a whole may be broken
 			time.Sleep(time.Minute)
 			b.waitWithdrawn(time.Second, "lacks images")
 		}
@@ -86,7 +86,7 @@ func TestBalancer_OrdinaryPushes(t *testing.T) {
 }
 
 func TestBalancer_ImageThatIsNeverStored(t *testing.T) {
-	const doubtful = missedPatience + time.Minute
+	const doubtful = missedTimeout + time.Minute
 	for code, limit := range map[int]time.Duration{400: 30 * time.Second, 405: doubtful, 500: doubtful} {
 		t.Run(fmt.Sprint(code), func(t *testing.T) {
 			inWorld(t, func(t *testing.T) {

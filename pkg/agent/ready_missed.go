@@ -9,12 +9,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/reconciler"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// missedPatience is how long a site waits for missed images that may or may not arrive. It covers one more attempt.
-const missedPatience = queue.BackoffMax + time.Minute
+// missedTimeout is how long a site waits for missed images that may or may not arrive. It covers one more attempt.
+const missedTimeout = queue.BackoffMax + time.Minute
 
 // missedImages finds out whether a site has all that was published before it returned. Later pushes do not count:
 // commands wait for the site again, and it would never catch up with busy pipelines.
@@ -56,7 +56,7 @@ func (m *missedImages) check(ctx context.Context) *sentence.Sentence {
 	if expected || m.expectedAt.IsZero() {
 		m.expectedAt = time.Now()
 	}
-	if expected || doubtful && time.Since(m.expectedAt) < missedPatience {
+	if expected || doubtful && time.Since(m.expectedAt) < missedTimeout {
 		// The answer needs no login, so it names no repository.
 		return sentence.New("master-lacks-images", "the registry lacks images that it has missed; see fanoutctl describe %s", a.Config.Site)
 	}
@@ -66,7 +66,7 @@ func (m *missedImages) check(ctx context.Context) *sentence.Sentence {
 // hasLostTags reports whether the registry has returned without tags that another master has, as after a restore that
 // the marker has missed. They count as deleted there, so they are not pending.
 func (m *missedImages) hasLostTags(ctx context.Context) bool {
-	snap, since := m.agent.Node.Catalog(), m.listedAt.Add(-missedPatience)
+	snap, since := m.agent.Node.Catalog(), m.listedAt.Add(-missedTimeout)
 	if m.completeAt.After(since) {
 		since = m.completeAt.Add(-causes.MaxClockDifference)
 	}
@@ -90,7 +90,7 @@ func (m *missedImages) wasDeleted(ctx context.Context, ref catalog.Ref) bool {
 	}
 	a := m.agent
 	_, wanted := a.desired.Record(ref)
-	deleted, err := keeper.HasManifest(ctx, a.registry, ref.Repository, wanted.GetTarget().GetDigest())
+	deleted, err := reconciler.HasManifest(ctx, a.registry, ref.Repository, wanted.GetTarget().GetDigest())
 	if err == nil && !deleted {
 		deleted, err = a.history.LeftContent(ctx, wanted)
 	}

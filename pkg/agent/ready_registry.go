@@ -132,7 +132,7 @@ func (a *Agent) membersAtLeader(ctx context.Context) []*adminv1.TreeMember {
 
 // treeAtLeader returns a tree that begins with this site's group.
 func (a *Agent) treeAtLeader(ctx context.Context) (*adminv1.TreeResponse, error) {
-	leader, err := a.router.Root(ctx, route.Call{})
+	leader, err := a.router.Leader(ctx, route.Call{})
 	if err != nil {
 		return nil, err
 	}

@@ -129,7 +129,7 @@ func (s *Supervisor) runRegistry(ctx context.Context) error {
 	for {
 		if r, err := s.embedded.open(); err == nil {
 			return r.Run(ctx)
-		} else if !files.IsDiskFault(err) {
+		} else if !files.IsDiskError(err) {
 			return err
 		}
 		if !wait.Sleep(ctx, registryDelay) { // the start of the agent fails too, and says why
@@ -156,18 +156,18 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 		if err == nil {
 			return nil
 		}
-		fault := datadir.Fault(cfg.DataDir, err)
-		if fault == nil {
+		siteErr := datadir.Diagnose(cfg.DataDir, err)
+		if siteErr == nil {
 			return err
 		}
-		t := stopgap.Explain(cfg, fault)
+		t := stopgap.Explain(cfg, siteErr)
 		before := s.problem.Swap(t)
 		switch {
-		case datadir.Unusable(fault):
-			s.logger.Error("the agent can't use its data, and leaves it unchanged", "reason", t.GetSummary(), "error", fault,
+		case datadir.Unusable(siteErr):
+			s.logger.Error("the agent can't use its data, and leaves it unchanged", "reason", t.GetSummary(), "error", siteErr,
 				"to_do", t.GetMend())
 		case before.GetCause() != t.GetCause() || time.Since(began) > time.Minute:
-			s.logger.Error("the agent can't start, and tries again", "reason", t.GetSummary(), "error", fault, "to_do", t.GetMend())
+			s.logger.Error("the agent can't start, and tries again", "reason", t.GetSummary(), "error", siteErr, "to_do", t.GetMend())
 		}
 		if !standing {
 			stop, err := s.startStopgap(cfg)
@@ -177,7 +177,7 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 			endStopgap, standing = stop, true
 		}
 		s.setServing()
-		if datadir.Unusable(fault) { // another start could come while a person has moved only half of the data
+		if datadir.Unusable(siteErr) { // another start could come while a person has moved only half of the data
 			<-ctx.Done()
 			return nil
 		}

@@ -199,7 +199,7 @@ func testWhyWaits(t *testing.T) {
 	golden(t, "pushed-there", agenttest.WhyText(hq.whyPublished("app/web:1", "s0")))
 	golden(t, "below-headquarters", agenttest.WhyText(gd.why("app/web:1", "s2")))
 	for name, site := range map[string]string{"group-without-root": gd.Config.Site, "group-without-root-above": "s2"} {
-		alone, err := gd.admin.WhyWithoutRoot(t.Context(), catalog.Ref{Repository: "app/web", Tag: "1"},
+		alone, err := gd.admin.WhyWithoutLeader(t.Context(), catalog.Ref{Repository: "app/web", Tag: "1"},
 			site, "group hq/gd has no root now: s9: connection refused")
 		must(t, err)
 		golden(t, name, agenttest.WhyText(alone))

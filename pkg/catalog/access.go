@@ -162,16 +162,16 @@ func (s *Snapshot) Access() *catalogv1.Access { return s.access }
 
 // NewerAccess reports whether a table that a parent reports replaces the one that a group has. A version never
 // goes back within an epoch.
-func NewerAccess(told, held *catalogv1.Access) bool {
+func NewerAccess(received, held *catalogv1.Access) bool {
 	switch {
-	case told == nil:
+	case received == nil:
 		return false
 	case held == nil:
-		return told.Version > 0
-	case told.Epoch != held.Epoch:
+		return received.Version > 0
+	case received.Epoch != held.Epoch:
 		return true
 	}
-	return told.Version > held.Version
+	return received.Version > held.Version
 }
 
 // Granted returns the repositories that a group may have; nil: all. A group that no grant names may have what

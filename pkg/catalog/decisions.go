@@ -76,12 +76,12 @@ func (e *edit) dateImages(held, rec *catalogv1.Record, rolledBack []string) {
 	}
 	history := e.m.recoveryHistory()
 	var decisions, withdrawn []*catalogv1.Decision
-	for _, digest := range shownDigests(rec) {
+	for _, digest := range servedDigests(rec) {
 		d := recovery.Find(e.decided[RefOf(rec)], digest)
 		if d == nil {
 			// Nobody has chosen it now. If held lacks it, it is a staged push, or the end of an expired tag.
 			d = &catalogv1.Decision{Digest: digest}
-			if held != nil && slices.Contains(shownDigests(held), digest) {
+			if held != nil && slices.Contains(servedDigests(held), digest) {
 				d = history.Decided(held, digest)
 			} else if digest != "" {
 				continue
@@ -104,8 +104,8 @@ func (e *edit) dateImages(held, rec *catalogv1.Record, rolledBack []string) {
 	}
 }
 
-// shownDigests returns what the base and the layers of a record show, sorted. An empty digest stands for a missing tag.
-func shownDigests(rec *catalogv1.Record) []string {
+// servedDigests returns what the base and the layers of a record show, sorted. An empty digest stands for a missing tag.
+func servedDigests(rec *catalogv1.Record) []string {
 	all := []string{TagDigest(rec)}
 	for _, l := range rec.GetReleases() {
 		all = append(all, l.Target.GetDigest())

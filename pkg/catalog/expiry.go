@@ -133,8 +133,8 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 	if x.snap.staged(repo) {
 		slices.SortFunc(settled, CompareAge)
 		for g := range groups {
-			if i := slices.IndexFunc(settled, func(rec *catalogv1.Record) bool { return shownDigest(rec, g) != "" }); i >= 0 {
-				live[shownDigest(settled[i], g)] = true
+			if i := slices.IndexFunc(settled, func(rec *catalogv1.Record) bool { return servedDigest(rec, g) != "" }); i >= 0 {
+				live[servedDigest(settled[i], g)] = true
 			}
 		}
 	}

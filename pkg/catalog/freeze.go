@@ -244,8 +244,8 @@ func (s *Snapshot) Freeze() *catalogv1.Freeze { return s.freeze }
 func FrozenBy(freezes []*catalogv1.Freeze, rec *catalogv1.Record, now time.Time) (by *catalogv1.Freeze, until time.Time) {
 	for _, f := range freezes {
 		end := f.GetUntil().AsTime()
-		if most := rec.GetMaxFreeze().AsDuration(); most > 0 {
-			if bound := f.GetSince().AsTime().Add(most); bound.Before(end) {
+		if maxFreeze := rec.GetMaxFreeze().AsDuration(); maxFreeze > 0 {
+			if bound := f.GetSince().AsTime().Add(maxFreeze); bound.Before(end) {
 				end = bound
 			}
 		}

@@ -49,7 +49,7 @@ func (n *Newest) leftOut(records []*catalogv1.Record, selects func(string) bool)
 	if through == 0 && !n.snap.replacing { // the first records of a group: none is out of date, and the newest come first
 		through = n.snap.Reached().Revision
 	}
-	var shown, ahead, pins []*catalogv1.Record
+	var served, ahead, pins []*catalogv1.Record
 	for _, rec := range records {
 		switch {
 		case IsPin(rec):
@@ -61,14 +61,14 @@ func (n *Newest) leftOut(records []*catalogv1.Record, selects func(string) bool)
 		case n.group != "" && ShownBy(rec, n.group) == "":
 			ahead = append(ahead, rec)
 		default:
-			shown = append(shown, rec)
+			served = append(served, rec)
 		}
 	}
-	slices.SortFunc(shown, CompareAge)
-	oldest := n.keepFirst(shown, out)
+	slices.SortFunc(served, CompareAge)
+	oldest := n.keepFirst(served, out)
 	if n.rule.GetLive() && len(out) > 0 {
-		spared := n.tagsAmong(slices.Concat(shown, pins), nil).Spared()
-		for _, rec := range shown {
+		spared := n.tagsAmong(slices.Concat(served, pins), nil).Spared()
+		for _, rec := range served {
 			if spared[ShownBy(rec, n.group)] {
 				delete(out, rec.Tag)
 			}

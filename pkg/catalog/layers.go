@@ -55,8 +55,8 @@ func (e *edit) above(r *catalogv1.Rollout, it *catalogv1.RolloutItem) string {
 	return ""
 }
 
-// shownDigest returns the digest that a group should have, or "" if it should not have the tag.
-func shownDigest(rec *catalogv1.Record, group string) string {
+// servedDigest returns the digest that a group should have, or "" if it should not have the tag.
+func servedDigest(rec *catalogv1.Record, group string) string {
 	if l := releaseOf(rec, group); l != nil {
 		return l.Target.GetDigest()
 	}
@@ -85,7 +85,7 @@ func (e *edit) addLayer(r *catalogv1.Rollout, i int) *Refusal {
 	e.decideNow(ref, it.Target.GetDigest())
 	endUrgency(rec, it.Target)
 	for _, g := range r.Groups {
-		g.Before[i] = shownDigest(rec, g.Group)
+		g.Before[i] = servedDigest(rec, g.Group)
 	}
 	referrers := it.Referrers
 	for _, c := range Content(rec) {
@@ -110,11 +110,11 @@ func checkSize(rec *catalogv1.Record, r *catalogv1.Rollout) *Refusal {
 	for _, g := range r.Groups {
 		paths += len(g.Group)
 	}
-	most := maxReleases - 4
+	limit := maxReleases - 4
 	if r.Plan.AllGroups {
-		most = maxReleases - 1
+		limit = maxReleases - 1
 	}
-	if kept > most || paths > maxReleasePaths-maxText {
+	if kept > limit || paths > maxReleasePaths-maxText {
 		return refuse(ErrInvalid, "%s already has %d different releases, which is the maximum: promote one "+
 			"of them to all groups first", RefOf(rec), kept-1)
 	}
@@ -198,8 +198,8 @@ func (e *edit) removeLayers(r *catalogv1.Rollout) {
 		}
 		rec.Releases = slices.DeleteFunc(rec.Releases, func(l *layer) bool { return l.Rollout == r.Id })
 		e.updateBefore(rec)
-		if keeper := e.readRollout(it.SupersededBy); it.Shared && keeper.GetSettled() {
-			e.fold(rec, keeper)
+		if successor := e.readRollout(it.SupersededBy); it.Shared && successor.GetSettled() {
+			e.fold(rec, successor)
 		}
 	}
 }
@@ -215,7 +215,7 @@ func (e *edit) updateBefore(rec *catalogv1.Record) {
 		i := slices.IndexFunc(r.Items, func(it *catalogv1.RolloutItem) bool { return itemRef(it) == RefOf(rec) })
 		below := e.below(r, r.Items[i])
 		for _, g := range r.Groups {
-			g.Before[i] = shownDigest(below, g.Group)
+			g.Before[i] = servedDigest(below, g.Group)
 		}
 	}
 }

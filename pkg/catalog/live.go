@@ -119,7 +119,7 @@ func (n *Newest) SparedSince(repo string, revision uint64) map[string]bool {
 
 // tagsAmong is Tags for some records of a repository.
 func (n *Newest) tagsAmong(records []*catalogv1.Record, selects func(string) bool) *keep.Repository {
-	var shown []*catalogv1.Record
+	var served []*catalogv1.Record
 	pinned := map[string]bool{} // by short digest
 	for _, rec := range records {
 		if IsPin(rec) {
@@ -127,13 +127,13 @@ func (n *Newest) tagsAmong(records []*catalogv1.Record, selects func(string) boo
 		}
 		selected := selects == nil || selects(rec.Tag)
 		if selected && IsRelease(rec.Tag) && ShownBy(rec, n.group) != "" {
-			shown = append(shown, rec)
+			served = append(served, rec)
 		}
 	}
-	slices.SortFunc(shown, CompareAge)
+	slices.SortFunc(served, CompareAge)
 
-	tags := make([]keep.Tag, len(shown))
-	for i, rec := range shown {
+	tags := make([]keep.Tag, len(served))
+	for i, rec := range served {
 		image := ShownBy(rec, n.group)
 		tags[i] = keep.Tag{
 			Name: rec.Tag, Image: image, Promoted: promotedAt(rec), Released: releasedAt(rec, n.group),

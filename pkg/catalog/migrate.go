@@ -117,11 +117,11 @@ func ObstacleOf(g *catalogv1.RolloutGroup) catalogv1.Obstacle {
 	if g.GetObstacle() != catalogv1.Obstacle_OBSTACLE_UNSPECIFIED {
 		return g.Obstacle
 	}
-	return obstacleFromText(g.GetReason())
+	return blockerFromText(g.GetReason())
 }
 
-// obstacleFromText reads a group's reason as releases up to 0.3.0 do.
-func obstacleFromText(reason string) catalogv1.Obstacle {
+// blockerFromText reads a group's reason as releases up to 0.3.0 do.
+func blockerFromText(reason string) catalogv1.Obstacle {
 	switch {
 	case strings.HasPrefix(reason, WaitsForBudget):
 		return catalogv1.Obstacle_OBSTACLE_BUDGET

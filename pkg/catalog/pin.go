@@ -26,7 +26,7 @@ func LacksGroups(rec *catalogv1.Record, want *catalogv1.Pin) bool {
 	if want.GetAllGroups() {
 		return rec.GetDeleted()
 	}
-	return slices.ContainsFunc(want.GetGroups(), func(g string) bool { return shownDigest(rec, g) == "" })
+	return slices.ContainsFunc(want.GetGroups(), func(g string) bool { return servedDigest(rec, g) == "" })
 }
 
 // checkPinTarget refuses to give the tag of a pin another image.
@@ -50,7 +50,7 @@ func (e *edit) pin(held *catalogv1.Record, p *catalogv1.Publish) *Refusal {
 	if end := PinnedUntil(held); IsPin(held) && (end == nil || until != nil && !end.AsTime().Before(until.AsTime())) {
 		until = end // a pin is never shortened
 	}
-	if shownDigest(held, p.Group) == "" {
+	if servedDigest(held, p.Group) == "" {
 		if err := e.push(held, p); err != nil {
 			return err
 		}

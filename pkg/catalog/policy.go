@@ -108,12 +108,12 @@ func validatePolicies(list []*catalogv1.Policy) *Refusal {
 }
 
 // validateDuration checks a duration, which may be absent, against its bounds.
-func validateDuration(where string, d *durationpb.Duration, least, most time.Duration) *Refusal {
+func validateDuration(where string, d *durationpb.Duration, minimum, maximum time.Duration) *Refusal {
 	if d != nil && !d.IsValid() {
 		return refuse(ErrInvalid, "%s: %d s %d ns is not a valid duration", where, d.Seconds, d.Nanos)
 	}
-	if v := d.AsDuration(); v < least || v > most {
-		return refuse(ErrInvalid, "%s: %v is not between %v and %v", where, v, least, most)
+	if v := d.AsDuration(); v < minimum || v > maximum {
+		return refuse(ErrInvalid, "%s: %v is not between %v and %v", where, v, minimum, maximum)
 	}
 	return nil
 }

@@ -95,7 +95,7 @@ func (m *Machine) publish(p *catalogv1.Publish, actor string) ([]Ref, *Refusal) 
 	e := m.edit(actor)
 	if p.Pin != nil && m.level >= feature.Lifecycle {
 		err = e.pin(held, p)
-	} else if held != nil && shownDigest(held, p.Group) == p.Target.Digest && !m.widens(held, p) &&
+	} else if held != nil && servedDigest(held, p.Group) == p.Target.Digest && !m.widens(held, p) &&
 		!Optional(Project(held, p.Group)) {
 		err = e.addReferrers(e.record(ref), p)
 		if len(resolved) > 0 && err != nil && err.Kind == ErrUnchanged {
@@ -116,7 +116,7 @@ func (m *Machine) publish(p *catalogv1.Publish, actor string) ([]Ref, *Refusal) 
 		listIndexes(rec, held, p)
 		e.endPurges(held, p)
 	}
-	if same := held != nil && shownDigest(held, p.Group) == p.Target.Digest; !unchanged && (!same || len(resolved) == 0) {
+	if same := held != nil && servedDigest(held, p.Group) == p.Target.Digest; !unchanged && (!same || len(resolved) == 0) {
 		rec.Origin, rec.Traceparent = p.Origin, p.Traceparent
 	}
 	if err := tooManyReferrers(ref, rec); err != nil {
@@ -201,7 +201,7 @@ func (e *edit) push(held *catalogv1.Record, p *catalogv1.Publish) *Refusal {
 	rec.Releases = slices.DeleteFunc(rec.Releases, func(rel *catalogv1.Release) bool {
 		return rel.Rollout == ""
 	})
-	if shownDigest(rec, p.Group) == p.Target.Digest && releaseOf(rec, p.Group) == nil {
+	if servedDigest(rec, p.Group) == p.Target.Digest && releaseOf(rec, p.Group) == nil {
 		rec.Referrers = unite(rec.Referrers, p.Referrers) // a push of the base
 		return nil
 	}

@@ -140,7 +140,7 @@ func (e *edit) addCandidates(held, from *catalogv1.Record, chosen *catalogv1.Dec
 	history := e.m.recoveryHistory()
 	for _, l := range from.Releases {
 		digest := l.Target.GetDigest()
-		isNew := held == nil || !slices.Contains(shownDigests(held), digest)
+		isNew := held == nil || !slices.Contains(servedDigests(held), digest)
 		if isNew || history.Compare(history.Decided(held, digest), chosen) < 0 {
 			e.decide(ref, &catalogv1.Decision{Digest: digest, Epoch: chosen.Epoch, Revision: chosen.Revision})
 		}

@@ -72,7 +72,7 @@ func Within(rec *catalogv1.Record, group string) *catalogv1.Record {
 }
 
 // ShownBy returns the digest that a group should have for a record, as in Project; empty: none.
-func ShownBy(rec *catalogv1.Record, group string) string { return shownDigest(rec, group) }
+func ShownBy(rec *catalogv1.Record, group string) string { return servedDigest(rec, group) }
 
 // Content returns what any group may have for a record: the base and every release, each digest once. Every
 // site whose scope includes the ref keeps all of it, with hold tags if the ref itself has something else. The

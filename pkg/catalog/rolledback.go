@@ -13,19 +13,19 @@ const RolledBackRefuse = "refuse"
 // refused the image. It returns nil if there is none, or if the image has since succeeded in the same groups. If
 // the rollout is no longer kept, the result has only its ID and what happened.
 func (s *Snapshot) RolledBack(digest string) *catalogv1.Rollout {
-	return s.lastFault(digest, func(r *catalogv1.Rollout) bool { return UndoneOf(r) != nil || RefusedBy(r) != nil })
+	return s.lastFailure(digest, func(r *catalogv1.Rollout) bool { return UndoneOf(r) != nil || RefusedBy(r) != nil })
 }
 
 // rolledBack ignores gates, since policies have always done so.
 func (s *state) rolledBack(digest string) *catalogv1.Rollout {
-	return s.lastFault(digest, func(r *catalogv1.Rollout) bool { return UndoneOf(r) != nil })
+	return s.lastFailure(digest, func(r *catalogv1.Rollout) bool { return UndoneOf(r) != nil })
 }
 
-// lastFault returns the last rollout with an image that has a fault; nil if the image succeeded in as many groups since.
-func (s *state) lastFault(digest string, fault func(*catalogv1.Rollout) bool) *catalogv1.Rollout {
+// lastFailure returns the last rollout with an image that has a fault; nil if the image succeeded in as many groups since.
+func (s *state) lastFailure(digest string, failed func(*catalogv1.Rollout) bool) *catalogv1.Rollout {
 	var decided, succeeded []*catalogv1.Rollout
 	s.rollouts.Scan(func(r *catalogv1.Rollout) bool {
-		if fault(r) && s.brought(r, digest) || r.Phase == RolloutSucceeded && changes(r, digest) {
+		if failed(r) && s.brought(r, digest) || r.Phase == RolloutSucceeded && changes(r, digest) {
 			decided = append(decided, r)
 		}
 		return true
@@ -33,13 +33,13 @@ func (s *state) lastFault(digest string, fault func(*catalogv1.Rollout) bool) *c
 	slices.SortStableFunc(decided, func(a, b *catalogv1.Rollout) int { return b.Started.AsTime().Compare(a.Started.AsTime()) })
 	for _, r := range decided {
 		switch {
-		case !fault(r):
+		case !failed(r):
 			succeeded = append(succeeded, r)
 		case !outdone(r, digest, succeeded):
 			return r
 		}
 	}
-	return s.undoneImage(digest, fault, succeeded)
+	return s.undoneImage(digest, failed, succeeded)
 }
 
 // outdone reports whether a later rollout brought an image of r to the same refs again, in all groups of r or in

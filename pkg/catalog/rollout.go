@@ -132,7 +132,7 @@ func (s *Snapshot) Changes(p *catalogv1.Plan, it *catalogv1.RolloutItem) bool {
 	}
 	for _, w := range p.GetWaves() {
 		for _, g := range w.GetGroups() {
-			if shownDigest(rec, g) != it.GetTarget().GetDigest() {
+			if servedDigest(rec, g) != it.GetTarget().GetDigest() {
 				return true
 			}
 		}

@@ -25,8 +25,8 @@ type observed struct {
 	// window reports whether the window of the wave with this index is open.
 	window bool
 	wave   uint32
-	// root is set if a root observed this, and not for an operator's command.
-	root bool
+	// byLeader is set if a root observed this, and not for an operator's command.
+	byLeader bool
 }
 
 // walk advances one rollout as far as possible.
@@ -210,7 +210,7 @@ func (a *walk) run(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 // its window again if that has closed and no group is under way. Only a root can see that a window is closed.
 func (current) showWindow(a *walk, w *catalogv1.RolloutWave, open bool) bool {
 	switch {
-	case !open && !a.root:
+	case !open && !a.byLeader:
 		return false
 	case !open && a.underWay() == 0:
 		return a.enter(w, WaveAwaitingWindow)

@@ -86,7 +86,7 @@ func (a *walk) measuring(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 // They are measured again when it opens.
 func (a *walk) forgetBaselines(w *catalogv1.RolloutWave, plan *catalogv1.Wave) {
 	for g := range a.groupsOf(a.r.Wave) {
-		if g.Attempts > 0 || !a.root {
+		if g.Attempts > 0 || !a.byLeader {
 			return
 		}
 	}

@@ -174,20 +174,20 @@ func b2i(b bool) int {
 // set sets the phase of a group, with a reason that names no obstacle. It reports whether the phase changed.
 func (e *edit) set(g *catalogv1.RolloutGroup, phase string, reason *storedtext.Text) bool {
 	g.Reason, g.Why = e.store(reason, maxReason)
-	e.rules.setObstacle(g, catalogv1.Obstacle_OBSTACLE_NONE)
+	e.rules.setBlocker(g, catalogv1.Obstacle_OBSTACLE_NONE)
 	return e.setPhase(g, phase)
 }
 
 // setObserved is set with the reason and the obstacle of an observation.
 func (e *edit) setObserved(g *catalogv1.RolloutGroup, phase string, o *catalogv1.ObservedGroup) bool {
 	g.Reason, g.Why = e.store(observedReason(o), maxReason)
-	e.rules.setObstacle(g, o.Obstacle)
+	e.rules.setBlocker(g, o.Obstacle)
 	return e.setPhase(g, phase)
 }
 
-func (current) setObstacle(g *catalogv1.RolloutGroup, o catalogv1.Obstacle) { g.Obstacle = o }
+func (current) setBlocker(g *catalogv1.RolloutGroup, o catalogv1.Obstacle) { g.Obstacle = o }
 
-func (current) obstacle(g *catalogv1.RolloutGroup) catalogv1.Obstacle { return ObstacleOf(g) }
+func (current) blocker(g *catalogv1.RolloutGroup) catalogv1.Obstacle { return ObstacleOf(g) }
 
 // setPhase is set for a group that keeps its reason and its obstacle.
 func (e *edit) setPhase(g *catalogv1.RolloutGroup, phase string) bool {

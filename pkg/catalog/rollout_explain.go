@@ -44,7 +44,7 @@ func (s *state) whyFinal(r *catalogv1.Rollout) string {
 	if len(r.Items) == 0 {
 		return s.changedNothing(r)
 	}
-	before, added, faulty := s.shownBefore(r)
+	before, added, onlyRolledBack := s.servedBefore(r)
 	instead := ""
 	if len(before) > 0 {
 		instead += "; promote what was shown before instead" + listed(before)
@@ -52,7 +52,7 @@ func (s *state) whyFinal(r *catalogv1.Rollout) string {
 	if len(added) > 0 {
 		instead += "; remove what was new with 'fanoutctl unpublish'" + listed(added)
 	}
-	if instead == "" && faulty {
+	if instead == "" && onlyRolledBack {
 		instead = "; promote a fixed image instead"
 	}
 	by := r.SupersededBy
@@ -75,10 +75,10 @@ func (s *state) whyFinal(r *catalogv1.Rollout) string {
 		" that ended" + instead
 }
 
-// shownBefore returns what most groups had before a rollout, as arguments for a promotion, and the refs that were
+// servedBefore returns what most groups had before a rollout, as arguments for a promotion, and the refs that were
 // new and can be removed. It ignores the rollout's own image, which headquarters may have shown since its push. It
 // also ignores images that were rolled back, and sets faulty if a ref had only such images.
-func (s *state) shownBefore(r *catalogv1.Rollout) (before, added []string, faulty bool) {
+func (s *state) servedBefore(r *catalogv1.Rollout) (before, added []string, onlyRolledBack bool) {
 	for i, it := range r.Items {
 		count := map[string]int{}
 		for _, g := range r.Groups {
@@ -98,12 +98,12 @@ func (s *state) shownBefore(r *catalogv1.Rollout) (before, added []string, fault
 		case usual != "":
 			before = append(before, itemRef(it).String()+"@"+usual)
 		case known:
-			faulty = true
+			onlyRolledBack = true
 		case s.onlyFrom(r, i):
 			added = append(added, itemRef(it).String())
 		}
 	}
-	return before, added, faulty
+	return before, added, onlyRolledBack
 }
 
 // broughtBefore returns the last other rollout that brought one of r's images; nil if there is none.
@@ -128,7 +128,7 @@ func (s *state) changedNothing(r *catalogv1.Rollout) string {
 		return fmt.Sprintf("it changed nothing: all groups had its images before; roll back %s instead", last.Id)
 	}
 	if last != nil {
-		if before, _, _ := s.shownBefore(last); len(before) > 0 {
+		if before, _, _ := s.servedBefore(last); len(before) > 0 {
 			return fmt.Sprintf("it changed nothing: all groups had its images before; promote what was shown before instead%s", listed(before))
 		}
 	}
@@ -141,7 +141,7 @@ func (s *state) onlyFrom(r *catalogv1.Rollout, i int) bool {
 	ref, digest := itemRef(r.Items[i]), r.Items[i].Target.GetDigest()
 	rec, _ := s.get(ref)
 	if !slices.ContainsFunc(r.Groups, func(g *catalogv1.RolloutGroup) bool {
-		return g.Before[i] == "" && shownDigest(rec, g.Group) == digest
+		return g.Before[i] == "" && servedDigest(rec, g.Group) == digest
 	}) {
 		return false
 	}
@@ -158,9 +158,9 @@ func (s *state) onlyFrom(r *catalogv1.Rollout, i int) bool {
 
 // listed returns the end of a sentence that names the first of some refs.
 func listed(refs []string) string {
-	const most = 3
-	if len(refs) > most {
-		return ": " + strings.Join(refs[:most], " ") + " …"
+	const limit = 3
+	if len(refs) > limit {
+		return ": " + strings.Join(refs[:limit], " ") + " …"
 	}
 	return ": " + strings.Join(refs, " ")
 }

@@ -36,7 +36,7 @@ func (m *Machine) observeRollout(o *catalogv1.ObserveRollout) ([]Ref, *Refusal) 
 	before := groupStatesOf(r)
 	e.rules.takeIn(e, r, o.Joined)
 	saw := observed{groups: map[string]*catalogv1.ObservedGroup{}, seen: min(o.Seen, r.Version),
-		window: o.WindowOpen, wave: r.Wave, root: true}
+		window: o.WindowOpen, wave: r.Wave, byLeader: true}
 	for _, g := range o.Groups {
 		saw.groups[g.Group] = g
 	}
@@ -124,8 +124,8 @@ func DeadlineCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	return deadlineCounts(r, g, ObstacleOf(g))
 }
 
-func deadlineCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, obstacle catalogv1.Obstacle) bool {
-	if obstacle == catalogv1.Obstacle_OBSTACLE_BUDGET || g.GetAwaited() {
+func deadlineCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, blocker catalogv1.Obstacle) bool {
+	if blocker == catalogv1.Obstacle_OBSTACLE_BUDGET || g.GetAwaited() {
 		return false
 	}
 	isCurrent := !Ended(r) && !isBack(r) && g.GetWave() == r.GetWave()
@@ -146,7 +146,7 @@ func deadlineCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, obstacle ca
 // whose clock is behind would wait that much longer.
 func (e *edit) addGroupTime(r *catalogv1.Rollout, elapsed time.Duration) {
 	for _, g := range r.Groups {
-		if elapsed > 0 && deadlineCounts(r, g, e.rules.obstacle(g)) {
+		if elapsed > 0 && deadlineCounts(r, g, e.rules.blocker(g)) {
 			g.Waited = addElapsed(g.Waited, elapsed)
 		}
 		if g.Phase == GroupSucceeded && running.AwaitsHealth(r, g) {

@@ -134,7 +134,7 @@ func adopt(x *catalogv1.Rollout, ref Ref, below *catalogv1.Record) {
 	x.Items = append(x.Items, x.Unchanged[i])
 	x.Unchanged = slices.Delete(x.Unchanged, i, i+1)
 	for _, g := range x.Groups {
-		g.Before = append(g.Before, shownDigest(below, g.Group))
+		g.Before = append(g.Before, servedDigest(below, g.Group))
 	}
 }
 

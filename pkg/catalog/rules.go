@@ -15,8 +15,8 @@ import (
 type rules interface {
 	// These changed at level 6.
 	addStep(*catalogv1.Rollout, *catalogv1.RolloutStep) // and at level 4
-	setObstacle(*catalogv1.RolloutGroup, catalogv1.Obstacle)
-	obstacle(*catalogv1.RolloutGroup) catalogv1.Obstacle
+	setBlocker(*catalogv1.RolloutGroup, catalogv1.Obstacle)
+	blocker(*catalogv1.RolloutGroup) catalogv1.Obstacle
 
 	// These changed at level 4.
 	setCover(*catalogv1.RolloutItem, *catalogv1.Cover)

@@ -13,8 +13,8 @@ func (l level5) addStep(r *catalogv1.Rollout, s *catalogv1.RolloutStep) {
 	l.current.addStep(r, s)
 }
 
-func (level5) setObstacle(*catalogv1.RolloutGroup, catalogv1.Obstacle) {}
+func (level5) setBlocker(*catalogv1.RolloutGroup, catalogv1.Obstacle) {}
 
-func (level5) obstacle(g *catalogv1.RolloutGroup) catalogv1.Obstacle {
-	return obstacleFromText(g.Reason)
+func (level5) blocker(g *catalogv1.RolloutGroup) catalogv1.Obstacle {
+	return blockerFromText(g.Reason)
 }

@@ -47,10 +47,10 @@ func (s *state) archivedOutline(id string) *catalogv1.Rollout {
 	return r
 }
 
-// undoneImage is lastFault for the rollouts that are no longer stored whole. succeeded has later rollouts that
+// undoneImage is lastFailure for the rollouts that are no longer stored whole. succeeded has later rollouts that
 // succeeded with the image.
 func (s *state) undoneImage(
-	digest string, fault func(*catalogv1.Rollout) bool, succeeded []*catalogv1.Rollout,
+	digest string, failed func(*catalogv1.Rollout) bool, succeeded []*catalogv1.Rollout,
 ) *catalogv1.Rollout {
 	for _, x := range slices.Backward(s.undone) {
 		if x.Digest != digest {
@@ -62,11 +62,11 @@ func (s *state) undoneImage(
 			r.Waves = []*catalogv1.RolloutWave{{Name: x.Wave, Reason: x.Undone.Reason, Gates: []*catalogv1.RolloutGate{{Result: GateFailed}}}}
 		}
 		if at := s.archivedAt(x.Rollout); at >= 0 {
-			if whole, err := Unarchive(s.archived[at]); err == nil && fault(whole) {
+			if whole, err := Unarchive(s.archived[at]); err == nil && failed(whole) {
 				r = whole
 			}
 		}
-		if fault(r) && !outdone(r, digest, succeeded) {
+		if failed(r) && !outdone(r, digest, succeeded) {
 			return r
 		}
 	}

@@ -88,14 +88,14 @@ func parse(name string, data []byte, lookup func(string) (string, bool)) (*Confi
 	if len(data) > MaxBytes {
 		return nil, nil, fmt.Errorf("%s: is larger than %d bytes; check that this is the right file", name, MaxBytes)
 	}
-	text, flaw := textfile.Decode(data)
-	if flaw != nil {
-		return nil, nil, fmt.Errorf("%s:%d: %s", name, flaw.Line, flaw.Text)
+	text, invalid := textfile.Decode(data)
+	if invalid != nil {
+		return nil, nil, fmt.Errorf("%s:%d: %s", name, invalid.Line, invalid.Text)
 	}
 	c, v, err := parseText(name, text, lookup)
 	if err != nil {
-		if flaw := textfile.Suspect(text); flaw != nil { // it comes first, because it can be the cause of the other errors
-			err = errors.Join(fmt.Errorf("%s:%d: %s", name, flaw.Line, flaw.Text), err)
+		if invalid := textfile.Suspect(text); invalid != nil { // it comes first, because it can be the cause of the other errors
+			err = errors.Join(fmt.Errorf("%s:%d: %s", name, invalid.Line, invalid.Text), err)
 		}
 		return nil, nil, err
 	}
@@ -109,13 +109,13 @@ func parseText(name string, data []byte, lookup func(string) (string, bool)) (*C
 	}
 	var doc yaml.Node
 	if err := yaml.Unmarshal(data, &doc); err != nil {
-		if flaw := textfile.Unquoted(data); flaw != nil {
-			return nil, nil, fmt.Errorf("%s:%d: is not valid YAML: %s", name, flaw.Line, flaw.Text)
+		if invalid := textfile.Unquoted(data); invalid != nil {
+			return nil, nil, fmt.Errorf("%s:%d: is not valid YAML: %s", name, invalid.Line, invalid.Text)
 		}
 		return nil, nil, decodeError(name, &doc, err)
 	}
-	if flaw := textfile.Undecodable(&doc); flaw != nil {
-		return nil, nil, fmt.Errorf("%s:%d: %s", name, flaw.Line, flaw.Text)
+	if invalid := textfile.Undecodable(&doc); invalid != nil {
+		return nil, nil, fmt.Errorf("%s:%d: %s", name, invalid.Line, invalid.Text)
 	}
 	c := defaults()
 	dec := yaml.NewDecoder(bytes.NewReader(respell(data, &doc)))

@@ -152,12 +152,12 @@ func Trusted(certs []*x509.Certificate) []*x509.Certificate {
 
 // Adopt returns the authorities that a site trusts after an agent told it about some: of those that sites trust,
 // the ones that it trusts already, and the ones that these have signed, directly or through others.
-func Adopt(told, trusted []*x509.Certificate) []*x509.Certificate {
+func Adopt(received, trusted []*x509.Certificate) []*x509.Certificate {
 	keys := map[string]bool{}
-	for _, c := range append(signedBy(told, trusted), trusted...) {
+	for _, c := range append(signedBy(received, trusted), trusted...) {
 		keys[string(KeySum(c))] = true
 	}
-	return slices.DeleteFunc(Trusted(told), func(c *x509.Certificate) bool { return !keys[string(KeySum(c))] })
+	return slices.DeleteFunc(Trusted(received), func(c *x509.Certificate) bool { return !keys[string(KeySum(c))] })
 }
 
 // EncodePEM returns the content of a file with certificates.

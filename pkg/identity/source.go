@@ -158,7 +158,7 @@ func (s *Source) Authorities() []*x509.Certificate {
 
 // Renew replaces the certificate by one for the same key and ID, and the authorities by those of told that the
 // current ones have signed: see Adopt. Both are written to their files.
-func (s *Source) Renew(chain, told []*x509.Certificate) error {
+func (s *Source) Renew(chain, received []*x509.Certificate) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	id, td, err := CertID(chain[0])
@@ -169,7 +169,7 @@ func (s *Source) Renew(chain, told []*x509.Certificate) error {
 	if id != s.cur.id || td != s.cur.td.Name() || !ok || !own.Equal(s.cur.cert.Leaf.PublicKey) {
 		return fmt.Errorf("renewing certificate: the new one, for %s of %s, has another name or key", id, td)
 	}
-	next := Adopt(told, s.cur.bundle.X509Authorities())
+	next := Adopt(received, s.cur.bundle.X509Authorities())
 	now := timeFor(s.files.Env, chain[0])
 	for _, bundle := range []*x509bundle.Bundle{s.cur.bundle, x509bundle.FromX509Authorities(s.cur.td, next)} {
 		if err := verifyChain(chain, bundle, now); err != nil {

@@ -21,7 +21,7 @@ import (
 // certificate is the verified certificate in an answer.
 type certificate struct {
 	chain       []*x509.Certificate
-	told        []*x509.Certificate // the authorities in the answer
+	received    []*x509.Certificate // the authorities in the answer
 	trusted     []*x509.Certificate // those of them that the token vouches for
 	trustDomain string
 }
@@ -32,12 +32,12 @@ func (e *Enrollment) verify(res *joinv1.JoinResponse, want identity.ID, key cryp
 	if err != nil {
 		return nil, fmt.Errorf("reading the certificate: %w", err)
 	}
-	told, err := ParseChain(res.GetAuthorities())
+	received, err := ParseChain(res.GetAuthorities())
 	if err != nil {
 		return nil, fmt.Errorf("reading the authorities: %w", err)
 	}
 	// The answer came through other agents: it counts only if an authority that the token names has signed it.
-	id, td, err := identity.VerifyPinned(slices.Concat(chain, told), e.Authorities)
+	id, td, err := identity.VerifyPinned(slices.Concat(chain, received), e.Authorities)
 	if err != nil {
 		return nil, fmt.Errorf("the certificate in the answer can't be used: %w", err)
 	}
@@ -47,10 +47,10 @@ func (e *Enrollment) verify(res *joinv1.JoinResponse, want identity.ID, key cryp
 	if own, ok := key.Public().(*ecdsa.PublicKey); !ok || !own.Equal(chain[0].PublicKey) {
 		return nil, errors.New("the certificate in the answer is for another key")
 	}
-	trusted := identity.Adopt(told, slices.DeleteFunc(slices.Clone(told), func(c *x509.Certificate) bool {
+	trusted := identity.Adopt(received, slices.DeleteFunc(slices.Clone(received), func(c *x509.Certificate) bool {
 		return !slices.ContainsFunc(e.Authorities, func(sum []byte) bool { return bytes.Equal(sum, identity.KeySum(c)) })
 	}))
-	return &certificate{chain, told, trusted, td}, nil
+	return &certificate{chain, received, trusted, td}, nil
 }
 
 func (c *certificate) write(dir string) error {

@@ -232,12 +232,12 @@ func (e *Enrollment) write(file string, key crypto.Signer, res *joinv1.JoinRespo
 		s.Authority = filepath.Join(s.Dir, AuthorityDir) // the agent gets it from another member
 		s.Lifetime = res.GetCertificateLifetime().AsDuration()
 	}
-	if root := res.GetTrustRoot(); len(root) > 0 {
-		if err := identity.VerifySigned(slices.Concat(cert.chain, cert.told), root, res.GetTrustSignature()); err != nil {
+	if rootKey := res.GetTrustRoot(); len(rootKey) > 0 {
+		if err := identity.VerifySigned(slices.Concat(cert.chain, cert.received), rootKey, res.GetTrustSignature()); err != nil {
 			return fmt.Errorf("the root key for signed records: %w", err)
 		}
 		s.Trust = TrustRootFile
-		if err := atomicfile.Replace(filepath.Join(s.Dir, TrustRootFile), root, 0o600); err != nil {
+		if err := atomicfile.Replace(filepath.Join(s.Dir, TrustRootFile), rootKey, 0o600); err != nil {
 			return err
 		}
 	}
@@ -258,7 +258,7 @@ func (e *Enrollment) write(file string, key crypto.Signer, res *joinv1.JoinRespo
 		return err
 	}
 	// Their files come after the site's own, since they take only names that are free.
-	if err := s.takeCommonKeys(key, slices.Concat(cert.chain, cert.told), res); err != nil {
+	if err := s.takeCommonKeys(key, slices.Concat(cert.chain, cert.received), res); err != nil {
 		return fmt.Errorf("the configuration that the members of headquarters have in common: %w", err)
 	}
 	text, err := s.Config()

@@ -29,8 +29,8 @@ func parseAccess(src *source, data []byte) (*catalogv1.Access, error) {
 	if !ok {
 		return nil, src.err()
 	}
-	if flaw := textfile.Oversized(doc.node); flaw != nil { // the limits of its lists allow millions of entries
-		src.fail(flaw.Line, "", "%s", flaw.Text)
+	if invalid := textfile.Oversized(doc.node); invalid != nil { // the limits of its lists allow millions of entries
+		src.fail(invalid.Line, "", "%s", invalid.Text)
 		return nil, src.err()
 	}
 	a := &catalogv1.Access{}
@@ -174,7 +174,7 @@ func (o object) patterns(key, fix string, required bool) []string {
 func (v value) boolean() bool {
 	on, ok := textfile.Boolean(v.node.Value)
 	if !ok {
-		v.fail("%s is neither true nor false; write one of them", v.shown())
+		v.fail("%s is neither true nor false; write one of them", v.display())
 	}
 	return on
 }

@@ -164,7 +164,7 @@ func (r *budgetReader) period(v value) *catalogv1.RatePeriod {
 	if rate, found := o.need("rate", fix); found {
 		var err error
 		if rate.node.Kind != yaml.ScalarNode || isNull(rate.node) {
-			rate.fail("%s is not a rate; %s", rate.shown(), fix)
+			rate.fail("%s is not a rate; %s", rate.display(), fix)
 		} else if p.Rate, err = r.rates(rate.node.Value); err != nil {
 			rate.fail("%v", err)
 		}
@@ -187,7 +187,7 @@ func (v value) weekdays() (bits uint32) {
 		}
 		from, to := day(first), day(last)
 		if from < 0 || to < 0 {
-			item.fail("%s is not a day of the week; %s", item.shown(), fix)
+			item.fail("%s is not a day of the week; %s", item.display(), fix)
 			continue
 		}
 		for i := range (to-from+7)%7 + 1 {
@@ -208,6 +208,6 @@ func (v value) minute(last int) uint32 {
 			return uint32(minute)
 		}
 	}
-	v.fail(`%s is not a time of day; write one from "00:00" to "%d:%02d"`, v.shown(), last/60, last%60)
+	v.fail(`%s is not a time of day; write one from "00:00" to "%d:%02d"`, v.display(), last/60, last%60)
 	return 0
 }

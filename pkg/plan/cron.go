@@ -198,10 +198,10 @@ func instant(wall time.Time, tz *time.Location) time.Time {
 	y, mo, d := wall.Date()
 	u := time.Date(y, mo, d, wall.Hour(), wall.Minute(), 0, 0, tz) // if this time is repeated or skipped, u is close to it
 	start, end := u.ZoneBounds()
-	switch shown := shows(u); {
-	case shown.After(wall):
+	switch displayed := shows(u); {
+	case displayed.After(wall):
 		return start
-	case shown.Before(wall):
+	case displayed.Before(wall):
 		return end
 	}
 	if start.IsZero() {

@@ -210,7 +210,7 @@ func (v value) query() string {
 	s := strings.TrimSpace(v.node.Value)
 	switch {
 	case v.node.Kind != yaml.ScalarNode || v.node.ShortTag() != "!!str":
-		v.fail("%s is not a string; write a query in PromQL, in quotes if necessary", v.shown())
+		v.fail("%s is not a string; write a query in PromQL, in quotes if necessary", v.display())
 	case s == "":
 		v.fail("is empty; write a query in PromQL")
 	case len(s) > maxQuery:
@@ -222,10 +222,10 @@ func (v value) query() string {
 }
 
 // number returns a whole number, or 0 if it is invalid.
-func (v value) number(least, most uint32) uint32 {
+func (v value) number(minimum, maximum uint32) uint32 {
 	n, err := strconv.ParseUint(v.node.Value, 10, 32)
-	if err != nil || v.node.Kind != yaml.ScalarNode || v.node.ShortTag() != "!!int" || n < uint64(least) || n > uint64(most) {
-		v.fail("%s is not a whole number from %d to %d; write one such as 5", v.shown(), least, most)
+	if err != nil || v.node.Kind != yaml.ScalarNode || v.node.ShortTag() != "!!int" || n < uint64(minimum) || n > uint64(maximum) {
+		v.fail("%s is not a whole number from %d to %d; write one such as 5", v.display(), minimum, maximum)
 		return 0
 	}
 	return uint32(n)

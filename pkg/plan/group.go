@@ -130,7 +130,7 @@ func readSubscribe(to *catalogv1.GroupValues, subscribe value) {
 	if v, found := o.get("keep"); found {
 		n, err := strconv.ParseUint(v.node.Value, 10, 32)
 		if err != nil || n > math.MaxInt32 || strconv.FormatUint(n, 10) != v.node.Value {
-			v.fail("%s is not a number of images; write one such as 3, or 0 for all", v.shown())
+			v.fail("%s is not a number of images; write one such as 3, or 0 for all", v.display())
 		}
 		to.Keep = proto.Uint32(uint32(n))
 	}

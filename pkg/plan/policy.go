@@ -99,8 +99,8 @@ func (v value) policy() *catalogv1.Policy {
 		p.Plan = d.name()
 	}
 	if d, found := o.get("maxFreeze"); found {
-		if most := d.duration(time.Minute, MaxTime); most > 0 {
-			p.MaxFreeze = durationpb.New(most)
+		if maxFreeze := d.duration(time.Minute, MaxTime); maxFreeze > 0 {
+			p.MaxFreeze = durationpb.New(maxFreeze)
 		}
 	}
 	return p

@@ -165,7 +165,7 @@ func validTag(s string) bool { return catalog.Ref{Repository: "a", Tag: s}.Valid
 func (v value) notes() string {
 	switch {
 	case v.node.Kind != yaml.ScalarNode || v.node.ShortTag() != "!!str":
-		v.fail("%s is not a string; write one, in quotes if necessary", v.shown())
+		v.fail("%s is not a string; write one, in quotes if necessary", v.display())
 	case len(v.node.Value) > MaxNotes:
 		v.fail("has %d bytes; at most %d are allowed", len(v.node.Value), MaxNotes)
 	default:

@@ -64,8 +64,8 @@ func (s *source) err() error {
 		return cmp.Or(cmp.Compare(a.line, b.line), strings.Compare(a.text, b.text))
 	})
 	var errs []error
-	if flaw := textfile.Suspect(s.text); flaw != nil && len(s.problems) > 0 {
-		errs = append(errs, fmt.Errorf("%s:%d: %s", s.name, flaw.Line, flaw.Text))
+	if invalid := textfile.Suspect(s.text); invalid != nil && len(s.problems) > 0 {
+		errs = append(errs, fmt.Errorf("%s:%d: %s", s.name, invalid.Line, invalid.Text))
 	}
 	for i, p := range s.problems {
 		if i == maxProblems {
@@ -85,9 +85,9 @@ func (s *source) documents(data []byte) []value {
 		s.fail(0, "", "is larger than %d bytes; check that this is the right file", MaxBytes)
 		return nil
 	}
-	text, flaw := textfile.Decode(data)
-	if flaw != nil {
-		s.fail(flaw.Line, "", "%s", flaw.Text)
+	text, invalid := textfile.Decode(data)
+	if invalid != nil {
+		s.fail(invalid.Line, "", "%s", invalid.Text)
 		return nil
 	}
 	s.text = text
@@ -100,8 +100,8 @@ func (s *source) documents(data []byte) []value {
 		}
 		if err != nil {
 			line, what := textfile.YAMLError(err)
-			if flaw := textfile.Unquoted(text); flaw != nil {
-				line, what = flaw.Line, flaw.Text
+			if invalid := textfile.Unquoted(text); invalid != nil {
+				line, what = invalid.Line, invalid.Text
 			}
 			s.fail(line, "", "is not valid YAML: %s", what)
 			return nil

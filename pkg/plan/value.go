@@ -58,8 +58,8 @@ func (v value) below(name string) string {
 	return v.key + "." + name
 }
 
-// shown returns the value for use in errors.
-func (v value) shown() string {
+// display returns the value for use in errors.
+func (v value) display() string {
 	switch {
 	case v.node.Kind == yaml.MappingNode:
 		return "a mapping"
@@ -85,7 +85,7 @@ func (v value) pairs(fix string) ([]pair, bool) {
 		return nil, false
 	}
 	if v.node.Kind != yaml.MappingNode {
-		v.fail("%s is not a mapping; %s", v.shown(), fix)
+		v.fail("%s is not a mapping; %s", v.display(), fix)
 		return nil, false
 	}
 	if n := len(v.node.Content) / 2; n > maxKeys {
@@ -160,20 +160,20 @@ func (o object) need(name, fix string) (value, bool) {
 }
 
 // list returns the entries of a list, of which there must be at least one and at most most.
-func (v value) list(most int, fix string) ([]value, bool) {
+func (v value) list(limit int, fix string) ([]value, bool) {
 	if v.src.full() {
 		return nil, false
 	}
 	if v.node.Kind != yaml.SequenceNode {
-		v.fail("%s is not a list; %s", v.shown(), fix)
+		v.fail("%s is not a list; %s", v.display(), fix)
 		return nil, false
 	}
 	switch n := len(v.node.Content); {
 	case n == 0:
 		v.fail("is empty; %s", fix)
 		return nil, false
-	case n > most:
-		v.fail("has %d entries; at most %d are allowed", n, most)
+	case n > limit:
+		v.fail("has %d entries; at most %d are allowed", n, limit)
 		return nil, false
 	}
 	out := make([]value, 0, len(v.node.Content))
@@ -187,7 +187,7 @@ func (v value) list(most int, fix string) ([]value, bool) {
 func (v value) text() (string, bool) {
 	switch {
 	case v.node.Kind != yaml.ScalarNode || v.node.ShortTag() != "!!str":
-		v.fail("%s is not a string; write one, in quotes if necessary", v.shown())
+		v.fail("%s is not a string; write one, in quotes if necessary", v.display())
 		return "", false
 	case v.empty():
 		v.fail("is empty; write a value")
@@ -205,8 +205,8 @@ func (v value) empty() bool {
 }
 
 // texts returns the strings of a list without duplicates. Invalid entries are omitted.
-func (v value) texts(most int, fix string) []value {
-	items, _ := v.list(most, fix)
+func (v value) texts(limit int, fix string) []value {
+	items, _ := v.list(limit, fix)
 	var out []value
 	seen := map[string]int{}
 	for _, item := range items {
@@ -244,12 +244,12 @@ func (v value) oneOf(allowed ...string) string {
 }
 
 // duration returns a duration between least and most, or 0 if it is invalid.
-func (v value) duration(least, most time.Duration) time.Duration {
+func (v value) duration(minimum, maximum time.Duration) time.Duration {
 	if v.node.Kind != yaml.ScalarNode || v.node.ShortTag() != "!!str" && v.node.Value != "0" {
-		v.fail("%s is not a duration; write one such as 5m", v.shown())
+		v.fail("%s is not a duration; write one such as 5m", v.display())
 		return 0
 	}
-	d, err := parseDuration(v.node.Value, least, most)
+	d, err := parseDuration(v.node.Value, minimum, maximum)
 	if err != nil {
 		v.fail("%v", err)
 		return 0
@@ -257,13 +257,13 @@ func (v value) duration(least, most time.Duration) time.Duration {
 	return d
 }
 
-func parseDuration(s string, least, most time.Duration) (time.Duration, error) {
+func parseDuration(s string, minimum, maximum time.Duration) (time.Duration, error) {
 	d, err := duration.Parse(s)
 	switch {
 	case err != nil:
-		return 0, fmt.Errorf("%s is not a duration; write one such as 5m, at most %s", quote(s), short(most))
-	case d < least || d > most:
-		return 0, fmt.Errorf("%s is out of range; write a duration from %s to %s", s, short(least), short(most))
+		return 0, fmt.Errorf("%s is not a duration; write one such as 5m, at most %s", quote(s), short(maximum))
+	case d < minimum || d > maximum:
+		return 0, fmt.Errorf("%s is out of range; write a duration from %s to %s", s, short(minimum), short(maximum))
 	}
 	return d, nil
 }
@@ -285,15 +285,15 @@ var digits = regexp.MustCompile(`^\d+$`)
 // quantity returns a number of groups of at least least, or a percentage of at least leastPercent.
 func (v value) quantity(least, leastPercent uint32) (Quantity, bool) {
 	if v.node.Kind != yaml.ScalarNode {
-		v.fail("%s is neither a number nor a percentage; write one such as 4 or 25%%", v.shown())
+		v.fail("%s is neither a number nor a percentage; write one such as 4 or 25%%", v.display())
 		return Quantity{}, false
 	}
 	q, err := parseQuantity(v.node)
 	switch {
 	case err != nil && v.node.ShortTag() == "!!str" && digits.MatchString(v.node.Value):
-		v.fail("%s is a string; write the number without quotes", v.shown())
+		v.fail("%s is a string; write the number without quotes", v.display())
 	case err != nil:
-		v.fail("%s is neither a number of groups nor a percentage; write one such as 4 or 25%%", v.shown())
+		v.fail("%s is neither a number of groups nor a percentage; write one such as 4 or 25%%", v.display())
 	case q.Percent && (q.N < leastPercent || q.N > 100):
 		v.fail("%s is out of range; write a percentage from %d%% to 100%%", v.node.Value, leastPercent)
 	case !q.Percent && (q.N < least || q.N > maxGroups):

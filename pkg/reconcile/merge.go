@@ -324,18 +324,18 @@ func pushed(in Input, reason string) Verdict {
 
 func mergeTombstone(in Input) Verdict {
 	t, ours := in.Theirs, in.Ours.Digest
-	shown := ours == t.GetTarget().GetDigest() || slices.Contains(t.GetHistory(), ours)
+	wasServed := ours == t.GetTarget().GetDigest() || slices.Contains(t.GetHistory(), ours)
 	// A site that has already carried out this tombstone knows that the tag was set again later. A site that
 	// saw the tag missing before the tombstone does not.
 	obeyed := in.Base.Known && in.Base.Digest == "" && in.BaseRevision == t.GetRevision()
 	switch {
 	case in.Base.Known && in.Base.Digest == ours && in.BaseRevision > 0:
 		return verdict(Remove, "deleted at headquarters")
-	case in.Distrusted && shown:
+	case in.Distrusted && wasServed:
 		return verdict(Remove, "deleted at headquarters, before the registry was restored")
-	case in.Place == Below && !shown && !in.Base.Known && in.HistoryFull: // a live record would have replaced it, too
+	case in.Place == Below && !wasServed && !in.Base.Known && in.HistoryFull: // a live record would have replaced it, too
 		return drift(in.Drift.Changed, Remove, "deleted at headquarters")
-	case in.Place == Below && !shown:
+	case in.Place == Below && !wasServed:
 		return verdict(Foreign, "deleted at headquarters; the version here was never in the catalog")
 	case in.Place == Below && obeyed:
 		return drift(in.Drift.Changed, Remove, "set here after its deletion at headquarters")
@@ -343,7 +343,7 @@ func mergeTombstone(in Input) Verdict {
 		return verdict(Remove, "deleted at headquarters")
 	case obeyed:
 		return pushed(in, "pushed here after its deletion")
-	case shown && !in.surelyAfter(t.GetPublishedAt().AsTime()):
+	case wasServed && !in.surelyAfter(t.GetPublishedAt().AsTime()):
 		return verdict(Remove, "deleted at headquarters")
 	}
 	return pushed(in, "pushed here, deleted elsewhere")

@@ -22,7 +22,7 @@ type Order struct {
 
 // Waits reports whether the tag waits for older ones, and for how long at most; 0: until they are put. A fresh push does
 // not wait for a backlog.
-func (o Order) Waits() (waits bool, atMost time.Duration) {
+func (o Order) Waits() (waits bool, maxWait time.Duration) {
 	switch {
 	case !o.Behind, o.Urgent, o.Fresh && (!o.OldestFresh || o.Pending >= freshWait):
 		return false, 0

@@ -11,15 +11,15 @@ import (
 
 // disk performs all file operations. Each one has a label, so that a test can make exactly that one fail.
 type disk struct {
-	fault  func(op string) error
-	noSync bool
+	injectFailure func(op string) error
+	noSync        bool
 }
 
 func (d disk) check(op string) error {
-	if d.fault == nil {
+	if d.injectFailure == nil {
 		return nil
 	}
-	if err := d.fault(op); err != nil {
+	if err := d.injectFailure(op); err != nil {
 		return diskErr(fmt.Errorf("%s: %w", op, err))
 	}
 	return nil
@@ -91,7 +91,7 @@ type file struct {
 }
 
 func (f *file) readAt(p []byte, off int64) (int, error) {
-	if f.d.fault != nil {
+	if f.d.injectFailure != nil {
 		if err := f.d.check(f.op + ".read"); err != nil {
 			return 0, err
 		}
@@ -100,7 +100,7 @@ func (f *file) readAt(p []byte, off int64) (int, error) {
 }
 
 func (f *file) writeAt(p []byte, off int64) error {
-	if f.d.fault != nil {
+	if f.d.injectFailure != nil {
 		if err := f.d.check(f.op + ".write"); err != nil {
 			_, _ = f.f.WriteAt(p[:len(p)/2], off)
 			return err

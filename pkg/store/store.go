@@ -125,7 +125,7 @@ func Open(cfg Config) (_ *Store, err error) {
 	if boot == "" {
 		boot = rand.Text() // nothing is known about earlier boots, so each Open counts as a new one
 	}
-	s := &Store{dir: cfg.Dir, incarnation: cfg.Incarnation, disk: disk{fault: cfg.Fault, noSync: cfg.NoSync}}
+	s := &Store{dir: cfg.Dir, incarnation: cfg.Incarnation, disk: disk{injectFailure: cfg.Fault, noSync: cfg.NoSync}}
 	defer func() {
 		if err != nil {
 			s.closeDBs()

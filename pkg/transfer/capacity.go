@@ -129,14 +129,14 @@ func (s *scheduler) linkRate() int64 {
 func (s *scheduler) capacity(r Rank) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	most := s.lowestLimit(r)
+	maxRate := s.lowestLimit(r)
 	if carries := s.measured(); carries > 0 {
-		most = min(most, rate.Limit(carries))
+		maxRate = min(maxRate, rate.Limit(carries))
 	}
-	if most == rate.Inf {
+	if maxRate == rate.Inf {
 		return 0
 	}
-	return max(int64(most), 1)
+	return max(int64(maxRate), 1)
 }
 
 func (s *scheduler) isLimited(r Rank) bool {
@@ -146,12 +146,12 @@ func (s *scheduler) isLimited(r Rank) bool {
 }
 
 func (s *scheduler) lowestLimit(r Rank) rate.Limit {
-	most := rate.Inf
+	lowest := rate.Inf
 	if s.configured.applies() {
-		most = s.configured.Limit()
+		lowest = s.configured.Limit()
 	}
 	if s.allowed.applies() && s.budgets(&turn{wish: wish{budgeted: true}, ranked: r}) {
-		most = min(most, s.allowed.Limit())
+		lowest = min(lowest, s.allowed.Limit())
 	}
-	return most
+	return lowest
 }

@@ -47,16 +47,16 @@ func newSegments(missing []store.Range, size int64) *segments {
 }
 
 // next returns the first missing range, up to the next multiple of `most`, which is a multiple of a block.
-func (s *segments) next(most int64) (store.Range, bool) {
+func (s *segments) next(maxBytes int64) (store.Range, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.todo) == 0 {
 		return store.Range{}, false
 	}
 	r := s.todo[0]
-	if most -= r.Off % most; r.Len > most {
-		s.todo[0] = store.Range{Off: r.Off + most, Len: r.Len - most}
-		r.Len = most
+	if maxBytes -= r.Off % maxBytes; r.Len > maxBytes {
+		s.todo[0] = store.Range{Off: r.Off + maxBytes, Len: r.Len - maxBytes}
+		r.Len = maxBytes
 		return r, true
 	}
 	s.todo = s.todo[1:]
@@ -224,8 +224,8 @@ func (d *download) nextSize(last *request) int64 {
 	if !d.src.Upstream || !link.isLong() || last.rate == 0 {
 		return size
 	}
-	most := int64(2 * link.horizon().Seconds() * last.rate)
-	for size > max(most, longRequest) {
+	maxSize := int64(2 * link.horizon().Seconds() * last.rate)
+	for size > max(maxSize, longRequest) {
 		size /= 2
 	}
 	return size

@@ -367,9 +367,9 @@ func (f *Fetcher) remember(digest string) {
 }
 
 // makeRoom removes any entry of a map that is full.
-func makeRoom[K comparable, V any](m map[K]V, most int) {
+func makeRoom[K comparable, V any](m map[K]V, maxEntries int) {
 	for k := range m {
-		if len(m) < most {
+		if len(m) < maxEntries {
 			return
 		}
 		delete(m, k)

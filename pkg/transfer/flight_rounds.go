@@ -82,11 +82,11 @@ func (fl *flight) request(round int) Request {
 func (fl *flight) shouldFail(idle int, err *SourcesError) bool {
 	fl.f.mu.Lock()
 	defer fl.f.mu.Unlock()
-	most := idleRounds * len(fl.reqs)
+	maxRounds := idleRounds * len(fl.reqs)
 	if fl.passing {
-		most *= idlePassage
+		maxRounds *= idlePassage
 	}
-	if idle >= most || idle > 0 && (err.Is(ErrBadSource) || err.Is(ErrSize)) {
+	if idle >= maxRounds || idle > 0 && (err.Is(ErrBadSource) || err.Is(ErrSize)) {
 		fl.ending = true
 	}
 	return fl.ending

@@ -81,8 +81,8 @@ func (p *pacer) horizon(rate float64) time.Duration {
 	return 2*max(p.trip, p.lookup) + min(max(pieces, shortestQueue), longestQueue)
 }
 
-// patience returns how long a request may keep its part of the window.
-func (p *pacer) patience() time.Duration { return 2 * p.horizon(leastRate) }
+// requestTimeout returns how long a request may keep its part of the window.
+func (p *pacer) requestTimeout() time.Duration { return 2 * p.horizon(leastRate) }
 
 func (p *pacer) setWindow(n int64) {
 	p.window = max(n, int64(leastRate*p.horizon(leastRate).Seconds()))

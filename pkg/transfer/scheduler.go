@@ -142,7 +142,7 @@ func (s *scheduler) grant(now time.Time) bool {
 	}
 	if t.size = s.sizeOf(t); t.paced {
 		t.lease = s.pacer.begin(t.ranked.Priority, t.size)
-		t.size, t.overdue = t.lease.size, time.AfterFunc(s.pacer.patience(), t.expire)
+		t.size, t.overdue = t.lease.size, time.AfterFunc(s.pacer.requestTimeout(), t.expire)
 	}
 	t.budgeted, t.paid = s.budgets(t), t.size
 	s.charge(t, now, t.size)

@@ -15,8 +15,8 @@ import (
 // A site that is asked for content may ask others in turn. Each one reports which sites did not answer, so
 // that the first one can name the site that is down.
 
-// maxFaults bounds how many sites are named.
-const maxFaults = 8
+// maxFailedSites bounds how many sites are named.
+const maxFailedSites = 8
 
 // SilentError means that a site which may have the content does not answer. It is an ErrUnavailable.
 type SilentError struct {
@@ -31,38 +31,38 @@ func (e *SilentError) Is(target error) bool { return target == ErrUnavailable }
 
 // SilentSites returns the sites that did not answer a request for content, including those that a source
 // asked. The list is sorted and bounded.
-func SilentSites(err error) []string { return faultsOf(err).silent }
+func SilentSites(err error) []string { return failedSitesOf(err).silent }
 
 // FailingSites returns the sites that answered, but failed to read or forward the content. The list is sorted
 // and bounded.
-func FailingSites(err error) []string { return faultsOf(err).failing }
+func FailingSites(err error) []string { return failedSitesOf(err).failing }
 
-// faults names the sites because of which content did not arrive.
-type faults struct{ silent, failing []string }
+// failedSites names the sites because of which content did not arrive.
+type failedSites struct{ silent, failing []string }
 
-func faultsOf(err error) (b faults) {
+func failedSitesOf(err error) (b failedSites) {
 	var all *SourcesError
 	var one *SilentError
 	switch {
 	case errors.As(err, &all):
 		for i, err := range all.Errs {
-			more := faultsAt(all.Sources[i].Site, err)
+			more := failedSitesAt(all.Sources[i].Site, err)
 			b.silent, b.failing = append(b.silent, more.silent...), append(b.failing, more.failing...)
 		}
 	case errors.As(err, &one):
 		b.silent = []string{one.Site}
 	}
-	return faults{bounded(b.silent), bounded(b.failing)}
+	return failedSites{bounded(b.silent), bounded(b.failing)}
 }
 
 func bounded(sites []string) []string {
 	slices.Sort(sites)
 	sites = slices.Compact(sites)
-	return sites[:min(len(sites), maxFaults)]
+	return sites[:min(len(sites), maxFailedSites)]
 }
 
-// faultsAt returns the faults in the error of one source. It names the source itself if that did not answer.
-func faultsAt(site string, err error) faults {
+// failedSitesAt returns the faults in the error of one source. It names the source itself if that did not answer.
+func failedSitesAt(site string, err error) failedSites {
 	var reported [][]string
 	for _, d := range status.Convert(err).Details() {
 		if list, ok := d.(*structpb.ListValue); ok {
@@ -70,24 +70,24 @@ func faultsAt(site string, err error) faults {
 		}
 	}
 	if len(reported) > 0 { // the source answered
-		return faults{reported[0], slices.Concat(reported[1:]...)}
+		return failedSites{reported[0], slices.Concat(reported[1:]...)}
 	}
-	if b := faultsOf(err); len(b.silent)+len(b.failing) > 0 || site == "" {
+	if b := failedSitesOf(err); len(b.silent)+len(b.failing) > 0 || site == "" {
 		return b
 	}
 	if code := status.Code(err); code != codes.Unknown && code != codes.Unavailable &&
 		code != codes.DeadlineExceeded {
-		return faults{}
+		return failedSites{}
 	}
 	if errors.Is(err, ErrUnavailable) || errors.Is(err, ErrStalled) {
-		return faults{silent: []string{site}}
+		return failedSites{silent: []string{site}}
 	}
-	return faults{}
+	return failedSites{}
 }
 
 // namesIn reads a list of sites from another agent, in which an empty name means that agent.
 func namesIn(list *structpb.ListValue, own string) (sites []string) {
-	for _, v := range list.GetValues()[:min(len(list.GetValues()), maxFaults)] {
+	for _, v := range list.GetValues()[:min(len(list.GetValues()), maxFailedSites)] {
 		if name := cmp.Or(v.GetStringValue(), own); name != "" && len(name) <= 128 {
 			sites = append(sites, name)
 		}
@@ -98,7 +98,7 @@ func namesIn(list *structpb.ListValue, own string) (sites []string) {
 // unavailable returns the status of an error that another site may not have. It implies that this site
 // answers, and names the sites that did not answer or failed.
 func unavailable(err error) error {
-	b := faultsOf(err)
+	b := failedSitesOf(err)
 	if !errors.Is(err, ErrUnavailable) {
 		b.failing = append(b.failing, "") // this site
 	}

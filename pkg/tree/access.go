@@ -107,35 +107,35 @@ func (s *childSender) checkGrants() error {
 
 // noteAccess stores the table that the parent reported, if it is newer. A group that has a member of an older
 // version stores it as soon as that member is upgraded.
-func (a *attachClient) noteAccess(ctx context.Context, w *treev1.Welcome, told *catalogv1.Access) error {
+func (a *attachClient) noteAccess(ctx context.Context, w *treev1.Welcome, received *catalogv1.Access) error {
 	n := a.l.n
 	snap := n.Catalog()
 	a.mu.Lock()
-	a.offered.access = told
-	outdated := told.GetEpoch() == w.GetPosition().GetEpoch() && told.GetVersion() < a.offered.accessVersion
+	a.offered.access = received
+	outdated := received.GetEpoch() == w.GetPosition().GetEpoch() && received.GetVersion() < a.offered.accessVersion
 	a.mu.Unlock()
 	// A new headquarters knows no revocations until it is restored, and has been reminded of the later ones.
-	otherEpoch := snap.Access() != nil && told.GetEpoch() != snap.Access().GetEpoch()
+	otherEpoch := snap.Access() != nil && received.GetEpoch() != snap.Access().GetEpoch()
 	if otherEpoch && (w.GetForeignEpoch() || w.GetPosition().GetEpoch() == "" || outdated) {
 		return nil
 	}
-	if told == nil || snap.Level() < feature.Access {
+	if received == nil || snap.Level() < feature.Access {
 		return nil
 	}
-	if held := snap.Access(); !catalog.NewerAccess(told, held) && !differsInOrigins(told, held) && !n.trust.provesAccess(told, held) {
+	if held := snap.Access(); !catalog.NewerAccess(received, held) && !differsInOrigins(received, held) && !n.trust.provesAccess(received, held) {
 		return nil
 	}
-	if err := n.trust.acceptAccess(told, snap.Access()); err != nil {
+	if err := n.trust.acceptAccess(received, snap.Access()); err != nil {
 		n.trust.refuseAccess(n.log, err)
 		return nil
 	}
-	told = keepNewerSettings(snap, told, w.GetAncestors())
-	told = pull.Narrow(told, n.cfg.Group) // an older parent passes on all hashes that it has
-	if proto.Equal(told, snap.Access()) {
+	received = keepNewerSettings(snap, received, w.GetAncestors())
+	received = pull.Narrow(received, n.cfg.Group) // an older parent passes on all hashes that it has
+	if proto.Equal(received, snap.Access()) {
 		return nil
 	}
 	results, err := a.l.propose(ctx, actor, []*catalogv1.Change{
-		{Kind: &catalogv1.Change_SetAccess{SetAccess: &catalogv1.SetAccess{Access: told}}}})
+		{Kind: &catalogv1.Change_SetAccess{SetAccess: &catalogv1.SetAccess{Access: received}}}})
 	if err != nil {
 		return fmt.Errorf("storing who may do what: %w", err)
 	}

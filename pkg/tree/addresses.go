@@ -25,8 +25,8 @@ type addressBook struct {
 	mu sync.Mutex
 	// found is where servers answered last. Those that are missing are dialled as in raft's configuration.
 	found map[raft.ServerID]string
-	// told has the addresses that other members have reported, by member and then by site.
-	told map[string]map[string]string
+	// reported has the addresses that other members have reported, by member and then by site.
+	reported map[string]map[string]string
 }
 
 // address returns the address to dial for a server. stored is the one in raft's configuration.
@@ -55,15 +55,15 @@ func (b *addressBook) setFound(id raft.ServerID, addr string) {
 func (b *addressBook) hear(member string, addrs map[string]string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.told == nil {
-		b.told = map[string]map[string]string{}
+	if b.reported == nil {
+		b.reported = map[string]map[string]string{}
 	}
-	if b.told[member] == nil || len(b.told[member]) > 4*MaxMembers {
-		b.told[member] = map[string]string{}
+	if b.reported[member] == nil || len(b.reported[member]) > 4*MaxMembers {
+		b.reported[member] = map[string]string{}
 	}
 	for site, addr := range addrs {
-		if addr != "" && addr != b.told[member][site] && message.ValidText(site, addr) {
-			b.told[member][site] = addr
+		if addr != "" && addr != b.reported[member][site] && message.ValidText(site, addr) {
+			b.reported[member][site] = addr
 			b.changed.Notify()
 		}
 	}
@@ -73,9 +73,9 @@ func (b *addressBook) hear(member string, addrs map[string]string) {
 func (b *addressBook) heardOf(site string) []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	out := []string{b.told[site][site]}
-	for _, member := range slices.Sorted(maps.Keys(b.told)) {
-		out = append(out, b.told[member][site])
+	out := []string{b.reported[site][site]}
+	for _, member := range slices.Sorted(maps.Keys(b.reported)) {
+		out = append(out, b.reported[member][site])
 	}
 	return out
 }

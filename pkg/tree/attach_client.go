@@ -50,7 +50,7 @@ func (a *attachClient) run() {
 	replaced := a.l.n.backoff(cfg.Timeouts.Backoff)
 	logged := ""       // the error in the last log line
 	var lost time.Time // since when no parent could be reached
-	a.patience = cfg.Timeouts.Call
+	a.answerTimeout = cfg.Timeouts.Call
 	a.awaitLevel()
 	parents, fallbacks := a.newProber(ctx, known.Parent), a.newProber(ctx, known.Fallback)
 	defer parents.stop()
@@ -71,11 +71,11 @@ func (a *attachClient) run() {
 			return
 		}
 		if tr.attached {
-			a.patience = cfg.Timeouts.Call
+			a.answerTimeout = cfg.Timeouts.Call
 			parents.discardResults()
 			fallbacks.discardResults()
 		} else if errors.Is(err, errSilent) { // the answer may be on its way, behind a long queue
-			a.patience = max(min(2*a.patience, cfg.Timeouts.Silence), cfg.Timeouts.Call)
+			a.answerTimeout = max(min(2*a.answerTimeout, cfg.Timeouts.Silence), cfg.Timeouts.Call)
 		}
 		pauses := &away
 		switch {
@@ -104,9 +104,9 @@ func (a *attachClient) run() {
 	}
 }
 
-// isParentFault reports whether a stream ended because of what the parent sent or failed to send. Another
+// isParentFailure reports whether a stream ended because of what the parent sent or failed to send. Another
 // parent may do better.
-func isParentFault(err error) bool { return isRefusal(err) || errors.Is(err, errSilent) }
+func isParentFailure(err error) bool { return isRefusal(err) || errors.Is(err, errSilent) }
 
 // isRefusal reports whether trying again soon would fail again.
 func isRefusal(err error) bool {
@@ -144,7 +144,7 @@ func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first in
 		}
 		for hop := range maxRedirects {
 			attached, redirect, err := a.session(ctx, addr, fallback, relay)
-			if ctx.Err() != nil || attached && !isParentFault(err) {
+			if ctx.Err() != nil || attached && !isParentFailure(err) {
 				if attached && addr == addrs[at] && !errors.Is(err, errAgain) {
 					at = (at + 1) % len(addrs)
 				}
@@ -187,7 +187,7 @@ func (a *attachClient) session(ctx context.Context, addr string,
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer h.cancel(nil)
-	answer := time.AfterFunc(a.patience, func() { h.cancel(fmt.Errorf("%w: no answer", errSilent)) })
+	answer := time.AfterFunc(a.answerTimeout, func() { h.cancel(fmt.Errorf("%w: no answer", errSilent)) })
 	defer answer.Stop()
 	why := func(err error) error {
 		if cause := context.Cause(h.ctx); cause != nil {
@@ -249,7 +249,7 @@ func (a *attachClient) session(ctx context.Context, addr string,
 	if fallback {
 		wg.Go(func() { a.watchForParent(h) })
 	} else {
-		wg.Go(func() { a.watchForNextRoot(h, routes, welcome.GetSite()) })
+		wg.Go(func() { a.watchForNextLeader(h, routes, welcome.GetSite()) })
 	}
 	if err := a.remind(h, conn, welcome); err != nil {
 		return true, "", why(err)
@@ -316,7 +316,7 @@ func (a *attachClient) hello() *treev1.Hello {
 		hello.HeardHeadquarters, hello.HeadquartersAddress = durationpb.New(time.Since(c.at)), c.addr
 	}
 	if hello.Partial != nil {
-		hello.Refs = n.refsToTell(snap, hello.Demand)
+		hello.Refs = n.refsToReport(snap, hello.Demand)
 	}
 	return hello
 }
@@ -444,12 +444,12 @@ func (a *attachClient) watchDemand(h *liveStream, asked *treev1.Hello) {
 
 // watchAccepted ends the stream when an operator accepts an epoch, as the next stream reports it to the
 // parent. When that epoch arrives, no new stream is needed.
-func (a *attachClient) watchAccepted(h *liveStream, told string) {
+func (a *attachClient) watchAccepted(h *liveStream, sent string) {
 	n := a.l.n
 	changed, stop := n.fsm.changed.Watch()
 	defer stop()
 	for {
-		if now := n.Catalog().Accepted(); now != "" && now != told {
+		if now := n.Catalog().Accepted(); now != "" && now != sent {
 			h.cancel(fmt.Errorf("%w: epoch %s was accepted", errAgain, now))
 			return
 		}

@@ -78,8 +78,8 @@ func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *tree
 			if err := a.noteFreezes(h.ctx, w, k.Heartbeat); err != nil {
 				return err
 			}
-			if told := k.Heartbeat.GetAccess(); told != nil {
-				access = told
+			if received := k.Heartbeat.GetAccess(); received != nil {
+				access = received
 			}
 			if err := a.noteAccess(h.ctx, w, access); err != nil {
 				return err
@@ -131,8 +131,8 @@ func (a *attachClient) noteFreezes(ctx context.Context, w *treev1.Welcome, h *tr
 		}
 	}
 	for _, f := range known {
-		told := slices.ContainsFunc(above, func(o *catalogv1.Freeze) bool { return o.GetGroup() == f.GetGroup() })
-		mayBeLost := !told && h.GetPosition().GetEpoch() == ""
+		reported := slices.ContainsFunc(above, func(o *catalogv1.Freeze) bool { return o.GetGroup() == f.GetGroup() })
+		mayBeLost := !reported && h.GetPosition().GetEpoch() == ""
 		if mayBeLost || grouppath.Below(f.GetGroup(), parent) {
 			above = append(above, f)
 		}

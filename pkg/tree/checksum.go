@@ -87,8 +87,8 @@ func (n *Node) compareState(ctx context.Context) {
 				Parts: a.snap.Checksums()})
 		case <-changed:
 		}
-		own, most := n.checksums.Load(), n.currentRoster().GetChecksums()
-		if parts := differing(own, most); len(parts) > 0 {
+		own, majority := n.checksums.Load(), n.currentRoster().GetChecksums()
+		if parts := differing(own, majority); len(parts) > 0 {
 			why := fmt.Sprintf("in %s, at raft index %d", strings.Join(parts, ", "), own.Index)
 			if same > 0 {
 				why += fmt.Sprintf(" and not yet at %d", same)
@@ -96,7 +96,7 @@ func (n *Node) compareState(ctx context.Context) {
 			n.stopDiverged(why)
 			return
 		}
-		if own.GetId() == most.GetId() {
+		if own.GetId() == majority.GetId() {
 			same = own.GetIndex()
 		}
 	}
@@ -156,7 +156,7 @@ func differing(a, b *treev1.Checksums) (parts []string) {
 
 // majorityChecksums returns the checksums of the majority of voters. Without a majority, split names the
 // members that differ. While some members are still computing theirs, both are as before.
-func (l *leadership) majorityChecksums() (most *treev1.Checksums, split string) {
+func (l *leadership) majorityChecksums() (majority *treev1.Checksums, split string) {
 	last, own := l.roster.Load(), l.n.checksums.Load()
 	servers, err := l.servers()
 	if err != nil || own == nil {

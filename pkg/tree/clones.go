@@ -20,9 +20,9 @@ import (
 const (
 	// maxRivals is how many replaced streams of one child group stay open.
 	maxRivals = 3
-	// roundsOfTwoRoots is how many heartbeats two different sites must both confirm as the root of one group. A root
+	// roundsOfTwoLeaders is how many heartbeats two different sites must both confirm as the root of one group. A root
 	// that was deposed finds that out sooner.
-	roundsOfTwoRoots = 5
+	roundsOfTwoLeaders = 5
 )
 
 // claimant is one of the agents that have the same name.
@@ -163,7 +163,7 @@ type rival struct {
 
 // isProved reports whether a rival has been seen to run beside the stream that replaced it.
 func (r *rival) isProved(newest *child) bool {
-	return r.rounds >= roundsOfTwoRoots || r.rounds > 0 && r.site == newest.site
+	return r.rounds >= roundsOfTwoLeaders || r.rounds > 0 && r.site == newest.site
 }
 
 // hasProvedRival reports whether two agents are attached for a group now. l.mu is held.

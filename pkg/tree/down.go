@@ -19,11 +19,11 @@ func (s *service) ReportDown(ctx context.Context, req *treev1.ReportDownRequest)
 	}
 	l := n.leadership.Load()
 	if l == nil {
-		ctx, root, err := n.relayToRoot(ctx, n.cfg.Dial, req.GetGroup(), req.GetSite())
+		ctx, leader, err := n.relayToLeader(ctx, n.cfg.Dial, req.GetGroup(), req.GetSite())
 		if err != nil {
 			return nil, toStatus(err)
 		}
-		return root.ReportDown(ctx, req)
+		return leader.ReportDown(ctx, req)
 	}
 	if err := n.authorizeChild(ctx, req.GetGroup(), req.GetSite()); err != nil {
 		return nil, toStatus(err)

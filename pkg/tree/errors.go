@@ -156,7 +156,7 @@ func fromStream(err error) error {
 	case codes.Aborted:
 		return &kindError{errAgain, st.Message()}
 	case codes.FailedPrecondition:
-		return errParentNotRoot
+		return errParentNotLeader
 	case codes.AlreadyExists:
 		return &kindError{errReplaced, st.Message()}
 	case codes.PermissionDenied, codes.Unauthenticated:

@@ -96,9 +96,9 @@ func (n *Node) searchRecords(snap *catalog.Snapshot, group, repository, referenc
 	}
 	var others []*catalogv1.Record
 	for rec := range snap.Repository(repository) {
-		switch shown := catalog.Project(rec, group); {
-		case shown.GetDeleted(), catalog.Optional(shown):
-		case shown.GetTarget().GetDigest() == reference:
+		switch projected := catalog.Project(rec, group); {
+		case projected.GetDeleted(), catalog.Optional(projected):
+		case projected.GetTarget().GetDigest() == reference:
 			found = append(found, rec)
 		default:
 			others = append(others, rec)

@@ -25,7 +25,7 @@ func (n *Node) follow(ctx context.Context, r *raft.Raft) {
 	for ctx.Err() == nil {
 		site, raftAddr := n.leader(r)
 		if site == "" || site == n.cfg.Site {
-			if term, isRoot := n.RootContext(ctx); isRoot {
+			if term, isLeader := n.RootContext(ctx); isLeader {
 				<-term.Done()
 			}
 			select {
@@ -53,14 +53,14 @@ func (n *Node) follow(ctx context.Context, r *raft.Raft) {
 }
 
 func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr string) error {
-	addr := n.rootAddr()
+	addr := n.leaderAddr()
 	if addr == "" {
 		id, err := n.identifyAt(ctx, raftAddr, site)
 		if err != nil {
 			return fmt.Errorf("asking the root for its fabric address: %w", err)
 		}
 		addr = id.GetFabricAddress()
-		n.identifiedRoot.Store(&identifiedRoot{site, raftAddr, addr})
+		n.identifiedLeader.Store(&identifiedLeader{site, raftAddr, addr})
 		n.rosterChanged.Notify()
 	}
 	h := newLiveStream(ctx)
@@ -113,7 +113,7 @@ func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr stri
 				return err
 			}
 			n.trust.note(roster.GetTrust())
-			n.learnFromRoot(roster)
+			n.learnFromLeader(roster)
 			n.lastRoster.Store(roster)
 			n.metrics.head.Set(float64(roster.GetHead()))
 			n.rosterChanged.Notify()
@@ -192,7 +192,7 @@ func (l *leadership) serveFollower(h *liveStream, stream grpc.BidiStreamingServe
 	defer wg.Wait()
 	defer func() { h.cancel(err) }() // with the cause, which is sent to the member
 	_, silence := l.n.cfg.Timeouts.ofFollower(m.GetStandby())
-	h.patience.Store(int64(silence))
+	h.grace.Store(int64(silence))
 	wg.Go(func() { h.cancel(l.sendRosters(h.ctx, m.GetStandby(), stream)) })
 	for {
 		h.touch()

@@ -159,15 +159,15 @@ func (l *leadership) unexpectedTag(
 	if len(g.GetSites()) > 1 {
 		// A group has one report. If only some of its sites were behind, the others must not go back when they lose the tag.
 		// Even the expected image is stored then, since such a loss also ends the report of that site.
-		shown := append(l.imagesShown(snap, rec, group), digest)
-		digest = newestFirst[slices.IndexFunc(newestFirst, func(d string) bool { return slices.Contains(shown, d) })]
+		served := append(l.servedImages(snap, rec, group), digest)
+		digest = newestFirst[slices.IndexFunc(newestFirst, func(d string) bool { return slices.Contains(served, d) })]
 	}
 	return &catalogv1.FrozenTag{Repository: ref.Repository, Tag: ref.Tag,
 		Reports: []*catalogv1.FrozenReport{{Group: group, Digest: digest, Since: f.GetSince()}}}
 }
 
-// imagesShown returns the images that the sites of a group are known to have under the tag of a record.
-func (l *leadership) imagesShown(snap *catalog.Snapshot, rec *catalogv1.Record, group string) (digests []string) {
+// servedImages returns the images that the sites of a group are known to have under the tag of a record.
+func (l *leadership) servedImages(snap *catalog.Snapshot, rec *catalogv1.Record, group string) (digests []string) {
 	ref := catalog.RefOf(rec)
 	_, sites, pending := l.table.Read([]catalog.Ref{ref})
 	for _, h := range sites {

@@ -146,18 +146,18 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 	// The group has state. Ask every known root to be added; the root decides how.
 	var errs []error
 	for _, site := range slices.Sorted(maps.Keys(answers)) {
-		root := answers[site].GetRootRaftAddress()
-		if root == "" {
+		leaderAddr := answers[site].GetRootRaftAddress()
+		if leaderAddr == "" {
 			continue
 		}
 		hello := n.hello()
 		hello.Purpose = &treev1.RaftHello_Join{Join: &treev1.JoinRequest{
 			Member: n.member(), LastIndex: r.LastIndex(), Servers: n.ownServers()}}
-		_, err := n.ask(ctx, root, "", hello)
+		_, err := n.ask(ctx, leaderAddr, "", hello)
 		if err == nil {
 			return errors.New("asked the root to join the group")
 		}
-		errs = append(errs, fmt.Errorf("asking the root at %s to join the group: %w", root, err))
+		errs = append(errs, fmt.Errorf("asking the root at %s to join the group: %w", leaderAddr, err))
 	}
 	if len(errs) == 0 {
 		switch was := n.FormerName(); {
@@ -324,11 +324,11 @@ func (n *Node) checkOtherGroup(ctx context.Context) {
 				continue
 			}
 			id, err := n.identifyAt(ctx, addr, site)
-			if root := id.GetRootRaftAddress(); err == nil && root != "" && !ours[root] {
+			if leaderAddr := id.GetRootRaftAddress(); err == nil && leaderAddr != "" && !ours[leaderAddr] {
 				why = fmt.Sprintf("raft.members lists %s, which belongs to another group %s, led from %s, "+
 					"and this agent's dataDir has a group of its own: to join the other one, stop this "+
 					"agent, move 'raft' and 'store' out of its dataDir, and start it again",
-					site, n.cfg.Group, root)
+					site, n.cfg.Group, leaderAddr)
 			}
 		}
 		if why == "" && len(n.Servers()) == 1 {

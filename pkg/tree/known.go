@@ -72,10 +72,10 @@ func (l *leadership) parentMembers() *treev1.Parents {
 }
 
 // learnFromParent stores what the group to which this root is attached has told it.
-func (n *Node) learnFromParent(role known.Role, told *treev1.Parents) {
-	n.known.Learn(role, told.GetAll().GetGroup(), told.GetAll().GetAddresses())
+func (n *Node) learnFromParent(role known.Role, reported *treev1.Parents) {
+	n.known.Learn(role, reported.GetAll().GetGroup(), reported.GetAll().GetAddresses())
 	if role == known.Parent {
-		n.known.Learn(known.Fallback, told.GetAbove().GetGroup(), told.GetAbove().GetAddresses())
+		n.known.Learn(known.Fallback, reported.GetAbove().GetGroup(), reported.GetAbove().GetAddresses())
 	}
 }
 
@@ -85,11 +85,11 @@ func (n *Node) routesTo(role known.Role) *treev1.GroupAddresses {
 	return groupAddresses(addrs.Group, addrs.Routes)
 }
 
-// learnFromRoot stores what the root knows. A root that is not attached may know less than this member does.
-func (n *Node) learnFromRoot(roster *treev1.Roster) {
-	learn := func(role known.Role, told *treev1.GroupAddresses) {
+// learnFromLeader stores what the root knows. A root that is not attached may know less than this member does.
+func (n *Node) learnFromLeader(roster *treev1.Roster) {
+	learn := func(role known.Role, reported *treev1.GroupAddresses) {
 		if roster.GetParent() != "" || n.known.Addresses(role).Group == "" {
-			n.known.Learn(role, told.GetGroup(), told.GetAddresses())
+			n.known.Learn(role, reported.GetGroup(), reported.GetAddresses())
 		}
 	}
 	learn(known.Parent, roster.GetKnownParents())

@@ -147,7 +147,7 @@ func (l *leadership) run() {
 			fmt.Sprintf("by %s: it is wrong, or that of an earlier leader was", ahead.Round(time.Second)))
 	}
 	_ = n.storeServers() // before the log has anything of value; joinGroup tries again
-	n.metrics.root.Set(1)
+	n.metrics.isLeader.Set(1)
 	n.leadership.Store(l)
 	n.removedByPeer.Store(false)
 	n.rosterChanged.Notify()
@@ -168,7 +168,7 @@ func (l *leadership) run() {
 	n.leadership.Store(nil)
 	n.lastRoster.Store(l.roster.Load()) // kept until the next root sends its own
 	wg.Wait()
-	n.metrics.root.Set(0)
+	n.metrics.isLeader.Set(0)
 	n.rosterChanged.Notify()
 	n.healthChanged.Notify()
 	n.log.Info("this site is no longer the root")

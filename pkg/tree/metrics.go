@@ -4,7 +4,7 @@ import "github.com/prometheus/client_golang/prometheus"
 
 // metrics of a node. Each agent reports on itself only, so groups and sites are not labels.
 type metrics struct {
-	root, head, attached, children       prometheus.Gauge
+	isLeader, head, attached, children   prometheus.Gauge
 	proposed                             *prometheus.CounterVec
 	received, sent, resyncs, attachments prometheus.Counter
 }
@@ -24,7 +24,7 @@ func newMetrics(r prometheus.Registerer, revision, members, level, split func() 
 			Namespace: "fanout", Subsystem: "tree", Name: name, Help: help})
 	}
 	m := &metrics{
-		root:     gauge("root", "1 while this member is its group's root."),
+		isLeader: gauge("root", "1 while this member is its group's root."),
 		head:     gauge("head_revision", "Newest revision of headquarters' catalog known to this member."),
 		attached: gauge("attached", "1 while this member holds the group's stream to its parent."),
 		children: gauge("children", "Child groups attached to this member."),
@@ -42,7 +42,7 @@ func newMetrics(r prometheus.Registerer, revision, members, level, split func() 
 		return m, nil
 	}
 	for _, c := range []prometheus.Collector{
-		m.root, m.head, m.attached, m.children, m.received, m.sent, m.resyncs, m.attachments, m.proposed,
+		m.isLeader, m.head, m.attached, m.children, m.received, m.sent, m.resyncs, m.attachments, m.proposed,
 		asked("revision", "Revision of headquarters' catalog that this member has committed.", revision),
 		asked("members_connected", "Members connected to this root, itself included; 0 at others.", members),
 		asked("feature_level", "Feature level of the group: the newest rules that all its members know.",

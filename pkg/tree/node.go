@@ -88,7 +88,7 @@ type Node struct {
 	disk             atomic.Pointer[raftio.Disk] // set once Run has opened it
 	leadership       atomic.Pointer[leadership]  // while this member is the root
 	lastRoster       atomic.Pointer[treev1.Roster]
-	identifiedRoot   atomic.Pointer[identifiedRoot]
+	identifiedLeader atomic.Pointer[identifiedLeader]
 	stored           atomic.Pointer[storedServers]
 	storing          sync.Mutex // held while stored is written
 	// shared is what SetShared has set; nil if Config.Shared applies.

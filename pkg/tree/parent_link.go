@@ -25,10 +25,10 @@ import (
 // attachClient keeps the group's stream to its parent's root. Its only lasting state is the catalog: it may
 // be cut off at any moment, and the next stream continues at the position that the group has committed.
 type attachClient struct {
-	// patience is how long a parent may take to answer. Only run uses it.
-	patience time.Duration
-	l        *leadership
-	head     atomic.Uint64
+	// answerTimeout is how long a parent may take to answer. Only run uses it.
+	answerTimeout time.Duration
+	l             *leadership
+	head          atomic.Uint64
 	// heartbeat is the number of the last one on the current stream.
 	heartbeat atomic.Uint64
 	// pause is the longest time from that heartbeat to the next one; 0 if the parent does not rest.
@@ -186,13 +186,13 @@ func (a *attachClient) noteDetached(err error) {
 	}
 }
 
-// errParentNotRoot ends a stream to an agent that does not lead the parent group.
-var errParentNotRoot = errors.New("it is not the root of its group now")
+// errParentNotLeader ends a stream to an agent that does not lead the parent group.
+var errParentNotLeader = errors.New("it is not the root of its group now")
 
 // detachedReason describes for an operator why the group is detached; from is the group to which it was
 // attached until now, if any.
 func detachedReason(err error, from string) string {
-	if from != "" && errors.Is(err, errParentNotRoot) {
+	if from != "" && errors.Is(err, errParentNotLeader) {
 		return "the root of " + from + " changed; looking for the new one"
 	}
 	return wording.Of(err)

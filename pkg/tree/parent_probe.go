@@ -25,9 +25,9 @@ type prober struct {
 }
 
 type probeResult struct {
-	addr     string
-	answered bool   // by an agent of the right group
-	root     string // the fabric address of that agent's root; "" if it has none
+	addr       string
+	answered   bool   // by an agent of the right group
+	leaderAddr string // the fabric address of that agent's root; "" if it has none
 }
 
 func (a *attachClient) newProber(ctx context.Context, role known.Role) *prober {
@@ -67,7 +67,7 @@ func (p *prober) probe(addrs known.Addresses, except string) {
 			expected := slices.Contains(addrs.Configured, addr) || id.GetGroup() == addrs.Group
 			result := probeResult{addr: addr}
 			if expected && grouppath.Below(cfg.Group, id.GetGroup()) {
-				result.answered, result.root = true, id.GetRoot()
+				result.answered, result.leaderAddr = true, id.GetRoot()
 			}
 			select {
 			case p.results <- result:
@@ -118,7 +118,7 @@ func (p *prober) candidates(addrs known.Addresses) []string {
 // collect waits a short time for results, and returns the addresses that have answered. It returns as soon as it has
 // the best way to a root. A result that comes later counts for the next attempt.
 func (p *prober) collect(configured []string) map[string]bool {
-	answered, hasRoot := map[string]bool{}, false
+	answered, hasLeader := map[string]bool{}, false
 	timeout := time.After(p.a.l.n.cfg.Timeouts.Stream)
 	for len(p.pending) > 0 {
 		select {
@@ -131,10 +131,10 @@ func (p *prober) collect(configured []string) map[string]bool {
 			if r.answered {
 				answered[r.addr] = true
 			}
-			hasRoot = hasRoot || r.root != ""
-			isBest := r.root != "" && slices.Contains(configured, r.addr)
+			hasLeader = hasLeader || r.leaderAddr != ""
+			isBest := r.leaderAddr != "" && slices.Contains(configured, r.addr)
 			betterMayCome := slices.ContainsFunc(configured, func(addr string) bool { return p.pending[addr] })
-			if isBest || hasRoot && !betterMayCome {
+			if isBest || hasLeader && !betterMayCome {
 				return answered
 			}
 		}
@@ -156,16 +156,16 @@ func (a *attachClient) watchForParent(h *liveStream) {
 			p.probe(a.l.n.known.Addresses(known.Parent), "")
 		case r := <-p.results:
 			delete(p.pending, r.addr)
-			if r.root != "" {
+			if r.leaderAddr != "" {
 				h.cancel(fmt.Errorf("%w: a parent is back", errAgain))
 			}
 		}
 	}
 }
 
-// watchForNextRoot ends a silent stream when another parent names a new root. Silence alone may be a slow
+// watchForNextLeader ends a silent stream when another parent names a new root. Silence alone may be a slow
 // link, so it ends a stream much later.
-func (a *attachClient) watchForNextRoot(h *liveStream, routes *parentRoutes, root string) {
+func (a *attachClient) watchForNextLeader(h *liveStream, routes *parentRoutes, leader string) {
 	timeouts := a.l.n.cfg.Timeouts
 	p := a.newProber(h.ctx, known.Parent)
 	defer p.stop()
@@ -181,8 +181,8 @@ func (a *attachClient) watchForNextRoot(h *liveStream, routes *parentRoutes, roo
 			}
 		case r := <-p.results:
 			delete(p.pending, r.addr)
-			if r.root != "" && r.root != routes.advertised(root) {
-				h.cancel(fmt.Errorf("%s is silent, and the root is at %s now", root, message.Shorten(r.root)))
+			if r.leaderAddr != "" && r.leaderAddr != routes.advertised(leader) {
+				h.cancel(fmt.Errorf("%s is silent, and the root is at %s now", leader, message.Shorten(r.leaderAddr)))
 			}
 		}
 	}

@@ -41,9 +41,9 @@ func (a *attachClient) awaitLevel() {
 	}
 }
 
-// refsToTell returns the refs that a group with a partial catalog tells its parent, or nil. If it subscribes to a repository
+// refsToReport returns the refs that a group with a partial catalog tells its parent, or nil. If it subscribes to a repository
 // again, it needs the records of the tags that it still shows there, to remove those that it no longer keeps.
-func (n *Node) refsToTell(snap *catalog.Snapshot, demand *catalogv1.Scope) catalog.RefHashes {
+func (n *Node) refsToReport(snap *catalog.Snapshot, demand *catalogv1.Scope) catalog.RefHashes {
 	switch {
 	case n.cfg.Unlisted != nil && !catalog.Covers(snap.Holding().GetDemand(), demand):
 		unlisted, err := n.cfg.Unlisted(snap, catalog.MaxRefHashes/4)

@@ -66,8 +66,8 @@ func (n *Node) proposeOnce(ctx context.Context, actor string,
 	if l := n.leadership.Load(); l != nil {
 		return l.propose(ctx, actor, changes)
 	}
-	site, _ := n.rootSite()
-	addr := n.rootAddr()
+	site, _ := n.leaderSite()
+	addr := n.leaderAddr()
 	if site == "" || site == n.cfg.Site || addr == "" {
 		return nil, ErrNotRoot
 	}
@@ -75,7 +75,7 @@ func (n *Node) proposeOnce(ctx context.Context, actor string,
 	if err != nil {
 		return nil, fmt.Errorf("%w: dialling %s: %w", ErrNotRoot, addr, err)
 	}
-	ctx, cancel := n.whileRoot(ctx, site)
+	ctx, cancel := n.untilLeaderChanges(ctx, site)
 	defer cancel()
 	resp, err := treev1.NewTreeServiceClient(conn).Propose(ctx,
 		&treev1.ProposeRequest{Site: n.cfg.Site, Actor: actor, Changes: changes})
@@ -96,10 +96,10 @@ func (n *Node) proposeOnce(ctx context.Context, actor string,
 	return results, nil
 }
 
-// whileRoot returns a context that also ends, with the cause ErrUnknownOutcome, when another member becomes
+// untilLeaderChanges returns a context that also ends, with the cause ErrUnknownOutcome, when another member becomes
 // root. A root that hangs, because its machine is paused or cut off, doesn't answer and doesn't break the
 // connection, while the others continue without it. cancel must be called.
-func (n *Node) whileRoot(ctx context.Context, site string) (_ context.Context, cancel func()) {
+func (n *Node) untilLeaderChanges(ctx context.Context, site string) (_ context.Context, cancel func()) {
 	ctx, end := context.WithCancelCause(ctx)
 	done := make(chan struct{})
 	go func() {
@@ -107,7 +107,7 @@ func (n *Node) whileRoot(ctx context.Context, site string) (_ context.Context, c
 		changed, stop := n.rosterChanged.Watch()
 		defer stop()
 		for {
-			if now, _ := n.rootSite(); now != "" && now != site {
+			if now, _ := n.leaderSite(); now != "" && now != site {
 				end(fmt.Errorf("%w: the request went to %s, but %s is the root now", ErrUnknownOutcome, site,
 					now))
 				return

@@ -272,7 +272,7 @@ func (n *Node) identity() *treev1.IdentifyResponse {
 		id.LastIndex = r.LastIndex()
 		id.Empty = id.LastIndex == 0
 		_, id.RootRaftAddress = n.leader(r)
-		id.Root = n.rootAddr()
+		id.Root = n.leaderAddr()
 		if !id.Empty {
 			id.Members, id.RaftAddresses = n.memberSites(), n.addresses()
 			id.RaftAddresses[n.cfg.Site] = n.cfg.RaftAdvertise

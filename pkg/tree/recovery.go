@@ -194,7 +194,7 @@ func (n *Node) FinishRestore(ctx context.Context, actor string, order *treev1.Re
 	if err != nil {
 		return nil, err
 	}
-	l.describeObstacles(report)
+	l.describeBlockers(report)
 	followsSoon := func(group string) bool { return !slices.Contains(report.Unsigned, group) }
 	if !order.GetDryRun() && slices.ContainsFunc(report.GetAnswered(), followsSoon) {
 		l.awaitFollower(ctx)
@@ -332,8 +332,8 @@ func (l *leadership) amendRecovery(ctx context.Context, actor string, order *tre
 	})
 }
 
-// describeObstacles adds to a report what needs a person even after the end of the restore.
-func (l *leadership) describeObstacles(report *treev1.RecoveryReport) {
+// describeBlockers adds to a report what needs a person even after the end of the restore.
+func (l *leadership) describeBlockers(report *treev1.RecoveryReport) {
 	snap := l.n.Catalog()
 	report.Succession = max(report.GetSuccession(), snap.Recovery().GetSuccession())
 	report.Held = slices.DeleteFunc(slices.Clone(snap.Recovery().GetHeld()), func(repo string) bool { return hasPolicy(snap, repo) })

@@ -84,11 +84,11 @@ func (r *reminder) takeSettings(ctx context.Context) error {
 }
 
 // keepNewerSettings returns the table that a group stores when its parent reports one.
-func keepNewerSettings(snap *catalog.Snapshot, told *catalogv1.Access, ancestors []*catalogv1.Ancestor) *catalogv1.Access {
-	if snap.Recovery().GetMoveBackTo() == told.GetEpoch() {
-		return told
+func keepNewerSettings(snap *catalog.Snapshot, received *catalogv1.Access, ancestors []*catalogv1.Ancestor) *catalogv1.Access {
+	if snap.Recovery().GetMoveBackTo() == received.GetEpoch() {
+		return received
 	}
-	return recovery.History{Epoch: told.GetEpoch(), Ancestors: ancestors}.MergeSettings(told, snap.Access())
+	return recovery.History{Epoch: received.GetEpoch(), Ancestors: ancestors}.MergeSettings(received, snap.Access())
 }
 
 // tableToPassOn returns the access table for the children. They could not verify one in which this group has kept settings,
@@ -112,9 +112,9 @@ func isSameVersion(x, y *catalogv1.Access) bool {
 
 // differsInOrigins reports whether this group or its parent has merged newer settings into the same version of a table.
 // Either may have given them up since.
-func differsInOrigins(told, held *catalogv1.Access) bool {
-	return isSameVersion(told, held) &&
-		!proto.Equal(&catalogv1.Access{Origins: told.GetOrigins()}, &catalogv1.Access{Origins: held.GetOrigins()})
+func differsInOrigins(received, held *catalogv1.Access) bool {
+	return isSameVersion(received, held) &&
+		!proto.Equal(&catalogv1.Access{Origins: received.GetOrigins()}, &catalogv1.Access{Origins: held.GetOrigins()})
 }
 
 // takeRevocations repeats the revocations that takeSettings has left. It also works while a member is too old for that.

@@ -61,14 +61,14 @@ func (n *Node) authorizeChild(ctx context.Context, group, site string) error {
 // dialFunc is the type of Config.Dial.
 type dialFunc = func(ctx context.Context, addr string) (grpc.ClientConnInterface, error)
 
-// relayToRoot returns a client of the root, and the context in which to relay the call of a child.
-func (n *Node) relayToRoot(ctx context.Context, dial dialFunc, group, site string) (
+// relayToLeader returns a client of the root, and the context in which to relay the call of a child.
+func (n *Node) relayToLeader(ctx context.Context, dial dialFunc, group, site string) (
 	context.Context, treev1.TreeServiceClient, error,
 ) {
 	if err := n.authorizeChild(ctx, group, site); err != nil {
 		return nil, nil, err
 	}
-	addr := n.otherRootAddr()
+	addr := n.otherLeaderAddr()
 	if addr == "" || relayOf(ctx) != "" { // a call is relayed once, so it can't go round in circles
 		return nil, nil, ErrNotRoot
 	}
@@ -80,24 +80,24 @@ func (n *Node) relayToRoot(ctx context.Context, dial dialFunc, group, site strin
 		treev1.NewTreeServiceClient(conn), nil
 }
 
-// otherRootAddr returns the fabric address of the root; "" if it is not known, or if raft has elected this member.
+// otherLeaderAddr returns the fabric address of the root; "" if it is not known, or if raft has elected this member.
 // A standby leads no child to the root.
-func (n *Node) otherRootAddr() string {
-	if site, _ := n.rootSite(); site == n.cfg.Site || n.cfg.Standby {
+func (n *Node) otherLeaderAddr() string {
+	if site, _ := n.leaderSite(); site == n.cfg.Site || n.cfg.Standby {
 		return ""
 	}
-	return n.rootAddr()
+	return n.leaderAddr()
 }
 
 // relayAttach serves a child at a member that is not the root: it names the root, or relays if the child asks for that.
 func (n *Node) relayAttach(child attachServerStream) error {
 	return relay(n, child, func(ctx context.Context, first *treev1.AttachRequest) (attachClientStream, error) {
-		hello, root := first.GetHello(), n.otherRootAddr()
-		if !hello.GetRelay() || root == "" {
+		hello, leaderAddr := first.GetHello(), n.otherLeaderAddr()
+		if !hello.GetRelay() || leaderAddr == "" {
 			return nil, child.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Redirect{
-				Redirect: &treev1.Redirect{Group: n.cfg.Group, FabricAddress: root}}})
+				Redirect: &treev1.Redirect{Group: n.cfg.Group, FabricAddress: leaderAddr}}})
 		}
-		ctx, client, err := n.relayToRoot(ctx, n.cfg.Dial, hello.GetGroup(), hello.GetSite())
+		ctx, client, err := n.relayToLeader(ctx, n.cfg.Dial, hello.GetGroup(), hello.GetSite())
 		if err != nil {
 			return nil, err
 		}
@@ -111,7 +111,7 @@ func (n *Node) relayTunnel(child grpc.BidiStreamingServer[treev1.TunnelRequest, 
 		grpc.BidiStreamingClient[treev1.TunnelRequest, treev1.TunnelResponse], error,
 	) {
 		hello := first.GetHello()
-		ctx, client, err := n.relayToRoot(ctx, n.cfg.DialTunnel, hello.GetGroup(), hello.GetSite())
+		ctx, client, err := n.relayToLeader(ctx, n.cfg.DialTunnel, hello.GetGroup(), hello.GetSite())
 		if err != nil {
 			return nil, err
 		}
@@ -130,7 +130,7 @@ func relay[Req, Res any](n *Node, child grpc.BidiStreamingServer[Req, Res],
 	defer silent.Stop()
 	changed, stop := n.rosterChanged.Watch()
 	defer stop()
-	rootSite, _ := n.rootSite()
+	leaderSite, _ := n.leaderSite()
 	result := make(chan error, 1)
 	// A blocked Send or Recv ends only after the handler has returned, and so do these goroutines.
 	go func() {
@@ -139,12 +139,12 @@ func relay[Req, Res any](n *Node, child grpc.BidiStreamingServer[Req, Res],
 			if silent.Stop(); err != nil {
 				return err
 			}
-			root, err := open(ctx, first)
-			if root == nil {
+			leader, err := open(ctx, first)
+			if leader == nil {
 				return err
 			}
 			go func() {
-				for req := first; root.Send(req) == nil; { // if it fails, root.Recv returns the reason
+				for req := first; leader.Send(req) == nil; { // if it fails, root.Recv returns the reason
 					var err error
 					if req, err = child.Recv(); err != nil {
 						cancel(err)
@@ -154,7 +154,7 @@ func relay[Req, Res any](n *Node, child grpc.BidiStreamingServer[Req, Res],
 			}()
 			for err == nil {
 				var res *Res
-				if res, err = root.Recv(); err == nil {
+				if res, err = leader.Recv(); err == nil {
 					err = child.Send(res)
 				}
 			}
@@ -169,7 +169,7 @@ func relay[Req, Res any](n *Node, child grpc.BidiStreamingServer[Req, Res],
 			}
 			return toStatus(err)
 		case <-changed:
-			if now, _ := n.rootSite(); now != rootSite { // a root that hangs ends no stream
+			if now, _ := n.leaderSite(); now != leaderSite { // a root that hangs ends no stream
 				return toStatus(ErrNotRoot)
 			}
 		case <-ctx.Done():

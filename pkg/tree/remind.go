@@ -163,11 +163,11 @@ func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev
 	}
 	l := n.leadership.Load()
 	if l == nil {
-		ctx, root, err := n.relayToRoot(ctx, n.cfg.Dial, req.GetGroup(), req.GetSite())
+		ctx, leader, err := n.relayToLeader(ctx, n.cfg.Dial, req.GetGroup(), req.GetSite())
 		if err != nil {
 			return nil, toStatus(err)
 		}
-		return root.Remind(ctx, req)
+		return leader.Remind(ctx, req)
 	}
 	if err := n.authorizeChild(ctx, req.GetGroup(), req.GetSite()); err != nil {
 		return nil, toStatus(err)

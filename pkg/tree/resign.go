@@ -154,11 +154,11 @@ func (s *service) GetRecords(ctx context.Context, req *treev1.GetRecordsRequest)
 	}
 	l := n.leadership.Load()
 	if l == nil {
-		ctx, root, err := n.relayToRoot(ctx, n.cfg.Dial, req.GetGroup(), req.GetSite())
+		ctx, leader, err := n.relayToLeader(ctx, n.cfg.Dial, req.GetGroup(), req.GetSite())
 		if err != nil {
 			return nil, toStatus(err)
 		}
-		return root.GetRecords(ctx, req)
+		return leader.GetRecords(ctx, req)
 	}
 	if err := n.authorizeChild(ctx, req.GetGroup(), req.GetSite()); err != nil {
 		return nil, toStatus(err)

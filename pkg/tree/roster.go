@@ -57,17 +57,17 @@ type Roster struct {
 
 // Roster returns the group's roster. While there is no root, it is the one that the last root sent.
 func (n *Node) Roster() Roster {
-	told := n.currentRoster()
+	current := n.currentRoster()
 	r := Roster{
-		Carrier: told.GetCarrier(), Parents: peers(told.GetParents(), ""),
-		Members: peers(told.GetMembers(), n.cfg.Site), Parent: told.GetParent(),
-		Head: max(told.GetHead(), n.Catalog().Position().GetRevision()), IsRoot: n.IsRoot(),
-		CutOff: told.GetCutOff(), Unpublished: told.GetUnpublished(), Split: told.GetSplit(), Cloned: told.GetCloned(),
+		Carrier: current.GetCarrier(), Parents: peers(current.GetParents(), ""),
+		Members: peers(current.GetMembers(), n.cfg.Site), Parent: current.GetParent(),
+		Head: max(current.GetHead(), n.Catalog().Position().GetRevision()), IsRoot: n.IsRoot(),
+		CutOff: current.GetCutOff(), Unpublished: current.GetUnpublished(), Split: current.GetSplit(), Cloned: current.GetCloned(),
 	}
-	r.Root, _ = n.rootSite()
-	r.RootAddr = n.rootAddr()
+	r.Root, _ = n.leaderSite()
+	r.RootAddr = n.leaderAddr()
 	r.IsCarrier = r.Carrier == n.cfg.Site
-	r.Sharing, r.Senders = sharing(told, n.sharedName()), told.GetSenders()
+	r.Sharing, r.Senders = sharing(current, n.sharedName()), current.GetSenders()
 	return r
 }
 
@@ -119,16 +119,16 @@ func (n *Node) sharedName() string {
 	return n.cfg.Shared
 }
 
-func sharing(told *treev1.Roster, shared string) (set []Peer) {
+func sharing(roster *treev1.Roster, shared string) (set []Peer) {
 	if shared == "" {
 		return nil
 	}
-	for _, m := range told.GetMembers() {
+	for _, m := range roster.GetMembers() {
 		if m.GetShared() != shared || !m.GetWell() {
 			continue
 		}
 		p := Peer{Site: m.GetSite(), Addr: m.GetFabricAddress()}
-		if p.Site == told.GetCarrier() {
+		if p.Site == roster.GetCarrier() {
 			set = slices.Insert(set, 0, p)
 		} else {
 			set = append(set, p)
@@ -151,8 +151,8 @@ func peers(list []*treev1.ParentMember, but string) []Peer {
 	return out
 }
 
-// rootSite returns the site and raft address of the root, as raft knows them.
-func (n *Node) rootSite() (site, raftAddr string) {
+// leaderSite returns the site and raft address of the root, as raft knows them.
+func (n *Node) leaderSite() (site, raftAddr string) {
 	r := n.raft.Load()
 	if r == nil {
 		return "", ""
@@ -160,9 +160,9 @@ func (n *Node) rootSite() (site, raftAddr string) {
 	return n.leader(r)
 }
 
-// rootAddr returns the root's fabric address; "" if it is not known.
-func (n *Node) rootAddr() string {
-	site, raftAddr := n.rootSite()
+// leaderAddr returns the root's fabric address; "" if it is not known.
+func (n *Node) leaderAddr() string {
+	site, raftAddr := n.leaderSite()
 	switch site {
 	case "":
 		return ""
@@ -174,14 +174,14 @@ func (n *Node) rootAddr() string {
 			return m.FabricAddress
 		}
 	}
-	if known := n.identifiedRoot.Load(); known != nil && known.site == site && known.raftAddr == raftAddr {
+	if known := n.identifiedLeader.Load(); known != nil && known.site == site && known.raftAddr == raftAddr {
 		return known.fabricAddr
 	}
 	return ""
 }
 
-// identifiedRoot is the fabric address of a root that is not among the catalog's members yet.
-type identifiedRoot struct {
+// identifiedLeader is the fabric address of a root that is not among the catalog's members yet.
+type identifiedLeader struct {
 	site, raftAddr, fabricAddr string
 }
 

@@ -74,11 +74,11 @@ type standbyLag struct {
 }
 
 // note takes the last indexes of the root's log and of the standby's own.
-func (s *standbyLag) note(root, own uint64) {
+func (s *standbyLag) note(leaderIndex, own uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if own >= s.index || root < s.index { // the log of a new root may be shorter
-		s.index, s.since = root, time.Now()
+	if own >= s.index || leaderIndex < s.index { // the log of a new root may be shorter
+		s.index, s.since = leaderIndex, time.Now()
 	}
 }
 

@@ -74,8 +74,8 @@ type liveStream struct {
 	busy atomic.Bool
 	// call is the context of the gRPC call, which leads to its connection.
 	call context.Context
-	// patience is a duration. It extends the silence that watch allows, when the peer turns out to be distant.
-	patience atomic.Int64
+	// grace is a duration. It extends the silence that watch allows, when the peer turns out to be distant.
+	grace atomic.Int64
 }
 
 func newLiveStream(ctx context.Context) *liveStream {
@@ -106,7 +106,7 @@ func (h *liveStream) watch(silence time.Duration) {
 		case <-h.ctx.Done():
 			return
 		case <-tick.C:
-			if quiet := h.quiet(); quiet > max(silence, time.Duration(h.patience.Load())) {
+			if quiet := h.quiet(); quiet > max(silence, time.Duration(h.grace.Load())) {
 				h.cancel(fmt.Errorf("%w: %s", errSilent, quiet.Round(time.Millisecond)))
 				return
 			}

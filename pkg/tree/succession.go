@@ -140,13 +140,13 @@ func (n *Node) identifyPeer(ctx context.Context, addr string, req *treev1.Identi
 
 // followSuccessor accepts a foreign epoch if headquarters has signed that it takes the place of the group's own. told is
 // what the parent has sent last.
-func (a *attachClient) followSuccessor(ctx context.Context, w *treev1.Welcome, told *treev1.Trust) error {
+func (a *attachClient) followSuccessor(ctx context.Context, w *treev1.Welcome, received *treev1.Trust) error {
 	n := a.l.n
 	snap, offered := n.Catalog(), w.GetPosition().GetEpoch()
-	if told == nil || w.GetRecovering() || len(n.cfg.Trust.Roots) == 0 || snap.Accepted() == offered {
+	if received == nil || w.GetRecovering() || len(n.cfg.Trust.Roots) == 0 || snap.Accepted() == offered {
 		return nil
 	}
-	newest, err := n.trust.open(told)
+	newest, err := n.trust.open(received)
 	_, own := n.trust.known()
 	isRival := err == nil && own != nil && own.Epoch != offered && own.Succession >= newest.Succession
 	switch {
@@ -184,14 +184,14 @@ func (a *attachClient) watchHeadquarters(h *liveStream, w *treev1.Welcome, addr 
 		_, newest := n.trust.known()
 		switch {
 		case a.isOtherHeadquarters(w):
-			a.tellFormer(h.ctx, addr, "")
+			a.notifyFormer(h.ctx, addr, "")
 			if err := a.checkOwnHeadquarters(h.ctx, w); err != nil {
 				h.cancel(err)
 			}
 		case len(w.GetAncestors()) == 0 || len(others) == 0:
 			return
 		case newest != nil && newest.Succession > 0:
-			others = slices.DeleteFunc(others, func(other string) bool { return a.tellFormer(h.ctx, other, addr) })
+			others = slices.DeleteFunc(others, func(other string) bool { return a.notifyFormer(h.ctx, other, addr) })
 			every *= 4 // the address may stay silent for years, and the link is metered
 		}
 		if !pause(h.ctx, every) {
@@ -200,9 +200,9 @@ func (a *attachClient) watchHeadquarters(h *liveStream, w *treev1.Welcome, addr 
 	}
 }
 
-// tellFormer proves to the agent at an address that this group follows a successor, if that agent belongs to a former
+// notifyFormer proves to the agent at an address that this group follows a successor, if that agent belongs to a former
 // headquarters. It reports whether nothing is left to tell there.
-func (a *attachClient) tellFormer(ctx context.Context, addr, successor string) (done bool) {
+func (a *attachClient) notifyFormer(ctx context.Context, addr, successor string) (done bool) {
 	n := a.l.n
 	_, newest := n.trust.known()
 	if newest == nil || newest.Succession == 0 || newest.Epoch != n.Catalog().Position().GetEpoch() {

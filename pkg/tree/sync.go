@@ -51,8 +51,8 @@ func (n *Node) syncOnce(ctx context.Context) (uint64, error) {
 	if l := n.leadership.Load(); l != nil {
 		return l.confirm(ctx)
 	}
-	site, _ := n.rootSite()
-	addr := n.rootAddr()
+	site, _ := n.leaderSite()
+	addr := n.leaderAddr()
 	if site == "" || site == n.cfg.Site || addr == "" {
 		return 0, ErrNotRoot
 	}
@@ -60,7 +60,7 @@ func (n *Node) syncOnce(ctx context.Context) (uint64, error) {
 	if err != nil {
 		return 0, fmt.Errorf("%w: dialling %s: %w", ErrNotRoot, addr, err)
 	}
-	ctx, cancel := n.whileRoot(ctx, site)
+	ctx, cancel := n.untilLeaderChanges(ctx, site)
 	defer cancel()
 	resp, err := treev1.NewTreeServiceClient(conn).Vouch(ctx, &treev1.VouchRequest{Site: n.cfg.Site})
 	if status.Code(err) == codes.Unimplemented {
@@ -145,7 +145,7 @@ func (l *leadership) confirmer() {
 					more = false
 				}
 			}
-			err := l.checkStillRoot()
+			err := l.checkStillLeader()
 			for _, done := range waiting {
 				done <- err
 			}
@@ -153,9 +153,9 @@ func (l *leadership) confirmer() {
 	}
 }
 
-// checkStillRoot returns nil if this member was the root at some time after the call began, and its fsm has
+// checkStillLeader returns nil if this member was the root at some time after the call began, and its fsm has
 // an index that all members reach.
-func (l *leadership) checkStillRoot() error {
+func (l *leadership) checkStillLeader() error {
 	servers, voters, err := l.countServers()
 	switch {
 	case err != nil:

@@ -57,10 +57,10 @@ type trustState struct {
 	// recheck notifies of other signing keys, and of a lower mark.
 	recheck notify.Notifier
 
-	mu       sync.Mutex
-	told     *treev1.Trust   // as it is passed on; nil: headquarters does not sign
-	document *trust.Document // in told
-	newest   *trust.Newest   // in told
+	mu        sync.Mutex
+	announced *treev1.Trust   // as it is passed on; nil: headquarters does not sign
+	document  *trust.Document // in told
+	newest    *trust.Newest   // in told
 	// owed is a newest revision that this group had not reached when it was told; nil: none.
 	owed *trust.Newest
 	// err is why the last keys that were told or configured can't be used.
@@ -97,7 +97,7 @@ func (s *trustState) path() string { return filepath.Join(s.cfg.DataDir, "raft",
 func (s *trustState) current() *treev1.Trust {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.told
+	return s.announced
 }
 
 // note takes over the keys and the newest revision of headquarters from the parent or from this group's root.
@@ -109,13 +109,13 @@ func (s *trustState) note(t *treev1.Trust) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !proto.Equal(t, s.told) {
+	if !proto.Equal(t, s.announced) {
 		s.err = s.take(t)
 	}
 }
 
 func (s *trustState) take(t *treev1.Trust) error {
-	document, signed := s.document, s.told.GetDocument()
+	document, signed := s.document, s.announced.GetDocument()
 	if !bytes.Equal(t.Document, signed) {
 		d, err := trust.OpenDocument(s.cfg.Trust.Roots, t.Document)
 		if err != nil {
@@ -126,31 +126,31 @@ func (s *trustState) take(t *treev1.Trust) error {
 		}
 	}
 	newest, err := document.OpenNewest(t.Newest, s.cfg.Env.Now())
-	told := &treev1.Trust{Document: signed, Newest: t.Newest}
+	announced := &treev1.Trust{Document: signed, Newest: t.Newest}
 	if err != nil || isOlder(newest, s.newest) && len(s.cfg.Trust.Roots) > 0 {
-		newest, told.Newest = s.newest, s.told.GetNewest()
+		newest, announced.Newest = s.newest, s.announced.GetNewest()
 	}
-	if proto.Equal(told, s.told) {
+	if proto.Equal(announced, s.announced) {
 		return err
 	}
 	if document != s.document {
 		defer s.recheck.Notify()
 	}
-	s.document, s.newest, s.told = document, newest, told
+	s.document, s.newest, s.announced = document, newest, announced
 	return errors.Join(err, s.store())
 }
 
 // isOlder reports whether a signed revision is older than a known one. The clocks of two headquarters do not count.
-func isOlder(told, known *trust.Newest) bool {
-	if known == nil || succeeds(told, known.Epoch) {
+func isOlder(received, known *trust.Newest) bool {
+	if known == nil || succeeds(received, known.Epoch) {
 		return false
 	}
-	return told.At.Before(known.At)
+	return received.At.Before(known.At)
 }
 
 // store writes what this member knows. s.mu is held.
 func (s *trustState) store() error {
-	data, err := proto.Marshal(s.told)
+	data, err := proto.Marshal(s.announced)
 	if err != nil {
 		return err
 	}
@@ -192,7 +192,7 @@ func (s *trustState) sign(snap *catalog.Snapshot, now time.Time) error {
 	}
 	replaced := s.document == nil || s.document.Version < d.Version
 	if !replaced {
-		d, signed = s.document, s.told.GetDocument() // another member may have a newer file
+		d, signed = s.document, s.announced.GetDocument() // another member may have a newer file
 	}
 	if !d.Names(signer.ID()) {
 		s.signer = nil
@@ -208,7 +208,7 @@ func (s *trustState) sign(snap *catalog.Snapshot, now time.Time) error {
 		s.cfg.Trust.Replaced(signer, d)
 	}
 	s.signer, s.document, s.newest = signer, d, newest
-	s.told = &treev1.Trust{Document: signed, Newest: data}
+	s.announced = &treev1.Trust{Document: signed, Newest: data}
 	return s.store()
 }
 

@@ -96,9 +96,9 @@ func (s *trustState) acceptAccess(a, held *catalogv1.Access) error {
 }
 
 // provesAccess reports whether a table is the version that the group has, with a signature that it lacked.
-func (s *trustState) provesAccess(told, held *catalogv1.Access) bool {
-	return held != nil && told.GetEpoch() == held.GetEpoch() && told.GetVersion() == held.GetVersion() &&
-		s.checkAccess(held) != nil && s.checkAccess(told) == nil
+func (s *trustState) provesAccess(received, held *catalogv1.Access) bool {
+	return held != nil && received.GetEpoch() == held.GetEpoch() && received.GetVersion() == held.GetVersion() &&
+		s.checkAccess(held) != nil && s.checkAccess(received) == nil
 }
 
 // withheld returns why the group does not have the newest revision of headquarters, although it has been attached
@@ -129,11 +129,11 @@ func (s *trustState) withheld(snap *catalog.Snapshot, parent string, since, now 
 // Withheld returns an explanation if the group is attached, but its parent holds back new records from
 // headquarters. It returns "" if the parent does not, or if this member can't know.
 func (n *Node) Withheld() string {
-	told := n.currentRoster()
-	if told.GetCutOff() != nil { // that is reported already
+	roster := n.currentRoster()
+	if roster.GetCutOff() != nil { // that is reported already
 		return ""
 	}
-	parent, since := told.GetParent(), time.Time{}
+	parent, since := roster.GetParent(), time.Time{}
 	if l := n.leadership.Load(); l != nil {
 		l.attach.mu.Lock()
 		parent, since = l.attach.group, l.attach.attached

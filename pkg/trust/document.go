@@ -43,13 +43,13 @@ func (d *Document) key(id string) ed25519.PublicKey {
 }
 
 // Sign returns the signed document.
-func (d *Document) Sign(root ed25519.PrivateKey) ([]byte, error) {
-	return seal(NewSigner(root), documentType, d)
+func (d *Document) Sign(rootKey ed25519.PrivateKey) ([]byte, error) {
+	return seal(NewSigner(rootKey), documentType, d)
 }
 
 // OpenDocument decodes a signed document. One of the root keys must have signed it. Without root keys nothing
 // is verified: a group that does not verify still passes the document on.
-func OpenDocument(roots []ed25519.PublicKey, data []byte) (*Document, error) {
+func OpenDocument(rootKeys []ed25519.PublicKey, data []byte) (*Document, error) {
 	d := &Document{}
 	payload, e, err := decode(documentType, data, d)
 	if err != nil {
@@ -63,13 +63,13 @@ func OpenDocument(roots []ed25519.PublicKey, data []byte) (*Document, error) {
 	if len(d.Keys) == 0 || len(d.Keys) > maxKeys || d.Version == 0 {
 		return nil, fmt.Errorf("the list of signing keys has version %d and %d keys", d.Version, len(d.Keys))
 	}
-	signed := func(root ed25519.PublicKey) bool {
+	signed := func(rootKey ed25519.PublicKey) bool {
 		return slices.ContainsFunc(e.Signatures, func(s dsse.Signature) bool {
 			sig, err := base64.StdEncoding.DecodeString(s.Sig)
-			return err == nil && ed25519.Verify(root, dsse.PAE(documentType, payload), sig)
+			return err == nil && ed25519.Verify(rootKey, dsse.PAE(documentType, payload), sig)
 		})
 	}
-	if len(roots) > 0 && !slices.ContainsFunc(roots, signed) {
+	if len(rootKeys) > 0 && !slices.ContainsFunc(rootKeys, signed) {
 		return nil, fmt.Errorf("the list of signing keys, version %d, is not signed by the root key in trust.root: %w",
 			d.Version, ErrForged)
 	}

@@ -85,7 +85,7 @@ func DecodePrivate(data []byte) (key ed25519.PrivateKey, document []byte, err er
 }
 
 // DecodeSigning returns the signer in the file of a signing key, with the signed list that names it.
-func DecodeSigning(roots []ed25519.PublicKey, data []byte) (*Signer, []byte, *Document, error) {
+func DecodeSigning(rootKeys []ed25519.PublicKey, data []byte) (*Signer, []byte, *Document, error) {
 	key, signed, err := DecodePrivate(data)
 	if err != nil {
 		return nil, nil, nil, err
@@ -93,7 +93,7 @@ func DecodeSigning(roots []ed25519.PublicKey, data []byte) (*Signer, []byte, *Do
 	if signed == nil {
 		return nil, nil, nil, errors.New("it has no list of signing keys; is it the root key?")
 	}
-	d, err := OpenDocument(roots, signed)
+	d, err := OpenDocument(rootKeys, signed)
 	if err != nil {
 		return nil, nil, nil, err
 	}

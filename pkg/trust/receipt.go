@@ -4,7 +4,7 @@ import "github.com/secure-systems-lab/go-securesystemslib/dsse"
 
 const (
 	receiptType = "application/vnd.fanout.receipts.v1"
-	shownType   = "application/vnd.fanout.shown.v1"
+	servedType  = "application/vnd.fanout.shown.v1"
 )
 
 // Receipt is what a site says that its registry shows for a ref.
@@ -47,5 +47,5 @@ func ShownMessage(nonce []byte, group, site string, receipts []Receipt) []byte {
 		e.flag(r.Asked)
 		e.text(r.Shown)
 	}
-	return dsse.PAE(shownType, e.Bytes())
+	return dsse.PAE(servedType, e.Bytes())
 }

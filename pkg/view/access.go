@@ -59,7 +59,7 @@ type Person struct {
 // AccessOf converts the access table to its document.
 func AccessOf(t *catalogv1.Access) Access {
 	doc := Access{SchemaVersion: SchemaVersion, Version: t.GetVersion(), ChangedBy: t.GetChangedBy(),
-		ChangedAt: moment(t.GetChangedAt()), Bindings: []Binding{}, Grants: []Grant{}, AllowSelfApproval: t.GetAllowSelfApproval()}
+		ChangedAt: timeOrNil(t.GetChangedAt()), Bindings: []Binding{}, Grants: []Grant{}, AllowSelfApproval: t.GetAllowSelfApproval()}
 	for _, b := range t.GetBindings() {
 		doc.Bindings = append(doc.Bindings, Binding{Role: b.GetRole(), Users: append([]string{}, b.GetUsers()...), Teams: b.GetTeams(),
 			Groups: b.GetGroups(), Repositories: b.GetRepositories()})
@@ -74,7 +74,7 @@ func AccessOf(t *catalogv1.Access) Access {
 		if catalog.IsTakeover(r) || pull.IsRevocation(r) { // these are not about certificates
 			continue
 		}
-		doc.Revoked = append(doc.Revoked, Revoked{ID: r.GetId(), Before: moment(r.GetAt()), By: r.GetBy()})
+		doc.Revoked = append(doc.Revoked, Revoked{ID: r.GetId(), Before: timeOrNil(r.GetAt()), By: r.GetBy()})
 	}
 	return doc
 }

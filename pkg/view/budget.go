@@ -101,7 +101,7 @@ type BudgetOverride struct {
 func BudgetOverrideOf(r *adminv1.OverrideRateResponse) BudgetOverride {
 	doc := BudgetOverride{SchemaVersion: SchemaVersion, Group: r.GetGroup()}
 	if o := r.GetOverride(); o != nil {
-		doc.Rate, doc.Until, doc.By, doc.Reason = budget.FormatRate(o.GetRate()), moment(o.GetUntil()), o.GetBy(), o.GetReason()
+		doc.Rate, doc.Until, doc.By, doc.Reason = budget.FormatRate(o.GetRate()), timeOrNil(o.GetUntil()), o.GetBy(), o.GetReason()
 	}
 	return doc
 }

@@ -106,7 +106,7 @@ type RecordRelease struct {
 // DescribeOf converts a response.
 func DescribeOf(r *adminv1.DescribeResponse) Describe {
 	d := Describe{
-		SchemaVersion: SchemaVersion, Kind: r.GetKind(), Name: r.GetName(), AsOf: moment(r.GetAsOf()),
+		SchemaVersion: SchemaVersion, Kind: r.GetKind(), Name: r.GetName(), AsOf: timeOrNil(r.GetAsOf()),
 		Conflicts: ConflictsOf(&adminv1.ConflictsResponse{Conflicts: r.GetConflicts()}).Conflicts, Rollouts: []RolloutSummary{},
 		Events: []Event{}, Notes: append([]string{}, r.GetNotes()...),
 	}
@@ -172,9 +172,9 @@ func subscriptionsOf(demand *catalogv1.Scope, keep uint32, rule *catalogv1.KeepR
 }
 
 // showAs sets the image to the one that the group of the agent shows.
-func (d *RecordDetails) showAs(shown *catalogv1.Record) {
-	digest := catalog.TagDigest(shown)
-	if shown == nil || d.Deleted || digest == d.Digest {
+func (d *RecordDetails) showAs(projected *catalogv1.Record) {
+	digest := catalog.TagDigest(projected)
+	if projected == nil || d.Deleted || digest == d.Digest {
 		return
 	}
 	base := d.Digest
@@ -182,9 +182,9 @@ func (d *RecordDetails) showAs(shown *catalogv1.Record) {
 	if digest == "" {
 		return
 	}
-	d.MediaType, d.Size = shown.GetTarget().GetMediaType(), shown.GetTarget().GetSize()
-	d.Referrers, d.ReferrerDigests = uint32(len(shown.GetReferrers())), []string{}
-	for _, x := range shown.GetReferrers() {
+	d.MediaType, d.Size = projected.GetTarget().GetMediaType(), projected.GetTarget().GetSize()
+	d.Referrers, d.ReferrerDigests = uint32(len(projected.GetReferrers())), []string{}
+	for _, x := range projected.GetReferrers() {
 		d.ReferrerDigests = append(d.ReferrerDigests, x.GetDigest())
 	}
 }
@@ -194,13 +194,13 @@ func recordOf(rec *catalogv1.Record) *RecordDetails {
 		Image: Image{
 			Ref: rec.GetRepository() + ":" + rec.GetTag(), Digest: rec.GetTarget().GetDigest(),
 			MediaType: rec.GetTarget().GetMediaType(), Size: rec.GetTarget().GetSize(),
-			Revision: rec.GetRevision(), PublishedAt: moment(rec.GetPublishedAt()),
+			Revision: rec.GetRevision(), PublishedAt: timeOrNil(rec.GetPublishedAt()),
 			PublishedBy: rec.GetPublishedBy(), Origin: rec.GetOrigin(),
 			Referrers: uint32(len(rec.GetReferrers())),
 			// With releases, the tag is new, and exists only in their groups.
 			Deleted: rec.GetDeleted() && len(rec.GetReleases()) == 0,
 		},
-		PushedAt: moment(rec.GetPushedAt()), History: append([]string{}, rec.GetHistory()...),
+		PushedAt: timeOrNil(rec.GetPushedAt()), History: append([]string{}, rec.GetHistory()...),
 		ReferrerDigests: []string{}, Releases: []RecordRelease{},
 	}
 	if rec.GetDeleted() && !d.Deleted {

@@ -210,7 +210,7 @@ type Context struct {
 func PublishOf(r *adminv1.PublishResponse, sites *[]Site) Publish {
 	return Publish{
 		SchemaVersion: SchemaVersion, Ref: r.GetRef(), Digest: r.GetDigest(), Revision: r.GetRevision(), Copies: r.GetCopies(),
-		Message: r.GetMessage(), Sites: sites, PinnedUntil: moment(r.GetPinnedUntil()),
+		Message: r.GetMessage(), Sites: sites, PinnedUntil: timeOrNil(r.GetPinnedUntil()),
 	}
 }
 
@@ -218,8 +218,8 @@ func PublishOf(r *adminv1.PublishResponse, sites *[]Site) Publish {
 func ImageOf(r *adminv1.ImagesResponse) Image {
 	image := Image{
 		Ref: r.GetRef(), Digest: r.GetDigest(), Held: r.GetHeld(), MediaType: r.GetMediaType(), Size: r.GetSize(), Revision: r.GetRevision(),
-		PublishedAt: moment(r.GetPublishedAt()), PublishedBy: r.GetPublishedBy(), Origin: r.GetOrigin(), Referrers: r.GetReferrers(),
-		Deleted: r.GetDeleted(), Expired: r.GetExpired(), Sites: r.GetSites(), PinnedUntil: moment(r.GetPinnedUntil()),
+		PublishedAt: timeOrNil(r.GetPublishedAt()), PublishedBy: r.GetPublishedBy(), Origin: r.GetOrigin(), Referrers: r.GetReferrers(),
+		Deleted: r.GetDeleted(), Expired: r.GetExpired(), Sites: r.GetSites(), PinnedUntil: timeOrNil(r.GetPinnedUntil()),
 		Version: r.GetVersion(), HeldVersion: r.GetHeldVersion(),
 	}
 	if r.GetSites() > 0 {
@@ -244,9 +244,9 @@ func (d *Images) Sort() {
 // EventOf converts an event.
 func EventOf(r *adminv1.EventsResponse) Event {
 	return Event{
-		SchemaVersion: SchemaVersion, Time: moment(r.GetTime()), Type: r.GetType(), Reason: r.GetReason(),
+		SchemaVersion: SchemaVersion, Time: timeOrNil(r.GetTime()), Type: r.GetType(), Reason: r.GetReason(),
 		Site: r.GetSite(), Ref: r.GetRef(),
-		Message: r.GetMessage(), Count: r.GetCount(), First: moment(r.GetFirst()), Error: r.GetError(),
+		Message: r.GetMessage(), Count: r.GetCount(), First: timeOrNil(r.GetFirst()), Error: r.GetError(),
 		Sentences: Sentences{Message: sentenceOf(r.GetMessage(), r.GetMessageSentence())},
 	}
 }
@@ -281,8 +281,8 @@ func MemberInfoOf(m *adminv1.MemberInfo) MemberInfo {
 	}
 }
 
-// moment converts a time. It returns nil if the time is missing, zero, or not valid in RFC 3339.
-func moment(ts *timestamppb.Timestamp) *time.Time {
+// timeOrNil converts a time. It returns nil if the time is missing, zero, or not valid in RFC 3339.
+func timeOrNil(ts *timestamppb.Timestamp) *time.Time {
 	if ts == nil || !ts.IsValid() || ts.GetSeconds() == 0 && ts.GetNanos() == 0 {
 		return nil
 	}

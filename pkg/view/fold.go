@@ -28,7 +28,7 @@ const (
 
 // triage sorts a copy of the list by concern, and splits it into the rows to show and the rows to count. Problems are
 // always shown. Healthy rows with the same concern are shown together if the table stays short.
-func triage[T any](list []T, of func(T) concern) (shown, hidden []T) {
+func triage[T any](list []T, of func(T) concern) (displayed, hidden []T) {
 	list = slices.Clone(list)
 	slices.SortStableFunc(list, func(a, b T) int { return cmp.Compare(of(a), of(b)) })
 	n := 0

@@ -46,8 +46,8 @@ type PurgedImages struct {
 func UnpublishOf(r *adminv1.UnpublishResponse) Unpublish {
 	return Unpublish{
 		SchemaVersion: SchemaVersion, Ref: r.GetRef(), Digest: r.GetDigest(), Revision: r.GetRevision(),
-		UndoUntil: moment(r.GetUndoUntil()), Already: r.GetAlready(),
-		DeletedBy: r.GetDeletedBy(), DeletedAt: moment(r.GetDeletedAt()),
+		UndoUntil: timeOrNil(r.GetUndoUntil()), Already: r.GetAlready(),
+		DeletedBy: r.GetDeletedBy(), DeletedAt: timeOrNil(r.GetDeletedAt()),
 	}
 }
 
@@ -181,7 +181,7 @@ func (p Push) by() string {
 func ConflictsOf(r *adminv1.ConflictsResponse) Conflicts {
 	side := func(x *adminv1.ConflictSide) Push {
 		return Push{
-			Digest: x.GetDigest(), Version: x.GetVersion(), Site: x.GetSite(), PushedAt: moment(x.GetPushedAt()),
+			Digest: x.GetDigest(), Version: x.GetVersion(), Site: x.GetSite(), PushedAt: timeOrNil(x.GetPushedAt()),
 			PushedBy: x.GetPushedBy(), PublishedBy: x.GetPublishedBy(), Revision: x.GetRevision(),
 		}
 	}
@@ -190,7 +190,7 @@ func ConflictsOf(r *adminv1.ConflictsResponse) Conflicts {
 	for _, c := range r.GetConflicts() {
 		doc.Conflicts = append(doc.Conflicts, Conflict{
 			Ref: c.GetRef(), Winner: side(c.GetWinner()), Loser: side(c.GetLoser()), Now: side(c.GetNow()),
-			NotedAt: moment(c.GetNotedAt()), Reason: c.GetReason(),
+			NotedAt: timeOrNil(c.GetNotedAt()), Reason: c.GetReason(),
 		})
 	}
 	return doc
@@ -314,7 +314,7 @@ func DeletionsOf(r *adminv1.DeletionsResponse) Deletions {
 	}
 	for _, d := range r.GetDeletions() {
 		doc.Deletions = append(doc.Deletions, Deletion{Ref: d.GetRef(), Digest: d.GetDigest(),
-			Site: d.GetSite(), NotedAt: moment(d.GetNotedAt()), State: d.GetState(), Lost: d.GetLost()})
+			Site: d.GetSite(), NotedAt: timeOrNil(d.GetNotedAt()), State: d.GetState(), Lost: d.GetLost()})
 	}
 	return doc
 }

@@ -71,7 +71,7 @@ func episodeOf(e *catalogv1.Episode, r *adminv1.EpisodesResponse) Episode {
 	return Episode{ID: e.GetProblem(), Cause: e.GetCause(), Args: e.GetArgs(), Severity: Severity(e.GetSeverity()),
 		Subject: Subject{Group: e.GetGroup(), Site: e.GetSite(), Ref: e.GetRef(), Rollout: e.GetRollout()},
 		State:   e.GetState(), Summary: e.GetSummary(), Affected: e.GetAffected(),
-		Start: e.GetStart().AsTime(), End: moment(e.GetEnd()), Count: e.GetCount(), Seconds: max(0, length.Seconds()-e.GetPauseSeconds()),
+		Start: e.GetStart().AsTime(), End: timeOrNil(e.GetEnd()), Count: e.GetCount(), Seconds: max(0, length.Seconds()-e.GetPauseSeconds()),
 		lastStart: e.GetLastStart().AsTime(), groupLost: e.GetGroupLost()}
 }
 
@@ -80,8 +80,8 @@ const maxApart = 2
 
 // HistoryCursor turns answers about the history into events, and returns none of them twice. The zero value is the start.
 type HistoryCursor struct {
-	// told has the number of starts and ends that each episode of the last answer had.
-	told map[episodeKey]uint32
+	// reported has the number of starts and ends that each episode of the last answer had.
+	reported map[episodeKey]uint32
 }
 
 // episodeKey has more than the number, which a new leader uses again if its episode was not stored.
@@ -92,15 +92,15 @@ type episodeKey struct {
 
 // Events returns the starts and ends that the previous answer did not have, oldest first.
 func (c *HistoryCursor) Events(r *adminv1.EpisodesResponse) (out []Event) {
-	told, byProblem := map[episodeKey]uint32{}, map[string][]Episode{}
+	reported, byProblem := map[episodeKey]uint32{}, map[string][]Episode{}
 	for _, stored := range r.GetEpisodes() {
 		e, key := episodeOf(stored, r), episodeKey{stored.GetNumber(), stored.GetProblem()}
 		steps := 2 * e.Count
 		if e.End == nil {
 			steps--
 		}
-		told[key] = steps
-		switch before := c.told[key]; {
+		reported[key] = steps
+		switch before := c.reported[key]; {
 		case before == steps:
 		case before == steps-1 && e.End != nil:
 			out = append(out, e.endEvent(r.GetSite()))
@@ -108,7 +108,7 @@ func (c *HistoryCursor) Events(r *adminv1.EpisodesResponse) (out []Event) {
 			byProblem[e.ID] = append(byProblem[e.ID], e)
 		}
 	}
-	c.told = told
+	c.reported = reported
 	for _, episodes := range byProblem {
 		if len(episodes) > maxApart {
 			episodes = []Episode{joinEpisodes(episodes)}
@@ -163,12 +163,12 @@ func (h History) Tells(ev Event) bool {
 	if ev.Time == nil || !slices.Contains(recorded, ev.Reason) {
 		return false
 	}
-	return ev.Time.After(h.AsOf) || slices.ContainsFunc(h.Episodes, func(e Episode) bool { return e.tells(ev) })
+	return ev.Time.After(h.AsOf) || slices.ContainsFunc(h.Episodes, func(e Episode) bool { return e.isStartOrEnd(ev) })
 }
 
-// tells reports whether an event is the start or the end of the episode. The events of a site that was cut off are not,
+// isStartOrEnd reports whether an event is the start or the end of the episode. The events of a site that was cut off are not,
 // since they are about what it saw meanwhile.
-func (e Episode) tells(ev Event) bool {
+func (e Episode) isStartOrEnd(ev Event) bool {
 	if e.groupLost && e.Subject.Site == ev.Site {
 		return false
 	}
@@ -199,16 +199,16 @@ func (e Episode) where(reporter string) string {
 
 func (e Episode) length() string { return span(time.Duration(e.Seconds * float64(time.Second))) }
 
-// affectedShown is how many affected groups an event names.
-const affectedShown = 3
+// maxDisplayedAffected is how many affected groups an event names.
+const maxDisplayedAffected = 3
 
 // startEvent returns the event for the last start. site is the agent that reports it.
 func (e Episode) startEvent(site string) Event {
 	text := nonEmptyJoin(e.who()+": "+e.Cause, ": ", e.Summary)
 	if n := len(e.Affected); n > 0 {
-		text += "; affects " + strings.Join(e.Affected[:min(n, affectedShown)], ", ")
-		if n > affectedShown {
-			text += fmt.Sprintf(" and %d more", n-affectedShown)
+		text += "; affects " + strings.Join(e.Affected[:min(n, maxDisplayedAffected)], ", ")
+		if n > maxDisplayedAffected {
+			text += fmt.Sprintf(" and %d more", n-maxDisplayedAffected)
 		}
 	}
 	switch {

@@ -37,10 +37,10 @@ type CutOff struct {
 	Since *time.Time `json:"since,omitempty"`
 }
 
-func limitsOf(c *treev1.CutOff, noRoot string) Limits {
-	l := Limits{NoRoot: noRoot}
+func limitsOf(c *treev1.CutOff, noLeaderReason string) Limits {
+	l := Limits{NoRoot: noLeaderReason}
 	if c != nil {
-		l.CutOff = &CutOff{Group: c.GetGroup(), Since: moment(c.GetSince())}
+		l.CutOff = &CutOff{Group: c.GetGroup(), Since: timeOrNil(c.GetSince())}
 	}
 	return l
 }

@@ -77,7 +77,7 @@ type linkSample struct {
 
 // LinksOf converts a response.
 func LinksOf(r *adminv1.LinksResponse) Links {
-	d := Links{SchemaVersion: SchemaVersion, AsOf: moment(r.GetAsOf()), Links: []groupLink{}, Absent: []Absent{}}
+	d := Links{SchemaVersion: SchemaVersion, AsOf: timeOrNil(r.GetAsOf()), Links: []groupLink{}, Absent: []Absent{}}
 	for _, x := range r.GetLinks() {
 		l := groupLink{
 			Group: x.GetGroup(), Parent: x.GetParent(), Carrier: x.GetCarrier(), Rate: x.GetRate(), Capacity: x.GetCapacity(),
@@ -90,10 +90,10 @@ func LinksOf(r *adminv1.LinksResponse) Links {
 		}
 		for _, c := range x.GetBacklog() {
 			class := strings.ToLower(strings.TrimPrefix(c.GetPriority().String(), "PRIORITY_"))
-			l.Backlog = append(l.Backlog, linkBacklog{class, c.GetRefs(), c.GetBytes(), moment(c.GetDoneAt())})
+			l.Backlog = append(l.Backlog, linkBacklog{class, c.GetRefs(), c.GetBytes(), timeOrNil(c.GetDoneAt())})
 		}
 		for _, s := range x.GetDay() {
-			l.Day = append(l.Day, linkSample{moment(s.GetStart()), s.GetBytes(), linkLimit(s.GetBudget())})
+			l.Day = append(l.Day, linkSample{timeOrNil(s.GetStart()), s.GetBytes(), linkLimit(s.GetBudget())})
 		}
 		d.Links = append(d.Links, l)
 	}
@@ -116,10 +116,10 @@ func linkBudgetOf(x *adminv1.LinkBudget) *linkBudget {
 	}
 	b := &linkBudget{Name: x.GetName(), Rate: linkLimit(x.GetRate()), UrgentExceeds: x.GetUrgentExceeds(), Configured: x.GetConfigured()}
 	if x.GetNextChange() != nil {
-		b.Next = &linkChange{moment(x.GetNextChange()), linkLimit(x.GetNextRate())}
+		b.Next = &linkChange{timeOrNil(x.GetNextChange()), linkLimit(x.GetNextRate())}
 	}
 	if o := x.GetOverride(); o != nil {
-		b.Override = &linkOverride{moment(o.GetUntil()), o.GetBy(), o.GetReason()}
+		b.Override = &linkOverride{timeOrNil(o.GetUntil()), o.GetBy(), o.GetReason()}
 	}
 	return b
 }

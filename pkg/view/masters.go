@@ -45,7 +45,7 @@ type lostTags struct {
 
 func lostTagsOf(g *adminv1.TreeGroup) (all []lostTags) {
 	for _, x := range g.GetLostTags() {
-		all = append(all, lostTags{Site: x.GetSite(), Count: x.GetCount(), KeptAt: x.GetKeptAt(), Since: moment(x.GetSince())})
+		all = append(all, lostTags{Site: x.GetSite(), Count: x.GetCount(), KeptAt: x.GetKeptAt(), Since: timeOrNil(x.GetSince())})
 	}
 	return all
 }

@@ -52,7 +52,7 @@ func metricOf(c *catalogv1.Check, g *catalogv1.RolloutGate) *GateMetric {
 		Count: max(1, c.GetCount()), FailureLimit: c.GetFailureLimit(), Good: g.GetGood(), Bad: g.GetBad(), Answers: []GateAnswer{},
 	}
 	for _, a := range g.GetAnswers() {
-		m.Answers = append(m.Answers, GateAnswer{moment(a.GetAt()), a.GetValue(), a.GetBaseline(), a.GetVerdict()})
+		m.Answers = append(m.Answers, GateAnswer{timeOrNil(a.GetAt()), a.GetValue(), a.GetBaseline(), a.GetVerdict()})
 	}
 	return m
 }

@@ -21,7 +21,7 @@ type Pin struct {
 // PinOf converts the response for one image ID.
 func PinOf(r *adminv1.PublishResponse) Pin {
 	return Pin{SchemaVersion: SchemaVersion, ImageID: r.GetImageId(), Outcome: r.GetOutcome(), Ref: r.GetRef(),
-		Revision: r.GetRevision(), PinnedUntil: moment(r.GetPinnedUntil()), Message: r.GetMessage()}
+		Revision: r.GetRevision(), PinnedUntil: timeOrNil(r.GetPinnedUntil()), Message: r.GetMessage()}
 }
 
 // Text returns one line.

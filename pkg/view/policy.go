@@ -110,13 +110,13 @@ func FreezeOf(group string, r *adminv1.SetFreezeResponse) Freeze {
 	if f != nil {
 		doc.Group = cmp.Or(f.GetGroup(), group)
 		doc.Frozen, doc.Reason, doc.By = true, f.GetReason(), f.GetBy()
-		doc.Since, doc.Until = moment(f.GetSince()), moment(f.GetUntil())
+		doc.Since, doc.Until = timeOrNil(f.GetSince()), timeOrNil(f.GetUntil())
 	}
 	for _, above := range r.GetAbove() {
 		doc.FrozenAbove = append(doc.FrozenAbove, above.GetGroup())
 	}
 	for _, x := range r.GetShorter() {
-		doc.Shorter = append(doc.Shorter, ShorterFreeze{moment(x.GetUntil()), x.GetRefs(), x.GetExample()})
+		doc.Shorter = append(doc.Shorter, ShorterFreeze{timeOrNil(x.GetUntil()), x.GetRefs(), x.GetExample()})
 	}
 	return doc
 }

@@ -140,7 +140,7 @@ func (p Promotion) changesText(s Style) string {
 	}
 	text := ""
 	for i, ref := range p.Refs { // older agents send no versions
-		text += wrap(Clean(ref.Ref)+" now: "+p.shown(i, ref.Digest), 0, textWidth)
+		text += wrap(Clean(ref.Ref)+" now: "+p.countByDigest(i, ref.Digest), 0, textWidth)
 	}
 	return text + "\n"
 }
@@ -194,11 +194,11 @@ func (p Promotion) planText(s Style) string {
 		for _, g := range w.Groups {
 			names = append(names, g.Group)
 		}
-		most := 4
+		limit := 4
 		if s.All {
-			most = len(names)
+			limit = len(names)
 		}
-		notes = append(notes, wrap(some(names, most), 2, textWidth)+wrap(w.rules(p.timezone, p.AsOf), 2, textWidth))
+		notes = append(notes, wrap(some(names, limit), 2, textWidth)+wrap(w.rules(p.timezone, p.AsOf), 2, textWidth))
 	}
 	return interleave(table(s.unlimited(), []string{"WAVE", "GROUPS", "SITES", "TO FETCH", "TIME"}, rows), notes)
 }
@@ -293,12 +293,12 @@ func (p Promotion) preflightText(s Style, title string, sites []PreflightSite) s
 		}
 		notes = append(notes, note)
 	}
-	most := 20
+	limit := 20
 	if s.All {
-		most = len(rows)
+		limit = len(rows)
 	}
-	more := len(rows) - most
-	rows, notes = rows[:min(most, len(rows))], notes[:min(most, len(rows))]
+	more := len(rows) - limit
+	rows, notes = rows[:min(limit, len(rows))], notes[:min(limit, len(rows))]
 	fmt.Fprintf(&b, "\n%s, of %s:\n\n%s", title, Plural(len(p.Preflight), "site"),
 		interleave(table(s.unlimited(), []string{"SITE", "GROUP", "STATE"}, rows), notes))
 	if more > 0 {
@@ -321,8 +321,8 @@ func (p Promotion) mixed() string {
 	return fmt.Sprintf("Each site changes its %d tags within about %s; %s takes longest.\n", len(p.Refs), span(duration(longest)), Clean(where))
 }
 
-// shown counts the sites by their digest of the i-th ref.
-func (p Promotion) shown(i int, target string) string {
+// countByDigest counts the sites by their digest of the i-th ref.
+func (p Promotion) countByDigest(i int, target string) string {
 	counts := map[string]int{}
 	var order []string
 	for _, x := range p.Preflight {
@@ -348,7 +348,7 @@ func (p Promotion) shown(i int, target string) string {
 }
 
 func rolledBackOf(b *adminv1.RolledBack) RolledBack {
-	return RolledBack{Ref: b.GetRef(), Digest: b.GetDigest(), Rollout: b.GetRollout(), By: b.GetBy(), At: moment(b.GetAt()),
+	return RolledBack{Ref: b.GetRef(), Digest: b.GetDigest(), Rollout: b.GetRollout(), By: b.GetBy(), At: timeOrNil(b.GetAt()),
 		Reason: b.GetReason(), Refused: b.GetRefused()}
 }
 

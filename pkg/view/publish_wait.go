@@ -38,14 +38,14 @@ func (w *PublishWait) state() string {
 
 // leftOut names the first sites that lack the image, with one line for each reason.
 func (w *PublishWait) leftOut() (text string) {
-	const most = 10
+	const limit = 10
 	add := func(why string, sites []string) {
 		if len(sites) > 0 {
-			text += fmt.Sprintf("  Left out (%s): %s\n", why, Clean(phrase.List(sites, most)))
+			text += fmt.Sprintf("  Left out (%s): %s\n", why, Clean(phrase.List(sites, limit)))
 		}
 	}
 	add("offline", w.Offline)
-	for _, site := range slices.Sorted(maps.Keys(w.Outages))[:min(len(w.Outages), most)] {
+	for _, site := range slices.Sorted(maps.Keys(w.Outages))[:min(len(w.Outages), limit)] {
 		text += fmt.Sprintf("    %s: %s\n", Clean(site), Clean(w.Outages[site]))
 	}
 	add("other groups", w.OtherGroups)

@@ -52,7 +52,7 @@ func PullAccountsOf(r *adminv1.PullAccountsResponse) PullAccounts {
 func pullAccountOf(a *catalogv1.PullAccount) PullAccount {
 	out := PullAccount{Name: a.GetName(), Groups: a.GetGroups(), Repositories: a.GetRepositories()}
 	for _, s := range a.GetSecrets() {
-		out.Secrets = append(out.Secrets, PullSecret{CreatedAt: moment(s.GetCreatedAt()), CreatedBy: s.GetCreatedBy()})
+		out.Secrets = append(out.Secrets, PullSecret{CreatedAt: timeOrNil(s.GetCreatedAt()), CreatedBy: s.GetCreatedBy()})
 	}
 	return out
 }

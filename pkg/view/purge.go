@@ -73,14 +73,14 @@ func (u Unpublish) purgeText(s Style) string {
 		text += s.paint(yellow, Clean(line)) + "\n"
 	}
 	if u.Sites != nil {
-		text += "Now " + PurgeSummary(*u.Sites) + "\n" + purgeObstacles(*u.Sites)
+		text += "Now " + PurgeSummary(*u.Sites) + "\n" + purgeBlockers(*u.Sites)
 	}
 	return text + "Layers that other images have stay, and so do copies that were pulled: replace any secret that has leaked.\n" +
 		"To see each site, run: fanoutctl where " + Clean(u.Ref) + "\n"
 }
 
-// purgeObstacles names what keeps the image at some sites, and what to do. Each reason is named once.
-func purgeObstacles(sites []Site) (text string) {
+// purgeBlockers names what keeps the image at some sites, and what to do. Each reason is named once.
+func purgeBlockers(sites []Site) (text string) {
 	seen := map[string]bool{}
 	for _, x := range sites {
 		if (x.Purge == PurgeKept || x.Purge == PurgeRefused) && x.Mend != "" && !seen[x.Reason] && len(seen) < maxSameImage {

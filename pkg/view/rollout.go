@@ -226,7 +226,7 @@ type RolloutStep struct {
 
 // RolloutsOf converts a response.
 func RolloutsOf(r *adminv1.RolloutsResponse) Rollouts {
-	doc := Rollouts{SchemaVersion: SchemaVersion, AsOf: moment(r.GetAsOf()), Rollouts: []RolloutSummary{}}
+	doc := Rollouts{SchemaVersion: SchemaVersion, AsOf: timeOrNil(r.GetAsOf()), Rollouts: []RolloutSummary{}}
 	for _, x := range r.GetRollouts() {
 		doc.Rollouts = append(doc.Rollouts, summaryOf(x))
 	}
@@ -237,7 +237,7 @@ func summaryOf(r *catalogv1.Rollout) RolloutSummary {
 	s := RolloutSummary{
 		ID: r.GetId(), Refs: []RolloutRef{}, Phase: r.GetPhase(),
 		WaveNumber: min(int(r.GetWave())+1, len(r.GetWaves())), WaveCount: len(r.GetWaves()),
-		Started: moment(r.GetStarted()), Ended: moment(r.GetEnded()), Plan: r.GetPlan().GetName(),
+		Started: timeOrNil(r.GetStarted()), Ended: timeOrNil(r.GetEnded()), Plan: r.GetPlan().GetName(),
 		Actor: r.GetActor(), Reason: r.GetReason(), Sentences: storedSentences(r),
 		ResumePhase: r.GetResumePhase(), SupersededBy: r.GetSupersededBy(), Release: releaseOf(r.GetRelease()),
 	}
@@ -278,9 +278,9 @@ func RolloutOf(r *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *time.Ti
 		Settled: r.GetSettled(), timezone: r.GetPlan().GetTimezone(),
 	}
 	if u := r.GetUndone(); u != nil {
-		doc.Undone = &RolloutDecision{By: u.GetBy(), At: moment(u.GetAt()), Reason: u.GetReason()}
+		doc.Undone = &RolloutDecision{By: u.GetBy(), At: timeOrNil(u.GetAt()), Reason: u.GetReason()}
 		if x := u.GetFrozen(); x != nil {
-			doc.PastFreezes = &RolloutDecision{Past: x.GetPast(), By: x.GetBy(), At: moment(x.GetAt()), Reason: x.GetReason()}
+			doc.PastFreezes = &RolloutDecision{Past: x.GetPast(), By: x.GetBy(), At: timeOrNil(x.GetAt()), Reason: x.GetReason()}
 		}
 	}
 	for i, w := range r.GetWaves() {
@@ -302,20 +302,20 @@ func RolloutOf(r *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *time.Ti
 			}
 			line := RolloutSite{
 				Site: s.GetSite(), Group: s.GetGroup(), State: ref.GetState(), Digest: ref.GetDigest(),
-				Want: ref.GetWant(), Time: moment(ref.GetSince()), Reason: ref.GetReason(), Version: ref.GetVersion(),
+				Want: ref.GetWant(), Time: timeOrNil(ref.GetSince()), Reason: ref.GetReason(), Version: ref.GetVersion(),
 			}
 			if refs := slices.Concat(doc.Refs, doc.Unchanged); i < len(refs) {
 				line.Ref = refs[i].Ref
 			}
 			if line.Time == nil && states.Ref(line.State) == states.Delivered {
-				line.Time = shownSince(r, s.GetGroup(), i, line.Digest)
+				line.Time = servedSince(r, s.GetGroup(), i, line.Digest)
 			}
 			doc.Sites = append(doc.Sites, line)
 		}
 	}
 	doc.Sites = append(doc.Sites, receiptsOfOthers(r, sites)...)
 	for _, s := range r.GetSteps() {
-		doc.Steps = append(doc.Steps, RolloutStep{At: moment(s.GetAt()), Actor: s.GetActor(), Text: s.GetText(),
+		doc.Steps = append(doc.Steps, RolloutStep{At: timeOrNil(s.GetAt()), Actor: s.GetActor(), Text: s.GetText(),
 			Sentences: Sentences{Text: sentenceOf(s.GetText(), sentence.Stored(s.GetText(), s.GetWhat()))}})
 	}
 	return doc
@@ -338,15 +338,15 @@ func withoutTurns(r *catalogv1.Rollout) *catalogv1.Rollout {
 	return r
 }
 
-// shownSince returns when a group was complete, if its sites then had a digest for a ref; nil: that is not known.
-func shownSince(r *catalogv1.Rollout, group string, i int, digest string) *time.Time {
+// servedSince returns when a group was complete, if its sites then had a digest for a ref; nil: that is not known.
+func servedSince(r *catalogv1.Rollout, group string, i int, digest string) *time.Time {
 	for _, g := range r.GetGroups() {
 		if g.GetGroup() != group || i >= len(r.GetItems()) || i >= len(g.GetBefore()) {
 			continue
 		}
 		if g.GetPhase() == catalog.GroupSucceeded && digest == r.GetItems()[i].GetTarget().GetDigest() ||
 			g.GetPhase() == catalog.GroupRolledBack && digest == g.GetBefore()[i] {
-			return moment(g.GetSince())
+			return timeOrNil(g.GetSince())
 		}
 	}
 	return nil
@@ -362,7 +362,7 @@ func takenOver(r *catalogv1.Rollout, it *catalogv1.RolloutItem, before string, x
 	}
 	if got != nil && (at.IsZero() || got.AsTime().Before(at.Truncate(time.Second))) { // archived receipts have whole seconds
 		line.State, line.Digest, line.Want = string(states.Delivered), it.GetTarget().GetDigest(), it.GetTarget().GetDigest()
-		line.Time, line.Reason = moment(got), "until rollout "+by+" took it over"
+		line.Time, line.Reason = timeOrNil(got), "until rollout "+by+" took it over"
 		return line
 	}
 	line.State, line.Digest, line.Want = catalog.GroupSkipped, before, before
@@ -396,13 +396,13 @@ func receiptOf(r *catalogv1.Rollout, s *adminv1.RolloutSite, i int) (line Rollou
 		return takenOver(r, it, g.GetBefore()[i], x, line), true
 	case x != nil:
 		line.State, line.Digest = string(states.Delivered), it.GetTarget().GetDigest()
-		line.Time = moment(x.GetAt())
+		line.Time = timeOrNil(x.GetAt())
 		switch {
 		case x.GetBack() && it.GetShared(): // the other refs went back
-			line.Time = moment(x.GetGot())
+			line.Time = timeOrNil(x.GetGot())
 		case x.GetBack():
 			line.State, line.Digest = catalog.GroupRolledBack, g.GetBefore()[i]
-			line.Got = moment(x.GetGot())
+			line.Got = timeOrNil(x.GetGot())
 		}
 		line.Want = line.Digest
 		// Otherwise the tag changed since, or has to change again.
@@ -412,7 +412,7 @@ func receiptOf(r *catalogv1.Rollout, s *adminv1.RolloutSite, i int) (line Rollou
 	done := g.GetPhase() == catalog.GroupSucceeded || g.GetPhase() == catalog.GroupRolledBack // versions that stored no receipts
 	asked := g.GetPhase() == catalog.GroupFailed || g.GetPhase() == catalog.GroupRunning
 	if over && !done && !(asked && now.GetWant() == it.GetTarget().GetDigest()) {
-		line.State, line.Time, line.Reason = g.GetPhase(), moment(g.GetSince()), g.GetReason()
+		line.State, line.Time, line.Reason = g.GetPhase(), timeOrNil(g.GetSince()), g.GetReason()
 		line.Digest, line.Want = g.GetBefore()[i], it.GetTarget().GetDigest()
 		if g.GetAttempts() == 0 {
 			line.Want = line.Digest // the rollout never reached it
@@ -453,7 +453,7 @@ func waveOf(r *catalogv1.Rollout, i int, w *catalogv1.RolloutWave, asOf *time.Ti
 	}
 	doc := RolloutWave{
 		Name: w.GetName(), Phase: w.GetPhase(), Reason: w.GetReason(), Sentences: storedSentences(w), Groups: []RolloutGroup{},
-		Gates: []RolloutGate{}, Opened: moment(w.GetOpened()), Closed: moment(w.GetClosed()),
+		Gates: []RolloutGate{}, Opened: timeOrNil(w.GetOpened()), Closed: timeOrNil(w.GetClosed()),
 		MaxConcurrent: plan.GetMaxConcurrent(), MaxFailures: plan.GetMaxFailures(),
 		SoakSeconds: seconds(plan.GetSoak()), SoakedSeconds: seconds(w.GetSoaked()),
 		DeadlineSeconds: seconds(plan.GetDeadline()), Window: plan.GetWindow().GetAllow(),
@@ -462,7 +462,7 @@ func waveOf(r *catalogv1.Rollout, i int, w *catalogv1.RolloutWave, asOf *time.Ti
 	}
 	doc.SoakStopped = doc.current && doc.Phase == catalog.WaveSoaking && running.SoakIsStopped(r)
 	for _, x := range w.GetExceptions() {
-		doc.Exceptions = append(doc.Exceptions, RolloutDecision{Past: x.GetPast(), By: x.GetBy(), At: moment(x.GetAt()),
+		doc.Exceptions = append(doc.Exceptions, RolloutDecision{Past: x.GetPast(), By: x.GetBy(), At: timeOrNil(x.GetAt()),
 			Reason: x.GetReason()})
 	}
 	if len(doc.Window) > 0 {
@@ -492,7 +492,7 @@ func gatesOf(r *catalogv1.Rollout, w *catalogv1.RolloutWave, plan []*catalogv1.G
 		for _, x := range w.GetGates() {
 			if x.GetAfter() == after && int(x.GetIndex()) == i {
 				g.Result, g.By, g.Detail, g.Attempts = x.GetResult(), x.GetBy(), x.GetDetail(), x.GetAttempts()
-				g.TookSeconds, g.WaitedSeconds, g.At = seconds(x.GetTook()), seconds(x.GetWaited()), moment(x.GetAt())
+				g.TookSeconds, g.WaitedSeconds, g.At = seconds(x.GetTook()), seconds(x.GetWaited()), timeOrNil(x.GetAt())
 				g.Metric = metricOf(p.GetCheck(), x)
 				g.Skipped = x.GetSkipped()
 				if answers := x.GetAnswers(); g.Kind == "baseline" && len(answers) > 0 {
@@ -545,7 +545,7 @@ func groupOf(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) RolloutGroup {
 	}
 	return RolloutGroup{
 		Group: g.GetGroup(), Phase: g.GetPhase(), Reason: reason, Before: before,
-		Released: moment(g.GetReleased()), Since: moment(g.GetSince()), Attempts: g.GetAttempts(),
+		Released: timeOrNil(g.GetReleased()), Since: timeOrNil(g.GetSince()), Attempts: g.GetAttempts(),
 		WaitedSeconds: seconds(g.GetWaited()), frozen: catalog.ObstacleOf(g) == catalogv1.Obstacle_OBSTACLE_FREEZE,
 		Running: workloadsOf(g.GetRunning()), Sentences: storedSentences(g),
 	}

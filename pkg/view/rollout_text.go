@@ -428,11 +428,11 @@ func (f folded) note(indent int) string {
 }
 
 // some joins names, and shortens a long list.
-func some(names []string, most int) string {
-	if len(names) <= most+1 {
+func some(names []string, limit int) string {
+	if len(names) <= limit+1 {
 		return strings.Join(names, ", ")
 	}
-	return phrase.List(names, most)
+	return phrase.List(names, limit)
 }
 
 // fold combines groups with the same phase, reason and health if there are many. They take the place of the first

@@ -139,16 +139,16 @@ func (w Where) runningText(s Style) string {
 	if len(w.Running) == 0 {
 		return ""
 	}
-	shown, hidden := w.clusterRows(), []clusterRow(nil)
-	if len(shown) == 0 {
+	displayed, hidden := w.clusterRows(), []clusterRow(nil)
+	if len(displayed) == 0 {
 		repository, _, _ := strings.Cut(w.Ref, ":")
 		return "\nNo cluster reports an image of " + Clean(repository) + ".\n"
 	}
-	if s.folds(len(shown)) {
-		shown, hidden = triage(shown, clusterRow.concern)
+	if s.folds(len(displayed)) {
+		displayed, hidden = triage(displayed, clusterRow.concern)
 	}
 	var rows [][]cell
-	for _, r := range shown {
+	for _, r := range displayed {
 		rows = append(rows, r.cells())
 	}
 	var folded []string

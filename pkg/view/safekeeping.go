@@ -21,7 +21,7 @@ func safekeepingOf(s *treev1.Safekeeping) safekeeping {
 	if sums := s.GetChecksums(); len(sums) > 0 {
 		doc.Checksums = &sums
 	}
-	if last := moment(s.GetLastBackup()); last != nil {
+	if last := timeOrNil(s.GetLastBackup()); last != nil {
 		doc.LastBackup = *last
 	}
 	return doc

@@ -50,8 +50,8 @@ type statusItem struct {
 	subjects []string // if set, the text names these instead of About
 }
 
-// statusShown bounds the items of a section, and statusNames the names of an item, in the text.
-const statusShown, statusNames = 5, 3
+// statusItems bounds the items of a section, and statusNames the names of an item, in the text.
+const statusItems, statusNames = 5, 3
 
 // WholeFabric reports whether the tree is that of headquarters, with a root.
 func (t Tree) WholeFabric() bool {
@@ -230,9 +230,9 @@ func (d Status) Text(s Style) string {
 		if len(items) > 0 {
 			b.WriteString("\n" + s.paint(bold, title) + "\n")
 		}
-		if n := len(items) - statusShown; n > 1 {
+		if n := len(items) - statusItems; n > 1 {
 			more := statusItem{About: []string{fmt.Sprintf("and %d more", n)}, Command: d.command("status") + " -o yaml"}
-			items = append(items[:statusShown:statusShown], more)
+			items = append(items[:statusItems:statusItems], more)
 		}
 		for _, item := range items {
 			names := item.About

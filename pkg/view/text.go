@@ -29,18 +29,18 @@ func (w Where) Text(s Style) string {
 		target, summary = "deleted", fmt.Sprintf("deleted at %d of %s", delivered, Plural(total, "site"))
 	}
 	head := fmt.Sprintf("%s  %s  revision %s\n\n", s.paint(bold, Clean(w.Ref)), Clean(target), count(w.Revision))
-	shown, hidden := w.Sites, []Site(nil)
+	displayed, hidden := w.Sites, []Site(nil)
 	if s.folds(len(w.Sites)) {
-		shown, hidden = triage(w.Sites, Site.concern)
-		shown, hidden = fewWaiting(shown, hidden)
+		displayed, hidden = triage(w.Sites, Site.concern)
+		displayed, hidden = fewWaiting(displayed, hidden)
 	}
 	var todo todos
-	for _, x := range slices.Concat(shown, hidden) {
+	for _, x := range slices.Concat(displayed, hidden) {
 		if states.Ref(x.State) != states.Unpublished { // it is shown with the push
 			todo.add(x.Site, x.Mend)
 		}
 	}
-	text := head + w.sitesText(s, shown, hidden) + todo.text(s, maxTodos) + "\n" +
+	text := head + w.sitesText(s, displayed, hidden) + todo.text(s, maxTodos) + "\n" +
 		summary + asOf(w.AsOf) + "\n" + unconfirmedText(s, w.Sites) + unpublishedText(s, w.Unpublished, w.Sites, w.AsOf)
 	for _, note := range w.Notes {
 		text += s.paint(yellow, Clean(note)) + "\n"
@@ -49,9 +49,9 @@ func (w Where) Text(s Style) string {
 }
 
 // fewWaiting hides the sites that wait for the same reason as several others.
-func fewWaiting(shown, hidden []Site) (fewer, more []Site) {
+func fewWaiting(displayed, hidden []Site) (fewer, more []Site) {
 	alike := map[string]int{}
-	for _, x := range shown {
+	for _, x := range displayed {
 		why := cmp.Or(x.Cause, x.Reason)
 		if x.concern() == concernWaiting {
 			if alike[why]++; alike[why] > foldAbove {
@@ -65,15 +65,15 @@ func fewWaiting(shown, hidden []Site) (fewer, more []Site) {
 }
 
 // sitesText lists the sites that are shown, and counts the others.
-func (w Where) sitesText(s Style, shown, hidden []Site) string {
+func (w Where) sitesText(s Style, displayed, hidden []Site) string {
 	var folded []string
 	for _, x := range hidden {
 		folded = append(folded, cmp.Or(x.Purge, x.State))
 	}
-	if len(shown) == 0 && len(hidden) > 0 {
+	if len(displayed) == 0 && len(hidden) > 0 {
 		return foldedText("site", folded, false)
 	}
-	return SitesText(s, shown, w.AsOf) + foldedText("site", folded, true)
+	return SitesText(s, displayed, w.AsOf) + foldedText("site", folded, true)
 }
 
 func (x Site) concern() concern {
@@ -161,7 +161,7 @@ func (x Site) digestText() string {
 }
 
 func (x Site) why(now *time.Time) string {
-	told := cmp.Or(x.Summary, x.Reason)
+	summary := cmp.Or(x.Summary, x.Reason)
 	var more []string
 	if x.LastSeen != nil && x.LastDigest != "" {
 		more = append(more, "had "+cmp.Or(x.Version, digests.Short(x.LastDigest))+" at "+stamp(x.LastSeen))
@@ -178,11 +178,11 @@ func (x Site) why(now *time.Time) string {
 	}
 	switch {
 	case len(more) == 0:
-		return told
-	case told == "":
+		return summary
+	case summary == "":
 		return strings.Join(more, ", ")
 	}
-	text := told + " (" + strings.Join(more, ", ") + ")"
+	text := summary + " (" + strings.Join(more, ", ") + ")"
 	if states.Ref(x.State) == states.Delivering {
 		return "previous attempt: " + text // another attempt is in progress
 	}

@@ -32,17 +32,17 @@ func (t *todos) add(about, fix string) {
 }
 
 // text lists at most some of the actions; 0 means all.
-func (t *todos) text(s Style, most int) string {
+func (t *todos) text(s Style, limit int) string {
 	if len(t.order) == 0 {
 		return ""
 	}
 	text := "\n" + s.paint(bold, "What to do") + "\n"
 	for i, fix := range t.order {
-		if most > 0 && i == most {
-			return text + Plural(len(t.order)-most, "more action") + "; to see them, run: fanoutctl describe SITE\n"
+		if limit > 0 && i == limit {
+			return text + Plural(len(t.order)-limit, "more action") + "; to see them, run: fanoutctl describe SITE\n"
 		}
 		about := strings.Join(t.of[fix], "; ")
-		if of := t.of[fix]; most > 0 { // then these are sites
+		if of := t.of[fix]; limit > 0 { // then these are sites
 			about = phrase.List(of, maxAbout)
 		}
 		text += about + ": " + Clean(fix) + "\n"

@@ -42,7 +42,7 @@ func NewTokenOf(r *adminv1.CreateTokenResponse, token string) NewToken {
 		words = append(words, "--authority", join.FormatChecksum(sum))
 	}
 	return NewToken{SchemaVersion: SchemaVersion, ID: join.TokenID(t.GetKey()), Group: t.GetGroup(), Site: t.GetSite(),
-		User: t.GetUser(), Token: token, Command: strings.Join(words, " "), EndsAt: moment(t.GetEndsAt())}
+		User: t.GetUser(), Token: token, Command: strings.Join(words, " "), EndsAt: timeOrNil(t.GetEndsAt())}
 }
 
 // Text returns only the join command, so that a script can pass it on.
@@ -70,7 +70,7 @@ func TokensOf(r *adminv1.TokensResponse) Tokens {
 	doc := Tokens{SchemaVersion: SchemaVersion, Tokens: []Token{}}
 	for _, t := range r.GetTokens() {
 		doc.Tokens = append(doc.Tokens, Token{ID: join.TokenID(t.GetKey()), Group: t.GetGroup(), Site: t.GetSite(),
-			EndsAt: moment(t.GetEndsAt()), CreatedBy: t.GetCreatedBy(), Used: len(t.GetUsedBy()) > 0})
+			EndsAt: timeOrNil(t.GetEndsAt()), CreatedBy: t.GetCreatedBy(), Used: len(t.GetUsedBy()) > 0})
 	}
 	for _, t := range r.GetReporters() {
 		doc.Tokens = append(doc.Tokens, Token{ID: join.TokenID(t.GetKey()), Group: r.GetGroup(), Site: "reporter/" + t.GetName(),

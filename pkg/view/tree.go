@@ -96,8 +96,8 @@ func (p Picture) problemsFirst() (_ Picture, healthy int) {
 			healthy++
 		}
 	}
-	shown, hidden := triage(p.Groups, func(g Group) concern { return concerns[g.Group] })
-	p.Groups, p.Fold = slices.Concat(shown, hidden), true
+	displayed, hidden := triage(p.Groups, func(g Group) concern { return concerns[g.Group] })
+	p.Groups, p.Fold = slices.Concat(displayed, hidden), true
 	return p, healthy
 }
 

@@ -174,14 +174,14 @@ type OtherCause struct {
 	Sentences Sentences  `json:"sentences,omitzero"`
 }
 
-func otherCausesOf(troubles []*treev1.Trouble) *[]OtherCause {
-	if len(troubles) == 0 {
+func otherCausesOf(conditions []*treev1.Trouble) *[]OtherCause {
+	if len(conditions) == 0 {
 		return nil
 	}
 	var all []OtherCause
-	for _, t := range troubles {
+	for _, t := range conditions {
 		all = append(all, OtherCause{
-			Cause: cmp.Or(t.GetExactCause(), t.GetCause()), Since: moment(t.GetSince()), Summary: t.GetSummary(), Fix: t.GetMend(),
+			Cause: cmp.Or(t.GetExactCause(), t.GetCause()), Since: timeOrNil(t.GetSince()), Summary: t.GetSummary(), Fix: t.GetMend(),
 			Sentences: Sentences{
 				Summary: sentenceOf(t.GetSummary(), t.GetSummarySentence()),
 				Fix:     sentenceOf(t.GetMend(), t.GetMendSentence()),
@@ -193,29 +193,29 @@ func otherCausesOf(troubles []*treev1.Trouble) *[]OtherCause {
 
 // TreeOf converts a response.
 func TreeOf(r *adminv1.TreeResponse) Tree {
-	t := Tree{SchemaVersion: SchemaVersion, AsOf: moment(r.GetAsOf()), Groups: []Group{},
+	t := Tree{SchemaVersion: SchemaVersion, AsOf: timeOrNil(r.GetAsOf()), Groups: []Group{},
 		Limits: limitsOf(r.GetCutOff(), r.GetNoRoot()), Unread: UnreadOf(r.GetUnread()),
-		AccessOpenSince: moment(r.GetAccessOpenSince())}
+		AccessOpenSince: timeOrNil(r.GetAccessOpenSince())}
 	t.Unpublished, t.UnpublishedTotal = unpublishedOf(r.GetUnpublished()), r.GetUnpublishedTotal()
 	for _, g := range r.GetGroups() {
 		doc := Group{
 			Group: g.GetGroup(), Parent: g.GetParent(), Tier: g.GetTier(), Root: g.GetRoot(), Term: g.GetTerm(), State: g.GetState(),
 			Revision: g.GetRevision(), Lag: g.GetLag(), LagSeconds: finite(g.GetLagSeconds()),
 			Reason: g.GetReason(), ownReason: g.OwnReason, Carrier: g.GetCarrier(),
-			Labels: g.GetLabels(), LastContact: moment(g.GetLastContact()), Members: []Member{},
+			Labels: g.GetLabels(), LastContact: timeOrNil(g.GetLastContact()), Members: []Member{},
 			Worst: g.GetWorst(), WorstAt: g.GetWorstAt(), BytesLeft: g.GetBytesLeft(),
-			EtaSeconds: finite(g.GetEtaSeconds()), DetachedSince: moment(g.GetDetachedSince()),
+			EtaSeconds: finite(g.GetEtaSeconds()), DetachedSince: timeOrNil(g.GetDetachedSince()),
 			Answers: g.GetAnswers(), DisplayName: g.GetDisplayName(), Sentences: groupSentences(g),
 			OpenProjects: g.GetOpenProjects(), MixedProjects: mixedProjectsOf(g), MixedSettings: mixedSettingsOf(g), LostTags: lostTagsOf(g),
 			Robots: robotsOf(g), IgnoredLogins: g.GetIgnoredLogins(), UnlistedProjects: g.GetUnlistedProjects(),
 			MissedImages: g.GetMissedImages(), OnDemand: g.GetOnDemand(),
-			NoFallback: g.GetNoFallback(), Causes: otherCausesOf(g.GetTroubles()), MayBeOfflineUntil: moment(g.GetMayBeOfflineUntil()),
+			NoFallback: g.GetNoFallback(), Causes: otherCausesOf(g.GetTroubles()), MayBeOfflineUntil: timeOrNil(g.GetMayBeOfflineUntil()),
 		}
 		if doc.Labels == nil {
 			doc.Labels = map[string]string{}
 		}
 		if f := g.GetFreeze(); f != nil {
-			doc.Freeze = &GroupFreeze{Reason: f.GetReason(), By: f.GetBy(), Since: moment(f.GetSince()), Until: moment(f.GetUntil())}
+			doc.Freeze = &GroupFreeze{Reason: f.GetReason(), By: f.GetBy(), Since: timeOrNil(f.GetSince()), Until: timeOrNil(f.GetUntil())}
 		}
 		for _, m := range g.GetMembers() {
 			doc.Members = append(doc.Members, Member{
@@ -223,25 +223,25 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 				Registry: m.GetRegistry(), RegistryType: m.GetRegistryType(),
 				Revision: m.GetRevision(), Lag: m.GetLag(), LagSeconds: finite(m.GetLagSeconds()),
 				Pending: m.GetPending(), BytesLeft: m.GetBytesLeft(), Rate: m.GetRate(),
-				EtaSeconds: finite(m.GetEtaSeconds()), LastContact: moment(m.GetLastContact()),
+				EtaSeconds: finite(m.GetEtaSeconds()), LastContact: timeOrNil(m.GetLastContact()),
 				Disk: diskOf(m.GetDisk()), RegistryDisk: diskOf(m.GetRegistryDisk()),
-				CertificateExpires: moment(m.GetCertificateExpires()), ExistingImages: m.GetExistingImages(),
+				CertificateExpires: timeOrNil(m.GetCertificateExpires()), ExistingImages: m.GetExistingImages(),
 				Cause: m.GetTrouble().GetCause(), ExactCause: m.GetTrouble().GetExactCause(),
 				Mend: m.GetTrouble().GetMend(), Error: m.GetTrouble().GetError(),
 				Platforms: strings.Join(m.GetPlatforms(), ", "), RegistryOpen: m.GetRegistryOpen(),
 				Standby:            m.GetStandby(),
 				Stale:              states.OfSite(m).Silent(),
 				SharesRegistryWith: strings.Join(m.GetSharesRegistryWith(), ", "),
-				RegistryOpenSince:  moment(m.GetRegistryOpenSince()),
+				RegistryOpenSince:  timeOrNil(m.GetRegistryOpenSince()),
 				Safekeeping:        safekeepingOf(m.GetSafekeeping()),
 				Faults:             strings.Join(m.GetFaults(), "\n"),
-				ExistingSince:      moment(m.GetExistingSince()),
-				Since:              moment(m.GetSince()),
+				ExistingSince:      timeOrNil(m.GetExistingSince()),
+				Since:              timeOrNil(m.GetSince()),
 				Expiries:           expiriesOf(m.GetExpiries()),
 				CertificateRenews:  m.GetCertificateRenews(),
 				AcceptedMissing:    m.GetAcceptedMissing(), AcceptedChanged: m.GetAcceptedChanged(),
 				Mode: modeOf(m), TakenOver: strings.Join(m.GetShadow().GetTakenOver(), ", "),
-				CauseSince: moment(m.GetTrouble().GetSince()), OtherCauses: otherCausesOf(m.GetOtherTroubles()),
+				CauseSince: timeOrNil(m.GetTrouble().GetSince()), OtherCauses: otherCausesOf(m.GetOtherTroubles()),
 				Sentences: memberSentences(m), TakenOverRepositories: takenOverRepositoriesOf(m),
 			})
 		}

@@ -40,9 +40,9 @@ func unpublishedOf(list []*treev1.PendingRef) (out []Unpublished) {
 		t := p.GetTrouble()
 		out = append(out, Unpublished{
 			Ref: p.GetRepository() + ":" + p.GetTag(), Site: p.GetSite(), Digest: p.GetDigest(),
-			Referrers: p.GetReferrers(), Unread: p.GetUnread(), Since: moment(p.GetSince()),
+			Referrers: p.GetReferrers(), Unread: p.GetUnread(), Since: timeOrNil(p.GetSince()),
 			Reason: p.GetReason(), Cause: t.GetCause(), ExactCause: t.GetExactCause(),
-			Summary: t.GetSummary(), Mend: t.GetMend(), Attempts: p.GetAttempts(), NextAttempt: moment(p.GetNextAttempt()),
+			Summary: t.GetSummary(), Mend: t.GetMend(), Attempts: p.GetAttempts(), NextAttempt: timeOrNil(p.GetNextAttempt()),
 			Sentences: sentencesOf(p, t),
 		})
 	}

@@ -77,7 +77,7 @@ type ImageVersion struct {
 
 func versionsOf(list []*adminv1.VersionChange) (out []VersionChange) {
 	image := func(v *adminv1.ImageVersion) ImageVersion {
-		return ImageVersion{Digest: v.GetDigest(), Version: v.GetVersion(), Revision: v.GetRevision(), Created: moment(v.GetCreated())}
+		return ImageVersion{Digest: v.GetDigest(), Version: v.GetVersion(), Revision: v.GetRevision(), Created: timeOrNil(v.GetCreated())}
 	}
 	for _, c := range list {
 		x := VersionChange{Ref: c.GetRef(), To: image(c.GetTo()), Now: []VersionNow{}}

@@ -100,7 +100,7 @@ type PendingRef struct {
 // WhereOf converts a response.
 func WhereOf(r *adminv1.WhereResponse) Where {
 	return Where{
-		SchemaVersion: SchemaVersion, Ref: r.GetRef(), Revision: r.GetRevision(), Digest: r.GetDigest(), AsOf: moment(r.GetAsOf()),
+		SchemaVersion: SchemaVersion, Ref: r.GetRef(), Revision: r.GetRevision(), Digest: r.GetDigest(), AsOf: timeOrNil(r.GetAsOf()),
 		Held: r.GetHeld(), Sites: SitesOf(r.GetSites()), Unpublished: unpublishedOf(r.GetUnpublished()),
 		Notes: r.GetNotes(), Limits: limitsOf(r.GetCutOff(), r.GetNoRoot()), Unread: UnreadOf(r.GetUnread()),
 		Size: r.GetSize(), Purged: r.GetPurged(), Version: r.GetVersion(), HeldVersion: r.GetHeldVersion(),
@@ -115,13 +115,13 @@ func SitesOf(refs []*adminv1.SiteRef) []Site {
 		sites = append(sites, Site{
 			Site: s.GetSite(), Group: s.GetGroup(), State: s.GetState(), Digest: s.GetDigest(),
 			Want: s.GetWant(), Reason: s.GetReason(),
-			Since: moment(s.GetSince()), BytesLeft: s.GetBytesLeft(),
-			NextAttempt: moment(s.GetNextAttempt()), Attempts: s.GetAttempts(),
+			Since: timeOrNil(s.GetSince()), BytesLeft: s.GetBytesLeft(),
+			NextAttempt: timeOrNil(s.GetNextAttempt()), Attempts: s.GetAttempts(),
 			Cause: s.GetTrouble().GetCause(), ExactCause: s.GetTrouble().GetExactCause(),
 			Summary: s.GetTrouble().GetSummary(), Mend: s.GetTrouble().GetMend(), Held: s.GetHeld(),
 			RegistryRef: s.GetRegistryRef(), Confirmed: s.GetConfirmed(), Purge: s.GetPurge(),
 			BytesReceived: s.GetBytesReceived(), BytesSaved: s.GetBytesSaved(), Version: s.GetVersion(),
-			LastSeen: moment(s.GetLastSeen()), LastDigest: s.GetLastDigest(), LastUnknown: s.GetLastUnknown(),
+			LastSeen: timeOrNil(s.GetLastSeen()), LastDigest: s.GetLastDigest(), LastUnknown: s.GetLastUnknown(),
 			Sentences: sentencesOf(s, s.GetTrouble()),
 		})
 	}
@@ -131,7 +131,7 @@ func SitesOf(refs []*adminv1.SiteRef) []Site {
 // PendingOf converts a response.
 func PendingOf(r *adminv1.PendingResponse) Pending {
 	doc := Pending{SchemaVersion: SchemaVersion, Site: r.GetSite(), Group: r.GetGroup(),
-		AsOf: moment(r.GetAsOf()), Refs: []PendingRef{}, RefsTotal: r.GetRefsTotal()}
+		AsOf: timeOrNil(r.GetAsOf()), Refs: []PendingRef{}, RefsTotal: r.GetRefsTotal()}
 	for _, p := range r.GetRefs() {
 		t, at := p.GetTrouble(), SitesOf([]*adminv1.SiteRef{p.GetAt()})[0]
 		at.ExactCause, at.Sentences = t.GetExactCause(), sentencesOf(p.GetAt(), t)

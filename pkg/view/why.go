@@ -94,7 +94,7 @@ func WhyOf(r *adminv1.WhyResponse) Why {
 		SchemaVersion: SchemaVersion, Ref: r.GetRef(), Site: r.GetSite(), Digest: r.GetDigest(),
 		Revision: r.GetRevision(), State: r.GetState(), Version: r.GetVersion(),
 		Answer: r.GetAnswer(), Cause: r.GetCause(), ExactCause: r.GetExactCause(), Mend: r.GetMend(),
-		AsOf: moment(r.GetAsOf()), Notes: append([]string{}, r.GetNotes()...), Hops: []Hop{},
+		AsOf: timeOrNil(r.GetAsOf()), Notes: append([]string{}, r.GetNotes()...), Hops: []Hop{},
 		Unpublished: unpublishedOf(r.GetUnpublished()),
 		Sentences: Sentences{
 			Answer: sentenceOf(r.GetAnswer(), r.GetAnswerSentence()),
@@ -111,18 +111,18 @@ func hopOf(h *adminv1.WhyHop) Hop {
 	t, b := h.GetTrouble(), h.GetBlob()
 	doc := Hop{
 		Group: h.GetGroup(), Root: h.GetRoot(), Parent: h.GetParent(),
-		DetachedSince: moment(h.GetDetachedSince()), Link: h.GetLink(), Carrier: h.GetCarrier(),
+		DetachedSince: timeOrNil(h.GetDetachedSince()), Link: h.GetLink(), Carrier: h.GetCarrier(),
 		Site: h.GetSite(), Registry: h.GetRegistry(), State: h.GetState(), Revision: h.GetRevision(),
 		Want: h.GetWant(), Digest: h.GetDigest(), Reason: h.GetReason(),
 		Cause: t.GetCause(), ExactCause: t.GetExactCause(), Mend: t.GetMend(), Status: t.GetStatus(),
 		Code: t.GetCode(), Message: t.GetMessage(), Summary: t.GetSummary(),
-		Since: moment(h.GetSince()), Source: b.GetSource(), Blob: b.GetDigest(), BytesDone: b.GetHave(),
+		Since: timeOrNil(h.GetSince()), Source: b.GetSource(), Blob: b.GetDigest(), BytesDone: b.GetHave(),
 		BytesTotal: b.GetSize(), BytesLeft: h.GetBytesLeft(), Rate: b.GetRate(), DeltaStep: states.DeltaSteps[b.GetDeltaStep()].Name,
-		BlobSince: moment(b.GetSince()), Attempts: h.GetAttempts(), NextAttempt: moment(h.GetNextAttempt()),
-		LastContact: moment(h.GetLastContact()), Live: h.GetLive(), Away: h.GetAway(), Sentences: sentencesOf(h, t),
+		BlobSince: timeOrNil(b.GetSince()), Attempts: h.GetAttempts(), NextAttempt: timeOrNil(h.GetNextAttempt()),
+		LastContact: timeOrNil(h.GetLastContact()), Live: h.GetLive(), Away: h.GetAway(), Sentences: sentencesOf(h, t),
 	}
 	if r := h.GetReceipt(); r != nil {
-		doc.Receipt = &Receipt{At: moment(r.GetAt()), Bytes: r.GetBytes(), Sources: append([]string{}, r.GetSources()...),
+		doc.Receipt = &Receipt{At: timeOrNil(r.GetAt()), Bytes: r.GetBytes(), Sources: append([]string{}, r.GetSources()...),
 			BytesSaved: r.GetBytesSaved()}
 	}
 	return doc

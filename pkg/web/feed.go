@@ -39,15 +39,15 @@ type feed struct {
 
 	stale chan struct{} // has one slot: a reader has changed something
 
-	mu       sync.Mutex
-	parts    map[string]part
-	gone     int    // number of deleted parts
-	seq      uint64 // number of the last change
-	floor    uint64 // deleted parts up to this change are forgotten
-	told     bool   // there was a document or an error
-	watchers map[*watcher]bool
-	cancel   context.CancelFunc
-	idle     *time.Timer
+	mu        sync.Mutex
+	parts     map[string]part
+	gone      int    // number of deleted parts
+	seq       uint64 // number of the last change
+	floor     uint64 // deleted parts up to this change are forgotten
+	hasResult bool   // there was a document or an error
+	watchers  map[*watcher]bool
+	cancel    context.CancelFunc
+	idle      *time.Timer
 
 	// The last frame is reused, because most watchers need the same one.
 	frame     []byte
@@ -59,8 +59,8 @@ type feed struct {
 func (f *feed) change(parts map[string][]byte, whole bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	changed := !f.told
-	f.told = true
+	changed := !f.hasResult
+	f.hasResult = true
 	next := f.seq + 1
 	for key, b := range parts {
 		old, known := f.parts[key]
@@ -130,7 +130,7 @@ func (f *feed) fail(t Trouble) {
 func (f *feed) since(n uint64) (frame []byte, next uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if !f.told || n == f.seq {
+	if !f.hasResult || n == f.seq {
 		return nil, n
 	}
 	whole := n == 0 || n < f.floor || n > f.seq

@@ -13,8 +13,8 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// The page gets the episodes of historyShown, and their changes after historyEvery.
-const historyShown, historyEvery = 7 * 24 * time.Hour, 10 * time.Second
+// The page gets the episodes of historyWindow, and their changes after historyEvery.
+const historyWindow, historyEvery = 7 * 24 * time.Hour, 10 * time.Second
 
 // historian is a Fabric that also has the history of problems.
 type historian interface {
@@ -29,7 +29,7 @@ func historySource(fabric Fabric) source {
 		if !ok {
 			return status.Error(codes.Unimplemented, "this server has no history")
 		}
-		r, err := h.Episodes(ctx, &adminv1.EpisodesRequest{Last: durationpb.New(historyShown)})
+		r, err := h.Episodes(ctx, &adminv1.EpisodesRequest{Last: durationpb.New(historyWindow)})
 		if err != nil {
 			return err
 		}

@@ -34,7 +34,7 @@ var spoken = []string{
 var failing = []string{
 	"../internal/text/wording/wording.go", "agent/internal/rollout/baseline.go", "agent/internal/rollout/check.go", "agent/internal/rollout/measure.go",
 	"catalog/rollout_back.go", "catalog/rollout_steer.go", "access/access.go", "access/people.go",
-	"agent/internal/rpc/route/root.go", "agent/internal/observe/overview/names.go", "tree/authorize.go", "tree/join.go",
+	"agent/internal/rpc/route/leader.go", "agent/internal/observe/overview/names.go", "tree/authorize.go", "tree/join.go",
 	"tree/parent_link.go", "web/readers.go", "web/changes.go",
 }
 

@@ -70,15 +70,15 @@ func (s *Server) watch(w http.ResponseWriter, r *http.Request) {
 		now, err := s.reader(r)
 		return err == nil && now.Sees == who.Sees
 	}
-	if err := s.tell(r.Context(), stopped, same, me, out); err != nil && r.Context().Err() == nil {
+	if err := s.sendChanges(r.Context(), stopped, same, me, out); err != nil && r.Context().Err() == nil {
 		s.dropAt.Inc()
 		s.cfg.Logger.Info("a client of the web page was disconnected", "error", err)
 	}
 }
 
-// tell sends changes until the client disconnects, the server stops, or the client doesn't read. Only the
+// sendChanges sends changes until the client disconnects, the server stops, or the client doesn't read. Only the
 // last one is an error. It also ends when the reader may no longer see the same; the page then connects again.
-func (s *Server) tell(ctx context.Context, stopped <-chan struct{}, same func() bool, me *watcher, out *eventStream) error {
+func (s *Server) sendChanges(ctx context.Context, stopped <-chan struct{}, same func() bool, me *watcher, out *eventStream) error {
 	tick := time.NewTicker(s.cfg.Tick)
 	defer tick.Stop()
 	pause := time.NewTimer(0)
@@ -132,7 +132,7 @@ func (s *Server) tell(ctx context.Context, stopped <-chan struct{}, same func() 
 func (w *watcher) first() bool {
 	for _, x := range w.seen {
 		x.feed.mu.Lock()
-		news := x.feed.told && x.feed.seq != x.upTo
+		news := x.feed.hasResult && x.feed.seq != x.upTo
 		x.feed.mu.Unlock()
 		if news {
 			return true

@@ -188,9 +188,9 @@ func (d document) body() []byte {
 
 // split returns the documents of a file that are not empty.
 func split(name string, data []byte) (docs []document, err error) {
-	text, flaw := textfile.Decode(data)
-	if flaw != nil {
-		return nil, fmt.Errorf("%s:%d: %s", name, flaw.Line, flaw.Text)
+	text, invalid := textfile.Decode(data)
+	if invalid != nil {
+		return nil, fmt.Errorf("%s:%d: %s", name, invalid.Line, invalid.Text)
 	}
 	text = bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n"))
 	from, before := 0, 0
@@ -200,10 +200,10 @@ func split(name string, data []byte) (docs []document, err error) {
 		var root yaml.Node
 		if err := yaml.Unmarshal(doc.text, &root); err != nil {
 			line, what := textfile.YAMLError(err)
-			if flaw := textfile.Unquoted(doc.text); flaw != nil {
-				line, what = flaw.Line, flaw.Text
-			} else if flaw := textfile.Suspect(doc.text); flaw != nil {
-				line, what = flaw.Line, flaw.Text
+			if invalid := textfile.Unquoted(doc.text); invalid != nil {
+				line, what = invalid.Line, invalid.Text
+			} else if invalid := textfile.Suspect(doc.text); invalid != nil {
+				line, what = invalid.Line, invalid.Text
 			}
 			return nil, fmt.Errorf("%s:%d: is not valid YAML: %s", name, doc.before+max(line, 1), what)
 		}

@@ -59,9 +59,9 @@ func CheckHash(hash []byte) error {
 // Parse reads a file. name is its name in errors, which are joined, one per line. A file without users is valid,
 // so that the last password can be removed.
 func Parse(name string, data []byte) (*Users, error) {
-	text, flaw := textfile.Decode(data)
-	if flaw != nil {
-		return nil, fmt.Errorf("%s:%d: %s", name, flaw.Line, flaw.Text)
+	text, invalid := textfile.Decode(data)
+	if invalid != nil {
+		return nil, fmt.Errorf("%s:%d: %s", name, invalid.Line, invalid.Text)
 	}
 	u := &Users{hashes: map[string][][]byte{}, verifier: newVerifier()}
 	lines := map[string]int{}

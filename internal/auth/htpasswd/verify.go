@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// patience is how long a check waits for its turn.
-	patience = 5 * time.Second
+	// queueTimeout is how long a check waits for its turn.
+	queueTimeout = 5 * time.Second
 	// maxRefused is how many refused passwords are remembered.
 	maxRefused = 1024
 )
@@ -55,7 +55,7 @@ func (u *Users) Verify(ctx context.Context, user, password string) (hash []byte,
 	if hash, known := u.remembered(user, attempt); known {
 		return hash, nil
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, patience, ErrBusy)
+	ctx, cancel := context.WithTimeoutCause(ctx, queueTimeout, ErrBusy)
 	defer cancel()
 	select {
 	case u.turns <- struct{}{}:

@@ -57,9 +57,9 @@ func Apply(ctx context.Context, base File, delta *io.SectionReader, size int64, 
 	}
 	var temporary files
 	defer func() { _ = temporary.close() }()
-	most := maxUnpacked(base.Size())
+	maxSize := maxUnpacked(base.Size())
 	for _, l := range p.levels {
-		if base, err = temporary.write(o, func(w io.Writer) error { return unpackListed(ctx, base, l.list, &bounded{w, most}) }); err != nil {
+		if base, err = temporary.write(o, func(w io.Writer) error { return unpackListed(ctx, base, l.list, &bounded{w, maxSize}) }); err != nil {
 			return err
 		}
 	}
@@ -67,9 +67,9 @@ func Apply(ctx context.Context, base File, delta *io.SectionReader, size int64, 
 	defer patch.Close()
 	var text io.Reader = patch
 	for _, l := range slices.Backward(p.levels) {
-		most := maxUnpacked(p.tarSize)
+		maxSize := maxUnpacked(p.tarSize)
 		packed, err := temporary.write(o, func(w io.Writer) error {
-			return reflate.Join(ctx, io.LimitReader(text, most), l.recipe, &bounded{w, most}, o.Workers)
+			return reflate.Join(ctx, io.LimitReader(text, maxSize), l.recipe, &bounded{w, maxSize}, o.Workers)
 		})
 		if err != nil {
 			return err

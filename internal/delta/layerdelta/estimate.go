@@ -106,11 +106,11 @@ func Guess(ctx context.Context, base, target []byte, size int64, libraries recom
 }
 
 // unpackHead returns up to most bytes of the tar, and about how many bytes of the blob they take.
-func unpackHead(head []byte, most int64) (tar []byte, used int) {
+func unpackHead(head []byte, limit int64) (tar []byte, used int) {
 	blob := bytes.NewReader(head)
 	if plain, _, err := recompress.Unpack(dribble{blob}); err == nil {
 		defer plain.Close()
-		tar, _ = io.ReadAll(io.LimitReader(plain, most)) // the head ends anywhere
+		tar, _ = io.ReadAll(io.LimitReader(plain, limit)) // the head ends anywhere
 	}
 	return tar, len(head) - blob.Len()
 }

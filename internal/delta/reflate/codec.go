@@ -186,9 +186,9 @@ func (c *codec) between(s *segment, it *item) error {
 }
 
 // bytes codes 1 to most bytes. Each of the first bytes has its own odds.
-func (c *codec) bytes(b []byte, trees [][256]odds, most int) []byte {
+func (c *codec) bytes(b []byte, trees [][256]odds, maxLen int) []byte {
 	n := c.number(&c.odds.number, len(b))
-	if c.raw += n; n == 0 || n > most || c.raw > maxRaw {
+	if c.raw += n; n == 0 || n > maxLen || c.raw > maxRaw {
 		c.err = errRecipe
 		return nil
 	}

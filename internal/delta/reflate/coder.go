@@ -67,7 +67,7 @@ func (c *coder) flag(o *odds, v bool) bool {
 
 // trueFlags codes up to most flags that are true, and returns their number. It is a shortcut for flag, and leaves the rare
 // cases to that: new odds, a flag that completes a byte, and a decoded flag that is false.
-func (c *coder) trueFlags(o *odds, most int) (n int) {
+func (c *coder) trueFlags(o *odds, limit int) (n int) {
 	if o.seen < 63 {
 		return 0
 	}
@@ -76,7 +76,7 @@ func (c *coder) trueFlags(o *odds, most int) (n int) {
 		least = max(least, uint64(c.x-c.low))
 	}
 	width, p := uint64(c.high-c.low), o.p
-	for ; n < most; n++ {
+	for ; n < limit; n++ {
 		next := width * uint64(p+1<<23) >> 24
 		if next < least {
 			break

@@ -97,13 +97,13 @@ func (m *matcher) insert(i int, hash uint32) {
 }
 
 // common returns the length of the match between two positions, up to most.
-func common(text []byte, a, b, most int) int {
-	for n := 0; n < most; n += 8 {
+func common(text []byte, a, b, maxLen int) int {
+	for n := 0; n < maxLen; n += 8 {
 		if x := load64(text, a+n) ^ load64(text, b+n); x != 0 {
-			return min(n+bits.TrailingZeros64(x)>>3, most)
+			return min(n+bits.TrailingZeros64(x)>>3, maxLen)
 		}
 	}
-	return most
+	return maxLen
 }
 
 // find returns the nearest of the longest matches among the first tries candidates, or 0 if none is longer than best.
@@ -111,11 +111,11 @@ func common(text []byte, a, b, most int) int {
 // A longer match must be in two chains: that of the first bytes, and that of the bytes which end at offset best. So find
 // walks both at once, and stops at the end of the shorter one. The ranks tell how many candidates it has skipped. The
 // result is the same as that of a walk along the first chain alone.
-func (m *matcher) find(at, best, most, tries int) (found token) {
+func (m *matcher) find(at, best, maxLen, tries int) (found token) {
 	text, mask, lowest := m.text, m.mask, max(at-m.reach, m.floor)
 	a, k := at-int(m.link[uint16(at)]), best+1-m.shortest
 	b := at - int(m.link[uint16(at+k)])
-	if min(a, b) < lowest || best >= most {
+	if min(a, b) < lowest || best >= maxLen {
 		return 0
 	}
 	first, last := load32(text, at), load32(text, at+k)
@@ -131,11 +131,11 @@ func (m *matcher) find(at, best, most, tries int) (found token) {
 		if left = tries + 1 - int(m.rank[uint16(at)]-m.rank[uint16(a)]); left <= 0 {
 			break
 		}
-		if n := common(text, a, at, most); n > best {
+		if n := common(text, a, at, maxLen); n > best {
 			if n > m.shortest || at-a <= 4096 {
 				found = match(n, at-a)
 			}
-			if n >= min(m.nice, most) {
+			if n >= min(m.nice, maxLen) {
 				break
 			}
 			best, k = n, n+1-m.shortest
@@ -150,9 +150,9 @@ func (m *matcher) find(at, best, most, tries int) (found token) {
 
 // unmatched returns how many positions in a row certainly have no match, up to most. It looks only at the first candidate
 // of each, and has no branch that is hard to predict.
-func (m *matcher) unmatched(at, most int) int {
+func (m *matcher) unmatched(at, limit int) int {
 	text, mask, reach := m.text, m.mask, m.reach
-	for i := at; i < at+most; i++ {
+	for i := at; i < at+limit; i++ {
 		distance := int(m.link[uint16(i)])
 		candidate := max(i-distance, 0)
 		hasSecond := distance+int(m.link[uint16(candidate)]) <= reach
@@ -160,7 +160,7 @@ func (m *matcher) unmatched(at, most int) int {
 			return i - at
 		}
 	}
-	return most
+	return limit
 }
 
 // predict returns the token at a position of a block that ends at end.

@@ -42,10 +42,10 @@ func Probe(head []byte) (model string, share, speed float64, err error) {
 	if p.plain == 0 { // nothing is known, so expect a bad case
 		return models[other].name, 0.3, 20e6, nil
 	}
-	model, most := "no compression", 0
+	model, maxVotes := "no compression", 0
 	for _, m := range models {
-		if p.votes[m.name] > most {
-			model, most = m.name, p.votes[m.name]
+		if p.votes[m.name] > maxVotes {
+			model, maxVotes = m.name, p.votes[m.name]
 		}
 	}
 	return model, float64(p.recipe) / p.blob, float64(p.plain) * 1e9 / float64(p.cost), nil

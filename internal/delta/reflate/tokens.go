@@ -54,9 +54,9 @@ func (c *codec) block(tokens []token, end int) ([]token, error) {
 		inRun := at-lastMatch >= leastRun && missed == 0 && m.ahead == 0
 		if inRun && m.tries > 0 {
 			// One more token follows before the end of the block, the next poll and the next call of index.
-			most := min(end-at, pollEvery-i%pollEvery, m.hashed-maxMatch-1-at) - 1
+			limit := min(end-at, pollEvery-i%pollEvery, m.hashed-maxMatch-1-at) - 1
 			var n int
-			tokens, n = c.literals(tokens, i, at, most)
+			tokens, n = c.literals(tokens, i, at, limit)
 			i, at = i+n, at+n
 		}
 		var t token
@@ -89,8 +89,8 @@ func (c *codec) block(tokens []token, end int) ([]token, error) {
 
 // literals codes up to most literals that a model with chains predicts rightly, from the i-th token on. It returns their
 // number. This shortcut gives the same recipe, and matters for text that is compressed already, such as a jar.
-func (c *codec) literals(tokens []token, i, at, most int) (_ []token, n int) {
-	n = c.unmatched(at, most)
+func (c *codec) literals(tokens []token, i, at, limit int) (_ []token, n int) {
+	n = c.unmatched(at, limit)
 	if !c.decoding {
 		for k, t := range tokens[i:min(i+n, len(tokens))] {
 			if t.dist() > 0 {
@@ -113,24 +113,24 @@ func (c *codec) literals(tokens []token, i, at, most int) (_ []token, n int) {
 // any distance.
 func (c *codec) spell(t token, at, end int) token {
 	m, o := &c.matcher, &c.odds.tokenOdds
-	text, most, lowest := m.text, min(maxMatch, end-at), max(at-window, m.floor)
+	text, maxLen, lowest := m.text, min(maxMatch, end-at), max(at-window, m.floor)
 	afterLiteral := bit(c.marks[uint16(at-1)] == atLiteral)
 	refused, refusedMark, longest := 0, 0, 0
 	a := at - int(m.link[uint16(at)])
-	for left := maxCandidates; a >= lowest && left > 0 && most >= m.shortest; left-- {
-		if n := common(text, a, at, min(most, 32)); n >= m.shortest {
+	for left := maxCandidates; a >= lowest && left > 0 && maxLen >= m.shortest; left-- {
+		if n := common(text, a, at, min(maxLen, 32)); n >= m.shortest {
 			c.offers++
 			mark, extends := c.marks[uint16(a)], bit(a > 0 && text[a-1] == text[at-1])
 			odds := &o.candidate[afterLiteral][extends][min(refused, 2)][refusedMark][bit(n >= longest)+bit(n > longest)]
 			if c.flag(&odds[mark][lengthClass[n]], t.dist() == at-a) {
-				return c.length(t, at, at-a, most, &o.longest[0])
+				return c.length(t, at, at-a, maxLen, &o.longest[0])
 			}
 			refused, longest = refused+1, max(longest, n)
 			refusedMark |= bit(mark == atLiteral || mark == atStart || mark == atLast)
 		}
 		a -= int(m.link[uint16(a)])
 	}
-	if c.flag(&o.literal[afterLiteral][min(refused, 1)+2*bit(a >= lowest && most >= m.shortest)], t.dist() == 0) {
+	if c.flag(&o.literal[afterLiteral][min(refused, 1)+2*bit(a >= lowest && maxLen >= m.shortest)], t.dist() == 0) {
 		return token(text[at])
 	}
 	dist := c.number(&o.dist, t.dist())
@@ -138,12 +138,12 @@ func (c *codec) spell(t token, at, end int) token {
 		c.err = errRecipe
 		return token(text[at])
 	}
-	return c.length(t, at, dist, most, &o.longest[1])
+	return c.length(t, at, dist, maxLen, &o.longest[1])
 }
 
 // length codes the length of a match, which is usually as long as possible.
-func (c *codec) length(t token, at, dist, most int, longest *[2]odds) token {
-	n := common(c.text, at-dist, at, most)
+func (c *codec) length(t token, at, dist, maxLen int, longest *[2]odds) token {
+	n := common(c.text, at-dist, at, maxLen)
 	if !c.flag(&longest[bit(n == maxMatch)], t.length() == n) {
 		n -= c.number(&c.odds.length, n-t.length())
 	}

@@ -26,8 +26,8 @@ type (
 	site  = adminv1.TreeMember
 )
 
-// moment returns nil for a time that is not known.
-func moment(t *timestamppb.Timestamp) *time.Time {
+// timeOrNil returns nil for a time that is not known.
+func timeOrNil(t *timestamppb.Timestamp) *time.Time {
 	if !t.IsValid() {
 		return nil
 	}

@@ -51,7 +51,7 @@ func (l *list) addOwnProblems(g *group) {
 		p := ofCondition(t)
 		p.Subject.Group = g.Group
 		if p.Cause == cause.NoParent {
-			p.Since, p.Fix = moment(g.DetachedSince), FixDetached(g.Group)
+			p.Since, p.Fix = timeOrNil(g.DetachedSince), FixDetached(g.Group)
 		}
 		l.add(p)
 	}
@@ -82,9 +82,9 @@ func groupState(g *group) Problem {
 	p := Problem{Cause: causeOfState(g), Subject: Subject{Group: g.Group}, State: g.State, Summary: sentence.Quote(g.Reason)}
 	switch {
 	case p.Cause == cause.Unreachable:
-		p.Since, p.Fix = moment(g.LastContact), FixUnreachable(g.Group)
+		p.Since, p.Fix = timeOrNil(g.LastContact), FixUnreachable(g.Group)
 	case g.DetachedSince != nil:
-		p.Cause, p.Since, p.Fix = cause.NoParent, moment(g.DetachedSince), FixDetached(g.Group)
+		p.Cause, p.Since, p.Fix = cause.NoParent, timeOrNil(g.DetachedSince), FixDetached(g.Group)
 	}
 	return p
 }

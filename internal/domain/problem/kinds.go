@@ -42,7 +42,7 @@ var kinds = map[string]Kind{
 	cause.NoParent:    {Consequence: getsNothing},
 	cause.Foreign:     {Consequence: getsNothing},
 	cause.NotMember:   {Consequence: getsNothing},
-	cause.NoRoot:      {Consequence: getsNothing, Command: doctor},
+	cause.NoLeader:    {Consequence: getsNothing, Command: doctor},
 	cause.Clock:       {Consequence: sentence.New("effect-clock", "Nothing expires there, so its disk may fill up.")},
 
 	cause.AccountExpires:             {Consequence: willFail, StatusHasFix: true},

@@ -20,7 +20,7 @@ const sameOutage = 5 * time.Minute
 // Reports travel through the parent, so nothing is known of the groups below one that is down.
 func (l *list) addOutage(g *group, outages map[string]int) bool {
 	if why := l.Tree.GetNoRoot(); why != "" && l.above(g) == "" {
-		outages[g.Group] = l.add(Problem{Cause: cause.NoRoot, Subject: Subject{Group: g.Group}, State: g.State,
+		outages[g.Group] = l.add(Problem{Cause: cause.NoLeader, Subject: Subject{Group: g.Group}, State: g.State,
 			Summary: sentence.Quote(why)})
 		return true
 	}

@@ -60,7 +60,7 @@ const (
 
 // List returns what needs attention.
 func List(f Facts) []Problem {
-	l := list{Facts: f, now: moment(f.Tree.GetAsOf()), index: map[string]int{}, causes: map[string]bool{}}
+	l := list{Facts: f, now: timeOrNil(f.Tree.GetAsOf()), index: map[string]int{}, causes: map[string]bool{}}
 	for _, r := range f.Rollouts {
 		l.addRollout(r)
 	}
@@ -74,10 +74,10 @@ func List(f Facts) []Problem {
 	}
 	l.addGroups()
 	if c := f.Tree.GetCutOff(); c != nil && !l.causes[cause.NoParent] {
-		l.add(Problem{Cause: cause.NoParent, Subject: Subject{Group: c.GetGroup()}, Since: moment(c.GetSince()),
+		l.add(Problem{Cause: cause.NoParent, Subject: Subject{Group: c.GetGroup()}, Since: timeOrNil(c.GetSince()),
 			Summary: sentence.Quote("not attached to a parent"), Fix: FixDetached(c.GetGroup()), Command: doctor})
 	}
-	if since := moment(f.Tree.GetAccessOpenSince()); since != nil {
+	if since := timeOrNil(f.Tree.GetAccessOpenSince()); since != nil {
 		l.add(Problem{Cause: cause.AccessOpen, Since: since,
 			Summary: sentence.Quote("no roles apply, so everybody may do everything")})
 	}

@@ -42,7 +42,7 @@ func lowDisk(d *treev1.Disk, cause, what string) []Problem {
 	if d == nil || level == notice.None {
 		return nil
 	}
-	return []Problem{{Cause: cause, Severity: severities[level], Since: moment(d.GetLowSince()),
+	return []Problem{{Cause: cause, Severity: severities[level], Since: timeOrNil(d.GetLowSince()),
 		Args: map[string]string{"free": free}, Summary: sentence.Quote(what + " has only " + free + " free"),
 		Fix: sentence.New("fix-disk-low", "enlarge the disk, or keep fewer images there")}}
 }

@@ -50,7 +50,7 @@ func RolloutOf(r *catalogv1.Rollout) Rollout {
 		if step.GetPhase() != r.GetPhase() {
 			break
 		}
-		s.Since = moment(step.GetAt())
+		s.Since = timeOrNil(step.GetAt())
 	}
 	for _, it := range r.GetItems() {
 		s.Repositories = append(s.Repositories, it.GetRepository())

@@ -68,9 +68,9 @@ type MemberChecksums map[string]map[string]string
 // Differences returns the keys in which a site differs from most members, and those members.
 func (c MemberChecksums) Differences(site string) (keys, others []string) {
 	for _, key := range slices.Sorted(maps.Keys(c[site])) {
-		if most := c.withUsualValue(key); !slices.Contains(most, site) {
+		if majority := c.withUsualValue(key); !slices.Contains(majority, site) {
 			keys = append(keys, key)
-			others = append(others, most...)
+			others = append(others, majority...)
 		}
 	}
 	slices.Sort(others)
@@ -78,7 +78,7 @@ func (c MemberChecksums) Differences(site string) (keys, others []string) {
 }
 
 // withUsualValue returns the sites that have the most frequent value of a key.
-func (c MemberChecksums) withUsualValue(key string) (most []string) {
+func (c MemberChecksums) withUsualValue(key string) (majority []string) {
 	byValue := map[string][]string{}
 	for _, site := range slices.Sorted(maps.Keys(c)) {
 		value, applies := c[site][key]
@@ -86,9 +86,9 @@ func (c MemberChecksums) withUsualValue(key string) (most []string) {
 			continue
 		}
 		byValue[value] = append(byValue[value], site)
-		if len(byValue[value]) > len(most) {
-			most = byValue[value]
+		if len(byValue[value]) > len(majority) {
+			majority = byValue[value]
 		}
 	}
-	return most
+	return majority
 }

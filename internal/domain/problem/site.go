@@ -89,7 +89,7 @@ func OfSite(s *site, group string, now *time.Time) (out []Problem) {
 
 // ofCondition returns a reported condition as a problem without a subject.
 func ofCondition(t *treev1.Trouble) Problem {
-	p := Problem{Cause: exactCause(t), Since: moment(t.GetSince()),
+	p := Problem{Cause: exactCause(t), Since: timeOrNil(t.GetSince()),
 		Summary: sentence.Of(t.GetSummary(), t.GetSummarySentence()), Fix: sentence.Of(t.GetMend(), t.GetMendSentence())}
 	if KindOf(p.Cause).Severity == Error {
 		p.State = string(states.Degraded)
@@ -101,7 +101,7 @@ func ofCondition(t *treev1.Trouble) Problem {
 func siteState(s *site, group string) Problem {
 	p := ofCondition(s.GetTrouble())
 	p.Cause, p.Severity, p.State = cmp.Or(p.Cause, causeOfState(s)), Error, s.GetState()
-	p.Subject, p.Since = Subject{Group: group, Site: s.GetSite()}, cmp.Or(p.Since, moment(s.GetSince()))
+	p.Subject, p.Since = Subject{Group: group, Site: s.GetSite()}, cmp.Or(p.Since, timeOrNil(s.GetSince()))
 	p.Summary = sentence.Of(s.GetReason(), s.GetReasonSentence(), p.Summary)
 	return p
 }
@@ -120,13 +120,13 @@ func settingProblems(s *site, group string) (out []Problem) {
 			Summary: sentence.Quote("the settings have faults"), Command: "fanoutctl tree " + group})
 	}
 	if s.GetRegistryOpen() {
-		out = append(out, Problem{Cause: cause.RegistryOpen, Since: moment(s.GetRegistryOpenSince()),
+		out = append(out, Problem{Cause: cause.RegistryOpen, Since: timeOrNil(s.GetRegistryOpenSince()),
 			Summary: sentence.Quote("everybody can push to the registry"), Command: "fanoutctl tree " + group,
 			Fix: sentence.New("fix-registry-open",
 				"set registry: {auth: {htpasswd: FILE}} in its configuration, and check it with fanoutctl doctor")})
 	}
 	if s.GetExistingImages() > 0 {
-		out = append(out, Problem{Cause: cause.ExistingImages, Since: moment(s.GetExistingSince()),
+		out = append(out, Problem{Cause: cause.ExistingImages, Since: timeOrNil(s.GetExistingSince()),
 			Summary: sentence.Quote("images from before fanout are not published")})
 	}
 	return out

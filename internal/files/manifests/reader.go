@@ -114,17 +114,17 @@ func (r *reader) readFile(name string, data []byte) {
 	}
 }
 
-func gunzip(data []byte, most int64) ([]byte, error) {
+func gunzip(data []byte, limit int64) ([]byte, error) {
 	unpacked, err := gzip.NewReader(bytes.NewReader(data))
 	if err != nil {
 		return nil, err
 	}
-	return readAtMost(unpacked, most)
+	return readAtMost(unpacked, limit)
 }
 
-func readAtMost(r io.Reader, most int64) ([]byte, error) {
-	data, err := io.ReadAll(io.LimitReader(r, most+1))
-	if int64(len(data)) > most {
+func readAtMost(r io.Reader, limit int64) ([]byte, error) {
+	data, err := io.ReadAll(io.LimitReader(r, limit+1))
+	if int64(len(data)) > limit {
 		return data, errTooLarge
 	}
 	return data, err

@@ -34,7 +34,7 @@ type suspect struct {
 
 // Unquoted returns the first value that keeps a text from being YAML because it lacks quotes, or nil. The decoder names
 // neither the value nor, for one that begins with *, its line.
-func Unquoted(text []byte) *Flaw {
+func Unquoted(text []byte) *InvalidLine {
 	all := suspects(string(text))
 	if len(all) == 0 {
 		return nil
@@ -43,7 +43,7 @@ func Unquoted(text []byte) *Flaw {
 	rest := errorWithQuotes(text, all, -1)
 	for i, s := range all {
 		if errorWithQuotes(text, all, i) != rest {
-			return &Flaw{s.line, fmt.Sprintf("%s%.80s needs quotes; write %.80q", s.key, s.value, s.value)}
+			return &InvalidLine{s.line, fmt.Sprintf("%s%.80s needs quotes; write %.80q", s.key, s.value, s.value)}
 		}
 	}
 	return nil

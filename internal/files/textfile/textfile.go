@@ -11,15 +11,15 @@ import (
 	"unicode/utf8"
 )
 
-// Flaw describes an error in a line, and the fix.
-type Flaw struct {
+// InvalidLine describes an error in a line, and the fix.
+type InvalidLine struct {
 	Line int
 	Text string
 }
 
 // Decode returns a file's text as UTF-8 without a byte-order mark. It decodes UTF-16 only with that mark. Any
 // other encoding is an error, because guessing it could change the text. The result may share memory with data.
-func Decode(data []byte) ([]byte, *Flaw) {
+func Decode(data []byte) ([]byte, *InvalidLine) {
 	if text, ok := bytes.CutPrefix(data, []byte("\xEF\xBB\xBF")); ok {
 		data = text
 	} else if text, ok := bytes.CutPrefix(data, []byte("\xFF\xFE")); ok {
@@ -42,7 +42,7 @@ func Decode(data []byte) ([]byte, *Flaw) {
 			what = fmt.Sprintf("has the control character %U; remove it, and save the file as UTF-8", r)
 		}
 		if what != "" {
-			return nil, &Flaw{bytes.Count(data[:i], []byte("\n")) + 1, what}
+			return nil, &InvalidLine{bytes.Count(data[:i], []byte("\n")) + 1, what}
 		}
 		i += size
 	}
@@ -60,7 +60,7 @@ func fromUTF16(data []byte, order binary.ByteOrder) []byte {
 // Value returns the text of a file that holds one value, such as a password, without white space around it.
 // What is not text stays as it is.
 func Value(data []byte) string {
-	if text, flaw := Decode(data); flaw == nil {
+	if text, invalid := Decode(data); invalid == nil {
 		data = text
 	}
 	return strings.TrimSpace(string(data))
@@ -80,14 +80,14 @@ var (
 // Suspect returns the first line of a YAML file with a character that looks like a space, a colon, a comma or
 // a straight quotation mark, but is not, or nil. It is for files that the parser refused, to name what cannot
 // be seen. Such characters are valid within texts and comments.
-func Suspect(text []byte) *Flaw {
+func Suspect(text []byte) *InvalidLine {
 	for i, line := range strings.Split(string(text), "\n") {
 		if strings.HasPrefix(strings.TrimSpace(line), "#") {
 			continue
 		}
 		line, _, _ = strings.Cut(line, " #")
 		if tabIndent.MatchString(line) {
-			return &Flaw{i + 1, "is indented by a tab; write spaces"}
+			return &InvalidLine{i + 1, "is indented by a tab; write spaces"}
 		}
 		if m := otherSpace.FindStringSubmatch(line); m != nil {
 			r, _ := utf8.DecodeRuneInString(m[1] + m[2])
@@ -95,16 +95,16 @@ func Suspect(text []byte) *Flaw {
 			if r == 0xa0 {
 				name = "a no-break space"
 			}
-			return &Flaw{i + 1, fmt.Sprintf("has %s (%U); write a normal space, or none", name, r)}
+			return &InvalidLine{i + 1, fmt.Sprintf("has %s (%U); write a normal space, or none", name, r)}
 		}
 		if wideColon.MatchString(line) {
-			return &Flaw{i + 1, "has a full-width colon after the key; write ': '"}
+			return &InvalidLine{i + 1, "has a full-width colon after the key; write ': '"}
 		}
 		if wideComma.MatchString(line) {
-			return &Flaw{i + 1, "has a full-width comma in a list; write ', '"}
+			return &InvalidLine{i + 1, "has a full-width comma in a list; write ', '"}
 		}
 		if m := otherQuote.FindStringSubmatch(line); m != nil {
-			return &Flaw{i + 1, fmt.Sprintf("has the quotation mark %s, which is not one in YAML; write a "+
+			return &InvalidLine{i + 1, fmt.Sprintf("has the quotation mark %s, which is not one in YAML; write a "+
 				"straight one", m[1])}
 		}
 	}

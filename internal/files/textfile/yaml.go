@@ -44,33 +44,33 @@ const (
 
 // ParseYAML returns the text of a file and its first YAML document, which is safe to decode.
 func ParseYAML(data []byte) (text []byte, doc *yaml.Node, err error) {
-	text, flaw := Decode(data)
-	if flaw == nil {
+	text, invalid := Decode(data)
+	if invalid == nil {
 		doc = &yaml.Node{}
 		if err := yaml.Unmarshal(text, doc); err == nil {
-			flaw = Undecodable(doc)
-		} else if flaw = cmp.Or(Unquoted(text), Suspect(text)); flaw == nil {
+			invalid = Undecodable(doc)
+		} else if invalid = cmp.Or(Unquoted(text), Suspect(text)); invalid == nil {
 			return nil, nil, err
 		}
 	}
-	if flaw != nil {
-		return nil, nil, fmt.Errorf("line %d: %s", flaw.Line, flaw.Text)
+	if invalid != nil {
+		return nil, nil, fmt.Errorf("line %d: %s", invalid.Line, invalid.Text)
 	}
 	return text, doc, nil
 }
 
 // Oversized returns a flaw if aliases make a document too large to read, or nil.
-func Oversized(doc *yaml.Node) *Flaw {
+func Oversized(doc *yaml.Node) *InvalidLine {
 	sizes := map[*yaml.Node]int{} // of anchors, which come before their aliases
-	var flaw *Flaw
+	var invalid *InvalidLine
 	var size func(n *yaml.Node) int
 	size = func(n *yaml.Node) int {
 		sum := valueBytes + len(n.Value) + sizes[n.Alias]
 		for _, below := range n.Content {
-			if sum += size(below); flaw == nil && sum > maxExpanded {
-				flaw = &Flaw{below.Line, fmt.Sprintf("aliases expand to more than %d MiB; use fewer", maxExpanded>>20)}
+			if sum += size(below); invalid == nil && sum > maxExpanded {
+				invalid = &InvalidLine{below.Line, fmt.Sprintf("aliases expand to more than %d MiB; use fewer", maxExpanded>>20)}
 			}
-			if flaw != nil {
+			if invalid != nil {
 				return 0
 			}
 		}
@@ -80,30 +80,30 @@ func Oversized(doc *yaml.Node) *Flaw {
 		return sum
 	}
 	size(doc)
-	return flaw
+	return invalid
 }
 
 // Undecodable returns the first flaw that would cost the YAML decoder much time or memory, or nil. The decoder
 // reports a key that is repeated n times with n² errors.
-func Undecodable(doc *yaml.Node) *Flaw { return cmp.Or(Oversized(doc), wrongKeys(doc)) }
+func Undecodable(doc *yaml.Node) *InvalidLine { return cmp.Or(Oversized(doc), wrongKeys(doc)) }
 
-func wrongKeys(n *yaml.Node) *Flaw {
+func wrongKeys(n *yaml.Node) *InvalidLine {
 	if n.Kind == yaml.MappingNode {
 		lines := map[string]int{}
 		for i := 0; i < len(n.Content); i += 2 {
 			key := n.Content[i]
 			if first, twice := lines[key.Value]; twice {
-				return &Flaw{key.Line, fmt.Sprintf("mapping key %.80q already defined at line %d; keep one of them",
+				return &InvalidLine{key.Line, fmt.Sprintf("mapping key %.80q already defined at line %d; keep one of them",
 					key.Value, first)}
 			}
 			if lines[key.Value] = key.Line; len(lines) > maxKeys {
-				return &Flaw{n.Line, fmt.Sprintf("has more than %d keys; check that this is the right file", maxKeys)}
+				return &InvalidLine{n.Line, fmt.Sprintf("has more than %d keys; check that this is the right file", maxKeys)}
 			}
 		}
 	}
 	for _, below := range n.Content {
-		if flaw := wrongKeys(below); flaw != nil {
-			return flaw
+		if invalid := wrongKeys(below); invalid != nil {
+			return invalid
 		}
 	}
 	return nil

@@ -43,7 +43,7 @@ const (
 	Expired         = "expired"
 	Witness         = "witness"
 	Foreign         = "foreign-epoch"
-	NoRoot          = "no-root"
+	NoLeader        = "no-root"
 	OnlySource      = "source-silent"
 	StateDiffers    = "state-differs"
 	NoPlatform      = "no-platform"

@@ -86,13 +86,13 @@ func (k Kind) Check(pattern string) error {
 		noun = "group"
 	}
 	for _, one := range Alternatives(pattern) {
-		flaw := k.flaw(one)
+		reason := k.whyInvalid(one)
 		switch {
-		case flaw == "":
+		case reason == "":
 		case one == pattern:
-			return fmt.Errorf("no %s can match %s: it %s%s", noun, quote(pattern), flaw, RegexpHint(pattern))
+			return fmt.Errorf("no %s can match %s: it %s%s", noun, quote(pattern), reason, RegexpHint(pattern))
 		default:
-			return fmt.Errorf("no %s can match %s in %s: it %s%s", noun, quote(one), quote(pattern), flaw, RegexpHint(one))
+			return fmt.Errorf("no %s can match %s in %s: it %s%s", noun, quote(one), quote(pattern), reason, RegexpHint(one))
 		}
 	}
 	return nil
@@ -112,13 +112,13 @@ func (k Kind) plain(pattern string) bool {
 	return at == inWord && len(pattern) <= maxBytes && (k.top == "" || first == k.top || first == Everything)
 }
 
-// flaw returns why no name matches a pattern without alternatives, and the fix. It is empty if some name does.
-func (k Kind) flaw(pattern string) string {
+// whyInvalid returns why no name matches a pattern without alternatives, and the fix. It is empty if some name does.
+func (k Kind) whyInvalid(pattern string) string {
 	if k.plain(pattern) {
 		return ""
 	}
-	if flaw := foreign(pattern); flaw != "" {
-		return flaw
+	if reason := foreign(pattern); reason != "" {
+		return reason
 	}
 	parts := split(pattern)
 	switch {
@@ -232,9 +232,9 @@ func combine(starts []string, ends ...string) (out []string) {
 
 // quote quotes a pattern, and shortens a long one.
 func quote(s string) string {
-	const most = 80
-	if len(s) > most {
-		return strconv.Quote(s[:most]) + "…"
+	const maxLen = 80
+	if len(s) > maxLen {
+		return strconv.Quote(s[:maxLen]) + "…"
 	}
 	return strconv.Quote(s)
 }

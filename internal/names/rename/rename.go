@@ -35,15 +35,15 @@ func New(rules []Rule) (*Map, []Problem) {
 	for i, r := range rules {
 		read := rule{strings.Split(r.Match, "/"), strings.Split(r.As, "/")}
 		m.rules = append(m.rules, read)
-		if text := read.flaw(); text != "" {
+		if text := read.whyInvalid(); text != "" {
 			problems = append(problems, Problem{i, text})
 		}
 	}
 	return m, problems
 }
 
-// flaw returns the error within a rule, or "".
-func (r rule) flaw() string {
+// whyInvalid returns the error within a rule, or "".
+func (r rule) whyInvalid() string {
 	for _, pattern := range [][]string{r.match, r.as} {
 		text := strings.Join(pattern, "/")
 		switch {

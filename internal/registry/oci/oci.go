@@ -88,10 +88,10 @@ func IsHoldTag(tag string) bool { return holdPattern.MatchString(tag) }
 
 // Clean prepares text from outside for an error message: shortened, and without control characters.
 func Clean(s string) string {
-	const most = 512
-	cut := len(s) > most
+	const maxLen = 512
+	cut := len(s) > maxLen
 	if cut {
-		s = s[:most]
+		s = s[:maxLen]
 	}
 	s = strings.TrimSpace(strings.Map(func(r rune) rune {
 		if r < ' ' || r == 0x7f || r == 0xfffd || r >= 0x80 && r < 0xa0 {

@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	// maxShown bounds the text about an answer, in bytes, and maxString that of a string in it.
-	maxShown  = 120
-	maxString = 32
+	// maxDisplayed bounds the text about an answer, in bytes, and maxString that of a string in it.
+	maxDisplayed = 120
+	maxString    = 32
 )
 
 // path is a part of an answer that a condition names, such as result.errors[0].
@@ -62,7 +62,7 @@ func seen(answer any, root string, conditions []*Condition) string {
 		}
 		for _, f := range answer {
 			parts = append(parts, number(f))
-			if len(parts) > maxShown {
+			if len(parts) > maxDisplayed {
 				break
 			}
 		}
@@ -72,7 +72,7 @@ func seen(answer any, root string, conditions []*Condition) string {
 			for _, p := range c.paths {
 				if p.root == root && !slices.ContainsFunc(named, p.equal) {
 					named = append(named, p)
-					parts = append(parts, strings.TrimPrefix(p.name()+"="+shown(p.in(answer)), "="))
+					parts = append(parts, strings.TrimPrefix(p.name()+"="+formatValue(p.in(answer)), "="))
 				}
 			}
 		}
@@ -83,7 +83,7 @@ func seen(answer any, root string, conditions []*Condition) string {
 // join joins as many parts as fit.
 func join(parts []string) string {
 	out := strings.Join(parts, ", ")
-	for n := len(parts); len(out) > maxShown; n-- {
+	for n := len(parts); len(out) > maxDisplayed; n-- {
 		out = strings.Join(append(parts[:n-1:n-1], "…"), ", ")
 	}
 	return out
@@ -125,7 +125,7 @@ func (p path) in(answer any) any {
 	return answer
 }
 
-func shown(v any) string {
+func formatValue(v any) string {
 	switch v := v.(type) {
 	case nil:
 		return "nothing"

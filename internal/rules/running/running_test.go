@@ -35,7 +35,7 @@ func TestSummarize(t *testing.T) {
 		{"rolled back and still there", []Image{web("amd64", Failing)}, "old", true, Failing},
 	} {
 		shown := func(_, tag string) string { return map[string]string{"live": tt.shown}[tag] }
-		c := Cluster{Name: "east", Images: tt.images, Shown: shown}
+		c := Cluster{Name: "east", Images: tt.images, CatalogDigest: shown}
 		s := Subject{
 			Repository: "prod/web", Tag: "live", Digest: "new", LocalName: "hq/web", Digests: []string{"new", "amd64"},
 			SourceTag: "2", Earlier: []string{"old"}, RolledBack: tt.rolledBack, Same: sameImage,
@@ -117,7 +117,7 @@ func TestSummarize_Workloads(t *testing.T) {
 		{"an earlier build's digest", nil, report{runs("web", "new-rebuilt")}, Healthy},
 	} {
 		Remember(Remember(nil, tt.before, 6), tt.after, 7)
-		c := Cluster{Name: "east", Workloads: tt.after, Shown: func(_, _ string) string { return "new" }}
+		c := Cluster{Name: "east", Workloads: tt.after, CatalogDigest: func(_, _ string) string { return "new" }}
 		s := Subject{Repository: "web", Tag: "live", Digest: "new", Digests: []string{"new"}, Released: 7, Replaced: []string{"old", "unfinished"},
 			Beside: []string{"beside"}, Same: sameImage}
 		if got := Summarize([]Cluster{c}, s); got.GetState() != tt.want {
@@ -128,7 +128,7 @@ func TestSummarize_Workloads(t *testing.T) {
 
 func TestSummarize_HookOfFirstRelease(t *testing.T) {
 	hook := Image{Workload: "migrate", Role: Job, Hook: true, Repository: "web", Digest: "new", State: Healthy}
-	c := Cluster{Name: "east", Workloads: []Image{hook}, Shown: func(_, _ string) string { return "new" }}
+	c := Cluster{Name: "east", Workloads: []Image{hook}, CatalogDigest: func(_, _ string) string { return "new" }}
 	s := Subject{Repository: "web", Tag: "live", Digest: "new", Digests: []string{"new"}, Released: 7, Same: sameImage}
 	if got := Summarize([]Cluster{c}, s); got != nil {
 		t.Errorf("the hook speaks for a product that was never installed: %v", got)

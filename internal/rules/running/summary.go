@@ -15,8 +15,8 @@ type Cluster struct {
 	Images []Image
 	// Workloads has the same by workload. It is empty if the reporter names none.
 	Workloads []Image
-	// Shown returns the digest that the catalog gave the group under a ref when the report arrived.
-	Shown func(repository, tag string) string
+	// CatalogDigest returns the digest that the catalog gave the group under a ref when the report arrived.
+	CatalogDigest func(repository, tag string) string
 }
 
 // Subject is an image under a ref, with all names and digests by which a cluster may know it.
@@ -48,7 +48,7 @@ func (c Cluster) digestOf(im Image, s Subject) (digest string, concerns bool) {
 	digest = im.Digest
 	inRepository := im.Repository == s.Repository || im.Repository == s.LocalName || slices.Contains(s.Earlier, digest)
 	if inRepository && !slices.Contains(s.Digests, digest) {
-		named := c.Shown(s.Repository, im.Tag)
+		named := c.CatalogDigest(s.Repository, im.Tag)
 		if named == "" && im.Tag == s.SourceTag {
 			named = s.Digest
 		}
@@ -107,7 +107,7 @@ func Summarize(clusters []Cluster, s Subject) (sum *catalogv1.Running) {
 func (c Cluster) state(entries []Image, s Subject) *catalogv1.Running {
 	var services, jobs, unmoved *catalogv1.Running
 	var hasRepository, hasService, namesWorkloads bool
-	isStale := c.Shown(s.Repository, s.Tag) != s.Digest
+	isStale := c.CatalogDigest(s.Repository, s.Tag) != s.Digest
 	for _, im := range entries {
 		digest, concerns := c.digestOf(im, s)
 		precedesFirstService := im.Hook && im.State == Healthy && len(s.Replaced) == 0
@@ -175,7 +175,7 @@ func (c Cluster) notDeployed(im Image, s Subject) *catalogv1.Running {
 
 // afterRollback returns what still runs of a release, or names a tag that is gone with it.
 func (c Cluster) afterRollback(entries []Image, s Subject) (sum *catalogv1.Running) {
-	isTagGone := c.Shown(s.Repository, s.Tag) == ""
+	isTagGone := c.CatalogDigest(s.Repository, s.Tag) == ""
 	for _, im := range entries {
 		digest, concerns := c.digestOf(im, s)
 		hasEnded := im.Role == Job && im.State != Starting

@@ -44,7 +44,7 @@ var unlayered = []string{"internal/testing", "internal/tools", agentParts + "/te
 var peers = [][]string{
 	{agentParts + "/replicate/deliver", agentParts + "/replicate/publish", agentParts + "/replicate/audit",
 		agentParts + "/replicate/deltas"},
-	{agentParts + "/replicate/keeper", agentParts + "/replicate/sweep"},
+	{agentParts + "/replicate/reconciler", agentParts + "/replicate/sweep"},
 }
 
 // registryUsers lists the folders that may import the registry client.

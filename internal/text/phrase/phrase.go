@@ -26,19 +26,19 @@ func Count[N int | uint32 | uint64 | int64](n N, noun string, plural ...string) 
 func Bytes(n int64) string { return humanize.IBytes(uint64(max(n, 0))) }
 
 // List returns at most a number of names, and counts the others: "a, b and 3 more".
-func List(names []string, most int) string {
-	if len(names) <= most {
+func List(names []string, limit int) string {
+	if len(names) <= limit {
 		return strings.Join(names, ", ")
 	}
-	return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+	return fmt.Sprintf("%s and %d more", strings.Join(names[:limit], ", "), len(names)-limit)
 }
 
 // Clip shortens a text to at most a number of bytes, and then adds an ellipsis. It never splits a character.
-func Clip(text string, most int) string {
-	if len(text) <= most {
+func Clip(text string, maxBytes int) string {
+	if len(text) <= maxBytes {
 		return text
 	}
-	return strings.ToValidUTF8(text[:most], "") + "…"
+	return strings.ToValidUTF8(text[:maxBytes], "") + "…"
 }
 
 // Span formats a duration with at most two units.
@@ -57,7 +57,7 @@ func Span(d time.Duration) string {
 }
 
 // PrintableLine makes one printable line of a text from outside, with at most a number of characters.
-func PrintableLine(s string, most int) string {
+func PrintableLine(s string, maxChars int) string {
 	s = strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) || r == unicode.ReplacementChar {
 			return ' '
@@ -65,8 +65,8 @@ func PrintableLine(s string, most int) string {
 		return r
 	}, strings.ToValidUTF8(s, " "))
 	s = strings.Join(strings.Fields(s), " ")
-	if r := []rune(s); len(r) > most {
-		return string(r[:most-1]) + "…"
+	if r := []rune(s); len(r) > maxChars {
+		return string(r[:maxChars-1]) + "…"
 	}
 	return s
 }

@@ -133,11 +133,11 @@ func Detailed(s, details *Sentence) *Sentence {
 }
 
 // List returns at most a number of names, and counts the others: "a, b and 3 more".
-func List(names []string, most int) *Sentence {
-	if len(names) <= most {
+func List(names []string, limit int) *Sentence {
+	if len(names) <= limit {
 		return Value(strings.Join(names, ", "))
 	}
-	return New("list-and-more", "%s and %s more", strings.Join(names[:most], ", "), len(names)-most)
+	return New("list-and-more", "%s and %s more", strings.Join(names[:limit], ", "), len(names)-limit)
 }
 
 // Value returns a text that is never translated, such as a name or the words of a person.

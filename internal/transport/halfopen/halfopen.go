@@ -14,21 +14,21 @@ import (
 // Set has the half-open connections of a listener. When there are too many, the oldest is closed: it has had
 // the most time, and new clients are served even while somebody opens connections and stays silent.
 type Set struct {
-	most  int
+	limit int
 	mu    sync.Mutex
 	order list.List // of net.Conn, the oldest first
 	conns map[net.Conn]*list.Element
 }
 
 // NewSet returns an empty set for at most so many connections.
-func NewSet(most int) *Set { return &Set{most: most, conns: map[net.Conn]*list.Element{}} }
+func NewSet(limit int) *Set { return &Set{limit: limit, conns: map[net.Conn]*list.Element{}} }
 
 // Add adds a connection.
 func (s *Set) Add(c net.Conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.conns[c] = s.order.PushBack(c)
-	if s.order.Len() > s.most {
+	if s.order.Len() > s.limit {
 		oldest := s.order.Front().Value.(net.Conn)
 		s.remove(oldest)
 		end(oldest)
@@ -68,8 +68,8 @@ func (s *Set) Close() {
 }
 
 // Credentials returns the credentials of a gRPC server that bounds its unfinished handshakes.
-func Credentials(c credentials.TransportCredentials, most int) credentials.TransportCredentials {
-	return &bounded{c, NewSet(most)}
+func Credentials(c credentials.TransportCredentials, limit int) credentials.TransportCredentials {
+	return &bounded{c, NewSet(limit)}
 }
 
 type bounded struct {

@@ -48,7 +48,7 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 	pool, began := t.pool.Load(), time.Now()
 	resp, err := pool.RoundTrip(req)
 	if err != nil {
-		if time.Since(began) >= patience || !isWithdrawn(req.Context()) {
+		if time.Since(began) >= minWaitForFailure || !isWithdrawn(req.Context()) {
 			t.replace(pool)
 		}
 		return nil, err
@@ -57,8 +57,8 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 	return resp, nil
 }
 
-// patience is how long a request must have waited if its cancellation is to count as a failure.
-const patience = 2 * time.Second
+// minWaitForFailure is how long a request must have waited if its cancellation is to count as a failure.
+const minWaitForFailure = 2 * time.Second
 
 // isWithdrawn reports whether a request was cancelled for another reason than a timeout.
 func isWithdrawn(ctx context.Context) bool {

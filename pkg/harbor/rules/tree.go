@@ -290,7 +290,7 @@ func (t *tree) group() {
 	for _, p := range t.places {
 		reached[p] = reach(p)
 	}
-	most := -1
+	maxReached := -1
 	for _, p := range t.sorted() {
 		if p.group != nil || len(p.in)+len(p.out) == 0 {
 			continue
@@ -308,8 +308,8 @@ func (t *tree) group() {
 	}
 	for _, g := range t.groups {
 		n := len(reached[g.places[0]])
-		if len(g.senders()) == 0 && n > most {
-			t.top, most = g, n
+		if len(g.senders()) == 0 && n > maxReached {
+			t.top, maxReached = g, n
 		}
 	}
 	t.top.top = true

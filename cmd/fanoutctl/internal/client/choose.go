@@ -67,7 +67,7 @@ func (c *Client) ask(ctx context.Context, m *member, confirm bool) probe {
 
 // race asks members until one is ready. It returns what is known of each of them by then, in their order. While none
 // is ready but some are up, it keeps asking for the time of patience, since they may be electing a leader.
-func (c *Client) race(ctx context.Context, members []*member, patience time.Duration) []probe {
+func (c *Client) race(ctx context.Context, members []*member, electionTimeout time.Duration) []probe {
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -78,7 +78,7 @@ func (c *Client) race(ctx context.Context, members []*member, patience time.Dura
 		results[i] = probe{member: m, err: m.failed(errNoResponse)}
 	}
 	answers, heard := make(chan probe), map[*member]bool{}
-	next, giveUp := time.After(0), time.After(patience)
+	next, giveUp := time.After(0), time.After(electionTimeout)
 	for started, patient := 0, true; ; {
 		select {
 		case <-ctx.Done():
@@ -153,14 +153,14 @@ func (c *Client) choose(ctx context.Context, doubted *choice) (*choice, error) {
 	}
 
 	members := c.candidates()
-	patience := electionTime
+	electionTimeout := electionTime
 	if deadline, ok := ctx.Deadline(); ok {
-		patience = min(patience, time.Until(deadline)/2)
+		electionTimeout = min(electionTimeout, time.Until(deadline)/2)
 	}
 	if len(members) == 1 {
-		patience = 0
+		electionTimeout = 0
 	}
-	results := c.race(ctx, members, patience)
+	results := c.race(ctx, members, electionTimeout)
 	if ctx.Err() != nil {
 		return nil, status.FromContextError(ctx.Err()).Err()
 	}

@@ -15,11 +15,11 @@ import (
 )
 
 // Partial returns an error if the agent has answered without the root of its group. noRoot is its reason.
-func Partial(noRoot string) error {
-	if noRoot == "" {
+func Partial(noLeaderReason string) error {
+	if noLeaderReason == "" {
 		return nil
 	}
-	return errors.New("the output shows only what this agent knows itself: " + screen.Clean(noRoot))
+	return errors.New("the output shows only what this agent knows itself: " + screen.Clean(noLeaderReason))
 }
 
 // Fabric implements replication.Fabric with calls to an agent. That interface describes the methods.
@@ -59,16 +59,16 @@ func (f Fabric) Pending(ctx context.Context, site string, page func(*adminv1.Pen
 	})
 }
 
-func (f Fabric) Shown(ctx context.Context, site string, refs []string) (map[string]string, error) {
+func (f Fabric) ServedDigests(ctx context.Context, site string, refs []string) (map[string]string, error) {
 	// With a nonce, the site asks its registry.
 	r, err := Call(ctx, f.Agent.Receipts, &adminv1.ReceiptsRequest{Site: site, Refs: refs, Nonce: []byte(rand.Text())})
-	shown := map[string]string{}
+	served := map[string]string{}
 	for _, x := range r.GetReceipts() {
 		if x.GetAsked() {
-			shown[x.GetRef()] = x.GetShown()
+			served[x.GetRef()] = x.GetShown()
 		}
 	}
-	return shown, err
+	return served, err
 }
 
 func (f Fabric) Publish(ctx context.Context, ref catalog.Ref) error {

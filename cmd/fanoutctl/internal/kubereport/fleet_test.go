@@ -212,7 +212,7 @@ func (c *city) answer(t *testing.T, at time.Time, released uint64, bad defect) *
 		}
 	}
 	shown := func(_, _ string) string { return digestB }
-	clusters := []running.Cluster{{Name: "east", Shown: shown}}
+	clusters := []running.Cluster{{Name: "east", CatalogDigest: shown}}
 	for _, entry := range c.memory.judge(&c.objects, at).Workloads {
 		im, err := running.ReadImage(entry)
 		if err != nil {
@@ -222,7 +222,7 @@ func (c *city) answer(t *testing.T, at time.Time, released uint64, bad defect) *
 	}
 	c.stored = running.Remember(c.stored, clusters[0].Workloads, released)
 	if c.hasKiosk {
-		clusters = append(clusters, running.Cluster{Shown: shown, Images: []running.Image{{Repository: "kiosk", Digest: digest1, State: running.Unknown}}})
+		clusters = append(clusters, running.Cluster{CatalogDigest: shown, Images: []running.Image{{Repository: "kiosk", Digest: digest1, State: running.Unknown}}})
 	}
 	return running.Summarize(clusters, running.Subject{Repository: "prod/web", Tag: "live", Digest: digestB, Digests: []string{digestB},
 		Released: released, Replaced: []string{digestA}, Same: func(a, b string) bool { return a == b }})

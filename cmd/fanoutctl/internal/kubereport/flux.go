@@ -33,15 +33,15 @@ type flux struct {
 	appliers []applier
 	sources  map[ref]source
 	seen     map[ref]bool
-	// findings and children are those of what an applier has applied.
-	findings map[ref][]finding
-	children map[ref][]*applier
+	// observations and children are those of what an applier has applied.
+	observations map[ref][]observation
+	children     map[ref][]*applier
 }
 
 func newFlux(all *objects, workloads []*workload, now time.Time) *flux {
 	x := &flux{
 		now: now, appliers: all.appliers, sources: map[ref]source{}, seen: map[ref]bool{},
-		findings: map[ref][]finding{}, children: map[ref][]*applier{},
+		observations: map[ref][]observation{}, children: map[ref][]*applier{},
 	}
 	for _, s := range all.sources {
 		x.sources[s.ref()] = s
@@ -63,7 +63,7 @@ func newFlux(all *objects, workloads []*workload, now time.Time) *flux {
 			by = listedBy[top]
 		}
 		x.seen[w.ref] = true
-		x.findings[by] = append(x.findings[by], w.findings...)
+		x.observations[by] = append(x.observations[by], w.observations...)
 	}
 	for _, a := range all.appliers {
 		by := appliedBy(a.Metadata.Labels)
@@ -112,7 +112,7 @@ func (x *flux) fetched(a *applier) string {
 	return revisionDigest(x.sources[a.source()].Status.Artifact.Revision)
 }
 
-func (x *flux) judge() (found []finding) {
+func (x *flux) judge() (found []observation) {
 	for _, a := range x.appliers {
 		s, ok := x.sources[a.source()]
 		if !ok {
@@ -122,12 +122,12 @@ func (x *flux) judge() (found []finding) {
 		if digest := x.fetched(&a); digest != "" {
 			visited := map[ref]bool{}
 			v := x.state(&a, visited)
-			found = append(found, finding{image: image{name, digest}, verdict: v, workload: a.ref(), lastLoss: x.lastLoss(visited)})
+			found = append(found, observation{image: image{name, digest}, verdict: v, workload: a.ref(), lastLoss: x.lastLoss(visited)})
 		}
 		for _, digest := range []string{a.attempted(), a.applied()} {
 			if digest != "" {
 				outdated := starting("%s has not replaced these manifests yet", a.ref())
-				found = append(found, finding{image: image{name, digest}, verdict: outdated, workload: a.ref(), role: running.Present})
+				found = append(found, observation{image: image{name, digest}, verdict: outdated, workload: a.ref(), role: running.Present})
 			}
 		}
 	}
@@ -137,7 +137,7 @@ func (x *flux) judge() (found []finding) {
 // lastLoss returns the latest loss in the workloads of some appliers.
 func (x *flux) lastLoss(appliers map[ref]bool) (last time.Time) {
 	for r := range appliers {
-		for _, f := range x.findings[r] {
+		for _, f := range x.observations[r] {
 			if f.lastLoss.After(last) {
 				last = f.lastLoss
 			}
@@ -170,7 +170,7 @@ func (x *flux) state(a *applier, visited map[ref]bool) verdict {
 		}
 		v = worse(v, part)
 	}
-	for _, f := range x.findings[a.ref()] {
+	for _, f := range x.observations[a.ref()] {
 		if f.role != running.Present {
 			add(f.verdict)
 		}

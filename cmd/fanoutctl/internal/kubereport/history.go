@@ -36,7 +36,7 @@ type history struct {
 	// finished means that its update has finished once.
 	finished bool
 	// unproven has its images until then, and during an incident.
-	unproven []finding
+	unproven []observation
 	// incidents are by container, and by the workload as a whole for lost pods.
 	incidents map[culprit]*incident
 	// starts are the times at which the recent incidents of each image began.
@@ -66,7 +66,7 @@ func (m *memory) historyOf(w *workload, now time.Time) *history {
 
 // endRound forgets what is over. It returns the findings on the services that were deleted before they became ready, as Helm
 // does with a failed install.
-func (m *memory) endRound(now time.Time) (deleted []finding) {
+func (m *memory) endRound(now time.Time) (deleted []observation) {
 	for r, h := range m.histories {
 		maps.DeleteFunc(h.incidents, func(_ culprit, x *incident) bool { return x.seen.Before(now) })
 		for im, starts := range h.starts {

@@ -44,7 +44,7 @@ func markSuperseded(workloads []*workload) {
 }
 
 // judgeJob leaves crashes to the Job, whose backoffLimit says how many are too many.
-func (w *workload) judgeJob(now time.Time) (found []finding) {
+func (w *workload) judgeJob(now time.Time) (found []observation) {
 	result, endedAt := w.controller.result()
 	hasEnded := !endedAt.IsZero()
 	isOutdated := hasEnded && !stillCounts(result, now.Sub(endedAt))
@@ -75,7 +75,7 @@ func (w *workload) judgeJob(now time.Time) (found []finding) {
 }
 
 // judgeCronJobs returns the images of their next runs.
-func judgeCronJobs(all []cronJob) (found []finding) {
+func judgeCronJobs(all []cronJob) (found []observation) {
 	for _, c := range all {
 		if c.Spec.Suspend {
 			continue
@@ -90,7 +90,7 @@ func judgeCronJobs(all []cronJob) (found []finding) {
 }
 
 // judgeEndedPod judges a pod without an owner like a Job.
-func judgeEndedPod(p *pod, now time.Time) (found []finding) {
+func judgeEndedPod(p *pod, now time.Time) (found []observation) {
 	for _, in := range p.instances() {
 		end := in.State.Terminated
 		wasStopped := p.wasDisrupted() || p.isDeleted()
@@ -102,7 +102,7 @@ func judgeEndedPod(p *pod, now time.Time) (found []finding) {
 			result = failing(end.StartedAt, "%s has failed", p.ref())
 		}
 		if stillCounts(result, now.Sub(end.FinishedAt)) {
-			found = append(found, in.finding(result))
+			found = append(found, in.observation(result))
 		}
 	}
 	return found

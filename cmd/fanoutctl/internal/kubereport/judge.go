@@ -66,8 +66,8 @@ func digestOf(text string) string {
 	return ""
 }
 
-// finding is what one container or one artifact says about its image.
-type finding struct {
+// observation is what one container or one artifact says about its image.
+type observation struct {
 	image
 	verdict
 	ready, total uint32
@@ -79,7 +79,7 @@ type finding struct {
 }
 
 // as gives some findings a role.
-func as(role catalogv1.WorkloadRole, found []finding) []finding {
+func as(role catalogv1.WorkloadRole, found []observation) []observation {
 	for i := range found {
 		found[i].role = role
 	}
@@ -88,22 +88,22 @@ func as(role catalogv1.WorkloadRole, found []finding) []finding {
 
 // judge returns the report on some objects.
 func (m *memory) judge(all *objects, now time.Time) *adminv1.ReportClusterRequest {
-	var found []finding
+	var found []observation
 	workloads := findWorkloads(all)
 	for _, w := range workloads {
 		w.history = m.historyOf(w, now)
-		w.findings = w.judge(now)
-		for i := range w.findings {
-			w.findings[i].workload = w.ref
+		w.observations = w.judge(now)
+		for i := range w.observations {
+			w.observations[i].workload = w.ref
 		}
-		found = append(found, w.findings...)
+		found = append(found, w.observations...)
 	}
 	found = slices.Concat(found, m.endRound(now), judgeCronJobs(all.cronJobs), newFlux(all, workloads, now).judge())
 	return &adminv1.ReportClusterRequest{Images: entries(byImage(found)), Workloads: entries(byWorkload(found))}
 }
 
 // byImage returns what runs, without its workloads. An image that is only present is left out if another finding judges it.
-func byImage(found []finding) (out []finding) {
+func byImage(found []observation) (out []observation) {
 	judged := map[string]bool{}
 	for _, f := range found {
 		if f.role != running.Present && !running.IsTemplate(f.role) {
@@ -113,14 +113,14 @@ func byImage(found []finding) (out []finding) {
 	for _, f := range found {
 		isReplaced := f.role == running.Present && judged[cmp.Or(f.digest, f.name)]
 		if !isReplaced && !running.IsTemplate(f.role) {
-			out = append(out, finding{image: f.image, verdict: f.verdict, ready: f.ready, total: f.total})
+			out = append(out, observation{image: f.image, verdict: f.verdict, ready: f.ready, total: f.total})
 		}
 	}
 	return out
 }
 
 // byWorkload returns the findings for the report by workload. It removes the tag of an image that a pod names by digest.
-func byWorkload(found []finding) (out []finding) {
+func byWorkload(found []observation) (out []observation) {
 	for _, f := range found {
 		if colon := strings.LastIndex(f.name, ":"); f.byDigest && colon > strings.LastIndex(f.name, "/") {
 			f.name = f.name[:colon]
@@ -134,7 +134,7 @@ func byWorkload(found []finding) (out []finding) {
 const oddName = "invalid-name"
 
 // entries returns one valid entry for each image, workload and role.
-func entries(found []finding) (report []*adminv1.ReportedImage) {
+func entries(found []observation) (report []*adminv1.ReportedImage) {
 	for _, f := range sumUp(found) {
 		entry := &adminv1.ReportedImage{
 			Name: f.name, Digest: f.digest, State: f.state, Ready: f.ready, Total: f.total, Reason: running.ShortText(f.reason), Role: f.role,
@@ -157,10 +157,10 @@ func entries(found []finding) (report []*adminv1.ReportedImage) {
 	return report
 }
 
-func sumUp(found []finding) (sums []finding) {
-	slices.SortStableFunc(found, compareFindings)
+func sumUp(found []observation) (sums []observation) {
+	slices.SortStableFunc(found, compareObservations)
 	for _, f := range found {
-		if len(sums) == 0 || compareFindings(sums[len(sums)-1], f) != 0 {
+		if len(sums) == 0 || compareObservations(sums[len(sums)-1], f) != 0 {
 			sums = append(sums, f)
 			continue
 		}
@@ -172,7 +172,7 @@ func sumUp(found []finding) (sums []finding) {
 	return sums
 }
 
-func compareFindings(a, b finding) int {
+func compareObservations(a, b observation) int {
 	return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.digest, b.digest), cmp.Compare(a.role, b.role),
 		cmp.Compare(a.workload.Namespace, b.workload.Namespace), cmp.Compare(a.workload.Name, b.workload.Name),
 		cmp.Compare(a.workload.Kind, b.workload.Kind))

@@ -117,13 +117,13 @@ func (in instance) image() image {
 	return image{name, cmp.Or(digestOf(in.named), digestOf(in.ImageID))}
 }
 
-// finding returns a verdict as one on the container's image.
-func (in instance) finding(v verdict) finding {
+// observation returns a verdict as one on the container's image.
+func (in instance) observation(v verdict) observation {
 	im := in.image()
 	if im.digest == "" && in.ImageID != "" { // the site would take this for the image that the tag has now
 		v = starting("the node of %s knows no digest of the image: name the image by its digest", in.pod.ref())
 	}
-	return finding{image: im, verdict: v, byDigest: digestOf(in.named) != ""}
+	return observation{image: im, verdict: v, byDigest: digestOf(in.named) != ""}
 }
 
 // lastCrash returns how the container last ended, or nil if that was no crash. A worker may end with 0 after some work.

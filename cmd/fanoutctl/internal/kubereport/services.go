@@ -9,7 +9,7 @@ import (
 )
 
 // judgeService judges pods that should keep running. A container fails only its own image, but holds up all others.
-func (w *workload) judgeService(now time.Time) (found []finding) {
+func (w *workload) judgeService(now time.Time) (found []observation) {
 	h, missing := w.history, w.missing()
 	if len(w.current) == 0 && missing == 0 {
 		return w.judgeStopped()
@@ -44,7 +44,7 @@ func (w *workload) judgeService(now time.Time) (found []finding) {
 }
 
 // judgeByReady returns the findings on a healthy service. The pods that are not ready are counted, but prove nothing.
-func (w *workload) judgeByReady(ready map[*pod]bool) (found []finding) {
+func (w *workload) judgeByReady(ready map[*pod]bool) (found []observation) {
 	others := len(w.current) - len(ready) + w.missing()
 	for _, p := range w.current {
 		if ready[p] {
@@ -143,7 +143,7 @@ func (w *workload) sameImages() verdict {
 }
 
 // noteUnproven remembers the images of a service that has not been ready, or that crashes. To stop it does not make them good.
-func (w *workload) noteUnproven(found []finding, isProven bool) {
+func (w *workload) noteUnproven(found []observation, isProven bool) {
 	h := w.history
 	h.unproven = nil
 	if isProven || w.controller == nil || !w.controller.isObserved() {
@@ -151,12 +151,12 @@ func (w *workload) noteUnproven(found []finding, isProven bool) {
 	}
 	stopped := starting("%s was stopped before it became ready", w.ref)
 	for _, f := range found {
-		h.unproven = append(h.unproven, finding{image: f.image, verdict: stopped, workload: w.ref, role: running.Stopped, byDigest: f.byDigest})
+		h.unproven = append(h.unproven, observation{image: f.image, verdict: stopped, workload: w.ref, role: running.Stopped, byDigest: f.byDigest})
 	}
 }
 
 // judgeStopped returns the images of a service that has no current pod, and wants none.
-func (w *workload) judgeStopped() []finding {
+func (w *workload) judgeStopped() []observation {
 	if w.controller == nil || w.history.unproven != nil {
 		return slices.Clone(w.history.unproven)
 	}

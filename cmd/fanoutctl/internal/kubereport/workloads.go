@@ -21,8 +21,8 @@ type workload struct {
 	endedCurrent []*pod
 	history      *history
 	// superseded means that a later Job of the same CronJob has ended.
-	superseded bool
-	findings   []finding
+	superseded   bool
+	observations []observation
 }
 
 // findWorkloads gives each pod to its owner.
@@ -128,10 +128,10 @@ func (w *workload) templateID() string {
 	return strings.Join(slices.Compact(parts), " ")
 }
 
-func (w *workload) judge(now time.Time) (found []finding) {
+func (w *workload) judge(now time.Time) (found []observation) {
 	for _, p := range slices.Concat(w.old, w.leaving) {
 		for _, in := range p.instances() {
-			f := in.finding(starting("%s", explain(p.ref().String()+" is outdated", in.State.Waiting.Reason)))
+			f := in.observation(starting("%s", explain(p.ref().String()+" is outdated", in.State.Waiting.Reason)))
 			f.role = running.Present
 			found = append(found, f)
 		}
@@ -151,10 +151,10 @@ func (w *workload) judge(now time.Time) (found []finding) {
 func (w *workload) template() *pod { return &pod{Spec: w.controller.Spec.Template.Spec} }
 
 // judgePod returns a finding for each container. The pod stands for total pods, once for each of its images.
-func judgePod(p *pod, total int, judge func(instance) verdict) (found []finding) {
+func judgePod(p *pod, total int, judge func(instance) verdict) (found []observation) {
 	for _, in := range p.instances() {
-		f := in.finding(judge(in))
-		if !slices.ContainsFunc(found, func(other finding) bool { return other.image == f.image }) {
+		f := in.observation(judge(in))
+		if !slices.ContainsFunc(found, func(other observation) bool { return other.image == f.image }) {
 			f.total = uint32(total)
 		}
 		if f.total > 0 && p.Status.Conditions.get("Ready").isTrue() {

@@ -19,8 +19,8 @@ import (
 const (
 	// parallelCalls is the number of requests that are sent at the same time.
 	parallelCalls = 16
-	// maxShown is the number of refs that one request for receipts may have.
-	maxShown = 1000
+	// maxReceiptRefs is the number of refs that one request for receipts may have.
+	maxReceiptRefs = 1000
 )
 
 // read returns the rules of Harbor and what the fabric has taken over.
@@ -141,10 +141,10 @@ func (m Migration) readBacklog(ctx context.Context, site string) (b backlog, err
 	err = m.Fabric.Pending(ctx, site, func(page *adminv1.PendingResponse) {
 		listed += uint64(len(page.GetRefs()))
 		b.partial = page.GetRefsTotal() > listed
-		shown := m.lookNow(ctx, site, page.GetRefs())
+		served := m.lookNow(ctx, site, page.GetRefs())
 		for _, x := range page.GetRefs() {
 			at := x.GetAt()
-			digest, asked := shown[x.GetRef()]
+			digest, asked := served[x.GetRef()]
 			if !asked {
 				digest = at.GetDigest()
 			} else if digest == at.GetWant() {
@@ -161,7 +161,7 @@ func (m Migration) readBacklog(ctx context.Context, site string) (b backlog, err
 // it when a run of a rule has ended.
 func (m Migration) lookNow(ctx context.Context, site string, pending []*adminv1.PendingAtSite) map[string]string {
 	var refs []string
-	for _, x := range pending[:min(len(pending), maxShown)] {
+	for _, x := range pending[:min(len(pending), maxReceiptRefs)] {
 		// A site with very many pending refs does not report their digests.
 		if at := x.GetAt(); at.GetDigest() != at.GetWant() || at.GetDigest() == "" {
 			refs = append(refs, x.GetRef())
@@ -170,8 +170,8 @@ func (m Migration) lookNow(ctx context.Context, site string, pending []*adminv1.
 	if len(refs) == 0 {
 		return nil
 	}
-	shown, _ := m.Fabric.Shown(ctx, site, refs) // if the site can't be asked, its report counts
-	return shown
+	served, _ := m.Fabric.ServedDigests(ctx, site, refs) // if the site can't be asked, its report counts
+	return served
 }
 
 // readRuns returns the runs of a rule since a time, newest first.

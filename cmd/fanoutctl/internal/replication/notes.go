@@ -199,7 +199,7 @@ func (r *review) checkGroups() {
 			r.rule.outside(granted), g.Group)
 		r.noteList("nobody would deliver %s to %s, which does not subscribe to it: "+
 			"add it to subscribe.repositories of all agents there, and restart them", r.rule.outside(subscribed), g.Group)
-		if keep := int(d.GetKeep()); keep > 0 && r.mostTags() > keep {
+		if keep := int(d.GetKeep()); keep > 0 && r.maxTagCount() > keep {
 			r.note("%s keeps only the newest tags of each repository (subscribe.keep: %d), and the rule sends all",
 				g.Group, keep)
 		}
@@ -221,16 +221,16 @@ func (x rule) outside(gets func(string) bool) (names []string) {
 	return distinct(names)
 }
 
-// mostTags returns the largest number of tags that one of the rule's repositories has at headquarters.
-func (r *review) mostTags() (most int) {
+// maxTagCount returns the largest number of tags that one of the rule's repositories has at headquarters.
+func (r *review) maxTagCount() (maxCount int) {
 	tags := map[string]int{}
 	for _, ref := range r.images {
 		tags[ref.Repository]++
 	}
 	for _, repository := range r.rule.selected {
-		most = max(most, tags[repository])
+		maxCount = max(maxCount, tags[repository])
 	}
-	return most
+	return maxCount
 }
 
 func (r *review) checkUnpublished() {

@@ -58,8 +58,8 @@ type Fabric interface {
 	Access(ctx context.Context) (*catalogv1.Access, error)
 	// Pending calls f with each page of the refs that a site has reported as different from the catalog.
 	Pending(ctx context.Context, site string, f func(*adminv1.PendingResponse)) error
-	// Shown returns the digests that the registry of a site shows now. It omits refs that were not looked up.
-	Shown(ctx context.Context, site string, refs []string) (map[string]string, error)
+	// ServedDigests returns the digests that the registry of a site shows now. It omits refs that were not looked up.
+	ServedDigests(ctx context.Context, site string, refs []string) (map[string]string, error)
 
 	// Publish publishes what headquarters' registries show of a ref, unless it is deleted or in a rollout.
 	Publish(ctx context.Context, ref catalog.Ref) error

@@ -164,7 +164,7 @@ func (w *world) Pending(_ context.Context, site string, f func(*adminv1.PendingR
 	return nil
 }
 
-func (w *world) Shown(context.Context, string, []string) (map[string]string, error) {
+func (w *world) ServedDigests(context.Context, string, []string) (map[string]string, error) {
 	if w.shown == nil {
 		return nil, errCut
 	}

@@ -134,12 +134,12 @@ func (j *Job) mostSimilar(ctx context.Context, target layerdelta.Blob, bases []l
 		}
 		return j.sketches[b]
 	}
-	best, most := bases[0], -1.0
+	best, bestShare := bases[0], -1.0
 	for _, b := range bases {
-		if share, unrelated := sketchOf(j.next, target).Similarity(sketchOf(j.old, b)); share > most && !unrelated {
-			best, most = b, share
+		if share, unrelated := sketchOf(j.next, target).Similarity(sketchOf(j.old, b)); share > bestShare && !unrelated {
+			best, bestShare = b, share
 		}
-		if most > 0.95 {
+		if bestShare > 0.95 {
 			break // save the download of the others
 		}
 	}

@@ -81,27 +81,27 @@ func isUntrusted(err error) bool { return errors.As(err, new(*tls.CertificateVer
 
 // load reads the images of the selected platforms.
 func (s *source) load(ctx context.Context, j *Job, platforms registry.PlatformSelector) error {
-	root, err := s.connect(ctx, j)
+	target, err := s.connect(ctx, j)
 	if err != nil {
 		return err
 	}
-	if platforms.SelectsNone(root.Content) {
-		return fmt.Errorf("it has no image for %s, only for %s", platforms, strings.Join(registry.Platforms(root.Content), ", "))
+	if platforms.SelectsNone(target.Content) {
+		return fmt.Errorf("it has no image for %s, only for %s", platforms, strings.Join(registry.Platforms(target.Content), ", "))
 	}
 	manifests := map[string][]byte{}
 	err = platforms.Walk(ctx, func(ctx context.Context, digest string) (registry.Manifest, error) {
-		if digest == root.Digest {
-			return root, nil
+		if digest == target.Digest {
+			return target, nil
 		}
 		return s.client.Manifest(ctx, s.Repository, digest)
-	}, &registry.Descriptor{Digest: root.Digest}, func(_ *registry.Descriptor, m registry.Manifest, _ registry.Parsed) error {
+	}, &registry.Descriptor{Digest: target.Digest}, func(_ *registry.Descriptor, m registry.Manifest, _ registry.Parsed) error {
 		manifests[m.Digest] = m.Content
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	all, err := layerdelta.Images(root.Digest, "", func(digest string) ([]byte, error) { return manifests[digest], nil })
+	all, err := layerdelta.Images(target.Digest, "", func(digest string) ([]byte, error) { return manifests[digest], nil })
 	for _, m := range all {
 		if m.Platform == "unknown/unknown" { // an attestation
 			continue

@@ -48,9 +48,9 @@ func (a *Archive) StartAlone() (changes []string, err error) {
 
 // parseConfig returns the document of a configuration, with stand-ins for its variables. The document is not empty.
 func parseConfig(data []byte) (*yaml.Node, error) {
-	text, flaw := textfile.Decode(data)
-	if flaw != nil {
-		return nil, errors.New(flaw.Text)
+	text, invalid := textfile.Decode(data)
+	if invalid != nil {
+		return nil, errors.New(invalid.Text)
 	}
 	var doc yaml.Node
 	if err := yaml.Unmarshal(variable.ReplaceAll(text, []byte("fanout-variable-${1}-")), &doc); err != nil {

@@ -68,9 +68,9 @@ var embeddedKeys = []string{"listen", "data", "gc", "tls", "auth"}
 // edit returns the agent's configuration with some settings, and the keys that had to be removed for them.
 // Everything else stays as it is.
 func (a agent) edit(settings []setting) (text string, removed []string, err error) {
-	decoded, flaw := textfile.Decode(a.text)
-	if flaw != nil {
-		return "", nil, errors.New(flaw.Text)
+	decoded, invalid := textfile.Decode(a.text)
+	if invalid != nil {
+		return "", nil, errors.New(invalid.Text)
 	}
 	text = string(decoded)
 	if a.config.Registry.Type == "embedded" {

@@ -136,7 +136,7 @@ func (s *Systemd) allow(dirs []string) error {
 	if len(dirs) == 0 {
 		return nil
 	}
-	text, shown := "[Service]\nReadWritePaths=", map[string]bool{"": true}
+	text, added := "[Service]\nReadWritePaths=", map[string]bool{"": true}
 	for i, dir := range dirs {
 		if err := os.MkdirAll(dir, 0o750); err != nil {
 			return err
@@ -151,8 +151,8 @@ func (s *Systemd) allow(dirs []string) error {
 	}
 	text += "\n"
 	for _, dir := range dirs {
-		if show := showing(dir); !shown[show] {
-			text, shown[show] = text+show+"\n", true
+		if show := showing(dir); !added[show] {
+			text, added[show] = text+show+"\n", true
 		}
 	}
 	more := filepath.Join(s.Units, Name+".service.d")

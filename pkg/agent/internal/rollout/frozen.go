@@ -129,10 +129,10 @@ func returnsOf(r *catalogv1.Rollout, group string) (out []*catalogv1.FrozenRetur
 		if !changed {
 			continue
 		}
-		most := slices.SortedFunc(maps.Keys(by), func(a, b string) int {
+		byFrequency := slices.SortedFunc(maps.Keys(by), func(a, b string) int {
 			return cmp.Or(cmp.Compare(len(by[b]), len(by[a])), cmp.Compare(a, b))
 		})
-		for n, before := range most {
+		for n, before := range byFrequency {
 			back := &catalogv1.FrozenReturn{Repository: it.GetRepository(), Tag: it.GetTag(), Digest: digest, Before: before}
 			if n > 0 { // the image that most groups had needs no list of them
 				back.Groups = slices.Sorted(slices.Values(by[before]))

@@ -166,14 +166,14 @@ func value(
 }
 
 // fetch returns the status and the content of an answer. Its errors can be read by people.
-func fetch(ctx context.Context, client *http.Client, address string, limit time.Duration, most int64) (status int, body []byte, err error) {
+func fetch(ctx context.Context, client *http.Client, address string, limit time.Duration, maxBytes int64) (status int, body []byte, err error) {
 	err = get(ctx, client, address, limit, func(resp *http.Response) error {
 		status = resp.StatusCode
-		if body, err = io.ReadAll(io.LimitReader(resp.Body, most+1)); err != nil {
+		if body, err = io.ReadAll(io.LimitReader(resp.Body, maxBytes+1)); err != nil {
 			return err
 		}
-		if int64(len(body)) > most {
-			return notAsked(fmt.Sprintf("the answer has more than %d KiB", most>>10))
+		if int64(len(body)) > maxBytes {
+			return notAsked(fmt.Sprintf("the answer has more than %d KiB", maxBytes>>10))
 		}
 		return nil
 	})

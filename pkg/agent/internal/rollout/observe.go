@@ -214,7 +214,7 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 		see(out, catalog.ObservedStaged, nil)
 	}
 	if out.GetState() != catalog.ObservedDelivered || unreleased {
-		o.addObstacle(out, r, g, unreachable)
+		o.addBlocker(out, r, g, unreachable)
 	}
 	if o.testsWithOtherSites(r, g, out, sites) {
 		out.State = catalog.ObservedStaged
@@ -301,8 +301,8 @@ func (o *observer) testsWithOtherSites(
 	return slices.ContainsFunc(sites, isOnline) && catalog.IsCanary(r, g)
 }
 
-// addObstacle names what keeps the release from a group: a freeze, a site that is unreachable, or a budget.
-func (o *observer) addObstacle(out *catalogv1.ObservedGroup, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, unreachable *sentence.Sentence) {
+// addBlocker names what keeps the release from a group: a freeze, a site that is unreachable, or a budget.
+func (o *observer) addBlocker(out *catalogv1.ObservedGroup, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, unreachable *sentence.Sentence) {
 	if why := o.Frozen(r, g.GetGroup()); why != nil {
 		see(out, catalog.ObservedFrozen, why)
 		out.Obstacle = catalogv1.Obstacle_OBSTACLE_FREEZE
@@ -444,7 +444,7 @@ func (o *observer) site(
 		// rollout.
 		return catalog.ObservedFailed, sentence.New("pushed-over-release", "%s was changed there meanwhile, and shows %s: push the "+
 			"release there again, or continue without it",
-			ref, sentence.Quote(shownIn(p)))
+			ref, sentence.Quote(servedIn(p)))
 	case v.State.Is(states.Held, states.Unpublished), isUnreleased(g) && o.waitsForRefill(g.GetGroup(), ref, p):
 		return catalog.ObservedStaged, causes.ReasonField(p)
 	case v.State == states.Drifted && g.GetAttempts() == 0 && causes.Exact(p.GetTrouble()) == cause.NewerThanBackup:
@@ -499,8 +499,8 @@ func (o *observer) waitsForRefill(group string, ref catalog.Ref, p *treev1.Pendi
 	return lacksPrevious && (group == o.own || cause.IsContentLost(causes.Exact(p.GetTrouble())))
 }
 
-// shownIn names what the tag of a pending ref shows.
-func shownIn(p *treev1.PendingRef) string {
+// servedIn names what the tag of a pending ref shows.
+func servedIn(p *treev1.PendingRef) string {
 	if p.GetDigestUnknown() {
 		return "another image"
 	}

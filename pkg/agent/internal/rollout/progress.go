@@ -28,9 +28,9 @@ var (
 	deadlineStep = stepBounds{time.Second, 10 * time.Minute}
 )
 
-type stepBounds struct{ least, most time.Duration }
+type stepBounds struct{ lower, upper time.Duration }
 
-func (b stepBounds) of(d time.Duration) time.Duration { return min(max(d, b.least), b.most) }
+func (b stepBounds) of(d time.Duration) time.Duration { return min(max(d, b.lower), b.upper) }
 
 // news says what of an observation must be proposed.
 type news int

@@ -256,14 +256,14 @@ func (s *signatures) tagAt(snap *catalog.Snapshot, rec *catalogv1.Record, p desi
 	to := catalog.Ref{Repository: p.To.Repository, Tag: rec.GetTag()}
 	held, _ := snap.Get(to)
 	from := catalog.Project(rec, s.own)
-	shown := catalog.ShownBy(held, s.own)
+	served := catalog.ShownBy(held, s.own)
 	switch {
-	case from.GetDeleted(), shown == from.GetTarget().GetDigest():
+	case from.GetDeleted(), served == from.GetTarget().GetDigest():
 		return nil
-	case held != nil && shown == "" && held.GetPublishedAt().AsTime().After(p.Started),
+	case held != nil && served == "" && held.GetPublishedAt().AsTime().After(p.Started),
 		held == nil && p.Archived && rec.GetRevision() <= snap.Pruned(): // no record says so any more
 		return nil // it was deleted there since
-	case shown != "" && !slices.Contains(from.GetHistory(), shown):
+	case served != "" && !slices.Contains(from.GetHistory(), served):
 		return nil
 	}
 	return s.publishOf(rec, held, to)

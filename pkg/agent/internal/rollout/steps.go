@@ -26,8 +26,8 @@ type StepFinder struct {
 // stepPlace is a place in the history of a rollout: the time of the last reported step, and the IDs of the reported
 // steps with that time.
 type stepPlace struct {
-	at   time.Time
-	told map[string]bool
+	at       time.Time
+	reported map[string]bool
 }
 
 // Step is one step of a rollout. Its ID is the same at every root.
@@ -82,19 +82,19 @@ func endedSince(snap *catalog.Snapshot, since time.Time) (out []*catalogv1.Rollo
 func (f *StepFinder) update(snap *catalog.Snapshot, r *catalogv1.Rollout) {
 	last := f.last[r.GetId()]
 	if last == nil {
-		last = &stepPlace{at: f.began.Add(-notify.StepAge), told: map[string]bool{}}
+		last = &stepPlace{at: f.began.Add(-notify.StepAge), reported: map[string]bool{}}
 		f.last[r.GetId()] = last
 	}
 	for i, id := range stepIDs(r) {
 		s := r.GetSteps()[i]
 		at := s.GetAt().AsTime()
-		if at.Before(last.at) || at.Equal(last.at) && last.told[id] {
+		if at.Before(last.at) || at.Equal(last.at) && last.reported[id] {
 			continue
 		}
 		if at.After(last.at) {
-			last.at, last.told = at, map[string]bool{}
+			last.at, last.reported = at, map[string]bool{}
 		}
-		last.told[id] = true
+		last.reported[id] = true
 		f.report(Step{Id: id, Kind: stepKind(s), rollout: WithKept(snap, r), step: s, fresh: at.After(f.began)})
 	}
 }

@@ -84,7 +84,7 @@ func New(cfg Config) (*Registry, error) {
 		return nil, fmt.Errorf("embedded registry: %w", err)
 	}
 	secret, err := persistentSecret(filepath.Join(cfg.Dir, "http-secret"))
-	if files.IsDiskFault(err) {
+	if files.IsDiskError(err) {
 		secret = rand.Text() // uploads and tokens then end with this process
 	} else if err != nil {
 		return nil, fmt.Errorf("embedded registry: %w", err)
@@ -104,7 +104,7 @@ func New(cfg Config) (*Registry, error) {
 	if e.gate, err = newGate(e); err != nil {
 		return nil, fmt.Errorf("users of the embedded registry: %w", err)
 	}
-	if err := e.garbage.recover(); err != nil && !files.IsDiskFault(err) { // else the next collection does it
+	if err := e.garbage.recover(); err != nil && !files.IsDiskError(err) { // else the next collection does it
 		return nil, fmt.Errorf("embedded registry: %w", err)
 	}
 	if e.ln == nil {

@@ -16,8 +16,8 @@ func (u *usage) historyPath(repo, tag string) string {
 	return filepath.Join(u.tagPath(repo, tag), "index")
 }
 
-// noteShown records that a tag has shown a manifest until now.
-func (u *usage) noteShown(repo, tag, digest string) error {
+// noteServed records that a tag has shown a manifest until now.
+func (u *usage) noteServed(repo, tag, digest string) error {
 	link := filepath.Join(u.historyPath(repo, tag), digestPath(digest), linkFile)
 	return ignoreGone(os.Chtimes(link, time.Time{}, u.env.Now()))
 }
@@ -33,11 +33,11 @@ func (v *repositoryView) eachPrevious(visit func(entry) error) error {
 		if _, fallback := oci.IsFallbackTag(t.name); fallback {
 			continue
 		}
-		shown, err := entries(v.c.historyPath(v.repo, t.name), linkFile)
+		served, err := entries(v.c.historyPath(v.repo, t.name), linkFile)
 		if ignoreGone(err) != nil {
 			return err
 		}
-		for _, e := range shown {
+		for _, e := range served {
 			ended := e.used.Before(since) || !e.used.After(v.c.previousUntil)
 			if _, there := v.revisions[e.digest]; !there || !e.there || ended {
 				continue

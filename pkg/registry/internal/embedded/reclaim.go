@@ -79,7 +79,7 @@ func (e *Registry) Reclaimable(ctx context.Context, o ReclaimOptions,
 	if err != nil {
 		return sum, err
 	}
-	s := survey{needed: map[string]bool{}, tagged: map[string]bool{}, shown: map[string]time.Time{}}
+	s := survey{needed: map[string]bool{}, tagged: map[string]bool{}, lastServed: map[string]time.Time{}}
 	for _, repo := range repos {
 		if err := errors.Join(ctx.Err(), s.add(c, repo, expendable)); err != nil {
 			return sum, err
@@ -94,10 +94,10 @@ func (e *Registry) Reclaimable(ctx context.Context, o ReclaimOptions,
 			continue
 		}
 		blob, err := os.Stat(filepath.Join(c.blobPath(digest), dataFile))
-		switch shown := s.shown[digest]; {
+		switch lastServed := s.lastServed[digest]; {
 		case err != nil:
-		case !shown.IsZero():
-			sum.Previous[shown] += blob.Size()
+		case !lastServed.IsZero():
+			sum.Previous[lastServed] += blob.Size()
 		case s.tagged[digest]:
 			sum.Expendable += blob.Size()
 		default:
@@ -109,9 +109,9 @@ func (e *Registry) Reclaimable(ctx context.Context, o ReclaimOptions,
 
 // survey says what keeps each digest, in all repositories together.
 type survey struct {
-	needed map[string]bool      // it must stay
-	tagged map[string]bool      // an expendable tag leads to it
-	shown  map[string]time.Time // when a tag last showed a previous image that has it
+	needed     map[string]bool      // it must stay
+	tagged     map[string]bool      // an expendable tag leads to it
+	lastServed map[string]time.Time // when a tag last showed a previous image that has it
 }
 
 func (s survey) add(c *collector, repo string, expendable func(repo, tag string) bool) error {
@@ -141,8 +141,8 @@ func (s survey) followLongLinks(c *collector, repo string) {
 		}
 		s.needed[stored] = s.needed[stored] || s.needed[digest]
 		s.tagged[stored] = s.tagged[stored] || s.tagged[digest]
-		if s.shown[digest].After(s.shown[stored]) {
-			s.shown[stored] = s.shown[digest]
+		if s.lastServed[digest].After(s.lastServed[stored]) {
+			s.lastServed[stored] = s.lastServed[digest]
 		}
 	}
 }
@@ -170,8 +170,8 @@ func (s survey) mark(c *collector, repo string, needed map[string]bool, expendab
 		v.kept = map[string]bool{}
 		err := v.keep(image.digest)
 		for digest := range v.kept {
-			if image.used.After(s.shown[digest]) {
-				s.shown[digest] = image.used
+			if image.used.After(s.lastServed[digest]) {
+				s.lastServed[digest] = image.used
 			}
 		}
 		return err

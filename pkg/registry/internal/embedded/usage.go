@@ -94,7 +94,7 @@ func (u *usage) guard(next http.Handler) http.Handler {
 			defer u.trackWrite()()
 		}
 		// A disk that can't be written must still serve pulls.
-		if err := u.renewForRequest(r); err != nil && (isPush(r) || !files.IsDiskFault(err)) {
+		if err := u.renewForRequest(r); err != nil && (isPush(r) || !files.IsDiskError(err)) {
 			var lacks lacksError
 			if errors.As(err, &lacks) {
 				lacks.answer(w)
@@ -159,14 +159,14 @@ func (u *usage) renewOldTarget(repo, tag string) error {
 	if !oci.ValidTag(tag) {
 		return nil
 	}
-	shown, err := readLink(filepath.Join(u.tagPath(repo, tag), currentLink))
+	served, err := readLink(filepath.Join(u.tagPath(repo, tag), currentLink))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	return errors.Join(u.renewManifest(repo, shown), u.noteShown(repo, tag, shown))
+	return errors.Join(u.renewManifest(repo, served), u.noteServed(repo, tag, served))
 }
 
 // renewNamed renews a manifest that is being put, and everything that it names.

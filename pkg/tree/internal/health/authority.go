@@ -155,13 +155,13 @@ func (s *Source) noteRevision(who string, revision, newest uint64) {
 
 // note notes a problem with what a source reports, the first of each kind.
 func (s *Source) note(kind, problem string) {
-	if s.told[kind] {
+	if s.noted[kind] {
 		return
 	}
-	if s.told == nil {
-		s.told = map[string]bool{}
+	if s.noted == nil {
+		s.noted = map[string]bool{}
 	}
-	s.told[kind] = true
+	s.noted[kind] = true
 	s.notes = append(s.notes, problem)
 }
 

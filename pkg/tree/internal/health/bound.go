@@ -26,10 +26,10 @@ const (
 
 // budget bounds the pending refs that a table shows to its readers.
 type budget struct {
-	most, target int
-	listed       int // pending refs that readers get
-	after        int // listed, after the last balance
-	withheld     map[string]*withheld
+	limit, target int
+	listed        int // pending refs that readers get
+	after         int // listed, after the last balance
+	withheld      map[string]*withheld
 }
 
 // withheld describes the refs of one site that readers don't get. There is at least one.
@@ -39,7 +39,7 @@ type withheld struct {
 }
 
 func newBudget() budget {
-	return budget{most: maxReported, target: targetReported, withheld: map[string]*withheld{}}
+	return budget{limit: maxReported, target: targetReported, withheld: map[string]*withheld{}}
 }
 
 // hasSpace reports whether enough withheld refs fit again to make a balance worthwhile.
@@ -95,7 +95,7 @@ func (t *Table) release(site string) {
 // never has much more than the budget.
 func (t *Table) balance(seen uint64) {
 	b := &t.budget
-	if b.listed <= b.most && !b.hasSpace() {
+	if b.listed <= b.limit && !b.hasSpace() {
 		return
 	}
 	lists := map[string][]uint64{} // revisions of pending refs, by site
@@ -118,16 +118,16 @@ func (t *Table) balance(seen uint64) {
 		}
 		return true
 	})
-	most := fairShare(lengths, b.target)
+	perSite := fairShare(lengths, b.target)
 	var sites []string
 	for site, revisions := range lists {
 		from := uint64(math.MaxUint64)
-		if len(revisions) > most {
+		if len(revisions) > perSite {
 			slices.Sort(revisions)
-			from = max(revisions[most], 1) // 0 would mean that the list is complete
+			from = max(revisions[perSite], 1) // 0 would mean that the list is complete
 		}
-		shown, changed := t.withhold(site, from)
-		if added = append(added, shown...); changed {
+		listed, changed := t.withhold(site, from)
+		if added = append(added, listed...); changed {
 			sites = append(sites, site)
 		}
 	}
@@ -148,7 +148,7 @@ func (t *Table) balance(seen uint64) {
 
 // withhold withholds the refs of a site from a revision on. It returns those that readers must get again, and
 // reports whether anything changed.
-func (t *Table) withhold(site string, from uint64) (shown []*entry, changed bool) {
+func (t *Table) withhold(site string, from uint64) (listed []*entry, changed bool) {
 	was, n := t.budget.withheld[site], 0
 	for _, e := range t.pending[site] {
 		if e.gone {
@@ -165,7 +165,7 @@ func (t *Table) withhold(site string, from uint64) (shown []*entry, changed bool
 			changed = true
 		case !hide && e.withheld:
 			t.budget.listed++
-			shown = append(shown, e)
+			listed = append(listed, e)
 		}
 		e.withheld = hide
 	}
@@ -173,7 +173,7 @@ func (t *Table) withhold(site string, from uint64) (shown []*entry, changed bool
 	if n > 0 {
 		t.budget.withheld[site] = &withheld{from, n}
 	}
-	return shown, changed || was != nil && was.from != from
+	return listed, changed || was != nil && was.from != from
 }
 
 // fairShare returns how many entries each list may keep, so that at most total are kept and only the longest
@@ -219,12 +219,12 @@ const maxShort = 160
 
 // fit returns a message as it can be stored in an entry for a source, or false if there is no space.
 func (t *Table) fit(s *Source, e *entry, kind entryKind, m proto.Message) (proto.Message, bool) {
-	most, bytes := maxSourceSites, maxSourceBytes
+	maxEntries, bytes := maxSourceSites, maxSourceBytes
 	switch kind {
 	case pendingEntry:
-		most, bytes = maxSourcePending, maxSourceBytes/4*3 // sites and groups matter more
+		maxEntries, bytes = maxSourcePending, maxSourceBytes/4*3 // sites and groups matter more
 	case groupEntry:
-		most = maxSourceGroups
+		maxEntries = maxSourceGroups
 	case siteEntry:
 	}
 	counted, size := 0, 0
@@ -235,7 +235,7 @@ func (t *Table) fit(s *Source, e *entry, kind entryKind, m proto.Message) (proto
 		m = withShortTexts(m)
 	}
 	grows := proto.Size(m) + entryBytes - size
-	if *s.count(kind)-counted >= most || grows > 0 && s.bytes+grows > bytes {
+	if *s.count(kind)-counted >= maxEntries || grows > 0 && s.bytes+grows > bytes {
 		s.note("excess", "it reports more than is stored: its lists are shortened")
 		return nil, false
 	}
@@ -245,14 +245,14 @@ func (t *Table) fit(s *Source, e *entry, kind entryKind, m proto.Message) (proto
 // withShortTexts returns a message whose texts for people are short.
 func withShortTexts(m proto.Message) proto.Message {
 	m = proto.Clone(m)
-	var trouble *treev1.Trouble
+	var condition *treev1.Trouble
 	texts := []*string{}
 	switch m := m.(type) {
 	case *treev1.PendingRef:
-		trouble, texts = m.GetTrouble(), append(texts, &m.Reason)
+		condition, texts = m.GetTrouble(), append(texts, &m.Reason)
 		m.ReasonSentence = nil
 	case *treev1.SiteHealth:
-		trouble, texts = m.GetTrouble(), append(texts, &m.Reason, &m.WebhookRefusal)
+		condition, texts = m.GetTrouble(), append(texts, &m.Reason, &m.WebhookRefusal)
 		m.ReasonSentence, m.OtherTroubles, m.AllTroubles = nil, nil, false
 		m.RegistryNames, m.Platforms, m.SharesRegistryWith, m.Down = nil, nil, nil, nil // only displayed
 		if len(m.Faults) > 0 {
@@ -263,9 +263,9 @@ func withShortTexts(m proto.Message) proto.Message {
 		texts = append(texts, &m.Reason)
 		m.Parents, m.FallbackParents, m.Troubles = nil, nil, nil // likewise
 	}
-	if trouble != nil {
-		trouble.Message, trouble.Error, trouble.SummarySentence, trouble.MendSentence = "", "", nil, nil
-		texts = append(texts, &trouble.Summary, &trouble.Mend)
+	if condition != nil {
+		condition.Message, condition.Error, condition.SummarySentence, condition.MendSentence = "", "", nil, nil
+		texts = append(texts, &condition.Summary, &condition.Mend)
 	}
 	for _, text := range texts {
 		*text = message.ShortenTo(*text, maxShort)

@@ -45,8 +45,8 @@ func (t *Table) ReportLedger(s *Source, h *treev1.SiteHealth, l *Ledger) {
 	h.State, h.Registry = message.Sanitize(h.State), message.Sanitize(h.Registry)
 	h.WebhookRefusal = message.Shorten(h.WebhookRefusal)
 	dropLong(&h.ReasonSentence)
-	shortenTrouble(h.Trouble)
-	shortenTroubles(&h.OtherTroubles)
+	shortenCondition(h.Trouble)
+	shortenConditions(&h.OtherTroubles)
 	shortenFaults(h)
 	entries := l.list(h, t.Env)
 	maps.Copy(entries, l.makeIndex(h, t.Env))
@@ -172,7 +172,7 @@ func sanitized(p *treev1.PendingRef) *treev1.PendingRef {
 			message.Sanitize(t.Code)
 		t.Summary, t.Mend, t.Message = strings.ToValidUTF8(t.Summary, "?"),
 			strings.ToValidUTF8(t.Mend, "?"), strings.ToValidUTF8(t.Message, "?")
-		shortenTrouble(t)
+		shortenCondition(t)
 	}
 	return p
 }

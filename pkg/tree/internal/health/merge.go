@@ -304,7 +304,7 @@ func checkUpdate(u *treev1.HealthUpdate) error {
 		if len(g.GetReason()) > message.MaxReason { // short texts may be shared, and must not be written to
 			g.Reason = message.Shorten(g.GetReason())
 		}
-		shortenTroubles(&g.Troubles)
+		shortenConditions(&g.Troubles)
 	}
 	for _, h := range u.GetSites() {
 		dropInvalidLists(h)
@@ -322,9 +322,9 @@ func checkUpdate(u *treev1.HealthUpdate) error {
 			h.WebhookRefusal = message.Shorten(h.GetWebhookRefusal())
 		}
 		dropLong(&h.ReasonSentence)
-		shortenTrouble(h.GetTrouble())
-		shortenTrouble(h.GetDown())
-		shortenTroubles(&h.OtherTroubles)
+		shortenCondition(h.GetTrouble())
+		shortenCondition(h.GetDown())
+		shortenConditions(&h.OtherTroubles)
 		shortenFaults(h)
 	}
 	for _, p := range u.GetPending() {
@@ -341,7 +341,7 @@ func checkUpdate(u *treev1.HealthUpdate) error {
 			return message.Errorf("problem of %s:%s at site %.80q", p.GetRepository(), p.GetTag(), p.GetSite())
 		}
 		dropLong(&p.ReasonSentence)
-		shortenTrouble(p.GetTrouble())
+		shortenCondition(p.GetTrouble())
 		for _, r := range p.GetIndex() {
 			if !message.ValidText(r.GetState(), r.GetCause(), r.GetExactCause()) || len(r.GetRuns()) > 2*blockSize {
 				return message.Errorf("index of site %.80q", p.GetSite())
@@ -351,8 +351,8 @@ func checkUpdate(u *treev1.HealthUpdate) error {
 	return nil
 }
 
-// shortenTrouble shortens the texts of a problem. It does not write to short ones, which may be shared.
-func shortenTrouble(t *treev1.Trouble) {
+// shortenCondition shortens the texts of a problem. It does not write to short ones, which may be shared.
+func shortenCondition(t *treev1.Trouble) {
 	if t == nil {
 		return
 	}
@@ -365,17 +365,17 @@ func shortenTrouble(t *treev1.Trouble) {
 	dropLong(&t.MendSentence)
 }
 
-// maxOtherTroubles is the largest number of further problems that are kept of one site.
-const maxOtherTroubles = 8
+// maxOtherConditions is the largest number of further problems that are kept of one site.
+const maxOtherConditions = 8
 
-// shortenTroubles is shortenTrouble for the conditions of a site or a group. It drops a list that is not valid.
-func shortenTroubles(list *[]*treev1.Trouble) {
+// shortenConditions is shortenCondition for the conditions of a site or a group. It drops a list that is not valid.
+func shortenConditions(list *[]*treev1.Trouble) {
 	invalid := func(t *treev1.Trouble) bool { return !message.ValidText(t.GetCause(), t.GetExactCause()) }
-	if len(*list) > maxOtherTroubles || slices.ContainsFunc(*list, invalid) {
+	if len(*list) > maxOtherConditions || slices.ContainsFunc(*list, invalid) {
 		*list = nil
 	}
 	for _, t := range *list {
-		shortenTrouble(t)
+		shortenCondition(t)
 	}
 }
 

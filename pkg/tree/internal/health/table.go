@@ -56,7 +56,7 @@ type Source struct {
 	contact time.Time
 	rest    time.Duration // for how long after a contact no message is expected
 	*usage
-	told    map[string]bool   // the kinds of problems that have been noted
+	noted   map[string]bool   // the kinds of problems that have been noted
 	notes   []string          // problems that have not been read yet
 	leftOut map[string]uint64 // by site: the lowest revision of a pending ref that was not stored
 }
@@ -252,8 +252,8 @@ func (t *Table) removeAll(entries map[string]*entry) {
 // prune drops the oldest removals when there are too many. A reader that has missed them gets everything again, which
 // costs less than more removals than the sites can list.
 func (t *Table) prune() {
-	most := min(maxGone, max(1, len(t.sites))*2*maxOldest)
-	if t.gone <= most {
+	limit := min(maxGone, max(1, len(t.sites))*2*maxOldest)
+	if t.gone <= limit {
 		return
 	}
 	var old []*entry
@@ -261,7 +261,7 @@ func (t *Table) prune() {
 		if e.gone {
 			old = append(old, e)
 		}
-		return len(old) < t.gone-most/2
+		return len(old) < t.gone-limit/2
 	})
 	for _, e := range old {
 		t.order.Delete(e)
@@ -541,7 +541,7 @@ func (t *Table) NoteDown(group, site string, why *treev1.Trouble) bool {
 	}
 	h.Down = &treev1.Trouble{Cause: why.Cause, ExactCause: why.ExactCause, Summary: why.Summary, Mend: why.Mend, Error: why.Error,
 		SummarySentence: why.SummarySentence, MendSentence: why.MendSentence}
-	shortenTrouble(h.Down)
+	shortenCondition(h.Down)
 	h.Disk, h.RegistryDisk = nil, nil // the free space of long ago would contradict it
 	h.Reason = h.Down.Summary
 	if t.set(e, h, e.via) {

@@ -104,14 +104,14 @@ func compareUnpublished(x, y *treev1.PendingRef) int {
 func summary(p *treev1.PendingRef) *treev1.PendingRef {
 	out := &treev1.PendingRef{
 		Site: p.GetSite(), Repository: p.GetRepository(), Tag: p.GetTag(), Revision: p.GetRevision(),
-		State: p.GetState(), Digest: p.GetDigest(), Reason: message.ShortenTo(p.GetReason(), maxToldText),
+		State: p.GetState(), Digest: p.GetDigest(), Reason: message.ShortenTo(p.GetReason(), maxReportedText),
 		Since: p.GetSince(), Pushed: p.GetPushed(), Referrers: p.GetReferrers(), Unread: p.GetUnread(),
 		ReasonSentence: ifShort(p.GetReasonSentence()),
 	}
 	if t := p.GetTrouble(); t != nil {
 		out.Trouble = &treev1.Trouble{Cause: t.GetCause(), ExactCause: t.GetExactCause(),
-			Summary:         message.ShortenTo(t.GetSummary(), maxToldText),
-			Mend:            message.ShortenTo(t.GetMend(), maxToldText),
+			Summary:         message.ShortenTo(t.GetSummary(), maxReportedText),
+			Mend:            message.ShortenTo(t.GetMend(), maxReportedText),
 			SummarySentence: ifShort(t.GetSummarySentence()), MendSentence: ifShort(t.GetMendSentence())}
 	}
 	return out
@@ -119,7 +119,7 @@ func summary(p *treev1.PendingRef) *treev1.PendingRef {
 
 // ifShort returns a sentence, or nil if summary shortens its text.
 func ifShort(s *treev1.Sentence) *treev1.Sentence {
-	if len(s.GetText()) > maxToldText {
+	if len(s.GetText()) > maxReportedText {
 		return nil
 	}
 	return s
@@ -130,7 +130,7 @@ const (
 	maxUnpublished      = 100 // refs that the leader of headquarters reports to its members
 	maxUnpublishedBelow = 20  // refs that a child group receives, as its link may be slow
 	maxUnread           = 10  // registries
-	maxToldText         = 300 // bytes of one text
+	maxReportedText     = 300 // bytes of one text
 )
 
 // InScope returns the part for a child with a demand.

@@ -40,8 +40,8 @@ type Store interface {
 // free space.
 type Disk struct {
 	Store
-	fault func(op string) error // see env.Env.DiskFault
-	log   *slog.Logger
+	injectFailure func(op string) error // see env.Env.DiskFault
+	log           *slog.Logger
 	// canYield reports whether raft may see that an append failed, and give up its leadership.
 	canYield func() bool
 	// changed is called when writes begin to fail or succeed again.
@@ -59,8 +59,8 @@ type Disk struct {
 }
 
 // NewDisk returns a Disk that writes to store. fault is for tests, and may be nil.
-func NewDisk(store Store, fault func(op string) error, log *slog.Logger, yields func() bool, changed func()) *Disk {
-	return &Disk{Store: store, fault: fault, log: log, canYield: yields, changed: changed,
+func NewDisk(store Store, injectFailure func(op string) error, log *slog.Logger, yields func() bool, changed func()) *Disk {
+	return &Disk{Store: store, injectFailure: injectFailure, log: log, canYield: yields, changed: changed,
 		stopped: make(chan struct{})}
 }
 
@@ -99,8 +99,8 @@ func (d *Disk) note(err error) {
 func (d *Disk) try(op string, write func() error) (err error) {
 	began, noted := time.Now(), make(chan struct{})
 	stall := time.AfterFunc(d.stallTime(), func() { d.note(ErrStalled); close(noted) })
-	if d.fault != nil {
-		err = d.fault(op)
+	if d.injectFailure != nil {
+		err = d.injectFailure(op)
 	}
 	if err == nil {
 		err = write()

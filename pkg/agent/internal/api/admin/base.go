@@ -49,7 +49,7 @@ func atHeadquarters[Req, Res any](
 	if err := s.headquarters(what); err != nil {
 		return nil, err
 	}
-	return route.AtRoot(ctx, s.Router, actor, how, req, call,
+	return route.AtLeader(ctx, s.Router, actor, how, req, call,
 		func(ctx context.Context) (*Res, error) { return here(ctx, req, actor) })
 }
 
@@ -66,7 +66,7 @@ func atSite[Req, Res any](
 	if s.isOwn(site) {
 		return here()
 	}
-	return route.AtRoot(ctx, s.Router, actor, route.Ask, req, call, func(ctx context.Context) (*Res, error) {
+	return route.AtLeader(ctx, s.Router, actor, route.Ask, req, call, func(ctx context.Context) (*Res, error) {
 		if err := s.checkSite(site); err != nil {
 			return nil, err
 		}
@@ -85,7 +85,7 @@ func atGroupBelow[Req, Res any](
 		return nil, status.Errorf(codes.FailedPrecondition, "this is an agent of group %s; to %s %s, ask an agent of that "+
 			"group or of one above it", own, what, group)
 	}
-	return route.AtRoot(ctx, s.Router, actor, route.Ask, req, call, func(ctx context.Context) (*Res, error) {
+	return route.AtLeader(ctx, s.Router, actor, route.Ask, req, call, func(ctx context.Context) (*Res, error) {
 		if len(s.Node.Subtree(group)) == 0 {
 			return nil, s.Overview.UnknownGroup(s.Node.Health(), group)
 		}

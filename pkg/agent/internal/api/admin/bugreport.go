@@ -60,9 +60,9 @@ func (s *BugReportHandlers) BugReport(
 	if s.inOwnGroup(site) {
 		err = forward()
 	} else {
-		err = route.StreamAtRoot(s.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.BugReport, forward)
+		err = route.StreamAtLeader(s.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.BugReport, forward)
 	}
-	if unanswered(err) && !route.WithoutRoot(err) {
+	if unanswered(err) && !route.WithoutLeader(err) {
 		why, fix := s.whyUnanswered(site, err)
 		return status.Errorf(codes.FailedPrecondition, "%s can't be asked: %s; %s", site, why, fix)
 	}

@@ -105,12 +105,12 @@ func (s *CatalogHandlers) RestoreCatalog(
 	if err := s.Boot.Await(ctx); err != nil { // its roles and revocations decide about this call
 		return catalogStatus(err)
 	}
-	root, err := s.Router.Root(ctx, route.Ask)
+	leader, err := s.Router.Leader(ctx, route.Ask)
 	if err != nil {
 		return err
 	}
-	if root != nil {
-		to, err := root.RestoreCatalog(peers.OnBehalf(ctx, actor))
+	if leader != nil {
+		to, err := leader.RestoreCatalog(peers.OnBehalf(ctx, actor))
 		return route.RelayUp(stream, to, err)
 	}
 	// The catalog is checked before anything changes, and it would not fit into memory twice.

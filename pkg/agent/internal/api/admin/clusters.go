@@ -20,7 +20,7 @@ func (s *SiteHandlers) ReportCluster(
 	if err != nil {
 		return nil, err
 	}
-	return route.AtRoot(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.ReportCluster,
+	return route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.ReportCluster,
 		func(ctx context.Context) (*adminv1.ReportClusterResponse, error) {
 			before := s.Clusters.Repositories(req.GetCluster())
 			if err := s.takeReport(ctx, req, actor); err != nil {

@@ -109,18 +109,18 @@ func (s *StatusHandlers) Describe(ctx context.Context, req *adminv1.DescribeRequ
 	if err != nil {
 		return nil, err
 	}
-	d, err := route.AtRoot(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Describe,
+	d, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Describe,
 		func(ctx context.Context) (*adminv1.DescribeResponse, error) {
 			return s.describe(ctx, req.GetName(), actor, "")
 		})
-	if noRoot := s.Router.WhyNoRoot(); noRoot != "" && route.WithoutRoot(err) && !peers.Forwarded(ctx) {
-		return s.describe(ctx, req.GetName(), actor, noRoot)
+	if noLeaderReason := s.Router.WhyNoLeader(); noLeaderReason != "" && route.WithoutLeader(err) && !peers.Forwarded(ctx) {
+		return s.describe(ctx, req.GetName(), actor, noLeaderReason)
 	}
 	return d, err
 }
 
 // describe describes a subject. Without a root, for which noRoot is the reason, it has only what this agent knows.
-func (s *StatusHandlers) describe(ctx context.Context, name, actor, noRoot string) (*adminv1.DescribeResponse, error) {
+func (s *StatusHandlers) describe(ctx context.Context, name, actor, noLeaderReason string) (*adminv1.DescribeResponse, error) {
 	view := s.Node.Health()
 	x, err := findSubject(ctx, s.Overview, view, name)
 	if ref, perr := catalog.ParseRef(name); perr == nil && status.Code(err) == codes.NotFound {
@@ -149,8 +149,8 @@ func (s *StatusHandlers) describe(ctx context.Context, name, actor, noRoot strin
 	}
 	q := newEventQuery(s.Base, x, guard.RegionOf(ctx))
 	sources := q.sources(view)
-	if noRoot != "" {
-		d.Notes = append(d.Notes, "only what "+s.Config.Site+" knows itself: "+noRoot)
+	if noLeaderReason != "" {
+		d.Notes = append(d.Notes, "only what "+s.Config.Site+" knows itself: "+noLeaderReason)
 		sources = slices.DeleteFunc(sources, func(t *eventSource) bool { return t.site != s.Config.Site })
 	} else {
 		if x.kind != kindRef {

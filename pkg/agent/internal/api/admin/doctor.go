@@ -71,7 +71,7 @@ func (s *SiteHandlers) Examine(ctx context.Context, req *adminv1.ExamineRequest)
 		answers, err := s.examineInGroup(ctx, site, req.GetMembers(), examination{actor: actor})
 		return &adminv1.ExamineResponse{Sites: answers}, err
 	}
-	resp, err := route.AtRoot(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Examine,
+	resp, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Examine,
 		func(ctx context.Context) (*adminv1.ExamineResponse, error) {
 			if !s.Router.Knows(site) {
 				return nil, s.Overview.UnknownSite(s.Node.Health(), site, "doctor")
@@ -80,7 +80,7 @@ func (s *SiteHandlers) Examine(ctx context.Context, req *adminv1.ExamineRequest)
 			defer cancel()
 			return s.Router.Site(ctx, site).Examine(peers.OnBehalf(ctx, actor), req)
 		})
-	if unanswered(err) && !route.WithoutRoot(err) {
+	if unanswered(err) && !route.WithoutLeader(err) {
 		return s.notExamined(req, err), nil
 	}
 	return resp, err

@@ -25,9 +25,9 @@ func (s *EventHandlers) Episodes(ctx context.Context, req *adminv1.EpisodesReque
 	if err != nil {
 		return nil, err
 	}
-	r, err := route.AtRoot(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Episodes,
+	r, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Episodes,
 		func(ctx context.Context) (*adminv1.EpisodesResponse, error) { return s.episodes(ctx, req) })
-	if route.WithoutRoot(err) && !peers.Forwarded(ctx) && s.Node.LogRead() {
+	if route.WithoutLeader(err) && !peers.Forwarded(ctx) && s.Node.LogRead() {
 		return s.episodes(ctx, req)
 	}
 	return r, err

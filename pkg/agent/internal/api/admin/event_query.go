@@ -39,7 +39,7 @@ type eventQuery struct {
 	region     *region.Region        // only its sites are asked
 	routes     map[string]string     // by group below: the attached group through which it was reached last
 	sourcesNow func() []*eventSource // those that exist now
-	isRoot     func() bool           // whether this agent is still the root
+	isLeader   func() bool           // whether this agent is still the root
 
 	mu       sync.Mutex           // held while an event is sent, so that the events of a site stay in order on all routes
 	taken    view.EventCursor     // the events so far
@@ -48,7 +48,7 @@ type eventQuery struct {
 
 // newEventQuery returns a query about a subject.
 func newEventQuery(s *Base, x subject, r *region.Region) *eventQuery {
-	q := &eventQuery{base: s, subject: x, region: r, routes: map[string]string{}, isRoot: s.Node.IsRoot,
+	q := &eventQuery{base: s, subject: x, region: r, routes: map[string]string{}, isLeader: s.Node.IsRoot,
 		reported: map[string]time.Time{}}
 	q.sourcesNow = func() []*eventSource { return q.sources(s.Node.Health()) }
 	return q
@@ -220,7 +220,7 @@ func (q *eventQuery) follow(ctx context.Context, send sendEvent) error {
 			if !wait.Sleep(ctx, retryInterval) {
 				return ctx.Err()
 			}
-			if !q.isRoot() {
+			if !q.isLeader() {
 				return status.Errorf(codes.Unavailable, "%s is no longer the root of %s",
 					q.base.Config.Site, q.base.Config.Group)
 			}

@@ -54,7 +54,7 @@ func (s *EventHandlers) Events(
 	if req.GetOf() == "" || req.GetHere() {
 		return ownEvents(ctx, s.Base.Events, req.GetFollow(), req.GetOf(), stream.Send)
 	}
-	return route.StreamAtRoot(s.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.Events, func() error {
+	return route.StreamAtLeader(s.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.Events, func() error {
 		x, err := findSubject(ctx, s.Overview, s.Node.Health(), req.GetOf())
 		if ref, isRef := followedRef(req); status.Code(err) == codes.NotFound && isRef {
 			x, err = subject{kindRef, ref.String()}, nil

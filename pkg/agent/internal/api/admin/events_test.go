@@ -185,7 +185,7 @@ func TestAsking_AnotherWay(t *testing.T) {
 		q := &eventQuery{
 			base: baseOf("hq-a", "hq"), subject: subject{kind: kindSite, name: "fs-a"},
 			reported:   map[string]time.Time{},
-			sourcesNow: func() []*eventSource { return *ways.Load() }, isRoot: func() bool { return true },
+			sourcesNow: func() []*eventSource { return *ways.Load() }, isLeader: func() bool { return true },
 		}
 		var came []string
 		ctx, cancel := context.WithCancel(t.Context())

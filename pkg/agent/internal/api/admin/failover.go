@@ -35,7 +35,7 @@ func (s *Base) whyUnavailable(ctx context.Context, confirm bool) string {
 	if s.Node.Removed() {
 		return s.Node.RemovedReason()
 	}
-	if why := s.Router.WhyNoRoot(); why != "" {
+	if why := s.Router.WhyNoLeader(); why != "" {
 		return why
 	}
 	if confirm {

@@ -33,7 +33,7 @@ func (s *GroupHandlers) ForgetGroup(
 			return nil, err
 		}
 	}
-	return route.AtRoot(ctx, s.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.ForgetGroup,
+	return route.AtLeader(ctx, s.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.ForgetGroup,
 		func(ctx context.Context) (*adminv1.ForgetGroupResponse, error) {
 			resp, err := s.forgetGroup(ctx, req, actor)
 			if err != nil {

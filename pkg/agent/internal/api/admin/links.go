@@ -34,7 +34,7 @@ func (s *LinkHandlers) Links(ctx context.Context, req *adminv1.LinksRequest) (*a
 	if req.Group = strings.TrimRight(req.GetGroup(), "/"); req.GetHere() {
 		return s.Traffic.Part(req), nil
 	}
-	r, err := route.AtRoot(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Links,
+	r, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Links,
 		func(ctx context.Context) (*adminv1.LinksResponse, error) {
 			top := cmp.Or(req.GetGroup(), s.Config.Group)
 			if view := s.Node.Health(); view.Group(top) == nil && !grouppath.Within(s.Config.Group, top) {
@@ -45,7 +45,7 @@ func (s *LinkHandlers) Links(ctx context.Context, req *adminv1.LinksRequest) (*a
 			}
 			return s.Traffic.Share(ctx, req, func() *adminv1.LinksResponse { return s.gatherLinks(ctx, actor, top, req) })
 		})
-	if route.WithoutRoot(err) {
+	if route.WithoutLeader(err) {
 		r = s.Traffic.Part(req)
 		r.Absent = append(r.Absent, &adminv1.Absent{Group: s.Config.Group, Reason: wording.Of(err)})
 		return r, nil

@@ -19,7 +19,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/operation/promotion"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/reconciler"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
@@ -112,7 +112,7 @@ func (s *PublishHandlers) judge(ctx context.Context, ref catalog.Ref) (string, r
 	// This member's marker may have missed a restore of a shared registry. A worker would ask the same question.
 	facts := reconcile.Facts{Input: in, ByMember: s.Desired.SharesWith(rec.GetOrigin())}
 	if reconcile.Decide(facts).Question == reconcile.HasTarget {
-		has, err := keeper.HasManifest(ctx, s.Registry, ref.Repository, catalog.TagDigest(rec))
+		has, err := reconciler.HasManifest(ctx, s.Registry, ref.Repository, catalog.TagDigest(rec))
 		if err != nil {
 			return "", reconcile.Verdict{}, err
 		}

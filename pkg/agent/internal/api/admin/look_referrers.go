@@ -120,10 +120,10 @@ func (s *PublishHandlers) findSignatureTags(ctx context.Context, repo string, su
 		if err != nil {
 			return nil, err
 		}
-		shown := make([]string, len(tags))
+		served := make([]string, len(tags))
 		isNew := make([]bool, len(tags))
 		err = wait.Each(ctx, len(tags), func(ctx context.Context, i int) (err error) {
-			shown[i], isNew[i], err = s.readSignatureTag(ctx, catalog.Ref{Repository: repo, Tag: tags[i]})
+			served[i], isNew[i], err = s.readSignatureTag(ctx, catalog.Ref{Repository: repo, Tag: tags[i]})
 			return err
 		})
 		if err != nil {
@@ -135,7 +135,7 @@ func (s *PublishHandlers) findSignatureTags(ctx context.Context, repo string, su
 				unpublished = append(unpublished, tag)
 			}
 		}
-		subjects = slices.DeleteFunc(shown, func(digest string) bool { return digest == "" || slices.Contains(seen, digest) })
+		subjects = slices.DeleteFunc(served, func(digest string) bool { return digest == "" || slices.Contains(seen, digest) })
 		seen = union(seen, subjects)
 	}
 	return unpublished, nil

@@ -41,7 +41,7 @@ func (s *GroupHandlers) AddMember(
 	if err != nil {
 		return nil, err
 	}
-	return route.AtRoot(ctx, s.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.AddMember,
+	return route.AtLeader(ctx, s.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.AddMember,
 		func(ctx context.Context) (*adminv1.AddMemberResponse, error) {
 			if g := req.GetGroup(); g != "" && g != s.Config.Group {
 				if _, ok := s.Node.Toward(g); !ok {
@@ -90,7 +90,7 @@ func (s *GroupHandlers) RemoveMember(
 	if err != nil {
 		return nil, err
 	}
-	return route.AtRoot(ctx, s.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.RemoveMember,
+	return route.AtLeader(ctx, s.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.RemoveMember,
 		func(ctx context.Context) (*adminv1.RemoveMemberResponse, error) {
 			if err := s.Node.RemoveMember(ctx, actor, req.GetSite()); err != nil {
 				return nil, membershipStatus(err)
@@ -110,7 +110,7 @@ func (s *GroupHandlers) Lead(ctx context.Context, req *adminv1.LeadRequest) (*ad
 	if err != nil {
 		return nil, err
 	}
-	return route.AtRoot(ctx, s.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.Lead,
+	return route.AtLeader(ctx, s.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.Lead,
 		func(ctx context.Context) (*adminv1.LeadResponse, error) {
 			site, err := s.Node.Lead(ctx, req.GetSite())
 			if err != nil {
@@ -154,7 +154,7 @@ func (s *GroupHandlers) Members(ctx context.Context, req *adminv1.MembersRequest
 	if err != nil {
 		return nil, err
 	}
-	return route.AtRoot(ctx, s.Router, actor, route.ReadStatus, req, adminv1.AdminServiceClient.Members,
+	return route.AtLeader(ctx, s.Router, actor, route.ReadStatus, req, adminv1.AdminServiceClient.Members,
 		func(ctx context.Context) (*adminv1.MembersResponse, error) {
 			if g := req.GetGroup(); g != "" && g != s.Config.Group {
 				if _, ok := s.Node.Toward(g); !ok {
@@ -213,8 +213,8 @@ func (s *GroupHandlers) Tree(req *adminv1.TreeRequest, stream grpc.ServerStreami
 	if err != nil {
 		return err
 	}
-	return route.WatchAtRoot(s.Router, actor, route.ReadStatus, req, req.GetWatch(), stream, adminv1.AdminServiceClient.Tree,
-		func(noRoot string) error {
+	return route.WatchAtLeader(s.Router, actor, route.ReadStatus, req, req.GetWatch(), stream, adminv1.AdminServiceClient.Tree,
+		func(noLeaderReason string) error {
 			if req.GetMembersOnly() && req.GetGroup() == s.Config.Group {
 				return stream.Send(s.Overview.Members())
 			}
@@ -222,7 +222,7 @@ func (s *GroupHandlers) Tree(req *adminv1.TreeRequest, stream grpc.ServerStreami
 			if len(t.GetGroups()) == 0 {
 				return s.Overview.UnknownGroup(s.Node.Health(), req.GetGroup())
 			}
-			t.NoRoot = cmp.Or(noRoot, t.GetNoRoot())
+			t.NoRoot = cmp.Or(noLeaderReason, t.GetNoRoot())
 			return stream.Send(t)
 		})
 }

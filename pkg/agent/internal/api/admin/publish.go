@@ -24,8 +24,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/operation/pins"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/reconciler"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
@@ -217,7 +217,7 @@ func (s *PublishHandlers) PublishHere(
 	if s.Registry == nil {
 		return nil, errNothingNew
 	}
-	got, err := keeper.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (*catalogv1.Record,
+	got, err := reconciler.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (*catalogv1.Record,
 		error) {
 		return s.publishOnce(ctx, ref, want, actor)
 	})

@@ -93,7 +93,7 @@ func (s *PublishHandlers) followWithReferrers(
 func (s *PublishHandlers) followRecord(
 	ctx context.Context, req *adminv1.PublishRequest, rec *catalogv1.Record, send func(*adminv1.PublishResponse) error,
 ) error {
-	root, err := s.Router.Root(ctx, route.Call{})
+	leader, err := s.Router.Leader(ctx, route.Call{})
 	if err != nil {
 		return err
 	}
@@ -101,10 +101,10 @@ func (s *PublishHandlers) followRecord(
 	f := &publishFollower{handlers: s, ref: ref, rec: rec, wait: req.GetWait(), exact: wantedDigest(req) != "", send: send,
 		goal: req.GetGoal(), deliveredAt: map[string]*timestamppb.Timestamp{}}
 	where := &adminv1.WhereRequest{Ref: ref.String(), Watch: true, Reported: !req.GetWait()}
-	if root != nil {
+	if leader != nil {
 		wctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		from, err := root.Where(wctx, where)
+		from, err := leader.Where(wctx, where)
 		return f.result(route.Relay(from, err, f.update))
 	}
 	return f.result(s.Router.Repeat(ctx, true, route.RefreshInterval, func() error {

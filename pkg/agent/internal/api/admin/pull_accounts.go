@@ -19,7 +19,7 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/faults"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/reconciler"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -32,7 +32,7 @@ func (s *AccessHandlers) PullAccounts(
 	if err != nil {
 		return nil, err
 	}
-	return route.AtRoot(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.PullAccounts,
+	return route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.PullAccounts,
 		func(ctx context.Context) (*adminv1.PullAccountsResponse, error) {
 			resp := s.pullAccounts()
 			if req.GetAccount() == "" {
@@ -98,7 +98,7 @@ func (s *AccessHandlers) changePullAccount(
 		}
 		if change != nil {
 			err := s.Node.Change(ctx, actor, change)
-			if errors.Is(err, catalog.ErrConflict) && wait.Sleep(ctx, keeper.ChangedWait(s.Env, tries)) {
+			if errors.Is(err, catalog.ErrConflict) && wait.Sleep(ctx, reconciler.ChangedWait(s.Env, tries)) {
 				continue
 			}
 			if err != nil {

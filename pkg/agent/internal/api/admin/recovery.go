@@ -40,7 +40,7 @@ func (s *CatalogHandlers) FinishRestore(
 	default:
 		return nil, status.Error(codes.Unavailable, "the agent still loads the backup: try again")
 	}
-	return route.AtRoot(ctx, s.Router, actor, route.Ask, req, adminv1.AdminServiceClient.FinishRestore,
+	return route.AtLeader(ctx, s.Router, actor, route.Ask, req, adminv1.AdminServiceClient.FinishRestore,
 		func(ctx context.Context) (*adminv1.FinishRestoreResponse, error) {
 			if req.GetFresh() {
 				return &adminv1.FinishRestoreResponse{}, catalogStatus(s.Boot.StartFresh(ctx))
@@ -61,7 +61,7 @@ func (s *CatalogHandlers) AcceptEpoch(
 	if err != nil {
 		return nil, err
 	}
-	return route.AtRoot(ctx, s.Router, actor, route.Ask, req, adminv1.AdminServiceClient.AcceptEpoch,
+	return route.AtLeader(ctx, s.Router, actor, route.Ask, req, adminv1.AdminServiceClient.AcceptEpoch,
 		func(ctx context.Context) (*adminv1.AcceptEpochResponse, error) {
 			resp, err := s.acceptEpoch(ctx, actor, req.GetEpoch())
 			if err == nil && req.GetMoveBack() {

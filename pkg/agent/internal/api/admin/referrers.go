@@ -18,7 +18,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/reconciler"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/remote"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -302,7 +302,7 @@ func signsImages(snap *catalog.Snapshot, repo string) bool {
 // addTo adds the referrers that were found to the record of a ref, if headquarters shows the image under it.
 func (r *referrerSearch) addTo(ctx context.Context, ref catalog.Ref) error {
 	s := r.handlers
-	_, err := keeper.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (struct{}, error) {
+	_, err := reconciler.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (struct{}, error) {
 		_, rec := s.Desired.Record(ref)
 		fresh := without(r.referrers, rec.GetReferrers())
 		fresh = fresh[:min(len(fresh), s.Publisher.ReferrersLeft(ref, r.image))]

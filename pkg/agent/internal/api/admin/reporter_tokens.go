@@ -36,7 +36,7 @@ func atReportersGroup[Req, Res any](
 	if group != "" && group != s.Config.Group {
 		return atGroupBelow(ctx, s, actor, "manage the reporters of", group, req, call, func(*Res) {})
 	}
-	return route.AtRoot(ctx, s.Router, actor, how, req, call, func(ctx context.Context) (*Res, error) { return here(ctx, req, actor) })
+	return route.AtLeader(ctx, s.Router, actor, how, req, call, func(ctx context.Context) (*Res, error) { return here(ctx, req, actor) })
 }
 
 func (s *AccessHandlers) createReporterToken(

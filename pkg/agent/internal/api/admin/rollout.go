@@ -70,7 +70,7 @@ func (s *RolloutHandlers) Rollouts(
 	}
 	if req.GetRegional() && req.GetId() == "" && !s.Config.Headquarters() {
 		list := s.Overview.RegionalRollouts()
-		return route.WatchAtRoot(s.Router, actor, route.ReadStatus, req, req.GetWatch(), stream,
+		return route.WatchAtLeader(s.Router, actor, route.ReadStatus, req, req.GetWatch(), stream,
 			adminv1.AdminServiceClient.Rollouts,
 			func(string) error {
 				return stream.Send(&adminv1.RolloutsResponse{AsOf: timestamppb.New(s.Env.Now()), Regional: list()})
@@ -79,7 +79,7 @@ func (s *RolloutHandlers) Rollouts(
 	if err := s.headquarters("ask for rollouts"); err != nil {
 		return err
 	}
-	return route.StreamAtRoot(s.Router, actor, route.ReadCatalog, req, stream, adminv1.AdminServiceClient.Rollouts,
+	return route.StreamAtLeader(s.Router, actor, route.ReadCatalog, req, stream, adminv1.AdminServiceClient.Rollouts,
 		func() error {
 			return s.Router.Repeat(ctx, req.GetWatch(), 0, func() error {
 				if req.GetId() == "" {

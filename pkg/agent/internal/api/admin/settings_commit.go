@@ -15,7 +15,7 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/access"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/reconciler"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/guard"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -37,7 +37,7 @@ func (s *SettingsHandlers) commit(ctx context.Context, actor string, edit settin
 			return nil, err
 		}
 		_, err = s.Node.ChangeOrReason(ctx, actor, c.draft.Proposal()...)
-		if errors.Is(err, catalog.ErrConflict) && wait.Sleep(ctx, keeper.ChangedWait(s.Env, tries)) {
+		if errors.Is(err, catalog.ErrConflict) && wait.Sleep(ctx, reconciler.ChangedWait(s.Env, tries)) {
 			continue
 		}
 		if err != nil {
@@ -68,7 +68,7 @@ func (s *SettingsHandlers) confirm(ctx context.Context, req *adminv1.ApplySettin
 		}
 		err := s.Node.Change(ctx, before.GetChangedBy(), &catalogv1.Change{Kind: &catalogv1.Change_RestoreAccess{
 			RestoreAccess: &catalogv1.RestoreAccess{Access: next, Expect: before.GetVersion()}}})
-		if !errors.Is(err, catalog.ErrConflict) || !wait.Sleep(ctx, keeper.ChangedWait(s.Env, tries)) {
+		if !errors.Is(err, catalog.ErrConflict) || !wait.Sleep(ctx, reconciler.ChangedWait(s.Env, tries)) {
 			return err
 		}
 	}

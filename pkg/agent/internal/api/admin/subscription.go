@@ -37,7 +37,7 @@ func atSubscriber[Req, Res any](
 		return nil, status.Errorf(codes.InvalidArgument, "%s is headquarters, and keeps all tags; name a group below it, "+
 			"or leave out --group", group)
 	}
-	return route.AtRoot(ctx, s.Router, actor, how, req, call,
+	return route.AtLeader(ctx, s.Router, actor, how, req, call,
 		func(ctx context.Context) (*Res, error) { return here(ctx, req, actor) })
 }
 

@@ -105,11 +105,11 @@ func (s *AccessHandlers) createToken(
 // awaitAddressesAbove returns the addresses at which a new site of a group joins. A script creates the token of a city
 // right after its province has joined, so it waits a little for a parent that has used its token and not connected yet.
 func (s *AccessHandlers) awaitAddressesAbove(ctx context.Context, group string) []string {
-	const patience, askEvery = 10 * time.Second, 250 * time.Millisecond
+	const timeout, askEvery = 10 * time.Second, 250 * time.Millisecond
 	parentHasJoined := slices.ContainsFunc(s.Node.Catalog().Tokens(), func(t *catalogv1.JoinToken) bool {
 		return t.GetGroup() == grouppath.Parent(group) && len(t.GetUsedBy()) > 0
 	})
-	waiting, cancel := context.WithTimeout(ctx, patience)
+	waiting, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for {
 		addresses := s.Issuer.AddressesAbove(ctx, s.Groups, group)

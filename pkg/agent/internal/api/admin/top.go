@@ -40,11 +40,11 @@ func (s *StatusHandlers) Top(ctx context.Context, req *adminv1.TopRequest) (*adm
 	if req.GetHere() {
 		return s.ownTransfers(), nil
 	}
-	t, err := route.AtRoot(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Top,
+	t, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Top,
 		func(ctx context.Context) (*adminv1.TopResponse, error) {
 			return s.gatherTop(ctx, actor, topScope{}), nil
 		})
-	if route.WithoutRoot(err) {
+	if route.WithoutLeader(err) {
 		t = s.ownTransfers()
 		t.Absent = append(t.Absent, &adminv1.Absent{Group: s.Config.Group, Reason: wording.Of(err)})
 		return t, nil

@@ -24,8 +24,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/operation/promotion"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/reconciler"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
@@ -51,7 +51,7 @@ type RecordHandlers struct {
 // retryChanged repeats an attempt while the ref changes during it.
 func retryChanged[T any](ctx context.Context, e *env.Env, ref catalog.Ref, attempt func() (*T, error)) (*T, error) {
 	for tries := range member.ChangeTries {
-		if tries > 0 && !wait.Sleep(ctx, keeper.ChangedWait(e, tries)) {
+		if tries > 0 && !wait.Sleep(ctx, reconciler.ChangedWait(e, tries)) {
 			return nil, ctx.Err()
 		}
 		if res, err := attempt(); !errors.Is(err, causes.ErrChanged) {

@@ -6,7 +6,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/reconciler"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -17,7 +17,7 @@ func (s *PublishHandlers) raise(ctx context.Context, rec *catalogv1.Record) (*ca
 		return nil, err
 	}
 	ref := catalog.RefOf(rec)
-	raised, err := keeper.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (*catalogv1.Record, error) {
+	raised, err := reconciler.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (*catalogv1.Record, error) {
 		return s.Publisher.Raise(ctx, s.Desired.Project(rec), actor)
 	})
 	return s.Desired.Project(raised), s.Explainer.CallerError(ctx, ref, err)

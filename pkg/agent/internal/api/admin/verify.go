@@ -61,7 +61,7 @@ func (s *SiteHandlers) Verify(
 	if req.GetSite() == s.Config.Site && peers.Forwarded(ctx) {
 		return s.verifyHere(ctx, req, actor, stream.Send)
 	}
-	err = route.StreamAtRoot(s.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.Verify, func() error {
+	err = route.StreamAtLeader(s.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.Verify, func() error {
 		if h := s.Node.SiteHealth(req.GetSite()); h != nil {
 			return s.verifyKnown(ctx, h, req, actor, stream.Send)
 		}
@@ -70,7 +70,7 @@ func (s *SiteHandlers) Verify(
 		}
 		return s.verifyAll(ctx, req, actor, stream.Send)
 	})
-	if route.WithoutRoot(err) && !peers.Forwarded(ctx) && s.isOwn(req.GetSite()) {
+	if route.WithoutLeader(err) && !peers.Forwarded(ctx) && s.isOwn(req.GetSite()) {
 		// This site can still compare its registry with its own catalog.
 		note := &adminv1.Difference{Kind: local.KindCatalogUnknown,
 			Reason: "this site may not have the newest catalog: " + wording.Of(err)}

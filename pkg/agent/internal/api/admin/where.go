@@ -37,8 +37,8 @@ type StatusHandlers struct {
 	Explainer *causes.Explainer
 }
 
-// maxPendingShown bounds the refs in one answer of Pending.
-const maxPendingShown = 1000
+// maxPendingRefs bounds the refs in one answer of Pending.
+const maxPendingRefs = 1000
 
 // Where implements adminv1.AdminServiceServer.
 func (s *StatusHandlers) Where(
@@ -53,9 +53,9 @@ func (s *StatusHandlers) Where(
 		return err
 	}
 	var sent *adminv1.WhereResponse
-	return route.WatchAtRoot(s.Router, actor, route.ReadSites, req, req.GetWatch(), stream,
+	return route.WatchAtLeader(s.Router, actor, route.ReadSites, req, req.GetWatch(), stream,
 		adminv1.AdminServiceClient.Where,
-		func(noRoot string) error {
+		func(noLeaderReason string) error {
 			rec, err := s.Overview.Find(stream.Context(), ref)
 			if err != nil {
 				return err
@@ -64,7 +64,7 @@ func (s *StatusHandlers) Where(
 			if req.GetGroup() != "" && len(w.GetSites()) == 0 && len(s.Overview.Tree(req.GetGroup()).GetGroups()) == 0 {
 				return s.Overview.UnknownGroup(s.Node.Health(), req.GetGroup())
 			}
-			w.NoRoot, w.Size = cmp.Or(noRoot, w.GetNoRoot()), s.Content.ClosureSize(rec)
+			w.NoRoot, w.Size = cmp.Or(noLeaderReason, w.GetNoRoot()), s.Content.ClosureSize(rec)
 			versions := s.Overview.Versions()
 			w.Version, w.HeldVersion = versions.Of(ref, w.GetDigest()), versions.Of(ref, w.GetHeld())
 			versions.AddTo(ref, w.GetSites()...)
@@ -86,15 +86,15 @@ func (s *StatusHandlers) Pending(
 	if err != nil {
 		return err
 	}
-	return route.WatchAtRoot(s.Router, actor, route.ReadStatus, req, req.GetWatch(), stream,
+	return route.WatchAtLeader(s.Router, actor, route.ReadStatus, req, req.GetWatch(), stream,
 		adminv1.AdminServiceClient.Pending,
 		func(string) error {
-			limit := maxPendingShown
+			limit := maxPendingRefs
 			if req.GetAll() && !req.GetWatch() {
 				limit = math.MaxInt
 			}
 			for refs := s.pendingRefs(req.GetSite(), limit); ; {
-				n := min(len(refs), maxPendingShown)
+				n := min(len(refs), maxPendingRefs)
 				p := s.Overview.Pending(req.GetSite(), refs[:n])
 				if p == nil {
 					return status.Errorf(codes.NotFound, "no site %q is known here; 'fanoutctl tree' lists them",
@@ -110,7 +110,7 @@ func (s *StatusHandlers) Pending(
 
 // PendingAt returns refs that a site does not show as it should, or nil if the site is not known.
 func (s *StatusHandlers) PendingAt(site string) *adminv1.PendingResponse {
-	return s.Overview.Pending(site, s.pendingRefs(site, maxPendingShown))
+	return s.Overview.Pending(site, s.pendingRefs(site, maxPendingRefs))
 }
 
 // pendingRefs returns at most limit refs that are pending at a site, sorted.
@@ -147,14 +147,14 @@ func (s *StatusHandlers) Images(
 		}
 		return show()
 	}
-	err = route.StreamAtRoot(s.Router, actor, route.ReadCatalog, req, stream, adminv1.AdminServiceClient.Images,
+	err = route.StreamAtLeader(s.Router, actor, route.ReadCatalog, req, stream, adminv1.AdminServiceClient.Images,
 		func() error {
 			if registry.ValidRepository(wanted) { // a person asks for this one
 				s.Overview.FindPushes(stream.Context(), wanted)
 			}
 			return show()
 		})
-	if route.WithoutRoot(err) {
+	if route.WithoutLeader(err) {
 		st := status.Convert(err)
 		return status.Errorf(st.Code(), "%s; 'fanoutctl images --local' shows what site %s has", st.Message(),
 			s.Config.Site)

@@ -48,12 +48,12 @@ func (s *StatusHandlers) Why(ctx context.Context, req *adminv1.WhyRequest) (*adm
 	if req.GetHere() && peers.Forwarded(ctx) {
 		return &adminv1.WhyResponse{Hops: []*adminv1.WhyHop{s.Diagnosis.LocalHop(ctx, ref)}}, nil
 	}
-	resp, err := route.AtRoot(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Why,
+	resp, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Why,
 		func(ctx context.Context) (*adminv1.WhyResponse, error) {
 			return s.why(ctx, ref, req.GetSite(), actor)
 		})
-	if noRoot := s.Router.WhyNoRoot(); noRoot != "" && route.WithoutRoot(err) && !peers.Forwarded(ctx) {
-		return s.WhyWithoutRoot(ctx, ref, req.GetSite(), noRoot)
+	if noLeaderReason := s.Router.WhyNoLeader(); noLeaderReason != "" && route.WithoutLeader(err) && !peers.Forwarded(ctx) {
+		return s.WhyWithoutLeader(ctx, ref, req.GetSite(), noLeaderReason)
 	}
 	if err != nil {
 		return nil, err
@@ -62,21 +62,21 @@ func (s *StatusHandlers) Why(ctx context.Context, req *adminv1.WhyRequest) (*adm
 	return resp, nil
 }
 
-// WhyWithoutRoot answers with what this agent knows itself, while its group has no root.
-func (s *StatusHandlers) WhyWithoutRoot(
-	ctx context.Context, ref catalog.Ref, site, noRoot string,
+// WhyWithoutLeader answers with what this agent knows itself, while its group has no root.
+func (s *StatusHandlers) WhyWithoutLeader(
+	ctx context.Context, ref catalog.Ref, site, noLeaderReason string,
 ) (*adminv1.WhyResponse, error) {
 	record, desired := s.Desired.Record(ref)
 	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.New(s.Env.Now()),
 		Hops: []*adminv1.WhyHop{s.Diagnosis.LocalHop(ctx, ref)}}
 	fix := sentence.New("fix-no-root", "start the members of %s that are down", s.Config.Group)
 	if site == s.Config.Site {
-		resp.Notes = append(resp.Notes, noRoot+": nothing is known of the groups above; "+fix.GetText())
+		resp.Notes = append(resp.Notes, noLeaderReason+": nothing is known of the groups above; "+fix.GetText())
 		if s.Node.Replayed() {
 			s.Diagnosis.Judge(resp, record, desired)
 			return resp, nil
 		}
-		starting := causes.New(cause.NoRoot,
+		starting := causes.New(cause.NoLeader,
 			sentence.New("log-unconfirmed", "the agent has just started, and a root must confirm its log first"), fix)
 		resp.Hops[0].State, resp.Hops[0].Trouble = string(states.Unknown), starting
 		s.Diagnosis.Judge(resp, record, desired)
@@ -92,7 +92,7 @@ func (s *StatusHandlers) WhyWithoutRoot(
 	case record == nil: // it may be in the catalog all the same
 		return nil, status.Error(codes.Unavailable, status.Convert(s.Overview.UnknownRef(view, ref)).Message())
 	}
-	unknown := causes.New(cause.NoRoot,
+	unknown := causes.New(cause.NoLeader,
 		sentence.New("only-root-knows", "only the root of %s would know", s.Config.Group), fix)
 	for _, g := range s.Diagnosis.Route(view, sh.GetGroup())[1:] {
 		resp.Hops = append(resp.Hops, &adminv1.WhyHop{Group: g.GetGroup(), State: string(states.Unknown), Trouble: unknown})
@@ -101,7 +101,7 @@ func (s *StatusHandlers) WhyWithoutRoot(
 		Trouble: unknown})
 	s.Diagnosis.Judge(resp, record, catalog.Project(record, sh.GetGroup()))
 	diagnose.Answer(resp, sentence.New("answer-unknown-here", "it is not known here whether %s is at %s: %s",
-		ref, site, sentence.Quote(noRoot)), unknown)
+		ref, site, sentence.Quote(noLeaderReason)), unknown)
 	return resp, nil
 }
 

@@ -56,8 +56,8 @@ func (r *Reporter) reportToAny(ctx context.Context, t *treev1.Trouble, members [
 	if r.report(ctx, t, members) {
 		return true
 	}
-	told := r.report(ctx, t, r.Parents())
-	return told && len(members) == 0
+	reported := r.report(ctx, t, r.Parents())
+	return reported && len(members) == 0
 }
 
 // report returns true if one of some agents has accepted the report.

@@ -273,7 +273,7 @@ var All = []Cause{
 	{"spool-full", of(store.ErrNoSpace),
 		"the spool is full of content that is in use",
 		"raise limits.spool of {site}, and restart its agent"},
-	{cause.DiskError, either(as[*fs.PathError], files.IsDiskFault, of(store.ErrDamaged)),
+	{cause.DiskError, either(as[*fs.PathError], files.IsDiskError, of(store.ErrDamaged)),
 		"the disk of the agent fails",
 		"check the disk of {disk}"},
 
@@ -329,7 +329,7 @@ var All = []Cause{
 		"set trust.key at headquarters, and upgrade all agents between it and {site}"},
 
 	// Publishing, and everything else.
-	{cause.NoRoot, either(of(tree.ErrNoRoot), of(tree.ErrNotRoot), of(tree.ErrUnknownOutcome), of(tree.ErrStopped)),
+	{cause.NoLeader, either(of(tree.ErrNoRoot), of(tree.ErrNotRoot), of(tree.ErrUnknownOutcome), of(tree.ErrStopped)),
 		"the group has no root now, so nothing can be published",
 		"start the members of {group} that are down"},
 	{"refused-by-root", either(of(tree.ErrRefused), of(tree.ErrRubbish), of(tree.ErrRemoved)),

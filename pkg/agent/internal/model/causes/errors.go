@@ -106,12 +106,12 @@ func registryFailure(err error) error {
 }
 
 func (e *LeftOutError) Error() string {
-	const most = 3
+	const maxReasons = 3
 	var parts []string
-	for _, err := range e.Reasons[:min(len(e.Reasons), most)] {
+	for _, err := range e.Reasons[:min(len(e.Reasons), maxReasons)] {
 		parts = append(parts, wording.Error(err))
 	}
-	if n := len(e.Reasons) - most; n > 0 {
+	if n := len(e.Reasons) - maxReasons; n > 0 {
 		parts = append(parts, fmt.Sprintf("%d more can't be carried", n))
 	}
 	if e.Surplus > 0 {

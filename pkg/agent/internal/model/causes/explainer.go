@@ -114,7 +114,7 @@ func (x *Explainer) CallerError(ctx context.Context, ref catalog.Ref, err error)
 	}
 	t := x.Explain(ref, err)
 	code := codes.FailedPrecondition
-	if errors.Is(err, registry.ErrUnavailable) || t.GetCause() == cause.NoRoot {
+	if errors.Is(err, registry.ErrUnavailable) || t.GetCause() == cause.NoLeader {
 		code = codes.Unavailable
 	}
 	st := status.New(code, t.GetSummary())

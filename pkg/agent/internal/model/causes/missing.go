@@ -81,7 +81,7 @@ func (x *Explainer) MissingCause() string {
 
 // ToCreate returns what a person must create, such as "repositories a, b and 3 more": everything that is known to be
 // missing, and in any case what a repository needs, if one is given.
-func (x *Explainer) ToCreate(missing, repo string, most int) *sentence.Sentence {
+func (x *Explainer) ToCreate(missing, repo string, limit int) *sentence.Sentence {
 	name := x.Names.Rules.Name
 	if missing == cause.NoProject {
 		name = x.ProjectHere
@@ -95,7 +95,7 @@ func (x *Explainer) ToCreate(missing, repo string, most int) *sentence.Sentence 
 	slices.Sort(names)
 	names = slices.Compact(names)
 	// The order is the same in all answers, unless the one that is asked about would not be shown.
-	if i := slices.Index(names, name(repo)); repo != "" && (i < 0 || i >= most) {
+	if i := slices.Index(names, name(repo)); repo != "" && (i < 0 || i >= limit) {
 		names = append([]string{name(repo)}, slices.DeleteFunc(names,
 			func(n string) bool { return n == name(repo) })...)
 	}
@@ -103,9 +103,9 @@ func (x *Explainer) ToCreate(missing, repo string, most int) *sentence.Sentence 
 	case missing == cause.NoProject && len(names) == 1:
 		return sentence.New("project", "project %s", names[0])
 	case missing == cause.NoProject:
-		return sentence.New("projects", "projects %s", sentence.List(names, most))
+		return sentence.New("projects", "projects %s", sentence.List(names, limit))
 	case len(names) == 1:
 		return sentence.New("repository", "repository %s", names[0])
 	}
-	return sentence.New("repositories", "repositories %s", sentence.List(names, most))
+	return sentence.New("repositories", "repositories %s", sentence.List(names, limit))
 }

@@ -21,15 +21,15 @@ import (
 
 // ExplainDrift explains why a change that somebody made in the registry here is left alone. shown is the digest that
 // the tag has now; empty if it was deleted.
-func (x *Explainer) ExplainDrift(ref catalog.Ref, shown string) *treev1.Trouble {
-	if x.Config.Headquarters() && shown == "" {
+func (x *Explainer) ExplainDrift(ref catalog.Ref, served string) *treev1.Trouble {
+	if x.Config.Headquarters() && served == "" {
 		return New(cause.Drift,
 			sentence.New("deletion-unpublished",
 				"it was deleted in that registry, and by publish.deletes such a deletion is not published"),
 			sentence.New("fix-deletion-unpublished", "run fanoutctl unpublish %s to delete it everywhere", ref))
 	}
 	summary := sentence.New("drift-changed", "the tag was changed there, and drift is set to report")
-	if shown == "" {
+	if served == "" {
 		summary = sentence.New("drift-deleted", "the tag was deleted there, and drift is set to report")
 	}
 	return New(cause.Drift, summary, sentence.New("fix-drift", "set drift to repair in the Group document for %s, or, if the "+

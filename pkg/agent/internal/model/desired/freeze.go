@@ -48,8 +48,8 @@ func pastFreezes(freezes []*catalogv1.Freeze, ref catalog.Ref, group, observed s
 	}
 }
 
-// ShownAtFreeze returns the image that a tag had in this group when a freeze started, or "" if it had none.
-func (v *View) ShownAtFreeze(snap *catalog.Snapshot, f *catalogv1.Freeze, record *catalogv1.Record) (digest string, known bool) {
+// ServedAtFreeze returns the image that a tag had in this group when a freeze started, or "" if it had none.
+func (v *View) ServedAtFreeze(snap *catalog.Snapshot, f *catalogv1.Freeze, record *catalogv1.Record) (digest string, known bool) {
 	ref := catalog.RefOf(record)
 	if reported := snap.ReportedFrozen(f, ref, v.config.Group); reported != "" {
 		return reported, true

@@ -20,9 +20,9 @@ type byRepository[T any] struct {
 func (c *byRepository[T]) get(snap *catalog.Snapshot, repo string, find func(*catalog.Snapshot, string) T) T {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	const atMost = 64
+	const maxEntries = 64
 	if _, ok := c.values[repo]; !ok || c.snap != snap {
-		if c.snap != snap || len(c.values) >= atMost {
+		if c.snap != snap || len(c.values) >= maxEntries {
 			c.snap, c.values = snap, map[string]T{}
 		}
 		c.values[repo] = find(snap, repo)

@@ -21,11 +21,11 @@ const (
 
 // OnDemand returns the availability of a record at a group with some freezes.
 func OnDemand(snap *catalog.Snapshot, record *catalogv1.Record, group string, freezes []*catalogv1.Freeze, now time.Time) Availability {
-	shown := catalog.Project(record, group)
+	projected := catalog.Project(record, group)
 	switch {
-	case catalog.Tombstone(record), catalog.Optional(shown), snap.Purged(record.GetRepository(), catalog.TagDigest(shown)):
+	case catalog.Tombstone(record), catalog.Optional(projected), snap.Purged(record.GetRepository(), catalog.TagDigest(projected)):
 		return Unavailable
-	case shown.GetDeleted():
+	case projected.GetDeleted():
 		return Unreleased
 	}
 	if freeze := catalog.FirstFreeze(freezes, record, now); freeze != nil {

@@ -85,12 +85,12 @@ func (x *Promotions) Of(snap *catalog.Snapshot, repos map[string]bool) (out []Pr
 			}
 		}
 	}
-	shown := map[string]map[string]bool{}
+	currentImages := map[string]map[string]bool{}
 	return slices.DeleteFunc(out, func(p Promotion) bool {
-		if shown[p.To.Repository] == nil {
-			shown[p.To.Repository] = imagesOf(snap, p.To.Repository)
+		if currentImages[p.To.Repository] == nil {
+			currentImages[p.To.Repository] = imagesOf(snap, p.To.Repository)
 		}
-		return !shown[p.To.Repository][p.Target.GetDigest()]
+		return !currentImages[p.To.Repository][p.Target.GetDigest()]
 	})
 }
 

@@ -45,8 +45,8 @@ func IsIndex(d *catalogv1.Descriptor) bool {
 	return t == registry.MediaTypeOCIIndex || t == registry.MediaTypeDockerList
 }
 
-// Roots returns all content of a record, for whatever group: targets, referrers, and what a tombstone showed.
-func Roots(rec *catalogv1.Record) []*catalogv1.Descriptor {
+// Targets returns all content of a record, for whatever group: targets, referrers, and what a tombstone showed.
+func Targets(rec *catalogv1.Record) []*catalogv1.Descriptor {
 	out := append([]*catalogv1.Descriptor{rec.GetTarget()}, rec.GetReferrers()...)
 	for _, r := range rec.GetReleases() {
 		if r.GetTarget() != nil {

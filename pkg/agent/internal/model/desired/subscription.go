@@ -110,13 +110,13 @@ func (c keepChange) loss(snap *catalog.Snapshot) *Loss {
 		if c.follows != nil && !c.follows(repo) {
 			continue
 		}
-		var shown []*catalogv1.Record
+		var served []*catalogv1.Record
 		for record := range snap.Releases(repo) {
 			if catalog.ShownBy(record, group) != "" && before.Has(catalog.RefOf(record)) {
-				shown = append(shown, record)
+				served = append(served, record)
 			}
 		}
-		if len(shown) == 0 {
+		if len(served) == 0 {
 			continue
 		}
 		stays := func(record *catalogv1.Record) bool { return after.Has(catalog.RefOf(record)) }
@@ -125,8 +125,8 @@ func (c keepChange) loss(snap *catalog.Snapshot) *Loss {
 				return &Loss{Group: group, Central: c.central, Live: ref}
 			}
 		}
-		all := len(shown)
-		gone := len(slices.DeleteFunc(shown, stays))
+		all := len(served)
+		gone := len(slices.DeleteFunc(served, stays))
 		if repositories, tags, removed = repositories+1, tags+all, removed+gone; gone == all {
 			if emptied = append(emptied, repo); len(emptied) == manyRepositories {
 				return &Loss{Group: group, Central: c.central, Emptied: emptied}

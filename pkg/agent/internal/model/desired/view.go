@@ -146,7 +146,7 @@ func (v *View) KeptSince(group string, record *catalogv1.Record, revision uint64
 		return true
 	}
 	selects := tagfilter.For(rule.GetTags(), record.GetRepository())
-	var shown []*catalogv1.Record
+	var current []*catalogv1.Record
 	for rec := range snap.Repository(record.GetRepository()) {
 		gone := catalog.Tombstone(rec) || catalog.Expired(rec)
 		switch {
@@ -154,12 +154,12 @@ func (v *View) KeptSince(group string, record *catalogv1.Record, revision uint64
 		case rec.GetRevision() > revision && (gone || len(rec.GetHistory())+len(rec.GetReleases()) > 0):
 			changed++
 		case !gone && catalog.ShownBy(rec, group) != "":
-			shown = append(shown, rec)
+			current = append(current, rec)
 		}
 	}
-	slices.SortFunc(shown, catalog.CompareAge)
+	slices.SortFunc(current, catalog.CompareAge)
 	newer := map[string]bool{}
-	for _, rec := range shown {
+	for _, rec := range current {
 		if rule != nil && catalog.ShownBy(rec, group) != image { // without a rule, tags count instead of images
 			newer[catalog.ShownBy(rec, group)] = true
 		} else if rule != nil && rec.GetRevision() <= revision {

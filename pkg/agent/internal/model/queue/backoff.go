@@ -20,14 +20,14 @@ const (
 // Delay returns the wait after some number of failures: doubled each time up to a limit, with jitter. It is always a
 // little more than what the registry asked for, since the failed request may not have been the last one of the
 // attempt.
-func Delay(e *env.Env, failures int, atMost, atLeast time.Duration) time.Duration {
-	d := atMost
+func Delay(e *env.Env, failures int, maxDelay, minDelay time.Duration) time.Duration {
+	d := maxDelay
 	if failures < 10 {
-		d = min(backoffBase<<failures, atMost)
+		d = min(backoffBase<<failures, maxDelay)
 	}
 	d = e.Between(d/2, d)
-	if atLeast > 0 {
-		atLeast += e.Between(atLeast/20, atLeast/10)
+	if minDelay > 0 {
+		minDelay += e.Between(minDelay/20, minDelay/10)
 	}
-	return max(d, atLeast)
+	return max(d, minDelay)
 }

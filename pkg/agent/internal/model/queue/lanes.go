@@ -94,11 +94,11 @@ func (ls *lanes) hasRoom(l lane) bool { return ls.busy[quota{lane: l.pool()}] < 
 
 // hasRoomFor reports whether a repository may have another worker of a lane.
 func (ls *lanes) hasRoomFor(l lane, repository string) bool {
-	most := PerRepository
+	limit := PerRepository
 	if l.size > 0 {
-		most = min(most, ls.limit(l)/2)
+		limit = min(limit, ls.limit(l)/2)
 	}
-	return ls.busy[quota{l.pool(), repository}] < most
+	return ls.busy[quota{l.pool(), repository}] < limit
 }
 
 func (ls *lanes) add(e entry) { put(ls.ready, e.lane, e) }

@@ -32,8 +32,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/reconciler"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/issuer"
@@ -90,9 +90,9 @@ type Doctor struct {
 	Checks    *local.Checks
 	Sharing   *sharing.Detector
 	Publisher *publish.Publisher
-	Missing   *keeper.Missing
+	Missing   *reconciler.Missing
 	Existing  *history.Existing
-	Webhooks  *keeper.Webhooks
+	Webhooks  *reconciler.Webhooks
 
 	// HookWait replaces the constant in tests, where no webhook will come; 0: the constant.
 	HookWait time.Duration
@@ -172,7 +172,7 @@ func inParallel(n int, check func(i int) Check) []Check {
 // Examine makes all checks of this site, in a fixed order.
 func (d *Doctor) Examine(ctx context.Context) []Check {
 	checks := append(d.checkConfig(), d.checkSettings(), d.checkMembership(), d.checkEpoch())
-	checks = append(checks, d.checkQuorum(ctx).about(cause.NoRoot))
+	checks = append(checks, d.checkQuorum(ctx).about(cause.NoLeader))
 	checks = append(checks, d.checkClones()...)
 	checks = append(checks, d.checkNotify()...)
 	checks = append(checks, d.checkPorts(ctx)...)

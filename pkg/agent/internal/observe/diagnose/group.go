@@ -125,7 +125,7 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 	}
 	n := len(voters)
 	if d.Node.Roster().Root == "" || n == 0 {
-		return d.noRoot(ctx, n)
+		return d.checkWithoutLeader(ctx, n)
 	}
 	consequence := "no new records arrive"
 	if d.Config.Headquarters() {
@@ -165,8 +165,8 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 	return ok(name, text)
 }
 
-// noRoot is the check of the quorum of a group without a root, which has n members with a vote.
-func (d *Doctor) noRoot(ctx context.Context, n int) Check {
+// checkWithoutLeader is the check of the quorum of a group without a root, which has n members with a vote.
+func (d *Doctor) checkWithoutLeader(ctx context.Context, n int) Check {
 	const name = "quorum"
 	const meanwhile = "; registries keep serving meanwhile"
 	majority := n/2 + 1
@@ -228,11 +228,11 @@ func (d *Doctor) checkClocks(ctx context.Context) []Check {
 	}
 	return append(d.checkParentClock(ctx), inParallel(len(sites), func(i int) Check {
 		name := "clock of " + sites[i]
-		least, most, err := d.clockDifference(ctx, sites[i])
+		minDiff, maxDiff, err := d.clockDifference(ctx, sites[i])
 		if err != nil {
 			return d.MemberUnreachable(name, sites[i], err)
 		}
-		return judgeClock(name, least, most)
+		return judgeClock(name, minDiff, maxDiff)
 	})...)
 }
 
@@ -254,10 +254,10 @@ func (d *Doctor) checkParentClock(ctx context.Context) []Check {
 }
 
 // judgeClock checks a clock that differs from the one here by least to most.
-func judgeClock(name string, least, most time.Duration) Check {
-	text := fmt.Sprintf("it differs by %s to %s from the clock here", least.Round(time.Millisecond),
-		most.Round(time.Millisecond))
-	if least > causes.MaxClockDifference || most < -causes.MaxClockDifference {
+func judgeClock(name string, minDiff, maxDiff time.Duration) Check {
+	text := fmt.Sprintf("it differs by %s to %s from the clock here", minDiff.Round(time.Millisecond),
+		maxDiff.Round(time.Millisecond))
+	if minDiff > causes.MaxClockDifference || maxDiff < -causes.MaxClockDifference {
 		return Fail(name, fmt.Sprintf("%s; more than %s can put pushes of one tag at two members in the wrong order", text, causes.MaxClockDifference),
 			"synchronise the clocks of both machines with NTP")
 	}
@@ -266,7 +266,7 @@ func judgeClock(name string, least, most time.Duration) Check {
 
 // clockDifference asks a member for its time. The answer was made between the question and its arrival, so the
 // difference is known to within a round trip.
-func (d *Doctor) clockDifference(ctx context.Context, site string) (least, most time.Duration, err error) {
+func (d *Doctor) clockDifference(ctx context.Context, site string) (minDiff, maxDiff time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
 	begin := d.Env.Now()

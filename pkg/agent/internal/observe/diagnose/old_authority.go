@@ -27,7 +27,7 @@ func (d *Doctor) checkOldAuthority() []Check {
 		fabricTrusts := slices.ContainsFunc(published.GetTrusted(), func(s []byte) bool { return bytes.Equal(s, sum[:]) })
 		// A replaced authority has signed its successor. The operator has added any other one to the file on purpose.
 		hasSuccessor := slices.ContainsFunc(chain[1:], func(c *x509.Certificate) bool { return c.CheckSignatureFrom(authority) == nil })
-		if hasSuccessor && !fabricTrusts && isRoot(authority) {
+		if hasSuccessor && !fabricTrusts && isRootCA(authority) {
 			return []Check{Warn("old authority", d.Config.TLS.CA+" still trusts an authority that headquarters has retired",
 				"replace that file by ca.crt from authority.dir of headquarters; the agent reads it by itself")}
 		}
@@ -35,4 +35,4 @@ func (d *Doctor) checkOldAuthority() []Check {
 	return nil
 }
 
-func isRoot(c *x509.Certificate) bool { return c.CheckSignatureFrom(c) == nil }
+func isRootCA(c *x509.Certificate) bool { return c.CheckSignatureFrom(c) == nil }

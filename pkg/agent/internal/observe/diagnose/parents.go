@@ -69,13 +69,13 @@ func (d *Doctor) checkParents(ctx context.Context) []Check {
 
 // judgeAttachment checks to which group this one is attached. parent is empty if there is none, and root if there is no
 // root that could attach the group.
-func judgeAttachment(group, root, parent string, answers []parentAnswer) Check {
+func judgeAttachment(group, leader, parent string, answers []parentAnswer) Check {
 	const name = "parent"
 	own := grouppath.Parent(group)
 	switch {
 	case parent == own:
 		return ok(name, "attached to "+parent)
-	case parent == "" && root == "":
+	case parent == "" && leader == "":
 		return Warn(name, "without a root the group is attached to no parent", "see the check of the quorum")
 	case parent == "":
 		return Fail(name, "the group is attached to no parent",

@@ -20,8 +20,8 @@ import (
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/reconciler"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/telemetry"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -182,7 +182,7 @@ func (d *Doctor) pushMissing(ctx context.Context, name string, err error) Check 
 }
 
 func (d *Doctor) fixMissing(repo string) string {
-	return "create " + d.Explainer.ToCreate(d.Explainer.MissingCause(), repo, keeper.MaxSearched).GetText() + " in " + d.Explainer.Address
+	return "create " + d.Explainer.ToCreate(d.Explainer.MissingCause(), repo, reconciler.MaxSearched).GetText() + " in " + d.Explainer.Address
 }
 
 // CheckMissing lists what a person must create, unless the check of a push has done so.

@@ -167,11 +167,11 @@ func copyVerdict(h *adminv1.WhyHop, v status.Verdict) {
 func (w *Why) compareRegistry(ctx context.Context, h *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record, v status.Verdict) {
 	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
 	defer cancel()
-	shown, refusal, err := w.Registry.LookWhole(ctx, ref, v.Want)
+	served, refusal, err := w.Registry.LookWhole(ctx, ref, v.Want)
 	if err != nil {
 		h.Trouble, h.Reason = w.Explainer.Explain(ref, err), wording.Error(err)
 	} else {
-		r := trust.Receipt{Revision: raw.GetRevision(), Digest: v.Want, Asked: true, Shown: shown}
+		r := trust.Receipt{Revision: raw.GetRevision(), Digest: v.Want, Asked: true, Shown: served}
 		var refused *treev1.Trouble
 		if refusal != nil && v.State == states.Delivered {
 			refused = w.Explainer.Explain(ref, refusal)
@@ -182,7 +182,7 @@ func (w *Why) compareRegistry(ctx context.Context, h *adminv1.WhyHop, ref catalo
 			h.Trouble = causes.New(causes.Exact(h.GetTrouble()), causes.Summary(refused), causes.Fix(refused))
 		}
 	}
-	if err == nil && (shown != v.Want || refusal != nil) && states.Of(h) != states.Expired {
+	if err == nil && (served != v.Want || refusal != nil) && states.Of(h) != states.Expired {
 		w.Compare(ref)
 	}
 	if states.Of(h) != states.Delivered {
@@ -192,9 +192,9 @@ func (w *Why) compareRegistry(ctx context.Context, h *adminv1.WhyHop, ref catalo
 		h.Receipt = &adminv1.Receipt{At: wording.Timestamp(st.Receipt.At), Bytes: st.Receipt.Bytes,
 			BytesSaved: st.Receipt.Saved, Sources: st.Receipt.Sources}
 	}
-	if shown != "" && shown == v.Want {
+	if served != "" && served == v.Want {
 		h.Trouble = overview.NoPlatform(w.Config.Site, w.Desired.Platforms, func() (store.Manifest, error) {
-			return w.Content.ReadManifest(ctx, ref.Repository, shown)
+			return w.Content.ReadManifest(ctx, ref.Repository, served)
 		})
 	}
 }

@@ -71,7 +71,7 @@ func (r *Recorder) Run(ctx context.Context) {
 			}
 			r.lead(leading)
 		}
-		if root := r.Node.Roster().Root; root != "" && root != r.Config.Site {
+		if leader := r.Node.Roster().Root; leader != "" && leader != r.Config.Site {
 			r.covered = r.now()
 		}
 		select {

@@ -52,7 +52,7 @@ type refAtSite struct {
 func (o *Overview) askSites(
 	ctx context.Context, watch bool, view tree.HealthView, isAsked func(group string) bool, records ...*catalogv1.Record,
 ) answers {
-	if o.Router.WhyNoRoot() != "" {
+	if o.Router.WhyNoLeader() != "" {
 		return nil
 	}
 	var questions []question
@@ -68,7 +68,7 @@ func (o *Overview) askSites(
 		}
 	}
 	got := answers{}
-	for q, receipt := range o.shown.get(ctx, questions, watch) {
+	for q, receipt := range o.served.get(ctx, questions, watch) {
 		// If the record has changed meanwhile, the answer may be about the new one.
 		if now, _ := o.Node.Catalog().Get(q.ref); now.GetRevision() == q.revision {
 			got[refAtSite{q.ref, q.site}] = &receipt

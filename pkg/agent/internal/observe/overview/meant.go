@@ -357,14 +357,14 @@ func (n meaning) withDigest(repository, tag, digest string) (string, string, err
 	if tag != "" {
 		ref := catalog.Ref{Repository: repository, Tag: tag}
 		rec, ok := n.snap.Get(ref)
-		shown := cmp.Or(catalog.ShownBy(rec, n.o.Config.Group), rec.GetTarget().GetDigest()) // a deleted tag had its target
+		current := cmp.Or(catalog.ShownBy(rec, n.o.Config.Group), rec.GetTarget().GetDigest()) // a deleted tag had its target
 		switch {
 		case n.use == promotes: // it keeps the digest
 		case !ok:
 			return "", "", status.Errorf(codes.NotFound, "%s is not in the catalog, with any digest; "+
 				"to see why, run 'fanoutctl where %[1]s'", ref)
-		case shown != digest && catalog.TagDigest(rec) != digest:
-			return "", "", OtherDigest(ref, digest, shown)
+		case current != digest && catalog.TagDigest(rec) != digest:
+			return "", "", OtherDigest(ref, digest, current)
 		}
 		return repository, tag, nil
 	}
@@ -446,7 +446,7 @@ func (n meaning) lacked(text, at string) string {
 		return text
 	}
 	if !n.o.Node.IsRoot() {
-		if n.o.Router.WhyNoRoot() != "" {
+		if n.o.Router.WhyNoLeader() != "" {
 			return n.tagged(text)
 		}
 		return text

@@ -104,14 +104,14 @@ func (o *Overview) placeOf(snap *catalog.Snapshot, group, repo, digest string) (
 }
 
 func (o *Overview) placeIn(record *catalogv1.Record, group, digest string) place {
-	shown := catalog.Project(record, group)
-	isShown := digest != "" && catalog.TagDigest(shown) == digest
+	projected := catalog.Project(record, group)
+	isCurrent := digest != "" && catalog.TagDigest(projected) == digest
 	switch {
-	case catalog.Tombstone(record), catalog.Optional(shown):
+	case catalog.Tombstone(record), catalog.Optional(projected):
 		return unknown
-	case isShown && o.Desired.SubscribedAt(group, record.GetRepository()) && o.Desired.KeptAt(group, catalog.RefOf(record)):
+	case isCurrent && o.Desired.SubscribedAt(group, record.GetRepository()) && o.Desired.KeptAt(group, catalog.RefOf(record)):
 		return kept
-	case isShown:
+	case isCurrent:
 		return leftOut
 	case desired.HasContent(record, digest):
 		return unreleased

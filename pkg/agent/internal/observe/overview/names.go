@@ -167,8 +167,8 @@ func (o *Overview) UnknownRef(view tree.HealthView, ref catalog.Ref) error {
 	return o.unknownRef(view, ref, nil)
 }
 
-// unknownRef is UnknownRef with the answers of shownAtHeadquarters.
-func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, shown map[string]trust.Receipt) error {
+// unknownRef is UnknownRef with the answers of servedAtHeadquarters.
+func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, receipts map[string]trust.Receipt) error {
 	if catalog.PinnedDigest(ref.Tag) != "" {
 		return o.notPinned(ref)
 	}
@@ -191,8 +191,8 @@ func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, shown map[s
 			"other tags; ask an agent of %s whether it exists%s", ref, o.Config.Group, why,
 			grouppath.Parent(o.Config.Group), o.Nearby(ref)+o.WhyIncomplete())
 	}
-	for _, site := range slices.Sorted(maps.Keys(shown)) {
-		if shown[site].Shown != "" {
+	for _, site := range slices.Sorted(maps.Keys(receipts)) {
+		if receipts[site].Shown != "" {
 			return status.Errorf(codes.NotFound, "%s is not in the catalog: the registry of %s has it, but it is not published yet; "+
 				"to publish it now, run: fanoutctl publish %[1]s", ref, site)
 		}
@@ -203,7 +203,7 @@ func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, shown map[s
 	}
 	polled := false
 	for _, r := range o.UnreadRegistries() {
-		if _, asked := shown[r.GetSite()]; asked && r.GetPolled() {
+		if _, asked := receipts[r.GetSite()]; asked && r.GetPolled() {
 			notes = append(notes, fmt.Sprintf("the registry of %s does not have it", r.GetSite()))
 			continue
 		}
@@ -260,7 +260,7 @@ func nearest(name string, known []string) []string {
 }
 
 // nearestWithin is nearest with the largest distance of names that do not contain each other.
-func nearestWithin(name string, known []string, most int) []string {
+func nearestWithin(name string, known []string, maxDistance int) []string {
 	type candidate struct {
 		name     string
 		distance int
@@ -269,7 +269,7 @@ func nearestWithin(name string, known []string, most int) []string {
 	for _, k := range known {
 		d := distance(name, k)
 		contained := len(name) >= 2 && (strings.Contains(k, name) || strings.Contains(name, k))
-		if d <= most || contained {
+		if d <= maxDistance || contained {
 			found = append(found, candidate{k, d})
 		}
 	}

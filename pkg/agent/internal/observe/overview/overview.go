@@ -54,7 +54,7 @@ type Overview struct {
 	// Ready asks sites whether they are ready for a rollout.
 	Ready route.Poller
 
-	shown   *shown
+	served  *servedCache
 	running *runningPoll
 	former  lru.Cache[catalog.Ref, []formerRecord]
 }
@@ -62,7 +62,7 @@ type Overview struct {
 // New returns the overview of a site.
 func New(deps Deps) *Overview {
 	o := &Overview{Deps: deps}
-	o.shown = newShown(o.askShown)
+	o.served = newServedCache(o.askServed)
 	o.running = newRunningPoll(deps.Clusters.Ask)
 	o.former = lru.New[catalog.Ref, []formerRecord](maxFormerRefs)
 	return o
@@ -81,7 +81,7 @@ func DescribeCutOff(c *treev1.CutOff) string {
 // WhyIncomplete returns why something that is not known here may exist, as the end of a sentence; empty if this agent
 // knows everything.
 func (o *Overview) WhyIncomplete() string {
-	if why := o.Router.WhyNoRoot(); why != "" {
+	if why := o.Router.WhyNoLeader(); why != "" {
 		return "; " + why + ", so " + o.Config.Site + " may know only a part of the catalog"
 	}
 	if c := o.CutOff(); c != nil {

@@ -39,8 +39,8 @@ func (o *Overview) Find(ctx context.Context, ref catalog.Ref) (*catalogv1.Record
 // published yet; the error explains why there is no record.
 func (o *Overview) FindNewest(ctx context.Context, ref catalog.Ref) (rec *catalogv1.Record, note string, err error) {
 	before := o.Node.Catalog()
-	shown := o.shownAtHeadquarters(ctx, ref)
-	for _, r := range shown {
+	receipts := o.servedAtHeadquarters(ctx, ref)
+	for _, r := range receipts {
 		if o.isPush(before, r) {
 			o.awaitPublished(ctx, before, []catalog.Ref{ref})
 			break
@@ -49,9 +49,9 @@ func (o *Overview) FindNewest(ctx context.Context, ref catalog.Ref) (rec *catalo
 	now := o.Node.Catalog()
 	rec, ok := now.Get(ref)
 	if !ok {
-		return nil, "", o.unknownRef(o.Node.Health(), ref, shown)
+		return nil, "", o.unknownRef(o.Node.Health(), ref, receipts)
 	}
-	for site, r := range shown {
+	for site, r := range receipts {
 		if o.isPush(now, r) && o.whyNotInCatalog(ref) == "" {
 			note = fmt.Sprintf("the registry of %s shows %s now, which is not published yet", site, digests.Short(r.Shown))
 		}
@@ -67,10 +67,10 @@ func (o *Overview) FindPushes(ctx context.Context, repository string) {
 	asking, cancel := context.WithTimeout(ctx, siteTimeout)
 	defer cancel()
 	for i, h := range sites {
-		if !o.shown.limit.Allow() {
+		if !o.served.limit.Allow() {
 			break
 		}
-		all.Go(func() { found[i], _ = o.askShown(asking, h.GetGroup(), h.GetSite(), []string{repository}) }) // a site that can't be asked has no news
+		all.Go(func() { found[i], _ = o.askServed(asking, h.GetGroup(), h.GetSite(), []string{repository}) }) // a site that can't be asked has no news
 	}
 	all.Wait()
 	var refs []catalog.Ref
@@ -114,7 +114,7 @@ func (o *Overview) awaitPublished(ctx context.Context, before *catalog.Snapshot,
 
 // askedForPushes returns the sites of headquarters that can be asked what their registries show; below headquarters, none.
 func (o *Overview) askedForPushes() (sites []*treev1.SiteHealth) {
-	if !o.Config.Headquarters() || o.Router.WhyNoRoot() != "" {
+	if !o.Config.Headquarters() || o.Router.WhyNoLeader() != "" {
 		return nil
 	}
 	for _, h := range o.Node.Health().Sites {
@@ -125,16 +125,16 @@ func (o *Overview) askedForPushes() (sites []*treev1.SiteHealth) {
 	return sites
 }
 
-// shownAtHeadquarters asks the sites of headquarters what their registries show for a ref now. It returns the answers by
+// servedAtHeadquarters asks the sites of headquarters what their registries show for a ref now. It returns the answers by
 // site, without those of sites that can't be asked. An agent whose registry has something new compares it at once.
-func (o *Overview) shownAtHeadquarters(ctx context.Context, ref catalog.Ref) map[string]trust.Receipt {
+func (o *Overview) servedAtHeadquarters(ctx context.Context, ref catalog.Ref) map[string]trust.Receipt {
 	var questions []question
 	for _, h := range o.askedForPushes() {
 		// No registry shows this digest, so that the reply is soon out of date: the push may come now.
 		questions = append(questions, question{group: h.GetGroup(), site: h.GetSite(), ref: ref, digest: "pushed"})
 	}
 	out := map[string]trust.Receipt{}
-	for q, receipt := range o.shown.get(ctx, questions, false) {
+	for q, receipt := range o.served.get(ctx, questions, false) {
 		if receipt.Asked {
 			out[q.site] = receipt
 		}

@@ -39,8 +39,8 @@ func (o *Overview) askReceipts(ctx context.Context, req *adminv1.ReceiptsRequest
 	return o.Router.Site(ctx, req.GetSite()).Receipts(peers.OnBehalf(ctx, "site "+o.Config.Site), req)
 }
 
-// askShown asks a site what its registry shows now. With TLS, only the site itself can answer.
-func (o *Overview) askShown(ctx context.Context, group, site string, refs []string) ([]trust.Receipt, error) {
+// askServed asks a site what its registry shows now. With TLS, only the site itself can answer.
+func (o *Overview) askServed(ctx context.Context, group, site string, refs []string) ([]trust.Receipt, error) {
 	nonce := make([]byte, nonceSize)
 	_, _ = rand.Read(nonce) // it never fails
 	resp, err := o.askReceipts(ctx, &adminv1.ReceiptsRequest{Site: site, Refs: refs, Nonce: nonce})
@@ -143,7 +143,7 @@ func (o *Overview) look(ctx context.Context, ref catalog.Ref, r *trust.Receipt) 
 	if o.Registry == nil || ctx.Err() != nil {
 		return
 	}
-	shown, refusal, err := o.Registry.LookWhole(ctx, ref, r.Digest)
+	served, refusal, err := o.Registry.LookWhole(ctx, ref, r.Digest)
 	if err != nil {
 		return
 	}
@@ -152,7 +152,7 @@ func (o *Overview) look(ctx context.Context, ref catalog.Ref, r *trust.Receipt) 
 		o.Compare(ref)
 		return // nothing is confirmed, and the report names the refusal
 	}
-	if r.Asked, r.Shown = true, shown; refusal != nil {
+	if r.Asked, r.Shown = true, served; refusal != nil {
 		t := o.Explainer.Explain(ref, refusal)
 		r.Shown, r.Refusal, r.Fix = "", t.GetSummary(), t.GetMend() // older agents read only what is shown
 	}

@@ -117,7 +117,7 @@ func (p *runningPoll) get(ctx context.Context, questions []runningQuestion, watc
 			open, groups = append(open, q), append(groups, q.group)
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, shownTimeout)
+	ctx, cancel := context.WithTimeout(ctx, servedTimeout)
 	defer cancel()
 	answers := route.Poll(ctx, &p.poller, groups, siteTimeout, func(ctx context.Context, i int) (runningReply, error) {
 		return p.askGroup(ctx, open[i])

@@ -39,7 +39,7 @@ func TestRunningPoll_Watch(t *testing.T) {
 			for range 60 {
 				began := time.Now()
 				reply := p.get(t.Context(), []runningQuestion{{group: c.group}}, true)[c.group]
-				if reply.failure != c.failure || time.Since(began) > shownTimeout {
+				if reply.failure != c.failure || time.Since(began) > servedTimeout {
 					t.Fatalf("%s: got %+v after %v", c.group, reply, time.Since(began))
 				}
 				time.Sleep(time.Second)

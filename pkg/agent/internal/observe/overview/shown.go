@@ -15,16 +15,16 @@ import (
 )
 
 const (
-	// shownTimeout bounds the wait for all sites of one answer, and siteTimeout the wait for one site.
-	shownTimeout = 3 * time.Second
-	siteTimeout  = 2 * time.Second
+	// servedTimeout bounds the wait for all sites of one answer, and siteTimeout the wait for one site.
+	servedTimeout = 3 * time.Second
+	siteTimeout   = 2 * time.Second
 	// askedPerSecond bounds the sites that are asked for all users together, of which askedBurst may come at once.
 	askedPerSecond = 50
 	askedBurst     = 1000
 	// refsAtOnce bounds the refs in one request.
 	refsAtOnce = 100
-	// maxShown bounds the replies in memory.
-	maxShown = 20_000
+	// maxCachedReplies bounds the replies in memory.
+	maxCachedReplies = 20_000
 )
 
 // question asks whether a site shows what it should by a revision of the catalog.
@@ -47,7 +47,7 @@ func (r reply) holds(q question, watch bool) time.Duration {
 	switch {
 	case r.failed && !watch:
 		return 10 * time.Second
-	case !r.failed && status.Shown(r.receipt) != q.digest: // the site may be about to repair that
+	case !r.failed && status.ServedDigest(r.receipt) != q.digest: // the site may be about to repair that
 		return time.Second
 	case watch:
 		return 30 * time.Second
@@ -55,11 +55,11 @@ func (r reply) holds(q question, watch bool) time.Duration {
 	return 3 * time.Second
 }
 
-// shown asks sites what they show, and remembers that for a while.
+// servedCache asks sites what they show, and remembers that for a while.
 //
 // Sites report only the refs that they do not show as they should, and the reports pass through the groups above them.
 // So only the site itself knows what it shows.
-type shown struct {
+type servedCache struct {
 	ask func(ctx context.Context, group, site string, refs []string) ([]trust.Receipt, error)
 
 	turn    chan struct{} // whoever asks has it, so that the next one finds the replies
@@ -68,19 +68,19 @@ type shown struct {
 	replies lru.Cache[question, reply]
 }
 
-func newShown(ask func(ctx context.Context, group, site string, refs []string) ([]trust.Receipt, error)) *shown {
-	replies := lru.New[question, reply](maxShown)
-	return &shown{ask: ask, turn: make(chan struct{}, 1), limit: rate.NewLimiter(askedPerSecond, askedBurst), replies: replies}
+func newServedCache(ask func(ctx context.Context, group, site string, refs []string) ([]trust.Receipt, error)) *servedCache {
+	replies := lru.New[question, reply](maxCachedReplies)
+	return &servedCache{ask: ask, turn: make(chan struct{}, 1), limit: rate.NewLimiter(askedPerSecond, askedBurst), replies: replies}
 }
 
 // get returns the receipts for those questions that have one. Questions about a site must follow each other.
-func (s *shown) get(ctx context.Context, questions []question, watch bool) map[question]trust.Receipt {
+func (s *servedCache) get(ctx context.Context, questions []question, watch bool) map[question]trust.Receipt {
 	began := time.Now()
 	known := func(q question) (reply, bool) {
 		r, ok := s.replies.Get(q)
 		return r, ok && began.Sub(r.at) < r.holds(q, watch)
 	}
-	ctx, cancel := context.WithTimeout(ctx, shownTimeout)
+	ctx, cancel := context.WithTimeout(ctx, servedTimeout)
 	defer cancel()
 	for _, q := range questions {
 		if _, ok := known(q); !ok {
@@ -98,7 +98,7 @@ func (s *shown) get(ctx context.Context, questions []question, watch bool) map[q
 }
 
 // refresh asks the sites for what is not known.
-func (s *shown) refresh(ctx context.Context, questions []question, known func(question) bool) {
+func (s *servedCache) refresh(ctx context.Context, questions []question, known func(question) bool) {
 	select {
 	case s.turn <- struct{}{}:
 		defer func() { <-s.turn }()
@@ -140,7 +140,7 @@ func (s *shown) refresh(ctx context.Context, questions []question, known func(qu
 }
 
 // askSite asks one site, and stores its replies.
-func (s *shown) askSite(ctx context.Context, questions []question) error {
+func (s *servedCache) askSite(ctx context.Context, questions []question) error {
 	refs := make([]string, len(questions))
 	for i, q := range questions {
 		refs[i] = q.ref.String()

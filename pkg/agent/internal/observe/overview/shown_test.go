@@ -33,7 +33,7 @@ func TestShown_Watch(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var calls atomic.Int64
-		s := newShown(func(_ context.Context, _, _ string, refs []string) ([]trust.Receipt, error) {
+		s := newServedCache(func(_ context.Context, _, _ string, refs []string) ([]trust.Receipt, error) {
 			calls.Add(1)
 			time.Sleep(50 * time.Millisecond)
 			return receiptFor(refs, "sha256:a"), nil
@@ -56,7 +56,7 @@ func TestShown_Watch(t *testing.T) {
 func TestShown_Silent(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := newShown(func(ctx context.Context, _, site string, refs []string) ([]trust.Receipt, error) {
+		s := newServedCache(func(ctx context.Context, _, site string, refs []string) ([]trust.Receipt, error) {
 			switch site {
 			case "s000":
 				<-ctx.Done()
@@ -67,7 +67,7 @@ func TestShown_Silent(t *testing.T) {
 			return receiptFor(refs, "sha256:a"), nil
 		})
 		began := time.Now()
-		if got := len(s.get(t.Context(), ask200(), false)); got != 198 || time.Since(began) > shownTimeout {
+		if got := len(s.get(t.Context(), ask200(), false)); got != 198 || time.Since(began) > servedTimeout {
 			t.Errorf("%d sites have answered after %v", got, time.Since(began))
 		}
 		began = time.Now()
@@ -82,12 +82,12 @@ func TestShown_Silent(t *testing.T) {
 func TestShown_AllHang(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := newShown(func(ctx context.Context, _, _ string, _ []string) ([]trust.Receipt, error) {
+		s := newServedCache(func(ctx context.Context, _, _ string, _ []string) ([]trust.Receipt, error) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		})
 		began := time.Now()
-		if got := s.get(t.Context(), ask200(), false); len(got) > 0 || time.Since(began) > shownTimeout {
+		if got := s.get(t.Context(), ask200(), false); len(got) > 0 || time.Since(began) > servedTimeout {
 			t.Errorf("%d sites have answered after %v", len(got), time.Since(began))
 		}
 	})
@@ -98,7 +98,7 @@ func TestShown_Again(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		digest := "sha256:b"
-		s := newShown(func(ctx context.Context, _, _ string, refs []string) ([]trust.Receipt, error) {
+		s := newServedCache(func(ctx context.Context, _, _ string, refs []string) ([]trust.Receipt, error) {
 			return receiptFor(refs, digest), ctx.Err()
 		})
 		one := ask200()[:1]
@@ -107,12 +107,12 @@ func TestShown_Again(t *testing.T) {
 		if got := s.get(left, one, true); len(got) > 0 {
 			t.Errorf("got %v", got)
 		}
-		if got := s.get(t.Context(), one, true); refstatus.Shown(got[one[0]]) != "sha256:b" {
+		if got := s.get(t.Context(), one, true); refstatus.ServedDigest(got[one[0]]) != "sha256:b" {
 			t.Errorf("got %v", got)
 		}
 		digest = "sha256:a"
 		time.Sleep(time.Second)
-		if got := s.get(t.Context(), one, true); refstatus.Shown(got[one[0]]) != "sha256:a" {
+		if got := s.get(t.Context(), one, true); refstatus.ServedDigest(got[one[0]]) != "sha256:a" {
 			t.Errorf("got %v", got)
 		}
 	})

@@ -26,7 +26,7 @@ import (
 
 // Tree returns what this root knows of a group and the groups below it, or of all groups if no group is given.
 func (o *Overview) Tree(top string) *adminv1.TreeResponse {
-	t := &adminv1.TreeResponse{AsOf: timestamppb.New(o.Env.Now()), CutOff: o.CutOff(), NoRoot: o.Router.WhyNoRoot(),
+	t := &adminv1.TreeResponse{AsOf: timestamppb.New(o.Env.Now()), CutOff: o.CutOff(), NoRoot: o.Router.WhyNoLeader(),
 		AccessOpenSince: wording.Timestamp(o.Node.AccessOpenSince(o.Identity))}
 	view := o.Node.Health()
 	head := o.Node.Roster().Head
@@ -88,7 +88,7 @@ func (o *Overview) Members() *adminv1.TreeResponse {
 		}
 	}
 	numberChecksums(own.GetMembers())
-	return &adminv1.TreeResponse{Groups: []*adminv1.TreeGroup{own}, NoRoot: o.Router.WhyNoRoot()}
+	return &adminv1.TreeResponse{Groups: []*adminv1.TreeGroup{own}, NoRoot: o.Router.WhyNoLeader()}
 }
 
 // setWorst sets for each group the worst state at and below it. A group counts where it is attached now, which may be a

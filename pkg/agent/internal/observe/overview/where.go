@@ -29,7 +29,7 @@ func (o *Overview) Where(ref catalog.Ref, rec *catalogv1.Record) *adminv1.WhereR
 // where is Where with the answers that ask gets from the sites.
 func (o *Overview) where(ref catalog.Ref, rec *catalogv1.Record, ask func(tree.HealthView) answers) *adminv1.WhereResponse {
 	w := &adminv1.WhereResponse{Ref: ref.String(), Revision: rec.GetRevision(), AsOf: timestamppb.New(o.Env.Now()),
-		CutOff: o.CutOff(), NoRoot: o.Router.WhyNoRoot()}
+		CutOff: o.CutOff(), NoRoot: o.Router.WhyNoLeader()}
 	w.Digest = catalog.TagDigest(o.Desired.Project(rec))
 	if !catalog.Expired(rec) && desired.HeldReason(rec, o.Desired.Project(rec)) != nil {
 		w.Held = newestRelease(rec)
@@ -133,7 +133,7 @@ func explainOnlySource(refs []*adminv1.SiteRef, origin string) {
 // OnlySite returns the only site that has the content of a ref, if that site does not answer. It is empty if there is
 // another, or if that is not known.
 func (o *Overview) OnlySite(ref catalog.Ref, rec *catalogv1.Record) string {
-	if rec == nil || catalog.Tombstone(rec) || o.Router.WhyNoRoot() != "" {
+	if rec == nil || catalog.Tombstone(rec) || o.Router.WhyNoLeader() != "" {
 		return ""
 	}
 	view := o.Node.Health(ref)

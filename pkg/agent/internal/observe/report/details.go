@@ -54,17 +54,17 @@ type details struct {
 	// watched reports whether a rollout counts the failures of a ref.
 	watched func(*treev1.PendingRef) bool
 
-	told              map[catalog.Ref]toldRef // the refs that have details
-	moved, retried    changes                 // held back
-	rate              int64                   // as reported
-	progress, retries time.Time               // from when each may be updated
+	reported          map[catalog.Ref]reportedRef // the refs that have details
+	moved, retried    changes                     // held back
+	rate              int64                       // as reported
+	progress, retries time.Time                   // from when each may be updated
 }
 
 // changes has the new reports of some refs. nil is a synced ref.
 type changes = map[catalog.Ref]*treev1.PendingRef
 
-// toldRef is a ref as it was reported.
-type toldRef struct {
+// reportedRef is a ref as it was reported.
+type reportedRef struct {
 	*treev1.PendingRef
 	watchedUntil uint32 // up to this number of attempts, each failure is news
 }
@@ -72,27 +72,27 @@ type toldRef struct {
 // hold takes those changes out whose details must wait, and adds those that have waited. It returns the site's rate to
 // report.
 func (d *details) hold(pending changes, rate int64) int64 {
-	if d.told == nil {
-		d.told, d.moved, d.retried = map[catalog.Ref]toldRef{}, changes{}, changes{}
+	if d.reported == nil {
+		d.reported, d.moved, d.retried = map[catalog.Ref]reportedRef{}, changes{}, changes{}
 	}
 	for ref, p := range pending {
 		delete(d.moved, ref)
 		delete(d.retried, ref)
-		switch told := d.told[ref]; {
+		switch reported := d.reported[ref]; {
 		case !hasDetails(p):
-			delete(d.told, ref)
-		case p == told.PendingRef:
-		case told.PendingRef == nil || p.GetRevision() != told.GetRevision() || p.GetAttempts() < told.GetAttempts():
-			if told = (toldRef{PendingRef: p}); d.watched(p) {
-				told.watchedUntil = p.GetAttempts() + watchedFailures
+			delete(d.reported, ref)
+		case p == reported.PendingRef:
+		case reported.PendingRef == nil || p.GetRevision() != reported.GetRevision() || p.GetAttempts() < reported.GetAttempts():
+			if reported = (reportedRef{PendingRef: p}); d.watched(p) {
+				reported.watchedUntil = p.GetAttempts() + watchedFailures
 			}
-			d.told[ref] = told
-		case isNews(p, told):
-			d.told[ref] = toldRef{p, told.watchedUntil}
+			d.reported[ref] = reported
+		case isNews(p, reported):
+			d.reported[ref] = reportedRef{p, reported.watchedUntil}
 		default:
-			if delete(pending, ref); p.GetAttempts() > 0 && p.GetBytesLeft() >= told.GetBytesLeft() {
+			if delete(pending, ref); p.GetAttempts() > 0 && p.GetBytesLeft() >= reported.GetBytesLeft() {
 				d.retried[ref] = p
-			} else if !proto.Equal(p, told.PendingRef) {
+			} else if !proto.Equal(p, reported.PendingRef) {
 				d.moved[ref] = p
 			}
 		}
@@ -100,7 +100,7 @@ func (d *details) hold(pending changes, rate int64) int64 {
 	release := func(held changes) func() int {
 		return func() (bytes int) {
 			for ref, p := range held {
-				pending[ref], d.told[ref] = p, toldRef{p, d.told[ref].watchedUntil}
+				pending[ref], d.reported[ref] = p, reportedRef{p, d.reported[ref].watchedUntil}
 				bytes += proto.Size(p)
 			}
 			clear(held)
@@ -121,18 +121,18 @@ func hasDetails(p *treev1.PendingRef) bool {
 }
 
 // isNews reports whether a ref differs from its last report in more than details.
-func isNews(p *treev1.PendingRef, told toldRef) bool {
-	now, was := p.GetTrouble(), told.GetTrouble()
+func isNews(p *treev1.PendingRef, reported reportedRef) bool {
+	now, was := p.GetTrouble(), reported.GetTrouble()
 	switch {
-	case p.GetDigest() != told.GetDigest(), p.GetAhead() != told.GetAhead(), p.GetPushed() != told.GetPushed(),
+	case p.GetDigest() != reported.GetDigest(), p.GetAhead() != reported.GetAhead(), p.GetPushed() != reported.GetPushed(),
 		causes.Exact(now) != causes.Exact(was), now.GetMend() != was.GetMend():
 		return true
-	case told.GetAttempts() == 0 || !isTried(p) || !isTried(told.PendingRef):
-		return p.GetState() != told.GetState() || p.GetReason() != told.GetReason()
-	case p.GetState() == refs.Failed && told.GetState() == refs.Delivering: // the last update was made during an attempt
+	case reported.GetAttempts() == 0 || !isTried(p) || !isTried(reported.PendingRef):
+		return p.GetState() != reported.GetState() || p.GetReason() != reported.GetReason()
+	case p.GetState() == refs.Failed && reported.GetState() == refs.Delivering: // the last update was made during an attempt
 		return true
 	}
-	return p.GetState() == refs.Failed && p.GetAttempts() > told.GetAttempts() && told.GetAttempts() < told.watchedUntil
+	return p.GetState() == refs.Failed && p.GetAttempts() > reported.GetAttempts() && reported.GetAttempts() < reported.watchedUntil
 }
 
 // isTried reports whether a ref is in one of the states between which each retry moves it.

@@ -72,8 +72,8 @@ func TestDetails(t *testing.T) {
 				if n, last := everySecond(d, c.refs, c.length, c.at); n < c.least || n > c.most {
 					t.Errorf("%d changes, want %d to %d; the last is %v", n, c.least, c.most, last)
 				}
-				if d.hold(all(c.refs, nil), 0); len(d.told)+len(d.moved)+len(d.retried) > 0 {
-					t.Errorf("it remembers %d refs that are not pending", len(d.told))
+				if d.hold(all(c.refs, nil), 0); len(d.reported)+len(d.moved)+len(d.retried) > 0 {
+					t.Errorf("it remembers %d refs that are not pending", len(d.reported))
 				}
 			})
 		})

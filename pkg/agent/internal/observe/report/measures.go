@@ -104,8 +104,8 @@ var (
 		"Completed spans to send to the trace collector.", nil, nil)
 	descSpansSent = prometheus.NewDesc("fanout_trace_spans_sent_total",
 		"Spans that the trace collector accepted. Spans that it has not accepted after a minute are lost.", nil, nil)
-	descTerm    = prometheus.NewDesc("fanout_raft_term", "Raft term of the group.", nil, nil)
-	descHasRoot = prometheus.NewDesc("fanout_raft_has_root", "1 while the group has a root that this member knows.", nil, nil)
+	descTerm      = prometheus.NewDesc("fanout_raft_term", "Raft term of the group.", nil, nil)
+	descHasLeader = prometheus.NewDesc("fanout_raft_has_root", "1 while the group has a root that this member knows.", nil, nil)
 
 	descSigningKey = prometheus.NewDesc("fanout_signing_key_expiry_timestamp_seconds",
 		"When the key that signs the records expires. Absent if records are not signed.", nil, nil)
@@ -145,7 +145,7 @@ func (m *Measures) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		descSpoolUsed, descSpoolLimit, descSpoolEvicted, descDiskFree, descDiskSize, descRegistryUp, descCertificate,
 		descCertLifetime, descPending, descUnpublished, descConflicts, descDeletions, descExisting, descSpans,
-		descSpansSent, descTerm, descHasRoot, descSigningKey, descProblems, descBackup,
+		descSpansSent, descTerm, descHasLeader, descSigningKey, descProblems, descBackup,
 		descSiteState, descSiteLag, descSiteLagTime, descSiteLeft, descSitePending, descSiteAccepted, descSiteContact,
 		descSiteBuild, descMayBeOffline,
 	} {
@@ -233,7 +233,7 @@ func (m *Measures) own(ch chan<- prometheus.Metric) {
 	ch <- prometheus.MustNewConstMetric(descSpans, prometheus.CounterValue, float64(ended))
 	ch <- prometheus.MustNewConstMetric(descSpansSent, prometheus.CounterValue, float64(sent))
 	gauge(ch, descTerm, float64(m.Node.Term()))
-	gauge(ch, descHasRoot, flag(m.Node.Roster().Root != ""))
+	gauge(ch, descHasLeader, flag(m.Node.Roster().Root != ""))
 	if m.Config.Headquarters() && m.Node.Replayed() { // else a restart would end alerts
 		snap := m.Node.Catalog()
 		gauge(ch, descConflicts, float64(len(slices.Collect(snap.AllConflicts()))))

@@ -63,25 +63,25 @@ func (r *Health) readSafekeeping() *treev1.Safekeeping {
 }
 
 // measure returns what to report of the disk of a folder. told is what was reported before.
-func (r *Health) measure(told *treev1.Disk, dir string) *treev1.Disk {
-	return steadyDisk(told, local.DiskOf(r.Env, dir), r.Env.Now())
+func (r *Health) measure(reported *treev1.Disk, dir string) *treev1.Disk {
+	return steadyDisk(reported, local.DiskOf(r.Env, dir), r.Env.Now())
 }
 
 // steadyDisk returns what to report of a disk. Less free space is reported at once, and more only if it is two steps.
 // Otherwise a disk at the edge of a step would be reported again and again. A low disk keeps the time at which it
 // became low, so that time causes no report of its own.
-func steadyDisk(told, measured *treev1.Disk, now time.Time) *treev1.Disk {
+func steadyDisk(reported, measured *treev1.Disk, now time.Time) *treev1.Disk {
 	if measured == nil {
 		return nil
 	}
 	free, total := measured.GetFree(), measured.GetTotal()
-	gain := free - told.GetFree()
-	smallGain := gain > 0 && gain < 2*notice.DiskStep(told.GetFree(), total)
-	if smallGain && total == told.GetTotal() && told.GetFree() > 0 {
-		return told
+	gain := free - reported.GetFree()
+	smallGain := gain > 0 && gain < 2*notice.DiskStep(reported.GetFree(), total)
+	if smallGain && total == reported.GetTotal() && reported.GetFree() > 0 {
+		return reported
 	}
 	if notice.ReportedDisk(free, total) != notice.None {
-		measured.LowSince = cmp.Or(told.GetLowSince(), timestamppb.New(now))
+		measured.LowSince = cmp.Or(reported.GetLowSince(), timestamppb.New(now))
 	}
 	return measured
 }

@@ -82,8 +82,8 @@ func (b *Backlog) recount() (classes []class, pending int) {
 		priority, _ := b.Refs.Priority(ref)
 		counts[priority]++
 		for _, t := range content {
-			for _, root := range append([]*registry.Descriptor{t.Descriptor}, t.Referrers...) {
-				images[priority] = append(images[priority], image{root, ref.Repository})
+			for _, target := range append([]*registry.Descriptor{t.Descriptor}, t.Referrers...) {
+				images[priority] = append(images[priority], image{target, ref.Repository})
 			}
 		}
 	}

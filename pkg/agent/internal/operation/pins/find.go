@@ -93,8 +93,8 @@ func (p *Pinner) Read(ctx context.Context, pin catalog.Ref) (catalog.Target, err
 		return catalog.Target{}, nil
 	}
 	digest := catalog.PinnedDigest(pin.Tag)
-	shown, err := p.Registry.Observe(ctx, catalog.Ref{Repository: pin.Repository, Tag: digest})
-	if local.IsClosed(err) || err == nil && shown == "" {
+	served, err := p.Registry.Observe(ctx, catalog.Ref{Repository: pin.Repository, Tag: digest})
+	if local.IsClosed(err) || err == nil && served == "" {
 		return catalog.Target{}, nil
 	}
 	if err != nil {
@@ -162,7 +162,7 @@ func (p *Pinner) wholeImages(ctx context.Context, repo string) map[string]string
 			whole[d] = d
 		}
 		switch {
-		case !slices.ContainsFunc(desired.Roots(rec), desired.IsIndex):
+		case !slices.ContainsFunc(desired.Targets(rec), desired.IsIndex):
 			others = append(others, rec.GetHistory()...) // a record does not say which of these were indexes
 		case catalog.IsPin(rec):
 			pinned = append(pinned, images(rec)...)

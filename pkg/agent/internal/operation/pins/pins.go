@@ -26,8 +26,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/reconciler"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
@@ -121,7 +121,7 @@ func (r *Request) Pin(ctx context.Context, ref catalog.Ref) (rec *catalogv1.Reco
 		return nil, "", status.Errorf(codes.FailedPrecondition,
 			"%s is in shadow mode, and a pin needs a tag in the registry; cut the repository over first", ref.Repository)
 	}
-	rec, err = keeper.WhileChanged(ctx, r.Env, r.Node.DiskTrouble, func() (rec *catalogv1.Record, err error) {
+	rec, err = reconciler.WhileChanged(ctx, r.Env, r.Node.DiskTrouble, func() (rec *catalogv1.Record, err error) {
 		rec, outcome, err = r.attempt(ctx, ref)
 		return rec, err
 	})

@@ -110,13 +110,13 @@ func (pl *Planner) source(ctx context.Context, p promotable, news *newPush) (*ca
 	if catalog.Expired(rec) {
 		return nil, overview.Expired(ref)
 	}
-	shown := catalog.Project(rec, pl.Config.Group)
+	projected := catalog.Project(rec, pl.Config.Group)
 	if digest == "" {
-		if shown.GetDeleted() {
+		if projected.GetDeleted() {
 			return nil, status.Errorf(codes.FailedPrecondition,
 				"headquarters shows nothing under %s; push it first, or name a digest as %s@sha256:…", ref, ref)
 		}
-		it.Target, it.Referrers = shown.GetTarget(), shown.GetReferrers()
+		it.Target, it.Referrers = projected.GetTarget(), projected.GetReferrers()
 		return it, nil
 	}
 	for _, t := range catalog.Content(rec) {
@@ -125,7 +125,7 @@ func (pl *Planner) source(ctx context.Context, p promotable, news *newPush) (*ca
 			return it, nil
 		}
 	}
-	if shown.GetTarget().GetDigest() != digest && !slices.Contains(shown.GetHistory(), digest) && !releasedBefore(pl.Node.Catalog(), ref, digest) {
+	if projected.GetTarget().GetDigest() != digest && !slices.Contains(projected.GetHistory(), digest) && !releasedBefore(pl.Node.Catalog(), ref, digest) {
 		return nil, pl.neverWas(ctx, ref, rec, digest)
 	}
 	// No group shows this digest any more, so its content may be gone.
@@ -180,8 +180,8 @@ func releasedBefore(snap *catalog.Snapshot, ref catalog.Ref, digest string) bool
 // neverWas is the error for a digest that a ref never had. People copy the digest that a node shows, which is that of one
 // platform.
 func (pl *Planner) neverWas(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, digest string) error {
-	shown := catalog.Project(rec, pl.Config.Group)
-	for i, whole := range append([]string{catalog.TagDigest(shown)}, shown.GetHistory()...) {
+	projected := catalog.Project(rec, pl.Config.Group)
+	for i, whole := range append([]string{catalog.TagDigest(projected)}, projected.GetHistory()...) {
 		index, err := pl.Content.ReadManifest(ctx, ref.Repository, whole)
 		if err != nil {
 			continue // it is gone, or the tag does not exist

@@ -16,7 +16,7 @@ import (
 func (pl *Planner) watching(
 	takeovers []catalog.Takeover, r *catalogv1.Rollout, h *treev1.SiteHealth, shows []string,
 ) string {
-	const most = 3
+	const maxRefs = 3
 	var refs []string
 	for i, it := range r.GetItems() {
 		if rollout.Watches(takeovers, h, it.GetRepository()) && pl.Overview.InScope(h.GetGroup(), it.GetRepository()) &&
@@ -29,8 +29,8 @@ func (pl *Planner) watching(
 		return ""
 	case len(refs) == len(r.GetItems()):
 		return "it gets no tags"
-	case len(refs) > most:
-		refs = append(refs[:most], "…")
+	case len(refs) > maxRefs:
+		refs = append(refs[:maxRefs], "…")
 	}
 	return "it does not get " + strings.Join(refs, ", ")
 }

@@ -39,7 +39,7 @@ func (pl *Planner) Plan(
 // the unchanged ones.
 func (pl *Planner) RolledBack(items, unchanged []*catalogv1.RolloutItem, resp *adminv1.StartRolloutResponse) {
 	snap := pl.Node.Catalog()
-	var faults []*catalogv1.Rollout
+	var rolledBack []*catalogv1.Rollout
 	refs := map[string][]string{} // by rollout
 	for _, it := range items {
 		digest := it.GetTarget().GetDigest()
@@ -50,11 +50,11 @@ func (pl *Planner) RolledBack(items, unchanged []*catalogv1.RolloutItem, resp *a
 		b := DescribeBack(r, it.GetRepository()+":"+it.GetTag(), digest)
 		resp.RolledBack = append(resp.RolledBack, b)
 		if refs[r.GetId()] == nil {
-			faults = append(faults, r)
+			rolledBack = append(rolledBack, r)
 		}
 		refs[r.GetId()] = append(refs[r.GetId()], b.GetRef())
 	}
-	for _, r := range faults {
+	for _, r := range rolledBack {
 		were := "this image was"
 		if len(refs[r.GetId()]) > 1 {
 			were = "these images were"

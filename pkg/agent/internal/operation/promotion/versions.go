@@ -26,8 +26,8 @@ const (
 	maxDetailed = 5
 )
 
-// shown is what some groups show of a ref: the ref itself, or else the newest tag of its repository.
-type shown struct{ digest, tag string }
+// servedImage is what some groups show of a ref: the ref itself, or else the newest tag of its repository.
+type servedImage struct{ digest, tag string }
 
 // Preview adds to the answer to a dry run what the waves show now, and whether the sites are ready.
 func (pl *Planner) Preview(ctx context.Context, resp *adminv1.StartRolloutResponse, user string) {
@@ -120,12 +120,12 @@ func (pl *Planner) change(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *admi
 	rec, _ := snap.Get(ref)
 	tags := overview.Newest(snap.Repository(ref.Repository))
 	out := &adminv1.VersionChange{Ref: ref.String()}
-	found := map[shown]*adminv1.VersionChange_Now{}
+	found := map[servedImage]*adminv1.VersionChange_Now{}
 	for _, g := range r.GetGroups() { // in the order of the waves
 		if !pl.Overview.InScope(g.GetGroup(), ref.Repository) {
 			continue
 		}
-		s := shown{digest: catalog.ShownBy(rec, g.GetGroup())}
+		s := servedImage{digest: catalog.ShownBy(rec, g.GetGroup())}
 		if s.digest == "" {
 			s = newestTag(tags, g.GetGroup())
 		}
@@ -144,16 +144,16 @@ func (pl *Planner) change(r *catalogv1.Rollout, it *catalogv1.RolloutItem) *admi
 }
 
 // newestTag returns the first tag that a group shows, except for pushes at headquarters that wait for a promotion.
-func newestTag(tags []*catalogv1.Record, group string) shown {
+func newestTag(tags []*catalogv1.Record, group string) servedImage {
 	for _, rec := range tags {
 		if !catalog.IsRelease(rec.GetTag()) {
 			continue
 		}
 		if digest := catalog.ShownBy(rec, group); digest != "" && !onlyPushed(rec, group) {
-			return shown{digest, rec.GetTag()}
+			return servedImage{digest, rec.GetTag()}
 		}
 	}
-	return shown{}
+	return servedImage{}
 }
 
 // onlyPushed reports whether a group has an image by a push, and other groups wait for its promotion.

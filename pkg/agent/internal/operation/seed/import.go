@@ -85,8 +85,8 @@ type session struct {
 // putImage puts the blobs of an image and its referrers that the disk has, and restarts whatever waits for them.
 func (im *session) putImage(ctx context.Context, n need, t catalog.Target) error {
 	ref, blobs := catalog.RefOf(n.record), map[string]*catalogv1.Descriptor{}
-	for _, root := range roots(t) {
-		p, _ := im.partsOf(ctx, n.record, root, n.lacking) // the list of what is left names the error
+	for _, top := range topManifests(t) {
+		p, _ := im.partsOf(ctx, n.record, top, n.lacking) // the list of what is left names the error
 		for _, b := range slices.Concat(p.blobs, p.foreign) {
 			blobs[b.GetDigest()] = b
 		}
@@ -156,14 +156,14 @@ func (im *session) putEarlier(ctx context.Context, n need) error {
 		return nil
 	}
 	for _, digest := range n.record.GetHistory() {
-		root := &catalogv1.Descriptor{Digest: digest}
-		_, err := (&blob{ctx: ctx, disk: im.disk, ref: ref.String(), desc: root}).ask(0, 0)
+		top := &catalogv1.Descriptor{Digest: digest}
+		_, err := (&blob{ctx: ctx, disk: im.disk, ref: ref.String(), desc: top}).ask(0, 0)
 		if errors.Is(err, errAbsent) || im.Node.Catalog().Purged(ref.Repository, digest) {
 			continue
 		} else if err != nil {
 			return err
 		}
-		earlier, _ := im.partsOf(ctx, n.record, root, n.lacking)
+		earlier, _ := im.partsOf(ctx, n.record, top, n.lacking)
 		release, err := im.claimSpace(ctx, ref, ref.Repository, earlier.blobs)
 		if err != nil {
 			return im.refused(ctx, ref, nil, err)

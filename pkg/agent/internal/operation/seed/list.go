@@ -222,8 +222,8 @@ func targets(snap *catalog.Snapshot, record *catalogv1.Record) []catalog.Target 
 	})
 }
 
-// roots returns an image and its referrers.
-func roots(t catalog.Target) []*catalogv1.Descriptor {
+// topManifests returns an image and its referrers.
+func topManifests(t catalog.Target) []*catalogv1.Descriptor {
 	return append([]*catalogv1.Descriptor{t.Descriptor}, t.Referrers...)
 }
 
@@ -231,11 +231,11 @@ func roots(t catalog.Target) []*catalogv1.Descriptor {
 type parts struct{ manifests, blobs, foreign []*catalogv1.Descriptor }
 
 // partsOf returns the parts under a root that sites with some values of subscribe.platforms need.
-func (s *Service) partsOf(ctx context.Context, record *catalogv1.Record, root *catalogv1.Descriptor, platforms []string) (parts, error) {
+func (s *Service) partsOf(ctx context.Context, record *catalogv1.Record, top *catalogv1.Descriptor, platforms []string) (parts, error) {
 	get := func(ctx context.Context, digest string) (registry.Manifest, error) {
 		m, err := s.Content.Local.ReadManifest(ctx, record.GetRepository(), digest)
 		if err != nil {
-			req := transfer.Request{Repository: record.GetRepository(), Tag: record.GetTag(), Revision: record.GetRevision(), Root: root.GetDigest()}
+			req := transfer.Request{Repository: record.GetRepository(), Tag: record.GetTag(), Revision: record.GetRevision(), Root: top.GetDigest()}
 			m, err = s.Content.ManifestFromPeers(ctx, req.Purpose(), digest)
 		}
 		return registry.Manifest(m), err
@@ -251,7 +251,7 @@ func (s *Service) partsOf(ctx context.Context, record *catalogv1.Record, root *c
 	}
 	for _, names := range platforms {
 		selector, _ := registry.ParsePlatforms(strings.Fields(names)) // after an error it selects all
-		err := selector.Walk(ctx, get, root, func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
+		err := selector.Walk(ctx, get, top, func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
 			add(&all.manifests, &catalogv1.Descriptor{MediaType: m.MediaType, Digest: m.Digest, Size: int64(len(m.Content))})
 			add(&all.blobs, p.Blobs...)
 			add(&all.foreign, p.Foreign...)
@@ -276,8 +276,8 @@ type lister struct {
 // leaveOutDelivered notes the blobs of a record that the group has. What can't be read now is listed again at worst.
 func (l *lister) leaveOutDelivered(ctx context.Context, n need) {
 	for _, t := range targets(l.snap, n.record) {
-		for _, root := range roots(t) {
-			p, _ := l.partsOf(ctx, n.record, root, n.has)
+		for _, top := range topManifests(t) {
+			p, _ := l.partsOf(ctx, n.record, top, n.has)
 			for _, b := range p.blobs {
 				l.listed[b.GetDigest()] = true
 			}
@@ -298,9 +298,9 @@ func (l *lister) list(ctx context.Context, n need, send func(*seedv1.ListSeedRes
 		}
 	}
 	for _, t := range images {
-		for _, root := range roots(t) {
-			image := &seedv1.ListSeedResponse{Ref: ref.String(), Root: root, Tagged: root.GetDigest() == catalog.ShownBy(n.record, l.group)}
-			if p, err := l.partsOf(ctx, n.record, root, n.lacking); err != nil {
+		for _, top := range topManifests(t) {
+			image := &seedv1.ListSeedResponse{Ref: ref.String(), Root: top, Tagged: top.GetDigest() == catalog.ShownBy(n.record, l.group)}
+			if p, err := l.partsOf(ctx, n.record, top, n.lacking); err != nil {
 				image.Problem = "its manifests can't be read: " + wording.Error(err)
 			} else {
 				image.Manifests, image.Blobs = p.manifests, l.unlisted(p)

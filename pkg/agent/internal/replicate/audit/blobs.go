@@ -20,7 +20,7 @@ import (
 const maxSound = 1 << 20
 
 // checkBlob checks a blob in the repository. It is safe for concurrent use.
-func (c *checker) checkBlob(ctx context.Context, b *catalogv1.Descriptor) (*local.Fault, error) {
+func (c *checker) checkBlob(ctx context.Context, b *catalogv1.Descriptor) (*local.Damage, error) {
 	digest := b.GetDigest()
 	t, known := c.known(digest)
 	if known {
@@ -30,10 +30,10 @@ func (c *checker) checkBlob(ctx context.Context, b *catalogv1.Descriptor) (*loca
 	size, err := c.site.Registry.StoredSize(ctx, c.repo, digest, b.GetSize())
 	isCut := errors.Is(err, registry.ErrCutShort)
 	if !isCut {
-		t = c.site.faultOf(err, local.KindMissingBlob)
+		t = c.site.damageOf(err, local.KindMissingBlob)
 	}
 	if t == nil && size != b.GetSize() {
-		t = &local.Fault{
+		t = &local.Damage{
 			Kind:   local.KindWrongBytes,
 			Reason: fmt.Sprintf("it has %d bytes in the registry, not %d", size, b.GetSize()),
 		}
@@ -46,7 +46,7 @@ func (c *checker) checkBlob(ctx context.Context, b *catalogv1.Descriptor) (*loca
 }
 
 // known returns the result of an earlier check of a blob.
-func (c *checker) known(digest string) (t *local.Fault, known bool) {
+func (c *checker) known(digest string) (t *local.Damage, known bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	t, known = c.blobs[digest]
@@ -54,7 +54,7 @@ func (c *checker) known(digest string) (t *local.Fault, known bool) {
 }
 
 // keep stores the result of a check and returns it. If ctx has ended, the check may have failed because of that.
-func (c *checker) keep(ctx context.Context, digest string, t *local.Fault) (*local.Fault, error) {
+func (c *checker) keep(ctx context.Context, digest string, t *local.Damage) (*local.Damage, error) {
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
@@ -66,7 +66,7 @@ func (c *checker) keep(ctx context.Context, digest string, t *local.Fault) (*loc
 
 // hash checks the bytes of a blob. It reads them once for all repositories, because a registry stores them
 // once.
-func (c *checker) hash(ctx context.Context, digest string, size int64) *local.Fault {
+func (c *checker) hash(ctx context.Context, digest string, size int64) *local.Damage {
 	sum := sha256.Sum256([]byte(digest))
 	c.mu.Lock()
 	sound, wrong := c.sound[sum], c.wrong[digest]
@@ -76,9 +76,9 @@ func (c *checker) hash(ctx context.Context, digest string, size int64) *local.Fa
 	}
 	hash := digests.New(digest)
 	n, err := c.site.Registry.ReadFile(ctx, c.repo, digest, io.MultiWriter(hash, pacer{ctx, c}))
-	t := c.site.faultOf(err, local.KindMissingBlob)
+	t := c.site.damageOf(err, local.KindMissingBlob)
 	if got := digests.Sum(hash); err == nil && got != digest {
-		t = &local.Fault{Kind: local.KindWrongBytes, Reason: "its bytes in the registry have the digest " + got}
+		t = &local.Damage{Kind: local.KindWrongBytes, Reason: "its bytes in the registry have the digest " + got}
 		if n < size {
 			t.Reason = fmt.Sprintf("the registry lists it with %d bytes, but sends only %d", size, n)
 		}
@@ -105,7 +105,7 @@ func (p pacer) Write(b []byte) (int, error) {
 }
 
 // checkForeign checks a foreign layer. It is missing only if the repository had it, or a source has it now.
-func (c *checker) checkForeign(ctx context.Context, p *transferv1.Purpose, f *catalogv1.Descriptor) (*local.Fault, error) {
+func (c *checker) checkForeign(ctx context.Context, p *transferv1.Purpose, f *catalogv1.Descriptor) (*local.Damage, error) {
 	digest := f.GetDigest()
 	t, known := c.known(digest)
 	if known {
@@ -120,9 +120,9 @@ func (c *checker) checkForeign(ctx context.Context, p *transferv1.Purpose, f *ca
 	} else if err != nil {
 		had, _ := c.site.Store.HasBlob(c.repo, digest)
 		if had {
-			t = c.site.faultOf(err, local.KindMissingBlob)
+			t = c.site.damageOf(err, local.KindMissingBlob)
 		} else if has, serr := c.site.Sites.FindForeign(ctx, p, digest); serr == nil && has {
-			t = &local.Fault{
+			t = &local.Damage{
 				Kind:   local.KindMissingBlob,
 				Reason: "the registry lacks this foreign layer, and headquarters has it now",
 			}

@@ -31,14 +31,14 @@ type checker struct {
 
 	// What is known of the current repository, by digest.
 	repo      string
-	manifests map[string]*local.Fault
-	blobs     map[string]*local.Fault
+	manifests map[string]*local.Damage
+	blobs     map[string]*local.Damage
 	listing   map[string]map[string]bool // by subject
 	tags      map[string]bool            // nil: not listed yet
 
 	mu    sync.Mutex
 	sound map[[sha256.Size]byte]bool // SHA-256 of the digests whose bytes are correct
-	wrong map[string]*local.Fault    // digests whose bytes are wrong or can't be read
+	wrong map[string]*local.Damage   // digests whose bytes are wrong or can't be read
 
 	counts counts
 }
@@ -58,7 +58,7 @@ func (l *counts) again(first *counts) {
 func (x *Auditor) newChecker(deep bool, pace *rate.Limiter) *checker {
 	return &checker{
 		site: x, deep: deep, pace: pace,
-		sound: map[[sha256.Size]byte]bool{}, wrong: map[string]*local.Fault{},
+		sound: map[[sha256.Size]byte]bool{}, wrong: map[string]*local.Damage{},
 	}
 }
 
@@ -67,14 +67,14 @@ func (x *Auditor) newChecker(deep bool, pace *rate.Limiter) *checker {
 func (c *checker) enter(repo string) {
 	if repo != c.repo || c.manifests == nil {
 		c.repo = repo
-		c.manifests, c.blobs = map[string]*local.Fault{}, map[string]*local.Fault{}
+		c.manifests, c.blobs = map[string]*local.Damage{}, map[string]*local.Damage{}
 		c.listing, c.tags = map[string]map[string]bool{}, nil
 	}
 }
 
 // refResult is the result of checking one ref.
 type refResult struct {
-	shown     string   // the digest that the tag shows
+	served    string   // the digest that the tag shows
 	referrers []string // those of the record that the registry lists
 	diffs     []local.Defect
 	held      bool // the tag shows something else, which is intended for now
@@ -88,7 +88,7 @@ type defects struct {
 	seen map[string]bool
 }
 
-func (l *defects) add(manifest bool, digest string, f *local.Fault) {
+func (l *defects) add(manifest bool, digest string, f *local.Damage) {
 	if l.seen[f.Kind+digest] {
 		return
 	}
@@ -100,7 +100,7 @@ func (l *defects) add(manifest bool, digest string, f *local.Fault) {
 }
 
 // defectOf returns a fault of a digest as a defect of a ref, with a note added to its reason.
-func defectOf(ref catalog.Ref, manifest bool, digest string, f *local.Fault, note string) local.Defect {
+func defectOf(ref catalog.Ref, manifest bool, digest string, f *local.Damage, note string) local.Defect {
 	return local.Defect{
 		Ref: ref, Kind: f.Kind, Digest: digest, Reason: f.Reason + note, Err: f.Err, Manifest: manifest, Forbidden: f.Forbidden,
 	}
@@ -114,7 +114,7 @@ func (c *checker) check(ctx context.Context, rec *catalogv1.Record, tagsOnly boo
 	c.counts.refs.Add(1)
 	l := &defects{ref: ref}
 	defer func() { f.diffs = l.list }()
-	addAttached := func(manifest bool, digest string, f *local.Fault) { // no client runs it, so a rule may refuse it
+	addAttached := func(manifest bool, digest string, f *local.Damage) { // no client runs it, so a rule may refuse it
 		if !f.Forbidden {
 			l.add(manifest, digest, f)
 		}
@@ -132,11 +132,11 @@ func (c *checker) check(ctx context.Context, rec *catalogv1.Record, tagsOnly boo
 		return f, ctx.Err()
 	case errors.Is(err, registry.ErrNotFound):
 		if c.hasTag(ctx, ref) {
-			l.add(true, want, &local.Fault{
+			l.add(true, want, &local.Damage{
 				Kind: local.KindMissingManifest, Reason: "the tag exists, but its manifest is missing", Err: wording.Error(err),
 			})
 		} else {
-			l.add(true, want, &local.Fault{
+			l.add(true, want, &local.Damage{
 				Kind: local.KindMissingTag, Reason: "the registry has no such tag", Err: wording.Error(err),
 			})
 		}
@@ -145,9 +145,9 @@ func (c *checker) check(ctx context.Context, rec *catalogv1.Record, tagsOnly boo
 		add(true, want, c.site.unreadable(err))
 		return f, nil
 	}
-	if f.shown = d.GetDigest(); f.shown != want {
+	if f.served = d.GetDigest(); f.served != want {
 		l.list = append(l.list, local.Defect{
-			Ref: ref, Kind: local.KindOtherDigest, Digest: want, Shown: f.shown,
+			Ref: ref, Kind: local.KindOtherDigest, Digest: want, Served: f.served,
 			Reason: "the tag shows another digest", Manifest: true,
 		})
 		return f, nil
@@ -159,13 +159,13 @@ func (c *checker) check(ctx context.Context, rec *catalogv1.Record, tagsOnly boo
 		add(true, want, c.site.unreadable(&causes.RefusedError{Ref: ref, Err: refusal}))
 	}
 	if !tagsOnly {
-		if err := c.checkRoot(ctx, rec, rec.GetTarget(), add); err != nil {
+		if err := c.checkTarget(ctx, rec, rec.GetTarget(), add); err != nil {
 			return f, err
 		}
 	}
 	for _, r := range rec.GetReferrers() {
 		if !tagsOnly {
-			if err := c.checkRoot(ctx, rec, r, addAttached); err != nil {
+			if err := c.checkTarget(ctx, rec, r, addAttached); err != nil {
 				return f, err
 			}
 		}
@@ -190,8 +190,8 @@ func (c *checker) checkAhead(ctx context.Context, record, rec *catalogv1.Record)
 			continue
 		}
 		c.enter(c.site.Registry.LocationOf(record.GetRepository(), t.Descriptor.GetDigest()))
-		for _, root := range append([]*catalogv1.Descriptor{t.Descriptor}, t.Referrers...) {
-			if err := c.checkRoot(ctx, record, root, l.add); err != nil {
+		for _, target := range append([]*catalogv1.Descriptor{t.Descriptor}, t.Referrers...) {
+			if err := c.checkTarget(ctx, record, target, l.add); err != nil {
 				return l.list, err
 			}
 		}
@@ -204,9 +204,9 @@ func (c *checker) checkAhead(ctx context.Context, record, rec *catalogv1.Record)
 func (x *Auditor) CheckContent(ctx context.Context, ref catalog.Ref, target *catalogv1.Descriptor) error {
 	c := x.newChecker(false, rate.NewLimiter(verifyRate, MinBurst))
 	c.enter(ref.Repository)
-	var lacks *local.Fault
+	var lacks *local.Damage
 	rec := &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Target: target}
-	err := c.checkRoot(ctx, rec, target, func(_ bool, _ string, t *local.Fault) {
+	err := c.checkTarget(ctx, rec, target, func(_ bool, _ string, t *local.Damage) {
 		if lacks == nil {
 			lacks = t
 		}
@@ -232,10 +232,10 @@ func (c *checker) hasTag(ctx context.Context, ref catalog.Ref) bool {
 	return c.tags[ref.Tag]
 }
 
-// checkRoot checks everything under one root of a record, and calls add for each defect.
-func (c *checker) checkRoot(
-	ctx context.Context, rec *catalogv1.Record, root *catalogv1.Descriptor,
-	add func(manifest bool, digest string, f *local.Fault),
+// checkTarget checks everything under one root of a record, and calls add for each defect.
+func (c *checker) checkTarget(
+	ctx context.Context, rec *catalogv1.Record, target *catalogv1.Descriptor,
+	add func(manifest bool, digest string, f *local.Damage),
 ) error {
 	var blobs, foreign []*catalogv1.Descriptor
 	listed := map[string]bool{}
@@ -248,13 +248,13 @@ func (c *checker) checkRoot(
 		if t != nil {
 			add(true, digest, t)
 		}
-		m, err := c.content(ctx, rec, root, digest)
+		m, err := c.content(ctx, rec, target, digest)
 		if named = err != nil; named && t == nil {
 			add(true, digest, c.site.unreadable(err))
 		}
 		return m, err
 	}
-	err := c.site.Desired.Platforms.Walk(ctx, get, root, func(_ *registry.Descriptor, _ registry.Manifest, p registry.Parsed) error {
+	err := c.site.Desired.Platforms.Walk(ctx, get, target, func(_ *registry.Descriptor, _ registry.Manifest, p registry.Parsed) error {
 		for _, b := range p.Blobs {
 			if !listed[b.GetDigest()] {
 				listed[b.GetDigest()] = true
@@ -268,20 +268,20 @@ func (c *checker) checkRoot(
 		return ctx.Err()
 	}
 	if err != nil && !named {
-		add(true, root.GetDigest(), c.site.unreadable(err))
+		add(true, target.GetDigest(), c.site.unreadable(err))
 	}
 	foreign = slices.DeleteFunc(foreign, func(f *catalogv1.Descriptor) bool { return listed[f.GetDigest()] })
 	needed := len(blobs)
 	blobs = append(blobs, foreign...)
-	faults := make([]*local.Fault, len(blobs))
+	damages := make([]*local.Damage, len(blobs))
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(wait.ParallelSteps)
 	for i, b := range blobs {
 		g.Go(func() (err error) {
 			if i < needed {
-				faults[i], err = c.checkBlob(gctx, b)
+				damages[i], err = c.checkBlob(gctx, b)
 			} else {
-				faults[i], err = c.checkForeign(gctx, PurposeOf(rec, root.GetDigest()), b)
+				damages[i], err = c.checkForeign(gctx, PurposeOf(rec, target.GetDigest()), b)
 			}
 			return err
 		})
@@ -289,7 +289,7 @@ func (c *checker) checkRoot(
 	if err := g.Wait(); err != nil {
 		return err
 	}
-	for i, t := range faults {
+	for i, t := range damages {
 		if t != nil {
 			add(false, blobs[i].GetDigest(), t)
 		}
@@ -300,22 +300,22 @@ func (c *checker) checkRoot(
 // content returns a manifest from this site or another one, so that a missing manifest does not prevent the
 // check of what lies under it.
 func (c *checker) content(
-	ctx context.Context, rec *catalogv1.Record, root *catalogv1.Descriptor, digest string,
+	ctx context.Context, rec *catalogv1.Record, target *catalogv1.Descriptor, digest string,
 ) (registry.Manifest, error) {
 	m, err := c.site.Content.ReadManifest(ctx, rec.GetRepository(), digest)
 	if err != nil {
-		m, err = c.site.Sites.ManifestFromPeers(ctx, PurposeOf(rec, root.GetDigest()), digest)
+		m, err = c.site.Sites.ManifestFromPeers(ctx, PurposeOf(rec, target.GetDigest()), digest)
 	}
 	return registry.Manifest(m), err
 }
 
 // PurposeOf returns the purpose for requesting content under a root of a record from other sites.
-func PurposeOf(rec *catalogv1.Record, root string) *transferv1.Purpose {
-	return &transferv1.Purpose{Repository: rec.GetRepository(), Tag: rec.GetTag(), Revision: rec.GetRevision(), Root: root}
+func PurposeOf(rec *catalogv1.Record, target string) *transferv1.Purpose {
+	return &transferv1.Purpose{Repository: rec.GetRepository(), Tag: rec.GetTag(), Revision: rec.GetRevision(), Root: target}
 }
 
 // checkManifest checks a manifest in the repository.
-func (c *checker) checkManifest(ctx context.Context, digest string) (*local.Fault, error) {
+func (c *checker) checkManifest(ctx context.Context, digest string) (*local.Damage, error) {
 	if t, known := c.manifests[digest]; known {
 		return t, nil
 	}
@@ -333,22 +333,22 @@ func (c *checker) checkManifest(ctx context.Context, digest string) (*local.Faul
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
-	t := c.site.faultOf(err, local.KindMissingManifest)
+	t := c.site.damageOf(err, local.KindMissingManifest)
 	c.manifests[digest] = t
 	return t, nil
 }
 
 // unreadable returns the fault of content that the registry failed to return.
-func (x *Auditor) unreadable(err error) *local.Fault {
-	return &local.Fault{
+func (x *Auditor) unreadable(err error) *local.Damage {
+	return &local.Damage{
 		Kind: local.KindUnreadable, Reason: x.Summarize(err), Err: wording.Error(err),
 		Forbidden: errors.Is(err, registry.ErrPullRule),
 	}
 }
 
-// faultOf returns the fault for an error of the registry; nil: there was no error. missing is the kind for
+// damageOf returns the fault for an error of the registry; nil: there was no error. missing is the kind for
 // "not found".
-func (x *Auditor) faultOf(err error, missing string) *local.Fault {
+func (x *Auditor) damageOf(err error, missing string) *local.Damage {
 	if err == nil {
 		return nil
 	}
@@ -365,13 +365,13 @@ func (x *Auditor) faultOf(err error, missing string) *local.Fault {
 // checkListed returns why the registry does not list a referrer of a record; nil: it does.
 func (c *checker) checkListed(
 	ctx context.Context, rec *catalogv1.Record, referrer *catalogv1.Descriptor,
-) (*local.Fault, error) {
+) (*local.Damage, error) {
 	m, err := c.content(ctx, rec, referrer, referrer.GetDigest())
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
 	if err != nil {
-		return &local.Fault{Kind: local.KindMissingReferrer, Reason: c.site.Summarize(err), Err: wording.Error(err)}, nil
+		return &local.Damage{Kind: local.KindMissingReferrer, Reason: c.site.Summarize(err), Err: wording.Error(err)}, nil
 	}
 	p, err := registry.ParseManifest(m)
 	if err != nil || p.Subject == nil {
@@ -385,7 +385,7 @@ func (c *checker) checkListed(
 			return nil, ctx.Err()
 		}
 		if err != nil {
-			return &local.Fault{Kind: local.KindMissingReferrer, Reason: c.site.Summarize(err), Err: wording.Error(err)}, nil
+			return &local.Damage{Kind: local.KindMissingReferrer, Reason: c.site.Summarize(err), Err: wording.Error(err)}, nil
 		}
 		listed = map[string]bool{}
 		for _, d := range all {
@@ -396,5 +396,5 @@ func (c *checker) checkListed(
 	if listed[referrer.GetDigest()] {
 		return nil, nil
 	}
-	return &local.Fault{Kind: local.KindMissingReferrer, Reason: "the registry does not list it under " + subject}, nil
+	return &local.Damage{Kind: local.KindMissingReferrer, Reason: "the registry does not list it under " + subject}, nil
 }

@@ -72,8 +72,8 @@ func (x *Auditor) heldFor(snap *catalog.Snapshot, repo string) (out []heldConten
 func (c *checker) checkHeld(ctx context.Context, h heldContent) ([]local.Defect, error) {
 	c.enter(h.location)
 	l := &defects{ref: catalog.RefOf(h.rec), note: "; " + h.why}
-	for _, root := range desired.Roots(h.rec) {
-		if err := c.checkRoot(ctx, h.rec, root, l.add); err != nil {
+	for _, target := range desired.Targets(h.rec) {
+		if err := c.checkTarget(ctx, h.rec, target, l.add); err != nil {
 			return l.list, err
 		}
 	}
@@ -85,7 +85,7 @@ func (c *checker) checkHeld(ctx context.Context, h heldContent) ([]local.Defect,
 }
 
 // checkHoldTag checks the tag that holds a manifest of a repository.
-func (c *checker) checkHoldTag(ctx context.Context, repo, digest string) (*local.Fault, error) {
+func (c *checker) checkHoldTag(ctx context.Context, repo, digest string) (*local.Damage, error) {
 	hold := local.HoldRef(c.repo, repo, digest)
 	name := hold.Tag
 	if c.repo != repo {
@@ -96,12 +96,12 @@ func (c *checker) checkHoldTag(ctx context.Context, repo, digest string) (*local
 	case ctx.Err() != nil:
 		return nil, ctx.Err()
 	case errors.Is(err, registry.ErrNotFound):
-		return &local.Fault{
+		return &local.Damage{
 			Kind:   local.KindMissingTag,
 			Reason: "the tag " + name + ", which protects it from garbage collection, is gone",
 		}, nil
 	case err == nil && d.GetDigest() != digest:
-		return &local.Fault{
+		return &local.Damage{
 			Kind:   local.KindOtherDigest,
 			Reason: "the tag " + name + ", which should protect it from garbage collection, shows " + d.GetDigest(),
 		}, nil

@@ -18,17 +18,17 @@ import (
 
 // repair delivers the refs with defects again. It first forgets that the registry has the missing or damaged
 // content. obstacles says, by digest, what can't be repaired automatically.
-func (x *Auditor) repair(ctx context.Context, list []local.Defect) (obstacles map[string]string, err error) {
-	obstacles = map[string]string{}
+func (x *Auditor) repair(ctx context.Context, list []local.Defect) (blockers map[string]string, err error) {
+	blockers = map[string]string{}
 	dropped := map[string]bool{}
 	for _, d := range list {
 		if d.Ref == (catalog.Ref{}) || x.Desired.Shadows(d.Ref.Repository) {
 			continue
 		}
 		if d.Forbidden {
-			obstacles[d.Digest] = "nothing is damaged; scan, sign or fix the image, as the registry requires"
+			blockers[d.Digest] = "nothing is damaged; scan, sign or fix the image, as the registry requires"
 			if err := x.Refs.RequestRepair(d.Ref); err != nil { // which asks for a scan, and reports the refusal
-				return obstacles, err
+				return blockers, err
 			}
 			continue
 		}
@@ -37,20 +37,20 @@ func (x *Auditor) repair(ctx context.Context, list []local.Defect) (obstacles ma
 			dropped[location] = true
 			why, err := x.dropDamaged(ctx, d)
 			if err != nil {
-				return obstacles, err
+				return blockers, err
 			}
 			if why != "" {
-				obstacles[d.Digest] = why
+				blockers[d.Digest] = why
 			}
 		}
 		if err := x.forget(d); err != nil {
-			return obstacles, err
+			return blockers, err
 		}
 		if err := x.Refs.RequestRepair(d.Ref); err != nil {
-			return obstacles, err
+			return blockers, err
 		}
 	}
-	return obstacles, nil
+	return blockers, nil
 }
 
 // forget forgets that the registry has the content of a defect.

@@ -60,14 +60,14 @@ func (x *Auditor) addContent(ctx context.Context, w *window, repository string) 
 			m, err := x.Content.ReadManifest(ctx, repo, digest)
 			return registry.Manifest(m), err
 		}
-		for _, root := range append([]*catalogv1.Descriptor{t.Descriptor}, t.Referrers...) {
+		for _, target := range append([]*catalogv1.Descriptor{t.Descriptor}, t.Referrers...) {
 			// If a manifest is missing, what lies under it is checked after the repair.
-			_ = x.Desired.Platforms.Walk(ctx, get, root, func(_ *registry.Descriptor, _ registry.Manifest, p registry.Parsed) error {
+			_ = x.Desired.Platforms.Walk(ctx, get, target, func(_ *registry.Descriptor, _ registry.Manifest, p registry.Parsed) error {
 				for _, b := range p.Blobs {
 					w.add(b.GetDigest(), false, b.GetSize(), repo)
 				}
 				for _, f := range p.Foreign {
-					w.addForeign(f, repo, PurposeOf(rec, root.GetDigest()))
+					w.addForeign(f, repo, PurposeOf(rec, target.GetDigest()))
 				}
 				return nil
 			})
@@ -117,10 +117,10 @@ func (w *Scrubbing) Check(ctx context.Context, item scrubItem) bool {
 	shared := item.Prefix != "" && !item.Manifest // the item of withSharers has no prefix
 	wasRead := shared && w.wasRead(digest)
 	c.sound[sha256.Sum256([]byte(digest))] = wasRead
-	faults := map[string]*local.Fault{}
+	damages := map[string]*local.Damage{}
 	for _, repo := range item.Repos {
 		c.enter(repo)
-		var t *local.Fault
+		var t *local.Damage
 		var err error
 		if item.Manifest {
 			t, err = c.checkManifest(ctx, digest)
@@ -138,10 +138,10 @@ func (w *Scrubbing) Check(ctx context.Context, item scrubItem) bool {
 			return true // ctx ended
 		}
 		if t != nil && !t.Forbidden {
-			faults[repo] = t
+			damages[repo] = t
 		}
 	}
-	if shared && len(faults) > 0 {
+	if shared && len(damages) > 0 {
 		return w.Check(ctx, w.withSharers(item))
 	}
 	if shared && !wasRead && c.counts.bytes.Load() > 0 {
@@ -149,13 +149,13 @@ func (w *Scrubbing) Check(ctx context.Context, item scrubItem) bool {
 	}
 	w.Metrics.Checked.Inc()
 	w.Metrics.Bytes.Add(float64(c.counts.bytes.Load()))
-	if len(faults) == 0 {
+	if len(damages) == 0 {
 		return true
 	}
 	if w.A.Registry.Ping(ctx) != nil {
 		return false
 	}
-	if err := w.repair(ctx, item, digest, faults); err != nil && ctx.Err() == nil {
+	if err := w.repair(ctx, item, digest, damages); err != nil && ctx.Err() == nil {
 		w.A.Logger.Warn("repairing lost or damaged content failed", "digest", digest, "error", err)
 		if w.failures++; w.failures < scrubTries {
 			return false
@@ -168,7 +168,7 @@ func (w *Scrubbing) Check(ctx context.Context, item scrubItem) bool {
 }
 
 // checkHold checks the tag that holds a manifest for a repository, if that belongs where the checker is.
-func (w *Scrubbing) checkHold(ctx context.Context, c *checker, owner, digest string) (*local.Fault, error) {
+func (w *Scrubbing) checkHold(ctx context.Context, c *checker, owner, digest string) (*local.Damage, error) {
 	if w.A.Registry.LocationOf(owner, digest) != c.repo {
 		return nil, nil
 	}
@@ -184,21 +184,21 @@ func (w *Scrubbing) checkHold(ctx context.Context, c *checker, owner, digest str
 }
 
 // repair delivers lost or damaged content again, and reports it in an event.
-func (w *Scrubbing) repair(ctx context.Context, item scrubItem, digest string, faults map[string]*local.Fault) error {
+func (w *Scrubbing) repair(ctx context.Context, item scrubItem, digest string, damages map[string]*local.Damage) error {
 	held, err := w.A.listHeld(w.A.Desired.Catalog())
 	if err != nil {
 		w.A.Logger.Warn("listing held content failed", "error", err)
 	}
 	var diffs []local.Defect
 	for _, h := range held {
-		if t := faults[h.location]; t != nil && w.A.Content.IsUnder(ctx, h.rec, digest) {
+		if t := damages[h.location]; t != nil && w.A.Content.IsUnder(ctx, h.rec, digest) {
 			diffs = append(diffs, defectOf(catalog.RefOf(h.rec), item.Manifest, digest, t, "; "+h.why))
 		}
 	}
-	for _, rec := range w.A.refsContaining(ctx, digest, slices.Sorted(maps.Keys(faults))) {
-		t := faults[rec.GetRepository()]
+	for _, rec := range w.A.refsContaining(ctx, digest, slices.Sorted(maps.Keys(damages))) {
+		t := damages[rec.GetRepository()]
 		if t == nil && len(rec.GetReleases()) > 0 {
-			t = faults[registry.HeldRepository]
+			t = damages[registry.HeldRepository]
 		}
 		if t == nil {
 			continue

@@ -56,7 +56,7 @@ type verifying struct {
 	held        map[catalog.Ref][]local.Defect // defects of held content
 	siteDefects []local.Defect                 // about the site as a whole
 	repaired    uint64
-	obstacles   map[string]string // by digest: why it can't be repaired automatically
+	blockers    map[string]string // by digest: why it can't be repaired automatically
 }
 
 // Verify compares this site's registry with its catalog for somebody, and sends the result. The last message has done
@@ -66,14 +66,14 @@ func (x *Auditor) Verify(
 ) error {
 	v := &verifying{
 		site: x, req: req, actor: actor, snap: x.Desired.Catalog(),
-		found: map[catalog.Ref]refResult{}, held: map[catalog.Ref][]local.Defect{}, obstacles: map[string]string{},
+		found: map[catalog.Ref]refResult{}, held: map[catalog.Ref][]local.Defect{}, blockers: map[string]string{},
 	}
 	v.send = func(m *adminv1.VerifyResponse) error {
 		m.Site, m.Group = x.Config.Site, x.Config.Group
 		return send(m)
 	}
 	v.check = x.newChecker(req.GetDeep(), rate.NewLimiter(verifyRate, MinBurst))
-	for range v.shown() {
+	for range v.desiredRecords() {
 		v.total++
 	}
 	if x.Registry == nil {
@@ -102,8 +102,8 @@ func (x *Auditor) Verify(
 	return v.report()
 }
 
-// shown yields the records that this site's registry should have.
-func (v *verifying) shown() func(func(*catalogv1.Record) bool) {
+// desiredRecords yields the records that this site's registry should have.
+func (v *verifying) desiredRecords() func(func(*catalogv1.Record) bool) {
 	return func(yield func(*catalogv1.Record) bool) {
 		kept := v.snap.Newest(v.snap.Keep()).For(v.site.Config.Group).Under(v.snap.KeepRule())
 		for rec := range viewed(v.snap, WholeCatalog(), v.req.GetWithin()) {
@@ -137,7 +137,7 @@ func (v *verifying) defects() (all []local.Defect) {
 // checkAll checks every ref.
 func (v *verifying) checkAll(ctx context.Context) error {
 	unreadable := 0
-	for rec := range v.shown() {
+	for rec := range v.desiredRecords() {
 		f, err := v.checkRef(ctx, rec)
 		if err != nil {
 			return err
@@ -205,7 +205,7 @@ func (v *verifying) checkRef(ctx context.Context, record *catalogv1.Record) (ref
 		}
 		if len(f.diffs) == 1 && (f.diffs[0].Kind == local.KindOtherDigest || f.diffs[0].Kind == local.KindMissingTag) {
 			switch p := v.site.Refs.Pending(catalog.RefOf(record)); {
-			case p.GetDigest() != f.shown:
+			case p.GetDigest() != f.served:
 			case states.Of(p) == states.Held:
 				f.diffs, f.held = nil, true
 			case states.Of(p) == states.Accepted:
@@ -252,11 +252,11 @@ func (v *verifying) repair(ctx context.Context) error {
 	for _, d := range all {
 		refs[d.Ref] = true
 	}
-	obstacles, err := v.site.repair(ctx, all)
+	blockers, err := v.site.repair(ctx, all)
 	if err != nil {
 		return err
 	}
-	maps.Copy(v.obstacles, obstacles)
+	maps.Copy(v.blockers, blockers)
 	for {
 		left := uint64(0)
 		for ref := range refs {
@@ -292,7 +292,7 @@ func (v *verifying) recheck(ctx context.Context) error {
 	was := v.check
 	v.check, v.found = v.site.newChecker(was.deep, was.pace), map[catalog.Ref]refResult{}
 	v.snap = v.site.Desired.Catalog()
-	for rec := range v.shown() {
+	for rec := range v.desiredRecords() {
 		ref := catalog.RefOf(rec)
 		if _, wrong := before[ref]; !wrong {
 			continue
@@ -314,7 +314,7 @@ func (v *verifying) recheck(ctx context.Context) error {
 			if why := failing[ref.String()]; why != "" {
 				f.diffs[i].Reason += "; repairing it fails: " + why
 			}
-			if why := cmp.Or(v.obstacles[f.diffs[i].Digest], fixes[ref.String()]); why != "" {
+			if why := cmp.Or(v.blockers[f.diffs[i].Digest], fixes[ref.String()]); why != "" {
 				f.diffs[i].Reason += "; " + why
 			}
 		}
@@ -344,7 +344,7 @@ func (v *verifying) recheck(ctx context.Context) error {
 
 // report sends the differences, in the order of refs, and the summary.
 func (v *verifying) report() error {
-	var view, shown catalog.Tally
+	var view, served catalog.Tally
 	var all Outcome
 	differs := func(d local.Defect) error {
 		m := d.Message()
@@ -356,7 +356,7 @@ func (v *verifying) report() error {
 			return err
 		}
 	}
-	for record := range v.shown() {
+	for record := range v.desiredRecords() {
 		rec := v.site.Desired.Project(record)
 		ref, want, referrers := catalog.RefOf(rec), catalog.TagDigest(rec), catalog.ReferrersOf(rec)
 		f, other := v.found[ref]
@@ -364,14 +364,14 @@ func (v *verifying) report() error {
 			view.Add(ref.Repository, ref.Tag, want, referrers...)
 		}
 		if !other && want != "" && v.site.Registry != nil {
-			f = refResult{shown: want, referrers: referrers}
+			f = refResult{served: want, referrers: referrers}
 		}
-		if f.shown != "" {
-			shown.Add(ref.Repository, ref.Tag, f.shown, f.referrers...)
+		if f.served != "" {
+			served.Add(ref.Repository, ref.Tag, f.served, f.referrers...)
 		}
 		if v.req.GetList() && want != "" {
 			if err := v.send(&adminv1.VerifyResponse{What: &adminv1.VerifyResponse_Ref{Ref: &adminv1.VerifiedRef{
-				Ref: ref.String(), Want: want, Revision: rec.GetRevision(), Shown: f.shown, Referrers: uint32(len(f.referrers)),
+				Ref: ref.String(), Want: want, Revision: rec.GetRevision(), Shown: f.served, Referrers: uint32(len(f.referrers)),
 			}}}); err != nil {
 				return err
 			}
@@ -393,7 +393,7 @@ func (v *verifying) report() error {
 		v.site.Events.Normal("Repaired", "", phrase.Count(v.repaired, "ref")+" that differed from the catalog, by "+v.actor)
 	}
 	d := v.summary("equal")
-	d.View, d.Shown = view.Digest(), shown.Digest()
+	d.View, d.Shown = view.Digest(), served.Digest()
 	if v.site.Registry == nil {
 		d.State, d.Shown = "witness", ""
 	}

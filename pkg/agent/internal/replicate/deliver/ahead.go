@@ -171,11 +171,11 @@ func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 	case held != repo:
 		d.progress.otherRepo = held
 		d.progress.hadImage = true
-		shown := d.observed
+		served := d.observed
 		if d.kind.isHold() { // otherwise each attempt puts the referrers again, and their notifications cause the next one
-			shown, err = reg.Observe(ctx, local.HoldRef(repo, repo, digest))
+			served, err = reg.Observe(ctx, local.HoldRef(repo, repo, digest))
 		}
-		if err != nil || shown == digest {
+		if err != nil || served == digest {
 			return err
 		}
 		return d.forget(repo)

@@ -22,7 +22,7 @@ import (
 // pushBlob puts a blob into the registry. It mounts the blob from another repository, or reads it from the source
 // and uploads it while it is still arriving.
 func (d *delivery) pushBlob(ctx context.Context, s reconcile.Step, span *tracing.Span) (err error) {
-	req := d.request(d.rootOf[s.Digest], s.Digest)
+	req := d.request(d.targetOf[s.Digest], s.Digest)
 	req.Size = d.blobSizes[s.Digest]
 	up := &upload{req: req, arrived: arrived{d: d}}
 	mounted := false

@@ -43,7 +43,7 @@ type contents struct {
 	manifestSizes map[string]int64
 	parsed        map[string]reconcile.Manifest
 	blobSizes     map[string]int64  // includes foreign layers
-	rootOf        map[string]string // the image or referrer under which a manifest or blob was found first
+	targetOf      map[string]string // the image or referrer under which a manifest or blob was found first
 	foreign       map[string]bool   // the blobs that are foreign layers
 }
 
@@ -56,7 +56,7 @@ func newDelivery(dr *Deliverer, o order) *delivery {
 			manifestSizes: map[string]int64{},
 			parsed:        map[string]reconcile.Manifest{},
 			blobSizes:     map[string]int64{},
-			rootOf:        map[string]string{},
+			targetOf:      map[string]string{},
 			foreign:       map[string]bool{},
 		},
 		progress: progress{
@@ -129,9 +129,9 @@ func (d *delivery) withDamage(err error) error {
 }
 
 // request returns the request to a source for a digest under a root of the record.
-func (d *delivery) request(root, digest string) transfer.Request {
+func (d *delivery) request(target, digest string) transfer.Request {
 	return transfer.Request{
-		Repository: d.ref.Repository, Tag: d.ref.Tag, Revision: d.wanted.GetRevision(), Root: root, Digest: digest,
+		Repository: d.ref.Repository, Tag: d.ref.Tag, Revision: d.wanted.GetRevision(), Root: target, Digest: digest,
 	}
 }
 

@@ -42,7 +42,7 @@ func (d *delivery) updateSaving(plan reconcile.Plan) bool {
 // offerAsBases notes the blobs of a delivery that has succeeded, however they came.
 func (d *delivery) offerAsBases() {
 	for _, digest := range slices.Sorted(maps.Keys(d.blobSizes)) {
-		req := d.request(d.rootOf[digest], digest)
+		req := d.request(d.targetOf[digest], digest)
 		if req.Size = d.blobSizes[digest]; d.site.Deltas != nil {
 			d.site.Deltas.Delivered(req)
 		}

@@ -13,7 +13,7 @@ import (
 
 // addForeign adds the foreign layers that a manifest names, and returns them. It skips those that another
 // manifest names with another size.
-func (d *delivery) addForeign(root string, m parsedManifest) (all []*catalogv1.Descriptor) {
+func (d *delivery) addForeign(target string, m parsedManifest) (all []*catalogv1.Descriptor) {
 	for _, f := range m.Foreign {
 		digest := f.GetDigest()
 		size, again := d.blobSizes[digest]
@@ -21,7 +21,7 @@ func (d *delivery) addForeign(root string, m parsedManifest) (all []*catalogv1.D
 			continue
 		}
 		if !again {
-			d.blobSizes[digest], d.rootOf[digest], d.foreign[digest] = f.GetSize(), root, true
+			d.blobSizes[digest], d.targetOf[digest], d.foreign[digest] = f.GetSize(), target, true
 		}
 		all = append(all, f)
 	}
@@ -45,7 +45,7 @@ func (d *delivery) findForeign(ctx context.Context) error {
 			d.progress.absentForeign[digest] = true
 			continue
 		}
-		has, err := d.site.Source.Has(ctx, d.request(d.rootOf[digest], digest))
+		has, err := d.site.Source.Has(ctx, d.request(d.targetOf[digest], digest))
 		if err != nil && !errors.As(err, &d.progress.olderSource) {
 			return fmt.Errorf("foreign layer: %w", err)
 		}

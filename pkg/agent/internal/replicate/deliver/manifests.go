@@ -32,10 +32,10 @@ func (d *delivery) gather(ctx context.Context) (err error) {
 			d.site.Tracer.EndSpan(ctx, span, d.ref, err)
 		}
 	}()
-	all := desired.Roots(d.progress.record)
+	all := desired.Targets(d.progress.record)
 	found, errs := make([][]parsedManifest, len(all)), make([]error, len(all))
 	err = wait.Each(ctx, len(all), func(ctx context.Context, i int) (err error) {
-		found[i], err = d.gatherRoot(ctx, all[i])
+		found[i], err = d.gatherTarget(ctx, all[i])
 		if source.InvalidContent(err) {
 			errs[i], err = err, nil
 		}
@@ -45,11 +45,11 @@ func (d *delivery) gather(ctx context.Context) (err error) {
 		return fmt.Errorf("gathering manifests: %w", err)
 	}
 	sizes := sizesIn(found)
-	for i, root := range all {
+	for i, target := range all {
 		if errs[i] == nil {
-			errs[i] = d.add(root.GetDigest(), found[i], sizes)
+			errs[i] = d.add(target.GetDigest(), found[i], sizes)
 		}
-		if errs[i] != nil && !d.leaveOutReferrer(root.GetDigest(), errs[i]) {
+		if errs[i] != nil && !d.leaveOutReferrer(target.GetDigest(), errs[i]) {
 			return fmt.Errorf("gathering manifests: %w", errs[i])
 		}
 	}
@@ -63,17 +63,17 @@ type parsedManifest struct {
 	size int64
 }
 
-// gatherRoot reads the manifests under one root, children before parents.
-func (d *delivery) gatherRoot(ctx context.Context, root *catalogv1.Descriptor) (found []parsedManifest, err error) {
+// gatherTarget reads the manifests under one root, children before parents.
+func (d *delivery) gatherTarget(ctx context.Context, target *catalogv1.Descriptor) (found []parsedManifest, err error) {
 	get := func(ctx context.Context, digest string) (registry.Manifest, error) {
-		return d.read(ctx, root.GetDigest(), digest)
+		return d.read(ctx, target.GetDigest(), digest)
 	}
-	done, err := d.site.Heavy.Take(ctx, root.GetSize())
+	done, err := d.site.Heavy.Take(ctx, target.GetSize())
 	if err != nil {
 		return nil, err
 	}
 	defer done()
-	err = d.site.Desired.Platforms.Walk(ctx, get, root, func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
+	err = d.site.Desired.Platforms.Walk(ctx, get, target, func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
 		size := int64(len(m.Content))
 		if d.manifestBytes.Add(size) > maxManifestBytes {
 			d.manifestBytes.Add(-size)
@@ -87,8 +87,8 @@ func (d *delivery) gatherRoot(ctx context.Context, root *catalogv1.Descriptor) (
 }
 
 // read returns a manifest under a root.
-func (d *delivery) read(ctx context.Context, root, digest string) (registry.Manifest, error) {
-	m, err := d.site.Source.Manifest(ctx, d.request(root, digest))
+func (d *delivery) read(ctx context.Context, target, digest string) (registry.Manifest, error) {
+	m, err := d.site.Source.Manifest(ctx, d.request(target, digest))
 	if m.Fetched {
 		d.progress.askedPeers.Store(true)
 	}
@@ -100,7 +100,7 @@ func (d *delivery) manifest(ctx context.Context, digest string) (registry.Manife
 	if m := d.manifests[digest]; m.Content != nil {
 		return m, nil
 	}
-	m, err := d.read(ctx, d.rootOf[digest], digest)
+	m, err := d.read(ctx, d.targetOf[digest], digest)
 	if err == nil && digests.Of(m.Content, digest) != digest {
 		err = fmt.Errorf("manifest %s: %w", digest, registry.ErrDigest)
 	}
@@ -109,7 +109,7 @@ func (d *delivery) manifest(ctx context.Context, digest string) (registry.Manife
 
 // add adds the manifests under a root to the delivery. It fails if one of them names a blob with a wrong
 // size.
-func (d *delivery) add(root string, found []parsedManifest, sizes map[string]int64) error {
+func (d *delivery) add(target string, found []parsedManifest, sizes map[string]int64) error {
 	for _, m := range found {
 		for _, b := range m.Blobs {
 			if size := sizes[b.GetDigest()]; size != b.GetSize() {
@@ -126,14 +126,14 @@ func (d *delivery) add(root string, found []parsedManifest, sizes map[string]int
 		}
 		for _, b := range m.Blobs {
 			if _, again := d.blobSizes[b.GetDigest()]; !again {
-				d.blobSizes[b.GetDigest()], d.rootOf[b.GetDigest()] = b.GetSize(), root
+				d.blobSizes[b.GetDigest()], d.targetOf[b.GetDigest()] = b.GetSize(), target
 			}
 			delete(d.foreign, b.GetDigest())
 		}
-		rm.Blobs = slices.Concat(m.Blobs, d.addForeign(root, m))
+		rm.Blobs = slices.Concat(m.Blobs, d.addForeign(target, m))
 		d.manifests[m.Digest], d.parsed[m.Digest], d.manifestSizes[m.Digest] = m.Manifest, rm, m.size
-		if d.rootOf[m.Digest] == "" {
-			d.rootOf[m.Digest] = root
+		if d.targetOf[m.Digest] == "" {
+			d.targetOf[m.Digest] = target
 		}
 	}
 	return nil
@@ -141,10 +141,10 @@ func (d *delivery) add(root string, found []parsedManifest, sizes map[string]int
 
 // sizesIn returns the size of each blob that the manifests name. The first root is the image. Where manifests
 // disagree, the image decides, else most of the referrers, else the smaller size.
-func sizesIn(roots [][]parsedManifest) map[string]int64 {
+func sizesIn(targets [][]parsedManifest) map[string]int64 {
 	sizes, votes := map[string]int64{}, map[string]map[int64]int{}
-	for i, root := range roots {
-		for _, m := range root {
+	for i, target := range targets {
+		for _, m := range target {
 			for _, b := range m.Blobs {
 				digest, size := b.GetDigest(), b.GetSize()
 				if votes[digest] == nil {

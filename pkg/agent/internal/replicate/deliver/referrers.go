@@ -102,10 +102,10 @@ func (d *delivery) listSome(ctx context.Context, subject string, digests []strin
 
 // leaveOutReferrer removes a referrer from the record that an earlier version published although it is
 // invalid. It reports whether the error is about one.
-func (d *delivery) leaveOutReferrer(root string, err error) bool {
+func (d *delivery) leaveOutReferrer(target string, err error) bool {
 	record := d.progress.record
-	i := slices.IndexFunc(record.GetReferrers(), func(r *catalogv1.Descriptor) bool { return r.GetDigest() == root })
-	if i < 0 || root == d.wanted.GetTarget().GetDigest() || !source.InvalidContent(err) {
+	i := slices.IndexFunc(record.GetReferrers(), func(r *catalogv1.Descriptor) bool { return r.GetDigest() == target })
+	if i < 0 || target == d.wanted.GetTarget().GetDigest() || !source.InvalidContent(err) {
 		return false
 	}
 
@@ -114,13 +114,13 @@ func (d *delivery) leaveOutReferrer(root string, err error) bool {
 	record.Referrers = slices.Delete(record.Referrers, i, i+1)
 	d.progress.record = record
 
-	d.site.Logger.Warn("a referrer is left out", "ref", d.ref.String(), "digest", root, "error", err)
-	d.site.Events.ReportError("ReferrerLeftOut", d.ref.String(), "referrer "+root+": ", err)
+	d.site.Logger.Warn("a referrer is left out", "ref", d.ref.String(), "digest", target, "error", err)
+	d.site.Events.ReportError("ReferrerLeftOut", d.ref.String(), "referrer "+target+": ", err)
 	return true
 }
 
 // leaveOutWrongSize is leaveOutReferrer for an error about the size of a referrer's blob.
 func (d *delivery) leaveOutWrongSize(err error) bool {
 	var size *causes.SizeError
-	return errors.As(err, &size) && d.leaveOutReferrer(d.rootOf[size.Blob], err)
+	return errors.As(err, &size) && d.leaveOutReferrer(d.targetOf[size.Blob], err)
 }

@@ -91,7 +91,7 @@ func (dr *Deliverer) FinishMove(ctx context.Context, wanted *catalogv1.Record) e
 	if st, err := dr.Refs.Stored(ref); err != nil || st.Intent == "" {
 		return err
 	}
-	if shown, err := dr.Registry.Observe(ctx, ref); err != nil || shown != catalog.TagDigest(wanted) {
+	if served, err := dr.Registry.Observe(ctx, ref); err != nil || served != catalog.TagDigest(wanted) {
 		return cmp.Or(err, causes.ErrChanged)
 	}
 	return dr.Refs.Delivered(wanted, since)

@@ -42,7 +42,7 @@ func (s *Site) sharedBy(repos ...string) (libraries uint64, several bool) {
 }
 
 // Published makes the deltas of a new image that several groups will ask for, so that none of them has to wait.
-func (s *Site) Published(rec *catalogv1.Record, root string) {
+func (s *Site) Published(rec *catalogv1.Record, target string) {
 	if _, several := s.sharedBy(rec.GetRepository()); !several || s.Content.Local.Registry == nil {
 		return
 	}
@@ -51,7 +51,7 @@ func (s *Site) Published(rec *catalogv1.Record, root string) {
 	if len(s.ahead) == maxAhead || s.ctx.Err() != nil {
 		return
 	}
-	s.ahead = append(s.ahead, transfer.Request{Repository: rec.GetRepository(), Tag: rec.GetTag(), Root: root})
+	s.ahead = append(s.ahead, transfer.Request{Repository: rec.GetRepository(), Tag: rec.GetTag(), Root: target})
 	if len(s.ahead) == 1 {
 		s.wg.Go(s.workAhead)
 	}
@@ -78,8 +78,8 @@ func (s *Site) workAhead() {
 
 // isNew reports whether a layer is in no earlier image of its repository, as far as the store knows.
 func (s *Site) isNew(req transfer.Request) bool {
-	return !slices.ContainsFunc(s.catalogImages(req), func(root string) bool {
-		return slices.ContainsFunc(s.imagesOf(root), func(m layerdelta.Image) bool { return slices.Contains(m.Layers, layerOf(req).Blob) })
+	return !slices.ContainsFunc(s.catalogImages(req), func(target string) bool {
+		return slices.ContainsFunc(s.imagesOf(target), func(m layerdelta.Image) bool { return slices.Contains(m.Layers, layerOf(req).Blob) })
 	})
 }
 

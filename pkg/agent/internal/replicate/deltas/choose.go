@@ -54,7 +54,7 @@ func (a *attempt) awaitBase(ctx context.Context, c candidate) bool {
 
 	lastProgress := time.Now()
 	for time.Since(lastProgress) < baseStall && wait.Sleep(ctx, basePoll) {
-		a.restartPatience(0) // the base would cross the link in any case
+		a.restartGrace(0) // the base would cross the link in any case
 		before := flight.Have
 		flight, arriving = a.flightOf(c.Digest)
 		arrived := !arriving || flight.Have == flight.Size

@@ -30,20 +30,20 @@ func (s *Site) earlierLayers(ctx context.Context, req transfer.Request) (found [
 	if at < 0 {
 		return nil
 	}
-	roots := s.catalogImages(req)
-	if roots == nil {
-		roots = s.registryImages(ctx, req)
+	targets := s.catalogImages(req)
+	if targets == nil {
+		targets = s.registryImages(ctx, req)
 	}
 	next, rank := images[at], map[string]int{}
-	for _, root := range roots {
-		olds, _ := layerdelta.Images(root, next.Platform, func(digest string) ([]byte, error) {
+	for _, earlier := range targets {
+		olds, _ := layerdelta.Images(earlier, next.Platform, func(digest string) ([]byte, error) {
 			m, _ := local.ReadManifest(ctx, req.Repository, digest)
 			return m.Content, nil
 		})
 		for _, old := range olds {
 			for i, b := range layerdelta.Candidates(old, next, slices.Index(next.Layers, target)) {
 				if _, seen := rank[b.Digest]; !seen {
-					rank[b.Digest], found = i, append(found, layer{Blob: b, Repository: req.Repository, Root: root})
+					rank[b.Digest], found = i, append(found, layer{Blob: b, Repository: req.Repository, Root: earlier})
 				}
 			}
 		}
@@ -84,8 +84,8 @@ func (s *Site) siblingLayers(req transfer.Request) (found []layer) {
 }
 
 // imagesOf returns the images under a root, as far as the store has their manifests.
-func (s *Site) imagesOf(root string) []layerdelta.Image {
-	images, _ := layerdelta.Images(root, "", func(digest string) ([]byte, error) {
+func (s *Site) imagesOf(target string) []layerdelta.Image {
+	images, _ := layerdelta.Images(target, "", func(digest string) ([]byte, error) {
 		m, _ := s.Content.Local.Store.PeekManifest(digest)
 		return m.Content, nil
 	})
@@ -94,7 +94,7 @@ func (s *Site) imagesOf(root string) []layerdelta.Image {
 
 // catalogImages returns the other published images that this site has of a repository: those of the same tag, and then
 // the newest first.
-func (s *Site) catalogImages(req transfer.Request) (roots []string) {
+func (s *Site) catalogImages(req transfer.Request) (targets []string) {
 	local, snap := s.Content.Local, s.Content.Desired.Catalog()
 	own, _ := snap.Get(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
 	for _, rec := range append([]*catalogv1.Record{own}, recentRecords(snap, req.Repository)...) {
@@ -111,20 +111,20 @@ func (s *Site) catalogImages(req transfer.Request) (roots []string) {
 		for _, digest := range digests {
 			has, _ := local.Store.MayHold(req.Repository, digest)
 			held, _ := local.Registry.HasHold(req.Repository, digest)
-			if digest == req.Root || slices.Contains(roots, digest) || !has && !held && !(rec == own && s.isImported(req.Repository, digest)) {
+			if digest == req.Root || slices.Contains(targets, digest) || !has && !held && !(rec == own && s.isImported(req.Repository, digest)) {
 				continue
 			}
-			if roots = append(roots, digest); len(roots) == maxImages {
-				return roots
+			if targets = append(targets, digest); len(targets) == maxImages {
+				return targets
 			}
 		}
 	}
-	return roots
+	return targets
 }
 
 // isImported reports whether a repository has the top layer of an image without its manifest, as a disk brings it.
-func (s *Site) isImported(repo, root string) bool {
-	return slices.ContainsFunc(s.imagesOf(root), func(m layerdelta.Image) bool {
+func (s *Site) isImported(repo, target string) bool {
+	return slices.ContainsFunc(s.imagesOf(target), func(m layerdelta.Image) bool {
 		has, _ := s.Content.Local.Store.HasBlob(repo, m.Layers[len(m.Layers)-1].Digest)
 		return has
 	})
@@ -160,7 +160,7 @@ func recentRecords(snap *catalog.Snapshot, repo string) (records []*catalogv1.Re
 }
 
 // registryImages returns images that the registry had before its agent: that of the tag, and then the highest versions.
-func (s *Site) registryImages(ctx context.Context, req transfer.Request) (roots []string) {
+func (s *Site) registryImages(ctx context.Context, req transfer.Request) (targets []string) {
 	reg := s.Content.Local.Registry
 	var tags []string
 	for tag, err := range reg.Tags(ctx, req.Repository) {
@@ -176,8 +176,8 @@ func (s *Site) registryImages(ctx context.Context, req transfer.Request) (roots 
 	slices.SortFunc(tags, func(a, b string) int { return tagorder.Compare(b, a) })
 	for _, tag := range append([]string{req.Tag}, tags[:min(len(tags), maxImages)]...) {
 		if d, err := reg.Resolve(ctx, req.Repository, tag); err == nil && d.GetDigest() != req.Root {
-			roots = append(roots, d.GetDigest())
+			targets = append(targets, d.GetDigest())
 		}
 	}
-	return roots
+	return targets
 }

@@ -46,7 +46,7 @@ func (a *attempt) compareEstimates(ctx context.Context, bases []candidate) error
 		if a.isMuchBetter(offer) {
 			a.accept(base, offer)
 			if offer.GetShared() { // other groups need that delta too, so the time to make it does not count
-				a.restartPatience(seconds(offer.GetWaitSeconds()))
+				a.restartGrace(seconds(offer.GetWaitSeconds()))
 			}
 		}
 		if a.hasGoodOffer() || a.searchedLongEnough(began) {
@@ -153,7 +153,7 @@ func (a *attempt) waitUntilOverdue(ctx context.Context, deadline time.Time) bool
 		return ctx.Err() == nil
 	}
 	waiting := wait.Sleep(ctx, max(time.Until(deadline), 0))
-	for waiting && a.facts().patience() > 0 { // the layer may become urgent at any time
+	for waiting && a.facts().graceLeft() > 0 { // the layer may become urgent at any time
 		waiting = wait.Sleep(ctx, minSlack)
 	}
 	return waiting

@@ -25,10 +25,10 @@ const rebuildBackoff = 24 * time.Hour
 type attempt struct {
 	*Site
 	*transfer.Rebuild
-	patientSince time.Time // when the patience began to run
-	libraries    recompress.Set
-	lastRate     atomic.Int64 // see rate
-	early        *earlyBase   // or nil
+	graceStart time.Time // when the patience began to run
+	libraries  recompress.Set
+	lastRate   atomic.Int64 // see rate
+	early      *earlyBase   // or nil
 
 	// Only the attempt writes these, under Site.mu.
 	base    candidate
@@ -41,7 +41,7 @@ func (s *Site) Rebuild(ctx context.Context, r *transfer.Rebuild) error {
 	if s.Config.Delta == "never" || s.Content.Local.Registry == nil || r.Request.Size < layerdelta.LeastLayer {
 		return nil
 	}
-	a, digest := &attempt{Site: s, Rebuild: r, patientSince: time.Now()}, r.Request.Digest
+	a, digest := &attempt{Site: s, Rebuild: r, graceStart: time.Now()}, r.Request.Digest
 	if !s.register(a) {
 		return nil
 	}
@@ -93,7 +93,7 @@ func (s *Site) attemptFor(digest string) *attempt {
 func (a *attempt) facts() facts {
 	f := facts{
 		always: a.always(), rate: a.rate(), limited: a.Limited(), priority: a.Priority(), clientWaits: a.ClientWaits(), overtakes: a.Overtakes(),
-		waited: time.Since(a.patientSince),
+		waited: time.Since(a.graceStart),
 	}
 	f.layer, f.others = a.Left()
 	if a.offer != nil {
@@ -124,8 +124,8 @@ func (a *attempt) isComplete() bool {
 	return own == 0
 }
 
-// restartPatience gives the layer all its patience again, which begins to run after some time.
-func (a *attempt) restartPatience(after time.Duration) { a.patientSince = time.Now().Add(after) }
+// restartGrace gives the layer all its patience again, which begins to run after some time.
+func (a *attempt) restartGrace(after time.Duration) { a.graceStart = time.Now().Add(after) }
 
 // received returns how many bytes of a blob the spool has.
 func (s *Site) received(digest string) int64 {
@@ -248,7 +248,7 @@ func (a *attempt) runUnlessBehind(ctx context.Context, planned time.Duration, st
 		for !a.always() && wait.Sleep(ctx, minSlack/2) {
 			f := a.facts()
 			lag := time.Since(began) - f.transferTime(before-f.layer)
-			if lag > planned+f.slack() && f.patience() == 0 {
+			if lag > planned+f.slack() && f.graceLeft() == 0 {
 				cancel(errBehind)
 			}
 		}

@@ -13,10 +13,10 @@ import (
 
 const (
 	// The bytes of a link cost money if it has a limit, or carries less than slowLink bytes per second. There, an
-	// ordinary layer may arrive up to maxPatience later, if that saves most of its bytes. That is enough for a large delta
+	// ordinary layer may arrive up to maxGrace later, if that saves most of its bytes. That is enough for a large delta
 	// on machines whose other programs use all cores.
-	slowLink    = 50e6 / 8
-	maxPatience = 5 * time.Minute
+	slowLink = 50e6 / 8
+	maxGrace = 5 * time.Minute
 	// Without patience, a delta may take at most maxSlowdown times as long as its layer.
 	maxSlowdown = 1.1
 	// A layer without patience gets no delta if it crosses the link within shortTransfer, or at more than fastLink bytes
@@ -94,7 +94,7 @@ func (f facts) judgeLink() verdict {
 		return takeLayer
 	case f.overtakes && whole < minSlack: // each answer waits behind the backlog, and would take longer than the layer
 		return takeLayer
-	case f.patience() > 0:
+	case f.graceLeft() > 0:
 		return takeDelta
 	case f.rate > fastLink || whole < shortTransfer:
 		return takeLayer
@@ -146,7 +146,7 @@ func (f facts) pays(size int64) bool {
 	takes := f.offer.compute + f.transferTime(size)
 	// While the processors work, the link carries the other blobs.
 	aboutAsSoon := float64(takes) <= maxSlowdown*float64(f.transferTime(f.layer+f.others))
-	worthWaiting := size < f.layer/2 && takes <= f.transferTime(f.layer)+f.patience()
+	worthWaiting := size < f.layer/2 && takes <= f.transferTime(f.layer)+f.graceLeft()
 	return aboutAsSoon || worthWaiting
 }
 
@@ -161,7 +161,7 @@ func (f facts) downloadsDuringSearch(isUpdate func() bool) bool {
 // must save most of the layer's bytes, and the base must come about as soon as the layer would.
 func (f facts) awaitsBase(priority transferv1.Priority, lacks, expectedDelta int64) bool {
 	// On a fast link, a limit justifies this wait only while the layer has patience.
-	bytesMatter := f.always || f.rate < slowLink || f.patience() > 0
+	bytesMatter := f.always || f.rate < slowLink || f.graceLeft() > 0
 	ranksAsHigh := priority >= f.priority
 	if f.clientWaits {
 		ranksAsHigh = priority > f.priority
@@ -170,13 +170,13 @@ func (f facts) awaitsBase(priority transferv1.Priority, lacks, expectedDelta int
 	return bytesMatter && comesAsSoon && expectedDelta < f.layer/2
 }
 
-// patience returns how much later than without a delta the layer may still arrive. Pulls, rollouts and urgent layers have none.
-func (f facts) patience() time.Duration {
+// graceLeft returns how much later than without a delta the layer may still arrive. Pulls, rollouts and urgent layers have none.
+func (f facts) graceLeft() time.Duration {
 	isRolloutOrUrgent := f.priority >= transferv1.Priority_PRIORITY_ROLLOUT
 	if f.clientWaits || isRolloutOrUrgent || f.bytesAreFree() {
 		return 0
 	}
-	return max(maxPatience-f.waited, 0)
+	return max(maxGrace-f.waited, 0)
 }
 
 // bytesAreFree reports whether the time matters more than the bytes on this link.

@@ -21,9 +21,9 @@ const maxSketches = 16384
 // sketches has the layers that this site has seen most recently, each with its sketch if that was needed. The registry
 // need not have them.
 type sketches struct {
-	store   *store.Store
-	logger  *slog.Logger
-	finding wait.Locks // by digest
+	store       *store.Store
+	logger      *slog.Logger
+	lookupLocks wait.Locks // by digest
 
 	mu     sync.Mutex
 	layers lru.Cache[string, *layer] // by digest; nil until the store was read
@@ -69,7 +69,7 @@ func (c *sketches) get(digest string) layerdelta.Sketch {
 
 // obtain returns the sketch of a layer. If there is none, one caller at a time calls find for it.
 func (c *sketches) obtain(ctx context.Context, l layer, find func() (layerdelta.Sketch, error)) (_ layerdelta.Sketch, err error) {
-	done, err := c.finding.Lock(ctx, l.Digest)
+	done, err := c.lookupLocks.Lock(ctx, l.Digest)
 	if err != nil {
 		return nil, err
 	}

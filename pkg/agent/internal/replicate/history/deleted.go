@@ -30,12 +30,12 @@ func (h *History) NoteDeleted(ev registry.Event) {
 
 // DeletionReported reports whether the registry has notified this site that the image of a record was deleted.
 // A notification without a digest counts only if the registry is known to have shown the image.
-func (h *History) DeletionReported(rec *catalogv1.Record, shown bool) bool {
+func (h *History) DeletionReported(rec *catalogv1.Record, wasServed bool) bool {
 	ref, digest := catalog.RefOf(rec), rec.GetTarget().GetDigest()
 	published := rec.GetPublishedAt().AsTime().Add(-causes.MaxClockDifference)
 	for _, key := range []string{ref.String(), ref.Repository + "@" + digest} {
 		d, _ := h.deleted.Peek(key)
-		if (d.Digest == digest || d.Digest == "" && shown) && d.At.After(published) && d.At.After(h.Refs.LastPush(ref).At) {
+		if (d.Digest == digest || d.Digest == "" && wasServed) && d.At.After(published) && d.At.After(h.Refs.LastPush(ref).At) {
 			return true
 		}
 	}
@@ -106,8 +106,8 @@ func (h *History) onlyTag(ctx context.Context, rec *catalogv1.Record) (bool, err
 		if asked++; asked > maxOtherTags {
 			return false, nil
 		}
-		shown, err := h.Registry.Resolve(ctx, repo, tag)
-		if err != nil && !errors.Is(err, registry.ErrNotFound) || shown.GetDigest() == digest {
+		served, err := h.Registry.Resolve(ctx, repo, tag)
+		if err != nil && !errors.Is(err, registry.ErrNotFound) || served.GetDigest() == digest {
 			return false, err
 		}
 	}
@@ -115,10 +115,10 @@ func (h *History) onlyTag(ctx context.Context, rec *catalogv1.Record) (bool, err
 }
 
 // cachedContent returns everything under a manifest, if the store has all manifests.
-func (h *History) cachedContent(ctx context.Context, root *catalogv1.Descriptor) (registry.Closure, bool) {
+func (h *History) cachedContent(ctx context.Context, target *catalogv1.Descriptor) (registry.Closure, bool) {
 	c, err := registry.PlatformSelector{}.Survey(ctx, func(_ context.Context, digest string) (registry.Manifest, error) {
 		m, err := h.Store.Manifest(digest)
 		return registry.Manifest(m), err
-	}, root)
+	}, target)
 	return c, err == nil
 }

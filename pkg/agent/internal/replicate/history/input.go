@@ -39,7 +39,7 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 		in.Place = reconcile.Headquarters
 		in.PublishMatch = desired.Publishable(set.GetPublish(), ref)
 		in.Deletes = set.GetPublish().GetDeletes()
-		in.TheirsShown = h.Refs.WasShown(rec)
+		in.TheirsShown = h.Refs.WasServed(rec)
 		in.Existing = h.isOld(ref, rec, st, observed)
 		h.compareWithRestored(&in, snap, st)
 	}

@@ -94,9 +94,9 @@ func (h *History) Intact(ctx context.Context) (bool, error) {
 		return false, err
 	}
 	defer h.marker.io.Unlock()
-	known, shown, err := h.readMarker(ctx)
-	if err != nil || shown != known.Confirmed {
-		return shown >= known.Intended, err
+	known, served, err := h.readMarker(ctx)
+	if err != nil || served != known.Confirmed {
+		return served >= known.Intended, err
 	}
 	lost, err := h.lostStep(ctx, known)
 	return !lost, err
@@ -109,43 +109,43 @@ func (h *History) HasMarker() bool {
 }
 
 // readMarker returns the counters that this site knows, and the one in the registry; 0: there is no marker.
-func (h *History) readMarker(ctx context.Context) (known Counts, shown uint64, err error) {
+func (h *History) readMarker(ctx context.Context) (known Counts, served uint64, err error) {
 	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil {
 		return known, 0, err
 	}
-	shown, err = h.shownMarker(ctx, known)
+	served, err = h.servedMarker(ctx, known)
 	denied := errors.Is(err, registry.ErrUnauthorized) || errors.Is(err, registry.ErrDenied)
 	if errors.Is(err, registry.ErrNotFound) || denied && known.Confirmed == 0 { // the agent may not put a marker here
 		err = nil
 	}
-	return known, shown, err
+	return known, served, err
 }
 
 // compareMarker is CheckMarker for a caller that holds marker.io.
 func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
-	known, shown, err := h.readMarker(ctx)
+	known, served, err := h.readMarker(ctx)
 	if err != nil {
 		return false, err
 	}
 	next := known
-	next.Confirmed, next.Steps = shown, Steps{}
+	next.Confirmed, next.Steps = served, Steps{}
 	var what string
 	switch {
-	case shown == known.Confirmed:
+	case served == known.Confirmed:
 		if lost, err := h.lostStep(ctx, known); !lost {
 			return false, err
 		}
-		what = fmt.Sprintf("the registry lacks the last change of marker %d: it was restored from a backup", shown)
-	case shown >= known.Intended:
+		what = fmt.Sprintf("the registry lacks the last change of marker %d: it was restored from a backup", served)
+	case served >= known.Intended:
 		// The put before a crash has happened, or this site's data are from a backup. It continues from
 		// there.
-		next.Intended = shown
+		next.Intended = served
 		return false, h.Store.WriteValue(h.MarkerKeyHere(), next)
-	case shown == 0:
+	case served == 0:
 		what = fmt.Sprintf("the registry has lost its marker, which was %d: it was wiped", known.Confirmed)
 	default:
-		what = fmt.Sprintf("the registry shows marker %d, and showed %d: it was restored from a backup", shown, known.Confirmed)
-		next.Removed = min(known.Removed, shown-1)
+		what = fmt.Sprintf("the registry shows marker %d, and showed %d: it was restored from a backup", served, known.Confirmed)
+		next.Removed = min(known.Removed, served-1)
 	}
 	if err := h.setDistrust(Distrust{At: h.Env.Now(), Losses: h.DistrustNow().Losses + 1}); err != nil {
 		return false, err
@@ -162,9 +162,9 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 	return true, h.Store.WriteValue(h.MarkerKeyHere(), next)
 }
 
-// shownMarker returns the counter in the registry. Mostly it is the known one, which the digest shows without
+// servedMarker returns the counter in the registry. Mostly it is the known one, which the digest shows without
 // a read.
-func (h *History) shownMarker(ctx context.Context, known Counts) (uint64, error) {
+func (h *History) servedMarker(ctx context.Context, known Counts) (uint64, error) {
 	tag := registry.MarkerTag(h.Config.Site)
 	if known.Confirmed > 0 {
 		d, err := h.Registry.Resolve(ctx, registry.MarkerRepository, tag)

@@ -72,16 +72,16 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 			} else if stage < refs.Wanted {
 				continue
 			}
-			for _, root := range append([]*registry.Descriptor{t.Descriptor}, t.Referrers...) {
-				keep[root.GetDigest()] = true
+			for _, target := range append([]*registry.Descriptor{t.Descriptor}, t.Referrers...) {
+				keep[target.GetDigest()] = true
 				// If a manifest is not in the cache, either nothing under it was delivered yet, or a tag shows all of it.
-				_ = c.Desired.Platforms.Walk(context.Background(), get, root, add)
+				_ = c.Desired.Platforms.Walk(context.Background(), get, target, add)
 			}
 		}
 	}
-	for _, root := range frozenRoots(snap, repo) {
-		keep[root.GetDigest()] = true
-		_ = c.Desired.Platforms.Walk(context.Background(), get, root, add)
+	for _, target := range frozenTargets(snap, repo) {
+		keep[target.GetDigest()] = true
+		_ = c.Desired.Platforms.Walk(context.Background(), get, target, add)
 	}
 	if held { // a hold that was begun, as during a freeze, has no tag either
 		stored, err := c.Holds(true)
@@ -90,8 +90,8 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 		}
 		for key, state := range stored {
 			if state == local.HoldBegun {
-				root := &registry.Descriptor{Digest: parseHold(key, true).digest}
-				_ = c.Desired.Platforms.Walk(context.Background(), get, root, add)
+				target := &registry.Descriptor{Digest: parseHold(key, true).digest}
+				_ = c.Desired.Platforms.Walk(context.Background(), get, target, add)
 			}
 		}
 	}
@@ -102,19 +102,19 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 	return keep, nil
 }
 
-// frozenRoots returns the images and referrers that headquarters keeps for new machines in frozen groups.
-func frozenRoots(snap *catalog.Snapshot, repo string) (roots []*registry.Descriptor) {
+// frozenTargets returns the images and referrers that headquarters keeps for new machines in frozen groups.
+func frozenTargets(snap *catalog.Snapshot, repo string) (targets []*registry.Descriptor) {
 	if !snap.Founded() || !snap.HasFrozenTags() {
 		return nil
 	}
 	for ref := range snap.Refs(repo) {
 		for _, t := range snap.FrozenContent(ref) {
 			if !snap.Purged(repo, t.Descriptor.GetDigest()) {
-				roots = append(append(roots, t.Descriptor), t.Referrers...)
+				targets = append(append(targets, t.Descriptor), t.Referrers...)
 			}
 		}
 	}
-	return roots
+	return targets
 }
 
 // CollectionReporter returns a function that reports each garbage collection of the embedded registry as

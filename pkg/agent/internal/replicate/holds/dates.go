@@ -78,8 +78,8 @@ func (d *Dates) matters() bool {
 		d.Desired.Catalog().Settings().GetDrift().GetDeleted() == "accept"
 }
 
-// shown returns the latest releases of a repository that this site has put, newest first, and their digests.
-func (d *Dates) shown(repo string) (records []*catalogv1.Record, images []string) {
+// servedReleases returns the latest releases of a repository that this site has put, newest first, and their digests.
+func (d *Dates) servedReleases(repo string) (records []*catalogv1.Record, images []string) {
 	for _, record := range d.Desired.Current(d.Desired.Catalog(), repo).Latest {
 		digest := catalog.ShownBy(record, d.Config.Group)
 		if st, _ := d.Refs.Stored(catalog.RefOf(record)); st.IsOwn(digest) {
@@ -102,7 +102,7 @@ func (d *Dates) BeforePut(ctx context.Context, record *catalogv1.Record) (done f
 	}
 	var o disorder
 	err = d.Registry.Store.ReadValue(dateKeys+repo, &o)
-	records, images := d.shown(repo)
+	records, images := d.servedReleases(repo)
 	live := d.Desired.Current(d.Desired.Catalog(), repo).Live[digest]
 	var undated []string
 	for i, image := range images {
@@ -166,7 +166,7 @@ func (d *Dates) step(ctx context.Context, repo string) (next time.Duration, err 
 	if passed := d.Env.Since(o.LastPut); passed >= 0 && passed < dateStep {
 		return dateStep - passed, nil
 	}
-	records, images := d.shown(repo)
+	records, images := d.servedReleases(repo)
 	i := len(images) - 1
 	for i >= 0 && !slices.Contains(o.Undated, images[i]) {
 		i--
@@ -191,14 +191,14 @@ func (d *Dates) step(ctx context.Context, repo string) (next time.Duration, err 
 
 // redate makes an image the most recently pushed one, if a ref still shows it. It keeps a date tag in between.
 func (d *Dates) redate(ctx context.Context, ref catalog.Ref, digest string) error {
-	if shown, err := d.Registry.Observe(ctx, ref); err != nil || shown != digest {
+	if served, err := d.Registry.Observe(ctx, ref); err != nil || served != digest {
 		return err
 	}
 	repo, tag := ref.Repository, datePrefix+digests.Hex(digest)[:6]
 	next, last := tag+"1", tag+"2"
-	if shown, err := d.Registry.Observe(ctx, catalog.Ref{Repository: repo, Tag: next}); err != nil {
+	if served, err := d.Registry.Observe(ctx, catalog.Ref{Repository: repo, Tag: next}); err != nil {
 		return err
-	} else if shown != "" {
+	} else if served != "" {
 		next, last = last, next
 		// After an attempt that ended between its put and its deletion, this one exists too, and would keep its old time.
 		if err := d.Registry.DeleteTag(ctx, repo, next); err != nil && !errors.Is(err, registry.ErrNotFound) {

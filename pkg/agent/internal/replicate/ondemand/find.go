@@ -15,19 +15,19 @@ import (
 
 // content is a manifest or a blob that a client may get.
 type content struct {
-	record, shown *catalogv1.Record // as the catalog has it, and as this group would show it
-	request       transfer.Request
-	image         image
+	record, projected *catalogv1.Record // as the catalog has it, and as this group would show it
+	request           transfer.Request
+	image             image
 }
 
 // permit returns a record as this group would show it, if a client may get its image on demand now.
-func (s *Site) permit(record *catalogv1.Record) (shown *catalogv1.Record, _ error) {
+func (s *Site) permit(record *catalogv1.Record) (projected *catalogv1.Record, _ error) {
 	snap, ref, now := s.Node.Catalog(), catalog.RefOf(record), s.Env.Now()
-	shown = s.Desired.Project(record)
+	projected = s.Desired.Project(record)
 	availability := desired.OnDemand(snap, record, s.Config.Group, snap.Freezes(now), now)
 	_, listed := snap.Get(ref)
 	// An image that clients already get stays available while a pin delivers it, or a freeze holds back its new signature.
-	isNew := shown.GetDeleted() || s.noteOf(ref).Served != catalog.TagDigest(shown)
+	isNew := projected.GetDeleted() || s.noteOf(ref).Served != catalog.TagDigest(projected)
 	switch {
 	case !s.serves(ref.Repository), availability == desired.Unavailable:
 		return nil, registry.ErrNotFound
@@ -42,7 +42,7 @@ func (s *Site) permit(record *catalogv1.Record) (shown *catalogv1.Record, _ erro
 	case s.Node.CheckRecord(record) != nil:
 		return nil, s.refuse("%s can't verify that headquarters has published the image")
 	}
-	return shown, nil
+	return projected, nil
 }
 
 // find returns what a tag or a digest stands for, and notes its record.
@@ -86,20 +86,20 @@ func (s *Site) findUnder(ctx context.Context, record *catalogv1.Record, digest s
 		return content{}, registry.ErrNotFound
 	}
 	record = s.newest(record)
-	shown, err := s.permit(record)
+	projected, err := s.permit(record)
 	if err != nil {
 		return content{}, err
 	}
-	for _, root := range desired.Roots(shown) {
-		img, err := s.imageOf(ctx, shown, root, s.readManifest)
+	for _, target := range desired.Targets(projected) {
+		img, err := s.imageOf(ctx, projected, target, s.readManifest)
 		if err != nil {
 			return content{}, s.explain(err)
 		}
 		if p, has := img.parts[digest]; has && p.isManifest == isManifest {
-			s.keepNote(record, catalog.TagDigest(shown))
-			request := requestFor(shown, root.GetDigest(), digest)
+			s.keepNote(record, catalog.TagDigest(projected))
+			request := requestFor(projected, target.GetDigest(), digest)
 			request.Size = p.size
-			return content{record: record, shown: shown, request: request, image: img}, nil
+			return content{record: record, projected: projected, request: request, image: img}, nil
 		}
 	}
 	return content{}, registry.ErrNotFound
@@ -119,9 +119,9 @@ func (s *Site) knownImages(ctx context.Context, record *catalogv1.Record) (image
 		m, err := s.Content.Local.Store.PeekManifest(req.Digest)
 		return registry.Manifest(m), err
 	}
-	shown := s.Desired.Project(record)
-	for _, root := range desired.Roots(shown) {
-		if img, err := s.imageOf(ctx, shown, root, cached); err == nil {
+	projected := s.Desired.Project(record)
+	for _, target := range desired.Targets(projected) {
+		if img, err := s.imageOf(ctx, projected, target, cached); err == nil {
 			images = append(images, img)
 		}
 	}
@@ -130,8 +130,8 @@ func (s *Site) knownImages(ctx context.Context, record *catalogv1.Record) (image
 
 // stillPermits returns an error if some content has been purged, rolled back or deleted since it was found.
 func (s *Site) stillPermits(c content) error {
-	shown, err := s.permit(s.newest(c.record))
-	if err != nil || catalog.TagDigest(shown) != catalog.TagDigest(c.shown) {
+	projected, err := s.permit(s.newest(c.record))
+	if err != nil || catalog.TagDigest(projected) != catalog.TagDigest(c.projected) {
 		return s.refuse("%s no longer serves this image on demand")
 	}
 	return nil
@@ -149,15 +149,15 @@ type part struct {
 }
 
 func (s *Site) imageOf(
-	ctx context.Context, shown *catalogv1.Record, root *catalogv1.Descriptor,
+	ctx context.Context, projected *catalogv1.Record, target *catalogv1.Descriptor,
 	read func(context.Context, transfer.Request) (registry.Manifest, error),
 ) (image, error) {
-	if img, known := s.images.Get(root.GetDigest()); known {
+	if img, known := s.images.Get(target.GetDigest()); known {
 		return img, nil
 	}
 	closure, err := s.Desired.Platforms.Survey(ctx, func(ctx context.Context, digest string) (registry.Manifest, error) {
-		return read(ctx, requestFor(shown, root.GetDigest(), digest))
-	}, root)
+		return read(ctx, requestFor(projected, target.GetDigest(), digest))
+	}, target)
 	if err != nil {
 		return image{}, err
 	}
@@ -169,7 +169,7 @@ func (s *Site) imageOf(
 	for _, m := range closure.Manifests {
 		img.parts[m.Digest] = part{isManifest: true}
 	}
-	s.images.Add(root.GetDigest(), img)
+	s.images.Add(target.GetDigest(), img)
 	return img, nil
 }
 
@@ -179,8 +179,8 @@ func (s *Site) readManifest(ctx context.Context, req transfer.Request) (registry
 	return registry.Manifest(m), err
 }
 
-func requestFor(shown *catalogv1.Record, root, digest string) transfer.Request {
+func requestFor(projected *catalogv1.Record, target, digest string) transfer.Request {
 	return transfer.Request{
-		Repository: shown.GetRepository(), Tag: shown.GetTag(), Revision: shown.GetRevision(), Root: root, Digest: digest,
+		Repository: projected.GetRepository(), Tag: projected.GetTag(), Revision: projected.GetRevision(), Root: target, Digest: digest,
 	}
 }

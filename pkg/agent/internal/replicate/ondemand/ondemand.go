@@ -220,8 +220,8 @@ func (s *Site) attachment(ctx context.Context, repo, tag string) (registry.Manif
 		return s.manifest(ctx, repo, tag)
 	}
 	var referrers []registry.Manifest
-	for _, d := range found.shown.GetReferrers() {
-		m, err := s.readManifest(ctx, requestFor(found.shown, d.GetDigest(), d.GetDigest()))
+	for _, d := range found.projected.GetReferrers() {
+		m, err := s.readManifest(ctx, requestFor(found.projected, d.GetDigest(), d.GetDigest()))
 		if err != nil {
 			return m, s.explain(err)
 		}
@@ -249,9 +249,9 @@ func (s *Site) Blob(ctx context.Context, nameHere, digest string) (io.ReadSeekCl
 	if !known || !s.fetches.started() {
 		return nil, registry.ErrNotFound
 	}
-	finding, cancel := s.withFindTime(ctx)
+	findCtx, cancel := s.withFindTime(ctx)
 	defer cancel()
-	found, err := s.find(finding, repo, digest, false)
+	found, err := s.find(findCtx, repo, digest, false)
 	if err != nil {
 		s.countFailure(err)
 		return nil, err
@@ -263,7 +263,7 @@ func (s *Site) Blob(ctx context.Context, nameHere, digest string) (io.ReadSeekCl
 	blob, err := s.open(ctx, found)
 	if err != nil {
 		miss := s.explain(err)
-		s.countMiss(name{repo, found.shown.GetTag()})
+		s.countMiss(name{repo, found.projected.GetTag()})
 		s.countFailure(miss)
 		return nil, miss
 	}

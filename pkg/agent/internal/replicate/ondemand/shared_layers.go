@@ -12,14 +12,14 @@ import (
 // cacheSharedLayers copies the blobs of an image that only the registry has, in the background. Requests for blobs call it, and
 // those for manifests do not, so that clients which poll evict nothing.
 func (s *Site) cacheSharedLayers(c content) {
-	root := c.request.Root
-	if _, isRunning := s.copying.LoadOrStore(root, true); isRunning {
+	target := c.request.Root
+	if _, isRunning := s.copying.LoadOrStore(target, true); isRunning {
 		return
 	}
 	s.fetches.background(func(ctx context.Context) {
-		defer s.copying.Delete(root)
+		defer s.copying.Delete(target)
 		if err := s.copySharedLayers(ctx, c); err != nil {
-			s.Logger.Debug("the shared layers of an image on demand are not cached", "digest", root, "error", err)
+			s.Logger.Debug("the shared layers of an image on demand are not cached", "digest", target, "error", err)
 		}
 	})
 }

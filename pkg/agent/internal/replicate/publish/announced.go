@@ -38,11 +38,11 @@ type Announcement struct {
 	noted   time.Time // when the notification came
 	Checks  int       // done so far
 	Seen    bool      // the registry has answered since
-	shown   string    // the digest that it showed then
+	served  string    // the digest that it showed then
 }
 
-// shownBy reports whether a registry that shows a digest, or nothing, shows the change.
-func (n Announcement) shownBy(digest string) bool {
+// isReflectedBy reports whether a registry that shows a digest, or nothing, shows the change.
+func (n Announcement) isReflectedBy(digest string) bool {
 	switch {
 	case n.Deleted:
 		return digest == "" || n.Digest != "" && digest != n.Digest
@@ -97,21 +97,21 @@ func (s *announced) forget(k queue.Key) {
 // of digest.
 func (s *announced) Expects(k queue.Key, digest string) bool {
 	n, ok := s.Get(k)
-	return ok && !n.Deleted && n.Checks < earlyChecks && !n.shownBy(digest)
+	return ok && !n.Deleted && n.Checks < earlyChecks && !n.isReflectedBy(digest)
 }
 
-// NoteShown notes what the registry showed to a worker at a time. If it showed the change, the worker acts on
+// NoteServed notes what the registry showed to a worker at a time. If it showed the change, the worker acts on
 // it, so the announcement is forgotten.
-func (s *announced) NoteShown(k queue.Key, digest string, asked time.Time) {
+func (s *announced) NoteServed(k queue.Key, digest string, asked time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n, ok := s.of[k]
 	switch {
 	case !ok || asked.Before(n.noted):
-	case n.shownBy(digest):
+	case n.isReflectedBy(digest):
 		delete(s.of, k)
 	default:
-		n.Seen, n.shown = true, digest
+		n.Seen, n.served = true, digest
 		s.of[k] = n
 	}
 }
@@ -132,15 +132,15 @@ func (s *announced) noteCheck(
 	work = n.Checks == earlyChecks // what the registry shows now is taken as it is
 	if err == nil {
 		// The announcement stays until a worker has seen the change: another replica may answer the worker.
-		work = work || n.shownBy(digest) || n.Seen && n.shown != digest
-		n.Seen, n.shown = true, digest
+		work = work || n.isReflectedBy(digest) || n.Seen && n.served != digest
+		n.Seen, n.served = true, digest
 	}
 	_, fallback := registry.IsFallbackTag(k.Tag)
 	if age := time.Since(n.noted); n.Checks >= MaxChecks && missing && age < checkLateFor {
 		s.of[k] = n
 		return work || err != nil && n.Checks == MaxChecks, max(age/4, registry.RetryAfter(err))
 	}
-	if n.Checks >= MaxChecks || fallback && err == nil && n.shownBy(digest) {
+	if n.Checks >= MaxChecks || fallback && err == nil && n.isReflectedBy(digest) {
 		delete(s.of, k)
 		return work || err != nil, 0 // a worker retries until the registry answers
 	}

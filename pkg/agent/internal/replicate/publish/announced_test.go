@@ -56,7 +56,7 @@ func TestAnnouncedChecks(t *testing.T) {
 				if !s.Note(k, Announcement{Digest: pushed, At: start}) || !s.Expects(k, was) {
 					t.Fatal("it is not remembered")
 				}
-				s.NoteShown(k, was, start)
+				s.NoteServed(k, was, start)
 				var works []time.Duration
 				checks := 0
 				for wait := FirstCheck; wait > 0; checks++ {
@@ -70,7 +70,7 @@ func TestAnnouncedChecks(t *testing.T) {
 					if work, wait = s.noteCheck(k, n, digest, err, false); work {
 						works = append(works, time.Since(start))
 						if tt.looks {
-							s.NoteShown(k, digest, time.Now())
+							s.NoteServed(k, digest, time.Now())
 						}
 					}
 				}
@@ -94,7 +94,7 @@ func TestAnnouncedIsBounded(t *testing.T) {
 	if s.Note(k, Announcement{Digest: "sha256:a", At: now.Add(-time.Second)}) {
 		t.Error("an older one took its place")
 	}
-	s.NoteShown(k, "sha256:b", now.Add(-time.Minute))
+	s.NoteServed(k, "sha256:b", now.Add(-time.Minute))
 	if _, ok := s.Get(k); !ok {
 		t.Error("an answer from before the announcement served it")
 	}

@@ -74,7 +74,7 @@ func (p *Publisher) CheckChange(ctx context.Context, k queue.Key) (again time.Du
 func (p *Publisher) stillExpected(k queue.Key, n Announcement, digest string) bool {
 	ref := catalog.Ref{Repository: k.Repository, Tag: k.Tag}
 	switch {
-	case !p.Config.Headquarters(), k.Tag == "", n.Deleted, n.Digest == "", n.shownBy(digest),
+	case !p.Config.Headquarters(), k.Tag == "", n.Deleted, n.Digest == "", n.isReflectedBy(digest),
 		!p.Desired.Publishes(ref):
 		return false
 	}

@@ -33,7 +33,7 @@ func (p *Publisher) RecoverOverwritten(
 			return false, err
 		}
 		p.Refs.ForgetPush(ref, push.Digest)
-		p.Announced.NoteShown(queue.KeyOf(ref), push.Digest, time.Now()) // or it would be reported as unpublished
+		p.Announced.NoteServed(queue.KeyOf(ref), push.Digest, time.Now()) // or it would be reported as unpublished
 	}
 	return false, nil
 }

@@ -26,7 +26,7 @@ func (p *Publisher) ManifestPushed(ctx context.Context, repo, digest string) err
 	if err != nil && !errors.Is(err, registry.ErrUnsupported) {
 		return err
 	}
-	p.Announced.NoteShown(queue.Key{Repository: repo, Digest: digest}, digest, asked)
+	p.Announced.NoteServed(queue.Key{Repository: repo, Digest: digest}, digest, asked)
 	if err != nil {
 		return nil
 	}

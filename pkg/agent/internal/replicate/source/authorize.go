@@ -68,19 +68,19 @@ func (srv *Server) Authorize(
 			return srv.manifestFor(ctx, c, p, digest)
 		}
 	}
-	root := cmp.Or(srv.recent.rootOf(rec, p.GetRoot()), frozenRoot(snap, ref, p.GetRoot()))
+	target := cmp.Or(srv.recent.targetOf(rec, p.GetRoot()), frozenTarget(snap, ref, p.GetRoot()))
 	// Only frozen groups and other masters fetch former images.
 	isMaster := sameGroup && srv.Config.Headquarters()
-	if root == nil && (isMaster || srv.hasFreezes(snap)) {
+	if target == nil && (isMaster || srv.hasFreezes(snap)) {
 		var err error
-		if root, err = srv.formerReferrer(ctx, snap, rec, p.GetRoot(), elsewhere); err != nil {
+		if target, err = srv.formerReferrer(ctx, snap, rec, p.GetRoot(), elsewhere); err != nil {
 			return err
 		}
 	}
-	if root == nil {
+	if target == nil {
 		return fmt.Errorf("%w: %s was never under %s", transfer.ErrDenied, p.GetRoot(), ref)
 	}
-	return srv.checkUnder(ctx, ref, root, digests, elsewhere)
+	return srv.checkUnder(ctx, ref, target, digests, elsewhere)
 }
 
 // InScope reports whether this group, or one below it, may read a repository here.
@@ -91,33 +91,33 @@ func (srv *Server) InScope(snap *catalog.Snapshot, group, repo string) bool {
 
 // IsPartOf reports whether a blob lies under an image that this site has in a repository, or holds for it. The image need
 // not be published.
-func (srv *Server) IsPartOf(ctx context.Context, repo, root, digest string) bool {
-	if held, _ := srv.Local.Registry.HasHold(repo, root); !held {
-		if _, err := srv.Local.Registry.Resolve(ctx, repo, root); err != nil {
+func (srv *Server) IsPartOf(ctx context.Context, repo, target, digest string) bool {
+	if held, _ := srv.Local.Registry.HasHold(repo, target); !held {
+		if _, err := srv.Local.Registry.Resolve(ctx, repo, target); err != nil {
 			return false
 		}
 	}
-	return srv.checkUnder(ctx, catalog.Ref{Repository: repo}, &catalogv1.Descriptor{Digest: root}, []string{digest}, nil) == nil
+	return srv.checkUnder(ctx, catalog.Ref{Repository: repo}, &catalogv1.Descriptor{Digest: target}, []string{digest}, nil) == nil
 }
 
 // checkUnder returns an error unless all digests lie under a root of a record. Manifests that are not here are read
 // through elsewhere, if it is set.
 func (srv *Server) checkUnder(
-	ctx context.Context, ref catalog.Ref, root *catalogv1.Descriptor, digests []string, elsewhere findManifest,
+	ctx context.Context, ref catalog.Ref, target *catalogv1.Descriptor, digests []string, elsewhere findManifest,
 ) error {
-	if srv.Node.Catalog().Purged(ref.Repository, root.GetDigest()) {
-		return fmt.Errorf("%w: %s was purged", transfer.ErrDenied, root.GetDigest())
+	if srv.Node.Catalog().Purged(ref.Repository, target.GetDigest()) {
+		return fmt.Errorf("%w: %s was purged", transfer.ErrDenied, target.GetDigest())
 	}
-	set, err := srv.Local.closureWith(ctx, digests, root, func(ctx context.Context, d string) (registry.Manifest, error) {
+	set, err := srv.Local.closureWith(ctx, digests, target, func(ctx context.Context, d string) (registry.Manifest, error) {
 		m, err := srv.manifestOr(ctx, ref.Repository, d, elsewhere)
 		return registry.Manifest(m), err
 	})
 	if err != nil {
-		return fmt.Errorf("%w: reading what is under %s: %w", transfer.ErrUnavailable, root.GetDigest(), err)
+		return fmt.Errorf("%w: reading what is under %s: %w", transfer.ErrUnavailable, target.GetDigest(), err)
 	}
 	for _, d := range digests {
 		if !set.has(d) {
-			return fmt.Errorf("%w: %s is not under %s of %s", transfer.ErrDenied, d, root.GetDigest(), ref)
+			return fmt.Errorf("%w: %s is not under %s of %s", transfer.ErrDenied, d, target.GetDigest(), ref)
 		}
 	}
 	return nil
@@ -151,9 +151,9 @@ func (srv *Server) waitForRevision(
 	}
 }
 
-// rootOf returns the root of a record with a digest. Former targets count, too.
-func rootOf(rec *catalogv1.Record, digest string) *catalogv1.Descriptor {
-	for _, d := range desired.Roots(rec) {
+// targetOf returns the root of a record with a digest. Former targets count, too.
+func targetOf(rec *catalogv1.Record, digest string) *catalogv1.Descriptor {
+	for _, d := range desired.Targets(rec) {
 		if d.GetDigest() == digest {
 			return d
 		}
@@ -166,11 +166,11 @@ func rootOf(rec *catalogv1.Record, digest string) *catalogv1.Descriptor {
 	return nil
 }
 
-// frozenRoot is rootOf for the replaced records that frozen groups still show.
-func frozenRoot(snap *catalog.Snapshot, ref catalog.Ref, digest string) *catalogv1.Descriptor {
+// frozenTarget is targetOf for the replaced records that frozen groups still show.
+func frozenTarget(snap *catalog.Snapshot, ref catalog.Ref, digest string) *catalogv1.Descriptor {
 	for _, rec := range snap.FormerRecords(ref) {
-		if root := rootOf(rec, digest); root != nil {
-			return root
+		if target := targetOf(rec, digest); target != nil {
+			return target
 		}
 	}
 	return nil
@@ -182,11 +182,11 @@ func frozenRoot(snap *catalog.Snapshot, ref catalog.Ref, digest string) *catalog
 func (srv *Server) authorizeAbove(ctx context.Context, p *transferv1.Purpose, digests ...string) error {
 	ref := refOf(p)
 	rec, ok := srv.Node.Catalog().Get(ref)
-	root := cmp.Or(rootOf(rec, p.GetRoot()), frozenRoot(srv.Node.Catalog(), ref, p.GetRoot()))
-	if !ok || root == nil {
+	target := cmp.Or(targetOf(rec, p.GetRoot()), frozenTarget(srv.Node.Catalog(), ref, p.GetRoot()))
+	if !ok || target == nil {
 		return fmt.Errorf("%w: %s under %s", transfer.ErrNotFound, p.GetRoot(), ref)
 	}
-	return srv.checkUnder(ctx, ref, root, digests, func(ctx context.Context, digest string) (store.Manifest, error) {
+	return srv.checkUnder(ctx, ref, target, digests, func(ctx context.Context, digest string) (store.Manifest, error) {
 		return srv.nearbyManifest(ctx, p, digest)
 	})
 }

@@ -31,40 +31,40 @@ type closures struct {
 // maxClosureDigests bounds the digests in closures.
 const maxClosureDigests = 500_000
 
-func (c *closures) get(root string) Closure {
+func (c *closures) get(target string) Closure {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.sets[root]
+	return c.sets[target]
 }
 
 // Put adds the closure of a root. A nil closure is read again when it is needed.
-func (c *closures) Put(root string, set Closure) {
+func (c *closures) Put(target string, set Closure) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.sets == nil || c.count+len(set) > maxClosureDigests {
 		c.sets, c.count = map[string]Closure{}, 0
 	}
-	c.sets[root] = set
+	c.sets[target] = set
 	c.count += len(set)
 }
 
 // Closure returns the closure of a root for the platforms that this site subscribes to. It reads manifests
 // with get.
-func (l *Local) Closure(ctx context.Context, root *catalogv1.Descriptor, get registry.GetFunc) (Closure, error) {
-	return l.closureFor(ctx, l.Platforms, root, get)
+func (l *Local) Closure(ctx context.Context, target *catalogv1.Descriptor, get registry.GetFunc) (Closure, error) {
+	return l.closureFor(ctx, l.Platforms, target, get)
 }
 
-func closureKey(p registry.PlatformSelector, root string) string {
+func closureKey(p registry.PlatformSelector, target string) string {
 	if p.All() {
-		return root
+		return target
 	}
-	return root + " for " + p.String()
+	return target + " for " + p.String()
 }
 
 func (l *Local) closureFor(
-	ctx context.Context, p registry.PlatformSelector, root *catalogv1.Descriptor, get registry.GetFunc,
+	ctx context.Context, p registry.PlatformSelector, target *catalogv1.Descriptor, get registry.GetFunc,
 ) (Closure, error) {
-	key := closureKey(p, root.GetDigest())
+	key := closureKey(p, target.GetDigest())
 	if set := l.Closures.get(key); set != nil {
 		return set, nil
 	}
@@ -76,7 +76,7 @@ func (l *Local) closureFor(
 			names = append(names, long, half)
 		}
 		return m, err
-	}, root)
+	}, target)
 	if err != nil {
 		return nil, err
 	}
@@ -101,11 +101,11 @@ func (l *Local) IsUnder(ctx context.Context, rec *catalogv1.Record, digest strin
 		m, err := l.ReadManifest(ctx, rec.GetRepository(), d)
 		return registry.Manifest(m), err
 	}
-	for _, root := range desired.Roots(rec) {
-		if root.GetDigest() == digest {
+	for _, target := range desired.Targets(rec) {
+		if target.GetDigest() == digest {
 			return true
 		}
-		if set, err := l.Closure(ctx, root, get); err == nil && set.has(digest) {
+		if set, err := l.Closure(ctx, target, get); err == nil && set.has(digest) {
 			return true
 		}
 	}
@@ -136,9 +136,9 @@ func closureBytes(c registry.Closure) int64 {
 }
 
 // isLayer reports whether a digest under a root is known to be a blob.
-func (l *Local) isLayer(root, digest string) bool {
+func (l *Local) isLayer(target, digest string) bool {
 	for _, p := range []registry.PlatformSelector{{}, l.Platforms} {
-		if set := l.Closures.get(closureKey(p, root)); set.has(digest) {
+		if set := l.Closures.get(closureKey(p, target)); set.has(digest) {
 			return !set[digest]
 		}
 	}
@@ -148,23 +148,23 @@ func (l *Local) isLayer(root, digest string) bool {
 // closureWith returns a closure of a root that has the digests, if they lie under it. It prefers the one for
 // this site's platforms, which needs fewer manifests.
 func (l *Local) closureWith(
-	ctx context.Context, digests []string, root *catalogv1.Descriptor, get registry.GetFunc,
+	ctx context.Context, digests []string, target *catalogv1.Descriptor, get registry.GetFunc,
 ) (Closure, error) {
 	if !l.Platforms.All() {
-		set, err := l.Closure(ctx, root, get)
+		set, err := l.Closure(ctx, target, get)
 		if err == nil && !slices.ContainsFunc(digests, func(d string) bool { return !set.has(d) }) {
 			return set, nil
 		}
 	}
-	return l.closureFor(ctx, registry.PlatformSelector{}, root, get)
+	return l.closureFor(ctx, registry.PlatformSelector{}, target, get)
 }
 
 // Survey returns everything under a root; nothing if the manifests are not here.
-func (l *Local) Survey(ctx context.Context, repo string, root *catalogv1.Descriptor) registry.Closure {
+func (l *Local) Survey(ctx context.Context, repo string, target *catalogv1.Descriptor) registry.Closure {
 	c, err := registry.PlatformSelector{}.Survey(ctx, func(ctx context.Context, digest string) (registry.Manifest, error) {
 		m, err := l.ReadManifest(ctx, repo, digest)
 		return registry.Manifest(m), err
-	}, root)
+	}, target)
 	if err != nil {
 		return registry.Closure{}
 	}
@@ -172,8 +172,8 @@ func (l *Local) Survey(ctx context.Context, repo string, root *catalogv1.Descrip
 }
 
 // ContentSize returns the size of everything under a root, and of its largest blob; 0 if the manifests are not here.
-func (l *Local) ContentSize(ctx context.Context, repo string, root *catalogv1.Descriptor) (bytes, largest int64) {
-	c := l.Survey(ctx, repo, root)
+func (l *Local) ContentSize(ctx context.Context, repo string, target *catalogv1.Descriptor) (bytes, largest int64) {
+	c := l.Survey(ctx, repo, target)
 	for _, b := range c.Blobs {
 		largest = max(largest, b.GetSize())
 	}

@@ -123,8 +123,8 @@ func (m Manifests) Closure(rec *catalogv1.Record) []*transferv1.Manifest {
 		out = append(out, &transferv1.Manifest{MediaType: m.MediaType, Digest: m.Digest, Content: m.Content})
 		return nil
 	}
-	for _, root := range desired.Roots(rec) {
-		_ = registry.Walk(context.Background(), get, root, add)
+	for _, target := range desired.Targets(rec) {
+		_ = registry.Walk(context.Background(), get, target, add)
 	}
 	return out
 }

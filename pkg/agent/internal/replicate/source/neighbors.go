@@ -63,7 +63,7 @@ func (n *Neighbors) Sources(ctx context.Context, req transfer.Request) ([]transf
 	}
 	if !roster.IsCarrier || n.Config.Headquarters() {
 		if n.Config.Headquarters() {
-			members = rootLast(members, roster.Root)
+			members = leaderLast(members, roster.Root)
 		}
 		if len(members) == 0 && n.Config.Headquarters() && !n.hasOtherRegistry() {
 			return nil, fmt.Errorf("group %s: %w", n.Config.Group, causes.ErrAlone)
@@ -96,9 +96,9 @@ func (n *Neighbors) Sources(ctx context.Context, req transfer.Request) ([]transf
 	return append(whole, upstream...), nil
 }
 
-// rootLast moves headquarters' root to the end. It alone has tunnels, so it can also fetch from groups below.
-func rootLast(members []transfer.Source, root string) []transfer.Source {
-	i := slices.IndexFunc(members, func(s transfer.Source) bool { return s.Site == root })
+// leaderLast moves headquarters' root to the end. It alone has tunnels, so it can also fetch from groups below.
+func leaderLast(members []transfer.Source, leader string) []transfer.Source {
+	i := slices.IndexFunc(members, func(s transfer.Source) bool { return s.Site == leader })
 	if i < 0 {
 		return members
 	}

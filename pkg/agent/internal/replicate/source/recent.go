@@ -9,33 +9,33 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// maxRecentRoots bounds recentRoots.
-const maxRecentRoots = 1024
+// maxRecentTargets bounds recentTargets.
+const maxRecentTargets = 1024
 
-// recentRoots remembers the images that other sites have read last. A record names only its last ten images, and a tag
+// recentTargets remembers the images that other sites have read last. A record names only its last ten images, and a tag
 // can move more often than that while one image crosses a slow link. The zero value is ready to use.
-type recentRoots struct {
-	mu    sync.Mutex
-	roots lru.Cache[string, struct{}] // by ref and digest
+type recentTargets struct {
+	mu      sync.Mutex
+	targets lru.Cache[string, struct{}] // by ref and digest
 }
 
-// rootOf is the function rootOf, but also finds a former target that has left the history while it was being read.
-func (r *recentRoots) rootOf(rec *catalogv1.Record, digest string) *catalogv1.Descriptor {
-	root := rootOf(rec, digest)
+// targetOf is the function targetOf, but also finds a former target that has left the history while it was being read.
+func (r *recentTargets) targetOf(rec *catalogv1.Record, digest string) *catalogv1.Descriptor {
+	target := targetOf(rec, digest)
 	if rec == nil || catalog.Tombstone(rec) {
-		return root
+		return target
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.roots == nil {
-		r.roots = lru.NewUnlocked[string, struct{}](maxRecentRoots, nil)
+	if r.targets == nil {
+		r.targets = lru.NewUnlocked[string, struct{}](maxRecentTargets, nil)
 	}
 	key := catalog.RefOf(rec).String() + "@" + digest
-	if root == nil && catalog.HistoryFull(rec) && r.roots.Contains(key) {
-		root = &catalogv1.Descriptor{Digest: digest}
+	if target == nil && catalog.HistoryFull(rec) && r.targets.Contains(key) {
+		target = &catalogv1.Descriptor{Digest: digest}
 	}
-	if root != nil {
-		r.roots.Add(key, struct{}{})
+	if target != nil {
+		r.targets.Add(key, struct{}{})
 	}
-	return root
+	return target
 }

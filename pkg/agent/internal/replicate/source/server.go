@@ -23,7 +23,7 @@ type Server struct {
 	*Sites
 	Desired *desired.View
 
-	recent recentRoots
+	recent recentTargets
 }
 
 // Transfer returns the gRPC server. It completes cfg with the spool and with this server's methods.

@@ -152,9 +152,9 @@ func (s *Sweeper) compareSettings() {
 
 // judged reports whether it is known what fanout would do about a tag in shadow mode, given what the registry lists for it
 // now. A change of the record brings the ref into the queue by itself.
-func (s *Sweeper) judged(ref catalog.Ref, shown string) bool {
+func (s *Sweeper) judged(ref catalog.Ref, served string) bool {
 	p := s.Refs.Pending(ref)
-	return s.depth == regular && s.Changes.same && s.Desired.Shadows(ref.Repository) && p.GetState() == refs.Accepted && p.GetDigest() == shown && !s.Judge.Waits(ref)
+	return s.depth == regular && s.Changes.same && s.Desired.Shadows(ref.Repository) && p.GetState() == refs.Accepted && p.GetDigest() == served && !s.Judge.Waits(ref)
 }
 
 // repositoryUnchanged sweeps a repository that has not changed: only refs that wait for something go into the

@@ -25,7 +25,7 @@ import (
 
 // Judge knows what a worker would do for a ref. *keeper.Keeper implements it.
 type Judge interface {
-	Agrees(ref catalog.Ref, shown string) (bool, error)
+	Agrees(ref catalog.Ref, served string) (bool, error)
 	Waits(catalog.Ref) bool
 	NoteMissing(catalog.Ref)
 	Index(context.Context, catalog.Ref)

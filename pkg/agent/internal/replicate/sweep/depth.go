@@ -86,13 +86,13 @@ var sumSeed = maphash.MakeSeed()
 // compare compares the names in a list of tags with the catalog. It decodes no record, and reads no stored state.
 func (s *Sweeper) compare(repo string, tags map[string]string) listing {
 	type entry struct {
-		tag, shown string
-		revision   uint64
+		tag, served string
+		revision    uint64
 	}
-	l, shown := listing{tags: tags, known: make(map[string]bool, len(tags))}, 0
+	l, served := listing{tags: tags, known: make(map[string]bool, len(tags))}, 0
 	for tag, digest := range tags {
-		if l.sum += maphash.Comparable(sumSeed, entry{tag: tag, shown: digest}); digest != "" {
-			shown++
+		if l.sum += maphash.Comparable(sumSeed, entry{tag: tag, served: digest}); digest != "" {
+			served++
 		}
 	}
 	for ref, revision := range s.Desired.Catalog().Refs(repo) {
@@ -105,7 +105,7 @@ func (s *Sweeper) compare(repo string, tags map[string]string) listing {
 	}
 	l.size = len(tags) + l.differ
 	l.differ = l.size - len(l.known)
-	s.share.Tags += len(tags) - shown + shown*wholeCost/ReferrersEvery // a listed digest leaves only the referrers
+	s.share.Tags += len(tags) - served + served*wholeCost/ReferrersEvery // a listed digest leaves only the referrers
 	was, known := s.calm[repo]
 	l.calm = known && was == l.sum && tags != nil && s.depth == regular && !s.busy[repo] &&
 		!s.Changes.rereads(repo, s.number)

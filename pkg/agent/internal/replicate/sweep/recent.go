@@ -105,7 +105,7 @@ func (s *Sweeper) queueChanged(ctx context.Context, name string) (requests int, 
 	}
 	tags, err := s.Registry.TagDigests(ctx, repo)
 	requests = 2 + len(tags)/100
-	for tag, shown := range tags {
+	for tag, served := range tags {
 		ref := catalog.Ref{Repository: repo, Tag: tag}
 		if _, fallback := registry.IsFallbackTag(tag); fallback || !s.Desired.Publishes(ref) {
 			continue
@@ -115,7 +115,7 @@ func (s *Sweeper) queueChanged(ctx context.Context, name string) (requests int, 
 			return requests, err
 		}
 		_, rec := s.Desired.Record(ref)
-		differs := shown != "" && shown != st.Base && shown != catalog.TagDigest(rec)
+		differs := served != "" && served != st.Base && served != catalog.TagDigest(rec)
 		if isNew := st.Base == "" && catalog.TagDigest(rec) == ""; !st.Existing && (isNew || differs) {
 			requests++
 			s.Queue.AddUnlessWaiting(queue.KeyOf(ref))

@@ -35,16 +35,16 @@ func (s *Sweeper) causeOf(ctx context.Context, rec *catalogv1.Record, tags, inde
 		return queue.SweptWhole
 	}
 	ref := catalog.RefOf(rec)
-	shown := s.indexesUnder(ctx, rec, indexes)
+	served := s.indexesUnder(ctx, rec, indexes)
 	if s.probeReferrersAPI(ctx, rec); !s.referrersAPI && len(rec.GetReferrers()) > 0 {
-		shown += " signed" // so the loss of all fallback tags is a change, also after a start
+		served += " signed" // so the loss of all fallback tags is a change, also after a start
 	}
 	last, _ := s.referrers.Get(ref)
-	if s.referrers.Remove(ref); shown != "" {
-		s.referrers.Add(ref, shown)
+	if s.referrers.Remove(ref); served != "" {
+		s.referrers.Add(ref, served)
 	}
-	changed := last != shown || rec.GetRevision() > s.recent
-	if s.referrersAPI && (s.depth != regular || changed || s.hasTurn(ref)) || changed && shown != "" {
+	changed := last != served || rec.GetRevision() > s.recent
+	if s.referrersAPI && (s.depth != regular || changed || s.hasTurn(ref)) || changed && served != "" {
 		return queue.SweptWhole
 	}
 	return queue.Swept
@@ -68,18 +68,18 @@ func (s *Sweeper) indexesUnder(ctx context.Context, rec *catalogv1.Record, index
 	}
 	var found []string
 	add := func(subject string) {
-		if shown := indexes[subject]; shown != "" {
-			found = append(found, subject+"="+shown)
+		if served := indexes[subject]; served != "" {
+			found = append(found, subject+"="+served)
 		}
 	}
 	get := func(ctx context.Context, d string) (registry.Manifest, error) {
 		m, err := s.Content.ReadManifest(ctx, rec.GetRepository(), d)
 		return registry.Manifest(m), err
 	}
-	for _, root := range desired.Roots(rec) {
-		set, err := s.Content.Closure(ctx, root, get)
+	for _, target := range desired.Targets(rec) {
+		set, err := s.Content.Closure(ctx, target, get)
 		if err != nil {
-			add(root.GetDigest()) // what is under it is not known here
+			add(target.GetDigest()) // what is under it is not known here
 			continue
 		}
 		for digest := range set {

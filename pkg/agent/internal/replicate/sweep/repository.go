@@ -118,7 +118,7 @@ func (s *Sweeper) readTags(ctx context.Context, repo string) (map[string]string,
 // digest that each fallback tag shows, by subject. One that can't be read delays no other.
 func (s *Sweeper) sweepTags(ctx context.Context, repo string, tags map[string]string) (indexes map[string]string, failed error) {
 	indexes = map[string]string{}
-	for tag, shown := range tags {
+	for tag, served := range tags {
 		ref := catalog.Ref{Repository: repo, Tag: tag}
 		if s.first {
 			s.Judge.Index(ctx, ref)
@@ -128,13 +128,13 @@ func (s *Sweeper) sweepTags(ctx context.Context, repo string, tags map[string]st
 			continue
 		}
 		if registry.IsHoldTag(tag) {
-			if err := s.Holds.SeeTag(ctx, ref, func() (string, error) { return s.readHold(ctx, ref, shown) }); err != nil {
+			if err := s.Holds.SeeTag(ctx, ref, func() (string, error) { return s.readHold(ctx, ref, served) }); err != nil {
 				s.Logger.Debug("a hold can't be read", "ref", ref.String(), "error", err)
 			}
 			continue
 		}
 		if fallback {
-			digest, err := s.readIndex(ctx, ref, shown)
+			digest, err := s.readIndex(ctx, ref, served)
 			if ctx.Err() != nil {
 				return nil, err
 			}
@@ -149,7 +149,7 @@ func (s *Sweeper) sweepTags(ctx context.Context, repo string, tags map[string]st
 		if s.at.known[tag] || !s.Config.Headquarters() {
 			continue
 		}
-		if err := s.sweepUnknown(ctx, ref, shown); err != nil {
+		if err := s.sweepUnknown(ctx, ref, served); err != nil {
 			return nil, err
 		}
 	}
@@ -167,10 +167,10 @@ func (s *Sweeper) sweepTags(ctx context.Context, repo string, tags map[string]st
 }
 
 // readIndex returns the digest of a fallback tag.
-func (s *Sweeper) readIndex(ctx context.Context, ref catalog.Ref, shown string) (digest string, err error) {
+func (s *Sweeper) readIndex(ctx context.Context, ref catalog.Ref, served string) (digest string, err error) {
 	switch last, _ := s.indexes.Peek(ref); {
-	case shown != "":
-		return shown, nil
+	case served != "":
+		return served, nil
 	case !s.due(ref, 0):
 		return cmp.Or(last, "not read"), nil
 	default:
@@ -188,18 +188,18 @@ func (s *Sweeper) readIndex(ctx context.Context, ref catalog.Ref, shown string) 
 // sweepUnknown puts a tag of headquarters into the queue that the catalog does not know, unless the lists show
 // that there is nothing to do. One that this site does not know either was pushed since the last sweep, so it
 // does not wait behind all old tags.
-func (s *Sweeper) sweepUnknown(ctx context.Context, ref catalog.Ref, shown string) error {
+func (s *Sweeper) sweepUnknown(ctx context.Context, ref catalog.Ref, served string) error {
 	st, err := s.Refs.Stored(ref)
 	if err != nil {
 		return err
 	}
 	isNew := !st.Known && s.Baseline.HasBaseline(ref.Repository) && s.Desired.Publishes(ref)
 	pushed := isNew || st.Known && !st.IsOld() && s.Desired.Publishes(ref)
-	if !pushed && shown == "" && !s.due(ref, 0) {
+	if !pushed && served == "" && !s.due(ref, 0) {
 		return nil
 	}
 	if !isNew {
-		if agrees, err := s.Judge.Agrees(ref, shown); agrees || err != nil {
+		if agrees, err := s.Judge.Agrees(ref, served); agrees || err != nil {
 			return err
 		}
 	}
@@ -226,17 +226,17 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bo
 		return err
 	}
 	rec = s.Desired.Project(rec)
-	shown, listed := tags[ref.Tag]
+	served, listed := tags[ref.Tag]
 	if tags != nil && !listed {
 		return s.sweepMissing(ref, rec, due)
 	}
-	if unserved := s.Refs.Unserved(ref); listed && unserved != "" && (shown == "" || shown == unserved) {
+	if unserved := s.Refs.Unserved(ref); listed && unserved != "" && (served == "" || served == unserved) {
 		return nil // it is asked for at a rate of its own
 	}
-	if listed && s.differs(rec, shown) {
+	if listed && s.differs(rec, served) {
 		s.at.found = true
 	} else if !due {
-		if s.depth == quick && listed && shown == "" {
+		if s.depth == quick && listed && served == "" {
 			s.at.noteMovable(rec)
 		}
 		return nil
@@ -246,10 +246,10 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bo
 		why = queue.SweptWhole
 	}
 	if why == queue.Swept {
-		if shown != "" && s.judged(ref, shown) {
+		if served != "" && s.judged(ref, served) {
 			return nil
 		}
-		if agrees, err := s.Judge.Agrees(ref, shown); agrees || err != nil {
+		if agrees, err := s.Judge.Agrees(ref, served); agrees || err != nil {
 			return err
 		}
 	}
@@ -270,9 +270,9 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bo
 }
 
 // differs reports whether a listed tag is known to differ from its record, or did so before.
-func (s *Sweeper) differs(rec *catalogv1.Record, shown string) bool {
+func (s *Sweeper) differs(rec *catalogv1.Record, served string) bool {
 	ref := catalog.RefOf(rec)
-	return rec.GetDeleted() || shown != "" && shown != catalog.TagDigest(rec) || s.Config.Headquarters() && catalog.Optional(rec) ||
+	return rec.GetDeleted() || served != "" && served != catalog.TagDigest(rec) || s.Config.Headquarters() && catalog.Optional(rec) ||
 		s.Refs.Pending(ref) != nil || s.Desired.Catalog().Deletion(ref, s.Config.Site) != nil
 }
 
@@ -332,9 +332,9 @@ func (s *Sweeper) CheckPlatforms(ctx context.Context, rec *catalogv1.Record) err
 }
 
 // readHold returns the digest of a hold's tag. Only Harbor's list has shown it.
-func (s *Sweeper) readHold(ctx context.Context, ref catalog.Ref, shown string) (string, error) {
-	if shown != "" {
-		return shown, nil
+func (s *Sweeper) readHold(ctx context.Context, ref catalog.Ref, served string) (string, error) {
+	if served != "" {
+		return served, nil
 	}
 	if err := s.pace.Wait(ctx, 1); err != nil {
 		return "", err

@@ -18,8 +18,8 @@ const (
 // sweep still lists all tags, so new and missing ones are found at once. Only a tag that moved without a
 // notification is found later, when its turn comes.
 type share struct {
-	most int  // tags that a sweep asks for at most
-	all  bool // this sweep asks for all tags, however many
+	limit int  // tags that a sweep asks for at most
+	all   bool // this sweep asks for all tags, however many
 	round
 }
 
@@ -33,7 +33,7 @@ type round struct {
 }
 
 func newShare(e *env.Env, spread time.Duration) share {
-	return share{most: env.Bound(e, max(leastShare, int(askedPerSecond*spread.Seconds())))}
+	return share{limit: env.Bound(e, max(leastShare, int(askedPerSecond*spread.Seconds())))}
 }
 
 // begin begins a sweep. A whole one asks for all tags.
@@ -41,7 +41,7 @@ func (r *share) begin(whole bool) {
 	if whole || r.Part == 0 {
 		r.Part, r.Parts, r.Began = 0, 1, time.Now()
 		if !whole {
-			r.Parts = uint32(max(1, (r.Tags+r.most-1)/r.most)) //nolint:gosec // no registry has so many tags
+			r.Parts = uint32(max(1, (r.Tags+r.limit-1)/r.limit)) //nolint:gosec // no registry has so many tags
 		}
 	}
 	r.Tags, r.all = 0, whole
@@ -49,13 +49,13 @@ func (r *share) begin(whole bool) {
 
 // outgrown reports whether this sweep has found far more tags than the round was planned for, as after a site was filled.
 // Then it asks for no more of them, and a new round begins.
-func (r *share) outgrown() bool { return !r.all && r.Tags > 2*r.most*int(max(r.Parts, 1)) }
+func (r *share) outgrown() bool { return !r.all && r.Tags > 2*r.limit*int(max(r.Parts, 1)) }
 
 // has reports whether this sweep asks for a tag of a repository with so many tags. The tags of a repository take their
 // turn together unless they are many, since their stored states lie together on the disk.
 func (r *share) has(ref catalog.Ref, tags int) bool {
 	name := ref.Repository
-	if tags > r.most/10 {
+	if tags > r.limit/10 {
 		name = ref.String()
 	}
 	return !r.outgrown() && (r.Parts <= 1 || hashOf(name)/ReferrersEvery%r.Parts == r.Part)

@@ -32,8 +32,8 @@ func TestShare(t *testing.T) {
 		before, seen := r.Since, map[int]int{}
 		for n := 0; r.Since.Equal(before); n++ {
 			asked := sweep(false)
-			if len(asked) > r.most*11/10 {
-				t.Errorf("sweep %d asked for %d tags, and may for %d", n, len(asked), r.most)
+			if len(asked) > r.limit*11/10 {
+				t.Errorf("sweep %d asked for %d tags, and may for %d", n, len(asked), r.limit)
 			}
 			for i := range asked {
 				seen[i]++
@@ -53,10 +53,10 @@ func TestShare(t *testing.T) {
 		t.Errorf("an urgent sweep within a round asked for %d tags", n)
 	}
 	r = newShare(nil, 150*time.Second)
-	if n := len(sweep(false)); n > 2*r.most || !r.Since.IsZero() {
+	if n := len(sweep(false)); n > 2*r.limit || !r.Since.IsZero() {
 		t.Errorf("a sweep that expected no tags asked for %d, and all count as asked for since %v", n, r.Since)
 	}
-	if n := len(sweep(false)); n > r.most || n < r.most/2 {
+	if n := len(sweep(false)); n > r.limit || n < r.limit/2 {
 		t.Errorf("the sweep after it asked for %d tags", n)
 	}
 }

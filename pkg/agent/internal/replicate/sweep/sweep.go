@@ -311,7 +311,7 @@ func (s *Sweeper) Begin(urgent bool) {
 	}
 	s.unreadBefore, s.unread, s.skipped = s.unread, map[string]error{}, false
 	s.number++
-	expected := max(s.wholeRequests, min(s.Desired.Catalog().Len(), s.share.most)+len(s.calm))
+	expected := max(s.wholeRequests, min(s.Desired.Catalog().Len(), s.share.limit)+len(s.calm))
 	s.pace = wait.NewPace(expected, s.Spread, s.Stale)
 	s.pace.Rushed = urgent
 }

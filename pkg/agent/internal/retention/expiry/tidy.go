@@ -91,8 +91,8 @@ func (u usage) addRecords(ctx context.Context, snap *catalog.Snapshot, after uin
 
 func (u usage) addRecord(rec *catalogv1.Record) {
 	u.add(rec.GetHistory()...)
-	for _, root := range desired.Roots(rec) {
-		u.add(root.GetDigest())
+	for _, target := range desired.Targets(rec) {
+		u.add(target.GetDigest())
 	}
 }
 

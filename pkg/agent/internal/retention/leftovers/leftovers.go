@@ -200,8 +200,8 @@ func (t *Tracker) findDropped(ctx context.Context, snap *catalog.Snapshot) (foun
 	slices.SortFunc(found, newestFirst)
 	listed := min(len(found), maxTags)
 	for i := range listed {
-		shown, _ := t.Registry.Observe(ctx, found[i].Ref)
-		found[i].digest = cmp.Or(shown, found[i].digest)
+		served, _ := t.Registry.Observe(ctx, found[i].Ref)
+		found[i].digest = cmp.Or(served, found[i].digest)
 	}
 	// Of the other tags, a report needs only one for each repository.
 	others := found[listed:]

@@ -42,7 +42,7 @@ func (t *Tracker) Remove(ctx context.Context, patterns []string) (removed uint32
 // remove deletes a tag, unless somebody else has set it. Then it forgets the tag, so that it is delivered like a new one
 // if its repository returns.
 func (t *Tracker) remove(ctx context.Context, ref catalog.Ref) (deleted bool, _ error) {
-	shown, err := t.Registry.Observe(ctx, ref)
+	served, err := t.Registry.Observe(ctx, ref)
 	if err != nil {
 		return false, err
 	}
@@ -53,14 +53,14 @@ func (t *Tracker) remove(ctx context.Context, ref catalog.Ref) (deleted bool, _ 
 	if err := t.checkUnwanted(ref.Repository); err != nil {
 		return false, err
 	}
-	if shown == "" || !st.IsOwn(shown) {
+	if served == "" || !st.IsOwn(served) {
 		return false, t.Refs.Forget(ref)
 	}
 	err = t.Registry.DeleteTag(ctx, ref.Repository, ref.Tag)
 	if err != nil && !errors.Is(err, registry.ErrNotFound) {
 		return false, err
 	}
-	t.Events.Normal("Trimmed", ref.String(), shown)
+	t.Events.Normal("Trimmed", ref.String(), served)
 	return true, t.Refs.Trimmed(ref, 0)
 }
 

@@ -64,12 +64,12 @@ func digestsOf(list []*catalogv1.Descriptor) (digests []string) {
 	return digests
 }
 
-// liveRoots returns the images that a record has for any group, and their referrers.
-func liveRoots(rec *catalogv1.Record) (roots []string) {
+// liveTargets returns the images that a record has for any group, and their referrers.
+func liveTargets(rec *catalogv1.Record) (targets []string) {
 	for _, t := range catalog.Content(rec) {
-		roots = append(append(roots, t.Descriptor.GetDigest()), digestsOf(t.Referrers)...)
+		targets = append(append(targets, t.Descriptor.GetDigest()), digestsOf(t.Referrers)...)
 	}
-	return roots
+	return targets
 }
 
 // neededByCatalog returns the given digests that any record still needs. It reads only cached manifests.
@@ -82,7 +82,7 @@ func (p *Purger) neededByCatalog(digests []string) *content {
 	}
 	for rec := range p.Node.Catalog().Records() {
 		var under content
-		_ = under.add(context.Background(), cached, liveRoots(rec)...) // cached returns no error
+		_ = under.add(context.Background(), cached, liveTargets(rec)...) // cached returns no error
 		for d := range under.has {
 			if asked.has[d] {
 				needed.include(nil, []string{d})

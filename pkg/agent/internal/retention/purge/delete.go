@@ -144,12 +144,12 @@ func (i *image) classifyTags(
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	need := func(list *[]string, name string, roots ...string) {
+	need := func(list *[]string, name string, targets ...string) {
 		if err != nil {
 			return
 		}
 		var under content
-		err = under.add(ctx, i.read, roots...)
+		err = under.add(ctx, i.read, targets...)
 		needed.include(under.manifests, nil)
 		if len(under.without(i.note.Manifests)) < len(i.note.Manifests) && !slices.Contains(users.all(), name) {
 			*list = append(*list, name)
@@ -157,19 +157,19 @@ func (i *image) classifyTags(
 	}
 	var live content
 	for rec := range i.Node.Catalog().Repository(i.repo) {
-		need(&users.records, pasted.Pins(catalog.RefOf(rec).String()), liveRoots(rec)...)
-		live.include(liveRoots(rec), nil)
+		need(&users.records, pasted.Pins(catalog.RefOf(rec).String()), liveTargets(rec)...)
+		live.include(liveTargets(rec), nil)
 	}
 	for _, tag := range slices.Sorted(maps.Keys(tags)) {
-		ref, shown := catalog.Ref{Repository: i.repo, Tag: tag}, tags[tag]
-		if _, fallback := registry.IsFallbackTag(tag); fallback || shown == "" {
+		ref, served := catalog.Ref{Repository: i.repo, Tag: tag}, tags[tag]
+		if _, fallback := registry.IsFallbackTag(tag); fallback || served == "" {
 			continue
 		}
 		if registry.IsHoldTag(tag) {
-			holds[shown] = true
+			holds[served] = true
 			continue
 		}
-		if shown == i.digest {
+		if served == i.digest {
 			if managed, err := i.isManaged(ref); err != nil {
 				return nil, nil, nil, err
 			} else if managed {
@@ -178,7 +178,7 @@ func (i *image) classifyTags(
 			}
 			i.Queue.Add(queue.KeyOf(ref))
 		}
-		need(&users.tags, pasted.Pins(ref.String()), shown)
+		need(&users.tags, pasted.Pins(ref.String()), served)
 	}
 	for _, held := range live.without(slices.Sorted(maps.Keys(holds))) {
 		if !i.endsHold(held) {

@@ -192,20 +192,20 @@ func (i *image) removeAll(ctx context.Context, present bool) error {
 // survey adds everything under the image and its referrers to the note, and stores that.
 func (i *image) survey(ctx context.Context) error {
 	var found content
-	roots := []string{i.digest}
+	targets := []string{i.digest}
 	if i.rec.GetTarget().GetDigest() == i.digest {
-		roots = digestsOf(desired.Roots(i.rec))
+		targets = digestsOf(desired.Targets(i.rec))
 	}
-	for asked := 0; len(roots) > 0; {
-		if err := found.add(ctx, i.read, roots...); err != nil {
+	for asked := 0; len(targets) > 0; {
+		if err := found.add(ctx, i.read, targets...); err != nil {
 			return err
 		}
-		for roots = nil; i.Registry != nil && asked < len(found.manifests); asked++ {
+		for targets = nil; i.Registry != nil && asked < len(found.manifests); asked++ {
 			referrers, err := i.Registry.Referrers(ctx, i.repo, found.manifests[asked])
 			if err := unlessAbsent(err); err != nil && !errors.Is(err, registry.ErrPullRule) {
 				return err
 			}
-			roots = append(roots, digestsOf(referrers)...)
+			targets = append(targets, digestsOf(referrers)...)
 		}
 	}
 	found.include(i.note.Manifests, i.note.Blobs)

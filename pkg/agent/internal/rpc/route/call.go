@@ -42,13 +42,13 @@ var (
 )
 
 // again reports whether a call that has failed without an answer is repeated. If so, it pauses first.
-func (how Call) again(ctx context.Context, began time.Time, sentToRoot bool, err error) bool {
+func (how Call) again(ctx context.Context, began time.Time, sentToLeader bool, err error) bool {
 	// The member that forwarded a call looks for the next root itself.
 	if status.Code(err) != codes.Unavailable || peers.Forwarded(ctx) {
 		return false
 	}
-	awaitsElection := how.elects && WithoutRoot(err)
-	isLostQuery := how.repeats && sentToRoot
+	awaitsElection := how.elects && WithoutLeader(err)
+	isLostQuery := how.repeats && sentToLeader
 	isSafe := awaitsElection || isLostQuery
 	if how.wait || isSafe && time.Since(began) < electionTimeout {
 		return wait.Sleep(ctx, WatchInterval)

@@ -4,7 +4,7 @@
 // called directly. A group below is called through its tunnel, and passes the call on.
 //
 // The root answers most calls: it alone hears from all sites below, and its catalog has everything that was
-// acknowledged. AtRoot, StreamAtRoot and WatchAtRoot forward a call to it, in the name of the user who called.
+// acknowledged. AtLeader, StreamAtLeader and WatchAtLeader forward a call to it, in the name of the user who called.
 // Each and Poll ask many agents at once.
 package route
 
@@ -116,8 +116,8 @@ func ChangeGroup[Req, Res any](
 	return resp, nil
 }
 
-// WhyNoRoot returns why no root can be asked. It is empty if there is a root, or if this agent is no longer a member.
-func (r *Router) WhyNoRoot() string {
+// WhyNoLeader returns why no root can be asked. It is empty if there is a root, or if this agent is no longer a member.
+func (r *Router) WhyNoLeader() string {
 	if roster := r.Node.Roster(); roster.IsRoot || roster.Root != "" || r.Node.Removed() {
 		return ""
 	}

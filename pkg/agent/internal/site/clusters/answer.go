@@ -160,7 +160,7 @@ func (r *Reports) subject(asked *adminv1.RunningSubject) running.Subject {
 		}
 	}
 	if s.RolledBack { // a platform that the release did not change is a part of the good image, too
-		good := r.withPlatforms(r.shown(r.Node.Catalog(), s.Repository, s.Tag))
+		good := r.withPlatforms(r.servedDigest(r.Node.Catalog(), s.Repository, s.Tag))
 		s.Digests = slices.DeleteFunc(s.Digests, func(d string) bool { return slices.Contains(good, d) })
 	}
 	return s

@@ -209,8 +209,8 @@ func (r *Reports) view() view {
 			v.silent = append(v.silent, c.GetName())
 			last = report{images: unknownImages(c), catalog: snap}
 		}
-		shown := func(repository, tag string) string { return r.shown(last.catalog, repository, tag) }
-		v.clusters = append(v.clusters, running.Cluster{Name: c.GetName(), Images: last.images, Workloads: last.workloads, Shown: shown})
+		servedDigest := func(repository, tag string) string { return r.servedDigest(last.catalog, repository, tag) }
+		v.clusters = append(v.clusters, running.Cluster{Name: c.GetName(), Images: last.images, Workloads: last.workloads, CatalogDigest: servedDigest})
 	}
 	return v
 }
@@ -225,7 +225,7 @@ func unknownImages(c *catalogv1.Cluster) (images []running.Image) {
 	return images
 }
 
-func (r *Reports) shown(snap *catalog.Snapshot, repository, tag string) string {
+func (r *Reports) servedDigest(snap *catalog.Snapshot, repository, tag string) string {
 	rec, _ := snap.Get(catalog.Ref{Repository: repository, Tag: tag})
 	return catalog.ShownBy(rec, r.Config.Group)
 }

@@ -72,9 +72,9 @@ func Unusable(err error) bool {
 // probeSize is how many bytes Fault writes.
 const probeSize = 256 << 10
 
-// Fault returns the problem of the machine or of its data behind an error with which an agent has ended. It returns nil if
+// Diagnose returns the problem of the machine or of its data behind an error with which an agent has ended. It returns nil if
 // there is none, so that the program must end.
-func Fault(dir string, err error) error {
+func Diagnose(dir string, err error) error {
 	switch {
 	case Unusable(err), errors.Is(err, tree.ErrLogNeeded), errors.Is(err, tree.ErrBroken):
 		return err
@@ -85,10 +85,10 @@ func Fault(dir string, err error) error {
 			return nil // the configuration names a directory in which the agent may not write
 		}
 	}
-	if files.IsDiskFault(err) {
+	if files.IsDiskError(err) {
 		return err
 	}
-	if found := probe(dir); files.IsDiskFault(found) { // raft and bbolt do not wrap all their errors
+	if found := probe(dir); files.IsDiskError(found) { // raft and bbolt do not wrap all their errors
 		return fmt.Errorf("%w: %w", err, found)
 	}
 	return nil

@@ -21,25 +21,25 @@ const (
 
 // Defect is a difference between the registry and the catalog that a verification found.
 type Defect struct {
-	Ref                         catalog.Ref
-	Kind, Digest, Shown, Reason string
-	Err                         string // the full error that the reason summarizes
-	Manifest                    bool   // the digest is that of a manifest
-	Forbidden                   bool   // see Fault
-	Accepted                    bool   // by the settings it may stay
+	Ref                          catalog.Ref
+	Kind, Digest, Served, Reason string
+	Err                          string // the full error that the reason summarizes
+	Manifest                     bool   // the digest is that of a manifest
+	Forbidden                    bool   // see Fault
+	Accepted                     bool   // by the settings it may stay
 }
 
 // Message returns the defect as a message.
 func (d Defect) Message() *adminv1.Difference {
-	m := &adminv1.Difference{Kind: d.Kind, Digest: d.Digest, Shown: d.Shown, Reason: d.Reason, Error: d.Err, Accepted: d.Accepted}
+	m := &adminv1.Difference{Kind: d.Kind, Digest: d.Digest, Shown: d.Served, Reason: d.Reason, Error: d.Err, Accepted: d.Accepted}
 	if d.Ref != (catalog.Ref{}) {
 		m.Ref = d.Ref.String()
 	}
 	return m
 }
 
-// Fault is what is wrong with one manifest or blob.
-type Fault struct {
+// Damage is what is wrong with one manifest or blob.
+type Damage struct {
 	Kind, Reason string
 	Err          string // the full error that the reason summarizes
 	Forbidden    bool   // a rule of the registry forbids to pull it, so it may be undamaged

@@ -156,11 +156,11 @@ func (r *Registry) setHoldState(location, repo, digest string, state HoldState) 
 // AdoptHold stores a private hold that the registry lists.
 func (r *Registry) AdoptHold(ctx context.Context, repo, digest string) error {
 	const location = registry.HeldRepository
-	shown, err := r.Observe(ctx, HoldRef(location, repo, digest))
+	served, err := r.Observe(ctx, HoldRef(location, repo, digest))
 	if err != nil {
 		return err
 	}
-	if shown != digest {
+	if served != digest {
 		return r.BeginHold(location, repo, digest)
 	}
 	return r.setHoldState(location, repo, digest, HoldPut)

@@ -87,12 +87,12 @@ func (r *Releaser) list(ctx context.Context) error {
 	tags, needed := map[string][]string{}, map[string]int{}
 	for tag := range listed {
 		tags[tag] = r.tags[tag]
-		if root := HeldDigest(tag); root != "" && tags[tag] == nil {
-			c, err := r.Platforms.Survey(ctx, r.reader(registry.HeldRepository), &registry.Descriptor{Digest: root})
+		if held := HeldDigest(tag); held != "" && tags[tag] == nil {
+			c, err := r.Platforms.Survey(ctx, r.reader(registry.HeldRepository), &registry.Descriptor{Digest: held})
 			if IsTemporary(err) {
 				return err
 			}
-			tags[tag] = []string{root}
+			tags[tag] = []string{held}
 			for _, m := range c.Manifests {
 				tags[tag] = append(tags[tag], m.Digest)
 			}

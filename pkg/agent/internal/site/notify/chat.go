@@ -47,7 +47,7 @@ func (retryAfter) Unwrap() error { return errBusy }
 // tooManyRequests returns the error for an answer with that status.
 func tooManyRequests(h http.Header) error {
 	seconds, _ := strconv.ParseUint(h.Get("Retry-After"), 10, 16) // without a number, the usual pause applies
-	return retryAfter(min(time.Duration(seconds)*time.Second, busyPatience))
+	return retryAfter(min(time.Duration(seconds)*time.Second, busyGrace))
 }
 
 // maxRefusal bounds what is kept of the answer of a chat, in characters.

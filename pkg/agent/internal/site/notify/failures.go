@@ -10,8 +10,8 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
-// busyPatience is how long a target may be busy before that is a problem. DingTalk blocks a bot for ten minutes.
-const busyPatience = 15 * time.Minute
+// busyGrace is how long a target may be busy before that is a problem. DingTalk blocks a bot for ten minutes.
+const busyGrace = 15 * time.Minute
 
 // failure is the error of the last attempt, and the time of the first one in a row that has failed.
 type failure struct {
@@ -35,7 +35,7 @@ func (n *notifier) noteResult(err error) {
 // failure returns why the target gets no messages, or nil. The error contains no secret.
 func (n *notifier) failure() error {
 	f := n.failed.Load()
-	if f == nil || errors.Is(f.err, errBusy) && time.Since(f.since) < busyPatience {
+	if f == nil || errors.Is(f.err, errBusy) && time.Since(f.since) < busyGrace {
 		return nil
 	}
 	return f.err

@@ -46,7 +46,7 @@ func TestSendTest(t *testing.T) {
 func TestFailure_BusyForLong(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := new(notifier)
-		for range busyPatience / time.Minute {
+		for range busyGrace / time.Minute {
 			n.noteResult(errBusy)
 			if n.failure() != nil {
 				t.Fatal("a busy chat is a problem too early")

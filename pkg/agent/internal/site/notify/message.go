@@ -33,9 +33,9 @@ func (m Message) in(table *chinese.Table) string {
 			lines = append(lines, phrase.PrintableLine(text, maxMessage))
 		}
 	}
-	for most := maxMessage / 2; len(strings.Join(lines, "\n")) > maxMessage && most > 0; most = most * 3 / 4 {
+	for limit := maxMessage / 2; len(strings.Join(lines, "\n")) > maxMessage && limit > 0; limit = limit * 3 / 4 {
 		for i, line := range lines {
-			lines[i] = phrase.Clip(line, most)
+			lines[i] = phrase.Clip(line, limit)
 		}
 	}
 	return strings.Join(lines, "\n")
@@ -52,8 +52,8 @@ func (n Names) Of(group string) string {
 	return group
 }
 
-// namesShown is how many groups or sites a line names.
-const namesShown = 8
+// maxDisplayedNames is how many groups or sites a line names.
+const maxDisplayedNames = 8
 
 // List names some groups.
 func (n Names) List(groups []string) *sentence.Sentence {
@@ -61,7 +61,7 @@ func (n Names) List(groups []string) *sentence.Sentence {
 	for _, group := range groups {
 		all = append(all, n.Of(group))
 	}
-	return sentence.List(all, namesShown)
+	return sentence.List(all, maxDisplayedNames)
 }
 
 // localTime formats a time in the zone of the agent's machine.

@@ -187,10 +187,10 @@ func (n *notifier) add(list ...notice) {
 }
 
 // first returns the events to send next. most limits their number.
-func (n *notifier) first(most int) []notice {
+func (n *notifier) first(limit int) []notice {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return slices.Clone(n.queue[:min(most, len(n.queue))])
+	return slices.Clone(n.queue[:min(limit, len(n.queue))])
 }
 
 // done removes the first event, unless it was dropped meanwhile.
@@ -217,11 +217,11 @@ func (n *notifier) drop(id string, reason error) {
 // Run sends events until ctx ends.
 func (n *notifier) Run(ctx context.Context) {
 	for failures, refusals := 0, 0; ; {
-		most := 1
+		limit := 1
 		if refusals >= maxRefusals {
-			most += maxPassed
+			limit += maxPassed
 		}
-		next := n.first(most)
+		next := n.first(limit)
 		if len(next) == 0 {
 			select {
 			case <-ctx.Done():

@@ -21,7 +21,7 @@ func (n *notifier) messageOf(alike []Problem, names Names) string {
 	if first.hasEnded() {
 		title = sentence.New("chat-ended", "ended")
 	}
-	m := Message{sentence.New("chat-problem", "fanout: %s: %s: %s", title, first.Cause, sentence.List(subjects, namesShown))}
+	m := Message{sentence.New("chat-problem", "fanout: %s: %s: %s", title, first.Cause, sentence.List(subjects, maxDisplayedNames))}
 	if len(affected) > 0 && !first.hasEnded() {
 		m = append(m, sentence.New("chat-affected", "Affected groups: %s", names.List(slices.Compact(affected))))
 	}

@@ -28,7 +28,7 @@ func (g *Guard) CheckRobots(ctx context.Context, client *harbor.Client) ([]probl
 	defer g.listing.Unlock()
 	snap := g.Node.Catalog()
 	site := pullrobot.SiteOf(pull.TableOf(snap.Access()), g.Config.Group)
-	shown, err := g.readHarbor(ctx, client, site.Names())
+	actual, err := g.readHarbor(ctx, client, site.Names())
 	if err != nil {
 		g.update(func(s *treev1.PullState) { s.RobotsChecksum = 0 })
 		return nil, err
@@ -36,7 +36,7 @@ func (g *Guard) CheckRobots(ctx context.Context, client *harbor.Client) ([]probl
 	if g.Names.Rules != nil && len(site.Accounts) > 0 {
 		site.Layout = pullrobot.LayoutOf(g.Names.Rules, slices.Values(withImages(snap)))
 	}
-	found := slices.DeleteFunc(site.Compare(shown), func(r problem.Robot) bool { return r.Account == g.Config.Registry.Username })
+	found := slices.DeleteFunc(site.Compare(actual), func(r problem.Robot) bool { return r.Account == g.Config.Registry.Username })
 	mayBeStale := func(r problem.Robot) bool { return r.State.AllowsTooMuch() || slices.Contains(site.Revoked, r.Account) }
 	g.update(func(s *treev1.PullState) {
 		s.Checksum, s.StaleRobots = site.Checksum(), slices.ContainsFunc(found, mayBeStale)

@@ -81,7 +81,7 @@ func (t *Table) Had(record *catalogv1.Record, st Stored) (Had, error) {
 	}
 	digest, known := st.Base, true
 	if digest == "" && t.isNewerThan(freeze) {
-		digest, known = view.ShownAtFreeze(snap, freeze, record)
+		digest, known = view.ServedAtFreeze(snap, freeze, record)
 	}
 	if !known {
 		return Had{}, causes.ErrFrozenLost
@@ -113,8 +113,8 @@ func (t *Table) NoteShared(record *catalogv1.Record, observed string) error {
 	if err != nil || st.IsOld() || !isBehind {
 		return err
 	}
-	shown := &catalogv1.Record{Repository: record.GetRepository(), Tag: record.GetTag(), Target: &catalogv1.Descriptor{Digest: observed}}
-	return t.Returned(shown, t.deps.Env.Now())
+	served := &catalogv1.Record{Repository: record.GetRepository(), Tag: record.GetTag(), Target: &catalogv1.Descriptor{Digest: observed}}
+	return t.Returned(served, t.deps.Env.Now())
 }
 
 // DescribeHad returns the record with which a tag gets an image again. Only an image that headquarters has published under

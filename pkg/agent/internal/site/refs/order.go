@@ -119,8 +119,8 @@ func (t *Table) CheckOrder(ref catalog.Ref, again bool) error {
 			OldestFresh: t.isFresh(oldest, t.entries[first.ref()].pending.GetSince().AsTime()),
 		}
 	})
-	if waits, atMost := o.Waits(); waits {
-		return &Wait{For: queue.OlderTags, After: atMost,
+	if waits, maxWait := o.Waits(); waits {
+		return &Wait{For: queue.OlderTags, After: maxWait,
 			Reason: sentence.New("wait-older-tags", "its content is here; older tags of its repository are put first")}
 	}
 	return nil

@@ -66,9 +66,9 @@ func without(digests []string, digest string) []string {
 	return slices.DeleteFunc(slices.Clone(digests), func(d string) bool { return d == digest })
 }
 
-// noteShown ends the series if somebody else has made the tag show a record. It also forgets a client's push that the
+// noteServed ends the series if somebody else has made the tag show a record. It also forgets a client's push that the
 // catalog has had, because the history of a record is short.
-func (t *Table) noteShown(wanted *catalogv1.Record, was Stored) {
+func (t *Table) noteServed(wanted *catalogv1.Record, was Stored) {
 	t.edit(catalog.RefOf(wanted), func(e *entry) {
 		if !was.IsOwn(catalog.TagDigest(wanted)) {
 			e.ownPuts = nil

@@ -190,7 +190,7 @@ func (t *Table) Delivered(wanted *catalogv1.Record, since time.Time) error {
 	if err := t.setBase(wanted, st); err != nil {
 		return err
 	}
-	t.noteShown(wanted, was)
+	t.noteServed(wanted, was)
 	if was.IsOld() {
 		t.OldChanged.Set()
 	}

@@ -15,7 +15,7 @@ import (
 type seenRecord struct {
 	revision uint64
 	at       time.Time
-	shown    bool // the tag was seen to show it
+	served   bool // the tag was seen to show it
 }
 
 // See notes that this site has a record now.
@@ -35,19 +35,19 @@ func (t *Table) SeenAt(wanted *catalogv1.Record) time.Time {
 	return time.Time{}
 }
 
-// SeeShown notes that the tag shows a record, where no base is stored.
-func (t *Table) SeeShown(wanted *catalogv1.Record) {
+// MarkServed notes that the tag shows a record, where no base is stored.
+func (t *Table) MarkServed(wanted *catalogv1.Record) {
 	t.edit(catalog.RefOf(wanted), func(e *entry) {
 		if s := e.seen; s != nil && s.revision == wanted.GetRevision() {
-			e.seen = &seenRecord{revision: s.revision, at: s.at, shown: true}
+			e.seen = &seenRecord{revision: s.revision, at: s.at, served: true}
 		}
 	})
 }
 
-// WasShown reports whether SeeShown has noted a record.
-func (t *Table) WasShown(wanted *catalogv1.Record) bool {
+// WasServed reports whether MarkServed has noted a record.
+func (t *Table) WasServed(wanted *catalogv1.Record) bool {
 	s := t.get(catalog.RefOf(wanted)).seen
-	return s != nil && s.revision == wanted.GetRevision() && s.shown
+	return s != nil && s.revision == wanted.GetRevision() && s.served
 }
 
 // Push is a push to a ref, as the registry's notification reports it.

@@ -27,7 +27,7 @@ type Registries struct {
 // Unread returns the registries of headquarters that can't be read now. It returns nil while the group has no leader,
 // because all reports are out of date then.
 func Unread(router *route.Router) []*treev1.UnreadRegistry {
-	if router.WhyNoRoot() != "" {
+	if router.WhyNoLeader() != "" {
 		return nil
 	}
 	return router.Node.Roster().Unpublished.GetUnread()

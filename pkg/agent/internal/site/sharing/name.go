@@ -16,7 +16,7 @@ import (
 //
 // Members that share a registry have the same findings, so they come to the same name without a vote. A name changes as
 // rarely as possible, because a member that is down can't follow.
-func chooseName(site, current string, others []*catalogv1.Member, findings map[string]finding) string {
+func chooseName(site, current string, others []*catalogv1.Member, results map[string]probeResult) string {
 	var (
 		sharing    = []string{site}
 		configured []string
@@ -26,7 +26,7 @@ func chooseName(site, current string, others []*catalogv1.Member, findings map[s
 		absentHolder bool
 	)
 	for _, m := range others {
-		name, f := desired.StorageWord(m.GetShared()), findings[m.GetSite()]
+		name, f := desired.StorageWord(m.GetShared()), results[m.GetSite()]
 		switch {
 		case f.member == nil:
 			absentHolder = absentHolder || name == current

@@ -18,14 +18,14 @@ type peer struct {
 // chooseAt returns the name that a member of a group chooses after it has probed the others.
 func chooseAt(group []peer, self int) string {
 	var others []*catalogv1.Member
-	findings := map[string]finding{}
+	findings := map[string]probeResult{}
 	for i, p := range group {
 		if i == self {
 			continue
 		}
 		others = append(others, &catalogv1.Member{Site: fmt.Sprint(i), Shared: p.name})
 		if p.registry != 0 {
-			findings[fmt.Sprint(i)] = finding{member: &adminv1.RegistryUser{Shared: p.key}, same: p.registry == group[self].registry}
+			findings[fmt.Sprint(i)] = probeResult{member: &adminv1.RegistryUser{Shared: p.key}, same: p.registry == group[self].registry}
 		}
 	}
 	return chooseName(fmt.Sprint(self), group[self].name, others, findings)

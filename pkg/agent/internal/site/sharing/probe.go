@@ -36,7 +36,7 @@ func (d *Detector) probe(ctx context.Context, members []*catalogv1.Member) error
 	if len(members) == 0 {
 		return nil
 	}
-	findings, err := d.writeAndAsk(ctx, members)
+	results, err := d.writeAndAsk(ctx, members)
 	d.mu.Lock()
 	d.writeErr = err
 	d.mu.Unlock()
@@ -44,14 +44,14 @@ func (d *Detector) probe(ctx context.Context, members []*catalogv1.Member) error
 		d.Logger.Debug("the registry was not compared with those of the other members", "error", err)
 		return err
 	}
-	for i, f := range findings {
+	for i, f := range results {
 		d.note(members[i].GetSite(), f)
 	}
 	d.updateName()
 	return nil
 }
 
-func (d *Detector) writeAndAsk(ctx context.Context, members []*catalogv1.Member) ([]finding, error) {
+func (d *Detector) writeAndAsk(ctx context.Context, members []*catalogv1.Member) ([]probeResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	blob := local.InMemory("fanout probe " + rand.Text())
@@ -63,19 +63,19 @@ func (d *Detector) writeAndAsk(ctx context.Context, members []*catalogv1.Member)
 		return nil, err
 	}
 
-	findings := make([]finding, len(members))
+	results := make([]probeResult, len(members))
 	var asking sync.WaitGroup
 	for i, m := range members {
-		asking.Go(func() { findings[i] = d.ask(ctx, m, digest) })
+		asking.Go(func() { results[i] = d.ask(ctx, m, digest) })
 	}
 	asking.Wait()
 
 	// A garbage collection may have removed the blob. Then its absence at the other members proves nothing.
 	_, err := d.Registry.StatBlob(ctx, registry.MarkerRepository, digest)
-	return findings, err
+	return results, err
 }
 
-func (d *Detector) ask(ctx context.Context, m *catalogv1.Member, digest string) finding {
+func (d *Detector) ask(ctx context.Context, m *catalogv1.Member, digest string) probeResult {
 	timeout := absentTimeout
 	if d.isConnected(m) {
 		timeout = askTimeout
@@ -86,12 +86,12 @@ func (d *Detector) ask(ctx context.Context, m *catalogv1.Member, digest string) 
 	resp, err := d.Router.Member(ctx, m.GetFabricAddress()).ProbeRegistry(peers.Forward(ctx), req)
 	if err != nil {
 		d.Logger.Debug("a member did not say whether it shares this registry", "member", m.GetSite(), "error", err)
-		return finding{}
+		return probeResult{}
 	}
 	if resp.GetMember().GetSite() != m.GetSite() { // another member has its address by now
-		return finding{}
+		return probeResult{}
 	}
-	return finding{member: resp.GetMember(), same: resp.GetFound()}
+	return probeResult{member: resp.GetMember(), same: resp.GetFound()}
 }
 
 // Answer answers the probe of another member. If the registry has the blob, this member learns that before the caller does.
@@ -111,7 +111,7 @@ func (d *Detector) Answer(ctx context.Context, req *adminv1.ProbeRegistryRequest
 	switch {
 	case err == nil:
 		resp.Found = true
-		d.note(site, finding{member: req.GetMember(), same: true})
+		d.note(site, probeResult{member: req.GetMember(), same: true})
 		d.updateName()
 	case errors.Is(err, registry.ErrNotFound):
 		d.doubt(site)
@@ -126,8 +126,8 @@ func (d *Detector) Answer(ctx context.Context, req *adminv1.ProbeRegistryRequest
 func (d *Detector) doubt(site string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.findings[site].same {
-		delete(d.findings, site)
+	if d.results[site].same {
+		delete(d.results, site)
 		d.announce()
 	}
 }

@@ -67,13 +67,13 @@ type Detector struct {
 	stored  string    // the name in the store; only Run uses it
 
 	mu       sync.Mutex
-	name     string             // empty: this member shares with none
-	findings map[string]finding // by site; a member without one was not asked yet
-	writeErr error              // why the last probe could not write its blob
+	name     string                 // empty: this member shares with none
+	results  map[string]probeResult // by site; a member without one was not asked yet
+	writeErr error                  // why the last probe could not write its blob
 }
 
-// finding is the result of the last probe between this member and another one.
-type finding struct {
+// probeResult is the result of the last probe between this member and another one.
+type probeResult struct {
 	member *adminv1.RegistryUser // nil: there was no answer
 	same   bool                  // both use one registry
 	at     time.Time
@@ -85,7 +85,7 @@ type finding struct {
 
 // Open returns the detector of a member, with the name that an earlier process stored. Call it before the node runs.
 func Open(deps Deps) (*Detector, error) {
-	d := &Detector{Deps: deps, findings: map[string]finding{}}
+	d := &Detector{Deps: deps, results: map[string]probeResult{}}
 	if err := d.Store.ReadValue(nameKey, &d.stored); err != nil {
 		return nil, err
 	}
@@ -104,7 +104,7 @@ func (d *Detector) Check(ctx context.Context) { d.checkAfter(ctx, time.Time{}) }
 func (d *Detector) Recheck(ctx context.Context) { d.checkAfter(ctx, time.Now().Add(-recheckEvery)) }
 
 func (d *Detector) checkAfter(ctx context.Context, after time.Time) {
-	due := func(m *catalogv1.Member, f finding) bool { return !f.at.After(after) || d.isOutdated(m, f) }
+	due := func(m *catalogv1.Member, f probeResult) bool { return !f.at.After(after) || d.isOutdated(m, f) }
 	if d.Config.Registry.Shared != "" || len(d.membersWith(due)) == 0 {
 		return
 	}
@@ -115,7 +115,7 @@ func (d *Detector) checkAfter(ctx context.Context, after time.Time) {
 	members := d.membersWith(due) // another worker may have asked them meanwhile
 	if err := d.probe(ctx, members); err != nil && ctx.Err() == nil {
 		for _, m := range members {
-			d.note(m.GetSite(), finding{})
+			d.note(m.GetSite(), probeResult{})
 		}
 	}
 }
@@ -124,14 +124,14 @@ func (d *Detector) checkAfter(ctx context.Context, after time.Time) {
 func (d *Detector) Forget() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	clear(d.findings)
+	clear(d.results)
 	d.announce()
 }
 
 // Unknown returns the running members of which it is not known whether they use this registry. writeErr is set if that is
 // because the registry has refused the blob.
 func (d *Detector) Unknown() (sites []string, writeErr error) {
-	for _, m := range d.membersWith(func(m *catalogv1.Member, f finding) bool { return f.member == nil && d.isConnected(m) }) {
+	for _, m := range d.membersWith(func(m *catalogv1.Member, f probeResult) bool { return f.member == nil && d.isConnected(m) }) {
 		hasOwn := m.GetRegistryType() == "embedded"
 		named := d.Desired.SharesWith(m.GetSite()) || m.GetShared() != "" && d.Config.Registry.Shared != ""
 		if !hasOwn && !named {
@@ -166,7 +166,7 @@ func (d *Detector) probeDue(ctx context.Context) error {
 		return err
 	}
 	defer d.probing.Unlock()
-	return d.probe(ctx, d.membersWith(func(m *catalogv1.Member, f finding) bool {
+	return d.probe(ctx, d.membersWith(func(m *catalogv1.Member, f probeResult) bool {
 		if f.at.IsZero() || d.isOutdated(m, f) {
 			return true
 		}
@@ -176,7 +176,7 @@ func (d *Detector) probeDue(ctx context.Context) error {
 
 // isOutdated reports whether a member has announced a new name that contradicts the finding. It may have got another
 // registry while the two could not reach each other.
-func (d *Detector) isOutdated(m *catalogv1.Member, f finding) bool {
+func (d *Detector) isOutdated(m *catalogv1.Member, f probeResult) bool {
 	sameName := d.name != "" && desired.StorageWord(m.GetShared()) == d.name
 	return f.member != nil && m.GetShared() != f.announced && sameName != f.same
 }
@@ -197,21 +197,21 @@ func (d *Detector) others() (members []*catalogv1.Member) {
 }
 
 // membersWith returns the other members that match. It calls match with d.mu held.
-func (d *Detector) membersWith(match func(*catalogv1.Member, finding) bool) []*catalogv1.Member {
+func (d *Detector) membersWith(match func(*catalogv1.Member, probeResult) bool) []*catalogv1.Member {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return slices.DeleteFunc(d.others(), func(m *catalogv1.Member) bool { return !match(m, d.findings[m.GetSite()]) })
+	return slices.DeleteFunc(d.others(), func(m *catalogv1.Member) bool { return !match(m, d.results[m.GetSite()]) })
 }
 
 // note replaces the finding about a member.
-func (d *Detector) note(site string, f finding) {
+func (d *Detector) note(site string, f probeResult) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	f.at, f.announced = time.Now(), d.Node.Catalog().Member(site).GetShared()
 	if f.member == nil {
-		f.pause = min(2*d.findings[site].pause+pollEvery, maxAskPause)
+		f.pause = min(2*d.results[site].pause+pollEvery, maxAskPause)
 	}
-	d.findings[site] = f
+	d.results[site] = f
 	d.announce()
 }
 
@@ -222,7 +222,7 @@ func (d *Detector) updateName() string {
 	if d.Config.Registry.Shared != "" || !d.Node.HasCatalog() {
 		return d.name
 	}
-	if name := chooseName(d.Config.Site, d.name, d.others(), d.findings); name != d.name {
+	if name := chooseName(d.Config.Site, d.name, d.others(), d.results); name != d.name {
 		d.name = name
 		d.announce()
 		d.Logger.Info("the members that share this registry have changed", "members", d.Desired.SharingMembers())
@@ -234,7 +234,7 @@ func (d *Detector) updateName() string {
 func (d *Detector) announce() {
 	own := d.self()
 	s := desired.Sharing{Name: desired.StorageName(d.Config, d.name), Probed: map[string]bool{}}
-	for site, f := range d.findings {
+	for site, f := range d.results {
 		bothConfigured := own.GetShared() != "" && f.member.GetShared() != ""
 		if f.member != nil && !bothConfigured {
 			s.Probed[site] = f.same && f.member.GetLayout() == own.GetLayout()

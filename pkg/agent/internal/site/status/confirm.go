@@ -21,8 +21,8 @@ func (v Verdict) Confirmable() bool {
 	return v.State.Is(states.Delivered, states.Held, states.Expired)
 }
 
-// Shown returns the digest that a site shows, as far as it knows.
-func Shown(r trust.Receipt) string {
+// ServedDigest returns the digest that a site shows, as far as it knows.
+func ServedDigest(r trust.Receipt) string {
 	if r.Asked {
 		return r.Shown
 	}
@@ -57,8 +57,8 @@ func (v Verdict) withHop(hop *adminv1.WhyHop, g Group) Verdict {
 
 // withAnswer compares the digest that a site is expected to show with its own answer.
 func (v Verdict) withAnswer(r trust.Receipt, reader string) Verdict {
-	expected, shown := v.Digest, Shown(r)
-	isRefused := r.Refusal != "" && shown == "" && r.Digest == expected
+	expected, served := v.Digest, ServedDigest(r)
+	isRefused := r.Refusal != "" && served == "" && r.Digest == expected
 	hasNews := r.Revision > v.record.GetRevision() && grouppath.Parent(reader) != ""
 	knowsNothing := !r.Asked && r.Revision == 0
 	is := func(state states.Ref, reason *sentence.Sentence, problem *treev1.Trouble) Verdict {
@@ -68,28 +68,28 @@ func (v Verdict) withAnswer(r trust.Receipt, reader string) Verdict {
 	v.answer = &r
 	switch {
 	case v.State == states.Expired:
-		v.Digest = shown
-		if shown != "" && shown == v.Want {
+		v.Digest = served
+		if served != "" && served == v.Want {
 			return is(states.Delivered, causes.Summary(v.expired()), nil)
 		}
 		return v
 	case isRefused:
 		return is(states.Failed, nil, causes.Refusal(r.Refusal, r.Fix))
-	case shown == expected:
+	case served == expected:
 		return v
 	case hasNews, knowsNothing:
 		v.answer = nil
 		return v
 	}
 
-	v.Digest = shown
+	v.Digest = served
 	rec := catalog.Project(v.record, v.site.GetGroup())
-	wasDelivered := shown == rec.GetTarget().GetDigest() || slices.Contains(rec.GetHistory(), shown)
+	wasDelivered := served == rec.GetTarget().GetDigest() || slices.Contains(rec.GetHistory(), served)
 	isUsersPush := !wasDelivered || grouppath.Parent(v.site.GetGroup()) == ""
 	switch {
-	case catalog.Purges(v.record, shown):
+	case catalog.Purges(v.record, served):
 		v.Purge = states.PurgeWaits
-		return is(states.Waiting, DescribeChange(shown), nil)
+		return is(states.Waiting, DescribeChange(served), nil)
 	case expected == "" && isUsersPush: // the deletion was carried out
 		return is(v.State, sentence.New("set-after-deletion", "the tag was set there after its deletion"), nil)
 	case catalog.Optional(rec):
@@ -101,17 +101,17 @@ func (v Verdict) withAnswer(r trust.Receipt, reader string) Verdict {
 	case r.Accepted:
 		return is(states.Accepted, nil, causes.DifferenceAccepted())
 	case r.Digest == expected:
-		return is(states.Waiting, DescribeChange(shown), nil)
+		return is(states.Waiting, DescribeChange(served), nil)
 	case r.Revision < v.record.GetRevision():
-		return is(states.Waiting, nil, otherImage(v.site, shown, reader))
+		return is(states.Waiting, nil, otherImage(v.site, served, reader))
 	}
-	return is(states.Drifted, nil, otherImage(v.site, shown, reader))
+	return is(states.Drifted, nil, otherImage(v.site, served, reader))
 }
 
 // otherImage is the problem of a site that took another image for the one that headquarters published, or none.
-func otherImage(s *treev1.SiteHealth, shown, reader string) *treev1.Trouble {
+func otherImage(s *treev1.SiteHealth, served, reader string) *treev1.Trouble {
 	what := sentence.New("other-image", "the site itself says that it shows another image than headquarters published")
-	if shown == "" {
+	if served == "" {
 		what = sentence.New("no-image", "the site itself says that it does not show the image that headquarters published")
 	}
 	fix := sentence.New("fix-run-doctor", "run fanoutctl doctor at %s", s.GetSite())

@@ -27,7 +27,7 @@ func (v Verdict) SiteRef() *adminv1.SiteRef {
 	s.State, s.Digest, s.Purge = string(v.State), v.Digest, v.Purge
 	if r := v.answer; r != nil {
 		s.Confirmed = r.Asked
-		if Shown(*r) == r.Digest && r.Digest == v.Want {
+		if ServedDigest(*r) == r.Digest && r.Digest == v.Want {
 			s.BytesReceived, s.BytesSaved = r.BytesReceived, r.BytesSaved
 		}
 	}

@@ -52,11 +52,11 @@ func (c *Checker) Run(ctx context.Context) {
 	var saved, asked time.Time
 	for pause := time.Duration(0); ; {
 		if c.Clock.Doubt() != nil && time.Since(asked) >= pause {
-			readings, most := c.ask(ctx), unansweredPause
+			readings, maxPause := c.ask(ctx), unansweredPause
 			if c.Clock.Compare(readings...); len(readings) > 0 {
-				most = answeredPause
+				maxPause = answeredPause
 			}
-			asked, pause = time.Now(), min(2*pause+time.Second, most)
+			asked, pause = time.Now(), min(2*pause+time.Second, maxPause)
 		}
 		if doubt := c.Clock.Doubt(); doubt != known {
 			known, pause, saved = doubt, 0, time.Time{}

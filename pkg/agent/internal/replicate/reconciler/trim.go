@@ -1,4 +1,4 @@
-package keeper
+package reconciler
 
 import (
 	"context"
@@ -21,7 +21,7 @@ import (
 const trimAgain = 5 * time.Minute
 
 // mayGo reports whether the subscription lets this site remove the tag of a record now.
-func (k *Keeper) mayGo(snap *catalog.Snapshot, record *catalogv1.Record) bool {
+func (k *Reconciler) mayGo(snap *catalog.Snapshot, record *catalogv1.Record) bool {
 	ref := catalog.RefOf(record)
 	if k.Desired.KeepsIn(snap, ref) {
 		return false
@@ -37,7 +37,7 @@ func (k *Keeper) mayGo(snap *catalog.Snapshot, record *catalogv1.Record) bool {
 }
 
 // queueReplaced queues the tags that may go, now that another tag of their repository may have arrived.
-func (k *Keeper) queueReplaced(by catalog.Ref) error {
+func (k *Reconciler) queueReplaced(by catalog.Ref) error {
 	snap := k.Desired.Catalog()
 	record, _ := snap.Get(by)
 	if snap.Keep() == 0 || !catalog.IsRelease(by.Tag) || !k.Refs.Serves(by, catalog.ShownBy(record, k.Config.Group)) {
@@ -46,8 +46,8 @@ func (k *Keeper) queueReplaced(by catalog.Ref) error {
 	if k.mayGo(snap, record) {
 		return nil // it replaces nothing, and two tags that can't be removed must not queue each other
 	}
-	shown, err := k.shownRecords(snap, by.Repository)
-	for _, s := range shown {
+	served, err := k.servedRecords(snap, by.Repository)
+	for _, s := range served {
 		if k.mayGo(snap, s.record) {
 			k.Queue.Add(queue.KeyOf(catalog.RefOf(s.record)))
 		}
@@ -55,30 +55,30 @@ func (k *Keeper) queueReplaced(by catalog.Ref) error {
 	return err
 }
 
-// shownRecord is a record, and the image that its tag has at this site.
-type shownRecord struct {
+// servedRecord is a record, and the image that its tag has at this site.
+type servedRecord struct {
 	record *catalogv1.Record
 	image  string
 }
 
-// shownRecords returns the records of the tags that this site has delivered to a repository, without the signatures.
-func (k *Keeper) shownRecords(snap *catalog.Snapshot, repo string) (shown []shownRecord, err error) {
+// servedRecords returns the records of the tags that this site has delivered to a repository, without the signatures.
+func (k *Reconciler) servedRecords(snap *catalog.Snapshot, repo string) (served []servedRecord, err error) {
 	err = k.Refs.EachOf(repo, func(tag string, st refs.Stored) bool {
 		if st.Base == "" || catalog.SignedDigest(tag) != "" {
 			return true
 		}
 		if record, ok := snap.Get(catalog.Ref{Repository: repo, Tag: tag}); ok && !catalog.Tombstone(record) {
-			shown = append(shown, shownRecord{record, st.Base})
+			served = append(served, servedRecord{record, st.Base})
 		}
 		return true
 	})
-	return shown, err
+	return served, err
 }
 
 // trim removes a tag that the group does not keep. A signature stays while a tag here still shows its image: the next
 // image can take hours to arrive, and clusters verify the one that they get until then.
-func (k *Keeper) trim(ctx context.Context, f *facts) error {
-	needed, err := k.signsShownImage(f.ref)
+func (k *Reconciler) trim(ctx context.Context, f *facts) error {
+	needed, err := k.signsServedImage(f.ref)
 	if err != nil {
 		return err
 	}
@@ -99,16 +99,16 @@ func (k *Keeper) trim(ctx context.Context, f *facts) error {
 
 // outlivesRestore reports whether another tag than ref keeps an image here, since it is newer than a restored catalog. That
 // catalog may not know that the image is live in this group, so its other tags stay, too.
-func (k *Keeper) outlivesRestore(ref catalog.Ref, image string) (bool, error) {
+func (k *Reconciler) outlivesRestore(ref catalog.Ref, image string) (bool, error) {
 	snap := k.Desired.Catalog()
 	if len(snap.Ancestors()) == 0 { // no restore so far
 		return false, nil
 	}
-	shown, err := k.shownRecords(snap, ref.Repository)
+	served, err := k.servedRecords(snap, ref.Repository)
 	if err != nil {
 		return false, err
 	}
-	for _, s := range shown {
+	for _, s := range served {
 		other := catalog.RefOf(s.record)
 		if other == ref || s.image != image || catalog.ShownBy(s.record, k.Config.Group) == image {
 			continue
@@ -125,8 +125,8 @@ func (k *Keeper) outlivesRestore(ref catalog.Ref, image string) (bool, error) {
 	return false, nil
 }
 
-// signsShownImage reports whether a ref is the signature of an image that runs, or that keeps a tag here for now.
-func (k *Keeper) signsShownImage(ref catalog.Ref) (bool, error) {
+// signsServedImage reports whether a ref is the signature of an image that runs, or that keeps a tag here for now.
+func (k *Reconciler) signsServedImage(ref catalog.Ref) (bool, error) {
 	snap, signed := k.Desired.Catalog(), catalog.SignedDigest(ref.Tag)
 	if signed == "" || snap.KeepRule() == nil {
 		return false, nil
@@ -134,14 +134,14 @@ func (k *Keeper) signsShownImage(ref catalog.Ref) (bool, error) {
 	if k.Refs.Runs(snap, signed) && !snap.Purged(ref.Repository, signed) {
 		return true, nil
 	}
-	shown, err := k.shownRecords(snap, ref.Repository)
-	return slices.ContainsFunc(shown, func(s shownRecord) bool {
+	served, err := k.servedRecords(snap, ref.Repository)
+	return slices.ContainsFunc(served, func(s servedRecord) bool {
 		return slices.Contains(k.Content.Manifests(s.image), signed) && !k.mayGo(snap, s.record)
 	}), err
 }
 
 // queueSignatures queues the signatures that may have waited for a tag to leave an image.
-func (k *Keeper) queueSignatures(repo, image string) {
+func (k *Reconciler) queueSignatures(repo, image string) {
 	snap := k.Desired.Catalog()
 	if image == "" || snap.KeepRule() == nil {
 		return

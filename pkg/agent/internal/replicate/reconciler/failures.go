@@ -1,4 +1,4 @@
-package keeper
+package reconciler
 
 import (
 	"errors"
@@ -53,12 +53,12 @@ func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duratio
 		r.refused(ref, failure)
 		return
 	}
-	shown := any(why.GetSummary())
+	displayed := any(why.GetSummary())
 	if why.GetCause() == cause.AgentError {
-		shown = err // the advice is to report it with the log
+		displayed = err // the advice is to report it with the log
 	}
-	if others, tell := r.warned.next(fmt.Sprint(why.GetCause(), shown, why.GetMend()), time.Now()); tell {
-		r.Logger.Warn("work on a ref failed", "ref", ref.String(), "digest", key.Digest, "error", shown,
+	if others, shouldLog := r.warned.next(fmt.Sprint(why.GetCause(), displayed, why.GetMend()), time.Now()); shouldLog {
+		r.Logger.Warn("work on a ref failed", "ref", ref.String(), "digest", key.Digest, "error", displayed,
 			"cause", why.GetCause(), "to_do", why.GetMend(), "attempts", failures, "retry_in", wait, "count", 1+others)
 	}
 	r.Logger.Debug("work on a ref failed: the error in full", "ref", ref.String(), "digest", key.Digest, "error", err,
@@ -98,7 +98,7 @@ type warning struct {
 }
 
 // next reports whether to log a failure, and how many others for the same reason were not logged before.
-func (w *warnings) next(reason string, now time.Time) (others int, tell bool) {
+func (w *warnings) next(reason string, now time.Time) (others int, shouldLog bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.last == nil {

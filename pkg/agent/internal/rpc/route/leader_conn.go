@@ -21,29 +21,29 @@ const (
 	probeInterval = 2 * time.Second
 )
 
-// errRootLost is the cause of a call that was canceled because its root is down.
-var errRootLost = errors.New("the root is lost")
+// errLeaderLost is the cause of a call that was canceled because its root is down.
+var errLeaderLost = errors.New("the root is lost")
 
-// rootConn is the connection to the member that was the root when a call began.
+// leaderConn is the connection to the member that was the root when a call began.
 //
 // A machine that loses power closes no connection, and gRPC notices that only after fanoutctl has given up. So a call
 // fails as unavailable once that member is no longer the root and does not respond. A change of the root alone ends
 // nothing, since a former root that is up still answers, as it does for "member lead".
-type rootConn struct {
+type leaderConn struct {
 	conn   grpc.ClientConnInterface
 	router *Router
 	site   string
 }
 
 // Invoke implements grpc.ClientConnInterface.
-func (c rootConn) Invoke(ctx context.Context, method string, req, reply any, opts ...grpc.CallOption) error {
+func (c leaderConn) Invoke(ctx context.Context, method string, req, reply any, opts ...grpc.CallOption) error {
 	ctx, stop := c.untilLost(ctx)
 	defer stop()
 	return c.explain(ctx, c.conn.Invoke(ctx, method, req, reply, opts...))
 }
 
 // NewStream implements grpc.ClientConnInterface.
-func (c rootConn) NewStream(
+func (c leaderConn) NewStream(
 	ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
 	ctx, stop := c.untilLost(ctx)
@@ -52,16 +52,16 @@ func (c rootConn) NewStream(
 		stop()
 		return nil, c.explain(ctx, err)
 	}
-	return &rootStream{ClientStream: stream, root: c, ctx: ctx, stop: stop, oneAnswer: !desc.ServerStreams}, nil
+	return &leaderStream{ClientStream: stream, leader: c, ctx: ctx, stop: stop, oneAnswer: !desc.ServerStreams}, nil
 }
 
-// untilLost returns a context that is canceled with errRootLost if the root is lost.
-func (c rootConn) untilLost(ctx context.Context) (_ context.Context, stop func()) {
+// untilLost returns a context that is canceled with errLeaderLost if the root is lost.
+func (c leaderConn) untilLost(ctx context.Context) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() {
-		for c.router.awaitOtherRoot(ctx, c.site) {
+		for c.router.awaitOtherLeader(ctx, c.site) {
 			if !c.responds(ctx) {
-				cancel(errRootLost)
+				cancel(errLeaderLost)
 				return
 			}
 			if !wait.Sleep(ctx, probeInterval) {
@@ -73,7 +73,7 @@ func (c rootConn) untilLost(ctx context.Context) (_ context.Context, stop func()
 }
 
 // responds reports whether a probe ends in time. Its error does not matter: a broken connection also ends the call.
-func (c rootConn) responds(ctx context.Context) bool {
+func (c leaderConn) responds(ctx context.Context) bool {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	timeout := time.AfterFunc(probeTimeout, cancel)
@@ -82,28 +82,28 @@ func (c rootConn) responds(ctx context.Context) bool {
 }
 
 // explain replaces the error of a call that untilLost has canceled.
-func (c rootConn) explain(ctx context.Context, err error) error {
-	if status.Code(err) != codes.Canceled || !errors.Is(context.Cause(ctx), errRootLost) {
+func (c leaderConn) explain(ctx context.Context, err error) error {
+	if status.Code(err) != codes.Canceled || !errors.Is(context.Cause(ctx), errLeaderLost) {
 		return err
 	}
 	return status.Errorf(codes.Unavailable, "%s was the root of group %s, and does not respond; try again, "+
 		"but if the command changes something, check first whether it has", c.site, c.router.Config.Group)
 }
 
-// rootStream is a stream of a rootConn.
-type rootStream struct {
+// leaderStream is a stream of a leaderConn.
+type leaderStream struct {
 	grpc.ClientStream
-	root      rootConn
+	leader    leaderConn
 	ctx       context.Context
 	stop      func()
 	oneAnswer bool
 }
 
 // RecvMsg implements grpc.ClientStream.
-func (s *rootStream) RecvMsg(m any) error {
+func (s *leaderStream) RecvMsg(m any) error {
 	err := s.ClientStream.RecvMsg(m)
 	if err != nil || s.oneAnswer {
 		s.stop()
 	}
-	return s.root.explain(s.ctx, err)
+	return s.leader.explain(s.ctx, err)
 }

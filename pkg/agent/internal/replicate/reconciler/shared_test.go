@@ -1,4 +1,4 @@
-package keeper
+package reconciler
 
 import (
 	"context"
@@ -28,7 +28,7 @@ func (*site) ForgetLost(context.Context, catalog.Ref, []*catalogv1.Descriptor) (
 }
 
 // The others have delivered imageB, and then imageA again. A member that knows only of the first must not repeat it.
-func TestKeeper_LaggingMemberLeavesSharedStorage(t *testing.T) {
+func TestReconciler_LaggingMemberLeavesSharedStorage(t *testing.T) {
 	withSite(t, func(t *testing.T, s *site) {
 		s.Desired.SetSharing(desired.Sharing{Name: "nas"})
 		healed := time.Now().Add(time.Minute)

@@ -1,4 +1,4 @@
-package keeper
+package reconciler
 
 import (
 	"context"
@@ -44,7 +44,7 @@ type site struct {
 	Announcements
 
 	t      *testing.T
-	keeper *Keeper
+	keeper *Reconciler
 
 	shows       string
 	wiped, lost bool  // lost: the site has noted that the registry was wiped
@@ -60,7 +60,7 @@ func withSite(t *testing.T, test func(*testing.T, *site)) {
 		var err error
 		s.History, err = history.Open(history.Deps{Config: s.Config, Store: s.Store, Desired: s.Desired, Refs: s.Refs})
 		s.must(err)
-		s.keeper = &Keeper{
+		s.keeper = &Reconciler{
 			Config: s.Config, Env: env.Real(), Desired: s.Desired, Refs: s.Refs, Queue: s.Queue, Events: s.Events,
 			Checks: local.NewChecks(), Registry: s, History: s, Sharing: s, Announced: s, Deliverer: s, Publisher: s, Logger: s.Logger,
 			RepairHolds: func(context.Context, catalog.Ref) error { return s.did("holds") },
@@ -137,7 +137,7 @@ func (s *site) Distrusted(catalog.Ref, refs.Stored, string) bool                
 func (s *site) IsFromBeforeLoss(st refs.Stored) bool                               { return s.lost && st.Known }
 func (s *site) Expects(queue.Key, string) bool                                     { return false }
 func (s *site) Get(queue.Key) (a publish.Announcement, ok bool)                    { return a, false }
-func (s *site) NoteShown(queue.Key, string, time.Time)                             {}
+func (s *site) NoteServed(queue.Key, string, time.Time)                            {}
 func (s *site) AwaitsPush(queue.Key, string) bool                                  { return false }
 func (s *site) NoteSkipped(*catalogv1.Record) error                                { return nil }
 func (s *site) FetchSkipped(context.Context, catalog.Ref) error                    { return nil }
@@ -202,7 +202,7 @@ func (s *site) RecordConflict(context.Context, catalog.Ref, *catalogv1.Record, s
 	return s.did("conflict")
 }
 
-func TestKeeper_DeliversNewRecord(t *testing.T) {
+func TestReconciler_DeliversNewRecord(t *testing.T) {
 	withSite(t, func(t *testing.T, s *site) {
 		s.publish(imageB)
 		s.work()
@@ -213,7 +213,7 @@ func TestKeeper_DeliversNewRecord(t *testing.T) {
 	})
 }
 
-func TestKeeper_SweepOnlyRequeues(t *testing.T) {
+func TestReconciler_SweepOnlyRequeues(t *testing.T) {
 	withSite(t, func(t *testing.T, s *site) {
 		wanted := s.publish(imageB)
 		s.must(s.keeper.reconcileTag(t.Context(), web, queue.Swept))
@@ -226,7 +226,7 @@ func TestKeeper_SweepOnlyRequeues(t *testing.T) {
 	})
 }
 
-func TestKeeper_DecidingChangesNothing(t *testing.T) {
+func TestReconciler_DecidingChangesNothing(t *testing.T) {
 	withSite(t, func(t *testing.T, s *site) {
 		before, err := s.Refs.Stored(web)
 		s.must(err)
@@ -254,7 +254,7 @@ func TestKeeper_DecidingChangesNothing(t *testing.T) {
 	})
 }
 
-func TestKeeper_ConflictWaitsForNotification(t *testing.T) {
+func TestReconciler_ConflictWaitsForNotification(t *testing.T) {
 	for want, notified := range map[string]bool{"conflict deliver": false, "publish": true} {
 		withSite(t, func(_ *testing.T, s *site) {
 			s.publish(imageB)
@@ -271,7 +271,7 @@ func TestKeeper_ConflictWaitsForNotification(t *testing.T) {
 }
 
 // In shadow mode no base is stored. A push without a notification counts only after the tag showed the record.
-func TestKeeper_ShadowOrdersMissedPush(t *testing.T) {
+func TestReconciler_ShadowOrdersMissedPush(t *testing.T) {
 	withSite(t, func(_ *testing.T, s *site) {
 		s.Config.Mode = config.ModeShadow
 		s.must(s.Refs.Forget(web))
@@ -284,7 +284,7 @@ func TestKeeper_ShadowOrdersMissedPush(t *testing.T) {
 	})
 }
 
-func TestKeeper_WipedRegistryPublishesNothing(t *testing.T) {
+func TestReconciler_WipedRegistryPublishesNothing(t *testing.T) {
 	withSite(t, func(_ *testing.T, s *site) {
 		s.shows = ""
 		s.work()
@@ -295,7 +295,7 @@ func TestKeeper_WipedRegistryPublishesNothing(t *testing.T) {
 	})
 }
 
-func TestKeeper_FrozenTag(t *testing.T) {
+func TestReconciler_FrozenTag(t *testing.T) {
 	withSite(t, func(_ *testing.T, s *site) {
 		s.apply(&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{
 			Freeze: &catalogv1.Freeze{Group: "hq", By: "test", Until: timestamppb.New(time.Now().Add(time.Hour))},
@@ -309,7 +309,7 @@ func TestKeeper_FrozenTag(t *testing.T) {
 	})
 }
 
-func TestKeeper_RetriesWithBackOff(t *testing.T) {
+func TestReconciler_RetriesWithBackOff(t *testing.T) {
 	withSite(t, func(t *testing.T, s *site) {
 		s.fails = errors.New("no source has the image")
 		s.publish(imageB)
@@ -323,7 +323,7 @@ func TestKeeper_RetriesWithBackOff(t *testing.T) {
 	})
 }
 
-func TestKeeper_ClosesRepair(t *testing.T) {
+func TestReconciler_ClosesRepair(t *testing.T) {
 	withSite(t, func(t *testing.T, s *site) {
 		s.fails = causes.ErrChanged
 		s.must(s.Refs.RequestRepair(web))

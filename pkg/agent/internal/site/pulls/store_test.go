@@ -26,7 +26,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func open(dir string) *Keeper { return Open(dir, "hq/gd", slog.New(slog.DiscardHandler)) }
+func open(dir string) *Store { return Open(dir, "hq/gd", slog.New(slog.DiscardHandler)) }
 
 // catalogWith returns the catalog of a province whose parent has sent a table. Only the project shop is public.
 func catalogWith(t *testing.T, epoch string, version uint64, private string) *catalog.Snapshot {
@@ -48,7 +48,7 @@ func catalogOf(t *testing.T, access *catalogv1.Access) *catalog.Snapshot {
 	return m.Snapshot()
 }
 
-func closes(k *Keeper, repo string) bool {
+func closes(k *Store, repo string) bool {
 	p := k.Pulls()
 	return p != nil && p.NeedsLogin != nil && p.NeedsLogin(repo)
 }
@@ -73,7 +73,7 @@ func TestUpdate(t *testing.T) {
 		{"another headquarters opens it", catalogWith(t, "third", 1, "open"), false},
 	} {
 		k.Update(step.snap, names)
-		for _, k := range []*Keeper{k, open(dir)} {
+		for _, k := range []*Store{k, open(dir)} {
 			if closes(k, "payroll/app") != step.closed || closes(k, "shop/web") {
 				t.Errorf("%s: the rules are %+v", step.what, k.current)
 			}

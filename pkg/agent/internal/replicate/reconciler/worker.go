@@ -1,4 +1,4 @@
-package keeper
+package reconciler
 
 import (
 	"cmp"
@@ -16,12 +16,12 @@ import (
 )
 
 // Work takes keys from the queue until ctx ends. The site must have its catalog.
-func (k *Keeper) Work(ctx context.Context) {
+func (k *Reconciler) Work(ctx context.Context) {
 	k.Queue.ServeByPriority(ctx, queue.Workers, k.priority, func(key queue.Key) { k.Queue.Finish(key, k.attempt(ctx, key)) })
 }
 
 // attempt does what is due for a key, and reports the outcome.
-func (k *Keeper) attempt(ctx context.Context, key queue.Key) queue.Result {
+func (k *Reconciler) attempt(ctx context.Context, key queue.Key) queue.Result {
 	record, _ := k.Desired.Catalog().Get(key.Ref())
 	freeze, _ := k.Desired.Frozen(record)
 	tag, err := k.handle(ctx, key)
@@ -44,7 +44,7 @@ func (k *Keeper) attempt(ctx context.Context, key queue.Key) queue.Result {
 }
 
 // retrySkipped fetches the earlier images of a ref that a master still lacks. The ref's state does not depend on them.
-func (k *Keeper) retrySkipped(ctx context.Context, key queue.Key) queue.Result {
+func (k *Reconciler) retrySkipped(ctx context.Context, key queue.Key) queue.Result {
 	err := k.Deliverer.FetchSkipped(ctx, key.Ref())
 	if w, waits := errors.AsType[*refs.Wait](err); waits {
 		return queue.Result{Wait: w.For, After: w.After}
@@ -57,7 +57,7 @@ func (k *Keeper) retrySkipped(ctx context.Context, key queue.Key) queue.Result {
 
 // priority returns the priority of the work for a key. A deletion, and a change that the registry has reported, go
 // before the backlog.
-func (k *Keeper) priority(key queue.Key) transferv1.Priority {
+func (k *Reconciler) priority(key queue.Key) transferv1.Priority {
 	ref := key.Ref()
 	p, _ := k.Refs.Priority(ref)
 	record, _ := k.Desired.Catalog().Get(ref)
@@ -68,7 +68,7 @@ func (k *Keeper) priority(key queue.Key) transferv1.Priority {
 }
 
 // handle publishes a referrer, or reconciles a ref. tag is what the tag waits for, and err is the outcome of all else.
-func (k *Keeper) handle(ctx context.Context, key queue.Key) (tag queue.Result, err error) {
+func (k *Reconciler) handle(ctx context.Context, key queue.Key) (tag queue.Result, err error) {
 	if key.Digest != "" {
 		return tag, k.Publisher.ManifestPushed(ctx, key.Repository, key.Digest)
 	}
@@ -97,7 +97,7 @@ func (k *Keeper) handle(ctx context.Context, key queue.Key) (tag queue.Result, e
 }
 
 // resumeOrReconcile continues a paused delivery whose image was replaced meanwhile, or else reconciles the tag.
-func (k *Keeper) resumeOrReconcile(ctx context.Context, ref catalog.Ref, why queue.Cause) (err error) {
+func (k *Reconciler) resumeOrReconcile(ctx context.Context, ref catalog.Ref, why queue.Cause) (err error) {
 	if why == queue.Prompted {
 		defer func() { k.Refs.EndPause(ref, err) }()
 	}
@@ -122,7 +122,7 @@ func (k *Keeper) resumeOrReconcile(ctx context.Context, ref catalog.Ref, why que
 
 // fetchAhead delivers content that the registry should have before a tag shows it. The registry may have refused the tag
 // with tagErr, and still take the content. fetchAhead returns the error that matters more.
-func (k *Keeper) fetchAhead(ctx context.Context, ref catalog.Ref, why queue.Cause, tagErr error) error {
+func (k *Reconciler) fetchAhead(ctx context.Context, ref catalog.Ref, why queue.Cause, tagErr error) error {
 	if tagErr != nil && !errors.As(tagErr, new(*registry.Error)) && !errors.As(tagErr, new(*causes.LeftOutError)) {
 		return tagErr
 	}

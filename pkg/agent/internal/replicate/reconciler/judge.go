@@ -1,4 +1,4 @@
-package keeper
+package reconciler
 
 import (
 	"context"
@@ -13,23 +13,23 @@ import (
 
 // Agrees reports whether a worker would find nothing to do for a ref whose tag shows a digest, so that the
 // registry need not be asked for it.
-func (k *Keeper) Agrees(ref catalog.Ref, shown string) (bool, error) {
-	if shown == "" || k.Desired.Rests(ref) || k.Refs.Pending(ref) != nil || k.Waits(ref) {
+func (k *Reconciler) Agrees(ref catalog.Ref, served string) (bool, error) {
+	if served == "" || k.Desired.Rests(ref) || k.Refs.Pending(ref) != nil || k.Waits(ref) {
 		return false, nil
 	}
 	f, err := k.recall(ref, queue.Swept)
 	if err != nil {
 		return false, err
 	}
-	if push := k.Refs.LastPush(ref); push.Digest != shown && push.At.After(f.state.At) {
+	if push := k.Refs.LastPush(ref); push.Digest != served && push.At.After(f.state.At) {
 		return false, nil // a delivery may have overwritten it
 	}
-	k.gather(f, shown)
+	k.gather(f, served)
 	switch d := reconcile.Decide(f.Facts); {
 	case f.Distrusted, f.unconfirmed, d.Next != reconcile.Act && d.Next != reconcile.Watch:
 		return false, nil
 	case d.Action == reconcile.Foreign && f.wanted == nil && !k.isNewOld(f):
-		return k.Content.IsIndexed(ref.Repository, shown)
+		return k.Content.IsIndexed(ref.Repository, served)
 	default: // in shadow mode nothing is stored of a tag that is as the catalog says
 		return d.Action == reconcile.None || d.Action == reconcile.Adopt && f.Shadow, nil
 	}
@@ -37,7 +37,7 @@ func (k *Keeper) Agrees(ref catalog.Ref, shown string) (bool, error) {
 
 // Waits reports whether something is to be done for a ref although its tag has not changed. In shadow mode no content is
 // brought ahead of a tag.
-func (k *Keeper) Waits(ref catalog.Ref) bool {
+func (k *Reconciler) Waits(ref catalog.Ref) bool {
 	record, _ := k.Desired.Record(ref)
 	_, announced := k.Announced.Get(queue.KeyOf(ref))
 	switch k.Refs.Pending(ref).GetState() {
@@ -51,7 +51,7 @@ func (k *Keeper) Waits(ref catalog.Ref) bool {
 
 // NoteMissing makes a ref pending that a wiped or restored registry does not list. So all such tags are in the order before
 // the first one is put.
-func (k *Keeper) NoteMissing(ref catalog.Ref) {
+func (k *Reconciler) NoteMissing(ref catalog.Ref) {
 	f, err := k.recall(ref, queue.Swept)
 	if err != nil || !k.History.Distrusted(ref, f.state, "") {
 		return
@@ -64,7 +64,7 @@ func (k *Keeper) NoteMissing(ref catalog.Ref) {
 
 // Index notes where in the registry the content under a ref is, so that it can be mounted instead of sent.
 // What can't be read is left out.
-func (k *Keeper) Index(ctx context.Context, ref catalog.Ref) {
+func (k *Reconciler) Index(ctx context.Context, ref catalog.Ref) {
 	digest, err := k.Registry.Observe(ctx, ref)
 	if err != nil || digest == "" {
 		return

@@ -1,4 +1,4 @@
-package keeper
+package reconciler
 
 import (
 	"context"
@@ -15,7 +15,7 @@ import (
 
 // checkServed notes whether the registry serves the image of a tag that shows its record. refusal is its answer for the
 // tag itself. The platforms cost a request each, so a sweep asks for them only together with the referrers.
-func (k *Keeper) checkServed(ctx context.Context, f *facts, refusal error) error {
+func (k *Reconciler) checkServed(ctx context.Context, f *facts, refusal error) error {
 	if f.observed == "" || f.observed != catalog.TagDigest(f.wanted) || f.Shadow || f.Unkept || catalog.Optional(f.wanted) {
 		return k.Refs.ClearUnserved(f.ref)
 	}
@@ -33,7 +33,7 @@ func (k *Keeper) checkServed(ctx context.Context, f *facts, refusal error) error
 
 // refusalWait returns when to ask again for a pull that a rule refuses. No notification says that the rule allows it now.
 // People wait for rollouts and fresh pushes, so these are checked often. All others share one rate.
-func (k *Keeper) refusalWait(key queue.Key, err error, failures int) time.Duration {
+func (k *Reconciler) refusalWait(key queue.Key, err error, failures int) time.Duration {
 	ref := key.Ref()
 	if refused := new(causes.RefusedError); errors.As(err, &refused) && refused.Ref != ref {
 		return k.Env.Between(queue.BackoffMax/2, queue.BackoffMax) // the refused ref moves its whole set

@@ -1,4 +1,4 @@
-package keeper
+package reconciler
 
 import (
 	"cmp"
@@ -26,7 +26,7 @@ const (
 )
 
 // conclude turns what a step has returned into the report of the ref and the result for the queue.
-func (k *Keeper) conclude(key queue.Key, err error) queue.Result {
+func (k *Reconciler) conclude(key queue.Key, err error) queue.Result {
 	if err == nil || errors.Is(err, registry.ErrShadow) { // the repository was given back during the attempt: see Follower
 		return queue.Result{}
 	}
@@ -64,7 +64,7 @@ func (k *Keeper) conclude(key queue.Key, err error) queue.Result {
 }
 
 // backoff returns what a key waits for after a failure, and when the next attempt is expected.
-func (k *Keeper) backoff(key queue.Key, err error, failures int) (queue.Event, time.Duration) {
+func (k *Reconciler) backoff(key queue.Key, err error, failures int) (queue.Event, time.Duration) {
 	asked := registry.RetryAfter(err)
 	upTo := func(limit time.Duration) time.Duration { return queue.Delay(k.Env, failures, limit, asked) }
 	switch {

@@ -1,11 +1,11 @@
-// Package keeper keeps a registry equal to the catalog. Notifications, the catalog and the sweep put refs into a
+// Package reconciler keeps a registry equal to the catalog. Notifications, the catalog and the sweep put refs into a
 // queue, and workers reconcile them in four steps:
 //
 //  1. gather.go reads the facts. It changes no tag, no record and no state of a ref.
 //  2. reconcile.Decide returns the next step, without I/O.
 //  3. act.go takes that step, mostly by asking the Deliverer or the Publisher.
 //  4. result.go reports the outcome, and tells the queue what the ref waits for.
-package keeper
+package reconciler
 
 import (
 	"context"
@@ -46,7 +46,7 @@ type History interface {
 	IsFromBeforeLoss(st refs.Stored) bool
 	Intact(context.Context) (bool, error)
 	HasMarker() bool
-	DeletionReported(wanted *catalogv1.Record, shown bool) bool
+	DeletionReported(wanted *catalogv1.Record, wasServed bool) bool
 	LeftContent(context.Context, *catalogv1.Record) (bool, error)
 
 	CheckMarker(context.Context) (lost bool, err error)
@@ -113,11 +113,11 @@ type Sharing interface {
 type Announcements interface {
 	Get(queue.Key) (publish.Announcement, bool)
 	Expects(k queue.Key, observed string) bool
-	NoteShown(k queue.Key, observed string, asked time.Time)
+	NoteServed(k queue.Key, observed string, asked time.Time)
 }
 
-// Keeper reconciles the refs in a queue. It has no state of its own.
-type Keeper struct {
+// Reconciler reconciles the refs in a queue. It has no state of its own.
+type Reconciler struct {
 	Config    *config.Config
 	Env       *env.Env
 	Desired   *desired.View
@@ -137,7 +137,7 @@ type Keeper struct {
 	// Failed reports that work on a key has failed, and is tried again after a wait.
 	Failed func(key queue.Key, f refs.Failure, wait time.Duration)
 	// ExplainDrift returns what a person can do about a tag that was changed here.
-	ExplainDrift func(ref catalog.Ref, shown string) *treev1.Trouble
+	ExplainDrift func(ref catalog.Ref, served string) *treev1.Trouble
 	Events       *telemetry.Events
 	Logger       *slog.Logger
 }

@@ -78,8 +78,8 @@ func (f file) needsLogin(name string) bool {
 	return f.NeedsLogin(repo) || isProbe && f.ClosesProject(naming.ProjectOf(repo))
 }
 
-// Keeper owns the rules and their file. It is safe for concurrent use.
-type Keeper struct {
+// Store owns the rules and their file. It is safe for concurrent use.
+type Store struct {
 	path, group string
 	logger      *slog.Logger
 
@@ -100,8 +100,8 @@ type source struct {
 }
 
 // Open reads the file in a directory. If that fails, all repositories need a login until the first update.
-func Open(dir, group string, logger *slog.Logger) *Keeper {
-	k := &Keeper{path: filepath.Join(dir, FileName), group: group, logger: logger}
+func Open(dir, group string, logger *slog.Logger) *Store {
+	k := &Store{path: filepath.Join(dir, FileName), group: group, logger: logger}
 	f, err := read(k.path)
 	if err != nil {
 		logger.Warn("the registry refuses anonymous pulls and pull accounts until the agent knows who may pull", "path", k.path, "error", err)
@@ -128,7 +128,7 @@ func read(path string) (f file, _ error) {
 }
 
 // Pulls returns the rules for the registry, or nil if there are none.
-func (k *Keeper) Pulls() *registry.EmbeddedPulls {
+func (k *Store) Pulls() *registry.EmbeddedPulls {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.inDoubt {
@@ -138,7 +138,7 @@ func (k *Keeper) Pulls() *registry.EmbeddedPulls {
 }
 
 // InDoubt returns what SetDoubt has set.
-func (k *Keeper) InDoubt() bool {
+func (k *Store) InDoubt() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.inDoubt
@@ -146,7 +146,7 @@ func (k *Keeper) InDoubt() bool {
 
 // SetDoubt sets whether the rules may be those of an old backup. If so, the registry refuses anonymous pulls and pull
 // accounts, also after a restart.
-func (k *Keeper) SetDoubt(inDoubt bool) {
+func (k *Store) SetDoubt(inDoubt bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.inDoubt == inDoubt {
@@ -162,14 +162,14 @@ func (k *Keeper) SetDoubt(inDoubt bool) {
 }
 
 // State returns what the site reports about the rules.
-func (k *Keeper) State() *treev1.PullState {
+func (k *Store) State() *treev1.PullState {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.state
 }
 
 // Update takes the rules from a catalog, which must have been replayed. It is cheap if nothing has changed.
-func (k *Keeper) Update(snap *catalog.Snapshot, names *naming.Names) {
+func (k *Store) Update(snap *catalog.Snapshot, names *naming.Names) {
 	from := source{table: snap.Access(), names: names, renamed: names.Changes()}
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -198,7 +198,7 @@ func (k *Keeper) Update(snap *catalog.Snapshot, names *naming.Names) {
 }
 
 // follow returns what the current rules become under the access table of a catalog.
-func (k *Keeper) follow(snap *catalog.Snapshot) file {
+func (k *Store) follow(snap *catalog.Snapshot) file {
 	access, current := snap.Access(), k.current
 	sameEpoch := access.GetEpoch() == current.Epoch
 	// A group that has lost its data waits for its parent. And that parent, or this member, may be behind.
@@ -230,7 +230,7 @@ func (k *Keeper) follow(snap *catalog.Snapshot) file {
 }
 
 // use makes the registry check some rules.
-func (k *Keeper) use(f file) {
+func (k *Store) use(f file) {
 	k.current, k.state, k.pulls = f, f.State(), nil
 	if f.Empty() {
 		return
@@ -250,7 +250,7 @@ func (k *Keeper) use(f file) {
 }
 
 // store makes the file match the current rules.
-func (k *Keeper) store() {
+func (k *Store) store() {
 	k.failedAt = time.Time{}
 	err := k.write()
 	if err == nil {
@@ -266,7 +266,7 @@ func (k *Keeper) store() {
 	}
 }
 
-func (k *Keeper) write() error {
+func (k *Store) write() error {
 	if k.current.Empty() {
 		if err := os.Remove(k.path); !errors.Is(err, fs.ErrNotExist) {
 			return err

@@ -1,4 +1,4 @@
-package keeper
+package reconciler
 
 import (
 	"cmp"
@@ -47,7 +47,7 @@ type facts struct {
 }
 
 // recall returns the record and the stored state of a ref. They must be read before the registry.
-func (k *Keeper) recall(ref catalog.Ref, why queue.Cause) (f *facts, err error) {
+func (k *Reconciler) recall(ref catalog.Ref, why queue.Cause) (f *facts, err error) {
 	f = &facts{ref: ref, key: queue.KeyOf(ref), why: why}
 	f.record, f.wanted = k.Desired.Record(ref)
 	f.since = k.Env.Now()
@@ -56,7 +56,7 @@ func (k *Keeper) recall(ref catalog.Ref, why queue.Cause) (f *facts, err error) 
 }
 
 // gather completes the facts of a ref whose tag shows the observed digest, with all that needs no request.
-func (k *Keeper) gather(f *facts, observed string) {
+func (k *Reconciler) gather(f *facts, observed string) {
 	snap := k.Desired.Catalog()
 	f.observed = observed
 	f.freeze, f.frozenUntil = k.Desired.Frozen(f.record)
@@ -116,7 +116,7 @@ func (k *Keeper) gather(f *facts, observed string) {
 }
 
 // decide answers the questions of reconcile.Decide, until that has a decision.
-func (k *Keeper) decide(ctx context.Context, f *facts) (reconcile.Decision, error) {
+func (k *Reconciler) decide(ctx context.Context, f *facts) (reconcile.Decision, error) {
 	f.Answers = map[reconcile.Question]bool{}
 	for {
 		d := reconcile.Decide(f.Facts)
@@ -132,7 +132,7 @@ func (k *Keeper) decide(ctx context.Context, f *facts) (reconcile.Decision, erro
 }
 
 // answer asks the registry.
-func (k *Keeper) answer(ctx context.Context, f *facts, q reconcile.Question) (bool, error) {
+func (k *Reconciler) answer(ctx context.Context, f *facts, q reconcile.Question) (bool, error) {
 	switch q {
 	case reconcile.HasPlatforms:
 		_, _, err := k.Content.ReadClosure(ctx, f.ref.Repository, f.observed)
@@ -147,7 +147,7 @@ func (k *Keeper) answer(ctx context.Context, f *facts, q reconcile.Question) (bo
 		// Another worker may have noted the loss since the facts were gathered.
 		return intact && k.History.Distrusted(f.ref, f.state, f.observed) == f.Distrusted, err
 	case reconcile.ChangedByUser:
-		if newer, err := k.showsNewer(ctx, f); newer || err != nil || f.observed != "" {
+		if newer, err := k.servesNewer(ctx, f); newer || err != nil || f.observed != "" {
 			return newer, err
 		}
 		return k.History.LeftContent(ctx, f.wanted)
@@ -167,7 +167,7 @@ func (k *Keeper) answer(ctx context.Context, f *facts, q reconcile.Question) (bo
 
 // predatesTarget reports whether the registry dates a tag before the push of its record, and before this site saw that
 // record there. These times come from different clocks, and both must agree.
-func (k *Keeper) predatesTarget(ctx context.Context, f *facts) (bool, error) {
+func (k *Reconciler) predatesTarget(ctx context.Context, f *facts) (bool, error) {
 	if k.Refs.NotifiedSince(f.ref, f.observed, f.state.At) {
 		// A restore sends no notification, and a push leaves the image that it replaces. So the registry's clock is behind.
 		if has, err := k.answer(ctx, f, reconcile.HasTarget); has || err != nil {
@@ -187,20 +187,20 @@ func (k *Keeper) predatesTarget(ctx context.Context, f *facts) (bool, error) {
 
 // HasManifest reports whether a repository has a manifest, even if the registry refuses to serve it.
 func HasManifest(ctx context.Context, r Registry, repo, digest string) (bool, error) {
-	shown, err := r.Observe(ctx, catalog.Ref{Repository: repo, Tag: digest})
+	served, err := r.Observe(ctx, catalog.Ref{Repository: repo, Tag: digest})
 	if errors.Is(err, registry.ErrPullRule) {
 		return true, nil
 	}
-	return shown != "", err
+	return served != "", err
 }
 
-// showsNewer reports whether the registry still shows something that was published from it later than a record. Then
+// servesNewer reports whether the registry still shows something that was published from it later than a record. Then
 // it was not restored from a backup since. Without the shadow mode, the marker tells that.
-func (k *Keeper) showsNewer(ctx context.Context, f *facts) (bool, error) {
-	const tries, atMost = 3, 10_000 // requests, and records
+func (k *Reconciler) servesNewer(ctx context.Context, f *facts) (bool, error) {
+	const tries, maxRecords = 3, 10_000 // requests, and records
 	n, read := 0, 0
 	for record := range k.Desired.Catalog().Since(f.wanted.GetRevision()) {
-		if read++; read > atMost {
+		if read++; read > maxRecords {
 			break
 		}
 		if record.GetOrigin() != k.Config.Site || catalog.Tombstone(record) || catalog.RefOf(record) == f.ref {
@@ -209,11 +209,11 @@ func (k *Keeper) showsNewer(ctx context.Context, f *facts) (bool, error) {
 		if n++; n > tries {
 			break
 		}
-		shown, err := k.Registry.Observe(ctx, catalog.RefOf(record))
+		served, err := k.Registry.Observe(ctx, catalog.RefOf(record))
 		if err != nil {
 			return false, err
 		}
-		if shown == record.GetTarget().GetDigest() {
+		if served == record.GetTarget().GetDigest() {
 			return true, nil
 		}
 	}

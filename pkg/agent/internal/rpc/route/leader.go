@@ -29,68 +29,68 @@ const (
 	// electionTimeout bounds how long a call waits for an election. After a root has failed, this member still names
 	// it for a moment. Without any root, only changes of the catalog wait. Queries get what is known here.
 	electionTimeout = 10 * time.Second
-	// rootTimeout bounds how long a call waits for a root if Call.wait is set.
-	rootTimeout = 20 * time.Second
+	// leaderTimeout bounds how long a call waits for a root if Call.wait is set.
+	leaderTimeout = 20 * time.Second
 )
 
-// rootError means that the root was not found, so that nothing was asked and nothing was done.
-type rootError struct{ error }
+// leaderError means that the root was not found, so that nothing was asked and nothing was done.
+type leaderError struct{ error }
 
-func (e rootError) Unwrap() error { return e.error }
+func (e leaderError) Unwrap() error { return e.error }
 
 // GRPCStatus returns what the caller gets.
-func (e rootError) GRPCStatus() *status.Status {
+func (e leaderError) GRPCStatus() *status.Status {
 	if st, ok := status.FromError(e.error); ok {
 		return st
 	}
 	return status.FromContextError(e.error)
 }
 
-// WithoutRoot reports whether a call failed because the root was not found.
-func WithoutRoot(err error) bool { return errors.As(err, new(rootError)) }
+// WithoutLeader reports whether a call failed because the root was not found.
+func WithoutLeader(err error) bool { return errors.As(err, new(leaderError)) }
 
-// AtRoot answers a call at the root: with here if this member is the root, or else by forwarding it.
-func AtRoot[Req, Res any](
+// AtLeader answers a call at the root: with here if this member is the root, or else by forwarding it.
+func AtLeader[Req, Res any](
 	ctx context.Context, r *Router, actor string, how Call, req *Req, call Method[Req, Res],
 	here func(context.Context) (*Res, error),
 ) (*Res, error) {
 	if how.wait {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, rootTimeout)
+		ctx, cancel = context.WithTimeout(ctx, leaderTimeout)
 		defer cancel()
 	}
 	for begin := time.Now(); ; {
 		var res *Res
-		root, err := r.Root(ctx, how)
+		leader, err := r.Leader(ctx, how)
 		switch {
 		case err != nil:
-		case root != nil:
-			res, err = call(root, peers.OnBehalf(ctx, actor), req)
+		case leader != nil:
+			res, err = call(leader, peers.OnBehalf(ctx, actor), req)
 		default:
 			res, err = here(ctx)
 		}
-		if !how.again(ctx, begin, root != nil, err) {
+		if !how.again(ctx, begin, leader != nil, err) {
 			return res, err
 		}
 	}
 }
 
-// StreamAtRoot is AtRoot for calls with a stream of answers.
-func StreamAtRoot[Req, Res any](
+// StreamAtLeader is AtLeader for calls with a stream of answers.
+func StreamAtLeader[Req, Res any](
 	r *Router, actor string, how Call, req *Req, stream grpc.ServerStreamingServer[Res],
 	call StreamMethod[Req, Res], here func() error,
 ) error {
 	ctx := stream.Context()
 	for begin := time.Now(); ; {
-		root, err := r.Root(ctx, how)
+		leader, err := r.Leader(ctx, how)
 		if err != nil {
 			return err
 		}
-		if root == nil {
+		if leader == nil {
 			return here()
 		}
 		answered := false
-		from, err := call(root, peers.OnBehalf(ctx, actor), req)
+		from, err := call(leader, peers.OnBehalf(ctx, actor), req)
 		err = Relay(from, err, func(m *Res) error {
 			answered = true
 			return stream.Send(m)
@@ -101,22 +101,22 @@ func StreamAtRoot[Req, Res any](
 	}
 }
 
-// errRootChanged ends the answers of this member, since another one gives them now.
-var errRootChanged = errors.New("the root changed")
+// errLeaderChanged ends the answers of this member, since another one gives them now.
+var errLeaderChanged = errors.New("the root changed")
 
-// WatchAtRoot is StreamAtRoot for a status that show sends: once, or with watch whenever something changes. While the
+// WatchAtLeader is StreamAtLeader for a status that show sends: once, or with watch whenever something changes. While the
 // group has no root, this member shows what it knows itself, and why there is no root.
-func WatchAtRoot[Req, Res any](
+func WatchAtLeader[Req, Res any](
 	r *Router, actor string, how Call, req *Req, watch bool, stream grpc.ServerStreamingServer[Res],
-	call StreamMethod[Req, Res], show func(noRoot string) error,
+	call StreamMethod[Req, Res], show func(noLeaderReason string) error,
 ) error {
 	here := func(alone bool) error {
 		return r.Repeat(stream.Context(), watch, how.refresh, func() error {
-			noRoot := r.WhyNoRoot()
-			if alone != (noRoot != "") || !alone && !r.Node.IsRoot() {
-				return errRootChanged
+			noLeaderReason := r.WhyNoLeader()
+			if alone != (noLeaderReason != "") || !alone && !r.Node.IsRoot() {
+				return errLeaderChanged
 			}
-			err := show(noRoot)
+			err := show(noLeaderReason)
 			if alone && status.Code(err) == codes.NotFound { // it is only not known here
 				return status.Error(codes.Unavailable, status.Convert(err).Message())
 			}
@@ -124,56 +124,56 @@ func WatchAtRoot[Req, Res any](
 		})
 	}
 	for begin := time.Now(); ; {
-		root, err := r.Root(stream.Context(), how)
+		leader, err := r.Leader(stream.Context(), how)
 		switch {
 		case err != nil:
-		case root != nil:
+		case leader != nil:
 			var answered bool
-			answered, err = relayStatus(r, root, actor, req, stream, call)
+			answered, err = relayStatus(r, leader, actor, req, stream, call)
 			if !answered && how.again(stream.Context(), begin, true, err) {
 				continue
 			}
 		default:
 			err = here(false)
 		}
-		if WithoutRoot(err) && r.WhyNoRoot() != "" {
+		if WithoutLeader(err) && r.WhyNoLeader() != "" {
 			err = here(true)
 		}
-		if !errors.Is(err, errRootChanged) {
+		if !errors.Is(err, errLeaderChanged) {
 			return err
 		}
 	}
 }
 
-// relayStatus forwards the root's answers. It returns errRootChanged if the root changes before its first answer. A status
+// relayStatus forwards the root's answers. It returns errLeaderChanged if the root changes before its first answer. A status
 // changes nothing, so there is no need to find out whether the former root is lost.
 func relayStatus[Req, Res any](
-	r *Router, root adminv1.AdminServiceClient, actor string, req *Req, stream grpc.ServerStreamingServer[Res],
+	r *Router, leader adminv1.AdminServiceClient, actor string, req *Req, stream grpc.ServerStreamingServer[Res],
 	call StreamMethod[Req, Res],
 ) (answered bool, _ error) {
 	ctx, cancel := context.WithCancelCause(stream.Context())
 	defer cancel(nil)
-	unanswered, keepRoot := context.WithCancel(ctx)
-	defer keepRoot()
+	unanswered, keepLeader := context.WithCancel(ctx)
+	defer keepLeader()
 	go func() {
-		if r.awaitOtherRoot(unanswered, r.Node.Roster().Root) {
-			cancel(errRootChanged)
+		if r.awaitOtherLeader(unanswered, r.Node.Roster().Root) {
+			cancel(errLeaderChanged)
 		}
 	}()
-	from, err := call(root, peers.OnBehalf(ctx, actor), req)
+	from, err := call(leader, peers.OnBehalf(ctx, actor), req)
 	err = Relay(from, err, func(m *Res) error {
-		keepRoot()
+		keepLeader()
 		answered = true
 		return stream.Send(m)
 	})
-	if err != nil && !answered && errors.Is(context.Cause(ctx), errRootChanged) {
-		return false, errRootChanged
+	if err != nil && !answered && errors.Is(context.Cause(ctx), errLeaderChanged) {
+		return false, errLeaderChanged
 	}
 	return answered, err
 }
 
-// awaitOtherRoot waits until the group has another root than a site, or none. It reports false if ctx ends first.
-func (r *Router) awaitOtherRoot(ctx context.Context, site string) bool {
+// awaitOtherLeader waits until the group has another root than a site, or none. It reports false if ctx ends first.
+func (r *Router) awaitOtherLeader(ctx context.Context, site string) bool {
 	changed, stop := r.Node.WatchRoster()
 	defer stop()
 	for site != "" && r.Node.Roster().Root == site {
@@ -227,31 +227,31 @@ func RelayUp[Req, Res any](
 	return from.SendAndClose(res)
 }
 
-// Root returns a client of the root, or nil if this member is the root. All errors are a rootError.
-func (r *Router) Root(ctx context.Context, how Call) (adminv1.AdminServiceClient, error) {
+// Leader returns a client of the root, or nil if this member is the root. All errors are a leaderError.
+func (r *Router) Leader(ctx context.Context, how Call) (adminv1.AdminServiceClient, error) {
 	for begin := time.Now(); ; {
-		site, conn, err := r.dialRoot(ctx)
-		var root adminv1.AdminServiceClient
+		site, conn, err := r.dialLeader(ctx)
+		var leader adminv1.AdminServiceClient
 		if conn != nil {
 			if !peers.Forwarded(ctx) && !connects(ctx, conn) {
 				if time.Since(begin) < electionTimeout && wait.Sleep(ctx, WatchInterval) {
 					continue
 				}
-				return nil, rootError{r.noRoot()} // a standby holds no election, so it names a lost root for a while
+				return nil, leaderError{r.noLeaderError()} // a standby holds no election, so it names a lost root for a while
 			}
-			root = adminv1.NewAdminServiceClient(rootConn{conn: conn, router: r, site: site})
+			leader = adminv1.NewAdminServiceClient(leaderConn{conn: conn, router: r, site: site})
 		}
 		switch {
 		case err != nil:
-			return nil, rootError{err}
-		case root != nil && how.once && peers.Forwarded(ctx):
-			return nil, rootError{status.Errorf(codes.Unavailable, "the root of group %s has just changed",
+			return nil, leaderError{err}
+		case leader != nil && how.once && peers.Forwarded(ctx):
+			return nil, leaderError{status.Errorf(codes.Unavailable, "the root of group %s has just changed",
 				r.Config.Group)}
-		case root != nil || !how.current:
-			return root, nil
+		case leader != nil || !how.current:
+			return leader, nil
 		}
 		if err := r.Sync(ctx); err != nil {
-			return nil, rootError{err}
+			return nil, leaderError{err}
 		}
 		if r.Node.IsRoot() {
 			return nil, nil
@@ -282,8 +282,8 @@ func connects(ctx context.Context, conn grpc.ClientConnInterface) bool {
 	}
 }
 
-// dialRoot returns the member that is the root now, and a connection to it. That is nil if it is this member.
-func (r *Router) dialRoot(ctx context.Context) (site string, conn grpc.ClientConnInterface, err error) {
+// dialLeader returns the member that is the root now, and a connection to it. That is nil if it is this member.
+func (r *Router) dialLeader(ctx context.Context) (site string, conn grpc.ClientConnInterface, err error) {
 	roster, err := r.electedRoster(ctx)
 	switch {
 	case err != nil:
@@ -293,13 +293,13 @@ func (r *Router) dialRoot(ctx context.Context) (site string, conn grpc.ClientCon
 	case r.Node.Removed():
 		return "", nil, status.Error(codes.FailedPrecondition, r.Node.RemovedReason())
 	case roster.RootAddr == "":
-		return "", nil, r.noRoot()
+		return "", nil, r.noLeaderError()
 	}
 	conn, err = r.dial(ctx, roster.RootAddr)
 	return roster.Root, conn, err
 }
 
-func (r *Router) noRoot() error {
+func (r *Router) noLeaderError() error {
 	return status.Errorf(codes.Unavailable,
 		"group %s has no root now; it is being elected, or a majority of its members is down", r.Config.Group)
 }
@@ -340,7 +340,7 @@ func (r *Router) Sync(ctx context.Context) error {
 	case r.Node.Removed():
 		return status.Error(codes.FailedPrecondition, r.Node.RemovedReason())
 	case errors.Is(err, tree.ErrNoRoot):
-		return r.noRoot()
+		return r.noLeaderError()
 	}
 	return status.Errorf(codes.Unavailable, "the current catalog of group %s is not known here: %s",
 		r.Config.Group, wording.Error(err))
