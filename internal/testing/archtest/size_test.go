@@ -3,6 +3,8 @@ package archtest_test
 import (
 	"fmt"
 	"go/ast"
+	"go/scanner"
+	"go/token"
 	"os"
 	"path/filepath"
 	"slices"
@@ -10,7 +12,7 @@ import (
 	"testing"
 )
 
-// maxFunction bounds the lines of a function outside of tests.
+// maxFunction bounds the lines of code in a function outside of tests. Blank lines and comments do not count.
 const maxFunction = 80
 
 // longBecause in the comment of a function allows it to be longer. The reason follows, for example:
@@ -37,9 +39,11 @@ func TestSize(t *testing.T) {
 }
 
 // longFunctions lists the functions of a file that are too long without a reason.
-func longFunctions(t *testing.T, file string, src any) []string {
+func longFunctions(t *testing.T, file string, src []byte) []string {
 	t.Helper()
 	f, fset := parse(t, file, src)
+	hasCode := linesWithCode(src)
+
 	var out []string
 	for _, decl := range f.Decls {
 		fn, ok := decl.(*ast.FuncDecl)
@@ -47,7 +51,13 @@ func longFunctions(t *testing.T, file string, src any) []string {
 			continue
 		}
 		begin := fset.Position(fn.Pos()).Line
-		lines := fset.Position(fn.End()).Line - begin + 1
+		lines := 0
+		for line := begin; line <= fset.Position(fn.End()).Line; line++ {
+			if hasCode[line] {
+				lines++
+			}
+		}
+
 		comment := strings.Join(strings.Fields(fn.Doc.Text()), " ")
 		if lines > maxFunction && !strings.Contains(comment, longBecause) {
 			out = append(out, fmt.Sprintf("%s:%d: %s has %d lines, and may have %d: split it, or write in its comment "+
@@ -57,12 +67,35 @@ func longFunctions(t *testing.T, file string, src any) []string {
 	return out
 }
 
+// linesWithCode returns the numbers of the lines that have more than space and comments.
+func linesWithCode(src []byte) map[int]bool {
+	file := token.NewFileSet().AddFile("", -1, len(src))
+	var s scanner.Scanner
+	s.Init(file, src, nil, 0)
+
+	lines := map[int]bool{}
+	for {
+		pos, tok, text := s.Scan()
+		if tok == token.EOF {
+			return lines
+		}
+
+		lines[file.Line(pos)] = true
+		if tok == token.STRING {
+			// A raw string can span several lines.
+			for i := range strings.Count(text, "\n") {
+				lines[file.Line(pos)+i+1] = true
+			}
+		}
+	}
+}
+
 func TestSize_LongFunctions(t *testing.T) {
-	body := func(lines int) string { return "{" + strings.Repeat("\n", lines-1) + "}\n" }
+	body := func(lines int) string { return "{\n" + strings.Repeat("f()\n\n// A reason.\n", lines-2) + "}\n" }
 	src := "package p\nfunc fits() " + body(maxFunction) +
 		"func long() " + body(maxFunction+1) +
 		"// table lists all. It is long\n// because the list is.\nfunc table() " + body(200)
-	got := longFunctions(t, "p.go", src)
+	got := longFunctions(t, "p.go", []byte(src))
 	if len(got) != 1 || !slices.ContainsFunc(got, func(s string) bool { return strings.Contains(s, ": long has 81 lines") }) {
 		t.Errorf("got %q", got)
 	}
