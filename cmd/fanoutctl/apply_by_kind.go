@@ -66,7 +66,8 @@ func (a *app) send(ctx context.Context, c *client.Client, req *adminv1.CheckSett
 	}
 	if req.GetPolicies() != nil {
 		r, err := client.Call(ctx, c.SetPolicies, req.GetPolicies())
-		if a.printWarnings(r.GetWarnings()); err != nil {
+		a.printWarnings(r.GetWarnings())
+		if err != nil {
 			return err
 		}
 	}

@@ -198,7 +198,10 @@ type checkedCatalog struct {
 }
 
 func checkCatalog(r io.Reader) (c checkedCatalog, err error) {
-	c.Snapshot, err = catalog.Scan(r, func(*catalogv1.Record) error { c.records++; return nil })
+	c.Snapshot, err = catalog.Scan(r, func(*catalogv1.Record) error {
+		c.records++
+		return nil
+	})
 	return c, err
 }
 
@@ -324,7 +327,8 @@ func tempCatalog(dataDir string) (f *os.File, done func(), err error) {
 	f, err = os.CreateTemp("", prefix)
 	if err != nil {
 		var errInData error
-		if f, errInData = os.CreateTemp(dataDir, prefix); errInData != nil {
+		f, errInData = os.CreateTemp(dataDir, prefix)
+		if errInData != nil {
 			return nil, nil, &advice.Problem{What: "creating a temporary file: " + err.Error(), Err: err,
 				Hint: "Set TMPDIR to a directory that you can write to."}
 		}

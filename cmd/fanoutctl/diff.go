@@ -148,7 +148,8 @@ func (a *app) scopes(ctx context.Context, c *client.Client, sites [2]string) ([]
 		if err != nil {
 			return nil, err
 		}
-		if both[i] = v.GetScope(); both[i] != nil {
+		both[i] = v.GetScope()
+		if both[i] != nil {
 			within = append(within, both[i])
 		}
 	}

@@ -71,7 +71,8 @@ func validRegistry(address string) error {
 	if !found {
 		host = address
 	}
-	if host = strings.TrimRight(host, "/"); host == "" || strings.ContainsAny(host, "/?#@ ") {
+	host = strings.TrimRight(host, "/")
+	if host == "" || strings.ContainsAny(host, "/?#@ ") {
 		return fmt.Errorf("%q is not the address of a registry: write only its host, such as https://harbor.example.com", address)
 	}
 	return nil

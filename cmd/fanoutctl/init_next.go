@@ -11,7 +11,8 @@ import (
 
 // addNextSteps adds what the user can do now that the site exists. In shadow mode that is to compare, not to push.
 func (s *firstSite) addNextSteps(doc *view.FirstSite) {
-	if doc.Shadow = s.config.Mode == config.ModeShadow; doc.Shadow {
+	doc.Shadow = s.config.Mode == config.ModeShadow
+	if doc.Shadow {
 		return
 	}
 	project := "team"

@@ -193,7 +193,8 @@ func (a *app) startFirstSite(ctx context.Context, s *firstSite, doc *view.FirstS
 		return nil
 	}
 	command, ready := s.systemd.StartCommand()
-	if doc.Start = command; s.noStart || !ready {
+	doc.Start = command
+	if s.noStart || !ready {
 		return nil
 	}
 	err := s.systemd.Start(ctx)

@@ -51,7 +51,8 @@ A runtime can ignore the files without a message. To find that out, run "fanoutc
   fanoutctl mirror sz-a --runtime podman --name harbor.example.com --dir /`,
 		Args: args(1, 1, "one SITE"), ValidArgsFunction: a.completeSites(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if o.Site = args[0]; !slices.Contains(mirror.Runtimes(), o.Runtime) {
+			o.Site = args[0]
+			if !slices.Contains(mirror.Runtimes(), o.Runtime) {
 				return unknownRuntime(o.Runtime)
 			}
 			if script && (dir != "" || cmd.Flags().Changed("output")) {

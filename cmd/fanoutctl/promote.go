@@ -349,7 +349,8 @@ func (a *app) confirm(ctx context.Context, question, otherwise string) error {
 	if err != nil && ctx.Err() != nil {
 		return err
 	}
-	if word = strings.ToLower(word); word == "y" || word == "yes" {
+	word = strings.ToLower(word)
+	if word == "y" || word == "yes" {
 		return nil
 	}
 	return &advice.Problem{What: otherwise, Err: errNo}

@@ -157,7 +157,8 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 			g.Go(func() error {
 				defer published()
 				req := proto.CloneOf(options)
-				if req.Ref = ref; hasTagAndDigest(ref) && req.GetPinFor() == nil {
+				req.Ref = ref
+				if hasTagAndDigest(ref) && req.GetPinFor() == nil {
 					req.Ref, req.ExactRef = "", ref
 				}
 				results[i] = a.publishOne(ctx, c, req, published, following,
@@ -252,7 +253,8 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.Pub
 				return nil
 			}
 			done()
-			if followed = slots.try(); !followed {
+			followed = slots.try()
+			if !followed {
 				return errNoSlot
 			}
 			return nil

@@ -123,7 +123,8 @@ func (a *app) pinFile(ctx context.Context, f *pinFlags) error {
 				if !reported.first(r.GetImageId() + " " + r.GetRef()) {
 					return nil
 				}
-				if counts[r.GetOutcome()]++; r.GetDone() || r.GetOutcome() == "unchanged" && a.flags.output == "table" {
+				counts[r.GetOutcome()]++
+				if r.GetDone() || r.GetOutcome() == "unchanged" && a.flags.output == "table" {
 					return nil
 				}
 				return a.printLine(view.PinOf(r))

@@ -67,7 +67,8 @@ func (a *app) awaitPurge(ctx context.Context, c *client.Client, ref string, doc 
 	came, over := false, errors.New("over")
 	err := a.persist(ctx, c, &came, func(text string) { p.note(0, text) }, func(ctx context.Context) error {
 		return client.Each(ctx, 0, c.Where, &adminv1.WhereRequest{Ref: ref, Watch: true}, func(w *adminv1.WhereResponse) error {
-			if came = true; w.GetNoRoot() != "" || w.GetRevision() < doc.Revision {
+			came = true
+			if w.GetNoRoot() != "" || w.GetRevision() < doc.Revision {
 				return nil
 			}
 			if len(w.GetPurged()) == 0 {

@@ -135,7 +135,8 @@ func (a *app) runSeed(
 		return err
 	})
 	if p != nil {
-		if p.close(); err != nil {
+		p.close()
+		if err != nil {
 			fmt.Fprintln(a.stderr, "What was copied is kept. To continue, run the same command again.")
 		}
 	}

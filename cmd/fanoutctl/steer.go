@@ -112,7 +112,8 @@ func (a *app) steerCommand(s steer) *cobra.Command {
 				if id != args[0] {
 					fmt.Fprintf(a.stderr, "%s names rollout %s.\n", screen.Clean(args[0]), screen.Clean(id))
 				}
-				if req.Id = id; s.asks != "" && !yes {
+				req.Id = id
+				if s.asks != "" && !yes {
 					if err := a.confirmSteer(ctx, c, s, req.GetId()); err != nil {
 						return err
 					}

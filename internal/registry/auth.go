@@ -240,13 +240,17 @@ func (k *keyedLock) lock(ctx context.Context, key string) (unlock func(), err er
 	leave := func() {
 		k.mu.Lock()
 		defer k.mu.Unlock()
-		if l.users--; l.users == 0 {
+		l.users--
+		if l.users == 0 {
 			delete(k.locks, key)
 		}
 	}
 	select {
 	case l.ch <- struct{}{}:
-		return func() { <-l.ch; leave() }, nil
+		return func() {
+			<-l.ch
+			leave()
+		}, nil
 	case <-ctx.Done():
 		leave()
 		return nil, context.Cause(ctx)

@@ -66,7 +66,8 @@ func (w *walker) walk(ctx context.Context, desc *Descriptor, depth int) error {
 			len(m.Content), desc.GetSize(), ErrInvalid)
 	}
 	m.Digest = desc.GetDigest()
-	if w.bytes += int64(len(m.Content)); w.bytes > MaxClosureBytes {
+	w.bytes += int64(len(m.Content))
+	if w.bytes > MaxClosureBytes {
 		return fmt.Errorf("manifest %s: manifests exceed %d bytes together: %w", desc.GetDigest(),
 			MaxClosureBytes, ErrInvalid)
 	}

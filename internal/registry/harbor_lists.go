@@ -63,7 +63,8 @@ func (c *Client) RecentRepositories(ctx context.Context) (list []RecentRepositor
 		if err != nil {
 			return nil, err
 		}
-		if list = append(list, r); len(list) == harborPageSize {
+		list = append(list, r)
+		if len(list) == harborPageSize {
 			break
 		}
 	}

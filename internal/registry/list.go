@@ -31,7 +31,8 @@ func (c *Client) Repositories(ctx context.Context) iter.Seq2[string, error] {
 				return
 			}
 			first = false
-			if more = yield(name, err); !more {
+			more = yield(name, err)
+			if !more {
 				return
 			}
 		}

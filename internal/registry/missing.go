@@ -54,7 +54,8 @@ func (c *Client) findMissing(ctx context.Context, repo string, m Manifest,
 			} else {
 				_, err = c.Resolve(gctx, repo, d.Digest)
 			}
-			if lacks[i] = errors.Is(err, ErrNotFound); lacks[i] {
+			lacks[i] = errors.Is(err, ErrNotFound)
+			if lacks[i] {
 				return nil
 			}
 			return err

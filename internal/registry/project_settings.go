@@ -59,7 +59,8 @@ func (c *Client) ProjectSettings(ctx context.Context, repo string) (ProjectSetti
 	if answer.Upstream > 0 {
 		return out, fmt.Errorf("project %s is a proxy cache: %w", project, ErrNotFound)
 	}
-	if out.Metadata = cleanMetadata(answer.Metadata); out.Metadata["reuse_sys_cve_allowlist"] == "false" {
+	out.Metadata = cleanMetadata(answer.Metadata)
+	if out.Metadata["reuse_sys_cve_allowlist"] == "false" {
 		// Its own list of accepted vulnerabilities can't be set with a new project. Without it, Harbor would refuse
 		// pulls that it allows here.
 		delete(out.Metadata, "prevent_vul")

@@ -46,7 +46,8 @@ func (c *Client) ListReferrers(ctx context.Context, repo, digest string) (Referr
 	index, err := c.fallbackIndex(ctx, repo, digest, c.pull(repo))
 	if errors.Is(err, ErrNoList) {
 		// The tag has no list of referrers. This must not block the image.
-		if list.Partial = true; !errors.Is(err, errSubject) {
+		list.Partial = true
+		if !errors.Is(err, errSubject) {
 			list.Invalid = append(list.Invalid, err)
 		}
 		index, err = &referrerIndex{}, nil

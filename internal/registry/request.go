@@ -71,7 +71,8 @@ func (c *Client) do(ctx context.Context, in call) (*http.Response, error) {
 			return nil, err
 		}
 		resp, err := c.attempt(ctx, in)
-		if c.limit.note(in, err); err == nil {
+		c.limit.note(in, err)
+		if err == nil {
 			return resp, nil
 		}
 		if ctx.Err() != nil {

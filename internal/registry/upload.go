@@ -488,7 +488,8 @@ func (u *upload) tooLarge(e *Error, n int64) error {
 
 // locate moves the offset to the position that the registry reports; false if the session can't be continued.
 func (u *upload) locate(ctx context.Context, n int64) (found bool, err error) {
-	if u.resumes++; u.resumes > resumeTries || u.unreliable {
+	u.resumes++
+	if u.resumes > resumeTries || u.unreliable {
 		return false, nil
 	}
 	in := u.call(http.MethodGet, u.location, http.StatusNoContent, http.StatusAccepted, http.StatusOK)

@@ -35,7 +35,8 @@ func NewPace(questions int, within time.Duration, hurry Notifier) *Pace {
 func (p *Pace) Wait(ctx context.Context, n int) error {
 	p.Asked += n
 	now := time.Now()
-	if p.Rushed = p.Rushed || now.After(p.until); p.Rushed {
+	p.Rushed = p.Rushed || now.After(p.until)
+	if p.Rushed {
 		return ctx.Err()
 	}
 	d := p.limit.ReserveN(now, n).DelayFrom(now)

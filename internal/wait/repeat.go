@@ -15,5 +15,8 @@ func Repeat(ctx context.Context, every time.Duration, fn func()) (stop func()) {
 			fn()
 		}
 	})
-	return func() { cancel(); running.Wait() }
+	return func() {
+		cancel()
+		running.Wait()
+	}
 }

@@ -90,7 +90,8 @@ func (d *Denied) Error() string {
 	}
 	what, where := string(d.Action.Verb), "in group "+d.Action.Group
 	if d.Action.Verb == Publish || d.Action.Verb == Approve {
-		if where = "for all repositories"; d.Repository != "" {
+		where = "for all repositories"
+		if d.Repository != "" {
 			where = "for repository " + d.Repository
 		}
 	}

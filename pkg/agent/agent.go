@@ -338,7 +338,10 @@ func (a *Agent) run(ctx context.Context, started func()) error {
 	defer stopServing()
 	defer a.deltas.Close()
 	a.throttle.Hold()
-	g.Go(func() error { a.throttle.Run(gctx); return nil })
+	g.Go(func() error {
+		a.throttle.Run(gctx)
+		return nil
+	})
 	a.serve(serving, g, listeners)
 	if a.Embedded != nil && !a.supervised {
 		g.Go(func() error { return a.Embedded.Run(gctx) })
@@ -352,7 +355,10 @@ func (a *Agent) run(ctx context.Context, started func()) error {
 		a.Identity.Refuse(a.issuer.Refuse)
 	}
 	for _, run := range a.loops() {
-		g.Go(func() error { run(gctx); return nil })
+		g.Go(func() error {
+			run(gctx)
+			return nil
+		})
 	}
 	a.Logger.Info("agent started", "registry", a.explainer.Address, "fabric", a.Config.Fabric.Listen)
 	close(a.serving)

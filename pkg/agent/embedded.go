@@ -214,7 +214,8 @@ func (e *hostedRegistry) rolesFor(cs tls.ConnectionState, push bool) (*catalogv1
 	if a := e.agent(); a != nil && a.member.AccessInDoubt() {
 		unknown = errSuspended
 	} else if a != nil {
-		if unknown = a.member.CheckRoles(); unknown == nil {
+		unknown = a.member.CheckRoles()
+		if unknown == nil {
 			return a.Node.Catalog().Access(), nil
 		}
 	}

@@ -36,7 +36,8 @@ func (a *Agent) watchFaults(ctx context.Context) {
 				a.queue.Add(queue.Key{Repository: p.GetRepository(), Tag: p.GetTag()})
 			}
 		}
-		if known = now; !wait.Sleep(ctx, time.Second) {
+		known = now
+		if !wait.Sleep(ctx, time.Second) {
 			return
 		}
 		var repeat <-chan time.Time

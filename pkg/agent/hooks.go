@@ -68,7 +68,8 @@ func (a *Agent) handleWebhook(ctx context.Context, parse func([]byte) ([]registr
 	events, err := parse(body)
 	known := false
 	for _, ev := range events {
-		if ev.Repository, known = a.Names.CatalogName(ev.Repository); !known {
+		ev.Repository, known = a.Names.CatalogName(ev.Repository)
+		if !known {
 			continue
 		}
 		a.handleEvent(ctx, ev)

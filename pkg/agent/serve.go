@@ -196,7 +196,10 @@ func (a *Agent) serveGRPC(
 	g.Go(func() error {
 		<-ctx.Done()
 		stopped := make(chan struct{})
-		go func() { server.GracefulStop(); close(stopped) }()
+		go func() {
+			server.GracefulStop()
+			close(stopped)
+		}()
 		t := time.NewTimer(stopTimeout)
 		defer t.Stop()
 		select {

@@ -114,7 +114,10 @@ func (s *Supervisor) Run(ctx context.Context) error {
 	}
 	reporter := &stopgap.Reporter{Config: cfg, Env: s.opts.Env, Identity: s.identity, Problem: s.toReport,
 		Parents: s.parents}
-	g.Go(func() error { reporter.Run(ctx); return nil })
+	g.Go(func() error {
+		reporter.Run(ctx)
+		return nil
+	})
 	g.Go(func() error { return s.runAgents(ctx) })
 	return g.Wait()
 }

@@ -51,7 +51,8 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 		next.ChangedBy, next.ChangedAt = actor, m.now()
 		next.Signature = nil // it is signed when it is sent
 		// These have changes of their own. Only a restored catalog brings revocations.
-		if next.Authority = m.access.GetAuthority(); m.access.GetDecided() || len(next.Revocations) == 0 {
+		next.Authority = m.access.GetAuthority()
+		if m.access.GetDecided() || len(next.Revocations) == 0 {
 			next.Revocations = m.access.GetRevocations()
 		}
 		if m.level >= feature.Lifecycle {

@@ -180,7 +180,8 @@ func expand(r *catalogv1.Rollout) {
 				return
 			}
 			g := r.Groups[n]
-			if g.Group, g.Wave = path, uint32(i); len(g.Before) == 0 && n > 0 {
+			g.Group, g.Wave = path, uint32(i)
+			if len(g.Before) == 0 && n > 0 {
 				g.Before = r.Groups[n-1].Before
 			}
 			n++
@@ -246,7 +247,8 @@ func (m *Machine) archive(a *catalogv1.ArchivedRollout) *Refusal {
 // lastArchived returns the last rollouts of a list that have at most size bytes.
 func lastArchived(list []*catalogv1.ArchivedRollout, size int) []*catalogv1.ArchivedRollout {
 	for i, x := range slices.Backward(list) {
-		if size -= len(x.Data); size < 0 {
+		size -= len(x.Data)
+		if size < 0 {
 			return list[i+1:]
 		}
 	}

@@ -64,7 +64,8 @@ func (m *Machine) recentDeletions() *recentDeletions {
 		r.read(rec, m.deletions.hasVanished(RefOf(rec)))
 	}
 	for s, ok := r.byTime.Min(); ok && s.at.Before(since); s, ok = r.byTime.Min() {
-		if r.byTime.Delete(s); s.revision > r.before && now.At(s.revision) != nil {
+		r.byTime.Delete(s)
+		if s.revision > r.before && now.At(s.revision) != nil {
 			r.before = s.revision
 		}
 	}

@@ -56,7 +56,8 @@ func (s *deletionSet) Delete(d *catalogv1.Deletion) {
 // count counts a deletion that is not in the list at the moment.
 func (s *deletionSet) count(d *catalogv1.Deletion, n int) {
 	kind := deletionKind{d.Site, d.Held, d.Restore, d.Expires}
-	if s.kinds[kind] += n; s.kinds[kind] == 0 {
+	s.kinds[kind] += n
+	if s.kinds[kind] == 0 {
 		delete(s.kinds, kind)
 	}
 	if !d.Expires && !s.hasVanished(Ref{d.Repository, d.Tag}) {

@@ -37,7 +37,8 @@ func (f *Feed) Sent(v View, at *catalogv1.Position) {
 	if f.Child.Holding != nil {
 		f.Child.Holding = v.holding(at)
 	}
-	if f.before = (View{}); v.partial != nil {
+	f.before = (View{})
+	if v.partial != nil {
 		f.before = v
 	}
 }

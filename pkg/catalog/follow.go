@@ -314,7 +314,8 @@ func (m *Machine) prune(through uint64, early bool) ([]Ref, *Refusal) {
 	for _, ref := range refs {
 		m.records.drop(ref)
 	}
-	if m.pruned = through; early && m.level >= feature.Lifecycle {
+	m.pruned = through
+	if early && m.level >= feature.Lifecycle {
 		m.prunedEarly = through
 	}
 	return refs, nil

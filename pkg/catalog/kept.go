@@ -105,7 +105,8 @@ func (n *Newest) keepFirst(records []*catalogv1.Record, out map[string]bool) (la
 			out[rec.Tag] = true
 		case Expired(rec): // it takes no place of a live image, since a site may lack it
 		default:
-			if kept[image] = true; len(kept) == int(n.keep) {
+			kept[image] = true
+			if len(kept) == int(n.keep) {
 				last = rec
 			}
 		}

@@ -103,7 +103,8 @@ func newLineage(images []*catalogv1.Record, out map[string]bool) *lineage {
 			l.latest = at
 		}
 		for _, d := range knownDigests(rec) {
-			if d = shortDigest(d); at.After(l.known[d]) {
+			d = shortDigest(d)
+			if at.After(l.known[d]) {
 				l.known[d] = at
 			}
 		}

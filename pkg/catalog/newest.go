@@ -56,7 +56,8 @@ func (n *Newest) Has(ref Ref) bool {
 		return true
 	}
 	if n.out == nil || n.repo != ref.Repository {
-		if n.repo = ref.Repository; n.rule != nil {
+		n.repo = ref.Repository
+		if n.rule != nil {
 			n.out = n.notKept(n.repo)
 		} else {
 			n.out = n.snap.notNewest(n.repo, int(n.keep), n.group)

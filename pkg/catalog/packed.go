@@ -136,7 +136,8 @@ func (p packed) mentions(needles map[string]bool) bool {
 	body := string(p[packedHeader+len(p.key()):])
 	for i := strings.IndexByte(body, escape); i >= 0; i = strings.IndexByte(body, escape) {
 		n := int(body[i+1])
-		if body = body[i+2:]; n >= digestPairs && needles[body[:digestPairs]] {
+		body = body[i+2:]
+		if n >= digestPairs && needles[body[:digestPairs]] {
 			return true
 		} else if n >= minPairs {
 			body = body[n:]
@@ -177,7 +178,8 @@ func lengthen(out []byte, in string) []byte {
 			return append(out, in...)
 		}
 		n := int(in[i+1])
-		if out, in = append(out, in[:i]...), in[i+2:]; n < minPairs {
+		out, in = append(out, in[:i]...), in[i+2:]
+		if n < minPairs {
 			out = append(out, words[n]...)
 		} else {
 			out, in = hex.AppendEncode(out, []byte(in[:n])), in[n:]

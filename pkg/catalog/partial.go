@@ -247,7 +247,8 @@ func (v View) changed(after uint64) map[string]bool {
 // all fit, ok is false, and the child needs a resync. before is an earlier view for the same child, or the zero View.
 func (v View) update(before View, after uint64, fits func(*catalogv1.Record) bool) (records []*catalogv1.Record, ok bool) {
 	for rec := range v.Since(after) {
-		if records = append(records, rec); !fits(rec) {
+		records = append(records, rec)
+		if !fits(rec) {
 			return nil, false
 		}
 	}
@@ -260,7 +261,8 @@ func (v View) update(before View, after uint64, fits func(*catalogv1.Record) boo
 			if rec.Revision > after || has(rec) {
 				continue
 			}
-			if records = append(records, Within(rec, v.group)); !fits(rec) {
+			records = append(records, Within(rec, v.group))
+			if !fits(rec) {
 				return nil, false
 			}
 		}

@@ -34,7 +34,8 @@ func Project(rec *catalogv1.Record, group string) *catalogv1.Record {
 	out.Releases = nil
 	if r := releaseOf(rec, group); r != nil {
 		out.Traceparent = r.Traceparent
-		if out.Deleted = r.Target == nil; !out.Deleted {
+		out.Deleted = r.Target == nil
+		if !out.Deleted {
 			out.Target, out.Referrers = r.Target, r.Referrers
 		}
 	} else if ExpiredBase(rec) != "" {

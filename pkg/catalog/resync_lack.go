@@ -180,7 +180,8 @@ func (l *lack) has(v View, repo string) func(*catalogv1.Record) bool {
 func (l *lack) take(v View, fits func(*catalogv1.Record) bool) (records []*catalogv1.Record) {
 	for ; len(l.owed) > 0; l.owed = l.owed[:len(l.owed)-1] {
 		if rec := v.snap.At(l.newest()); rec != nil && v.Match(rec) {
-			if rec = Within(rec, v.group); !fits(rec) && len(records) > 0 {
+			rec = Within(rec, v.group)
+			if !fits(rec) && len(records) > 0 {
 				break
 			}
 			records = append(records, rec)

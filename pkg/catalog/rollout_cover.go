@@ -289,7 +289,8 @@ func (e *edit) uncover(r *catalogv1.Rollout) {
 		if !e.m.mayReturn(it) || top != nil && top.Phase != RolloutRolledBack && !releasedNothing(top) {
 			continue
 		}
-		if e.cover(it, e.above(r, it)); it.SupersededBy == "" {
+		e.cover(it, e.above(r, it))
+		if it.SupersededBy == "" {
 			back = append(back, itemRef(it).String())
 		}
 	}

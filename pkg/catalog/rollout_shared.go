@@ -80,7 +80,8 @@ func (e *edit) share(r *catalogv1.Rollout, repeated []*catalogv1.Rollout) {
 			reach = merge(reach, e.layerOf(x, it).GetGroups())
 		}
 		keepers := e.insertLayers(r, it, reach, users[i])
-		if it.Shared = len(keepers) > 0; !it.Shared {
+		it.Shared = len(keepers) > 0
+		if !it.Shared {
 			continue
 		}
 		for _, x := range append(keepers, r) {

@@ -84,7 +84,8 @@ func (s *Snapshot) items(put func(*catalogv1.SnapshotItem)) {
 		}
 	}
 	s.resyncSeen.Scan(func(ref Ref) bool {
-		if seen.Refs = append(seen.Refs, ref.String()); len(seen.Refs) == seenPart {
+		seen.Refs = append(seen.Refs, ref.String())
+		if len(seen.Refs) == seenPart {
 			flush()
 		}
 		return true
@@ -175,7 +176,8 @@ func Scan(r io.Reader, each func(*catalogv1.Record) error) (*Snapshot, error) {
 		if RefOf(rec).Compare(last) <= 0 {
 			return corrupt("%s after %s", RefOf(rec), last)
 		}
-		if rec, last = m.withTracesRestored(rec), RefOf(rec); len(rec.Releases) > 0 {
+		rec, last = m.withTracesRestored(rec), RefOf(rec)
+		if len(rec.Releases) > 0 {
 			m.put(rec)
 		}
 		return each(rec)
@@ -277,7 +279,8 @@ func (m *Machine) restore(item *catalogv1.SnapshotItem, first bool) error {
 	case *catalogv1.SnapshotItem_Header:
 		return m.restoreHeader(k.Header)
 	case *catalogv1.SnapshotItem_Record:
-		if refusal = validateRecord(k.Record); refusal == nil {
+		refusal = validateRecord(k.Record)
+		if refusal == nil {
 			if _, held := m.records.find(RefOf(k.Record)); held {
 				return corrupt("%s twice", RefOf(k.Record))
 			}
@@ -288,15 +291,18 @@ func (m *Machine) restore(item *catalogv1.SnapshotItem, first bool) error {
 	case *catalogv1.SnapshotItem_Group:
 		refusal = m.setGroup(k.Group)
 	case *catalogv1.SnapshotItem_Conflict:
-		if refusal = validateConflict(k.Conflict); refusal == nil {
+		refusal = validateConflict(k.Conflict)
+		if refusal == nil {
 			m.conflicts.Set(k.Conflict)
 		}
 	case *catalogv1.SnapshotItem_Deletion:
-		if refusal = validateDeletion(k.Deletion); refusal == nil {
+		refusal = validateDeletion(k.Deletion)
+		if refusal == nil {
 			m.deletions.Set(k.Deletion)
 		}
 	case *catalogv1.SnapshotItem_Rollout:
-		if refusal = validateRollout(k.Rollout); refusal == nil {
+		refusal = validateRollout(k.Rollout)
+		if refusal == nil {
 			if !m.founded && m.restoring == "" {
 				return corrupt("a rollout below headquarters")
 			}
@@ -305,11 +311,13 @@ func (m *Machine) restore(item *catalogv1.SnapshotItem, first bool) error {
 	case *catalogv1.SnapshotItem_Archived:
 		m.archived = append(m.archived, k.Archived) // finish checks them
 	case *catalogv1.SnapshotItem_FreezeBelow:
-		if refusal = validateWholeFreeze(k.FreezeBelow); refusal == nil {
+		refusal = validateWholeFreeze(k.FreezeBelow)
+		if refusal == nil {
 			m.setFreezeBelow(k.FreezeBelow)
 		}
 	case *catalogv1.SnapshotItem_FrozenTag:
-		if refusal = validateFrozenTags(k.FrozenTag); refusal == nil {
+		refusal = validateFrozenTags(k.FrozenTag)
+		if refusal == nil {
 			m.setFrozenTag(k.FrozenTag)
 		}
 	case *catalogv1.SnapshotItem_Episode:

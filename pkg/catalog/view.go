@@ -128,7 +128,10 @@ func (v View) Since(revision uint64) iter.Seq[*catalogv1.Record] {
 // that revision reaches with them; if there are no more, that of the view. A group that continues from such a
 // position misses nothing, since a ref that changed in between has a higher revision and is still to come.
 func (v View) Batch(after uint64, limit int) (records []*catalogv1.Record, reached *catalogv1.Position) {
-	return v.fill(after, func(*catalogv1.Record) bool { limit--; return limit >= 0 })
+	return v.fill(after, func(*catalogv1.Record) bool {
+		limit--
+		return limit >= 0
+	})
 }
 
 // fill is Batch for the records that fit. fits is called for one after another, and the first always fits.

@@ -190,7 +190,8 @@ func expand(name string, data []byte, lookup func(string) (string, bool)) ([]byt
 			if !ok {
 				errs = append(errs, fmt.Errorf("%s:%d: the environment variable ${%s} is not set; set it, or write the value here", name, i+1, key))
 			}
-			if size += len(value); size > 2*MaxBytes {
+			size += len(value)
+			if size > 2*MaxBytes {
 				return ""
 			}
 			if strings.ContainsAny(value, "\n\r") {

@@ -63,7 +63,8 @@ func New(cfg Config) (*Client, error) {
 	c.http.Timeout = requestTimeout
 	// A redirected POST or PUT would become a GET.
 	c.http.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-	if c.http.Transport = cfg.Transport; cfg.Transport != nil {
+	c.http.Transport = cfg.Transport
+	if cfg.Transport != nil {
 		return c, nil
 	}
 	conf := &tls.Config{MinVersion: tls.VersionTLS12}

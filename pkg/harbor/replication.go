@@ -181,7 +181,8 @@ func (c *Client) ReplaceDisabled(ctx context.Context, policy int64, name string)
 func (c *Client) replace(ctx context.Context, policy int64, name, more string) error {
 	note := noteBegin + strings.ReplaceAll(name, noteEnd, "") + noteEnd + more
 	return c.updateRule(ctx, policy, func(description string) (bool, string) {
-		if _, _, description = readNote(description); description != "" {
+		_, _, description = readNote(description)
+		if description != "" {
 			return false, description + " " + note
 		}
 		return false, note

@@ -157,7 +157,8 @@ func (c *Client) CreateRobot(ctx context.Context, name, description string, righ
 
 // UpdateRobot stores the rights of an account, and enables it. If it expires soon, it no longer expires.
 func (c *Client) UpdateRobot(ctx context.Context, r *Robot) error {
-	if r.Disable = false; r.ExpiresSoon() {
+	r.Disable = false
+	if r.ExpiresSoon() {
 		r.Duration, r.ExpiresAt = forever, forever
 	}
 	return c.StoreRobot(ctx, r)

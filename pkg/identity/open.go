@@ -56,7 +56,10 @@ func VerifyPinned(chain []*x509.Certificate, sums [][]byte) (id ID, trustDomain 
 	if err != nil {
 		return ID{}, "", err
 	}
-	err = verifyPeer(nil, tls.ConnectionState{PeerCertificates: chain}, bundle, func(of ID) error { id = of; return nil })
+	err = verifyPeer(nil, tls.ConnectionState{PeerCertificates: chain}, bundle, func(of ID) error {
+		id = of
+		return nil
+	})
 	return id, bundle.TrustDomain().Name(), err
 }
 

@@ -381,7 +381,8 @@ func parseCerts(b []byte) ([]*x509.Certificate, error) {
 	var certs []*x509.Certificate
 	for {
 		var block *pem.Block
-		if block, b = pem.Decode(b); block == nil {
+		block, b = pem.Decode(b)
+		if block == nil {
 			break
 		}
 		if block.Type != "CERTIFICATE" {

@@ -71,7 +71,10 @@ func (e *Enrollment) probe(ctx context.Context, known contact, advertised []stri
 			}
 			defer conn.Close()
 			var id identity.ID
-			conf := identity.PinnedTLS(Protocol, e.Authorities, func(of identity.ID) error { id = of; return nil })
+			conf := identity.PinnedTLS(Protocol, e.Authorities, func(of identity.ID) error {
+				id = of
+				return nil
+			})
 			if tls.Client(conn, conf).HandshakeContext(ctx) == nil {
 				c.id = id
 			}

@@ -43,7 +43,8 @@ func (s *Site) findPorts(listen func(address string) error) (notes []string, err
 	}
 	usual := s.Ports
 	for n := 0; taken(s.listen(s.Ports.fabric())) || taken(s.listen(s.Ports.raft())) || s.HTTPListen == "" && taken(s.httpAddress()); {
-		if n++; n == portSets {
+		n++
+		if n == portSets {
 			return nil, fmt.Errorf("the ports %s, %s and %s are taken, and so are the next ones up to %s; stop what uses them",
 				usual.fabric(), usual.raft(), usual.http(), s.Ports.http())
 		}

@@ -71,7 +71,10 @@ func (r *budgetReader) budget(doc value) *catalogv1.Budget {
 	if !ok {
 		return b
 	}
-	has := func(key string) bool { _, found := o.get(key); return found }
+	has := func(key string) bool {
+		_, found := o.get(key)
+		return found
+	}
 	if !has("groups") && !has("selector") {
 		o.fail("has neither groups nor selector; write one of them, such as groups: ['hq/*']")
 	}
@@ -204,7 +207,8 @@ func (v value) minute(last int) uint32 {
 	if m := timeOfDay.FindStringSubmatch(v.node.Value); m != nil {
 		hour, _ := strconv.Atoi(m[1])
 		minute, _ := strconv.Atoi(m[2])
-		if minute += 60 * hour; minute <= last {
+		minute += 60 * hour
+		if minute <= last {
 			return uint32(minute)
 		}
 	}

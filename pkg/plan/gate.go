@@ -152,7 +152,8 @@ func (o object) conditions(c *catalogv1.Check, parse func(string) (example strin
 		c.Count = v.number(1, maxCount)
 	}
 	if v, ok := o.get("failureLimit"); ok {
-		if c.FailureLimit = v.number(0, maxCount); c.FailureLimit >= c.Count && c.Count > 0 {
+		c.FailureLimit = v.number(0, maxCount)
+		if c.FailureLimit >= c.Count && c.Count > 0 {
 			v.fail("%d of %d answers may be bad, so the gate would always pass; write a lower limit", c.FailureLimit, c.Count)
 		}
 	}

@@ -39,7 +39,8 @@ func ParsePolicies(name string, data []byte) ([]*catalogv1.Policy, []Warning, er
 			src.fail(doc.line, "metadata.name", "%s is also the name of the policy in line %d; give each policy its own name", quote(p.Name), first)
 		}
 		names[p.Name] = doc.line
-		if total += len(p.Repositories); total > maxPatterns {
+		total += len(p.Repositories)
+		if total > maxPatterns {
 			src.fail(doc.line, "spec.repositories", "brings the policies to %d patterns, and at most %d are allowed; write fewer, more general patterns", total, maxPatterns)
 			break
 		}
@@ -91,7 +92,8 @@ func (v value) policy() *catalogv1.Policy {
 		p.RolledBack = d.oneOf("refuse")
 	}
 	if d, found := o.get("approval"); found {
-		if p.Approval = d.oneOf("required"); p.Approval != "" && p.Delivery == "cascade" {
+		p.Approval = d.oneOf("required")
+		if p.Approval != "" && p.Delivery == "cascade" {
 			d.fail("is required, but with delivery cascade a push reaches every group at once; write delivery: staged")
 		}
 	}

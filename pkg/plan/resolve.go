@@ -51,7 +51,8 @@ func Resolve(p *Plan, groups []Group) (*catalogv1.Plan, []Warning, error) {
 			left = append(left, g.Path)
 		}
 	}
-	if out.AllGroups = len(left) == 0; !out.AllGroups {
+	out.AllGroups = len(left) == 0
+	if !out.AllGroups {
 		r.warnings = append(r.warnings, Warning{File: p.file, Key: "spec.waves", Text: "these groups are in no wave and don't get the release: " + list(left)})
 	}
 	return out, r.warnings, nil

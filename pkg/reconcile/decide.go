@@ -164,7 +164,8 @@ func Decide(f Facts) Decision {
 		rules = []func(){d.overwritten, d.deletedUnseen, d.onlyPublish, d.sweep, d.announced, d.intact, d.byUser}
 	}
 	for _, rule := range rules {
-		if rule(); d.Next != Act {
+		rule()
+		if d.Next != Act {
 			break
 		}
 	}
@@ -179,7 +180,8 @@ type decider struct {
 
 // ask returns the answer to a question. If there is none yet, the next step is to ask.
 func (d *decider) ask(q Question) (yes, answered bool) {
-	if yes, answered = d.Answers[q]; !answered {
+	yes, answered = d.Answers[q]
+	if !answered {
 		d.Next, d.Question = Ask, q
 	}
 	return yes, answered
@@ -187,7 +189,8 @@ func (d *decider) ask(q Question) (yes, answered bool) {
 
 // pause lets the ref wait until the tag has been as it is for some time.
 func (d *decider) pause(atLeast time.Duration) {
-	if d.Disputed = true; d.DisputedFor < atLeast {
+	d.Disputed = true
+	if d.DisputedFor < atLeast {
 		d.Next, d.Wait = Pause, atLeast-d.DisputedFor
 	}
 }
@@ -208,7 +211,8 @@ func (d *decider) overwritten() {
 // rules, and those are meant for old images. The only image of a repository stays deleted, since that is how a person
 // removes a repository from a site.
 func (d *decider) newest() {
-	if d.Warn = d.Action == Accept && d.Ours.Digest == "" && (d.Newest || d.Live); !d.Warn {
+	d.Warn = d.Action == Accept && d.Ours.Digest == "" && (d.Newest || d.Live)
+	if !d.Warn {
 		return
 	}
 	if d.Live {
@@ -414,7 +418,8 @@ func (d *decider) shared() {
 		if ours := d.Ours.Digest; ours == d.Base.Digest || d.Intent != "" && ours == d.Intent {
 			return
 		}
-		if d.Disputed = true; d.DisputedFor < d.RecordDelay || !d.UpToDate {
+		d.Disputed = true
+		if d.DisputedFor < d.RecordDelay || !d.UpToDate {
 			d.Next = StandBy
 		}
 	case Adopt:

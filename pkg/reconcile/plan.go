@@ -165,7 +165,8 @@ func (p *planner) walk(roots []string) error {
 		if seen[digest] {
 			continue
 		}
-		if seen[digest] = true; len(seen) > maxManifests {
+		seen[digest] = true
+		if len(seen) > maxManifests {
 			return fmt.Errorf("%w: more than %d manifests", ErrMalformed, maxManifests)
 		}
 		m, ok := p.manifests[digest]
@@ -238,7 +239,8 @@ func (p *planner) stages() (Plan, error) {
 	var plan Plan
 	for _, step := range p.blobs {
 		if step.Kind == FetchBlob {
-			if plan.BytesToFetch += step.Size; plan.BytesToFetch < 0 {
+			plan.BytesToFetch += step.Size
+			if plan.BytesToFetch < 0 {
 				return Plan{}, fmt.Errorf("%w: the sizes of its blobs overflow", ErrMalformed)
 			}
 		}
@@ -316,7 +318,8 @@ func (p *planner) levels() ([][]string, error) {
 		var next []string
 		for _, digest := range level {
 			for _, by := range neededBy[digest] {
-				if waiting[by]--; waiting[by] == 0 {
+				waiting[by]--
+				if waiting[by] == 0 {
 					next = append(next, by)
 				}
 			}

@@ -82,7 +82,8 @@ func (s *Store) manifest(digest string, used bool) (Manifest, error) {
 	m, found := Manifest{Digest: digest}, false
 	err = s.cache.view("cache.manifests.get", func(tx *bolt.Tx) error {
 		v := tx.Bucket(bucketManifests).Get(k[:])
-		if found = len(v) > 0 && len(v) > int(v[0]); found {
+		found = len(v) > 0 && len(v) > int(v[0])
+		if found {
 			m.MediaType, m.Content = string(v[1:1+int(v[0])]), append([]byte{}, v[1+int(v[0]):]...)
 		}
 		return nil

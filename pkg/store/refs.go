@@ -115,7 +115,10 @@ func (s *Store) PutRefState(ref string, st RefState) error {
 // directory reads all states, and must not run beside PutRefState.
 func (s *Store) LastReceipt() (last time.Time, err error) {
 	known := false
-	err = s.view("meta.receipt.get", func(tx *bolt.Tx) error { last, known = lastReceipt(tx); return nil })
+	err = s.view("meta.receipt.get", func(tx *bolt.Tx) error {
+		last, known = lastReceipt(tx)
+		return nil
+	})
 	if known || err != nil {
 		return last, err
 	}

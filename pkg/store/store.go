@@ -220,7 +220,8 @@ func (s *Store) openMeta(log *slog.Logger) (lastBoot string, err error) {
 			}
 		}
 		lastBoot = string(st.Get(keyBoot))
-		if s.incarnation = cmp.Or(s.incarnation, string(st.Get(keyIncarnation))); s.incarnation == "" {
+		s.incarnation = cmp.Or(s.incarnation, string(st.Get(keyIncarnation)))
+		if s.incarnation == "" {
 			var b [16]byte
 			rand.Read(b[:]) // never fails: crypto/rand ends the program instead
 			s.incarnation = hex.EncodeToString(b[:])

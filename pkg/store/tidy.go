@@ -57,11 +57,13 @@ func (s *Store) DropManifests(inUse func(digest string) bool) (err error) {
 			k, _ := c.Seek(from[:])
 			for n := 0; len(k) == len(key{}) && n < dropPart; k, _ = c.Next() {
 				read()
-				if n++; !inUse(key(k).String()) && len(placesOf(tx.Bucket(bucketBlobs), key(k))) == 0 {
+				n++
+				if !inUse(key(k).String()) && len(placesOf(tx.Bucket(bucketBlobs), key(k))) == 0 {
 					unused = append(unused, key(k))
 				}
 			}
-			if more = len(k) == len(key{}); more {
+			more = len(k) == len(key{})
+			if more {
 				from = key(k)
 			}
 			for _, k := range unused {
@@ -84,7 +86,8 @@ func (s *Store) scanning(tx *bolt.Tx) func() {
 	const keysPerPage = 32
 	keys := 0
 	return func() {
-		if keys++; keys%keysPerPage == 0 {
+		keys++
+		if keys%keysPerPage == 0 {
 			s.cache.reads.Add(tx, 1)
 		}
 	}

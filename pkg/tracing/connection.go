@@ -14,7 +14,10 @@ import (
 
 // openExporter returns the exporter that the environment selects, with connections of its own.
 func openExporter(ctx context.Context, lookup func(string) (string, bool)) (sdktrace.SpanExporter, error) {
-	get := func(key string) string { v, _ := lookup(key); return v }
+	get := func(key string) string {
+		v, _ := lookup(key)
+		return v
+	}
 	const overHTTP = "http/protobuf"
 	if cmp.Or(get("OTEL_TRACES_EXPORTER"), "otlp") == "otlp" &&
 		cmp.Or(get("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL"), get("OTEL_EXPORTER_OTLP_PROTOCOL"), overHTTP) == overHTTP {

@@ -71,7 +71,8 @@ func plain(err error) string {
 func secrets(lookup func(string) (string, bool)) []string {
 	var out []string
 	add := func(s string) {
-		if s = strings.TrimSpace(s); len(s) >= 4 { // shorter ones would hide parts of words
+		s = strings.TrimSpace(s)
+		if len(s) >= 4 { // shorter ones would hide parts of words
 			out = append(out, s)
 		}
 	}

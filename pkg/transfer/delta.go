@@ -54,7 +54,8 @@ func (s *Server) OfferDelta(ctx context.Context, req *transferv1.OfferDeltaReque
 		return nil, toStatus(err)
 	}
 	rank := s.askedRank(&transferv1.FetchRequest{Purpose: req.GetPurpose(), Priority: req.GetPriority()})
-	if req.Priority = rank.Priority; !s.cfg.Fellow(req.GetCaller()) {
+	req.Priority = rank.Priority
+	if !s.cfg.Fellow(req.GetCaller()) {
 		if err := s.link.stops(rank); err != nil {
 			return nil, toStatus(err)
 		}
@@ -95,7 +96,8 @@ func (f *Fetcher) Stops(p transferv1.Priority) error { return f.link.stops(Rank{
 func (fl *flight) countLink() {
 	reason := linkBlob
 	if fl.request(0).Delta != (Delta{}) {
-		if reason = linkForwarded; fl.rebuilds.Load() {
+		reason = linkForwarded
+		if fl.rebuilds.Load() {
 			reason = linkDelta
 		}
 	}

@@ -54,7 +54,8 @@ func (s *segments) next(maxBytes int64) (store.Range, bool) {
 		return store.Range{}, false
 	}
 	r := s.todo[0]
-	if maxBytes -= r.Off % maxBytes; r.Len > maxBytes {
+	maxBytes -= r.Off % maxBytes
+	if r.Len > maxBytes {
 		s.todo[0] = store.Range{Off: r.Off + maxBytes, Len: r.Len - maxBytes}
 		r.Len = maxBytes
 		return r, true
@@ -427,7 +428,8 @@ func (d *download) received(off int64, n int) {
 	}
 	d.fl.meter.add(n)
 	if d.src.Upstream {
-		if d.fl.uncounted.Add(int64(n)); d.req.Delta == (Delta{}) || d.fl.rebuilds.Load() {
+		d.fl.uncounted.Add(int64(n))
+		if d.req.Delta == (Delta{}) || d.fl.rebuilds.Load() {
 			d.fl.countLink()
 		}
 	}

@@ -93,7 +93,8 @@ func newFlight(f *Fetcher, req Request) *flight {
 		reqs: []Request{req}, counts: make(map[Request]int),
 		gave: make(map[Source]int64), seen: f.had[req.Digest], yield: make(chan struct{}, 1),
 	}
-	if fl.parts = f.unfinished[fl.claim()]; fl.parts == nil {
+	fl.parts = f.unfinished[fl.claim()]
+	if fl.parts == nil {
 		fl.parts = newAssembler(req.Size)
 	}
 	delete(f.unfinished, fl.claim())
@@ -123,7 +124,8 @@ func (fl *flight) release(req Request) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	fl.refs--
-	if fl.counts[req]--; fl.counts[req] <= 0 {
+	fl.counts[req]--
+	if fl.counts[req] <= 0 {
 		delete(fl.counts, req)
 		if len(fl.reqs) > 1 {
 			fl.reqs = slices.DeleteFunc(fl.reqs, func(r Request) bool { return r == req })
@@ -161,7 +163,10 @@ func (fl *flight) failure() error {
 func (fl *flight) alive(ctx context.Context) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(fl.failed, func() { cancel(fl.failure()) })
-	return ctx, func() { stop(); cancel(nil) }
+	return ctx, func() {
+		stop()
+		cancel(nil)
+	}
 }
 
 func (fl *flight) progress() Progress {

@@ -151,7 +151,8 @@ func (p *pacer) answered(l *lease, delay time.Duration) {
 func (p *pacer) got(l *lease, n int64) {
 	p.arrived, p.used = p.arrived+n, time.Now()
 	p.answered(l, 0)
-	if l.got += n; l.got >= l.size {
+	l.got += n
+	if l.got >= l.size {
 		p.measure(l)
 		p.release(l)
 	} else if l.open > 0 {

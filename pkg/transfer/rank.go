@@ -142,7 +142,8 @@ func (fl *flight) updateRank() (risen bool) {
 		if r.Left == 0 && r.class() == best.class() {
 			continue // this site fetches it only for others
 		}
-		if r.Left = max(r.Left, fl.left()); r.compare(best) < 0 {
+		r.Left = max(r.Left, fl.left())
+		if r.compare(best) < 0 {
 			best = r
 		}
 	}
@@ -195,7 +196,8 @@ func pick[T any](s *share, queue []*T, may func(*T) bool, order func(a, b *T) in
 }
 
 func (s *share) took(size int64, isOldest bool) {
-	if s.overtaken += size; isOldest {
+	s.overtaken += size
+	if isOldest {
 		s.overtaken = 0
 	}
 }

@@ -64,7 +64,8 @@ func (r *relays) take(digest, asker string, passed int64) (*relayLease, error) {
 func (r *relays) put(one *relayLease, brought bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if one.users--; brought {
+	one.users--
+	if brought {
 		one.last = time.Now()
 	}
 }
@@ -168,7 +169,8 @@ func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, e
 
 // relayedBytes counts bytes that are being relayed.
 func (f *Fetcher) relayedBytes(src Source, peer *peer, digest string, off int64, n int, lease *relayLease) {
-	if f.count(src, peer, n); src.Upstream {
+	f.count(src, peer, n)
+	if src.Upstream {
 		f.metrics.link.WithLabelValues(linkBlob).Add(float64(n))
 	}
 	f.mu.Lock()

@@ -112,7 +112,8 @@ func (s *scheduler) change(fn func()) {
 
 // refuse ends a turn that the budget stops, and reports whether it did.
 func (s *scheduler) refuse(t *turn) bool {
-	if t.ranked = t.rank(); !s.budgets(t) {
+	t.ranked = t.rank()
+	if !s.budgets(t) {
 		return false
 	}
 	t.err = s.budget.Stop
@@ -140,7 +141,8 @@ func (s *scheduler) grant(now time.Time) bool {
 	if t == nil {
 		return false
 	}
-	if t.size = s.sizeOf(t); t.paced {
+	t.size = s.sizeOf(t)
+	if t.paced {
 		t.lease = s.pacer.begin(t.ranked.Priority, t.size)
 		t.size, t.overdue = t.lease.size, time.AfterFunc(s.pacer.requestTimeout(), t.expire)
 	}
@@ -316,7 +318,8 @@ func (t *turn) got(n int64) {
 	t.s.change(func() {
 		t.flows = true
 		t.s.charge(t, time.Now(), max(n-t.paid, 0))
-		if t.paid = max(t.paid-n, 0); t.paced {
+		t.paid = max(t.paid-n, 0)
+		if t.paced {
 			t.s.pacer.got(&t.lease, n)
 		}
 	})

@@ -22,7 +22,8 @@ func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end in
 	if out.below && s.link.stopped() { // so that nothing is fetched for a request that is refused
 		stop := s.reportWaiting(ctx, req, out)
 		err := out.waitForTurn(ctx, req.GetOffset(), 0)
-		if stop(); err != nil {
+		stop()
+		if err != nil {
 			return err
 		}
 	}
@@ -95,7 +96,10 @@ func (s *Server) reportWaiting(ctx context.Context, req *transferv1.FetchRequest
 			}
 		}
 	})
-	return func() { cancel(); wg.Wait() }
+	return func() {
+		cancel()
+		wg.Wait()
+	}
 }
 
 // sender sends the pieces of one request in their turns, and detects a peer that accepts no data.

@@ -40,7 +40,8 @@ func (p *peers) put(addr string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if e := p.m[addr]; e != nil {
-		if e.users--; e.users == 0 {
+		e.users--
+		if e.users == 0 {
 			delete(p.m, addr)
 		}
 	}

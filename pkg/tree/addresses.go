@@ -46,7 +46,8 @@ func (b *addressBook) setFound(id raft.ServerID, addr string) {
 	if b.found == nil {
 		b.found = map[raft.ServerID]string{}
 	}
-	if b.found[id] = addr; addr == "" {
+	b.found[id] = addr
+	if addr == "" {
 		delete(b.found, id)
 	}
 }

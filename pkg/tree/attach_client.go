@@ -57,7 +57,8 @@ func (a *attachClient) run() {
 	defer fallbacks.stop()
 	for first := 0; ctx.Err() == nil; {
 		tr := parents.attach(first)
-		if first = tr.next; tr.attached {
+		first = tr.next
+		if tr.attached {
 			lost = time.Time{}
 		} else if lost.IsZero() {
 			lost = time.Now()
@@ -396,7 +397,8 @@ func (a *attachClient) sendUpdates(ctx context.Context, stream attachClientStrea
 		}
 		for more := true; more; {
 			var u *treev1.HealthUpdate
-			if u, more = a.l.table.Diff(&c); u != nil {
+			u, more = a.l.table.Diff(&c)
+			if u != nil {
 				if err := stream.Send(&treev1.AttachRequest{
 					Kind: &treev1.AttachRequest_Health{Health: u}}); err != nil {
 					return err

@@ -151,7 +151,8 @@ func (l *leadership) addChild(hello *treev1.Hello, h *liveStream) (*child, error
 		l.mu.Unlock()
 		return nil, refuseNewcomer(group, site, old.site)
 	}
-	if l.children[group] = c; old != nil {
+	l.children[group] = c
+	if old != nil {
 		l.replaceChild(old, c)
 	}
 	l.n.metrics.children.Set(float64(len(l.children)))

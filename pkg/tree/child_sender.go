@@ -137,7 +137,8 @@ func (s *childSender) run(ctx context.Context) error {
 			if err := s.sendParents(); err != nil { // the roster does not show all changes of the members
 				return err
 			}
-			if s.rest.tick(); s.l.hasRivals(s.group) {
+			s.rest.tick()
+			if s.l.hasRivals(s.group) {
 				s.rest.wake() // heartbeats show whether they are clones
 			}
 			if err := s.heartbeat(); err != nil {
@@ -331,7 +332,8 @@ func (s *childSender) heartbeat() error {
 		Access: s.changedAccess(), Trust: s.changedTrust(), Cloned: s.l.clonedReason(s.group),
 	}
 	if s.rests {
-		if h = s.rest.shorten(h); h == nil {
+		h = s.rest.shorten(h)
+		if h == nil {
 			return nil
 		}
 		s.l.table.NoteRest(s.src, s.rest.pause)

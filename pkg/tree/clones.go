@@ -98,7 +98,8 @@ func (l *leadership) reportClones() string {
 			l.n.log.Info("a cloned machine is gone", "reason", c.reason)
 			delete(l.clones, name)
 		default:
-			if reasons[name] = c.reason; !strings.Contains(name, "/") {
+			reasons[name] = c.reason
+			if !strings.Contains(name, "/") {
 				own = cmp.Or(own, c.reason)
 			}
 		}
@@ -214,7 +215,8 @@ func (l *leadership) noteAck(from *child, ack *treev1.Ack) {
 		case r.confirmed <= r.mark:
 		case c.confirmed > r.mark:
 			r.mark, r.ahead = l.heartbeats.Load(), time.Time{}
-			if r.rounds++; !r.isProved(c) || named {
+			r.rounds++
+			if !r.isProved(c) || named {
 				break
 			}
 			l.noteClone(c.group, describeClones(c.group, r.claimant, c.claimant),
@@ -254,7 +256,8 @@ func (l *leadership) inheritClone(hello *treev1.Hello) {
 
 // noteCloned stores what the parent says about clones of this group's root.
 func (a *attachClient) noteCloned(reason string) {
-	if reason = message.Shorten(reason); reason == a.clonedReason() {
+	reason = message.Shorten(reason)
+	if reason == a.clonedReason() {
 		return
 	}
 	if reason != "" {

@@ -16,7 +16,10 @@ import (
 
 // logContent tells commands and snapshots of a newer version from damaged ones. Only damaged ones may be moved aside.
 var logContent = raftio.Content{
-	Command:  func(data []byte) error { _, err := decodeCommand(data); return err },
+	Command: func(data []byte) error {
+		_, err := decodeCommand(data)
+		return err
+	},
 	Snapshot: checkSnapshot,
 }
 

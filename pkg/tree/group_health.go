@@ -37,7 +37,8 @@ func (n *Node) sendOwnHealth(ctx context.Context, interval, settle time.Duration
 	for {
 		for more := true; more; {
 			var u *treev1.HealthUpdate
-			if u, more = n.own.Diff(&c); u == nil {
+			u, more = n.own.Diff(&c)
+			if u == nil {
 				u = &treev1.HealthUpdate{} // shows that this site is alive
 			}
 			if err := send(u); err != nil {

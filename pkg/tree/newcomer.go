@@ -42,7 +42,8 @@ func (l *leadership) recognize(group, site string) (known bool, err error) {
 	}
 	c := l.claims[group]
 	if c == nil {
-		if c = (&claim{}); former != nil { // an earlier root has let newcomers speak for the group
+		c = (&claim{})
+		if former != nil { // an earlier root has let newcomers speak for the group
 			c.believed, c.sites = listed[0], former
 		}
 		l.claims[group] = c
@@ -70,7 +71,8 @@ func (l *leadership) recognize(group, site string) (known bool, err error) {
 	if time.Since(c.since) < l.n.cfg.Timeouts.Newcomer {
 		return false, nil
 	}
-	if c.since, c.believed = (time.Time{}), site; c.sites == nil {
+	c.since, c.believed = (time.Time{}), site
+	if c.sites == nil {
 		c.sites = listed
 	}
 	return true, nil

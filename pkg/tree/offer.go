@@ -40,7 +40,8 @@ func (o *offer) hasGrown() bool {
 
 // announceDemand adds the demand to a message if the child doesn't know it yet.
 func (o *offer) announceDemand(r *treev1.Records) {
-	if o.sent = true; !proto.Equal(o.announced, o.part) {
+	o.sent = true
+	if !proto.Equal(o.announced, o.part) {
 		o.announced, r.Demand = o.part, o.part
 	}
 }

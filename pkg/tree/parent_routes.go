@@ -65,7 +65,8 @@ func (p *parentRoutes) run(ctx context.Context) {
 		p.publish(members, found)
 		var again <-chan time.Time
 		if slices.ContainsFunc(members, func(m *treev1.ParentMember) bool { return !p.isCertain(m) }) {
-			if found = p.search(ctx, members); ctx.Err() != nil {
+			found = p.search(ctx, members)
+			if ctx.Err() != nil {
 				return
 			}
 			p.publish(members, found)

@@ -119,7 +119,10 @@ func (n *Node) untilLeaderChanges(ctx context.Context, site string) (_ context.C
 			}
 		}
 	}()
-	return ctx, func() { end(nil); <-done }
+	return ctx, func() {
+		end(nil)
+		<-done
+	}
 }
 
 // Propose implements the tree service.

@@ -136,7 +136,8 @@ func relay[Req, Res any](n *Node, child grpc.BidiStreamingServer[Req, Res],
 	go func() {
 		result <- func() error {
 			first, err := child.Recv()
-			if silent.Stop(); err != nil {
+			silent.Stop()
+			if err != nil {
 				return err
 			}
 			leader, err := open(ctx, first)

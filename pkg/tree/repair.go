@@ -142,7 +142,8 @@ func Repair(cfg Config) (incarnation string, err error) {
 	damage := raftio.Check(dir, logContent)
 	log := cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if damage == nil {
-		if damage = boltfile.CheckLastWrite(filepath.Join(dir, "raft.db")); damage != nil && !stored.canReplaceLog(&cfg) {
+		damage = boltfile.CheckLastWrite(filepath.Join(dir, "raft.db"))
+		if damage != nil && !stored.canReplaceLog(&cfg) {
 			log.Warn("the raft log may lack its last change; repeat the last command that 'fanoutctl audit' lists", "error", damage)
 			damage = nil
 		}

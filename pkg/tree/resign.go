@@ -79,7 +79,8 @@ func (s *trustState) unverified(snap *catalog.Snapshot, after uint64) (bad []*ca
 	for rec := range snap.Since(after) {
 		reached = rec.GetRevision()
 		if s.checkRecord(rec, snap) != nil {
-			if bad = append(bad, rec); len(bad) == maxAsked {
+			bad = append(bad, rec)
+			if len(bad) == maxAsked {
 				return bad, reached
 			}
 		}

@@ -94,7 +94,8 @@ func (n *Node) incarnations(ctx context.Context, servers []raft.Server) map[raft
 			id, err := n.identifyAt(ctx, n.addressOf(s), site)
 			mu.Lock()
 			defer mu.Unlock()
-			if out[s.ID] = ""; err == nil {
+			out[s.ID] = ""
+			if err == nil {
 				out[s.ID] = id.GetIncarnation()
 			}
 		})

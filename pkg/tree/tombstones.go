@@ -46,7 +46,8 @@ func (l *leadership) prunable(snap *catalog.Snapshot, now time.Time, limit int) 
 	due, needless := 0, passed
 	least := max(l.n.cfg.Timeouts.Tombstone, snap.Settings().GetHoldTime().AsDuration())
 	for rec := range snap.Marked() {
-		if read++; rec.Revision > snap.Position().GetRevision() {
+		read++
+		if rec.Revision > snap.Position().GetRevision() {
 			break
 		}
 		if !catalog.Tombstone(rec) || current && catalog.StillPurges(rec, now) {

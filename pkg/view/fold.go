@@ -57,7 +57,8 @@ func foldedText(noun string, states []string, more bool) string {
 	counts := map[string]int{}
 	var parts []string
 	for _, st := range states {
-		if counts[st]++; counts[st] == 1 {
+		counts[st]++
+		if counts[st] == 1 {
 			parts = append(parts, st)
 		}
 	}

@@ -143,7 +143,8 @@ func fitting(widths []int, width int) int {
 	}
 	used := -len(columnGap)
 	for i, w := range widths {
-		if used += len(columnGap) + w; used > width {
+		used += len(columnGap) + w
+		if used > width {
 			return max(i, 1)
 		}
 	}

@@ -54,7 +54,8 @@ func fewWaiting(displayed, hidden []Site) (fewer, more []Site) {
 	for _, x := range displayed {
 		why := cmp.Or(x.Cause, x.Reason)
 		if x.concern() == concernWaiting {
-			if alike[why]++; alike[why] > foldAbove {
+			alike[why]++
+			if alike[why] > foldAbove {
 				more = append(more, x)
 				continue
 			}

@@ -196,14 +196,16 @@ func (f *foldedGroups) text() string {
 	text += Plural(f.sites, "site")
 	var parts []string
 	for _, st := range f.order {
-		if parts = append(parts, fmt.Sprintf("%d %s", f.counts[st], st)); len(f.order) == 1 {
+		parts = append(parts, fmt.Sprintf("%d %s", f.counts[st], st))
+		if len(f.order) == 1 {
 			parts = []string{st}
 		}
 	}
 	if f.left > 0 {
 		parts = append(parts, Bytes(f.left)+" left")
 	}
-	if parts = append(parts, f.accepted.text()...); len(parts) == 0 {
+	parts = append(parts, f.accepted.text()...)
+	if len(parts) == 0 {
 		return text
 	}
 	return text + ": " + strings.Join(parts, ", ")

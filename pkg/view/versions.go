@@ -42,7 +42,8 @@ func (r *Release) noteLines() (out []string) {
 		return nil
 	}
 	for line := range strings.SplitSeq(r.Notes, "\n") {
-		if line = strings.TrimSpace(line); line != "" {
+		line = strings.TrimSpace(line)
+		if line != "" {
 			out = append(out, line)
 		}
 	}

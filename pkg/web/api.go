@@ -170,7 +170,10 @@ func (s *Server) answer(document func(*http.Request, *Reader) (any, error)) http
 // last converts the last message of a response.
 func last[M, D any](doc func(*M) D, ask func(keep func(*M) error) error) (any, error) {
 	var m *M
-	if err := ask(func(x *M) error { m = x; return nil }); err != nil {
+	if err := ask(func(x *M) error {
+		m = x
+		return nil
+	}); err != nil {
 		return nil, err
 	}
 	if m == nil {
@@ -218,7 +221,8 @@ func images(r *http.Request, f Fabric) (any, error) {
 	}
 	if newest {
 		doc.Sort()
-		if doc.More = limit > 0 && len(doc.Images.Images) > limit; doc.More {
+		doc.More = limit > 0 && len(doc.Images.Images) > limit
+		if doc.More {
 			doc.Images.Images = doc.Images.Images[:limit]
 		}
 	}

@@ -100,7 +100,8 @@ func (f *feed) remove(keys ...string) {
 
 func (f *feed) drop(key string, seq uint64) {
 	f.parts[key] = part{seq: seq}
-	if f.gone++; f.gone > maxGone {
+	f.gone++
+	if f.gone > maxGone {
 		f.gone, f.floor = 0, seq
 		maps.DeleteFunc(f.parts, func(_ string, p part) bool { return p.json == nil })
 	}
@@ -291,7 +292,10 @@ func (h *hub) join(w *watcher, who *Reader, name, after string) bool {
 		f = &feed{name: name, key: key, id: rand.Text()[:8], parts: map[string]part{}, watchers: map[*watcher]bool{}, cancel: cancel,
 			stale: make(chan struct{}, 1)}
 		h.feeds[key] = f
-		h.group.Go(func() { defer cancel(); h.feedOn(ctx, f, source) })
+		h.group.Go(func() {
+			defer cancel()
+			h.feedOn(ctx, f, source)
+		})
 	}
 	if f.idle != nil {
 		f.idle.Stop()

@@ -64,7 +64,8 @@ func only(sign string, lines, others []string) []string {
 		count[line]++
 	}
 	for _, line := range lines {
-		if count[line]--; count[line] < 0 {
+		count[line]--
+		if count[line] < 0 {
 			out = append(out, sign+strings.TrimSuffix(line, "\n"))
 		}
 	}

@@ -157,7 +157,8 @@ func (p *Provider) metadata(ctx context.Context, age time.Duration) (*metadata, 
 	if now := p.cfg.Now(); p.asked.IsZero() || now.Sub(p.asked) >= askAgain {
 		p.asked = now
 		m, err := p.ask(ctx)
-		if p.failed = err; err == nil {
+		p.failed = err
+		if err == nil {
 			m.at = now
 			p.known.Store(m)
 			return m, nil

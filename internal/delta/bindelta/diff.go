@@ -79,7 +79,8 @@ func (r *frameReader) next() (frame []byte, err error) {
 			frame, r.large = append(make([]byte, 0, size+wordSize), frame...), true
 		}
 		n, err := r.target.Read(frame[len(frame) : cap(frame)-wordSize])
-		if frame, r.done = frame[:len(frame)+n], err == io.EOF; err != nil && !r.done {
+		frame, r.done = frame[:len(frame)+n], err == io.EOF
+		if err != nil && !r.done {
 			return nil, fmt.Errorf("read the target: %w", err)
 		}
 	}
@@ -152,7 +153,8 @@ func (e *encoder) findEdits(frame []byte, matches []match, room int) bool {
 			if differs < p {
 				differs = p + commonPrefix(frame[p:m.end], draft[p:m.end])
 			}
-			if p = model.nextReference(draft, p, differs); p == m.end {
+			p = model.nextReference(draft, p, differs)
+			if p == m.end {
 				break
 			}
 			value := le.Uint32(frame[p:]) - le.Uint32(draft[p:])
@@ -220,7 +222,8 @@ func (w *frameWriter) write(f encoded) error {
 		if err == nil {
 			_, err = w.zstd.Write(f.body[:n])
 		}
-		if f.body = f.body[n:]; err == nil && n >= 256 {
+		f.body = f.body[n:]
+		if err == nil && n >= 256 {
 			err = w.zstd.Flush() // a block of its own gives the section its own entropy codes
 		}
 	}

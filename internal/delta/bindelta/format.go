@@ -81,7 +81,8 @@ func (r *recents) use(diagonal int64) {
 func (r *recents) nearest(diagonal int64) (index int, distance int64) {
 	distance = 1 << 62
 	for i, d := range r {
-		if d = max(d-diagonal, diagonal-d); d < distance {
+		d = max(d-diagonal, diagonal-d)
+		if d < distance {
 			index, distance = i, d
 		}
 	}

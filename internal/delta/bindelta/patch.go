@@ -154,7 +154,8 @@ func (r *patcher) edit(in parser) bool {
 			if next < p || in.bad {
 				return false
 			}
-			if p = model.nextReference(frame, p, min(next, m.end)); p == m.end {
+			p = model.nextReference(frame, p, min(next, m.end))
+			if p == m.end {
 				break
 			} else if p < next {
 				model.correct(frame, p, m.diagonal, model.guess(frame, p, m.diagonal))

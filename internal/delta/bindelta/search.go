@@ -170,7 +170,8 @@ func (s *searcher) run(p int, diagonal int64) int {
 	for {
 		old := s.base.at(int64(p) + diagonal)
 		n := commonPrefix(s.frame[p:], old)
-		if p += n; n == 0 || n < len(old) {
+		p += n
+		if n == 0 || n < len(old) {
 			return p
 		}
 	}
@@ -195,7 +196,8 @@ func (s *searcher) follow(p int, diagonal int64) {
 			i--
 		}
 		m := s.matches[i]
-		if sum += s.weight(q, diagonal); q >= m.start && q < m.end {
+		sum += s.weight(q, diagonal)
+		if q >= m.start && q < m.end {
 			sum -= s.weight(q, m.diagonal)
 			if q == m.start {
 				sum += nearCost // that match is no longer needed
@@ -211,7 +213,8 @@ func (s *searcher) follow(p int, diagonal int64) {
 		s.matches = s.matches[:len(s.matches)-1]
 	}
 	s.recent.use(diagonal)
-	if last = s.last(); last.diagonal != diagonal || start-last.end > 8 {
+	last = s.last()
+	if last.diagonal != diagonal || start-last.end > 8 {
 		last.end = min(last.end, start)
 		s.matches = append(s.matches, match{start, p, diagonal})
 	}
@@ -220,7 +223,8 @@ func (s *searcher) follow(p int, diagonal int64) {
 // forward returns the best end of the match, up to limit.
 func (s *searcher) forward(m match, limit int) int {
 	for p, sum, best := m.end, 0, 0; p < limit && int64(p)+m.diagonal < s.base.size && sum > best-giveUp; p++ {
-		if sum += s.weight(p, m.diagonal); sum > best {
+		sum += s.weight(p, m.diagonal)
+		if sum > best {
 			m.end, best = p+1, sum
 		}
 	}

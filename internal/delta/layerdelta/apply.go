@@ -94,7 +94,8 @@ type bounded struct {
 }
 
 func (b *bounded) Write(p []byte) (int, error) {
-	if b.left -= int64(len(p)); b.left < 0 {
+	b.left -= int64(len(p))
+	if b.left < 0 {
 		return 0, fmt.Errorf("%w: it unpacks to too many bytes", ErrDamaged)
 	}
 	return b.w.Write(p)

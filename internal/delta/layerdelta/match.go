@@ -35,7 +35,8 @@ func Images(digest, platform string, get func(digest string) ([]byte, error)) (i
 	for todo := []child{{Digest: digest}}; len(todo) > 0 && len(seen) < maxManifests; todo = todo[1:] {
 		name := ""
 		if p := todo[0].Platform; p.OS != "" {
-			if name = p.OS + "/" + p.Architecture; p.Variant != "" && p.Variant != "v8" { // arm64 has no other
+			name = p.OS + "/" + p.Architecture
+			if p.Variant != "" && p.Variant != "v8" { // arm64 has no other
 				name += "/" + p.Variant
 			}
 		}

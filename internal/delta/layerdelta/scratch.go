@@ -100,7 +100,8 @@ func (f *scratchFile) Write(p []byte) (int, error) {
 		return 0, fmt.Errorf("%w: all layers together may take %d bytes", ErrNoScratch, f.s.Limit)
 	}
 	if f.size > f.checked && f.s.Full != nil {
-		if f.checked = f.size + checkEvery; f.s.Full() {
+		f.checked = f.size + checkEvery
+		if f.s.Full() {
 			return 0, fmt.Errorf("%w: the disk of %s is almost full", ErrNoScratch, f.s.Dir)
 		}
 	}

@@ -97,10 +97,12 @@ func (s *sketcher) read(ctx context.Context, text io.Reader, level int) error {
 			n, header = nextStream(buf, n)
 		}
 		_, _ = s.Write(buf[:n])
-		if _, _ = in.Discard(n + int(header)); header == 0 {
+		_, _ = in.Discard(n + int(header))
+		if header == 0 {
 			continue
 		}
-		if s.left -= trialCost; s.flate[level] == nil {
+		s.left -= trialCost
+		if s.flate[level] == nil {
 			s.flate[level] = flate.NewReader(in)
 		}
 		_ = s.flate[level].(flate.Resetter).Reset(in, nil)
@@ -133,7 +135,8 @@ func (f *firstError) unlessEOF() error {
 func (s *sketcher) Write(p []byte) (int, error) {
 	hash, limit := s.hash, s.limit
 	for _, b := range p {
-		if hash = hash<<2 + gear[b]; hash < limit {
+		hash = hash<<2 + gear[b]
+		if hash < limit {
 			limit = s.add(hash)
 		}
 	}
@@ -168,7 +171,8 @@ func (s Sketch) Similarity(base Sketch) (share float64, unrelated bool) {
 			base = base[4:]
 		}
 	}
-	if share = float64(shared) / float64(compared+1); share >= minSimilarity {
+	share = float64(shared) / float64(compared+1)
+	if share >= minSimilarity {
 		return share, false
 	}
 	return 0, compared >= minCompared

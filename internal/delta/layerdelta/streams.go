@@ -51,7 +51,8 @@ func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int
 			i := int64(0)
 			for ; i < int64(last); i++ {
 				skipped, header := nextStream(buf[i:n], last-int(i))
-				if i += int64(skipped); header == 0 {
+				i += int64(skipped)
+				if header == 0 {
 					break
 				}
 				rest := span{at + i + header, end - at - i - header}
@@ -59,12 +60,14 @@ func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int
 				if !valid || s.plain > budget {
 					s, valid = in.measure(ctx, rest, budget)
 				}
-				if budget -= max(s.size, s.plain, trialCost); budget < 0 || len(found) == maxStreams {
+				budget -= max(s.size, s.plain, trialCost)
+				if budget < 0 || len(found) == maxStreams {
 					return found
 				} else if !valid {
 					continue
 				}
-				if i += header + s.size - 1; s.size >= leastStream {
+				i += header + s.size - 1
+				if s.size >= leastStream {
 					found = append(found, s)
 				}
 			}
@@ -146,7 +149,8 @@ func (f *inflater) inflate(ctx context.Context, within span, w io.Writer) (s str
 		}
 	}
 	read, _ := section.Seek(0, io.SeekCurrent)
-	if s.span = (span{within.at, read - int64(f.in.Buffered())}); err == io.EOF {
+	s.span = (span{within.at, read - int64(f.in.Buffered())})
+	if err == io.EOF {
 		return s, nil
 	}
 	return s, err

@@ -115,7 +115,8 @@ func (d *decoder) init(lengths []uint8) bool {
 	*d = decoder{}
 	for s, n := range lengths {
 		if n > tableBits {
-			if d.runs[n].count++; d.runs[n].count == 1 {
+			d.runs[n].count++
+			if d.runs[n].count == 1 {
 				d.runs[n].code = bits.Reverse16(codes[s]) >> (16 - n)
 			}
 			continue

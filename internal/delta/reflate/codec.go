@@ -71,7 +71,8 @@ func (c *codec) encode(s *segment) error {
 		if err := c.encodeWith(s, m, 1024); err != errMisfit {
 			return err
 		}
-		if spent += c.tokens; c.tokens > farthest {
+		spent += c.tokens
+		if c.tokens > farthest {
 			best, farthest = m, c.tokens
 		}
 	}
@@ -142,7 +143,8 @@ func (c *codec) item(s *segment, it *item, tokens []token) error {
 	}
 	o, w := &c.odds, &s.out
 	it.kind = c.symbol(o.kind[c.kind][:], it.kind)
-	if c.kind = it.kind; it.kind == framing && s.recipeKind == streamsRecipe {
+	c.kind = it.kind
+	if it.kind == framing && s.recipeKind == streamsRecipe {
 		return c.between(s, it)
 	} else if it.kind == framing {
 		it.pad, it.raw, c.floor = c.symbol(o.pad[:], it.pad), c.bytes(it.raw, o.raw[1:], maxFrame), c.at
@@ -159,7 +161,8 @@ func (c *codec) item(s *segment, it *item, tokens []token) error {
 	if it.kind != stored {
 		return c.huffman(it, tokens, w)
 	}
-	if it.pad = c.symbol(o.pad[:], it.pad); c.decoding {
+	it.pad = c.symbol(o.pad[:], it.pad)
+	if c.decoding {
 		w.put(bit(it.final), 3)
 		w.align(it.pad)
 		w.put(it.size, 16)
@@ -188,7 +191,8 @@ func (c *codec) between(s *segment, it *item) error {
 // bytes codes 1 to most bytes. Each of the first bytes has its own odds.
 func (c *codec) bytes(b []byte, trees [][256]odds, maxLen int) []byte {
 	n := c.number(&c.odds.number, len(b))
-	if c.raw += n; n == 0 || n > maxLen || c.raw > maxRaw {
+	c.raw += n
+	if n == 0 || n > maxLen || c.raw > maxRaw {
 		c.err = errRecipe
 		return nil
 	}
@@ -224,7 +228,8 @@ func (c *codec) huffman(it *item, tokens []token, w *bitWriter) error {
 	if !it.first {
 		header = new(bitWriter) // an earlier segment has written it
 	}
-	if header.put(bit(it.final)|it.kind<<1, 3); it.kind == dynamic && !c.decodeHeader(&h, &lengths, header) {
+	header.put(bit(it.final)|it.kind<<1, 3)
+	if it.kind == dynamic && !c.decodeHeader(&h, &lengths, header) {
 		return errRecipe
 	}
 	for s, n := range h {
@@ -242,7 +247,8 @@ func (c *codec) encodeHeader(it *item, h *histogram) {
 	for _, style := range []int{c.style, goStyle + zlibStyle - c.style} {
 		w := bitWriter{buf: make([]byte, 0, overrun)}
 		predictHeader(style, *h, &w)
-		if w.align(0); bytes.Equal(w.buf, it.raw) {
+		w.align(0)
+		if bytes.Equal(w.buf, it.raw) {
 			c.style = c.symbol(c.odds.style[:], style)
 			return
 		}

@@ -29,7 +29,8 @@ func newDecoder(body []byte) coder {
 }
 
 func (c *coder) read() {
-	if c.x <<= 8; c.pos < len(c.buf) {
+	c.x <<= 8
+	if c.pos < len(c.buf) {
 		c.x |= uint32(c.buf[c.pos])
 	}
 	c.pos++
@@ -93,7 +94,8 @@ func (c *coder) symbol(tree []odds, v int) int {
 	i := 1
 	for bit := len(tree) / 2; bit > 0; bit /= 2 {
 		set := c.flag(&tree[i], v&bit != 0)
-		if i *= 2; set {
+		i *= 2
+		if set {
 			i++
 		}
 	}
@@ -111,7 +113,8 @@ func (c *coder) number(o *numberOdds, v int) int {
 	size := c.symbol(o.size[:], bits.Len(uint(v)))
 	n := min(size, 1)
 	for i := size - 2; i >= 0; i-- {
-		if n *= 2; c.flag(&o.bits[size][i], v>>i&1 != 0) {
+		n *= 2
+		if c.flag(&o.bits[size][i], v>>i&1 != 0) {
 			n++
 		}
 	}

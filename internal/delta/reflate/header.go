@@ -46,7 +46,8 @@ func predictHeader(style int, h histogram, w *bitWriter) (lengths codeLengths) {
 		w.put(int(n), 3)
 	}
 	for _, r := range runs {
-		if w.put(int(codes[r.symbol]), uint(own[r.symbol])); r.symbol >= 16 {
+		w.put(int(codes[r.symbol]), uint(own[r.symbol]))
+		if r.symbol >= 16 {
 			span := repeats[r.symbol-16]
 			w.put(int(r.count)-int(span.base), uint(span.extra))
 		}
@@ -175,7 +176,8 @@ func heapLengths(counts []uint32, limit int, lengths []uint8) {
 	var perLength [17]int
 	excess := 0
 	for _, id := range slices.Backward(order) {
-		if depth[id] = depth[parent[id]] + 1; int(depth[id]) > limit {
+		depth[id] = depth[parent[id]] + 1
+		if int(depth[id]) > limit {
 			depth[id], excess = uint16(limit), excess+1
 		}
 		if id < litSymbols {

@@ -109,14 +109,16 @@ func (f *inflater) gzipHeader(s *segment) error {
 
 func (f *inflater) gzipTrailer(s *segment) error {
 	it := item{kind: framing, pad: f.take(-f.pos & 7)}
-	if it.raw = f.appendBytes(nil, 8); f.short() {
+	it.raw = f.appendBytes(nil, 8)
+	if f.short() {
 		return nil
 	} else if load32(it.raw, 0) != f.sum || load32(it.raw, 4) != uint32(f.member) {
 		return decline("a gzip member has a wrong checksum or size")
 	}
 	f.add(s, it)
 	f.step, f.sum, f.member = f.gzipHeader, 0, 0
-	if f.fill(); f.pos == 8*f.end && f.err == io.EOF {
+	f.fill()
+	if f.pos == 8*f.end && f.err == io.EOF {
 		f.step = nil
 	}
 	return nil
@@ -137,7 +139,8 @@ func (f *inflater) between(s *segment) error {
 		f.add(s, item{kind: framing, pad: pad, size: n})
 	}
 	if int64(n) == left {
-		if f.streams, f.step = f.streams[1:], f.block; len(f.streams) == 0 {
+		f.streams, f.step = f.streams[1:], f.block
+		if len(f.streams) == 0 {
 			f.step = nil
 		}
 	}
@@ -224,7 +227,8 @@ func (f *inflater) symbols(s *segment, floor, stop, count int) (last bool, err e
 		b := load64(in, pos>>3) >> (pos & 7)
 		e := f.lit.table[b%(1<<tableBits)]
 		if e == 0 {
-			if e = f.lit.lookupLong(b); e == 0 {
+			e = f.lit.lookupLong(b)
+			if e == 0 {
 				valid = false
 				break
 			}
@@ -248,7 +252,8 @@ func (f *inflater) symbols(s *segment, floor, stop, count int) (last bool, err e
 			value = odd258
 		}
 		b >>= v.extra & 15
-		if e = f.dist.table[b%(1<<tableBits)]; e == 0 {
+		e = f.dist.table[b%(1<<tableBits)]
+		if e == 0 {
 			e = f.dist.lookupLong(b)
 		}
 		d := distSpan[e>>4%distSymbols]

@@ -59,10 +59,12 @@ type matcher struct {
 
 func (m *matcher) reset(id int, s *segment) {
 	m.model, m.text, m.floor, m.hashed, m.steps = models[id], s.text[:len(s.text)+slack], s.floor, 0, 0
-	if m.id, m.hints = id, s.hints; id == goFast {
+	m.id, m.hints = id, s.hints
+	if id == goFast {
 		m.warmUp(s.start)
 	}
-	if m.reach, m.mask = window, 1<<32-1; m.shortest == 3 {
+	m.reach, m.mask = window, 1<<32-1
+	if m.shortest == 3 {
 		m.reach, m.mask = window-262, 1<<24-1
 	}
 	clear(m.head[:])
@@ -128,7 +130,8 @@ func (m *matcher) find(at, best, maxLen, tries int) (found token) {
 			}
 			a = b
 		}
-		if left = tries + 1 - int(m.rank[uint16(at)]-m.rank[uint16(a)]); left <= 0 {
+		left = tries + 1 - int(m.rank[uint16(at)]-m.rank[uint16(a)])
+		if left <= 0 {
 			break
 		}
 		if n := common(text, a, at, maxLen); n > best {
@@ -172,11 +175,13 @@ func (m *matcher) predict(at, end int) token {
 		return m.predictGuided(at, end)
 	}
 	here := m.ahead
-	if m.ahead = 0; here == 0 {
+	m.ahead = 0
+	if here == 0 {
 		if int(m.link[uint16(at)]) > m.reach {
 			return token(m.text[at])
 		}
-		if here = m.find(at, m.shortest-1, min(maxMatch, end-at), m.tries); here == 0 {
+		here = m.find(at, m.shortest-1, min(maxMatch, end-at), m.tries)
+		if here == 0 {
 			return token(m.text[at])
 		}
 	}
@@ -185,7 +190,8 @@ func (m *matcher) predict(at, end int) token {
 		if n >= m.good {
 			tries /= 4
 		}
-		if m.ahead = m.find(at+1, n, min(maxMatch, end-at-1), tries); m.ahead != 0 {
+		m.ahead = m.find(at+1, n, min(maxMatch, end-at-1), tries)
+		if m.ahead != 0 {
 			return token(m.text[at])
 		}
 	}

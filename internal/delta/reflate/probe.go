@@ -66,7 +66,8 @@ func (p *probe) sample(head []byte) error {
 		if c.at == s.start && pass > 0 {
 			work += pass + passCost
 		}
-		if pass = c.cost(s); work+pass > 2*probeWork && c.tokens >= 256 {
+		pass = c.cost(s)
+		if work+pass > 2*probeWork && c.tokens >= 256 {
 			return errEnough
 		}
 		return nil
@@ -79,7 +80,8 @@ func (p *probe) sample(head []byte) error {
 		} else if end != nil && end != errTruncated {
 			return end
 		}
-		if text += len(s.plain()); len(s.plain()) > 0 && (i%probeSkip == 0 && end == nil || p.plain == 0) {
+		text += len(s.plain())
+		if len(s.plain()) > 0 && (i%probeSkip == 0 && end == nil || p.plain == 0) {
 			if err := c.encode(s); err != nil && err != errEnough {
 				return err
 			}

@@ -44,10 +44,12 @@ func (s *segment) begin(recipeKind byte, history []byte, size int) {
 
 // reserve makes room for n more elements. A large buffer gets its usual limit at once, which leaves little garbage.
 func reserve[T any](s []T, n, limit int) []T {
-	if n += len(s); n <= cap(s) {
+	n += len(s)
+	if n <= cap(s) {
 		return s
 	}
-	if n *= 2; n > limit/8 {
+	n *= 2
+	if n > limit/8 {
 		n = max(limit, n/2)
 	}
 	return append(make([]T, 0, n), s...)

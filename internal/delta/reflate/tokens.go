@@ -41,7 +41,8 @@ func (c *codec) block(tokens []token, end int) ([]token, error) {
 	lastMatch := c.at // where it ended
 	for i, at := 0, c.at; at < end; i++ {
 		if i%pollEvery == 0 {
-			if c.at = at; c.decoding {
+			c.at = at
+			if c.decoding {
 				tokens = reserve(tokens, pollEvery, maxTokens+pollEvery)
 			}
 			if err := c.poll(); err != nil {
@@ -70,7 +71,8 @@ func (c *codec) block(tokens []token, end int) ([]token, error) {
 			t, missed = guess, 0
 		} else {
 			t, missed, m.ahead = c.spell(t, at, end), 1, 0
-			if c.wrong++; c.tolerance > 0 && c.wrong > 16+c.tokens/c.tolerance {
+			c.wrong++
+			if c.tolerance > 0 && c.wrong > 16+c.tokens/c.tolerance {
 				return nil, errMisfit
 			}
 		}

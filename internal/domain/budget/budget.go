@@ -72,7 +72,8 @@ const minutesOfDay = 24 * 60
 
 // local returns a time in the zone of the schedule, and its minute of the day.
 func (s Schedule) local(t time.Time) (_ time.Time, minute uint32) {
-	if t = t.UTC(); s.Zone != nil {
+	t = t.UTC()
+	if s.Zone != nil {
 		t = t.In(s.Zone)
 	}
 	return t, uint32(t.Hour()*60 + t.Minute())
@@ -104,13 +105,15 @@ func (s Schedule) At(t time.Time) int64 {
 func (s Schedule) Next(t time.Time) time.Time {
 	rate := s.At(t)
 	if s.Overridden(t) {
-		if t = s.Override.GetUntil().AsTime(); s.At(t) != rate {
+		t = s.Override.GetUntil().AsTime()
+		if s.At(t) != rate {
 			return t
 		}
 	}
 	// A change of the clock can skip a period in one week, but not in two.
 	for end := t.Add(15 * 24 * time.Hour); t.Before(end); {
-		if t = s.edge(t); s.At(t) != rate {
+		t = s.edge(t)
+		if s.At(t) != rate {
 			return t
 		}
 	}
@@ -156,7 +159,8 @@ func (s Series) Next(t time.Time) time.Time {
 				next = n
 			}
 		}
-		if t = next; s.At(t) != rate {
+		t = next
+		if s.At(t) != rate {
 			return t
 		}
 	}

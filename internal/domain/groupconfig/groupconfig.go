@@ -113,7 +113,8 @@ func with(s *catalogv1.GroupSettings, v *catalogv1.GroupValues) *catalogv1.Group
 
 // withOwn notes in new settings what the configuration sets, unless that is all that they have.
 func withOwn(s *catalogv1.GroupSettings, own *catalogv1.GroupValues) *catalogv1.GroupSettings {
-	if s.Own = nil; !proto.Equal(Own(s), own) {
+	s.Own = nil
+	if !proto.Equal(Own(s), own) {
 		s.Own = own
 	}
 	return s

@@ -182,7 +182,8 @@ func (t Table) WithProjects(public []string) (_ Table, leftOut []string) {
 	public = slices.Compact(slices.Sorted(slices.Values(public)))
 	size := 0
 	for i, project := range public {
-		if size += len(project) + 2; size > maxProjectBytes {
+		size += len(project) + 2
+		if size > maxProjectBytes {
 			public, leftOut = public[:i], public[i:]
 			break
 		}

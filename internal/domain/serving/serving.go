@@ -38,7 +38,8 @@ func URLs(cfg *config.Config) (urls []string) {
 		if strings.HasPrefix(host, "*.") && certs[0].VerifyHostname(machine) == nil {
 			host = machine
 		}
-		if host = origin.Host(host); hosts.Valid(host) {
+		host = origin.Host(host)
+		if hosts.Valid(host) {
 			urls = append(urls, "https://"+strings.TrimSuffix(net.JoinHostPort(host, port), ":443"))
 		}
 	}

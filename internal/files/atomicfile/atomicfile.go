@@ -63,7 +63,8 @@ func Supersede(path string, data []byte) (old string, err error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return "", err
 	}
-	if had = bytes.TrimSpace(had); len(had) > 0 && !bytes.Equal(had, bytes.TrimSpace(data)) {
+	had = bytes.TrimSpace(had)
+	if len(had) > 0 && !bytes.Equal(had, bytes.TrimSpace(data)) {
 		if old, err = CreateBeside(path+".old", append(had, '\n'), 0o600); err != nil {
 			return "", err
 		}

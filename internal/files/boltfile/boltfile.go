@@ -69,7 +69,10 @@ func Compact(db *bolt.DB, log *slog.Logger) (replaced bool, err error) {
 	temp := path + ".compact"
 	_ = os.Remove(temp)
 	var size int64
-	if err := db.View(func(tx *bolt.Tx) error { size = tx.Size(); return nil }); err != nil {
+	if err := db.View(func(tx *bolt.Tx) error {
+		size = tx.Size()
+		return nil
+	}); err != nil {
 		return false, err
 	}
 	stats := db.Stats()
@@ -121,7 +124,8 @@ func (r *Reads) Add(tx *bolt.Tx, n uint32) {
 	if r.n.Add(n) < releaseEvery {
 		return
 	}
-	if r.n.Store(0); tx.Size() > small {
+	r.n.Store(0)
+	if tx.Size() > small {
 		release(tx.DB().Info().Data, tx.Size())
 	}
 }

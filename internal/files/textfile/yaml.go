@@ -67,7 +67,8 @@ func Oversized(doc *yaml.Node) *InvalidLine {
 	size = func(n *yaml.Node) int {
 		sum := valueBytes + len(n.Value) + sizes[n.Alias]
 		for _, below := range n.Content {
-			if sum += size(below); invalid == nil && sum > maxExpanded {
+			sum += size(below)
+			if invalid == nil && sum > maxExpanded {
 				invalid = &InvalidLine{below.Line, fmt.Sprintf("aliases expand to more than %d MiB; use fewer", maxExpanded>>20)}
 			}
 			if invalid != nil {
@@ -96,7 +97,8 @@ func wrongKeys(n *yaml.Node) *InvalidLine {
 				return &InvalidLine{key.Line, fmt.Sprintf("mapping key %.80q already defined at line %d; keep one of them",
 					key.Value, first)}
 			}
-			if lines[key.Value] = key.Line; len(lines) > maxKeys {
+			lines[key.Value] = key.Line
+			if len(lines) > maxKeys {
 				return &InvalidLine{n.Line, fmt.Sprintf("has more than %d keys; check that this is the right file", maxKeys)}
 			}
 		}

@@ -32,7 +32,8 @@ func Set(text, section, key, value string) (string, error) {
 		keys = map[string]any{}
 		want[section] = keys
 	}
-	if keys[key] = value; value == "" {
+	keys[key] = value
+	if value == "" {
 		delete(keys, key)
 	}
 
@@ -140,7 +141,8 @@ func closing(text string, start int) int {
 		case r == '{' || r == '[':
 			depth++
 		case r == '}' || r == ']':
-			if depth--; depth == 0 {
+			depth--
+			if depth == 0 {
 				return start + i + 1
 			}
 		}
@@ -177,7 +179,8 @@ func lastLine(n *yaml.Node) int {
 // offset returns where a column, which counts characters from 1, begins in a line.
 func offset(line string, column int) int {
 	for i := range line {
-		if column--; column == 0 {
+		column--
+		if column == 0 {
 			return i
 		}
 	}

@@ -38,7 +38,8 @@ func (k Kind) Meant(pattern string) []string {
 			if !strings.ContainsFunc(word, selects) {
 				continue
 			}
-			if word = k.repair(word); !slices.Contains(out, word) {
+			word = k.repair(word)
+			if !slices.Contains(out, word) {
 				out = append(out, word)
 			}
 		}
@@ -71,7 +72,8 @@ func (k Kind) repair(word string) string {
 		case part == ".*" || part == "...":
 			part = Everything
 		case anywhere.Check(part) != nil:
-			if part = unknown.ReplaceAllString(strings.Trim(part, "._-"), "*"); anywhere.Check(part) != nil {
+			part = unknown.ReplaceAllString(strings.Trim(part, "._-"), "*")
+			if anywhere.Check(part) != nil {
 				part = "*"
 			}
 		}

@@ -53,7 +53,8 @@ func Syntax(pattern string) error {
 		case '\\':
 			i++
 		case '{':
-			if depth++; depth > 1 {
+			depth++
+			if depth > 1 {
 				return fmt.Errorf("pattern %s: braces within braces: write the patterns one by one", quote(pattern))
 			}
 			here = 1

@@ -139,7 +139,10 @@ func (l *List) hiders(pattern string) (owners []int, all bool) {
 	for ; len(queue) > 0; queue = queue[1:] {
 		s := queue[0]
 		if s.at == inWord && slices.Contains(s.own, len(parts)-1) {
-			i := slices.IndexFunc(s.listed, func(i int) bool { _, end := l.ownerAt[i]; return end })
+			i := slices.IndexFunc(s.listed, func(i int) bool {
+				_, end := l.ownerAt[i]
+				return end
+			})
 			if i < 0 {
 				return nil, false
 			}

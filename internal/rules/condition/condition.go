@@ -154,7 +154,10 @@ func (c *Condition) inspect(node ast.Node, about Answer, loop bool) error {
 	return nil
 }
 
-func isLoop(argument ast.Node) bool { _, ok := argument.(*ast.PredicateNode); return ok }
+func isLoop(argument ast.Node) bool {
+	_, ok := argument.(*ast.PredicateNode)
+	return ok
+}
 
 // isPart reports whether a node is a part of the answer, or of the entry of a list.
 func isPart(node ast.Node) bool {

@@ -221,7 +221,10 @@ func (e *evaluation) number(node ast.Node) (value, error) {
 }
 
 func (e *evaluation) binary(n *ast.BinaryNode) (value, error) {
-	isNil := func(node ast.Node) bool { _, ok := node.(*ast.NilNode); return ok }
+	isNil := func(node ast.Node) bool {
+		_, ok := node.(*ast.NilNode)
+		return ok
+	}
 	list, _ := n.Right.(*ast.ArrayNode)
 	left, right := e.known, e.known
 	switch op := n.Operator; {

@@ -93,7 +93,8 @@ func (e *evaluation) aggregate(name string, args []ast.Node) (value, error) {
 	var add func(x value) error
 	add = func(x value) error {
 		if _, isList := entries(x.v); !isList {
-			if all = append(all, x); x.v == nil {
+			all = append(all, x)
+			if x.v == nil {
 				return x.missing()
 			}
 			return nil
@@ -115,7 +116,8 @@ func (e *evaluation) aggregate(name string, args []ast.Node) (value, error) {
 	}
 	numbers := make([]any, len(all))
 	for i, x := range all {
-		if numbers[i] = x.v; x.missing() != nil {
+		numbers[i] = x.v
+		if x.missing() != nil {
 			return x, nil
 		}
 	}
@@ -140,7 +142,10 @@ func (e *evaluation) loop(name string, args []ast.Node) (value, error) {
 	}
 	defer func(outer value) { e.entry = outer }(e.entry)
 	enter := func(i int) { e.entry = value{list[i], x.part} }
-	test := func(i int) (bool, error) { enter(i); return e.truth(body) }
+	test := func(i int) (bool, error) {
+		enter(i)
+		return e.truth(body)
+	}
 	switch name {
 	case "all", "any", "none":
 		found, err := some(len(list), name != "all", test)

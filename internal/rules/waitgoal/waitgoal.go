@@ -26,7 +26,8 @@ func Check(g *adminv1.WaitGoal) error {
 		if err := pattern.Groups("").Check(p); err != nil {
 			return err
 		}
-		if n += len(pattern.Alternatives(p)); n > maxPatterns {
+		n += len(pattern.Alternatives(p))
+		if n > maxPatterns {
 			return errors.New("there are too many patterns of groups; combine them with * or **")
 		}
 	}
@@ -79,7 +80,8 @@ func Judge(g *adminv1.WaitGoal, sites []*adminv1.SiteRef) (r Result) {
 }
 
 func (r *Result) add(s *adminv1.SiteRef, state states.Ref) {
-	if r.Add(state); !state.Missing() {
+	r.Add(state)
+	if !state.Missing() {
 		return
 	}
 	r.Missing = append(r.Missing, s)

@@ -120,7 +120,10 @@ func (m *message) Close() error {
 func pack(data []byte) []byte {
 	compressing <- struct{}{}
 	w := writers.Get().(*flate.Writer)
-	defer func() { writers.Put(w); <-compressing }()
+	defer func() {
+		writers.Put(w)
+		<-compressing
+	}()
 	out := bytes.NewBuffer([]byte{mark})
 	w.Reset(out)
 	_, _ = w.Write(data) // a buffer takes everything

@@ -89,7 +89,8 @@ func CancelIfSilent(stream context.Context, limit time.Duration, cancel func()) 
 	var fired atomic.Bool
 	go func() {
 		for left := limit; wait.For(stream, left) == nil; {
-			if left = limit - time.Since(Moved(stream)); left <= 0 {
+			left = limit - time.Since(Moved(stream))
+			if left <= 0 {
 				fired.Store(true)
 				cancel()
 				return

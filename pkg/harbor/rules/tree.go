@@ -218,7 +218,8 @@ func (t *tree) nameAll(harbors []Harbor) {
 	}
 	taken := map[string]bool{}
 	for _, p := range t.sorted() {
-		if p.unnamed = p.name == ""; p.unnamed {
+		p.unnamed = p.name == ""
+		if p.unnamed {
 			p.name = cmp.Or(hostName(p.url), hostName(p.external), addressName(p.url))
 		}
 		name := p.name

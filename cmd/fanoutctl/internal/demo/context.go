@@ -40,8 +40,10 @@ func addContext(path, server string) (name string, remove func() error, err erro
 		if err != nil || conf.Contexts[name] != ours {
 			return err
 		}
-		if delete(conf.Contexts, name); conf.Current == name {
-			if conf.Current = current; conf.Contexts[current].Server == "" {
+		delete(conf.Contexts, name)
+		if conf.Current == name {
+			conf.Current = current
+			if conf.Contexts[current].Server == "" {
 				conf.Current = ""
 			}
 		}

@@ -48,7 +48,8 @@ func pushSample(ctx context.Context, client *registry.Client, version int) (size
 	}
 	push := func(mediaType string, blob []byte) v1.Descriptor {
 		d := v1.Descriptor{MediaType: mediaType, Digest: digest.FromBytes(blob), Size: int64(len(blob))}
-		if size += d.Size; err == nil {
+		size += d.Size
+		if err == nil {
 			_, err = client.PushBlob(ctx, repository, d.Digest.String(), content(blob))
 		}
 		return d

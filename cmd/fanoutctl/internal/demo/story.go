@@ -108,7 +108,8 @@ func savings(size int64, sites []view.Site) string {
 	var links, deltas, received int64
 	for _, site := range sites {
 		if site.Group != plan[headquarters].group {
-			if links++; site.BytesSaved > 0 {
+			links++
+			if site.BytesSaved > 0 {
 				deltas, received = deltas+1, received+site.BytesReceived
 			}
 		}
@@ -134,7 +135,8 @@ func (s *stage) outage() {
 	s.push(2)
 	s.quietly("publish", ref(2), "--wait", "--min", fmt.Sprint(len(s.Sites)-1))
 	s.show("why " + ref(2) + " shenzhen")
-	if s.pause(3 * time.Second); s.digestAt(city, tag(1)) != "" {
+	s.pause(3 * time.Second)
+	if s.digestAt(city, tag(1)) != "" {
 		s.say("%s Shenzhen's registry still serves %s.", s.count(tag(2), 2), tag(1))
 	}
 	s.say("Now the link comes back. Nobody repairs or restarts anything.")
@@ -241,7 +243,8 @@ func (s *stage) count(name string, version int) string {
 func (s *stage) digestAt(site Site, tag string) (digest string) {
 	s.atRegistry(site, func(c *registry.Client) error {
 		m, err := c.Manifest(s.ctx, repository, tag)
-		if digest = m.Digest; errors.Is(err, registry.ErrNotFound) {
+		digest = m.Digest
+		if errors.Is(err, registry.ErrNotFound) {
 			return nil
 		}
 		return err

@@ -103,7 +103,8 @@ func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, 
 	}
 	for _, c := range all {
 		doc := c.document()
-		if doc.Undone = true; c.deleted {
+		doc.Undone = true
+		if c.deleted {
 			doc.Deleted, doc.Waiting, doc.Live = true, waiting[c], s.fabric.live(c.affected)
 		} else {
 			doc.Ended, doc.Disabled, doc.Unchanged = s.leftOver(c.rule), c.wasDisabled, len(c.ends) == 0

@@ -93,7 +93,8 @@ func (m Migration) firstTagged(ctx context.Context, repositories []string) (foun
 			return nil, err
 		}
 		if tagged {
-			if found = append(found, name); len(found) == maxNamed {
+			found = append(found, name)
+			if len(found) == maxNamed {
 				break
 			}
 		}

@@ -64,7 +64,8 @@ func (s *state) find(req Request, undo bool) (all changes, err error) {
 			return nil, err
 		}
 		c.affected = c.sites
-		if all = append(all, c); len(req.Sites) > 0 && c.destination != all[0].destination {
+		all = append(all, c)
+		if len(req.Sites) > 0 && c.destination != all[0].destination {
 			return nil, &advice.Problem{What: "--site is for rules that send images to one registry",
 				Hint: "Replace the others with another command.", Usage: true}
 		}
@@ -245,7 +246,8 @@ func (s *state) checkTogether(all changes, c *change) error {
 			more = append(more, name)
 		}
 	}
-	if names = append(names, more...); len(names) == 0 {
+	names = append(names, more...)
+	if len(names) == 0 {
 		return nil
 	}
 	return &advice.Problem{

@@ -115,7 +115,8 @@ func (s *state) reportRule(x rule, sup supply, o observation) view.ShadowRule {
 		Partial:     slices.ContainsFunc(x.sites, func(site string) bool { return o.backlogs[site].partial }),
 	}
 	r := s.review(x, sup)
-	if out.Unfinished = x.noted() && !out.Replaced && !out.Enabled; out.Unfinished {
+	out.Unfinished = x.noted() && !out.Replaced && !out.Enabled
+	if out.Unfinished {
 		r.note("nobody delivers these images: run the cutover again, or undo it")
 	}
 	r.checkBoth()

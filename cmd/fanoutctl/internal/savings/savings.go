@@ -103,7 +103,8 @@ func (j *Job) plan() (doc view.Savings, tasks []task) {
 		rows := make([]view.SavingsLayer, len(next.Layers))
 		for i, layer := range next.Layers {
 			row := &rows[i]
-			if *row = (view.SavingsLayer{Digest: layer.Digest, Bytes: layer.Size, Reason: known[layer]}); row.Reason != "" {
+			*row = (view.SavingsLayer{Digest: layer.Digest, Bytes: layer.Size, Reason: known[layer]})
+			if row.Reason != "" {
 				continue
 			}
 			known[layer], row.SentBytes = view.NoDeltaShared, layer.Size

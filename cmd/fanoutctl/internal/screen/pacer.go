@@ -25,13 +25,15 @@ func (p *Pacer) Set(state string, print func()) {
 	if state == p.state {
 		return
 	}
-	if p.state, p.print = state, print; p.timer == nil {
+	p.state, p.print = state, print
+	if p.timer == nil {
 		p.flush()
 	}
 }
 
 func (p *Pacer) flush() {
-	if p.timer = nil; p.print == nil {
+	p.timer = nil
+	if p.print == nil {
 		return
 	}
 	p.print()
@@ -47,7 +49,8 @@ func (p *Pacer) flush() {
 func (p *Pacer) Stop() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.print = nil; p.timer != nil {
+	p.print = nil
+	if p.timer != nil {
 		p.timer.Stop()
 	}
 }

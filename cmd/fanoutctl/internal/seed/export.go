@@ -159,7 +159,8 @@ func (j *Job) leaveOut(ctx context.Context, images []*seedv1.ListSeedResponse, n
 	}
 	for _, image := range images {
 		had := len(image.GetBlobs())
-		if image.Blobs = slices.DeleteFunc(image.Blobs, has); had > 0 && len(image.GetBlobs()) == 0 {
+		image.Blobs = slices.DeleteFunc(image.Blobs, has)
+		if had > 0 && len(image.GetBlobs()) == 0 {
 			image.Manifests = nil
 		}
 	}
@@ -228,7 +229,10 @@ func (j *Job) reserve(size int64) error {
 
 type zeros struct{}
 
-func (zeros) Read(p []byte) (int, error) { clear(p); return len(p), nil }
+func (zeros) Read(p []byte) (int, error) {
+	clear(p)
+	return len(p), nil
+}
 
 func isFull(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }
 
@@ -283,7 +287,8 @@ func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) e
 		default:
 			count(&j.doc.Copied, b.GetSize())
 		}
-		if j.done = done; !req.GetManifest() && !had {
+		j.done = done
+		if !req.GetManifest() && !had {
 			j.advance(b.GetSize())
 		}
 	}
@@ -301,7 +306,8 @@ func (j *Job) exportWrapper(ctx context.Context, image *seedv1.ListSeedResponse)
 		return nil
 	}
 	err := j.disk.replace(fileOf(w.GetDigest()), content)
-	if j.disk.verified[w.GetDigest()] = err == nil; isFull(err) {
+	j.disk.verified[w.GetDigest()] = err == nil
+	if isFull(err) {
 		return nil
 	}
 	return err
@@ -345,7 +351,8 @@ func (j *Job) fill(ctx context.Context, f *os.File, req *seedv1.ReadSeedRequest,
 		write = (*os.File).Write
 	}
 	written, err := io.Copy(hash, f)
-	if req.Offset = written; err == nil && written < size {
+	req.Offset = written
+	if err == nil && written < size {
 		j.advance(written)
 		err = client.Each(ctx, 0, j.Agent.ReadSeed, req, func(part *seedv1.ReadSeedResponse) error {
 			if written+int64(len(part.GetData())) > size {

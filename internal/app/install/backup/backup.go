@@ -51,7 +51,10 @@ func List(file string, lookup func(string) (string, bool)) (*Contents, error) {
 	}
 	names := []string{file, cfg.Trust.Root, cfg.Trust.Key, cfg.Access.Initial, cfg.OIDC.ClientSecretFile, cfg.OIDC.CAFile}
 	// Check visits all other files. The faults that it finds stop neither an agent nor its backup.
-	_, _ = config.Check(file, text, lookup, func(name string) error { names = append(names, name); return nil })
+	_, _ = config.Check(file, text, lookup, func(name string) error {
+		names = append(names, name)
+		return nil
+	})
 	if dir := cfg.Authority.Dir; dir != "" {
 		names = append(names, filepath.Join(dir, identity.CACertFile), filepath.Join(dir, identity.CAKeyFile))
 		// The second one is left by an interrupted rotation.

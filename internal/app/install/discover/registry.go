@@ -174,7 +174,8 @@ func (f finder) describe(ctx context.Context, r config.Registry, id registry.Ide
 	}
 	if password == "" {
 		data, _ := files.ReadFile(r.PasswordFile) // a file that is missing has no password yet
-		if password = textfile.Value(data); password == "" {
+		password = textfile.Value(data)
+		if password == "" {
 			fix := "Set registry.passwordFile."
 			if r.PasswordFile != "" {
 				fix = "Write the password into " + r.PasswordFile + "."

@@ -129,7 +129,8 @@ func (s *Setup) findAccount(ctx context.Context) (*account, error) {
 		if err != nil {
 			return nil, err
 		}
-		if candidates = append(candidates, x); x.works() {
+		candidates = append(candidates, x)
+		if x.works() {
 			break // don't try to log in to the others
 		}
 	}

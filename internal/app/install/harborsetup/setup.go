@@ -205,7 +205,8 @@ func targetOf(o Options, url string, a agent) (t target, err error) {
 		hookSecretFile: cmp.Or(hookSecret, filepath.Join(dir, "webhook-secret")),
 	}
 	if a.configured() && have.Headquarters() {
-		if t.hook = cmp.Or(t.hook, have.Webhook.URL); t.hook == "" {
+		t.hook = cmp.Or(t.hook, have.Webhook.URL)
+		if t.hook == "" {
 			t.hook = hookAddress(have, url)
 			t.listen = hookListen(have, t.hook)
 		}

@@ -93,7 +93,8 @@ func List(
 	}
 	parts, size := req.GetParts() && !req.GetWatch(), 0
 	for r := range Past(snap, logger) {
-		if size += proto.Size(r); parts && size > listPart {
+		size += proto.Size(r)
+		if parts && size > listPart {
 			if err := send(resp); err != nil {
 				return err
 			}

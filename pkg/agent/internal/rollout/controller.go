@@ -244,7 +244,8 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 	if c.skipWatched(ctx, r, seen.GetGroups()) {
 		return
 	}
-	if seen.Joined = p.joined; o.late {
+	seen.Joined = p.joined
+	if o.late {
 		seen.Joined = o.joined(r)
 	}
 	news := p.news(o, r, seen)

@@ -35,7 +35,8 @@ func (f *freezeReporter) update(
 	for _, g := range groups() {
 		freeze, group := g.GetFreeze(), g.GetGroup()
 		if o := g.GetRateOverride(); o.GetUntil().AsTime().After(now) {
-			if overrides[group] = budgets.DescribeOverride(o); overrides[group] != f.overrides[group] {
+			overrides[group] = budgets.DescribeOverride(o)
+			if overrides[group] != f.overrides[group] {
 				events.Normal("GroupRateOverridden", "", group+": "+overrides[group])
 			}
 		}

@@ -234,7 +234,8 @@ func series(status int, body []byte) (any, condition.Answer, error) {
 		}
 		err = json.Unmarshal(doc.Data.Result, &list)
 		for _, one := range list {
-			if samples = append(samples, one.Values...); doc.Data.ResultType == "vector" {
+			samples = append(samples, one.Values...)
+			if doc.Data.ResultType == "vector" {
 				samples = append(samples, one.Value)
 			}
 		}

@@ -388,7 +388,8 @@ func (o *observer) signature(
 	if v.Received && states.Of(v.Pending).Left() || v.Cause == status.LeftUnlisted {
 		return catalog.ObservedDelivered, nil
 	}
-	if state, reason = o.site(r, g, h, ref, v); state != catalog.ObservedDelivered {
+	state, reason = o.site(r, g, h, ref, v)
+	if state != catalog.ObservedDelivered {
 		reason = sentence.New("waits-for-signature", "waits for a signature: %s", reason)
 	}
 	return state, reason

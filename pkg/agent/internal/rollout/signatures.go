@@ -175,7 +175,8 @@ func (s *signatures) missing(snap *catalog.Snapshot) (todo []wanted, placed map[
 		}
 	}
 	changed, signed := s.changed(snap)
-	if placed = maps.Clone(s.placed); placed == nil {
+	placed = maps.Clone(s.placed)
+	if placed == nil {
 		placed = map[desired.PromotionKey]bool{}
 	}
 	maps.DeleteFunc(placed, func(k desired.PromotionKey, _ bool) bool {

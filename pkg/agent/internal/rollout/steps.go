@@ -109,7 +109,8 @@ func stepIDs(r *catalogv1.Rollout) []string {
 	n := 0
 	for i, s := range steps {
 		at := s.GetAt().AsTime()
-		if n++; i > 0 && !at.Equal(steps[i-1].GetAt().AsTime()) {
+		n++
+		if i > 0 && !at.Equal(steps[i-1].GetAt().AsTime()) {
 			n, cut = 1, false
 		}
 		out[i] = fmt.Sprintf("%s/%d.%d", r.GetId(), at.UnixNano(), n)

@@ -191,7 +191,8 @@ func (g *gate) check(r *http.Request, p *rules) (client, error) {
 	}
 	var refusal error
 	if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 && g.Certificate != nil {
-		if refusal = g.Certificate(*r.TLS, repositoryOf(r), push); refusal == nil {
+		refusal = g.Certificate(*r.TLS, repositoryOf(r), push)
+		if refusal == nil {
 			return client{user: true}, nil
 		}
 	}

@@ -433,7 +433,8 @@ func (c *collector) linked(ctx context.Context) (map[string]bool, error) {
 				if !e.there {
 					continue
 				}
-				if linked[e.digest] = true; strings.HasPrefix(e.digest, "sha256:") {
+				linked[e.digest] = true
+				if strings.HasPrefix(e.digest, "sha256:") {
 					continue
 				}
 				// A link by another algorithm contains the digest by SHA-256.

@@ -62,7 +62,8 @@ func (t *Table) readCatalog() {
 	if t.GroupsOf != nil {
 		t.groupsOf = t.GroupsOf()
 	}
-	if t.newest = nil; t.Newest != nil {
+	t.newest = nil
+	if t.Newest != nil {
 		t.newest = t.Newest()
 	}
 }

@@ -81,7 +81,8 @@ func (t *Table) countRemoved(e *entry) {
 // and the site's entry is sent again to report it.
 func (t *Table) release(site string) {
 	w := t.budget.withheld[site]
-	if w.n--; w.n > 0 {
+	w.n--
+	if w.n > 0 {
 		return
 	}
 	delete(t.budget.withheld, site)
@@ -127,7 +128,8 @@ func (t *Table) balance(seen uint64) {
 			from = max(revisions[perSite], 1) // 0 would mean that the list is complete
 		}
 		listed, changed := t.withhold(site, from)
-		if added = append(added, listed...); changed {
+		added = append(added, listed...)
+		if changed {
 			sites = append(sites, site)
 		}
 	}

@@ -109,7 +109,8 @@ func (l *Ledger) makeIndex(h *treev1.SiteHealth, e *env.Env) map[string]*treev1.
 		l.blocks[id] = b
 	}
 	clear(l.stale)
-	if h.IndexSum = 0; l.byName.Len() <= env.Bound(e, indexAbove) {
+	h.IndexSum = 0
+	if l.byName.Len() <= env.Bound(e, indexAbove) {
 		return nil
 	}
 	for _, b := range l.blocks {
@@ -201,7 +202,8 @@ func (x *siteIndex) find(rec *catalogv1.Record) *treev1.PendingRef {
 		}
 		p := kindIn(r).ref()
 		p.Site, p.Repository, p.Tag, p.Revision = x.health.GetSite(), rec.GetRepository(), rec.GetTag(), revision
-		if p.DigestUnknown = r.GetShowsOther(); r.GetShowsWanted() {
+		p.DigestUnknown = r.GetShowsOther()
+		if r.GetShowsWanted() {
 			p.Digest = catalog.ShownBy(rec, x.health.GetGroup())
 		}
 		return p
@@ -213,7 +215,8 @@ func (x *siteIndex) find(rec *catalogv1.Record) *treev1.PendingRef {
 func inRuns(runs []uint32, offset uint64) bool {
 	end := uint64(0)
 	for i, n := range runs {
-		if end += uint64(n); offset < end {
+		end += uint64(n)
+		if offset < end {
 			return i%2 == 1
 		}
 	}

@@ -112,7 +112,8 @@ func (l *Ledger) replace(old *ownRef, p *treev1.PendingRef, records Catalog) {
 	if old != nil {
 		in := old.lane.Value()
 		l.byName.Delete(old)
-		if l.lanes[in].Delete(old); l.lanes[in].Len() == 0 {
+		l.lanes[in].Delete(old)
+		if l.lanes[in].Len() == 0 {
 			delete(l.lanes, in)
 		}
 		l.index(old, false)
@@ -142,7 +143,8 @@ func (l *Ledger) index(r *ownRef, add bool) {
 			continue
 		}
 		block, k := revision/blockSize, r.kind.Value()
-		if l.stale[block] = true; l.revisions[block] == nil {
+		l.stale[block] = true
+		if l.revisions[block] == nil {
 			l.revisions[block] = map[kind][]uint64{}
 		}
 		kinds := l.revisions[block]
@@ -163,7 +165,8 @@ func (l *Ledger) ends() (refs []*ownRef) {
 		})
 	}
 	for in, same := range l.lanes {
-		if take(same.Scan, maxDetailed+1); isOpen(in.state) {
+		take(same.Scan, maxDetailed+1)
+		if isOpen(in.state) {
 			take(same.Reverse, 2*maxOldest) // fewer than maxOldest open refs have details
 		}
 	}

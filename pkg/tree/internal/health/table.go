@@ -411,7 +411,8 @@ func (t *Table) Join(group, site string) *Source {
 // one of the group's, it may report on itself only.
 func (t *Table) JoinChild(group, site string, known bool) *Source {
 	s := t.Join(group, "")
-	if s.child = site; !known {
+	s.child = site
+	if !known {
 		s.site = site
 	}
 	t.mu.Lock()

@@ -98,7 +98,10 @@ func (d *Disk) note(err error) {
 // try writes once. A write that is stalled can't be given up, since it may still reach the log.
 func (d *Disk) try(op string, write func() error) (err error) {
 	began, noted := time.Now(), make(chan struct{})
-	stall := time.AfterFunc(d.stallTime(), func() { d.note(ErrStalled); close(noted) })
+	stall := time.AfterFunc(d.stallTime(), func() {
+		d.note(ErrStalled)
+		close(noted)
+	})
 	if d.injectFailure != nil {
 		err = d.injectFailure(op)
 	}

@@ -52,7 +52,10 @@ func OpenFile(options raftboltdb.Options, log *slog.Logger) (*File, error) {
 const manyReads = 1 << 20
 
 func (f *File) count(reads uint32) {
-	_ = f.db.View(func(tx *bbolt.Tx) error { f.reads.Add(tx, reads); return nil }) // fails only after Close
+	_ = f.db.View(func(tx *bbolt.Tx) error {
+		f.reads.Add(tx, reads)
+		return nil
+	}) // fails only after Close
 }
 
 // GetLog implements raft.LogStore.

@@ -23,7 +23,8 @@ func (s *LinkHandlers) OverrideRate(
 	if err != nil {
 		return nil, err
 	}
-	if req.Group = strings.TrimRight(req.GetGroup(), "/"); req.GetGroup() != "" && req.GetGroup() != s.Config.Group {
+	req.Group = strings.TrimRight(req.GetGroup(), "/")
+	if req.GetGroup() != "" && req.GetGroup() != s.Config.Group {
 		return atGroupBelow(ctx, s.Base, actor, "override the budget of", req.GetGroup(), req,
 			adminv1.AdminServiceClient.OverrideRate, func(*adminv1.OverrideRateResponse) {})
 	}

@@ -124,7 +124,10 @@ func (s *CatalogHandlers) RestoreCatalog(
 		r, err := stream.Recv()
 		return r.GetData(), err
 	}}, 0
-	saved, err := catalog.Scan(io.TeeReader(upload, file), func(*catalogv1.Record) error { records++; return nil })
+	saved, err := catalog.Scan(io.TeeReader(upload, file), func(*catalogv1.Record) error {
+		records++
+		return nil
+	})
 	if err != nil {
 		return catalogStatus(err)
 	}

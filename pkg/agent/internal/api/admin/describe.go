@@ -54,7 +54,10 @@ func findSubject(ctx context.Context, o *overview.Overview, view tree.HealthView
 	exists := map[string]func(string) bool{
 		kindGroup: func(n string) bool { return slices.Contains(overview.GroupNames(view), n) },
 		kindSite:  func(n string) bool { return overview.FindSite(view, n) != nil },
-		kindRef:   func(n string) bool { _, ok := o.FindRef(n); return ok },
+		kindRef: func(n string) bool {
+			_, ok := o.FindRef(n)
+			return ok
+		},
 	}
 	var found []subject
 	for _, kind := range []string{kindGroup, kindSite, kindRef} {
@@ -302,7 +305,8 @@ func (s *StatusHandlers) describeSite(d *adminv1.DescribeResponse, view tree.Hea
 			func(m *adminv1.TreeMember) bool { return m.GetSite() != d.GetName() })
 		d.Group = g
 	}
-	if d.Pending = s.PendingAt(d.GetName()); d.GetPending().GetRefsTotal() > uint64(len(d.GetPending().GetRefs())) {
+	d.Pending = s.PendingAt(d.GetName())
+	if d.GetPending().GetRefsTotal() > uint64(len(d.GetPending().GetRefs())) {
 		note := fmt.Sprintf("%d refs are pending, of which %d are listed", d.GetPending().GetRefsTotal(),
 			len(d.GetPending().GetRefs()))
 		if d.GetName() != s.Config.Site {

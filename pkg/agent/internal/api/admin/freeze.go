@@ -28,7 +28,8 @@ func (s *GroupHandlers) SetFreeze(
 		return nil, err
 	}
 	group := s.Config.Group
-	if req.Group = strings.TrimRight(req.GetGroup(), "/"); req.GetGroup() != "" && req.GetGroup() != group {
+	req.Group = strings.TrimRight(req.GetGroup(), "/")
+	if req.GetGroup() != "" && req.GetGroup() != group {
 		return s.setFreezeBelow(ctx, req, actor)
 	}
 	if x := req.GetException(); x != nil {

@@ -31,7 +31,8 @@ func (s *LinkHandlers) Links(ctx context.Context, req *adminv1.LinksRequest) (*a
 	if err != nil {
 		return nil, err
 	}
-	if req.Group = strings.TrimRight(req.GetGroup(), "/"); req.GetHere() {
+	req.Group = strings.TrimRight(req.GetGroup(), "/")
+	if req.GetHere() {
 		return s.Traffic.Part(req), nil
 	}
 	r, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Links,

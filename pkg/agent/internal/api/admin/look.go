@@ -79,7 +79,8 @@ func (s *PublishHandlers) Look(ctx context.Context, name string) (*adminv1.Publi
 			return p, nil
 		}
 		p.Digest = digest
-		if p.Message = s.whyRefused(ref, v); p.GetMessage() == "" {
+		p.Message = s.whyRefused(ref, v)
+		if p.GetMessage() == "" {
 			p.Message = s.addContent(ctx, ref, p)
 		}
 		p.Found = promotion.FoundNew

@@ -43,7 +43,10 @@ func (s *PublishHandlers) pinIDs(
 ) error {
 	var groups []*adminv1.TreeGroup
 	err := s.Groups.Tree(&adminv1.TreeRequest{}, stream[adminv1.TreeResponse]{ctx: ctx,
-		send: func(t *adminv1.TreeResponse) error { groups = t.GetGroups(); return nil }})
+		send: func(t *adminv1.TreeResponse) error {
+			groups = t.GetGroups()
+			return nil
+		}})
 	if err != nil {
 		return err
 	}

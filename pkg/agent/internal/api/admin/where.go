@@ -69,7 +69,8 @@ func (s *StatusHandlers) Where(
 			w.Version, w.HeldVersion = versions.Of(ref, w.GetDigest()), versions.Of(ref, w.GetHeld())
 			versions.AddTo(ref, w.GetSites()...)
 			asOf := w.AsOf
-			if w.AsOf = nil; proto.Equal(w, sent) {
+			w.AsOf = nil
+			if proto.Equal(w, sent) {
 				return nil // another ref has changed
 			}
 			sent = proto.CloneOf(w)

@@ -152,7 +152,8 @@ func (p part) Links(ctx context.Context, req *adminv1.LinksRequest) (*adminv1.Li
 	if err != nil {
 		return nil, err
 	}
-	if r = limited(p, r); len(r.GetLinks()) == 0 {
+	r = limited(p, r)
+	if len(r.GetLinks()) == 0 {
 		return r, p.allowAll()
 	}
 	return r, nil

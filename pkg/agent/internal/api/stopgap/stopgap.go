@@ -91,7 +91,11 @@ func (s *Server) Start(web, socket net.Listener, handler http.Handler) (stop fun
 	if socket != nil {
 		serving.Go(func() { _ = calls.Serve(socket) })
 	}
-	return func() { _ = pages.Close(); calls.Stop(); serving.Wait() }
+	return func() {
+		_ = pages.Close()
+		calls.Stop()
+		serving.Wait()
+	}
 }
 
 // ServeHTTP reports that the agent is alive, since a restart would not help, and that it is not ready.

@@ -49,7 +49,8 @@ func Effects(snap *catalog.Snapshot, next *catalogv1.GroupConfigs, blobs func(*c
 			skipped = append(skipped, was.GetPath())
 		default:
 			e, compared = c.effect(was, will), compared+snap.Len()
-			if shared[key] = e; e.Fetched+e.Removed+e.Left > 0 {
+			shared[key] = e
+			if e.Fetched+e.Removed+e.Left > 0 {
 				effects = append(effects, e)
 			}
 		}
@@ -67,7 +68,8 @@ func groupsUnder(snap *catalog.Snapshot, next *catalogv1.GroupConfigs) map[strin
 			g.Demand = &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: s.Repositories, Exclude: s.Exclude}}}
 			// A group without a rule does not report whether it keeps live images. Assume that it does.
 			live := g.KeepRule == nil || g.KeepRule.Live
-			if g.Keep, g.KeepRule = s.Keep, nil; s.Keep > 0 || s.Tags != nil {
+			g.Keep, g.KeepRule = s.Keep, nil
+			if s.Keep > 0 || s.Tags != nil {
 				g.KeepRule = &catalogv1.KeepRule{Tags: s.Tags, Live: live}
 			}
 		}
@@ -103,13 +105,15 @@ func (c *comparison) effect(was, will *catalogv1.Group) *Effect {
 			switch has, keeps := followed && change.before.Has(ref), change.after.Has(ref); {
 			case catalog.Tombstone(record):
 			case has:
-				if present = append(present, record); !keeps && catalog.ShownBy(record, group) != "" {
+				present = append(present, record)
+				if !keeps && catalog.ShownBy(record, group) != "" {
 					e.Removed++
 				} else if !follow && catalog.ShownBy(record, group) != "" {
 					e.Left++
 				}
 			case keeps && follow && !catalog.Expired(record):
-				if e.Fetched++; len(wanted) <= maxMeasured {
+				e.Fetched++
+				if len(wanted) <= maxMeasured {
 					wanted = append(wanted, record)
 				}
 			}

@@ -75,7 +75,8 @@ func (v *View) MayWrite(repository string) (done func(), ok bool) {
 	return func() {
 		v.shadow.mu.Lock()
 		defer v.shadow.mu.Unlock()
-		if v.shadow.writing[rule]--; v.shadow.writing[rule] == 0 {
+		v.shadow.writing[rule]--
+		if v.shadow.writing[rule] == 0 {
 			delete(v.shadow.writing, rule)
 		}
 	}, true

@@ -127,8 +127,10 @@ func (c keepChange) loss(snap *catalog.Snapshot) *Loss {
 		}
 		all := len(served)
 		gone := len(slices.DeleteFunc(served, stays))
-		if repositories, tags, removed = repositories+1, tags+all, removed+gone; gone == all {
-			if emptied = append(emptied, repo); len(emptied) == manyRepositories {
+		repositories, tags, removed = repositories+1, tags+all, removed+gone
+		if gone == all {
+			emptied = append(emptied, repo)
+			if len(emptied) == manyRepositories {
 				return &Loss{Group: group, Central: c.central, Emptied: emptied}
 			}
 		}

@@ -63,7 +63,8 @@ func (f Fabric) noTag(g *catalogv1.Group, left *int) (none bool) {
 		}
 		selects := tagfilter.For(g.GetKeepRule().GetTags(), repo)
 		for ref := range f.snap.Refs(repo) {
-			if *left--; *left < 0 || catalog.IsRelease(ref.Tag) && (selects == nil || selects(ref.Tag)) {
+			*left--
+			if *left < 0 || catalog.IsRelease(ref.Tag) && (selects == nil || selects(ref.Tag)) {
 				return false
 			}
 			none = true

@@ -102,7 +102,8 @@ func (f Fabric) noRepository(one string, earlier func(repository string) string)
 	}
 	problem, taken := "matches no repository now", 0
 	for repo := range f.snap.Repositories(one) {
-		if taken++; earlier == nil || earlier(repo) == "" || taken > maxTaken {
+		taken++
+		if earlier == nil || earlier(repo) == "" || taken > maxTaken {
 			return ""
 		}
 		problem = "applies to no repository now, because the earlier " + earlier(repo) + " takes " + repo

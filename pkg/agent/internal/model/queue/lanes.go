@@ -161,7 +161,8 @@ func (ls *lanes) count(e entry, n int) {
 		return
 	}
 	for _, s := range []quota{{lane: e.lane.pool()}, {e.lane.pool(), e.key.Repository}} {
-		if ls.busy[s] += n; ls.busy[s] == 0 {
+		ls.busy[s] += n
+		if ls.busy[s] == 0 {
 			delete(ls.busy, s)
 		}
 	}
@@ -187,7 +188,8 @@ func put[K comparable](lists map[K]sorted.Set[entry], name K, e entry) {
 // drop removes an entry from one of the lists in a map, and reports whether it was there. No list stays empty.
 func drop[K comparable](lists map[K]sorted.Set[entry], name K, e entry) (found bool) {
 	if list := lists[name]; list != nil {
-		if _, found = list.Delete(e); list.Len() == 0 {
+		_, found = list.Delete(e)
+		if list.Len() == 0 {
 			delete(lists, name)
 		}
 	}

@@ -39,7 +39,8 @@ func (q *Queue) Acquire(k Key, r transfer.Rank) bool {
 		return true
 	}
 	free := q.lanes.hasRoom(l) && q.lanes.hasRoomFor(l, k.Repository)
-	if e.wants = l; free {
+	e.wants = l
+	if free {
 		q.lanes.leave(e)
 		e.lane = l
 		q.lanes.count(e, 1)

@@ -125,7 +125,8 @@ func (q *Queue) addLocked(k Key, why Cause) {
 	if w != nil && w.events&Registry != 0 {
 		e.ticket = w.ticket
 	}
-	if e.why = why; why == Prompted {
+	e.why = why
+	if why == Prompted {
 		q.unranked[k] = true
 	}
 	q.enqueue(e, laneFor(why))

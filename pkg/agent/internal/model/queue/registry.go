@@ -49,7 +49,8 @@ func (q *Queue) widenWindow() {
 		s.futile++
 	}
 	s.window = max(1, 2*s.window)
-	if q.fillWindow(); len(s.next) > 0 {
+	q.fillWindow()
+	if len(s.next) > 0 {
 		s.alarm.set(&q.mu, rampStep, q.widenWindow)
 	}
 }

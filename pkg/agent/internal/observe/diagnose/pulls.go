@@ -28,7 +28,8 @@ func (d *Doctor) checkPulls() []Check {
 			c.State = CheckFail
 		}
 		if text := causes.Reason(p).GetText(); !slices.Contains(texts, text) { // the refs of a set have the same one
-			if n++; n <= overview.MaxPushesNamed {
+			n++
+			if n <= overview.MaxPushesNamed {
 				texts, c.Fix = append(texts, text), p.GetTrouble().GetMend()
 			}
 		}

@@ -77,7 +77,8 @@ func (s selection) newest(n int) (top []published) {
 		top = top[:min(n, len(top))]
 	}
 	add := func(raw *catalogv1.Record) bool {
-		if top = append(top, publishedOf(raw)); len(top) >= 2*n {
+		top = append(top, publishedOf(raw))
+		if len(top) >= 2*n {
 			keep()
 		}
 		return true
@@ -144,7 +145,8 @@ func (o *Overview) Images(
 	versions := o.Versions()
 	var batch []*catalogv1.Record
 	for raw := range records {
-		if batch = append(batch, raw); len(batch) == countBatch {
+		batch = append(batch, raw)
+		if len(batch) == countBatch {
 			if err := o.sendImages(batch, in, versions, isCounted, size, send); err != nil {
 				return err
 			}
@@ -166,7 +168,8 @@ func (o *Overview) sendImages(
 		image := o.image(raw, in)
 		ref := catalog.RefOf(raw)
 		image.Version, image.HeldVersion = versions.Of(ref, image.Digest), versions.Of(ref, image.Held)
-		if image.Size = size(o.Desired.Project(raw)); !image.Deleted && !image.Expired {
+		image.Size = size(o.Desired.Project(raw))
+		if !image.Deleted && !image.Expired {
 			image.Delivered, image.Sites = counts[raw].delivered, counts[raw].sites
 		}
 		if err := send(image); err != nil {

@@ -483,7 +483,8 @@ func (n meaning) any(text string) (string, error) {
 		return ref || slices.Contains(GroupNames(n.view()), name) || FindSite(n.view(), name) != nil
 	}
 	kind, name, prefixed := strings.Cut(text, "/")
-	if prefixed = prefixed && (kind == "group" || kind == "site" || kind == "ref"); !prefixed {
+	prefixed = prefixed && (kind == "group" || kind == "site" || kind == "ref")
+	if !prefixed {
 		kind, name = "", text
 	}
 	if exists(text) || exists(name) || kind == "site" {
@@ -520,7 +521,8 @@ func (n meaning) site(r *adminv1.WhyRequest) error {
 			if h.GetGroup() != group {
 				continue
 			}
-			if r.Site = h.GetSite(); h.GetRegistryType() != "none" {
+			r.Site = h.GetSite()
+			if h.GetRegistryType() != "none" {
 				break
 			}
 		}
@@ -529,7 +531,8 @@ func (n meaning) site(r *adminv1.WhyRequest) error {
 	rec, _ := n.snap.Get(ref)
 	for _, s := range n.o.siteRefs(n.o.Node.Health(ref), ref, rec, nil) {
 		if s.GetGroup() == group && (FindSite(n.view(), r.GetSite()) == nil || states.Of(s) != states.Delivered) {
-			if r.Site = s.GetSite(); states.Of(s) != states.Delivered {
+			r.Site = s.GetSite()
+			if states.Of(s) != states.Delivered {
 				return nil
 			}
 		}

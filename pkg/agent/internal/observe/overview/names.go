@@ -98,7 +98,8 @@ func refsIn(snap *catalog.Snapshot, repositories ...string) (names []string) {
 	for _, repository := range repositories {
 		n := 0
 		for rec := range snap.Repository(repository) {
-			if n++; n > maxNames {
+			n++
+			if n > maxNames {
 				break
 			}
 			if !catalog.Tombstone(rec) {

@@ -152,7 +152,8 @@ func (o *Overview) look(ctx context.Context, ref catalog.Ref, r *trust.Receipt) 
 		o.Compare(ref)
 		return // nothing is confirmed, and the report names the refusal
 	}
-	if r.Asked, r.Shown = true, served; refusal != nil {
+	r.Asked, r.Shown = true, served
+	if refusal != nil {
 		t := o.Explainer.Explain(ref, refusal)
 		r.Shown, r.Refusal, r.Fix = "", t.GetSummary(), t.GetMend() // older agents read only what is shown
 	}

@@ -84,7 +84,10 @@ func (s *servedCache) get(ctx context.Context, questions []question, watch bool)
 	defer cancel()
 	for _, q := range questions {
 		if _, ok := known(q); !ok {
-			s.refresh(ctx, questions, func(q question) bool { _, ok := known(q); return ok })
+			s.refresh(ctx, questions, func(q question) bool {
+				_, ok := known(q)
+				return ok
+			})
 			break
 		}
 	}

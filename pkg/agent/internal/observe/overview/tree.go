@@ -208,7 +208,8 @@ func (o *Overview) treeMember(h *treev1.SiteHealth, head uint64) *adminv1.TreeMe
 	if h.GetCloned() {
 		m.Trouble = causes.Cloned(h.GetReason())
 	} else if states.OfSite(h) == states.Unreachable {
-		if m.Trouble = o.Away(h); refusedBy(m) {
+		m.Trouble = o.Away(h)
+		if refusedBy(m) {
 			m.Reason = m.GetTrouble().GetSummary()
 		}
 	} else if h.GetStarting() && states.OfSite(h) == states.SiteUnknown && m.GetTrouble() == nil {

@@ -107,7 +107,8 @@ func onlyAtOrigin(refs []*adminv1.SiteRef, sites []*treev1.SiteHealth, origin st
 	known := false // else a person published it, or the site was removed
 	for _, s := range refs {
 		has := states.Of(s).HasContent()
-		if known = known || s.GetSite() == origin; has && answers[s.GetSite()] || s.GetSite() == origin &&
+		known = known || s.GetSite() == origin
+		if has && answers[s.GetSite()] || s.GetSite() == origin &&
 			answers[origin] {
 			return false
 		}

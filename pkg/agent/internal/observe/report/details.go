@@ -83,14 +83,16 @@ func (d *details) hold(pending changes, rate int64) int64 {
 			delete(d.reported, ref)
 		case p == reported.PendingRef:
 		case reported.PendingRef == nil || p.GetRevision() != reported.GetRevision() || p.GetAttempts() < reported.GetAttempts():
-			if reported = (reportedRef{PendingRef: p}); d.watched(p) {
+			reported = (reportedRef{PendingRef: p})
+			if d.watched(p) {
 				reported.watchedUntil = p.GetAttempts() + watchedFailures
 			}
 			d.reported[ref] = reported
 		case isNews(p, reported):
 			d.reported[ref] = reportedRef{p, reported.watchedUntil}
 		default:
-			if delete(pending, ref); p.GetAttempts() > 0 && p.GetBytesLeft() >= reported.GetBytesLeft() {
+			delete(pending, ref)
+			if p.GetAttempts() > 0 && p.GetBytesLeft() >= reported.GetBytesLeft() {
 				d.retried[ref] = p
 			} else if !proto.Equal(p, reported.PendingRef) {
 				d.moved[ref] = p

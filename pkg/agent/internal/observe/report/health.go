@@ -137,7 +137,8 @@ func (r *Health) Run(ctx context.Context) {
 		})
 		health := r.Describe(&r.tally, revision, starting)
 		health.Rate, health.Deferred, health.EpochChecksum = rate, covered.GetDeferred(), covered.GetEpochChecksum()
-		if health.Received = covered.GetReceived(); states.OfSite(health) == states.Synced && r.Node.ExpectsMore(health.Received) {
+		health.Received = covered.GetReceived()
+		if states.OfSite(health) == states.Synced && r.Node.ExpectsMore(health.Received) {
 			setState(health, states.Behind, sentence.New("subscription-grows",
 				"the group subscribes to more repositories, and has not received all their records yet"))
 		}

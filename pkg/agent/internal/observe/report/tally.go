@@ -69,7 +69,8 @@ func (t *Tally) add(p *treev1.PendingRef, n int64) {
 	state := p.GetState()
 	keep(&t.publishing, state == refs.Unpublished)
 	keep(&t.forbidden, state == refs.Waiting && causes.IsPullRule(p.GetTrouble()))
-	if t.bytesLeft += n * p.GetBytesLeft(); tree.Unpublished(p) {
+	t.bytesLeft += n * p.GetBytesLeft()
+	if tree.Unpublished(p) {
 		t.unpublished += n
 	}
 	switch {

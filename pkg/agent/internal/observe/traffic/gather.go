@@ -145,7 +145,8 @@ func (s *Site) Share(
 	s.shared.mu.Lock()
 	a := s.shared.last[q]
 	if a == nil {
-		if a = new(answer); s.shared.last == nil || len(s.shared.last) >= maxQuestions {
+		a = new(answer)
+		if s.shared.last == nil || len(s.shared.last) >= maxQuestions {
 			s.shared.last = map[question]*answer{}
 		}
 		s.shared.last[q] = a

@@ -166,7 +166,8 @@ func (l limit) estimate(link *adminv1.Link, now time.Time) {
 			class.schedule = budget.Schedule{}
 		}
 		own := status.Link{Bytes: c.GetBytes(), Capacity: link.GetCapacity() / 8, Limits: class.rates()}
-		if now, known = status.Finish(now, own); !known {
+		now, known = status.Finish(now, own)
+		if !known {
 			return
 		}
 		c.DoneAt = timestamppb.New(now)

@@ -147,7 +147,8 @@ func (r *Request) pinID(
 	if !slices.ContainsFunc(named, func(repo *repository) bool { return found[repo.name].image != "" }) {
 		results = r.pinUnrecorded(ctx, name, named)
 	}
-	if results = r.pinFound(ctx, found, results); len(results) > 0 {
+	results = r.pinFound(ctx, found, results)
+	if len(results) > 0 {
 		return results
 	}
 	for _, repo := range named { // the answer must not reveal whether it has the image
@@ -182,7 +183,8 @@ func (r *Request) pinFound(
 	var lost []*adminv1.PublishResponse
 	for _, repo := range slices.Sorted(maps.Keys(found)) {
 		res, err := r.respond(ctx, catalog.PinRef(repo, found[repo].image))
-		if results = append(results, res); !found[repo].live && status.Code(err) == codes.FailedPrecondition {
+		results = append(results, res)
+		if !found[repo].live && status.Code(err) == codes.FailedPrecondition {
 			lost = append(lost, res)
 		}
 	}

@@ -299,7 +299,8 @@ func (p *Pinner) EndPins(ctx context.Context) {
 				next = at
 			}
 		}
-		if seen = snap.Position(); !next.IsZero() {
+		seen = snap.Position()
+		if !next.IsZero() {
 			timer.Reset(p.Env.Pause(next))
 		}
 	}

@@ -62,7 +62,8 @@ func estimate(
 			route, limited = status.Route(limits, s.GetGroup(), r.GetUrgent(), own, func(g string) status.Link { return links[g] })
 		}
 		end, known := status.Finish(now, route...)
-		if s.Seconds = -1; known {
+		s.Seconds = -1
+		if known {
 			s.Seconds = end.Sub(now).Seconds()
 		}
 		why, stops := limited.Explain(now)

@@ -56,7 +56,8 @@ func (s *Service) ImportSeed(stream importStream) error {
 	}()
 	for _, n := range needs {
 		// An import takes hours, so the record may have changed.
-		if n.record, _ = s.Desired.Record(catalog.RefOf(n.record)); n.record == nil || !s.lacksHere(n.record) {
+		n.record, _ = s.Desired.Record(catalog.RefOf(n.record))
+		if n.record == nil || !s.lacksHere(n.record) {
 			continue
 		}
 		for _, t := range targets(s.Node.Catalog(), n.record) {

@@ -175,7 +175,8 @@ func batches(snap *catalog.Snapshot, wanted func(repo string) bool) iter.Seq[[]*
 				continue
 			}
 			for rec := range snap.Repository(repo) {
-				if batch = append(batch, rec); len(batch) == healthBatch {
+				batch = append(batch, rec)
+				if len(batch) == healthBatch {
 					if !yield(batch) {
 						return
 					}

@@ -145,7 +145,8 @@ func (c *checker) check(ctx context.Context, rec *catalogv1.Record, tagsOnly boo
 		add(true, want, c.site.unreadable(err))
 		return f, nil
 	}
-	if f.served = d.GetDigest(); f.served != want {
+	f.served = d.GetDigest()
+	if f.served != want {
 		l.list = append(l.list, local.Defect{
 			Ref: ref, Kind: local.KindOtherDigest, Digest: want, Served: f.served,
 			Reason: "the tag shows another digest", Manifest: true,
@@ -249,7 +250,8 @@ func (c *checker) checkTarget(
 			add(true, digest, t)
 		}
 		m, err := c.content(ctx, rec, target, digest)
-		if named = err != nil; named && t == nil {
+		named = err != nil
+		if named && t == nil {
 			add(true, digest, c.site.unreadable(err))
 		}
 		return m, err

@@ -44,7 +44,8 @@ func (x *Auditor) ScrubList(ctx context.Context, after, before string) iter.Seq[
 			}
 			add := func(ctx context.Context, w *window) { x.addContent(ctx, w, repos[hash]) }
 			for it := range listSorted(ctx, x.Config.DataDir, x.Logger, from, add) {
-				if it.Prefix, it.Due = hash, begin+(end-begin)*fraction(it.Digest); !yield(it) {
+				it.Prefix, it.Due = hash, begin+(end-begin)*fraction(it.Digest)
+				if !yield(it) {
 					return
 				}
 			}

@@ -157,7 +157,8 @@ func (w *Scrubbing) Check(ctx context.Context, item scrubItem) bool {
 	}
 	if err := w.repair(ctx, item, digest, damages); err != nil && ctx.Err() == nil {
 		w.A.Logger.Warn("repairing lost or damaged content failed", "digest", digest, "error", err)
-		if w.failures++; w.failures < scrubTries {
+		w.failures++
+		if w.failures < scrubTries {
 			return false
 		}
 		// It must not hold up the rest. The next pass finds it again.

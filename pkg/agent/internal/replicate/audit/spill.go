@@ -27,14 +27,16 @@ func listSorted(
 		defer s.close()
 		for at := after; ; s = nil {
 			w := &window{after: at, items: map[string]*scrubItem{}, spill: s}
-			if walk(ctx, w); ctx.Err() != nil {
+			walk(ctx, w)
+			if ctx.Err() != nil {
 				return
 			}
 			for it := range s.merge(w.sorted()) {
 				if w.last != "" && it.Digest > w.last {
 					break
 				}
-				if at = it.Digest; !yield(it) {
+				at = it.Digest
+				if !yield(it) {
 					return
 				}
 			}

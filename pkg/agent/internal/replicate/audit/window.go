@@ -69,7 +69,8 @@ func (w *window) item(digest string, manifest bool, size int64, repo string) (it
 	if d <= w.after || w.last != "" && d > w.last {
 		return nil, false
 	}
-	if it = w.items[d]; it == nil {
+	it = w.items[d]
+	if it == nil {
 		it = &scrubItem{Digest: d, Manifest: manifest, Size: size}
 		w.items[d] = it
 	}

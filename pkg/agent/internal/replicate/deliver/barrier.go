@@ -62,7 +62,8 @@ func (l *barrier) run(ctx context.Context, i int, move func(start func(context.C
 func (l *barrier) come() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.missing--; l.missing == 0 {
+	l.missing--
+	if l.missing == 0 {
 		close(l.open)
 	}
 }

@@ -127,7 +127,8 @@ func (u *upload) awaitTurn(ctx context.Context) (done func(), err error) {
 func (u *upload) close(ctx context.Context, result error) (sent map[string]int64, saved int64, opened bool) {
 	u.opening.Hold()
 	defer u.opening.Unlock()
-	if u.closed = true; u.blob == nil {
+	u.closed = true
+	if u.blob == nil {
 		return nil, 0, false
 	}
 	sent, saved = u.blob.Close(ctx, result)

@@ -43,7 +43,8 @@ func (d *delivery) updateSaving(plan reconcile.Plan) bool {
 func (d *delivery) offerAsBases() {
 	for _, digest := range slices.Sorted(maps.Keys(d.blobSizes)) {
 		req := d.request(d.targetOf[digest], digest)
-		if req.Size = d.blobSizes[digest]; d.site.Deltas != nil {
+		req.Size = d.blobSizes[digest]
+		if d.site.Deltas != nil {
 			d.site.Deltas.Delivered(req)
 		}
 	}

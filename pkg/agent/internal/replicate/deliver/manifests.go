@@ -150,7 +150,8 @@ func sizesIn(targets [][]parsedManifest) map[string]int64 {
 				if votes[digest] == nil {
 					votes[digest] = map[int64]int{}
 				}
-				if votes[digest][size]++; i == 0 {
+				votes[digest][size]++
+				if i == 0 {
 					votes[digest][size] = math.MaxInt32
 				}
 			}

@@ -130,7 +130,8 @@ func (p *passingSource) failed(err error) {
 	if !(p.known && p.stuck && re.Status >= 500 || !p.known && refused) {
 		return
 	}
-	if p.session.Failed++; p.session.Failed >= uploadTries {
+	p.session.Failed++
+	if p.session.Failed >= uploadTries {
 		p.session = UploadSession{}
 	}
 	p.write()
@@ -166,7 +167,8 @@ func (p *passingSource) Taken(off int64, location string) {
 	was := p.session
 	p.session = UploadSession{Offset: off, Location: location, At: p.d.site.Env.Now().UTC()}
 	p.known = p.known || location != ""
-	if p.stuck = off > 0 && off <= was.Offset; p.stuck {
+	p.stuck = off > 0 && off <= was.Offset
+	if p.stuck {
 		p.session.Failed = was.Failed
 	}
 	if location != "" || was.Location != "" {

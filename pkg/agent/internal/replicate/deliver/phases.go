@@ -53,7 +53,8 @@ func (dr *Deliverer) classify(ctx context.Context, m *move) error {
 	switch parsed.ArtifactType {
 	case "", "application/vnd.oci.image.config.v1+json", "application/vnd.docker.container.image.v1+json":
 	default:
-		if m.phase = artifactsForward; m.back {
+		m.phase = artifactsForward
+		if m.back {
 			m.phase = artifactsBack
 		}
 	}
@@ -166,7 +167,8 @@ func (dr *Deliverer) movesBefore(ctx context.Context, record *catalogv1.Record, 
 		return false
 	}
 	m := dr.newMove(wanted, st.Base, st.At)
-	if _ = dr.classify(ctx, m); m.phase >= p { // its own worker reports errors
+	_ = dr.classify(ctx, m)
+	if m.phase >= p { // its own worker reports errors
 		return false
 	}
 	m, err = dr.planMove(ctx, record)

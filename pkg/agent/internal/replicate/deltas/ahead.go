@@ -33,7 +33,8 @@ func (s *Site) sharedBy(repos ...string) (libraries uint64, several bool) {
 	snap, groups := s.Content.Desired.Catalog(), map[uint64]int{}
 	for group, has := range askers {
 		if !slices.ContainsFunc(repos, func(repo string) bool { return !s.Content.InScope(snap, group, repo) }) {
-			if groups[has]++; groups[has] > groups[libraries] {
+			groups[has]++
+			if groups[has] > groups[libraries] {
 				libraries = has
 			}
 		}

@@ -57,7 +57,8 @@ func (s *Site) earlierLayers(ctx context.Context, req transfer.Request) (found [
 func (s *Site) siblingLayers(req transfer.Request) (found []layer) {
 	snap, read := s.Content.Desired.Catalog(), 0
 	for repo := range snap.Repositories(path.Join(path.Dir(req.Repository), "*")) {
-		if read++; read > maxRecords {
+		read++
+		if read > maxRecords {
 			break
 		}
 		var last catalog.Ref
@@ -114,7 +115,8 @@ func (s *Site) catalogImages(req transfer.Request) (targets []string) {
 			if digest == req.Root || slices.Contains(targets, digest) || !has && !held && !(rec == own && s.isImported(req.Repository, digest)) {
 				continue
 			}
-			if targets = append(targets, digest); len(targets) == maxImages {
+			targets = append(targets, digest)
+			if len(targets) == maxImages {
 				return targets
 			}
 		}
@@ -145,7 +147,8 @@ func recentRecords(snap *catalog.Snapshot, repo string) (records []*catalogv1.Re
 		if catalog.SignedDigest(ref.Tag) != "" {
 			continue
 		}
-		if recent = append(recent, entry{ref, revision}); len(recent) == 8*maxRecords {
+		recent = append(recent, entry{ref, revision})
+		if len(recent) == 8*maxRecords {
 			trim()
 		}
 	}

@@ -68,7 +68,8 @@ func (l *lanes) change(j *job, edit func([]*job) []*job) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	queue := l.queue(j)
-	if *queue = edit(*queue); len(*queue) > 0 && (*queue)[0].began.IsZero() {
+	*queue = edit(*queue)
+	if len(*queue) > 0 && (*queue)[0].began.IsZero() {
 		(*queue)[0].began = time.Now()
 		close((*queue)[0].ready)
 	}

@@ -85,7 +85,8 @@ func (s *Site) Offer(ctx context.Context, req *transferv1.OfferDeltaRequest) (*t
 		(s.inSpool(answer.GetDigest()) || float64(answer.GetSize()) >= layerdelta.Worthwhile*float64(key.TargetSize)) {
 		return answer, nil
 	}
-	if base.Size = s.localSize(ctx, base); base.Size > 0 {
+	base.Size = s.localSize(ctx, base)
+	if base.Size > 0 {
 		if has, err := s.hasTarget(ctx, req); has {
 			return s.offerOwn(ctx, base, req)
 		} else if err != nil {

@@ -31,7 +31,8 @@ type sketches struct {
 
 // lock locks mu. The first call reads the store.
 func (c *sketches) lock() {
-	if c.mu.Lock(); c.layers != nil {
+	c.mu.Lock()
+	if c.layers != nil {
 		return
 	}
 	c.layers = lru.NewUnlocked[string, *layer](maxSketches, nil)

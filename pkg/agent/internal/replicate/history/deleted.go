@@ -103,7 +103,8 @@ func (h *History) onlyTag(ctx context.Context, rec *catalogv1.Record) (bool, err
 		if published[tag] {
 			continue
 		}
-		if asked++; asked > maxOtherTags {
+		asked++
+		if asked > maxOtherTags {
 			return false, nil
 		}
 		served, err := h.Registry.Resolve(ctx, repo, tag)

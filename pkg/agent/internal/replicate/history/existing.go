@@ -93,7 +93,8 @@ func (h *History) count(snap *catalog.Snapshot, first bool) (n count, err error)
 	}
 	n = count{}
 	err = h.EachExisting(func(_ catalog.Ref, st refs.Stored) bool {
-		if n.Images++; n.Since.IsZero() || st.At.Before(n.Since) {
+		n.Images++
+		if n.Since.IsZero() || st.At.Before(n.Since) {
 			n.Since = st.At
 		}
 		return true

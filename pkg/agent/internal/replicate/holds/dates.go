@@ -126,7 +126,8 @@ func (d *Dates) BeforePut(ctx context.Context, record *catalogv1.Record) (done f
 }
 
 func (d *Dates) save(repo string, o disorder) error {
-	if o.LastPut = d.Env.Now(); len(o.Undated) == 0 {
+	o.LastPut = d.Env.Now()
+	if len(o.Undated) == 0 {
 		return d.Registry.Store.PutValue(dateKeys+repo, nil)
 	}
 	return d.Registry.Store.WriteValue(dateKeys+repo, o)

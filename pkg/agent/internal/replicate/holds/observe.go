@@ -52,7 +52,8 @@ func (p *pass) observe(ctx context.Context) error {
 		}
 		for key, state := range stored {
 			h := parseHold(key, private)
-			if p.holds[h] = (facts{state: state}); state == local.HoldImmutable {
+			p.holds[h] = (facts{state: state})
+			if state == local.HoldImmutable {
 				p.warned[p.Explainer.ProjectHere(h.repo)] = true
 			}
 		}
@@ -71,7 +72,8 @@ func (p *pass) observe(ctx context.Context) error {
 	for h, f := range p.holds {
 		switch {
 		case f.state == local.HoldAbsent && f.sighting == seen:
-			if p.unknown[h] = true; before[h] {
+			p.unknown[h] = true
+			if before[h] {
 				p.holds[h] = facts{sighting: seenAgain}
 			}
 		case f.sighting != missing && !p.hasTurn(h.repo, parts):
@@ -122,7 +124,8 @@ func (p *pass) observePrivate(ctx context.Context) error {
 		return nil
 	}
 	tags, err := p.Registry.PrivateTags(ctx)
-	if p.listed = !errors.Is(err, registry.ErrUnavailable) && !errors.Is(err, registry.ErrTooMany); err != nil {
+	p.listed = !errors.Is(err, registry.ErrUnavailable) && !errors.Is(err, registry.ErrTooMany)
+	if err != nil {
 		if len(stored) == 0 {
 			return nil // the account may have no rights there
 		}

@@ -74,7 +74,8 @@ func (r *Reconciler) Reconcile(ctx context.Context, afterOutage bool) error {
 	}
 	defer r.running.Unlock()
 	r.passes++
-	if r.listed = r.listed && !afterOutage; !desired.IsComplete(r.Desired.Catalog()) {
+	r.listed = r.listed && !afterOutage
+	if !desired.IsComplete(r.Desired.Catalog()) {
 		return nil // it is not known what is needed
 	}
 	errs := []error{r.reviewInUse(ctx, afterOutage)}

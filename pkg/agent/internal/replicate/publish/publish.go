@@ -69,7 +69,8 @@ func (p *Publisher) Publish(
 	if !here.Out.Empty() {
 		p.Queue.Add(queue.KeyOf(ref)) // so that they are reported
 	}
-	if got = p.Desired.Project(got); len(got.GetReferrers()) > len(here.Found) {
+	got = p.Desired.Project(got)
+	if len(got.GetReferrers()) > len(here.Found) {
 		// Another member has published referrers that this registry lacks. The delivery of the record puts them.
 		p.Queue.Add(queue.KeyOf(ref))
 		return got, nil

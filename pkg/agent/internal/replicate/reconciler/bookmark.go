@@ -104,7 +104,8 @@ func (f *Follower) keepBookmark(snap *catalog.Snapshot) {
 		}
 	}
 	slices.Sort(b.Open)
-	if b.Open = slices.Compact(b.Open); len(b.Open) > maxOpen || reflect.DeepEqual(b, f.bookmark) {
+	b.Open = slices.Compact(b.Open)
+	if len(b.Open) > maxOpen || reflect.DeepEqual(b, f.bookmark) {
 		return
 	}
 	if err := f.Store.WriteValue(bookmarkKey, b); err != nil {

@@ -154,10 +154,12 @@ func (f *Follower) queueSince(snap *catalog.Snapshot, revision uint64) uint64 {
 	// To find out whether a tag is kept takes its whole repository, so QueueKept does that much faster.
 	together := keepsSome(snap)
 	for record := range snap.Since(revision) {
-		if revision = record.GetRevision(); snap.EpochOf(record) == "" { // it is not complete yet, or about to be replaced
+		revision = record.GetRevision()
+		if snap.EpochOf(record) == "" { // it is not complete yet, or about to be replaced
 			continue
 		}
-		if changed[record.GetRepository()] = true; !together || catalog.Tombstone(record) {
+		changed[record.GetRepository()] = true
+		if !together || catalog.Tombstone(record) {
 			f.offer(snap, record)
 		}
 	}
@@ -341,7 +343,8 @@ func (w *deletionWatch) update(f *Follower, snap *catalog.Snapshot) {
 		restore := map[catalog.Ref]*catalogv1.Deletion{}
 		for d := range snap.AllDeletions() {
 			if ref := (catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}); restored(d) {
-				if restore[ref] = d; w.restore[ref] != d {
+				restore[ref] = d
+				if w.restore[ref] != d {
 					f.Queue.Add(queue.KeyOf(ref))
 				}
 			}

@@ -200,13 +200,15 @@ func (k *Reconciler) servesNewer(ctx context.Context, f *facts) (bool, error) {
 	const tries, maxRecords = 3, 10_000 // requests, and records
 	n, read := 0, 0
 	for record := range k.Desired.Catalog().Since(f.wanted.GetRevision()) {
-		if read++; read > maxRecords {
+		read++
+		if read > maxRecords {
 			break
 		}
 		if record.GetOrigin() != k.Config.Site || catalog.Tombstone(record) || catalog.RefOf(record) == f.ref {
 			continue
 		}
-		if n++; n > tries {
+		n++
+		if n > tries {
 			break
 		}
 		served, err := k.Registry.Observe(ctx, catalog.RefOf(record))

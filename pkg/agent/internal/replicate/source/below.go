@@ -61,7 +61,8 @@ func (n *Neighbors) FindBelow(ctx context.Context, req transfer.Request) ([]tran
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			if found = append(found, s); len(found) > 1 {
+			found = append(found, s)
+			if len(found) > 1 {
 				cancel() // two are enough
 			}
 			return nil

@@ -42,7 +42,8 @@ func (x *Sites) FindForeign(ctx context.Context, p *transferv1.Purpose, digest s
 		case !sure && s.ReadThrough && !hq:
 			unknown = fmt.Errorf("%w: %s can't tell yet whether %s is available", transfer.ErrUnavailable, s.Site, digest)
 		}
-		if certain = certain || sure; sure && s.ReadThrough {
+		certain = certain || sure
+		if sure && s.ReadThrough {
 			break
 		}
 	}
@@ -54,7 +55,8 @@ func (x *Sites) FindForeign(ctx context.Context, p *transferv1.Purpose, digest s
 			if has {
 				return true, nil
 			}
-			if certain = certain || sure; certain && !lost {
+			certain = certain || sure
+			if certain && !lost {
 				break
 			}
 		}

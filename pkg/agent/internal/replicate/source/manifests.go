@@ -114,7 +114,8 @@ func (m Manifests) Closure(rec *catalogv1.Record) []*transferv1.Manifest {
 		return registry.Manifest(sm), err
 	}
 	add := func(_ *registry.Descriptor, m registry.Manifest, _ registry.Parsed) error {
-		if size += len(m.Content); size > maxSentAlong {
+		size += len(m.Content)
+		if size > maxSentAlong {
 			return errEnough
 		}
 		if digests.Long(m.Digest) {

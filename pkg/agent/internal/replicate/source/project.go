@@ -68,7 +68,8 @@ func (n *Neighbors) NewProject(ctx context.Context, repo string) (registry.Proje
 		}
 		out.Metadata["public"] = fmt.Sprint(!closed)
 	}
-	if out.StorageLimit = rules.StorageLimit(); rules.Quota == config.Same {
+	out.StorageLimit = rules.StorageLimit()
+	if rules.Quota == config.Same {
 		out.StorageLimit = above.StorageLimit
 	}
 	return out, nil

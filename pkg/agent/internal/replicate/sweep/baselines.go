@@ -94,7 +94,8 @@ func (s *Sweeper) listBaselines(ctx context.Context, repos []string) {
 		case r := <-results:
 			delete(left, r.repo)
 			if r.err != nil {
-				if s.failed(ctx, r.repo, r.err); s.unavailable != nil {
+				s.failed(ctx, r.repo, r.err)
+				if s.unavailable != nil {
 					return
 				}
 			}
@@ -133,7 +134,8 @@ func (s *Sweeper) firstBaseline(ctx context.Context) bool {
 	for failures := 0; needed(); failures++ {
 		s.Begin(true)
 		s.unreadBefore, s.unread = nil, map[string]error{}
-		if s.repositories(ctx); s.Baseline.ReposListed() {
+		s.repositories(ctx)
+		if s.Baseline.ReposListed() {
 			break
 		}
 		select {

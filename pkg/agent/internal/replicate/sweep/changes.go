@@ -143,7 +143,8 @@ func (s *Sweeper) compareSettings() {
 	c := &s.Changes
 	set, err := proto.MarshalOptions{Deterministic: true}.Marshal(s.Desired.Catalog().Settings())
 	settings := string(set) + s.Desired.Takeovers()
-	if c.same = err == nil && c.settings == settings; !c.same {
+	c.same = err == nil && c.settings == settings
+	if !c.same {
 		clear(c.read)
 		clear(s.calm)
 	}
@@ -167,7 +168,8 @@ func (s *Sweeper) repositoryUnchanged(ctx context.Context, repo string) {
 		ref := catalog.RefOf(record)
 		why, requests := queue.Swept, 1
 		if !record.GetDeleted() && !catalog.Optional(record) && s.hasTurn(ref) {
-			if s.probeReferrersAPI(ctx, record); s.referrersAPI {
+			s.probeReferrersAPI(ctx, record)
+			if s.referrersAPI {
 				why, requests = queue.SweptWhole, wholeCost
 			}
 		}

@@ -91,7 +91,8 @@ func (s *Sweeper) compare(repo string, tags map[string]string) listing {
 	}
 	l, served := listing{tags: tags, known: make(map[string]bool, len(tags))}, 0
 	for tag, digest := range tags {
-		if l.sum += maphash.Comparable(sumSeed, entry{tag: tag, served: digest}); digest != "" {
+		l.sum += maphash.Comparable(sumSeed, entry{tag: tag, served: digest})
+		if digest != "" {
 			served++
 		}
 	}
@@ -126,7 +127,8 @@ func (s *Sweeper) due(ref catalog.Ref, revision uint64) bool {
 
 // notePush notes that the repository has a new tag without a notification. The same build may have moved others.
 func (s *Sweeper) notePush() {
-	if s.at.found = true; s.depth == quick && !s.at.pushed && s.at.size <= s.beside {
+	s.at.found = true
+	if s.depth == quick && !s.at.pushed && s.at.size <= s.beside {
 		s.at.pushed, s.beside = true, s.beside-s.at.size
 	}
 }
@@ -150,7 +152,8 @@ func (s *Sweeper) full() bool {
 
 // leave leaves a repository to drain, or to the next sweep.
 func (s *Sweeper) leave(repo string) {
-	if s.left[repo] = true; s.depth != regular {
+	s.left[repo] = true
+	if s.depth != regular {
 		s.owed[repo] = s.depth
 	}
 }
@@ -208,7 +211,8 @@ func (s *Sweeper) load() {
 		s.Logger.Warn("reading the progress of the sweeps failed; they start from the beginning", "error", err)
 		s.stored = progress{}
 	}
-	if s.share.round = s.stored.Round; s.Config.Mode == config.ModeShadow {
+	s.share.round = s.stored.Round
+	if s.Config.Mode == config.ModeShadow {
 		s.stored.Losses = -1 // others change the registry, and the marker stays as it is
 		s.save()
 	}

@@ -88,7 +88,8 @@ func (s *Sweeper) WatchRecent(ctx context.Context) {
 			}
 			delete(r.due, name)
 			n, err := s.queueChanged(ctx, name)
-			if requests += n; err != nil && !errors.Is(err, registry.ErrNotFound) {
+			requests += n
+			if err != nil && !errors.Is(err, registry.ErrNotFound) {
 				s.Logger.Debug("a changed repository is left to the next sweep", "repository", name, "error", err)
 			}
 		}

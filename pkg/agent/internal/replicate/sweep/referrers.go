@@ -36,11 +36,13 @@ func (s *Sweeper) causeOf(ctx context.Context, rec *catalogv1.Record, tags, inde
 	}
 	ref := catalog.RefOf(rec)
 	served := s.indexesUnder(ctx, rec, indexes)
-	if s.probeReferrersAPI(ctx, rec); !s.referrersAPI && len(rec.GetReferrers()) > 0 {
+	s.probeReferrersAPI(ctx, rec)
+	if !s.referrersAPI && len(rec.GetReferrers()) > 0 {
 		served += " signed" // so the loss of all fallback tags is a change, also after a start
 	}
 	last, _ := s.referrers.Get(ref)
-	if s.referrers.Remove(ref); served != "" {
+	s.referrers.Remove(ref)
+	if served != "" {
 		s.referrers.Add(ref, served)
 	}
 	changed := last != served || rec.GetRevision() > s.recent

@@ -37,7 +37,8 @@ func (s *Sweeper) repository(ctx context.Context, repo string) {
 		s.noteRead(repo)
 		return
 	}
-	if s.at = s.compare(repo, tags); err == nil && !s.at.calm && s.at.differ > fewDifferences && s.full() {
+	s.at = s.compare(repo, tags)
+	if err == nil && !s.at.calm && s.at.differ > fewDifferences && s.full() {
 		s.leave(repo)
 		return
 	}
@@ -47,7 +48,8 @@ func (s *Sweeper) repository(ctx context.Context, repo string) {
 		indexes, err = s.sweepTags(ctx, repo, tags)
 	}
 	err = cmp.Or(err, s.sweepRecords(ctx, repo, indexes))
-	if delete(s.calm, repo); err != nil {
+	delete(s.calm, repo)
+	if err != nil {
 		if s.depth != regular {
 			s.owed[repo] = s.depth
 		}

@@ -280,7 +280,8 @@ func (s *Sweeper) sweepRepositories(ctx context.Context, repos []string) error {
 		if s.unreadBefore[repo] != nil {
 			continue
 		}
-		if s.repository(ctx, repo); ctx.Err() != nil {
+		s.repository(ctx, repo)
+		if ctx.Err() != nil {
 			return ctx.Err()
 		}
 	}
@@ -318,7 +319,8 @@ func (s *Sweeper) Begin(urgent bool) {
 
 // end ends a sweep that the registry answered, and that began at a revision and after some losses of the registry.
 func (s *Sweeper) end(revision uint64, losses int) {
-	if s.swept = revision; s.depth == whole && s.Config.Mode != config.ModeShadow {
+	s.swept = revision
+	if s.depth == whole && s.Config.Mode != config.ModeShadow {
 		s.losses = losses
 		s.Refs.OldChanged.Set() // a crash may have left an old count
 	}

@@ -77,7 +77,8 @@ func (c *Collector) applyMissed(ctx context.Context) {
 		// A start must find again what is not removed yet. Seen moves often, so only a write that saves a search is done.
 		if len(missed) == 0 && at.covers(snap) && !stored.covers(snap) {
 			err := c.Store.WriteValue(checkedKey, at)
-			if c.warn(ctx, err); err == nil {
+			c.warn(ctx, err)
+			if err == nil {
 				stored = at
 			}
 		}

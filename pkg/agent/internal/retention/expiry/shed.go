@@ -47,7 +47,8 @@ func (c *Collector) keepPartial(ctx context.Context) {
 				continue
 			}
 			needless := snap.Needless(repo, seen.GetRevision())
-			if waiting[repo] = time.Now().Add(shedAgain); len(needless) == 0 {
+			waiting[repo] = time.Now().Add(shedAgain)
+			if len(needless) == 0 {
 				delete(waiting, repo)
 			}
 			asked = append(asked, needless...)

@@ -127,7 +127,8 @@ func (i *image) had(rec *catalogv1.Record) bool {
 // stopDeliveries returns errBusy while a delivery of the image runs, and ends it. No new one begins.
 func (i *image) stopDeliveries() error {
 	underway := map[string]bool{}
-	if i.Underway(i.repo, underway); !underway[i.digest] {
+	i.Underway(i.repo, underway)
+	if !underway[i.digest] {
 		return nil
 	}
 	for rec := range i.Node.Catalog().Repository(i.repo) {
@@ -178,7 +179,8 @@ func (i *image) removeAll(ctx context.Context, present bool) error {
 	if err != nil {
 		return err
 	}
-	if i.note.Removed, i.note.Checked, i.note.AskAt = true, true, i.Env.Now(); present {
+	i.note.Removed, i.note.Checked, i.note.AskAt = true, true, i.Env.Now()
+	if present {
 		i.note.AskAt = i.Env.Now().Add(i.blobCheckInterval())
 		i.Events.Normal("Purged", catalog.RefOf(i.rec).String(), i.digest)
 	}

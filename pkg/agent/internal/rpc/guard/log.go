@@ -55,7 +55,8 @@ func (g *Guard) begin(
 		entry.From = "socket"
 	}
 	if refusal != nil {
-		if entry.Result, entry.Message = calls.Denied, status.Convert(refusal).Message(); g.refused.First(strings.Join(append(entry.Subjects, entry.Identity, entry.Action), " ")) {
+		entry.Result, entry.Message = calls.Denied, status.Convert(refusal).Message()
+		if g.refused.First(strings.Join(append(entry.Subjects, entry.Identity, entry.Action), " ")) {
 			g.Log.Begin(entry)
 		}
 		return none
@@ -109,7 +110,8 @@ func details(req any) (what, reason string) {
 		}
 	}
 	if r, ok := req.(*adminv1.OverrideRateRequest); ok {
-		if reason = r.GetOverride().GetReason(); r.GetOverride() == nil {
+		reason = r.GetOverride().GetReason()
+		if r.GetOverride() == nil {
 			what += " end"
 		}
 	}

@@ -48,7 +48,8 @@ func Each[R any](
 	}
 	asked := map[string]bool{}
 	for _, t := range r.Node.Tunnels() {
-		if asked[t.Group] = true; group(t.Group) {
+		asked[t.Group] = true
+		if group(t.Group) {
 			call(adminv1.NewAdminServiceClient(t.Conn), t.Group, "")
 		}
 	}

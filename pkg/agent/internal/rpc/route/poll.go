@@ -96,7 +96,8 @@ func (p *Poller) note(site string, took time.Duration, answered bool) {
 	if p.took == nil {
 		p.took = map[string]time.Duration{}
 	}
-	if p.took[site] = took; !answered {
+	p.took[site] = took
+	if !answered {
 		delete(p.took, site)
 	}
 }

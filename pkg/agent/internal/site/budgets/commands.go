@@ -53,7 +53,8 @@ func (c *Commands) Override(
 	if !c.Node.WaitForLevel(ctx, feature.Lifecycle) { // an older root would not know the change
 		return nil, status.Errorf(codes.FailedPrecondition, "budgets can't be stored yet: upgrade all members of %s first", group)
 	}
-	if o = proto.CloneOf(o); o != nil {
+	o = proto.CloneOf(o)
+	if o != nil {
 		o.By = actor
 	}
 	unchanged, err := c.Node.ChangeOrReason(ctx, actor, &catalogv1.Change{

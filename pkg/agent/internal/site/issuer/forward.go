@@ -32,7 +32,8 @@ func answer[Res any](
 	if i.Identity == nil {
 		return nil, status.Errorf(codes.FailedPrecondition, "%s uses no TLS, so it needs no certificates", i.Config.Site)
 	}
-	if *hops++; *hops > maxHops {
+	*hops++
+	if *hops > maxHops {
 		return nil, status.Error(codes.FailedPrecondition, "the request goes round in circles; check fabric.parents")
 	}
 	var errs []error

@@ -215,7 +215,10 @@ func (i *Issuer) tokenOf(ctx context.Context, key []byte, id identity.ID) (*cata
 func byItself(ctx context.Context) (context.Context, context.CancelFunc) {
 	own, cancel := context.WithTimeout(context.Background(), join.AskTimeout)
 	stop := context.AfterFunc(ctx, cancel)
-	return own, func() { stop(); cancel() }
+	return own, func() {
+		stop()
+		cancel()
+	}
 }
 
 // exists reports whether the group of a site has other members.

@@ -53,7 +53,8 @@ func (r *Registry) allowsPrivate(ctx context.Context) (bool, error) {
 	refusal, at := r.private.refusal, r.private.at
 	r.private.mu.Unlock()
 	if time.Since(at) >= privateMemory {
-		if refusal = r.TryPrivateHolds(ctx); IsTemporary(refusal) {
+		refusal = r.TryPrivateHolds(ctx)
+		if IsTemporary(refusal) {
 			return false, refusal
 		}
 	}

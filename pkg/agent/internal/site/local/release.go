@@ -39,7 +39,8 @@ func (r *Releaser) Release(ctx context.Context, repo, digest string) (failed err
 // ReleaseIn removes a hold, also one that the store does not know. It also works in shadow mode, since Harbor's replication
 // would copy the hold to other registries.
 func (r *Releaser) ReleaseIn(ctx context.Context, location, repo, digest string) error {
-	if ctx = registry.ForCleanup(ctx); location == repo {
+	ctx = registry.ForCleanup(ctx)
+	if location == repo {
 		return r.releaseInRepository(ctx, repo, digest)
 	}
 	return r.releasePrivate(ctx, repo, digest)
@@ -121,7 +122,8 @@ func (r *Releaser) deleteUnheld(ctx context.Context, digest string) error {
 		m, _ := r.reader(repo)(ctx, d)
 		p, _ := registry.ParseManifest(m)
 		subject := p.Subject.GetDigest()
-		if stays[d] = r.needed[d] > 0 || r.needed[subject] > 0 || stays[subject]; !stays[d] {
+		stays[d] = r.needed[d] > 0 || r.needed[subject] > 0 || stays[subject]
+		if !stays[d] {
 			unheld = append(unheld, d)
 		}
 	}

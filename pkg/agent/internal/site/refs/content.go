@@ -135,7 +135,8 @@ func (l *lackingLayers) difference() Difference {
 // SetLacking notes why a ref shows a digest without foreign layers. why is nil if it has them all.
 func (t *Table) SetLacking(ref catalog.Ref, digest string, why *transfer.OlderVersionError) {
 	t.edit(ref, func(e *entry) {
-		if e.lacking = nil; why != nil {
+		e.lacking = nil
+		if why != nil {
 			e.lacking = &lackingLayers{digest, why, time.Now()}
 		}
 	})

@@ -104,7 +104,8 @@ func (t *Table) CheckOrder(ref catalog.Ref, again bool) error {
 	var o reconcile.Order
 	t.edit(ref, func(e *entry) {
 		e.skipped = false // an earlier failure is over
-		if t.updateOrder(ref, e); e.position == nil {
+		t.updateOrder(ref, e)
+		if e.position == nil {
 			return
 		}
 		if e.isAwaited() {

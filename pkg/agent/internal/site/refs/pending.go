@@ -38,7 +38,8 @@ func countedAs(p *treev1.PendingRef) string {
 }
 
 func (s *pendingRefs) replace(ref catalog.Ref, was, now *treev1.PendingRef) {
-	if s.changed[ref] = now; was != nil {
+	s.changed[ref] = now
+	if was != nil {
 		s.counts[countedAs(was)]--
 	}
 	if now != nil {

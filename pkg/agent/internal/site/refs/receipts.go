@@ -27,7 +27,8 @@ func (t *Table) spend(ref catalog.Ref, change func(*effort)) {
 			next = *e.effort
 		}
 		change(&next)
-		if e.effort = &next; next.bytes == nil && next.relisted.IsZero() {
+		e.effort = &next
+		if next.bytes == nil && next.relisted.IsZero() {
 			e.effort = nil
 		}
 	})

@@ -34,7 +34,8 @@ func (t *Table) SetUnserved(ref catalog.Ref, revision uint64, digest string, ref
 			return err
 		}
 	}
-	if t.noteUnserved(ref, &unserved{digest, revision, refusal}); refusal == nil {
+	t.noteUnserved(ref, &unserved{digest, revision, refusal})
+	if refusal == nil {
 		t.deps.Queue.Add(queue.KeyOf(ref))
 	}
 	return nil
@@ -42,7 +43,8 @@ func (t *Table) SetUnserved(ref catalog.Ref, revision uint64, digest string, ref
 
 func (t *Table) noteUnserved(ref catalog.Ref, u *unserved) {
 	t.edit(ref, func(e *entry) {
-		if e.unserved, e.skipped = u, true; e.pending == nil {
+		e.unserved, e.skipped = u, true
+		if e.pending == nil {
 			e.pending = t.changed(ref, nil, func(p *treev1.PendingRef) { p.Revision, p.Digest = u.revision, u.digest })
 		}
 	})
@@ -107,7 +109,8 @@ func (t *Table) Refuse(ref catalog.Ref, f Failure, waits bool) {
 			p.Digest = st.Base
 		}
 		p.Reason, p.Trouble, p.Refused = f.Cause.GetSummary(), f.Cause, state == Failed
-		if p.BytesLeft, p.Attempts, p.NextAttempt, p.Ahead = 0, 0, nil, false; state == Failed {
+		p.BytesLeft, p.Attempts, p.NextAttempt, p.Ahead = 0, 0, nil, false
+		if state == Failed {
 			p.Attempts, p.NextAttempt = uint32(f.Attempts), timestamppb.New(f.Next)
 		}
 	})

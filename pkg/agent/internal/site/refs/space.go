@@ -45,7 +45,8 @@ func (t *Table) NoteShortage(project string, s Shortage) {
 		if was.blocks(s.Ref, s.Bytes) {
 			return
 		}
-		if t.shortages[project] = s; was.Err != nil && s.Bytes > was.Bytes { // a ref that waits may now need the least
+		t.shortages[project] = s
+		if was.Err != nil && s.Bytes > was.Bytes { // a ref that waits may now need the least
 			t.deps.Queue.Wake(queue.Space)
 		}
 	})
@@ -73,7 +74,8 @@ func (t *Table) Fits(ref catalog.Ref) {
 // endShortage ends the waits behind a ref that is no longer refused.
 func (t *Table) endShortage(ref catalog.Ref) {
 	before := len(t.shortages)
-	if maps.DeleteFunc(t.shortages, func(_ string, s Shortage) bool { return s.Ref == ref }); len(t.shortages) < before {
+	maps.DeleteFunc(t.shortages, func(_ string, s Shortage) bool { return s.Ref == ref })
+	if len(t.shortages) < before {
 		t.deps.Queue.Wake(queue.Space)
 	}
 }

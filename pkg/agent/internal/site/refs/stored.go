@@ -154,7 +154,8 @@ func (t *Table) Intend(wanted *catalogv1.Record, shows string) error {
 		return err
 	}
 	t.notePut(ref, st, shows, wanted.GetTarget().GetDigest())
-	if st = st.In(snap); st.Existing {
+	st = st.In(snap)
+	if st.Existing {
 		st.Base, st.Existing = shows, false // now the digest from before the agent is known
 	}
 	st.Intent, st.At = wanted.GetTarget().GetDigest(), t.deps.Env.Now()
@@ -211,7 +212,8 @@ func (t *Table) Returned(wanted *catalogv1.Record, since time.Time) error {
 
 // setBase stores st with the digest of a record as its base.
 func (t *Table) setBase(wanted *catalogv1.Record, st store.RefState) error {
-	if st.Base = catalog.TagDigest(wanted); st.Base != "" && desired.IsIndex(wanted.GetTarget()) {
+	st.Base = catalog.TagDigest(wanted)
+	if st.Base != "" && desired.IsIndex(wanted.GetTarget()) {
 		st.Platforms = t.deps.Desired.Platforms.String()
 	}
 	if err := t.put(catalog.RefOf(wanted), st); err != nil {

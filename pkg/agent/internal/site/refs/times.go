@@ -104,7 +104,8 @@ func (t *Table) redated(p *notedPush) *notedPush {
 // NotePush notes a push, unless a later one is known.
 func (t *Table) NotePush(ref catalog.Ref, p Push) {
 	t.note(t.pushed, ref, func(e *entry) {
-		if t.redate(e); e.pushed == nil || p.At.After(e.pushed.At) {
+		t.redate(e)
+		if e.pushed == nil || p.At.After(e.pushed.At) {
 			e.pushed = &notedPush{p, time.Now()}
 		}
 		e.lastNotified = &notedPush{p, time.Now()}
@@ -147,7 +148,8 @@ func (t *Table) LastPush(ref catalog.Ref) (last Push) {
 		return Push{}
 	}
 	t.edit(ref, func(e *entry) {
-		if t.redate(e); e.pushed != nil {
+		t.redate(e)
+		if e.pushed != nil {
 			last = e.pushed.Push
 		}
 	})

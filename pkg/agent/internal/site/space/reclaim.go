@@ -65,7 +65,8 @@ func (d *Disk) reclaimFor(ctx context.Context, c *Claim, try func() int64, waite
 		}
 	}
 	if missing > 0 && d.preempt(c, missing, busy) {
-		if lack = try(); lack <= 0 {
+		lack = try()
+		if lack <= 0 {
 			return false, nil
 		}
 		s, missing = choose(lack, idle, r)

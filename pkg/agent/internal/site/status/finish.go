@@ -56,7 +56,8 @@ func Route(
 	links := []Link{own}
 	all := limits.To(group, urgent, func(group string) bool {
 		l := above(group)
-		if l.Bytes = min(l.Bytes, links[len(links)-1].Bytes); l.Bytes > 0 {
+		l.Bytes = min(l.Bytes, links[len(links)-1].Bytes)
+		if l.Bytes > 0 {
 			links = append(links, l)
 		}
 		return l.Bytes > 0

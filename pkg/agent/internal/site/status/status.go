@@ -149,11 +149,18 @@ func byReport(record *catalogv1.Record, g Group, r Report) Verdict {
 	v := Verdict{record: record, site: h, Want: catalog.ShownBy(record, h.GetGroup()), Certain: !silent}
 	v.Received = tree.Processed(h, revision) && !h.GetStarting() && !g.Receiving &&
 		includes(h.GetReceived(), record.GetRepository()) && !h.GetCloned() && !g.OtherHistory
-	if v.Pending = r.Pending; !v.Received && decidedAgain(r.Pending) {
+	v.Pending = r.Pending
+	if !v.Received && decidedAgain(r.Pending) {
 		v.Pending = nil
 	}
-	is := func(s states.Ref, c Cause) Verdict { v.State, v.Cause = s, c; return v }
-	maybe := func(s states.Ref, c Cause) Verdict { v.Certain = false; return is(s, c) }
+	is := func(s states.Ref, c Cause) Verdict {
+		v.State, v.Cause = s, c
+		return v
+	}
+	maybe := func(s states.Ref, c Cause) Verdict {
+		v.Certain = false
+		return is(s, c)
+	}
 
 	switch p := v.Pending; {
 	case g.Unsubscribed != None:
@@ -198,7 +205,8 @@ func byReport(record *catalogv1.Record, g Group, r Report) Verdict {
 	case g.KeptSince != nil && !g.KeptSince(Followed(h)):
 		return maybe(states.Unknown, KeepUnsure)
 	}
-	if v.Digest = v.Want; v.heldReason() != nil {
+	v.Digest = v.Want
+	if v.heldReason() != nil {
 		return is(states.Held, None)
 	}
 	return is(states.Delivered, None)

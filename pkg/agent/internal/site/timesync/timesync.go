@@ -53,7 +53,8 @@ func (c *Checker) Run(ctx context.Context) {
 	for pause := time.Duration(0); ; {
 		if c.Clock.Doubt() != nil && time.Since(asked) >= pause {
 			readings, maxPause := c.ask(ctx), unansweredPause
-			if c.Clock.Compare(readings...); len(readings) > 0 {
+			c.Clock.Compare(readings...)
+			if len(readings) > 0 {
 				maxPause = answeredPause
 			}
 			asked, pause = time.Now(), min(2*pause+time.Second, maxPause)
