@@ -186,7 +186,8 @@ func (a *app) splitCommand(root *cobra.Command, args []string) (command, about s
 	}
 	command = strings.TrimPrefix(found.CommandPath(), root.Name()+" ")
 	if len(rest) > 0 && actions[command+" "+rest[0]] != "" {
-		command, rest = command+" "+rest[0], rest[1:]
+		command = command + " " + rest[0]
+		rest = rest[1:]
 	}
 	if found.HasSubCommands() || len(rest) > 1 {
 		return "", "", wrongUsage(`"`+strings.Join(fields, " ")+`" is not one command with one REF or GROUP`, "To see the commands, run: fanoutctl help "+command)
@@ -207,7 +208,8 @@ func permission(t *catalogv1.Access, p access.Person, command, about, group stri
 	}
 	doc := view.Permission{SchemaVersion: view.SchemaVersion, User: p.Name, Command: command, Allowed: true}
 	if err := access.Check(t, p, act); err != nil {
-		doc.Allowed, doc.Reason = false, err.Error()
+		doc.Allowed = false
+		doc.Reason = err.Error()
 	}
 	return doc
 }

@@ -12,7 +12,8 @@ import (
 // route, or else the first one. Without any it is the loopback address.
 func ownAddress() string {
 	routes, _ := os.ReadFile("/proc/net/route") // exists only on Linux
-	outside, first := defaultInterface(string(routes)), ""
+	outside := defaultInterface(string(routes))
+	first := ""
 	interfaces, _ := net.Interfaces()
 	for _, i := range interfaces {
 		if i.Flags&net.FlagRunning == 0 { // such as the bridge of Docker without containers
@@ -51,7 +52,8 @@ func defaultInterface(table string) (name string) {
 			continue
 		}
 		if m, err := strconv.ParseUint(f[metric], 10, 32); err == nil && m < best {
-			name, best = f[0], m
+			name = f[0]
+			best = m
 		}
 	}
 	return name

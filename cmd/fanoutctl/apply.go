@@ -104,7 +104,8 @@ func (a *app) warnOf(r settings.Reader) settings.Settings {
 func (a *app) applyKind(cmd *cobra.Command, kind, what string, send func(context.Context, settings.Settings) error) *cobra.Command {
 	file := cmd.Flags().StringP("file", "f", "", "file with the "+what+", or - for stdin (required)")
 	require(cmd, "file")
-	cmd.Args, cmd.ValidArgsFunction = noArgs, cobra.NoFileCompletions
+	cmd.Args = noArgs
+	cmd.ValidArgsFunction = cobra.NoFileCompletions
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		var r settings.Reader
 		data, err := a.readInput(*file)
@@ -135,9 +136,11 @@ func storedSettings(ctx context.Context, c *client.Client) (s settings.Settings,
 	if err != nil && status.Code(err) != codes.Unimplemented { // an older agent has none
 		return s, "", err
 	}
-	s.Groups, s.RemovalsAllowed = groups.GetConfigs().GetConfigs(), groups.GetConfigs().GetAllowRemovals()
+	s.Groups = groups.GetConfigs().GetConfigs()
+	s.RemovalsAllowed = groups.GetConfigs().GetAllowRemovals()
 	table, err := accessTable(ctx, c)
-	s.Plans, s.Access = settings.StoredPlans(list), table.GetAccess()
+	s.Plans = settings.StoredPlans(list)
+	s.Access = table.GetAccess()
 	return s, table.GetCaller(), err
 }
 
@@ -164,7 +167,10 @@ func (a *app) apply(ctx context.Context, c *client.Client, files settings.Settin
 // run has shown. So a command that can delete returns the code Aborted if the settings have changed since then.
 func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Settings, o applyFlags) error {
 	req := files.Request()
-	req.Prune, req.PruneAll, req.AllowRemovals, req.Force = o.prune, o.pruneAll, o.allowRemovals, o.force
+	req.Prune = o.prune
+	req.PruneAll = o.pruneAll
+	req.AllowRemovals = o.allowRemovals
+	req.Force = o.force
 	req.DryRun = true
 	preview, err := call(req)
 	if err != nil {

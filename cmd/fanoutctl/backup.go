@@ -75,7 +75,8 @@ func (a *app) backUp(ctx context.Context, config, name string) error {
 }
 
 func (a *app) writeBackup(ctx context.Context, contents *backup.Contents, name string) error {
-	cfg, toStdout := contents.Config, name == "-"
+	cfg := contents.Config
+	toStdout := name == "-"
 	temp, done, err := tempCatalog(cfg.DataDir) // an archive needs the size of the catalog before its content
 	if err != nil {
 		return err

@@ -50,7 +50,8 @@ issue certificates, which those at headquarters do with authority.dir.`,
 			if err != nil {
 				return err
 			}
-			cert, end := filepath.Join(dir, identity.CACertFile), authority.Certificates()[0].NotAfter.UTC()
+			cert := filepath.Join(dir, identity.CACertFile)
+			end := authority.Certificates()[0].NotAfter.UTC()
 			return a.print(view.Certificate{
 				SchemaVersion: view.SchemaVersion, ID: "spiffe://" + trustDomain, Cert: cert,
 				Key: filepath.Join(dir, identity.CAKeyFile), CA: cert, NotAfter: &end,

@@ -88,7 +88,8 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 	mustCheck := a.flags.server != "" || a.flags.context != ""
 	socket := socketOfIssuer(dir)
 	if socket != "" && !mustCheck {
-		a.flags.server, mustCheck = "unix:"+socket, true
+		a.flags.server = "unix:" + socket
+		mustCheck = true
 	}
 	goAhead := yes || leaked
 	sites, err := a.checkSites(ctx, retiring)

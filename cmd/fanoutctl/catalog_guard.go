@@ -38,7 +38,8 @@ func (a *app) protectFile(name string, next *checkedCatalog) error {
 	if saved == nil || saved.Position().GetEpoch() == "" {
 		return nil
 	}
-	inFile, atAgent := saved.Position(), next.Position()
+	inFile := saved.Position()
+	atAgent := next.Position()
 	var what string
 	switch {
 	case inFile.GetRevision() > 0 && !next.sharesHistory(saved):

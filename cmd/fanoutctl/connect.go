@@ -61,7 +61,8 @@ func (a *app) target() (target, error) {
 		server = a.env("FANOUT_SERVER")
 	}
 	if server == "" && known {
-		server, fromContext = ctx.Server, true
+		server = ctx.Server
+		fromContext = true
 	}
 	if own := pod.Find(a.env); own != nil && server == "" {
 		if !own.IsSite() {
@@ -129,7 +130,8 @@ func (a *app) clientConfig(t target) client.Config {
 	cfg := client.Config{Servers: t.servers, Proxy: http.ProxyFromEnvironment, Dial: a.dial, Allow: a.peers.allow,
 		Note: func(text string) { fmt.Fprintln(a.stderr, screen.Clean(text)) }}
 	if t.members != nil {
-		cfg.Known, cfg.Learn = t.members.Load(), t.members.Store
+		cfg.Known = t.members.Load()
+		cfg.Learn = t.members.Store
 	}
 	return cfg
 }

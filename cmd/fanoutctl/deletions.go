@@ -29,8 +29,10 @@ func (a *app) deletionsCommand() *cobra.Command {
 				if err := cmp.Or(err, knowsGroup(req.GetGroup(), page.GetGroup())); err != nil {
 					return err
 				}
-				all.Group, all.Subscriptions = page.GetGroup(), page.GetSubscriptions()
-				all.Deletions, all.Next = append(all.Deletions, page.GetDeletions()...), page.GetNext()
+				all.Group = page.GetGroup()
+				all.Subscriptions = page.GetSubscriptions()
+				all.Deletions = append(all.Deletions, page.GetDeletions()...)
+				all.Next = page.GetNext()
 			}
 			return a.print(view.DeletionsOf(all))
 		})

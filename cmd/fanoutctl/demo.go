@@ -42,7 +42,8 @@ story. DIR/fabric.json lists the name, group and addresses of each site.`,
 			}
 			// The demo also cleans up if its pipe or its terminal is closed.
 			signal.Ignore(syscall.SIGPIPE)
-			ctx, stop := cmd.Context(), func() {}
+			ctx := cmd.Context()
+			stop := func() {}
 			if !signal.Ignored(syscall.SIGHUP) {
 				ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
 			}
@@ -65,7 +66,8 @@ func (a *app) runInDemo(ctx context.Context, out io.Writer, caps screen.Caps, ar
 		return a.env(name)
 	}}
 	if caps.Terminal { // for progress bars
-		sub.stderr, sub.err = out, caps
+		sub.stderr = out
+		sub.err = caps
 	}
 	root := sub.root()
 	root.SetArgs(args)

@@ -179,7 +179,8 @@ func (l *eventList) askHistory(ctx context.Context, c *client.Client) (*adminv1.
 	if err != nil {
 		return nil, err
 	}
-	l.next.Last, l.next.Since = nil, r.GetSince()
+	l.next.Last = nil
+	l.next.Since = r.GetSince()
 	if recent := r.GetAsOf().AsTime().Add(-historyOverlap); recent.After(r.GetSince().AsTime()) {
 		l.next.Since = timestamppb.New(recent)
 	}
@@ -221,7 +222,8 @@ func (l *eventList) showAgents(ctx context.Context, c *client.Client, withHistor
 			return nil
 		}
 		l.displayed.Note(r)
-		e, at := view.EventOf(r), r.GetTime().AsTime()
+		e := view.EventOf(r)
+		at := r.GetTime().AsTime()
 		reportedByHistory := withHistory && l.first.Tells(e)
 		tooOld := l.since != "" && at.Before(l.first.Since)
 		if reportedByHistory || tooOld {

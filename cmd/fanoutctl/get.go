@@ -40,7 +40,8 @@ print them as "fanoutctl apply" reads them. Only an agent of headquarters has al
 			kind := ""
 			if len(args) > 0 {
 				word := strings.ToLower(args[0])
-				kind, args = kindNames[word], args[1:]
+				kind = kindNames[word]
+				args = args[1:]
 				if kind == "" {
 					hint := "Use groups, budgets, policies, plans or access."
 					if other := otherLists[strings.TrimSuffix(word, "s")]; other != "" {

@@ -221,7 +221,8 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, given func(flag
 	a.addContext(s)
 	doc := view.FirstSite{SchemaVersion: view.SchemaVersion, Site: s.Name, Group: s.Group, Config: s.file(), User: s.user,
 		Address: s.Host, Registry: s.RegistryAddress(), RegistryType: s.Registry.Type, Changed: true}
-	doc.Clients, doc.PasswordFile = serving.Clients(s.config), s.pushPassword
+	doc.Clients = serving.Clients(s.config)
+	doc.PasswordFile = s.pushPassword
 	doc.Harbor = s.harborResult
 	doc.HarborCommand = harborsetup.NextCommand(s.file(), s.config.Registry)
 	s.addNextSteps(&doc)

@@ -40,7 +40,8 @@ func (a *app) keepFirstSite(ctx context.Context, s *firstSite, site *existing.Si
 	}
 
 	cfg := site.Config
-	s.Host, s.Registry = site.Host(), cfg.Registry
+	s.Host = site.Host()
+	s.Registry = cfg.Registry
 	doc := view.FirstSite{SchemaVersion: view.SchemaVersion, Site: cfg.Site, Group: cfg.Group, Config: site.File,
 		User: s.user, Address: s.Host, Registry: s.RegistryAddress(), RegistryType: cfg.Registry.Type,
 		Clients: serving.Clients(cfg), Existed: true}
@@ -50,7 +51,8 @@ func (a *app) keepFirstSite(ctx context.Context, s *firstSite, site *existing.Si
 		doc.Service = s.systemd.State(ctx)
 		return a.print(doc)
 	}
-	a.flags.server, a.flags.context = "unix:"+cfg.Fabric.Socket, "" // the administrator's certificate may have expired
+	a.flags.server = "unix:" + cfg.Fabric.Socket
+	a.flags.context = "" // the administrator's certificate may have expired
 	if err := a.startFirstSite(ctx, s, &doc); err != nil {
 		return err
 	}

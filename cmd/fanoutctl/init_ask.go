@@ -81,7 +81,8 @@ func validRegistry(address string) error {
 // findRegistry finds out what the registry is, and asks on the terminal for what it needs.
 func (a *app) findRegistry(ctx context.Context, s *firstSite) error {
 	s.Registry.URL = s.harbor.Address(s.Registry.URL)
-	r, given := &s.Registry, s.Registry
+	r := &s.Registry
+	given := s.Registry
 	for try := 1; ; try++ {
 		r.Type = given.Type // an answer may tell more
 		f, err := discover.Registry(ctx, r, s.password, s.file())
@@ -141,7 +142,8 @@ func (a *app) askLogin(ctx context.Context, s *firstSite) (bool, error) {
 	if s.password, err = a.questionSecret(ctx, "Its password, which is not shown"); err != nil || s.password == "" {
 		return false, err
 	}
-	r.Username, r.PasswordFile = user, filepath.Join(s.Dir, registryPasswordFile)
+	r.Username = user
+	r.PasswordFile = filepath.Join(s.Dir, registryPasswordFile)
 	return true, nil
 }
 

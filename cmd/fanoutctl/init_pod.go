@@ -41,13 +41,17 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, own *pod.Pod, fl
 		return &advice.Problem{What: "the release of " + own.Name + " belongs to a fabric already",
 			Hint: "To let this pod join it, run at headquarters: " + release.TokenCommand(own.Name)}
 	}
-	s.Name, s.Group, s.Dir = own.Name, release.Group, own.Dir
-	s.Host, s.RegistryHosts = own.Host(release), release.RegistryHosts
+	s.Name = own.Name
+	s.Group = release.Group
+	s.Dir = own.Dir
+	s.Host = own.Host(release)
+	s.RegistryHosts = release.RegistryHosts
 	s.noService = true
 	if err := s.place(); err != nil {
 		return err
 	}
-	s.Trust, s.TrustKey = "", "" // the chart names the keys in its secret
+	s.Trust = ""
+	s.TrustKey = "" // the chart names the keys in its secret
 	if err := a.checkFlags(s); err != nil {
 		return err
 	}

@@ -140,7 +140,8 @@ func (a *app) addContext(s *firstSite) {
 func (a *app) useContext(want string, c userconf.Context) (name string, err error) {
 	err = a.changeConfig(func(conf *userconf.File) error {
 		name = freeContext(conf, want, c.TLS.Cert)
-		conf.Contexts[name], conf.Current = c, name
+		conf.Contexts[name] = c
+		conf.Current = name
 		return nil
 	})
 	if err != nil {

@@ -38,7 +38,8 @@ The agents are asked now. A group that doesn't answer is listed with its budget 
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &adminv1.LinksRequest{}
 			if len(args) > 0 {
-				req.Group, req.Day = args[0], true
+				req.Group = args[0]
+				req.Day = true
 			}
 			return a.stream(cmd.Context(), watch, func(ctx context.Context, c *client.Client, show func(texter) error) error {
 				for {

@@ -68,7 +68,8 @@ func (a *app) suggestRepositoriesBelow(ctx context.Context, c *client.Client, re
 	if name == "" || strings.ContainsAny(name, `*?[{\`) {
 		return nil
 	}
-	req.Repository, req.Newest = name+"/**", 1
+	req.Repository = name + "/**"
+	req.Newest = 1
 	doc, err := listImages(ctx, c, req)
 	if err == nil && len(doc.Images) > 0 {
 		fmt.Fprintf(a.stderr, "There is no repository %s. To list those below it, run: fanoutctl images '%[1]s/**'\n", screen.Clean(name))

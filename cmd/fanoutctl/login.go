@@ -151,7 +151,8 @@ func validToken(ctx context.Context, path string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	held.IDToken, held.RefreshToken = tokens.ID, tokens.Refresh
+	held.IDToken = tokens.ID
+	held.RefreshToken = tokens.Refresh
 	return held.IDToken, held.Save(path)
 }
 
@@ -331,13 +332,15 @@ func (a *app) hasBrowser() bool {
 
 // openBrowser tries to open an address. The user can do that, too.
 func (a *app) openBrowser(ctx context.Context, address string) {
-	command, args := a.env("BROWSER"), []string{address}
+	command := a.env("BROWSER")
+	args := []string{address}
 	switch {
 	case command != "":
 	case runtime.GOOS == "darwin":
 		command = "open"
 	case runtime.GOOS == "windows":
-		command, args = "rundll32", []string{"url.dll,FileProtocolHandler", address}
+		command = "rundll32"
+		args = []string{"url.dll,FileProtocolHandler", address}
 	default:
 		command = "xdg-open"
 	}

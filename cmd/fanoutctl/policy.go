@@ -124,7 +124,8 @@ Run the command at an agent of GROUP or of a group above it, such as headquarter
 			if strings.TrimSpace(req.GetReason()) == "" {
 				return wrongUsage("--reason is empty", "Give a reason; it is shown to everyone who waits for the group.")
 			}
-			req.Group, req.Until = args[0], timestamppb.New(at)
+			req.Group = args[0]
+			req.Until = timestamppb.New(at)
 			return a.setFreeze(cmd.Context(), req)
 		},
 	}

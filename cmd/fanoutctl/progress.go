@@ -143,9 +143,11 @@ func fraction(r *adminv1.PublishResponse, wait bool, maxBytesLeft int64) float64
 	if r.GetDone() {
 		return 1
 	}
-	have, want := r.GetCopies(), r.GetCopiesWanted()
+	have := r.GetCopies()
+	want := r.GetCopiesWanted()
 	if wait {
-		have, want = r.GetDelivered(), r.GetSites()
+		have = r.GetDelivered()
+		want = r.GetSites()
 	}
 	if r.GetRevision() == 0 || want == 0 {
 		return 0

@@ -143,7 +143,8 @@ func (a *app) preparePromotion(p *promotion, args []string) error {
 	if err != nil {
 		return err
 	}
-	p.req.Plan, p.req.PlanName = data, p.plan
+	p.req.Plan = data
+	p.req.PlanName = p.plan
 	if p.plan == "-" {
 		p.req.PlanName = "stdin"
 	}

@@ -138,7 +138,8 @@ type published struct {
 
 // publish publishes each ref with the options of a request.
 func (a *app) publish(ctx context.Context, refs []string, options *adminv1.PublishRequest) error {
-	results, wait := make([]published, len(refs)), options.GetWait()
+	results := make([]published, len(refs))
+	wait := options.GetWait()
 	err := a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		if err := checkGoal(ctx, c, options.GetGoal()); err != nil {
 			return err
@@ -148,7 +149,8 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 			return a.printPublished(refs[i], results[i], progress.finish(i, results[i].last.GetMessage()))
 		}}
 		var g errgroup.Group
-		publishing, following := make(slots, publishAtOnce), make(slots, followAtOnce)
+		publishing := make(slots, publishAtOnce)
+		following := make(slots, followAtOnce)
 		for i, ref := range refs {
 			published := func() {} // lets the next ref start
 			if publishing.take(ctx) == nil {
@@ -159,7 +161,8 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 				req := proto.CloneOf(options)
 				req.Ref = ref
 				if hasTagAndDigest(ref) && req.GetPinFor() == nil {
-					req.Ref, req.ExactRef = "", ref
+					req.Ref = ""
+					req.ExactRef = ref
 				}
 				results[i] = a.publishOne(ctx, c, req, published, following,
 					func(r *adminv1.PublishResponse) { progress.update(i, r) }, func(text string) { progress.note(i, text) })
@@ -224,7 +227,9 @@ var errNoSlot = errors.New("too many refs are followed")
 func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.PublishRequest, done func(), slots slots,
 	update func(*adminv1.PublishResponse), note func(string),
 ) (p published) {
-	whole, ref, wait := ctx, cmp.Or(req.GetRef(), req.GetExactRef()), req.GetWait()
+	whole := ctx
+	ref := cmp.Or(req.GetRef(), req.GetExactRef())
+	wait := req.GetWait()
 	if deadline, ok := ctx.Deadline(); ok && wait {
 		// Some time is reserved to ask which sites are missing.
 		left := time.Until(deadline)
@@ -232,7 +237,8 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.Pub
 		ctx, cancel = context.WithTimeoutCause(ctx, left-min(left/5, 2*time.Second), errTimeout)
 		defer cancel()
 	}
-	came, followed := false, false
+	came := false
+	followed := false
 	defer func() {
 		if followed {
 			slots.leave()
@@ -286,7 +292,8 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.Pub
 		where = askWhere(whole, c, cmp.Or(p.last.GetRef(), ref))
 	}
 	if len(where) > 0 {
-		p.sites, p.asOf = new(view.SitesOf(where)), time.Now()
+		p.sites = new(view.SitesOf(where))
+		p.asOf = time.Now()
 		if req.GetGoal() != nil {
 			p.goal = new(waitgoal.Judge(req.GetGoal(), where))
 			p.staged = req.GetGoal().GetStaged()
@@ -356,7 +363,8 @@ func verdict(refs []string, results []published, wait bool) error {
 		}
 		lines = append(lines, refs[i]+": "+text)
 		if slices.Index(order, code) > slices.Index(order, worst.code) {
-			worst.code, worst.hint = code, hint
+			worst.code = code
+			worst.hint = hint
 		}
 	}
 	if worst.code == exitOK {

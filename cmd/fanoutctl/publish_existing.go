@@ -80,7 +80,8 @@ func (a *app) listExisting(ctx context.Context, patterns []string) (refs []strin
 	err = a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		done := false
 		err := client.Each(ctx, 0, c.Publish, &adminv1.PublishRequest{Existing: true, Repositories: patterns}, func(r *adminv1.PublishResponse) error {
-			done, message = r.GetDone(), r.GetMessage()
+			done = r.GetDone()
+			message = r.GetMessage()
 			if r.GetRef() != "" {
 				refs = append(refs, r.GetRef())
 			}

@@ -81,7 +81,8 @@ func imageIDs(text []byte) (ids []string) {
 				id = strings.Trim(id, "[]")
 			}
 			if !seen[id] {
-				ids, seen[id] = append(ids, id), true
+				ids = append(ids, id)
+				seen[id] = true
 			}
 		}
 	}
@@ -91,7 +92,8 @@ func imageIDs(text []byte) (ids []string) {
 func (a *app) readImageIDs(name string) ([]string, error) {
 	read := func() ([]byte, error) { return files.ReadFileUpTo(name, maxIDBytes) }
 	if name == "-" {
-		name, read = "stdin", func() ([]byte, error) { return files.Read("stdin", a.stdin, maxIDBytes) }
+		name = "stdin"
+		read = func() ([]byte, error) { return files.Read("stdin", a.stdin, maxIDBytes) }
 	}
 	data, err := read()
 	if err != nil {

@@ -50,7 +50,8 @@ type pullAccountChange struct {
 // changesPullAccount makes a command send a change for the account that is its argument.
 func (a *app) changesPullAccount(cmd *cobra.Command, verb string) *pullAccountChange {
 	change := &pullAccountChange{req: &adminv1.ChangePullAccountRequest{Verb: verb}}
-	cmd.Args, cmd.ValidArgsFunction = args(1, 1, "the NAME of an account"), cobra.NoFileCompletions
+	cmd.Args = args(1, 1, "the NAME of an account")
+	cmd.ValidArgsFunction = cobra.NoFileCompletions
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		change.req.Name = args[0]
 		return a.changePullAccount(cmd.Context(), change)
@@ -154,7 +155,8 @@ named while a robot there is missing, or differs from its account.`,
 }
 
 func (a *app) changePullAccount(ctx context.Context, change *pullAccountChange) error {
-	req, made := change.req, ""
+	req := change.req
+	made := ""
 	lostDollar := req.Name == "robot" || strings.HasPrefix(req.Name, "robot+")
 	switch {
 	case req.Verb == pull.Create && lostDollar:

@@ -64,7 +64,8 @@ func (a *app) awaitPurge(ctx context.Context, c *client.Client, ref string, doc 
 	}
 	p := a.newProgress([]string{doc.Ref}, true)
 	defer p.close()
-	came, over := false, errors.New("over")
+	came := false
+	over := errors.New("over")
 	err := a.persist(ctx, c, &came, func(text string) { p.note(0, text) }, func(ctx context.Context) error {
 		return client.Each(ctx, 0, c.Where, &adminv1.WhereRequest{Ref: ref, Watch: true}, func(w *adminv1.WhereResponse) error {
 			came = true
@@ -74,8 +75,10 @@ func (a *app) awaitPurge(ctx context.Context, c *client.Client, ref string, doc 
 			if len(w.GetPurged()) == 0 {
 				return fmt.Errorf("it was published again in the meantime, as revision %d", w.GetRevision())
 			}
-			sites, asOf := view.SitesOf(w.GetSites()), w.GetAsOf().AsTime().Truncate(time.Second)
-			doc.Sites, doc.AsOf = &sites, &asOf
+			sites := view.SitesOf(w.GetSites())
+			asOf := w.GetAsOf().AsTime().Truncate(time.Second)
+			doc.Sites = &sites
+			doc.AsOf = &asOf
 			t := tallyOf(sites)
 			p.show(0, share(t.Delivered, t.Sites), view.PurgeSummary(sites), 0)
 			if slices.ContainsFunc(sites, func(s view.Site) bool {

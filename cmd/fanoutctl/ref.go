@@ -48,7 +48,8 @@ func hasTagAndDigest(ref string) bool {
 
 // where shows a ref at every site. Without a tag, it shows the tags of the repository.
 func (a *app) where(ctx context.Context, c *client.Client, req *adminv1.WhereRequest, tagged bool, show func(texter) error) error {
-	ref, watch := req.GetRef(), req.GetWatch()
+	ref := req.GetRef()
+	watch := req.GetWatch()
 	if tagged {
 		findPushes(ctx, c, ref) // it may have only a digest
 	} else if req.GetGroup() == "" { // otherwise the agent chooses a tag, because the list of tags counts all sites

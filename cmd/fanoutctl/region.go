@@ -79,7 +79,8 @@ func (d regionalRollouts) Text(view.Style) string {
 		var refs, groups []string
 		version := ""
 		for _, ref := range r.GetRefs() {
-			refs, version = append(refs, ref.GetRef()), cmp.Or(version, ref.GetVersion())
+			refs = append(refs, ref.GetRef())
+			version = cmp.Or(version, ref.GetVersion())
 		}
 		for _, state := range slices.Sorted(maps.Keys(counts)) {
 			groups = append(groups, fmt.Sprintf("%d %s", counts[state], view.Clean(state)))

@@ -98,10 +98,13 @@ func (a *app) prepareRelease(req *adminv1.StartRolloutRequest, file string) erro
 	if err != nil {
 		return err
 	}
-	req.Refs, req.As, req.StoredPlan = r.Refs, r.As, r.StoredPlan
+	req.Refs = r.Refs
+	req.As = r.As
+	req.StoredPlan = r.StoredPlan
 	req.Release = &catalogv1.ReleaseFile{Name: r.Name, Version: r.Version, Sha256: r.Sum, Notes: r.Notes}
 	if r.Plan != nil {
-		req.Plan, req.PlanName = data, name
+		req.Plan = data
+		req.PlanName = name
 	}
 	return nil
 }
@@ -143,7 +146,8 @@ func (a *app) continueRelease(ctx context.Context, c *client.Client, p *promotio
 		}
 		return rolloutVerdict(doc.Rollout) // some groups may still be away
 	}
-	name, id := screen.Clean(x.GetRelease().GetName()+" "+x.GetRelease().GetVersion()), screen.Clean(x.GetId())
+	name := screen.Clean(x.GetRelease().GetName() + " " + x.GetRelease().GetVersion())
+	id := screen.Clean(x.GetId())
 	wait := p.wait && !p.req.GetDryRun()
 	var failure error
 	if x.GetPhase() == catalog.RolloutSucceeded {

@@ -202,7 +202,8 @@ func (a *app) connectReporter(tokenFile string) (*client.Client, error) {
 		return nil, wrongUsage("--token-file needs the address of an agent", "Set --server HOST:PORT. The agent's socket needs no token.")
 	}
 	cfg := a.clientConfig(t)
-	cfg.Reporter, cfg.Note = token, nil // a note about a member that is down would come with each report
+	cfg.Reporter = token
+	cfg.Note = nil // a note about a member that is down would come with each report
 	return client.New(cfg)
 }
 

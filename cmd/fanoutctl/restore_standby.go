@@ -64,7 +64,8 @@ func (a *app) addFromStandby(cmd *cobra.Command, finishing *finishFlags) {
 
 With --from-standby, the standby on this machine becomes headquarters, and no FILE is needed. The flags for
 its registry are those of "fanoutctl init". See docs/standby.md.`
-	checkArgs, run := cmd.Args, cmd.RunE
+	checkArgs := cmd.Args
+	run := cmd.RunE
 	cmd.Args = func(cmd *cobra.Command, given []string) (err error) {
 		if *wanted {
 			return noArgs(cmd, given)
@@ -143,10 +144,14 @@ func (s *standbySite) read(user string) (err error) {
 	if s.config, err = config.Parse(s.configFile, s.text, os.LookupEnv); err != nil {
 		return err
 	}
-	s.Name, s.Group, s.TrustDomain = s.config.Site, s.config.Group, s.config.TLS.TrustDomain
-	s.Dir, s.DataDir = filepath.Dir(s.configFile), s.config.DataDir
+	s.Name = s.config.Site
+	s.Group = s.config.Group
+	s.TrustDomain = s.config.TLS.TrustDomain
+	s.Dir = filepath.Dir(s.configFile)
+	s.DataDir = s.config.DataDir
 	s.Host = (&existing.Site{Config: s.config}).Host()
-	s.user, s.systemd = user, service.Find(s.Dir)
+	s.user = user
+	s.systemd = service.Find(s.Dir)
 	s.addPushLogin()
 	return nil
 }

@@ -61,7 +61,8 @@ A site of headquarters has the CA, too. If it was stolen, then replace that with
 		},
 	}
 	if undo {
-		cmd.Use, cmd.Short = "unrevoke site|user NAME", "Accept revoked certificates again"
+		cmd.Use = "unrevoke site|user NAME"
+		cmd.Short = "Accept revoked certificates again"
 		cmd.Long = `Accept the revoked certificates of a site or user again, as after a mistake. A site comes back by itself. If a
 key was stolen, don't use this command, but give the site or user a new certificate.`
 		cmd.Example = "  fanoutctl ca unrevoke site gd-a"

@@ -92,7 +92,8 @@ func rollouts(ctx context.Context, c *client.Client, id string) (*adminv1.Rollou
 func listRollouts(ctx context.Context, c *client.Client, archived bool) (*adminv1.RolloutsResponse, error) {
 	all := &adminv1.RolloutsResponse{}
 	err := eachRollouts(ctx, c, &adminv1.RolloutsRequest{Archived: archived, Parts: archived}, func(r *adminv1.RolloutsResponse) error {
-		all.Rollouts, all.AsOf = append(all.Rollouts, r.GetRollouts()...), r.GetAsOf()
+		all.Rollouts = append(all.Rollouts, r.GetRollouts()...)
+		all.AsOf = r.GetAsOf()
 		return nil
 	})
 	return all, err
@@ -107,7 +108,9 @@ func oneRollout(r *adminv1.RolloutsResponse, id string) (view.Rollout, error) {
 	for _, x := range r.GetRollouts() {
 		if x.GetId() == id {
 			doc := view.RolloutOf(x, r.GetSites(), view.RolloutsOf(r).AsOf)
-			doc.SharedWith, doc.WithoutWave, doc.HalfWay = r.GetShared(), r.GetWithoutWave(), r.GetHalfWay()
+			doc.SharedWith = r.GetShared()
+			doc.WithoutWave = r.GetWithoutWave()
+			doc.HalfWay = r.GetHalfWay()
 			return doc, nil
 		}
 	}
@@ -193,7 +196,8 @@ func (a *app) follow(ctx context.Context, c *client.Client, id string, mode foll
 	if w.documents {
 		w.display = a.newDisplay()
 	}
-	came, said := false, seen{}
+	came := false
+	said := seen{}
 	note := func(text string) {
 		if w.display != nil && w.display.frame != nil {
 			w.display.note(text)

@@ -26,7 +26,8 @@ type rolloutLog struct {
 
 // changes returns the lines for a new state. It writes the number of completed groups to progress from time to time.
 func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []string) {
-	phases, total := map[string]int{}, 0
+	phases := map[string]int{}
+	total := 0
 	wasUndone := l.last != nil && l.last.Undone != nil // the end of a rollback says what still runs
 	doc.Waves = slices.Clone(doc.Waves)
 	for i, w := range doc.Waves {

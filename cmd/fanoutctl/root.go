@@ -54,7 +54,8 @@ type globalFlags struct {
 }
 
 func newApp(stdin io.Reader, stdout, stderr io.Writer, env func(string) string) *app {
-	out, err := screen.Of(stdout, env), screen.Of(stderr, env)
+	out := screen.Of(stdout, env)
+	err := screen.Of(stderr, env)
 	return &app{
 		stdin: stdin, stdout: stdout, stderr: stderr, env: env, out: out, err: err,
 		asks: screen.Keyboard(stdin) && screen.Keyboard(stderr), // also with TERM=dumb
@@ -348,7 +349,8 @@ func (a *app) persist(ctx context.Context, c *client.Client, came *bool, lost fu
 		*came = false
 		err := once(ctx)
 		if *came {
-			ever, pause = true, maxRetryDelay/10
+			ever = true
+			pause = maxRetryDelay / 10
 		}
 		if err == nil || !ever || !client.Lost(err) {
 			return err

@@ -46,14 +46,17 @@ func statusOf(ctx context.Context, c *client.Client, group string) (_ view.Statu
 	var tree view.Tree
 	err = inRegion(ctx, c, &group, func() error {
 		return client.Each(ctx, client.Silence, c.Tree, &adminv1.TreeRequest{Group: group}, func(r *adminv1.TreeResponse) error {
-			tree, noLeaderReason = view.TreeOf(r), r.GetNoRoot()
+			tree = view.TreeOf(r)
+			noLeaderReason = r.GetNoRoot()
 			return nil
 		})
 	})
 	if err != nil {
 		return view.Status{}, "", err
 	}
-	rollouts, conflicts, deletions := &adminv1.RolloutsResponse{}, &adminv1.ConflictsResponse{}, &adminv1.DeletionsResponse{}
+	rollouts := &adminv1.RolloutsResponse{}
+	conflicts := &adminv1.ConflictsResponse{}
+	deletions := &adminv1.DeletionsResponse{}
 	if tree.WholeFabric() {
 		if rollouts, err = listRollouts(ctx, c, false); err == nil {
 			conflicts, err = client.Call(ctx, c.Conflicts, &adminv1.ConflictsRequest{})

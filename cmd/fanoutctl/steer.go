@@ -83,12 +83,19 @@ func inPhase(phase string, in bool) func(*catalogv1.Rollout) bool {
 func (a *app) steerCommand(s steer) *cobra.Command {
 	req := &adminv1.SteerRolloutRequest{Verb: s.verb}
 	var yes, frozen, wait bool
-	use, what, n, example := s.verb+" ID", "the ID of a rollout", 1, "7f3a9c"
+	use := s.verb + " ID"
+	what := "the ID of a rollout"
+	n := 1
+	example := "7f3a9c"
 	if s.group {
-		use, what, n, example = use+" GROUP", "the ID of a rollout and a GROUP", 2, "7f3a9c hq/guangdong"
+		use += " GROUP"
+		what = "the ID of a rollout and a GROUP"
+		n = 2
+		example = "7f3a9c hq/guangdong"
 	}
 	if len(s.past) > 0 {
-		use, example = use+" --past "+strings.Join(s.past, "|")+" --reason R", example+" --past "+s.past[0]
+		use = use + " --past " + strings.Join(s.past, "|") + " --reason R"
+		example = example + " --past " + s.past[0]
 	}
 	cmd := &cobra.Command{
 		Use: use, Short: s.short, Long: s.long,
@@ -100,7 +107,8 @@ func (a *app) steerCommand(s steer) *cobra.Command {
 				req.Group = args[1]
 			}
 			if frozen {
-				req.Past, s.asks = catalog.PastFreezes, "Roll back rollout %s? All groups return to their previous images, also frozen ones."
+				req.Past = catalog.PastFreezes
+				s.asks = "Roll back rollout %s? All groups return to their previous images, also frozen ones."
 			}
 			if len(s.past) > 0 && strings.TrimSpace(req.GetReason()) == "" {
 				return wrongUsage("--reason is empty", "Say why the rollout continues; the reason stays in its history.")
@@ -230,11 +238,13 @@ func staying(r view.Rollout) string {
 // Headquarters has had the image since its push.
 func addedBy(r view.Rollout) (refs []string) {
 	for i, x := range r.Refs {
-		added, replaced := false, x.SupersededBy != "" || r.SharedWith[x.Ref] != ""
+		added := false
+		replaced := x.SupersededBy != "" || r.SharedWith[x.Ref] != ""
 		for _, w := range r.Waves {
 			for _, g := range w.Groups {
 				if i < len(g.Before) {
-					added, replaced = added || g.Before[i] == "", replaced || g.Before[i] != "" && g.Before[i] != x.Digest
+					added = added || g.Before[i] == ""
+					replaced = replaced || g.Before[i] != "" && g.Before[i] != x.Digest
 				}
 			}
 		}

@@ -159,7 +159,8 @@ const startTime = 10 * time.Second
 
 // createToken creates a token. Headquarters was often started a moment before, so it gets some time to answer.
 func (a *app) createToken(ctx context.Context, c *client.Client, req *adminv1.CreateTokenRequest) (*adminv1.CreateTokenResponse, error) {
-	began, said := time.Now(), false
+	began := time.Now()
+	said := false
 	for {
 		r, err := client.Call(ctx, c.CreateToken, req)
 		if !client.Lost(err) || time.Since(began) > startTime {

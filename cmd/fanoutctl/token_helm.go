@@ -66,7 +66,9 @@ func (h *helmLine) check(f *pflag.FlagSet, req *adminv1.CreateTokenRequest) erro
 	if h.installs() && number > 0 {
 		return wrongUsage("a new release begins with the pod "+prefix+"-0", "To add "+req.GetSite()+" to its release, leave out --image.")
 	}
-	h.prefix, h.release, h.replicas = prefix, cmp.Or(h.release, prefix), number+1
+	h.prefix = prefix
+	h.release = cmp.Or(h.release, prefix)
+	h.replicas = number + 1
 	return nil
 }
 

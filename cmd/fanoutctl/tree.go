@@ -166,12 +166,14 @@ func (a *app) stream(ctx context.Context, watch bool, call func(context.Context,
 	if !watch {
 		return a.withClient(ctx, func(ctx context.Context, c *client.Client) error { return call(ctx, c, a.print) })
 	}
-	came, ever := false, false
+	came := false
+	ever := false
 	err := a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		p := a.newDisplay()
 		return a.persist(ctx, c, &came, p.note, func(ctx context.Context) error {
 			return call(ctx, c, func(doc texter) error {
-				came, ever = true, true
+				came = true
+				ever = true
 				return p.show(doc)
 			})
 		})

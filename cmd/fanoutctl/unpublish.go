@@ -152,8 +152,10 @@ func (a *app) unpublish(ctx context.Context, ref string, wait, ask bool) error {
 		}, func(text string) { p.note(0, text) })
 		p.close()
 		if last != nil {
-			sites, asOf := view.SitesOf(last.GetSites()), last.GetAsOf().AsTime().Truncate(time.Second)
-			doc.Sites, doc.AsOf = &sites, &asOf
+			sites := view.SitesOf(last.GetSites())
+			asOf := last.GetAsOf().AsTime().Truncate(time.Second)
+			doc.Sites = &sites
+			doc.AsOf = &asOf
 		}
 		if err := a.printDeletion(doc); err != nil {
 			return err

@@ -40,7 +40,8 @@ func askUnserved(
 	var failed, others []string
 	for i, image := range images {
 		for _, s := range answers[i] {
-			state, refused := states.Ref(s.State), s.Cause == cause.PullRule
+			state := states.Ref(s.State)
+			refused := s.Cause == cause.PullRule
 			if state.Is(states.Unsubscribed, states.NoRegistry) || s.Digest == image.GetTo().GetDigest() && !refused ||
 				!slices.ContainsFunc(x.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == s.Group }) {
 				continue

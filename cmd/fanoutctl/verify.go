@@ -60,7 +60,9 @@ leader doesn't answer; 1 unknown site, or the agent can't answer.`,
 
 // verifyExit returns the error for the result, with the exit code.
 func verifyExit(doc *view.Verify) error {
-	different, away, unknown := doc.Count(view.VerifyDifferent), doc.Count(view.VerifyUnreachable), doc.Count(view.VerifyUnknown)
+	different := doc.Count(view.VerifyDifferent)
+	away := doc.Count(view.VerifyUnreachable)
+	unknown := doc.Count(view.VerifyUnknown)
 	switch {
 	case different > 0:
 		return &exitError{code: exitNotEqual, text: fmt.Sprintf("%d of %s differ from the catalog",

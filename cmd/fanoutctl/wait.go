@@ -39,7 +39,9 @@ func (t tally) rest() string {
 			parts = append(parts, fmt.Sprintf("%d %s", n, what))
 		}
 	}
-	held, expired, unpublished := t.by[states.Held], t.by[states.Expired], t.by[states.Unpublished]
+	held := t.by[states.Held]
+	expired := t.by[states.Expired]
+	unpublished := t.by[states.Unpublished]
 	say(t.Failed, "failed")
 	say(t.Left-held-expired-unpublished, "kept a tag that someone changed there")
 	say(held, "held by a wave, a freeze or a pending decision")

@@ -73,7 +73,8 @@ the site does not match the flags. With -o json, "changed" says whether the comm
 }
 
 func (n *newcomer) flags(cmd *cobra.Command) {
-	s, f := &n.Site, cmd.Flags()
+	s := &n.Site
+	f := cmd.Flags()
 	f.StringVar(&s.Group, "group", "", "path of the site's group (required)")
 	f.StringVar(&s.Name, "site", "", "name of the site (required)")
 	f.StringVar(&n.token, "token", "", "token for this site (required, or --token-file)")
@@ -250,7 +251,8 @@ func (n *newcomer) setUpService(ctx context.Context, systemd *service.Systemd, d
 	case n.noStart || !ready:
 		doc.Start = command
 	default:
-		doc.Start, doc.Changed = "", true
+		doc.Start = ""
+		doc.Changed = true
 		return systemd.Start(ctx)
 	}
 	return nil

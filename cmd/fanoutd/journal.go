@@ -28,7 +28,8 @@ func journalOf(f *os.File, env func(string) string) io.Writer {
 }
 
 func (j journal) Write(line []byte) (int, error) {
-	head, level := line[:min(len(line), headBytes)], "<6>"
+	head := line[:min(len(line), headBytes)]
+	level := "<6>"
 	switch {
 	case bytes.HasPrefix(line, []byte("Error: ")), bytes.Contains(head, []byte(`"level":"ERROR"`)):
 		level = "<3>"

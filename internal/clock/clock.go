@@ -59,7 +59,9 @@ func Open(path string, machine func() time.Time) *Clock {
 	c := &Clock{machine: machine, path: path, asked: time.Now(), time: machine().Round(0)}
 	text, _ := os.ReadFile(path)
 	if t, err := time.Parse(time.RFC3339Nano, strings.TrimSpace(string(text))); err == nil {
-		c.time, c.saved, c.stored = t, t, true
+		c.time = t
+		c.saved = t
+		c.stored = true
 	}
 	c.believed = c.time
 	return c
@@ -70,7 +72,10 @@ func (c *Clock) Assume(t time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.stored {
-		c.time, c.asked, c.believed, c.doubt = t.Round(0), time.Now(), t.Round(0), nil
+		c.time = t.Round(0)
+		c.asked = time.Now()
+		c.believed = t.Round(0)
+		c.doubt = nil
 		c.borrowed = true
 	}
 }
@@ -100,11 +105,15 @@ func (c *Clock) Saved() time.Time {
 
 // advance judges the machine's clock, and returns its time. The caller holds mu.
 func (c *Clock) advance() time.Time {
-	machine, now := c.machine(), time.Now()
-	c.time, c.asked = c.time.Add(now.Sub(c.asked)), now
+	machine := c.machine()
+	now := time.Now()
+	c.time = c.time.Add(now.Sub(c.asked))
+	c.asked = now
 	switch offset := machine.Sub(c.time); {
 	case offset.Abs() <= Tolerance:
-		c.time, c.doubt, c.borrowed = machine.Round(0), nil, false
+		c.time = machine.Round(0)
+		c.doubt = nil
+		c.borrowed = false
 		if c.time.After(c.believed) {
 			c.believed = c.time
 		}
@@ -151,7 +160,9 @@ func (c *Clock) Accept() {
 }
 
 func (c *Clock) accept(machine time.Time) {
-	c.time, c.believed, c.doubt = machine.Round(0), machine.Round(0), nil
+	c.time = machine.Round(0)
+	c.believed = machine.Round(0)
+	c.doubt = nil
 }
 
 // Reading is the time of another agent.
@@ -202,7 +213,8 @@ func (c *Clock) Compare(readings ...Reading) {
 func (c *Clock) refute(machine time.Time, by Reading, blamed bool) {
 	mayFollow := !by.Below || c.doubt.Offset < 0 || by.Time.Before(machine)
 	if mayFollow && by.Time.After(c.time) {
-		c.time, c.borrowed = by.Time, true
+		c.time = by.Time
+		c.borrowed = true
 	}
 	was := c.doubt
 	now := &Doubt{Offset: machine.Sub(c.time), RefutedBy: by.Site, Difference: machine.Sub(by.Time),

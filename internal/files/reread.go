@@ -54,7 +54,8 @@ func (v *Reloaded[T]) Get() T {
 		v.seen = contents
 		var next T
 		if next, err = v.parse(contents); err == nil {
-			v.value, v.failure = next, ""
+			v.value = next
+			v.failure = ""
 			v.log.Info("a changed file was read again", "files", v.files)
 			return v.value
 		}

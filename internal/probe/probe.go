@@ -76,7 +76,8 @@ func (c *content) addJSON(mediaType string, document any) oci.Descriptor {
 
 // image has an empty layer, and a manifest for each architecture, because runtimes refuse those of others.
 var image = sync.OnceValue(func() *content {
-	c, version := &content{parts: map[string]Part{}}, specs.Versioned{SchemaVersion: 2}
+	c := &content{parts: map[string]Part{}}
+	version := specs.Versioned{SchemaVersion: 2}
 	var empty bytes.Buffer
 	_ = tar.NewWriter(&empty).Close() // a buffer takes everything
 	layer := c.add(oci.MediaTypeImageLayer, empty.Bytes())

@@ -47,7 +47,8 @@ type authenticator struct {
 func (a *authenticator) forget() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.challenge, a.sessions = nil, nil
+	a.challenge = nil
+	a.sessions = nil
 }
 
 // forgetTokens drops tokens, after the rights in them changed.
@@ -201,7 +202,9 @@ func (c *Client) transportError(e *Error, err error) {
 	if !errors.As(err, &te) {
 		return
 	}
-	e.Status, e.challenged, e.password = te.StatusCode, true, true
+	e.Status = te.StatusCode
+	e.challenged = true
+	e.password = true
 	e.Message = "the registry's token service refuses"
 	if te.StatusCode >= 500 {
 		e.Message = "the registry's token service fails"

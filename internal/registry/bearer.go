@@ -36,7 +36,8 @@ const maxTokenLife = 5 * time.Minute
 // RoundTrip implements http.RoundTripper.
 func (b *bearer) RoundTrip(req *http.Request) (*http.Response, error) {
 	b.mu.Lock()
-	token, since := b.token, b.since
+	token := b.token
+	since := b.since
 	b.mu.Unlock()
 	resp, err := b.send(req, token)
 	if err != nil || resp.StatusCode != http.StatusUnauthorized || resp.Header.Get("WWW-Authenticate") == "" {
@@ -53,7 +54,8 @@ func (b *bearer) RoundTrip(req *http.Request) (*http.Response, error) {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		if b.token == renewed {
-			b.token, b.since = token, since
+			b.token = token
+			b.since = since
 		}
 	}
 	return resp, err
@@ -103,7 +105,9 @@ func (b *bearer) exchange(ctx context.Context, refused string, more ...string) (
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.token, b.since, b.scopes = token.Token, time.Now(), scopes
+	b.token = token.Token
+	b.since = time.Now()
+	b.scopes = scopes
 	// By the token specification, a token without a lifetime is valid for a minute.
 	life := 60 * time.Second
 	if token.ExpiresIn > 0 {

@@ -114,9 +114,11 @@ func (s PlatformSelector) Survey(ctx context.Context, get GetFunc, root *Descrip
 func collect(ctx context.Context, s PlatformSelector, get GetFunc, root *Descriptor,
 	keep func(Manifest) Manifest) (Closure, error) {
 	var c Closure
-	sizes, foreign := map[string]int64{}, map[string]*Descriptor{}
+	sizes := map[string]int64{}
+	foreign := map[string]*Descriptor{}
 	err := s.Walk(ctx, get, root, func(_ *Descriptor, m Manifest, p Parsed) error {
-		c.Manifests, c.LeftOut = append(c.Manifests, keep(m)), append(c.LeftOut, p.LeftOut...)
+		c.Manifests = append(c.Manifests, keep(m))
+		c.LeftOut = append(c.LeftOut, p.LeftOut...)
 		c.ManifestBytes += int64(len(m.Content))
 		for _, b := range p.Blobs {
 			size, seen := sizes[b.Digest]

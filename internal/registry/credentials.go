@@ -143,11 +143,16 @@ func (c *credentials) set(config authn.AuthConfig) (changed bool) {
 	if c.loaded && config == c.config || unfinished {
 		return false
 	}
-	changed, c.loaded = c.loaded, true
+	changed = c.loaded
+	c.loaded = true
 	c.config = config
 	c.generation++
-	c.accepted, c.refusal, c.refusals, c.denied = 0, nil, 0, time.Time{}
-	c.worked, c.retriedEarly = false, false
+	c.accepted = 0
+	c.refusal = nil
+	c.refusals = 0
+	c.denied = time.Time{}
+	c.worked = false
+	c.retriedEarly = false
 	c.secrets.add(config)
 	return changed
 }
@@ -229,8 +234,10 @@ func (c *credentials) accept(s loginState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.generation == s.generation {
-		c.accepted, c.refusals = max(c.accepted, s.logins), 0
-		c.worked, c.retriedEarly = true, false
+		c.accepted = max(c.accepted, s.logins)
+		c.refusals = 0
+		c.worked = true
+		c.retriedEarly = false
 	}
 }
 
@@ -250,7 +257,8 @@ func (c *credentials) refuse(s loginState, e *Error, kind error) *Error {
 		refusal.NextLogin = c.until
 	}
 	c.refusals++
-	c.accepted, c.refusal = 0, &refusal
+	c.accepted = 0
+	c.refusal = &refusal
 	return &refusal
 }
 

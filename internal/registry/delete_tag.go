@@ -44,7 +44,8 @@ func (c *Client) DeleteTag(ctx context.Context, repo, tag string) error {
 		if err != nil {
 			return err
 		}
-		in.path, in.api = path+"/tags/"+tag, true
+		in.path = path + "/tags/" + tag
+		in.api = true
 	}
 	resp, err := c.do(ctx, in)
 	var e *Error
@@ -99,7 +100,9 @@ func (c *Client) deleteByPlaceholder(ctx context.Context, repo, tag string) erro
 		if err := c.checkDeletion(ctx, repo); err != nil {
 			if e := new(Error); errors.As(err, &e) {
 				// The refusal may come from another repository.
-				e.Op, e.Repository, e.Reference = string(OpDeleteTag), repo, tag
+				e.Op = string(OpDeleteTag)
+				e.Repository = repo
+				e.Reference = tag
 			}
 			return err
 		}
@@ -120,7 +123,8 @@ func (c *Client) deleteByPlaceholder(ctx context.Context, repo, tag string) erro
 // image for good.
 func (c *Client) checkDeletion(ctx context.Context, repo string) error {
 	c.mu.Lock()
-	refused, since := c.noDeletion, c.noDeletionSince
+	refused := c.noDeletion
+	since := c.noDeletionSince
 	c.mu.Unlock()
 	if refused != nil && time.Since(since) < deletionMemory {
 		e := *refused
@@ -140,7 +144,8 @@ func (c *Client) checkDeletion(ctx context.Context, repo string) error {
 	refusal := *e
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.noDeletion, c.noDeletionSince = &refusal, time.Now()
+	c.noDeletion = &refusal
+	c.noDeletionSince = time.Now()
 	return err
 }
 

@@ -138,7 +138,9 @@ func (c *Client) TagDigests(ctx context.Context, repo string) (map[string]string
 
 // apiPages lists the entries of all pages of a list in Harbor's API. An error ends the list.
 func apiPages[T any](ctx context.Context, c *Client, in call, query url.Values) iter.Seq2[T, error] {
-	in.method, in.api, in.want = http.MethodGet, true, []int{http.StatusOK}
+	in.method = http.MethodGet
+	in.api = true
+	in.want = []int{http.StatusOK}
 	path := in.path
 	return func(yield func(T, error) bool) {
 		var none T

@@ -57,7 +57,8 @@ func newTransport(cfg Config) (http.RoundTripper, error) {
 func ForBlobs(t *http.Transport) {
 	// A fill has hundreds of small requests at once. Their connections must be kept, or most requests open one. Large
 	// buffers would not help: a body bypasses them.
-	t.MaxIdleConns, t.MaxIdleConnsPerHost = 512, 512
+	t.MaxIdleConns = 512
+	t.MaxIdleConnsPerHost = 512
 	// A blob is stored as received; a compressed response would have another digest.
 	t.DisableCompression = true
 }

@@ -62,7 +62,8 @@ func (c *Client) pages(ctx context.Context, in call, valid func(string) bool,
 	in.want = []int{http.StatusOK}
 	path := in.path
 	return func(yield func(string, error) bool) {
-		query, seen := url.Values{"n": {strconv.Itoa(pageSize)}}, map[string]bool{}
+		query := url.Values{"n": {strconv.Itoa(pageSize)}}
+		seen := map[string]bool{}
 		for range maxPages {
 			in.path = path + "?" + query.Encode()
 			seen[query.Encode()] = true

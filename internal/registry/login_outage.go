@@ -20,7 +20,8 @@ func (c *Client) probeHarbor(ctx context.Context) *Error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	target := *c.base
-	target.Path, target.RawQuery = harborAPI+"/projects", "page_size=1&with_detail=false"
+	target.Path = harborAPI + "/projects"
+	target.RawQuery = "page_size=1&with_detail=false"
 	outage := &Error{Op: string(OpLogin), kind: ErrUnavailable,
 		Message: "Harbor can't check passwords now; its database may be down"}
 	resp, err := c.auth.out.RoundTrip(call{method: http.MethodGet}.request(ctx, &target))
@@ -58,7 +59,8 @@ func (c *credentials) endOutage() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mayRetryEarly() {
-		c.until, c.retriedEarly = time.Now(), true
+		c.until = time.Now()
+		c.retriedEarly = true
 	}
 }
 

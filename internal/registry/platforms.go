@@ -56,9 +56,11 @@ func (p platform) normal() platform {
 	case "aarch64":
 		p.Architecture = "arm64"
 	case "armhf":
-		p.Architecture, p.Variant = "arm", "v7"
+		p.Architecture = "arm"
+		p.Variant = "v7"
 	case "armel":
-		p.Architecture, p.Variant = "arm", "v6"
+		p.Architecture = "arm"
+		p.Variant = "v6"
 	}
 	if p.Variant != "" && strings.Trim(p.Variant, "0123456789.") == "" {
 		p.Variant = "v" + p.Variant
@@ -112,13 +114,15 @@ func LeftOut(s PlatformSelector, index []byte) map[string]bool {
 	if s.All() || json.Unmarshal(index, &doc) != nil {
 		return nil
 	}
-	selected, out := map[string]bool{}, map[string]bool{}
+	selected := map[string]bool{}
+	out := map[string]bool{}
 	for _, w := range s.wanted {
 		for _, r := range w.runs() {
 			found := false
 			for _, m := range doc.Manifests {
 				if m.Platform.name() != "" && m.Platform.normal() == r {
-					selected[m.Digest], found = true, true
+					selected[m.Digest] = true
+					found = true
 				}
 			}
 			if found {

@@ -99,7 +99,9 @@ func (c *Client) EnsureScan(ctx context.Context, repo, digest string) (running b
 
 // getJSON reads a document of Harbor's API.
 func (c *Client) getJSON(ctx context.Context, in call, out any) error {
-	in.method, in.api, in.want = http.MethodGet, true, []int{http.StatusOK}
+	in.method = http.MethodGet
+	in.api = true
+	in.want = []int{http.StatusOK}
 	resp, err := c.do(ctx, in)
 	if err != nil {
 		return err

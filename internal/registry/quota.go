@@ -31,7 +31,9 @@ func QuotaOf(err error) (QuotaRefusal, bool) {
 	project, _, _ := strings.Cut(cmp.Or(e.registryName, e.Repository), "/")
 	q := QuotaRefusal{Project: project}
 	if m := harborQuota.FindStringSubmatch(strings.TrimSpace(e.Message)); m != nil {
-		q.Adding, q.Used, q.Limit = m[1], m[2], m[3]
+		q.Adding = m[1]
+		q.Used = m[2]
+		q.Limit = m[3]
 	}
 	return q, true
 }

@@ -31,7 +31,8 @@ func (l *rateLimit) note(in call, err error) {
 		return
 	}
 	if l.path != "" && l.path != in.path {
-		l.refusal, l.at = *e, time.Now()
+		l.refusal = *e
+		l.at = time.Now()
 	}
 	l.path = in.path
 }
@@ -43,11 +44,15 @@ func (l *rateLimit) check(in call, registryName string) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	e, passed := l.refusal, time.Since(l.at)
+	e := l.refusal
+	passed := time.Since(l.at)
 	if passed >= min(max(e.RetryAfter, shortestPause), longestPause) {
 		return nil
 	}
-	e.Op, e.Repository, e.registryName, e.Reference = string(in.op), in.repo, registryName, in.ref
+	e.Op = string(in.op)
+	e.Repository = in.repo
+	e.registryName = registryName
+	e.Reference = in.ref
 	e.RetryAfter = max(e.RetryAfter-passed.Truncate(time.Second), shortestPause)
 	return &e
 }

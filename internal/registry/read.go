@@ -204,7 +204,8 @@ func (c *Client) OpenBlob(ctx context.Context, repo, digest string, off, length 
 	var e *Error
 	if errors.As(err, &e) && e.Status == http.StatusRequestedRangeNotSatisfiable && length < 0 {
 		// Not every registry supports ranges without an end.
-		in.header, in.want = nil, []int{http.StatusOK}
+		in.header = nil
+		in.want = []int{http.StatusOK}
 		resp, err = c.do(ctx, in)
 	}
 	if err != nil {

@@ -50,7 +50,8 @@ func (c *Client) ListReferrers(ctx context.Context, repo, digest string) (Referr
 		if !errors.Is(err, errSubject) {
 			list.Invalid = append(list.Invalid, err)
 		}
-		index, err = &referrerIndex{}, nil
+		index = &referrerIndex{}
+		err = nil
 	}
 	if err != nil {
 		return ReferrerList{}, err
@@ -72,7 +73,8 @@ func (c *Client) ListReferrers(ctx context.Context, repo, digest string) (Referr
 	list.Referrers = slices.CompactFunc(list.Referrers,
 		func(a, b *Descriptor) bool { return a.Digest == b.Digest })
 	if n := len(list.Referrers); n > MaxEntries {
-		list.Referrers, list.Partial = list.Referrers[:MaxEntries], true
+		list.Referrers = list.Referrers[:MaxEntries]
+		list.Partial = true
 		list.Invalid = append(list.Invalid, tooManyListed(n))
 	}
 	slices.SortFunc(list.Invalid, func(a, b error) int { return strings.Compare(a.Error(), b.Error()) })
@@ -120,7 +122,8 @@ func (c *Client) referrersAPI(ctx context.Context, repo,
 		header: http.Header{"Accept": {MediaTypeOCIIndex}},
 	}
 	path := c.path(repo) + "/referrers/" + digest
-	query, seen := url.Values{}, map[string]bool{}
+	query := url.Values{}
+	seen := map[string]bool{}
 	for {
 		in.path = path
 		if len(query) > 0 {
@@ -164,7 +167,8 @@ func (c *Client) referrersAPI(ctx context.Context, repo,
 		if next == nil {
 			return list, true, nil
 		}
-		seen[next.Encode()], query = true, next
+		seen[next.Encode()] = true
+		query = next
 	}
 }
 

@@ -199,7 +199,8 @@ func (x *referrerIndex) shorten(added map[string]bool) bool {
 			continue
 		}
 		if raw, err := json.Marshal(describe(e.desc)); err == nil && len(raw) < len(e.raw) {
-			x.entries[i].raw, shorter = raw, true
+			x.entries[i].raw = raw
+			shorter = true
 		}
 	}
 	return shorter

@@ -234,7 +234,8 @@ func (c *Client) resolve(path string) (*url.URL, error) {
 	if err != nil || u.Host != "" || u.Scheme != "" || !strings.HasPrefix(path, "/") {
 		return nil, fmt.Errorf("request path %q: %w", c.clean(destination(path)), ErrInvalid)
 	}
-	u.Scheme, u.Host = c.base.Scheme, c.base.Host
+	u.Scheme = c.base.Scheme
+	u.Host = c.base.Host
 	return u, nil
 }
 
@@ -246,7 +247,9 @@ func (c *Client) requestError(ctx context.Context, in call, tr *trace, err error
 	if known := new(Error); errors.As(err, &known) { // of a login for this request
 		e := *known
 		if e.NextLogin.IsZero() { // otherwise all requests return the same refusal
-			e.Op, e.Repository, e.Reference = string(in.op), in.repo, in.ref
+			e.Op = string(in.op)
+			e.Repository = in.repo
+			e.Reference = in.ref
 		}
 		return &e
 	}

@@ -109,6 +109,7 @@ func destination(address string) string {
 	if u.User != nil {
 		u.User = url.User(redacted)
 	}
-	u.Fragment, u.RawFragment = "", ""
+	u.Fragment = ""
+	u.RawFragment = ""
 	return strings.ReplaceAll(u.String(), url.PathEscape(redacted), redacted)
 }

@@ -150,7 +150,8 @@ func (c *Client) readEnd(ctx context.Context, repo, digest string, size int64) (
 	case isHTML(resp.Header) && resp.Request.URL.Host == c.base.Host:
 		return 0, in.invalidResponse(resp, "")
 	case resp.StatusCode == http.StatusOK:
-		stated, length = resp.ContentLength, min(size, maxWholeRead)
+		stated = resp.ContentLength
+		length = min(size, maxWholeRead)
 	default:
 		stated = rangeTotal(resp.Header.Get("Content-Range"))
 	}

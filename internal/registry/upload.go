@@ -170,7 +170,9 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 		}
 		before := u.off
 		if err == nil {
-			u.off, u.resumes, u.accepted = u.off+n, 0, max(u.accepted, n)
+			u.off += n
+			u.resumes = 0
+			u.accepted = max(u.accepted, n)
 			u.reportProgress()
 		} else if err = u.resume(ctx, n, err); err != nil {
 			return false, err
@@ -516,7 +518,8 @@ func (u *upload) locate(ctx context.Context, n int64) (found bool, err error) {
 	if end+1 > u.off {
 		u.resumes = 0
 	}
-	u.off, u.resumed = end+1, true
+	u.off = end + 1
+	u.resumed = true
 	return true, nil
 }
 

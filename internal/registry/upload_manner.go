@@ -74,7 +74,8 @@ func (m *manners) keep(now time.Time, worked manner) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if now.Sub(m.since) > mannerFor {
-		m.last, m.since = worked, now
+		m.last = worked
+		m.since = now
 		return
 	}
 	m.last.way = max(m.last.way, worked.way)

@@ -76,7 +76,8 @@ func (u *upload) resumeEarlier(ctx context.Context) error {
 		u.abandon(ctx)
 		return u.begin(ctx)
 	}
-	u.off, u.resumed = end+1, true
+	u.off = end + 1
+	u.resumed = true
 	u.reportProgress()
 	return nil
 }

@@ -91,7 +91,8 @@ func ParseHarbor(body []byte) ([]Event, error) {
 	default:
 		return nil, nil
 	}
-	data, when := h.EventData, time.Time{}
+	data := h.EventData
+	when := time.Time{}
 	if h.SpecVersion != "" {
 		data = h.Data
 		when, _ = time.Parse(time.RFC3339, h.Time)

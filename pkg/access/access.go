@@ -88,7 +88,8 @@ func (d *Denied) Error() string {
 		return fmt.Sprintf("%s is not allowed to administer: the access table has grants but no bindings, so only %s and "+
 			"users of an agent's own machine may; one of them gives roles with 'fanoutctl apply -f FILE'", d.Person, d.OnlyAdmin)
 	}
-	what, where := string(d.Action.Verb), "in group "+d.Action.Group
+	what := string(d.Action.Verb)
+	where := "in group " + d.Action.Group
 	if d.Action.Verb == Publish || d.Action.Verb == Approve {
 		where = "for all repositories"
 		if d.Repository != "" {

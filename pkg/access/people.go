@@ -36,7 +36,8 @@ func MayApprove(t *catalogv1.Access, p Person, startedBy string) error {
 // belong to one person if they are alike: a person can have a certificate and a login. That is also so if it lists other
 // names of the person. A name that it lists alone is that of somebody else.
 func samePerson(t *catalogv1.Access, a, b string) (same, listed bool) {
-	ofA, ofB := namesOf(t, a), namesOf(t, b)
+	ofA := namesOf(t, a)
+	ofB := namesOf(t, b)
 	switch {
 	case a == b, slices.Contains(ofA, b):
 		return true, true

@@ -83,7 +83,8 @@ func (e *hostedRegistry) open() (_ *registry.Embedded, err error) {
 	if e.access, err = setup.LoadRegistryAccess(e.config, e.identity, e.rolesFor, e.logger); err != nil {
 		return nil, err
 	}
-	r, roles := e.config.Registry, &catalogv1.Access{}
+	r := e.config.Registry
+	roles := &catalogv1.Access{}
 	if data, err := os.ReadFile(filepath.Join(r.Data, rolesFile)); err == nil && protojson.Unmarshal(data, roles) == nil {
 		e.lastRoles.Store(roles)
 	}
@@ -231,7 +232,9 @@ func (e *hostedRegistry) rolesFor(cs tls.ConnectionState, push bool) (*catalogv1
 func (e *hostedRegistry) keepRoles(ctx context.Context, m *member.Member) {
 	changed, stop := m.Watch()
 	defer stop()
-	path, none, stored := filepath.Join(e.config.Registry.Data, rolesFile), &catalogv1.Access{}, e.lastRoles.Load()
+	path := filepath.Join(e.config.Registry.Data, rolesFile)
+	none := &catalogv1.Access{}
+	stored := e.lastRoles.Load()
 	for {
 		var again <-chan time.Time
 		known := m.CheckRoles() == nil
@@ -241,7 +244,8 @@ func (e *hostedRegistry) keepRoles(ctx context.Context, m *member.Member) {
 			stored = table
 			if err != nil || atomicfile.Replace(path, data, 0o600) != nil {
 				_ = os.Remove(path) // the old file may admit somebody who is revoked now
-				stored, again = nil, time.After(time.Minute)
+				stored = nil
+				again = time.After(time.Minute)
 			}
 		}
 		select {

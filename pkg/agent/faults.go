@@ -20,7 +20,8 @@ func (a *Agent) watchFaults(ctx context.Context) {
 	defer stop()
 	var known []faults.Fault
 	for logged := time.Now(); ; {
-		now, again := a.faults.All(), time.Since(logged) >= repeatFaults
+		now := a.faults.All()
+		again := time.Since(logged) >= repeatFaults
 		for _, f := range now {
 			if again || !slices.Contains(known, f) {
 				a.Logger.Warn("a setting can't do what its author meant", "reason", f.Text, "to_do", f.Fix)

@@ -45,10 +45,13 @@ func (a *Agent) openNode() (err error) {
 func (a *Agent) treeConfig() tree.Config {
 	c := a.Config
 	tc := setup.ConfiguredTree(c)
-	tc.Incarnation, tc.Version, tc.Trust = a.Store.Incarnation(), a.Version, a.trust
+	tc.Incarnation = a.Store.Incarnation()
+	tc.Version = a.Version
+	tc.Trust = a.trust
 	tc.Trust.Replaced = func(s *trust.Signer, d *trust.Document) { setup.LogSigningKeys(a.Calls, c, s, d) }
 	tc.RegistryURLs = serving.URLs(c)
-	tc.Dial, tc.DialTunnel = a.Peers.Conn, a.Peers.Tunnel
+	tc.Dial = a.Peers.Conn
+	tc.DialTunnel = a.Peers.Tunnel
 	tc.AuthorizePeer = func(ctx context.Context, group, site string) error {
 		return source.AuthorizePeer(ctx, a.Identity != nil, group, site)
 	}
@@ -61,7 +64,10 @@ func (a *Agent) treeConfig() tree.Config {
 	tc.AwaitsRestore = a.boot.AwaitsRestore
 	tc.OnParent = a.parentChanged
 	tc.ServeTunnel, tc.TunnelOptions = a.serveTunnel, a.tunnelOptions()
-	tc.Timeouts, tc.Logger, tc.Registerer, tc.Env = a.opts.Timeouts, a.Logger, a.Metrics, a.env
+	tc.Timeouts = a.opts.Timeouts
+	tc.Logger = a.Logger
+	tc.Registerer = a.Metrics
+	tc.Env = a.env
 	if a.Identity != nil {
 		isMember := func(id identity.ID) error {
 			if id.Group != c.Group || id.Site == "" {

@@ -19,7 +19,8 @@ import (
 
 // updatePulls gives the embedded registry the rules for pulls that this agent knows.
 func (a *Agent) updatePulls() {
-	replayed, rules := a.member.Replayed(), a.embedded.pulls
+	replayed := a.member.Replayed()
+	rules := a.embedded.pulls
 	switch {
 	case a.member.AccessInDoubt():
 		// A registry on a disk of its own still has the latest rules, unless it comes from a backup.

@@ -175,7 +175,8 @@ func (a *Agent) awaitComparison(ctx context.Context) {
 // compareForBalancer keeps the answer for a load balancer up to date while one asks, until ctx ends. Without one it still
 // tests uploads, so that commands and waves can skip a registry that stores nothing.
 func (a *Agent) compareForBalancer(ctx context.Context) {
-	uploads, missed := &uploadProbe{agent: a}, &missedImages{agent: a, completeAt: a.env.Now()}
+	uploads := &uploadProbe{agent: a}
+	missed := &missedImages{agent: a, completeAt: a.env.Now()}
 	damaged := &damagedLayers{agent: a}
 	for {
 		select {

@@ -66,7 +66,8 @@ func (m *missedImages) check(ctx context.Context) *sentence.Sentence {
 // hasLostTags reports whether the registry has returned without tags that another master has, as after a restore that
 // the marker has missed. They count as deleted there, so they are not pending.
 func (m *missedImages) hasLostTags(ctx context.Context) bool {
-	snap, since := m.agent.Node.Catalog(), m.listedAt.Add(-missedTimeout)
+	snap := m.agent.Node.Catalog()
+	since := m.listedAt.Add(-missedTimeout)
 	if m.completeAt.After(since) {
 		since = m.completeAt.Add(-causes.MaxClockDifference)
 	}
@@ -124,7 +125,8 @@ func (m *missedImages) outlook() (expected, doubtful bool) {
 			doubtful = true
 		case fails && causes.LastsForImage(p.GetTrouble()):
 		case fails && (failingImage == "" || failingImage == image):
-			failingImage, doubtful = image, true
+			failingImage = image
+			doubtful = true
 		default:
 			return true, false
 		}

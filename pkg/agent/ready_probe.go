@@ -126,7 +126,8 @@ func (p *uploadProbe) check(ctx context.Context, found evidence) error {
 
 // upload returns an error only if the registry as a whole refuses a blob.
 func (p *uploadProbe) upload(ctx context.Context) error {
-	a, ref := p.agent, catalog.Ref{Repository: registry.MarkerRepository}
+	a := p.agent
+	ref := catalog.Ref{Repository: registry.MarkerRepository}
 	if a.Embedded != nil && a.space.Check(uploadSize) != nil { // the agent's own upload could still use the reserve
 		return registry.ErrDiskFull
 	}

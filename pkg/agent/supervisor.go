@@ -146,7 +146,8 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 	endStopgap := func() {}
 	defer func() { endStopgap() }()
 	for pause, standing := time.Second, false; ; pause = min(2*pause, maxStartPause) {
-		cfg, began := s.config.Load(), time.Now()
+		cfg := s.config.Load()
+		began := time.Now()
 		a, err := s.open(cfg)
 		took := time.Since(began)
 		if err == nil {
@@ -177,7 +178,8 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
-			endStopgap, standing = stop, true
+			endStopgap = stop
+			standing = true
 		}
 		s.setServing()
 		if datadir.Unusable(siteErr) { // another start could come while a person has moved only half of the data
@@ -205,7 +207,9 @@ func (s *Supervisor) open(cfg *config.Config) (*Agent, error) {
 
 func (s *Supervisor) repairAndOpen(cfg *config.Config) (a *Agent, err error) {
 	a = emptyAgent(cfg, s.opts, &s.log)
-	a.Identity, a.embedded, a.supervised = s.identity, s.embedded, true
+	a.Identity = s.identity
+	a.embedded = s.embedded
+	a.supervised = true
 	incarnation, err := datadir.Repair(cfg, s.logger)
 	if err != nil {
 		return nil, err

@@ -47,7 +47,8 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 			return refuse(ErrConflict, "the access table is at version %d, and version %d was expected",
 				m.access.GetVersion(), e)
 		}
-		next.Version, next.Epoch = m.access.GetVersion()+1, m.position.GetEpoch()
+		next.Version = m.access.GetVersion() + 1
+		next.Epoch = m.position.GetEpoch()
 		next.ChangedBy, next.ChangedAt = actor, m.now()
 		next.Signature = nil // it is signed when it is sent
 		// These have changes of their own. Only a restored catalog brings revocations.
@@ -62,10 +63,12 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 			next.GroupConfigs = m.access.GetGroupConfigs()
 		}
 		if m.level >= feature.PullAccounts {
-			next.Pull, next.PullHashes = m.access.GetPull(), m.access.GetPullHashes()
+			next.Pull = m.access.GetPull()
+			next.PullHashes = m.access.GetPullHashes()
 		}
 		if m.level >= feature.Recovery {
-			next.Origins, next.Merged = m.access.GetOrigins(), m.access.GetMerged()
+			next.Origins = m.access.GetOrigins()
+			next.Merged = m.access.GetMerged()
 			recovery.NoteChanges(m.access, next)
 		}
 		next.Decided = true
@@ -87,8 +90,10 @@ func AccessChanges(held, next *catalogv1.Access) []*catalogv1.Change {
 	tables := []*catalogv1.Access{{}}
 	if next != nil {
 		tables[0] = proto.CloneOf(next)
-		tables[0].Budgets, tables[0].GroupConfigs = nil, nil // older members would keep them
-		tables[0].Pull, tables[0].PullHashes = nil, nil
+		tables[0].Budgets = nil
+		tables[0].GroupConfigs = nil // older members would keep them
+		tables[0].Pull = nil
+		tables[0].PullHashes = nil
 	}
 	if held.GetDecided() && sameAccess(held, tables[0]) && !samePeople(held, tables[0]) {
 		between := proto.CloneOf(tables[0])

@@ -154,7 +154,9 @@ func compact(r *catalogv1.Rollout) *catalogv1.Rollout {
 		if i > 0 && slices.Equal(g.Before, r.Groups[i-1].Before) {
 			g.Before = nil
 		}
-		g.Group, g.Wave, g.Moved = "", 0, 0
+		g.Group = ""
+		g.Wave = 0
+		g.Moved = 0
 		if g.Waited != nil {
 			g.Waited.Nanos = 0
 		}
@@ -180,7 +182,8 @@ func expand(r *catalogv1.Rollout) {
 				return
 			}
 			g := r.Groups[n]
-			g.Group, g.Wave = path, uint32(i)
+			g.Group = path
+			g.Wave = uint32(i)
 			if len(g.Before) == 0 && n > 0 {
 				g.Before = r.Groups[n-1].Before
 			}

@@ -14,7 +14,8 @@ import (
 // may legitimately store differently is left out.
 func (s *Snapshot) Checksums() map[string]uint64 {
 	same := *s
-	same.progress, same.served = nil, nil // the first release stores neither
+	same.progress = nil
+	same.served = nil // the first release stores neither
 	parts := map[string]*itemWriter{}
 	same.items(func(item *catalogv1.SnapshotItem) {
 		m := item.ProtoReflect()

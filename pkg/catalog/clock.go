@@ -23,7 +23,8 @@ const (
 // So from feature.CommandTime on, a leader's own time counts if it is clearly behind the clock: see time. From
 // feature.ClockCorrection on, the clock itself goes back.
 func (m *Machine) setClock(cmd *catalogv1.Command) {
-	m.written, m.doubted = time.Time{}, m.level >= feature.ClockCorrection && cmd.GetTimeDoubted()
+	m.written = time.Time{}
+	m.doubted = m.level >= feature.ClockCorrection && cmd.GetTimeDoubted()
 	t := cmd.GetTime()
 	if t == nil || !t.IsValid() {
 		return
@@ -47,7 +48,8 @@ func (m *Machine) turnClockBack(now time.Time) {
 		eachTime(r.ProtoReflect(), func(t *timestamppb.Timestamp) {
 			if t.AsTime().After(now) {
 				to := back(t.AsTime())
-				t.Seconds, t.Nanos = to.Unix(), int32(to.Nanosecond()) //nolint:gosec // less than a billion
+				t.Seconds = to.Unix()
+				t.Nanos = int32(to.Nanosecond()) //nolint:gosec // less than a billion
 			}
 		})
 		m.rollouts.Set(r)

@@ -100,7 +100,8 @@ func (e *edit) dateImages(held, rec *catalogv1.Record, rolledBack []string) {
 	}
 	if len(decisions) > 0 || rec.Lifecycle != nil {
 		rec.Lifecycle = proto.CloneOf(cmp.Or(rec.Lifecycle, &catalogv1.Lifecycle{}))
-		rec.Lifecycle.Decisions, rec.Lifecycle.Withdrawn = decisions, withdrawn[:min(len(withdrawn), maxHistory)]
+		rec.Lifecycle.Decisions = decisions
+		rec.Lifecycle.Withdrawn = withdrawn[:min(len(withdrawn), maxHistory)]
 	}
 }
 

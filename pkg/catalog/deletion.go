@@ -53,7 +53,8 @@ func (m *Machine) noteDeletion(n *catalogv1.NoteDeletion) *Refusal {
 	}
 	ref := Ref{n.GetRepository(), n.GetTag()}
 	d := deletionAt(ref, n.GetSite())
-	d.NotedAt, d.Expires = m.now(), n.GetExpires() && m.level >= feature.Lifecycle
+	d.NotedAt = m.now()
+	d.Expires = n.GetExpires() && m.level >= feature.Lifecycle
 	if err := validateDeletion(d); err != nil {
 		return err
 	}

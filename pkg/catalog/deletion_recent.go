@@ -55,7 +55,8 @@ func lessRelease(a, b release) bool {
 
 // recentDeletions returns the cache, brought up to date.
 func (m *Machine) recentDeletions() *recentDeletions {
-	since, r := m.time().Add(-deletionWindow), m.recent
+	since := m.time().Add(-deletionWindow)
+	r := m.recent
 	now := &Snapshot{state: m.state}
 	if r == nil || since.Before(r.since) || r.before > 0 && now.At(r.before) == nil {
 		r = m.newRecentDeletions(since)
@@ -88,7 +89,8 @@ func (m *Machine) newRecentDeletions(since time.Time) *recentDeletions {
 	}
 	for rec := range m.records.opened(m.records.byRevision.Reverse) {
 		if rec.PublishedAt.AsTime().Before(since) {
-			r.before, r.through = rec.Revision, rec.Revision
+			r.before = rec.Revision
+			r.through = rec.Revision
 			break
 		}
 	}
@@ -104,12 +106,14 @@ func (m *Machine) newRecentDeletions(since time.Time) *recentDeletions {
 
 // read reads the next record.
 func (r *recentDeletions) read(rec *catalogv1.Record, listed bool) {
-	ref, age := RefOf(rec), AgeOf(rec)
+	ref := RefOf(rec)
+	age := AgeOf(rec)
 	r.through = rec.Revision
 	r.byTime.Set(datedRevision{rec.PublishedAt.AsTime(), rec.Revision})
 	delete(r.propagated, ref)
 	if Tombstone(rec) && rec.Origin != "" {
-		r.propagated[ref], r.inOrder = rec.Revision, append(r.inOrder, revisedRef{ref, rec.Revision})
+		r.propagated[ref] = rec.Revision
+		r.inOrder = append(r.inOrder, revisedRef{ref, rec.Revision})
 	}
 	if listed || r.propagated[ref] > 0 {
 		r.add(rec)

@@ -114,7 +114,8 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 	if live, ok := x.released[repo]; ok {
 		return live
 	}
-	live, groups := map[string]bool{}, map[string]bool{"": true} // "" stands for the groups that show the base
+	live := map[string]bool{}
+	groups := map[string]bool{"": true} // "" stands for the groups that show the base
 	var settled []*catalogv1.Record
 	for rec := range x.snap.Repository(repo) {
 		for _, l := range rec.Releases {
@@ -177,12 +178,15 @@ func (m *Machine) expire(c *catalogv1.Expire, actor string) ([]Ref, *Refusal) {
 		return nil, err
 	}
 	now := &Snapshot{state: m.state} // nothing changes until the commit
-	x, e := now.Expiry(), m.edit(actor)
+	x := now.Expiry()
+	e := m.edit(actor)
 	for _, revision := range c.GetRevisions() {
 		switch held := now.At(revision); {
 		case c.Unused && x.MayLeave(held):
 			rec := e.record(RefOf(held))
-			rec.Deleted, rec.Releases, rec.Referrers = true, nil, nil
+			rec.Deleted = true
+			rec.Releases = nil
+			rec.Referrers = nil
 		case !c.Unused && x.Due(held):
 			rec := e.record(RefOf(held))
 			setExpiry(rec, m.now())

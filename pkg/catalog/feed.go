@@ -33,7 +33,10 @@ func (f *Feed) Changes(v View, fits func(*catalogv1.Record) bool) (
 
 // Sent notes that the child has all of a view up to a position.
 func (f *Feed) Sent(v View, at *catalogv1.Position) {
-	f.At, f.Progress, f.current, f.Child.Refs = at, nil, nil, nil
+	f.At = at
+	f.Progress = nil
+	f.current = nil
+	f.Child.Refs = nil
 	if f.Child.Holding != nil {
 		f.Child.Holding = v.holding(at)
 	}
@@ -46,10 +49,12 @@ func (f *Feed) Sent(v View, at *catalogv1.Position) {
 // Resume reports whether there is a resync that a view can continue.
 func (f *Feed) Resume(v View) bool {
 	if f.Progress != nil {
-		f.current, f.Progress = v.resumeFor(f.Progress, f.Child), nil
+		f.current = v.resumeFor(f.Progress, f.Child)
+		f.Progress = nil
 	}
 	if f.current != nil && !f.current.Continues(v) {
-		f.current, f.Child.Refs = nil, nil // it has brought more refs
+		f.current = nil
+		f.Child.Refs = nil // it has brought more refs
 	}
 	return f.current != nil
 }

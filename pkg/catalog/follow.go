@@ -86,7 +86,8 @@ func (m *Machine) acceptEpoch(epoch string) *Refusal {
 
 // validateOrdinary checks an import that continues from the position.
 func (m *Machine) validateOrdinary(im *catalogv1.Import) *Refusal {
-	held, p := m.position, im.Position
+	held := m.position
+	p := im.Position
 	switch {
 	case m.resync != "":
 		return refuse(ErrResync, "resync %s is unfinished: attach again with the current position", m.resync)
@@ -114,7 +115,8 @@ func (m *Machine) importResync(im *catalogv1.Import) []Ref {
 		m.position = &catalogv1.Position{}
 		m.sums.Clear()
 		m.frozenTags.Clear()
-		m.served, m.wasComplete = nil, false
+		m.served = nil
+		m.wasComplete = false
 	}
 	m.adoptAncestors(im)
 	refs := m.applyRecords(im, func(ref Ref) { m.resyncSeen.Set(ref) })
@@ -131,11 +133,19 @@ func (m *Machine) importResync(im *catalogv1.Import) []Ref {
 		m.records.drop(ref)
 	}
 	refs = append(refs, gone...)
-	m.resync, m.resyncSeen, m.progress, m.served = "", newSeen(), nil, nil
-	m.partial, m.wasComplete, m.difference = proto.CloneOf(im.Partial), false, false
+	m.resync = ""
+	m.resyncSeen = newSeen()
+	m.progress = nil
+	m.served = nil
+	m.partial = proto.CloneOf(im.Partial)
+	m.wasComplete = false
+	m.difference = false
 	m.resyncedAt = im.Position.Revision
 	if m.replacing {
-		m.accepted, m.replacing, m.pruned, m.prunedEarly = "", false, 0, 0
+		m.accepted = ""
+		m.replacing = false
+		m.pruned = 0
+		m.prunedEarly = 0
 	}
 	m.pruned = max(m.pruned, min(im.Pruned, im.Position.Revision))
 	m.moveTo(proto.CloneOf(im.Position))

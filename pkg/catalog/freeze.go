@@ -40,7 +40,8 @@ func (m *Machine) setFreeze(set *catalogv1.SetFreeze) *Refusal {
 	if err := validateFreeze(f); err != nil {
 		return err
 	}
-	until, now := f.Until.AsTime(), m.time()
+	until := f.Until.AsTime()
+	now := m.time()
 	switch {
 	case !until.After(now):
 		return refuse(ErrInvalid, "a freeze until %s, which is past: it is %s", stamp(until), stamp(now))
@@ -250,7 +251,8 @@ func FrozenBy(freezes []*catalogv1.Freeze, rec *catalogv1.Record, now time.Time)
 			}
 		}
 		if end.After(now) && end.After(until) {
-			by, until = f, end
+			by = f
+			until = end
 		}
 	}
 	return by, until

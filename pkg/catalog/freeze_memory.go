@@ -234,7 +234,8 @@ func (m *Machine) addFrozenTags(tags ...*catalogv1.FrozenTag) {
 	for _, more := range tags {
 		t := emptyFrozenTag(frozenRef(more))
 		stored := m.frozenTag(frozenRef(more))
-		t.Former, t.Reports = slices.Clone(stored.GetFormer()), slices.Clone(stored.GetReports())
+		t.Former = slices.Clone(stored.GetFormer())
+		t.Reports = slices.Clone(stored.GetReports())
 		for _, former := range more.Former {
 			same := func(o *catalogv1.FormerRecord) bool {
 				return o.Record.GetRevision() == former.Record.GetRevision() && o.ReplacedBy == former.ReplacedBy
@@ -315,7 +316,9 @@ func (m *Machine) restoreFreeze(lost *catalogv1.Freeze) *Refusal {
 	}
 	f := proto.CloneOf(lost)
 	if again := m.freeze; again != nil {
-		f.Reason, f.By, f.Until = again.Reason, again.By, again.Until
+		f.Reason = again.Reason
+		f.By = again.By
+		f.Until = again.Until
 	}
 	m.freeze = f
 	return nil

@@ -54,7 +54,8 @@ func (m *Machine) putAccess(a *catalogv1.Access) {
 }
 
 func decodeGroupConfigs(data []byte) (*catalogv1.GroupConfigs, *Refusal) {
-	all, seen := &catalogv1.GroupConfigs{}, map[string]bool{}
+	all := &catalogv1.GroupConfigs{}
+	seen := map[string]bool{}
 	switch {
 	case len(data) == 0:
 		return nil, nil

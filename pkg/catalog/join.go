@@ -172,7 +172,8 @@ func (m *Machine) setRevocation(set *catalogv1.SetRevocation, actor string) *Ref
 	}
 	next := proto.CloneOf(r)
 	if next != nil && next.At == nil {
-		next.At, next.By = m.now(), actor
+		next.At = m.now()
+		next.By = actor
 	}
 	return m.changeAccess(actor, func(a *catalogv1.Access) {
 		if i >= 0 { // also what was issued since
@@ -208,7 +209,8 @@ func (m *Machine) changeAccess(actor string, change func(*catalogv1.Access)) *Re
 		next = proto.CloneOf(m.access)
 	}
 	change(next)
-	next.Version, next.Epoch = m.access.GetVersion()+1, m.position.GetEpoch()
+	next.Version = m.access.GetVersion() + 1
+	next.Epoch = m.position.GetEpoch()
 	next.ChangedBy, next.ChangedAt = actor, m.now()
 	next.Signature = nil // it is signed when it is sent
 	if m.level >= feature.Recovery {

@@ -27,7 +27,8 @@ func (s *Snapshot) KeepRule() *catalogv1.KeepRule {
 // images are in it. With the rule's Live, so are those of the live and the pinned images. Pins are always in it, and are
 // not counted. Signatures follow their images.
 func (n *Newest) Under(rule *catalogv1.KeepRule) *Newest {
-	n.rule, n.out = rule, nil
+	n.rule = rule
+	n.out = nil
 	return n
 }
 
@@ -80,7 +81,8 @@ func (n *Newest) leftOut(records []*catalogv1.Record, selects func(string) bool)
 		tooOld := oldest != nil && CompareAge(oldest, rec) < 0
 		becomesLive := n.rule.GetLive() && countRollouts(rec.Releases) > 0
 		if tooOld && !becomesLive && !out[rec.Tag] {
-			out[rec.Tag], placed = true, append(placed, rec.Tag)
+			out[rec.Tag] = true
+			placed = append(placed, rec.Tag)
 		}
 	}
 	dropSignatures(records, through, out)
@@ -90,7 +92,8 @@ func (n *Newest) leftOut(records []*catalogv1.Record, selects func(string) bool)
 // keepFirst adds to out the records that have none of the first images in a list. It returns the first record of the
 // last image that is kept, or nil if there is room for more.
 func (n *Newest) keepFirst(records []*catalogv1.Record, out map[string]bool) (last *catalogv1.Record) {
-	kept, seen := map[string]bool{}, map[string]bool{} // seen has the first images, expired ones too
+	kept := map[string]bool{}
+	seen := map[string]bool{} // seen has the first images, expired ones too
 	for _, rec := range records {
 		image := ShownBy(rec, n.group)
 		if image == "" {

@@ -101,7 +101,8 @@ func (e *edit) addLayer(r *catalogv1.Rollout, i int) *Refusal {
 // checkSize refuses a record that would become too large if the rollout reached all groups of its plan. One layer
 // is reserved for a push. A few more are reserved for rollouts to all groups, because these free the others.
 func checkSize(rec *catalogv1.Record, r *catalogv1.Rollout) *Refusal {
-	kept, paths := countRollouts(rec.Releases), 0
+	kept := countRollouts(rec.Releases)
+	paths := 0
 	for _, l := range rec.Releases {
 		for _, g := range l.Groups {
 			paths += len(g)

@@ -73,7 +73,9 @@ func (s *Snapshot) Portable() *Snapshot {
 	portable := *s
 	portable.groupLevel = feature.FirstRelease
 	portable.reporterTokens = nil // a restore must not bring back a deleted one
-	portable.episodes, portable.clusters = newEpisodes(), nil
-	portable.freezesBelow, portable.frozenTags = nil, newFrozenTags() // the groups report their freezes again
+	portable.episodes = newEpisodes()
+	portable.clusters = nil
+	portable.freezesBelow = nil
+	portable.frozenTags = newFrozenTags() // the groups report their freezes again
 	return &portable
 }

@@ -45,7 +45,8 @@ func (s *Snapshot) Newest(keep uint32) *Newest { return &Newest{snap: s, keep: k
 // newer tags would replace them at once. So a push that nobody promotes removes no tag.
 func (n *Newest) For(group string) *Newest {
 	if n.group != group {
-		n.group, n.out = group, nil
+		n.group = group
+		n.out = nil
 	}
 	return n
 }
@@ -106,7 +107,8 @@ func (s *Snapshot) notNewest(repo string, keep int, group string) map[string]boo
 			tags := byTarget[SignedDigest(rec.Tag)]
 			gone := len(tags) > 0 && !slices.ContainsFunc(tags, func(tag string) bool { return !out[tag] })
 			if gone && !out[rec.Tag] {
-				out[rec.Tag], done = true, false
+				out[rec.Tag] = true
+				done = false
 			}
 		}
 	}

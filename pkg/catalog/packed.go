@@ -87,7 +87,8 @@ func (p packed) unpack() *catalogv1.Record {
 		panic("catalog: a packed record is damaged: " + err.Error()) // pack has encoded it, in this process
 	}
 	ref := p.ref()
-	rec.Repository, rec.Tag = ref.Repository, ref.Tag
+	rec.Repository = ref.Repository
+	rec.Tag = ref.Tag
 	return rec
 }
 
@@ -112,7 +113,8 @@ var words = [minPairs]string{
 // Mentioning yields the records that may have one of some digests anywhere, ordered by ref. It yields a few others, too.
 // It decodes only these, so a million records take a fraction of a second, however many digests there are.
 func (s *Snapshot) Mentioning(digests ...string) iter.Seq[*catalogv1.Record] {
-	wanted, needles := map[string]bool{}, map[string]bool{}
+	wanted := map[string]bool{}
+	needles := map[string]bool{}
 	short := false // a digest is too short to be searched for
 	for _, digest := range digests {
 		_, digits, _ := strings.Cut(digest, ":")
@@ -161,11 +163,13 @@ next:
 		}
 		for i, word := range &words {
 			if in[0] == word[0] && bytes.HasPrefix(in, []byte(word)) {
-				out, in = append(out, escape, byte(i)), in[len(word):]
+				out = append(out, escape, byte(i))
+				in = in[len(word):]
 				continue next
 			}
 		}
-		out, in = append(out, in[0]), in[1:]
+		out = append(out, in[0])
+		in = in[1:]
 	}
 	return out
 }
@@ -178,11 +182,13 @@ func lengthen(out []byte, in string) []byte {
 			return append(out, in...)
 		}
 		n := int(in[i+1])
-		out, in = append(out, in[:i]...), in[i+2:]
+		out = append(out, in[:i]...)
+		in = in[i+2:]
 		if n < minPairs {
 			out = append(out, words[n]...)
 		} else {
-			out, in = hex.AppendEncode(out, []byte(in[:n])), in[n:]
+			out = hex.AppendEncode(out, []byte(in[:n]))
+			in = in[n:]
 		}
 	}
 }

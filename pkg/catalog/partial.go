@@ -62,7 +62,8 @@ func (s *Snapshot) KeptUnder(p *catalogv1.Partial) *Newest {
 // full one if this group may lack records of the scope.
 func (v View) Partial(p *catalogv1.Partial) View {
 	if v.exact && p != nil {
-		v.partial, v.hash = p, partialHash(v.hash, p)
+		v.partial = p
+		v.hash = partialHash(v.hash, p)
 	}
 	return v
 }
@@ -143,7 +144,8 @@ func (s *Snapshot) neededBy(
 	if len(records) == 0 {
 		return nil
 	}
-	out, placed := map[string]bool{}, []string(nil)
+	out := map[string]bool{}
+	placed := []string(nil)
 	if selects := read(p.Tags, records[0].Repository); selects != nil || p.Keep > 0 {
 		out, placed = s.KeptUnder(p).leftOut(records, selects)
 	}

@@ -35,7 +35,10 @@ func (m *Machine) found(f *catalogv1.Found) *Refusal {
 	if err := validateEpoch(f.GetEpoch()); err != nil {
 		return err
 	}
-	m.founded, m.accepted, m.demand, m.freezesAbove = true, "", nil, nil
+	m.founded = true
+	m.accepted = ""
+	m.demand = nil
+	m.freezesAbove = nil
 	m.moveTo(&catalogv1.Position{Epoch: f.Epoch, Sum: firstSum(f.Epoch)})
 	return nil
 }
@@ -117,7 +120,8 @@ func (m *Machine) publish(p *catalogv1.Publish, actor string) ([]Ref, *Refusal) 
 		e.endPurges(held, p)
 	}
 	if same := held != nil && servedDigest(held, p.Group) == p.Target.Digest; !unchanged && (!same || len(resolved) == 0) {
-		rec.Origin, rec.Traceparent = p.Origin, p.Traceparent
+		rec.Origin = p.Origin
+		rec.Traceparent = p.Traceparent
 	}
 	if err := tooManyReferrers(ref, rec); err != nil {
 		return nil, err
@@ -184,7 +188,8 @@ func (e *edit) push(held *catalogv1.Record, p *catalogv1.Publish) *Refusal {
 			Deleted: true}
 		e.records[ref] = rec
 	}
-	rec.PushedAt, rec.Lifecycle = proto.CloneOf(p.PushedAt), nil
+	rec.PushedAt = proto.CloneOf(p.PushedAt)
+	rec.Lifecycle = nil
 	e.order(rec, cmp.Or(p.OrderedAt, p.PushedAt, e.now()))
 	if e.m.level >= feature.Lifecycle && PinnedDigest(ref.Tag) != "" {
 		// An older group counts a pin for subscribe.keep. As the oldest tag, it displaces no release there.
@@ -193,8 +198,10 @@ func (e *edit) push(held *catalogv1.Record, p *catalogv1.Publish) *Refusal {
 	if !staged {
 		e.decideNow(ref, p.Target.Digest)
 		e.settleAll(rec)
-		rec.Target, rec.Referrers = proto.CloneOf(p.Target), unite(nil, p.Referrers)
-		rec.Releases, rec.Deleted = nil, false
+		rec.Target = proto.CloneOf(p.Target)
+		rec.Referrers = unite(nil, p.Referrers)
+		rec.Releases = nil
+		rec.Deleted = false
 		return nil
 	}
 	// It replaces an earlier push, and comes on top of what was promoted, which can still be rolled back.
@@ -258,10 +265,12 @@ func (e *edit) delete(rec *catalogv1.Record) {
 	for _, rel := range rec.Releases {
 		if rec.Deleted && rel.Target != nil {
 			// The last of them, so that undoing this restores something that a group had.
-			rec.Target, rec.Referrers = rel.Target, rel.Referrers
+			rec.Target = rel.Target
+			rec.Referrers = rel.Referrers
 		}
 	}
-	rec.Releases, rec.Deleted = nil, true
+	rec.Releases = nil
+	rec.Deleted = true
 	setExpiry(rec, nil) // sites that have the image remove it
 }
 

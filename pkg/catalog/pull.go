@@ -24,6 +24,7 @@ func (m *Machine) setPullAccess(set *catalogv1.SetPullAccess, actor string) *Ref
 		return refuse(ErrUnchanged, "these pull accounts already apply")
 	}
 	return m.changeAccess(actor, func(a *catalogv1.Access) {
-		a.Pull, a.PullHashes = bytes.Clone(set.GetPull()), slices.Clone(set.GetHashes())
+		a.Pull = bytes.Clone(set.GetPull())
+		a.PullHashes = slices.Clone(set.GetHashes())
 	})
 }

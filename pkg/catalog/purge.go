@@ -111,10 +111,12 @@ func (e *edit) purge(rec *catalogv1.Record) []Target {
 		}
 		pin := e.record(ref)
 		e.touched[ref] = true // the image may have been pushed again since an earlier purge
-		pin.Target, pin.Referrers = image.Descriptor, image.Referrers
+		pin.Target = image.Descriptor
+		pin.Referrers = image.Referrers
 		pin.Lifecycle = &catalogv1.Lifecycle{Purged: []string{digest}}
 	}
-	rec.Origin, rec.Traceparent = "", ""
+	rec.Origin = ""
+	rec.Traceparent = ""
 	rec.Lifecycle = &catalogv1.Lifecycle{Purged: sortedOnce(digests)}
 	return images
 }

@@ -26,7 +26,8 @@ type wholeRecord struct {
 
 func newRecordSet() recordSet {
 	byRevision := func(a, b packed) bool {
-		x, y := a.revision(), b.revision()
+		x := a.revision()
+		y := b.revision()
 		return x < y || x == y && a.key() < b.key()
 	}
 	return recordSet{

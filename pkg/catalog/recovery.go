@@ -47,8 +47,11 @@ func (m *Machine) restoreAccess(r *catalogv1.RestoreAccess, actor string) *Refus
 		return refuse(ErrConflict, "the settings have changed since they were read")
 	}
 	next := proto.CloneOf(r.Access)
-	next.People, next.Budgets, next.Authority = m.access.GetPeople(), m.access.GetBudgets(), m.access.GetAuthority()
-	next.Version, next.Epoch = m.access.GetVersion()+1, m.position.GetEpoch()
+	next.People = m.access.GetPeople()
+	next.Budgets = m.access.GetBudgets()
+	next.Authority = m.access.GetAuthority()
+	next.Version = m.access.GetVersion() + 1
+	next.Epoch = m.position.GetEpoch()
 	next.ChangedBy, next.ChangedAt, next.Signature = actor, m.now(), nil
 	if err := validateAccess(next); err != nil {
 		return err
@@ -92,8 +95,10 @@ func (m *Machine) takeBack(t *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	if err := validateRecord(t.Record); err != nil {
 		return nil, err
 	}
-	rec, ref := proto.CloneOf(t.Record), RefOf(t.Record)
-	rec.Origin, rec.Signature = "", nil // no registry here may take it for its own push
+	rec := proto.CloneOf(t.Record)
+	ref := RefOf(t.Record)
+	rec.Origin = ""
+	rec.Signature = nil // no registry here may take it for its own push
 	// Purges return before all other records. So an image looks purged until the tags that have kept it are back. Only the
 	// leader can tell those from outdated records, so it decides that.
 	if m.level < feature.RecoverKeptImages {
@@ -116,7 +121,9 @@ func (m *Machine) takeBack(t *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	if err := validateRecord(rec); err != nil {
 		return nil, err
 	}
-	e.records[ref], e.touched[ref], e.lost = rec, true, t.Record.History
+	e.records[ref] = rec
+	e.touched[ref] = true
+	e.lost = t.Record.History
 	e.decide(ref, proto.CloneOf(t.Decided))
 	return e.commit(ref), nil
 }
@@ -127,13 +134,15 @@ func (e *edit) addCandidates(held, from *catalogv1.Record, chosen *catalogv1.Dec
 	rec := e.record(ref)
 	if rec == nil {
 		rec = copyRecord(from)
-		rec.Deleted, rec.Releases = true, nil
+		rec.Deleted = true
+		rec.Releases = nil
 	}
 	e.abortRollouts(rec)
 	e.settleAll(rec)
 	expireOnlyBase(held, rec)
 	rec.Releases = slices.DeleteFunc(rec.Releases, func(l *layer) bool { return l.Rollout == "" || recovery.IsCandidate(l) })
-	rec.Releases, rec.Origin = append(rec.Releases, from.Releases...), ""
+	rec.Releases = append(rec.Releases, from.Releases...)
+	rec.Origin = ""
 	if err := validateRecord(rec); err != nil {
 		return nil, err
 	}
@@ -145,7 +154,9 @@ func (e *edit) addCandidates(held, from *catalogv1.Record, chosen *catalogv1.Dec
 			e.decide(ref, &catalogv1.Decision{Digest: digest, Epoch: chosen.Epoch, Revision: chosen.Revision})
 		}
 	}
-	e.records[ref], e.touched[ref], e.lost = rec, true, from.History
+	e.records[ref] = rec
+	e.touched[ref] = true
+	e.lost = from.History
 	return e.commit(ref), nil
 }
 
@@ -177,7 +188,8 @@ func withRolloutsOf(restored, later *catalogv1.Record) *catalogv1.Record {
 		}
 	}
 	restored.Releases = append(restored.Releases, later.Releases...)
-	restored.Origin, restored.PushedAt = "", later.PushedAt
+	restored.Origin = ""
+	restored.PushedAt = later.PushedAt
 	return restored
 }
 

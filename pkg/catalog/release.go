@@ -36,7 +36,8 @@ func Project(rec *catalogv1.Record, group string) *catalogv1.Record {
 		out.Traceparent = r.Traceparent
 		out.Deleted = r.Target == nil
 		if !out.Deleted {
-			out.Target, out.Referrers = r.Target, r.Referrers
+			out.Target = r.Target
+			out.Referrers = r.Referrers
 		}
 	} else if ExpiredBase(rec) != "" {
 		setExpiry(out, rec.PublishedAt)

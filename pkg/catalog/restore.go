@@ -33,9 +33,17 @@ func (m *Machine) restoreCatalog(r *catalogv1.RestoreCatalog) ([]Ref, *Refusal) 
 		m.deletions.Clear()
 		m.recent = nil
 		m.rollouts.Clear()
-		m.position, m.ancestors, m.founded, m.restoring = &catalogv1.Position{}, nil, false, r.Id
-		m.accepted, m.demand, m.freezesAbove, m.tokens, m.released = "", nil, nil, nil, nil
-		m.undone, m.recovery = nil, nil
+		m.position = &catalogv1.Position{}
+		m.ancestors = nil
+		m.founded = false
+		m.restoring = r.Id
+		m.accepted = ""
+		m.demand = nil
+		m.freezesAbove = nil
+		m.tokens = nil
+		m.released = nil
+		m.undone = nil
+		m.recovery = nil
 	}
 	for _, rec := range r.Records {
 		if held, ok := m.get(RefOf(rec)); ok && held.Revision >= rec.Revision {
@@ -60,7 +68,9 @@ func (m *Machine) restoreCatalog(r *catalogv1.RestoreCatalog) ([]Ref, *Refusal) 
 	for i, a := range r.Ancestors {
 		m.ancestors[i] = proto.CloneOf(a)
 	}
-	m.founded, m.restoring, m.pruned = true, "", min(r.Pruned, saved.Revision)
+	m.founded = true
+	m.restoring = ""
+	m.pruned = min(r.Pruned, saved.Revision)
 	if m.level >= feature.Lifecycle {
 		m.prunedEarly = min(r.PrunedEarly, m.pruned)
 	}
@@ -106,7 +116,8 @@ func (m *Machine) haltRollouts() {
 		}):
 			e.end(a.r, RolloutAborted,
 				storedtext.New("restored-without-records", "headquarters' catalog was restored without the records of this rollout"))
-			a.r.Settled, kind = true, catalogv1.RolloutStep_KIND_ABORTED
+			a.r.Settled = true
+			kind = catalogv1.RolloutStep_KIND_ABORTED
 		case r.Phase != RolloutPaused:
 			a.pause(reason)
 		default:
@@ -143,7 +154,8 @@ func (m *Machine) validateRestore(r *catalogv1.RestoreCatalog) *Refusal {
 		ref := RefOf(rec)
 		other, twice := refs[rec.Revision]
 		if held := m.at(rec.Revision); held != nil && !r.Begin && !twice {
-			other, twice = RefOf(held), true
+			other = RefOf(held)
+			twice = true
 		}
 		if twice && other != ref {
 			return refuse(ErrInvalid, "revision %d belongs to both %s and %s: this is not a catalog of "+

@@ -58,21 +58,27 @@ func (v View) Resync(id string, child *catalogv1.Position) *Resync {
 func (v View) resyncFor(id string, at *catalogv1.Position, c Child) *Resync {
 	r := &Resync{ID: id, at: &catalogv1.Position{Epoch: v.snap.position.Epoch, Scope: v.hash},
 		pruned: v.snap.pruned}
-	follows, h := v.snap.relationTo(at) == RelationFollows, c.Holding
+	follows := v.snap.relationTo(at) == RelationFollows
+	h := c.Holding
 	difference := follows && v.exact && h.GetDemand() != nil && v.snap.pruned <= h.Revision && h.Revision <= at.GetRevision()
 	// To name what a child has and needs may take fewer records than the changes since its position.
 	few := v.partial != nil && c.Refs != nil
 	switch {
 	case difference && !(few && v.snap.position.Revision-h.Revision > uint64(2*c.Refs.len()+shortBacklog)):
-		r.at.Revision, r.at.Sum = h.Revision, h.Sum
+		r.at.Revision = h.Revision
+		r.at.Sum = h.Sum
 	case few:
-		r.at, c.Holding = v.Position(), nil
+		r.at = v.Position()
+		c.Holding = nil
 	case follows:
-		r.at.Revision, r.at.Sum, c.Holding = at.GetRevision(), at.GetSum(), nil
+		r.at.Revision = at.GetRevision()
+		r.at.Sum = at.GetSum()
+		c.Holding = nil
 	default:
 		c.Holding = nil
 	}
-	r.from, r.since = r.at.Revision, r.at.Revision
+	r.from = r.at.Revision
+	r.since = r.at.Revision
 	r.lack = newLack(v, c, r.since, v.snap.position.Revision)
 	return r
 }
@@ -105,8 +111,10 @@ func (r *Resync) Continues(v View) bool {
 // first always does.
 func (r *Resync) Next(v View, fits func(*catalogv1.Record) bool) ResyncPart {
 	records, at := v.fill(r.at.GetRevision(), fits)
-	r.at, r.pruned = at, v.snap.pruned
-	newest, current := len(records) > 0, at.Revision == v.snap.position.Revision
+	r.at = at
+	r.pruned = v.snap.pruned
+	newest := len(records) > 0
+	current := at.Revision == v.snap.position.Revision
 	known := r.lack.read(v, r.from)
 	if known && !newest {
 		records = r.lack.take(v, fits)
@@ -162,13 +170,16 @@ func (v View) holding(at *catalogv1.Position) *catalogv1.Holding {
 
 // beginResync stores what was complete before the first import of a resync changes it.
 func (m *Machine) beginResync(im *catalogv1.Import) {
-	m.wasComplete, m.difference = m.level >= feature.Lifecycle && m.holds(), im.Difference
+	m.wasComplete = m.level >= feature.Lifecycle && m.holds()
+	m.difference = im.Difference
 	if m.resync == "" && m.complete() && m.partial == nil {
 		m.served = &catalogv1.Served{Position: m.position, Demand: m.demand}
 	}
 	// A new resync replaces an unfinished one. What the old one named says nothing about this parent. Records
 	// that it brought stay until the end of this one, since they are not older than those that it may name.
-	m.resync, m.resyncSeen, m.progress = im.Resync, newSeen(), nil
+	m.resync = im.Resync
+	m.resyncSeen = newSeen()
+	m.progress = nil
 	m.served = narrowed(m.served, im.Demand)
 }
 
@@ -230,8 +241,11 @@ func (s *Snapshot) Served() *Snapshot {
 		return s
 	}
 	c := *s
-	c.position, c.demand = s.served.Position, s.served.Demand
-	c.resync, c.progress, c.served = "", nil, nil
+	c.position = s.served.Position
+	c.demand = s.served.Demand
+	c.resync = ""
+	c.progress = nil
+	c.served = nil
 	return &c
 }
 
@@ -256,7 +270,9 @@ func (m *Machine) restoreResync(h *catalogv1.SnapshotHeader) error {
 	if h.Resync == "" && h.WasComplete || h.Difference && !h.WasComplete || h.Founded && h.Partial != nil {
 		return corrupt("its header is inconsistent")
 	}
-	m.partial, m.wasComplete, m.difference = h.Partial, h.WasComplete, h.Difference
+	m.partial = h.Partial
+	m.wasComplete = h.WasComplete
+	m.difference = h.Difference
 	if h.Progress == nil && h.Served == nil {
 		return nil
 	}
@@ -282,6 +298,7 @@ func (m *Machine) restoreResync(h *catalogv1.SnapshotHeader) error {
 			return err
 		}
 	}
-	m.progress, m.served = h.Progress, h.Served
+	m.progress = h.Progress
+	m.served = h.Served
 	return nil
 }

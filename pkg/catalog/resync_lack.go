@@ -127,7 +127,8 @@ func (l *lack) readRepository(v View, repo string) int {
 	if held && proto.Equal(l.Holding.Partial, v.partial) && l.unchanged(v, repo) {
 		return 0
 	}
-	records, has := v.snap.recordsIn(repo), l.has(v, repo)
+	records := v.snap.recordsIn(repo)
+	has := l.has(v, repo)
 	if v.partial != nil {
 		l.oweNeeded(v, records, l.through, has)
 	}
@@ -150,7 +151,8 @@ func deletedAfter(rec *catalogv1.Record, t time.Time) bool {
 func (l *lack) oweNeeded(v View, records []*catalogv1.Record, through uint64, has func(*catalogv1.Record) bool) {
 	for _, rec := range v.snap.needed(v.partial, records) {
 		if rec.Revision <= through && !l.listed[rec.Revision] && !has(rec) {
-			l.owed, l.listed[rec.Revision] = append(l.owed, rec.Revision), true
+			l.owed = append(l.owed, rec.Revision)
+			l.listed[rec.Revision] = true
 		}
 	}
 }

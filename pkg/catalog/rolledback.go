@@ -195,9 +195,14 @@ func Fixes(items []*catalogv1.RolloutItem, back *catalogv1.Rollout) bool {
 func (s *Snapshot) CheckStart(start *catalogv1.StartRollout, actor string) error {
 	// A machine with what a start may change, and the rest as it is.
 	m := New()
-	records, rollouts, deletions := m.records, m.rollouts, m.deletions
-	m.state, m.level = s.state, s.groupLevel
-	m.records, m.rollouts, m.deletions = records, rollouts, deletions
+	records := m.records
+	rollouts := m.rollouts
+	deletions := m.deletions
+	m.state = s.state
+	m.level = s.groupLevel
+	m.records = records
+	m.rollouts = rollouts
+	m.deletions = deletions
 	add := func(it *catalogv1.RolloutItem) {
 		if rec, ok := s.get(itemRef(it)); ok {
 			m.put(rec)

@@ -96,7 +96,8 @@ func (a *walk) next() bool {
 	if a.failEarlierWave() {
 		return true
 	}
-	w, plan := a.r.Waves[a.r.Wave], a.r.Plan.Waves[a.r.Wave]
+	w := a.r.Waves[a.r.Wave]
+	plan := a.r.Plan.Waves[a.r.Wave]
 	var moved bool
 	switch {
 	case w.Opened == nil:
@@ -143,12 +144,14 @@ func (a *walk) run(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 	if reason, over := a.failures(a.r.Wave); over {
 		return a.fail(a.r.Wave, plan.OnFailure, reason)
 	}
-	moved, waiting := false, 0
+	moved := false
+	waiting := 0
 	if a.awaitCanaries() {
 		waiting++
 	}
 	may := plan.Window == nil || a.inWindow()
-	measured, measure := a.measured(w, plan), a.measuring(w, plan)
+	measured := a.measured(w, plan)
+	measure := a.measuring(w, plan)
 	under := a.underWay()
 	for g := range a.groupsOf(a.r.Wave) {
 		switch g.Phase {
@@ -159,7 +162,8 @@ func (a *walk) run(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 		default:
 			continue
 		}
-		away, first := a.isAway(g), a.behind[g.Group]
+		away := a.isAway(g)
+		first := a.behind[g.Group]
 		if first != "" {
 			g.Waited = nil // its deadline begins when the other rollout has reached it
 		}
@@ -441,9 +445,11 @@ func (a *walk) addToRelease(g *catalogv1.RolloutGroup) {
 	if g.Attempts == 0 && a.m.level >= feature.Workloads {
 		g.ReleasedRevision = a.m.position.Revision + 1
 	}
-	g.Soaked, g.SoakRestarts = nil, 0
+	g.Soaked = nil
+	g.SoakRestarts = 0
 	g.Attempts++
-	g.Released, g.Moved = a.now(), a.r.Version
+	g.Released = a.now()
+	g.Moved = a.r.Version
 	a.decideAgain(a.r)
 	a.warnLeftOut(g)
 }

@@ -114,7 +114,9 @@ func LeftBehind(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 // startRollback changes a rollout's direction. summary is the reason of the new phase. by and reason say who
 // decided it, and why.
 func (e *edit) startRollback(r *catalogv1.Rollout, summary *storedtext.Text, by, reason string) {
-	r.Phase, r.ResumePhase, r.Ended = RolloutRollingBack, "", nil
+	r.Phase = RolloutRollingBack
+	r.ResumePhase = ""
+	r.Ended = nil
 	r.Reason, r.Why = e.store(summary, maxText)
 	e.rules.setUndone(r, &catalogv1.Undone{By: by, At: e.now(), Reason: clip(reason, maxText)})
 	e.close(r, summary)
@@ -126,7 +128,8 @@ func (current) setUndone(r *catalogv1.Rollout, u *catalogv1.Undone) { r.Undone =
 // rollBackGroups takes the release from all groups at once, so that a group that does not answer holds up no other.
 // The rollback ends when each group has returned or missed its deadline.
 func (current) rollBackGroups(a *walk) bool {
-	moved, waiting := false, false
+	moved := false
+	waiting := false
 	for wave, plan := range a.r.Plan.Waves {
 		moved = a.failOverdueRollbacks(uint32(wave), plan) || moved
 	}

@@ -102,7 +102,10 @@ func (a *walk) passWithoutBaseline(gate *catalogv1.Gate, g *catalogv1.RolloutGat
 		return
 	}
 	if b := Baseline(a.r, check.Url); b.GetSkipped() != "" {
-		g.Result, g.By, g.Skipped, g.Detail = GatePassed, b.By, b.Skipped, "there is no baseline"
+		g.Result = GatePassed
+		g.By = b.By
+		g.Skipped = b.Skipped
+		g.Detail = "there is no baseline"
 		a.step(a.r, fanout, catalogv1.RolloutStep_KIND_CHECKED,
 			storedtext.New("check-skipped", "check %s skipped: there is no baseline", check.Url))
 	}

@@ -77,7 +77,8 @@ func (a *walk) await(absent []*catalogv1.RolloutGroup) {
 		g.Awaited = false
 	}
 	if len(absent) == 0 {
-		a.r.Reason, a.r.Why = "", nil
+		a.r.Reason = ""
+		a.r.Why = nil
 		return
 	}
 	for _, g := range absent {

@@ -26,7 +26,8 @@ func (a *walk) steerContinue(s *catalogv1.SteerRollout, actor string) *Refusal {
 	case int(r.Wave) >= len(r.Waves):
 		return refuse(ErrInvalid, "rollout %s waits for nothing: it is %s", r.Id, r.Phase)
 	}
-	w, plan := r.Waves[r.Wave], r.Plan.Waves[r.Wave]
+	w := r.Waves[r.Wave]
+	plan := r.Plan.Waves[r.Wave]
 	switch s.Past {
 	case PastCheck:
 		g := openCheck(w, plan)

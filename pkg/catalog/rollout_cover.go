@@ -146,7 +146,8 @@ func (e *edit) takeFrom(r *catalogv1.Rollout, s *catalogv1.StartRollout, actor s
 // behind returns the groups in which a rollout must wait, each with the ID of the rollout that it waits for. A
 // rollout that covers a ref goes first, or the group would get the image that is being replaced.
 func (e *edit) behind(r *catalogv1.Rollout) map[string]string {
-	out, seen := map[string]string{}, map[string]bool{}
+	out := map[string]string{}
+	seen := map[string]bool{}
 	for _, it := range r.Items {
 		if top := e.readRollout(it.SupersededBy); top != nil && e.m.mayReturn(it) && !seen[top.Id] {
 			seen[top.Id] = true
@@ -223,7 +224,8 @@ func (e *edit) eachBelow(covered map[string][]string, do func(below *walk, refs 
 // afterEnd updates the rollouts below one that has ended. They get their refs back if it released nothing. If it
 // has just failed or was aborted, running ones pause, or they would spread the images that it should have replaced.
 func (e *edit) afterEnd(top *catalogv1.Rollout, covered map[string][]string) {
-	nothing, failed := releasedNothing(top), top.Phase != RolloutSucceeded && !Ended(e.m.rollout(top.Id))
+	nothing := releasedNothing(top)
+	failed := top.Phase != RolloutSucceeded && !Ended(e.m.rollout(top.Id))
 	if !nothing && !failed {
 		return
 	}

@@ -126,7 +126,8 @@ func (e *edit) commit(first Ref) []Ref {
 		}
 		if ref != first {
 			// The rollout changed it: no registry pushed it, and none may take it for its own push.
-			rec.Traceparent, rec.Origin = "", ""
+			rec.Traceparent = ""
+			rec.Origin = ""
 		}
 		if !Tombstone(rec) {
 			rec.RemovalTraceparent = ""
@@ -138,7 +139,8 @@ func (e *edit) commit(first Ref) []Ref {
 		e.raiseForRollout(rec)
 		e.dateImages(held, rec, rolledBack[ref])
 		rec.Revision = e.m.position.Revision + 1
-		rec.PublishedAt, rec.PublishedBy = e.m.now(), e.by
+		rec.PublishedAt = e.m.now()
+		rec.PublishedBy = e.by
 		rec.History = nextHistory(held, rec, lost)
 		rec.MaxFreeze = e.m.maxFreeze(ref.Repository)
 		if len(rec.Releases) == 0 {
@@ -260,7 +262,8 @@ func (e *edit) warn(r *catalogv1.Rollout, text *storedtext.Text) {
 // addStep adds a step that has more fields than step sets. The text is only for people. It is still part of the
 // replicated state, so another wording is a changed rule: see package feature.
 func (e *edit) addStep(r *catalogv1.Rollout, s *catalogv1.RolloutStep) {
-	s.At, s.Reason = e.now(), clip(s.Reason, maxText)
+	s.At = e.now()
+	s.Reason = clip(s.Reason, maxText)
 	s.Text, s.What = e.store(s.What, maxText)
 	e.rules.addStep(r, s)
 }

@@ -138,7 +138,8 @@ func (s *state) changedNothing(r *catalogv1.Rollout) string {
 // onlyFrom reports whether groups still show a ref that r's item i created, and no other rollout has that image.
 // Otherwise another product may need the ref.
 func (s *state) onlyFrom(r *catalogv1.Rollout, i int) bool {
-	ref, digest := itemRef(r.Items[i]), r.Items[i].Target.GetDigest()
+	ref := itemRef(r.Items[i])
+	digest := r.Items[i].Target.GetDigest()
 	rec, _ := s.get(ref)
 	if !slices.ContainsFunc(r.Groups, func(g *catalogv1.RolloutGroup) bool {
 		return g.Before[i] == "" && servedDigest(rec, g.Group) == digest

@@ -69,7 +69,8 @@ func lastAnswers(list []*catalogv1.GateAnswer) []*catalogv1.GateAnswer {
 
 // conditionReason describes why a check with conditions failed.
 func conditionReason(c *catalogv1.Check, g *catalogv1.RolloutGate) *storedtext.Text {
-	detail, timeout := storedtext.Quote(g.Detail), c.Timeout.AsDuration()
+	detail := storedtext.Quote(g.Detail)
+	timeout := c.Timeout.AsDuration()
 	if g.Bad > c.FailureLimit {
 		return storedtext.New("check-failed", "check %s failed: %s", c.Url, detail)
 	}

@@ -26,7 +26,8 @@ func (current) takeIn(e *edit, r *catalogv1.Rollout, joined []*catalogv1.JoinedG
 		if !TakesIn(r) || int(j.GetWave()) >= len(r.Waves) || validateGroupPath(j.GetGroup()) != nil || !hasSpace(r, j) {
 			continue
 		}
-		w, before := r.Plan.Waves[j.Wave], 0
+		w := r.Plan.Waves[j.Wave]
+		before := 0
 		for _, earlier := range r.Plan.Waves[:j.Wave] {
 			before += len(earlier.Groups)
 		}

@@ -161,7 +161,8 @@ func (e *edit) addWaveTime(r *catalogv1.Rollout, o *catalogv1.ObserveRollout) {
 		return
 	}
 	elapsed := o.Elapsed.AsDuration()
-	w, plan := r.Waves[r.Wave], r.Plan.Waves[r.Wave]
+	w := r.Waves[r.Wave]
+	plan := r.Plan.Waves[r.Wave]
 	switch w.Phase {
 	case WaveSoaking:
 		if !running.SoakIsStopped(r) {

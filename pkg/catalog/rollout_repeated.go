@@ -12,7 +12,8 @@ import (
 // repeats reports whether a rollout repeats an earlier one. It has the same images and all of its groups, and
 // either the earlier one missed a group, or the later one brings nothing new.
 func repeats(r, earlier *catalogv1.Rollout) bool {
-	images, theirs := slices.Concat(r.Items, r.Unchanged), slices.Concat(earlier.Items, earlier.Unchanged)
+	images := slices.Concat(r.Items, r.Unchanged)
+	theirs := slices.Concat(earlier.Items, earlier.Unchanged)
 	if len(images) != len(theirs) ||
 		slices.ContainsFunc(theirs, func(it *catalogv1.RolloutItem) bool { return !hasImage(images, it) }) ||
 		slices.ContainsFunc(earlier.Groups, func(g *catalogv1.RolloutGroup) bool { return !hasGroup(r, g.Group) }) {
@@ -40,7 +41,8 @@ func (s *state) repeated(r *catalogv1.Rollout) (out []*catalogv1.Rollout) {
 		s.rollouts.Scan(func(x *catalogv1.Rollout) bool {
 			if !release[x.Id] && Ended(x) && !x.Settled && slices.ContainsFunc(x.Items, inRelease) &&
 				!slices.ContainsFunc(x.Items, elsewhere) && repeats(r, x) {
-				release[x.Id], found = true, true
+				release[x.Id] = true
+				found = true
 				out = append(out, x)
 			}
 			return true
@@ -67,7 +69,8 @@ func anyRepetition(
 				if match(by) {
 					return true
 				}
-				seen[by.Id], todo = true, append(todo, by)
+				seen[by.Id] = true
+				todo = append(todo, by)
 			}
 		}
 	}

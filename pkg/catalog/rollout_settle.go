@@ -203,14 +203,16 @@ func (e *edit) fold(rec *catalogv1.Record, r *catalogv1.Rollout) {
 			own.Groups = nil
 		} else if left := e.leftOut(rec, r, i, stale); len(left.Groups) > 0 {
 			rec.Releases = slices.Insert(rec.Releases, stale, left)
-			free, i = free+1, i+1
+			free++
+			i++
 		}
 		e.notePromotionForAll(rec)
 		rebase(rec, own)
 	}
 	for _, l := range rec.Releases[free:i] { // layers with the same image become one
 		if sameTarget(l.Target, own.Target) && len(own.Groups) > 0 {
-			own.Groups, own.Referrers = merge(own.Groups, l.Groups), unite(own.Referrers, l.Referrers)
+			own.Groups = merge(own.Groups, l.Groups)
+			own.Referrers = unite(own.Referrers, l.Referrers)
 			l.Groups = nil
 		}
 	}
@@ -228,7 +230,8 @@ func (current) canLeaveOut(rec *catalogv1.Record, l *layer) bool {
 func (e *edit) leftOut(rec *catalogv1.Record, r *catalogv1.Rollout, i, stale int) *layer {
 	left := &layer{Rollout: r.Id, Traceparent: rec.Traceparent}
 	if !rec.Deleted {
-		left.Target, left.Referrers = rec.Target, rec.Referrers
+		left.Target = rec.Target
+		left.Referrers = rec.Referrers
 	}
 	stay := slices.Clone(rec.Releases[:stale])
 	for _, l := range rec.Releases[stale : i+1] {
@@ -253,7 +256,9 @@ func rebase(rec *catalogv1.Record, l *layer) {
 	case !rec.Deleted && sameTarget(rec.Target, l.Target):
 		rec.Referrers = unite(rec.Referrers, l.Referrers)
 	default:
-		rec.Target, rec.Referrers, rec.Deleted = l.Target, l.Referrers, false
+		rec.Target = l.Target
+		rec.Referrers = l.Referrers
+		rec.Deleted = false
 	}
 }
 

@@ -37,11 +37,13 @@ func (current) users(s *state, r *catalogv1.Rollout, repeated []*catalogv1.Rollo
 			since = at
 		}
 	}
-	out, aliases := map[int][]*catalogv1.Rollout{}, true
+	out := map[int][]*catalogv1.Rollout{}
+	aliases := true
 	for i, it := range r.GetItems() {
 		s.rollouts.Scan(func(x *catalogv1.Rollout) bool {
 			if x.Id != r.Id && !x.Started.AsTime().Before(since) && uses(x, r, it) {
-				out[i], aliases = append(out[i], x), aliases && len(x.Items) == 0
+				out[i] = append(out[i], x)
+				aliases = aliases && len(x.Items) == 0
 			}
 			return true
 		})
@@ -98,7 +100,9 @@ func (e *edit) share(r *catalogv1.Rollout, repeated []*catalogv1.Rollout) {
 func (e *edit) insertLayers(
 	r *catalogv1.Rollout, it *catalogv1.RolloutItem, reach []string, users []*catalogv1.Rollout,
 ) (keepers []*catalogv1.Rollout) {
-	rec, own, below := e.record(itemRef(it)), e.layerOf(r, it), e.below(r, it)
+	rec := e.record(itemRef(it))
+	own := e.layerOf(r, it)
+	below := e.below(r, it)
 	var settled *layer // all settled users have one layer together, since a record has no room for one each
 	for _, x := range users {
 		var groups []string

@@ -88,7 +88,8 @@ func (current) start(e *edit, s *catalogv1.StartRollout, actor string) *Refusal 
 	}
 	for _, it := range r.Items { // only the machine sets these
 		e.cover(it, "")
-		it.Replaced, it.Shared = false, false
+		it.Replaced = false
+		it.Shared = false
 	}
 	for i, it := range r.Items {
 		e.settleBelow(e.record(itemRef(it)), r)
@@ -157,7 +158,8 @@ func (e *edit) endUnchanged(r *catalogv1.Rollout) {
 	for _, g := range r.Groups {
 		e.set(g, GroupSucceeded, nil)
 	}
-	r.Wave, r.Settled = uint32(len(r.Waves)), true
+	r.Wave = uint32(len(r.Waves))
+	r.Settled = true
 	e.end(r, RolloutSucceeded, unchangedReason)
 	e.step(r, fanout, catalogv1.RolloutStep_KIND_SUCCEEDED, storedtext.State(RolloutSucceeded))
 }

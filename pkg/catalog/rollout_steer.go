@@ -115,7 +115,10 @@ func (a *walk) steerResume() *Refusal {
 		return refuse(ErrUnchanged, "rollout %s is not paused: it is %s", r.Id, r.Phase)
 	}
 	back := r.ResumePhase == RolloutRollingBack
-	r.Phase, r.ResumePhase, r.Reason, r.Why = r.ResumePhase, "", "", nil
+	r.Phase = r.ResumePhase
+	r.ResumePhase = ""
+	r.Reason = ""
+	r.Why = nil
 	if !back {
 		a.uncover(r)
 	}
@@ -123,19 +126,23 @@ func (a *walk) steerResume() *Refusal {
 		return nil
 	}
 	w := r.Waves[r.Wave]
-	w.Reason, w.Why = "", nil
+	w.Reason = ""
+	w.Why = nil
 	for _, g := range w.Gates {
 		if g.Result == GateFailed {
 			g.Result, g.Waited, g.At = GateWaiting, durationpb.New(0), a.now()
-			g.Good, g.Bad = 0, 0
+			g.Good = 0
+			g.Bad = 0
 			if gateIn(r.Plan.Waves[r.Wave], g).GetApproval() != nil {
-				g.By, g.Detail = "", "" // who rejected it, and why, is in the steps
+				g.By = ""
+				g.Detail = "" // who rejected it, and why, is in the steps
 			}
 		}
 	}
 	for g := range a.groupsOf(r.Wave) {
 		if g.Phase == GroupStaging {
-			g.Since, g.Waited = a.now(), nil
+			g.Since = a.now()
+			g.Waited = nil
 		}
 	}
 	return nil
@@ -150,7 +157,8 @@ func (a *walk) decideApproval(s *catalogv1.SteerRollout, actor string) *Refusal 
 	if r.Phase != RolloutAwaitingApproval {
 		return refuse(ErrInvalid, "rollout %s waits for no approval: it is %s", r.Id, r.Phase)
 	}
-	w, plan := r.Waves[r.Wave], r.Plan.Waves[r.Wave]
+	w := r.Waves[r.Wave]
+	plan := r.Plan.Waves[r.Wave]
 	for _, g := range w.Gates {
 		if g.Result != GateWaiting || gateIn(plan, g).GetApproval() == nil {
 			continue
@@ -193,7 +201,8 @@ func (a *walk) steerGroup(s *catalogv1.SteerRollout) *Refusal {
 			quote(a.r.Waves[g.Wave].Name))
 	}
 	a.set(g, GroupStaging, nil)
-	g.Moved, g.Counted = a.r.Version, false
+	g.Moved = a.r.Version
+	g.Counted = false
 	for _, it := range a.r.Items {
 		if a.record(itemRef(it)) != nil {
 			a.touched[itemRef(it)] = true // a site that failed tries a new revision immediately

@@ -105,7 +105,9 @@ func validatePlan(p *catalogv1.Plan) *Refusal {
 	if err := validateText(p.Name, p.Timezone); err != nil {
 		return err
 	}
-	waves, groups, paths := map[string]bool{}, map[string]string{}, 0
+	waves := map[string]bool{}
+	groups := map[string]string{}
+	paths := 0
 	for _, w := range p.Waves {
 		if w.GetName() == "" || waves[w.Name] {
 			return refuse(ErrInvalid, "wave %s: each needs a name of its own", quote(w.GetName()))

@@ -82,7 +82,10 @@ func (l level0) steer(a *walk, s *catalogv1.SteerRollout, actor string) *Refusal
 		return nil
 	case s.Verb == SteerResume && int(a.r.Wave) < len(a.r.Waves):
 		for _, g := range a.r.Waves[a.r.Wave].Gates {
-			defer func(by, detail string) { g.By, g.Detail = by, detail }(g.By, g.Detail)
+			defer func(by, detail string) {
+				g.By = by
+				g.Detail = detail
+			}(g.By, g.Detail)
 		}
 	}
 	return l.level3.steer(a, s, actor)

@@ -399,10 +399,17 @@ func (m *Machine) restoreHeader(h *catalogv1.SnapshotHeader) error {
 	if err := m.restoreResync(h); err != nil {
 		return err
 	}
-	m.ancestors, m.founded, m.resync = h.Ancestors, h.Founded, h.Resync
-	m.demand, m.pruned, m.accepted, m.replacing, m.restoring = h.Demand, h.Pruned, h.Accepted, h.Replacing,
-		h.Restoring
-	m.groupLevel, m.prunedEarly, m.recovery = h.Level, h.PrunedEarly, h.Recovery
+	m.ancestors = h.Ancestors
+	m.founded = h.Founded
+	m.resync = h.Resync
+	m.demand = h.Demand
+	m.pruned = h.Pruned
+	m.accepted = h.Accepted
+	m.replacing = h.Replacing
+	m.restoring = h.Restoring
+	m.groupLevel = h.Level
+	m.prunedEarly = h.PrunedEarly
+	m.recovery = h.Recovery
 	m.position = p
 	if len(p.Sum) == sumSize {
 		m.moveTo(p)
@@ -440,7 +447,9 @@ func (m *Machine) restoreDelivery(h *catalogv1.SnapshotHeader) error {
 	if err := validateArchived(h.Archived...); err != nil {
 		return corrupt("%v", err)
 	}
-	m.policies, m.freeze, m.freezesAbove = h.Policies, h.Freeze, h.FreezesAbove
+	m.policies = h.Policies
+	m.freeze = h.Freeze
+	m.freezesAbove = h.FreezesAbove
 	if err := validateReleased(h.Released); err != nil {
 		return corrupt("%v", err)
 	}
@@ -448,11 +457,15 @@ func (m *Machine) restoreDelivery(h *catalogv1.SnapshotHeader) error {
 		return corrupt("%v", err)
 	}
 	m.putAccess(h.Access)
-	m.tokens, m.plans, m.archived, m.released = h.Tokens, h.Plans, h.Archived, h.Released
+	m.tokens = h.Tokens
+	m.plans = h.Plans
+	m.archived = h.Archived
+	m.released = h.Released
 	if err := validateRateOverride(h.RateOverride); err != nil {
 		return corrupt("%v", err)
 	}
-	m.undone, m.rateOverride = h.Undone, h.RateOverride
+	m.undone = h.Undone
+	m.rateOverride = h.RateOverride
 	return nil
 }
 

@@ -12,9 +12,11 @@ const maxUndone = 1000
 // keepUndone remembers the images of a rollout that was rolled back or refused by a gate. After a success, it forgets
 // the images that were outdone. It is called for each rollout that is archived or dropped, oldest first.
 func (m *Machine) keepUndone(r *catalogv1.Rollout) {
-	u, wave := UndoneOf(r), ""
+	u := UndoneOf(r)
+	wave := ""
 	if w := RefusedBy(r); u == nil && w != nil {
-		u, wave = &catalogv1.Undone{By: fanout, At: r.Ended, Reason: w.Reason}, w.Name
+		u = &catalogv1.Undone{By: fanout, At: r.Ended, Reason: w.Reason}
+		wave = w.Name
 	}
 	if u == nil && r.GetPhase() != RolloutSucceeded {
 		return
@@ -58,7 +60,8 @@ func (s *state) undoneImage(
 		}
 		r := &catalogv1.Rollout{Id: x.Rollout, Phase: RolloutRolledBack, Ended: x.Undone.At, Settled: true, Undone: x.Undone}
 		if x.Wave != "" {
-			r.Phase, r.Undone = RolloutFailed, nil
+			r.Phase = RolloutFailed
+			r.Undone = nil
 			r.Waves = []*catalogv1.RolloutWave{{Name: x.Wave, Reason: x.Undone.Reason, Gates: []*catalogv1.RolloutGate{{Result: GateFailed}}}}
 		}
 		if at := s.archivedAt(x.Rollout); at >= 0 {

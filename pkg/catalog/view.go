@@ -69,7 +69,8 @@ func (v View) Demand() *catalogv1.Scope { return v.scope }
 // Newest limits the view to the newest tags of each repository, see [Snapshot.Newest]; 0: all. It describes
 // what a group's own registries have. For what a group receives, see Partial.
 func (v View) Newest(keep uint32) View {
-	v.keep, v.rule = keep, nil
+	v.keep = keep
+	v.rule = nil
 	return v
 }
 
@@ -163,7 +164,8 @@ func (v View) Relation(child *catalogv1.Position) Relation {
 func (v View) Digests() iter.Seq2[string, string] {
 	return func(yield func(repository, digest string) bool) {
 		t := Tally{each: yield}
-		repo, within := "", false
+		repo := ""
+		within := false
 		newest := v.snap.Newest(v.keep).For(v.group).Under(v.rule)
 		for rec := range v.snap.Records() {
 			if t.done {

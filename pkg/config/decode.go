@@ -61,7 +61,10 @@ func decodeProblem(name string, doc *yaml.Node, msg string) error {
 		return fmt.Errorf("%s:%s: unknown key %s; remove it, or check its spelling", name, m[1], path)
 	}
 	if m := wrongType.FindStringSubmatch(msg); m != nil {
-		line, tag, value, into := m[1], m[2], strings.TrimSuffix(m[3], "..."), m[4]
+		line := m[1]
+		tag := m[2]
+		value := strings.TrimSuffix(m[3], "...")
+		into := m[4]
 		path := find(doc, func(path string, _, v *yaml.Node) bool {
 			found := strconv.Itoa(v.Line) == line && v.ShortTag() == tag && strings.HasPrefix(v.Value, value) && holds(path, into)
 			if found && len(v.Value) < 100 {
@@ -113,7 +116,8 @@ func findBelow(prefix string, n *yaml.Node, match func(path string, key, value *
 		}
 	}
 	for i := 0; n.Kind == yaml.MappingNode && i+1 < len(n.Content); i += 2 {
-		key, value := n.Content[i], n.Content[i+1]
+		key := n.Content[i]
+		value := n.Content[i+1]
 		path := prefix + key.Value
 		if match(path, key, value) {
 			return path

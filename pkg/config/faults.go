@@ -113,7 +113,8 @@ func (v *validator) labels(labels map[string]string) {
 	stray := func(r rune) bool { return invisible(r) || strings.ContainsRune("“”„‘’，、", r) }
 	written := valuesOf(v.value("labels"))
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
-		value, problem := labels[key], ""
+		value := labels[key]
+		problem := ""
 		switch m := pairInKey.FindStringSubmatch(key); {
 		case m != nil && value == "":
 			problem = fmt.Sprintf("%q is read as a label without a value; write a colon and a space: {%s: %s}", key, m[1], m[2])

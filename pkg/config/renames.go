@@ -71,7 +71,8 @@ func (c *Config) validateRenames(v *validator) {
 		v.fail(key, "has %d rules; write at most %d", len(list), maxRenames)
 		return
 	}
-	rules, valid := make([]rename.Rule, len(list)), true
+	rules := make([]rename.Rule, len(list))
+	valid := true
 	example := strings.NewReplacer("**", "x", "*", "x")
 	for i, r := range list {
 		rules[i] = rename.Rule(r)

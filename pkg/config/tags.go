@@ -44,7 +44,8 @@ func (t Tags) Filter() *catalogv1.TagFilter {
 // validateTags checks subscribe.tags.
 func (c *Config) validateTags(v *validator) {
 	const key = "subscribe.tags"
-	node, tags := v.value(key), c.Subscribe.Tags
+	node := v.value(key)
+	tags := c.Subscribe.Tags
 	switch size := proto.Size(tags.Filter()); {
 	case node == nil:
 		return

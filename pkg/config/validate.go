@@ -90,7 +90,9 @@ func lineOf(n *yaml.Node, path []string) int {
 		found := false
 		for i := 0; n.Kind == yaml.MappingNode && i+1 < len(n.Content); i += 2 {
 			if n.Content[i].Value == key {
-				line, n, found = n.Content[i].Line, n.Content[i+1], true
+				line = n.Content[i].Line
+				n = n.Content[i+1]
+				found = true
 				break
 			}
 		}
@@ -110,7 +112,8 @@ func hasKey(n *yaml.Node, path ...string) bool {
 		found := false
 		for i := 0; n.Kind == yaml.MappingNode && i+1 < len(n.Content) && !found; i += 2 {
 			if n.Content[i].Value == key {
-				n, found = n.Content[i+1], true
+				n = n.Content[i+1]
+				found = true
 			}
 		}
 		if !found {

@@ -210,7 +210,8 @@ func (c *Client) refusal(req *http.Request, status int, answer []byte) error {
 		Errors []struct{ Code, Message string }
 	}
 	if json.Unmarshal(answer, &known) == nil && len(known.Errors) > 0 {
-		e.Code, e.Message = known.Errors[0].Code, known.Errors[0].Message
+		e.Code = known.Errors[0].Code
+		e.Message = known.Errors[0].Message
 	}
 	return e
 }

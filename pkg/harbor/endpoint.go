@@ -48,6 +48,7 @@ func (r Registry) MayBeAt(address string) bool {
 	if address, err = CleanURL(address); err != nil || own == address {
 		return err == nil
 	}
-	api, registry := ecrAPI.FindStringSubmatch(own), ecrRegistry.FindStringSubmatch(address)
+	api := ecrAPI.FindStringSubmatch(own)
+	registry := ecrRegistry.FindStringSubmatch(address)
 	return api != nil && registry != nil && api[1] == registry[1]
 }

@@ -38,7 +38,8 @@ func (c *Client) CreatePullRobot(ctx context.Context, name, description string, 
 	if _, err := c.call(ctx, http.MethodPost, "/robots", r, &created); err != nil {
 		return nil, err
 	}
-	r.ID, r.Name = created.ID, created.Name
+	r.ID = created.ID
+	r.Name = created.Name
 	return r, nil
 }
 
@@ -73,4 +74,8 @@ func (r *Robot) Pulls() (projects []string, only bool) {
 }
 
 // Enable lets the account log in, without an expiry.
-func (r *Robot) Enable() { r.Disable, r.Duration, r.ExpiresAt = false, forever, forever }
+func (r *Robot) Enable() {
+	r.Disable = false
+	r.Duration = forever
+	r.ExpiresAt = forever
+}

@@ -159,7 +159,8 @@ func (c *Client) CreateRobot(ctx context.Context, name, description string, righ
 func (c *Client) UpdateRobot(ctx context.Context, r *Robot) error {
 	r.Disable = false
 	if r.ExpiresSoon() {
-		r.Duration, r.ExpiresAt = forever, forever
+		r.Duration = forever
+		r.ExpiresAt = forever
 	}
 	return c.StoreRobot(ctx, r)
 }

@@ -193,17 +193,22 @@ func (h *hookPolicy) target(address string) int {
 func (h *hookPolicy) correct(w Webhook) (changed bool) {
 	i := h.target(w.Address)
 	if i < 0 {
-		h.Targets, i, changed = []hookTarget{{Type: "http", Address: w.Address, PayloadFormat: "Default"}}, 0, true
+		h.Targets = []hookTarget{{Type: "http", Address: w.Address, PayloadFormat: "Default"}}
+		i = 0
+		changed = true
 	}
 	if h.Targets[i].AuthHeader != w.Secret {
-		h.Targets[i].AuthHeader, changed = w.Secret, true
+		h.Targets[i].AuthHeader = w.Secret
+		changed = true
 	}
 	if !h.Enabled {
-		h.Enabled, changed = true, true
+		h.Enabled = true
+		changed = true
 	}
 	for _, e := range events {
 		if !slices.Contains(h.EventTypes, e) {
-			h.EventTypes, changed = append(h.EventTypes, e), true
+			h.EventTypes = append(h.EventTypes, e)
+			changed = true
 		}
 	}
 	return changed

@@ -235,7 +235,8 @@ func signedBy(certs, trusted []*x509.Certificate) (out []*x509.Certificate) {
 			signed := slices.ContainsFunc(append(slices.Clone(trusted), out...),
 				func(by *x509.Certificate) bool { return !c.Equal(by) && c.CheckSignatureFrom(by) == nil })
 			if signed {
-				out, found = append(out, c), true
+				out = append(out, c)
+				found = true
 			}
 			return signed
 		})

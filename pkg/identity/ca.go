@@ -178,7 +178,8 @@ func isSelfSigned(c *x509.Certificate) bool { return c.CheckSignatureFrom(c) == 
 
 // loadCA reads an authority. trustDomain may be empty if its certificate names one.
 func loadCA(dir, trustDomain string, now time.Time) (*authority, error) {
-	certPath, keyPath := filepath.Join(dir, CACertFile), filepath.Join(dir, CAKeyFile)
+	certPath := filepath.Join(dir, CACertFile)
+	keyPath := filepath.Join(dir, CAKeyFile)
 	certBytes, err := readPEM("CA", certPath)
 	if err != nil {
 		if errors.Is(err, fs.ErrNotExist) {
@@ -191,7 +192,9 @@ func loadCA(dir, trustDomain string, now time.Time) (*authority, error) {
 	pair, err := tls.X509KeyPair(certBytes, keyBytes)
 	if next, nextErr := readPEM("CA key", filepath.Join(dir, nextKeyFile)); err != nil && nextErr == nil {
 		if later, nextErr := tls.X509KeyPair(certBytes, next); nextErr == nil { // replaceCA was interrupted
-			pair, err, keyErr = later, nil, nil
+			pair = later
+			err = nil
+			keyErr = nil
 		}
 	}
 	switch {
@@ -313,14 +316,16 @@ func signLeaf(ca *authority, c *x509.Certificate, pub crypto.PublicKey, issued, 
 	if c.SerialNumber, err = newSerial(issued); err != nil {
 		return nil, err
 	}
-	c.NotBefore, c.NotAfter = validity.Start(now, notAfter), notAfter
+	c.NotBefore = validity.Start(now, notAfter)
+	c.NotAfter = notAfter
 	if c.NotBefore.Before(ca.cert.NotBefore) {
 		c.NotBefore = ca.cert.NotBefore
 	}
 	if c.NotAfter.After(ca.cert.NotAfter) {
 		c.NotAfter = ca.cert.NotAfter
 	}
-	c.KeyUsage, c.BasicConstraintsValid = x509.KeyUsageDigitalSignature, true
+	c.KeyUsage = x509.KeyUsageDigitalSignature
+	c.BasicConstraintsValid = true
 	return x509.CreateCertificate(rand.Reader, c, ca.cert, pub, ca.key)
 }
 

@@ -56,7 +56,8 @@ func (l *loaded) forRegistry(content []byte) *tls.Certificate {
 	if err != nil {
 		return nil
 	}
-	c, site := certs[0], l.cert.Leaf
+	c := certs[0]
+	site := l.cert.Leaf
 	signed := func(by *x509.Certificate) bool {
 		return site.CheckSignatureFrom(by) == nil && c.CheckSignatureFrom(by) == nil
 	}

@@ -42,7 +42,8 @@ func RotateCA(dir string) error {
 	if err != nil {
 		return fmt.Errorf("rotating CA: %w", err)
 	}
-	tmpl.NotAfter, tmpl.AuthorityKeyId = old.cert.NotAfter, old.cert.SubjectKeyId // both have the same name
+	tmpl.NotAfter = old.cert.NotAfter
+	tmpl.AuthorityKeyId = old.cert.SubjectKeyId // both have the same name
 	signed, err := x509.CreateCertificate(rand.Reader, tmpl, old.cert, next.Public(), old.key)
 	if err != nil {
 		return fmt.Errorf("rotating CA: %w", err)
@@ -66,7 +67,9 @@ func changeTime(dir string) time.Time {
 // replaceCA replaces the certificates and the key of an authority. loadCA finds the new key under its first name, too,
 // so there is an authority at each moment.
 func replaceCA(dir string, certs, key []byte, changed time.Time) error {
-	certFile, keyFile, nextFile := filepath.Join(dir, CACertFile), filepath.Join(dir, CAKeyFile), filepath.Join(dir, nextKeyFile)
+	certFile := filepath.Join(dir, CACertFile)
+	keyFile := filepath.Join(dir, CAKeyFile)
+	nextFile := filepath.Join(dir, nextKeyFile)
 	if _, err := tls.LoadX509KeyPair(certFile, nextFile); err == nil { // this was interrupted before
 		if err := os.Rename(nextFile, keyFile); err != nil {
 			return err

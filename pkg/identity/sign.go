@@ -20,10 +20,12 @@ func (s *Source) Sign(message []byte) (signature []byte, certificates [][]byte, 
 	if !ok {
 		return nil, nil, fmt.Errorf("a key of type %T can't sign", cert.PrivateKey)
 	}
-	digest, hash := message, crypto.Hash(0)
+	digest := message
+	hash := crypto.Hash(0)
 	if _, whole := key.Public().(ed25519.PublicKey); !whole {
 		sum := sha256.Sum256(message)
-		digest, hash = sum[:], crypto.SHA256
+		digest = sum[:]
+		hash = crypto.SHA256
 	}
 	if signature, err = key.Sign(rand.Reader, digest, hash); err != nil {
 		return nil, nil, fmt.Errorf("signing: %w", err)

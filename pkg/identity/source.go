@@ -262,7 +262,8 @@ func (s *Source) reload() (changed bool, err error) {
 		err = fmt.Errorf("loading identity: %s is now of %s, but this process runs as %s; restart it to "+
 			"change that", s.files.Cert, next.id, s.cur.id)
 	}
-	s.seen, s.retry = seen, racy || err != nil
+	s.seen = seen
+	s.retry = racy || err != nil
 	if err != nil {
 		return false, err
 	}
@@ -270,7 +271,8 @@ func (s *Source) reload() (changed bool, err error) {
 		next.registry = next.forRegistry(content)
 	}
 	changed = s.cur == nil || !next.cert.Leaf.Equal(s.cur.cert.Leaf) || !next.bundle.Equal(s.cur.bundle)
-	s.cur, s.lastError = next, ""
+	s.cur = next
+	s.lastError = ""
 	return changed, nil
 }
 

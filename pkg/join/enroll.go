@@ -183,7 +183,8 @@ func withPorts(addrs []string) ([]string, error) {
 	for _, addr := range addrs {
 		host, port, err := net.SplitHostPort(addr)
 		if err != nil {
-			host, port = strings.Trim(addr, "[]"), FabricPort
+			host = strings.Trim(addr, "[]")
+			port = FabricPort
 		}
 		if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 || host == "" || strings.ContainsAny(host, "/[] ") {
 			return nil, fmt.Errorf("%q is not the address of an agent; write HOST:PORT, such as hq-a.example.com:%s", addr, FabricPort)
@@ -222,12 +223,15 @@ func (e *Enrollment) write(file string, key crypto.Signer, res *joinv1.JoinRespo
 				"after all agents of headquarters are upgraded", host)
 		}
 	}
-	s.TrustDomain, s.Members, s.Settings = cert.trustDomain, res.GetMembers(), res.GetSettings()
+	s.TrustDomain = cert.trustDomain
+	s.Members = res.GetMembers()
+	s.Settings = res.GetSettings()
 	s.standby = res.GetStandby()
 	if s.standby && s.Registry.Type == "" {
 		s.Registry.Type = "none"
 	}
-	s.Checks, e.NewMember = res.GetRolloutChecks(), res.GetNewMember()
+	s.Checks = res.GetRolloutChecks()
+	e.NewMember = res.GetNewMember()
 	if s.Group == grouppath.Headquarters(s.Group) {
 		s.Authority = filepath.Join(s.Dir, AuthorityDir) // the agent gets it from another member
 		s.Lifetime = res.GetCertificateLifetime().AsDuration()

@@ -51,7 +51,8 @@ func (s *Site) ReadSettings(file string) error {
 	s.HTTPListen = cmp.Or(s.HTTPListen, known.HTTP.Listen)
 	r := &s.Registry
 	if r.URL == "" && r.Type == "" {
-		r.URL, r.Type = known.Registry.URL, known.Registry.Type
+		r.URL = known.Registry.URL
+		r.Type = known.Registry.Type
 	}
 	r.Username = cmp.Or(r.Username, known.Registry.Username)
 	r.PasswordFile = cmp.Or(r.PasswordFile, known.Registry.PasswordFile)
@@ -95,7 +96,8 @@ func (s *Site) addExtra(node *yaml.Node) error {
 		extra[0].HeadComment = doc.HeadComment
 	}
 	for i := 0; i < len(extra); i += 2 {
-		key, value := extra[i], extra[i+1]
+		key := extra[i]
+		value := extra[i+1]
 		have := lookup(node, key.Value)
 		switch key.Value {
 		case "dataDir": // its path may have become absolute
@@ -131,7 +133,8 @@ func complete(node, from *yaml.Node, replace bool) {
 		return
 	}
 	for i := 0; i < len(from.Content); i += 2 {
-		key, value := from.Content[i], from.Content[i+1]
+		key := from.Content[i]
+		value := from.Content[i+1]
 		if have := lookup(node, key.Value); have == nil || replace && have.Value != value.Value {
 			set(node, key, value)
 		}

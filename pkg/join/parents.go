@@ -36,7 +36,8 @@ func (e *Enrollment) parents(ctx context.Context, joined contact, advertised []s
 	for _, c := range e.probe(ctx, joined, advertised) {
 		switch {
 		case c.id.Group == above && !slices.Contains(sites, c.id.Site):
-			parents, sites = append(parents, c.addr), append(sites, c.id.Site)
+			parents = append(parents, c.addr)
+			sites = append(sites, c.id.Site)
 		case c.id.Site == "" && joined.id.Group == above && !slices.Contains(advertised, c.addr):
 			parents = append(parents, c.addr) // the user has named it; its agent may be down
 		}

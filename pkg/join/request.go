@@ -83,7 +83,8 @@ func CheckRequest(req *joinv1.JoinRequest) (*Application, error) {
 		return nil, fmt.Errorf("%w: %w", ErrRequest, err)
 	}
 	sum := sha256.Sum256(csr.RawSubjectPublicKeyInfo)
-	a.Key, a.KeySum = csr.PublicKey, sum[:]
+	a.Key = csr.PublicKey
+	a.KeySum = sum[:]
 	return a, nil
 }
 
@@ -97,7 +98,8 @@ func NewRenewal(cert tls.Certificate) (*joinv1.RenewRequest, error) {
 	opts := crypto.SignerOpts(crypto.SHA256)
 	digest := sum[:]
 	if _, is := key.Public().(ed25519.PublicKey); is { // it signs the message itself
-		opts, digest = crypto.Hash(0), append([]byte(renewPurpose), cert.Certificate[0]...)
+		opts = crypto.Hash(0)
+		digest = append([]byte(renewPurpose), cert.Certificate[0]...)
 	}
 	signature, err := key.Sign(rand.Reader, digest, opts)
 	if err != nil {

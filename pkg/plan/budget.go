@@ -188,7 +188,8 @@ func (v value) weekdays() (bits uint32) {
 		if !ranged {
 			last = first
 		}
-		from, to := day(first), day(last)
+		from := day(first)
+		to := day(last)
 		if from < 0 || to < 0 {
 			item.fail("%s is not a day of the week; %s", item.display(), fix)
 			continue

@@ -77,7 +77,8 @@ func (f field) parse(s string) (uint64, error) {
 				return 0, fmt.Errorf("%s is not a valid step for the %s; write one from 1 to %d", quote(step), f.name, f.max)
 			}
 		}
-		from, to := f.min, f.max
+		from := f.min
+		to := f.max
 		if part != "*" {
 			first, last, ranged := strings.Cut(part, "-")
 			var err error
@@ -140,7 +141,8 @@ func (c cron) never() bool {
 }
 
 func (c cron) day(d time.Time) bool {
-	dom, dow := has(c.dom, d.Day()), has(c.dow, int(d.Weekday()))
+	dom := has(c.dom, d.Day())
+	dow := has(c.dow, int(d.Weekday()))
 	if c.either {
 		return dom || dow
 	}

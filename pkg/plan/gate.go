@@ -163,7 +163,8 @@ func (o object) conditions(c *catalogv1.Check, parse func(string) (example strin
 // times reads the interval and the timeout of a check. The default timeout starts with the last answer that the gate
 // needs.
 func (o object) times(c *catalogv1.Check) {
-	interval, timeout := DefaultCheckInterval, DefaultCheckTimeout
+	interval := DefaultCheckInterval
+	timeout := DefaultCheckTimeout
 	further := time.Duration(max(1, c.Count) - 1)
 	given, hasTimeout := o.get("timeout")
 	if hasTimeout {
@@ -185,7 +186,8 @@ func (o object) times(c *catalogv1.Check) {
 		o.fail("%d answers, one every %s, take longer than timeout %s; write a shorter interval, a lower count or a longer timeout",
 			c.Count, short(interval), short(timeout))
 	}
-	c.Interval, c.Timeout = durationpb.New(interval), durationpb.New(timeout)
+	c.Interval = durationpb.New(interval)
+	c.Timeout = durationpb.New(timeout)
 }
 
 func (v value) address() string {

@@ -29,7 +29,8 @@ func ParsePolicies(name string, data []byte) ([]*catalogv1.Policy, []Warning, er
 	var policies []*catalogv1.Policy
 	var warnings []Warning
 	total := 0
-	names, patterns := map[string]int{}, map[string]string{}
+	names := map[string]int{}
+	patterns := map[string]string{}
 	for _, doc := range docs {
 		p := doc.policy()
 		if p == nil {

@@ -125,7 +125,8 @@ func (v value) ref(version string) string {
 		}
 	}
 	repository, tag, _ := cutTag(name)
-	refusal, wrong := (*catalog.Refusal)(nil), pattern.Repositories.Check(repository)
+	refusal := (*catalog.Refusal)(nil)
+	wrong := pattern.Repositories.Check(repository)
 	switch {
 	case IsPattern(repository) && pinned:
 		v.fail("%s is a pattern, and a digest belongs to one image; remove one of them", quote(repository))

@@ -112,7 +112,8 @@ func (r *resolver) wave(i int) *catalogv1.Wave {
 		}
 		if isPattern(entry) {
 			more, about := r.take(i, entry, at, func(g Group) bool { return catalog.MatchPatterns([]string{entry}, nil, g.Path) })
-			mine, notes = append(mine, more...), slices.Concat(notes, about, r.unmatched(entry, at))
+			mine = append(mine, more...)
+			notes = slices.Concat(notes, about, r.unmatched(entry, at))
 			continue
 		}
 		added, ok := r.exact(i, entry, at)

@@ -101,7 +101,8 @@ func (s *source) documents(data []byte) []value {
 		if err != nil {
 			line, what := textfile.YAMLError(err)
 			if invalid := textfile.Unquoted(text); invalid != nil {
-				line, what = invalid.Line, invalid.Text
+				line = invalid.Line
+				what = invalid.Text
 			}
 			s.fail(line, "", "is not valid YAML: %s", what)
 			return nil

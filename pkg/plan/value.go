@@ -95,7 +95,8 @@ func (v value) pairs(fix string) ([]pair, bool) {
 	var out []pair
 	lines := map[string]int{}
 	for i := 0; i+1 < len(v.node.Content); i += 2 {
-		k, n := v.node.Content[i], v.node.Content[i+1]
+		k := v.node.Content[i]
+		n := v.node.Content[i+1]
 		if k.Kind == yaml.AliasNode {
 			k = k.Alias
 		}

@@ -154,7 +154,8 @@ func (a Action) Changes() bool { return a != None && a != Report && a != Accept 
 func Decide(f Facts) Decision {
 	d := decider{Facts: f, Decision: Decision{Verdict: Merge(f.Input)}}
 	if f.Ours.Digest != "" {
-		d.Withdraw, d.Deletion = f.Deletion != nil, nil
+		d.Withdraw = f.Deletion != nil
+		d.Deletion = nil
 	}
 	rules := []func(){
 		d.overwritten, d.listedDeletion, d.newest, d.platforms, d.expiry, d.signature, d.refill, d.sweep, d.announced,
@@ -182,7 +183,8 @@ type decider struct {
 func (d *decider) ask(q Question) (yes, answered bool) {
 	yes, answered = d.Answers[q]
 	if !answered {
-		d.Next, d.Question = Ask, q
+		d.Next = Ask
+		d.Question = q
 	}
 	return yes, answered
 }
@@ -191,7 +193,8 @@ func (d *decider) ask(q Question) (yes, answered bool) {
 func (d *decider) pause(atLeast time.Duration) {
 	d.Disputed = true
 	if d.DisputedFor < atLeast {
-		d.Next, d.Wait = Pause, atLeast-d.DisputedFor
+		d.Next = Pause
+		d.Wait = atLeast - d.DisputedFor
 	}
 }
 
@@ -247,7 +250,8 @@ func (d *decider) signature() {
 		return
 	}
 	if left, _ := d.ask(LeftWithImage); left {
-		d.Verdict, d.Withdraw = verdict(Accept, "deleted with its image; both are held"), d.Deletion != nil
+		d.Verdict = verdict(Accept, "deleted with its image; both are held")
+		d.Withdraw = d.Deletion != nil
 	}
 }
 
@@ -272,7 +276,8 @@ func (d *decider) refill() {
 // sweep leaves work to a regular worker, since only few workers serve the sweep.
 func (d *decider) sweep() {
 	if d.Swept && d.Action.Changes() {
-		d.Next, d.Disputed = Requeue, d.DisputedFor > 0
+		d.Next = Requeue
+		d.Disputed = d.DisputedFor > 0
 	}
 }
 
@@ -314,7 +319,8 @@ const memberDelay = 2 * time.Minute
 // member has published. Either somebody has pushed the earlier image again, or the storage was restored from a backup. This
 // site's marker can't tell, since the backup may be newer than all that the site has seen.
 func (d *decider) earlierImage() {
-	ours, t := d.Ours.Digest, d.Theirs
+	ours := d.Ours.Digest
+	t := d.Theirs
 	unseen := d.ByMember && !d.TheirsShown && d.BaseRevision < t.GetRevision()
 	earlier := ours == d.Base.Digest || slices.Contains(t.GetHistory(), ours)
 	if !unseen || !earlier || ours == "" {
@@ -425,7 +431,8 @@ func (d *decider) shared() {
 	case Adopt:
 		if d.Referrers {
 			has, _ := d.ask(HasReferrers) // another member may have delivered them
-			d.Referrers, d.Turn = !has, !has
+			d.Referrers = !has
+			d.Turn = !has
 		}
 	}
 }

@@ -9,7 +9,8 @@ import (
 // mergeExpired decides on a record that has expired, or has left the catalog after that. No tag changes for it. All
 // registries of headquarters were without the tag, so a tag there is a push, unless it can come from a backup.
 func mergeExpired(in Input) Verdict {
-	t, ours := in.Theirs, in.Ours.Digest
+	t := in.Theirs
+	ours := in.Ours.Digest
 	if in.Place == Headquarters && ours != "" {
 		published := ours == t.GetTarget().GetDigest() || slices.Contains(t.GetHistory(), ours)
 		adopted := in.Base == in.Ours && in.BaseRevision == t.GetRevision()

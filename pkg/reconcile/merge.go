@@ -244,7 +244,8 @@ func Merge(in Input) Verdict {
 		return verdict(Deliver, "it is pinned")
 	}
 	if in.Own && in.Base.Known && t.GetRevision() > in.BaseRevision {
-		in.Base, in.BaseRevision = Side{Known: true, Digest: catalog.TagDigest(t)}, t.GetRevision()
+		in.Base = Side{Known: true, Digest: catalog.TagDigest(t)}
+		in.BaseRevision = t.GetRevision()
 	}
 	if t.GetDeleted() {
 		return mergeTombstone(in)
@@ -323,7 +324,8 @@ func pushed(in Input, reason string) Verdict {
 }
 
 func mergeTombstone(in Input) Verdict {
-	t, ours := in.Theirs, in.Ours.Digest
+	t := in.Theirs
+	ours := in.Ours.Digest
 	wasServed := ours == t.GetTarget().GetDigest() || slices.Contains(t.GetHistory(), ours)
 	// A site that has already carried out this tombstone knows that the tag was set again later. A site that
 	// saw the tag missing before the tombstone does not.
@@ -372,7 +374,8 @@ func drift(setting string, repair Action, what string) Verdict {
 }
 
 func mergeBaseLost(in Input) Verdict {
-	t, ours := in.Theirs, in.Ours.Digest
+	t := in.Theirs
+	ours := in.Ours.Digest
 	switch {
 	case ours == "":
 		return verdict(Deliver, "missing here")
@@ -406,7 +409,8 @@ func mergeChangedHere(in Input) Verdict {
 }
 
 func mergeAllDiffer(in Input) Verdict {
-	t, ours := in.Theirs, in.Ours.Digest
+	t := in.Theirs
+	ours := in.Ours.Digest
 	switch {
 	case ours == "":
 		return verdict(Deliver, "deleted here, pushed elsewhere")

@@ -215,7 +215,8 @@ func (p *planner) addBlobs(m Manifest) error {
 		step := Step{Kind: FetchBlob, Digest: digest, Size: d.GetSize()}
 		if p.have.BlobElsewhere != nil {
 			if from := p.have.BlobElsewhere(digest); len(from) > 0 {
-				step.Kind, step.From = MountBlob, from
+				step.Kind = MountBlob
+				step.From = from
 			}
 		}
 		p.blobs = append(p.blobs, step)

@@ -55,7 +55,8 @@ func (d *decider) byUser() {
 			return
 		}
 	}
-	d.Forget, d.Verdict = true, verdict(Deliver, "an older version is here")
+	d.Forget = true
+	d.Verdict = verdict(Deliver, "an older version is here")
 	if gone {
 		d.Reason = "the tag is missing here"
 	}

@@ -135,7 +135,8 @@ func (e *Embedded) URL() string { return e.r.URL() }
 // Env of cfg, and the Transport too unless the registry is open to everybody. A client that uses its own
 // Transport does not see holds.
 func (e *Embedded) Client(cfg Config) (*Client, error) {
-	cfg.URL, cfg.Env = e.URL(), e.env
+	cfg.URL = e.URL()
+	cfg.Env = e.env
 	if e.r.Open() && cfg.Transport != nil {
 		return New(cfg)
 	}

@@ -111,7 +111,8 @@ func (e *entry) status() Status {
 		StartedAt: e.started, UpdatedAt: e.updated,
 	}
 	if e.committed {
-		st.Received, st.Hashed = e.size, e.size
+		st.Received = e.size
+		st.Hashed = e.size
 	}
 	return st
 }
@@ -133,8 +134,10 @@ func (e *entry) fail(cause error) {
 
 func (e *entry) closeFiles() {
 	e.mu.Lock()
-	data, marks := e.data, e.marks
-	e.data, e.marks = nil, nil
+	data := e.data
+	marks := e.marks
+	e.data = nil
+	e.marks = nil
 	e.mu.Unlock()
 	data.close()
 	marks.close()
@@ -222,11 +225,14 @@ func (e *entry) install(l loaded) error {
 	if e.err != nil {
 		return e.err
 	}
-	e.nonce, e.started = l.header.nonce, l.header.started
-	e.present, e.busy = l.present, newBitset(e.pieces)
+	e.nonce = l.header.nonce
+	e.started = l.header.started
+	e.present = l.present
+	e.busy = newBitset(e.pieces)
 	e.hash, e.hashed, e.saved, e.resumed = l.checkpoint.hash, l.checkpoint.hashed, l.checkpoint.hashed,
 		l.checkpoint.hashed > 0
-	e.received, e.front = 0, 0
+	e.received = 0
+	e.front = 0
 	for i := e.present.nextSet(0, e.pieces); i < e.pieces; {
 		j := e.present.nextClear(i, e.pieces)
 		e.markPresent(i, j)
@@ -244,7 +250,8 @@ func (e *entry) prepare() error {
 	e.prepareMu.Lock()
 	defer e.prepareMu.Unlock()
 	e.mu.Lock()
-	committed, err := e.committed, e.err
+	committed := e.committed
+	err := e.err
 	usable := committed || e.ready
 	open := e.data != nil
 	e.mu.Unlock()
@@ -266,7 +273,8 @@ func (e *entry) prepare() error {
 
 func (e *entry) openCommitted() error {
 	e.mu.Lock()
-	path, unproved := e.blobPath(), e.unverified
+	path := e.blobPath()
+	unproved := e.unverified
 	e.mu.Unlock()
 	f, err := e.sp.disk.open("blob", path, os.O_RDONLY)
 	if err != nil {
@@ -302,7 +310,8 @@ func (e *entry) adopt(data, marks *file) error {
 		marks.close()
 		return e.err
 	}
-	e.data, e.marks = data, marks
+	e.data = data
+	e.marks = marks
 	return nil
 }
 

@@ -31,7 +31,8 @@ func (e *entry) advance(p []byte, off, budget int64) error {
 			return nil
 		}
 		e.hashing = true
-		from, data := e.hashed, e.data
+		from := e.hashed
+		data := e.data
 		e.mu.Unlock()
 		err := e.hashPiece(p, off, from, n, data)
 		hashed := from
@@ -42,7 +43,8 @@ func (e *entry) advance(p []byte, off, budget int64) error {
 			}
 		}
 		e.mu.Lock()
-		e.hashing, e.hashed = false, hashed
+		e.hashing = false
+		e.hashed = hashed
 		e.cond.Broadcast()
 		if err != nil {
 			return err
@@ -131,7 +133,8 @@ func (e *entry) save(hashed int64) {
 // forgetCheckpoint removes the checkpoint of this ingest, but not that of a later one.
 func (e *entry) forgetCheckpoint() {
 	e.mu.Lock()
-	n, skip := e.nonce, e.nonce == nonce{} || e.ready && e.saved == 0
+	n := e.nonce
+	skip := e.nonce == nonce{} || e.ready && e.saved == 0
 	e.mu.Unlock()
 	if skip {
 		return

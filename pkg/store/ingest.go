@@ -55,7 +55,8 @@ func (in *Ingest) WriteAt(p []byte, off int64) (n int, err error) {
 	if in.done {
 		return 0, fmt.Errorf("writing %s: %w", e.digest(), ErrClosed)
 	}
-	first, last := int(off/PieceSize), pieceCount(end)
+	first := int(off / PieceSize)
+	last := pieceCount(end)
 	for i := first; i < last; {
 		j, wrote, err := e.writeSome(i, last, p[e.offset(i)-off:])
 		if err != nil {
@@ -101,7 +102,8 @@ func (e *entry) writeSome(i, last int, p []byte) (next int, wrote bool, err erro
 		e.busy.set(j)
 		j++
 	}
-	data, marks := e.data, e.marks
+	data := e.data
+	marks := e.marks
 	e.mu.Unlock()
 
 	err = e.writeRun(data, marks, i, j, p[:e.offset(j)-e.offset(i)])
@@ -141,7 +143,8 @@ func (e *entry) writeRun(data, marks *file, i, j int, p []byte) error {
 // NewReader opens a reader of the same blob. It always returns one: if nothing can be read any more, the
 // reader's methods return the error.
 func (in *Ingest) NewReader() *Reader {
-	e, sp := in.e, in.e.sp
+	e := in.e
+	sp := in.e.sp
 	sp.mu.Lock()
 	var err error
 	switch {
@@ -172,7 +175,8 @@ func (in *Ingest) NewReader() *Reader {
 func (in *Ingest) Commit() error {
 	in.life.Lock()
 	defer in.life.Unlock()
-	e, sp := in.e, in.e.sp
+	e := in.e
+	sp := in.e.sp
 	if in.done {
 		return fmt.Errorf("committing %s: %w", e.digest(), ErrClosed)
 	}
@@ -192,7 +196,10 @@ func (in *Ingest) Commit() error {
 	e.mu.Lock()
 	e.committed = true
 	marks := e.marks
-	e.marks, e.present, e.busy, e.hash = nil, nil, nil, nil
+	e.marks = nil
+	e.present = nil
+	e.busy = nil
+	e.hash = nil
 	e.mu.Unlock()
 	sp.mu.Unlock()
 	marks.close()
@@ -211,7 +218,9 @@ func (in *Ingest) Commit() error {
 func (in *Ingest) verify() error {
 	e := in.e
 	e.mu.Lock()
-	err, missing, data := e.err, e.size-e.received, e.data
+	err := e.err
+	missing := e.size - e.received
+	data := e.data
 	e.mu.Unlock()
 	switch {
 	case err != nil:
@@ -282,10 +291,12 @@ func (in *Ingest) Close() error {
 		return nil
 	}
 	in.done = true
-	e, sp := in.e, in.e.sp
+	e := in.e
+	sp := in.e.sp
 	e.takeHash()
 	e.mu.Lock()
-	hashed, worth := e.hashed, e.err == nil && e.hashed > e.saved
+	hashed := e.hashed
+	worth := e.err == nil && e.hashed > e.saved
 	e.mu.Unlock()
 	if worth {
 		e.save(hashed)

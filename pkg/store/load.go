@@ -32,7 +32,8 @@ func (sp *Spool) load(newBoot bool) error {
 			return err
 		}
 	}
-	sp.entries, sp.lru = make(map[key]*entry), list.New()
+	sp.entries = make(map[key]*entry)
+	sp.lru = list.New()
 	if err := sp.emptyTrash(); err != nil {
 		return err
 	}
@@ -247,7 +248,8 @@ type loaded struct {
 // writer.
 func (e *entry) load() error {
 	e.mu.Lock()
-	data, pieces := e.data, e.marks
+	data := e.data
+	pieces := e.marks
 	e.mu.Unlock()
 	if data == nil || pieces == nil {
 		return ErrClosed

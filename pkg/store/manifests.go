@@ -79,12 +79,14 @@ func (s *Store) manifest(digest string, used bool) (Manifest, error) {
 	if err != nil {
 		return Manifest{}, err
 	}
-	m, found := Manifest{Digest: digest}, false
+	m := Manifest{Digest: digest}
+	found := false
 	err = s.cache.view("cache.manifests.get", func(tx *bolt.Tx) error {
 		v := tx.Bucket(bucketManifests).Get(k[:])
 		found = len(v) > 0 && len(v) > int(v[0])
 		if found {
-			m.MediaType, m.Content = string(v[1:1+int(v[0])]), append([]byte{}, v[1+int(v[0]):]...)
+			m.MediaType = string(v[1 : 1+int(v[0])])
+			m.Content = append([]byte{}, v[1+int(v[0]):]...)
 		}
 		return nil
 	})

@@ -110,7 +110,9 @@ func (r *Reader) ReadAt(p []byte, off int64) (int, error) {
 		return 0, fmt.Errorf("%w: offset %d of %s, which has %d bytes", ErrInvalid, off, e.digest(), e.size)
 	}
 	e.mu.Lock()
-	err, avail, data := r.check(), e.available(off), e.data
+	err := r.check()
+	avail := e.available(off)
+	data := e.data
 	e.mu.Unlock()
 	if err != nil {
 		return 0, fmt.Errorf("reading %s: %w", e.digest(), err)

@@ -207,7 +207,8 @@ func (s *Store) Value(key string) (v []byte, err error) {
 	found := false
 	err = s.view("meta.value.get", func(tx *bolt.Tx) error {
 		b := tx.Bucket(bucketValues).Get([]byte(key))
-		v, found = bytes.Clone(b), b != nil
+		v = bytes.Clone(b)
+		found = b != nil
 		return nil
 	})
 	switch {

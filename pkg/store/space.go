@@ -38,7 +38,8 @@ func (sp *Spool) claim(k key, digest string, size int64) (e *entry, fresh bool, 
 		if err != nil {
 			return nil, false, trash, err
 		}
-		e, fresh = newEntry(sp, k, size), true
+		e = newEntry(sp, k, size)
+		fresh = true
 		// Until create has finished, so that a reader that finds the entry waits for its files.
 		e.prepareMu.Lock()
 		sp.addLocked(e)
@@ -175,7 +176,8 @@ func (sp *Spool) release(e *entry) {
 func (sp *Spool) releaseWriter(e *entry) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
-	e.writer, e.ingest = false, nil
+	e.writer = false
+	e.ingest = nil
 	sp.releaseLocked(e)
 }
 

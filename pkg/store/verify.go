@@ -24,7 +24,8 @@ func (sp *Spool) setAsideBlobs() error {
 		if _, _, ok := parseBlobName(de.Name()); !ok {
 			continue
 		}
-		from, to := filepath.Join(sp.blobDir(), de.Name()), filepath.Join(sp.unverifiedDir(), de.Name())
+		from := filepath.Join(sp.blobDir(), de.Name())
+		to := filepath.Join(sp.unverifiedDir(), de.Name())
 		if err := sp.disk.rename("blob.unprove", from, to); err != nil {
 			return err
 		}

@@ -141,7 +141,9 @@ func (w *Window) change() {
 func (w *Window) until(ctx context.Context, ok func() bool) error {
 	for {
 		w.mu.Lock()
-		err, done, changed := w.err, ok(), w.changed
+		err := w.err
+		done := ok()
+		changed := w.changed
 		w.mu.Unlock()
 		switch {
 		case err != nil:
@@ -203,7 +205,8 @@ func (w *Window) WriteAt(p []byte, off int64) (int, error) {
 func (w *Window) writePiece(p []byte, off int64) error {
 	end := off + int64(len(p))
 	w.mu.Lock()
-	err, there := w.err, off < w.front || w.ahead[off]
+	err := w.err
+	there := off < w.front || w.ahead[off]
 	if err == nil && (off < 0 || off%PieceSize != 0 || end > w.size || end > w.begin+w.capacity ||
 		end%PieceSize != 0 && end != w.size) {
 		err = fmt.Errorf("%w: %d bytes are not a piece in the window from %d on", ErrInvalid, len(p), w.begin)
@@ -274,7 +277,8 @@ func (w *Window) Wait(ctx context.Context, off int64) (n int64, err error) {
 	}
 	passed := false
 	err = w.until(ctx, func() bool {
-		n, passed = w.readable()-off, off < w.begin
+		n = w.readable() - off
+		passed = off < w.begin
 		return n > 0 || passed || off == w.size
 	})
 	if err == nil && passed {
@@ -373,7 +377,8 @@ func (w *Window) end(cause error) {
 		w.err = cause
 		w.change()
 	}
-	again, f := w.closed, w.file
+	again := w.closed
+	f := w.file
 	w.closed = true
 	w.mu.Unlock()
 	if again {

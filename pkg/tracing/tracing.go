@@ -203,7 +203,8 @@ func (t *Tracer) Traceparent(ctx context.Context) string {
 
 // Same reports whether two traceparents belong to the same trace.
 func Same(x, y string) bool {
-	sx, sy := parse(x), parse(y)
+	sx := parse(x)
+	sy := parse(y)
 	return sx.IsValid() && sx.TraceID() == sy.TraceID()
 }
 

@@ -71,7 +71,8 @@ func (a *assembler) add(to content, off int64, p []byte) error {
 				return err
 			}
 		}
-		off, p = off+int64(n), p[n:]
+		off += int64(n)
+		p = p[n:]
 	}
 	return nil
 }
@@ -102,7 +103,8 @@ func (a *assembler) missing(of content) (out []store.Range) {
 	defer a.mu.Unlock()
 	for _, r := range of.Missing() {
 		for off, end := r.Off, r.Off+r.Len; off < end; {
-			one, n := a.open[off-off%store.PieceSize], min(store.PieceSize, end-off)
+			one := a.open[off-off%store.PieceSize]
+			n := min(store.PieceSize, end-off)
 			if one != nil {
 				n = min(block, n)
 			}

@@ -56,7 +56,8 @@ func (s *scheduler) measure(m *sample, n int64, last bool) {
 	if time.Since(m.step.began) >= least/4 {
 		m.earlier, m.recent, m.step = m.recent, m.step.rate(s.pacer.arrived), now
 	}
-	took, perSecond := time.Since(m.whole.began), m.whole.rate(s.pacer.arrived)
+	took := time.Since(m.whole.began)
+	perSecond := m.whole.rate(s.pacer.arrived)
 	isAmple := m.brought >= ampleSample
 	tooSmall := took < leastSample || m.brought < 16*block
 	if tooSmall && !isAmple {
@@ -88,7 +89,8 @@ func (s *scheduler) measure(m *sample, n int64, last bool) {
 		counts = last && s.pacer.isLong()
 	}
 	if counts {
-		s.carries, s.carriedAt = int64(perSecond), now.began
+		s.carries = int64(perSecond)
+		s.carriedAt = now.began
 	}
 }
 
@@ -111,7 +113,8 @@ func (f *Fetcher) Measurement() (perSecond int64, age time.Duration) {
 func (f *Fetcher) SetMeasurement(perSecond int64, age time.Duration) {
 	f.link.mu.Lock()
 	defer f.link.mu.Unlock()
-	f.link.carries, f.link.carriedAt = perSecond, time.Now().Add(-age)
+	f.link.carries = perSecond
+	f.link.carriedAt = time.Now().Add(-age)
 }
 
 // linkRate is Fetcher.LinkRate. Until a large blob has crossed the link, the pacer's rate is all that is known.

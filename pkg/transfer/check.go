@@ -68,7 +68,9 @@ func checkFetch(r *transferv1.FetchRequest) (end int64, err error) {
 	if err := checkDigest(r.GetDigest()); err != nil {
 		return 0, err
 	}
-	size, off, n := r.GetSize(), r.GetOffset(), r.GetLength()
+	size := r.GetSize()
+	off := r.GetOffset()
+	n := r.GetLength()
 	switch {
 	case size < 0 || size > MaxBlob:
 		return 0, fmt.Errorf("%w: size %d, want 0 to %d", ErrInvalid, size, int64(MaxBlob))

@@ -254,7 +254,8 @@ type cursor struct {
 
 func (c *cursor) byte() (byte, bool) {
 	for len(c.bufs) > 0 && c.pos == c.bufs[0].Len() {
-		c.bufs, c.pos = c.bufs[1:], 0
+		c.bufs = c.bufs[1:]
+		c.pos = 0
 	}
 	if len(c.bufs) == 0 {
 		return 0, false
@@ -291,7 +292,8 @@ func (c *cursor) take(out mem.BufferSlice, n int) mem.BufferSlice {
 			n -= m
 		}
 		if n > 0 {
-			c.bufs, c.pos = c.bufs[1:], 0
+			c.bufs = c.bufs[1:]
+			c.pos = 0
 		}
 	}
 	return out

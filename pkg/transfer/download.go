@@ -103,7 +103,9 @@ func (fl *flight) routed(src Source, get func(context.Context) error) error {
 	ctx, reroute := context.WithCancelCause(fl.ctx)
 	defer reroute(nil)
 	fl.mu.Lock()
-	fl.source, fl.lastErr, fl.reroute = src, nil, reroute
+	fl.source = src
+	fl.lastErr = nil
+	fl.reroute = reroute
 	fl.mu.Unlock()
 	if len(fl.yield) > 0 {
 		return &localError{errRerouted}
@@ -184,13 +186,15 @@ func (f *Fetcher) longConnections() int { return 2 * f.cfg.Streams }
 
 // stream is the n-th of the download, and fetches one segment after another.
 func (d *download) stream(ctx context.Context, n int) error {
-	f, r := d.fl.f, &request{client: d.client}
+	f := d.fl.f
+	r := &request{client: d.client}
 	connection := n % f.longConnections() // 0 is the common one
 	spreads := connection > 0 && d.src.Upstream && d.fl.size >= SmallBlob && f.cfg.DialMore != nil
 	for {
 		if spreads && f.link.isLong() {
 			d.widen()
-			r.client, spreads = d.connect(connection), false
+			r.client = d.connect(connection)
+			spreads = false
 		}
 		seg, ok := d.segs.next(d.nextSize(r))
 		if !ok {
@@ -385,7 +389,8 @@ func (d *download) ask(ctx context.Context, r *request) error {
 
 // take checks one message and writes its data.
 func (d *download) take(r *request, m *piece) error {
-	fl, n := d.fl, m.size()
+	fl := d.fl
+	n := m.size()
 	d.received(m.GetOffset(), n)
 	if err := r.check(m, n); err != nil {
 		d.lost(int64(n))

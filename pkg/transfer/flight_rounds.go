@@ -95,7 +95,8 @@ func (fl *flight) shouldFail(idle int, err *SourcesError) bool {
 func (fl *flight) setSource(s Source, err error) {
 	fl.mu.Lock()
 	defer fl.mu.Unlock()
-	fl.source, fl.lastErr = s, err
+	fl.source = s
+	fl.lastErr = err
 }
 
 // round tries each source once. It returns nil when the blob is committed, a *SourcesError if another round

@@ -44,8 +44,12 @@ func (fl *flight) unpin() {
 // closeEmpty closes an ingest or window that has received nothing.
 func (fl *flight) closeEmpty() {
 	fl.mu.Lock()
-	in, pin := fl.in, fl.pin
-	fl.in, fl.latest, fl.pin, fl.window = nil, nil, nil, nil
+	in := fl.in
+	pin := fl.pin
+	fl.in = nil
+	fl.latest = nil
+	fl.pin = nil
+	fl.window = nil
 	fl.mu.Unlock()
 	if pin != nil {
 		pin.Close()
@@ -95,7 +99,9 @@ func (fl *flight) openWhole() (bool, error) {
 func (fl *flight) setContent(in *store.Ingest, pin *store.Reader) {
 	fl.mu.Lock()
 	old := fl.pin
-	fl.in, fl.latest, fl.pin = nil, in, pin
+	fl.in = nil
+	fl.latest = in
+	fl.pin = pin
 	if in != nil {
 		fl.in = in
 	}

@@ -92,7 +92,11 @@ func (p *pacer) setWindow(n int64) {
 // busy while the next request travels. It is a power of two, so all sites cut a blob at the same offsets.
 func (p *pacer) requestSize() int64 {
 	if p.openFrom(0) == 0 && time.Since(p.used) > forgetAfter {
-		p.trip, p.lookup, p.best, p.probed, p.used = 0, 0, 0, time.Time{}, time.Now()
+		p.trip = 0
+		p.lookup = 0
+		p.best = 0
+		p.probed = time.Time{}
+		p.used = time.Now()
 		p.setWindow(0)
 	}
 	half := int64(1) << (bits.Len64(uint64(p.window)) - 2)
@@ -129,7 +133,9 @@ func (p *pacer) hasRoom(priority transferv1.Priority, size int64) bool {
 func (p *pacer) begin(priority transferv1.Priority, size int64) lease {
 	probe := p.openFrom(0) == 0 && p.probeIsDue()
 	if probe {
-		size, p.probed, p.probing = min(size, block), time.Now(), true
+		size = min(size, block)
+		p.probed = time.Now()
+		p.probing = true
 	}
 	p.open[priority] += size
 	return lease{priority: priority, size: size, open: size, began: time.Now(), before: p.arrived, probe: probe}
@@ -149,7 +155,8 @@ func (p *pacer) answered(l *lease, delay time.Duration) {
 
 // got records a message of n bytes.
 func (p *pacer) got(l *lease, n int64) {
-	p.arrived, p.used = p.arrived+n, time.Now()
+	p.arrived += n
+	p.used = time.Now()
 	p.answered(l, 0)
 	l.got += n
 	if l.got >= l.size {
@@ -166,9 +173,11 @@ func (p *pacer) got(l *lease, n int64) {
 func (p *pacer) measure(l *lease) {
 	took := max(time.Since(l.began), time.Microsecond)
 	rate := float64(p.arrived-l.before) / took.Seconds()
-	horizon, widest := p.horizon(rate), p.window+growth*l.size
+	horizon := p.horizon(rate)
+	widest := p.window + growth*l.size
 	if p.isLong() && rate > startRate && rate > startGain*p.best {
-		horizon, widest = horizon+startQueue, MaxBlob
+		horizon += startQueue
+		widest = MaxBlob
 		p.grew = time.Now()
 	}
 	p.best += (max(rate, p.best) - p.best) * min(time.Since(p.measured).Seconds()/p.horizon(leastRate).Seconds(), 1)
@@ -208,6 +217,8 @@ func (p *pacer) expire(l *lease) bool {
 func (p *pacer) release(l *lease) {
 	if l.open > 0 {
 		p.open[l.priority] -= l.open
-		l.open, p.used, p.probing = 0, time.Now(), p.probing && !l.probe
+		l.open = 0
+		p.used = time.Now()
+		p.probing = p.probing && !l.probe
 	}
 }

@@ -80,7 +80,9 @@ func (f *Fetcher) joinPassage(req Request, from int64) (h *Flight, other *flight
 		return nil, fl, nil
 	}
 	fl := newFlight(f, req)
-	fl.passing, fl.from, fl.passed = true, from, f.passed[req.Digest]
+	fl.passing = true
+	fl.from = from
+	fl.passed = f.passed[req.Digest]
 	f.launch(fl)
 	return fl.handle(req), nil, nil
 }
@@ -107,7 +109,8 @@ func (fl *flight) openWindow() error {
 		w, err := fl.f.cfg.Spool.Window(fl.digest, fl.size, fl.from)
 		if err == nil {
 			fl.mu.Lock()
-			fl.in, fl.window = w, w
+			fl.in = w
+			fl.window = w
 			fl.mu.Unlock()
 			fl.countPresent()
 			return nil
@@ -117,7 +120,8 @@ func (fl *flight) openWindow() error {
 		}
 		fl.setSource(Source{}, err)
 		if class := fl.rank().class(); class > asked {
-			asked, pause = class, busyPause
+			asked = class
+			pause = busyPause
 			fl.askForSpace()
 		}
 		if err := fl.pause(pause); err != nil {

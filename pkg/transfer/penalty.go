@@ -58,7 +58,8 @@ func (b *penalties) mark(s Source, of claim, base time.Duration) {
 	}
 	d := min(base<<min(p.strikes, 10), penaltyMax)
 	p.strikes++
-	p.last, p.until = now, now.Add(d)
+	p.last = now
+	p.until = now.Add(d)
 }
 
 // makeSpace removes forgotten penalties and, if none is forgotten, the oldest one.
@@ -72,7 +73,8 @@ func (b *penalties) makeSpace(now time.Time) {
 		if now.Sub(p.last) > penaltyForget {
 			delete(b.m, k)
 		} else if at.IsZero() || p.last.Before(at) {
-			oldest, at = k, p.last
+			oldest = k
+			at = p.last
 		}
 	}
 	if len(b.m) >= penaltySize {

@@ -101,7 +101,8 @@ func (fl *flight) askedFor(ctx context.Context) {
 	if r, ok := ctx.Value(askedKey{}).(Rank); ok {
 		fl.f.mu.Lock()
 		if r.Priority >= fl.asked.Priority || time.Since(fl.askedAt) > linger {
-			fl.asked, fl.askedAt = Rank{Priority: r.Priority, Left: LastInClass}, time.Now()
+			fl.asked = Rank{Priority: r.Priority, Left: LastInClass}
+			fl.askedAt = time.Now()
 		}
 		fl.awaited = append(fl.awaited, r)
 		fl.f.mu.Unlock()
@@ -130,7 +131,8 @@ func (fl *flight) updateRank() (risen bool) {
 	fl.ranking.Lock()
 	defer fl.ranking.Unlock()
 	fl.f.mu.Lock()
-	best, reqs := fl.asked, slices.Clone(fl.reqs)
+	best := fl.asked
+	reqs := slices.Clone(fl.reqs)
 	for _, r := range fl.awaited {
 		if r.compare(best) < 0 {
 			best = r
@@ -184,7 +186,8 @@ func pick[T any](s *share, queue []*T, may func(*T) bool, order func(a, b *T) in
 		switch {
 		case !may(one):
 		case oldest == nil:
-			oldest, next = one, one
+			oldest = one
+			next = one
 			if s.overtaken >= (smallShare-1)*size(one) {
 				return one, true
 			}

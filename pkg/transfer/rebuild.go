@@ -106,7 +106,10 @@ func (r *Rebuild) Download(ctx context.Context, enough func() bool) error {
 func (r *Rebuild) Fetch(ctx context.Context, d Delta, digest string, size int64, begun func() error) (
 	_ *store.Reader, err error) {
 	req := r.Request
-	req.Digest, req.Size, req.Delta, req.rebuilds = digest, size, d, true
+	req.Digest = digest
+	req.Size = size
+	req.Delta = d
+	req.rebuilds = true
 	before := r.received
 	defer func() {
 		if err != nil && ctx.Err() == nil && r.received == before && !errors.Is(err, ErrLater) {
@@ -170,7 +173,8 @@ func (fl *flight) rebuilt(src Source, deltaSize int64) int64 {
 	fl.mu.Lock()
 	defer fl.mu.Unlock()
 	fl.gave[src] += deltaSize
-	fl.in, fl.saved = nil, fl.size
+	fl.in = nil
+	fl.saved = fl.size
 	for _, n := range fl.gave {
 		fl.saved = max(fl.saved-n, 0)
 	}
@@ -199,10 +203,12 @@ func (w *pieceWriter) Write(p []byte) (int, error) {
 	}
 	for rest := p; len(rest) > 0 && w.err == nil; {
 		n := min(len(rest), cap(w.buf)-len(w.buf))
-		w.buf, rest = append(w.buf, rest[:n]...), rest[n:]
+		w.buf = append(w.buf, rest[:n]...)
+		rest = rest[n:]
 		if end := w.off + int64(len(w.buf)); len(w.buf) == cap(w.buf) || end == w.fl.size {
 			w.err = w.flush(end)
-			w.buf, w.off = w.buf[:0], end
+			w.buf = w.buf[:0]
+			w.off = end
 		}
 	}
 	return len(p), w.err

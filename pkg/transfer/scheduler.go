@@ -127,7 +127,8 @@ func (s *scheduler) grant(now time.Time) bool {
 		return false
 	}
 	for _, t := range s.waiting {
-		t.ranked, t.start = t.rank(), max(s.served[t.group], s.front)
+		t.ranked = t.rank()
+		t.start = max(s.served[t.group], s.front)
 		if t.left != nil {
 			t.lacks = t.left()
 		}
@@ -146,7 +147,8 @@ func (s *scheduler) grant(now time.Time) bool {
 		t.lease = s.pacer.begin(t.ranked.Priority, t.size)
 		t.size, t.overdue = t.lease.size, time.AfterFunc(s.pacer.requestTimeout(), t.expire)
 	}
-	t.budgeted, t.paid = s.budgets(t), t.size
+	t.budgeted = s.budgets(t)
+	t.paid = t.size
 	s.charge(t, now, t.size)
 	s.share.took(t.size, oldest)
 	s.countPushCredit(t)
@@ -350,7 +352,8 @@ func (t *turn) loosen() {
 		t.s.loose = map[*turn]bool{}
 	}
 	if t.recall != nil {
-		t.s.loose[t], t.flows = true, false
+		t.s.loose[t] = true
+		t.flows = false
 		t.recallIfOutdated() // it may have become so while its content flowed
 	}
 }

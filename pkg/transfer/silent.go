@@ -47,7 +47,8 @@ func failedSitesOf(err error) (b failedSites) {
 	case errors.As(err, &all):
 		for i, err := range all.Errs {
 			more := failedSitesAt(all.Sources[i].Site, err)
-			b.silent, b.failing = append(b.silent, more.silent...), append(b.failing, more.failing...)
+			b.silent = append(b.silent, more.silent...)
+			b.failing = append(b.failing, more.failing...)
 		}
 	case errors.As(err, &one):
 		b.silent = []string{one.Site}

@@ -31,7 +31,10 @@ func (s *slots) acquire(fl *flight) (release func(), err error) {
 	mine := &slot{fl: fl, ready: make(chan struct{})}
 	s.change(func() { s.waiting = append(s.waiting, mine) })
 	release = func() {
-		s.change(func() { s.waiting, s.running = without(s.waiting, mine), without(s.running, mine) })
+		s.change(func() {
+			s.waiting = without(s.waiting, mine)
+			s.running = without(s.running, mine)
+		})
 	}
 	select {
 	case <-mine.ready:
@@ -73,7 +76,8 @@ func (s *slots) change(fn func()) {
 			return
 		}
 		s.share.took(1, oldest)
-		s.waiting, s.running = without(s.waiting, next), append(s.running, next)
+		s.waiting = without(s.waiting, next)
+		s.running = append(s.running, next)
 		ahead.add(next)
 		close(next.ready)
 	}

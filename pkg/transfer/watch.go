@@ -92,7 +92,8 @@ func (w *watch) sourceWaits() {
 func (w *watch) arm() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.armed, w.since = true, time.Now()
+	w.armed = true
+	w.since = time.Now()
 	w.timer.Reset(w.stall)
 }
 

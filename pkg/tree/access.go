@@ -77,7 +77,8 @@ func (s *childSender) changedAccess() *catalogv1.Access {
 	}
 	if len(now.GetPeople())+len(now.GetMerged()) > 0 { // only this group uses them, and they are not signed
 		now = proto.CloneOf(now)
-		now.People, now.Merged = nil, nil
+		now.People = nil
+		now.Merged = nil
 	}
 	if n.cfg.headquarters() {
 		now = n.trust.signAccess(now, n.Catalog())
@@ -92,7 +93,8 @@ func (s *childSender) changedAccess() *catalogv1.Access {
 // tableFor returns an access table with only those hashes of pull accounts that the child needs.
 func (s *childSender) tableFor(table *catalogv1.Access) *catalogv1.Access {
 	if table != s.whole { // each heartbeat asks
-		s.whole, s.narrowed = table, pull.Narrow(table, s.group)
+		s.whole = table
+		s.narrowed = pull.Narrow(table, s.group)
 	}
 	return s.narrowed
 }

@@ -43,8 +43,12 @@ type attachClientStream = grpc.BidiStreamingClient[treev1.AttachRequest, treev1.
 func (a *attachClient) run() {
 	cfg := &a.l.n.cfg
 	ctx := a.l.ctx
-	defer a.set(func() { a.group, a.foreignEpoch = "", "" })
-	refusals, away := a.l.n.backoff(cfg.Timeouts.Backoff), a.l.n.backoff(cfg.Timeouts.Away)
+	defer a.set(func() {
+		a.group = ""
+		a.foreignEpoch = ""
+	})
+	refusals := a.l.n.backoff(cfg.Timeouts.Backoff)
+	away := a.l.n.backoff(cfg.Timeouts.Away)
 	// At an older parent, two roots of a group with the same path replace each other's stream again and again:
 	// slow them down.
 	replaced := a.l.n.backoff(cfg.Timeouts.Backoff)
@@ -52,7 +56,8 @@ func (a *attachClient) run() {
 	var lost time.Time // since when no parent could be reached
 	a.answerTimeout = cfg.Timeouts.Call
 	a.awaitLevel()
-	parents, fallbacks := a.newProber(ctx, known.Parent), a.newProber(ctx, known.Fallback)
+	parents := a.newProber(ctx, known.Parent)
+	fallbacks := a.newProber(ctx, known.Fallback)
 	defer parents.stop()
 	defer fallbacks.stop()
 	for first := 0; ctx.Err() == nil; {
@@ -138,8 +143,10 @@ func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first in
 		order = append(order, (first+i)%len(addrs))
 	}
 	for i := 0; i < len(order); i++ {
-		at, relay := order[i], i >= len(addrs)
-		addr, path := addrs[at], addrs[at]
+		at := order[i]
+		relay := i >= len(addrs)
+		addr := addrs[at]
+		path := addrs[at]
 		if relay {
 			path += " as a relay"
 		}
@@ -274,7 +281,8 @@ func (a *attachClient) newRoutes(w *treev1.Welcome, addr string, fallback bool) 
 	routes := &parentRoutes{a: a, group: w.GetGroup(), gate: Peer{Site: gateOf(w), Addr: addr},
 		role: known.Parent, configured: cfg.Parents, unfollowed: !isFollowed(w) && a.isOtherHeadquarters(w)}
 	if fallback {
-		routes.role, routes.configured = known.Fallback, cfg.FallbackParents
+		routes.role = known.Fallback
+		routes.configured = cfg.FallbackParents
 	}
 	routes.setMembers(w.GetParents())
 	routes.publish(w.GetParents().GetMembers(), nil) // before the first record needs a source
@@ -314,7 +322,8 @@ func (a *attachClient) hello() *treev1.Hello {
 		Holding: snap.Holding(), Partial: n.wantedPartial(snap),
 	}
 	if c := a.heard.Load(); c != nil {
-		hello.HeardHeadquarters, hello.HeadquartersAddress = durationpb.New(time.Since(c.at)), c.addr
+		hello.HeardHeadquarters = durationpb.New(time.Since(c.at))
+		hello.HeadquartersAddress = c.addr
 	}
 	if hello.Partial != nil {
 		hello.Refs = n.refsToReport(snap, hello.Demand)
@@ -360,8 +369,15 @@ func (a *attachClient) welcomed(w *treev1.Welcome, addr string, fallback bool) {
 	a.pause.Store(0)
 	a.head.Store(w.GetPosition().GetRevision()) // replaces what an earlier parent reported
 	a.set(func() {
-		a.group, a.state, a.reason, a.whyDetached, a.foreignEpoch = w.GetGroup(), "", "", "", ""
-		a.detached, a.attached, a.cutOff, a.unpublished = time.Time{}, a.l.n.cfg.Env.Now(), nil, nil
+		a.group = w.GetGroup()
+		a.state = ""
+		a.reason = ""
+		a.whyDetached = ""
+		a.foreignEpoch = ""
+		a.detached = time.Time{}
+		a.attached = a.l.n.cfg.Env.Now()
+		a.cutOff = nil
+		a.unpublished = nil
 		a.offered = offeredCatalog{ancestors: w.GetAncestors()}
 		switch {
 		case w.GetRecovering():
@@ -371,8 +387,8 @@ func (a *attachClient) welcomed(w *treev1.Welcome, addr string, fallback bool) {
 			a.foreignEpoch = w.GetPosition().GetEpoch()
 			a.setEpochProblem(a.l.n.describeForeignEpoch(a.group, a.foreignEpoch))
 		case fallback:
-			a.state, a.reason = string(states.Degraded),
-				"attached to the fallback parent "+w.GetGroup()+": no parent answers"
+			a.state = string(states.Degraded)
+			a.reason = "attached to the fallback parent " + w.GetGroup() + ": no parent answers"
 		}
 	})
 	a.notifyParent(w.GetGroup(), w.GetSite(), fallback, "")

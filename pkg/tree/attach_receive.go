@@ -25,7 +25,8 @@ func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *tree
 	if err := a.restoreFreezes(h.ctx, w.GetFreezes()); err != nil {
 		return err
 	}
-	ancestors, demand := w.GetAncestors(), hello.GetDemand()
+	ancestors := w.GetAncestors()
+	demand := hello.GetDemand()
 	var access *catalogv1.Access // as the parent reported it last
 	var keys *treev1.Trust       // the same
 	var rest restingReceiver
@@ -114,7 +115,9 @@ func (a *attachClient) noteTrust(ctx context.Context, w *treev1.Welcome, keys *t
 // above it. Freezes of groups between the parent and this one, as when this one is attached to a fallback
 // parent, stay. A parent without a catalog may have lost its data, so it ends no freeze.
 func (a *attachClient) noteFreezes(ctx context.Context, w *treev1.Welcome, h *treev1.Heartbeat) error {
-	n, now, parent := a.l.n, a.l.n.cfg.Env.Now(), w.GetGroup()
+	n := a.l.n
+	now := a.l.n.cfg.Env.Now()
+	parent := w.GetGroup()
 	if w.GetForeignEpoch() && grouppath.Parent(parent) == "" {
 		return nil // this headquarters may not know the freeze of the one that the group follows
 	}

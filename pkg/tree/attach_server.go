@@ -137,7 +137,8 @@ func (l *leadership) checkHello(ctx context.Context, h *treev1.Hello) error {
 }
 
 func (l *leadership) addChild(hello *treev1.Hello, h *liveStream) (*child, error) {
-	group, site := hello.GetGroup(), hello.GetSite()
+	group := hello.GetGroup()
+	site := hello.GetSite()
 	known, err := l.recognize(group, site)
 	if err != nil {
 		return nil, err
@@ -186,12 +187,13 @@ func (l *leadership) removeChild(c *child, cause error) {
 	}
 	l.n.metrics.children.Set(float64(len(l.children)))
 	l.mu.Unlock()
-	reason, level := "no contact with the root of "+c.group, slog.LevelInfo
+	reason := "no contact with the root of " + c.group
+	level := slog.LevelInfo
 	if !newest {
 		level = slog.LevelDebug // the group is still attached
 	} else if isRefusal(cause) {
-		reason, level = fmt.Sprintf("%s; this root closed its stream: %s", reason, wording.Of(cause)),
-			slog.LevelWarn
+		reason = fmt.Sprintf("%s; this root closed its stream: %s", reason, wording.Of(cause))
+		level = slog.LevelWarn
 	}
 	l.table.Leave(c.src, message.Shorten(reason))
 	for _, other := range above {

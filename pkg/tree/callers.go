@@ -22,7 +22,8 @@ type callers struct {
 
 // noteCaller records the sender of a hello for a channel, if it is such a site.
 func (n *Node) noteCaller(ctx context.Context, h *treev1.RaftHello) {
-	site, addr := h.GetSite(), h.GetRaftAddress()
+	site := h.GetSite()
+	addr := h.GetRaftAddress()
 	called, _ := splitID(raft.ServerID(h.GetChannel().GetTo()))
 	switch {
 	case h.GetGroup() != n.cfg.Group, called != n.cfg.Site:

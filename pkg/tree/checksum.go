@@ -87,7 +87,8 @@ func (n *Node) compareState(ctx context.Context) {
 				Parts: a.snap.Checksums()})
 		case <-changed:
 		}
-		own, majority := n.checksums.Load(), n.currentRoster().GetChecksums()
+		own := n.checksums.Load()
+		majority := n.currentRoster().GetChecksums()
 		if parts := differing(own, majority); len(parts) > 0 {
 			why := fmt.Sprintf("in %s, at raft index %d", strings.Join(parts, ", "), own.Index)
 			if same > 0 {
@@ -157,14 +158,16 @@ func differing(a, b *treev1.Checksums) (parts []string) {
 // majorityChecksums returns the checksums of the majority of voters. Without a majority, split names the
 // members that differ. While some members are still computing theirs, both are as before.
 func (l *leadership) majorityChecksums() (majority *treev1.Checksums, split string) {
-	last, own := l.roster.Load(), l.n.checksums.Load()
+	last := l.roster.Load()
+	own := l.n.checksums.Load()
 	servers, err := l.servers()
 	if err != nil || own == nil {
 		return nil, ""
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	voters, have := 0, map[string]*treev1.Checksums{}
+	voters := 0
+	have := map[string]*treev1.Checksums{}
 	for _, s := range servers {
 		if s.Suffrage != raft.Voter {
 			continue

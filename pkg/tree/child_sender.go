@@ -305,7 +305,8 @@ func (s *childSender) manifests(records []*catalogv1.Record) []*transferv1.Manif
 			if total+size > maxSendManifests/s.share {
 				return out
 			}
-			under, total = under+size, total+size
+			under += size
+			total += size
 			s.sent[m.GetDigest()] = true
 			out = append(out, m)
 		}
@@ -387,13 +388,15 @@ func (s *childSender) resync(v catalog.View) error {
 // messageBudget returns a function that reports for one record after another whether it fits into the same
 // message, which may have 1/share of maxSendRecordBytes.
 func (n *Node) messageBudget(share int) func(*catalogv1.Record) bool {
-	left, size := env.Bound(n.cfg.Env, maxSendRecords), 0
+	left := env.Bound(n.cfg.Env, maxSendRecords)
+	size := 0
 	return func(rec *catalogv1.Record) bool {
 		more := proto.Size(rec)
 		if left == 0 || size > 0 && size+more > maxSendRecordBytes/share {
 			return false
 		}
-		left, size = left-1, size+more
+		left--
+		size += more
 		return true
 	}
 }

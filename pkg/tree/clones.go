@@ -71,7 +71,8 @@ func (l *leadership) noteClone(name, reason string, until time.Time) {
 			"reason", reason)
 		l.wake.Notify()
 	}
-	c.reason, c.until = reason, until
+	c.reason = reason
+	c.until = until
 	l.clones[name] = c
 }
 
@@ -85,7 +86,8 @@ func (l *leadership) clonedReason(name string) string {
 // reportClones brings the group's health up to date with the clones that are known now. It returns a reason that
 // concerns this group itself; "" if there is none.
 func (l *leadership) reportClones() string {
-	now, own := time.Now(), l.attach.clonedReason()
+	now := time.Now()
+	own := l.attach.clonedReason()
 	reasons := map[string]string{}
 	if own != "" {
 		reasons[l.n.cfg.Group] = own
@@ -123,7 +125,8 @@ func (n *Node) refuseNamesake(ctx context.Context, h *treev1.RaftHello) error {
 		defer l.mu.Unlock()
 		switch c, now := l.clones[h.GetSite()], time.Now(); {
 		case c.asked.IsZero() || c.run != h.GetRun():
-			c.run, c.asked = h.GetRun(), now
+			c.run = h.GetRun()
+			c.asked = now
 			l.clones[h.GetSite()] = c
 		case now.Sub(c.asked) > n.cfg.Timeouts.Heartbeat:
 			l.noteClone(h.GetSite(), reason, now.Add(n.cfg.Timeouts.Grace))
@@ -204,7 +207,8 @@ var errNotReplaced = fmt.Errorf("%w: this agent should report for its group", er
 func (l *leadership) noteAck(from *child, ack *treev1.Ack) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	from.confirmed, from.below = ack.GetHeartbeat(), ack.GetChildren()
+	from.confirmed = ack.GetHeartbeat()
+	from.below = ack.GetChildren()
 	c := l.children[from.group]
 	if c == nil {
 		return
@@ -214,7 +218,8 @@ func (l *leadership) noteAck(from *child, ack *treev1.Ack) {
 		switch {
 		case r.confirmed <= r.mark:
 		case c.confirmed > r.mark:
-			r.mark, r.ahead = l.heartbeats.Load(), time.Time{}
+			r.mark = l.heartbeats.Load()
+			r.ahead = time.Time{}
 			r.rounds++
 			if !r.isProved(c) || named {
 				break

@@ -84,7 +84,8 @@ func storedConfiguration(dir string) (conf raft.Configuration, err error) {
 			err = json.Unmarshal(data, &meta)
 		}
 		if err == nil && meta.Index > newest && filepath.Ext(filepath.Dir(file)) != ".tmp" {
-			conf, newest = meta.Configuration, meta.Index
+			conf = meta.Configuration
+			newest = meta.Index
 		}
 	}
 	return conf, err

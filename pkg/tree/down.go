@@ -13,7 +13,8 @@ import (
 
 // ReportDown implements the tree service.
 func (s *service) ReportDown(ctx context.Context, req *treev1.ReportDownRequest) (*treev1.ReportDownResponse, error) {
-	n, t := s.n, req.GetProblem()
+	n := s.n
+	t := req.GetProblem()
 	if t.GetSummary() == "" || !message.ValidText(req.GetGroup(), req.GetSite(), t.GetCause(), t.GetExactCause()) {
 		return nil, toStatus(message.Errorf("a malformed report"))
 	}

@@ -68,7 +68,9 @@ func toResult(r catalog.Result) *treev1.ChangeResult {
 	if r.Err == nil {
 		return out
 	}
-	out.Revision, out.Refusal, out.Message = 0, "refused", r.Err.Error()
+	out.Revision = 0
+	out.Refusal = "refused"
+	out.Message = r.Err.Error()
 	for word, kind := range refusals {
 		if errors.Is(r.Err, kind) {
 			out.Refusal = word

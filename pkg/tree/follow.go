@@ -84,10 +84,12 @@ func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr stri
 		n.sendOwnHealth(h.ctx, interval, n.cfg.Timeouts.Settle, func(u *treev1.HealthUpdate) error {
 			req := &treev1.FollowRequest{Health: u}
 			if member := n.member(); !proto.Equal(member, announced) {
-				req.Member, announced = member, member
+				req.Member = member
+				announced = member
 			}
 			if sums := n.checksums.Load(); sums != sent {
-				req.Checksums, sent = sums, sums
+				req.Checksums = sums
+				sent = sums
 			}
 			return stream.Send(req)
 		})

@@ -51,7 +51,9 @@ func (f formerSites) compare(before, after *catalog.Snapshot, groups []string) {
 	for _, path := range groups {
 		old, _ := before.Group(path)
 		now, known := after.Group(path)
-		was, is, former := siteNames(old.GetSites()), siteNames(now.GetSites()), f[path]
+		was := siteNames(old.GetSites())
+		is := siteNames(now.GetSites())
+		former := f[path]
 		switch {
 		case !known, former != nil && overlap(former, is): // forgotten, or back
 			delete(f, path)

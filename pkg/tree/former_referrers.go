@@ -104,7 +104,8 @@ func (n *Node) describeFormerInGroup(ctx context.Context, image formerImage) (*c
 	ctx, cancel := context.WithTimeout(ctx, formerTimeout)
 	defer cancel()
 	others := n.Roster().Members
-	answers, errs := make([]*catalogv1.Record, len(others)+1), make([]error, len(others)+1)
+	answers := make([]*catalogv1.Record, len(others)+1)
+	errs := make([]error, len(others)+1)
 	var calls sync.WaitGroup
 	for i, member := range others {
 		calls.Go(func() { answers[i+1], errs[i+1] = n.askForFormer(ctx, member.Addr, image) })

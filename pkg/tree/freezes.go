@@ -66,7 +66,8 @@ func (l *leadership) rememberFreezes(last *freezeNotes) error {
 	if err := l.proposeAll(ctx, []*catalogv1.Change{noteFreezesChange(note)}); err != nil {
 		return err
 	}
-	last.tidied, last.active = time.Now(), active
+	last.tidied = time.Now()
+	last.active = active
 	return nil
 }
 
@@ -76,7 +77,8 @@ func noteFreezesChange(note *catalogv1.NoteFreezes) *catalogv1.Change {
 
 // changedFreezes returns the freezes below that have started, changed or ended.
 func (l *leadership) changedFreezes(snap *catalog.Snapshot) *catalogv1.NoteFreezes {
-	note, now := &catalogv1.NoteFreezes{}, l.n.cfg.Env.Believed()
+	note := &catalogv1.NoteFreezes{}
+	now := l.n.cfg.Env.Believed()
 	stored := map[string]*catalogv1.Freeze{}
 	for _, f := range snap.FreezesBelow() {
 		if f.GetUntil().AsTime().After(now) {
@@ -109,7 +111,8 @@ func (l *leadership) changedFreezes(snap *catalog.Snapshot) *catalogv1.NoteFreez
 func (l *leadership) unexpectedTags(
 	snap *catalog.Snapshot, active []*catalogv1.Freeze,
 ) (tags []*catalogv1.FrozenTag, compared int) {
-	own, now := &catalogv1.Group{Path: l.n.cfg.Group, Sites: l.n.groupSites(snap)}, l.n.cfg.Env.Now()
+	own := &catalogv1.Group{Path: l.n.cfg.Group, Sites: l.n.groupSites(snap)}
+	now := l.n.cfg.Env.Now()
 	for _, g := range append(slices.Collect(snap.Groups()), own) {
 		freezes := slices.DeleteFunc(slices.Clone(active), func(f *catalogv1.Freeze) bool {
 			return !grouppath.Within(g.Path, f.GetGroup())
@@ -139,7 +142,8 @@ func (l *leadership) unexpectedTag(
 	if p.GetDigest() == "" || states.Of(p).Is(states.Drifted, states.Accepted) || Unpublished(p) {
 		return nil
 	}
-	ref, group := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}, g.GetPath()
+	ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
+	group := g.GetPath()
 	rec, ok := snap.Get(ref)
 	f := catalog.FirstFreeze(freezes, rec, now)
 	if !ok || f == nil || snap.ReportedFrozen(f, ref, group) != "" {
@@ -207,7 +211,8 @@ func (s *childSender) concernsFreeze() bool {
 
 // frozenTags returns what the child lacks of the frozen tags of a message's records.
 func (s *childSender) frozenTags(r *treev1.Records) (tags []*catalogv1.FrozenTag) {
-	snap, seen := s.l.n.Catalog(), s.feed.At.GetRevision()
+	snap := s.l.n.Catalog()
+	seen := s.feed.At.GetRevision()
 	if r.GetResync() != "" {
 		seen = 0
 	}
@@ -228,7 +233,9 @@ func (s *childSender) frozenTags(r *treev1.Records) (tags []*catalogv1.FrozenTag
 
 // budget is like messageBudget. It also ends a message when its frozen tags exceed the size limit for records.
 func (s *childSender) budget(share int) func(*catalogv1.Record) bool {
-	snap, fits, frozen := s.l.n.Catalog(), s.l.n.messageBudget(share), 0
+	snap := s.l.n.Catalog()
+	fits := s.l.n.messageBudget(share)
+	frozen := 0
 	return func(rec *catalogv1.Record) bool {
 		if frozen > maxSendRecordBytes/share || !fits(rec) {
 			return false

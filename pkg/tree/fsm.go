@@ -106,7 +106,8 @@ func (f *fsm) Apply(log *raft.Log) any {
 		return f.fail(fmt.Errorf("%w: raft index %d: %w", ErrBroken, log.Index, err))
 	}
 	results := f.apply(cmd)
-	f.index, f.restored = log.Index, false
+	f.index = log.Index
+	f.restored = false
 	if id := cmd.GetChecksum(); id != "" {
 		f.requestChecksums(checksumRequest{id, log.Index, f.machine.Snapshot()})
 	}
@@ -175,7 +176,9 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 	defer f.mu.Unlock()
 	f.replace(m)
 	meta := raftio.MetaOf(r)
-	f.bytes, f.index, f.restored = 0, meta.Index, true
+	f.bytes = 0
+	f.index = meta.Index
+	f.restored = true
 	f.configuration.Store(&meta.Configuration)
 	f.applied.Notify()
 	f.reconfigured.Notify()

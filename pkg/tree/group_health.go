@@ -92,12 +92,15 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 	}
 	for _, s := range h.Sites {
 		site, _ := l.table.Site(s.Site)
-		state, reason := site.GetState(), site.GetReason()
+		state := site.GetState()
+		reason := site.GetReason()
 		if site == nil {
-			state, reason = health.Unknown, fmt.Sprintf("no report yet since %s became root", n.cfg.Site)
+			state = health.Unknown
+			reason = fmt.Sprintf("no report yet since %s became root", n.cfg.Site)
 		}
 		if states.Site(state).Worse(states.OfSite(h)) {
-			h.State, h.Reason = state, s.Site+": "+reason
+			h.State = state
+			h.Reason = s.Site + ": " + reason
 		}
 	}
 	// What concerns the whole group is reported here alone, so no site's reason hides it: sites have lines of

@@ -109,9 +109,13 @@ func (n *Node) ownHealth(site *treev1.SiteHealth) *treev1.SiteHealth {
 	if h == nil {
 		h = &treev1.SiteHealth{State: health.Unknown}
 	}
-	h.Site, h.Group, h.FabricAddress, h.Version, h.Incarnation = n.cfg.Site, n.cfg.Group, n.cfg.FabricAdvertise,
-		n.cfg.Version, n.cfg.Incarnation
-	h.RegistryType, h.LastContact = n.cfg.RegistryType, nil
+	h.Site = n.cfg.Site
+	h.Group = n.cfg.Group
+	h.FabricAddress = n.cfg.FabricAdvertise
+	h.Version = n.cfg.Version
+	h.Incarnation = n.cfg.Incarnation
+	h.RegistryType = n.cfg.RegistryType
+	h.LastContact = nil
 	return h
 }
 
@@ -126,7 +130,8 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 	v.Groups, v.Sites, v.pending = t.Read(v.withSignatures(n.Catalog(), refs))
 	snap := n.Catalog() // after the reports, so that it has the records that they are about
 	v.records = snap
-	groups, sites := map[string]bool{}, map[string]bool{}
+	groups := map[string]bool{}
+	sites := map[string]bool{}
 	for _, g := range v.Groups {
 		groups[g.Group] = true
 	}
@@ -141,7 +146,9 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 	add := func(g *catalogv1.Group) {
 		if !groups[g.Path] {
 			h := health.OfGroup(g)
-			h.State, h.Reason, h.Lost = health.Unknown, reason, g.Path != n.cfg.Group
+			h.State = health.Unknown
+			h.Reason = reason
+			h.Lost = g.Path != n.cfg.Group
 			v.Groups = append(v.Groups, h)
 		}
 		for _, m := range g.Sites {
@@ -194,10 +201,12 @@ func (n *Node) PendingAt(site string) []*treev1.PendingRef { return n.healthTabl
 
 // PendingRefsAt returns at most limit refs that are pending at a site. Those that the site lists come first.
 func (n *Node) PendingRefsAt(site string, limit int) (refs []catalog.Ref) {
-	t, listed := n.healthTable(), map[catalog.Ref]bool{}
+	t := n.healthTable()
+	listed := map[catalog.Ref]bool{}
 	for _, p := range t.PendingRefs(site) {
 		ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
-		refs, listed[ref] = append(refs, ref), true
+		refs = append(refs, ref)
+		listed[ref] = true
 	}
 	for _, ref := range t.IndexedRefs(site, n.Catalog(), limit) {
 		if !listed[ref] {

@@ -107,7 +107,8 @@ func (n *Node) isNotInConfiguration(r *raft.Raft) bool {
 // isOnlyVoter reports whether this member is the only one with a vote, so that it can start an election
 // immediately.
 func (n *Node) isOnlyVoter(r *raft.Raft) bool {
-	voters, own := 0, false
+	voters := 0
+	own := false
 	for _, s := range n.Servers() {
 		if s.Voter {
 			voters++

@@ -125,7 +125,9 @@ func (n *Node) newLeadership(ctx context.Context, r *raft.Raft) *leadership {
 		return known && (site == "" || slices.ContainsFunc(g.Sites,
 			func(s *catalogv1.GroupSite) bool { return s.Site == site }))
 	}
-	l.table.GroupsOf, l.table.Gone, l.table.Env = n.siteGroups.get, n.cfg.Timeouts.Gone, n.cfg.Env
+	l.table.GroupsOf = n.siteGroups.get
+	l.table.Gone = n.cfg.Timeouts.Gone
+	l.table.Env = n.cfg.Env
 	if n.cfg.headquarters() {
 		l.table.Newest = func() *catalogv1.Position { return n.Catalog().Position() }
 	}

@@ -62,7 +62,9 @@ func (l *leadership) mayBeAdded(snap *catalog.Snapshot, conf []raft.Server, site
 		}
 		m := &catalogv1.Member{Site: name, Incarnation: incarnation, RaftAddress: l.n.addressOf(s)}
 		if k := known[name]; k != nil {
-			m.FabricAddress, m.RegistryType, m.Shared = k.FabricAddress, k.RegistryType, k.Shared
+			m.FabricAddress = k.FabricAddress
+			m.RegistryType = k.RegistryType
+			m.Shared = k.Shared
 		}
 		known[name] = m
 	}

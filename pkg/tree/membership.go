@@ -114,7 +114,8 @@ func (l *leadership) addServerLocked(m *catalogv1.Member) error {
 	if err := future.Error(); err != nil {
 		return err
 	}
-	id, addr := serverID(m.Site, m.Incarnation), raft.ServerAddress(m.RaftAddress)
+	id := serverID(m.Site, m.Incarnation)
+	addr := raft.ServerAddress(m.RaftAddress)
 	for _, s := range future.Configuration().Servers {
 		site, incarnation := splitID(s.ID)
 		switch {

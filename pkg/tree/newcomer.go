@@ -44,7 +44,8 @@ func (l *leadership) recognize(group, site string) (known bool, err error) {
 	if c == nil {
 		c = (&claim{})
 		if former != nil { // an earlier root has let newcomers speak for the group
-			c.believed, c.sites = listed[0], former
+			c.believed = listed[0]
+			c.sites = former
 		}
 		l.claims[group] = c
 	}
@@ -71,7 +72,8 @@ func (l *leadership) recognize(group, site string) (known bool, err error) {
 	if time.Since(c.since) < l.n.cfg.Timeouts.Newcomer {
 		return false, nil
 	}
-	c.since, c.believed = (time.Time{}), site
+	c.since = (time.Time{})
+	c.believed = site
 	if c.sites == nil {
 		c.sites = listed
 	}
@@ -173,7 +175,8 @@ func (s *siteGroups) get() map[string][]string {
 	if s.groups != nil && slices.Equal(listed, s.listed) { // groups are replaced, never modified
 		return s.groups
 	}
-	s.listed, s.groups = listed, map[string][]string{}
+	s.listed = listed
+	s.groups = map[string][]string{}
 	for _, g := range listed {
 		for _, site := range g.GetSites() {
 			s.groups[site.GetSite()] = append(s.groups[site.GetSite()], g.GetPath())

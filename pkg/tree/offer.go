@@ -26,12 +26,16 @@ type offer struct {
 
 func (o *offer) view(snap *catalog.Snapshot) catalog.View {
 	if scope := snap.Position().GetScope(); o.part == nil || scope != o.scope {
-		o.part, o.scope = snap.Part(o.demand), scope
+		o.part = snap.Part(o.demand)
+		o.scope = scope
 	}
 	return snap.Offer(o.part)
 }
 
-func (o *offer) set(demand *catalogv1.Scope) { o.demand, o.part = demand, nil }
+func (o *offer) set(demand *catalogv1.Scope) {
+	o.demand = demand
+	o.part = nil
+}
 
 // hasGrown reports whether the last view has repositories that the child was told it does not get.
 func (o *offer) hasGrown() bool {
@@ -42,7 +46,8 @@ func (o *offer) hasGrown() bool {
 func (o *offer) announceDemand(r *treev1.Records) {
 	o.sent = true
 	if !proto.Equal(o.announced, o.part) {
-		o.announced, r.Demand = o.part, o.part
+		o.announced = o.part
+		r.Demand = o.part
 	}
 }
 

@@ -67,7 +67,9 @@ type attachClient struct {
 func newAttachClient(l *leadership) *attachClient {
 	a := &attachClient{l: l}
 	if !l.n.cfg.headquarters() {
-		a.state, a.reason, a.detached = string(states.Behind), "attaching to the parent", l.n.cfg.Env.Now()
+		a.state = string(states.Behind)
+		a.reason = "attaching to the parent"
+		a.detached = l.n.cfg.Env.Now()
 		a.whyDetached = a.reason
 	}
 	return a
@@ -175,10 +177,14 @@ func (a *attachClient) noteDetached(err error) {
 		if a.detached.IsZero() {
 			a.detached = a.l.n.cfg.Env.Now()
 		}
-		a.group, a.foreignEpoch, a.cutOff, a.unpublished = "", "", nil, nil
+		a.group = ""
+		a.foreignEpoch = ""
+		a.cutOff = nil
+		a.unpublished = nil
 		if !errors.Is(err, errAgain) {
 			a.whyDetached = message.Shorten(why)
-			a.state, a.reason = string(states.Degraded), message.Shorten(errNotAttached.Error()+": "+why)
+			a.state = string(states.Degraded)
+			a.reason = message.Shorten(errNotAttached.Error() + ": " + why)
 		}
 	})
 	if !errors.Is(err, errAgain) {
@@ -233,11 +239,15 @@ func (a *attachClient) checkParentBehind(w *treev1.Welcome, parent *catalogv1.Po
 	switch {
 	case is && state == "":
 		a.set(func() {
-			a.state, a.reason = string(states.Behind), fmt.Sprintf("%s%s is at revision %d", behind, w.GetGroup(),
+			a.state = string(states.Behind)
+			a.reason = fmt.Sprintf("%s%s is at revision %d", behind, w.GetGroup(),
 				parent.GetRevision())
 		})
 	case was && !is:
-		a.set(func() { a.state, a.reason = "", "" })
+		a.set(func() {
+			a.state = ""
+			a.reason = ""
+		})
 	}
 }
 
@@ -299,8 +309,10 @@ func (a *attachClient) explainForeignEpoch(problem, fix string) {
 
 // setEpochProblem is explainForeignEpoch for a caller that holds a.mu.
 func (a *attachClient) setEpochProblem(problem, fix string) {
-	a.epochProblem, a.epochFix = "foreign epoch: "+problem, fix
-	a.state, a.reason = string(states.Degraded), a.epochProblem+"; "+fix
+	a.epochProblem = "foreign epoch: " + problem
+	a.epochFix = fix
+	a.state = string(states.Degraded)
+	a.reason = a.epochProblem + "; " + fix
 }
 
 // describeForeignEpoch describes a parent's epoch that does not continue this group's, and what to do about it.

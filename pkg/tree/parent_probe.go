@@ -67,7 +67,8 @@ func (p *prober) probe(addrs known.Addresses, except string) {
 			expected := slices.Contains(addrs.Configured, addr) || id.GetGroup() == addrs.Group
 			result := probeResult{addr: addr}
 			if expected && grouppath.Below(cfg.Group, id.GetGroup()) {
-				result.answered, result.leaderAddr = true, id.GetRoot()
+				result.answered = true
+				result.leaderAddr = id.GetRoot()
 			}
 			select {
 			case p.results <- result:
@@ -80,7 +81,8 @@ func (p *prober) probe(addrs known.Addresses, except string) {
 // attach makes one attempt to attach to the group, and returns when its stream has ended. If all members are
 // configured, it begins with the address of the index first.
 func (p *prober) attach(first int) attempt {
-	addrs, fallback := p.a.l.n.known.Addresses(p.role), p.role == known.Fallback
+	addrs := p.a.l.n.known.Addresses(p.role)
+	fallback := p.role == known.Fallback
 	if own := p.a.preferred.Swap(nil); own != nil && !fallback {
 		return p.a.attachToAny(p.ctx, []string{*own}, 0, false)
 	}
@@ -118,7 +120,8 @@ func (p *prober) candidates(addrs known.Addresses) []string {
 // collect waits a short time for results, and returns the addresses that have answered. It returns as soon as it has
 // the best way to a root. A result that comes later counts for the next attempt.
 func (p *prober) collect(configured []string) map[string]bool {
-	answered, hasLeader := map[string]bool{}, false
+	answered := map[string]bool{}
+	hasLeader := false
 	timeout := time.After(p.a.l.n.cfg.Timeouts.Stream)
 	for len(p.pending) > 0 {
 		select {

@@ -257,11 +257,15 @@ func (l *leadership) proposer() {
 
 // collect adds the proposals that already wait, as far as they fit into one entry.
 func (l *leadership) collect(first *proposal) []*proposal {
-	batch, changes, size := []*proposal{first}, len(first.changes), first.size
+	batch := []*proposal{first}
+	changes := len(first.changes)
+	size := first.size
 	for changes < maxBatch && size < maxBatchBytes {
 		select {
 		case p := <-l.proposals:
-			batch, changes, size = append(batch, p), changes+len(p.changes), size+p.size
+			batch = append(batch, p)
+			changes += len(p.changes)
+			size += p.size
 		default:
 			return batch
 		}
@@ -386,15 +390,18 @@ func (l *leadership) assign(slots []*slot) {
 		switch {
 		case s.change.GetPublish() != nil:
 			p := s.change.GetPublish()
-			p.Revision, p.Group = next, l.n.cfg.Group
-			ref, expect = catalog.Ref{Repository: p.Repository, Tag: p.Tag}, p.Expect
+			p.Revision = next
+			p.Group = l.n.cfg.Group
+			ref = catalog.Ref{Repository: p.Repository, Tag: p.Tag}
+			expect = p.Expect
 			held, _ := snap.Get(ref)
 			unchanged = ahead[ref] == 0 && (isUnchanged(held, p) && len(p.Settles) == 0 && p.Pin == nil ||
 				changesTarget(held, p) && snap.ActiveRollout(ref) != nil)
 		case s.change.GetUnpublish() != nil:
 			u := s.change.GetUnpublish()
 			u.Revision = next
-			ref, expect = catalog.Ref{Repository: u.Repository, Tag: u.Tag}, u.Expect
+			ref = catalog.Ref{Repository: u.Repository, Tag: u.Tag}
+			expect = u.Expect
 			held, _ := snap.Get(ref)
 			unchanged = ahead[ref] == 0 && (held == nil || catalog.Tombstone(held) ||
 				snap.ActiveRollout(ref) != nil)

@@ -86,7 +86,8 @@ func (a *answers) missing(groups []*catalogv1.Group, headquarters string) (paths
 
 // GroupsHaveAnswered reports whether all groups have told this root what they know beyond the backup of a pending restore.
 func (n *Node) GroupsHaveAnswered() bool {
-	l, snap := n.leadership.Load(), n.Catalog()
+	l := n.leadership.Load()
+	snap := n.Catalog()
 	if l == nil || snap.Recovery().GetPhase() == catalogv1.Recovery_PHASE_LOADING {
 		return false
 	}
@@ -120,7 +121,8 @@ func (a *answers) plan(
 	report := &treev1.RecoveryReport{Missing: a.missing(groups, headquarters), Succession: snap.Recovery().GetSuccession() + 1}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	report.Answered, report.Unverified = slices.Sorted(maps.Keys(a.byGroup)), a.unverified
+	report.Answered = slices.Sorted(maps.Keys(a.byGroup))
+	report.Unverified = a.unverified
 	for _, group := range report.Answered {
 		answer := a.byGroup[group]
 		if rival := answer.GetRival(); rival != "" && !slices.Contains(report.Rivals, rival) {
@@ -132,7 +134,8 @@ func (a *answers) plan(
 	changes := changesFor(taken)
 	taken = slices.DeleteFunc(taken, (*catalogv1.TakeBack).GetUndecided)
 	report.LostBudgets = a.lostBudgets(snap)
-	report.TakenTotal, report.UndecidedTotal = uint32(len(taken)), uint32(len(undecided))
+	report.TakenTotal = uint32(len(taken))
+	report.UndecidedTotal = uint32(len(undecided))
 	report.Undecided = undecided[:min(len(undecided), maxReportedRefs)]
 	for _, t := range slices.Backward(taken[max(0, len(taken)-maxReportedRefs):]) {
 		report.Taken = append(report.Taken, describeTaken(t.GetRecord()))
@@ -258,21 +261,25 @@ func (l *leadership) finishRestore(
 		return nil, err
 	}
 	if err := l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) {
-		r.Phase, r.FormerAlive = catalogv1.Recovery_PHASE_UNSPECIFIED, ""
+		r.Phase = catalogv1.Recovery_PHASE_UNSPECIFIED
+		r.FormerAlive = ""
 		if snap.Level() >= feature.UndecidedTags {
-			r.AwaitedGroups, r.FinishedAt = l.n.possibleFollowers(snap, report), timestamppb.New(l.n.cfg.Env.Now())
+			r.AwaitedGroups = l.n.possibleFollowers(snap, report)
+			r.FinishedAt = timestamppb.New(l.n.cfg.Env.Now())
 		}
 		if len(r.AwaitedGroups) == 0 {
 			r.FormerAddresses = nil
 		}
-		r.Succession, r.Replaces = report.GetSuccession(), report.GetRivals()
+		r.Succession = report.GetSuccession()
+		r.Replaces = report.GetRivals()
 	}); err != nil {
 		return nil, err
 	}
 	report.Finished = true
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.records, a.report = lost.Records{}, proto.CloneOf(report)
+	a.records = lost.Records{}
+	a.report = proto.CloneOf(report)
 	return report, nil
 }
 
@@ -321,7 +328,8 @@ func checkFinish(report *treev1.RecoveryReport, order *treev1.RecoveryOrder) err
 func (l *leadership) amendRecovery(ctx context.Context, actor string, order *treev1.RecoveryOrder) error {
 	return l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) {
 		if order.GetWithoutPolicies() {
-			r.Held, r.WithoutPolicies = nil, true
+			r.Held = nil
+			r.WithoutPolicies = true
 		}
 		for _, rival := range order.GetReplace() {
 			if !slices.Contains(r.Replaces, rival) {
@@ -364,7 +372,8 @@ func listUndecided(report *treev1.RecoveryReport, snap *catalog.Snapshot) {
 	for _, rec := range snap.Undecided() {
 		refs = append(refs, lost.Describe(snap, rec))
 	}
-	report.Undecided, report.UndecidedTotal = refs[:min(len(refs), maxReportedRefs)], uint32(len(refs))
+	report.Undecided = refs[:min(len(refs), maxReportedRefs)]
+	report.UndecidedTotal = uint32(len(refs))
 }
 
 func hasPolicy(snap *catalog.Snapshot, repository string) bool {
@@ -419,7 +428,8 @@ func (l *leadership) finishWhenAnswered(ctx context.Context) error {
 			break
 		}
 		// An adopted catalog does not know the other provinces, so they need the time to attach.
-		ancestors, waited := snap.Ancestors(), time.Since(began)
+		ancestors := snap.Ancestors()
+		waited := time.Since(began)
 		knowsAll := !ancestors[len(ancestors)-1].GetAdopted() || waited > n.cfg.Timeouts.Grace
 		answered := len(l.answersFor(snap).missing(n.expectedGroups(snap), n.cfg.Group)) == 0
 		ready = knowsAll && answered || waited > 3*n.cfg.Timeouts.Grace

@@ -27,7 +27,9 @@ func (l *leadership) restoreOrigins(ctx context.Context, actor string, saved *ca
 		table.Epoch = saved.Position().GetEpoch() // as it was sent
 	}
 	_, err := l.restoreAccess(ctx, func(next *catalogv1.Access) *catalogv1.Access {
-		next.Origins, next.Merged, next.ChangedBy = recovery.RestoredOrigins(saved, table), nil, actor
+		next.Origins = recovery.RestoredOrigins(saved, table)
+		next.Merged = nil
+		next.ChangedBy = actor
 		next.Epoch = l.n.Catalog().Position().GetEpoch()
 		pull.RestoreProjects(next, pull.TableOf(table))
 		return next
@@ -58,7 +60,8 @@ func (l *leadership) restoreAccess(ctx context.Context, change func(*catalogv1.A
 
 // takeSettings takes back what is newer in the child's table, and the hashes that only the child has.
 func (r *reminder) takeSettings(ctx context.Context) error {
-	n, reported := r.l.n, r.req.GetAccess()
+	n := r.l.n
+	reported := r.req.GetAccess()
 	snap := n.Catalog()
 	isReplaced := slices.Contains(snap.Recovery().GetReplaces(), reported.GetEpoch())
 	if !n.cfg.headquarters() || ancestorOf(snap.Ancestors(), reported.GetEpoch()) == nil && !isReplaced {
@@ -119,7 +122,8 @@ func differsInOrigins(received, held *catalogv1.Access) bool {
 
 // takeRevocations repeats the revocations that takeSettings has left. It also works while a member is too old for that.
 func (r *reminder) takeRevocations(ctx context.Context) error {
-	n, reported := r.l.n, r.req.GetAccess()
+	n := r.l.n
+	reported := r.req.GetAccess()
 	if ancestorOf(n.Catalog().Ancestors(), reported.GetEpoch()) == nil {
 		return nil
 	}
@@ -128,7 +132,8 @@ func (r *reminder) takeRevocations(ctx context.Context) error {
 		return err
 	}
 	defer r.l.reminded.Unlock()
-	own, invalid := n.Catalog().Access(), r.keys.VerifyAccess(reported, n.cfg.Env.Now())
+	own := n.Catalog().Access()
+	invalid := r.keys.VerifyAccess(reported, n.cfg.Env.Now())
 	for _, revocation := range lostRevocations(reported, own) {
 		if invalid != nil {
 			r.skip("revocations", invalid)

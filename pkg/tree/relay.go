@@ -92,7 +92,8 @@ func (n *Node) otherLeaderAddr() string {
 // relayAttach serves a child at a member that is not the root: it names the root, or relays if the child asks for that.
 func (n *Node) relayAttach(child attachServerStream) error {
 	return relay(n, child, func(ctx context.Context, first *treev1.AttachRequest) (attachClientStream, error) {
-		hello, leaderAddr := first.GetHello(), n.otherLeaderAddr()
+		hello := first.GetHello()
+		leaderAddr := n.otherLeaderAddr()
 		if !hello.GetRelay() || leaderAddr == "" {
 			return nil, child.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Redirect{
 				Redirect: &treev1.Redirect{Group: n.cfg.Group, FabricAddress: leaderAddr}}})

@@ -88,7 +88,8 @@ func (n *Node) reminders(w *treev1.Welcome) (parts []*treev1.RemindRequest) {
 	if table := snap.Access(); table != nil && len(w.GetAncestors()) > 0 && table.GetEpoch() != w.GetPosition().GetEpoch() {
 		parts = append(parts, &treev1.RemindRequest{Access: table})
 	}
-	own, offered := recovery.HistoryOf(snap), recovery.History{Epoch: w.GetPosition().GetEpoch(), Ancestors: w.GetAncestors()}
+	own := recovery.HistoryOf(snap)
+	offered := recovery.History{Epoch: w.GetPosition().GetEpoch(), Ancestors: w.GetAncestors()}
 	saved, related := offered.Common(own)
 	related = related && own.Epoch != offered.Epoch
 	isRival := related && ancestorOf(offered.Ancestors, own.Epoch) == nil
@@ -97,11 +98,13 @@ func (n *Node) reminders(w *treev1.Welcome) (parts []*treev1.RemindRequest) {
 		records = lostRecords(snap, saved, w)
 	}
 	for len(records) > 0 {
-		count, fits := 0, n.messageBudget(firstShare)
+		count := 0
+		fits := n.messageBudget(firstShare)
 		for count < len(records) && fits(records[count]) {
 			count++
 		}
-		parts, records = append(parts, &treev1.RemindRequest{Records: records[:count]}), records[count:]
+		parts = append(parts, &treev1.RemindRequest{Records: records[:count]})
+		records = records[count:]
 	}
 	if !w.GetRecovering() {
 		return parts
@@ -217,7 +220,8 @@ type reminder struct {
 
 // verifiedRecords returns the records of the request that headquarters has signed for the child and the groups below it.
 func (r *reminder) verifiedRecords() (verified []*catalogv1.Record) {
-	n, child := r.l.n, r.req.GetGroup()
+	n := r.l.n
+	child := r.req.GetGroup()
 	var invalid error
 	for _, rec := range r.req.GetRecords() {
 		err := r.keys.VerifyRecord(rec, child, n.cfg.Env.Now())
@@ -250,7 +254,8 @@ func (r *reminder) takeLate(ctx context.Context, verified []*catalogv1.Record) e
 		return err
 	}
 	defer r.l.restoring.Unlock()
-	snap, late := n.Catalog(), lost.Records{}
+	snap := n.Catalog()
+	late := lost.Records{}
 	for _, rec := range verified {
 		late.Add(recovery.HistoryOf(snap), r.req.GetGroup(), rec)
 	}
@@ -361,12 +366,14 @@ func purgedImage(snap *catalog.Snapshot, rec *catalogv1.Record) string {
 // has now. The result is empty if nothing is lost, if the parent does not offer the epoch, or if this member is not
 // the root. The newer tags and settings that the group keeps after a restore are no loss.
 func (n *Node) EpochLoss(epoch string) string {
-	l, snap := n.leadership.Load(), n.Catalog()
+	l := n.leadership.Load()
+	snap := n.Catalog()
 	if l == nil || l.attach == nil {
 		return ""
 	}
 	l.attach.mu.Lock()
-	foreign, offered := l.attach.foreignEpoch, l.attach.offered
+	foreign := l.attach.foreignEpoch
+	offered := l.attach.offered
 	l.attach.mu.Unlock()
 	if foreign == "" || foreign == snap.Position().GetEpoch() || epoch != "" && epoch != foreign {
 		return ""

@@ -19,7 +19,8 @@ func unrevokedRemovals(snap *catalog.Snapshot, group string) (out []*treev1.Memb
 		if !m.GetRemoved() {
 			continue
 		}
-		id, at := identity.ID{Group: group, Site: m.GetSite()}.String(), m.GetRemovedAt()
+		id := identity.ID{Group: group, Site: m.GetSite()}.String()
+		at := m.GetRemovedAt()
 		revoked := slices.ContainsFunc(snap.Access().GetRevocations(), func(r *catalogv1.Revocation) bool {
 			return r.GetId() == id && r.GetAt().AsTime().After(at.AsTime())
 		})

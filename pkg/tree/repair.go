@@ -77,7 +77,8 @@ func (n *Node) storeServers() error {
 	now := *was
 	now.ID = n.id
 	if n.CaughtUp() {
-		now.Others, now.New = map[string]string{}, false
+		now.Others = map[string]string{}
+		now.New = false
 		for _, s := range n.Servers() {
 			if s.Voter && s.Site != n.cfg.Site {
 				now.Others[s.Site] = s.Addr
@@ -138,7 +139,8 @@ func (n *Node) formerVoters() map[string]string {
 // one that it had; "": that is lost. A damaged log is moved aside if the other members or the parent can replace it.
 // Otherwise nothing changes, and the error is ErrLogNeeded. A log of a newer version is an error too, and stays as it is.
 func Repair(cfg Config) (incarnation string, err error) {
-	dir, stored := filepath.Join(cfg.DataDir, "raft"), readServers(cfg.DataDir)
+	dir := filepath.Join(cfg.DataDir, "raft")
+	stored := readServers(cfg.DataDir)
 	damage := raftio.Check(dir, logContent)
 	log := cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if damage == nil {

@@ -46,7 +46,8 @@ func (n *Node) LogRead() bool {
 	if n.fsm.logRead.Load() {
 		return true
 	}
-	r, disk := n.raft.Load(), n.disk.Load()
+	r := n.raft.Load()
+	disk := n.disk.Load()
 	if r == nil || disk == nil {
 		return false
 	}
@@ -69,7 +70,8 @@ func (n *Node) LogRead() bool {
 // a copy. The last entries may not be committed. That is safe for a restore, which starts a new epoch, but the agent must
 // not act on the result.
 func (n *Node) CatalogToSave() (*catalog.Snapshot, error) {
-	r, disk := n.raft.Load(), n.disk.Load()
+	r := n.raft.Load()
+	disk := n.disk.Load()
 	followsLeader := n.LogRead() && n.Roster().Root != "" && !n.cfg.Standby // which notices the loss of its leader late
 	snap, applied := n.fsm.snapshotWithIndex()
 	if r == nil || disk == nil || followsLeader {

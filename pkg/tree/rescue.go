@@ -81,7 +81,8 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 	if err != nil {
 		return nil, err
 	}
-	id, epoch := randomID(), randomID()
+	id := randomID()
+	epoch := randomID()
 	state := n.newRecovery(saved)
 	if !saved.Founded() {
 		records = n.adoptedRecords(saved, records, state)
@@ -202,7 +203,8 @@ func (n *Node) tryRestore(ctx context.Context, actor string, parts iter.Seq2[*ca
 // restoredSettings returns the changes that follow the end of a restore.
 func (n *Node) restoredSettings(l *leadership, saved *catalog.Snapshot) (parts []*catalogv1.Change, _ error) {
 	if table := proto.CloneOf(saved.Access()); table != nil {
-		table.Origins, table.Merged = nil, nil // older members would keep them, and never update them
+		table.Origins = nil
+		table.Merged = nil // older members would keep them, and never update them
 		parts = append(parts, &catalogv1.Change{Kind: &catalogv1.Change_SetAccess{SetAccess: &catalogv1.SetAccess{Access: table}}})
 		for _, r := range table.GetRevocations() {
 			parts = append(parts, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{
@@ -277,15 +279,20 @@ func restoreParts(saved *catalog.Snapshot, records iter.Seq2[*catalogv1.Record, 
 	id := end.GetId()
 	return func(send func(*catalogv1.Change, error) bool) {
 		part := &catalogv1.RestoreCatalog{Id: id, Begin: true}
-		items, size, more := 0, 0, true
+		items := 0
+		size := 0
+		more := true
 		yield := func(c *catalogv1.Change, err error) { more = more && send(c, err) && err == nil }
 		add := func(m proto.Message) *catalogv1.RestoreCatalog {
 			n := proto.Size(m)
 			if items > 0 && (items == maxRestoreItems || size+n > maxRestoreBytes) {
 				yield(restoreChange(part), nil)
-				part, items, size = &catalogv1.RestoreCatalog{Id: id}, 0, 0
+				part = &catalogv1.RestoreCatalog{Id: id}
+				items = 0
+				size = 0
 			}
-			items, size = items+1, size+n
+			items++
+			size += n
 			return part
 		}
 		for g := range saved.Groups() {
@@ -310,7 +317,8 @@ func restoreParts(saved *catalog.Snapshot, records iter.Seq2[*catalogv1.Record, 
 			p.Rollouts = append(p.Rollouts, r)
 		}
 		at := saved.Position()
-		part.Policies, part.Freeze = saved.Policies(), freezeOf(saved, group)
+		part.Policies = saved.Policies()
+		part.Freeze = freezeOf(saved, group)
 		part.Released, part.PrunedEarly = saved.AllReleased(), saved.PrunedEarly()
 		part.End, part.Epoch, part.Pruned, part.Recovery = true, end.GetEpoch(), saved.Pruned(), end.GetRecovery()
 		part.Ancestors = append(append([]*catalogv1.Ancestor{}, saved.Ancestors()...), &catalogv1.Ancestor{
@@ -387,7 +395,8 @@ func (n *Node) AcceptEpoch(ctx context.Context, actor, epoch string) (string, *c
 // acceptIfEmpty accepts a foreign epoch without an operator if this group has no records, so that it has nothing to
 // lose: headquarters was created again before it published anything.
 func (a *attachClient) acceptIfEmpty(ctx context.Context, w *treev1.Welcome) {
-	epoch, snap := w.GetPosition().GetEpoch(), a.l.n.Catalog()
+	epoch := w.GetPosition().GetEpoch()
+	snap := a.l.n.Catalog()
 	if !w.GetForeignEpoch() || w.GetRecovering() || snap.Len() > 0 || epoch == snap.Position().GetEpoch() || epoch == snap.Accepted() {
 		return
 	}

@@ -30,8 +30,9 @@ func (a *attachClient) keepSigned(h *liveStream, conn grpc.ClientConnInterface) 
 	recheck, stopRecheck := n.trust.recheck.Watch()
 	defer stopRecheck()
 	pauses := n.backoff(n.cfg.Timeouts.Newest / 2)
-	checked, left := uint64(0), false // left: not all up to checked could be replaced
-	var again <-chan time.Time        // when those are asked for again
+	checked := uint64(0)
+	left := false              // left: not all up to checked could be replaced
+	var again <-chan time.Time // when those are asked for again
 	for {
 		if document, _ := n.trust.known(); document != nil && n.Catalog().Level() >= feature.ReplaceRecords {
 			snap := n.Catalog()
@@ -48,7 +49,8 @@ func (a *attachClient) keepSigned(h *liveStream, conn grpc.ClientConnInterface) 
 				n.log.Info("replaced records that could not be verified", "count", replaced)
 				pauses.reset()
 			}
-			checked, left = reached, left || replaced < len(bad)
+			checked = reached
+			left = left || replaced < len(bad)
 			overtaken := !left && !n.trust.mark.raise(mark, min(reached, snap.Reached().GetRevision()))
 			if overtaken || len(bad) == maxAsked && err == nil {
 				continue
@@ -62,10 +64,12 @@ func (a *attachClient) keepSigned(h *liveStream, conn grpc.ClientConnInterface) 
 			return
 		case <-changed:
 		case <-recheck:
-			left, again = false, nil
+			left = false
+			again = nil
 			pauses.reset()
 		case <-again:
-			left, again = false, nil
+			left = false
+			again = nil
 		}
 		if !pause(h.ctx, n.cfg.Timeouts.Settle) {
 			return
@@ -172,7 +176,8 @@ func (s *service) GetRecords(ctx context.Context, req *treev1.GetRecordsRequest)
 	}
 	snap := n.Catalog()
 	view := snap.View(snap.Cut(req.GetGroup(), c.demand))
-	resp, more := &treev1.GetRecordsResponse{}, n.messageBudget(1)
+	resp := &treev1.GetRecordsResponse{}
+	more := n.messageBudget(1)
 	for _, text := range req.GetRefs() {
 		ref, err := catalog.ParseRef(text)
 		if err != nil {

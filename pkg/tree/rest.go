@@ -38,14 +38,16 @@ func (r *restingSender) wake() { r.pause = 0 }
 
 // shorten returns what must be sent of a heartbeat; nil if it has no news and is not due.
 func (r *restingSender) shorten(h *treev1.Heartbeat) *treev1.Heartbeat {
-	t, state := r.timeouts, stateOf(h)
+	t := r.timeouts
+	state := stateOf(h)
 	news := h.Unpublished != nil || h.Access != nil || h.Trust != nil || !proto.Equal(state, r.state)
 	if r.waited >= r.pause {
 		r.pause = max(t.Stream, min(2*r.pause, maxRest*t.Stream, t.Silence/3).Truncate(t.Stream))
 	} else if !news {
 		return nil
 	}
-	r.waited, r.state = 0, state
+	r.waited = 0
+	r.state = state
 	switch {
 	case !news:
 		h = &treev1.Heartbeat{}
@@ -111,11 +113,13 @@ func (k *acknowledger) next() *treev1.Ack {
 	children := uint32(len(l.children))
 	l.mu.Unlock()
 	ack := &treev1.Ack{Position: l.n.Catalog().Position(), Heartbeat: k.a.heartbeat.Load(), Children: children}
-	rests, last := k.a.pause.Load() > 0, k.last
+	rests := k.a.pause.Load() > 0
+	last := k.last
 	if rests && proto.Equal(ack, last) && time.Since(k.sent) < k.a.overdue() {
 		return nil
 	}
-	k.last, k.sent = ack, time.Now()
+	k.last = ack
+	k.sent = time.Now()
 	if rests && proto.Equal(ack.Position, last.GetPosition()) {
 		return &treev1.Ack{Heartbeat: ack.Heartbeat, Children: children}
 	}

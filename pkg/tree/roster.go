@@ -67,7 +67,8 @@ func (n *Node) Roster() Roster {
 	r.Root, _ = n.leaderSite()
 	r.RootAddr = n.leaderAddr()
 	r.IsCarrier = r.Carrier == n.cfg.Site
-	r.Sharing, r.Senders = sharing(current, n.sharedName()), current.GetSenders()
+	r.Sharing = sharing(current, n.sharedName())
+	r.Senders = current.GetSenders()
 	return r
 }
 

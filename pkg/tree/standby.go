@@ -78,7 +78,8 @@ func (s *standbyLag) note(leaderIndex, own uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if own >= s.index || leaderIndex < s.index { // the log of a new root may be shorter
-		s.index, s.since = leaderIndex, time.Now()
+		s.index = leaderIndex
+		s.since = time.Now()
 	}
 }
 

@@ -64,7 +64,8 @@ func (s *trustState) newerKeys(signed []byte) *trust.Document {
 
 // isOtherHeadquarters reports whether a welcome comes from a headquarters whose epoch this group neither has nor has accepted.
 func (a *attachClient) isOtherHeadquarters(w *treev1.Welcome) bool {
-	snap, offered := a.l.n.Catalog(), w.GetPosition().GetEpoch()
+	snap := a.l.n.Catalog()
+	offered := w.GetPosition().GetEpoch()
 	own := snap.Position().GetEpoch()
 	isAccepted := offered != "" && offered == snap.Accepted()
 	return grouppath.Parent(w.GetGroup()) == "" && own != "" && offered != own && !isAccepted
@@ -92,7 +93,8 @@ const fixUnprovenSuccessor = "give it the current signing key, or repeat 'fanout
 // goes there.
 func (a *attachClient) checkOwnHeadquarters(ctx context.Context, w *treev1.Welcome) error {
 	n := a.l.n
-	own, parents := n.Catalog().Position().GetEpoch(), n.known.Addresses(known.Parent)
+	own := n.Catalog().Position().GetEpoch()
+	parents := n.known.Addresses(known.Parent)
 	offeredByCurrentAgent := w.GetRecovering() || w.GetTrust() != nil
 	addr := n.findLeader(ctx, slices.Concat(parents.Configured, parents.Learned), nil, func(id *treev1.IdentifyResponse) bool {
 		return id.GetEpoch() == own || id.Epoch == nil && offeredByCurrentAgent
@@ -142,7 +144,8 @@ func (n *Node) identifyPeer(ctx context.Context, addr string, req *treev1.Identi
 // what the parent has sent last.
 func (a *attachClient) followSuccessor(ctx context.Context, w *treev1.Welcome, received *treev1.Trust) error {
 	n := a.l.n
-	snap, offered := n.Catalog(), w.GetPosition().GetEpoch()
+	snap := n.Catalog()
+	offered := w.GetPosition().GetEpoch()
 	if received == nil || w.GetRecovering() || len(n.cfg.Trust.Roots) == 0 || snap.Accepted() == offered {
 		return nil
 	}

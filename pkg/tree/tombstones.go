@@ -41,7 +41,8 @@ func (l *leadership) prunable(snap *catalog.Snapshot, now time.Time, limit int) 
 	if snap.Position().GetEpoch() == "" || snap.Resyncing() != "" {
 		return nil, 0
 	}
-	passed, current := l.passed(snap), snap.Level() >= feature.Lifecycle
+	passed := l.passed(snap)
+	current := snap.Level() >= feature.Lifecycle
 	var old []uint64 // of which the first are due
 	due, needless := 0, passed
 	least := max(l.n.cfg.Timeouts.Tombstone, snap.Settings().GetHoldTime().AsDuration())

@@ -113,7 +113,8 @@ func (n *Node) answerTombstones(ctx context.Context, req *treev1.GetTombstonesRe
 			return nil, message.Errorf("%v", err)
 		}
 		if catalog.MatchScope(demand, ref.Repository) {
-			refs, texts = append(refs, ref), append(texts, text)
+			refs = append(refs, ref)
+			texts = append(texts, text)
 		}
 	}
 	if !n.cfg.headquarters() {

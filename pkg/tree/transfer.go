@@ -128,7 +128,8 @@ func (l *leadership) transferTo(ctx context.Context, s raft.Server) (string, err
 // later terms, too.
 func (l *leadership) askTransfer(ctx context.Context, s raft.Server) error {
 	site, _ := splitID(s.ID)
-	last, timeout := l.raft.LastIndex(), l.n.cfg.Timeouts.Election
+	last := l.raft.LastIndex()
+	timeout := l.n.cfg.Timeouts.Election
 	for end := time.Now().Add(timeout); !l.hasLog(ctx, s, last); {
 		if !pause(ctx, timeout/10) {
 			return context.Cause(ctx)

@@ -115,20 +115,23 @@ func (s *trustState) note(t *treev1.Trust) {
 }
 
 func (s *trustState) take(t *treev1.Trust) error {
-	document, signed := s.document, s.announced.GetDocument()
+	document := s.document
+	signed := s.announced.GetDocument()
 	if !bytes.Equal(t.Document, signed) {
 		d, err := trust.OpenDocument(s.cfg.Trust.Roots, t.Document)
 		if err != nil {
 			return err
 		}
 		if document == nil || d.Version > document.Version || len(s.cfg.Trust.Roots) == 0 {
-			document, signed = d, t.Document
+			document = d
+			signed = t.Document
 		}
 	}
 	newest, err := document.OpenNewest(t.Newest, s.cfg.Env.Now())
 	announced := &treev1.Trust{Document: signed, Newest: t.Newest}
 	if err != nil || isOlder(newest, s.newest) && len(s.cfg.Trust.Roots) > 0 {
-		newest, announced.Newest = s.newest, s.announced.GetNewest()
+		newest = s.newest
+		announced.Newest = s.announced.GetNewest()
 	}
 	if proto.Equal(announced, s.announced) {
 		return err
@@ -136,7 +139,9 @@ func (s *trustState) take(t *treev1.Trust) error {
 	if document != s.document {
 		defer s.recheck.Notify()
 	}
-	s.document, s.newest, s.announced = document, newest, announced
+	s.document = document
+	s.newest = newest
+	s.announced = announced
 	return errors.Join(err, s.store())
 }
 
@@ -171,7 +176,8 @@ func (s *trustState) renew(snap *catalog.Snapshot) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now, every := s.cfg.Env.Now(), s.cfg.Timeouts.Newest/10
+	now := s.cfg.Env.Now()
+	every := s.cfg.Timeouts.Newest / 10
 	same := s.signer != nil && s.newest != nil && s.newest.Epoch == snap.Position().GetEpoch() &&
 		s.newest.Succession == successionOf(snap)
 	if now.Sub(s.asked).Abs() < every && (same || s.err != nil) {
@@ -192,7 +198,8 @@ func (s *trustState) sign(snap *catalog.Snapshot, now time.Time) error {
 	}
 	replaced := s.document == nil || s.document.Version < d.Version
 	if !replaced {
-		d, signed = s.document, s.announced.GetDocument() // another member may have a newer file
+		d = s.document
+		signed = s.announced.GetDocument() // another member may have a newer file
 	}
 	if !d.Names(signer.ID()) {
 		s.signer = nil
@@ -207,7 +214,9 @@ func (s *trustState) sign(snap *catalog.Snapshot, now time.Time) error {
 	if replaced && s.cfg.Trust.Replaced != nil {
 		s.cfg.Trust.Replaced(signer, d)
 	}
-	s.signer, s.document, s.newest = signer, d, newest
+	s.signer = signer
+	s.document = d
+	s.newest = newest
 	s.announced = &treev1.Trust{Document: signed, Newest: data}
 	return s.store()
 }

@@ -133,10 +133,12 @@ func (n *Node) Withheld() string {
 	if roster.GetCutOff() != nil { // that is reported already
 		return ""
 	}
-	parent, since := roster.GetParent(), time.Time{}
+	parent := roster.GetParent()
+	since := time.Time{}
 	if l := n.leadership.Load(); l != nil {
 		l.attach.mu.Lock()
-		parent, since = l.attach.group, l.attach.attached
+		parent = l.attach.group
+		since = l.attach.attached
 		if l.attach.foreignEpoch != "" {
 			parent = ""
 		}
@@ -160,7 +162,8 @@ func (n *Node) TrustStatus() TrustStatus {
 	defer n.trust.mu.Unlock()
 	st := TrustStatus{Err: n.trust.err}
 	if d := n.trust.document; d != nil {
-		st.Version, st.Ends = d.Version, d.Ends
+		st.Version = d.Version
+		st.Ends = d.Ends
 	}
 	return st
 }

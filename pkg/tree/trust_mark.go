@@ -40,7 +40,9 @@ type markState struct {
 }
 
 func (m *verifiedMark) load(path string, step int, log *slog.Logger) {
-	m.path, m.step, m.log = path, uint64(step), log
+	m.path = path
+	m.step = uint64(step)
+	m.log = log
 	if data, err := os.ReadFile(path); err != nil || json.Unmarshal(data, &m.now) != nil {
 		m.now = markState{}
 	}

@@ -183,7 +183,8 @@ func (l *leadership) setTunnel(group, stream string, t *tunnel) *child {
 	if c.site != t.site || stream != "" && c.id != stream {
 		return nil
 	}
-	earlier, c.tunnel = c.tunnel, t
+	earlier = c.tunnel
+	c.tunnel = t
 	return c
 }
 

@@ -69,7 +69,8 @@ func (l *leadership) lookForFormer(ctx context.Context, snap *catalog.Snapshot) 
 func (l *leadership) yieldToFormer(ctx context.Context, addr string) error {
 	return l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) {
 		if recovery.IsUnfollowed(r) {
-			r.Phase, r.FormerAlive = catalogv1.Recovery_PHASE_WAITING, addr
+			r.Phase = catalogv1.Recovery_PHASE_WAITING
+			r.FormerAlive = addr
 		}
 	})
 }
@@ -77,7 +78,8 @@ func (l *leadership) yieldToFormer(ctx context.Context, addr string) error {
 func (l *leadership) stopAwaiting(ctx context.Context) error {
 	return l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) {
 		if recovery.IsUnfollowed(r) {
-			r.AwaitedGroups, r.FormerAddresses = nil, nil
+			r.AwaitedGroups = nil
+			r.FormerAddresses = nil
 		}
 	})
 }
@@ -100,7 +102,8 @@ func (l *leadership) yieldIfChildHeardFormer(ctx context.Context, hello *treev1.
 
 // possibleFollowers returns the groups of which one must follow a finished restore.
 func (n *Node) possibleFollowers(snap *catalog.Snapshot, report *treev1.RecoveryReport) []string {
-	health, ancestors := n.Health(), snap.Ancestors()
+	health := n.Health()
+	ancestors := snap.Ancestors()
 	mayHaveJoinedDrill := func(group string) bool { return health.Group(group).GetPosition().GetEpoch() == "" }
 	provinces := slices.Concat(slices.DeleteFunc(slices.Clone(report.GetAnswered()), mayHaveJoinedDrill), report.GetMissing())
 	switch {
@@ -171,7 +174,8 @@ func (l *leadership) noteSuccessor(ctx context.Context, proof *treev1.Trust, add
 	}
 	l.n.log.Warn("another headquarters has replaced this one, which publishes nothing more", "address", addr)
 	return l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) {
-		r.Phase, r.Successor = catalogv1.Recovery_PHASE_REPLACED, addr
+		r.Phase = catalogv1.Recovery_PHASE_REPLACED
+		r.Successor = addr
 	})
 }
 

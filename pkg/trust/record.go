@@ -31,7 +31,8 @@ func (s *Signer) SignRecord(rec *catalogv1.Record, epoch string) *catalogv1.Sign
 		}
 	}
 	sig := s.signature(recordType, recordPayload(rec, epoch, released))
-	sig.Epoch, sig.Released = epoch, released
+	sig.Epoch = epoch
+	sig.Released = released
 	if rec.GetLifecycle() != nil {
 		sig.Lifecycle = s.signature(lifecycleType, lifecyclePayload(rec, sig)).Value
 	}

@@ -101,7 +101,10 @@ type BudgetOverride struct {
 func BudgetOverrideOf(r *adminv1.OverrideRateResponse) BudgetOverride {
 	doc := BudgetOverride{SchemaVersion: SchemaVersion, Group: r.GetGroup()}
 	if o := r.GetOverride(); o != nil {
-		doc.Rate, doc.Until, doc.By, doc.Reason = budget.FormatRate(o.GetRate()), timeOrNil(o.GetUntil()), o.GetBy(), o.GetReason()
+		doc.Rate = budget.FormatRate(o.GetRate())
+		doc.Until = timeOrNil(o.GetUntil())
+		doc.By = o.GetBy()
+		doc.Reason = o.GetReason()
 	}
 	return doc
 }

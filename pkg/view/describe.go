@@ -121,7 +121,8 @@ func DescribeOf(r *adminv1.DescribeResponse) Describe {
 	switch r.GetKind() {
 	case "group":
 		d.Subscription = subscriptionsOf(r.GetDemand(), r.GetKeep(), r.GetKeepRule())
-		parents, fallbacks := append([]string{}, r.GetParents()...), append([]string{}, r.GetFallbackParents()...)
+		parents := append([]string{}, r.GetParents()...)
+		fallbacks := append([]string{}, r.GetFallbackParents()...)
 		d.Parents, d.FallbackParents, d.Children = &parents, &fallbacks, groups(r.GetChildren())
 		for _, v := range r.GetValues() {
 			d.Settings = append(d.Settings, groupSetting{v.GetKey(), v.GetValue(), v.GetOwn(), v.GetDocument()})
@@ -151,7 +152,9 @@ func DescribeOf(r *adminv1.DescribeResponse) Describe {
 	}
 	d.Transfers = TopOf(&adminv1.TopResponse{Transfers: r.GetTransfers()}).Transfers
 	d.Headquarters = r.GetHeadquarters()
-	d.Incarnation, d.ImageBytes, d.Platforms = r.GetIncarnation(), r.GetImageBytes(), r.GetPlatforms()
+	d.Incarnation = r.GetIncarnation()
+	d.ImageBytes = r.GetImageBytes()
+	d.Platforms = r.GetPlatforms()
 	return d
 }
 
@@ -178,12 +181,15 @@ func (d *RecordDetails) showAs(projected *catalogv1.Record) {
 		return
 	}
 	base := d.Digest
-	d.Base, d.Digest = &base, digest
+	d.Base = &base
+	d.Digest = digest
 	if digest == "" {
 		return
 	}
-	d.MediaType, d.Size = projected.GetTarget().GetMediaType(), projected.GetTarget().GetSize()
-	d.Referrers, d.ReferrerDigests = uint32(len(projected.GetReferrers())), []string{}
+	d.MediaType = projected.GetTarget().GetMediaType()
+	d.Size = projected.GetTarget().GetSize()
+	d.Referrers = uint32(len(projected.GetReferrers()))
+	d.ReferrerDigests = []string{}
 	for _, x := range projected.GetReferrers() {
 		d.ReferrerDigests = append(d.ReferrerDigests, x.GetDigest())
 	}

@@ -135,7 +135,8 @@ func (d Describe) writeGroup(b *described) {
 	}
 	d.writeSettings(b)
 	if len(d.Servers) > 0 {
-		votes, rows := 0, make([][]cell, 0, len(d.Servers))
+		votes := 0
+		rows := make([][]cell, 0, len(d.Servers))
 		for _, m := range d.Servers {
 			if m.Voter {
 				votes++

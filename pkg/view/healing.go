@@ -259,9 +259,11 @@ func ForgottenOf(r *adminv1.ForgetGroupResponse, dry bool) ForgottenGroups {
 
 // Text lists the groups, sites and rollouts.
 func (f ForgottenGroups) Text(s Style) string {
-	verb, skipped := "Removed", "Skipped in"
+	verb := "Removed"
+	skipped := "Skipped in"
 	if f.DryRun {
-		verb, skipped = "Would remove", "Would be skipped in"
+		verb = "Would remove"
+		skipped = "Would be skipped in"
 	}
 	list := func(n int, word string, names []string) string {
 		return Plural(n, word) + " (" + Clean(strings.Join(names, ", ")) + ")"

@@ -92,9 +92,11 @@ type episodeKey struct {
 
 // Events returns the starts and ends that the previous answer did not have, oldest first.
 func (c *HistoryCursor) Events(r *adminv1.EpisodesResponse) (out []Event) {
-	reported, byProblem := map[episodeKey]uint32{}, map[string][]Episode{}
+	reported := map[episodeKey]uint32{}
+	byProblem := map[string][]Episode{}
 	for _, stored := range r.GetEpisodes() {
-		e, key := episodeOf(stored, r), episodeKey{stored.GetNumber(), stored.GetProblem()}
+		e := episodeOf(stored, r)
+		key := episodeKey{stored.GetNumber(), stored.GetProblem()}
 		steps := 2 * e.Count
 		if e.End == nil {
 			steps--
@@ -129,7 +131,10 @@ func (c *HistoryCursor) Events(r *adminv1.EpisodesResponse) (out []Event) {
 // joinEpisodes returns the episodes of one problem as one. They are ordered by their start.
 func joinEpisodes(episodes []Episode) Episode {
 	all := episodes[len(episodes)-1]
-	all.Start, all.Count, all.Seconds, all.Affected = episodes[0].Start, 0, 0, nil
+	all.Start = episodes[0].Start
+	all.Count = 0
+	all.Seconds = 0
+	all.Affected = nil
 	for _, e := range episodes {
 		all.Count += e.Count
 		all.Seconds += e.Seconds

@@ -86,7 +86,8 @@ func LinksOf(r *adminv1.LinksResponse) Links {
 			SavedToday: x.GetSavedToday(), SavedMonth: x.GetSavedMonth(),
 		}
 		if x.BytesLastMonth != nil {
-			l.BytesLastMonth, l.SavedLastMonth = new(x.GetBytesLastMonth()), new(x.GetSavedLastMonth())
+			l.BytesLastMonth = new(x.GetBytesLastMonth())
+			l.SavedLastMonth = new(x.GetSavedLastMonth())
 		}
 		for _, c := range x.GetBacklog() {
 			class := strings.ToLower(strings.TrimPrefix(c.GetPriority().String(), "PRIORITY_"))
@@ -162,9 +163,11 @@ func (d Links) Text(s Style) string {
 }
 
 func (l groupLink) row(now *time.Time) []cell {
-	limit, next := cell{text: "unlimited", color: dim}, ""
+	limit := cell{text: "unlimited", color: dim}
+	next := ""
 	if b := l.Budget; b != nil {
-		limit, next = plain(limitText(b.Rate)), b.Next.text(now)
+		limit = plain(limitText(b.Rate))
+		next = b.Next.text(now)
 		if b.Override != nil {
 			limit = cell{text: limit.text + " (override)", color: yellow}
 		}
@@ -255,7 +258,8 @@ func (l groupLink) lastDay() string {
 		}
 		hours = append(hours, total-before)
 	}
-	levels, bars := []rune("▁▂▃▄▅▆▇█"), ""
+	levels := []rune("▁▂▃▄▅▆▇█")
+	bars := ""
 	for _, n := range hours {
 		bars += string(levels[n*int64(len(levels)-1)/max(slices.Max(hours), 1)])
 	}

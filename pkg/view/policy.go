@@ -109,8 +109,11 @@ func FreezeOf(group string, r *adminv1.SetFreezeResponse) Freeze {
 	doc := Freeze{SchemaVersion: SchemaVersion, Group: group, Thawed: r.GetThawed()}
 	if f != nil {
 		doc.Group = cmp.Or(f.GetGroup(), group)
-		doc.Frozen, doc.Reason, doc.By = true, f.GetReason(), f.GetBy()
-		doc.Since, doc.Until = timeOrNil(f.GetSince()), timeOrNil(f.GetUntil())
+		doc.Frozen = true
+		doc.Reason = f.GetReason()
+		doc.By = f.GetBy()
+		doc.Since = timeOrNil(f.GetSince())
+		doc.Until = timeOrNil(f.GetUntil())
 	}
 	for _, above := range r.GetAbove() {
 		doc.FrozenAbove = append(doc.FrozenAbove, above.GetGroup())

@@ -64,7 +64,8 @@ const (
 func ProblemsOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletions) []Problem {
 	all := []Problem{}
 	for _, p := range problem.List(factsOf(t, rollouts, conflicts, deletions)) {
-		summary, fix := p.Summary.GetText(), p.Fix.GetText()
+		summary := p.Summary.GetText()
+		fix := p.Fix.GetText()
 		all = append(all, Problem{
 			ID: p.ID(), Cause: p.Cause, Args: p.Args, Severity: Severity(p.Severity), Subject: Subject(p.Subject),
 			State: p.State, Since: p.Since, Summary: summary, Fix: fix, Command: p.Command, Affected: p.Affected,

@@ -161,7 +161,10 @@ func (p Promotion) planText(s Style) string {
 	var rows [][]cell
 	var notes []string
 	for _, w := range p.Waves {
-		sites, missing, longest, known := 0, int64(0), 0.0, true
+		sites := 0
+		missing := int64(0)
+		longest := 0.0
+		known := true
 		for _, x := range p.Preflight {
 			if x.Wave != w.Name {
 				continue
@@ -309,10 +312,12 @@ func (p Promotion) preflightText(s Style, title string, sites []PreflightSite) s
 
 // mixed says for how long a site shows some refs of the release and some of the last one.
 func (p Promotion) mixed() string {
-	longest, where := 0.0, ""
+	longest := 0.0
+	where := ""
 	for _, x := range p.Preflight {
 		if x.MixedSeconds > longest {
-			longest, where = x.MixedSeconds, x.Site
+			longest = x.MixedSeconds
+			where = x.Site
 		}
 	}
 	if len(p.Refs) < 2 || where == "" {

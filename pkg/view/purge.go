@@ -62,7 +62,8 @@ func (p PurgedImages) Warnings() (lines []string) {
 
 // purgeText is Text for a purge.
 func (u Unpublish) purgeText(s Style) string {
-	ref, images := s.paint(bold, Clean(u.Ref)), Clean(strings.Join(u.Purged, ", "))
+	ref := s.paint(bold, Clean(u.Ref))
+	images := Clean(strings.Join(u.Purged, ", "))
 	text := fmt.Sprintf("The purge of %s was recorded as revision %s, and can't be undone.", ref, count(u.Revision))
 	if u.Already {
 		text = fmt.Sprintf("The purge of %s was already recorded as revision %s, by %s at %s; nothing was changed.", ref,

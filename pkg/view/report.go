@@ -87,7 +87,8 @@ func (r Rollout) gatesReport() reportTable {
 			}
 			result := g.Result
 			if g.Skipped != "" {
-				result, detail = "skipped", strings.TrimSpace(detail)+"; skipped: "+g.Skipped
+				result = "skipped"
+				detail = strings.TrimSpace(detail) + "; skipped: " + g.Skipped
 			}
 			t.Rows = append(t.Rows, []string{w.Name, g.When + " the wave: " + g.Kind, result, g.By, stamp(g.At), strings.Trim(detail, "; ")})
 		}

@@ -256,10 +256,17 @@ func summaryOf(r *catalogv1.Rollout) RolloutSummary {
 		s.Unchanged = append(s.Unchanged, refOf(it))
 	}
 	facts := problem.RolloutOf(r)
-	s.Since, s.Awaited, s.LeftBehind = facts.Since, facts.Awaited, facts.LeftBehind
-	s.StillRunning, s.MayStillRun, s.unknownHealth = facts.StillRunning, facts.MayStillRun, facts.UnknownHealth
-	s.WithoutTag, s.Untested = facts.WithoutTag, running.Untested(r)
-	s.failed, s.KeptBy, s.KeptFix = facts.Failed, facts.KeptBy, facts.KeptFix
+	s.Since = facts.Since
+	s.Awaited = facts.Awaited
+	s.LeftBehind = facts.LeftBehind
+	s.StillRunning = facts.StillRunning
+	s.MayStillRun = facts.MayStillRun
+	s.unknownHealth = facts.UnknownHealth
+	s.WithoutTag = facts.WithoutTag
+	s.Untested = running.Untested(r)
+	s.failed = facts.Failed
+	s.KeptBy = facts.KeptBy
+	s.KeptFix = facts.KeptFix
 	return s
 }
 
@@ -332,7 +339,9 @@ func withoutTurns(r *catalogv1.Rollout) *catalogv1.Rollout {
 	r = proto.CloneOf(r)
 	for _, g := range r.GetGroups() {
 		if waits(g) {
-			g.Phase, g.Reason, g.Waited = catalog.GroupSkipped, "the rollout ended before its turn", nil
+			g.Phase = catalog.GroupSkipped
+			g.Reason = "the rollout ended before its turn"
+			g.Waited = nil
 		}
 	}
 	return r
@@ -362,10 +371,13 @@ func takenOver(r *catalogv1.Rollout, it *catalogv1.RolloutItem, before string, x
 	}
 	if got != nil && (at.IsZero() || got.AsTime().Before(at.Truncate(time.Second))) { // archived receipts have whole seconds
 		line.State, line.Digest, line.Want = string(states.Delivered), it.GetTarget().GetDigest(), it.GetTarget().GetDigest()
-		line.Time, line.Reason = timeOrNil(got), "until rollout "+by+" took it over"
+		line.Time = timeOrNil(got)
+		line.Reason = "until rollout " + by + " took it over"
 		return line
 	}
-	line.State, line.Digest, line.Want = catalog.GroupSkipped, before, before
+	line.State = catalog.GroupSkipped
+	line.Digest = before
+	line.Want = before
 	line.Reason = "rollout " + by + " took it over before it got here"
 	if !at.IsZero() {
 		line.Time = &at
@@ -395,13 +407,15 @@ func receiptOf(r *catalogv1.Rollout, s *adminv1.RolloutSite, i int) (line Rollou
 	case it.GetSupersededBy() != "" && !it.GetShared() && (x == nil || !taken.IsZero() || x.GetBack()): // else it came after the end
 		return takenOver(r, it, g.GetBefore()[i], x, line), true
 	case x != nil:
-		line.State, line.Digest = string(states.Delivered), it.GetTarget().GetDigest()
+		line.State = string(states.Delivered)
+		line.Digest = it.GetTarget().GetDigest()
 		line.Time = timeOrNil(x.GetAt())
 		switch {
 		case x.GetBack() && it.GetShared(): // the other refs went back
 			line.Time = timeOrNil(x.GetGot())
 		case x.GetBack():
-			line.State, line.Digest = catalog.GroupRolledBack, g.GetBefore()[i]
+			line.State = catalog.GroupRolledBack
+			line.Digest = g.GetBefore()[i]
 			line.Got = timeOrNil(x.GetGot())
 		}
 		line.Want = line.Digest
@@ -412,7 +426,9 @@ func receiptOf(r *catalogv1.Rollout, s *adminv1.RolloutSite, i int) (line Rollou
 	done := g.GetPhase() == catalog.GroupSucceeded || g.GetPhase() == catalog.GroupRolledBack // versions that stored no receipts
 	asked := g.GetPhase() == catalog.GroupFailed || g.GetPhase() == catalog.GroupRunning
 	if over && !done && !(asked && now.GetWant() == it.GetTarget().GetDigest()) {
-		line.State, line.Time, line.Reason = g.GetPhase(), timeOrNil(g.GetSince()), g.GetReason()
+		line.State = g.GetPhase()
+		line.Time = timeOrNil(g.GetSince())
+		line.Reason = g.GetReason()
 		line.Digest, line.Want = g.GetBefore()[i], it.GetTarget().GetDigest()
 		if g.GetAttempts() == 0 {
 			line.Want = line.Digest // the rollout never reached it
@@ -483,7 +499,10 @@ func gatesOf(r *catalogv1.Rollout, w *catalogv1.RolloutWave, plan []*catalogv1.G
 	for i, p := range plan {
 		g := RolloutGate{When: when, Kind: "approval", Result: "pending"}
 		if c := p.GetCheck(); c != nil {
-			g.Kind, g.URL, g.TimeoutSeconds, g.Metric = "check", c.GetUrl(), seconds(c.GetTimeout()), metricOf(c, nil)
+			g.Kind = "check"
+			g.URL = c.GetUrl()
+			g.TimeoutSeconds = seconds(c.GetTimeout())
+			g.Metric = metricOf(c, nil)
 			if c.GetBaseline() == catalog.BaselineMeasure {
 				g.Kind = "baseline"
 			}
@@ -491,8 +510,13 @@ func gatesOf(r *catalogv1.Rollout, w *catalogv1.RolloutWave, plan []*catalogv1.G
 		}
 		for _, x := range w.GetGates() {
 			if x.GetAfter() == after && int(x.GetIndex()) == i {
-				g.Result, g.By, g.Detail, g.Attempts = x.GetResult(), x.GetBy(), x.GetDetail(), x.GetAttempts()
-				g.TookSeconds, g.WaitedSeconds, g.At = seconds(x.GetTook()), seconds(x.GetWaited()), timeOrNil(x.GetAt())
+				g.Result = x.GetResult()
+				g.By = x.GetBy()
+				g.Detail = x.GetDetail()
+				g.Attempts = x.GetAttempts()
+				g.TookSeconds = seconds(x.GetTook())
+				g.WaitedSeconds = seconds(x.GetWaited())
+				g.At = timeOrNil(x.GetAt())
 				g.Metric = metricOf(p.GetCheck(), x)
 				g.Skipped = x.GetSkipped()
 				if answers := x.GetAnswers(); g.Kind == "baseline" && len(answers) > 0 {
@@ -532,7 +556,8 @@ func withoutBaseline(r *catalogv1.Rollout, c *catalogv1.Check) string {
 }
 
 func groupOf(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) RolloutGroup {
-	before, reason := g.GetBefore(), g.GetReason()
+	before := g.GetBefore()
+	reason := g.GetReason()
 	if before == nil {
 		before = []string{}
 	}

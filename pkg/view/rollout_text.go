@@ -260,7 +260,9 @@ func until(what string, left time.Duration) string {
 
 // progress returns the number of completed and failed groups.
 func (w RolloutWave) progress() string {
-	done, failed, back := 0, 0, 0
+	done := 0
+	failed := 0
+	back := 0
 	for _, g := range w.Groups {
 		switch g.Phase {
 		case catalog.GroupSucceeded:
@@ -459,7 +461,8 @@ func fold(groups []RolloutGroup) (out []folded) {
 
 // flow joins parts, which may have colors. What does not fit into a line begins another one, with a deeper indent.
 func flow(indent int, separator string, parts []string) string {
-	text, line := "", strings.Repeat(" ", indent)+parts[0]
+	text := ""
+	line := strings.Repeat(" ", indent) + parts[0]
 	for _, p := range parts[1:] {
 		if pb.CellCount(line+separator+p) > textWidth {
 			text += line + strings.TrimRight(separator, " ") + "\n"
@@ -513,7 +516,8 @@ func (r Rollout) Changes(old *Rollout) (lines []string) {
 		}
 		return ": " + reason
 	}
-	waves, groups := map[string]RolloutWave{}, map[string]RolloutGroup{}
+	waves := map[string]RolloutWave{}
+	groups := map[string]RolloutGroup{}
 	if old != nil {
 		for _, w := range old.Waves {
 			waves[w.Name] = w

@@ -139,7 +139,8 @@ func (w Where) runningText(s Style) string {
 	if len(w.Running) == 0 {
 		return ""
 	}
-	displayed, hidden := w.clusterRows(), []clusterRow(nil)
+	displayed := w.clusterRows()
+	hidden := []clusterRow(nil)
 	if len(displayed) == 0 {
 		repository, _, _ := strings.Cut(w.Ref, ":")
 		return "\nNo cluster reports an image of " + Clean(repository) + ".\n"

@@ -76,7 +76,8 @@ func (d Savings) Text(s Style) string {
 	for _, image := range d.Images {
 		var rows [][]cell
 		for _, l := range image.Layers {
-			name, builder := strings.TrimPrefix(digests.Short(l.Digest), "sha256:"), ""
+			name := strings.TrimPrefix(digests.Short(l.Digest), "sha256:")
+			builder := ""
 			if l.Builder != "" {
 				if !slices.Contains(builders, l.Builder) {
 					builders = append(builders, l.Builder)

@@ -113,9 +113,12 @@ func (c SettingChange) whyKept() string {
 // Text returns a line for each change. A dry run also shows the lines that differ.
 func (d Applied) Text(Style) string {
 	var b strings.Builder
-	unchanged, will, willBe := 0, "will", ""
+	unchanged := 0
+	will := "will"
+	willBe := ""
 	if d.DryRun {
-		will, willBe = "would", "would be "
+		will = "would"
+		willBe = "would be "
 	}
 	for _, c := range d.Changes {
 		if c.Kept {

@@ -68,7 +68,8 @@ func StatusOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletion
 		}
 		d.count(g)
 	}
-	d.Problems, d.hasRollouts = ProblemsOf(t, rollouts, conflicts, deletions), rollouts.AsOf != nil
+	d.Problems = ProblemsOf(t, rollouts, conflicts, deletions)
+	d.hasRollouts = rollouts.AsOf != nil
 	waiting := map[string]bool{} // rollouts
 	for _, alike := range byCause(d.Problems) {
 		p, item := alike[0], d.item(alike)
@@ -113,7 +114,8 @@ func (t Tree) withSilentSites(about []string, alike []Problem) []string {
 		if !concerned[g.Group] {
 			continue
 		}
-		down, waits := problem.IsDown(g.facts()), alike[0].Cause == cause.Unheard
+		down := problem.IsDown(g.facts())
+		waits := alike[0].Cause == cause.Unheard
 		replaced[g.Group] = down || waits
 		for _, m := range g.Members {
 			silent := down || waits && problem.IsAwaited(m.facts())
@@ -172,7 +174,8 @@ func (d Status) item(alike []Problem) statusItem {
 		return item
 	}
 	if first.concernsOnlyAffected() {
-		item.About, item.Summary = first.Affected, first.Summary+"; "+first.Fix
+		item.About = first.Affected
+		item.Summary = first.Summary + "; " + first.Fix
 		item.Command = d.command("tree") + " -o yaml"
 		return item
 	}

@@ -26,10 +26,12 @@ func (w Where) Text(s Style) string {
 		target, summary = "purge of "+strings.Join(w.Purged, ", "), PurgeSummary(w.Sites)
 	case target == "":
 		delivered, total := deliveredAt(w.Sites)
-		target, summary = "deleted", fmt.Sprintf("deleted at %d of %s", delivered, Plural(total, "site"))
+		target = "deleted"
+		summary = fmt.Sprintf("deleted at %d of %s", delivered, Plural(total, "site"))
 	}
 	head := fmt.Sprintf("%s  %s  revision %s\n\n", s.paint(bold, Clean(w.Ref)), Clean(target), count(w.Revision))
-	displayed, hidden := w.Sites, []Site(nil)
+	displayed := w.Sites
+	hidden := []Site(nil)
 	if s.folds(len(w.Sites)) {
 		displayed, hidden = triage(w.Sites, Site.concern)
 		displayed, hidden = fewWaiting(displayed, hidden)
@@ -147,7 +149,8 @@ func SitesText(s Style, sites []Site, now *time.Time) string {
 
 // digestText returns what the site shows or last showed, and what comes next.
 func (x Site) digestText() string {
-	has, next := cmp.Or(x.Digest, x.LastDigest), cmp.Or(x.Held, x.Want)
+	has := cmp.Or(x.Digest, x.LastDigest)
+	next := cmp.Or(x.Held, x.Want)
 	if next == "" || next == has || states.Ref(x.State) == states.Unpublished {
 		return digests.Short(has)
 	}
@@ -200,7 +203,9 @@ func SitesSummary(sites []Site) string {
 func (d Images) Text(s Style) string {
 	rows := make([][]cell, 0, len(d.Images))
 	for _, x := range d.Images {
-		digest, size, color := digests.Short(x.Digest), "", ""
+		digest := digests.Short(x.Digest)
+		size := ""
+		color := ""
 		if x.Size > 0 {
 			size = Bytes(x.Size)
 		}
@@ -208,14 +213,16 @@ func (d Images) Text(s Style) string {
 		case x.Held != "":
 			digest = cmp.Or(digest, "none") + " → " + digests.Short(x.Held)
 		case x.Deleted:
-			digest, color = "deleted", dim
+			digest = "deleted"
+			color = dim
 		}
 		sites := ""
 		if x.Delivered != nil {
 			sites = fmt.Sprintf("%d of %d", *x.Delivered, x.Sites)
 		}
 		if x.Expired {
-			sites, color = "expired", dim
+			sites = "expired"
+			color = dim
 		}
 		rows = append(rows, []cell{
 			{text: x.Ref, color: color}, {text: digest, color: color}, number(sites), number(size),
@@ -287,7 +294,8 @@ func records(n uint64) string {
 
 // Text returns the next step.
 func (d MemberAdded) Text(Style) string {
-	site, addr := Clean(d.Member.Site), Clean(d.Member.RaftAddress)
+	site := Clean(d.Member.Site)
+	addr := Clean(d.Member.RaftAddress)
 	if d.Member.ID != "" {
 		return fmt.Sprintf("%s at %s is already a member\n", site, addr)
 	}

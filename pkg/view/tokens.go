@@ -27,9 +27,11 @@ type NewToken struct {
 // NewTokenOf converts the answer. Only the caller knows the token itself.
 func NewTokenOf(r *adminv1.CreateTokenResponse, token string) NewToken {
 	t := r.GetToken()
-	program, who := "fanoutd", []string{"--group", t.GetGroup(), "--site", t.GetSite()}
+	program := "fanoutd"
+	who := []string{"--group", t.GetGroup(), "--site", t.GetSite()}
 	if t.GetUser() != "" {
-		program, who = "fanoutctl", []string{"--user", t.GetUser()}
+		program = "fanoutctl"
+		who = []string{"--user", t.GetUser()}
 	}
 	if t.GetStandby() {
 		who = append(who, "--registry", "none")
@@ -86,12 +88,14 @@ func (d Tokens) Text(s Style) string {
 	}
 	rows := make([][]cell, 0, len(d.Tokens))
 	for _, t := range d.Tokens {
-		used, ends := "no", stamp(t.EndsAt)
+		used := "no"
+		ends := stamp(t.EndsAt)
 		if t.Used {
 			used = "yes"
 		}
 		if t.EndsAt == nil {
-			used, ends = "-", "never"
+			used = "-"
+			ends = "never"
 		}
 		rows = append(rows, []cell{plain(t.ID), plain(t.Group), plain(t.Site), plain(used), plain(ends), plain(t.CreatedBy)})
 	}

@@ -92,7 +92,9 @@ func (d *Top) sum() {
 			d.Links = append(d.Links, Link{From: k[0], To: k[1]})
 		}
 		l := &d.Links[i]
-		l.Transfers, l.BytesLeft, l.Rate = l.Transfers+1, l.BytesLeft+max(0, t.BytesTotal-t.BytesDone), l.Rate+t.Rate
+		l.Transfers++
+		l.BytesLeft += max(0, t.BytesTotal-t.BytesDone)
+		l.Rate += t.Rate
 	}
 	slices.SortFunc(d.Links, func(x, y Link) int { return cmp.Or(strings.Compare(x.To, y.To), strings.Compare(x.From, y.From)) })
 }

@@ -70,7 +70,8 @@ func (p Picture) table(s Style) string {
 		head = append(head, "REGISTRY", "DISK", "CERTIFICATE", "VERSION")
 	}
 	head = append(head, "CONTACT", "REASON")
-	rows, healthy := p.rows(), 0
+	rows := p.rows()
+	healthy := 0
 	if s.folds(len(rows)) {
 		p, healthy = p.problemsFirst()
 		rows = p.rows()
@@ -97,7 +98,8 @@ func (p Picture) problemsFirst() (_ Picture, healthy int) {
 		}
 	}
 	displayed, hidden := triage(p.Groups, func(g Group) concern { return concerns[g.Group] })
-	p.Groups, p.Fold = slices.Concat(displayed, hidden), true
+	p.Groups = slices.Concat(displayed, hidden)
+	p.Fold = true
 	return p, healthy
 }
 
@@ -221,9 +223,11 @@ func (p Picture) groupRow(at placed) []cell {
 	if g.Worst != "" && g.Worst != g.State && g.WorstAt != g.Group {
 		st = cell{text: g.State + ", below: " + g.Worst, color: stateColor(g.Worst)}
 	}
-	revision, lag := count(g.Revision), lagText(g.Lag, g.LagSeconds)
+	revision := count(g.Revision)
+	lag := lagText(g.Lag, g.LagSeconds)
 	if unheard(g.State, g.Revision) {
-		revision, lag = "", ""
+		revision = ""
+		lag = ""
 	}
 	row := []cell{
 		{text: strings.Repeat("  ", at.depth) + name, color: bold}, st, number(revision), number(lag),
@@ -245,7 +249,8 @@ func unheard(state string, revision uint64) bool {
 }
 
 func (p Picture) memberRow(at placed, m Member) []cell {
-	g, name := at.group, m.Site
+	g := at.group
+	name := m.Site
 	if m.Site == g.Root {
 		name += " (root)"
 	}
@@ -380,10 +385,12 @@ func nonEmpty(s string) []string {
 func (t Tree) Summary() string {
 	var order []string
 	counts := map[string]int{}
-	sites, left := 0, accepted{}
+	sites := 0
+	left := accepted{}
 	for _, g := range t.Groups {
 		for _, m := range g.Members {
-			sites, left = sites+1, left.with(m)
+			sites++
+			left = left.with(m)
 			if counts[m.State] == 0 {
 				order = append(order, m.State)
 			}

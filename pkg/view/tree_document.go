@@ -196,7 +196,8 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 	t := Tree{SchemaVersion: SchemaVersion, AsOf: timeOrNil(r.GetAsOf()), Groups: []Group{},
 		Limits: limitsOf(r.GetCutOff(), r.GetNoRoot()), Unread: UnreadOf(r.GetUnread()),
 		AccessOpenSince: timeOrNil(r.GetAccessOpenSince())}
-	t.Unpublished, t.UnpublishedTotal = unpublishedOf(r.GetUnpublished()), r.GetUnpublishedTotal()
+	t.Unpublished = unpublishedOf(r.GetUnpublished())
+	t.UnpublishedTotal = r.GetUnpublishedTotal()
 	for _, g := range r.GetGroups() {
 		doc := Group{
 			Group: g.GetGroup(), Parent: g.GetParent(), Tier: g.GetTier(), Root: g.GetRoot(), Term: g.GetTerm(), State: g.GetState(),

@@ -79,9 +79,17 @@ func (v *Verify) Add(m *adminv1.VerifyResponse) {
 			Error: d.GetError()})
 	case m.GetDone() != nil:
 		d := m.GetDone()
-		s.State, s.Reason, s.Epoch = d.GetState(), d.GetReason(), d.GetEpoch()
-		s.Revision, s.View, s.Shown = d.GetRevision(), d.GetView(), d.GetShown()
-		s.Refs, s.Manifests, s.Blobs, s.Bytes, s.Repaired = d.GetRefs(), d.GetManifests(), d.GetBlobs(), d.GetBytes(), d.GetRepaired()
+		s.State = d.GetState()
+		s.Reason = d.GetReason()
+		s.Epoch = d.GetEpoch()
+		s.Revision = d.GetRevision()
+		s.View = d.GetView()
+		s.Shown = d.GetShown()
+		s.Refs = d.GetRefs()
+		s.Manifests = d.GetManifests()
+		s.Blobs = d.GetBlobs()
+		s.Bytes = d.GetBytes()
+		s.Repaired = d.GetRepaired()
 	}
 }
 
@@ -188,7 +196,8 @@ func DiffOf(a, b VerifiedSite) Diff {
 		Refs: []DiffRef{}}
 	catalogs := len(d.witnesses()) > 0
 	if catalogs {
-		d.Equal, d.Compared = a.View == b.View, []string{"catalog"}
+		d.Equal = a.View == b.View
+		d.Compared = []string{"catalog"}
 	}
 	refs := map[string]*DiffRef{}
 	for _, x := range []struct {

@@ -70,7 +70,8 @@ func versionRows(refs []VersionChange) (rows [][]cell) {
 		case n.Same(c.To):
 			color = dim
 		case n.Backwards:
-			then, color = then+" (older)", yellow
+			then += " (older)"
+			color = yellow
 		}
 		waves := ""
 		if len(c.Now) > 1 {
@@ -87,7 +88,8 @@ func versionRows(refs []VersionChange) (rows [][]cell) {
 
 // texts describes what some waves show before and after the promotion.
 func (n VersionNow) texts(to ImageVersion) (now, then string) {
-	now, then = n.Image.text(to), to.text(n.Image)
+	now = n.Image.text(to)
+	then = to.text(n.Image)
 	if n.Same(to) {
 		then = "the same"
 	}

@@ -133,8 +133,10 @@ func PendingOf(r *adminv1.PendingResponse) Pending {
 	doc := Pending{SchemaVersion: SchemaVersion, Site: r.GetSite(), Group: r.GetGroup(),
 		AsOf: timeOrNil(r.GetAsOf()), Refs: []PendingRef{}, RefsTotal: r.GetRefsTotal()}
 	for _, p := range r.GetRefs() {
-		t, at := p.GetTrouble(), SitesOf([]*adminv1.SiteRef{p.GetAt()})[0]
-		at.ExactCause, at.Sentences = t.GetExactCause(), sentencesOf(p.GetAt(), t)
+		t := p.GetTrouble()
+		at := SitesOf([]*adminv1.SiteRef{p.GetAt()})[0]
+		at.ExactCause = t.GetExactCause()
+		at.Sentences = sentencesOf(p.GetAt(), t)
 		doc.Refs = append(doc.Refs, PendingRef{Ref: p.GetRef(), Site: at, Cause: t.GetCause(),
 			Summary: t.GetSummary(), Mend: t.GetMend()})
 	}

@@ -108,7 +108,8 @@ func WhyOf(r *adminv1.WhyResponse) Why {
 }
 
 func hopOf(h *adminv1.WhyHop) Hop {
-	t, b := h.GetTrouble(), h.GetBlob()
+	t := h.GetTrouble()
+	b := h.GetBlob()
 	doc := Hop{
 		Group: h.GetGroup(), Root: h.GetRoot(), Parent: h.GetParent(),
 		DetachedSince: timeOrNil(h.GetDetachedSince()), Link: h.GetLink(), Carrier: h.GetCarrier(),
@@ -154,7 +155,8 @@ func (h Hop) write(b *strings.Builder, s Style, now *time.Time, last bool) {
 	if h.Revision >= h.Want {
 		at = "revision " + count(h.Revision)
 	}
-	mark, color := "·", stateColor(h.State)
+	mark := "·"
+	color := stateColor(h.State)
 	switch states.Ref(h.State) {
 	case states.Delivered:
 		mark = "✓"

@@ -187,7 +187,9 @@ func rolloutOf(r *adminv1.RolloutsResponse) view.Rollout {
 		return view.Rollout{}
 	}
 	doc := view.RolloutOf(r.GetRollouts()[0], r.GetSites(), view.RolloutsOf(r).AsOf)
-	doc.SharedWith, doc.WithoutWave, doc.HalfWay = r.GetShared(), r.GetWithoutWave(), r.GetHalfWay()
+	doc.SharedWith = r.GetShared()
+	doc.WithoutWave = r.GetWithoutWave()
+	doc.HalfWay = r.GetHalfWay()
 	return doc
 }
 

@@ -54,7 +54,8 @@ func steer(verb string, form url.Values) Change {
 // changeOf returns the change that a form asks for. If a value is not valid, it returns an error, too, and the change is
 // only good for checking roles.
 func changeOf(verb string, form url.Values) (Change, error) {
-	group, reason := form.Get("group"), form.Get("reason")
+	group := form.Get("group")
+	reason := form.Get("reason")
 	switch verb {
 	case "settle":
 		req := &adminv1.SettleConflictRequest{Ref: form.Get("ref"), Keep: form.Get("keep")}
@@ -130,7 +131,8 @@ func (s *Server) act(r *http.Request, who *Reader, c Change) (any, error) {
 	doc := RolloutAction{SchemaVersion: view.SchemaVersion}
 	switch resp := c.Response.(type) {
 	case *adminv1.SteerRolloutResponse:
-		doc.Phase, doc.Unchanged = resp.GetRollout().GetPhase(), view.Clean(resp.GetUnchanged())
+		doc.Phase = resp.GetRollout().GetPhase()
+		doc.Unchanged = view.Clean(resp.GetUnchanged())
 	case *adminv1.AllowDeletionsResponse:
 		doc.Except = uint64(resp.GetChanged())
 	case *adminv1.SetFreezeResponse:

@@ -102,7 +102,8 @@ func (f *feed) drop(key string, seq uint64) {
 	f.parts[key] = part{seq: seq}
 	f.gone++
 	if f.gone > maxGone {
-		f.gone, f.floor = 0, seq
+		f.gone = 0
+		f.floor = seq
 		maps.DeleteFunc(f.parts, func(_ string, p part) bool { return p.json == nil })
 	}
 }
@@ -139,7 +140,9 @@ func (f *feed) since(n uint64) (frame []byte, next uint64) {
 		n = 0
 	}
 	if f.frame == nil || f.frameFrom != n || f.frameTo != f.seq {
-		f.frame, f.frameFrom, f.frameTo = f.compose(n, whole), n, f.seq
+		f.frame = f.compose(n, whole)
+		f.frameFrom = n
+		f.frameTo = f.seq
 	}
 	return f.frame, f.seq
 }

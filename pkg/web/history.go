@@ -33,12 +33,14 @@ func historySource(fabric Fabric) source {
 		if err != nil {
 			return err
 		}
-		doc, p := view.HistoryOf(r), parts{}
+		doc := view.HistoryOf(r)
+		p := parts{}
 		for _, e := range doc.Episodes {
 			p.put("e/"+e.ID+" "+e.Start.Format(time.RFC3339), e)
 		}
 		p.put("recorded", doc.GroupRecordedSince)
-		doc.Episodes, doc.GroupRecordedSince = nil, nil
+		doc.Episodes = nil
+		doc.GroupRecordedSince = nil
 		p.put("history", doc)
 		if err := p.into(f); err != nil {
 			return err

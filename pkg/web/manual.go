@@ -25,7 +25,8 @@ func manualPage(frame []byte) []byte {
 	// The programs have no other page of the manual, so a link to one becomes the name of its file.
 	source := linkToOtherPage.ReplaceAllStringFunc(reference.Causes, func(link string) string {
 		found := linkToOtherPage.FindStringSubmatch(link)
-		text, target := found[1], found[2]
+		text := found[1]
+		target := found[2]
 		if !strings.Contains(target, "://") {
 			target = path.Join("docs/reference", target)
 		}

@@ -68,7 +68,9 @@ func sourceOf(name string, fabric Fabric) source {
 				for _, g := range doc.Running {
 					p.put("r/"+g.Group, g)
 				}
-				doc.Sites, doc.Running, doc.AsOf = nil, nil, nil
+				doc.Sites = nil
+				doc.Running = nil
+				doc.AsOf = nil
 				p.put("ref", doc)
 				return p.into(f)
 			})
@@ -202,7 +204,8 @@ func sameButContact(old, new view.Group) bool {
 		return false
 	}
 	for i := range old.Members {
-		x, y := old.Members[i], new.Members[i]
+		x := old.Members[i]
+		y := new.Members[i]
 		if !near(x.LastContact, y.LastContact) || !nearLag(x.LagSeconds, y.LagSeconds) ||
 			!sameTime(x.CertificateExpires, y.CertificateExpires) || !sameTime(x.Since, y.Since) ||
 			!sameTime(x.RegistryOpenSince, y.RegistryOpenSince) || !sameTime(x.ExistingSince, y.ExistingSince) ||
@@ -210,8 +213,14 @@ func sameButContact(old, new view.Group) bool {
 			return false
 		}
 		for _, m := range []*view.Member{&x, &y} { // the pointers are compared already
-			m.LastContact, m.CertificateExpires, m.Disk, m.RegistryDisk, m.LagSeconds = nil, nil, nil, nil, 0
-			m.Since, m.RegistryOpenSince, m.ExistingSince = nil, nil, nil
+			m.LastContact = nil
+			m.CertificateExpires = nil
+			m.Disk = nil
+			m.RegistryDisk = nil
+			m.LagSeconds = 0
+			m.Since = nil
+			m.RegistryOpenSince = nil
+			m.ExistingSince = nil
 		}
 		if x != y {
 			return false
@@ -232,7 +241,9 @@ func sameDisk(a, b *view.Disk) bool {
 
 // steady returns a group without its members and without times that always advance.
 func steady(g view.Group) view.Group {
-	g.LastContact, g.LagSeconds, g.Members = nil, 0, nil
+	g.LastContact = nil
+	g.LagSeconds = 0
+	g.Members = nil
 	return g
 }
 
@@ -257,7 +268,10 @@ func rolloutParts(r view.Rollout) parts {
 	for i, s := range r.Steps {
 		p.put(fmt.Sprintf("t/%05d", i), s)
 	}
-	r.Waves, r.Sites, r.Steps, r.AsOf = nil, nil, nil, nil
+	r.Waves = nil
+	r.Sites = nil
+	r.Steps = nil
+	r.AsOf = nil
 	p.put("rollout", r)
 	return p
 }

@@ -10,15 +10,18 @@ import (
 
 // compare returns the changes from some settings to others, by kind.
 func compare(from, to Settings) (changes []*adminv1.SettingChange) {
-	before, after := from.Documents(), to.Documents()
+	before := from.Documents()
+	after := to.Documents()
 	for _, kind := range Kinds {
 		other := func(d Document) bool { return d.Kind != kind }
-		old, next := slices.DeleteFunc(slices.Clone(before), other), slices.DeleteFunc(slices.Clone(after), other)
+		old := slices.DeleteFunc(slices.Clone(before), other)
+		next := slices.DeleteFunc(slices.Clone(after), other)
 		kept := slices.DeleteFunc(slices.Clone(old), func(d Document) bool { return indexOf(next, d) < 0 })
 		for i, d := range next {
 			c := &adminv1.SettingChange{Kind: kind, Name: d.Name, Action: view.SettingCreated, Lines: difference("", d.Text)}
 			if at := indexOf(old, d); at >= 0 {
-				c.Action, c.Lines = view.SettingUnchanged, difference(old[at].Text, d.Text)
+				c.Action = view.SettingUnchanged
+				c.Lines = difference(old[at].Text, d.Text)
 				if old[at].Text != d.Text {
 					c.Action = view.SettingChanged
 				} else if kept[0].Name != d.Name && kind != KindPlan {
@@ -47,9 +50,11 @@ func indexOf(docs []Document, d Document) int {
 // difference returns the lines that only the old text has, after "-", and then those that only the new one has, after "+".
 // If the two have the same lines in another order, it returns all from the first that has moved.
 func difference(old, next string) []string {
-	a, b := slices.Collect(strings.Lines(old)), slices.Collect(strings.Lines(next))
+	a := slices.Collect(strings.Lines(old))
+	b := slices.Collect(strings.Lines(next))
 	for len(a) > 0 && len(b) > 0 && a[0] == b[0] {
-		a, b = a[1:], b[1:]
+		a = a[1:]
+		b = b[1:]
 	}
 	lines := append(only("- ", a, b), only("+ ", b, a)...)
 	if len(lines) == 0 {
@@ -59,7 +64,8 @@ func difference(old, next string) []string {
 }
 
 func only(sign string, lines, others []string) []string {
-	count, out := map[string]int{}, []string{}
+	count := map[string]int{}
+	out := []string{}
 	for _, line := range others {
 		count[line]++
 	}

@@ -79,13 +79,15 @@ func (m *Merged) addGroups(stored Settings, req *adminv1.ApplySettingsRequest) {
 		return c.Kind == KindGroup && c.Action != view.SettingUnchanged
 	})
 	if !changed {
-		m.Next.Groups, m.Next.RemovalsAllowed = stored.Groups, stored.RemovalsAllowed
+		m.Next.Groups = stored.Groups
+		m.Next.RemovalsAllowed = stored.RemovalsAllowed
 	}
 	if !changed && len(req.GetGroups()) == 0 {
 		return
 	}
 	if req.GetAllowRemovals() && !m.Next.RemovalsAllowed {
-		m.Response.AllowsRemovals, m.Next.RemovalsAllowed = true, true
+		m.Response.AllowsRemovals = true
+		m.Next.RemovalsAllowed = true
 	}
 	m.SetsGroups = changed || m.Response.AllowsRemovals
 	m.Requests.Groups = &adminv1.SetGroupConfigsRequest{
@@ -135,8 +137,12 @@ func merge[T interface{ GetName() string }](stored, given []T, prune bool) (next
 	if prune {
 		return given
 	}
-	isStored, isGiven := namesOf(stored), namesOf(given)
-	take := func() { next, given = append(next, given[0]), given[1:] }
+	isStored := namesOf(stored)
+	isGiven := namesOf(given)
+	take := func() {
+		next = append(next, given[0])
+		given = given[1:]
+	}
 	takeNew := func() {
 		for len(given) > 0 && !isStored[given[0].GetName()] {
 			take()

@@ -65,7 +65,8 @@ type losses struct {
 func (l *losses) add(format string, args ...any) string {
 	text := fmt.Sprintf(format, args...)
 	if _, known := l.groupsOf[text]; !known {
-		l.texts, l.groupsOf[text] = append(l.texts, text), nil
+		l.texts = append(l.texts, text)
+		l.groupsOf[text] = nil
 	}
 	return text
 }
@@ -77,7 +78,8 @@ func (l *losses) addFor(g group, format string, args ...any) {
 
 func (l *losses) ofBudgets(before, after []*catalogv1.Budget) {
 	for _, g := range l.groups {
-		was, is := budget.Of(before, g.path, g.before.GetLabels(), nil), budget.Of(after, g.path, g.after.GetLabels(), nil)
+		was := budget.Of(before, g.path, g.before.GetLabels(), nil)
+		is := budget.Of(after, g.path, g.after.GetLabels(), nil)
 		if loss := scheduleLoss(was.Link, is.Link, "the link"); loss != "" {
 			l.addFor(g, "budget %s no longer %s", was.Name, loss)
 		}
@@ -115,7 +117,8 @@ func scheduleLoss(was, is budget.Schedule, links string) (loss string) {
 // ofGroups compares what keeps images in a registry, or out of it.
 func (l *losses) ofGroups() {
 	for _, g := range l.groups {
-		was, is := g.before, g.after
+		was := g.before
+		is := g.after
 		keepsFewer := is.GetKeep() > 0 && (was.GetKeep() == 0 || is.GetKeep() < was.GetKeep())
 		if was.Keep != nil && keepsFewer {
 			l.addFor(g, "subscribe.keep is no longer %d but %d; older images are removed", was.GetKeep(), is.GetKeep())
@@ -140,9 +143,11 @@ func (l *losses) ofGroups() {
 }
 
 func (l *losses) ofPulls(before, after []*catalogv1.GroupConfig) {
-	was, is := &catalogv1.GroupConfigs{Configs: before}, &catalogv1.GroupConfigs{Configs: after}
+	was := &catalogv1.GroupConfigs{Configs: before}
+	is := &catalogv1.GroupConfigs{Configs: after}
 	for _, g := range l.groups {
-		old, next := pull.Setting(was, g.path), pull.Setting(is, g.path)
+		old := pull.Setting(was, g.path)
+		next := pull.Setting(is, g.path)
 		if old.GetPrivate() == pull.PrivateLogin && next.GetPrivate() != pull.PrivateLogin {
 			l.addFor(g, "private projects no longer need a login")
 		}
@@ -168,7 +173,8 @@ func limitsTags(v *catalogv1.GroupValues) bool {
 }
 
 func (l *losses) ofDrift(g group, key, was, is string) {
-	was, is = cmp.Or(was, "repair"), cmp.Or(is, "repair")
+	was = cmp.Or(was, "repair")
+	is = cmp.Or(is, "repair")
 	if was != is && was != "accept" && is != "repair" {
 		l.addFor(g, "a tag that is %s in the registry is no longer %sed", key, was)
 	}

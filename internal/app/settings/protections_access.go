@@ -61,7 +61,8 @@ func holdersOf(t *catalogv1.Access, role string) holders {
 			continue
 		}
 		for _, name := range slices.Concat(b.GetUsers(), b.GetTeams()) {
-			h.names, h.any[name] = append(h.names, name), true
+			h.names = append(h.names, name)
+			h.any[name] = true
 			h.allGroups[name] = h.allGroups[name] || all(b.GetGroups())
 			h.allRepositories[name] = h.allRepositories[name] || all(b.GetRepositories())
 		}
@@ -72,7 +73,8 @@ func holdersOf(t *catalogv1.Access, role string) holders {
 func (l *losses) ofPeople(before, after *catalogv1.Access) {
 	for _, who := range before.GetPeople() {
 		for _, name := range who.GetNames() {
-			person, first := access.Person{Name: name}, who.GetNames()[0]
+			person := access.Person{Name: name}
+			first := who.GetNames()[0]
 			if access.MayApprove(before, person, first) != nil && access.MayApprove(after, person, first) == nil {
 				l.add("%s and %s no longer count as one person; one may approve the rollouts of the other", first, name)
 			}
@@ -89,7 +91,8 @@ func (l *losses) ofGrants(before, after *catalogv1.Access) {
 		return
 	}
 	for _, g := range l.groups {
-		was, is := catalog.Granted(before, g.path), catalog.Granted(after, g.path)
+		was := catalog.Granted(before, g.path)
+		is := catalog.Granted(after, g.path)
 		if was == nil {
 			continue
 		}

@@ -44,9 +44,11 @@ func (l *losses) ofPlan(was, is *plan.Plan) {
 			l.add("plan %s: wave %s no longer waits if all its groups are offline or frozen", was.Name, w.Name)
 		}
 	}
-	hadGroups, hasGroups := map[int]bool{}, map[int]bool{}
+	hadGroups := map[int]bool{}
+	hasGroups := map[int]bool{}
 	for _, g := range l.groups {
-		from, to := waveOf(was, g.path, g.before), waveOf(is, g.path, g.after)
+		from := waveOf(was, g.path, g.before)
+		to := waveOf(is, g.path, g.after)
 		hadGroups[from], hasGroups[to] = true, true
 		if from < 0 || to < 0 {
 			continue

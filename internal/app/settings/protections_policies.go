@@ -71,7 +71,8 @@ func (l *losses) ofPolicies(before, after []*catalogv1.Policy) {
 	if slices.Equal(before, after) {
 		return
 	}
-	old, next := rulesOf(before), append(rulesOf(after), ruleOf(pattern.Everything, nil))
+	old := rulesOf(before)
+	next := append(rulesOf(after), ruleOf(pattern.Everything, nil))
 	var n comparisons
 	for i, was := range old {
 		var taken []string // patterns whose repositories don't pass from was to the next rule

@@ -79,7 +79,8 @@ func (r *Reader) Parse(kind, file string, text []byte) (name string, err error) 
 		if err != nil {
 			return "", err
 		}
-		r.Plans, name = append(r.Plans, Plan{Name: p.Name, File: file, Text: text}), p.Name
+		r.Plans = append(r.Plans, Plan{Name: p.Name, File: file, Text: text})
+		name = p.Name
 		for _, w := range p.Waves {
 			r.checkLabels(file, "plan "+p.Name+", wave "+w.Name, w.MatchLabels)
 		}
@@ -196,14 +197,17 @@ func split(name string, data []byte) (docs []document, err error) {
 	from, before := 0, 0
 	for _, next := range append(marker.FindAllIndex(text, -1), []int{len(text)}) {
 		doc := document{text: text[from:next[0]], before: before}
-		from, before = next[0], before+bytes.Count(doc.text, []byte("\n"))
+		from = next[0]
+		before += bytes.Count(doc.text, []byte("\n"))
 		var root yaml.Node
 		if err := yaml.Unmarshal(doc.text, &root); err != nil {
 			line, what := textfile.YAMLError(err)
 			if invalid := textfile.Unquoted(doc.text); invalid != nil {
-				line, what = invalid.Line, invalid.Text
+				line = invalid.Line
+				what = invalid.Text
 			} else if invalid := textfile.Suspect(doc.text); invalid != nil {
-				line, what = invalid.Line, invalid.Text
+				line = invalid.Line
+				what = invalid.Text
 			}
 			return nil, fmt.Errorf("%s:%d: is not valid YAML: %s", name, doc.before+max(line, 1), what)
 		}

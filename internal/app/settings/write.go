@@ -115,7 +115,8 @@ func schedule(periods []*catalogv1.RatePeriod) (list oneLine) {
 			period.Days = days[0]
 		}
 		if p.GetFrom() > 0 || p.GetTo() != 24*60 {
-			period.From, period.To = budget.FormatMinute(p.GetFrom()), budget.FormatMinute(p.GetTo())
+			period.From = budget.FormatMinute(p.GetFrom())
+			period.To = budget.FormatMinute(p.GetTo())
 		}
 		period.Rate = budget.FormatRate(p.GetRate())
 		if rate, err := budget.ParseRate(period.Rate); err != nil || rate != p.GetRate() { // it was rounded

@@ -37,7 +37,8 @@ func New(hashes map[string][][]byte) *Users {
 	for user, list := range hashes {
 		for _, hash := range list {
 			if CheckHash(hash) == nil {
-				u.hashes[user], u.decoy = append(u.hashes[user], hash), hash
+				u.hashes[user] = append(u.hashes[user], hash)
+				u.decoy = hash
 			}
 		}
 	}
@@ -79,7 +80,9 @@ func Parse(name string, data []byte) (*Users, error) {
 			errs = append(errs, fmt.Errorf("%s:%d: %w", name, i+1, err))
 			continue
 		}
-		lines[user], u.hashes[user], u.decoy = i+1, [][]byte{hash}, hash
+		lines[user] = i + 1
+		u.hashes[user] = [][]byte{hash}
+		u.decoy = hash
 	}
 	return u, errors.Join(errs...)
 }

@@ -24,7 +24,8 @@ var (
 
 // ClientTLS returns the configuration of a reporter.
 func (t Token) ClientTLS() *tls.Config {
-	own, agent := t.reporterKey(), publicKey(t.agentKey())
+	own := t.reporterKey()
+	agent := publicKey(t.agentKey())
 	return &tls.Config{
 		MinVersion:           tls.VersionTLS13,
 		NextProtos:           []string{Protocol, hint(publicKey(own))},

@@ -31,7 +31,8 @@ func (c *cache) at(offset int64) []byte {
 	start := offset &^ (blockSize - 1)
 	b := &c.blocks[hash32(uint32(offset/blockSize))>>24]
 	if b.start != start || b.data == nil {
-		b.start, b.data = start, resize(b.data, int(min(blockSize+span, c.size-start)))
+		b.start = start
+		b.data = resize(b.data, int(min(blockSize+span, c.size-start)))
 		c.readDirect(b.data, start)
 	}
 	return b.data[offset-start:]
@@ -76,14 +77,17 @@ type index struct {
 }
 
 func newIndex(ctx context.Context, base *cache, memory int64) (*index, error) {
-	x, limit := &index{shift: 4}, min(memory/4, 1<<26)
+	x := &index{shift: 4}
+	limit := min(memory/4, 1<<26)
 	for base.size>>x.shift > limit {
 		x.shift++
 	}
 	seeds := base.size>>x.shift + 1
-	x.entries, x.mask = make([]uint32, min(seeds*3/2, limit)), 1<<bits.Len64(uint64(seeds))-1
+	x.entries = make([]uint32, min(seeds*3/2, limit))
+	x.mask = 1<<bits.Len64(uint64(seeds)) - 1
 	chunk := max(128<<10, int64(1)<<x.shift)
-	buf, last := make([]byte, min(128<<10+seedSize, base.size)), uint64(0)
+	buf := make([]byte, min(128<<10+seedSize, base.size))
+	last := uint64(0)
 	for start := int64(0); start < base.size && base.err == nil; start += chunk {
 		if ctx.Err() != nil {
 			return nil, context.Cause(ctx)

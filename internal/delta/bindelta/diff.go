@@ -76,10 +76,12 @@ func (r *frameReader) next() (frame []byte, err error) {
 			if r.large {
 				size = r.size
 			}
-			frame, r.large = append(make([]byte, 0, size+wordSize), frame...), true
+			frame = append(make([]byte, 0, size+wordSize), frame...)
+			r.large = true
 		}
 		n, err := r.target.Read(frame[len(frame) : cap(frame)-wordSize])
-		frame, r.done = frame[:len(frame)+n], err == io.EOF
+		frame = frame[:len(frame)+n]
+		r.done = err == io.EOF
 		if err != nil && !r.done {
 			return nil, fmt.Errorf("read the target: %w", err)
 		}
@@ -106,13 +108,16 @@ type encoder struct {
 
 // encode returns the sections of the frame, in the frame's own memory.
 func (e *encoder) encode(ctx context.Context, frame []byte) encoded {
-	matches, s := e.search(ctx, frame), &e.sections
+	matches := e.search(ctx, frame)
+	s := &e.sections
 	for i := range s {
 		s[i] = s[i][:0]
 	}
 	padded := append(frame, make([]byte, wordSize)...)
 	e.draft = append(e.draft[:0], padded...)
-	end, unmatched, recent := 0, len(frame), recents{}
+	end := 0
+	unmatched := len(frame)
+	recent := recents{}
 	for _, m := range matches {
 		origin, _ := recent.nearest(m.diagonal)
 		s[skips] = binary.AppendUvarint(s[skips], uint64(m.start-end))
@@ -121,7 +126,8 @@ func (e *encoder) encode(ctx context.Context, frame []byte) encoded {
 		s[seeks] = binary.AppendVarint(s[seeks], m.diagonal-recent[origin])
 		recent.use(m.diagonal)
 		e.base.read(e.draft[m.start:m.end], int64(m.start)+m.diagonal)
-		end, unmatched = m.end, unmatched-(m.end-m.start)
+		end = m.end
+		unmatched -= (m.end - m.start)
 	}
 	f := encoded{size: len(frame), body: frame}
 	if !e.findEdits(padded, matches, len(frame)-unmatched) {
@@ -129,12 +135,16 @@ func (e *encoder) encode(ctx context.Context, frame []byte) encoded {
 		return f
 	}
 	// The draft now equals the frame, so the frame may be overwritten.
-	f.body, f.sizes[literals], end = frame[:0], unmatched, 0
+	f.body = frame[:0]
+	f.sizes[literals] = unmatched
+	end = 0
 	for i, section := range s[:literals] {
-		f.body, f.sizes[i] = append(f.body, section...), len(section)
+		f.body = append(f.body, section...)
+		f.sizes[i] = len(section)
 	}
 	for _, m := range matches {
-		f.body, end = append(f.body, e.draft[end:m.start]...), m.end
+		f.body = append(f.body, e.draft[end:m.start]...)
+		end = m.end
 	}
 	f.body = append(f.body, e.draft[end:len(frame)]...)
 	return f
@@ -144,7 +154,9 @@ func (e *encoder) encode(ctx context.Context, frame []byte) encoded {
 // literals fit into room.
 func (e *encoder) findEdits(frame []byte, matches []match, room int) bool {
 	e.model = model{}
-	s, draft, model := &e.sections, e.draft, &e.model
+	s := &e.sections
+	draft := e.draft
+	model := &e.model
 	room -= len(s[skips]) + len(s[lengths]) + len(s[origins]) + len(s[seeks])
 	p, edited := 0, 0
 	for _, m := range matches {

@@ -83,7 +83,8 @@ func (r *recents) nearest(diagonal int64) (index int, distance int64) {
 	for i, d := range r {
 		d = max(d-diagonal, diagonal-d)
 		if d < distance {
-			index, distance = i, d
+			index = i
+			distance = d
 		}
 	}
 	return index, distance

@@ -36,7 +36,8 @@ func (m *model) nextReference(frame []byte, p, end int) int {
 	for limit := min(end, m.limit); p < limit; p++ {
 		for p > 0 && p+8 <= limit {
 			w := le.Uint64(frame[p-1:])
-			call, operand := w^0xe8*ones, w&(0xc7*ones)^5*ones
+			call := w ^ 0xe8*ones
+			operand := w&(0xc7*ones) ^ 5*ones
 			if found := ((call-ones)&^call | (operand-ones)&^operand) & highs; found != 0 {
 				p += firstByte(found)
 				break
@@ -53,7 +54,8 @@ func (m *model) nextReference(frame []byte, p, end int) int {
 // moves returns the entries for the address that the reference at p points to, and their keys.
 func (m *model) moves(frame []byte, p int, diagonal int64) (fine, coarse *move, fineKey, coarseKey uint32) {
 	address := uint32(int64(p)+diagonal) + le.Uint32(frame[p:])
-	fineKey, coarseKey = address>>6+1, address>>14+1
+	fineKey = address>>6 + 1
+	coarseKey = address>>14 + 1
 	return &m.fine[hash32(fineKey)>>19], &m.coarse[hash32(coarseKey)>>19], fineKey, coarseKey
 }
 

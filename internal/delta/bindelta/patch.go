@@ -129,14 +129,16 @@ func (r *patcher) readFrame() (int, sections, error) {
 
 // draft fills the frame with matches and literals. It reports whether they are valid.
 func (r *patcher) draft(in parser, size int) bool {
-	rest, end := in.sections[literals], 0
+	rest := in.sections[literals]
+	end := 0
 	for len(in.sections[skips]) > 0 {
 		m := in.match()
 		if in.bad || m.end > size || m.start-end > len(rest) ||
 			m.diagonal < -int64(m.start) || m.diagonal > r.base.size-int64(m.end) {
 			return false
 		}
-		rest, end = rest[copy(r.frame[end:m.start], rest):], m.end
+		rest = rest[copy(r.frame[end:m.start], rest):]
+		end = m.end
 		r.base.read(r.frame[m.start:m.end], int64(m.start)+m.diagonal)
 	}
 	copy(r.frame[end:size], rest)
@@ -146,8 +148,10 @@ func (r *patcher) draft(in parser, size int) bool {
 // edit corrects the draft. It reports whether the edits are valid.
 func (r *patcher) edit(in parser) bool {
 	r.model = model{}
-	frame, model := r.frame, &r.model
-	p, next := 0, in.nextEdit(0)
+	frame := r.frame
+	model := &r.model
+	p := 0
+	next := in.nextEdit(0)
 	for len(in.sections[skips]) > 0 {
 		m := in.match()
 		for p = max(p, m.start); p < m.end; p += wordSize {
@@ -207,13 +211,15 @@ func (in *parser) nextEdit(end int) int {
 
 func (in *parser) length(section int) int {
 	v, n := binary.Uvarint(in.sections[section])
-	in.sections[section], in.bad = in.sections[section][max(n, 0):], in.bad || n <= 0 || v > maxFrame
+	in.sections[section] = in.sections[section][max(n, 0):]
+	in.bad = in.bad || n <= 0 || v > maxFrame
 	return int(min(v, maxFrame))
 }
 
 func (in *parser) varint(section int) int64 {
 	v, n := binary.Varint(in.sections[section])
-	in.sections[section], in.bad = in.sections[section][max(n, 0):], in.bad || n <= 0
+	in.sections[section] = in.sections[section][max(n, 0):]
+	in.bad = in.bad || n <= 0
 	return v
 }
 
@@ -222,6 +228,7 @@ func (in *parser) byte(section int) (b byte) {
 		in.bad = true
 		return 0
 	}
-	b, in.sections[section] = in.sections[section][0], in.sections[section][1:]
+	b = in.sections[section][0]
+	in.sections[section] = in.sections[section][1:]
 	return b
 }

@@ -34,7 +34,11 @@ type searcher struct {
 }
 
 func (s *searcher) search(ctx context.Context, frame []byte) []match {
-	s.frame, s.matches, s.recent, s.nearStart, s.nearEnd = frame, append(s.matches[:0], match{}), recents{}, 0, 0
+	s.frame = frame
+	s.matches = append(s.matches[:0], match{})
+	s.recent = recents{}
+	s.nearStart = 0
+	s.nearEnd = 0
 	clear(s.near[:])
 	s.tables = tables{old: s.tables.old}
 	step, batchEnd := 1, 0
@@ -43,10 +47,12 @@ func (s *searcher) search(ctx context.Context, frame []byte) []match {
 		if steps%4096 == 0 && ctx.Err() != nil {
 			break
 		}
-		lost, length := p-s.last().end, tableWindow/2
+		lost := p - s.last().end
+		length := tableWindow / 2
 		diagonal, found := s.tableDiagonal(p)
 		if !found {
-			diagonal, length = s.last().diagonal, minMatch
+			diagonal = s.last().diagonal
+			length = minMatch
 			found = lost <= 256 && s.score(p, diagonal, 32) >= goodScore
 		}
 		if !found {
@@ -81,7 +87,8 @@ func (s *searcher) last() *match { return &s.matches[len(s.matches)-1] }
 // better looks for a diagonal that is worth a new match at p. The last match ended lost bytes before.
 func (s *searcher) better(p, lost int) (diagonal int64, found bool) {
 	current, word := s.last().diagonal, le.Uint64(s.frame[p:])
-	best, currentScore := 0, -1
+	best := 0
+	currentScore := -1
 	try := func(d int64) {
 		if old := s.base.at(int64(p) + d); len(old) < 8 || le.Uint64(old) != word {
 			return
@@ -94,7 +101,8 @@ func (s *searcher) better(p, lost int) (diagonal int64, found bool) {
 			gain = 1
 		}
 		if gain > best {
-			best, diagonal = gain, d
+			best = gain
+			diagonal = d
 		}
 	}
 	if lost < 8<<10 {
@@ -133,9 +141,11 @@ func (s *searcher) worth(p int, diagonal int64, currentScore int) int {
 
 // addNear makes sure that near has the base around the offset.
 func (s *searcher) addNear(offset int64) {
-	start, end := max(offset-nearAhead/4, 0), min(offset+nearAhead, s.base.size-8)
+	start := max(offset-nearAhead/4, 0)
+	end := min(offset+nearAhead, s.base.size-8)
 	if start < s.nearStart || start > s.nearEnd {
-		s.nearStart, s.nearEnd = start, start
+		s.nearStart = start
+		s.nearEnd = start
 	}
 	for s.nearEnd < end {
 		old := s.base.at(s.nearEnd)
@@ -190,7 +200,8 @@ func (s *searcher) follow(p int, diagonal int64) {
 		floor = last.end
 	}
 	// Walk back, and compare the cost of the new diagonal with that of what covers each byte now.
-	start, i := p, len(s.matches)-1
+	start := p
+	i := len(s.matches) - 1
 	for q, sum, best := p-1, 0, 0; q >= floor && int64(q)+diagonal >= 0 && sum > best-giveUp; q-- {
 		for i > 0 && q < s.matches[i].start {
 			i--
@@ -204,7 +215,8 @@ func (s *searcher) follow(p int, diagonal int64) {
 			}
 		}
 		if sum > best {
-			start, best = q, sum
+			start = q
+			best = sum
 		} else if q < last.end-128 && q < start-128 {
 			break
 		}
@@ -225,7 +237,8 @@ func (s *searcher) forward(m match, limit int) int {
 	for p, sum, best := m.end, 0, 0; p < limit && int64(p)+m.diagonal < s.base.size && sum > best-giveUp; p++ {
 		sum += s.weight(p, m.diagonal)
 		if sum > best {
-			m.end, best = p+1, sum
+			m.end = p + 1
+			best = sum
 		}
 	}
 	return m.end
@@ -240,7 +253,8 @@ func (s *searcher) weight(p int, diagonal int64) int {
 }
 
 func commonPrefix(a, b []byte) int {
-	n, i := min(len(a), len(b)), 0
+	n := min(len(a), len(b))
+	i := 0
 	for ; i+8 <= n; i += 8 {
 		if x := le.Uint64(a[i:]) ^ le.Uint64(b[i:]); x != 0 {
 			return i + firstByte(x)

@@ -18,7 +18,8 @@ type tables struct {
 
 // tableDiagonal returns the diagonal for the table at p, if there is one.
 func (s *searcher) tableDiagonal(p int) (diagonal int64, found bool) {
-	t, aligned := &s.tables, p&^3
+	t := &s.tables
+	aligned := p &^ 3
 	here := int64(aligned) + s.last().diagonal
 	if p < t.next || p+tableWindow > len(s.frame) || here < 0 || here+tableWindow > s.base.size ||
 		countEqual(s.frame[p:], s.frame[p+rowSize:], 2*rowSize) < rowSize {
@@ -29,7 +30,8 @@ func (s *searcher) tableDiagonal(p int) (diagonal int64, found bool) {
 	s.base.read(t.old, here)
 	best := variety(rows, t.old, 4*lowVariety)
 	if best <= lowVariety {
-		diagonal, found = s.last().diagonal, true
+		diagonal = s.last().diagonal
+		found = true
 	} else if t.tried < 16<<10+p/8 { // the limit grows, so that later tables get their share
 		// Files in a tar and tables in a file are aligned, so the diagonal is a multiple of 8.
 		radius := int64(512) << t.failures
@@ -40,14 +42,17 @@ func (s *searcher) tableDiagonal(p int) (diagonal int64, found bool) {
 		best = best * 3 / 4
 		for i := 0; i+tableWindow <= len(t.old); i += 8 {
 			if n := variety(rows, t.old[i:], best); n < best {
-				best, diagonal, found = n, start+int64(i-aligned), true
+				best = n
+				diagonal = start + int64(i-aligned)
+				found = true
 			}
 		}
 	}
 	if found {
 		t.failures = 0
 	} else {
-		t.next, t.failures = p+64<<t.failures, min(t.failures+1, 7)
+		t.next = p + 64<<t.failures
+		t.failures = min(t.failures+1, 7)
 	}
 	return diagonal, found
 }

@@ -34,7 +34,8 @@ func Map[J, R any](
 	n = max(n, 1)
 	g, ctx := errgroup.WithContext(ctx)
 	start := func(fn func() error) { g.Go(func() error { return Run(fn) }) }
-	tasks, order := make(chan task), make(chan chan R, n)
+	tasks := make(chan task)
+	order := make(chan chan R, n)
 	worker := func() error {
 		work := sync.OnceValue(newWorker)
 		for t := range tasks {

@@ -50,7 +50,8 @@ func (s *side) find(ctx context.Context) { s.streams = findStreams(ctx, s.File, 
 
 // confirm unpacks the streams, and sketches their text. It removes those that are not what their zip file declares.
 func (s *side) confirm(ctx context.Context) {
-	in, text := newInflater(s.File), newSketcher()
+	in := newInflater(s.File)
+	text := newSketcher()
 	s.streams = slices.DeleteFunc(s.streams, func(one stream) bool {
 		actual, err := in.inflate(ctx, one.span, &bounded{text, one.plain})
 		return err != nil || actual.size != one.size || actual.plain != one.plain
@@ -74,7 +75,8 @@ func together(ctx context.Context, steps ...func(context.Context)) {
 
 func sizes(streams []stream) (packed, text int64) {
 	for _, s := range streams {
-		packed, text = packed+s.size, text+s.plain
+		packed += s.size
+		text += s.plain
 	}
 	return packed, text
 }
@@ -95,7 +97,8 @@ func (s *side) descend(o Options, unpack func(io.Writer) error) error {
 	if err != nil {
 		return err
 	}
-	s.File, s.spans = unpacked, s.spans[:0]
+	s.File = unpacked
+	s.spans = s.spans[:0]
 	shift := int64(0)
 	for _, one := range s.streams {
 		s.spans = append(s.spans, span{one.at + shift, one.plain})
@@ -109,7 +112,8 @@ func (s *side) descend(o Options, unpack func(io.Writer) error) error {
 func (d *Delta) compare(ctx context.Context, base, tar File, o Options) error {
 	least := 4<<10 + d.Tar>>13 // about what a level costs
 	rebuild := d.Rebuild
-	old, next := newSide(base), newSide(tar)
+	old := newSide(base)
+	next := newSide(tar)
 	changed := d.findChanged(ctx, old, next)
 	similarity, _ := next.sketch.Similarity(old.sketch)
 	opensFirst := similarity > 0 && changed >= max(least, d.Tar/manyChanges)
@@ -147,7 +151,10 @@ func (d *Delta) findChanged(ctx context.Context, old, next *side) (packed int64)
 // openStreams tries a difference of version 2. It unpacks only the streams that findChanged has left, so unchanged
 // libraries cost no recipe, and no time at the receiver. A further level needs least bytes of changed streams.
 func (d *Delta) openStreams(ctx context.Context, old, next *side, least int64, o Options) error {
-	defer func() { _, _ = old.temporary.close(), next.temporary.close() }()
+	defer func() {
+		_ = old.temporary.close()
+		_ = next.temporary.close()
+	}()
 	var levels files
 	rebuild := d.Rebuild
 	for level := range maxLevels {

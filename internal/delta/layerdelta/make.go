@@ -129,7 +129,8 @@ func makeInFiles(ctx context.Context, unpack Unpacker, open Opener, o Options) (
 func (d *Delta) keepSmaller(levels files, diff File, rebuild time.Duration) {
 	size := int64(headerSize+8*len(levels)) + d.Recipe + levels.size() + diff.Size()
 	if d.diff == nil || size < d.Size {
-		d.Size, d.Rebuild = size, rebuild
+		d.Size = size
+		d.Rebuild = rebuild
 		d.levels, levels = levels, d.levels
 		d.diff, diff = diff, d.diff
 	}

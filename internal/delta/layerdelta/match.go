@@ -61,7 +61,8 @@ func Images(digest, platform string, get func(digest string) ([]byte, error)) (i
 			if err := json.Unmarshal(content, &m); err != nil {
 				return nil, fmt.Errorf("manifest %s: %w", digest, err)
 			}
-			image, read[digest] = m.Image, m.Image
+			image = m.Image
+			read[digest] = m.Image
 			todo = append(todo, m.Manifests...)
 		}
 		if len(image.Layers) > 0 {

@@ -87,7 +87,8 @@ func (s *sketcher) read(ctx context.Context, text io.Reader, level int) error {
 	in := s.in[level]
 	for in.Reset(failure); s.left > 0 && ctx.Err() == nil; {
 		buf, err := in.Peek(max(in.Buffered(), 2*maxStreamHeader))
-		n, header := len(buf), int64(0)
+		n := len(buf)
+		header := int64(0)
 		if n == 0 {
 			return failure.unlessEOF()
 		} else if err == nil {
@@ -133,14 +134,17 @@ func (f *firstError) unlessEOF() error {
 
 // Write hashes text, without a search for streams.
 func (s *sketcher) Write(p []byte) (int, error) {
-	hash, limit := s.hash, s.limit
+	hash := s.hash
+	limit := s.limit
 	for _, b := range p {
 		hash = hash<<2 + gear[b]
 		if hash < limit {
 			limit = s.add(hash)
 		}
 	}
-	s.hash, s.limit, s.left = hash, limit, s.left-len(p)
+	s.hash = hash
+	s.limit = limit
+	s.left -= len(p)
 	return len(p), nil
 }
 
@@ -160,12 +164,14 @@ func (s *sketcher) add(hash uint64) uint64 {
 func (s Sketch) Similarity(base Sketch) (share float64, unrelated bool) {
 	shared, compared := 0, 0
 	for len(s) >= 4 && len(base) >= 4 && (shared > 0 || compared < 48) {
-		a, b := binary.BigEndian.Uint32(s), binary.BigEndian.Uint32(base)
+		a := binary.BigEndian.Uint32(s)
+		b := binary.BigEndian.Uint32(base)
 		if a == b {
 			shared++
 		}
 		if a <= b {
-			s, compared = s[4:], compared+1
+			s = s[4:]
+			compared++
 		}
 		if b <= a {
 			base = base[4:]

@@ -38,7 +38,8 @@ type stream struct {
 // zlib, and unpacks each stream that no zip file declares. It ends after about budget bytes of text. Streams that it misses
 // only make a delta larger, so it reports no errors.
 func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int64) (found []stream) {
-	in, buf := newInflater(file), make([]byte, bufferSize)
+	in := newInflater(file)
+	buf := make([]byte, bufferSize)
 	for _, sp := range spans {
 		for at, end := sp.at, sp.at+sp.size; at < end && ctx.Err() == nil; {
 			n, _ := file.ReadAt(buf[:min(int64(len(buf)), end-at)], at)
@@ -100,7 +101,8 @@ func streamHeader(b []byte) int64 {
 	case string(b[:4]) == zipHeader && le.Uint16(b[8:]) == 8:
 		return 30 + int64(le.Uint16(b[26:])) + int64(le.Uint16(b[28:]))
 	case string(b[:3]) == "\x1f\x8b\x08" && b[3] < 32:
-		b, n := b[:min(len(b), maxStreamHeader)], 10
+		b := b[:min(len(b), maxStreamHeader)]
+		n := 10
 		if b[3]&hasExtra != 0 {
 			n += 2 + int(le.Uint16(b[n:]))
 		}
@@ -161,7 +163,8 @@ func writeList(w io.Writer, streams []stream) error {
 	var list []byte
 	end := int64(0)
 	for _, s := range streams {
-		list, end = binary.AppendUvarint(list, uint64(s.at-end)), s.at+s.size
+		list = binary.AppendUvarint(list, uint64(s.at-end))
+		end = s.at + s.size
 	}
 	_, err := w.Write(list)
 	return err
@@ -169,7 +172,9 @@ func writeList(w io.Writer, streams []stream) error {
 
 // unpackListed writes a file with each listed stream replaced by its text.
 func unpackListed(ctx context.Context, file File, list io.Reader, w io.Writer) error {
-	in, entries, at := newInflater(file), bufio.NewReader(list), int64(0)
+	in := newInflater(file)
+	entries := bufio.NewReader(list)
+	at := int64(0)
 	for n := 0; ; n++ {
 		gap, err := binary.ReadUvarint(entries)
 		if err == io.EOF {

@@ -108,7 +108,8 @@ func (d *differ) resync() (insert, skip int) {
 			v := d.guess.peek(j)
 			if i := int(table[slot(v)]); d.blob.peek(i) == v && d.match(i, j, minMatch) == minMatch {
 				for i > 0 && j > 0 && d.match(i-1, j-1, 1) == 1 {
-					i, j = i-1, j-1
+					i--
+					j--
 				}
 				return i, j
 			}

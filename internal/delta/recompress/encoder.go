@@ -146,7 +146,8 @@ func (s *spec) write(w io.WriteCloser, out io.Writer, c chunk) error {
 
 // predict returns the output for a plain text in memory. If the text is not whole, it returns a prefix.
 func (e Encoder) predict(plain []byte, whole bool) (out []byte, err error) {
-	chunks, pack := chunker{r: bytes.NewReader(plain)}, e.newPacker()
+	chunks := chunker{r: bytes.NewReader(plain)}
+	pack := e.newPacker()
 	for err == nil && !chunks.prev.last {
 		c, _ := chunks.next() // reading from memory cannot fail
 		c.last = c.last && whole

@@ -91,7 +91,8 @@ func vector(n int) []byte {
 		state = state*6364136223846793005 + 1442695040888963407
 		return int(state>>33) % limit
 	}
-	text, distance := []byte{0}, 1
+	text := []byte{0}
+	distance := 1
 	for len(text) < n {
 		mix := [...]struct{ alphabet, literals, length int }{
 			{40, 6, 24}, {40, 6, 24}, {256, 12, 600}, {256, 1 << 15, 4}, {256, 1 << 15, 4}, {200, 4, 9}, {16, 300, 6},

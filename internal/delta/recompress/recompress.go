@@ -143,8 +143,10 @@ func (k *chunker) next() (chunk, error) {
 		buf.Grow(chunkSize + bytes.MinRead)
 	}
 	n, err := buf.ReadFrom(io.LimitReader(k.r, chunkSize))
-	c.plain, c.last = buf.Bytes(), n < chunkSize
-	c.crc, c.size = crc32.Update(k.prev.crc, crc32.IEEETable, c.plain), k.prev.size+uint32(n)
+	c.plain = buf.Bytes()
+	c.last = n < chunkSize
+	c.crc = crc32.Update(k.prev.crc, crc32.IEEETable, c.plain)
+	c.size = k.prev.size + uint32(n)
 	k.prev = chunk{dict: bytes.Clone(c.plain[max(0, n-dictSize):]), last: c.last, crc: c.crc, size: c.size}
 	return c, err
 }

@@ -25,7 +25,9 @@ func (r *bitReader) fill() {
 	if r.end-from >= overrun || r.err != nil {
 		return
 	}
-	r.end, r.pos, r.gone = copy(r.buf, r.buf[from:r.end]), r.pos&7, r.gone+int64(from)
+	r.end = copy(r.buf, r.buf[from:r.end])
+	r.pos = r.pos & 7
+	r.gone += int64(from)
 	for n := 0; r.end < overrun && r.err == nil; r.end += n {
 		n, r.err = r.src.Read(r.buf[r.end : len(r.buf)-overrun-8])
 	}
@@ -47,7 +49,8 @@ func (r *bitReader) appendBytes(to []byte, n int) []byte {
 		r.fill()
 		from := r.pos >> 3
 		part := r.buf[from:min(from+n, r.end)]
-		to, n = append(to, part...), n-len(part)
+		to = append(to, part...)
+		n -= len(part)
 		r.pos += 8 * max(len(part), 1)
 	}
 	return to
@@ -74,13 +77,15 @@ func (r *bitReader) header(lengths *codeLengths) bool {
 	for i := 0; i < lits+dists; {
 		e := d.lookup(r.peek())
 		r.pos += int(e & 15)
-		s, run := int(e>>4), 1
+		s := int(e >> 4)
+		run := 1
 		if e == 0 || s == 16 && i == 0 {
 			return false
 		}
 		length := uint8(s)
 		if s >= 16 {
-			length, run = 0, int(repeats[s-16].base)+r.take(int(repeats[s-16].extra))
+			length = 0
+			run = int(repeats[s-16].base) + r.take(int(repeats[s-16].extra))
 		}
 		if s == 16 {
 			length = all[i-1]

@@ -63,7 +63,9 @@ func (c *codec) encode(s *segment) error {
 			return err
 		}
 	}
-	best, farthest, last := other, -1, goFast-1
+	best := other
+	farthest := -1
+	last := goFast - 1
 	if s.recipeKind != gzipRecipe {
 		last = goFast
 	}
@@ -73,7 +75,8 @@ func (c *codec) encode(s *segment) error {
 		}
 		spent += c.tokens
 		if c.tokens > farthest {
-			best, farthest = m, c.tokens
+			best = m
+			farthest = c.tokens
 		}
 	}
 	if err := c.encodeWith(s, best, 16); err != errMisfit {
@@ -124,7 +127,8 @@ func (c *codec) decode(s *segment) error {
 
 // begin starts a pass, and codes what precedes the items. It returns their number.
 func (c *codec) begin(s *segment, model, items int) (int, error) {
-	c.progress, c.odds = progress{at: s.start}, allOdds{}
+	c.progress = progress{at: s.start}
+	c.odds = allOdds{}
 	for _, v := range []*int{&model, &s.phase, &s.floor, &items} {
 		*v = c.number(&c.odds.number, *v)
 	}
@@ -141,7 +145,8 @@ func (c *codec) item(s *segment, it *item, tokens []token) error {
 	if err := c.poll(); err != nil {
 		return err
 	}
-	o, w := &c.odds, &s.out
+	o := &c.odds
+	w := &s.out
 	it.kind = c.symbol(o.kind[c.kind][:], it.kind)
 	c.kind = it.kind
 	if it.kind == framing && s.recipeKind == streamsRecipe {

@@ -61,7 +61,8 @@ func (c *coder) flag(o *odds, v bool) bool {
 		} else {
 			c.buf = append(c.buf, byte(c.low>>24))
 		}
-		c.low, c.high = c.low<<8, c.high<<8|255
+		c.low = c.low << 8
+		c.high = c.high<<8 | 255
 	}
 	return v
 }
@@ -76,7 +77,8 @@ func (c *coder) trueFlags(o *odds, limit int) (n int) {
 	if c.decoding {
 		least = max(least, uint64(c.x-c.low))
 	}
-	width, p := uint64(c.high-c.low), o.p
+	width := uint64(c.high - c.low)
+	p := o.p
 	for ; n < limit; n++ {
 		next := width * uint64(p+1<<23) >> 24
 		if next < least {
@@ -85,7 +87,8 @@ func (c *coder) trueFlags(o *odds, limit int) (n int) {
 		width = next
 		p += (1<<23 - 64 - p) >> 7
 	}
-	c.high, o.p = c.low+uint32(width), p
+	c.high = c.low + uint32(width)
+	o.p = p
 	return n
 }
 

@@ -43,14 +43,16 @@ func init() {
 		}
 		valueSpan[s] = span{uint16(v), uint16(max(s-261, 0) / 4)}
 		for range 1 << valueSpan[s].extra {
-			valueInfo[v].symbol, valueInfo[v].length = uint16(s), 1
+			valueInfo[v].symbol = uint16(s)
+			valueInfo[v].length = 1
 			if v >= firstLength {
 				valueInfo[v].length = uint16(v - firstLength + 3)
 			}
 			v++
 		}
 	}
-	valueSpan[285].base, valueInfo[odd258] = odd258-1, valueInfo[odd258-1]
+	valueSpan[285].base = odd258 - 1
+	valueInfo[odd258] = valueInfo[odd258-1]
 	valueInfo[odd258-1].symbol = 285
 	distSymbol[0] = noDistance
 	for s, d := 0, 1; s < noDistance; s++ {
@@ -147,16 +149,23 @@ func (w *bitWriter) tokens(tokens []token, lengths *codeLengths, last bool) bool
 	var dist [distSymbols]struct{ code, base, size, total uint16 }
 	for s, span := range distSpan[:noDistance] {
 		d := &dist[s]
-		d.code, d.base, d.size = codes[litSymbols+s], span.base, uint16(lengths[litSymbols+s])
+		d.code = codes[litSymbols+s]
+		d.base = span.base
+		d.size = uint16(lengths[litSymbols+s])
 		d.total = d.size + span.extra
 	}
-	buf, i, acc, n := reserve(w.buf, 6*len(tokens)+8, maxOutput), len(w.buf), w.acc, w.n
+	buf := reserve(w.buf, 6*len(tokens)+8, maxOutput)
+	i := len(w.buf)
+	acc := w.acc
+	n := w.n
 	buf = buf[:cap(buf)]
 	for k := 0; k < len(tokens); {
 		t := tokens[k]
 		threeLiterals := k+2 < len(tokens) && (t|tokens[k+1]|tokens[k+2]).dist() == 0
 		if threeLiterals { // they take at most 45 bits
-			a, b, c := value[uint8(t)], value[uint8(tokens[k+1])], value[uint8(tokens[k+2])]
+			a := value[uint8(t)]
+			b := value[uint8(tokens[k+1])]
+			c := value[uint8(tokens[k+2])]
 			joined := uint64(c>>8)<<(b&63) | uint64(b>>8)
 			joined = joined<<(a&63) | uint64(a>>8)
 			acc |= joined << (n & 63)
@@ -171,9 +180,13 @@ func (w *bitWriter) tokens(tokens []token, lengths *codeLengths, last bool) bool
 			k++
 		}
 		binary.LittleEndian.PutUint64(buf[i:i+8:i+8], acc)
-		i, acc, n = i+int(n>>3), acc>>(n&56), n&7
+		i += int(n >> 3)
+		acc = acc >> (n & 56)
+		n = n & 7
 	}
-	w.buf, w.acc, w.n = buf[:i], acc, n
+	w.buf = buf[:i]
+	w.acc = acc
+	w.n = n
 	if last {
 		w.put(int(codes[endOfBlock]), uint(lengths[endOfBlock]))
 	}

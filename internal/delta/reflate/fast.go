@@ -16,7 +16,11 @@ type fastSearch struct {
 	seen    [1 << fastBits]uint32 // for each hash, 1 + the last position
 }
 
-func (f *fastSearch) begin(at int) { f.matched, f.next, f.misses = false, at, 32 }
+func (f *fastSearch) begin(at int) {
+	f.matched = false
+	f.next = at
+	f.misses = 32
+}
 
 // visit remembers a position, and returns the previous one with its hash, or -1.
 func (f *fastSearch) visit(text []byte, at int) int {
@@ -37,15 +41,18 @@ func (m *matcher) warmUp(start int) {
 }
 
 func (m *matcher) predictFast(at, end int) token {
-	f, literal := &m.fast, token(m.text[at])
+	f := &m.fast
+	literal := token(m.text[at])
 	switch {
 	case at >= end-fastMargin, !f.matched && at < f.next:
 		return literal
 	case f.matched:
 		f.visit(m.text, at-1)
-		f.next, f.misses = at+1, 32
+		f.next = at + 1
+		f.misses = 32
 	default:
-		f.next, f.misses = at+f.misses/32, f.misses+f.misses/32
+		f.next = at + f.misses/32
+		f.misses += f.misses / 32
 		if f.next > end-fastMargin {
 			f.next = end
 			return literal

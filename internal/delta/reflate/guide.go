@@ -13,7 +13,8 @@ const guidedWorkers = 2
 // small if the two differ mostly in their Huffman codes.
 func SplitGuided(ctx context.Context, blob, guide io.Reader, plain, recipe io.Writer, workers int) error {
 	in := newInflater(blob, fullSize)
-	in.recipeKind, in.guide = guidedRecipe, newGuide(guide)
+	in.recipeKind = guidedRecipe
+	in.guide = newGuide(guide)
 	return split(ctx, in, plain, recipe, min(workers, guidedWorkers))
 }
 
@@ -25,10 +26,12 @@ func JoinGuided(ctx context.Context, guide, recipe io.Reader, blob io.Writer, wo
 // Disagreement returns the part of a blob's matches that a guide lacks. Both may be cut anywhere. It is not known if they
 // have too little text in common.
 func Disagreement(blob, guide []byte) (share float64, known bool) {
-	a, b := newGuide(bytes.NewReader(blob)), newGuide(bytes.NewReader(guide))
+	a := newGuide(bytes.NewReader(blob))
+	b := newGuide(bytes.NewReader(guide))
 	_, _ = io.Copy(io.Discard, b)
 	_, _ = io.CopyN(io.Discard, a, b.read)
-	wrong, others := 0, b.hints
+	wrong := 0
+	others := b.hints
 	for _, h := range a.hints[:a.passed] {
 		for len(others) > 0 && others[0].at < h.at {
 			others = others[1:]
@@ -65,7 +68,8 @@ func (g *guide) Read(p []byte) (int, error) {
 		g.parse()
 	}
 	n := copy(p, g.text)
-	g.text, g.read = g.text[n:], g.read+int64(n)
+	g.text = g.text[n:]
+	g.read += int64(n)
 	for g.passed < len(g.hints) && int32(g.hints[g.passed].at-uint32(g.read)) < 0 {
 		g.passed++
 	}
@@ -77,7 +81,8 @@ func (g *guide) parse() {
 	if g.err = g.in.next(s); g.err != nil && g.err != errTruncated {
 		return
 	}
-	at, tokens := uint32(g.read), s.tokens
+	at := uint32(g.read)
+	tokens := s.tokens
 	for _, it := range s.items {
 		end := at + uint32(it.size)
 		for _, t := range tokens[:it.tokens] {
@@ -86,7 +91,8 @@ func (g *guide) parse() {
 			}
 			at += uint32(t.length())
 		}
-		at, tokens = end, tokens[it.tokens:]
+		at = end
+		tokens = tokens[it.tokens:]
 	}
 	g.text = s.plain()
 }
@@ -106,7 +112,8 @@ func (g *guide) give(s *segment) {
 	for i := range s.hints {
 		s.hints[i].at -= uint32(g.read) - uint32(len(s.text))
 	}
-	g.hints, g.passed = append(g.hints[:0], g.hints[g.passed:]...), 0
+	g.hints = append(g.hints[:0], g.hints[g.passed:]...)
+	g.passed = 0
 }
 
 func (m *matcher) predictGuided(at, end int) token {

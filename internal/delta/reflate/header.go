@@ -20,7 +20,8 @@ func predictHeader(style int, h histogram, w *bitWriter) (lengths codeLengths) {
 	}
 	build(h[:litSymbols], 15, lengths[:litSymbols])
 	build(h[litSymbols:], 15, lengths[litSymbols:])
-	lit, dist := trimZeros(lengths[:litSymbols], 257), trimZeros(lengths[litSymbols:], 1)
+	lit := trimZeros(lengths[:litSymbols], 257)
+	dist := trimZeros(lengths[litSymbols:], 1)
 	runs := make([]run, 0, len(lengths))
 	if style == goStyle {
 		runs = appendRuns(runs, slices.Concat(lit, dist))
@@ -68,7 +69,8 @@ type run struct{ symbol, count uint8 }
 // appendRuns codes lengths with the longest runs first.
 func appendRuns(runs []run, lengths []uint8) []run {
 	for i := 0; i < len(lengths); {
-		length, n := lengths[i], 1
+		length := lengths[i]
+		n := 1
 		for n < 138 && i+n < len(lengths) && lengths[i+n] == length {
 			n++
 		}
@@ -81,7 +83,8 @@ func appendRuns(runs []run, lengths []uint8) []run {
 		case n >= 3 && i > 0 && lengths[i-1] == length:
 			r = run{16, uint8(min(n, 6))}
 		}
-		runs, i = append(runs, r), i+int(r.count)
+		runs = append(runs, r)
+		i += int(r.count)
 	}
 	return runs
 }
@@ -92,7 +95,8 @@ func mergeLengths(counts []uint32, limit int, lengths []uint8) {
 	leaves := make([]uint32, 0, litSymbols) // count<<9 | symbol
 	for s, n := range counts {
 		if n > 0 {
-			leaves, lengths[s] = append(leaves, n<<9|uint32(s)), 1
+			leaves = append(leaves, n<<9|uint32(s))
+			lengths[s] = 1
 		}
 	}
 	n := len(leaves)
@@ -102,13 +106,16 @@ func mergeLengths(counts []uint32, limit int, lengths []uint8) {
 	slices.Sort(leaves)
 	limit = min(limit, n-1)
 	var before [15][2 * litSymbols]uint16 // for each level and i, the leaves among its first i entries
-	below, list := make([]uint32, 0, 2*litSymbols), make([]uint32, 0, 2*litSymbols)
+	below := make([]uint32, 0, 2*litSymbols)
+	list := make([]uint32, 0, 2*litSymbols)
 	for level := range limit {
 		for leaf, pair := 0, 0; leaf < n || pair+1 < len(below); {
 			if pair+1 < len(below) && (leaf == n || below[pair]+below[pair+1] <= leaves[leaf]>>9) {
-				list, pair = append(list, below[pair]+below[pair+1]), pair+2
+				list = append(list, below[pair]+below[pair+1])
+				pair += 2
 			} else {
-				list, leaf = append(list, leaves[leaf]>>9), leaf+1
+				list = append(list, leaves[leaf]>>9)
+				leaf++
 			}
 			before[level][len(list)] = uint16(leaf)
 		}
@@ -145,10 +152,12 @@ func siftDown(heap []node, i int) {
 
 // heapLengths chooses code lengths by Huffman's algorithm. It breaks ties and shortens long codes as zlib does.
 func heapLengths(counts []uint32, limit int, lengths []uint8) {
-	heap, top := make([]node, 0, litSymbols), -1
+	heap := make([]node, 0, litSymbols)
+	top := -1
 	for s, n := range counts {
 		if n > 0 {
-			heap, top = append(heap, node{n << 8, uint16(s)}), s
+			heap = append(heap, node{n << 8, uint16(s)})
+			top = s
 		}
 	}
 	for len(heap) < 2 { // zlib adds unused symbols, so that the code is complete
@@ -178,7 +187,8 @@ func heapLengths(counts []uint32, limit int, lengths []uint8) {
 	for _, id := range slices.Backward(order) {
 		depth[id] = depth[parent[id]] + 1
 		if int(depth[id]) > limit {
-			depth[id], excess = uint16(limit), excess+1
+			depth[id] = uint16(limit)
+			excess++
 		}
 		if id < litSymbols {
 			lengths[id] = uint8(depth[id])

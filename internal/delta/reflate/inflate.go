@@ -42,7 +42,9 @@ func (f *inflater) next(s *segment) error {
 		return io.EOF
 	}
 	s.begin(f.recipeKind, f.history, 0)
-	s.phase, s.floor, f.raw = f.pos&7, int(max(0, int64(s.start)-f.member)), 0
+	s.phase = f.pos & 7
+	s.floor = int(max(0, int64(s.start)-f.member))
+	f.raw = 0
 	for f.step != nil && len(s.plain()) < f.size.enoughPlain && len(s.tokens) < f.size.enoughTokens &&
 		len(s.items) < maxItems && f.raw < maxRaw-maxFrame {
 		f.fill()
@@ -55,7 +57,8 @@ func (f *inflater) next(s *segment) error {
 		} else if err != nil {
 			return err
 		}
-		f.sum, f.member = crc32.Update(f.sum, crc32.IEEETable, s.text[from:]), f.member+int64(len(s.text)-from)
+		f.sum = crc32.Update(f.sum, crc32.IEEETable, s.text[from:])
+		f.member += int64(len(s.text) - from)
 	}
 	f.history = append(f.history[:0], s.tail()...)
 	if f.guide != nil {
@@ -73,7 +76,8 @@ func (f *inflater) invalid(why string) error {
 }
 
 func (f *inflater) add(s *segment, it item) {
-	s.items, f.raw = append(s.items, it), f.raw+len(it.raw)
+	s.items = append(s.items, it)
+	f.raw += len(it.raw)
 }
 
 func (f *inflater) gzipHeader(s *segment) error {
@@ -116,7 +120,9 @@ func (f *inflater) gzipTrailer(s *segment) error {
 		return decline("a gzip member has a wrong checksum or size")
 	}
 	f.add(s, it)
-	f.step, f.sum, f.member = f.gzipHeader, 0, 0
+	f.step = f.gzipHeader
+	f.sum = 0
+	f.member = 0
 	f.fill()
 	if f.pos == 8*f.end && f.err == io.EOF {
 		f.step = nil
@@ -132,7 +138,8 @@ func (f *inflater) between(s *segment) error {
 		return decline("its streams overlap")
 	}
 	n := int(min(left, 64<<10))
-	s.text, f.member = f.appendBytes(reserve(s.text, n+slack, maxText), n), int64(-n) // a new window begins after it
+	s.text = f.appendBytes(reserve(s.text, n+slack, maxText), n)
+	f.member = int64(-n) // a new window begins after it
 	if last := len(s.items) - 1; last >= 0 && s.items[last].kind == framing {
 		s.items[last].size += n
 	} else {
@@ -159,7 +166,8 @@ func (f *inflater) endBlock(final bool) {
 }
 
 func (f *inflater) block(s *segment) error {
-	it, lengths := item{final: f.take(1) == 1, kind: f.take(2), first: true}, fixedCodes
+	it := item{final: f.take(1) == 1, kind: f.take(2), first: true}
+	lengths := fixedCodes
 	switch it.kind {
 	case stored:
 		it.pad = f.take(-f.pos & 7)
@@ -194,7 +202,9 @@ func (f *inflater) block(s *segment) error {
 
 // huffman parses the open block until it ends, or the segment is full.
 func (f *inflater) huffman(s *segment) (err error) {
-	it, from, tokens := f.open, len(s.text), len(s.tokens)
+	it := f.open
+	from := len(s.text)
+	tokens := len(s.tokens)
 	floor := int(max(0, int64(from)-f.member))
 	for !it.last && err == nil && !f.short() {
 		room := min(s.start+f.size.plain-len(s.text), 16<<10)
@@ -203,10 +213,13 @@ func (f *inflater) huffman(s *segment) (err error) {
 			break
 		}
 		f.fill()
-		s.text, s.tokens = reserve(s.text, room+slack, maxText), reserve(s.tokens, count, maxTokens)
+		s.text = reserve(s.text, room+slack, maxText)
+		s.tokens = reserve(s.tokens, count, maxTokens)
 		it.last, err = f.symbols(s, floor, len(s.text)+room-maxMatch, count)
 	}
-	it.size, it.tokens, f.open.first = len(s.text)-from, len(s.tokens)-tokens, false
+	it.size = len(s.text) - from
+	it.tokens = len(s.tokens) - tokens
+	f.open.first = false
 	f.add(s, it)
 	if it.last {
 		f.endBlock(it.final)
@@ -216,9 +229,13 @@ func (f *inflater) huffman(s *segment) (err error) {
 
 // symbols decodes up to count tokens that start at or before the position stop. It reports whether the block has ended.
 func (f *inflater) symbols(s *segment, floor, stop, count int) (last bool, err error) {
-	text, at := s.text[:cap(s.text)], len(s.text)
-	tokens, n := s.tokens[:len(s.tokens)+count], len(s.tokens)
-	in, pos, safe := f.buf, f.pos, 8*f.end
+	text := s.text[:cap(s.text)]
+	at := len(s.text)
+	tokens := s.tokens[:len(s.tokens)+count]
+	n := len(s.tokens)
+	in := f.buf
+	pos := f.pos
+	safe := 8 * f.end
 	if f.err == nil {
 		safe -= 64
 	}
@@ -236,12 +253,14 @@ func (f *inflater) symbols(s *segment, floor, stop, count int) (last bool, err e
 		pos += int(e & 15)
 		symbol := e >> 4
 		if symbol < endOfBlock {
-			text[at], tokens[n] = byte(symbol), token(symbol)
+			text[at] = byte(symbol)
+			tokens[n] = token(symbol)
 			at++
 			continue
 		}
 		if symbol == endOfBlock || symbol > 285 {
-			last, valid = symbol == endOfBlock, symbol == endOfBlock
+			last = symbol == endOfBlock
+			valid = symbol == endOfBlock
 			break
 		}
 		b >>= e & 15
@@ -275,7 +294,9 @@ func (f *inflater) symbols(s *segment, floor, stop, count int) (last bool, err e
 		}
 		at += length
 	}
-	s.text, s.tokens, f.pos = text[:at], tokens[:n], pos
+	s.text = text[:at]
+	s.tokens = tokens[:n]
+	f.pos = pos
 	if !valid {
 		return false, f.invalid("a block has an invalid code or distance")
 	}

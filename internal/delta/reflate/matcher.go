@@ -58,14 +58,21 @@ type matcher struct {
 }
 
 func (m *matcher) reset(id int, s *segment) {
-	m.model, m.text, m.floor, m.hashed, m.steps = models[id], s.text[:len(s.text)+slack], s.floor, 0, 0
-	m.id, m.hints = id, s.hints
+	m.model = models[id]
+	m.text = s.text[:len(s.text)+slack]
+	m.floor = s.floor
+	m.hashed = 0
+	m.steps = 0
+	m.id = id
+	m.hints = s.hints
 	if id == goFast {
 		m.warmUp(s.start)
 	}
-	m.reach, m.mask = window, 1<<32-1
+	m.reach = window
+	m.mask = 1<<32 - 1
 	if m.shortest == 3 {
-		m.reach, m.mask = window-262, 1<<24-1
+		m.reach = window - 262
+		m.mask = 1<<24 - 1
 	}
 	clear(m.head[:])
 }
@@ -73,7 +80,9 @@ func (m *matcher) reset(id int, s *segment) {
 // index extends the chains beyond all matches at a position and the next one. It works in batches, so that its cache
 // misses overlap, and skips text that is out of reach.
 func (m *matcher) index(at int) {
-	text, from, to := m.text, max(m.hashed, at-window), min(at+4096, len(m.text)-slack)
+	text := m.text
+	from := max(m.hashed, at-window)
+	to := min(at+4096, len(m.text)-slack)
 	m.hashed = at + 4096
 	if m.shortest == 3 {
 		for i := from; i < to; i++ {
@@ -93,7 +102,8 @@ func (m *matcher) index(at int) {
 }
 
 func (m *matcher) insert(i int, hash uint32) {
-	previous, this := m.head[hash], uint32(i+1<<16)
+	previous := m.head[hash]
+	this := uint32(i + 1<<16)
 	m.head[hash] = this
 	m.link[uint16(i)] = uint16(min(this-previous, 1<<16-1))
 }
@@ -114,18 +124,23 @@ func common(text []byte, a, b, maxLen int) int {
 // walks both at once, and stops at the end of the shorter one. The ranks tell how many candidates it has skipped. The
 // result is the same as that of a walk along the first chain alone.
 func (m *matcher) find(at, best, maxLen, tries int) (found token) {
-	text, mask, lowest := m.text, m.mask, max(at-m.reach, m.floor)
-	a, k := at-int(m.link[uint16(at)]), best+1-m.shortest
+	text := m.text
+	mask := m.mask
+	lowest := max(at-m.reach, m.floor)
+	a := at - int(m.link[uint16(at)])
+	k := best + 1 - m.shortest
 	b := at - int(m.link[uint16(at+k)])
 	if min(a, b) < lowest || best >= maxLen {
 		return 0
 	}
-	first, last := load32(text, at), load32(text, at+k)
+	first := load32(text, at)
+	last := load32(text, at+k)
 	for left := tries; min(a, b) >= lowest && left > 0; left-- {
 		m.steps++
 		if (load32(text, a+k)^last)&mask != 0 {
 			if (load32(text, b)^first)&mask != 0 || b >= a {
-				a, b = a-int(m.link[uint16(a)]), b-int(m.link[uint16(b+k)])
+				a -= int(m.link[uint16(a)])
+				b -= int(m.link[uint16(b+k)])
 				continue
 			}
 			a = b
@@ -141,7 +156,8 @@ func (m *matcher) find(at, best, maxLen, tries int) (found token) {
 			if n >= min(m.nice, maxLen) {
 				break
 			}
-			best, k = n, n+1-m.shortest
+			best = n
+			k = n + 1 - m.shortest
 			b, last = at-int(m.link[uint16(at+k)]), load32(text, at+k)
 		} else if b >= a {
 			b -= int(m.link[uint16(b+k)])
@@ -154,7 +170,9 @@ func (m *matcher) find(at, best, maxLen, tries int) (found token) {
 // unmatched returns how many positions in a row certainly have no match, up to most. It looks only at the first candidate
 // of each, and has no branch that is hard to predict.
 func (m *matcher) unmatched(at, limit int) int {
-	text, mask, reach := m.text, m.mask, m.reach
+	text := m.text
+	mask := m.mask
+	reach := m.reach
 	for i := at; i < at+limit; i++ {
 		distance := int(m.link[uint16(i)])
 		candidate := max(i-distance, 0)

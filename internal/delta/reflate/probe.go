@@ -42,10 +42,12 @@ func Probe(head []byte) (model string, share, speed float64, err error) {
 	if p.plain == 0 { // nothing is known, so expect a bad case
 		return models[other].name, 0.3, 20e6, nil
 	}
-	model, maxVotes := "no compression", 0
+	model = "no compression"
+	maxVotes := 0
 	for _, m := range models {
 		if p.votes[m.name] > maxVotes {
-			model, maxVotes = m.name, p.votes[m.name]
+			model = m.name
+			maxVotes = p.votes[m.name]
 		}
 	}
 	return model, float64(p.recipe) / p.blob, float64(p.plain) * 1e9 / float64(p.cost), nil
@@ -60,7 +62,9 @@ type probe struct {
 }
 
 func (p *probe) sample(head []byte) error {
-	in, s, c := newInflater(bytes.NewReader(head), probeSize), new(segment), new(codec)
+	in := newInflater(bytes.NewReader(head), probeSize)
+	s := new(segment)
+	c := new(codec)
 	var work, pass int64 // of the finished passes, including those of models that did not fit, and of the current one
 	c.stop = func() error {
 		if c.at == s.start && pass > 0 {

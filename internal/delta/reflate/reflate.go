@@ -103,7 +103,9 @@ func Join(ctx context.Context, plain, recipe io.Reader, blob io.Writer, workers 
 			s.out.buf[0] |= byte(rest.acc)
 			rest.acc = 0
 		}
-		rest.acc, rest.n, started = rest.acc|s.out.acc, s.out.n, true
+		rest.acc = rest.acc | s.out.acc
+		rest.n = s.out.n
+		started = true
 		return write(blob, s.out.buf)
 	}
 	err = cores.Map(ctx, min(workers, maxWorkers), next, worker(ctx, (*codec).decode), emit)

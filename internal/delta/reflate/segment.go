@@ -39,7 +39,10 @@ func (s *segment) tail() []byte  { return s.text[max(0, len(s.text)-window):] }
 // begin empties the segment, and makes room for size bytes of text.
 func (s *segment) begin(recipeKind byte, history []byte, size int) {
 	s.text = append(reserve(s.text[:0], len(history)+size+slack, maxText), history...)
-	s.recipeKind, s.start, s.items, s.tokens = recipeKind, len(history), s.items[:0], s.tokens[:0]
+	s.recipeKind = recipeKind
+	s.start = len(history)
+	s.items = s.items[:0]
+	s.tokens = s.tokens[:0]
 }
 
 // reserve makes room for n more elements. A large buffer gets its usual limit at once, which leaves little garbage.

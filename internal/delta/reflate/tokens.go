@@ -35,7 +35,8 @@ type tokenOdds struct {
 
 // block codes the tokens of the text from c.at to end. When it decodes, it appends them to tokens.
 func (c *codec) block(tokens []token, end int) ([]token, error) {
-	m, missed := &c.matcher, 0
+	m := &c.matcher
+	missed := 0
 	m.ahead = 0
 	m.fast.begin(c.at)
 	lastMatch := c.at // where it ended
@@ -58,7 +59,8 @@ func (c *codec) block(tokens []token, end int) ([]token, error) {
 			limit := min(end-at, pollEvery-i%pollEvery, m.hashed-maxMatch-1-at) - 1
 			var n int
 			tokens, n = c.literals(tokens, i, at, limit)
-			i, at = i+n, at+n
+			i += n
+			at += n
 		}
 		var t token
 		if !c.decoding {
@@ -68,9 +70,12 @@ func (c *codec) block(tokens []token, end int) ([]token, error) {
 			t = c.spell(t, at, end)
 			c.mark(t, at)
 		} else if guess := m.predict(at, end); c.flag(&c.odds.right[missed], t == guess) {
-			t, missed = guess, 0
+			t = guess
+			missed = 0
 		} else {
-			t, missed, m.ahead = c.spell(t, at, end), 1, 0
+			t = c.spell(t, at, end)
+			missed = 1
+			m.ahead = 0
 			c.wrong++
 			if c.tolerance > 0 && c.wrong > 16+c.tokens/c.tolerance {
 				return nil, errMisfit
@@ -114,10 +119,15 @@ func (c *codec) literals(tokens []token, i, at, limit int) (_ []token, n int) {
 // spell codes a token without a prediction. It offers the candidates in the chain one by one, then a literal, and then
 // any distance.
 func (c *codec) spell(t token, at, end int) token {
-	m, o := &c.matcher, &c.odds.tokenOdds
-	text, maxLen, lowest := m.text, min(maxMatch, end-at), max(at-window, m.floor)
+	m := &c.matcher
+	o := &c.odds.tokenOdds
+	text := m.text
+	maxLen := min(maxMatch, end-at)
+	lowest := max(at-window, m.floor)
 	afterLiteral := bit(c.marks[uint16(at-1)] == atLiteral)
-	refused, refusedMark, longest := 0, 0, 0
+	refused := 0
+	refusedMark := 0
+	longest := 0
 	a := at - int(m.link[uint16(at)])
 	for left := maxCandidates; a >= lowest && left > 0 && maxLen >= m.shortest; left-- {
 		if n := common(text, a, at, min(maxLen, 32)); n >= m.shortest {
@@ -127,7 +137,8 @@ func (c *codec) spell(t token, at, end int) token {
 			if c.flag(&odds[mark][lengthClass[n]], t.dist() == at-a) {
 				return c.length(t, at, at-a, maxLen, &o.longest[0])
 			}
-			refused, longest = refused+1, max(longest, n)
+			refused++
+			longest = max(longest, n)
 			refusedMark |= bit(mark == atLiteral || mark == atStart || mark == atLast)
 		}
 		a -= int(m.link[uint16(a)])

@@ -90,7 +90,8 @@ func (s Schedule) At(t time.Time) int64 {
 		return max(s.Override.GetRate(), Unlimited)
 	}
 	t, minute := s.local(t)
-	today, yesterday := uint32(1)<<t.Weekday(), uint32(1)<<((t.Weekday()+6)%7)
+	today := uint32(1) << t.Weekday()
+	yesterday := uint32(1) << ((t.Weekday() + 6) % 7)
 	for _, p := range s.Periods {
 		overnight := p.GetTo() <= p.GetFrom()
 		if p.GetDays()&today != 0 && minute >= p.GetFrom() && (overnight || minute < p.GetTo()) ||
@@ -196,7 +197,8 @@ func (s Series) Finish(t time.Time, bytes, capacity int64) (time.Time, bool) {
 	}
 	bits := float64(bytes) * 8
 	for end := t.AddDate(1, 0, 0); bits > 0; {
-		rate, next := Lower(s.At(t), capacity), s.Next(t)
+		rate := Lower(s.At(t), capacity)
+		next := s.Next(t)
 		if rate == Unlimited || !t.Before(end) {
 			return time.Time{}, false
 		}
@@ -206,7 +208,8 @@ func (s Series) Finish(t time.Time, bytes, capacity int64) (time.Time, bool) {
 		if seconds := bits / float64(rate); seconds <= next.Sub(t).Seconds() {
 			return t.Add(time.Duration(seconds * float64(time.Second))), true
 		}
-		bits, t = bits-float64(rate)*next.Sub(t).Seconds(), next
+		bits -= float64(rate) * next.Sub(t).Seconds()
+		t = next
 	}
 	return t, true
 }

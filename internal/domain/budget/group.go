@@ -27,7 +27,8 @@ func Of(budgets []*catalogv1.Budget, group string, labels map[string]string, ove
 	g := Group{Name: b.GetName(), Link: zone, Children: zone, UrgentExceeds: b.GetUrgentExceeds()}
 	g.Children.Periods = b.GetChildren()
 	if grouppath.Parent(group) != "" { // headquarters has no link
-		g.Link.Periods, g.Link.Override = b.GetLink(), override
+		g.Link.Periods = b.GetLink()
+		g.Link.Override = override
 	}
 	return g
 }
@@ -63,7 +64,8 @@ func FormatRate(rate int64) string {
 	case rate == 0:
 		return "0"
 	}
-	n, units := float64(rate), []string{"bps", "kbps", "Mbps", "Gbps"}
+	n := float64(rate)
+	units := []string{"bps", "kbps", "Mbps", "Gbps"}
 	for ; n >= 1000 && len(units) > 1; units = units[1:] {
 		n /= 1000
 	}

@@ -30,7 +30,8 @@ func Own(s *catalogv1.GroupSettings) *catalogv1.GroupValues {
 	if s.GetOwn() != nil {
 		return s.GetOwn()
 	}
-	v, sub := &catalogv1.GroupValues{Labels: s.GetLabels(), Tags: s.GetSubscribe().GetTags()}, s.GetSubscribe()
+	v := &catalogv1.GroupValues{Labels: s.GetLabels(), Tags: s.GetSubscribe().GetTags()}
+	sub := s.GetSubscribe()
 	if sub != nil && !slices.Equal(sub.GetRepositories(), []string{everything}) {
 		v.Repositories = &catalogv1.Patterns{Patterns: sub.GetRepositories()}
 	}
@@ -106,7 +107,9 @@ func Subscription(v *catalogv1.GroupValues) *catalogv1.Subscription {
 // with returns settings that have some values, and the defaults for the other keys.
 func with(s *catalogv1.GroupSettings, v *catalogv1.GroupValues) *catalogv1.GroupSettings {
 	s = proto.CloneOf(s)
-	s.Labels, s.Subscribe, s.Own = v.GetLabels(), Subscription(v), nil
+	s.Labels = v.GetLabels()
+	s.Subscribe = Subscription(v)
+	s.Own = nil
 	s.Drift = &catalogv1.DriftSettings{Changed: cmp.Or(v.GetDriftChanged(), repair), Deleted: cmp.Or(v.GetDriftDeleted(), repair)}
 	return s
 }
@@ -148,7 +151,8 @@ func Hold(wanted, active *catalogv1.GroupSettings) *catalogv1.GroupSettings {
 		s.Subscribe = active.GetSubscribe()
 		return withOwn(s, Own(wanted))
 	}
-	s.Subscribe.Keep, s.Subscribe.Tags = active.GetSubscribe().GetKeep(), active.GetSubscribe().GetTags()
+	s.Subscribe.Keep = active.GetSubscribe().GetKeep()
+	s.Subscribe.Tags = active.GetSubscribe().GetTags()
 	return s
 }
 
@@ -159,7 +163,8 @@ func Involved(wanted, active *catalogv1.GroupSettings) bool {
 
 // ByHeadquarters reports whether no new value of subscribe.keep or subscribe.tags is one of the configuration.
 func ByHeadquarters(wanted, active *catalogv1.GroupSettings) bool {
-	own, was := Own(wanted), active.GetSubscribe()
+	own := Own(wanted)
+	was := active.GetSubscribe()
 	return Involved(wanted, active) && (own.Keep == nil || own.GetKeep() == was.GetKeep()) &&
 		(own.Tags == nil || proto.Equal(own.Tags, was.GetTags()))
 }

@@ -37,7 +37,8 @@ func (k Key) Field() protoreflect.FieldDescriptor {
 
 // In returns the value in a document as people write it, or nil if the document does not set the key.
 func (k Key) In(c *catalogv1.GroupConfig) any {
-	m, field := c.ProtoReflect(), k.Field()
+	m := c.ProtoReflect()
+	field := k.Field()
 	switch {
 	case !m.Has(field):
 		return nil

@@ -21,7 +21,8 @@ type Value struct {
 
 // Values returns the settings of a group whose configuration sets own, each with its source, sorted by key.
 func Values(own *catalogv1.GroupValues, all *catalogv1.GroupConfigs, group string) []Value {
-	values, decided := map[string]Value{}, map[string]bool{}
+	values := map[string]Value{}
+	decided := map[string]bool{}
 	for key, text := range texts(defaults) {
 		values[key] = Value{Key: key, Text: text}
 	}

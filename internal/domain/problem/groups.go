@@ -51,7 +51,8 @@ func (l *list) addOwnProblems(g *group) {
 		p := ofCondition(t)
 		p.Subject.Group = g.Group
 		if p.Cause == cause.NoParent {
-			p.Since, p.Fix = timeOrNil(g.DetachedSince), FixDetached(g.Group)
+			p.Since = timeOrNil(g.DetachedSince)
+			p.Fix = FixDetached(g.Group)
 		}
 		l.add(p)
 	}
@@ -82,9 +83,12 @@ func groupState(g *group) Problem {
 	p := Problem{Cause: causeOfState(g), Subject: Subject{Group: g.Group}, State: g.State, Summary: sentence.Quote(g.Reason)}
 	switch {
 	case p.Cause == cause.Unreachable:
-		p.Since, p.Fix = timeOrNil(g.LastContact), FixUnreachable(g.Group)
+		p.Since = timeOrNil(g.LastContact)
+		p.Fix = FixUnreachable(g.Group)
 	case g.DetachedSince != nil:
-		p.Cause, p.Since, p.Fix = cause.NoParent, timeOrNil(g.DetachedSince), FixDetached(g.Group)
+		p.Cause = cause.NoParent
+		p.Since = timeOrNil(g.DetachedSince)
+		p.Fix = FixDetached(g.Group)
 	}
 	return p
 }

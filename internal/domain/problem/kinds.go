@@ -116,6 +116,7 @@ func KindOf(cause string) Kind {
 // withKind completes a problem with what its cause implies.
 func (p Problem) withKind() Problem {
 	k := KindOf(p.Cause)
-	p.Severity, p.Command = cmp.Or(p.Severity, k.Severity), cmp.Or(p.Command, k.Command)
+	p.Severity = cmp.Or(p.Severity, k.Severity)
+	p.Command = cmp.Or(p.Command, k.Command)
 	return p
 }

@@ -21,7 +21,8 @@ func (l *list) addOpenProjects() {
 		if len(g.OpenProjects) == 0 {
 			continue
 		}
-		projects, groups = append(projects, g.OpenProjects...), append(groups, g.Group)
+		projects = append(projects, g.OpenProjects...)
+		groups = append(groups, g.Group)
 		hasEmbedded := slices.ContainsFunc(g.Members, func(s *site) bool { return s.RegistryType == "embedded" })
 		if grouppath.Parent(g.Group) == "" && !hasEmbedded { // no agent changes a project of headquarters
 			byHand = sentence.New("fix-private-open-headquarters", "make %s private in each Harbor of headquarters",
@@ -49,7 +50,8 @@ func (l *list) addIgnoredLogins() {
 	var documents, groups []string
 	for _, g := range l.Tree.GetGroups() {
 		if len(g.IgnoredLogins) > 0 {
-			documents, groups = append(documents, g.IgnoredLogins...), append(groups, g.Group)
+			documents = append(documents, g.IgnoredLogins...)
+			groups = append(groups, g.Group)
 		}
 	}
 	if len(groups) == 0 {

@@ -23,7 +23,8 @@ func (l *list) addMixedProjects(g *group) {
 	var summary, steps *sentence.Sentence
 	described := g.MixedProjects[:min(len(g.MixedProjects), maxDescribed)]
 	for _, mixed := range described {
-		private, public := strings.Join(mixed.PrivateAt, ", "), strings.Join(mixed.PublicAt, ", ")
+		private := strings.Join(mixed.PrivateAt, ", ")
+		public := strings.Join(mixed.PublicAt, ", ")
 		summary = sentence.Join(summary,
 			sentence.New("visibility-differs", "the project %s is private at %s and public at %s", mixed.Project, private, public))
 		steps = sentence.Join(steps,

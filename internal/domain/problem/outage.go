@@ -67,7 +67,9 @@ func (l *list) allowOutages(outages map[string]int) {
 			continue
 		}
 		until := slices.MinFunc(all, func(a, b *timestamppb.Timestamp) int { return a.AsTime().Compare(b.AsTime()) })
-		p.Severity, p.Fix, p.Args = Advice, nil, nil
+		p.Severity = Advice
+		p.Fix = nil
+		p.Args = nil
 		p.Summary = sentence.New("may-be-offline", "it may be offline until %s", until.AsTime().Format(time.DateTime+"Z"))
 	}
 }

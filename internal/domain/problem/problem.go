@@ -109,7 +109,8 @@ type list struct {
 func (l *list) add(p Problem) int {
 	id := p.ID()
 	if _, listed := l.index[id]; !listed {
-		l.index[id], l.causes[p.Cause] = len(l.all), true
+		l.index[id] = len(l.all)
+		l.causes[p.Cause] = true
 		l.all = append(l.all, p.withKind())
 	}
 	return l.index[id]

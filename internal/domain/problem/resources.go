@@ -18,7 +18,8 @@ var severities = map[notice.Level]Severity{notice.Early: Advice, notice.Due: War
 
 // diskProblems returns the disks that are nearly full, unless a condition already says that they are full.
 func diskProblems(s *site) (out []Problem) {
-	data, registry := s.GetDisk(), s.GetRegistryDisk()
+	data := s.GetDisk()
+	registry := s.GetRegistryDisk()
 	oneDisk := data.GetFree() == registry.GetFree() && data.GetTotal() == registry.GetTotal()
 	dataFull := Condition(s, cause.DiskFull) != nil
 	registryFull := Condition(s, cause.RegistryDisk, cause.ImageDoesNotFit) != nil
@@ -38,7 +39,8 @@ func diskProblems(s *site) (out []Problem) {
 func OfDisk(d *treev1.Disk) []Problem { return lowDisk(d, cause.DiskLow, "its disk") }
 
 func lowDisk(d *treev1.Disk, cause, what string) []Problem {
-	level, free := notice.ReportedDisk(d.GetFree(), d.GetTotal()), phrase.Bytes(d.GetFree())
+	level := notice.ReportedDisk(d.GetFree(), d.GetTotal())
+	free := phrase.Bytes(d.GetFree())
 	if d == nil || level == notice.None {
 		return nil
 	}
@@ -72,7 +74,8 @@ var expiring = map[notice.Kind]struct {
 // OfExpiry returns one problem if an end is near or over, and otherwise none. A zero end or lifetime is not known.
 func OfExpiry(kind notice.Kind, end time.Time, lifetime time.Duration, now time.Time) []Problem {
 	left := end.Sub(now)
-	level, texts := kind.Level(left, lifetime), expiring[kind]
+	level := kind.Level(left, lifetime)
+	texts := expiring[kind]
 	if end.IsZero() || level == notice.None {
 		return nil
 	}
@@ -80,7 +83,8 @@ func OfExpiry(kind notice.Kind, end time.Time, lifetime time.Duration, now time.
 		Args: map[string]string{"end": end.Format(time.RFC3339)}, end: end,
 		Summary: sentence.New("has-expired", "%s has expired", texts.what), Fix: texts.fix}
 	if level != notice.Over {
-		p.Summary, p.Command = sentence.New("expires-in", "%s expires in %s", texts.what, phrase.Span(left)), doctor
+		p.Summary = sentence.New("expires-in", "%s expires in %s", texts.what, phrase.Span(left))
+		p.Command = doctor
 	}
 	return []Problem{p}
 }

@@ -62,7 +62,8 @@ func RolloutOf(r *catalogv1.Rollout) Rollout {
 }
 
 func (s *Rollout) addGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) {
-	path, health := g.GetGroup(), g.GetRunning().GetState()
+	path := g.GetGroup()
+	health := g.GetRunning().GetState()
 	if g.GetAwaited() && r.GetPhase() != catalog.RolloutPaused {
 		s.Awaited = append(s.Awaited, path)
 	}
@@ -109,7 +110,8 @@ func replaceKept(kept []*catalogv1.KeptImage) string {
 
 // Title names what a rollout delivers, with its version: "shop/web:live (2.0) +1".
 func Title(r *catalogv1.Rollout) string {
-	items, release := slices.Concat(r.GetItems(), r.GetUnchanged()), ""
+	items := slices.Concat(r.GetItems(), r.GetUnchanged())
+	release := ""
 	if len(items) == 0 {
 		return ""
 	}
@@ -143,14 +145,17 @@ func (l *list) addRollout(r Rollout) {
 		Args: map[string]string{"title": r.Title, "wave": r.Wave}, Command: "fanoutctl rollout show " + r.ID}
 	if groups := l.leftBehind(r); len(groups) > 0 {
 		behind := p
-		behind.Cause, behind.Affected = cause.RollbackIncomplete, groups
+		behind.Cause = cause.RollbackIncomplete
+		behind.Affected = groups
 		behind.Summary = sentence.Quote("may still serve " + r.Title + ", which was rolled back")
 		behind.Fix = sentence.New("fix-rollback-incomplete", "bring these groups back, or end their freeze")
 		l.add(behind)
 	}
 	if groups := l.inTree(r.KeptBy); len(groups) > 0 {
 		kept := p
-		kept.Cause, kept.Affected, kept.Command = cause.RollbackKept, groups, r.KeptFix
+		kept.Cause = cause.RollbackKept
+		kept.Affected = groups
+		kept.Command = r.KeptFix
 		kept.Summary = sentence.New("rollback-kept", "still serves %s, which was rolled back, since it had that image before the rollout", r.Title)
 		kept.Fix = sentence.New("fix-rollback-kept", "take the image back from these groups")
 		l.add(kept)
@@ -168,7 +173,8 @@ func (l *list) addRollout(r Rollout) {
 		l.addUnknownHealth(r, p)
 		return
 	case r.Phase == catalog.RolloutAwaitingApproval:
-		p.Cause, p.Command = cause.RolloutApproval, "fanoutctl rollout approve "+r.ID
+		p.Cause = cause.RolloutApproval
+		p.Command = "fanoutctl rollout approve " + r.ID
 	case r.Phase == catalog.RolloutPaused:
 		p.Cause = cause.RolloutPaused
 	case len(r.Awaited) > 0:
@@ -177,7 +183,8 @@ func (l *list) addRollout(r Rollout) {
 		l.addUnknownHealth(r, p)
 		return
 	}
-	p.State, p.Summary = r.Phase, r.Reason
+	p.State = r.Phase
+	p.Summary = r.Reason
 	l.add(p)
 }
 

@@ -14,8 +14,10 @@ const maxNamedGroups = 3
 // addStillRunning adds a problem if clusters have not left a release that was rolled back. p has what all problems of the
 // rollout share.
 func (l *list) addStillRunning(r Rollout, p Problem) {
-	certain, silent := l.inTree(r.StillRunning), l.inTree(r.MayStillRun)
-	p.Cause, p.Affected = cause.RollbackStillRuns, slices.Concat(certain, silent)
+	certain := l.inTree(r.StillRunning)
+	silent := l.inTree(r.MayStillRun)
+	p.Cause = cause.RollbackStillRuns
+	p.Affected = slices.Concat(certain, silent)
 	if len(p.Affected) == 0 {
 		return
 	}
@@ -50,7 +52,9 @@ func (l *list) addUnknownHealth(r Rollout, p Problem) {
 		p.Affected = append(p.Affected, g.Group)
 	}
 	if len(p.Affected) > 0 {
-		p.Cause, p.State, p.Fix = cause.RolloutCanary, r.Phase, checkReporters(p.Affected)
+		p.Cause = cause.RolloutCanary
+		p.State = r.Phase
+		p.Fix = checkReporters(p.Affected)
 		l.add(p)
 	}
 }

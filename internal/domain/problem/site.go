@@ -100,7 +100,9 @@ func ofCondition(t *treev1.Trouble) Problem {
 // siteState returns the problem behind the state of a site. That is its first condition, if it has any.
 func siteState(s *site, group string) Problem {
 	p := ofCondition(s.GetTrouble())
-	p.Cause, p.Severity, p.State = cmp.Or(p.Cause, causeOfState(s)), Error, s.GetState()
+	p.Cause = cmp.Or(p.Cause, causeOfState(s))
+	p.Severity = Error
+	p.State = s.GetState()
 	p.Subject, p.Since = Subject{Group: group, Site: s.GetSite()}, cmp.Or(p.Since, timeOrNil(s.GetSince()))
 	p.Summary = sentence.Of(s.GetReason(), s.GetReasonSentence(), p.Summary)
 	return p

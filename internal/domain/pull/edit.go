@@ -51,7 +51,8 @@ func (e Edit) Apply(t Table) (*catalogv1.Change, error) {
 	if err := e.check(); err != nil {
 		return nil, err
 	}
-	name, verb := e.Request.GetName(), e.Request.GetVerb()
+	name := e.Request.GetName()
+	verb := e.Request.GetVerb()
 	account := proto.CloneOf(t.Account(name))
 	_, wasRevoked := t.revoked[name]
 	switch {

@@ -63,7 +63,8 @@ func IgnoredLogins(all *catalogv1.GroupConfigs, group string) (first string, ign
 		}
 		switch {
 		case first == "":
-			first, used = c.GetName(), login.GetPatterns()
+			first = c.GetName()
+			used = login.GetPatterns()
 		case len(used) > 0 && !pattern.Covers(used, login.GetPatterns()):
 			ignored = append(ignored, c.GetName())
 		}

@@ -60,8 +60,10 @@ func TableOf(access *catalogv1.Access) Table {
 	if proto.Unmarshal(access.GetPull(), stored) != nil {
 		return t
 	}
-	t.PublicProjects, t.ProjectsUnknown = stored.GetPublicProjects(), stored.GetProjectsUnknown()
-	t.ProjectsRestored, t.WithheldProjects = stored.GetProjectsRestored(), stored.GetWithheldProjects()
+	t.PublicProjects = stored.GetPublicProjects()
+	t.ProjectsUnknown = stored.GetProjectsUnknown()
+	t.ProjectsRestored = stored.GetProjectsRestored()
+	t.WithheldProjects = stored.GetWithheldProjects()
 	t.AbsentProjects = stored.GetAbsentProjects()
 	for _, a := range stored.GetAccounts() {
 		a.Secrets = slices.DeleteFunc(a.Secrets, func(s *catalogv1.PullSecret) bool {
@@ -156,7 +158,8 @@ func Narrow(access *catalogv1.Access, group string) *catalogv1.Access {
 	reachesSubtree := func(p string) bool {
 		return slices.ContainsFunc(pattern.Alternatives(p), func(one string) bool { return pattern.Overlap(one, group+"/**") })
 	}
-	t, narrowed := TableOf(access), proto.CloneOf(access)
+	t := TableOf(access)
+	narrowed := proto.CloneOf(access)
 	narrowed.PullHashes = nil
 	for _, a := range t.Accounts {
 		if slices.ContainsFunc(a.GetGroups(), reachesSubtree) {
@@ -172,7 +175,8 @@ func Without(access *catalogv1.Access) *catalogv1.Access {
 		return access
 	}
 	access = proto.CloneOf(access)
-	access.Pull, access.PullHashes = nil, nil
+	access.Pull = nil
+	access.PullHashes = nil
 	return access
 }
 
@@ -189,7 +193,10 @@ func (t Table) WithProjects(public []string) (_ Table, leftOut []string) {
 		}
 	}
 	before := t
-	t.PublicProjects, t.WithheldProjects, t.ProjectsUnknown, t.ProjectsRestored = nil, nil, false, false
+	t.PublicProjects = nil
+	t.WithheldProjects = nil
+	t.ProjectsUnknown = false
+	t.ProjectsRestored = false
 	for _, project := range public {
 		wasPrivate := before.ProjectsRestored && !slices.Contains(before.PublicProjects, project)
 		if wasPrivate || slices.Contains(before.WithheldProjects, project) {
@@ -208,9 +215,13 @@ func RestoreProjects(access *catalogv1.Access, from Table) {
 		return
 	}
 	t := TableOf(access)
-	t.PublicProjects, t.WithheldProjects, t.ProjectsUnknown, t.ProjectsRestored = from.PublicProjects, nil, false, true
+	t.PublicProjects = from.PublicProjects
+	t.WithheldProjects = nil
+	t.ProjectsUnknown = false
+	t.ProjectsRestored = true
 	set := t.Change().GetSetPullAccess()
-	access.Pull, access.PullHashes = set.Pull, set.Hashes
+	access.Pull = set.Pull
+	access.PullHashes = set.Hashes
 }
 
 // Restored returns the change that gives a new headquarters the accounts of a saved catalog, or nil if there is nothing to
@@ -219,7 +230,8 @@ func RestoreProjects(access *catalogv1.Access, from Table) {
 func Restored(saved *catalog.Snapshot) *catalogv1.Change {
 	t := TableOf(saved.Access())
 	t.PublicProjects, t.ProjectsUnknown = nil, NeedsProjects(saved.GroupConfigs())
-	t.ProjectsRestored, t.AbsentProjects = false, nil
+	t.ProjectsRestored = false
+	t.AbsentProjects = nil
 	t.version = 0 // the new catalog counts its own versions
 	if len(t.Accounts) == 0 && !t.ProjectsUnknown {
 		return nil

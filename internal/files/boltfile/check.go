@@ -114,7 +114,8 @@ func All(b *bolt.Bucket) iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, value []byte) bool) {
 		const bytesPerRead = 4096
 		var reads Reads
-		c, size := b.Cursor(), 0
+		c := b.Cursor()
+		size := 0
 		for k, v := c.First(); k != nil && yield(k, v); k, v = c.Next() {
 			size += len(k) + len(v)
 			reads.Add(b.Tx(), uint32(size/bytesPerRead))

@@ -95,13 +95,17 @@ func (p page) element(i, keyAt int64) (e element, err error) {
 	field := func(n int) int64 { return int64(native.Uint32(data[4*n:])) }
 	var offset, keySize, valueSize int64
 	if p.kind() == branchPage {
-		offset, keySize = field(0), field(1)
+		offset = field(0)
+		keySize = field(1)
 		e.child = native.Uint64(data[8:])
 	} else {
-		offset, keySize, valueSize = field(1), field(2), field(3)
+		offset = field(1)
+		keySize = field(2)
+		valueSize = field(3)
 		e.isBucket = field(0)&bucketFlag != 0
 	}
-	e.valueAt, e.end = keyAt+keySize, keyAt+keySize+valueSize
+	e.valueAt = keyAt + keySize
+	e.end = keyAt + keySize + valueSize
 	if at+offset != keyAt || e.end > p.content.Size() {
 		return e, errors.New("an element is out of place")
 	}
@@ -165,7 +169,8 @@ func (c *checker) load(id uint64) (page, error) {
 	if err := c.claim(id); err != nil {
 		return page{}, err
 	}
-	head, offset := make([]byte, c.pageSize), int64(id)*c.pageSize
+	head := make([]byte, c.pageSize)
+	offset := int64(id) * c.pageSize
 	if _, err := c.file.ReadAt(head, offset); err != nil {
 		return page{}, err
 	}
@@ -267,9 +272,11 @@ func (c *checker) checkFreelist(id uint64) error {
 	if p.kind() != freelistPage {
 		return fmt.Errorf("page %d is of the wrong kind", id)
 	}
-	count, offset := uint64(p.count()), int64(headerSize)
+	count := uint64(p.count())
+	offset := int64(headerSize)
 	if count == math.MaxUint16 { // the real count comes first
-		count, offset = native.Uint64(p.head[offset:]), offset+8
+		count = native.Uint64(p.head[offset:])
+		offset += 8
 	}
 	if count > uint64(len(c.claimed)) {
 		return fmt.Errorf("it has %d entries", count)

@@ -153,7 +153,8 @@ func (r *reader) afterOverrides() []Image {
 				continue
 			}
 			if o.with.Tag == "" && o.with.Digest == "" {
-				o.with.Tag, o.with.Digest = im.Tag, im.Digest
+				o.with.Tag = im.Tag
+				o.with.Digest = im.Digest
 			}
 			r.add(o.with.String())
 			replaced = true

@@ -72,9 +72,13 @@ func errorWithQuotes(text []byte, all []suspect, except int) string {
 
 // suspects returns the first values that may need quotes. It knows only as much of YAML as it takes to find values.
 func suspects(text string) (all []suspect) {
-	key, depth, number, end := "", 0, 0, 0
+	key := ""
+	depth := 0
+	number := 0
+	end := 0
 	for line := range strings.Lines(text) {
-		number, end = number+1, end+len(line)
+		number++
+		end += len(line)
 		for rest := line; rest != "" && rest[0] != '#' && len(all) < maxSuspects; {
 			size := 1
 			switch c := rest[0]; {

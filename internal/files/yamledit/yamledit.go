@@ -65,7 +65,8 @@ func edit(text string, top *yaml.Node, section, key, value string) string {
 	case k == nil && value == "":
 		return text
 	case k == nil:
-		after, indent := name.Line, "  "
+		after := name.Line
+		indent := "  "
 		for i := 0; i+1 < len(keys.Content); i += 2 { // after the last one that has one line
 			indent = strings.Repeat(" ", keys.Content[i].Column-1)
 			if end := keys.Content[i+1]; end.Kind == yaml.ScalarNode && end.Line == keys.Content[i].Line {
@@ -87,7 +88,8 @@ func edit(text string, top *yaml.Node, section, key, value string) string {
 // replaceValue replaces the value in a line, and keeps the comment after it.
 func replaceValue(line string, old *yaml.Node, value string) string {
 	start := offset(line, old.Column)
-	before, rest := line[:start], line[start:]
+	before := line[:start]
+	rest := line[start:]
 	end := len(rest)
 	if old.LineComment != "" {
 		end = max(strings.LastIndex(rest, old.LineComment), 0)
@@ -129,7 +131,8 @@ func editFlow(text string, lines []string, keys *yaml.Node, key, value string) s
 
 // closing returns the end of the braces that begin at start.
 func closing(text string, start int) int {
-	depth, quote := 0, rune(0)
+	depth := 0
+	quote := rune(0)
 	for i, r := range text[start:] {
 		switch {
 		case quote != 0:
@@ -151,7 +154,9 @@ func closing(text string, start int) int {
 }
 
 func withoutComments(n *yaml.Node) {
-	n.HeadComment, n.LineComment, n.FootComment = "", "", ""
+	n.HeadComment = ""
+	n.LineComment = ""
+	n.FootComment = ""
 	for _, c := range n.Content {
 		withoutComments(c)
 	}

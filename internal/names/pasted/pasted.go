@@ -65,13 +65,16 @@ func Parse(text string) Name {
 	if first, rest, nested := strings.Cut(text, "/"); nested {
 		certain := address || isHost(first)
 		if certain || strings.Contains(first, ".") {
-			n.Host, n.Maybe, text = first, !certain, rest
+			n.Host = first
+			n.Maybe = !certain
+			text = rest
 		}
 	}
 	slash := strings.LastIndexByte(text, '/') + 1
 	n.Repository = text
 	if i := strings.IndexByte(text[slash:], ':'); i >= 0 && slash+i+1 < len(text) {
-		n.Repository, n.Tag = text[:slash+i], text[slash+i+1:]
+		n.Repository = text[:slash+i]
+		n.Tag = text[slash+i+1:]
 	}
 	return n
 }
@@ -141,7 +144,8 @@ func Pins(text string) string {
 // WithoutPull returns the arguments of a command without the words of a docker command before a reference.
 func WithoutPull(args []string) []string {
 	for i := 0; i+2 < len(args); i++ {
-		tool, ref := args[i], args[i+2]
+		tool := args[i]
+		ref := args[i+2]
 		if slices.Contains([]string{"docker", "podman", "nerdctl", "crictl"}, tool) && args[i+1] == "pull" &&
 			strings.ContainsAny(ref, "/:") {
 			return slices.Concat(args[:i], args[i+2:])

@@ -56,11 +56,13 @@ func split(pattern string) (parts []part) {
 			pattern = pattern[len("**/"):]
 		case pattern[0] == '*':
 			parts = append(parts, part{chars: inComponents, many: true})
-			pattern, begins = strings.TrimLeft(pattern, "*"), false
+			pattern = strings.TrimLeft(pattern, "*")
+			begins = false
 		default:
 			one := first(pattern)
 			parts = append(parts, part{chars: charsOf(one)})
-			pattern, begins = pattern[len(one):], one == "/"
+			pattern = pattern[len(one):]
+			begins = one == "/"
 		}
 	}
 	return parts

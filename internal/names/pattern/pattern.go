@@ -47,7 +47,9 @@ func Syntax(pattern string) error {
 	case !doublestar.ValidatePattern(pattern):
 		return fmt.Errorf("pattern %s is malformed", quote(pattern))
 	}
-	depth, here, all := 0, 1, 1
+	depth := 0
+	here := 1
+	all := 1
 	for i := 0; i < len(pattern); i++ {
 		switch pattern[i] {
 		case '\\':
@@ -62,7 +64,8 @@ func Syntax(pattern string) error {
 			here++
 		case '}':
 			if depth == 1 {
-				depth, all = 0, all*here
+				depth = 0
+				all = all * here
 			}
 			if all > maxAlternatives {
 				return fmt.Errorf("pattern %s has more than %d alternatives: write several patterns",
@@ -201,18 +204,26 @@ func misplaced(pattern string) string {
 
 // Alternatives returns a pattern for each combination of the alternatives in braces, in their order.
 func Alternatives(pattern string) []string {
-	done, choices, open := []string{""}, []string(nil), false
+	done := []string{""}
+	choices := []string(nil)
+	open := false
 	text := ""
 	for pattern != "" {
 		one := first(pattern)
 		pattern = pattern[len(one):]
 		switch {
 		case one == "{" && !open:
-			done, text, open = combine(done, text), "", true
+			done = combine(done, text)
+			text = ""
+			open = true
 		case one == "," && open:
-			choices, text = append(choices, text), ""
+			choices = append(choices, text)
+			text = ""
 		case one == "}" && open:
-			done, choices, text, open = combine(done, append(choices, text)...), nil, "", false
+			done = combine(done, append(choices, text)...)
+			choices = nil
+			text = ""
+			open = false
 		default:
 			text += one
 		}

@@ -135,7 +135,8 @@ func (l *List) hiders(pattern string) (owners []int, all bool) {
 		own, listed []int // the parts that are next
 	}
 	parts := append(split(pattern), part{})
-	queue, seen := []state{{atStart, reach(parts, []int{0}), reach(l.parts, starts)}}, map[string]bool{}
+	queue := []state{{atStart, reach(parts, []int{0}), reach(l.parts, starts)}}
+	seen := map[string]bool{}
 	for ; len(queue) > 0; queue = queue[1:] {
 		s := queue[0]
 		if s.at == inWord && slices.Contains(s.own, len(parts)-1) {
@@ -162,7 +163,8 @@ func (l *List) hiders(pattern string) (owners []int, all bool) {
 				key = binary.AppendUvarint(key, uint64(i))
 			}
 			if !seen[string(key)] {
-				seen[string(key)], queue = true, append(queue, next)
+				seen[string(key)] = true
+				queue = append(queue, next)
 			}
 		}
 	}

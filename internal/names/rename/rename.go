@@ -142,9 +142,11 @@ func fill(pattern, texts []string) string {
 	for _, p := range pattern {
 		switch {
 		case p == "**":
-			p, texts = texts[0], texts[1:]
+			p = texts[0]
+			texts = texts[1:]
 		case strings.Contains(p, "*"):
-			p, texts = strings.Replace(p, "*", strings.ReplaceAll(texts[0], "/", "-"), 1), texts[1:]
+			p = strings.Replace(p, "*", strings.ReplaceAll(texts[0], "/", "-"), 1)
+			texts = texts[1:]
 		}
 		if p != "" {
 			parts = append(parts, p)

@@ -98,7 +98,8 @@ func CheckTogether(list []string) error {
 	var texts []string
 	for _, text := range list {
 		if e, _ := parse(text); e.versions != nil && e.pattern == "" {
-			ranges, texts = append(ranges, e.versions), append(texts, text)
+			ranges = append(ranges, e.versions)
+			texts = append(texts, text)
 		}
 	}
 	versions := near(strings.Join(texts, " "))
@@ -119,7 +120,9 @@ func near(text string) []*semver.Version {
 	out := []*semver.Version{semver.New(0, 0, 0, "", "")}
 	for _, n := range number.FindAllString(text, -1) {
 		if v, err := semver.NewVersion(n); err == nil {
-			patch, minor, major := v.IncPatch(), v.IncMinor(), v.IncMajor()
+			patch := v.IncPatch()
+			minor := v.IncMinor()
+			major := v.IncMajor()
 			out = append(out, v, &patch, &minor, &major)
 		}
 	}

@@ -95,7 +95,8 @@ func parse(text string) (e entry, err error) {
 	}
 	e.bounds = text
 	if i := strings.LastIndex(text, " *"); i > 0 {
-		e.bounds, e.pattern = text[:i], text[i+1:]
+		e.bounds = text[:i]
+		e.pattern = text[i+1:]
 	}
 	if e.versions, err = semver.NewConstraint(e.bounds); err != nil {
 		return entry{}, err
@@ -118,9 +119,12 @@ func (e entry) matches(tag string, excludes, short bool) bool {
 	}
 	var numbers, further, suffix string
 	if m := versionTag.FindStringSubmatch(tag); m != nil {
-		numbers, suffix = m[1], m[2]
+		numbers = m[1]
+		suffix = m[2]
 	} else if m := longVersionTag.FindStringSubmatch(tag); m != nil && !short {
-		numbers, further, suffix = m[1], m[2], m[3]
+		numbers = m[1]
+		further = m[2]
+		suffix = m[3]
 	}
 	v, err := semver.NewVersion(numbers)
 	if err != nil || e.pattern != "" && !matches(e.pattern, tag) || e.pattern == "" && suffix != "" && !excludes {

@@ -39,18 +39,23 @@ func splitVersion(tag string) (numbers, suffix string) {
 // compareNatural compares texts in which a run of digits counts as one number, of any length.
 func compareNatural(a, b string) int {
 	for a != "" && b != "" {
-		restA, restB := strings.TrimLeftFunc(a, isDigit), strings.TrimLeftFunc(b, isDigit)
+		restA := strings.TrimLeftFunc(a, isDigit)
+		restB := strings.TrimLeftFunc(b, isDigit)
 		c := 0
 		if len(restA) == len(a) || len(restB) == len(b) {
-			c, restA, restB = cmp.Compare(a[0], b[0]), a[1:], b[1:]
+			c = cmp.Compare(a[0], b[0])
+			restA = a[1:]
+			restB = b[1:]
 		} else {
-			x, y := strings.TrimLeft(a[:len(a)-len(restA)], "0"), strings.TrimLeft(b[:len(b)-len(restB)], "0")
+			x := strings.TrimLeft(a[:len(a)-len(restA)], "0")
+			y := strings.TrimLeft(b[:len(b)-len(restB)], "0")
 			c = cmp.Or(cmp.Compare(len(x), len(y)), strings.Compare(x, y))
 		}
 		if c != 0 {
 			return c
 		}
-		a, b = restA, restB
+		a = restA
+		b = restB
 	}
 	return cmp.Compare(len(a), len(b))
 }

@@ -45,7 +45,9 @@ func partsOf(v any, paths [][]any) any {
 // that are counted from the start and from the end.
 func entriesOf(list []any, paths [][]any) any {
 	n := len(list)
-	head, tail, below := 0, 0, map[int][][]any{}
+	head := 0
+	tail := 0
+	below := map[int][][]any{}
 	for _, p := range paths {
 		i, ok := p[0].(int)
 		if _, isKey := p[0].(string); isKey {

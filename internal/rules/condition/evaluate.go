@@ -95,7 +95,8 @@ func (e *evaluation) known(node ast.Node) (value, error) {
 func (e *evaluation) optional(node ast.Node) (value, error) {
 	x, err := e.eval(node)
 	if missed := new(NoData); errors.As(err, &missed) && missed.empty {
-		x, err = value{nil, missed.part}, nil
+		x = value{nil, missed.part}
+		err = nil
 	}
 	e.expect(x, err == nil && x.v == nil)
 	return x, err
@@ -226,7 +227,8 @@ func (e *evaluation) binary(n *ast.BinaryNode) (value, error) {
 		return ok
 	}
 	list, _ := n.Right.(*ast.ArrayNode)
-	left, right := e.known, e.known
+	left := e.known
+	right := e.known
 	switch op := n.Operator; {
 	case op == "&&" || op == "and" || op == "||" || op == "or":
 		decisive := op == "||" || op == "or"
@@ -235,10 +237,12 @@ func (e *evaluation) binary(n *ast.BinaryNode) (value, error) {
 	case op == "??":
 		return e.call("default", []ast.Node{n.Left, n.Right})
 	case arithmetic[op] != nil:
-		left, right = e.number, e.number
+		left = e.number
+		right = e.number
 	case (op == "==" || op == "!=") && (isNil(n.Left) || isNil(n.Right)),
 		op == "in" && list != nil && slices.ContainsFunc(list.Nodes, isNil):
-		left, right = e.optional, e.optional
+		left = e.optional
+		right = e.optional
 	}
 	a, err := left(n.Left)
 	if err != nil {

@@ -65,7 +65,8 @@ func (k kind) isDecision(before, after proto.Message) bool {
 	if after == nil {
 		return false
 	}
-	was, is := proto.CloneOf(before.(*catalogv1.PullAccount)), after.(*catalogv1.PullAccount)
+	was := proto.CloneOf(before.(*catalogv1.PullAccount))
+	is := after.(*catalogv1.PullAccount)
 	was.Secrets = was.Secrets[max(0, len(was.Secrets)-len(is.Secrets)):]
 	return !proto.Equal(was, is)
 }
@@ -101,7 +102,10 @@ func readRoles(t *catalogv1.Access) []setting {
 
 func writeRoles(t *catalogv1.Access, list []setting) {
 	roles := list[0].value.(*catalogv1.Access)
-	t.Bindings, t.Grants, t.AllowSelfApproval, t.Decided = roles.Bindings, roles.Grants, roles.AllowSelfApproval, true
+	t.Bindings = roles.Bindings
+	t.Grants = roles.Grants
+	t.AllowSelfApproval = roles.AllowSelfApproval
+	t.Decided = true
 }
 
 func readGroups(t *catalogv1.Access) (list []setting) {
@@ -157,7 +161,8 @@ func readProjects(t *catalogv1.Access) (list []setting) {
 
 func writeProjects(t *catalogv1.Access, list []setting) {
 	pull := pullOf(t)
-	pull.PublicProjects, pull.ProjectsUnknown = nil, false
+	pull.PublicProjects = nil
+	pull.ProjectsUnknown = false
 	for _, s := range list {
 		pull.PublicProjects = append(pull.PublicProjects, s.name)
 	}
@@ -186,7 +191,8 @@ func withoutRevokedSecrets(table, headquarters *catalogv1.Access) *catalogv1.Acc
 		}
 	}
 	table = proto.CloneOf(table)
-	pull, known := pullOf(table), pullOf(headquarters).GetAccounts()
+	pull := pullOf(table)
+	known := pullOf(headquarters).GetAccounts()
 	for _, r := range slices.Concat(table.GetRevocations(), headquarters.GetRevocations()) {
 		for _, a := range pull.Accounts {
 			a.Secrets = slices.DeleteFunc(a.Secrets, revokedBy(r, a))

@@ -71,8 +71,10 @@ func NoteChanges(before, next *catalogv1.Access) {
 		return
 	}
 	for _, k := range kinds {
-		old, now := k.read(before), k.read(next)
-		was, is := byName(old), byName(now)
+		old := k.read(before)
+		now := k.read(next)
+		was := byName(old)
+		is := byName(now)
 		for _, s := range slices.Concat(old, now) {
 			if k.isDecision(was[s.name], is[s.name]) {
 				setOrigin(next, k.name, s.name)
@@ -120,10 +122,12 @@ func (h History) MergeSettings(table, other *catalogv1.Access) *catalogv1.Access
 	if len(table.GetOrigins()) == 0 || !h.isRelated(table, other) {
 		return table
 	}
-	merged, current := proto.CloneOf(table), withoutRevokedSecrets(other, table)
+	merged := proto.CloneOf(table)
+	current := withoutRevokedSecrets(other, table)
 	merged.Origins = nil
 	for _, k := range kinds {
-		ours, theirs := h.originsOf(table, k.name), h.originsOf(other, k.name)
+		ours := h.originsOf(table, k.name)
+		theirs := h.originsOf(other, k.name)
 		if k.mayBeLeftOut != nil && k.mayBeLeftOut(other) {
 			theirs = nil
 		}
@@ -164,14 +168,16 @@ func (h History) isRelated(table, other *catalogv1.Access) bool {
 
 // merge returns the newer version of each setting.
 func (k kind) merge(own, other []setting, isNewer func(name string) bool) (next []setting) {
-	ours, theirs := byName(own), byName(other)
+	ours := byName(own)
+	theirs := byName(other)
 	staying := slices.DeleteFunc(slices.Clone(own), func(s setting) bool {
 		return isNewer(s.name) && (theirs[s.name] != nil || !k.onlyGrows)
 	})
 	// As in "fanoutctl apply", the other settings keep their places, and ours fill the rest in their own order.
 	takeUnplaced := func() {
 		for len(staying) > 0 && theirs[staying[0].name] == nil {
-			next, staying = append(next, staying[0]), staying[1:]
+			next = append(next, staying[0])
+			staying = staying[1:]
 		}
 	}
 	takeUnplaced()
@@ -179,7 +185,8 @@ func (k kind) merge(own, other []setting, isNewer func(name string) bool) (next 
 		if isNewer(s.name) {
 			next = append(next, s)
 		} else if ours[s.name] != nil && len(staying) > 0 {
-			next, staying = append(next, staying[0]), staying[1:]
+			next = append(next, staying[0])
+			staying = staying[1:]
 			takeUnplaced()
 		}
 	}

@@ -114,7 +114,8 @@ func (c Cluster) state(entries []Image, s Subject) *catalogv1.Running {
 		if !concerns || precedesFirstService {
 			continue
 		}
-		hasRepository, namesWorkloads = true, im.Workload != ""
+		hasRepository = true
+		namesWorkloads = im.Workload != ""
 		hasService = hasService || im.Role == Service || im.Role == Stopped
 		state := c.stateOf(im, s.Digest)
 		failedBefore := im.mayHaveFailedEarlier() && im.Since < s.Released

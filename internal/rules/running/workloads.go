@@ -19,7 +19,8 @@ func Remember(stored []*catalogv1.ClusterWorkload, entries []Image, revision uin
 			Since: revision, Failing: im.mayHaveFailedEarlier()}
 		for _, old := range byName[im.Workload] {
 			if continues(w, old) {
-				w.Since, w.Digest = min(w.Since, old.Since), cmp.Or(w.Digest, old.Digest)
+				w.Since = min(w.Since, old.Since)
+				w.Digest = cmp.Or(w.Digest, old.Digest)
 			}
 		}
 		entries[i].Since = w.Since

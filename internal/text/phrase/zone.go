@@ -15,9 +15,11 @@ func ReversedZone(name string) string {
 		return ""
 	}
 	hours, _ := strconv.Atoi(m[2]) // they are digits
-	side, sign := "behind", "-"
+	side := "behind"
+	sign := "-"
 	if m[1] == "-" {
-		side, sign = "ahead of", "+"
+		side = "ahead of"
+		sign = "+"
 	}
 	return fmt.Sprintf("the time zone %s is %s %s UTC, which is usually written UTC%s%d; write the zone of a place, such "+
 		"as Asia/Shanghai for UTC+8", name, Count(hours, "hour"), side, sign, hours)

@@ -20,7 +20,8 @@ const quoteID = "quote"
 
 // New is like sentence.New. An argument that has an ID loses its English, since the result has that.
 func New(id, format string, args ...any) *Text {
-	t, words := &Text{Id: id}, make([]any, len(args))
+	t := &Text{Id: id}
+	words := make([]any, len(args))
 	for i, arg := range args {
 		part, isText := arg.(*Text)
 		if !isText {

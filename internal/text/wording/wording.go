@@ -51,7 +51,8 @@ func describe(err error) string {
 	if text, ok := known(err); ok {
 		return text
 	}
-	text, from := err.Error(), 0
+	text := err.Error()
+	from := 0
 	for _, inner := range wrapped(err) {
 		old := inner.Error()
 		i := strings.Index(text[from:], old)
@@ -60,7 +61,8 @@ func describe(err error) string {
 		}
 		i += from
 		plain := describe(inner)
-		text, from = text[:i]+plain+text[i+len(old):], i+len(plain)
+		text = text[:i] + plain + text[i+len(old):]
+		from = i + len(plain)
 	}
 	return text
 }

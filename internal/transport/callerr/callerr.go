@@ -140,7 +140,8 @@ func (l *link) fail(attempt int, cause error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if attempt > l.failed {
-		l.failed, l.cause = attempt, cause
+		l.failed = attempt
+		l.cause = cause
 	}
 }
 
@@ -305,13 +306,15 @@ func (l *link) explain(err error, c *call, attempt int) error {
 
 func (l *link) unary(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn,
 	invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-	c, attempt := &call{}, l.current()
+	c := &call{}
+	attempt := l.current()
 	return l.explain(invoke(context.WithValue(ctx, callKey{}, c), method, req, reply, cc, opts...), c, attempt)
 }
 
 func (l *link) stream(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string,
 	open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-	c, attempt := &call{}, l.current()
+	c := &call{}
+	attempt := l.current()
 	s, err := open(context.WithValue(ctx, callKey{}, c), desc, cc, method, opts...)
 	if err != nil {
 		return nil, l.explain(err, c, attempt)

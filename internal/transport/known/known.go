@@ -94,7 +94,8 @@ func Open(path string, cfg Config) *Book {
 		s.Fallback = groupAbove{Configured: cfg.Fallbacks}
 	}
 	if !slices.Equal(s.ConfiguredMembers, cfg.Members) {
-		s.ConfiguredMembers, s.Members = cfg.Members, nil
+		s.ConfiguredMembers = cfg.Members
+		s.Members = nil
 	}
 	return &Book{path: path, changed: wait.NewNotifier(), state: s, saved: s.encode()}
 }
@@ -145,7 +146,9 @@ func (b *Book) Learn(role Role, group string, addrs []string) {
 	}
 	b.changed.Set()
 	departed := slices.DeleteFunc(slices.Concat(g.Members, g.Departed), func(addr string) bool { return slices.Contains(addrs, addr) })
-	g.Group, g.Members, g.Departed = group, addrs, departed[:min(len(departed), maxDeparted)]
+	g.Group = group
+	g.Members = addrs
+	g.Departed = departed[:min(len(departed), maxDeparted)]
 	for _, addr := range addrs {
 		if g.LeadsTo[addr] == "" {
 			g.noteRoute(addr, addr)

@@ -45,7 +45,8 @@ func New(e *env.Env, conf *tls.Config, changes ...func(*http.Transport)) *Transp
 
 // RoundTrip implements http.RoundTripper.
 func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
-	pool, began := t.pool.Load(), time.Now()
+	pool := t.pool.Load()
+	began := time.Now()
 	resp, err := pool.RoundTrip(req)
 	if err != nil {
 		if time.Since(began) >= minWaitForFailure || !isWithdrawn(req.Context()) {

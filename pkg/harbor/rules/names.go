@@ -219,7 +219,8 @@ func (p *place) addOneByOne(l *link, exceptions []rename.Rule) {
 // nameAlone names the repositories that lost the pattern for their names one by one, unless another one has the name
 // there: Harbor mixes the two.
 func (p *place) nameAlone() {
-	owners, right := map[string]bool{}, map[string]bool{} // the names there, and the repositories that have one from Harbor
+	owners := map[string]bool{}
+	right := map[string]bool{} // the names there, and the repositories that have one from Harbor
 	for _, l := range p.in {
 		for origin, want := range l.known() {
 			has := rename1(p.names, origin)

@@ -132,7 +132,8 @@ func (t *tree) settings(p *place) *settings {
 		s.limit()
 		return s
 	}
-	s.deleted, s.changed = "accept", "accept"
+	s.deleted = "accept"
+	s.changed = "accept"
 	for _, l := range p.in {
 		s.take(l)
 		for _, text := range l.selects {

@@ -23,7 +23,8 @@ type Selection struct {
 func Select(p *harbor.Policy, names []rename.Rule) *Selection {
 	m, problems := rename.New(names)
 	if len(problems) > 0 {
-		names, m = nil, nil
+		names = nil
+		m = nil
 	}
 	return &Selection{policy: p, filter: Repositories(p), names: names, renamed: m}
 }
@@ -161,7 +162,8 @@ const holds = "fanout-hold."
 // Narrower names the filters by which a rule replicates only some images of its repositories. fanout delivers all.
 func Narrower(p *harbor.Policy) (notes []string) {
 	for _, f := range p.Filters {
-		text, what := f.Text(), "only sends"
+		text := f.Text()
+		what := "only sends"
 		if f.Excludes() {
 			what = "does not send"
 		}

@@ -87,7 +87,8 @@ func newTree(harbors []Harbor) (*tree, error) {
 		if err != nil {
 			return nil, err
 		}
-		own.repositories, own.external = h.Repositories, h.ExternalURL
+		own.repositories = h.Repositories
+		own.external = h.ExternalURL
 		for j := range h.Policies {
 			l, note, err := t.link(own, &h.Policies[j])
 			if err != nil {
@@ -128,7 +129,8 @@ func newTree(harbors []Harbor) (*tree, error) {
 // externalURLs returns the address that was given for each Harbor, by the one that it gives to its users. If two give the
 // same one, it says nothing.
 func externalURLs(harbors []Harbor) map[string]string {
-	out, given := map[string]string{}, map[string]string{}
+	out := map[string]string{}
+	given := map[string]string{}
 	for _, h := range harbors {
 		url, _ := harbor.CleanURL(h.URL)
 		given[url] = url
@@ -270,7 +272,8 @@ func (t *tree) sorted() []*place {
 
 // reach returns the places that get images from one, over however many rules.
 func reach(from *place) map[*place]bool {
-	seen, next := map[*place]bool{}, []*place{from}
+	seen := map[*place]bool{}
+	next := []*place{from}
 	for len(next) > 0 {
 		p := next[0]
 		next = next[1:]
@@ -310,7 +313,8 @@ func (t *tree) group() {
 	for _, g := range t.groups {
 		n := len(reached[g.places[0]])
 		if len(g.senders()) == 0 && n > maxReached {
-			t.top, maxReached = g, n
+			t.top = g
+			maxReached = n
 		}
 	}
 	t.top.top = true
@@ -343,7 +347,8 @@ func (t *tree) arrange() {
 				s = t.top
 			}
 			if d := depth(s) + 1; d > g.depth {
-				g.parent, g.depth = s, d
+				g.parent = s
+				g.depth = d
 			}
 		}
 		return g.depth

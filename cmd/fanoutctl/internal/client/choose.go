@@ -77,8 +77,10 @@ func (c *Client) race(ctx context.Context, members []*member, electionTimeout ti
 	for i, m := range members {
 		results[i] = probe{member: m, err: m.failed(errNoResponse)}
 	}
-	answers, heard := make(chan probe), map[*member]bool{}
-	next, giveUp := time.After(0), time.After(electionTimeout)
+	answers := make(chan probe)
+	heard := map[*member]bool{}
+	next := time.After(0)
+	giveUp := time.After(electionTimeout)
 	for started, patient := 0, true; ; {
 		select {
 		case <-ctx.Done():
@@ -182,9 +184,11 @@ func (c *Client) choose(ctx context.Context, doubted *choice) (*choice, error) {
 // adopt makes a member the current one. The caller holds c.choosing.
 func (c *Client) adopt(p probe) *choice {
 	c.learn(p)
-	old, now := c.current.Load(), &choice{probe: p}
+	old := c.current.Load()
+	now := &choice{probe: p}
 	if old != nil && old.member == p.member {
-		now.tenure, now.end = old.tenure, old.end
+		now.tenure = old.tenure
+		now.end = old.end
 		c.current.Store(now)
 		return now
 	}

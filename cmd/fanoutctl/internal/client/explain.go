@@ -49,7 +49,8 @@ func (c *Client) Explain(err error) error {
 	}
 	m := c.serving()
 	if failed, ok := errors.AsType[*memberError](err); ok {
-		m, err = failed.member, failed.error
+		m = failed.member
+		err = failed.error
 	}
 	server := m.addr.String()
 	message := screen.Clean(st.Message())

@@ -225,7 +225,8 @@ func (s *answerStream) open() error {
 		attempt, done := s.call.attempt(s.ctx)
 		stream, err := s.call.member().conn.NewStream(attempt, s.desc, s.method, s.opts...)
 		if err == nil {
-			s.ClientStream, s.done = stream, done
+			s.ClientStream = stream
+			s.done = done
 			return stream.SendMsg(s.call.request()) // a broken connection shows only in RecvMsg
 		}
 		done()

@@ -17,7 +17,8 @@ func addContext(path, server string) (name string, remove func() error, err erro
 	if err != nil {
 		return "", nil, err
 	}
-	name, ours := "demo", userconf.Context{Server: server}
+	name = "demo"
+	ours := userconf.Context{Server: server}
 	for n := 2; conf.Contexts[name].Server != ""; n++ {
 		if conf.Contexts[name] == ours { // the user or a killed demo has added it
 			return name, func() error { return nil }, nil

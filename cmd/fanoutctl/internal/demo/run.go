@@ -143,7 +143,8 @@ func (f *Fabric) waitReady(ctx context.Context) error {
 
 // config writes the site's configuration file and parses it.
 func (s Site) config(f *Fabric) (*config.Config, error) {
-	members, parents := "", ""
+	members := ""
+	parents := ""
 	for _, other := range f.Sites {
 		if other.Group == s.Group {
 			members += fmt.Sprintf("    %s: %s\n", other.Name, other.Raft)

@@ -71,7 +71,8 @@ func pushSample(ctx context.Context, client *registry.Client, version int) (size
 // picture, and gives all files a new time. The layer is small, so that a busy machine makes its deltas in time.
 func sampleLayer(version int) (layer []byte, diffID digest.Digest, err error) {
 	var zipped bytes.Buffer
-	zw, sum := gzip.NewWriter(&zipped), digest.Canonical.Digester()
+	zw := gzip.NewWriter(&zipped)
+	sum := digest.Canonical.Digester()
 	tw := tar.NewWriter(io.MultiWriter(zw, sum.Hash()))
 	add := func(name string, data []byte) {
 		built := time.Date(2026, 1, 1+version, 0, 0, 0, 0, time.UTC)
@@ -89,7 +90,8 @@ func sampleLayer(version int) (layer []byte, diffID digest.Digest, err error) {
 			}
 			prices = fmt.Appendf(prices, `{"product": %d, "shop": %d, "price": %d}`+"\n", product, shop, price)
 		}
-		picture, seed := make([]byte, 24<<10), [32]byte{byte(product)}
+		picture := make([]byte, 24<<10)
+		seed := [32]byte{byte(product)}
 		if product < version {
 			seed[1]++
 		}

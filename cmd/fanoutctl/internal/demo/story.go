@@ -64,7 +64,8 @@ func (s *stage) tour(ctx context.Context) error {
 }
 
 func (s *stage) introduce() {
-	text, file := settings, filepath.Join(s.Dir, "settings.yaml")
+	text := settings
+	file := filepath.Join(s.Dir, "settings.yaml")
 	for _, p := range plan {
 		if p.displayName != "" {
 			text += fmt.Sprintf("---\napiVersion: fanout/v1\nkind: Group\nmetadata: {name: %s}\nspec: {groups: [%s], displayName: %s}\n",
@@ -110,7 +111,8 @@ func savings(size int64, sites []view.Site) string {
 		if site.Group != plan[headquarters].group {
 			links++
 			if site.BytesSaved > 0 {
-				deltas, received = deltas+1, received+site.BytesReceived
+				deltas++
+				received += site.BytesReceived
 			}
 		}
 	}
@@ -175,7 +177,8 @@ func (s *stage) releases() {
 
 // invite prints the addresses, and commands to try. Scripts wait for its last line.
 func (s *stage) invite() {
-	first, self := s.Sites[headquarters], program()
+	first := s.Sites[headquarters]
+	self := program()
 	command := func(args string) string { return "  " + fill(self+" "+args, " \\\n      ") + "\n" }
 	s.print(fmt.Sprintf("\n%s\nEvery registry has %s:\n", s.synced().Summary(), ref(0)))
 	for _, site := range s.Sites {
@@ -227,7 +230,8 @@ func (s *stage) push(version int) (size int64) {
 
 // count asks the registries themselves, and says how many have a version under a name.
 func (s *stage) count(name string, version int) string {
-	want, n := s.digestAt(s.Sites[headquarters], tag(version)), 0
+	want := s.digestAt(s.Sites[headquarters], tag(version))
+	n := 0
 	for _, site := range s.Sites {
 		if s.digestAt(site, name) == want {
 			n++

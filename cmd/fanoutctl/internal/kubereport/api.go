@@ -45,7 +45,8 @@ func InPod(namespaces []string, getenv func(string) string) (*Cluster, error) {
 			return nil, fmt.Errorf("%.80q is not a valid namespace: write up to 63 lowercase letters, digits and hyphens", name)
 		}
 	}
-	host, port := getenv("KUBERNETES_SERVICE_HOST"), getenv("KUBERNETES_SERVICE_PORT")
+	host := getenv("KUBERNETES_SERVICE_HOST")
+	port := getenv("KUBERNETES_SERVICE_PORT")
 	if host == "" || port == "" {
 		return nil, errors.New("the reporter for Kubernetes must run in a pod: set reporter.namespaces in the Helm chart")
 	}

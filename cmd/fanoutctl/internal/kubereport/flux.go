@@ -185,7 +185,8 @@ func (x *flux) state(a *applier, visited map[ref]bool) verdict {
 
 // progress returns what Flux itself says. appliedAt is zero unless the cluster has the objects of the newest revision.
 func (x *flux) progress(a *applier) (_ verdict, appliedAt time.Time) {
-	ready, checked := a.Status.Conditions.get("Ready"), a.Status.Conditions.get("Healthy")
+	ready := a.Status.Conditions.get("Ready")
+	checked := a.Status.Conditions.get("Healthy")
 	says := explain(a.ref().String(), explain(ready.Reason, ready.Message))
 	isBehind := x.fetched(a) != "" && x.fetched(a) != a.attempted() || ready.ObservedGeneration != a.Metadata.Generation
 	wasApplied := a.applied() == a.attempted() && a.Status.ObservedGeneration == a.Metadata.Generation

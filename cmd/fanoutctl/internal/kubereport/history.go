@@ -86,7 +86,8 @@ func (m *memory) endRound(now time.Time) (deleted []observation) {
 
 // startError judges a container that the kubelet can't start. Its status does not say since when.
 func (h *history) startError(in instance, now time.Time) verdict {
-	waiting, status := in.State.Waiting, in.pod.Status
+	waiting := in.State.Waiting
+	status := in.pod.Status
 	if !slices.Contains(startErrors, waiting.Reason) {
 		return healthy
 	}
@@ -106,7 +107,8 @@ func (h *history) startError(in instance, now time.Time) verdict {
 
 // crashes judges a container of a workload with some pods. It is starting until it has run for a grace period.
 func (h *history) crashes(in instance, pods int, now time.Time) verdict {
-	end, runs := in.lastCrash(now), in.State.Running
+	end := in.lastCrash(now)
+	runs := in.State.Running
 	if end == nil || runs != nil && now.Sub(runs.StartedAt) >= h.grace {
 		return healthy
 	}
@@ -124,7 +126,8 @@ func (h *history) crashes(in instance, pods int, now time.Time) verdict {
 			h.lastLoss = now
 		}
 	}
-	x.last, x.seen = end.FinishedAt, now
+	x.last = end.FinishedAt
+	x.seen = now
 	downUntil := now
 	if runs != nil {
 		downUntil = end.FinishedAt

@@ -66,7 +66,8 @@ func (w *workload) judgeJob(now time.Time) (found []observation) {
 	annotations := w.controller.Metadata.Annotations
 	isRegularRun := !hasEnded && w.controller.owner().Kind == kindCronJob
 	for i := range found {
-		found[i].role, found[i].hook = running.Job, annotations.HelmHook != "" || annotations.ArgoHook != ""
+		found[i].role = running.Job
+		found[i].hook = annotations.HelmHook != "" || annotations.ArgoHook != ""
 		if isRegularRun && !found[i].fails() { // otherwise each run would interrupt the soak
 			found[i].role = running.Present
 		}
@@ -82,7 +83,8 @@ func judgeCronJobs(all []cronJob) (found []observation) {
 		}
 		template := &pod{Spec: c.Spec.JobTemplate.Spec.Template.Spec}
 		for _, f := range judgePod(template, 0, func(instance) verdict { return healthy }) {
-			f.workload, f.role = c.ref(), running.Scheduled
+			f.workload = c.ref()
+			f.role = running.Scheduled
 			found = append(found, f)
 		}
 	}

@@ -141,7 +141,8 @@ func entries(found []observation) (report []*adminv1.ReportedImage) {
 		}
 		entry.CannotPull = f.cannotPull
 		if f.workload != (ref{}) {
-			entry.Workload, entry.Hook = f.workload.String(), f.hook
+			entry.Workload = f.workload.String()
+			entry.Hook = f.hook
 		}
 		if !f.lastLoss.IsZero() {
 			entry.LastLoss = timestamppb.New(f.lastLoss)

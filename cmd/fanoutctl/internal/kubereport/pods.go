@@ -68,7 +68,8 @@ func (p *pod) sandboxAt() time.Time {
 
 // readiness is healthy if the pod has been ready for some time.
 func (p *pod) readiness(now time.Time, atLeast time.Duration) verdict {
-	ready, scheduled := p.Status.Conditions.get("Ready"), p.Status.Conditions.get("PodScheduled")
+	ready := p.Status.Conditions.get("Ready")
+	scheduled := p.Status.Conditions.get("PodScheduled")
 	switch {
 	case scheduled.isFalse():
 		return starting("%s: %s", p.ref(), explain(scheduled.Reason, scheduled.Message))
@@ -161,7 +162,8 @@ func (in instance) endedWithNode(end *termination) bool {
 // lostReadiness fails a container that was ready, and has not been for some time. It ignores a node that is down, because that
 // changes only the condition Ready of its pods.
 func (in instance) lostReadiness(now time.Time, limit time.Duration) verdict {
-	ready, runs := in.pod.Status.Conditions.get("ContainersReady"), in.State.Running
+	ready := in.pod.Status.Conditions.get("ContainersReady")
+	runs := in.State.Running
 	if in.Ready || !ready.isFalse() || now.Sub(ready.LastTransitionTime) < limit {
 		return healthy
 	}

@@ -16,7 +16,8 @@ func (w *workload) judgeService(now time.Time) (found []observation) {
 	}
 	update := w.update()
 	ready, readiness := w.readiness(now, update)
-	doubt, uncounted := healthy, missing
+	doubt := healthy
+	uncounted := missing
 	for _, p := range w.current {
 		found = append(found, judgePod(p, 1+uncounted, func(in instance) verdict {
 			v := w.judgeContainer(in, readiness, now)
@@ -36,7 +37,8 @@ func (w *workload) judgeService(now time.Time) (found []observation) {
 	}
 	for i := range found {
 		if found[i].role == running.Service {
-			found[i].verdict, found[i].lastLoss = worse(found[i].verdict, whole), h.lastLoss
+			found[i].verdict = worse(found[i].verdict, whole)
+			found[i].lastLoss = h.lastLoss
 		}
 	}
 	w.noteUnproven(found, h.finished && doubt == healthy)
@@ -89,7 +91,9 @@ func (w *workload) overdue(started time.Time) verdict {
 // that, a quarter may be missing, as during an update of a Deployment, and pods that are just being added do not count.
 func (w *workload) readiness(now time.Time, update verdict) (ready map[*pod]bool, _ verdict) {
 	c := cmp.Or(w.controller, &controller{})
-	ready, all, unready := map[*pod]bool{}, healthy, 0
+	ready = map[*pod]bool{}
+	all := healthy
+	unready := 0
 	for _, p := range w.current {
 		v := p.readiness(now, time.Duration(c.Spec.MinReadySeconds)*time.Second)
 		all = worse(all, v)

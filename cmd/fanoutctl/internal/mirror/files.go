@@ -84,7 +84,8 @@ func (m *Mirror) Write(dir string) error {
 		writes = append(writes, more...)
 	}
 	for _, f := range slices.Backward(writes) { // a file comes before those that it needs
-		file, mode := filepath.Join(dir, f.Path), fs.FileMode(0o644)
+		file := filepath.Join(dir, f.Path)
+		mode := fs.FileMode(0o644)
 		if strings.HasPrefix(f.Path, copiesDir) {
 			mode = 0o600
 		}

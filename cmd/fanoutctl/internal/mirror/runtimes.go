@@ -132,9 +132,11 @@ const dialTimeout = `dial_timeout = "2s"` + "\n"
 // default. Version 1.6 needs at least one host.
 func (m *Mirror) hostsFile(name string) (text string) {
 	for i, s := range m.Sources {
-		address, keys := s.URL, `capabilities = ["pull", "resolve"]`+"\n"+m.loginHeader()
+		address := s.URL
+		keys := `capabilities = ["pull", "resolve"]` + "\n" + m.loginHeader()
 		for _, x := range m.moves(name, s, func(x move, _ []move) bool { return x.from == "" && x.rest == "**" }) {
-			address, keys = s.URL+path.Join("/v2", x.to), keys+"override_path = true\n"
+			address = s.URL + path.Join("/v2", x.to)
+			keys += "override_path = true\n"
 		}
 		if s.authority != "" {
 			keys += fmt.Sprintf("ca = %q\n", authorityFile)
@@ -170,7 +172,8 @@ func (m *Mirror) containersFiles() {
 // registryTables returns the tables of a name in registries.conf. The runtime chooses the table with the longest prefix,
 // tries its mirrors, and then its location.
 func (m *Mirror) registryTables(name string) (text string) {
-	prefixes, moves := []string{""}, make([][]move, len(m.Sources))
+	prefixes := []string{""}
+	moves := make([][]move, len(m.Sources))
 	for i, s := range m.Sources {
 		moves[i] = m.moves(name, s, func(x move, _ []move) bool { return x.rest == "**" || x.from != "" })
 		for _, x := range moves[i] {
@@ -213,7 +216,8 @@ func (m *Mirror) rancherFiles() {
 		}
 		return differs
 	})
-	endpoints, configs := "    endpoint:\n", ""
+	endpoints := "    endpoint:\n"
+	configs := ""
 	for _, s := range m.Sources {
 		endpoints += fmt.Sprintf("    - %q\n", s.URL)
 		keys := ""

@@ -182,7 +182,8 @@ func (c *checker) checkRegistries(ctx context.Context) (usable []mirror.Registry
 		}
 	}
 	for i, r := range c.setup.Registries {
-		check, p := "site "+r.Site, contacts[i].problem
+		check := "site " + r.Site
+		p := contacts[i].problem
 		switch {
 		case p == nil:
 			c.pass(check, r.URL+" answers")

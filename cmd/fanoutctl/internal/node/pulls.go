@@ -162,7 +162,8 @@ func (c *checker) ask(ctx context.Context, r mirror.Registry, l login, f func(co
 		config.CAFile = filepath.Join(c.root, r.CA)
 	}
 	if l.user != "" {
-		config.Username, config.Password = l.user, func() (string, error) { return l.password, nil }
+		config.Username = l.user
+		config.Password = func() (string, error) { return l.password, nil }
 	}
 	client, err := registry.New(config)
 	if err != nil {

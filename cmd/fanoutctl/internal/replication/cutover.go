@@ -107,7 +107,9 @@ func (m Migration) Undo(ctx context.Context, req Request) (docs []view.Cutover, 
 		if c.deleted {
 			doc.Deleted, doc.Waiting, doc.Live = true, waiting[c], s.fabric.live(c.affected)
 		} else {
-			doc.Ended, doc.Disabled, doc.Unchanged = s.leftOver(c.rule), c.wasDisabled, len(c.ends) == 0
+			doc.Ended = s.leftOver(c.rule)
+			doc.Disabled = c.wasDisabled
+			doc.Unchanged = len(c.ends) == 0
 		}
 		docs = append(docs, doc)
 	}

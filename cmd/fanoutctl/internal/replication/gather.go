@@ -46,11 +46,13 @@ func (m Migration) read(ctx context.Context) (*state, error) {
 
 // readSupply returns what headquarters would deliver in place of some rules.
 func (m Migration) readSupply(ctx context.Context, s *state, list []rule) (sup supply, err error) {
-	hq, groups := "", []string{}
+	hq := ""
+	groups := []string{}
 	for _, g := range s.fabric.groups {
 		switch {
 		case !isBelow(g):
-			hq, groups = g.Group, append(groups, g.Group)
+			hq = g.Group
+			groups = append(groups, g.Group)
 		case slices.ContainsFunc(list, func(x rule) bool { return x.reaches(g) || x.leaves(g) }):
 			groups = append(groups, g.Group)
 		}
@@ -197,7 +199,8 @@ func collect[K comparable, V any](ctx context.Context, keys []K, get func(contex
 	map[K]V, error,
 ) {
 	var mu sync.Mutex
-	values, asked := map[K]V{}, map[K]bool{}
+	values := map[K]V{}
+	asked := map[K]bool{}
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(parallelCalls)
 	for _, key := range keys {

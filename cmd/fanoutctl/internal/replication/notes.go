@@ -74,7 +74,8 @@ func (r *review) fromHeadquarters() bool {
 func (r *review) checkSites() {
 	for _, m := range r.fabric.at(r.rule.sites) {
 		if text := doubt(m); text != "" {
-			r.notes, r.unseen = append(r.notes, text), true
+			r.notes = append(r.notes, text)
+			r.unseen = true
 		}
 	}
 }

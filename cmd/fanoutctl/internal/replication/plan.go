@@ -199,11 +199,13 @@ func (s *state) takeoversFor(c *change) (names, sites []string) {
 		found = append(found, s.succeeded(c.rule)...)
 	}
 	for _, t := range found {
-		names, sites = append(names, t.name), append(sites, t.sites...)
+		names = append(names, t.name)
+		sites = append(sites, t.sites...)
 	}
 	for _, m := range s.fabric.members {
 		if reported := c.reportedBy(m); len(reported) > 0 {
-			names, sites = append(names, reported...), append(sites, m.Site)
+			names = append(names, reported...)
+			sites = append(sites, m.Site)
 		}
 	}
 	return distinct(names), distinct(append(sites, c.sites...))
@@ -304,7 +306,8 @@ func (s *state) command(list []rule, more ...string) string {
 // undoCommand returns the command that ends the takeover of another Harbor's rule.
 func (s *state) undoCommand(t takeover) string {
 	at := strings.LastIndexByte(t.name, '@')
-	name, host := t.name[:at], t.name[at+1:]
+	name := t.name[:at]
+	host := t.name[at+1:]
 	url := "https://" + host
 	for _, m := range s.fabric.members {
 		if address := cleanURL(m.Registry); strings.HasSuffix(address, "://"+host) {

@@ -124,7 +124,8 @@ func (s *state) reportRule(x rule, sup supply, o observation) view.ShadowRule {
 	if x.ByLabel() && len(out.Differences) > 0 {
 		out.Differences = r.withLabels(out.Differences, o.labels)
 	}
-	out.Notes, out.Unknown = r.notes, r.unseen
+	out.Notes = r.notes
+	out.Unknown = r.unseen
 	equal := len(out.Sites) > 0 && len(out.Differences) == 0 && !out.Partial && !out.Unknown
 	out.Failures = failedRuns(o.runs[x.policy.ID], equal)
 	return out

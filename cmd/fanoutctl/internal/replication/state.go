@@ -50,7 +50,8 @@ type rule struct {
 }
 
 func (s *state) ruleOf(p *harbor.Policy) rule {
-	source, destination := harbor.Registry{URL: s.url}, p.Destination
+	source := harbor.Registry{URL: s.url}
+	destination := p.Destination
 	if p.Pulls() {
 		source, destination = p.Source, source
 	}

@@ -30,7 +30,8 @@ func takeoversOf(table *catalogv1.Access, members []member) (all []takeover) {
 	find := func(name string) *takeover {
 		i := slices.IndexFunc(all, func(t takeover) bool { return t.name == name })
 		if i < 0 {
-			i, all = len(all), append(all, takeover{name: name})
+			i = len(all)
+			all = append(all, takeover{name: name})
 		}
 		return &all[i]
 	}

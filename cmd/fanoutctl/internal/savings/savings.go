@@ -107,7 +107,8 @@ func (j *Job) plan() (doc view.Savings, tasks []task) {
 			if row.Reason != "" {
 				continue
 			}
-			known[layer], row.SentBytes = view.NoDeltaShared, layer.Size
+			known[layer] = view.NoDeltaShared
+			row.SentBytes = layer.Size
 			doc.ChangedBytes += layer.Size
 			if layer.Size < layerdelta.LeastLayer {
 				row.Reason = view.NoDeltaSmall
@@ -135,10 +136,12 @@ func (j *Job) mostSimilar(ctx context.Context, target layerdelta.Blob, bases []l
 		}
 		return j.sketches[b]
 	}
-	best, bestShare := bases[0], -1.0
+	best := bases[0]
+	bestShare := -1.0
 	for _, b := range bases {
 		if share, unrelated := sketchOf(j.next, target).Similarity(sketchOf(j.old, b)); share > bestShare && !unrelated {
-			best, bestShare = b, share
+			best = b
+			bestShare = share
 		}
 		if bestShare > 0.95 {
 			break // save the download of the others
@@ -149,7 +152,8 @@ func (j *Job) mostSimilar(ctx context.Context, target layerdelta.Blob, bases []l
 
 // measure makes the delta of a layer, within the default limits of an agent, and completes its row.
 func (j *Job) measure(ctx context.Context, t task) error {
-	row, target := t.row, layerdelta.Blob{Digest: t.row.Digest, Size: t.row.Bytes}
+	row := t.row
+	target := layerdelta.Blob{Digest: t.row.Digest, Size: t.row.Bytes}
 	base := j.mostSimilar(ctx, target, t.bases)
 	row.Base = base.Digest
 	scratch := layerdelta.Scratch{Limit: int64(config.DefaultDeltaScratch)}
@@ -176,10 +180,13 @@ func (j *Job) measure(ctx context.Context, t task) error {
 	} else if err != nil {
 		return j.next.explain(fmt.Errorf("layer %s: %w", digests.Short(row.Digest), err))
 	}
-	row.Builder, row.DeltaBytes, row.RecipeBytes = delta.Builder, delta.Size, delta.Recipe
+	row.Builder = delta.Builder
+	row.DeltaBytes = delta.Size
+	row.RecipeBytes = delta.Recipe
 	switch {
 	case float64(delta.Size) < layerdelta.Worthwhile*float64(row.Bytes):
-		row.SentBytes, row.RebuildSeconds = delta.Size, delta.Rebuild.Seconds()
+		row.SentBytes = delta.Size
+		row.RebuildSeconds = delta.Rebuild.Seconds()
 	case slices.Contains(t.image.Layers, base): // the new image still has the base, so it is not an earlier version
 		row.Reason = view.NoDeltaBase
 	default:

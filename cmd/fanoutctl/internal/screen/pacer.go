@@ -25,7 +25,8 @@ func (p *Pacer) Set(state string, print func()) {
 	if state == p.state {
 		return
 	}
-	p.state, p.print = state, print
+	p.state = state
+	p.print = print
 	if p.timer == nil {
 		p.flush()
 	}
@@ -37,7 +38,8 @@ func (p *Pacer) flush() {
 		return
 	}
 	p.print()
-	p.print, p.pause = nil, max(2*p.pause, firstPause)
+	p.print = nil
+	p.pause = max(2*p.pause, firstPause)
 	p.timer = time.AfterFunc(p.pause, func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()

@@ -110,7 +110,9 @@ func (f *Frame) Draw(text string) error {
 	if len(lines) < f.drawn {
 		b.WriteString("\x1b[J")
 	}
-	f.drawn, f.last, f.width = len(lines), lines, width
+	f.drawn = len(lines)
+	f.last = lines
+	f.width = width
 	_, err := io.WriteString(f.w, b.String())
 	return err
 }

@@ -61,7 +61,10 @@ func newDoc(dir, group string) view.Seed {
 	}
 }
 
-func count(b *view.SeedBlobs, size int64) { b.Blobs, b.Bytes = b.Blobs+1, b.Bytes+size }
+func count(b *view.SeedBlobs, size int64) {
+	b.Blobs++
+	b.Bytes += size
+}
 
 func (j *Job) note(ref, blob, reason string) {
 	j.doc.Problems = append(j.doc.Problems, view.SeedProblem{Ref: ref, Blob: blob, Reason: reason})
@@ -96,7 +99,8 @@ func (j *Job) list(ctx context.Context, group string) (images []*seedv1.ListSeed
 // Export writes what a group lacks, without what earlier disks have. Each of those is a directory or an inventory.
 func (j *Job) Export(ctx context.Context, group string, earlier []string) (view.Seed, error) {
 	group = strings.TrimRight(group, "/")
-	j.doc, j.room = newDoc(j.Dir, group), math.MaxInt64
+	j.doc = newDoc(j.Dir, group)
+	j.room = math.MaxInt64
 	images, err := j.list(ctx, group)
 	if err != nil {
 		return j.doc, err
@@ -222,7 +226,8 @@ func (j *Job) reserve(size int64) error {
 		err = errors.Join(err, f.Sync(), f.Close())
 	}
 	if isFull(err) {
-		j.room, err = -1, nil
+		j.room = -1
+		err = nil
 	}
 	return err
 }
@@ -262,7 +267,8 @@ func (j *Job) exportImage(ctx context.Context, image *seedv1.ListSeedResponse) e
 	full := needed > j.room
 	for i, b := range slices.Concat(image.GetBlobs(), image.GetManifests()) {
 		req := &seedv1.ReadSeedRequest{Ref: image.GetRef(), Digest: b.GetDigest(), Manifest: i >= len(image.GetBlobs())}
-		had, done := j.disk.verified[b.GetDigest()], j.done
+		had := j.disk.verified[b.GetDigest()]
+		done := j.done
 		var err error
 		switch {
 		case had:
@@ -315,7 +321,8 @@ func (j *Job) exportWrapper(ctx context.Context, image *seedv1.ListSeedResponse)
 
 // exportFile writes one file. It continues a partial file, and keeps that if the export is interrupted.
 func (j *Job) exportFile(ctx context.Context, req *seedv1.ReadSeedRequest, size int64) error {
-	temp, name := path.Join(tempDir, digests.Hex(req.GetDigest())), fileOf(req.GetDigest())
+	temp := path.Join(tempDir, digests.Hex(req.GetDigest()))
+	name := fileOf(req.GetDigest())
 	var written int64
 	f, err := j.disk.OpenFile(temp, os.O_RDWR|os.O_CREATE, 0o644)
 	if err == nil {
@@ -346,7 +353,8 @@ func (j *Job) exportFile(ctx context.Context, req *seedv1.ReadSeedRequest, size 
 
 // fill completes a partial file, verifies it, and returns its size.
 func (j *Job) fill(ctx context.Context, f *os.File, req *seedv1.ReadSeedRequest, size int64) (int64, error) {
-	hash, write := digests.New(req.GetDigest()), j.write
+	hash := digests.New(req.GetDigest())
+	write := j.write
 	if write == nil {
 		write = (*os.File).Write
 	}

@@ -173,7 +173,8 @@ func (l layout) describe(ctx context.Context, images []*seedv1.ListSeedResponse)
 func (l layout) index(ctx context.Context, images []*seedv1.ListSeedResponse) v1.Index {
 	index := v1.Index{Versioned: specs.Versioned{SchemaVersion: 2}, MediaType: v1.MediaTypeImageIndex, Manifests: []v1.Descriptor{}}
 	for _, image := range images {
-		list, types := image.GetManifests(), map[string]string{}
+		list := image.GetManifests()
+		types := map[string]string{}
 		for _, m := range list {
 			types[m.GetDigest()] = m.GetMediaType()
 		}
@@ -191,7 +192,9 @@ func (l layout) index(ctx context.Context, images []*seedv1.ListSeedResponse) v1
 			}
 			index.Manifests = append(index.Manifests, entry)
 			if w, _ := l.wrapper(m); w != nil && entry.Annotations != nil && l.verified[w.GetDigest()] {
-				entry.MediaType, entry.Digest, entry.Size = w.GetMediaType(), digest.Digest(w.GetDigest()), w.GetSize()
+				entry.MediaType = w.GetMediaType()
+				entry.Digest = digest.Digest(w.GetDigest())
+				entry.Size = w.GetSize()
 				index.Manifests = append(index.Manifests, entry)
 			}
 		}
@@ -213,7 +216,8 @@ func (l layout) wrapper(m *catalogv1.Descriptor) (*catalogv1.Descriptor, []byte)
 	default:
 		return nil, nil
 	}
-	index.SchemaVersion, index.MediaType = 2, v1.MediaTypeImageIndex
+	index.SchemaVersion = 2
+	index.MediaType = v1.MediaTypeImageIndex
 	content, _ := json.Marshal(index) // it has only strings and numbers
 	return &catalogv1.Descriptor{MediaType: index.MediaType, Digest: registry.DigestOf(content), Size: int64(len(content))}, content
 }

@@ -93,7 +93,8 @@ func (a Agent) Allowed(ctx context.Context, changes []web.Change) []web.Change {
 
 // may reports whether the caller's roles allow a change at an agent of a group.
 func may(roles *adminv1.AccessResponse, group string, rollout *catalogv1.Rollout, c web.Change) bool {
-	table, person := roles.GetAccess(), access.Person{Name: roles.GetCaller()}
+	table := roles.GetAccess()
+	person := access.Person{Name: roles.GetCaller()}
 	if strings.HasPrefix(person.Name, access.OIDC) { // only the agent knows their teams, so assume all
 		for _, b := range table.GetBindings() {
 			person.Teams = append(person.Teams, b.GetTeams()...)

@@ -128,7 +128,8 @@ func add(archive *tar.Writer, f *os.File, as string) error {
 	if err != nil {
 		return err
 	}
-	header.Name, header.Format = strings.TrimPrefix(filepath.ToSlash(as), "/"), tar.FormatPAX
+	header.Name = strings.TrimPrefix(filepath.ToSlash(as), "/")
+	header.Format = tar.FormatPAX
 	sum := sha256.New()
 	if _, err := io.Copy(sum, io.NewSectionReader(f, 0, header.Size)); err != nil {
 		return err

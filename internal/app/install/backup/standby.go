@@ -52,7 +52,8 @@ func LeaveStandby(cfg *config.Config) error {
 	if !IsLeavingStandby(cfg) {
 		return nil
 	}
-	dir, aside := cfg.DataDir, filepath.Join(cfg.DataDir, formerStandby)
+	dir := cfg.DataDir
+	aside := filepath.Join(cfg.DataDir, formerStandby)
 	if _, err := store.IncarnationIn(filepath.Join(dir, "store")); errors.Is(err, boltfile.ErrLocked) {
 		return err
 	}
@@ -60,7 +61,8 @@ func LeaveStandby(cfg *config.Config) error {
 		return err
 	}
 	for _, name := range []string{"raft", "store"} {
-		from, to := filepath.Join(dir, name), filepath.Join(aside, name)
+		from := filepath.Join(dir, name)
+		to := filepath.Join(aside, name)
 		if _, err := os.Lstat(from); errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
@@ -91,7 +93,8 @@ func AsHeadquarters(standby, other []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	top, from := doc.Content[0], otherDoc.Content[0]
+	top := doc.Content[0]
+	from := otherDoc.Content[0]
 	removeKey(valueOf(top, "raft"), "standby")
 	removeKey(valueOf(top, "raft"), "members") // the default is the site itself
 	for _, key := range []string{"registry", "publish", "labels", "subscribe", "drift"} {

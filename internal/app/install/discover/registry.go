@@ -70,7 +70,8 @@ func (f finder) registry(ctx context.Context, r *config.Registry, password strin
 		return Finding{}, err
 	}
 	if r.URL == "embedded" || r.URL == "none" {
-		r.Type, r.URL = r.URL, ""
+		r.Type = r.URL
+		r.URL = ""
 	}
 	if r.URL == "" {
 		return Finding{}, nil
@@ -107,7 +108,8 @@ func (f finder) registry(ctx context.Context, r *config.Registry, password strin
 	}
 	fix := ""
 	if r.Type == "" {
-		r.Type, fix = registry.TypeOCI, "If it is a Harbor, set registry.type to harbor."
+		r.Type = registry.TypeOCI
+		fix = "If it is a Harbor, set registry.type to harbor."
 	}
 	if errors.As(first, new(x509.UnknownAuthorityError)) {
 		return Finding{

@@ -96,12 +96,15 @@ func (s *Site) RegistryHint(want config.Registry) string {
 
 // Differences describes each flag that the site does not match. Empty fields of want match everything.
 func (s *Site) Differences(want join.Site) (found []string) {
-	have, registry := s.Config, want.Registry
+	have := s.Config
+	registry := want.Registry
 	if registry.URL == "embedded" || registry.URL == "none" {
-		registry.Type, registry.URL = registry.URL, ""
+		registry.Type = registry.URL
+		registry.URL = ""
 	}
 	if s.hasOwnRobot() { // it has replaced the login of the first run
-		registry.Username, registry.PasswordFile = "", ""
+		registry.Username = ""
+		registry.PasswordFile = ""
 	}
 	equal := func(want, have string) bool { return want == have }
 	for _, x := range []struct {

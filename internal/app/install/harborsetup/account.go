@@ -47,7 +47,8 @@ func (s *Setup) setUpAccount(ctx context.Context) (*account, error) {
 		return nil, err
 	}
 	rights = append(rights, s.optionalRights(x, version)...)
-	change, missing := harbor.Created, rights
+	change := harbor.Created
+	missing := rights
 	if x.robot != nil {
 		missing = x.robot.Lacks(rights)
 		if change, err = s.correctAccount(ctx, x, missing, version); err != nil {
@@ -238,7 +239,8 @@ func (s *Setup) setUpPassword(ctx context.Context, x *account, rights []harbor.R
 		return "", err
 	}
 	s.want.passwordFile = file.path
-	change, used := createdIf(x.secret == "" || x.secret != file.text), s.agent.password
+	change := createdIf(x.secret == "" || x.secret != file.text)
+	used := s.agent.password
 	switch {
 	case x.secret != "" || x.robot == nil:
 	case !s.agent.owns(x.robot):

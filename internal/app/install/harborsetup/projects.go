@@ -52,7 +52,8 @@ func (s *Setup) setUpOwnProject(ctx context.Context, projects []harbor.ProjectDe
 		return s.changeProject(name, "created, private and without a quota",
 			func() error { return s.harbor.CreatePrivateProject(ctx, name) })
 	}
-	p, public := projects[i].Project, projects[i].Metadata.Public == "true"
+	p := projects[i].Project
+	public := projects[i].Metadata.Public == "true"
 	limited, err := s.harbor.HasQuota(ctx, p)
 	if err != nil || !public && !limited {
 		return err
@@ -93,9 +94,11 @@ func (s *Setup) changeProject(name, what string, change func() error) error {
 // mayUse reports whether the agent may publish from a project, or deliver to it.
 func (a agent) mayUse(project string) bool {
 	c := a.config
-	patterns, exclude := c.Subscribe.Repositories, c.Subscribe.Exclude
+	patterns := c.Subscribe.Repositories
+	exclude := c.Subscribe.Exclude
 	if c.Headquarters() {
-		patterns, exclude = c.Publish.Repositories, c.Publish.Exclude
+		patterns = c.Publish.Repositories
+		exclude = c.Publish.Exclude
 	}
 	if !a.configured() || c.Registry.Names != "" {
 		return true

@@ -183,7 +183,8 @@ func (s *Setup) noteDifferences(ctx context.Context) error {
 func (s *Setup) restrictRobot(ctx context.Context, r *harbor.Robot) error {
 	site := s.pulls.site
 	mark, marked := pullrobot.MarkOf(r)
-	account, ended := site.Account(r.Name), site.Ended(r)
+	account := site.Account(r.Name)
+	ended := site.Ended(r)
 	switch {
 	case !marked:
 		wasNamed := !pullrobot.RecordedSecret(r).IsZero()

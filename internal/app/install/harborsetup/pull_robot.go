@@ -66,7 +66,8 @@ func (s *Setup) planRobot(ctx context.Context, fabric Fabric, a PullAccount) (w 
 	if err := s.checkRobot(ctx, &w); err != nil || w.keepsRights {
 		return w, err
 	}
-	w.short, w.ofProject = short, owner != ""
+	w.short = short
+	w.ofProject = owner != ""
 	w.projects, err = s.projectsFor(w.account, owner)
 	return w, err
 }
@@ -160,7 +161,8 @@ func (s *Setup) setUpRobot(ctx context.Context, w wantedRobot) error {
 		return s.setUpOriginal(ctx, w)
 	}
 	mark := pullrobot.Mark{Group: s.pulls.site.Group, Secret: w.secretToRecord()}
-	change, why := harbor.Created, ""
+	change := harbor.Created
+	why := ""
 	if r := w.robot; r != nil {
 		_, marked := pullrobot.MarkOf(r)
 		switch {
@@ -227,7 +229,8 @@ func (s *Setup) setUpOriginal(ctx context.Context, w wantedRobot) error {
 // writeRobot stores a robot. Harbor takes a secret only in a request of its own. Until then the description says that the
 // robot is unfinished, and the secret never meets wider rights than the account has.
 func (s *Setup) writeRobot(ctx context.Context, w wantedRobot, mark pullrobot.Mark) (err error) {
-	r, unfinished := w.robot, pullrobot.Mark{Group: mark.Group}.String()
+	r := w.robot
+	unfinished := pullrobot.Mark{Group: mark.Group}.String()
 	if r == nil {
 		r, err = s.harbor.CreatePullRobot(ctx, w.short, unfinished, w.projects, w.ofProject)
 	} else if r.LimitToPulls(w.projects); !w.hasSecret {

@@ -116,6 +116,7 @@ func (s *Setup) writeConfig(settings []setting) error {
 	if err := atomicfile.Replace(file, []byte(text), info.Mode().Perm()); err != nil {
 		return err
 	}
-	s.doc.Written, s.doc.Removed = true, removed
+	s.doc.Written = true
+	s.doc.Removed = removed
 	return nil
 }

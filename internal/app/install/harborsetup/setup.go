@@ -152,7 +152,8 @@ func New(o Options) (*Setup, error) {
 	if o.Site != "" && o.Site != s.agent.config.Site {
 		// The account, the address and the files of the agent on this machine must stay.
 		s.agent = agent{file: s.agent.file, config: &config.Config{Site: o.Site}}
-		s.want, s.systemd = target{url: url, caFile: s.want.caFile}, nil
+		s.want = target{url: url, caFile: s.want.caFile}
+		s.systemd = nil
 	}
 	s.doc = view.HarborSetup{SchemaVersion: view.SchemaVersion, DryRun: o.DryRun, Deleted: o.Remove,
 		Config: s.agent.file, ConfigMissing: !s.agent.configured()}
@@ -195,9 +196,13 @@ func (o Options) checkSite() error {
 // targetOf completes the options from the agent's configuration.
 func targetOf(o Options, url string, a agent) (t target, err error) {
 	have := a.config
-	dir, password, hookSecret := filepath.Dir(a.file), have.Registry.PasswordFile, have.Webhook.SecretFile
+	dir := filepath.Dir(a.file)
+	password := have.Registry.PasswordFile
+	hookSecret := have.Webhook.SecretFile
 	if o.SecretsDir != "" {
-		dir, password, hookSecret = o.SecretsDir, "", ""
+		dir = o.SecretsDir
+		password = ""
+		hookSecret = ""
 	}
 	t = target{
 		url: url, caFile: cmp.Or(o.CAFile, have.Registry.CAFile), hook: o.Webhook,

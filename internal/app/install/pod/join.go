@@ -55,7 +55,8 @@ func (j *Joiner) Run(ctx context.Context) error {
 			if err == nil {
 				return nil
 			}
-			tried, retryAt = release, time.Now()
+			tried = release
+			retryAt = time.Now()
 			if !errors.Is(err, join.ErrNoAnswer) {
 				retryAt = retryAt.Add(refusedPause)
 			}

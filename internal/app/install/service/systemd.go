@@ -136,7 +136,8 @@ func (s *Systemd) allow(dirs []string) error {
 	if len(dirs) == 0 {
 		return nil
 	}
-	text, added := "[Service]\nReadWritePaths=", map[string]bool{"": true}
+	text := "[Service]\nReadWritePaths="
+	added := map[string]bool{"": true}
 	for i, dir := range dirs {
 		if err := os.MkdirAll(dir, 0o750); err != nil {
 			return err
@@ -152,7 +153,8 @@ func (s *Systemd) allow(dirs []string) error {
 	text += "\n"
 	for _, dir := range dirs {
 		if show := showing(dir); !added[show] {
-			text, added[show] = text+show+"\n", true
+			text = text + show + "\n"
+			added[show] = true
 		}
 	}
 	more := filepath.Join(s.Units, Name+".service.d")

@@ -86,7 +86,8 @@ func Judge(cfg *config.Config, projects []Project) (out []Finding) {
 		for _, f := range judgeProject(cfg, p) {
 			k := key{f.Problem, f.Fix, f.Latent}
 			if _, known := index[k]; !known {
-				index[k], out = len(out), append(out, f)
+				index[k] = len(out)
+				out = append(out, f)
 			}
 			same := &out[index[k]]
 			same.Projects = append(same.Projects, p.Name)
@@ -236,11 +237,14 @@ func (c repoCase) own() (out []Finding) {
 
 // fights finds a rule that deletes what the site restores or reports.
 func (c repoCase) fights() Finding {
-	n, keep, drift := c.allRetained(), c.cfg.Subscribe.Keep, c.cfg.Drift.Deleted
+	n := c.allRetained()
+	keep := c.cfg.Subscribe.Keep
+	drift := c.cfg.Drift.Deleted
 	if c.cfg.Headquarters() || drift == "accept" || n == unlimited || keep > 0 && n >= keep {
 		return Finding{}
 	}
-	then, fix := "delivers them again", "set drift.deleted: accept in the agent's configuration"
+	then := "delivers them again"
+	fix := "set drift.deleted: accept in the agent's configuration"
 	if drift == "report" {
 		then = "reports them as drift"
 	}
@@ -308,7 +312,8 @@ func (c repoCase) ownTagsRetained() Finding {
 	var does, fixes []string
 	r, counted := find(c.retention, func(r rule) bool { return r.counts() && r.selects(c.ownTags()...) })
 	if counted && c.allRetained() < unlimited {
-		does, fixes = append(does, "counts"), append(fixes,
+		does = append(does, "counts")
+		fixes = append(fixes,
 			"let that rule exclude the tags "+ownPattern+" with "+box+" ticked")
 	}
 	if slices.ContainsFunc(c.ownTags(), func(tag string) bool { return c.retained(tag) < unlimited }) {

@@ -41,7 +41,8 @@ func Again(snap *catalog.Snapshot, raw *catalogv1.Record, hq string) causes.Advi
 		}
 		whole = whole && (same || len(rec.GetReleases()) == 0 && catalog.TagDigest(rec) == it.GetTarget().GetDigest())
 	}
-	name, file := r.GetPlan().GetName(), r.GetRelease()
+	name := r.GetPlan().GetName()
+	file := r.GetRelease()
 	switch stored := snap.Plan(name) != nil; {
 	case file != nil && whole:
 		return promote(sentence.New("fix-release-again", "run fanoutctl release apply -f FILE --again, with the file of %s %s",

@@ -91,14 +91,16 @@ func List(
 	if !req.GetArchived() {
 		return send(resp)
 	}
-	parts, size := req.GetParts() && !req.GetWatch(), 0
+	parts := req.GetParts() && !req.GetWatch()
+	size := 0
 	for r := range Past(snap, logger) {
 		size += proto.Size(r)
 		if parts && size > listPart {
 			if err := send(resp); err != nil {
 				return err
 			}
-			resp, size = &adminv1.RolloutsResponse{AsOf: resp.GetAsOf()}, 0
+			resp = &adminv1.RolloutsResponse{AsOf: resp.GetAsOf()}
+			size = 0
 		} else if size > listWhole {
 			break
 		}

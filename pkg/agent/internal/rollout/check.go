@@ -71,7 +71,8 @@ func checkDue(r *catalogv1.Rollout) (gateKey, *catalogv1.RolloutGate, *catalogv1
 		int(r.GetWave()) >= len(r.GetWaves()) {
 		return gateKey{}, nil, nil
 	}
-	w, plan := r.GetWaves()[r.GetWave()], r.GetPlan().GetWaves()[r.GetWave()]
+	w := r.GetWaves()[r.GetWave()]
+	plan := r.GetPlan().GetWaves()[r.GetWave()]
 	if w.GetPhase() != catalog.WaveChecking {
 		return gateKey{}, nil, nil
 	}
@@ -92,7 +93,8 @@ func (c *Controller) check(ctx context.Context, p *progress, now time.Time, r *c
 	key, gate, check := checkDue(r)
 	if key != p.gate {
 		p.stopCheck()
-		p.gate, p.next = key, now
+		p.gate = key
+		p.next = now
 		if gate.GetGood()+gate.GetBad() > 0 { // counted in an earlier term
 			p.next = now.Add(check.GetInterval().AsDuration())
 		}
@@ -124,7 +126,8 @@ func (p *progress) stopCheck() {
 	if p.cancel != nil {
 		p.cancel()
 	}
-	p.cancel, p.result = nil, nil
+	p.cancel = nil
+	p.result = nil
 }
 
 // runCheck makes one attempt of a check.

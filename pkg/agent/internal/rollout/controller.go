@@ -94,7 +94,8 @@ type checkResult struct {
 }
 
 func (c *Controller) init() *Controller {
-	c.active, c.results = map[string]*progress{}, make(chan checkResult)
+	c.active = map[string]*progress{}
+	c.results = make(chan checkResult)
 	c.failures = &failureCounter{earlier: map[failureKey]uint32{}}
 	c.running = newRunningWatch(c.AskRunning)
 	c.outages = map[string]outage{}
@@ -128,7 +129,8 @@ func (c *Controller) Run(ctx context.Context, changed, health <-chan struct{}, o
 		case r := <-c.results:
 			if p := c.active[r.rollout]; p != nil && p.cancel != nil && p.attempt == r.attempt {
 				p.cancel()
-				p.cancel, p.result = nil, r.check
+				p.cancel = nil
+				p.result = r.check
 				if retry := time.Now().Add(measureRetry); r.unanswered && retry.Before(p.next) {
 					p.next = retry
 				}
@@ -147,10 +149,12 @@ func pauseFor(groups int) time.Duration {
 // read before the health of the sites: otherwise an old report could be taken for an answer to a newer record.
 func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (groups int) {
 	defer c.running.commit(ctx)
-	now, believed := time.Now(), c.Env.Believed()
+	now := time.Now()
+	believed := c.Env.Believed()
 	var todo []*catalogv1.Rollout
 	var refs []catalog.Ref
-	active, signed := map[string]bool{}, map[string][]catalog.Ref{}
+	active := map[string]bool{}
+	signed := map[string][]catalog.Ref{}
 	late := snap.Level() >= feature.FlexibleRollouts && now.Sub(c.joinedAt) >= joinEvery
 	if late {
 		c.joinedAt = now
@@ -179,7 +183,10 @@ func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (gr
 		return 0
 	}
 	o := NewObserver(c.Group, c.Env.Now(), snap, c.Health(refs...), c.failures)
-	o.signatures, o.late, o.believed, o.instant = signed, late, believed, now
+	o.signatures = signed
+	o.late = late
+	o.believed = believed
+	o.instant = now
 	for _, r := range slices.Backward(todo) { // a group that joined gets a hotfix before the release that it corrects
 		if ctx.Err() != nil {
 			break
@@ -275,8 +282,13 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 	}
 	p.at = o.instant
 	if news == somethingNew {
-		p.groups, p.version, p.whole = seen.Groups, seen.Seen, o.instant
-		p.wave, p.window, p.result, p.joined = r.GetWave(), seen.WindowOpen, nil, seen.GetJoined()
+		p.groups = seen.Groups
+		p.version = seen.Seen
+		p.whole = o.instant
+		p.wave = r.GetWave()
+		p.window = seen.WindowOpen
+		p.result = nil
+		p.joined = seen.GetJoined()
 	}
 }
 

@@ -31,9 +31,11 @@ func (f *freezeReporter) update(
 	}
 	first := f.at.IsZero()
 	f.at = now
-	current, overrides := map[string]string{}, map[string]string{}
+	current := map[string]string{}
+	overrides := map[string]string{}
 	for _, g := range groups() {
-		freeze, group := g.GetFreeze(), g.GetGroup()
+		freeze := g.GetFreeze()
+		group := g.GetGroup()
 		if o := g.GetRateOverride(); o.GetUntil().AsTime().After(now) {
 			overrides[group] = budgets.DescribeOverride(o)
 			if overrides[group] != f.overrides[group] {
@@ -55,5 +57,6 @@ func (f *freezeReporter) update(
 			events.Normal("GroupThawed", "", group+" is no longer frozen: its tags change again")
 		}
 	}
-	f.reported, f.overrides = current, overrides
+	f.reported = current
+	f.overrides = overrides
 }

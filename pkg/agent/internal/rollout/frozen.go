@@ -105,7 +105,8 @@ func (o *observer) keepsImage(r *catalogv1.Rollout, group string) bool {
 // show instead. That may be the image of another rollout, which took over the ref.
 func (o *observer) keeps(h *treev1.SiteHealth, r *catalogv1.Rollout, it *catalogv1.RolloutItem) bool {
 	ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
-	p, digest := o.verdict(h, ref).Pending, it.GetTarget().GetDigest()
+	p := o.verdict(h, ref).Pending
+	digest := it.GetTarget().GetDigest()
 	mayShow := p.GetDigest() == digest || p.GetDigestUnknown()
 	if states.Of(p) != states.Held || p.GetPushed() || !mayShow || catalog.UndoneOf(r) == nil {
 		return false
@@ -118,7 +119,9 @@ func (o *observer) keeps(h *treev1.SiteHealth, r *catalogv1.Rollout, it *catalog
 // rollout may have taken over some. Those that it has not changed here go back with the others.
 func returnsOf(r *catalogv1.Rollout, group string) (out []*catalogv1.FrozenReturn) {
 	for i, it := range r.GetItems() {
-		digest, changed, by := it.GetTarget().GetDigest(), false, map[string][]string{}
+		digest := it.GetTarget().GetDigest()
+		changed := false
+		by := map[string][]string{}
 		for _, g := range r.GetGroups() {
 			if grouppath.Within(g.GetGroup(), group) {
 				before := g.GetBefore()[i]
@@ -165,7 +168,8 @@ func (c *Controller) askException(ctx context.Context, group, by string, x *cata
 		err := e.ask(actx, group, by, x)
 		e.mu.Lock()
 		defer e.mu.Unlock()
-		s.busy, s.next = false, time.Now().Add(exceptionAgain)
+		s.busy = false
+		s.next = time.Now().Add(exceptionAgain)
 		why := ""
 		if err != nil {
 			why = wording.Of(err)

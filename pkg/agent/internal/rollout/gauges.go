@@ -33,7 +33,8 @@ func newGauges(r prometheus.Registerer) (*gauges, error) {
 }
 
 func (g *gauges) update(list []*catalogv1.Rollout) {
-	count, lastEnd := map[string]int{}, map[string]int64{}
+	count := map[string]int{}
+	lastEnd := map[string]int64{}
 	for _, r := range list {
 		phase := r.GetPhase()
 		count[phase]++

@@ -48,7 +48,8 @@ func groupsKeeping(snap *catalog.Snapshot, r *catalogv1.Rollout, item int, rec *
 		if item >= len(g.GetBefore()) || g.GetBefore()[item] != digest || catalog.ShownBy(rec, path) != digest {
 			continue
 		}
-		layer, view := desired.ReleaseFor(rec, path), desired.At(snap, grouppath.Headquarters(path))
+		layer := desired.ReleaseFor(rec, path)
+		view := desired.At(snap, grouppath.Headquarters(path))
 		isStagedPush := layer != nil && layer.GetRollout() == ""
 		if !isStagedPush && view.SubscribedAt(path, rec.GetRepository()) && view.SelectedAt(path, catalog.RefOf(rec)) {
 			indexes = append(indexes, n)

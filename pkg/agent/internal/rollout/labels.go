@@ -34,7 +34,8 @@ func Labels(snap *catalog.Snapshot, g *treev1.GroupHealth) map[string]string {
 // LabelWarnings returns what it means for the running rollouts if next replaces the Group documents. A rollout keeps
 // each group in its wave, and takes in the groups that its plan begins to select.
 func LabelWarnings(snap *catalog.Snapshot, headquarters string, next *catalogv1.GroupConfigs) (warnings []string) {
-	before, after := groupconfig.Labels(snap, headquarters, nil), groupconfig.Labels(snap, headquarters, next)
+	before := groupconfig.Labels(snap, headquarters, nil)
+	after := groupconfig.Labels(snap, headquarters, next)
 	for _, r := range snap.Rollouts() {
 		if !catalog.Ended(r) && catalog.UndoneOf(r) == nil {
 			warnings = append(warnings, labelWarnings(r, before, after)...)

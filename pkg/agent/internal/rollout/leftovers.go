@@ -20,12 +20,14 @@ func (o *observer) outOfReach(
 	if catalog.UndoneOf(r) == nil || g.GetAttempts() == 0 {
 		return "", nil
 	}
-	ref, release := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}, it.GetTarget().GetDigest()
+	ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
+	release := it.GetTarget().GetDigest()
 	rec, _ := o.snap.Get(ref)
 	if catalog.ShownBy(rec, g.GetGroup()) == release {
 		return "", nil
 	}
-	v, watched := o.verdict(h, ref), o.watches(h, ref)
+	v := o.verdict(h, ref)
+	watched := o.watches(h, ref)
 	if !watched && v.State != states.Unsubscribed {
 		return "", nil
 	}

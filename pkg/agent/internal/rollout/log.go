@@ -24,7 +24,8 @@ func logStep(logger *slog.Logger, s Step) {
 		}
 		phase = s.step.GetPhase()
 	case "superseded":
-		phase, reason = s.step.GetPhase(), s.step.GetText()
+		phase = s.step.GetPhase()
+		reason = s.step.GetText()
 		if phase != catalog.RolloutAborted && phase != catalog.RolloutRolledBack { // it continues with its other refs
 			return
 		}

@@ -15,7 +15,8 @@ import (
 // newCheckTransport returns a transport for one request after the other, minutes apart.
 func newCheckTransport(e *env.Env) *http.Transport {
 	t := e.Transport()
-	t.DialContext, t.DisableKeepAlives = e.DialWithin(30*time.Second), true
+	t.DialContext = e.DialWithin(30 * time.Second)
+	t.DisableKeepAlives = true
 	return t
 }
 

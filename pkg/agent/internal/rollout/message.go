@@ -65,7 +65,8 @@ func (s Step) command(purpose *sentence.Sentence, verb string, args ...string) *
 
 // questionOf describes a step that asks a person.
 func questionOf(s Step) (n stepNews) {
-	r, wave := s.rollout, s.step.GetWave()
+	r := s.rollout
+	wave := s.step.GetWave()
 	switch {
 	case catalog.TypedStep(s.step).GetWavePhase() == catalog.WaveAwaitingApproval:
 		n.waits = r.GetPhase() == catalog.RolloutAwaitingApproval
@@ -97,7 +98,8 @@ func questionOf(s Step) (n stepNews) {
 
 // outcomeOf describes the other steps that people hear of.
 func outcomeOf(s Step, names notify.Names) (n stepNews) {
-	r, follow := s.rollout, sentence.New("chat-follow", "Follow it")
+	r := s.rollout
+	follow := sentence.New("chat-follow", "Follow it")
 	rolledBack := sentence.New("step-rolled-back", "rolled back")
 	facts := problem.RolloutOf(r)
 	switch {
@@ -106,7 +108,8 @@ func outcomeOf(s Step, names notify.Names) (n stepNews) {
 		n.reason = sentence.New("chat-kept-by", "%s had the image before the rollout", names.List(facts.KeptBy))
 		n.todo = append(n.todo, sentence.New("chat-rollback-kept", "to take the image back, run: %s", facts.KeptFix))
 	case s.Kind == "started":
-		n.what, n.reason = sentence.New("chat-started", "started%s", s.by()), sentence.New("chat-waves", "waves %s", waveNames(r))
+		n.what = sentence.New("chat-started", "started%s", s.by())
+		n.reason = sentence.New("chat-waves", "waves %s", waveNames(r))
 		n.todo = append(n.todo, s.command(follow, "watch"))
 	case s.Kind == "failed":
 		n.what = sentence.New("chat-failed", "has failed; groups keep what they show")
@@ -119,12 +122,14 @@ func outcomeOf(s Step, names notify.Names) (n stepNews) {
 		n.what = sentence.New("chat-frozen-back", "also goes back in frozen groups%s", s.by())
 		n.todo = append(n.todo, s.command(follow, "show"))
 	case s.Kind == "back" && r.GetPhase() == catalog.RolloutRolledBack && len(leftOut(r)) == 0 && isLast(s):
-		n.what, n.reason = rolledBack, progressOf(r, names)
+		n.what = rolledBack
+		n.reason = progressOf(r, names)
 	case s.Kind == "rolling-back":
 		n.what = sentence.New("chat-rolling-back", "is being rolled back%s", s.by())
 		n.todo = append(n.todo, s.command(follow, "watch"))
 	case s.Kind == "rolled-back" || s.Kind == "succeeded":
-		n.what, n.reason = rolledBack, progressOf(r, names)
+		n.what = rolledBack
+		n.reason = progressOf(r, names)
 		if s.Kind == "succeeded" {
 			n.what = sentence.State(catalog.RolloutSucceeded)
 			if refs := running.Untested(r); len(refs) > 0 {
@@ -155,7 +160,8 @@ func countGroups(n int) *sentence.Sentence {
 // reason of the message has those words.
 func healthOf(r *catalogv1.Rollout, reason string, names notify.Names) *sentence.Sentence {
 	var concerned []*catalogv1.RolloutGroup
-	healthy, rolledBack := 0, r.GetPhase() == catalog.RolloutRolledBack
+	healthy := 0
+	rolledBack := r.GetPhase() == catalog.RolloutRolledBack
 	for _, g := range r.GetGroups() {
 		switch {
 		case g.GetRunning() == nil, g.GetRunning().GetState() == running.Unused:
@@ -174,7 +180,8 @@ func healthOf(r *catalogv1.Rollout, reason string, names notify.Names) *sentence
 	worst := slices.MinFunc(concerned, func(a, b *catalogv1.RolloutGroup) int {
 		return running.Compare(a.GetRunning(), b.GetRunning())
 	})
-	group, words := names.Of(worst.GetGroup()), reasons.Running(worst.GetRunning())
+	group := names.Of(worst.GetGroup())
+	words := reasons.Running(worst.GetRunning())
 	line := sentence.New("chat-workloads", "Workloads in %s: %s", group, words)
 	switch {
 	case strings.Contains(reason, words.GetText()):
@@ -234,7 +241,8 @@ func leftOut(r *catalogv1.Rollout) (out []string) {
 
 // progressOf returns how many groups have what they should have, and which do not after the end.
 func progressOf(r *catalogv1.Rollout, names notify.Names) *sentence.Sentence {
-	out, all := leftOut(r), len(r.GetGroups())
+	out := leftOut(r)
+	all := len(r.GetGroups())
 	switch {
 	case !catalog.Ended(r):
 		return sentence.New("chat-done", "%s of %s done", all-len(out), countGroups(all))

@@ -231,7 +231,9 @@ func (o *observer) wantsAny(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) boo
 
 // see sets the state of an observed group, and the reason for it.
 func see(g *catalogv1.ObservedGroup, state string, reason *sentence.Sentence) {
-	g.State, g.Reason, g.Why = state, reason.GetText(), sentence.ToStore(reason)
+	g.State = state
+	g.Reason = reason.GetText()
+	g.Why = sentence.ToStore(reason)
 }
 
 // items notes the state of each item of a rollout at a site. It reports whether the site wants some, and shows all as it
@@ -239,7 +241,8 @@ func see(g *catalogv1.ObservedGroup, state string, reason *sentence.Sentence) {
 func (o *observer) items(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, h *treev1.SiteHealth, note func(state string, reason *sentence.Sentence),
 ) bool {
-	shows, wants := true, false
+	shows := true
+	wants := false
 	for _, it := range r.GetItems() {
 		if state, reason := o.outOfReach(r, g, h, it); state != "" {
 			shows = false
@@ -259,7 +262,8 @@ func (o *observer) items(
 			continue
 		}
 		state, reason := o.confirmed(r, g, h, ref)
-		shows, wants = shows && state == catalog.ObservedDelivered, wants || o.fabric.Wants(g.GetGroup(), ref)
+		shows = shows && state == catalog.ObservedDelivered
+		wants = wants || o.fabric.Wants(g.GetGroup(), ref)
 		note(state, reason)
 	}
 	return shows && wants

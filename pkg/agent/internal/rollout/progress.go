@@ -86,7 +86,8 @@ func changes(before, now []*catalogv1.ObservedGroup) (states, reasons bool) {
 		return true, true
 	}
 	for i := range now {
-		was, is := before[i], now[i]
+		was := before[i]
+		is := now[i]
 		sameTags := was.GetState() == is.GetState() && slices.Equal(was.GetSites(), is.GetSites())
 		sameHealth := was.GetContact() == is.GetContact() && runsAlike(was.GetRunning(), is.GetRunning())
 		states = states || !sameTags || !sameHealth || is.GetConfirmed()
@@ -114,7 +115,9 @@ func timeNews(r *catalogv1.Rollout, elapsed time.Duration, checkRuns bool) news 
 			soak := r.GetPlan().GetWaves()[r.GetWave()].GetSoak().AsDuration()
 			left, step = soak-w.GetSoaked().AsDuration(), soakStep.of(soak/soakParts)
 		} else if _, g, check := checkDue(r); check != nil {
-			left, step, waits = check.GetTimeout().AsDuration()-g.GetWaited().AsDuration(), checkStep, checkRuns
+			left = check.GetTimeout().AsDuration() - g.GetWaited().AsDuration()
+			step = checkStep
+			waits = checkRuns
 		} else {
 			return noNews
 		}
@@ -138,9 +141,12 @@ func deadline(r *catalogv1.Rollout) (left, step time.Duration, counts bool) {
 		}
 		l, s := limit-g.GetWaited().AsDuration(), deadlineStep.of(limit/deadlineParts)
 		if !counts {
-			left, step, counts = l, s, true
+			left = l
+			step = s
+			counts = true
 		}
-		left, step = min(left, l), min(step, s)
+		left = min(left, l)
+		step = min(step, s)
 	}
 	return left, step, counts
 }

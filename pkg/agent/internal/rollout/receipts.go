@@ -103,7 +103,8 @@ func (s *receipts) missing(h *treev1.SiteHealth, rec *catalogv1.Record) string {
 	}
 	if !a.busy && time.Now().After(a.next) {
 		a.busy = true
-		group, site := h.GetGroup(), h.GetSite()
+		group := h.GetGroup()
+		site := h.GetSite()
 		s.wg.Go(func() { s.fetch(group, site) })
 	}
 	if a.why != "" {
@@ -149,9 +150,11 @@ func (s *receipts) fetch(group, site string) {
 			delete(wants, ref)
 		}
 	}
-	a.busy, a.why = false, ""
+	a.busy = false
+	a.why = ""
 	if len(wants) > 0 {
-		a.next, a.why = time.Now().Add(receiptAgain), unconfirmed(site, err)
+		a.next = time.Now().Add(receiptAgain)
+		a.why = unconfirmed(site, err)
 	}
 }
 

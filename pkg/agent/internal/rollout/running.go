@@ -76,7 +76,8 @@ func (c *Controller) addRunning(o *observer, r *catalogv1.Rollout, g *catalogv1.
 		return
 	}
 	ofOthers, testedOthers, othersErr := c.askRunning(o, r, g, others)
-	state, err = withOthers(g, state, ofOthers), cmp.Or(err, othersErr)
+	state = withOthers(g, state, ofOthers)
+	err = cmp.Or(err, othersErr)
 	seen.Running = o.printable(o.awaitedState(r, g, changed, state, err))
 	isKnown := func(item uint32) bool { return slices.Contains(r.GetWaves()[g.GetWave()].GetTested(), item) }
 	seen.Tested = slices.DeleteFunc(append(tested, testedOthers...), isKnown)

@@ -14,11 +14,13 @@ import (
 // open question looks the same whether all is well or the link drops its packets. It also returns the time since the last
 // proposal. Call it before the groups are observed, so that the observation has those answers.
 func (c *Controller) confirmSoaks(p *progress, r *catalogv1.Rollout, now time.Time) (elapsed time.Duration, confirmed map[string]bool) {
-	elapsed, confirmed = now.Sub(p.at), map[string]bool{}
+	elapsed = now.Sub(p.at)
+	confirmed = map[string]bool{}
 	asked := p.soakEnds
 	p.soakEnds = map[string]time.Time{}
 	for _, g := range r.GetGroups() {
-		left, group := running.SoakLeft(r, g), g.GetGroup()
+		left := running.SoakLeft(r, g)
+		group := g.GetGroup()
 		if left <= 0 || now.Sub(p.at) < left || !soaksHealthy(r, g) {
 			continue
 		}

@@ -28,7 +28,9 @@ func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.Ro
 		}
 		before := g.GetBefore()[i]
 		hadImage := before == s.digest || before == "" && c.promoted.showsElsewhere(o.snap, r, g.GetGroup(), s)
-		s.item, s.released, s.replaced = i, g.GetReleasedRevision(), before
+		s.item = i
+		s.released = g.GetReleasedRevision()
+		s.replaced = before
 		facts := c.promoted.around(o.snap, r, it)
 		s.beside = facts.beside
 		switch before {
@@ -49,7 +51,8 @@ func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.Ro
 	onlyOptionalChanged := !mustDeployAny(changed) && mustDeployAny(others)
 	hadRelease := len(changed) == 0 || onlyOptionalChanged
 	if hadRelease && !rolledBack {
-		changed, others = append(changed, others...), nil
+		changed = append(changed, others...)
+		others = nil
 	}
 	for _, it := range r.GetUnchanged() {
 		s := subjectOf(it)
@@ -81,7 +84,9 @@ type promotedTags struct {
 
 func (p *promotedTags) forgetOld(snap *catalog.Snapshot) {
 	if revision := snap.Position().GetRevision(); p.records == nil || revision != p.revision {
-		p.revision, p.records, p.items = revision, map[subject][]*catalogv1.Record{}, map[itemKey]surroundings{}
+		p.revision = revision
+		p.records = map[subject][]*catalogv1.Record{}
+		p.items = map[itemKey]surroundings{}
 	}
 }
 

@@ -192,7 +192,8 @@ func (w *runningWatch) askOnce(
 ) (*adminv1.RunningAnswer, error) {
 	req := &adminv1.RunningRequest{Group: group}
 	if last != nil {
-		req.Known, req.Wait = last.GetChecksum(), durationpb.New(q.wait)
+		req.Known = last.GetChecksum()
+		req.Wait = durationpb.New(q.wait)
 	}
 	for _, s := range q.subjects {
 		req.Subjects = append(req.Subjects, &adminv1.RunningSubject{

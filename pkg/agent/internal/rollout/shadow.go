@@ -38,12 +38,14 @@ func (o *observer) takingPart(
 ) (sites []*treev1.SiteHealth, onlyWatched bool) {
 	all := o.sites[group.GetGroup()]
 	for _, h := range all {
-		watched, changed := false, false
+		watched := false
+		changed := false
 		for _, it := range r.GetItems() {
 			ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
 			if it.GetSupersededBy() == "" && o.fabric.Wants(h.GetGroup(), ref) {
 				w := o.watches(h, ref)
-				watched, changed = watched || w, changed || !w
+				watched = watched || w
+				changed = changed || !w
 			}
 		}
 		if changed || !watched {

@@ -151,7 +151,8 @@ func (s *signatures) publish(ctx context.Context, snap *catalog.Snapshot) (chang
 		}
 	}
 	if whole {
-		s.seen, s.placed = revision, placed
+		s.seen = revision
+		s.placed = placed
 	}
 	return changed
 }
@@ -164,7 +165,8 @@ func (s *signatures) missing(snap *catalog.Snapshot) (todo []wanted, placed map[
 	asked := map[catalog.Ref]bool{}
 	add := func(p *catalogv1.Publish, by string) {
 		if ref := (catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}); p != nil && !asked[ref] {
-			todo, asked[ref] = append(todo, wanted{p, by}), true
+			todo = append(todo, wanted{p, by})
+			asked[ref] = true
 		}
 	}
 	follow := func(p desired.Promotion, signed []string) {
@@ -182,7 +184,8 @@ func (s *signatures) missing(snap *catalog.Snapshot) (todo []wanted, placed map[
 	maps.DeleteFunc(placed, func(k desired.PromotionKey, _ bool) bool {
 		return changed[k.From.Repository] || changed[k.To.Repository]
 	})
-	images, refs := map[string][]desired.Promotion{}, map[catalog.Ref][]desired.Promotion{}
+	images := map[string][]desired.Promotion{}
+	refs := map[catalog.Ref][]desired.Promotion{}
 	for _, p := range s.promotions.Of(snap, changed) {
 		placed[p.Key()] = true
 		refs[p.From], refs[p.To] = append(refs[p.From], p), append(refs[p.To], p)
@@ -198,7 +201,8 @@ func (s *signatures) missing(snap *catalog.Snapshot) (todo []wanted, placed map[
 		}
 	}
 	for rec := range s.news(snap, refs) {
-		ref, digest := catalog.RefOf(rec), catalog.SignedDigest(rec.GetTag())
+		ref := catalog.RefOf(rec)
+		digest := catalog.SignedDigest(rec.GetTag())
 		for _, p := range refs[ref] {
 			add(s.referrersAt(snap, p), publisher(p))
 			if ref == p.From { // a signature may have been published before the referrer that it signs
@@ -221,7 +225,8 @@ func (s *signatures) missing(snap *catalog.Snapshot) (todo []wanted, placed map[
 // changed returns the repositories that have changed since the last time, and those of them with new signatures. The
 // first time all have changed, and all signatures are looked for anyway.
 func (s *signatures) changed(snap *catalog.Snapshot) (changed, signed map[string]bool) {
-	changed, signed = map[string]bool{}, map[string]bool{}
+	changed = map[string]bool{}
+	signed = map[string]bool{}
 	if s.seen == 0 {
 		for repo := range snap.Repositories("**") {
 			changed[repo] = true

@@ -92,7 +92,8 @@ func (f *StepFinder) update(snap *catalog.Snapshot, r *catalogv1.Rollout) {
 			continue
 		}
 		if at.After(last.at) {
-			last.at, last.reported = at, map[string]bool{}
+			last.at = at
+			last.reported = map[string]bool{}
 		}
 		last.reported[id] = true
 		f.report(Step{Id: id, Kind: stepKind(s), rollout: WithKept(snap, r), step: s, fresh: at.After(f.began)})
@@ -111,7 +112,8 @@ func stepIDs(r *catalogv1.Rollout) []string {
 		at := s.GetAt().AsTime()
 		n++
 		if i > 0 && !at.Equal(steps[i-1].GetAt().AsTime()) {
-			n, cut = 1, false
+			n = 1
+			cut = false
 		}
 		out[i] = fmt.Sprintf("%s/%d.%d", r.GetId(), at.UnixNano(), n)
 		if cut {

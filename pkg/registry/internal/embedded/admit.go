@@ -17,7 +17,9 @@ const admitStep = 1 << 20
 // while they arrive: many clients don't announce a length, and others write to the disk, too.
 func (e *Registry) admit(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		repo, id, own := repositoryOf(r), path.Base(r.URL.Path), isOwn(r.Context())
+		repo := repositoryOf(r)
+		id := path.Base(r.URL.Path)
+		own := isOwn(r.Context())
 		isUpload := isPush(r) && strings.HasPrefix(r.URL.Path, "/v2/"+repo+"/blobs/uploads/")
 		if e.cfg.Admit == nil || !isUpload || r.ContentLength == 0 {
 			next.ServeHTTP(w, r)

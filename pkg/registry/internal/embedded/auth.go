@@ -172,7 +172,8 @@ func (g *gate) givesTokens(p *rules) bool { return g.checksPasswords(p) && g.any
 
 // check returns the client of a request, or why the request is not allowed.
 func (g *gate) check(r *http.Request, p *rules) (client, error) {
-	repo, push := nameIn(r), isPush(r)
+	repo := nameIn(r)
+	push := isPush(r)
 	closed := repo != "" && p.closed(repo) && !g.isProbe(r)
 	anybodyMay := !closed && (g.open || g.AnonymousPull && !push)
 	// A node's login is checked before any repository needs it, so that a wrong one is found in time.

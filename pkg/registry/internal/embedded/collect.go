@@ -31,8 +31,10 @@ type Collection struct {
 }
 
 func (c *Collection) add(o Collection) {
-	c.Manifests, c.Links, c.Blobs, c.Bytes = c.Manifests+o.Manifests, c.Links+o.Links, c.Blobs+o.Blobs,
-		c.Bytes+o.Bytes
+	c.Manifests += o.Manifests
+	c.Links += o.Links
+	c.Blobs += o.Blobs
+	c.Bytes += o.Bytes
 }
 
 // collector removes what nothing in the storage needs and what was not used for the grace period, while
@@ -387,7 +389,8 @@ func (c *collector) lastRun() (time.Time, error) {
 }
 
 func (c *collector) noteRun() error {
-	path, now := filepath.Join(c.dir, lastName), time.Now()
+	path := filepath.Join(c.dir, lastName)
+	now := time.Now()
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
 		return err

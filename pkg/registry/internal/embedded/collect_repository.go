@@ -406,7 +406,8 @@ func (c *collector) collectBlobs(ctx context.Context, cutoff time.Time) (sum Col
 				return sum, err
 			}
 			if taken {
-				sum.Blobs, sum.Bytes = sum.Blobs+1, sum.Bytes+size
+				sum.Blobs++
+				sum.Bytes += size
 			}
 		}
 	}

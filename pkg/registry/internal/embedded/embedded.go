@@ -265,7 +265,8 @@ func startDistribution(ctx context.Context, e *Registry) (app http.Handler, stop
 	conf.HTTP.Secret = e.secret
 	conf.HTTP.Addr = e.ln.Addr().String()
 	conf.Log.AccessLog.Disabled = true
-	conf.Catalog.MaxEntries, conf.Tags.MaxTags = 1000, 1000
+	conf.Catalog.MaxEntries = 1000
+	conf.Tags.MaxTags = 1000
 	// Without a rule the registry refuses all layers that name URLs, as in Windows images.
 	conf.Validation.Manifests.URLs.Allow = []string{"^https?://"}
 	conf.Validation.Manifests.Indexes.Platforms = "none" // see checkIndex

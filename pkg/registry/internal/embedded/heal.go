@@ -28,7 +28,8 @@ func (e *Registry) heal(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		}
-		repo, reference := strings.Join(parts[:n-2], "/"), parts[n-1]
+		repo := strings.Join(parts[:n-2], "/")
+		reference := parts[n-1]
 		next.ServeHTTP(&onFailure{ResponseWriter: w, do: func() {
 			if oci.ValidRepository(repo) {
 				e.healReference(r.Context(), repo, reference)

@@ -70,13 +70,16 @@ func (g *gate) refuse(w http.ResponseWriter, r *http.Request, p *rules, err erro
 	writes := isPush(r) && r.URL.Path != tokenPath
 	passwordHelps := g.users != nil || p.closes() && !writes
 	mayHavePodSecret := r.Header.Get(probe.NodeLoginHeader) != ""
-	status, code := http.StatusUnauthorized, "UNAUTHORIZED"
+	status := http.StatusUnauthorized
+	code := "UNAUTHORIZED"
 	switch {
 	case errors.Is(err, htpasswd.ErrBusy):
-		status, code = http.StatusTooManyRequests, "TOOMANYREQUESTS"
+		status = http.StatusTooManyRequests
+		code = "TOOMANYREQUESTS"
 		w.Header().Set("Retry-After", "5")
 	case !passwordHelps, errors.Is(err, errAccountPushes), errors.Is(err, errAccountScope) && !mayHavePodSecret:
-		status, code = http.StatusForbidden, "DENIED"
+		status = http.StatusForbidden
+		code = "DENIED"
 	case g.givesTokens(p) && expectsToken(r):
 		if shouldAskForPort(r) {
 			askForPort(w, r)

@@ -37,7 +37,8 @@ func addressOf(r *http.Request) *url.URL {
 	sameHost := strings.EqualFold(used.Hostname(), address.Hostname())
 	keepsTLS := used.Scheme == "https" || used.Scheme == address.Scheme
 	if sameHost && keepsTLS {
-		address.Scheme, address.Host = used.Scheme, used.Host
+		address.Scheme = used.Scheme
+		address.Host = used.Host
 	}
 	return address
 }

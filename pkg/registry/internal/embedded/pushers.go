@@ -11,7 +11,8 @@ func (g *gate) checksBeforePush(r *http.Request) bool {
 	if r.Method != http.MethodHead {
 		return false
 	}
-	agent, accepted := r.UserAgent(), strings.Split(strings.Join(r.Header.Values("Accept"), ","), ",")
+	agent := r.UserAgent()
+	accepted := strings.Split(strings.Join(r.Header.Values("Accept"), ","), ",")
 	isFrom := func(product string) bool { return strings.HasPrefix(agent, product) }
 	switch {
 	case strings.TrimSpace(accepted[len(accepted)-1]) == "*/*":

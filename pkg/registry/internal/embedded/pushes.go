@@ -32,12 +32,14 @@ func (p *pushes) note(repo, name string, write bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.parts == nil {
-		p.parts, p.wrote = map[part]time.Time{}, map[string]time.Time{}
+		p.parts = map[part]time.Time{}
+		p.wrote = map[string]time.Time{}
 	}
 	p.prune()
 	limit := maxParts / 2 // those who may only pull must not displace the parts of a push
 	if write {
-		p.wrote[repo], limit = time.Now(), maxParts
+		p.wrote[repo] = time.Now()
+		limit = maxParts
 	}
 	if len(p.parts) < limit {
 		p.parts[part{repo, name}] = time.Now()

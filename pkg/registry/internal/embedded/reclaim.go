@@ -21,7 +21,8 @@ type ReclaimOptions struct {
 // hurried returns a collector that follows some options, and spares the unfinished pushes of clients.
 func (c *collector) hurried(o ReclaimOptions) *collector {
 	h := *c
-	h.grace, h.previousUntil = min(c.grace, o.Grace), o.PreviousUntil
+	h.grace = min(c.grace, o.Grace)
+	h.previousUntil = o.PreviousUntil
 	h.keep = func(repo string) (map[string]bool, error) {
 		keep := c.pushes.in(repo)
 		if c.keep == nil || o.IgnoreKeep {

@@ -95,10 +95,13 @@ func (g *gate) serveToken(w http.ResponseWriter, r *http.Request, p *rules) {
 		http.Error(w, "use GET", http.StatusMethodNotAllowed)
 		return
 	}
-	token, now := anonymousToken, g.env.Now()
+	token := anonymousToken
+	now := g.env.Now()
 	name, password, hasLogin := r.BasicAuth()
 	if r.PostForm.Get("grant_type") == "password" {
-		name, password, hasLogin = r.PostForm.Get("username"), r.PostForm.Get("password"), true
+		name = r.PostForm.Get("username")
+		password = r.PostForm.Get("password")
+		hasLogin = true
 	}
 	if hasLogin {
 		if _, hash, err := g.verify(r.Context(), p, name, password); err == nil {

@@ -124,19 +124,22 @@ func (t *Table) ownSites(s *Source, g *treev1.GroupHealth) *treev1.GroupHealth {
 // limitRevision returns the health of a site with a revision that exists. Otherwise the site would count as
 // having everything that is published later.
 func (t *Table) limitRevision(s *Source, h *treev1.SiteHealth) *treev1.SiteHealth {
-	newest, claimed := t.newest.GetRevision(), max(h.GetRevision(), h.GetDeferred().GetFollowed())
+	newest := t.newest.GetRevision()
+	claimed := max(h.GetRevision(), h.GetDeferred().GetFollowed())
 	if t.newest == nil || s.isMember() || claimed <= newest {
 		return h
 	}
 	s.noteRevision(h.GetSite(), claimed, newest)
 	h = proto.CloneOf(h)
-	h.Revision, h.Deferred = min(h.GetRevision(), newest), nil
+	h.Revision = min(h.GetRevision(), newest)
+	h.Deferred = nil
 	return h
 }
 
 // limitPosition does the same for the position of a group, if it is of the same epoch.
 func (t *Table) limitPosition(s *Source, g *treev1.GroupHealth) *treev1.GroupHealth {
-	newest, p := t.newest, g.GetPosition()
+	newest := t.newest
+	p := g.GetPosition()
 	if newest == nil || p.GetEpoch() != newest.GetEpoch() || p.GetRevision() <= newest.GetRevision() {
 		return g
 	}
@@ -170,6 +173,7 @@ func (s *Source) note(kind, problem string) {
 func (t *Table) Notes(s *Source) (problems []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	problems, s.notes = s.notes, nil
+	problems = s.notes
+	s.notes = nil
 	return problems
 }

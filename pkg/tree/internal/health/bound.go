@@ -109,7 +109,8 @@ func (t *Table) balance(seen uint64) {
 			}
 		}
 		if len(revisions) > 0 {
-			lists[site], lengths = revisions, append(lengths, len(revisions))
+			lists[site] = revisions
+			lengths = append(lengths, len(revisions))
 		}
 	}
 	var added []*entry // entries that the reader has not read yet
@@ -151,7 +152,8 @@ func (t *Table) balance(seen uint64) {
 // withhold withholds the refs of a site from a revision on. It returns those that readers must get again, and
 // reports whether anything changed.
 func (t *Table) withhold(site string, from uint64) (listed []*entry, changed bool) {
-	was, n := t.budget.withheld[site], 0
+	was := t.budget.withheld[site]
+	n := 0
 	for _, e := range t.pending[site] {
 		if e.gone {
 			continue
@@ -221,17 +223,20 @@ const maxShort = 160
 
 // fit returns a message as it can be stored in an entry for a source, or false if there is no space.
 func (t *Table) fit(s *Source, e *entry, kind entryKind, m proto.Message) (proto.Message, bool) {
-	maxEntries, bytes := maxSourceSites, maxSourceBytes
+	maxEntries := maxSourceSites
+	bytes := maxSourceBytes
 	switch kind {
 	case pendingEntry:
-		maxEntries, bytes = maxSourcePending, maxSourceBytes/4*3 // sites and groups matter more
+		maxEntries = maxSourcePending
+		bytes = maxSourceBytes / 4 * 3 // sites and groups matter more
 	case groupEntry:
 		maxEntries = maxSourceGroups
 	case siteEntry:
 	}
 	counted, size := 0, 0
 	if e != nil && e.via != nil && e.via.usage == s.usage {
-		counted, size = 1, e.size
+		counted = 1
+		size = e.size
 	}
 	if s.bytes > shortTextsFrom {
 		m = withShortTexts(m)
@@ -251,22 +256,34 @@ func withShortTexts(m proto.Message) proto.Message {
 	texts := []*string{}
 	switch m := m.(type) {
 	case *treev1.PendingRef:
-		condition, texts = m.GetTrouble(), append(texts, &m.Reason)
+		condition = m.GetTrouble()
+		texts = append(texts, &m.Reason)
 		m.ReasonSentence = nil
 	case *treev1.SiteHealth:
-		condition, texts = m.GetTrouble(), append(texts, &m.Reason, &m.WebhookRefusal)
-		m.ReasonSentence, m.OtherTroubles, m.AllTroubles = nil, nil, false
-		m.RegistryNames, m.Platforms, m.SharesRegistryWith, m.Down = nil, nil, nil, nil // only displayed
+		condition = m.GetTrouble()
+		texts = append(texts, &m.Reason, &m.WebhookRefusal)
+		m.ReasonSentence = nil
+		m.OtherTroubles = nil
+		m.AllTroubles = false
+		m.RegistryNames = nil
+		m.Platforms = nil
+		m.SharesRegistryWith = nil
+		m.Down = nil // only displayed
 		if len(m.Faults) > 0 {
 			m.Faults = m.Faults[:1]
 			texts = append(texts, &m.Faults[0])
 		}
 	case *treev1.GroupHealth:
 		texts = append(texts, &m.Reason)
-		m.Parents, m.FallbackParents, m.Troubles = nil, nil, nil // likewise
+		m.Parents = nil
+		m.FallbackParents = nil
+		m.Troubles = nil // likewise
 	}
 	if condition != nil {
-		condition.Message, condition.Error, condition.SummarySentence, condition.MendSentence = "", "", nil, nil
+		condition.Message = ""
+		condition.Error = ""
+		condition.SummarySentence = nil
+		condition.MendSentence = nil
 		texts = append(texts, &condition.Summary, &condition.Mend)
 	}
 	for _, text := range texts {

@@ -55,7 +55,8 @@ func sameShape(e *entry, g *treev1.GroupHealth) bool {
 // subscription for which that is known.
 func sameLeftovers(e *entry, h *treev1.SiteHealth) bool {
 	last, _ := e.msg.(*treev1.SiteHealth)
-	was, now := last.GetLeftovers(), h.GetLeftovers()
+	was := last.GetLeftovers()
+	now := h.GetLeftovers()
 	sameRepository := func(x, y *treev1.LeftoverTag) bool { return x.GetRepository() == y.GetRepository() }
 	return slices.EqualFunc(was.GetTags(), now.GetTags(), sameRepository) && slices.Equal(was.GetUnlisted(), now.GetUnlisted()) &&
 		was.GetFilterSum() == now.GetFilterSum() && proto.Equal(was.GetFollowed(), now.GetFollowed())
@@ -88,7 +89,9 @@ func (t *Table) MarkMissing(snap *catalog.Snapshot, group string, others []*cata
 		if e := t.groupAt(g.Path); e.seq == 0 || e.gone {
 			sites(g.Path, g.Sites)
 			h := OfGroup(g)
-			h.State, h.Reason, h.Lost = Unreachable, reason, true
+			h.State = Unreachable
+			h.Reason = reason
+			h.Lost = true
 			t.set(e, h, nil)
 		}
 	}
@@ -158,7 +161,9 @@ func (t *Table) Refuse(g *catalogv1.Group, reason string) bool {
 			return false // it is attached through another group
 		}
 	}
-	h.State, h.Reason, h.Lost = Unreachable, message.Shorten(reason), true
+	h.State = Unreachable
+	h.Reason = message.Shorten(reason)
+	h.Lost = true
 	if !t.set(e, h, nil) {
 		return false
 	}

@@ -47,7 +47,12 @@ func (t *Table) unlessCloned(h *treev1.SiteHealth) *treev1.SiteHealth {
 		return h
 	}
 	h = proto.CloneOf(h)
-	h.Cloned, h.Revision, h.Deferred, h.Reason, h.Trouble, h.StateSince = true, 0, nil, reason, nil, nil
+	h.Cloned = true
+	h.Revision = 0
+	h.Deferred = nil
+	h.Reason = reason
+	h.Trouble = nil
+	h.StateSince = nil
 	h.Diverged = false
 	if h.State != Unreachable && h.State != Unknown {
 		h.State = string(states.Degraded)

@@ -168,9 +168,11 @@ func (t *Table) withIndex(h *treev1.SiteHealth) *treev1.SiteHealth {
 	h = proto.CloneOf(h)
 	switch {
 	case whole:
-		h.PendingFrom, h.UnlistedBelow = 0, 0
+		h.PendingFrom = 0
+		h.UnlistedBelow = 0
 	case HasGaps(h):
-		h.PendingFrom, h.IndexSum = 1, 0
+		h.PendingFrom = 1
+		h.IndexSum = 0
 	}
 	return h
 }
@@ -201,7 +203,10 @@ func (x *siteIndex) find(rec *catalogv1.Record) *treev1.PendingRef {
 			continue
 		}
 		p := kindIn(r).ref()
-		p.Site, p.Repository, p.Tag, p.Revision = x.health.GetSite(), rec.GetRepository(), rec.GetTag(), revision
+		p.Site = x.health.GetSite()
+		p.Repository = rec.GetRepository()
+		p.Tag = rec.GetTag()
+		p.Revision = revision
 		p.DigestUnknown = r.GetShowsOther()
 		if r.GetShowsWanted() {
 			p.Digest = catalog.ShownBy(rec, x.health.GetGroup())

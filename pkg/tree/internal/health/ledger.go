@@ -88,7 +88,8 @@ func (l *Ledger) Update(
 
 // follow looks again at the refs whose records may have changed.
 func (l *Ledger) follow(snap *catalog.Snapshot) {
-	was, now := l.at, snap.Position()
+	was := l.at
+	now := snap.Position()
 	l.at = now
 	if was.GetEpoch() != now.GetEpoch() || was.GetScope() != now.GetScope() ||
 		now.GetRevision()-was.GetRevision() > uint64(l.byName.Len()) {
@@ -142,7 +143,8 @@ func (l *Ledger) index(r *ownRef, add bool) {
 		if revision == 0 {
 			continue
 		}
-		block, k := revision/blockSize, r.kind.Value()
+		block := revision / blockSize
+		k := r.kind.Value()
 		l.stale[block] = true
 		if l.revisions[block] == nil {
 			l.revisions[block] = map[kind][]uint64{}
@@ -160,7 +162,8 @@ func (l *Ledger) index(r *ownRef, add bool) {
 func (l *Ledger) ends() (refs []*ownRef) {
 	take := func(each func(func(*ownRef) bool), n int) {
 		each(func(r *ownRef) bool {
-			refs, n = append(refs, r), n-1
+			refs = append(refs, r)
+			n--
 			return n > 0
 		})
 	}

@@ -42,7 +42,8 @@ func (t *Table) Report(s *Source, h *treev1.SiteHealth, pending map[string]*tree
 func (t *Table) ReportLedger(s *Source, h *treev1.SiteHealth, l *Ledger) {
 	h = proto.CloneOf(h)
 	h.Reason = message.Shorten(strings.ToValidUTF8(h.Reason, "?"))
-	h.State, h.Registry = message.Sanitize(h.State), message.Sanitize(h.Registry)
+	h.State = message.Sanitize(h.State)
+	h.Registry = message.Sanitize(h.Registry)
 	h.WebhookRefusal = message.Shorten(h.WebhookRefusal)
 	dropLong(&h.ReasonSentence)
 	shortenCondition(h.Trouble)
@@ -77,11 +78,14 @@ func (t *Table) ReportLedger(s *Source, h *treev1.SiteHealth, l *Ledger) {
 // list returns copies of the refs that a site lists, and sets in h how many there are and where the list has
 // gaps.
 func (l *Ledger) list(h *treev1.SiteHealth, e *env.Env) map[string]*treev1.PendingRef {
-	refs, byState := l.ends(), map[string][]*ownRef{}
+	refs := l.ends()
+	byState := map[string][]*ownRef{}
 	for _, r := range refs {
 		byState[r.GetState()] = append(byState[r.GetState()], r)
 	}
-	h.PendingTotal, h.PendingFrom, h.UnlistedBelow = uint64(l.byName.Len()), 0, 0
+	h.PendingTotal = uint64(l.byName.Len())
+	h.PendingFrom = 0
+	h.UnlistedBelow = 0
 	h.PendingAccepted, h.PendingHeld = l.count(string(states.Accepted)), l.count(string(states.Held))
 	listed := map[string]*treev1.PendingRef{}
 	before := l.entries
@@ -130,8 +134,11 @@ func (l listing) entry() *treev1.PendingRef {
 		return sanitized(r.PendingRef)
 	}
 	p := r.kind.Value().ref()
-	p.Repository, p.Tag = r.GetRepository(), r.GetTag()
-	p.Revision, p.Digest, p.Since = r.GetRevision(), message.Sanitize(r.GetDigest()), r.GetSince()
+	p.Repository = r.GetRepository()
+	p.Tag = r.GetTag()
+	p.Revision = r.GetRevision()
+	p.Digest = message.Sanitize(r.GetDigest())
+	p.Since = r.GetSince()
 	return p
 }
 
@@ -156,7 +163,8 @@ func inTurns(refs []*ownRef) []*ownRef {
 		if turn == len(turns) {
 			turns = append(turns, nil)
 		}
-		turns[turn], taken[rollout] = append(turns[turn], r), turn+1
+		turns[turn] = append(turns[turn], r)
+		taken[rollout] = turn + 1
 	}
 	return slices.Concat(turns...)
 }
@@ -166,12 +174,15 @@ func sanitized(p *treev1.PendingRef) *treev1.PendingRef {
 	p = proto.CloneOf(p)
 	p.Reason = message.Shorten(strings.ToValidUTF8(p.Reason, "?"))
 	dropLong(&p.ReasonSentence)
-	p.State, p.Digest = message.Sanitize(p.State), message.Sanitize(p.Digest)
+	p.State = message.Sanitize(p.State)
+	p.Digest = message.Sanitize(p.Digest)
 	if t := p.Trouble; t != nil {
-		t.Cause, t.ExactCause, t.Code = message.Sanitize(t.Cause), message.Sanitize(t.ExactCause),
-			message.Sanitize(t.Code)
-		t.Summary, t.Mend, t.Message = strings.ToValidUTF8(t.Summary, "?"),
-			strings.ToValidUTF8(t.Mend, "?"), strings.ToValidUTF8(t.Message, "?")
+		t.Cause = message.Sanitize(t.Cause)
+		t.ExactCause = message.Sanitize(t.ExactCause)
+		t.Code = message.Sanitize(t.Code)
+		t.Summary = strings.ToValidUTF8(t.Summary, "?")
+		t.Mend = strings.ToValidUTF8(t.Mend, "?")
+		t.Message = strings.ToValidUTF8(t.Message, "?")
 		shortenCondition(t)
 	}
 	return p

@@ -160,7 +160,9 @@ func oldestFirst(refs []*treev1.PendingRef) []*treev1.PendingRef {
 // removeUnlisted removes what a source's subtree had and a full update does not list. Sites are removed
 // before their pending refs.
 func (t *Table) removeUnlisted(s *Source, u *treev1.HealthUpdate) {
-	groups, sites, pending := map[string]bool{}, map[string]bool{}, map[string]bool{}
+	groups := map[string]bool{}
+	sites := map[string]bool{}
+	pending := map[string]bool{}
 	for _, g := range u.GetGroups() {
 		groups[g.GetGroup()] = true
 	}
@@ -220,7 +222,8 @@ func (t *Table) outdateSilent(group string) {
 		h, _ := e.msg.(*treev1.SiteHealth)
 		if h.GetGroup() == group && (h.GetState() == Unreachable || h.GetState() == Unknown) && !neverReported(h) {
 			h = proto.CloneOf(h)
-			h.PendingFrom, h.IndexSum = 1, 0
+			h.PendingFrom = 1
+			h.IndexSum = 0
 			t.set(e, h, e.via)
 		}
 	}
@@ -260,7 +263,11 @@ func (e *entry) lastSite(state, reason string) *treev1.SiteHealth {
 	if h.LastContact == nil && !neverReported(h) && e.via != nil {
 		h.LastContact = timestamppb.New(e.via.contact)
 	}
-	h.State, h.Reason, h.Rate, h.Diverged, h.Down = state, reason, 0, false, nil
+	h.State = state
+	h.Reason = reason
+	h.Rate = 0
+	h.Diverged = false
+	h.Down = nil
 	return h
 }
 
@@ -270,7 +277,9 @@ func (e *entry) lastGroup(state, reason string) *treev1.GroupHealth {
 	if h.LastContact == nil && h.Root != "" && e.via != nil {
 		h.LastContact = timestamppb.New(e.via.contact)
 	}
-	h.State, h.Reason, h.Lost = state, reason, true
+	h.State = state
+	h.Reason = reason
+	h.Lost = true
 	return h
 }
 
@@ -434,7 +443,8 @@ func dropInvalidLists(h *treev1.SiteHealth) {
 		return !message.ValidText(r.GetAccount(), r.GetState(), r.GetProject())
 	}
 	if robots := h.GetPull().GetRobots(); len(robots) > maxNames || slices.ContainsFunc(robots, isInvalidRobot) {
-		h.Pull.Robots, h.Pull.RobotsChecksum = nil, 0
+		h.Pull.Robots = nil
+		h.Pull.RobotsChecksum = 0
 	}
 	if misses := h.GetPull().GetMisses(); len(misses) > maxNames || !message.ValidText(misses...) {
 		h.Pull.Misses = nil

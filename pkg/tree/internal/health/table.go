@@ -231,7 +231,9 @@ func (t *Table) remove(e *entry) {
 		t.countRemoved(e)
 	}
 	t.updateIndex(e, nil)
-	e.gone, e.msg, e.size = true, nil, 0
+	e.gone = true
+	e.msg = nil
+	e.size = 0
 	t.gone++
 	t.bump(e)
 	switch e.kind {
@@ -443,7 +445,10 @@ func (t *Table) leave(s *Source, reason string, diverged bool) {
 				if h.LastContact == nil { // otherwise it is from an earlier source
 					h.LastContact = at
 				}
-				h.State, h.Reason, h.Rate, h.Diverged = Unreachable, reason, 0, diverged
+				h.State = Unreachable
+				h.Reason = reason
+				h.Rate = 0
+				h.Diverged = diverged
 				t.set(e, h, s)
 			}
 		}
@@ -455,7 +460,9 @@ func (t *Table) leave(s *Source, reason string, diverged bool) {
 				if h.LastContact == nil {
 					h.LastContact = at
 				}
-				h.State, h.Reason, h.Lost = Unreachable, reason, true
+				h.State = Unreachable
+				h.Reason = reason
+				h.Lost = true
 				t.set(e, h, s)
 			}
 		}
@@ -520,7 +527,11 @@ func (t *Table) MarkUnreachable(group, site, reason string) bool {
 	if e.seq != 0 && !e.gone {
 		h = proto.CloneOf(e.msg.(*treev1.SiteHealth))
 	}
-	h.State, h.Reason, h.Rate, h.Diverged, h.Down = Unreachable, reason, 0, false, nil
+	h.State = Unreachable
+	h.Reason = reason
+	h.Rate = 0
+	h.Diverged = false
+	h.Down = nil
 	changed := t.set(e, h, nil)
 	if changed {
 		t.Changed.Notify()
@@ -543,7 +554,8 @@ func (t *Table) NoteDown(group, site string, why *treev1.Trouble) bool {
 	h.Down = &treev1.Trouble{Cause: why.Cause, ExactCause: why.ExactCause, Summary: why.Summary, Mend: why.Mend, Error: why.Error,
 		SummarySentence: why.SummarySentence, MendSentence: why.MendSentence}
 	shortenCondition(h.Down)
-	h.Disk, h.RegistryDisk = nil, nil // the free space of long ago would contradict it
+	h.Disk = nil
+	h.RegistryDisk = nil // the free space of long ago would contradict it
 	h.Reason = h.Down.Summary
 	if t.set(e, h, e.via) {
 		t.Changed.Notify()

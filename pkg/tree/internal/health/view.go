@@ -23,7 +23,8 @@ type Pending struct {
 
 // Get returns a ref if it is pending at a site, else nil. records must not be older than p.
 func (p Pending) Get(site string, ref catalog.Ref, records Catalog) *treev1.PendingRef {
-	listed, x := p.listed[site][ref.String()], p.indexes[site]
+	listed := p.listed[site][ref.String()]
+	x := p.indexes[site]
 	if listed != nil || x == nil {
 		return listed
 	}

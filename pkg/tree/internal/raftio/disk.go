@@ -97,7 +97,8 @@ func (d *Disk) note(err error) {
 
 // try writes once. A write that is stalled can't be given up, since it may still reach the log.
 func (d *Disk) try(op string, write func() error) (err error) {
-	began, noted := time.Now(), make(chan struct{})
+	began := time.Now()
+	noted := make(chan struct{})
 	stall := time.AfterFunc(d.stallTime(), func() {
 		d.note(ErrStalled)
 		close(noted)
@@ -113,7 +114,8 @@ func (d *Disk) try(op string, write func() error) (err error) {
 	}
 	if took := time.Since(began); took > minStall/2 && took < maxStall {
 		d.mu.Lock()
-		d.slowest, d.slowAt = max(d.slowest, took), time.Now()
+		d.slowest = max(d.slowest, took)
+		d.slowAt = time.Now()
 		d.mu.Unlock()
 	}
 	d.note(err)

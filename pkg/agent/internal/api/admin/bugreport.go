@@ -42,7 +42,8 @@ type BugReportHandlers struct {
 func (s *BugReportHandlers) BugReport(
 	req *adminv1.BugReportRequest, stream grpc.ServerStreamingServer[adminv1.BugReportResponse],
 ) error {
-	ctx, site := stream.Context(), req.GetSite()
+	ctx := stream.Context()
+	site := req.GetSite()
 	actor, err := s.actor(ctx)
 	if err != nil {
 		return err

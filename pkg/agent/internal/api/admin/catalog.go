@@ -120,10 +120,11 @@ func (s *CatalogHandlers) RestoreCatalog(
 	}
 	defer file.Close()
 	_ = os.Remove(file.Name()) // so that a crash leaves nothing behind
-	upload, records := &partReader{next: func() ([]byte, error) {
+	upload := &partReader{next: func() ([]byte, error) {
 		r, err := stream.Recv()
 		return r.GetData(), err
-	}}, 0
+	}}
+	records := 0
 	saved, err := catalog.Scan(io.TeeReader(upload, file), func(*catalogv1.Record) error {
 		records++
 		return nil

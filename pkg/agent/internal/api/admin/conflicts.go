@@ -34,7 +34,8 @@ func (s *RecordHandlers) Conflicts(
 ) (*adminv1.ConflictsResponse, error) {
 	return atHeadquarters(ctx, s.Base, "ask for conflicts", route.ReadCatalog, req, adminv1.AdminServiceClient.Conflicts,
 		func(context.Context, *adminv1.ConflictsRequest, string) (*adminv1.ConflictsResponse, error) {
-			resp, versions := &adminv1.ConflictsResponse{}, s.Overview.Versions()
+			resp := &adminv1.ConflictsResponse{}
+			versions := s.Overview.Versions()
 			resp.Undecided = uint32(len(s.Node.Catalog().Undecided()))
 			for c := range s.Node.Catalog().AllConflicts() {
 				resp.Conflicts = append(resp.Conflicts, conflictInfo(s.Desired, versions, c))
@@ -63,8 +64,10 @@ func conflictInfo(view *desired.View, versions *overview.Versions, c *catalogv1.
 		},
 	}
 	if info.Winner.GetPublishedBy() == "" && info.Now.GetDigest() == c.GetWinner() { // recorded by an early version
-		info.Winner.Site, info.Winner.PushedAt = info.Now.GetSite(), info.Now.GetPushedAt()
-		info.Winner.PublishedBy, info.Winner.PushedBy = info.Now.GetPublishedBy(), info.Now.GetPushedBy()
+		info.Winner.Site = info.Now.GetSite()
+		info.Winner.PushedAt = info.Now.GetPushedAt()
+		info.Winner.PublishedBy = info.Now.GetPublishedBy()
+		info.Winner.PushedBy = info.Now.GetPushedBy()
 	}
 	for _, side := range []*adminv1.ConflictSide{info.Loser, info.Winner, info.Now} {
 		side.Version = versions.Of(ref, side.GetDigest())
@@ -104,7 +107,8 @@ func (s *RecordHandlers) resolveConflict(
 	if err != nil {
 		return nil, err
 	}
-	desired, losers := s.Desired.Project(record), slices.Collect(snap.Conflicts(ref))
+	desired := s.Desired.Project(record)
+	losers := slices.Collect(snap.Conflicts(ref))
 	if len(losers) == 0 {
 		return nil, status.Errorf(codes.NotFound, "no conflict over %s is listed; 'fanoutctl conflicts' lists all", ref)
 	}

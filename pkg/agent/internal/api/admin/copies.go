@@ -76,9 +76,11 @@ func (c *copyCount) addRegistry(members []*adminv1.SiteRef) {
 // addBelow counts the sites below headquarters, after all its own registries. A group counts once, since its members
 // may share a storage.
 func (c *copyCount) addBelow(sites []*adminv1.SiteRef, digest string) {
-	candidates, counted := map[string]bool{}, map[string]bool{}
+	candidates := map[string]bool{}
+	counted := map[string]bool{}
 	for _, site := range sites {
-		state, group := states.Of(site), site.GetGroup()
+		state := states.Of(site)
+		group := site.GetGroup()
 		isStaged := state == states.Held && site.GetHeld() == digest
 		keepsLess := site.KeepsWhole != nil && !site.GetKeepsWhole()
 		if keepsLess || state.Left() && !isStaged {

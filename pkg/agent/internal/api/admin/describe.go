@@ -139,13 +139,15 @@ func (s *StatusHandlers) describe(ctx context.Context, name, actor, noLeaderReas
 	}
 	d := &adminv1.DescribeResponse{Kind: x.kind, Name: x.name, AsOf: timestamppb.New(s.Env.Now()),
 		Headquarters: s.Config.Headquarters()}
-	group, site := x.name, ""
+	group := x.name
+	site := ""
 	switch x.kind {
 	case kindGroup:
 		s.describeGroup(d, view)
 	case kindSite:
 		s.describeSite(d, view)
-		group, site = overview.FindSite(view, x.name).GetGroup(), x.name
+		group = overview.FindSite(view, x.name).GetGroup()
+		site = x.name
 	default:
 		s.describeRef(ctx, d)
 		s.describeContent(ctx, d)
@@ -239,7 +241,10 @@ func (s *StatusHandlers) describeGroup(d *adminv1.DescribeResponse, view tree.He
 	}
 	for _, h := range view.Groups {
 		if h.GetGroup() == d.GetName() {
-			d.Demand, d.Keep, d.Parents, d.FallbackParents = h.GetDemand(), h.GetKeep(), h.GetParents(), h.GetFallbackParents()
+			d.Demand = h.GetDemand()
+			d.Keep = h.GetKeep()
+			d.Parents = h.GetParents()
+			d.FallbackParents = h.GetFallbackParents()
 			d.KeepRule = h.GetKeepRule()
 			noteParents(d, h)
 			describeValues(d, h, s.Node.Catalog().GroupConfigs())

@@ -35,7 +35,8 @@ func (s *EventHandlers) Episodes(ctx context.Context, req *adminv1.EpisodesReque
 
 func (s *EventHandlers) episodes(ctx context.Context, req *adminv1.EpisodesRequest) (*adminv1.EpisodesResponse, error) {
 	allow := func(group string) error { return guard.Allow(ctx, access.Action{Verb: access.View, Group: group}) }
-	group, site := s.Config.Group, ""
+	group := s.Config.Group
+	site := ""
 	if req.GetOf() != "" {
 		var unclear error
 		group, site, unclear = s.Overview.FindPlace(req.GetOf())
@@ -53,7 +54,8 @@ func (s *EventHandlers) episodes(ctx context.Context, req *adminv1.EpisodesReque
 	r := s.Recorder.Since(since)
 	r.Group = group
 	if group == "" {
-		r.Episodes, r.GroupRecordedSince = nil, nil
+		r.Episodes = nil
+		r.GroupRecordedSince = nil
 		return r, nil
 	}
 	r.Episodes = slices.DeleteFunc(r.GetEpisodes(), func(e *catalogv1.Episode) bool {

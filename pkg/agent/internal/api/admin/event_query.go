@@ -67,7 +67,8 @@ func (q *eventQuery) take(ev *adminv1.EventsResponse, send sendEvent) error {
 // isNew records an event, and reports whether it is new.
 func (q *eventQuery) isNew(ev *adminv1.EventsResponse) bool {
 	if ev.GetReason() == view.NotAsked { // its time is that of a question, and earlier events of its site may still come
-		key, at := ev.GetSite()+" "+ev.GetMessage(), ev.GetTime().AsTime()
+		key := ev.GetSite() + " " + ev.GetMessage()
+		at := ev.GetTime().AsTime()
 		before, again := q.reported[key]
 		q.reported[key] = at
 		return !again || at.Sub(before) > repeatAfter
@@ -82,7 +83,8 @@ func (q *eventQuery) isNew(ev *adminv1.EventsResponse) bool {
 // sources returns the sources of the subject: this agent, the members of its group, and the groups through which the
 // groups below are reached.
 func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
-	s, x := q.base, q.subject
+	s := q.base
+	x := q.subject
 	groups := map[string]string{} // by site
 	for _, h := range health.Sites {
 		groups[h.GetSite()] = h.GetGroup()
@@ -94,7 +96,8 @@ func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
 	}
 	through := map[string]bool{}
 	for _, h := range health.Sites {
-		group, site := h.GetGroup(), h.GetSite()
+		group := h.GetGroup()
+		site := h.GetSite()
 		switch {
 		case x.kind == kindSite && site != x.name, x.kind == kindGroup && group != x.name, !q.region.Has(group):
 		case site == s.Config.Site:

@@ -57,7 +57,8 @@ func (s *EventHandlers) Events(
 	return route.StreamAtLeader(s.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.Events, func() error {
 		x, err := findSubject(ctx, s.Overview, s.Node.Health(), req.GetOf())
 		if ref, isRef := followedRef(req); status.Code(err) == codes.NotFound && isRef {
-			x, err = subject{kindRef, ref.String()}, nil
+			x = subject{kindRef, ref.String()}
+			err = nil
 			if err := x.allow(ctx, s.Node.Health()); err != nil {
 				return err
 			}

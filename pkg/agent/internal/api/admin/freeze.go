@@ -125,7 +125,8 @@ func (s *GroupHandlers) awaitRemembered(ctx context.Context, group string, want 
 func (s *GroupHandlers) shorterFreezes(f *catalogv1.Freeze) (out []*adminv1.SetFreezeResponse_Shorter) {
 	whole := f.GetUntil().AsTime().Sub(f.GetSince().AsTime())
 	byLimit := map[time.Duration]*adminv1.SetFreezeResponse_Shorter{}
-	snap, groups := s.Node.Catalog(), []string{f.GetGroup()}
+	snap := s.Node.Catalog()
+	groups := []string{f.GetGroup()}
 	for _, g := range s.Node.Subtree(f.GetGroup()) {
 		groups = append(groups, g.GetPath())
 	}

@@ -188,7 +188,8 @@ func (l leaver) pullSecrets() (warnings []string) {
 		secrets := account.GetSecrets()
 		var steps []string
 		if len(secrets) == 2 && l.hasName(secrets[1].GetCreatedBy()) {
-			steps, secrets = append(steps, rotate+" --abort"), secrets[:1]
+			steps = append(steps, rotate+" --abort")
+			secrets = secrets[:1]
 		}
 		if len(secrets) > 0 && l.hasName(secrets[0].GetCreatedBy()) {
 			if len(secrets) == 1 {

@@ -68,7 +68,8 @@ func (s *LinkHandlers) gatherLinks(
 		func(ctx context.Context, c adminv1.AdminServiceClient, group string) (*adminv1.LinksResponse, error) {
 			return c.Links(ctx, &adminv1.LinksRequest{Group: top, Here: group == s.Config.Group, Day: req.GetDay()})
 		})
-	view, fetching := s.Node.Health(), map[string]bool{}
+	view := s.Node.Health()
+	fetching := map[string]bool{}
 	r := s.Traffic.Merge(top, view.Groups, append([]*adminv1.LinksResponse{s.Traffic.Part(req)}, answers...), absent)
 	for _, h := range view.Sites {
 		if h.GetBytesLeft() > 0 && view.Group(h.GetGroup()).GetCarrier() == h.GetSite() {

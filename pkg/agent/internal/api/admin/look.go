@@ -152,7 +152,8 @@ func (s *PublishHandlers) addContent(ctx context.Context, ref catalog.Ref, p *ad
 	if err != nil {
 		return s.Explainer.Summarize(err)
 	}
-	p.Target, p.Referrers = target, found
+	p.Target = target
+	p.Referrers = found
 	return ""
 }
 

@@ -188,7 +188,9 @@ func (s *GroupHandlers) members() []*adminv1.MemberInfo {
 			info.Role = issuer.StandbyRole
 		}
 		if m := known[server.Site]; m != nil {
-			info.FabricAddress, info.RegistryType, info.Level = m.GetFabricAddress(), m.GetRegistryType(), m.GetLevel()
+			info.FabricAddress = m.GetFabricAddress()
+			info.RegistryType = m.GetRegistryType()
+			info.Level = m.GetLevel()
 		}
 		if state := reported[server.Site]; state != "" {
 			info.State = state

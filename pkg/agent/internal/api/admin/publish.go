@@ -316,7 +316,8 @@ func (s *PublishHandlers) publishElsewhere(
 	if peers.Forwarded(ctx) {
 		return notFound
 	}
-	want, older := wantedDigest(req), ""
+	want := wantedDigest(req)
+	older := ""
 	isExplained := errors.As(here, new(*causes.IncompleteError)) || errors.Is(here, registry.ErrProxyCache)
 	other, hasOtherPush := errors.AsType[*otherPushError](here)
 	if hasOtherPush {

@@ -32,7 +32,8 @@ func (e *silentMemberError) Error() string { return e.site + " does not answer, 
 
 // awaitingMembers repeats an attempt while it returns a silentMemberError. The last one ends before the caller's deadline.
 func (s *PublishHandlers) awaitingMembers(ctx context.Context, ref catalog.Ref, attempt func(mayWait bool) error) error {
-	began, limit := time.Now(), restartTime
+	began := time.Now()
+	limit := restartTime
 	if deadline, ok := ctx.Deadline(); ok {
 		limit = min(limit, time.Until(deadline)-3*restartPoll)
 	}
@@ -58,9 +59,11 @@ func (s *PublishHandlers) awaitingMembers(ctx context.Context, ref catalog.Ref, 
 
 // unaskedPush is the error for a push that none of the reachable registries has. hasTag means that the tag has another image.
 func unaskedPush(ref catalog.Ref, silent string, hasTag bool) error {
-	code, what := codes.NotFound, ref.String()
+	code := codes.NotFound
+	what := ref.String()
 	if hasTag {
-		code, what = codes.FailedPrecondition, "this push of "+what
+		code = codes.FailedPrecondition
+		what = "this push of " + what
 	}
 	return status.Errorf(code, "no registry of headquarters that answers has %s, and %s can't be asked; push it again, or "+
 		"try again when %s is back", what, silent, silent)

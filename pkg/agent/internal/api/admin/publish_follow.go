@@ -56,7 +56,8 @@ func (s *PublishHandlers) followWithReferrers(
 	if err != nil {
 		return err
 	}
-	ref, image := catalog.RefOf(rec), rec.GetTarget().GetDigest()
+	ref := catalog.RefOf(rec)
+	image := rec.GetTarget().GetDigest()
 	search := s.newReferrerSearch(ref, image, actor, req.GetGoal().GetSkipOffline())
 
 	err = search.run(ctx, restartDeadline(ctx))
@@ -239,7 +240,10 @@ func (s *PublishHandlers) publishProgress(
 }
 
 func setCounts(p *adminv1.PublishResponse, c states.Count) {
-	p.Sites, p.Delivered, p.Failed, p.Left = uint32(c.Sites), uint32(c.Delivered), uint32(c.Failed), uint32(c.Left)
+	p.Sites = uint32(c.Sites)
+	p.Delivered = uint32(c.Delivered)
+	p.Failed = uint32(c.Failed)
+	p.Left = uint32(c.Left)
 }
 
 func joinNotes(notes ...string) string {

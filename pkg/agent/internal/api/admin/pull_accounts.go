@@ -64,7 +64,8 @@ func (s *AccessHandlers) pullAccounts() *adminv1.PullAccountsResponse {
 		case registry.TypeHarbor:
 			isFault := func(r *treev1.RobotDifference) bool { return problem.RobotState(r.GetState()).IsFault() }
 			differs := h.GetPull().GetStaleRobots() || slices.ContainsFunc(h.GetPull().GetRobots(), isFault)
-			wanted, compared := pullrobot.SiteOf(table, h.GetGroup()), h.GetPull().GetRobotsChecksum()
+			wanted := pullrobot.SiteOf(table, h.GetGroup())
+			compared := h.GetPull().GetRobotsChecksum()
 			hasOtherSecrets := compared != 0 && compared != wanted.FullChecksum()
 			behind = differs || hasOtherSecrets || h.GetPull().GetChecksum() != wanted.Checksum()
 		}

@@ -54,7 +54,9 @@ func (s *RecordHandlers) purge(
 			return nil, s.Explainer.CallerError(ctx, ref, err)
 		}
 		resp := s.Overview.Purge(rec)
-		resp.Deletion.Already, resp.Shared, resp.SharedWith = already, parts.Manifests, parts.With
+		resp.Deletion.Already = already
+		resp.Shared = parts.Manifests
+		resp.SharedWith = parts.With
 		resp.Elsewhere = append(resp.Elsewhere, parts.Elsewhere...)
 		return resp, nil
 	})

@@ -101,7 +101,8 @@ func (s *RolloutHandlers) checkNoLostRelease(r *catalogv1.Rollout) error {
 	snap := s.Node.Catalog()
 	history := recovery.HistoryOf(snap)
 	for _, it := range r.GetItems() {
-		ref, digest := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}, it.GetTarget().GetDigest()
+		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
+		digest := it.GetTarget().GetDigest()
 		rec, _ := snap.Get(ref)
 		base := catalog.TagDigest(rec)
 		wasTakenBack := r.GetSettled() && base != "" && base != digest && history.IsRestored(rec, base)

@@ -32,11 +32,13 @@ func (s *SiteHandlers) RegistryAuthority(
 
 // nodeLogins says which of some projects need a login at this site, and what an account may pull here.
 func (s *SiteHandlers) nodeLogins(ctx context.Context, req *adminv1.RegistryAuthorityRequest) *adminv1.NodeLogins {
-	snap, logins := s.Node.Catalog(), &adminv1.NodeLogins{}
+	snap := s.Node.Catalog()
+	logins := &adminv1.NodeLogins{}
 	if account := pull.TableOf(snap.Access()).Account(req.GetPullAccount()); pull.ValidAt(account, s.Config.Group) {
 		logins.AccountRepositories = account.GetRepositories()
 	}
-	rules, auth := pull.For(snap, s.Config.Group), s.Config.Registry.Auth
+	rules := pull.For(snap, s.Config.Group)
+	auth := s.Config.Registry.Auth
 	closesAll := auth.Enabled() && !auth.AnonymousPull
 	for _, project := range req.GetProjects() {
 		if closesAll || rules.ClosesProject(project) || s.Checks.Guard.MayBePrivate(ctx, project) {

@@ -62,7 +62,9 @@ func (s *SettingsHandlers) applySettings(
 			return nil, changeStatus(err)
 		}
 	}
-	resp.Warnings, resp.RemovedProtections, resp.Effects = c.warnings, c.removed, c.effects
+	resp.Warnings = c.warnings
+	resp.RemovedProtections = c.removed
+	resp.Effects = c.effects
 	return resp, nil
 }
 

@@ -229,7 +229,8 @@ func (s *SettingsHandlers) draftAccess(ctx context.Context, c *settingsChange, r
 	if req == nil {
 		return nil
 	}
-	now, next := c.draft.Result().Access(), req.GetAccess()
+	now := c.draft.Result().Access()
+	next := req.GetAccess()
 	if found := faults.Patterns(next, s.Config.Group); len(found) > 0 {
 		return status.Error(codes.InvalidArgument, faults.Join(found))
 	}
@@ -273,9 +274,11 @@ func (s *SettingsHandlers) checkRoles(ctx context.Context, now, next *catalogv1.
 // checkAnAdminStays refuses a table that would lock out whichever admin applies it. The members of teams are not known
 // here, so it assumes that everybody is in all teams.
 func (s *SettingsHandlers) checkAnAdminStays(now, next *catalogv1.Access) error {
-	names, teams := []string{access.Everybody}, []string{}
+	names := []string{access.Everybody}
+	teams := []string{}
 	for _, b := range slices.Concat(now.GetBindings(), next.GetBindings()) {
-		names, teams = append(names, b.GetUsers()...), append(teams, b.GetTeams()...)
+		names = append(names, b.GetUsers()...)
+		teams = append(teams, b.GetTeams()...)
 	}
 	administer := access.Action{Verb: access.Administer, Group: s.Config.Group}
 	hasAdmin := false

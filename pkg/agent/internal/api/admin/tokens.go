@@ -76,7 +76,9 @@ func (s *AccessHandlers) createToken(
 		return nil, status.Errorf(codes.FailedPrecondition, "no agent of %s is known, which the new site would ask; let one join first",
 			grouppath.Parent(req.GetGroup()))
 	}
-	t.Key, t.CreatedBy, t.EndsAt = req.GetKey(), actor, timestamppb.New(s.Env.Now().Add(valid))
+	t.Key = req.GetKey()
+	t.CreatedBy = actor
+	t.EndsAt = timestamppb.New(s.Env.Now().Add(valid))
 	table := s.Node.Catalog().Access()
 	issuer.Stamp(ctx, table, t, s.Env.Now())
 	if why := issuer.Void(table, t); why != "" { // the member that forwarded the call did not know yet
@@ -129,7 +131,8 @@ func (s *AccessHandlers) Tokens(ctx context.Context, req *adminv1.TokensRequest)
 	}
 	return atHeadquarters(ctx, s.Base, "list tokens", route.ReadCatalog, req, adminv1.AdminServiceClient.Tokens,
 		func(ctx context.Context, _ *adminv1.TokensRequest, _ string) (*adminv1.TokensResponse, error) {
-			now, snap := s.Env.Now(), s.Node.Catalog()
+			now := s.Env.Now()
+			snap := s.Node.Catalog()
 			resp := &adminv1.TokensResponse{Group: s.Config.Group}
 			resp.Tokens = slices.DeleteFunc(snap.Tokens(), func(t *catalogv1.JoinToken) bool {
 				return !t.GetEndsAt().AsTime().After(now) || issuer.Void(snap.Access(), t) != "" ||

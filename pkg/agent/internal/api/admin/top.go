@@ -98,7 +98,8 @@ func limitTop(t *adminv1.TopResponse, limit int) {
 			cmp.Compare(x.GetDigest(), y.GetDigest()))
 	})
 	if extra := len(t.Transfers) - limit; extra > 0 {
-		t.Transfers, t.LeftOut = t.Transfers[:limit], t.LeftOut+uint64(extra)
+		t.Transfers = t.Transfers[:limit]
+		t.LeftOut += uint64(extra)
 	}
 }
 
@@ -130,7 +131,8 @@ func (s *StatusHandlers) gatherTop(ctx context.Context, actor string, scope topS
 	})
 	out.Absent = absent
 	for _, t := range answers {
-		out.Transfers, out.Absent = append(out.Transfers, t.GetTransfers()...), append(out.Absent, t.GetAbsent()...)
+		out.Transfers = append(out.Transfers, t.GetTransfers()...)
+		out.Absent = append(out.Absent, t.GetAbsent()...)
 		out.LeftOut += t.GetLeftOut()
 	}
 	limitTop(out, topTotal)

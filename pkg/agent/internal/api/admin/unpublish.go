@@ -169,7 +169,8 @@ func (s *RecordHandlers) undoSignatures(ctx context.Context, image *catalogv1.Re
 		if !together && !catalog.Expired(rec) {
 			continue
 		}
-		ref, rec := catalog.RefOf(rec), s.Desired.Project(rec)
+		ref := catalog.RefOf(rec)
+		rec := s.Desired.Project(rec)
 		err := s.findContent(ctx, ref, rec.GetTarget().GetDigest())
 		if err == nil {
 			_, err = s.Publisher.Undo(ctx, rec, actor)

@@ -78,7 +78,8 @@ func (s *StatusHandlers) WhyWithoutLeader(
 		}
 		starting := causes.New(cause.NoLeader,
 			sentence.New("log-unconfirmed", "the agent has just started, and a root must confirm its log first"), fix)
-		resp.Hops[0].State, resp.Hops[0].Trouble = string(states.Unknown), starting
+		resp.Hops[0].State = string(states.Unknown)
+		resp.Hops[0].Trouble = starting
 		s.Diagnosis.Judge(resp, record, desired)
 		diagnose.Answer(resp, sentence.New("answer-unknown-wanted", "it is not known whether %s should be at %s: %s",
 			ref, site, causes.Summary(starting)), starting)
@@ -189,10 +190,13 @@ func (s *StatusHandlers) hops(
 			return hops, nil
 		}
 		if p := s.Overview.Fabric(view).DelivererProblem(hop.GetTrouble(), ref); p != nil { // only the root has that report
-			hop.Reason, hop.Trouble, hop.NextAttempt = p.GetReason(), p.GetTrouble(), p.GetNextAttempt()
+			hop.Reason = p.GetReason()
+			hop.Trouble = p.GetTrouble()
+			hop.NextAttempt = p.GetNextAttempt()
 		}
 		g := groups[0]
-		hop.DetachedSince, hop.Parent = g.GetDetachedSince(), g.GetParent()
+		hop.DetachedSince = g.GetDetachedSince()
+		hop.Parent = g.GetParent()
 		if g.GetDetachedSince() != nil {
 			hop.Link = g.GetReason()
 		}
@@ -237,7 +241,8 @@ func (s *StatusHandlers) fillUnknown(
 			site = sh.GetSite()
 		}
 		if known := s.Diagnosis.ReportedHop(view, groups[at], site, ref, record); states.Of(known) != states.Unknown {
-			known.Live, known.Away = false, cmp.Or(known.GetAway(), h.GetAway())
+			known.Live = false
+			known.Away = cmp.Or(known.GetAway(), h.GetAway())
 			hops[i] = known
 		}
 	}

@@ -73,7 +73,8 @@ func (s *session) current(ctx context.Context, p *login.Provider, now time.Time)
 		tokens, person, err := p.Refresh(ctx, s.refresh)
 		switch {
 		case err == nil:
-			s.person, s.refresh = person, tokens.Refresh
+			s.person = person
+			s.refresh = tokens.Refresh
 			return s.person
 		case !errors.Is(err, login.ErrUnavailable):
 			s.person = nil
@@ -193,7 +194,8 @@ func (rs *Readers) Reader(r *http.Request) *web.Reader {
 		TeamsOmitted: p.TeamsOmitted}
 	groups, all := access.Views(rs.guard.Tables.Access(), person)
 	if rs.guard.Ready != nil && rs.guard.Ready() != nil {
-		groups, all = nil, false // the roles are not known yet
+		groups = nil
+		all = false // the roles are not known yet
 	}
 	if !all {
 		who.Sees = "groups " + strings.Join(groups, " ")

@@ -43,9 +43,11 @@ func (r *Reporter) Run(ctx context.Context) {
 			pause = 0
 		case time.Since(last) < pause:
 		case r.reportToAny(ctx, t, members):
-			last, pause = time.Now(), reportAgain
+			last = time.Now()
+			pause = reportAgain
 		default:
-			last, pause = time.Now(), min(max(2*pause, reportPoll), reportAgain)
+			last = time.Now()
+			pause = min(max(2*pause, reportPoll), reportAgain)
 		}
 	}
 }

@@ -77,7 +77,9 @@ func (x *Explainer) Explain(ref catalog.Ref, err error) *treev1.Trouble {
 	}
 	t := New(c.Name, sentence.Join(c.summaryTemplate().fill(v), stays), x.fixOf(c, err).fill(v))
 	if e != nil {
-		t.Status, t.Code, t.Message = uint32(e.Status), e.Code, e.Message
+		t.Status = uint32(e.Status)
+		t.Code = e.Code
+		t.Message = e.Message
 	}
 	return t
 }

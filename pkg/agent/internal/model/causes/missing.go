@@ -30,7 +30,8 @@ func NewMissing() *Missing { return &Missing{Found: wait.NewNotifier()} }
 func (m *Missing) Replace(repos map[string]bool) (before map[string]bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	before, m.repos = m.repos, repos
+	before = m.repos
+	m.repos = repos
 	return before
 }
 

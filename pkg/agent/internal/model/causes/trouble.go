@@ -17,7 +17,8 @@ func New(cause string, summary, fix *sentence.Sentence) *treev1.Trouble {
 	t.Summary, t.SummarySentence = sentence.Fields(summary)
 	t.Mend, t.MendSentence = sentence.Fields(fix)
 	if wider := widerCauses[cause]; wider != "" {
-		t.Cause, t.ExactCause = wider, cause
+		t.Cause = wider
+		t.ExactCause = cause
 	}
 	return t
 }

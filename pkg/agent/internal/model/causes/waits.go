@@ -260,7 +260,8 @@ func Clock(site string, d *clock.Doubt) *treev1.Trouble {
 	if d.RefutedBy != "" {
 		offset = d.Difference
 	}
-	by, sign := offset.Abs().Round(time.Minute), "+"
+	by := offset.Abs().Round(time.Minute)
+	sign := "+"
 	if by > 72*time.Hour {
 		by = by.Round(24 * time.Hour)
 	}

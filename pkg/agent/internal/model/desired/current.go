@@ -28,7 +28,8 @@ func (v *View) Current(snap *catalog.Snapshot, repo string) Current {
 
 func (v *View) findCurrent(snap *catalog.Snapshot, repo string) Current {
 	var newest *catalogv1.Record
-	group, images := v.config.Group, map[string]*catalogv1.Record{}
+	group := v.config.Group
+	images := map[string]*catalogv1.Record{}
 	for record := range snap.Releases(repo) {
 		digest := catalog.ShownBy(record, group)
 		if digest == "" || catalog.Expired(record) || !v.KeepsIn(snap, catalog.RefOf(record)) {

@@ -34,8 +34,10 @@ type Effect struct {
 // too much. blobs returns the blobs of an image.
 func Effects(snap *catalog.Snapshot, next *catalogv1.GroupConfigs, blobs func(*catalogv1.Record) []*catalogv1.Descriptor) (
 	effects []*Effect, skipped []string) {
-	before, after := slices.Collect(snap.Groups()), groupsUnder(snap, next)
-	shared, compared := map[string]*Effect{}, 0
+	before := slices.Collect(snap.Groups())
+	after := groupsUnder(snap, next)
+	shared := map[string]*Effect{}
+	compared := 0
 	c := comparison{snap: snap, blobs: blobs}
 	for _, was := range before {
 		will := after[was.GetPath()]
@@ -48,7 +50,8 @@ func Effects(snap *catalog.Snapshot, next *catalogv1.GroupConfigs, blobs func(*c
 		case compared > maxCompared:
 			skipped = append(skipped, was.GetPath())
 		default:
-			e, compared = c.effect(was, will), compared+snap.Len()
+			e = c.effect(was, will)
+			compared += snap.Len()
 			shared[key] = e
 			if e.Fetched+e.Removed+e.Left > 0 {
 				effects = append(effects, e)
@@ -60,7 +63,8 @@ func Effects(snap *catalog.Snapshot, next *catalogv1.GroupConfigs, blobs func(*c
 
 // groupsUnder returns the groups below headquarters as they would report themselves under some documents.
 func groupsUnder(snap *catalog.Snapshot, next *catalogv1.GroupConfigs) map[string]*catalogv1.Group {
-	groups, below := map[string]*catalogv1.Group{}, map[string][]*catalogv1.Scope{}
+	groups := map[string]*catalogv1.Group{}
+	below := map[string][]*catalogv1.Scope{}
 	for _, g := range slices.Backward(slices.Collect(snap.Groups())) { // each before the one above it
 		g = proto.CloneOf(g)
 		if g.Own != nil {
@@ -68,13 +72,15 @@ func groupsUnder(snap *catalog.Snapshot, next *catalogv1.GroupConfigs) map[strin
 			g.Demand = &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: s.Repositories, Exclude: s.Exclude}}}
 			// A group without a rule does not report whether it keeps live images. Assume that it does.
 			live := g.KeepRule == nil || g.KeepRule.Live
-			g.Keep, g.KeepRule = s.Keep, nil
+			g.Keep = s.Keep
+			g.KeepRule = nil
 			if s.Keep > 0 || s.Tags != nil {
 				g.KeepRule = &catalogv1.KeepRule{Tags: s.Tags, Live: live}
 			}
 		}
 		g.Demand = catalog.Union(snap.Cut(g.Path, catalog.Union(append(below[g.Path], g.Demand)...)))
-		groups[g.Path], below[grouppath.Parent(g.Path)] = g, append(below[grouppath.Parent(g.Path)], g.Demand)
+		groups[g.Path] = g
+		below[grouppath.Parent(g.Path)] = append(below[grouppath.Parent(g.Path)], g.Demand)
 	}
 	return groups
 }
@@ -99,7 +105,10 @@ func (c *comparison) effect(was, will *catalogv1.Group) *Effect {
 	e := &Effect{Groups: []string{group}, Loss: change.loss(c.snap)}
 	var present, wanted []*catalogv1.Record
 	for repo := range c.snap.Repositories("**") {
-		followed, follow, others, fetched := follows(was, repo), follows(will, repo), len(present), e.Fetched
+		followed := follows(was, repo)
+		follow := follows(will, repo)
+		others := len(present)
+		fetched := e.Fetched
 		for record := range c.snap.Repository(repo) {
 			ref := catalog.RefOf(record)
 			switch has, keeps := followed && change.before.Has(ref), change.after.Has(ref); {

@@ -44,7 +44,8 @@ func pastFreezes(freezes []*catalogv1.Freeze, ref catalog.Ref, group, observed s
 		case next == "":
 			return "", true
 		}
-		before, back = next, true
+		before = next
+		back = true
 	}
 }
 
@@ -74,7 +75,8 @@ func (v *View) keptAtFreeze(snap *catalog.Snapshot, f *catalogv1.Freeze, ref cat
 	}
 	tags := v.keptFrozen.get(snap, f.GetGroup()+" "+ref.Repository, func(*catalog.Snapshot, string) map[string]bool {
 		past := snap.RepositoryAtFreeze(f, ref.Repository)
-		kept, tags := v.keptSet(past), map[string]bool{}
+		kept := v.keptSet(past)
+		tags := map[string]bool{}
 		for other := range past.Refs(ref.Repository) {
 			tags[other.Tag] = kept.Has(other)
 		}

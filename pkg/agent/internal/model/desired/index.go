@@ -23,7 +23,8 @@ func (c *byRepository[T]) get(snap *catalog.Snapshot, repo string, find func(*ca
 	const maxEntries = 64
 	if _, ok := c.values[repo]; !ok || c.snap != snap {
 		if c.snap != snap || len(c.values) >= maxEntries {
-			c.snap, c.values = snap, map[string]T{}
+			c.snap = snap
+			c.values = map[string]T{}
 		}
 		c.values[repo] = find(snap, repo)
 	}

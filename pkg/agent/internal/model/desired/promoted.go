@@ -101,7 +101,9 @@ func (x *Promotions) update(snap *catalog.Snapshot) {
 		return
 	}
 	read := make(map[string][]Promotion, len(list))
-	x.archived, x.of, x.sources = list, map[string][]Promotion{}, map[image][]catalog.Ref{}
+	x.archived = list
+	x.of = map[string][]Promotion{}
+	x.sources = map[image][]catalog.Ref{}
 	for _, a := range list {
 		found, ok := x.read[a.GetId()]
 		if !ok {

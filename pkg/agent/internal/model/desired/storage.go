@@ -54,10 +54,12 @@ func (v *View) SharingMembers() (sites []string) {
 
 // Storage returns a name for the storage of a site's registry. Sites that share a storage have the same.
 func (v *View) Storage(site string) string {
-	name, own := v.Catalog().Member(site).GetShared(), v.currentSharing().Name
+	name := v.Catalog().Member(site).GetShared()
+	own := v.currentSharing().Name
 	switch {
 	case site == v.config.Site || v.SharesWith(site):
-		site, name = v.config.Site, own
+		site = v.config.Site
+		name = own
 	case name == own: // a probe has refuted that name, and the member has not announced another one yet
 		name = ""
 	}

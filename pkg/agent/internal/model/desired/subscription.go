@@ -58,7 +58,8 @@ func (v *View) HoldsSubscription(snap *catalog.Snapshot) bool { return v.judge(s
 // judge returns why the change waits. With strict, only snap itself can show that it need not.
 func (v *View) judge(snap *catalog.Snapshot, strict bool) *Loss {
 	wanted := v.wanted(snap)
-	active, next := snap.Settings().GetSubscribe(), wanted.GetSubscribe()
+	active := snap.Settings().GetSubscribe()
+	next := wanted.GetSubscribe()
 	if v.config.Headquarters() || active == nil ||
 		active.GetKeep() == next.GetKeep() && proto.Equal(active.GetTags(), next.GetTags()) ||
 		snap.GroupConfigs().GetAllowRemovals() && groupconfig.ByHeadquarters(wanted, snap.Settings()) {
@@ -91,7 +92,8 @@ type keepChange struct {
 // change returns the change from the active settings to the wanted ones.
 func (v *View) change(snap *catalog.Snapshot) keepChange {
 	group, wanted := v.config.Group, v.wanted(snap)
-	keep, rule := wanted.GetSubscribe().GetKeep(), &catalogv1.KeepRule{Tags: wanted.GetSubscribe().GetTags(), Live: true}
+	keep := wanted.GetSubscribe().GetKeep()
+	rule := &catalogv1.KeepRule{Tags: wanted.GetSubscribe().GetTags(), Live: true}
 	if rule.Tags == nil && snap.Level() < feature.Lifecycle { // as in Snapshot.KeepRule
 		rule = nil
 	}
@@ -103,9 +105,13 @@ func (v *View) change(snap *catalog.Snapshot) keepChange {
 
 // loss returns the first reason for which a person must approve the change, or nil.
 func (c keepChange) loss(snap *catalog.Snapshot) *Loss {
-	group, before, after := c.group, c.before, c.after
+	group := c.group
+	before := c.before
+	after := c.after
 	var emptied []string
-	repositories, tags, removed := 0, 0, 0
+	repositories := 0
+	tags := 0
+	removed := 0
 	for repo := range snap.Repositories("**") {
 		if c.follows != nil && !c.follows(repo) {
 			continue
@@ -127,7 +133,9 @@ func (c keepChange) loss(snap *catalog.Snapshot) *Loss {
 		}
 		all := len(served)
 		gone := len(slices.DeleteFunc(served, stays))
-		repositories, tags, removed = repositories+1, tags+all, removed+gone
+		repositories++
+		tags += all
+		removed += gone
 		if gone == all {
 			emptied = append(emptied, repo)
 			if len(emptied) == manyRepositories {

@@ -124,7 +124,8 @@ func (v *View) KeptAt(group string, ref catalog.Ref) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.keptBelowOf != snap {
-		v.keptBelowOf, v.keptBelow = snap, map[string]*catalog.Newest{}
+		v.keptBelowOf = snap
+		v.keptBelow = map[string]*catalog.Newest{}
 	}
 	if v.keptBelow[group] == nil {
 		v.keptBelow[group] = snap.Newest(g.GetKeep()).For(group).Under(g.GetKeepRule())
@@ -141,7 +142,8 @@ func (v *View) KeptSince(group string, record *catalogv1.Record, revision uint64
 	if limit == 0 || revision >= snap.Position().GetRevision() || catalog.Tombstone(record) || catalog.IsPin(record) {
 		return true
 	}
-	image, changed := cmp.Or(catalog.SignedDigest(record.GetTag()), catalog.ShownBy(record, group)), 0
+	image := cmp.Or(catalog.SignedDigest(record.GetTag()), catalog.ShownBy(record, group))
+	changed := 0
 	if rule.GetLive() && snap.Newest(limit).For(group).Under(rule).SparedSince(record.GetRepository(), revision)[image] {
 		return true
 	}

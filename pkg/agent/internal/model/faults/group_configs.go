@@ -41,7 +41,8 @@ func (f Fabric) GroupConfigs(all *catalogv1.GroupConfigs) []string {
 	}
 	own := &catalogv1.Group{Path: f.groups[0].Path, Own: groupconfig.Own(f.snap.Settings())}
 	for _, g := range slices.AppendSeq([]*catalogv1.Group{own}, f.snap.Groups()) {
-		path, granted := g.GetPath(), catalog.Granted(f.snap.Access(), g.GetPath())
+		path := g.GetPath()
+		granted := catalog.Granted(f.snap.Access(), g.GetPath())
 		for name, v := range groupconfig.Selecting(all, path) {
 			if g.GetOwn() == nil {
 				note(path, "Group %s: these groups ignore it until all of their agents are upgraded", name)

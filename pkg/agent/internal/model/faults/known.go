@@ -57,13 +57,15 @@ func (k *Known) All() (out []Fault) {
 	if k.Config.Headquarters() {
 		snap := k.Catalog()
 		if table := snap.Access(); table != k.access {
-			k.access, k.ofAccess = table, Patterns(table, k.Config.Group)
+			k.access = table
+			k.ofAccess = Patterns(table, k.Config.Group)
 			if k.Config.TLS.Enabled() { // without TLS there are no users
 				k.ofAccess = append(k.ofAccess, GrantsOnly(table)...)
 			}
 		}
 		if plans := snap.Plans(); !slices.Equal(plans, k.plans) {
-			k.plans, k.ofPlans = plans, Plans(plans)
+			k.plans = plans
+			k.ofPlans = Plans(plans)
 		}
 		add("access", "correct the file, and run fanoutctl apply -f FILE", k.ofAccess)
 		add("plans", "correct the file, and run fanoutctl apply -f FILE; until then promotions with it are refused", k.ofPlans)

@@ -60,15 +60,18 @@ func (ps *Policies) findHidden(i int, patterns []string, earlier *pattern.List) 
 			owners := earlier.Hiders(one)
 			all = all && owners != nil
 			if owners != nil {
-				hidden, by = append(hidden, one), append(by, owners...)
+				hidden = append(hidden, one)
+				by = append(by, owners...)
 			}
 			if slices.ContainsFunc(owners, func(j int) bool { return guardsMore(p, ps.list[j]) }) {
-				weakened, byWeaker = append(weakened, one), append(byWeaker, owners...)
+				weakened = append(weakened, one)
+				byWeaker = append(byWeaker, owners...)
 			}
 		}
 	}
 	if !all {
-		hidden, by = weakened, byWeaker
+		hidden = weakened
+		by = byWeaker
 	}
 	if len(hidden) == 0 {
 		return
@@ -92,7 +95,8 @@ func few(names []string) string { return phrase.List(names, 5) }
 
 // guardsMore reports whether a policy stops something that another one allows. other may be nil.
 func guardsMore(p, other *catalogv1.Policy) bool {
-	limit, otherLimit := p.GetMaxFreeze().AsDuration(), other.GetMaxFreeze().AsDuration()
+	limit := p.GetMaxFreeze().AsDuration()
+	otherLimit := other.GetMaxFreeze().AsDuration()
 	return stopsPushes(p, other) || stopsPromotions(p, other) || limit > 0 && (otherLimit == 0 || limit < otherLimit)
 }
 

@@ -34,8 +34,11 @@ func (s siteWarnings) list() (out []string) {
 
 // PullRules returns the warnings about the sites at which the settings require a login.
 func (f Fabric) PullRules(sites []*treev1.SiteHealth) []string {
-	all, table, headquarters := f.snap.GroupConfigs(), pull.TableOf(f.snap.Access()), f.groups[0].Path
-	found, hasHarbor := siteWarnings{}, false
+	all := f.snap.GroupConfigs()
+	table := pull.TableOf(f.snap.Access())
+	headquarters := f.groups[0].Path
+	found := siteWarnings{}
+	hasHarbor := false
 	for _, h := range sites {
 		kind := h.GetRegistryType()
 		hasHarbor = hasHarbor || h.GetGroup() == headquarters && kind == registry.TypeHarbor
@@ -82,7 +85,8 @@ func (f Fabric) ignoredLogins() []string {
 
 // NewLogins says what needs a login in this fabric, and needed none in an earlier catalog.
 func (f Fabric) NewLogins(before *catalog.Snapshot, sites []*treev1.SiteHealth) []string {
-	was, is := pull.TableOf(before.Access()), pull.TableOf(f.snap.Access())
+	was := pull.TableOf(before.Access())
+	is := pull.TableOf(f.snap.Access())
 	was.Accounts, is.Accounts = nil, nil // they do not matter, and there may be hundreds
 	found := siteWarnings{}
 	closedByChange := map[string][]string{} // hundreds of groups have only a few different changes
@@ -92,7 +96,8 @@ func (f Fabric) NewLogins(before *catalog.Snapshot, sites []*treev1.SiteHealth) 
 		if !isEmbedded && !isHarborBelow {
 			continue
 		}
-		old, next := was.For(before.GroupConfigs(), h.GetGroup()), is.For(f.snap.GroupConfigs(), h.GetGroup())
+		old := was.For(before.GroupConfigs(), h.GetGroup())
+		next := is.For(f.snap.GroupConfigs(), h.GetGroup())
 		change := fmt.Sprint(old.Private, old.Login, next.Private, next.Login)
 		if _, known := closedByChange[change]; !known {
 			closedByChange[change] = f.closedProjects(old, next)
@@ -129,7 +134,8 @@ func (f Fabric) PullAccount(before, after *catalogv1.PullAccount, sites []*treev
 	w.each("repositories", after.GetRepositories(), func(one string) string { return f.noRepository(one, nil) })
 	found := siteWarnings{}
 	for _, h := range sites {
-		was, is := pull.ValidAt(before, h.GetGroup()), pull.ValidAt(after, h.GetGroup())
+		was := pull.ValidAt(before, h.GetGroup())
+		is := pull.ValidAt(after, h.GetGroup())
 		isHarbor := h.GetRegistryType() == registry.TypeHarbor
 		atHeadquarters := h.GetGroup() == f.groups[0].Path
 		needsRobot := isHarbor && is

@@ -100,7 +100,8 @@ func (f Fabric) noRepository(one string, earlier func(repository string) string)
 	if f.snap.Len() == 0 || pattern.Repositories.Check(one) != nil { // the latter is a fault
 		return ""
 	}
-	problem, taken := "matches no repository now", 0
+	problem := "matches no repository now"
+	taken := 0
 	for repo := range f.snap.Repositories(one) {
 		taken++
 		if earlier == nil || earlier(repo) == "" || taken > maxTaken {

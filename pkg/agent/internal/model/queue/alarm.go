@@ -22,7 +22,8 @@ func (a *alarm) set(mu *sync.Mutex, after time.Duration, f func()) {
 			f()
 		}
 	})
-	a.timer, a.due = timer, time.Now().Add(after)
+	a.timer = timer
+	a.due = time.Now().Add(after)
 }
 
 func (a *alarm) stop() {

@@ -66,7 +66,8 @@ func (q *Queue) probeLink() {
 		q.wakeAll(Link, nil)
 		return
 	}
-	p.probe, p.pause = next.key, min(2*max(p.pause, firstProbe), lastProbe)
+	p.probe = next.key
+	p.pause = min(2*max(p.pause, firstProbe), lastProbe)
 	p.alarm.set(&q.mu, lastProbe, q.probeLink)
 	q.addLocked(next.key, Prompted)
 }

@@ -29,7 +29,9 @@ func (q *Queue) noteRegistry(k Key, r Result) {
 	switch {
 	case r.Wait&Registry != 0:
 		if s.window > 0 || s.alarm.timer == nil {
-			s.window, s.running, s.next = 0, map[Key]bool{}, nil
+			s.window = 0
+			s.running = map[Key]bool{}
+			s.next = nil
 			s.alarm.set(&q.mu, min(time.Until(r.Reopens), BackoffMax), q.widenWindow)
 		}
 	case s.running[k]:

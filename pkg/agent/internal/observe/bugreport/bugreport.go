@@ -72,7 +72,8 @@ func readAll(ctx context.Context, r *Redactor, sources []Source) []file {
 		file
 		index int
 	}
-	files, results := make([]file, len(sources)), make(chan result, len(sources))
+	files := make([]file, len(sources))
+	results := make(chan result, len(sources))
 	for i, s := range sources {
 		files[i] = file{name: s.name, err: errors.New("the agent did not provide it in time")}
 		go func() {

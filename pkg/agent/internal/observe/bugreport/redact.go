@@ -84,7 +84,9 @@ func (m mask) hideAll(secret string) {
 // hideInAddresses leaves the scheme and the host of each URL, and a path that is known to be public.
 func (m mask) hideInAddresses() {
 	for _, match := range address.FindAllStringSubmatchIndex(m.text, -1) {
-		user, path, query := group(match, 1), group(match, 2), group(match, 3)
+		user := group(match, 1)
+		path := group(match, 2)
+		query := group(match, 3)
 		m.hide(user.start, user.end)
 		m.hide(query.start, query.end)
 		if !publicPath.MatchString(m.text[path.start:path.end]) {

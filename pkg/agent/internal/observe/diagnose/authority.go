@@ -26,7 +26,8 @@ func (d *Doctor) checkAuthority(ctx context.Context) []Check {
 	var sites, addrs []string
 	for _, m := range d.Node.Catalog().Members() {
 		if m.GetSite() != d.Config.Site && m.GetFabricAddress() != "" {
-			sites, addrs = append(sites, m.GetSite()), append(addrs, m.GetFabricAddress())
+			sites = append(sites, m.GetSite())
+			addrs = append(addrs, m.GetFabricAddress())
 		}
 	}
 	states := inParallel(len(sites), func(i int) Check {

@@ -20,7 +20,8 @@ func (d *Doctor) checkBackup(now time.Time) Check {
 	if d.Config.Raft.Standby {
 		return ok(backupCheck, "a standby makes none")
 	}
-	snap, due := d.Node.Catalog(), false
+	snap := d.Node.Catalog()
+	due := false
 	for oldest := range snap.Since(0) {
 		due = now.Sub(oldest.GetPublishedAt().AsTime()) > problem.BackupAge
 		break

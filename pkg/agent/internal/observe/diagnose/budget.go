@@ -15,7 +15,8 @@ import (
 // addBudget names the budget that keeps content from the site: as the cause if it stops the content and nothing else is
 // wrong, and otherwise in a note.
 func (w *Why) addBudget(resp *adminv1.WhyResponse, raw *catalogv1.Record, reports []*treev1.GroupHealth) {
-	hops, now := resp.GetHops(), w.Env.Now()
+	hops := resp.GetHops()
+	now := w.Env.Now()
 	last := hops[len(hops)-1]
 	lacks := func(group string) bool {
 		return !slices.ContainsFunc(hops, func(h *adminv1.WhyHop) bool {

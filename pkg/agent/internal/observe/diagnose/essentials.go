@@ -136,7 +136,8 @@ func newest(members []*adminv1.DoctorResponse, name string) (site string, best *
 		for _, e := range m.GetEssentials() {
 			better := cmp.Or(cmp.Compare(e.GetVersion(), best.GetVersion()), cmp.Compare(site, m.GetSite())) > 0
 			if e.GetName() == name && (best == nil || better) {
-				site, best = m.GetSite(), e
+				site = m.GetSite()
+				best = e
 			}
 		}
 	}

@@ -274,7 +274,8 @@ func (d *Doctor) clockDifference(ctx context.Context, site string) (minDiff, max
 	if err != nil {
 		return 0, 0, err
 	}
-	end, there := d.Env.Now(), v.GetNow().AsTime()
+	end := d.Env.Now()
+	there := v.GetNow().AsTime()
 	if v.GetNow() == nil {
 		return 0, 0, errors.New("its agent has a version that does not report its time")
 	}

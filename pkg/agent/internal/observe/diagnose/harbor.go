@@ -58,7 +58,8 @@ func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 	if err != nil {
 		return []Check{Unknown(rightsInHarbor, "Harbor does not tell its version: "+wording.Error(err))}
 	}
-	command, rights := d.Explainer.HarborSetup(false), harborrights.For(version, d.Config.Webhook.URL != "")
+	command := d.Explainer.HarborSetup(false)
+	rights := harborrights.For(version, d.Config.Webhook.URL != "")
 	var out []Check
 	if err := harborrights.Check(version); err != nil {
 		out = append(out, Warn(rightsInHarbor, err.Error(), "after the upgrade, "+asAdministrator+command))
@@ -117,7 +118,8 @@ func (d *Doctor) tryImage(ctx context.Context, client *harbor.Client, command st
 	var ref catalog.Ref
 	var digest string
 	_ = d.Refs.Each(func(r catalog.Ref, st refs.Stored) bool { // another check reports a store that fails
-		ref, digest = r, st.Base
+		ref = r
+		digest = st.Base
 		return digest == ""
 	})
 	if digest == "" {
@@ -225,14 +227,16 @@ func (d *Doctor) checkRemovedMembers(ctx context.Context, client *harbor.Client,
 // webhookArrives reports whether Harbor reaches this agent. If no webhook came lately, it pushes something and waits for
 // that one. If it can't push, untested says why: another check reports that, as it does a refused webhook.
 func (d *Doctor) webhookArrives(ctx context.Context) (arrives bool, untested string) {
-	began, hooks := time.Now(), &d.Publisher.Webhooks
+	began := time.Now()
+	hooks := &d.Publisher.Webhooks
 	if hooks.AcceptedSince(began.Add(-hookRecent)) {
 		return true, ""
 	}
 	if d.Desired.Shadows(registry.ScratchRepository) {
 		return false, "the agent pushes nothing in shadow mode"
 	}
-	tag, manifest := registry.MarkerTag(d.Config.Site), local.OwnManifest("io.fanout.doctor", d.Config.Site)
+	tag := registry.MarkerTag(d.Config.Site)
+	manifest := local.OwnManifest("io.fanout.doctor", d.Config.Site)
 	if d.Registry.PutOwnManifest(ctx, registry.ScratchRepository, tag, manifest) != nil {
 		return false, "the agent's test push failed"
 	}

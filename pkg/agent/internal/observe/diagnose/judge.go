@@ -26,7 +26,8 @@ import (
 // Judge sets the answer to why: what keeps a ref from a site, and what a person does about it. raw is the record in the
 // catalog here, and rec what the site's group should show.
 func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
-	resp.Digest, resp.Revision = catalog.TagDigest(rec), raw.GetRevision()
+	resp.Digest = catalog.TagDigest(rec)
+	resp.Revision = raw.GetRevision()
 	explainHeld := w.Overview.HeldTags().Explainer(raw)
 	for _, h := range resp.GetHops() {
 		h.Want = raw.GetRevision()
@@ -75,14 +76,16 @@ func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 
 // decide returns the final state of a record at a site, and gives it to the site's hop.
 func (w *Why) decide(view tree.HealthView, last *adminv1.WhyHop, raw *catalogv1.Record, otherHistory bool) status.Verdict {
-	ref, fabric := catalog.RefOf(raw), w.Overview.Fabric(view)
+	ref := catalog.RefOf(raw)
+	fabric := w.Overview.Fabric(view)
 	fabric.OtherHistory = func(*treev1.GroupHealth) bool { return otherHistory }
 	unreported := &treev1.SiteHealth{Site: last.GetSite(), Group: last.GetGroup()}
 	report := fabric.ReportOf(cmp.Or(overview.FindSite(view, last.GetSite()), unreported), ref)
 	report.Hop = last
 	v := fabric.With(report, ref, raw)
 	if v.Cause != status.Relayed {
-		before, explained := states.Of(last), last.GetTrouble()
+		before := states.Of(last)
+		explained := last.GetTrouble()
 		copyVerdict(last, v)
 		switch {
 		case v.Purge == states.PurgeWaits && last.GetAway() != "": // the purge's own problem may be over
@@ -146,7 +149,8 @@ func (w *Why) adviseOnWave(h *adminv1.WhyHop, raw *catalogv1.Record, fabric stat
 	summary := causes.Summary(t)
 	if freeze, until := catalog.FrozenBy(fabric.Freezes(h.GetGroup()), raw, w.Env.Now()); freeze != nil {
 		frozen := causes.Frozen(freeze, until)
-		summary, fix = sentence.Join(summary, causes.Summary(frozen)), sentence.Join(causes.Fix(frozen), fix)
+		summary = sentence.Join(summary, causes.Summary(frozen))
+		fix = sentence.Join(causes.Fix(frozen), fix)
 	}
 	h.Trouble = causes.New(causes.Exact(t), summary, fix)
 }

@@ -172,7 +172,8 @@ func checkRenewal(failure string, end, now time.Time) Check {
 		return c
 	}
 	if failure != "" {
-		c.State, c.Detail = CheckWarn, "it "+validity(end, now)+" and can't be renewed now: "+failure
+		c.State = CheckWarn
+		c.Detail = "it " + validity(end, now) + " and can't be renewed now: " + failure
 	}
 	c.Fix = "make sure that this agent reaches a group above; a site that was revoked or removed joins again with a new token"
 	return judge(c, problem.OfExpiry(notice.Fabric, end, 0, now))

@@ -48,7 +48,8 @@ func (v *verdict) recordStuck() *treev1.Trouble {
 		if hasRecord || startsRoute || othersAnswer {
 			continue
 		}
-		who, away := h.GetGroup(), v.unreachableGroup(h)
+		who := h.GetGroup()
+		away := v.unreachableGroup(h)
 		isAskedSite := last && h.GetSite() == v.response.GetSite()
 		followsOwnLeader := i > 0 && hops[i-1].GetGroup() == h.GetGroup() && h.GetRoot() != h.GetSite()
 		if isAskedSite && followsOwnLeader {

@@ -33,8 +33,10 @@ func (d *Doctor) checkParents(ctx context.Context) []Check {
 	if d.Config.Headquarters() {
 		return nil
 	}
-	above, roster := d.Node.Above(), d.Node.Roster()
-	addrs, former := above.Configured(), slices.Concat(above.Parent.Former, above.Fallback.Former)
+	above := d.Node.Above()
+	roster := d.Node.Roster()
+	addrs := above.Configured()
+	former := slices.Concat(above.Parent.Former, above.Fallback.Former)
 	answers := make([]parentAnswer, len(addrs))
 	checks := inParallel(len(addrs), func(i int) Check {
 		a := parentAnswer{addr: addrs[i], fallback: i >= len(above.Parent.Configured)}
@@ -107,10 +109,13 @@ func judgeParent(group, site string, a parentAnswer) Check {
 	if a.err != nil {
 		// With TLS, the certificate of an unrelated agent says who it is, and no call reaches it.
 		if id := peers.RefusedPeer(a.err); id != nil {
-			a.id, a.err = id, nil
+			a.id = id
+			a.err = nil
 		}
 	}
-	name, key, own := "parent at "+a.addr, "fabric.parents", grouppath.Parent(group)
+	name := "parent at " + a.addr
+	key := "fabric.parents"
+	own := grouppath.Parent(group)
 	if a.fallback {
 		key = "fabric.fallbackParents"
 	}

@@ -26,7 +26,8 @@ func (d *Doctor) checkPorts(ctx context.Context) []Check {
 					"or open that port; they may reach it even if this machine does not", Warn, connect})
 		}
 	}
-	fabric, raft := d.Config.Fabric.Advertise, d.Config.Raft.Advertise
+	fabric := d.Config.Fabric.Advertise
+	raft := d.Config.Raft.Advertise
 	own("fabric.advertise", fabric, func(ctx context.Context) error { return d.askHealth(ctx, fabric) })
 	own("raft.advertise", raft, func(ctx context.Context) error { return d.dial(ctx, raft) })
 	for _, s := range d.Node.Servers() {

@@ -97,7 +97,8 @@ func byCause(problems []problem.Problem, group string) (lists [][]problem.Proble
 			return list[0].Cause == p.Cause && isBelow(list[0], group) == isBelow(p, group)
 		})
 		if i < 0 {
-			i, lists = len(lists), append(lists, nil)
+			i = len(lists)
+			lists = append(lists, nil)
 		}
 		lists[i] = append(lists[i], p)
 	}
@@ -109,7 +110,8 @@ const maxNamedGroups = 5
 
 // problemCheck returns one warning for problems with the same cause. It describes the first of them.
 func problemCheck(name string, list []problem.Problem, group string) Check {
-	p, subject := list[0], list[0].Subject
+	p := list[0]
+	subject := list[0].Subject
 	c := Warn(name, cmp.Or(p.Summary.GetText(), p.State), problemFix(p))
 	if other := cmp.Or(subject.Ref, subject.Rollout, subject.Site, subject.Group); other != "" && subject.Group != group {
 		c.Detail = other + ": " + c.Detail

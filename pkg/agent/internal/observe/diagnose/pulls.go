@@ -18,7 +18,8 @@ import (
 // checkPulls names the refs that a rule of the registry refuses to serve. It returns nothing if there are none.
 func (d *Doctor) checkPulls() []Check {
 	var texts []string
-	c, n := Warn("pulls", "", "").about(cause.PullRule), 0
+	c := Warn("pulls", "", "").about(cause.PullRule)
+	n := 0
 	pending, _ := d.Refs.PendingRefs()
 	for p := range pending {
 		if !causes.IsPullRule(p.GetTrouble()) {
@@ -30,7 +31,8 @@ func (d *Doctor) checkPulls() []Check {
 		if text := causes.Reason(p).GetText(); !slices.Contains(texts, text) { // the refs of a set have the same one
 			n++
 			if n <= overview.MaxPushesNamed {
-				texts, c.Fix = append(texts, text), p.GetTrouble().GetMend()
+				texts = append(texts, text)
+				c.Fix = p.GetTrouble().GetMend()
 			}
 		}
 	}

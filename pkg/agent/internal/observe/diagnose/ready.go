@@ -103,7 +103,8 @@ func (d *Doctor) registrySpace(ctx context.Context, needs []*adminv1.Need) Check
 
 // quotas checks whether the content fits into the quotas of Harbor's projects.
 func (d *Doctor) quotas(ctx context.Context, needs []*adminv1.Need) []Check {
-	want, in := map[string]int64{}, map[string]string{}
+	want := map[string]int64{}
+	in := map[string]string{}
 	for _, n := range needs {
 		project := d.Explainer.ProjectHere(n.GetRepository())
 		want[project] += max(n.GetCounted(), n.GetBytes(), d.Registry.BytesToMount(n.GetRepository(), n.GetDigest()))

@@ -215,12 +215,15 @@ func (d *Doctor) CheckWebhooks(set bool) Check {
 			fmt.Sprintf("%s, the last one because %s", phrase.Count(r.Count, "webhook"), r.Why), r.Kind)
 	}
 	if at := d.Publisher.PolledAt(); !at.IsZero() {
-		what, how := "the registry sends none, so a push is found by the next sweep", ". Let the registry send them to /hooks/distribution"
+		what := "the registry sends none, so a push is found by the next sweep"
+		how := ". Let the registry send them to /hooks/distribution"
 		switch {
 		case set && d.Publisher.Webhooks.AcceptedSince(time.Time{}):
-			what, how = "none has arrived for the last push that a sweep found", ""
+			what = "none has arrived for the last push that a sweep found"
+			how = ""
 		case set:
-			what, how = "none has arrived yet; the first one comes with the next push", ""
+			what = "none has arrived yet; the first one comes with the next push"
+			how = ""
 		case d.Config.Registry.Type == registry.TypeHarbor:
 			how = ". To have them, run: " + d.Explainer.HarborSetup(false)
 		}
@@ -297,7 +300,8 @@ func (d *Doctor) CheckPushes() Check {
 	c := Warn(name, strings.Join(texts, "; "), strings.Join(fixes, "; "))
 	for _, id := range ids {
 		if t := pending[id].GetTrouble(); t.GetMend() != "" && !causes.IsPullRule(t) { // else it waits for its scan or signature
-			c.State, c.cause = CheckFail, cmp.Or(c.cause, causes.Exact(t))
+			c.State = CheckFail
+			c.cause = cmp.Or(c.cause, causes.Exact(t))
 		}
 	}
 	return c

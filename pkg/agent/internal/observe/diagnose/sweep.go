@@ -16,7 +16,8 @@ import (
 func (d *Doctor) CheckSweep() Check {
 	const name = "sweep"
 	state := d.Checks.State()
-	cost, tags := state.Sweep, "all tags"
+	cost := state.Sweep
+	tags := "all tags"
 	if state.SweepErr != nil && !sweep.Unlisted(state.SweepErr) {
 		tags = "all other tags"
 	}

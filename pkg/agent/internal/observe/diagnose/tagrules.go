@@ -41,7 +41,8 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 	if err == nil {
 		cfg := *d.Config
 		if s := d.Node.Catalog().Settings(); s.GetOwn() != nil { // headquarters has set some of them
-			cfg.Subscribe.Keep, cfg.Drift.Deleted = int(s.GetSubscribe().GetKeep()), s.GetDrift().GetDeleted()
+			cfg.Subscribe.Keep = int(s.GetSubscribe().GetKeep())
+			cfg.Drift.Deleted = s.GetDrift().GetDeleted()
 		}
 		findings, err = tagrules.Examine(ctx, client, &cfg, projects, d.usage(&skipped))
 	}
@@ -82,11 +83,13 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 // usage returns what this site keeps in each repository, by the names in its registry. Each project gets an equal share
 // of maxJudged, and skipped counts the repositories beyond that.
 func (d *Doctor) usage(skipped *int) tagrules.Usage {
-	snap, held := d.Desired.Catalog(), d.holdTags()
+	snap := d.Desired.Catalog()
+	held := d.holdTags()
 	kept := func(raw *catalogv1.Record) bool {
 		return !catalog.Tombstone(raw) && !isSignature(raw.GetTag()) && d.Desired.KeepsIn(snap, catalog.RefOf(raw))
 	}
-	used, read := tagrules.Usage{}, map[string]int{}
+	used := tagrules.Usage{}
+	read := map[string]int{}
 	for repo := range snap.Repositories("**") {
 		name := d.Explainer.Names.Rules.Name(repo)
 		project, _, _ := strings.Cut(name, "/")
@@ -98,8 +101,12 @@ func (d *Doctor) usage(skipped *int) tagrules.Usage {
 			records := slices.Collect(snap.Repository(repo))
 			read[project] += len(records)
 			x := describeRepository(records, kept, d.Config.Group)
-			r.Images, r.Moving, r.Pins, r.Redated = x.Images, x.Moving, x.Pins, x.Redated
-			r.Untagged, r.Attached = x.Untagged, x.Attached
+			r.Images = x.Images
+			r.Moving = x.Moving
+			r.Pins = x.Pins
+			r.Redated = x.Redated
+			r.Untagged = x.Untagged
+			r.Attached = x.Attached
 			r.Staged = snap.PolicyFor(repo).GetDelivery() == catalog.DeliveryStaged
 			return true
 		}
@@ -163,14 +170,16 @@ func describeRepository(
 			newest = rec.GetPublishedAt().AsTime()
 		}
 		if _, known := place[digest]; !known {
-			place[digest], r.Images = len(r.Images), append(r.Images, nil)
+			place[digest] = len(r.Images)
+			r.Images = append(r.Images, nil)
 		}
 		r.Images[place[digest]] = append(r.Images[place[digest]], rec.GetTag())
 		if len(rec.GetHistory()) > 0 || len(catalog.Content(rec)) > 1 {
 			r.Moving = append(r.Moving, rec.GetTag())
 		}
 	}
-	r.Pins, r.Attached = len(pins) > 0, attachedToOne(attached, len(r.Images))
+	r.Pins = len(pins) > 0
+	r.Attached = attachedToOne(attached, len(r.Images))
 	r.Untagged = slices.ContainsFunc(earlier, func(digest string) bool { return !tagged[digest] })
 	for _, pin := range pins {
 		if place[catalog.PinnedDigest(pin.GetTag())] > 0 && pin.GetPublishedAt().AsTime().After(newest) {

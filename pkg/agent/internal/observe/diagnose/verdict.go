@@ -37,7 +37,8 @@ type verdict struct {
 // Answer sets the answer of a response, and takes its cause and its fix from a problem, which may be nil.
 func Answer(r *adminv1.WhyResponse, answer *sentence.Sentence, t *treev1.Trouble) {
 	r.Answer, r.AnswerSentence = sentence.Fields(fullStop(answer))
-	r.Cause, r.ExactCause = t.GetCause(), t.GetExactCause()
+	r.Cause = t.GetCause()
+	r.ExactCause = t.GetExactCause()
 	setFix(r, causes.Fix(t))
 }
 
@@ -63,7 +64,9 @@ func (v *verdict) last() *adminv1.WhyHop {
 
 // answer returns the answer, and the problem behind it.
 func (v *verdict) answer(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.Trouble) {
-	ref, site, t := v.response.GetRef(), v.response.GetSite(), last.GetTrouble()
+	ref := v.response.GetRef()
+	site := v.response.GetSite()
+	t := last.GetTrouble()
 	switch states.Of(last) {
 	case states.NoRegistry:
 		return sentence.New("answer-witness", "%s is a witness: it has no registry, so nothing is delivered to it", site), t
@@ -105,7 +108,8 @@ func because(answer *sentence.Sentence, t *treev1.Trouble) (*sentence.Sentence, 
 
 // missing begins the answer if the site does not show what it should.
 func (v *verdict) missing() *sentence.Sentence {
-	ref, site := v.response.GetRef(), v.response.GetSite()
+	ref := v.response.GetRef()
+	site := v.response.GetSite()
 	if v.deleted {
 		return sentence.New("answer-still-there", "%s is deleted, but still at %s", ref, site)
 	}
@@ -114,7 +118,8 @@ func (v *verdict) missing() *sentence.Sentence {
 
 // unknown begins the answer if the state of the site is not known.
 func (v *verdict) unknown() *sentence.Sentence {
-	ref, site := v.response.GetRef(), v.response.GetSite()
+	ref := v.response.GetRef()
+	site := v.response.GetSite()
 	if v.deleted {
 		return sentence.New("answer-unknown-deleted", "%s is deleted, but it is not known whether it is still at %s", ref, site)
 	}
@@ -122,7 +127,9 @@ func (v *verdict) unknown() *sentence.Sentence {
 }
 
 func (v *verdict) delivered(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.Trouble) {
-	ref, site, t := v.response.GetRef(), v.response.GetSite(), last.GetTrouble()
+	ref := v.response.GetRef()
+	site := v.response.GetSite()
+	t := last.GetTrouble()
 	s := sentence.New("answer-delivered", "%s is at %s", ref, site)
 	switch r := last.GetReceipt(); {
 	case v.deleted:
@@ -156,7 +163,8 @@ func but(s, objection *sentence.Sentence) *sentence.Sentence {
 }
 
 func (v *verdict) delivering(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.Trouble) {
-	site, t := v.response.GetSite(), last.GetTrouble()
+	site := v.response.GetSite()
+	t := last.GetTrouble()
 	s := sentence.New("answer-delivering", "%s is on its way to %s", v.response.GetRef(), site)
 	if n := last.GetBytesLeft(); n > 0 {
 		s = sentence.Colon(s, sentence.New("bytes-left", "%s are left", phrase.Bytes(n)))
@@ -198,8 +206,11 @@ func (v *verdict) purged(final status.Verdict, keptBy []string) {
 	if final.Purge == states.PurgeWaits && isExplained {
 		return
 	}
-	r, s := v.response, final.SiteRef()
-	ref, site, t := r.GetRef(), r.GetSite(), s.GetTrouble()
+	r := v.response
+	s := final.SiteRef()
+	ref := r.GetRef()
+	site := r.GetSite()
+	t := s.GetTrouble()
 	switch s.GetPurge() {
 	case states.Purged:
 		Answer(r, sentence.New("answer-purged", "%s is purged, and nothing of it is left at %s", ref, site), t)
@@ -226,10 +237,12 @@ func (v *verdict) addUnpublished() {
 	p := w.GetUnpublished()[0]
 	t := p.GetTrouble()
 	push := fullStop(sentence.Join(overview.DescribePush(p), v.attempts(p)))
-	answer, fix := sentence.Of(w.GetAnswer(), w.GetAnswerSentence()), sentence.Of(w.GetMend(), w.GetMendSentence())
+	answer := sentence.Of(w.GetAnswer(), w.GetAnswerSentence())
+	fix := sentence.Of(w.GetMend(), w.GetMendSentence())
 	switch {
 	case p.GetReferrers():
-		answer, fix = sentence.New("answer-and-referrers", "%s But %s", answer, push), sentence.Join(fix, causes.Fix(t))
+		answer = sentence.New("answer-and-referrers", "%s But %s", answer, push)
+		fix = sentence.Join(fix, causes.Fix(t))
 	case p.GetSite() == w.GetSite():
 		return // the answer is about it already
 	default:
@@ -239,7 +252,8 @@ func (v *verdict) addUnpublished() {
 	w.Answer, w.AnswerSentence = sentence.Fields(answer)
 	setFix(w, fix)
 	if w.GetCause() == "" {
-		w.Cause, w.ExactCause = t.GetCause(), t.GetExactCause()
+		w.Cause = t.GetCause()
+		w.ExactCause = t.GetExactCause()
 	}
 }
 

@@ -91,7 +91,8 @@ func (w *Why) Route(view tree.HealthView, group string) []*treev1.GroupHealth {
 
 // LocalHop returns the state of a ref at this site. It asks the registry now.
 func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
-	snap, roster := w.Node.Catalog(), w.Node.Roster()
+	snap := w.Node.Catalog()
+	roster := w.Node.Roster()
 	h := &adminv1.WhyHop{
 		Group: w.Config.Group, Root: roster.Root, Carrier: roster.Carrier, Site: w.Config.Site, Registry: w.Explainer.Address,
 		Revision: snap.Position().GetRevision(), Epoch: snap.Position().GetEpoch(), Live: true,
@@ -101,7 +102,8 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 		h.Parent = roster.Parent
 	}
 	if w.Registry == nil {
-		h.State, h.Trouble = string(states.NoRegistry), causes.Witness()
+		h.State = string(states.NoRegistry)
+		h.Trouble = causes.Witness()
 		return h
 	}
 	raw, _ := w.Desired.Record(ref)
@@ -131,7 +133,9 @@ func (w *Why) setOwn(h *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record, 
 	if st, err := w.Refs.Stored(ref); err == nil && st.Known && st.In(w.Node.Catalog()).BaseRevision >= raw.GetRevision() {
 		site = &treev1.SiteHealth{Revision: w.Node.Catalog().Position().GetRevision()} // it has applied this record
 	}
-	site.Site, site.Group, site.State = w.Config.Site, w.Config.Group, string(states.Synced)
+	site.Site = w.Config.Site
+	site.Group = w.Config.Group
+	site.State = string(states.Synced)
 	report := status.Report{Site: site, Pending: w.Refs.ToDo(ref), Answer: answer, TagOnly: true}
 	v := w.Overview.Fabric(w.Node.Health(ref)).With(report, ref, raw)
 	copyVerdict(h, v)
@@ -159,7 +163,8 @@ func copyVerdict(h *adminv1.WhyHop, v status.Verdict) {
 	case v.Cause == status.Answered && h.Trouble == nil && v.State == states.Waiting:
 		h.Trouble = causes.New("", causes.ReasonField(s), nil)
 	case v.Cause == status.Answered && h.Trouble == nil, v.Cause == status.Cloned, v.Cause == status.Purging:
-		h.Reason, h.ReasonSentence = s.GetReason(), s.GetReasonSentence()
+		h.Reason = s.GetReason()
+		h.ReasonSentence = s.GetReasonSentence()
 	}
 }
 
@@ -169,13 +174,16 @@ func (w *Why) compareRegistry(ctx context.Context, h *adminv1.WhyHop, ref catalo
 	defer cancel()
 	served, refusal, err := w.Registry.LookWhole(ctx, ref, v.Want)
 	if err != nil {
-		h.Trouble, h.Reason = w.Explainer.Explain(ref, err), wording.Error(err)
+		h.Trouble = w.Explainer.Explain(ref, err)
+		h.Reason = wording.Error(err)
 	} else {
 		r := trust.Receipt{Revision: raw.GetRevision(), Digest: v.Want, Asked: true, Shown: served}
 		var refused *treev1.Trouble
 		if refusal != nil && v.State == states.Delivered {
 			refused = w.Explainer.Explain(ref, refusal)
-			r.Shown, r.Refusal, r.Fix = "", refused.GetSummary(), refused.GetMend()
+			r.Shown = ""
+			r.Refusal = refused.GetSummary()
+			r.Fix = refused.GetMend()
 		}
 		w.setOwn(h, ref, raw, &r)
 		if refused != nil && causes.IsPullRule(h.GetTrouble()) { // a receipt has only the plain texts
@@ -256,15 +264,22 @@ func notKept(group string) *treev1.Trouble {
 }
 
 func setPending(h *adminv1.WhyHop, p *treev1.PendingRef) {
-	h.Reason, h.ReasonSentence = p.GetReason(), p.GetReasonSentence()
-	h.Since, h.Trouble, h.Blob = p.GetSince(), p.GetTrouble(), p.GetBlob()
-	h.BytesLeft, h.Attempts, h.NextAttempt, h.Ahead = p.GetBytesLeft(), p.GetAttempts(), p.GetNextAttempt(), p.GetAhead()
+	h.Reason = p.GetReason()
+	h.ReasonSentence = p.GetReasonSentence()
+	h.Since = p.GetSince()
+	h.Trouble = p.GetTrouble()
+	h.Blob = p.GetBlob()
+	h.BytesLeft = p.GetBytesLeft()
+	h.Attempts = p.GetAttempts()
+	h.NextAttempt = p.GetNextAttempt()
+	h.Ahead = p.GetAhead()
 }
 
 // RefreshHop updates the hop of this root's own group: its last report may be some tenths of a second old.
 func (w *Why) RefreshHop(h *adminv1.WhyHop, ref catalog.Ref) {
 	pos := w.Node.Catalog().Position()
-	h.Revision, h.Epoch = pos.GetRevision(), pos.GetEpoch()
+	h.Revision = pos.GetRevision()
+	h.Epoch = pos.GetEpoch()
 	raw, _ := w.Desired.Record(ref)
 	if w.Registry == nil || raw == nil {
 		return
@@ -273,11 +288,23 @@ func (w *Why) RefreshHop(h *adminv1.WhyHop, ref catalog.Ref) {
 	if !w.setOwn(own, ref, raw, nil).State.HasContent() && h.GetSite() != w.Config.Site {
 		return // the hop describes another member, which has the content or fetches it
 	}
-	h.Site, h.Registry = w.Config.Site, w.Explainer.Address
-	h.State, h.Digest, h.Reason, h.ReasonSentence = own.State, own.Digest, own.Reason, own.ReasonSentence
-	h.Since, h.Trouble, h.Blob = own.Since, own.Trouble, own.Blob
-	h.BytesLeft, h.Attempts, h.NextAttempt, h.Ahead = own.BytesLeft, own.Attempts, own.NextAttempt, own.Ahead
-	h.Live, h.Away, h.ReportExpected, h.LastContact = true, "", false, timestamppb.New(w.Env.Now())
+	h.Site = w.Config.Site
+	h.Registry = w.Explainer.Address
+	h.State = own.State
+	h.Digest = own.Digest
+	h.Reason = own.Reason
+	h.ReasonSentence = own.ReasonSentence
+	h.Since = own.Since
+	h.Trouble = own.Trouble
+	h.Blob = own.Blob
+	h.BytesLeft = own.BytesLeft
+	h.Attempts = own.Attempts
+	h.NextAttempt = own.NextAttempt
+	h.Ahead = own.Ahead
+	h.Live = true
+	h.Away = ""
+	h.ReportExpected = false
+	h.LastContact = timestamppb.New(w.Env.Now())
 }
 
 // ReportedHop returns what a group has reported: about a site, or about the member from which the groups below it can
@@ -295,10 +322,13 @@ func (w *Why) ReportedHop(
 		h.Link = g.GetReason()
 	}
 	if g.GetLost() || g.GetRoot() == "" { // else the reason is that of a member
-		h.Away, h.ReportExpected = g.GetReason(), overview.ReportExpected(g.GetState(), g.GetLastContact())
+		h.Away = g.GetReason()
+		h.ReportExpected = overview.ReportExpected(g.GetState(), g.GetLastContact())
 	}
 	if raw == nil {
-		h.Site, h.State, h.Trouble = g.GetCarrier(), string(states.Waiting), lacksRecord(g.GetGroup())
+		h.Site = g.GetCarrier()
+		h.State = string(states.Waiting)
+		h.Trouble = lacksRecord(g.GetGroup())
 		return h
 	}
 	var best *treev1.SiteHealth
@@ -309,11 +339,14 @@ func (w *Why) ReportedHop(
 		}
 		s := w.Overview.SiteRef(view, sh, ref, raw)
 		if best == nil || sourceRank(sh, s, g) > sourceRank(best, bestRef, g) {
-			best, bestRef = sh, s
+			best = sh
+			bestRef = s
 		}
 	}
 	if best == nil {
-		h.Site, h.State, h.Trouble = site, string(states.NoRegistry), causes.Witness()
+		h.Site = site
+		h.State = string(states.NoRegistry)
+		h.Trouble = causes.Witness()
 		return h
 	}
 	setReported(h, best, bestRef, w.Overview.Fabric(view).At(best, ref, raw).Pending, w.Overview.Away(best))
@@ -340,19 +373,26 @@ func sourceRank(sh *treev1.SiteHealth, s *adminv1.SiteRef, g *treev1.GroupHealth
 func setReported(
 	h *adminv1.WhyHop, sh *treev1.SiteHealth, s *adminv1.SiteRef, p *treev1.PendingRef, away *treev1.Trouble,
 ) {
-	h.Site, h.Registry = sh.GetSite(), sh.GetRegistry()
+	h.Site = sh.GetSite()
+	h.Registry = sh.GetRegistry()
 	if p != nil {
 		setPending(h, p)
 	}
-	h.State, h.Since, h.Digest = s.GetState(), s.GetSince(), s.GetDigest()
-	h.Reason, h.ReasonSentence = s.GetReason(), s.GetReasonSentence()
+	h.State = s.GetState()
+	h.Since = s.GetSince()
+	h.Digest = s.GetDigest()
+	h.Reason = s.GetReason()
+	h.ReasonSentence = s.GetReasonSentence()
 	if c := causes.Exact(s.GetTrouble()); c == cause.NoPlatform || c == cause.Expired || c == cause.Foreign {
 		h.Trouble = s.GetTrouble()
 	}
 	if overview.IsSilent(sh) {
-		h.Live, h.LastContact, h.Revision = false, sh.GetLastContact(), sh.GetRevision()
+		h.Live = false
+		h.LastContact = sh.GetLastContact()
+		h.Revision = sh.GetRevision()
 		if h.Away == "" {
-			h.Away, h.SiteAway = sh.GetReason(), true
+			h.Away = sh.GetReason()
+			h.SiteAway = true
 			h.ReportExpected = overview.ReportExpected(sh.GetState(), sh.GetLastContact())
 		}
 	}

@@ -108,7 +108,8 @@ func (j *journal) noteGap(from, to time.Time) {
 	j.put(&episode{Problem: cause.NotRecorded, Cause: cause.NotRecorded, Severity: string(problem.Warning), Group: j.group,
 		Summary: "nothing was recorded, because the group was down or had no leader", Count: 1,
 		Start: timestamppb.New(from), LastStart: timestamppb.New(from), End: timestamppb.New(to)})
-	j.sight, j.looked = sight{own: j.group}, to
+	j.sight = sight{own: j.group}
+	j.looked = to
 }
 
 // update compares the journal with the present problems, and returns the episodes that have begun or ended.
@@ -175,7 +176,8 @@ func (j *journal) echoesOutage(e *episode) bool {
 
 // startOf returns when a problem has begun, if it is new.
 func (j *journal) startOf(p problem.Problem, e *episode, now time.Time) time.Time {
-	start, s := now, j.sight.subjects[subjectOf(e)]
+	start := now
+	s := j.sight.subjects[subjectOf(e)]
 	if isOutage(e) && s.silent {
 		start = s.since
 	}
@@ -193,18 +195,25 @@ func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 		j.recent[e.GetProblem()] = t
 	}
 	old := t.episode
-	e.Number, e.Count, e.PauseSeconds = old.GetNumber(), old.GetCount(), old.GetPauseSeconds()
-	e.Start, e.LastStart, e.Notified = old.GetStart(), old.GetLastStart(), old.GetNotified()
+	e.Number = old.GetNumber()
+	e.Count = old.GetCount()
+	e.PauseSeconds = old.GetPauseSeconds()
+	e.Start = old.GetStart()
+	e.LastStart = old.GetLastStart()
+	e.Notified = old.GetNotified()
 	e.Affected = slices.Compact(slices.Sorted(slices.Values(slices.Concat(old.GetAffected(), e.GetAffected()))))
 	switch {
 	case old == nil:
-		e.Count, e.Start, e.LastStart = 1, timestamppb.New(start), timestamppb.New(start)
+		e.Count = 1
+		e.Start = timestamppb.New(start)
+		e.LastStart = timestamppb.New(start)
 		if s := j.sight.subjects[subjectOf(e)]; isOutage(e) && s.silent {
 			t.seen = now.Sub(s.since)
 		}
 	case old.GetEnd() != nil:
 		start = later(start, old.GetEnd().AsTime())
-		e.Count, e.LastStart = e.GetCount()+1, timestamppb.New(start)
+		e.Count = e.GetCount() + 1
+		e.LastStart = timestamppb.New(start)
 		e.PauseSeconds += start.Sub(old.GetEnd().AsTime()).Seconds()
 	case old.GetNumber() == 0:
 		t.seen += max(0, now.Sub(j.looked))

@@ -41,14 +41,19 @@ func (j *journal) takeNotifications(now time.Time, wanted func(notify.Problem) b
 		j.setNotified(sinceNotified[0], false)
 	}
 	for _, id := range slices.Sorted(maps.Keys(j.present)) {
-		e, p := j.recent[id].episode, j.present[id]
+		e := j.recent[id].episode
+		p := j.present[id]
 		isDue := notified[id] == nil && e.GetNumber() != 0 && hasLasted(e, now)
 		if !isDue || p.Severity == problem.Advice {
 			continue
 		}
 		n := notificationOf(e)
-		n.Summary, n.Fix, n.Command, n.Affected = p.Summary.GetText(), p.Fix.GetText(), p.Command, p.Affected
-		n.Severity, n.Listed = string(p.Severity), p
+		n.Summary = p.Summary.GetText()
+		n.Fix = p.Fix.GetText()
+		n.Command = p.Command
+		n.Affected = p.Affected
+		n.Severity = string(p.Severity)
+		n.Listed = p
 		if wanted(n) {
 			news = append(news, n)
 			j.setNotified(e, true)
@@ -111,7 +116,8 @@ func (j *journal) setNotified(old *episode, notified bool) {
 
 // notificationOf describes episodes of one problem together.
 func notificationOf(episodes ...*episode) notify.Problem {
-	first, last := episodes[0], episodes[len(episodes)-1]
+	first := episodes[0]
+	last := episodes[len(episodes)-1]
 	n := notify.Problem{
 		ID: first.GetProblem(), Cause: first.GetCause(), Severity: first.GetSeverity(), State: first.GetState(),
 		Subject: problem.Subject{Group: first.GetGroup(), Site: first.GetSite(), Ref: first.GetRef(), Rollout: first.GetRollout()},

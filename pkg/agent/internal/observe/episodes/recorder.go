@@ -103,7 +103,8 @@ func (r *Recorder) lead(ctx context.Context) {
 
 		changed := received(reported) || snap != r.Node.Catalog()
 		if changed || j.undecided() || time.Since(looked) >= idleEvery {
-			snap, looked = r.Node.Catalog(), time.Now()
+			snap = r.Node.Catalog()
+			looked = time.Now()
 			groups := r.look(j, now)
 			pause = lookEvery + time.Duration(groups)*pausePerGroup
 		}
@@ -157,7 +158,8 @@ func (r *Recorder) sendNotifications(j *journal, now time.Time) {
 // announce adds outages and clones to this agent's own events. The texts are always the same, so that equal events are
 // counted.
 func (r *Recorder) announce(e *episode) {
-	group, began := e.GetGroup(), e.GetEnd() == nil
+	group := e.GetGroup()
+	began := e.GetEnd() == nil
 	switch {
 	case e.GetCause() == cause.Cloned && began:
 		r.Events.Warning("SiteCloned", "", e.GetSummary())

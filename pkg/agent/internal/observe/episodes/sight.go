@@ -73,7 +73,8 @@ func (s *sight) update(tree *adminv1.TreeResponse, problems []problem.Problem, n
 		}
 		note(subject{group: g.Group}, allSilent, nil, g.LastContact)
 	}
-	s.now, s.subjects = now, next
+	s.now = now
+	s.subjects = next
 }
 
 // sinceLastLook reports whether a time is between the previous update and now.

@@ -28,7 +28,9 @@ func (j *journal) put(e *episode) {
 	}
 	n := e.GetNumber()
 	j.bytes += proto.Size(e) - proto.Size(j.episodes[n])
-	j.episodes[n], j.unsaved[n], j.number = e, true, max(j.number, n)
+	j.episodes[n] = e
+	j.unsaved[n] = true
+	j.number = max(j.number, n)
 }
 
 func (j *journal) drop(e *episode) {

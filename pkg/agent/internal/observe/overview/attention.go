@@ -21,7 +21,8 @@ func (o *Overview) ProblemsIn(tree *adminv1.TreeResponse) []problem.Problem {
 
 // Facts adds to a tree what only headquarters knows.
 func (o *Overview) Facts(tree *adminv1.TreeResponse) problem.Facts {
-	f, snap := problem.Facts{Tree: tree}, o.Node.Catalog()
+	f := problem.Facts{Tree: tree}
+	snap := o.Node.Catalog()
 	if !o.Config.Headquarters() || tree.GetNoRoot() != "" {
 		return f
 	}
@@ -63,7 +64,8 @@ func (o *Overview) ProblemsForDoctor() []problem.Problem {
 	}
 	own := tree.Groups[i]
 	own.Members = slices.DeleteFunc(own.Members, func(m *adminv1.TreeMember) bool { return m.Site != o.Config.Site })
-	own.State, own.Troubles = string(states.Synced), nil // other checks probe the group as a whole
+	own.State = string(states.Synced)
+	own.Troubles = nil // other checks probe the group as a whole
 	for _, m := range own.Members {
 		if states.Site(m.State).Silent() { // the agent answers, so it has only just started
 			m.State = string(states.Synced)

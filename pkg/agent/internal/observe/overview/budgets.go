@@ -13,7 +13,8 @@ import (
 
 // addEstimates sets when the sites of some groups have what they lack, and says which groups wait for a budget.
 func (o *Overview) addEstimates(groups []*adminv1.TreeGroup, reports []*treev1.GroupHealth) {
-	limits, now := budgets.NewLimits(o.Node.Catalog(), o.Config.Group, reports), o.Env.Now()
+	limits := budgets.NewLimits(o.Node.Catalog(), o.Config.Group, reports)
+	now := o.Env.Now()
 	links := map[string]status.Link{}
 	for _, g := range groups {
 		// The content of a group below may have passed already, so only a budget counts, and not the speed.
@@ -41,7 +42,8 @@ func (o *Overview) addEstimates(groups []*adminv1.TreeGroup, reports []*treev1.G
 
 // Overdue is Lag without the time in which the schedule of a budget stopped content on its way to the site.
 func (o *Overview) Overdue(h *treev1.SiteHealth) time.Duration {
-	lag, now := o.Lag(h), o.Env.Now()
+	lag := o.Lag(h)
+	now := o.Env.Now()
 	if lag == 0 {
 		return 0
 	}

@@ -28,7 +28,9 @@ func (o *Overview) WhereNow(
 	})
 	if !isAsked(o.Config.Group) {
 		w.Sites = slices.DeleteFunc(w.Sites, func(s *adminv1.SiteRef) bool { return !isAsked(s.GetGroup()) })
-		w.Unpublished, w.Unread, w.Notes = nil, nil, nil // they are about groups that the caller may not view
+		w.Unpublished = nil
+		w.Unread = nil
+		w.Notes = nil // they are about groups that the caller may not view
 	}
 	outages := o.Outages()
 	for _, s := range w.GetSites() {

@@ -99,7 +99,8 @@ func (o *Overview) addLastSeen(s *adminv1.SiteRef, view tree.HealthView, h *tree
 	then := cmp.Or(o.recordAt(h, ref), rec)
 	switch v := o.Fabric(view).TagAt(h, ref, then); {
 	case v.Pending != nil:
-		s.LastDigest, s.LastUnknown = v.Digest, v.Pending.GetDigestUnknown()
+		s.LastDigest = v.Digest
+		s.LastUnknown = v.Pending.GetDigestUnknown()
 	case v.State.HasContent():
 		s.LastDigest = v.Digest
 	default:

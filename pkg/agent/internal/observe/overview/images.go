@@ -121,7 +121,8 @@ func (o *Overview) Images(
 	if o.Node.IsRoot() {
 		counted = maxCounted / max(1, len(o.Node.Health().Sites))
 	}
-	records, top := iter.Seq[*catalogv1.Record](s.byName), []published(nil)
+	records := iter.Seq[*catalogv1.Record](s.byName)
+	top := []published(nil)
 	if n := int(req.GetNewest()); n > 0 {
 		top = s.newest(n)
 		named := slices.SortedFunc(slices.Values(top), func(x, y published) int {
@@ -170,7 +171,8 @@ func (o *Overview) sendImages(
 		image.Version, image.HeldVersion = versions.Of(ref, image.Digest), versions.Of(ref, image.Held)
 		image.Size = size(o.Desired.Project(raw))
 		if !image.Deleted && !image.Expired {
-			image.Delivered, image.Sites = counts[raw].delivered, counts[raw].sites
+			image.Delivered = counts[raw].delivered
+			image.Sites = counts[raw].sites
 		}
 		if err := send(image); err != nil {
 			return err
@@ -193,7 +195,9 @@ func (o *Overview) image(raw *catalogv1.Record, in *region.Region) *adminv1.Imag
 		PinnedUntil: catalog.PinnedUntil(raw),
 	}
 	if desired.HeldReason(raw, rec) != nil {
-		image.Digest, image.Held, image.Deleted = catalog.TagDigest(rec), newestRelease(raw), false
+		image.Digest = catalog.TagDigest(rec)
+		image.Held = newestRelease(raw)
+		image.Deleted = false
 	}
 	return image
 }

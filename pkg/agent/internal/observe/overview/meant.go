@@ -66,7 +66,8 @@ func (o *Overview) UnderstandPushes(req any, isPushed func(catalog.Ref) bool) er
 		*adminv1.EventsRequest, *adminv1.CallsRequest:
 		n.use = reads
 	case *adminv1.StartRolloutRequest:
-		n.use, n.as = promotes, r.GetAs()
+		n.use = promotes
+		n.as = r.GetAs()
 		n.isPushed = isPushed
 		r.To = n.target(r)
 	case *adminv1.PublishRequest:
@@ -205,7 +206,8 @@ func (n meaning) ref(text string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	tag, digest := p.Tag, p.Digest
+	tag := p.Tag
+	digest := p.Digest
 	if n.use == enters && repository != "" && tag == "" && registry.ValidDigest(digest) {
 		return catalog.PinRef(repository, digest).String(), nil
 	}
@@ -485,7 +487,8 @@ func (n meaning) any(text string) (string, error) {
 	kind, name, prefixed := strings.Cut(text, "/")
 	prefixed = prefixed && (kind == "group" || kind == "site" || kind == "ref")
 	if !prefixed {
-		kind, name = "", text
+		kind = ""
+		name = text
 	}
 	if exists(text) || exists(name) || kind == "site" {
 		return text, nil
@@ -550,7 +553,8 @@ func (n meaning) members(r *adminv1.ExamineRequest) error {
 		return err
 	}
 	if sites := SiteNames(n.view(), group); len(sites) > 0 {
-		r.Site, r.Members = sites[0], true
+		r.Site = sites[0]
+		r.Members = true
 	}
 	return nil
 }

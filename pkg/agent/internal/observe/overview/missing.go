@@ -24,7 +24,9 @@ func (o *Overview) WhyMissing(names *naming.Names, name, reference string) strin
 	if !o.Node.Replayed() {
 		return ""
 	}
-	snap, ref, site := o.Node.Catalog(), catalog.Ref{Repository: repo, Tag: reference}, "fanout site "+o.Config.Site
+	snap := o.Node.Catalog()
+	ref := catalog.Ref{Repository: repo, Tag: reference}
+	site := "fanout site " + o.Config.Site
 	if !ok { // the rules of registry.names can't be read backwards
 		return site + " is not subscribed to a repository that it stores under this name, or has no record of it yet"
 	}
@@ -39,7 +41,9 @@ func (o *Overview) WhyMissing(names *naming.Names, name, reference string) strin
 		record = nil
 	}
 	report := o.Refs.Covered()
-	report.Site, report.Group, report.State = o.Config.Site, o.Config.Group, string(states.Synced)
+	report.Site = o.Config.Site
+	report.Group = o.Config.Group
+	report.State = string(states.Synced)
 	v := o.Fabric(tree.HealthView{AsOf: o.Env.Now()}).With(status.Report{Site: report, Pending: o.Refs.ToDo(ref)}, ref, record)
 	switch {
 	case v.Cause == status.NotSelected, record == nil && !o.Desired.SelectedAt(o.Config.Group, ref):

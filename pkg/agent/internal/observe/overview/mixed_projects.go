@@ -14,7 +14,8 @@ import (
 
 // mixedProjects returns the mixed projects in the reports of the members of headquarters.
 func mixedProjects(members []*treev1.SiteHealth) (mixed []*adminv1.MixedProject) {
-	privateAt, publicAt := map[string][]string{}, map[string][]string{}
+	privateAt := map[string][]string{}
+	publicAt := map[string][]string{}
 	for _, h := range members {
 		for _, project := range h.GetProjects().GetPrivate() {
 			privateAt[project] = append(privateAt[project], h.GetSite())

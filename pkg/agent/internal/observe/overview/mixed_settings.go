@@ -46,7 +46,8 @@ func compareLists(kind, project string, bySite map[string]*treev1.HarborSettings
 		maps.Copy(all, list.GetChecksums())
 	}
 	for name, checksum := range all {
-		setting, differs := &adminv1.MixedSetting{Kind: kind, Name: cmp.Or(name, project)}, false
+		setting := &adminv1.MixedSetting{Kind: kind, Name: cmp.Or(name, project)}
+		differs := false
 		for _, site := range slices.Sorted(maps.Keys(bySite)) {
 			own, found := bySite[site].GetChecksums()[name]
 			if found {

@@ -86,7 +86,8 @@ func (o *Overview) FindRef(name string) (catalog.Ref, bool) {
 // RefsLike returns refs of the catalog that a name may be meant as: those of its repository, or else of repositories
 // with similar names.
 func (o *Overview) RefsLike(name string) []string {
-	snap, repository := o.Node.Catalog(), pasted.Parse(name).Whole()
+	snap := o.Node.Catalog()
+	repository := pasted.Parse(name).Whole()
 	if own := refsIn(snap, repository); len(own) > 0 {
 		return own
 	}
@@ -208,7 +209,8 @@ func (o *Overview) unknownRef(view tree.HealthView, ref catalog.Ref, receipts ma
 			notes = append(notes, fmt.Sprintf("the registry of %s does not have it", r.GetSite()))
 			continue
 		}
-		notes, polled = append(notes, DescribeUnread([]*treev1.UnreadRegistry{r})...), polled || r.GetPolled()
+		notes = append(notes, DescribeUnread([]*treev1.UnreadRegistry{r})...)
+		polled = polled || r.GetPolled()
 	}
 	if polled {
 		notes = append(notes, fmt.Sprintf("'fanoutctl publish %s' at headquarters publishes a push at once", ref))

@@ -86,7 +86,8 @@ func (o *Overview) missesRollbackByRecords(h *treev1.SiteHealth, since time.Time
 	if o.Config.Headquarters() {
 		return false
 	}
-	snap, from := o.Node.Catalog(), h.GetRevision()
+	snap := o.Node.Catalog()
+	from := h.GetRevision()
 	if !status.HasReported(h) {
 		from = max(snap.Position().GetRevision(), recentRevisions) - recentRevisions
 	}
@@ -99,7 +100,8 @@ func (o *Overview) missesRollbackByRecords(h *treev1.SiteHealth, since time.Time
 		if then := o.recordAt(h, catalog.RefOf(rec)); then != nil {
 			had := desired.ReleaseFor(then, h.GetGroup())
 			hasBecomeBase := had.GetTarget().GetDigest() == catalog.TagDigest(rec)
-			id, mayBeMissed = had.GetRollout(), had.GetRollout() != "" && !hasBecomeBase
+			id = had.GetRollout()
+			mayBeMissed = had.GetRollout() != "" && !hasBecomeBase
 		}
 		if mayBeMissed && !slices.ContainsFunc(rec.GetReleases(), func(l *catalogv1.Release) bool { return l.GetRollout() == id }) {
 			return true

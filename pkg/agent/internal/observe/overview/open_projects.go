@@ -40,7 +40,8 @@ func (o *Overview) addOpenProjects(groups []*adminv1.TreeGroup, sites map[string
 			wants = groupconfig.Subscription(groupconfig.Resolve(below.GetOwn(), snap.GroupConfigs(), g.GetGroup()))
 		}
 		setting := pull.Setting(snap.GroupConfigs(), g.GetGroup())
-		login, meantOpen := setting.GetLogin().GetPatterns(), setting.GetPrivate() == pull.PrivateOpen
+		login := setting.GetLogin().GetPatterns()
+		meantOpen := setting.GetPrivate() == pull.PrivateOpen
 		key := fmt.Sprint(wants.GetRepositories(), wants.GetExclude(), below.GetDemand(), login, meantOpen)
 		examples, known := bySettings[key]
 		if !known {
@@ -83,7 +84,8 @@ func exampleRepositories(
 			}
 			demanded := g == nil || catalog.MatchScope(g.GetDemand(), repo)
 			if demanded && catalog.MatchPatterns(wants.GetRepositories(), wants.GetExclude(), repo) && hasImage(snap, repo) {
-				repos, found[project] = append(repos, repo), true
+				repos = append(repos, repo)
+				found[project] = true
 			}
 		}
 	}

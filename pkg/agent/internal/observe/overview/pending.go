@@ -21,7 +21,9 @@ func (o *Overview) Pending(site string, refs []catalog.Ref) *adminv1.PendingResp
 	}
 	out := &adminv1.PendingResponse{Site: site, Group: h.GetGroup(), AsOf: timestamppb.New(o.Env.Now()),
 		RefsTotal: max(h.GetPendingTotal(), uint64(len(refs)))}
-	versions, held, outages := o.Versions(), o.HeldTags(), o.Outages()
+	versions := o.Versions()
+	held := o.HeldTags()
+	outages := o.Outages()
 	for _, ref := range refs {
 		at, pending := &adminv1.SiteRef{Site: site, Group: h.GetGroup()}, view.Pending(site, ref)
 		switch rec, ok := o.Node.Catalog().Get(ref); {

@@ -19,8 +19,10 @@ func (o *Overview) Purge(rec *catalogv1.Record) *adminv1.PurgeResponse {
 	ref := catalog.RefOf(rec)
 	r := &adminv1.PurgeResponse{Purged: rec.GetLifecycle().GetPurged(), Deletion: &adminv1.UnpublishResponse{Ref: typed(ref)}}
 	if d := r.Deletion; catalog.IsPurge(rec) {
-		d.Digest, d.Revision = rec.GetTarget().GetDigest(), rec.GetRevision()
-		d.DeletedBy, d.DeletedAt = rec.GetPublishedBy(), rec.GetPublishedAt()
+		d.Digest = rec.GetTarget().GetDigest()
+		d.Revision = rec.GetRevision()
+		d.DeletedBy = rec.GetPublishedBy()
+		d.DeletedAt = rec.GetPublishedAt()
 	} else {
 		for _, image := range catalog.Images(rec) {
 			r.Purged = append(r.Purged, image.Descriptor.GetDigest())

@@ -61,7 +61,8 @@ func (o *Overview) FindNewest(ctx context.Context, ref catalog.Ref) (rec *catalo
 
 // FindPushes makes headquarters ask its registries for new pushes to a repository, and waits until they are published.
 func (o *Overview) FindPushes(ctx context.Context, repository string) {
-	before, sites := o.Node.Catalog(), o.askedForPushes()
+	before := o.Node.Catalog()
+	sites := o.askedForPushes()
 	found := make([][]trust.Receipt, len(sites))
 	var all sync.WaitGroup
 	asking, cancel := context.WithTimeout(ctx, siteTimeout)

@@ -130,10 +130,13 @@ func (o *Overview) receipt(ref catalog.Ref) (r trust.Receipt, known bool, err er
 	st = st.In(snap)
 	r = trust.Receipt{Ref: ref.String(), Epoch: snap.Position().GetEpoch(), Revision: st.BaseRevision, Digest: st.Base}
 	if states.Of(pending) == states.Accepted {
-		r.Revision, r.Digest, r.Accepted = pending.GetRevision(), pending.GetDigest(), true
+		r.Revision = pending.GetRevision()
+		r.Digest = pending.GetDigest()
+		r.Accepted = true
 	}
 	if x := st.Receipt; x != nil && x.Digest == r.Digest {
-		r.BytesReceived, r.BytesSaved = x.Bytes, x.Saved
+		r.BytesReceived = x.Bytes
+		r.BytesSaved = x.Saved
 	}
 	return r, st.Known || pending != nil, nil
 }
@@ -152,10 +155,13 @@ func (o *Overview) look(ctx context.Context, ref catalog.Ref, r *trust.Receipt) 
 		o.Compare(ref)
 		return // nothing is confirmed, and the report names the refusal
 	}
-	r.Asked, r.Shown = true, served
+	r.Asked = true
+	r.Shown = served
 	if refusal != nil {
 		t := o.Explainer.Explain(ref, refusal)
-		r.Shown, r.Refusal, r.Fix = "", t.GetSummary(), t.GetMend() // older agents read only what is shown
+		r.Shown = ""
+		r.Refusal = t.GetSummary()
+		r.Fix = t.GetMend() // older agents read only what is shown
 	}
 	if r.Shown != r.Digest && pending == nil {
 		o.Compare(ref)

@@ -50,7 +50,8 @@ func promotedRecords(snap *catalog.Snapshot) (records []*catalogv1.Record) {
 }
 
 func (o *Overview) regionalRollouts(records []*catalogv1.Record) (list []*adminv1.RegionalRollout) {
-	byID, versions := map[string]*adminv1.RegionalRollout{}, o.Versions()
+	byID := map[string]*adminv1.RegionalRollout{}
+	versions := o.Versions()
 	for _, rec := range records {
 		ref := catalog.RefOf(rec)
 		sites := o.siteRefs(o.Node.Health(ref), ref, rec, nil)
@@ -59,7 +60,8 @@ func (o *Overview) regionalRollouts(records []*catalogv1.Record) (list []*adminv
 			if len(sites) == 0 || !isPromotion(release) {
 				continue
 			}
-			id, digest := release.GetRollout(), release.GetTarget().GetDigest()
+			id := release.GetRollout()
+			digest := release.GetTarget().GetDigest()
 			r := byID[id]
 			if r == nil {
 				r = &adminv1.RegionalRollout{Id: id, Groups: map[string]string{}}
@@ -69,7 +71,8 @@ func (o *Overview) regionalRollouts(records []*catalogv1.Record) (list []*adminv
 			r.Refs = append(r.Refs,
 				&adminv1.RegionalRollout_Ref{Ref: ref.String(), Digest: digest, Version: versions.Of(ref, digest)})
 			for _, s := range sites {
-				state, soFar := releaseState(s, release, rec.GetReleases()[i+1:]), states.Ref(r.Groups[s.GetGroup()])
+				state := releaseState(s, release, rec.GetReleases()[i+1:])
+				soFar := states.Ref(r.Groups[s.GetGroup()])
 				if slices.Index(regionalOrder, state) > slices.Index(regionalOrder, soFar) {
 					r.Groups[s.GetGroup()] = string(state)
 				}

@@ -39,9 +39,11 @@ func (o *Overview) RolloutSites(ctx context.Context, watch bool, r *catalogv1.Ro
 	for _, it := range slices.Concat(r.GetItems(), r.GetUnchanged()) {
 		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
 		rec, _ := o.Node.Catalog().Get(ref)
-		refs, records = append(refs, ref), append(records, rec)
+		refs = append(refs, ref)
+		records = append(records, rec)
 	}
-	view, versions := o.Node.Health(refs...), o.Versions()
+	view := o.Node.Health(refs...)
+	versions := o.Versions()
 	got := o.askSites(ctx, watch, view, func(group string) bool { return groups[group] }, records...)
 	var out []*adminv1.RolloutSite
 	for i, ref := range refs {

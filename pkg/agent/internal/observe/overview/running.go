@@ -26,7 +26,8 @@ const maxRunningReplies = 2000
 func (o *Overview) runningAt(
 	ctx context.Context, sites []*adminv1.SiteRef, ref catalog.Ref, rec *catalogv1.Record, watch bool,
 ) (groups []*adminv1.GroupRunning) {
-	hasClusters, reachable := map[string]bool{}, map[string]bool{}
+	hasClusters := map[string]bool{}
+	reachable := map[string]bool{}
 	for _, h := range o.Node.Health().Sites {
 		hasClusters[h.GetGroup()] = hasClusters[h.GetGroup()] || h.GetHasClusters()
 		reachable[h.GetGroup()] = reachable[h.GetGroup()] || !IsSilent(h)
@@ -43,13 +44,16 @@ func (o *Overview) runningAt(
 			questions = append(questions, runningQuestion{group: group, ref: ref, digest: catalog.ShownBy(rec, group)})
 		}
 	}
-	replies, versions := o.running.get(ctx, questions, watch), o.Versions()
+	replies := o.running.get(ctx, questions, watch)
+	versions := o.Versions()
 	for _, g := range groups {
 		reply, asked := replies[g.GetGroup()]
 		if !asked {
 			reply.failure = reasons.GroupUnreachable().GetText()
 		}
-		g.Running, g.Error, g.Versions = reply.details, reply.failure, map[string]string{}
+		g.Running = reply.details
+		g.Error = reply.failure
+		g.Versions = map[string]string{}
 		for _, r := range reply.details {
 			if version := versions.Of(catalog.Ref{Repository: ref.Repository}, r.GetDigest()); version != "" {
 				g.Versions[r.GetDigest()] = version
@@ -114,7 +118,8 @@ func (p *runningPoll) get(ctx context.Context, questions []runningQuestion, watc
 		case !p.limit.Allow():
 			replies[q.group] = runningReply{failure: reasons.TooManyQuestions().GetText()}
 		default:
-			open, groups = append(open, q), append(groups, q.group)
+			open = append(open, q)
+			groups = append(groups, q.group)
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, servedTimeout)

@@ -128,7 +128,8 @@ func (s *servedCache) refresh(ctx context.Context, questions []question, known f
 		if ctx.Err() != nil || !s.limit.Allow() {
 			break
 		}
-		sites, asked = append(sites, open[0].site), append(asked, open)
+		sites = append(sites, open[0].site)
+		asked = append(asked, open)
 	}
 	answers := route.Poll(ctx, &s.poller, sites, siteTimeout, func(ctx context.Context, i int) (any, error) {
 		return nil, s.askSite(ctx, asked[i])

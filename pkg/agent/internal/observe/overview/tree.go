@@ -51,7 +51,8 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 			out.MixedProjects, out.LostTags = mixedProjects(sites[path]), lostTags(o.Node.Catalog())
 			out.MixedSettings = mixedSettings(sites[path])
 		}
-		t.Groups, out.DisplayName = append(t.Groups, out), names[path]
+		t.Groups = append(t.Groups, out)
+		out.DisplayName = names[path]
 	}
 	o.addEstimates(t.GetGroups(), view.Groups)
 	o.addOpenProjects(t.GetGroups(), sites)
@@ -97,7 +98,8 @@ func setWorst(groups []*adminv1.TreeGroup) {
 	byPath := map[string]*adminv1.TreeGroup{}
 	for _, g := range groups {
 		byPath[g.GetGroup()] = g
-		g.Worst, g.WorstAt = g.GetState(), g.GetGroup()
+		g.Worst = g.GetState()
+		g.WorstAt = g.GetGroup()
 	}
 	above := func(path string) string {
 		if up := byPath[path].GetParent(); byPath[up] != nil {
@@ -109,7 +111,8 @@ func setWorst(groups []*adminv1.TreeGroup) {
 		path := above(g.GetGroup())
 		for steps := 0; path != "" && steps < len(groups); steps++ { // during a change, parents may form a circle
 			if up := byPath[path]; up != nil && states.OfSite(g).Worse(states.Site(up.GetWorst())) {
-				up.Worst, up.WorstAt = g.GetState(), g.GetGroup()
+				up.Worst = g.GetState()
+				up.WorstAt = g.GetGroup()
 			}
 			path = above(path)
 		}
@@ -142,7 +145,8 @@ func (o *Overview) TreeGroup(g *treev1.GroupHealth, sites []*treev1.SiteHealth, 
 	for _, h := range sites {
 		m := o.treeMember(h, head)
 		if otherHistory && states.OfSite(m) == states.Synced { // its revision stands for other changes
-			m.State, m.Since = string(states.Behind), nil
+			m.State = string(states.Behind)
+			m.Since = nil
 		}
 		m.ExternalUrl = o.Node.Catalog().Member(h.GetSite()).GetExternalUrl()
 		m.Standby = o.Node.Catalog().Member(h.GetSite()).GetStandby()
@@ -155,7 +159,8 @@ func (o *Overview) TreeGroup(g *treev1.GroupHealth, sites []*treev1.SiteHealth, 
 		out.BytesLeft += m.GetBytesLeft()
 		out.Members = append(out.Members, m)
 		if states.OfSite(m).Worse(states.OfSite(out)) || refusedBy(m) && m.GetSite() == out.GetRoot() {
-			out.State, out.Reason = m.GetState(), m.GetReason()
+			out.State = m.GetState()
+			out.Reason = m.GetReason()
 		}
 	}
 	numberChecksums(out.GetMembers())
@@ -200,7 +205,8 @@ func (o *Overview) treeMember(h *treev1.SiteHealth, head uint64) *adminv1.TreeMe
 		RegistryFails: h.GetRegistryFailingSince() != nil, ReadOnly: h.GetReadOnlySince() != nil,
 	}
 	if !states.OfSite(h).Silent() { // otherwise they are from before the site fell silent
-		m.OtherTroubles, m.AllTroubles = h.GetOtherTroubles(), h.GetAllTroubles()
+		m.OtherTroubles = h.GetOtherTroubles()
+		m.AllTroubles = h.GetAllTroubles()
 	}
 	if IsSilent(h) {
 		m.Since = h.GetLastContact()

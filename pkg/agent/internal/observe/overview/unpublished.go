@@ -39,7 +39,8 @@ func (o *Overview) UnpublishedPushes(known tree.HealthView) (list []*treev1.Pend
 		}
 	} else {
 		received := o.Node.Roster().Unpublished
-		list, total = slices.Clone(received.GetRefs()), received.GetTotal()
+		list = slices.Clone(received.GetRefs())
+		total = received.GetTotal()
 	}
 	list = slices.DeleteFunc(list, func(p *treev1.PendingRef) bool { return !tree.Unpublished(p) })
 	slices.SortStableFunc(list, func(x,

@@ -62,7 +62,8 @@ func (v *Versions) Of(ref catalog.Ref, digest string) string {
 
 // read collects the numbered tags of a repository, and those from which images were promoted into it.
 func (v *Versions) read(repository string) {
-	v.repository, v.byDigest = repository, map[string]string{}
+	v.repository = repository
+	v.byDigest = map[string]string{}
 	add := func(digest, tag string) { v.byDigest[digest] = betterVersion(v.byDigest[digest], tag) }
 	for ref := range v.snap.Refs(repository) {
 		if precision(ref.Tag) == 0 {

@@ -51,7 +51,8 @@ func newestRelease(rec *catalogv1.Record) string {
 
 // siteRefs returns the state of a ref at each site that has a registry.
 func (o *Overview) siteRefs(view tree.HealthView, ref catalog.Ref, rec *catalogv1.Record, got answers) (refs []*adminv1.SiteRef) {
-	again, explainHeld := o.Again(rec), o.HeldTags().Explainer(rec)
+	again := o.Again(rec)
+	explainHeld := o.HeldTags().Explainer(rec)
 	for _, h := range view.Sites {
 		if h.GetRegistryType() == "none" {
 			continue
@@ -191,6 +192,7 @@ func (o *Overview) addRelease(s *adminv1.SiteRef, view tree.HealthView, raw *cat
 		return
 	}
 	if here, t := rollout.Missed(snap, raw, r, s.GetGroup(), rollout.Labels(snap, view.Group(s.GetGroup())), again); t != nil {
-		s.Reason, s.Trouble = here, t
+		s.Reason = here
+		s.Trouble = t
 	}
 }

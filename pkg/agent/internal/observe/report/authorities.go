@@ -16,7 +16,8 @@ func (r *Health) authorityKeys() *treev1.AuthorityKeys {
 		if err != nil {
 			chain = []*x509.Certificate{cert.Leaf}
 		}
-		r.issuedLeaf, r.issuers = cert.Leaf, keyid.Issuers(chain)
+		r.issuedLeaf = cert.Leaf
+		r.issuers = keyid.Issuers(chain)
 	}
 	return &treev1.AuthorityKeys{Issuers: r.issuers, Trusted: keyid.Subjects(r.Identity.Authorities())}
 }

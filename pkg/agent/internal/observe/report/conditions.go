@@ -107,7 +107,8 @@ func (r *Health) addMembership(c *conditions) {
 
 func (r *Health) addStorage(c *conditions) {
 	if err := r.Checks.State().Err; err != nil && !r.Config.Witness() {
-		t, retry := r.Explainer.ExplainWithError(err), sentence.New("asked-each-second", "asked again every second")
+		t := r.Explainer.ExplainWithError(err)
+		retry := sentence.New("asked-each-second", "asked again every second")
 		if e, ok := errors.AsType[*registry.Error](err); ok && !e.NextLogin.IsZero() {
 			retry = sentence.New("next-login", "next try at %s", clock(e.NextLogin))
 		}

@@ -73,7 +73,9 @@ type reportedRef struct {
 // report.
 func (d *details) hold(pending changes, rate int64) int64 {
 	if d.reported == nil {
-		d.reported, d.moved, d.retried = map[catalog.Ref]reportedRef{}, changes{}, changes{}
+		d.reported = map[catalog.Ref]reportedRef{}
+		d.moved = changes{}
+		d.retried = changes{}
 	}
 	for ref, p := range pending {
 		delete(d.moved, ref)
@@ -102,7 +104,8 @@ func (d *details) hold(pending changes, rate int64) int64 {
 	release := func(held changes) func() int {
 		return func() (bytes int) {
 			for ref, p := range held {
-				pending[ref], d.reported[ref] = p, reportedRef{p, d.reported[ref].watchedUntil}
+				pending[ref] = p
+				d.reported[ref] = reportedRef{p, d.reported[ref].watchedUntil}
 				bytes += proto.Size(p)
 			}
 			clear(held)
@@ -124,7 +127,8 @@ func hasDetails(p *treev1.PendingRef) bool {
 
 // isNews reports whether a ref differs from its last report in more than details.
 func isNews(p *treev1.PendingRef, reported reportedRef) bool {
-	now, was := p.GetTrouble(), reported.GetTrouble()
+	now := p.GetTrouble()
+	was := reported.GetTrouble()
 	switch {
 	case p.GetDigest() != reported.GetDigest(), p.GetAhead() != reported.GetAhead(), p.GetPushed() != reported.GetPushed(),
 		causes.Exact(now) != causes.Exact(was), now.GetMend() != was.GetMend():

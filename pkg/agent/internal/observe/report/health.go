@@ -115,12 +115,15 @@ func (r *Health) Started() bool { return r.started.Load() }
 func (r *Health) Run(ctx context.Context) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	state, since := "", timestamppb.New(r.Env.Now())
+	state := ""
+	since := timestamppb.New(r.Env.Now())
 	r.held, r.ledger = details{watched: r.inRollout}, tree.NewLedger(r.Config.Group)
 	for {
 		began := time.Now()
 		// These come before the refs that they are about.
-		starting, comparing, covered := r.starting(), r.Sweeper.Comparing(), r.Refs.Covered()
+		starting := r.starting()
+		comparing := r.Sweeper.Comparing()
+		covered := r.Refs.Covered()
 		probe := r.Refs.LinkProbe()
 		pending, revision := r.changes()
 		if p := pending[probe]; p.GetState() == refs.Delivering && p.GetBlob().GetHave() == 0 {
@@ -130,13 +133,16 @@ func (r *Health) Run(ctx context.Context) {
 		if !r.Config.Headquarters() { // its reports cross no link
 			rate = r.held.hold(pending, rate)
 		}
-		snap, changed := r.Node.Catalog(), false
+		snap := r.Node.Catalog()
+		changed := false
 		r.ledger.Update(snap, pending, func(was, now *treev1.PendingRef) {
 			r.tally.replace(was, now)
 			changed = true
 		})
 		health := r.Describe(&r.tally, revision, starting)
-		health.Rate, health.Deferred, health.EpochChecksum = rate, covered.GetDeferred(), covered.GetEpochChecksum()
+		health.Rate = rate
+		health.Deferred = covered.GetDeferred()
+		health.EpochChecksum = covered.GetEpochChecksum()
 		health.Received = covered.GetReceived()
 		if states.OfSite(health) == states.Synced && r.Node.ExpectsMore(health.Received) {
 			setState(health, states.Behind, sentence.New("subscription-grows",
@@ -146,7 +152,8 @@ func (r *Health) Run(ctx context.Context) {
 			setState(health, states.Syncing, sentence.New("comparing", "the registry is being compared with the catalog"))
 		}
 		if health.GetState() != state {
-			state, since = health.GetState(), timestamppb.New(r.Env.Now())
+			state = health.GetState()
+			since = timestamppb.New(r.Env.Now())
 		}
 		health.StateSince = since
 		r.starts = r.starts.date(health, r.Env.Now())
@@ -185,7 +192,8 @@ func (r *Health) rate() int64 {
 // changes returns the refs that may have changed, and the revision that was reached. It adds to each delivery the blob
 // that it waits for. Those refs are cloned, since others read them.
 func (r *Health) changes() (changes, uint64) {
-	transfers, before := source.Transfers(r.Fetcher.Active()), r.fetching
+	transfers := source.Transfers(r.Fetcher.Active())
+	before := r.fetching
 	r.fetching = nil
 	for _, f := range transfers {
 		r.fetching = append(r.fetching, catalog.Ref{Repository: f.Request.Repository, Tag: f.Request.Tag})
@@ -241,14 +249,17 @@ func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev
 	h.Pull = r.Pull()
 	h.Leftovers = r.Leftovers()
 	h.HasClusters = len(r.Node.Catalog().Clusters()) > 0
-	h.CatchingUp, h.ReadOnlySince = r.CatchingUp(), wording.Timestamp(state.ReadOnlySince)
+	h.CatchingUp = r.CatchingUp()
+	h.ReadOnlySince = wording.Timestamp(state.ReadOnlySince)
 	r.Publisher.ReportWebhooks(h)
 	AddNames(h, r.Config)
 	for _, f := range r.Faults.All() {
 		h.Faults = append(h.Faults, f.Text)
 	}
-	h.BytesLeft, h.Unpublished = pending.bytesLeft, uint64(pending.unpublished)
-	h.AcceptedMissing, h.AcceptedChanged = uint64(pending.acceptedMissing), uint64(pending.acceptedChanged)
+	h.BytesLeft = pending.bytesLeft
+	h.Unpublished = uint64(pending.unpublished)
+	h.AcceptedMissing = uint64(pending.acceptedMissing)
+	h.AcceptedChanged = uint64(pending.acceptedChanged)
 	r.conditions(h, pending).fill(h, r.findsAll(h))
 	if h.GetState() == "" {
 		r.setProgress(h, pending)

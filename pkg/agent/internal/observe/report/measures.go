@@ -247,7 +247,8 @@ func (m *Measures) below(ch chan<- prometheus.Metric) {
 	head := m.Node.Roster().Head
 	view := m.Node.Health()
 	for _, h := range view.Sites {
-		group, site := h.GetGroup(), h.GetSite()
+		group := h.GetGroup()
+		site := h.GetSite()
 		gauge(ch, descSiteState, 1, group, site, string(states.OfSite(h)))
 		if version := h.GetVersion(); version != "" {
 			gauge(ch, descSiteBuild, 1, group, site, version)
@@ -273,7 +274,8 @@ func (m *Measures) below(ch chan<- prometheus.Metric) {
 
 // sendProblems sends the list of problems. Those of refs and rollouts are only counted, since their number has no bound.
 func sendProblems(ch chan<- prometheus.Metric, problems []problem.Problem) {
-	counts, mayBeOffline := map[[4]string]int{}, map[string]bool{}
+	counts := map[[4]string]int{}
+	mayBeOffline := map[string]bool{}
 	for _, p := range problems {
 		counts[[4]string{p.Cause, string(p.Severity), p.Subject.Group, p.Subject.Site}]++
 		if p.Cause == cause.Unreachable && p.Severity == problem.Advice {

@@ -31,7 +31,8 @@ func (r *Health) addResources(h *treev1.SiteHealth) {
 			r.Identity.Refresh() // a site with lasting connections has no handshake that would notice new files
 		}
 	}
-	h.Disk, h.RegistryDisk = r.dataDisk, r.registryDisk
+	h.Disk = r.dataDisk
+	h.RegistryDisk = r.registryDisk
 	h.Expiries = r.expiries()
 	h.Safekeeping = r.safekeeping
 	if r.Identity != nil {
@@ -74,7 +75,8 @@ func steadyDisk(reported, measured *treev1.Disk, now time.Time) *treev1.Disk {
 	if measured == nil {
 		return nil
 	}
-	free, total := measured.GetFree(), measured.GetTotal()
+	free := measured.GetFree()
+	total := measured.GetTotal()
 	gain := free - reported.GetFree()
 	smallGain := gain > 0 && gain < 2*notice.DiskStep(reported.GetFree(), total)
 	if smallGain && total == reported.GetTotal() && reported.GetFree() > 0 {

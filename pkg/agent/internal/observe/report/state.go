@@ -30,7 +30,8 @@ func (r *Health) setProgress(h *treev1.SiteHealth, pending *Tally) {
 	case pending.todo > 0:
 		reason := sentence.New("refs-to-deliver", "refs to deliver: %s", pending.todo)
 		if _, p, ok := pending.forbidden.Min(); ok {
-			reason, h.Trouble = sentence.Join(reason, causes.Reason(p)), proto.CloneOf(p.GetTrouble())
+			reason = sentence.Join(reason, causes.Reason(p))
+			h.Trouble = proto.CloneOf(p.GetTrouble())
 		}
 		setState(h, states.Syncing, reason)
 	case pending.publishing.Len() > 0:

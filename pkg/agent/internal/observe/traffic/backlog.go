@@ -70,7 +70,8 @@ func (b *Backlog) count(now time.Time) (out []*adminv1.LinkBacklog) {
 func (b *Backlog) recount() (classes []class, pending int) {
 	all, _ := b.Refs.PendingRefs()
 	snap := b.Desired.Catalog()
-	counts, images := map[transferv1.Priority]uint64{}, map[transferv1.Priority][]image{}
+	counts := map[transferv1.Priority]uint64{}
+	images := map[transferv1.Priority][]image{}
 	for p := range all {
 		pending++
 		ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}

@@ -30,7 +30,8 @@ func (s *Site) Part(req *adminv1.LinksRequest) *adminv1.LinksResponse {
 func (s *Site) Merge(
 	top string, groups []*treev1.GroupHealth, answers []*adminv1.LinksResponse, absent []*adminv1.Absent,
 ) *adminv1.LinksResponse {
-	now, parts := s.Env.Now(), map[string][]*adminv1.Link{}
+	now := s.Env.Now()
+	parts := map[string][]*adminv1.Link{}
 	for _, r := range answers {
 		absent = append(absent, r.GetAbsent()...)
 		for _, l := range r.GetLinks() {
@@ -78,7 +79,8 @@ func sum(parts []*adminv1.Link, carrier string, absent []*adminv1.Absent) *admin
 		link.SavedToday += part.GetSavedToday()
 		link.SavedMonth += part.GetSavedMonth()
 		if link.BytesLastMonth == nil || part.BytesLastMonth == nil {
-			link.BytesLastMonth, link.SavedLastMonth = nil, 0
+			link.BytesLastMonth = nil
+			link.SavedLastMonth = 0
 		} else {
 			link.BytesLastMonth = new(link.GetBytesLastMonth() + part.GetBytesLastMonth())
 			link.SavedLastMonth += part.GetSavedLastMonth()
@@ -161,7 +163,8 @@ func (s *Site) Share(
 		if err := ctx.Err(); err != nil { // then agents are absent only because the caller has left
 			return nil, err
 		}
-		a.response, a.at = response, time.Now()
+		a.response = response
+		a.at = time.Now()
 	}
 	return a.response, nil
 }

@@ -118,7 +118,8 @@ func (m *Meter) add(now time.Time, in, out int) {
 	d.Out[i] += int64(out)
 	r := &m.recent[uint64(now.Unix())%uint64(len(m.recent))]
 	if r.second != now.Unix() {
-		r.second, r.bytes = now.Unix(), 0
+		r.second = now.Unix()
+		r.bytes = 0
 	}
 	r.bytes += int64(in)
 }
@@ -220,7 +221,8 @@ func (m *Meter) sums(now time.Time, count func(d *day, i int64) int64) (today, m
 // save stores the days that have changed. If that fails, the next call stores them.
 func (m *Meter) save() error {
 	m.mu.Lock()
-	unsaved, values := m.unsaved, map[string][]byte{}
+	unsaved := m.unsaved
+	values := map[string][]byte{}
 	m.unsaved = map[int64]bool{}
 	for n := range unsaved {
 		var value []byte // nil removes the day

@@ -129,7 +129,9 @@ func (l limit) link(group string, now time.Time) *adminv1.Link {
 // Own returns this site's part of its group's link. Only the carrier's part names it and has the backlog, or the root's
 // if there is no carrier. day adds the samples of the last day.
 func (s *Site) Own(day bool) *adminv1.Link {
-	now, l, roster := s.Env.Now(), s.limit(), s.Node.Roster()
+	now := s.Env.Now()
+	l := s.limit()
+	roster := s.Node.Roster()
 	link := l.link(s.Config.Group, now)
 	if link.Children != nil {
 		_, link.Children.Configured = s.Limits()
@@ -161,7 +163,8 @@ func (s *Site) Own(day bool) *adminv1.Link {
 // estimate sets when each class of the backlog has arrived.
 func (l limit) estimate(link *adminv1.Link, now time.Time) {
 	for _, c := range link.GetBacklog() {
-		class, known := l, false
+		class := l
+		known := false
 		if c.GetPriority() == transferv1.Priority_PRIORITY_URGENT && l.budget.UrgentExceeds {
 			class.schedule = budget.Schedule{}
 		}

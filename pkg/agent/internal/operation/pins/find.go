@@ -36,7 +36,9 @@ func (r *Request) find(ctx context.Context, snap *catalog.Snapshot, pin catalog.
 			case !catalog.Tombstone(rec) && !catalog.Expired(rec):
 				return t, nil
 			case len(t.Referrers) >= len(referrers):
-				former, referrers, onlyInHistory = rec, t.Referrers, false
+				former = rec
+				referrers = t.Referrers
+				onlyInHistory = false
 			}
 		}
 		if former == nil && slices.Contains(rec.GetHistory(), digest) {

@@ -42,7 +42,8 @@ type repository struct {
 func (r *Request) PinIDs(
 	ctx context.Context, ids []string, groups []*adminv1.TreeGroup, send func(*adminv1.PublishResponse) error,
 ) (added []*adminv1.PublishResponse, err error) {
-	names, matches := r.names(ctx, groups), r.matches(ids)
+	names := r.names(ctx, groups)
+	matches := r.matches(ids)
 	results := make([][]*adminv1.PublishResponse, len(ids))
 	var g errgroup.Group
 	g.SetLimit(parallelIDs)
@@ -83,7 +84,8 @@ func (r *Request) matches(ids []string) map[string]map[string]match {
 		}
 	}
 	for rec := range r.Node.Catalog().Mentioning(slices.Collect(maps.Keys(matches))...) {
-		repo, all := rec.GetRepository(), images(rec)
+		repo := rec.GetRepository()
+		all := images(rec)
 		for i, digest := range all {
 			if found := matches[digest]; found != nil {
 				live := i < len(all)-len(rec.GetHistory()) && !catalog.Tombstone(rec) && !catalog.Expired(rec) &&
@@ -227,7 +229,8 @@ func (r *Request) respond(ctx context.Context, pin catalog.Ref) (*adminv1.Publis
 	res := &adminv1.PublishResponse{Ref: pin.String(), Digest: catalog.PinnedDigest(pin.Tag), Outcome: outcome,
 		Revision: rec.GetRevision(), PinnedUntil: catalog.PinnedUntil(rec), Message: r.Note(rec)}
 	if err != nil {
-		res.Outcome, res.Message = Failed, wording.Of(err)
+		res.Outcome = Failed
+		res.Message = wording.Of(err)
 	}
 	return res, err
 }

@@ -155,20 +155,23 @@ func (r *Request) reviveSignatures(ctx context.Context, pin *catalogv1.Record) {
 func (r *Request) attempt(ctx context.Context, ref catalog.Ref) (*catalogv1.Record, string, error) {
 	snap := r.Node.Catalog()
 	existing, _ := snap.Get(ref)
-	pin, outcome := &catalogv1.Pin{Until: catalog.PinnedUntil(existing)}, Pinned
+	pin := &catalogv1.Pin{Until: catalog.PinnedUntil(existing)}
+	outcome := Pinned
 	if catalog.TagDigest(existing) == "" {
 		pin.Groups, pin.AllGroups = r.approved(snap, ref)
 	}
 	var least, until *timestamppb.Timestamp
 	if r.duration > 0 {
 		end := r.Env.Latest().Add(r.duration)
-		least, until = timestamppb.New(end), timestamppb.New(end.Add(r.duration/marginDivisor))
+		least = timestamppb.New(end)
+		until = timestamppb.New(end.Add(r.duration / marginDivisor))
 	}
 	switch {
 	case !catalog.IsPin(existing):
 		pin.Until = until
 	case pin.Until != nil && (least == nil || pin.Until.AsTime().Before(least.AsTime())):
-		pin.Until, outcome = until, Extended
+		pin.Until = until
+		outcome = Extended
 	case catalog.LacksGroups(existing, pin) && snap.ActiveRollout(ref) == nil:
 		outcome = Extended
 	default:
@@ -292,7 +295,8 @@ func (p *Pinner) EndPins(ctx context.Context) {
 		}
 		snap := p.Node.Catalog()
 		if seen.GetEpoch() != snap.Position().GetEpoch() {
-			seen, next = nil, time.Time{}
+			seen = nil
+			next = time.Time{}
 		}
 		for rec := range snap.MarkedSince(seen.GetRevision()) {
 			if at, ends := p.endIfDue(ctx, rec); ends && (next.IsZero() || at.Before(next)) {

@@ -75,7 +75,8 @@ func (p *Pinner) PinPushes(ctx context.Context) {
 	for alive := true; alive; {
 		var err error
 		if time.Since(searched) >= every {
-			searched, err = time.Now(), p.searchMissed(ctx)
+			searched = time.Now()
+			err = p.searchMissed(ctx)
 		}
 		waiting, processErr := p.processPushes(ctx)
 		if err = errors.Join(err, processErr); err != nil && ctx.Err() == nil {

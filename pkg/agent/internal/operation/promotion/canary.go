@@ -15,7 +15,8 @@ import (
 func previewCanaries(resp *adminv1.StartRolloutResponse, level uint32, subscribes func(string, catalog.Ref) bool) {
 	covered := false // an earlier wave has a group that can test the release
 	for _, w := range resp.GetRollout().GetPlan().GetWaves() {
-		below, subscribed := false, false
+		below := false
+		subscribed := false
 		for _, group := range w.GetGroups() {
 			if grouppath.Parent(group) == "" {
 				continue

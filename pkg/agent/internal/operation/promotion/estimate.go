@@ -36,7 +36,8 @@ func (pl *Planner) missingBytes(
 func estimate(
 	r *catalogv1.Rollout, sites []*adminv1.PreflightSite, ready []*adminv1.ReadyResponse, limits *budgets.Limits, now time.Time,
 ) {
-	links, savings := map[string]status.Link{}, map[string]int64{}
+	links := map[string]status.Link{}
+	savings := map[string]int64{}
 	for i, s := range sites { // only a carrier uses deltas
 		savings[s.GetGroup()] = max(savings[s.GetGroup()], ready[i].GetExpectedSaving())
 	}
@@ -57,7 +58,8 @@ func estimate(
 	}
 	for _, s := range sites {
 		own := status.Link{Bytes: toFetch(s), Capacity: links[s.GetGroup()].Capacity}
-		route, limited := []status.Link{own}, budgets.Route(nil)
+		route := []status.Link{own}
+		limited := budgets.Route(nil)
 		if links[s.GetGroup()].Bytes > 0 {
 			route, limited = status.Route(limits, s.GetGroup(), r.GetUrgent(), own, func(g string) status.Link { return links[g] })
 		}

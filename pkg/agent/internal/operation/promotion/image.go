@@ -73,7 +73,8 @@ func (pl *Planner) image(ctx context.Context, repository, digest string) *adminv
 
 // anyPlatform returns the image of an index that is read for all of them, since they are built together.
 func (m manifest) anyPlatform() string {
-	best, at := -1, 0
+	best := -1
+	at := 0
 	for i, x := range m.Manifests {
 		rank := 1
 		switch {
@@ -83,7 +84,8 @@ func (m manifest) anyPlatform() string {
 			rank = 2
 		}
 		if rank > best {
-			best, at = rank, i
+			best = rank
+			at = i
 		}
 	}
 	return m.Manifests[at].Digest
@@ -126,7 +128,8 @@ func older(a, b *adminv1.ImageVersion) bool {
 	if a.GetDigest() == b.GetDigest() || a.GetDigest() == "" || b.GetDigest() == "" {
 		return false
 	}
-	x, y := numbered.FindStringSubmatch(a.GetVersion()), numbered.FindStringSubmatch(b.GetVersion())
+	x := numbered.FindStringSubmatch(a.GetVersion())
+	y := numbered.FindStringSubmatch(b.GetVersion())
 	if x != nil && y != nil {
 		if c := slices.Compare(numbers(x[1]), numbers(y[1])); c != 0 {
 			return c < 0

@@ -78,7 +78,8 @@ func (pl *Planner) itemsOf(
 		if err != nil {
 			return nil, nil, err
 		}
-		it.Repository, it.Tag = cmp.Or(req.GetTo(), p.ref.Repository), cmp.Or(req.GetAs(), p.ref.Tag)
+		it.Repository = cmp.Or(req.GetTo(), p.ref.Repository)
+		it.Tag = cmp.Or(req.GetAs(), p.ref.Tag)
 		target, err := overview.ParseRef(it.Repository + ":" + it.Tag)
 		if err != nil {
 			return nil, nil, err
@@ -97,10 +98,12 @@ func (pl *Planner) itemsOf(
 // source returns the content that a ref is promoted with: a push that is about to be published, what headquarters
 // shows of the ref, or a digest that its record remembers.
 func (pl *Planner) source(ctx context.Context, p promotable, news *newPush) (*catalogv1.RolloutItem, error) {
-	ref, digest := p.ref, p.digest
+	ref := p.ref
+	digest := p.digest
 	it := &catalogv1.RolloutItem{SourceRepository: ref.Repository, SourceTag: ref.Tag}
 	if news != nil {
-		it.Target, it.Referrers = news.GetTarget(), news.GetReferrers()
+		it.Target = news.GetTarget()
+		it.Referrers = news.GetReferrers()
 		return it, nil
 	}
 	rec, err := pl.Overview.Named(ref)
@@ -116,12 +119,14 @@ func (pl *Planner) source(ctx context.Context, p promotable, news *newPush) (*ca
 			return nil, status.Errorf(codes.FailedPrecondition,
 				"headquarters shows nothing under %s; push it first, or name a digest as %s@sha256:…", ref, ref)
 		}
-		it.Target, it.Referrers = projected.GetTarget(), projected.GetReferrers()
+		it.Target = projected.GetTarget()
+		it.Referrers = projected.GetReferrers()
 		return it, nil
 	}
 	for _, t := range catalog.Content(rec) {
 		if t.Descriptor.GetDigest() == digest {
-			it.Target, it.Referrers = t.Descriptor, t.Referrers
+			it.Target = t.Descriptor
+			it.Referrers = t.Referrers
 			return it, nil
 		}
 	}
@@ -155,7 +160,8 @@ func (pl *Planner) source(ctx context.Context, p promotable, news *newPush) (*ca
 	if err != nil {
 		return nil, pl.Explainer.CallerError(ctx, ref, err)
 	}
-	it.Target, it.Referrers = target, found
+	it.Target = target
+	it.Referrers = found
 	return it, nil
 }
 

@@ -71,7 +71,8 @@ func (o *outcome) missingImages(ctx context.Context, artifact catalog.Ref, image
 // registries, so the repository decides. An unknown repository counts if it has the host of a known one, and a push to
 // it would be published.
 func (o *outcome) ownImages(images []manifests.Image) (own []manifests.Image) {
-	ownHosts, known := map[string]bool{}, map[string]string{}
+	ownHosts := map[string]bool{}
+	known := map[string]string{}
 	find := o.pl.Overview.RepositoryFinder()
 	for _, im := range images {
 		name := pasted.Parse(im.Name)
@@ -91,7 +92,8 @@ func (o *outcome) ownImages(images []manifests.Image) (own []manifests.Image) {
 		if !isOwn {
 			continue
 		}
-		im.Name, im.Tag = cmp.Or(known[im.Name], name.Repository), cmp.Or(im.Tag, "latest")
+		im.Name = cmp.Or(known[im.Name], name.Repository)
+		im.Tag = cmp.Or(im.Tag, "latest")
 		if im.Digest != "" {
 			im.Tag = "" // nodes ignore it
 		}

@@ -46,7 +46,8 @@ func asTarget(req *adminv1.StartRolloutRequest, named []promotable) string {
 	if len(named) != 2 || req.GetAs() != "" || req.GetTo() != "" || req.GetRelease() != nil {
 		return ""
 	}
-	source, target := named[0].ref, named[1].ref
+	source := named[0].ref
+	target := named[1].ref
 	if path.Base(source.Repository) != path.Base(target.Repository) || named[1].digest != "" {
 		return ""
 	}
@@ -66,7 +67,8 @@ func (pl *Planner) checkTarget(advice string, items []*catalogv1.RolloutItem) (w
 	if advice == "" || items[0].GetTarget().GetDigest() == items[1].GetTarget().GetDigest() {
 		return nil, nil
 	}
-	source, target := items[0], items[1]
+	source := items[0]
+	target := items[1]
 	text := fmt.Sprintf("each ref is released with its own image, so this does not move %s; %s", refOfItem(target), advice)
 	promotedIt := func(x *catalogv1.RolloutItem) bool {
 		fromElsewhere := x.GetSourceTag() != x.GetTag() || x.GetSourceRepository() != x.GetRepository()

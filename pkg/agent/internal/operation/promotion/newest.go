@@ -133,7 +133,8 @@ func (pl *Planner) newest(ctx context.Context, refs []promotable, actor string, 
 	}
 	news = map[catalog.Ref]*newPush{}
 	for _, q := range questions {
-		site, other := q.site, news[q.of.ref]
+		site := q.site
+		other := news[q.of.ref]
 		switch {
 		case q.err != nil, q.answer.GetFound() == FoundNothing, q.of.digest != "" &&
 			q.answer.GetDigest() != q.of.digest:

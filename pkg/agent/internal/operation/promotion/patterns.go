@@ -35,7 +35,8 @@ const (
 // pushed there and are not published yet. A warning names the repositories that match and don't have the tag. A ref that
 // is named itself replaces what patterns find in its repository.
 func (pl *Planner) expand(ctx context.Context, refs []string, user string) (out, warnings []string, err error) {
-	named, own := map[string]bool{}, map[string]bool{} // refs, and repositories
+	named := map[string]bool{}
+	own := map[string]bool{} // refs, and repositories
 	for _, text := range refs {
 		name, _, _ := strings.Cut(text, "@")
 		named[name] = true
@@ -49,14 +50,16 @@ func (pl *Planner) expand(ctx context.Context, refs []string, user string) (out,
 			out = append(out, text)
 			continue
 		}
-		wanted, tag := text[:colon], text[colon+1:]
+		wanted := text[:colon]
+		tag := text[colon+1:]
 		if err := pattern.Repositories.Check(wanted); err != nil {
 			return nil, nil, status.Error(codes.InvalidArgument, err.Error())
 		}
 		added, unread := unknown()
 		found, without := pl.matching(wanted, tag, added)
 		all := len(found) + len(without)
-		found, without = slices.DeleteFunc(found, isOwn), slices.DeleteFunc(without, isOwn)
+		found = slices.DeleteFunc(found, isOwn)
+		without = slices.DeleteFunc(without, isOwn)
 		pushed, missed := pl.pushed(ctx, without, user)
 		found = append(found, pushed...)
 		without = slices.DeleteFunc(without, func(ref catalog.Ref) bool { return slices.Contains(pushed, ref) })
@@ -75,7 +78,8 @@ func (pl *Planner) expand(ctx context.Context, refs []string, user string) (out,
 		slices.SortFunc(found, catalog.Ref.Compare)
 		for _, ref := range found {
 			if !named[ref.String()] { // else another pattern has found it
-				out, named[ref.String()] = append(out, ref.String()), true
+				out = append(out, ref.String())
+				named[ref.String()] = true
 			}
 		}
 		if len(without) > 0 {
@@ -113,7 +117,8 @@ func (pl *Planner) matching(pattern, tag string, added []string) (found, without
 func (pl *Planner) unknown(ctx context.Context) (added, unread []string) {
 	ctx, cancel := context.WithTimeout(ctx, patternTimeout)
 	defer cancel()
-	known, listed := map[string]bool{}, pl.Registry != nil
+	known := map[string]bool{}
+	listed := pl.Registry != nil
 	for repository := range pl.Node.Catalog().Repositories(pattern.Everything) {
 		known[repository] = true
 	}
@@ -124,7 +129,8 @@ func (pl *Planner) unknown(ctx context.Context) (added, unread []string) {
 				break
 			}
 			if repository, ok := pl.Names.CatalogName(name); ok && !known[repository] {
-				added, known[repository] = append(added, repository), true
+				added = append(added, repository)
+				known[repository] = true
 			}
 		}
 	}

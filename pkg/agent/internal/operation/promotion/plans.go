@@ -76,7 +76,8 @@ func (pl *Planner) groups(health tree.HealthView) (out []plan.Group) {
 
 // planOf returns the plan that a promotion names: a file, the plan in a release file, or one that headquarters keeps.
 func (pl *Planner) planOf(req *adminv1.StartRolloutRequest) (*plan.Plan, error) {
-	name, file := cmp.Or(req.GetPlanName(), "plan"), req.GetPlan()
+	name := cmp.Or(req.GetPlanName(), "plan")
+	file := req.GetPlan()
 	if len(file) > 0 && req.GetRelease() != nil {
 		r, err := plan.ParseRelease(name, file, time.LoadLocation)
 		if err != nil {
@@ -89,7 +90,8 @@ func (pl *Planner) planOf(req *adminv1.StartRolloutRequest) (*plan.Plan, error) 
 		if stored == nil {
 			return nil, noPlan(req.GetStoredPlan())
 		}
-		name, file = "plan "+stored.GetName(), stored.GetFile()
+		name = "plan " + stored.GetName()
+		file = stored.GetFile()
 	}
 	if len(file) == 0 {
 		return plan.Default(), nil

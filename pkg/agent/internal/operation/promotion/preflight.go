@@ -61,7 +61,8 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 	view := pl.Node.Health(refs...)
 	var out []*adminv1.PreflightSite
 	var needs [][]*adminv1.Need
-	takeovers, watching := catalog.Takeovers(snap.Access()), map[string]string{}
+	takeovers := catalog.Takeovers(snap.Access())
+	watching := map[string]string{}
 	for _, h := range view.Sites {
 		wave, in := waves[h.GetGroup()]
 		if !in || !verdicts.CountsInRollouts(h, view.Group(h.GetGroup()), view.Sites) {
@@ -89,7 +90,8 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 			site.BytesMissing += n.GetBytes()
 			list = append(list, n)
 		}
-		out, needs = append(out, site), append(needs, list)
+		out = append(out, site)
+		needs = append(needs, list)
 	}
 	ready := pl.askAllReady(ctx, out, needs, actor)
 	estimate(r, out, ready, budgets.NewLimits(snap, pl.Config.Group, view.Groups), pl.Env.Now())
@@ -131,7 +133,8 @@ func (pl *Planner) askAllReady(
 ) []*adminv1.ReadyResponse {
 	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
-	names, ready := make([]string, len(sites)), make([]*adminv1.ReadyResponse, len(sites))
+	names := make([]string, len(sites))
+	ready := make([]*adminv1.ReadyResponse, len(sites))
 	for i, site := range sites {
 		names[i] = site.GetSite()
 	}
@@ -142,7 +145,9 @@ func (pl *Planner) askAllReady(
 		})
 	for i, a := range answers {
 		site := sites[i]
-		site.Checks, ready[i], site.MixedSeconds = a.Value.GetChecks(), a.Value, a.Value.GetMixedSeconds()
+		site.Checks = a.Value.GetChecks()
+		ready[i] = a.Value
+		site.MixedSeconds = a.Value.GetMixedSeconds()
 		if !a.Done {
 			site.Checks = []*adminv1.Check{diagnose.Warn("agent",
 				fmt.Sprintf("it has not answered within %s", time.Since(began).Round(10*time.Millisecond)),

@@ -72,7 +72,8 @@ type use struct {
 // askUse leaves out the groups that do not answer in time, since the preflight names those.
 func (pl *Planner) askUse(ctx context.Context, groups []string, items []*catalogv1.RolloutItem) use {
 	u := use{groups: len(groups)}
-	used, allAnswered := map[string]bool{}, true
+	used := map[string]bool{}
+	allAnswered := true
 	for i, answer := range pl.askGroups(ctx, groups, items) {
 		if answer == nil {
 			allAnswered = false
@@ -84,7 +85,8 @@ func (pl *Planner) askUse(ctx context.Context, groups []string, items []*catalog
 		usesAny := false
 		for _, result := range answer.GetResults() {
 			if result.GetRunning() != nil && result.GetRunning().GetState() != running.Unused {
-				used[result.GetSubject().GetRepository()], usesAny = true, true
+				used[result.GetSubject().GetRepository()] = true
+				usesAny = true
 			}
 		}
 		if !usesAny {
@@ -146,7 +148,8 @@ func (u use) warnings(wave string, isCanary bool) (all []string) {
 
 // withoutReporter returns those of some groups that have said that no cluster reports to them.
 func (pl *Planner) withoutReporter(groups []string) []string {
-	heard, hasClusters := map[string]bool{}, map[string]bool{}
+	heard := map[string]bool{}
+	hasClusters := map[string]bool{}
 	for _, h := range pl.Node.Health().Sites {
 		group := h.GetGroup()
 		heard[group] = heard[group] || !overview.IsSilent(h) && !h.GetStarting()

@@ -37,7 +37,8 @@ func (pl *Planner) watching(
 
 // changesNothing reports whether all sites that should get tags of a rollout are in shadow mode.
 func (pl *Planner) changesNothing(r *catalogv1.Rollout) bool {
-	takeovers, found := catalog.Takeovers(pl.Node.Catalog().Access()), false
+	takeovers := catalog.Takeovers(pl.Node.Catalog().Access())
+	found := false
 	for _, h := range pl.Node.Health().Sites {
 		in := slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == h.GetGroup() })
 		if !in || h.GetRegistryType() == "none" {

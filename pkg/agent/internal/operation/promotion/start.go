@@ -71,9 +71,14 @@ func DescribeBack(r *catalogv1.Rollout, ref, digest string) *adminv1.RolledBack 
 	}
 	b := &adminv1.RolledBack{Ref: ref, Digest: digest, Rollout: r.GetId()}
 	if u := catalog.UndoneOf(r); u != nil {
-		b.By, b.At, b.Reason = u.GetBy(), u.GetAt(), u.GetReason()
+		b.By = u.GetBy()
+		b.At = u.GetAt()
+		b.Reason = u.GetReason()
 	} else {
-		b.By, b.At, b.Reason, b.Refused = "fanout", r.GetEnded(), catalog.RefusedBy(r).GetReason(), true
+		b.By = "fanout"
+		b.At = r.GetEnded()
+		b.Reason = catalog.RefusedBy(r).GetReason()
+		b.Refused = true
 	}
 	return b
 }

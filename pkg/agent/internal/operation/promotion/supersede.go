@@ -35,7 +35,8 @@ func (pl *Planner) Supersede(
 	}
 	file := start.GetRollout().GetRelease()
 	for _, r := range ends {
-		this, last := "this", r.GetRelease()
+		this := "this"
+		last := r.GetRelease()
 		switch { // the answer is also for "release diff", which ends nothing
 		case file != nil && file.GetName() == last.GetName() && file.GetVersion() == last.GetVersion() && file.GetSha256() != last.GetSha256():
 			this = "with --supersede, this changed file"

@@ -175,7 +175,8 @@ func aheadOfWave(snap *catalog.Snapshot, r *catalogv1.Rollout, headquarters stri
 	}
 	var moved []string
 	for _, it := range r.GetItems() {
-		ref, digest := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}, it.GetTarget().GetDigest()
+		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
+		digest := it.GetTarget().GetDigest()
 		rec, _ := snap.Get(ref)
 		hasOtherImage := func(g *catalogv1.RolloutGroup) bool {
 			has := catalog.ShownBy(rec, g.GetGroup())

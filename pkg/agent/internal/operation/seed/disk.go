@@ -103,7 +103,8 @@ func (b *blob) load(start int64) error {
 		return err
 	}
 	if start == 0 {
-		b.hash, b.hashed = digests.New(b.desc.GetDigest()), 0
+		b.hash = digests.New(b.desc.GetDigest())
+		b.hashed = 0
 	}
 	if start == b.hashed {
 		b.hash.Write(part)
@@ -112,6 +113,7 @@ func (b *blob) load(start int64) error {
 	if start+int64(len(part)) == b.Size() && digests.Sum(b.hash) != b.desc.GetDigest() {
 		return registry.ErrDigest
 	}
-	b.part, b.start = part, start
+	b.part = part
+	b.start = start
 	return nil
 }

@@ -85,7 +85,8 @@ type session struct {
 
 // putImage puts the blobs of an image and its referrers that the disk has, and restarts whatever waits for them.
 func (im *session) putImage(ctx context.Context, n need, t catalog.Target) error {
-	ref, blobs := catalog.RefOf(n.record), map[string]*catalogv1.Descriptor{}
+	ref := catalog.RefOf(n.record)
+	blobs := map[string]*catalogv1.Descriptor{}
 	for _, top := range topManifests(t) {
 		p, _ := im.partsOf(ctx, n.record, top, n.lacking) // the list of what is left names the error
 		for _, b := range slices.Concat(p.blobs, p.foreign) {
@@ -133,7 +134,8 @@ func (im *session) claimSpace(ctx context.Context, ref catalog.Ref, repo string,
 	if im.Registry.Embedded == nil {
 		return func() {}, nil
 	}
-	store, missing := im.Content.Local.Store, map[string]int64{}
+	store := im.Content.Local.Store
+	missing := map[string]int64{}
 	for _, b := range blobs {
 		if repos, _ := store.BlobRepositories(b.GetDigest()); len(repos) > 0 {
 			continue
@@ -148,7 +150,8 @@ func (im *session) claimSpace(ctx context.Context, ref catalog.Ref, repo string,
 // putEarlier puts the blobs of an earlier image of a tag, if the disk has that one in place of the current one. They are
 // the bases for deltas.
 func (im *session) putEarlier(ctx context.Context, n need) error {
-	ref, store := catalog.RefOf(n.record), im.Content.Local.Store
+	ref := catalog.RefOf(n.record)
+	store := im.Content.Local.Store
 	current, _ := im.partsOf(ctx, n.record, n.record.GetTarget(), n.lacking)
 	if !slices.ContainsFunc(current.blobs, func(b *catalogv1.Descriptor) bool {
 		repos, _ := store.BlobRepositories(b.GetDigest())
@@ -220,7 +223,8 @@ func (im *session) putBlob(ctx context.Context, ref catalog.Ref, repo string, b 
 	if damaged || errors.Is(err, errAbsent) {
 		im.unusable[b.GetDigest()] = true
 	} else if read {
-		im.blobs, im.bytes = im.blobs+1, im.bytes+b.GetSize()
+		im.blobs++
+		im.bytes += b.GetSize()
 	}
 	im.mu.Unlock()
 	switch {

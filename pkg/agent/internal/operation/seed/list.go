@@ -40,7 +40,8 @@ type need struct {
 
 // ListSeed implements the SeedService. The root lists for groups below, because only it knows what they report.
 func (s *Service) ListSeed(req *seedv1.ListSeedRequest, out grpc.ServerStreamingServer[seedv1.ListSeedResponse]) error {
-	group, site := strings.TrimRight(req.GetGroup(), "/"), s.importer()
+	group := strings.TrimRight(req.GetGroup(), "/")
+	site := s.importer()
 	if group != "" {
 		if err := s.needRegistry(); err != nil && !peers.Forwarded(out.Context()) { // this agent is to send the content
 			return err
@@ -246,7 +247,8 @@ func (s *Service) partsOf(ctx context.Context, record *catalogv1.Record, top *ca
 	add := func(to *[]*catalogv1.Descriptor, list ...*catalogv1.Descriptor) {
 		for _, d := range list {
 			if !seen[d.GetDigest()] {
-				seen[d.GetDigest()], *to = true, append(*to, d)
+				seen[d.GetDigest()] = true
+				*to = append(*to, d)
 			}
 		}
 	}
@@ -288,7 +290,8 @@ func (l *lister) leaveOutDelivered(ctx context.Context, n need) {
 
 // list sends the images of a record that is lacking.
 func (l *lister) list(ctx context.Context, n need, send func(*seedv1.ListSeedResponse) error) error {
-	ref, images := catalog.RefOf(n.record), targets(l.snap, n.record)
+	ref := catalog.RefOf(n.record)
+	images := targets(l.snap, n.record)
 	if len(n.lacking) == 0 || len(images) == 0 || l.denied[ref.Repository] {
 		return nil
 	}
@@ -324,7 +327,8 @@ func (l *lister) unlisted(p parts) (blobs []*catalogv1.Descriptor) {
 		if here := len(repos) > 0; here && l.group == "" || !here && i >= len(p.blobs) {
 			continue
 		}
-		l.listed[b.GetDigest()], blobs = true, append(blobs, b)
+		l.listed[b.GetDigest()] = true
+		blobs = append(blobs, b)
 	}
 	return blobs
 }

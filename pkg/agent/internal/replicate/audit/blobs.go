@@ -69,7 +69,8 @@ func (c *checker) keep(ctx context.Context, digest string, t *local.Damage) (*lo
 func (c *checker) hash(ctx context.Context, digest string, size int64) *local.Damage {
 	sum := sha256.Sum256([]byte(digest))
 	c.mu.Lock()
-	sound, wrong := c.sound[sum], c.wrong[digest]
+	sound := c.sound[sum]
+	wrong := c.wrong[digest]
 	c.mu.Unlock()
 	if sound || wrong != nil {
 		return wrong

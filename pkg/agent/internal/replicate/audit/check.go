@@ -67,8 +67,10 @@ func (x *Auditor) newChecker(deep bool, pace *rate.Limiter) *checker {
 func (c *checker) enter(repo string) {
 	if repo != c.repo || c.manifests == nil {
 		c.repo = repo
-		c.manifests, c.blobs = map[string]*local.Damage{}, map[string]*local.Damage{}
-		c.listing, c.tags = map[string]map[string]bool{}, nil
+		c.manifests = map[string]*local.Damage{}
+		c.blobs = map[string]*local.Damage{}
+		c.listing = map[string]map[string]bool{}
+		c.tags = nil
 	}
 }
 
@@ -109,7 +111,8 @@ func defectOf(ref catalog.Ref, manifest bool, digest string, f *local.Damage, no
 // check checks the tag of a live record and, unless tagsOnly is set, everything under it. It returns an error
 // only if ctx ended.
 func (c *checker) check(ctx context.Context, rec *catalogv1.Record, tagsOnly bool) (f refResult, err error) {
-	ref, want := catalog.RefOf(rec), rec.GetTarget().GetDigest()
+	ref := catalog.RefOf(rec)
+	want := rec.GetTarget().GetDigest()
 	c.enter(ref.Repository)
 	c.counts.refs.Add(1)
 	l := &defects{ref: ref}

@@ -35,10 +35,12 @@ func (o *Outcome) Judge(d *adminv1.VerifyDone) {
 	switch {
 	case d.GetState() == "different":
 	case o.different:
-		d.State, d.Reason = "different", ""
+		d.State = "different"
+		d.Reason = ""
 	case d.GetState() == "unknown":
 	case o.unknown != "":
-		d.State, d.Reason = "unknown", o.unknown
+		d.State = "unknown"
+		d.Reason = o.unknown
 	case o.accepted > 0:
 		d.State = "accepted"
 	}

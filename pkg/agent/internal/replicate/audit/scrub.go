@@ -107,7 +107,8 @@ func (s *scrubber) keep(now bool) {
 
 // pass does the rest of a pass. It returns false if ctx ended.
 func (s *scrubber) pass(ctx context.Context) bool {
-	begin, from := time.Now(), max(fraction(s.state.At), s.state.Done)
+	begin := time.Now()
+	from := max(fraction(s.state.At), s.state.Done)
 	// An interval that was made shorter since counts at once.
 	left := min(max(s.env.Until(s.state.Ends), time.Duration(float64(s.interval/scrubCatchUp)*(1-from))), s.interval)
 	due := func(p float64) bool {
@@ -128,7 +129,8 @@ func (s *scrubber) pass(ctx context.Context) bool {
 			if ctx.Err() != nil {
 				return false // the check may be incomplete
 			}
-			s.state.At, s.state.Done = item.Prefix+item.Digest, item.Due
+			s.state.At = item.Prefix + item.Digest
+			s.state.Done = item.Due
 			s.keep(false)
 		}
 		if end == "" {

@@ -34,7 +34,8 @@ func (x *Auditor) ScrubList(ctx context.Context, after, before string) iter.Seq[
 			if before != "" && hash >= before {
 				return
 			}
-			begin, end := fraction(hash), 1.0
+			begin := fraction(hash)
+			end := 1.0
 			if i+1 < len(hashes) {
 				end = fraction(hashes[i+1])
 			}
@@ -67,7 +68,8 @@ func (w *Scrubbing) wasRead(digest string) bool {
 // one of them mostly is in all, and must not wait for their turns.
 func (w *Scrubbing) withSharers(item scrubItem) scrubItem {
 	own := item.Repos
-	item.Prefix, item.Repos = "", slices.Clone(own)
+	item.Prefix = ""
+	item.Repos = slices.Clone(own)
 	for _, repo := range w.A.repositoriesWith(digests.FromHex(item.Digest)) {
 		if !slices.Contains(own, repo) {
 			item.Repos = append(item.Repos, repo)

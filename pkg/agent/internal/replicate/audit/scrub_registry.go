@@ -113,7 +113,8 @@ type Scrubbing struct {
 
 // Check checks a digest in each of its repositories. It returns false if the registry does not answer.
 func (w *Scrubbing) Check(ctx context.Context, item scrubItem) bool {
-	c, digest := w.A.newChecker(!w.shallow, w.Pace), digests.FromHex(item.Digest)
+	c := w.A.newChecker(!w.shallow, w.Pace)
+	digest := digests.FromHex(item.Digest)
 	shared := item.Prefix != "" && !item.Manifest // the item of withSharers has no prefix
 	wasRead := shared && w.wasRead(digest)
 	c.sound[sha256.Sum256([]byte(digest))] = wasRead

@@ -96,7 +96,8 @@ func (s *spill) merge(rest []scrubItem) iter.Seq[scrubItem] {
 		if len(rest) == 0 {
 			return io.EOF
 		}
-		*it, rest = rest[0], rest[1:]
+		*it = rest[0]
+		rest = rest[1:]
 		return nil
 	}})
 	return func(yield func(scrubItem) bool) {

@@ -69,7 +69,8 @@ func (x *Auditor) Verify(
 		found: map[catalog.Ref]refResult{}, held: map[catalog.Ref][]local.Defect{}, blockers: map[string]string{},
 	}
 	v.send = func(m *adminv1.VerifyResponse) error {
-		m.Site, m.Group = x.Config.Site, x.Config.Group
+		m.Site = x.Config.Site
+		m.Group = x.Config.Group
 		return send(m)
 	}
 	v.check = x.newChecker(req.GetDeep(), rate.NewLimiter(verifyRate, MinBurst))
@@ -191,7 +192,8 @@ func (v *verifying) checkHeld(ctx context.Context) error {
 // is, for example by a freeze, is no difference. A tag that was changed here, and stays so by the settings,
 // is an accepted difference.
 func (v *verifying) checkRef(ctx context.Context, record *catalogv1.Record) (refResult, error) {
-	rec, f := v.site.Desired.Project(record), refResult{}
+	rec := v.site.Desired.Project(record)
+	f := refResult{}
 	if rec.GetDeleted() {
 		v.check.enter(record.GetRepository())
 		v.check.counts.refs.Add(1)
@@ -207,7 +209,8 @@ func (v *verifying) checkRef(ctx context.Context, record *catalogv1.Record) (ref
 			switch p := v.site.Refs.Pending(catalog.RefOf(record)); {
 			case p.GetDigest() != f.served:
 			case states.Of(p) == states.Held:
-				f.diffs, f.held = nil, true
+				f.diffs = nil
+				f.held = true
 			case states.Of(p) == states.Accepted:
 				f.diffs[0].Accepted = true
 				f.diffs[0].Reason += "; " + p.GetTrouble().GetSummary()
@@ -230,7 +233,8 @@ func acceptExpired(diffs []local.Defect) (out []local.Defect) {
 		if d.Kind == local.KindMissingTag || d.Kind == local.KindOtherDigest {
 			return nil
 		}
-		d.Accepted, d.Reason = true, d.Reason+"; it has expired, so it is not repaired"
+		d.Accepted = true
+		d.Reason += "; it has expired, so it is not repaired"
 		out = append(out, d)
 	}
 	return out
@@ -248,7 +252,8 @@ func (v *verifying) progress(repairing bool, n, total uint64) error {
 
 // repair delivers what differs again, waits until that succeeded or failed some times, and checks again.
 func (v *verifying) repair(ctx context.Context) error {
-	all, refs := v.defects(), map[catalog.Ref]bool{}
+	all := v.defects()
+	refs := map[catalog.Ref]bool{}
 	for _, d := range all {
 		refs[d.Ref] = true
 	}
@@ -280,7 +285,9 @@ func (v *verifying) repair(ctx context.Context) error {
 
 // recheck checks the refs that differed against the current catalog.
 func (v *verifying) recheck(ctx context.Context) error {
-	before, failing, fixes := v.found, map[string]string{}, map[string]string{}
+	before := v.found
+	failing := map[string]string{}
+	fixes := map[string]string{}
 	pending, _ := v.site.Refs.AllPending()
 	for id, p := range pending {
 		failing[id] = p.GetReason()
@@ -290,7 +297,8 @@ func (v *verifying) recheck(ctx context.Context) error {
 		}
 	}
 	was := v.check
-	v.check, v.found = v.site.newChecker(was.deep, was.pace), map[catalog.Ref]refResult{}
+	v.check = v.site.newChecker(was.deep, was.pace)
+	v.found = map[catalog.Ref]refResult{}
 	v.snap = v.site.Desired.Catalog()
 	for rec := range v.desiredRecords() {
 		ref := catalog.RefOf(rec)
@@ -358,7 +366,9 @@ func (v *verifying) report() error {
 	}
 	for record := range v.desiredRecords() {
 		rec := v.site.Desired.Project(record)
-		ref, want, referrers := catalog.RefOf(rec), catalog.TagDigest(rec), catalog.ReferrersOf(rec)
+		ref := catalog.RefOf(rec)
+		want := catalog.TagDigest(rec)
+		referrers := catalog.ReferrersOf(rec)
 		f, other := v.found[ref]
 		if want != "" {
 			view.Add(ref.Repository, ref.Tag, want, referrers...)
@@ -395,7 +405,8 @@ func (v *verifying) report() error {
 	d := v.summary("equal")
 	d.View, d.Shown = view.Digest(), served.Digest()
 	if v.site.Registry == nil {
-		d.State, d.Shown = "witness", ""
+		d.State = "witness"
+		d.Shown = ""
 	}
 	all.Judge(d)
 	return v.send(&adminv1.VerifyResponse{What: &adminv1.VerifyResponse_Done{Done: d}})

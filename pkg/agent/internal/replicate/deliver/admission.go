@@ -82,7 +82,9 @@ func (d *delivery) claimRank() transfer.Rank {
 // claimSpace reserves the disk space for the blobs that a plan fetches. Of the refs that don't fit, only the smallest
 // keeps trying.
 func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke func()) (release func(), err error) {
-	dr, missing, bytes := d.site, map[string]int64{}, int64(0)
+	dr := d.site
+	missing := map[string]int64{}
+	bytes := int64(0)
 	for _, s := range slices.Concat(plan.Stages...) {
 		if !isFetch(s) {
 			continue
@@ -129,7 +131,8 @@ func (d *delivery) checkSpace(bytes int64) error {
 		return nil
 	}
 	priority, _ := dr.Refs.Priority(d.ref)
-	isNew, awaited := dr.Queue.Failures(queue.KeyOf(d.ref)) == 0, priority > transferv1.Priority_PRIORITY_PUSH
+	isNew := dr.Queue.Failures(queue.KeyOf(d.ref)) == 0
+	awaited := priority > transferv1.Priority_PRIORITY_PUSH
 	if isNew && awaited {
 		return nil
 	}
@@ -143,7 +146,8 @@ func (d *delivery) checkSpace(bytes int64) error {
 
 // noteRefusal notes whether an error means that the registry accepts no upload, or has no space for some bytes.
 func (d *delivery) noteRefusal(bytes int64, err error) {
-	dr, s := d.site, refs.Shortage{Ref: d.ref, Bytes: bytes, Err: err}
+	dr := d.site
+	s := refs.Shortage{Ref: d.ref, Bytes: bytes, Err: err}
 	switch {
 	case errors.Is(err, registry.ErrReadOnly):
 		dr.unwritable.Store(true)

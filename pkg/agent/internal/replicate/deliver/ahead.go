@@ -69,7 +69,8 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 
 // holdPin holds the image of a pin, so that the tag can be put back without a transfer.
 func (dr *Deliverer) holdPin(ctx context.Context, wanted *catalogv1.Record, repair uint64) error {
-	repo, digest := wanted.GetRepository(), wanted.GetTarget().GetDigest()
+	repo := wanted.GetRepository()
+	digest := wanted.GetTarget().GetDigest()
 	held, err := dr.Registry.HoldsAll(dr.Registry.LocationOf(repo, digest), repo, digest)
 	if err == nil && (!held || len(wanted.GetReferrers()) > 0) { // they may be newer than the hold
 		err = dr.HoldContent(ctx, wanted)
@@ -151,7 +152,9 @@ func (dr *Deliverer) HoldContent(ctx context.Context, wanted *catalogv1.Record) 
 // chooseLocation sets the repository into which the content goes, and the one from which it may be mounted. A registry
 // collects what no tag keeps, so what this site remembers of such content does not count.
 func (d *delivery) chooseLocation(ctx context.Context) (err error) {
-	reg, repo, digest := d.site.Registry, d.ref.Repository, d.wanted.GetTarget().GetDigest()
+	reg := d.site.Registry
+	repo := d.ref.Repository
+	digest := d.wanted.GetTarget().GetDigest()
 	d.progress.repo = repo
 	d.progress.otherRepo = ""
 	if d.kind.isHold() {
@@ -185,7 +188,8 @@ func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 
 // putHold keeps delivered content from the registry's garbage collection while no other tag shows it.
 func (d *delivery) putHold(ctx context.Context) error {
-	repo, digest := d.ref.Repository, d.wanted.GetTarget().GetDigest()
+	repo := d.ref.Repository
+	digest := d.wanted.GetTarget().GetDigest()
 	if d.kind == kindRecheckHold {
 		// Ask first: where tags are immutable, the registry refuses even the digest that the tag shows.
 		now, err := d.site.Registry.Observe(ctx, local.HoldRef(d.progress.repo, repo, digest))

@@ -217,7 +217,8 @@ func (d *delivery) runStage(ctx context.Context, stage []reconcile.Step) error {
 			if err == nil {
 				d.site.Refs.ClearRefused(d.ref)
 			} else if _, stopped := transfer.StopOf(err); stopped {
-				stops[i], err = err, nil
+				stops[i] = err
+				err = nil
 			}
 			return err
 		})

@@ -21,7 +21,9 @@ func (d *delivery) addForeign(target string, m parsedManifest) (all []*catalogv1
 			continue
 		}
 		if !again {
-			d.blobSizes[digest], d.targetOf[digest], d.foreign[digest] = f.GetSize(), target, true
+			d.blobSizes[digest] = f.GetSize()
+			d.targetOf[digest] = target
+			d.foreign[digest] = true
 		}
 		all = append(all, f)
 	}

@@ -88,7 +88,8 @@ func (dr *Deliverer) holdAhead(ctx context.Context, worker catalog.Ref, record, 
 	if wanted.GetDeleted() {
 		return nil
 	}
-	repo, digest := wanted.GetRepository(), wanted.GetTarget().GetDigest()
+	repo := wanted.GetRepository()
+	digest := wanted.GetTarget().GetDigest()
 	if held, err := dr.Registry.HoldsAll(dr.Registry.LocationOf(repo, digest), repo, digest); held || err != nil {
 		return err
 	}
@@ -99,7 +100,8 @@ func (dr *Deliverer) holdAhead(ctx context.Context, worker catalog.Ref, record, 
 // that its record does not know, since only those can be requested from other sites. It never replaces what
 // somebody pushed here.
 func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (*move, error) {
-	ref, seenAt := catalog.RefOf(record), dr.Env.Now()
+	ref := catalog.RefOf(record)
+	seenAt := dr.Env.Now()
 	if dr.Desired.Shadows(ref.Repository) || !dr.Desired.Keeps(ref) {
 		return nil, nil
 	}
@@ -152,7 +154,8 @@ func (dr *Deliverer) referrersOfReturn(ctx context.Context, record *catalogv1.Re
 
 // returningWith returns the other records that a rollback names together with a tag that shows the observed digest.
 func (dr *Deliverer) returningWith(ref catalog.Ref, observed string) (rollout string, with []*catalogv1.Record) {
-	snap, seen := dr.Desired.Catalog(), map[catalog.Ref]bool{ref: true}
+	snap := dr.Desired.Catalog()
+	seen := map[catalog.Ref]bool{ref: true}
 	for _, f := range snap.Freezes(dr.Env.Now()) {
 		for _, x := range f.GetExceptions() {
 			if !slices.ContainsFunc(x.GetReturns(), func(r *catalogv1.FrozenReturn) bool {
@@ -164,7 +167,8 @@ func (dr *Deliverer) returningWith(ref catalog.Ref, observed string) (rollout st
 			for _, r := range x.GetReturns() {
 				other := catalog.Ref{Repository: r.GetRepository(), Tag: r.GetTag()}
 				if candidate, ok := snap.Get(other); ok && !seen[other] {
-					seen[other], with = true, append(with, candidate)
+					seen[other] = true
+					with = append(with, candidate)
 				}
 			}
 		}

@@ -33,11 +33,13 @@ func (d *delivery) gather(ctx context.Context) (err error) {
 		}
 	}()
 	all := desired.Targets(d.progress.record)
-	found, errs := make([][]parsedManifest, len(all)), make([]error, len(all))
+	found := make([][]parsedManifest, len(all))
+	errs := make([]error, len(all))
 	err = wait.Each(ctx, len(all), func(ctx context.Context, i int) (err error) {
 		found[i], err = d.gatherTarget(ctx, all[i])
 		if source.InvalidContent(err) {
-			errs[i], err = err, nil
+			errs[i] = err
+			err = nil
 		}
 		return err
 	})
@@ -126,12 +128,15 @@ func (d *delivery) add(target string, found []parsedManifest, sizes map[string]i
 		}
 		for _, b := range m.Blobs {
 			if _, again := d.blobSizes[b.GetDigest()]; !again {
-				d.blobSizes[b.GetDigest()], d.targetOf[b.GetDigest()] = b.GetSize(), target
+				d.blobSizes[b.GetDigest()] = b.GetSize()
+				d.targetOf[b.GetDigest()] = target
 			}
 			delete(d.foreign, b.GetDigest())
 		}
 		rm.Blobs = slices.Concat(m.Blobs, d.addForeign(target, m))
-		d.manifests[m.Digest], d.parsed[m.Digest], d.manifestSizes[m.Digest] = m.Manifest, rm, m.size
+		d.manifests[m.Digest] = m.Manifest
+		d.parsed[m.Digest] = rm
+		d.manifestSizes[m.Digest] = m.size
 		if d.targetOf[m.Digest] == "" {
 			d.targetOf[m.Digest] = target
 		}
@@ -142,11 +147,13 @@ func (d *delivery) add(target string, found []parsedManifest, sizes map[string]i
 // sizesIn returns the size of each blob that the manifests name. The first root is the image. Where manifests
 // disagree, the image decides, else most of the referrers, else the smaller size.
 func sizesIn(targets [][]parsedManifest) map[string]int64 {
-	sizes, votes := map[string]int64{}, map[string]map[int64]int{}
+	sizes := map[string]int64{}
+	votes := map[string]map[int64]int{}
 	for i, target := range targets {
 		for _, m := range target {
 			for _, b := range m.Blobs {
-				digest, size := b.GetDigest(), b.GetSize()
+				digest := b.GetDigest()
+				size := b.GetSize()
 				if votes[digest] == nil {
 					votes[digest] = map[int64]int{}
 				}

@@ -134,7 +134,8 @@ func (dr *Deliverer) checkTag(ctx context.Context, ref catalog.Ref, observed, wa
 
 // putTag moves the tag, unless it changed since this delivery began.
 func (d *delivery) putTag(ctx context.Context) error {
-	dr, digest := d.site, d.wanted.GetTarget().GetDigest()
+	dr := d.site
+	digest := d.wanted.GetTarget().GetDigest()
 	if err := d.closeProject(ctx); err != nil { // the settings may have changed while the content arrived
 		return err
 	}

@@ -150,7 +150,8 @@ func sameStep(snap *catalog.Snapshot, record *catalogv1.Record) (step []*catalog
 	}
 	for candidate := range snap.Since(max(record.GetRevision(), maxStep) - maxStep) {
 		if candidate.GetPublishedBy() == record.GetPublishedBy() && proto.Equal(candidate.GetPublishedAt(), record.GetPublishedAt()) {
-			step, last = append(step, candidate), candidate.GetRevision()
+			step = append(step, candidate)
+			last = candidate.GetRevision()
 		} else if candidate.GetRevision() > record.GetRevision() {
 			break
 		}
@@ -160,7 +161,8 @@ func sameStep(snap *catalog.Snapshot, record *catalogv1.Record) (step []*catalog
 
 // movesBefore reports whether the tag of a record has yet to move in a phase before p.
 func (dr *Deliverer) movesBefore(ctx context.Context, record *catalogv1.Record, p phase) bool {
-	ref, wanted := catalog.RefOf(record), dr.Desired.Project(record)
+	ref := catalog.RefOf(record)
+	wanted := dr.Desired.Project(record)
 	st, err := dr.Refs.Stored(ref)
 	if err == nil && st.Base == catalog.TagDigest(wanted) ||
 		catalog.Optional(wanted) || !dr.Desired.Keeps(ref) || dr.Desired.Shadows(ref.Repository) {

@@ -31,7 +31,8 @@ func (d *delivery) closeProject(ctx context.Context) error {
 
 // hadRepository reports whether this site's registry is known to have had the repository of the ref.
 func (d *delivery) hadRepository() bool {
-	snap, site := d.site.Desired.Catalog(), d.site.Config.Site
+	snap := d.site.Desired.Catalog()
+	site := d.site.Config.Site
 	record, _ := snap.Get(d.ref)
 	if record.GetOrigin() == site || snap.Lapsed(d.ref, site) {
 		return true
@@ -43,7 +44,9 @@ func (d *delivery) hadRepository() bool {
 // holdLocation returns the repository for the hold of the image. At headquarters that is the private one if the team's
 // project was deleted, whatever holds.staged says.
 func (d *delivery) holdLocation(ctx context.Context) (string, error) {
-	dr, repo, digest := d.site, d.ref.Repository, d.wanted.GetTarget().GetDigest()
+	dr := d.site
+	repo := d.ref.Repository
+	digest := d.wanted.GetTarget().GetDigest()
 	location, err := dr.Registry.LocationAhead(ctx, repo, digest)
 	if err != nil || location != repo {
 		return location, err

@@ -23,7 +23,8 @@ func (dr *Deliverer) needsProof(m *move) bool {
 // proveServed puts the image into its repository without a tag, and returns an error unless a client can pull it from
 // there. Only that repository can tell, since rules, signatures and allowed vulnerabilities belong to its project.
 func (d *delivery) proveServed(ctx context.Context) error {
-	reg, digest := d.site.Registry, d.wanted.GetTarget().GetDigest()
+	reg := d.site.Registry
+	digest := d.wanted.GetTarget().GetDigest()
 	if err := d.putByDigest(ctx, digest); err != nil {
 		return err
 	}
@@ -32,7 +33,8 @@ func (d *delivery) proveServed(ctx context.Context) error {
 		return err
 	}
 	refused := reg.HandleRefusal(ctx, d.ref, digest, err)
-	refused.Waits, refused.Next = true, digest
+	refused.Waits = true
+	refused.Next = digest
 	return refused
 }
 

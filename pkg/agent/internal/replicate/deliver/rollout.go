@@ -62,14 +62,17 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Reco
 // canMove reports whether the image that a tag should show is here. The record's other images may still be missing,
 // such as a staged push that came after the rollout.
 func (dr *Deliverer) canMove(record *catalogv1.Record) bool {
-	repo, digest := record.GetRepository(), catalog.TagDigest(dr.Desired.Project(record))
+	repo := record.GetRepository()
+	digest := catalog.TagDigest(dr.Desired.Project(record))
 	return digest == "" || dr.Refs.HasAhead(record) || dr.holdsAll(repo, digest)
 }
 
 // planMove returns the move that a record still needs, or nil. It leaves out a tag that was changed in this
 // registry: that one is reconciled alone.
 func (dr *Deliverer) planMove(ctx context.Context, record *catalogv1.Record) (*move, error) {
-	ref, wanted, seenAt := catalog.RefOf(record), dr.Desired.Project(record), dr.Env.Now()
+	ref := catalog.RefOf(record)
+	wanted := dr.Desired.Project(record)
+	seenAt := dr.Env.Now()
 	if now, _ := dr.Desired.Record(ref); now.GetRevision() != record.GetRevision() {
 		return nil, causes.ErrChanged
 	}

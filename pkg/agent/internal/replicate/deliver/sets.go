@@ -87,7 +87,8 @@ func (dr *Deliverer) FinishMove(ctx context.Context, wanted *catalogv1.Record) e
 		return err
 	}
 	defer dr.sets.turn.Unlock()
-	ref, since := catalog.RefOf(wanted), dr.Env.Now()
+	ref := catalog.RefOf(wanted)
+	since := dr.Env.Now()
 	if st, err := dr.Refs.Stored(ref); err != nil || st.Intent == "" {
 		return err
 	}
@@ -99,7 +100,8 @@ func (dr *Deliverer) FinishMove(ctx context.Context, wanted *catalogv1.Record) e
 
 // applyPhases moves a sorted set phase by phase, and returns the outcome for the first record.
 func (dr *Deliverer) applyPhases(ctx context.Context, rollout string, records []*catalogv1.Record, set []*move) (outcome error) {
-	ref, done := catalog.RefOf(records[0]), false
+	ref := catalog.RefOf(records[0])
+	done := false
 	for len(set) > 0 {
 		now := slices.DeleteFunc(slices.Clone(set), func(m *move) bool { return m.phase != set[0].phase })
 		later := set[len(now):]
@@ -125,7 +127,8 @@ func (dr *Deliverer) applyPhases(ctx context.Context, rollout string, records []
 			dr.Queue.WakeKey(queue.Set, queue.KeyOf(m.ref))
 			done = done || m.ref == ref
 		}
-		set, outcome = later, cmp.Or(outcome, unsupported)
+		set = later
+		outcome = cmp.Or(outcome, unsupported)
 	}
 	delete(dr.sets.failed, rollout)
 	return outcome
@@ -189,7 +192,8 @@ func (dr *Deliverer) applyAll(
 	if dr.sets.failed == nil || len(dr.sets.failed) > maxMovesFailed {
 		dr.sets.failed = map[string]catalog.Ref{}
 	}
-	m, err := set[failed], errs[failed]
+	m := set[failed]
+	err = errs[failed]
 	dr.sets.failed[rollout] = m.ref
 	dr.putBackAll(ctx, moved)
 	if m.ref != ref {

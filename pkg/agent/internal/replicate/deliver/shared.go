@@ -16,7 +16,8 @@ func (dr *Deliverer) CheckTurn(ctx context.Context, wanted *catalogv1.Record) er
 	if !dr.Desired.Shared() {
 		return nil
 	}
-	first, ref := dr.firstInTurn(), catalog.RefOf(wanted)
+	first := dr.firstInTurn()
+	ref := catalog.RefOf(wanted)
 	if first == dr.Config.Site {
 		return nil
 	}

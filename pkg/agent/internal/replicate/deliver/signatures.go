@@ -58,7 +58,8 @@ func (dr *Deliverer) SignsHeld(record *catalogv1.Record) (bool, error) {
 
 // holdSignature holds the content of a record if that signs a held image. An expired one is not fetched.
 func (dr *Deliverer) holdSignature(ctx context.Context, record *catalogv1.Record) error {
-	repo, digest := record.GetRepository(), catalog.TagDigest(record)
+	repo := record.GetRepository()
+	digest := catalog.TagDigest(record)
 	if signs, err := dr.SignsHeld(record); !signs || err != nil || dr.holdsAll(repo, digest) {
 		return err
 	}

@@ -20,7 +20,8 @@ func (d *delivery) waitsForOlderTags() bool {
 // checkOrder returns a *refs.Wait if the tag must wait for older ones. A tag that only gets referrers never waits, and
 // neither does one that a rollout moves to another image.
 func (d *delivery) checkOrder() error {
-	dr, digest := d.site, d.wanted.GetTarget().GetDigest()
+	dr := d.site
+	digest := d.wanted.GetTarget().GetDigest()
 	if !d.waitsForOlderTags() || d.observed == digest {
 		return nil
 	}

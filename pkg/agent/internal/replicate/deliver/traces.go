@@ -45,7 +45,8 @@ func (dr *Deliverer) traceDelivery(ctx context.Context, d *delivery) (context.Co
 	if dr.Tracer.Tracer == nil {
 		return ctx, nil
 	}
-	from, name := tracing.From{Parent: d.wanted.GetTraceparent()}, telemetry.SpanDeliver
+	from := tracing.From{Parent: d.wanted.GetTraceparent()}
+	name := telemetry.SpanDeliver
 	if d.kind.isHold() {
 		name = telemetry.SpanHold
 	} else {
@@ -53,7 +54,8 @@ func (dr *Deliverer) traceDelivery(ctx context.Context, d *delivery) (context.Co
 		from.Parent = telemetry.TraceCause(record, d.wanted, dr.Config.Group, d.observed)
 	}
 	if dr.hadBefore(d) {
-		from, name = tracing.From{Link: d.wanted.GetTraceparent(), Anew: true}, telemetry.SpanRepair
+		from = tracing.From{Link: d.wanted.GetTraceparent(), Anew: true}
+		name = telemetry.SpanRepair
 	}
 	ctx, span := dr.Tracer.StartFrom(ctx, name, from)
 	telemetry.DescribeRecord(span, d.ref, d.wanted)

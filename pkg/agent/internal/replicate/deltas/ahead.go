@@ -30,7 +30,8 @@ func (s *Site) sharedBy(repos ...string) (libraries uint64, several bool) {
 	s.mu.Lock()
 	askers := maps.Clone(s.askers)
 	s.mu.Unlock()
-	snap, groups := s.Content.Desired.Catalog(), map[uint64]int{}
+	snap := s.Content.Desired.Catalog()
+	groups := map[uint64]int{}
 	for group, has := range askers {
 		if !slices.ContainsFunc(repos, func(repo string) bool { return !s.Content.InScope(snap, group, repo) }) {
 			groups[has]++
@@ -67,7 +68,8 @@ func (s *Site) workAhead() {
 		s.mu.Unlock()
 		for _, image := range s.imagesOf(req.Root) {
 			for _, b := range image.Layers {
-				req.Digest, req.Size = b.Digest, b.Size
+				req.Digest = b.Digest
+				req.Size = b.Size
 				if b.Size >= layerdelta.LeastLayer && s.ctx.Err() == nil && s.isNew(req) {
 					s.makeAhead(s.ctx, req)
 				}

@@ -43,10 +43,12 @@ func (c candidate) compare(other candidate) int {
 // candidates returns the layers that this site probably has or is fetching, the most similar to a blob first. Among
 // equals, the earlier layers of its repository come first. sketching bounds the time for sketches that are missing.
 func (s *Site) candidates(ctx, sketching context.Context, req transfer.Request) (list []candidate) {
-	target, earlier := layerOf(req), map[string]bool{}
+	target := layerOf(req)
+	earlier := map[string]bool{}
 	target.Sketch = s.sketches.get(req.Digest)
 	for _, l := range s.earlierLayers(ctx, req) {
-		l.Sketch, earlier[l.Digest] = s.sketches.get(l.Digest), true
+		l.Sketch = s.sketches.get(l.Digest)
+		earlier[l.Digest] = true
 		list = append(list, candidateOf(l, target))
 	}
 	if target.Sketch == nil {
@@ -68,7 +70,8 @@ func (s *Site) candidates(ctx, sketching context.Context, req transfer.Request) 
 	}
 	for i, made := 0, 0; i < len(list) && made < maxSketched && !slices.ContainsFunc(list, found); i++ {
 		if l := list[i].layer; l.Sketch == nil && s.localSize(sketching, l) == l.Size {
-			l.Sketch, made = s.localSketch(sketching, l), made+1
+			l.Sketch = s.localSketch(sketching, l)
+			made++
 			list[i] = candidateOf(l, target)
 		}
 	}
@@ -92,7 +95,8 @@ func (s *Site) locate(l *layer) bool {
 	repos, _ := local.Store.BlobRepositories(l.Digest) // by their names in the registry
 	for _, repo := range repos {
 		if repo != registry.HeldRepository && repo != l.Repository && local.Store.Name(repo) == repo {
-			l.Repository, l.Root = repo, ""
+			l.Repository = repo
+			l.Root = ""
 			return true
 		}
 	}

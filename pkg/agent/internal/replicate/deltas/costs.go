@@ -32,7 +32,8 @@ func (s *Site) ImageSaving(repo string, missing int64) (saving int64) {
 	defer s.mu.Unlock()
 	for _, c := range s.costs[repo] {
 		if size := min(c.size, missing); sizeRatio(size, c.size) < sameLayer {
-			saving, missing = saving+c.saving(size), missing-size
+			saving += c.saving(size)
+			missing -= size
 		}
 	}
 	return saving
@@ -41,7 +42,8 @@ func (s *Site) ImageSaving(repo string, missing int64) (saving int64) {
 // Saving returns how many of a blob's missing bytes are not expected to cross the link.
 func (s *Site) Saving(repo, digest string, size int64) (saving int64) {
 	s.mu.Lock()
-	a, costs := s.attempts[digest], s.costs[repo]
+	a := s.attempts[digest]
+	costs := s.costs[repo]
 	if a != nil && a.offer != nil {
 		offer := a.offer
 		s.mu.Unlock()

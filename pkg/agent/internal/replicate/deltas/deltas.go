@@ -86,7 +86,8 @@ func New(d Deps) (*Site, error) {
 		made: counter("fanout_delta_made_total", "Deltas that this site has begun to make, by result.",
 			resultMade, resultFailed, resultUnwanted),
 	}
-	s.scratch.Dir, s.scratch.Limit = d.Config.DataDir, int64(cmp.Or(d.Config.Limits.DeltaScratch, config.DefaultDeltaScratch))
+	s.scratch.Dir = d.Config.DataDir
+	s.scratch.Limit = int64(cmp.Or(d.Config.Limits.DeltaScratch, config.DefaultDeltaScratch))
 	s.scratch.Full = d.DiskFull
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	return s, errors.Join(d.Metrics.Register(s.rebuilds), d.Metrics.Register(s.made))

@@ -24,7 +24,8 @@ const (
 // earlierLayers returns layers of the other images that this site has of a blob's repository: the likeliest base of each
 // image, then the second likeliest of each, and so on. They are candidates even if they have no sketch yet.
 func (s *Site) earlierLayers(ctx context.Context, req transfer.Request) (found []layer) {
-	local, target := s.Content.Local, layerOf(req).Blob
+	local := s.Content.Local
+	target := layerOf(req).Blob
 	images := s.imagesOf(req.Root)
 	at := slices.IndexFunc(images, func(m layerdelta.Image) bool { return slices.Contains(m.Layers, target) })
 	if at < 0 {
@@ -34,7 +35,8 @@ func (s *Site) earlierLayers(ctx context.Context, req transfer.Request) (found [
 	if targets == nil {
 		targets = s.registryImages(ctx, req)
 	}
-	next, rank := images[at], map[string]int{}
+	next := images[at]
+	rank := map[string]int{}
 	for _, earlier := range targets {
 		olds, _ := layerdelta.Images(earlier, next.Platform, func(digest string) ([]byte, error) {
 			m, _ := local.ReadManifest(ctx, req.Repository, digest)
@@ -43,7 +45,8 @@ func (s *Site) earlierLayers(ctx context.Context, req transfer.Request) (found [
 		for _, old := range olds {
 			for i, b := range layerdelta.Candidates(old, next, slices.Index(next.Layers, target)) {
 				if _, seen := rank[b.Digest]; !seen {
-					rank[b.Digest], found = i, append(found, layer{Blob: b, Repository: req.Repository, Root: earlier})
+					rank[b.Digest] = i
+					found = append(found, layer{Blob: b, Repository: req.Repository, Root: earlier})
 				}
 			}
 		}
@@ -55,7 +58,8 @@ func (s *Site) earlierLayers(ctx context.Context, req transfer.Request) (found [
 // siblingLayers returns the layers of about a blob's size in the last images that this site shows of the repositories
 // beside the blob's. The site may have had them before its agent did, so that nothing else names them.
 func (s *Site) siblingLayers(req transfer.Request) (found []layer) {
-	snap, read := s.Content.Desired.Catalog(), 0
+	snap := s.Content.Desired.Catalog()
+	read := 0
 	for repo := range snap.Repositories(path.Join(path.Dir(req.Repository), "*")) {
 		read++
 		if read > maxRecords {
@@ -65,7 +69,8 @@ func (s *Site) siblingLayers(req transfer.Request) (found []layer) {
 		var newest uint64
 		for ref, revision := range snap.Refs(repo) {
 			if revision > newest && catalog.SignedDigest(ref.Tag) == "" {
-				last, newest = ref, revision
+				last = ref
+				newest = revision
 			}
 		}
 		st, err := s.Content.Refs.Stored(last)

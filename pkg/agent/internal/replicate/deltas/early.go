@@ -35,7 +35,8 @@ func (s *Site) unpackEarly(ctx context.Context, base layer) *earlyBase {
 func (e *earlyBase) take(ctx context.Context) (tar layerdelta.File) {
 	select {
 	case <-e.done:
-		tar, e.tar = e.tar, nil
+		tar = e.tar
+		e.tar = nil
 	case <-ctx.Done():
 	}
 	return tar

@@ -52,9 +52,11 @@ func (s *Site) offerOwn(ctx context.Context, base layer, req *transferv1.OfferDe
 	o := s.begin(key, pair{base, targetOf(req.GetPurpose(), req.GetDelta()), recompress.Set(key.Libraries)})
 	_, shared := s.sharedBy(key.repository, base.Repository)
 	b := o.build
-	until, limit := b.estimated, estimateTimeout
+	until := b.estimated
+	limit := estimateTimeout
 	if req.GetMake() {
-		until, limit = b.ended, longPoll
+		until = b.ended
+		limit = longPoll
 		select {
 		case b.wanted <- req.GetPriority():
 		default:
@@ -118,12 +120,15 @@ func (s *Site) begin(key offerKey, p pair) *offer {
 		cancel(nil)
 		if err == nil && s.Content.Desired.Catalog().Purged(key.repository, p.target.Root) { // it was purged meanwhile
 			_ = s.Content.Local.Store.Spool().Remove(answer.GetDigest(), nil)
-			answer, err = nil, errUnwanted
+			answer = nil
+			err = errUnwanted
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		b.idle.Stop()
-		o.answer, b.err, b.endedAt = answer, err, time.Now()
+		o.answer = answer
+		b.err = err
+		b.endedAt = time.Now()
 		close(b.ended)
 	}
 	if s.ctx.Err() != nil { // Close does not wait for it, and it ends at once

@@ -81,7 +81,8 @@ func (a *attempt) searchedLongEnough(began time.Time) bool {
 func (a *attempt) accept(base candidate, offer *transferv1.OfferDeltaResponse) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.base, a.offer = base, offer
+	a.base = base
+	a.offer = offer
 }
 
 func (a *attempt) offerRequest(d transfer.Delta) *transferv1.OfferDeltaRequest {

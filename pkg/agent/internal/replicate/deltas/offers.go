@@ -47,7 +47,8 @@ func targetOf(p *transferv1.Purpose, d *transferv1.Delta) layer {
 // baseOf returns the base of a delta without its size, if the caller may read it. The error is the same as for a base
 // that does not exist.
 func (s *Site) baseOf(c *transferv1.Caller, p *transferv1.Purpose, d *transferv1.Delta) (layer, error) {
-	repo, snap := cmp.Or(d.GetBaseRepository(), p.GetRepository()), s.Content.Desired.Catalog()
+	repo := cmp.Or(d.GetBaseRepository(), p.GetRepository())
+	snap := s.Content.Desired.Catalog()
 	if snap.Purged(repo, d.GetBaseRoot()) || repo != p.GetRepository() && (!c.GetChecksBases() || !registry.ValidRepository(repo) ||
 		repo == registry.HeldRepository || !s.Content.InScope(snap, c.GetGroup(), repo)) {
 		return layer{}, s.errLacks()
@@ -172,7 +173,8 @@ func (s *Site) inSpool(digest string) bool {
 // forward asks the site through which this one would fetch the target. A member's request leaves the group, so no
 // request goes in a circle.
 func (s *Site) forward(ctx context.Context, req *transferv1.OfferDeltaRequest) (*transferv1.OfferDeltaResponse, error) {
-	p, fromMember := req.GetPurpose(), req.GetCaller().GetGroup() == s.Config.Group
+	p := req.GetPurpose()
+	fromMember := req.GetCaller().GetGroup() == s.Config.Group
 	if fromMember && !s.Content.Node.Roster().IsCarrier || s.Config.Headquarters() {
 		return nil, s.errLacks()
 	}
@@ -197,7 +199,8 @@ func (s *Site) forward(ctx context.Context, req *transferv1.OfferDeltaRequest) (
 		} else if !errors.Is(err, transfer.ErrUnavailable) {
 			return nil, fmt.Errorf("%w: %s: %v", transfer.ErrNotFound, src.Site, err)
 		}
-		all.Sources, all.Errs = append(all.Sources, src), append(all.Errs, err)
+		all.Sources = append(all.Sources, src)
+		all.Errs = append(all.Errs, err)
 	}
 	return nil, all
 }

@@ -41,7 +41,8 @@ func (s *Site) Rebuild(ctx context.Context, r *transfer.Rebuild) error {
 	if s.Config.Delta == "never" || s.Content.Local.Registry == nil || r.Request.Size < layerdelta.LeastLayer {
 		return nil
 	}
-	a, digest := &attempt{Site: s, Rebuild: r, graceStart: time.Now()}, r.Request.Digest
+	a := &attempt{Site: s, Rebuild: r, graceStart: time.Now()}
+	digest := r.Request.Digest
 	if !s.register(a) {
 		return nil
 	}
@@ -241,7 +242,8 @@ var errBehind = errors.New("the link is faster than the processor")
 // than the planned time. The bytes that were rebuilt are kept.
 func (a *attempt) runUnlessBehind(ctx context.Context, planned time.Duration, step func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
-	began, watched := time.Now(), make(chan struct{})
+	began := time.Now()
+	watched := make(chan struct{})
 	before, _ := a.Left()
 	go func() {
 		defer close(watched)

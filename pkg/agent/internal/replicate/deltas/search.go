@@ -47,7 +47,8 @@ func (a *attempt) searchWhileDownloading(ctx context.Context, isUpdate func() bo
 		case f.downloadsDuringSearch(isUpdate):
 			running.Go(func() {
 				_ = a.getSketch(searching) // without it there are no candidates
-				found, searched = a.findCandidates(searching), true
+				found = a.findCandidates(searching)
+				searched = true
 				enough.Store(slices.ContainsFunc(found, a.isWorthAsking))
 			})
 		default:

@@ -31,7 +31,8 @@ func (h *History) NoteDeleted(ev registry.Event) {
 // DeletionReported reports whether the registry has notified this site that the image of a record was deleted.
 // A notification without a digest counts only if the registry is known to have shown the image.
 func (h *History) DeletionReported(rec *catalogv1.Record, wasServed bool) bool {
-	ref, digest := catalog.RefOf(rec), rec.GetTarget().GetDigest()
+	ref := catalog.RefOf(rec)
+	digest := rec.GetTarget().GetDigest()
 	published := rec.GetPublishedAt().AsTime().Add(-causes.MaxClockDifference)
 	for _, key := range []string{ref.String(), ref.Repository + "@" + digest} {
 		d, _ := h.deleted.Peek(key)
@@ -45,7 +46,8 @@ func (h *History) DeletionReported(rec *catalogv1.Record, wasServed bool) bool {
 // LeftContent reports whether the registry has lost the tag of a record, and still has content that came with it:
 // the manifest, or else all blobs. A backup from before the push would lack what no other image of the repository has.
 func (h *History) LeftContent(ctx context.Context, rec *catalogv1.Record) (bool, error) {
-	repo, target := rec.GetRepository(), rec.GetTarget()
+	repo := rec.GetRepository()
+	target := rec.GetTarget()
 	content, known := h.cachedContent(ctx, target)
 	if !known {
 		return false, nil
@@ -83,7 +85,8 @@ func (h *History) LeftContent(ctx context.Context, rec *catalogv1.Record) (bool,
 
 // onlyTag reports whether no other tag is known to have brought the manifest of a record into the registry.
 func (h *History) onlyTag(ctx context.Context, rec *catalogv1.Record) (bool, error) {
-	repo, digest := rec.GetRepository(), rec.GetTarget().GetDigest()
+	repo := rec.GetRepository()
+	digest := rec.GetTarget().GetDigest()
 	published := map[string]bool{}
 	for other := range h.Desired.Catalog().Repository(repo) {
 		published[other.GetTag()] = true

@@ -52,7 +52,8 @@ func (h *History) IsFromBeforeLoss(st refs.Stored) bool {
 // what made the agent check. A missing tag counts only if this site has seen it since the loss: neither the time of
 // a push nor the intent to put it proves that it was there.
 func (h *History) Distrusted(ref catalog.Ref, st refs.Stored, observed string) bool {
-	d, last := h.DistrustNow(), h.Refs.LastPush(ref)
+	d := h.DistrustNow()
+	last := h.Refs.LastPush(ref)
 	switch {
 	case d.At.IsZero():
 		return false

@@ -39,7 +39,8 @@ func (h *History) CountExisting(ctx context.Context) {
 	defer stop()
 	logged := false
 	for first := true; ; first = false {
-		began, snap := time.Now(), h.Desired.Catalog()
+		began := time.Now()
+		snap := h.Desired.Catalog()
 		settings := snap.Settings().GetPublish()
 		n, err := h.count(snap, first)
 		if err != nil {

@@ -128,7 +128,8 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 		return false, err
 	}
 	next := known
-	next.Confirmed, next.Steps = served, Steps{}
+	next.Confirmed = served
+	next.Steps = Steps{}
 	var what string
 	switch {
 	case served == known.Confirmed:
@@ -216,7 +217,8 @@ func (h *History) KeepMarker(ctx context.Context) {
 	var removing sync.WaitGroup
 	defer removing.Wait()
 	removing.Go(func() { h.removeOldMarkers(ctx, raised) })
-	warned, delay := false, markerDelay
+	warned := false
+	delay := markerDelay
 	if known.Confirmed == 0 {
 		delay = 0
 		h.Refs.Written.Set()
@@ -235,7 +237,8 @@ func (h *History) KeepMarker(ctx context.Context) {
 			h.NoteMissing(registry.MarkerRepository, err)
 			level := h.Logger.Debug
 			if !warned {
-				warned, level = true, h.Logger.Warn
+				warned = true
+				level = h.Logger.Warn
 			}
 			level("the registry has no marker, so a wipe or restore of it can't be noticed", "error", err, "retry_in", markerEvery)
 			h.Refs.Written.Set()
@@ -268,7 +271,8 @@ func (h *History) raiseMarker(ctx context.Context) error {
 	if done, err := h.step(ctx, known); done || err != nil {
 		return err
 	}
-	known.Intended, known.Earlier = max(known.Confirmed, known.Intended)+1, max(known.Earlier, h.marker.earlier)
+	known.Intended = max(known.Confirmed, known.Intended) + 1
+	known.Earlier = max(known.Earlier, h.marker.earlier)
 	if err := h.Store.WriteValue(h.MarkerKeyHere(), known); err != nil {
 		return err
 	}
@@ -280,6 +284,7 @@ func (h *History) raiseMarker(ctx context.Context) error {
 		return err
 	}
 	h.warnIfCollected(ctx, known.Steps)
-	known.Confirmed, known.Steps = known.Intended, Steps{}
+	known.Confirmed = known.Intended
+	known.Steps = Steps{}
 	return h.Store.WriteValue(h.MarkerKeyHere(), known)
 }

@@ -17,8 +17,10 @@ func (h *History) isSuspended() bool { return h.Suspended != nil && h.Suspended(
 // compareWithRestored completes the input at headquarters for a restored record that this site has not applied yet. The
 // registry may be older or newer than that record. So only a notification proves a push.
 func (h *History) compareWithRestored(in *reconcile.Input, snap *catalog.Snapshot, st refs.Stored) {
-	rec, history := in.Theirs, recovery.HistoryOf(snap)
-	wanted, observed := catalog.TagDigest(rec), in.Ours.Digest
+	rec := in.Theirs
+	history := recovery.HistoryOf(snap)
+	wanted := catalog.TagDigest(rec)
+	observed := in.Ours.Digest
 	if in.BaseRevision > 0 || !history.IsRestored(rec, wanted) {
 		return
 	}
@@ -28,7 +30,9 @@ func (h *History) compareWithRestored(in *reconcile.Input, snap *catalog.Snapsho
 	}
 	storedPush := st.Known && !st.IsOld() && st.Base == "" && st.Intent == "" && st.At.After(h.DistrustNow().At)
 	if storedPush || in.PushedAt.After(catalog.OrderedAt(rec)) {
-		in.Base, in.BaseRevision, in.Existing = reconcile.Side{Known: true, Digest: wanted}, rec.GetRevision(), false
+		in.Base = reconcile.Side{Known: true, Digest: wanted}
+		in.BaseRevision = rec.GetRevision()
+		in.Existing = false
 		return
 	}
 	ref := catalog.RefOf(rec)
@@ -42,7 +46,8 @@ func (h *History) compareWithRestored(in *reconcile.Input, snap *catalog.Snapsho
 
 // awaitsDecision reports whether an undecided tag stays as it is here, since the record has only the backup's image for it.
 func (h *History) awaitsDecision(ref catalog.Ref, in reconcile.Input, snap *catalog.Snapshot) bool {
-	history, shows := recovery.HistoryOf(snap), in.Ours.Digest
+	history := recovery.HistoryOf(snap)
+	shows := in.Ours.Digest
 	if len(history.Ancestors) == 0 || snap.Recovery().GetMoveBackTo() == history.Epoch {
 		return false
 	}

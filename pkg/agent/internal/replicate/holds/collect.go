@@ -57,7 +57,8 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 		}
 		return nil
 	}
-	records, held := snap.Repository(repo), repo == registry.HeldRepository
+	records := snap.Repository(repo)
+	held := repo == registry.HeldRepository
 	if held {
 		records = snap.Marked() // staged content has no tag there until all of it has arrived
 	}

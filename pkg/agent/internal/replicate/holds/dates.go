@@ -83,7 +83,8 @@ func (d *Dates) servedReleases(repo string) (records []*catalogv1.Record, images
 	for _, record := range d.Desired.Current(d.Desired.Catalog(), repo).Latest {
 		digest := catalog.ShownBy(record, d.Config.Group)
 		if st, _ := d.Refs.Stored(catalog.RefOf(record)); st.IsOwn(digest) {
-			records, images = append(records, record), append(images, digest)
+			records = append(records, record)
+			images = append(images, digest)
 		}
 	}
 	return records, images
@@ -95,7 +96,8 @@ func (d *Dates) BeforePut(ctx context.Context, record *catalogv1.Record) (done f
 	if !d.matters() || !catalog.IsRelease(record.GetTag()) {
 		return func() {}, nil
 	}
-	repo, digest := record.GetRepository(), catalog.TagDigest(record)
+	repo := record.GetRepository()
+	digest := catalog.TagDigest(record)
 	unlock, err := d.locks.Lock(ctx, repo)
 	if err != nil {
 		return nil, err
@@ -142,7 +144,8 @@ func (d *Dates) Run(ctx context.Context) {
 	}
 	d.Due.Serve(ctx, queue.PerRepository, func(k queue.Key) {
 		next, err := d.step(ctx, k.Repository)
-		result, failures := queue.Result{Wait: queue.Timeout, After: next}, d.Due.Failures(k)
+		result := queue.Result{Wait: queue.Timeout, After: next}
+		failures := d.Due.Failures(k)
 		if err != nil {
 			if failures == 0 && ctx.Err() == nil {
 				d.Logger.Info("images wait for their dates", "repository", k.Repository, "error", err)
@@ -180,7 +183,8 @@ func (d *Dates) step(ctx context.Context, repo string) (next time.Duration, err 
 	case o.NewestDated:
 		return olderPoll, nil
 	default:
-		i, o.NewestDated = 0, true
+		i = 0
+		o.NewestDated = true
 	}
 	if err := d.redate(ctx, catalog.RefOf(records[i]), images[i]); local.IsTemporary(err) {
 		return 0, err
@@ -195,8 +199,10 @@ func (d *Dates) redate(ctx context.Context, ref catalog.Ref, digest string) erro
 	if served, err := d.Registry.Observe(ctx, ref); err != nil || served != digest {
 		return err
 	}
-	repo, tag := ref.Repository, datePrefix+digests.Hex(digest)[:6]
-	next, last := tag+"1", tag+"2"
+	repo := ref.Repository
+	tag := datePrefix + digests.Hex(digest)[:6]
+	next := tag + "1"
+	last := tag + "2"
 	if served, err := d.Registry.Observe(ctx, catalog.Ref{Repository: repo, Tag: next}); err != nil {
 		return err
 	} else if served != "" {

@@ -113,7 +113,8 @@ func (s *search) holdEverywhere(ctx context.Context, digest string, names []stri
 	repos, failed := s.repositories(digest, names)
 	for _, repo := range repos {
 		held, err := s.holdIn(ctx, repo, digest)
-		all, failed = append(all, held...), errors.Join(failed, err)
+		all = append(all, held...)
+		failed = errors.Join(failed, err)
 	}
 	return all, failed
 }

@@ -188,7 +188,8 @@ func (r *Reconciler) SeeList(ctx context.Context, record *catalogv1.Record, tags
 		h := hold{repo: record.GetRepository(), digest: t.Descriptor.GetDigest()}
 		has, err := r.Registry.HasHoldIn(h.repo, h.repo, h.digest)
 		if _, listed := tags[h.tag()]; has && !listed {
-			lost, err = true, r.put(ctx, h, local.HoldPut)
+			lost = true
+			err = r.put(ctx, h, local.HoldPut)
 		}
 		if err != nil {
 			return lost, err
@@ -230,6 +231,7 @@ func (r *Reconciler) aloneHere(ctx context.Context) (bool, error) {
 
 // hasNewestCatalog reports whether this site has all that headquarters has published, as far as its group knows.
 func (r *Reconciler) hasNewestCatalog() bool {
-	snap, roster := r.Desired.Catalog(), r.Node.Roster()
+	snap := r.Desired.Catalog()
+	roster := r.Node.Roster()
 	return desired.IsComplete(snap) && roster.CutOff == nil && snap.Position().GetRevision() >= roster.Head
 }

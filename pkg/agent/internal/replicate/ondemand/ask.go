@@ -78,7 +78,8 @@ func (s *Site) ask(ctx context.Context, n name) ([]*catalogv1.Record, error) {
 	a, known := s.answers.byName.Get(n)
 	asksParent := snap.Partial() != nil
 	ref := catalog.Ref{Repository: n.repo, Tag: n.reference}
-	isNoted, isRecent := s.noteOf(ref).record != nil, known && time.Since(a.at) < absentFor
+	isNoted := s.noteOf(ref).record != nil
+	isRecent := known && time.Since(a.at) < absentFor
 	// Clients poll cached tags, and retry mistyped ones, without end. They must leave questions for new names.
 	reserved := 0.0
 	switch {

@@ -100,7 +100,8 @@ func (s *Site) GiveWay() bool {
 
 // join returns the fetch of a blob, and starts it if necessary. The caller must call leave.
 func (s *Site) join(c content) (*fetch, error) {
-	all, digest := &s.fetches, c.request.Digest
+	all := &s.fetches
+	digest := c.request.Digest
 	all.admitting.Lock()
 	defer all.admitting.Unlock()
 	refusal := s.admit(c.request)

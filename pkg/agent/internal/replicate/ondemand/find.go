@@ -22,7 +22,9 @@ type content struct {
 
 // permit returns a record as this group would show it, if a client may get its image on demand now.
 func (s *Site) permit(record *catalogv1.Record) (projected *catalogv1.Record, _ error) {
-	snap, ref, now := s.Node.Catalog(), catalog.RefOf(record), s.Env.Now()
+	snap := s.Node.Catalog()
+	ref := catalog.RefOf(record)
+	now := s.Env.Now()
 	projected = s.Desired.Project(record)
 	availability := desired.OnDemand(snap, record, s.Config.Group, snap.Freezes(now), now)
 	_, listed := snap.Get(ref)

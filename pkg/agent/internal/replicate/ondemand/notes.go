@@ -56,7 +56,8 @@ func (s *Site) storeNote(ref catalog.Ref, value []byte) {
 func (s *Site) keepNote(record *catalogv1.Record, served string) {
 	s.notes.mu.Lock()
 	defer s.notes.mu.Unlock()
-	ref, position := catalog.RefOf(record), s.Node.Catalog().Position()
+	ref := catalog.RefOf(record)
+	position := s.Node.Catalog().Position()
 	old, _ := s.notes.byRef.Get(ref)
 	served = cmp.Or(served, old.Served)
 	isUnchanged := served == old.Served && proto.Equal(old.record, record)

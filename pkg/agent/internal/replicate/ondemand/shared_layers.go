@@ -35,7 +35,8 @@ func (s *Site) copySharedLayers(ctx context.Context, c content) error {
 		return s.postpone(noRoom) // the layers that must travel come first
 	}
 	for digest, p := range c.image.parts {
-		c.request.Digest, c.request.Size = digest, p.size
+		c.request.Digest = digest
+		c.request.Size = p.size
 		if p.isManifest || !s.onlyInRegistry(ctx, c.request) {
 			continue
 		}

@@ -30,7 +30,8 @@ func (s *Site) prioritizeDelivery(repo, reference string) {
 	if !s.On() {
 		return
 	}
-	snap, now := s.Node.Catalog(), s.Env.Now()
+	snap := s.Node.Catalog()
+	now := s.Env.Now()
 	for _, record := range s.recordsOf(snap, repo, reference) {
 		isAvailable := desired.OnDemand(snap, record, s.Config.Group, snap.Freezes(now), now) == desired.Available
 		if !isAvailable || !s.Desired.KeepsIn(snap, catalog.RefOf(record)) {
@@ -62,7 +63,8 @@ func (s *Site) recordsOf(snap *catalog.Snapshot, repo, reference string) (record
 }
 
 func (s *Site) raise(snap *catalog.Snapshot, record *catalogv1.Record) {
-	table, ref := s.Content.Refs, catalog.RefOf(record)
+	table := s.Content.Refs
+	ref := catalog.RefOf(record)
 	if table.IsDeferred(ref.Repository) && table.Pending(ref) == nil {
 		s.Queue(snap, record)
 	}

@@ -111,7 +111,8 @@ func (s *announced) NoteServed(k queue.Key, digest string, asked time.Time) {
 	case n.isReflectedBy(digest):
 		delete(s.of, k)
 	default:
-		n.Seen, n.served = true, digest
+		n.Seen = true
+		n.served = digest
 		s.of[k] = n
 	}
 }
@@ -133,7 +134,8 @@ func (s *announced) noteCheck(
 	if err == nil {
 		// The announcement stays until a worker has seen the change: another replica may answer the worker.
 		work = work || n.isReflectedBy(digest) || n.Seen && n.served != digest
-		n.Seen, n.served = true, digest
+		n.Seen = true
+		n.served = digest
 	}
 	_, fallback := registry.IsFallbackTag(k.Tag)
 	if age := time.Since(n.noted); n.Checks >= MaxChecks && missing && age < checkLateFor {

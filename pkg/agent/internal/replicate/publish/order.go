@@ -105,7 +105,8 @@ type releases iter.Seq[*catalogv1.Record]
 
 // byVersion places a tag from before fanout at a time or after the lower versions, but not after a higher one.
 func (all releases) byVersion(tag string, from time.Time) time.Time {
-	at, limit := cmp.Or(from, undated), time.Time{}
+	at := cmp.Or(from, undated)
+	limit := time.Time{}
 	for rec := range all {
 		t := catalog.OrderedAt(rec)
 		if !t.After(undated) {
@@ -126,7 +127,8 @@ func (all releases) byVersion(tag string, from time.Time) time.Time {
 // onTop places a new push after all releases, and not before a time at which the registry did not have it. Versions
 // that are found together get the same time.
 func (all releases) onTop(tag string, notBefore, now time.Time) time.Time {
-	at, together := undated, false
+	at := undated
+	together := false
 	if notBefore.After(at) {
 		at = notBefore
 	}

@@ -26,7 +26,8 @@ func (p *Publisher) promotedFrom(repo, digest string) []catalog.Ref {
 
 // queuePromoted queues the refs in other repositories that show an image with a manifest which was promoted there.
 func (p *Publisher) queuePromoted(ctx context.Context, repo, subject string) {
-	snap, images := p.Desired.Catalog(), map[string]map[string]bool{}
+	snap := p.Desired.Catalog()
+	images := map[string]map[string]bool{}
 	for _, x := range p.Promotions.Of(snap, map[string]bool{repo: true}) {
 		if x.From.Repository != repo {
 			continue

@@ -31,7 +31,8 @@ func (p *Publisher) Purge(ctx context.Context, rec *catalogv1.Record, actor stri
 // pushedAt returns when an image was pushed to a ref, or zero. The catalog does not end a purge for a push that is dated
 // before it. If this site has removed the image, the push came later: such a date is then wrong, and is left out.
 func (p *Publisher) pushedAt(ref catalog.Ref, digest string) (time.Time, error) {
-	at, snap := p.Refs.LastPush(ref).TimeOf(digest), p.Desired.Catalog()
+	at := p.Refs.LastPush(ref).TimeOf(digest)
+	snap := p.Desired.Catalog()
 	if pin, _ := snap.Get(catalog.PinRef(ref.Repository, digest)); !catalog.Purges(pin, digest) ||
 		!at.Before(pin.GetPublishedAt().AsTime()) {
 		return at, nil

@@ -60,7 +60,8 @@ func (n *pushedReferrers) add(repo, subject string, d *catalogv1.Descriptor) {
 		return
 	}
 	if n.by == nil || n.count >= maxPushedReferrers {
-		n.by, n.count = map[string][]*catalogv1.Descriptor{}, 0
+		n.by = map[string][]*catalogv1.Descriptor{}
+		n.count = 0
 	}
 	n.by[k] = append(n.by[k], d)
 	n.count++

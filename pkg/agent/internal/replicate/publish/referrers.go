@@ -41,7 +41,8 @@ func (p *Publisher) FindReferrers(
 	ctx context.Context, ref catalog.Ref, manifests []registry.Manifest, known []*catalogv1.Descriptor, room int,
 ) (*referrers, error) {
 	r := &referrers{Listed: map[string]bool{}}
-	isKnown, seen := map[string]bool{}, map[string]bool{}
+	isKnown := map[string]bool{}
+	seen := map[string]bool{}
 	for _, d := range known {
 		isKnown[d.GetDigest()] = true
 	}
@@ -65,12 +66,15 @@ func (p *Publisher) FindReferrers(
 			return nil, err
 		}
 		for room > 0 && len(fresh) > 0 {
-			n, had := min(room, len(fresh)), len(r.Found)
+			n := min(room, len(fresh))
+			had := len(r.Found)
 			more, err := p.readReferrers(ctx, ref, fresh[:n], r)
 			if err != nil {
 				return nil, err
 			}
-			manifests, fresh, room = append(manifests, more...), fresh[n:], room-(len(r.Found)-had)
+			manifests = append(manifests, more...)
+			fresh = fresh[n:]
+			room -= (len(r.Found) - had)
 		}
 		r.Out.Surplus += len(fresh)
 	}
@@ -88,11 +92,13 @@ func (p *Publisher) listReferrers(
 	if err != nil {
 		return nil, err
 	}
-	lists, errs := make([]registry.ReferrerList, len(subjects)), make([]error, len(subjects))
+	lists := make([]registry.ReferrerList, len(subjects))
+	errs := make([]error, len(subjects))
 	err = wait.Each(ctx, len(subjects), func(ctx context.Context, i int) (err error) {
 		lists[i], err = p.Registry.ListReferrers(ctx, ref.Repository, subjects[i])
 		if err != nil && p.concernsOne(ctx, ref, err) {
-			errs[i], err = fmt.Errorf("the list of referrers of %s: %w", subjects[i], err), nil
+			errs[i] = fmt.Errorf("the list of referrers of %s: %w", subjects[i], err)
+			err = nil
 		}
 		return err
 	})
@@ -101,7 +107,8 @@ func (p *Publisher) listReferrers(
 	}
 	for i, list := range lists {
 		if errs[i] != nil {
-			r.Out.Reasons, r.unread = append(r.Out.Reasons, errs[i]), true
+			r.Out.Reasons = append(r.Out.Reasons, errs[i])
+			r.unread = true
 		}
 		r.Out.Reasons = append(r.Out.Reasons, list.Invalid...)
 		r.unread = r.unread || list.Partial
@@ -121,7 +128,8 @@ func (p *Publisher) listReferrers(
 func (p *Publisher) readReferrers(
 	ctx context.Context, ref catalog.Ref, list []*catalogv1.Descriptor, r *referrers,
 ) (manifests []registry.Manifest, err error) {
-	closures, errs := make([]registry.Closure, len(list)), make([]error, len(list))
+	closures := make([]registry.Closure, len(list))
+	errs := make([]error, len(list))
 	err = wait.Each(ctx, len(list), func(ctx context.Context, i int) (err error) {
 		done, err := p.Content.Heavy.Take(ctx, list[i].GetSize())
 		if err != nil {
@@ -133,9 +141,11 @@ func (p *Publisher) readReferrers(
 		switch {
 		case err == nil:
 		case target == nil && errors.Is(err, registry.ErrNotFound):
-			errs[i], err = errGone, nil
+			errs[i] = errGone
+			err = nil
 		case p.concernsOne(ctx, ref, err):
-			errs[i], err = fmt.Errorf("referrer %s: %w", list[i].GetDigest(), err), nil
+			errs[i] = fmt.Errorf("referrer %s: %w", list[i].GetDigest(), err)
+			err = nil
 			var size *causes.SizeError
 			if errors.As(errs[i], &size) {
 				errs[i] = errors.New("referrer: " + size.What()) // not the advice to build the image again

@@ -87,21 +87,25 @@ func (p *Publisher) ForgetLost(
 	ctx context.Context, ref catalog.Ref, unlisted []*catalogv1.Descriptor,
 ) (lost int, err error) {
 	set := p.Desired.Catalog().Settings().GetDrift()
-	changed, deleted := set.GetChanged(), set.GetDeleted()
+	changed := set.GetChanged()
+	deleted := set.GetDeleted()
 	if p.Config.Headquarters() {
-		changed, deleted = "repair", "report"
+		changed = "repair"
+		deleted = "report"
 	}
 	for _, d := range unlisted {
 		has, err := p.Store.Marked(ref.Repository, store.Listed, d.GetDigest())
 		if err != nil {
 			return lost, err
 		}
-		drift, what := changed, "is no longer listed in the registry"
+		drift := changed
+		what := "is no longer listed in the registry"
 		if has {
 			_, err := p.Registry.Manifest(ctx, ref.Repository, d.GetDigest())
 			switch {
 			case errors.Is(err, registry.ErrNotFound):
-				drift, what = deleted, "was deleted in the registry"
+				drift = deleted
+				what = "was deleted in the registry"
 			case err != nil:
 				return lost, err
 			}

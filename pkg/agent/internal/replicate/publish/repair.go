@@ -23,7 +23,8 @@ func (p *Publisher) contentDeleted(ctx context.Context, repo, digest string) err
 	}
 	for record := range p.Desired.Catalog().Repository(repo) {
 		rec := p.Desired.Project(record)
-		ref, target := catalog.RefOf(rec), rec.GetTarget()
+		ref := catalog.RefOf(rec)
+		target := rec.GetTarget()
 		if rec.GetDeleted() || catalog.Optional(rec) {
 			continue
 		}

@@ -133,9 +133,12 @@ func (w *Webhooks) refuse(reason, why string) bool {
 	defer w.mu.Unlock()
 	now := time.Now()
 	if !w.currentLocked(now) {
-		w.since, w.count = now, 0
+		w.since = now
+		w.count = 0
 	}
-	w.refused, w.kind, w.why = now, reason, why
+	w.refused = now
+	w.kind = reason
+	w.why = why
 	w.count++
 	if last, ok := w.warned[reason]; ok && now.Sub(last) < WebhookWarnEvery {
 		return false
@@ -189,6 +192,8 @@ const CompareSecret = "have the registry send the whole text of the file webhook
 // it is not sent again and again.
 func (p *Publisher) ReportWebhooks(h *treev1.SiteHealth) {
 	if r := p.Webhooks.Refusal(); r.Count > 0 {
-		h.WebhooksRefusedSince, h.WebhookRefusal, h.WebhookRefusalKind = wording.Timestamp(r.Since), r.Why, r.Kind
+		h.WebhooksRefusedSince = wording.Timestamp(r.Since)
+		h.WebhookRefusal = r.Why
+		h.WebhookRefusalKind = r.Kind
 	}
 }

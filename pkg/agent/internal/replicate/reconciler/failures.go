@@ -41,14 +41,18 @@ type Reporter struct {
 
 // Failed reports that work on a key has failed, and is retried after wait.
 func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duration) {
-	ref, err, failures := key.Ref(), failure.Err, failure.Attempts
+	ref := key.Ref()
+	err := failure.Err
+	failures := failure.Attempts
 	if disk := r.DiskError(); disk != nil && errors.Is(err, causes.ErrChanged) {
 		err = fmt.Errorf("%w: %w: %w", err, causes.ErrBehind, disk)
 	}
 	err = local.WithFreeSpace(r.Env, r.Config.Registry, err)
 	r.Explainer.NoteMissing(ref.Repository, err)
 	why := r.Explainer.Explain(ref, err)
-	failure.Err, failure.Cause, failure.Next = err, why, r.Env.Now().Add(wait)
+	failure.Err = err
+	failure.Cause = why
+	failure.Next = r.Env.Now().Add(wait)
 	if causes.IsPullRule(why) {
 		r.refused(ref, failure)
 		return

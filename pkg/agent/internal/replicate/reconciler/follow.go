@@ -78,7 +78,9 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 	var keep uint32
 	var rule *catalogv1.KeepRule
 	taken := f.Desired.Takeovers()
-	deletions, freezes, clusters := deletionWatch{}, freezeWatch{}, clusterWatch{}
+	deletions := deletionWatch{}
+	freezes := freezeWatch{}
+	clusters := clusterWatch{}
 	defer clusters.worker.Wait()
 	// The first sweep checks only the records that are here now, and the store says that later ones were delivered.
 	incomplete := f.SweptBefore() && !desired.IsComplete(f.Desired.Catalog())
@@ -95,19 +97,27 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 		pos := snap.Position()
 		if pos.GetEpoch() != epoch || pos.GetScope() != scope || seen > 0 && seen < snap.Pruned() {
 			// Records with old revisions may be new here, so all are read.
-			epoch, scope, seen, read, replaced = pos.GetEpoch(), pos.GetScope(), 0, 0, true
+			epoch = pos.GetEpoch()
+			scope = pos.GetScope()
+			seen = 0
+			read = 0
+			replaced = true
 			f.quiet = pos.GetRevision()
 			f.Refs.ForgetPreferred()
 		}
 		if snap.Keep() != keep || !proto.Equal(snap.KeepRule(), rule) {
-			keep, rule, seen = snap.Keep(), snap.KeepRule(), 0
+			keep = snap.Keep()
+			rule = snap.KeepRule()
+			seen = 0
 		}
 		if now := f.Desired.Takeovers(); now != taken { // each ref may need another treatment
-			taken, seen = now, 0
+			taken = now
+			seen = 0
 			f.Report.Set()
 		}
 		if now := snap.Recovery().GetMoveBackTo(); now != moveBackTo {
-			moveBackTo, seen = now, 0
+			moveBackTo = now
+			seen = 0
 		}
 		if seen == 0 {
 			f.quiet = max(f.quiet, f.Desired.BeforeRecent(snap))
@@ -253,7 +263,8 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 	if !catalog.Tombstone(record) {
 		f.Names.Claim(record.GetRepository())
 	}
-	ref, wanted := catalog.RefOf(record), f.Desired.Project(record)
+	ref := catalog.RefOf(record)
+	wanted := f.Desired.Project(record)
 	justPublished := f.Config.Headquarters() && wanted.GetOrigin() == f.Config.Site && wanted.GetRevision() > f.quiet
 	if justPublished {
 		f.Own.AwaitPublish(ref)
@@ -349,7 +360,8 @@ func (w *deletionWatch) update(f *Follower, snap *catalog.Snapshot) {
 				}
 			}
 		}
-		w.last, w.restore = snap.LastRestore(), restore
+		w.last = snap.LastRestore()
+		w.restore = restore
 	}
 	if held > 0 && w.held == 0 {
 		f.Events.Warning("DeletionsHeld", "", "a live release or many tags vanished from this registry; their deletion "+

@@ -96,7 +96,9 @@ func (k *Reconciler) gather(f *facts, observed string) {
 	if f.wanted != nil && observed == "" && f.Drift.Deleted == "accept" {
 		current := k.Desired.Current(snap, f.ref.Repository)
 		image := cmp.Or(catalog.SignedDigest(f.ref.Tag), f.wanted.GetTarget().GetDigest())
-		f.Newest, f.Only, f.Live = image == current.Newest, current.Only, current.Live[image]
+		f.Newest = image == current.Newest
+		f.Only = current.Only
+		f.Live = current.Live[image]
 		if pin, _ := snap.Get(catalog.PinRef(f.ref.Repository, catalog.SignedDigest(f.ref.Tag))); catalog.IsPin(pin) {
 			f.Live = true // a pin keeps its signatures
 		}

@@ -127,7 +127,8 @@ func (k *Reconciler) outlivesRestore(ref catalog.Ref, image string) (bool, error
 
 // signsServedImage reports whether a ref is the signature of an image that runs, or that keeps a tag here for now.
 func (k *Reconciler) signsServedImage(ref catalog.Ref) (bool, error) {
-	snap, signed := k.Desired.Catalog(), catalog.SignedDigest(ref.Tag)
+	snap := k.Desired.Catalog()
+	signed := catalog.SignedDigest(ref.Tag)
 	if signed == "" || snap.KeepRule() == nil {
 		return false, nil
 	}

@@ -86,7 +86,8 @@ func (w *Webhooks) Ensure(ctx context.Context, all bool) error {
 	if err != nil {
 		return err
 	}
-	before, now := w.right, time.Now()
+	before := w.right
+	now := time.Now()
 	w.right = map[int64]time.Time{}
 	hook := harbor.Webhook{Name: harbor.WebhookName(w.Config.Site), Address: w.Config.Webhook.URL, Secret: w.Secret}
 	errs := make([]error, len(projects))
@@ -109,7 +110,8 @@ func (w *Webhooks) Ensure(ctx context.Context, all bool) error {
 	for i, p := range projects {
 		if errs[i] != nil {
 			delete(w.right, p.ID)
-			without, first = append(without, p.Name), cmp.Or(first, errs[i])
+			without = append(without, p.Name)
+			first = cmp.Or(first, errs[i])
 		}
 	}
 	switch {

@@ -72,13 +72,15 @@ func (k *Reconciler) handle(ctx context.Context, key queue.Key) (tag queue.Resul
 	if key.Digest != "" {
 		return tag, k.Publisher.ManifestPushed(ctx, key.Repository, key.Digest)
 	}
-	ref, why := key.Ref(), k.Queue.Cause(key)
+	ref := key.Ref()
+	why := k.Queue.Cause(key)
 	repair := k.Refs.Repair(ref)
 	if repair > 0 {
 		why = queue.Prompted // a sweep only finds work, and what was lost would seem to be restored
 	}
 	if err = k.resumeOrReconcile(ctx, ref, why); refs.WaitsFor(err, refs.TagEvents) {
-		tag, err = k.conclude(key, err), nil
+		tag = k.conclude(key, err)
+		err = nil
 	}
 	if k.Desired.Shadows(ref.Repository) {
 		return tag, err

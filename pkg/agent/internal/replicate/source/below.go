@@ -79,7 +79,8 @@ func (n *Neighbors) FindBelow(ctx context.Context, req transfer.Request) ([]tran
 // may be the only site with the content.
 func (n *Neighbors) checkOrigin(ref catalog.Ref) error {
 	rec, ok := n.Node.Catalog().Get(ref)
-	roster, origin := n.Node.Roster(), rec.GetOrigin()
+	roster := n.Node.Roster()
+	origin := rec.GetOrigin()
 	if !ok || roster.Root == "" || origin == "" || origin == n.Config.Site {
 		return nil
 	}

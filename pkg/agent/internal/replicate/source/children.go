@@ -5,7 +5,8 @@ import "github.com/fanout-io/fanout/internal/registry"
 // Manifests returns the digest of an image, followed by those of the manifests under it. It reads only the store, so
 // it omits the children of an index that this site has never read.
 func (l *Local) Manifests(image string) []string {
-	digests, seen := []string{image}, map[string]bool{image: true}
+	digests := []string{image}
+	seen := map[string]bool{image: true}
 	for i := 0; i < len(digests); i++ { // the list grows
 		m, err := l.Store.Manifest(digests[i])
 		if err != nil {

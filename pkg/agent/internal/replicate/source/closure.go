@@ -42,7 +42,8 @@ func (c *closures) Put(target string, set Closure) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.sets == nil || c.count+len(set) > maxClosureDigests {
-		c.sets, c.count = map[string]Closure{}, 0
+		c.sets = map[string]Closure{}
+		c.count = 0
 	}
 	c.sets[target] = set
 	c.count += len(set)

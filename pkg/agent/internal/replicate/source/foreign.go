@@ -101,7 +101,8 @@ func (x *Sites) askForeign(
 func (srv *Server) ConfirmMissing(
 	ctx context.Context, req *transferv1.FindMissingRequest, missing []string,
 ) (still []string, certain bool) {
-	p, whole := req.GetPurpose(), srv.Local.HasWhole(req.GetPurpose())
+	p := req.GetPurpose()
+	whole := srv.Local.HasWhole(req.GetPurpose())
 	sameGroup := req.GetCaller().GetGroup() == srv.Config.Group
 	switch {
 	case !req.GetAskSources():

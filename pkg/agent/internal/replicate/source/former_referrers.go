@@ -23,7 +23,8 @@ func (srv *Server) formerReferrer(
 	if rec == nil {
 		return nil, nil
 	}
-	ref, images := catalog.RefOf(rec), formerImages(snap, rec)
+	ref := catalog.RefOf(rec)
+	images := formerImages(snap, rec)
 	subject := digest
 	for range maxSubjects {
 		m, err := srv.manifestOr(ctx, ref.Repository, subject, elsewhere)

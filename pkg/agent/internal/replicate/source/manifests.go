@@ -50,10 +50,12 @@ func (x *Sites) AskManifests(
 		if err == nil {
 			return m, nil
 		}
-		all.Sources, all.Errs = append(all.Sources, s), append(all.Errs, err)
+		all.Sources = append(all.Sources, s)
+		all.Errs = append(all.Errs, err)
 	}
 	if away := x.checkOrigin(refOf(p)); away != nil && !atHand {
-		all.Sources, all.Errs = append(all.Sources, transfer.Source{}), append(all.Errs, away)
+		all.Sources = append(all.Sources, transfer.Source{})
+		all.Errs = append(all.Errs, away)
 	}
 	return store.Manifest{}, fmt.Errorf("manifest: %w", all)
 }

@@ -77,7 +77,8 @@ func (n *Neighbors) NewProject(ctx context.Context, repo string) (registry.Proje
 
 // wasPublicBeforeRestore reports whether the project of a repository was public in a Harbor that headquarters has lost.
 func (n *Neighbors) wasPublicBeforeRestore(repo string) bool {
-	table, project := pull.TableOf(n.Node.Catalog().Access()), naming.ProjectOf(repo)
+	table := pull.TableOf(n.Node.Catalog().Access())
+	project := naming.ProjectOf(repo)
 	isRestored := table.ProjectsRestored || slices.Contains(table.AbsentProjects, project)
 	return isRestored && slices.Contains(table.PublicProjects, project) && !n.renamed(repo)
 }
@@ -174,14 +175,16 @@ func (n *Neighbors) projectSources() []transfer.Source {
 func (srv *Server) DescribeProject(ctx context.Context, req *transferv1.DescribeProjectRequest) (
 	*transferv1.DescribeProjectResponse, error,
 ) {
-	repo, caller := req.GetRepository(), req.GetCaller()
+	repo := req.GetRepository()
+	caller := req.GetCaller()
 	if !registry.ValidRepository(repo) {
 		return nil, fmt.Errorf("%w: %q is not a repository", transfer.ErrInvalid, repo)
 	}
 	if err := srv.authorizeProject(ctx, caller, repo); err != nil {
 		return nil, err
 	}
-	hq, member := srv.Config.Headquarters(), caller.GetGroup() == srv.Config.Group
+	hq := srv.Config.Headquarters()
+	member := caller.GetGroup() == srv.Config.Group
 	var above error
 	if !hq && (!member || srv.Node.Roster().IsCarrier) {
 		s, err := srv.projectElsewhere(ctx, repo)

@@ -29,8 +29,13 @@ type Server struct {
 // Transfer returns the gRPC server. It completes cfg with the spool and with this server's methods.
 func (srv *Server) Transfer(cfg transfer.ServerConfig) (*transfer.Server, error) {
 	cfg.Spool, cfg.Self, cfg.Flights = srv.Local.Store.Spool(), srv.Caller(), srv.Fetcher.Lookup
-	cfg.Authorize, cfg.Manifests, cfg.Project = srv.Authorize, srv.ServeManifest, srv.DescribeProject
-	cfg.ReadThrough, cfg.PassOn, cfg.Near, cfg.ConfirmMissing = srv.ReadThrough, srv.PassOn, srv.FindNearby, srv.ConfirmMissing
+	cfg.Authorize = srv.Authorize
+	cfg.Manifests = srv.ServeManifest
+	cfg.Project = srv.DescribeProject
+	cfg.ReadThrough = srv.ReadThrough
+	cfg.PassOn = srv.PassOn
+	cfg.Near = srv.FindNearby
+	cfg.ConfirmMissing = srv.ConfirmMissing
 	cfg.Rank = srv.rank
 	if srv.Local.Registry != nil {
 		cfg.Local = srv
@@ -120,7 +125,8 @@ func (srv *Server) ReadThrough(ctx context.Context, req *transferv1.FetchRequest
 			srv.Config.Site, req.GetDigest())
 	}
 	r := requestOf(req.GetPurpose(), req.GetDigest())
-	r.Size, r.Delta = req.GetSize(), transfer.DeltaOf(req.GetDelta())
+	r.Size = req.GetSize()
+	r.Delta = transfer.DeltaOf(req.GetDelta())
 	return srv.Fetcher.Fetch(ctx, r)
 }
 

@@ -43,9 +43,12 @@ type OnDemand interface {
 // NewSites returns the source for a site's neighbors. It completes cfg with the spool and the neighbors.
 func NewSites(n *Neighbors, l *Local, table *refs.Table, cfg transfer.FetcherConfig) (x *Sites, err error) {
 	cfg.Spool, cfg.Self = l.Store.Spool(), n.Caller()
-	cfg.Sources, cfg.Resort, cfg.Dial = n.Sources, n.FindBelow, n.DialTransfer
+	cfg.Sources = n.Sources
+	cfg.Resort = n.FindBelow
+	cfg.Dial = n.DialTransfer
 	x = &Sites{Neighbors: n, Local: l, Refs: table}
-	cfg.Rank, cfg.DialMore = x.rank, n.dialMore
+	cfg.Rank = x.rank
+	cfg.DialMore = n.dialMore
 	x.Fetcher, err = transfer.NewFetcher(cfg)
 	return x, err
 }

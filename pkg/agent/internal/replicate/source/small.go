@@ -77,7 +77,8 @@ func (s *smallBlobs) reserve(size int) bool {
 	if s.blobs != nil {
 		kept = s.blobs.Values()
 	}
-	count, bytes := 1, s.reserved+size
+	count := 1
+	bytes := s.reserved + size
 	for _, blob := range kept {
 		if !blob.served && blob.isFresh() {
 			count++
@@ -122,7 +123,8 @@ func (srv *Server) ReadSmall(ctx context.Context, repo, digest string, size int6
 	if !isSmall(size) {
 		return nil, transfer.ErrSize
 	}
-	small, key := &srv.Local.small, smallKey(repo, digest, size)
+	small := &srv.Local.small
+	key := smallKey(repo, digest, size)
 	done, err := small.reading.Lock(ctx, key)
 	if err != nil {
 		return nil, err

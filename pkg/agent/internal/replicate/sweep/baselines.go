@@ -78,7 +78,8 @@ func (s *Sweeper) listBaselines(ctx context.Context, repos []string) {
 	}
 	start, stop := context.WithCancel(ctx)
 	defer stop()
-	results, left := make(chan result, len(repos)), map[string]bool{}
+	results := make(chan result, len(repos))
+	left := map[string]bool{}
 	for _, repo := range repos {
 		left[repo] = true
 	}
@@ -133,7 +134,8 @@ func (s *Sweeper) firstBaseline(ctx context.Context) bool {
 	}
 	for failures := 0; needed(); failures++ {
 		s.Begin(true)
-		s.unreadBefore, s.unread = nil, map[string]error{}
+		s.unreadBefore = nil
+		s.unread = map[string]error{}
 		s.repositories(ctx)
 		if s.Baseline.ReposListed() {
 			break

@@ -78,7 +78,8 @@ func (c *changes) lately(repo string) bool {
 // asked notes that a sweep has asked for all tags of a repository, or put them into the queue for that. whole:
 // also for all referrers.
 func (c *changes) asked(repo string, whole bool) {
-	state, was := c.states[repo], c.read[repo]
+	state := c.states[repo]
+	was := c.read[repo]
 	switch {
 	case state == "":
 		delete(c.read, repo)
@@ -88,7 +89,8 @@ func (c *changes) asked(repo string, whole bool) {
 	case was.state != state:
 		was.turns = ReferrersEvery
 	}
-	was.turns, was.state = max(0, was.turns-1), state
+	was.turns = max(0, was.turns-1)
+	was.state = state
 	c.read[repo] = was
 }
 
@@ -104,7 +106,8 @@ func (s *Sweeper) noteRead(repo string) {
 	case s.depth != regular:
 		r.owes = s.depth == quick
 	case r.owes && c.rereads(repo, s.number):
-		r.owes, r.turns = false, ReferrersEvery
+		r.owes = false
+		r.turns = ReferrersEvery
 	}
 	c.read[repo] = r
 }
@@ -166,11 +169,13 @@ func (s *Sweeper) repositoryUnchanged(ctx context.Context, repo string) {
 	}
 	for record := range s.Desired.Catalog().Repository(repo) {
 		ref := catalog.RefOf(record)
-		why, requests := queue.Swept, 1
+		why := queue.Swept
+		requests := 1
 		if !record.GetDeleted() && !catalog.Optional(record) && s.hasTurn(ref) {
 			s.probeReferrersAPI(ctx, record)
 			if s.referrersAPI {
-				why, requests = queue.SweptWhole, wholeCost
+				why = queue.SweptWhole
+				requests = wholeCost
 			}
 		}
 		if why == queue.Swept && !s.Judge.Waits(ref) {

@@ -55,7 +55,9 @@ func (s *Sweeper) choose(neverSwept bool) {
 		s.recent = s.swept
 		s.share.begin(true)
 	}
-	s.share.Tags, s.beside, s.busy = 0, env.Bound(s.Env, maxBeside), map[string]bool{}
+	s.share.Tags = 0
+	s.beside = env.Bound(s.Env, maxBeside)
+	s.busy = map[string]bool{}
 	pending, _ := s.Refs.AllPending()
 	for _, p := range pending {
 		s.busy[p.GetRepository()] = true
@@ -89,7 +91,8 @@ func (s *Sweeper) compare(repo string, tags map[string]string) listing {
 		tag, served string
 		revision    uint64
 	}
-	l, served := listing{tags: tags, known: make(map[string]bool, len(tags))}, 0
+	l := listing{tags: tags, known: make(map[string]bool, len(tags))}
+	served := 0
 	for tag, digest := range tags {
 		l.sum += maphash.Comparable(sumSeed, entry{tag: tag, served: digest})
 		if digest != "" {
@@ -129,7 +132,8 @@ func (s *Sweeper) due(ref catalog.Ref, revision uint64) bool {
 func (s *Sweeper) notePush() {
 	s.at.found = true
 	if s.depth == quick && !s.at.pushed && s.at.size <= s.beside {
-		s.at.pushed, s.beside = true, s.beside-s.at.size
+		s.at.pushed = true
+		s.beside -= s.at.size
 	}
 }
 
@@ -162,8 +166,13 @@ func (s *Sweeper) leave(repo string) {
 // urgent sweep has found. It ends early at a time, or if the next sweep must begin.
 func (s *Sweeper) drain(ctx context.Context, until time.Time) {
 	tags := s.share.Tags
-	s.draining, s.pace.Rushed, s.depth = true, true, regular
-	defer func() { s.draining, s.share.Tags = false, tags }()
+	s.draining = true
+	s.pace.Rushed = true
+	s.depth = regular
+	defer func() {
+		s.draining = false
+		s.share.Tags = tags
+	}()
 	goesOn := func() bool {
 		return ctx.Err() == nil && s.unavailable == nil && len(s.Stale) == 0 && time.Now().Before(until)
 	}

@@ -59,7 +59,8 @@ func (r *recent) note(list []registry.RecentRepository) {
 func (r *recent) order() []string {
 	rank := map[bool]int{true: 1}
 	return slices.SortedFunc(maps.Keys(r.due), func(x, y string) int {
-		a, b := r.due[x], r.due[y]
+		a := r.due[x]
+		b := r.due[y]
 		return cmp.Or(rank[a.pulled]-rank[b.pulled], a.since.Compare(b.since), cmp.Compare(x, y))
 	})
 }

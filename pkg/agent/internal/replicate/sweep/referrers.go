@@ -101,5 +101,6 @@ func (s *Sweeper) probeReferrersAPI(ctx context.Context, rec *catalogv1.Record) 
 	if err != nil {
 		s.Logger.Debug("it is not known whether the registry has a referrers API", "error", err)
 	}
-	s.probed, s.referrersAPI = true, has || err != nil
+	s.probed = true
+	s.referrersAPI = has || err != nil
 }

@@ -221,7 +221,8 @@ func (s *Sweeper) sweepUnknown(ctx context.Context, ref catalog.Ref, served stri
 
 // sweepRecord puts a ref of the catalog into the queue, unless the lists show that there is nothing to do.
 func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bool, indexes map[string]string) error {
-	ref, tags := catalog.RefOf(rec), s.at.tags
+	ref := catalog.RefOf(rec)
+	tags := s.at.tags
 	if lost, err := s.Holds.SeeList(ctx, rec, tags); err != nil || lost {
 		s.at.found = true
 		s.Queue.Add(queue.KeyOf(ref))
@@ -288,7 +289,8 @@ func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record, due bool)
 		return nil
 	}
 	if !rec.GetDeleted() && !catalog.Optional(rec) && s.Desired.Keeps(ref) {
-		s.missing, s.at.found = append(s.missing, rec), true
+		s.missing = append(s.missing, rec)
+		s.at.found = true
 		return nil
 	}
 	if s.depth == quick && !due && !catalog.Optional(rec) {
@@ -311,7 +313,8 @@ func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record, due bool)
 // CheckPlatforms checks that the registry still has the manifests under an index that it shows. A clean-up
 // that deletes untagged manifests takes them, and the tag shows the same digest as before.
 func (s *Sweeper) CheckPlatforms(ctx context.Context, rec *catalogv1.Record) error {
-	repo, target := rec.GetRepository(), rec.GetTarget()
+	repo := rec.GetRepository()
+	target := rec.GetTarget()
 	set, err := s.Content.Closure(ctx, target, func(_ context.Context, digest string) (registry.Manifest, error) {
 		m, err := s.Store.Manifest(digest)
 		return registry.Manifest(m), err

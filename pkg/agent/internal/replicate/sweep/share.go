@@ -39,12 +39,15 @@ func newShare(e *env.Env, spread time.Duration) share {
 // begin begins a sweep. A whole one asks for all tags.
 func (r *share) begin(whole bool) {
 	if whole || r.Part == 0 {
-		r.Part, r.Parts, r.Began = 0, 1, time.Now()
+		r.Part = 0
+		r.Parts = 1
+		r.Began = time.Now()
 		if !whole {
 			r.Parts = uint32(max(1, (r.Tags+r.limit-1)/r.limit)) //nolint:gosec // no registry has so many tags
 		}
 	}
-	r.Tags, r.all = 0, whole
+	r.Tags = 0
+	r.all = whole
 }
 
 // outgrown reports whether this sweep has found far more tags than the round was planned for, as after a site was filled.
@@ -66,7 +69,8 @@ func (r *share) end() {
 	if r.outgrown() {
 		r.Part = 0
 	} else if r.Part++; r.Part >= r.Parts {
-		r.Part, r.Since = 0, r.Began
+		r.Part = 0
+		r.Since = r.Began
 		r.Number++
 	}
 }

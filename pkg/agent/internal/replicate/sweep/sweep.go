@@ -42,7 +42,8 @@ func (s *Sweeper) Run(ctx context.Context) {
 
 func (s *Sweeper) sweepForever(ctx context.Context) {
 	s.load()
-	urgent, next := true, time.Now() // next is when the next whole sweep is due
+	urgent := true
+	next := time.Now() // next is when the next whole sweep is due
 	for failures := 0; ; {
 		began := time.Now()
 		var err error
@@ -72,10 +73,12 @@ func (s *Sweeper) sweepForever(ctx context.Context) {
 			}
 		}
 		s.noteCompared() // before the report, so that a sweep that leaves nothing is over when it is reported
-		until, wasQuick := time.Now().Add(wait), s.depth == quick
+		until := time.Now().Add(wait)
+		wasQuick := s.depth == quick
 		more := len(s.left) > 0 || wasQuick || s.losses > s.stored.Losses
 		s.Checks.Update(func(r *local.RegistryState) {
-			r.SweepErr, r.NextSweep = err, s.Env.Now().Add(wait)
+			r.SweepErr = err
+			r.NextSweep = s.Env.Now().Add(wait)
 			if !r.Swept() && (err == nil || unread.readyWithout(failures)) {
 				r.SweptSince = time.Now()
 			}
@@ -92,7 +95,8 @@ func (s *Sweeper) sweepForever(ctx context.Context) {
 			s.drain(ctx, until)
 		}
 		if wasQuick && err == nil { // the rest is asked for from now on
-			next, until = time.Now(), time.Now().Add(sweepAgain)
+			next = time.Now()
+			until = time.Now().Add(sweepAgain)
 		}
 		nudged, alive := s.Stale.Wait(ctx, sweepAgain, time.Until(until))
 		if !alive {
@@ -247,7 +251,8 @@ func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
 		return err
 	}
 	s.queueMissing()
-	s.requests, s.wholeRequests = s.pace.Asked, s.pace.Asked
+	s.requests = s.pace.Asked
+	s.wholeRequests = s.pace.Asked
 	if err := s.Publisher.DropOrphaned(ctx); err != nil && ctx.Err() == nil {
 		s.Logger.Warn("deletions of removed sites stay listed until the next sweep", "error", err)
 	}
@@ -306,11 +311,17 @@ func (s *Sweeper) sweepRepositories(ctx context.Context, repos []string) error {
 
 // Begin prepares the state of a new sweep.
 func (s *Sweeper) Begin(urgent bool) {
-	s.depth, s.probed, s.referrersAPI, s.unavailable, s.missing = regular, false, false, nil, nil
+	s.depth = regular
+	s.probed = false
+	s.referrersAPI = false
+	s.unavailable = nil
+	s.missing = nil
 	if urgent {
 		s.depth = whole
 	}
-	s.unreadBefore, s.unread, s.skipped = s.unread, map[string]error{}, false
+	s.unreadBefore = s.unread
+	s.unread = map[string]error{}
+	s.skipped = false
 	s.number++
 	expected := max(s.wholeRequests, min(s.Desired.Catalog().Len(), s.share.limit)+len(s.calm))
 	s.pace = wait.NewPace(expected, s.Spread, s.Stale)

@@ -97,7 +97,9 @@ func (s *Sweeper) unreadErr() error {
 // retryUnread reads what the last sweep could not read, and nothing else. It returns errReadable if a whole
 // sweep is needed instead.
 func (s *Sweeper) retryUnread(ctx context.Context) error {
-	number, share, until := s.number, s.share, time.Now().Add(retryTime)
+	number := s.number
+	share := s.share
+	until := time.Now().Add(retryTime)
 	s.Begin(false)
 	s.number = number
 	s.share.begin(true)

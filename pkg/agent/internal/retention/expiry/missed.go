@@ -52,7 +52,8 @@ func (c *Collector) applyMissed(ctx context.Context) {
 		snap := c.Node.Catalog()
 		// A search skips what the group does not subscribe to, so it says nothing about another scope.
 		if p := snap.Position(); p.GetEpoch() != at.Epoch || p.GetScope() != at.Scope {
-			at, missed = checked{Epoch: p.GetEpoch(), Scope: p.GetScope()}, nil
+			at = checked{Epoch: p.GetEpoch(), Scope: p.GetScope()}
+			missed = nil
 		}
 		// A member that runs may have failed to apply a tombstone until its group pruned it.
 		if desired.IsComplete(snap) && (at.Seen < snap.Pruned() || at.Early != snap.PrunedEarly() && time.Since(searched) > missedAgain) {
@@ -67,12 +68,15 @@ func (c *Collector) applyMissed(ctx context.Context) {
 				c.Refs.Want(ref, rec.GetRevision())
 				c.Queue.Renew(queue.KeyOf(ref))
 			}
-			missed, at.Early, searched = found, snap.PrunedEarly(), time.Now()
+			missed = found
+			at.Early = snap.PrunedEarly()
+			searched = time.Now()
 		}
 		if desired.IsComplete(snap) {
 			at.Seen = snap.Position().GetRevision()
 		}
-		missed, pause = c.stillMissed(missed), missedEvery
+		missed = c.stillMissed(missed)
+		pause = missedEvery
 		c.Desired.SetMissed(missed)
 		// A start must find again what is not removed yet. Seen moves often, so only a write that saves a search is done.
 		if len(missed) == 0 && at.covers(snap) && !stored.covers(snap) {

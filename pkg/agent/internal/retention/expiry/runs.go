@@ -35,7 +35,8 @@ func fromRuns(runs []uint64, limit int) (revisions []uint64, ok bool) {
 			if len(revisions) == limit {
 				return nil, false
 			}
-			revisions, next = append(revisions, next), next+1
+			revisions = append(revisions, next)
+			next++
 		}
 	}
 	return revisions, true

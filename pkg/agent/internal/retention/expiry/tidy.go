@@ -48,7 +48,8 @@ func (c *Collector) tidy(ctx context.Context) error {
 			return err
 		}
 	}
-	now, known := c.Node.Catalog(), snap.Position().GetRevision()
+	now := c.Node.Catalog()
+	known := snap.Position().GetRevision()
 	if at := now.Position(); at.GetEpoch() != snap.Position().GetEpoch() || at.GetScope() != snap.Position().GetScope() {
 		known = 0
 	}
@@ -135,7 +136,8 @@ func (c *Collector) tidyIndex(ctx context.Context, inUse func(string) bool) (mor
 		if errors.Is(err, registry.ErrNotFound) {
 			gone[p.Repository] = append(gone[p.Repository], p.Digest)
 		}
-		c.tidied, err = p.Digest, nil
+		c.tidied = p.Digest
+		err = nil
 	}
 	if err == nil && len(places) < maxChecked {
 		c.tidied = ""

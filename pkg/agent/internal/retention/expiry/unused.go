@@ -110,7 +110,8 @@ func (c *Collector) mayHave(snap *catalog.Snapshot, revision uint64, listed func
 
 // lister returns a function that reports whether the registry lists a tag, or fails. It lists each repository once.
 func (c *Collector) lister(ctx context.Context) func(catalog.Ref) bool {
-	failed, tags := map[string]bool{}, map[catalog.Ref]bool{}
+	failed := map[string]bool{}
+	tags := map[catalog.Ref]bool{}
 	return func(ref catalog.Ref) bool {
 		repo := ref.Repository
 		if _, asked := failed[repo]; !asked {

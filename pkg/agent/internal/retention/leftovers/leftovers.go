@@ -126,7 +126,9 @@ func (t *Tracker) update(ctx context.Context, snap *catalog.Snapshot) (_ *treev1
 		return nil, nil
 	}
 	if before == nil || !sameSelection(before, snap) {
-		before, t.pause, t.due = nil, recheckAfter, time.Time{}
+		before = nil
+		t.pause = recheckAfter
+		t.due = time.Time{}
 		t.report.Store(nil) // the search may take a while
 	}
 	if !time.Now().Before(t.due) {
@@ -267,7 +269,8 @@ func (t *Tracker) isOutdated(snap *catalog.Snapshot, x tag) bool {
 // summarize lists the first tags, and the repositories of the others. For too many of these, it names their projects.
 func summarize(tags []tag) *treev1.Leftovers {
 	report := &treev1.Leftovers{}
-	repos, projects := map[string]bool{}, map[string]bool{}
+	repos := map[string]bool{}
+	projects := map[string]bool{}
 	for i, x := range tags {
 		if i < maxTags {
 			report.Tags = append(report.Tags, &treev1.LeftoverTag{Repository: x.Repository, Tag: x.Tag, Digest: x.digest})

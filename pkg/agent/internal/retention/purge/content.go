@@ -29,7 +29,8 @@ func (c *content) include(manifests, blobs []string) {
 	add := func(to *[]string, digests []string) {
 		for _, d := range digests {
 			if !c.has[d] {
-				c.has[d], *to = true, append(*to, d)
+				c.has[d] = true
+				*to = append(*to, d)
 			}
 		}
 	}
@@ -74,7 +75,8 @@ func liveTargets(rec *catalogv1.Record) (targets []string) {
 
 // neededByCatalog returns the given digests that any record still needs. It reads only cached manifests.
 func (p *Purger) neededByCatalog(digests []string) *content {
-	asked, needed := new(content), new(content)
+	asked := new(content)
+	needed := new(content)
 	asked.include(nil, digests)
 	cached := func(_ context.Context, digest string) (registry.Manifest, error) {
 		m, _ := p.Store.Manifest(digest)

@@ -139,7 +139,8 @@ func (i *image) readTags(ctx context.Context) (map[string]string, error) {
 func (i *image) classifyTags(
 	ctx context.Context, tags map[string]string,
 ) (own []catalog.Ref, needed *content, users *inUseError, err error) {
-	needed, users = new(content), new(inUseError)
+	needed = new(content)
+	users = new(inUseError)
 	holds, err := i.Registry.HoldsFor(i.repo)
 	if err != nil {
 		return nil, nil, nil, err
@@ -161,7 +162,8 @@ func (i *image) classifyTags(
 		live.include(liveTargets(rec), nil)
 	}
 	for _, tag := range slices.Sorted(maps.Keys(tags)) {
-		ref, served := catalog.Ref{Repository: i.repo, Tag: tag}, tags[tag]
+		ref := catalog.Ref{Repository: i.repo, Tag: tag}
+		served := tags[tag]
 		if _, fallback := registry.IsFallbackTag(tag); fallback || served == "" {
 			continue
 		}
@@ -173,7 +175,8 @@ func (i *image) classifyTags(
 			if managed, err := i.isManaged(ref); err != nil {
 				return nil, nil, nil, err
 			} else if managed {
-				own, i.named = append(own, ref), ref
+				own = append(own, ref)
+				i.named = ref
 				continue
 			}
 			i.Queue.Add(queue.KeyOf(ref))

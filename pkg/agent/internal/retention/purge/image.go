@@ -179,7 +179,9 @@ func (i *image) removeAll(ctx context.Context, present bool) error {
 	if err != nil {
 		return err
 	}
-	i.note.Removed, i.note.Checked, i.note.AskAt = true, true, i.Env.Now()
+	i.note.Removed = true
+	i.note.Checked = true
+	i.note.AskAt = i.Env.Now()
 	if present {
 		i.note.AskAt = i.Env.Now().Add(i.blobCheckInterval())
 		i.Events.Normal("Purged", catalog.RefOf(i.rec).String(), i.digest)
@@ -218,7 +220,8 @@ func (i *image) survey(ctx context.Context) error {
 // dropCached removes from the spool and the cache of manifests what only this image needs. If its manifest is not known
 // here, any complete blob that no record needs may be one of its layers.
 func (i *image) dropCached() (needed *content, _ error) {
-	spool, blobs := i.Store.Spool(), i.note.Blobs
+	spool := i.Store.Spool()
+	blobs := i.note.Blobs
 	if len(blobs) == 0 {
 		for _, b := range spool.List() {
 			if b.Committed {

@@ -115,10 +115,12 @@ func (p *Purger) Run(ctx context.Context) {
 func (p *Purger) follow(snap *catalog.Snapshot) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	pos, seen := snap.Position(), p.position.GetRevision()
+	pos := snap.Position()
+	seen := p.position.GetRevision()
 	replaced := pos.GetEpoch() != p.position.GetEpoch() || pos.GetScope() != p.position.GetScope()
 	if replaced {
-		p.tasks, seen = map[catalog.Ref]*task{}, 0
+		p.tasks = map[catalog.Ref]*task{}
+		seen = 0
 	}
 	for rec := range snap.MarkedSince(seen) {
 		if catalog.IsPurge(rec) && rec.GetRevision() <= pos.GetRevision() {
@@ -150,7 +152,8 @@ func (p *Purger) follow(snap *catalog.Snapshot) {
 
 // attempt removes what is left of the images of a task.
 func (p *Purger) attempt(ctx context.Context, t *task) {
-	worst, ref := states.Purged, catalog.RefOf(t.rec)
+	worst := states.Purged
+	ref := catalog.RefOf(t.rec)
 	var problem *treev1.Trouble
 	for _, digest := range t.rec.GetLifecycle().GetPurged() {
 		img := &image{Purger: p, rec: t.rec, repo: ref.Repository, digest: digest, named: ref}
@@ -164,7 +167,8 @@ func (p *Purger) attempt(ctx context.Context, t *task) {
 			state, why = p.explain(img.named, err, t.failures)
 		}
 		if slices.Index(bestFirst, state) > slices.Index(bestFirst, worst) {
-			worst, problem = state, why
+			worst = state
+			problem = why
 		}
 	}
 	if worst == states.PurgeRefused && t.state != worst {
@@ -172,7 +176,8 @@ func (p *Purger) attempt(ctx context.Context, t *task) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	t.state, t.problem = worst, problem
+	t.state = worst
+	t.problem = problem
 	if worst == states.PurgeWaits || worst == states.PurgeRefused {
 		t.due = time.Now().Add(queue.Delay(p.Env, t.failures, maxDelay, 0))
 		t.failures++
@@ -181,7 +186,8 @@ func (p *Purger) attempt(ctx context.Context, t *task) {
 		if worst == states.PurgeAwaitsGC {
 			wait = min(wait, max(p.blobCheckInterval(), time.Second))
 		}
-		t.due, t.failures = time.Now().Add(wait), 0
+		t.due = time.Now().Add(wait)
+		t.failures = 0
 	}
 	p.Changed.Set()
 }

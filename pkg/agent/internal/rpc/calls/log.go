@@ -138,7 +138,8 @@ func (l *Log) Begin(c Call) (end func(result, message string)) {
 	}
 	l.write(c)
 	return func(result, message string) {
-		c.Result, c.Message = result, phrase.Clip(message, MaxText)
+		c.Result = result
+		c.Message = phrase.Clip(message, MaxText)
 		l.write(Call{ID: c.ID, At: l.env.Now().UTC(), User: c.User, Action: c.Action, Result: c.Result, Message: c.Message})
 	}
 }
@@ -188,7 +189,8 @@ func (l *Log) Calls(since time.Time, keep func(Call) bool) ([]Call, error) {
 	for _, name := range []string{oldName, fileName} {
 		err := l.read(name, func(c Call) {
 			if i, begun := at[c.ID]; begun {
-				out[i].Result, out[i].Message = c.Result, c.Message
+				out[i].Result = c.Result
+				out[i].Message = c.Message
 				return
 			}
 			if c.At.Before(since) {

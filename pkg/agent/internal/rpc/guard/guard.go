@@ -269,7 +269,8 @@ func (g *Guard) findCaller(ctx context.Context, method string) (access.Method, C
 	}
 	if !g.TLS { // every user of this machine may do everything; agents say for whom they call
 		if user := peers.ForwardedActor(ctx); user != "" {
-			c.Person, c.trusted = access.Person{Name: user, Teams: forwardedTeams(ctx)}, true
+			c.Person = access.Person{Name: user, Teams: forwardedTeams(ctx)}
+			c.trusted = true
 		}
 		return m, c, nil
 	}
@@ -278,10 +279,12 @@ func (g *Guard) findCaller(ctx context.Context, method string) (access.Method, C
 		return m, c, status.Error(codes.Unauthenticated, "the client showed no certificate with an identity")
 	}
 	if id.User != "" {
-		c.Name, c.Certified = access.NameOf(id.Group, id.User), identity.IssuedAt(cert)
+		c.Name = access.NameOf(id.Group, id.User)
+		c.Certified = identity.IssuedAt(cert)
 		return m, c, nil
 	}
-	c.Name, c.Agent = "site "+id.Site, id
+	c.Name = "site " + id.Site
+	c.Agent = id
 	kind := g.kindOf(id)
 	if m.Agents&kind == 0 {
 		if m.Verb == "" {

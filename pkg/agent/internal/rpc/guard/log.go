@@ -66,7 +66,8 @@ func (g *Guard) begin(
 		switch warnings := warningsOf(resp); {
 		case err == nil && len(warnings) > 0:
 			done(calls.Done, warnings[0])
-			entry.Action, entry.Result = entry.Action+" continued", calls.Done
+			entry.Action += " continued"
+			entry.Result = calls.Done
 			for _, more := range warnings[1:] {
 				entry.Message = more
 				g.Log.Begin(entry)
@@ -106,7 +107,8 @@ func details(req any) (what, reason string) {
 			what += " thaw"
 		}
 		if x := r.GetException(); x != nil {
-			what, reason = what+" exception", x.GetReason()
+			what += " exception"
+			reason = x.GetReason()
 		}
 	}
 	if r, ok := req.(*adminv1.OverrideRateRequest); ok {

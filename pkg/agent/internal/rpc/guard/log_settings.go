@@ -43,8 +43,10 @@ func (g *Guard) logKinds(entry calls.Call, resp *adminv1.ApplySettingsResponse) 
 		if kind == settings.KindAccess { // as for a call of SetAccess
 			subjects = []string{g.Group}
 		}
-		entry.Action, entry.Subjects = kindActions[kind], subjects
-		entry.Result, entry.Message = calls.Done, phrase.Clip(strings.Join(changes, ", "), calls.MaxText)
+		entry.Action = kindActions[kind]
+		entry.Subjects = subjects
+		entry.Result = calls.Done
+		entry.Message = phrase.Clip(strings.Join(changes, ", "), calls.MaxText)
 		g.Log.Begin(entry)
 	}
 }

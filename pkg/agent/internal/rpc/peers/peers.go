@@ -79,7 +79,8 @@ func NewPeers(
 	wrap func(addr string, c net.Conn) net.Conn,
 ) *Peers {
 	dialer := newDialer(e)
-	dialer.Wrap, dialer.Now = wrap, e.Now
+	dialer.Wrap = wrap
+	dialer.Now = e.Now
 	return &Peers{identity: id, group: group, counted: counted, Dialer: dialer, conns: map[peerKey]*peer{}}
 }
 
@@ -236,5 +237,6 @@ func (p *Peers) Close() {
 	for _, c := range p.old {
 		p.discard(c)
 	}
-	p.conns, p.old = nil, nil
+	p.conns = nil
+	p.old = nil
 }

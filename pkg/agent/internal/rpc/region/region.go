@@ -26,7 +26,8 @@ type Region struct {
 
 // New returns the region of the groups in a catalog that sees selects.
 func New(snap *catalog.Snapshot, sees func(group string) bool) *Region {
-	r, related := &Region{sees: sees, others: map[string]bool{}}, map[string]bool{}
+	r := &Region{sees: sees, others: map[string]bool{}}
+	related := map[string]bool{}
 	for g := range snap.Groups() {
 		if !sees(g.GetPath()) {
 			continue
@@ -70,10 +71,16 @@ func (r *Region) Limit(answer proto.Message) proto.Message {
 	answer = proto.Clone(answer)
 	switch m := answer.(type) {
 	case *adminv1.TreeResponse:
-		m.Groups, m.Unpublished, m.UnpublishedTotal, m.Unread = within(r, m.Groups), nil, 0, nil
+		m.Groups = within(r, m.Groups)
+		m.Unpublished = nil
+		m.UnpublishedTotal = 0
+		m.Unread = nil
 	case *adminv1.WhereResponse:
-		m.Sites, m.Running = within(r, m.Sites), within(r, m.Running)
-		m.Unpublished, m.Unread, m.Notes = nil, nil, nil // about headquarters
+		m.Sites = within(r, m.Sites)
+		m.Running = within(r, m.Running)
+		m.Unpublished = nil
+		m.Unread = nil
+		m.Notes = nil // about headquarters
 	case *adminv1.LinksResponse:
 		m.Links, m.Absent = within(r, m.Links), r.onRoute(m.Absent)
 	case *adminv1.TopResponse:
@@ -82,7 +89,9 @@ func (r *Region) Limit(answer proto.Message) proto.Message {
 		m.Rollouts, m.Regional = r.rollouts(m.Rollouts), r.regional(m.Regional)
 		m.Sites, m.WithoutWave = within(r, m.Sites), r.paths(m.WithoutWave)
 	case *adminv1.DescribeResponse:
-		m.Rollouts, m.Sites, m.Conflicts = r.rollouts(m.Rollouts), within(r, m.Sites), nil
+		m.Rollouts = r.rollouts(m.Rollouts)
+		m.Sites = within(r, m.Sites)
+		m.Conflicts = nil
 		m.Events = slices.DeleteFunc(m.Events, func(e *adminv1.EventsResponse) bool { return r.others[e.GetSite()] })
 		for _, release := range slices.Concat(m.Record.GetReleases(), m.Shown.GetReleases()) {
 			release.Groups = r.paths(release.Groups)

@@ -50,7 +50,9 @@ func failedIn(x *catalogv1.Rollout) *catalogv1.RolloutGroup {
 // go. It reports whether the region is in any wave.
 func (r *Region) limitWaves(x *catalogv1.Rollout) (isPlanned bool) {
 	for i, plan := range x.GetPlan().GetWaves() {
-		plan.Groups, plan.Patterns, plan.MatchLabels = r.paths(plan.Groups), nil, nil
+		plan.Groups = r.paths(plan.Groups)
+		plan.Patterns = nil
+		plan.MatchLabels = nil
 		isInWave := func(g *catalogv1.RolloutGroup) bool { return int(g.GetWave()) == i }
 		isOwn := len(plan.Groups) > 0 || slices.ContainsFunc(x.Groups, isInWave)
 		isPlanned = isPlanned || isOwn
@@ -62,10 +64,14 @@ func (r *Region) limitWaves(x *catalogv1.Rollout) (isPlanned bool) {
 		if isOwn {
 			continue
 		}
-		plan.Before, plan.After = nil, nil
-		w.Gates, w.Reason, w.Why = nil, "", nil
+		plan.Before = nil
+		plan.After = nil
+		w.Gates = nil
+		w.Reason = ""
+		w.Why = nil
 		if int(x.GetWave()) == i {
-			x.Reason, x.Why = "", nil
+			x.Reason = ""
+			x.Why = nil
 		}
 	}
 	return isPlanned

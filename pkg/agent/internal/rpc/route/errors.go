@@ -41,7 +41,8 @@ func whyAbsent(err error) string {
 
 // changeError converts the error of a change that was sent to a child group. The result names the group that refused.
 func changeError(child string, err error) error {
-	code, text := status.Code(err), wording.Of(err)
+	code := status.Code(err)
+	text := wording.Of(err)
 	switch {
 	case callerr.TooOld(err):
 		return status.Errorf(codes.FailedPrecondition, "the agents of %s are too old for that: upgrade them; to freeze "+

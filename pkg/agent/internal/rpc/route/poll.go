@@ -40,7 +40,9 @@ func Poll[R any](
 		Answer[R]
 		at int
 	}
-	began, results, slots := time.Now(), make(chan result, len(sites)), make(chan struct{}, askedAtOnce)
+	began := time.Now()
+	results := make(chan result, len(sites))
+	slots := make(chan struct{}, askedAtOnce)
 	asking, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer func() {
 		if ctx.Err() != nil {

@@ -78,7 +78,8 @@ func (c *Commands) Warnings(all []*catalogv1.Budget, next *catalogv1.GroupConfig
 	snap := c.Node.Catalog()
 	labels := groupconfig.Labels(snap, c.Config.Group, next)
 	out := faults.FabricOf(snap, c.Config.Group).WithLabels(labels).Budgets(all)
-	applies, limited := map[string]bool{}, map[string]bool{} // by budget, and by group
+	applies := map[string]bool{}
+	limited := map[string]bool{} // by budget, and by group
 	for group, labels := range labels {
 		first := budget.For(all, group, labels)
 		limited[group] = len(first.GetChildren()) > 0 || len(first.GetLink()) > 0 && group != c.Config.Group

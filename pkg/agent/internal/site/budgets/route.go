@@ -37,7 +37,8 @@ func (l *Limits) of(group string) budget.Group {
 	if g, ok := l.groups[group]; ok {
 		return g
 	}
-	all, labels := l.snap.Budgets(), l.snap.Settings().GetLabels()
+	all := l.snap.Budgets()
+	labels := l.snap.Settings().GetLabels()
 	if group != l.own {
 		g, known := l.snap.Group(group)
 		labels = g.GetLabels()
@@ -59,7 +60,8 @@ func (l *Limits) To(group string, urgent bool, lacks func(group string) bool) (r
 		if p := l.health[group].GetParent(); p != "" && grouppath.Below(group, p) {
 			parent = p
 		}
-		below, above := l.of(group), l.of(parent)
+		below := l.of(group)
+		above := l.of(parent)
 		r = append(r, Limit{below.Link, group, below.Name, false, below.UrgentExceeds},
 			Limit{above.Children, parent, above.Name, true, above.UrgentExceeds})
 		group = parent

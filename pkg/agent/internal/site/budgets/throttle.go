@@ -65,7 +65,9 @@ func (t *Throttle) Sending() bool { return t.sending.Load() }
 
 // Hold stops all content until Run knows the budgets. It must be called before the site serves.
 func (t *Throttle) Hold() {
-	t.began, t.link, t.total = time.Now(), budget.Unlimited, budget.Unlimited
+	t.began = time.Now()
+	t.link = budget.Unlimited
+	t.total = budget.Unlimited
 	t.Fetcher.SetBudget(transfer.Budget{Limited: true})
 	t.Server.SetBudget(transfer.Budget{Limited: true})
 	t.Server.SetUpwardBudget(transfer.Budget{Limited: true})
@@ -100,11 +102,14 @@ func (t *Throttle) Run(ctx context.Context) {
 
 // apply sets the rates of a time, and returns how long they last at least, unless the catalog or the roster changes.
 func (t *Throttle) apply(now time.Time) time.Duration {
-	snap, roster := t.Node.Catalog(), t.Node.Roster()
+	snap := t.Node.Catalog()
+	roster := t.Node.Roster()
 	g := budget.Of(snap.Budgets(), t.Config.Group, snap.Settings().GetLabels(), snap.RateOverride())
-	link, total := g.Link.At(now), g.Children.At(now)
+	link := g.Link.At(now)
+	total := g.Children.At(now)
 	if link != t.link || total != t.total {
-		t.link, t.total = link, total
+		t.link = link
+		t.total = total
 		t.Logger.Info("the budget has changed", "budget", g.Name, "link", budget.FormatRate(link), "children",
 			budget.FormatRate(total))
 	}
@@ -121,7 +126,8 @@ func (t *Throttle) apply(now time.Time) time.Duration {
 	t.Fetcher.SetBudget(b)
 	t.Server.SetUpwardBudget(b)
 	if b.Stop != t.stop || b.UrgentExceeds != t.exceeds {
-		t.stop, t.exceeds = b.Stop, b.UrgentExceeds
+		t.stop = b.Stop
+		t.exceeds = b.UrgentExceeds
 		t.Queue.Wake(queue.Link)
 	}
 	// A former carrier would finish its blobs at the full rate, beside the new one.
@@ -143,10 +149,12 @@ func (t *Throttle) share(now time.Time, total int64, roster tree.Roster, g budge
 		senders++
 	}
 	t.Server.SetBudget(t.transferBudget(now, g, true, senders))
-	sleep, sending := maxSleep, false
+	sleep := maxSleep
+	sending := false
 	if total > 0 {
 		twoPieces := 2 * 8 * store.PieceSize * time.Second / time.Duration(max(total/senders, 1))
-		sleep, sending = sendingPoll, time.Since(t.Server.LastSent()) < sendingLasts+twoPieces
+		sleep = sendingPoll
+		sending = time.Since(t.Server.LastSent()) < sendingLasts+twoPieces
 	}
 	if t.sending.Swap(sending) != sending {
 		t.Report.Set()

@@ -193,7 +193,8 @@ type view struct {
 }
 
 func (r *Reports) view() view {
-	snap, term := r.Node.Catalog(), r.Node.Term()
+	snap := r.Node.Catalog()
+	term := r.Node.Term()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.dropExpired(term)

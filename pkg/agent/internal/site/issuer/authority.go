@@ -84,7 +84,8 @@ func (i *Issuer) AuthoritySums(ctx context.Context) (sums [][]byte) {
 
 // judge compares an authority with the current one. It returns errOutdated if it is older.
 func (i *Issuer) judge(a *identity.Authority) (newer bool, err error) {
-	own, active := describe(a), i.active()
+	own := describe(a)
+	active := i.active()
 	switch {
 	case active != nil && catalog.SameAuthority(own, active):
 		return false, nil

@@ -147,7 +147,8 @@ func (i *Service) admitSite(
 		if err != nil {
 			return nil, status.Errorf(status.Code(err), "adding the site to %s: %s", app.GetGroup(), wording.Of(err))
 		}
-		res.Settings, res.NewMember = got.GetSettings(), got.GetMember().GetRole() == ""
+		res.Settings = got.GetSettings()
+		res.NewMember = got.GetMember().GetRole() == ""
 		for _, m := range got.GetMembers() {
 			if m.GetSite() != app.GetSite() && m.GetRole() != StandbyRole {
 				res.Members[m.GetSite()] = m.GetRaftAddress()
@@ -310,7 +311,8 @@ func (i *Service) Renew(ctx context.Context, req *joinv1.RenewRequest) (*joinv1.
 	}, func(ctx context.Context, a *identity.Authority) (*joinv1.RenewResponse, error) {
 		id, err := a.Verify(chain)
 		if own := i.Identity; chain[0].Equal(own.Certificate().Leaf) {
-			id, err = own.ID(), nil // of a replaced authority, perhaps, but this agent has the current one
+			id = own.ID()
+			err = nil // of a replaced authority, perhaps, but this agent has the current one
 		}
 		if err == nil && !id.IsSite() {
 			err = fmt.Errorf("%s is not a site", id)

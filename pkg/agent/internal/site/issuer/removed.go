@@ -45,7 +45,8 @@ func (i *Issuer) RemovedSites(top string) iter.Seq2[identity.ID, time.Time] {
 				if len(table.GetRevocations()) >= crowdedRevocations {
 					return
 				}
-				id, at := identity.ID{Group: g.GetGroup(), Site: r.GetSite()}, r.GetAt().AsTime()
+				id := identity.ID{Group: g.GetGroup(), Site: r.GetSite()}
+				at := r.GetAt().AsTime()
 				isMember := slices.ContainsFunc(g.GetSites(), func(s *catalogv1.GroupSite) bool { return s.GetSite() == id.Site })
 				isOut := i.Env.Since(at) > lifetime || revokes(table, id, at)
 				if id.Validate() != nil || isMember || isOut {

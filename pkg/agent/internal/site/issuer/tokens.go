@@ -30,7 +30,8 @@ func Stamp(ctx context.Context, table *catalogv1.Access, t *catalogv1.JoinToken,
 	if r := revocationOf(table, idOf(t)); r.GetAt().AsTime().After(now) { // the clock of an earlier root was ahead
 		now = r.GetAt().AsTime()
 	}
-	t.CreatedAt, t.CreatorCertifiedAt = timestamppb.New(now), timestamppb.New(now)
+	t.CreatedAt = timestamppb.New(now)
+	t.CreatorCertifiedAt = timestamppb.New(now)
 	c, _ := guard.From(ctx)
 	if !c.Certified.IsZero() {
 		t.CreatorCertifiedAt = timestamppb.New(c.Certified)

@@ -88,7 +88,8 @@ func (r *Registry) examine(ctx context.Context, repo, digest string, stated, nam
 	if manifestIsWrong || time.Now().Before(last.nextRead) {
 		return last, nil
 	}
-	began, hash := time.Now(), digests.New(digest)
+	began := time.Now()
+	hash := digests.New(digest)
 	bytes, err := r.ReadFile(ctx, repo, digest, hash)
 	if err != nil {
 		return oddBlob{}, err
@@ -184,6 +185,7 @@ func (r *Registry) PushBlob(
 		case once:
 			return false, err
 		}
-		once, mountFrom = true, nil
+		once = true
+		mountFrom = nil
 	}
 }

@@ -84,7 +84,8 @@ func (r *Registry) Hold(ctx context.Context, repo, digest string) error {
 			r.Logger.Warn("content is not held, since a rule of the registry forbids to pull it", "repository", repo, "digest", digest)
 			return nil // the rule must not stop a vulnerable image from being replaced
 		}
-		m, err = registry.Manifest(kept), keptErr
+		m = registry.Manifest(kept)
+		err = keptErr
 	}
 	if errors.Is(err, registry.ErrNotFound) {
 		return nil

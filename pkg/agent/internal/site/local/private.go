@@ -50,7 +50,8 @@ func (r *Registry) LocationFor(ctx context.Context, repo, digest string) (string
 // allowsPrivate reports whether the registry allows private holds. doctor reports why it does not.
 func (r *Registry) allowsPrivate(ctx context.Context) (bool, error) {
 	r.private.mu.Lock()
-	refusal, at := r.private.refusal, r.private.at
+	refusal := r.private.refusal
+	at := r.private.at
 	r.private.mu.Unlock()
 	if time.Since(at) >= privateMemory {
 		refusal = r.TryPrivateHolds(ctx)
@@ -121,7 +122,8 @@ func (r *Registry) OverQuota() (refusal error) {
 	r.private.mu.Lock()
 	defer r.private.mu.Unlock()
 	maps.DeleteFunc(r.private.overQuota, func(image [2]string, err error) bool {
-		repo, digest := image[0], image[1]
+		repo := image[0]
+		digest := image[1]
 		held, _ := r.HasHoldIn(repo, repo, digest)
 		needs, _ := r.NeedsPrivate(repo, digest)
 		if r.LocationOf(repo, digest) != repo || !held && !needs {
@@ -166,7 +168,8 @@ func (r *Registry) remember(refusal error) {
 	if refusal != nil && r.private.refusal == nil {
 		r.Logger.Warn("the registry refuses private holds", "repository", registry.HeldRepository, "error", refusal)
 	}
-	r.private.refusal, r.private.at = refusal, time.Now()
+	r.private.refusal = refusal
+	r.private.at = time.Now()
 }
 
 // maxOverQuota bounds privateHolds.overQuota.

@@ -85,7 +85,8 @@ func (r *Releaser) list(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	tags, needed := map[string][]string{}, map[string]int{}
+	tags := map[string][]string{}
+	needed := map[string]int{}
 	for tag := range listed {
 		tags[tag] = r.tags[tag]
 		if held := HeldDigest(tag); held != "" && tags[tag] == nil {
@@ -102,7 +103,10 @@ func (r *Releaser) list(ctx context.Context) error {
 			needed[d]++
 		}
 	}
-	r.tags, r.needed, r.puts, r.at = tags, needed, r.private.puts, time.Now()
+	r.tags = tags
+	r.needed = needed
+	r.puts = r.private.puts
+	r.at = time.Now()
 	return nil
 }
 

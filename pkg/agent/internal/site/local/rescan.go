@@ -58,7 +58,8 @@ func (r *Registry) AwaitRescan(ctx context.Context, repo, digest string) bool {
 	s := &r.rescans
 	project, _, _ := strings.Cut(r.Store.Name(repo), "/")
 	s.mu.Lock()
-	put, harmless := s.puts[repo+"@"+digest], s.harmless[project]
+	put := s.puts[repo+"@"+digest]
+	harmless := s.harmless[project]
 	s.mu.Unlock()
 	if time.Since(put) >= scanStart || time.Since(harmless) < rulesLast {
 		return false

@@ -26,7 +26,8 @@ func (r *Registry) blobsOf(digest string) map[string]int64 {
 // HeldBytes returns how many bytes of a project are there only because of holds in its repositories.
 func (r *Registry) HeldBytes(snap *catalog.Snapshot, project string) (n int64) {
 	holds, _ := r.Holds(false)
-	held, repos := map[string]int64{}, map[string]bool{}
+	held := map[string]int64{}
+	repos := map[string]bool{}
 	for key := range holds {
 		if repo, digest, _ := strings.Cut(key, "@"); naming.ProjectOf(r.Store.Name(repo)) == project {
 			repos[repo] = true

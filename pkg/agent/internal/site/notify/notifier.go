@@ -145,7 +145,8 @@ func newNotifiers(e *env.Env, list []config.Notify, logger *slog.Logger, r prome
 // since one may die unnoticed in the hours between two requests.
 func newClient(e *env.Env) *http.Client {
 	transport := e.Transport()
-	transport.DialContext, transport.DisableKeepAlives = e.DialWithin(noticeTimeout), true
+	transport.DialContext = e.DialWithin(noticeTimeout)
+	transport.DisableKeepAlives = true
 	return &http.Client{Transport: transport, CheckRedirect: func(req *http.Request, via []*http.Request) error {
 		switch {
 		case req.URL.Scheme != via[0].URL.Scheme:
@@ -238,7 +239,8 @@ func (n *notifier) Run(ctx context.Context) {
 		err := n.sendOneOf(ctx, next)
 		n.noteResult(err)
 		if err == nil {
-			failures, refusals = 0, 0
+			failures = 0
+			refusals = 0
 			continue
 		}
 		if ctx.Err() != nil {
@@ -313,14 +315,17 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 	if err != nil {
 		return err
 	}
-	contentType, check := "application/cloudevents+json; charset=UTF-8", func([]byte) error { return nil }
+	contentType := "application/cloudevents+json; charset=UTF-8"
+	check := func([]byte) error { return nil }
 	var content any = next.event
 	if c, isChat := chats[n.to.Format]; isChat {
 		now := n.env.Now()
 		if time.Since(next.since) > lateAfter { // a new root may have sent later messages meanwhile
 			next.message += "\n" + Message{sentence.New("chat-delayed", "Delayed since %s", localTime(next.since))}.in(n.table)
 		}
-		content, contentType, check = c.body(next.message, secret, now), "application/json; charset=UTF-8", c.check
+		content = c.body(next.message, secret, now)
+		contentType = "application/json; charset=UTF-8"
+		check = c.check
 		if c.sign != nil && secret != "" {
 			address = c.sign(address, secret, now)
 		}

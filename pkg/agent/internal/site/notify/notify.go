@@ -72,7 +72,9 @@ func (t *Targets) EndTerm() {
 
 // complete adds the fields that all events of this agent share.
 func (t *Targets) complete(e Event) Event {
-	e.SpecVersion, e.Source, e.DataContentType = "1.0", "/fanout/"+t.group, "application/json"
+	e.SpecVersion = "1.0"
+	e.Source = "/fanout/" + t.group
+	e.DataContentType = "application/json"
 	return e
 }
 

@@ -104,9 +104,11 @@ func (p Problem) hasEnded() bool { return p.End != nil }
 
 // event returns the same ID at each leader.
 func (p Problem) event() Event {
-	kind, at := "began", p.LastStart
+	kind := "began"
+	at := p.LastStart
 	if p.hasEnded() {
-		kind, at = "ended", *p.End
+		kind = "ended"
+		at = *p.End
 	}
 	id := fmt.Sprintf("%s/%d/%s/%s", p.ID, p.LastStart.Unix(), p.Severity, kind)
 	return Event{ID: id, Type: "io.fanout.problem." + kind, Subject: p.ID, Time: at, Data: p}

@@ -89,7 +89,8 @@ func (g *Guard) closeAll(ctx context.Context, client *harbor.Client) error {
 		return err
 	}
 	snap := g.Node.Catalog()
-	rules, needsLogin := pull.For(snap, g.Config.Group), map[string]bool{}
+	rules := pull.For(snap, g.Config.Group)
+	needsLogin := map[string]bool{}
 	for repo := range snap.Repositories("**") {
 		if rules.NeedsLogin(repo) {
 			needsLogin[naming.ProjectOf(g.Names.Rules.Name(repo))] = true

@@ -94,7 +94,8 @@ func (g *Guard) Run(ctx context.Context) {
 	defer tick.Stop()
 	var table *catalogv1.Access
 	var due, robotsDue time.Time
-	setUp, failed := g.lastSetup(), false
+	setUp := g.lastSetup()
+	failed := false
 	for {
 		select {
 		case <-ctx.Done():
@@ -109,7 +110,8 @@ func (g *Guard) Run(ctx context.Context) {
 		if g.Checks.State().Err != nil {
 			continue
 		}
-		current, lastSetup := g.Node.Catalog().Access(), g.lastSetup()
+		current := g.Node.Catalog().Access()
+		lastSetup := g.lastSetup()
 		setUpAgain := !lastSetup.Equal(setUp)
 		if current == table && !setUpAgain && time.Now().Before(due) {
 			if time.Now().After(robotsDue) {
@@ -118,13 +120,16 @@ func (g *Guard) Run(ctx context.Context) {
 			}
 			continue
 		}
-		table, setUp = current, lastSetup
+		table = current
+		setUp = lastSetup
 		_, err = g.CheckRobots(ctx, client)
 		err = errors.Join(err, g.checkProjects(ctx, client, setUpAgain))
 		if err != nil && !failed && ctx.Err() == nil {
 			g.Logger.Warn("Harbor may let more clients pull than the settings allow", "error", err)
 		}
-		failed, due, robotsDue = err != nil, time.Now().Add(interval), time.Now().Add(robotInterval)
+		failed = err != nil
+		due = time.Now().Add(interval)
+		robotsDue = time.Now().Add(robotInterval)
 		if failed {
 			due = time.Now().Add(guardRetry)
 		}

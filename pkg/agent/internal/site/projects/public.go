@@ -68,7 +68,8 @@ func WantedTable(snap *catalog.Snapshot, headquarters string, sites []*treev1.Si
 // AwaitsHarbor reports whether headquarters has a Harbor, and no member has reported its projects. Then the members have just
 // started, or Harbor is down.
 func AwaitsHarbor(headquarters string, sites []*treev1.SiteHealth) bool {
-	hasHarbor, hasAnswer := false, false
+	hasHarbor := false
+	hasAnswer := false
 	for _, h := range sites {
 		if h.GetGroup() == headquarters {
 			hasHarbor = hasHarbor || h.GetRegistryType() == registry.TypeHarbor
@@ -144,7 +145,8 @@ func (w *Watcher) BeforePublish(ctx context.Context, repo string) error {
 	listed := func() bool {
 		return slices.Contains(pull.TableOf(w.Node.Catalog().Access()).PublicProjects, project)
 	}
-	wasListed, last := listed(), w.Last()
+	wasListed := listed()
+	last := w.Last()
 	isNew := !slices.Contains(last.GetPublic(), project) && !slices.Contains(last.GetPrivate(), project)
 	if !wasListed && !isNew {
 		return nil // the groups take it for private; if it has become public, they can learn that later

@@ -40,7 +40,8 @@ func (g *Guard) CheckRobots(ctx context.Context, client *harbor.Client) ([]probl
 	mayBeStale := func(r problem.Robot) bool { return r.State.AllowsTooMuch() || slices.Contains(site.Revoked, r.Account) }
 	g.update(func(s *treev1.PullState) {
 		s.Checksum, s.StaleRobots = site.Checksum(), slices.ContainsFunc(found, mayBeStale)
-		s.RobotsChecksum, s.Robots = site.FullChecksum(), nil
+		s.RobotsChecksum = site.FullChecksum()
+		s.Robots = nil
 		for _, r := range found[:min(len(found), maxReportedRobots)] {
 			s.Robots = append(s.Robots,
 				&treev1.RobotDifference{Account: r.Account, State: string(r.State), Project: r.Project, ByHand: r.ByHand})

@@ -82,10 +82,12 @@ func (w *Watcher) Run(ctx context.Context) {
 			if !failed && ctx.Err() == nil {
 				w.Logger.Warn("Harbor does not list its projects, so private ones that are open may go unnoticed", "error", err)
 			}
-			failed, pause = true, retryAfter
+			failed = true
+			pause = retryAfter
 			continue
 		}
-		failed, pause = false, interval
+		failed = false
+		pause = interval
 		w.last.Store(projects)
 		w.Report.Set()
 	}

@@ -199,7 +199,8 @@ func (k *Store) Update(snap *catalog.Snapshot, names *naming.Names) {
 
 // follow returns what the current rules become under the access table of a catalog.
 func (k *Store) follow(snap *catalog.Snapshot) file {
-	access, current := snap.Access(), k.current
+	access := snap.Access()
+	current := k.current
 	sameEpoch := access.GetEpoch() == current.Epoch
 	// A group that has lost its data waits for its parent. And that parent, or this member, may be behind.
 	if access == nil || sameEpoch && access.GetVersion() < current.Version {

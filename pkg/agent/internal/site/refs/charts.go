@@ -55,7 +55,8 @@ func (t *Table) CheckImages(chart *catalogv1.Record) error {
 		return nil
 	}
 	t.mu.Lock()
-	pending, isReading := t.pending.all.Copy(), t.receiving || t.revision < chart.GetRevision()
+	pending := t.pending.all.Copy()
+	isReading := t.receiving || t.revision < chart.GetRevision()
 	t.mu.Unlock()
 	if isReading { // its images may not be pending yet
 		return &Wait{For: queue.OlderTags, After: time.Second}

@@ -66,7 +66,9 @@ func (t *Table) NoteLoss(ref catalog.Ref, why *treev1.Trouble) error {
 		return err
 	}
 	t.apply(ref, transition{from: isAny, to: Failed, skipped: true}, func(p *treev1.PendingRef) {
-		p.Revision, p.Reason, p.Trouble = wanted.GetRevision(), why.GetSummary(), why
+		p.Revision = wanted.GetRevision()
+		p.Reason = why.GetSummary()
+		p.Trouble = why
 	})
 	return nil
 }

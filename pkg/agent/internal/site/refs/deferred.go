@@ -32,9 +32,11 @@ func (t *Table) Defer(ref catalog.Ref, revision uint64) {
 	if len(d.order) == 0 {
 		*d = deferred{has: map[string]bool{}, below: revision - 1, preferred: d.preferred}
 	}
-	d.below, d.last = min(d.below, revision-1), max(d.last, revision)
+	d.below = min(d.below, revision-1)
+	d.last = max(d.last, revision)
 	if !d.has[ref.Repository] {
-		d.has[ref.Repository], d.order = true, append(d.order, ref.Repository)
+		d.has[ref.Repository] = true
+		d.order = append(d.order, ref.Repository)
 	}
 }
 

@@ -31,7 +31,9 @@ func (t *Table) LeavesTo(ref catalog.Ref, revision uint64, who string, progress 
 	}
 	if !s.took && time.Since(s.movedAt) >= takeOverAfter {
 		now := progress()
-		s.took, s.progress, s.movedAt = now == "" || now == s.progress, now, time.Now()
+		s.took = now == "" || now == s.progress
+		s.progress = now
+		s.movedAt = time.Now()
 	}
 	t.edit(ref, func(e *entry) { e.delegated = &s })
 	return !s.took

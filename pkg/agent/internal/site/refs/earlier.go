@@ -76,7 +76,9 @@ func (t *Table) earlierBuilds(moved *position) (builds []catalog.Ref) {
 		return nil
 	}
 	_, head := t.deps.Desired.Record(moved.ref())
-	history, unrelated, pastHistory := head.GetHistory(), 0, false
+	history := head.GetHistory()
+	unrelated := 0
+	pastHistory := false
 	t.order.Descend(moved, func(p *position) bool {
 		if p.repository != moved.repository {
 			return false
@@ -92,7 +94,8 @@ func (t *Table) earlierBuilds(moved *position) (builds []catalog.Ref) {
 			unrelated++
 			return unrelated < maxUnrelated
 		}
-		builds, unrelated = append(builds, p.ref()), 0
+		builds = append(builds, p.ref())
+		unrelated = 0
 		if catalog.HistoryFull(head) && image == history[len(history)-1] {
 			pastHistory = true
 		}

@@ -16,7 +16,8 @@ func (st Stored) Shows() bool { return st.Base != "" || st.Intent != "" || st.Ex
 // Lost stores that the registry was without the tag of an expired record after a time. If the record becomes live
 // again, the tag is delivered like a new one.
 func (t *Table) Lost(wanted *catalogv1.Record, since time.Time) error {
-	ref, snap := catalog.RefOf(wanted), t.deps.Desired.Catalog()
+	ref := catalog.RefOf(wanted)
+	snap := t.deps.Desired.Catalog()
 	st := store.RefState{At: since}
 	st.Epoch, st.BaseRevision = changeOf(snap, wanted)
 	if err := t.put(ref, st); err != nil {

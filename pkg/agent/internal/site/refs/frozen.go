@@ -70,7 +70,9 @@ type Had struct {
 // Had returns what a tag must get if the registry lacks it during a freeze. That is what this site has delivered last,
 // or what the group had if the site is newer than the freeze. The only error is causes.ErrFrozenLost.
 func (t *Table) Had(record *catalogv1.Record, st Stored) (Had, error) {
-	view, now, ref := t.deps.Desired, t.deps.Env.Now(), catalog.RefOf(record)
+	view := t.deps.Desired
+	now := t.deps.Env.Now()
+	ref := catalog.RefOf(record)
 	snap := view.Catalog()
 	freeze := catalog.FirstFreeze(snap.Freezes(now), record, now)
 	if frozen := record != nil && freeze != nil; !frozen {
@@ -79,7 +81,8 @@ func (t *Table) Had(record *catalogv1.Record, st Stored) (Had, error) {
 	if st.IsOld() || view.Shadows(ref.Repository) {
 		return Had{}, nil // fanout does not manage this tag here
 	}
-	digest, known := st.Base, true
+	digest := st.Base
+	known := true
 	if digest == "" && t.isNewerThan(freeze) {
 		digest, known = view.ServedAtFreeze(snap, freeze, record)
 	}

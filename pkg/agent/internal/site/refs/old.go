@@ -24,7 +24,8 @@ func (t *Table) update(ids []string, change func(catalog.Ref, Stored) (store.Ref
 // ListOld stores that the tags of a repository are old, unless the catalog or this site knows them. lost is when
 // the registry was last wiped or restored, or zero. What was stored before that time no longer counts.
 func (t *Table) ListOld(repo string, tags map[string]bool, lost time.Time) error {
-	snap, now := t.deps.Desired.Catalog(), t.deps.Env.Now()
+	snap := t.deps.Desired.Catalog()
+	now := t.deps.Env.Now()
 	stale := func(st Stored) bool { return !lost.IsZero() && !st.At.After(lost) }
 	var present []string
 	for tag := range tags {

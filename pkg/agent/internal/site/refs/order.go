@@ -57,7 +57,8 @@ func (t *Table) firstFrom(repo string) (first *position) {
 
 // updateOrder makes the order follow a change of an entry.
 func (t *Table) updateOrder(ref catalog.Ref, e *entry) {
-	p, was := e.pending, e.position
+	p := e.pending
+	was := e.position
 	if p == nil {
 		e.skipped = false
 	}
@@ -111,7 +112,8 @@ func (t *Table) CheckOrder(ref catalog.Ref, again bool) error {
 		if e.isAwaited() {
 			return // only embedded registries have such images, and they have no retention rules
 		}
-		first, since := t.firstFrom(ref.Repository), e.pending.GetSince().AsTime()
+		first := t.firstFrom(ref.Repository)
+		since := e.pending.GetSince().AsTime()
 		_, wanted := t.deps.Desired.Record(ref)
 		_, oldest := t.deps.Desired.Record(first.ref())
 		o = reconcile.Order{

@@ -30,7 +30,8 @@ func (r *running) inherit(from *running) (resumes bool) {
 	if from.wanted != r.wanted {
 		return false
 	}
-	r.record, r.priority = from.record, from.priority
+	r.record = from.record
+	r.priority = from.priority
 	return true
 }
 

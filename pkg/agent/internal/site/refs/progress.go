@@ -25,8 +25,12 @@ import (
 func (t *Table) Want(ref catalog.Ref, revision uint64) {
 	t.apply(ref, want, func(p *treev1.PendingRef) {
 		if (isLeft(p.State) || causes.IsPullRule(p.Trouble)) && p.Revision < revision {
-			p.State, p.Reason, p.Trouble = Waiting, "", nil // the content of the new record may not be here
-			p.Attempts, p.NextAttempt, p.Refused = 0, nil, false
+			p.State = Waiting
+			p.Reason = ""
+			p.Trouble = nil // the content of the new record may not be here
+			p.Attempts = 0
+			p.NextAttempt = nil
+			p.Refused = false
 		}
 		p.Revision = revision
 	})
@@ -45,18 +49,25 @@ func (t *Table) Begin(ref catalog.Ref, revision uint64, shows string) {
 	}
 	t.apply(ref, deliver, func(p *treev1.PendingRef) {
 		if p.Attempts == 0 && p.State != Delivering {
-			p.Reason, p.Trouble = "", nil
+			p.Reason = ""
+			p.Trouble = nil
 		}
-		p.Revision, p.Digest, p.NextAttempt, p.Ahead = revision, shows, nil, false
+		p.Revision = revision
+		p.Digest = shows
+		p.NextAttempt = nil
+		p.Ahead = false
 	})
 }
 
 // BeginAhead is Begin for content that is delivered before its tag may move, for a reason.
 func (t *Table) BeginAhead(ref catalog.Ref, revision uint64, shows string, reason *sentence.Sentence) {
 	t.apply(ref, deliver, func(p *treev1.PendingRef) {
-		p.Revision, p.Digest = revision, shows
+		p.Revision = revision
+		p.Digest = shows
 		p.Reason, p.ReasonSentence = sentence.Fields(reason)
-		p.Trouble, p.NextAttempt, p.Ahead = nil, nil, true
+		p.Trouble = nil
+		p.NextAttempt = nil
+		p.Ahead = true
 	})
 }
 
@@ -97,8 +108,10 @@ type Failure struct {
 // missing, the image is as it should be.
 func (t *Table) Fail(ref catalog.Ref, f Failure) {
 	describe := func(p *treev1.PendingRef) {
-		p.Reason, p.Trouble = wording.Error(f.Err), f.Cause
-		p.Attempts, p.NextAttempt = uint32(f.Attempts), timestamppb.New(f.Next)
+		p.Reason = wording.Error(f.Err)
+		p.Trouble = f.Cause
+		p.Attempts = uint32(f.Attempts)
+		p.NextAttempt = timestamppb.New(f.Next)
 	}
 	t.edit(ref, func(e *entry) { e.push = e.push.with(describe) })
 	if out := new(causes.LeftOutError); errors.As(f.Err, &out) {
@@ -135,8 +148,15 @@ type Difference struct {
 // Leave moves a ref to the state of a difference from a revision.
 func (t *Table) Leave(ref catalog.Ref, revision uint64, d Difference) {
 	t.apply(ref, transition{from: isAny, to: d.State}, func(p *treev1.PendingRef) {
-		p.Revision, p.Digest, p.Reason, p.Trouble = revision, d.Shows, d.Reason, d.Cause
-		p.BytesLeft, p.Attempts, p.NextAttempt, p.Refused, p.Pushed = 0, 0, nil, false, false
+		p.Revision = revision
+		p.Digest = d.Shows
+		p.Reason = d.Reason
+		p.Trouble = d.Cause
+		p.BytesLeft = 0
+		p.Attempts = 0
+		p.NextAttempt = nil
+		p.Refused = false
+		p.Pushed = false
 	})
 }
 
@@ -149,9 +169,13 @@ func (t *Table) Done(ref catalog.Ref, revision uint64) {
 	if staged && !t.HasAhead(record) {
 		return
 	}
-	shows, current := catalog.TagDigest(wanted), record.GetRevision() == revision
+	shows := catalog.TagDigest(wanted)
+	current := record.GetRevision() == revision
 	if shows != "" && t.Unserved(ref) == shows {
-		t.apply(ref, want, func(p *treev1.PendingRef) { p.Revision, p.Digest = max(p.Revision, revision), shows })
+		t.apply(ref, want, func(p *treev1.PendingRef) {
+			p.Revision = max(p.Revision, revision)
+			p.Digest = shows
+		})
 		return
 	}
 	if reason := desired.HeldReason(record, wanted); staged && current && reason != nil {
@@ -194,7 +218,11 @@ func (t *Table) Retain(snap *catalog.Snapshot) {
 	t.editAll(func(ref catalog.Ref, e *entry) {
 		if _, ok := snap.Get(ref); !ok {
 			e.interrupt()
-			e.pending, e.ahead, e.lacking, e.delegated, e.dispute = nil, 0, nil, nil, nil
+			e.pending = nil
+			e.ahead = 0
+			e.lacking = nil
+			e.delegated = nil
+			e.dispute = nil
 		}
 	})
 }
@@ -211,7 +239,9 @@ func (t *Table) Reach(revision uint64, received *catalogv1.Scope) {
 		revision = min(revision, t.deferred.below)
 	}
 	if revision != t.revision || received != t.received || !proto.Equal(beyond, t.beyond) {
-		t.revision, t.received, t.beyond = revision, received, beyond
+		t.revision = revision
+		t.received = received
+		t.beyond = beyond
 		t.deps.Report.Set()
 	}
 }

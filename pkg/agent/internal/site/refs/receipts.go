@@ -47,7 +47,9 @@ func (t *Table) Receive(ref catalog.Ref, digest string, from map[string]int64, s
 		for site, n := range from {
 			sum[site] += n
 		}
-		e.digest, e.bytes, e.saved = digest, sum, e.saved+saved
+		e.digest = digest
+		e.bytes = sum
+		e.saved += saved
 	})
 }
 
@@ -58,7 +60,10 @@ func (t *Table) takeReceipt(ref catalog.Ref, digest string) *store.Receipt {
 	if e == nil || e.digest != digest {
 		return nil
 	}
-	t.spend(ref, func(e *effort) { e.digest, e.bytes = "", nil })
+	t.spend(ref, func(e *effort) {
+		e.digest = ""
+		e.bytes = nil
+	})
 	out := &store.Receipt{Digest: digest, At: t.deps.Env.Now().UTC(), Saved: e.saved}
 	out.Sources = slices.DeleteFunc(BySize(e.bytes), func(site string) bool { return e.bytes[site] == 0 })
 	for _, n := range e.bytes {

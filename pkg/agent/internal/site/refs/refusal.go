@@ -43,9 +43,13 @@ func (t *Table) SetUnserved(ref catalog.Ref, revision uint64, digest string, ref
 
 func (t *Table) noteUnserved(ref catalog.Ref, u *unserved) {
 	t.edit(ref, func(e *entry) {
-		e.unserved, e.skipped = u, true
+		e.unserved = u
+		e.skipped = true
 		if e.pending == nil {
-			e.pending = t.changed(ref, nil, func(p *treev1.PendingRef) { p.Revision, p.Digest = u.revision, u.digest })
+			e.pending = t.changed(ref, nil, func(p *treev1.PendingRef) {
+				p.Revision = u.revision
+				p.Digest = u.digest
+			})
 		}
 	})
 }
@@ -108,10 +112,16 @@ func (t *Table) Refuse(ref catalog.Ref, f Failure, waits bool) {
 		if err == nil {
 			p.Digest = st.Base
 		}
-		p.Reason, p.Trouble, p.Refused = f.Cause.GetSummary(), f.Cause, state == Failed
-		p.BytesLeft, p.Attempts, p.NextAttempt, p.Ahead = 0, 0, nil, false
+		p.Reason = f.Cause.GetSummary()
+		p.Trouble = f.Cause
+		p.Refused = state == Failed
+		p.BytesLeft = 0
+		p.Attempts = 0
+		p.NextAttempt = nil
+		p.Ahead = false
 		if state == Failed {
-			p.Attempts, p.NextAttempt = uint32(f.Attempts), timestamppb.New(f.Next)
+			p.Attempts = uint32(f.Attempts)
+			p.NextAttempt = timestamppb.New(f.Next)
 		}
 	})
 }

@@ -39,7 +39,8 @@ type running struct {
 func (t *Table) WhileKept(ctx context.Context, wanted *catalogv1.Record, ahead bool, deliver func(context.Context) error) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	ref, r := catalog.RefOf(wanted), &running{stop: stop, wanted: wanted, image: wanted.GetTarget().GetDigest(), ahead: ahead}
+	ref := catalog.RefOf(wanted)
+	r := &running{stop: stop, wanted: wanted, image: wanted.GetTarget().GetDigest(), ahead: ahead}
 	r.record, _ = t.deps.Desired.Catalog().Get(ref)
 	r.priority, _ = t.Priority(ref)
 	var resumes bool
@@ -170,8 +171,10 @@ func (t *Table) hasRival(ref catalog.Ref, r *running) bool {
 	defer t.mu.Unlock()
 	for _, other := range t.competitors(ref, r) {
 		age := catalog.CompareAge(other.record, r.record)
-		isNewer, isOlder := age < 0, age > 0
-		theirs, ours := other.left.Load(), r.left.Load()
+		isNewer := age < 0
+		isOlder := age > 0
+		theirs := other.left.Load()
+		ours := r.left.Load()
 		arrivesFirst := theirs < ours || (theirs == ours && isOlder)
 		if arrivesFirst && (isNewer || other.replaced.Load()) {
 			return true

@@ -40,7 +40,8 @@ func (s Shortage) blocks(ref catalog.Ref, bytes int64) bool {
 // NoteShortage notes a refusal in a project, or with "" in the whole registry. It counts while its ref is refused.
 func (t *Table) NoteShortage(project string, s Shortage) {
 	t.apply(s.Ref, amend, func(p *treev1.PendingRef) {
-		p.Refused, s.at = true, time.Now()
+		p.Refused = true
+		s.at = time.Now()
 		was := t.shortages[project]
 		if was.blocks(s.Ref, s.Bytes) {
 			return
@@ -67,7 +68,12 @@ func (t *Table) ShortageFor(project string, ref catalog.Ref, bytes int64) (_ Sho
 // Fits notes that the disk has room for a ref. If it had none before, the ref stops saying so, since its bytes may take hours.
 func (t *Table) Fits(ref catalog.Ref) {
 	if t.get(ref).noRoom {
-		t.apply(ref, amend, func(p *treev1.PendingRef) { p.Refused, p.Reason, p.Trouble, p.Attempts = false, "", nil, 0 })
+		t.apply(ref, amend, func(p *treev1.PendingRef) {
+			p.Refused = false
+			p.Reason = ""
+			p.Trouble = nil
+			p.Attempts = 0
+		})
 	}
 }
 

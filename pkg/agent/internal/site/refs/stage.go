@@ -73,7 +73,8 @@ func (t *Table) stage(snap *catalog.Snapshot, repo, digest string, depth int) (S
 	if snap.Purged(repo, digest) { // neither a freeze nor a conflict keeps it
 		return Purged, nil
 	}
-	highest, undoable := Unwanted, false
+	highest := Unwanted
+	undoable := false
 	for _, record := range t.deps.Desired.Naming(snap, repo, digest) {
 		stage, err := t.stageIn(snap, record, digest)
 		if err != nil {
@@ -104,7 +105,8 @@ func (t *Table) HeldImagesOf(snap *catalog.Snapshot, record *catalogv1.Record) (
 }
 
 func (t *Table) heldImagesOf(snap *catalog.Snapshot, record *catalogv1.Record, depth int) (held []string, _ error) {
-	repo, signed := record.GetRepository(), catalog.SignedDigest(record.GetTag())
+	repo := record.GetRepository()
+	signed := catalog.SignedDigest(record.GetTag())
 	if signed == "" {
 		return nil, nil
 	}
@@ -133,7 +135,8 @@ func (t *Table) Children(index string) (digests []string) {
 // stageIn returns the stage that one record gives an image. In shadow mode no tag of a site below headquarters
 // moves, so nothing is staged there.
 func (t *Table) stageIn(snap *catalog.Snapshot, record *catalogv1.Record, digest string) (Stage, error) {
-	view, ref := t.deps.Desired, catalog.RefOf(record)
+	view := t.deps.Desired
+	ref := catalog.RefOf(record)
 	current := desired.HasContent(record, digest)
 	freeze, _ := view.Frozen(record)
 	frozen := freeze != nil && slices.Contains(record.GetHistory(), digest)

@@ -63,7 +63,8 @@ func (t *Table) apply(ref catalog.Ref, tr transition, describe func(*treev1.Pend
 	t.edit(ref, func(e *entry) {
 		if tr.from(e.pending.GetState()) {
 			e.pending = t.changed(ref, e.pending, describe)
-			e.pending.State, e.skipped = cmp.Or(tr.to, e.pending.State), e.skipped || tr.skipped
+			e.pending.State = cmp.Or(tr.to, e.pending.State)
+			e.skipped = e.skipped || tr.skipped
 		}
 	})
 }
@@ -76,9 +77,18 @@ func (t *Table) changed(ref catalog.Ref, old *treev1.PendingRef, change func(*tr
 	if old == nil {
 		p.Since = timestamppb.New(t.deps.Env.Now())
 	} else { // proto.Clone is too slow for each message of a transfer
-		p.Revision, p.State, p.Digest, p.Reason = old.Revision, old.State, old.Digest, old.Reason
-		p.Since, p.BytesLeft, p.NextAttempt, p.Attempts = old.Since, old.BytesLeft, old.NextAttempt, old.Attempts
-		p.Trouble, p.Refused, p.Pushed, p.Ahead = old.Trouble, old.Refused, old.Pushed, old.Ahead
+		p.Revision = old.Revision
+		p.State = old.State
+		p.Digest = old.Digest
+		p.Reason = old.Reason
+		p.Since = old.Since
+		p.BytesLeft = old.BytesLeft
+		p.NextAttempt = old.NextAttempt
+		p.Attempts = old.Attempts
+		p.Trouble = old.Trouble
+		p.Refused = old.Refused
+		p.Pushed = old.Pushed
+		p.Ahead = old.Ahead
 		p.ReasonSentence = old.ReasonSentence
 	}
 	change(p)

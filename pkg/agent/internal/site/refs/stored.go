@@ -148,7 +148,8 @@ func (t *Table) InUse(repo string) (bool, error) {
 // Intend stores that this site is about to make a tag, which shows a digest, show a record. It must be called
 // before the tag is put, so that after a crash the agent does not take its own work for a push.
 func (t *Table) Intend(wanted *catalogv1.Record, shows string) error {
-	ref, snap := catalog.RefOf(wanted), t.deps.Desired.Catalog()
+	ref := catalog.RefOf(wanted)
+	snap := t.deps.Desired.Catalog()
 	st, err := t.Stored(ref)
 	if err != nil {
 		return err
@@ -156,9 +157,11 @@ func (t *Table) Intend(wanted *catalogv1.Record, shows string) error {
 	t.notePut(ref, st, shows, wanted.GetTarget().GetDigest())
 	st = st.In(snap)
 	if st.Existing {
-		st.Base, st.Existing = shows, false // now the digest from before the agent is known
+		st.Base = shows
+		st.Existing = false // now the digest from before the agent is known
 	}
-	st.Intent, st.At = wanted.GetTarget().GetDigest(), t.deps.Env.Now()
+	st.Intent = wanted.GetTarget().GetDigest()
+	st.At = t.deps.Env.Now()
 	st.Epoch, st.IntentRevision = changeOf(snap, wanted)
 	return t.put(ref, st.RefState)
 }
@@ -169,14 +172,16 @@ func (t *Table) IntendBack(ref catalog.Ref, digest string) error {
 	if err != nil {
 		return err
 	}
-	st.Intent, st.IntentRevision = digest, st.BaseRevision
+	st.Intent = digest
+	st.IntentRevision = st.BaseRevision
 	return t.put(ref, st.RefState)
 }
 
 // Delivered stores that the registry shows a record, and that this was seen after since. Then it calls Done. If
 // the registry was found wiped or restored after that time, it is not believed to show the record.
 func (t *Table) Delivered(wanted *catalogv1.Record, since time.Time) error {
-	ref, snap := catalog.RefOf(wanted), t.deps.Desired.Catalog()
+	ref := catalog.RefOf(wanted)
+	snap := t.deps.Desired.Catalog()
 	was, err := t.Stored(ref)
 	if err != nil {
 		return err
@@ -220,7 +225,10 @@ func (t *Table) setBase(wanted *catalogv1.Record, st store.RefState) error {
 		return err
 	}
 	t.Written.Set()
-	t.edit(catalog.RefOf(wanted), func(e *entry) { e.delegated, e.dispute = nil, nil })
+	t.edit(catalog.RefOf(wanted), func(e *entry) {
+		e.delegated = nil
+		e.dispute = nil
+	})
 	return nil
 }
 

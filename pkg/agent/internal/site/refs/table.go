@@ -144,7 +144,12 @@ func Open(deps Deps) (*Table, error) {
 		return lru.NewUnlocked(maxNotes, func(ref catalog.Ref, _ struct{}) { t.editLocked(ref, drop) })
 	}
 	t.seen = bounded(func(e *entry) { e.seen = nil })
-	t.pushed = bounded(func(e *entry) { e.pushed, e.clientPush, e.lastNotified, e.ownPuts = nil, nil, nil, nil })
+	t.pushed = bounded(func(e *entry) {
+		e.pushed = nil
+		e.clientPush = nil
+		e.lastNotified = nil
+		e.ownPuts = nil
+	})
 	t.effort = bounded(func(e *entry) { e.effort = nil })
 	t.lost = bounded(func(e *entry) { e.lost = "" })
 	return t, errors.Join(t.loadRepairs(), t.loadUnserved(), t.loadCreated())

@@ -137,7 +137,8 @@ func (t *Table) HasJustPut(ref catalog.Ref, digest string) bool {
 	if !isDelivered {
 		return false
 	}
-	age, last := t.deps.Env.Since(st.At), t.get(ref).lastNotified
+	age := t.deps.Env.Since(st.At)
+	last := t.get(ref).lastNotified
 	isFirst := last == nil || time.Since(last.noted) > age
 	return isFirst && age >= 0 && age < ownPutNotifiedIn
 }
@@ -199,6 +200,9 @@ func (t *Table) DisputedFor(ref catalog.Ref, shows string) time.Duration {
 
 // FirstLoss reports whether it is news that the registry deleted an image under a ref.
 func (t *Table) FirstLoss(ref catalog.Ref, digest string) (first bool) {
-	t.note(t.lost, ref, func(e *entry) { first, e.lost = e.lost != digest, digest })
+	t.note(t.lost, ref, func(e *entry) {
+		first = e.lost != digest
+		e.lost = digest
+	})
 	return first
 }

@@ -65,7 +65,10 @@ func (t *Table) BeginPublish(ref catalog.Ref, c Change) {
 	t.edit(ref, func(e *entry) {
 		switch u := e.push; {
 		case u != nil && u.GetDigest() == c.Digest && u.GetReferrers() == c.Referrers && u.GetUnread() == c.Unread:
-			e.push = u.with(func(p *treev1.PendingRef) { p.Revision, p.NextAttempt = c.Revision, nil })
+			e.push = u.with(func(p *treev1.PendingRef) {
+				p.Revision = c.Revision
+				p.NextAttempt = nil
+			})
 		case u != nil || len(t.pushes) < maxNotes:
 			e.push = &unpublished{begun: now, PendingRef: &treev1.PendingRef{
 				Repository: ref.Repository, Tag: ref.Tag, State: Unpublished, Revision: c.Revision,

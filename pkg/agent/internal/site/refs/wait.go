@@ -52,7 +52,9 @@ func (t *Table) Await(ref catalog.Ref, w *Wait) {
 			}
 			return
 		}
-		p.Revision, p.Trouble, p.NextAttempt = cmp.Or(w.Revision, p.Revision), w.Cause, nil
+		p.Revision = cmp.Or(w.Revision, p.Revision)
+		p.Trouble = w.Cause
+		p.NextAttempt = nil
 		p.Reason, p.ReasonSentence = sentence.Fields(w.Reason)
 		if !tr.skipped { // else other refs have ended the attempt, and its own failure may not be over
 			p.Attempts = 0
@@ -61,7 +63,9 @@ func (t *Table) Await(ref catalog.Ref, w *Wait) {
 			p.BytesLeft = 0
 		}
 		if tr.to == Held {
-			p.Digest, p.Refused, p.Pushed = w.Shows, false, w.For == queue.RolloutEnd
+			p.Digest = w.Shows
+			p.Refused = false
+			p.Pushed = w.For == queue.RolloutEnd
 		}
 	})
 }

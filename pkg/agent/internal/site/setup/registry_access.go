@@ -73,7 +73,8 @@ func LoadRegistryAccess(
 			}
 			action := access.Action{Verb: access.View, Group: cfg.Group}
 			if push {
-				action.Verb, action.Repositories = access.Publish, []string{repository}
+				action.Verb = access.Publish
+				action.Repositories = []string{repository}
 			}
 			roles, err := table(cs, push)
 			if err != nil {

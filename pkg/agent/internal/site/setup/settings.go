@@ -14,8 +14,10 @@ import (
 
 // NeedsRestart reports whether a configuration differs from the active one in more than Reload can change.
 func NeedsRestart(active, cfg *config.Config) bool {
-	now, next := *active, *cfg
-	now.Limits.Download, now.Limits.Upload = next.Limits.Download, next.Limits.Upload
+	now := *active
+	next := *cfg
+	now.Limits.Download = next.Limits.Download
+	now.Limits.Upload = next.Limits.Upload
 	now.Faults = next.Faults
 	return !reflect.DeepEqual(now, next)
 }
@@ -23,7 +25,8 @@ func NeedsRestart(active, cfg *config.Config) bool {
 // DifferentSetting returns the key in which this site's file differs from the group's active settings; empty:
 // none does.
 func DifferentSetting(cfg *config.Config, v *desired.View) string {
-	in, own := groupconfig.Configured(v.Catalog().Settings()), desired.Settings(cfg)
+	in := groupconfig.Configured(v.Catalog().Settings())
+	own := desired.Settings(cfg)
 	switch {
 	case in == nil:
 		return ""

@@ -26,7 +26,8 @@ func chooseName(site, current string, others []*catalogv1.Member, results map[st
 		absentHolder bool
 	)
 	for _, m := range others {
-		name, f := desired.StorageWord(m.GetShared()), results[m.GetSite()]
+		name := desired.StorageWord(m.GetShared())
+		f := results[m.GetSite()]
 		switch {
 		case f.member == nil:
 			absentHolder = absentHolder || name == current

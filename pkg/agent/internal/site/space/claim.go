@@ -60,7 +60,8 @@ func (d *Disk) tryClaim(c *Claim) (lack int64) {
 		return lack
 	}
 	if d.blobs == nil {
-		d.blobs, d.claims = map[string]*claimedBlob{}, map[*Claim]bool{}
+		d.blobs = map[string]*claimedBlob{}
+		d.claims = map[*Claim]bool{}
 	}
 	d.claims[c] = true
 	for digest, bytes := range c.Missing {
@@ -109,7 +110,8 @@ func (c *Claim) outranks(other *Claim) bool {
 	if c.Rank == nil || other.Rank == nil {
 		return false
 	}
-	own, theirs := c.Rank(), other.Rank()
+	own := c.Rank()
+	theirs := other.Rank()
 	return own.Priority > theirs.Priority || own.Priority == theirs.Priority && own.Left < theirs.Left/2
 }
 

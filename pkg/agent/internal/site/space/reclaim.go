@@ -115,7 +115,8 @@ func (d *Disk) collectIfDue(ctx context.Context) bool {
 // collect removes the garbage and a sacrifice from the registry, and measures what else could go. The caller holds
 // reclaiming.
 func (d *Disk) collect(ctx context.Context, s sacrifice) {
-	began, o := time.Now(), d.options()
+	began := time.Now()
+	o := d.options()
 	o.PreviousUntil = s.previousUntil
 	holdsErr := d.Holds.ReleaseExpendable(ctx, s.undo)
 	reclaimErr := d.Registry.Reclaim(ctx, o)

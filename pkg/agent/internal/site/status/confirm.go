@@ -40,14 +40,19 @@ func (v Verdict) withHop(hop *adminv1.WhyHop, g Group) Verdict {
 		catalog.IsPurge(v.record) && !hop.GetLive(): // such a hop does not say whether the tag is deleted
 		return v
 	}
-	v.State, v.Cause, v.Digest, v.Pending = state, Relayed, hop.GetDigest(), nil
+	v.State = state
+	v.Cause = Relayed
+	v.Digest = hop.GetDigest()
+	v.Pending = nil
 	showsOther := hop.GetLive() && hop.GetReason() == "" && v.Digest != "" && v.Digest != v.Want
 	switch {
 	case state != states.Delivered:
 	case hop.GetRevision() < v.record.GetRevision():
-		v.State, v.Cause = states.Waiting, NotReceived
+		v.State = states.Waiting
+		v.Cause = NotReceived
 	case g.OtherHistory:
-		v.State, v.Cause = states.Unknown, OtherHistory
+		v.State = states.Unknown
+		v.Cause = OtherHistory
 	case showsOther && g.Newest:
 		v.Digest = v.Want
 		return v.withAnswer(trust.Receipt{Revision: hop.GetRevision(), Digest: hop.GetDigest()}, g.Reader)
@@ -57,12 +62,16 @@ func (v Verdict) withHop(hop *adminv1.WhyHop, g Group) Verdict {
 
 // withAnswer compares the digest that a site is expected to show with its own answer.
 func (v Verdict) withAnswer(r trust.Receipt, reader string) Verdict {
-	expected, served := v.Digest, ServedDigest(r)
+	expected := v.Digest
+	served := ServedDigest(r)
 	isRefused := r.Refusal != "" && served == "" && r.Digest == expected
 	hasNews := r.Revision > v.record.GetRevision() && grouppath.Parent(reader) != ""
 	knowsNothing := !r.Asked && r.Revision == 0
 	is := func(state states.Ref, reason *sentence.Sentence, problem *treev1.Trouble) Verdict {
-		v.State, v.Cause, v.reason, v.problem = state, Answered, reason, problem
+		v.State = state
+		v.Cause = Answered
+		v.reason = reason
+		v.problem = problem
 		return v
 	}
 	v.answer = &r
@@ -95,7 +104,8 @@ func (v Verdict) withAnswer(r trust.Receipt, reader string) Verdict {
 	case catalog.Optional(rec):
 		t := causes.Expired(catalog.RefOf(rec), true)
 		if catalog.Tombstone(v.record) {
-			t.Mend, t.MendSentence = "", nil // there is nothing to undo
+			t.Mend = ""
+			t.MendSentence = nil // there is nothing to undo
 		}
 		return is(states.Expired, nil, t)
 	case r.Accepted:

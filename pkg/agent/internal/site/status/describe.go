@@ -19,16 +19,20 @@ import (
 
 // SiteRef returns a verdict as commands show it, with its reason.
 func (v Verdict) SiteRef() *adminv1.SiteRef {
-	h, published := v.site, v.record.GetPublishedAt()
+	h := v.site
+	published := v.record.GetPublishedAt()
 	s := &adminv1.SiteRef{Site: h.GetSite(), Group: h.GetGroup(), Want: v.Want}
 	if v.Pending != nil && v.State != states.Delivered {
 		FillReported(s, v.Pending)
 	}
-	s.State, s.Digest, s.Purge = string(v.State), v.Digest, v.Purge
+	s.State = string(v.State)
+	s.Digest = v.Digest
+	s.Purge = v.Purge
 	if r := v.answer; r != nil {
 		s.Confirmed = r.Asked
 		if ServedDigest(*r) == r.Digest && r.Digest == v.Want {
-			s.BytesReceived, s.BytesSaved = r.BytesReceived, r.BytesSaved
+			s.BytesReceived = r.BytesReceived
+			s.BytesSaved = r.BytesSaved
 		}
 	}
 	switch v.Cause {
@@ -100,7 +104,9 @@ func SetReason(s *adminv1.SiteRef, reason *sentence.Sentence) {
 
 // SetProblem sets the problem of a ref at a site, and makes its summary the reason. t may be nil.
 func SetProblem(s *adminv1.SiteRef, t *treev1.Trouble) {
-	s.Reason, s.ReasonSentence, s.Trouble = t.GetSummary(), nil, t
+	s.Reason = t.GetSummary()
+	s.ReasonSentence = nil
+	s.Trouble = t
 }
 
 // lastKnown returns the reason of a ref that was pending when its site fell silent.
@@ -114,8 +120,12 @@ func lastKnown(p *treev1.PendingRef) *sentence.Sentence {
 
 // FillReported sets what a site has reported of a ref. Alone, it describes a push that has no record yet.
 func FillReported(s *adminv1.SiteRef, p *treev1.PendingRef) {
-	s.State, s.Digest, s.Since = p.GetState(), p.GetDigest(), p.GetSince()
-	s.BytesLeft, s.NextAttempt, s.Attempts = p.GetBytesLeft(), p.GetNextAttempt(), p.GetAttempts()
+	s.State = p.GetState()
+	s.Digest = p.GetDigest()
+	s.Since = p.GetSince()
+	s.BytesLeft = p.GetBytesLeft()
+	s.NextAttempt = p.GetNextAttempt()
+	s.Attempts = p.GetAttempts()
 	s.Trouble = CorrectReported(s.GetSite(), p.GetReason(), p.GetTrouble())
 	reason := causes.ReasonField(p)
 	if causes.IsShadow(p.GetTrouble()) && p.GetTrouble().GetSummary() == "" { // one of many, without its texts

@@ -63,7 +63,9 @@ func (f Fabric) With(r Report, ref catalog.Ref, record *catalogv1.Record) Verdic
 
 // judge calls Of with what is known of the site's group.
 func (f Fabric) judge(r Report, record *catalogv1.Record) Verdict {
-	snap, path, ref := f.Desired.Catalog(), r.Site.GetGroup(), catalog.RefOf(record)
+	snap := f.Desired.Catalog()
+	path := r.Site.GetGroup()
+	ref := catalog.RefOf(record)
 	health := f.Reports.Group(path)
 	g := Group{
 		Reader:       f.Own,
@@ -99,14 +101,16 @@ func (f Fabric) judge(r Report, record *catalogv1.Record) Verdict {
 // hasOtherEpoch reports whether a site's revision is not of its group's epoch. A member may be away while its group follows a
 // restored headquarters, which uses the lost revisions again.
 func hasOtherEpoch(site *treev1.SiteHealth, group *treev1.GroupHealth) bool {
-	own, groups := site.GetEpochChecksum(), recovery.EpochChecksum(group.GetPosition().GetEpoch())
+	own := site.GetEpochChecksum()
+	groups := recovery.EpochChecksum(group.GetPosition().GetEpoch())
 	return own != 0 && groups != 0 && own != groups
 }
 
 // keepsLess reports whether a group has reported a subscribe.keep or subscribe.tags that may leave out more than those in
 // the catalog. The catalog follows the reports, unless it can't be written.
 func keepsLess(reported *treev1.GroupHealth, stored *catalogv1.Group) bool {
-	keep, tags := reported.GetKeep(), reported.GetKeepRule().GetTags()
+	keep := reported.GetKeep()
+	tags := reported.GetKeepRule().GetTags()
 	return keep > 0 && (keep < stored.GetKeep() || stored.GetKeep() == 0) || tags != nil && !proto.Equal(tags, stored.GetKeepRule().GetTags())
 }
 

@@ -81,7 +81,8 @@ func (v Verdict) leftover(g Group) (Leftover, string) {
 
 // LeftoverProblem describes a tag that the site still serves, or may serve. It returns nil if the site reports none.
 func (v Verdict) LeftoverProblem() *treev1.Trouble {
-	group, tag := v.site.GetGroup(), v.record.GetTag()
+	group := v.site.GetGroup()
+	tag := v.record.GetTag()
 	switch {
 	case v.Leftover != LeftoverListed && v.Leftover != LeftoverUnlisted:
 		return nil

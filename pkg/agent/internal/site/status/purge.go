@@ -21,7 +21,9 @@ func (v Verdict) withPurge() Verdict {
 	if v.State == states.Unsubscribed {
 		return v.withUnreachedPurge()
 	}
-	h, report, revision := v.site, v.site.GetPurges(), v.record.GetRevision()
+	h := v.site
+	report := v.site.GetPurges()
+	revision := v.record.GetRevision()
 	deleted := v.State == states.Delivered
 	var open *treev1.OpenPurge
 	if i := slices.IndexFunc(report.GetOpen(), func(p *treev1.OpenPurge) bool { return p.GetRevision() == revision }); i >= 0 {
@@ -69,7 +71,10 @@ func (v Verdict) withUnreachedPurge() Verdict {
 }
 
 func (v Verdict) purging(state states.Ref, purge string, reason *sentence.Sentence, problem *treev1.Trouble) Verdict {
-	v.State, v.Cause, v.Purge = state, Purging, purge
-	v.reason, v.problem = reason, problem
+	v.State = state
+	v.Cause = Purging
+	v.Purge = purge
+	v.reason = reason
+	v.problem = problem
 	return v
 }

@@ -98,6 +98,8 @@ func (f Fabric) withDelivererProblem(waiting *treev1.PendingRef, ref catalog.Ref
 		return waiting
 	}
 	p := proto.CloneOf(waiting)
-	p.Reason, p.Trouble, p.NextAttempt = working.GetReason(), working.GetTrouble(), working.GetNextAttempt()
+	p.Reason = working.GetReason()
+	p.Trouble = working.GetTrouble()
+	p.NextAttempt = working.GetNextAttempt()
 	return p
 }

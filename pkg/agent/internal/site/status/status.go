@@ -144,7 +144,8 @@ func Of(record *catalogv1.Record, g Group, r Report) Verdict {
 
 // byReport returns the state of the tag, as it follows from the site's last report.
 func byReport(record *catalogv1.Record, g Group, r Report) Verdict {
-	h, revision := r.Site, record.GetRevision()
+	h := r.Site
+	revision := record.GetRevision()
 	silent := states.OfSite(h).Silent()
 	v := Verdict{record: record, site: h, Want: catalog.ShownBy(record, h.GetGroup()), Certain: !silent}
 	v.Received = tree.Processed(h, revision) && !h.GetStarting() && !g.Receiving &&
@@ -154,7 +155,8 @@ func byReport(record *catalogv1.Record, g Group, r Report) Verdict {
 		v.Pending = nil
 	}
 	is := func(s states.Ref, c Cause) Verdict {
-		v.State, v.Cause = s, c
+		v.State = s
+		v.Cause = c
 		return v
 	}
 	maybe := func(s states.Ref, c Cause) Verdict {
@@ -164,7 +166,9 @@ func byReport(record *catalogv1.Record, g Group, r Report) Verdict {
 
 	switch p := v.Pending; {
 	case g.Unsubscribed != None:
-		v.Want, v.Pending, v.Certain = "", nil, true
+		v.Want = ""
+		v.Pending = nil
+		v.Certain = true
 		v.Leftover, v.Digest = v.leftover(g)
 		v.OnDemand = g.OnDemand
 		return is(states.Unsubscribed, g.Unsubscribed)
@@ -178,10 +182,14 @@ func byReport(record *catalogv1.Record, g Group, r Report) Verdict {
 		v.Digest = v.Want
 		return is(states.Delivered, Listed)
 	case !silent && publishedSince(p, record, h.GetGroup()):
-		v.Pending, v.Received, v.Digest = nil, false, p.GetDigest()
+		v.Pending = nil
+		v.Received = false
+		v.Digest = p.GetDigest()
 		return is(states.Waiting, NotReceived)
 	case p != nil:
-		v.State, v.Cause, v.Digest = states.Of(p), Listed, p.GetDigest()
+		v.State = states.Of(p)
+		v.Cause = Listed
+		v.Digest = p.GetDigest()
 		if silent && !v.Shows() {
 			return maybe(states.Waiting, Silent)
 		} else if p.GetUnread() {

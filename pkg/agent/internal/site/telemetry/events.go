@@ -84,7 +84,8 @@ func (e *Events) AddSentence(kind, reason string, refs []string, message *senten
 	for i := len(e.list) - 1; i >= max(0, len(e.list)-32); i-- {
 		old := e.list[i]
 		if old.GetType() == kind && old.GetReason() == reason && old.GetRef() == ref && old.GetMessage() == ev.GetMessage() {
-			ev.First, ev.Count = old.GetFirst(), old.GetCount()+1
+			ev.First = old.GetFirst()
+			ev.Count = old.GetCount() + 1
 			// Clients that have read the old event get the new one with its count.
 			e.list[i] = nil
 			break

@@ -52,15 +52,19 @@ func (c *Checker) Run(ctx context.Context) {
 	var saved, asked time.Time
 	for pause := time.Duration(0); ; {
 		if c.Clock.Doubt() != nil && time.Since(asked) >= pause {
-			readings, maxPause := c.ask(ctx), unansweredPause
+			readings := c.ask(ctx)
+			maxPause := unansweredPause
 			c.Clock.Compare(readings...)
 			if len(readings) > 0 {
 				maxPause = answeredPause
 			}
-			asked, pause = time.Now(), min(2*pause+time.Second, maxPause)
+			asked = time.Now()
+			pause = min(2*pause+time.Second, maxPause)
 		}
 		if doubt := c.Clock.Doubt(); doubt != known {
-			known, pause, saved = doubt, 0, time.Time{}
+			known = doubt
+			pause = 0
+			saved = time.Time{}
 			c.log(doubt)
 			c.Changed()
 		}
@@ -96,7 +100,8 @@ func (c *Checker) ask(ctx context.Context) []clock.Reading {
 	for _, addr := range slices.Concat(above.Learned(), above.Configured(), c.Node.OtherAddresses()) {
 		agents = append(agents, c.Router.Member(ctx, addr))
 	}
-	firstBelow, alone := len(agents), c.Node.Replayed()
+	firstBelow := len(agents)
+	alone := c.Node.Replayed()
 	for g := range c.Node.Catalog().Groups() {
 		alone = alone && g.GetPath() == c.Config.Group
 		if t, ok := c.Node.Toward(g.GetPath()); ok && t.Group == g.GetPath() && len(agents) < firstBelow+askedBelow {
