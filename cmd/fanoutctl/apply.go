@@ -40,7 +40,8 @@ their names, and a new one comes as early as that order allows.
 		Example: `  fanoutctl apply -f fabric/ --dry-run
   fanoutctl apply -f fabric/ --prune-all --yes
   fanoutctl get -o yaml > fabric.yaml`,
-		Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
+		Args:              noArgs,
+		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			files, err := a.readSettings(o)
 			if err != nil {

@@ -24,7 +24,8 @@ first. Each agent keeps them across restarts, up to 16 MiB. Pushes to registries
 see "fanoutctl events". The command needs the role operator.`,
 		Example: `  fanoutctl audit --since 24h
   fanoutctl audit --user ci --ref app/web -o json`,
-		Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
+		Args:              noArgs,
+		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if since != "" {
 				at, err := past(since, time.Now())

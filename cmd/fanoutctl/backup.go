@@ -57,8 +57,10 @@ func (a *app) backUp(ctx context.Context, config, name string) error {
 	case !cfg.Headquarters():
 		return &advice.Problem{What: cfg.Group + " is not headquarters, and gets its catalog from its parent", Hint: where}
 	case cfg.Raft.Standby:
-		return &advice.Problem{What: cfg.Site + " is a standby, whose configuration can't run a headquarters",
-			Hint: "Back up another member, or save only the catalog: fanoutctl catalog save FILE"}
+		return &advice.Problem{
+			What: cfg.Site + " is a standby, whose configuration can't run a headquarters",
+			Hint: "Back up another member, or save only the catalog: fanoutctl catalog save FILE",
+		}
 	case a.flags.context != "" || a.flags.server != "" && a.flags.server != socket:
 		return wrongUsage("a backup uses only the agent on this machine", "Leave out --server and --context.")
 	case slices.Contains(contents.Files, path):
@@ -112,8 +114,13 @@ func (a *app) writeBackup(ctx context.Context, contents *backup.Contents, name s
 	}
 	fmt.Fprintln(a.stderr, "The backup is secret: it has the configuration and the keys of headquarters. Keep it safe, on another machine.\n"+
 		"It has neither root.key nor images.")
-	doc := view.SavedCatalog{SchemaVersion: view.SchemaVersion, File: name, Epoch: saved.Position().GetEpoch(),
-		Revision: saved.Position().GetRevision(), Records: saved.records}
+	doc := view.SavedCatalog{
+		SchemaVersion: view.SchemaVersion,
+		File:          name,
+		Epoch:         saved.Position().GetEpoch(),
+		Revision:      saved.Position().GetRevision(),
+		Records:       saved.records,
+	}
 	if toStdout {
 		doc.File = "stdout"
 		fmt.Fprint(a.stderr, doc.Text(a.style()))

@@ -29,11 +29,12 @@ a group applies.`,
 		Example: `  fanoutctl apply -f budgets.yaml
   fanoutctl budget override hq/guangdong --rate unlimited --for 2h`,
 	}, a.budgetApplyCommand(), &cobra.Command{
-		Use:     "list",
-		Short:   "List the budgets in order of precedence",
-		Long:    `List the budgets with their schedules. The first one that selects a group applies.`,
-		Example: "  fanoutctl budget list\n  fanoutctl budget list -o json",
-		Args:    noArgs, ValidArgsFunction: cobra.NoFileCompletions,
+		Use:               "list",
+		Short:             "List the budgets in order of precedence",
+		Long:              `List the budgets with their schedules. The first one that selects a group applies.`,
+		Example:           "  fanoutctl budget list\n  fanoutctl budget list -o json",
+		Args:              noArgs,
+		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				list, err := budgets(ctx, c)
@@ -48,8 +49,9 @@ a group applies.`,
 		Short: "Delete budgets",
 		Long: `Delete budgets. The next budget that selects a group then applies to it; without one, its links
 have no limit.`,
-		Example: "  fanoutctl budget delete offices",
-		Args:    args(1, unlimitedArgs, "at least one NAME"), ValidArgsFunction: completeNames(a, budgets),
+		Example:           "  fanoutctl budget delete offices",
+		Args:              args(1, unlimitedArgs, "at least one NAME"),
+		ValidArgsFunction: completeNames(a, budgets),
 		RunE: func(cmd *cobra.Command, names []string) error {
 			return a.setBudgets(cmd.Context(), &adminv1.SetBudgetsRequest{Upsert: true, Remove: names})
 		},
@@ -122,7 +124,11 @@ unreachable.`,
 				return wrongUsage(fmt.Sprintf("--for %v is not between 1s and %.0fh", lasts, catalog.MaxRateOverride.Hours()),
 					"For a longer time, change the budget at headquarters.")
 			default:
-				req.Override = &catalogv1.RateOverride{Rate: bits, Reason: reason, Until: timestamppb.New(time.Now().Add(lasts))}
+				req.Override = &catalogv1.RateOverride{
+					Rate:   bits,
+					Reason: reason,
+					Until:  timestamppb.New(time.Now().Add(lasts)),
+				}
 			}
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := client.Call(ctx, c.OverrideRate, req)

@@ -53,8 +53,12 @@ issue certificates, which those at headquarters do with authority.dir.`,
 			cert := filepath.Join(dir, identity.CACertFile)
 			end := authority.Certificates()[0].NotAfter.UTC()
 			return a.print(view.Certificate{
-				SchemaVersion: view.SchemaVersion, ID: "spiffe://" + trustDomain, Cert: cert,
-				Key: filepath.Join(dir, identity.CAKeyFile), CA: cert, NotAfter: &end,
+				SchemaVersion: view.SchemaVersion,
+				ID:            "spiffe://" + trustDomain,
+				Cert:          cert,
+				Key:           filepath.Join(dir, identity.CAKeyFile),
+				CA:            cert,
+				NotAfter:      &end,
 			})
 		},
 	}
@@ -85,9 +89,19 @@ a certificate, issue it again to the same directory; agents reload the files aut
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(*cobra.Command, []string) error {
 			if err := id.Validate(); err != nil {
-				return &advice.Problem{What: err.Error(), Hint: "Use --group and --site for an agent, or --user for a user.", Usage: true, Err: err}
+				return &advice.Problem{
+					What:  err.Error(),
+					Hint:  "Use --group and --site for an agent, or --user for a user.",
+					Usage: true,
+					Err:   err,
+				}
 			}
-			if err := identity.Issue(caDir, id, identity.IssueOptions{TTL: time.Duration(ttl), DNS: dns, IPs: ips, OutDir: out}); err != nil {
+			if err := identity.Issue(caDir, id, identity.IssueOptions{
+				TTL:    time.Duration(ttl),
+				DNS:    dns,
+				IPs:    ips,
+				OutDir: out,
+			}); err != nil {
 				return err
 			}
 			doc, err := certificateIn(out)
@@ -113,15 +127,25 @@ a certificate, issue it again to the same directory; agents reload the files aut
 
 // certificateIn describes the certificate in a directory, after checking that its files can be loaded.
 func certificateIn(dir string) (view.Certificate, error) {
-	f := identity.Files{Cert: filepath.Join(dir, identity.CertFile),
-		Key: filepath.Join(dir, identity.KeyFile), CA: filepath.Join(dir, identity.CACertFile)}
+	f := identity.Files{
+		Cert: filepath.Join(dir, identity.CertFile),
+		Key:  filepath.Join(dir, identity.KeyFile),
+		CA:   filepath.Join(dir, identity.CACertFile),
+	}
 	s, err := identity.Load(f, nil)
 	if err != nil {
 		return view.Certificate{}, err
 	}
 	uri, err := s.ID().URI(s.TrustDomain())
 	end := s.NotAfter().UTC()
-	return view.Certificate{SchemaVersion: view.SchemaVersion, ID: uri, Cert: f.Cert, Key: f.Key, CA: f.CA, NotAfter: &end}, err
+	return view.Certificate{
+		SchemaVersion: view.SchemaVersion,
+		ID:            uri,
+		Cert:          f.Cert,
+		Key:           f.Key,
+		CA:            f.CA,
+		NotAfter:      &end,
+	}, err
 }
 
 // require marks flags as required. They must exist.

@@ -51,7 +51,8 @@ certificate must join again with a new token. Between the two commands, the thie
 prevent that, run the second command immediately after the first, and let all sites join again.`,
 		Example: `  fanoutctl ca rotate --dir /etc/fanout/ca
   fanoutctl ca rotate --dir /etc/fanout/ca --finish`,
-		Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
+		Args:              noArgs,
+		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			switch {
 			case finish:
@@ -81,8 +82,10 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 	}
 	retiring := retirementOf(authority, leaked)
 	if len(retiring.old) == 0 {
-		return &advice.Problem{What: dir + " has no authority but the current one",
-			Hint: "To see whether a site still trusts an earlier one, run: fanoutctl doctor SITE"}
+		return &advice.Problem{
+			What: dir + " has no authority but the current one",
+			Hint: "To see whether a site still trusts an earlier one, run: fanoutctl doctor SITE",
+		}
 	}
 	// The sites must be checked if the user has chosen an agent, or if one is known to use the directory.
 	mustCheck := a.flags.server != "" || a.flags.context != ""
@@ -98,8 +101,10 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
 	case err != nil && mustCheck && !goAhead:
-		return &advice.Problem{What: "can't tell which sites would be cut off: " + err.Error(),
-			Hint: "Nothing was changed. Start the agent, or name another one of headquarters with --server. To finish anyway, use --yes."}
+		return &advice.Problem{
+			What: "can't tell which sites would be cut off: " + err.Error(),
+			Hint: "Nothing was changed. Start the agent, or name another one of headquarters with --server. To finish anyway, use --yes.",
+		}
 	case err != nil:
 		fmt.Fprintln(a.stderr, "Warning: the sites were not checked: "+screen.Clean(err.Error())+"\n"+
 			"A site that does not renew its certificate needs one from the new CA, and the new ca.crt.")
@@ -114,7 +119,9 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 		"  fanoutctl token create --user NAME --server "+phrase.ShellQuote("unix:"+cmp.Or(socket, dataSocket)))
 	return a.print(view.FinishedRotation{
 		RotatedAuthority: view.RotatedAuthority{SchemaVersion: view.SchemaVersion, Dir: dir, Finished: true},
-		Checked:          err == nil, RotationSites: sites})
+		Checked:          err == nil,
+		RotationSites:    sites,
+	})
 }
 
 // socketOfIssuer returns the socket of the agent that issues certificates from dir, or "". It looks for that agent's
@@ -178,6 +185,8 @@ func refuseToFinish(dir string, sites view.RotationSites) error {
 			sites.Unknown.String())
 		hint = append(hint, "A site reports its CA when it is online, unless its agent is older. Wait for it, upgrade it, or check its tls.crt yourself.")
 	}
-	return &advice.Problem{What: strings.Join(what, "\n"),
-		Hint: "Nothing was changed.\n" + strings.Join(hint, "\n") + "\nThen run the command again. To finish anyway, use --yes."}
+	return &advice.Problem{
+		What: strings.Join(what, "\n"),
+		Hint: "Nothing was changed.\n" + strings.Join(hint, "\n") + "\nThen run the command again. To finish anyway, use --yes.",
+	}
 }

@@ -107,8 +107,9 @@ does the same as "catalog save" there and "catalog restore" here.
 
 A group has only what it and the groups below it subscribe to. If that is not the whole catalog,
 the command reports which part it is and requires --yes.`,
-		Example: `  fanoutctl --server hq-a:7400 catalog adopt --from gd-a:7400`,
-		Args:    noArgs, ValidArgsFunction: cobra.NoFileCompletions,
+		Example:           `  fanoutctl --server hq-a:7400 catalog adopt --from gd-a:7400`,
+		Args:              noArgs,
+		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := a.bounded(cmd.Context())
 			defer cancel()
@@ -166,8 +167,9 @@ The command says what the group loses in any case; "fanoutctl doctor" shows that
 --move-back would give up is listed by "fanoutctl status" once the group follows.
 
 To withdraw an acceptance, accept the epoch that the group already has.`,
-		Example: `  fanoutctl --server gd-a:7400 epoch accept`,
-		Args:    args(0, 1, "at most one EPOCH"), ValidArgsFunction: cobra.NoFileCompletions,
+		Example:           `  fanoutctl --server gd-a:7400 epoch accept`,
+		Args:              args(0, 1, "at most one EPOCH"),
+		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
 				req.Epoch = args[0]
@@ -245,8 +247,13 @@ func (a *app) saveCatalog(ctx context.Context, c *client.Client, name string) er
 				screen.Clean(keptOnly(snap.Partial())))
 		}
 		at := snap.Position()
-		return view.SavedCatalog{SchemaVersion: view.SchemaVersion, File: name, Epoch: at.GetEpoch(),
-			Revision: at.GetRevision(), Records: snap.records}
+		return view.SavedCatalog{
+			SchemaVersion: view.SchemaVersion,
+			File:          name,
+			Epoch:         at.GetEpoch(),
+			Revision:      at.GetRevision(),
+			Records:       snap.records,
+		}
 	}
 	if name == "-" {
 		snap, err := a.download(ctx, c, a.stdout)
@@ -311,8 +318,11 @@ func fileToReplace(name string) (string, error) {
 	}
 	target, err := os.Stat(name)
 	if err != nil {
-		return "", &advice.Problem{What: "following a symbolic link: " + err.Error(), Err: err,
-			Hint: "Check that the disk of its target is mounted, or name the target itself."}
+		return "", &advice.Problem{
+			What: "following a symbolic link: " + err.Error(),
+			Err:  err,
+			Hint: "Check that the disk of its target is mounted, or name the target itself.",
+		}
 	}
 	if !target.Mode().IsRegular() {
 		return "", &advice.Problem{What: name + " is not a regular file", Hint: `Name a file. To write to a pipe, use "-" and redirect stdout.`}
@@ -329,8 +339,11 @@ func tempCatalog(dataDir string) (f *os.File, done func(), err error) {
 		var errInData error
 		f, errInData = os.CreateTemp(dataDir, prefix)
 		if errInData != nil {
-			return nil, nil, &advice.Problem{What: "creating a temporary file: " + err.Error(), Err: err,
-				Hint: "Set TMPDIR to a directory that you can write to."}
+			return nil, nil, &advice.Problem{
+				What: "creating a temporary file: " + err.Error(),
+				Err:  err,
+				Hint: "Set TMPDIR to a directory that you can write to.",
+			}
 		}
 	}
 	_ = os.Remove(f.Name()) // so that a killed process leaves nothing behind, if the system can remove an open file
@@ -368,7 +381,11 @@ func (a *app) restoreCatalog(ctx context.Context, in io.Reader, name string, yes
 }
 
 func damagedCatalog(name string, err error) error {
-	return &advice.Problem{What: name + ": " + err.Error(), Hint: "Nothing was changed. Use another backup, or run: fanoutctl catalog adopt", Err: err}
+	return &advice.Problem{
+		What: name + ": " + err.Error(),
+		Hint: "Nothing was changed. Use another backup, or run: fanoutctl catalog adopt",
+		Err:  err,
+	}
 }
 
 // acceptCatalog warns of what a saved catalog lacks. Without yes, it refuses one that lacks records.

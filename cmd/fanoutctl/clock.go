@@ -26,8 +26,9 @@ agent has confirmed it. Check the date on that machine first. If it is too late,
 rollbacks end too early, and headquarters issues certificates that nobody accepts.
 
 The command affects only the agent that it calls. Other agents then learn the time from that one.`,
-		Example: `  fanoutctl --server hq-a:7400 clock accept`,
-		Args:    args(0, 0, "no arguments"), ValidArgsFunction: cobra.NoFileCompletions,
+		Example:           `  fanoutctl --server hq-a:7400 clock accept`,
+		Args:              args(0, 0, "no arguments"),
+		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				r, err := client.Call(ctx, c.AcceptClock, &adminv1.AcceptClockRequest{})

@@ -87,9 +87,14 @@ func (a *app) contextsDoc(conf *userconf.File) view.Contexts {
 	for _, name := range conf.Names() {
 		c := conf.Contexts[name]
 		doc.Contexts = append(doc.Contexts, view.Context{
-			Name: name, Current: name == conf.Current, Server: c.Server, Cert: c.TLS.Cert, Key: c.TLS.Key,
-			CA: c.TLS.CA, TrustDomain: c.TLS.TrustDomain,
-			Members: strings.Join(userconf.MembersOf(userconf.Path(a.env), name, c).Load().Addresses, ","),
+			Name:        name,
+			Current:     name == conf.Current,
+			Server:      c.Server,
+			Cert:        c.TLS.Cert,
+			Key:         c.TLS.Key,
+			CA:          c.TLS.CA,
+			TrustDomain: c.TLS.TrustDomain,
+			Members:     strings.Join(userconf.MembersOf(userconf.Path(a.env), name, c).Load().Addresses, ","),
 		})
 	}
 	return doc
@@ -106,8 +111,11 @@ func (a *app) configUseCommand() *cobra.Command {
 		RunE: func(_ *cobra.Command, args []string) error {
 			return a.changeConfig(func(conf *userconf.File) error {
 				if _, ok := conf.Contexts[args[0]]; !ok {
-					return &advice.Problem{What: fmt.Sprintf("context %q does not exist", args[0]),
-						Hint: "To list the contexts, run: fanoutctl config contexts", Err: userconf.ErrNoContext}
+					return &advice.Problem{
+						What: fmt.Sprintf("context %q does not exist", args[0]),
+						Hint: "To list the contexts, run: fanoutctl config contexts",
+						Err:  userconf.ErrNoContext,
+					}
 				}
 				conf.Current = args[0]
 				return nil

@@ -36,8 +36,13 @@ delivers one of them. The other one is kept and listed here until you resolve th
 		RunE:              list,
 	}
 	cmd.AddCommand(a.settleCommand(), &cobra.Command{
-		Use: "list", Short: "List the conflicts", Long: cmd.Long, Example: "  fanoutctl conflicts list -o json",
-		Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions, RunE: list,
+		Use:               "list",
+		Short:             "List the conflicts",
+		Long:              cmd.Long,
+		Example:           "  fanoutctl conflicts list -o json",
+		Args:              noArgs,
+		ValidArgsFunction: cobra.NoFileCompletions,
+		RunE:              list,
 	})
 	return cmd
 }
@@ -65,9 +70,14 @@ conflicts of REF. After that, registries may garbage-collect the other images.`,
 				if err != nil {
 					return err
 				}
-				return a.print(view.Changed{SchemaVersion: view.SchemaVersion, Ref: r.GetRef(),
-					Digest: r.GetDigest(), Revision: r.GetRevision(), Settled: r.GetSettled(),
-					Losers: r.GetLosers()})
+				return a.print(view.Changed{
+					SchemaVersion: view.SchemaVersion,
+					Ref:           r.GetRef(),
+					Digest:        r.GetDigest(),
+					Revision:      r.GetRevision(),
+					Settled:       r.GetSettled(),
+					Losers:        r.GetLosers(),
+				})
 			})
 		},
 	}

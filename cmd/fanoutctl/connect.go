@@ -46,8 +46,12 @@ func (a *app) target() (target, error) {
 	}
 	ctx, known := conf.Contexts[name]
 	if a.flags.context != "" && !known {
-		return target{}, &advice.Problem{What: fmt.Sprintf("context %q does not exist", a.flags.context),
-			Hint: "To list the contexts, run: fanoutctl config contexts", Usage: true, Err: userconf.ErrNoContext}
+		return target{}, &advice.Problem{
+			What:  fmt.Sprintf("context %q does not exist", a.flags.context),
+			Hint:  "To list the contexts, run: fanoutctl config contexts",
+			Usage: true,
+			Err:   userconf.ErrNoContext,
+		}
 	}
 	t := target{tls: userconf.TLS{
 		Cert:        cmp.Or(a.flags.tls.Cert, a.env("FANOUT_TLS_CERT")),
@@ -103,8 +107,11 @@ func trustDomainOf(t userconf.TLS) (string, error) {
 	}
 	certs, err := serving.ReadCertificates(file)
 	if err != nil {
-		return "", &advice.Problem{What: "can't read the certificate: " + err.Error(), Err: err,
-			Hint: "--tls-cert and --tls-ca, or FANOUT_TLS_CERT and FANOUT_TLS_CA, must be the names of files."}
+		return "", &advice.Problem{
+			What: "can't read the certificate: " + err.Error(),
+			Err:  err,
+			Hint: "--tls-cert and --tls-ca, or FANOUT_TLS_CERT and FANOUT_TLS_CA, must be the names of files.",
+		}
 	}
 	for _, c := range certs {
 		if len(c.URIs) == 1 && c.URIs[0].Scheme == "spiffe" {
@@ -127,8 +134,13 @@ func defaultSocket(sockets ...string) string {
 // clientConfig returns how to reach a target, without the user's identity.
 func (a *app) clientConfig(t target) client.Config {
 	a.peers = newPeers(userconf.KnownIn(userconf.Path(a.env)), t.servers)
-	cfg := client.Config{Servers: t.servers, Proxy: http.ProxyFromEnvironment, Dial: a.dial, Allow: a.peers.allow,
-		Note: func(text string) { fmt.Fprintln(a.stderr, screen.Clean(text)) }}
+	cfg := client.Config{
+		Servers: t.servers,
+		Proxy:   http.ProxyFromEnvironment,
+		Dial:    a.dial,
+		Allow:   a.peers.allow,
+		Note:    func(text string) { fmt.Fprintln(a.stderr, screen.Clean(text)) },
+	}
 	if t.members != nil {
 		cfg.Known = t.members.Load()
 		cfg.Learn = t.members.Store
@@ -158,14 +170,22 @@ func (a *app) connectTo(t target) (_ *client.Client, err error) {
 			{"--tls-cert", t.tls.Cert}, {"--tls-key", t.tls.Key}, {"--tls-ca", t.tls.CA},
 		} {
 			if x.value == "" && t.tls != (userconf.TLS{CA: t.tls.CA}) { // an authority alone is for a login
-				return nil, &advice.Problem{What: x.flag + " is missing", Hint: "TLS requires --tls-cert, --tls-key and --tls-ca, or a context that has them.", Usage: true}
+				return nil, &advice.Problem{
+					What:  x.flag + " is missing",
+					Hint:  "TLS requires --tls-cert, --tls-key and --tls-ca, or a context that has them.",
+					Usage: true,
+				}
 			}
 		}
 		if t.noDomain != nil {
 			return nil, t.noDomain
 		}
-		cfg.Identity, err = identity.Load(identity.Files{Cert: t.tls.Cert, Key: t.tls.Key, CA: t.tls.CA,
-			TrustDomain: t.tls.TrustDomain}, slog.New(slog.DiscardHandler))
+		cfg.Identity, err = identity.Load(identity.Files{
+			Cert:        t.tls.Cert,
+			Key:         t.tls.Key,
+			CA:          t.tls.CA,
+			TrustDomain: t.tls.TrustDomain,
+		}, slog.New(slog.DiscardHandler))
 		if err != nil {
 			return nil, explainExpiry(err)
 		}

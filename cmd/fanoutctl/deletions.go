@@ -57,9 +57,13 @@ live release, or all tags of many repositories. Correct the setting, or allow it
 		RunE:              list,
 	}
 	listCommand := &cobra.Command{
-		Use: "list", Short: "List the deletions that need a decision", Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions, RunE: list,
-		Long:    "List each deleted tag with the digest that it has elsewhere, the site, and the time.",
-		Example: "  fanoutctl deletions list\n  fanoutctl deletions list -o json",
+		Use:               "list",
+		Short:             "List the deletions that need a decision",
+		Args:              noArgs,
+		ValidArgsFunction: cobra.NoFileCompletions,
+		RunE:              list,
+		Long:              "List each deleted tag with the digest that it has elsewhere, the site, and the time.",
+		Example:           "  fanoutctl deletions list\n  fanoutctl deletions list -o json",
 	}
 	for _, sub := range []*cobra.Command{listCommand, a.allowDeletionsCommand(&group)} {
 		sub.Flags().StringVar(&group, "group", "", "group whose changed subscription waits")
@@ -120,8 +124,11 @@ func knowsGroup(asked, answered string) error {
 func (a *app) decideDeletionsCommand(name, short, long string, decide func(context.Context, *client.Client, []string, bool) (*view.Settled, error)) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
-		Use: name + " REF… | --all", Short: short, Long: long, ValidArgsFunction: a.completeRefs(0),
-		Example: "  fanoutctl deletions " + name + " team/app:1.4\n  fanoutctl deletions " + name + " --all",
+		Use:               name + " REF… | --all",
+		Short:             short,
+		Long:              long,
+		ValidArgsFunction: a.completeRefs(0),
+		Example:           "  fanoutctl deletions " + name + " team/app:1.4\n  fanoutctl deletions " + name + " --all",
 		Args: func(cmd *cobra.Command, given []string) error {
 			group, _ := cmd.Flags().GetString("group") // only allow has that flag
 			isRef := func(text string) bool { return strings.ContainsAny(text, ":@") }

@@ -59,12 +59,17 @@ story. DIR/fabric.json lists the name, group and addresses of each site.`,
 
 // runInDemo runs another command of this program. It ignores the variables that are for the user's own fabric.
 func (a *app) runInDemo(ctx context.Context, out io.Writer, caps screen.Caps, args []string) error {
-	sub := &app{stdout: out, stderr: io.Discard, out: caps, env: func(name string) string {
-		if strings.HasPrefix(name, "FANOUT_") {
-			return ""
-		}
-		return a.env(name)
-	}}
+	sub := &app{
+		stdout: out,
+		stderr: io.Discard,
+		out:    caps,
+		env: func(name string) string {
+			if strings.HasPrefix(name, "FANOUT_") {
+				return ""
+			}
+			return a.env(name)
+		},
+	}
 	if caps.Terminal { // for progress bars
 		sub.stderr = out
 		sub.err = caps

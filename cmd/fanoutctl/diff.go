@@ -103,7 +103,11 @@ func (a *app) tagsOf(ctx context.Context, c *client.Client, req *adminv1.VerifyR
 }
 
 func awayError(site, why string) error {
-	return &exitError{code: exitPartial, text: site + " could not be checked: " + why, hint: "To see the state of all sites, run: fanoutctl tree"}
+	return &exitError{
+		code: exitPartial,
+		text: site + " could not be checked: " + why,
+		hint: "To see the state of all sites, run: fanoutctl tree",
+	}
 }
 
 // siteNamed returns the site with a name, or a site that represents the group with that name.

@@ -120,8 +120,10 @@ func (l *eventList) show(ctx context.Context, c *client.Client) error {
 	case err != nil && l.since == "": // an agent has its own events even if it is older, or has no leader
 		return l.showAgents(ctx, c, false)
 	case status.Code(err) == codes.Unimplemented:
-		return &advice.Problem{What: "the agent or the leader of its group is too old for --since",
-			Hint: "Upgrade the agents of that group, or run the command without --since."}
+		return &advice.Problem{
+			What: "the agent or the leader of its group is too old for --since",
+			Hint: "Upgrade the agents of that group, or run the command without --since.",
+		}
 	case err != nil:
 		return err
 	}

@@ -30,7 +30,10 @@ func explainExpiry(err error) error {
 	if !errors.Is(err, identity.ErrExpired) {
 		return err
 	}
-	return &advice.Problem{What: err.Error(), Err: err,
+	return &advice.Problem{
+		What: err.Error(),
+		Err:  err,
 		Hint: "For a new one, ask an administrator to run: fanoutctl token create --user NAME\n" +
-			"If no administrator has a valid certificate, run that as root at headquarters, with: --server unix:" + dataSocket}
+			"If no administrator has a valid certificate, run that as root at headquarters, with: --server unix:" + dataSocket,
+	}
 }

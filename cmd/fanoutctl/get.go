@@ -17,14 +17,26 @@ import (
 
 // kindNames has the words for each kind of setting.
 var kindNames = map[string]string{
-	"budget": settings.KindBudget, "budgets": settings.KindBudget, "policy": settings.KindPolicy, "policies": settings.KindPolicy,
-	"plan": settings.KindPlan, "plans": settings.KindPlan, "access": settings.KindAccess, "roles": settings.KindAccess,
-	"group": settings.KindGroup, "groups": settings.KindGroup,
+	"budget":   settings.KindBudget,
+	"budgets":  settings.KindBudget,
+	"policy":   settings.KindPolicy,
+	"policies": settings.KindPolicy,
+	"plan":     settings.KindPlan,
+	"plans":    settings.KindPlan,
+	"access":   settings.KindAccess,
+	"roles":    settings.KindAccess,
+	"group":    settings.KindGroup,
+	"groups":   settings.KindGroup,
 }
 
 // otherLists has the commands for what users of kubectl may also try to get.
 var otherLists = map[string]string{
-	"rollout": "rollout list", "site": "tree", "node": "tree", "image": "images", "event": "events", "link": "links",
+	"rollout": "rollout list",
+	"site":    "tree",
+	"node":    "tree",
+	"image":   "images",
+	"event":   "events",
+	"link":    "links",
 }
 
 func (a *app) getCommand() *cobra.Command {

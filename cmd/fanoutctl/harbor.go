@@ -108,8 +108,11 @@ func (a *app) migrate(ctx context.Context, flags *harborFlags, f func(context.Co
 	}
 	defer clients[0].Close()
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
-		return f(ctx, replication.Migration{Harbor: clients[0], Fabric: client.Fabric{Agent: c},
-			Notify: func(text string) { fmt.Fprintln(a.stderr, screen.Clean(text)) }})
+		return f(ctx, replication.Migration{
+			Harbor: clients[0],
+			Fabric: client.Fabric{Agent: c},
+			Notify: func(text string) { fmt.Fprintln(a.stderr, screen.Clean(text)) },
+		})
 	})
 }
 
@@ -134,8 +137,11 @@ func (a *app) harborPassword(username, file, url string, n int, last string) (st
 		return p, nil
 	}
 	if !a.asks {
-		return "", &advice.Problem{What: "the password of " + username + " at " + url + " is missing", Usage: true,
-			Hint: "Set --password-file, or the environment variable " + harborPassword + "."}
+		return "", &advice.Problem{
+			What:  "the password of " + username + " at " + url + " is missing",
+			Usage: true,
+			Hint:  "Set --password-file, or the environment variable " + harborPassword + ".",
+		}
 	}
 	same := ""
 	if last != "" {

@@ -29,7 +29,8 @@ If another Harbor sends the same repositories back, cut its rule over, too.`,
 		Example: `  fanoutctl harbor cutover to-guangdong --url https://harbor.example.com
   fanoutctl harbor cutover to-guangdong nightly --url https://harbor.example.com
   fanoutctl harbor cutover to-guangdong --url https://harbor.example.com --undo`,
-		Args: args(1, unlimitedArgs, "the name of at least one RULE"), ValidArgsFunction: cobra.NoFileCompletions,
+		Args:              args(1, unlimitedArgs, "the name of at least one RULE"),
+		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req.Rules = args
 			return a.migrate(cmd.Context(), f, func(ctx context.Context, m replication.Migration) (err error) {

@@ -47,10 +47,13 @@ machine is lost, run the command on another one, and name the site with --site.`
 func (a *app) harborSetupCommand() *cobra.Command {
 	var login *harborFlags
 	var pullAccounts, pullSecretFiles []string
-	o := harborsetup.Options{FindService: service.Find, Env: func(name string) (string, bool) {
-		value := a.env(name)
-		return value, value != ""
-	}}
+	o := harborsetup.Options{
+		FindService: service.Find,
+		Env: func(name string) (string, bool) {
+			value := a.env(name)
+			return value, value != ""
+		},
+	}
 	cmd := &cobra.Command{
 		Use:   "setup [--url URL]",
 		Short: "Create the account and the webhooks that an agent needs",
@@ -59,11 +62,14 @@ func (a *app) harborSetupCommand() *cobra.Command {
   fanoutctl harbor setup --url https://harbor.example.com --write
   fanoutctl harbor setup --webhook http://10.0.0.1:7402/hooks/harbor
   fanoutctl harbor setup --pull-account 'robot$clusters' --pull-secret-file secret`,
-		Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
+		Args:              noArgs,
+		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if pod.Find(a.env) != nil {
-				return &advice.Problem{What: "a pod takes Harbor's account from a secret, which this command can't write",
-					Hint: "Run it on your own machine, with --secrets-dir: see \"Beside Harbor\" in docs/kubernetes.md."}
+				return &advice.Problem{
+					What: "a pod takes Harbor's account from a secret, which this command can't write",
+					Hint: "Run it on your own machine, with --secrets-dir: see \"Beside Harbor\" in docs/kubernetes.md.",
+				}
 			}
 			o.NeedConfig = cmd.Flags().Changed("config")
 			o.Waiting = func(why string) { fmt.Fprintln(a.stderr, screen.Clean(why)) }

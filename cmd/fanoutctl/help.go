@@ -17,10 +17,24 @@ const helpWidth = 80
 
 // habits has the commands for words that users know from kubectl, Helm and others.
 var habits = map[string]string{
-	"rollback": "rollout rollback", "approve": "rollout approve", "pause": "rollout pause", "resume": "rollout resume",
-	"ls": "images", "list": "images", "logs": "events", "health": "status", "create": "apply", "deploy": "promote",
-	"push": "publish", "delete": "unpublish", "group list": "tree", "group ls": "tree", "unfreeze": "thaw",
-	"config use-context": "config use", "config set-context": "config set", "config current-context": "config contexts",
+	"rollback":               "rollout rollback",
+	"approve":                "rollout approve",
+	"pause":                  "rollout pause",
+	"resume":                 "rollout resume",
+	"ls":                     "images",
+	"list":                   "images",
+	"logs":                   "events",
+	"health":                 "status",
+	"create":                 "apply",
+	"deploy":                 "promote",
+	"push":                   "publish",
+	"delete":                 "unpublish",
+	"group list":             "tree",
+	"group ls":               "tree",
+	"unfreeze":               "thaw",
+	"config use-context":     "config use",
+	"config set-context":     "config set",
+	"config current-context": "config contexts",
 }
 
 // meantCommand returns the command that a user probably means with words that are no subcommand of parent. It returns

@@ -96,7 +96,8 @@ In a pod of the Helm chart, the chart's values describe the site: see docs/kuber
   fanoutctl init --site hq-a --registry https://harbor.example.com --harbor-setup
   fanoutctl init --site hq-a --registry https://registry.example.com --registry-username fanout \
     --registry-password-file /etc/fanout/registry-password`,
-		Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
+		Args:              noArgs,
+		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if own := pod.Find(a.env); own != nil {
 				return a.createFirstPod(cmd.Context(), s, own, cmd.Flags())
@@ -219,8 +220,17 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, given func(flag
 		return err
 	}
 	a.addContext(s)
-	doc := view.FirstSite{SchemaVersion: view.SchemaVersion, Site: s.Name, Group: s.Group, Config: s.file(), User: s.user,
-		Address: s.Host, Registry: s.RegistryAddress(), RegistryType: s.Registry.Type, Changed: true}
+	doc := view.FirstSite{
+		SchemaVersion: view.SchemaVersion,
+		Site:          s.Name,
+		Group:         s.Group,
+		Config:        s.file(),
+		User:          s.user,
+		Address:       s.Host,
+		Registry:      s.RegistryAddress(),
+		RegistryType:  s.Registry.Type,
+		Changed:       true,
+	}
 	doc.Clients = serving.Clients(s.config)
 	doc.PasswordFile = s.pushPassword
 	doc.Harbor = s.harborResult
@@ -275,7 +285,11 @@ func (a *app) checkFlags(s *firstSite) error {
 	}
 	_, err := userconf.Load(userconf.Path(a.env))
 	if err != nil {
-		return &advice.Problem{What: err.Error(), Hint: "The new site gets a context there. Fix the file, or move it away.", Err: err}
+		return &advice.Problem{
+			What: err.Error(),
+			Hint: "The new site gets a context there. Fix the file, or move it away.",
+			Err:  err,
+		}
 	}
 	return nil
 }
@@ -312,8 +326,10 @@ func (a *app) findAuthority(s *firstSite, chosen bool) error {
 				remove += " " + phrase.ShellQuote(name)
 			}
 		}
-		return &advice.Problem{What: fmt.Sprintf("the authority in %s is of trust domain %s, not %s", s.Authority, domain, s.TrustDomain),
-			Hint: "To use it, leave out --trust-domain. If no other site has a certificate from it, you can remove it: " + remove}
+		return &advice.Problem{
+			What: fmt.Sprintf("the authority in %s is of trust domain %s, not %s", s.Authority, domain, s.TrustDomain),
+			Hint: "To use it, leave out --trust-domain. If no other site has a certificate from it, you can remove it: " + remove,
+		}
 	}
 	return nil
 }
@@ -372,7 +388,11 @@ func (s *firstSite) place() error {
 		return &advice.Problem{What: s.file() + " exists; it is not overwritten", Hint: hint, Err: err}
 	}
 	if err := writable(s.Dir); err != nil {
-		return &advice.Problem{What: err.Error(), Hint: "Run the command as root, or choose another directory with --dir.", Err: err}
+		return &advice.Problem{
+			What: err.Error(),
+			Hint: "Run the command as root, or choose another directory with --dir.",
+			Err:  err,
+		}
 	}
 	return nil
 }

@@ -42,9 +42,18 @@ func (a *app) keepFirstSite(ctx context.Context, s *firstSite, site *existing.Si
 	cfg := site.Config
 	s.Host = site.Host()
 	s.Registry = cfg.Registry
-	doc := view.FirstSite{SchemaVersion: view.SchemaVersion, Site: cfg.Site, Group: cfg.Group, Config: site.File,
-		User: s.user, Address: s.Host, Registry: s.RegistryAddress(), RegistryType: cfg.Registry.Type,
-		Clients: serving.Clients(cfg), Existed: true}
+	doc := view.FirstSite{
+		SchemaVersion: view.SchemaVersion,
+		Site:          cfg.Site,
+		Group:         cfg.Group,
+		Config:        site.File,
+		User:          s.user,
+		Address:       s.Host,
+		Registry:      s.RegistryAddress(),
+		RegistryType:  cfg.Registry.Type,
+		Clients:       serving.Clients(cfg),
+		Existed:       true,
+	}
 	doc.Harbor = setup
 	doc.Changed = setup != nil
 	if s.systemd != nil && s.systemd.Started(ctx) {

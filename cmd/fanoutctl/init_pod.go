@@ -38,8 +38,10 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, own *pod.Pod, fl
 		return &advice.Problem{What: own.Name + " is a site already", Hint: "To check it, run: fanoutctl doctor"}
 	}
 	if !release.MayCreateFabric() {
-		return &advice.Problem{What: "the release of " + own.Name + " belongs to a fabric already",
-			Hint: "To let this pod join it, run at headquarters: " + release.TokenCommand(own.Name)}
+		return &advice.Problem{
+			What: "the release of " + own.Name + " belongs to a fabric already",
+			Hint: "To let this pod join it, run at headquarters: " + release.TokenCommand(own.Name),
+		}
 	}
 	s.Name = own.Name
 	s.Group = release.Group

@@ -89,8 +89,11 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 
 	if s.systemd != nil {
 		if err := s.systemd.Install(ctx, s.Dir, s.DataDir, s.Registry.Data); err != nil {
-			return &advice.Problem{What: "preparing the service: " + err.Error(), Err: err,
-				Hint: "Correct that, and run the command again. Or run the agent without a service: add --no-service."}
+			return &advice.Problem{
+				What: "preparing the service: " + err.Error(),
+				Err:  err,
+				Hint: "Correct that, and run the command again. Or run the agent without a service: add --no-service.",
+			}
 		}
 		if err := s.systemd.EnableBackups(ctx); err != nil {
 			a.found(s, "Warning: "+err.Error())
@@ -121,7 +124,12 @@ func (s *firstSite) writeLogin() error {
 // certificate returns the files of the administrator's certificate.
 func (s *firstSite) certificate() userconf.TLS {
 	in := func(name string) string { return filepath.Join(s.Dir, "users", s.user, name) }
-	return userconf.TLS{Cert: in(identity.CertFile), Key: in(identity.KeyFile), CA: in(identity.CACertFile), TrustDomain: s.TrustDomain}
+	return userconf.TLS{
+		Cert:        in(identity.CertFile),
+		Key:         in(identity.KeyFile),
+		CA:          in(identity.CACertFile),
+		TrustDomain: s.TrustDomain,
+	}
 }
 
 // addContext gives fanoutctl a context for the new site. The site works without one, so an error is only reported.
@@ -181,7 +189,11 @@ func (s *firstSite) checkConfig(text []byte) error {
 		err = agent.Check(cfg)
 	}
 	if err != nil {
-		return &advice.Problem{What: err.Error(), Hint: "There is no " + s.file() + " yet. Correct that, and run the command again.", Err: err}
+		return &advice.Problem{
+			What: err.Error(),
+			Hint: "There is no " + s.file() + " yet. Correct that, and run the command again.",
+			Err:  err,
+		}
 	}
 	s.config = cfg
 	return nil
@@ -203,8 +215,11 @@ func (a *app) startFirstSite(ctx context.Context, s *firstSite, doc *view.FirstS
 		err = a.awaitAgent(ctx, s)
 	}
 	if err != nil {
-		return &advice.Problem{What: "the site is set up, but its agent does not answer: " + err.Error(),
-			Hint: "To see why, run: journalctl -u " + service.Name, Err: err}
+		return &advice.Problem{
+			What: "the site is set up, but its agent does not answer: " + err.Error(),
+			Hint: "To see why, run: journalctl -u " + service.Name,
+			Err:  err,
+		}
 	}
 	doc.Start, doc.Service = "", s.systemd.State(ctx)
 	return nil

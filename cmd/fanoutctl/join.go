@@ -37,7 +37,8 @@ It prints the value for FANOUT_SERVER, with all members of the group.
 If you can't reach headquarters, replace the addresses by that of any other agent.`,
 		Example: `  fanoutctl join hq-a.example.com:7400 --user carol \
     --token 3f9a01c2de5b7a886f2c4d1e0b9a7c35 --authority sha256:5d0c...`,
-		Args: args(1, 64, "the ADDRESS of an agent"), ValidArgsFunction: cobra.NoFileCompletions,
+		Args:              args(1, 64, "the ADDRESS of an agent"),
+		ValidArgsFunction: cobra.NoFileCompletions,
 		PreRun: func(cmd *cobra.Command, _ []string) {
 			if tokenFile == "" {
 				require(cmd, "token")
@@ -86,7 +87,11 @@ func (a *app) joinAs(ctx context.Context, e *join.Enrollment, user, out string) 
 	}
 	server, err := e.EnrollUser(ctx, user, dir)
 	if errors.Is(err, join.ErrNoAnswer) {
-		return &advice.Problem{What: err.Error(), Hint: "Run the same command again when an agent can be reached.", Err: err}
+		return &advice.Problem{
+			What: err.Error(),
+			Hint: "Run the same command again when an agent can be reached.",
+			Err:  err,
+		}
 	}
 	if err != nil {
 		return err

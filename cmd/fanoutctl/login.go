@@ -52,7 +52,8 @@ login, and renew it, for all agents of the trust domain. It is in $XDG_CONFIG_HO
 		Example: `  fanoutctl config set prod --server hq.example.com:7400 --tls-ca ca.crt
   fanoutctl login
   fanoutctl login --device`,
-		Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
+		Args:              noArgs,
+		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := a.bounded(cmd.Context())
 			defer cancel()
@@ -77,9 +78,12 @@ login, and renew it, for all agents of the trust domain. It is in $XDG_CONFIG_HO
 
 func (a *app) logoutCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "logout", Short: "Delete your login", Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
-		Long:    `Delete the login for the trust domain of the current context, or of --trust-domain, from this machine.`,
-		Example: "  fanoutctl logout",
+		Use:               "logout",
+		Short:             "Delete your login",
+		Args:              noArgs,
+		ValidArgsFunction: cobra.NoFileCompletions,
+		Long:              `Delete the login for the trust domain of the current context, or of --trust-domain, from this machine.`,
+		Example:           "  fanoutctl logout",
 		RunE: func(*cobra.Command, []string) error {
 			t, err := a.target()
 			if err = cmp.Or(err, t.noDomain); err != nil {
@@ -112,7 +116,11 @@ func (a *app) savedLogin(t userconf.TLS) (*client.Login, error) {
 		return nil, &advice.Problem{What: err.Error(), Hint: "Run: fanoutctl login", Err: err}
 	}
 	if held == nil {
-		return nil, &advice.Problem{What: "you are not logged in to " + t.TrustDomain, Hint: "Run: fanoutctl login. Or use a certificate: --tls-cert and --tls-key.", Usage: true}
+		return nil, &advice.Problem{
+			What:  "you are not logged in to " + t.TrustDomain,
+			Hint:  "Run: fanoutctl login. Or use a certificate: --tls-cert and --tls-key.",
+			Usage: true,
+		}
 	}
 	token := func(ctx context.Context) (string, error) { return validToken(ctx, path) }
 	return &client.Login{CAFile: t.CA, TrustDomain: t.TrustDomain, Token: token}, nil
@@ -139,7 +147,12 @@ func validToken(ctx context.Context, path string) (string, error) {
 	if held == nil {
 		return "", errors.New("you are not logged in")
 	}
-	p, err := login.New(login.Config{Issuer: held.Issuer, ClientID: held.ClientID, ClientSecret: held.ClientSecret, CAFile: held.CAFile})
+	p, err := login.New(login.Config{
+		Issuer:       held.Issuer,
+		ClientID:     held.ClientID,
+		ClientSecret: held.ClientSecret,
+		CAFile:       held.CAFile,
+	})
 	if err != nil {
 		return "", err
 	}
@@ -176,8 +189,11 @@ func (a *app) login(ctx context.Context, f loginFlags) error {
 		if t.tls.Cert != "" {
 			what = "you use a certificate for " + t.servers.String() + ", so no login is needed"
 		}
-		return &advice.Problem{What: what, Usage: true,
-			Hint: "Set --server HOST:PORT and --tls-ca without a certificate, or use a context that has them (fanoutctl config set)."}
+		return &advice.Problem{
+			What:  what,
+			Usage: true,
+			Hint:  "Set --server HOST:PORT and --tls-ca without a certificate, or use a context that has them (fanoutctl config set).",
+		}
 	}
 	if err := files.Abs(&f.conf.CAFile); err != nil {
 		return err
@@ -203,8 +219,14 @@ func (a *app) login(ctx context.Context, f loginFlags) error {
 	if err != nil {
 		return err
 	}
-	saved := userconf.Login{Issuer: f.conf.Issuer, ClientID: f.conf.ClientID, ClientSecret: f.conf.ClientSecret, CAFile: f.conf.CAFile,
-		IDToken: tokens.ID, RefreshToken: tokens.Refresh}
+	saved := userconf.Login{
+		Issuer:       f.conf.Issuer,
+		ClientID:     f.conf.ClientID,
+		ClientSecret: f.conf.ClientSecret,
+		CAFile:       f.conf.CAFile,
+		IDToken:      tokens.ID,
+		RefreshToken: tokens.Refresh,
+	}
 	if err := saved.Save(userconf.LoginPath(a.env, t.tls.TrustDomain)); err != nil {
 		return err
 	}
@@ -213,8 +235,14 @@ func (a *app) login(ctx context.Context, f loginFlags) error {
 		if err != nil {
 			return err
 		}
-		doc := view.Login{SchemaVersion: view.SchemaVersion, User: r.GetCaller(), Teams: append([]string{}, person.Teams...),
-			Roles: []string{}, Issuer: person.Issuer, TrustDomain: t.tls.TrustDomain}
+		doc := view.Login{
+			SchemaVersion: view.SchemaVersion,
+			User:          r.GetCaller(),
+			Teams:         append([]string{}, person.Teams...),
+			Roles:         []string{},
+			Issuer:        person.Issuer,
+			TrustDomain:   t.tls.TrustDomain,
+		}
 		if person.TeamsOmitted {
 			doc.Warning = login.TeamsOmittedText
 		}

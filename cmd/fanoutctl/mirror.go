@@ -49,7 +49,8 @@ A runtime can ignore the files without a message. To find that out, run "fanoutc
   fanoutctl mirror sz-a --runtime k3s --script | ssh root@node1 sh
   fanoutctl mirror sz-a --runtime containerd --name docker.io=hub --dir sz-nodes
   fanoutctl mirror sz-a --runtime podman --name harbor.example.com --dir /`,
-		Args: args(1, 1, "one SITE"), ValidArgsFunction: a.completeSites(1),
+		Args:              args(1, 1, "one SITE"),
+		ValidArgsFunction: a.completeSites(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o.Site = args[0]
 			if !slices.Contains(mirror.Runtimes(), o.Runtime) {
@@ -96,8 +97,10 @@ A runtime can ignore the files without a message. To find that out, run "fanoutc
 func askMirror(ctx context.Context, c *client.Client, o mirror.Options) (*mirror.Mirror, error) {
 	tree, err := oneTree(ctx, c)
 	if status.Code(err) == codes.PermissionDenied {
-		return nil, &advice.Problem{What: status.Convert(err).Message(),
-			Hint: "If your role covers a region, ask an agent there with --server, and name headquarters' registry with --name."}
+		return nil, &advice.Problem{
+			What: status.Convert(err).Message(),
+			Hint: "If your role covers a region, ask an agent there with --server, and name headquarters' registry with --name.",
+		}
 	}
 	if err != nil {
 		return nil, err
@@ -107,7 +110,11 @@ func askMirror(ctx context.Context, c *client.Client, o mirror.Options) (*mirror
 		return r.GetCertificates(), err
 	}
 	o.Logins = func(site string, projects []string) (*adminv1.NodeLogins, error) {
-		r, err := askRegistry(ctx, c, &adminv1.RegistryAuthorityRequest{Site: site, Projects: projects, PullAccount: o.PullAccount})
+		r, err := askRegistry(ctx, c, &adminv1.RegistryAuthorityRequest{
+			Site:        site,
+			Projects:    projects,
+			PullAccount: o.PullAccount,
+		})
 		if err == nil && r.GetLogins() == nil {
 			return nil, errors.New("its agent is too old; upgrade it")
 		}

@@ -42,7 +42,8 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 		Example: `  fanoutctl node check
   fanoutctl node check --username admin --password-file harbor-password
   fanoutctl node check -o json | jq -r '.checks[].cause // empty'`,
-		Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
+		Args:              noArgs,
+		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if o.Runtime != "" && !slices.Contains(mirror.Runtimes(), o.Runtime) {
 				return unknownRuntime(o.Runtime)

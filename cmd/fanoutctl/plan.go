@@ -25,9 +25,12 @@ which it started; a change applies to the next one.`,
   fanoutctl promote prod/web:2.0 --plan canary`,
 	}, a.planApplyCommand(), a.planDeleteCommand())
 	cmd.AddCommand(&cobra.Command{
-		Use: "list", Short: "List the plans", Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
-		Long:    `List the plans that headquarters keeps. The JSON and YAML output has the file of each plan.`,
-		Example: "  fanoutctl plan list\n  fanoutctl plan list -o json | jq -r '.plans[] | select(.name == \"canary\") | .file'",
+		Use:               "list",
+		Short:             "List the plans",
+		Args:              noArgs,
+		ValidArgsFunction: cobra.NoFileCompletions,
+		Long:              `List the plans that headquarters keeps. The JSON and YAML output has the file of each plan.`,
+		Example:           "  fanoutctl plan list\n  fanoutctl plan list -o json | jq -r '.plans[] | select(.name == \"canary\") | .file'",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				list, err := plans(ctx, c)

@@ -41,9 +41,13 @@ updates the tag. The first policy that matches a repository applies.`,
   fanoutctl policy delete prod`,
 	}, a.policyApplyCommand(), a.policyDeleteCommand())
 	cmd.AddCommand(&cobra.Command{
-		Use: "list", Short: "List the policies in order of precedence", Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions, RunE: list,
-		Long:    `List the policies. The first one that matches a repository applies.`,
-		Example: "  fanoutctl policy list\n  fanoutctl policy list -o json",
+		Use:               "list",
+		Short:             "List the policies in order of precedence",
+		Args:              noArgs,
+		ValidArgsFunction: cobra.NoFileCompletions,
+		RunE:              list,
+		Long:              `List the policies. The first one that matches a repository applies.`,
+		Example:           "  fanoutctl policy list\n  fanoutctl policy list -o json",
 	}, schema)
 	return cmd
 }

@@ -237,7 +237,11 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 		}
 		r, err := a.startRollout(ctx, c, p.req)
 		if client.Lost(err) {
-			return &advice.Problem{What: c.Explain(err).Error(), Hint: "The rollout may have started anyway; to check, run: fanoutctl rollout list", Err: err}
+			return &advice.Problem{
+				What: c.Explain(err).Error(),
+				Hint: "The rollout may have started anyway; to check, run: fanoutctl rollout list",
+				Err:  err,
+			}
 		}
 		if err != nil {
 			return err

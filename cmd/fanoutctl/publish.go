@@ -145,9 +145,12 @@ func (a *app) publish(ctx context.Context, refs []string, options *adminv1.Publi
 			return err
 		}
 		progress := a.newProgress(refs, wait)
-		out := &inOrder{ready: make([]bool, len(refs)), emit: func(i int) error {
-			return a.printPublished(refs[i], results[i], progress.finish(i, results[i].last.GetMessage()))
-		}}
+		out := &inOrder{
+			ready: make([]bool, len(refs)),
+			emit: func(i int) error {
+				return a.printPublished(refs[i], results[i], progress.finish(i, results[i].last.GetMessage()))
+			},
+		}
 		var g errgroup.Group
 		publishing := make(slots, publishAtOnce)
 		following := make(slots, followAtOnce)
@@ -276,8 +279,10 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.Pub
 			err = once(ctx)
 		}
 		if req.GetExactRef() != "" && status.Code(err) == codes.InvalidArgument { // an older agent sees no ref
-			return &advice.Problem{What: fmt.Sprintf("the agent at %s is too old to publish a tag with its digest", c.Server()),
-				Hint: "Upgrade all agents of headquarters. Or write REPOSITORY:TAG to publish the tag, or REPOSITORY@DIGEST to pin the image."}
+			return &advice.Problem{
+				What: fmt.Sprintf("the agent at %s is too old to publish a tag with its digest", c.Server()),
+				Hint: "Upgrade all agents of headquarters. Or write REPOSITORY:TAG to publish the tag, or REPOSITORY@DIGEST to pin the image.",
+			}
 		}
 		if err == nil && !p.last.GetDone() {
 			err = errors.New("the agent closed the connection before the publish was complete; to see its state, run: fanoutctl where " + ref)
@@ -376,8 +381,10 @@ func verdict(refs []string, results []published, wait bool) error {
 
 func (p published) verdict(ref string, wait bool) (code int, text, hint string) {
 	t := tally{Count: states.Count{
-		Sites: int(p.last.GetSites()), Delivered: int(p.last.GetDelivered()),
-		Failed: int(p.last.GetFailed()), Left: int(p.last.GetLeft()),
+		Sites:     int(p.last.GetSites()),
+		Delivered: int(p.last.GetDelivered()),
+		Failed:    int(p.last.GetFailed()),
+		Left:      int(p.last.GetLeft()),
 	}}
 	if p.sites != nil {
 		t = tallyOf(*p.sites)

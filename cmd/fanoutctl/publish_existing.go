@@ -63,7 +63,11 @@ func (a *app) publishExisting(ctx context.Context, patterns []string, dryRun boo
 		err = a.publish(ctx, refs, options)
 	}
 	if err == nil && message != "" {
-		return &exitError{code: exitPartial, text: screen.Clean(message), hint: "Run the command again when all registries at headquarters are available."}
+		return &exitError{
+			code: exitPartial,
+			text: screen.Clean(message),
+			hint: "Run the command again when all registries at headquarters are available.",
+		}
 	}
 	return err
 }

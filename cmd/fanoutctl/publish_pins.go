@@ -132,8 +132,10 @@ func (a *app) pinFile(ctx context.Context, f *pinFlags) error {
 				return a.printLine(view.PinOf(r))
 			})
 			if status.Code(err) == codes.InvalidArgument { // it finds no ref
-				return &advice.Problem{What: fmt.Sprintf("the agent at %s is too old to pin digests", c.Server()),
-					Hint: "Upgrade all agents of headquarters."}
+				return &advice.Problem{
+					What: fmt.Sprintf("the agent at %s is too old to pin digests", c.Server()),
+					Hint: "Upgrade all agents of headquarters.",
+				}
 			} else if err != nil {
 				return err
 			}

@@ -138,7 +138,10 @@ You can create an account of the same name again.`,
 
 func (a *app) pullAccountListCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the accounts", Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
+		Use:               "list",
+		Short:             "List the accounts",
+		Args:              noArgs,
+		ValidArgsFunction: cobra.NoFileCompletions,
 		Long: `List the accounts, and the sites that have not confirmed the latest change. A site with a Harbor is also
 named while a robot there is missing, or differs from its account.`,
 		Example: "  fanoutctl pull-account list",
@@ -202,12 +205,16 @@ func (a *app) pullSecret(file string) (string, error) {
 	}
 	switch secret := textfile.Value(content); {
 	case strings.ContainsAny(secret, "\r\n") || strings.HasPrefix(secret, "{"):
-		return "", &advice.Problem{What: file + " has more than a secret",
-			Hint: "Write only the secret into it. In a file that Harbor has exported, that is the value of \"secret\"."}
+		return "", &advice.Problem{
+			What: file + " has more than a secret",
+			Hint: "Write only the secret into it. In a file that Harbor has exported, that is the value of \"secret\".",
+		}
 	case len(secret) < minSecret || len(secret) > maxSecret:
-		return "", &advice.Problem{What: fmt.Sprintf("the secret in %s has %d bytes", file, len(secret)),
+		return "", &advice.Problem{
+			What: fmt.Sprintf("the secret in %s has %d bytes", file, len(secret)),
 			Hint: fmt.Sprintf("It needs %d to %d. To get a new secret, run 'fanoutctl pull-account create' or 'rotate' "+
-				"without --secret-file.", minSecret, maxSecret)}
+				"without --secret-file.", minSecret, maxSecret),
+		}
 	default:
 		return secret, nil
 	}

@@ -100,8 +100,11 @@ func (a *app) awaitPurge(ctx context.Context, c *client.Client, ref string, doc 
 // purgeVerdict returns the error for the result of a purge, with the exit code. err is that of the wait.
 func purgeVerdict(doc view.Unpublish, err error) error {
 	fail := func(code int, text string) error {
-		return &exitError{code: code, text: fmt.Sprintf("%s: purge recorded as revision %d, but %s", doc.Ref, doc.Revision, text),
-			hint: "To see each site, run: fanoutctl where " + doc.Ref}
+		return &exitError{
+			code: code,
+			text: fmt.Sprintf("%s: purge recorded as revision %d, but %s", doc.Ref, doc.Revision, text),
+			hint: "To see each site, run: fanoutctl where " + doc.Ref,
+		}
 	}
 	switch {
 	case len(doc.KeptBy) > 0:

@@ -35,7 +35,12 @@ func untaggedRef(text string) (ref string, tagged bool, err error) {
 		_, _, err = registry.ParseRef(pasted.Join(whole, p.Tag, ""))
 	}
 	if err != nil {
-		return "", false, &advice.Problem{What: err.Error(), Hint: "Write REPOSITORY:TAG, such as team/app:1.4.", Usage: true, Err: err}
+		return "", false, &advice.Problem{
+			What:  err.Error(),
+			Hint:  "Write REPOSITORY:TAG, such as team/app:1.4.",
+			Usage: true,
+			Err:   err,
+		}
 	}
 	return p.String(), tagged || p.Page, nil
 }

@@ -50,8 +50,11 @@ func inRegion(ctx context.Context, c *client.Client, group *string, ask func() e
 		*group = regions[0]
 		return ask()
 	}
-	return &advice.Problem{What: "permission denied: you may view several regions, but not all groups", Err: err,
-		Hint: "Name one of them: " + view.Clean(strings.Join(regions, ", "))}
+	return &advice.Problem{
+		What: "permission denied: you may view several regions, but not all groups",
+		Err:  err,
+		Hint: "Name one of them: " + view.Clean(strings.Join(regions, ", ")),
+	}
 }
 
 // regionalRollouts is the answer to "rollout list" of an agent below headquarters, which knows no phases and waves.

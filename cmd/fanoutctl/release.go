@@ -169,8 +169,11 @@ func (a *app) continueRelease(ctx context.Context, c *client.Client, p *promotio
 		return err
 	}
 	if x.GetPhase() != catalog.RolloutSucceeded {
-		return &exitError{code: exitFailed, text: fmt.Sprintf("release %s was applied before, and its rollout %s is %s", name, id, x.GetPhase()),
-			hint: "To release the same file again, add --again."}
+		return &exitError{
+			code: exitFailed,
+			text: fmt.Sprintf("release %s was applied before, and its rollout %s is %s", name, id, x.GetPhase()),
+			hint: "To release the same file again, add --again.",
+		}
 	}
 	if wait {
 		return cmp.Or(failure, rolloutVerdict(doc.Rollout))
@@ -298,8 +301,11 @@ func (a *app) releaseStatus(ctx context.Context, c *client.Client, f *catalogv1.
 	if err != nil {
 		return err
 	}
-	e := &exitError{code: exitNotEqual, text: fmt.Sprintf("no rollout of release %s %s is known", f.GetName(), f.GetVersion()),
-		hint: "To see what it would change, run: fanoutctl release diff -f FILE"}
+	e := &exitError{
+		code: exitNotEqual,
+		text: fmt.Sprintf("no rollout of release %s %s is known", f.GetName(), f.GetVersion()),
+		hint: "To see what it would change, run: fanoutctl release diff -f FILE",
+	}
 	if last != nil {
 		e.text += fmt.Sprintf("; the last one is %s, whose rollout %s is %s", last.GetRelease().GetVersion(), last.GetId(), last.GetPhase())
 	}

@@ -95,8 +95,14 @@ func (a *app) reportOnce(ctx context.Context, r *reportFlags) error {
 		return err
 	}
 	doc := sentReport{
-		SchemaVersion: view.SchemaVersion, Group: resp.GetGroup(), Cluster: req.Cluster, Retired: r.retire,
-		Healthy: len(r.healthy), Starting: len(r.starting), Failing: len(r.failing), Dropped: resp.GetDropped(),
+		SchemaVersion: view.SchemaVersion,
+		Group:         resp.GetGroup(),
+		Cluster:       req.Cluster,
+		Retired:       r.retire,
+		Healthy:       len(r.healthy),
+		Starting:      len(r.starting),
+		Failing:       len(r.failing),
+		Dropped:       resp.GetDropped(),
 	}
 	if len(doc.Dropped) > 0 && len(req.Images) > 0 {
 		a.printWarnings([]string{"the last report also had " + strings.Join(doc.Dropped, ", ") +
@@ -131,7 +137,12 @@ func (r *reportFlags) images() (images []*adminv1.ReportedImage, _ error) {
 	}{{running.Healthy, "", r.healthy}, {running.Starting, r.reason, r.starting}, {running.Failing, r.reason, r.failing}} {
 		for _, ref := range flag.refs {
 			name, digest, _ := strings.Cut(ref, "@")
-			im := &adminv1.ReportedImage{Name: name, Digest: digest, State: flag.state, Reason: running.ShortText(flag.reason)}
+			im := &adminv1.ReportedImage{
+				Name:   name,
+				Digest: digest,
+				State:  flag.state,
+				Reason: running.ShortText(flag.reason),
+			}
 			_, err := running.ReadImage(im)
 			if err := cmp.Or(checkReportedName(name, digest), err); err != nil {
 				return nil, wrongUsage("--"+flag.state+": "+err.Error(), "Write NAME@DIGEST, and repeat the flag for each image.")
@@ -191,8 +202,11 @@ func (a *app) connectReporter(tokenFile string) (*client.Client, error) {
 	}
 	token, err := reporter.ReadToken(tokenFile)
 	if err != nil {
-		return nil, &advice.Problem{What: "--token-file: " + err.Error(), Err: err,
-			Hint: "To get a token, run: fanoutctl token create --reporter NAME --group GROUP"}
+		return nil, &advice.Problem{
+			What: "--token-file: " + err.Error(),
+			Err:  err,
+			Hint: "To get a token, run: fanoutctl token create --reporter NAME --group GROUP",
+		}
 	}
 	t, err := a.target()
 	if err != nil {

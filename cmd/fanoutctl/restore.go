@@ -108,8 +108,12 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 		return err
 	}
 	doc := view.RestoredFiles{
-		SchemaVersion: view.SchemaVersion, Config: file, Written: []string{}, Kept: plan.Kept, Changes: changes,
-		Start: "fanoutd --config " + phrase.ShellQuote(file),
+		SchemaVersion: view.SchemaVersion,
+		Config:        file,
+		Written:       []string{},
+		Kept:          plan.Kept,
+		Changes:       changes,
+		Start:         "fanoutd --config " + phrase.ShellQuote(file),
 	}
 	var dataDirs []string
 	cfg, err := config.Parse(file, archive.Config.Data, os.LookupEnv)
@@ -133,8 +137,11 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 	if cfg != nil { // first, because an agent may start as soon as its configuration exists
 		path, err := archive.PlaceCatalog(cfg, saved)
 		if err != nil {
-			return &advice.Problem{What: "restoring the catalog: " + err.Error(), Err: err,
-				Hint: "Check the disk of " + screen.Clean(cfg.DataDir) + ", and run the command again, as root or as the agent's user."}
+			return &advice.Problem{
+				What: "restoring the catalog: " + err.Error(),
+				Err:  err,
+				Hint: "Check the disk of " + screen.Clean(cfg.DataDir) + ", and run the command again, as root or as the agent's user.",
+			}
 		}
 		if path != "" {
 			doc.Written = append(doc.Written, path)
@@ -142,8 +149,11 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 	}
 	for _, f := range plan.Missing {
 		if err := f.Create(); err != nil {
-			return &advice.Problem{What: "restoring " + f.Path + ": " + err.Error(), Err: err,
-				Hint: "On a machine, run the command as root. In a pod, mount the secret that had this file. Then run the command again."}
+			return &advice.Problem{
+				What: "restoring " + f.Path + ": " + err.Error(),
+				Err:  err,
+				Hint: "On a machine, run the command as root. In a pod, mount the secret that had this file. Then run the command again.",
+			}
 		}
 		doc.Written = append(doc.Written, f.Path)
 	}
@@ -214,16 +224,21 @@ func checkBackupOfPod(archive *backup.Archive, own *pod.Pod) error {
 		return err
 	}
 	if publishes {
-		return &advice.Problem{What: "the value config.publish.existing could let this pod take the old tags of its registry for pushes",
-			Hint: "Nothing was changed. Set it to ignore with helm upgrade, and run the command again."}
+		return &advice.Problem{
+			What: "the value config.publish.existing could let this pod take the old tags of its registry for pushes",
+			Hint: "Nothing was changed. Set it to ignore with helm upgrade, and run the command again.",
+		}
 	}
 	cfg, err := config.Parse(archive.Config.Path, archive.Config.Data, os.LookupEnv)
 	if err != nil {
 		return &advice.Problem{What: err.Error(), Hint: useAnotherBackup, Err: err}
 	}
 	if cfg.Site != own.Name || cfg.Group != release.Group || archive.Config.Path != own.ConfigFile() {
-		return &advice.Problem{Hint: useAnotherBackup, What: fmt.Sprintf("the backup has %s of site %s in group %s, but this pod needs "+
-			"%s of site %s in group %s", archive.Config.Path, cfg.Site, cfg.Group, own.ConfigFile(), own.Name, release.Group)}
+		return &advice.Problem{
+			Hint: useAnotherBackup,
+			What: fmt.Sprintf("the backup has %s of site %s in group %s, but this pod needs "+
+				"%s of site %s in group %s", archive.Config.Path, cfg.Site, cfg.Group, own.ConfigFile(), own.Name, release.Group),
+		}
 	}
 	return nil
 }
@@ -285,15 +300,22 @@ func planRestore(archive *backup.Archive, dirs []string) (*backup.Plan, error) {
 	plan, err := archive.Plan(dirs)
 	switch {
 	case err != nil:
-		return nil, &advice.Problem{What: err.Error(), Hint: "Nothing was changed. Run the command as root, or as the agent's user.", Err: err}
+		return nil, &advice.Problem{
+			What: err.Error(),
+			Hint: "Nothing was changed. Run the command as root, or as the agent's user.",
+			Err:  err,
+		}
 	case len(plan.Conflicts) > 0:
-		return nil, &advice.Problem{What: "these files differ from the backup, and are not overwritten: " + strings.Join(plan.Conflicts, ", "),
+		return nil, &advice.Problem{
+			What: "these files differ from the backup, and are not overwritten: " + strings.Join(plan.Conflicts, ", "),
 			Hint: "Nothing was changed. If they are those of this headquarters, only run: fanoutctl catalog restore\n" +
-				"Otherwise move them away, or use a new machine or an empty volume."}
+				"Otherwise move them away, or use a new machine or an empty volume.",
+		}
 	case len(plan.Outside) > 0:
 		return nil, &advice.Problem{
 			What: "the backup has files that are not below " + strings.Join(dirs, " or ") + ": " + strings.Join(plan.Outside, ", "),
-			Hint: "Nothing was changed. To write them there, use: " + screen.Clean(dirFlags(plan))}
+			Hint: "Nothing was changed. To write them there, use: " + screen.Clean(dirFlags(plan)),
+		}
 	}
 	return plan, nil
 }
@@ -326,8 +348,11 @@ func prepareService(ctx context.Context, systemd *service.Systemd, dataDirs []st
 		err = systemd.Install(ctx, service.ConfigDir, dataDirs...)
 	}
 	if err != nil {
-		return &advice.Problem{What: "preparing the service: " + err.Error(), Err: err,
-			Hint: "Correct that, and run the command again. Or run the agent without a service: add --no-service."}
+		return &advice.Problem{
+			What: "preparing the service: " + err.Error(),
+			Err:  err,
+			Hint: "Correct that, and run the command again. Or run the agent without a service: add --no-service.",
+		}
 	}
 	return nil
 }

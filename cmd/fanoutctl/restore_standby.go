@@ -165,8 +165,10 @@ func (a *app) leaveStandby(ctx context.Context, c *client.Client, s *standbySite
 		return err
 	}
 	if addr := state.GetHeadquarters(); addr != "" {
-		return &advice.Problem{What: "headquarters still answers at " + addr,
-			Hint: "Nothing was changed. To replace it all the same, stop its agents first."}
+		return &advice.Problem{
+			What: "headquarters still answers at " + addr,
+			Hint: "Nothing was changed. To replace it all the same, stop its agents first.",
+		}
 	}
 	if problem := state.GetProblem(); problem != "" {
 		a.found(&s.firstSite, "Warning: "+problem)
@@ -191,7 +193,11 @@ func (a *app) leaveStandby(ctx context.Context, c *client.Client, s *standbySite
 		err = agent.Check(s.config)
 	}
 	if err != nil {
-		return &advice.Problem{What: err.Error(), Hint: "The site is still a standby. Correct that, and run the command again.", Err: err}
+		return &advice.Problem{
+			What: err.Error(),
+			Hint: "The site is still a standby. Correct that, and run the command again.",
+			Err:  err,
+		}
 	}
 	fmt.Fprintln(a.stderr, "Restarting the agent as headquarters.")
 	return atomicfile.Replace(s.configFile, text, 0o600)
@@ -207,8 +213,10 @@ func (a *app) chooseRegistry(ctx context.Context, s *standbySite) error {
 	case s.Registry.Type == "none":
 		return wrongUsage("headquarters needs a registry", "Name one with --registry, or leave that out for the embedded one.")
 	case s.Registry.URL != "" && !works:
-		return &advice.Problem{What: found.Text,
-			Hint: "Nothing was changed. Check --registry, --registry-username, --registry-password-file and --registry-ca-file."}
+		return &advice.Problem{
+			What: found.Text,
+			Hint: "Nothing was changed. Check --registry, --registry-username, --registry-password-file and --registry-ca-file.",
+		}
 	}
 	a.found(&s.firstSite, found.String())
 	if _, err := s.FindPorts(); err != nil { // only that of the registry is used
@@ -290,8 +298,10 @@ func (a *app) awaitRestart(ctx context.Context, s *standbySite) error {
 	if s.systemd != nil {
 		start, _ = s.systemd.StartCommand()
 	}
-	return &advice.Problem{What: "the agent has not started as headquarters",
-		Hint: "Check its log. If it does not run, start it: " + start + "\nThen run this command again."}
+	return &advice.Problem{
+		What: "the agent has not started as headquarters",
+		Hint: "Check its log. If it does not run, start it: " + start + "\nThen run this command again.",
+	}
 }
 
 // changesForPipelines returns the lines that tell what is different at the new headquarters.

@@ -35,7 +35,8 @@ these from issuing new ones.
 A site of headquarters has the CA, too. If it was stolen, then replace that with "fanoutctl ca rotate".`,
 		Example: `  fanoutctl ca revoke site gd-a
   fanoutctl ca revoke user hq/guangdong/bob`,
-		Args: args(2, 2, "site or user, and a NAME"), ValidArgsFunction: cobra.NoFileCompletions,
+		Args:              args(2, 2, "site or user, and a NAME"),
+		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch args[0] {
 			case "site":
@@ -54,7 +55,12 @@ A site of headquarters has the CA, too. If it was stolen, then replace that with
 					return err
 				}
 				warnings := append([]string{}, r.GetWarnings()...) // never null in JSON
-				err = a.print(view.Revocation{SchemaVersion: view.SchemaVersion, ID: r.GetId(), Revoked: !undo, Warnings: &warnings})
+				err = a.print(view.Revocation{
+					SchemaVersion: view.SchemaVersion,
+					ID:            r.GetId(),
+					Revoked:       !undo,
+					Warnings:      &warnings,
+				})
 				a.printWarnings(warnings)
 				return err
 			})

@@ -114,8 +114,10 @@ func oneRollout(r *adminv1.RolloutsResponse, id string) (view.Rollout, error) {
 			return doc, nil
 		}
 	}
-	return view.Rollout{}, &advice.Problem{What: "rollout " + screen.Clean(id) + " does not exist",
-		Hint: "To list the rollouts, run: fanoutctl rollout list"}
+	return view.Rollout{}, &advice.Problem{
+		What: "rollout " + screen.Clean(id) + " does not exist",
+		Hint: "To list the rollouts, run: fanoutctl rollout list",
+	}
 }
 
 func (a *app) rolloutShowCommand() *cobra.Command {
@@ -242,8 +244,11 @@ func (a *app) follow(ctx context.Context, c *client.Client, id string, mode foll
 		return rollbackVerdict(*w.last)
 	}
 	if w.last != nil && errors.Is(err, errTimeout) {
-		return &exitError{code: exitTimeout, text: fmt.Sprintf("timed out after %s (--timeout): rollout %s is %s and continues", a.flags.timeout, id, w.last.Phase),
-			hint: "To watch it, run: fanoutctl rollout watch " + screen.Clean(id)}
+		return &exitError{
+			code: exitTimeout,
+			text: fmt.Sprintf("timed out after %s (--timeout): rollout %s is %s and continues", a.flags.timeout, id, w.last.Phase),
+			hint: "To watch it, run: fanoutctl rollout watch " + screen.Clean(id),
+		}
 	}
 	if w.last != nil && ctx.Err() != nil {
 		fmt.Fprintf(a.stderr, "Rollout %s continues. To watch it, run: fanoutctl rollout watch %s\n", screen.Clean(id), screen.Clean(id))
@@ -331,8 +336,11 @@ func keptVerdict(r view.Rollout) error {
 	if len(r.KeptBy) == 0 {
 		return nil
 	}
-	return &exitError{code: exitPartial, hint: "To take the image back, run: " + screen.Clean(r.KeptFix),
-		text: fmt.Sprintf("the image of rollout %s stays at %s, which had it before the rollout", r.ID, firstOf(r.KeptBy))}
+	return &exitError{
+		code: exitPartial,
+		hint: "To take the image back, run: " + screen.Clean(r.KeptFix),
+		text: fmt.Sprintf("the image of rollout %s stays at %s, which had it before the rollout", r.ID, firstOf(r.KeptBy)),
+	}
 }
 
 // endVerdict returns an error unless a rollout is in the wanted phase, and has left out no groups.
@@ -346,13 +354,20 @@ func endVerdict(r view.Rollout, want, result string, groups []string) error {
 		if r.Reason != "" {
 			text += ": " + r.Reason
 		}
-		return &exitError{code: exitFailed, text: text, hint: "For details, run: fanoutctl rollout show " + screen.Clean(r.ID) + keptHint}
+		return &exitError{
+			code: exitFailed,
+			text: text,
+			hint: "For details, run: fanoutctl rollout show " + screen.Clean(r.ID) + keptHint,
+		}
 	}
 	if len(groups) == 0 {
 		return keptVerdict(r)
 	}
-	return &exitError{code: exitPartial, text: fmt.Sprintf("rollout %s %s, except for: %s", r.ID, result, firstOf(groups)),
-		hint: "To see the reasons, run: fanoutctl rollout show " + screen.Clean(r.ID) + keptHint}
+	return &exitError{
+		code: exitPartial,
+		text: fmt.Sprintf("rollout %s %s, except for: %s", r.ID, result, firstOf(groups)),
+		hint: "To see the reasons, run: fanoutctl rollout show " + screen.Clean(r.ID) + keptHint,
+	}
 }
 
 func going(r *catalogv1.Rollout) bool { return !catalog.Ended(r) }

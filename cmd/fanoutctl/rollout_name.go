@@ -45,8 +45,11 @@ func rolloutID(ctx context.Context, c *client.Client, name string) (string, erro
 		}
 	}
 	if isRef {
-		return "", &advice.Problem{What: "no rollout has the ref " + name, Hint: "To list the rollouts, run: fanoutctl rollout list\n" +
-			"A push has no rollout. To undo one, push the earlier image to its tag."}
+		return "", &advice.Problem{
+			What: "no rollout has the ref " + name,
+			Hint: "To list the rollouts, run: fanoutctl rollout list\n" +
+				"A push has no rollout. To undo one, push the earlier image to its tag.",
+		}
 	}
 	return name, nil
 }

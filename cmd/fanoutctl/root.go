@@ -57,8 +57,13 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer, env func(string) string) 
 	out := screen.Of(stdout, env)
 	err := screen.Of(stderr, env)
 	return &app{
-		stdin: stdin, stdout: stdout, stderr: stderr, env: env, out: out, err: err,
-		asks: screen.Keyboard(stdin) && screen.Keyboard(stderr), // also with TERM=dumb
+		stdin:  stdin,
+		stdout: stdout,
+		stderr: stderr,
+		env:    env,
+		out:    out,
+		err:    err,
+		asks:   screen.Keyboard(stdin) && screen.Keyboard(stderr), // also with TERM=dumb
 	}
 }
 
@@ -240,9 +245,12 @@ func parent(cmd *cobra.Command, children ...*cobra.Command) *cobra.Command {
 // schemaCommand prints the JSON Schema of the files that another command reads.
 func (a *app) schemaCommand(of, file, schema string) *cobra.Command {
 	return &cobra.Command{
-		Use: "schema", Short: "Print the JSON Schema of " + file, Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
-		Long:    "Print the JSON Schema of " + file + ", for editors.",
-		Example: "  fanoutctl " + of + " schema > " + of + ".schema.json",
+		Use:               "schema",
+		Short:             "Print the JSON Schema of " + file,
+		Args:              noArgs,
+		ValidArgsFunction: cobra.NoFileCompletions,
+		Long:              "Print the JSON Schema of " + file + ", for editors.",
+		Example:           "  fanoutctl " + of + " schema > " + of + ".schema.json",
 		RunE: func(*cobra.Command, []string) error {
 			_, err := io.WriteString(a.stdout, schema)
 			return err
@@ -322,7 +330,11 @@ func explain(ctx context.Context, c *client.Client, err error) error {
 		return nil
 	}
 	if errors.Is(err, client.ErrSilence) {
-		return &advice.Problem{What: fmt.Sprintf("the agent at %s has not responded for %s", c.Server(), client.Silence), Hint: "It may be overloaded or stuck. Check its log.", Err: err}
+		return &advice.Problem{
+			What: fmt.Sprintf("the agent at %s has not responded for %s", c.Server(), client.Silence),
+			Hint: "It may be overloaded or stuck. Check its log.",
+			Err:  err,
+		}
 	}
 	err = c.Explain(err)
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {

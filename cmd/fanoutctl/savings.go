@@ -27,7 +27,8 @@ A site that has other images may find better bases in them. On a fast link witho
 may fetch whole layers instead, because they arrive sooner.`,
 		Example: `  fanoutctl savings harbor.example.com/team/app:1.4 harbor.example.com/team/app:1.5
   fanoutctl savings nginx:1.27.3 nginx:1.27.4 --platform linux/amd64 -o json`,
-		Args: args(2, 2, "two images, OLD and NEW"), ValidArgsFunction: cobra.NoFileCompletions,
+		Args:              args(2, 2, "two images, OLD and NEW"),
+		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := a.bounded(cmd.Context())
 			defer cancel()

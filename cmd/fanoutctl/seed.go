@@ -46,7 +46,8 @@ ones. If the disk is full, run it with the next disk and --after for each earlie
 The exit code is 1 if the disk is full, or if something could not be read.`,
 		Example: `  fanoutctl seed export --for hq/guangdong /mnt/disk1/seed
   fanoutctl seed export --for hq/guangdong --after /mnt/disk1/seed /mnt/disk2/seed`,
-		Args: args(1, 1, "one DIR"), ValidArgsFunction: completeFiles,
+		Args:              args(1, 1, "one DIR"),
+		ValidArgsFunction: completeFiles,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if group == "" {
 				return &advice.Problem{What: "--for needs a group, such as hq/guangdong", Usage: true}
@@ -58,12 +59,19 @@ The exit code is 1 if the disk is full, or if something could not be read.`,
 			case err != nil:
 				return err
 			case doc.Left.Blobs > 0:
-				return &exitError{code: exitFailed, text: "the disk is full", hint: fmt.Sprintf("It can be imported as it is. "+
-					"For the rest, run the command with the next disk, and add --after %s\nIf you have to remove this disk first, "+
-					"copy %s, and add --after with the copy.", args[0], filepath.Join(args[0], seed.InventoryFile))}
+				return &exitError{
+					code: exitFailed,
+					text: "the disk is full",
+					hint: fmt.Sprintf("It can be imported as it is. "+
+						"For the rest, run the command with the next disk, and add --after %s\nIf you have to remove this disk first, "+
+						"copy %s, and add --after with the copy.", args[0], filepath.Join(args[0], seed.InventoryFile)),
+				}
 			case len(doc.Problems) > 0:
-				return &exitError{code: exitFailed, text: "some content is not on the disk",
-					hint: "The disk can be imported as it is. To add that content, fix the cause and run the command again."}
+				return &exitError{
+					code: exitFailed,
+					text: "some content is not on the disk",
+					hint: "The disk can be imported as it is. To add that content, fix the cause and run the command again.",
+				}
 			}
 			return nil
 		},
@@ -84,8 +92,9 @@ link or from another disk. Disks can be imported in any order.
 
 After an interruption, run the same command again. The exit code is 1 if the registry refused something,
 or if the disk was written for another group and this one needed nothing from it.`,
-		Example: `  fanoutctl seed import /mnt/disk/seed`,
-		Args:    args(1, 1, "one DIR"), ValidArgsFunction: completeFiles,
+		Example:           `  fanoutctl seed import /mnt/disk/seed`,
+		Args:              args(1, 1, "one DIR"),
+		ValidArgsFunction: completeFiles,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			refused := false
 			doc, err := a.runSeed(cmd.Context(), args[0], func(ctx context.Context, job *seed.Job) (doc view.Seed, err error) {
@@ -93,11 +102,19 @@ or if the disk was written for another group and this one needed nothing from it
 				return doc, err
 			})
 			if err == nil && refused {
-				return &exitError{code: exitFailed, text: "the registry refused some content", hint: "Fix the cause, and run the command again."}
+				return &exitError{
+					code: exitFailed,
+					text: "the registry refused some content",
+					hint: "Fix the cause, and run the command again.",
+				}
 			}
 			if err == nil && doc.OtherGroup && doc.Copied.Blobs == 0 {
-				return &exitError{code: exitFailed, text: screen.Clean("this agent belongs to " + doc.ImportedAt + ", and the disk is for " +
-					strings.Join(doc.WrittenFor, ", ")), hint: "Run the import at an agent of that group, or name one with --server or --context."}
+				return &exitError{
+					code: exitFailed,
+					text: screen.Clean("this agent belongs to " + doc.ImportedAt + ", and the disk is for " +
+						strings.Join(doc.WrittenFor, ", ")),
+					hint: "Run the import at an agent of that group, or name one with --server or --context.",
+				}
 			}
 			return err
 		},

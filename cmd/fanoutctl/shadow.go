@@ -34,7 +34,8 @@ The exit code is 4 if images of a rule or at headquarters differ. It is 3 if non
 not compared, such as those of a site that does not answer.`,
 		Example: `  fanoutctl shadow report --url https://harbor.example.com
   fanoutctl shadow report --url https://harbor.example.com --since 7d -o json`,
-		Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
+		Args:              noArgs,
+		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.migrate(cmd.Context(), f, func(ctx context.Context, m replication.Migration) error {
 				doc, err := m.Report(ctx, time.Now().Add(-time.Duration(since)))

@@ -28,37 +28,75 @@ type steer struct {
 }
 
 var steering = []steer{
-	{verb: catalog.SteerPause, short: "Pause a rollout", which: inPhase(catalog.RolloutPaused, false),
+	{
+		verb:  catalog.SteerPause,
+		short: "Pause a rollout",
+		which: inPhase(catalog.RolloutPaused, false),
 		long: `Pause the rollout. Groups that have already started are completed; no other group starts until you
-resume the rollout.`},
-	{verb: catalog.SteerResume, short: "Resume a paused rollout", which: inPhase(catalog.RolloutPaused, true),
+resume the rollout.`,
+	},
+	{
+		verb:  catalog.SteerResume,
+		short: "Resume a paused rollout",
+		which: inPhase(catalog.RolloutPaused, true),
 		long: `Resume the rollout where it was paused. Failures that caused the pause are accepted; a failed gate
-is tried again.`},
-	{verb: catalog.SteerApprove, short: "Approve a gate that waits for approval", which: inPhase(catalog.RolloutAwaitingApproval, true),
-		long: `Approve the gate that waits for approval, before or after the current wave.`},
-	{verb: catalog.SteerReject, short: "Reject a gate that waits for approval", which: inPhase(catalog.RolloutAwaitingApproval, true),
+is tried again.`,
+	},
+	{
+		verb:  catalog.SteerApprove,
+		short: "Approve a gate that waits for approval",
+		which: inPhase(catalog.RolloutAwaitingApproval, true),
+		long:  `Approve the gate that waits for approval, before or after the current wave.`,
+	},
+	{
+		verb:  catalog.SteerReject,
+		short: "Reject a gate that waits for approval",
+		which: inPhase(catalog.RolloutAwaitingApproval, true),
 		long: `Reject the gate that waits for approval. The gate fails, and the plan's onFailure setting applies:
-pause, abort or rollback.`},
-	{verb: catalog.SteerContinue, short: "Continue without a check, a window or in spite of failures", which: going,
-		past: []string{catalog.PastCheck, catalog.PastWindow, catalog.PastFailures},
+pause, abort or rollback.`,
+	},
+	{
+		verb:  catalog.SteerContinue,
+		short: "Continue without a check, a window or in spite of failures",
+		which: going,
+		past:  []string{catalog.PastCheck, catalog.PastWindow, catalog.PastFailures},
 		long: `Continue the rollout although its current wave waits for something, or had failures:
 
   --past check     ignores the check that the wave waits for, or that has failed
   --past window    ignores that the window of the wave is closed
   --past failures  ignores failed groups of the wave, including those that fail later
 
-This needs the role approver. The history of the rollout records who did it, when and why.`},
-	{verb: catalog.SteerSkip, short: "Skip a group", group: true, which: going,
+This needs the role approver. The history of the rollout records who did it, when and why.`,
+	},
+	{
+		verb:  catalog.SteerSkip,
+		short: "Skip a group",
+		group: true,
+		which: going,
 		long: `Continue the rollout without waiting for the group. If the rollout has not reached the group yet,
-the group keeps its current images. Otherwise it still gets the new ones as soon as it can.`},
-	{verb: catalog.SteerRetry, short: "Retry a group that failed or was skipped", group: true, which: going,
+the group keeps its current images. Otherwise it still gets the new ones as soon as it can.`,
+	},
+	{
+		verb:  catalog.SteerRetry,
+		short: "Retry a group that failed or was skipped",
+		group: true,
+		which: going,
 		long: `Retry the group while its wave is active; its soak then starts again. A skipped
-group whose wave has not started is included again.`},
-	{verb: catalog.SteerAbort, short: "Stop a rollout and keep what it changed", which: going, asks: "Abort rollout %s? Groups that have the release keep it.",
+group whose wave has not started is included again.`,
+	},
+	{
+		verb:  catalog.SteerAbort,
+		short: "Stop a rollout and keep what it changed",
+		which: going,
+		asks:  "Abort rollout %s? Groups that have the release keep it.",
 		long: `Stop the rollout. Groups that have the release keep it, and all other groups keep their current
 images. The next promotion starts from there.
-While a rollout is being rolled back, this only ends the wait: all groups still return to their previous images.`},
-	{verb: catalog.SteerRollback, short: "Undo a rollout in all groups", asks: "Roll back rollout %s? All groups return to their previous images.",
+While a rollout is being rolled back, this only ends the wait: all groups still return to their previous images.`,
+	},
+	{
+		verb:  catalog.SteerRollback,
+		short: "Undo a rollout in all groups",
+		asks:  "Roll back rollout %s? All groups return to their previous images.",
 		which: func(r *catalogv1.Rollout) bool { return !r.GetSettled() && r.GetPhase() != catalog.RolloutRollingBack },
 		long: `Return all groups that have the release to their previous images, all at once. A group that does not
 answer returns when it can, and no other group waits for it. The content is still there, so nothing
@@ -73,7 +111,8 @@ You can also run the command again with --frozen later.
 Exit codes with --wait: 0 all groups have returned; 3 some have not, because they are offline, frozen
 or failed, or serve the release by a tag that they no longer follow; 1 the rollback was refused or
 aborted; 5 timed out (--timeout). If you add --frozen after the rollback has ended, a timeout exits
-with 3. Even without --wait, the exit code is 3 if groups had the image before the rollout, and keep it.`},
+with 3. Even without --wait, the exit code is 3 if groups had the image before the rollout, and keep it.`,
+	},
 }
 
 func inPhase(phase string, in bool) func(*catalogv1.Rollout) bool {
@@ -98,7 +137,9 @@ func (a *app) steerCommand(s steer) *cobra.Command {
 		example = example + " --past " + s.past[0]
 	}
 	cmd := &cobra.Command{
-		Use: use, Short: s.short, Long: s.long,
+		Use:               use,
+		Short:             s.short,
+		Long:              s.long,
 		Example:           s.example(example),
 		Args:              args(n, n, what),
 		ValidArgsFunction: a.completeRollouts(s.which, s.group),

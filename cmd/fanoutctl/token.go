@@ -179,7 +179,10 @@ func (a *app) createToken(ctx context.Context, c *client.Client, req *adminv1.Cr
 func (a *app) tokenListCommand() *cobra.Command {
 	var group string
 	cmd := &cobra.Command{
-		Use: "list", Short: "List the tokens that have not expired", Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
+		Use:               "list",
+		Short:             "List the tokens that have not expired",
+		Args:              noArgs,
+		ValidArgsFunction: cobra.NoFileCompletions,
 		Long: `List the tokens that have not expired, and whether they were used. The tokens themselves are not stored.
 Headquarters has those of sites and users. Each group has those of its own reporters.`,
 		Example: "  fanoutctl token list\n  fanoutctl token list --group hq/guangdong/shenzhen",
@@ -212,7 +215,10 @@ func listTokens(ctx context.Context, c *client.Client, group string) (*adminv1.T
 func (a *app) tokenDeleteCommand() *cobra.Command {
 	var group string
 	cmd := &cobra.Command{
-		Use: "delete ID", Short: "Delete a token", Args: args(1, 1, "the ID of a token"), ValidArgsFunction: cobra.NoFileCompletions,
+		Use:               "delete ID",
+		Short:             "Delete a token",
+		Args:              args(1, 1, "the ID of a token"),
+		ValidArgsFunction: cobra.NoFileCompletions,
 		Long: `Delete the token with an ID from "fanoutctl token list". A site that has used it stays: see "fanoutctl member
 remove". A reporter that has it can report no more.`,
 		Example: "  fanoutctl token delete 3f9a01c2de",
@@ -224,8 +230,10 @@ remove". A reporter that has it can report no more.`,
 				}
 				req := tokenDeletion(r, args[0])
 				if req == nil {
-					return &advice.Problem{What: "there is no token " + args[0] + "; it may have ended",
-						Hint: "For the token of a reporter, add --group. To list the tokens, run: fanoutctl token list"}
+					return &advice.Problem{
+						What: "there is no token " + args[0] + "; it may have ended",
+						Hint: "For the token of a reporter, add --group. To list the tokens, run: fanoutctl token list",
+					}
 				}
 				if _, err := client.Call(ctx, c.DeleteToken, req); err != nil {
 					return err

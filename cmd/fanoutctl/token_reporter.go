@@ -22,9 +22,12 @@ func (a *app) printReporterToken(ctx context.Context, c *client.Client, name, gr
 		return err
 	}
 	doc := view.NewToken{
-		SchemaVersion: view.SchemaVersion, ID: join.TokenID(req.Reporter.Key), Group: r.GetToken().GetGroup(),
-		Site: "reporter/" + name, Token: string(token),
-		Command: "fanoutctl report --server " + strings.Join(r.GetAddresses(), ",") + " --token-file reporter.token",
+		SchemaVersion: view.SchemaVersion,
+		ID:            join.TokenID(req.Reporter.Key),
+		Group:         r.GetToken().GetGroup(),
+		Site:          "reporter/" + name,
+		Token:         string(token),
+		Command:       "fanoutctl report --server " + strings.Join(r.GetAddresses(), ",") + " --token-file reporter.token",
 	}
 	if a.flags.output != "table" {
 		return a.print(doc)

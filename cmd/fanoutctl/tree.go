@@ -146,7 +146,12 @@ code is 1.`,
 			}
 			return a.stream(cmd.Context(), watch, func(ctx context.Context, c *client.Client, show func(texter) error) error {
 				return inRegion(ctx, c, &group, func() error {
-					return a.where(ctx, c, &adminv1.WhereRequest{Ref: ref, Group: group, Watch: watch, Running: true}, tagged, show)
+					return a.where(ctx, c, &adminv1.WhereRequest{
+						Ref:     ref,
+						Group:   group,
+						Watch:   watch,
+						Running: true,
+					}, tagged, show)
 				})
 			})
 		},

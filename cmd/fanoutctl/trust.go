@@ -77,8 +77,12 @@ func (a *app) trustFileCommand(use, short, long string, run func(dir string, ttl
 		ttl days
 	)
 	cmd := &cobra.Command{
-		Use: use, Short: short, Long: long, Example: "  fanoutctl trust " + use + " --dir ./trust",
-		Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
+		Use:               use,
+		Short:             short,
+		Long:              long,
+		Example:           "  fanoutctl trust " + use + " --dir ./trust",
+		Args:              noArgs,
+		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(*cobra.Command, []string) error {
 			if ttl == 0 {
 				ttl = days(defaultKeysTTL)
@@ -103,8 +107,11 @@ func createKeys(dir string, ttl time.Duration) (view.SigningKeys, error) {
 	}
 	for _, name := range []string{rootKeyFile, rootPublicFile, signingKeyFile} {
 		if _, err := os.Lstat(filepath.Join(dir, name)); !errors.Is(err, fs.ErrNotExist) {
-			return view.SigningKeys{}, &advice.Problem{What: filepath.Join(dir, name) + " exists; it is not overwritten",
-				Hint: "To replace the signing key, run fanoutctl trust rotate.", Err: err}
+			return view.SigningKeys{}, &advice.Problem{
+				What: filepath.Join(dir, name) + " exists; it is not overwritten",
+				Hint: "To replace the signing key, run fanoutctl trust rotate.",
+				Err:  err,
+			}
 		}
 	}
 	public, rootKey, err := ed25519.GenerateKey(nil)
@@ -176,8 +183,13 @@ func writeSigning(dir string, rootKey, signingKey ed25519.PrivateKey, d *trust.D
 	if err := writeKeyFile(path, file); err != nil {
 		return none, err
 	}
-	out := view.SigningKeys{SchemaVersion: view.SchemaVersion, Root: filepath.Join(dir, rootPublicFile), Key: path,
-		Version: d.Version, NotAfter: d.Ends}
+	out := view.SigningKeys{
+		SchemaVersion: view.SchemaVersion,
+		Root:          filepath.Join(dir, rootPublicFile),
+		Key:           path,
+		Version:       d.Version,
+		NotAfter:      d.Ends,
+	}
 	for _, k := range d.Keys {
 		out.Valid = append(out.Valid, trust.KeyID(k))
 	}

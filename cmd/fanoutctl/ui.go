@@ -47,7 +47,11 @@ region, that is the default.`,
 				}
 				l, err := net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(int(port)))
 				if err != nil {
-					return &advice.Problem{What: "can't serve the page: " + err.Error(), Hint: "Choose another --port, or leave it out.", Err: err}
+					return &advice.Problem{
+						What: "can't serve the page: " + err.Error(),
+						Hint: "Choose another --port, or leave it out.",
+						Err:  err,
+					}
 				}
 				fmt.Fprintf(a.stderr, "The page acts as %s at %s until you press Ctrl-C. This address works once:\n", screen.Clean(user.User), c.Server())
 				fmt.Fprintln(a.stdout, page.URL(l.Addr()))

@@ -180,8 +180,10 @@ func (a *app) confirmUnpublish(ctx context.Context, c *client.Client, ref string
 		ref = tag
 	}
 	if id := underRollout(ctx, c, ref); id != "" {
-		return &advice.Problem{What: fmt.Sprintf("%s is under rollout %s", ref, id),
-			Hint: "Wait for its end, or end it: fanoutctl rollout abort " + id}
+		return &advice.Problem{
+			What: fmt.Sprintf("%s is under rollout %s", ref, id),
+			Hint: "Wait for its end, or end it: fanoutctl rollout abort " + id,
+		}
 	}
 	sites := askWhere(ctx, c, ref)
 	if sites == nil {

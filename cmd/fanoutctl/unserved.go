@@ -52,8 +52,11 @@ func askUnserved(
 				continue
 			}
 			failed = append(failed, line)
-			failure = &exitError{code: exitPartial, text: "not all sites serve the images of rollout " + screen.Clean(x.GetId()),
-				hint: "To see what to do, run: fanoutctl where " + screen.Clean(image.GetRef())}
+			failure = &exitError{
+				code: exitPartial,
+				text: "not all sites serve the images of rollout " + screen.Clean(x.GetId()),
+				hint: "To see what to do, run: fanoutctl where " + screen.Clean(image.GetRef()),
+			}
 		}
 	}
 	lines := slices.Concat(failed, others)

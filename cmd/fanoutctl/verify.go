@@ -65,14 +65,23 @@ func verifyExit(doc *view.Verify) error {
 	unknown := doc.Count(view.VerifyUnknown)
 	switch {
 	case different > 0:
-		return &exitError{code: exitNotEqual, text: fmt.Sprintf("%d of %s differ from the catalog",
-			different, view.Plural(len(doc.Sites), "site"))}
+		return &exitError{
+			code: exitNotEqual,
+			text: fmt.Sprintf("%d of %s differ from the catalog",
+				different, view.Plural(len(doc.Sites), "site")),
+		}
 	case unknown > 0:
-		return &exitError{code: exitPartial, text: fmt.Sprintf("%d of %s could not be checked completely",
-			away+unknown, view.Plural(len(doc.Sites), "site"))}
+		return &exitError{
+			code: exitPartial,
+			text: fmt.Sprintf("%d of %s could not be checked completely",
+				away+unknown, view.Plural(len(doc.Sites), "site")),
+		}
 	case away > 0:
-		return &exitError{code: exitPartial, text: fmt.Sprintf("%d of %s could not be checked", away,
-			view.Plural(len(doc.Sites), "site"))}
+		return &exitError{
+			code: exitPartial,
+			text: fmt.Sprintf("%d of %s could not be checked", away,
+				view.Plural(len(doc.Sites), "site")),
+		}
 	}
 	return nil
 }

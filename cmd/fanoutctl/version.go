@@ -32,8 +32,11 @@ and the exit code is still 0.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			doc := view.Version{
 				SchemaVersion: view.SchemaVersion,
-				Client: view.ClientVersion{Version: clientVersion(), Go: runtime.Version(),
-					Platform: runtime.GOOS + "/" + runtime.GOARCH},
+				Client: view.ClientVersion{
+					Version:  clientVersion(),
+					Go:       runtime.Version(),
+					Platform: runtime.GOOS + "/" + runtime.GOARCH,
+				},
 			}
 			ctx, cancel := context.WithTimeoutCause(cmd.Context(), versionTimeout, client.ErrSilence)
 			defer cancel()

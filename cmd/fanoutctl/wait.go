@@ -98,7 +98,11 @@ func goneVerdict(ref string, r *adminv1.UnpublishResponse, last *adminv1.WhereRe
 	case err == nil:
 		return &exitError{code: exitPartial, text: some + t.rest(), hint: where}
 	case errors.Is(err, errTimeout) && last == nil:
-		return &exitError{code: exitTimeout, text: fmt.Sprintf("%s: deletion recorded as revision %d, but timed out before any site reported", ref, r.GetRevision()), hint: where}
+		return &exitError{
+			code: exitTimeout,
+			text: fmt.Sprintf("%s: deletion recorded as revision %d, but timed out before any site reported", ref, r.GetRevision()),
+			hint: where,
+		}
 	case errors.Is(err, errTimeout) && t.onlyRetries():
 		return &exitError{code: exitPartial, text: some + t.rest() + "; failed sites are retried", hint: where}
 	case errors.Is(err, errTimeout):
@@ -109,7 +113,11 @@ func goneVerdict(ref string, r *adminv1.UnpublishResponse, last *adminv1.WhereRe
 	if errors.As(err, &problem) {
 		hint = problem.Hint
 	}
-	return &exitError{code: exitFailed, text: fmt.Sprintf("%s: deletion recorded as revision %d, but: %s", ref, r.GetRevision(), err), hint: hint}
+	return &exitError{
+		code: exitFailed,
+		text: fmt.Sprintf("%s: deletion recorded as revision %d, but: %s", ref, r.GetRevision(), err),
+		hint: hint,
+	}
 }
 
 // unpublish deletes a tag. With wait, it returns when all sites have deleted it.

@@ -159,8 +159,15 @@ func (n *newcomer) run(cmd *cobra.Command, addresses []string) error {
 		return err
 	}
 
-	doc := view.JoinedSite{SchemaVersion: view.SchemaVersion, Site: s.Name, Group: s.Group, Config: file,
-		Start: "fanoutd --config " + phrase.ShellQuote(file), Existed: site != nil, Changed: site == nil}
+	doc := view.JoinedSite{
+		SchemaVersion: view.SchemaVersion,
+		Site:          s.Name,
+		Group:         s.Group,
+		Config:        file,
+		Start:         "fanoutd --config " + phrase.ShellQuote(file),
+		Existed:       site != nil,
+		Changed:       site == nil,
+	}
 	if err := n.setUpHarbor(cmd.Context(), systemd, &doc); err != nil {
 		return err
 	}

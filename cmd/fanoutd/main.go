@@ -164,7 +164,11 @@ func runSupervisor(ctx context.Context, stderr io.Writer, source configuration, 
 	defer tracer.Close()
 	service := findSystemd(logger, "site "+cfg.Site+" of group "+cfg.Group)
 	a, err := agent.NewSupervisor(cfg, agent.Options{
-		Version: version, Logger: logger, Tracer: tracer, Configuration: source, ProfileCPU: true,
+		Version:       version,
+		Logger:        logger,
+		Tracer:        tracer,
+		Configuration: source,
+		ProfileCPU:    true,
 	})
 	if err != nil {
 		return service.explain(err)
@@ -196,7 +200,13 @@ func newTracer(ctx context.Context, cfg *config.Config, logger *slog.Logger) (*t
 	if tracing.Wanted(os.LookupEnv) {
 		tracing.LogTo(logger)
 	}
-	return tracing.New(ctx, tracing.Config{Lookup: os.LookupEnv, Site: cfg.Site, Group: cfg.Group, Version: version, Logger: logger})
+	return tracing.New(ctx, tracing.Config{
+		Lookup:  os.LookupEnv,
+		Site:    cfg.Site,
+		Group:   cfg.Group,
+		Version: version,
+		Logger:  logger,
+	})
 }
 
 // reloadOn calls reload for each signal until ctx ends.

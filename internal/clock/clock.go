@@ -217,8 +217,14 @@ func (c *Clock) refute(machine time.Time, by Reading, blamed bool) {
 		c.borrowed = true
 	}
 	was := c.doubt
-	now := &Doubt{Offset: machine.Sub(c.time), RefutedBy: by.Site, Difference: machine.Sub(by.Time),
-		Blamed: blamed, Corrected: agree(by.Time, c.time), Began: was.Began}
+	now := &Doubt{
+		Offset:     machine.Sub(c.time),
+		RefutedBy:  by.Site,
+		Difference: machine.Sub(by.Time),
+		Blamed:     blamed,
+		Corrected:  agree(by.Time, c.time),
+		Began:      was.Began,
+	}
 	sameVerdict := was.RefutedBy != "" && now.Corrected == was.Corrected && now.Blamed == was.Blamed
 	if !sameVerdict || (now.Offset-was.Offset).Abs() > Tolerance {
 		c.doubt = now

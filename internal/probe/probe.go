@@ -91,7 +91,10 @@ var image = sync.OnceValue(func() *content {
 			RootFS: oci.RootFS{Type: "layers", DiffIDs: []digest.Digest{layer.Digest}},
 		})
 		manifest := c.addJSON(oci.MediaTypeImageManifest, oci.Manifest{
-			Versioned: version, MediaType: oci.MediaTypeImageManifest, Config: config, Layers: []oci.Descriptor{layer},
+			Versioned: version,
+			MediaType: oci.MediaTypeImageManifest,
+			Config:    config,
+			Layers:    []oci.Descriptor{layer},
 		})
 		manifest.Platform = &platform
 		index.Manifests = append(index.Manifests, manifest)

@@ -182,11 +182,17 @@ func New(cfg Config) (*Client, error) {
 		return nil, err
 	}
 	c := &Client{
-		log: cfg.Logger, base: base, transport: inner, harbor: cfg.Type == TypeHarbor,
+		log:           cfg.Logger,
+		base:          base,
+		transport:     inner,
+		harbor:        cfg.Type == TypeHarbor,
 		chunk:         or(cfg.ChunkBytes, DefaultChunkBytes),
 		commitTimeout: or(cfg.CommitTimeout, DefaultCommitTimeout),
-		rename:        cfg.Rename, newProject: cfg.NewProject, mayWrite: cfg.MayWrite,
-		projects: map[string]bool{}, kinds: map[string]projectKind{},
+		rename:        cfg.Rename,
+		newProject:    cfg.NewProject,
+		mayWrite:      cfg.MayWrite,
+		projects:      map[string]bool{},
+		kinds:         map[string]projectKind{},
 	}
 	if c.log == nil {
 		c.log = slog.New(slog.DiscardHandler)
@@ -195,12 +201,20 @@ func New(cfg Config) (*Client, error) {
 	if c.harbor {
 		agent = HarborUserAgent
 	}
-	c.auth = &authenticator{reg: reg, creds: newCredentials(cfg, reg), harbor: c.harbor,
-		tokenService: tokenService, out: &outbound{
-			inner: inner, userAgent: agent, host: base.Host, scheme: base.Scheme,
-			header: or(cfg.HeaderTimeout, DefaultHeaderTimeout),
-			stall:  or(cfg.StallTimeout, DefaultStallTimeout),
-		}}
+	c.auth = &authenticator{
+		reg:          reg,
+		creds:        newCredentials(cfg, reg),
+		harbor:       c.harbor,
+		tokenService: tokenService,
+		out: &outbound{
+			inner:     inner,
+			userAgent: agent,
+			host:      base.Host,
+			scheme:    base.Scheme,
+			header:    or(cfg.HeaderTimeout, DefaultHeaderTimeout),
+			stall:     or(cfg.StallTimeout, DefaultStallTimeout),
+		},
+	}
 	if cfg.ObeyRateLimit {
 		c.limit = new(rateLimit)
 	}
@@ -240,8 +254,14 @@ func parseURL(s string) (*url.URL, error) {
 
 // Ping returns nil if the registry answers and accepts the credentials.
 func (c *Client) Ping(ctx context.Context) error {
-	in := call{op: OpPing, method: http.MethodGet, path: "/v2/", want: []int{http.StatusOK}, api: c.harbor,
-		fresh: true}
+	in := call{
+		op:     OpPing,
+		method: http.MethodGet,
+		path:   "/v2/",
+		want:   []int{http.StatusOK},
+		api:    c.harbor,
+		fresh:  true,
+	}
 	resp, err := c.do(ctx, in)
 	if err != nil {
 		return err

@@ -95,17 +95,21 @@ func newCredentials(cfg Config, reg name.Registry) *credentials {
 		}}
 	}
 	robot := cfg.Type == TypeHarbor && strings.HasPrefix(cfg.Username, "robot$")
-	return &credentials{written: cfg.PasswordWritten, robot: robot, load: func() (authn.AuthConfig, error) {
-		config := authn.AuthConfig{Username: cfg.Username}
-		if cfg.Password != nil {
-			password, err := cfg.Password()
-			if err != nil {
-				return config, fmt.Errorf("reading the registry's password: %w: %w", err, ErrUnauthorized)
+	return &credentials{
+		written: cfg.PasswordWritten,
+		robot:   robot,
+		load: func() (authn.AuthConfig, error) {
+			config := authn.AuthConfig{Username: cfg.Username}
+			if cfg.Password != nil {
+				password, err := cfg.Password()
+				if err != nil {
+					return config, fmt.Errorf("reading the registry's password: %w: %w", err, ErrUnauthorized)
+				}
+				config.Password = password
 			}
-			config.Password = password
-		}
-		return config, nil
-	}}
+			return config, nil
+		},
+	}
 }
 
 // Authorization implements authn.Authenticator. Everything that sends the password calls it, so none is sent

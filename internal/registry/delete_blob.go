@@ -15,8 +15,13 @@ func (c *Client) DeleteBlob(ctx context.Context, repo, digest string) error {
 	}
 	in := c.blobCall(OpDeleteBlob, repo, digest, http.MethodDelete)
 	if c.harbor {
-		return &Error{Op: string(in.op), Repository: repo, Reference: digest,
-			Message: "Harbor's database would still list the blob", kind: ErrUnsupported}
+		return &Error{
+			Op:         string(in.op),
+			Repository: repo,
+			Reference:  digest,
+			Message:    "Harbor's database would still list the blob",
+			kind:       ErrUnsupported,
+		}
 	}
 	in.scopes = c.remove(repo)
 	in.want = []int{http.StatusOK, http.StatusAccepted, http.StatusNoContent, http.StatusNotFound}

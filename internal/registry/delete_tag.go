@@ -76,9 +76,13 @@ func (c *Client) DeleteManifest(ctx context.Context, repo, digest string) error 
 
 func (c *Client) deletion(op Operation, repo, reference string) call {
 	return call{
-		op: op, repo: repo, ref: reference, method: http.MethodDelete,
+		op:     op,
+		repo:   repo,
+		ref:    reference,
+		method: http.MethodDelete,
 		path:   c.path(repo) + "/manifests/" + reference,
-		scopes: c.remove(repo), want: []int{http.StatusOK, http.StatusAccepted, http.StatusNoContent},
+		scopes: c.remove(repo),
+		want:   []int{http.StatusOK, http.StatusAccepted, http.StatusNoContent},
 	}
 }
 
@@ -167,6 +171,11 @@ func (c *Client) finishDeletion(ctx context.Context, repo, reference, digest str
 		c.log.Warn("the placeholder of a deleted tag stays in the registry", "ref", repo+":"+reference,
 			"error", err)
 	}
-	return &Error{Op: string(OpResolve), Repository: repo, Reference: reference, Status: http.StatusNotFound,
-		Message: "the tag is being deleted"}
+	return &Error{
+		Op:         string(OpResolve),
+		Repository: repo,
+		Reference:  reference,
+		Status:     http.StatusNotFound,
+		Message:    "the tag is being deleted",
+	}
 }

@@ -63,9 +63,13 @@ func (c *Client) EnsureRepository(ctx context.Context, repo string) error {
 func (c *Client) harborProject(repo string) (project, name string, err error) {
 	project, name, ok := strings.Cut(c.name(repo), "/")
 	if !ok {
-		return "", "", &Error{Op: string(OpUseRepository), Repository: repo,
-			Message: "in Harbor a repository is PROJECT/NAME, and this one has no project",
-			kind:    ErrNameWithoutProject, cause: ErrInvalid}
+		return "", "", &Error{
+			Op:         string(OpUseRepository),
+			Repository: repo,
+			Message:    "in Harbor a repository is PROJECT/NAME, and this one has no project",
+			kind:       ErrNameWithoutProject,
+			cause:      ErrInvalid,
+		}
 	}
 	return project, name, nil
 }
@@ -92,7 +96,9 @@ func (c *Client) Quota(ctx context.Context, repo string) (Quota, error) {
 		return Quota{}, err
 	}
 	in := call{
-		op: OpReadQuota, repo: repo, path: harborAPI + "/projects/" + url.PathEscape(project) + "/summary",
+		op:     OpReadQuota,
+		repo:   repo,
+		path:   harborAPI + "/projects/" + url.PathEscape(project) + "/summary",
 		header: http.Header{"X-Is-Resource-Name": {"true"}},
 	}
 	var summary struct {
@@ -113,9 +119,12 @@ func (c *Client) Quota(ctx context.Context, repo string) (Quota, error) {
 
 func (c *Client) projectExists(ctx context.Context, repo, project string) (bool, error) {
 	resp, err := c.do(ctx, call{
-		op: OpFindProject, repo: repo, method: http.MethodHead, api: true,
-		path: harborAPI + "/projects?project_name=" + url.QueryEscape(project),
-		want: []int{http.StatusOK, http.StatusNotFound},
+		op:     OpFindProject,
+		repo:   repo,
+		method: http.MethodHead,
+		api:    true,
+		path:   harborAPI + "/projects?project_name=" + url.QueryEscape(project),
+		want:   []int{http.StatusOK, http.StatusNotFound},
 	})
 	if err != nil {
 		return false, err
@@ -134,10 +143,15 @@ func (c *Client) createProject(ctx context.Context, repo, project string) error 
 		return err
 	}
 	resp, err := c.do(ctx, call{
-		op: OpCreateProject, repo: repo, method: http.MethodPost, api: true, path: harborAPI + "/projects",
+		op:     OpCreateProject,
+		repo:   repo,
+		method: http.MethodPost,
+		api:    true,
+		path:   harborAPI + "/projects",
 		header: http.Header{"Content-Type": {"application/json"}},
-		body:   func() io.Reader { return strings.NewReader(string(body)) }, length: int64(len(body)),
-		want: []int{http.StatusCreated, http.StatusConflict},
+		body:   func() io.Reader { return strings.NewReader(string(body)) },
+		length: int64(len(body)),
+		want:   []int{http.StatusCreated, http.StatusConflict},
 	})
 	var e *Error
 	refused := errors.As(err, &e) && (errors.Is(err, ErrDenied) || errors.Is(err, ErrUnauthorized))
@@ -238,8 +252,15 @@ func (c *Client) harborArtifact(ctx context.Context, repo, reference string) (*D
 	if err != nil {
 		return nil, err
 	}
-	in := call{op: OpLookUp, repo: repo, ref: reference, method: http.MethodGet, api: true, path: path,
-		want: []int{http.StatusOK}}
+	in := call{
+		op:     OpLookUp,
+		repo:   repo,
+		ref:    reference,
+		method: http.MethodGet,
+		api:    true,
+		path:   path,
+		want:   []int{http.StatusOK},
+	}
 	resp, err := c.do(ctx, in)
 	if err != nil {
 		return nil, err

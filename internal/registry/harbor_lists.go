@@ -113,8 +113,13 @@ func (c *Client) TagDigests(ctx context.Context, repo string) (map[string]string
 			Name string `json:"name"`
 		} `json:"tags"`
 	}
-	query := url.Values{"q": {"tags=*"}, "sort": {"id"}, "with_tag": {"true"}, "with_label": {"false"},
-		"with_scan_overview": {"false"}}
+	query := url.Values{
+		"q":                  {"tags=*"},
+		"sort":               {"id"},
+		"with_tag":           {"true"},
+		"with_label":         {"false"},
+		"with_scan_overview": {"false"},
+	}
 	in := call{op: OpListTags, repo: repo, path: path[:len(path)-len("/")]}
 	var moved []string
 	for a, err := range apiPages[entry](ctx, c, in, query) {

@@ -23,10 +23,19 @@ func (c *Client) Untagged(ctx context.Context, repo string) (map[string]time.Tim
 		Pushed time.Time  `json:"push_time"`
 		Tags   []struct{} `json:"tags"`
 	}
-	query := url.Values{"q": {"tags=nil"}, "sort": {"id"}, "with_tag": {"true"}, "with_label": {"false"},
-		"with_scan_overview": {"false"}}
+	query := url.Values{
+		"q":                  {"tags=nil"},
+		"sort":               {"id"},
+		"with_tag":           {"true"},
+		"with_label":         {"false"},
+		"with_scan_overview": {"false"},
+	}
 	found := map[string]time.Time{}
-	for a, err := range apiPages[entry](ctx, c, call{op: OpListTags, repo: repo, path: strings.TrimSuffix(path, "/")}, query) {
+	for a, err := range apiPages[entry](ctx, c, call{
+		op:   OpListTags,
+		repo: repo,
+		path: strings.TrimSuffix(path, "/"),
+	}, query) {
 		if err != nil {
 			return nil, err
 		}

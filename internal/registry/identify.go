@@ -27,7 +27,12 @@ func (c *Client) Identify(ctx context.Context) (Identity, error) {
 	refusal := new(transport.Error)
 	switch {
 	case err == nil && out.page.Load(), errors.As(err, &refusal) && refusal.StatusCode < http.StatusInternalServerError:
-		return Identity{}, &Error{Op: string(OpPing), Message: errNoRegistry.Error(), kind: ErrInvalid, cause: errNoRegistry}
+		return Identity{}, &Error{
+			Op:      string(OpPing),
+			Message: errNoRegistry.Error(),
+			kind:    ErrInvalid,
+			cause:   errNoRegistry,
+		}
 	case err != nil:
 		return Identity{}, c.requestError(ctx, call{op: OpPing}, &trace{}, err)
 	}

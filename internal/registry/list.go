@@ -41,8 +41,13 @@ func (c *Client) Repositories(ctx context.Context) iter.Seq2[string, error] {
 
 func (c *Client) catalog(ctx context.Context) iter.Seq2[string, error] {
 	// Harbor accepts only basic credentials here.
-	in := call{op: OpListRepositories, method: http.MethodGet, path: "/v2/_catalog",
-		scopes: []string{"registry:catalog:*"}, api: c.harbor}
+	in := call{
+		op:     OpListRepositories,
+		method: http.MethodGet,
+		path:   "/v2/_catalog",
+		scopes: []string{"registry:catalog:*"},
+		api:    c.harbor,
+	}
 	return c.pages(ctx, in, ValidRepository, "repositories")
 }
 
@@ -51,8 +56,13 @@ func (c *Client) Tags(ctx context.Context, repo string) iter.Seq2[string, error]
 	if err := checkRepository(repo); err != nil {
 		return func(yield func(string, error) bool) { yield("", err) }
 	}
-	in := call{op: OpListTags, repo: repo, method: http.MethodGet, path: c.path(repo) + "/tags/list",
-		scopes: c.pull(repo)}
+	in := call{
+		op:     OpListTags,
+		repo:   repo,
+		method: http.MethodGet,
+		path:   c.path(repo) + "/tags/list",
+		scopes: c.pull(repo),
+	}
 	return c.pages(ctx, in, ValidTag, "tags")
 }
 

@@ -22,8 +22,11 @@ func (c *Client) probeHarbor(ctx context.Context) *Error {
 	target := *c.base
 	target.Path = harborAPI + "/projects"
 	target.RawQuery = "page_size=1&with_detail=false"
-	outage := &Error{Op: string(OpLogin), kind: ErrUnavailable,
-		Message: "Harbor can't check passwords now; its database may be down"}
+	outage := &Error{
+		Op:      string(OpLogin),
+		kind:    ErrUnavailable,
+		Message: "Harbor can't check passwords now; its database may be down",
+	}
 	resp, err := c.auth.out.RoundTrip(call{method: http.MethodGet}.request(ctx, &target))
 	if err != nil {
 		return outage

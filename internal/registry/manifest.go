@@ -209,8 +209,12 @@ func (w *wireDescriptor) descriptor(what string) (*Descriptor, error) {
 	}
 	// An image may have thousands of manifests with the same base layers.
 	once := func(s string) string { return unique.Make(s).Value() }
-	return &Descriptor{MediaType: once(w.MediaType), Digest: once(w.Digest), Size: w.Size,
-		ArtifactType: once(w.ArtifactType)}, nil
+	return &Descriptor{
+		MediaType:    once(w.MediaType),
+		Digest:       once(w.Digest),
+		Size:         w.Size,
+		ArtifactType: once(w.ArtifactType),
+	}, nil
 }
 
 func (w *wireDescriptor) foreign() bool {

@@ -77,8 +77,10 @@ func (p platform) normal() platform {
 // runs returns the platforms that a machine can run, best first. It uses the first of these that an index
 // has.
 func (p platform) runs() []platform {
-	variants := map[string][]string{"arm": {"v8", "v7", "v6", "v5"},
-		"amd64": {"v4", "v3", "v2", ""}}[p.Architecture]
+	variants := map[string][]string{
+		"arm":   {"v8", "v7", "v6", "v5"},
+		"amd64": {"v4", "v3", "v2", ""},
+	}[p.Architecture]
 	i := slices.Index(variants, p.Variant)
 	if i < 0 {
 		list := []platform{p}

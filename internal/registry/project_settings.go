@@ -42,8 +42,13 @@ func (c *Client) ProjectSettings(ctx context.Context, repo string) (ProjectSetti
 		return out, err
 	}
 	in := call{
-		op: OpFindProject, repo: repo, method: http.MethodGet, api: true, path: harborAPI + "/projects/" + url.PathEscape(project),
-		header: http.Header{"X-Is-Resource-Name": {"true"}}, want: []int{http.StatusOK},
+		op:     OpFindProject,
+		repo:   repo,
+		method: http.MethodGet,
+		api:    true,
+		path:   harborAPI + "/projects/" + url.PathEscape(project),
+		header: http.Header{"X-Is-Resource-Name": {"true"}},
+		want:   []int{http.StatusOK},
 	}
 	resp, err := c.do(ctx, in)
 	if err != nil {

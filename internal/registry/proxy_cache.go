@@ -71,8 +71,13 @@ func (c *Client) checkProxyCache(ctx context.Context, in call) error {
 	if !kind.proxy {
 		return nil
 	}
-	return &Error{Op: string(in.op), Repository: in.repo, Reference: in.ref,
-		Message: "project " + project + " is a proxy cache", kind: ErrProxyCache}
+	return &Error{
+		Op:         string(in.op),
+		Repository: in.repo,
+		Reference:  in.ref,
+		Message:    "project " + project + " is a proxy cache",
+		kind:       ErrProxyCache,
+	}
 }
 
 // forgetKind drops the cached kind of a repository's project.
@@ -88,9 +93,14 @@ func (c *Client) forgetKind(repo string) {
 // ordinary one.
 func (c *Client) projectKind(ctx context.Context, about call, project string) (projectKind, error) {
 	in := call{
-		op: about.op, repo: about.repo, ref: about.ref, method: http.MethodGet, api: true,
+		op:     about.op,
+		repo:   about.repo,
+		ref:    about.ref,
+		method: http.MethodGet,
+		api:    true,
 		path:   harborAPI + "/projects/" + url.PathEscape(project),
-		header: http.Header{"X-Is-Resource-Name": {"true"}}, want: []int{http.StatusOK},
+		header: http.Header{"X-Is-Resource-Name": {"true"}},
+		want:   []int{http.StatusOK},
 	}
 	var answer struct {
 		Upstream int64 `json:"registry_id"`

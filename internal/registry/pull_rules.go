@@ -44,11 +44,16 @@ func (c *Client) PullRules(ctx context.Context, repo string) (PullRules, error) 
 		return PullRules{}, err
 	}
 	var answer struct{ Metadata map[string]string }
-	err = c.getJSON(ctx, call{op: OpFindProject, repo: repo, path: harborAPI + "/projects/" + url.PathEscape(project),
-		header: http.Header{"X-Is-Resource-Name": {"true"}}}, &answer)
+	err = c.getJSON(ctx, call{
+		op:     OpFindProject,
+		repo:   repo,
+		path:   harborAPI + "/projects/" + url.PathEscape(project),
+		header: http.Header{"X-Is-Resource-Name": {"true"}},
+	}, &answer)
 	on := func(key string) bool { return answer.Metadata[key] == "true" }
 	return PullRules{
-		Scanned: on("prevent_vul"), Signed: on("enable_content_trust") || on("enable_content_trust_cosign"),
+		Scanned:    on("prevent_vul"),
+		Signed:     on("enable_content_trust") || on("enable_content_trust_cosign"),
 		ScanOnPush: on("auto_scan"),
 	}, err
 }
@@ -88,8 +93,15 @@ func (c *Client) EnsureScan(ctx context.Context, repo, digest string) (running b
 			return false, nil
 		}
 	}
-	resp, err := c.do(ctx, call{op: OpLookUp, repo: repo, ref: digest, method: http.MethodPost, api: true, path: path + "/scan",
-		want: []int{http.StatusAccepted, http.StatusConflict}}) // a conflict is with a scan that has just begun
+	resp, err := c.do(ctx, call{
+		op:     OpLookUp,
+		repo:   repo,
+		ref:    digest,
+		method: http.MethodPost,
+		api:    true,
+		path:   path + "/scan",
+		want:   []int{http.StatusAccepted, http.StatusConflict},
+	}) // a conflict is with a scan that has just begun
 	if err != nil {
 		return false, err
 	}

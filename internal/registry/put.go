@@ -121,11 +121,16 @@ func (c *Client) tagHas(ctx context.Context, repo, tag, digest string) (bool, er
 
 func (c *Client) put(ctx context.Context, repo, reference string, m Manifest) (subject bool, err error) {
 	in := call{
-		op: OpPutManifest, repo: repo, ref: reference, method: http.MethodPut,
+		op:     OpPutManifest,
+		repo:   repo,
+		ref:    reference,
+		method: http.MethodPut,
 		path:   c.path(repo) + "/manifests/" + reference,
-		header: http.Header{"Content-Type": {m.MediaType}}, scopes: c.push(repo),
-		want: []int{http.StatusCreated, http.StatusOK},
-		body: func() io.Reader { return bytes.NewReader(m.Content) }, length: int64(len(m.Content)),
+		header: http.Header{"Content-Type": {m.MediaType}},
+		scopes: c.push(repo),
+		want:   []int{http.StatusCreated, http.StatusOK},
+		body:   func() io.Reader { return bytes.NewReader(m.Content) },
+		length: int64(len(m.Content)),
 	}
 	if !ValidDigest(reference) {
 		in.op = OpPutTag

@@ -61,8 +61,11 @@ func (c *Client) resolveByPull(ctx context.Context, repo, reference string,
 		return nil, err
 	}
 	closeBody(resp)
-	d := &Descriptor{MediaType: contentType(resp.Header), Digest: resp.Header.Get("Docker-Content-Digest"),
-		Size: resp.ContentLength}
+	d := &Descriptor{
+		MediaType: contentType(resp.Header),
+		Digest:    resp.Header.Get("Docker-Content-Digest"),
+		Size:      resp.ContentLength,
+	}
 	if digests.Long(reference) || !ValidDigest(d.Digest) || d.Size <= 0 ||
 		!isManifestType(d.MediaType) && !isSchema1(d.MediaType) {
 		return c.resolveByGet(ctx, repo, reference, scopes)
@@ -94,8 +97,13 @@ func (c *Client) resolveByGet(ctx context.Context, repo, reference string,
 
 func (c *Client) manifestCall(op Operation, repo, reference, method string) call {
 	return call{
-		op: op, repo: repo, ref: reference, method: method, path: c.path(repo) + "/manifests/" + reference,
-		header: http.Header{"Accept": {acceptManifests}}, want: []int{http.StatusOK},
+		op:     op,
+		repo:   repo,
+		ref:    reference,
+		method: method,
+		path:   c.path(repo) + "/manifests/" + reference,
+		header: http.Header{"Accept": {acceptManifests}},
+		want:   []int{http.StatusOK},
 	}
 }
 
@@ -162,8 +170,15 @@ func (c *Client) manifestAs(ctx context.Context, repo, reference string, scopes 
 func contentType(h http.Header) string { return oci.MediaType(h) }
 
 func (c *Client) blobCall(op Operation, repo, digest, method string) call {
-	return call{op: op, repo: repo, ref: digest, method: method, path: c.path(repo) + "/blobs/" + digest,
-		scopes: c.pull(repo), want: []int{http.StatusOK}}
+	return call{
+		op:     op,
+		repo:   repo,
+		ref:    digest,
+		method: method,
+		path:   c.path(repo) + "/blobs/" + digest,
+		scopes: c.pull(repo),
+		want:   []int{http.StatusOK},
+	}
 }
 
 // StatBlob returns the size of a blob; ErrNotFound if the repository lacks it.

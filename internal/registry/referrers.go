@@ -117,7 +117,11 @@ func (c *Client) referrersAPI(ctx context.Context, repo,
 		return list, false, nil
 	}
 	in := call{
-		op: OpListReferrers, repo: repo, ref: digest, method: http.MethodGet, scopes: c.pull(repo),
+		op:     OpListReferrers,
+		repo:   repo,
+		ref:    digest,
+		method: http.MethodGet,
+		scopes: c.pull(repo),
 		want:   []int{http.StatusOK},
 		header: http.Header{"Accept": {MediaTypeOCIIndex}},
 	}

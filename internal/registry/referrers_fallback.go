@@ -72,8 +72,11 @@ func (c *Client) fallbackIndex(ctx context.Context, repo, subject string,
 func (c *Client) parseEntry(raw json.RawMessage) referrerEntry {
 	var w wireDescriptor
 	if err := json.Unmarshal(raw, &w); err != nil {
-		return referrerEntry{raw: raw, err: fmt.Errorf("referrer %s: %s: %w", c.clean(string(raw)),
-			c.clean(err.Error()), ErrInvalid)}
+		return referrerEntry{
+			raw: raw,
+			err: fmt.Errorf("referrer %s: %s: %w", c.clean(string(raw)),
+				c.clean(err.Error()), ErrInvalid),
+		}
 	}
 	d, err := w.descriptor("referrer")
 	return referrerEntry{digest: c.clean(w.Digest), desc: d, err: err, raw: raw}
@@ -166,8 +169,13 @@ func (c *Client) mergeFallback(ctx context.Context, repo, subject string, entrie
 					"fallback tag %s:%s: the registry accepts the list but does not return it: %w", repo,
 					FallbackTag(subject), ErrNoList)
 			}
-			return &Error{Op: string(OpEnterReferrer), Repository: repo, Reference: subject,
-				Message: "other clients keep overwriting the fallback tag", kind: ErrUnavailable}
+			return &Error{
+				Op:         string(OpEnterReferrer),
+				Repository: repo,
+				Reference:  subject,
+				Message:    "other clients keep overwriting the fallback tag",
+				kind:       ErrUnavailable,
+			}
 		}
 		if err := c.putIndex(ctx, repo, subject, index, added); err != nil {
 			return err
@@ -236,8 +244,12 @@ func (c *Client) putIndex(ctx context.Context, repo, subject string, index *refe
 }
 
 func newEntry(m Manifest, p Parsed) (referrerEntry, error) {
-	d := &Descriptor{MediaType: m.MediaType, Digest: m.Digest, Size: int64(len(m.Content)),
-		ArtifactType: p.ArtifactType}
+	d := &Descriptor{
+		MediaType:    m.MediaType,
+		Digest:       m.Digest,
+		Size:         int64(len(m.Content)),
+		ArtifactType: p.ArtifactType,
+	}
 	raw, err := json.Marshal(struct {
 		wireDescriptor
 		Annotations map[string]string `json:"annotations,omitempty"`

@@ -30,8 +30,14 @@ func (c *Client) checkName(in call) error {
 			ErrInvalid)
 	}
 	if err != nil {
-		return &Error{Op: string(in.op), Repository: in.repo, Reference: in.ref, Message: err.Error(),
-			kind: ErrName, cause: err}
+		return &Error{
+			Op:         string(in.op),
+			Repository: in.repo,
+			Reference:  in.ref,
+			Message:    err.Error(),
+			kind:       ErrName,
+			cause:      err,
+		}
 	}
 	return nil
 }

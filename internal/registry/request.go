@@ -162,8 +162,13 @@ func (c *Client) beginWrite(ctx context.Context, in call) (done func(), err erro
 	}
 	done, ok := c.mayWrite(in.repo)
 	if !ok {
-		return nil, &Error{Op: string(in.op), Repository: in.repo, Reference: in.ref, kind: ErrShadow,
-			Message: "the agent is in shadow mode or waits for a restore, and does not change this"}
+		return nil, &Error{
+			Op:         string(in.op),
+			Repository: in.repo,
+			Reference:  in.ref,
+			kind:       ErrShadow,
+			Message:    "the agent is in shadow mode or waits for a restore, and does not change this",
+		}
 	}
 	return done, nil
 }
@@ -212,8 +217,14 @@ func (c *Client) redirected(from *url.URL, resp *http.Response,
 
 func (in call) request(ctx context.Context, target *url.URL) *http.Request {
 	req := (&http.Request{
-		Method: in.method, URL: target, Host: target.Host, Header: in.header.Clone(),
-		Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1, Body: http.NoBody,
+		Method:     in.method,
+		URL:        target,
+		Host:       target.Host,
+		Header:     in.header.Clone(),
+		Proto:      "HTTP/1.1",
+		ProtoMajor: 1,
+		ProtoMinor: 1,
+		Body:       http.NoBody,
 	}).WithContext(ctx)
 	if req.Header == nil {
 		req.Header = http.Header{}
@@ -253,8 +264,13 @@ func (c *Client) requestError(ctx context.Context, in call, tr *trace, err error
 		}
 		return &e
 	}
-	e := &Error{Op: string(in.op), Repository: in.repo, Reference: in.ref,
-		Message: c.clean(c.noAnswer(err)), cause: err}
+	e := &Error{
+		Op:         string(in.op),
+		Repository: in.repo,
+		Reference:  in.ref,
+		Message:    c.clean(c.noAnswer(err)),
+		cause:      err,
+	}
 	c.transportError(e, err)
 	if e.Status != 0 {
 		e.RetryAfter = tr.retryAfter
@@ -295,11 +311,15 @@ var digestInText = regexp.MustCompile(`sha512:[a-f0-9]{128}|sha256:[a-f0-9]{64}`
 func (c *Client) responseError(in call, resp *http.Response) *Error {
 	defer resp.Body.Close()
 	e := &Error{
-		Op: string(in.op), Repository: in.repo, registryName: c.otherName(in.repo), Reference: in.ref,
-		Status:     resp.StatusCode,
-		RetryAfter: retryAfter(resp.Header), challenged: resp.Header.Get("WWW-Authenticate") != "",
-		read:     in.method == http.MethodGet || in.method == http.MethodHead,
-		password: strings.HasPrefix(resp.Request.Header.Get("Authorization"), "Basic "),
+		Op:           string(in.op),
+		Repository:   in.repo,
+		registryName: c.otherName(in.repo),
+		Reference:    in.ref,
+		Status:       resp.StatusCode,
+		RetryAfter:   retryAfter(resp.Header),
+		challenged:   resp.Header.Get("WWW-Authenticate") != "",
+		read:         in.method == http.MethodGet || in.method == http.MethodHead,
+		password:     strings.HasPrefix(resp.Request.Header.Get("Authorization"), "Basic "),
 	}
 	if in.method == http.MethodPost && !in.api && e.Status == http.StatusNotFound {
 		e.kind = ErrNoRepository // for a read, the same response means that nothing was pushed yet
@@ -353,8 +373,17 @@ func (c *Client) storageError(in call, resp *http.Response, host string) *Error 
 		said += " " + string(m[1])
 	}
 	cause := &RedirectError{Host: clean(host), Err: errors.New(said)}
-	e := &Error{Op: string(in.op), Repository: in.repo, registryName: c.otherName(in.repo), Reference: in.ref,
-		Status: resp.StatusCode, Message: cause.Error(), RetryAfter: retryAfter(resp.Header), cause: cause, read: true}
+	e := &Error{
+		Op:           string(in.op),
+		Repository:   in.repo,
+		registryName: c.otherName(in.repo),
+		Reference:    in.ref,
+		Status:       resp.StatusCode,
+		Message:      cause.Error(),
+		RetryAfter:   retryAfter(resp.Header),
+		cause:        cause,
+		read:         true,
+	}
 	// These answers mean the same as from the registry itself.
 	if !slices.Contains([]int{http.StatusNotFound, http.StatusPreconditionFailed, http.StatusTooManyRequests}, e.Status) {
 		e.kind = ErrStorage

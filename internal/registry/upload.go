@@ -124,8 +124,15 @@ type upload struct {
 }
 
 func (u *upload) call(method, path string, want ...int) call {
-	return call{op: OpPushBlob, repo: u.repo, ref: u.digest, method: method, path: path, want: want,
-		scopes: u.c.push(u.repo)}
+	return call{
+		op:     OpPushBlob,
+		repo:   u.repo,
+		ref:    u.digest,
+		method: method,
+		path:   path,
+		want:   want,
+		scopes: u.c.push(u.repo),
+	}
 }
 
 func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err error) {
@@ -240,7 +247,9 @@ func (u *upload) mount(ctx context.Context, from []string) (mounted bool, err er
 		tried++
 		u.cancel(ctx)
 		in := u.call(http.MethodPost, u.c.path(u.repo)+"/blobs/uploads/?"+url.Values{
-			"mount": {u.digest}, "from": {source}}.Encode(),
+			"mount": {u.digest},
+			"from":  {source},
+		}.Encode(),
 			http.StatusCreated, http.StatusAccepted)
 		in.op, in.scopes = OpMountBlob, append(u.c.push(u.repo), "repository:"+source+":pull")
 		var resp *http.Response

@@ -204,8 +204,12 @@ func ParseDistribution(body []byte) ([]Event, error) {
 			continue
 		}
 		e := Event{
-			Action: in.Action, Repository: in.Target.Repository, Tag: in.Target.Tag, Digest: in.Target.Digest,
-			Actor: actorName(in.Actor.Name), UserAgent: clean(in.Request.UserAgent),
+			Action:     in.Action,
+			Repository: in.Target.Repository,
+			Tag:        in.Target.Tag,
+			Digest:     in.Target.Digest,
+			Actor:      actorName(in.Actor.Name),
+			UserAgent:  clean(in.Request.UserAgent),
 		}
 		if when, err := time.Parse(time.RFC3339, in.Timestamp); err == nil {
 			e.Time = when.UTC()

@@ -27,8 +27,11 @@ type Pace struct {
 // NewPace returns a pace for about some number of requests within some time. hurry ends the waits.
 func NewPace(questions int, within time.Duration, hurry Notifier) *Pace {
 	perSecond := max(sweepRate, float64(questions)/within.Seconds())
-	return &Pace{limit: rate.NewLimiter(rate.Limit(perSecond), sweepBurst), until: time.Now().Add(within),
-		hurry: hurry}
+	return &Pace{
+		limit: rate.NewLimiter(rate.Limit(perSecond), sweepBurst),
+		until: time.Now().Add(within),
+		hurry: hurry,
+	}
 }
 
 // Wait waits until n more requests may be sent. The error is that of ctx.

@@ -240,9 +240,20 @@ func siteLogger(cfg *config.Config, opts Options, log *bugreport.Log) *slog.Logg
 
 func emptyAgent(cfg *config.Config, opts Options, log *bugreport.Log) *Agent {
 	return &Agent{
-		Config: cfg, Version: opts.Version, Logger: siteLogger(cfg, opts, log), Metrics: prometheus.NewRegistry(), Tracer: opts.Tracer,
-		opts: opts, env: opts.Env.OrReal(), Counts: telemetry.NewCounts(), queue: queue.NewQueue(), Checks: local.NewChecks(),
-		report: wait.NewNotifier(), reloaded: wait.NewNotifier(), serving: make(chan struct{}), log: log,
+		Config:   cfg,
+		Version:  opts.Version,
+		Logger:   siteLogger(cfg, opts, log),
+		Metrics:  prometheus.NewRegistry(),
+		Tracer:   opts.Tracer,
+		opts:     opts,
+		env:      opts.Env.OrReal(),
+		Counts:   telemetry.NewCounts(),
+		queue:    queue.NewQueue(),
+		Checks:   local.NewChecks(),
+		report:   wait.NewNotifier(),
+		reloaded: wait.NewNotifier(),
+		serving:  make(chan struct{}),
+		log:      log,
 	}
 }
 
@@ -289,9 +300,16 @@ func (a *Agent) load(incarnation string) error {
 	}
 	a.boot = boot.Inspect(cfg)
 	a.space = &space.Disk{Config: cfg, Env: a.env, Logger: a.Logger, Short: wait.NewNotifier()}
-	a.Store.Store, err = store.Open(store.Config{Dir: filepath.Join(cfg.DataDir, "store"), Incarnation: incarnation,
-		SpoolBytes: int64(cfg.Limits.Spool), Room: a.space.DataRoom, LeastSpoolBytes: a.space.LeastSpool(),
-		Logger: a.Logger, NoSync: a.env.NoSync, Fault: a.env.DiskFault})
+	a.Store.Store, err = store.Open(store.Config{
+		Dir:             filepath.Join(cfg.DataDir, "store"),
+		Incarnation:     incarnation,
+		SpoolBytes:      int64(cfg.Limits.Spool),
+		Room:            a.space.DataRoom,
+		LeastSpoolBytes: a.space.LeastSpool(),
+		Logger:          a.Logger,
+		NoSync:          a.env.NoSync,
+		Fault:           a.env.DiskFault,
+	})
 	return err
 }
 

@@ -48,11 +48,21 @@ func (a *Agent) setReleased() {
 	a.Site = a
 	x := a.explainer
 	a.released = released{
-		Address: x.Address, ConfigFile: x.ConfigFile, Wants: a.desired.Platforms, Explainer: x, Missing: x.Missing,
-		RegistryChanged: a.refs.Written, OldChanged: a.refs.OldChanged,
-		Progress: &releasedProgress{a.refs, a.report}, Ahead: releasedAhead{a.refs},
-		FirstSeen: releasedFirstSeen{a.refs}, Kept: releasedKept{a.desired}, LacksLayers: releasedLacksLayers{a.refs},
-		Receipts: releasedReceipts{a.refs}, Promotions: new(desired.Promotions), TagTime: new(local.Average),
+		Address:         x.Address,
+		ConfigFile:      x.ConfigFile,
+		Wants:           a.desired.Platforms,
+		Explainer:       x,
+		Missing:         x.Missing,
+		RegistryChanged: a.refs.Written,
+		OldChanged:      a.refs.OldChanged,
+		Progress:        &releasedProgress{a.refs, a.report},
+		Ahead:           releasedAhead{a.refs},
+		FirstSeen:       releasedFirstSeen{a.refs},
+		Kept:            releasedKept{a.desired},
+		LacksLayers:     releasedLacksLayers{a.refs},
+		Receipts:        releasedReceipts{a.refs},
+		Promotions:      new(desired.Promotions),
+		TagTime:         new(local.Average),
 	}
 	if a.registry != nil {
 		a.TagTime = &a.registry.TagTime

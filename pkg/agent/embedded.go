@@ -93,9 +93,17 @@ func (e *hostedRegistry) open() (_ *registry.Embedded, err error) {
 		return nil, err
 	}
 	c := registry.EmbeddedConfig{
-		TLS: e.access.TLS, Auth: e.access.Auth, Env: e.env, Logger: e.logger, Group: e.config.Group,
-		Dir: r.Data, Listen: r.Listen, Collect: r.GC.Interval, Grace: r.GC.Grace, Platforms: platforms,
-		Private: naming.RenameRules(r.Names.List()).Name(registry.HeldRepository),
+		TLS:       e.access.TLS,
+		Auth:      e.access.Auth,
+		Env:       e.env,
+		Logger:    e.logger,
+		Group:     e.config.Group,
+		Dir:       r.Data,
+		Listen:    r.Listen,
+		Collect:   r.GC.Interval,
+		Grace:     r.GC.Grace,
+		Platforms: platforms,
+		Private:   naming.RenameRules(r.Names.List()).Name(registry.HeldRepository),
 	}
 	e.connect(&c)
 	e.registry, err = registry.NewEmbedded(c)

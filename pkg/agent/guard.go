@@ -14,8 +14,18 @@ import (
 
 // guard returns the guard of the calls that arrive on one way.
 func (a *Agent) guard(way guard.Way) *guard.Guard {
-	return &guard.Guard{Group: a.Config.Group, Env: a.env, Way: way, TLS: a.Identity != nil, Tables: tables{a}, Log: a.Calls,
-		Understand: a.understand, Ready: a.member.CheckRoles, Headquarters: a.member, Catalog: a.Node.Catalog}
+	return &guard.Guard{
+		Group:        a.Config.Group,
+		Env:          a.env,
+		Way:          way,
+		TLS:          a.Identity != nil,
+		Tables:       tables{a},
+		Log:          a.Calls,
+		Understand:   a.understand,
+		Ready:        a.member.CheckRoles,
+		Headquarters: a.member,
+		Catalog:      a.Node.Catalog,
+	}
 }
 
 // understand replaces the names in a person's request. The first agent that gets it does that, and the root, which

@@ -22,7 +22,12 @@ func (a *Agent) loops() []loop {
 	}
 	if a.env.Clock != nil {
 		checker := &timesync.Checker{
-			Config: a.Config, Clock: a.env.Clock, Node: a.member, Router: a.router, Changed: a.clockChanged, Logger: a.Logger,
+			Config:  a.Config,
+			Clock:   a.env.Clock,
+			Node:    a.member,
+			Router:  a.router,
+			Changed: a.clockChanged,
+			Logger:  a.Logger,
 		}
 		loops = append(loops, checker.Run)
 	}

@@ -100,14 +100,18 @@ func (a *Agent) buildReports() error {
 		Issuer:      a.issuer,
 		Purger:      a.purger,
 		Throttle:    a.throttle,
-		Expiring:    report.Expiring{Certificates: certificates, Harbor: a.webhooks.Harbor, NoteRobot: a.harborGuard.NoteOwnRobot},
-		Projects:    a.projects.Last,
-		Pull:        a.pullState,
-		CatchingUp:  a.balancer.catchingUp,
-		Leftovers:   a.leftovers.Report,
-		NoClients:   a.whyNoClients,
-		Notify:      a.notify,
-		Logger:      a.Logger,
+		Expiring: report.Expiring{
+			Certificates: certificates,
+			Harbor:       a.webhooks.Harbor,
+			NoteRobot:    a.harborGuard.NoteOwnRobot,
+		},
+		Projects:   a.projects.Last,
+		Pull:       a.pullState,
+		CatchingUp: a.balancer.catchingUp,
+		Leftovers:  a.leftovers.Report,
+		NoClients:  a.whyNoClients,
+		Notify:     a.notify,
+		Logger:     a.Logger,
 	}
 
 	measures := &report.Measures{

@@ -141,9 +141,11 @@ func (a *Agent) serve(ctx context.Context, g *errgroup.Group, l listeners) {
 	g.Go(func() error { return a.page.Run(ctx) })
 	server := &http.Server{
 		Handler:           guard.OnlyHosts(a.Config.HTTP, guard.OnlyLocalPage(a.Config, mux)),
-		ReadHeaderTimeout: a.handshakeTimeout(), ReadTimeout: time.Minute, IdleTimeout: 2 * time.Minute,
-		MaxHeaderBytes: 64 << 10,
-		ErrorLog:       slog.NewLogLogger(a.Logger.Handler(), slog.LevelDebug),
+		ReadHeaderTimeout: a.handshakeTimeout(),
+		ReadTimeout:       time.Minute,
+		IdleTimeout:       2 * time.Minute,
+		MaxHeaderBytes:    64 << 10,
+		ErrorLog:          slog.NewLogLogger(a.Logger.Handler(), slog.LevelDebug),
 	}
 	halfopen.CloseUnused(server)
 	g.Go(func() error {

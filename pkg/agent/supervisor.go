@@ -112,8 +112,13 @@ func (s *Supervisor) Run(ctx context.Context) error {
 	if cfg.Registry.Type == "embedded" {
 		g.Go(func() error { return s.runRegistry(ctx) })
 	}
-	reporter := &stopgap.Reporter{Config: cfg, Env: s.opts.Env, Identity: s.identity, Problem: s.toReport,
-		Parents: s.parents}
+	reporter := &stopgap.Reporter{
+		Config:   cfg,
+		Env:      s.opts.Env,
+		Identity: s.identity,
+		Problem:  s.toReport,
+		Parents:  s.parents,
+	}
 	g.Go(func() error {
 		reporter.Run(ctx)
 		return nil

@@ -238,8 +238,10 @@ func (m *Machine) Apply(cmd *catalogv1.Command) []Result {
 	results := make([]Result, len(cmd.GetChanges()))
 	if i := unknownChange(cmd); i >= 0 {
 		for j := range results {
-			results[j] = Result{Revision: m.position.Revision,
-				Err: refuse(ErrUnknown, "change %d of %d: upgrade this agent", i+1, len(results))}
+			results[j] = Result{
+				Revision: m.position.Revision,
+				Err:      refuse(ErrUnknown, "change %d of %d: upgrade this agent", i+1, len(results)),
+			}
 		}
 		return results
 	}

@@ -84,8 +84,11 @@ func (m *Machine) newRecentDeletions(since time.Time) *recentDeletions {
 		byTime: sorted.New(func(a, b datedRevision) bool {
 			return cmp.Or(a.at.Compare(b.at), cmp.Compare(a.revision, b.revision)) < 0
 		}),
-		propagated: map[Ref]uint64{}, deleted: sorted.New(lessRelease),
-		newest: map[string]*Age{}, suspects: map[string]bool{}, inUse: map[string]inUse{},
+		propagated: map[Ref]uint64{},
+		deleted:    sorted.New(lessRelease),
+		newest:     map[string]*Age{},
+		suspects:   map[string]bool{},
+		inUse:      map[string]inUse{},
 	}
 	for rec := range m.records.opened(m.records.byRevision.Reverse) {
 		if rec.PublishedAt.AsTime().Before(since) {

@@ -25,7 +25,11 @@ type deletionKind struct {
 }
 
 func newDeletionSet() *deletionSet {
-	return &deletionSet{deletions: sorted.New(lessDeletion), unheld: sorted.New(lessDeletion), kinds: map[deletionKind]int{}}
+	return &deletionSet{
+		deletions: sorted.New(lessDeletion),
+		unheld:    sorted.New(lessDeletion),
+		kinds:     map[deletionKind]int{},
+	}
 }
 
 func (s *deletionSet) Copy() *deletionSet {

@@ -123,8 +123,12 @@ func (m *Machine) importResync(im *catalogv1.Import) []Ref {
 	if !im.End {
 		// The epoch changes immediately, since the new records belong to it. The revision stays: everything
 		// up to it was received.
-		m.position = &catalogv1.Position{Epoch: im.Position.Epoch, Revision: m.position.Revision,
-			Sum: m.position.Sum, Scope: ResyncScope(im.Resync)}
+		m.position = &catalogv1.Position{
+			Epoch:    im.Position.Epoch,
+			Revision: m.position.Revision,
+			Sum:      m.position.Sum,
+			Scope:    ResyncScope(im.Resync),
+		}
 		m.noteProgress(im)
 		return refs
 	}

@@ -80,8 +80,13 @@ func (m *Machine) addFreezeException(x *catalogv1.FreezeException, actor string)
 		return refuse(ErrUnchanged, "the freeze has an exception for rollout %s", x.GetRollout())
 	}
 	f := proto.CloneOf(m.freeze)
-	f.Exceptions = append(f.Exceptions, &catalogv1.FreezeException{Rollout: x.GetRollout(), By: actor, At: m.now(),
-		Reason: x.GetReason(), Returns: proto.CloneOf(x).GetReturns()})
+	f.Exceptions = append(f.Exceptions, &catalogv1.FreezeException{
+		Rollout: x.GetRollout(),
+		By:      actor,
+		At:      m.now(),
+		Reason:  x.GetReason(),
+		Returns: proto.CloneOf(x).GetReturns(),
+	})
 	if err := validateExceptions(f); err != nil {
 		return err
 	}

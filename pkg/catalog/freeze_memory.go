@@ -170,7 +170,10 @@ func (s *Snapshot) FrozenTagFor(ref Ref, child string, seen uint64) *catalogv1.F
 	for _, former := range needed.Former {
 		if cmp.Or(former.Record.GetRevision(), former.ReplacedBy) > seen {
 			out.Former = append(out.Former, &catalogv1.FormerRecord{
-				Record: Within(former.Record, child), ReplacedBy: former.ReplacedBy, ReplacedAt: former.ReplacedAt})
+				Record:     Within(former.Record, child),
+				ReplacedBy: former.ReplacedBy,
+				ReplacedAt: former.ReplacedAt,
+			})
 		}
 	}
 	for _, r := range needed.Reports {

@@ -88,8 +88,12 @@ func dropSignatures(records []*catalogv1.Record, through uint64, out map[string]
 }
 
 func newLineage(images []*catalogv1.Record, out map[string]bool) *lineage {
-	l := &lineage{children: map[string][]string{}, known: map[string]time.Time{}, tagged: map[string]bool{},
-		needed: map[string]bool{}}
+	l := &lineage{
+		children: map[string][]string{},
+		known:    map[string]time.Time{},
+		tagged:   map[string]bool{},
+		needed:   map[string]bool{},
+	}
 	for _, rec := range images {
 		for _, index := range rec.GetLifecycle().GetIndexes() {
 			l.children[index.GetDigest()] = index.GetChildren()

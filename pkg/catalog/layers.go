@@ -94,7 +94,11 @@ func (e *edit) addLayer(r *catalogv1.Rollout, i int) *Refusal {
 		}
 	}
 	rec.Releases = append(rec.Releases, &layer{
-		Target: it.Target, Referrers: referrers, Rollout: r.Id, Traceparent: r.Traceparent})
+		Target:      it.Target,
+		Referrers:   referrers,
+		Rollout:     r.Id,
+		Traceparent: r.Traceparent,
+	})
 	return checkSize(rec, r)
 }
 

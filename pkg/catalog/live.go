@@ -136,8 +136,12 @@ func (n *Newest) tagsAmong(records []*catalogv1.Record, selects func(string) boo
 	for i, rec := range served {
 		image := ShownBy(rec, n.group)
 		tags[i] = keep.Tag{
-			Name: rec.Tag, Image: image, Promoted: promotedAt(rec), Released: releasedAt(rec, n.group),
-			Moved: len(knownDigests(rec)) > 1, Pinned: hasPin(rec, shortDigest(image), pinned),
+			Name:     rec.Tag,
+			Image:    image,
+			Promoted: promotedAt(rec),
+			Released: releasedAt(rec, n.group),
+			Moved:    len(knownDigests(rec)) > 1,
+			Pinned:   hasPin(rec, shortDigest(image), pinned),
 		}
 	}
 	return keep.New(int(n.keep), tags)

@@ -184,8 +184,12 @@ func (e *edit) push(held *catalogv1.Record, p *catalogv1.Publish) *Refusal {
 	}
 	rec := e.record(ref)
 	if rec == nil {
-		rec = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Target: proto.CloneOf(p.Target),
-			Deleted: true}
+		rec = &catalogv1.Record{
+			Repository: ref.Repository,
+			Tag:        ref.Tag,
+			Target:     proto.CloneOf(p.Target),
+			Deleted:    true,
+		}
 		e.records[ref] = rec
 	}
 	rec.PushedAt = proto.CloneOf(p.PushedAt)
@@ -218,8 +222,11 @@ func (e *edit) push(held *catalogv1.Record, p *catalogv1.Publish) *Refusal {
 	}
 	expireOnlyBase(held, rec)
 	rec.Releases = append(rec.Releases, &catalogv1.Release{
-		Target: proto.CloneOf(p.Target), Referrers: unite(nil, p.Referrers), Groups: []string{p.Group},
-		Traceparent: p.Traceparent})
+		Target:      proto.CloneOf(p.Target),
+		Referrers:   unite(nil, p.Referrers),
+		Groups:      []string{p.Group},
+		Traceparent: p.Traceparent,
+	})
 	return nil
 }
 
@@ -284,8 +291,12 @@ func (m *Machine) commit(rec *catalogv1.Record) {
 	m.forgetLapses(RefOf(rec))
 	m.keepForFreezes(rec)
 	m.put(rec)
-	m.moveTo(&catalogv1.Position{Epoch: m.position.Epoch, Revision: rec.Revision, Sum: rec.Sum,
-		Scope: m.position.Scope})
+	m.moveTo(&catalogv1.Position{
+		Epoch:    m.position.Epoch,
+		Revision: rec.Revision,
+		Sum:      rec.Sum,
+		Scope:    m.position.Scope,
+	})
 }
 
 // nextHistory returns the history of rec, the successor of held: newest first, each digest once, without the

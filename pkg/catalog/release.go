@@ -145,11 +145,23 @@ func knownDigests(rec *catalogv1.Record) []string {
 // replaced, never modified.
 func copyRecord(r *catalogv1.Record) *catalogv1.Record {
 	return &catalogv1.Record{
-		Repository: r.Repository, Tag: r.Tag, Target: r.Target, Referrers: r.Referrers, Revision: r.Revision,
-		PublishedAt: r.PublishedAt, PublishedBy: r.PublishedBy,
-		Origin: r.Origin, PushedAt: r.PushedAt, Deleted: r.Deleted, History: r.History, Sum: r.Sum,
-		Traceparent: r.Traceparent, Releases: r.Releases, MaxFreeze: r.MaxFreeze,
-		RemovalTraceparent: r.RemovalTraceparent, Lifecycle: r.Lifecycle,
+		Repository:         r.Repository,
+		Tag:                r.Tag,
+		Target:             r.Target,
+		Referrers:          r.Referrers,
+		Revision:           r.Revision,
+		PublishedAt:        r.PublishedAt,
+		PublishedBy:        r.PublishedBy,
+		Origin:             r.Origin,
+		PushedAt:           r.PushedAt,
+		Deleted:            r.Deleted,
+		History:            r.History,
+		Sum:                r.Sum,
+		Traceparent:        r.Traceparent,
+		Releases:           r.Releases,
+		MaxFreeze:          r.MaxFreeze,
+		RemovalTraceparent: r.RemovalTraceparent,
+		Lifecycle:          r.Lifecycle,
 	}
 }
 
@@ -161,8 +173,13 @@ func WithSignature(rec *catalogv1.Record, sig *catalogv1.Signature) *catalogv1.R
 }
 
 func copyRelease(r *catalogv1.Release) *catalogv1.Release {
-	return &catalogv1.Release{Target: r.Target, Referrers: r.Referrers, Groups: r.Groups, Rollout: r.Rollout,
-		Traceparent: r.Traceparent}
+	return &catalogv1.Release{
+		Target:      r.Target,
+		Referrers:   r.Referrers,
+		Groups:      r.Groups,
+		Rollout:     r.Rollout,
+		Traceparent: r.Traceparent,
+	}
 }
 
 func validateReferrers(where string, list []*catalogv1.Descriptor) *Refusal {

@@ -39,8 +39,16 @@ func (m *Machine) remember(r *catalogv1.Rollout) {
 	if i >= 0 && m.released[i].Phase == r.Phase {
 		return
 	}
-	next := &catalogv1.Released{Rollout: r.Id, Phase: r.Phase, At: r.Started, Release: &catalogv1.ReleaseFile{
-		Name: r.Release.Name, Version: r.Release.Version, Sha256: r.Release.Sha256}}
+	next := &catalogv1.Released{
+		Rollout: r.Id,
+		Phase:   r.Phase,
+		At:      r.Started,
+		Release: &catalogv1.ReleaseFile{
+			Name:    r.Release.Name,
+			Version: r.Release.Version,
+			Sha256:  r.Release.Sha256,
+		},
+	}
 	list := slices.Clone(m.released)
 	if i >= 0 {
 		list[i] = next

@@ -56,8 +56,11 @@ func (v View) Resync(id string, child *catalogv1.Position) *Resync {
 
 // resyncFor starts a resync of this view that sends a child at a position as little as possible.
 func (v View) resyncFor(id string, at *catalogv1.Position, c Child) *Resync {
-	r := &Resync{ID: id, at: &catalogv1.Position{Epoch: v.snap.position.Epoch, Scope: v.hash},
-		pruned: v.snap.pruned}
+	r := &Resync{
+		ID:     id,
+		at:     &catalogv1.Position{Epoch: v.snap.position.Epoch, Scope: v.hash},
+		pruned: v.snap.pruned,
+	}
 	follows := v.snap.relationTo(at) == RelationFollows
 	h := c.Holding
 	difference := follows && v.exact && h.GetDemand() != nil && v.snap.pruned <= h.Revision && h.Revision <= at.GetRevision()
@@ -88,8 +91,13 @@ func (v View) Resume(p *catalogv1.ResyncProgress) *Resync { return v.resumeFor(p
 
 // resumeFor is Resume for a child that says what it has.
 func (v View) resumeFor(p *catalogv1.ResyncProgress, c Child) *Resync {
-	r := &Resync{ID: p.GetId(), at: p.GetPosition(), from: p.GetPosition().GetRevision(), since: p.GetSince(),
-		pruned: p.GetPruned()}
+	r := &Resync{
+		ID:     p.GetId(),
+		at:     p.GetPosition(),
+		from:   p.GetPosition().GetRevision(),
+		since:  p.GetSince(),
+		pruned: p.GetPruned(),
+	}
 	if r.ID == "" || r.since > r.from || !r.Continues(v) {
 		return nil
 	}
@@ -126,8 +134,14 @@ func (r *Resync) Next(v View, fits func(*catalogv1.Record) bool) ResyncPart {
 	case v.partial != nil:
 		r.since = r.from
 	}
-	return ResyncPart{Records: records, Position: at, Since: r.since, Newest: newest, End: r.since == 0 && current,
-		Difference: r.lack.Holding != nil}
+	return ResyncPart{
+		Records:    records,
+		Position:   at,
+		Since:      r.since,
+		Newest:     newest,
+		End:        r.since == 0 && current,
+		Difference: r.lack.Holding != nil,
+	}
 }
 
 // validateDifference checks an import that depends on what the group holds.
@@ -199,8 +213,12 @@ func narrowed(s *catalogv1.Served, demand *catalogv1.Scope) *catalogv1.Served {
 func (m *Machine) noteProgress(im *catalogv1.Import) {
 	if im.Since != nil {
 		m.progress = &catalogv1.ResyncProgress{
-			Id: im.Resync, Position: proto.CloneOf(im.Position), Since: *im.Since, Demand: demandOf(im),
-			Pruned: im.Pruned, Difference: m.difference,
+			Id:         im.Resync,
+			Position:   proto.CloneOf(im.Position),
+			Since:      *im.Since,
+			Demand:     demandOf(im),
+			Pruned:     im.Pruned,
+			Difference: m.difference,
 		}
 	}
 	s := m.served

@@ -260,8 +260,13 @@ func (a *walk) gates(w *catalogv1.RolloutWave, list []*catalogv1.Gate, after boo
 	for i, gate := range list {
 		g := gateOf(w, after, i)
 		if g == nil {
-			g = &catalogv1.RolloutGate{After: after, Index: uint32(i), Result: GateWaiting, At: a.now(),
-				Waited: durationpb.New(0)}
+			g = &catalogv1.RolloutGate{
+				After:  after,
+				Index:  uint32(i),
+				Result: GateWaiting,
+				At:     a.now(),
+				Waited: durationpb.New(0),
+			}
 			a.passWithoutBaseline(gate, g)
 			w.Gates = append(w.Gates, g)
 			moved = true
@@ -476,8 +481,12 @@ func (a *walk) enter(w *catalogv1.RolloutWave, phase string) bool {
 	if phase == WaveSoaking {
 		w.Soaked = durationpb.New(0)
 	}
-	a.addStep(a.r, &catalogv1.RolloutStep{Actor: fanout, Kind: catalogv1.RolloutStep_KIND_WAVE, WavePhase: phase,
-		What: inWave(w, storedtext.State(phase))})
+	a.addStep(a.r, &catalogv1.RolloutStep{
+		Actor:     fanout,
+		Kind:      catalogv1.RolloutStep_KIND_WAVE,
+		WavePhase: phase,
+		What:      inWave(w, storedtext.State(phase)),
+	})
 	return true
 }
 

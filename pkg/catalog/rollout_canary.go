@@ -97,8 +97,13 @@ func (a *walk) await(absent []*catalogv1.RolloutGroup) {
 	a.r.Reason, a.r.Why = a.store(storedtext.New("waits-for-canary",
 		"waits because %s; to continue without that group, run: fanoutctl rollout skip %s %s", why, a.r.Id, first.Group), maxText)
 	if !announced {
-		a.addStep(a.r, &catalogv1.RolloutStep{Actor: fanout, Kind: catalogv1.RolloutStep_KIND_WARNING,
-			What: storedtext.Of(a.r), Reason: why.Text, Awaited: first.Group})
+		a.addStep(a.r, &catalogv1.RolloutStep{
+			Actor:   fanout,
+			Kind:    catalogv1.RolloutStep_KIND_WARNING,
+			What:    storedtext.Of(a.r),
+			Reason:  why.Text,
+			Awaited: first.Group,
+		})
 	}
 }
 

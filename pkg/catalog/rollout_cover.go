@@ -251,8 +251,12 @@ func (e *edit) afterRollback(top *catalogv1.Rollout, covered map[string][]string
 			"all refs, or roll back", top.Id, refs)) {
 			return
 		}
-		e.addStep(below.r, &catalogv1.RolloutStep{Actor: fanout, Kind: catalogv1.RolloutStep_KIND_BACK, ReturnedBy: top.Id,
-			What: storedtext.New("back-from-taker", "back: %s: rollout %s, which had taken it over, was rolled back", refs, top.Id)})
+		e.addStep(below.r, &catalogv1.RolloutStep{
+			Actor:      fanout,
+			Kind:       catalogv1.RolloutStep_KIND_BACK,
+			ReturnedBy: top.Id,
+			What:       storedtext.New("back-from-taker", "back: %s: rollout %s, which had taken it over, was rolled back", refs, top.Id),
+		})
 		if Ended(below.r) {
 			e.uncover(below.r)
 		}

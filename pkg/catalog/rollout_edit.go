@@ -35,8 +35,14 @@ type edit struct {
 }
 
 func (m *Machine) edit(by string) *edit {
-	return &edit{m: m, rules: m.commandRules(), by: by, records: map[Ref]*catalogv1.Record{},
-		rollouts: map[string]*catalogv1.Rollout{}, touched: map[Ref]bool{}}
+	return &edit{
+		m:        m,
+		rules:    m.commandRules(),
+		by:       by,
+		records:  map[Ref]*catalogv1.Record{},
+		rollouts: map[string]*catalogv1.Rollout{},
+		touched:  map[Ref]bool{},
+	}
 }
 
 // record returns a copy of a record whose fields and releases may be modified, but not what they point to;
@@ -250,8 +256,12 @@ var stopWords = map[catalogv1.RolloutStep_Kind]*storedtext.Text{
 
 // stepWithReason adds a step in which fanout stops a rollout, or takes it back.
 func (e *edit) stepWithReason(r *catalogv1.Rollout, kind catalogv1.RolloutStep_Kind, reason *storedtext.Text) {
-	e.addStep(r, &catalogv1.RolloutStep{Actor: fanout, Kind: kind, Reason: reason.GetText(),
-		What: storedtext.New("colon", "%s: %s", stopWords[kind], reason)})
+	e.addStep(r, &catalogv1.RolloutStep{
+		Actor:  fanout,
+		Kind:   kind,
+		Reason: reason.GetText(),
+		What:   storedtext.New("colon", "%s: %s", stopWords[kind], reason),
+	})
 }
 
 // warn adds a step about a problem with a group, or about an effect of another rollout.

@@ -41,8 +41,12 @@ func (current) takeIn(e *edit, r *catalogv1.Rollout, joined []*catalogv1.JoinedG
 		}
 		w.Groups = slices.Insert(w.Groups, at, j.Group)
 		r.Groups = slices.Insert(r.Groups, before+at, g)
-		e.addStep(r, &catalogv1.RolloutStep{Actor: fanout, Kind: catalogv1.RolloutStep_KIND_JOINED, Joined: j.Group,
-			What: storedtext.New("group-joined", "joined: %s: wave %s", j.Group, w.Name)})
+		e.addStep(r, &catalogv1.RolloutStep{
+			Actor:  fanout,
+			Kind:   catalogv1.RolloutStep_KIND_JOINED,
+			Joined: j.Group,
+			What:   storedtext.New("group-joined", "joined: %s: wave %s", j.Group, w.Name),
+		})
 	}
 }
 

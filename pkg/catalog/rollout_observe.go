@@ -35,8 +35,13 @@ func (m *Machine) observeRollout(o *catalogv1.ObserveRollout) ([]Ref, *Refusal) 
 	ended := Ended(r)
 	before := groupStatesOf(r)
 	e.rules.takeIn(e, r, o.Joined)
-	saw := observed{groups: map[string]*catalogv1.ObservedGroup{}, seen: min(o.Seen, r.Version),
-		window: o.WindowOpen, wave: r.Wave, byLeader: true}
+	saw := observed{
+		groups:   map[string]*catalogv1.ObservedGroup{},
+		seen:     min(o.Seen, r.Version),
+		window:   o.WindowOpen,
+		wave:     r.Wave,
+		byLeader: true,
+	}
 	for _, g := range o.Groups {
 		saw.groups[g.Group] = g
 	}

@@ -127,8 +127,15 @@ func (s *state) refuseTooMany(ending int) *Refusal {
 
 // newRollout adds a rollout in its initial state, with the items and the plan of the given one.
 func (e *edit) newRollout(given *catalogv1.Rollout, actor string) *catalogv1.Rollout {
-	r := &catalogv1.Rollout{Id: given.Id, Plan: proto.CloneOf(given.Plan), Phase: RolloutPending, Actor: actor,
-		Started: e.now(), Version: 1, Traceparent: given.Traceparent}
+	r := &catalogv1.Rollout{
+		Id:          given.Id,
+		Plan:        proto.CloneOf(given.Plan),
+		Phase:       RolloutPending,
+		Actor:       actor,
+		Started:     e.now(),
+		Version:     1,
+		Traceparent: given.Traceparent,
+	}
 	e.rollouts[r.Id] = r
 	for _, it := range given.Items {
 		it = proto.CloneOf(it)
@@ -138,10 +145,17 @@ func (e *edit) newRollout(given *catalogv1.Rollout, actor string) *catalogv1.Rol
 	for i, w := range r.Plan.Waves {
 		slices.Sort(w.Groups)
 		r.Waves = append(r.Waves, &catalogv1.RolloutWave{
-			Name: w.Name, Phase: WavePending, Soaked: durationpb.New(0)})
+			Name:   w.Name,
+			Phase:  WavePending,
+			Soaked: durationpb.New(0),
+		})
 		for _, g := range w.Groups {
 			r.Groups = append(r.Groups, &catalogv1.RolloutGroup{
-				Group: g, Wave: uint32(i), Phase: GroupPending, Before: make([]string, len(r.Items))})
+				Group:  g,
+				Wave:   uint32(i),
+				Phase:  GroupPending,
+				Before: make([]string, len(r.Items)),
+			})
 		}
 	}
 	return r

@@ -90,8 +90,13 @@ func (a *walk) noteSteering(s *catalogv1.SteerRollout, actor string) {
 		text += " past " + s.Past
 	}
 	what := storedtext.Colon(storedtext.Colon(storedtext.Quote(text), storedtext.Value(s.Group)), storedtext.Quote(s.Reason))
-	a.addStep(a.r, &catalogv1.RolloutStep{Actor: actor, Kind: kindOfVerb[s.Verb], What: what, Reason: s.Reason,
-		LostRight: clip(s.LostRight, maxText)})
+	a.addStep(a.r, &catalogv1.RolloutStep{
+		Actor:     actor,
+		Kind:      kindOfVerb[s.Verb],
+		What:      what,
+		Reason:    s.Reason,
+		LostRight: clip(s.LostRight, maxText),
+	})
 }
 
 func unknownVerb(s *catalogv1.SteerRollout) *Refusal {

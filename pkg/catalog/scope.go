@@ -107,8 +107,11 @@ func Union(scopes ...*catalogv1.Scope) *catalogv1.Scope {
 
 // canonical returns s with sorted and unique patterns; nil if it selects nothing.
 func canonical(s *catalogv1.Subscription) *catalogv1.Subscription {
-	c := &catalogv1.Subscription{Repositories: sortedOnce(s.GetRepositories()),
-		Exclude: sortedOnce(s.GetExclude()), Keep: s.GetKeep()}
+	c := &catalogv1.Subscription{
+		Repositories: sortedOnce(s.GetRepositories()),
+		Exclude:      sortedOnce(s.GetExclude()),
+		Keep:         s.GetKeep(),
+	}
 	if len(c.Repositories) == 0 || slices.Contains(c.Exclude, everything) {
 		return nil
 	}

@@ -29,8 +29,12 @@ func (m *Machine) keepUndone(r *catalogv1.Rollout) {
 		digest := it.GetTarget().GetDigest()
 		same := func(other *catalogv1.RolloutItem) bool { return other.GetTarget().GetDigest() == digest }
 		if u != nil && !slices.ContainsFunc(r.Items[:i], same) && m.brought(r, digest) {
-			list = append(list, &catalogv1.UndoneImage{Digest: digest, Rollout: r.Id, Wave: wave,
-				Undone: &catalogv1.Undone{By: u.By, At: u.At, Reason: clip(u.Reason, maxReason)}})
+			list = append(list, &catalogv1.UndoneImage{
+				Digest:  digest,
+				Rollout: r.Id,
+				Wave:    wave,
+				Undone:  &catalogv1.Undone{By: u.By, At: u.At, Reason: clip(u.Reason, maxReason)},
+			})
 		}
 	}
 	m.undone = list[max(len(list)-maxUndone, 0):]
@@ -58,7 +62,13 @@ func (s *state) undoneImage(
 		if x.Digest != digest {
 			continue
 		}
-		r := &catalogv1.Rollout{Id: x.Rollout, Phase: RolloutRolledBack, Ended: x.Undone.At, Settled: true, Undone: x.Undone}
+		r := &catalogv1.Rollout{
+			Id:      x.Rollout,
+			Phase:   RolloutRolledBack,
+			Ended:   x.Undone.At,
+			Settled: true,
+			Undone:  x.Undone,
+		}
 		if x.Wave != "" {
 			r.Phase = RolloutFailed
 			r.Undone = nil

@@ -140,8 +140,12 @@ func (v View) fill(after uint64, fits func(*catalogv1.Record) bool) (records []*
 	for rec := range v.Since(after) {
 		if !fits(rec) && len(records) > 0 {
 			last := records[len(records)-1]
-			return records, &catalogv1.Position{Epoch: v.snap.position.Epoch, Revision: last.Revision,
-				Sum: last.Sum, Scope: v.hash}
+			return records, &catalogv1.Position{
+				Epoch:    v.snap.position.Epoch,
+				Revision: last.Revision,
+				Sum:      last.Sum,
+				Scope:    v.hash,
+			}
 		}
 		records = append(records, rec)
 	}

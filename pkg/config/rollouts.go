@@ -26,7 +26,12 @@ const (
 
 // notifyFormats are the formats of notifications.
 var notifyFormats = map[string]int{
-	"cloudevents": signed, "feishu": mayBeSigned, "dingtalk": mayBeSigned, "slack": unsigned, "wecom": unsigned, "teams": unsigned,
+	"cloudevents": signed,
+	"feishu":      mayBeSigned,
+	"dingtalk":    mayBeSigned,
+	"slack":       unsigned,
+	"wecom":       unsigned,
+	"teams":       unsigned,
 }
 
 func (c *Config) validateLogins(v *validator) {

@@ -120,8 +120,11 @@ func (c *Config) regexpWarnings() (out []Warning) {
 	check := func(key string, patterns []string) {
 		for _, p := range patterns {
 			if !tagfilter.IsRange(p) && pattern.LooksLikeRegexp(p) {
-				out = append(out, Warning{Problem: fmt.Sprintf("%s: %q looks like a regular expression, but is read as a pattern, "+
-					"in which dots and numbers stand for themselves", key, p), Fix: pattern.NoRegexp})
+				out = append(out, Warning{
+					Problem: fmt.Sprintf("%s: %q looks like a regular expression, but is read as a pattern, "+
+						"in which dots and numbers stand for themselves", key, p),
+					Fix: pattern.NoRegexp,
+				})
 			}
 		}
 	}

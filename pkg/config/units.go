@@ -22,11 +22,27 @@ type Size int64
 var quantity = regexp.MustCompile(`^([0-9]+(?:\.[0-9]+)?)\s*([A-Za-z/]*)$`)
 
 var rateUnits = map[string]float64{
-	"bps": 1, "kbps": 1e3, "mbps": 1e6, "gbps": 1e9, "bit/s": 1, "kbit/s": 1e3, "mbit/s": 1e6, "gbit/s": 1e9,
+	"bps":    1,
+	"kbps":   1e3,
+	"mbps":   1e6,
+	"gbps":   1e9,
+	"bit/s":  1,
+	"kbit/s": 1e3,
+	"mbit/s": 1e6,
+	"gbit/s": 1e9,
 }
 
 var sizeUnits = map[string]float64{
-	"": 1, "b": 1, "kb": 1e3, "mb": 1e6, "gb": 1e9, "tb": 1e12, "kib": 1 << 10, "mib": 1 << 20, "gib": 1 << 30, "tib": 1 << 40,
+	"":    1,
+	"b":   1,
+	"kb":  1e3,
+	"mb":  1e6,
+	"gb":  1e9,
+	"tb":  1e12,
+	"kib": 1 << 10,
+	"mib": 1 << 20,
+	"gib": 1 << 30,
+	"tib": 1 << 40,
 }
 
 // ParseRate reads "unlimited", or a number with bps, kbps, Mbps or Gbps (powers of 1000, bits), or likewise with

@@ -25,8 +25,11 @@ func (a *Authority) Files() (AuthorityFiles, error) {
 	if err != nil {
 		return AuthorityFiles{}, fmt.Errorf("reading the key of the authority: %w", err)
 	}
-	return AuthorityFiles{Certificates: a.pem, Key: pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}),
-		Retired: EncodePEM(a.retired)}, nil
+	return AuthorityFiles{
+		Certificates: a.pem,
+		Key:          pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}),
+		Retired:      EncodePEM(a.retired),
+	}, nil
 }
 
 // ParseAuthority reads an authority from its files, which were changed at a given time.

@@ -20,7 +20,9 @@ const registrySuffix = ".registry"
 func (a *Authority) IssueForRegistry(site *x509.Certificate) ([]byte, error) {
 	now := a.env.Now()
 	return signLeaf(a.authority, &x509.Certificate{
-		Subject: site.Subject, DNSNames: site.DNSNames, IPAddresses: site.IPAddresses,
+		Subject:     site.Subject,
+		DNSNames:    site.DNSNames,
+		IPAddresses: site.IPAddresses,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}, site.PublicKey, now, now, now.Add(max(DefaultTTL, site.NotAfter.Sub(now))))
 }
@@ -66,5 +68,9 @@ func (l *loaded) forRegistry(content []byte) *tls.Certificate {
 		c.NotAfter.Before(site.NotAfter) || !slices.ContainsFunc(append(between, l.bundle.X509Authorities()...), signed) {
 		return nil
 	}
-	return &tls.Certificate{Certificate: append([][]byte{c.Raw}, l.cert.Certificate[1:]...), PrivateKey: l.cert.PrivateKey, Leaf: c}
+	return &tls.Certificate{
+		Certificate: append([][]byte{c.Raw}, l.cert.Certificate[1:]...),
+		PrivateKey:  l.cert.PrivateKey,
+		Leaf:        c,
+	}
 }

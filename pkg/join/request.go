@@ -36,7 +36,12 @@ var ErrRequest = errors.New("not a valid request for a certificate")
 
 // NewRequest returns the request of a new site, signed with its token. key is the site's own.
 func NewRequest(t Token, key crypto.Signer, group, site, raftAddress string) (*joinv1.JoinRequest, error) {
-	return newRequest(t, key, &joinv1.Application{Group: group, Site: site, RaftAddress: raftAddress, Level: feature.Latest})
+	return newRequest(t, key, &joinv1.Application{
+		Group:       group,
+		Site:        site,
+		RaftAddress: raftAddress,
+		Level:       feature.Latest,
+	})
 }
 
 func newRequest(t Token, key crypto.Signer, a *joinv1.Application) (_ *joinv1.JoinRequest, err error) {
@@ -48,8 +53,12 @@ func newRequest(t Token, key crypto.Signer, a *joinv1.Application) (_ *joinv1.Jo
 	if err != nil {
 		return nil, err
 	}
-	return &joinv1.JoinRequest{Application: application, Token: t.Key(), Time: timestamppb.Now(),
-		Signature: ed25519.Sign(t.private(), append([]byte(joinPurpose), application...))}, nil
+	return &joinv1.JoinRequest{
+		Application: application,
+		Token:       t.Key(),
+		Time:        timestamppb.Now(),
+		Signature:   ed25519.Sign(t.private(), append([]byte(joinPurpose), application...)),
+	}, nil
 }
 
 // Application is a checked request of a new site.
@@ -115,8 +124,11 @@ func CheckRenewal(req *joinv1.RenewRequest) ([]*x509.Certificate, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRequest, err)
 	}
-	algorithm := map[x509.PublicKeyAlgorithm]x509.SignatureAlgorithm{x509.ECDSA: x509.ECDSAWithSHA256,
-		x509.RSA: x509.SHA256WithRSA, x509.Ed25519: x509.PureEd25519}[chain[0].PublicKeyAlgorithm]
+	algorithm := map[x509.PublicKeyAlgorithm]x509.SignatureAlgorithm{
+		x509.ECDSA:   x509.ECDSAWithSHA256,
+		x509.RSA:     x509.SHA256WithRSA,
+		x509.Ed25519: x509.PureEd25519,
+	}[chain[0].PublicKeyAlgorithm]
 	if err := chain[0].CheckSignature(algorithm, append([]byte(renewPurpose), chain[0].Raw...), req.GetSignature()); err != nil {
 		return nil, fmt.Errorf("%w: it is not signed with the key of its certificate", ErrRequest)
 	}

@@ -22,8 +22,12 @@ func baselines(waves []Wave) (gates []*catalogv1.Gate) {
 			if url := g.GetCheck().GetUrl(); compares(g) && !seen[url] {
 				seen[url] = true
 				gates = append(gates, &catalogv1.Gate{Kind: &catalogv1.Gate_Check{Check: &catalogv1.Check{
-					Url: url, Baseline: catalog.BaselineMeasure, Interval: durationpb.New(DefaultCheckInterval),
-					Timeout: durationpb.New(DefaultCheckTimeout), Count: 1}}})
+					Url:      url,
+					Baseline: catalog.BaselineMeasure,
+					Interval: durationpb.New(DefaultCheckInterval),
+					Timeout:  durationpb.New(DefaultCheckTimeout),
+					Count:    1,
+				}}})
 			}
 		}
 	}

@@ -100,8 +100,12 @@ func (r *budgetReader) budget(doc value) *catalogv1.Budget {
 }
 
 func (r *budgetReader) warn(v value, b *catalogv1.Budget, text string) {
-	r.warnings = append(r.warnings, Warning{File: v.src.name, Line: v.line, Key: v.key,
-		Text: "budget " + b.Name + ": " + text})
+	r.warnings = append(r.warnings, Warning{
+		File: v.src.name,
+		Line: v.line,
+		Key:  v.key,
+		Text: "budget " + b.Name + ": " + text,
+	})
 }
 
 // schedule reads the periods below a key. It warns of those that never apply, and of a schedule that passes nothing.

@@ -151,7 +151,9 @@ func (v value) tagFilter() *catalogv1.TagFilter {
 		for _, item := range items {
 			if rule, ok := item.object("repositories", "include", "exclude"); ok {
 				f.Rules = append(f.Rules, &catalogv1.TagRule{
-					Repositories: rule.patterns("repositories", fix, true), Include: rule.tags("include"), Exclude: rule.tags("exclude"),
+					Repositories: rule.patterns("repositories", fix, true),
+					Include:      rule.tags("include"),
+					Exclude:      rule.tags("exclude"),
 				})
 			}
 		}

@@ -62,9 +62,15 @@ func (p *Plan) read(spec value, zones Zones) {
 	paths := map[string]int{}
 	for _, item := range items {
 		w := Wave{
-			MaxConcurrent: defaults.MaxConcurrent, MaxFailures: defaults.MaxFailures, Soak: defaults.Soak,
-			OnFailure: defaults.OnFailure, OnOffline: defaults.OnOffline, Deadline: defaults.Deadline,
-			AwaitHealthy: defaults.AwaitHealthy, onOfflineSet: defaults.onOfflineSet, place: place{item.line, item.key},
+			MaxConcurrent: defaults.MaxConcurrent,
+			MaxFailures:   defaults.MaxFailures,
+			Soak:          defaults.Soak,
+			OnFailure:     defaults.OnFailure,
+			OnOffline:     defaults.OnOffline,
+			Deadline:      defaults.Deadline,
+			AwaitHealthy:  defaults.AwaitHealthy,
+			onOfflineSet:  defaults.onOfflineSet,
+			place:         place{item.line, item.key},
 		}
 		w.read(item)
 		if first, twice := names[w.Name]; twice && w.Name != "" {

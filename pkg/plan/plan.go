@@ -120,10 +120,17 @@ func (p place) sub(key string) place {
 
 // Default returns the plan for rollouts without one: a single wave with all groups.
 func Default() *Plan {
-	return &Plan{Timezone: DefaultTimezone, Waves: []Wave{{
-		Name: "all", Groups: []string{everything}, MaxConcurrent: DefaultMaxConcurrent,
-		OnFailure: DefaultOnFailure, OnOffline: DefaultOnOffline, Deadline: DefaultDeadline,
-	}}}
+	return &Plan{
+		Timezone: DefaultTimezone,
+		Waves: []Wave{{
+			Name:          "all",
+			Groups:        []string{everything},
+			MaxConcurrent: DefaultMaxConcurrent,
+			OnFailure:     DefaultOnFailure,
+			OnOffline:     DefaultOnOffline,
+			Deadline:      DefaultDeadline,
+		}},
+	}
 }
 
 // Warning points to a likely mistake in a valid plan or policy.

@@ -47,8 +47,12 @@ func ParsePolicies(name string, data []byte) ([]*catalogv1.Policy, []Warning, er
 		}
 		for _, text := range p.Repositories {
 			warn := func(what string) {
-				warnings = append(warnings, Warning{File: name, Line: doc.line, Key: "spec.repositories",
-					Text: "policy " + p.Name + ": " + text + " " + what})
+				warnings = append(warnings, Warning{
+					File: name,
+					Line: doc.line,
+					Key:  "spec.repositories",
+					Text: "policy " + p.Name + ": " + text + " " + what,
+				})
 			}
 			if first := cmp.Or(patterns[everything], patterns[text]); first != "" {
 				warn("has no effect, because the earlier policy " + first + " already matches it")

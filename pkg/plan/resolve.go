@@ -53,7 +53,11 @@ func Resolve(p *Plan, groups []Group) (*catalogv1.Plan, []Warning, error) {
 	}
 	out.AllGroups = len(left) == 0
 	if !out.AllGroups {
-		r.warnings = append(r.warnings, Warning{File: p.file, Key: "spec.waves", Text: "these groups are in no wave and don't get the release: " + list(left)})
+		r.warnings = append(r.warnings, Warning{
+			File: p.file,
+			Key:  "spec.waves",
+			Text: "these groups are in no wave and don't get the release: " + list(left),
+		})
 	}
 	return out, r.warnings, nil
 }
@@ -82,8 +86,12 @@ type resolver struct {
 }
 
 func (r *resolver) warn(w *Wave, at place, format string, args ...any) {
-	r.warnings = append(r.warnings, Warning{File: r.plan.file, Line: at.line, Key: at.key,
-		Text: "wave " + w.Name + ": " + fmt.Sprintf(format, args...)})
+	r.warnings = append(r.warnings, Warning{
+		File: r.plan.file,
+		Line: at.line,
+		Key:  at.key,
+		Text: "wave " + w.Name + ": " + fmt.Sprintf(format, args...),
+	})
 }
 
 func (r *resolver) fail(at place, format string, args ...any) {
@@ -136,10 +144,19 @@ func (r *resolver) wave(i int) *catalogv1.Wave {
 		r.fail(w.place, "wave %s has no groups: %s; fix its groups or selector, or remove the wave", w.Name, strings.Join(why, "; "))
 	}
 	out := &catalogv1.Wave{
-		Name: w.Name, Groups: mine, MaxConcurrent: w.MaxConcurrent.Down(len(mine)),
-		MaxFailures: w.MaxFailures.Up(len(mine)), Soak: durationpb.New(w.Soak),
-		Before: w.Before, After: w.After, Window: w.Window, OnFailure: w.OnFailure, OnOffline: w.OnOffline,
-		Deadline: durationpb.New(w.Deadline), Patterns: slices.Clone(w.Groups), MatchLabels: maps.Clone(w.MatchLabels),
+		Name:          w.Name,
+		Groups:        mine,
+		MaxConcurrent: w.MaxConcurrent.Down(len(mine)),
+		MaxFailures:   w.MaxFailures.Up(len(mine)),
+		Soak:          durationpb.New(w.Soak),
+		Before:        w.Before,
+		After:         w.After,
+		Window:        w.Window,
+		OnFailure:     w.OnFailure,
+		OnOffline:     w.OnOffline,
+		Deadline:      durationpb.New(w.Deadline),
+		Patterns:      slices.Clone(w.Groups),
+		MatchLabels:   maps.Clone(w.MatchLabels),
 	}
 	out.AwaitHealthy = w.AwaitHealthy
 	out.NeedsCanary = w.SkipsOfflineByDefault() && (w.AwaitHealthy || i+1 < len(r.plan.Waves))

@@ -126,8 +126,13 @@ func NewPlan(ref catalog.Ref, rec *catalogv1.Record, manifests map[string]Manife
 	if rec.GetDeleted() || target == "" {
 		return Plan{}, fmt.Errorf("planning %s at revision %d: %w", ref, rec.GetRevision(), ErrNotLive)
 	}
-	p := planner{manifests: manifests, have: have, target: target, sizes: map[string]int64{},
-		referrers: map[string]bool{}}
+	p := planner{
+		manifests: manifests,
+		have:      have,
+		target:    target,
+		sizes:     map[string]int64{},
+		referrers: map[string]bool{},
+	}
 	roots := []string{target}
 	for _, d := range rec.GetReferrers() {
 		p.referrers[d.GetDigest()] = true

@@ -101,13 +101,26 @@ func NewEmbedded(cfg EmbeddedConfig) (*Embedded, error) {
 		return nil, fmt.Errorf("embedded registry: no directory: %w", ErrInvalid)
 	}
 	inner := embedded.Config{
-		Dir: cfg.Dir, Listen: cfg.Listen, Listener: cfg.Listener, Group: cfg.Group,
-		HookURL: cfg.HookURL, Notify: cfg.Notify, HookSecret: cfg.HookSecret,
-		Collect: cfg.Collect, Grace: cfg.Grace, Keep: cfg.Keep, Forget: cfg.Forget,
-		KeepPrevious: cfg.KeepPrevious, Private: cfg.Private, WhyMissing: cfg.WhyMissing, Admit: cfg.Admit,
-		Missing: cfg.Missing,
-		TLS:     cfg.TLS, Logger: cfg.Logger, Env: cfg.Env.OrReal(),
-		LeftOut: func(index []byte) map[string]bool { return registry.LeftOut(cfg.Platforms, index) },
+		Dir:          cfg.Dir,
+		Listen:       cfg.Listen,
+		Listener:     cfg.Listener,
+		Group:        cfg.Group,
+		HookURL:      cfg.HookURL,
+		Notify:       cfg.Notify,
+		HookSecret:   cfg.HookSecret,
+		Collect:      cfg.Collect,
+		Grace:        cfg.Grace,
+		Keep:         cfg.Keep,
+		Forget:       cfg.Forget,
+		KeepPrevious: cfg.KeepPrevious,
+		Private:      cfg.Private,
+		WhyMissing:   cfg.WhyMissing,
+		Admit:        cfg.Admit,
+		Missing:      cfg.Missing,
+		TLS:          cfg.TLS,
+		Logger:       cfg.Logger,
+		Env:          cfg.Env.OrReal(),
+		LeftOut:      func(index []byte) map[string]bool { return registry.LeftOut(cfg.Platforms, index) },
 	}
 	if cfg.Auth != nil {
 		inner.Auth = (*embedded.Auth)(cfg.Auth)

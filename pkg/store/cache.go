@@ -64,9 +64,13 @@ func wentDownOpen(dir, boot string) bool {
 
 func openCache(dir, boot string, manifestLimit int64, d disk, log *slog.Logger) (*cache, error) {
 	c := &cache{
-		path: filepath.Join(dir, "cache.db"), marker: filepath.Join(dir, openMarker), boot: boot, disk: d,
+		path:          filepath.Join(dir, "cache.db"),
+		marker:        filepath.Join(dir, openMarker),
+		boot:          boot,
+		disk:          d,
 		log:           log,
-		manifestLimit: manifestLimit, touched: make(map[key]struct{}),
+		manifestLimit: manifestLimit,
+		touched:       make(map[key]struct{}),
 	}
 	if wentDownOpen(dir, boot) {
 		log.Warn("the machine went down while the cache was open; starting with an empty one")
@@ -133,7 +137,11 @@ func (c *cache) openDB() error {
 	var db *bolt.DB
 	err := guard(func() (err error) {
 		db, err = boltfile.Open(c.path, &bolt.Options{
-			Timeout: lockTimeout, NoSync: true, NoGrowSync: true, FreelistType: bolt.FreelistMapType}, c.log)
+			Timeout:      lockTimeout,
+			NoSync:       true,
+			NoGrowSync:   true,
+			FreelistType: bolt.FreelistMapType,
+		}, c.log)
 		if err != nil {
 			return err
 		}

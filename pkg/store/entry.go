@@ -107,8 +107,13 @@ func (e *entry) status() Status {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	st := Status{
-		Digest: e.digest(), Size: e.size, Received: e.received, Hashed: e.hashed, Committed: e.committed,
-		StartedAt: e.started, UpdatedAt: e.updated,
+		Digest:    e.digest(),
+		Size:      e.size,
+		Received:  e.received,
+		Hashed:    e.hashed,
+		Committed: e.committed,
+		StartedAt: e.started,
+		UpdatedAt: e.updated,
 	}
 	if e.committed {
 		st.Received = e.size
@@ -214,8 +219,11 @@ func (e *entry) createFiles() error {
 	if err := e.adopt(data, marks); err != nil {
 		return err
 	}
-	return e.install(loaded{header: h, present: newBitset(e.pieces),
-		checkpoint: checkpoint{hash: digests.New(e.digest())}})
+	return e.install(loaded{
+		header:     h,
+		present:    newBitset(e.pieces),
+		checkpoint: checkpoint{hash: digests.New(e.digest())},
+	})
 }
 
 // install sets the state of the entry to what was read from disk or newly created.

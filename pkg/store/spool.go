@@ -213,8 +213,11 @@ func (sp *Spool) Usage() (used, limit int64) {
 // Counters returns the counters since the store was opened.
 func (sp *Spool) Counters() Counters {
 	return Counters{
-		HashedBytes: sp.hashed.Load(), ReadBackBytes: sp.readBack.Load(), EvictedBlobs: sp.evictedBlobs.Load(),
-		EvictedBytes: sp.evictedBytes.Load(), Mismatches: sp.mismatches.Load(),
+		HashedBytes:   sp.hashed.Load(),
+		ReadBackBytes: sp.readBack.Load(),
+		EvictedBlobs:  sp.evictedBlobs.Load(),
+		EvictedBytes:  sp.evictedBytes.Load(),
+		Mismatches:    sp.mismatches.Load(),
 	}
 }
 

@@ -145,8 +145,14 @@ func Open(cfg Config) (_ *Store, err error) {
 		return nil, err
 	}
 	s.spool = &Spool{
-		dir: filepath.Join(cfg.Dir, "spool"), disk: s.disk, cache: s.cache, log: cfg.Logger,
-		limit: cfg.SpoolBytes, least: cfg.SpoolBytes, room: cfg.Room, checkpointEvery: cfg.CheckpointBytes,
+		dir:             filepath.Join(cfg.Dir, "spool"),
+		disk:            s.disk,
+		cache:           s.cache,
+		log:             cfg.Logger,
+		limit:           cfg.SpoolBytes,
+		least:           cfg.SpoolBytes,
+		room:            cfg.Room,
+		checkpointEvery: cfg.CheckpointBytes,
 	}
 	if cfg.Room != nil {
 		s.spool.least = min(max(cfg.LeastSpoolBytes, PieceSize), cfg.SpoolBytes)
@@ -190,7 +196,11 @@ func (s *Store) openMeta(log *slog.Logger) (lastBoot string, err error) {
 		return "", fmt.Errorf("opening %s: %w", path, err)
 	}
 	db, err := boltfile.Open(path, &bolt.Options{
-		Timeout: lockTimeout, FreelistType: bolt.FreelistMapType, NoSync: s.disk.noSync, NoGrowSync: s.disk.noSync}, log)
+		Timeout:      lockTimeout,
+		FreelistType: bolt.FreelistMapType,
+		NoSync:       s.disk.noSync,
+		NoGrowSync:   s.disk.noSync,
+	}, log)
 	switch {
 	case errors.Is(err, berrors.ErrTimeout):
 		return "", fmt.Errorf("%w: %s: stop the other agent, or give this one a directory of its own",

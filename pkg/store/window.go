@@ -49,8 +49,14 @@ func (sp *Spool) Window(digest string, size, from int64) (*Window, error) {
 	if size < 0 || size > maxBlob || from < 0 || from > size {
 		return nil, fmt.Errorf("%w: window for %s from byte %d of %d", ErrInvalid, digest, from, size)
 	}
-	w := &Window{sp: sp, digest: digest, size: size, capacity: windowCapacity(sp.least, size),
-		changed: make(chan struct{}), ahead: map[int64]bool{}}
+	w := &Window{
+		sp:       sp,
+		digest:   digest,
+		size:     size,
+		capacity: windowCapacity(sp.least, size),
+		changed:  make(chan struct{}),
+		ahead:    map[int64]bool{},
+	}
 	if w.capacity > sp.limit {
 		return nil, fmt.Errorf("%w: the whole spool has %s (%d bytes), less than one piece: raise limits.spool",
 			ErrTooLarge, phrase.Bytes(sp.limit), sp.limit)

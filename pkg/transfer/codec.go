@@ -58,7 +58,9 @@ func ServerOptions() []grpc.ServerOption {
 		// notice a dead client have heartbeats.
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: time.Minute, Timeout: 2 * DefaultSlowReader}),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{
-			MinTime: KeepaliveTime / 2, PermitWithoutStream: true}),
+			MinTime:             KeepaliveTime / 2,
+			PermitWithoutStream: true,
+		}),
 	}
 }
 
@@ -77,12 +79,18 @@ func DialOptions() []grpc.DialOption {
 		grpc.WithWriteBufferSize(writeBuffer),
 		grpc.WithReadBufferSize(readBuffer),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{
-			Time: pingAfter, Timeout: liveness.Timeout - pingAfter, PermitWithoutStream: true,
+			Time:                pingAfter,
+			Timeout:             liveness.Timeout - pingAfter,
+			PermitWithoutStream: true,
 		}),
 		grpc.WithIdleTimeout(closeAfter),
 		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff: backoff.Config{BaseDelay: 200 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2,
-				MaxDelay: 2 * time.Second},
+			Backoff: backoff.Config{
+				BaseDelay:  200 * time.Millisecond,
+				Multiplier: 1.6,
+				Jitter:     0.2,
+				MaxDelay:   2 * time.Second,
+			},
 			MinConnectTimeout: liveness.Timeout,
 		}),
 	}

@@ -20,8 +20,12 @@ type Delta struct {
 // DeltaOf returns the Delta of a message, which may be nil.
 func DeltaOf(d *transferv1.Delta) Delta {
 	return Delta{
-		Base: d.GetBase(), Target: d.GetTarget(), TargetSize: d.GetTargetSize(), Libraries: d.GetLibraries(),
-		BaseRepository: d.GetBaseRepository(), BaseRoot: d.GetBaseRoot(),
+		Base:           d.GetBase(),
+		Target:         d.GetTarget(),
+		TargetSize:     d.GetTargetSize(),
+		Libraries:      d.GetLibraries(),
+		BaseRepository: d.GetBaseRepository(),
+		BaseRoot:       d.GetBaseRoot(),
 	}
 }
 
@@ -31,8 +35,12 @@ func (d Delta) Message() *transferv1.Delta {
 		return nil
 	}
 	return &transferv1.Delta{
-		Base: d.Base, Target: d.Target, TargetSize: d.TargetSize, Libraries: d.Libraries,
-		BaseRepository: d.BaseRepository, BaseRoot: d.BaseRoot,
+		Base:           d.Base,
+		Target:         d.Target,
+		TargetSize:     d.TargetSize,
+		Libraries:      d.Libraries,
+		BaseRepository: d.BaseRepository,
+		BaseRoot:       d.BaseRoot,
 	}
 }
 

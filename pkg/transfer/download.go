@@ -131,8 +131,14 @@ func (fl *flight) download(ctx context.Context, src Source, req Request, enough 
 	peer := fl.f.peers.get(src.Addr)
 	defer fl.f.peers.put(src.Addr)
 	d := &download{
-		fl: fl, in: fl.in, src: src, req: req, client: client, peer: peer, enough: enough,
-		segs: newSegments(fl.parts.missing(fl.in), fl.segment()),
+		fl:     fl,
+		in:     fl.in,
+		src:    src,
+		req:    req,
+		client: client,
+		peer:   peer,
+		enough: enough,
+		segs:   newSegments(fl.parts.missing(fl.in), fl.segment()),
 	}
 	g, ctx := errgroup.WithContext(ctx)
 	d.wanted, d.drained = context.WithCancel(ctx)
@@ -173,8 +179,13 @@ var (
 // wish returns what the scheduler must know of a request for some bytes at an offset.
 func (d *download) wish(off, size int64) wish {
 	return wish{
-		rank: d.fl.rank, off: off, size: size, left: d.fl.left, divides: true,
-		budgeted: d.src.Upstream, paced: d.src.Upstream,
+		rank:     d.fl.rank,
+		off:      off,
+		size:     size,
+		left:     d.fl.left,
+		divides:  true,
+		budgeted: d.src.Upstream,
+		paced:    d.src.Upstream,
 	}
 }
 
@@ -254,8 +265,13 @@ func (d *download) askEmpty(
 	ctx context.Context, client transferv1.TransferServiceClient, id uint64,
 ) (*transferv1.FetchResponse, error) {
 	stream, err := client.Fetch(ctx, &transferv1.FetchRequest{
-		Caller: d.fl.f.cfg.Self, Purpose: d.req.Purpose(), Digest: d.fl.digest, Size: d.fl.size, Offset: d.fl.size,
-		Delta: d.req.Delta.Message(), Id: id,
+		Caller:  d.fl.f.cfg.Self,
+		Purpose: d.req.Purpose(),
+		Digest:  d.fl.digest,
+		Size:    d.fl.size,
+		Offset:  d.fl.size,
+		Delta:   d.req.Delta.Message(),
+		Id:      id,
 	})
 	if err != nil {
 		return nil, err
@@ -350,11 +366,20 @@ func (d *download) ask(ctx context.Context, r *request) error {
 	defer w.disarm()
 	w.arm()
 	stream, err := r.client.Fetch(ctx, &transferv1.FetchRequest{
-		Caller: d.fl.f.cfg.Self, Purpose: d.req.Purpose(),
-		Digest: d.fl.digest, Size: d.fl.size, Offset: r.pos, Length: r.end - r.pos, ReadThrough: d.src.ReadThrough,
-		Suspect: d.fl.f.bad.suspect(d.src, d.fl.claim()), ReportWaiting: d.src.ReadThrough,
-		Priority: r.turn.ranked.Priority, Left: r.turn.ranked.Left, ClientWaits: r.turn.ranked.ClientWaits,
-		Delta: d.req.Delta.Message(), Id: r.id,
+		Caller:        d.fl.f.cfg.Self,
+		Purpose:       d.req.Purpose(),
+		Digest:        d.fl.digest,
+		Size:          d.fl.size,
+		Offset:        r.pos,
+		Length:        r.end - r.pos,
+		ReadThrough:   d.src.ReadThrough,
+		Suspect:       d.fl.f.bad.suspect(d.src, d.fl.claim()),
+		ReportWaiting: d.src.ReadThrough,
+		Priority:      r.turn.ranked.Priority,
+		Left:          r.turn.ranked.Left,
+		ClientWaits:   r.turn.ranked.ClientWaits,
+		Delta:         d.req.Delta.Message(),
+		Id:            r.id,
 	})
 	if err != nil {
 		return wireError(ctx, err)

@@ -140,7 +140,9 @@ func NewFetcher(cfg FetcherConfig) (*Fetcher, error) {
 		return nil, fmt.Errorf("registering metrics: %w", err)
 	}
 	return &Fetcher{
-		cfg: cfg, log: cfg.Logger, metrics: m,
+		cfg:     cfg,
+		log:     cfg.Logger,
+		metrics: m,
 		slots:   slots{large: cfg.Blobs, small: cfg.SmallBlobs},
 		link:    scheduler{configured: limit{cfg.Download}},
 		running: make(chan struct{}),

@@ -88,10 +88,18 @@ func (fl *flight) left() int64 { return fl.size - fl.have.Load() }
 // newFlight continues the unfinished pieces of an earlier flight. The caller holds Fetcher.mu.
 func newFlight(f *Fetcher, req Request) *flight {
 	fl := &flight{
-		f: f, digest: req.Digest, size: req.Size, since: time.Now(),
-		started: make(chan struct{}), done: make(chan struct{}), forgotten: make(chan struct{}),
-		reqs: []Request{req}, counts: make(map[Request]int),
-		gave: make(map[Source]int64), seen: f.had[req.Digest], yield: make(chan struct{}, 1),
+		f:         f,
+		digest:    req.Digest,
+		size:      req.Size,
+		since:     time.Now(),
+		started:   make(chan struct{}),
+		done:      make(chan struct{}),
+		forgotten: make(chan struct{}),
+		reqs:      []Request{req},
+		counts:    make(map[Request]int),
+		gave:      make(map[Source]int64),
+		seen:      f.had[req.Digest],
+		yield:     make(chan struct{}, 1),
 	}
 	fl.parts = f.unfinished[fl.claim()]
 	if fl.parts == nil {
@@ -173,8 +181,15 @@ func (fl *flight) progress() Progress {
 	fl.mu.Lock()
 	defer fl.mu.Unlock()
 	return Progress{
-		Digest: fl.digest, Size: fl.size, Have: fl.have.Load(), Source: fl.source, Since: fl.since,
-		Rate: fl.meter.value(), Queued: fl.queued.Load(), Err: fl.lastErr, DeltaStep: transferv1.DeltaStep(fl.deltaStep.Load()),
+		Digest:    fl.digest,
+		Size:      fl.size,
+		Have:      fl.have.Load(),
+		Source:    fl.source,
+		Since:     fl.since,
+		Rate:      fl.meter.value(),
+		Queued:    fl.queued.Load(),
+		Err:       fl.lastErr,
+		DeltaStep: transferv1.DeltaStep(fl.deltaStep.Load()),
 	}
 }
 

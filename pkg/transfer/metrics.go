@@ -38,24 +38,28 @@ type serveMetrics struct {
 func newFetchMetrics(r prometheus.Registerer) (*fetchMetrics, error) {
 	m := &fetchMetrics{
 		received: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fanout_transfer_received_bytes_total", Help: "Bytes of blobs received, by kind of source.",
+			Name: "fanout_transfer_received_bytes_total",
+			Help: "Bytes of blobs received, by kind of source.",
 		}, []string{"source"}),
 		link: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fanout_transfer_link_bytes_total", Help: "Bytes of content received from outside the group, by reason.",
+			Name: "fanout_transfer_link_bytes_total",
+			Help: "Bytes of content received from outside the group, by reason.",
 		}, []string{"reason"}),
 		resent: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "fanout_transfer_resent_bytes_total",
 			Help: "Bytes that had to be received again, by reason.",
 		}, []string{"reason"}),
 		flights: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fanout_transfer_flights_total", Help: "Finished fetches of blobs, by result.",
+			Name: "fanout_transfer_flights_total",
+			Help: "Finished fetches of blobs, by result.",
 		}, []string{"result"}),
 		errors: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "fanout_transfer_source_errors_total",
 			Help: "Failures of sources while blobs were fetched, by kind.",
 		}, []string{"kind"}),
 		active: prometheus.NewGauge(prometheus.GaugeOpts{
-			Name: "fanout_transfer_active_flights", Help: "Blobs being fetched or waiting to be fetched.",
+			Name: "fanout_transfer_active_flights",
+			Help: "Blobs being fetched or waiting to be fetched.",
 		}),
 		duration: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name:    "fanout_transfer_duration_seconds",
@@ -69,13 +73,16 @@ func newFetchMetrics(r prometheus.Registerer) (*fetchMetrics, error) {
 func newServeMetrics(r prometheus.Registerer) (*serveMetrics, error) {
 	m := &serveMetrics{
 		sent: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fanout_transfer_sent_bytes_total", Help: "Bytes of blobs sent, by where they were read.",
+			Name: "fanout_transfer_sent_bytes_total",
+			Help: "Bytes of blobs sent, by where they were read.",
 		}, []string{"from"}),
 		streams: prometheus.NewGauge(prometheus.GaugeOpts{
-			Name: "fanout_transfer_serving_streams", Help: "Requests for blobs being served.",
+			Name: "fanout_transfer_serving_streams",
+			Help: "Requests for blobs being served.",
 		}),
 		refused: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fanout_transfer_refused_total", Help: "Failed requests for blobs, by gRPC code.",
+			Name: "fanout_transfer_refused_total",
+			Help: "Failed requests for blobs, by gRPC code.",
 		}, []string{"code"}),
 	}
 	return m, register(r, m.sent, m.streams, m.refused)

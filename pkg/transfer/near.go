@@ -19,8 +19,12 @@ func (s *Server) fromNear(ctx context.Context, req *transferv1.FetchRequest, end
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	stream, err := client.Fetch(ctx, &transferv1.FetchRequest{
-		Caller: s.cfg.Self, Purpose: purpose, Digest: req.GetDigest(), Size: req.GetSize(),
-		Offset: req.GetOffset(), Length: end - req.GetOffset(),
+		Caller:  s.cfg.Self,
+		Purpose: purpose,
+		Digest:  req.GetDigest(),
+		Size:    req.GetSize(),
+		Offset:  req.GetOffset(),
+		Length:  end - req.GetOffset(),
 	})
 	if err != nil {
 		cancel()

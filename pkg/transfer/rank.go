@@ -82,8 +82,13 @@ func (s *Server) askedRank(req *transferv1.FetchRequest) Rank {
 func requestOf(req *transferv1.FetchRequest) Request {
 	p := req.GetPurpose()
 	return Request{
-		Repository: p.GetRepository(), Tag: p.GetTag(), Revision: p.GetRevision(), Root: p.GetRoot(),
-		Digest: req.GetDigest(), Size: req.GetSize(), Delta: DeltaOf(req.GetDelta()),
+		Repository: p.GetRepository(),
+		Tag:        p.GetTag(),
+		Revision:   p.GetRevision(),
+		Root:       p.GetRoot(),
+		Digest:     req.GetDigest(),
+		Size:       req.GetSize(),
+		Delta:      DeltaOf(req.GetDelta()),
 	}
 }
 

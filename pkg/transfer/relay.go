@@ -117,7 +117,10 @@ func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, e
 		rank = rankOf(f.cfg.Rank, req)
 	}
 	turn, err := f.link.take(ctx, wish{
-		rank: func() Rank { return rank }, off: off, size: end - off, budgeted: src.Upstream,
+		rank:     func() Rank { return rank },
+		off:      off,
+		size:     end - off,
+		budgeted: src.Upstream,
 	})
 	if err != nil {
 		return nil, err
@@ -132,10 +135,17 @@ func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, e
 		cancel(nil)
 	}
 	stream, err := client.Fetch(ctx, &transferv1.FetchRequest{
-		Caller:  f.cfg.Self,
-		Purpose: req.Purpose(),
-		Digest:  req.Digest, Size: req.Size, Offset: off, Length: end - off, ReadThrough: src.ReadThrough,
-		Suspect: f.bad.suspect(src, claim{req.Digest, req.Size}), Priority: rank.Priority, Left: rank.Left, ClientWaits: rank.ClientWaits,
+		Caller:      f.cfg.Self,
+		Purpose:     req.Purpose(),
+		Digest:      req.Digest,
+		Size:        req.Size,
+		Offset:      off,
+		Length:      end - off,
+		ReadThrough: src.ReadThrough,
+		Suspect:     f.bad.suspect(src, claim{req.Digest, req.Size}),
+		Priority:    rank.Priority,
+		Left:        rank.Left,
+		ClientWaits: rank.ClientWaits,
 	})
 	if err != nil {
 		release()

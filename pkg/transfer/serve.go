@@ -122,13 +122,21 @@ func (p *sender) waitForTurn(ctx context.Context, off, size int64) error {
 	p.held.Store(true)
 	defer p.held.Store(false)
 	if p.s.isAbove(p.req.GetCaller()) {
-		if err := p.s.upward.spend(ctx, wish{rank: func() Rank { return p.rank }, budgeted: true, off: off, size: size}); err != nil {
+		if err := p.s.upward.spend(ctx, wish{
+			rank:     func() Rank { return p.rank },
+			budgeted: true,
+			off:      off,
+			size:     size,
+		}); err != nil {
 			return err
 		}
 	}
 	return p.s.link.spend(ctx, wish{
-		rank: func() Rank { return p.rank }, group: p.req.GetCaller().GetGroup(), budgeted: p.below,
-		off: off, size: size,
+		rank:     func() Rank { return p.rank },
+		group:    p.req.GetCaller().GetGroup(),
+		budgeted: p.below,
+		off:      off,
+		size:     size,
 	})
 }
 

@@ -138,8 +138,12 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	}
 	answered := lru.New[requestID, int64](maxAnswered)
 	return &Server{
-		cfg: cfg, log: cfg.Logger, metrics: m, link: scheduler{configured: limit{cfg.Upload}},
-		verified: make(map[string]time.Time), answered: answered,
+		cfg:      cfg,
+		log:      cfg.Logger,
+		metrics:  m,
+		link:     scheduler{configured: limit{cfg.Upload}},
+		verified: make(map[string]time.Time),
+		answered: answered,
 	}, nil
 }
 
@@ -183,8 +187,12 @@ func (s *Server) fetch(req *transferv1.FetchRequest,
 	// Send in a separate goroutine, so that this handler can return when the peer accepts no data: gRPC ends
 	// a blocked send only when the handler returns. The goroutine then ends with the stream's context.
 	p := &sender{
-		s: s, stream: stream, req: req, rank: s.askedRank(req), stuck: make(chan struct{}),
-		below: !s.cfg.Fellow(req.GetCaller()) && s.isBelow(req.GetCaller()),
+		s:      s,
+		stream: stream,
+		req:    req,
+		rank:   s.askedRank(req),
+		stuck:  make(chan struct{}),
+		below:  !s.cfg.Fellow(req.GetCaller()) && s.isBelow(req.GetCaller()),
 	}
 	ctx = context.WithValue(ctx, askedKey{}, p.rank)
 	once := sync.OnceFunc(func() { close(p.stuck) })
@@ -316,7 +324,9 @@ func (s *Server) manifests(req *transferv1.ManifestsRequest,
 				MaxManifest)
 		}
 		err = s.link.spend(ctx, wish{
-			rank: func() Rank { return Rank{Priority: urgent} }, group: req.GetCaller().GetGroup(), size: int64(len(m.Content)),
+			rank:  func() Rank { return Rank{Priority: urgent} },
+			group: req.GetCaller().GetGroup(),
+			size:  int64(len(m.Content)),
 		})
 		if err != nil {
 			return err

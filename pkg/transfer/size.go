@@ -140,10 +140,13 @@ func (f *Fetcher) firstByte(ctx context.Context, src Source, req Request) error 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := client.Fetch(ctx, &transferv1.FetchRequest{
-		Caller:  f.cfg.Self,
-		Purpose: req.Purpose(),
-		Digest:  req.Digest, Size: req.Size, Length: min(req.Size, 1), ReadThrough: src.ReadThrough,
-		Delta: req.Delta.Message(),
+		Caller:      f.cfg.Self,
+		Purpose:     req.Purpose(),
+		Digest:      req.Digest,
+		Size:        req.Size,
+		Length:      min(req.Size, 1),
+		ReadThrough: src.ReadThrough,
+		Delta:       req.Delta.Message(),
 	})
 	if err != nil {
 		return fromStatus(err)

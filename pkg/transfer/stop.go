@@ -57,8 +57,10 @@ func fromStop(err error) error {
 	for _, d := range status.Convert(err).Details() {
 		if detail, ok := d.(*transferv1.Stop); ok && len(detail.GetReason())+len(detail.GetFix()) <= longestText {
 			stop := StoppedError{
-				Reason: detail.GetReason(), Fix: detail.GetFix(),
-				Until: fromNow(detail.GetSeconds(), time.Second), Imported: fromNow(detail.GetImported(), -time.Second),
+				Reason:   detail.GetReason(),
+				Fix:      detail.GetFix(),
+				Until:    fromNow(detail.GetSeconds(), time.Second),
+				Imported: fromNow(detail.GetImported(), -time.Second),
 			}
 			if len(detail.GetSentences()) <= longestSentences {
 				stop.Sentences = string(detail.GetSentences())

@@ -278,8 +278,14 @@ func (a *attachClient) noteHeard(h *liveStream, w *treev1.Welcome, addr string) 
 // newRoutes returns the routes to the parent that has sent a welcome.
 func (a *attachClient) newRoutes(w *treev1.Welcome, addr string, fallback bool) *parentRoutes {
 	cfg := &a.l.n.cfg
-	routes := &parentRoutes{a: a, group: w.GetGroup(), gate: Peer{Site: gateOf(w), Addr: addr},
-		role: known.Parent, configured: cfg.Parents, unfollowed: !isFollowed(w) && a.isOtherHeadquarters(w)}
+	routes := &parentRoutes{
+		a:          a,
+		group:      w.GetGroup(),
+		gate:       Peer{Site: gateOf(w), Addr: addr},
+		role:       known.Parent,
+		configured: cfg.Parents,
+		unfollowed: !isFollowed(w) && a.isOtherHeadquarters(w),
+	}
 	if fallback {
 		routes.role = known.Fallback
 		routes.configured = cfg.FallbackParents
@@ -315,11 +321,20 @@ func (a *attachClient) hello() *treev1.Hello {
 	n := a.l.n
 	snap := n.Catalog()
 	hello := &treev1.Hello{
-		Group: n.cfg.Group, Site: n.cfg.Site, Version: n.cfg.Version, Labels: snap.Settings().GetLabels(),
-		Position: snap.Reached(), Demand: n.demand(),
-		Accepted: snap.Accepted(), Progress: snap.Progress(),
-		Stream: randomID(), FabricAddress: n.cfg.FabricAdvertise, Cloned: a.clonedReason(), Rests: true,
-		Holding: snap.Holding(), Partial: n.wantedPartial(snap),
+		Group:         n.cfg.Group,
+		Site:          n.cfg.Site,
+		Version:       n.cfg.Version,
+		Labels:        snap.Settings().GetLabels(),
+		Position:      snap.Reached(),
+		Demand:        n.demand(),
+		Accepted:      snap.Accepted(),
+		Progress:      snap.Progress(),
+		Stream:        randomID(),
+		FabricAddress: n.cfg.FabricAdvertise,
+		Cloned:        a.clonedReason(),
+		Rests:         true,
+		Holding:       snap.Holding(),
+		Partial:       n.wantedPartial(snap),
 	}
 	if c := a.heard.Load(); c != nil {
 		hello.HeardHeadquarters = durationpb.New(time.Since(c.at))

@@ -206,8 +206,15 @@ func (a *attachClient) commit(ctx context.Context, im *catalogv1.Import) error {
 
 func importOf(r *treev1.Records, ancestors []*catalogv1.Ancestor, demand *catalogv1.Scope) *catalogv1.Import {
 	return &catalogv1.Import{
-		Records: r.GetRecords(), Position: r.GetPosition(), Ancestors: ancestors, Demand: demand,
-		Resync: r.GetResync(), End: r.GetEnd(), Pruned: r.GetPruned(), Since: r.Since, Difference: r.GetDifference(),
+		Records:    r.GetRecords(),
+		Position:   r.GetPosition(),
+		Ancestors:  ancestors,
+		Demand:     demand,
+		Resync:     r.GetResync(),
+		End:        r.GetEnd(),
+		Pruned:     r.GetPruned(),
+		Since:      r.Since,
+		Difference: r.GetDifference(),
 		FrozenTags: r.GetFrozenTags(),
 	}
 }
@@ -226,8 +233,12 @@ func checkManifests(list []*transferv1.Manifest) error {
 // that the resync did not name, and the parent may already have dropped these tombstones. But a member that
 // is away must still apply them, so only the group itself may prune them.
 func (a *attachClient) keepTombstones(ctx context.Context, end *catalogv1.Import) error {
-	part := &catalogv1.Import{Position: end.Position, Ancestors: end.Ancestors, Resync: end.Resync,
-		Demand: end.Demand}
+	part := &catalogv1.Import{
+		Position:  end.Position,
+		Ancestors: end.Ancestors,
+		Resync:    end.Resync,
+		Demand:    end.Demand,
+	}
 	more := a.l.n.messageBudget(1)
 	for rec := range a.l.n.Catalog().UnnamedTombstones(end) {
 		if !more(rec) {

@@ -143,9 +143,15 @@ func (l *leadership) addChild(hello *treev1.Hello, h *liveStream) (*child, error
 	if err != nil {
 		return nil, err
 	}
-	c := &child{claimant: claimant{site: site, addr: hello.GetFabricAddress(), from: callerHost(h.ctx)},
-		group: group, id: hello.GetStream(), known: known, demand: hello.GetDemand(),
-		src: l.table.JoinChild(group, site, known), stream: h}
+	c := &child{
+		claimant: claimant{site: site, addr: hello.GetFabricAddress(), from: callerHost(h.ctx)},
+		group:    group,
+		id:       hello.GetStream(),
+		known:    known,
+		demand:   hello.GetDemand(),
+		src:      l.table.JoinChild(group, site, known),
+		stream:   h,
+	}
 	l.mu.Lock()
 	old := l.children[group]
 	if old != nil && old.known && !known { // it has attached just now

@@ -83,8 +83,12 @@ func (n *Node) compareState(ctx context.Context) {
 			if strings.HasSuffix(n.cfg.Version, Unversioned) {
 				continue
 			}
-			n.checksums.Store(&treev1.Checksums{Id: a.id, Index: a.index, Version: n.cfg.Version,
-				Parts: a.snap.Checksums()})
+			n.checksums.Store(&treev1.Checksums{
+				Id:      a.id,
+				Index:   a.index,
+				Version: n.cfg.Version,
+				Parts:   a.snap.Checksums(),
+			})
 		case <-changed:
 		}
 		own := n.checksums.Load()

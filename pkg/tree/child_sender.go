@@ -77,12 +77,21 @@ type childSender struct {
 func newChildSender(l *leadership, stream attachServerStream, hello *treev1.Hello, src *health.Source) *childSender {
 	asked := catalog.Union(hello.GetDemand())
 	s := &childSender{
-		l: l, stream: stream, group: hello.GetGroup(), asked: asked,
+		l:      l,
+		stream: stream,
+		group:  hello.GetGroup(),
+		asked:  asked,
 		demand: catalog.Union(l.n.Catalog().Cut(hello.GetGroup(), asked)),
-		feed: catalog.Feed{At: hello.GetPosition(), Progress: resyncOf(hello),
-			Child: catalog.Child{Holding: hello.GetHolding(), Refs: hello.GetRefs()}},
-		accepted: hello.GetAccepted(), partial: hello.GetPartial(),
-		rests: hello.GetRests(), rest: restingSender{timeouts: &l.n.cfg.Timeouts}, src: src,
+		feed: catalog.Feed{
+			At:       hello.GetPosition(),
+			Progress: resyncOf(hello),
+			Child:    catalog.Child{Holding: hello.GetHolding(), Refs: hello.GetRefs()},
+		},
+		accepted: hello.GetAccepted(),
+		partial:  hello.GetPartial(),
+		rests:    hello.GetRests(),
+		rest:     restingSender{timeouts: &l.n.cfg.Timeouts},
+		src:      src,
 	}
 	s.offer = offer{demand: s.demand, announced: s.asked}
 	if p := s.feed.Progress; p != nil {
@@ -170,9 +179,15 @@ func (s *childSender) welcome() error {
 		n.log.Warn("a group holds a foreign epoch", "epoch", s.feed.At.GetEpoch(), "revision", s.feed.At.GetRevision())
 	}
 	w := &treev1.Welcome{
-		Group: n.cfg.Group, Site: n.cfg.Site, Position: v.Position(), Ancestors: snap.Ancestors(),
-		Parents: s.parents, ForeignEpoch: s.foreign, Relay: relayOf(s.stream.Context()), Freezes: s.lostFreezes(snap),
-		Recovering: s.recovering,
+		Group:        n.cfg.Group,
+		Site:         n.cfg.Site,
+		Position:     v.Position(),
+		Ancestors:    snap.Ancestors(),
+		Parents:      s.parents,
+		ForeignEpoch: s.foreign,
+		Relay:        relayOf(s.stream.Context()),
+		Freezes:      s.lostFreezes(snap),
+		Recovering:   s.recovering,
 	}
 	if successionOf(snap) > 0 && s.feed.At.GetEpoch() != s.epoch {
 		n.trust.renew(snap)
@@ -247,8 +262,11 @@ func (s *childSender) step(whole bool) (more bool, err error) {
 	if len(records) == 0 && (!whole || proto.Equal(reached, s.feed.At)) {
 		return false, nil
 	}
-	if err := s.send(&treev1.Records{Records: records, Manifests: s.manifests(records),
-		Position: reached}); err != nil {
+	if err := s.send(&treev1.Records{
+		Records:   records,
+		Manifests: s.manifests(records),
+		Position:  reached,
+	}); err != nil {
 		return false, err
 	}
 	s.feed.Sent(v, reached)
@@ -328,9 +346,15 @@ func (s *childSender) heartbeat() error {
 	snap := s.l.n.Catalog().Served()
 	s.freezes = snap.Freezes(s.l.n.cfg.Env.Now())
 	h := &treev1.Heartbeat{
-		Position: snap.Position(), Time: timestamppb.New(s.l.n.cfg.Env.Now()), Head: s.l.head(), Freezes: s.freezes,
-		CutOff: s.l.attach.currentCutOff(), Unpublished: s.changedUnpublished(),
-		Access: s.changedAccess(), Trust: s.changedTrust(), Cloned: s.l.clonedReason(s.group),
+		Position:    snap.Position(),
+		Time:        timestamppb.New(s.l.n.cfg.Env.Now()),
+		Head:        s.l.head(),
+		Freezes:     s.freezes,
+		CutOff:      s.l.attach.currentCutOff(),
+		Unpublished: s.changedUnpublished(),
+		Access:      s.changedAccess(),
+		Trust:       s.changedTrust(),
+		Cloned:      s.l.clonedReason(s.group),
 	}
 	if s.rests {
 		h = s.rest.shorten(h)
@@ -370,8 +394,14 @@ func (s *childSender) resync(v catalog.View) error {
 	}
 	id, part := s.feed.Next(v, s.budget(s.share))
 	r := &treev1.Records{
-		Records: part.Records, Position: part.Position, Resync: id, End: part.End, Pruned: v.Pruned(), Since: &part.Since,
-		Difference: part.Difference, Partial: v.IsPartial(),
+		Records:    part.Records,
+		Position:   part.Position,
+		Resync:     id,
+		End:        part.End,
+		Pruned:     v.Pruned(),
+		Since:      &part.Since,
+		Difference: part.Difference,
+		Partial:    v.IsPartial(),
 	}
 	// A child that takes the catalog of a restored headquarters gets all records as new ones, but has their manifests.
 	replacesCatalog := s.accepted != "" && s.accepted == s.epoch

@@ -52,8 +52,10 @@ func storedConfiguration(dir string) (conf raft.Configuration, err error) {
 			err = fmt.Errorf("%v", p)
 		}
 	}()
-	log, err := raftboltdb.New(raftboltdb.Options{Path: filepath.Join(dir, "raft.db"),
-		BoltOptions: &bbolt.Options{ReadOnly: true, Timeout: time.Second}})
+	log, err := raftboltdb.New(raftboltdb.Options{
+		Path:        filepath.Join(dir, "raft.db"),
+		BoltOptions: &bbolt.Options{ReadOnly: true, Timeout: time.Second},
+	})
 	if err != nil {
 		return conf, err
 	}

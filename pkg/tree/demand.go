@@ -105,8 +105,13 @@ func (l *leadership) admit(ctx context.Context, h *treev1.Hello) error {
 	snap := l.n.Catalog()
 	known, _ := snap.Group(h.GetGroup())
 	g := &catalogv1.Group{
-		Path: h.GetGroup(), Labels: h.GetLabels(), Demand: catalog.Union(snap.Cut(h.GetGroup(), h.GetDemand())),
-		Sites: known.GetSites(), Keep: known.GetKeep(), KeepRule: known.GetKeepRule(), Own: known.GetOwn(),
+		Path:     h.GetGroup(),
+		Labels:   h.GetLabels(),
+		Demand:   catalog.Union(snap.Cut(h.GetGroup(), h.GetDemand())),
+		Sites:    known.GetSites(),
+		Keep:     known.GetKeep(),
+		KeepRule: known.GetKeepRule(),
+		Own:      known.GetOwn(),
 	}
 	if v := groupconfig.Resolve(nil, snap.GroupConfigs(), g.Path); h.GetPosition().GetEpoch() == "" &&
 		(v.GetRepositories() != nil || v.GetExclude() != nil) {

@@ -30,8 +30,12 @@ func (n *Node) FindRecords(ctx context.Context, repository, reference string) ([
 		return n.searchRecords(snap, n.cfg.Group, repository, reference), nil
 	}
 	req := &treev1.FindRecordsRequest{
-		Group: n.cfg.Group, Site: n.cfg.Site, Epoch: snap.Position().GetEpoch(), Revision: snap.Position().GetRevision(),
-		Repository: repository, Reference: reference,
+		Group:      n.cfg.Group,
+		Site:       n.cfg.Site,
+		Epoch:      snap.Position().GetEpoch(),
+		Revision:   snap.Position().GetRevision(),
+		Repository: repository,
+		Reference:  reference,
 	}
 	return known.Ask(ctx, n.Above().InOrder(), func(ctx context.Context, addr string) ([]*catalogv1.Record, error) {
 		conn, err := n.cfg.Dial(ctx, addr)

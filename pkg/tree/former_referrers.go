@@ -138,8 +138,12 @@ func (n *Node) describeFormerHere(ctx context.Context, image formerImage) (*cata
 		return nil, fmt.Errorf("%s: %w", n.cfg.Site, err)
 	}
 	return &catalogv1.Record{
-		Repository: image.ref.Repository, Tag: image.reference(), Revision: snap.Position().GetRevision(), Deleted: true,
-		Target: &catalogv1.Descriptor{Digest: image.digest}, Referrers: referrers,
+		Repository: image.ref.Repository,
+		Tag:        image.reference(),
+		Revision:   snap.Position().GetRevision(),
+		Deleted:    true,
+		Target:     &catalogv1.Descriptor{Digest: image.digest},
+		Referrers:  referrers,
 	}, nil
 }
 
@@ -150,8 +154,11 @@ func (n *Node) askForFormer(ctx context.Context, addr string, image formerImage)
 		return nil, err
 	}
 	resp, err := treev1.NewTreeServiceClient(conn).FindRecords(ctx, &treev1.FindRecordsRequest{
-		Group: n.cfg.Group, Site: n.cfg.Site, Epoch: n.Catalog().Position().GetEpoch(),
-		Repository: image.ref.Repository, Reference: image.reference(),
+		Group:      n.cfg.Group,
+		Site:       n.cfg.Site,
+		Epoch:      n.Catalog().Position().GetEpoch(),
+		Repository: image.ref.Repository,
+		Reference:  image.reference(),
 	})
 	if err != nil {
 		return nil, err

@@ -166,8 +166,11 @@ func (l *leadership) unexpectedTag(
 		served := append(l.servedImages(snap, rec, group), digest)
 		digest = newestFirst[slices.IndexFunc(newestFirst, func(d string) bool { return slices.Contains(served, d) })]
 	}
-	return &catalogv1.FrozenTag{Repository: ref.Repository, Tag: ref.Tag,
-		Reports: []*catalogv1.FrozenReport{{Group: group, Digest: digest, Since: f.GetSince()}}}
+	return &catalogv1.FrozenTag{
+		Repository: ref.Repository,
+		Tag:        ref.Tag,
+		Reports:    []*catalogv1.FrozenReport{{Group: group, Digest: digest, Since: f.GetSince()}},
+	}
 }
 
 // servedImages returns the images that the sites of a group are known to have under the tag of a record.

@@ -54,8 +54,15 @@ type fsm struct {
 
 func newFSM(dataDir string, limit int64) *fsm {
 	path := filepath.Join(dataDir, "raft", formerFile)
-	return &fsm{machine: catalog.New(), former: readFormer(path), formerPath: path, limit: limit, full: make(chan struct{}, 1), broken: make(chan struct{}),
-		checksumRequests: make(chan checksumRequest, 1)}
+	return &fsm{
+		machine:          catalog.New(),
+		former:           readFormer(path),
+		formerPath:       path,
+		limit:            limit,
+		full:             make(chan struct{}, 1),
+		broken:           make(chan struct{}),
+		checksumRequests: make(chan checksumRequest, 1),
+	}
 }
 
 // snapshot returns the current state. Snapshots are made on request, so that replaying a long log copies

@@ -76,13 +76,25 @@ func (l *leadership) forwardHealth() {
 func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 	n := l.n
 	h := &treev1.GroupHealth{
-		Group: n.cfg.Group, Parent: l.attach.parent(), Root: n.cfg.Site, Term: l.raft.CurrentTerm(),
-		Position: snap.Position(),
-		Labels:   snap.Settings().GetLabels(), State: string(states.Synced), Carrier: l.roster.Load().GetCarrier(),
+		Group:             n.cfg.Group,
+		Parent:            l.attach.parent(),
+		Root:              n.cfg.Site,
+		Term:              l.raft.CurrentTerm(),
+		Position:          snap.Position(),
+		Labels:            snap.Settings().GetLabels(),
+		State:             string(states.Synced),
+		Carrier:           l.roster.Load().GetCarrier(),
 		FollowsSuccessors: n.followsSuccessors(snap),
-		Demand:            n.demand(), Received: n.Received(snap), Sites: n.groupSites(snap), Keep: snap.Keep(),
-		KeepRule: snap.KeepRule(), Own: ownValues(snap), Removals: unrevokedRemovals(snap, n.cfg.Group),
-		DetachedSince: l.attach.detachedSince(), Parents: n.cfg.Parents, FallbackParents: n.fallbackParents(),
+		Demand:            n.demand(),
+		Received:          n.Received(snap),
+		Sites:             n.groupSites(snap),
+		Keep:              snap.Keep(),
+		KeepRule:          snap.KeepRule(),
+		Own:               ownValues(snap),
+		Removals:          unrevokedRemovals(snap, n.cfg.Group),
+		DetachedSince:     l.attach.detachedSince(),
+		Parents:           n.cfg.Parents,
+		FallbackParents:   n.fallbackParents(),
 	}
 	if f := snap.Freeze(); f != nil && f.Until.AsTime().After(n.cfg.Env.Now()) {
 		h.Freeze = f

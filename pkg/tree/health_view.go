@@ -154,13 +154,23 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 		for _, m := range g.Sites {
 			if !sites[m.Site] {
 				v.Sites = append(v.Sites, &treev1.SiteHealth{
-					Site: m.Site, Group: g.Path, State: health.Unknown, Reason: reason,
-					RegistryType: m.RegistryType})
+					Site:         m.Site,
+					Group:        g.Path,
+					State:        health.Unknown,
+					Reason:       reason,
+					RegistryType: m.RegistryType,
+				})
 			}
 		}
 	}
-	add(&catalogv1.Group{Path: n.cfg.Group, Labels: snap.Settings().GetLabels(), Sites: n.groupSites(snap),
-		Keep: snap.Keep(), KeepRule: snap.KeepRule(), Own: ownValues(snap)})
+	add(&catalogv1.Group{
+		Path:     n.cfg.Group,
+		Labels:   snap.Settings().GetLabels(),
+		Sites:    n.groupSites(snap),
+		Keep:     snap.Keep(),
+		KeepRule: snap.KeepRule(),
+		Own:      ownValues(snap),
+	})
 	for g := range snap.Groups() {
 		add(g)
 	}
@@ -249,8 +259,11 @@ func (n *Node) groupSites(snap *catalog.Snapshot) []*catalogv1.GroupSite {
 	members[n.cfg.Site] = n.member()
 	out := make([]*catalogv1.GroupSite, 0, len(members))
 	for site, m := range members {
-		out = append(out, &catalogv1.GroupSite{Site: site, RegistryType: m.GetRegistryType(),
-			RegistryUrls: m.GetRegistryUrls()})
+		out = append(out, &catalogv1.GroupSite{
+			Site:         site,
+			RegistryType: m.GetRegistryType(),
+			RegistryUrls: m.GetRegistryUrls(),
+		})
 	}
 	slices.SortFunc(out, func(a, b *catalogv1.GroupSite) int { return strings.Compare(a.Site, b.Site) })
 	return out

@@ -153,7 +153,10 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 		}
 		hello := n.hello()
 		hello.Purpose = &treev1.RaftHello_Join{Join: &treev1.JoinRequest{
-			Member: n.member(), LastIndex: r.LastIndex(), Servers: n.ownServers()}}
+			Member:    n.member(),
+			LastIndex: r.LastIndex(),
+			Servers:   n.ownServers(),
+		}}
 		_, err := n.ask(ctx, leaderAddr, "", hello)
 		if err == nil {
 			return errors.New("asked the root to join the group")
@@ -282,7 +285,9 @@ func (n *Node) foundGroup(ctx context.Context, r *raft.Raft,
 			}
 		}
 		conf.Servers = append(conf.Servers, raft.Server{
-			ID: serverID(site, incarnation), Address: raft.ServerAddress(n.cfg.Members[site])})
+			ID:      serverID(site, incarnation),
+			Address: raft.ServerAddress(n.cfg.Members[site]),
+		})
 	}
 	if n.founder() != n.cfg.Site {
 		return fmt.Errorf("waiting for %s to found the group", n.founder())

@@ -17,8 +17,12 @@ import (
 
 func openKnown(cfg *Config) *known.Book {
 	path := filepath.Join(cmp.Or(cfg.PeersDir, cfg.DataDir), "peers-"+cfg.Site+".json") // sites may share PeersDir
-	return known.Open(path, known.Config{Group: cfg.Group, Parents: cfg.Parents, Fallbacks: cfg.FallbackParents,
-		Members: slices.Sorted(maps.Keys(cfg.Members))})
+	return known.Open(path, known.Config{
+		Group:     cfg.Group,
+		Parents:   cfg.Parents,
+		Fallbacks: cfg.FallbackParents,
+		Members:   slices.Sorted(maps.Keys(cfg.Members)),
+	})
 }
 
 // Above returns the configured and the learned addresses of the groups above. It needs no root.
@@ -67,8 +71,11 @@ func (l *leadership) parentMembers() *treev1.Parents {
 		}
 	}
 	above := l.n.known.Addresses(known.Parent)
-	return &treev1.Parents{Members: l.roster.Load().GetMembers(), All: groupAddresses(l.n.cfg.Group, all),
-		Above: groupAddresses(above.Group, above.Advertised)}
+	return &treev1.Parents{
+		Members: l.roster.Load().GetMembers(),
+		All:     groupAddresses(l.n.cfg.Group, all),
+		Above:   groupAddresses(above.Group, above.Advertised),
+	}
 }
 
 // learnFromParent stores what the group to which this root is attached has told it.

@@ -112,12 +112,22 @@ func (n *Node) leadWhenElected(ctx context.Context, r *raft.Raft) {
 
 func (n *Node) newLeadership(ctx context.Context, r *raft.Raft) *leadership {
 	l := &leadership{
-		n: n, raft: r, done: make(chan struct{}), began: time.Now(), elected: n.cfg.Env.Now(),
+		n:             n,
+		raft:          r,
+		done:          make(chan struct{}),
+		began:         time.Now(),
+		elected:       n.cfg.Env.Now(),
 		proposals:     make(chan *proposal),
-		confirmations: make(chan chan error), table: health.NewTable(n.memberSite),
-		followers: map[string]*follower{}, children: map[string]*child{}, joins: map[string]*catalogv1.Member{},
-		claims: map[string]*claim{}, clones: map[string]clone{}, refused: map[string]bool{},
-		membersLock: make(chan struct{}, 1), demandLock: make(chan struct{}, 1),
+		confirmations: make(chan chan error),
+		table:         health.NewTable(n.memberSite),
+		followers:     map[string]*follower{},
+		children:      map[string]*child{},
+		joins:         map[string]*catalogv1.Member{},
+		claims:        map[string]*claim{},
+		clones:        map[string]clone{},
+		refused:       map[string]bool{},
+		membersLock:   make(chan struct{}, 1),
+		demandLock:    make(chan struct{}, 1),
 	}
 	l.ctx, l.cancel = context.WithCancelCause(ctx)
 	l.table.InCatalog = func(group, site string) bool {

@@ -132,8 +132,13 @@ func (n *Node) RemoveMember(ctx context.Context, actor, site string) error {
 		}
 	}
 	if !entry.GetRemoved() {
-		gone := &catalogv1.Member{Site: site, RaftAddress: entry.GetRaftAddress(),
-			FabricAddress: entry.GetFabricAddress(), RegistryType: entry.GetRegistryType(), Removed: true}
+		gone := &catalogv1.Member{
+			Site:          site,
+			RaftAddress:   entry.GetRaftAddress(),
+			FabricAddress: entry.GetFabricAddress(),
+			RegistryType:  entry.GetRegistryType(),
+			Removed:       true,
+		}
 		gone.Shared = entry.GetShared() // its records still came from that storage
 		gone.RemovedAt = timestamppb.New(n.cfg.Env.Now())
 		if i >= 0 {

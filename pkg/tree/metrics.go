@@ -13,15 +13,27 @@ type metrics struct {
 func newMetrics(r prometheus.Registerer, revision, members, level, split func() float64) (*metrics, error) {
 	asked := func(name, help string, now func() float64) prometheus.Collector {
 		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Namespace: "fanout", Subsystem: "tree", Name: name, Help: help}, now)
+			Namespace: "fanout",
+			Subsystem: "tree",
+			Name:      name,
+			Help:      help,
+		}, now)
 	}
 	gauge := func(name, help string) prometheus.Gauge {
 		return prometheus.NewGauge(prometheus.GaugeOpts{
-			Namespace: "fanout", Subsystem: "tree", Name: name, Help: help})
+			Namespace: "fanout",
+			Subsystem: "tree",
+			Name:      name,
+			Help:      help,
+		})
 	}
 	counter := func(name, help string) prometheus.Counter {
 		return prometheus.NewCounter(prometheus.CounterOpts{
-			Namespace: "fanout", Subsystem: "tree", Name: name, Help: help})
+			Namespace: "fanout",
+			Subsystem: "tree",
+			Name:      name,
+			Help:      help,
+		})
 	}
 	m := &metrics{
 		isLeader: gauge("root", "1 while this member is its group's root."),
@@ -34,8 +46,10 @@ func newMetrics(r prometheus.Registerer, revision, members, level, split func() 
 			"to a parent."),
 		resyncs: counter("resyncs_sent_total", "Child groups that were sent the whole catalog."),
 		proposed: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Namespace: "fanout", Subsystem: "tree", Name: "proposals_total",
-			Help: "Proposed changes of the catalog, by outcome: committed, failed, again (to be retried).",
+			Namespace: "fanout",
+			Subsystem: "tree",
+			Name:      "proposals_total",
+			Help:      "Proposed changes of the catalog, by outcome: committed, failed, again (to be retried).",
 		}, []string{"outcome"}),
 	}
 	if r == nil {

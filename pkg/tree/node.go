@@ -139,9 +139,16 @@ func New(cfg Config) (*Node, error) {
 		return nil, fmt.Errorf("registering metrics: %w", err)
 	}
 	n = &Node{
-		cfg: cfg, id: serverID(cfg.Site, cfg.Incarnation), run: randomID(), log: cfg.Logger, metrics: m,
-		fsm: newFSM(cfg.DataDir, cfg.SnapshotBytes), own: health.NewTable(func(string) bool { return true }),
-		stopped: make(chan struct{}), waiting: "starting", level: feature.Latest,
+		cfg:     cfg,
+		id:      serverID(cfg.Site, cfg.Incarnation),
+		run:     randomID(),
+		log:     cfg.Logger,
+		metrics: m,
+		fsm:     newFSM(cfg.DataDir, cfg.SnapshotBytes),
+		own:     health.NewTable(func(string) bool { return true }),
+		stopped: make(chan struct{}),
+		waiting: "starting",
+		level:   feature.Latest,
 	}
 	n.known = openKnown(&cfg)
 	n.indexChildren = lru.New[string, []string](maxIndexes)

@@ -328,8 +328,12 @@ func (l *leadership) commitEntry(run []*proposal) {
 func (l *leadership) applyAll(actor string, slots []*slot) (begun bool, err error) {
 	for rounds := len(slots); len(slots) > 0; rounds-- {
 		l.assign(slots)
-		cmd := &catalogv1.Command{Time: timestamppb.New(l.n.cfg.Env.Now()), TimeDoubted: l.n.cfg.Env.ClockDoubt() != nil,
-			Actor: actor, Level: l.n.Catalog().Level()}
+		cmd := &catalogv1.Command{
+			Time:        timestamppb.New(l.n.cfg.Env.Now()),
+			TimeDoubted: l.n.cfg.Env.ClockDoubt() != nil,
+			Actor:       actor,
+			Level:       l.n.Catalog().Level(),
+		}
 		for _, s := range slots {
 			cmd.Changes = append(cmd.Changes, s.change)
 		}

@@ -46,9 +46,15 @@ func (n *Node) openStores() (*raftStores, error) {
 	}
 	path := filepath.Join(dir, "raft.db")
 	bolt, err := raftio.OpenFile(raftboltdb.Options{
-		Path: path, NoSync: n.cfg.Env.NoSync,
-		BoltOptions: &bbolt.Options{Timeout: 2 * time.Second, NoFreelistSync: true,
-			FreelistType: bbolt.FreelistMapType, NoSync: n.cfg.Env.NoSync, NoGrowSync: n.cfg.Env.NoSync},
+		Path:   path,
+		NoSync: n.cfg.Env.NoSync,
+		BoltOptions: &bbolt.Options{
+			Timeout:        2 * time.Second,
+			NoFreelistSync: true,
+			FreelistType:   bbolt.FreelistMapType,
+			NoSync:         n.cfg.Env.NoSync,
+			NoGrowSync:     n.cfg.Env.NoSync,
+		},
 	}, n.log)
 	if err != nil {
 		return nil, fmt.Errorf("opening the raft log %s (does another agent use it?): %w", path, err)
@@ -148,8 +154,12 @@ func (n *Node) startRaft(s *raftStores, layer raft.StreamLayer) (*raft.Raft, err
 		return nil, fmt.Errorf("making the log cache: %w", err)
 	}
 	trans := raftio.NewTransport(raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream: layer, MaxPool: raftPool, Timeout: n.cfg.Timeouts.Call, Logger: logger,
-		MsgpackUseNewTimeFormat: true, MaxRPCsInFlight: inFlight,
+		Stream:                  layer,
+		MaxPool:                 raftPool,
+		Timeout:                 n.cfg.Timeouts.Call,
+		Logger:                  logger,
+		MsgpackUseNewTimeFormat: true,
+		MaxRPCsInFlight:         inFlight,
 	}), n.isStalled)
 	trans.Rest(interval, n.isStandby)
 	n.campaign = trans.Campaign

@@ -46,8 +46,13 @@ func (l *raftListener) Dial(address raft.ServerAddress, timeout time.Duration) (
 }
 
 func (n *Node) hello() *treev1.RaftHello {
-	return &treev1.RaftHello{Group: n.cfg.Group, Site: n.cfg.Site, Incarnation: n.cfg.Incarnation,
-		Run: n.run, RaftAddress: n.cfg.RaftAdvertise}
+	return &treev1.RaftHello{
+		Group:       n.cfg.Group,
+		Site:        n.cfg.Site,
+		Incarnation: n.cfg.Incarnation,
+		Run:         n.run,
+		RaftAddress: n.cfg.RaftAdvertise,
+	}
 }
 
 // dialRaft connects to a raft listener and sends a hello. If site is set, the listener must belong to it. The

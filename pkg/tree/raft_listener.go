@@ -48,8 +48,11 @@ type raftListener struct {
 
 func (n *Node) listenRaft() (*raftListener, error) {
 	l := &raftListener{
-		n: n, channels: make(chan net.Conn), closed: make(chan struct{}),
-		handshakes: halfopen.NewSet(maxHandshakes), conns: map[net.Conn]struct{}{},
+		n:          n,
+		channels:   make(chan net.Conn),
+		closed:     make(chan struct{}),
+		handshakes: halfopen.NewSet(maxHandshakes),
+		conns:      map[net.Conn]struct{}{},
 	}
 	if n.cfg.RaftListen != "" {
 		ln, err := n.cfg.Env.Listen("tcp", n.cfg.RaftListen)
@@ -265,8 +268,13 @@ func (a advertised) String() string  { return string(a) }
 // identity returns the identity of this agent.
 func (n *Node) identity() *treev1.IdentifyResponse {
 	id := &treev1.IdentifyResponse{
-		Site: n.cfg.Site, Group: n.cfg.Group, Incarnation: n.cfg.Incarnation, Founding: n.cfg.Members,
-		FabricAddress: n.cfg.FabricAdvertise, Run: n.run, Standby: n.cfg.Standby,
+		Site:          n.cfg.Site,
+		Group:         n.cfg.Group,
+		Incarnation:   n.cfg.Incarnation,
+		Founding:      n.cfg.Members,
+		FabricAddress: n.cfg.FabricAdvertise,
+		Run:           n.run,
+		Standby:       n.cfg.Standby,
 	}
 	if r := n.raft.Load(); r != nil {
 		id.LastIndex = r.LastIndex()

@@ -165,7 +165,11 @@ func lostRevocations(old, next *catalogv1.Access) (lost []*catalogv1.Revocation)
 // lostAccess describes what is lost if one table replaces another.
 func lostAccess(old, next *catalogv1.Access) (lost []string) {
 	rules := func(t *catalogv1.Access) *catalogv1.Access {
-		return &catalogv1.Access{Bindings: t.GetBindings(), Grants: t.GetGrants(), AllowSelfApproval: t.GetAllowSelfApproval()}
+		return &catalogv1.Access{
+			Bindings:          t.GetBindings(),
+			Grants:            t.GetGrants(),
+			AllowSelfApproval: t.GetAllowSelfApproval(),
+		}
 	}
 	if old.GetDecided() && !proto.Equal(rules(old), rules(next)) {
 		lost = append(lost, "its roles and grants, which differ from those of headquarters")

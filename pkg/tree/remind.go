@@ -330,8 +330,14 @@ func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpu
 	if saved == nil || rec.GetRevision() <= saved.GetRevision() || current.GetRevision() > saved.GetRevision() || catalog.IsPurge(current) {
 		return nil, ""
 	}
-	u := &catalogv1.Unpublish{Repository: rec.GetRepository(), Tag: rec.GetTag(), Expect: current.GetRevision(), Purge: true,
-		Target: rec.GetTarget(), Decided: lost.ChangeOf(rec)}
+	u := &catalogv1.Unpublish{
+		Repository: rec.GetRepository(),
+		Tag:        rec.GetTag(),
+		Expect:     current.GetRevision(),
+		Purge:      true,
+		Target:     rec.GetTarget(),
+		Decided:    lost.ChangeOf(rec),
+	}
 	u.Decided.Revision-- // the record may be a corrected push that followed the purge
 	if catalog.Purges(rec, catalog.PinnedDigest(rec.GetTag())) {
 		return u, rec.GetPublishedBy()

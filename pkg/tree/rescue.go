@@ -87,7 +87,11 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 	if !saved.Founded() {
 		records = n.adoptedRecords(saved, records, state)
 	}
-	parts := restoreParts(saved, records, settings, n.cfg.Group, &catalogv1.RestoreCatalog{Id: id, Epoch: epoch, Recovery: state})
+	parts := restoreParts(saved, records, settings, n.cfg.Group, &catalogv1.RestoreCatalog{
+		Id:       id,
+		Epoch:    epoch,
+		Recovery: state,
+	})
 	total, err := n.tryRestore(ctx, actor, parts)
 	if err != nil {
 		return nil, err
@@ -132,7 +136,8 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 // newRecovery returns the state in which the restore of a saved catalog begins.
 func (n *Node) newRecovery(saved *catalog.Snapshot) *catalogv1.Recovery {
 	state := &catalogv1.Recovery{
-		Phase: catalogv1.Recovery_PHASE_LOADING, Held: slices.Clone(saved.Recovery().GetHeld()),
+		Phase:           catalogv1.Recovery_PHASE_LOADING,
+		Held:            slices.Clone(saved.Recovery().GetHeld()),
 		Succession:      saved.Recovery().GetSuccession(),
 		FormerAddresses: slices.Concat(saved.Recovery().GetFormerAddresses(), n.Catalog().Recovery().GetFormerAddresses()),
 	}
@@ -191,8 +196,11 @@ func (n *Node) tryRestore(ctx context.Context, actor string, parts iter.Seq2[*ca
 		if err = cmp.Or(err, ctx.Err()); err != nil {
 			return 0, err
 		}
-		if err := trial.Apply(&catalogv1.Command{Actor: actor, Level: n.Catalog().Level(),
-			Changes: []*catalogv1.Change{part}})[0].Err; err != nil {
+		if err := trial.Apply(&catalogv1.Command{
+			Actor:   actor,
+			Level:   n.Catalog().Level(),
+			Changes: []*catalogv1.Change{part},
+		})[0].Err; err != nil {
 			return 0, refused("the saved catalog can't be restored: %v", err)
 		}
 		total++
@@ -323,7 +331,8 @@ func restoreParts(saved *catalog.Snapshot, records iter.Seq2[*catalogv1.Record, 
 		part.End, part.Epoch, part.Pruned, part.Recovery = true, end.GetEpoch(), saved.Pruned(), end.GetRecovery()
 		part.Ancestors = append(append([]*catalogv1.Ancestor{}, saved.Ancestors()...), &catalogv1.Ancestor{
 			Position: &catalogv1.Position{Epoch: at.GetEpoch(), Revision: at.GetRevision(), Sum: at.GetSum()},
-			Whole:    saved.Whole(), Adopted: !saved.Founded(),
+			Whole:    saved.Whole(),
+			Adopted:  !saved.Founded(),
 		})
 		yield(restoreChange(part), nil)
 		for _, c := range after {

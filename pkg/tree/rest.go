@@ -26,8 +26,13 @@ type restingSender struct {
 
 // stateOf returns the fields of a heartbeat that are always set. The others are set when they change.
 func stateOf(h *treev1.Heartbeat) *treev1.Heartbeat {
-	return &treev1.Heartbeat{Position: h.Position, Head: h.Head, Freezes: h.Freezes, CutOff: h.CutOff,
-		Cloned: h.Cloned}
+	return &treev1.Heartbeat{
+		Position: h.Position,
+		Head:     h.Head,
+		Freezes:  h.Freezes,
+		CutOff:   h.CutOff,
+		Cloned:   h.Cloned,
+	}
 }
 
 // tick notes that a tick has passed.

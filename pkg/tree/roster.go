@@ -59,10 +59,16 @@ type Roster struct {
 func (n *Node) Roster() Roster {
 	current := n.currentRoster()
 	r := Roster{
-		Carrier: current.GetCarrier(), Parents: peers(current.GetParents(), ""),
-		Members: peers(current.GetMembers(), n.cfg.Site), Parent: current.GetParent(),
-		Head: max(current.GetHead(), n.Catalog().Position().GetRevision()), IsRoot: n.IsRoot(),
-		CutOff: current.GetCutOff(), Unpublished: current.GetUnpublished(), Split: current.GetSplit(), Cloned: current.GetCloned(),
+		Carrier:     current.GetCarrier(),
+		Parents:     peers(current.GetParents(), ""),
+		Members:     peers(current.GetMembers(), n.cfg.Site),
+		Parent:      current.GetParent(),
+		Head:        max(current.GetHead(), n.Catalog().Position().GetRevision()),
+		IsRoot:      n.IsRoot(),
+		CutOff:      current.GetCutOff(),
+		Unpublished: current.GetUnpublished(),
+		Split:       current.GetSplit(),
+		Cloned:      current.GetCloned(),
 	}
 	r.Root, _ = n.leaderSite()
 	r.RootAddr = n.leaderAddr()
@@ -191,8 +197,14 @@ type identifiedLeader struct {
 // passes content on: there the root is the carrier.
 func (l *leadership) makeRoster() *treev1.Roster {
 	n := l.n
-	r := &treev1.Roster{Parent: l.attach.parent(), Parents: l.attach.parents(), Head: l.head(),
-		CutOff: l.attach.currentCutOff(), Unpublished: l.unpublishedAtHeadquarters(), Trust: n.trust.current()}
+	r := &treev1.Roster{
+		Parent:      l.attach.parent(),
+		Parents:     l.attach.parents(),
+		Head:        l.head(),
+		CutOff:      l.attach.currentCutOff(),
+		Unpublished: l.unpublishedAtHeadquarters(),
+		Trust:       n.trust.current(),
+	}
 	r.KnownParents, r.KnownFallbacks = n.routesTo(known.Parent), n.routesTo(known.Fallback)
 	connected := slices.DeleteFunc(l.connected(), (*catalogv1.Member).GetStandby)
 	relays := onlyWitnesses(connected) && onlyWitnesses(n.Catalog().Members())
@@ -267,9 +279,16 @@ func (l *leadership) connected() []*catalogv1.Member {
 // member returns this agent as a member of its group.
 func (n *Node) member() *catalogv1.Member {
 	return &catalogv1.Member{
-		Site: n.cfg.Site, Incarnation: n.cfg.Incarnation, RaftAddress: n.cfg.RaftAdvertise,
-		FabricAddress: n.cfg.FabricAdvertise, RegistryType: n.cfg.RegistryType, Standby: n.cfg.Standby,
-		Shared: n.sharedName(), Level: n.level, RegistryUrls: n.cfg.RegistryURLs, ExternalUrl: n.knownExternalURL(),
+		Site:          n.cfg.Site,
+		Incarnation:   n.cfg.Incarnation,
+		RaftAddress:   n.cfg.RaftAdvertise,
+		FabricAddress: n.cfg.FabricAdvertise,
+		RegistryType:  n.cfg.RegistryType,
+		Standby:       n.cfg.Standby,
+		Shared:        n.sharedName(),
+		Level:         n.level,
+		RegistryUrls:  n.cfg.RegistryURLs,
+		ExternalUrl:   n.knownExternalURL(),
 	}
 }
 

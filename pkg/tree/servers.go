@@ -31,8 +31,13 @@ func (n *Node) Servers() []Server {
 	var out []Server
 	for _, s := range future.Configuration().Servers {
 		site, _ := splitID(s.ID)
-		out = append(out, Server{ID: string(s.ID), Site: site, Addr: n.addressOf(s),
-			Voter: s.Suffrage == raft.Voter, Leader: s.ID == lead})
+		out = append(out, Server{
+			ID:     string(s.ID),
+			Site:   site,
+			Addr:   n.addressOf(s),
+			Voter:  s.Suffrage == raft.Voter,
+			Leader: s.ID == lead,
+		})
 	}
 	slices.SortFunc(out, func(a, b Server) int { return strings.Compare(a.ID, b.ID) })
 	return out

@@ -58,8 +58,13 @@ func (s *service) Identify(ctx context.Context, req *treev1.IdentifyRequest) (*t
 		if isReplaced {
 			own.Root = "" // so that the child looks for the successor
 		}
-		return &treev1.IdentifyResponse{Site: own.GetSite(), Group: own.GetGroup(), Root: own.GetRoot(),
-			FabricAddress: own.GetFabricAddress(), Epoch: own.Epoch}, nil
+		return &treev1.IdentifyResponse{
+			Site:          own.GetSite(),
+			Group:         own.GetGroup(),
+			Root:          own.GetRoot(),
+			FabricAddress: own.GetFabricAddress(),
+			Epoch:         own.Epoch,
+		}, nil
 	}
 	return nil, toStatus(refused("%s is not a site of %s or of a group below it", caller, own.GetGroup()))
 }

@@ -225,7 +225,11 @@ func (a *attachClient) notifyFormer(ctx context.Context, addr, successor string)
 		return false
 	}
 	_, err = treev1.NewTreeServiceClient(conn).Remind(ctx, &treev1.RemindRequest{
-		Group: n.cfg.Group, Site: n.cfg.Site, Successor: n.trust.current(), SuccessorAddress: successor})
+		Group:            n.cfg.Group,
+		Site:             n.cfg.Site,
+		Successor:        n.trust.current(),
+		SuccessorAddress: successor,
+	})
 	return err == nil
 }
 

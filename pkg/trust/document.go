@@ -83,8 +83,9 @@ func seal(s *Signer, kind string, v any) ([]byte, error) {
 		return nil, err
 	}
 	return json.Marshal(dsse.Envelope{
-		PayloadType: kind, Payload: base64.StdEncoding.EncodeToString(payload),
-		Signatures: []dsse.Signature{{KeyID: s.id, Sig: base64.StdEncoding.EncodeToString(s.sign(kind, payload))}},
+		PayloadType: kind,
+		Payload:     base64.StdEncoding.EncodeToString(payload),
+		Signatures:  []dsse.Signature{{KeyID: s.id, Sig: base64.StdEncoding.EncodeToString(s.sign(kind, payload))}},
 	})
 }
 

@@ -58,11 +58,23 @@ type Person struct {
 
 // AccessOf converts the access table to its document.
 func AccessOf(t *catalogv1.Access) Access {
-	doc := Access{SchemaVersion: SchemaVersion, Version: t.GetVersion(), ChangedBy: t.GetChangedBy(),
-		ChangedAt: timeOrNil(t.GetChangedAt()), Bindings: []Binding{}, Grants: []Grant{}, AllowSelfApproval: t.GetAllowSelfApproval()}
+	doc := Access{
+		SchemaVersion:     SchemaVersion,
+		Version:           t.GetVersion(),
+		ChangedBy:         t.GetChangedBy(),
+		ChangedAt:         timeOrNil(t.GetChangedAt()),
+		Bindings:          []Binding{},
+		Grants:            []Grant{},
+		AllowSelfApproval: t.GetAllowSelfApproval(),
+	}
 	for _, b := range t.GetBindings() {
-		doc.Bindings = append(doc.Bindings, Binding{Role: b.GetRole(), Users: append([]string{}, b.GetUsers()...), Teams: b.GetTeams(),
-			Groups: b.GetGroups(), Repositories: b.GetRepositories()})
+		doc.Bindings = append(doc.Bindings, Binding{
+			Role:         b.GetRole(),
+			Users:        append([]string{}, b.GetUsers()...),
+			Teams:        b.GetTeams(),
+			Groups:       b.GetGroups(),
+			Repositories: b.GetRepositories(),
+		})
 	}
 	for _, g := range t.GetGrants() {
 		doc.Grants = append(doc.Grants, Grant{Groups: g.GetGroups(), Repositories: g.GetRepositories()})

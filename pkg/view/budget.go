@@ -42,8 +42,13 @@ func BudgetsOf(list []*catalogv1.Budget) Budgets {
 	doc := Budgets{SchemaVersion: SchemaVersion, Budgets: []namedBudget{}}
 	for _, b := range list {
 		doc.Budgets = append(doc.Budgets, namedBudget{
-			Name: b.GetName(), Groups: b.GetGroups(), MatchLabels: b.GetMatchLabels(), UrgentExceeds: b.GetUrgentExceeds(),
-			Timezone: cmp.Or(b.GetTimezone(), "UTC"), Link: periodsOf(b.GetLink()), Children: periodsOf(b.GetChildren()),
+			Name:          b.GetName(),
+			Groups:        b.GetGroups(),
+			MatchLabels:   b.GetMatchLabels(),
+			UrgentExceeds: b.GetUrgentExceeds(),
+			Timezone:      cmp.Or(b.GetTimezone(), "UTC"),
+			Link:          periodsOf(b.GetLink()),
+			Children:      periodsOf(b.GetChildren()),
 		})
 	}
 	return doc

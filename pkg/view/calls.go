@@ -40,8 +40,17 @@ func (d *Calls) Add(r *adminv1.CallsResponse) {
 		d.Missing = append(d.Missing, MissingMember{r.GetSite(), r.GetMessage()})
 		return
 	}
-	d.Calls = append(d.Calls, Call{Time: timeOrNil(r.GetTime()), Site: r.GetSite(), User: r.GetUser(), Identity: r.GetIdentity(), Action: r.GetAction(),
-		Subjects: r.GetSubjects(), From: r.GetFrom(), Result: r.GetResult(), Message: r.GetMessage()})
+	d.Calls = append(d.Calls, Call{
+		Time:     timeOrNil(r.GetTime()),
+		Site:     r.GetSite(),
+		User:     r.GetUser(),
+		Identity: r.GetIdentity(),
+		Action:   r.GetAction(),
+		Subjects: r.GetSubjects(),
+		From:     r.GetFrom(),
+		Result:   r.GetResult(),
+		Message:  r.GetMessage(),
+	})
 }
 
 // Text lists the calls.

@@ -106,9 +106,14 @@ type RecordRelease struct {
 // DescribeOf converts a response.
 func DescribeOf(r *adminv1.DescribeResponse) Describe {
 	d := Describe{
-		SchemaVersion: SchemaVersion, Kind: r.GetKind(), Name: r.GetName(), AsOf: timeOrNil(r.GetAsOf()),
-		Conflicts: ConflictsOf(&adminv1.ConflictsResponse{Conflicts: r.GetConflicts()}).Conflicts, Rollouts: []RolloutSummary{},
-		Events: []Event{}, Notes: append([]string{}, r.GetNotes()...),
+		SchemaVersion: SchemaVersion,
+		Kind:          r.GetKind(),
+		Name:          r.GetName(),
+		AsOf:          timeOrNil(r.GetAsOf()),
+		Conflicts:     ConflictsOf(&adminv1.ConflictsResponse{Conflicts: r.GetConflicts()}).Conflicts,
+		Rollouts:      []RolloutSummary{},
+		Events:        []Event{},
+		Notes:         append([]string{}, r.GetNotes()...),
 	}
 	groups := func(list []*adminv1.TreeGroup) *[]Group {
 		all := TreeOf(&adminv1.TreeResponse{Groups: list}).Groups
@@ -159,7 +164,12 @@ func DescribeOf(r *adminv1.DescribeResponse) Describe {
 }
 
 func subscriptionsOf(demand *catalogv1.Scope, keep uint32, rule *catalogv1.KeepRule) *Subscriptions {
-	s := &Subscriptions{Everything: demand == nil, AnyOf: []Subscription{}, Keep: keep, KeepsImages: keep > 0 && rule != nil}
+	s := &Subscriptions{
+		Everything:  demand == nil,
+		AnyOf:       []Subscription{},
+		Keep:        keep,
+		KeepsImages: keep > 0 && rule != nil,
+	}
 	if f := rule.GetTags(); f != nil {
 		s.Tags = []TagRule{{Include: f.GetInclude(), Exclude: f.GetExclude()}}
 		for _, r := range f.GetRules() {
@@ -167,8 +177,11 @@ func subscriptionsOf(demand *catalogv1.Scope, keep uint32, rule *catalogv1.KeepR
 		}
 	}
 	for _, x := range demand.GetAnyOf() {
-		s.AnyOf = append(s.AnyOf, Subscription{Repositories: append([]string{}, x.GetRepositories()...),
-			Exclude: append([]string{}, x.GetExclude()...), Keep: x.GetKeep()})
+		s.AnyOf = append(s.AnyOf, Subscription{
+			Repositories: append([]string{}, x.GetRepositories()...),
+			Exclude:      append([]string{}, x.GetExclude()...),
+			Keep:         x.GetKeep(),
+		})
 		s.Everything = s.Everything || slices.Contains(x.GetRepositories(), "**") && len(x.GetExclude()) == 0 && x.GetKeep() == 0
 	}
 	return s
@@ -198,16 +211,22 @@ func (d *RecordDetails) showAs(projected *catalogv1.Record) {
 func recordOf(rec *catalogv1.Record) *RecordDetails {
 	d := &RecordDetails{
 		Image: Image{
-			Ref: rec.GetRepository() + ":" + rec.GetTag(), Digest: rec.GetTarget().GetDigest(),
-			MediaType: rec.GetTarget().GetMediaType(), Size: rec.GetTarget().GetSize(),
-			Revision: rec.GetRevision(), PublishedAt: timeOrNil(rec.GetPublishedAt()),
-			PublishedBy: rec.GetPublishedBy(), Origin: rec.GetOrigin(),
-			Referrers: uint32(len(rec.GetReferrers())),
+			Ref:         rec.GetRepository() + ":" + rec.GetTag(),
+			Digest:      rec.GetTarget().GetDigest(),
+			MediaType:   rec.GetTarget().GetMediaType(),
+			Size:        rec.GetTarget().GetSize(),
+			Revision:    rec.GetRevision(),
+			PublishedAt: timeOrNil(rec.GetPublishedAt()),
+			PublishedBy: rec.GetPublishedBy(),
+			Origin:      rec.GetOrigin(),
+			Referrers:   uint32(len(rec.GetReferrers())),
 			// With releases, the tag is new, and exists only in their groups.
 			Deleted: rec.GetDeleted() && len(rec.GetReleases()) == 0,
 		},
-		PushedAt: timeOrNil(rec.GetPushedAt()), History: append([]string{}, rec.GetHistory()...),
-		ReferrerDigests: []string{}, Releases: []RecordRelease{},
+		PushedAt:        timeOrNil(rec.GetPushedAt()),
+		History:         append([]string{}, rec.GetHistory()...),
+		ReferrerDigests: []string{},
+		Releases:        []RecordRelease{},
 	}
 	if rec.GetDeleted() && !d.Deleted {
 		d.Digest = ""
@@ -216,8 +235,11 @@ func recordOf(rec *catalogv1.Record) *RecordDetails {
 		d.ReferrerDigests = append(d.ReferrerDigests, x.GetDigest())
 	}
 	for _, x := range rec.GetReleases() {
-		d.Releases = append(d.Releases, RecordRelease{Digest: x.GetTarget().GetDigest(),
-			Groups: append([]string{}, x.GetGroups()...), Rollout: x.GetRollout()})
+		d.Releases = append(d.Releases, RecordRelease{
+			Digest:  x.GetTarget().GetDigest(),
+			Groups:  append([]string{}, x.GetGroups()...),
+			Rollout: x.GetRollout(),
+		})
 	}
 	return d
 }

@@ -49,7 +49,13 @@ func (d *Doctor) Add(r *adminv1.DoctorResponse) {
 func checksOf(list []*adminv1.Check) []Check {
 	out := []Check{}
 	for _, c := range list {
-		out = append(out, Check{Name: c.GetName(), State: c.GetState(), Detail: c.GetDetail(), Mend: c.GetMend(), Error: c.GetError()})
+		out = append(out, Check{
+			Name:   c.GetName(),
+			State:  c.GetState(),
+			Detail: c.GetDetail(),
+			Mend:   c.GetMend(),
+			Error:  c.GetError(),
+		})
 	}
 	return out
 }

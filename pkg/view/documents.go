@@ -209,18 +209,36 @@ type Context struct {
 // PublishOf converts a response. sites can be nil.
 func PublishOf(r *adminv1.PublishResponse, sites *[]Site) Publish {
 	return Publish{
-		SchemaVersion: SchemaVersion, Ref: r.GetRef(), Digest: r.GetDigest(), Revision: r.GetRevision(), Copies: r.GetCopies(),
-		Message: r.GetMessage(), Sites: sites, PinnedUntil: timeOrNil(r.GetPinnedUntil()),
+		SchemaVersion: SchemaVersion,
+		Ref:           r.GetRef(),
+		Digest:        r.GetDigest(),
+		Revision:      r.GetRevision(),
+		Copies:        r.GetCopies(),
+		Message:       r.GetMessage(),
+		Sites:         sites,
+		PinnedUntil:   timeOrNil(r.GetPinnedUntil()),
 	}
 }
 
 // ImageOf converts one record.
 func ImageOf(r *adminv1.ImagesResponse) Image {
 	image := Image{
-		Ref: r.GetRef(), Digest: r.GetDigest(), Held: r.GetHeld(), MediaType: r.GetMediaType(), Size: r.GetSize(), Revision: r.GetRevision(),
-		PublishedAt: timeOrNil(r.GetPublishedAt()), PublishedBy: r.GetPublishedBy(), Origin: r.GetOrigin(), Referrers: r.GetReferrers(),
-		Deleted: r.GetDeleted(), Expired: r.GetExpired(), Sites: r.GetSites(), PinnedUntil: timeOrNil(r.GetPinnedUntil()),
-		Version: r.GetVersion(), HeldVersion: r.GetHeldVersion(),
+		Ref:         r.GetRef(),
+		Digest:      r.GetDigest(),
+		Held:        r.GetHeld(),
+		MediaType:   r.GetMediaType(),
+		Size:        r.GetSize(),
+		Revision:    r.GetRevision(),
+		PublishedAt: timeOrNil(r.GetPublishedAt()),
+		PublishedBy: r.GetPublishedBy(),
+		Origin:      r.GetOrigin(),
+		Referrers:   r.GetReferrers(),
+		Deleted:     r.GetDeleted(),
+		Expired:     r.GetExpired(),
+		Sites:       r.GetSites(),
+		PinnedUntil: timeOrNil(r.GetPinnedUntil()),
+		Version:     r.GetVersion(),
+		HeldVersion: r.GetHeldVersion(),
 	}
 	if r.GetSites() > 0 {
 		image.Delivered = &r.Delivered
@@ -244,10 +262,17 @@ func (d *Images) Sort() {
 // EventOf converts an event.
 func EventOf(r *adminv1.EventsResponse) Event {
 	return Event{
-		SchemaVersion: SchemaVersion, Time: timeOrNil(r.GetTime()), Type: r.GetType(), Reason: r.GetReason(),
-		Site: r.GetSite(), Ref: r.GetRef(),
-		Message: r.GetMessage(), Count: r.GetCount(), First: timeOrNil(r.GetFirst()), Error: r.GetError(),
-		Sentences: Sentences{Message: sentenceOf(r.GetMessage(), r.GetMessageSentence())},
+		SchemaVersion: SchemaVersion,
+		Time:          timeOrNil(r.GetTime()),
+		Type:          r.GetType(),
+		Reason:        r.GetReason(),
+		Site:          r.GetSite(),
+		Ref:           r.GetRef(),
+		Message:       r.GetMessage(),
+		Count:         r.GetCount(),
+		First:         timeOrNil(r.GetFirst()),
+		Error:         r.GetError(),
+		Sentences:     Sentences{Message: sentenceOf(r.GetMessage(), r.GetMessageSentence())},
 	}
 }
 
@@ -263,21 +288,38 @@ func MembersOf(r *adminv1.MembersResponse) Members {
 
 // RestoredOf converts a response.
 func RestoredOf(r *adminv1.RestoreCatalogResponse) RestoredCatalog {
-	return RestoredCatalog{SchemaVersion: SchemaVersion, Epoch: r.GetEpoch(), From: r.GetFrom(),
-		Revision: r.GetRevision(), Records: r.GetRecords()}
+	return RestoredCatalog{
+		SchemaVersion: SchemaVersion,
+		Epoch:         r.GetEpoch(),
+		From:          r.GetFrom(),
+		Revision:      r.GetRevision(),
+		Records:       r.GetRecords(),
+	}
 }
 
 // AcceptedOf converts a response.
 func AcceptedOf(r *adminv1.AcceptEpochResponse) AcceptedEpoch {
-	return AcceptedEpoch{SchemaVersion: SchemaVersion, Epoch: r.GetEpoch(), Held: r.GetHeld(), HeldRevision: r.GetHeldRevision(),
-		Loses: r.GetLoses()}
+	return AcceptedEpoch{
+		SchemaVersion: SchemaVersion,
+		Epoch:         r.GetEpoch(),
+		Held:          r.GetHeld(),
+		HeldRevision:  r.GetHeldRevision(),
+		Loses:         r.GetLoses(),
+	}
 }
 
 // MemberInfoOf converts a member.
 func MemberInfoOf(m *adminv1.MemberInfo) MemberInfo {
 	return MemberInfo{
-		Site: m.GetSite(), ID: m.GetId(), Role: m.GetRole(), Voter: m.GetVoter(), RaftAddress: m.GetRaftAddress(),
-		FabricAddress: m.GetFabricAddress(), State: m.GetState(), RegistryType: m.GetRegistryType(), FeatureLevel: m.GetLevel(),
+		Site:          m.GetSite(),
+		ID:            m.GetId(),
+		Role:          m.GetRole(),
+		Voter:         m.GetVoter(),
+		RaftAddress:   m.GetRaftAddress(),
+		FabricAddress: m.GetFabricAddress(),
+		State:         m.GetState(),
+		RegistryType:  m.GetRegistryType(),
+		FeatureLevel:  m.GetLevel(),
 	}
 }
 

@@ -25,8 +25,14 @@ type Expiry struct {
 }
 
 func (e *Expiries) byKind() map[notice.Kind]*Expiry {
-	return map[notice.Kind]*Expiry{notice.Fabric: &e.Fabric, notice.HTTP: &e.HTTP, notice.Registry: &e.Registry,
-		notice.Account: &e.Account, notice.Authority: &e.Authority, notice.SigningKey: &e.SigningKey}
+	return map[notice.Kind]*Expiry{
+		notice.Fabric:     &e.Fabric,
+		notice.HTTP:       &e.HTTP,
+		notice.Registry:   &e.Registry,
+		notice.Account:    &e.Account,
+		notice.Authority:  &e.Authority,
+		notice.SigningKey: &e.SigningKey,
+	}
 }
 
 func expiriesOf(list []*treev1.Expiry) (all Expiries) {

@@ -18,7 +18,11 @@ import (
 
 func factsOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletions) problem.Facts {
 	f := problem.Facts{
-		Tree: &adminv1.TreeResponse{AsOf: timestamp(t.AsOf), NoRoot: t.NoRoot, AccessOpenSince: timestamp(t.AccessOpenSince)},
+		Tree: &adminv1.TreeResponse{
+			AsOf:            timestamp(t.AsOf),
+			NoRoot:          t.NoRoot,
+			AccessOpenSince: timestamp(t.AccessOpenSince),
+		},
 	}
 	if c := t.CutOff; c != nil {
 		f.Tree.CutOff = &treev1.CutOff{Group: c.Group, Since: timestamp(c.Since)}
@@ -42,10 +46,22 @@ func factsOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletions
 
 func (r RolloutSummary) facts() problem.Rollout {
 	f := problem.Rollout{
-		ID: r.ID, Title: r.title(), Wave: r.place(), Phase: r.Phase, Reason: r.Sentences.Reason.Message(r.Reason),
-		Since: cmp.Or(r.Since, r.Started), Ended: r.Ended != nil, Awaited: r.Awaited, LeftBehind: r.LeftBehind,
-		StillRunning: r.StillRunning, MayStillRun: r.MayStillRun, UnknownHealth: r.unknownHealth, Failed: r.failed,
-		KeptBy: r.KeptBy, KeptFix: r.KeptFix, WithoutTag: r.WithoutTag,
+		ID:            r.ID,
+		Title:         r.title(),
+		Wave:          r.place(),
+		Phase:         r.Phase,
+		Reason:        r.Sentences.Reason.Message(r.Reason),
+		Since:         cmp.Or(r.Since, r.Started),
+		Ended:         r.Ended != nil,
+		Awaited:       r.Awaited,
+		LeftBehind:    r.LeftBehind,
+		StillRunning:  r.StillRunning,
+		MayStillRun:   r.MayStillRun,
+		UnknownHealth: r.unknownHealth,
+		Failed:        r.failed,
+		KeptBy:        r.KeptBy,
+		KeptFix:       r.KeptFix,
+		WithoutTag:    r.WithoutTag,
 	}
 	for _, x := range r.Refs {
 		repository, _, _ := strings.Cut(x.Ref, ":")
@@ -56,45 +72,86 @@ func (r RolloutSummary) facts() problem.Rollout {
 
 func (g Group) facts() *adminv1.TreeGroup {
 	f := &adminv1.TreeGroup{
-		Group: g.Group, Parent: g.Parent, Answers: g.Answers, State: g.State, LagSeconds: g.LagSeconds, Reason: g.Reason,
-		LastContact: timestamp(g.LastContact), DetachedSince: timestamp(g.DetachedSince), Troubles: conditionsOf(g.Causes),
-		OpenProjects: g.OpenProjects, NoFallback: g.NoFallback, MayBeOfflineUntil: timestamp(g.MayBeOfflineUntil),
-		IgnoredLogins: g.IgnoredLogins, UnlistedProjects: g.UnlistedProjects, MissedImages: g.MissedImages, OnDemand: g.OnDemand,
+		Group:             g.Group,
+		Parent:            g.Parent,
+		Answers:           g.Answers,
+		State:             g.State,
+		LagSeconds:        g.LagSeconds,
+		Reason:            g.Reason,
+		LastContact:       timestamp(g.LastContact),
+		DetachedSince:     timestamp(g.DetachedSince),
+		Troubles:          conditionsOf(g.Causes),
+		OpenProjects:      g.OpenProjects,
+		NoFallback:        g.NoFallback,
+		MayBeOfflineUntil: timestamp(g.MayBeOfflineUntil),
+		IgnoredLogins:     g.IgnoredLogins,
+		UnlistedProjects:  g.UnlistedProjects,
+		MissedImages:      g.MissedImages,
+		OnDemand:          g.OnDemand,
 	}
 	for _, m := range g.Members {
 		site := m.facts()
 		for _, r := range g.Robots {
 			if r.Site == m.Site {
 				site.Robots = append(site.Robots,
-					&treev1.RobotDifference{Account: r.Account, State: string(r.State), Project: r.Project, ByHand: r.ByHand})
+					&treev1.RobotDifference{
+						Account: r.Account,
+						State:   string(r.State),
+						Project: r.Project,
+						ByHand:  r.ByHand,
+					})
 			}
 		}
 		f.Members = append(f.Members, site)
 	}
 	for _, p := range g.MixedProjects {
-		f.MixedProjects = append(f.MixedProjects, &adminv1.MixedProject{Project: p.Project, PrivateAt: p.PrivateAt, PublicAt: p.PublicAt})
+		f.MixedProjects = append(f.MixedProjects, &adminv1.MixedProject{
+			Project:   p.Project,
+			PrivateAt: p.PrivateAt,
+			PublicAt:  p.PublicAt,
+		})
 	}
 	for _, s := range g.MixedSettings {
 		f.MixedSettings = append(f.MixedSettings,
 			&adminv1.MixedSetting{Kind: s.Kind, Name: s.Name, PresentAt: s.PresentAt, MissingAt: s.MissingAt})
 	}
 	for _, x := range g.LostTags {
-		f.LostTags = append(f.LostTags, &adminv1.LostTags{Site: x.Site, Count: x.Count, KeptAt: x.KeptAt, Since: timestamp(x.Since)})
+		f.LostTags = append(f.LostTags, &adminv1.LostTags{
+			Site:   x.Site,
+			Count:  x.Count,
+			KeptAt: x.KeptAt,
+			Since:  timestamp(x.Since),
+		})
 	}
 	return f
 }
 
 func (m Member) facts() *adminv1.TreeMember {
 	f := &adminv1.TreeMember{
-		Site: m.Site, State: m.State, Since: timestamp(m.Since), LagSeconds: m.LagSeconds,
-		Reason: m.Reason, ReasonSentence: m.Sentences.Reason.Message(m.Reason),
-		Trouble: &treev1.Trouble{Cause: m.Cause, ExactCause: m.ExactCause, Since: timestamp(m.CauseSince),
-			Mend: m.Mend, MendSentence: m.Sentences.Mend.Message(m.Mend)},
-		OtherTroubles: conditionsOf(m.OtherCauses), RegistryType: m.RegistryType, Faults: nonEmpty(m.Faults),
-		RegistryOpen: m.RegistryOpen, RegistryOpenSince: timestamp(m.RegistryOpenSince),
-		ExistingImages: m.ExistingImages, ExistingSince: timestamp(m.ExistingSince),
-		Disk: m.Disk.facts(), RegistryDisk: m.RegistryDisk.facts(),
-		CertificateExpires: timestamp(m.CertificateExpires), CertificateRenews: m.CertificateRenews,
+		Site:           m.Site,
+		State:          m.State,
+		Since:          timestamp(m.Since),
+		LagSeconds:     m.LagSeconds,
+		Reason:         m.Reason,
+		ReasonSentence: m.Sentences.Reason.Message(m.Reason),
+		Trouble: &treev1.Trouble{
+			Cause:        m.Cause,
+			ExactCause:   m.ExactCause,
+			Since:        timestamp(m.CauseSince),
+			Mend:         m.Mend,
+			MendSentence: m.Sentences.Mend.Message(m.Mend),
+		},
+		OtherTroubles:      conditionsOf(m.OtherCauses),
+		RegistryType:       m.RegistryType,
+		Faults:             nonEmpty(m.Faults),
+		RegistryOpen:       m.RegistryOpen,
+		RegistryOpenSince:  timestamp(m.RegistryOpenSince),
+		ExistingImages:     m.ExistingImages,
+		ExistingSince:      timestamp(m.ExistingSince),
+		Disk:               m.Disk.facts(),
+		RegistryDisk:       m.RegistryDisk.facts(),
+		CertificateExpires: timestamp(m.CertificateExpires),
+		CertificateRenews:  m.CertificateRenews,
 	}
 	for kind, e := range m.Expiries.byKind() {
 		f.Expiries = append(f.Expiries,
@@ -119,8 +176,14 @@ func conditionsOf(causes *[]OtherCause) (all []*treev1.Trouble) {
 		return nil
 	}
 	for _, c := range *causes {
-		all = append(all, &treev1.Trouble{Cause: c.Cause, Since: timestamp(c.Since), Summary: c.Summary, Mend: c.Fix,
-			SummarySentence: c.Sentences.Summary.Message(c.Summary), MendSentence: c.Sentences.Fix.Message(c.Fix)})
+		all = append(all, &treev1.Trouble{
+			Cause:           c.Cause,
+			Since:           timestamp(c.Since),
+			Summary:         c.Summary,
+			Mend:            c.Fix,
+			SummarySentence: c.Sentences.Summary.Message(c.Summary),
+			MendSentence:    c.Sentences.Fix.Message(c.Fix),
+		})
 	}
 	return all
 }

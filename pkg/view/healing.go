@@ -45,9 +45,14 @@ type PurgedImages struct {
 // UnpublishOf converts a response.
 func UnpublishOf(r *adminv1.UnpublishResponse) Unpublish {
 	return Unpublish{
-		SchemaVersion: SchemaVersion, Ref: r.GetRef(), Digest: r.GetDigest(), Revision: r.GetRevision(),
-		UndoUntil: timeOrNil(r.GetUndoUntil()), Already: r.GetAlready(),
-		DeletedBy: r.GetDeletedBy(), DeletedAt: timeOrNil(r.GetDeletedAt()),
+		SchemaVersion: SchemaVersion,
+		Ref:           r.GetRef(),
+		Digest:        r.GetDigest(),
+		Revision:      r.GetRevision(),
+		UndoUntil:     timeOrNil(r.GetUndoUntil()),
+		Already:       r.GetAlready(),
+		DeletedBy:     r.GetDeletedBy(),
+		DeletedAt:     timeOrNil(r.GetDeletedAt()),
 	}
 }
 
@@ -104,7 +109,13 @@ type Changed struct {
 
 // UndoneOf converts a response.
 func UndoneOf(r *adminv1.UndoResponse) Changed {
-	doc := Changed{SchemaVersion: SchemaVersion, Ref: r.GetRef(), Digest: r.GetDigest(), Revision: r.GetRevision(), Waiting: r.GetWaiting()}
+	doc := Changed{
+		SchemaVersion: SchemaVersion,
+		Ref:           r.GetRef(),
+		Digest:        r.GetDigest(),
+		Revision:      r.GetRevision(),
+		Waiting:       r.GetWaiting(),
+	}
 	if r.GetRolledBack() != nil {
 		back := rolledBackOf(r.GetRolledBack())
 		doc.RolledBack = &back
@@ -181,16 +192,25 @@ func (p Push) by() string {
 func ConflictsOf(r *adminv1.ConflictsResponse) Conflicts {
 	side := func(x *adminv1.ConflictSide) Push {
 		return Push{
-			Digest: x.GetDigest(), Version: x.GetVersion(), Site: x.GetSite(), PushedAt: timeOrNil(x.GetPushedAt()),
-			PushedBy: x.GetPushedBy(), PublishedBy: x.GetPublishedBy(), Revision: x.GetRevision(),
+			Digest:      x.GetDigest(),
+			Version:     x.GetVersion(),
+			Site:        x.GetSite(),
+			PushedAt:    timeOrNil(x.GetPushedAt()),
+			PushedBy:    x.GetPushedBy(),
+			PublishedBy: x.GetPublishedBy(),
+			Revision:    x.GetRevision(),
 		}
 	}
 	doc := Conflicts{SchemaVersion: SchemaVersion, Conflicts: []Conflict{}}
 	doc.Undecided = int(r.GetUndecided())
 	for _, c := range r.GetConflicts() {
 		doc.Conflicts = append(doc.Conflicts, Conflict{
-			Ref: c.GetRef(), Winner: side(c.GetWinner()), Loser: side(c.GetLoser()), Now: side(c.GetNow()),
-			NotedAt: timeOrNil(c.GetNotedAt()), Reason: c.GetReason(),
+			Ref:     c.GetRef(),
+			Winner:  side(c.GetWinner()),
+			Loser:   side(c.GetLoser()),
+			Now:     side(c.GetNow()),
+			NotedAt: timeOrNil(c.GetNotedAt()),
+			Reason:  c.GetReason(),
 		})
 	}
 	return doc
@@ -252,8 +272,12 @@ type ForgottenGroups struct {
 // ForgottenOf converts a response.
 func ForgottenOf(r *adminv1.ForgetGroupResponse, dry bool) ForgottenGroups {
 	return ForgottenGroups{
-		SchemaVersion: SchemaVersion, DryRun: dry, Groups: append([]string{}, r.GetGroups()...),
-		Sites: append([]string{}, r.GetSites()...), Rollouts: append([]string{}, r.GetRollouts()...), Revoked: r.GetRevoked(),
+		SchemaVersion: SchemaVersion,
+		DryRun:        dry,
+		Groups:        append([]string{}, r.GetGroups()...),
+		Sites:         append([]string{}, r.GetSites()...),
+		Rollouts:      append([]string{}, r.GetRollouts()...),
+		Revoked:       r.GetRevoked(),
 	}
 }
 
@@ -315,8 +339,14 @@ func DeletionsOf(r *adminv1.DeletionsResponse) Deletions {
 		doc.Subscriptions = append(doc.Subscriptions, WaitingSubscription{w.GetGroup(), w.GetSummary(), w.GetMend()})
 	}
 	for _, d := range r.GetDeletions() {
-		doc.Deletions = append(doc.Deletions, Deletion{Ref: d.GetRef(), Digest: d.GetDigest(),
-			Site: d.GetSite(), NotedAt: timeOrNil(d.GetNotedAt()), State: d.GetState(), Lost: d.GetLost()})
+		doc.Deletions = append(doc.Deletions, Deletion{
+			Ref:     d.GetRef(),
+			Digest:  d.GetDigest(),
+			Site:    d.GetSite(),
+			NotedAt: timeOrNil(d.GetNotedAt()),
+			State:   d.GetState(),
+			Lost:    d.GetLost(),
+		})
 	}
 	return doc
 }

@@ -54,9 +54,14 @@ type Episode struct {
 
 // HistoryOf converts a response.
 func HistoryOf(r *adminv1.EpisodesResponse) History {
-	h := History{Since: r.GetSince().AsTime(), AsOf: r.GetAsOf().AsTime(), Volatile: r.GetVolatile(),
+	h := History{
+		Since:              r.GetSince().AsTime(),
+		AsOf:               r.GetAsOf().AsTime(),
+		Volatile:           r.GetVolatile(),
 		RecordedSince:      cmp.Or(r.GetRecordedSince(), r.GetAsOf()).AsTime(),
-		GroupRecordedSince: map[string]time.Time{}, Episodes: []Episode{}}
+		GroupRecordedSince: map[string]time.Time{},
+		Episodes:           []Episode{},
+	}
 	for group, since := range r.GetGroupRecordedSince() {
 		h.GroupRecordedSince[group] = since.AsTime()
 	}
@@ -68,11 +73,22 @@ func HistoryOf(r *adminv1.EpisodesResponse) History {
 
 func episodeOf(e *catalogv1.Episode, r *adminv1.EpisodesResponse) Episode {
 	length := cmp.Or(e.GetEnd(), r.GetAsOf()).AsTime().Sub(e.GetStart().AsTime())
-	return Episode{ID: e.GetProblem(), Cause: e.GetCause(), Args: e.GetArgs(), Severity: Severity(e.GetSeverity()),
-		Subject: Subject{Group: e.GetGroup(), Site: e.GetSite(), Ref: e.GetRef(), Rollout: e.GetRollout()},
-		State:   e.GetState(), Summary: e.GetSummary(), Affected: e.GetAffected(),
-		Start: e.GetStart().AsTime(), End: timeOrNil(e.GetEnd()), Count: e.GetCount(), Seconds: max(0, length.Seconds()-e.GetPauseSeconds()),
-		lastStart: e.GetLastStart().AsTime(), groupLost: e.GetGroupLost()}
+	return Episode{
+		ID:        e.GetProblem(),
+		Cause:     e.GetCause(),
+		Args:      e.GetArgs(),
+		Severity:  Severity(e.GetSeverity()),
+		Subject:   Subject{Group: e.GetGroup(), Site: e.GetSite(), Ref: e.GetRef(), Rollout: e.GetRollout()},
+		State:     e.GetState(),
+		Summary:   e.GetSummary(),
+		Affected:  e.GetAffected(),
+		Start:     e.GetStart().AsTime(),
+		End:       timeOrNil(e.GetEnd()),
+		Count:     e.GetCount(),
+		Seconds:   max(0, length.Seconds()-e.GetPauseSeconds()),
+		lastStart: e.GetLastStart().AsTime(),
+		groupLost: e.GetGroupLost(),
+	}
 }
 
 // maxApart is how many episodes of one problem get their own events. More are counted in one.
@@ -223,13 +239,33 @@ func (e Episode) startEvent(site string) Event {
 		text += "; " + e.length() + " in total, ended " + stamp(e.End)
 	}
 	reason, _ := e.reasons()
-	return Event{SchemaVersion: SchemaVersion, Time: &e.lastStart, First: &e.Start, Type: "Warning", Reason: reason,
-		Site: e.where(site), Ref: e.Subject.Ref, Message: text, Count: e.Count, Problem: &e}
+	return Event{
+		SchemaVersion: SchemaVersion,
+		Time:          &e.lastStart,
+		First:         &e.Start,
+		Type:          "Warning",
+		Reason:        reason,
+		Site:          e.where(site),
+		Ref:           e.Subject.Ref,
+		Message:       text,
+		Count:         e.Count,
+		Problem:       &e,
+	}
 }
 
 func (e Episode) endEvent(site string) Event {
 	_, reason := e.reasons()
 	text := e.who() + ": " + e.Cause + " ended after " + span(e.End.Sub(e.lastStart))
-	return Event{SchemaVersion: SchemaVersion, Time: e.End, First: e.End, Type: "Normal", Reason: reason,
-		Site: e.where(site), Ref: e.Subject.Ref, Message: text, Count: 1, Problem: &e}
+	return Event{
+		SchemaVersion: SchemaVersion,
+		Time:          e.End,
+		First:         e.End,
+		Type:          "Normal",
+		Reason:        reason,
+		Site:          e.where(site),
+		Ref:           e.Subject.Ref,
+		Message:       text,
+		Count:         1,
+		Problem:       &e,
+	}
 }

@@ -80,10 +80,20 @@ func LinksOf(r *adminv1.LinksResponse) Links {
 	d := Links{SchemaVersion: SchemaVersion, AsOf: timeOrNil(r.GetAsOf()), Links: []groupLink{}, Absent: []Absent{}}
 	for _, x := range r.GetLinks() {
 		l := groupLink{
-			Group: x.GetGroup(), Parent: x.GetParent(), Carrier: x.GetCarrier(), Rate: x.GetRate(), Capacity: x.GetCapacity(),
-			Budget: linkBudgetOf(x.GetBudget()), Children: linkBudgetOf(x.GetChildren()), Backlog: []linkBacklog{},
-			BytesToday: x.GetBytesToday(), BytesMonth: x.GetBytesMonth(), Timezone: x.GetTimezone(), Unknown: x.GetUnknown(),
-			SavedToday: x.GetSavedToday(), SavedMonth: x.GetSavedMonth(),
+			Group:      x.GetGroup(),
+			Parent:     x.GetParent(),
+			Carrier:    x.GetCarrier(),
+			Rate:       x.GetRate(),
+			Capacity:   x.GetCapacity(),
+			Budget:     linkBudgetOf(x.GetBudget()),
+			Children:   linkBudgetOf(x.GetChildren()),
+			Backlog:    []linkBacklog{},
+			BytesToday: x.GetBytesToday(),
+			BytesMonth: x.GetBytesMonth(),
+			Timezone:   x.GetTimezone(),
+			Unknown:    x.GetUnknown(),
+			SavedToday: x.GetSavedToday(),
+			SavedMonth: x.GetSavedMonth(),
 		}
 		if x.BytesLastMonth != nil {
 			l.BytesLastMonth = new(x.GetBytesLastMonth())
@@ -115,7 +125,12 @@ func linkBudgetOf(x *adminv1.LinkBudget) *linkBudget {
 	if x == nil {
 		return nil
 	}
-	b := &linkBudget{Name: x.GetName(), Rate: linkLimit(x.GetRate()), UrgentExceeds: x.GetUrgentExceeds(), Configured: x.GetConfigured()}
+	b := &linkBudget{
+		Name:          x.GetName(),
+		Rate:          linkLimit(x.GetRate()),
+		UrgentExceeds: x.GetUrgentExceeds(),
+		Configured:    x.GetConfigured(),
+	}
 	if x.GetNextChange() != nil {
 		b.Next = &linkChange{timeOrNil(x.GetNextChange()), linkLimit(x.GetNextRate())}
 	}

@@ -30,7 +30,12 @@ type mixedSetting struct {
 
 func mixedSettingsOf(g *adminv1.TreeGroup) (all []mixedSetting) {
 	for _, s := range g.GetMixedSettings() {
-		all = append(all, mixedSetting{Kind: s.GetKind(), Name: s.GetName(), PresentAt: s.GetPresentAt(), MissingAt: s.GetMissingAt()})
+		all = append(all, mixedSetting{
+			Kind:      s.GetKind(),
+			Name:      s.GetName(),
+			PresentAt: s.GetPresentAt(),
+			MissingAt: s.GetMissingAt(),
+		})
 	}
 	return all
 }
@@ -45,7 +50,12 @@ type lostTags struct {
 
 func lostTagsOf(g *adminv1.TreeGroup) (all []lostTags) {
 	for _, x := range g.GetLostTags() {
-		all = append(all, lostTags{Site: x.GetSite(), Count: x.GetCount(), KeptAt: x.GetKeptAt(), Since: timeOrNil(x.GetSince())})
+		all = append(all, lostTags{
+			Site:   x.GetSite(),
+			Count:  x.GetCount(),
+			KeptAt: x.GetKeptAt(),
+			Since:  timeOrNil(x.GetSince()),
+		})
 	}
 	return all
 }

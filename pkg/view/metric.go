@@ -48,8 +48,14 @@ func metricOf(c *catalogv1.Check, g *catalogv1.RolloutGate) *GateMetric {
 		return nil
 	}
 	m := &GateMetric{
-		Query: c.GetQuery(), SuccessCondition: c.GetSuccessCondition(), FailureCondition: c.GetFailureCondition(),
-		Count: max(1, c.GetCount()), FailureLimit: c.GetFailureLimit(), Good: g.GetGood(), Bad: g.GetBad(), Answers: []GateAnswer{},
+		Query:            c.GetQuery(),
+		SuccessCondition: c.GetSuccessCondition(),
+		FailureCondition: c.GetFailureCondition(),
+		Count:            max(1, c.GetCount()),
+		FailureLimit:     c.GetFailureLimit(),
+		Good:             g.GetGood(),
+		Bad:              g.GetBad(),
+		Answers:          []GateAnswer{},
 	}
 	for _, a := range g.GetAnswers() {
 		m.Answers = append(m.Answers, GateAnswer{timeOrNil(a.GetAt()), a.GetValue(), a.GetBaseline(), a.GetVerdict()})

@@ -20,8 +20,15 @@ type Pin struct {
 
 // PinOf converts the response for one image ID.
 func PinOf(r *adminv1.PublishResponse) Pin {
-	return Pin{SchemaVersion: SchemaVersion, ImageID: r.GetImageId(), Outcome: r.GetOutcome(), Ref: r.GetRef(),
-		Revision: r.GetRevision(), PinnedUntil: timeOrNil(r.GetPinnedUntil()), Message: r.GetMessage()}
+	return Pin{
+		SchemaVersion: SchemaVersion,
+		ImageID:       r.GetImageId(),
+		Outcome:       r.GetOutcome(),
+		Ref:           r.GetRef(),
+		Revision:      r.GetRevision(),
+		PinnedUntil:   timeOrNil(r.GetPinnedUntil()),
+		Message:       r.GetMessage(),
+	}
 }
 
 // Text returns one line.

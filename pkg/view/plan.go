@@ -24,7 +24,12 @@ type Plan struct {
 func PlansOf(list []*catalogv1.StoredPlan) Plans {
 	doc := Plans{SchemaVersion: SchemaVersion, Plans: []Plan{}}
 	for _, p := range list {
-		doc.Plans = append(doc.Plans, Plan{Name: p.GetName(), By: p.GetBy(), At: timeOrNil(p.GetAt()), File: string(p.GetFile())})
+		doc.Plans = append(doc.Plans, Plan{
+			Name: p.GetName(),
+			By:   p.GetBy(),
+			At:   timeOrNil(p.GetAt()),
+			File: string(p.GetFile()),
+		})
 	}
 	return doc
 }

@@ -36,9 +36,13 @@ func PoliciesOf(list []*catalogv1.Policy) Policies {
 	doc := Policies{SchemaVersion: SchemaVersion, Policies: []Policy{}}
 	for _, p := range list {
 		doc.Policies = append(doc.Policies, Policy{
-			Name: p.GetName(), Repositories: append([]string{}, p.GetRepositories()...),
-			Delivery: p.GetDelivery(), MaxFreezeSeconds: seconds(p.GetMaxFreeze()),
-			RolledBack: p.GetRolledBack(), Approval: p.GetApproval(), Plan: p.GetPlan(),
+			Name:             p.GetName(),
+			Repositories:     append([]string{}, p.GetRepositories()...),
+			Delivery:         p.GetDelivery(),
+			MaxFreezeSeconds: seconds(p.GetMaxFreeze()),
+			RolledBack:       p.GetRolledBack(),
+			Approval:         p.GetApproval(),
+			Plan:             p.GetPlan(),
 		})
 	}
 	return doc

@@ -67,8 +67,17 @@ func ProblemsOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deleti
 		summary := p.Summary.GetText()
 		fix := p.Fix.GetText()
 		all = append(all, Problem{
-			ID: p.ID(), Cause: p.Cause, Args: p.Args, Severity: Severity(p.Severity), Subject: Subject(p.Subject),
-			State: p.State, Since: p.Since, Summary: summary, Fix: fix, Command: p.Command, Affected: p.Affected,
+			ID:        p.ID(),
+			Cause:     p.Cause,
+			Args:      p.Args,
+			Severity:  Severity(p.Severity),
+			Subject:   Subject(p.Subject),
+			State:     p.State,
+			Since:     p.Since,
+			Summary:   summary,
+			Fix:       fix,
+			Command:   p.Command,
+			Affected:  p.Affected,
 			Manual:    p.Manual(),
 			Sentences: Sentences{Summary: sentenceOf(summary, p.Summary), Fix: sentenceOf(fix, p.Fix)},
 		})

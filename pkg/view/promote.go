@@ -84,17 +84,28 @@ func (c Check) bad() bool { return c.State == CheckWarn || c.State == CheckFail 
 
 // PromotionOf converts a response.
 func PromotionOf(r *adminv1.StartRolloutResponse, dryRun bool, asOf *time.Time) Promotion {
-	doc := Promotion{Rollout: RolloutOf(r.GetRollout(), nil, asOf), DryRun: dryRun, Warnings: []string{},
-		Versions: versionsOf(r.GetVersions()), Existing: r.GetExisting()}
+	doc := Promotion{
+		Rollout:  RolloutOf(r.GetRollout(), nil, asOf),
+		DryRun:   dryRun,
+		Warnings: []string{},
+		Versions: versionsOf(r.GetVersions()),
+		Existing: r.GetExisting(),
+	}
 	doc.Warnings = append(doc.Warnings, r.GetWarnings()...)
 	for _, b := range r.GetRolledBack() {
 		doc.RolledBack = append(doc.RolledBack, rolledBackOf(b))
 	}
 	for _, p := range r.GetPreflight() {
 		site := PreflightSite{
-			Site: p.GetSite(), Group: p.GetGroup(), Wave: p.GetWave(), State: p.GetState(),
-			Reason: p.GetReason(), BytesMissing: p.GetBytesMissing(), Shows: p.GetShows(),
-			Checks: checksOf(p.GetChecks()), MixedSeconds: finite(p.GetMixedSeconds()),
+			Site:         p.GetSite(),
+			Group:        p.GetGroup(),
+			Wave:         p.GetWave(),
+			State:        p.GetState(),
+			Reason:       p.GetReason(),
+			BytesMissing: p.GetBytesMissing(),
+			Shows:        p.GetShows(),
+			Checks:       checksOf(p.GetChecks()),
+			MixedSeconds: finite(p.GetMixedSeconds()),
 		}
 		if p.GetSeconds() >= 0 {
 			s := finite(p.GetSeconds())
@@ -353,8 +364,15 @@ func (p Promotion) countByDigest(i int, target string) string {
 }
 
 func rolledBackOf(b *adminv1.RolledBack) RolledBack {
-	return RolledBack{Ref: b.GetRef(), Digest: b.GetDigest(), Rollout: b.GetRollout(), By: b.GetBy(), At: timeOrNil(b.GetAt()),
-		Reason: b.GetReason(), Refused: b.GetRefused()}
+	return RolledBack{
+		Ref:     b.GetRef(),
+		Digest:  b.GetDigest(),
+		Rollout: b.GetRollout(),
+		By:      b.GetBy(),
+		At:      timeOrNil(b.GetAt()),
+		Reason:  b.GetReason(),
+		Refused: b.GetRefused(),
+	}
 }
 
 // Text says who rolled the image back, and why.

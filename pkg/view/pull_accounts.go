@@ -41,8 +41,12 @@ type PullSecret struct {
 
 // PullAccountsOf converts a list of accounts.
 func PullAccountsOf(r *adminv1.PullAccountsResponse) PullAccounts {
-	doc := PullAccounts{SchemaVersion: SchemaVersion, Accounts: []PullAccount{},
-		Revoked: append([]string{}, r.GetRevoked()...), Behind: append([]string{}, r.GetBehind()...)}
+	doc := PullAccounts{
+		SchemaVersion: SchemaVersion,
+		Accounts:      []PullAccount{},
+		Revoked:       append([]string{}, r.GetRevoked()...),
+		Behind:        append([]string{}, r.GetBehind()...),
+	}
 	for _, a := range r.GetAccounts() {
 		doc.Accounts = append(doc.Accounts, pullAccountOf(a))
 	}
@@ -133,8 +137,13 @@ type robot struct {
 func robotsOf(g *adminv1.TreeGroup) (robots []robot) {
 	for _, m := range g.GetMembers() {
 		for _, r := range m.GetRobots() {
-			robots = append(robots, robot{Site: m.GetSite(), Account: r.GetAccount(), State: problem.RobotState(r.GetState()),
-				Project: r.GetProject(), ByHand: r.GetByHand()})
+			robots = append(robots, robot{
+				Site:    m.GetSite(),
+				Account: r.GetAccount(),
+				State:   problem.RobotState(r.GetState()),
+				Project: r.GetProject(),
+				ByHand:  r.GetByHand(),
+			})
 		}
 	}
 	return robots

@@ -32,8 +32,13 @@ const maxSameImage = 10
 // PurgeOf converts a response.
 func PurgeOf(r *adminv1.PurgeResponse) Unpublish {
 	u := UnpublishOf(r.GetDeletion())
-	u.PurgedImages = &PurgedImages{Purged: r.GetPurged(), KeptBy: r.GetKeptBy(), Elsewhere: r.GetElsewhere(),
-		Shared: r.GetShared(), SharedWith: r.GetSharedWith()}
+	u.PurgedImages = &PurgedImages{
+		Purged:     r.GetPurged(),
+		KeptBy:     r.GetKeptBy(),
+		Elsewhere:  r.GetElsewhere(),
+		Shared:     r.GetShared(),
+		SharedWith: r.GetSharedWith(),
+	}
 	return u
 }
 

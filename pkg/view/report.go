@@ -75,7 +75,11 @@ func (r Rollout) report() report {
 }
 
 func (r Rollout) gatesReport() reportTable {
-	t := reportTable{Title: "Approvals and checks", None: "The plan has none.", Head: []string{"Wave", "Gate", "Result", "By", "Time", "Detail"}}
+	t := reportTable{
+		Title: "Approvals and checks",
+		None:  "The plan has none.",
+		Head:  []string{"Wave", "Gate", "Result", "By", "Time", "Detail"},
+	}
 	for _, w := range r.Waves {
 		for _, g := range w.Gates {
 			detail := strings.TrimPrefix(g.URL+" "+g.Detail, " ")
@@ -99,7 +103,11 @@ func (r Rollout) gatesReport() reportTable {
 // exceptionsReport lists what did not go by the plan: what a person decided to ignore, refs that another rollout took over,
 // and the groups that did not simply get the release.
 func (r Rollout) exceptionsReport() reportTable {
-	t := reportTable{Title: "Exceptions", None: "Each group got the release.", Head: []string{"Wave", "Group", "State", "Since", "Reason"}}
+	t := reportTable{
+		Title: "Exceptions",
+		None:  "Each group got the release.",
+		Head:  []string{"Wave", "Group", "State", "Since", "Reason"},
+	}
 	all := func(wave, state string, at *time.Time, reason string) {
 		t.Rows = append(t.Rows, []string{wave, "all", state, stamp(at), reason})
 	}
@@ -137,7 +145,11 @@ func (r Rollout) exceptionsReport() reportTable {
 }
 
 func (r Rollout) sitesReport() reportTable {
-	t := reportTable{Title: "Sites", None: "No site has reported.", Head: []string{"Site", "Group", "Ref", "State", "Digest", "Since", "Reason"}}
+	t := reportTable{
+		Title: "Sites",
+		None:  "No site has reported.",
+		Head:  []string{"Site", "Group", "Ref", "State", "Digest", "Since", "Reason"},
+	}
 	release := map[string]string{}
 	for _, x := range r.Refs {
 		release[x.Ref] = x.Digest

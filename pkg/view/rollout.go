@@ -235,11 +235,20 @@ func RolloutsOf(r *adminv1.RolloutsResponse) Rollouts {
 
 func summaryOf(r *catalogv1.Rollout) RolloutSummary {
 	s := RolloutSummary{
-		ID: r.GetId(), Refs: []RolloutRef{}, Phase: r.GetPhase(),
-		WaveNumber: min(int(r.GetWave())+1, len(r.GetWaves())), WaveCount: len(r.GetWaves()),
-		Started: timeOrNil(r.GetStarted()), Ended: timeOrNil(r.GetEnded()), Plan: r.GetPlan().GetName(),
-		Actor: r.GetActor(), Reason: r.GetReason(), Sentences: storedSentences(r),
-		ResumePhase: r.GetResumePhase(), SupersededBy: r.GetSupersededBy(), Release: releaseOf(r.GetRelease()),
+		ID:           r.GetId(),
+		Refs:         []RolloutRef{},
+		Phase:        r.GetPhase(),
+		WaveNumber:   min(int(r.GetWave())+1, len(r.GetWaves())),
+		WaveCount:    len(r.GetWaves()),
+		Started:      timeOrNil(r.GetStarted()),
+		Ended:        timeOrNil(r.GetEnded()),
+		Plan:         r.GetPlan().GetName(),
+		Actor:        r.GetActor(),
+		Reason:       r.GetReason(),
+		Sentences:    storedSentences(r),
+		ResumePhase:  r.GetResumePhase(),
+		SupersededBy: r.GetSupersededBy(),
+		Release:      releaseOf(r.GetRelease()),
 	}
 	if i := int(r.GetWave()); i < len(r.GetWaves()) {
 		s.Wave = r.GetWaves()[i].GetName()
@@ -271,23 +280,37 @@ func summaryOf(r *catalogv1.Rollout) RolloutSummary {
 }
 
 func refOf(it *catalogv1.RolloutItem) RolloutRef {
-	return RolloutRef{Ref: it.GetRepository() + ":" + it.GetTag(), Digest: it.GetTarget().GetDigest(),
-		Source: it.GetSourceRepository() + ":" + it.GetSourceTag(), SupersededBy: it.GetSupersededBy(),
-		Shared: it.GetShared()}
+	return RolloutRef{
+		Ref:          it.GetRepository() + ":" + it.GetTag(),
+		Digest:       it.GetTarget().GetDigest(),
+		Source:       it.GetSourceRepository() + ":" + it.GetSourceTag(),
+		SupersededBy: it.GetSupersededBy(),
+		Shared:       it.GetShared(),
+	}
 }
 
 // RolloutOf converts one rollout. sites and asOf can be nil.
 func RolloutOf(r *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *time.Time) Rollout {
 	r = withoutTurns(r)
 	doc := Rollout{
-		SchemaVersion: SchemaVersion, AsOf: asOf, RolloutSummary: summaryOf(r), Waves: []RolloutWave{},
-		Sites: []RolloutSite{}, Steps: []RolloutStep{},
-		Settled: r.GetSettled(), timezone: r.GetPlan().GetTimezone(),
+		SchemaVersion:  SchemaVersion,
+		AsOf:           asOf,
+		RolloutSummary: summaryOf(r),
+		Waves:          []RolloutWave{},
+		Sites:          []RolloutSite{},
+		Steps:          []RolloutStep{},
+		Settled:        r.GetSettled(),
+		timezone:       r.GetPlan().GetTimezone(),
 	}
 	if u := r.GetUndone(); u != nil {
 		doc.Undone = &RolloutDecision{By: u.GetBy(), At: timeOrNil(u.GetAt()), Reason: u.GetReason()}
 		if x := u.GetFrozen(); x != nil {
-			doc.PastFreezes = &RolloutDecision{Past: x.GetPast(), By: x.GetBy(), At: timeOrNil(x.GetAt()), Reason: x.GetReason()}
+			doc.PastFreezes = &RolloutDecision{
+				Past:   x.GetPast(),
+				By:     x.GetBy(),
+				At:     timeOrNil(x.GetAt()),
+				Reason: x.GetReason(),
+			}
 		}
 	}
 	for i, w := range r.GetWaves() {
@@ -308,8 +331,14 @@ func RolloutOf(r *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *time.Ti
 				continue
 			}
 			line := RolloutSite{
-				Site: s.GetSite(), Group: s.GetGroup(), State: ref.GetState(), Digest: ref.GetDigest(),
-				Want: ref.GetWant(), Time: timeOrNil(ref.GetSince()), Reason: ref.GetReason(), Version: ref.GetVersion(),
+				Site:    s.GetSite(),
+				Group:   s.GetGroup(),
+				State:   ref.GetState(),
+				Digest:  ref.GetDigest(),
+				Want:    ref.GetWant(),
+				Time:    timeOrNil(ref.GetSince()),
+				Reason:  ref.GetReason(),
+				Version: ref.GetVersion(),
 			}
 			if refs := slices.Concat(doc.Refs, doc.Unchanged); i < len(refs) {
 				line.Ref = refs[i].Ref
@@ -322,8 +351,12 @@ func RolloutOf(r *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *time.Ti
 	}
 	doc.Sites = append(doc.Sites, receiptsOfOthers(r, sites)...)
 	for _, s := range r.GetSteps() {
-		doc.Steps = append(doc.Steps, RolloutStep{At: timeOrNil(s.GetAt()), Actor: s.GetActor(), Text: s.GetText(),
-			Sentences: Sentences{Text: sentenceOf(s.GetText(), sentence.Stored(s.GetText(), s.GetWhat()))}})
+		doc.Steps = append(doc.Steps, RolloutStep{
+			At:        timeOrNil(s.GetAt()),
+			Actor:     s.GetActor(),
+			Text:      s.GetText(),
+			Sentences: Sentences{Text: sentenceOf(s.GetText(), sentence.Stored(s.GetText(), s.GetWhat()))},
+		})
 	}
 	return doc
 }
@@ -468,18 +501,34 @@ func waveOf(r *catalogv1.Rollout, i int, w *catalogv1.RolloutWave, asOf *time.Ti
 		plan = r.GetPlan().GetWaves()[i]
 	}
 	doc := RolloutWave{
-		Name: w.GetName(), Phase: w.GetPhase(), Reason: w.GetReason(), Sentences: storedSentences(w), Groups: []RolloutGroup{},
-		Gates: []RolloutGate{}, Opened: timeOrNil(w.GetOpened()), Closed: timeOrNil(w.GetClosed()),
-		MaxConcurrent: plan.GetMaxConcurrent(), MaxFailures: plan.GetMaxFailures(),
-		SoakSeconds: seconds(plan.GetSoak()), SoakedSeconds: seconds(w.GetSoaked()),
-		DeadlineSeconds: seconds(plan.GetDeadline()), Window: plan.GetWindow().GetAllow(),
-		OnFailure: plan.GetOnFailure(), OnOffline: plan.GetOnOffline(), NeedsCanary: plan.GetNeedsCanary(),
-		AwaitHealthy: plan.GetAwaitHealthy(), current: i == int(r.GetWave()),
+		Name:            w.GetName(),
+		Phase:           w.GetPhase(),
+		Reason:          w.GetReason(),
+		Sentences:       storedSentences(w),
+		Groups:          []RolloutGroup{},
+		Gates:           []RolloutGate{},
+		Opened:          timeOrNil(w.GetOpened()),
+		Closed:          timeOrNil(w.GetClosed()),
+		MaxConcurrent:   plan.GetMaxConcurrent(),
+		MaxFailures:     plan.GetMaxFailures(),
+		SoakSeconds:     seconds(plan.GetSoak()),
+		SoakedSeconds:   seconds(w.GetSoaked()),
+		DeadlineSeconds: seconds(plan.GetDeadline()),
+		Window:          plan.GetWindow().GetAllow(),
+		OnFailure:       plan.GetOnFailure(),
+		OnOffline:       plan.GetOnOffline(),
+		NeedsCanary:     plan.GetNeedsCanary(),
+		AwaitHealthy:    plan.GetAwaitHealthy(),
+		current:         i == int(r.GetWave()),
 	}
 	doc.SoakStopped = doc.current && doc.Phase == catalog.WaveSoaking && running.SoakIsStopped(r)
 	for _, x := range w.GetExceptions() {
-		doc.Exceptions = append(doc.Exceptions, RolloutDecision{Past: x.GetPast(), By: x.GetBy(), At: timeOrNil(x.GetAt()),
-			Reason: x.GetReason()})
+		doc.Exceptions = append(doc.Exceptions, RolloutDecision{
+			Past:   x.GetPast(),
+			By:     x.GetBy(),
+			At:     timeOrNil(x.GetAt()),
+			Reason: x.GetReason(),
+		})
 	}
 	if len(doc.Window) > 0 {
 		doc.WindowZone = cmp.Or(r.GetPlan().GetTimezone(), "UTC")
@@ -569,10 +618,17 @@ func groupOf(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) RolloutGroup {
 		reason = "keeps this image of " + kept[0] + ", which it had before the rollout"
 	}
 	return RolloutGroup{
-		Group: g.GetGroup(), Phase: g.GetPhase(), Reason: reason, Before: before,
-		Released: timeOrNil(g.GetReleased()), Since: timeOrNil(g.GetSince()), Attempts: g.GetAttempts(),
-		WaitedSeconds: seconds(g.GetWaited()), frozen: catalog.ObstacleOf(g) == catalogv1.Obstacle_OBSTACLE_FREEZE,
-		Running: workloadsOf(g.GetRunning()), Sentences: storedSentences(g),
+		Group:         g.GetGroup(),
+		Phase:         g.GetPhase(),
+		Reason:        reason,
+		Before:        before,
+		Released:      timeOrNil(g.GetReleased()),
+		Since:         timeOrNil(g.GetSince()),
+		Attempts:      g.GetAttempts(),
+		WaitedSeconds: seconds(g.GetWaited()),
+		frozen:        catalog.ObstacleOf(g) == catalogv1.Obstacle_OBSTACLE_FREEZE,
+		Running:       workloadsOf(g.GetRunning()),
+		Sentences:     storedSentences(g),
 	}
 }
 

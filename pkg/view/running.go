@@ -44,8 +44,13 @@ func workloadsOf(r *catalogv1.Running) *workloads {
 		return nil
 	}
 	w := &workloads{
-		State: r.GetState(), Cluster: r.GetCluster(), Digest: r.GetDigest(), Ready: r.GetReady(), Total: r.GetTotal(),
-		Reason: r.GetReason(), Summary: reasons.Running(r).GetText(),
+		State:   r.GetState(),
+		Cluster: r.GetCluster(),
+		Digest:  r.GetDigest(),
+		Ready:   r.GetReady(),
+		Total:   r.GetTotal(),
+		Reason:  r.GetReason(),
+		Summary: reasons.Running(r).GetText(),
 	}
 	w.Sentences.Reason = sentenceOf(w.Reason, reasons.RunningReason(w.Reason))
 	w.Sentences.Summary = sentenceOf(w.Summary, reasons.Running(r))

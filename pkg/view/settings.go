@@ -25,13 +25,20 @@ type Applied struct {
 // AppliedOf converts a response.
 func AppliedOf(r *adminv1.ApplySettingsResponse, dryRun bool) Applied {
 	d := Applied{
-		SchemaVersion: SchemaVersion, DryRun: dryRun, AllowsRemovals: r.GetAllowsRemovals(), Warnings: r.GetWarnings(),
-		Effects: EffectsOf(&adminv1.CheckSettingsResponse{Effects: r.GetEffects()}),
+		SchemaVersion:  SchemaVersion,
+		DryRun:         dryRun,
+		AllowsRemovals: r.GetAllowsRemovals(),
+		Warnings:       r.GetWarnings(),
+		Effects:        EffectsOf(&adminv1.CheckSettingsResponse{Effects: r.GetEffects()}),
 	}
 	for _, c := range r.GetChanges() {
 		d.Changes = append(d.Changes, SettingChange{
-			Kind: c.GetKind(), Name: c.GetName(), Action: c.GetAction(), Position: int(c.GetPosition()),
-			Lines: append([]string{}, c.GetLines()...), Kept: c.GetKept(),
+			Kind:     c.GetKind(),
+			Name:     c.GetName(),
+			Action:   c.GetAction(),
+			Position: int(c.GetPosition()),
+			Lines:    append([]string{}, c.GetLines()...),
+			Kept:     c.GetKept(),
 		})
 	}
 	return d

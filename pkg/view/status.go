@@ -60,8 +60,15 @@ func (t Tree) WholeFabric() bool {
 
 // StatusOf sums up the documents of other commands. All but the tree may be empty.
 func StatusOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletions) Status {
-	d := Status{SchemaVersion: SchemaVersion, AsOf: t.AsOf, WholeFabric: t.WholeFabric(), Groups: []string{},
-		Decisions: []statusItem{}, Unhealthy: []statusItem{}, Rollouts: []statusItem{}}
+	d := Status{
+		SchemaVersion: SchemaVersion,
+		AsOf:          t.AsOf,
+		WholeFabric:   t.WholeFabric(),
+		Groups:        []string{},
+		Decisions:     []statusItem{},
+		Unhealthy:     []statusItem{},
+		Rollouts:      []statusItem{},
+	}
 	for _, g := range t.Groups { // parents come first
 		if !slices.ContainsFunc(d.Groups, func(top string) bool { return grouppath.Within(g.Group, top) }) {
 			d.Groups = append(d.Groups, g.Group)

@@ -43,8 +43,16 @@ func NewTokenOf(r *adminv1.CreateTokenResponse, token string) NewToken {
 	for _, sum := range r.GetAuthorities() {
 		words = append(words, "--authority", join.FormatChecksum(sum))
 	}
-	return NewToken{SchemaVersion: SchemaVersion, ID: join.TokenID(t.GetKey()), Group: t.GetGroup(), Site: t.GetSite(),
-		User: t.GetUser(), Token: token, Command: strings.Join(words, " "), EndsAt: timeOrNil(t.GetEndsAt())}
+	return NewToken{
+		SchemaVersion: SchemaVersion,
+		ID:            join.TokenID(t.GetKey()),
+		Group:         t.GetGroup(),
+		Site:          t.GetSite(),
+		User:          t.GetUser(),
+		Token:         token,
+		Command:       strings.Join(words, " "),
+		EndsAt:        timeOrNil(t.GetEndsAt()),
+	}
 }
 
 // Text returns only the join command, so that a script can pass it on.
@@ -71,12 +79,22 @@ type Token struct {
 func TokensOf(r *adminv1.TokensResponse) Tokens {
 	doc := Tokens{SchemaVersion: SchemaVersion, Tokens: []Token{}}
 	for _, t := range r.GetTokens() {
-		doc.Tokens = append(doc.Tokens, Token{ID: join.TokenID(t.GetKey()), Group: t.GetGroup(), Site: t.GetSite(),
-			EndsAt: timeOrNil(t.GetEndsAt()), CreatedBy: t.GetCreatedBy(), Used: len(t.GetUsedBy()) > 0})
+		doc.Tokens = append(doc.Tokens, Token{
+			ID:        join.TokenID(t.GetKey()),
+			Group:     t.GetGroup(),
+			Site:      t.GetSite(),
+			EndsAt:    timeOrNil(t.GetEndsAt()),
+			CreatedBy: t.GetCreatedBy(),
+			Used:      len(t.GetUsedBy()) > 0,
+		})
 	}
 	for _, t := range r.GetReporters() {
-		doc.Tokens = append(doc.Tokens, Token{ID: join.TokenID(t.GetKey()), Group: r.GetGroup(), Site: "reporter/" + t.GetName(),
-			CreatedBy: t.GetCreatedBy()})
+		doc.Tokens = append(doc.Tokens, Token{
+			ID:        join.TokenID(t.GetKey()),
+			Group:     r.GetGroup(),
+			Site:      "reporter/" + t.GetName(),
+			CreatedBy: t.GetCreatedBy(),
+		})
 	}
 	return doc
 }

@@ -57,14 +57,30 @@ type Absent struct {
 
 // TopOf converts a response.
 func TopOf(r *adminv1.TopResponse) Top {
-	d := Top{SchemaVersion: SchemaVersion, AsOf: timeOrNil(r.GetAsOf()), Transfers: []Transfer{},
-		Links: []Link{}, LeftOut: r.GetLeftOut(), Absent: []Absent{}}
+	d := Top{
+		SchemaVersion: SchemaVersion,
+		AsOf:          timeOrNil(r.GetAsOf()),
+		Transfers:     []Transfer{},
+		Links:         []Link{},
+		LeftOut:       r.GetLeftOut(),
+		Absent:        []Absent{},
+	}
 	for _, t := range r.GetTransfers() {
 		d.Transfers = append(d.Transfers, Transfer{
-			Ref: t.GetRef(), Blob: t.GetDigest(), Group: t.GetGroup(), Site: t.GetSite(),
-			FromGroup: t.GetFromGroup(), From: t.GetFrom(), BytesDone: t.GetHave(), BytesTotal: t.GetSize(),
-			Rate: t.GetRate(), PiecesDone: t.GetPiecesHave(), Pieces: t.GetPieces(),
-			Since: timeOrNil(t.GetSince()), Queued: t.GetQueued(), Error: t.GetError(),
+			Ref:        t.GetRef(),
+			Blob:       t.GetDigest(),
+			Group:      t.GetGroup(),
+			Site:       t.GetSite(),
+			FromGroup:  t.GetFromGroup(),
+			From:       t.GetFrom(),
+			BytesDone:  t.GetHave(),
+			BytesTotal: t.GetSize(),
+			Rate:       t.GetRate(),
+			PiecesDone: t.GetPiecesHave(),
+			Pieces:     t.GetPieces(),
+			Since:      timeOrNil(t.GetSince()),
+			Queued:     t.GetQueued(),
+			Error:      t.GetError(),
 		})
 	}
 	slices.SortStableFunc(d.Transfers, func(x, y Transfer) int {

@@ -39,11 +39,20 @@ func unpublishedOf(list []*treev1.PendingRef) (out []Unpublished) {
 	for _, p := range list {
 		t := p.GetTrouble()
 		out = append(out, Unpublished{
-			Ref: p.GetRepository() + ":" + p.GetTag(), Site: p.GetSite(), Digest: p.GetDigest(),
-			Referrers: p.GetReferrers(), Unread: p.GetUnread(), Since: timeOrNil(p.GetSince()),
-			Reason: p.GetReason(), Cause: t.GetCause(), ExactCause: t.GetExactCause(),
-			Summary: t.GetSummary(), Mend: t.GetMend(), Attempts: p.GetAttempts(), NextAttempt: timeOrNil(p.GetNextAttempt()),
-			Sentences: sentencesOf(p, t),
+			Ref:         p.GetRepository() + ":" + p.GetTag(),
+			Site:        p.GetSite(),
+			Digest:      p.GetDigest(),
+			Referrers:   p.GetReferrers(),
+			Unread:      p.GetUnread(),
+			Since:       timeOrNil(p.GetSince()),
+			Reason:      p.GetReason(),
+			Cause:       t.GetCause(),
+			ExactCause:  t.GetExactCause(),
+			Summary:     t.GetSummary(),
+			Mend:        t.GetMend(),
+			Attempts:    p.GetAttempts(),
+			NextAttempt: timeOrNil(p.GetNextAttempt()),
+			Sentences:   sentencesOf(p, t),
 		})
 	}
 	return out
@@ -65,7 +74,12 @@ func (u Unpublished) text(now *time.Time) string {
 
 // why returns the reason and the next attempt.
 func (u Unpublished) why(now *time.Time) string {
-	return Site{State: string(states.Unpublished), Reason: cmp.Or(u.Summary, u.Reason), Attempts: u.Attempts, NextAttempt: u.NextAttempt}.why(now)
+	return Site{
+		State:       string(states.Unpublished),
+		Reason:      cmp.Or(u.Summary, u.Reason),
+		Attempts:    u.Attempts,
+		NextAttempt: u.NextAttempt,
+	}.why(now)
 }
 
 // unpublishedText lists the unpublished pushes of a ref. It omits the reason if the table of sites has it.

@@ -21,7 +21,12 @@ type UnreadRegistry struct {
 // UnreadOf converts registries.
 func UnreadOf(list []*treev1.UnreadRegistry) (out []UnreadRegistry) {
 	for _, r := range list {
-		out = append(out, UnreadRegistry{Site: r.GetSite(), Since: timeOrNil(r.GetSince()), Silent: r.GetSilent(), Polled: r.GetPolled()})
+		out = append(out, UnreadRegistry{
+			Site:   r.GetSite(),
+			Since:  timeOrNil(r.GetSince()),
+			Silent: r.GetSilent(),
+			Polled: r.GetPolled(),
+		})
 	}
 	return out
 }

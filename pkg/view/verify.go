@@ -65,8 +65,12 @@ func (v *Verify) Add(m *adminv1.VerifyResponse) {
 	i := slices.IndexFunc(v.Sites, func(s VerifiedSite) bool { return s.Site == m.GetSite() })
 	if i < 0 {
 		i = len(v.Sites)
-		v.Sites = append(v.Sites, VerifiedSite{Site: m.GetSite(), Group: m.GetGroup(), State: VerifyUnknown,
-			Differences: []Difference{}})
+		v.Sites = append(v.Sites, VerifiedSite{
+			Site:        m.GetSite(),
+			Group:       m.GetGroup(),
+			State:       VerifyUnknown,
+			Differences: []Difference{},
+		})
 	}
 	s := &v.Sites[i]
 	switch {
@@ -74,9 +78,15 @@ func (v *Verify) Add(m *adminv1.VerifyResponse) {
 		s.refs = append(s.refs, m.GetRef())
 	case m.GetDifference() != nil:
 		d := m.GetDifference()
-		s.Differences = append(s.Differences, Difference{Ref: d.GetRef(), Kind: d.GetKind(),
-			Digest: d.GetDigest(), Shown: d.GetShown(), Reason: d.GetReason(), Accepted: d.GetAccepted(),
-			Error: d.GetError()})
+		s.Differences = append(s.Differences, Difference{
+			Ref:      d.GetRef(),
+			Kind:     d.GetKind(),
+			Digest:   d.GetDigest(),
+			Shown:    d.GetShown(),
+			Reason:   d.GetReason(),
+			Accepted: d.GetAccepted(),
+			Error:    d.GetError(),
+		})
 	case m.GetDone() != nil:
 		d := m.GetDone()
 		s.State = d.GetState()
@@ -188,12 +198,25 @@ type DiffAtSite struct {
 // DiffOf compares two verified sites, and their refs if they are listed.
 func DiffOf(a, b VerifiedSite) Diff {
 	side := func(x VerifiedSite) DiffSide {
-		return DiffSide{Site: x.Site, Group: x.Group, Epoch: x.Epoch, Revision: x.Revision, View: x.View,
-			Shown: x.Shown, Refs: x.Refs, Witness: x.State == VerifyWitness}
+		return DiffSide{
+			Site:     x.Site,
+			Group:    x.Group,
+			Epoch:    x.Epoch,
+			Revision: x.Revision,
+			View:     x.View,
+			Shown:    x.Shown,
+			Refs:     x.Refs,
+			Witness:  x.State == VerifyWitness,
+		}
 	}
-	d := Diff{SchemaVersion: SchemaVersion, A: side(a), B: side(b),
-		Equal: a.View == b.View && a.Shown == b.Shown, Compared: []string{"catalog", "tags", "referrers"},
-		Refs: []DiffRef{}}
+	d := Diff{
+		SchemaVersion: SchemaVersion,
+		A:             side(a),
+		B:             side(b),
+		Equal:         a.View == b.View && a.Shown == b.Shown,
+		Compared:      []string{"catalog", "tags", "referrers"},
+		Refs:          []DiffRef{},
+	}
 	catalogs := len(d.witnesses()) > 0
 	if catalogs {
 		d.Equal = a.View == b.View
@@ -210,7 +233,12 @@ func DiffOf(a, b VerifiedSite) Diff {
 				e = &DiffRef{Ref: r.GetRef()}
 				refs[r.GetRef()] = e
 			}
-			*x.at(e) = DiffAtSite{Digest: r.GetWant(), Revision: r.GetRevision(), Shown: r.GetShown(), Referrers: r.GetReferrers()}
+			*x.at(e) = DiffAtSite{
+				Digest:    r.GetWant(),
+				Revision:  r.GetRevision(),
+				Shown:     r.GetShown(),
+				Referrers: r.GetReferrers(),
+			}
 		}
 	}
 	for _, e := range refs {

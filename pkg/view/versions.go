@@ -78,13 +78,23 @@ type ImageVersion struct {
 
 func versionsOf(list []*adminv1.VersionChange) (out []VersionChange) {
 	image := func(v *adminv1.ImageVersion) ImageVersion {
-		return ImageVersion{Digest: v.GetDigest(), Version: v.GetVersion(), Revision: v.GetRevision(), Created: timeOrNil(v.GetCreated())}
+		return ImageVersion{
+			Digest:   v.GetDigest(),
+			Version:  v.GetVersion(),
+			Revision: v.GetRevision(),
+			Created:  timeOrNil(v.GetCreated()),
+		}
 	}
 	for _, c := range list {
 		x := VersionChange{Ref: c.GetRef(), To: image(c.GetTo()), Now: []VersionNow{}}
 		for _, n := range c.GetNow() {
-			x.Now = append(x.Now, VersionNow{Waves: n.GetWaves(), Groups: n.GetGroups(), Image: image(n.GetImage()),
-				Tag: n.GetTag(), Backwards: n.GetBackwards()})
+			x.Now = append(x.Now, VersionNow{
+				Waves:     n.GetWaves(),
+				Groups:    n.GetGroups(),
+				Image:     image(n.GetImage()),
+				Tag:       n.GetTag(),
+				Backwards: n.GetBackwards(),
+			})
 		}
 		out = append(out, x)
 	}
@@ -129,7 +139,12 @@ type ReleaseDiff struct {
 
 // ReleaseDiffOf converts the response to a dry run.
 func ReleaseDiffOf(f *catalogv1.ReleaseFile, r *adminv1.StartRolloutResponse) ReleaseDiff {
-	doc := ReleaseDiff{SchemaVersion: SchemaVersion, Release: *releaseOf(f), Versions: versionsOf(r.GetVersions()), Warnings: []string{}}
+	doc := ReleaseDiff{
+		SchemaVersion: SchemaVersion,
+		Release:       *releaseOf(f),
+		Versions:      versionsOf(r.GetVersions()),
+		Warnings:      []string{},
+	}
 	doc.Warnings = append(doc.Warnings, r.GetWarnings()...)
 	if r.GetExisting() {
 		doc.Rollout, doc.Phase = r.GetRollout().GetId(), r.GetRollout().GetPhase()

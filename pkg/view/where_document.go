@@ -100,11 +100,22 @@ type PendingRef struct {
 // WhereOf converts a response.
 func WhereOf(r *adminv1.WhereResponse) Where {
 	return Where{
-		SchemaVersion: SchemaVersion, Ref: r.GetRef(), Revision: r.GetRevision(), Digest: r.GetDigest(), AsOf: timeOrNil(r.GetAsOf()),
-		Held: r.GetHeld(), Sites: SitesOf(r.GetSites()), Unpublished: unpublishedOf(r.GetUnpublished()),
-		Notes: r.GetNotes(), Limits: limitsOf(r.GetCutOff(), r.GetNoRoot()), Unread: UnreadOf(r.GetUnread()),
-		Size: r.GetSize(), Purged: r.GetPurged(), Version: r.GetVersion(), HeldVersion: r.GetHeldVersion(),
-		Running: groupWorkloadsOf(r.GetRunning()),
+		SchemaVersion: SchemaVersion,
+		Ref:           r.GetRef(),
+		Revision:      r.GetRevision(),
+		Digest:        r.GetDigest(),
+		AsOf:          timeOrNil(r.GetAsOf()),
+		Held:          r.GetHeld(),
+		Sites:         SitesOf(r.GetSites()),
+		Unpublished:   unpublishedOf(r.GetUnpublished()),
+		Notes:         r.GetNotes(),
+		Limits:        limitsOf(r.GetCutOff(), r.GetNoRoot()),
+		Unread:        UnreadOf(r.GetUnread()),
+		Size:          r.GetSize(),
+		Purged:        r.GetPurged(),
+		Version:       r.GetVersion(),
+		HeldVersion:   r.GetHeldVersion(),
+		Running:       groupWorkloadsOf(r.GetRunning()),
 	}
 }
 
@@ -113,16 +124,31 @@ func SitesOf(refs []*adminv1.SiteRef) []Site {
 	sites := []Site{}
 	for _, s := range refs {
 		sites = append(sites, Site{
-			Site: s.GetSite(), Group: s.GetGroup(), State: s.GetState(), Digest: s.GetDigest(),
-			Want: s.GetWant(), Reason: s.GetReason(),
-			Since: timeOrNil(s.GetSince()), BytesLeft: s.GetBytesLeft(),
-			NextAttempt: timeOrNil(s.GetNextAttempt()), Attempts: s.GetAttempts(),
-			Cause: s.GetTrouble().GetCause(), ExactCause: s.GetTrouble().GetExactCause(),
-			Summary: s.GetTrouble().GetSummary(), Mend: s.GetTrouble().GetMend(), Held: s.GetHeld(),
-			RegistryRef: s.GetRegistryRef(), Confirmed: s.GetConfirmed(), Purge: s.GetPurge(),
-			BytesReceived: s.GetBytesReceived(), BytesSaved: s.GetBytesSaved(), Version: s.GetVersion(),
-			LastSeen: timeOrNil(s.GetLastSeen()), LastDigest: s.GetLastDigest(), LastUnknown: s.GetLastUnknown(),
-			Sentences: sentencesOf(s, s.GetTrouble()),
+			Site:          s.GetSite(),
+			Group:         s.GetGroup(),
+			State:         s.GetState(),
+			Digest:        s.GetDigest(),
+			Want:          s.GetWant(),
+			Reason:        s.GetReason(),
+			Since:         timeOrNil(s.GetSince()),
+			BytesLeft:     s.GetBytesLeft(),
+			NextAttempt:   timeOrNil(s.GetNextAttempt()),
+			Attempts:      s.GetAttempts(),
+			Cause:         s.GetTrouble().GetCause(),
+			ExactCause:    s.GetTrouble().GetExactCause(),
+			Summary:       s.GetTrouble().GetSummary(),
+			Mend:          s.GetTrouble().GetMend(),
+			Held:          s.GetHeld(),
+			RegistryRef:   s.GetRegistryRef(),
+			Confirmed:     s.GetConfirmed(),
+			Purge:         s.GetPurge(),
+			BytesReceived: s.GetBytesReceived(),
+			BytesSaved:    s.GetBytesSaved(),
+			Version:       s.GetVersion(),
+			LastSeen:      timeOrNil(s.GetLastSeen()),
+			LastDigest:    s.GetLastDigest(),
+			LastUnknown:   s.GetLastUnknown(),
+			Sentences:     sentencesOf(s, s.GetTrouble()),
 		})
 	}
 	return sites
@@ -130,15 +156,26 @@ func SitesOf(refs []*adminv1.SiteRef) []Site {
 
 // PendingOf converts a response.
 func PendingOf(r *adminv1.PendingResponse) Pending {
-	doc := Pending{SchemaVersion: SchemaVersion, Site: r.GetSite(), Group: r.GetGroup(),
-		AsOf: timeOrNil(r.GetAsOf()), Refs: []PendingRef{}, RefsTotal: r.GetRefsTotal()}
+	doc := Pending{
+		SchemaVersion: SchemaVersion,
+		Site:          r.GetSite(),
+		Group:         r.GetGroup(),
+		AsOf:          timeOrNil(r.GetAsOf()),
+		Refs:          []PendingRef{},
+		RefsTotal:     r.GetRefsTotal(),
+	}
 	for _, p := range r.GetRefs() {
 		t := p.GetTrouble()
 		at := SitesOf([]*adminv1.SiteRef{p.GetAt()})[0]
 		at.ExactCause = t.GetExactCause()
 		at.Sentences = sentencesOf(p.GetAt(), t)
-		doc.Refs = append(doc.Refs, PendingRef{Ref: p.GetRef(), Site: at, Cause: t.GetCause(),
-			Summary: t.GetSummary(), Mend: t.GetMend()})
+		doc.Refs = append(doc.Refs, PendingRef{
+			Ref:     p.GetRef(),
+			Site:    at,
+			Cause:   t.GetCause(),
+			Summary: t.GetSummary(),
+			Mend:    t.GetMend(),
+		})
 	}
 	return doc
 }

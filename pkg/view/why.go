@@ -91,11 +91,21 @@ type Receipt struct {
 // WhyOf converts a response.
 func WhyOf(r *adminv1.WhyResponse) Why {
 	w := Why{
-		SchemaVersion: SchemaVersion, Ref: r.GetRef(), Site: r.GetSite(), Digest: r.GetDigest(),
-		Revision: r.GetRevision(), State: r.GetState(), Version: r.GetVersion(),
-		Answer: r.GetAnswer(), Cause: r.GetCause(), ExactCause: r.GetExactCause(), Mend: r.GetMend(),
-		AsOf: timeOrNil(r.GetAsOf()), Notes: append([]string{}, r.GetNotes()...), Hops: []Hop{},
-		Unpublished: unpublishedOf(r.GetUnpublished()),
+		SchemaVersion: SchemaVersion,
+		Ref:           r.GetRef(),
+		Site:          r.GetSite(),
+		Digest:        r.GetDigest(),
+		Revision:      r.GetRevision(),
+		State:         r.GetState(),
+		Version:       r.GetVersion(),
+		Answer:        r.GetAnswer(),
+		Cause:         r.GetCause(),
+		ExactCause:    r.GetExactCause(),
+		Mend:          r.GetMend(),
+		AsOf:          timeOrNil(r.GetAsOf()),
+		Notes:         append([]string{}, r.GetNotes()...),
+		Hops:          []Hop{},
+		Unpublished:   unpublishedOf(r.GetUnpublished()),
 		Sentences: Sentences{
 			Answer: sentenceOf(r.GetAnswer(), r.GetAnswerSentence()),
 			Mend:   sentenceOf(r.GetMend(), r.GetMendSentence()),
@@ -111,20 +121,49 @@ func hopOf(h *adminv1.WhyHop) Hop {
 	t := h.GetTrouble()
 	b := h.GetBlob()
 	doc := Hop{
-		Group: h.GetGroup(), Root: h.GetRoot(), Parent: h.GetParent(),
-		DetachedSince: timeOrNil(h.GetDetachedSince()), Link: h.GetLink(), Carrier: h.GetCarrier(),
-		Site: h.GetSite(), Registry: h.GetRegistry(), State: h.GetState(), Revision: h.GetRevision(),
-		Want: h.GetWant(), Digest: h.GetDigest(), Reason: h.GetReason(),
-		Cause: t.GetCause(), ExactCause: t.GetExactCause(), Mend: t.GetMend(), Status: t.GetStatus(),
-		Code: t.GetCode(), Message: t.GetMessage(), Summary: t.GetSummary(),
-		Since: timeOrNil(h.GetSince()), Source: b.GetSource(), Blob: b.GetDigest(), BytesDone: b.GetHave(),
-		BytesTotal: b.GetSize(), BytesLeft: h.GetBytesLeft(), Rate: b.GetRate(), DeltaStep: states.DeltaSteps[b.GetDeltaStep()].Name,
-		BlobSince: timeOrNil(b.GetSince()), Attempts: h.GetAttempts(), NextAttempt: timeOrNil(h.GetNextAttempt()),
-		LastContact: timeOrNil(h.GetLastContact()), Live: h.GetLive(), Away: h.GetAway(), Sentences: sentencesOf(h, t),
+		Group:         h.GetGroup(),
+		Root:          h.GetRoot(),
+		Parent:        h.GetParent(),
+		DetachedSince: timeOrNil(h.GetDetachedSince()),
+		Link:          h.GetLink(),
+		Carrier:       h.GetCarrier(),
+		Site:          h.GetSite(),
+		Registry:      h.GetRegistry(),
+		State:         h.GetState(),
+		Revision:      h.GetRevision(),
+		Want:          h.GetWant(),
+		Digest:        h.GetDigest(),
+		Reason:        h.GetReason(),
+		Cause:         t.GetCause(),
+		ExactCause:    t.GetExactCause(),
+		Mend:          t.GetMend(),
+		Status:        t.GetStatus(),
+		Code:          t.GetCode(),
+		Message:       t.GetMessage(),
+		Summary:       t.GetSummary(),
+		Since:         timeOrNil(h.GetSince()),
+		Source:        b.GetSource(),
+		Blob:          b.GetDigest(),
+		BytesDone:     b.GetHave(),
+		BytesTotal:    b.GetSize(),
+		BytesLeft:     h.GetBytesLeft(),
+		Rate:          b.GetRate(),
+		DeltaStep:     states.DeltaSteps[b.GetDeltaStep()].Name,
+		BlobSince:     timeOrNil(b.GetSince()),
+		Attempts:      h.GetAttempts(),
+		NextAttempt:   timeOrNil(h.GetNextAttempt()),
+		LastContact:   timeOrNil(h.GetLastContact()),
+		Live:          h.GetLive(),
+		Away:          h.GetAway(),
+		Sentences:     sentencesOf(h, t),
 	}
 	if r := h.GetReceipt(); r != nil {
-		doc.Receipt = &Receipt{At: timeOrNil(r.GetAt()), Bytes: r.GetBytes(), Sources: append([]string{}, r.GetSources()...),
-			BytesSaved: r.GetBytesSaved()}
+		doc.Receipt = &Receipt{
+			At:         timeOrNil(r.GetAt()),
+			Bytes:      r.GetBytes(),
+			Sources:    append([]string{}, r.GetSources()...),
+			BytesSaved: r.GetBytesSaved(),
+		}
 	}
 	return doc
 }

@@ -47,7 +47,12 @@ var (
 )
 
 func steer(verb string, form url.Values) Change {
-	req := &adminv1.SteerRolloutRequest{Id: form.Get("rollout"), Verb: verb, Group: form.Get("group"), Reason: form.Get("reason")}
+	req := &adminv1.SteerRolloutRequest{
+		Id:     form.Get("rollout"),
+		Verb:   verb,
+		Group:  form.Get("group"),
+		Reason: form.Get("reason"),
+	}
 	return Change{verb, adminv1.AdminService_SteerRollout_FullMethodName, req, &adminv1.SteerRolloutResponse{}}
 }
 

@@ -292,8 +292,15 @@ func (h *hub) join(w *watcher, who *Reader, name, after string) bool {
 			return false
 		}
 		ctx, cancel := context.WithCancel(h.ctx)
-		f = &feed{name: name, key: key, id: rand.Text()[:8], parts: map[string]part{}, watchers: map[*watcher]bool{}, cancel: cancel,
-			stale: make(chan struct{}, 1)}
+		f = &feed{
+			name:     name,
+			key:      key,
+			id:       rand.Text()[:8],
+			parts:    map[string]part{},
+			watchers: map[*watcher]bool{},
+			cancel:   cancel,
+			stale:    make(chan struct{}, 1),
+		}
 		h.feeds[key] = f
 		h.group.Go(func() {
 			defer cancel()

@@ -138,13 +138,15 @@ func (s *Server) Run(ctx context.Context) error {
 
 func (s *Server) meters(r prometheus.Registerer) error {
 	s.dropAt = prometheus.NewCounter(prometheus.CounterOpts{
-		Name: "fanout_web_watchers_dropped_total", Help: "Clients of the web page that were disconnected because they did not read in time.",
+		Name: "fanout_web_watchers_dropped_total",
+		Help: "Clients of the web page that were disconnected because they did not read in time.",
 	})
 	if r == nil {
 		return nil
 	}
 	watching := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "fanout_web_watchers", Help: "Connected clients of the web page.",
+		Name: "fanout_web_watchers",
+		Help: "Connected clients of the web page.",
 	}, func() float64 { return float64(s.hub.watching()) })
 	for _, c := range []prometheus.Collector{s.dropAt, watching} {
 		if err := r.Register(c); err != nil {

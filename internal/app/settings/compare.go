@@ -18,7 +18,12 @@ func compare(from, to Settings) (changes []*adminv1.SettingChange) {
 		next := slices.DeleteFunc(slices.Clone(after), other)
 		kept := slices.DeleteFunc(slices.Clone(old), func(d Document) bool { return indexOf(next, d) < 0 })
 		for i, d := range next {
-			c := &adminv1.SettingChange{Kind: kind, Name: d.Name, Action: view.SettingCreated, Lines: difference("", d.Text)}
+			c := &adminv1.SettingChange{
+				Kind:   kind,
+				Name:   d.Name,
+				Action: view.SettingCreated,
+				Lines:  difference("", d.Text),
+			}
 			if at := indexOf(old, d); at >= 0 {
 				c.Action = view.SettingUnchanged
 				c.Lines = difference(old[at].Text, d.Text)
@@ -36,7 +41,12 @@ func compare(from, to Settings) (changes []*adminv1.SettingChange) {
 		}
 		for _, d := range old {
 			if indexOf(next, d) < 0 {
-				changes = append(changes, &adminv1.SettingChange{Kind: kind, Name: d.Name, Action: view.SettingDeleted, Lines: difference(d.Text, "")})
+				changes = append(changes, &adminv1.SettingChange{
+					Kind:   kind,
+					Name:   d.Name,
+					Action: view.SettingDeleted,
+					Lines:  difference(d.Text, ""),
+				})
 			}
 		}
 	}

@@ -98,8 +98,11 @@ func (m *Merged) addGroups(stored Settings, req *adminv1.ApplySettingsRequest) {
 // has reports whether there is a document of a kind.
 func (s Settings) has(kind string) bool {
 	return map[string]bool{
-		KindBudget: len(s.Budgets) > 0, KindPolicy: len(s.Policies) > 0, KindPlan: len(s.Plans) > 0,
-		KindGroup: len(s.Groups) > 0, KindAccess: s.Access != nil,
+		KindBudget: len(s.Budgets) > 0,
+		KindPolicy: len(s.Policies) > 0,
+		KindPlan:   len(s.Plans) > 0,
+		KindGroup:  len(s.Groups) > 0,
+		KindAccess: s.Access != nil,
 	}[kind]
 }
 

@@ -100,9 +100,12 @@ func (r *Reader) checkLabels(file, owner string, labels map[string]string) {
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
 		label := []rune(key + "=" + labels[key])
 		if i := slices.IndexFunc(label, looksLikeASCII); i >= 0 {
-			r.Warnings = append(r.Warnings, plan.Warning{File: file, Text: fmt.Sprintf(
-				"%s: the label %q has the full-width or invisible character %#U, which counts as a part of it; "+
-					"write quotes, commas, colons and spaces in ASCII", owner, string(label), label[i])})
+			r.Warnings = append(r.Warnings, plan.Warning{
+				File: file,
+				Text: fmt.Sprintf(
+					"%s: the label %q has the full-width or invisible character %#U, which counts as a part of it; "+
+						"write quotes, commas, colons and spaces in ASCII", owner, string(label), label[i]),
+			})
 		}
 	}
 }

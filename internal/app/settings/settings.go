@@ -67,8 +67,12 @@ func StoredPlans(stored []*catalogv1.StoredPlan) (plans []Plan) {
 // Stored returns the settings in the catalog of headquarters.
 func Stored(snap *catalog.Snapshot) Settings {
 	return Settings{
-		Budgets: snap.Budgets(), Policies: snap.Policies(), Plans: StoredPlans(snap.Plans()), Access: snap.Access(),
-		Groups: snap.GroupConfigs().GetConfigs(), RemovalsAllowed: snap.GroupConfigs().GetAllowRemovals(),
+		Budgets:         snap.Budgets(),
+		Policies:        snap.Policies(),
+		Plans:           StoredPlans(snap.Plans()),
+		Access:          snap.Access(),
+		Groups:          snap.GroupConfigs().GetConfigs(),
+		RemovalsAllowed: snap.GroupConfigs().GetAllowRemovals(),
 	}
 }
 

@@ -164,7 +164,13 @@ func accessSpec(a *catalogv1.Access) any {
 	}{AllowSelfApproval: a.GetAllowSelfApproval()}
 	for _, b := range a.GetBindings() {
 		spec.Bindings = append(spec.Bindings,
-			entry{Role: b.GetRole(), Users: b.GetUsers(), Teams: b.GetTeams(), Groups: b.GetGroups(), Repositories: b.GetRepositories()})
+			entry{
+				Role:         b.GetRole(),
+				Users:        b.GetUsers(),
+				Teams:        b.GetTeams(),
+				Groups:       b.GetGroups(),
+				Repositories: b.GetRepositories(),
+			})
 	}
 	for _, g := range a.GetGrants() {
 		spec.Grants = append(spec.Grants, entry{Groups: g.GetGroups(), Repositories: g.GetRepositories()})

@@ -45,7 +45,13 @@ func newVerifier() verifier {
 	_, _ = rand.Read(key) // never fails
 	refused := lru.New[sum, struct{}](maxRefused)
 	turns := make(chan struct{}, max(1, runtime.NumCPU()/4))
-	return verifier{key: key, compare: bcrypt.CompareHashAndPassword, turns: turns, refused: refused, accepted: map[string]sum{}}
+	return verifier{
+		key:      key,
+		compare:  bcrypt.CompareHashAndPassword,
+		turns:    turns,
+		refused:  refused,
+		accepted: map[string]sum{},
+	}
 }
 
 // Verify returns the hash of a user's password, or nil if the user does not have that password. Only ErrBusy and the end

@@ -39,7 +39,12 @@ func (p *Provider) Begin(ctx context.Context, redirect string) (*Attempt, error)
 	if err != nil {
 		return nil, err
 	}
-	a := &Attempt{State: oauth2.GenerateVerifier(), nonce: oauth2.GenerateVerifier(), verifier: oauth2.GenerateVerifier(), conf: conf}
+	a := &Attempt{
+		State:    oauth2.GenerateVerifier(),
+		nonce:    oauth2.GenerateVerifier(),
+		verifier: oauth2.GenerateVerifier(),
+		conf:     conf,
+	}
 	a.URL = conf.AuthCodeURL(a.State, oauth2.AccessTypeOffline, oidc.Nonce(a.nonce), oauth2.S256ChallengeOption(a.verifier))
 	return a, nil
 }
@@ -172,8 +177,13 @@ func (p *Provider) oauth(ctx context.Context, redirect string) (*oauth2.Config, 
 	if err != nil {
 		return nil, err
 	}
-	return &oauth2.Config{ClientID: p.cfg.ClientID, ClientSecret: p.cfg.ClientSecret, Endpoint: m.provider.Endpoint(),
-		RedirectURL: redirect, Scopes: p.scopes(m)}, nil
+	return &oauth2.Config{
+		ClientID:     p.cfg.ClientID,
+		ClientSecret: p.cfg.ClientSecret,
+		Endpoint:     m.provider.Endpoint(),
+		RedirectURL:  redirect,
+		Scopes:       p.scopes(m),
+	}, nil
 }
 
 // scopes returns what a login asks for. Some issuers refuse scopes that they do not list. But others have profile and

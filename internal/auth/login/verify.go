@@ -148,8 +148,15 @@ func (p *Provider) person(id *oidc.IDToken) (*Person, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Person{Name: name, Teams: teams, Issuer: id.Issuer, Subject: id.Subject, Expiry: id.Expiry,
-		TeamsOmitted: len(teams) == 0 && p.omitsTeams(all), nonce: id.Nonce}, nil
+	return &Person{
+		Name:         name,
+		Teams:        teams,
+		Issuer:       id.Issuer,
+		Subject:      id.Subject,
+		Expiry:       id.Expiry,
+		TeamsOmitted: len(teams) == 0 && p.omitsTeams(all),
+		nonce:        id.Nonce,
+	}, nil
 }
 
 func (p *Provider) teamsClaim() string { return cmp.Or(p.cfg.TeamsClaim, "groups") }

@@ -47,8 +47,12 @@ type Estimate struct {
 func (m method) estimate(tar, recipe int64) Estimate {
 	both := takes(tar, unpackSpeed) + takes(tar, m.speed)
 	return Estimate{
-		Builder: m.builder, Size: recipe, Recipe: recipe, Tar: tar,
-		Make: both, Rebuild: both + takes(tar, patchSpeed),
+		Builder: m.builder,
+		Size:    recipe,
+		Recipe:  recipe,
+		Tar:     tar,
+		Make:    both,
+		Rebuild: both + takes(tar, patchSpeed),
 	}
 }
 

@@ -39,9 +39,13 @@ const maxBytes = 2 << 20
 // Encode returns the keys of a member, with their files.
 func Encode(c *config.Config) ([]byte, error) {
 	k := &Keys{
-		Notify: c.Notify, OIDC: c.OIDC,
-		RegistryType: c.Registry.Type, Mode: c.Mode, Projects: c.Registry.Projects, Repositories: c.Registry.Repositories.List(),
-		Files: map[string][]byte{},
+		Notify:       c.Notify,
+		OIDC:         c.OIDC,
+		RegistryType: c.Registry.Type,
+		Mode:         c.Mode,
+		Projects:     c.Registry.Projects,
+		Repositories: c.Registry.Repositories.List(),
+		Files:        map[string][]byte{},
 	}
 	k.OIDC.RedirectURL = "" // it leads to this machine
 	usesRegistryAccount := func(l config.CheckLogin) bool { return isSameFile(l.PasswordFile, c.Registry.PasswordFile) }

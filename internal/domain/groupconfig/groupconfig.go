@@ -94,7 +94,11 @@ func fill(v, from *catalogv1.GroupValues) {
 
 // Subscription returns the subscription that some values make.
 func Subscription(v *catalogv1.GroupValues) *catalogv1.Subscription {
-	s := &catalogv1.Subscription{Repositories: []string{everything}, Exclude: v.GetExclude().GetPatterns(), Keep: v.GetKeep()}
+	s := &catalogv1.Subscription{
+		Repositories: []string{everything},
+		Exclude:      v.GetExclude().GetPatterns(),
+		Keep:         v.GetKeep(),
+	}
 	if v.GetRepositories() != nil {
 		s.Repositories = v.GetRepositories().GetPatterns()
 	}

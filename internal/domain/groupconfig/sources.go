@@ -45,8 +45,12 @@ func Values(own *catalogv1.GroupValues, all *catalogv1.GroupConfigs, group strin
 }
 
 var defaults = &catalogv1.GroupValues{
-	Repositories: &catalogv1.Patterns{Patterns: []string{everything}}, Exclude: &catalogv1.Patterns{}, Keep: new(uint32),
-	Tags: &catalogv1.TagFilter{}, DriftChanged: repair, DriftDeleted: repair,
+	Repositories: &catalogv1.Patterns{Patterns: []string{everything}},
+	Exclude:      &catalogv1.Patterns{},
+	Keep:         new(uint32),
+	Tags:         &catalogv1.TagFilter{},
+	DriftChanged: repair,
+	DriftDeleted: repair,
 }
 
 // texts returns the keys that are set, with their values for people.

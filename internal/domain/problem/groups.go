@@ -80,7 +80,12 @@ type ending struct {
 }
 
 func groupState(g *group) Problem {
-	p := Problem{Cause: causeOfState(g), Subject: Subject{Group: g.Group}, State: g.State, Summary: sentence.Quote(g.Reason)}
+	p := Problem{
+		Cause:   causeOfState(g),
+		Subject: Subject{Group: g.Group},
+		State:   g.State,
+		Summary: sentence.Quote(g.Reason),
+	}
 	switch {
 	case p.Cause == cause.Unreachable:
 		p.Since = timeOrNil(g.LastContact)
@@ -109,7 +114,12 @@ func asDecision(p Problem) Problem {
 	if p.Cause != cause.Subscription {
 		return p
 	}
-	return Problem{Cause: p.Cause, Severity: Decision, Subject: Subject{Group: p.Subject.Group}, Since: p.Since,
-		Summary: sentence.Quote("the changed subscription waits for approval, which apply --allow-removals gives to Group documents"),
-		Command: "fanoutctl deletions list --group " + p.Subject.Group}
+	return Problem{
+		Cause:    p.Cause,
+		Severity: Decision,
+		Subject:  Subject{Group: p.Subject.Group},
+		Since:    p.Since,
+		Summary:  sentence.Quote("the changed subscription waits for approval, which apply --allow-removals gives to Group documents"),
+		Command:  "fanoutctl deletions list --group " + p.Subject.Group,
+	}
 }

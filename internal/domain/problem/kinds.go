@@ -50,8 +50,10 @@ var kinds = map[string]Kind{
 	cause.CertificateExpires:         {Consequence: willFail, StatusHasFix: true},
 	cause.RegistryCertificateExpires: {Consequence: willFail, StatusHasFix: true},
 	cause.SigningKeyExpires:          {Consequence: willFail, StatusHasFix: true},
-	cause.HTTPCertificateExpires: {StatusHasFix: true,
-		Consequence: sentence.New("effect-http", "Browsers and webhooks refuse an expired certificate.")},
+	cause.HTTPCertificateExpires: {
+		StatusHasFix: true,
+		Consequence:  sentence.New("effect-http", "Browsers and webhooks refuse an expired certificate."),
+	},
 	cause.DiskLow:         {Consequence: willFail},
 	cause.RegistryDiskLow: {Consequence: willFail},
 
@@ -70,10 +72,19 @@ var kinds = map[string]Kind{
 	cause.RootKeyOnline:      {Severity: Advice, NotInTree: true, StatusHasFix: true, Command: doctor},
 
 	cause.NoClients: {Severity: Warning, Consequence: sentence.New("effect-one-master", "Pushes and pulls depend on the other master.")},
-	cause.MembersDiffer: {Severity: Warning, NotInTree: true, StatusHasFix: true, Command: doctor,
-		Consequence: sentence.New("effect-members-differ", "Headquarters behaves differently when another member takes over.")},
-	cause.NotifyFails: {Severity: Warning, StatusHasFix: true, Command: doctor + " --test-notify",
-		Consequence: sentence.New("effect-notify", "People may miss problems and rollouts.")},
+	cause.MembersDiffer: {
+		Severity:     Warning,
+		NotInTree:    true,
+		StatusHasFix: true,
+		Command:      doctor,
+		Consequence:  sentence.New("effect-members-differ", "Headquarters behaves differently when another member takes over."),
+	},
+	cause.NotifyFails: {
+		Severity:     Warning,
+		StatusHasFix: true,
+		Command:      doctor + " --test-notify",
+		Consequence:  sentence.New("effect-notify", "People may miss problems and rollouts."),
+	},
 
 	cause.RollbackIncomplete: {Severity: Decision, Consequence: keepsBadRelease},
 	cause.RollbackKept:       {Severity: Decision, Consequence: keepsBadRelease},

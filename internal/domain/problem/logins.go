@@ -38,8 +38,12 @@ func (l *list) addOpenProjects() {
 	}
 	slices.Sort(projects)
 	named := phrase.List(slices.Compact(projects), maxNamedProjects)
-	p := Problem{Cause: cause.PrivateOpen, Affected: groups, Args: map[string]string{"projects": named},
-		Summary: sentence.Quote("private projects can be pulled without a login: " + named)}
+	p := Problem{
+		Cause:    cause.PrivateOpen,
+		Affected: groups,
+		Args:     map[string]string{"projects": named},
+		Summary:  sentence.Quote("private projects can be pulled without a login: " + named),
+	}
 	p.Fix = sentence.Join(byHand, bySettings)
 	l.add(p)
 }
@@ -59,9 +63,12 @@ func (l *list) addIgnoredLogins() {
 	}
 	slices.Sort(documents)
 	named := sentence.List(slices.Compact(documents), maxNamedProjects)
-	l.add(Problem{Cause: cause.LoginIgnored, Affected: groups,
-		Summary: sentence.New("login-ignored", "pull.login has no effect in these Group documents: %s", named),
-		Fix:     sentence.New("fix-login-ignored", "a group uses only its first list, so add the patterns to that one")})
+	l.add(Problem{
+		Cause:    cause.LoginIgnored,
+		Affected: groups,
+		Summary:  sentence.New("login-ignored", "pull.login has no effect in these Group documents: %s", named),
+		Fix:      sentence.New("fix-login-ignored", "a group uses only its first list, so add the patterns to that one"),
+	})
 }
 
 // addUnlistedProjects adds a problem if headquarters has more public projects than the groups can learn.
@@ -69,8 +76,11 @@ func (l *list) addUnlistedProjects(g *group) {
 	if len(g.UnlistedProjects) == 0 {
 		return
 	}
-	l.add(Problem{Cause: cause.TooManyPublicProjects, Subject: Subject{Group: g.Group},
+	l.add(Problem{
+		Cause:   cause.TooManyPublicProjects,
+		Subject: Subject{Group: g.Group},
 		Summary: sentence.New("too-many-public-projects", "Harbor has too many public projects, so these need a login at the sites: %s",
 			sentence.List(g.UnlistedProjects, maxNamedProjects)),
-		Fix: sentence.New("fix-too-many-public-projects", "make unused projects private, or use pull.login instead of pull.private")})
+		Fix: sentence.New("fix-too-many-public-projects", "make unused projects private, or use pull.login instead of pull.private"),
+	})
 }

@@ -85,8 +85,11 @@ func describeMixed(mixed *adminv1.MixedSetting) *sentence.Sentence {
 func (l *list) addLostTags(g *group) {
 	for _, lost := range g.LostTags {
 		others := strings.Join(lost.KeptAt, ", ")
-		p := Problem{Cause: cause.TagsLost, Subject: Subject{Group: g.Group, Site: lost.Site},
-			Since: timeOrNil(lost.Since)}
+		p := Problem{
+			Cause:   cause.TagsLost,
+			Subject: Subject{Group: g.Group, Site: lost.Site},
+			Since:   timeOrNil(lost.Since),
+		}
 		p.Summary = sentence.New("tags-lost", "its registry has lost %s of the tags that are at %s", lost.Count, others)
 		p.Fix = sentence.New("fix-tags-lost", "run fanoutctl deletions restore --all to bring them back; "+
 			"if they were deleted on purpose, delete them at %s, too; to see them, run fanoutctl deletions list", others)

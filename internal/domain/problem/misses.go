@@ -20,8 +20,12 @@ func (l *list) addMisses(g *group) {
 		fix = sentence.New("fix-pulls-miss-on-demand", "the error of the pull says why they are not fetched on demand; "+
 			"to deliver them, pin them, or add them to the group's subscription")
 	}
-	l.add(Problem{Cause: cause.PullsMiss, Subject: Subject{Group: g.Group}, Fix: fix,
+	l.add(Problem{
+		Cause:   cause.PullsMiss,
+		Subject: Subject{Group: g.Group},
+		Fix:     fix,
 		Summary: sentence.New("pulls-miss", "clients keep failing to pull images that the group lacks: %s",
 			sentence.List(g.MissedImages, maxNamedImages)),
-		Command: "fanoutctl why " + g.MissedImages[0] + " " + g.Members[0].Site})
+		Command: "fanoutctl why " + g.MissedImages[0] + " " + g.Members[0].Site,
+	})
 }

@@ -20,8 +20,12 @@ const sameOutage = 5 * time.Minute
 // Reports travel through the parent, so nothing is known of the groups below one that is down.
 func (l *list) addOutage(g *group, outages map[string]int) bool {
 	if why := l.Tree.GetNoRoot(); why != "" && l.above(g) == "" {
-		outages[g.Group] = l.add(Problem{Cause: cause.NoLeader, Subject: Subject{Group: g.Group}, State: g.State,
-			Summary: sentence.Quote(why)})
+		outages[g.Group] = l.add(Problem{
+			Cause:   cause.NoLeader,
+			Subject: Subject{Group: g.Group},
+			State:   g.State,
+			Summary: sentence.Quote(why),
+		})
 		return true
 	}
 	if !IsDown(g) {
@@ -124,8 +128,13 @@ func IsAwaited(s *site) bool {
 // awaitedBy returns the one problem of a group whose new leader lacks some reports, such as that of s. It blames none of
 // those sites, but keeps the list from being empty while their state is not known.
 func awaitedBy(group string, s *site) Problem {
-	return Problem{Cause: cause.Unheard, Subject: Subject{Group: group}, State: s.State,
-		Summary: siteState(s, group).Summary, Command: "fanoutctl tree " + group}
+	return Problem{
+		Cause:   cause.Unheard,
+		Subject: Subject{Group: group},
+		State:   s.State,
+		Summary: siteState(s, group).Summary,
+		Command: "fanoutctl tree " + group,
+	}
 }
 
 // IsDown reports whether no site of the group answers.

@@ -65,21 +65,42 @@ func List(f Facts) []Problem {
 		l.addRollout(r)
 	}
 	for _, c := range f.Conflicts {
-		l.add(Problem{Cause: cause.Conflict, Severity: Decision, Subject: Subject{Ref: c.Name}, Since: c.Since,
-			Summary: sentence.Quote("two pushes to the same tag conflict"), Command: "fanoutctl conflicts"})
+		l.add(Problem{
+			Cause:    cause.Conflict,
+			Severity: Decision,
+			Subject:  Subject{Ref: c.Name},
+			Since:    c.Since,
+			Summary:  sentence.Quote("two pushes to the same tag conflict"),
+			Command:  "fanoutctl conflicts",
+		})
 	}
 	for _, d := range f.HeldDeletions {
-		l.add(Problem{Cause: cause.Deletion, Severity: Decision, Subject: Subject{Ref: d.Name}, Since: d.Since,
-			Summary: sentence.Quote("the deletion waits for approval"), Command: "fanoutctl deletions list"})
+		l.add(Problem{
+			Cause:    cause.Deletion,
+			Severity: Decision,
+			Subject:  Subject{Ref: d.Name},
+			Since:    d.Since,
+			Summary:  sentence.Quote("the deletion waits for approval"),
+			Command:  "fanoutctl deletions list",
+		})
 	}
 	l.addGroups()
 	if c := f.Tree.GetCutOff(); c != nil && !l.causes[cause.NoParent] {
-		l.add(Problem{Cause: cause.NoParent, Subject: Subject{Group: c.GetGroup()}, Since: timeOrNil(c.GetSince()),
-			Summary: sentence.Quote("not attached to a parent"), Fix: FixDetached(c.GetGroup()), Command: doctor})
+		l.add(Problem{
+			Cause:   cause.NoParent,
+			Subject: Subject{Group: c.GetGroup()},
+			Since:   timeOrNil(c.GetSince()),
+			Summary: sentence.Quote("not attached to a parent"),
+			Fix:     FixDetached(c.GetGroup()),
+			Command: doctor,
+		})
 	}
 	if since := timeOrNil(f.Tree.GetAccessOpenSince()); since != nil {
-		l.add(Problem{Cause: cause.AccessOpen, Since: since,
-			Summary: sentence.Quote("no roles apply, so everybody may do everything")})
+		l.add(Problem{
+			Cause:   cause.AccessOpen,
+			Since:   since,
+			Summary: sentence.Quote("no roles apply, so everybody may do everything"),
+		})
 	}
 	for _, g := range f.Tree.GetGroups() {
 		l.addMixedProjects(g)

@@ -44,9 +44,14 @@ func lowDisk(d *treev1.Disk, cause, what string) []Problem {
 	if d == nil || level == notice.None {
 		return nil
 	}
-	return []Problem{{Cause: cause, Severity: severities[level], Since: timeOrNil(d.GetLowSince()),
-		Args: map[string]string{"free": free}, Summary: sentence.Quote(what + " has only " + free + " free"),
-		Fix: sentence.New("fix-disk-low", "enlarge the disk, or keep fewer images there")}}
+	return []Problem{{
+		Cause:    cause,
+		Severity: severities[level],
+		Since:    timeOrNil(d.GetLowSince()),
+		Args:     map[string]string{"free": free},
+		Summary:  sentence.Quote(what + " has only " + free + " free"),
+		Fix:      sentence.New("fix-disk-low", "enlarge the disk, or keep fewer images there"),
+	}}
 }
 
 // expiring has the texts for each thing that ends.
@@ -79,9 +84,15 @@ func OfExpiry(kind notice.Kind, end time.Time, lifetime time.Duration, now time.
 	if end.IsZero() || level == notice.None {
 		return nil
 	}
-	p := Problem{Cause: texts.cause, Severity: severities[level], Since: new(end.Add(-kind.Period(lifetime))),
-		Args: map[string]string{"end": end.Format(time.RFC3339)}, end: end,
-		Summary: sentence.New("has-expired", "%s has expired", texts.what), Fix: texts.fix}
+	p := Problem{
+		Cause:    texts.cause,
+		Severity: severities[level],
+		Since:    new(end.Add(-kind.Period(lifetime))),
+		Args:     map[string]string{"end": end.Format(time.RFC3339)},
+		end:      end,
+		Summary:  sentence.New("has-expired", "%s has expired", texts.what),
+		Fix:      texts.fix,
+	}
 	if level != notice.Over {
 		p.Summary = sentence.New("expires-in", "%s expires in %s", texts.what, phrase.Span(left))
 		p.Command = doctor

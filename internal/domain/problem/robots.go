@@ -111,8 +111,12 @@ func robotProblems(s *site) (out []Problem) {
 			out[i].Summary = sentence.Join(out[i].Summary, r.Summary())
 			continue
 		}
-		out = append(out, Problem{Cause: r.State.Cause(), Summary: r.Summary(),
-			Fix: r.Fix("fanoutctl harbor setup --url URL"), Command: "fanoutctl doctor " + s.GetSite()})
+		out = append(out, Problem{
+			Cause:   r.State.Cause(),
+			Summary: r.Summary(),
+			Fix:     r.Fix("fanoutctl harbor setup --url URL"),
+			Command: "fanoutctl doctor " + s.GetSite(),
+		})
 	}
 	return out
 }

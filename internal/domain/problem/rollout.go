@@ -41,8 +41,14 @@ type UnknownHealth struct {
 
 // RolloutOf sums up a stored rollout.
 func RolloutOf(r *catalogv1.Rollout) Rollout {
-	s := Rollout{ID: r.GetId(), Title: Title(r), Phase: r.GetPhase(), Ended: r.GetEnded() != nil,
-		Reason: sentence.Stored(r.GetReason(), r.GetWhy()), KeptFix: replaceKept(r.GetKept())}
+	s := Rollout{
+		ID:      r.GetId(),
+		Title:   Title(r),
+		Phase:   r.GetPhase(),
+		Ended:   r.GetEnded() != nil,
+		Reason:  sentence.Stored(r.GetReason(), r.GetWhy()),
+		KeptFix: replaceKept(r.GetKept()),
+	}
 	if i := int(r.GetWave()); i < len(r.GetWaves()) {
 		s.Wave = fmt.Sprintf("%d/%d %s", i+1, len(r.GetWaves()), r.GetWaves()[i].GetName())
 	}
@@ -141,8 +147,12 @@ func TitleOf(release, ref, source string, refs int) string {
 
 func (l *list) addRollout(r Rollout) {
 	// The command is not "resume", which would accept the failures, nor "skip", which is not the first thing to try.
-	p := Problem{Subject: Subject{Rollout: r.ID}, Since: r.Since,
-		Args: map[string]string{"title": r.Title, "wave": r.Wave}, Command: "fanoutctl rollout show " + r.ID}
+	p := Problem{
+		Subject: Subject{Rollout: r.ID},
+		Since:   r.Since,
+		Args:    map[string]string{"title": r.Title, "wave": r.Wave},
+		Command: "fanoutctl rollout show " + r.ID,
+	}
 	if groups := l.leftBehind(r); len(groups) > 0 {
 		behind := p
 		behind.Cause = cause.RollbackIncomplete

@@ -28,15 +28,21 @@ func (l *list) addSafekeeping(g *group) {
 		return s.Safekeeping == nil || l.now.Sub(s.Safekeeping.LastBackup.AsTime()) <= BackupAge
 	}
 	if !slices.ContainsFunc(g.Members, mayHaveBackup) {
-		l.add(Problem{Cause: cause.BackupMissing, Subject: Subject{Group: g.Group},
+		l.add(Problem{
+			Cause:   cause.BackupMissing,
+			Subject: Subject{Group: g.Group},
 			Summary: sentence.Quote("no member has made a backup in the last week"),
-			Fix:     sentence.New("fix-backup-missing", "make one at a member every day, as fanout-backup.timer does")})
+			Fix:     sentence.New("fix-backup-missing", "make one at a member every day, as fanout-backup.timer does"),
+		})
 	}
 	for _, s := range g.Members {
 		if s.Safekeeping.GetHasRootKey() && !states.OfSite(s).Silent() {
-			l.add(Problem{Cause: cause.RootKeyOnline, Subject: Subject{Group: g.Group, Site: s.Site},
+			l.add(Problem{
+				Cause:   cause.RootKeyOnline,
+				Subject: Subject{Group: g.Group, Site: s.Site},
 				Summary: sentence.Quote("root.key is still beside the agent"),
-				Fix:     sentence.New("fix-root-key-online", "move root.key to a safe place on a machine that runs no agent")})
+				Fix:     sentence.New("fix-root-key-online", "move root.key to a safe place on a machine that runs no agent"),
+			})
 		}
 	}
 }
@@ -55,10 +61,13 @@ func (l *list) addDifferences(g *group) {
 		if len(keys) == 0 {
 			continue
 		}
-		l.add(Problem{Cause: cause.MembersDiffer, Subject: Subject{Group: g.Group, Site: s.Site},
+		l.add(Problem{
+			Cause:   cause.MembersDiffer,
+			Subject: Subject{Group: g.Group, Site: s.Site},
 			Summary: sentence.New("members-differ", "it differs from %s in %s", strings.Join(others, ", "), strings.Join(keys, ", ")),
 			Fix: sentence.New("fix-members-differ",
-				"repeat the latest change at all members and the standby; doctor says which htpasswd or signing key is the newest")})
+				"repeat the latest change at all members and the standby; doctor says which htpasswd or signing key is the newest"),
+		})
 	}
 }
 

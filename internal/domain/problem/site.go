@@ -89,8 +89,12 @@ func OfSite(s *site, group string, now *time.Time) (out []Problem) {
 
 // ofCondition returns a reported condition as a problem without a subject.
 func ofCondition(t *treev1.Trouble) Problem {
-	p := Problem{Cause: exactCause(t), Since: timeOrNil(t.GetSince()),
-		Summary: sentence.Of(t.GetSummary(), t.GetSummarySentence()), Fix: sentence.Of(t.GetMend(), t.GetMendSentence())}
+	p := Problem{
+		Cause:   exactCause(t),
+		Since:   timeOrNil(t.GetSince()),
+		Summary: sentence.Of(t.GetSummary(), t.GetSummarySentence()),
+		Fix:     sentence.Of(t.GetMend(), t.GetMendSentence()),
+	}
 	if KindOf(p.Cause).Severity == Error {
 		p.State = string(states.Degraded)
 	}
@@ -118,18 +122,28 @@ func causeOfState(x progress) string {
 
 func settingProblems(s *site, group string) (out []Problem) {
 	if len(s.GetFaults()) > 0 {
-		out = append(out, Problem{Cause: cause.SettingsFaulty,
-			Summary: sentence.Quote("the settings have faults"), Command: "fanoutctl tree " + group})
+		out = append(out, Problem{
+			Cause:   cause.SettingsFaulty,
+			Summary: sentence.Quote("the settings have faults"),
+			Command: "fanoutctl tree " + group,
+		})
 	}
 	if s.GetRegistryOpen() {
-		out = append(out, Problem{Cause: cause.RegistryOpen, Since: timeOrNil(s.GetRegistryOpenSince()),
-			Summary: sentence.Quote("everybody can push to the registry"), Command: "fanoutctl tree " + group,
+		out = append(out, Problem{
+			Cause:   cause.RegistryOpen,
+			Since:   timeOrNil(s.GetRegistryOpenSince()),
+			Summary: sentence.Quote("everybody can push to the registry"),
+			Command: "fanoutctl tree " + group,
 			Fix: sentence.New("fix-registry-open",
-				"set registry: {auth: {htpasswd: FILE}} in its configuration, and check it with fanoutctl doctor")})
+				"set registry: {auth: {htpasswd: FILE}} in its configuration, and check it with fanoutctl doctor"),
+		})
 	}
 	if s.GetExistingImages() > 0 {
-		out = append(out, Problem{Cause: cause.ExistingImages, Since: timeOrNil(s.GetExistingSince()),
-			Summary: sentence.Quote("images from before fanout are not published")})
+		out = append(out, Problem{
+			Cause:   cause.ExistingImages,
+			Since:   timeOrNil(s.GetExistingSince()),
+			Summary: sentence.Quote("images from before fanout are not published"),
+		})
 	}
 	return out
 }

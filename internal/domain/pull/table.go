@@ -244,8 +244,12 @@ func (t Table) Change() *catalogv1.Change {
 	set := &catalogv1.SetPullAccess{Expect: t.version}
 	// It fails only for text that is not UTF-8. All text is from other messages, or from JSON.
 	set.Pull, _ = proto.MarshalOptions{Deterministic: true}.Marshal(&catalogv1.PullAccess{
-		PublicProjects: t.PublicProjects, ProjectsUnknown: t.ProjectsUnknown, Accounts: t.Accounts,
-		ProjectsRestored: t.ProjectsRestored, WithheldProjects: t.WithheldProjects, AbsentProjects: t.AbsentProjects,
+		PublicProjects:   t.PublicProjects,
+		ProjectsUnknown:  t.ProjectsUnknown,
+		Accounts:         t.Accounts,
+		ProjectsRestored: t.ProjectsRestored,
+		WithheldProjects: t.WithheldProjects,
+		AbsentProjects:   t.AbsentProjects,
 	})
 	for _, a := range t.Accounts {
 		set.Hashes = append(set.Hashes, t.hashesOf(a)...)

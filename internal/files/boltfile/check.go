@@ -53,8 +53,11 @@ func check(path string, options *bolt.Options, content func(*bolt.Tx) error) (er
 		return fmt.Errorf("%s: %w: bbolt format %d", path, ErrNewer, m.Version)
 	}
 	// With these options, bbolt only locks the file and reads the meta pages.
-	db, err := bolt.Open(path, 0o600, &bolt.Options{ReadOnly: true, Timeout: options.Timeout,
-		OpenFile: func(string, int, os.FileMode) (*os.File, error) { return file, nil }})
+	db, err := bolt.Open(path, 0o600, &bolt.Options{
+		ReadOnly: true,
+		Timeout:  options.Timeout,
+		OpenFile: func(string, int, os.FileMode) (*os.File, error) { return file, nil },
+	})
 	if errors.Is(err, ErrLocked) || errors.As(err, new(syscall.Errno)) {
 		return fmt.Errorf("opening %s: %w", path, err)
 	}

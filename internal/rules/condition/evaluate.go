@@ -287,7 +287,9 @@ func some(n int, want bool, test func(i int) (bool, error)) (found bool, unknown
 }
 
 var arithmetic = map[string]func(a, b any) any{
-	"+": runtime.Add, "-": runtime.Subtract, "*": runtime.Multiply,
+	"+":  runtime.Add,
+	"-":  runtime.Subtract,
+	"*":  runtime.Multiply,
 	"/":  func(a, b any) any { return runtime.Divide(a, b) },
 	"%":  func(a, b any) any { return runtime.Modulo(a, b) },
 	"**": func(a, b any) any { return runtime.Exponent(a, b) },
@@ -295,8 +297,12 @@ var arithmetic = map[string]func(a, b any) any{
 }
 
 var comparisons = map[string]func(a, b any) bool{
-	"<": runtime.Less, "<=": runtime.LessOrEqual, ">": runtime.More, ">=": runtime.MoreOrEqual,
-	"==": runtime.Equal, "in": runtime.In,
+	"<":          runtime.Less,
+	"<=":         runtime.LessOrEqual,
+	">":          runtime.More,
+	">=":         runtime.MoreOrEqual,
+	"==":         runtime.Equal,
+	"in":         runtime.In,
 	"!=":         func(a, b any) bool { return !runtime.Equal(a, b) },
 	"contains":   func(a, b any) bool { return strings.Contains(a.(string), b.(string)) },
 	"startsWith": func(a, b any) bool { return strings.HasPrefix(a.(string), b.(string)) },

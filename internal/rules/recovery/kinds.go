@@ -45,14 +45,25 @@ type kind struct {
 
 // kinds is sorted by name.
 var kinds = []kind{
-	{name: Groups, read: readGroups, write: writeGroups, mayBeLeftOut: func(t *catalogv1.Access) bool {
-		return t.GetSignature() != nil && len(t.GetSignature().GetGroupConfigs()) == 0
-	}},
+	{
+		name:  Groups,
+		read:  readGroups,
+		write: writeGroups,
+		mayBeLeftOut: func(t *catalogv1.Access) bool {
+			return t.GetSignature() != nil && len(t.GetSignature().GetGroupConfigs()) == 0
+		},
+	},
 	revocationKind(Cutovers),
 	{name: Projects, read: readProjects, write: writeProjects},
-	{name: Accounts, read: readAccounts, write: writeAccounts, onlyGrows: true, mayBeLeftOut: func(t *catalogv1.Access) bool {
-		return len(t.GetPull()) == 0
-	}},
+	{
+		name:      Accounts,
+		read:      readAccounts,
+		write:     writeAccounts,
+		onlyGrows: true,
+		mayBeLeftOut: func(t *catalogv1.Access) bool {
+			return len(t.GetPull()) == 0
+		},
+	},
 	revocationKind(Revocations),
 	{name: Roles, read: readRoles, write: writeRoles},
 }
@@ -96,7 +107,11 @@ func marshal(m proto.Message) []byte {
 }
 
 func readRoles(t *catalogv1.Access) []setting {
-	roles := &catalogv1.Access{Bindings: t.GetBindings(), Grants: t.GetGrants(), AllowSelfApproval: t.GetAllowSelfApproval()}
+	roles := &catalogv1.Access{
+		Bindings:          t.GetBindings(),
+		Grants:            t.GetGrants(),
+		AllowSelfApproval: t.GetAllowSelfApproval(),
+	}
 	return []setting{{value: roles}}
 }
 

@@ -49,7 +49,12 @@ func (h History) later(x, y *catalogv1.Decision) *catalogv1.Decision {
 func (h History) encode(kind string, all origins) (list []*catalogv1.SettingOrigin) {
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		if version := all[name]; name == "" || h.Compare(version, all[""]) > 0 {
-			list = append(list, &catalogv1.SettingOrigin{Kind: kind, Name: name, Epoch: version.Epoch, Version: version.Revision})
+			list = append(list, &catalogv1.SettingOrigin{
+				Kind:    kind,
+				Name:    name,
+				Epoch:   version.Epoch,
+				Version: version.Revision,
+			})
 		}
 	}
 	return list
@@ -107,7 +112,12 @@ func setOrigin(table *catalogv1.Access, kind, name string) {
 	table.Origins = slices.DeleteFunc(slices.Clone(table.Origins), func(o *catalogv1.SettingOrigin) bool {
 		return o.GetKind() == kind && (name == "" || o.GetName() == name)
 	})
-	table.Origins = append(table.Origins, &catalogv1.SettingOrigin{Kind: kind, Name: name, Epoch: table.Epoch, Version: table.Version})
+	table.Origins = append(table.Origins, &catalogv1.SettingOrigin{
+		Kind:    kind,
+		Name:    name,
+		Epoch:   table.Epoch,
+		Version: table.Version,
+	})
 	slices.SortStableFunc(table.Origins, compareOrigins)
 }
 

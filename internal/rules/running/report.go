@@ -84,8 +84,15 @@ type Reported interface {
 func ReadImage(r Reported) (Image, error) {
 	name := r.GetName()
 	im := Image{
-		Digest: r.GetDigest(), State: r.GetState(), Ready: r.GetReady(), Total: r.GetTotal(), Reason: ShortText(r.GetReason()),
-		Workload: ShortText(r.GetWorkload()), Role: r.GetRole(), Hook: r.GetHook(), LastLoss: r.GetLastLoss(),
+		Digest:   r.GetDigest(),
+		State:    r.GetState(),
+		Ready:    r.GetReady(),
+		Total:    r.GetTotal(),
+		Reason:   ShortText(r.GetReason()),
+		Workload: ShortText(r.GetWorkload()),
+		Role:     r.GetRole(),
+		Hook:     r.GetHook(),
+		LastLoss: r.GetLastLoss(),
 	}
 	im.CannotPull = r.GetCannotPull()
 	im.Repository, im.Tag = splitName(name)

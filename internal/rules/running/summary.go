@@ -68,7 +68,13 @@ func (c Cluster) Concerns(s Subject) bool { return len(c.byDigest(s)) > 0 }
 
 func (c Cluster) stateOf(im Image, digest string) *catalogv1.Running {
 	return &catalogv1.Running{
-		State: im.State, Cluster: c.Name, Digest: digest, Ready: im.Ready, Total: im.Total, Reason: im.Reason, LastLoss: im.LastLoss,
+		State:    im.State,
+		Cluster:  c.Name,
+		Digest:   digest,
+		Ready:    im.Ready,
+		Total:    im.Total,
+		Reason:   im.Reason,
+		LastLoss: im.LastLoss,
 	}
 }
 
@@ -170,7 +176,11 @@ func (s Subject) mustMove(im Image, digest string) bool {
 
 func (c Cluster) notDeployed(im Image, s Subject) *catalogv1.Running {
 	return &catalogv1.Running{
-		State: NotDeployed, Cluster: c.Name, Digest: s.Digest, Repository: s.Repository, Reason: cmp.Or(im.Reason, im.Workload),
+		State:      NotDeployed,
+		Cluster:    c.Name,
+		Digest:     s.Digest,
+		Repository: s.Repository,
+		Reason:     cmp.Or(im.Reason, im.Workload),
 	}
 }
 

@@ -15,8 +15,14 @@ func Remember(stored []*catalogv1.ClusterWorkload, entries []Image, revision uin
 		byName[w.Name] = append(byName[w.Name], w)
 	}
 	for i, im := range entries {
-		w := &catalogv1.ClusterWorkload{Name: im.Workload, Repository: im.Repository, Tag: im.Tag, Digest: im.Digest,
-			Since: revision, Failing: im.mayHaveFailedEarlier()}
+		w := &catalogv1.ClusterWorkload{
+			Name:       im.Workload,
+			Repository: im.Repository,
+			Tag:        im.Tag,
+			Digest:     im.Digest,
+			Since:      revision,
+			Failing:    im.mayHaveFailedEarlier(),
+		}
 		for _, old := range byName[im.Workload] {
 			if continues(w, old) {
 				w.Since = min(w.Since, old.Since)

@@ -24,7 +24,9 @@ var entry = regexp.MustCompile(`"([a-z.-]+)": \[?("(?:[^"\\]|\\.)*")`)
 func Load(page fs.FS) (*Table, error) {
 	t := &Table{}
 	for name, texts := range map[string]*map[string]string{
-		"translations.js": &t.sentences, "problems.js": &t.problems, "words.js": &t.words,
+		"translations.js": &t.sentences,
+		"problems.js":     &t.problems,
+		"words.js":        &t.words,
 	} {
 		source, err := fs.ReadFile(page, name)
 		if err != nil {

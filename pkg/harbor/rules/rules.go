@@ -63,8 +63,14 @@ func ConvertInto(dir string, harbors []Harbor) ([]File, error) {
 		if len(s.rules) == 0 && !p.group.top {
 			continue
 		}
-		files = append(files, File{Site: p.name, Group: p.path(), Registry: p.url, Rules: s.ruleNames(), Notes: p.notes,
-			Text: s.text()})
+		files = append(files, File{
+			Site:     p.name,
+			Group:    p.path(),
+			Registry: p.url,
+			Rules:    s.ruleNames(),
+			Notes:    p.notes,
+			Text:     s.text(),
+		})
 	}
 	return files, nil
 }

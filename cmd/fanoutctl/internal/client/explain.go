@@ -147,7 +147,12 @@ func (m *member) unreachable(server string, err error) error {
 	case isTimeout(cause):
 		return problem(fmt.Sprintf("can't reach the agent at %s: no response within %s", server, m.cfg.ConnectTimeout), "Check the address, and that no firewall blocks the connection.")
 	case errors.Is(cause, errNotLoopback):
-		return &advice.Problem{What: cause.Error(), Hint: "fanoutctl connects to other machines only with TLS: set --tls-cert, --tls-key and --tls-ca.", Usage: true, Err: err}
+		return &advice.Problem{
+			What:  cause.Error(),
+			Hint:  "fanoutctl connects to other machines only with TLS: set --tls-cert, --tls-key and --tls-ca.",
+			Usage: true,
+			Err:   err,
+		}
 	}
 	return problem("can't reach the agent at "+server+": "+said, "Check that fanoutd is running there and that no other program uses that address.")
 }
@@ -165,7 +170,9 @@ func (m *member) wantsTLS() bool {
 	defer raw.Close()
 	// The certificate doesn't matter, because no data is sent.
 	conn := tls.Client(raw, &tls.Config{
-		InsecureSkipVerify: true, MinVersion: tls.VersionTLS12, NextProtos: []string{"h2"},
+		InsecureSkipVerify: true,
+		MinVersion:         tls.VersionTLS12,
+		NextProtos:         []string{"h2"},
 	})
 	err = conn.HandshakeContext(ctx)
 	var alert tls.AlertError

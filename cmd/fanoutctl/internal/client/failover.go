@@ -171,8 +171,11 @@ func (k *call) uncertain(ctx context.Context, err error) error {
 	if !Lost(err) {
 		return err
 	}
-	return &advice.Problem{What: k.c.Explain(err).Error(), Err: err,
-		Hint: "The change may have been made anyway, so it was not sent again. To check, run: " + checkCommand(k.method)}
+	return &advice.Problem{
+		What: k.c.Explain(err).Error(),
+		Err:  err,
+		Hint: "The change may have been made anyway, so it was not sent again. To check, run: " + checkCommand(k.method),
+	}
 }
 
 // offerOthers explains why a call about one agent did not go to another member.
@@ -183,8 +186,11 @@ func (c *Client) offerOthers(err error) error {
 			others = append(others, m.addr.String())
 		}
 	}
-	return &advice.Problem{What: c.Explain(err).Error(), Err: err,
-		Hint: "This command is about one agent. To run it at another member, set --server to " + strings.Join(others, " or ") + "."}
+	return &advice.Problem{
+		What: c.Explain(err).Error(),
+		Err:  err,
+		Hint: "This command is about one agent. To run it at another member, set --server to " + strings.Join(others, " or ") + ".",
+	}
 }
 
 // answered reports whether an error is the answer of an agent, and not that of a failed connection.

@@ -98,8 +98,14 @@ func layout(dir string) (*Fabric, error) {
 		for i, p := range plan {
 			host := fmt.Sprintf("127.0.%d.%d", net3, i+1)
 			registry := fmt.Sprintf("127.0.0.1:%d", 5000+10*(net3-1)+i+1)
-			s := Site{Name: p.name, Group: p.group, Registry: registry, Fabric: host + ":7400",
-				Raft: host + ":7401", HTTP: host + ":7402"}
+			s := Site{
+				Name:     p.name,
+				Group:    p.group,
+				Registry: registry,
+				Fabric:   host + ":7400",
+				Raft:     host + ":7401",
+				HTTP:     host + ":7402",
+			}
 			ok = ok && free(s.Registry) && free(s.Fabric) && free(s.Raft) && free(s.HTTP)
 			f.Sites = append(f.Sites, s)
 		}

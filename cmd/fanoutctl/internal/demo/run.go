@@ -69,7 +69,12 @@ func Run(ctx context.Context, opts Options) (err error) {
 	logger := slog.New(slog.NewTextHandler(log, nil))
 
 	server := fabric.Sites[headquarters].Fabric
-	st := &stage{Options: opts, Fabric: fabric, target: "--server " + server, link: &link{parent: fabric.Sites[guangdong].Fabric}}
+	st := &stage{
+		Options: opts,
+		Fabric:  fabric,
+		target:  "--server " + server,
+		link:    &link{parent: fabric.Sites[guangdong].Fabric},
+	}
 	st.Dir = dir
 	st.link.restore()
 	if name, remove, failure := addContext(opts.Contexts, server); failure == nil { // a home may be missing or read-only
@@ -115,8 +120,10 @@ func (s Site) run(ctx context.Context, f *Fabric, opts agent.Options) error {
 
 // waitReady waits until all agents are ready.
 func (f *Fabric) waitReady(ctx context.Context) error {
-	client := &http.Client{Timeout: 5 * time.Second,
-		Transport: &http.Transport{DialContext: (&net.Dialer{}).DialContext, DisableKeepAlives: true}}
+	client := &http.Client{
+		Timeout:   5 * time.Second,
+		Transport: &http.Transport{DialContext: (&net.Dialer{}).DialContext, DisableKeepAlives: true},
+	}
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
 	for _, s := range f.Sites {

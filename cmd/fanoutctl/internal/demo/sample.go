@@ -41,8 +41,10 @@ func pushSample(ctx context.Context, client *registry.Client, version int) (size
 	if err != nil {
 		return 0, err
 	}
-	config, err := json.Marshal(v1.Image{Platform: v1.Platform{OS: "linux", Architecture: "amd64"},
-		RootFS: v1.RootFS{Type: "layers", DiffIDs: []digest.Digest{diffID}}})
+	config, err := json.Marshal(v1.Image{
+		Platform: v1.Platform{OS: "linux", Architecture: "amd64"},
+		RootFS:   v1.RootFS{Type: "layers", DiffIDs: []digest.Digest{diffID}},
+	})
 	if err != nil {
 		return 0, err
 	}
@@ -54,8 +56,12 @@ func pushSample(ctx context.Context, client *registry.Client, version int) (size
 		}
 		return d
 	}
-	manifest := v1.Manifest{Versioned: specs.Versioned{SchemaVersion: 2}, MediaType: v1.MediaTypeImageManifest,
-		Config: push(v1.MediaTypeImageConfig, config), Layers: []v1.Descriptor{push(v1.MediaTypeImageLayerGzip, layer)}}
+	manifest := v1.Manifest{
+		Versioned: specs.Versioned{SchemaVersion: 2},
+		MediaType: v1.MediaTypeImageManifest,
+		Config:    push(v1.MediaTypeImageConfig, config),
+		Layers:    []v1.Descriptor{push(v1.MediaTypeImageLayerGzip, layer)},
+	}
 	if err != nil {
 		return 0, err
 	}

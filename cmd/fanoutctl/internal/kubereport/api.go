@@ -51,7 +51,8 @@ func InPod(namespaces []string, getenv func(string) string) (*Cluster, error) {
 		return nil, errors.New("the reporter for Kubernetes must run in a pod: set reporter.namespaces in the Helm chart")
 	}
 	return &Cluster{
-		url: "https://" + net.JoinHostPort(host, port), accountDir: accountDir,
+		url:        "https://" + net.JoinHostPort(host, port),
+		accountDir: accountDir,
 		namespaces: slices.Compact(slices.Sorted(slices.Values(namespaces))),
 	}, nil
 }
@@ -64,7 +65,12 @@ type resource struct {
 }
 
 var (
-	sourceResource   = resource{kind: kindOCIRepository, api: "apis/source.toolkit.fluxcd.io/v1", name: "ocirepositories", optional: true}
+	sourceResource = resource{
+		kind:     kindOCIRepository,
+		api:      "apis/source.toolkit.fluxcd.io/v1",
+		name:     "ocirepositories",
+		optional: true,
+	}
 	applierResources = []resource{
 		{kind: kindKustomization, api: "apis/kustomize.toolkit.fluxcd.io/v1", name: "kustomizations", optional: true},
 		{kind: kindHelmRelease, api: "apis/helm.toolkit.fluxcd.io/v2", name: "helmreleases", optional: true},

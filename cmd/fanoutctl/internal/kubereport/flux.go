@@ -40,8 +40,12 @@ type flux struct {
 
 func newFlux(all *objects, workloads []*workload, now time.Time) *flux {
 	x := &flux{
-		now: now, appliers: all.appliers, sources: map[ref]source{}, seen: map[ref]bool{},
-		observations: map[ref][]observation{}, children: map[ref][]*applier{},
+		now:          now,
+		appliers:     all.appliers,
+		sources:      map[ref]source{},
+		seen:         map[ref]bool{},
+		observations: map[ref][]observation{},
+		children:     map[ref][]*applier{},
 	}
 	for _, s := range all.sources {
 		x.sources[s.ref()] = s
@@ -122,12 +126,22 @@ func (x *flux) judge() (found []observation) {
 		if digest := x.fetched(&a); digest != "" {
 			visited := map[ref]bool{}
 			v := x.state(&a, visited)
-			found = append(found, observation{image: image{name, digest}, verdict: v, workload: a.ref(), lastLoss: x.lastLoss(visited)})
+			found = append(found, observation{
+				image:    image{name, digest},
+				verdict:  v,
+				workload: a.ref(),
+				lastLoss: x.lastLoss(visited),
+			})
 		}
 		for _, digest := range []string{a.attempted(), a.applied()} {
 			if digest != "" {
 				outdated := starting("%s has not replaced these manifests yet", a.ref())
-				found = append(found, observation{image: image{name, digest}, verdict: outdated, workload: a.ref(), role: running.Present})
+				found = append(found, observation{
+					image:    image{name, digest},
+					verdict:  outdated,
+					workload: a.ref(),
+					role:     running.Present,
+				})
 			}
 		}
 	}

@@ -57,7 +57,12 @@ type incident struct{ first, last, seen time.Time }
 func (m *memory) historyOf(w *workload, now time.Time) *history {
 	h, template := m.histories[w.ref], w.templateID()
 	if h == nil || template != "" && template != h.template {
-		h = &history{grace: m.grace, template: template, incidents: map[culprit]*incident{}, starts: map[image][]time.Time{}}
+		h = &history{
+			grace:     m.grace,
+			template:  template,
+			incidents: map[culprit]*incident{},
+			starts:    map[image][]time.Time{},
+		}
 		m.histories[w.ref] = h
 	}
 	h.seen, h.seenBefore = now, h.seen

@@ -137,7 +137,13 @@ const oddName = "invalid-name"
 func entries(found []observation) (report []*adminv1.ReportedImage) {
 	for _, f := range sumUp(found) {
 		entry := &adminv1.ReportedImage{
-			Name: f.name, Digest: f.digest, State: f.state, Ready: f.ready, Total: f.total, Reason: running.ShortText(f.reason), Role: f.role,
+			Name:   f.name,
+			Digest: f.digest,
+			State:  f.state,
+			Ready:  f.ready,
+			Total:  f.total,
+			Reason: running.ShortText(f.reason),
+			Role:   f.role,
 		}
 		entry.CannotPull = f.cannotPull
 		if f.workload != (ref{}) {

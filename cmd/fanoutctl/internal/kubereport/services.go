@@ -155,7 +155,13 @@ func (w *workload) noteUnproven(found []observation, isProven bool) {
 	}
 	stopped := starting("%s was stopped before it became ready", w.ref)
 	for _, f := range found {
-		h.unproven = append(h.unproven, observation{image: f.image, verdict: stopped, workload: w.ref, role: running.Stopped, byDigest: f.byDigest})
+		h.unproven = append(h.unproven, observation{
+			image:    f.image,
+			verdict:  stopped,
+			workload: w.ref,
+			role:     running.Stopped,
+			byDigest: f.byDigest,
+		})
 	}
 }
 

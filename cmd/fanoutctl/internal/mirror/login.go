@@ -54,8 +54,10 @@ func (m *Mirror) checkLogin(o Options) error {
 func (m *Mirror) checkAccount(site string, logins *adminv1.NodeLogins) error {
 	allowed := logins.GetAccountRepositories()
 	if len(allowed) == 0 {
-		return &advice.Problem{What: fmt.Sprintf("no pull account %q is valid at %s", m.account, site),
-			Hint: "To list the accounts, run: fanoutctl pull-account list\nPut a name with a dollar sign in single quotes."}
+		return &advice.Problem{
+			What: fmt.Sprintf("no pull account %q is valid at %s", m.account, site),
+			Hint: "To list the accounts, run: fanoutctl pull-account list\nPut a name with a dollar sign in single quotes.",
+		}
 	}
 	for _, project := range logins.GetClosedProjects() {
 		if !pattern.Covers(allowed, []string{project + "/*/**"}) {

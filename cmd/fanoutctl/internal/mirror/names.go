@@ -27,8 +27,10 @@ func (m *Mirror) setNames(hq *adminv1.TreeGroup, names []string) error {
 			own = append(own, urlsOf(s)...)
 		}
 		if len(own) == 0 {
-			return &advice.Problem{What: "this agent knows no host name of headquarters' registry",
-				Hint: "Name the registry that your manifests use, such as: --name hq.example.com:5000"}
+			return &advice.Problem{
+				What: "this agent knows no host name of headquarters' registry",
+				Hint: "Name the registry that your manifests use, such as: --name hq.example.com:5000",
+			}
 		}
 		names = slices.Concat(own, m.externalURLs(hq), names)
 	}

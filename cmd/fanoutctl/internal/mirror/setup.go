@@ -71,7 +71,11 @@ func (m *Mirror) addSetup(group string) error {
 				foreign[name] = names.Name(project + "/" + probe.Repository)
 			}
 			setup.Registries = append(setup.Registries, Registry{
-				Site: s.Site, URL: s.URL, CA: m.authorityPath(s), Marker: names.Name(registry.MarkerRepository), Foreign: foreign,
+				Site:    s.Site,
+				URL:     s.URL,
+				CA:      m.authorityPath(s),
+				Marker:  names.Name(registry.MarkerRepository),
+				Foreign: foreign,
 			})
 		}
 	}

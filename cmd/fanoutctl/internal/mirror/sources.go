@@ -39,7 +39,12 @@ type Options struct {
 
 // New returns the files for the nodes of a site in a tree.
 func New(tree []*adminv1.TreeGroup, o Options) (*Mirror, error) {
-	m := &Mirror{SchemaVersion: view.SchemaVersion, Runtime: o.Runtime, Projects: map[string]string{}, account: o.PullAccount}
+	m := &Mirror{
+		SchemaVersion: view.SchemaVersion,
+		Runtime:       o.Runtime,
+		Projects:      map[string]string{},
+		account:       o.PullAccount,
+	}
 	groups := map[string]*adminv1.TreeGroup{}
 	for _, g := range tree {
 		groups[g.GetGroup()] = g
@@ -51,16 +56,20 @@ func New(tree []*adminv1.TreeGroup, o Options) (*Mirror, error) {
 		}
 	}
 	if own == nil {
-		return nil, &advice.Problem{What: fmt.Sprintf("this agent knows no site or group %q", o.Site),
-			Hint: "To list them, run: fanoutctl tree"}
+		return nil, &advice.Problem{
+			What: fmt.Sprintf("this agent knows no site or group %q", o.Site),
+			Hint: "To list them, run: fanoutctl tree",
+		}
 	}
 	if err := m.addGroup(own, o); err != nil {
 		return nil, err
 	}
 	if above := grouppath.Parent(own.GetGroup()); o.Parent {
 		if groups[above] == nil {
-			return nil, &advice.Problem{What: "this agent knows no group above " + own.GetGroup(),
-				Hint: "Leave out --parent, or ask an agent of a group above."}
+			return nil, &advice.Problem{
+				What: "this agent knows no group above " + own.GetGroup(),
+				Hint: "Leave out --parent, or ask an agent of a group above.",
+			}
 		}
 		if err := m.addGroup(groups[above], Options{Authority: o.Authority}); err != nil {
 			return nil, err
@@ -108,9 +117,11 @@ func (m *Mirror) addGroup(g *adminv1.TreeGroup, o Options) error {
 		found = true
 	}
 	if !found {
-		return &advice.Problem{What: g.GetGroup() + " has no registry that other machines are known to reach",
+		return &advice.Problem{
+			What: g.GetGroup() + " has no registry that other machines are known to reach",
 			Hint: "An embedded registry needs a host name: see --registry-host in docs/embedded.md.\n" +
-				"If the nodes can reach it already, name it with --address."}
+				"If the nodes can reach it already, name it with --address.",
+		}
 	}
 	return nil
 }
@@ -121,8 +132,11 @@ func (m *Mirror) addSite(group string, member *adminv1.TreeMember, address strin
 		return err
 	}
 	s := Source{
-		Site: member.GetSite(), URL: u.Scheme + "://" + u.Host,
-		group: group, host: u.Host, embedded: member.GetRegistryType() == "embedded",
+		Site:     member.GetSite(),
+		URL:      u.Scheme + "://" + u.Host,
+		group:    group,
+		host:     u.Host,
+		embedded: member.GetRegistryType() == "embedded",
 	}
 	for _, r := range member.GetRegistryNames() {
 		s.rules = append(s.rules, rename.Rule{Match: r.GetMatch(), As: r.GetAs()})

@@ -37,7 +37,12 @@ func (c *checker) contactAll(ctx context.Context) []contact {
 func (c *checker) contact(ctx context.Context, r mirror.Registry) contact {
 	roots, err := c.authorities(r)
 	if err != nil {
-		return contact{problem: &problem{cause: "ca", detail: "the CA of " + r.URL + " can't be read", fix: setUpAgain, err: err}}
+		return contact{problem: &problem{
+			cause:  "ca",
+			detail: "the CA of " + r.URL + " can't be read",
+			fix:    setUpAgain,
+			err:    err,
+		}}
 	}
 	resp, err := ping(ctx, r.URL)
 	if err != nil {
@@ -54,8 +59,11 @@ func (c *checker) contact(ctx context.Context, r mirror.Registry) contact {
 		}
 	}
 	if resp.StatusCode >= http.StatusInternalServerError || resp.StatusCode == http.StatusNotFound {
-		return contact{problem: &problem{cause: "no-answer", fix: "run: fanoutctl doctor " + r.Site,
-			detail: fmt.Sprintf("%s/v2/ answers with the status %d", r.URL, resp.StatusCode)}}
+		return contact{problem: &problem{
+			cause:  "no-answer",
+			fix:    "run: fanoutctl doctor " + r.Site,
+			detail: fmt.Sprintf("%s/v2/ answers with the status %d", r.URL, resp.StatusCode),
+		}}
 	}
 	if now.Sub(siteNow).Abs() > clock.Tolerance {
 		return contact{usable: true, problem: wrongClock(now, siteNow, "so it may refuse a later certificate of the site")}
@@ -98,11 +106,19 @@ func ping(ctx context.Context, url string) (*http.Response, error) {
 
 func unreachable(r mirror.Registry, err error) *problem {
 	if lookup := new(net.DNSError); errors.As(err, &lookup) {
-		return &problem{cause: "dns", detail: "this node can't resolve " + lookup.Name, err: err,
-			fix: "add " + lookup.Name + " to /etc/hosts, or to a DNS server at the site"}
+		return &problem{
+			cause:  "dns",
+			detail: "this node can't resolve " + lookup.Name,
+			err:    err,
+			fix:    "add " + lookup.Name + " to /etc/hosts, or to a DNS server at the site",
+		}
 	}
-	return &problem{cause: "no-answer", detail: r.URL + " does not answer", err: err,
-		fix: "start the registry of " + r.Site + ", or open its port for this node"}
+	return &problem{
+		cause:  "no-answer",
+		detail: r.URL + " does not answer",
+		err:    err,
+		fix:    "start the registry of " + r.Site + ", or open its port for this node",
+	}
 }
 
 // verify returns why a node refuses a chain of certificates, or nil if it accepts the chain.
@@ -124,18 +140,29 @@ func verify(chain []*x509.Certificate, host string, roots *x509.CertPool, now, s
 	case err == nil:
 		return wrongClock(now, siteNow, "so it refuses the site's certificate")
 	case errors.As(err, &x509.HostnameError{}):
-		return &problem{cause: "certificate", detail: "the site's certificate is not for " + host, err: err,
-			fix: "give the site a certificate for that host, or set up the node with another --address"}
+		return &problem{
+			cause:  "certificate",
+			detail: "the site's certificate is not for " + host,
+			err:    err,
+			fix:    "give the site a certificate for that host, or set up the node with another --address",
+		}
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
-		return &problem{cause: "certificate", detail: "the certificate of " + host + " is not valid at this time", err: err,
-			fix: "check the site's clock, and renew its certificate"}
+		return &problem{
+			cause:  "certificate",
+			detail: "the certificate of " + host + " is not valid at this time",
+			err:    err,
+			fix:    "check the site's clock, and renew its certificate",
+		}
 	}
 	return &problem{cause: "ca", detail: "this node does not trust the CA of " + host, fix: setUpAgain, err: err}
 }
 
 func wrongClock(now, siteNow time.Time, consequence string) *problem {
 	const layout = "2006-01-02 15:04Z"
-	return &problem{cause: "clock", fix: "set the clock that is wrong, and keep it right with NTP",
+	return &problem{
+		cause: "clock",
+		fix:   "set the clock that is wrong, and keep it right with NTP",
 		detail: fmt.Sprintf("this node's clock shows %s and the site's %s, %s",
-			now.UTC().Format(layout), siteNow.UTC().Format(layout), consequence)}
+			now.UTC().Format(layout), siteNow.UTC().Format(layout), consequence),
+	}
 }

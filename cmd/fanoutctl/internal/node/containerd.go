@@ -83,19 +83,35 @@ func badContainerdSetting(dump []byte, file string) *problem {
 	setPath := fmt.Sprintf("set config_path = %q for the registries in %s, and restart containerd", mirror.ContainerdDir, file)
 	switch {
 	case slices.ContainsFunc(config.Disabled, isCRI):
-		return &problem{cause: "cri-disabled", detail: "containerd's plugin for Kubernetes is disabled",
-			fix: "remove it from disabled_plugins in " + file + ", and restart containerd"}
+		return &problem{
+			cause:  "cri-disabled",
+			detail: "containerd's plugin for Kubernetes is disabled",
+			fix:    "remove it from disabled_plugins in " + file + ", and restart containerd",
+		}
 	case len(settings.Mirrors) > 0:
-		return &problem{cause: "registry-mirrors", fix: "remove registry.mirrors, " + setPath,
-			detail: "containerd has registry.mirrors, which can't be combined with the files in config_path"}
+		return &problem{
+			cause:  "registry-mirrors",
+			fix:    "remove registry.mirrors, " + setPath,
+			detail: "containerd has registry.mirrors, which can't be combined with the files in config_path",
+		}
 	case settings.ConfigPath == "":
-		return &problem{cause: "config-path", detail: "containerd has no config_path, so it can ignore the files", fix: setPath}
+		return &problem{
+			cause:  "config-path",
+			detail: "containerd has no config_path, so it can ignore the files",
+			fix:    setPath,
+		}
 	case !slices.ContainsFunc(dirs, isOurs):
-		return &problem{cause: "config-path", fix: setPath,
-			detail: fmt.Sprintf("containerd's config_path is %s, but the files are in %s", settings.ConfigPath, mirror.ContainerdDir)}
+		return &problem{
+			cause:  "config-path",
+			fix:    setPath,
+			detail: fmt.Sprintf("containerd's config_path is %s, but the files are in %s", settings.ConfigPath, mirror.ContainerdDir),
+		}
 	case isVersion2 && len(dirs) > 1:
-		return &problem{cause: "config-path-colon", fix: setPath,
-			detail: "containerd's config_path is a list with a colon, which version 2.2 can ignore"}
+		return &problem{
+			cause:  "config-path-colon",
+			fix:    setPath,
+			detail: "containerd's config_path is a list with a colon, which version 2.2 can ignore",
+		}
 	}
 	return nil
 }

@@ -46,11 +46,18 @@ func (info dockerInfo) badSetting() *problem {
 		if isOld {
 			fix = "upgrade to Docker 28 or later, " + fix
 		}
-		return &problem{cause: "classic-store", detail: "Docker uses its classic image store, which ignores the files", fix: fix}
+		return &problem{
+			cause:  "classic-store",
+			detail: "Docker uses its classic image store, which ignores the files",
+			fix:    fix,
+		}
 	}
 	if isOld {
-		return &problem{cause: "old-runtime", detail: "Docker " + info.ServerVersion + " ignores the files",
-			fix: "upgrade to Docker 28 or later"}
+		return &problem{
+			cause:  "old-runtime",
+			detail: "Docker " + info.ServerVersion + " ignores the files",
+			fix:    "upgrade to Docker 28 or later",
+		}
 	}
 	return nil
 }

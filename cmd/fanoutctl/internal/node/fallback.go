@@ -58,8 +58,12 @@ func (c *checker) checkRegistriesFile() {
 	}
 	names, err := c.fallbackEntries(file)
 	if err != nil {
-		c.report("configs", view.CheckWarn, &problem{cause: "unproven", err: err,
-			detail: "not checked, because " + file + " can't be read", fix: "run this command as root, or correct that file"})
+		c.report("configs", view.CheckWarn, &problem{
+			cause:  "unproven",
+			err:    err,
+			detail: "not checked, because " + file + " can't be read",
+			fix:    "run this command as root, or correct that file",
+		})
 	}
 	for _, name := range names {
 		state := view.CheckWarn
@@ -67,8 +71,11 @@ func (c *checker) checkRegistriesFile() {
 		if bypassesWaves {
 			state = view.CheckFail
 		}
-		c.report("configs "+name, state, &problem{cause: "configs-entry", detail: fmt.Sprintf(mirror.FallbackEntry, file, name),
-			fix: "remove that entry, and " + c.runtime.reloadHint() + "; " + mirror.FallbackLoginHint})
+		c.report("configs "+name, state, &problem{
+			cause:  "configs-entry",
+			detail: fmt.Sprintf(mirror.FallbackEntry, file, name),
+			fix:    "remove that entry, and " + c.runtime.reloadHint() + "; " + mirror.FallbackLoginHint,
+		})
 	}
 }
 

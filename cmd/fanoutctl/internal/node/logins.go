@@ -45,8 +45,11 @@ func (c *checker) checkPasswords(ctx context.Context, usable []mirror.Registry) 
 	given := c.checkPassword(ctx, usable, c.givenLogin(), "correct --username or --password-file")
 	own := c.checkPassword(ctx, usable, c.ownLogin(), fixOwn)
 	if own && !c.filesHave(c.ownLogin()) {
-		c.report("login "+c.setup.Account, view.CheckFail, &problem{cause: "password", fix: setUpAgain,
-			detail: "the runtime's files do not have the secret from " + mirror.SecretFile})
+		c.report("login "+c.setup.Account, view.CheckFail, &problem{
+			cause:  "password",
+			fix:    setUpAgain,
+			detail: "the runtime's files do not have the secret from " + mirror.SecretFile,
+		})
 		return false
 	}
 	return given && own
@@ -90,7 +93,11 @@ func (c *checker) checkPassword(ctx context.Context, usable []mirror.Registry, l
 	for _, r := range usable {
 		err := c.ask(ctx, r, l, func(ctx context.Context, client *registry.Client) error { return client.Ping(ctx) })
 		if isRefusal(err) || c.openRegistryRefuses(ctx, r, l) {
-			c.report("login "+l.user, view.CheckFail, &problem{cause: "password", detail: r.URL + " refuses this login", fix: fix})
+			c.report("login "+l.user, view.CheckFail, &problem{
+				cause:  "password",
+				detail: r.URL + " refuses this login",
+				fix:    fix,
+			})
 			return false
 		}
 	}
@@ -102,9 +109,12 @@ func (c *checker) checkOwnPulls(ctx context.Context, r mirror.Registry, hasProbe
 	const giveLogin = "give the node a login for it with 'fanoutctl mirror --pull-account'"
 	for _, name := range c.setup.Foreign {
 		if err := c.tryForeign(ctx, r, name, hasProbe); err != nil {
-			c.report("login "+name, view.CheckFail, &problem{cause: "node-login", err: err,
+			c.report("login "+name, view.CheckFail, &problem{
+				cause:  "node-login",
+				err:    err,
 				detail: fmt.Sprintf("the node may not pull the images of %s without the secret of a pod", name),
-				fix:    "check that the site has their project, and " + giveLogin})
+				fix:    "check that the site has their project, and " + giveLogin,
+			})
 		}
 	}
 
@@ -114,9 +124,12 @@ func (c *checker) checkOwnPulls(ctx context.Context, r mirror.Registry, hasProbe
 		return // it does not come from the site
 	}
 	if err := c.pull(ctx, pause, login{}); err != nil { // the image stays, since all pods need it
-		c.report("pause image", view.CheckFail, &problem{cause: "pause-image", err: err,
+		c.report("pause image", view.CheckFail, &problem{
+			cause:  "pause-image",
+			err:    err,
 			detail: "the runtime does not get " + pause + ", so no pod starts on a new node",
-			fix:    "copy the image to headquarters, and if its project is private, " + giveLogin})
+			fix:    "copy the image to headquarters, and if its project is private, " + giveLogin,
+		})
 		return
 	}
 	c.pass("pause image", pause+" can be pulled")

@@ -142,8 +142,12 @@ func (c *checker) run(ctx context.Context) {
 	defer cancel()
 	badSetting, err := c.runtime.inspect(askCtx)
 	if err != nil {
-		c.report("runtime", view.CheckFail, &problem{cause: "runtime", detail: c.name + " does not answer",
-			fix: c.runtime.startHint(), err: err})
+		c.report("runtime", view.CheckFail, &problem{
+			cause:  "runtime",
+			detail: c.name + " does not answer",
+			fix:    c.runtime.startHint(),
+			err:    err,
+		})
 	}
 	pullsFromSite := false
 	loginsWork := c.checkPasswords(ctx, usable)
@@ -167,8 +171,11 @@ func (c *checker) checkFiles() bool {
 		return err == nil
 	})
 	if len(missing) > 0 {
-		c.report("files", view.CheckFail, &problem{cause: "files", detail: "the node lacks " + strings.Join(missing, ", "),
-			fix: setUpAgain})
+		c.report("files", view.CheckFail, &problem{
+			cause:  "files",
+			detail: "the node lacks " + strings.Join(missing, ", "),
+			fix:    setUpAgain,
+		})
 	}
 	return len(missing) == 0
 }

@@ -41,8 +41,10 @@ func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badS
 	for _, name := range slices.Concat(c.setup.Names, c.setup.Foreign) {
 		check := "pull " + name
 		if image.isMarker && slices.Contains(c.setup.Foreign, name) {
-			c.report(check, view.CheckWarn, &problem{cause: "unproven",
-				detail: "not tried, because the site's registry has no test image for a foreign name"})
+			c.report(check, view.CheckWarn, &problem{
+				cause:  "unproven",
+				detail: "not tried, because the site's registry has no test image for a foreign name",
+			})
 			continue
 		}
 		if err := c.tryAny(ctx, name, image.refs); err != nil {
@@ -58,11 +60,18 @@ func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badS
 // failedPull explains a pull that failed. It gives no fix if there is a bad setting, which is reported with its own.
 func (c *checker) failedPull(image testImage, err error, badSetting *problem) *problem {
 	const proxyHint = "if it uses an HTTP proxy, add the site to its NO_PROXY"
-	p := &problem{cause: "pull", detail: "the runtime did not get an image that " + image.source + " has", err: err,
-		fix: c.runtime.reloadHint() + "; " + proxyHint}
+	p := &problem{
+		cause:  "pull",
+		detail: "the runtime did not get an image that " + image.source + " has",
+		err:    err,
+		fix:    c.runtime.reloadHint() + "; " + proxyHint,
+	}
 	if errors.Is(err, errSlow) {
-		p = &problem{cause: "slow", detail: fmt.Sprintf("the runtime did not get an empty image within %s", pullTime),
-			fix: "the runtime waits for a machine that does not answer: start it, or set up the node without it; " + proxyHint}
+		p = &problem{
+			cause:  "slow",
+			detail: fmt.Sprintf("the runtime did not get an empty image within %s", pullTime),
+			fix:    "the runtime waits for a machine that does not answer: start it, or set up the node without it; " + proxyHint,
+		}
 	}
 	if badSetting != nil {
 		p.fix = ""
@@ -108,8 +117,12 @@ func (c *checker) try(ctx context.Context, image string, l login) error {
 	removeCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), askTime)
 	defer cancel()
 	if err := c.runtime.remove(removeCtx, image); err != nil {
-		c.report("cleanup", view.CheckWarn, &problem{cause: "runtime", detail: "an empty image is left on the node",
-			fix: "remove " + image, err: err})
+		c.report("cleanup", view.CheckWarn, &problem{
+			cause:  "runtime",
+			detail: "an empty image is left on the node",
+			fix:    "remove " + image,
+			err:    err,
+		})
 	}
 	return nil
 }

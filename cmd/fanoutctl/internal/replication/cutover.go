@@ -138,7 +138,8 @@ func (m Migration) giveBack(ctx context.Context, s *state, all changes) (waiting
 			return nil, &advice.Problem{
 				What: strings.Join(waiting[c], ", ") + " can't be reached, and may not know yet that Harbor has these " +
 					"repositories again; disabled until then: " + inHarbor.names(),
-				Hint: "Run the command again when the sites are back."}
+				Hint: "Run the command again when the sites are back.",
+			}
 		}
 	}
 	if err := s.checkForeign(inHarbor); err != nil {
@@ -153,8 +154,14 @@ func (m Migration) giveBack(ctx context.Context, s *state, all changes) (waiting
 }
 
 func (c *change) document() view.Cutover {
-	return view.Cutover{SchemaVersion: view.SchemaVersion, Rule: c.policy.Name, Repositories: c.patterns,
-		Sites: c.affected, Trigger: c.policy.Trigger.Type, Schedule: c.policy.Trigger.Settings.Cron}
+	return view.Cutover{
+		SchemaVersion: view.SchemaVersion,
+		Rule:          c.policy.Name,
+		Repositories:  c.patterns,
+		Sites:         c.affected,
+		Trigger:       c.policy.Trigger.Type,
+		Schedule:      c.policy.Trigger.Settings.Cron,
+	}
 }
 
 // disable disables the rules, and returns those that may be disabled now. In the same request, Harbor stores the

@@ -154,7 +154,12 @@ func (m Migration) readBacklog(ctx context.Context, site string) (b backlog, err
 				continue
 			}
 			b.differences = append(b.differences, view.ShadowDifference{
-				Ref: x.GetRef(), Site: site, Digest: digest, Want: at.GetWant(), Reason: at.GetReason()})
+				Ref:    x.GetRef(),
+				Site:   site,
+				Digest: digest,
+				Want:   at.GetWant(),
+				Reason: at.GetReason(),
+			})
 		}
 	})
 	return b, err

@@ -38,7 +38,11 @@ func Import[S RuleSource](ctx context.Context, dir string, sources []S) (doc vie
 	}
 	files, err := rules.ConvertInto(absolute, harbors)
 	if errors.Is(err, rules.ErrNoRules) {
-		err = &advice.Problem{What: err.Error(), Hint: "If other Harbors have the rules, give their addresses, too.", Err: err}
+		err = &advice.Problem{
+			What: err.Error(),
+			Hint: "If other Harbors have the rules, give their addresses, too.",
+			Err:  err,
+		}
 	}
 	if err != nil {
 		return doc, err
@@ -66,11 +70,20 @@ func writeRules(dir string, files []rules.File) (view.ImportedRules, error) {
 	for _, f := range files {
 		path := filepath.Join(dir, f.Name())
 		if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
-			return doc, &advice.Problem{What: path + " exists; it is not overwritten",
-				Hint: "Choose another directory with --dir.", Err: err}
+			return doc, &advice.Problem{
+				What: path + " exists; it is not overwritten",
+				Hint: "Choose another directory with --dir.",
+				Err:  err,
+			}
 		}
 		doc.Files = append(doc.Files, view.ImportedFile{
-			File: path, Site: f.Site, Group: f.Group, Registry: f.Registry, Rules: f.Rules, Notes: f.Notes})
+			File:     path,
+			Site:     f.Site,
+			Group:    f.Group,
+			Registry: f.Registry,
+			Rules:    f.Rules,
+			Notes:    f.Notes,
+		})
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return doc, err

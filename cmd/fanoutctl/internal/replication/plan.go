@@ -66,8 +66,11 @@ func (s *state) find(req Request, undo bool) (all changes, err error) {
 		c.affected = c.sites
 		all = append(all, c)
 		if len(req.Sites) > 0 && c.destination != all[0].destination {
-			return nil, &advice.Problem{What: "--site is for rules that send images to one registry",
-				Hint: "Replace the others with another command.", Usage: true}
+			return nil, &advice.Problem{
+				What:  "--site is for rules that send images to one registry",
+				Hint:  "Replace the others with another command.",
+				Usage: true,
+			}
 		}
 	}
 	return all, nil
@@ -77,8 +80,10 @@ func (s *state) find(req Request, undo bool) (all changes, err error) {
 func (s *state) changeAt(x rule, sites []string) (*change, error) {
 	for _, site := range sites {
 		if len(s.fabric.at([]string{site})) == 0 {
-			return nil, &advice.Problem{What: "there is no site " + site,
-				Hint: "A site must join before a rule is replaced there. fanoutctl tree lists all sites."}
+			return nil, &advice.Problem{
+				What: "there is no site " + site,
+				Hint: "A site must join before a rule is replaced there. fanoutctl tree lists all sites.",
+			}
 		}
 	}
 	if len(sites) > 0 {
@@ -122,14 +127,16 @@ func (s *state) planCutover(req Request) (changes, error) {
 		if len(c.sites) == 0 {
 			return nil, &advice.Problem{
 				What: fmt.Sprintf("%s sends images to %s, and no site has this registry", c.policy.Name, c.destination),
-				Hint: "Name the site with --site. fanoutctl tree --wide shows the registries."}
+				Hint: "Name the site with --site. fanoutctl tree --wide shows the registries.",
+			}
 		}
 		if others := s.others(all, c.rule, rule.enabled); len(others) > 0 {
 			return nil, &advice.Problem{
 				What: fmt.Sprintf("%s also sends repositories of %s to %s",
 					strings.Join(namesOf(others), ", "), c.policy.Name, c.destination),
 				Hint: "Harbor would still put older images there. Replace them together: " +
-					s.command(s.closure(all, others, rule.enabled))}
+					s.command(s.closure(all, others, rule.enabled)),
+			}
 		}
 		for _, t := range s.succeeded(c.rule) {
 			c.ends = append(c.ends, t.name)
@@ -182,8 +189,10 @@ func (s *state) planUndo(req Request) (changes, error) {
 	for _, m := range s.fabric.members {
 		stops := func(c *change) bool { return len(c.ends) > 0 && slices.Contains(c.affected, m.Site) }
 		if !inShadowMode(m) && slices.ContainsFunc(all.inHarbor(), stops) {
-			return nil, &advice.Problem{What: m.Site + " is not in shadow mode, and would deliver beside Harbor",
-				Hint: `Set "mode: shadow" in its configuration, restart its agent, and run the command again.`}
+			return nil, &advice.Problem{
+				What: m.Site + " is not in shadow mode, and would deliver beside Harbor",
+				Hint: `Set "mode: shadow" in its configuration, restart its agent, and run the command again.`,
+			}
 		}
 	}
 	return all, nil
@@ -256,7 +265,8 @@ func (s *state) checkTogether(all changes, c *change) error {
 		What: fmt.Sprintf("fanout has also replaced %s, which sends repositories of %s to the same place",
 			strings.Join(names, ", "), c.policy.Name),
 		Hint: "Harbor and fanout would both deliver them. Undo them together: " +
-			s.command(s.closure(all, others, s.replaced), more...) + " --undo"}
+			s.command(s.closure(all, others, s.replaced), more...) + " --undo",
+	}
 }
 
 // checkForeign returns an error if fanout still delivers images of the rules in place of other Harbors' rules.
@@ -278,7 +288,8 @@ func (s *state) checkForeign(all changes) error {
 		What: "fanout still delivers these images in place of rules of other Harbors: " + strings.Join(names, ", ") +
 			"; disabled until that ends: " + all.names(),
 		Hint: "Give them back, too, and then run this command again:\n  " +
-			strings.Join(append(commands, s.command(all.rules())+" --undo"), "\n  ")}
+			strings.Join(append(commands, s.command(all.rules())+" --undo"), "\n  "),
+	}
 }
 
 // others returns the rules beside those of the changes that match and overlap with a rule.

@@ -109,10 +109,14 @@ func (s *state) report(sup supply, o observation) view.ShadowReport {
 
 func (s *state) reportRule(x rule, sup supply, o observation) view.ShadowRule {
 	out := view.ShadowRule{
-		Rule: x.policy.Name, Enabled: x.enabled(), Replaced: s.replaced(x),
-		Repositories: rules.Repositories(x.policy), Destination: x.destination, Sites: append([]string{}, x.sites...),
-		Differences: o.selected(x),
-		Partial:     slices.ContainsFunc(x.sites, func(site string) bool { return o.backlogs[site].partial }),
+		Rule:         x.policy.Name,
+		Enabled:      x.enabled(),
+		Replaced:     s.replaced(x),
+		Repositories: rules.Repositories(x.policy),
+		Destination:  x.destination,
+		Sites:        append([]string{}, x.sites...),
+		Differences:  o.selected(x),
+		Partial:      slices.ContainsFunc(x.sites, func(site string) bool { return o.backlogs[site].partial }),
 	}
 	r := s.review(x, sup)
 	out.Unfinished = x.noted() && !out.Replaced && !out.Enabled
@@ -158,7 +162,12 @@ func failedRuns(runs []harbor.Execution, repaired bool) []view.FailedRun {
 		switch {
 		case e.Status == "Failed":
 			failed = append(failed, view.FailedRun{
-				Started: e.Started, Tasks: e.Total, Failed: e.Failed, Message: e.Message, Repaired: repaired})
+				Started:  e.Started,
+				Tasks:    e.Total,
+				Failed:   e.Failed,
+				Message:  e.Message,
+				Repaired: repaired,
+			})
 		case e.Status == "Succeed" && e.Trigger != harbor.TriggerEvent: // it sent all that was missing, not one push
 			repaired = true
 		}

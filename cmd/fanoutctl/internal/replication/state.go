@@ -55,8 +55,14 @@ func (s *state) ruleOf(p *harbor.Policy) rule {
 	if p.Pulls() {
 		source, destination = p.Source, source
 	}
-	x := rule{policy: p, name: s.takeoverName(p), from: s.fabric.sitesAt(source),
-		destination: cleanURL(destination.URL), sites: s.fabric.sitesAt(destination), targets: map[string]bool{}}
+	x := rule{
+		policy:      p,
+		name:        s.takeoverName(p),
+		from:        s.fabric.sitesAt(source),
+		destination: cleanURL(destination.URL),
+		sites:       s.fabric.sitesAt(destination),
+		targets:     map[string]bool{},
+	}
 	if t, ok := s.takeover(x.name); ok && len(x.sites) == 0 { // a person has named them
 		x.sites = t.sites
 	}

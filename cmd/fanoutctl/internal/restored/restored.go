@@ -57,13 +57,24 @@ type Image struct {
 // Of returns the document for a report.
 func Of(r *treev1.RecoveryReport) Report {
 	return Report{
-		SchemaVersion: view.SchemaVersion, Finished: r.GetFinished(), Succession: r.GetSuccession(),
-		Answered: r.GetAnswered(), Missing: r.GetMissing(),
-		Taken: refsOf(r.GetTaken()), TakenTotal: int(r.GetTakenTotal()),
-		Undecided: refsOf(r.GetUndecided()), UndecidedTotal: int(r.GetUndecidedTotal()),
-		Settings: r.GetSettings(), Held: r.GetHeld(), TooOld: r.GetTooOld(), Unsigned: r.GetUnsigned(),
-		Unverified: int(r.GetUnverified()), Former: r.GetFormer(), Rivals: r.GetRivals(),
-		Unfollowed: r.GetUnfollowed(), LostBudgets: r.GetLostBudgets(),
+		SchemaVersion:  view.SchemaVersion,
+		Finished:       r.GetFinished(),
+		Succession:     r.GetSuccession(),
+		Answered:       r.GetAnswered(),
+		Missing:        r.GetMissing(),
+		Taken:          refsOf(r.GetTaken()),
+		TakenTotal:     int(r.GetTakenTotal()),
+		Undecided:      refsOf(r.GetUndecided()),
+		UndecidedTotal: int(r.GetUndecidedTotal()),
+		Settings:       r.GetSettings(),
+		Held:           r.GetHeld(),
+		TooOld:         r.GetTooOld(),
+		Unsigned:       r.GetUnsigned(),
+		Unverified:     int(r.GetUnverified()),
+		Former:         r.GetFormer(),
+		Rivals:         r.GetRivals(),
+		Unfollowed:     r.GetUnfollowed(),
+		LostBudgets:    r.GetLostBudgets(),
 	}
 }
 

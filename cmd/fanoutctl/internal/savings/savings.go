@@ -47,8 +47,10 @@ func (j *Job) Run(ctx context.Context, old, next string) (doc view.Savings, err 
 	var platforms registry.PlatformSelector
 	if j.Platform != "all" {
 		if platforms, err = registry.ParsePlatforms([]string{j.Platform}); err != nil {
-			return doc, &advice.Problem{Usage: true,
-				What: fmt.Sprintf("--platform %q is not valid: write OS/ARCHITECTURE[/VARIANT], such as linux/arm64", j.Platform)}
+			return doc, &advice.Problem{
+				Usage: true,
+				What:  fmt.Sprintf("--platform %q is not valid: write OS/ARCHITECTURE[/VARIANT], such as linux/arm64", j.Platform),
+			}
 		}
 	}
 	if j.old, err = parse(old); err != nil {
@@ -86,7 +88,11 @@ func (j *Job) Run(ctx context.Context, old, next string) (doc view.Savings, err 
 // plan returns the document as it is without deltas, and the deltas to try.
 func (j *Job) plan() (doc view.Savings, tasks []task) {
 	doc = view.Savings{
-		SchemaVersion: view.SchemaVersion, Old: j.old.String(), New: j.next.String(), NewPlatforms: []string{}, Factor: 1,
+		SchemaVersion: view.SchemaVersion,
+		Old:           j.old.String(),
+		New:           j.next.String(),
+		NewPlatforms:  []string{},
+		Factor:        1,
 	}
 	known := map[layerdelta.Blob]string{} // the reasons why layers are not sent
 	for _, old := range j.old.images {
@@ -171,8 +177,10 @@ func (j *Job) measure(ctx context.Context, t task) error {
 		return j.old.explain(fmt.Errorf("layer %s: %w", digests.Short(base.Digest), err))
 	}
 	delta, err := layerdelta.Make(ctx, tar, j.opener(ctx, j.next, target), layerdelta.Options{
-		Libraries: layerdelta.Libraries(), Workers: min(runtime.GOMAXPROCS(0), 4), Scratch: scratch.File,
-		Memory: int64(2 * config.LeastDeltaMemory),
+		Libraries: layerdelta.Libraries(),
+		Workers:   min(runtime.GOMAXPROCS(0), 4),
+		Scratch:   scratch.File,
+		Memory:    int64(2 * config.LeastDeltaMemory),
 	})
 	if errors.Is(err, layerdelta.ErrNoRecipe) {
 		row.Reason = view.NoDeltaCompression

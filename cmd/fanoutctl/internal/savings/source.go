@@ -36,8 +36,11 @@ func parse(text string) (*source, error) {
 	n := pasted.Parse(text)
 	if n.Page || !registry.ValidRepository(n.Repository) || n.Tag != "" && !registry.ValidTag(n.Tag) ||
 		strings.Contains(text, "@") && !registry.ValidDigest(n.Digest) {
-		return nil, &advice.Problem{What: fmt.Sprintf("%q is not the name of an image", text), Usage: true,
-			Hint: "Write HOST/REPOSITORY:TAG or HOST/REPOSITORY@sha256:DIGEST."}
+		return nil, &advice.Problem{
+			What:  fmt.Sprintf("%q is not the name of an image", text),
+			Usage: true,
+			Hint:  "Write HOST/REPOSITORY:TAG or HOST/REPOSITORY@sha256:DIGEST.",
+		}
 	}
 	if n.Host == "" || n.Host == "index.docker.io" {
 		n.Host = "docker.io"
@@ -62,8 +65,10 @@ func isLocal(host string) bool {
 func (s *source) connect(ctx context.Context, j *Job) (m registry.Manifest, err error) {
 	for _, scheme := range []string{"https://", "http://"} {
 		s.client, err = registry.New(registry.Config{
-			URL: scheme + s.Host, CAFile: j.CAFile, InsecureSkipVerify: j.Insecure,
-			MayWrite: func(string) (func(), bool) { return nil, false },
+			URL:                scheme + s.Host,
+			CAFile:             j.CAFile,
+			InsecureSkipVerify: j.Insecure,
+			MayWrite:           func(string) (func(), bool) { return nil, false },
 		})
 		if err != nil {
 			return m, err

@@ -33,13 +33,17 @@ func Of(w io.Writer, env func(string) string) Caps {
 	if runtime.GOOS == "windows" && env("WT_SESSION") == "" { // outside Windows Terminal, escape sequences may show as text
 		return Caps{}
 	}
-	return Caps{Terminal: true, Color: env("NO_COLOR") == "", size: func() (int, int) {
-		width, height, err := term.GetSize(int(f.Fd()))
-		if err != nil {
-			return 0, 0
-		}
-		return width, height
-	}}
+	return Caps{
+		Terminal: true,
+		Color:    env("NO_COLOR") == "",
+		size: func() (int, int) {
+			width, height, err := term.GetSize(int(f.Fd()))
+			if err != nil {
+				return 0, 0
+			}
+			return width, height
+		},
+	}
 }
 
 // Keyboard reports whether an input or output is a terminal, so that a user can read a question and answer it.

@@ -57,7 +57,11 @@ func (j *Job) advance(n int64) {
 
 func newDoc(dir, group string) view.Seed {
 	return view.Seed{
-		SchemaVersion: view.SchemaVersion, Dir: dir, Group: group, LeftRefs: []string{}, Problems: []view.SeedProblem{},
+		SchemaVersion: view.SchemaVersion,
+		Dir:           dir,
+		Group:         group,
+		LeftRefs:      []string{},
+		Problems:      []view.SeedProblem{},
 	}
 }
 

@@ -171,7 +171,11 @@ func (l layout) describe(ctx context.Context, images []*seedv1.ListSeedResponse)
 
 // index lists the images that are complete here. Of an index that is not, it lists the complete platforms.
 func (l layout) index(ctx context.Context, images []*seedv1.ListSeedResponse) v1.Index {
-	index := v1.Index{Versioned: specs.Versioned{SchemaVersion: 2}, MediaType: v1.MediaTypeImageIndex, Manifests: []v1.Descriptor{}}
+	index := v1.Index{
+		Versioned: specs.Versioned{SchemaVersion: 2},
+		MediaType: v1.MediaTypeImageIndex,
+		Manifests: []v1.Descriptor{},
+	}
 	for _, image := range images {
 		list := image.GetManifests()
 		types := map[string]string{}
@@ -219,7 +223,11 @@ func (l layout) wrapper(m *catalogv1.Descriptor) (*catalogv1.Descriptor, []byte)
 	index.SchemaVersion = 2
 	index.MediaType = v1.MediaTypeImageIndex
 	content, _ := json.Marshal(index) // it has only strings and numbers
-	return &catalogv1.Descriptor{MediaType: index.MediaType, Digest: registry.DigestOf(content), Size: int64(len(content))}, content
+	return &catalogv1.Descriptor{
+		MediaType: index.MediaType,
+		Digest:    registry.DigestOf(content),
+		Size:      int64(len(content)),
+	}, content
 }
 
 // isComplete reports whether everything under a manifest is intact. types has the media types of manifests by

@@ -105,9 +105,14 @@ func readUnverified(r io.Reader) (*Archive, error) {
 		if err != nil {
 			return nil, readError(err)
 		}
-		all = append(all, File{Path: path, Data: data, Mode: header.FileInfo().Mode().Perm(), Modified: header.ModTime,
-			owner:  owner{user: header.Uname, group: header.Gname, uid: header.Uid, gid: header.Gid},
-			digest: header.PAXRecords[digestRecord]})
+		all = append(all, File{
+			Path:     path,
+			Data:     data,
+			Mode:     header.FileInfo().Mode().Perm(),
+			Modified: header.ModTime,
+			owner:    owner{user: header.Uname, group: header.Gname, uid: header.Uid, gid: header.Gid},
+			digest:   header.PAXRecords[digestRecord],
+		})
 	}
 }
 

@@ -196,8 +196,11 @@ func (f finder) describe(ctx context.Context, r config.Registry, id registry.Ide
 	case err == nil:
 		return Finding{Text: text + ". The login of " + r.Username + " works.", Login: LoginWorks}
 	case errors.Is(err, registry.ErrUnauthorized), errors.Is(err, registry.ErrDenied):
-		return Finding{Text: text + ". It refuses the login of " + r.Username + ".",
-			Fix: "Correct registry.username, or the password in registry.passwordFile.", Login: LoginRefused}
+		return Finding{
+			Text:  text + ". It refuses the login of " + r.Username + ".",
+			Fix:   "Correct registry.username, or the password in registry.passwordFile.",
+			Login: LoginRefused,
+		}
 	}
 	return Finding{Text: text + ". The login could not be tried: " + wording.Of(err) + "."}
 }
@@ -206,8 +209,13 @@ func client(r config.Registry, password string) (*registry.Client, error) {
 	if r.Type != registry.TypeHarbor {
 		r.Type = registry.TypeOCI
 	}
-	return registry.New(registry.Config{Type: r.Type, URL: r.URL, Username: r.Username, CAFile: r.CAFile,
-		Password: func() (string, error) { return password, nil }})
+	return registry.New(registry.Config{
+		Type:     r.Type,
+		URL:      r.URL,
+		Username: r.Username,
+		CAFile:   r.CAFile,
+		Password: func() (string, error) { return password, nil },
+	})
 }
 
 // badCertificate reports whether a server was reached whose certificate is not valid for it here.

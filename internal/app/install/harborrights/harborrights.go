@@ -25,7 +25,11 @@ var (
 	// MakePrivate is granted by "harbor setup --follow-private".
 	MakePrivate = harbor.Right{Resource: "metadata", Action: "update", For: "make a project private when it needs a login"}
 	// ListProjectRobots is granted if a pull account has the name of a project's robot.
-	ListProjectRobots = harbor.Right{Resource: "robot", Action: "list", For: "notice a project's robot whose pull account is revoked"}
+	ListProjectRobots = harbor.Right{
+		Resource: "robot",
+		Action:   "list",
+		For:      "notice a project's robot whose pull account is revoked",
+	}
 )
 
 // Check returns an error if a version is too old for an agent.

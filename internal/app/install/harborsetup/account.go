@@ -60,8 +60,12 @@ func (s *Setup) setUpAccount(ctx context.Context) (*account, error) {
 		return nil, err
 	}
 	s.want.username = x.login
-	s.doc.Account = view.HarborAccount{Name: x.login, Change: string(change),
-		PasswordFile: s.want.passwordFile, PasswordChange: string(passwordChange)}
+	s.doc.Account = view.HarborAccount{
+		Name:           x.login,
+		Change:         string(change),
+		PasswordFile:   s.want.passwordFile,
+		PasswordChange: string(passwordChange),
+	}
 	for _, r := range rights {
 		s.doc.Account.Rights = append(s.doc.Account.Rights,
 			view.HarborRight{Right: r.String(), Change: string(createdIf(slices.Contains(missing, r))), For: r.For})
@@ -144,9 +148,11 @@ func (s *Setup) findAccount(ctx context.Context) (*account, error) {
 
 // noPassword returns the error for an account that others may use, and whose password is not known here.
 func (s *Setup) noPassword(x *account) error {
-	return &advice.Problem{What: fmt.Sprintf("%s exists, and its password is not in %s", x.login, s.want.passwordFile),
+	return &advice.Problem{
+		What: fmt.Sprintf("%s exists, and its password is not in %s", x.login, s.want.passwordFile),
 		Hint: "If another agent uses the account, copy the file with the password from there, or choose another " +
-			"name with --robot.\nIf none does, delete the account first: add --remove --robot " + x.name}
+			"name with --robot.\nIf none does, delete the account first: add --remove --robot " + x.name,
+	}
 }
 
 // findSecret returns the secret of an account that exists, if a file has it. While the account can't log in,
@@ -180,8 +186,13 @@ func (s *Setup) findSecret(ctx context.Context, x *account) (string, error) {
 
 // logsIn reports whether Harbor's registry accepts a login.
 func logsIn(ctx context.Context, url, caFile, username, secret string) (bool, error) {
-	c, err := registry.New(registry.Config{Type: registry.TypeHarbor, URL: url, CAFile: caFile, Username: username,
-		Password: func() (string, error) { return secret, nil }})
+	c, err := registry.New(registry.Config{
+		Type:     registry.TypeHarbor,
+		URL:      url,
+		CAFile:   caFile,
+		Username: username,
+		Password: func() (string, error) { return secret, nil },
+	})
 	if err != nil {
 		return false, err
 	}
@@ -246,8 +257,11 @@ func (s *Setup) setUpPassword(ctx context.Context, x *account, rights []harbor.R
 	case !s.agent.owns(x.robot):
 		return "", s.noPassword(x)
 	case used.err != nil && s.agent.uses(x):
-		return "", &advice.Problem{What: fmt.Sprintf("the agent uses %s, and its password can't be read: %v", x.login, used.err),
-			Hint: "Run the command as root, or choose another account with --robot.", Err: used.err}
+		return "", &advice.Problem{
+			What: fmt.Sprintf("the agent uses %s, and its password can't be read: %v", x.login, used.err),
+			Hint: "Run the command as root, or choose another account with --robot.",
+			Err:  used.err,
+		}
 	}
 	if s.opts.DryRun {
 		return change, nil
@@ -281,8 +295,10 @@ func (s *Setup) passwordFile(x *account) (secretFile, error) {
 		if x.robot == nil {
 			what = fmt.Sprintf("%s exists, but the account %s does not, so the file is for another one", f.path, x.login)
 		}
-		return f, &advice.Problem{What: what,
-			Hint: "Choose another file with --registry-password-file, or remove this one if nothing needs it."}
+		return f, &advice.Problem{
+			What: what,
+			Hint: "Choose another file with --registry-password-file, or remove this one if nothing needs it.",
+		}
 	}
 	if f.path != usual.path && usual.path == s.agent.password.path && s.agent.username != "" {
 		s.note("The agent used the account %s. After its restart it no longer needs %s.", s.agent.username, usual.path)

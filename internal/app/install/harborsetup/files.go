@@ -70,8 +70,11 @@ func (s *Setup) checkFiles() error {
 // checkSecretFile returns an error if a secret can't be written to a file.
 func checkSecretFile(path string) error {
 	if err := writableBeside(path); err != nil {
-		return &advice.Problem{What: err.Error(), Err: err,
-			Hint: "Run the command as root, or choose another directory with --secrets-dir."}
+		return &advice.Problem{
+			What: err.Error(),
+			Err:  err,
+			Hint: "Run the command as root, or choose another directory with --secrets-dir.",
+		}
 	}
 	return nil
 }

@@ -59,8 +59,11 @@ func (s *Setup) readPulls(ctx context.Context, fabric Fabric) error {
 	s.pulls.site, err = s.askAgent(ctx, fabric)
 	switch {
 	case err != nil && named:
-		return &advice.Problem{What: "--pull-account needs an answer of the agent: " + err.Error(), Err: err,
-			Hint: "Run the command without it first, and start the agent. For an agent on another machine, set --server."}
+		return &advice.Problem{
+			What: "--pull-account needs an answer of the agent: " + err.Error(),
+			Err:  err,
+			Hint: "Run the command without it first, and start the agent. For an agent on another machine, set --server.",
+		}
 	case err != nil && len(marked) > 0:
 		s.note("Warning: these robots were not compared with their pull accounts, and work even if those are revoked: %s.\n"+
 			"  The agent gave no answer: %s", view.Clean(strings.Join(marked, ", ")), view.Clean(err.Error()))
@@ -112,7 +115,10 @@ func (s *Setup) askAgent(ctx context.Context, fabric Fabric) (*pullrobot.Site, e
 		return nil, err
 	}
 	site := &pullrobot.Site{
-		Group: answer.GetGroup(), Accounts: answer.GetAccounts(), Revoked: answer.GetRevoked(), RevokedUntil: answer.GetRevokedUntil(),
+		Group:        answer.GetGroup(),
+		Accounts:     answer.GetAccounts(),
+		Revoked:      answer.GetRevoked(),
+		RevokedUntil: answer.GetRevokedUntil(),
 	}
 	if s.agent.configured() {
 		site.Group = s.agent.config.Group

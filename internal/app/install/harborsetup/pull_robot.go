@@ -46,19 +46,27 @@ func (s *Setup) planRobot(ctx context.Context, fabric Fabric, a PullAccount) (w 
 	owner, short, validName := s.pulls.harbor.SplitName(a.Name)
 	switch {
 	case w.account == nil:
-		return w, &advice.Problem{What: "there is no pull account " + a.Name,
-			Hint: "To list the accounts, run: fanoutctl pull-account list\nPut a name with a dollar sign in single quotes."}
+		return w, &advice.Problem{
+			What: "there is no pull account " + a.Name,
+			Hint: "To list the accounts, run: fanoutctl pull-account list\nPut a name with a dollar sign in single quotes.",
+		}
 	case !pull.ValidAt(w.account, site.Group) && !site.IsOriginal(w.robot):
-		return w, &advice.Problem{What: fmt.Sprintf("the pull account %s is not valid at %s", a.Name, site.Group),
-			Hint: "At headquarters, add the group with 'fanoutctl pull-account update'."}
+		return w, &advice.Problem{
+			What: fmt.Sprintf("the pull account %s is not valid at %s", a.Name, site.Group),
+			Hint: "At headquarters, add the group with 'fanoutctl pull-account update'.",
+		}
 	case !validName:
-		return w, &advice.Problem{What: a.Name + " can't be the name of a robot in this Harbor",
+		return w, &advice.Problem{
+			What: a.Name + " can't be the name of a robot in this Harbor",
 			Hint: fmt.Sprintf("The name must begin with %s, and continue with small letters and digits, as in '%sclusters'.\n"+
 				"Create a pull account with such a name, or change \"Robot Name Prefix\" in Harbor's configuration, which "+
-				"renames all its robots.", s.prefix, s.prefix)}
+				"renames all its robots.", s.prefix, s.prefix),
+		}
 	case !HarborAccepts(a.Secret):
-		return w, &advice.Problem{What: "Harbor does not accept the secret of " + a.Name,
-			Hint: "It needs a capital letter, a small letter and a digit. 'fanoutctl pull-account rotate' makes such a secret."}
+		return w, &advice.Problem{
+			What: "Harbor does not accept the secret of " + a.Name,
+			Hint: "It needs a capital letter, a small letter and a digit. 'fanoutctl pull-account rotate' makes such a secret.",
+		}
 	}
 	if w.created, err = s.checkSecret(ctx, fabric, a); err != nil {
 		return w, err
@@ -82,9 +90,11 @@ func (s *Setup) checkSecret(ctx context.Context, fabric Fabric, a PullAccount) (
 		s.note("Warning: the secret of %s is not verified, because the agent is too old or is of another group.", a.Name)
 		return created, nil
 	case answer.GetSecret() == nil:
-		return created, &advice.Problem{What: "the file has no valid secret of " + a.Name + ", so nothing was changed",
+		return created, &advice.Problem{
+			What: "the file has no valid secret of " + a.Name + ", so nothing was changed",
 			Hint: "Use the secret from the last 'fanoutctl pull-account create' or 'rotate'. This site learns of it only while " +
-				"its link is up."}
+				"its link is up.",
+		}
 	}
 	return answer.GetSecret().GetCreatedAt().AsTime(), nil
 }
@@ -112,7 +122,8 @@ func (s *Setup) checkRobot(ctx context.Context, w *wantedRobot) (err error) {
 		return &advice.Problem{
 			What: w.Name + " exists in Harbor, and does not log in with this secret",
 			Hint: "The command has not created this robot, and can't tell that it belongs to the account.\n" +
-				"Change the robot in Harbor, or delete it there and run the command again."}
+				"Change the robot in Harbor, or delete it there and run the command again.",
+		}
 	}
 	return nil
 }
@@ -135,13 +146,19 @@ func (s *Setup) projectsFor(a *catalogv1.PullAccount, owner string) ([]string, e
 	projects, missing, err := layout.Projects(a, existing)
 	switch {
 	case err != nil:
-		return nil, &advice.Problem{What: err.Error(), Err: err, Hint: "The robot would get more than that. Give the account " +
-			"whole projects, as in 'shop/**', or create another account for this site."}
+		return nil, &advice.Problem{
+			What: err.Error(),
+			Err:  err,
+			Hint: "The robot would get more than that. Give the account " +
+				"whole projects, as in 'shop/**', or create another account for this site.",
+		}
 	case owner != "" && !slices.Contains(existing, owner):
 		return nil, &advice.Problem{What: a.GetName() + " belongs to the project " + owner + ", which this Harbor lacks", Hint: again}
 	case owner != "" && !layout.Allows(a, owner):
-		return nil, &advice.Problem{What: a.GetName() + " belongs to the project " + owner + ", which the account may not pull",
-			Hint: "Add it with 'fanoutctl pull-account update', or create an account whose name has no plus sign."}
+		return nil, &advice.Problem{
+			What: a.GetName() + " belongs to the project " + owner + ", which the account may not pull",
+			Hint: "Add it with 'fanoutctl pull-account update', or create an account whose name has no plus sign.",
+		}
 	case owner != "":
 		if !slices.Equal(projects, []string{owner}) || len(missing) > 0 {
 			s.note("%s belongs to the project %s, so Harbor lets it pull from no other one.", a.GetName(), owner)
@@ -181,7 +198,11 @@ func (s *Setup) setUpRobot(ctx context.Context, w wantedRobot) error {
 	}
 	if change != harbor.Unchanged && !s.opts.DryRun {
 		if err := s.writeRobot(ctx, w, mark); err != nil {
-			return &advice.Problem{What: w.Name + " is not set up: " + err.Error(), Err: err, Hint: "Run the command again."}
+			return &advice.Problem{
+				What: w.Name + " is not set up: " + err.Error(),
+				Err:  err,
+				Hint: "Run the command again.",
+			}
 		}
 	}
 	s.listRobot(w.Name, change, w.projects, why)

@@ -102,8 +102,11 @@ func (s *Setup) writeConfig(settings []setting) error {
 		_, err = config.Parse(s.agent.file, []byte(text), s.opts.Env)
 	}
 	if err != nil {
-		return &advice.Problem{What: fmt.Sprintf("%s was not changed: %v", s.agent.file, err),
-			Hint: "Set these lines yourself.", Err: err}
+		return &advice.Problem{
+			What: fmt.Sprintf("%s was not changed: %v", s.agent.file, err),
+			Hint: "Set these lines yourself.",
+			Err:  err,
+		}
 	}
 	file, err := filepath.EvalSymlinks(s.agent.file)
 	if err != nil {

@@ -138,13 +138,18 @@ func New(o Options) (*Setup, error) {
 	if s.agent.configured() {
 		s.systemd = o.FindService(filepath.Dir(s.agent.file))
 	} else if o.NeedConfig || o.Write {
-		return nil, &advice.Problem{What: s.agent.file + " does not exist",
+		return nil, &advice.Problem{
+			What: s.agent.file + " does not exist",
 			Hint: "Name the agent's configuration with --config. " +
-				"Without --config and --write, the command prints what to set elsewhere."}
+				"Without --config and --write, the command prints what to set elsewhere.",
+		}
 	}
 	if o.FollowPrivate && s.agent.configured() && s.agent.config.Headquarters() {
-		return nil, &advice.Problem{What: "--follow-private is for a Harbor below headquarters", Usage: true,
-			Hint: "fanout never changes which projects are private at headquarters. Leave the flag out here."}
+		return nil, &advice.Problem{
+			What:  "--follow-private is for a Harbor below headquarters",
+			Usage: true,
+			Hint:  "fanout never changes which projects are private at headquarters. Leave the flag out here.",
+		}
 	}
 	if s.want, err = targetOf(o, url, s.agent); err != nil {
 		return nil, err
@@ -155,14 +160,22 @@ func New(o Options) (*Setup, error) {
 		s.want = target{url: url, caFile: s.want.caFile}
 		s.systemd = nil
 	}
-	s.doc = view.HarborSetup{SchemaVersion: view.SchemaVersion, DryRun: o.DryRun, Deleted: o.Remove,
-		Config: s.agent.file, ConfigMissing: !s.agent.configured()}
+	s.doc = view.HarborSetup{
+		SchemaVersion: view.SchemaVersion,
+		DryRun:        o.DryRun,
+		Deleted:       o.Remove,
+		Config:        s.agent.file,
+		ConfigMissing: !s.agent.configured(),
+	}
 	if s.systemd != nil {
 		s.doc.Restart = "systemctl restart " + service.Name
 	}
 	if s.want.hook != "" {
 		s.doc.Webhook = &view.HarborWebhook{
-			URL: s.want.hook, SecretFile: s.want.hookSecretFile, Projects: []view.HarborProject{}}
+			URL:        s.want.hook,
+			SecretFile: s.want.hookSecretFile,
+			Projects:   []view.HarborProject{},
+		}
 	}
 	return s, nil
 }
@@ -184,11 +197,17 @@ func (o Options) checkSite() error {
 	switch {
 	case o.Site == "":
 	case !o.Remove:
-		return &advice.Problem{What: "--site needs --remove",
-			Hint: "To set up another site, run the command on its machine.", Usage: true}
+		return &advice.Problem{
+			What:  "--site needs --remove",
+			Hint:  "To set up another site, run the command on its machine.",
+			Usage: true,
+		}
 	case !config.ValidSite(o.Site):
-		return &advice.Problem{What: fmt.Sprintf("--site %q is not the name of a site", o.Site),
-			Hint: "Write it without its group, such as hq-a.", Usage: true}
+		return &advice.Problem{
+			What:  fmt.Sprintf("--site %q is not the name of a site", o.Site),
+			Hint:  "Write it without its group, such as hq-a.",
+			Usage: true,
+		}
 	}
 	return nil
 }
@@ -205,7 +224,9 @@ func targetOf(o Options, url string, a agent) (t target, err error) {
 		hookSecret = ""
 	}
 	t = target{
-		url: url, caFile: cmp.Or(o.CAFile, have.Registry.CAFile), hook: o.Webhook,
+		url:            url,
+		caFile:         cmp.Or(o.CAFile, have.Registry.CAFile),
+		hook:           o.Webhook,
 		passwordFile:   cmp.Or(o.PasswordFile, password, filepath.Join(dir, "registry-password")),
 		hookSecretFile: cmp.Or(hookSecret, filepath.Join(dir, "webhook-secret")),
 	}
@@ -216,13 +237,19 @@ func targetOf(o Options, url string, a agent) (t target, err error) {
 			t.listen = hookListen(have, t.hook)
 		}
 		if t.hook == "" && !o.Remove {
-			return t, &advice.Problem{What: "Harbor can't reach this agent at " + have.Fabric.Advertise,
-				Hint: "Set --webhook to an address that it can reach.", Usage: true}
+			return t, &advice.Problem{
+				What:  "Harbor can't reach this agent at " + have.Fabric.Advertise,
+				Hint:  "Set --webhook to an address that it can reach.",
+				Usage: true,
+			}
 		}
 	}
 	if t.hook != "" && !strings.HasSuffix(t.hook, harbor.HookPath) {
-		return t, &advice.Problem{What: "--webhook " + t.hook + " is not an address for Harbor's webhooks",
-			Hint: "Write http://HOST:PORT" + harbor.HookPath + ".", Usage: true}
+		return t, &advice.Problem{
+			What:  "--webhook " + t.hook + " is not an address for Harbor's webhooks",
+			Hint:  "Write http://HOST:PORT" + harbor.HookPath + ".",
+			Usage: true,
+		}
 	}
 	return t, files.Abs(&t.passwordFile, &t.caFile, &t.hookSecretFile)
 }

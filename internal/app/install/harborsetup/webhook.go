@@ -48,8 +48,10 @@ func (s *Setup) setUpHookSecret(ctx context.Context, projects []harbor.Project) 
 	case file.text == "" && !s.opts.DryRun:
 		return used, s.writeSecret(file.path, used)
 	case file.text != "" && file.text != used:
-		return "", &advice.Problem{What: file.path + " is not the secret of the webhooks that the agent accepts",
-			Hint: "Choose another directory with --secrets-dir, or remove this file if nothing needs it."}
+		return "", &advice.Problem{
+			What: file.path + " is not the secret of the webhooks that the agent accepts",
+			Hint: "Choose another directory with --secrets-dir, or remove this file if nothing needs it.",
+		}
 	}
 	return used, nil
 }

@@ -84,7 +84,9 @@ func (j *Joiner) join(ctx context.Context, r *Release) error {
 	}
 	e := &join.Enrollment{
 		Site:      join.Site{Dir: j.Dir, Group: r.Group, Name: j.Name, Host: j.Host(r), RegistryHosts: r.RegistryHosts},
-		Addresses: r.Addresses, Dial: j.Dial, Again: true,
+		Addresses: r.Addresses,
+		Dial:      j.Dial,
+		Again:     true,
 	}
 	if err := e.ParseFlags(r.Tokens[j.Name], r.Authorities); err != nil {
 		return err

@@ -50,7 +50,12 @@ func Find(getenv func(string) string) *Pod {
 	if getenv(chartDirVariable) == "" {
 		return nil
 	}
-	return &Pod{Name: getenv(nameVariable), Dir: service.ConfigDir, DataDir: service.DataDir, ChartDir: getenv(chartDirVariable)}
+	return &Pod{
+		Name:     getenv(nameVariable),
+		Dir:      service.ConfigDir,
+		DataDir:  service.DataDir,
+		ChartDir: getenv(chartDirVariable),
+	}
 }
 
 // Release is what the pods of a Helm release need to become sites.

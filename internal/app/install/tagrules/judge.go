@@ -131,8 +131,12 @@ func examples(p Project) (out []Repository) {
 				newest = append(newest, tag)
 			}
 		}
-		out = append(out, Repository{Name: name, Images: [][]string{newest}, Moving: []string{"latest"},
-			Untagged: true})
+		out = append(out, Repository{
+			Name:     name,
+			Images:   [][]string{newest},
+			Moving:   []string{"latest"},
+			Untagged: true,
+		})
 	}
 	return out
 }
@@ -218,19 +222,29 @@ func (c repoCase) deleting() rule {
 // newest returns a rule that retains a number of the newest images. It must name no further repositories, since Harbor
 // would begin to delete in them.
 func (c repoCase) newest(n int) rule {
-	return rule{template: latestPushed, n: n * (1 + len(c.Attached)), repositories: c.deleting().repositories,
-		tags: selector{ownPattern, true}}
+	return rule{
+		template:     latestPushed,
+		n:            n * (1 + len(c.Attached)),
+		repositories: c.deleting().repositories,
+		tags:         selector{ownPattern, true},
+	}
 }
 
 func (c repoCase) own() (out []Finding) {
 	const fix = ", or let it exclude fanout's own repositories held, marker and doctor"
 	if min(c.retained(holdTag), c.retained(markerTag)) < unlimited {
-		out = append(out, Finding{Fix: "delete the retention rule" + fix, Problem: fmt.Sprintf(
-			"the rule %s deletes what fanout holds for rollbacks, undo and pins, or its marker", c.deleting())})
+		out = append(out, Finding{
+			Fix: "delete the retention rule" + fix,
+			Problem: fmt.Sprintf(
+				"the rule %s deletes what fanout holds for rollbacks, undo and pins, or its marker", c.deleting()),
+		})
 	}
 	if r, found := covering(c.immutable, holdTag, markerTag); found {
-		out = append(out, Finding{Fix: "delete the rule for immutable tags" + fix, Problem: fmt.Sprintf(
-			"the rule %s prevents fanout from releasing what it holds, or from moving its marker", r)})
+		out = append(out, Finding{
+			Fix: "delete the rule for immutable tags" + fix,
+			Problem: fmt.Sprintf(
+				"the rule %s prevents fanout from releasing what it holds, or from moving its marker", r),
+		})
 	}
 	return out
 }
@@ -253,9 +267,12 @@ func (c repoCase) fights() Finding {
 	} else if n > 0 {
 		fix += fmt.Sprintf(", or subscribe.keep: %d", n)
 	}
-	return Finding{Fix: fix, Problem: fmt.Sprintf(
-		"the rule %s deletes images that this site must have, and after each run the agent %s%s", c.deleting(), then,
-		c.attachedNote())}
+	return Finding{
+		Fix: fix,
+		Problem: fmt.Sprintf(
+			"the rule %s deletes images that this site must have, and after each run the agent %s%s", c.deleting(), then,
+			c.attachedNote()),
+	}
 }
 
 // retainsTooFew finds a rule that overrules subscribe.keep.
@@ -267,7 +284,8 @@ func (c repoCase) retainsTooFew() Finding {
 	return Finding{
 		Problem: fmt.Sprintf("the rule %s can retain fewer than the %d images of subscribe.keep%s", c.deleting(), keep,
 			c.attachedNote()),
-		Fix: "lower subscribe.keep, or add the rule " + c.newest(keep).advice()}
+		Fix: "lower subscribe.keep, or add the rule " + c.newest(keep).advice(),
+	}
 }
 
 // losesNewest finds a rule by age, by pulls or for other tags, which can delete the newest image.
@@ -283,8 +301,11 @@ func (c repoCase) losesNewest() Finding {
 			then = "the deletion is propagated to all sites"
 		}
 	}
-	return Finding{Fix: "add the rule " + c.newest(1).advice(), Problem: fmt.Sprintf(
-		"the rule %s can delete the newest image of a repository, and then %s%s", c.deleting(), then, c.attachedNote())}
+	return Finding{
+		Fix: "add the rule " + c.newest(1).advice(),
+		Problem: fmt.Sprintf(
+			"the rule %s can delete the newest image of a repository, and then %s%s", c.deleting(), then, c.attachedNote()),
+	}
 }
 
 // ownTags returns examples of fanout's tags that the repository has. If it has none, it can still get a pin.
@@ -342,7 +363,8 @@ func (c repoCase) redated() Finding {
 	return Finding{
 		Problem: fmt.Sprintf("Harbor dates an image by its newest tag, so the rule %s takes %s of %s for newer than the "+
 			"newest release", c.deleting(), phrase.Count(c.Redated, "pinned image"), c.Name),
-		Fix: fmt.Sprintf("let the rule retain %d artifacts", (n+c.Redated)*c.places(c.deleting()))}
+		Fix: fmt.Sprintf("let the rule retain %d artifacts", (n+c.Redated)*c.places(c.deleting())),
+	}
 }
 
 // countsUntagged finds a rule in which untagged artifacts take the places of releases. There can be any number of them.
@@ -366,8 +388,11 @@ func (c repoCase) countsUntagged() Finding {
 	if others.allRetained() >= wanted {
 		return Finding{}
 	}
-	return Finding{Fix: r.leaveUntagged(), Problem: fmt.Sprintf("the rule %s also counts untagged artifacts, so it "+
-		"deletes releases to retain the images that a moving tag has left", r)}
+	return Finding{
+		Fix: r.leaveUntagged(),
+		Problem: fmt.Sprintf("the rule %s also counts untagged artifacts, so it "+
+			"deletes releases to retain the images that a moving tag has left", r),
+	}
 }
 
 // keepsUntagged finds a rule that is meant for fanout's tags, and retains all untagged artifacts, too.
@@ -395,20 +420,29 @@ func (c repoCase) blocks() Finding {
 	r, found := covering(c.immutable, c.Moving...)
 	if found && (c.Staged || !c.cfg.Headquarters()) { // otherwise it only refuses the team's push
 		tag := c.Moving[slices.IndexFunc(c.Moving, r.tags.selects)]
-		return Finding{Problem: fmt.Sprintf("the rule %s prevents the agent from moving tags such as %s", r, tag),
-			Fix: "let the rule exclude the tags that move, unless they are also immutable at headquarters"}
+		return Finding{
+			Problem: fmt.Sprintf("the rule %s prevents the agent from moving tags such as %s", r, tag),
+			Fix:     "let the rule exclude the tags that move, unless they are also immutable at headquarters",
+		}
 	}
 	tags := slices.Concat(c.Images...)
 	switch r, found = covering(c.immutable, tags...); {
 	case !found:
 		return Finding{}
 	case c.Staged && !c.cfg.Headquarters():
-		return Finding{Problem: fmt.Sprintf("the rule %s blocks rollbacks, which delete the tags of the new release", r),
-			Fix: "let the rule exclude repositories with staged delivery, and make their tags immutable at headquarters only"}
+		return Finding{
+			Problem: fmt.Sprintf("the rule %s blocks rollbacks, which delete the tags of the new release", r),
+			Fix:     "let the rule exclude repositories with staged delivery, and make their tags immutable at headquarters only",
+		}
 	case c.cfg.Subscribe.Keep > 0:
-		return Finding{Problem: fmt.Sprintf("the rule %s prevents subscribe.keep from removing old images", r),
-			Fix: "delete the rule here, and make the tags immutable at headquarters only"}
+		return Finding{
+			Problem: fmt.Sprintf("the rule %s prevents subscribe.keep from removing old images", r),
+			Fix:     "delete the rule here, and make the tags immutable at headquarters only",
+		}
 	}
-	return Finding{Problem: fmt.Sprintf("the rule %s blocks unpublish and purges", r),
-		Fix: "disable the rule until they are done", Latent: true}
+	return Finding{
+		Problem: fmt.Sprintf("the rule %s blocks unpublish and purges", r),
+		Fix:     "disable the rule until they are done",
+		Latent:  true,
+	}
 }

@@ -63,9 +63,23 @@ func Past(snap *catalog.Snapshot, logger *slog.Logger) iter.Seq[*catalogv1.Rollo
 				logger.Warn("an archived rollout can't be read", "rollout", a.GetId(), "error", err)
 				continue
 			}
-			if !yield(&catalogv1.Rollout{Id: r.GetId(), Items: r.GetItems(), Phase: r.GetPhase(), Reason: r.GetReason(), Wave: r.GetWave(),
-				Waves: r.GetWaves(), Actor: r.GetActor(), Started: r.GetStarted(), Ended: r.GetEnded(), SupersededBy: r.GetSupersededBy(),
-				Why: r.GetWhy(), Settled: r.GetSettled(), Release: r.GetRelease(), Undone: r.GetUndone(), Plan: &catalogv1.Plan{Name: r.GetPlan().GetName()}}) {
+			if !yield(&catalogv1.Rollout{
+				Id:           r.GetId(),
+				Items:        r.GetItems(),
+				Phase:        r.GetPhase(),
+				Reason:       r.GetReason(),
+				Wave:         r.GetWave(),
+				Waves:        r.GetWaves(),
+				Actor:        r.GetActor(),
+				Started:      r.GetStarted(),
+				Ended:        r.GetEnded(),
+				SupersededBy: r.GetSupersededBy(),
+				Why:          r.GetWhy(),
+				Settled:      r.GetSettled(),
+				Release:      r.GetRelease(),
+				Undone:       r.GetUndone(),
+				Plan:         &catalogv1.Plan{Name: r.GetPlan().GetName()},
+			}) {
 				return
 			}
 		}

@@ -104,7 +104,11 @@ func (c *Controller) pauseWithoutAuthor(ctx context.Context, t *catalogv1.Access
 		return false
 	}
 	err := c.Propose(ctx, &catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
-		Id: r.GetId(), Verb: catalog.SteerPause, Reason: phrase.PrintableLine(reason, maxGroupReason), LostRight: person}}})
+		Id:        r.GetId(),
+		Verb:      catalog.SteerPause,
+		Reason:    phrase.PrintableLine(reason, maxGroupReason),
+		LostRight: person,
+	}}})
 	if err != nil && ctx.Err() == nil {
 		c.Logger.Warn("can't pause a rollout; retrying every second", "rollout", r.GetId(), "error", err)
 	}

@@ -40,15 +40,18 @@ const (
 // newCheckClient returns the HTTP client for checks. It asks only allowed addresses, and follows no redirect to
 // another scheme, so that a plan with https is never checked over http.
 func newCheckClient(e *env.Env, allowed []string, logins ...config.CheckLogin) *http.Client {
-	return &http.Client{Transport: &allowedTransport{e, allowed, logins, newCheckTransport(e)}, CheckRedirect: func(req *http.Request, via []*http.Request) error {
-		switch {
-		case req.URL.Scheme != via[0].URL.Scheme:
-			return notAsked(fmt.Sprintf("redirected from %s to %s", via[0].URL.Scheme, req.URL.Scheme))
-		case len(via) > maxRedirects:
-			return notAsked(fmt.Sprintf("more than %d redirects", maxRedirects))
-		}
-		return nil
-	}}
+	return &http.Client{
+		Transport: &allowedTransport{e, allowed, logins, newCheckTransport(e)},
+		CheckRedirect: func(req *http.Request, via []*http.Request) error {
+			switch {
+			case req.URL.Scheme != via[0].URL.Scheme:
+				return notAsked(fmt.Sprintf("redirected from %s to %s", via[0].URL.Scheme, req.URL.Scheme))
+			case len(via) > maxRedirects:
+				return notAsked(fmt.Sprintf("more than %d redirects", maxRedirects))
+			}
+			return nil
+		},
+	}
 }
 
 // newMeasureClient returns the HTTP client for checks whose answers are judged. People see a part of the answers, so it

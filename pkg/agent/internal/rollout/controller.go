@@ -232,8 +232,12 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 		return
 	}
 	c.check(ctx, p, o.instant, r)
-	seen := &catalogv1.ObserveRollout{Id: r.GetId(), Seen: r.GetVersion(), Check: p.result,
-		WindowOpen: c.windowOpen(r, o.now)}
+	seen := &catalogv1.ObserveRollout{
+		Id:         r.GetId(),
+		Seen:       r.GetVersion(),
+		Check:      p.result,
+		WindowOpen: c.windowOpen(r, o.now),
+	}
 	var confirmed map[string]bool
 	if !p.at.IsZero() {
 		var elapsed time.Duration
@@ -261,8 +265,12 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 	}
 	sent := seen
 	if news == timePassed {
-		sent = &catalogv1.ObserveRollout{Id: seen.Id, Seen: seen.Seen, Elapsed: seen.Elapsed,
-			WindowOpen: seen.WindowOpen}
+		sent = &catalogv1.ObserveRollout{
+			Id:         seen.Id,
+			Seen:       seen.Seen,
+			Elapsed:    seen.Elapsed,
+			WindowOpen: seen.WindowOpen,
+		}
 	}
 	err := c.Propose(ctx, &catalogv1.Change{Kind: &catalogv1.Change_ObserveRollout{ObserveRollout: sent}})
 	var refusal *catalog.Refusal

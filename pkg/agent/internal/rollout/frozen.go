@@ -82,7 +82,10 @@ func (c *Controller) passFreezes(
 			continue
 		}
 		why = cmp.Or(why, c.askException(ctx, path, past.GetBy(), &catalogv1.FreezeException{
-			Rollout: r.GetId(), Reason: past.GetReason(), Returns: returnsOf(r, path)}))
+			Rollout: r.GetId(),
+			Reason:  past.GetReason(),
+			Returns: returnsOf(r, path),
+		}))
 	}
 	switch freeze := sentence.Stored(seen.GetReason(), seen.GetWhy()); {
 	case !frozen:
@@ -136,7 +139,12 @@ func returnsOf(r *catalogv1.Rollout, group string) (out []*catalogv1.FrozenRetur
 			return cmp.Or(cmp.Compare(len(by[b]), len(by[a])), cmp.Compare(a, b))
 		})
 		for n, before := range byFrequency {
-			back := &catalogv1.FrozenReturn{Repository: it.GetRepository(), Tag: it.GetTag(), Digest: digest, Before: before}
+			back := &catalogv1.FrozenReturn{
+				Repository: it.GetRepository(),
+				Tag:        it.GetTag(),
+				Digest:     digest,
+				Before:     before,
+			}
 			if n > 0 { // the image that most groups had needs no list of them
 				back.Groups = slices.Sorted(slices.Values(by[before]))
 			}

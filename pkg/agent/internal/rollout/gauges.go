@@ -24,10 +24,14 @@ type gauges struct {
 
 func newGauges(r prometheus.Registerer) (*gauges, error) {
 	g := &gauges{
-		count: prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "fanout_rollouts",
-			Help: "Rollouts by phase. Only at the root of headquarters."}, []string{"phase"}),
-		lastEnd: prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "fanout_rollout_last_end_timestamp_seconds",
-			Help: "When the last rollout ended in a phase. Only at the root of headquarters."}, []string{"phase"}),
+		count: prometheus.NewGaugeVec(prometheus.GaugeOpts{
+			Name: "fanout_rollouts",
+			Help: "Rollouts by phase. Only at the root of headquarters.",
+		}, []string{"phase"}),
+		lastEnd: prometheus.NewGaugeVec(prometheus.GaugeOpts{
+			Name: "fanout_rollout_last_end_timestamp_seconds",
+			Help: "When the last rollout ended in a phase. Only at the root of headquarters.",
+		}, []string{"phase"}),
 	}
 	return g, errors.Join(r.Register(g.count), r.Register(g.lastEnd))
 }

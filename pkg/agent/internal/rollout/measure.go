@@ -190,7 +190,9 @@ func statusError(status int) error {
 
 // mistakes are the types of errors of Prometheus that are not explained by the status alone.
 var mistakes = map[string]string{
-	"bad_data": "the query is not valid", "execution": "the query can't be evaluated", "timeout": "the query took too long",
+	"bad_data":  "the query is not valid",
+	"execution": "the query can't be evaluated",
+	"timeout":   "the query took too long",
 }
 
 // sample is a time and a number, which is a string. A histogram has none.

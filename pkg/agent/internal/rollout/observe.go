@@ -60,13 +60,26 @@ func NewObserver(
 	own string, now time.Time, snap *catalog.Snapshot, v FabricView, failures *failureCounter,
 ) *observer {
 	o := &observer{
-		own: own, now: now, believed: now, instant: now, snap: snap, failures: failures, receipt: v.Receipt,
-		groups: map[string]*treev1.GroupHealth{}, sites: map[string][]*treev1.SiteHealth{},
-		takeovers: catalog.Takeovers(snap.Access()), limits: budgets.NewLimits(snap, own, v.Groups),
+		own:       own,
+		now:       now,
+		believed:  now,
+		instant:   now,
+		snap:      snap,
+		failures:  failures,
+		receipt:   v.Receipt,
+		groups:    map[string]*treev1.GroupHealth{},
+		sites:     map[string][]*treev1.SiteHealth{},
+		takeovers: catalog.Takeovers(snap.Access()),
+		limits:    budgets.NewLimits(snap, own, v.Groups),
 	}
 	other := map[*treev1.GroupHealth]bool{}
-	o.fabric = status.Fabric{Own: own, Now: now, Desired: desired.At(snap, own), Reports: reports{o.groups, v.Pending},
-		OtherHistory: func(g *treev1.GroupHealth) bool { return other[g] }}
+	o.fabric = status.Fabric{
+		Own:          own,
+		Now:          now,
+		Desired:      desired.At(snap, own),
+		Reports:      reports{o.groups, v.Pending},
+		OtherHistory: func(g *treev1.GroupHealth) bool { return other[g] },
+	}
 	for _, g := range v.Groups {
 		o.groups[g.GetGroup()] = g
 		other[g] = v.Other != nil && v.Other(g)
@@ -146,16 +159,22 @@ func (c *failureCounter) keep(active map[string]bool) {
 
 // observedRank orders the states of refs at sites from good to bad. A group has the worst one.
 var observedRank = map[string]int{
-	catalog.ObservedDelivered: 0, catalog.ObservedStaged: 1, catalog.ObservedPending: 2, catalog.ObservedOffline: 3,
-	catalog.ObservedFailed: 4,
+	catalog.ObservedDelivered: 0,
+	catalog.ObservedStaged:    1,
+	catalog.ObservedPending:   2,
+	catalog.ObservedOffline:   3,
+	catalog.ObservedFailed:    4,
 }
 
 // group returns the state of a group. Before its release, a group that is unreachable or frozen has that state even
 // if all content is there, since it would not show the release. A group that shows what it should is delivered,
 // whatever happened since.
 func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catalogv1.ObservedGroup {
-	out := &catalogv1.ObservedGroup{Group: g.GetGroup(), State: catalog.ObservedDelivered,
-		Obstacle: catalogv1.Obstacle_OBSTACLE_NONE}
+	out := &catalogv1.ObservedGroup{
+		Group:    g.GetGroup(),
+		State:    catalog.ObservedDelivered,
+		Obstacle: catalogv1.Obstacle_OBSTACLE_NONE,
+	}
 	health := o.groups[g.GetGroup()]
 	if why := o.whyUnknown(r, g); why != nil {
 		see(out, catalog.ObservedOffline, why)

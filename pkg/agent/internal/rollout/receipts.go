@@ -66,9 +66,15 @@ func (r *Runner) newReceipts(ctx context.Context) *receipts {
 	if r.VerifySigned == nil {
 		return nil
 	}
-	return &receipts{ctx: ctx, ask: r.AskReceipts, verify: r.VerifySigned, slots: make(chan struct{}, receiptsAtOnce),
+	return &receipts{
+		ctx:       ctx,
+		ask:       r.AskReceipts,
+		verify:    r.VerifySigned,
+		slots:     make(chan struct{}, receiptsAtOnce),
 		epoch:     func() string { return r.Node.Catalog().Position().GetEpoch() },
-		confirmed: map[receiptKey]bool{}, sites: map[string]*asked{}}
+		confirmed: map[receiptKey]bool{},
+		sites:     map[string]*asked{},
+	}
 }
 
 func (s *receipts) wait() {
@@ -162,10 +168,19 @@ func (s *receipts) fetch(group, site string) {
 func Receipts(resp *adminv1.ReceiptsResponse) []trust.Receipt {
 	list := make([]trust.Receipt, len(resp.GetReceipts()))
 	for i, r := range resp.GetReceipts() {
-		list[i] = trust.Receipt{Ref: r.GetRef(), Epoch: r.GetEpoch(), Revision: r.GetRevision(), Digest: r.GetDigest(),
-			Accepted: r.GetAccepted(), Asked: r.GetAsked(), Shown: r.GetShown(),
-			BytesReceived: r.GetBytesReceived(), BytesSaved: r.GetBytesSaved(),
-			Refusal: r.GetRefusal().GetSummary(), Fix: r.GetRefusal().GetMend()}
+		list[i] = trust.Receipt{
+			Ref:           r.GetRef(),
+			Epoch:         r.GetEpoch(),
+			Revision:      r.GetRevision(),
+			Digest:        r.GetDigest(),
+			Accepted:      r.GetAccepted(),
+			Asked:         r.GetAsked(),
+			Shown:         r.GetShown(),
+			BytesReceived: r.GetBytesReceived(),
+			BytesSaved:    r.GetBytesSaved(),
+			Refusal:       r.GetRefusal().GetSummary(),
+			Fix:           r.GetRefusal().GetMend(),
+		}
 	}
 	return list
 }

@@ -105,20 +105,32 @@ func (r *Runner) runTerm(ctx context.Context) {
 	defer receipts.wait()
 	checks := r.Rollouts
 	c := (&Controller{
-		Env:   r.Env,
-		Group: r.Group, Catalog: r.Node.Catalog, AskRunning: r.AskRunning, zone: time.LoadLocation,
+		Env:           r.Env,
+		Group:         r.Group,
+		Catalog:       r.Node.Catalog,
+		AskRunning:    r.AskRunning,
+		zone:          time.LoadLocation,
 		Client:        newCheckClient(r.Env, checks.Checks, checks.Logins...),
-		MeasureClient: newMeasureClient(r.Env, checks.Checks, checks.Logins...), Logger: r.Logger,
-		Propose: func(ctx context.Context, c *catalogv1.Change) error { return r.Node.Change(ctx, "fanout", c) },
+		MeasureClient: newMeasureClient(r.Env, checks.Checks, checks.Logins...),
+		Logger:        r.Logger,
+		Propose:       func(ctx context.Context, c *catalogv1.Change) error { return r.Node.Change(ctx, "fanout", c) },
 		Health: func(refs ...catalog.Ref) FabricView {
 			v := r.Node.Health(refs...)
 			return FabricView{
-				Groups: v.Groups, Sites: v.Sites, Pending: v.Pending, Other: r.Node.OtherHistory, Receipt: receipts.check(),
+				Groups:  v.Groups,
+				Sites:   v.Sites,
+				Pending: v.Pending,
+				Other:   r.Node.OtherHistory,
+				Receipt: receipts.check(),
 			}
 		},
 		exceptions: exceptions{ask: r.askException},
 		signatures: &signatures{
-			own: r.Group, manifest: r.Store.Manifest, propose: r.Node.Change, promotions: r.Promotions, logger: r.Logger,
+			own:        r.Group,
+			manifest:   r.Store.Manifest,
+			propose:    r.Node.Change,
+			promotions: r.Promotions,
+			logger:     r.Logger,
 		},
 	}).init()
 	steps := newStepFinder(func(s Step) { r.reportStep(s, groupconfig.DisplayNames(r.Node.Catalog().GroupConfigs())) })

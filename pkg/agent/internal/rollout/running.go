@@ -173,7 +173,12 @@ func (o *observer) mayYetDeploy(r *catalogv1.Rollout, g *catalogv1.RolloutGroup,
 }
 
 func unknown(stored *catalogv1.Running, err error) *catalogv1.Running {
-	return &catalogv1.Running{State: running.Unknown, Cluster: stored.GetCluster(), Digest: stored.GetDigest(), Reason: wording.Of(err)}
+	return &catalogv1.Running{
+		State:   running.Unknown,
+		Cluster: stored.GetCluster(),
+		Digest:  stored.GetDigest(),
+		Reason:  wording.Of(err),
+	}
 }
 
 // printable returns a state with texts that the catalog accepts, so that no group can make it refuse an observation.
@@ -183,8 +188,13 @@ func (o *observer) printable(r *catalogv1.Running) *catalogv1.Running {
 	}
 	short := running.ShortText
 	out := &catalogv1.Running{
-		State: short(r.State), Cluster: short(r.Cluster), Digest: short(r.Digest), Ready: r.Ready, Total: r.Total,
-		Reason: short(r.Reason), Repository: short(r.Repository),
+		State:      short(r.State),
+		Cluster:    short(r.Cluster),
+		Digest:     short(r.Digest),
+		Ready:      r.Ready,
+		Total:      r.Total,
+		Reason:     short(r.Reason),
+		Repository: short(r.Repository),
 	}
 	if o.snap.Level() < feature.Workloads {
 		return out

@@ -16,8 +16,12 @@ func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.Ro
 	subjectOf := func(it *catalogv1.RolloutItem) subject {
 		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
 		return subject{
-			ref: ref, digest: it.GetTarget().GetDigest(), sourceTag: it.GetSourceTag(), rolledBack: rolledBack,
-			onDemand: !o.fabric.Wants(g.GetGroup(), ref), item: -1,
+			ref:        ref,
+			digest:     it.GetTarget().GetDigest(),
+			sourceTag:  it.GetSourceTag(),
+			rolledBack: rolledBack,
+			onDemand:   !o.fabric.Wants(g.GetGroup(), ref),
+			item:       -1,
 		}
 	}
 	for i, it := range r.GetItems() {

@@ -83,7 +83,10 @@ type openQuestion struct {
 
 func newRunningWatch(ask func(context.Context, *adminv1.RunningRequest) (*adminv1.RunningAnswer, error)) *runningWatch {
 	return &runningWatch{
-		ask: ask, wanted: map[string]question{}, open: map[string]openQuestion{}, answers: map[string]groupAnswer{},
+		ask:     ask,
+		wanted:  map[string]question{},
+		open:    map[string]openQuestion{},
+		answers: map[string]groupAnswer{},
 	}
 }
 
@@ -197,8 +200,14 @@ func (w *runningWatch) askOnce(
 	}
 	for _, s := range q.subjects {
 		req.Subjects = append(req.Subjects, &adminv1.RunningSubject{
-			Repository: s.ref.Repository, Tag: s.ref.Tag, Digest: s.digest, SourceTag: s.sourceTag, RolledBack: s.rolledBack,
-			ReleasedRevision: s.released, Replaced: strings.Fields(s.replaced + " " + s.unfinished), Beside: strings.Fields(s.beside),
+			Repository:       s.ref.Repository,
+			Tag:              s.ref.Tag,
+			Digest:           s.digest,
+			SourceTag:        s.sourceTag,
+			RolledBack:       s.rolledBack,
+			ReleasedRevision: s.released,
+			Replaced:         strings.Fields(s.replaced + " " + s.unfinished),
+			Beside:           strings.Fields(s.beside),
 		})
 	}
 	ctx, cancel := context.WithTimeout(ctx, req.GetWait().AsDuration()+answerTimeout)

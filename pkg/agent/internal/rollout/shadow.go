@@ -58,8 +58,11 @@ func (o *observer) takingPart(
 // watched returns the state of a group whose sites are all in shadow mode. It has the release if something else put it
 // there, such as Harbor's replication. Otherwise the group is to be skipped.
 func (o *observer) watched(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catalogv1.ObservedGroup {
-	out := &catalogv1.ObservedGroup{Group: g.GetGroup(), State: catalog.ObservedStaged,
-		Obstacle: catalogv1.Obstacle_OBSTACLE_NONE}
+	out := &catalogv1.ObservedGroup{
+		Group:    g.GetGroup(),
+		State:    catalog.ObservedStaged,
+		Obstacle: catalogv1.Obstacle_OBSTACLE_NONE,
+	}
 	if isUnreleased(g) {
 		out.NothingToStage = true
 		return out
@@ -113,7 +116,11 @@ func (c *Controller) skipWatched(ctx context.Context, r *catalogv1.Rollout, seen
 			continue
 		}
 		err := c.Propose(ctx, &catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
-			Id: r.GetId(), Verb: catalog.SteerSkip, Group: g.GetGroup(), Reason: inShadowMode.Text}}})
+			Id:     r.GetId(),
+			Verb:   catalog.SteerSkip,
+			Group:  g.GetGroup(),
+			Reason: inShadowMode.Text,
+		}}})
 		if err != nil {
 			return changed // the next observation tries it again
 		}

@@ -281,8 +281,14 @@ func (s *signatures) publishOf(rec, held *catalogv1.Record, to catalog.Ref) *cat
 	if from.GetDeleted() {
 		return nil
 	}
-	return &catalogv1.Publish{Expect: held.GetRevision(), Repository: to.Repository, Tag: to.Tag, Target: from.GetTarget(),
-		Referrers: from.GetReferrers(), PushedAt: cmp.Or(rec.GetPushedAt(), rec.GetPublishedAt(), timestamppb.Now())}
+	return &catalogv1.Publish{
+		Expect:     held.GetRevision(),
+		Repository: to.Repository,
+		Tag:        to.Tag,
+		Target:     from.GetTarget(),
+		Referrers:  from.GetReferrers(),
+		PushedAt:   cmp.Or(rec.GetPushedAt(), rec.GetPublishedAt(), timestamppb.Now()),
+	}
 }
 
 // referrersAt returns the publish of referrers that an image got at its source since it was promoted; nil: there are
@@ -301,9 +307,16 @@ func (s *signatures) referrersAt(snap *catalog.Snapshot, p desired.Promotion) *c
 		}) {
 			continue
 		}
-		return &catalogv1.Publish{Expect: held.GetRevision(), Repository: held.GetRepository(), Tag: held.GetTag(),
-			Target: t.Descriptor, Referrers: t.Referrers, Origin: held.GetOrigin(), PushedAt: held.GetPushedAt(),
-			Traceparent: held.GetTraceparent()}
+		return &catalogv1.Publish{
+			Expect:      held.GetRevision(),
+			Repository:  held.GetRepository(),
+			Tag:         held.GetTag(),
+			Target:      t.Descriptor,
+			Referrers:   t.Referrers,
+			Origin:      held.GetOrigin(),
+			PushedAt:    held.GetPushedAt(),
+			Traceparent: held.GetTraceparent(),
+		}
 	}
 	return nil
 }

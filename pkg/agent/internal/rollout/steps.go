@@ -194,8 +194,13 @@ func (s Step) eventMessage() *sentence.Sentence {
 func (r *Runner) reportStep(s Step, names notify.Names) {
 	ro := s.rollout
 	data := stepData{
-		Rollout: ro.GetId(), Plan: ro.GetPlan().GetName(), Kind: s.Kind, Text: s.step.GetText(),
-		Actor: s.step.GetActor(), Phase: s.step.GetPhase(), Wave: s.step.GetWave(),
+		Rollout: ro.GetId(),
+		Plan:    ro.GetPlan().GetName(),
+		Kind:    s.Kind,
+		Text:    s.step.GetText(),
+		Actor:   s.step.GetActor(),
+		Phase:   s.step.GetPhase(),
+		Wave:    s.step.GetWave(),
 	}
 	if f := ro.GetRelease(); f != nil {
 		data.Release = f.GetName() + " " + f.GetVersion()
@@ -222,6 +227,12 @@ func (r *Runner) reportStep(s Step, names notify.Names) {
 	for _, g := range ro.GetGroups() {
 		groups = append(groups, g.GetGroup())
 	}
-	event := notify.Event{ID: s.Id, Type: "io.fanout.rollout." + s.Kind, Subject: ro.GetId(), Time: s.step.GetAt().AsTime(), Data: data}
+	event := notify.Event{
+		ID:      s.Id,
+		Type:    "io.fanout.rollout." + s.Kind,
+		Subject: ro.GetId(),
+		Time:    s.step.GetAt().AsTime(),
+		Data:    data,
+	}
 	r.Notify.AddStep(event, messageOf(s, names, r.Env.Now()), groups)
 }

@@ -25,12 +25,16 @@ func (e *Registry) admit(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		}
-		body := &admittedBody{ReadCloser: r.Body, left: r.ContentLength, ask: func(bytes int64) error {
-			if !own && uploadID.MatchString(id) {
-				e.garbage.pushes.note(repo, id, true)
-			}
-			return e.cfg.Admit(r.Context(), bytes, own)
-		}}
+		body := &admittedBody{
+			ReadCloser: r.Body,
+			left:       r.ContentLength,
+			ask: func(bytes int64) error {
+				if !own && uploadID.MatchString(id) {
+					e.garbage.pushes.note(repo, id, true)
+				}
+				return e.cfg.Admit(r.Context(), bytes, own)
+			},
+		}
 		if body.check() == nil {
 			admitted := r.WithContext(r.Context())
 			admitted.Body = body

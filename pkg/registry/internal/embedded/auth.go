@@ -59,7 +59,11 @@ type gate struct {
 
 func newGate(e *Registry) (*gate, error) {
 	g := &gate{
-		open: e.cfg.Auth == nil, pulls: e.cfg.Pulls, env: e.cfg.Env, tokens: newTokens(e.secret), log: e.log,
+		open:   e.cfg.Auth == nil,
+		pulls:  e.cfg.Pulls,
+		env:    e.cfg.Env,
+		tokens: newTokens(e.secret),
+		log:    e.log,
 		isProbe: func(r *http.Request) bool {
 			_, found := e.findProbe(r)
 			return found && !probe.IsGuarded(r.URL.Path)

@@ -94,8 +94,12 @@ func New(cfg Config) (*Registry, error) {
 		e.log = slog.New(slog.DiscardHandler)
 	}
 	e.garbage = &collector{
-		usage: newUsage(filepath.Join(cfg.Dir, "data", "docker", "registry", "v2"), cfg.Grace),
-		dir:   cfg.Dir, grace: cfg.Grace, keep: cfg.Keep, forget: cfg.Forget, previous: cfg.KeepPrevious,
+		usage:    newUsage(filepath.Join(cfg.Dir, "data", "docker", "registry", "v2"), cfg.Grace),
+		dir:      cfg.Dir,
+		grace:    cfg.Grace,
+		keep:     cfg.Keep,
+		forget:   cfg.Forget,
+		previous: cfg.KeepPrevious,
 	}
 	e.garbage.env = cfg.Env
 	if cfg.LeftOut != nil {
@@ -202,8 +206,11 @@ func (e *Registry) Run(ctx context.Context) error {
 		handler = wrap(handler)
 	}
 	server := &http.Server{
-		Handler: handler, ConnContext: markOwn, ReadHeaderTimeout: 30 * time.Second, IdleTimeout: 2 * time.Minute,
-		ErrorLog: slog.NewLogLogger(e.log.Handler(), slog.LevelDebug),
+		Handler:           handler,
+		ConnContext:       markOwn,
+		ReadHeaderTimeout: 30 * time.Second,
+		IdleTimeout:       2 * time.Minute,
+		ErrorLog:          slog.NewLogLogger(e.log.Handler(), slog.LevelDebug),
 	}
 	halfopen.CloseUnused(server)
 	collectCtx, stopCollecting := context.WithCancel(ctx)
@@ -257,9 +264,13 @@ func startDistribution(ctx context.Context, e *Registry) (app http.Handler, stop
 			"maintenance": {"uploadpurging": map[any]any{"enabled": false}},
 		},
 		Middleware: map[string][]configuration.Middleware{
-			"storage": {{Name: hidingName, Options: configuration.Parameters{
-				hidingName: private(e.cfg.Private), usageOption: e.garbage.usage,
-			}}},
+			"storage": {{
+				Name: hidingName,
+				Options: configuration.Parameters{
+					hidingName:  private(e.cfg.Private),
+					usageOption: e.garbage.usage,
+				},
+			}},
 		},
 	}
 	conf.HTTP.Secret = e.secret

@@ -30,11 +30,14 @@ func (e *Registry) heal(next http.Handler) http.Handler {
 		}
 		repo := strings.Join(parts[:n-2], "/")
 		reference := parts[n-1]
-		next.ServeHTTP(&onFailure{ResponseWriter: w, do: func() {
-			if oci.ValidRepository(repo) {
-				e.healReference(r.Context(), repo, reference)
-			}
-		}}, r)
+		next.ServeHTTP(&onFailure{
+			ResponseWriter: w,
+			do: func() {
+				if oci.ValidRepository(repo) {
+					e.healReference(r.Context(), repo, reference)
+				}
+			},
+		}, r)
 	})
 }
 

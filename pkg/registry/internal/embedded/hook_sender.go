@@ -62,7 +62,11 @@ type hookRequest struct {
 func newHookSender(cfg Config, log *slog.Logger) *hookSender {
 	transport := redial.New(cfg.Env, nil, func(t *http.Transport) { t.Proxy = nil })
 	return &hookSender{
-		url: cfg.HookURL, secret: cfg.HookSecret, notify: cfg.Notify, env: cfg.Env, log: log,
+		url:    cfg.HookURL,
+		secret: cfg.HookSecret,
+		notify: cfg.Notify,
+		env:    cfg.Env,
+		log:    log,
 		queue:  make(chan hookEvent, hookQueue),
 		client: &http.Client{Timeout: hookTimeout, Transport: transport},
 	}
@@ -137,9 +141,11 @@ func (s *hookSender) watch(next http.Handler) http.Handler {
 			return
 		}
 		e := hookEvent{
-			ID: rand.Text(), Timestamp: s.env.Now().UTC(), Action: "push",
-			Target:  hookTarget{Repository: repo},
-			Request: hookRequest{Addr: r.RemoteAddr, Host: r.Host, Method: r.Method, UserAgent: r.UserAgent()},
+			ID:        rand.Text(),
+			Timestamp: s.env.Now().UTC(),
+			Action:    "push",
+			Target:    hookTarget{Repository: repo},
+			Request:   hookRequest{Addr: r.RemoteAddr, Host: r.Host, Method: r.Method, UserAgent: r.UserAgent()},
 		}
 		if oci.ValidDigest(reference) {
 			e.Target.Digest = reference

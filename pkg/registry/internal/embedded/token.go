@@ -114,7 +114,9 @@ func (g *gate) serveToken(w http.ResponseWriter, r *http.Request, p *rules) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
 	_ = json.NewEncoder(w).Encode(map[string]any{
-		"token": token, "access_token": token, "expires_in": int(tokenLife.Seconds()),
-		"issued_at": now.UTC().Format(time.RFC3339),
+		"token":        token,
+		"access_token": token,
+		"expires_in":   int(tokenLife.Seconds()),
+		"issued_at":    now.UTC().Format(time.RFC3339),
 	})
 }

@@ -55,8 +55,12 @@ type usage struct {
 }
 
 func newUsage(root string, grace time.Duration) *usage {
-	return &usage{root: root, renewal: min(grace/16, maxRenewal), writes: map[uint64]time.Time{},
-		leftOut: func([]byte) map[string]bool { return nil }}
+	return &usage{
+		root:    root,
+		renewal: min(grace/16, maxRenewal),
+		writes:  map[uint64]time.Time{},
+		leftOut: func([]byte) map[string]bool { return nil },
+	}
 }
 
 // trackWrite records a write request, until done is called.

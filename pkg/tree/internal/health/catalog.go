@@ -26,8 +26,15 @@ func (t *Table) GroupsBelow(group string) []*catalogv1.Group {
 			len(h.GetSites()) > 0 {
 			sites := slices.SortedFunc(slices.Values(h.Sites),
 				func(a, b *catalogv1.GroupSite) int { return strings.Compare(a.GetSite(), b.GetSite()) })
-			out = append(out, &catalogv1.Group{Path: path, Labels: h.Labels, Demand: catalog.Union(h.Demand),
-				Sites: sites, Keep: h.Keep, KeepRule: h.KeepRule, Own: h.Own})
+			out = append(out, &catalogv1.Group{
+				Path:     path,
+				Labels:   h.Labels,
+				Demand:   catalog.Union(h.Demand),
+				Sites:    sites,
+				Keep:     h.Keep,
+				KeepRule: h.KeepRule,
+				Own:      h.Own,
+			})
 		}
 	}
 	slices.SortFunc(out, func(a, b *catalogv1.Group) int { return strings.Compare(a.Path, b.Path) })
@@ -64,8 +71,15 @@ func sameLeftovers(e *entry, h *treev1.SiteHealth) bool {
 
 // OfGroup returns the health of a group as far as the catalog has it. It has no state.
 func OfGroup(g *catalogv1.Group) *treev1.GroupHealth {
-	return &treev1.GroupHealth{Group: g.Path, Labels: g.Labels, Demand: g.Demand, Sites: g.Sites, Keep: g.Keep,
-		KeepRule: g.KeepRule, Own: g.Own}
+	return &treev1.GroupHealth{
+		Group:    g.Path,
+		Labels:   g.Labels,
+		Demand:   g.Demand,
+		Sites:    g.Sites,
+		Keep:     g.Keep,
+		KeepRule: g.KeepRule,
+		Own:      g.Own,
+	}
 }
 
 // MarkMissing marks what the catalog has and no source has reported as unreachable: the groups below, with
@@ -79,8 +93,13 @@ func (t *Table) MarkMissing(snap *catalog.Snapshot, group string, others []*cata
 		for _, s := range list {
 
 			if e := t.siteAt(s.Site); e.seq == 0 || e.gone {
-				t.set(e, &treev1.SiteHealth{Site: s.Site, Group: group, State: Unreachable, Reason: reason,
-					RegistryType: s.RegistryType}, nil)
+				t.set(e, &treev1.SiteHealth{
+					Site:         s.Site,
+					Group:        group,
+					State:        Unreachable,
+					Reason:       reason,
+					RegistryType: s.RegistryType,
+				}, nil)
 			}
 		}
 	}

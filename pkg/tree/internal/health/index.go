@@ -53,10 +53,14 @@ func kindOf(r *treev1.PendingRef, rec *catalogv1.Record, group string) kind {
 	shows := r.GetDigest() != ""
 	wanted := shows && rec != nil && r.GetDigest() == catalog.ShownBy(rec, group)
 	return kind{
-		state: message.Sanitize(r.GetState()), cause: message.Sanitize(r.GetTrouble().GetCause()),
-		exactCause: message.Sanitize(r.GetTrouble().GetExactCause()),
-		pushed:     r.GetPushed(), referrers: r.GetReferrers(), unread: r.GetUnread(),
-		showsWanted: wanted, showsOther: shows && !wanted,
+		state:       message.Sanitize(r.GetState()),
+		cause:       message.Sanitize(r.GetTrouble().GetCause()),
+		exactCause:  message.Sanitize(r.GetTrouble().GetExactCause()),
+		pushed:      r.GetPushed(),
+		referrers:   r.GetReferrers(),
+		unread:      r.GetUnread(),
+		showsWanted: wanted,
+		showsOther:  shows && !wanted,
 	}
 }
 
@@ -67,8 +71,16 @@ func kindIn(r *treev1.PendingRuns) kind {
 
 // runs returns the message for the refs of this kind in a block. Their revisions must be sorted.
 func (k kind) runs(block uint64, revisions []uint64) *treev1.PendingRuns {
-	r := &treev1.PendingRuns{State: k.state, Cause: k.cause, ExactCause: k.exactCause, Pushed: k.pushed,
-		Referrers: k.referrers, Unread: k.unread, ShowsWanted: k.showsWanted, ShowsOther: k.showsOther}
+	r := &treev1.PendingRuns{
+		State:       k.state,
+		Cause:       k.cause,
+		ExactCause:  k.exactCause,
+		Pushed:      k.pushed,
+		Referrers:   k.referrers,
+		Unread:      k.unread,
+		ShowsWanted: k.showsWanted,
+		ShowsOther:  k.showsOther,
+	}
 	next := block * blockSize
 	for _, revision := range slices.Compact(slices.Clone(revisions)) {
 		if revision != next || len(r.Runs) == 0 {
@@ -82,8 +94,13 @@ func (k kind) runs(block uint64, revisions []uint64) *treev1.PendingRuns {
 
 // ref returns a pending ref of this kind, without details.
 func (k kind) ref() *treev1.PendingRef {
-	p := &treev1.PendingRef{State: k.state, Reason: briefReason, Pushed: k.pushed, Referrers: k.referrers,
-		Unread: k.unread}
+	p := &treev1.PendingRef{
+		State:     k.state,
+		Reason:    briefReason,
+		Pushed:    k.pushed,
+		Referrers: k.referrers,
+		Unread:    k.unread,
+	}
 	if k.cause != "" {
 		p.Trouble = &treev1.Trouble{Cause: k.cause, ExactCause: k.exactCause}
 	}

@@ -58,8 +58,14 @@ func sortedBy(compare func(x, y *ownRef) int) sorted.Set[*ownRef] {
 
 // NewLedger returns the empty ledger of a site in a group.
 func NewLedger(group string) *Ledger {
-	return &Ledger{group: group, byName: sortedBy(compareNames), lanes: map[lane]sorted.Set[*ownRef]{},
-		revisions: map[uint64]map[kind][]uint64{}, blocks: map[string]*treev1.PendingRef{}, stale: map[uint64]bool{}}
+	return &Ledger{
+		group:     group,
+		byName:    sortedBy(compareNames),
+		lanes:     map[lane]sorted.Set[*ownRef]{},
+		revisions: map[uint64]map[kind][]uint64{},
+		blocks:    map[string]*treev1.PendingRef{},
+		stale:     map[uint64]bool{},
+	}
 }
 
 func (l *Ledger) find(ref catalog.Ref) *ownRef {

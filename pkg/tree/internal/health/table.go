@@ -134,10 +134,16 @@ type Table struct {
 
 func NewTable(member func(site string) bool) *Table {
 	return &Table{
-		member: member, items: maxUpdateItems, budget: newBudget(), began: time.Now(),
-		used: map[string]*usage{}, indexes: map[string]*index{},
-		groups: map[string]*entry{}, sites: map[string]*entry{}, pending: map[string]map[string]*entry{},
-		order: sorted.New(func(a, b *entry) bool { return a.seq < b.seq }),
+		member:  member,
+		items:   maxUpdateItems,
+		budget:  newBudget(),
+		began:   time.Now(),
+		used:    map[string]*usage{},
+		indexes: map[string]*index{},
+		groups:  map[string]*entry{},
+		sites:   map[string]*entry{},
+		pending: map[string]map[string]*entry{},
+		order:   sorted.New(func(a, b *entry) bool { return a.seq < b.seq }),
 	}
 }
 
@@ -551,8 +557,15 @@ func (t *Table) NoteDown(group, site string, why *treev1.Trouble) bool {
 	if h.Group != group || h.State != Unreachable {
 		return false
 	}
-	h.Down = &treev1.Trouble{Cause: why.Cause, ExactCause: why.ExactCause, Summary: why.Summary, Mend: why.Mend, Error: why.Error,
-		SummarySentence: why.SummarySentence, MendSentence: why.MendSentence}
+	h.Down = &treev1.Trouble{
+		Cause:           why.Cause,
+		ExactCause:      why.ExactCause,
+		Summary:         why.Summary,
+		Mend:            why.Mend,
+		Error:           why.Error,
+		SummarySentence: why.SummarySentence,
+		MendSentence:    why.MendSentence,
+	}
 	shortenCondition(h.Down)
 	h.Disk = nil
 	h.RegistryDisk = nil // the free space of long ago would contradict it

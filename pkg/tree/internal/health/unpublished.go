@@ -48,13 +48,21 @@ func (t *Table) Unpublished(group string) *treev1.Unpublished {
 			continue
 		case h.GetState() == Unreachable:
 			out.Unread = append(out.Unread, &treev1.UnreadRegistry{
-				Site: name, Since: h.GetLastContact(), Silent: true})
+				Site:   name,
+				Since:  h.GetLastContact(),
+				Silent: true,
+			})
 		case h.GetRegistryFailingSince() != nil:
 			out.Unread = append(out.Unread, &treev1.UnreadRegistry{
-				Site: name, Since: h.GetRegistryFailingSince()})
+				Site:  name,
+				Since: h.GetRegistryFailingSince(),
+			})
 		case h.GetCompared() != nil:
 			out.Unread = append(out.Unread, &treev1.UnreadRegistry{
-				Site: name, Since: h.GetCompared(), Polled: true})
+				Site:   name,
+				Since:  h.GetCompared(),
+				Polled: true,
+			})
 		default:
 			covered = append(covered, h.GetSharesRegistryWith()...)
 		}
@@ -103,16 +111,28 @@ func compareUnpublished(x, y *treev1.PendingRef) int {
 // summary returns a ref without the fields that change with each attempt, and with short texts.
 func summary(p *treev1.PendingRef) *treev1.PendingRef {
 	out := &treev1.PendingRef{
-		Site: p.GetSite(), Repository: p.GetRepository(), Tag: p.GetTag(), Revision: p.GetRevision(),
-		State: p.GetState(), Digest: p.GetDigest(), Reason: message.ShortenTo(p.GetReason(), maxReportedText),
-		Since: p.GetSince(), Pushed: p.GetPushed(), Referrers: p.GetReferrers(), Unread: p.GetUnread(),
+		Site:           p.GetSite(),
+		Repository:     p.GetRepository(),
+		Tag:            p.GetTag(),
+		Revision:       p.GetRevision(),
+		State:          p.GetState(),
+		Digest:         p.GetDigest(),
+		Reason:         message.ShortenTo(p.GetReason(), maxReportedText),
+		Since:          p.GetSince(),
+		Pushed:         p.GetPushed(),
+		Referrers:      p.GetReferrers(),
+		Unread:         p.GetUnread(),
 		ReasonSentence: ifShort(p.GetReasonSentence()),
 	}
 	if t := p.GetTrouble(); t != nil {
-		out.Trouble = &treev1.Trouble{Cause: t.GetCause(), ExactCause: t.GetExactCause(),
+		out.Trouble = &treev1.Trouble{
+			Cause:           t.GetCause(),
+			ExactCause:      t.GetExactCause(),
 			Summary:         message.ShortenTo(t.GetSummary(), maxReportedText),
 			Mend:            message.ShortenTo(t.GetMend(), maxReportedText),
-			SummarySentence: ifShort(t.GetSummarySentence()), MendSentence: ifShort(t.GetMendSentence())}
+			SummarySentence: ifShort(t.GetSummarySentence()),
+			MendSentence:    ifShort(t.GetMendSentence()),
+		}
 	}
 	return out
 }

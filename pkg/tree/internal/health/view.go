@@ -41,8 +41,16 @@ func (p Pending) Get(site string, ref catalog.Ref, records Catalog) *treev1.Pend
 			"delivered; fanoutctl why asks the site itself")
 	}
 	// The caller may have the record before this one. The index may have that, but it can't be looked up here.
-	return &treev1.PendingRef{Site: site, Repository: ref.Repository, Tag: ref.Tag, Revision: rec.GetRevision(),
-		State: string(states.Waiting), Reason: reason.GetText(), ReasonSentence: reason, Since: rec.GetPublishedAt()}
+	return &treev1.PendingRef{
+		Site:           site,
+		Repository:     ref.Repository,
+		Tag:            ref.Tag,
+		Revision:       rec.GetRevision(),
+		State:          string(states.Waiting),
+		Reason:         reason.GetText(),
+		ReasonSentence: reason,
+		Since:          rec.GetPublishedAt(),
+	}
 }
 
 // Processed reports whether a site has processed a revision. Its ref is then delivered, unless it is pending.

@@ -60,8 +60,14 @@ type Disk struct {
 
 // NewDisk returns a Disk that writes to store. fault is for tests, and may be nil.
 func NewDisk(store Store, injectFailure func(op string) error, log *slog.Logger, yields func() bool, changed func()) *Disk {
-	return &Disk{Store: store, injectFailure: injectFailure, log: log, canYield: yields, changed: changed,
-		stopped: make(chan struct{})}
+	return &Disk{
+		Store:         store,
+		injectFailure: injectFailure,
+		log:           log,
+		canYield:      yields,
+		changed:       changed,
+		stopped:       make(chan struct{}),
+	}
 }
 
 // Stop ends all retries: writes that fail from now on return their error. It is called before raft is shut

@@ -43,8 +43,10 @@ func (s *recentWarnings) allow(msg string, at time.Time) bool {
 
 // NewLogger puts raft's keys, one of which is "time", into a group of their own.
 func NewLogger(l *slog.Logger) hclog.Logger {
-	return &raftLogger{log: l.With("part", "raft").WithGroup("raft"),
-		recent: &recentWarnings{last: map[string]time.Time{}}}
+	return &raftLogger{
+		log:    l.With("part", "raft").WithGroup("raft"),
+		recent: &recentWarnings{last: map[string]time.Time{}},
+	}
 }
 
 func (l *raftLogger) Log(level hclog.Level, msg string, args ...any) {
@@ -97,8 +99,11 @@ func (l *raftLogger) IsError() bool { return true }
 
 func (l *raftLogger) ImpliedArgs() []any { return l.args }
 func (l *raftLogger) With(args ...any) hclog.Logger {
-	return &raftLogger{log: l.log.With(args...), args: append(l.args[:len(l.args):len(l.args)], args...),
-		recent: l.recent}
+	return &raftLogger{
+		log:    l.log.With(args...),
+		args:   append(l.args[:len(l.args):len(l.args)], args...),
+		recent: l.recent,
+	}
 }
 func (l *raftLogger) Name() string                   { return "raft" }
 func (l *raftLogger) Named(string) hclog.Logger      { return l }

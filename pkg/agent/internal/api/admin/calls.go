@@ -73,8 +73,17 @@ func (s *AccessHandlers) ownCalls(req *adminv1.CallsRequest) ([]*adminv1.CallsRe
 	})
 	out := make([]*adminv1.CallsResponse, 0, len(list))
 	for _, c := range list {
-		out = append(out, &adminv1.CallsResponse{Time: timestamppb.New(c.At), Site: s.Config.Site, User: c.User,
-			Identity: c.Identity, Action: c.Action, Subjects: c.Subjects, From: c.From, Result: c.Result, Message: c.Message})
+		out = append(out, &adminv1.CallsResponse{
+			Time:     timestamppb.New(c.At),
+			Site:     s.Config.Site,
+			User:     c.User,
+			Identity: c.Identity,
+			Action:   c.Action,
+			Subjects: c.Subjects,
+			From:     c.From,
+			Result:   c.Result,
+			Message:  c.Message,
+		})
 	}
 	return out, err
 }

@@ -148,8 +148,13 @@ func (s *CatalogHandlers) RestoreCatalog(
 			phrase.Count(len(saved.Rollouts()), "rollout"),
 			from.GetEpoch(), at.GetRevision(), at.GetEpoch()))
 	report, _ := s.Node.FinishRestore(ctx, actor, &treev1.RecoveryOrder{DryRun: true}) // the restore has succeeded in any case
-	return stream.SendAndClose(&adminv1.RestoreCatalogResponse{Epoch: at.GetEpoch(), From: from.GetEpoch(),
-		Revision: at.GetRevision(), Records: uint64(records), Report: report})
+	return stream.SendAndClose(&adminv1.RestoreCatalogResponse{
+		Epoch:    at.GetEpoch(),
+		From:     from.GetEpoch(),
+		Revision: at.GetRevision(),
+		Records:  uint64(records),
+		Report:   report,
+	})
 }
 
 // catalogStatus converts an error of these calls for the caller.

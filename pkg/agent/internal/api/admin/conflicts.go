@@ -49,18 +49,30 @@ func conflictInfo(view *desired.View, versions *overview.Versions, c *catalogv1.
 	ref := catalog.Ref{Repository: c.GetRepository(), Tag: c.GetTag()}
 	_, rec := view.Record(ref)
 	info := &adminv1.ConflictInfo{
-		Ref: ref.String(), NotedAt: c.GetNotedAt(), Reason: c.GetReason(),
-		Loser: &adminv1.ConflictSide{Digest: c.GetTarget().GetDigest(), Site: c.GetSite(),
-			PushedAt: c.GetPushedAt(), PushedBy: c.GetPushedBy()},
+		Ref:     ref.String(),
+		NotedAt: c.GetNotedAt(),
+		Reason:  c.GetReason(),
+		Loser: &adminv1.ConflictSide{
+			Digest:   c.GetTarget().GetDigest(),
+			Site:     c.GetSite(),
+			PushedAt: c.GetPushedAt(),
+			PushedBy: c.GetPushedBy(),
+		},
 		Winner: &adminv1.ConflictSide{
-			Digest: c.GetWinner(), Site: c.GetWinnerSite(), PushedAt: c.GetWinnerPushedAt(),
+			Digest:      c.GetWinner(),
+			Site:        c.GetWinnerSite(),
+			PushedAt:    c.GetWinnerPushedAt(),
 			PublishedBy: c.GetWinnerPublishedBy(),
-			PushedBy:    publish.PushedBy(c.GetWinnerPublishedBy()), Revision: c.GetRevision(),
+			PushedBy:    publish.PushedBy(c.GetWinnerPublishedBy()),
+			Revision:    c.GetRevision(),
 		},
 		Now: &adminv1.ConflictSide{
-			Digest: catalog.TagDigest(rec), Site: rec.GetOrigin(), PushedAt: rec.GetPushedAt(),
+			Digest:      catalog.TagDigest(rec),
+			Site:        rec.GetOrigin(),
+			PushedAt:    rec.GetPushedAt(),
 			PublishedBy: rec.GetPublishedBy(),
-			PushedBy:    publish.PushedBy(rec.GetPublishedBy()), Revision: rec.GetRevision(),
+			PushedBy:    publish.PushedBy(rec.GetPublishedBy()),
+			Revision:    rec.GetRevision(),
 		},
 	}
 	if info.Winner.GetPublishedBy() == "" && info.Now.GetDigest() == c.GetWinner() { // recorded by an early version
@@ -112,8 +124,12 @@ func (s *RecordHandlers) resolveConflict(
 	if len(losers) == 0 {
 		return nil, status.Errorf(codes.NotFound, "no conflict over %s is listed; 'fanoutctl conflicts' lists all", ref)
 	}
-	p := &catalogv1.Publish{Expect: record.GetRevision(), Repository: ref.Repository, Tag: ref.Tag,
-		PushedAt: timestamppb.New(s.Env.Now())}
+	p := &catalogv1.Publish{
+		Expect:     record.GetRevision(),
+		Repository: ref.Repository,
+		Tag:        ref.Tag,
+		PushedAt:   timestamppb.New(s.Env.Now()),
+	}
 	for _, c := range losers {
 		if d := c.GetTarget().GetDigest(); !slices.Contains(p.Settles, d) && len(p.Settles) < maxResolved {
 			p.Settles = append(p.Settles, d)
@@ -160,8 +176,13 @@ func (s *RecordHandlers) resolveConflict(
 		}
 	}
 	s.Events.Normal("ConflictSettled", ref.String(), fmt.Sprintf("%s is kept, by %s", keep, actor))
-	return &adminv1.SettleConflictResponse{Ref: ref.String(), Digest: keep, Revision: got.GetRevision(),
-		Settled: uint32(resolved), Losers: p.GetSettles()}, nil
+	return &adminv1.SettleConflictResponse{
+		Ref:      ref.String(),
+		Digest:   keep,
+		Revision: got.GetRevision(),
+		Settled:  uint32(resolved),
+		Losers:   p.GetSettles(),
+	}, nil
 }
 
 // choices lists the digests that can be kept, without one that is gone.

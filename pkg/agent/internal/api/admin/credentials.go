@@ -53,7 +53,11 @@ func (s *AccessHandlers) gatherCredentials(ctx context.Context, who person) *adm
 	answers, absent := route.Each(ctx, s.Router, asAgent,
 		func(*treev1.SiteHealth) bool { return true }, func(string) bool { return true },
 		func(ctx context.Context, c adminv1.AdminServiceClient, group string) (*adminv1.CredentialsResponse, error) {
-			return c.Credentials(ctx, &adminv1.CredentialsRequest{User: who.name, People: who.people, Here: group == s.Config.Group})
+			return c.Credentials(ctx, &adminv1.CredentialsRequest{
+				User:   who.name,
+				People: who.people,
+				Here:   group == s.Config.Group,
+			})
 		})
 	found := s.ownCredentials(who)
 	found.Absent = absent
@@ -102,7 +106,11 @@ func (s *AccessHandlers) addPasswords(found *adminv1.CredentialsResponse, who pe
 	}
 	for _, name := range users.Names() {
 		if who.hasName(name) {
-			found.Passwords = append(found.Passwords, &adminv1.CredentialsResponse_Password{Site: s.Config.Site, File: file, User: name})
+			found.Passwords = append(found.Passwords, &adminv1.CredentialsResponse_Password{
+				Site: s.Config.Site,
+				File: file,
+				User: name,
+			})
 		}
 	}
 	return nil

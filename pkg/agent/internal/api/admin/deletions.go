@@ -49,8 +49,14 @@ func (s *CatalogHandlers) deletions(
 		}
 		last = ref
 		_, rec := s.Desired.Record(ref)
-		info := &adminv1.DeletionInfo{Ref: ref.String(), Digest: rec.GetTarget().GetDigest(), Site: d.GetSite(),
-			NotedAt: d.GetNotedAt(), State: overview.DeletionState(d), Lost: overview.IsLost(snap, d)}
+		info := &adminv1.DeletionInfo{
+			Ref:     ref.String(),
+			Digest:  rec.GetTarget().GetDigest(),
+			Site:    d.GetSite(),
+			NotedAt: d.GetNotedAt(),
+			State:   overview.DeletionState(d),
+			Lost:    overview.IsLost(snap, d),
+		}
 		resp.Deletions = append(resp.Deletions, info)
 	}
 	return resp, nil
@@ -114,7 +120,9 @@ func (s *CatalogHandlers) allowDeletions(
 	done, changed, err := s.proposeAll(ctx, actor, refs, func(ref catalog.Ref) *catalogv1.Change {
 		rec, _ := snap.Get(ref)
 		return &catalogv1.Change{Kind: &catalogv1.Change_Unpublish{Unpublish: &catalogv1.Unpublish{
-			Expect: rec.GetRevision(), Repository: ref.Repository, Tag: ref.Tag,
+			Expect:     rec.GetRevision(),
+			Repository: ref.Repository,
+			Tag:        ref.Tag,
 		}}}
 	})
 	if err != nil {
@@ -145,7 +153,9 @@ func (s *CatalogHandlers) restoreDeletions(
 	}
 	done, _, err := s.proposeAll(ctx, actor, refs, func(ref catalog.Ref) *catalogv1.Change {
 		return &catalogv1.Change{Kind: &catalogv1.Change_SettleDeletion{SettleDeletion: &catalogv1.SettleDeletion{
-			Repository: ref.Repository, Tag: ref.Tag, Restore: true,
+			Repository: ref.Repository,
+			Tag:        ref.Tag,
+			Restore:    true,
 		}}}
 	})
 	if err != nil {

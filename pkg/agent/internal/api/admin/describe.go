@@ -137,8 +137,12 @@ func (s *StatusHandlers) describe(ctx context.Context, name, actor, noLeaderReas
 	if err := x.allow(ctx, view); err != nil {
 		return nil, err
 	}
-	d := &adminv1.DescribeResponse{Kind: x.kind, Name: x.name, AsOf: timestamppb.New(s.Env.Now()),
-		Headquarters: s.Config.Headquarters()}
+	d := &adminv1.DescribeResponse{
+		Kind:         x.kind,
+		Name:         x.name,
+		AsOf:         timestamppb.New(s.Env.Now()),
+		Headquarters: s.Config.Headquarters(),
+	}
 	group := x.name
 	site := ""
 	switch x.kind {
@@ -277,7 +281,11 @@ func describeValues(d *adminv1.DescribeResponse, h *treev1.GroupHealth, all *cat
 func describeKeys(d *adminv1.DescribeResponse, h *treev1.GroupHealth, all *catalogv1.GroupConfigs) {
 	for _, key := range groupconfig.Keys {
 		if c := key.Deciding(all, h.GetGroup()); c != nil {
-			d.Values = append(d.Values, &adminv1.GroupValue{Key: key.Name, Value: fmt.Sprint(key.In(c)), Document: c.GetName()})
+			d.Values = append(d.Values, &adminv1.GroupValue{
+				Key:      key.Name,
+				Value:    fmt.Sprint(key.In(c)),
+				Document: c.GetName(),
+			})
 		}
 	}
 	if groupconfig.Fallback(all, h.GetGroup()) && len(h.GetFallbackParents()) == 0 {

@@ -172,8 +172,13 @@ func (s *SiteHandlers) doctorAt(ctx context.Context, site string, x examination)
 
 // Version implements adminv1.AdminServiceServer.
 func (s *SiteHandlers) Version(ctx context.Context, req *adminv1.VersionRequest) (*adminv1.VersionResponse, error) {
-	resp := &adminv1.VersionResponse{Version: s.AgentVersion, Site: s.Config.Site,
-		Group: s.Config.Group, Now: timestamppb.New(s.Env.Now()), FabricAddress: s.Config.Fabric.Advertise}
+	resp := &adminv1.VersionResponse{
+		Version:       s.AgentVersion,
+		Site:          s.Config.Site,
+		Group:         s.Config.Group,
+		Now:           timestamppb.New(s.Env.Now()),
+		FabricAddress: s.Config.Fabric.Advertise,
+	}
 	if d := s.Env.ClockDoubt(); d != nil && !d.Corrected {
 		resp.MachineTime = timestamppb.New(s.Env.Machine())
 	}

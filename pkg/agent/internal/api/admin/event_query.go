@@ -48,8 +48,14 @@ type eventQuery struct {
 
 // newEventQuery returns a query about a subject.
 func newEventQuery(s *Base, x subject, r *region.Region) *eventQuery {
-	q := &eventQuery{base: s, subject: x, region: r, routes: map[string]string{}, isLeader: s.Node.IsRoot,
-		reported: map[string]time.Time{}}
+	q := &eventQuery{
+		base:     s,
+		subject:  x,
+		region:   r,
+		routes:   map[string]string{},
+		isLeader: s.Node.IsRoot,
+		reported: map[string]time.Time{},
+	}
 	q.sourcesNow = func() []*eventSource { return q.sources(s.Node.Health()) }
 	return q
 }
@@ -101,17 +107,25 @@ func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
 		switch {
 		case x.kind == kindSite && site != x.name, x.kind == kindGroup && group != x.name, !q.region.Has(group):
 		case site == s.Config.Site:
-			out = append(out, &eventSource{group: group, site: site, ask: func(ctx context.Context, follow bool,
-				send func(*adminv1.EventsResponse) error) error {
-				return ownEvents(ctx, s.Events, follow, ref, send)
-			}})
+			out = append(out, &eventSource{
+				group: group,
+				site:  site,
+				ask: func(ctx context.Context, follow bool,
+					send func(*adminv1.EventsResponse) error) error {
+					return ownEvents(ctx, s.Events, follow, ref, send)
+				},
+			})
 		case group == s.Config.Group:
-			out = append(out, &eventSource{group: group, site: site, ask: func(ctx context.Context, follow bool,
-				send func(*adminv1.EventsResponse) error) error {
-				return relayEvents(ctx, s.Router.Site(ctx, site),
-					&adminv1.EventsRequest{Follow: follow, Of: ref, Here: true},
-					relevant, send)
-			}})
+			out = append(out, &eventSource{
+				group: group,
+				site:  site,
+				ask: func(ctx context.Context, follow bool,
+					send func(*adminv1.EventsResponse) error) error {
+					return relayEvents(ctx, s.Router.Site(ctx, site),
+						&adminv1.EventsRequest{Follow: follow, Of: ref, Here: true},
+						relevant, send)
+				},
+			})
 		default:
 			if child := q.route(group, s.Node.Toward); !through[child] {
 				through[child] = true
@@ -124,15 +138,20 @@ func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
 
 // childSource returns the source for a group below.
 func (q *eventQuery) childSource(child string, relevant func(*adminv1.EventsResponse) bool) *eventSource {
-	return &eventSource{group: child, ask: func(ctx context.Context, follow bool,
-		send func(*adminv1.EventsResponse) error) error {
-		err := relayEvents(ctx, q.base.Router.Group(child), &adminv1.EventsRequest{Follow: follow,
-			Of: q.subject.String()}, relevant, send)
-		if q.subject.kind == kindRef && status.Code(err) == codes.NotFound {
-			return nil // it does not subscribe to the ref
-		}
-		return err
-	}}
+	return &eventSource{
+		group: child,
+		ask: func(ctx context.Context, follow bool,
+			send func(*adminv1.EventsResponse) error) error {
+			err := relayEvents(ctx, q.base.Router.Group(child), &adminv1.EventsRequest{
+				Follow: follow,
+				Of:     q.subject.String(),
+			}, relevant, send)
+			if q.subject.kind == kindRef && status.Code(err) == codes.NotFound {
+				return nil // it does not subscribe to the ref
+			}
+			return err
+		},
+	}
 }
 
 // route returns the attached group through which a group below is reached: now, or else last. So a group that is lost
@@ -313,8 +332,14 @@ func inOrder(list []*adminv1.EventsResponse) []*adminv1.EventsResponse {
 
 // notAsked returns the event that the events of a source are missing.
 func (q *eventQuery) notAsked(t *eventSource, err error) *adminv1.EventsResponse {
-	ev := &adminv1.EventsResponse{Time: timestamppb.New(q.base.Env.Now()), First: timestamppb.New(q.base.Env.Now()), Type: "Warning", Reason: view.NotAsked,
-		Site: q.base.Config.Site, Count: 1}
+	ev := &adminv1.EventsResponse{
+		Time:   timestamppb.New(q.base.Env.Now()),
+		First:  timestamppb.New(q.base.Env.Now()),
+		Type:   "Warning",
+		Reason: view.NotAsked,
+		Site:   q.base.Config.Site,
+		Count:  1,
+	}
 	ev.Message = "the events of " + cmp.Or(t.site, t.group) + " are not among these: " + wording.Of(err)
 	if q.subject.kind == kindRef {
 		ev.Ref = q.subject.name

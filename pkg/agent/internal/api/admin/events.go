@@ -63,8 +63,15 @@ func (s *EventHandlers) Events(
 				return err
 			}
 			if !s.Tunnel {
-				ev := &adminv1.EventsResponse{Time: timestamppb.New(s.Env.Now()), First: timestamppb.New(s.Env.Now()), Type: "Normal",
-					Reason: view.NotKnown, Site: s.Config.Site, Ref: ref.String(), Count: 1}
+				ev := &adminv1.EventsResponse{
+					Time:   timestamppb.New(s.Env.Now()),
+					First:  timestamppb.New(s.Env.Now()),
+					Type:   "Normal",
+					Reason: view.NotKnown,
+					Site:   s.Config.Site,
+					Ref:    ref.String(),
+					Count:  1,
+				}
 				ev.Message = "it is not in the catalog yet; its events are shown when they come"
 				if guard.RegionOf(ctx) == nil {
 					ev.Message += s.Overview.Nearby(ref)

@@ -140,8 +140,12 @@ func (s *GroupHandlers) skipsFor(groups []string) (out []*catalogv1.SteerRollout
 				continue
 			}
 			if slices.Contains(groups, g.GetGroup()) && !isLastCanary(r, g, groups) {
-				out = append(out, &catalogv1.SteerRollout{Id: r.GetId(), Verb: catalog.SteerSkip,
-					Group: g.GetGroup(), Reason: "the group was forgotten"})
+				out = append(out, &catalogv1.SteerRollout{
+					Id:     r.GetId(),
+					Verb:   catalog.SteerSkip,
+					Group:  g.GetGroup(),
+					Reason: "the group was forgotten",
+				})
 			}
 		}
 	}

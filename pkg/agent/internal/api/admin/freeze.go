@@ -149,8 +149,10 @@ func (s *GroupHandlers) shorterFreezes(f *catalogv1.Freeze) (out []*adminv1.SetF
 				continue
 			}
 			if byLimit[limit] == nil {
-				byLimit[limit] = &adminv1.SetFreezeResponse_Shorter{Until: timestamppb.New(f.GetSince().AsTime().Add(limit)),
-					Example: catalog.RefOf(rec).String()}
+				byLimit[limit] = &adminv1.SetFreezeResponse_Shorter{
+					Until:   timestamppb.New(f.GetSince().AsTime().Add(limit)),
+					Example: catalog.RefOf(rec).String(),
+				}
 			}
 			byLimit[limit].Refs++
 		}

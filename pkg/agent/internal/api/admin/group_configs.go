@@ -32,7 +32,13 @@ func (s *SettingsHandlers) previewGroupConfigs(ctx context.Context, c *settingsC
 		return blobs
 	})
 	for _, e := range effects {
-		out := &adminv1.GroupEffect{Groups: e.Groups, Fetched: e.Fetched, FetchedBytes: e.Bytes, Removed: e.Removed, Left: e.Left}
+		out := &adminv1.GroupEffect{
+			Groups:       e.Groups,
+			Fetched:      e.Fetched,
+			FetchedBytes: e.Bytes,
+			Removed:      e.Removed,
+			Left:         e.Left,
+		}
 		if !all.GetAllowRemovals() {
 			out.Waits = causes.SubscriptionWaits(e.Loss).GetSummary()
 		}

@@ -79,7 +79,11 @@ func (s *GroupHandlers) memberInfo(site string) *adminv1.MemberInfo {
 
 // addMemberResponse returns what a new member has to know.
 func (s *GroupHandlers) addMemberResponse(info *adminv1.MemberInfo) *adminv1.AddMemberResponse {
-	return &adminv1.AddMemberResponse{Member: info, Members: s.members(), Settings: groupconfig.Configured(s.Node.Catalog().Settings())}
+	return &adminv1.AddMemberResponse{
+		Member:   info,
+		Members:  s.members(),
+		Settings: groupconfig.Configured(s.Node.Catalog().Settings()),
+	}
 }
 
 // RemoveMember implements adminv1.AdminServiceServer.
@@ -162,8 +166,11 @@ func (s *GroupHandlers) Members(ctx context.Context, req *adminv1.MembersRequest
 				}
 				return s.Router.Group(g).Members(peers.OnBehalf(ctx, actor), req)
 			}
-			return &adminv1.MembersResponse{Group: s.Config.Group, Members: s.members(),
-				Level: s.Node.Catalog().Level()}, nil
+			return &adminv1.MembersResponse{
+				Group:   s.Config.Group,
+				Members: s.members(),
+				Level:   s.Node.Catalog().Level(),
+			}, nil
 		})
 }
 
@@ -179,8 +186,14 @@ func (s *GroupHandlers) members() []*adminv1.MemberInfo {
 	}
 	var out []*adminv1.MemberInfo
 	for _, server := range s.Node.Servers() {
-		info := &adminv1.MemberInfo{Site: server.Site, Id: server.ID, Voter: server.Voter, RaftAddress: server.Addr,
-			Role: "follower", State: string(states.Unreachable)}
+		info := &adminv1.MemberInfo{
+			Site:        server.Site,
+			Id:          server.ID,
+			Voter:       server.Voter,
+			RaftAddress: server.Addr,
+			Role:        "follower",
+			State:       string(states.Unreachable),
+		}
 		if server.Leader {
 			info.Role = "root"
 		}

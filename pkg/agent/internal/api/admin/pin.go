@@ -29,11 +29,13 @@ func (s *PublishHandlers) pin(
 		return err
 	}
 	note := r.Note(rec)
-	return s.followPublish(ctx, req, ref, rec, stream[adminv1.PublishResponse]{ctx: ctx,
+	return s.followPublish(ctx, req, ref, rec, stream[adminv1.PublishResponse]{
+		ctx: ctx,
 		send: func(p *adminv1.PublishResponse) error {
 			p.PinnedUntil, p.Message = catalog.PinnedUntil(rec), joinNotes(p.GetMessage(), note)
 			return out.Send(p)
-		}})
+		},
+	})
 }
 
 // pinIDs pins image IDs, and waits until the new pins have their copies. It is not forwarded to the root, since only
@@ -42,11 +44,13 @@ func (s *PublishHandlers) pinIDs(
 	ctx context.Context, r *pins.Request, ids []string, send func(*adminv1.PublishResponse) error,
 ) error {
 	var groups []*adminv1.TreeGroup
-	err := s.Groups.Tree(&adminv1.TreeRequest{}, stream[adminv1.TreeResponse]{ctx: ctx,
+	err := s.Groups.Tree(&adminv1.TreeRequest{}, stream[adminv1.TreeResponse]{
+		ctx: ctx,
 		send: func(t *adminv1.TreeResponse) error {
 			groups = t.GetGroups()
 			return nil
-		}})
+		},
+	})
 	if err != nil {
 		return err
 	}
@@ -69,6 +73,11 @@ func (s *PublishHandlers) pinIDs(
 // lookForPin answers a look with the image that this site's registry has for a pin. That is never a push.
 func (s *PublishHandlers) lookForPin(ctx context.Context, ref catalog.Ref) (*adminv1.PublishResponse, error) {
 	image, err := s.Pins.Read(ctx, ref)
-	return &adminv1.PublishResponse{Ref: ref.String(), Found: promotion.FoundNothing, Done: true,
-		Target: image.Descriptor, Referrers: image.Referrers}, s.Explainer.CallerError(ctx, ref, err)
+	return &adminv1.PublishResponse{
+		Ref:       ref.String(),
+		Found:     promotion.FoundNothing,
+		Done:      true,
+		Target:    image.Descriptor,
+		Referrers: image.Referrers,
+	}, s.Explainer.CallerError(ctx, ref, err)
 }

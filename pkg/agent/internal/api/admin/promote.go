@@ -119,7 +119,12 @@ func (s *RolloutHandlers) startRollout(
 	if before != nil {
 		// The versions name what was asked for, since before may have more refs, or fewer.
 		asked := &catalogv1.Rollout{Unchanged: unchanged, Groups: before.GetGroups(), Waves: before.GetWaves()}
-		resp := &adminv1.StartRolloutResponse{Rollout: before, Existing: true, Versions: plans.Versions(ctx, asked), Warnings: warnings}
+		resp := &adminv1.StartRolloutResponse{
+			Rollout:  before,
+			Existing: true,
+			Versions: plans.Versions(ctx, asked),
+			Warnings: warnings,
+		}
 		return s.publishForExisting(ctx, req, resp, unchanged, actor)
 	}
 	ends := plans.Ends(req, items)
@@ -133,9 +138,18 @@ func (s *RolloutHandlers) startRollout(
 	resp := &adminv1.StartRolloutResponse{Warnings: slices.Concat(plans.Unprotected(p, items), warnings, unreported)}
 	plans.RolledBack(items, unchanged, resp)
 	id := cmp.Or(req.GetRolloutId(), strings.ToLower(rand.Text()[:rolloutIDLength]))
-	start := &catalogv1.StartRollout{Rollout: &catalogv1.Rollout{Id: id,
-		Items: items, Unchanged: unchanged, Plan: p, Release: req.GetRelease()}, Supersede: req.GetSupersede(), Others: req.GetOthers(),
-		DespiteRollback: req.GetDespiteRollback()}
+	start := &catalogv1.StartRollout{
+		Rollout: &catalogv1.Rollout{
+			Id:        id,
+			Items:     items,
+			Unchanged: unchanged,
+			Plan:      p,
+			Release:   req.GetRelease(),
+		},
+		Supersede:       req.GetSupersede(),
+		Others:          req.GetOthers(),
+		DespiteRollback: req.GetDespiteRollback(),
+	}
 	start.Rollout.Urgent = req.GetUrgent() && s.Node.Catalog().Level() >= feature.Lifecycle
 	if err := plans.Supersede(start, ends, resp); err != nil {
 		return nil, err

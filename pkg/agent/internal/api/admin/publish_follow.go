@@ -99,8 +99,16 @@ func (s *PublishHandlers) followRecord(
 		return err
 	}
 	ref := catalog.RefOf(rec)
-	f := &publishFollower{handlers: s, ref: ref, rec: rec, wait: req.GetWait(), exact: wantedDigest(req) != "", send: send,
-		goal: req.GetGoal(), deliveredAt: map[string]*timestamppb.Timestamp{}}
+	f := &publishFollower{
+		handlers:    s,
+		ref:         ref,
+		rec:         rec,
+		wait:        req.GetWait(),
+		exact:       wantedDigest(req) != "",
+		send:        send,
+		goal:        req.GetGoal(),
+		deliveredAt: map[string]*timestamppb.Timestamp{},
+	}
 	where := &adminv1.WhereRequest{Ref: ref.String(), Watch: true, Reported: !req.GetWait()}
 	if leader != nil {
 		wctx, cancel := context.WithCancel(ctx)

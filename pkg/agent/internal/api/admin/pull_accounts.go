@@ -51,7 +51,10 @@ func (s *AccessHandlers) pullAccounts() *adminv1.PullAccountsResponse {
 	snap := s.Node.Catalog()
 	table := pull.TableOf(snap.Access())
 	resp := &adminv1.PullAccountsResponse{
-		Accounts: table.Accounts, Revoked: table.Revoked(), RevokedUntil: table.RevokedUntil(), Group: s.Config.Group,
+		Accounts:     table.Accounts,
+		Revoked:      table.Revoked(),
+		RevokedUntil: table.RevokedUntil(),
+		Group:        s.Config.Group,
 	}
 	for _, h := range s.Node.Health().Sites {
 		// A site that has not reported may have an account that is revoked.

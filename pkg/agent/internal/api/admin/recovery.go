@@ -81,8 +81,11 @@ func (s *CatalogHandlers) acceptEpoch(ctx context.Context, actor, epoch string) 
 	if epoch == "" && followsParent && hasNewEpoch {
 		// The group was quicker than the person, or than a script that accepts after each restore.
 		held := snap.Position()
-		return &adminv1.AcceptEpochResponse{Epoch: cmp.Or(snap.Accepted(), held.GetEpoch()), Held: held.GetEpoch(),
-			HeldRevision: held.GetRevision()}, nil
+		return &adminv1.AcceptEpochResponse{
+			Epoch:        cmp.Or(snap.Accepted(), held.GetEpoch()),
+			Held:         held.GetEpoch(),
+			HeldRevision: held.GetRevision(),
+		}, nil
 	}
 	loses := s.Node.EpochLoss(epoch)
 	epoch, held, err := s.Node.AcceptEpoch(ctx, actor, epoch)
@@ -92,7 +95,12 @@ func (s *CatalogHandlers) acceptEpoch(ctx context.Context, actor, epoch string) 
 	s.Events.Normal("EpochAccepted", "",
 		fmt.Sprintf("%s accepted epoch %s in place of epoch %s, which was held up to revision %d", actor, epoch,
 			held.GetEpoch(), held.GetRevision()))
-	return &adminv1.AcceptEpochResponse{Epoch: epoch, Held: held.GetEpoch(), HeldRevision: held.GetRevision(), Loses: loses}, nil
+	return &adminv1.AcceptEpochResponse{
+		Epoch:        epoch,
+		Held:         held.GetEpoch(),
+		HeldRevision: held.GetRevision(),
+		Loses:        loses,
+	}, nil
 }
 
 // checkNoLostRelease refuses to roll back a rollout of the backup if a later release has followed it, whose rollout the

@@ -53,8 +53,11 @@ func (s *AccessHandlers) createReporterToken(
 	}
 	asked := req.GetReporter()
 	t := &catalogv1.ReporterToken{
-		Name: asked.GetName(), Key: asked.GetKey(), AgentSeed: asked.GetAgentSeed(),
-		CreatedBy: actor, CreatedAt: timestamppb.New(s.Env.Now()),
+		Name:      asked.GetName(),
+		Key:       asked.GetKey(),
+		AgentSeed: asked.GetAgentSeed(),
+		CreatedBy: actor,
+		CreatedAt: timestamppb.New(s.Env.Now()),
 	}
 	if err := s.setReporterToken(ctx, &catalogv1.SetReporterToken{Token: t}, actor); err != nil {
 		return nil, err

@@ -93,9 +93,14 @@ func (s *RolloutHandlers) Rollouts(
 					return noRollout(req.GetId())
 				}
 				r = rollout.WithKept(s.Node.Catalog(), r)
-				return stream.Send(&adminv1.RolloutsResponse{AsOf: timestamppb.New(s.Env.Now()), Rollouts: []*catalogv1.Rollout{r},
-					Sites: s.Overview.RolloutSites(ctx, req.GetWatch(), r), Shared: s.Node.Catalog().Shared(r),
-					WithoutWave: s.Overview.WithoutWave(r), HalfWay: s.Node.Catalog().HalfWay(r)})
+				return stream.Send(&adminv1.RolloutsResponse{
+					AsOf:        timestamppb.New(s.Env.Now()),
+					Rollouts:    []*catalogv1.Rollout{r},
+					Sites:       s.Overview.RolloutSites(ctx, req.GetWatch(), r),
+					Shared:      s.Node.Catalog().Shared(r),
+					WithoutWave: s.Overview.WithoutWave(r),
+					HalfWay:     s.Node.Catalog().HalfWay(r),
+				})
 			})
 		})
 }
@@ -150,7 +155,11 @@ func (s *RolloutHandlers) steerRollout(
 	}
 	unchanged, err := s.Node.ChangeOrReason(ctx, actor,
 		&catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
-			Id: req.GetId(), Verb: verb, Group: req.GetGroup(), Reason: req.GetReason(), Past: req.GetPast(),
+			Id:     req.GetId(),
+			Verb:   verb,
+			Group:  req.GetGroup(),
+			Reason: req.GetReason(),
+			Past:   req.GetPast(),
 		}}})
 	if errors.Is(err, catalog.ErrInvalid) && slices.Contains(steerVerbs, req.GetVerb()) {
 		return nil, status.Error(codes.FailedPrecondition, status.Convert(changeStatus(err)).Message())

@@ -93,7 +93,9 @@ func (s *SettingsHandlers) SetBudgets(
 				return nil, err
 			}
 			return &adminv1.SetBudgetsResponse{
-				Budgets: c.draft.Result().Budgets(), Warnings: c.warnings, RemovedProtections: c.removed,
+				Budgets:            c.draft.Result().Budgets(),
+				Warnings:           c.warnings,
+				RemovedProtections: c.removed,
 			}, nil
 		})
 }
@@ -109,7 +111,9 @@ func (s *SettingsHandlers) SetPolicies(
 				return nil, err
 			}
 			return &adminv1.SetPoliciesResponse{
-				Policies: c.draft.Result().Policies(), Warnings: c.warnings, RemovedProtections: c.removed,
+				Policies:           c.draft.Result().Policies(),
+				Warnings:           c.warnings,
+				RemovedProtections: c.removed,
 			}, nil
 		})
 }
@@ -125,8 +129,10 @@ func (s *SettingsHandlers) SetPlan(
 				return nil, err
 			}
 			return &adminv1.SetPlanResponse{
-				Plans: s.Node.Catalog().Plans(), Unchanged: len(req.GetFile()) > 0 && len(c.draft.Changes()) == 0,
-				Warnings: c.warnings, RemovedProtections: c.removed,
+				Plans:              s.Node.Catalog().Plans(),
+				Unchanged:          len(req.GetFile()) > 0 && len(c.draft.Changes()) == 0,
+				Warnings:           c.warnings,
+				RemovedProtections: c.removed,
 			}, nil
 		})
 }
@@ -156,7 +162,9 @@ func (s *SettingsHandlers) SetAccess(
 				return nil, err
 			}
 			return &adminv1.SetAccessResponse{
-				Access: pull.Without(s.Node.Catalog().Access()), Warnings: c.warnings, RemovedProtections: c.removed,
+				Access:             pull.Without(s.Node.Catalog().Access()),
+				Warnings:           c.warnings,
+				RemovedProtections: c.removed,
 			}, nil
 		})
 }

@@ -76,8 +76,12 @@ func (s *CatalogHandlers) subscriptionDeletions(
 			break
 		}
 		last = catalog.RefOf(record)
-		resp.Deletions = append(resp.Deletions, &adminv1.DeletionInfo{Ref: last.String(),
-			Digest: catalog.ShownBy(record, group), Site: group, State: "held"})
+		resp.Deletions = append(resp.Deletions, &adminv1.DeletionInfo{
+			Ref:    last.String(),
+			Digest: catalog.ShownBy(record, group),
+			Site:   group,
+			State:  "held",
+		})
 	}
 	return resp, nil
 }

@@ -44,7 +44,9 @@ func (s *CatalogHandlers) takeOver(ctx context.Context, req *adminv1.TakeOverReq
 	current := catalog.Takeovers(s.Node.Catalog().Access())
 	change := func(t catalog.Takeover, undo bool) error {
 		return s.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{SetRevocation: &catalogv1.SetRevocation{
-			Revocation: &catalogv1.Revocation{Id: t.ID()}, Undo: undo}}})
+			Revocation: &catalogv1.Revocation{Id: t.ID()},
+			Undo:       undo,
+		}}})
 	}
 	for _, t := range next {
 		if !has(current, t.ID()) {

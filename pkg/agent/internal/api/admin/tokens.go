@@ -70,8 +70,11 @@ func (s *AccessHandlers) createToken(
 	if err != nil {
 		return nil, err
 	}
-	resp := &adminv1.CreateTokenResponse{Token: t, Authorities: s.Issuer.AuthoritySums(ctx),
-		Addresses: s.awaitAddressesAbove(ctx, t.GetGroup())}
+	resp := &adminv1.CreateTokenResponse{
+		Token:       t,
+		Authorities: s.Issuer.AuthoritySums(ctx),
+		Addresses:   s.awaitAddressesAbove(ctx, t.GetGroup()),
+	}
 	if len(resp.GetAddresses()) == 0 {
 		return nil, status.Errorf(codes.FailedPrecondition, "no agent of %s is known, which the new site would ask; let one join first",
 			grouppath.Parent(req.GetGroup()))

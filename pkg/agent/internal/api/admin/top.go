@@ -66,9 +66,17 @@ func (s *StatusHandlers) ownTransfers() *adminv1.TopResponse {
 // transferOf describes a blob that this site fetches.
 func (s *StatusHandlers) transferOf(f transfer.Progress, roster tree.Roster) *adminv1.Transfer {
 	x := &adminv1.Transfer{
-		Group: s.Config.Group, Site: s.Config.Site, From: f.Source.Site, Ref: f.Request.Repository + ":" +
+		Group: s.Config.Group,
+		Site:  s.Config.Site,
+		From:  f.Source.Site,
+		Ref: f.Request.Repository + ":" +
 			f.Request.Tag,
-		Digest: f.Digest, Size: f.Size, Have: f.Have, Rate: f.Rate, Since: timestamppb.New(f.Since), Queued: f.Queued,
+		Digest:     f.Digest,
+		Size:       f.Size,
+		Have:       f.Have,
+		Rate:       f.Rate,
+		Since:      timestamppb.New(f.Since),
+		Queued:     f.Queued,
 		Pieces:     uint64((f.Size + store.PieceSize - 1) / store.PieceSize),
 		PiecesHave: uint64(f.Have / store.PieceSize),
 	}

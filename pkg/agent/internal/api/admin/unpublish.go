@@ -91,9 +91,13 @@ func (s *RecordHandlers) unpublish(
 			}
 		}
 		resp := &adminv1.UnpublishResponse{
-			Ref: ref.String(), Digest: rec.GetTarget().GetDigest(), Revision: rec.GetRevision(),
+			Ref:       ref.String(),
+			Digest:    rec.GetTarget().GetDigest(),
+			Revision:  rec.GetRevision(),
 			UndoUntil: timestamppb.New(s.Desired.UndoUntil(rec)),
-			Already:   already, DeletedBy: rec.GetPublishedBy(), DeletedAt: rec.GetPublishedAt(),
+			Already:   already,
+			DeletedBy: rec.GetPublishedBy(),
+			DeletedAt: rec.GetPublishedAt(),
 		}
 		if catalog.IsPurge(rec) {
 			resp.UndoUntil = nil
@@ -150,8 +154,13 @@ func (s *RecordHandlers) undo(
 			got.GetTarget().GetDigest(), got.GetRevision(), actor))
 		digest := got.GetTarget().GetDigest()
 		back := promotion.DescribeBack(s.Node.Catalog().RolledBack(digest), ref.String(), digest)
-		return &adminv1.UndoResponse{Ref: ref.String(), Digest: digest, Revision: got.GetRevision(),
-			Waiting: s.Overview.Without(ref, got), RolledBack: back}, nil
+		return &adminv1.UndoResponse{
+			Ref:        ref.String(),
+			Digest:     digest,
+			Revision:   got.GetRevision(),
+			Waiting:    s.Overview.Without(ref, got),
+			RolledBack: back,
+		}, nil
 	})
 }
 
@@ -196,8 +205,12 @@ func (s *RecordHandlers) findContent(ctx context.Context, ref catalog.Ref, diges
 		failures = append(failures, s.Config.Site+": "+wording.Error(err))
 	}
 	rec, _ := s.Node.Catalog().Get(ref)
-	purpose := &transferv1.Purpose{Repository: ref.Repository, Tag: ref.Tag, Revision: rec.GetRevision(),
-		Root: digest}
+	purpose := &transferv1.Purpose{
+		Repository: ref.Repository,
+		Tag:        ref.Tag,
+		Revision:   rec.GetRevision(),
+		Root:       digest,
+	}
 	for _, m := range s.otherMembers() {
 		_, err := s.Sites.AskManifest(ctx, transfer.Source{Site: m.Site, Addr: m.Addr}, purpose, digest, true)
 		if err == nil {

@@ -72,8 +72,10 @@ func (s *SiteHandlers) Verify(
 	})
 	if route.WithoutLeader(err) && !peers.Forwarded(ctx) && s.isOwn(req.GetSite()) {
 		// This site can still compare its registry with its own catalog.
-		note := &adminv1.Difference{Kind: local.KindCatalogUnknown,
-			Reason: "this site may not have the newest catalog: " + wording.Of(err)}
+		note := &adminv1.Difference{
+			Kind:   local.KindCatalogUnknown,
+			Reason: "this site may not have the newest catalog: " + wording.Of(err),
+		}
 		return s.verifyHere(ctx, req, actor, withDifference(note, stream.Send))
 	}
 	return err
@@ -93,8 +95,11 @@ func (s *SiteHandlers) verifyHere(ctx context.Context, req *adminv1.VerifyReques
 func withDifference(d *adminv1.Difference, send sendVerify) sendVerify {
 	return func(m *adminv1.VerifyResponse) error {
 		if done := m.GetDone(); done != nil {
-			if err := send(&adminv1.VerifyResponse{Site: m.GetSite(), Group: m.GetGroup(),
-				What: &adminv1.VerifyResponse_Difference{Difference: d}}); err != nil {
+			if err := send(&adminv1.VerifyResponse{
+				Site:  m.GetSite(),
+				Group: m.GetGroup(),
+				What:  &adminv1.VerifyResponse_Difference{Difference: d},
+			}); err != nil {
 				return err
 			}
 			var o audit.Outcome
@@ -118,8 +123,12 @@ func (s *SiteHandlers) verifyAll(ctx context.Context, req *adminv1.VerifyRequest
 	for _, h := range s.Node.Health().Sites {
 		g.Go(func() error {
 			r := &adminv1.VerifyRequest{
-				Site: h.GetSite(), Deep: req.GetDeep(), Repair: req.GetRepair(), TagsOnly: req.GetTagsOnly(),
-				List: req.GetList(), Within: req.GetWithin(),
+				Site:     h.GetSite(),
+				Deep:     req.GetDeep(),
+				Repair:   req.GetRepair(),
+				TagsOnly: req.GetTagsOnly(),
+				List:     req.GetList(),
+				Within:   req.GetWithin(),
 			}
 			return s.verifyKnown(gctx, h, r, actor, sendOne)
 		})
@@ -141,8 +150,11 @@ func (s *SiteHandlers) verifyKnown(
 	switch status.Code(err) {
 	case codes.Unavailable, codes.NotFound, codes.Unimplemented, codes.FailedPrecondition, codes.PermissionDenied:
 		done := &adminv1.VerifyDone{State: "unreachable", Reason: wording.Of(err)}
-		return send(&adminv1.VerifyResponse{Site: h.GetSite(), Group: h.GetGroup(),
-			What: &adminv1.VerifyResponse_Done{Done: done}})
+		return send(&adminv1.VerifyResponse{
+			Site:  h.GetSite(),
+			Group: h.GetGroup(),
+			What:  &adminv1.VerifyResponse_Done{Done: done},
+		})
 	}
 	return err
 }
@@ -188,8 +200,10 @@ func (s *SiteHandlers) compareViews(
 		if group := theirs.GetGroup(); group != s.Config.Group {
 			g, ok := snap.Group(group)
 			if !ok {
-				return &adminv1.Difference{Kind: local.KindCatalogBehind,
-					Reason: fmt.Sprintf("group %s is not known here", group)}, nil
+				return &adminv1.Difference{
+					Kind:   local.KindCatalogBehind,
+					Reason: fmt.Sprintf("group %s is not known here", group),
+				}, nil
 			}
 			scope = g.GetDemand()
 		}
@@ -197,8 +211,11 @@ func (s *SiteHandlers) compareViews(
 			return nil, nil
 		}
 		if time.Since(begin) > viewsEqualTimeout {
-			return &adminv1.Difference{Kind: local.KindCatalogBehind, Shown: theirs.GetView(),
-				Reason: describeViews(snap.Position(), theirs)}, nil
+			return &adminv1.Difference{
+				Kind:   local.KindCatalogBehind,
+				Shown:  theirs.GetView(),
+				Reason: describeViews(snap.Position(), theirs),
+			}, nil
 		}
 		if !wait.Sleep(ctx, route.WatchInterval) {
 			return nil, ctx.Err()

@@ -67,8 +67,12 @@ func (s *StatusHandlers) WhyWithoutLeader(
 	ctx context.Context, ref catalog.Ref, site, noLeaderReason string,
 ) (*adminv1.WhyResponse, error) {
 	record, desired := s.Desired.Record(ref)
-	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.New(s.Env.Now()),
-		Hops: []*adminv1.WhyHop{s.Diagnosis.LocalHop(ctx, ref)}}
+	resp := &adminv1.WhyResponse{
+		Ref:  ref.String(),
+		Site: site,
+		AsOf: timestamppb.New(s.Env.Now()),
+		Hops: []*adminv1.WhyHop{s.Diagnosis.LocalHop(ctx, ref)},
+	}
 	fix := sentence.New("fix-no-root", "start the members of %s that are down", s.Config.Group)
 	if site == s.Config.Site {
 		resp.Notes = append(resp.Notes, noLeaderReason+": nothing is known of the groups above; "+fix.GetText())
@@ -98,8 +102,12 @@ func (s *StatusHandlers) WhyWithoutLeader(
 	for _, g := range s.Diagnosis.Route(view, sh.GetGroup())[1:] {
 		resp.Hops = append(resp.Hops, &adminv1.WhyHop{Group: g.GetGroup(), State: string(states.Unknown), Trouble: unknown})
 	}
-	resp.Hops = withSite(resp.Hops, &adminv1.WhyHop{Group: sh.GetGroup(), Site: site, State: string(states.Unknown),
-		Trouble: unknown})
+	resp.Hops = withSite(resp.Hops, &adminv1.WhyHop{
+		Group:   sh.GetGroup(),
+		Site:    site,
+		State:   string(states.Unknown),
+		Trouble: unknown,
+	})
 	s.Diagnosis.Judge(resp, record, catalog.Project(record, sh.GetGroup()))
 	diagnose.Answer(resp, sentence.New("answer-unknown-here", "it is not known here whether %s is at %s: %s",
 		ref, site, sentence.Quote(noLeaderReason)), unknown)

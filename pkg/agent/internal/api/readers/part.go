@@ -30,7 +30,11 @@ func (p part) allow(group string) error {
 	if p.sees(group) {
 		return nil
 	}
-	denied := &access.Denied{Person: p.person.Name, Action: access.Action{Verb: access.View, Group: group}, Role: catalog.RoleViewer}
+	denied := &access.Denied{
+		Person: p.person.Name,
+		Action: access.Action{Verb: access.View, Group: group},
+		Role:   catalog.RoleViewer,
+	}
 	return status.Error(codes.PermissionDenied, denied.Error())
 }
 

@@ -100,8 +100,13 @@ func (rs *Readers) Routes() map[string]http.Handler {
 // cookie returns a cookie. Browsers send those of one agent to all agents on the same host, so its name has the site.
 func (rs *Readers) cookie(r *http.Request, kind, value string, age time.Duration) *http.Cookie {
 	return &http.Cookie{
-		Name: "fanout-" + kind + "-" + rs.conf.Site, Value: value, Path: "/", MaxAge: int(age.Seconds()), HttpOnly: true,
-		SameSite: http.SameSiteLaxMode, Secure: strings.HasPrefix(rs.redirect(r), "https:"),
+		Name:     "fanout-" + kind + "-" + rs.conf.Site,
+		Value:    value,
+		Path:     "/",
+		MaxAge:   int(age.Seconds()),
+		HttpOnly: true,
+		SameSite: http.SameSiteLaxMode,
+		Secure:   strings.HasPrefix(rs.redirect(r), "https:"),
 	}
 }
 
@@ -190,8 +195,12 @@ func (rs *Readers) Reader(r *http.Request) *web.Reader {
 		return nil
 	}
 	person := guard.PersonOf(p)
-	who := &web.Reader{User: person.Name, Fabric: rs.page, Changes: changes{rs, p, r.RemoteAddr},
-		TeamsOmitted: p.TeamsOmitted}
+	who := &web.Reader{
+		User:         person.Name,
+		Fabric:       rs.page,
+		Changes:      changes{rs, p, r.RemoteAddr},
+		TeamsOmitted: p.TeamsOmitted,
+	}
 	groups, all := access.Views(rs.guard.Tables.Access(), person)
 	if rs.guard.Ready != nil && rs.guard.Ready() != nil {
 		groups = nil

@@ -65,8 +65,11 @@ func (s *Server) reason() string {
 // not know. socket may be nil, since a disk that can't be written has none.
 func (s *Server) Start(web, socket net.Listener, handler http.Handler) (stop func()) {
 	var serving sync.WaitGroup
-	pages := &http.Server{Handler: guard.OnlyHosts(s.Config.HTTP, guard.OnlyLocalPage(s.Config, handler)), ReadTimeout: 10 * time.Second,
-		ErrorLog: slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug)}
+	pages := &http.Server{
+		Handler:     guard.OnlyHosts(s.Config.HTTP, guard.OnlyLocalPage(s.Config, handler)),
+		ReadTimeout: 10 * time.Second,
+		ErrorLog:    slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug),
+	}
 	serving.Go(func() { _ = pages.Serve(web) })
 	refuse := func() error {
 		code := codes.Unavailable
@@ -116,5 +119,9 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func (s *Server) Doctor(_ *adminv1.DoctorRequest, stream grpc.ServerStreamingServer[adminv1.DoctorResponse]) error {
 	t := s.Problem()
 	check := diagnose.Fail("disk", fmt.Sprintf("the agent can't start: %s (%s)", t.GetSummary(), t.GetError()), t.GetMend())
-	return stream.Send(&adminv1.DoctorResponse{Site: s.Config.Site, Group: s.Config.Group, Checks: []*adminv1.Check{check.Message()}})
+	return stream.Send(&adminv1.DoctorResponse{
+		Site:   s.Config.Site,
+		Group:  s.Config.Group,
+		Checks: []*adminv1.Check{check.Message()},
+	})
 }

@@ -98,9 +98,11 @@ func (c *comparison) effect(was, will *catalogv1.Group) *Effect {
 		return catalog.MatchScope(g.GetDemand(), repo) && catalog.MayHave(c.snap.Access(), group, repo)
 	}
 	change := keepChange{
-		group: group, central: true, follows: func(repo string) bool { return follows(was, repo) },
-		before: c.snap.Newest(was.GetKeep()).For(group).Under(was.GetKeepRule()),
-		after:  c.snap.Newest(will.GetKeep()).For(group).Under(will.GetKeepRule()),
+		group:   group,
+		central: true,
+		follows: func(repo string) bool { return follows(was, repo) },
+		before:  c.snap.Newest(was.GetKeep()).For(group).Under(was.GetKeepRule()),
+		after:   c.snap.Newest(will.GetKeep()).For(group).Under(will.GetKeepRule()),
 	}
 	e := &Effect{Groups: []string{group}, Loss: change.loss(c.snap)}
 	var present, wanted []*catalogv1.Record

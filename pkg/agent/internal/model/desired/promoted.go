@@ -129,9 +129,13 @@ func (x *Promotions) update(snap *catalog.Snapshot) {
 func promotionsOf(r *catalogv1.Rollout) (out []Promotion) {
 	for _, it := range r.GetItems() {
 		if it.GetSourceRepository() != "" && it.GetSourceRepository() != it.GetRepository() {
-			out = append(out, Promotion{Rollout: r.GetId(), Started: r.GetStarted().AsTime(), Target: it.GetTarget(),
-				From: catalog.Ref{Repository: it.GetSourceRepository(), Tag: it.GetSourceTag()},
-				To:   catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}})
+			out = append(out, Promotion{
+				Rollout: r.GetId(),
+				Started: r.GetStarted().AsTime(),
+				Target:  it.GetTarget(),
+				From:    catalog.Ref{Repository: it.GetSourceRepository(), Tag: it.GetSourceTag()},
+				To:      catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()},
+			})
 		}
 	}
 	return out

@@ -14,8 +14,10 @@ func Settings(c *config.Config) *catalogv1.GroupSettings {
 	s := &catalogv1.GroupSettings{
 		Labels: c.Labels,
 		Subscribe: &catalogv1.Subscription{
-			Repositories: c.Subscribe.Repositories, Exclude: c.Subscribe.Exclude, Keep: uint32(c.Subscribe.Keep),
-			Tags: c.Subscribe.Tags.Filter(),
+			Repositories: c.Subscribe.Repositories,
+			Exclude:      c.Subscribe.Exclude,
+			Keep:         uint32(c.Subscribe.Keep),
+			Tags:         c.Subscribe.Tags.Filter(),
 		},
 		Drift:    &catalogv1.DriftSettings{Changed: c.Drift.Changed, Deleted: c.Drift.Deleted},
 		Siblings: c.Fabric.Siblings,
@@ -25,9 +27,13 @@ func Settings(c *config.Config) *catalogv1.GroupSettings {
 	}
 	if c.Headquarters() {
 		s.Publish = &catalogv1.PublishSettings{
-			Repositories: c.Publish.Repositories, Exclude: c.Publish.Exclude, Existing: c.Publish.Existing,
-			Deletes: c.Publish.Deletes, DeleteLimit: uint32(c.Publish.DeleteLimit), Copies: uint32(c.Publish.Copies),
-			Digests: c.Publish.Digests,
+			Repositories: c.Publish.Repositories,
+			Exclude:      c.Publish.Exclude,
+			Existing:     c.Publish.Existing,
+			Deletes:      c.Publish.Deletes,
+			DeleteLimit:  uint32(c.Publish.DeleteLimit),
+			Copies:       uint32(c.Publish.Copies),
+			Digests:      c.Publish.Digests,
 		}
 	}
 	return s

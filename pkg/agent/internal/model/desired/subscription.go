@@ -98,8 +98,10 @@ func (v *View) change(snap *catalog.Snapshot) keepChange {
 		rule = nil
 	}
 	return keepChange{
-		group: group, central: groupconfig.ByHeadquarters(wanted, snap.Settings()),
-		before: v.keptSet(snap), after: snap.Newest(keep).For(group).Under(rule),
+		group:   group,
+		central: groupconfig.ByHeadquarters(wanted, snap.Settings()),
+		before:  v.keptSet(snap),
+		after:   snap.Newest(keep).For(group).Under(rule),
 	}
 }
 

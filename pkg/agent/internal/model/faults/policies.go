@@ -34,8 +34,11 @@ func OfPolicies(list []*catalogv1.Policy) *Policies {
 		var valid []string
 		for _, text := range p.GetRepositories() {
 			if err := pattern.Repositories.Check(text); err != nil {
-				ps.faults = append(ps.faults, policyFault{policy: i, meant: pattern.Repositories.Meant(text),
-					text: fmt.Sprintf("policy %s: %v", p.GetName(), err)})
+				ps.faults = append(ps.faults, policyFault{
+					policy: i,
+					meant:  pattern.Repositories.Meant(text),
+					text:   fmt.Sprintf("policy %s: %v", p.GetName(), err),
+				})
 			} else {
 				valid = append(valid, text)
 			}
@@ -85,9 +88,14 @@ func (ps *Policies) findHidden(i int, patterns []string, earlier *pattern.List) 
 	if len(names) > 1 {
 		hiders = "policies " + few(names) + " come first and match"
 	}
-	ps.faults = append(ps.faults, policyFault{policy: i, meant: hidden, hidden: true, text: fmt.Sprintf(
-		"policy %s never applies to %s, because %s all these repositories; put all policies into one file, with %[1]s "+
-			"before %[4]s, and run fanoutctl apply -f FILE", p.GetName(), few(hidden), hiders, names[0])})
+	ps.faults = append(ps.faults, policyFault{
+		policy: i,
+		meant:  hidden,
+		hidden: true,
+		text: fmt.Sprintf(
+			"policy %s never applies to %s, because %s all these repositories; put all policies into one file, with %[1]s "+
+				"before %[4]s, and run fanoutctl apply -f FILE", p.GetName(), few(hidden), hiders, names[0]),
+	})
 }
 
 // few lists the first names.

@@ -64,8 +64,12 @@ type quota struct {
 }
 
 func newLanes() lanes {
-	return lanes{workers: Workers, ready: map[lane]sorted.Set[entry]{}, overflow: map[quota]sorted.Set[entry]{},
-		busy: map[quota]int{}}
+	return lanes{
+		workers:  Workers,
+		ready:    map[lane]sorted.Set[entry]{},
+		overflow: map[quota]sorted.Set[entry]{},
+		busy:     map[quota]int{},
+	}
 }
 
 func (ls *lanes) nextTicket() uint64 {

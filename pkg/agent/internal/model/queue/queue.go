@@ -66,9 +66,16 @@ type Queue struct {
 // NewQueue returns an empty queue.
 func NewQueue() *Queue {
 	return &Queue{
-		Backlog: defaultBacklog, lanes: newLanes(), wake: make(chan struct{}, 1),
-		queued: map[Key]entry{}, active: map[Key]entry{}, again: map[Key]Cause{}, unranked: map[Key]bool{},
-		waits: map[Key]*waiter{}, waiters: map[Event]map[Key]*waiter{}, failed: map[Key]int{},
+		Backlog:  defaultBacklog,
+		lanes:    newLanes(),
+		wake:     make(chan struct{}, 1),
+		queued:   map[Key]entry{},
+		active:   map[Key]entry{},
+		again:    map[Key]Cause{},
+		unranked: map[Key]bool{},
+		waits:    map[Key]*waiter{},
+		waiters:  map[Event]map[Key]*waiter{},
+		failed:   map[Key]int{},
 	}
 }
 

@@ -54,41 +54,59 @@ func versionIf(has bool) uint64 {
 }
 
 func (d *Doctor) recentBackup(now time.Time) *adminv1.Essential {
-	return &adminv1.Essential{Name: backupCheck, Version: versionIf(now.Sub(backup.Last(d.Config.DataDir)) <= problem.BackupAge),
-		Problem: "{site} has made a backup in the last week, but this machine has not", Mend: makeBackups}
+	return &adminv1.Essential{
+		Name:    backupCheck,
+		Version: versionIf(now.Sub(backup.Last(d.Config.DataDir)) <= problem.BackupAge),
+		Problem: "{site} has made a backup in the last week, but this machine has not",
+		Mend:    makeBackups,
+	}
 }
 
 func (d *Doctor) signingKey() *adminv1.Essential {
-	return &adminv1.Essential{Name: "signed records", Version: commonkeys.SigningKeyVersion(d.Config),
+	return &adminv1.Essential{
+		Name:    "signed records",
+		Version: commonkeys.SigningKeyVersion(d.Config),
 		Problem: "{site} has a newer signing key in trust.key, and each member signs with its own file while it leads",
-		Mend:    "copy the file of trust.key from {site} to " + d.Config.Trust.Key + ", and let the agent's user read it"}
+		Mend:    "copy the file of trust.key from {site} to " + d.Config.Trust.Key + ", and let the agent's user read it",
+	}
 }
 
 func (d *Doctor) reachableRegistry() *adminv1.Essential {
-	return &adminv1.Essential{Name: "registry clients", Version: versionIf(len(serving.URLs(d.Config)) > 0),
+	return &adminv1.Essential{
+		Name:    "registry clients",
+		Version: versionIf(len(serving.URLs(d.Config)) > 0),
 		Problem: "only this machine can push to its registry, so it can't replace that of {site}",
 		Mend: "to use a Harbor, run fanoutctl harbor setup --url URL --write on this machine; " +
-			"otherwise give the registry a host (docs/embedded.md)"}
+			"otherwise give the registry a host (docs/embedded.md)",
+	}
 }
 
 func (d *Doctor) harborWebhooks() *adminv1.Essential {
-	return &adminv1.Essential{Name: webhooksOfProjects, Version: versionIf(d.Config.Webhook.URL != ""),
+	return &adminv1.Essential{
+		Name:    webhooksOfProjects,
+		Version: versionIf(d.Config.Webhook.URL != ""),
 		Problem: "{site} has webhook.url, but this agent has not, so on its own it finds pushes only by the sweep",
-		Mend:    asAdministrator + d.Explainer.HarborSetup(true)}
+		Mend:    asAdministrator + d.Explainer.HarborSetup(true),
+	}
 }
 
 func (d *Doctor) otherWebhooks() *adminv1.Essential {
-	return &adminv1.Essential{Name: "webhooks", Version: versionIf(d.Config.Webhook.SecretFile != ""),
+	return &adminv1.Essential{
+		Name:    "webhooks",
+		Version: versionIf(d.Config.Webhook.SecretFile != ""),
 		Problem: "{site} has webhook.secretFile, but this agent has not, so on its own it may find pushes only by the sweep",
-		Mend:    `let the registry notify this agent, too: see "Webhooks of distribution" in docs/registries.md`}
+		Mend:    `let the registry notify this agent, too: see "Webhooks of distribution" in docs/registries.md`,
+	}
 }
 
 // pushPasswords takes the file that was changed last as the right one. Its checksum reveals no password, since the
 // file has random salts.
 func pushPasswords(file string) *adminv1.Essential {
-	e := &adminv1.Essential{Name: "passwords for pushes",
+	e := &adminv1.Essential{
+		Name:    "passwords for pushes",
 		Problem: "the passwords in the htpasswd file of {site} do not work at this registry",
-		Mend:    "copy the file of registry.auth.htpasswd from {site}, set that key here, and restart the agent"}
+		Mend:    "copy the file of registry.auth.htpasswd from {site}, set that key here, and restart the agent",
+	}
 	if file == "" {
 		return e
 	}
@@ -105,9 +123,12 @@ func pushPasswords(file string) *adminv1.Essential {
 }
 
 func (d *Doctor) reachableMetrics() *adminv1.Essential {
-	return &adminv1.Essential{Name: "metrics", Version: versionIf(hosts.Remote(hosts.OfURL("//" + d.Config.HTTP.Listen))),
+	return &adminv1.Essential{
+		Name:    "metrics",
+		Version: versionIf(hosts.Remote(hosts.OfURL("//" + d.Config.HTTP.Listen))),
 		Problem: "other machines can read the metrics of {site}, but not those here, and only the leader reports on all sites",
-		Mend:    "set http.listen as at {site}, restart the agent, and let Prometheus scrape it (docs/monitoring.md)"}
+		Mend:    "set http.listen as at {site}, restart the agent, and let Prometheus scrape it (docs/monitoring.md)",
+	}
 }
 
 // Compare adds a warning to the answer of each member that could not take over from another one.

@@ -40,7 +40,9 @@ func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 	}
 	view := w.Node.Health(catalog.RefOf(raw))
 	v := verdict{
-		response: resp, epoch: w.Node.Catalog().Position().GetEpoch(), deleted: catalog.Tombstone(raw),
+		response:      resp,
+		epoch:         w.Node.Catalog().Position().GetEpoch(),
+		deleted:       catalog.Tombstone(raw),
 		origin:        rec.GetOrigin(),
 		onlySite:      w.Overview.OnlySite(catalog.RefOf(raw), raw),
 		recordProblem: w.recordProblem,

@@ -35,9 +35,13 @@ func judge(c Check, found []problem.Problem) Check {
 
 // conditionChecks has the released names of the checks that fail if the site has a condition.
 var conditionChecks = map[string]string{
-	cause.NotMember: "membership", cause.Clock: "clock",
-	cause.Subscription: "group's settings", cause.ConfigurationDiffers: "group's settings",
-	cause.DataLost: "epoch", cause.RestoreUnfinished: "epoch", cause.Replaced: "epoch",
+	cause.NotMember:            "membership",
+	cause.Clock:                "clock",
+	cause.Subscription:         "group's settings",
+	cause.ConfigurationDiffers: "group's settings",
+	cause.DataLost:             "epoch",
+	cause.RestoreUnfinished:    "epoch",
+	cause.Replaced:             "epoch",
 }
 
 // withConditions adds those checks.
@@ -52,7 +56,10 @@ func withConditions(checks []Check, site problem.Report) []Check {
 
 // checkNames are the released names of the checks for some problems that need no probe.
 var checkNames = map[string]string{
-	cause.AccessOpen: "access", cause.RegistryOpen: "configuration", cause.NotifyFails: "notifications", cause.BackupFails: backupCheck,
+	cause.AccessOpen:   "access",
+	cause.RegistryOpen: "configuration",
+	cause.NotifyFails:  "notifications",
+	cause.BackupFails:  backupCheck,
 }
 
 // withProblems adds the listed problems to the checks of a site in a group. A problem that a check is about only adds

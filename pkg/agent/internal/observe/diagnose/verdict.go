@@ -80,8 +80,14 @@ func (v *verdict) answer(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.Trou
 	}
 	switch states.Of(last) {
 	case states.Unpublished:
-		push := &treev1.PendingRef{Site: site, Digest: last.GetDigest(), Since: last.GetSince(), Trouble: t,
-			Reason: last.GetReason(), ReasonSentence: last.GetReasonSentence()}
+		push := &treev1.PendingRef{
+			Site:           site,
+			Digest:         last.GetDigest(),
+			Since:          last.GetSince(),
+			Trouble:        t,
+			Reason:         last.GetReason(),
+			ReasonSentence: last.GetReasonSentence(),
+		}
 		return sentence.Join(overview.DescribePush(push), v.attempts(last)), t
 	case states.Delivered:
 		return v.delivered(last)

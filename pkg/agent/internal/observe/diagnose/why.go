@@ -94,8 +94,14 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 	snap := w.Node.Catalog()
 	roster := w.Node.Roster()
 	h := &adminv1.WhyHop{
-		Group: w.Config.Group, Root: roster.Root, Carrier: roster.Carrier, Site: w.Config.Site, Registry: w.Explainer.Address,
-		Revision: snap.Position().GetRevision(), Epoch: snap.Position().GetEpoch(), Live: true,
+		Group:       w.Config.Group,
+		Root:        roster.Root,
+		Carrier:     roster.Carrier,
+		Site:        w.Config.Site,
+		Registry:    w.Explainer.Address,
+		Revision:    snap.Position().GetRevision(),
+		Epoch:       snap.Position().GetEpoch(),
+		Live:        true,
 		LastContact: timestamppb.New(w.Env.Now()),
 	}
 	if roster.Root != "" { // without a root, the group is attached to no parent, whatever the last one reported
@@ -197,8 +203,12 @@ func (w *Why) compareRegistry(ctx context.Context, h *adminv1.WhyHop, ref catalo
 		return
 	}
 	if st, err := w.Refs.Stored(ref); err == nil && st.Receipt != nil && st.Receipt.Digest == v.Want {
-		h.Receipt = &adminv1.Receipt{At: wording.Timestamp(st.Receipt.At), Bytes: st.Receipt.Bytes,
-			BytesSaved: st.Receipt.Saved, Sources: st.Receipt.Sources}
+		h.Receipt = &adminv1.Receipt{
+			At:         wording.Timestamp(st.Receipt.At),
+			Bytes:      st.Receipt.Bytes,
+			BytesSaved: st.Receipt.Saved,
+			Sources:    st.Receipt.Sources,
+		}
 	}
 	if served != "" && served == v.Want {
 		h.Trouble = overview.NoPlatform(w.Config.Site, w.Desired.Platforms, func() (store.Manifest, error) {
@@ -313,10 +323,15 @@ func (w *Why) ReportedHop(
 	view tree.HealthView, g *treev1.GroupHealth, site string, ref catalog.Ref, raw *catalogv1.Record,
 ) *adminv1.WhyHop {
 	h := &adminv1.WhyHop{
-		Group: g.GetGroup(), Root: g.GetRoot(), Parent: g.GetParent(), DetachedSince: g.GetDetachedSince(),
-		Carrier:  g.GetCarrier(),
-		Revision: g.GetPosition().GetRevision(), Epoch: g.GetPosition().GetEpoch(), LastContact: g.GetLastContact(),
-		Live: g.GetGroup() == w.Config.Group && site == "",
+		Group:         g.GetGroup(),
+		Root:          g.GetRoot(),
+		Parent:        g.GetParent(),
+		DetachedSince: g.GetDetachedSince(),
+		Carrier:       g.GetCarrier(),
+		Revision:      g.GetPosition().GetRevision(),
+		Epoch:         g.GetPosition().GetEpoch(),
+		LastContact:   g.GetLastContact(),
+		Live:          g.GetGroup() == w.Config.Group && site == "",
 	}
 	if g.GetDetachedSince() != nil {
 		h.Link = g.GetReason()

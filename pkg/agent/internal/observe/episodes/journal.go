@@ -68,8 +68,15 @@ func (t *track) isOver(now time.Time) bool {
 
 // newJournal continues the stored episodes.
 func newJournal(group string, stored []*episode, now time.Time) *journal {
-	j := &journal{group: group, sight: sight{own: group}, looked: now, episodes: map[uint64]*episode{},
-		unsaved: map[uint64]bool{}, origins: map[string]*episode{}, recent: map[string]*track{}}
+	j := &journal{
+		group:    group,
+		sight:    sight{own: group},
+		looked:   now,
+		episodes: map[uint64]*episode{},
+		unsaved:  map[uint64]bool{},
+		origins:  map[string]*episode{},
+		recent:   map[string]*track{},
+	}
 	for _, e := range stored {
 		j.put(e)
 		if isOrigin(e) {
@@ -105,9 +112,17 @@ func (j *journal) noteOrigins(tree *adminv1.TreeResponse, now time.Time) {
 
 // noteGap records a time in which the group had no leader that could look.
 func (j *journal) noteGap(from, to time.Time) {
-	j.put(&episode{Problem: cause.NotRecorded, Cause: cause.NotRecorded, Severity: string(problem.Warning), Group: j.group,
-		Summary: "nothing was recorded, because the group was down or had no leader", Count: 1,
-		Start: timestamppb.New(from), LastStart: timestamppb.New(from), End: timestamppb.New(to)})
+	j.put(&episode{
+		Problem:   cause.NotRecorded,
+		Cause:     cause.NotRecorded,
+		Severity:  string(problem.Warning),
+		Group:     j.group,
+		Summary:   "nothing was recorded, because the group was down or had no leader",
+		Count:     1,
+		Start:     timestamppb.New(from),
+		LastStart: timestamppb.New(from),
+		End:       timestamppb.New(to),
+	})
 	j.sight = sight{own: j.group}
 	j.looked = to
 }
@@ -156,9 +171,19 @@ func (j *journal) isPresent(problem string) bool {
 // describe returns a problem as an episode without times.
 func (j *journal) describe(p problem.Problem) *episode {
 	s := p.Subject
-	e := &episode{Problem: p.ID(), Cause: p.Cause, Args: p.Args, Severity: string(p.Severity), State: p.State,
-		Group: cmp.Or(s.Group, j.group), Site: s.Site, Ref: s.Ref, Rollout: s.Rollout,
-		Summary: phrase.Clip(p.Summary.GetText(), maxSummary), Affected: p.Affected}
+	e := &episode{
+		Problem:  p.ID(),
+		Cause:    p.Cause,
+		Args:     p.Args,
+		Severity: string(p.Severity),
+		State:    p.State,
+		Group:    cmp.Or(s.Group, j.group),
+		Site:     s.Site,
+		Ref:      s.Ref,
+		Rollout:  s.Rollout,
+		Summary:  phrase.Clip(p.Summary.GetText(), maxSummary),
+		Affected: p.Affected,
+	}
 	e.GroupLost = isOutage(e) && j.sight.subjects[subject{group: s.Group}].silent
 	if s.Ref != "" { // thousands of deletions can wait at once
 		e.Problem = p.Cause

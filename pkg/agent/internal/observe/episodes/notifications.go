@@ -119,10 +119,21 @@ func notificationOf(episodes ...*episode) notify.Problem {
 	first := episodes[0]
 	last := episodes[len(episodes)-1]
 	n := notify.Problem{
-		ID: first.GetProblem(), Cause: first.GetCause(), Severity: first.GetSeverity(), State: first.GetState(),
-		Subject: problem.Subject{Group: first.GetGroup(), Site: first.GetSite(), Ref: first.GetRef(), Rollout: first.GetRollout()},
-		Summary: first.GetSummary(), Affected: first.GetAffected(), Title: first.GetArgs()["title"],
-		Start: first.GetStart().AsTime(), LastStart: last.GetLastStart().AsTime(),
+		ID:       first.GetProblem(),
+		Cause:    first.GetCause(),
+		Severity: first.GetSeverity(),
+		State:    first.GetState(),
+		Subject: problem.Subject{
+			Group:   first.GetGroup(),
+			Site:    first.GetSite(),
+			Ref:     first.GetRef(),
+			Rollout: first.GetRollout(),
+		},
+		Summary:   first.GetSummary(),
+		Affected:  first.GetAffected(),
+		Title:     first.GetArgs()["title"],
+		Start:     first.GetStart().AsTime(),
+		LastStart: last.GetLastStart().AsTime(),
 	}
 	for _, e := range episodes {
 		n.Count += e.GetCount()

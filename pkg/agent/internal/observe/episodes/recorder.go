@@ -201,8 +201,13 @@ func (r *Recorder) save(ctx context.Context, j *journal) {
 func (r *Recorder) Since(since time.Time) *adminv1.EpisodesResponse {
 	now := r.now()
 	since = later(since, now.Add(-Kept))
-	out := &adminv1.EpisodesResponse{Since: timestamppb.New(since), AsOf: timestamppb.New(now), Site: r.Config.Site,
-		Volatile: r.Node.IsRoot() && !r.canSave(), GroupRecordedSince: map[string]*timestamppb.Timestamp{}}
+	out := &adminv1.EpisodesResponse{
+		Since:              timestamppb.New(since),
+		AsOf:               timestamppb.New(now),
+		Site:               r.Config.Site,
+		Volatile:           r.Node.IsRoot() && !r.canSave(),
+		GroupRecordedSince: map[string]*timestamppb.Timestamp{},
+	}
 	for _, e := range *cmp.Or(r.current.Load(), new(r.Node.Catalog().Episodes())) {
 		switch {
 		case isOrigin(e):

@@ -188,10 +188,16 @@ func (o *Overview) image(raw *catalogv1.Record, in *region.Region) *adminv1.Imag
 		rec = catalog.Project(raw, in.Top())
 	}
 	image := &adminv1.ImagesResponse{
-		Ref: catalog.RefOf(rec).String(), Digest: rec.GetTarget().GetDigest(),
-		MediaType: rec.GetTarget().GetMediaType(), Revision: rec.GetRevision(),
-		PublishedAt: rec.GetPublishedAt(), PublishedBy: rec.GetPublishedBy(), Origin: rec.GetOrigin(),
-		Referrers: uint32(len(rec.GetReferrers())), Deleted: rec.GetDeleted(), Expired: catalog.Expired(raw),
+		Ref:         catalog.RefOf(rec).String(),
+		Digest:      rec.GetTarget().GetDigest(),
+		MediaType:   rec.GetTarget().GetMediaType(),
+		Revision:    rec.GetRevision(),
+		PublishedAt: rec.GetPublishedAt(),
+		PublishedBy: rec.GetPublishedBy(),
+		Origin:      rec.GetOrigin(),
+		Referrers:   uint32(len(rec.GetReferrers())),
+		Deleted:     rec.GetDeleted(),
+		Expired:     catalog.Expired(raw),
 		PinnedUntil: catalog.PinnedUntil(raw),
 	}
 	if desired.HeldReason(raw, rec) != nil {

@@ -59,8 +59,12 @@ func (o *Overview) UnderstandPushes(req any, isPushed func(catalog.Ref) bool) er
 	if !ok {
 		return nil
 	}
-	n := meaning{o: o, snap: o.Node.Catalog(), use: changes,
-		view: sync.OnceValue(func() tree.HealthView { return o.Node.Health() })}
+	n := meaning{
+		o:    o,
+		snap: o.Node.Catalog(),
+		use:  changes,
+		view: sync.OnceValue(func() tree.HealthView { return o.Node.Health() }),
+	}
 	switch r := req.(type) {
 	case *adminv1.WhereRequest, *adminv1.WhyRequest, *adminv1.ImagesRequest, *adminv1.DescribeRequest,
 		*adminv1.EventsRequest, *adminv1.CallsRequest:
@@ -317,8 +321,12 @@ func (n meaning) target(r *adminv1.StartRolloutRequest) string {
 // RepositoryFinder returns a function that finds the repository of the catalog for the name that a cluster pulls. Its result is
 // empty if there is none, or if there are several.
 func (o *Overview) RepositoryFinder() func(pasted.Name) string {
-	n := meaning{o: o, snap: o.Node.Catalog(), use: reads,
-		view: sync.OnceValue(func() tree.HealthView { return o.Node.Health() })}
+	n := meaning{
+		o:    o,
+		snap: o.Node.Catalog(),
+		use:  reads,
+		view: sync.OnceValue(func() tree.HealthView { return o.Node.Health() }),
+	}
 	return func(name pasted.Name) string {
 		repository, err := n.repository(name)
 		if err != nil || !n.known(repository) {

@@ -31,7 +31,11 @@ func mixedProjects(members []*treev1.SiteHealth) (mixed []*adminv1.MixedProject)
 		}
 	}
 	for _, project := range slices.Sorted(maps.Keys(publicAt)) {
-		mixed = append(mixed, &adminv1.MixedProject{Project: project, PrivateAt: privateAt[project], PublicAt: publicAt[project]})
+		mixed = append(mixed, &adminv1.MixedProject{
+			Project:   project,
+			PrivateAt: privateAt[project],
+			PublicAt:  publicAt[project],
+		})
 	}
 	return mixed
 }

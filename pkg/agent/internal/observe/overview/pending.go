@@ -19,8 +19,12 @@ func (o *Overview) Pending(site string, refs []catalog.Ref) *adminv1.PendingResp
 	if h == nil {
 		return nil
 	}
-	out := &adminv1.PendingResponse{Site: site, Group: h.GetGroup(), AsOf: timestamppb.New(o.Env.Now()),
-		RefsTotal: max(h.GetPendingTotal(), uint64(len(refs)))}
+	out := &adminv1.PendingResponse{
+		Site:      site,
+		Group:     h.GetGroup(),
+		AsOf:      timestamppb.New(o.Env.Now()),
+		RefsTotal: max(h.GetPendingTotal(), uint64(len(refs))),
+	}
 	versions := o.Versions()
 	held := o.HeldTags()
 	outages := o.Outages()

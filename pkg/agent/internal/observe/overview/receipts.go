@@ -83,9 +83,18 @@ func (o *Overview) SignReceipts(
 			continue
 		}
 		list = append(list, r)
-		out.Receipts = append(out.Receipts, &adminv1.DeliveryReceipt{Ref: r.Ref, Epoch: r.Epoch, Revision: r.Revision,
-			Digest: r.Digest, Accepted: r.Accepted, Asked: r.Asked, Shown: r.Shown,
-			BytesReceived: r.BytesReceived, BytesSaved: r.BytesSaved, Refusal: causes.Refusal(r.Refusal, r.Fix)})
+		out.Receipts = append(out.Receipts, &adminv1.DeliveryReceipt{
+			Ref:           r.Ref,
+			Epoch:         r.Epoch,
+			Revision:      r.Revision,
+			Digest:        r.Digest,
+			Accepted:      r.Accepted,
+			Asked:         r.Asked,
+			Shown:         r.Shown,
+			BytesReceived: r.BytesReceived,
+			BytesSaved:    r.BytesSaved,
+			Refusal:       causes.Refusal(r.Refusal, r.Fix),
+		})
 	}
 	if o.Identity == nil {
 		return out, nil

@@ -101,7 +101,9 @@ type runningPoll struct {
 
 func newRunningPoll(ask askRunning) *runningPoll {
 	return &runningPoll{
-		ask: ask, limit: rate.NewLimiter(askedPerSecond, askedBurst), replies: lru.New[runningQuestion, runningReply](maxRunningReplies),
+		ask:     ask,
+		limit:   rate.NewLimiter(askedPerSecond, askedBurst),
+		replies: lru.New[runningQuestion, runningReply](maxRunningReplies),
 	}
 }
 
@@ -139,7 +141,11 @@ func (p *runningPoll) get(ctx context.Context, questions []runningQuestion, watc
 // askGroup asks one group, and stores its reply.
 func (p *runningPoll) askGroup(ctx context.Context, q runningQuestion) (runningReply, error) {
 	subject := &adminv1.RunningSubject{Repository: q.ref.Repository, Tag: q.ref.Tag, Digest: q.digest}
-	answer, err := p.ask(ctx, &adminv1.RunningRequest{Group: q.group, Subjects: []*adminv1.RunningSubject{subject}, Details: true})
+	answer, err := p.ask(ctx, &adminv1.RunningRequest{
+		Group:    q.group,
+		Subjects: []*adminv1.RunningSubject{subject},
+		Details:  true,
+	})
 	reply := runningReply{at: time.Now()}
 	switch {
 	case err == nil:

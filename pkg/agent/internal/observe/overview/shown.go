@@ -70,7 +70,12 @@ type servedCache struct {
 
 func newServedCache(ask func(ctx context.Context, group, site string, refs []string) ([]trust.Receipt, error)) *servedCache {
 	replies := lru.New[question, reply](maxCachedReplies)
-	return &servedCache{ask: ask, turn: make(chan struct{}, 1), limit: rate.NewLimiter(askedPerSecond, askedBurst), replies: replies}
+	return &servedCache{
+		ask:     ask,
+		turn:    make(chan struct{}, 1),
+		limit:   rate.NewLimiter(askedPerSecond, askedBurst),
+		replies: replies,
+	}
 }
 
 // get returns the receipts for those questions that have one. Questions about a site must follow each other.

@@ -26,8 +26,12 @@ import (
 
 // Tree returns what this root knows of a group and the groups below it, or of all groups if no group is given.
 func (o *Overview) Tree(top string) *adminv1.TreeResponse {
-	t := &adminv1.TreeResponse{AsOf: timestamppb.New(o.Env.Now()), CutOff: o.CutOff(), NoRoot: o.Router.WhyNoLeader(),
-		AccessOpenSince: wording.Timestamp(o.Node.AccessOpenSince(o.Identity))}
+	t := &adminv1.TreeResponse{
+		AsOf:            timestamppb.New(o.Env.Now()),
+		CutOff:          o.CutOff(),
+		NoRoot:          o.Router.WhyNoLeader(),
+		AccessOpenSince: wording.Timestamp(o.Node.AccessOpenSince(o.Identity)),
+	}
 	view := o.Node.Health()
 	head := o.Node.Roster().Head
 	names := groupconfig.DisplayNames(o.Node.Catalog().GroupConfigs())
@@ -122,12 +126,19 @@ func setWorst(groups []*adminv1.TreeGroup) {
 // TreeGroup returns a group with its members. head is the newest revision that this agent knows.
 func (o *Overview) TreeGroup(g *treev1.GroupHealth, sites []*treev1.SiteHealth, head uint64) *adminv1.TreeGroup {
 	out := &adminv1.TreeGroup{
-		Group: g.GetGroup(), Parent: g.GetParent(), Tier: uint32(strings.Count(g.GetGroup(), "/")),
-		Root: g.GetRoot(), Term: g.GetTerm(),
-		State: string(states.OfSite(g)), Reason: g.GetReason(), Revision: g.GetPosition().GetRevision(),
-		LastContact: g.GetLastContact(),
-		Carrier:     g.GetCarrier(), Labels: g.GetLabels(), DetachedSince: g.GetDetachedSince(),
-		Answers: !g.GetLost() && g.GetRoot() != "",
+		Group:         g.GetGroup(),
+		Parent:        g.GetParent(),
+		Tier:          uint32(strings.Count(g.GetGroup(), "/")),
+		Root:          g.GetRoot(),
+		Term:          g.GetTerm(),
+		State:         string(states.OfSite(g)),
+		Reason:        g.GetReason(),
+		Revision:      g.GetPosition().GetRevision(),
+		LastContact:   g.GetLastContact(),
+		Carrier:       g.GetCarrier(),
+		Labels:        g.GetLabels(),
+		DetachedSince: g.GetDetachedSince(),
+		Answers:       !g.GetLost() && g.GetRoot() != "",
 	}
 	if out.Answers {
 		out.Troubles = g.GetTroubles()
@@ -189,20 +200,41 @@ func prependReason(g *adminv1.TreeGroup, reason string) {
 
 func (o *Overview) treeMember(h *treev1.SiteHealth, head uint64) *adminv1.TreeMember {
 	m := &adminv1.TreeMember{
-		Site: h.GetSite(), State: string(status.OfSite(h, head)), Reason: h.GetReason(), Trouble: h.GetTrouble(),
-		Registry: h.GetRegistry(), RegistryType: h.GetRegistryType(), Revision: h.GetRevision(),
-		BytesLeft: h.GetBytesLeft(), Rate: h.GetRate(), Pending: OpenRefs(h), LastContact: h.GetLastContact(),
-		Version: h.GetVersion(),
-		Disk:    h.GetDisk(), RegistryDisk: h.GetRegistryDisk(), CertificateExpires: h.GetCertificateExpires(),
-		ExistingImages: h.GetExistingImages(), ExistingSince: h.GetExistingSince(),
-		Platforms: h.GetPlatforms(), RegistryOpen: h.GetRegistryOpen(), SharesRegistryWith: h.GetSharesRegistryWith(),
-		CertificateRenews: h.GetCertificateRenews(), Shadow: h.GetShadow(),
-		AcceptedMissing: h.GetAcceptedMissing(), AcceptedChanged: h.GetAcceptedChanged(),
-		Since: h.GetStateSince(), RegistryNames: h.GetRegistryNames(), RegistryOpenSince: h.GetRegistryOpenSince(),
-		Safekeeping: proto.CloneOf(h.GetSafekeeping()),
-		Faults:      h.GetFaults(), Expiries: h.GetExpiries(), ReasonSentence: h.GetReasonSentence(),
-		Authorities: h.GetAuthorities(), CatchingUp: h.GetCatchingUp(),
-		RegistryFails: h.GetRegistryFailingSince() != nil, ReadOnly: h.GetReadOnlySince() != nil,
+		Site:               h.GetSite(),
+		State:              string(status.OfSite(h, head)),
+		Reason:             h.GetReason(),
+		Trouble:            h.GetTrouble(),
+		Registry:           h.GetRegistry(),
+		RegistryType:       h.GetRegistryType(),
+		Revision:           h.GetRevision(),
+		BytesLeft:          h.GetBytesLeft(),
+		Rate:               h.GetRate(),
+		Pending:            OpenRefs(h),
+		LastContact:        h.GetLastContact(),
+		Version:            h.GetVersion(),
+		Disk:               h.GetDisk(),
+		RegistryDisk:       h.GetRegistryDisk(),
+		CertificateExpires: h.GetCertificateExpires(),
+		ExistingImages:     h.GetExistingImages(),
+		ExistingSince:      h.GetExistingSince(),
+		Platforms:          h.GetPlatforms(),
+		RegistryOpen:       h.GetRegistryOpen(),
+		SharesRegistryWith: h.GetSharesRegistryWith(),
+		CertificateRenews:  h.GetCertificateRenews(),
+		Shadow:             h.GetShadow(),
+		AcceptedMissing:    h.GetAcceptedMissing(),
+		AcceptedChanged:    h.GetAcceptedChanged(),
+		Since:              h.GetStateSince(),
+		RegistryNames:      h.GetRegistryNames(),
+		RegistryOpenSince:  h.GetRegistryOpenSince(),
+		Safekeeping:        proto.CloneOf(h.GetSafekeeping()),
+		Faults:             h.GetFaults(),
+		Expiries:           h.GetExpiries(),
+		ReasonSentence:     h.GetReasonSentence(),
+		Authorities:        h.GetAuthorities(),
+		CatchingUp:         h.GetCatchingUp(),
+		RegistryFails:      h.GetRegistryFailingSince() != nil,
+		ReadOnly:           h.GetReadOnlySince() != nil,
 	}
 	if !states.OfSite(h).Silent() { // otherwise they are from before the site fell silent
 		m.OtherTroubles = h.GetOtherTroubles()

@@ -28,8 +28,13 @@ func (o *Overview) Where(ref catalog.Ref, rec *catalogv1.Record) *adminv1.WhereR
 
 // where is Where with the answers that ask gets from the sites.
 func (o *Overview) where(ref catalog.Ref, rec *catalogv1.Record, ask func(tree.HealthView) answers) *adminv1.WhereResponse {
-	w := &adminv1.WhereResponse{Ref: ref.String(), Revision: rec.GetRevision(), AsOf: timestamppb.New(o.Env.Now()),
-		CutOff: o.CutOff(), NoRoot: o.Router.WhyNoLeader()}
+	w := &adminv1.WhereResponse{
+		Ref:      ref.String(),
+		Revision: rec.GetRevision(),
+		AsOf:     timestamppb.New(o.Env.Now()),
+		CutOff:   o.CutOff(),
+		NoRoot:   o.Router.WhyNoLeader(),
+	}
 	w.Digest = catalog.TagDigest(o.Desired.Project(rec))
 	if !catalog.Expired(rec) && desired.HeldReason(rec, o.Desired.Project(rec)) != nil {
 		w.Held = newestRelease(rec)

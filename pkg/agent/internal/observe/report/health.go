@@ -232,13 +232,25 @@ func (r *Health) starting() bool {
 func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev1.SiteHealth {
 	state := r.Checks.State()
 	h := &treev1.SiteHealth{
-		Site: r.Config.Site, Group: r.Config.Group, Registry: r.Explainer.Address, RegistryType: r.Config.Registry.Type,
-		RegistryOk: !r.Config.Witness() && state.Err == nil, Revision: revision, Rate: r.rate(),
-		FabricAddress: r.Config.Fabric.Advertise, Version: r.Version, Incarnation: r.Incarnation,
-		Starting: starting, RegistryOpen: r.Config.OpenRegistry(), RegistryOpenSince: wording.Timestamp(r.OpenSince),
-		ExistingImages: uint64(r.Existing.Images.Load()), ExistingSince: wording.Timestamp(r.Existing.Since()),
-		Platforms: strings.Fields(r.Desired.Platforms.String()), SharesRegistryWith: r.Desired.SharingMembers(),
-		Compared: wording.Timestamp(r.Publisher.PolledAt()), Shadow: r.Desired.Shadow(),
+		Site:               r.Config.Site,
+		Group:              r.Config.Group,
+		Registry:           r.Explainer.Address,
+		RegistryType:       r.Config.Registry.Type,
+		RegistryOk:         !r.Config.Witness() && state.Err == nil,
+		Revision:           revision,
+		Rate:               r.rate(),
+		FabricAddress:      r.Config.Fabric.Advertise,
+		Version:            r.Version,
+		Incarnation:        r.Incarnation,
+		Starting:           starting,
+		RegistryOpen:       r.Config.OpenRegistry(),
+		RegistryOpenSince:  wording.Timestamp(r.OpenSince),
+		ExistingImages:     uint64(r.Existing.Images.Load()),
+		ExistingSince:      wording.Timestamp(r.Existing.Since()),
+		Platforms:          strings.Fields(r.Desired.Platforms.String()),
+		SharesRegistryWith: r.Desired.SharingMembers(),
+		Compared:           wording.Timestamp(r.Publisher.PolledAt()),
+		Shadow:             r.Desired.Shadow(),
 	}
 	if state.Err != nil {
 		h.RegistryFailingSince = wording.Timestamp(state.Since)

@@ -294,7 +294,8 @@ func sendProblems(ch chan<- prometheus.Metric, problems []problem.Problem) {
 
 func (m *Measures) buildInfo() prometheus.Collector {
 	info := prometheus.NewGauge(prometheus.GaugeOpts{
-		Name: "fanout_build_info", Help: "1, with the version of the agent.",
+		Name:        "fanout_build_info",
+		Help:        "1, with the version of the agent.",
 		ConstLabels: prometheus.Labels{"version": m.Version},
 	})
 	info.Set(1)

@@ -100,7 +100,10 @@ func (l limit) describe(now time.Time) *adminv1.LinkBudget {
 		return nil
 	}
 	b := &adminv1.LinkBudget{
-		Name: l.budget.Name, Rate: l.rates().At(now), UrgentExceeds: l.budget.UrgentExceeds, Configured: l.configured,
+		Name:          l.budget.Name,
+		Rate:          l.rates().At(now),
+		UrgentExceeds: l.budget.UrgentExceeds,
+		Configured:    l.configured,
 	}
 	if overridden {
 		b.Override = l.schedule.Override
@@ -114,7 +117,8 @@ func (l limit) describe(now time.Time) *adminv1.LinkBudget {
 // link returns what the catalog says about the link of a group.
 func (l limit) link(group string, now time.Time) *adminv1.Link {
 	link := &adminv1.Link{
-		Group: group, Parent: grouppath.Parent(group),
+		Group:    group,
+		Parent:   grouppath.Parent(group),
 		Children: limit{budget: l.budget, schedule: l.budget.Children}.describe(now),
 	}
 	if link.Parent != "" {

@@ -145,8 +145,14 @@ func (p *Pinner) findBelow(ctx context.Context, former *catalogv1.Record, digest
 		return nil
 	}
 	for _, b := range closure.Blobs {
-		found, _ := p.Sites.FindBelow(ctx, transfer.Request{Repository: repo, Tag: former.GetTag(), Revision: former.GetRevision(),
-			Root: digest, Digest: b.GetDigest(), Size: b.GetSize()})
+		found, _ := p.Sites.FindBelow(ctx, transfer.Request{
+			Repository: repo,
+			Tag:        former.GetTag(),
+			Revision:   former.GetRevision(),
+			Root:       digest,
+			Digest:     b.GetDigest(),
+			Size:       b.GetSize(),
+		})
 		if len(found) == 0 {
 			return nil
 		}

@@ -226,8 +226,14 @@ func mayPublish(ctx context.Context, repo string) error {
 // respond pins a digest. The response describes the error too.
 func (r *Request) respond(ctx context.Context, pin catalog.Ref) (*adminv1.PublishResponse, error) {
 	rec, outcome, err := r.Pin(ctx, pin)
-	res := &adminv1.PublishResponse{Ref: pin.String(), Digest: catalog.PinnedDigest(pin.Tag), Outcome: outcome,
-		Revision: rec.GetRevision(), PinnedUntil: catalog.PinnedUntil(rec), Message: r.Note(rec)}
+	res := &adminv1.PublishResponse{
+		Ref:         pin.String(),
+		Digest:      catalog.PinnedDigest(pin.Tag),
+		Outcome:     outcome,
+		Revision:    rec.GetRevision(),
+		PinnedUntil: catalog.PinnedUntil(rec),
+		Message:     r.Note(rec),
+	}
 	if err != nil {
 		res.Outcome = Failed
 		res.Message = wording.Of(err)

@@ -182,8 +182,14 @@ func (r *Request) attempt(ctx context.Context, ref catalog.Ref) (*catalogv1.Reco
 		return nil, "", err
 	}
 	// The change has no origin, since no registry has the tag yet.
-	rec, err := r.Publisher.ProposePublish(ctx, &catalogv1.Publish{Expect: existing.GetRevision(), Repository: ref.Repository,
-		Tag: ref.Tag, Target: image.Descriptor, Referrers: image.Referrers, Pin: pin}, r.actor)
+	rec, err := r.Publisher.ProposePublish(ctx, &catalogv1.Publish{
+		Expect:     existing.GetRevision(),
+		Repository: ref.Repository,
+		Tag:        ref.Tag,
+		Target:     image.Descriptor,
+		Referrers:  image.Referrers,
+		Pin:        pin,
+	}, r.actor)
 	if err == nil && outcome == Pinned {
 		r.Events.Normal("Published", ref.String(), fmt.Sprintf("pinned as revision %d, by %s", rec.GetRevision(), r.actor))
 	}

@@ -32,7 +32,12 @@ type outcome struct {
 }
 
 func (pl *Planner) outcomeOf(r *catalogv1.Rollout) *outcome {
-	return &outcome{pl: pl, snap: pl.Node.Catalog(), groups: r.GetGroups(), items: slices.Concat(r.GetItems(), r.GetUnchanged())}
+	return &outcome{
+		pl:     pl,
+		snap:   pl.Node.Catalog(),
+		groups: r.GetGroups(),
+		items:  slices.Concat(r.GetItems(), r.GetUnchanged()),
+	}
 }
 
 // missingImages warns of the images in an artifact that some groups will lack, although they get the artifact.

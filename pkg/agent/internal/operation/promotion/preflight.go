@@ -69,8 +69,12 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 			continue
 		}
 		site := &adminv1.PreflightSite{
-			Site: h.GetSite(), Group: h.GetGroup(), Wave: wave, State: string(states.OfSite(h)),
-			Reason: h.GetReason(), Shows: make([]string, len(refs)),
+			Site:   h.GetSite(),
+			Group:  h.GetGroup(),
+			Wave:   wave,
+			State:  string(states.OfSite(h)),
+			Reason: h.GetReason(),
+			Shows:  make([]string, len(refs)),
 		}
 		for i, ref := range shows[h.GetSite()] {
 			site.Shows[i] = ref.GetDigest()
@@ -81,8 +85,13 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 			if rollout.Watches(takeovers, h, it.GetRepository()) {
 				continue // nothing is delivered there
 			}
-			n := &adminv1.Need{Repository: it.GetRepository(), Bytes: pl.missingBytes(snap, view, h, it,
-				contents[i]), Largest: contents[i].largest, Digest: it.GetTarget().GetDigest()}
+			n := &adminv1.Need{
+				Repository: it.GetRepository(),
+				Bytes: pl.missingBytes(snap, view, h, it,
+					contents[i]),
+				Largest: contents[i].largest,
+				Digest:  it.GetTarget().GetDigest(),
+			}
 			if it.GetRepository() != it.GetSourceRepository() && site.Shows[i] != it.GetTarget().GetDigest() &&
 				pl.Overview.InScope(h.GetGroup(), it.GetRepository()) {
 				n.Counted = contents[i].bytes // mounted from the other repository, which a quota counts

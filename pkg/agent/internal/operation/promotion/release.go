@@ -45,7 +45,12 @@ func (pl *Planner) Released(ctx context.Context, req *adminv1.StartRolloutReques
 		case req.GetDryRun():
 			return nil, nil // compare the file, since the rollout is no longer kept
 		case resp.GetRollout() == nil:
-			resp.Rollout = &catalogv1.Rollout{Id: last.GetRollout(), Phase: last.GetPhase(), Started: last.GetAt(), Release: last.GetRelease()}
+			resp.Rollout = &catalogv1.Rollout{
+				Id:      last.GetRollout(),
+				Phase:   last.GetPhase(),
+				Started: last.GetAt(),
+				Release: last.GetRelease(),
+			}
 		}
 		return resp, nil
 	}
@@ -149,7 +154,9 @@ func (pl *Planner) EndReplaced(ctx context.Context, by *catalogv1.Rollout, other
 			verb = catalog.SteerRollback
 		}
 		if err := pl.Node.Change(ctx, user, &catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
-			Id: r.GetId(), Verb: verb, Reason: fmt.Sprintf("replaced by %s %s", by.GetRelease().GetName(), by.GetRelease().GetVersion()),
+			Id:     r.GetId(),
+			Verb:   verb,
+			Reason: fmt.Sprintf("replaced by %s %s", by.GetRelease().GetName(), by.GetRelease().GetVersion()),
 		}}}); err != nil {
 			warnings = append(warnings, fmt.Sprintf("rollout %s continues: %s", r.GetId(), pl.Explainer.Summarize(err)))
 		}

@@ -109,8 +109,13 @@ func (pl *Planner) askGroups(ctx context.Context, groups []string, items []*cata
 		for i, group := range groups {
 			if pl.subscribes(group, refOfItem(it)) {
 				// The release has no revision yet, so all workloads are older than it.
-				subjects[i] = append(subjects[i], &adminv1.RunningSubject{Repository: it.GetRepository(), Tag: it.GetTag(),
-					Digest: it.GetTarget().GetDigest(), Replaced: strings.Fields(replacedIn(group)), ReleasedRevision: math.MaxUint64})
+				subjects[i] = append(subjects[i], &adminv1.RunningSubject{
+					Repository:       it.GetRepository(),
+					Tag:              it.GetTag(),
+					Digest:           it.GetTarget().GetDigest(),
+					Replaced:         strings.Fields(replacedIn(group)),
+					ReleasedRevision: math.MaxUint64,
+				})
 			}
 		}
 	}

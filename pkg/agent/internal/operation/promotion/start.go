@@ -85,8 +85,15 @@ func DescribeBack(r *catalogv1.Rollout, ref, digest string) *adminv1.RolledBack 
 
 // Planned returns a rollout as it would begin.
 func Planned(snap *catalog.Snapshot, given *catalogv1.Rollout, actor string) *catalogv1.Rollout {
-	r := &catalogv1.Rollout{Items: given.GetItems(), Unchanged: given.GetUnchanged(), Plan: given.GetPlan(),
-		Phase: catalog.RolloutPending, Actor: actor, Release: given.GetRelease(), Urgent: given.GetUrgent()}
+	r := &catalogv1.Rollout{
+		Items:     given.GetItems(),
+		Unchanged: given.GetUnchanged(),
+		Plan:      given.GetPlan(),
+		Phase:     catalog.RolloutPending,
+		Actor:     actor,
+		Release:   given.GetRelease(),
+		Urgent:    given.GetUrgent(),
+	}
 	for i, w := range r.GetPlan().GetWaves() {
 		r.Waves = append(r.Waves, &catalogv1.RolloutWave{Name: w.GetName(), Phase: catalog.WavePending})
 		for _, path := range w.GetGroups() {

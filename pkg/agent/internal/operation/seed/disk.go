@@ -57,7 +57,11 @@ func (b *blob) ask(off, length int64) ([]byte, error) {
 	defer b.disk.turn.Unlock()
 	var answer *seedv1.ImportSeedRequest
 	err := b.disk.stream.Send(&seedv1.ImportSeedResponse{
-		Kind: seedv1.ImportSeedResponse_KIND_READ, Ref: b.ref, Blob: b.desc, Offset: off, Length: length,
+		Kind:   seedv1.ImportSeedResponse_KIND_READ,
+		Ref:    b.ref,
+		Blob:   b.desc,
+		Offset: off,
+		Length: length,
 	})
 	if err == nil {
 		answer, err = b.disk.stream.Recv()

@@ -231,11 +231,19 @@ func (im *session) putBlob(ctx context.Context, ref catalog.Ref, repo string, b 
 	case errors.Is(err, errAbsent):
 		return false, nil
 	case damaged:
-		return false, im.disk.report(ctx, &seedv1.ImportSeedResponse{Kind: seedv1.ImportSeedResponse_KIND_DAMAGED, Ref: ref.String(), Blob: b})
+		return false, im.disk.report(ctx, &seedv1.ImportSeedResponse{
+			Kind: seedv1.ImportSeedResponse_KIND_DAMAGED,
+			Ref:  ref.String(),
+			Blob: b,
+		})
 	case err != nil:
 		return false, im.refused(ctx, ref, b, err)
 	case read:
-		return true, im.disk.report(ctx, &seedv1.ImportSeedResponse{Kind: seedv1.ImportSeedResponse_KIND_IMPORTED, Ref: ref.String(), Blob: b})
+		return true, im.disk.report(ctx, &seedv1.ImportSeedResponse{
+			Kind: seedv1.ImportSeedResponse_KIND_IMPORTED,
+			Ref:  ref.String(),
+			Blob: b,
+		})
 	}
 	return true, nil
 }
@@ -269,6 +277,10 @@ func (im *session) refused(ctx context.Context, ref catalog.Ref, b *catalogv1.De
 	if down := im.checkRegistry(ctx); down != nil {
 		return down
 	}
-	return im.disk.report(ctx, &seedv1.ImportSeedResponse{Kind: seedv1.ImportSeedResponse_KIND_REFUSED, Ref: ref.String(), Blob: b,
-		Reason: fmt.Sprintf("the registry of %s did not take it: %s", im.Config.Site, wording.Error(err))})
+	return im.disk.report(ctx, &seedv1.ImportSeedResponse{
+		Kind:   seedv1.ImportSeedResponse_KIND_REFUSED,
+		Ref:    ref.String(),
+		Blob:   b,
+		Reason: fmt.Sprintf("the registry of %s did not take it: %s", im.Config.Site, wording.Error(err)),
+	})
 }

@@ -237,7 +237,12 @@ func (s *Service) partsOf(ctx context.Context, record *catalogv1.Record, top *ca
 	get := func(ctx context.Context, digest string) (registry.Manifest, error) {
 		m, err := s.Content.Local.ReadManifest(ctx, record.GetRepository(), digest)
 		if err != nil {
-			req := transfer.Request{Repository: record.GetRepository(), Tag: record.GetTag(), Revision: record.GetRevision(), Root: top.GetDigest()}
+			req := transfer.Request{
+				Repository: record.GetRepository(),
+				Tag:        record.GetTag(),
+				Revision:   record.GetRevision(),
+				Root:       top.GetDigest(),
+			}
 			m, err = s.Content.ManifestFromPeers(ctx, req.Purpose(), digest)
 		}
 		return registry.Manifest(m), err
@@ -255,7 +260,11 @@ func (s *Service) partsOf(ctx context.Context, record *catalogv1.Record, top *ca
 	for _, names := range platforms {
 		selector, _ := registry.ParsePlatforms(strings.Fields(names)) // after an error it selects all
 		err := selector.Walk(ctx, get, top, func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
-			add(&all.manifests, &catalogv1.Descriptor{MediaType: m.MediaType, Digest: m.Digest, Size: int64(len(m.Content))})
+			add(&all.manifests, &catalogv1.Descriptor{
+				MediaType: m.MediaType,
+				Digest:    m.Digest,
+				Size:      int64(len(m.Content)),
+			})
 			add(&all.blobs, p.Blobs...)
 			add(&all.foreign, p.Foreign...)
 			return nil
@@ -303,7 +312,11 @@ func (l *lister) list(ctx context.Context, n need, send func(*seedv1.ListSeedRes
 	}
 	for _, t := range images {
 		for _, top := range topManifests(t) {
-			image := &seedv1.ListSeedResponse{Ref: ref.String(), Root: top, Tagged: top.GetDigest() == catalog.ShownBy(n.record, l.group)}
+			image := &seedv1.ListSeedResponse{
+				Ref:    ref.String(),
+				Root:   top,
+				Tagged: top.GetDigest() == catalog.ShownBy(n.record, l.group),
+			}
 			if p, err := l.partsOf(ctx, n.record, top, n.lacking); err != nil {
 				image.Problem = "its manifests can't be read: " + wording.Error(err)
 			} else {

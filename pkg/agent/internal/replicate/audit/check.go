@@ -57,8 +57,11 @@ func (l *counts) again(first *counts) {
 
 func (x *Auditor) newChecker(deep bool, pace *rate.Limiter) *checker {
 	return &checker{
-		site: x, deep: deep, pace: pace,
-		sound: map[[sha256.Size]byte]bool{}, wrong: map[string]*local.Damage{},
+		site:  x,
+		deep:  deep,
+		pace:  pace,
+		sound: map[[sha256.Size]byte]bool{},
+		wrong: map[string]*local.Damage{},
 	}
 }
 
@@ -104,7 +107,13 @@ func (l *defects) add(manifest bool, digest string, f *local.Damage) {
 // defectOf returns a fault of a digest as a defect of a ref, with a note added to its reason.
 func defectOf(ref catalog.Ref, manifest bool, digest string, f *local.Damage, note string) local.Defect {
 	return local.Defect{
-		Ref: ref, Kind: f.Kind, Digest: digest, Reason: f.Reason + note, Err: f.Err, Manifest: manifest, Forbidden: f.Forbidden,
+		Ref:       ref,
+		Kind:      f.Kind,
+		Digest:    digest,
+		Reason:    f.Reason + note,
+		Err:       f.Err,
+		Manifest:  manifest,
+		Forbidden: f.Forbidden,
 	}
 }
 
@@ -136,11 +145,15 @@ func (c *checker) check(ctx context.Context, rec *catalogv1.Record, tagsOnly boo
 	case errors.Is(err, registry.ErrNotFound):
 		if c.hasTag(ctx, ref) {
 			l.add(true, want, &local.Damage{
-				Kind: local.KindMissingManifest, Reason: "the tag exists, but its manifest is missing", Err: wording.Error(err),
+				Kind:   local.KindMissingManifest,
+				Reason: "the tag exists, but its manifest is missing",
+				Err:    wording.Error(err),
 			})
 		} else {
 			l.add(true, want, &local.Damage{
-				Kind: local.KindMissingTag, Reason: "the registry has no such tag", Err: wording.Error(err),
+				Kind:   local.KindMissingTag,
+				Reason: "the registry has no such tag",
+				Err:    wording.Error(err),
 			})
 		}
 		return f, ctx.Err()
@@ -151,8 +164,12 @@ func (c *checker) check(ctx context.Context, rec *catalogv1.Record, tagsOnly boo
 	f.served = d.GetDigest()
 	if f.served != want {
 		l.list = append(l.list, local.Defect{
-			Ref: ref, Kind: local.KindOtherDigest, Digest: want, Served: f.served,
-			Reason: "the tag shows another digest", Manifest: true,
+			Ref:      ref,
+			Kind:     local.KindOtherDigest,
+			Digest:   want,
+			Served:   f.served,
+			Reason:   "the tag shows another digest",
+			Manifest: true,
 		})
 		return f, nil
 	}
@@ -316,7 +333,12 @@ func (c *checker) content(
 
 // PurposeOf returns the purpose for requesting content under a root of a record from other sites.
 func PurposeOf(rec *catalogv1.Record, target string) *transferv1.Purpose {
-	return &transferv1.Purpose{Repository: rec.GetRepository(), Tag: rec.GetTag(), Revision: rec.GetRevision(), Root: target}
+	return &transferv1.Purpose{
+		Repository: rec.GetRepository(),
+		Tag:        rec.GetTag(),
+		Revision:   rec.GetRevision(),
+		Root:       target,
+	}
 }
 
 // checkManifest checks a manifest in the repository.
@@ -346,7 +368,9 @@ func (c *checker) checkManifest(ctx context.Context, digest string) (*local.Dama
 // unreadable returns the fault of content that the registry failed to return.
 func (x *Auditor) unreadable(err error) *local.Damage {
 	return &local.Damage{
-		Kind: local.KindUnreadable, Reason: x.Summarize(err), Err: wording.Error(err),
+		Kind:      local.KindUnreadable,
+		Reason:    x.Summarize(err),
+		Err:       wording.Error(err),
 		Forbidden: errors.Is(err, registry.ErrPullRule),
 	}
 }
@@ -390,7 +414,11 @@ func (c *checker) checkListed(
 			return nil, ctx.Err()
 		}
 		if err != nil {
-			return &local.Damage{Kind: local.KindMissingReferrer, Reason: c.site.Summarize(err), Err: wording.Error(err)}, nil
+			return &local.Damage{
+				Kind:   local.KindMissingReferrer,
+				Reason: c.site.Summarize(err),
+				Err:    wording.Error(err),
+			}, nil
 		}
 		listed = map[string]bool{}
 		for _, d := range all {

@@ -56,8 +56,14 @@ func (x *Auditor) heldFor(snap *catalog.Snapshot, repo string) (out []heldConten
 		for c := range snap.Conflicts(catalog.RefOf(rec)) {
 			if c.GetSite() == x.Config.Site && known[c.GetTarget().GetDigest()] {
 				out = append(out, heldContent{
-					rec: &catalogv1.Record{Repository: repo, Tag: rec.GetTag(), Target: c.GetTarget(), Revision: rec.GetRevision()},
-					why: "it is held because it lost a conflict that is not resolved yet", alone: true,
+					rec: &catalogv1.Record{
+						Repository: repo,
+						Tag:        rec.GetTag(),
+						Target:     c.GetTarget(),
+						Revision:   rec.GetRevision(),
+					},
+					why:   "it is held because it lost a conflict that is not resolved yet",
+					alone: true,
 				})
 			}
 		}
@@ -120,8 +126,11 @@ func (x *Auditor) RepairHolds(ctx context.Context, ref catalog.Ref) error {
 			continue
 		}
 		err := x.HoldContent(ctx, &catalogv1.Record{
-			Repository: ref.Repository, Tag: ref.Tag, Revision: h.rec.GetRevision(),
-			Target: h.rec.GetTarget(), Referrers: h.rec.GetReferrers(),
+			Repository: ref.Repository,
+			Tag:        ref.Tag,
+			Revision:   h.rec.GetRevision(),
+			Target:     h.rec.GetTarget(),
+			Referrers:  h.rec.GetReferrers(),
 		})
 		lost := errors.Is(err, transfer.ErrNotFound) || errors.Is(err, transfer.ErrDenied) ||
 			errors.Is(err, registry.ErrNotFound)

@@ -44,9 +44,13 @@ func (x *Auditor) ScrubForever(ctx context.Context) {
 	x.checkAfterPowerCut(ctx)
 	w := &Scrubbing{A: x, Pace: rate.NewLimiter(ScrubRate, MinBurst), Metrics: x.Scrub}
 	s := &scrubber{
-		interval: x.Config.Scrub.Interval, list: x.ScrubList, check: w.Check, log: x.Logger, env: x.Env,
-		load: func() (st ScrubState, err error) { return st, x.Store.ReadValue(ScrubKey, &st) },
-		save: func(st ScrubState) error { return x.Store.WriteValue(ScrubKey, st) },
+		interval: x.Config.Scrub.Interval,
+		list:     x.ScrubList,
+		check:    w.Check,
+		log:      x.Logger,
+		env:      x.Env,
+		load:     func() (st ScrubState, err error) { return st, x.Store.ReadValue(ScrubKey, &st) },
+		save:     func(st ScrubState) error { return x.Store.WriteValue(ScrubKey, st) },
 	}
 	s.run(ctx)
 }

@@ -65,8 +65,13 @@ func (x *Auditor) Verify(
 	ctx context.Context, req *adminv1.VerifyRequest, actor string, send func(*adminv1.VerifyResponse) error,
 ) error {
 	v := &verifying{
-		site: x, req: req, actor: actor, snap: x.Desired.Catalog(),
-		found: map[catalog.Ref]refResult{}, held: map[catalog.Ref][]local.Defect{}, blockers: map[string]string{},
+		site:     x,
+		req:      req,
+		actor:    actor,
+		snap:     x.Desired.Catalog(),
+		found:    map[catalog.Ref]refResult{},
+		held:     map[catalog.Ref][]local.Defect{},
+		blockers: map[string]string{},
 	}
 	v.send = func(m *adminv1.VerifyResponse) error {
 		m.Site = x.Config.Site
@@ -153,7 +158,8 @@ func (v *verifying) checkAll(ctx context.Context) error {
 		}
 		if unreadable == maxUnreadable && v.site.Registry.Embedded == nil { // that one answers, so its files are damaged
 			v.siteDefects = append(v.siteDefects, local.Defect{
-				Kind: local.KindUnreadable, Reason: "stopped, because the registry answers no requests",
+				Kind:   local.KindUnreadable,
+				Reason: "stopped, because the registry answers no requests",
 			})
 			return nil
 		}
@@ -246,7 +252,10 @@ func (v *verifying) progress(repairing bool, n, total uint64) error {
 	}
 	v.progressAt = time.Now()
 	return v.send(&adminv1.VerifyResponse{What: &adminv1.VerifyResponse_Progress{Progress: &adminv1.VerifyProgress{
-		Refs: n, RefsTotal: total, Bytes: v.check.counts.bytes.Load(), Repairing: repairing,
+		Refs:      n,
+		RefsTotal: total,
+		Bytes:     v.check.counts.bytes.Load(),
+		Repairing: repairing,
 	}}})
 }
 
@@ -381,7 +390,11 @@ func (v *verifying) report() error {
 		}
 		if v.req.GetList() && want != "" {
 			if err := v.send(&adminv1.VerifyResponse{What: &adminv1.VerifyResponse_Ref{Ref: &adminv1.VerifiedRef{
-				Ref: ref.String(), Want: want, Revision: rec.GetRevision(), Shown: f.served, Referrers: uint32(len(f.referrers)),
+				Ref:       ref.String(),
+				Want:      want,
+				Revision:  rec.GetRevision(),
+				Shown:     f.served,
+				Referrers: uint32(len(f.referrers)),
 			}}}); err != nil {
 				return err
 			}
@@ -415,8 +428,13 @@ func (v *verifying) report() error {
 func (v *verifying) summary(state string) *adminv1.VerifyDone {
 	l, pos := &v.check.counts, v.snap.Position()
 	return &adminv1.VerifyDone{
-		State: state, Epoch: pos.GetEpoch(), Revision: pos.GetRevision(),
-		Refs: uint64(l.refs.Load()), Manifests: uint64(l.manifests.Load()),
-		Blobs: uint64(l.blobs.Load()), Bytes: l.bytes.Load(), Repaired: v.repaired,
+		State:     state,
+		Epoch:     pos.GetEpoch(),
+		Revision:  pos.GetRevision(),
+		Refs:      uint64(l.refs.Load()),
+		Manifests: uint64(l.manifests.Load()),
+		Blobs:     uint64(l.blobs.Load()),
+		Bytes:     l.bytes.Load(),
+		Repaired:  v.repaired,
 	}
 }

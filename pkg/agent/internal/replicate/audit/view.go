@@ -58,8 +58,12 @@ func ViewDigest(snap *catalog.Snapshot, group string, scope *catalogv1.Scope, pa
 func (x *Auditor) OwnView(within []*catalogv1.Scope) *adminv1.ViewResponse {
 	snap := x.Desired.Catalog()
 	return &adminv1.ViewResponse{
-		Site: x.Config.Site, Group: x.Config.Group, Epoch: snap.Position().GetEpoch(), Revision: snap.Position().GetRevision(),
-		View: ViewDigest(snap, x.Config.Group, WholeCatalog(), snap.Partial(), within), Scope: snap.Demand(),
-		Partial: snap.Partial(),
+		Site:     x.Config.Site,
+		Group:    x.Config.Group,
+		Epoch:    snap.Position().GetEpoch(),
+		Revision: snap.Position().GetRevision(),
+		View:     ViewDigest(snap, x.Config.Group, WholeCatalog(), snap.Partial(), within),
+		Scope:    snap.Demand(),
+		Partial:  snap.Partial(),
 	}
 }

@@ -110,8 +110,12 @@ func (dr *Deliverer) fetchTarget(ctx context.Context, worker catalog.Ref, record
 		return dr.Registry.Hold(ctx, ref.Repository, base) // for a rollback, if it is still here
 	}
 	wanted := &catalogv1.Record{
-		Repository: ref.Repository, Tag: ref.Tag, Target: t.Descriptor, Referrers: t.Referrers,
-		Revision: record.GetRevision(), Traceparent: contentTrace(record, t.Descriptor.GetDigest()),
+		Repository:  ref.Repository,
+		Tag:         ref.Tag,
+		Target:      t.Descriptor,
+		Referrers:   t.Referrers,
+		Revision:    record.GetRevision(),
+		Traceparent: contentTrace(record, t.Descriptor.GetDigest()),
 	}
 	if err := dr.checkTurnToHold(ctx, wanted); err != nil {
 		return err

@@ -27,8 +27,14 @@ type barrier struct {
 }
 
 func newBarrier(n, first int) *barrier {
-	return &barrier{semaphore: make(chan struct{}, wait.ParallelSteps), first: first, gone: make(chan struct{}),
-		open: make(chan struct{}), failed: make(chan struct{}), missing: n}
+	return &barrier{
+		semaphore: make(chan struct{}, wait.ParallelSteps),
+		first:     first,
+		gone:      make(chan struct{}),
+		open:      make(chan struct{}),
+		failed:    make(chan struct{}),
+		missing:   n,
+	}
 }
 
 // run carries out the i-th move. It must call start once it has prepared all else; later calls return at once.

@@ -131,7 +131,11 @@ func (d *delivery) withDamage(err error) error {
 // request returns the request to a source for a digest under a root of the record.
 func (d *delivery) request(target, digest string) transfer.Request {
 	return transfer.Request{
-		Repository: d.ref.Repository, Tag: d.ref.Tag, Revision: d.wanted.GetRevision(), Root: target, Digest: digest,
+		Repository: d.ref.Repository,
+		Tag:        d.ref.Tag,
+		Revision:   d.wanted.GetRevision(),
+		Root:       target,
+		Digest:     digest,
 	}
 }
 
@@ -239,7 +243,8 @@ func (d *delivery) plan() (reconcile.Plan, error) {
 		}
 	}
 	return reconcile.NewPlan(d.ref, d.progress.record, d.parsed, reconcile.Have{
-		Manifest: marked(store.HasManifest), Referrer: marked(store.Listed),
+		Manifest: marked(store.HasManifest),
+		Referrer: marked(store.Listed),
 		Blob: func(digest string) bool {
 			ok, err := d.site.Store.HasBlob(repo, digest)
 			return err == nil && ok || d.progress.absentForeign[digest]

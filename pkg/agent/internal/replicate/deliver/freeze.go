@@ -79,8 +79,14 @@ func (dr *Deliverer) keepFrozen(
 	if !slices.Contains(dr.Desired.Catalog().Freezes(dr.Env.Now()), f) {
 		return causes.ErrChanged // it has ended or changed while the content came
 	}
-	return &refs.Wait{For: queue.Thaw, After: max(dr.Env.Pause(until), time.Second), Revision: record.GetRevision(), Shows: observed,
-		Reason: sentence.New("wait-thaw", "frozen %s", causes.DescribeFreeze(f, until)), Cause: causes.Frozen(f, until)}
+	return &refs.Wait{
+		For:      queue.Thaw,
+		After:    max(dr.Env.Pause(until), time.Second),
+		Revision: record.GetRevision(),
+		Shows:    observed,
+		Reason:   sentence.New("wait-thaw", "frozen %s", causes.DescribeFreeze(f, until)),
+		Cause:    causes.Frozen(f, until),
+	}
 }
 
 // holdAhead makes this registry hold the content of wanted, which the tag of record will show, unless it does already.
@@ -129,9 +135,14 @@ func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (
 		return nil, err
 	}
 	m := dr.newMove(&catalogv1.Record{
-		Repository: ref.Repository, Tag: ref.Tag, Revision: record.GetRevision(),
-		Target: &catalogv1.Descriptor{Digest: cmp.Or(before, observed)}, Referrers: referrers, Deleted: before == "",
-		PublishedAt: record.GetPublishedAt(), MaxFreeze: record.GetMaxFreeze(),
+		Repository:  ref.Repository,
+		Tag:         ref.Tag,
+		Revision:    record.GetRevision(),
+		Target:      &catalogv1.Descriptor{Digest: cmp.Or(before, observed)},
+		Referrers:   referrers,
+		Deleted:     before == "",
+		PublishedAt: record.GetPublishedAt(),
+		MaxFreeze:   record.GetMaxFreeze(),
 	}, observed, seenAt)
 	m.returns = true
 	return m, nil

@@ -44,7 +44,11 @@ func (dr *Deliverer) classify(ctx context.Context, m *move) error {
 	m.phase, m.back = images, dr.goesBack(m)
 	digest := cmp.Or(catalog.TagDigest(m.wanted), m.observed)
 	found, err := dr.Source.Manifest(ctx, transfer.Request{
-		Repository: m.ref.Repository, Tag: m.ref.Tag, Revision: m.wanted.GetRevision(), Root: digest, Digest: digest,
+		Repository: m.ref.Repository,
+		Tag:        m.ref.Tag,
+		Revision:   m.wanted.GetRevision(),
+		Root:       digest,
+		Digest:     digest,
 	})
 	if err != nil && !m.removes() { // a tag can be removed without its manifest
 		return fmt.Errorf("gathering manifests: %w", err)

@@ -95,7 +95,10 @@ func (s *Site) makeAhead(ctx context.Context, req transfer.Request) {
 			continue
 		}
 		ask := &transferv1.OfferDeltaRequest{
-			Purpose: req.Purpose(), Delta: deltaOf(c.layer, req, libraries).Message(), Make: true, Priority: transferv1.Priority_PRIORITY_PUSH,
+			Purpose:  req.Purpose(),
+			Delta:    deltaOf(c.layer, req, libraries).Message(),
+			Make:     true,
+			Priority: transferv1.Priority_PRIORITY_PUSH,
 		}
 		for {
 			if offer, err := s.offerOwn(ctx, c.layer, ask); err != nil || offer.GetDigest() != "" {

@@ -114,7 +114,13 @@ func (s *Site) flightOf(digest string) (transfer.Progress, bool) {
 
 // deltaOf names the delta from a base to a blob.
 func deltaOf(base layer, req transfer.Request, libraries uint64) transfer.Delta {
-	d := transfer.Delta{Base: base.Digest, Target: req.Digest, TargetSize: req.Size, Libraries: libraries, BaseRoot: base.Root}
+	d := transfer.Delta{
+		Base:       base.Digest,
+		Target:     req.Digest,
+		TargetSize: req.Size,
+		Libraries:  libraries,
+		BaseRoot:   base.Root,
+	}
 	if base.Repository != req.Repository {
 		d.BaseRepository = base.Repository
 	}

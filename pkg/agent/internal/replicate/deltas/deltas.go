@@ -77,10 +77,16 @@ func New(d Deps) (*Site, error) {
 		return c
 	}
 	s := &Site{
-		Deps: d, estimating: make(chan struct{}, 2), sketching: make(chan struct{}, 2), unpackingEarly: make(chan struct{}, 1),
-		offers: map[offerKey]*offer{}, failed: map[string]time.Time{},
-		attempts: map[string]*attempt{}, costs: map[string][]cost{}, askers: map[string]uint64{},
-		sketches: sketches{store: d.Content.Local.Store.Store, logger: d.Logger},
+		Deps:           d,
+		estimating:     make(chan struct{}, 2),
+		sketching:      make(chan struct{}, 2),
+		unpackingEarly: make(chan struct{}, 1),
+		offers:         map[offerKey]*offer{},
+		failed:         map[string]time.Time{},
+		attempts:       map[string]*attempt{},
+		costs:          map[string][]cost{},
+		askers:         map[string]uint64{},
+		sketches:       sketches{store: d.Content.Local.Store.Store, logger: d.Logger},
 		rebuilds: counter("fanout_delta_layers_total", "Layers for which this site considered a delta, by result.",
 			resultRebuilt, resultFailed, resultNoBase, resultNoOffer, resultNoGain),
 		made: counter("fanout_delta_made_total", "Deltas that this site has begun to make, by result.",

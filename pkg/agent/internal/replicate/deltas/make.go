@@ -86,7 +86,10 @@ func (s *Site) offerOwn(ctx context.Context, base layer, req *transferv1.OfferDe
 		j = &job{priority: req.GetPriority(), cost: b.estimate.Make}
 	}
 	return &transferv1.OfferDeltaResponse{
-		Size: b.estimate.Size, WaitSeconds: s.lanes.until(j).Seconds(), RebuildSeconds: b.estimate.Rebuild.Seconds(), Shared: shared,
+		Size:           b.estimate.Size,
+		WaitSeconds:    s.lanes.until(j).Seconds(),
+		RebuildSeconds: b.estimate.Rebuild.Seconds(),
+		Shared:         shared,
 	}, nil
 }
 
@@ -107,8 +110,10 @@ func (s *Site) begin(key offerKey, p pair) *offer {
 	}
 	ctx, cancel := context.WithCancelCause(s.ctx)
 	b := &build{
-		estimated: make(chan struct{}), ended: make(chan struct{}), wanted: make(chan transferv1.Priority, 1),
-		idle: time.AfterFunc(idleTimeout, func() { cancel(errUnwanted) }),
+		estimated: make(chan struct{}),
+		ended:     make(chan struct{}),
+		wanted:    make(chan transferv1.Priority, 1),
+		idle:      time.AfterFunc(idleTimeout, func() { cancel(errUnwanted) }),
 	}
 	o := &offer{build: b}
 	bounded(s.offers)[key] = o
@@ -200,8 +205,11 @@ func (s *Site) estimate(ctx context.Context, p pair) (e layerdelta.Estimate, err
 func (s *Site) make(ctx context.Context, p pair, j *job) (*transferv1.OfferDeltaResponse, error) {
 	unpack := func(ctx context.Context) (layerdelta.File, error) { return s.unpack(ctx, p.base) }
 	delta, err := layerdelta.UnpackAndMake(ctx, unpack, s.opener(ctx, p.target), layerdelta.Options{
-		Target: p.target.Digest, Libraries: p.libraries, Workers: workers(), Scratch: s.scratch.File,
-		Memory: int64(cmp.Or(s.Config.Limits.DeltaMemory, 2*config.LeastDeltaMemory)),
+		Target:    p.target.Digest,
+		Libraries: p.libraries,
+		Workers:   workers(),
+		Scratch:   s.scratch.File,
+		Memory:    int64(cmp.Or(s.Config.Limits.DeltaMemory, 2*config.LeastDeltaMemory)),
 	})
 	if err != nil {
 		return nil, err

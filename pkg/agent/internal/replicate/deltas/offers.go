@@ -41,7 +41,11 @@ func keyOf(p *transferv1.Purpose, d *transferv1.Delta) offerKey {
 
 // targetOf returns the layer to which a delta leads.
 func targetOf(p *transferv1.Purpose, d *transferv1.Delta) layer {
-	return layer{Blob: layerdelta.Blob{Digest: d.GetTarget(), Size: d.GetTargetSize()}, Repository: p.GetRepository(), Root: p.GetRoot()}
+	return layer{
+		Blob:       layerdelta.Blob{Digest: d.GetTarget(), Size: d.GetTargetSize()},
+		Repository: p.GetRepository(),
+		Root:       p.GetRoot(),
+	}
 }
 
 // baseOf returns the base of a delta without its size, if the caller may read it. The error is the same as for a base
@@ -146,7 +150,9 @@ func (s *Site) Confirm(ctx context.Context, req *transferv1.FetchRequest) (err e
 	answer := s.known(keyOf(req.GetPurpose(), req.GetDelta()))
 	if answer.GetDigest() != req.GetDigest() { // another member has offered it, or this one before a restart
 		answer, err = s.Offer(ctx, &transferv1.OfferDeltaRequest{
-			Caller: req.GetCaller(), Purpose: req.GetPurpose(), Delta: req.GetDelta(),
+			Caller:  req.GetCaller(),
+			Purpose: req.GetPurpose(),
+			Delta:   req.GetDelta(),
 		})
 	}
 	if err == nil && (answer.GetDigest() != req.GetDigest() || answer.GetSize() != req.GetSize()) {
@@ -182,8 +188,11 @@ func (s *Site) forward(ctx context.Context, req *transferv1.OfferDeltaRequest) (
 		return nil, err
 	}
 	sources, err := s.Content.Sources(ctx, transfer.Request{
-		Repository: p.GetRepository(), Tag: p.GetTag(), Revision: p.GetRevision(), Root: p.GetRoot(),
-		Delta: transfer.DeltaOf(req.GetDelta()),
+		Repository: p.GetRepository(),
+		Tag:        p.GetTag(),
+		Revision:   p.GetRevision(),
+		Root:       p.GetRoot(),
+		Delta:      transfer.DeltaOf(req.GetDelta()),
 	})
 	if err != nil {
 		return nil, err

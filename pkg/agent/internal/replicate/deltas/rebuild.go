@@ -93,8 +93,13 @@ func (s *Site) attemptFor(digest string) *attempt {
 // facts returns what the rules need to know now.
 func (a *attempt) facts() facts {
 	f := facts{
-		always: a.always(), rate: a.rate(), limited: a.Limited(), priority: a.Priority(), clientWaits: a.ClientWaits(), overtakes: a.Overtakes(),
-		waited: time.Since(a.graceStart),
+		always:      a.always(),
+		rate:        a.rate(),
+		limited:     a.Limited(),
+		priority:    a.Priority(),
+		clientWaits: a.ClientWaits(),
+		overtakes:   a.Overtakes(),
+		waited:      time.Since(a.graceStart),
 	}
 	f.layer, f.others = a.Left()
 	if a.offer != nil {

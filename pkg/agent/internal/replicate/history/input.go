@@ -21,12 +21,18 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 	pushed := h.Refs.LastPush(ref).TimeOf(observed)
 	now := st.In(snap).Unpruned(snap, rec)
 	in := reconcile.Input{
-		Place: reconcile.Below, Ours: reconcile.Side{Known: true, Digest: observed},
-		Base: reconcile.Side{Known: st.Base != "" || st.BaseRevision > 0, Digest: st.Base}, BaseRevision: now.BaseRevision,
-		Intent: st.Intent, IntentRevision: now.IntentRevision, Theirs: rec,
-		Drift:    reconcile.Drift{Changed: set.GetDrift().GetChanged(), Deleted: set.GetDrift().GetDeleted()},
-		PushedAt: pushed, TheirsSeen: h.Refs.SeenAt(rec), ClockBound: causes.MaxClockDifference,
-		Own: rec.GetOrigin() == h.Config.Site || h.Desired.SharesWith(rec.GetOrigin()),
+		Place:          reconcile.Below,
+		Ours:           reconcile.Side{Known: true, Digest: observed},
+		Base:           reconcile.Side{Known: st.Base != "" || st.BaseRevision > 0, Digest: st.Base},
+		BaseRevision:   now.BaseRevision,
+		Intent:         st.Intent,
+		IntentRevision: now.IntentRevision,
+		Theirs:         rec,
+		Drift:          reconcile.Drift{Changed: set.GetDrift().GetChanged(), Deleted: set.GetDrift().GetDeleted()},
+		PushedAt:       pushed,
+		TheirsSeen:     h.Refs.SeenAt(rec),
+		ClockBound:     causes.MaxClockDifference,
+		Own:            rec.GetOrigin() == h.Config.Site || h.Desired.SharesWith(rec.GetOrigin()),
 	}
 	if rec.GetDeleted() && catalog.HistoryFull(rec) {
 		stored, _ := snap.Get(ref) // a release that has not reached this group, or was rolled back, only looks deleted

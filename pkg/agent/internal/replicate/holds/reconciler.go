@@ -80,8 +80,12 @@ func (r *Reconciler) Reconcile(ctx context.Context, afterOutage bool) error {
 	}
 	errs := []error{r.reviewInUse(ctx, afterOutage)}
 	p := &pass{
-		Reconciler: r, holds: map[hold]facts{}, lost: map[hold]bool{}, warned: map[string]bool{}, releaser: r.Registry.Releaser(),
-		synced: sync.OnceValue(func() bool { return r.sync(ctx) }),
+		Reconciler: r,
+		holds:      map[hold]facts{},
+		lost:       map[hold]bool{},
+		warned:     map[string]bool{},
+		releaser:   r.Registry.Releaser(),
+		synced:     sync.OnceValue(func() bool { return r.sync(ctx) }),
 		alone: sync.OnceValue(func() bool {
 			alone, err := r.aloneHere(ctx)
 			errs = append(errs, err)

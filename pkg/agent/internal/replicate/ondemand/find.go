@@ -183,6 +183,10 @@ func (s *Site) readManifest(ctx context.Context, req transfer.Request) (registry
 
 func requestFor(projected *catalogv1.Record, target, digest string) transfer.Request {
 	return transfer.Request{
-		Repository: projected.GetRepository(), Tag: projected.GetTag(), Revision: projected.GetRevision(), Root: target, Digest: digest,
+		Repository: projected.GetRepository(),
+		Tag:        projected.GetTag(),
+		Revision:   projected.GetRevision(),
+		Root:       target,
+		Digest:     digest,
 	}
 }

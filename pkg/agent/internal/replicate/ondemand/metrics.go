@@ -30,7 +30,8 @@ func newRequests() *prometheus.CounterVec {
 // Register adds the site's metrics to a registry.
 func (s *Site) Register(metrics prometheus.Registerer) error {
 	cached := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "fanout_on_demand_cached_bytes", Help: "Bytes in the spool that belong to images which were pulled on demand.",
+		Name: "fanout_on_demand_cached_bytes",
+		Help: "Bytes in the spool that belong to images which were pulled on demand.",
 	}, s.cachedBytes)
 	return errors.Join(metrics.Register(s.requests), metrics.Register(cached))
 }

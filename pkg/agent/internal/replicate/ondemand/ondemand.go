@@ -79,10 +79,13 @@ type Site struct {
 // New returns a site. It serves nothing until Start is called.
 func New(deps Deps) *Site {
 	s := &Site{
-		Deps: deps, answers: newAnswers(), images: lru.New[string, image](maxImages),
+		Deps:     deps,
+		answers:  newAnswers(),
+		images:   lru.New[string, image](maxImages),
 		fetches:  fetches{byDigest: map[string]*fetch{}},
 		misses:   misses{counts: lru.NewUnlocked[name, count](maxRemembered, nil), reported: map[name]time.Time{}},
-		verified: lru.New[string, time.Time](maxRemembered), warnings: rate.Sometimes{Interval: time.Minute},
+		verified: lru.New[string, time.Time](maxRemembered),
+		warnings: rate.Sometimes{Interval: time.Minute},
 		requests: newRequests(),
 	}
 	s.loadNotes()

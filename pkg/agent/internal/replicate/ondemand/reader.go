@@ -31,10 +31,13 @@ func (s *Site) open(ctx context.Context, c content) (*reader, error) {
 		}
 	})
 	req := c.request
-	r := &reader{size: req.Size, release: func() {
-		cancel(nil)
-		stopChecks()
-	}}
+	r := &reader{
+		size: req.Size,
+		release: func() {
+			cancel(nil)
+			stopChecks()
+		},
+	}
 	if s.inRegistry(ctx, req.Repository, req.Digest, req.Size) {
 		r.open = func(offset int64) (io.ReadCloser, error) {
 			return s.Content.OpenBlob(ctx, req.Repository, req.Digest, offset, -1)

@@ -21,7 +21,11 @@ func (p *Publisher) RecordConflict(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, observed, reason string,
 ) error {
 	last := p.Refs.LastPush(ref)
-	return p.listConflict(ctx, ref, rec, refs.Push{Digest: observed, At: last.TimeOf(observed), Actor: last.ActorOf(observed)}, reason)
+	return p.listConflict(ctx, ref, rec, refs.Push{
+		Digest: observed,
+		At:     last.TimeOf(observed),
+		Actor:  last.ActorOf(observed),
+	}, reason)
 }
 
 func (p *Publisher) listConflict(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, loser refs.Push, reason string) error {
@@ -34,10 +38,18 @@ func (p *Publisher) listConflict(ctx context.Context, ref catalog.Ref, rec *cata
 		return fmt.Errorf("reading the push that lost: %w", err)
 	}
 	c := &catalogv1.Conflict{
-		Repository: ref.Repository, Tag: ref.Tag, Target: target, Site: p.Config.Site,
-		Winner: rec.GetTarget().GetDigest(), Revision: rec.GetRevision(), Reason: reason,
-		PushedBy: loser.Actor, PushedAt: wording.Timestamp(loser.At),
-		WinnerSite: rec.GetOrigin(), WinnerPushedAt: rec.GetPushedAt(), WinnerPublishedBy: rec.GetPublishedBy(),
+		Repository:        ref.Repository,
+		Tag:               ref.Tag,
+		Target:            target,
+		Site:              p.Config.Site,
+		Winner:            rec.GetTarget().GetDigest(),
+		Revision:          rec.GetRevision(),
+		Reason:            reason,
+		PushedBy:          loser.Actor,
+		PushedAt:          wording.Timestamp(loser.At),
+		WinnerSite:        rec.GetOrigin(),
+		WinnerPushedAt:    rec.GetPushedAt(),
+		WinnerPublishedBy: rec.GetPublishedBy(),
 	}
 	err = p.Node.Change(ctx, "sweep", &catalogv1.Change{Kind: &catalogv1.Change_NoteConflict{
 		NoteConflict: &catalogv1.NoteConflict{Conflict: c, Current: true},

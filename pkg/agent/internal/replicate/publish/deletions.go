@@ -41,10 +41,13 @@ func (p *Publisher) advanceDeletion(ctx context.Context, ref catalog.Ref, rec *c
 	case d.GetRestore():
 		return true, p.restoreTag(ctx, ref, rec)
 	case d.GetHeld():
-		p.Refs.Leave(ref, rec.GetRevision(), refs.Difference{State: refs.Held, Cause: causes.DeletionWaits(ref),
+		p.Refs.Leave(ref, rec.GetRevision(), refs.Difference{
+			State: refs.Held,
+			Cause: causes.DeletionWaits(ref),
 			Reason: "it vanished from this registry; the deletion of many tags, or of one that a release " +
 				"or its rollback needs, waits for approval: " +
-				"see 'fanoutctl deletions list' and publish.deleteLimit"})
+				"see 'fanoutctl deletions list' and publish.deleteLimit",
+		})
 		return true, nil
 	default:
 		passed := p.Env.Since(d.GetNotedAt().AsTime())
@@ -93,8 +96,13 @@ func (p *Publisher) ListLapse(ctx context.Context, rec *catalogv1.Record) error 
 // listDeletion lists the deletion of a ref at this site in the catalog, if it is not listed yet.
 func (p *Publisher) listDeletion(ctx context.Context, rec *catalogv1.Record, expires bool) error {
 	ref := catalog.RefOf(rec)
-	deletion := &catalogv1.NoteDeletion{Repository: ref.Repository, Tag: ref.Tag, Site: p.Config.Site,
-		Expect: rec.GetRevision(), Expires: expires}
+	deletion := &catalogv1.NoteDeletion{
+		Repository: ref.Repository,
+		Tag:        ref.Tag,
+		Site:       p.Config.Site,
+		Expect:     rec.GetRevision(),
+		Expires:    expires,
+	}
 	err := p.Node.Change(ctx, p.Actor(ref), &catalogv1.Change{Kind: &catalogv1.Change_NoteDeletion{NoteDeletion: deletion}})
 	if errors.Is(err, catalog.ErrConflict) {
 		return causes.ErrChanged
@@ -150,7 +158,9 @@ func (p *Publisher) WithdrawLapses(ctx context.Context, ref catalog.Ref) error {
 // unlist returns the change that removes a site's deletion of a ref from the list.
 func unlist(ref catalog.Ref, site string) *catalogv1.Change {
 	return &catalogv1.Change{Kind: &catalogv1.Change_SettleDeletion{SettleDeletion: &catalogv1.SettleDeletion{
-		Repository: ref.Repository, Tag: ref.Tag, Site: site,
+		Repository: ref.Repository,
+		Tag:        ref.Tag,
+		Site:       site,
 	}}}
 }
 

@@ -95,8 +95,12 @@ func (p *Publisher) findOverwritten(
 		return refs.Push{}, reconcile.Verdict{}
 	}
 	return push, reconcile.Merge(reconcile.Input{
-		Place: reconcile.Headquarters, PublishMatch: true, ClockBound: causes.MaxClockDifference,
-		Ours: reconcile.Side{Known: true, Digest: push.Digest}, PushedAt: push.At,
-		Theirs: rec, TheirsSeen: st.At,
+		Place:        reconcile.Headquarters,
+		PublishMatch: true,
+		ClockBound:   causes.MaxClockDifference,
+		Ours:         reconcile.Side{Known: true, Digest: push.Digest},
+		PushedAt:     push.At,
+		Theirs:       rec,
+		TheirsSeen:   st.At,
 	})
 }

@@ -50,8 +50,14 @@ func (p *Publisher) Publish(
 		}
 		unlock = done
 		return p.ProposePublish(ctx, &catalogv1.Publish{
-			Expect: rec.GetRevision(), Repository: ref.Repository, Tag: ref.Tag, Target: target, Referrers: here.Found,
-			Origin: p.Config.Site, PushedAt: wording.Timestamp(pushed), OrderedAt: wording.Timestamp(ordered),
+			Expect:     rec.GetRevision(),
+			Repository: ref.Repository,
+			Tag:        ref.Tag,
+			Target:     target,
+			Referrers:  here.Found,
+			Origin:     p.Config.Site,
+			PushedAt:   wording.Timestamp(pushed),
+			OrderedAt:  wording.Timestamp(ordered),
 		}, actor)
 	})
 	if err != nil {
@@ -81,8 +87,13 @@ func (p *Publisher) Publish(
 // Undo publishes the last target of a tombstone again, in the place that it had among the releases.
 func (p *Publisher) Undo(ctx context.Context, rec *catalogv1.Record, actor string) (*catalogv1.Record, error) {
 	return p.ProposePublish(ctx, &catalogv1.Publish{
-		Expect: rec.GetRevision(), Repository: rec.GetRepository(), Tag: rec.GetTag(), Target: rec.GetTarget(),
-		Referrers: rec.GetReferrers(), PushedAt: wording.Timestamp(p.Env.Now()), OrderedAt: rec.GetLifecycle().GetOrderedAt(),
+		Expect:     rec.GetRevision(),
+		Repository: rec.GetRepository(),
+		Tag:        rec.GetTag(),
+		Target:     rec.GetTarget(),
+		Referrers:  rec.GetReferrers(),
+		PushedAt:   wording.Timestamp(p.Env.Now()),
+		OrderedAt:  rec.GetLifecycle().GetOrderedAt(),
 	}, actor)
 }
 
@@ -97,8 +108,13 @@ func (p *Publisher) Raise(ctx context.Context, rec *catalogv1.Record, actor stri
 		return rec, nil
 	}
 	raised, _, err := p.proposeRecord(ctx, "publishing", ref, &catalogv1.Change{Kind: &catalogv1.Change_Publish{
-		Publish: &catalogv1.Publish{Expect: now.GetRevision(), Repository: ref.Repository, Tag: ref.Tag,
-			Target: now.GetTarget(), Urgent: true}}}, actor)
+		Publish: &catalogv1.Publish{
+			Expect:     now.GetRevision(),
+			Repository: ref.Repository,
+			Tag:        ref.Tag,
+			Target:     now.GetTarget(),
+			Urgent:     true,
+		}}}, actor)
 	return cmp.Or(raised, now), err
 }
 
@@ -109,8 +125,13 @@ func (p *Publisher) Propose(
 	referrers []*catalogv1.Descriptor, origin string, pushed time.Time, actor string,
 ) (*catalogv1.Record, error) {
 	return p.ProposePublish(ctx, &catalogv1.Publish{
-		Expect: rec.GetRevision(), Repository: ref.Repository, Tag: ref.Tag, Target: target, Referrers: referrers,
-		Origin: origin, PushedAt: wording.Timestamp(pushed),
+		Expect:     rec.GetRevision(),
+		Repository: ref.Repository,
+		Tag:        ref.Tag,
+		Target:     target,
+		Referrers:  referrers,
+		Origin:     origin,
+		PushedAt:   wording.Timestamp(pushed),
 	}, actor)
 }
 
@@ -176,8 +197,12 @@ func (p *Publisher) Unpublish(
 ) (*catalogv1.Record, error) {
 	propose := func(ctx context.Context) (*catalogv1.Record, error) {
 		return p.proposeUnpublish(ctx, ref, &catalogv1.Unpublish{
-			Expect: rec.GetRevision(), Repository: ref.Repository, Tag: ref.Tag,
-			Origin: origin, Observed: origin != "", Traceparent: p.Tracer.Traceparent(ctx),
+			Expect:      rec.GetRevision(),
+			Repository:  ref.Repository,
+			Tag:         ref.Tag,
+			Origin:      origin,
+			Observed:    origin != "",
+			Traceparent: p.Tracer.Traceparent(ctx),
 		}, actor)
 	}
 	return p.Tracer.TracePublish(ctx, telemetry.SpanUnpublish, ref, rec.GetTraceparent(), actor, propose)

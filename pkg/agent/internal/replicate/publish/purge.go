@@ -21,7 +21,11 @@ func (p *Publisher) Purge(ctx context.Context, rec *catalogv1.Record, actor stri
 	ref := catalog.RefOf(rec)
 	propose := func(ctx context.Context) (*catalogv1.Record, error) {
 		return p.proposeUnpublish(ctx, ref, &catalogv1.Unpublish{
-			Expect: rec.GetRevision(), Repository: ref.Repository, Tag: ref.Tag, Purge: true, Target: rec.GetTarget(),
+			Expect:      rec.GetRevision(),
+			Repository:  ref.Repository,
+			Tag:         ref.Tag,
+			Purge:       true,
+			Target:      rec.GetTarget(),
 			Traceparent: p.Tracer.Traceparent(ctx),
 		}, actor)
 	}

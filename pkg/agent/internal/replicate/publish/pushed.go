@@ -35,7 +35,10 @@ func (p *Publisher) ManifestPushed(ctx context.Context, repo, digest string) err
 		return nil // it refers to nothing
 	}
 	p.pushedReferrers.add(repo, push.Subject.GetDigest(), &catalogv1.Descriptor{
-		MediaType: m.MediaType, Digest: digest, Size: int64(len(m.Content)), ArtifactType: push.ArtifactType,
+		MediaType:    m.MediaType,
+		Digest:       digest,
+		Size:         int64(len(m.Content)),
+		ArtifactType: push.ArtifactType,
 	})
 	p.Registry.NoteSubject(repo, push.Subject.GetDigest())
 	p.subjectChanged(ctx, repo, push.Subject.GetDigest(), digest)

@@ -48,7 +48,13 @@ func (p *Publisher) leaveUnderRollout(ref catalog.Ref, rec *catalogv1.Record, ob
 	}
 	why := sentence.New("wait-rollout-end", "%s; it is published when the rollout has ended: %s", what, sentence.Quote(err.Error()))
 	p.Events.Warning("UnderRollout", ref.String(), why.GetText())
-	w := &refs.Wait{For: queue.RolloutEnd, Revision: rec.GetRevision(), Shows: observed, Reason: why, Cause: causes.UnderRollout(what)}
+	w := &refs.Wait{
+		For:      queue.RolloutEnd,
+		Revision: rec.GetRevision(),
+		Shows:    observed,
+		Reason:   why,
+		Cause:    causes.UnderRollout(what),
+	}
 	if p.Desired.Catalog().ActiveRollout(ref) == nil { // it has just ended, or this site does not know it yet
 		w.After = time.Second
 	}
@@ -90,6 +96,10 @@ func (p *Publisher) referrersPublished(ref catalog.Ref, rec *catalogv1.Record, e
 		p.Refs.EndPublishReferrers(ref)
 	case errors.Is(err, causes.ErrChanged), p.isRegistryDown(err):
 	default:
-		p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision(), Digest: rec.GetTarget().GetDigest(), Referrers: true})
+		p.Refs.BeginPublish(ref, refs.Change{
+			Revision:  rec.GetRevision(),
+			Digest:    rec.GetTarget().GetDigest(),
+			Referrers: true,
+		})
 	}
 }

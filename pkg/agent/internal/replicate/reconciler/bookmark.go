@@ -63,7 +63,11 @@ func (f *Follower) resume(snap *catalog.Snapshot) uint64 {
 		return 0
 	}
 	if b.Epoch != snap.Position().GetEpoch() || b.Revision > snap.Position().GetRevision() ||
-		!slices.Equal(b.Terms, f.terms(snap)) || snap.Foreign(&catalogv1.Position{Epoch: b.Epoch, Revision: b.Revision, Sum: b.Sum}) {
+		!slices.Equal(b.Terms, f.terms(snap)) || snap.Foreign(&catalogv1.Position{
+		Epoch:    b.Epoch,
+		Revision: b.Revision,
+		Sum:      b.Sum,
+	}) {
 		return 0
 	}
 	for _, id := range b.Open {

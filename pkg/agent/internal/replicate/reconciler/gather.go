@@ -78,7 +78,9 @@ func (k *Reconciler) gather(f *facts, observed string) {
 		Shared:            k.Desired.Shared(),
 		ByMember:          k.Desired.SharesWith(f.wanted.GetOrigin()),
 		DisputedFor:       k.Refs.DisputedFor(f.ref, observed),
-		NotificationDelay: history.NotificationDelay, DeletionTime: DeletionTime, RecordDelay: recordDelay,
+		NotificationDelay: history.NotificationDelay,
+		DeletionTime:      DeletionTime,
+		RecordDelay:       recordDelay,
 	}
 	f.Distrusted = k.History.Distrusted(f.ref, f.state, observed)
 	f.unconfirmed = k.History.IsFromBeforeLoss(f.state) && f.wanted.GetRevision() == f.state.BaseRevision

@@ -20,7 +20,12 @@ import (
 
 // leave reports a tag that differs from its record.
 func (k *Reconciler) leave(f *facts, state, reason string, cause *treev1.Trouble) {
-	k.Refs.Leave(f.ref, f.wanted.GetRevision(), refs.Difference{State: state, Shows: f.observed, Reason: reason, Cause: cause})
+	k.Refs.Leave(f.ref, f.wanted.GetRevision(), refs.Difference{
+		State:  state,
+		Shows:  f.observed,
+		Reason: reason,
+		Cause:  cause,
+	})
 }
 
 // leaveUnread handles the error of a tag that could not be read. In a closed repository that is no error, unless

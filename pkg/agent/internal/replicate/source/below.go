@@ -117,7 +117,9 @@ func (n *Neighbors) FindNearby(
 func (n *Neighbors) withKnownRevision(p *transferv1.Purpose) *transferv1.Purpose {
 	rec, _ := n.Node.Catalog().Get(refOf(p))
 	return &transferv1.Purpose{
-		Repository: p.GetRepository(), Tag: p.GetTag(), Root: p.GetRoot(),
-		Revision: min(p.GetRevision(), rec.GetRevision()),
+		Repository: p.GetRepository(),
+		Tag:        p.GetTag(),
+		Root:       p.GetRoot(),
+		Revision:   min(p.GetRevision(), rec.GetRevision()),
 	}
 }

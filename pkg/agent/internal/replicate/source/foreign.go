@@ -81,7 +81,10 @@ func (x *Sites) askForeign(
 		return false, false, err
 	}
 	resp, err := client.FindMissing(ctx, &transferv1.FindMissingRequest{
-		Caller: x.Caller(), Purpose: p, Digests: []string{digest}, AskSources: s.ReadThrough,
+		Caller:     x.Caller(),
+		Purpose:    p,
+		Digests:    []string{digest},
+		AskSources: s.ReadThrough,
 	})
 	err = transfer.FromStatus(err)
 	switch {

@@ -71,7 +71,10 @@ func (x *Sites) AskManifest(
 	ctx, cancel := context.WithTimeout(ctx, manifestTimeout)
 	defer cancel()
 	stream, err := client.Manifests(ctx, &transferv1.ManifestsRequest{
-		Caller: x.Caller(), Purpose: p, Digests: []string{digest}, AtHand: atHand,
+		Caller:  x.Caller(),
+		Purpose: p,
+		Digests: []string{digest},
+		AtHand:  atHand,
 	})
 	if err != nil {
 		return store.Manifest{}, s.Blame(transfer.FromStatus(err))

@@ -116,7 +116,9 @@ func (n *Neighbors) withWholeBlob(ctx context.Context, req transfer.Request, sou
 			continue
 		}
 		resp, err := client.FindMissing(ctx, &transferv1.FindMissingRequest{
-			Caller: n.Caller(), Purpose: req.Purpose(), Digests: []string{req.Digest},
+			Caller:  n.Caller(),
+			Purpose: req.Purpose(),
+			Digests: []string{req.Digest},
 		})
 		if err == nil && len(resp.GetMissing()) == 0 && len(resp.GetArriving()) == 0 {
 			whole = append(whole, s)
@@ -138,7 +140,11 @@ func refOf(p *transferv1.Purpose) catalog.Ref {
 // requestOf returns the request for a digest that is needed for a purpose. Its Size is not set.
 func requestOf(p *transferv1.Purpose, digest string) transfer.Request {
 	return transfer.Request{
-		Repository: p.GetRepository(), Tag: p.GetTag(), Revision: p.GetRevision(), Root: p.GetRoot(), Digest: digest,
+		Repository: p.GetRepository(),
+		Tag:        p.GetTag(),
+		Revision:   p.GetRevision(),
+		Root:       p.GetRoot(),
+		Digest:     digest,
 	}
 }
 

@@ -144,8 +144,10 @@ func (l *Local) checkSizes(ctx context.Context, repo string, c registry.Closure)
 		}
 		if size != b.GetSize() {
 			return &causes.SizeError{
-				Manifest: l.manifestNaming(ctx, repo, c.Manifests, b.GetDigest()), Blob: b.GetDigest(), Named: b.GetSize(),
-				Has: fmt.Sprintf("it has %d", size),
+				Manifest: l.manifestNaming(ctx, repo, c.Manifests, b.GetDigest()),
+				Blob:     b.GetDigest(),
+				Named:    b.GetSize(),
+				Has:      fmt.Sprintf("it has %d", size),
 			}
 		}
 	}

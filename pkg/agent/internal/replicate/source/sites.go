@@ -179,7 +179,12 @@ func Transfers(flights []transfer.Progress) []transfer.Progress {
 // BlobProgress returns the progress of a blob for a message.
 func BlobProgress(f transfer.Progress) *treev1.BlobProgress {
 	return &treev1.BlobProgress{
-		Digest: f.Digest, Size: f.Size, Have: f.Have, Source: f.Source.Site, Rate: f.Rate, Since: wording.Timestamp(f.Since),
+		Digest:    f.Digest,
+		Size:      f.Size,
+		Have:      f.Have,
+		Source:    f.Source.Site,
+		Rate:      f.Rate,
+		Since:     wording.Timestamp(f.Since),
 		DeltaStep: f.DeltaStep,
 	}
 }

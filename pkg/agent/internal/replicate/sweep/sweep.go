@@ -222,10 +222,17 @@ func New(deps Deps) *Sweeper {
 	referrers := lru.NewUnlocked[catalog.Ref, string](maxRemembered, nil)
 	indexes := lru.NewUnlocked[catalog.Ref, string](maxRemembered, nil)
 	return &Sweeper{
-		Deps: deps, Spread: interval / 2, listTimeout: min(history.ListTimeout, interval),
-		share: newShare(deps.Env, interval/2), Changes: newChanges(interval),
-		referrers: referrers, indexes: indexes, calm: map[string]uint64{},
-		unread: map[string]error{}, owed: map[string]depth{}, left: map[string]bool{},
+		Deps:        deps,
+		Spread:      interval / 2,
+		listTimeout: min(history.ListTimeout, interval),
+		share:       newShare(deps.Env, interval/2),
+		Changes:     newChanges(interval),
+		referrers:   referrers,
+		indexes:     indexes,
+		calm:        map[string]uint64{},
+		unread:      map[string]error{},
+		owed:        map[string]depth{},
+		left:        map[string]bool{},
 	}
 }
 

@@ -152,7 +152,12 @@ func (g *Guard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInf
 	}
 	ctx, cancel := context.WithCancelCause(with(ss.Context(), c))
 	defer cancel(nil)
-	s := &checkedStream{ServerStream: ss, ctx: ctx, cancel: cancel, limit: func(answer any) any { return c.limit(m, answer) }}
+	s := &checkedStream{
+		ServerStream: ss,
+		ctx:          ctx,
+		cancel:       cancel,
+		limit:        func(answer any) any { return c.limit(m, answer) },
+	}
 	s.check = func(req any) error {
 		err := g.admit(ss.Context(), m, c, req)
 		s.allowed = g.rule(m, c, req)

@@ -34,7 +34,12 @@ func (g *Guard) begin(
 	if r, ok := req.(*adminv1.ReportClusterRequest); ok && refusal == nil && !r.GetRetire() {
 		return none // each cluster reports every few seconds
 	}
-	entry := calls.Call{User: c.Name, Identity: c.identity, Action: method[strings.LastIndexByte(method, '/')+1:], Subjects: g.subjects(req)}
+	entry := calls.Call{
+		User:     c.Name,
+		Identity: c.identity,
+		Action:   method[strings.LastIndexByte(method, '/')+1:],
+		Subjects: g.subjects(req),
+	}
 	if len(entry.Subjects) == 0 {
 		entry.Subjects = []string{g.Group}
 	}

@@ -150,9 +150,16 @@ func (r *Reports) answer(v view, req *adminv1.RunningRequest) *adminv1.RunningAn
 // subject adds the other names and digests by which a cluster may know an image.
 func (r *Reports) subject(asked *adminv1.RunningSubject) running.Subject {
 	s := running.Subject{
-		Repository: asked.GetRepository(), Tag: asked.GetTag(), Digest: asked.GetDigest(), RolledBack: asked.GetRolledBack(),
-		SourceTag: asked.GetSourceTag(), LocalName: r.Names.Rules.Name(asked.GetRepository()), Digests: r.withPlatforms(asked.GetDigest()),
-		Released: asked.GetReleasedRevision(), Replaced: asked.GetReplaced(), Beside: asked.GetBeside(),
+		Repository: asked.GetRepository(),
+		Tag:        asked.GetTag(),
+		Digest:     asked.GetDigest(),
+		RolledBack: asked.GetRolledBack(),
+		SourceTag:  asked.GetSourceTag(),
+		LocalName:  r.Names.Rules.Name(asked.GetRepository()),
+		Digests:    r.withPlatforms(asked.GetDigest()),
+		Released:   asked.GetReleasedRevision(),
+		Replaced:   asked.GetReplaced(),
+		Beside:     asked.GetBeside(),
 	}
 	if rec, ok := r.Node.Catalog().Get(catalog.Ref{Repository: s.Repository, Tag: s.Tag}); ok {
 		for _, content := range catalog.Content(rec) {

@@ -211,7 +211,12 @@ func (r *Reports) view() view {
 			last = report{images: unknownImages(c), catalog: snap}
 		}
 		servedDigest := func(repository, tag string) string { return r.servedDigest(last.catalog, repository, tag) }
-		v.clusters = append(v.clusters, running.Cluster{Name: c.GetName(), Images: last.images, Workloads: last.workloads, CatalogDigest: servedDigest})
+		v.clusters = append(v.clusters, running.Cluster{
+			Name:          c.GetName(),
+			Images:        last.images,
+			Workloads:     last.workloads,
+			CatalogDigest: servedDigest,
+		})
 	}
 	return v
 }
@@ -220,7 +225,10 @@ func (r *Reports) view() view {
 func unknownImages(c *catalogv1.Cluster) (images []running.Image) {
 	for _, im := range c.GetImages() {
 		images = append(images, running.Image{
-			Repository: im.GetRepository(), Digest: im.GetDigest(), State: running.Unknown, Reason: running.ReasonSilent,
+			Repository: im.GetRepository(),
+			Digest:     im.GetDigest(),
+			State:      running.Unknown,
+			Reason:     running.ReasonSilent,
 		})
 	}
 	return images

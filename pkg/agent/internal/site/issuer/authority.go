@@ -63,8 +63,14 @@ func (i *Issuer) Authority(ctx context.Context) (*identity.Authority, error) {
 		return nil, err
 	}
 	if !first {
-		i.Calls.Begin(calls.Call{User: actor, Action: "ReplaceAuthority", Subjects: []string{i.Config.Site}, From: dir,
-			Result: calls.Done, Message: "the files of the authority were changed there"})
+		i.Calls.Begin(calls.Call{
+			User:     actor,
+			Action:   "ReplaceAuthority",
+			Subjects: []string{i.Config.Site},
+			From:     dir,
+			Result:   calls.Done,
+			Message:  "the files of the authority were changed there",
+		})
 	}
 	return a, nil
 }
@@ -184,8 +190,11 @@ func (i *Issuer) copyAuthority(ctx context.Context) error {
 			errs = append(errs, fmt.Errorf("%s: %s", addr, wording.Of(err)))
 			continue
 		}
-		a, err := i.Identity.ParseAuthority(identity.AuthorityFiles{Certificates: res.GetCertificates(), Key: res.GetKey(),
-			Retired: res.GetRetired()}, active.GetChangedAt().AsTime())
+		a, err := i.Identity.ParseAuthority(identity.AuthorityFiles{
+			Certificates: res.GetCertificates(),
+			Key:          res.GetKey(),
+			Retired:      res.GetRetired(),
+		}, active.GetChangedAt().AsTime())
 		if err == nil && !catalog.SameAuthority(describe(a), active) {
 			err = errors.New("it has another authority than the current one")
 		}

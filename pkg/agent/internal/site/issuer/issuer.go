@@ -110,7 +110,11 @@ func (i *Service) join(
 		return nil, status.Error(codes.FailedPrecondition, "this token is for a standby, which needs a newer fanoutd")
 	}
 	err = i.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_UseToken{UseToken: &catalogv1.UseToken{
-		Key: key, Group: token.GetGroup(), Site: token.GetSite(), UsedBy: app.KeySum}}})
+		Key:    key,
+		Group:  token.GetGroup(),
+		Site:   token.GetSite(),
+		UsedBy: app.KeySum,
+	}}})
 	switch {
 	case errors.Is(err, catalog.ErrToken):
 		var why *catalog.Refusal
@@ -142,8 +146,12 @@ func (i *Service) admitSite(
 		res.Parents = i.AddressesAbove(ctx, i.Groups, app.GetGroup())
 	}
 	if i.exists(app.ID) {
-		got, err := i.Groups.AddMember(ctx, &adminv1.AddMemberRequest{Group: app.GetGroup(), Site: app.GetSite(),
-			RaftAddress: app.GetRaftAddress(), Again: true})
+		got, err := i.Groups.AddMember(ctx, &adminv1.AddMemberRequest{
+			Group:       app.GetGroup(),
+			Site:        app.GetSite(),
+			RaftAddress: app.GetRaftAddress(),
+			Again:       true,
+		})
 		if err != nil {
 			return nil, status.Errorf(status.Code(err), "adding the site to %s: %s", app.GetGroup(), wording.Of(err))
 		}

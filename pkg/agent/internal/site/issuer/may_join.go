@@ -36,8 +36,12 @@ func (i *Issuer) NewToken(req *adminv1.CreateTokenRequest) (t *catalogv1.JoinTok
 		case req.GetGroup() != "" || req.GetSite() != "" || len(req.GetRegistryHosts()) > 0 || lifetime < 0:
 			return nil, status.Error(codes.InvalidArgument, "the token of a user has only a name and a positive lifetime")
 		}
-		return &catalogv1.JoinToken{Group: i.Config.Group, Site: user.String(), User: user.User,
-			CertificateLifetime: durationpb.New(lifetime)}, nil
+		return &catalogv1.JoinToken{
+			Group:               i.Config.Group,
+			Site:                user.String(),
+			User:                user.User,
+			CertificateLifetime: durationpb.New(lifetime),
+		}, nil
 	}
 	t = &catalogv1.JoinToken{Group: req.GetGroup(), Site: req.GetSite()}
 	if t.RegistryHosts, err = hosts.Parse(req.GetRegistryHosts()); err != nil {

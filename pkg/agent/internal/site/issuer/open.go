@@ -48,8 +48,11 @@ func NewOpen(id *identity.Source, service joinv1.JoinServiceServer, handshake ti
 	o.hosts = lru.New[string, *rate.Limiter](maxHosts)
 	o.server = grpc.NewServer(grpc.MaxRecvMsgSize(maxOpenRequest), grpc.MaxConcurrentStreams(2),
 		grpc.MaxHeaderListSize(8<<10), grpc.ReadBufferSize(4<<10), grpc.WriteBufferSize(4<<10), grpc.ConnectionTimeout(handshake),
-		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: handshake, MaxConnectionAge: openConnAge,
-			MaxConnectionAgeGrace: time.Second}),
+		grpc.KeepaliveParams(keepalive.ServerParameters{
+			MaxConnectionIdle:     handshake,
+			MaxConnectionAge:      openConnAge,
+			MaxConnectionAgeGrace: time.Second,
+		}),
 		grpc.UnaryInterceptor(o.limit))
 	joinv1.RegisterJoinServiceServer(o.server, service)
 	return o

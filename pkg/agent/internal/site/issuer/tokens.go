@@ -48,8 +48,10 @@ func Stamp(ctx context.Context, table *catalogv1.Access, t *catalogv1.JoinToken,
 // create it again, and until its site is revoked: the thief of a site's key may also have the token.
 func Void(table *catalogv1.Access, t *catalogv1.JoinToken) string {
 	created := t.GetCreatedAt().AsTime()
-	creator := guard.Author{Person: access.Person{Name: t.GetCreatedBy(), Teams: t.GetCreatorTeams()},
-		Certified: t.GetCreatorCertifiedAt().AsTime()}
+	creator := guard.Author{
+		Person:    access.Person{Name: t.GetCreatedBy(), Teams: t.GetCreatorTeams()},
+		Certified: t.GetCreatorCertifiedAt().AsTime(),
+	}
 	if t.GetCreatedAt() == nil { // an older version created it, at this time or later
 		created = t.GetEndsAt().AsTime().Add(-MaxTokenValid)
 		creator = guard.AuthorOf(table, t.GetCreatedBy(), created)

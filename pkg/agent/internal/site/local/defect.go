@@ -31,7 +31,14 @@ type Defect struct {
 
 // Message returns the defect as a message.
 func (d Defect) Message() *adminv1.Difference {
-	m := &adminv1.Difference{Kind: d.Kind, Digest: d.Digest, Shown: d.Served, Reason: d.Reason, Error: d.Err, Accepted: d.Accepted}
+	m := &adminv1.Difference{
+		Kind:     d.Kind,
+		Digest:   d.Digest,
+		Shown:    d.Served,
+		Reason:   d.Reason,
+		Error:    d.Err,
+		Accepted: d.Accepted,
+	}
 	if d.Ref != (catalog.Ref{}) {
 		m.Ref = d.Ref.String()
 	}

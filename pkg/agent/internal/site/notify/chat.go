@@ -84,7 +84,8 @@ var chats = map[string]chat{
 			}
 			return out
 		},
-		check: checkCode, perMinute: 100,
+		check:     checkCode,
+		perMinute: 100,
 	},
 	"dingtalk": {
 		body: func(text, _ string, _ time.Time) any {
@@ -102,14 +103,16 @@ var chats = map[string]chat{
 			u.RawQuery = q.Encode()
 			return u.String()
 		},
-		check: checkCode, perMinute: 20,
+		check:     checkCode,
+		perMinute: 20,
 	},
 	"wecom": {
 		body: func(text, _ string, _ time.Time) any {
 			text = strings.ReplaceAll(text, "<@", "< @") // or it mentions a user
 			return object{"msgtype": "text", "text": object{"content": text}}
 		},
-		check: checkCode, perMinute: 20,
+		check:     checkCode,
+		perMinute: 20,
 	},
 	"teams": {
 		body: func(text, _ string, _ time.Time) any {

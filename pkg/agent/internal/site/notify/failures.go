@@ -74,8 +74,13 @@ func (t *Targets) SendTest(ctx context.Context, site, actor string) []TestResult
 	for i, n := range t.notifiers {
 		sending.Go(func() {
 			now := n.env.Now()
-			event := Event{ID: fmt.Sprintf("test/%s/%d", site, now.UnixNano()), Type: "io.fanout.test", Subject: site, Time: now,
-				Data: object{"actor": actor}}
+			event := Event{
+				ID:      fmt.Sprintf("test/%s/%d", site, now.UnixNano()),
+				Type:    "io.fanout.test",
+				Subject: site,
+				Time:    now,
+				Data:    object{"actor": actor},
+			}
 			err := n.send(ctx, notice{event: t.complete(event), message: message.in(n.table), since: time.Now()})
 			if ctx.Err() == nil && !errors.Is(err, errBusy) { // nothing repeats a test, so the target would stay busy
 				n.noteResult(err)

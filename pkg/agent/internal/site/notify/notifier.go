@@ -109,7 +109,8 @@ type notifier struct {
 
 func newNotifiers(e *env.Env, list []config.Notify, logger *slog.Logger, r prometheus.Registerer) ([]*notifier, error) {
 	count := prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "fanout_notifications_total", Help: "Notifications about rollouts and problems, by outcome: sent, again (to be retried), dropped.",
+		Name: "fanout_notifications_total",
+		Help: "Notifications about rollouts and problems, by outcome: sent, again (to be retried), dropped.",
 	}, []string{"outcome"})
 	if err := r.Register(count); err != nil {
 		return nil, err
@@ -120,8 +121,12 @@ func newNotifiers(e *env.Env, list []config.Notify, logger *slog.Logger, r prome
 	var out []*notifier
 	for _, n := range list {
 		out = append(out, &notifier{
-			to: n, env: e, Client: newClient(e), Logger: logger, Count: count,
-			wake: make(chan struct{}, 1),
+			to:     n,
+			env:    e,
+			Client: newClient(e),
+			Logger: logger,
+			Count:  count,
+			wake:   make(chan struct{}, 1),
 			secret: func() (string, error) {
 				if n.SecretFile == "" {
 					return "", nil
@@ -147,17 +152,20 @@ func newClient(e *env.Env) *http.Client {
 	transport := e.Transport()
 	transport.DialContext = e.DialWithin(noticeTimeout)
 	transport.DisableKeepAlives = true
-	return &http.Client{Transport: transport, CheckRedirect: func(req *http.Request, via []*http.Request) error {
-		switch {
-		case req.URL.Scheme != via[0].URL.Scheme:
-			return fmt.Errorf("redirected from %s to %s", via[0].URL.Scheme, req.URL.Scheme)
-		case req.Method != http.MethodPost:
-			return fmt.Errorf("status %d: the address redirects to a page, which would not get the message", req.Response.StatusCode)
-		case len(via) > maxRedirects:
-			return fmt.Errorf("more than %d redirects", maxRedirects)
-		}
-		return nil
-	}}
+	return &http.Client{
+		Transport: transport,
+		CheckRedirect: func(req *http.Request, via []*http.Request) error {
+			switch {
+			case req.URL.Scheme != via[0].URL.Scheme:
+				return fmt.Errorf("redirected from %s to %s", via[0].URL.Scheme, req.URL.Scheme)
+			case req.Method != http.MethodPost:
+				return fmt.Errorf("status %d: the address redirects to a page, which would not get the message", req.Response.StatusCode)
+			case len(via) > maxRedirects:
+				return fmt.Errorf("more than %d redirects", maxRedirects)
+			}
+			return nil
+		},
+	}
 }
 
 // add queues notices. A chat gets only those that have a message.

@@ -60,7 +60,11 @@ func (t *Targets) AddProblems(news []Problem, names Names) {
 		wanted := n.selectFrom(news)
 		if n.isChat() {
 			for _, alike := range byCause(wanted) {
-				notices = append(notices, notice{event: alike[0].event(), message: n.messageOf(alike, names), problem: true})
+				notices = append(notices, notice{
+					event:   alike[0].event(),
+					message: n.messageOf(alike, names),
+					problem: true,
+				})
 			}
 		} else {
 			for _, p := range wanted {

@@ -78,9 +78,13 @@ func (t *Table) CheckImages(chart *catalogv1.Record) error {
 		return nil
 	}
 	t.wakeAfter(refOf(image), ref)
-	return &Wait{For: queue.OlderTags, After: min(left, chartRecheck), Reason: sentence.New("wait-image",
-		"its content is here; it waits for the image %s, which was published before it, for at most %s minutes",
-		refOf(image).String(), int(maxChartWait.Minutes()))}
+	return &Wait{
+		For:   queue.OlderTags,
+		After: min(left, chartRecheck),
+		Reason: sentence.New("wait-image",
+			"its content is here; it waits for the image %s, which was published before it, for at most %s minutes",
+			refOf(image).String(), int(maxChartWait.Minutes())),
+	}
 }
 
 // precedes reports whether a chart should wait for a pending ref.

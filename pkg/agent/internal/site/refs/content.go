@@ -128,10 +128,14 @@ type lackingLayers struct {
 }
 
 func (l *lackingLayers) difference() Difference {
-	return Difference{State: Accepted, Shows: l.digest, Reason: "shown without its foreign layers: " + l.why.Error(),
+	return Difference{
+		State:  Accepted,
+		Shows:  l.digest,
+		Reason: "shown without its foreign layers: " + l.why.Error(),
 		Cause: causes.New(cause.Older,
 			sentence.New("without-foreign-layers", "it is shown without its foreign layers, since %s", sentence.Quote(l.why.Error())),
-			causes.Upgrade(l.why.Site))}
+			causes.Upgrade(l.why.Site)),
+	}
 }
 
 // SetLacking notes why a ref shows a digest without foreign layers. why is nil if it has them all.

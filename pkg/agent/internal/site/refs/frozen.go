@@ -116,7 +116,11 @@ func (t *Table) NoteShared(record *catalogv1.Record, observed string) error {
 	if err != nil || st.IsOld() || !isBehind {
 		return err
 	}
-	served := &catalogv1.Record{Repository: record.GetRepository(), Tag: record.GetTag(), Target: &catalogv1.Descriptor{Digest: observed}}
+	served := &catalogv1.Record{
+		Repository: record.GetRepository(),
+		Tag:        record.GetTag(),
+		Target:     &catalogv1.Descriptor{Digest: observed},
+	}
 	return t.Returned(served, t.deps.Env.Now())
 }
 
@@ -129,8 +133,12 @@ func (t *Table) DescribeHad(snap *catalog.Snapshot, record *catalogv1.Record, di
 	}
 	// It has an earlier revision, so that the current record still counts as new.
 	wanted := &catalogv1.Record{
-		Repository: record.GetRepository(), Tag: record.GetTag(), Revision: record.GetRevision() - 1,
-		Target: &catalogv1.Descriptor{Digest: digest}, PublishedAt: record.GetPublishedAt(), MaxFreeze: record.GetMaxFreeze(),
+		Repository:  record.GetRepository(),
+		Tag:         record.GetTag(),
+		Revision:    record.GetRevision() - 1,
+		Target:      &catalogv1.Descriptor{Digest: digest},
+		PublishedAt: record.GetPublishedAt(),
+		MaxFreeze:   record.GetMaxFreeze(),
 	}
 	records := append(snap.FormerRecords(catalog.RefOf(record)), record)
 	slices.Reverse(records) // a later record may have more referrers

@@ -117,14 +117,19 @@ func (t *Table) CheckOrder(ref catalog.Ref, again bool) error {
 		_, wanted := t.deps.Desired.Record(ref)
 		_, oldest := t.deps.Desired.Record(first.ref())
 		o = reconcile.Order{
-			Behind: first != e.position || t.receiving, Urgent: catalog.Urgent(wanted, t.deps.Env.Now()), Pending: t.deps.Env.Since(since),
+			Behind:      first != e.position || t.receiving,
+			Urgent:      catalog.Urgent(wanted, t.deps.Env.Now()),
+			Pending:     t.deps.Env.Since(since),
 			Fresh:       !again && t.isFresh(wanted, since),
 			OldestFresh: t.isFresh(oldest, t.entries[first.ref()].pending.GetSince().AsTime()),
 		}
 	})
 	if waits, maxWait := o.Waits(); waits {
-		return &Wait{For: queue.OlderTags, After: maxWait,
-			Reason: sentence.New("wait-older-tags", "its content is here; older tags of its repository are put first")}
+		return &Wait{
+			For:    queue.OlderTags,
+			After:  maxWait,
+			Reason: sentence.New("wait-older-tags", "its content is here; older tags of its repository are put first"),
+		}
 	}
 	return nil
 }

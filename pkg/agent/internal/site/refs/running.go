@@ -117,10 +117,11 @@ func (t *Table) supersedes(record *catalogv1.Record, r *running) bool {
 	next := catalog.TagDigest(t.deps.Desired.Project(record))
 	p, _ := t.Priority(catalog.RefOf(record))
 	return reconcile.Successor{
-		SameImage: next == catalog.TagDigest(t.deps.Desired.Project(r.record)),
-		Ahead:     r.ahead, StillNeeded: t.deps.Desired.Needs(record, r.image),
-		Outranks:   p > r.priority || p == transferv1.Priority_PRIORITY_URGENT,
-		NoNewImage: next == "" || desired.HasContent(r.record, next) || t.shows(record.GetRepository(), next),
+		SameImage:   next == catalog.TagDigest(t.deps.Desired.Project(r.record)),
+		Ahead:       r.ahead,
+		StillNeeded: t.deps.Desired.Needs(record, r.image),
+		Outranks:    p > r.priority || p == transferv1.Priority_PRIORITY_URGENT,
+		NoNewImage:  next == "" || desired.HasContent(r.record, next) || t.shows(record.GetRepository(), next),
 	}.Interrupts()
 }
 

@@ -135,10 +135,18 @@ const maxNotes = 10_000
 // Open returns the table of a store, and queues the refs with a repair that an earlier process left open.
 func Open(deps Deps) (*Table, error) {
 	t := &Table{
-		deps: deps, Written: wait.NewNotifier(), OldChanged: wait.NewNotifier(), order: newOrder(), opened: deps.Env.Now(),
-		entries: map[catalog.Ref]*entry{}, pending: newPendingRefs(), pushes: map[catalog.Ref]*entry{},
-		asked:     map[catalog.Ref]*entry{},
-		shortages: map[string]Shortage{}, deliveries: map[catalog.Ref]*running{}, charts: map[catalog.Ref]map[catalog.Ref]bool{},
+		deps:       deps,
+		Written:    wait.NewNotifier(),
+		OldChanged: wait.NewNotifier(),
+		order:      newOrder(),
+		opened:     deps.Env.Now(),
+		entries:    map[catalog.Ref]*entry{},
+		pending:    newPendingRefs(),
+		pushes:     map[catalog.Ref]*entry{},
+		asked:      map[catalog.Ref]*entry{},
+		shortages:  map[string]Shortage{},
+		deliveries: map[catalog.Ref]*running{},
+		charts:     map[catalog.Ref]map[catalog.Ref]bool{},
 	}
 	bounded := func(drop func(*entry)) lru.Cache[catalog.Ref, struct{}] {
 		return lru.NewUnlocked(maxNotes, func(ref catalog.Ref, _ struct{}) { t.editLocked(ref, drop) })

@@ -70,11 +70,19 @@ func (t *Table) BeginPublish(ref catalog.Ref, c Change) {
 				p.NextAttempt = nil
 			})
 		case u != nil || len(t.pushes) < maxNotes:
-			e.push = &unpublished{begun: now, PendingRef: &treev1.PendingRef{
-				Repository: ref.Repository, Tag: ref.Tag, State: Unpublished, Revision: c.Revision,
-				Digest: c.Digest, Referrers: c.Referrers, Unread: c.Unread,
-				Since: timestamppb.New(c.At),
-			}}
+			e.push = &unpublished{
+				begun: now,
+				PendingRef: &treev1.PendingRef{
+					Repository: ref.Repository,
+					Tag:        ref.Tag,
+					State:      Unpublished,
+					Revision:   c.Revision,
+					Digest:     c.Digest,
+					Referrers:  c.Referrers,
+					Unread:     c.Unread,
+					Since:      timestamppb.New(c.At),
+				},
+			}
 			e.push.Reason, e.push.ReasonSentence = sentence.Fields(c.reason())
 		}
 	})

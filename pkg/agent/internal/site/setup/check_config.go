@@ -43,19 +43,28 @@ func Check(cfg *config.Config, anyTime bool) error {
 func Warnings(cfg *config.Config) []config.Warning {
 	warnings := cfg.Warnings()
 	if err := catalog.ValidateSettings(desired.Settings(cfg)); err != nil {
-		warnings = append(warnings, config.Warning{Fix: "correct that key", Problem: fmt.Sprintf(
-			"the group will not take labels, subscribe, publish and drift from this file: %v", err)})
+		warnings = append(warnings, config.Warning{
+			Fix: "correct that key",
+			Problem: fmt.Sprintf(
+				"the group will not take labels, subscribe, publish and drift from this file: %v", err),
+		})
 	}
 	if file := cfg.Webhook.SecretFile; file != "" {
 		if secret, err := files.ReadFile(file); err == nil && textfile.Value(secret) == "" {
-			warnings = append(warnings, config.Warning{Fix: "write the secret into it", Problem: fmt.Sprintf(
-				"webhook.secretFile %s is empty, so notifications are taken from anybody", file)})
+			warnings = append(warnings, config.Warning{
+				Fix: "write the secret into it",
+				Problem: fmt.Sprintf(
+					"webhook.secretFile %s is empty, so notifications are taken from anybody", file),
+			})
 		}
 	}
 	for _, n := range cfg.Notify {
 		if _, err := n.Address(); err != nil {
-			warnings = append(warnings, config.Warning{Fix: "correct that file; it is read for each notification", Problem: fmt.Sprintf(
-				"notifications are not sent: %v", err)})
+			warnings = append(warnings, config.Warning{
+				Fix: "correct that file; it is read for each notification",
+				Problem: fmt.Sprintf(
+					"notifications are not sent: %v", err),
+			})
 		}
 	}
 	if dir := cfg.Authority.Dir; dir != "" {
@@ -66,8 +75,11 @@ func Warnings(cfg *config.Config) []config.Warning {
 			if errors.Is(err, identity.ErrNotYetValid) {
 				fix = FixEarlyAuthority
 			}
-			warnings = append(warnings, config.Warning{Fix: fix, Problem: fmt.Sprintf(
-				"this agent can't issue certificates: %v", err)})
+			warnings = append(warnings, config.Warning{
+				Fix: fix,
+				Problem: fmt.Sprintf(
+					"this agent can't issue certificates: %v", err),
+			})
 		}
 	}
 	return append(append(warnings, warnRegistryCert(cfg)...), readableSecrets(cfg)...)

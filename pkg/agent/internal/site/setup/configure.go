@@ -16,10 +16,19 @@ import (
 // ConfiguredTree returns the part of the tree's configuration that follows from the file.
 func ConfiguredTree(c *config.Config) tree.Config {
 	return tree.Config{
-		Site: c.Site, Group: c.Group, DataDir: c.DataDir, PeersDir: peersDir(c),
-		RaftListen: c.Raft.Listen, RaftAdvertise: c.Raft.Advertise, Members: c.Raft.Members, Standby: c.Raft.Standby,
-		FabricAdvertise: c.Fabric.Advertise, Parents: c.Fabric.Parents, FallbackParents: c.Fabric.FallbackParents,
-		RegistryType: c.Registry.Type, Settings: desired.Settings(c),
+		Site:            c.Site,
+		Group:           c.Group,
+		DataDir:         c.DataDir,
+		PeersDir:        peersDir(c),
+		RaftListen:      c.Raft.Listen,
+		RaftAdvertise:   c.Raft.Advertise,
+		Members:         c.Raft.Members,
+		Standby:         c.Raft.Standby,
+		FabricAdvertise: c.Fabric.Advertise,
+		Parents:         c.Fabric.Parents,
+		FallbackParents: c.Fabric.FallbackParents,
+		RegistryType:    c.Registry.Type,
+		Settings:        desired.Settings(c),
 	}
 }
 
@@ -36,8 +45,12 @@ func peersDir(c *config.Config) string {
 // embedded registry's address is known once it listens.
 func ConfiguredRegistry(r config.Registry) registry.Config {
 	rc := registry.Config{
-		Type: r.Type, URL: r.URL, TokenService: r.TokenService, Username: r.Username,
-		CAFile: r.CAFile, InsecureSkipVerify: r.InsecureSkipVerify,
+		Type:               r.Type,
+		URL:                r.URL,
+		TokenService:       r.TokenService,
+		Username:           r.Username,
+		CAFile:             r.CAFile,
+		InsecureSkipVerify: r.InsecureSkipVerify,
 	}
 	if r.Type == "embedded" {
 		rc.Type = registry.TypeOCI

@@ -34,8 +34,15 @@ func LoadIdentity(e *env.Env, cfg *config.Config, anyTime bool, logger *slog.Log
 	if !cfg.TLS.Enabled() {
 		return nil, nil
 	}
-	files := identity.Files{Cert: cfg.TLS.Cert, Key: cfg.TLS.Key, CA: cfg.TLS.CA, TrustDomain: cfg.TLS.TrustDomain,
-		Renews: cfg.TLS.Renew, AnyTime: anyTime, Env: e}
+	files := identity.Files{
+		Cert:        cfg.TLS.Cert,
+		Key:         cfg.TLS.Key,
+		CA:          cfg.TLS.CA,
+		TrustDomain: cfg.TLS.TrustDomain,
+		Renews:      cfg.TLS.Renew,
+		AnyTime:     anyTime,
+		Env:         e,
+	}
 	source, err := identity.Load(files, logger)
 	if err != nil {
 		return nil, fmt.Errorf("loading the identity: %w", err)

@@ -17,8 +17,15 @@ func LoadLogin(e *env.Env, cfg *config.Config) (*login.Provider, error) {
 	if !o.Enabled() {
 		return nil, nil
 	}
-	c := login.Config{Issuer: o.Issuer, ClientID: o.ClientID, CAFile: o.CAFile, UsernameClaim: o.UsernameClaim,
-		TeamsClaim: o.TeamsClaim, Scopes: o.Scopes, Env: e}
+	c := login.Config{
+		Issuer:        o.Issuer,
+		ClientID:      o.ClientID,
+		CAFile:        o.CAFile,
+		UsernameClaim: o.UsernameClaim,
+		TeamsClaim:    o.TeamsClaim,
+		Scopes:        o.Scopes,
+		Env:           e,
+	}
 	if o.ClientSecretFile != "" {
 		secret, err := files.ReadFile(o.ClientSecretFile)
 		if err != nil {

@@ -50,8 +50,10 @@ func LoadRegistryAccess(
 			return a, fmt.Errorf("loading registry.tls: %w", err)
 		}
 		a.Cert = pair.Get
-		a.TLS = &tls.Config{MinVersion: tls.VersionTLS12,
-			GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return pair.Get(), nil }}
+		a.TLS = &tls.Config{
+			MinVersion:     tls.VersionTLS12,
+			GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return pair.Get(), nil },
+		}
 	}
 	if !r.Auth.Enabled() {
 		return a, nil
@@ -59,11 +61,13 @@ func LoadRegistryAccess(
 	a.Auth = &registry.EmbeddedAuth{Htpasswd: r.Auth.Htpasswd, AnonymousPull: r.Auth.AnonymousPull}
 	if id != nil {
 		if a.TLS == nil {
-			a.TLS = &tls.Config{MinVersion: tls.VersionTLS12,
+			a.TLS = &tls.Config{
+				MinVersion: tls.VersionTLS12,
 				GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 					cert, _ := id.RegistryCertificate()
 					return cert, nil
-				}}
+				},
+			}
 		}
 		a.TLS.ClientAuth = tls.RequestClientCert
 		a.Auth.Certificate = func(cs tls.ConnectionState, repository string, push bool) error {

@@ -57,7 +57,13 @@ func LogSigningKeys(log *calls.Log, cfg *config.Config, signer *trust.Signer, d 
 	for i, k := range d.Keys {
 		ids[i] = trust.KeyID(k)
 	}
-	log.Begin(calls.Call{User: "fanoutd", Action: "ReplaceSigningKeys", Subjects: []string{cfg.Site},
-		From: cfg.Trust.Key, Result: calls.Done, Message: fmt.Sprintf("list %d names %s until %s; %s signs", d.Version,
-			strings.Join(ids, " and "), d.Ends.UTC().Format(time.DateOnly), signer.ID())})
+	log.Begin(calls.Call{
+		User:     "fanoutd",
+		Action:   "ReplaceSigningKeys",
+		Subjects: []string{cfg.Site},
+		From:     cfg.Trust.Key,
+		Result:   calls.Done,
+		Message: fmt.Sprintf("list %d names %s until %s; %s signs", d.Version,
+			strings.Join(ids, " and "), d.Ends.UTC().Format(time.DateOnly), signer.ID()),
+	})
 }

@@ -64,8 +64,14 @@ func withoutSignature(image Verdict, signature *Verdict) *treev1.PendingRef {
 	reason := causes.SignatureMissing(signature.record.GetTag(),
 		cmp.Or(causes.Summary(s.GetTrouble()), causes.ReasonField(s), causes.Queued()))
 	return &treev1.PendingRef{
-		State: s.GetState(), Revision: image.record.GetRevision(), Digest: image.Digest, Reason: reason.GetText(), Since: s.GetSince(),
-		BytesLeft: s.GetBytesLeft(), Attempts: s.GetAttempts(), NextAttempt: s.GetNextAttempt(),
-		Trouble: causes.New(causes.Exact(s.GetTrouble()), reason, causes.Fix(s.GetTrouble())),
+		State:       s.GetState(),
+		Revision:    image.record.GetRevision(),
+		Digest:      image.Digest,
+		Reason:      reason.GetText(),
+		Since:       s.GetSince(),
+		BytesLeft:   s.GetBytesLeft(),
+		Attempts:    s.GetAttempts(),
+		NextAttempt: s.GetNextAttempt(),
+		Trouble:     causes.New(causes.Exact(s.GetTrouble()), reason, causes.Fix(s.GetTrouble())),
 	}
 }

@@ -74,8 +74,16 @@ func (e *Events) AddSentence(kind, reason string, refs []string, message *senten
 	defer e.mu.Unlock()
 	now := timestamppb.New(e.env.Now())
 	ev := &adminv1.EventsResponse{
-		Time: now, First: now, Type: kind, Reason: reason, Site: e.site, Ref: ref, Error: full, Count: 1,
-		Run: e.run, Number: e.first + uint64(len(e.list)) + 1,
+		Time:   now,
+		First:  now,
+		Type:   kind,
+		Reason: reason,
+		Site:   e.site,
+		Ref:    ref,
+		Error:  full,
+		Count:  1,
+		Run:    e.run,
+		Number: e.first + uint64(len(e.list)) + 1,
 	}
 	ev.Message, ev.MessageSentence = sentence.Fields(message)
 	if len(refs) > 1 {

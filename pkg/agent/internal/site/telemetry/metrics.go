@@ -33,30 +33,38 @@ const (
 func NewCounts() *Counts {
 	m := &Counts{
 		deliveries: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fanout_deliveries_total", Help: "Attempts to deliver a ref to the registry, by result: delivered, failed.",
+			Name: "fanout_deliveries_total",
+			Help: "Attempts to deliver a ref to the registry, by result: delivered, failed.",
 		}, []string{"result"}),
 		failures: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fanout_delivery_failures_total", Help: "Failed attempts to deliver a ref to the registry, by reason.",
+			Name: "fanout_delivery_failures_total",
+			Help: "Failed attempts to deliver a ref to the registry, by reason.",
 		}, []string{"reason"}),
 		duration: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "fanout_delivery_duration_seconds", Help: "Duration of successful attempts to deliver a ref.",
+			Name:    "fanout_delivery_duration_seconds",
+			Help:    "Duration of successful attempts to deliver a ref.",
 			Buckets: prometheus.ExponentialBuckets(0.05, 4, 10), // 50 ms to 3.6 h
 		}),
 		LastSuccess: prometheus.NewGauge(prometheus.GaugeOpts{
-			Name: "fanout_delivery_last_success_timestamp_seconds", Help: "Last successful delivery of a ref; 0 if there was none.",
+			Name: "fanout_delivery_last_success_timestamp_seconds",
+			Help: "Last successful delivery of a ref; 0 if there was none.",
 		}),
 		Saved: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fanout_delivery_saved_bytes_total", Help: "Bytes of blobs that did not have to be fetched, because they were mounted from another repository, present already or rebuilt from a delta.",
+			Name: "fanout_delivery_saved_bytes_total",
+			Help: "Bytes of blobs that did not have to be fetched, because they were mounted from another repository, present already or rebuilt from a delta.",
 		}, []string{"how"}),
 		Sweep: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "fanout_sweep_duration_seconds", Help: "Duration of comparing the whole registry with the catalog.",
+			Name:    "fanout_sweep_duration_seconds",
+			Help:    "Duration of comparing the whole registry with the catalog.",
 			Buckets: prometheus.ExponentialBuckets(0.1, 4, 9), // 100 ms to 1.8 h
 		}),
 		Questions: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "fanout_sweep_questions_total", Help: "Requests to the registry for comparing it with the catalog.",
+			Name: "fanout_sweep_questions_total",
+			Help: "Requests to the registry for comparing it with the catalog.",
 		}),
 		Webhooks: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fanout_webhooks_refused_total", Help: "Rejected notifications of the registry, by reason.",
+			Name: "fanout_webhooks_refused_total",
+			Help: "Rejected notifications of the registry, by reason.",
 		}, []string{"reason"}),
 		Links: peers.NewLinks(),
 		Scrub: newScrubMetrics(),

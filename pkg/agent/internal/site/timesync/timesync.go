@@ -120,8 +120,12 @@ func (c *Checker) ask(ctx context.Context) []clock.Reading {
 		}
 		asking.Go(func() {
 			if v, err := agent.Version(ctx, &adminv1.VersionRequest{}); err == nil && v.GetNow().IsValid() {
-				readings[i] = clock.Reading{Site: v.GetSite(), Time: cmp.Or(v.GetMachineTime(), v.GetNow()).AsTime(),
-					Doubted: v.GetMachineTime() != nil, Below: i >= firstBelow}
+				readings[i] = clock.Reading{
+					Site:    v.GetSite(),
+					Time:    cmp.Or(v.GetMachineTime(), v.GetNow()).AsTime(),
+					Doubted: v.GetMachineTime() != nil,
+					Below:   i >= firstBelow,
+				}
 			}
 		})
 	}
