@@ -25,8 +25,8 @@ func testScrubByRepository(t *testing.T) {
 		gd.waitRefState(repo+":1", "")
 	}
 	x := gd.auditor
-	scrubbing := func() *audit.Scrubbing {
-		return &audit.Scrubbing{A: x, Pace: rate.NewLimiter(audit.ScrubRate, audit.MinBurst), Metrics: gd.Counts.Scrub}
+	scrubbing := func() *audit.ItemChecker {
+		return &audit.ItemChecker{A: x, Pace: rate.NewLimiter(audit.ScrubRate, audit.MinBurst), Metrics: gd.Counts.Scrub}
 	}
 
 	all, w := slices.Collect(x.ScrubList(t.Context(), "", "")), scrubbing()

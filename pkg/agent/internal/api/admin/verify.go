@@ -104,7 +104,7 @@ func withDifference(d *adminv1.Difference, send sendVerify) sendVerify {
 			}
 			var o audit.Outcome
 			o.Add(d)
-			o.Judge(done)
+			o.ApplyTo(done)
 		}
 		return send(m)
 	}

@@ -25,20 +25,20 @@ import (
 // checker checks what this site's registry has, and trusts neither the store nor the cache of manifests. It
 // asks for nothing twice, so it is for one pass. Use it from one goroutine.
 type checker struct {
-	site *Auditor
-	deep bool
-	pace *rate.Limiter // of bytes that are read
+	auditor *Auditor
+	deep    bool
+	limiter *rate.Limiter // of bytes that are read
 
 	// What is known of the current repository, by digest.
 	repo      string
 	manifests map[string]*local.Damage
 	blobs     map[string]*local.Damage
-	listing   map[string]map[string]bool // by subject
+	referrers map[string]map[string]bool // by subject
 	tags      map[string]bool            // nil: not listed yet
 
-	mu    sync.Mutex
-	sound map[[sha256.Size]byte]bool // SHA-256 of the digests whose bytes are correct
-	wrong map[string]*local.Damage   // digests whose bytes are wrong or can't be read
+	mu      sync.Mutex
+	intact  map[[sha256.Size]byte]bool // SHA-256 of the digests whose bytes are correct
+	damaged map[string]*local.Damage   // digests whose bytes are wrong or can't be read
 
 	counts counts
 }
@@ -46,33 +46,33 @@ type checker struct {
 // counts has how much was checked, and how many bytes were read.
 type counts struct{ refs, manifests, blobs, bytes atomic.Int64 }
 
-// again takes over the counts of a first pass, after a second pass checked some of the same refs again. Only
+// mergeFirstPass takes over the counts of a first pass, after a second pass checked some of the same refs again. Only
 // the bytes of both passes are added up.
-func (l *counts) again(first *counts) {
-	l.refs.Store(first.refs.Load())
-	l.manifests.Store(first.manifests.Load())
-	l.blobs.Store(first.blobs.Load())
-	l.bytes.Add(first.bytes.Load())
+func (c *counts) mergeFirstPass(first *counts) {
+	c.refs.Store(first.refs.Load())
+	c.manifests.Store(first.manifests.Load())
+	c.blobs.Store(first.blobs.Load())
+	c.bytes.Add(first.bytes.Load())
 }
 
-func (x *Auditor) newChecker(deep bool, pace *rate.Limiter) *checker {
+func (x *Auditor) newChecker(deep bool, limiter *rate.Limiter) *checker {
 	return &checker{
-		site:  x,
-		deep:  deep,
-		pace:  pace,
-		sound: map[[sha256.Size]byte]bool{},
-		wrong: map[string]*local.Damage{},
+		auditor: x,
+		deep:    deep,
+		limiter: limiter,
+		intact:  map[[sha256.Size]byte]bool{},
+		damaged: map[string]*local.Damage{},
 	}
 }
 
-// enter prepares the checker for a repository, and forgets the previous one. Refs come in the order of
+// enterRepository prepares the checker for a repository, and forgets the previous one. Refs come in the order of
 // repositories.
-func (c *checker) enter(repo string) {
+func (c *checker) enterRepository(repo string) {
 	if repo != c.repo || c.manifests == nil {
 		c.repo = repo
 		c.manifests = map[string]*local.Damage{}
 		c.blobs = map[string]*local.Damage{}
-		c.listing = map[string]map[string]bool{}
+		c.referrers = map[string]map[string]bool{}
 		c.tags = nil
 	}
 }
@@ -81,61 +81,61 @@ func (c *checker) enter(repo string) {
 type refResult struct {
 	served    string   // the digest that the tag shows
 	referrers []string // those of the record that the registry lists
-	diffs     []local.Defect
-	held      bool // the tag shows something else, which is intended for now
+	defects   []local.Defect
+	isHeld    bool // the tag shows something else, which is intended for now
 }
 
-// defects collects what is wrong with a ref, each defect once: several manifests may share a blob.
-type defects struct {
-	ref  catalog.Ref
-	note string // added to each reason
-	list []local.Defect
-	seen map[string]bool
+// defectList collects what is wrong with a ref, each defect once: several manifests may share a blob.
+type defectList struct {
+	ref   catalog.Ref
+	note  string // added to each reason
+	items []local.Defect
+	seen  map[string]bool
 }
 
-func (l *defects) add(manifest bool, digest string, f *local.Damage) {
-	if l.seen[f.Kind+digest] {
+func (l *defectList) add(isManifest bool, digest string, damage *local.Damage) {
+	if l.seen[damage.Kind+digest] {
 		return
 	}
 	if l.seen == nil {
 		l.seen = map[string]bool{}
 	}
-	l.seen[f.Kind+digest] = true
-	l.list = append(l.list, defectOf(l.ref, manifest, digest, f, l.note))
+	l.seen[damage.Kind+digest] = true
+	l.items = append(l.items, defectOf(l.ref, isManifest, digest, damage, l.note))
 }
 
 // defectOf returns a fault of a digest as a defect of a ref, with a note added to its reason.
-func defectOf(ref catalog.Ref, manifest bool, digest string, f *local.Damage, note string) local.Defect {
+func defectOf(ref catalog.Ref, isManifest bool, digest string, damage *local.Damage, note string) local.Defect {
 	return local.Defect{
 		Ref:       ref,
-		Kind:      f.Kind,
+		Kind:      damage.Kind,
 		Digest:    digest,
-		Reason:    f.Reason + note,
-		Err:       f.Err,
-		Manifest:  manifest,
-		Forbidden: f.Forbidden,
+		Reason:    damage.Reason + note,
+		Err:       damage.Err,
+		Manifest:  isManifest,
+		Forbidden: damage.Forbidden,
 	}
 }
 
-// check checks the tag of a live record and, unless tagsOnly is set, everything under it. It returns an error
+// checkRecord checks the tag of a live record and, unless tagsOnly is set, everything under it. It returns an error
 // only if ctx ended.
-func (c *checker) check(ctx context.Context, rec *catalogv1.Record, tagsOnly bool) (f refResult, err error) {
+func (c *checker) checkRecord(ctx context.Context, rec *catalogv1.Record, tagsOnly bool) (f refResult, err error) {
 	ref := catalog.RefOf(rec)
 	want := rec.GetTarget().GetDigest()
-	c.enter(ref.Repository)
+	c.enterRepository(ref.Repository)
 	c.counts.refs.Add(1)
-	l := &defects{ref: ref}
-	defer func() { f.diffs = l.list }()
+	l := &defectList{ref: ref}
+	defer func() { f.defects = l.items }()
 	addAttached := func(manifest bool, digest string, f *local.Damage) { // no client runs it, so a rule may refuse it
 		if !f.Forbidden {
 			l.add(manifest, digest, f)
 		}
 	}
 	add := l.add
-	if !c.site.Registry.RulesCount(ref) {
+	if !c.auditor.Registry.RulesCount(ref) {
 		add = addAttached
 	}
-	d, refusal, err := c.site.Registry.Client.Look(ctx, ref.Repository, ref.Tag)
+	d, refusal, err := c.auditor.Registry.Client.Look(ctx, ref.Repository, ref.Tag)
 	if d == nil && err == nil {
 		err = refusal
 	}
@@ -158,12 +158,12 @@ func (c *checker) check(ctx context.Context, rec *catalogv1.Record, tagsOnly boo
 		}
 		return f, ctx.Err()
 	case err != nil:
-		add(true, want, c.site.unreadable(err))
+		add(true, want, c.auditor.unreadableDamage(err))
 		return f, nil
 	}
 	f.served = d.GetDigest()
 	if f.served != want {
-		l.list = append(l.list, local.Defect{
+		l.items = append(l.items, local.Defect{
 			Ref:      ref,
 			Kind:     local.KindOtherDigest,
 			Digest:   want,
@@ -174,10 +174,10 @@ func (c *checker) check(ctx context.Context, rec *catalogv1.Record, tagsOnly boo
 		return f, nil
 	}
 	if refusal == nil && !tagsOnly {
-		refusal = c.site.Registry.CheckPlatforms(ctx, ref, want)
+		refusal = c.auditor.Registry.CheckPlatforms(ctx, ref, want)
 	}
 	if errors.Is(refusal, registry.ErrPullRule) {
-		add(true, want, c.site.unreadable(&causes.RefusedError{Ref: ref, Err: refusal}))
+		add(true, want, c.auditor.unreadableDamage(&causes.RefusedError{Ref: ref, Err: refusal}))
 	}
 	if !tagsOnly {
 		if err := c.checkTarget(ctx, rec, rec.GetTarget(), add); err != nil {
@@ -190,7 +190,7 @@ func (c *checker) check(ctx context.Context, rec *catalogv1.Record, tagsOnly boo
 				return f, err
 			}
 		}
-		why, err := c.checkListed(ctx, rec, r)
+		why, err := c.checkReferrerListed(ctx, rec, r)
 		if err != nil {
 			return f, err
 		}
@@ -204,27 +204,27 @@ func (c *checker) check(ctx context.Context, rec *catalogv1.Record, tagsOnly boo
 }
 
 // checkAhead checks the content of a record that its tag does not show here yet.
-func (c *checker) checkAhead(ctx context.Context, record, rec *catalogv1.Record) ([]local.Defect, error) {
-	l := &defects{ref: catalog.RefOf(record), note: "; it should be here ahead of a release"}
-	for _, t := range c.site.Desired.Needed(record) {
-		if d := t.Descriptor.GetDigest(); d == catalog.TagDigest(rec) || d == catalog.ExpiredBase(record) {
+func (c *checker) checkAhead(ctx context.Context, record, projected *catalogv1.Record) ([]local.Defect, error) {
+	defects := &defectList{ref: catalog.RefOf(record), note: "; it should be here ahead of a release"}
+	for _, image := range c.auditor.Desired.Needed(record) {
+		if d := image.Descriptor.GetDigest(); d == catalog.TagDigest(projected) || d == catalog.ExpiredBase(record) {
 			continue
 		}
-		c.enter(c.site.Registry.LocationOf(record.GetRepository(), t.Descriptor.GetDigest()))
-		for _, target := range append([]*catalogv1.Descriptor{t.Descriptor}, t.Referrers...) {
-			if err := c.checkTarget(ctx, record, target, l.add); err != nil {
-				return l.list, err
+		c.enterRepository(c.auditor.Registry.LocationOf(record.GetRepository(), image.Descriptor.GetDigest()))
+		for _, target := range append([]*catalogv1.Descriptor{image.Descriptor}, image.Referrers...) {
+			if err := c.checkTarget(ctx, record, target, defects.add); err != nil {
+				return defects.items, err
 			}
 		}
 	}
-	return l.list, nil
+	return defects.items, nil
 }
 
 // CheckContent asks the registry for everything under a digest, whatever the store remembers. It is for
 // content that a user publishes and that was not pushed just now.
 func (x *Auditor) CheckContent(ctx context.Context, ref catalog.Ref, target *catalogv1.Descriptor) error {
 	c := x.newChecker(false, rate.NewLimiter(verifyRate, MinBurst))
-	c.enter(ref.Repository)
+	c.enterRepository(ref.Repository)
 	var lacks *local.Damage
 	rec := &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Target: target}
 	err := c.checkTarget(ctx, rec, target, func(_ bool, _ string, t *local.Damage) {
@@ -242,7 +242,7 @@ func (x *Auditor) CheckContent(ctx context.Context, ref catalog.Ref, target *cat
 func (c *checker) hasTag(ctx context.Context, ref catalog.Ref) bool {
 	if c.tags == nil {
 		tags := map[string]bool{}
-		for tag, err := range c.site.Registry.Tags(ctx, ref.Repository) {
+		for tag, err := range c.auditor.Registry.Tags(ctx, ref.Repository) {
 			if err != nil {
 				break
 			}
@@ -269,14 +269,14 @@ func (c *checker) checkTarget(
 		if t != nil {
 			add(true, digest, t)
 		}
-		m, err := c.content(ctx, rec, target, digest)
+		m, err := c.readManifest(ctx, rec, target, digest)
 		named = err != nil
 		if named && t == nil {
-			add(true, digest, c.site.unreadable(err))
+			add(true, digest, c.auditor.unreadableDamage(err))
 		}
 		return m, err
 	}
-	err := c.site.Desired.Platforms.Walk(ctx, get, target, func(_ *registry.Descriptor, _ registry.Manifest, p registry.Parsed) error {
+	err := c.auditor.Desired.Platforms.Walk(ctx, get, target, func(_ *registry.Descriptor, _ registry.Manifest, p registry.Parsed) error {
 		for _, b := range p.Blobs {
 			if !listed[b.GetDigest()] {
 				listed[b.GetDigest()] = true
@@ -290,7 +290,7 @@ func (c *checker) checkTarget(
 		return ctx.Err()
 	}
 	if err != nil && !named {
-		add(true, target.GetDigest(), c.site.unreadable(err))
+		add(true, target.GetDigest(), c.auditor.unreadableDamage(err))
 	}
 	foreign = slices.DeleteFunc(foreign, func(f *catalogv1.Descriptor) bool { return listed[f.GetDigest()] })
 	needed := len(blobs)
@@ -319,14 +319,14 @@ func (c *checker) checkTarget(
 	return nil
 }
 
-// content returns a manifest from this site or another one, so that a missing manifest does not prevent the
+// readManifest returns a manifest from this site or another one, so that a missing manifest does not prevent the
 // check of what lies under it.
-func (c *checker) content(
+func (c *checker) readManifest(
 	ctx context.Context, rec *catalogv1.Record, target *catalogv1.Descriptor, digest string,
 ) (registry.Manifest, error) {
-	m, err := c.site.Content.ReadManifest(ctx, rec.GetRepository(), digest)
+	m, err := c.auditor.Content.ReadManifest(ctx, rec.GetRepository(), digest)
 	if err != nil {
-		m, err = c.site.Sites.ManifestFromPeers(ctx, PurposeOf(rec, target.GetDigest()), digest)
+		m, err = c.auditor.Sites.ManifestFromPeers(ctx, PurposeOf(rec, target.GetDigest()), digest)
 	}
 	return registry.Manifest(m), err
 }
@@ -343,30 +343,30 @@ func PurposeOf(rec *catalogv1.Record, target string) *transferv1.Purpose {
 
 // checkManifest checks a manifest in the repository.
 func (c *checker) checkManifest(ctx context.Context, digest string) (*local.Damage, error) {
-	if t, known := c.manifests[digest]; known {
-		return t, nil
+	if damage, known := c.manifests[digest]; known {
+		return damage, nil
 	}
 	c.counts.manifests.Add(1)
 	var err error
 	if c.deep {
 		var m registry.Manifest
-		if m, err = c.site.Registry.Manifest(ctx, c.repo, digest); err == nil {
+		if m, err = c.auditor.Registry.Manifest(ctx, c.repo, digest); err == nil {
 			c.counts.bytes.Add(int64(len(m.Content)))
-			err = c.pace.WaitN(ctx, min(len(m.Content), c.pace.Burst()))
+			err = c.limiter.WaitN(ctx, min(len(m.Content), c.limiter.Burst()))
 		}
 	} else {
-		_, err = c.site.Registry.Resolve(ctx, c.repo, digest)
+		_, err = c.auditor.Registry.Resolve(ctx, c.repo, digest)
 	}
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
-	t := c.site.damageOf(err, local.KindMissingManifest)
-	c.manifests[digest] = t
-	return t, nil
+	damage := c.auditor.damageOf(err, local.KindMissingManifest)
+	c.manifests[digest] = damage
+	return damage, nil
 }
 
-// unreadable returns the fault of content that the registry failed to return.
-func (x *Auditor) unreadable(err error) *local.Damage {
+// unreadableDamage returns the fault of content that the registry failed to return.
+func (x *Auditor) unreadableDamage(err error) *local.Damage {
 	return &local.Damage{
 		Kind:      local.KindUnreadable,
 		Reason:    x.Summarize(err),
@@ -377,46 +377,46 @@ func (x *Auditor) unreadable(err error) *local.Damage {
 
 // damageOf returns the fault for an error of the registry; nil: there was no error. missing is the kind for
 // "not found".
-func (x *Auditor) damageOf(err error, missing string) *local.Damage {
+func (x *Auditor) damageOf(err error, notFoundKind string) *local.Damage {
 	if err == nil {
 		return nil
 	}
-	t := x.unreadable(err)
+	damage := x.unreadableDamage(err)
 	switch {
 	case errors.Is(err, registry.ErrNotFound):
-		t.Kind = missing
+		damage.Kind = notFoundKind
 	case errors.Is(err, registry.ErrDigest):
-		t.Kind = local.KindWrongBytes
+		damage.Kind = local.KindWrongBytes
 	}
-	return t
+	return damage
 }
 
-// checkListed returns why the registry does not list a referrer of a record; nil: it does.
-func (c *checker) checkListed(
+// checkReferrerListed returns why the registry does not list a referrer of a record; nil: it does.
+func (c *checker) checkReferrerListed(
 	ctx context.Context, rec *catalogv1.Record, referrer *catalogv1.Descriptor,
 ) (*local.Damage, error) {
-	m, err := c.content(ctx, rec, referrer, referrer.GetDigest())
+	manifest, err := c.readManifest(ctx, rec, referrer, referrer.GetDigest())
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
 	if err != nil {
-		return &local.Damage{Kind: local.KindMissingReferrer, Reason: c.site.Summarize(err), Err: wording.Error(err)}, nil
+		return &local.Damage{Kind: local.KindMissingReferrer, Reason: c.auditor.Summarize(err), Err: wording.Error(err)}, nil
 	}
-	p, err := registry.ParseManifest(m)
-	if err != nil || p.Subject == nil {
+	parsed, err := registry.ParseManifest(manifest)
+	if err != nil || parsed.Subject == nil {
 		return nil, nil // it refers to nothing, so no registry lists it
 	}
-	subject := p.Subject.GetDigest()
-	listed, known := c.listing[subject]
+	subject := parsed.Subject.GetDigest()
+	listed, known := c.referrers[subject]
 	if !known {
-		all, err := c.site.Registry.Referrers(ctx, c.repo, subject)
+		all, err := c.auditor.Registry.Referrers(ctx, c.repo, subject)
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}
 		if err != nil {
 			return &local.Damage{
 				Kind:   local.KindMissingReferrer,
-				Reason: c.site.Summarize(err),
+				Reason: c.auditor.Summarize(err),
 				Err:    wording.Error(err),
 			}, nil
 		}
@@ -424,7 +424,7 @@ func (c *checker) checkListed(
 		for _, d := range all {
 			listed[d.GetDigest()] = true
 		}
-		c.listing[subject] = listed
+		c.referrers[subject] = listed
 	}
 	if listed[referrer.GetDigest()] {
 		return nil, nil

@@ -21,16 +21,16 @@ type heldContent struct {
 	rec *catalogv1.Record
 	// location is the repository that has the hold.
 	location string
-	// why is a sentence that says why it is held.
-	why string
-	// alone is set if other sites may not have it.
-	alone bool
+	// reason is a sentence that says why it is held.
+	reason string
+	// mayBeOnlyCopy is set if other sites may not have it.
+	mayBeOnlyCopy bool
 }
 
 // listHeld returns the held content that this site still needs, in the order of repositories.
 func (x *Auditor) listHeld(snap *catalog.Snapshot) (out []heldContent, _ error) {
 	for repo := range snap.Repositories("**") {
-		held, err := x.heldFor(snap, repo)
+		held, err := x.listHeldIn(snap, repo)
 		if err != nil {
 			return nil, err
 		}
@@ -39,31 +39,31 @@ func (x *Auditor) listHeld(snap *catalog.Snapshot) (out []heldContent, _ error) 
 	return out, nil
 }
 
-// heldFor is listHeld for one repository.
-func (x *Auditor) heldFor(snap *catalog.Snapshot, repo string) (out []heldContent, _ error) {
-	known, err := x.Registry.HoldsFor(repo)
-	if err != nil || len(known) == 0 {
+// listHeldIn is listHeld for one repository.
+func (x *Auditor) listHeldIn(snap *catalog.Snapshot, repo string) (out []heldContent, _ error) {
+	heldDigests, err := x.Registry.HoldsFor(repo)
+	if err != nil || len(heldDigests) == 0 {
 		return nil, err
 	}
 	for rec := range snap.Repository(repo) {
-		holds := known[rec.GetTarget().GetDigest()]
-		if holds && catalog.Tombstone(rec) && x.Env.Now().Before(x.Desired.UndoUntil(rec)) {
-			out = append(out, heldContent{rec: rec, why: "it is held so that its deletion can be undone"})
+		hasHold := heldDigests[rec.GetTarget().GetDigest()]
+		if hasHold && catalog.Tombstone(rec) && x.Env.Now().Before(x.Desired.UndoUntil(rec)) {
+			out = append(out, heldContent{rec: rec, reason: "it is held so that its deletion can be undone"})
 		}
-		if holds && catalog.IsPin(rec) && x.Refs.HasAhead(rec) {
-			out = append(out, heldContent{rec: x.Desired.Project(rec), why: "it is held so that its pin can be repaired"})
+		if hasHold && catalog.IsPin(rec) && x.Refs.HasAhead(rec) {
+			out = append(out, heldContent{rec: x.Desired.Project(rec), reason: "it is held so that its pin can be repaired"})
 		}
-		for c := range snap.Conflicts(catalog.RefOf(rec)) {
-			if c.GetSite() == x.Config.Site && known[c.GetTarget().GetDigest()] {
+		for conflict := range snap.Conflicts(catalog.RefOf(rec)) {
+			if conflict.GetSite() == x.Config.Site && heldDigests[conflict.GetTarget().GetDigest()] {
 				out = append(out, heldContent{
 					rec: &catalogv1.Record{
 						Repository: repo,
 						Tag:        rec.GetTag(),
-						Target:     c.GetTarget(),
+						Target:     conflict.GetTarget(),
 						Revision:   rec.GetRevision(),
 					},
-					why:   "it is held because it lost a conflict that is not resolved yet",
-					alone: true,
+					reason:        "it is held because it lost a conflict that is not resolved yet",
+					mayBeOnlyCopy: true,
 				})
 			}
 		}
@@ -75,19 +75,19 @@ func (x *Auditor) heldFor(snap *catalog.Snapshot, repo string) (out []heldConten
 }
 
 // checkHeld checks held content and the tag that holds it. It returns an error only if ctx ended.
-func (c *checker) checkHeld(ctx context.Context, h heldContent) ([]local.Defect, error) {
-	c.enter(h.location)
-	l := &defects{ref: catalog.RefOf(h.rec), note: "; " + h.why}
-	for _, target := range desired.Targets(h.rec) {
-		if err := c.checkTarget(ctx, h.rec, target, l.add); err != nil {
-			return l.list, err
+func (c *checker) checkHeld(ctx context.Context, held heldContent) ([]local.Defect, error) {
+	c.enterRepository(held.location)
+	defects := &defectList{ref: catalog.RefOf(held.rec), note: "; " + held.reason}
+	for _, target := range desired.Targets(held.rec) {
+		if err := c.checkTarget(ctx, held.rec, target, defects.add); err != nil {
+			return defects.items, err
 		}
 	}
-	t, err := c.checkHoldTag(ctx, h.rec.GetRepository(), h.rec.GetTarget().GetDigest())
-	if t != nil {
-		l.add(true, h.rec.GetTarget().GetDigest(), t)
+	damage, err := c.checkHoldTag(ctx, held.rec.GetRepository(), held.rec.GetTarget().GetDigest())
+	if damage != nil {
+		defects.add(true, held.rec.GetTarget().GetDigest(), damage)
 	}
-	return l.list, err
+	return defects.items, err
 }
 
 // checkHoldTag checks the tag that holds a manifest of a repository.
@@ -97,7 +97,7 @@ func (c *checker) checkHoldTag(ctx context.Context, repo, digest string) (*local
 	if c.repo != repo {
 		name = hold.String()
 	}
-	d, err := c.site.Registry.Resolve(ctx, hold.Repository, hold.Tag)
+	resolved, err := c.auditor.Registry.Resolve(ctx, hold.Repository, hold.Tag)
 	switch {
 	case ctx.Err() != nil:
 		return nil, ctx.Err()
@@ -106,10 +106,10 @@ func (c *checker) checkHoldTag(ctx context.Context, repo, digest string) (*local
 			Kind:   local.KindMissingTag,
 			Reason: "the tag " + name + ", which protects it from garbage collection, is gone",
 		}, nil
-	case err == nil && d.GetDigest() != digest:
+	case err == nil && resolved.GetDigest() != digest:
 		return &local.Damage{
 			Kind:   local.KindOtherDigest,
-			Reason: "the tag " + name + ", which should protect it from garbage collection, shows " + d.GetDigest(),
+			Reason: "the tag " + name + ", which should protect it from garbage collection, shows " + resolved.GetDigest(),
 		}, nil
 	}
 	return nil, nil // a tag that can't be read is no defect: the content was checked
@@ -117,30 +117,30 @@ func (c *checker) checkHoldTag(ctx context.Context, repo, digest string) (*local
 
 // RepairHolds delivers lost content that is held for a ref again, with the tags that hold it.
 func (x *Auditor) RepairHolds(ctx context.Context, ref catalog.Ref) error {
-	all, err := x.heldFor(x.Desired.Catalog(), ref.Repository)
+	all, err := x.listHeldIn(x.Desired.Catalog(), ref.Repository)
 	if err != nil {
 		return err
 	}
-	for _, h := range all {
-		if catalog.RefOf(h.rec) != ref {
+	for _, held := range all {
+		if catalog.RefOf(held.rec) != ref {
 			continue
 		}
 		err := x.HoldContent(ctx, &catalogv1.Record{
 			Repository: ref.Repository,
 			Tag:        ref.Tag,
-			Revision:   h.rec.GetRevision(),
-			Target:     h.rec.GetTarget(),
-			Referrers:  h.rec.GetReferrers(),
+			Revision:   held.rec.GetRevision(),
+			Target:     held.rec.GetTarget(),
+			Referrers:  held.rec.GetReferrers(),
 		})
-		lost := errors.Is(err, transfer.ErrNotFound) || errors.Is(err, transfer.ErrDenied) ||
+		isUnavailable := errors.Is(err, transfer.ErrNotFound) || errors.Is(err, transfer.ErrDenied) ||
 			errors.Is(err, registry.ErrNotFound)
-		if h.alone && lost {
+		if held.mayBeOnlyCopy && isUnavailable {
 			x.Events.Warning("Lost", ref.String(),
-				fmt.Sprintf("%s: %s, and no other site has it", h.rec.GetTarget().GetDigest(), h.why))
+				fmt.Sprintf("%s: %s, and no other site has it", held.rec.GetTarget().GetDigest(), held.reason))
 			continue // asking again would not help
 		}
 		if err != nil {
-			return fmt.Errorf("%s, %s: %w", h.rec.GetTarget().GetDigest(), h.why, err)
+			return fmt.Errorf("%s, %s: %w", held.rec.GetTarget().GetDigest(), held.reason, err)
 		}
 	}
 	return nil

@@ -10,38 +10,38 @@ import (
 
 // Outcome sums up the differences of a site.
 type Outcome struct {
-	all, accepted uint64
-	different     bool
-	unknown       string // why it is not known whether it is equal
+	total, accepted uint64
+	isDifferent     bool
+	unknownReason   string // why it is not known whether it is equal
 }
 
 // Add adds a difference.
 func (o *Outcome) Add(d *adminv1.Difference) {
-	o.all++
+	o.total++
 	switch k := d.GetKind(); {
 	case k == local.KindUnreadable, k == local.KindCatalogUnknown:
-		o.unknown = cmp.Or(o.unknown, d.GetReason())
+		o.unknownReason = cmp.Or(o.unknownReason, d.GetReason())
 	case d.GetAccepted():
 		o.accepted++
 	default:
-		o.different = true
+		o.isDifferent = true
 	}
 }
 
-// Judge adds the state to a site's last message. A difference is more important than something unknown, and
+// ApplyTo adds the state to a site's last message. A difference is more important than something unknown, and
 // that is more important than an accepted difference: each asks for another decision.
-func (o *Outcome) Judge(d *adminv1.VerifyDone) {
-	d.Differences += o.all
+func (o *Outcome) ApplyTo(done *adminv1.VerifyDone) {
+	done.Differences += o.total
 	switch {
-	case d.GetState() == "different":
-	case o.different:
-		d.State = "different"
-		d.Reason = ""
-	case d.GetState() == "unknown":
-	case o.unknown != "":
-		d.State = "unknown"
-		d.Reason = o.unknown
+	case done.GetState() == "different":
+	case o.isDifferent:
+		done.State = "different"
+		done.Reason = ""
+	case done.GetState() == "unknown":
+	case o.unknownReason != "":
+		done.State = "unknown"
+		done.Reason = o.unknownReason
 	case o.accepted > 0:
-		d.State = "accepted"
+		done.State = "accepted"
 	}
 }

@@ -37,7 +37,7 @@ func TestOutcome(t *testing.T) {
 		for _, x := range c.diffs {
 			o.Add(x)
 		}
-		o.Judge(d)
+		o.ApplyTo(d)
 		if d.GetState() != c.state || d.GetReason() != c.because || d.GetDifferences() != uint64(len(c.diffs)) {
 			t.Errorf("%s with %v: %v, want %s", c.was, c.diffs, d, c.state)
 		}

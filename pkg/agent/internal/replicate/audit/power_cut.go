@@ -22,10 +22,10 @@ func (x *Auditor) checkAfterPowerCut(ctx context.Context) {
 		return
 	}
 	x.Logger.Info("the machine went down while the agent ran; checking the content of the registry")
-	w := &Scrubbing{A: x, Pace: rate.NewLimiter(ScrubRate, MinBurst), Metrics: x.Scrub, shallow: true}
+	itemChecker := &ItemChecker{A: x, Pace: rate.NewLimiter(ScrubRate, MinBurst), Metrics: x.Scrub, shallow: true}
 	for item := range x.ScrubList(ctx, "", "") {
-		for !w.Check(ctx, item) {
-			if !wait.Sleep(ctx, scrubAgain) {
+		for !itemChecker.Check(ctx, item) {
+			if !wait.Sleep(ctx, scrubRetryDelay) {
 				return
 			}
 		}

@@ -18,43 +18,43 @@ import (
 
 // repair delivers the refs with defects again. It first forgets that the registry has the missing or damaged
 // content. obstacles says, by digest, what can't be repaired automatically.
-func (x *Auditor) repair(ctx context.Context, list []local.Defect) (blockers map[string]string, err error) {
+func (x *Auditor) repair(ctx context.Context, defects []local.Defect) (blockers map[string]string, err error) {
 	blockers = map[string]string{}
 	dropped := map[string]bool{}
-	for _, d := range list {
-		if d.Ref == (catalog.Ref{}) || x.Desired.Shadows(d.Ref.Repository) {
+	for _, defect := range defects {
+		if defect.Ref == (catalog.Ref{}) || x.Desired.Shadows(defect.Ref.Repository) {
 			continue
 		}
-		if d.Forbidden {
-			blockers[d.Digest] = "nothing is damaged; scan, sign or fix the image, as the registry requires"
-			if err := x.Refs.RequestRepair(d.Ref); err != nil { // which asks for a scan, and reports the refusal
+		if defect.Forbidden {
+			blockers[defect.Digest] = "nothing is damaged; scan, sign or fix the image, as the registry requires"
+			if err := x.Refs.RequestRepair(defect.Ref); err != nil { // which asks for a scan, and reports the refusal
 				return blockers, err
 			}
 			continue
 		}
-		damaged := d.Digest != "" && (d.Kind == local.KindWrongBytes || d.Kind == local.KindUnreadable)
-		if location := d.Ref.Repository + "@" + d.Digest; damaged && !dropped[location] {
+		damaged := defect.Digest != "" && (defect.Kind == local.KindWrongBytes || defect.Kind == local.KindUnreadable)
+		if location := defect.Ref.Repository + "@" + defect.Digest; damaged && !dropped[location] {
 			dropped[location] = true
-			why, err := x.dropDamaged(ctx, d)
+			why, err := x.dropDamaged(ctx, defect)
 			if err != nil {
 				return blockers, err
 			}
 			if why != "" {
-				blockers[d.Digest] = why
+				blockers[defect.Digest] = why
 			}
 		}
-		if err := x.forget(d); err != nil {
+		if err := x.forgetContent(defect); err != nil {
 			return blockers, err
 		}
-		if err := x.Refs.RequestRepair(d.Ref); err != nil {
+		if err := x.Refs.RequestRepair(defect.Ref); err != nil {
 			return blockers, err
 		}
 	}
 	return blockers, nil
 }
 
-// forget forgets that the registry has the content of a defect.
-func (x *Auditor) forget(d local.Defect) (err error) {
+// forgetContent forgets that the registry has the content of a defect.
+func (x *Auditor) forgetContent(d local.Defect) (err error) {
 	if !isLoss(d) && d.Kind != local.KindMissingReferrer && d.Kind != local.KindUnreadable {
 		return nil
 	}
@@ -69,13 +69,13 @@ func isLoss(d local.Defect) bool {
 	return slices.Contains([]string{local.KindMissingManifest, local.KindMissingBlob, local.KindWrongBytes}, d.Kind)
 }
 
-// noteLosses makes the refs fail that have lost content, and leaves their repair to the next sweep.
-func (x *Auditor) noteLosses(list []local.Defect) error {
-	for _, d := range list {
+// recordLosses makes the refs fail that have lost content, and leaves their repair to the next sweep.
+func (x *Auditor) recordLosses(defects []local.Defect) error {
+	for _, d := range defects {
 		if !isLoss(d) || d.Accepted || x.Desired.Shadows(d.Ref.Repository) {
 			continue
 		}
-		err := x.forget(d)
+		err := x.forgetContent(d)
 		// An image that is on its way does not count as delivered anyway.
 		if p := x.Refs.Pending(d.Ref); p == nil || states.Of(p).Left() {
 			err = errors.Join(err, x.Refs.NoteLoss(d.Ref, causes.ContentDamaged(x.Config.Site)))
@@ -91,7 +91,7 @@ func (x *Auditor) noteLosses(list []local.Defect) error {
 func (x *Auditor) RepairImages(ctx context.Context, digest string) error {
 	locations := append(x.repositoriesWith(digest), registry.HeldRepository)
 	slices.Sort(locations)
-	for _, rec := range x.refsContaining(ctx, digest, locations) {
+	for _, rec := range x.recordsContaining(ctx, digest, locations) {
 		if x.Desired.Shadows(rec.GetRepository()) || x.Refs.Repair(catalog.RefOf(rec)) > 0 {
 			continue
 		}
@@ -119,34 +119,34 @@ func (x *Auditor) repositoriesWith(digest string) (repos []string) {
 
 // dropDamaged removes damaged content from the registry, so that it can be put again. It returns why that is
 // not possible, with advice.
-func (x *Auditor) dropDamaged(ctx context.Context, d local.Defect) (why string, err error) {
+func (x *Auditor) dropDamaged(ctx context.Context, defect local.Defect) (blocker string, err error) {
 	if x.Registry.Embedded != nil {
-		dropped, err := x.Registry.Embedded.DropDamaged(ctx, d.Digest)
+		dropped, err := x.Registry.Embedded.DropDamaged(ctx, defect.Digest)
 		if err != nil || !dropped {
 			return "", err
 		}
-		return "", x.Store.ForgetDigest(d.Digest) // it is gone from all repositories
+		return "", x.Store.ForgetDigest(defect.Digest) // it is gone from all repositories
 	}
-	advice := "remove the file " + causes.BlobFile(d.Digest) + " from the registry's storage, and it is sent again"
-	if digests.Long(d.Digest) {
+	advice := "remove the file " + causes.BlobFile(defect.Digest) + " from the registry's storage, and it is sent again"
+	if digests.Long(defect.Digest) {
 		advice = "remove it from the registry's storage, and it is sent again"
 	}
-	if x.Config.Registry.Type == registry.TypeHarbor && !d.Manifest && d.Kind == local.KindWrongBytes {
+	if x.Config.Registry.Type == registry.TypeHarbor && !defect.Manifest && defect.Kind == local.KindWrongBytes {
 		return "", nil // the delivery fails with the advice
 	}
-	if d.Kind == local.KindUnreadable && d.Manifest {
-		if _, err := x.Registry.Manifest(ctx, d.Ref.Repository, d.Digest); err == nil {
+	if defect.Kind == local.KindUnreadable && defect.Manifest {
+		if _, err := x.Registry.Manifest(ctx, defect.Ref.Repository, defect.Digest); err == nil {
 			return fmt.Sprintf("its manifest is intact; if the tag stays unreadable, remove the file "+
 				"repositories/%s/_manifests/tags/%s/current/link from the registry's storage",
-				x.Store.Name(d.Ref.Repository), d.Ref.Tag), nil
+				x.Store.Name(defect.Ref.Repository), defect.Ref.Tag), nil
 		}
 	}
-	if d.Kind == local.KindUnreadable || d.Manifest {
+	if defect.Kind == local.KindUnreadable || defect.Manifest {
 		// Deleting a manifest would delete all its tags. Put it again, which some registries accept.
 		return "the registry keeps its copy when the content is put again; " + advice, nil
 	}
-	err = x.Registry.DeleteBlob(ctx, d.Ref.Repository, d.Digest)
-	if x.Registry.HasPrivateHolds(d.Ref.Repository) && x.Registry.DeleteBlob(ctx, registry.HeldRepository, d.Digest) == nil &&
+	err = x.Registry.DeleteBlob(ctx, defect.Ref.Repository, defect.Digest)
+	if x.Registry.HasPrivateHolds(defect.Ref.Repository) && x.Registry.DeleteBlob(ctx, registry.HeldRepository, defect.Digest) == nil &&
 		errors.Is(err, registry.ErrNotFound) {
 		err = nil
 	}
@@ -159,8 +159,8 @@ func (x *Auditor) dropDamaged(ctx context.Context, d local.Defect) (why string, 
 	return "it was deleted and is put again; if the registry keeps the damaged file, " + advice, nil
 }
 
-// refsContaining returns the live records that contain a digest, and have their content in one of some sorted repositories.
-func (x *Auditor) refsContaining(ctx context.Context, digest string, locations []string) (out []*catalogv1.Record) {
+// recordsContaining returns the live records that contain a digest, and have their content in one of some sorted repositories.
+func (x *Auditor) recordsContaining(ctx context.Context, digest string, locations []string) (out []*catalogv1.Record) {
 	snap := x.Desired.Catalog()
 	add := func(rec *catalogv1.Record) {
 		if !catalog.Tombstone(rec) && !catalog.Expired(rec) && x.Desired.KeepsIn(snap, catalog.RefOf(rec)) &&

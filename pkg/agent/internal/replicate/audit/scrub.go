@@ -18,13 +18,13 @@ const (
 	scrubSlices = 64
 	// scrubWindow is how many digests are sorted in memory at a time.
 	scrubWindow = 4096
-	// scrubSave is the least time between two writes of the position.
-	scrubSave = 10 * time.Second
-	// scrubCatchUp is how much faster than usual a late pass may go, for example after the agent was stopped
+	// scrubSaveInterval is the least time between two writes of the position.
+	scrubSaveInterval = 10 * time.Second
+	// scrubMaxSpeedup is how much faster than usual a late pass may go, for example after the agent was stopped
 	// for long.
-	scrubCatchUp = 10
-	// scrubAgain is the wait while the registry does not answer.
-	scrubAgain = 10 * time.Second
+	scrubMaxSpeedup = 10
+	// scrubRetryDelay is the wait while the registry does not answer.
+	scrubRetryDelay = 10 * time.Second
 )
 
 // ScrubState is the position of a pass. The store keeps it over a restart.
@@ -53,8 +53,8 @@ type scrubber struct {
 	log   *slog.Logger
 	env   *env.Env
 
-	state ScrubState
-	saved time.Time
+	state   ScrubState
+	savedAt time.Time
 }
 
 // fraction maps a position to a number between 0 and 1.
@@ -87,30 +87,30 @@ func (s *scrubber) run(ctx context.Context) {
 		}
 		s.state = ScrubState{Ends: s.env.Now().Add(s.interval)}
 	}
-	for s.pass(ctx) {
+	for s.finishPass(ctx) {
 		s.state = ScrubState{Ends: s.env.Now().Add(s.interval)}
-		s.keep(true)
+		s.saveState(true)
 	}
-	s.keep(true)
+	s.saveState(true)
 }
 
-// keep stores the position: at once, or if the last time was long ago.
-func (s *scrubber) keep(now bool) {
-	if !now && time.Since(s.saved) < scrubSave {
+// saveState stores the position: at once, or if the last time was long ago.
+func (s *scrubber) saveState(force bool) {
+	if !force && time.Since(s.savedAt) < scrubSaveInterval {
 		return
 	}
-	s.saved = time.Now()
+	s.savedAt = time.Now()
 	if err := s.save(s.state); err != nil {
 		s.log.Warn("storing the position of the scrub failed", "error", err)
 	}
 }
 
-// pass does the rest of a pass. It returns false if ctx ended.
-func (s *scrubber) pass(ctx context.Context) bool {
+// finishPass does the rest of a pass. It returns false if ctx ended.
+func (s *scrubber) finishPass(ctx context.Context) bool {
 	begin := time.Now()
 	from := max(fraction(s.state.At), s.state.Done)
 	// An interval that was made shorter since counts at once.
-	left := min(max(s.env.Until(s.state.Ends), time.Duration(float64(s.interval/scrubCatchUp)*(1-from))), s.interval)
+	left := min(max(s.env.Until(s.state.Ends), time.Duration(float64(s.interval/scrubMaxSpeedup)*(1-from))), s.interval)
 	due := func(p float64) bool {
 		at := begin.Add(time.Duration(float64(left) * (p - from) / (1 - from)))
 		return wait.Sleep(ctx, time.Until(at))
@@ -122,7 +122,7 @@ func (s *scrubber) pass(ctx context.Context) bool {
 				return false
 			}
 			for !s.check(ctx, item) {
-				if !wait.Sleep(ctx, scrubAgain) {
+				if !wait.Sleep(ctx, scrubRetryDelay) {
 					return false
 				}
 			}
@@ -131,7 +131,7 @@ func (s *scrubber) pass(ctx context.Context) bool {
 			}
 			s.state.At = item.Prefix + item.Digest
 			s.state.Done = item.Due
-			s.keep(false)
+			s.saveState(false)
 		}
 		if end == "" {
 			return due(1)

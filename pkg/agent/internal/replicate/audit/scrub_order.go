@@ -17,8 +17,8 @@ import (
 // pass reads each manifest for one list only, and no list is longer than a repository. A position is that hash and a
 // digest. The checks of a repository are spread over the time from its hash to the next one.
 
-// maxShared bounds the blobs that the scrub remembers as read. Those that many repositories have stay among them.
-const maxShared = 50_000
+// maxRecentBlobs bounds the blobs that the scrub remembers as read. Those that many repositories have stay among them.
+const maxRecentBlobs = 50_000
 
 // ScrubList yields the digests between two positions that lie under live records and held content.
 func (x *Auditor) ScrubList(ctx context.Context, after, before string) iter.Seq[scrubItem] {
@@ -54,23 +54,23 @@ func (x *Auditor) ScrubList(ctx context.Context, after, before string) iter.Seq[
 	}
 }
 
-// wasRead reports whether the bytes of a blob were found correct for another repository a short time ago. A registry
+// wasReadRecently reports whether the bytes of a blob were found correct for another repository a short time ago. A registry
 // stores them once.
-func (w *Scrubbing) wasRead(digest string) bool {
-	if w.read == nil {
-		w.read = lru.NewUnlocked[string, time.Time](maxShared, nil)
+func (ic *ItemChecker) wasReadRecently(digest string) bool {
+	if ic.recentlyRead == nil {
+		ic.recentlyRead = lru.NewUnlocked[string, time.Time](maxRecentBlobs, nil)
 	}
-	at, ok := w.read.Get(digest)
-	return ok && time.Since(at) < w.A.Config.Scrub.Interval/2
+	at, ok := ic.recentlyRead.Get(digest)
+	return ok && time.Since(at) < ic.A.Config.Scrub.Interval/2
 }
 
-// withSharers returns the item of a blob with all repositories that are known to have it. What is lost or damaged in
+// withAllRepositories returns the item of a blob with all repositories that are known to have it. What is lost or damaged in
 // one of them mostly is in all, and must not wait for their turns.
-func (w *Scrubbing) withSharers(item scrubItem) scrubItem {
+func (ic *ItemChecker) withAllRepositories(item scrubItem) scrubItem {
 	own := item.Repos
 	item.Prefix = ""
 	item.Repos = slices.Clone(own)
-	for _, repo := range w.A.repositoriesWith(digests.FromHex(item.Digest)) {
+	for _, repo := range ic.A.repositoriesWith(digests.FromHex(item.Digest)) {
 		if !slices.Contains(own, repo) {
 			item.Repos = append(item.Repos, repo)
 		}

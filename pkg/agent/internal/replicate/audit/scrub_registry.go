@@ -27,10 +27,10 @@ const (
 	ScrubRate = 32 << 20
 	// ScrubKey is the store's key for the position of the scrub.
 	ScrubKey = "scrub"
-	// scrubTries is how often the repair of a digest may fail before the scrub continues.
-	scrubTries = 3
-	// scrubNames is how many refs an event names.
-	scrubNames = 3
+	// scrubRepairAttempts is how often the repair of a digest may fail before the scrub continues.
+	scrubRepairAttempts = 3
+	// maxRefsInEvent is how many refs an event names.
+	maxRefsInEvent = 3
 )
 
 // ScrubForever checks once in scrub.interval all content that this site's registry should have: whether it
@@ -42,11 +42,11 @@ func (x *Auditor) ScrubForever(ctx context.Context) {
 	case <-x.FirstSweep: // before it, much may not have been delivered yet
 	}
 	x.checkAfterPowerCut(ctx)
-	w := &Scrubbing{A: x, Pace: rate.NewLimiter(ScrubRate, MinBurst), Metrics: x.Scrub}
+	itemChecker := &ItemChecker{A: x, Pace: rate.NewLimiter(ScrubRate, MinBurst), Metrics: x.Scrub}
 	s := &scrubber{
 		interval: x.Config.Scrub.Interval,
 		list:     x.ScrubList,
-		check:    w.Check,
+		check:    itemChecker.Check,
 		log:      x.Logger,
 		env:      x.Env,
 		load:     func() (st ScrubState, err error) { return st, x.Store.ReadValue(ScrubKey, &st) },
@@ -93,7 +93,7 @@ func (x *Auditor) addContent(ctx context.Context, w *window, repository string) 
 			return
 		}
 	}
-	held, err := x.heldFor(snap, repository)
+	held, err := x.listHeldIn(snap, repository)
 	if err != nil {
 		x.Logger.Warn("listing held content failed; it is not scrubbed", "error", err)
 	}
@@ -104,34 +104,34 @@ func (x *Auditor) addContent(ctx context.Context, w *window, repository string) 
 	}
 }
 
-// Scrubbing checks single digests for the scrub.
-type Scrubbing struct {
+// ItemChecker checks single digests for the scrub.
+type ItemChecker struct {
 	A       *Auditor
 	Pace    *rate.Limiter
 	Metrics telemetry.ScrubMetrics
 
-	shallow  bool                         // only ask for the size of a blob, and do not read it
-	failures int                          // failed repairs in a row
-	read     lru.Cache[string, time.Time] // see wasRead
+	shallow      bool                         // only ask for the size of a blob, and do not read it
+	failures     int                          // failed repairs in a row
+	recentlyRead lru.Cache[string, time.Time] // see wasRead
 }
 
 // Check checks a digest in each of its repositories. It returns false if the registry does not answer.
-func (w *Scrubbing) Check(ctx context.Context, item scrubItem) bool {
-	c := w.A.newChecker(!w.shallow, w.Pace)
+func (ic *ItemChecker) Check(ctx context.Context, item scrubItem) bool {
+	c := ic.A.newChecker(!ic.shallow, ic.Pace)
 	digest := digests.FromHex(item.Digest)
-	shared := item.Prefix != "" && !item.Manifest // the item of withSharers has no prefix
-	wasRead := shared && w.wasRead(digest)
-	c.sound[sha256.Sum256([]byte(digest))] = wasRead
+	shared := item.Prefix != "" && !item.Manifest // the item of withAllRepositories has no prefix
+	wasRead := shared && ic.wasReadRecently(digest)
+	c.intact[sha256.Sum256([]byte(digest))] = wasRead
 	damages := map[string]*local.Damage{}
 	for _, repo := range item.Repos {
-		c.enter(repo)
+		c.enterRepository(repo)
 		var t *local.Damage
 		var err error
 		if item.Manifest {
 			t, err = c.checkManifest(ctx, digest)
 			for _, owner := range item.Holds {
 				if err == nil && t == nil {
-					t, err = w.checkHold(ctx, c, owner, digest)
+					t, err = ic.checkHold(ctx, c, owner, digest)
 				}
 			}
 		} else if p := item.Foreign[repo]; p != nil {
@@ -147,61 +147,61 @@ func (w *Scrubbing) Check(ctx context.Context, item scrubItem) bool {
 		}
 	}
 	if shared && len(damages) > 0 {
-		return w.Check(ctx, w.withSharers(item))
+		return ic.Check(ctx, ic.withAllRepositories(item))
 	}
 	if shared && !wasRead && c.counts.bytes.Load() > 0 {
-		w.read.Add(digest, time.Now())
+		ic.recentlyRead.Add(digest, time.Now())
 	}
-	w.Metrics.Checked.Inc()
-	w.Metrics.Bytes.Add(float64(c.counts.bytes.Load()))
+	ic.Metrics.Checked.Inc()
+	ic.Metrics.Bytes.Add(float64(c.counts.bytes.Load()))
 	if len(damages) == 0 {
 		return true
 	}
-	if w.A.Registry.Ping(ctx) != nil {
+	if ic.A.Registry.Ping(ctx) != nil {
 		return false
 	}
-	if err := w.repair(ctx, item, digest, damages); err != nil && ctx.Err() == nil {
-		w.A.Logger.Warn("repairing lost or damaged content failed", "digest", digest, "error", err)
-		w.failures++
-		if w.failures < scrubTries {
+	if err := ic.repair(ctx, item, digest, damages); err != nil && ctx.Err() == nil {
+		ic.A.Logger.Warn("repairing lost or damaged content failed", "digest", digest, "error", err)
+		ic.failures++
+		if ic.failures < scrubRepairAttempts {
 			return false
 		}
 		// It must not hold up the rest. The next pass finds it again.
-		w.A.Events.ReportError("Scrubbed", "", digest+" is lost or damaged, and can't be replaced: ", err)
+		ic.A.Events.ReportError("Scrubbed", "", digest+" is lost or damaged, and can't be replaced: ", err)
 	}
-	w.failures = 0
+	ic.failures = 0
 	return true
 }
 
 // checkHold checks the tag that holds a manifest for a repository, if that belongs where the checker is.
-func (w *Scrubbing) checkHold(ctx context.Context, c *checker, owner, digest string) (*local.Damage, error) {
-	if w.A.Registry.LocationOf(owner, digest) != c.repo {
+func (ic *ItemChecker) checkHold(ctx context.Context, c *checker, owner, digest string) (*local.Damage, error) {
+	if ic.A.Registry.LocationOf(owner, digest) != c.repo {
 		return nil, nil
 	}
-	t, err := c.checkHoldTag(ctx, owner, digest)
-	if t == nil {
+	damage, err := c.checkHoldTag(ctx, owner, digest)
+	if damage == nil {
 		return nil, err
 	}
-	held, _ := w.A.heldFor(w.A.Desired.Catalog(), owner) // it may have been released since it was listed
+	held, _ := ic.A.listHeldIn(ic.A.Desired.Catalog(), owner) // it may have been released since it was listed
 	if !slices.ContainsFunc(held, func(h heldContent) bool { return h.rec.GetTarget().GetDigest() == digest }) {
 		return nil, nil
 	}
-	return t, nil
+	return damage, nil
 }
 
 // repair delivers lost or damaged content again, and reports it in an event.
-func (w *Scrubbing) repair(ctx context.Context, item scrubItem, digest string, damages map[string]*local.Damage) error {
-	held, err := w.A.listHeld(w.A.Desired.Catalog())
+func (ic *ItemChecker) repair(ctx context.Context, item scrubItem, digest string, damages map[string]*local.Damage) error {
+	held, err := ic.A.listHeld(ic.A.Desired.Catalog())
 	if err != nil {
-		w.A.Logger.Warn("listing held content failed", "error", err)
+		ic.A.Logger.Warn("listing held content failed", "error", err)
 	}
-	var diffs []local.Defect
+	var defects []local.Defect
 	for _, h := range held {
-		if t := damages[h.location]; t != nil && w.A.Content.IsUnder(ctx, h.rec, digest) {
-			diffs = append(diffs, defectOf(catalog.RefOf(h.rec), item.Manifest, digest, t, "; "+h.why))
+		if t := damages[h.location]; t != nil && ic.A.Content.IsUnder(ctx, h.rec, digest) {
+			defects = append(defects, defectOf(catalog.RefOf(h.rec), item.Manifest, digest, t, "; "+h.reason))
 		}
 	}
-	for _, rec := range w.A.refsContaining(ctx, digest, slices.Sorted(maps.Keys(damages))) {
+	for _, rec := range ic.A.recordsContaining(ctx, digest, slices.Sorted(maps.Keys(damages))) {
 		t := damages[rec.GetRepository()]
 		if t == nil && len(rec.GetReleases()) > 0 {
 			t = damages[registry.HeldRepository]
@@ -209,59 +209,59 @@ func (w *Scrubbing) repair(ctx context.Context, item scrubItem, digest string, d
 		if t == nil {
 			continue
 		}
-		if meant, err := w.shouldHave(ctx, rec); err != nil {
+		if meant, err := ic.shouldHave(ctx, rec); err != nil {
 			return err
 		} else if !meant {
 			continue
 		}
-		diffs = append(diffs, defectOf(catalog.RefOf(rec), item.Manifest, digest, t, ""))
+		defects = append(defects, defectOf(catalog.RefOf(rec), item.Manifest, digest, t, ""))
 	}
-	if len(diffs) == 0 {
+	if len(defects) == 0 {
 		return nil // no ref here contains it any more
 	}
-	words, err := w.A.repair(ctx, diffs)
+	blockers, err := ic.A.repair(ctx, defects)
 	if err != nil {
 		return err
 	}
-	w.Metrics.Damaged.Inc()
+	ic.Metrics.Damaged.Inc()
 	var names []string
-	for _, d := range diffs[:min(len(diffs), scrubNames)] {
+	for _, d := range defects[:min(len(defects), maxRefsInEvent)] {
 		names = append(names, d.Ref.String())
 	}
-	text := fmt.Sprintf("%s of %s: %s", diffs[0].Kind, digest, diffs[0].Reason)
-	if why := words[digest]; why != "" {
+	text := fmt.Sprintf("%s of %s: %s", defects[0].Kind, digest, defects[0].Reason)
+	if why := blockers[digest]; why != "" {
 		text += "; " + why
 	}
 	text += "; delivered again: " + strings.Join(names, ", ")
-	if n := len(diffs) - len(names); n > 0 {
+	if n := len(defects) - len(names); n > 0 {
 		text += fmt.Sprintf(" and %d more", n)
 	}
-	w.A.Events.Warning("Scrubbed", diffs[0].Ref.String(), text)
-	w.A.Logger.Warn("the registry lost or damaged content",
-		"digest", digest, "reason", diffs[0].Kind+": "+diffs[0].Reason, "count", len(diffs))
+	ic.A.Events.Warning("Scrubbed", defects[0].Ref.String(), text)
+	ic.A.Logger.Warn("the registry lost or damaged content",
+		"digest", digest, "reason", defects[0].Kind+": "+defects[0].Reason, "count", len(defects))
 	return nil
 }
 
 // shouldHave reports whether this site's registry should have everything under a record: it was delivered,
 // and its tag still exists. Other refs are still to be delivered, or were changed here, and the scrub leaves
 // them alone.
-func (w *Scrubbing) shouldHave(ctx context.Context, rec *catalogv1.Record) (bool, error) {
+func (ic *ItemChecker) shouldHave(ctx context.Context, rec *catalogv1.Record) (bool, error) {
 	ref := catalog.RefOf(rec)
-	if w.A.Refs.Repair(ref) > 0 {
+	if ic.A.Refs.Repair(ref) > 0 {
 		return true, nil // verify may have noted the loss, and left it
 	}
-	if s := w.A.Refs.Pending(ref).GetState(); s != "" && s != refs.Drifted && s != refs.Accepted && s != refs.Held {
+	if s := ic.A.Refs.Pending(ref).GetState(); s != "" && s != refs.Drifted && s != refs.Accepted && s != refs.Held {
 		return false, nil
 	}
 	if len(rec.GetReleases()) > 0 {
-		return w.A.Refs.HasAhead(rec), nil // then all content is here, whatever the tag shows
+		return ic.A.Refs.HasAhead(rec), nil // then all content is here, whatever the tag shows
 	}
-	observed, err := w.A.Registry.Observe(ctx, ref)
+	observed, err := ic.A.Registry.Observe(ctx, ref)
 	switch {
 	case err != nil:
 		return true, nil // the tag can't be read, which the repair fixes
 	case observed == "":
-		return w.A.Registry.IsListed(ctx, ref)
+		return ic.A.Registry.IsListed(ctx, ref)
 	}
 	return observed == rec.GetTarget().GetDigest(), nil
 }

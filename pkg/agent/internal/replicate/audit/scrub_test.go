@@ -128,11 +128,11 @@ func TestScrub_Late(t *testing.T) {
 		r := newScrubbed(1000)
 		r.state = ScrubState{Ends: time.Now().Add(-week), At: r.digests[499]}
 		begin := time.Now()
-		runFor(t, r.scrubber(t, week), week/scrubCatchUp*6/10)
+		runFor(t, r.scrubber(t, week), week/scrubMaxSpeedup*6/10)
 		if len(r.checked) < 500 || !slices.Equal(r.checked[:500], r.digests[500:]) {
 			t.Fatalf("checked %d of 500", len(r.checked))
 		}
-		if middle := r.at[250].Sub(begin); middle < week/scrubCatchUp/5 {
+		if middle := r.at[250].Sub(begin); middle < week/scrubMaxSpeedup/5 {
 			t.Fatalf("half of it was done within %s", middle)
 		}
 	})

@@ -32,7 +32,7 @@ func listSorted(
 				return
 			}
 			for it := range s.merge(w.sorted()) {
-				if w.last != "" && it.Digest > w.last {
+				if w.upTo != "" && it.Digest > w.upTo {
 					break
 				}
 				at = it.Digest
@@ -42,7 +42,7 @@ func listSorted(
 			}
 			if s != nil && s.err != nil {
 				log.Warn("sorting digests in a temporary file failed; the scrub is slower", "error", s.err)
-			} else if w.last == "" {
+			} else if w.upTo == "" {
 				return
 			}
 		}
@@ -54,12 +54,12 @@ type spill struct {
 	dir  string
 	file *os.File // nil until the first write
 	size int64
-	runs []*run
+	runs []*sortedRun
 	err  error // of the first write or read that failed
 }
 
-// run is a sorted list of items, of which head is the current one.
-type run struct {
+// sortedRun is a sorted list of items, of which head is the current one.
+type sortedRun struct {
 	head scrubItem
 	next func(*scrubItem) error // io.EOF at the end
 }
@@ -82,7 +82,7 @@ func (s *spill) write(items []scrubItem) bool {
 		return false
 	}
 	dec := json.NewDecoder(io.NewSectionReader(s.file, s.size, int64(buf.Len())))
-	s.runs = append(s.runs, &run{next: func(it *scrubItem) error { return dec.Decode(it) }})
+	s.runs = append(s.runs, &sortedRun{next: func(it *scrubItem) error { return dec.Decode(it) }})
 	s.size += int64(buf.Len())
 	return true
 }
@@ -92,7 +92,7 @@ func (s *spill) merge(rest []scrubItem) iter.Seq[scrubItem] {
 	if s == nil || len(s.runs) == 0 {
 		return slices.Values(rest)
 	}
-	runs := append(s.runs, &run{next: func(it *scrubItem) error {
+	runs := append(s.runs, &sortedRun{next: func(it *scrubItem) error {
 		if len(rest) == 0 {
 			return io.EOF
 		}
@@ -116,26 +116,26 @@ func (s *spill) merge(rest []scrubItem) iter.Seq[scrubItem] {
 					return
 				}
 			}
-			runs = slices.DeleteFunc(runs, func(r *run) bool { return r == nil })
+			runs = slices.DeleteFunc(runs, func(r *sortedRun) bool { return r == nil })
 			if it := w.items[at]; it != nil && !yield(*it) || len(runs) == 0 {
 				return
 			}
-			at = slices.MinFunc(runs, func(a, b *run) int { return strings.Compare(a.head.Digest, b.head.Digest) }).head.Digest
+			at = slices.MinFunc(runs, func(a, b *sortedRun) int { return strings.Compare(a.head.Digest, b.head.Digest) }).head.Digest
 		}
 	}
 }
 
 // addItem adds what another window has collected about a digest.
-func (w *window) addItem(it scrubItem) {
-	digest := digests.FromHex(it.Digest)
-	for _, repo := range it.Repos {
-		if p := it.Foreign[repo]; p != nil {
-			w.addForeign(&catalogv1.Descriptor{Digest: digest, Size: it.Size}, repo, p)
+func (w *window) addItem(item scrubItem) {
+	digest := digests.FromHex(item.Digest)
+	for _, repo := range item.Repos {
+		if p := item.Foreign[repo]; p != nil {
+			w.addForeign(&catalogv1.Descriptor{Digest: digest, Size: item.Size}, repo, p)
 		} else {
-			w.add(digest, it.Manifest, it.Size, repo)
+			w.add(digest, item.Manifest, item.Size, repo)
 		}
 	}
-	for _, repo := range it.Holds {
+	for _, repo := range item.Holds {
 		w.addHold(digest, repo)
 	}
 }

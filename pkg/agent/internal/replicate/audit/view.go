@@ -7,8 +7,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// withinAll reports whether a repository lies in all scopes.
-func withinAll(scopes []*catalogv1.Scope, repo string) bool {
+// isWithinAll reports whether a repository lies in all scopes.
+func isWithinAll(scopes []*catalogv1.Scope, repo string) bool {
 	for _, s := range scopes {
 		if !catalog.MatchScope(s, repo) {
 			return false
@@ -17,12 +17,12 @@ func withinAll(scopes []*catalogv1.Scope, repo string) bool {
 	return true
 }
 
-// viewed yields the live records of a view that lie within the scopes, in the order of refs.
-func viewed(snap *catalog.Snapshot, scope *catalogv1.Scope, within []*catalogv1.Scope) func(func(*catalogv1.Record) bool) {
+// recordsInView yields the live records of a view that lie within the scopes, in the order of refs.
+func recordsInView(snap *catalog.Snapshot, scope *catalogv1.Scope, within []*catalogv1.Scope) func(func(*catalogv1.Record) bool) {
 	return func(yield func(*catalogv1.Record) bool) {
 		view := snap.View(scope)
 		for repo := range snap.Repositories("**") {
-			if !withinAll(within, repo) {
+			if !isWithinAll(within, repo) {
 				continue
 			}
 			for rec := range snap.Repository(repo) {
@@ -44,14 +44,14 @@ func WholeCatalog() *catalogv1.Scope {
 // the same digest. If the group has a partial catalog, only the records that it keeps count.
 func ViewDigest(snap *catalog.Snapshot, group string, scope *catalogv1.Scope, partial *catalogv1.Partial,
 	within []*catalogv1.Scope) string {
-	var t catalog.Tally
+	var tally catalog.Tally
 	kept := snap.KeptUnder(partial)
-	for rec := range viewed(snap, scope, within) {
+	for rec := range recordsInView(snap, scope, within) {
 		if kept.Has(catalog.RefOf(rec)) {
-			t.AddRecord(catalog.Within(rec, group))
+			tally.AddRecord(catalog.Within(rec, group))
 		}
 	}
-	return t.Digest()
+	return tally.Digest()
 }
 
 // OwnView returns the digest of this site's catalog, with its position.

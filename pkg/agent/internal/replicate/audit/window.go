@@ -30,13 +30,13 @@ type scrubItem struct {
 type window struct {
 	after string
 	items map[string]*scrubItem
-	last  string // digests after it are not needed; empty: all are
+	upTo  string // digests after it are not needed; empty: all are
 	spill *spill // nil: there is none
 }
 
 // add adds a digest of a repository.
-func (w *window) add(digest string, manifest bool, size int64, repo string) {
-	if it, fresh := w.item(digest, manifest, size, repo); !fresh && it != nil {
+func (w *window) add(digest string, isManifest bool, size int64, repo string) {
+	if it, fresh := w.ensureItem(digest, isManifest, size, repo); !fresh && it != nil {
 		delete(it.Foreign, repo) // something needs it
 	}
 }
@@ -49,29 +49,29 @@ func (w *window) addHold(digest, repo string) {
 }
 
 // addForeign adds a foreign layer, which may be missing.
-func (w *window) addForeign(f *catalogv1.Descriptor, repo string, p *transferv1.Purpose) {
-	it, fresh := w.item(f.GetDigest(), false, f.GetSize(), repo)
+func (w *window) addForeign(layer *catalogv1.Descriptor, repo string, purpose *transferv1.Purpose) {
+	it, fresh := w.ensureItem(layer.GetDigest(), false, layer.GetSize(), repo)
 	if !fresh {
 		return
 	}
 	if it.Foreign == nil {
 		it.Foreign = map[string]*transferv1.Purpose{}
 	}
-	it.Foreign[repo] = p
+	it.Foreign[repo] = purpose
 }
 
-// item returns the item of a digest, or nil outside of the window, and whether the repository is new to it.
-func (w *window) item(digest string, manifest bool, size int64, repo string) (it *scrubItem, fresh bool) {
+// ensureItem returns the item of a digest, or nil outside of the window, and whether the repository is new to it.
+func (w *window) ensureItem(digest string, isManifest bool, size int64, repo string) (it *scrubItem, fresh bool) {
 	if len(w.items) >= 2*scrubWindow {
-		w.trim()
+		w.makeRoom()
 	}
 	d := digests.Hex(digest)
-	if d <= w.after || w.last != "" && d > w.last {
+	if d <= w.after || w.upTo != "" && d > w.upTo {
 		return nil, false
 	}
 	it = w.items[d]
 	if it == nil {
-		it = &scrubItem{Digest: d, Manifest: manifest, Size: size}
+		it = &scrubItem{Digest: d, Manifest: isManifest, Size: size}
 		w.items[d] = it
 	}
 	if !slices.Contains(it.Repos, repo) {
@@ -81,8 +81,8 @@ func (w *window) item(digest string, manifest bool, size int64, repo string) (it
 	return it, false
 }
 
-// trim makes room in memory.
-func (w *window) trim() {
+// makeRoom makes room in memory.
+func (w *window) makeRoom() {
 	all := w.sorted()
 	if w.spill != nil && w.spill.write(all) {
 		clear(w.items)
@@ -91,7 +91,7 @@ func (w *window) trim() {
 	for _, it := range all[scrubWindow:] {
 		delete(w.items, it.Digest)
 	}
-	w.last = all[scrubWindow-1].Digest
+	w.upTo = all[scrubWindow-1].Digest
 }
 
 func (w *window) sorted() []scrubItem {
