@@ -187,7 +187,7 @@ func testBaselineRestored(t *testing.T) {
 	deleteMarker(t, direct)
 	m.start()
 	eventually(t, "the loss is noticed", func() error {
-		if m.history.DistrustNow().Losses == 0 || !m.history.HasBaseline("app/web") {
+		if m.history.LastLoss().Losses == 0 || !m.history.HasBaseline("app/web") {
 			return errors.New("not yet")
 		}
 		return nil
@@ -220,7 +220,7 @@ func testBaselineWiped(t *testing.T) {
 	m.waitOldImages("app/lone:old")
 	m.waitMarker()
 	s.use(t, after)
-	until(t, "the loss is noticed", func() bool { return m.history.DistrustNow().Losses == 1 && m.history.ReposListed() })
+	until(t, "the loss is noticed", func() bool { return m.history.LastLoss().Losses == 1 && m.history.ReposListed() })
 	m.waitOldImages()
 	after.put(t, "app/lone", "old", annotatedIndex("old"))
 	m.waitPublished("app/lone:old")

@@ -62,7 +62,7 @@ func TestDamage_WellFormedDatabase(t *testing.T) {
 		"format":        func(s *site) { s.putInDatabase("store/meta.db", "state", "format", "\x00") },
 		"incarnation":   func(s *site) { s.putInDatabase("store/meta.db", "state", "incarnation", "a/b") },
 		"ref":           func(s *site) { s.putInDatabase("store/meta.db", "refs", "app/web:1", "noise") },
-		"value":         func(s *site) { s.putInDatabase("store/meta.db", "values", history.DistrustKey, "noise") },
+		"value":         func(s *site) { s.putInDatabase("store/meta.db", "values", history.LossKey, "noise") },
 	} {
 		subtestInWorld(t, name, func(t *testing.T) {
 			hq, city := new(disk).startPair(t)

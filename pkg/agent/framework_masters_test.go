@@ -71,7 +71,7 @@ func (m *master) waitReady() *master {
 func (m *master) waitMarker() {
 	m.t.Helper()
 	eventually(m.t, "there is a marker", func() error {
-		var known history.Counts
+		var known history.MarkerCounters
 		if err := m.Store.ReadValue(history.MarkerKey, &known); err != nil || known.Confirmed == 0 {
 			return fmt.Errorf("marker %+v, %v", known, err)
 		}
@@ -83,11 +83,11 @@ func (m *master) waitMarker() {
 // another registry at the same address: a real one does not change between two requests.
 func (m *master) waitMarkerRaised() {
 	m.t.Helper()
-	var was history.Counts
+	var was history.MarkerCounters
 	must(m.t, m.Store.ReadValue(history.MarkerKey, &was))
 	m.refs.Written.Set()
 	eventually(m.t, "the marker is raised", func() error {
-		var known history.Counts
+		var known history.MarkerCounters
 		if err := m.Store.ReadValue(history.MarkerKey, &known); err != nil || known.Confirmed <= was.Confirmed {
 			return fmt.Errorf("marker %+v, %v", known, err)
 		}

@@ -73,7 +73,7 @@ func testMarkerEarlierForm(t *testing.T) {
 		}
 		return validate.Image(img)
 	})
-	if losses := m.history.DistrustNow().Losses; losses != 0 {
+	if losses := m.history.LastLoss().Losses; losses != 0 {
 		t.Errorf("%d losses", losses)
 	}
 }

@@ -36,8 +36,8 @@ func testMarkerInHarbor(t *testing.T) {
 	}
 	time.Sleep(time.Minute)
 	_, left := s.Content(registry.MarkerRepository, first)
-	if rows, _ := s.markerWrites(); len(rows) != 2 || left || s.agent.history.DistrustNow().Losses != 0 {
-		t.Fatalf("after a collection: rows %q; the old marker is left: %t; %+v", rows, left, s.agent.history.DistrustNow())
+	if rows, _ := s.markerWrites(); len(rows) != 2 || left || s.agent.history.LastLoss().Losses != 0 {
+		t.Fatalf("after a collection: rows %q; the old marker is left: %t; %+v", rows, left, s.agent.history.LastLoss())
 	}
 
 	backup := s.Tag("team0/app0", "v0")
@@ -51,7 +51,7 @@ func testMarkerInHarbor(t *testing.T) {
 		t.Fatal(err)
 	}
 	until(t, "the newest image is put back", func() bool { return s.Tag("team0/app0", "v0") == newest })
-	if losses := s.agent.history.DistrustNow().Losses; losses != 1 || s.published("team0/app0", "v0") != newest {
+	if losses := s.agent.history.LastLoss().Losses; losses != 1 || s.published("team0/app0", "v0") != newest {
 		t.Errorf("after a restore: %d losses, and the catalog has %s", losses, s.published("team0/app0", "v0"))
 	}
 	time.Sleep(time.Minute)
@@ -94,7 +94,7 @@ func testMarkerRemovesThePile(t *testing.T, upgraded bool) {
 	}
 	s := prepareAtHome(t, spec{name: "hq-a", group: "hq", extra: "registry: " + g.config + "\n", prepare: func(a *Agent) {
 		if upgraded {
-			must(t, a.Store.WriteValue(history.MarkerKey, history.Counts{Confirmed: pile, Intended: pile}))
+			must(t, a.Store.WriteValue(history.MarkerKey, history.MarkerCounters{Confirmed: pile, Intended: pile}))
 		}
 	}})
 	s.start()
@@ -104,8 +104,8 @@ func testMarkerRemovesThePile(t *testing.T, upgraded bool) {
 		t.Errorf("after ten seconds only %v are left", got)
 	}
 	time.Sleep(time.Minute)
-	if got := fmt.Sprint(left()); got != fmt.Sprint([]int{other, other + 1}) || a.history.DistrustNow().Losses != 0 {
-		t.Errorf("%s are left; %+v", got, a.history.DistrustNow())
+	if got := fmt.Sprint(left()); got != fmt.Sprint([]int{other, other + 1}) || a.history.LastLoss().Losses != 0 {
+		t.Errorf("%s are left; %+v", got, a.history.LastLoss())
 	}
 }
 

@@ -20,7 +20,7 @@ func testMarkerMissedRestoreMovesNoTagBack(t *testing.T) {
 	h.waitBothServe("shop/web:live", web)
 	h.waitBothServe("shop/api:live", api)
 	h.awaitStatus(time.Minute, nil)
-	if h.a.agent.history.DistrustNow().Losses != 0 {
+	if h.a.agent.history.LastLoss().Losses != 0 {
 		t.Fatal("the marker has shown the restore, so the test proves nothing")
 	}
 

@@ -35,7 +35,7 @@ func testMarkerFirstPushAfterALoss(t *testing.T) {
 	}
 	eventually(t, "the catalog has the first push", shows(old))
 	eventually(t, "the registry has a marker", func() error {
-		var known history.Counts
+		var known history.MarkerCounters
 		if err := hq.Store.ReadValue(history.MarkerKey, &known); err != nil || known.Confirmed == 0 {
 			return fmt.Errorf("%v, %v", known, err)
 		}
@@ -54,7 +54,7 @@ func testMarkerFirstPushAfterALoss(t *testing.T) {
 		Action: registry.ActionPush, Repository: "app/web", Tag: "1", Digest: digest.String(), Time: time.Now(),
 	})
 	eventually(t, "the loss is noticed", func() error {
-		if hq.history.DistrustNow().Losses == 0 {
+		if hq.history.LastLoss().Losses == 0 {
 			return fmt.Errorf("not yet")
 		}
 		return nil
@@ -142,7 +142,7 @@ func TestMarker_PushesBeforeALossIsNoticed(t *testing.T) {
 			push(after, unreported, "other", false)
 			want := map[string]string{known: push(after, known, "third", true),
 				added: push(after, added, "new", true), unreported: old}
-			until(t, "the loss is noticed", func() bool { return m.history.DistrustNow().Losses == 1 })
+			until(t, "the loss is noticed", func() bool { return m.history.LastLoss().Losses == 1 })
 			for id, digest := range want {
 				eventually(t, id+" is published", func() error {
 					rec, _ := m.Node.Catalog().Get(refOf(id))

@@ -93,7 +93,7 @@ func (m *missedImages) wasDeleted(ctx context.Context, ref catalog.Ref) bool {
 	_, wanted := a.desired.Record(ref)
 	deleted, err := reconciler.HasManifest(ctx, a.registry, ref.Repository, wanted.GetTarget().GetDigest())
 	if err == nil && !deleted {
-		deleted, err = a.history.LeftContent(ctx, wanted)
+		deleted, err = a.history.HasRemainingContent(ctx, wanted)
 	}
 	if err != nil {
 		return false

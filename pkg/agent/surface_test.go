@@ -76,7 +76,7 @@ var keyName = regexp.MustCompile(`(Key|Keys|Prefix)$`)
 func TestSurface_Stored(t *testing.T) {
 	now := surface.Items{}
 	for name, doc := range map[string]any{
-		"ref": store.RefState{}, "value " + history.MarkerKey: history.Counts{}, "value " + history.DistrustKey: history.Distrust{}, "value " + audit.ScrubKey: audit.ScrubState{},
+		"ref": store.RefState{}, "value " + history.MarkerKey: history.MarkerCounters{}, "value " + history.LossKey: history.Loss{}, "value " + audit.ScrubKey: audit.ScrubState{},
 		"value " + history.BaselinePrefix: history.BaselineEntry{}, "value " + deliver.UploadKeys: deliver.UploadSession{},
 	} {
 		for key, promises := range surface.JSON(name, reflect.TypeOf(doc)) {

@@ -37,8 +37,8 @@ const (
 	reposListedKey = "baselineCatalog"
 	// BaselinePrefix and a repository's name make the key of its BaselineEntry.
 	BaselinePrefix = "baseline/"
-	// baselinesAtOnce is how many repositories are listed at the same time.
-	baselinesAtOnce = 8
+	// maxConcurrentLists is how many repositories are listed at the same time.
+	maxConcurrentLists = 8
 	// ListTimeout is how long a sweep waits for the next list of tags for the baseline.
 	ListTimeout = 10 * time.Second
 	// baselineTimeout bounds the list for which a publish waits.
@@ -66,25 +66,25 @@ func (e BaselineEntry) isOfOtherAccount(account string) bool {
 
 // Baseline is what is known of the registry's repositories. It is a copy of what is in the store.
 type Baseline struct {
-	turn  wait.Locks    // of repositories whose tags are listed
-	lists chan struct{} // has an element for each list in progress
+	repoLocks wait.Locks    // of repositories whose tags are listed
+	listSlots chan struct{} // has an element for each list in progress
 
 	mu sync.Mutex
 	// reposListed is nil until a complete list of repositories was read.
 	reposListed  *BaselineEntry
 	repositories map[string]BaselineEntry
-	// installed is when the agent first reached its Harbor, or zero.
-	installed time.Time
+	// installedAt is when the agent first reached its Harbor, or zero.
+	installedAt time.Time
 	// confirmedNew has the repositories that Harbor has created since then. It only saves requests, and is not stored.
 	confirmedNew map[string]bool
 }
 
 // loadBaseline reads what an earlier process stored.
 func (h *History) loadBaseline() error {
-	b := &h.baseline
-	b.repositories = map[string]BaselineEntry{}
-	b.confirmedNew = map[string]bool{}
-	b.lists = make(chan struct{}, baselinesAtOnce)
+	baseline := &h.baseline
+	baseline.repositories = map[string]BaselineEntry{}
+	baseline.confirmedNew = map[string]bool{}
+	baseline.listSlots = make(chan struct{}, maxConcurrentLists)
 	if !h.Config.Headquarters() {
 		return nil
 	}
@@ -94,24 +94,24 @@ func (h *History) loadBaseline() error {
 	if err != nil {
 		return err
 	}
-	for repo, v := range stored {
-		var e BaselineEntry
-		if err := json.Unmarshal(v, &e); err != nil {
+	for repo, value := range stored {
+		var entry BaselineEntry
+		if err := json.Unmarshal(value, &entry); err != nil {
 			return fmt.Errorf("%w: the baseline of %s: %w", naming.ErrDamagedValue, repo, err)
 		}
-		if e.isOfOtherAccount(account) {
-			e = BaselineEntry{Losses: e.Losses, Pending: true}
+		if entry.isOfOtherAccount(account) {
+			entry = BaselineEntry{Losses: entry.Losses, Pending: true}
 		}
-		b.repositories[repo] = e
+		baseline.repositories[repo] = entry
 	}
 
-	if err := h.Store.ReadValue(reposListedKey, &b.reposListed); err != nil {
+	if err := h.Store.ReadValue(reposListedKey, &baseline.reposListed); err != nil {
 		return err
 	}
-	if b.reposListed != nil && b.reposListed.isOfOtherAccount(account) {
-		b.reposListed = nil
+	if baseline.reposListed != nil && baseline.reposListed.isOfOtherAccount(account) {
+		baseline.reposListed = nil
 	}
-	if b.reposListed == nil {
+	if baseline.reposListed == nil {
 		if err := h.skipBaselineIfNeedless(); err != nil {
 			return err
 		}
@@ -134,9 +134,9 @@ func (h *History) skipBaselineIfNeedless() error {
 	}
 	isOfFirstVersion := hasSwept && !hasProgress && len(h.baseline.repositories) == 0
 
-	d := h.DistrustNow()
-	wasLost := !d.At.IsZero()
-	hasReadAll := isOfFirstVersion && (!wasLost || d.Swept)
+	loss := h.LastLoss()
+	wasLost := !loss.At.IsZero()
+	hasReadAll := isOfFirstVersion && (!wasLost || loss.Swept)
 	publishesOld := h.Config.Publish.Existing == "publish" && !wasLost && !h.isSuspended()
 	if !hasReadAll && !publishesOld {
 		return nil
@@ -166,19 +166,19 @@ func (h *History) SweptBefore() bool {
 	return err == nil
 }
 
-// InBaseline returns the entry of a repository.
-func (h *History) InBaseline(repo string) (e BaselineEntry, ok bool) {
-	losses := h.DistrustNow().Losses
+// BaselineOf returns the entry of a repository.
+func (h *History) BaselineOf(repo string) (entry BaselineEntry, ok bool) {
+	losses := h.LastLoss().Losses
 	b := &h.baseline
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	e, ok = b.repositories[repo]
-	return e, ok && e.Losses == losses
+	entry, ok = b.repositories[repo]
+	return entry, ok && entry.Losses == losses
 }
 
 // HasBaseline reports whether a tag of a repository counts as a push when nothing is known of it.
 func (h *History) HasBaseline(repo string) bool {
-	if e, ok := h.InBaseline(repo); ok {
+	if e, ok := h.BaselineOf(repo); ok {
 		return !e.Pending
 	}
 	return h.ReposListed()
@@ -186,7 +186,7 @@ func (h *History) HasBaseline(repo string) bool {
 
 // isPresumedNew reports whether a repository counts as new only because the registry did not show it earlier.
 func (h *History) isPresumedNew(repo string) bool {
-	e, _ := h.InBaseline(repo)
+	e, _ := h.BaselineOf(repo)
 	wasListed := !e.At.IsZero() && e.MissingFor == nil
 	if wasListed || !h.HasBaseline(repo) {
 		return false
@@ -217,7 +217,7 @@ func (h *History) BaselineAt(repo string) time.Time {
 // ReposListed reports whether a complete list of the registry's repositories was read, at any time since it
 // was first seen.
 func (h *History) ReposListed() bool {
-	losses := h.DistrustNow().Losses
+	losses := h.LastLoss().Losses
 	b := &h.baseline
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -227,24 +227,24 @@ func (h *History) ReposListed() bool {
 // EnterBaseline enters repositories that have no entry yet. The repositories in found are new if an earlier complete list
 // lacked them. Otherwise their old tags must be listed. So must those of the named repositories, since the registry
 // does not list them. All entries are stored at once, so that a restart does not make a new repository an old one.
-func (h *History) EnterBaseline(found, named []string, complete bool) error {
-	losses := h.DistrustNow().Losses
-	b := &h.baseline
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	listed := b.reposListed != nil && b.reposListed.Losses == losses
+func (h *History) EnterBaseline(found, configured []string, complete bool) error {
+	losses := h.LastLoss().Losses
+	baseline := &h.baseline
+	baseline.mu.Lock()
+	defer baseline.mu.Unlock()
+	wasListed := baseline.reposListed != nil && baseline.reposListed.Losses == losses
 	entries := map[string]BaselineEntry{}
 	enter := func(repos []string, pending bool) {
 		for _, repo := range repos {
-			e, ok := b.repositories[repo]
+			e, ok := baseline.repositories[repo]
 			if _, entered := entries[repo]; !entered && !desired.OwnRepository(repo) && (!ok || e.Losses != losses) {
 				entries[repo] = BaselineEntry{Losses: losses, Pending: pending}
 			}
 		}
 	}
-	enter(found, !listed)
-	enter(named, true)
-	isFirstCompleteList := complete && !listed
+	enter(found, !wasListed)
+	enter(configured, true)
+	isFirstCompleteList := complete && !wasListed
 	if !isFirstCompleteList && len(entries) == 0 {
 		return nil
 	}
@@ -258,25 +258,25 @@ func (h *History) EnterBaseline(found, named []string, complete bool) error {
 			return err
 		}
 	}
-	all := BaselineEntry{Losses: losses, At: h.Env.Now(), MissingFor: &h.Config.Registry.Username}
+	listEntry := BaselineEntry{Losses: losses, At: h.Env.Now(), MissingFor: &h.Config.Registry.Username}
 	if isFirstCompleteList {
-		if err := put(reposListedKey, all); err != nil {
+		if err := put(reposListedKey, listEntry); err != nil {
 			return err
 		}
 	}
 	if err := h.Store.PutValues(values); err != nil {
 		return err
 	}
-	maps.Copy(b.repositories, entries)
+	maps.Copy(baseline.repositories, entries)
 	if isFirstCompleteList {
-		b.reposListed = &all
+		baseline.reposListed = &listEntry
 	}
 	return nil
 }
 
 // PendingBaselines returns the repositories whose tags are still to be listed.
 func (h *History) PendingBaselines() (out []string) {
-	losses := h.DistrustNow().Losses
+	losses := h.LastLoss().Losses
 	b := &h.baseline
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -299,52 +299,52 @@ func (h *History) EnteredRepositories() []string {
 
 // ListBaseline lists the old tags of a repository. After an error it stays pending. The list does not begin
 // once start has ended.
-func (h *History) ListBaseline(ctx, start context.Context, repo string) error {
+func (h *History) ListBaseline(ctx, startCtx context.Context, repo string) error {
 	isPending := func() bool {
-		e, ok := h.InBaseline(repo)
+		e, ok := h.BaselineOf(repo)
 		return ok && e.Pending
 	}
-	return h.listBaseline(ctx, start, repo, isPending)
+	return h.listBaselineIf(ctx, startCtx, repo, isPending)
 }
 
-// listBaseline is ListBaseline for a repository that needs the list as long as isNeeded says so.
-func (h *History) listBaseline(ctx, start context.Context, repo string, isNeeded func() bool) error {
-	done, err := h.baseline.turn.Lock(start, repo)
+// listBaselineIf is ListBaseline for a repository that needs the list as long as isNeeded says so.
+func (h *History) listBaselineIf(ctx, startCtx context.Context, repo string, isNeeded func() bool) error {
+	unlock, err := h.baseline.repoLocks.Lock(startCtx, repo)
 	if err != nil {
 		return err
 	}
-	defer done()
+	defer unlock()
 	select {
-	case <-start.Done():
-		return context.Cause(start)
-	case h.baseline.lists <- struct{}{}:
-		defer func() { <-h.baseline.lists }()
+	case <-startCtx.Done():
+		return context.Cause(startCtx)
+	case h.baseline.listSlots <- struct{}{}:
+		defer func() { <-h.baseline.listSlots }()
 	}
 	if !isNeeded() {
 		return nil // another goroutine has just listed them, so newer tags are pushes
 	}
-	d := h.DistrustNow()
+	loss := h.LastLoss()
 	tags, exists, err := h.listOldTags(ctx, repo)
 	if err != nil {
 		return err
 	}
-	if err := h.Refs.ListOld(repo, tags, d.At); err != nil {
+	if err := h.Refs.ListOld(repo, tags, loss.At); err != nil {
 		return err
 	}
-	b := &h.baseline
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.repositories[repo].Losses > d.Losses {
+	baseline := &h.baseline
+	baseline.mu.Lock()
+	defer baseline.mu.Unlock()
+	if baseline.repositories[repo].Losses > loss.Losses {
 		return nil // the registry was lost meanwhile: they are listed again
 	}
-	e := BaselineEntry{Losses: d.Losses, At: h.Env.Now()}
+	entry := BaselineEntry{Losses: loss.Losses, At: h.Env.Now()}
 	if !exists {
-		e.MissingFor = &h.Config.Registry.Username
+		entry.MissingFor = &h.Config.Registry.Username
 	}
-	if err := h.Store.WriteValue(BaselinePrefix+repo, e); err != nil {
+	if err := h.Store.WriteValue(BaselinePrefix+repo, entry); err != nil {
 		return err
 	}
-	b.repositories[repo] = e
+	baseline.repositories[repo] = entry
 	return nil
 }
 
@@ -375,7 +375,7 @@ func (h *History) listOldTags(ctx context.Context, repo string) (tags map[string
 // BeforePublish lists the old tags of a repository that the agent did not know, as when the registry does not
 // list its repositories. So a later push there is recognised.
 func (h *History) BeforePublish(ctx context.Context, repo string) {
-	if _, ok := h.InBaseline(repo); ok || h.ReposListed() {
+	if _, ok := h.BaselineOf(repo); ok || h.ReposListed() {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, baselineTimeout)

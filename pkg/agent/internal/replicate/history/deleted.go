@@ -25,7 +25,7 @@ func (h *History) NoteDeleted(ev registry.Event) {
 	if ev.Tag == "" {
 		key = ev.Repository + "@" + ev.Digest
 	}
-	h.deleted.Add(key, refs.Push{Digest: ev.Digest, At: h.Env.Now()})
+	h.deletions.Add(key, refs.Push{Digest: ev.Digest, At: h.Env.Now()})
 }
 
 // DeletionReported reports whether the registry has notified this site that the image of a record was deleted.
@@ -35,7 +35,7 @@ func (h *History) DeletionReported(rec *catalogv1.Record, wasServed bool) bool {
 	digest := rec.GetTarget().GetDigest()
 	published := rec.GetPublishedAt().AsTime().Add(-causes.MaxClockDifference)
 	for _, key := range []string{ref.String(), ref.Repository + "@" + digest} {
-		d, _ := h.deleted.Peek(key)
+		d, _ := h.deletions.Peek(key)
 		if (d.Digest == digest || d.Digest == "" && wasServed) && d.At.After(published) && d.At.After(h.Refs.LastPush(ref).At) {
 			return true
 		}
@@ -43,9 +43,9 @@ func (h *History) DeletionReported(rec *catalogv1.Record, wasServed bool) bool {
 	return false
 }
 
-// LeftContent reports whether the registry has lost the tag of a record, and still has content that came with it:
+// HasRemainingContent reports whether the registry has lost the tag of a record, and still has content that came with it:
 // the manifest, or else all blobs. A backup from before the push would lack what no other image of the repository has.
-func (h *History) LeftContent(ctx context.Context, rec *catalogv1.Record) (bool, error) {
+func (h *History) HasRemainingContent(ctx context.Context, rec *catalogv1.Record) (bool, error) {
 	repo := rec.GetRepository()
 	target := rec.GetTarget()
 	content, known := h.cachedContent(ctx, target)
@@ -53,49 +53,49 @@ func (h *History) LeftContent(ctx context.Context, rec *catalogv1.Record) (bool,
 		return false, nil
 	}
 	if _, err := h.Registry.Resolve(ctx, repo, target.GetDigest()); err == nil {
-		return h.onlyTag(ctx, rec)
+		return h.isOnlyTag(ctx, rec)
 	}
 	for _, m := range content.Manifests {
 		if _, err := h.Registry.Resolve(ctx, repo, m.Digest); !errors.Is(err, registry.ErrNotFound) {
 			return false, err
 		}
 	}
-	own := map[string]bool{}
+	uniqueBlobs := map[string]bool{}
 	for _, b := range content.Blobs {
 		if _, err := h.Registry.StatBlob(ctx, repo, b.GetDigest()); errors.Is(err, registry.ErrNotFound) {
 			return false, nil
 		} else if err != nil {
 			return false, err
 		}
-		own[b.GetDigest()] = true
+		uniqueBlobs[b.GetDigest()] = true
 	}
 	for other := range h.Desired.Catalog().Repository(repo) {
 		for _, digest := range append([]string{other.GetTarget().GetDigest()}, other.GetHistory()...) {
 			if digest == target.GetDigest() {
 				continue
 			}
-			shared, _ := h.cachedContent(ctx, &catalogv1.Descriptor{Digest: digest})
-			for _, b := range shared.Blobs {
-				delete(own, b.GetDigest())
+			otherContent, _ := h.cachedContent(ctx, &catalogv1.Descriptor{Digest: digest})
+			for _, b := range otherContent.Blobs {
+				delete(uniqueBlobs, b.GetDigest())
 			}
 		}
 	}
-	return len(own) > 0, nil
+	return len(uniqueBlobs) > 0, nil
 }
 
-// onlyTag reports whether no other tag is known to have brought the manifest of a record into the registry.
-func (h *History) onlyTag(ctx context.Context, rec *catalogv1.Record) (bool, error) {
+// isOnlyTag reports whether no other tag is known to have brought the manifest of a record into the registry.
+func (h *History) isOnlyTag(ctx context.Context, rec *catalogv1.Record) (bool, error) {
 	repo := rec.GetRepository()
 	digest := rec.GetTarget().GetDigest()
 	published := map[string]bool{}
 	for other := range h.Desired.Catalog().Repository(repo) {
 		published[other.GetTag()] = true
-		shows := other.GetTag() != rec.GetTag() && other.GetTarget().GetDigest() == digest
-		if shows || slices.Contains(other.GetHistory(), digest) {
+		isOtherTagOfImage := other.GetTag() != rec.GetTag() && other.GetTarget().GetDigest() == digest
+		if isOtherTagOfImage || slices.Contains(other.GetHistory(), digest) {
 			return false, nil
 		}
 	}
-	asked := 0
+	requests := 0
 	for tag, err := range h.Registry.Tags(ctx, repo) {
 		if errors.Is(err, registry.ErrNotFound) {
 			break // no tag is left
@@ -106,8 +106,8 @@ func (h *History) onlyTag(ctx context.Context, rec *catalogv1.Record) (bool, err
 		if published[tag] {
 			continue
 		}
-		asked++
-		if asked > maxOtherTags {
+		requests++
+		if requests > maxOtherTags {
 			return false, nil
 		}
 		served, err := h.Registry.Resolve(ctx, repo, tag)

@@ -7,12 +7,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// DistrustKey is the key in the store of a Distrust.
-const DistrustKey = "distrust"
+// LossKey is the key in the store of a Distrust.
+const LossKey = "distrust"
 
-// Distrust has the time of the last loss of the registry. What it shows since then counts only for tags that
+// Loss has the time of the last loss of the registry. What it shows since then counts only for tags that
 // this site has seen or put there later.
-type Distrust struct {
+type Loss struct {
 	At time.Time
 	// Swept: all tags of the registry were read since. Only versions before baseline.go wrote it.
 	Swept bool
@@ -20,30 +20,30 @@ type Distrust struct {
 	Losses int `json:",omitempty"`
 }
 
-// setDistrust stores that the registry was lost.
-func (h *History) setDistrust(d Distrust) error {
-	if err := h.Refs.Backdate(d.At); err != nil {
+// storeLoss stores that the registry was lost.
+func (h *History) storeLoss(loss Loss) error {
+	if err := h.Refs.Backdate(loss.At); err != nil {
 		return err
 	}
 	h.marker.mu.Lock()
 	defer h.marker.mu.Unlock()
-	if err := h.Store.WriteValue(DistrustKey, d); err != nil {
+	if err := h.Store.WriteValue(LossKey, loss); err != nil {
 		return err
 	}
-	h.marker.distrust = d
+	h.marker.lastLoss = loss
 	return nil
 }
 
-// DistrustNow returns when the registry was last lost.
-func (h *History) DistrustNow() Distrust {
+// LastLoss returns when the registry was last lost.
+func (h *History) LastLoss() Loss {
 	h.marker.mu.Lock()
 	defer h.marker.mu.Unlock()
-	return h.marker.distrust
+	return h.marker.lastLoss
 }
 
 // IsFromBeforeLoss reports whether a state was stored before the last loss of the registry.
 func (h *History) IsFromBeforeLoss(st refs.Stored) bool {
-	lostAt := h.DistrustNow().At
+	lostAt := h.LastLoss().At
 	return st.Known && !lostAt.IsZero() && !st.At.After(lostAt)
 }
 
@@ -52,17 +52,17 @@ func (h *History) IsFromBeforeLoss(st refs.Stored) bool {
 // what made the agent check. A missing tag counts only if this site has seen it since the loss: neither the time of
 // a push nor the intent to put it proves that it was there.
 func (h *History) Distrusted(ref catalog.Ref, st refs.Stored, observed string) bool {
-	d := h.DistrustNow()
-	last := h.Refs.LastPush(ref)
+	loss := h.LastLoss()
+	lastPush := h.Refs.LastPush(ref)
 	switch {
-	case d.At.IsZero():
+	case loss.At.IsZero():
 		return false
 	case st.Known && observed == "":
-		return !st.At.After(d.At) || st.Intent != ""
-	case last.At.After(d.At), st.Known && observed != "" && last.Digest == observed && last.At.After(st.At):
+		return !st.At.After(loss.At) || st.Intent != ""
+	case lastPush.At.After(loss.At), st.Known && observed != "" && lastPush.Digest == observed && lastPush.At.After(st.At):
 		return false
 	case st.Known:
-		return !st.At.After(d.At)
+		return !st.At.After(loss.At)
 	}
 	return !h.HasBaseline(ref.Repository)
 }

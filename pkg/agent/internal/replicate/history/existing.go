@@ -29,47 +29,47 @@ func (e *Existing) Since() time.Time {
 	return time.Time{}
 }
 
-// countInterval is the least time between two counts.
-const countInterval = 500 * time.Millisecond
+// minCountInterval is the least time between two counts.
+const minCountInterval = 500 * time.Millisecond
 
 // CountExisting counts again after each change. A count reads all states of refs, so it takes at most a
 // twentieth of the time.
 func (h *History) CountExisting(ctx context.Context) {
 	changed, stop := h.Watch()
 	defer stop()
-	logged := false
+	hasLogged := false
 	for first := true; ; first = false {
 		began := time.Now()
 		snap := h.Desired.Catalog()
 		settings := snap.Settings().GetPublish()
-		n, err := h.count(snap, first)
+		result, err := h.loadOrCount(snap, first)
 		if err != nil {
 			h.Logger.Warn("images from before fanout were not counted", "error", err)
 		} else {
-			h.Existing.since.Store(&n.Since)
-			if h.Existing.Images.Swap(n.Images) != n.Images {
+			h.Existing.since.Store(&result.Since)
+			if h.Existing.Images.Swap(result.Images) != result.Images {
 				h.Report.Set()
 			}
 		}
-		if n.Images > 0 && !logged {
-			logged = true
-			h.Logger.Info("images from before fanout are not published; to publish them: fanoutctl publish --existing", "count", n.Images)
+		if result.Images > 0 && !hasLogged {
+			hasLogged = true
+			h.Logger.Info("images from before fanout are not published; to publish them: fanoutctl publish --existing", "count", result.Images)
 		}
-		next := time.Now().Add(max(countInterval, 20*time.Since(began)))
-		for again := false; !again; {
+		nextCountAt := time.Now().Add(max(minCountInterval, 20*time.Since(began)))
+		for needsCount := false; !needsCount; {
 			select {
 			case <-ctx.Done():
 				return
 			case <-h.Refs.OldChanged:
-				again = true
+				needsCount = true
 			case <-changed:
-				again = !proto.Equal(settings, h.Desired.Catalog().Settings().GetPublish())
+				needsCount = !proto.Equal(settings, h.Desired.Catalog().Settings().GetPublish())
 			}
 		}
-		if n.Settings != nil {
+		if result.Settings != nil {
 			_ = h.Store.PutValue(countKey, nil) // at worst, a start shows the old number until the next change
 		}
-		if !wait.Sleep(ctx, time.Until(next)) {
+		if !wait.Sleep(ctx, time.Until(nextCountAt)) {
 			return
 		}
 	}
@@ -78,33 +78,33 @@ func (h *History) CountExisting(ctx context.Context) {
 // countKey is the key in the store of the last count, until something changes. So a start need not read all states.
 const countKey = "existing"
 
-// count is the result of a count.
-type count struct {
+// existingCount is the result of a count.
+type existingCount struct {
 	Images   int64
 	Since    time.Time
 	Settings []byte // for publishing; nil: it is not stored
 }
 
-// count counts the images from before the agent. The first count of a process may come from the store.
-func (h *History) count(snap *catalog.Snapshot, first bool) (n count, err error) {
+// loadOrCount counts the images from before the agent. The first count of a process may come from the store.
+func (h *History) loadOrCount(snap *catalog.Snapshot, first bool) (result existingCount, err error) {
 	settings, _ := proto.MarshalOptions{Deterministic: true}.Marshal(snap.Settings().GetPublish()) // they came from a message
-	stores := h.Config.Headquarters() && len(settings) > 0
-	if stores && first && h.Store.ReadValue(countKey, &n) == nil && bytes.Equal(n.Settings, settings) {
-		return n, nil
+	usesStore := h.Config.Headquarters() && len(settings) > 0
+	if usesStore && first && h.Store.ReadValue(countKey, &result) == nil && bytes.Equal(result.Settings, settings) {
+		return result, nil
 	}
-	n = count{}
+	result = existingCount{}
 	err = h.EachExisting(func(_ catalog.Ref, st refs.Stored) bool {
-		n.Images++
-		if n.Since.IsZero() || st.At.Before(n.Since) {
-			n.Since = st.At
+		result.Images++
+		if result.Since.IsZero() || st.At.Before(result.Since) {
+			result.Since = st.At
 		}
 		return true
 	})
-	if err == nil && stores {
-		n.Settings = settings
-		_ = h.Store.WriteValue(countKey, n) // without it, a start counts again
+	if err == nil && usesStore {
+		result.Settings = settings
+		_ = h.Store.WriteValue(countKey, result) // without it, a start counts again
 	}
-	return n, err
+	return result, err
 }
 
 // EachExisting calls yield for each image that was in the registry before the agent and that the catalog does

@@ -21,8 +21,8 @@ import (
 // NotificationDelay is how long the notification of a push may come after the registry shows it.
 const NotificationDelay = 2 * time.Second
 
-// maxDeleted bounds the deletions that are remembered.
-const maxDeleted = 10_000
+// maxDeletions bounds the deletions that are remembered.
+const maxDeletions = 10_000
 
 // Deps is what a History needs.
 type Deps struct {
@@ -51,16 +51,16 @@ type History struct {
 	Existing Existing
 	Stale    wait.Notifier // the registry's content may have changed without notifications, so it must be swept
 
-	deleted  lru.Cache[string, refs.Push] // the last reported deletion of a tag, or of "repository@digest"
-	marker   Marker
-	baseline Baseline
+	deletions lru.Cache[string, refs.Push] // the last reported deletion of a tag, or of "repository@digest"
+	marker    Marker
+	baseline  Baseline
 }
 
 // Open returns the history of a site's registry, with what an earlier process stored.
 func Open(deps Deps) (*History, error) {
 	h := &History{Deps: deps, Stale: wait.NewNotifier()}
-	h.deleted = lru.New[string, refs.Push](maxDeleted)
-	if err := h.Store.ReadValue(DistrustKey, &h.marker.distrust); err != nil {
+	h.deletions = lru.New[string, refs.Push](maxDeletions)
+	if err := h.Store.ReadValue(LossKey, &h.marker.lastLoss); err != nil {
 		return nil, err
 	}
 	return h, h.loadBaseline()

@@ -17,19 +17,19 @@ import (
 // MergeInput returns what this site knows of a ref, for the three-way merge.
 func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string) reconcile.Input {
 	snap := h.Desired.Catalog()
-	set := snap.Settings()
-	pushed := h.Refs.LastPush(ref).TimeOf(observed)
-	now := st.In(snap).Unpruned(snap, rec)
+	settings := snap.Settings()
+	pushedAt := h.Refs.LastPush(ref).TimeOf(observed)
+	inEpoch := st.In(snap).Unpruned(snap, rec)
 	in := reconcile.Input{
 		Place:          reconcile.Below,
 		Ours:           reconcile.Side{Known: true, Digest: observed},
 		Base:           reconcile.Side{Known: st.Base != "" || st.BaseRevision > 0, Digest: st.Base},
-		BaseRevision:   now.BaseRevision,
+		BaseRevision:   inEpoch.BaseRevision,
 		Intent:         st.Intent,
-		IntentRevision: now.IntentRevision,
+		IntentRevision: inEpoch.IntentRevision,
 		Theirs:         rec,
-		Drift:          reconcile.Drift{Changed: set.GetDrift().GetChanged(), Deleted: set.GetDrift().GetDeleted()},
-		PushedAt:       pushed,
+		Drift:          reconcile.Drift{Changed: settings.GetDrift().GetChanged(), Deleted: settings.GetDrift().GetDeleted()},
+		PushedAt:       pushedAt,
 		TheirsSeen:     h.Refs.SeenAt(rec),
 		ClockBound:     causes.MaxClockDifference,
 		Own:            rec.GetOrigin() == h.Config.Site || h.Desired.SharesWith(rec.GetOrigin()),
@@ -43,8 +43,8 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 	}
 	if h.Config.Headquarters() {
 		in.Place = reconcile.Headquarters
-		in.PublishMatch = desired.Publishable(set.GetPublish(), ref)
-		in.Deletes = set.GetPublish().GetDeletes()
+		in.PublishMatch = desired.Publishable(settings.GetPublish(), ref)
+		in.Deletes = settings.GetPublish().GetDeletes()
 		in.TheirsShown = h.Refs.WasServed(rec)
 		in.Existing = h.isOld(ref, rec, st, observed)
 		h.compareWithRestored(&in, snap, st)
@@ -77,7 +77,7 @@ func (h *History) PushedHere(rec *catalogv1.Record) bool {
 	if seen := h.Refs.SeenAt(rec); !seen.IsZero() && seen.Before(since) {
 		since = seen
 	}
-	return !since.Before(h.DistrustNow().At)
+	return !since.Before(h.LastLoss().At)
 }
 
 // DatePush asks Harbor when a tag was pushed, if only the lack of a notification makes that a conflict. It notes the time,
@@ -90,15 +90,15 @@ func (h *History) DatePush(ctx context.Context, ref catalog.Ref, in reconcile.In
 	if catalog.HistoryFull(in.Theirs) && !knowsOwnPuts {
 		return false, nil // it may be the late delivery of an image that the record no longer names
 	}
-	pushed, err := h.Registry.PushTime(ctx, ref.Repository, ref.Tag, in.Ours.Digest)
+	pushedAt, err := h.Registry.PushTime(ctx, ref.Repository, ref.Tag, in.Ours.Digest)
 	if local.IsTemporary(err) {
 		return false, err
 	}
-	in.PushedAt = pushed
-	isAhead := pushed.Sub(h.Env.Now()) > in.ClockBound
-	if isAhead || reconcile.Merge(in).Action != reconcile.Publish {
+	in.PushedAt = pushedAt
+	isInFuture := pushedAt.Sub(h.Env.Now()) > in.ClockBound
+	if isInFuture || reconcile.Merge(in).Action != reconcile.Publish {
 		return false, nil
 	}
-	h.Refs.NotePush(ref, refs.Push{At: pushed, Digest: in.Ours.Digest})
+	h.Refs.NotePush(ref, refs.Push{At: pushedAt, Digest: in.Ours.Digest})
 	return true, nil
 }

@@ -24,8 +24,8 @@ import (
 // installedKey holds the time at which the agent first reached its Harbor.
 const installedKey = "installed"
 
-// dates returns nil unless the registry is a Harbor of headquarters.
-func (h *History) dates() *registry.Dates {
+// harborDates returns nil unless the registry is a Harbor of headquarters.
+func (h *History) harborDates() *registry.Dates {
 	if h.Registry == nil || !h.Config.Headquarters() {
 		return nil
 	}
@@ -36,7 +36,7 @@ func (h *History) dates() *registry.Dates {
 func (h *History) installedAt() time.Time {
 	h.baseline.mu.Lock()
 	defer h.baseline.mu.Unlock()
-	return h.baseline.installed
+	return h.baseline.installedAt
 }
 
 // setInstalled stores the time of the installation, unless one is stored.
@@ -44,20 +44,20 @@ func (h *History) setInstalled(at time.Time) error {
 	b := &h.baseline
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if !b.installed.IsZero() {
+	if !b.installedAt.IsZero() {
 		return nil
 	}
 	if err := h.Store.WriteValue(installedKey, at); err != nil {
 		return err
 	}
-	b.installed = at
+	b.installedAt = at
 	return nil
 }
 
 // NoteInstalled stores the time of the installation when Harbor answers for the first time. Call it before each list of
 // repositories.
 func (h *History) NoteInstalled(ctx context.Context) error {
-	dates := h.dates()
+	dates := h.harborDates()
 	if dates == nil || !h.installedAt().IsZero() {
 		return nil
 	}
@@ -79,19 +79,19 @@ func (h *History) NoteInstalled(ctx context.Context) error {
 
 // loadInstalled reads the time of the installation. An earlier version has stored none, so the time of its baseline
 // stands in for it. swept is when its first sweep ended, or zero.
-func (h *History) loadInstalled(swept time.Time) error {
+func (h *History) loadInstalled(firstSweptAt time.Time) error {
 	b := &h.baseline
-	if err := h.Store.ReadValue(installedKey, &b.installed); err != nil {
+	if err := h.Store.ReadValue(installedKey, &b.installedAt); err != nil {
 		return err
 	}
-	if h.dates() == nil || b.reposListed == nil {
+	if h.harborDates() == nil || b.reposListed == nil {
 		return nil
 	}
 
 	at := b.reposListed.At
-	sweptEarlier := !swept.IsZero() && swept.Before(at)
+	sweptEarlier := !firstSweptAt.IsZero() && firstSweptAt.Before(at)
 	if at.IsZero() || sweptEarlier {
-		at = swept
+		at = firstSweptAt
 	}
 	if at.IsZero() || at.After(h.Env.Now()) {
 		return nil
@@ -112,13 +112,13 @@ func (h *History) MarkIfOld(ctx context.Context, ref catalog.Ref, st refs.Stored
 	}
 
 	// Another goroutine may have listed the repository since st was read.
-	now, err := h.Refs.Stored(ref)
-	return now.Known, err
+	current, err := h.Refs.Stored(ref)
+	return current.Known, err
 }
 
 // listIfHidden lists the old tags of a repository that counts as new, but that Harbor had before the installation.
 func (h *History) listIfHidden(ctx context.Context, repo string) error {
-	dates := h.dates()
+	dates := h.harborDates()
 	if dates == nil || h.Config.Publish.Existing == "publish" || !h.isPresumedNew(repo) {
 		return nil
 	}
@@ -148,7 +148,7 @@ func (h *History) listIfHidden(ctx context.Context, repo string) error {
 	}
 
 	isUnlisted := func() bool { return h.isPresumedNew(repo) }
-	if err := h.listBaseline(ctx, ctx, repo, isUnlisted); err != nil {
+	if err := h.listBaselineIf(ctx, ctx, repo, isUnlisted); err != nil {
 		return err
 	}
 	if isUnlisted() {
@@ -160,12 +160,12 @@ func (h *History) listIfHidden(ctx context.Context, repo string) error {
 // pushedSinceInstalled returns the tags of a repository that Harbor dates after the installation, with those of their
 // signatures. It returns none for other registries.
 func (h *History) pushedSinceInstalled(ctx context.Context, repo string) ([]string, error) {
-	dates := h.dates()
+	dates := h.harborDates()
 	installed := h.installedAt()
 	if dates == nil || installed.IsZero() {
 		return nil, nil
 	}
-	if !h.DistrustNow().At.IsZero() {
+	if !h.LastLoss().At.IsZero() {
 		return nil, nil // a restored backup has such tags, too
 	}
 

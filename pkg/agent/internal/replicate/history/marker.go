@@ -24,17 +24,17 @@ import (
 // know, unless this site's own data are from a backup. In Harbor, steps stand in for most raises: see marker_steps.go.
 
 const (
-	// markerDelay is the time between a change and the raise of the counter, and markerEvery the least time
+	// raiseDelay is the time between a change and the raise of the counter, and minRaiseInterval the least time
 	// between two raises. A change of that time looks like a push if a backup with it is restored.
-	markerDelay = 2 * time.Second
-	markerEvery = 10 * time.Second
+	raiseDelay       = 2 * time.Second
+	minRaiseInterval = 10 * time.Second
 
 	counterLabel = "io.fanout.counter"
 	siteLabel    = "io.fanout.site"
 )
 
-// Counts has the counters of the marker that this site knows.
-type Counts struct {
+// MarkerCounters has the counters of the marker that this site knows.
+type MarkerCounters struct {
 	// Confirmed was last seen in the registry; 0: there was no marker. Intended may have been put since.
 	Confirmed, Intended uint64
 	// Removed is the counter up to which old markers were removed, and Earlier that up to which an earlier version put
@@ -45,11 +45,11 @@ type Counts struct {
 
 // Marker has the state of this registry's marker, and whether the registry is trusted.
 type Marker struct {
-	io      wait.Lock // held while the marker is read or put
-	earlier uint64    // the last counter that was seen in the form of an earlier version; guarded by io
+	ioLock        wait.Lock // held while the marker is read or put
+	legacyCounter uint64    // the last counter that was seen in the form of an earlier version; guarded by io
 
 	mu       sync.Mutex
-	distrust Distrust
+	lastLoss Loss
 }
 
 // MarkerKey is the key in the store of the Counts.
@@ -81,39 +81,39 @@ func counterOf(content []byte) uint64 {
 // CheckMarker compares the registry's marker with what this site knows. It returns true if it finds that the
 // registry was wiped or restored. Then a sweep begins, which reconciles everything again.
 func (h *History) CheckMarker(ctx context.Context) (lost bool, err error) {
-	if err := h.marker.io.Lock(ctx); err != nil {
+	if err := h.marker.ioLock.Lock(ctx); err != nil {
 		return false, err
 	}
-	defer h.marker.io.Unlock()
+	defer h.marker.ioLock.Unlock()
 	return h.compareMarker(ctx)
 }
 
-// Intact reports whether the marker shows no new loss of the registry. Unlike CheckMarker it stores nothing.
-func (h *History) Intact(ctx context.Context) (bool, error) {
-	if err := h.marker.io.Lock(ctx); err != nil {
+// IsIntact reports whether the marker shows no new loss of the registry. Unlike CheckMarker it stores nothing.
+func (h *History) IsIntact(ctx context.Context) (bool, error) {
+	if err := h.marker.ioLock.Lock(ctx); err != nil {
 		return false, err
 	}
-	defer h.marker.io.Unlock()
+	defer h.marker.ioLock.Unlock()
 	known, served, err := h.readMarker(ctx)
 	if err != nil || served != known.Confirmed {
 		return served >= known.Intended, err
 	}
-	lost, err := h.lostStep(ctx, known)
+	lost, err := h.isLastStepLost(ctx, known)
 	return !lost, err
 }
 
 // HasMarker reports whether the registry had a marker at the last check, so that its loss would be noticed.
 func (h *History) HasMarker() bool {
-	var known Counts
+	var known MarkerCounters
 	return h.Store.ReadValue(h.MarkerKeyHere(), &known) == nil && known.Confirmed > 0
 }
 
 // readMarker returns the counters that this site knows, and the one in the registry; 0: there is no marker.
-func (h *History) readMarker(ctx context.Context) (known Counts, served uint64, err error) {
+func (h *History) readMarker(ctx context.Context) (known MarkerCounters, served uint64, err error) {
 	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil {
 		return known, 0, err
 	}
-	served, err = h.servedMarker(ctx, known)
+	served, err = h.servedCounter(ctx, known)
 	denied := errors.Is(err, registry.ErrUnauthorized) || errors.Is(err, registry.ErrDenied)
 	if errors.Is(err, registry.ErrNotFound) || denied && known.Confirmed == 0 { // the agent may not put a marker here
 		err = nil
@@ -130,25 +130,25 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 	next := known
 	next.Confirmed = served
 	next.Steps = Steps{}
-	var what string
+	var reason string
 	switch {
 	case served == known.Confirmed:
-		if lost, err := h.lostStep(ctx, known); !lost {
+		if lost, err := h.isLastStepLost(ctx, known); !lost {
 			return false, err
 		}
-		what = fmt.Sprintf("the registry lacks the last change of marker %d: it was restored from a backup", served)
+		reason = fmt.Sprintf("the registry lacks the last change of marker %d: it was restored from a backup", served)
 	case served >= known.Intended:
 		// The put before a crash has happened, or this site's data are from a backup. It continues from
 		// there.
 		next.Intended = served
 		return false, h.Store.WriteValue(h.MarkerKeyHere(), next)
 	case served == 0:
-		what = fmt.Sprintf("the registry has lost its marker, which was %d: it was wiped", known.Confirmed)
+		reason = fmt.Sprintf("the registry has lost its marker, which was %d: it was wiped", known.Confirmed)
 	default:
-		what = fmt.Sprintf("the registry shows marker %d, and showed %d: it was restored from a backup", served, known.Confirmed)
+		reason = fmt.Sprintf("the registry shows marker %d, and showed %d: it was restored from a backup", served, known.Confirmed)
 		next.Removed = min(known.Removed, served-1)
 	}
-	if err := h.setDistrust(Distrust{At: h.Env.Now(), Losses: h.DistrustNow().Losses + 1}); err != nil {
+	if err := h.storeLoss(Loss{At: h.Env.Now(), Losses: h.LastLoss().Losses + 1}); err != nil {
 		return false, err
 	}
 	if err := h.Store.ForgetBlobs(); err != nil {
@@ -156,16 +156,16 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 	}
 	h.Refs.ForgetAhead()
 	h.Lost()
-	h.Events.Warning("RegistryLost", "", what+"; delivering all images of the catalog again")
-	h.Logger.Warn("the registry has lost images", "reason", what)
+	h.Events.Warning("RegistryLost", "", reason+"; delivering all images of the catalog again")
+	h.Logger.Warn("the registry has lost images", "reason", reason)
 	h.Refs.Written.Set()
 	h.Stale.Set()
 	return true, h.Store.WriteValue(h.MarkerKeyHere(), next)
 }
 
-// servedMarker returns the counter in the registry. Mostly it is the known one, which the digest shows without
+// servedCounter returns the counter in the registry. Mostly it is the known one, which the digest shows without
 // a read.
-func (h *History) servedMarker(ctx context.Context, known Counts) (uint64, error) {
+func (h *History) servedCounter(ctx context.Context, known MarkerCounters) (uint64, error) {
 	tag := registry.MarkerTag(h.Config.Site)
 	if known.Confirmed > 0 {
 		d, err := h.Registry.Resolve(ctx, registry.MarkerRepository, tag)
@@ -175,8 +175,8 @@ func (h *History) servedMarker(ctx context.Context, known Counts) (uint64, error
 		if d.GetDigest() == h.markerManifest(known.Confirmed).Digest {
 			return known.Confirmed, nil
 		}
-		if slices.Contains(earlierMarkers(known.Confirmed), d.GetDigest()) {
-			h.replaceEarlier(known.Confirmed)
+		if slices.Contains(legacyMarkerDigests(known.Confirmed), d.GetDigest()) {
+			h.noteLegacyMarker(known.Confirmed)
 			return known.Confirmed, nil
 		}
 	}
@@ -186,14 +186,14 @@ func (h *History) servedMarker(ctx context.Context, known Counts) (uint64, error
 	}
 	counter := counterOf(m.Content)
 	if counter > 0 && m.Digest != h.markerManifest(counter).Digest {
-		h.replaceEarlier(counter)
+		h.noteLegacyMarker(counter)
 	}
 	return counter, nil
 }
 
-// replaceEarlier asks for a new marker, since an earlier version has put this one in another form.
-func (h *History) replaceEarlier(counter uint64) {
-	h.marker.earlier = counter
+// noteLegacyMarker asks for a new marker, since an earlier version has put this one in another form.
+func (h *History) noteLegacyMarker(counter uint64) {
+	h.marker.legacyCounter = counter
 	h.Refs.Written.Set()
 }
 
@@ -209,7 +209,7 @@ func (h *History) KeepMarker(ctx context.Context) {
 	if h.Desired.Shadows(registry.MarkerRepository) {
 		return
 	}
-	var known Counts
+	var known MarkerCounters
 	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil {
 		h.Logger.Warn("the counter of the marker can't be read from the store", "error", err)
 	}
@@ -218,7 +218,7 @@ func (h *History) KeepMarker(ctx context.Context) {
 	defer removing.Wait()
 	removing.Go(func() { h.removeOldMarkers(ctx, raised) })
 	warned := false
-	delay := markerDelay
+	delay := raiseDelay
 	if known.Confirmed == 0 {
 		delay = 0
 		h.Refs.Written.Set()
@@ -232,19 +232,19 @@ func (h *History) KeepMarker(ctx context.Context) {
 		if !wait.Sleep(ctx, delay) {
 			return
 		}
-		delay = markerDelay
+		delay = raiseDelay
 		if err := h.raiseMarker(ctx); err != nil && ctx.Err() == nil {
 			h.NoteMissing(registry.MarkerRepository, err)
-			level := h.Logger.Debug
+			log := h.Logger.Debug
 			if !warned {
 				warned = true
-				level = h.Logger.Warn
+				log = h.Logger.Warn
 			}
-			level("the registry has no marker, so a wipe or restore of it can't be noticed", "error", err, "retry_in", markerEvery)
+			log("the registry has no marker, so a wipe or restore of it can't be noticed", "error", err, "retry_in", minRaiseInterval)
 			h.Refs.Written.Set()
 		}
 		raised.Set()
-		if !wait.Sleep(ctx, markerEvery) {
+		if !wait.Sleep(ctx, minRaiseInterval) {
 			return
 		}
 	}
@@ -252,15 +252,15 @@ func (h *History) KeepMarker(ctx context.Context) {
 
 // raiseMarker puts a marker with the next counter, or a step.
 func (h *History) raiseMarker(ctx context.Context) error {
-	if err := h.marker.io.Lock(ctx); err != nil {
+	if err := h.marker.ioLock.Lock(ctx); err != nil {
 		return err
 	}
-	defer h.marker.io.Unlock()
+	defer h.marker.ioLock.Unlock()
 	// A new counter would hide that the registry was restored since the last check.
 	if _, err := h.compareMarker(ctx); err != nil {
 		return err
 	}
-	var known Counts
+	var known MarkerCounters
 	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil {
 		return err
 	}
@@ -268,11 +268,11 @@ func (h *History) raiseMarker(ctx context.Context) error {
 	case <-h.Refs.Written: // what follows covers all changes until now
 	default:
 	}
-	if done, err := h.step(ctx, known); done || err != nil {
+	if done, err := h.putStep(ctx, known); done || err != nil {
 		return err
 	}
 	known.Intended = max(known.Confirmed, known.Intended) + 1
-	known.Earlier = max(known.Earlier, h.marker.earlier)
+	known.Earlier = max(known.Earlier, h.marker.legacyCounter)
 	if err := h.Store.WriteValue(h.MarkerKeyHere(), known); err != nil {
 		return err
 	}

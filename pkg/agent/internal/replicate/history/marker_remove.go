@@ -15,13 +15,13 @@ import (
 // remove it, nor to remove all those that earlier versions have left.
 
 const (
-	// removeEvery is the time between the removals of two markers, and removeAgain that after a failure.
-	removeEvery = time.Second
-	removeAgain = time.Hour
+	// removeInterval is the time between the removals of two markers, and removeRetryInterval that after a failure.
+	removeInterval      = time.Second
+	removeRetryInterval = time.Hour
 )
 
-// earlierMarkers returns the digests that a marker had in released versions. They are the same for all sites.
-func earlierMarkers(counter uint64) []string {
+// legacyMarkerDigests returns the digests that a marker had in released versions. They are the same for all sites.
+func legacyMarkerDigests(counter uint64) []string {
 	label := fmt.Sprintf(`"annotations":{%q:"%d"}}`, counterLabel, counter)
 	return []string{
 		registry.DigestOf(fmt.Appendf(nil, `{"schemaVersion":2,"mediaType":%q,"config":{"mediaType":`+
@@ -37,31 +37,31 @@ func (h *History) removeOldMarkers(ctx context.Context, raised wait.Notifier) {
 	for alive := true; alive; {
 		switch removed, err := h.removeNextMarker(ctx); {
 		case err != nil:
-			h.Logger.Debug("an old marker was not removed", "error", err, "retry_in", removeAgain)
-			alive = wait.Sleep(ctx, removeAgain)
+			h.Logger.Debug("an old marker was not removed", "error", err, "retry_in", removeRetryInterval)
+			alive = wait.Sleep(ctx, removeRetryInterval)
 		case removed:
-			alive = wait.Sleep(ctx, removeEvery)
+			alive = wait.Sleep(ctx, removeInterval)
 		default:
-			_, alive = raised.Wait(ctx, 0, removeAgain)
+			_, alive = raised.Wait(ctx, 0, removeRetryInterval)
 		}
 	}
 }
 
 // removeNextMarker removes the oldest marker. It returns false if only the current one is left.
 func (h *History) removeNextMarker(ctx context.Context) (removed bool, err error) {
-	var known Counts
+	var known MarkerCounters
 	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil || known.Removed+1 >= known.Confirmed {
 		return false, err
 	}
 	if known.Removed == 0 { // no raise may have stored Earlier yet
-		if known, err = h.noteEarlier(ctx); err != nil {
+		if known, err = h.storeLegacyCounter(ctx); err != nil {
 			return false, err
 		}
 	}
 	counter := known.Removed + 1
 	digests := []string{h.markerManifest(counter).Digest}
 	if counter <= known.Earlier {
-		if digests, err = h.unusedEarlierMarkers(ctx, counter); err != nil {
+		if digests, err = h.unusedLegacyMarkers(ctx, counter); err != nil {
 			return false, err
 		}
 	}
@@ -71,10 +71,10 @@ func (h *History) removeNextMarker(ctx context.Context) (removed bool, err error
 			return false, err
 		}
 	}
-	if err := h.marker.io.Lock(ctx); err != nil {
+	if err := h.marker.ioLock.Lock(ctx); err != nil {
 		return false, err
 	}
-	defer h.marker.io.Unlock()
+	defer h.marker.ioLock.Unlock()
 	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil {
 		return false, err
 	}
@@ -82,25 +82,25 @@ func (h *History) removeNextMarker(ctx context.Context) (removed bool, err error
 	return true, h.Store.WriteValue(h.MarkerKeyHere(), known)
 }
 
-// noteEarlier stores whether an earlier version has put the marker, and returns the counters.
-func (h *History) noteEarlier(ctx context.Context) (Counts, error) {
-	if err := h.marker.io.Lock(ctx); err != nil {
-		return Counts{}, err
+// storeLegacyCounter stores whether an earlier version has put the marker, and returns the counters.
+func (h *History) storeLegacyCounter(ctx context.Context) (MarkerCounters, error) {
+	if err := h.marker.ioLock.Lock(ctx); err != nil {
+		return MarkerCounters{}, err
 	}
-	defer h.marker.io.Unlock()
+	defer h.marker.ioLock.Unlock()
 	known, _, err := h.readMarker(ctx)
-	if err != nil || h.marker.earlier <= known.Earlier {
+	if err != nil || h.marker.legacyCounter <= known.Earlier {
 		return known, err
 	}
-	known.Earlier = h.marker.earlier
+	known.Earlier = h.marker.legacyCounter
 	return known, h.Store.WriteValue(h.MarkerKeyHere(), known)
 }
 
-// unusedEarlierMarkers is earlierMarkers, unless another site with this registry shows that marker, or will with its next
+// unusedLegacyMarkers is legacyMarkerDigests, unless another site with this registry shows that marker, or will with its next
 // change. A deletion would take its tag too. That site removes the marker after its own upgrade.
-func (h *History) unusedEarlierMarkers(ctx context.Context, counter uint64) ([]string, error) {
-	digests := earlierMarkers(counter)
-	inUse := slices.Concat(digests, earlierMarkers(counter-1))
+func (h *History) unusedLegacyMarkers(ctx context.Context, counter uint64) ([]string, error) {
+	digests := legacyMarkerDigests(counter)
+	inUse := slices.Concat(digests, legacyMarkerDigests(counter-1))
 	for tag, err := range h.Registry.Tags(ctx, registry.MarkerRepository) {
 		if err != nil {
 			return nil, err

@@ -29,10 +29,10 @@ type Steps struct {
 	Since time.Time
 }
 
-func (h *History) takesSteps() bool { return h.Config.Registry.Type == registry.TypeHarbor }
+func (h *History) usesSteps() bool { return h.Config.Registry.Type == registry.TypeHarbor }
 
-// baseOf returns the content of a marker's base.
-func (h *History) baseOf(counter uint64) string {
+// baseContent returns the content of a marker's base.
+func (h *History) baseContent(counter uint64) string {
 	return fmt.Sprintf("fanout marker %s %d", registry.MarkerTag(h.Config.Site), counter)
 }
 
@@ -45,23 +45,23 @@ func (h *History) hasBlob(ctx context.Context, digest string) (bool, error) {
 }
 
 func (h *History) hasBase(ctx context.Context, counter uint64) (bool, error) {
-	return h.hasBlob(ctx, registry.DigestOf([]byte(h.baseOf(counter))))
+	return h.hasBlob(ctx, registry.DigestOf([]byte(h.baseContent(counter))))
 }
 
-// lostStep reports whether a registry that shows the known marker is from before the last step. It also asks for a new
+// isLastStepLost reports whether a registry that shows the known marker is from before the last step. It also asks for a new
 // marker if the steps are too old, or were collected.
-func (h *History) lostStep(ctx context.Context, known Counts) (bool, error) {
+func (h *History) isLastStepLost(ctx context.Context, known MarkerCounters) (bool, error) {
 	if known.Steps.Last == "" {
 		return false, nil
 	}
-	has, err := h.hasBlob(ctx, known.Steps.Last)
+	hasStep, err := h.hasBlob(ctx, known.Steps.Last)
 	if err != nil {
 		return false, err
 	}
-	if !has || h.Env.Since(known.Steps.Since) > maxStepsAge {
+	if !hasStep || h.Env.Since(known.Steps.Since) > maxStepsAge {
 		h.Refs.Written.Set()
 	}
-	if has {
+	if hasStep {
 		return false, nil
 	}
 	return h.hasBase(ctx, known.Confirmed)
@@ -83,19 +83,19 @@ func (h *History) warnIfCollected(ctx context.Context, replaced Steps) {
 	h.Logger.Warn("a restore of the registry may have gone unnoticed", "reason", text)
 }
 
-// step puts a step. It returns false if a new marker is needed instead.
-func (h *History) step(ctx context.Context, known Counts) (done bool, err error) {
+// putStep puts a step. It returns false if a new marker is needed instead.
+func (h *History) putStep(ctx context.Context, known MarkerCounters) (done bool, err error) {
 	if known.Steps.Last == "" {
 		known.Steps.Since = h.Env.Now()
 	}
-	if !h.takesSteps() || known.Confirmed == 0 || known.Confirmed != known.Intended ||
+	if !h.usesSteps() || known.Confirmed == 0 || known.Confirmed != known.Intended ||
 		h.Env.Since(known.Steps.Since) > maxStepsAge {
 		return false, nil
 	}
 	if has, err := h.hasBase(ctx, known.Confirmed); !has {
 		return false, err
 	}
-	blob := fmt.Sprint(h.baseOf(known.Confirmed), " ", time.Now().UnixNano())
+	blob := fmt.Sprint(h.baseContent(known.Confirmed), " ", time.Now().UnixNano())
 	if err := h.Registry.PutBlob(ctx, registry.MarkerRepository, blob); err != nil {
 		return false, err
 	}
@@ -105,11 +105,11 @@ func (h *History) step(ctx context.Context, known Counts) (done bool, err error)
 
 // putBase puts the base of a marker that is about to be put.
 func (h *History) putBase(ctx context.Context, counter uint64) error {
-	if !h.takesSteps() {
+	if !h.usesSteps() {
 		return nil
 	}
 	if err := h.Registry.EnsureRepository(ctx, registry.MarkerRepository); err != nil {
 		return err
 	}
-	return h.Registry.PutBlob(ctx, registry.MarkerRepository, h.baseOf(counter))
+	return h.Registry.PutBlob(ctx, registry.MarkerRepository, h.baseContent(counter))
 }

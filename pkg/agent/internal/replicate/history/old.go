@@ -14,7 +14,7 @@ import (
 // again. An image whose deletion this site has missed counts as old, too: it stays, but is not published.
 func (h *History) isOld(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string) bool {
 	switch {
-	case observed == "", h.Refs.LastPush(ref).TimeOf(observed).After(h.DistrustNow().At):
+	case observed == "", h.Refs.LastPush(ref).TimeOf(observed).After(h.LastLoss().At):
 		return false
 	case rec == nil && h.Refs.LastPush(ref).Digest == observed:
 		return false // pushed after the registry was wiped or restored, and before that was noticed
@@ -33,7 +33,7 @@ func (h *History) isOld(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, 
 // come only once, and the agent may end before the push is published. The digest is empty if the notification
 // had none.
 func (h *History) StorePush(ref catalog.Ref, digest string, at time.Time) {
-	if !h.Config.Headquarters() || !at.After(h.DistrustNow().At) {
+	if !h.Config.Headquarters() || !at.After(h.LastLoss().At) {
 		return
 	}
 	// During a restore, a tag without a state may also come from a backup of the registry.
@@ -50,7 +50,7 @@ func (h *History) ForgetOld(ctx context.Context, ref catalog.Ref) error {
 	if lost, err := h.CheckMarker(ctx); err != nil || lost || !h.HasBaseline(ref.Repository) {
 		return err
 	}
-	var marker Counts
+	var marker MarkerCounters
 	if err := h.Store.ReadValue(h.MarkerKeyHere(), &marker); err != nil {
 		return err
 	}

@@ -28,7 +28,7 @@ func (h *History) compareWithRestored(in *reconcile.Input, snap *catalog.Snapsho
 	if observed == "" || observed == wanted || observed == st.Intent {
 		return
 	}
-	storedPush := st.Known && !st.IsOld() && st.Base == "" && st.Intent == "" && st.At.After(h.DistrustNow().At)
+	storedPush := st.Known && !st.IsOld() && st.Base == "" && st.Intent == "" && st.At.After(h.LastLoss().At)
 	if storedPush || in.PushedAt.After(catalog.OrderedAt(rec)) {
 		in.Base = reconcile.Side{Known: true, Digest: wanted}
 		in.BaseRevision = rec.GetRevision()
@@ -47,20 +47,20 @@ func (h *History) compareWithRestored(in *reconcile.Input, snap *catalog.Snapsho
 // awaitsDecision reports whether an undecided tag stays as it is here, since the record has only the backup's image for it.
 func (h *History) awaitsDecision(ref catalog.Ref, in reconcile.Input, snap *catalog.Snapshot) bool {
 	history := recovery.HistoryOf(snap)
-	shows := in.Ours.Digest
+	observed := in.Ours.Digest
 	if len(history.Ancestors) == 0 || snap.Recovery().GetMoveBackTo() == history.Epoch {
 		return false
 	}
 	stored, _ := snap.Get(ref)
-	isNewImage := shows != "" && !slices.Contains(in.Theirs.GetHistory(), shows)
+	isNewImage := observed != "" && !slices.Contains(in.Theirs.GetHistory(), observed)
 	hasForgotten := !in.Base.Known && !h.Config.Headquarters()
-	if hasForgotten && h.awaitsLostWave(history, stored, shows) {
+	if hasForgotten && h.awaitsLostWave(history, stored, observed) {
 		return true
 	}
 	isPush := h.Config.Headquarters() && (isNewImage || in.PushedAt.After(stored.GetPublishedAt().AsTime()))
 	wanted := catalog.TagDigest(in.Theirs)
-	removesPurged := wanted == "" && isPurgedFrom(snap, stored, shows)
-	return !isPush && !removesPurged && history.Stays(stored, h.Config.Group, shows, wanted)
+	removesPurged := wanted == "" && isPurgedFrom(snap, stored, observed)
+	return !isPush && !removesPurged && history.Stays(stored, h.Config.Group, observed, wanted)
 }
 
 // isPurgedFrom reports whether a purge lists an image, and a record does not keep it.

@@ -147,14 +147,14 @@ func (k *Reconciler) answer(ctx context.Context, f *facts, q reconcile.Question)
 	case reconcile.IsListed:
 		return k.Registry.IsListed(ctx, f.ref)
 	case reconcile.IsIntact:
-		intact, err := k.History.Intact(ctx)
+		intact, err := k.History.IsIntact(ctx)
 		// Another worker may have noted the loss since the facts were gathered.
 		return intact && k.History.Distrusted(f.ref, f.state, f.observed) == f.Distrusted, err
 	case reconcile.ChangedByUser:
 		if newer, err := k.servesNewer(ctx, f); newer || err != nil || f.observed != "" {
 			return newer, err
 		}
-		return k.History.LeftContent(ctx, f.wanted)
+		return k.History.HasRemainingContent(ctx, f.wanted)
 	case reconcile.LeftWithImage:
 		has, err := HasManifest(ctx, k.Registry, f.ref.Repository, catalog.SignedDigest(f.ref.Tag))
 		return !has, err

@@ -44,10 +44,10 @@ type History interface {
 	DatePush(context.Context, catalog.Ref, reconcile.Input) (bool, error)
 	Distrusted(ref catalog.Ref, st refs.Stored, observed string) bool
 	IsFromBeforeLoss(st refs.Stored) bool
-	Intact(context.Context) (bool, error)
+	IsIntact(context.Context) (bool, error)
 	HasMarker() bool
 	DeletionReported(wanted *catalogv1.Record, wasServed bool) bool
-	LeftContent(context.Context, *catalogv1.Record) (bool, error)
+	HasRemainingContent(context.Context, *catalogv1.Record) (bool, error)
 
 	CheckMarker(context.Context) (lost bool, err error)
 	ForgetOld(context.Context, catalog.Ref) error

@@ -132,7 +132,7 @@ func (s *site) did(action string) error {
 
 func (s *site) Observe(context.Context, catalog.Ref) (string, error)               { return s.shows, nil }
 func (s *site) IsListed(context.Context, catalog.Ref) (bool, error)                { return false, nil }
-func (s *site) Intact(context.Context) (bool, error)                               { return !s.wiped, nil }
+func (s *site) IsIntact(context.Context) (bool, error)                             { return !s.wiped, nil }
 func (s *site) Distrusted(catalog.Ref, refs.Stored, string) bool                   { return s.lost }
 func (s *site) IsFromBeforeLoss(st refs.Stored) bool                               { return s.lost && st.Known }
 func (s *site) Expects(queue.Key, string) bool                                     { return false }

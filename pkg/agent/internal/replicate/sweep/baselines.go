@@ -42,7 +42,7 @@ func (s *Sweeper) repositories(ctx context.Context) []string {
 		s.failed(ctx, "", err)
 		return nil
 	}
-	losses, named := s.Baseline.DistrustNow().Losses, s.Config.Registry.Repositories.List()
+	losses, named := s.Baseline.LastLoss().Losses, s.Config.Registry.Repositories.List()
 	found, err := s.listRepositories(ctx)
 	switch {
 	case err == nil:
@@ -59,7 +59,7 @@ func (s *Sweeper) repositories(ctx context.Context) []string {
 	if err != nil || !s.Baseline.ReposListed() {
 		found = append(found, s.knownRepositories()...)
 	}
-	complete := err == nil && losses == s.Baseline.DistrustNow().Losses
+	complete := err == nil && losses == s.Baseline.LastLoss().Losses
 	if err := s.Baseline.EnterBaseline(found, named, complete); err != nil {
 		s.failed(ctx, "", err)
 		return nil
@@ -130,7 +130,7 @@ func (s *Sweeper) firstBaseline(ctx context.Context) bool {
 	defer stop()
 	needed := func() bool {
 		waits := !s.Node.HasCatalog() || s.Node.Suspended()
-		return s.Config.Headquarters() && waits && !s.Baseline.ReposListed() && s.Baseline.DistrustNow().At.IsZero()
+		return s.Config.Headquarters() && waits && !s.Baseline.ReposListed() && s.Baseline.LastLoss().At.IsZero()
 	}
 	for failures := 0; needed(); failures++ {
 		s.Begin(true)

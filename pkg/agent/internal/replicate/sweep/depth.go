@@ -41,7 +41,7 @@ const (
 // choose sets the depth of a sweep that has just checked the marker.
 func (s *Sweeper) choose(neverSwept bool) {
 	snap := s.Desired.Catalog()
-	trusted := !neverSwept && s.Baseline.HasMarker() && s.Baseline.DistrustNow().Losses == s.stored.Losses
+	trusted := !neverSwept && s.Baseline.HasMarker() && s.Baseline.LastLoss().Losses == s.stored.Losses
 	if s.depth == whole && trusted && max(snap.Len(), s.share.Tags) > s.Desired.Few {
 		s.depth = quick
 	}

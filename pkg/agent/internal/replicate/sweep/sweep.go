@@ -251,7 +251,7 @@ func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
 	if _, err := s.CheckMarker(ctx); err != nil {
 		s.failed(ctx, registry.MarkerRepository, fmt.Errorf("checking the marker: %w", err))
 	}
-	losses, head := s.Baseline.DistrustNow().Losses, s.Desired.Catalog().Position().GetRevision()
+	losses, head := s.Baseline.LastLoss().Losses, s.Desired.Catalog().Position().GetRevision()
 	s.choose(neverSwept)
 	s.readStates(ctx)
 	if err := s.sweepRepositories(ctx, s.repositories(ctx)); err != nil {

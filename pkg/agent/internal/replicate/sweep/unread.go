@@ -137,7 +137,7 @@ func (s *Sweeper) retryUnread(ctx context.Context) error {
 
 // retryRepository sweeps a repository that could not be read before, and may have no baseline yet.
 func (s *Sweeper) retryRepository(ctx context.Context, repo string) {
-	if e, ok := s.Baseline.InBaseline(repo); ok && e.Pending {
+	if e, ok := s.Baseline.BaselineOf(repo); ok && e.Pending {
 		s.listBaselines(ctx, []string{repo})
 	}
 	s.repository(ctx, repo)
