@@ -27,8 +27,8 @@ import (
 
 var noPermit = &refs.Wait{For: queue.Permit, Reason: sentence.New("wait-permit", "other images are fetched first")}
 
-// acquire returns a *refs.Wait unless the delivery may wait for the link, to fetch at least some bytes.
-func (d *delivery) acquire(bytes int64) error {
+// acquirePermit returns a *refs.Wait unless the delivery may wait for the link, to fetch at least some bytes.
+func (d *delivery) acquirePermit(bytes int64) error {
 	rank := d.site.Refs.Rank(d.ref)
 	rank.Left = max(rank.Left, bytes)
 	if d.worker == (catalog.Ref{}) || !d.site.Queue.Acquire(queue.KeyOf(d.worker), rank) {
@@ -37,29 +37,29 @@ func (d *delivery) acquire(bytes int64) error {
 	return nil
 }
 
-// project returns the project in the registry into which the content goes.
-func (d *delivery) project() string {
+// projectName returns the project in the registry into which the content goes.
+func (d *delivery) projectName() string {
 	project, _, _ := strings.Cut(d.site.Store.Name(d.progress.repo), "/")
 	return project
 }
 
 // checkWritable returns the refusal of a registry that still accepts no upload. It asks with a blob that needs no link.
 func (d *delivery) checkWritable(ctx context.Context) error {
-	if !d.site.unwritable.Load() {
+	if !d.site.registryUnwritable.Load() {
 		return nil
 	}
 	digest := registry.DigestOf([]byte(local.EmptyLayer))
 	_, err := d.site.Registry.PushBlob(ctx, d.progress.repo, digest, local.InMemory(local.EmptyLayer))
 	// A registry may finish an upload after its proxy has stopped waiting.
-	if e, ok := errors.AsType[*registry.Error](err); ok && e.Status == http.StatusGatewayTimeout {
-		if _, missing := d.site.Registry.StatBlob(ctx, d.progress.repo, digest); missing == nil {
+	if registryErr, ok := errors.AsType[*registry.Error](err); ok && registryErr.Status == http.StatusGatewayTimeout {
+		if _, statErr := d.site.Registry.StatBlob(ctx, d.progress.repo, digest); statErr == nil {
 			err = nil
 		}
 	}
 	if local.IsTemporary(err) {
 		return err
 	}
-	d.site.unwritable.Store(false)
+	d.site.registryUnwritable.Store(false)
 	return nil
 }
 
@@ -91,7 +91,7 @@ func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke f
 		}
 		size := d.blobSizes[s.Digest]
 		if d.continuesUpload(s.Digest) {
-			size = max(size-d.uploaded(s.Digest), 0)
+			size = max(size-d.uploadedBytes(s.Digest), 0)
 		}
 		missing[s.Digest] = size
 		bytes += size
@@ -102,14 +102,14 @@ func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke f
 		Rank:    d.claimRank,
 		Revoke:  revoke,
 	})
-	noRoom, full := errors.AsType[*causes.NoRoomError](err)
+	noRoom, isFull := errors.AsType[*causes.NoRoomError](err)
 	switch {
 	case err == nil:
 		dr.Refs.Fits(d.ref)
 		return release, nil
-	case full && noRoom.InTransit:
+	case isFull && noRoom.InTransit:
 		return nil, diskBusy
-	case !full || d.worker != d.ref:
+	case !isFull || d.worker != d.ref:
 		return nil, err
 	}
 	if s, found := dr.Refs.ShortageFor("", d.ref, bytes); found {
@@ -125,39 +125,39 @@ func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke f
 // tries itself.
 func (d *delivery) checkSpace(bytes int64) error {
 	dr := d.site
-	s, found := dr.Refs.ShortageFor(d.project(), d.ref, bytes)
-	outdated := errors.As(s.Err, new(*causes.NoRoomError)) // this delivery has its claim
-	if !found || outdated || s.Ref == d.worker {
+	shortage, found := dr.Refs.ShortageFor(d.projectName(), d.ref, bytes)
+	outdated := errors.As(shortage.Err, new(*causes.NoRoomError)) // this delivery has its claim
+	if !found || outdated || shortage.Ref == d.worker {
 		return nil
 	}
 	priority, _ := dr.Refs.Priority(d.ref)
 	isNew := dr.Queue.Failures(queue.KeyOf(d.ref)) == 0
-	awaited := priority > transferv1.Priority_PRIORITY_PUSH
-	if isNew && awaited {
+	isAwaited := priority > transferv1.Priority_PRIORITY_PUSH
+	if isNew && isAwaited {
 		return nil
 	}
 	// A refusal can wake this ref. If it answered each one with a new attempt, the two refs would wake each other without end.
-	asksAgain := awaited && !s.IsFresh()
+	asksAgain := isAwaited && !shortage.IsFresh()
 	if isNew || asksAgain {
-		dr.Queue.WakeKey(queue.Recovery, queue.KeyOf(s.Ref))
+		dr.Queue.WakeKey(queue.Recovery, queue.KeyOf(shortage.Ref))
 	}
-	return s
+	return shortage
 }
 
 // noteRefusal notes whether an error means that the registry accepts no upload, or has no space for some bytes.
 func (d *delivery) noteRefusal(bytes int64, err error) {
 	dr := d.site
-	s := refs.Shortage{Ref: d.ref, Bytes: bytes, Err: err}
+	shortage := refs.Shortage{Ref: d.ref, Bytes: bytes, Err: err}
 	switch {
 	case errors.Is(err, registry.ErrReadOnly):
-		dr.unwritable.Store(true)
+		dr.registryUnwritable.Store(true)
 	case bytes == 0 || d.worker != d.ref || errors.As(err, new(*causes.SignatureError)):
 	case errors.Is(err, registry.ErrQuota):
-		dr.Refs.NoteShortage(d.project(), s)
+		dr.Refs.NoteShortage(d.projectName(), shortage)
 	case errors.Is(err, registry.ErrDiskFull),
 		errors.As(local.WithFreeSpace(dr.Env, dr.Config.Registry, err), new(*causes.DiskFullError)):
-		dr.Refs.NoteShortage("", s)
+		dr.Refs.NoteShortage("", shortage)
 	case errors.Is(err, registry.ErrUnavailable): // its storage may be down although it answers
-		dr.unwritable.Store(true)
+		dr.registryUnwritable.Store(true)
 	}
 }

@@ -42,16 +42,16 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 			}
 		}
 	}
-	var refused error // an image that has no location must not delay those that are released
+	var privateErr error // an image that has no location must not delay those that are released
 	for _, t := range dr.Desired.Needed(record) {
 		if err := dr.fetchTarget(ctx, ref, record, t); errors.As(err, new(*causes.PrivateError)) {
-			refused = err
+			privateErr = err
 		} else if err != nil {
 			return err
 		}
 	}
-	if refused != nil {
-		return refused
+	if privateErr != nil {
+		return privateErr
 	}
 	dr.Refs.ConfirmAhead(record, repair)
 	dr.Events.Normal("Held", ref.String(), fmt.Sprintf("all content of revision %d is here", record.GetRevision()))
@@ -84,48 +84,48 @@ func (dr *Deliverer) holdPin(ctx context.Context, wanted *catalogv1.Record, repa
 
 // aheadReason returns why content is delivered ahead of its tag.
 func (dr *Deliverer) aheadReason(record *catalogv1.Record) *sentence.Sentence {
-	only := sentence.New("ahead", "only the content for now")
+	contentOnly := sentence.New("ahead", "only the content for now")
 	if f, until := dr.Desired.Frozen(record); f != nil {
-		return sentence.Colon(only, sentence.New("ahead-of-thaw", "the tag is frozen %s", causes.DescribeFreeze(f, until)))
+		return sentence.Colon(contentOnly, sentence.New("ahead-of-thaw", "the tag is frozen %s", causes.DescribeFreeze(f, until)))
 	}
 	releases := record.GetReleases()
 	if len(releases) == 0 {
-		return only
+		return contentOnly
 	}
 	newest := releases[len(releases)-1]
 	switch id := newest.GetRollout(); {
 	case newest.GetTarget().GetDigest() == catalog.TagDigest(dr.Desired.Project(record)):
-		return only
+		return contentOnly
 	case id != "":
-		return sentence.Colon(only, sentence.New("ahead-of-wave", "the tag waits for its wave of rollout %s", id))
+		return sentence.Colon(contentOnly, sentence.New("ahead-of-wave", "the tag waits for its wave of rollout %s", id))
 	}
-	return sentence.Colon(only, sentence.New("ahead-of-promotion", "the tag waits for a promotion"))
+	return sentence.Colon(contentOnly, sentence.New("ahead-of-promotion", "the tag waits for a promotion"))
 }
 
 // fetchTarget makes this registry hold one target of a record, whatever the tag shows.
-func (dr *Deliverer) fetchTarget(ctx context.Context, worker catalog.Ref, record *catalogv1.Record, t catalog.Target) error {
+func (dr *Deliverer) fetchTarget(ctx context.Context, worker catalog.Ref, record *catalogv1.Record, target catalog.Target) error {
 	ref := catalog.RefOf(record)
-	defer dr.queueSignatures(ref.Repository, t)
-	if base := catalog.ExpiredBase(record); base == t.Descriptor.GetDigest() {
+	defer dr.queueSignatures(ref.Repository, target)
+	if base := catalog.ExpiredBase(record); base == target.Descriptor.GetDigest() {
 		return dr.Registry.Hold(ctx, ref.Repository, base) // for a rollback, if it is still here
 	}
 	wanted := &catalogv1.Record{
 		Repository:  ref.Repository,
 		Tag:         ref.Tag,
-		Target:      t.Descriptor,
-		Referrers:   t.Referrers,
+		Target:      target.Descriptor,
+		Referrers:   target.Referrers,
 		Revision:    record.GetRevision(),
-		Traceparent: contentTrace(record, t.Descriptor.GetDigest()),
+		Traceparent: contentTrace(record, target.Descriptor.GetDigest()),
 	}
 	if err := dr.checkTurnToHold(ctx, wanted); err != nil {
 		return err
 	}
 	return dr.Refs.WhileKept(ctx, wanted, true, func(ctx context.Context) error {
-		shows, err := dr.Registry.Observe(ctx, ref)
+		observed, err := dr.Registry.Observe(ctx, ref)
 		if err != nil {
 			return err
 		}
-		dr.Refs.BeginAhead(ref, record.GetRevision(), shows, dr.aheadReason(record))
+		dr.Refs.BeginAhead(ref, record.GetRevision(), observed, dr.aheadReason(record))
 		d := newDelivery(dr, order{kind: kindHold, ref: ref, wanted: wanted, worker: worker})
 		return d.carryOut(ctx)
 	})
@@ -167,16 +167,16 @@ func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	switch held := reg.LocationOf(repo, digest); {
+	switch heldIn := reg.LocationOf(repo, digest); {
 	case d.progress.repo != repo:
 		d.progress.otherRepo = repo
 		d.progress.hadImage, err = d.site.Store.MayHold(repo, digest)
-		if err != nil || held == d.progress.repo {
+		if err != nil || heldIn == d.progress.repo {
 			return err
 		}
-		return errors.Join(reg.BeginHold(d.progress.repo, repo, digest), d.forget(d.progress.repo))
-	case held != repo:
-		d.progress.otherRepo = held
+		return errors.Join(reg.BeginHold(d.progress.repo, repo, digest), d.forgetImage(d.progress.repo))
+	case heldIn != repo:
+		d.progress.otherRepo = heldIn
 		d.progress.hadImage = true
 		served := d.observed
 		if d.kind.isHold() { // otherwise each attempt puts the referrers again, and their notifications cause the next one
@@ -185,7 +185,7 @@ func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 		if err != nil || served == digest {
 			return err
 		}
-		return d.forget(repo)
+		return d.forgetImage(repo)
 	}
 	return nil
 }
@@ -196,8 +196,8 @@ func (d *delivery) putHold(ctx context.Context) error {
 	digest := d.wanted.GetTarget().GetDigest()
 	if d.kind == kindRecheckHold {
 		// Ask first: where tags are immutable, the registry refuses even the digest that the tag shows.
-		now, err := d.site.Registry.Observe(ctx, local.HoldRef(d.progress.repo, repo, digest))
-		if err != nil || now == digest && d.progress.repo == repo {
+		current, err := d.site.Registry.Observe(ctx, local.HoldRef(d.progress.repo, repo, digest))
+		if err != nil || current == digest && d.progress.repo == repo {
 			return err
 		}
 	} else if held, err := d.site.Registry.HoldsAll(d.progress.repo, repo, digest); err != nil || held {

@@ -21,84 +21,84 @@ import (
 
 // pushBlob puts a blob into the registry. It mounts the blob from another repository, or reads it from the source
 // and uploads it while it is still arriving.
-func (d *delivery) pushBlob(ctx context.Context, s reconcile.Step, span *tracing.Span) (err error) {
-	req := d.request(d.targetOf[s.Digest], s.Digest)
-	req.Size = d.blobSizes[s.Digest]
-	up := &upload{req: req, arrived: arrived{d: d}}
+func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *tracing.Span) (err error) {
+	req := d.request(d.targetOf[step.Digest], step.Digest)
+	req.Size = d.blobSizes[step.Digest]
+	blobUpload := &upload{req: req, arrivals: arrivalCounter{delivery: d}}
 	mounted := false
 	defer func() {
-		sent, saved, opened := up.close(ctx, err)
+		sent, saved, opened := blobUpload.close(ctx, err)
 		if opened {
 			d.site.Refs.Receive(d.ref, d.wanted.GetTarget().GetDigest(), sent, saved)
 		}
 		describeBlob(span, req, mounted, opened, sent)
 	}()
 	switch {
-	case len(s.From) > 0: // try a mount first, and fetch nothing yet
-	case d.continuesUpload(s.Digest):
-		if err := d.acquire(req.Size); err != nil {
+	case len(step.From) > 0: // try a mount first, and fetch nothing yet
+	case d.continuesUpload(step.Digest):
+		if err := d.acquirePermit(req.Size); err != nil {
 			return err
 		}
-		err = &source.TooLargeError{Err: store.ErrSpoolFull, Window: d.site.Window(req)} // selects passBlob below
+		err = &source.TooLargeError{Err: store.ErrSpoolFull, Window: d.site.Window(req)} // selects pushThroughWindow below
 	default:
-		_, err = up.open(ctx) // so that bytes arrive while the upload is being opened
+		_, err = blobUpload.open(ctx) // so that bytes arrive while the upload is being opened
 	}
-	from := s.From
-	if err == nil && len(from) == 0 && d.site.Registry.Embedded != nil {
+	mountFrom := step.From
+	if err == nil && len(mountFrom) == 0 && d.site.Registry.Embedded != nil {
 		var done func()
-		if done, err = up.awaitTurn(ctx); err == nil {
+		if done, err = blobUpload.awaitTurn(ctx); err == nil {
 			defer done()
-			from, err = d.site.Store.BlobRepositories(s.Digest) // another delivery may have put it since the plan
+			mountFrom, err = d.site.Store.BlobRepositories(step.Digest) // another delivery may have put it since the plan
 		}
 	}
 	// If another tag of this repository has brought the blob meanwhile, there is nothing left to mount or to upload.
-	inRepository := slices.Contains(from, d.site.Store.Name(d.progress.repo))
+	inRepository := slices.Contains(mountFrom, d.site.Store.Name(d.progress.repo))
 	if err == nil && !inRepository {
-		mounted, err = d.site.Registry.PushBlob(ctx, d.progress.repo, s.Digest, up, from...)
+		mounted, err = d.site.Registry.PushBlob(ctx, d.progress.repo, step.Digest, blobUpload, mountFrom...)
 	}
 	if large := new(source.TooLargeError); errors.As(err, &large) {
-		up.close(ctx, err)
-		up = &upload{req: req, arrived: arrived{d: d}, blob: large.Window}
-		err = d.passBlob(ctx, up, large.Window)
+		blobUpload.close(ctx, err)
+		blobUpload = &upload{req: req, arrivals: arrivalCounter{delivery: d}, blob: large.Window}
+		err = d.pushThroughWindow(ctx, blobUpload, large.Window)
 	}
 	if err != nil {
 		return err
 	}
-	d.site.Disk.Progress(s.Digest, 0)
-	if isFetch(s) {
-		up.arrived.upTo(req.Size)
+	d.site.Disk.Progress(step.Digest, 0)
+	if isFetch(step) {
+		blobUpload.arrivals.advanceTo(req.Size)
 	}
-	if isFetch(s) || !mounted {
+	if isFetch(step) || !mounted {
 		defer d.progress.bytesUnheld.Add(req.Size)
 	} else if !d.progress.hadImage {
 		d.site.Counts.Saved.WithLabelValues(telemetry.SavedMounted).Add(float64(req.Size))
-		d.site.Logger.Debug("mounted a blob", "ref", d.ref.String(), "digest", s.Digest)
+		d.site.Logger.Debug("mounted a blob", "ref", d.ref.String(), "digest", step.Digest)
 	}
 	// Before the blob is closed: another delivery that waits for it mounts it from this repository.
-	return d.site.Store.AddBlobs(d.progress.repo, s.Digest)
+	return d.site.Store.AddBlobs(d.progress.repo, step.Digest)
 }
 
 // upload is a blob for the registry. It is opened when the registry needs the first byte.
 type upload struct {
-	req     transfer.Request
-	arrived arrived
+	req      transfer.Request
+	arrivals arrivalCounter
 
-	opening wait.Lock // guards blob and closed
-	blob    source.Blob
-	closed  bool
+	openLock wait.Lock // guards blob and closed
+	blob     source.Blob
+	closed   bool
 }
 
 func (u *upload) open(ctx context.Context) (_ source.Blob, err error) {
-	if err := u.opening.Lock(ctx); err != nil {
+	if err := u.openLock.Lock(ctx); err != nil {
 		return nil, err
 	}
-	defer u.opening.Unlock()
+	defer u.openLock.Unlock()
 	switch {
 	case u.closed:
 		return nil, store.ErrClosed
 	case u.blob == nil:
-		d := u.arrived.d
-		u.blob, err = d.site.Source.Open(ctx, u.req, func() error { return d.acquire(u.req.Size) })
+		d := u.arrivals.delivery
+		u.blob, err = d.site.Source.Open(ctx, u.req, func() error { return d.acquirePermit(u.req.Size) })
 	}
 	return u.blob, err
 }
@@ -120,13 +120,13 @@ func (u *upload) awaitTurn(ctx context.Context) (done func(), err error) {
 			off += n
 		}
 	})
-	return u.arrived.d.site.uploads.Lock(ctx, u.req.Digest)
+	return u.arrivals.delivery.site.uploadLocks.Lock(ctx, u.req.Digest)
 }
 
 // close closes the blob if it was opened, and returns how many bytes each sender gave and a delta saved.
 func (u *upload) close(ctx context.Context, result error) (sent map[string]int64, saved int64, opened bool) {
-	u.opening.Hold()
-	defer u.opening.Unlock()
+	u.openLock.Hold()
+	defer u.openLock.Unlock()
 	u.closed = true
 	if u.blob == nil {
 		return nil, 0, false
@@ -146,32 +146,32 @@ func (u *upload) Wait(ctx context.Context, off int64) (int64, error) {
 	}
 	n, err := blob.Wait(ctx, off)
 	if err == nil {
-		u.arrived.upTo(off + n)
-		u.arrived.d.site.Disk.NoteArrival(u.req.Digest)
+		u.arrivals.advanceTo(off + n)
+		u.arrivals.delivery.site.Disk.NoteArrival(u.req.Digest)
 	}
 	return n, err
 }
 
 // ReadAt implements registry.BlobSource. Wait has opened the blob.
 func (u *upload) ReadAt(p []byte, off int64) (int, error) {
-	u.arrived.d.site.Disk.Progress(u.req.Digest, u.req.Size-off)
+	u.arrivals.delivery.site.Disk.Progress(u.req.Digest, u.req.Size-off)
 	return u.blob.ReadAt(p, off)
 }
 
-// arrived counts the bytes of one blob that have arrived, and lowers the delivery's remaining bytes by them.
-type arrived struct {
-	d  *delivery
-	mu sync.Mutex
-	n  int64
+// arrivalCounter counts the bytes of one blob that have arrived, and lowers the delivery's remaining bytes by them.
+type arrivalCounter struct {
+	delivery *delivery
+	mu       sync.Mutex
+	bytes    int64
 }
 
-func (a *arrived) upTo(n int64) {
+func (a *arrivalCounter) advanceTo(n int64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if n > a.n {
-		a.d.progress.bytesLeft.Add(a.n - n)
-		a.d.reportLeft()
-		a.n = n
+	if n > a.bytes {
+		a.delivery.progress.bytesLeft.Add(a.bytes - n)
+		a.delivery.reportLeft()
+		a.bytes = n
 	}
 }
 
@@ -188,9 +188,9 @@ func (d *delivery) asSizeError(blob string, err error) error {
 			break
 		}
 	}
-	has := "it has another size"
+	actual := "it has another size"
 	if size, known := transfer.SizeOf(err); known {
-		has = fmt.Sprintf("it has %d", size)
+		actual = fmt.Sprintf("it has %d", size)
 	}
-	return &causes.SizeError{Manifest: manifest, Blob: blob, Named: d.blobSizes[blob], Has: has, Err: err}
+	return &causes.SizeError{Manifest: manifest, Blob: blob, Named: d.blobSizes[blob], Has: actual, Err: err}
 }

@@ -66,11 +66,11 @@ type Deliverer struct {
 	Tracer telemetry.Tracer
 	Logger *slog.Logger
 
-	sets       moveSets
-	skipped    skippedImages
-	reordered  atomic.Int64 // the second of the last Reorder
-	uploads    wait.Locks   // by digest: see awaitTurn
-	unwritable atomic.Bool  // the last upload found the registry read-only or down
+	sets               moveSets
+	skipped            skippedImages
+	lastReorder        atomic.Int64 // the second of the last Reorder
+	uploadLocks        wait.Locks   // by digest: see awaitTurn
+	registryUnwritable atomic.Bool  // the last upload found the registry read-only or down
 }
 
 // Deliver makes the registry show a record: first everything under it, then the tag. observed is the digest that the

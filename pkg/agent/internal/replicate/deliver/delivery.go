@@ -107,11 +107,11 @@ func (d *delivery) attempt(ctx context.Context) (err error) {
 		for d.leaveOutWrongSize(err) || d.leaveOutWrongForeign(err) {
 			err = d.runPlan(ctx)
 		}
-		if err = d.asSparseError(err); !d.forgetMissing(err) {
+		if err = d.asPlatformsError(err); !d.forgetMissing(err) {
 			break
 		}
 	}
-	d.holdAfter(ctx, err)
+	d.holdAfterAttempt(ctx, err)
 	return d.withDamage(err)
 }
 
@@ -155,19 +155,19 @@ func (d *delivery) runPlan(ctx context.Context) error {
 	if err := d.findForeign(ctx); err != nil {
 		return err
 	}
-	plan, err := d.plan()
+	plan, err := d.makePlan()
 	if err != nil {
 		return err
 	}
 	if d.progress.bytesPresent < 0 { // still notPlanned
-		d.progress.bytesPresent = d.presentIn(plan)
+		d.progress.bytesPresent = d.bytesPresentIn(plan)
 		if err := d.countPresent(); err != nil {
 			return err
 		}
 	}
 	d.progress.bytesLeft.Store(plan.BytesToFetch)
 	d.updateSaving(plan)
-	claimed, revoke := context.WithCancel(ctx)
+	claimCtx, revoke := context.WithCancel(ctx)
 	defer revoke()
 	d.reportLeft()
 	if plan.BytesToFetch > 0 {
@@ -179,7 +179,7 @@ func (d *delivery) runPlan(ctx context.Context) error {
 		if err := cmp.Or(d.checkWritable(ctx), d.checkSpace(plan.BytesToFetch)); err != nil {
 			return err
 		}
-		_ = d.acquire(plan.BytesToFetch) // other sources may take long, too, but only the link insists on a permit
+		_ = d.acquirePermit(plan.BytesToFetch) // other sources may take long, too, but only the link insists on a permit
 		defer wait.Repeat(ctx, holdEvery, func() { d.holdArrived(ctx) })()
 		defer wait.Repeat(ctx, savingEvery, func() {
 			if d.updateSaving(plan) {
@@ -190,7 +190,7 @@ func (d *delivery) runPlan(ctx context.Context) error {
 	for _, stage := range plan.Stages {
 		stageCtx := ctx
 		if slices.ContainsFunc(stage, isFetch) {
-			stageCtx = claimed
+			stageCtx = claimCtx
 		}
 		if err := d.runStage(stageCtx, stage); err != nil {
 			if stageCtx.Err() != nil && ctx.Err() == nil {
@@ -212,29 +212,29 @@ func (d *delivery) runPlan(ctx context.Context) error {
 
 // runStage runs some steps at once. A blob behind a stopped link does not end the others, which may come from nearby.
 func (d *delivery) runStage(ctx context.Context, stage []reconcile.Step) error {
-	stops := make([]error, len(stage))
-	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(wait.ParallelSteps)
+	stopErrs := make([]error, len(stage))
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(wait.ParallelSteps)
 	for i, step := range stage {
-		g.Go(func() error {
-			err := d.step(ctx, step)
+		group.Go(func() error {
+			err := d.runStep(ctx, step)
 			if err == nil {
 				d.site.Refs.ClearRefused(d.ref)
 			} else if _, stopped := transfer.StopOf(err); stopped {
-				stops[i] = err
+				stopErrs[i] = err
 				err = nil
 			}
 			return err
 		})
 	}
-	if err := g.Wait(); err != nil {
+	if err := group.Wait(); err != nil {
 		return err
 	}
-	return cmp.Or(stops...)
+	return cmp.Or(stopErrs...)
 }
 
-// plan lists what the repository still needs, from what this site remembers of it.
-func (d *delivery) plan() (reconcile.Plan, error) {
+// makePlan lists what the repository still needs, from what this site remembers of it.
+func (d *delivery) makePlan() (reconcile.Plan, error) {
 	repo := d.progress.repo
 	marked := func(mark store.Mark) func(string) bool {
 		return func(digest string) bool {
@@ -259,8 +259,8 @@ func (d *delivery) plan() (reconcile.Plan, error) {
 	})
 }
 
-// presentIn returns how many bytes of blobs need not be put, by a plan.
-func (d *delivery) presentIn(plan reconcile.Plan) (n int64) {
+// bytesPresentIn returns how many bytes of blobs need not be put, by a plan.
+func (d *delivery) bytesPresentIn(plan reconcile.Plan) (n int64) {
 	for digest, size := range d.blobSizes {
 		if !d.progress.absentForeign[digest] {
 			n += size
@@ -300,28 +300,28 @@ func (d *delivery) isFirstDelivery() (bool, error) {
 	return !begun && err == nil, err
 }
 
-func (d *delivery) step(ctx context.Context, s reconcile.Step) error {
-	if s.Kind != reconcile.PutTag {
+func (d *delivery) runStep(ctx context.Context, step reconcile.Step) error {
+	if step.Kind != reconcile.PutTag {
 		d.progress.wrote.Store(true)
 	}
-	if s.Kind == reconcile.PutManifest || s.Kind == reconcile.PutReferrer {
-		done, err := d.site.Heavy.Take(ctx, d.manifestSizes[s.Digest])
+	if step.Kind == reconcile.PutManifest || step.Kind == reconcile.PutReferrer {
+		done, err := d.site.Heavy.Take(ctx, d.manifestSizes[step.Digest])
 		if err != nil {
 			return err
 		}
 		defer done()
 	}
-	switch s.Kind {
+	switch step.Kind {
 	case reconcile.MountBlob, reconcile.FetchBlob:
-		return d.traceBlob(ctx, s)
+		return d.traceBlob(ctx, step)
 	case reconcile.PutManifest:
-		return d.putByDigest(ctx, s.Digest)
+		return d.putByDigest(ctx, step.Digest)
 	case reconcile.PutReferrer:
-		return d.putReferrer(ctx, s.Digest)
+		return d.putReferrer(ctx, step.Digest)
 	case reconcile.PutTag:
 		return d.putTarget(ctx)
 	}
-	return fmt.Errorf("the plan has a step of unknown kind %s", s.Kind)
+	return fmt.Errorf("the plan has a step of unknown kind %s", step.Kind)
 }
 
 // putTarget is the last step of a plan. It puts the image's own manifest in the way that the kind of the order asks for.
@@ -341,10 +341,10 @@ func (d *delivery) putTagWhenReady(ctx context.Context) error {
 	if err := d.restoreSignatures(ctx); err != nil {
 		return err
 	}
-	if err := d.checkImages(); err != nil {
+	if err := d.checkChartOrder(); err != nil {
 		return err
 	}
-	if err := d.checkOrder(); err != nil {
+	if err := d.checkTagOrder(); err != nil {
 		return err
 	}
 	if d.mustProve {
@@ -372,7 +372,7 @@ func (d *delivery) forgetMissing(err error) bool {
 	if !errors.Is(err, registry.ErrBlobUnknown) || errors.As(err, new(*causes.PlatformsRefusedError)) {
 		return false
 	}
-	return d.forget(d.progress.repo) == nil
+	return d.forgetImage(d.progress.repo) == nil
 }
 
 // forgetLostIndex forgets the parts of an index that the store remembers, but the registry has lost. A garbage collection or
@@ -388,26 +388,26 @@ func (d *delivery) forgetLostIndex(ctx context.Context) error {
 	_, err := d.site.Registry.Resolve(ctx, d.progress.repo, target.GetDigest())
 	switch {
 	case errors.Is(err, registry.ErrNotFound):
-		return d.forget(d.progress.repo)
+		return d.forgetImage(d.progress.repo)
 	case errors.Is(err, registry.ErrUnavailable):
 		return err
 	}
 	return nil // the put shows what else is wrong
 }
 
-// forget forgets that any part of the image is in a repository.
-func (d *delivery) forget(repo string) error {
+// forgetImage forgets that any part of the image is in a repository.
+func (d *delivery) forgetImage(repo string) error {
 	return d.site.Store.Forget(repo, slices.AppendSeq(slices.Collect(maps.Keys(d.blobSizes)), maps.Keys(d.manifestSizes))...)
 }
 
-// asSparseError returns a PlatformsRefusedError if the registry refused an index only because it lacks platforms that
+// asPlatformsError returns a PlatformsRefusedError if the registry refused an index only because it lacks platforms that
 // this site does not subscribe to.
-func (d *delivery) asSparseError(err error) error {
-	var re *registry.Error
-	if d.site.Desired.Platforms.All() || !errors.Is(err, registry.ErrBlobUnknown) || !errors.As(err, &re) || len(re.Missing) == 0 {
+func (d *delivery) asPlatformsError(err error) error {
+	var registryErr *registry.Error
+	if d.site.Desired.Platforms.All() || !errors.Is(err, registry.ErrBlobUnknown) || !errors.As(err, &registryErr) || len(registryErr.Missing) == 0 {
 		return err
 	}
-	for _, digest := range re.Missing {
+	for _, digest := range registryErr.Missing {
 		if _, blob := d.blobSizes[digest]; blob || d.manifests[digest].Digest != "" {
 			return err
 		}

@@ -45,7 +45,7 @@ func (d *delivery) askForBlobs(ctx context.Context, repo string, digests []strin
 		case local.IsKept(err):
 			return err
 		case errors.Is(err, registry.ErrNotFound), errors.Is(err, registry.ErrUnauthorized), errors.Is(err, registry.ErrDenied):
-			return d.forgetDoubtful(repo, digest) // not there, or no permission to ask: then the upload shows it
+			return d.forgetUnconfirmed(repo, digest) // not there, or no permission to ask: then the upload shows it
 		case registry.IsInternal(err) && d.canMount(digest):
 			return nil // a mount on a full disk leaves an empty link, which only the next mount replaces
 		case err != nil:
@@ -67,8 +67,8 @@ func (d *delivery) canMount(digest string) bool {
 	return len(repos) > 0 && !d.site.Registry.IsSuspect(digest)
 }
 
-// forgetDoubtful forgets a blob that is suspect or has another size in the store, and that the registry did not confirm.
-func (d *delivery) forgetDoubtful(repo, digest string) error {
+// forgetUnconfirmed forgets a blob that is suspect or has another size in the store, and that the registry did not confirm.
+func (d *delivery) forgetUnconfirmed(repo, digest string) error {
 	size, known, err := d.site.Store.BlobSize(repo, digest)
 	hasOtherSize := known && size != d.blobSizes[digest]
 	if !hasOtherSize && !d.site.Registry.IsSuspect(digest) {

@@ -13,21 +13,21 @@ import (
 
 // addForeign adds the foreign layers that a manifest names, and returns them. It skips those that another
 // manifest names with another size.
-func (d *delivery) addForeign(target string, m parsedManifest) (all []*catalogv1.Descriptor) {
-	for _, f := range m.Foreign {
-		digest := f.GetDigest()
-		size, again := d.blobSizes[digest]
-		if again && size != f.GetSize() {
+func (d *delivery) addForeign(target string, m parsedManifest) (layers []*catalogv1.Descriptor) {
+	for _, layer := range m.Foreign {
+		digest := layer.GetDigest()
+		size, isKnown := d.blobSizes[digest]
+		if isKnown && size != layer.GetSize() {
 			continue
 		}
-		if !again {
-			d.blobSizes[digest] = f.GetSize()
+		if !isKnown {
+			d.blobSizes[digest] = layer.GetSize()
 			d.targetOf[digest] = target
 			d.foreign[digest] = true
 		}
-		all = append(all, f)
+		layers = append(layers, layer)
 	}
-	return all
+	return layers
 }
 
 // findForeign finds the foreign layers that neither the registry nor any source has. The image is shown
@@ -59,10 +59,10 @@ func (d *delivery) findForeign(ctx context.Context) error {
 // leaveOutWrongForeign reports whether an error is about a foreign layer whose size at the sources differs
 // from the one in the manifest. The delivery continues without that layer.
 func (d *delivery) leaveOutWrongForeign(err error) bool {
-	var size *causes.SizeError
-	if !errors.As(err, &size) || !d.foreign[size.Blob] || d.progress.wrongSizeForeign[size.Blob] {
+	var sizeErr *causes.SizeError
+	if !errors.As(err, &sizeErr) || !d.foreign[sizeErr.Blob] || d.progress.wrongSizeForeign[sizeErr.Blob] {
 		return false
 	}
-	d.progress.wrongSizeForeign[size.Blob] = true
+	d.progress.wrongSizeForeign[sizeErr.Blob] = true
 	return true
 }

@@ -21,7 +21,7 @@ import (
 // A person can have frozen groups follow a rollback. Then the tags that show its images go back to those from
 // before the rollout, all at once. Whatever was released since waits for the end of the freeze.
 func (dr *Deliverer) Freeze(
-	ctx context.Context, record *catalogv1.Record, observed string, f *catalogv1.Freeze, until time.Time,
+	ctx context.Context, record *catalogv1.Record, observed string, freeze *catalogv1.Freeze, until time.Time,
 ) error {
 	if observed == "" {
 		if had, err := dr.refill(ctx, record); had || err != nil {
@@ -31,52 +31,52 @@ func (dr *Deliverer) Freeze(
 	if err := dr.Refs.NoteShared(record, observed); err != nil {
 		return err
 	}
-	lead, err := dr.planReturn(ctx, record)
+	ownMove, err := dr.planReturn(ctx, record)
 	switch {
 	case err != nil:
 		return err
-	case lead == nil:
-		return dr.keepFrozen(ctx, record, observed, f, until)
+	case ownMove == nil:
+		return dr.keepFrozen(ctx, record, observed, freeze, until)
 	}
-	if err := dr.CheckTurn(ctx, lead.wanted); err != nil {
+	if err := dr.CheckTurn(ctx, ownMove.wanted); err != nil {
 		return err
 	}
-	together := func(other *catalogv1.Record, err error) error {
+	explain := func(other *catalogv1.Record, err error) error {
 		if err == nil || other == record {
 			return err
 		}
 		return fmt.Errorf("its tag goes back together with %s: %w", catalog.RefOf(other), err)
 	}
-	rollout, with := dr.returningWith(lead.ref, lead.observed)
-	records := append([]*catalogv1.Record{record}, with...)
+	rollout, others := dr.returningWith(ownMove.ref, ownMove.observed)
+	records := append([]*catalogv1.Record{record}, others...)
 	for _, other := range records {
 		m, err := dr.planReturn(ctx, other)
 		if m != nil {
-			err = dr.holdAhead(ctx, lead.ref, other, m.wanted)
+			err = dr.holdAhead(ctx, ownMove.ref, other, m.wanted)
 		}
 		if err != nil {
-			return together(other, err)
+			return explain(other, err)
 		}
 	}
 	err = dr.moveSet(ctx, rollout, records, func(other *catalogv1.Record) (*move, error) {
 		m, err := dr.planReturn(ctx, other)
-		return m, together(other, err)
+		return m, explain(other, err)
 	})
 	if err == nil {
-		dr.Queue.Add(queue.KeyOf(lead.ref)) // also if it went with another set, or the freeze has ended
+		dr.Queue.Add(queue.KeyOf(ownMove.ref)) // also if it went with another set, or the freeze has ended
 	}
 	return err
 }
 
 // keepFrozen leaves a tag as it is, and fetches the content that it should show after the freeze.
 func (dr *Deliverer) keepFrozen(
-	ctx context.Context, record *catalogv1.Record, observed string, f *catalogv1.Freeze, until time.Time,
+	ctx context.Context, record *catalogv1.Record, observed string, freeze *catalogv1.Freeze, until time.Time,
 ) error {
 	ref := catalog.RefOf(record)
 	if err := dr.holdAhead(ctx, ref, record, dr.Desired.Project(record)); err != nil {
 		return err
 	}
-	if !slices.Contains(dr.Desired.Catalog().Freezes(dr.Env.Now()), f) {
+	if !slices.Contains(dr.Desired.Catalog().Freezes(dr.Env.Now()), freeze) {
 		return causes.ErrChanged // it has ended or changed while the content came
 	}
 	return &refs.Wait{
@@ -84,8 +84,8 @@ func (dr *Deliverer) keepFrozen(
 		After:    max(dr.Env.Pause(until), time.Second),
 		Revision: record.GetRevision(),
 		Shows:    observed,
-		Reason:   sentence.New("wait-thaw", "frozen %s", causes.DescribeFreeze(f, until)),
-		Cause:    causes.Frozen(f, until),
+		Reason:   sentence.New("wait-thaw", "frozen %s", causes.DescribeFreeze(freeze, until)),
+		Cause:    causes.Frozen(freeze, until),
 	}
 }
 
@@ -115,15 +115,15 @@ func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (
 	if err != nil {
 		return nil, err
 	}
-	st, err := dr.Refs.Stored(ref)
+	stored, err := dr.Refs.Stored(ref)
 	if err != nil {
 		return nil, err
 	}
-	before, back := dr.Desired.PastFreezes(record, observed)
+	before, goesBack := dr.Desired.PastFreezes(record, observed)
 	wanted := dr.Desired.Project(record)
-	known := before == "" || wanted.GetTarget().GetDigest() == before || slices.Contains(wanted.GetHistory(), before)
-	pushedHere := st.Known && !st.IsOwn(observed) // an agent that has lost its data knows nothing of its own tags
-	if !back || !known || pushedHere {
+	isKnownImage := before == "" || wanted.GetTarget().GetDigest() == before || slices.Contains(wanted.GetHistory(), before)
+	pushedHere := stored.Known && !stored.IsOwn(observed) // an agent that has lost its data knows nothing of its own tags
+	if !goesBack || !isKnownImage || pushedHere {
 		return nil, nil
 	}
 	if err := dr.Node.CheckRecord(record); err != nil {
@@ -144,7 +144,7 @@ func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (
 		PublishedAt: record.GetPublishedAt(),
 		MaxFreeze:   record.GetMaxFreeze(),
 	}, observed, seenAt)
-	m.returns = true
+	m.isFrozenReturn = true
 	return m, nil
 }
 
@@ -160,29 +160,29 @@ func (dr *Deliverer) referrersOfReturn(ctx context.Context, record *catalogv1.Re
 	if err := dr.Node.CheckRecord(had.From); err != nil {
 		return nil, err
 	}
-	return dr.referrersOf(ctx, had)
+	return dr.formerReferrers(ctx, had)
 }
 
 // returningWith returns the other records that a rollback names together with a tag that shows the observed digest.
-func (dr *Deliverer) returningWith(ref catalog.Ref, observed string) (rollout string, with []*catalogv1.Record) {
+func (dr *Deliverer) returningWith(ref catalog.Ref, observed string) (rollout string, others []*catalogv1.Record) {
 	snap := dr.Desired.Catalog()
 	seen := map[catalog.Ref]bool{ref: true}
-	for _, f := range snap.Freezes(dr.Env.Now()) {
-		for _, x := range f.GetExceptions() {
-			if !slices.ContainsFunc(x.GetReturns(), func(r *catalogv1.FrozenReturn) bool {
+	for _, freeze := range snap.Freezes(dr.Env.Now()) {
+		for _, exception := range freeze.GetExceptions() {
+			if !slices.ContainsFunc(exception.GetReturns(), func(r *catalogv1.FrozenReturn) bool {
 				return r.GetRepository() == ref.Repository && r.GetTag() == ref.Tag && r.GetDigest() == observed
 			}) {
 				continue
 			}
-			rollout = x.GetRollout()
-			for _, r := range x.GetReturns() {
+			rollout = exception.GetRollout()
+			for _, r := range exception.GetReturns() {
 				other := catalog.Ref{Repository: r.GetRepository(), Tag: r.GetTag()}
 				if candidate, ok := snap.Get(other); ok && !seen[other] {
 					seen[other] = true
-					with = append(with, candidate)
+					others = append(others, candidate)
 				}
 			}
 		}
 	}
-	return rollout, with
+	return rollout, others
 }

@@ -19,13 +19,13 @@ const (
 	holdEvery = 30 * time.Minute
 	// holdDelay is how long a tag waits for older ones before its content is held.
 	holdDelay = 5 * time.Minute
-	// leastHeld is the size from which blobs are worth the requests of a hold.
-	leastHeld = 1 << 20
+	// minHeldBytes is the size from which blobs are worth the requests of a hold.
+	minHeldBytes = 1 << 20
 )
 
 // holdArrived holds the blobs that the registry has of the image, if enough of them are new. A failure only costs bytes.
 func (d *delivery) holdArrived(ctx context.Context) {
-	if d.progress.bytesUnheld.Load() < leastHeld || !d.site.Desired.MayHoldPrivately() {
+	if d.progress.bytesUnheld.Load() < minHeldBytes || !d.site.Desired.MayHoldPrivately() {
 		return
 	}
 	d.progress.bytesUnheld.Store(0)
@@ -34,9 +34,9 @@ func (d *delivery) holdArrived(ctx context.Context) {
 	}
 }
 
-// holdAfter holds what has arrived if an attempt has ended without its tag. If content has just arrived and the tag waits
+// holdAfterAttempt holds what has arrived if an attempt has ended without its tag. If content has just arrived and the tag waits
 // for older ones, it instead shortens that wait to holdDelay, so that the next attempt holds it.
-func (d *delivery) holdAfter(ctx context.Context, err error) {
+func (d *delivery) holdAfterAttempt(ctx context.Context, err error) {
 	if w, ok := errors.AsType[*refs.Wait](err); ok && w.For == queue.OlderTags {
 		if w.After > 0 { // it waits for far less than a registry keeps blobs
 			return

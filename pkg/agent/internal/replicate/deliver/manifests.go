@@ -32,11 +32,11 @@ func (d *delivery) gather(ctx context.Context) (err error) {
 			d.site.Tracer.EndSpan(ctx, span, d.ref, err)
 		}
 	}()
-	all := desired.Targets(d.progress.record)
-	found := make([][]parsedManifest, len(all))
-	errs := make([]error, len(all))
-	err = wait.Each(ctx, len(all), func(ctx context.Context, i int) (err error) {
-		found[i], err = d.gatherTarget(ctx, all[i])
+	targets := desired.Targets(d.progress.record)
+	found := make([][]parsedManifest, len(targets))
+	errs := make([]error, len(targets))
+	err = wait.Each(ctx, len(targets), func(ctx context.Context, i int) (err error) {
+		found[i], err = d.gatherTarget(ctx, targets[i])
 		if source.InvalidContent(err) {
 			errs[i] = err
 			err = nil
@@ -46,10 +46,10 @@ func (d *delivery) gather(ctx context.Context) (err error) {
 	if err != nil {
 		return fmt.Errorf("gathering manifests: %w", err)
 	}
-	sizes := sizesIn(found)
-	for i, target := range all {
+	sizes := agreedBlobSizes(found)
+	for i, target := range targets {
 		if errs[i] == nil {
-			errs[i] = d.add(target.GetDigest(), found[i], sizes)
+			errs[i] = d.addManifests(target.GetDigest(), found[i], sizes)
 		}
 		if errs[i] != nil && !d.leaveOutReferrer(target.GetDigest(), errs[i]) {
 			return fmt.Errorf("gathering manifests: %w", errs[i])
@@ -68,7 +68,7 @@ type parsedManifest struct {
 // gatherTarget reads the manifests under one root, children before parents.
 func (d *delivery) gatherTarget(ctx context.Context, target *catalogv1.Descriptor) (found []parsedManifest, err error) {
 	get := func(ctx context.Context, digest string) (registry.Manifest, error) {
-		return d.read(ctx, target.GetDigest(), digest)
+		return d.readManifest(ctx, target.GetDigest(), digest)
 	}
 	done, err := d.site.Heavy.Take(ctx, target.GetSize())
 	if err != nil {
@@ -88,8 +88,8 @@ func (d *delivery) gatherTarget(ctx context.Context, target *catalogv1.Descripto
 	return found, err
 }
 
-// read returns a manifest under a root.
-func (d *delivery) read(ctx context.Context, target, digest string) (registry.Manifest, error) {
+// readManifest returns a manifest under a root.
+func (d *delivery) readManifest(ctx context.Context, target, digest string) (registry.Manifest, error) {
 	m, err := d.site.Source.Manifest(ctx, d.request(target, digest))
 	if m.Fetched {
 		d.progress.askedPeers.Store(true)
@@ -102,16 +102,16 @@ func (d *delivery) manifest(ctx context.Context, digest string) (registry.Manife
 	if m := d.manifests[digest]; m.Content != nil {
 		return m, nil
 	}
-	m, err := d.read(ctx, d.targetOf[digest], digest)
+	m, err := d.readManifest(ctx, d.targetOf[digest], digest)
 	if err == nil && digests.Of(m.Content, digest) != digest {
 		err = fmt.Errorf("manifest %s: %w", digest, registry.ErrDigest)
 	}
 	return m, err
 }
 
-// add adds the manifests under a root to the delivery. It fails if one of them names a blob with a wrong
+// addManifests adds the manifests under a root to the delivery. It fails if one of them names a blob with a wrong
 // size.
-func (d *delivery) add(target string, found []parsedManifest, sizes map[string]int64) error {
+func (d *delivery) addManifests(target string, found []parsedManifest, sizes map[string]int64) error {
 	for _, m := range found {
 		for _, b := range m.Blobs {
 			if size := sizes[b.GetDigest()]; size != b.GetSize() {
@@ -121,10 +121,10 @@ func (d *delivery) add(target string, found []parsedManifest, sizes map[string]i
 		}
 	}
 	for _, m := range found {
-		rm := reconcile.Manifest{Digest: m.Digest, Subject: m.Subject.GetDigest()}
-		d.site.Registry.NoteSubject(d.ref.Repository, rm.Subject)
+		planned := reconcile.Manifest{Digest: m.Digest, Subject: m.Subject.GetDigest()}
+		d.site.Registry.NoteSubject(d.ref.Repository, planned.Subject)
 		for _, c := range m.Children {
-			rm.Children = append(rm.Children, c.GetDigest())
+			planned.Children = append(planned.Children, c.GetDigest())
 		}
 		for _, b := range m.Blobs {
 			if _, again := d.blobSizes[b.GetDigest()]; !again {
@@ -133,9 +133,9 @@ func (d *delivery) add(target string, found []parsedManifest, sizes map[string]i
 			}
 			delete(d.foreign, b.GetDigest())
 		}
-		rm.Blobs = slices.Concat(m.Blobs, d.addForeign(target, m))
+		planned.Blobs = slices.Concat(m.Blobs, d.addForeign(target, m))
 		d.manifests[m.Digest] = m.Manifest
-		d.parsed[m.Digest] = rm
+		d.parsed[m.Digest] = planned
 		d.manifestSizes[m.Digest] = m.size
 		if d.targetOf[m.Digest] == "" {
 			d.targetOf[m.Digest] = target
@@ -144,9 +144,9 @@ func (d *delivery) add(target string, found []parsedManifest, sizes map[string]i
 	return nil
 }
 
-// sizesIn returns the size of each blob that the manifests name. The first root is the image. Where manifests
+// agreedBlobSizes returns the size of each blob that the manifests name. The first root is the image. Where manifests
 // disagree, the image decides, else most of the referrers, else the smaller size.
-func sizesIn(targets [][]parsedManifest) map[string]int64 {
+func agreedBlobSizes(targets [][]parsedManifest) map[string]int64 {
 	sizes := map[string]int64{}
 	votes := map[string]map[int64]int{}
 	for i, target := range targets {
@@ -164,9 +164,9 @@ func sizesIn(targets [][]parsedManifest) map[string]int64 {
 			}
 		}
 	}
-	for digest, of := range votes {
-		all := slices.Sorted(maps.Keys(of))
-		sizes[digest] = slices.MaxFunc(all, func(x, y int64) int { return cmp.Compare(of[x], of[y]) }) // the first of equals
+	for digest, votesBySize := range votes {
+		candidates := slices.Sorted(maps.Keys(votesBySize))
+		sizes[digest] = slices.MaxFunc(candidates, func(x, y int64) int { return cmp.Compare(votesBySize[x], votesBySize[y]) }) // the first of equals
 	}
 	return sizes
 }

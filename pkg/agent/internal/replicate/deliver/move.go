@@ -22,10 +22,10 @@ type move struct {
 	wanted   *catalogv1.Record // what the tag shows afterwards
 	observed string            // the digest that it showed before
 	seenAt   time.Time         // when it did
-	// returns means that wanted is not the catalog's record, but what a frozen tag goes back to.
-	returns bool
-	back    bool  // it undoes a release: see classify
-	phase   phase // see classify
+	// isFrozenReturn means that wanted is not the catalog's record, but what a frozen tag goes back to.
+	isFrozenReturn bool
+	isRollback     bool  // it undoes a release: see classify
+	phase          phase // see classify
 
 	// apply copies these fields into the order of the delivery.
 	kind       kind // kindTag or kindTagAlone
@@ -97,7 +97,7 @@ func (dr *Deliverer) finish(m *move, rollout string) error {
 		text = "deleted at headquarters"
 	case m.removes():
 		text = "taken back by rollout " + rollout
-	case m.returns:
+	case m.isFrozenReturn:
 		text = fmt.Sprintf("%s again, since rollout %s was rolled back", digest, rollout)
 		m.wanted.Target.MediaType = m.delivery.manifests[digest].MediaType
 	case rollout != "":
@@ -115,7 +115,7 @@ func (dr *Deliverer) finish(m *move, rollout string) error {
 	if err := dr.noteServed(m); err != nil {
 		return err
 	}
-	if !m.returns {
+	if !m.isFrozenReturn {
 		return dr.Refs.Delivered(m.wanted, m.seenAt)
 	}
 	defer dr.Queue.Add(queue.KeyOf(m.ref)) // its record still waits for the end of the freeze
@@ -125,11 +125,11 @@ func (dr *Deliverer) finish(m *move, rollout string) error {
 // checkTag reports whether a tag shows want already. Otherwise it returns causes.ErrChanged unless the tag still
 // shows the observed digest. Another worker may have been faster, and then the set of this tag must not be put back.
 func (dr *Deliverer) checkTag(ctx context.Context, ref catalog.Ref, observed, want string) (done bool, err error) {
-	now, err := dr.Registry.Observe(ctx, ref)
-	if err == nil && now != observed && now != want {
-		err = fmt.Errorf("%w: the tag now shows %q", causes.ErrChanged, now)
+	current, err := dr.Registry.Observe(ctx, ref)
+	if err == nil && current != observed && current != want {
+		err = fmt.Errorf("%w: the tag now shows %q", causes.ErrChanged, current)
 	}
-	return err == nil && now == want, err
+	return err == nil && current == want, err
 }
 
 // putTag moves the tag, unless it changed since this delivery began.
@@ -150,22 +150,22 @@ func (d *delivery) putTag(ctx context.Context) error {
 	if done, err := dr.checkTag(ctx, d.ref, d.observed, digest); done || err != nil {
 		return err
 	}
-	m, err := d.manifest(ctx, digest)
+	manifest, err := d.manifest(ctx, digest)
 	if err != nil {
 		return err
 	}
-	st, err := dr.Refs.Stored(d.ref)
+	stored, err := dr.Refs.Stored(d.ref)
 	if err != nil {
 		return err
 	}
-	if !dr.freezeAllows(d.progress.record, st, d.observed) {
+	if !dr.freezeAllows(d.progress.record, stored, d.observed) {
 		return fmt.Errorf("%w: a freeze began", causes.ErrChanged)
 	}
 	if err := dr.Refs.Intend(d.progress.record, d.observed); err != nil {
 		return err
 	}
 	began := time.Now()
-	put := func() error { return dr.Registry.MoveTag(ctx, d.ref.Repository, d.ref.Tag, m) }
+	put := func() error { return dr.Registry.MoveTag(ctx, d.ref.Repository, d.ref.Tag, manifest) }
 	if err := dr.Refs.WhilePutting(d.ref, put); err != nil {
 		return err
 	}
@@ -202,12 +202,12 @@ func (dr *Deliverer) putBack(ctx context.Context, m *move) error {
 	if m.observed == "" {
 		return dr.deleteTag(ctx, m.ref)
 	}
-	old, err := dr.Registry.Manifest(ctx, m.ref.Repository, m.observed)
+	oldManifest, err := dr.Registry.Manifest(ctx, m.ref.Repository, m.observed)
 	if err != nil {
 		return err
 	}
 	if err := dr.Refs.IntendBack(m.ref, m.observed); err != nil {
 		return err
 	}
-	return dr.Registry.PutManifest(ctx, m.ref.Repository, m.ref.Tag, old)
+	return dr.Registry.PutManifest(ctx, m.ref.Repository, m.ref.Tag, oldManifest)
 }

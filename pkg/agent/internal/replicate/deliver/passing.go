@@ -17,11 +17,11 @@ import (
 const (
 	// UploadKeys is the prefix of the store's keys for upload sessions.
 	UploadKeys = "upload/"
-	// uploadKept is how long a session is remembered. Registries remove unfinished uploads after a week.
-	uploadKept = 7 * 24 * time.Hour
-	// uploadTries is how many attempts in a row may fail to continue a session before the upload starts from
+	// sessionLifetime is how long a session is remembered. Registries remove unfinished uploads after a week.
+	sessionLifetime = 7 * 24 * time.Hour
+	// maxSessionFailures is how many attempts in a row may fail to continue a session before the upload starts from
 	// scratch.
-	uploadTries = 5
+	maxSessionFailures = 5
 )
 
 // UploadSession is a stored upload to the registry. It lets the next attempt continue where the registry is,
@@ -34,27 +34,27 @@ type UploadSession struct {
 	Failed int `json:"failed,omitempty"`
 }
 
-// passingSource is an upload through a window. It is sent in parts, and continues after a restart.
-type passingSource struct {
+// windowedUpload is an upload through a window. It is sent in parts, and continues after a restart.
+type windowedUpload struct {
 	*upload
-	d      *delivery
-	window source.Window
-	key    string
+	delivery *delivery
+	window   source.Window
+	key      string
 
-	mu      sync.Mutex
-	session UploadSession
-	known   bool // the registry reported the session in this attempt
-	stuck   bool // the registry has accepted nothing since
+	mu              sync.Mutex
+	session         UploadSession
+	sessionReported bool // the registry reported the session in this attempt
+	isStuck         bool // the registry has accepted nothing since
 }
 
 func (d *delivery) uploadKey(digest string) string {
 	return UploadKeys + d.progress.repo + "@" + digest
 }
 
-// uploaded returns how many bytes of a blob the registry has got in the session of an earlier attempt.
-func (d *delivery) uploaded(digest string) int64 {
+// uploadedBytes returns how many bytes of a blob the registry has got in the session of an earlier attempt.
+func (d *delivery) uploadedBytes(digest string) int64 {
 	var s UploadSession
-	if d.site.Store.ReadValue(d.uploadKey(digest), &s) != nil || d.site.Env.Since(s.At) > uploadKept {
+	if d.site.Store.ReadValue(d.uploadKey(digest), &s) != nil || d.site.Env.Since(s.At) > sessionLifetime {
 		return 0
 	}
 	return s.Offset
@@ -63,7 +63,7 @@ func (d *delivery) uploaded(digest string) int64 {
 // continuesUpload reports whether a blob goes through a window again, although the spool may have room for it by now.
 // Otherwise its first part would cross the link twice, and take twice its space.
 func (d *delivery) continuesUpload(digest string) bool {
-	if d.site.Window == nil || d.uploaded(digest) == 0 {
+	if d.site.Window == nil || d.uploadedBytes(digest) == 0 {
 		return false
 	}
 	_, err := d.site.Store.Spool().Stat(digest)
@@ -83,106 +83,106 @@ func (dr *Deliverer) BlobOfUpload(id string) (string, error) {
 	return "", err
 }
 
-// passBlob puts a blob into the registry that does not fit into the spool.
-func (d *delivery) passBlob(ctx context.Context, up *upload, window source.Window) error {
-	p := &passingSource{upload: up, d: d, window: window, key: d.uploadKey(up.req.Digest)}
-	if err := p.recall(); err != nil {
+// pushThroughWindow puts a blob into the registry that does not fit into the spool.
+func (d *delivery) pushThroughWindow(ctx context.Context, up *upload, window source.Window) error {
+	windowed := &windowedUpload{upload: up, delivery: d, window: window, key: d.uploadKey(up.req.Digest)}
+	if err := windowed.loadSession(); err != nil {
 		return err
 	}
-	if _, err := d.site.Registry.PushBlob(ctx, d.progress.repo, up.req.Digest, p); err != nil {
-		p.failed(err)
+	if _, err := d.site.Registry.PushBlob(ctx, d.progress.repo, up.req.Digest, windowed); err != nil {
+		windowed.noteFailure(err)
 		return err
 	}
-	return d.site.Store.PutValue(p.key, nil)
+	return d.site.Store.PutValue(windowed.key, nil)
 }
 
-// recall loads the session of an earlier attempt, and deletes sessions that have expired.
-func (p *passingSource) recall() error {
-	all, err := p.d.site.Store.Values(UploadKeys)
+// loadSession loads the session of an earlier attempt, and deletes sessions that have expired.
+func (w *windowedUpload) loadSession() error {
+	all, err := w.delivery.site.Store.Values(UploadKeys)
 	if err != nil {
 		return err
 	}
-	old := map[string][]byte{}
-	for name, b := range all {
-		var s UploadSession
-		if json.Unmarshal(b, &s) != nil || p.d.site.Env.Since(s.At) > uploadKept {
-			old[UploadKeys+name] = nil
-		} else if UploadKeys+name == p.key {
-			p.session = s
+	expired := map[string][]byte{}
+	for name, value := range all {
+		var session UploadSession
+		if json.Unmarshal(value, &session) != nil || w.delivery.site.Env.Since(session.At) > sessionLifetime {
+			expired[UploadKeys+name] = nil
+		} else if UploadKeys+name == w.key {
+			w.session = session
 		}
 	}
-	if len(old) == 0 {
+	if len(expired) == 0 {
 		return nil
 	}
-	return p.d.site.Store.PutValues(old)
+	return w.delivery.site.Store.PutValues(expired)
 }
 
-// failed gives up a session that the registry refused to report, or failed to continue, uploadTries times in
+// noteFailure gives up a session that the registry refused to report, or failed to continue, maxSessionFailures times in
 // a row. An error about the content, such as an exceeded quota, does not count.
-func (p *passingSource) failed(err error) {
-	var re *registry.Error
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.session.Location == "" || !errors.As(err, &re) {
+func (w *windowedUpload) noteFailure(err error) {
+	var registryErr *registry.Error
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.session.Location == "" || !errors.As(err, &registryErr) {
 		return
 	}
-	refused := re.Status >= 400 && re.Status < 500 && !errors.Is(re, registry.ErrTooMany)
-	if !(p.known && p.stuck && re.Status >= 500 || !p.known && refused) {
+	refused := registryErr.Status >= 400 && registryErr.Status < 500 && !errors.Is(registryErr, registry.ErrTooMany)
+	if !(w.sessionReported && w.isStuck && registryErr.Status >= 500 || !w.sessionReported && refused) {
 		return
 	}
-	p.session.Failed++
-	if p.session.Failed >= uploadTries {
-		p.session = UploadSession{}
+	w.session.Failed++
+	if w.session.Failed >= maxSessionFailures {
+		w.session = UploadSession{}
 	}
-	p.write()
+	w.saveSession()
 }
 
 // Room implements registry.PassingSource.
-func (p *passingSource) Room() int64 { return p.window.Room() }
+func (w *windowedUpload) Room() int64 { return w.window.Room() }
 
 // Wait implements registry.BlobSource.
-func (p *passingSource) Wait(ctx context.Context, off int64) (int64, error) {
-	n, err := p.upload.Wait(ctx, off)
+func (w *windowedUpload) Wait(ctx context.Context, off int64) (int64, error) {
+	n, err := w.upload.Wait(ctx, off)
 	if errors.Is(err, transfer.ErrCorrupt) || errors.Is(err, store.ErrDigestMismatch) {
-		p.Taken(0, "") // the registry has wrong bytes
+		w.Taken(0, "") // the registry has wrong bytes
 	}
 	return n, err
 }
 
 // Session implements registry.PassingSource.
-func (p *passingSource) Session() (int64, string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.session.Offset, p.session.Location
+func (w *windowedUpload) Session() (int64, string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.session.Offset, w.session.Location
 }
 
 // Taken implements registry.PassingSource. If storing the session fails, only a restart loses it.
-func (p *passingSource) Taken(off int64, location string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.window.Free(off)
-	if off > p.session.Offset {
-		p.d.site.Refs.ClearRefused(p.d.ref)
+func (w *windowedUpload) Taken(off int64, location string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.window.Free(off)
+	if off > w.session.Offset {
+		w.delivery.site.Refs.ClearRefused(w.delivery.ref)
 	}
-	was := p.session
-	p.session = UploadSession{Offset: off, Location: location, At: p.d.site.Env.Now().UTC()}
-	p.known = p.known || location != ""
-	p.stuck = off > 0 && off <= was.Offset
-	if p.stuck {
-		p.session.Failed = was.Failed
+	previous := w.session
+	w.session = UploadSession{Offset: off, Location: location, At: w.delivery.site.Env.Now().UTC()}
+	w.sessionReported = w.sessionReported || location != ""
+	w.isStuck = off > 0 && off <= previous.Offset
+	if w.isStuck {
+		w.session.Failed = previous.Failed
 	}
-	if location != "" || was.Location != "" {
-		p.write()
+	if location != "" || previous.Location != "" {
+		w.saveSession()
 	}
 }
 
-// write stores the session. The caller holds mu.
-func (p *passingSource) write() {
+// saveSession stores the session. The caller holds mu.
+func (w *windowedUpload) saveSession() {
 	var value []byte
-	if p.session.Location != "" {
-		value, _ = json.Marshal(p.session)
+	if w.session.Location != "" {
+		value, _ = json.Marshal(w.session)
 	}
-	if err := p.d.site.Store.PutValue(p.key, value); err != nil {
-		p.d.site.Logger.Warn("storing an upload session failed", "digest", p.req.Digest, "error", err)
+	if err := w.delivery.site.Store.PutValue(w.key, value); err != nil {
+		w.delivery.site.Logger.Warn("storing an upload session failed", "digest", w.req.Digest, "error", err)
 	}
 }

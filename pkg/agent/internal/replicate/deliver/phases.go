@@ -27,21 +27,21 @@ import (
 type phase int
 
 const (
-	artifactsBack phase = iota
-	images
-	artifactsForward
+	phaseArtifactsBack phase = iota
+	phaseImages
+	phaseArtifactsForward
 )
 
 const (
 	// phasePoll is how often a move checks an earlier phase outside its set.
 	phasePoll = 2 * time.Second
-	// maxStep is how many refs a rollout can have.
-	maxStep = 256
+	// maxRolloutRefs is how many refs a rollout can have.
+	maxRolloutRefs = 256
 )
 
 // classify sets the direction and the phase of a move. After an error, it counts as that of an image.
 func (dr *Deliverer) classify(ctx context.Context, m *move) error {
-	m.phase, m.back = images, dr.goesBack(m)
+	m.phase, m.isRollback = phaseImages, dr.goesBack(m)
 	digest := cmp.Or(catalog.TagDigest(m.wanted), m.observed)
 	found, err := dr.Source.Manifest(ctx, transfer.Request{
 		Repository: m.ref.Repository,
@@ -57,9 +57,9 @@ func (dr *Deliverer) classify(ctx context.Context, m *move) error {
 	switch parsed.ArtifactType {
 	case "", "application/vnd.oci.image.config.v1+json", "application/vnd.docker.container.image.v1+json":
 	default:
-		m.phase = artifactsForward
-		if m.back {
-			m.phase = artifactsBack
+		m.phase = phaseArtifactsForward
+		if m.isRollback {
+			m.phase = phaseArtifactsBack
 		}
 	}
 	return nil
@@ -68,26 +68,26 @@ func (dr *Deliverer) classify(ctx context.Context, m *move) error {
 // goesBack reports whether a move undoes a release. A rollback that has ended leaves no trace in the record, so a site
 // that was away recognizes it by what the tag showed earlier.
 func (dr *Deliverer) goesBack(m *move) bool {
-	if m.removes() || m.returns {
+	if m.removes() || m.isFrozenReturn {
 		return true
 	}
 	record, _ := dr.Desired.Record(m.ref)
 	if id := desired.ChangedBy(record); id != "" && id == desired.ReleaseFor(record, dr.Config.Group).GetRollout() {
 		return false // an old digest may be promoted again
 	}
-	st, _ := dr.Refs.Stored(m.ref) // if that fails, so does the move
-	return desired.WithdrawnBy(record, dr.Config.Group, m.observed) != "" || st.ShowedEarlier(catalog.TagDigest(m.wanted))
+	stored, _ := dr.Refs.Stored(m.ref) // if that fails, so does the move
+	return desired.WithdrawnBy(record, dr.Config.Group, m.observed) != "" || stored.ShowedEarlier(catalog.TagDigest(m.wanted))
 }
 
-// awaitedPhase returns why the moves of one phase must wait for a ref outside their set, or nil.
+// phaseWaitReason returns why the moves of one phase must wait for a ref outside their set, or nil.
 // A set lacks refs of its release if the site has missed rollouts, or goes back to several earlier ones.
-func (dr *Deliverer) awaitedPhase(ctx context.Context, moves []*move, set []*catalogv1.Record) *sentence.Sentence {
+func (dr *Deliverer) phaseWaitReason(ctx context.Context, moves []*move, set []*catalogv1.Record) *sentence.Sentence {
 	seen := map[catalog.Ref]bool{}
 	for _, record := range set {
 		seen[catalog.RefOf(record)] = true
 	}
 	for _, m := range moves {
-		if reason := dr.whyNotYet(ctx, m, seen); reason != nil {
+		if reason := dr.moveWaitReason(ctx, m, seen); reason != nil {
 			return reason
 		}
 	}
@@ -95,11 +95,11 @@ func (dr *Deliverer) awaitedPhase(ctx context.Context, moves []*move, set []*cat
 }
 
 // postpone lets some moves wait for an earlier phase. It returns the wait of the worker's own ref, if that is among them.
-func (dr *Deliverer) postpone(own catalog.Ref, moves []*move, reason *sentence.Sentence) (err error) {
+func (dr *Deliverer) postpone(worker catalog.Ref, moves []*move, reason *sentence.Sentence) (err error) {
 	for _, m := range moves {
 		w := waitForSet(m.wanted, reason)
 		w.After = phasePoll
-		if m.ref == own {
+		if m.ref == worker {
 			err = w
 			continue
 		}
@@ -109,21 +109,21 @@ func (dr *Deliverer) postpone(own catalog.Ref, moves []*move, reason *sentence.S
 	return err
 }
 
-// whyNotYet returns what a move waits for, or nil. It skips the refs in seen, and adds those that it checks.
-func (dr *Deliverer) whyNotYet(ctx context.Context, m *move, seen map[catalog.Ref]bool) *sentence.Sentence {
-	if m.phase == artifactsBack || m.phase == images && !m.back || m.returns {
+// moveWaitReason returns what a move waits for, or nil. It skips the refs in seen, and adds those that it checks.
+func (dr *Deliverer) moveWaitReason(ctx context.Context, m *move, seen map[catalog.Ref]bool) *sentence.Sentence {
+	if m.phase == phaseArtifactsBack || m.phase == phaseImages && !m.isRollback || m.isFrozenReturn {
 		return nil
 	}
 	snap := dr.Desired.Catalog()
 	record, _ := snap.Get(m.ref)
-	related, last := sameStep(snap, record)
-	split := last > 0 && last == snap.Position().GetRevision() && last < dr.Node.Roster().Head
-	if split || !m.back && !desired.IsComplete(snap) {
+	related, lastRevision := recordsOfStep(snap, record)
+	split := lastRevision > 0 && lastRevision == snap.Position().GetRevision() && lastRevision < dr.Node.Roster().Head
+	if split || !m.isRollback && !desired.IsComplete(snap) {
 		return sentence.New("wait-records", "its tag moves after the other records of its rollout have arrived")
 	}
-	own := len(related)
+	stepSize := len(related)
 	for _, r := range record.GetReleases() {
-		if r.GetRollout() != "" && (!m.back || r.GetTarget().GetDigest() == m.observed) {
+		if r.GetRollout() != "" && (!m.isRollback || r.GetTarget().GetDigest() == m.observed) {
 			related = slices.AppendSeq(related, snap.InRollout(r.GetRollout()))
 		}
 	}
@@ -134,45 +134,45 @@ func (dr *Deliverer) whyNotYet(ctx context.Context, m *move, seen map[catalog.Re
 		}
 		seen[ref] = true
 		// Neither a broken image of another release nor a tag that can't be deleted may block a fix for ever.
-		dispensable := i >= own || dr.Desired.Project(other).GetDeleted()
-		if !(dispensable && dr.Refs.Pending(ref).GetAttempts() >= maxAwaited) && dr.movesBefore(ctx, other, m.phase) {
-			return movesAfter(ref)
+		dispensable := i >= stepSize || dr.Desired.Project(other).GetDeleted()
+		if !(dispensable && dr.Refs.Pending(ref).GetAttempts() >= maxAwaitedFailures) && dr.movesBefore(ctx, other, m.phase) {
+			return reasonMovesAfter(ref)
 		}
 	}
 	return nil
 }
 
-func movesAfter(ref catalog.Ref) *sentence.Sentence {
+func reasonMovesAfter(ref catalog.Ref) *sentence.Sentence {
 	return sentence.New("wait-phase", "its tag moves after that of %s", ref)
 }
 
-// sameStep returns the records that a rollout has changed at the same time as record, and their last revision. They belong
+// recordsOfStep returns the records that a rollout has changed at the same time as record, and their last revision. They belong
 // together even if the rollout's releases were removed from them.
-func sameStep(snap *catalog.Snapshot, record *catalogv1.Record) (step []*catalogv1.Record, last uint64) {
+func recordsOfStep(snap *catalog.Snapshot, record *catalogv1.Record) (step []*catalogv1.Record, lastRevision uint64) {
 	if desired.ChangedBy(record) == "" {
 		return nil, 0
 	}
-	for candidate := range snap.Since(max(record.GetRevision(), maxStep) - maxStep) {
+	for candidate := range snap.Since(max(record.GetRevision(), maxRolloutRefs) - maxRolloutRefs) {
 		if candidate.GetPublishedBy() == record.GetPublishedBy() && proto.Equal(candidate.GetPublishedAt(), record.GetPublishedAt()) {
 			step = append(step, candidate)
-			last = candidate.GetRevision()
+			lastRevision = candidate.GetRevision()
 		} else if candidate.GetRevision() > record.GetRevision() {
 			break
 		}
 	}
-	return step, last
+	return step, lastRevision
 }
 
 // movesBefore reports whether the tag of a record has yet to move in a phase before p.
 func (dr *Deliverer) movesBefore(ctx context.Context, record *catalogv1.Record, p phase) bool {
 	ref := catalog.RefOf(record)
 	wanted := dr.Desired.Project(record)
-	st, err := dr.Refs.Stored(ref)
-	if err == nil && st.Base == catalog.TagDigest(wanted) ||
+	stored, err := dr.Refs.Stored(ref)
+	if err == nil && stored.Base == catalog.TagDigest(wanted) ||
 		catalog.Optional(wanted) || !dr.Desired.Keeps(ref) || dr.Desired.Shadows(ref.Repository) {
 		return false
 	}
-	m := dr.newMove(wanted, st.Base, st.At)
+	m := dr.newMove(wanted, stored.Base, stored.At)
 	_ = dr.classify(ctx, m)
 	if m.phase >= p { // its own worker reports errors
 		return false

@@ -20,25 +20,25 @@ import (
 // unlistedReferrers are referrers that were put into a registry that does not list them by itself. They are
 // added to the list of their subject together, because each change reads and writes the whole list.
 type unlistedReferrers struct {
-	mu sync.Mutex
-	by map[string][]string // digests, by subject
+	mu        sync.Mutex
+	bySubject map[string][]string // digests, bySubject subject
 }
 
 func (l *unlistedReferrers) add(subject, digest string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.by == nil {
-		l.by = map[string][]string{}
+	if l.bySubject == nil {
+		l.bySubject = map[string][]string{}
 	}
-	l.by[subject] = append(l.by[subject], digest)
+	l.bySubject[subject] = append(l.bySubject[subject], digest)
 }
 
 func (l *unlistedReferrers) take() map[string][]string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	by := l.by
-	l.by = nil
-	return by
+	taken := l.bySubject
+	l.bySubject = nil
+	return taken
 }
 
 // putReferrer puts a referrer. If the registry does not list it by itself, listReferrers adds it to the list.
@@ -66,7 +66,7 @@ func (d *delivery) putReferrer(ctx context.Context, digest string) error {
 func (d *delivery) listReferrers(ctx context.Context) error {
 	for subject, digests := range d.progress.unlisted.take() {
 		for len(digests) > 0 {
-			n, err := d.listSome(ctx, subject, digests)
+			n, err := d.listBatch(ctx, subject, digests)
 			if errors.Is(err, registry.ErrNoList) {
 				d.site.Events.ReportError("ReferrersNotListed", d.ref.String(), phrase.Count(len(digests), "referrer")+" can't be listed: ", err)
 				break
@@ -86,18 +86,18 @@ func (d *delivery) listReferrers(ctx context.Context) error {
 // maxListedBytes bounds the bytes of the manifests that are listed together.
 const maxListedBytes = 8 << 20
 
-// listSome lists the first n referrers, as many as fit into memory together.
-func (d *delivery) listSome(ctx context.Context, subject string, digests []string) (n int, err error) {
-	var ms []registry.Manifest
+// listBatch lists the first n referrers, as many as fit into memory together.
+func (d *delivery) listBatch(ctx context.Context, subject string, digests []string) (n int, err error) {
+	var manifests []registry.Manifest
 	for size := 0; n < len(digests) && size < maxListedBytes; n++ {
 		m, err := d.manifest(ctx, digests[n])
 		if err != nil {
 			return 0, err
 		}
-		ms = append(ms, m)
+		manifests = append(manifests, m)
 		size += len(m.Content)
 	}
-	return n, d.site.Registry.EnterReferrers(ctx, d.progress.repo, subject, ms...)
+	return n, d.site.Registry.EnterReferrers(ctx, d.progress.repo, subject, manifests...)
 }
 
 // leaveOutReferrer removes a referrer from the record that an earlier version published although it is
@@ -121,6 +121,6 @@ func (d *delivery) leaveOutReferrer(target string, err error) bool {
 
 // leaveOutWrongSize is leaveOutReferrer for an error about the size of a referrer's blob.
 func (d *delivery) leaveOutWrongSize(err error) bool {
-	var size *causes.SizeError
-	return errors.As(err, &size) && d.leaveOutReferrer(d.targetOf[size.Blob], err)
+	var sizeErr *causes.SizeError
+	return errors.As(err, &sizeErr) && d.leaveOutReferrer(d.targetOf[sizeErr.Blob], err)
 }

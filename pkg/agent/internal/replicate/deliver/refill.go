@@ -18,11 +18,11 @@ import (
 // refill gives a frozen tag that the registry lacks the image that it had. It reports whether there was one.
 func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record) (bool, error) {
 	ref := catalog.RefOf(record)
-	st, err := dr.Refs.Stored(ref)
+	stored, err := dr.Refs.Stored(ref)
 	if err != nil {
 		return false, err
 	}
-	had, err := dr.Refs.Had(record, st)
+	had, err := dr.Refs.Had(record, stored)
 	if err != nil {
 		dr.Refs.Begin(ref, record.GetRevision(), "") // so that the failure is reported
 		return true, err
@@ -37,7 +37,7 @@ func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record) (bool
 		return true, dr.Deliver(ctx, had.Wanted, "")
 	}
 	if had.ReferrersUnknown {
-		if had.Wanted.Referrers, err = dr.referrersOf(ctx, had); err != nil {
+		if had.Wanted.Referrers, err = dr.formerReferrers(ctx, had); err != nil {
 			dr.Refs.Begin(ref, record.GetRevision(), "") // so that the failure is reported
 			return true, err
 		}
@@ -45,9 +45,9 @@ func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record) (bool
 	return true, dr.deliverFormer(ctx, record, had.Wanted)
 }
 
-// referrersOf returns the referrers with which a frozen tag gets an image again. If no record lists them,
+// formerReferrers returns the referrers with which a frozen tag gets an image again. If no record lists them,
 // it asks headquarters. Without an answer the image counts as lost, since it may be signed.
-func (dr *Deliverer) referrersOf(ctx context.Context, had refs.Had) ([]*catalogv1.Descriptor, error) {
+func (dr *Deliverer) formerReferrers(ctx context.Context, had refs.Had) ([]*catalogv1.Descriptor, error) {
 	if !had.ReferrersUnknown {
 		return had.Wanted.GetReferrers(), nil
 	}
@@ -84,9 +84,9 @@ func (dr *Deliverer) deliverFormer(ctx context.Context, record, wanted *catalogv
 }
 
 // freezeAllows reports whether the freezes let a tag move from the observed digest to the wanted one.
-func (dr *Deliverer) freezeAllows(wanted *catalogv1.Record, st refs.Stored, observed string) bool {
+func (dr *Deliverer) freezeAllows(wanted *catalogv1.Record, stored refs.Stored, observed string) bool {
 	digest := wanted.GetTarget().GetDigest()
-	if f, _ := dr.Desired.Frozen(wanted); f == nil || st.Base == digest {
+	if f, _ := dr.Desired.Frozen(wanted); f == nil || stored.Base == digest {
 		return true
 	}
 	if observed != "" {
@@ -94,6 +94,6 @@ func (dr *Deliverer) freezeAllows(wanted *catalogv1.Record, st refs.Stored, obse
 		return back && before == digest
 	}
 	record, _ := dr.Desired.Record(catalog.RefOf(wanted))
-	had, _ := dr.Refs.Had(record, st)
+	had, _ := dr.Refs.Had(record, stored)
 	return catalog.TagDigest(had.Wanted) == digest
 }

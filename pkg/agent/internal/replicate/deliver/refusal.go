@@ -17,7 +17,7 @@ func (dr *Deliverer) needsProof(m *move) bool {
 		return false
 	}
 	record, _ := dr.Desired.Record(m.ref)
-	return m.returns || len(record.GetReleases()) > 0 || desired.ChangedBy(record) != ""
+	return m.isFrozenReturn || len(record.GetReleases()) > 0 || desired.ChangedBy(record) != ""
 }
 
 // proveServed puts the image into its repository without a tag, and returns an error unless a client can pull it from
@@ -41,12 +41,12 @@ func (d *delivery) proveServed(ctx context.Context) error {
 // putByDigest puts a manifest without a tag. A move that waits for its proof puts none twice, since Harbor may start
 // a new scan at each put.
 func (d *delivery) putByDigest(ctx context.Context, digest string) error {
-	there := false
+	isPresent := false
 	if d.mustProve {
 		err := d.site.Registry.Client.CheckPull(ctx, d.progress.repo, digest)
-		there = err == nil || errors.Is(err, registry.ErrPullRule)
+		isPresent = err == nil || errors.Is(err, registry.ErrPullRule)
 	}
-	if !there {
+	if !isPresent {
 		m, err := d.manifest(ctx, digest)
 		if err != nil {
 			return err
@@ -61,7 +61,7 @@ func (d *delivery) putByDigest(ctx context.Context, digest string) error {
 
 // noteServed stores whether the registry was seen to serve a tag that has moved. If not, the ref stays pending.
 func (dr *Deliverer) noteServed(m *move) error {
-	if m.removes() || m.delivery.progress.served || m.returns { // a tag that returns stays pending in any case
+	if m.removes() || m.delivery.progress.served || m.isFrozenReturn { // a tag that returns stays pending in any case
 		return dr.Refs.ClearUnserved(m.ref)
 	}
 	return dr.Refs.SetUnserved(m.ref, m.wanted.GetRevision(), catalog.TagDigest(m.wanted), nil)

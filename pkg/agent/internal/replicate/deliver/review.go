@@ -37,7 +37,7 @@ func (dr *Deliverer) keepReviewing(ctx context.Context, wanted *catalogv1.Record
 			}
 			successor = d
 		}
-		dr.Refs.ReviewMoved(ref, successor.lacks())
+		dr.Refs.ReviewMoved(ref, successor.missingBytes())
 	}
 	if dr.Refs.IsReplaced(ref) {
 		review() // while the link is stopped, the attempt ends before the first interval
@@ -51,14 +51,14 @@ func (dr *Deliverer) keepReviewing(ctx context.Context, wanted *catalogv1.Record
 
 // reorder calls Reorder at most once a second. A blob that waits for its turn does not notice that its image has advanced.
 func (dr *Deliverer) reorder() {
-	if now := time.Now().Unix(); dr.reordered.Swap(now) != now {
+	if now := time.Now().Unix(); dr.lastReorder.Swap(now) != now {
 		dr.Reorder()
 	}
 }
 
-// lacks returns how many bytes of the gathered blobs are neither in the registry nor in the spool. It expects no saving
+// missingBytes returns how many bytes of the gathered blobs are neither in the registry nor in the spool. It expects no saving
 // from deltas: if they then saved less, each push could overtake the one before it.
-func (d *delivery) lacks() (n int64) {
+func (d *delivery) missingBytes() (n int64) {
 	for digest, size := range d.blobSizes {
 		if repos, _ := d.site.Store.BlobRepositories(digest); len(repos) == 0 {
 			status, _ := d.site.Store.Spool().Stat(digest) // zero if it is not there

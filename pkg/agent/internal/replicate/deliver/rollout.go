@@ -24,8 +24,8 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Reco
 			return true, err
 		}
 	}
-	with := dr.movingWith(record, rollout, back)
-	if len(with) == 0 {
+	others := dr.movingWith(record, rollout, back)
+	if len(others) == 0 {
 		if len(record.GetReleases()) == 0 && desired.ChangedBy(record) == "" {
 			return false, nil
 		}
@@ -33,7 +33,7 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Reco
 		if err := dr.classify(ctx, m); err != nil {
 			return false, err
 		}
-		if reason := dr.awaitedPhase(ctx, []*move{m}, []*catalogv1.Record{record}); reason != nil {
+		if reason := dr.phaseWaitReason(ctx, []*move{m}, []*catalogv1.Record{record}); reason != nil {
 			return true, dr.postpone(m.ref, []*move{m}, reason)
 		}
 		return false, nil
@@ -44,18 +44,18 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Reco
 			return true, err
 		}
 	}
-	for _, o := range with {
+	for _, o := range others {
 		if !dr.canMove(o) {
 			return true, waitForSet(record, sentence.New("wait-set",
 				"its content is here; its tag moves together with %s, whose content is not here yet", catalog.RefOf(o)))
 		}
 	}
-	for _, o := range with {
+	for _, o := range others {
 		if f, until := dr.Desired.Frozen(o); f != nil {
 			return true, dr.keepFrozen(ctx, record, observed, f, until)
 		}
 	}
-	return true, dr.moveSet(ctx, rollout, append([]*catalogv1.Record{record}, with...),
+	return true, dr.moveSet(ctx, rollout, append([]*catalogv1.Record{record}, others...),
 		func(record *catalogv1.Record) (*move, error) { return dr.planMove(ctx, record) })
 }
 
@@ -73,13 +73,13 @@ func (dr *Deliverer) planMove(ctx context.Context, record *catalogv1.Record) (*m
 	ref := catalog.RefOf(record)
 	wanted := dr.Desired.Project(record)
 	seenAt := dr.Env.Now()
-	if now, _ := dr.Desired.Record(ref); now.GetRevision() != record.GetRevision() {
+	if current, _ := dr.Desired.Record(ref); current.GetRevision() != record.GetRevision() {
 		return nil, causes.ErrChanged
 	}
 	if err := dr.Node.CheckRecord(record); err != nil {
 		return nil, fmt.Errorf("%s moves together with other refs: %w", ref, err)
 	}
-	st, err := dr.Refs.Stored(ref)
+	stored, err := dr.Refs.Stored(ref)
 	if err != nil {
 		return nil, err
 	}
@@ -87,7 +87,7 @@ func (dr *Deliverer) planMove(ctx context.Context, record *catalogv1.Record) (*m
 	if err != nil {
 		return nil, err
 	}
-	action := reconcile.Merge(dr.MergeInput(ref, wanted, st, observed)).Action
+	action := reconcile.Merge(dr.MergeInput(ref, wanted, stored, observed)).Action
 	if action == reconcile.Remove || action == reconcile.Deliver && observed != catalog.TagDigest(wanted) {
 		return dr.newMove(wanted, observed, seenAt), nil
 	}
@@ -100,7 +100,7 @@ func (dr *Deliverer) movingWith(record *catalogv1.Record, rollout string, back b
 	if rollout == "" {
 		return nil
 	}
-	var out []*catalogv1.Record
+	var others []*catalogv1.Record
 	snap := dr.Desired.Catalog()
 	for candidate := range snap.InRollout(rollout) {
 		ref := catalog.RefOf(candidate)
@@ -113,14 +113,14 @@ func (dr *Deliverer) movingWith(record *catalogv1.Record, rollout string, back b
 			moves = desired.IsWithdrawn(candidate, rollout, dr.Config.Group)
 		}
 		if moves {
-			out = append(out, candidate)
+			others = append(others, candidate)
 		}
 	}
-	return out
+	return others
 }
 
-// maxAwaited is how many failures of a ref end the wait of awaitTakenOver.
-const maxAwaited = 5
+// maxAwaitedFailures is how many failures of a ref end the wait of awaitTakenOver.
+const maxAwaitedFailures = 5
 
 // awaitTakenOver returns a *refs.Wait if a tag has to wait for a ref of its rollout that a later one has taken over, and whose
 // content is not here yet. Else a site that missed both would show, until then, a set that nobody has released.
@@ -134,7 +134,7 @@ func (dr *Deliverer) awaitTakenOver(record *catalogv1.Record, rollout string) er
 		if !desired.TakenOver(candidate, rollout, dr.Config.Group) || !dr.Desired.KeepsIn(snap, other) || dr.Refs.HasAhead(candidate) {
 			continue
 		}
-		if f, _ := dr.Desired.Frozen(candidate); f != nil || dr.Refs.Pending(other).GetAttempts() >= maxAwaited {
+		if f, _ := dr.Desired.Frozen(candidate); f != nil || dr.Refs.Pending(other).GetAttempts() >= maxAwaitedFailures {
 			continue
 		}
 		return waitForSet(record, sentence.New("wait-taken-over",

@@ -27,12 +27,12 @@ import (
 // put back; a registry offers nothing better. A registry that can't remove tags keeps them, and the other refs
 // move without them. A set with both images and artifacts does that once for each phase.
 type moveSets struct {
-	turn   wait.Lock
-	failed map[string]catalog.Ref // by rollout: the ref that failed last, which is tried first
+	lock       wait.Lock
+	lastFailed map[string]catalog.Ref // by rollout: the ref that failed last, which is tried first
 }
 
-// maxMovesFailed bounds failed.
-const maxMovesFailed = 256
+// maxLastFailed bounds failed.
+const maxLastFailed = 256
 
 // moveSet moves the tags of some records together. The caller works on the first record. plan returns the move
 // that a record needs now, or nil.
@@ -42,7 +42,7 @@ const maxMovesFailed = 256
 func (dr *Deliverer) moveSet(
 	ctx context.Context, rollout string, records []*catalogv1.Record, plan func(*catalogv1.Record) (*move, error),
 ) error {
-	set, err := dr.moveInTurn(ctx, rollout, records, plan)
+	set, err := dr.tryMoveSet(ctx, rollout, records, plan)
 	if !refs.WaitsFor(err, queue.Permit) {
 		return err
 	}
@@ -56,14 +56,14 @@ func (dr *Deliverer) moveSet(
 	})
 }
 
-// moveInTurn is one attempt of moveSet. It returns the moves that it has planned.
-func (dr *Deliverer) moveInTurn(
+// tryMoveSet is one attempt of moveSet. It returns the moves that it has planned.
+func (dr *Deliverer) tryMoveSet(
 	ctx context.Context, rollout string, records []*catalogv1.Record, plan func(*catalogv1.Record) (*move, error),
 ) (set []*move, err error) {
-	if err := dr.sets.turn.Lock(ctx); err != nil {
+	if err := dr.sets.lock.Lock(ctx); err != nil {
 		return nil, err
 	}
-	defer dr.sets.turn.Unlock()
+	defer dr.sets.lock.Unlock()
 	for _, record := range records {
 		m, err := plan(record)
 		if err != nil {
@@ -83,13 +83,13 @@ func (dr *Deliverer) moveInTurn(
 // FinishMove stores that a record is delivered, if the agent has put its tag and then ended or got no answer. It takes
 // the turn, since a set that is still moving may put the tag back.
 func (dr *Deliverer) FinishMove(ctx context.Context, wanted *catalogv1.Record) error {
-	if err := dr.sets.turn.Lock(ctx); err != nil {
+	if err := dr.sets.lock.Lock(ctx); err != nil {
 		return err
 	}
-	defer dr.sets.turn.Unlock()
+	defer dr.sets.lock.Unlock()
 	ref := catalog.RefOf(wanted)
 	since := dr.Env.Now()
-	if st, err := dr.Refs.Stored(ref); err != nil || st.Intent == "" {
+	if stored, err := dr.Refs.Stored(ref); err != nil || stored.Intent == "" {
 		return err
 	}
 	if served, err := dr.Registry.Observe(ctx, ref); err != nil || served != catalog.TagDigest(wanted) {
@@ -101,21 +101,21 @@ func (dr *Deliverer) FinishMove(ctx context.Context, wanted *catalogv1.Record) e
 // applyPhases moves a sorted set phase by phase, and returns the outcome for the first record.
 func (dr *Deliverer) applyPhases(ctx context.Context, rollout string, records []*catalogv1.Record, set []*move) (outcome error) {
 	ref := catalog.RefOf(records[0])
-	done := false
+	ownRefMoved := false
 	for len(set) > 0 {
-		now := slices.DeleteFunc(slices.Clone(set), func(m *move) bool { return m.phase != set[0].phase })
-		later := set[len(now):]
-		if reason := dr.awaitedPhase(ctx, now, records); reason != nil {
-			return cmp.Or(outcome, dr.postpone(ref, now, reason),
-				dr.postpone(ref, later, movesAfter(now[0].ref)))
+		current := slices.DeleteFunc(slices.Clone(set), func(m *move) bool { return m.phase != set[0].phase })
+		later := set[len(current):]
+		if reason := dr.phaseWaitReason(ctx, current, records); reason != nil {
+			return cmp.Or(outcome, dr.postpone(ref, current, reason),
+				dr.postpone(ref, later, reasonMovesAfter(current[0].ref)))
 		}
 		if err := wait.Each(ctx, len(later), func(ctx context.Context, i int) error {
-			return errorFor(ref, later[i], dr.prepare(ctx, later[i], catalog.Ref{}))
+			return errorInSet(ref, later[i], dr.prepare(ctx, later[i], catalog.Ref{}))
 		}); err != nil {
 			return err
 		}
-		moved, unsupported, err := dr.applyAll(ctx, ref, rollout, now)
-		if err != nil && done {
+		moved, unsupported, err := dr.applyAll(ctx, ref, rollout, current)
+		if err != nil && ownRefMoved {
 			return outcome // the ref that failed is queued, and reports that itself
 		} else if err != nil {
 			return err
@@ -125,12 +125,12 @@ func (dr *Deliverer) applyPhases(ctx context.Context, rollout string, records []
 				return err
 			}
 			dr.Queue.WakeKey(queue.Set, queue.KeyOf(m.ref))
-			done = done || m.ref == ref
+			ownRefMoved = ownRefMoved || m.ref == ref
 		}
 		set = later
 		outcome = cmp.Or(outcome, unsupported)
 	}
-	delete(dr.sets.failed, rollout)
+	delete(dr.sets.lastFailed, rollout)
 	return outcome
 }
 
@@ -149,8 +149,8 @@ func waitForSet(wanted *catalogv1.Record, reason *sentence.Sentence) *refs.Wait 
 	return &refs.Wait{For: queue.Set, Revision: wanted.GetRevision(), Reason: reason, Cause: causes.MovesTogether()}
 }
 
-// errorFor returns the error of a move as that of a ref of its set.
-func errorFor(ref catalog.Ref, m *move, err error) error {
+// errorInSet returns the error of a move as that of a ref of its set.
+func errorInSet(ref catalog.Ref, m *move, err error) error {
 	if err == nil || m.ref == ref {
 		return err
 	}
@@ -163,13 +163,13 @@ func errorFor(ref catalog.Ref, m *move, err error) error {
 func (dr *Deliverer) applyAll(
 	ctx context.Context, ref catalog.Ref, rollout string, set []*move,
 ) (moved []*move, unsupported, err error) {
-	first := slices.IndexFunc(set, func(m *move) bool { return m.ref == dr.sets.failed[rollout] })
-	together := newBarrier(len(set), first)
+	first := slices.IndexFunc(set, func(m *move) bool { return m.ref == dr.sets.lastFailed[rollout] })
+	startBarrier := newBarrier(len(set), first)
 	errs := make([]error, len(set))
 	var moving sync.WaitGroup
 	for i, m := range set {
 		moving.Go(func() {
-			errs[i] = together.run(ctx, i, func(start func(context.Context) error) error { return dr.apply(ctx, m, start) })
+			errs[i] = startBarrier.run(ctx, i, func(start func(context.Context) error) error { return dr.apply(ctx, m, start) })
 		})
 	}
 	moving.Wait()
@@ -189,17 +189,17 @@ func (dr *Deliverer) applyAll(
 	if failed < 0 {
 		return moved, unsupported, nil
 	}
-	if dr.sets.failed == nil || len(dr.sets.failed) > maxMovesFailed {
-		dr.sets.failed = map[string]catalog.Ref{}
+	if dr.sets.lastFailed == nil || len(dr.sets.lastFailed) > maxLastFailed {
+		dr.sets.lastFailed = map[string]catalog.Ref{}
 	}
 	m := set[failed]
 	err = errs[failed]
-	dr.sets.failed[rollout] = m.ref
+	dr.sets.lastFailed[rollout] = m.ref
 	dr.putBackAll(ctx, moved)
 	if m.ref != ref {
 		dr.Queue.Add(queue.KeyOf(m.ref))
 	}
-	return nil, nil, errorFor(ref, m, err)
+	return nil, nil, errorInSet(ref, m, err)
 }
 
 // putBackAll makes moved tags show again what they showed before. A tag for which that fails stays as it is

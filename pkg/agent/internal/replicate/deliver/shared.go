@@ -16,27 +16,27 @@ func (dr *Deliverer) CheckTurn(ctx context.Context, wanted *catalogv1.Record) er
 	if !dr.Desired.Shared() {
 		return nil
 	}
-	first := dr.firstInTurn()
+	member := dr.deliveringMember()
 	ref := catalog.RefOf(wanted)
-	if first == dr.Config.Site {
+	if member == dr.Config.Site {
 		return nil
 	}
 	progress := func() string {
-		text, delivered := dr.Remote.ProgressOf(ctx, ref, first)
+		text, delivered := dr.Remote.ProgressOf(ctx, ref, member)
 		if delivered { // but not to this registry, so one of the two may have been replaced
 			dr.RecheckSharing(ctx)
 		}
 		return text
 	}
-	if dr.Refs.LeavesTo(ref, wanted.GetRevision(), first, progress) {
-		cause := causes.SharedStorage(first)
+	if dr.Refs.LeavesTo(ref, wanted.GetRevision(), member, progress) {
+		cause := causes.SharedStorage(member)
 		return &refs.Wait{For: queue.Member, Reason: causes.Summary(cause), Cause: cause}
 	}
 	return nil
 }
 
-// firstInTurn returns the member that delivers to this site's storage.
-func (dr *Deliverer) firstInTurn() string {
+// deliveringMember returns the member that delivers to this site's storage.
+func (dr *Deliverer) deliveringMember() string {
 	roster := dr.Node.Roster()
 	switch {
 	case dr.Desired.SharesWith(roster.Carrier): // right after a probe, the roster does not list that yet

@@ -140,18 +140,18 @@ func (d *delivery) restoreSignatures(ctx context.Context) error {
 
 // restoreSignature delivers a signature whose tag is missing. The first delivery of a signature is left to its own
 // worker, unless the image is released: a push must not wait for a signature of a lower priority.
-func (d *delivery) restoreSignature(ctx context.Context, record *catalogv1.Record, released bool) error {
+func (d *delivery) restoreSignature(ctx context.Context, record *catalogv1.Record, isReleased bool) error {
 	dr, ref, wanted := d.site, catalog.RefOf(record), d.site.Desired.Project(record)
-	st, err := dr.Refs.Stored(ref)
+	stored, err := dr.Refs.Stored(ref)
 	if err != nil || wanted.GetDeleted() {
 		return err
 	}
 	digest := wanted.GetTarget().GetDigest()
-	if !dr.freezeAllows(wanted, st, "") {
+	if !dr.freezeAllows(wanted, stored, "") {
 		return nil
 	}
-	had := st.Base != "" || st.BaseRevision > 0 // an expired one keeps only its revision; a failed put stores neither
-	needed := (had || released) && !catalog.Optional(wanted) && dr.Desired.Keeps(ref)
+	hadTag := stored.Base != "" || stored.BaseRevision > 0 // an expired one keeps only its revision; a failed put stores neither
+	needed := (hadTag || isReleased) && !catalog.Optional(wanted) && dr.Desired.Keeps(ref)
 	if !needed && !dr.holdsAll(ref.Repository, digest) {
 		return nil
 	}
@@ -169,7 +169,7 @@ func (d *delivery) restoreSignature(ctx context.Context, record *catalogv1.Recor
 	m.worker = d.worker
 	m.signedRefs = append(slices.Clone(d.signedRefs), d.ref)
 	err = dr.apply(ctx, m, func(context.Context) error {
-		if now, _ := dr.Desired.Record(ref); now.GetRevision() != record.GetRevision() {
+		if current, _ := dr.Desired.Record(ref); current.GetRevision() != record.GetRevision() {
 			return causes.ErrChanged
 		}
 		return nil

@@ -32,27 +32,27 @@ const (
 
 // skippedImages has the digests that are still to be fetched for each ref, the oldest first.
 type skippedImages struct {
-	mu sync.Mutex
-	by map[catalog.Ref][]string
+	mu    sync.Mutex
+	byRef map[catalog.Ref][]string
 }
 
 func (s *skippedImages) get(ref catalog.Ref) []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.by[ref]
+	return s.byRef[ref]
 }
 
 func (s *skippedImages) set(ref catalog.Ref, digests []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(digests) == 0 {
-		delete(s.by, ref)
+		delete(s.byRef, ref)
 		return
 	}
-	if s.by == nil {
-		s.by = map[catalog.Ref][]string{}
+	if s.byRef == nil {
+		s.byRef = map[catalog.Ref][]string{}
 	}
-	s.by[ref] = digests
+	s.byRef[ref] = digests
 }
 
 // LoadSkipped queues the refs whose skipped images an earlier run has not fetched.
@@ -71,7 +71,7 @@ func (dr *Deliverer) LoadSkipped() error {
 func (dr *Deliverer) LacksSkipped() bool {
 	dr.skipped.mu.Lock()
 	defer dr.skipped.mu.Unlock()
-	return len(dr.skipped.by) > 0
+	return len(dr.skipped.byRef) > 0
 }
 
 // NoteSkipped lists the earlier images of a record that this registry has never had. Their place in the history does not show
@@ -81,17 +81,17 @@ func (dr *Deliverer) NoteSkipped(wanted *catalogv1.Record) error {
 		return nil
 	}
 	ref := catalog.RefOf(wanted)
-	listed := dr.stillWanted(ref)
+	listed := dr.skippedStillWanted(ref)
 	for _, digest := range slices.Backward(wanted.GetHistory()) {
-		if !slices.Contains(listed, digest) && !dr.hasHad(ref.Repository, digest) {
+		if !slices.Contains(listed, digest) && !dr.everHadImage(ref.Repository, digest) {
 			listed = append(listed, digest)
 		}
 	}
 	return dr.storeSkipped(ref, listed)
 }
 
-// stillWanted returns the listed images of a ref that its record names, except for purged ones.
-func (dr *Deliverer) stillWanted(ref catalog.Ref) []string {
+// skippedStillWanted returns the listed images of a ref that its record names, except for purged ones.
+func (dr *Deliverer) skippedStillWanted(ref catalog.Ref) []string {
 	_, wanted := dr.Desired.Record(ref)
 	return slices.DeleteFunc(slices.Clone(dr.skipped.get(ref)), func(digest string) bool {
 		// This member may not have applied the record of its own push yet.
@@ -106,14 +106,14 @@ func (dr *Deliverer) FetchSkipped(ctx context.Context, ref catalog.Ref) error {
 		return nil
 	}
 	_, wanted := dr.Desired.Record(ref)
-	for left := dr.stillWanted(ref); ; left = left[1:] {
+	for left := dr.skippedStillWanted(ref); ; left = left[1:] {
 		if err := dr.storeSkipped(ref, left); err != nil || len(left) == 0 {
 			return err
 		}
-		if _, now := dr.Desired.Record(ref); now.GetRevision() != wanted.GetRevision() {
+		if _, current := dr.Desired.Record(ref); current.GetRevision() != wanted.GetRevision() {
 			return causes.ErrChanged // it may be a rollback, which goes first
 		}
-		err := dr.fetchEarlier(ctx, wanted, left[0])
+		err := dr.fetchSkippedImage(ctx, wanted, left[0])
 		switch {
 		case err == nil:
 		case refs.WaitsFor(err, queue.Permit):
@@ -127,8 +127,8 @@ func (dr *Deliverer) FetchSkipped(ctx context.Context, ref catalog.Ref) error {
 	}
 }
 
-// hasHad reports whether a repository is known to have had an image. If somebody has deleted it, it must not return.
-func (dr *Deliverer) hasHad(repo, digest string) bool {
+// everHadImage reports whether a repository is known to have had an image. If somebody has deleted it, it must not return.
+func (dr *Deliverer) everHadImage(repo, digest string) bool {
 	had, err := dr.Store.Marked(repo, store.HasManifest, digest)
 	return err == nil && had
 }
@@ -148,8 +148,8 @@ func (dr *Deliverer) storeSkipped(ref catalog.Ref, digests []string) error {
 	return nil
 }
 
-// fetchEarlier puts an earlier image of a record without a tag.
-func (dr *Deliverer) fetchEarlier(ctx context.Context, wanted *catalogv1.Record, digest string) error {
+// fetchSkippedImage puts an earlier image of a record without a tag.
+func (dr *Deliverer) fetchSkippedImage(ctx context.Context, wanted *catalogv1.Record, digest string) error {
 	ref := catalog.RefOf(wanted)
 	image, err := dr.Remote.FindAtOtherMaster(ctx, ref.Repository, digest)
 	if image.Descriptor == nil {

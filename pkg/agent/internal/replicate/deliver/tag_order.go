@@ -7,9 +7,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 )
 
-// rollbackArrival is how long a rollout's change of a record may take to reach a site, if it is to count as a step of
+// maxRolloutChangeAge is how long a rollout's change of a record may take to reach a site, if it is to count as a step of
 // that rollout although it leaves no release.
-const rollbackArrival = 10 * time.Minute
+const maxRolloutChangeAge = 10 * time.Minute
 
 // waitsForOlderTags reports whether the tag must be put after older ones, for the sake of the registry's retention rules.
 // The embedded registry has no such rules.
@@ -17,27 +17,27 @@ func (d *delivery) waitsForOlderTags() bool {
 	return d.kind == kindTagAlone && d.site.Config.Registry.Type != "embedded"
 }
 
-// checkOrder returns a *refs.Wait if the tag must wait for older ones. A tag that only gets referrers never waits, and
+// checkTagOrder returns a *refs.Wait if the tag must wait for older ones. A tag that only gets referrers never waits, and
 // neither does one that a rollout moves to another image.
-func (d *delivery) checkOrder() error {
+func (d *delivery) checkTagOrder() error {
 	dr := d.site
 	digest := d.wanted.GetTarget().GetDigest()
 	if !d.waitsForOlderTags() || d.observed == digest {
 		return nil
 	}
-	st, err := dr.Refs.Stored(d.ref)
+	stored, err := dr.Refs.Stored(d.ref)
 	record, _ := dr.Desired.Record(d.ref)
 	rollout, _ := desired.RolloutOf(record, dr.Config.Group, d.observed)
-	justChanged := desired.ChangedBy(record) != "" && d.site.Env.Since(record.GetPublishedAt().AsTime()) < rollbackArrival
-	again := st.Base == digest
-	if err != nil || !again && (rollout != "" || justChanged) {
+	justChanged := desired.ChangedBy(record) != "" && d.site.Env.Since(record.GetPublishedAt().AsTime()) < maxRolloutChangeAge
+	hadImage := stored.Base == digest
+	if err != nil || !hadImage && (rollout != "" || justChanged) {
 		return err
 	}
-	return dr.Refs.CheckOrder(d.ref, again)
+	return dr.Refs.CheckOrder(d.ref, hadImage)
 }
 
-// checkImages returns a *refs.Wait if the tag is that of a pushed chart, and must wait for the images before it.
-func (d *delivery) checkImages() error {
+// checkChartOrder returns a *refs.Wait if the tag is that of a pushed chart, and must wait for the images before it.
+func (d *delivery) checkChartOrder() error {
 	digest := d.wanted.GetTarget().GetDigest()
 	if d.kind != kindTagAlone || d.observed == digest || !refs.WaitsForImages(d.manifests[digest]) {
 		return nil

@@ -24,17 +24,17 @@ const (
 
 // traceRemoval runs do, which deletes a tag, in a span.
 func (dr *Deliverer) traceRemoval(
-	ctx context.Context, ref catalog.Ref, wanted *catalogv1.Record, observed string, do func(context.Context) error,
+	ctx context.Context, ref catalog.Ref, wanted *catalogv1.Record, observed string, remove func(context.Context) error,
 ) error {
 	if dr.Tracer.Tracer == nil {
-		return do(ctx)
+		return remove(ctx)
 	}
 	record, _ := dr.Desired.Record(ref)
 	from := tracing.From{Parent: telemetry.TraceCause(record, wanted, dr.Config.Group, observed)}
 	ctx, span := dr.Tracer.StartFrom(ctx, telemetry.SpanRemove, from)
 	telemetry.DescribeRecord(span, ref, wanted)
 	span.Text(tracing.Digest, observed)
-	err := do(ctx)
+	err := remove(ctx)
 	dr.Tracer.EndSpan(ctx, span, ref, err)
 	return err
 }
@@ -53,7 +53,7 @@ func (dr *Deliverer) traceDelivery(ctx context.Context, d *delivery) (context.Co
 		record, _ := dr.Desired.Record(d.ref)
 		from.Parent = telemetry.TraceCause(record, d.wanted, dr.Config.Group, d.observed)
 	}
-	if dr.hadBefore(d) {
+	if dr.isRepair(d) {
 		from = tracing.From{Link: d.wanted.GetTraceparent(), Anew: true}
 		name = telemetry.SpanRepair
 	}
@@ -63,8 +63,8 @@ func (dr *Deliverer) traceDelivery(ctx context.Context, d *delivery) (context.Co
 	return ctx, span
 }
 
-// hadBefore reports whether this registry showed, or held, the target of a delivery before.
-func (dr *Deliverer) hadBefore(d *delivery) bool {
+// isRepair reports whether this registry showed, or held, the target of a delivery before.
+func (dr *Deliverer) isRepair(d *delivery) bool {
 	digest := d.wanted.GetTarget().GetDigest()
 	if d.kind.isHold() {
 		held, err := dr.Registry.HasHoldIn(dr.Registry.LocationOf(d.ref.Repository, digest), d.ref.Repository, digest)
