@@ -20,21 +20,21 @@ const maxSessions = 1024
 
 // session is an authenticated transport for some scopes.
 type session struct {
-	rt      http.RoundTripper
-	expires time.Time // zero: never
+	transport http.RoundTripper
+	expires   time.Time // zero: never
 }
 
 // authenticator caches the registry's challenge, and a token for each set of scopes or project of Harbor.
 type authenticator struct {
-	reg   name.Registry
-	creds *credentials
-	out   http.RoundTripper
-	// harbor reports whether the registry is configured as a Harbor.
-	harbor bool
+	registry name.Registry
+	creds    *credentials
+	outbound http.RoundTripper
+	// configuredAsHarbor reports whether the registry is configured as a Harbor.
+	configuredAsHarbor bool
 	// tokenService receives the credentials although it has another private address than the registry; nil if
 	// there is none.
 	tokenService *url.URL
-	locks        keyedLock
+	tokenLocks   keyedLock
 	// logins merges the logins of concurrent requests into one.
 	logins singleflight.Group
 
@@ -43,8 +43,8 @@ type authenticator struct {
 	sessions  map[string]session
 }
 
-// forget drops tokens and the challenge, after credentials changed.
-func (a *authenticator) forget() {
+// reset drops tokens and the challenge, after credentials changed.
+func (a *authenticator) reset() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.challenge = nil
@@ -58,25 +58,25 @@ func (a *authenticator) forgetTokens() {
 	a.sessions = nil
 }
 
-// basic returns a transport that sends the credentials themselves, as Harbor's API requires.
-func (a *authenticator) basic() (http.RoundTripper, error) {
-	return transport.FromToken(a.reg, a.creds, a.out, &transport.Challenge{Scheme: "basic"}, nil)
+// basicTransport returns a transport that sends the credentials themselves, as Harbor's API requires.
+func (a *authenticator) basicTransport() (http.RoundTripper, error) {
+	return transport.FromToken(a.registry, a.creds, a.outbound, &transport.Challenge{Scheme: "basic"}, nil)
 }
 
-func (a *authenticator) transport(ctx context.Context, scopes []string) (http.RoundTripper, error) {
+func (a *authenticator) sessionTransport(ctx context.Context, scopes []string) (http.RoundTripper, error) {
 	key := a.sessionKey(scopes)
-	if s, ok := a.cached(key); ok {
-		return s.rt, nil
+	if s, ok := a.cachedSession(key); ok {
+		return s.transport, nil
 	}
-	unlock, err := a.locks.lock(ctx, key)
+	unlock, err := a.tokenLocks.lock(ctx, key)
 	if err != nil {
 		return nil, err
 	}
 	defer unlock()
-	if s, ok := a.cached(key); ok {
-		return s.rt, nil
+	if s, ok := a.cachedSession(key); ok {
+		return s.transport, nil
 	}
-	s, err := a.handshake(ctx, key, scopes)
+	s, err := a.newSession(ctx, key, scopes)
 	if err != nil {
 		return nil, err
 	}
@@ -86,13 +86,13 @@ func (a *authenticator) transport(ctx context.Context, scopes []string) (http.Ro
 		a.sessions = map[string]session{}
 	}
 	a.sessions[key] = s
-	return s.rt, nil
+	return s.transport, nil
 }
 
 // sessionKey names the session for some scopes. Harbor grants all rights that the account has in a project,
 // whatever the scope, and accepts the token for each repository there. So one token serves a project.
 func (a *authenticator) sessionKey(scopes []string) string {
-	if !a.harbor {
+	if !a.configuredAsHarbor {
 		return strings.Join(scopes, " ")
 	}
 	var projects []string
@@ -104,7 +104,7 @@ func (a *authenticator) sessionKey(scopes []string) string {
 	return strings.Join(slices.Compact(projects), " ")
 }
 
-func (a *authenticator) cached(key string) (session, bool) {
+func (a *authenticator) cachedSession(key string) (session, bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	s, ok := a.sessions[key]
@@ -114,33 +114,33 @@ func (a *authenticator) cached(key string) (session, bool) {
 	return s, true
 }
 
-func (a *authenticator) handshake(ctx context.Context, key string, scopes []string) (session, error) {
-	challenge, err := a.ping(ctx)
+func (a *authenticator) newSession(ctx context.Context, key string, scopes []string) (session, error) {
+	challenge, err := a.getChallenge(ctx)
 	if err != nil {
 		return session{}, err
 	}
-	if a.isHarbor(challenge) && a.tokensElsewhere(challenge) {
+	if a.isHarbor(challenge) && a.hasUntrustedRealm(challenge) {
 		// Harbor also accepts the credentials themselves with every request.
-		rt, err := a.basic()
-		return session{rt: rt}, err
+		rt, err := a.basicTransport()
+		return session{transport: rt}, err
 	}
 	if !strings.EqualFold(challenge.Scheme, "bearer") {
-		rt, err := transport.FromToken(a.reg, a.creds, a.out, challenge, nil)
-		return session{rt: rt}, err
+		rt, err := transport.FromToken(a.registry, a.creds, a.outbound, challenge, nil)
+		return session{transport: rt}, err
 	}
-	b := &bearer{a: a, key: key, scopes: scopes, challenge: challenge}
-	life, err := b.exchange(ctx, "")
+	b := &bearerTransport{auth: a, sessionKey: key, scopes: scopes, challenge: challenge}
+	lifetime, err := b.exchange(ctx, "")
 	if err != nil {
 		return session{}, err
 	}
 	// The transport renews a token that is refused earlier.
-	return session{rt: b, expires: time.Now().Add(life * 3 / 4)}, nil
+	return session{transport: b, expires: time.Now().Add(lifetime * 3 / 4)}, nil
 }
 
-// tokenProves reports whether a token proves that the credentials are valid. For a wrong password, Harbor
+// tokenProvesCredentials reports whether a token proves that the credentials are valid. For a wrong password, Harbor
 // returns a token without rights, and its API an anonymous view; only /v2/ with the credentials themselves
 // shows the difference.
-func (a *authenticator) tokenProves() bool {
+func (a *authenticator) tokenProvesCredentials() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.challenge != nil && strings.EqualFold(a.challenge.Scheme, "bearer") && !a.isHarbor(a.challenge)
@@ -148,24 +148,24 @@ func (a *authenticator) tokenProves() bool {
 
 // isHarbor reports whether the registry is a Harbor, by the configuration or by its challenge.
 func (a *authenticator) isHarbor(challenge *transport.Challenge) bool {
-	return a.harbor || challenge.Parameters["service"] == "harbor-registry"
+	return a.configuredAsHarbor || challenge.Parameters["service"] == "harbor-registry"
 }
 
-// knownAsHarbor is isHarbor for the last challenge, if there is one.
-func (a *authenticator) knownAsHarbor() bool {
+// isKnownHarbor is isHarbor for the last challenge, if there is one.
+func (a *authenticator) isKnownHarbor() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.harbor || a.challenge != nil && a.isHarbor(a.challenge)
+	return a.configuredAsHarbor || a.challenge != nil && a.isHarbor(a.challenge)
 }
 
-func (a *authenticator) ping(ctx context.Context) (*transport.Challenge, error) {
+func (a *authenticator) getChallenge(ctx context.Context) (*transport.Challenge, error) {
 	a.mu.Lock()
 	challenge := a.challenge
 	a.mu.Unlock()
 	if challenge != nil {
 		return challenge, nil
 	}
-	challenge, err := transport.Ping(ctx, a.reg, noRedirects{a.out, &a.creds.secrets})
+	challenge, err := transport.Ping(ctx, a.registry, noRedirects{a.outbound, &a.creds.secrets})
 	if err != nil {
 		return nil, err
 	}
@@ -193,26 +193,26 @@ func (t noRedirects) RoundTrip(req *http.Request) (*http.Response, error) {
 
 func (s *secrets) redirectError(resp *http.Response) error {
 	return fmt.Errorf("the registry redirects to %q; set the registry's url to the address that serves it: %w",
-		s.clean(destination(resp.Header.Get("Location"))), ErrInvalid)
+		s.clean(redactURL(resp.Header.Get("Location"))), ErrInvalid)
 }
 
-// transportError converts an error of the auth transport into an Error.
-func (c *Client) transportError(e *Error, err error) {
-	var te *transport.Error
-	if !errors.As(err, &te) {
+// addTokenServiceDetails converts an error of the auth transport into an Error.
+func (c *Client) addTokenServiceDetails(e *Error, err error) {
+	var serviceErr *transport.Error
+	if !errors.As(err, &serviceErr) {
 		return
 	}
-	e.Status = te.StatusCode
-	e.challenged = true
-	e.password = true
+	e.Status = serviceErr.StatusCode
+	e.hasChallenge = true
+	e.sentPassword = true
 	e.Message = "the registry's token service refuses"
-	if te.StatusCode >= 500 {
+	if serviceErr.StatusCode >= 500 {
 		e.Message = "the registry's token service fails"
 	}
-	if len(te.Errors) > 0 {
-		e.Code = c.clean(string(te.Errors[0].Code))
-		if words := c.registryMessage(e.Code, te.Errors[0].Message, nil); words != "" {
-			e.Message += ": " + words
+	if len(serviceErr.Errors) > 0 {
+		e.Code = c.clean(string(serviceErr.Errors[0].Code))
+		if message := c.registryMessage(e.Code, serviceErr.Errors[0].Message, nil); message != "" {
+			e.Message += ": " + message
 		}
 	}
 }
@@ -224,7 +224,7 @@ type keyedLock struct {
 }
 
 type keyLock struct {
-	ch    chan struct{}
+	held  chan struct{}
 	users int
 }
 
@@ -233,29 +233,29 @@ func (k *keyedLock) lock(ctx context.Context, key string) (unlock func(), err er
 	if k.locks == nil {
 		k.locks = map[string]*keyLock{}
 	}
-	l := k.locks[key]
-	if l == nil {
-		l = &keyLock{ch: make(chan struct{}, 1)}
-		k.locks[key] = l
+	entry := k.locks[key]
+	if entry == nil {
+		entry = &keyLock{held: make(chan struct{}, 1)}
+		k.locks[key] = entry
 	}
-	l.users++
+	entry.users++
 	k.mu.Unlock()
-	leave := func() {
+	dropUser := func() {
 		k.mu.Lock()
 		defer k.mu.Unlock()
-		l.users--
-		if l.users == 0 {
+		entry.users--
+		if entry.users == 0 {
 			delete(k.locks, key)
 		}
 	}
 	select {
-	case l.ch <- struct{}{}:
+	case entry.held <- struct{}{}:
 		return func() {
-			<-l.ch
-			leave()
+			<-entry.held
+			dropUser()
 		}, nil
 	case <-ctx.Done():
-		leave()
+		dropUser()
 		return nil, context.Cause(ctx)
 	}
 }

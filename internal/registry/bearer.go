@@ -11,33 +11,33 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
 )
 
-// bearer sends requests with a token, and repeats them once with a new token if the first is refused. The
+// bearerTransport sends requests with a token, and repeats them once with a new token if the first is refused. The
 // library's own transport would request the new token without scopes unless the refusal names some, and would
 // keep that useless token: Harbor's refusal names none.
-type bearer struct {
-	a         *authenticator
-	key       string
-	scopes    []string
-	challenge *transport.Challenge
+type bearerTransport struct {
+	auth       *authenticator
+	sessionKey string
+	scopes     []string
+	challenge  *transport.Challenge
 
-	mu    sync.Mutex
-	token string
-	since time.Time // when the token was issued
+	mu       sync.Mutex
+	token    string
+	issuedAt time.Time // when the token was issued
 }
 
-// tokenYouth is how long a token is kept although it and a newer one are refused. If clocks differ, a token
+// newTokenGrace is how long a token is kept although it and a newer one are refused. If clocks differ, a token
 // is not valid in its first seconds, and the older one will be valid first.
-const tokenYouth = 15 * time.Second
+const newTokenGrace = 15 * time.Second
 
 // maxTokenLife bounds how long a token is used, since it has the rights that the account had when it was
 // issued.
 const maxTokenLife = 5 * time.Minute
 
 // RoundTrip implements http.RoundTripper.
-func (b *bearer) RoundTrip(req *http.Request) (*http.Response, error) {
+func (b *bearerTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	b.mu.Lock()
 	token := b.token
-	since := b.since
+	issuedAt := b.issuedAt
 	b.mu.Unlock()
 	resp, err := b.send(req, token)
 	if err != nil || resp.StatusCode != http.StatusUnauthorized || resp.Header.Get("WWW-Authenticate") == "" {
@@ -45,38 +45,38 @@ func (b *bearer) RoundTrip(req *http.Request) (*http.Response, error) {
 		return resp, err
 	}
 	closeBody(resp)
-	renewed, err := b.renew(req.Context(), token, wantedScopes(resp.Header))
+	renewed, err := b.renew(req.Context(), token, challengeScopes(resp.Header))
 	if err != nil {
 		return nil, err
 	}
 	resp, err = b.send(req, renewed)
-	if err == nil && resp.StatusCode == http.StatusUnauthorized && time.Since(since) < tokenYouth {
+	if err == nil && resp.StatusCode == http.StatusUnauthorized && time.Since(issuedAt) < newTokenGrace {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		if b.token == renewed {
 			b.token = token
-			b.since = since
+			b.issuedAt = issuedAt
 		}
 	}
 	return resp, err
 }
 
-func (b *bearer) send(req *http.Request, token string) (*http.Response, error) {
-	if req.URL.Host == b.a.reg.RegistryStr() {
+func (b *bearerTransport) send(req *http.Request, token string) (*http.Response, error) {
+	if req.URL.Host == b.auth.registry.RegistryStr() {
 		req.Header.Set("Authorization", "Bearer "+token)
 	}
-	return b.a.out.RoundTrip(req)
+	return b.auth.outbound.RoundTrip(req)
 }
 
 // renew returns another token than the refused one. If many requests are refused at once, one of them
 // requests the new token.
-func (b *bearer) renew(ctx context.Context, refused string, more []string) (string, error) {
-	unlock, err := b.a.locks.lock(ctx, b.key)
+func (b *bearerTransport) renew(ctx context.Context, refusedToken string, extraScopes []string) (string, error) {
+	unlock, err := b.auth.tokenLocks.lock(ctx, b.sessionKey)
 	if err != nil {
 		return "", err
 	}
 	defer unlock()
-	if _, err := b.exchange(ctx, refused, more...); err != nil {
+	if _, err := b.exchange(ctx, refusedToken, extraScopes...); err != nil {
 		return "", err
 	}
 	b.mu.Lock()
@@ -85,28 +85,28 @@ func (b *bearer) renew(ctx context.Context, refused string, more []string) (stri
 }
 
 // exchange requests a token, unless there is already another than the refused one, and returns its lifetime.
-func (b *bearer) exchange(ctx context.Context, refused string, more ...string) (time.Duration, error) {
+func (b *bearerTransport) exchange(ctx context.Context, refusedToken string, extraScopes ...string) (time.Duration, error) {
 	b.mu.Lock()
-	renewed := b.token != refused
+	alreadyRenewed := b.token != refusedToken
 	scopes := slices.Clone(b.scopes)
 	b.mu.Unlock()
-	if renewed {
+	if alreadyRenewed {
 		return 0, nil
 	}
-	for _, s := range more {
-		if !slices.Contains(scopes, s) {
+	for _, scope := range extraScopes {
+		if !slices.Contains(scopes, scope) {
 			// Some token services read only the first scope.
-			scopes = slices.Insert(scopes, 0, s)
+			scopes = slices.Insert(scopes, 0, scope)
 		}
 	}
-	token, err := b.a.token(ctx, scopes, b.challenge)
+	token, err := b.auth.fetchToken(ctx, scopes, b.challenge)
 	if err != nil {
 		return 0, err
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.token = token.Token
-	b.since = time.Now()
+	b.issuedAt = time.Now()
 	b.scopes = scopes
 	// By the token specification, a token without a lifetime is valid for a minute.
 	life := 60 * time.Second
@@ -118,8 +118,8 @@ func (b *bearer) exchange(ctx context.Context, refused string, more ...string) (
 
 var scopeParameter = regexp.MustCompile(`(?i)^bearer .*\bscope="([^"]+)"`)
 
-// wantedScopes returns the scopes that a refusal names.
-func wantedScopes(h http.Header) (scopes []string) {
+// challengeScopes returns the scopes that a refusal names.
+func challengeScopes(h http.Header) (scopes []string) {
 	for _, v := range h.Values("WWW-Authenticate") {
 		if m := scopeParameter.FindStringSubmatch(v); m != nil {
 			scopes = append(scopes, m[1])

@@ -121,36 +121,36 @@ type Config struct {
 type Client struct {
 	log           *slog.Logger
 	base          *url.URL
-	harbor        bool
-	chunk         int64
+	isHarbor      bool
+	chunkBytes    int64
 	commitTimeout time.Duration
 	rename        func(string) (string, error)
 	newProject    func(context.Context, string) (ProjectSettings, error)
 	mayWrite      func(string) (func(), bool)
 	auth          *authenticator
 	transport     http.RoundTripper
-	limit         *rateLimit // nil without Config.ObeyRateLimit
+	rateLimit     *rateLimit // nil without Config.ObeyRateLimit
 	// fallbackLocks serialises changes of a fallback tag.
 	fallbackLocks keyedLock
-	// manners is how this registry accepts uploads.
-	manners manners
+	// uploadStrategies is how this registry accepts uploads.
+	uploadStrategies strategyCache
 	// projectLocks serialises the creation of projects.
 	projectLocks keyedLock
-	// cancelRefused: the log has said that uploads can't be cancelled.
-	cancelRefused atomic.Bool
+	// loggedCancelRefusal: the log has said that uploads can't be cancelled.
+	loggedCancelRefusal atomic.Bool
 
 	mu sync.Mutex
-	// projects that are known to exist (Harbor).
-	projects map[string]bool
-	// kinds of projects (Harbor), see proxy_cache.go.
-	kinds map[string]projectKind
-	// noReferrers is when the registry was last found to lack the referrers API.
-	noReferrers time.Time
-	// noDeletion is the registry's last refusal to delete manifests, and noDeletionSince its time.
-	noDeletion      *Error
-	noDeletionSince time.Time
+	// existingProjects that are known to exist (Harbor).
+	existingProjects map[string]bool
+	// projectKinds of projects (Harbor), see proxy_cache.go.
+	projectKinds map[string]projectKind
+	// noReferrersAPIAt is when the registry was last found to lack the referrers API.
+	noReferrersAPIAt time.Time
+	// deletionRefusal is the registry's last refusal to delete manifests, and deletionRefusedAt its time.
+	deletionRefusal   *Error
+	deletionRefusedAt time.Time
 
-	endReads endReads // see StoredSize
+	lastByteReads lastByteReads // see StoredSize
 }
 
 // New checks cfg. It sends no request; see Ping.
@@ -182,41 +182,41 @@ func New(cfg Config) (*Client, error) {
 		return nil, err
 	}
 	c := &Client{
-		log:           cfg.Logger,
-		base:          base,
-		transport:     inner,
-		harbor:        cfg.Type == TypeHarbor,
-		chunk:         or(cfg.ChunkBytes, DefaultChunkBytes),
-		commitTimeout: or(cfg.CommitTimeout, DefaultCommitTimeout),
-		rename:        cfg.Rename,
-		newProject:    cfg.NewProject,
-		mayWrite:      cfg.MayWrite,
-		projects:      map[string]bool{},
-		kinds:         map[string]projectKind{},
+		log:              cfg.Logger,
+		base:             base,
+		transport:        inner,
+		isHarbor:         cfg.Type == TypeHarbor,
+		chunkBytes:       orDefault(cfg.ChunkBytes, DefaultChunkBytes),
+		commitTimeout:    orDefault(cfg.CommitTimeout, DefaultCommitTimeout),
+		rename:           cfg.Rename,
+		newProject:       cfg.NewProject,
+		mayWrite:         cfg.MayWrite,
+		existingProjects: map[string]bool{},
+		projectKinds:     map[string]projectKind{},
 	}
 	if c.log == nil {
 		c.log = slog.New(slog.DiscardHandler)
 	}
-	agent := or(cfg.UserAgent, DefaultUserAgent)
-	if c.harbor {
-		agent = HarborUserAgent
+	userAgent := orDefault(cfg.UserAgent, DefaultUserAgent)
+	if c.isHarbor {
+		userAgent = HarborUserAgent
 	}
 	c.auth = &authenticator{
-		reg:          reg,
-		creds:        newCredentials(cfg, reg),
-		harbor:       c.harbor,
-		tokenService: tokenService,
-		out: &outbound{
-			inner:     inner,
-			userAgent: agent,
-			host:      base.Host,
-			scheme:    base.Scheme,
-			header:    or(cfg.HeaderTimeout, DefaultHeaderTimeout),
-			stall:     or(cfg.StallTimeout, DefaultStallTimeout),
+		registry:           reg,
+		creds:              newCredentials(cfg, reg),
+		configuredAsHarbor: c.isHarbor,
+		tokenService:       tokenService,
+		outbound: &outbound{
+			inner:         inner,
+			userAgent:     userAgent,
+			host:          base.Host,
+			scheme:        base.Scheme,
+			headerTimeout: orDefault(cfg.HeaderTimeout, DefaultHeaderTimeout),
+			stallTimeout:  orDefault(cfg.StallTimeout, DefaultStallTimeout),
 		},
 	}
 	if cfg.ObeyRateLimit {
-		c.limit = new(rateLimit)
+		c.rateLimit = new(rateLimit)
 	}
 	return c, nil
 }
@@ -226,10 +226,10 @@ func (c *Client) CloseIdleConnections() {
 	(&http.Client{Transport: c.transport}).CloseIdleConnections()
 }
 
-func or[T comparable](v, otherwise T) T {
+func orDefault[T comparable](v, fallback T) T {
 	var zero T
 	if v == zero {
-		return otherwise
+		return fallback
 	}
 	return v
 }
@@ -254,28 +254,28 @@ func parseURL(s string) (*url.URL, error) {
 
 // Ping returns nil if the registry answers and accepts the credentials.
 func (c *Client) Ping(ctx context.Context) error {
-	in := call{
-		op:     OpPing,
-		method: http.MethodGet,
-		path:   "/v2/",
-		want:   []int{http.StatusOK},
-		api:    c.harbor,
-		fresh:  true,
+	req := call{
+		op:            OpPing,
+		method:        http.MethodGet,
+		path:          "/v2/",
+		okStatuses:    []int{http.StatusOK},
+		basicAuth:     c.isHarbor,
+		needsNewLogin: true,
 	}
-	resp, err := c.do(ctx, in)
+	resp, err := c.do(ctx, req)
 	if err != nil {
 		return err
 	}
 	defer closeBody(resp)
 	if isHTML(resp.Header) {
-		return in.invalidResponse(resp, "")
+		return req.invalidResponse(resp, "")
 	}
 	return nil
 }
 
 // CloseIdle closes idle connections, as at the end of a program or a test.
 func (c *Client) CloseIdle() {
-	if out, ok := c.auth.out.(*outbound); ok {
+	if out, ok := c.auth.outbound.(*outbound); ok {
 		if t, ok := out.inner.(interface{ CloseIdleConnections() }); ok {
 			t.CloseIdleConnections()
 		}

@@ -29,12 +29,12 @@ func Walk(ctx context.Context, get GetFunc, root *Descriptor, visit VisitFunc) e
 }
 
 type walker struct {
-	get       GetFunc
-	visit     VisitFunc
-	selection PlatformSelector
+	get      GetFunc
+	visit    VisitFunc
+	selector PlatformSelector
 	// seen manifests; marked before their children are walked, so that a cycle ends.
-	seen  map[string]bool
-	bytes int64
+	seen       map[string]bool
+	totalBytes int64
 }
 
 func (w *walker) walk(ctx context.Context, desc *Descriptor, depth int) error {
@@ -53,35 +53,35 @@ func (w *walker) walk(ctx context.Context, desc *Descriptor, depth int) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	m, err := w.get(ctx, desc.GetDigest())
+	manifest, err := w.get(ctx, desc.GetDigest())
 	if err != nil {
 		return err
 	}
-	if !hasDigest(m.Content, desc.GetDigest()) {
-		return fmt.Errorf("manifest %s: got content with digest %s: %w", desc.GetDigest(), DigestOf(m.Content),
+	if !hasDigest(manifest.Content, desc.GetDigest()) {
+		return fmt.Errorf("manifest %s: got content with digest %s: %w", desc.GetDigest(), DigestOf(manifest.Content),
 			ErrDigest)
 	}
-	if desc.GetSize() > 0 && desc.GetSize() != int64(len(m.Content)) {
+	if desc.GetSize() > 0 && desc.GetSize() != int64(len(manifest.Content)) {
 		return fmt.Errorf("manifest %s: has %d bytes and is named with %d: %w", desc.GetDigest(),
-			len(m.Content), desc.GetSize(), ErrInvalid)
+			len(manifest.Content), desc.GetSize(), ErrInvalid)
 	}
-	m.Digest = desc.GetDigest()
-	w.bytes += int64(len(m.Content))
-	if w.bytes > MaxClosureBytes {
+	manifest.Digest = desc.GetDigest()
+	w.totalBytes += int64(len(manifest.Content))
+	if w.totalBytes > MaxClosureBytes {
 		return fmt.Errorf("manifest %s: manifests exceed %d bytes together: %w", desc.GetDigest(),
 			MaxClosureBytes, ErrInvalid)
 	}
-	p, err := ParseManifest(m)
+	parsed, err := ParseManifest(manifest)
 	if err != nil {
 		return err
 	}
-	p.LeftOut = w.selection.removeUnselected(m, &p)
-	for _, child := range p.Children {
+	parsed.LeftOut = w.selector.removeUnselected(manifest, &parsed)
+	for _, child := range parsed.Children {
 		if err := w.walk(ctx, child, depth+1); err != nil {
 			return err
 		}
 	}
-	return w.visit(desc, m, p)
+	return w.visit(desc, manifest, parsed)
 }
 
 // Closure is everything below a manifest, without its referrers.
@@ -111,29 +111,29 @@ func (s PlatformSelector) Survey(ctx context.Context, get GetFunc, root *Descrip
 	})
 }
 
-func collect(ctx context.Context, s PlatformSelector, get GetFunc, root *Descriptor,
+func collect(ctx context.Context, selector PlatformSelector, get GetFunc, root *Descriptor,
 	keep func(Manifest) Manifest) (Closure, error) {
-	var c Closure
-	sizes := map[string]int64{}
+	var closure Closure
+	blobSizes := map[string]int64{}
 	foreign := map[string]*Descriptor{}
-	err := s.Walk(ctx, get, root, func(_ *Descriptor, m Manifest, p Parsed) error {
-		c.Manifests = append(c.Manifests, keep(m))
-		c.LeftOut = append(c.LeftOut, p.LeftOut...)
-		c.ManifestBytes += int64(len(m.Content))
-		for _, b := range p.Blobs {
-			size, seen := sizes[b.Digest]
-			if seen && size != b.Size {
-				return fmt.Errorf("blob %s has two sizes, %d and %d: %w", b.Digest, size, b.Size, ErrInvalid)
+	err := selector.Walk(ctx, get, root, func(_ *Descriptor, m Manifest, parsed Parsed) error {
+		closure.Manifests = append(closure.Manifests, keep(m))
+		closure.LeftOut = append(closure.LeftOut, parsed.LeftOut...)
+		closure.ManifestBytes += int64(len(m.Content))
+		for _, blob := range parsed.Blobs {
+			size, seen := blobSizes[blob.Digest]
+			if seen && size != blob.Size {
+				return fmt.Errorf("blob %s has two sizes, %d and %d: %w", blob.Digest, size, blob.Size, ErrInvalid)
 			}
 			if !seen {
-				sizes[b.Digest] = b.Size
-				c.Blobs = append(c.Blobs, b)
+				blobSizes[blob.Digest] = blob.Size
+				closure.Blobs = append(closure.Blobs, blob)
 			}
 		}
-		for _, f := range p.Foreign {
-			if foreign[f.Digest] == nil {
-				foreign[f.Digest] = f
-				c.Foreign = append(c.Foreign, f)
+		for _, layer := range parsed.Foreign {
+			if foreign[layer.Digest] == nil {
+				foreign[layer.Digest] = layer
+				closure.Foreign = append(closure.Foreign, layer)
 			}
 		}
 		return nil
@@ -141,9 +141,9 @@ func collect(ctx context.Context, s PlatformSelector, get GetFunc, root *Descrip
 	if err != nil {
 		return Closure{}, err
 	}
-	c.Foreign = slices.DeleteFunc(c.Foreign, func(f *Descriptor) bool {
-		_, needed := sizes[f.Digest]
+	closure.Foreign = slices.DeleteFunc(closure.Foreign, func(layer *Descriptor) bool {
+		_, needed := blobSizes[layer.Digest]
 		return needed
 	})
-	return c, nil
+	return closure, nil
 }

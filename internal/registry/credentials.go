@@ -34,23 +34,23 @@ var (
 )
 
 const (
-	// deniedWait is the minimum time between two logins that check whether a 403 is about the password: most
+	// deniedCheckInterval is the minimum time between two logins that check whether a 403 is about the password: most
 	// are about missing rights.
-	deniedWait = 5 * time.Minute
+	deniedCheckInterval = 5 * time.Minute
 	// While credentials are refused, they are read again for each request. If reading takes longer than
-	// slowLoad, as with a helper of Docker, it is not repeated for slowRest times as long.
-	slowLoad = 10 * time.Millisecond
-	slowRest = 20
+	// slowLoadThreshold, as with a helper of Docker, it is not repeated for slowLoadPauseFactor times as long.
+	slowLoadThreshold   = 10 * time.Millisecond
+	slowLoadPauseFactor = 20
 )
 
 // credentials are what is sent to the registry and its token service, and whether they are accepted. While
 // they are refused, nothing is sent. It is safe for concurrent use.
 type credentials struct {
 	load func() (authn.AuthConfig, error)
-	// written is Config.PasswordWritten, or nil.
-	written func() time.Time
-	// robot: they are those of a robot account of Harbor.
-	robot bool
+	// passwordWritten is Config.PasswordWritten, or nil.
+	passwordWritten func() time.Time
+	// isRobot: they are those of a robot account of Harbor.
+	isRobot bool
 	// secrets in the loaded credentials, and the tokens issued for them.
 	secrets secrets
 
@@ -59,23 +59,23 @@ type credentials struct {
 	config authn.AuthConfig
 	// generation counts the changes of config.
 	generation int
-	// logins counts the logins that were started; accepted is the number of the last successful one with
+	// loginsStarted counts the logins that were started; accepted is the number of the last successful one with
 	// config.
-	logins, accepted int
+	loginsStarted, lastAcceptedLogin int
 	// refusal of config; refusals counts them. The next login is at until, or when config changes, which is
 	// checked at nextLoad.
-	refusal         *Error
-	refusals        int
-	until, nextLoad time.Time
-	// worked reports whether config was ever accepted.
-	worked bool
+	refusal             *Error
+	refusalCount        int
+	nextLogin, nextLoad time.Time
+	// everAccepted reports whether config was ever accepted.
+	everAccepted bool
 	// nextProbe and retriedEarly are for a refusal during an outage of Harbor; see checkOutage.
 	nextProbe    time.Time
 	retriedEarly bool
-	// tried is what written returned before the last login.
-	tried time.Time
-	// denied is when a 403 last led to a login with config.
-	denied time.Time
+	// writtenAtLastLogin is what written returned before the last login.
+	writtenAtLastLogin time.Time
+	// lastDeniedCheck is when a 403 last led to a login with config.
+	lastDeniedCheck time.Time
 }
 
 func newCredentials(cfg Config, reg name.Registry) *credentials {
@@ -94,10 +94,10 @@ func newCredentials(cfg Config, reg name.Registry) *credentials {
 			return *config, nil
 		}}
 	}
-	robot := cfg.Type == TypeHarbor && strings.HasPrefix(cfg.Username, "robot$")
+	isRobot := cfg.Type == TypeHarbor && strings.HasPrefix(cfg.Username, "robot$")
 	return &credentials{
-		written: cfg.PasswordWritten,
-		robot:   robot,
+		passwordWritten: cfg.PasswordWritten,
+		isRobot:         isRobot,
 		load: func() (authn.AuthConfig, error) {
 			config := authn.AuthConfig{Username: cfg.Username}
 			if cfg.Password != nil {
@@ -117,18 +117,18 @@ func newCredentials(cfg Config, reg name.Registry) *credentials {
 func (c *credentials) Authorization() (*authn.AuthConfig, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if err := c.first(); err != nil {
+	if err := c.ensureLoaded(); err != nil {
 		return nil, err
 	}
 	if c.refusal != nil {
-		return nil, c.refused()
+		return nil, c.copyRefusal()
 	}
 	config := c.config
 	return &config, nil
 }
 
-// first loads the credentials if that hasn't been done. c.mu is held.
-func (c *credentials) first() error {
+// ensureLoaded loads the credentials if that hasn't been done. c.mu is held.
+func (c *credentials) ensureLoaded() error {
 	if c.loaded {
 		return nil
 	}
@@ -151,11 +151,11 @@ func (c *credentials) set(config authn.AuthConfig) (changed bool) {
 	c.loaded = true
 	c.config = config
 	c.generation++
-	c.accepted = 0
+	c.lastAcceptedLogin = 0
 	c.refusal = nil
-	c.refusals = 0
-	c.denied = time.Time{}
-	c.worked = false
+	c.refusalCount = 0
+	c.lastDeniedCheck = time.Time{}
+	c.everAccepted = false
 	c.retriedEarly = false
 	c.secrets.add(config)
 	return changed
@@ -175,17 +175,17 @@ func (c *credentials) reload(generation int) (changed bool, err error) {
 
 // loginState is the state of the credentials when a request begins.
 type loginState struct {
-	generation, logins int
+	generation, loginsStarted int
 	// accepted: a login with them succeeded after the required one.
 	accepted bool
 }
 
 // state reports whether a login that was started after a given one has succeeded. While the credentials are
 // refused, it returns the refusal; it also reads them again then, and uses changed ones immediately.
-func (c *credentials) state(after int) (loginState, error) {
+func (c *credentials) state(afterLogin int) (loginState, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if err := c.first(); err != nil {
+	if err := c.ensureLoaded(); err != nil {
 		return loginState{}, err
 	}
 	now := time.Now()
@@ -194,107 +194,107 @@ func (c *credentials) state(after int) (loginState, error) {
 		if err == nil {
 			c.set(config)
 		}
-		if c.written != nil && !c.written().Equal(c.tried) {
-			c.until = now
+		if c.passwordWritten != nil && !c.passwordWritten().Equal(c.writtenAtLastLogin) {
+			c.nextLogin = now
 		}
-		if took := time.Since(now); took > slowLoad {
-			c.nextLoad = time.Now().Add(slowRest * took)
+		if took := time.Since(now); took > slowLoadThreshold {
+			c.nextLoad = time.Now().Add(slowLoadPauseFactor * took)
 		}
 	}
-	if c.refusal != nil && now.Before(c.until) {
-		return loginState{}, c.refused()
+	if c.refusal != nil && now.Before(c.nextLogin) {
+		return loginState{}, c.copyRefusal()
 	}
 	anonymous := c.config == authn.AuthConfig{}
-	return loginState{c.generation, c.logins, anonymous || c.accepted > after}, nil
+	return loginState{c.generation, c.loginsStarted, anonymous || c.lastAcceptedLogin > afterLogin}, nil
 }
 
-// refused returns a copy of the refusal. c.mu is held.
-func (c *credentials) refused() *Error {
+// copyRefusal returns a copy of the refusal. c.mu is held.
+func (c *credentials) copyRefusal() *Error {
 	e := *c.refusal
 	return &e
 }
 
-// started returns the number of logins that were started.
-func (c *credentials) started() int {
+// loginCount returns the number of logins that were started.
+func (c *credentials) loginCount() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.logins
+	return c.loginsStarted
 }
 
-// start starts a login, which sends credentials that were refused before.
-func (c *credentials) start() loginState {
+// startLogin starts a login, which sends credentials that were refused before.
+func (c *credentials) startLogin() loginState {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.logins++
+	c.loginsStarted++
 	c.refusal = nil
-	if c.written != nil {
-		c.tried = c.written()
+	if c.passwordWritten != nil {
+		c.writtenAtLastLogin = c.passwordWritten()
 	}
-	return loginState{generation: c.generation, logins: c.logins}
+	return loginState{generation: c.generation, loginsStarted: c.loginsStarted}
 }
 
-// accept records a successful login.
-func (c *credentials) accept(s loginState) {
+// recordAccepted records a successful login.
+func (c *credentials) recordAccepted(state loginState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.generation == s.generation {
-		c.accepted = max(c.accepted, s.logins)
-		c.refusals = 0
-		c.worked = true
+	if c.generation == state.generation {
+		c.lastAcceptedLogin = max(c.lastAcceptedLogin, state.loginsStarted)
+		c.refusalCount = 0
+		c.everAccepted = true
 		c.retriedEarly = false
 	}
 }
 
-// refuse records a refused login, and returns the error for all requests until the next one. kind is
+// recordRefused records a refused login, and returns the error for all requests until the next one. kind is
 // ErrUnauthorized, or ErrUnavailable if the registry could not check the credentials.
-func (c *credentials) refuse(s loginState, e *Error, kind error) *Error {
+func (c *credentials) recordRefused(state loginState, e *Error, kind error) *Error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	refusal := *e
 	refusal.kind = kind
-	if c.generation != s.generation {
+	if c.generation != state.generation {
 		return &refusal
 	}
-	c.until = time.Now().Add(c.nextWait())
-	c.nextProbe = time.Now().Add(probeEvery)
+	c.nextLogin = time.Now().Add(c.nextWait())
+	c.nextProbe = time.Now().Add(probeInterval)
 	if kind == ErrUnauthorized {
-		refusal.NextLogin = c.until
+		refusal.NextLogin = c.nextLogin
 	}
-	c.refusals++
-	c.accepted = 0
+	c.refusalCount++
+	c.lastAcceptedLogin = 0
 	c.refusal = &refusal
 	return &refusal
 }
 
 // nextWait returns how long the credentials are not sent after another refusal. c.mu is held.
 func (c *credentials) nextWait() time.Duration {
-	account := userWaits
-	if c.robot {
-		account = robotWaits
+	schedule := userWaits
+	if c.isRobot {
+		schedule = robotWaits
 	}
-	waits := account.usual
-	if c.worked {
-		waits = slices.Concat(account.early, account.usual)
+	waits := schedule.usual
+	if c.everAccepted {
+		waits = slices.Concat(schedule.early, schedule.usual)
 	}
-	return waits[min(c.refusals, len(waits)-1)]
+	return waits[min(c.refusalCount, len(waits)-1)]
 }
 
-// mayBeRefused reports whether a request may have been refused because of the credentials, so that a login
+// needsLoginCheck reports whether a request may have been refused because of the credentials, so that a login
 // must check them. For refusals because of missing rights it returns true only once in some minutes.
-func (c *credentials) mayBeRefused(s loginState, e *Error) bool {
+func (c *credentials) needsLoginCheck(state loginState, e *Error) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
 	case e.Status == http.StatusUnauthorized:
-		return !e.unknownToHarbor()
-	case e.Status != http.StatusForbidden || !e.password || e.Is(ErrQuota) || e.Is(ErrReadOnly) ||
+		return !e.isUnknownHarborPath()
+	case e.Status != http.StatusForbidden || !e.sentPassword || e.Is(ErrQuota) || e.Is(ErrReadOnly) ||
 		e.Is(ErrProxyCache) || e.Is(ErrImmutable):
 		return false
-	case c.generation != s.generation || e.messageHas("expired"):
+	case c.generation != state.generation || e.messageHas("expired"):
 		return true
-	case time.Since(c.denied) < deniedWait:
+	case time.Since(c.lastDeniedCheck) < deniedCheckInterval:
 		return false
 	}
-	c.denied = time.Now()
+	c.lastDeniedCheck = time.Now()
 	return true
 }

@@ -13,19 +13,19 @@ func (c *Client) DeleteBlob(ctx context.Context, repo, digest string) error {
 	if err := checkDigest(repo, digest); err != nil {
 		return err
 	}
-	in := c.blobCall(OpDeleteBlob, repo, digest, http.MethodDelete)
-	if c.harbor {
+	req := c.blobCall(OpDeleteBlob, repo, digest, http.MethodDelete)
+	if c.isHarbor {
 		return &Error{
-			Op:         string(in.op),
+			Op:         string(req.op),
 			Repository: repo,
 			Reference:  digest,
 			Message:    "Harbor's database would still list the blob",
 			kind:       ErrUnsupported,
 		}
 	}
-	in.scopes = c.remove(repo)
-	in.want = []int{http.StatusOK, http.StatusAccepted, http.StatusNoContent, http.StatusNotFound}
-	resp, err := c.do(ctx, in)
+	req.scopes = c.deleteScopes(repo)
+	req.okStatuses = []int{http.StatusOK, http.StatusAccepted, http.StatusNoContent, http.StatusNotFound}
+	resp, err := c.do(ctx, req)
 	if err != nil {
 		return err
 	}

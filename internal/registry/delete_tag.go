@@ -13,8 +13,8 @@ import (
 // has, so that deleting it deletes only this tag. A placeholder must never be taken for an image, so Resolve
 // and Manifest report a tag with its placeholder as missing.
 
-// deletionMemory is how long a registry's refusal to delete manifests is remembered.
-const deletionMemory = 10 * time.Minute
+// deletionRefusalTTL is how long a registry's refusal to delete manifests is remembered.
+const deletionRefusalTTL = 10 * time.Minute
 
 // placeholder returns an empty index, which needs no blob. The one without a tag is used to check that
 // manifests can be deleted. All versions of fanout must agree on its bytes.
@@ -38,21 +38,21 @@ func (c *Client) DeleteTag(ctx context.Context, repo, tag string) error {
 	if ValidDigest(tag) {
 		return fmt.Errorf("delete tag %s@%s: a digest is not a tag: %w", repo, tag, ErrInvalid)
 	}
-	in := c.deletion(OpDeleteTag, repo, tag)
-	if c.harbor {
+	req := c.deletion(OpDeleteTag, repo, tag)
+	if c.isHarbor {
 		path, err := c.harborArtifactPath(repo, tag)
 		if err != nil {
 			return err
 		}
-		in.path = path + "/tags/" + tag
-		in.api = true
+		req.path = path + "/tags/" + tag
+		req.basicAuth = true
 	}
-	resp, err := c.do(ctx, in)
+	resp, err := c.do(ctx, req)
 	var e *Error
 	if errors.As(err, &e) && !errors.Is(err, ErrReadOnly) &&
-		(errors.Is(err, ErrUnsupported) || e.Status == http.StatusBadRequest && !c.harbor) {
-		if c.harbor {
-			return c.deletionUnsupported(e)
+		(errors.Is(err, ErrUnsupported) || e.Status == http.StatusBadRequest && !c.isHarbor) {
+		if c.isHarbor {
+			return c.markDeletionUnsupported(e)
 		}
 		return c.deleteByPlaceholder(ctx, repo, tag)
 	}
@@ -76,17 +76,17 @@ func (c *Client) DeleteManifest(ctx context.Context, repo, digest string) error 
 
 func (c *Client) deletion(op Operation, repo, reference string) call {
 	return call{
-		op:     op,
-		repo:   repo,
-		ref:    reference,
-		method: http.MethodDelete,
-		path:   c.path(repo) + "/manifests/" + reference,
-		scopes: c.remove(repo),
-		want:   []int{http.StatusOK, http.StatusAccepted, http.StatusNoContent},
+		op:         op,
+		repo:       repo,
+		ref:        reference,
+		method:     http.MethodDelete,
+		path:       c.repoPath(repo) + "/manifests/" + reference,
+		scopes:     c.deleteScopes(repo),
+		okStatuses: []int{http.StatusOK, http.StatusAccepted, http.StatusNoContent},
 	}
 }
 
-func (c *Client) deletionUnsupported(e *Error) error {
+func (c *Client) markDeletionUnsupported(e *Error) error {
 	e.kind = ErrUnsupported
 	e.Message = c.clean("this registry cannot remove a tag alone, or deletion is switched off in it: " +
 		e.Message)
@@ -94,14 +94,14 @@ func (c *Client) deletionUnsupported(e *Error) error {
 }
 
 func (c *Client) deleteByPlaceholder(ctx context.Context, repo, tag string) error {
-	p := placeholder(repo, tag)
-	d, err := c.resolveByPull(ctx, repo, tag, c.pull(repo))
+	tagPlaceholder := placeholder(repo, tag)
+	current, err := c.resolveByPull(ctx, repo, tag, c.pullScopes(repo))
 	// An invalid manifest can be deleted.
 	if err != nil && !errors.Is(err, ErrInvalid) && !errors.Is(err, ErrDigest) {
 		return err
 	}
-	if d.GetDigest() != p.Digest {
-		if err := c.checkDeletion(ctx, repo); err != nil {
+	if current.GetDigest() != tagPlaceholder.Digest {
+		if err := c.probeDeletion(ctx, repo); err != nil {
 			if e := new(Error); errors.As(err, &e) {
 				// The refusal may come from another repository.
 				e.Op = string(OpDeleteTag)
@@ -110,46 +110,46 @@ func (c *Client) deleteByPlaceholder(ctx context.Context, repo, tag string) erro
 			}
 			return err
 		}
-		if _, err := c.put(ctx, repo, tag, p); err != nil {
+		if _, err := c.put(ctx, repo, tag, tagPlaceholder); err != nil {
 			return err
 		}
 	}
 	// The placeholder must not stay because the caller gives up.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cancelTimeout)
 	defer cancel()
-	if err := c.deleteManifest(ctx, repo, p.Digest); err != nil && !errors.Is(err, ErrNotFound) {
+	if err := c.deleteManifest(ctx, repo, tagPlaceholder.Digest); err != nil && !errors.Is(err, ErrNotFound) {
 		return err
 	}
 	return nil
 }
 
-// checkDeletion deletes a manifest without a tag, since a placeholder that can't be deleted would replace the
+// probeDeletion deletes a manifest without a tag, since a placeholder that can't be deleted would replace the
 // image for good.
-func (c *Client) checkDeletion(ctx context.Context, repo string) error {
+func (c *Client) probeDeletion(ctx context.Context, repo string) error {
 	c.mu.Lock()
-	refused := c.noDeletion
-	since := c.noDeletionSince
+	lastRefusal := c.deletionRefusal
+	refusedAt := c.deletionRefusedAt
 	c.mu.Unlock()
-	if refused != nil && time.Since(since) < deletionMemory {
-		e := *refused
+	if lastRefusal != nil && time.Since(refusedAt) < deletionRefusalTTL {
+		e := *lastRefusal
 		return &e
 	}
-	p := placeholder(repo, "")
-	_, err := c.put(ctx, repo, p.Digest, p)
+	probe := placeholder(repo, "")
+	_, err := c.put(ctx, repo, probe.Digest, probe)
 	if err == nil {
-		err = c.deleteManifest(ctx, repo, p.Digest)
+		err = c.deleteManifest(ctx, repo, probe.Digest)
 	}
 	var e *Error
 	if !errors.As(err, &e) || e.Status/100 != 4 || errors.Is(err, ErrTooMany) || errors.Is(err, ErrReadOnly) ||
 		errors.Is(err, ErrUnauthorized) || errors.Is(err, ErrDenied) {
 		return err // the right may be missing in this repository only
 	}
-	err = c.deletionUnsupported(e)
+	err = c.markDeletionUnsupported(e)
 	refusal := *e
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.noDeletion = &refusal
-	c.noDeletionSince = time.Now()
+	c.deletionRefusal = &refusal
+	c.deletionRefusedAt = time.Now()
 	return err
 }
 

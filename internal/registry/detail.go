@@ -7,8 +7,8 @@ import (
 	"syscall"
 )
 
-// diskFull matches the messages of file systems, MinIO and databases behind a registry when a disk is full.
-var diskFull = regexp.MustCompile(
+// diskFullPattern matches the messages of file systems, MinIO and databases behind a registry when a disk is full.
+var diskFullPattern = regexp.MustCompile(
 	`(?i)no space left on device|disk quota exceeded|StorageFull|minimum free drive threshold`)
 
 // detailText returns the text in the detail of a registry's error; empty if there is none. For an error of

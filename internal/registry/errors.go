@@ -103,12 +103,12 @@ type Error struct {
 	kind error
 	// cause of a missing response.
 	cause error
-	// read: the request was a read.
-	read bool
-	// challenged: a 401 came with a challenge.
-	challenged bool
-	// password: the refused request had the credentials themselves, not a token.
-	password bool
+	// isRead: the request was a read.
+	isRead bool
+	// hasChallenge: a 401 came with a challenge.
+	hasChallenge bool
+	// sentPassword: the refused request had the credentials themselves, not a token.
+	sentPassword bool
 }
 
 // messageHas reports whether the registry's message contains one of some words.
@@ -184,7 +184,7 @@ func (e *Error) Is(target error) bool {
 	case ErrReferenced:
 		return e.Code == codeForeignKey
 	case ErrPullRule:
-		return e.Status == http.StatusPreconditionFailed && (e.read || e.Code == codePolicyViolation)
+		return e.Status == http.StatusPreconditionFailed && (e.isRead || e.Code == codePolicyViolation)
 	case ErrReadOnly:
 		return (e.Status == http.StatusForbidden || e.Status == http.StatusMethodNotAllowed) &&
 			e.messageHas("read only", "read-only", "readonly")
@@ -201,7 +201,7 @@ func (e *Error) Is(target error) bool {
 		return e.Status == 0 && e.cause != nil && e.kind == nil ||
 			e.Status >= 500 && e.kind != ErrForeignLayer || e.Status == http.StatusRequestTimeout
 	case ErrDiskFull:
-		return e.Status == http.StatusInsufficientStorage || e.Status >= 500 && diskFull.MatchString(e.Message)
+		return e.Status == http.StatusInsufficientStorage || e.Status >= 500 && diskFullPattern.MatchString(e.Message)
 	case ErrName:
 		return e.Code == codeNameInvalid
 	case ErrTooLarge:

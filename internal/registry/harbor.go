@@ -25,10 +25,10 @@ func (c *Client) EnsureRepository(ctx context.Context, repo string) error {
 	if err := checkRepository(repo); err != nil {
 		return err
 	}
-	if !c.harbor {
+	if !c.isHarbor {
 		return nil
 	}
-	project, _, err := c.harborProject(repo)
+	project, _, err := c.splitProject(repo)
 	if err != nil {
 		return err
 	}
@@ -38,9 +38,9 @@ func (c *Client) EnsureRepository(ctx context.Context, repo string) error {
 	}
 	defer unlock()
 	c.mu.Lock()
-	known := c.projects[project]
+	knownToExist := c.existingProjects[project]
 	c.mu.Unlock()
-	if known {
+	if knownToExist {
 		return nil
 	}
 	exists, err := c.projectExists(ctx, repo, project)
@@ -55,13 +55,13 @@ func (c *Client) EnsureRepository(ctx context.Context, repo string) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.projects[project] = true
+	c.existingProjects[project] = true
 	return nil
 }
 
-// harborProject splits the name of a repository in the registry into the project and the name in it.
-func (c *Client) harborProject(repo string) (project, name string, err error) {
-	project, name, ok := strings.Cut(c.name(repo), "/")
+// splitProject splits the name of a repository in the registry into the project and the name in it.
+func (c *Client) splitProject(repo string) (project, name string, err error) {
+	project, name, ok := strings.Cut(c.nameInRegistry(repo), "/")
 	if !ok {
 		return "", "", &Error{
 			Op:         string(OpUseRepository),
@@ -88,14 +88,14 @@ func (c *Client) Quota(ctx context.Context, repo string) (Quota, error) {
 	if err := checkRepository(repo); err != nil {
 		return Quota{}, err
 	}
-	if !c.harbor {
+	if !c.isHarbor {
 		return Quota{}, fmt.Errorf("quota of %s: %w", repo, ErrUnsupported)
 	}
-	project, _, err := c.harborProject(repo)
+	project, _, err := c.splitProject(repo)
 	if err != nil {
 		return Quota{}, err
 	}
-	in := call{
+	req := call{
 		op:     OpReadQuota,
 		repo:   repo,
 		path:   harborAPI + "/projects/" + url.PathEscape(project) + "/summary",
@@ -104,27 +104,27 @@ func (c *Client) Quota(ctx context.Context, repo string) (Quota, error) {
 	var summary struct {
 		Quota *struct{ Hard, Used map[string]int64 } `json:"quota"`
 	}
-	if err := c.getJSON(ctx, in, &summary); err != nil {
+	if err := c.getJSON(ctx, req, &summary); err != nil {
 		return Quota{}, err
 	}
 	if summary.Quota == nil { // Harbor omits what the account may not read
 		return Quota{}, fmt.Errorf("quota of project %s: %w", project, ErrDenied)
 	}
-	q := Quota{Project: project, Used: summary.Quota.Used["storage"], Limit: -1}
+	quota := Quota{Project: project, Used: summary.Quota.Used["storage"], Limit: -1}
 	if limit, limited := summary.Quota.Hard["storage"]; limited {
-		q.Limit = limit
+		quota.Limit = limit
 	}
-	return q, nil
+	return quota, nil
 }
 
 func (c *Client) projectExists(ctx context.Context, repo, project string) (bool, error) {
 	resp, err := c.do(ctx, call{
-		op:     OpFindProject,
-		repo:   repo,
-		method: http.MethodHead,
-		api:    true,
-		path:   harborAPI + "/projects?project_name=" + url.QueryEscape(project),
-		want:   []int{http.StatusOK, http.StatusNotFound},
+		op:         OpFindProject,
+		repo:       repo,
+		method:     http.MethodHead,
+		basicAuth:  true,
+		path:       harborAPI + "/projects?project_name=" + url.QueryEscape(project),
+		okStatuses: []int{http.StatusOK, http.StatusNotFound},
 	})
 	if err != nil {
 		return false, err
@@ -143,15 +143,15 @@ func (c *Client) createProject(ctx context.Context, repo, project string) error 
 		return err
 	}
 	resp, err := c.do(ctx, call{
-		op:     OpCreateProject,
-		repo:   repo,
-		method: http.MethodPost,
-		api:    true,
-		path:   harborAPI + "/projects",
-		header: http.Header{"Content-Type": {"application/json"}},
-		body:   func() io.Reader { return strings.NewReader(string(body)) },
-		length: int64(len(body)),
-		want:   []int{http.StatusCreated, http.StatusConflict},
+		op:         OpCreateProject,
+		repo:       repo,
+		method:     http.MethodPost,
+		basicAuth:  true,
+		path:       harborAPI + "/projects",
+		header:     http.Header{"Content-Type": {"application/json"}},
+		body:       func() io.Reader { return strings.NewReader(string(body)) },
+		bodySize:   int64(len(body)),
+		okStatuses: []int{http.StatusCreated, http.StatusConflict},
 	})
 	var e *Error
 	refused := errors.As(err, &e) && (errors.Is(err, ErrDenied) || errors.Is(err, ErrUnauthorized))
@@ -177,24 +177,24 @@ func (c *Client) createProject(ctx context.Context, repo, project string) error 
 // errNoProject marks a refusal because the project doesn't exist.
 var errNoProject = fmt.Errorf("%w: %w", ErrNoProject, ErrNotFound)
 
-// unknownToHarbor reports whether Harbor does not know the path of a request, such as that of the referrers API before
+// isUnknownHarborPath reports whether Harbor does not know the path of a request, such as that of the referrers API before
 // version 2.8. It answers with 401 then, before it looks at the credentials.
-func (e *Error) unknownToHarbor() bool {
-	return e.Status == http.StatusUnauthorized && !e.challenged && e.messageHas("un-recognized request")
+func (e *Error) isUnknownHarborPath() bool {
+	return e.Status == http.StatusUnauthorized && !e.hasChallenge && e.messageHas("un-recognized request")
 }
 
-// harborRefusal finds out whether a 401 of Harbor means that the project doesn't exist: Harbor reports that
+// checkMissingProject finds out whether a 401 of Harbor means that the project doesn't exist: Harbor reports that
 // with 401 and no challenge. If the project exists, it was created in the meantime, and the request may
 // succeed when repeated.
-func (c *Client) harborRefusal(ctx context.Context, in call, e *Error) (again bool) {
-	if !c.harbor || in.api || in.repo == "" || e.Status != http.StatusUnauthorized || e.challenged {
+func (c *Client) checkMissingProject(ctx context.Context, req call, e *Error) (retry bool) {
+	if !c.isHarbor || req.basicAuth || req.repo == "" || e.Status != http.StatusUnauthorized || e.hasChallenge {
 		return false
 	}
-	project, _, err := c.harborProject(in.repo)
+	project, _, err := c.splitProject(req.repo)
 	if err != nil {
 		return false
 	}
-	exists, err := c.projectExists(ctx, in.repo, project)
+	exists, err := c.projectExists(ctx, req.repo, project)
 	if err != nil {
 		return false
 	}
@@ -204,7 +204,7 @@ func (c *Client) harborRefusal(ctx context.Context, in call, e *Error) (again bo
 		return true
 	}
 	c.mu.Lock()
-	delete(c.projects, project)
+	delete(c.existingProjects, project)
 	c.mu.Unlock()
 	e.kind = ErrNotFound
 	e.cause = errNoProject
@@ -237,9 +237,9 @@ func (c *Client) harborRepositories(ctx context.Context) iter.Seq2[string, error
 		type entry struct {
 			Name string `json:"name"`
 		}
-		in := call{op: OpListRepositories, path: harborAPI + "/repositories"}
-		for r, err := range apiPages[entry](ctx, c, in, url.Values{"sort": {"repository_id"}}) {
-			if (err != nil || ValidRepository(r.Name)) && !yield(r.Name, err) {
+		req := call{op: OpListRepositories, path: harborAPI + "/repositories"}
+		for repo, err := range apiPages[entry](ctx, c, req, url.Values{"sort": {"repository_id"}}) {
+			if (err != nil || ValidRepository(repo.Name)) && !yield(repo.Name, err) {
 				return
 			}
 		}
@@ -252,16 +252,16 @@ func (c *Client) harborArtifact(ctx context.Context, repo, reference string) (*D
 	if err != nil {
 		return nil, err
 	}
-	in := call{
-		op:     OpLookUp,
-		repo:   repo,
-		ref:    reference,
-		method: http.MethodGet,
-		api:    true,
-		path:   path,
-		want:   []int{http.StatusOK},
+	req := call{
+		op:         OpLookUp,
+		repo:       repo,
+		ref:        reference,
+		method:     http.MethodGet,
+		basicAuth:  true,
+		path:       path,
+		okStatuses: []int{http.StatusOK},
 	}
-	resp, err := c.do(ctx, in)
+	resp, err := c.do(ctx, req)
 	if err != nil {
 		return nil, err
 	}
@@ -270,17 +270,17 @@ func (c *Client) harborArtifact(ctx context.Context, repo, reference string) (*D
 		Digest    string `json:"digest"`
 		MediaType string `json:"manifest_media_type"`
 	}
-	if err := c.decode(ctx, in, resp, &artifact); err != nil {
+	if err := c.decodeJSON(ctx, req, resp, &artifact); err != nil {
 		return nil, err
 	}
 	if !ValidDigest(artifact.Digest) {
-		return nil, in.invalidResponse(resp, "the answer has no digest")
+		return nil, req.invalidResponse(resp, "the answer has no digest")
 	}
 	return &Descriptor{MediaType: artifact.MediaType, Digest: artifact.Digest}, nil
 }
 
 func (c *Client) harborArtifactPath(repo, reference string) (string, error) {
-	project, name, err := c.harborProject(repo)
+	project, name, err := c.splitProject(repo)
 	// The name is escaped twice, in case a proxy unescapes it once.
 	return harborAPI + "/projects/" + url.PathEscape(project) + "/repositories/" +
 		url.PathEscape(url.PathEscape(name)) + "/artifacts/" + reference, err

@@ -6,19 +6,19 @@ import "net/http"
 // Harbor refuses these credentials, the transport does not send them.
 func (c *Client) HarborAPI() http.RoundTripper { return harborTransport{c} }
 
-type harborTransport struct{ c *Client }
+type harborTransport struct{ client *Client }
 
 func (t harborTransport) RoundTrip(req *http.Request) (*http.Response, error) {
-	done, err := t.c.beginWrite(req.Context(), call{op: OpCreateProject, method: req.Method})
+	done, err := t.client.beginWrite(req.Context(), call{op: OpCreateProject, method: req.Method})
 	if err != nil {
 		return nil, err
 	}
 	defer done()
-	rt, err := t.c.auth.basic()
+	rt, err := t.client.auth.basicTransport()
 	if err != nil {
 		return nil, err
 	}
 	req = req.Clone(req.Context())
-	req.URL.Scheme, req.URL.Host, req.Host = t.c.base.Scheme, t.c.base.Host, "" // the only host that gets the credentials
+	req.URL.Scheme, req.URL.Host, req.Host = t.client.base.Scheme, t.client.base.Host, "" // the only host that gets the credentials
 	return rt.RoundTrip(req)
 }

@@ -9,11 +9,11 @@ import (
 )
 
 // Dates asks a Harbor when its content came. All times are those of Harbor's clock.
-type Dates struct{ c *Client }
+type Dates struct{ client *Client }
 
 // DatesOf returns the dates of a client's registry. It returns nil if that is not a Harbor.
 func DatesOf(c *Client) *Dates {
-	if !c.harbor {
+	if !c.isHarbor {
 		return nil
 	}
 	return &Dates{c}
@@ -24,9 +24,9 @@ func (d *Dates) Now(ctx context.Context) (time.Time, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 
-	target := *d.c.base
+	target := *d.client.base
 	target.Path = harborAPI + "/ping"
-	resp, err := d.c.auth.out.RoundTrip(call{method: http.MethodGet}.request(ctx, &target))
+	resp, err := d.client.auth.outbound.RoundTrip(call{method: http.MethodGet}.request(ctx, &target))
 	if err != nil {
 		return time.Time{}, fmt.Errorf("ask for Harbor's time: %w", err)
 	}
@@ -46,9 +46,9 @@ func (d *Dates) Created(ctx context.Context, repo string) (time.Time, error) {
 		Name    string    `json:"name"`
 		Created time.Time `json:"creation_time"`
 	}
-	name := d.c.name(repo)
-	in := call{op: OpListRepositories, path: harborAPI + "/repositories"}
-	for r, err := range apiPages[repository](ctx, d.c, in, url.Values{"q": {"name=" + name}}) {
+	name := d.client.nameInRegistry(repo)
+	req := call{op: OpListRepositories, path: harborAPI + "/repositories"}
+	for r, err := range apiPages[repository](ctx, d.client, req, url.Values{"q": {"name=" + name}}) {
 		if err != nil {
 			return time.Time{}, err
 		}
@@ -70,7 +70,7 @@ type PushedTag struct {
 // artifacts. Harbor does not list the tags of signatures. A new tag of an earlier image is found only if that image is
 // among the hundred newest, so that a repository without new images costs one request.
 func (d *Dates) PushedAfter(ctx context.Context, repo string, after time.Time) ([]PushedTag, error) {
-	path, err := d.c.harborArtifactPath(repo, "")
+	path, err := d.client.harborArtifactPath(repo, "")
 	if err != nil {
 		return nil, err
 	}
@@ -82,7 +82,7 @@ func (d *Dates) PushedAfter(ctx context.Context, repo string, after time.Time) (
 			Pushed time.Time `json:"push_time"`
 		} `json:"tags"`
 	}
-	in := call{op: OpListTags, repo: repo, path: path[:len(path)-len("/")]}
+	req := call{op: OpListTags, repo: repo, path: path[:len(path)-len("/")]}
 	query := url.Values{
 		"q":        {"tags=*"},
 		"sort":     {"-push_time"},
@@ -90,20 +90,20 @@ func (d *Dates) PushedAfter(ctx context.Context, repo string, after time.Time) (
 	}
 
 	var pushed []PushedTag
-	read := 0
-	for a, err := range apiPages[artifact](ctx, d.c, in, query) {
+	itemsRead := 0
+	for item, err := range apiPages[artifact](ctx, d.client, req, query) {
 		if err != nil {
 			return nil, err
 		}
-		for _, tag := range a.Tags {
+		for _, tag := range item.Tags {
 			if tag.Pushed.After(after) {
-				pushed = append(pushed, PushedTag{Tag: tag.Name, Digest: a.Digest, At: tag.Pushed})
+				pushed = append(pushed, PushedTag{Tag: tag.Name, Digest: item.Digest, At: tag.Pushed})
 			}
 		}
 
-		read++
-		endsPage := read%harborPageSize == 0
-		if endsPage && !a.Pushed.After(after) {
+		itemsRead++
+		endsPage := itemsRead%harborPageSize == 0
+		if endsPage && !item.Pushed.After(after) {
 			break
 		}
 	}

@@ -22,10 +22,10 @@ import (
 //
 // ErrUnsupported means that this registry does not show all changes in its list.
 func (c *Client) RepositoryStates(ctx context.Context) (map[string]string, error) {
-	if !c.harbor {
+	if !c.isHarbor {
 		return nil, fmt.Errorf("list what changed: %w", ErrUnsupported)
 	}
-	if err := c.checkShowsChanges(ctx); err != nil {
+	if err := c.checkTracksChanges(ctx); err != nil {
 		return nil, err
 	}
 	type entry struct {
@@ -35,8 +35,8 @@ func (c *Client) RepositoryStates(ctx context.Context) (map[string]string, error
 		Artifacts int64  `json:"artifact_count"`
 	}
 	states := map[string]string{}
-	in := call{op: OpListRepositories, path: harborAPI + "/repositories"}
-	for r, err := range apiPages[entry](ctx, c, in, url.Values{"sort": {"repository_id"}}) {
+	req := call{op: OpListRepositories, path: harborAPI + "/repositories"}
+	for r, err := range apiPages[entry](ctx, c, req, url.Values{"sort": {"repository_id"}}) {
 		if err != nil {
 			return nil, err
 		}
@@ -55,11 +55,11 @@ type RecentRepository struct {
 // RecentRepositories returns the repositories of a Harbor that changed or were pulled last, with one request. It
 // shows changes only where RepositoryStates is supported.
 func (c *Client) RecentRepositories(ctx context.Context) (list []RecentRepository, err error) {
-	if !c.harbor {
+	if !c.isHarbor {
 		return nil, fmt.Errorf("list what changed: %w", ErrUnsupported)
 	}
-	in := call{op: OpListRepositories, path: harborAPI + "/repositories"}
-	for r, err := range apiPages[RecentRepository](ctx, c, in, url.Values{"sort": {"-update_time"}}) {
+	req := call{op: OpListRepositories, path: harborAPI + "/repositories"}
+	for r, err := range apiPages[RecentRepository](ctx, c, req, url.Values{"sort": {"-update_time"}}) {
 		if err != nil {
 			return nil, err
 		}
@@ -71,10 +71,10 @@ func (c *Client) RecentRepositories(ctx context.Context) (list []RecentRepositor
 	return list, nil
 }
 
-// checkShowsChanges returns ErrUnsupported for a Harbor that is too old for RepositoryStates. Harbor tells
+// checkTracksChanges returns ErrUnsupported for a Harbor that is too old for RepositoryStates. Harbor tells
 // its version only to accounts that it knows. So this also finds wrong credentials, for which Harbor would
 // list nothing but public repositories.
-func (c *Client) checkShowsChanges(ctx context.Context) error {
+func (c *Client) checkTracksChanges(ctx context.Context) error {
 	var info struct {
 		Version string `json:"harbor_version"`
 	}
@@ -100,7 +100,7 @@ func (c *Client) TagDigests(ctx context.Context, repo string) (map[string]string
 		}
 		tags[tag] = ""
 	}
-	if !c.harbor || len(tags) == 0 {
+	if !c.isHarbor || len(tags) == 0 {
 		return tags, nil
 	}
 	path, err := c.harborArtifactPath(repo, "")
@@ -120,18 +120,18 @@ func (c *Client) TagDigests(ctx context.Context, repo string) (map[string]string
 		"with_label":         {"false"},
 		"with_scan_overview": {"false"},
 	}
-	in := call{op: OpListTags, repo: repo, path: path[:len(path)-len("/")]}
+	req := call{op: OpListTags, repo: repo, path: path[:len(path)-len("/")]}
 	var moved []string
-	for a, err := range apiPages[entry](ctx, c, in, query) {
+	for artifact, err := range apiPages[entry](ctx, c, req, query) {
 		if err != nil {
 			c.log.Debug("Harbor did not list artifacts; each tag is asked for", "repository", repo, "error", err)
 			break
 		}
-		for _, t := range a.Tags {
-			if before, listed := tags[t.Name]; before != "" && before != a.Digest {
-				moved = append(moved, t.Name)
-			} else if listed && ValidDigest(a.Digest) {
-				tags[t.Name] = a.Digest
+		for _, tag := range artifact.Tags {
+			if before, listed := tags[tag.Name]; before != "" && before != artifact.Digest {
+				moved = append(moved, tag.Name)
+			} else if listed && ValidDigest(artifact.Digest) {
+				tags[tag.Name] = artifact.Digest
 			}
 		}
 	}
@@ -142,24 +142,24 @@ func (c *Client) TagDigests(ctx context.Context, repo string) (map[string]string
 }
 
 // apiPages lists the entries of all pages of a list in Harbor's API. An error ends the list.
-func apiPages[T any](ctx context.Context, c *Client, in call, query url.Values) iter.Seq2[T, error] {
-	in.method = http.MethodGet
-	in.api = true
-	in.want = []int{http.StatusOK}
-	path := in.path
+func apiPages[T any](ctx context.Context, c *Client, req call, query url.Values) iter.Seq2[T, error] {
+	req.method = http.MethodGet
+	req.basicAuth = true
+	req.okStatuses = []int{http.StatusOK}
+	path := req.path
 	return func(yield func(T, error) bool) {
-		var none T
+		var zero T
 		query.Set("page_size", strconv.Itoa(harborPageSize))
-		for n := 1; n <= maxPages; n++ {
-			query.Set("page", strconv.Itoa(n))
-			in.path = path + "?" + query.Encode()
-			resp, err := c.do(ctx, in)
+		for pageNumber := 1; pageNumber <= maxPages; pageNumber++ {
+			query.Set("page", strconv.Itoa(pageNumber))
+			req.path = path + "?" + query.Encode()
+			resp, err := c.do(ctx, req)
 			var page []T
 			if err == nil {
-				err = c.decode(ctx, in, resp, &page)
+				err = c.decodeJSON(ctx, req, resp, &page)
 			}
 			if err != nil {
-				yield(none, err)
+				yield(zero, err)
 				return
 			}
 			for _, entry := range page {
@@ -171,6 +171,6 @@ func apiPages[T any](ctx context.Context, c *Client, in call, query url.Values) 
 				return
 			}
 		}
-		yield(none, in.invalidResponse(nil, fmt.Sprintf("its list has more than %d pages", maxPages)))
+		yield(zero, req.invalidResponse(nil, fmt.Sprintf("its list has more than %d pages", maxPages)))
 	}
 }

@@ -8,21 +8,21 @@ import (
 // PushTime returns when a tag was made to show a digest. Only Harbor tells that, and only to an account that may read
 // artifacts. The time is zero for other registries, and if the tag shows another digest.
 func (c *Client) PushTime(ctx context.Context, repo, tag, digest string) (time.Time, error) {
-	if !c.harbor {
+	if !c.isHarbor {
 		return time.Time{}, nil
 	}
 	path, err := c.harborArtifactPath(repo, digest)
 	if err != nil {
 		return time.Time{}, err
 	}
-	in := call{op: OpLookUp, repo: repo, ref: tag, path: path + "?with_tag=true"}
+	req := call{op: OpLookUp, repo: repo, ref: tag, path: path + "?with_tag=true"}
 	var artifact struct {
 		Tags []struct {
 			Name   string    `json:"name"`
 			Pushed time.Time `json:"push_time"`
 		} `json:"tags"`
 	}
-	if err := c.getJSON(ctx, in, &artifact); err != nil {
+	if err := c.getJSON(ctx, req, &artifact); err != nil {
 		return time.Time{}, err
 	}
 	for _, t := range artifact.Tags {

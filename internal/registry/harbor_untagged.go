@@ -11,7 +11,7 @@ import (
 // Untagged returns the digests of the artifacts without a tag in a repository, each with the time of its push. Harbor
 // leaves out the parts of an index, and referrers. Other registries can't list them: the error is ErrUnsupported.
 func (c *Client) Untagged(ctx context.Context, repo string) (map[string]time.Time, error) {
-	if !c.harbor {
+	if !c.isHarbor {
 		return nil, fmt.Errorf("list artifacts without a tag: %w", ErrUnsupported)
 	}
 	path, err := c.harborArtifactPath(repo, "")

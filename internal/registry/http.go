@@ -19,16 +19,16 @@ import (
 // its redirects passes through it. It sets the exact User-Agent, never sends Expect, restores the body of a
 // repeated request, and cancels requests that make no progress.
 type outbound struct {
-	inner         http.RoundTripper
-	userAgent     string
-	host, scheme  string
-	header, stall time.Duration
+	inner                       http.RoundTripper
+	userAgent                   string
+	host, scheme                string
+	headerTimeout, stallTimeout time.Duration
 }
 
-// trace carries what the auth transport doesn't pass on.
-type trace struct {
-	// extra is the additional time that the response may take.
-	extra time.Duration
+// requestTrace carries what the auth transport doesn't pass on.
+type requestTrace struct {
+	// extraTimeout is the additional time that the response may take.
+	extraTimeout time.Duration
 	// retryAfter of the last response other than success.
 	retryAfter time.Duration
 }
@@ -63,70 +63,70 @@ func ForBlobs(t *http.Transport) {
 	t.DisableCompression = true
 }
 
-func (o *outbound) RoundTrip(in *http.Request) (*http.Response, error) {
-	tr, _ := in.Context().Value(traceKey{}).(*trace)
-	header := o.header
-	if tr != nil {
-		header += tr.extra
+func (o *outbound) RoundTrip(original *http.Request) (*http.Response, error) {
+	trace, _ := original.Context().Value(traceKey{}).(*requestTrace)
+	headerTimeout := o.headerTimeout
+	if trace != nil {
+		headerTimeout += trace.extraTimeout
 	}
-	ctx, cancel := context.WithCancelCause(in.Context())
-	w := &watch{cancel: cancel, stall: o.stall, header: header}
-	req := in.Clone(ctx)
+	ctx, cancel := context.WithCancelCause(original.Context())
+	dog := &watchdog{cancel: cancel, stallTimeout: o.stallTimeout, headerTimeout: headerTimeout}
+	req := original.Clone(ctx)
 	req.Header.Set("User-Agent", o.userAgent)
 	req.Header.Del("Expect")
 	if req.URL.Host == o.host {
 		// The auth transport's handshake always tries https first.
 		req.URL.Scheme = o.scheme
 	}
-	if in.GetBody != nil && in.ContentLength > 0 {
-		body, err := in.GetBody()
+	if original.GetBody != nil && original.ContentLength > 0 {
+		body, err := original.GetBody()
 		if err != nil {
 			cancel(nil)
 			return nil, err
 		}
-		req.Body = &sentBody{ReadCloser: body, watch: w}
+		req.Body = &requestBody{ReadCloser: body, watchdog: dog}
 	}
-	w.timer = time.AfterFunc(header, w.fire)
+	dog.timer = time.AfterFunc(headerTimeout, dog.fire)
 	resp, err := o.inner.RoundTrip(req)
-	w.answer()
+	dog.stopSendTimer()
 	if err != nil {
 		cancel(nil)
-		return nil, w.explainError(err)
+		return nil, dog.explainError(err)
 	}
-	if tr != nil && resp.StatusCode >= 400 {
-		tr.retryAfter = retryAfter(resp.Header)
+	if trace != nil && resp.StatusCode >= 400 {
+		trace.retryAfter = retryAfter(resp.Header)
 	}
 	resp.Request = req
-	resp.Body = &gotBody{ReadCloser: resp.Body, watch: w}
+	resp.Body = &responseBody{ReadCloser: resp.Body, watchdog: dog}
 	return resp, nil
 }
 
-// watch cancels a request that makes no progress: for the stall time while a body is sent or read, and for
+// watchdog cancels a request that makes no progress: for the stall time while a body is sent or read, and for
 // the header time after it was sent. There is no limit on the whole request, since a blob may have any size.
-type watch struct {
-	cancel        context.CancelCauseFunc
-	stall, header time.Duration
-	fired         atomic.Bool
+type watchdog struct {
+	cancel                      context.CancelCauseFunc
+	stallTimeout, headerTimeout time.Duration
+	fired                       atomic.Bool
 
 	mu       sync.Mutex
 	timer    *time.Timer
 	answered bool
 }
 
-func (w *watch) fire() {
+func (w *watchdog) fire() {
 	w.fired.Store(true)
 	w.cancel(context.DeadlineExceeded)
 }
 
-// answer stops the timer for sending; a body that is still being sent has no effect on it afterwards.
-func (w *watch) answer() {
+// stopSendTimer stops the timer for sending; a body that is still being sent has no effect on it afterwards.
+func (w *watchdog) stopSendTimer() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.answered = true
 	w.timer.Stop()
 }
 
-func (w *watch) sending(d time.Duration) {
+func (w *watchdog) resetSendTimer(d time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if !w.answered {
@@ -134,49 +134,49 @@ func (w *watch) sending(d time.Duration) {
 	}
 }
 
-func (w *watch) explainError(err error) error {
+func (w *watchdog) explainError(err error) error {
 	if err != nil && err != io.EOF && w.fired.Load() {
 		return ErrHangs
 	}
 	return err
 }
 
-// sentBody is the body of a request.
-type sentBody struct {
+// requestBody is the body of a request.
+type requestBody struct {
 	io.ReadCloser
-	watch *watch
+	watchdog *watchdog
 }
 
-func (b *sentBody) Read(p []byte) (int, error) {
-	b.watch.sending(b.watch.stall)
+func (b *requestBody) Read(p []byte) (int, error) {
+	b.watchdog.resetSendTimer(b.watchdog.stallTimeout)
 	n, err := b.ReadCloser.Read(p)
 	if err == io.EOF {
-		b.watch.sending(b.watch.header)
+		b.watchdog.resetSendTimer(b.watchdog.headerTimeout)
 	}
 	return n, err
 }
 
-func (b *sentBody) Close() error {
-	b.watch.sending(b.watch.header)
+func (b *requestBody) Close() error {
+	b.watchdog.resetSendTimer(b.watchdog.headerTimeout)
 	return b.ReadCloser.Close()
 }
 
-// gotBody is the body of a response.
-type gotBody struct {
+// responseBody is the body of a response.
+type responseBody struct {
 	io.ReadCloser
-	watch *watch
+	watchdog *watchdog
 }
 
-func (b *gotBody) Read(p []byte) (int, error) {
+func (b *responseBody) Read(p []byte) (int, error) {
 	// Between reads the reader is slow, not the registry.
-	b.watch.timer.Reset(b.watch.stall)
+	b.watchdog.timer.Reset(b.watchdog.stallTimeout)
 	n, err := b.ReadCloser.Read(p)
-	b.watch.timer.Stop()
-	return n, b.watch.explainError(err)
+	b.watchdog.timer.Stop()
+	return n, b.watchdog.explainError(err)
 }
 
-func (b *gotBody) Close() error {
-	b.watch.timer.Stop()
-	b.watch.cancel(nil)
+func (b *responseBody) Close() error {
+	b.watchdog.timer.Stop()
+	b.watchdog.cancel(nil)
 	return b.ReadCloser.Close()
 }

@@ -22,11 +22,11 @@ var errNoRegistry = errors.New("this is not the address of a registry")
 
 // Identify asks the registry what it is. It sends no credentials.
 func (c *Client) Identify(ctx context.Context) (Identity, error) {
-	out := &pageDetector{inner: noRedirects{c.auth.out, &c.auth.creds.secrets}}
-	challenge, err := transport.Ping(ctx, c.auth.reg, out)
+	detector := &webPageDetector{inner: noRedirects{c.auth.outbound, &c.auth.creds.secrets}}
+	challenge, err := transport.Ping(ctx, c.auth.registry, detector)
 	refusal := new(transport.Error)
 	switch {
-	case err == nil && out.page.Load(), errors.As(err, &refusal) && refusal.StatusCode < http.StatusInternalServerError:
+	case err == nil && detector.sawWebPage.Load(), errors.As(err, &refusal) && refusal.StatusCode < http.StatusInternalServerError:
 		return Identity{}, &Error{
 			Op:      string(OpPing),
 			Message: errNoRegistry.Error(),
@@ -34,7 +34,7 @@ func (c *Client) Identify(ctx context.Context) (Identity, error) {
 			cause:   errNoRegistry,
 		}
 	case err != nil:
-		return Identity{}, c.requestError(ctx, call{op: OpPing}, &trace{}, err)
+		return Identity{}, c.requestError(ctx, call{op: OpPing}, &requestTrace{}, err)
 	}
 	id := Identity{Type: TypeOCI, Login: challenge.Scheme != ""}
 	if c.auth.isHarbor(challenge) {
@@ -43,16 +43,16 @@ func (c *Client) Identify(ctx context.Context) (Identity, error) {
 	return id, nil
 }
 
-// pageDetector notes whether an answer is a web page. It is safe for concurrent use.
-type pageDetector struct {
-	inner http.RoundTripper
-	page  atomic.Bool
+// webPageDetector notes whether an answer is a web page. It is safe for concurrent use.
+type webPageDetector struct {
+	inner      http.RoundTripper
+	sawWebPage atomic.Bool
 }
 
-func (d *pageDetector) RoundTrip(r *http.Request) (*http.Response, error) {
+func (d *webPageDetector) RoundTrip(r *http.Request) (*http.Response, error) {
 	resp, err := d.inner.RoundTrip(r)
 	if err == nil && isHTML(resp.Header) {
-		d.page.Store(true)
+		d.sawWebPage.Store(true)
 	}
 	return resp, err
 }

@@ -26,7 +26,7 @@ func (c *Client) Repositories(ctx context.Context) iter.Seq2[string, error] {
 		more := true
 		for name, err := range c.catalog(ctx) {
 			// A robot of one project may not list the catalog; Harbor's API lists what it may see.
-			if first && c.harbor && (errors.Is(err, ErrUnauthorized) || errors.Is(err, ErrDenied)) {
+			if first && c.isHarbor && (errors.Is(err, ErrUnauthorized) || errors.Is(err, ErrDenied)) {
 				c.harborRepositories(ctx)(yield)
 				return
 			}
@@ -41,14 +41,14 @@ func (c *Client) Repositories(ctx context.Context) iter.Seq2[string, error] {
 
 func (c *Client) catalog(ctx context.Context) iter.Seq2[string, error] {
 	// Harbor accepts only basic credentials here.
-	in := call{
-		op:     OpListRepositories,
-		method: http.MethodGet,
-		path:   "/v2/_catalog",
-		scopes: []string{"registry:catalog:*"},
-		api:    c.harbor,
+	req := call{
+		op:        OpListRepositories,
+		method:    http.MethodGet,
+		path:      "/v2/_catalog",
+		scopes:    []string{"registry:catalog:*"},
+		basicAuth: c.isHarbor,
 	}
-	return c.pages(ctx, in, ValidRepository, "repositories")
+	return c.listNames(ctx, req, ValidRepository, "repositories")
 }
 
 // Tags lists the tags of a repository; ErrNotFound if the repository doesn't exist. An error ends the list.
@@ -56,28 +56,28 @@ func (c *Client) Tags(ctx context.Context, repo string) iter.Seq2[string, error]
 	if err := checkRepository(repo); err != nil {
 		return func(yield func(string, error) bool) { yield("", err) }
 	}
-	in := call{
+	req := call{
 		op:     OpListTags,
 		repo:   repo,
 		method: http.MethodGet,
-		path:   c.path(repo) + "/tags/list",
-		scopes: c.pull(repo),
+		path:   c.repoPath(repo) + "/tags/list",
+		scopes: c.pullScopes(repo),
 	}
-	return c.pages(ctx, in, ValidTag, "tags")
+	return c.listNames(ctx, req, ValidTag, "tags")
 }
 
-// pages lists the valid names in a field of all pages of a list.
-func (c *Client) pages(ctx context.Context, in call, valid func(string) bool,
+// listNames lists the valid names in a field of all pages of a list.
+func (c *Client) listNames(ctx context.Context, req call, isValid func(string) bool,
 	field string) iter.Seq2[string, error] {
-	in.want = []int{http.StatusOK}
-	path := in.path
+	req.okStatuses = []int{http.StatusOK}
+	path := req.path
 	return func(yield func(string, error) bool) {
 		query := url.Values{"n": {strconv.Itoa(pageSize)}}
-		seen := map[string]bool{}
+		seenQueries := map[string]bool{}
 		for range maxPages {
-			in.path = path + "?" + query.Encode()
-			seen[query.Encode()] = true
-			resp, err := c.do(ctx, in)
+			req.path = path + "?" + query.Encode()
+			seenQueries[query.Encode()] = true
+			resp, err := c.do(ctx, req)
 			if e := (*Error)(nil); errors.As(err, &e) && e.Code == "PAGINATION_NUMBER_INVALID" &&
 				query.Has("n") {
 				// The registry refuses pages of this size: it chooses the size.
@@ -88,7 +88,7 @@ func (c *Client) pages(ctx context.Context, in call, valid func(string) bool,
 				yield("", err)
 				return
 			}
-			names, err := c.readNames(ctx, in, resp, field, valid)
+			names, err := c.readNames(ctx, req, resp, field, isValid)
 			if err != nil {
 				yield("", err)
 				return
@@ -99,8 +99,8 @@ func (c *Client) pages(ctx context.Context, in call, valid func(string) bool,
 				}
 			}
 			next, err := nextPage(resp.Header)
-			if err != nil || next != nil && seen[next.Encode()] {
-				yield("", in.invalidResponse(resp, "the pages of its list form a cycle or lead nowhere"))
+			if err != nil || next != nil && seenQueries[next.Encode()] {
+				yield("", req.invalidResponse(resp, "the pages of its list form a cycle or lead nowhere"))
 				return
 			}
 			if next == nil {
@@ -108,7 +108,7 @@ func (c *Client) pages(ctx context.Context, in call, valid func(string) bool,
 			}
 			query = next
 		}
-		yield("", in.invalidResponse(nil, fmt.Sprintf("its list has more than %d pages", maxPages)))
+		yield("", req.invalidResponse(nil, fmt.Sprintf("its list has more than %d pages", maxPages)))
 	}
 }
 

@@ -7,8 +7,8 @@ import (
 )
 
 const (
-	// probeEvery is the minimum time between two probes of a Harbor that can't check passwords.
-	probeEvery = time.Second
+	// probeInterval is the minimum time between two probes of a Harbor that can't check passwords.
+	probeInterval = time.Second
 	// probeTimeout bounds one probe.
 	probeTimeout = 5 * time.Second
 )
@@ -27,7 +27,7 @@ func (c *Client) probeHarbor(ctx context.Context) *Error {
 		kind:    ErrUnavailable,
 		Message: "Harbor can't check passwords now; its database may be down",
 	}
-	resp, err := c.auth.out.RoundTrip(call{method: http.MethodGet}.request(ctx, &target))
+	resp, err := c.auth.outbound.RoundTrip(call{method: http.MethodGet}.request(ctx, &target))
 	if err != nil {
 		return outage
 	}
@@ -53,7 +53,7 @@ func (c *credentials) startProbe() bool {
 	if !c.mayRetryEarly() || time.Now().Before(c.nextProbe) {
 		return false
 	}
-	c.nextProbe = time.Now().Add(probeEvery)
+	c.nextProbe = time.Now().Add(probeInterval)
 	return true
 }
 
@@ -62,7 +62,7 @@ func (c *credentials) endOutage() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mayRetryEarly() {
-		c.until = time.Now()
+		c.nextLogin = time.Now()
 		c.retriedEarly = true
 	}
 }

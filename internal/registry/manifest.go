@@ -78,22 +78,22 @@ func ParseManifest(m Manifest) (Parsed, error) {
 	if isSchema1(m.MediaType) {
 		return Parsed{}, schema1Error()
 	}
-	var w wireManifest
-	if err := json.Unmarshal(m.Content, &w); err != nil {
+	var wire wireManifest
+	if err := json.Unmarshal(m.Content, &wire); err != nil {
 		return Parsed{}, fmt.Errorf("manifest %s is not valid JSON (%v): %w", m.Digest, err, ErrInvalid)
 	}
-	if w.SchemaVersion == 1 || len(w.FSLayers) > 0 {
+	if wire.SchemaVersion == 1 || len(wire.FSLayers) > 0 {
 		return Parsed{}, schema1Error()
 	}
-	if w.MediaType != "" && m.MediaType != "" && w.MediaType != m.MediaType {
+	if wire.MediaType != "" && m.MediaType != "" && wire.MediaType != m.MediaType {
 		return Parsed{}, fmt.Errorf("manifest %s was sent as %q but declares %q: %w", m.Digest,
-			clean(m.MediaType), clean(w.MediaType), ErrInvalid)
+			clean(m.MediaType), clean(wire.MediaType), ErrInvalid)
 	}
-	p, err := w.parse(mediaTypeOf(m.MediaType, w.MediaType))
+	parsed, err := wire.parse(mediaTypeOf(m.MediaType, wire.MediaType))
 	if err != nil {
 		return Parsed{}, fmt.Errorf("manifest %s: %w", m.Digest, err)
 	}
-	return p, nil
+	return parsed, nil
 }
 
 func isSchema1(mediaType string) bool {
@@ -112,54 +112,54 @@ func mediaTypeOf(outer, inner string) string {
 }
 
 func (w *wireManifest) parse(mediaType string) (Parsed, error) {
-	p := Parsed{ArtifactType: w.ArtifactType, Annotations: w.Annotations}
+	parsed := Parsed{ArtifactType: w.ArtifactType, Annotations: w.Annotations}
 	if n := len(w.Layers) + len(w.Blobs) + len(w.Manifests); n > MaxEntries {
-		return p, fmt.Errorf("%d entries exceed %d: %w", n, MaxEntries, ErrInvalid)
+		return parsed, fmt.Errorf("%d entries exceed %d: %w", n, MaxEntries, ErrInvalid)
 	}
 	ambiguous := false
 	var err error
 	switch mediaType {
 	case MediaTypeOCIIndex, MediaTypeDockerList:
 		ambiguous = len(w.Layers)+len(w.Blobs) > 0 || w.Config != nil
-		manifests, content := w.entries()
-		if p.Children, _, err = descriptors("manifest", manifests); err == nil {
-			p.Blobs, p.Foreign, err = descriptors("entry", content)
+		manifests, content := w.splitEntries()
+		if parsed.Children, _, err = convertDescriptors("manifest", manifests); err == nil {
+			parsed.Blobs, parsed.Foreign, err = convertDescriptors("entry", content)
 		}
 	case MediaTypeOCIManifest, MediaTypeDockerManifest:
 		ambiguous = len(w.Manifests)+len(w.Blobs) > 0
 		if w.Config == nil {
-			return p, fmt.Errorf("no config: %w", ErrInvalid)
+			return parsed, fmt.Errorf("no config: %w", ErrInvalid)
 		}
-		if p.ArtifactType == "" {
-			p.ArtifactType = w.Config.MediaType
+		if parsed.ArtifactType == "" {
+			parsed.ArtifactType = w.Config.MediaType
 		}
-		p.Blobs, p.Foreign, err = descriptors("layer", append([]wireDescriptor{*w.Config}, w.Layers...))
+		parsed.Blobs, parsed.Foreign, err = convertDescriptors("layer", append([]wireDescriptor{*w.Config}, w.Layers...))
 	case MediaTypeOCIArtifact:
 		ambiguous = len(w.Manifests)+len(w.Layers) > 0 || w.Config != nil
-		p.Blobs, p.Foreign, err = descriptors("blob", w.Blobs)
+		parsed.Blobs, parsed.Foreign, err = convertDescriptors("blob", w.Blobs)
 	case "":
-		return p, fmt.Errorf("no media type: %w", ErrInvalid)
+		return parsed, fmt.Errorf("no media type: %w", ErrInvalid)
 	default:
-		return p, fmt.Errorf("media type %q is not supported: %w", clean(mediaType), ErrUnsupported)
+		return parsed, fmt.Errorf("media type %q is not supported: %w", clean(mediaType), ErrUnsupported)
 	}
 	if err != nil {
-		return p, err
+		return parsed, err
 	}
 	if ambiguous {
-		return p, fmt.Errorf("both an index and an image: %w", ErrInvalid)
+		return parsed, fmt.Errorf("both an index and an image: %w", ErrInvalid)
 	}
 	if w.Subject != nil {
-		if p.Subject, err = w.Subject.descriptor("subject"); err != nil {
-			return p, err
+		if parsed.Subject, err = w.Subject.descriptor("subject"); err != nil {
+			return parsed, err
 		}
 	}
-	return p, nil
+	return parsed, nil
 }
 
-// entries splits the entries of an index into manifests and other content. A build cache is an index of
+// splitEntries splits the entries of an index into manifests and other content. A build cache is an index of
 // layers, and reading one of these as a manifest could mean gigabytes. An entry without a media type counts
 // as a manifest.
-func (w *wireManifest) entries() (manifests, content []wireDescriptor) {
+func (w *wireManifest) splitEntries() (manifests, content []wireDescriptor) {
 	for _, d := range w.Manifests {
 		if d.MediaType == "" || isManifestType(d.MediaType) || strings.Contains(d.MediaType, "manifest") {
 			manifests = append(manifests, d)
@@ -170,54 +170,54 @@ func (w *wireManifest) entries() (manifests, content []wireDescriptor) {
 	return manifests, content
 }
 
-// descriptors returns each digest once, separated into those that must exist in a registry and foreign ones.
-func descriptors(what string, in []wireDescriptor) (needed, foreign []*Descriptor, err error) {
-	sizes := make(map[string]int64, len(in))
-	for i := range in {
-		d, err := in[i].descriptor(what)
+// convertDescriptors returns each digest once, separated into those that must exist in a registry and foreign ones.
+func convertDescriptors(role string, entries []wireDescriptor) (needed, foreign []*Descriptor, err error) {
+	sizes := make(map[string]int64, len(entries))
+	for i := range entries {
+		desc, err := entries[i].descriptor(role)
 		if err != nil {
 			return nil, nil, err
 		}
-		if size, seen := sizes[d.Digest]; seen {
-			if size != d.Size {
-				return nil, nil, fmt.Errorf("%s %s has two sizes, %d and %d: %w", what, d.Digest, size, d.Size,
+		if size, seen := sizes[desc.Digest]; seen {
+			if size != desc.Size {
+				return nil, nil, fmt.Errorf("%s %s has two sizes, %d and %d: %w", role, desc.Digest, size, desc.Size,
 					ErrInvalid)
 			}
 			continue
 		}
-		sizes[d.Digest] = d.Size
-		if in[i].foreign() {
-			foreign = append(foreign, d)
+		sizes[desc.Digest] = desc.Size
+		if entries[i].isForeign() {
+			foreign = append(foreign, desc)
 			continue
 		}
-		needed = append(needed, d)
+		needed = append(needed, desc)
 	}
 	return needed, foreign, nil
 }
 
-func (w *wireDescriptor) descriptor(what string) (*Descriptor, error) {
+func (w *wireDescriptor) descriptor(role string) (*Descriptor, error) {
 	switch {
-	case !knownDigest(w.Digest):
-		return nil, fmt.Errorf("%s has digest %q; only SHA-256 and SHA-512 are supported: %w", what,
+	case !isSupportedDigest(w.Digest):
+		return nil, fmt.Errorf("%s has digest %q; only SHA-256 and SHA-512 are supported: %w", role,
 			clean(w.Digest), ErrInvalid)
-	case what == "referrer" && !ValidDigest(w.Digest):
-		return nil, fmt.Errorf("%s has digest %q; a referrer must be listed by SHA-256: %w", what,
+	case role == "referrer" && !ValidDigest(w.Digest):
+		return nil, fmt.Errorf("%s has digest %q; a referrer must be listed by SHA-256: %w", role,
 			clean(w.Digest), ErrInvalid)
 	}
 	if w.Size < 0 {
-		return nil, fmt.Errorf("%s %s has size %d: %w", what, w.Digest, w.Size, ErrInvalid)
+		return nil, fmt.Errorf("%s %s has size %d: %w", role, w.Digest, w.Size, ErrInvalid)
 	}
 	// An image may have thousands of manifests with the same base layers.
-	once := func(s string) string { return unique.Make(s).Value() }
+	intern := func(s string) string { return unique.Make(s).Value() }
 	return &Descriptor{
-		MediaType:    once(w.MediaType),
-		Digest:       once(w.Digest),
+		MediaType:    intern(w.MediaType),
+		Digest:       intern(w.Digest),
 		Size:         w.Size,
-		ArtifactType: once(w.ArtifactType),
+		ArtifactType: intern(w.ArtifactType),
 	}, nil
 }
 
-func (w *wireDescriptor) foreign() bool {
+func (w *wireDescriptor) isForeign() bool {
 	return len(w.URLs) > 0 && (strings.Contains(w.MediaType, ".nondistributable.") ||
 		strings.Contains(w.MediaType, ".foreign."))
 }

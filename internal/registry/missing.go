@@ -11,8 +11,8 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
-// lookupsAtOnce is the number of concurrent requests for blobs after a manifest was refused.
-const lookupsAtOnce = 8
+// maxParallelLookups is the number of concurrent requests for blobs after a manifest was refused.
+const maxParallelLookups = 8
 
 // findMissing finds out whether a manifest was refused because the repository lacks content that it names, as
 // after a garbage collection. Registries report this with different codes, and many name no missing content,
@@ -20,42 +20,42 @@ const lookupsAtOnce = 8
 // registry claims missing content although everything exists. If the registry doesn't accept manifests of
 // this kind, the error is ErrForeignLayer, ErrBuildCache or ErrDigestAlgorithm.
 func (c *Client) findMissing(ctx context.Context, repo string, m Manifest,
-	refusal error) (mistaken bool, err error) {
-	var e *Error
-	if !errors.As(refusal, &e) {
+	refusal error) (isFalseAlarm bool, err error) {
+	var regErr *Error
+	if !errors.As(refusal, &regErr) {
 		return false, refusal
 	}
-	p, err := ParseManifest(m)
+	parsed, err := ParseManifest(m)
 	if err != nil {
 		return false, refusal
 	}
-	foreign := len(e.Missing) > 0 && !slices.ContainsFunc(e.Missing,
-		func(d string) bool { return !names(p.Foreign, d) })
+	onlyForeignMissing := len(regErr.Missing) > 0 && !slices.ContainsFunc(regErr.Missing,
+		func(d string) bool { return !containsDigest(parsed.Foreign, d) })
 	// How the distribution registry refuses their URLs.
-	if foreign && e.Status == http.StatusInternalServerError {
-		e.kind = ErrForeignLayer
+	if onlyForeignMissing && regErr.Status == http.StatusInternalServerError {
+		regErr.kind = ErrForeignLayer
 	}
-	if !maybeMissing(e) {
+	if !mayMeanMissingContent(regErr) {
 		return false, refusal
 	}
 	// Some registries search the layers of an index among their manifests, and report them as missing.
-	cache := isIndex(m.MediaType) && len(p.Blobs) > 0
-	if cache {
-		e.Missing = slices.DeleteFunc(e.Missing, func(d string) bool { return names(p.Blobs, d) })
+	isBuildCache := isIndex(m.MediaType) && len(parsed.Blobs) > 0
+	if isBuildCache {
+		regErr.Missing = slices.DeleteFunc(regErr.Missing, func(d string) bool { return containsDigest(parsed.Blobs, d) })
 	}
-	named := slices.Concat(p.Blobs, p.Children)
-	lacks := make([]bool, len(named))
+	required := slices.Concat(parsed.Blobs, parsed.Children)
+	isMissing := make([]bool, len(required))
 	g, gctx := errgroup.WithContext(ctx)
-	g.SetLimit(lookupsAtOnce)
-	for i, d := range named {
+	g.SetLimit(maxParallelLookups)
+	for i, d := range required {
 		g.Go(func() (err error) {
-			if i < len(p.Blobs) {
+			if i < len(parsed.Blobs) {
 				_, err = c.StatBlob(gctx, repo, d.Digest)
 			} else {
 				_, err = c.Resolve(gctx, repo, d.Digest)
 			}
-			lacks[i] = errors.Is(err, ErrNotFound)
-			if lacks[i] {
+			isMissing[i] = errors.Is(err, ErrNotFound)
+			if isMissing[i] {
 				return nil
 			}
 			return err
@@ -63,42 +63,42 @@ func (c *Client) findMissing(ctx context.Context, repo string, m Manifest,
 	}
 	err = g.Wait()
 	if errors.Is(err, ErrDigestAlgorithm) {
-		e.kind = ErrDigestAlgorithm
+		regErr.kind = ErrDigestAlgorithm
 		return false, refusal
 	}
 	if err != nil {
 		c.log.Debug("content of a refused manifest not checked", "repository", repo, "error", err)
 		return false, refusal
 	}
-	for i, d := range named {
-		if lacks[i] {
-			e.kind = ErrBlobUnknown
-			if !slices.Contains(e.Missing, d.Digest) {
-				e.Missing = append(e.Missing, d.Digest)
+	for i, d := range required {
+		if isMissing[i] {
+			regErr.kind = ErrBlobUnknown
+			if !slices.Contains(regErr.Missing, d.Digest) {
+				regErr.Missing = append(regErr.Missing, d.Digest)
 			}
 		}
 	}
 	switch {
-	case slices.Contains(lacks, true):
+	case slices.Contains(isMissing, true):
 		return false, refusal
 	// Gitea does not report what is missing
-	case foreign || len(p.Foreign) > 0 && e.Status != http.StatusUnsupportedMediaType:
-		e.kind = ErrForeignLayer
+	case onlyForeignMissing || len(parsed.Foreign) > 0 && regErr.Status != http.StatusUnsupportedMediaType:
+		regErr.kind = ErrForeignLayer
 		return false, refusal
-	case cache:
-		e.kind = ErrBuildCache
+	case isBuildCache:
+		regErr.kind = ErrBuildCache
 		return false, refusal
 	case errors.Is(refusal, ErrBlobUnknown):
 		return true, refusal
 	}
-	for _, d := range named {
-		refusal = markLongDigest(d.Digest, refusal)
+	for _, d := range required {
+		refusal = markSHA512Refusal(d.Digest, refusal)
 	}
 	return false, refusal
 }
 
-// markLongDigest marks the refusal of a SHA-512 digest, which many registries don't support.
-func markLongDigest(digest string, err error) error {
+// markSHA512Refusal marks the refusal of a SHA-512 digest, which many registries don't support.
+func markSHA512Refusal(digest string, err error) error {
 	var e *Error
 	if !digests.Long(digest) || !errors.As(err, &e) || e.kind != nil {
 		return err
@@ -111,7 +111,7 @@ func markLongDigest(digest string, err error) error {
 	return err
 }
 
-func names(list []*Descriptor, digest string) bool {
+func containsDigest(list []*Descriptor, digest string) bool {
 	return slices.ContainsFunc(list, func(d *Descriptor) bool { return d.Digest == digest })
 }
 
@@ -119,8 +119,8 @@ func isIndex(mediaType string) bool {
 	return mediaType == MediaTypeOCIIndex || mediaType == MediaTypeDockerList
 }
 
-// maybeMissing reports whether a manifest may have been refused because of missing content.
-func maybeMissing(e *Error) bool {
+// mayMeanMissingContent reports whether a manifest may have been refused because of missing content.
+func mayMeanMissingContent(e *Error) bool {
 	switch e.Status {
 	case http.StatusUnauthorized, http.StatusPaymentRequired, http.StatusForbidden,
 		http.StatusProxyAuthRequired, http.StatusRequestTimeout,

@@ -22,8 +22,8 @@ func ValidTag(s string) bool { return oci.ValidTag(s) }
 // ValidDigest reports whether s is a SHA-256 digest, as images and referrers have.
 func ValidDigest(s string) bool { return oci.ValidDigest(s) }
 
-// knownDigest reports whether s is a supported digest: by SHA-256, or for content below an image by SHA-512.
-func knownDigest(s string) bool { return oci.KnownDigest(s) }
+// isSupportedDigest reports whether s is a supported digest: by SHA-256, or for content below an image by SHA-512.
+func isSupportedDigest(s string) bool { return oci.KnownDigest(s) }
 
 // hasDigest reports whether content matches a digest.
 func hasDigest(content []byte, digest string) bool { return oci.HasDigest(content, digest) }
@@ -34,14 +34,14 @@ func hasDigest(content []byte, digest string) bool { return oci.HasDigest(conten
 // MayBeHost.
 func ParseRef(s string) (repository, tag string, err error) {
 	if len(s) > oci.MaxRepository+129 {
-		return "", "", invalidRef(fmt.Sprintf("reference of %d bytes is too long", len(s)))
+		return "", "", invalidRefError(fmt.Sprintf("reference of %d bytes is too long", len(s)))
 	}
 	if strings.Contains(s, "@") {
-		return "", "", invalidRef(fmt.Sprintf("reference %q has a digest; give REPOSITORY:TAG", s))
+		return "", "", invalidRefError(fmt.Sprintf("reference %q has a digest; give REPOSITORY:TAG", s))
 	}
 	first, _, nested := strings.Cut(s, "/")
 	if nested && looksLikeHost(first) {
-		return "", "", invalidRef(fmt.Sprintf("reference %q begins with a registry's host; give "+
+		return "", "", invalidRefError(fmt.Sprintf("reference %q begins with a registry's host; give "+
 			"REPOSITORY:TAG without it", s))
 	}
 	repository, tag, tagged := strings.Cut(s, ":")
@@ -49,22 +49,22 @@ func ParseRef(s string) (repository, tag string, err error) {
 		tag = "latest"
 	}
 	if !ValidRepository(repository) {
-		return "", "", invalidRef(fmt.Sprintf("reference %q: %q is not a repository name (lower-case "+
+		return "", "", invalidRefError(fmt.Sprintf("reference %q: %q is not a repository name (lower-case "+
 			"letters, digits, and . _ - / between them)", s, repository))
 	}
 	if !ValidTag(tag) {
-		return "", "", invalidRef(fmt.Sprintf("reference %q: %q is not a tag (letters, digits, and . _ -; at "+
+		return "", "", invalidRefError(fmt.Sprintf("reference %q: %q is not a tag (letters, digits, and . _ -; at "+
 			"most 128)", s, tag))
 	}
 	return repository, tag, nil
 }
 
-// invalidRef explains to the user why a text is not a valid reference. It is ErrInvalid.
-type invalidRef string
+// invalidRefError explains to the user why a text is not a valid reference. It is ErrInvalid.
+type invalidRefError string
 
-func (e invalidRef) Error() string { return string(e) }
+func (e invalidRefError) Error() string { return string(e) }
 
-func (e invalidRef) Unwrap() error { return ErrInvalid }
+func (e invalidRefError) Unwrap() error { return ErrInvalid }
 
 func looksLikeHost(part string) bool {
 	if _, err := netip.ParseAddr(part); err == nil {
@@ -123,7 +123,7 @@ func checkReference(repo, reference string) error {
 	if err := checkRepository(repo); err != nil {
 		return err
 	}
-	if !ValidTag(reference) && !knownDigest(reference) {
+	if !ValidTag(reference) && !isSupportedDigest(reference) {
 		return fmt.Errorf("%q is neither a tag nor a digest by SHA-256 or SHA-512: %w", reference, ErrInvalid)
 	}
 	return nil
@@ -133,7 +133,7 @@ func checkDigest(repo, digest string) error {
 	if err := checkRepository(repo); err != nil {
 		return err
 	}
-	if !knownDigest(digest) {
+	if !isSupportedDigest(digest) {
 		return fmt.Errorf("%q is not a digest by SHA-256 or SHA-512: %w", digest, ErrInvalid)
 	}
 	return nil

@@ -19,27 +19,27 @@ const (
 )
 
 // readNames reads the valid names in a field of a response one by one, and closes the response.
-func (c *Client) readNames(ctx context.Context, in call, resp *http.Response, field string,
-	valid func(string) bool) ([]string, error) {
+func (c *Client) readNames(ctx context.Context, req call, resp *http.Response, field string,
+	isValid func(string) bool) ([]string, error) {
 	defer closeBody(resp)
-	body := &entryReader{from: resp.Body}
+	body := &entryReader{source: resp.Body}
 	names, err := decodeNames(body, field, func(name string) bool {
-		if valid(name) {
+		if isValid(name) {
 			return true
 		}
 		c.log.Warn("the registry lists an invalid name: skipping it", "name", c.clean(name),
-			"repository", in.repo)
+			"repository", req.repo)
 		return false
 	})
 	switch {
 	case err == nil:
 		return names, nil
 	case errors.Is(err, errLongEntry), errors.Is(err, errLongList):
-		return nil, in.invalidResponse(resp, err.Error())
-	case body.err != nil:
-		return nil, c.requestError(ctx, in, &trace{}, body.err)
+		return nil, req.invalidResponse(resp, err.Error())
+	case body.sourceErr != nil:
+		return nil, c.requestError(ctx, req, &requestTrace{}, body.sourceErr)
 	}
-	return nil, in.invalidResponse(resp, "the answer is not valid JSON: "+c.clean(err.Error()))
+	return nil, req.invalidResponse(resp, "the answer is not valid JSON: "+c.clean(err.Error()))
 }
 
 var (
@@ -49,65 +49,65 @@ var (
 
 // entryReader bounds the size of one entry.
 type entryReader struct {
-	from io.Reader
-	read int
-	err  error // of from, except io.EOF
+	source     io.Reader
+	entryBytes int
+	sourceErr  error // of from, except io.EOF
 }
 
 func (r *entryReader) Read(p []byte) (int, error) {
-	if r.read > maxNameBytes {
+	if r.entryBytes > maxNameBytes {
 		return 0, errLongEntry
 	}
-	n, err := r.from.Read(p)
-	r.read += n
+	n, err := r.source.Read(p)
+	r.entryBytes += n
 	if err != nil && err != io.EOF {
-		r.err = err
+		r.sourceErr = err
 	}
 	return n, err
 }
 
-// next starts another entry.
-func (r *entryReader) next() { r.read = 0 }
+// startEntry starts another entry.
+func (r *entryReader) startEntry() { r.entryBytes = 0 }
 
 // decodeNames returns the strings that keep accepts from the array in a field of a JSON object.
-func decodeNames(r *entryReader, field string, keep func(string) bool) (names []string, err error) {
-	d := json.NewDecoder(r)
-	if err := expect(d, '{'); err != nil {
+func decodeNames(reader *entryReader, field string, keep func(string) bool) (names []string, err error) {
+	decoder := json.NewDecoder(reader)
+	if err := expectDelim(decoder, '{'); err != nil {
 		return nil, err
 	}
-	for d.More() {
-		r.next()
-		key, err := d.Token()
+	for decoder.More() {
+		reader.startEntry()
+		key, err := decoder.Token()
 		if err != nil {
 			return nil, err
 		}
 		if name, _ := key.(string); !strings.EqualFold(name, field) {
-			if err := skipValue(d, r); err != nil {
+			if err := skipValue(decoder, reader); err != nil {
 				return nil, err
 			}
 			continue
 		}
-		open, err := d.Token()
+		opening, err := decoder.Token()
 		if err != nil {
 			return nil, err
 		}
 		names = nil
-		if open == nil {
+		if opening == nil {
 			continue // null: an empty list
 		}
-		if open != json.Delim('[') {
-			return nil, fmt.Errorf("%s is %v, not a list", field, open)
+		if opening != json.Delim('[') {
+			return nil, fmt.Errorf("%s is %v, not a list", field, opening)
 		}
-		for n := 0; d.More(); n++ {
-			r.next()
+		for n := 0; decoder.More(); n++ {
+			reader.startEntry()
 			if n == maxNames {
 				return nil, errLongList
 			}
-			t, err := d.Token()
+			token, err := decoder.Token()
 			if err != nil {
 				return nil, err
 			}
-			name, ok := t.(string)
+			name, ok := token.(string)
 			if !ok {
 				return nil, fmt.Errorf("%s has an entry that is not a string", field)
 			}
@@ -115,20 +115,20 @@ func decodeNames(r *entryReader, field string, keep func(string) bool) (names []
 				names = append(names, name)
 			}
 		}
-		if err := expect(d, ']'); err != nil {
+		if err := expectDelim(decoder, ']'); err != nil {
 			return nil, err
 		}
 	}
-	if err := expect(d, '}'); err != nil {
+	if err := expectDelim(decoder, '}'); err != nil {
 		return nil, err
 	}
-	if _, err := d.Token(); err != io.EOF {
+	if _, err := decoder.Token(); err != io.EOF {
 		return nil, errors.Join(errors.New("something follows the list"), err)
 	}
 	return names, nil
 }
 
-func expect(d *json.Decoder, want json.Delim) error {
+func expectDelim(d *json.Decoder, want json.Delim) error {
 	t, err := d.Token()
 	if err == io.EOF {
 		err = io.ErrUnexpectedEOF
@@ -142,7 +142,7 @@ func expect(d *json.Decoder, want json.Delim) error {
 // skipValue skips a value of any kind.
 func skipValue(d *json.Decoder, r *entryReader) error {
 	for depth := 0; ; {
-		r.next()
+		r.startEntry()
 		t, err := d.Token()
 		if err != nil {
 			return err

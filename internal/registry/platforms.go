@@ -16,20 +16,20 @@ type PlatformSelector struct {
 
 // ParsePlatforms reads platforms as OS/ARCHITECTURE[/VARIANT].
 func ParsePlatforms(names []string) (PlatformSelector, error) {
-	var p PlatformSelector
+	var selector PlatformSelector
 	for _, name := range names {
 		parts := strings.Split(name, "/")
 		if len(parts) < 2 || len(parts) > 3 || slices.Contains(parts, "") {
 			return PlatformSelector{}, fmt.Errorf("%q is not a platform; write OS/ARCHITECTURE[/VARIANT], "+
 				"such as linux/arm64: %w", clean(name), ErrInvalid)
 		}
-		w := platform{OS: parts[0], Architecture: parts[1]}
+		wanted := platform{OS: parts[0], Architecture: parts[1]}
 		if len(parts) == 3 {
-			w.Variant = parts[2]
+			wanted.Variant = parts[2]
 		}
-		p.wanted = append(p.wanted, w.normal())
+		selector.wanted = append(selector.wanted, wanted.normalize())
 	}
-	return p, nil
+	return selector, nil
 }
 
 // All reports whether everything is selected.
@@ -45,8 +45,8 @@ func (s PlatformSelector) String() string {
 	return strings.Join(slices.Compact(names), " ")
 }
 
-// normal returns a platform in the form of containerd, so that equal platforms are written equally.
-func (p platform) normal() platform {
+// normalize returns a platform in the form of containerd, so that equal platforms are written equally.
+func (p platform) normalize() platform {
 	p = platform{strings.ToLower(p.OS), strings.ToLower(p.Architecture), strings.ToLower(p.Variant)}
 	switch p.Architecture {
 	case "x86_64", "x86-64":
@@ -74,9 +74,9 @@ func (p platform) normal() platform {
 	return p
 }
 
-// runs returns the platforms that a machine can run, best first. It uses the first of these that an index
+// compatiblePlatforms returns the platforms that a machine can run, best first. It uses the first of these that an index
 // has.
-func (p platform) runs() []platform {
+func (p platform) compatiblePlatforms() []platform {
 	variants := map[string][]string{
 		"arm":   {"v8", "v7", "v6", "v5"},
 		"amd64": {"v4", "v3", "v2", ""},
@@ -88,7 +88,7 @@ func (p platform) runs() []platform {
 			if p.Variant != "" {
 				list = append(list, platform{p.OS, "arm64", ""})
 			}
-			list = append(list, platform{p.OS, "arm", "v8"}.runs()...)
+			list = append(list, platform{p.OS, "arm", "v8"}.compatiblePlatforms()...)
 		}
 		return list
 	}
@@ -103,7 +103,7 @@ func (p platform) runs() []platform {
 // builder writes it.
 const subjectAnnotation = "vnd.docker.reference.digest"
 
-type selectable struct {
+type annotatedEntry struct {
 	Digest      string
 	Platform    platform
 	Annotations map[string]string
@@ -111,19 +111,19 @@ type selectable struct {
 
 // LeftOut returns the digests in an index that are not selected. An attestation is selected with its image.
 // Entries without a platform are selected. It is not a method, because a method would be public.
-func LeftOut(s PlatformSelector, index []byte) map[string]bool {
-	var doc struct{ Manifests []selectable }
-	if s.All() || json.Unmarshal(index, &doc) != nil {
+func LeftOut(selector PlatformSelector, index []byte) map[string]bool {
+	var doc struct{ Manifests []annotatedEntry }
+	if selector.All() || json.Unmarshal(index, &doc) != nil {
 		return nil
 	}
 	selected := map[string]bool{}
-	out := map[string]bool{}
-	for _, w := range s.wanted {
-		for _, r := range w.runs() {
+	leftOut := map[string]bool{}
+	for _, wanted := range selector.wanted {
+		for _, candidate := range wanted.compatiblePlatforms() {
 			found := false
-			for _, m := range doc.Manifests {
-				if m.Platform.name() != "" && m.Platform.normal() == r {
-					selected[m.Digest] = true
+			for _, entry := range doc.Manifests {
+				if entry.Platform.name() != "" && entry.Platform.normalize() == candidate {
+					selected[entry.Digest] = true
 					found = true
 				}
 			}
@@ -132,43 +132,43 @@ func LeftOut(s PlatformSelector, index []byte) map[string]bool {
 			}
 		}
 	}
-	for _, m := range doc.Manifests {
-		if m.Platform.name() != "" && !selected[m.Digest] {
-			out[m.Digest] = true
+	for _, entry := range doc.Manifests {
+		if entry.Platform.name() != "" && !selected[entry.Digest] {
+			leftOut[entry.Digest] = true
 		}
 	}
-	for _, m := range doc.Manifests {
-		if subject := m.Annotations[subjectAnnotation]; m.Platform.name() == "" && out[subject] {
-			out[m.Digest] = true
+	for _, entry := range doc.Manifests {
+		if subject := entry.Annotations[subjectAnnotation]; entry.Platform.name() == "" && leftOut[subject] {
+			leftOut[entry.Digest] = true
 		}
 	}
-	return out
+	return leftOut
 }
 
 // SelectsNone reports whether nothing in an index is selected, because it has none of the platforms.
 func (s PlatformSelector) SelectsNone(index []byte) bool {
-	out := LeftOut(s, index)
-	return len(out) > 0 && !slices.ContainsFunc(platformEntries(index),
-		func(e platformEntry) bool { return !out[e.Digest] })
+	leftOut := LeftOut(s, index)
+	return len(leftOut) > 0 && !slices.ContainsFunc(platformEntries(index),
+		func(e platformEntry) bool { return !leftOut[e.Digest] })
 }
 
 // removeUnselected removes the entries of an index that are not selected, and returns them.
-func (s PlatformSelector) removeUnselected(m Manifest, parsed *Parsed) (left []string) {
+func (s PlatformSelector) removeUnselected(m Manifest, parsed *Parsed) (removed []string) {
 	if s.All() || len(parsed.Children) == 0 {
 		return nil
 	}
-	out := LeftOut(s, m.Content)
+	leftOut := LeftOut(s, m.Content)
 	parsed.Children = slices.DeleteFunc(parsed.Children, func(d *Descriptor) bool {
-		if out[d.GetDigest()] {
-			left = append(left, d.GetDigest())
+		if leftOut[d.GetDigest()] {
+			removed = append(removed, d.GetDigest())
 		}
-		return out[d.GetDigest()]
+		return leftOut[d.GetDigest()]
 	})
-	return left
+	return removed
 }
 
 // Walk is like the function Walk, for the selected manifests.
 func (s PlatformSelector) Walk(ctx context.Context, get GetFunc, root *Descriptor, visit VisitFunc) error {
-	w := walker{get: get, visit: visit, selection: s, seen: map[string]bool{}}
+	w := walker{get: get, visit: visit, selector: s, seen: map[string]bool{}}
 	return w.walk(ctx, root, 0)
 }

@@ -9,15 +9,15 @@ import (
 	"regexp"
 )
 
-const publicKey = "public"
+const metadataPublic = "public"
 
-// projectMetadata are the settings of a project in Harbor that mean the same in every Harbor.
-var projectMetadata = []string{
-	publicKey, "auto_scan", "auto_sbom_generation", "enable_content_trust", "enable_content_trust_cosign",
+// portableMetadataKeys are the settings of a project in Harbor that mean the same in every Harbor.
+var portableMetadataKeys = []string{
+	metadataPublic, "auto_scan", "auto_sbom_generation", "enable_content_trust", "enable_content_trust_cosign",
 	"prevent_vul", "severity", "reuse_sys_cve_allowlist",
 }
 
-var metadataValue = regexp.MustCompile(`^[a-z]{1,16}$`)
+var metadataValuePattern = regexp.MustCompile(`^[a-z]{1,16}$`)
 
 // ProjectSettings are the settings of a Harbor project.
 type ProjectSettings struct {
@@ -30,59 +30,59 @@ type ProjectSettings struct {
 // ProjectSettings returns the settings of a repository's project. It returns ErrUnsupported if the registry
 // has no projects, and ErrNotFound if the project does not exist or is a proxy cache.
 func (c *Client) ProjectSettings(ctx context.Context, repo string) (ProjectSettings, error) {
-	var out ProjectSettings
+	var settings ProjectSettings
 	if err := checkRepository(repo); err != nil {
-		return out, err
+		return settings, err
 	}
-	if !c.harbor {
-		return out, fmt.Errorf("settings of the project of %s: %w", repo, ErrUnsupported)
+	if !c.isHarbor {
+		return settings, fmt.Errorf("settings of the project of %s: %w", repo, ErrUnsupported)
 	}
-	project, _, err := c.harborProject(repo)
+	project, _, err := c.splitProject(repo)
 	if err != nil {
-		return out, err
+		return settings, err
 	}
-	in := call{
-		op:     OpFindProject,
-		repo:   repo,
-		method: http.MethodGet,
-		api:    true,
-		path:   harborAPI + "/projects/" + url.PathEscape(project),
-		header: http.Header{"X-Is-Resource-Name": {"true"}},
-		want:   []int{http.StatusOK},
+	req := call{
+		op:         OpFindProject,
+		repo:       repo,
+		method:     http.MethodGet,
+		basicAuth:  true,
+		path:       harborAPI + "/projects/" + url.PathEscape(project),
+		header:     http.Header{"X-Is-Resource-Name": {"true"}},
+		okStatuses: []int{http.StatusOK},
 	}
-	resp, err := c.do(ctx, in)
+	resp, err := c.do(ctx, req)
 	if err != nil {
-		return out, err
+		return settings, err
 	}
 	var answer struct {
 		Upstream int64             `json:"registry_id"`
 		Metadata map[string]string `json:"metadata"`
 	}
-	if err := c.decode(ctx, in, resp, &answer); err != nil {
-		return out, err
+	if err := c.decodeJSON(ctx, req, resp, &answer); err != nil {
+		return settings, err
 	}
 	if answer.Upstream > 0 {
-		return out, fmt.Errorf("project %s is a proxy cache: %w", project, ErrNotFound)
+		return settings, fmt.Errorf("project %s is a proxy cache: %w", project, ErrNotFound)
 	}
-	out.Metadata = cleanMetadata(answer.Metadata)
-	if out.Metadata["reuse_sys_cve_allowlist"] == "false" {
+	settings.Metadata = cleanMetadata(answer.Metadata)
+	if settings.Metadata["reuse_sys_cve_allowlist"] == "false" {
 		// Its own list of accepted vulnerabilities can't be set with a new project. Without it, Harbor would refuse
 		// pulls that it allows here.
-		delete(out.Metadata, "prevent_vul")
+		delete(settings.Metadata, "prevent_vul")
 	}
 	quota, err := c.Quota(ctx, repo)
 	if err != nil && !errors.Is(err, ErrDenied) {
-		return out, err
+		return settings, err
 	}
-	out.StorageLimit = quota.Limit
-	return out, nil
+	settings.StorageLimit = quota.Limit
+	return settings, nil
 }
 
 // cleanMetadata returns the settings that a new project may get.
 func cleanMetadata(in map[string]string) map[string]string {
 	out := map[string]string{}
-	for _, key := range projectMetadata {
-		if v := in[key]; metadataValue.MatchString(v) {
+	for _, key := range portableMetadataKeys {
+		if v := in[key]; metadataValuePattern.MatchString(v) {
 			out[key] = v
 		}
 	}
@@ -91,20 +91,20 @@ func cleanMetadata(in map[string]string) map[string]string {
 
 // newProjectBody returns what Harbor needs to create a project for a repository.
 func (c *Client) newProjectBody(ctx context.Context, repo, project string) (map[string]any, error) {
-	var s ProjectSettings
+	var settings ProjectSettings
 	if c.newProject != nil {
 		var err error
-		if s, err = c.newProject(ctx, repo); err != nil {
+		if settings, err = c.newProject(ctx, repo); err != nil {
 			return nil, fmt.Errorf("how to create project %s: %w", project, err)
 		}
 	}
-	metadata := cleanMetadata(s.Metadata)
-	if metadata[publicKey] != "true" {
-		metadata[publicKey] = "false"
+	metadata := cleanMetadata(settings.Metadata)
+	if metadata[metadataPublic] != "true" {
+		metadata[metadataPublic] = "false"
 	}
 	body := map[string]any{"project_name": project, "metadata": metadata}
-	if s.StorageLimit != 0 {
-		body["storage_limit"] = max(s.StorageLimit, -1)
+	if settings.StorageLimit != 0 {
+		body["storage_limit"] = max(settings.StorageLimit, -1)
 	}
 	return body, nil
 }

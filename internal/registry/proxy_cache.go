@@ -14,110 +14,110 @@ import (
 // reads no tags there, and returns ErrProxyCache instead. Reads by digest are answered by Harbor itself.
 
 const (
-	// ordinaryMemory is how long a project is known to be an ordinary one without a new request. proxyMemory
+	// ordinaryKindTTL is how long a project is known to be an ordinary one without a new request. proxyKindTTL
 	// is the same for a proxy cache or a missing project, which may be replaced or created at any time.
-	ordinaryMemory = 10 * time.Minute
-	proxyMemory    = time.Second
+	ordinaryKindTTL = 10 * time.Minute
+	proxyKindTTL    = time.Second
 	// maxProjectKinds bounds the cache.
 	maxProjectKinds = 10_000
 )
 
 // projectKind is Harbor's last answer about a project.
 type projectKind struct {
-	proxy bool
-	until time.Time
+	isProxyCache bool
+	expires      time.Time
 }
 
 // InProxyCache reports whether a repository was last found in a proxy-cache project of Harbor. It sends no
 // request.
 func (c *Client) InProxyCache(repo string) bool {
-	project, _, err := c.harborProject(repo)
+	project, _, err := c.splitProject(repo)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return err == nil && c.kinds[project].proxy
+	return err == nil && c.projectKinds[project].isProxyCache
 }
 
 // readsTags reports whether a request makes a proxy cache contact its upstream registry.
-func (c *Client) readsTags(in call) bool {
-	what, v2 := strings.CutPrefix(in.path, c.path(in.repo))
-	return v2 && in.repo != "" && (in.method == http.MethodGet || in.method == http.MethodHead) &&
-		(strings.HasPrefix(what, "/tags/") || strings.HasPrefix(what, "/manifests/") && !ValidDigest(in.ref))
+func (c *Client) readsTags(req call) bool {
+	what, v2 := strings.CutPrefix(req.path, c.repoPath(req.repo))
+	return v2 && req.repo != "" && (req.method == http.MethodGet || req.method == http.MethodHead) &&
+		(strings.HasPrefix(what, "/tags/") || strings.HasPrefix(what, "/manifests/") && !ValidDigest(req.ref))
 }
 
 // checkProxyCache returns ErrProxyCache for a request that would read tags of a proxy cache. It asks Harbor
 // from time to time for each project.
-func (c *Client) checkProxyCache(ctx context.Context, in call) error {
-	if !c.harbor || !c.readsTags(in) {
+func (c *Client) checkProxyCache(ctx context.Context, req call) error {
+	if !c.isHarbor || !c.readsTags(req) {
 		return nil
 	}
-	project, _, err := c.harborProject(in.repo)
+	project, _, err := c.splitProject(req.repo)
 	if err != nil {
 		return err
 	}
 	c.mu.Lock()
-	kind := c.kinds[project]
+	kind := c.projectKinds[project]
 	c.mu.Unlock()
-	if !time.Now().Before(kind.until) {
-		if kind, err = c.projectKind(ctx, in, project); err != nil {
+	if !time.Now().Before(kind.expires) {
+		if kind, err = c.fetchProjectKind(ctx, req, project); err != nil {
 			return err
 		}
 		c.mu.Lock()
-		if len(c.kinds) >= maxProjectKinds {
-			clear(c.kinds)
+		if len(c.projectKinds) >= maxProjectKinds {
+			clear(c.projectKinds)
 		}
-		c.kinds[project] = kind
+		c.projectKinds[project] = kind
 		c.mu.Unlock()
 	}
-	if !kind.proxy {
+	if !kind.isProxyCache {
 		return nil
 	}
 	return &Error{
-		Op:         string(in.op),
-		Repository: in.repo,
-		Reference:  in.ref,
+		Op:         string(req.op),
+		Repository: req.repo,
+		Reference:  req.ref,
 		Message:    "project " + project + " is a proxy cache",
 		kind:       ErrProxyCache,
 	}
 }
 
-// forgetKind drops the cached kind of a repository's project.
-func (c *Client) forgetKind(repo string) {
-	if project, _, err := c.harborProject(repo); err == nil {
+// forgetProjectKind drops the cached kind of a repository's project.
+func (c *Client) forgetProjectKind(repo string) {
+	if project, _, err := c.splitProject(repo); err == nil {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		delete(c.kinds, project)
+		delete(c.projectKinds, project)
 	}
 }
 
-// projectKind asks Harbor for the kind of a project. A project that this account may not read counts as an
+// fetchProjectKind asks Harbor for the kind of a project. A project that this account may not read counts as an
 // ordinary one.
-func (c *Client) projectKind(ctx context.Context, about call, project string) (projectKind, error) {
-	in := call{
-		op:     about.op,
-		repo:   about.repo,
-		ref:    about.ref,
-		method: http.MethodGet,
-		api:    true,
-		path:   harborAPI + "/projects/" + url.PathEscape(project),
-		header: http.Header{"X-Is-Resource-Name": {"true"}},
-		want:   []int{http.StatusOK},
+func (c *Client) fetchProjectKind(ctx context.Context, original call, project string) (projectKind, error) {
+	req := call{
+		op:         original.op,
+		repo:       original.repo,
+		ref:        original.ref,
+		method:     http.MethodGet,
+		basicAuth:  true,
+		path:       harborAPI + "/projects/" + url.PathEscape(project),
+		header:     http.Header{"X-Is-Resource-Name": {"true"}},
+		okStatuses: []int{http.StatusOK},
 	}
 	var answer struct {
 		Upstream int64 `json:"registry_id"`
 	}
-	resp, err := c.do(ctx, in)
+	resp, err := c.do(ctx, req)
 	if err == nil {
-		err = c.decode(ctx, in, resp, &answer)
+		err = c.decodeJSON(ctx, req, resp, &answer)
 	}
 	var e *Error
 	switch {
 	case answer.Upstream > 0:
-		return projectKind{proxy: true, until: time.Now().Add(proxyMemory)}, nil
+		return projectKind{isProxyCache: true, expires: time.Now().Add(proxyKindTTL)}, nil
 	case errors.Is(err, ErrNotFound):
-		return projectKind{until: time.Now().Add(proxyMemory)}, nil
+		return projectKind{expires: time.Now().Add(proxyKindTTL)}, nil
 	case err != nil && (!errors.As(err, &e) || errors.Is(err, ErrUnavailable) || errors.Is(err, ErrTooMany) ||
 		!e.NextLogin.IsZero()):
 		return projectKind{}, err
 	}
-	return projectKind{until: time.Now().Add(ordinaryMemory)}, nil
+	return projectKind{expires: time.Now().Add(ordinaryKindTTL)}, nil
 }

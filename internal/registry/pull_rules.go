@@ -11,8 +11,8 @@ import (
 
 // Look is Resolve that also returns the refusal if a rule forbids to pull the manifest. With a refusal, d is nil
 // unless Harbor's API tells the digest. It does not count as a pull.
-func (c *Client) Look(ctx context.Context, repo, reference string) (d *Descriptor, refusal, err error) {
-	return c.lookAs(ctx, repo, reference, c.pull(repo))
+func (c *Client) Look(ctx context.Context, repo, reference string) (desc *Descriptor, refusal, err error) {
+	return c.resolveWithRefusal(ctx, repo, reference, c.pullScopes(repo))
 }
 
 // CheckPull returns an error unless the registry serves a manifest. It does not count as a pull.
@@ -20,7 +20,7 @@ func (c *Client) CheckPull(ctx context.Context, repo, reference string) error {
 	if err := checkReference(repo, reference); err != nil {
 		return err
 	}
-	_, err := c.resolveByPull(ctx, repo, reference, c.pull(repo))
+	_, err := c.resolveByPull(ctx, repo, reference, c.pullScopes(repo))
 	return err
 }
 
@@ -36,10 +36,10 @@ type PullRules struct {
 
 // PullRules returns the rules of a repository's project. Only Harbor has any.
 func (c *Client) PullRules(ctx context.Context, repo string) (PullRules, error) {
-	if !c.harbor {
+	if !c.isHarbor {
 		return PullRules{}, nil
 	}
-	project, _, err := c.harborProject(repo)
+	project, _, err := c.splitProject(repo)
 	if err != nil {
 		return PullRules{}, err
 	}
@@ -50,11 +50,11 @@ func (c *Client) PullRules(ctx context.Context, repo string) (PullRules, error) 
 		path:   harborAPI + "/projects/" + url.PathEscape(project),
 		header: http.Header{"X-Is-Resource-Name": {"true"}},
 	}, &answer)
-	on := func(key string) bool { return answer.Metadata[key] == "true" }
+	isOn := func(key string) bool { return answer.Metadata[key] == "true" }
 	return PullRules{
-		Scanned:    on("prevent_vul"),
-		Signed:     on("enable_content_trust") || on("enable_content_trust_cosign"),
-		ScanOnPush: on("auto_scan"),
+		Scanned:    isOn("prevent_vul"),
+		Signed:     isOn("enable_content_trust") || isOn("enable_content_trust_cosign"),
+		ScanOnPush: isOn("auto_scan"),
 	}, err
 }
 
@@ -64,7 +64,7 @@ const rescanAfter = 10 * time.Minute
 // EnsureScan asks Harbor to scan an image that has no report, and reports whether a scan is running. It never replaces
 // a report, because Harbor refuses pulls while it scans. It returns ErrUnsupported for other registries.
 func (c *Client) EnsureScan(ctx context.Context, repo, digest string) (running bool, err error) {
-	if !c.harbor {
+	if !c.isHarbor {
 		return false, fmt.Errorf("scan %s@%s: %w", repo, digest, ErrUnsupported)
 	}
 	path, err := c.harborArtifactPath(repo, digest)
@@ -94,13 +94,13 @@ func (c *Client) EnsureScan(ctx context.Context, repo, digest string) (running b
 		}
 	}
 	resp, err := c.do(ctx, call{
-		op:     OpLookUp,
-		repo:   repo,
-		ref:    digest,
-		method: http.MethodPost,
-		api:    true,
-		path:   path + "/scan",
-		want:   []int{http.StatusAccepted, http.StatusConflict},
+		op:         OpLookUp,
+		repo:       repo,
+		ref:        digest,
+		method:     http.MethodPost,
+		basicAuth:  true,
+		path:       path + "/scan",
+		okStatuses: []int{http.StatusAccepted, http.StatusConflict},
 	}) // a conflict is with a scan that has just begun
 	if err != nil {
 		return false, err
@@ -110,14 +110,14 @@ func (c *Client) EnsureScan(ctx context.Context, repo, digest string) (running b
 }
 
 // getJSON reads a document of Harbor's API.
-func (c *Client) getJSON(ctx context.Context, in call, out any) error {
-	in.method = http.MethodGet
-	in.api = true
-	in.want = []int{http.StatusOK}
-	resp, err := c.do(ctx, in)
+func (c *Client) getJSON(ctx context.Context, req call, out any) error {
+	req.method = http.MethodGet
+	req.basicAuth = true
+	req.okStatuses = []int{http.StatusOK}
+	resp, err := c.do(ctx, req)
 	if err != nil {
 		return err
 	}
 	defer closeBody(resp)
-	return c.decode(ctx, in, resp, out)
+	return c.decodeJSON(ctx, req, resp, out)
 }

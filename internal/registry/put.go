@@ -18,7 +18,7 @@ import (
 // and the registry has no referrers API, PutManifest also adds it to the subject's fallback tag. It may be
 // repeated.
 func (c *Client) PutManifest(ctx context.Context, repo, reference string, m Manifest) error {
-	return c.putAndList(ctx, repo, reference, m, !knownDigest(reference))
+	return c.putAndList(ctx, repo, reference, m, !isSupportedDigest(reference))
 }
 
 // MoveTag is PutManifest for a tag that the caller has just seen with another manifest or none. It does not ask again.
@@ -32,11 +32,11 @@ func (c *Client) putAndList(ctx context.Context, repo, reference string, m Manif
 	if err := checkReference(repo, reference); err != nil {
 		return err
 	}
-	p, handled, err := c.putManifest(ctx, repo, reference, &m, checkTag)
-	if err != nil || p.Subject == nil || handled {
+	parsed, subjectHandled, err := c.putManifest(ctx, repo, reference, &m, checkTag)
+	if err != nil || parsed.Subject == nil || subjectHandled {
 		return err
 	}
-	return c.EnterReferrers(ctx, repo, p.Subject.Digest, m)
+	return c.EnterReferrers(ctx, repo, parsed.Subject.Digest, m)
 }
 
 // PutReferrer puts a manifest by its digest. If listed is false, the registry doesn't list it as a referrer
@@ -45,63 +45,63 @@ func (c *Client) PutReferrer(ctx context.Context, repo string, m Manifest) (list
 	if err := checkReference(repo, DigestOf(m.Content)); err != nil {
 		return false, err
 	}
-	p, handled, err := c.putManifest(ctx, repo, DigestOf(m.Content), &m, false)
-	return handled || p.Subject == nil, err
+	parsed, subjectHandled, err := c.putManifest(ctx, repo, DigestOf(m.Content), &m, false)
+	return subjectHandled || parsed.Subject == nil, err
 }
 
 // putManifest reports in handled whether the registry has processed the manifest's subject.
 func (c *Client) putManifest(ctx context.Context, repo, reference string,
-	m *Manifest, checkTag bool) (p Parsed, handled bool, err error) {
-	p, err = checkManifest(repo, reference, m)
+	m *Manifest, checkTag bool) (parsed Parsed, subjectHandled bool, err error) {
+	parsed, err = checkManifest(repo, reference, m)
 	if err != nil {
-		return p, false, err
+		return parsed, false, err
 	}
 	err = c.withProject(ctx, repo, func() error {
-		handled, err = c.putOnce(ctx, repo, reference, *m, checkTag)
+		subjectHandled, err = c.putUnlessPresent(ctx, repo, reference, *m, checkTag)
 		return err
 	})
-	return p, handled, err
+	return parsed, subjectHandled, err
 }
 
 func checkManifest(repo, reference string, m *Manifest) (Parsed, error) {
 	if m.Digest == "" {
 		m.Digest = DigestOf(m.Content)
 	}
-	if !hasDigest(m.Content, m.Digest) || knownDigest(reference) && !hasDigest(m.Content, reference) {
+	if !hasDigest(m.Content, m.Digest) || isSupportedDigest(reference) && !hasDigest(m.Content, reference) {
 		return Parsed{}, fmt.Errorf("put manifest %s %s: the content has digest %s, not %s: %w", repo,
 			reference, DigestOf(m.Content), m.Digest, ErrDigest)
 	}
-	p, err := ParseManifest(*m)
+	parsed, err := ParseManifest(*m)
 	if err != nil {
-		return p, fmt.Errorf("put manifest %s %s: %w", repo, reference, err)
+		return parsed, fmt.Errorf("put manifest %s %s: %w", repo, reference, err)
 	}
 	if m.MediaType == "" {
-		return p, fmt.Errorf("put manifest %s %s: no media type: %w", repo, reference, ErrInvalid)
+		return parsed, fmt.Errorf("put manifest %s %s: no media type: %w", repo, reference, ErrInvalid)
 	}
-	return p, nil
+	return parsed, nil
 }
 
-// putOnce reports whether the registry has processed the manifest's subject.
-func (c *Client) putOnce(ctx context.Context, repo, reference string, m Manifest, checkTag bool) (subject bool, err error) {
+// putUnlessPresent reports whether the registry has processed the manifest's subject.
+func (c *Client) putUnlessPresent(ctx context.Context, repo, reference string, m Manifest, checkTag bool) (subjectHandled bool, err error) {
 	if checkTag {
-		shows, err := c.tagHas(ctx, repo, reference, m.Digest)
-		if err != nil || shows {
+		isPresent, err := c.tagPointsTo(ctx, repo, reference, m.Digest)
+		if err != nil || isPresent {
 			return false, err
 		}
 	}
-	subject, err = c.put(ctx, repo, reference, m)
-	if err != nil && !knownDigest(reference) && errors.Is(err, ErrImmutable) {
+	subjectHandled, err = c.put(ctx, repo, reference, m)
+	if err != nil && !isSupportedDigest(reference) && errors.Is(err, ErrImmutable) {
 		// Another client may have put the same manifest, or our own request succeeded and its response was
 		// lost.
-		if shows, lookErr := c.tagHas(ctx, repo, reference, m.Digest); lookErr == nil && shows {
+		if isPresent, checkErr := c.tagPointsTo(ctx, repo, reference, m.Digest); checkErr == nil && isPresent {
 			return false, nil
 		}
 	}
-	return subject, err
+	return subjectHandled, err
 }
 
-func (c *Client) tagHas(ctx context.Context, repo, tag, digest string) (bool, error) {
-	d, err := c.resolveAs(ctx, repo, tag, c.push(repo))
+func (c *Client) tagPointsTo(ctx context.Context, repo, tag, digest string) (bool, error) {
+	desc, err := c.resolveWithScopes(ctx, repo, tag, c.pushScopes(repo))
 	switch {
 	case errors.Is(err, errNoProject):
 		return false, err
@@ -116,46 +116,46 @@ func (c *Client) tagHas(ctx context.Context, repo, tag, digest string) (bool, er
 	case err != nil:
 		return false, err
 	}
-	return d.Digest == digest, nil
+	return desc.Digest == digest, nil
 }
 
-func (c *Client) put(ctx context.Context, repo, reference string, m Manifest) (subject bool, err error) {
-	in := call{
-		op:     OpPutManifest,
-		repo:   repo,
-		ref:    reference,
-		method: http.MethodPut,
-		path:   c.path(repo) + "/manifests/" + reference,
-		header: http.Header{"Content-Type": {m.MediaType}},
-		scopes: c.push(repo),
-		want:   []int{http.StatusCreated, http.StatusOK},
-		body:   func() io.Reader { return bytes.NewReader(m.Content) },
-		length: int64(len(m.Content)),
+func (c *Client) put(ctx context.Context, repo, reference string, m Manifest) (subjectHandled bool, err error) {
+	req := call{
+		op:         OpPutManifest,
+		repo:       repo,
+		ref:        reference,
+		method:     http.MethodPut,
+		path:       c.repoPath(repo) + "/manifests/" + reference,
+		header:     http.Header{"Content-Type": {m.MediaType}},
+		scopes:     c.pushScopes(repo),
+		okStatuses: []int{http.StatusCreated, http.StatusOK},
+		body:       func() io.Reader { return bytes.NewReader(m.Content) },
+		bodySize:   int64(len(m.Content)),
 	}
 	if !ValidDigest(reference) {
-		in.op = OpPutTag
+		req.op = OpPutTag
 	}
-	resp, err := c.do(ctx, in)
+	resp, err := c.do(ctx, req)
 	for try := 1; err != nil; try++ {
-		var mistaken bool
-		mistaken, err = c.findMissing(ctx, repo, m, markLongDigest(reference, err))
+		var isFalseAlarm bool
+		isFalseAlarm, err = c.findMissing(ctx, repo, m, markSHA512Refusal(reference, err))
 		// Version 2.8 of the distribution registry doesn't find a blob for a moment while it is uploaded
 		// again.
 		pause := time.Duration(try*try) * 100 * time.Millisecond
-		if !mistaken || try == connectionTries || wait.For(ctx, pause) != nil {
+		if !isFalseAlarm || try == connectionTries || wait.For(ctx, pause) != nil {
 			if e := new(Error); errors.As(err, &e) && e.Status == http.StatusUnsupportedMediaType {
 				e.Message = strings.TrimSuffix(m.MediaType+": "+e.Message, ": ")
 			}
 			return false, err
 		}
-		resp, err = c.do(ctx, in)
+		resp, err = c.do(ctx, req)
 	}
 	closeBody(resp)
 	if isHTML(resp.Header) {
-		return false, in.invalidResponse(resp, "")
+		return false, req.invalidResponse(resp, "")
 	}
 	if got := resp.Header.Get("Docker-Content-Digest"); got != "" && !hasDigest(m.Content, got) {
-		e := in.invalidResponse(resp, fmt.Sprintf("the registry has stored digest %s, not %s", c.clean(got),
+		e := req.invalidResponse(resp, fmt.Sprintf("the registry has stored digest %s, not %s", c.clean(got),
 			m.Digest))
 		e.kind = ErrDigest
 		return false, e

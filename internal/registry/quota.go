@@ -17,9 +17,9 @@ type QuotaRefusal struct {
 	Adding, Used, Limit string
 }
 
-// harborQuota matches Harbor's message, the only part of the response with the figures. A separate request
+// harborQuotaPattern matches Harbor's message, the only part of the response with the figures. A separate request
 // for them needs rights that a robot account may not have.
-var harborQuota = regexp.MustCompile(
+var harborQuotaPattern = regexp.MustCompile(
 	`adding (\S+ \S+) of storage resource, which when updated to current usage of (\S+ \S+) will exceed the configured upper limit of (\S+ \S+?)\.?$`)
 
 // QuotaOf returns the figures of an ErrQuota; false if err is another error.
@@ -30,7 +30,7 @@ func QuotaOf(err error) (QuotaRefusal, bool) {
 	}
 	project, _, _ := strings.Cut(cmp.Or(e.registryName, e.Repository), "/")
 	q := QuotaRefusal{Project: project}
-	if m := harborQuota.FindStringSubmatch(strings.TrimSpace(e.Message)); m != nil {
+	if m := harborQuotaPattern.FindStringSubmatch(strings.TrimSpace(e.Message)); m != nil {
 		q.Adding = m[1]
 		q.Used = m[2]
 		q.Limit = m[3]

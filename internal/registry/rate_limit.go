@@ -12,14 +12,14 @@ const shortestPause, longestPause = time.Second, time.Minute
 
 // rateLimit keeps requests from a registry that has said to wait. nil keeps none.
 type rateLimit struct {
-	mu      sync.Mutex
-	refusal Error
-	at      time.Time
-	path    string // of the last request, if it got a 429
+	mu              sync.Mutex
+	refusal         Error
+	pausedAt        time.Time
+	lastLimitedPath string // of the last request, if it got a 429
 }
 
-// note begins a pause if two different paths get a 429 in a row. A limit for one path must not stop the others.
-func (l *rateLimit) note(in call, err error) {
+// record begins a pause if two different paths get a 429 in a row. A limit for one path must not stop the others.
+func (l *rateLimit) record(req call, err error) {
 	if l == nil {
 		return
 	}
@@ -27,32 +27,32 @@ func (l *rateLimit) note(in call, err error) {
 	defer l.mu.Unlock()
 	e, ok := errors.AsType[*Error](err)
 	if !ok || !e.Is(ErrTooMany) {
-		l.path = ""
+		l.lastLimitedPath = ""
 		return
 	}
-	if l.path != "" && l.path != in.path {
+	if l.lastLimitedPath != "" && l.lastLimitedPath != req.path {
 		l.refusal = *e
-		l.at = time.Now()
+		l.pausedAt = time.Now()
 	}
-	l.path = in.path
+	l.lastLimitedPath = req.path
 }
 
 // check returns the last refusal during its pause. An upload may still be cancelled, since that is not tried again.
-func (l *rateLimit) check(in call, registryName string) error {
-	if l == nil || in.op == OpPushBlob && in.method == http.MethodDelete {
+func (l *rateLimit) check(req call, registryName string) error {
+	if l == nil || req.op == OpPushBlob && req.method == http.MethodDelete {
 		return nil
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	e := l.refusal
-	passed := time.Since(l.at)
-	if passed >= min(max(e.RetryAfter, shortestPause), longestPause) {
+	elapsed := time.Since(l.pausedAt)
+	if elapsed >= min(max(e.RetryAfter, shortestPause), longestPause) {
 		return nil
 	}
-	e.Op = string(in.op)
-	e.Repository = in.repo
+	e.Op = string(req.op)
+	e.Repository = req.repo
 	e.registryName = registryName
-	e.Reference = in.ref
-	e.RetryAfter = max(e.RetryAfter-passed.Truncate(time.Second), shortestPause)
+	e.Reference = req.ref
+	e.RetryAfter = max(e.RetryAfter-elapsed.Truncate(time.Second), shortestPause)
 	return &e
 }

@@ -15,13 +15,13 @@ func TestRateLimit(t *testing.T) {
 		} {
 			l, refusal := new(rateLimit), &Error{Status: http.StatusTooManyRequests, RetryAfter: retryAfter}
 			paused := func() bool { return errors.Is(l.check(call{path: "other"}, ""), ErrTooMany) }
-			l.note(call{path: "a"}, refusal)
-			l.note(call{path: "a"}, refusal)
-			l.note(call{path: "b"}, nil)
-			if l.note(call{path: "c"}, refusal); paused() {
+			l.record(call{path: "a"}, refusal)
+			l.record(call{path: "a"}, refusal)
+			l.record(call{path: "b"}, nil)
+			if l.record(call{path: "c"}, refusal); paused() {
 				t.Error("the limits of single paths stop the others")
 			}
-			l.note(call{path: "a"}, refusal)
+			l.record(call{path: "a"}, refusal)
 			if time.Sleep(pause - time.Millisecond); !paused() {
 				t.Errorf("Retry-After %s: the pause is shorter than %s", retryAfter, pause)
 			}

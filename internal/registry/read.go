@@ -18,69 +18,69 @@ import (
 // response to HEAD is incomplete. For content that a rule of Harbor forbids to pull, it may get the digest
 // from Harbor's API, without a size. Look also returns that refusal.
 func (c *Client) Resolve(ctx context.Context, repo, reference string) (*Descriptor, error) {
-	return c.resolveAs(ctx, repo, reference, c.pull(repo))
+	return c.resolveWithScopes(ctx, repo, reference, c.pullScopes(repo))
 }
 
-func (c *Client) resolveAs(ctx context.Context, repo, reference string, scopes []string) (*Descriptor, error) {
-	d, refusal, err := c.lookAs(ctx, repo, reference, scopes)
-	if d == nil && err == nil {
+func (c *Client) resolveWithScopes(ctx context.Context, repo, reference string, scopes []string) (*Descriptor, error) {
+	desc, refusal, err := c.resolveWithRefusal(ctx, repo, reference, scopes)
+	if desc == nil && err == nil {
 		return nil, refusal
 	}
-	return d, err
+	return desc, err
 }
 
-func (c *Client) lookAs(ctx context.Context, repo, reference string, scopes []string) (d *Descriptor, refusal, err error) {
+func (c *Client) resolveWithRefusal(ctx context.Context, repo, reference string, scopes []string) (desc *Descriptor, refusal, err error) {
 	if err := checkReference(repo, reference); err != nil {
 		return nil, nil, err
 	}
-	d, err = c.resolveByPull(ctx, repo, reference, scopes)
+	desc, err = c.resolveByPull(ctx, repo, reference, scopes)
 	if errors.Is(err, ErrPullRule) {
-		if c.harbor {
-			d, _ = c.harborArtifact(ctx, repo, reference) // the account may lack the right
+		if c.isHarbor {
+			desc, _ = c.harborArtifact(ctx, repo, reference) // the account may lack the right
 		}
-		return d, err, nil
+		return desc, err, nil
 	}
 	if err == nil {
-		err = c.finishDeletion(ctx, repo, reference, d.GetDigest())
+		err = c.finishDeletion(ctx, repo, reference, desc.GetDigest())
 	}
 	if err != nil {
 		return nil, nil, err
 	}
-	return d, nil, nil
+	return desc, nil, nil
 }
 
 func (c *Client) resolveByPull(ctx context.Context, repo, reference string,
 	scopes []string) (*Descriptor, error) {
-	in := c.manifestCall(OpResolve, repo, reference, http.MethodHead)
-	in.scopes = scopes
-	resp, err := c.do(ctx, in)
-	if errors.Is(err, ErrUnsupported) || refusedWithoutReason(err) {
+	req := c.manifestCall(OpResolve, repo, reference, http.MethodHead)
+	req.scopes = scopes
+	resp, err := c.do(ctx, req)
+	if errors.Is(err, ErrUnsupported) || isRefusedWithoutReason(err) {
 		return c.resolveByGet(ctx, repo, reference, scopes)
 	}
 	if err != nil {
 		return nil, err
 	}
 	closeBody(resp)
-	d := &Descriptor{
+	desc := &Descriptor{
 		MediaType: contentType(resp.Header),
 		Digest:    resp.Header.Get("Docker-Content-Digest"),
 		Size:      resp.ContentLength,
 	}
-	if digests.Long(reference) || !ValidDigest(d.Digest) || d.Size <= 0 ||
-		!isManifestType(d.MediaType) && !isSchema1(d.MediaType) {
+	if digests.Long(reference) || !ValidDigest(desc.Digest) || desc.Size <= 0 ||
+		!isManifestType(desc.MediaType) && !isSchema1(desc.MediaType) {
 		return c.resolveByGet(ctx, repo, reference, scopes)
 	}
-	if ValidDigest(reference) && d.Digest != reference {
-		e := in.invalidResponse(resp, "the registry says that it has digest "+d.Digest)
+	if ValidDigest(reference) && desc.Digest != reference {
+		e := req.invalidResponse(resp, "the registry says that it has digest "+desc.Digest)
 		e.kind = ErrDigest
 		return nil, e
 	}
-	return d, nil
+	return desc, nil
 }
 
-// refusedWithoutReason reports whether a registry refused a HEAD, whose response has no body, for a reason
+// isRefusedWithoutReason reports whether a registry refused a HEAD, whose response has no body, for a reason
 // that a GET may reveal.
-func refusedWithoutReason(err error) bool {
+func isRefusedWithoutReason(err error) bool {
 	var e *Error
 	return errors.As(err, &e) && e.Code == "" && e.Message == "" && e.Status >= 400 &&
 		e.Status != http.StatusNotFound
@@ -88,7 +88,7 @@ func refusedWithoutReason(err error) bool {
 
 func (c *Client) resolveByGet(ctx context.Context, repo, reference string,
 	scopes []string) (*Descriptor, error) {
-	m, err := c.manifestAs(ctx, repo, reference, scopes)
+	m, err := c.getManifest(ctx, repo, reference, scopes)
 	if err != nil && !errors.Is(err, ErrSchema1) { // such a tag can be compared and replaced
 		return nil, err
 	}
@@ -97,19 +97,19 @@ func (c *Client) resolveByGet(ctx context.Context, repo, reference string,
 
 func (c *Client) manifestCall(op Operation, repo, reference, method string) call {
 	return call{
-		op:     op,
-		repo:   repo,
-		ref:    reference,
-		method: method,
-		path:   c.path(repo) + "/manifests/" + reference,
-		header: http.Header{"Accept": {acceptManifests}},
-		want:   []int{http.StatusOK},
+		op:         op,
+		repo:       repo,
+		ref:        reference,
+		method:     method,
+		path:       c.repoPath(repo) + "/manifests/" + reference,
+		header:     http.Header{"Accept": {acceptManifests}},
+		okStatuses: []int{http.StatusOK},
 	}
 }
 
 // Manifest returns a manifest by tag or digest. Its digest is verified.
 func (c *Client) Manifest(ctx context.Context, repo, reference string) (Manifest, error) {
-	m, err := c.manifestAs(ctx, repo, reference, c.pull(repo))
+	m, err := c.getManifest(ctx, repo, reference, c.pullScopes(repo))
 	if err != nil {
 		return Manifest{}, err
 	}
@@ -119,39 +119,39 @@ func (c *Client) Manifest(ctx context.Context, repo, reference string) (Manifest
 	return m, nil
 }
 
-// manifestAs reads a manifest. With ErrSchema1 it returns the manifest too, with the digest that the registry states.
-func (c *Client) manifestAs(ctx context.Context, repo, reference string, scopes []string) (Manifest, error) {
+// getManifest reads a manifest. With ErrSchema1 it returns the manifest too, with the digest that the registry states.
+func (c *Client) getManifest(ctx context.Context, repo, reference string, scopes []string) (Manifest, error) {
 	if err := checkReference(repo, reference); err != nil {
 		return Manifest{}, err
 	}
-	in := c.manifestCall(OpGetManifest, repo, reference, http.MethodGet)
-	in.scopes = scopes
-	resp, err := c.do(ctx, in)
+	req := c.manifestCall(OpGetManifest, repo, reference, http.MethodGet)
+	req.scopes = scopes
+	resp, err := c.do(ctx, req)
 	if err != nil {
 		return Manifest{}, err
 	}
-	content, err := c.readAll(ctx, in, resp, MaxManifestBytes)
+	content, err := c.readAll(ctx, req, resp, MaxManifestBytes)
 	if err != nil {
 		return Manifest{}, err
 	}
-	m := Manifest{MediaType: contentType(resp.Header), Digest: DigestOf(content), Content: content}
-	want := resp.Header.Get("Docker-Content-Digest")
-	if knownDigest(reference) {
-		want = reference
+	manifest := Manifest{MediaType: contentType(resp.Header), Digest: DigestOf(content), Content: content}
+	wantDigest := resp.Header.Get("Docker-Content-Digest")
+	if isSupportedDigest(reference) {
+		wantDigest = reference
 	}
 	if isHTML(resp.Header) {
-		return Manifest{}, in.invalidResponse(resp, "")
+		return Manifest{}, req.invalidResponse(resp, "")
 	}
 	if digests.Long(reference) {
-		m.Digest = digests.Of(content, reference)
+		manifest.Digest = digests.Of(content, reference)
 	}
-	if want != "" && !hasDigest(content, want) {
+	if wantDigest != "" && !hasDigest(content, wantDigest) {
 		// The digest of schema 1 leaves out the signatures. Old registries send it as plain JSON.
-		if _, err := ParseManifest(m); errors.Is(err, ErrSchema1) && ValidDigest(want) {
-			m.Digest = want
-			return m, fmt.Errorf("manifest %s of %s: %w", reference, repo, err)
+		if _, err := ParseManifest(manifest); errors.Is(err, ErrSchema1) && ValidDigest(wantDigest) {
+			manifest.Digest = wantDigest
+			return manifest, fmt.Errorf("manifest %s of %s: %w", reference, repo, err)
 		}
-		e := in.invalidResponse(resp, fmt.Sprintf("the content has digest %s, not %s", m.Digest, c.clean(want)))
+		e := req.invalidResponse(resp, fmt.Sprintf("the content has digest %s, not %s", manifest.Digest, c.clean(wantDigest)))
 		e.kind = ErrDigest
 		return Manifest{}, e
 	}
@@ -159,25 +159,25 @@ func (c *Client) manifestAs(ctx context.Context, repo, reference string, scopes 
 		MediaType string `json:"mediaType"`
 	}
 	if err := json.Unmarshal(content, &inner); err != nil {
-		return Manifest{}, in.invalidResponse(resp, "the manifest is not valid JSON: "+c.clean(err.Error()))
+		return Manifest{}, req.invalidResponse(resp, "the manifest is not valid JSON: "+c.clean(err.Error()))
 	}
-	if !isManifestType(m.MediaType) && inner.MediaType != "" {
-		m.MediaType = inner.MediaType
+	if !isManifestType(manifest.MediaType) && inner.MediaType != "" {
+		manifest.MediaType = inner.MediaType
 	}
-	return m, nil
+	return manifest, nil
 }
 
 func contentType(h http.Header) string { return oci.MediaType(h) }
 
 func (c *Client) blobCall(op Operation, repo, digest, method string) call {
 	return call{
-		op:     op,
-		repo:   repo,
-		ref:    digest,
-		method: method,
-		path:   c.path(repo) + "/blobs/" + digest,
-		scopes: c.pull(repo),
-		want:   []int{http.StatusOK},
+		op:         op,
+		repo:       repo,
+		ref:        digest,
+		method:     method,
+		path:       c.repoPath(repo) + "/blobs/" + digest,
+		scopes:     c.pullScopes(repo),
+		okStatuses: []int{http.StatusOK},
 	}
 }
 
@@ -186,14 +186,14 @@ func (c *Client) StatBlob(ctx context.Context, repo, digest string) (int64, erro
 	if err := checkDigest(repo, digest); err != nil {
 		return 0, err
 	}
-	in := c.blobCall(OpStatBlob, repo, digest, http.MethodHead)
-	resp, err := c.do(ctx, in)
+	req := c.blobCall(OpStatBlob, repo, digest, http.MethodHead)
+	resp, err := c.do(ctx, req)
 	if err != nil {
-		return 0, markLongDigest(digest, err)
+		return 0, markSHA512Refusal(digest, err)
 	}
 	closeBody(resp)
 	if resp.ContentLength < 0 || isHTML(resp.Header) {
-		return 0, in.invalidResponse(resp, "the response has no size")
+		return 0, req.invalidResponse(resp, "the response has no size")
 	}
 	return resp.ContentLength, nil
 }
@@ -210,65 +210,65 @@ func (c *Client) OpenBlob(ctx context.Context, repo, digest string, off, length 
 	if length == 0 {
 		return http.NoBody, nil
 	}
-	in := c.blobCall(OpGetBlob, repo, digest, http.MethodGet)
+	req := c.blobCall(OpGetBlob, repo, digest, http.MethodGet)
 	if off > 0 || length > 0 {
-		in.want = []int{http.StatusOK, http.StatusPartialContent}
-		in.header = http.Header{"Range": {rangeOf(off, length)}}
+		req.okStatuses = []int{http.StatusOK, http.StatusPartialContent}
+		req.header = http.Header{"Range": {rangeHeader(off, length)}}
 	}
-	resp, err := c.do(ctx, in)
+	resp, err := c.do(ctx, req)
 	var e *Error
 	if errors.As(err, &e) && e.Status == http.StatusRequestedRangeNotSatisfiable && length < 0 {
 		// Not every registry supports ranges without an end.
-		in.header = nil
-		in.want = []int{http.StatusOK}
-		resp, err = c.do(ctx, in)
+		req.header = nil
+		req.okStatuses = []int{http.StatusOK}
+		resp, err = c.do(ctx, req)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return c.part(ctx, in, resp, off, length)
+	return c.openRange(ctx, req, resp, off, length)
 }
 
-func rangeOf(off, length int64) string {
+func rangeHeader(off, length int64) string {
 	if length < 0 {
 		return fmt.Sprintf("bytes=%d-", off)
 	}
 	return fmt.Sprintf("bytes=%d-%d", off, off+length-1)
 }
 
-// part returns the requested bytes of a response, even if the registry ignored the range.
-func (c *Client) part(ctx context.Context, in call, resp *http.Response, off,
+// openRange returns the requested bytes of a response, even if the registry ignored the range.
+func (c *Client) openRange(ctx context.Context, req call, resp *http.Response, off,
 	length int64) (io.ReadCloser, error) {
 	if isHTML(resp.Header) && resp.Request.URL.Host == c.base.Host {
 		closeBody(resp)
-		return nil, in.invalidResponse(resp, "")
+		return nil, req.invalidResponse(resp, "")
 	}
-	r := &blobReader{c: c, ctx: ctx, in: in, body: resp.Body, left: length}
+	reader := &blobReader{client: c, ctx: ctx, req: req, body: resp.Body, remaining: length}
 	if resp.StatusCode == http.StatusPartialContent {
 		if start, ok := rangeStart(resp.Header.Get("Content-Range")); !ok || start != off {
 			closeBody(resp)
-			return nil, in.invalidResponse(resp, fmt.Sprintf(
+			return nil, req.invalidResponse(resp, fmt.Sprintf(
 				"asked for bytes from %d on, the answer has range %q", off,
 				c.clean(resp.Header.Get("Content-Range"))))
 		}
 		if length < 0 {
-			r.left = resp.ContentLength
+			reader.remaining = resp.ContentLength
 		}
-		return r, nil
+		return reader, nil
 	}
 	if resp.ContentLength >= 0 && off > resp.ContentLength {
 		closeBody(resp)
-		return nil, in.invalidResponse(resp, fmt.Sprintf("offset %d is after the end of the blob at %d", off,
+		return nil, req.invalidResponse(resp, fmt.Sprintf("offset %d is after the end of the blob at %d", off,
 			resp.ContentLength))
 	}
 	if _, err := io.CopyN(io.Discard, resp.Body, off); err != nil {
 		resp.Body.Close()
-		return nil, c.requestError(ctx, in, &trace{}, err)
+		return nil, c.requestError(ctx, req, &requestTrace{}, err)
 	}
 	if length < 0 && resp.ContentLength >= 0 {
-		r.left = resp.ContentLength - off
+		reader.remaining = resp.ContentLength - off
 	}
-	return r, nil
+	return reader, nil
 }
 
 // rangeStart parses "bytes 5-9/20".
@@ -284,32 +284,32 @@ func rangeStart(s string) (int64, bool) {
 
 // blobReader returns exactly the requested bytes, or an error other than io.EOF.
 type blobReader struct {
-	c    *Client
-	ctx  context.Context
-	in   call
-	body io.ReadCloser
-	left int64 // negative: not known
+	client    *Client
+	ctx       context.Context
+	req       call
+	body      io.ReadCloser
+	remaining int64 // negative: not known
 }
 
 func (r *blobReader) Read(p []byte) (int, error) {
-	if r.left == 0 {
+	if r.remaining == 0 {
 		return 0, io.EOF
 	}
-	if r.left > 0 && int64(len(p)) > r.left {
-		p = p[:r.left]
+	if r.remaining > 0 && int64(len(p)) > r.remaining {
+		p = p[:r.remaining]
 	}
 	n, err := r.body.Read(p)
-	if r.left > 0 {
-		r.left -= int64(n)
-		if err == io.EOF && r.left > 0 {
+	if r.remaining > 0 {
+		r.remaining -= int64(n)
+		if err == io.EOF && r.remaining > 0 {
 			err = io.ErrUnexpectedEOF
 		}
-		if r.left == 0 {
+		if r.remaining == 0 {
 			return n, nil
 		}
 	}
 	if err != nil && err != io.EOF {
-		err = r.c.requestError(r.ctx, r.in, &trace{}, err)
+		err = r.client.requestError(r.ctx, r.req, &requestTrace{}, err)
 	}
 	return n, err
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
-// apiMemory is how long a registry is known to lack the referrers API, so that an upgrade is noticed.
-const apiMemory = 10 * time.Minute
+// noReferrersAPITTL is how long a registry is known to lack the referrers API, so that an upgrade is noticed.
+const noReferrersAPITTL = 10 * time.Minute
 
 // Referrers returns the referrers of a manifest, sorted by digest. It combines the referrers API with the
 // fallback tag, since a registry with the API may still have older tags. For a manifest without referrers, or
@@ -39,15 +39,15 @@ func (c *Client) ListReferrers(ctx context.Context, repo, digest string) (Referr
 	if err := checkDigest(repo, digest); err != nil {
 		return ReferrerList{}, err
 	}
-	list, _, err := c.referrersAPI(ctx, repo, digest)
+	list, _, err := c.queryReferrersAPI(ctx, repo, digest)
 	if err != nil {
 		return ReferrerList{}, err
 	}
-	index, err := c.fallbackIndex(ctx, repo, digest, c.pull(repo))
+	index, err := c.readFallbackIndex(ctx, repo, digest, c.pullScopes(repo))
 	if errors.Is(err, ErrNoList) {
 		// The tag has no list of referrers. This must not block the image.
 		list.Partial = true
-		if !errors.Is(err, errSubject) {
+		if !errors.Is(err, errServesSubject) {
 			list.Invalid = append(list.Invalid, err)
 		}
 		index = &referrerIndex{}
@@ -56,12 +56,12 @@ func (c *Client) ListReferrers(ctx context.Context, repo, digest string) (Referr
 	if err != nil {
 		return ReferrerList{}, err
 	}
-	for _, e := range index.entries {
-		if e.err != nil {
-			list.Invalid = append(list.Invalid, e.err)
+	for _, entry := range index.entries {
+		if entry.err != nil {
+			list.Invalid = append(list.Invalid, entry.err)
 			continue
 		}
-		list.Referrers = append(list.Referrers, e.desc)
+		list.Referrers = append(list.Referrers, entry.desc)
 	}
 	slices.SortFunc(list.Referrers, func(a, b *Descriptor) int {
 		if a.Digest != b.Digest {
@@ -75,7 +75,7 @@ func (c *Client) ListReferrers(ctx context.Context, repo, digest string) (Referr
 	if n := len(list.Referrers); n > MaxEntries {
 		list.Referrers = list.Referrers[:MaxEntries]
 		list.Partial = true
-		list.Invalid = append(list.Invalid, tooManyListed(n))
+		list.Invalid = append(list.Invalid, tooManyReferrersError(n))
 	}
 	slices.SortFunc(list.Invalid, func(a, b error) int { return strings.Compare(a.Error(), b.Error()) })
 	// The API and the fallback tag may report the same error.
@@ -83,7 +83,7 @@ func (c *Client) ListReferrers(ctx context.Context, repo, digest string) (Referr
 	return list, nil
 }
 
-func tooManyListed(n int) error {
+func tooManyReferrersError(n int) error {
 	return fmt.Errorf("%d referrers are listed, and at most %d are read: %w", n, MaxEntries, ErrInvalid)
 }
 
@@ -94,58 +94,58 @@ func (c *Client) HasReferrersAPI(ctx context.Context, repo, digest string) (bool
 	if err := checkDigest(repo, digest); err != nil {
 		return false, err
 	}
-	if _, supported, err := c.referrersAPI(ctx, repo, digest); err != nil || supported {
+	if _, supported, err := c.queryReferrersAPI(ctx, repo, digest); err != nil || supported {
 		return supported, err
 	}
-	return !c.lacksReferrers(), nil
+	return !c.lacksReferrersAPI(), nil
 }
 
-// lacksReferrers reports whether the registry was recently found to lack the referrers API.
-func (c *Client) lacksReferrers() bool {
+// lacksReferrersAPI reports whether the registry was recently found to lack the referrers API.
+func (c *Client) lacksReferrersAPI() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return !c.noReferrers.IsZero() && time.Since(c.noReferrers) < apiMemory
+	return !c.noReferrersAPIAt.IsZero() && time.Since(c.noReferrersAPIAt) < noReferrersAPITTL
 }
 
 // maxEmptyPages is how many more pages than entries a list of referrers may have.
 const maxEmptyPages = 100
 
-// referrersAPI requests the list of referrers; supported is false if the registry has no such API.
-func (c *Client) referrersAPI(ctx context.Context, repo,
+// queryReferrersAPI requests the list of referrers; supported is false if the registry has no such API.
+func (c *Client) queryReferrersAPI(ctx context.Context, repo,
 	digest string) (list ReferrerList, supported bool, err error) {
-	if c.lacksReferrers() {
+	if c.lacksReferrersAPI() {
 		return list, false, nil
 	}
-	in := call{
-		op:     OpListReferrers,
-		repo:   repo,
-		ref:    digest,
-		method: http.MethodGet,
-		scopes: c.pull(repo),
-		want:   []int{http.StatusOK},
-		header: http.Header{"Accept": {MediaTypeOCIIndex}},
+	req := call{
+		op:         OpListReferrers,
+		repo:       repo,
+		ref:        digest,
+		method:     http.MethodGet,
+		scopes:     c.pullScopes(repo),
+		okStatuses: []int{http.StatusOK},
+		header:     http.Header{"Accept": {MediaTypeOCIIndex}},
 	}
-	path := c.path(repo) + "/referrers/" + digest
+	path := c.repoPath(repo) + "/referrers/" + digest
 	query := url.Values{}
-	seen := map[string]bool{}
+	seenQueries := map[string]bool{}
 	for {
-		in.path = path
+		req.path = path
 		if len(query) > 0 {
-			in.path += "?" + query.Encode()
+			req.path += "?" + query.Encode()
 		}
-		resp, err := c.do(ctx, in)
+		resp, err := c.do(ctx, req)
 		if err != nil {
-			supported, err := c.noReferrersAPI(err)
+			supported, err := c.classifyReferrersError(err)
 			return ReferrerList{}, supported, err
 		}
 		var index struct {
 			Manifests []wireDescriptor `json:"manifests"`
 		}
-		if err := c.decode(ctx, in, resp, &index); err != nil {
-			if c.harbor || strings.Contains(resp.Header.Get("Content-Type"), "json") {
+		if err := c.decodeJSON(ctx, req, resp, &index); err != nil {
+			if c.isHarbor || strings.Contains(resp.Header.Get("Content-Type"), "json") {
 				return ReferrerList{}, false, err
 			}
-			supported, err := c.noReferrersAPI(err)
+			supported, err := c.classifyReferrersError(err)
 			return ReferrerList{}, supported, err
 		}
 		for i := range index.Manifests {
@@ -158,26 +158,26 @@ func (c *Client) referrersAPI(ctx context.Context, repo,
 		}
 		next, err := nextPage(resp.Header)
 		// Pages without entries never reach MaxEntries, so they have their own limit.
-		tooManyEmpty := len(seen) >= len(list.Referrers)+len(list.Invalid)+maxEmptyPages
-		endless := next != nil && (seen[next.Encode()] || tooManyEmpty)
+		tooManyEmpty := len(seenQueries) >= len(list.Referrers)+len(list.Invalid)+maxEmptyPages
+		endless := next != nil && (seenQueries[next.Encode()] || tooManyEmpty)
 		if err != nil || endless {
-			return ReferrerList{}, false, in.invalidResponse(resp, "its list of referrers does not end")
+			return ReferrerList{}, false, req.invalidResponse(resp, "its list of referrers does not end")
 		}
 		if n := len(list.Referrers) + len(list.Invalid); next != nil && n >= MaxEntries {
 			list.Partial = true
-			list.Invalid = append(list.Invalid, tooManyListed(n))
+			list.Invalid = append(list.Invalid, tooManyReferrersError(n))
 			return list, true, nil
 		}
 		if next == nil {
 			return list, true, nil
 		}
-		seen[next.Encode()] = true
+		seenQueries[next.Encode()] = true
 		query = next
 	}
 }
 
-// noReferrersAPI distinguishes a registry without the API from one that refuses or fails.
-func (c *Client) noReferrersAPI(err error) (supported bool, _ error) {
+// classifyReferrersError distinguishes a registry without the API from one that refuses or fails.
+func (c *Client) classifyReferrersError(err error) (supported bool, _ error) {
 	var e *Error
 	if !errors.As(err, &e) || errors.Is(err, errNoProject) {
 		return false, err
@@ -186,16 +186,16 @@ func (c *Client) noReferrersAPI(err error) (supported bool, _ error) {
 	case http.StatusNotFound, http.StatusMethodNotAllowed, http.StatusBadRequest, http.StatusNotAcceptable:
 	case http.StatusOK: // some registries return a web page for every path that they don't know
 	default:
-		if !e.unknownToHarbor() {
+		if !e.isUnknownHarborPath() {
 			return false, err
 		}
 	}
 	// A registry with the API may respond like this for a missing repository, with a code of its own. So may
 	// Harbor, which has only one way to say that it lacks the API.
-	if e.unknownToHarbor() || !c.harbor && !digests.Long(e.Reference) && (e.Code == "" || e.Code == codeUnsupported) {
+	if e.isUnknownHarborPath() || !c.isHarbor && !digests.Long(e.Reference) && (e.Code == "" || e.Code == codeUnsupported) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.noReferrers = time.Now()
+		c.noReferrersAPIAt = time.Now()
 	}
 	return false, nil
 }

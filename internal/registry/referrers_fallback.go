@@ -22,8 +22,8 @@ type referrerIndex struct {
 // ErrNoList means that the fallback tag of a manifest has something other than a list of referrers.
 var ErrNoList = fmt.Errorf("not a list of referrers: %w", ErrInvalid)
 
-// errSubject: a registry returns the manifest itself for its fallback tag, as GitLab's does.
-var errSubject = fmt.Errorf("the registry shows the manifest itself: %w", ErrNoList)
+// errServesSubject: a registry returns the manifest itself for its fallback tag, as GitLab's does.
+var errServesSubject = fmt.Errorf("the registry shows the manifest itself: %w", ErrNoList)
 
 // errIndexSize: a fallback tag would exceed the maximum size of a manifest.
 var errIndexSize = fmt.Errorf("the list exceeds %d bytes: %w", MaxManifestBytes, ErrInvalid)
@@ -35,37 +35,37 @@ type referrerEntry struct {
 	raw    json.RawMessage
 }
 
-func (c *Client) fallbackIndex(ctx context.Context, repo, subject string,
+func (c *Client) readFallbackIndex(ctx context.Context, repo, subject string,
 	scopes []string) (*referrerIndex, error) {
 	index := &referrerIndex{fields: map[string]json.RawMessage{}}
-	m, err := c.manifestAs(ctx, repo, FallbackTag(subject), scopes)
+	manifest, err := c.getManifest(ctx, repo, FallbackTag(subject), scopes)
 	if errors.Is(err, ErrNotFound) {
 		return index, nil
 	}
 	if err != nil {
 		return nil, err
 	}
-	fail := func(why string) error {
+	noListError := func(why string) error {
 		return fmt.Errorf("fallback tag %s:%s: %s: %w", repo, FallbackTag(subject), why, ErrNoList)
 	}
-	if hasDigest(m.Content, subject) {
-		return nil, fmt.Errorf("fallback tag %s:%s: %w", repo, FallbackTag(subject), errSubject)
+	if hasDigest(manifest.Content, subject) {
+		return nil, fmt.Errorf("fallback tag %s:%s: %w", repo, FallbackTag(subject), errServesSubject)
 	}
-	if m.MediaType != MediaTypeOCIIndex {
-		return nil, fail("it shows " + c.clean(m.MediaType) + ", not an index")
+	if manifest.MediaType != MediaTypeOCIIndex {
+		return nil, noListError("it shows " + c.clean(manifest.MediaType) + ", not an index")
 	}
-	if err := json.Unmarshal(m.Content, &index.fields); err != nil {
-		return nil, fail(c.clean(err.Error()))
+	if err := json.Unmarshal(manifest.Content, &index.fields); err != nil {
+		return nil, noListError(c.clean(err.Error()))
 	}
 	var raw []json.RawMessage
 	if err := json.Unmarshal(index.fields["manifests"], &raw); err != nil &&
 		len(index.fields["manifests"]) > 0 {
-		return nil, fail(c.clean(err.Error()))
+		return nil, noListError(c.clean(err.Error()))
 	}
 	for _, r := range raw {
 		index.entries = append(index.entries, c.parseEntry(r))
 	}
-	index.digest = m.Digest
+	index.digest = manifest.Digest
 	return index, nil
 }
 
@@ -110,25 +110,25 @@ func (x *referrerIndex) manifest() (Manifest, error) {
 // EnterReferrers makes sure that the registry lists manifests as referrers of their subject. Without the
 // referrers API it adds them to the fallback tag all at once. It reads, adds, puts, and reads again, since
 // another client may have changed the tag in between. Calls of this client are serialised.
-func (c *Client) EnterReferrers(ctx context.Context, repo, subject string, ms ...Manifest) error {
+func (c *Client) EnterReferrers(ctx context.Context, repo, subject string, manifests ...Manifest) error {
 	if err := checkDigest(repo, subject); err != nil {
 		return err
 	}
-	api, _, err := c.referrersAPI(ctx, repo, subject)
+	fromAPI, _, err := c.queryReferrersAPI(ctx, repo, subject)
 	if err != nil {
 		return err
 	}
 	listed := map[string]bool{}
-	for _, d := range api.Referrers {
+	for _, d := range fromAPI.Referrers {
 		listed[d.Digest] = true
 	}
 	var entries []referrerEntry
-	for _, m := range ms {
-		p, err := ParseManifest(m)
+	for _, m := range manifests {
+		parsed, err := ParseManifest(m)
 		if err != nil {
 			return fmt.Errorf("enter referrer of %s@%s: %w", repo, subject, err)
 		}
-		if p.Subject.GetDigest() != subject {
+		if parsed.Subject.GetDigest() != subject {
 			return fmt.Errorf("enter referrer of %s@%s: %s does not refer to it: %w", repo, subject, m.Digest,
 				ErrInvalid)
 		}
@@ -136,7 +136,7 @@ func (c *Client) EnterReferrers(ctx context.Context, repo, subject string, ms ..
 			continue
 		}
 		listed[m.Digest] = true
-		entry, err := newEntry(m, p)
+		entry, err := newReferrerEntry(m, parsed)
 		if err != nil {
 			return err
 		}
@@ -155,7 +155,7 @@ func (c *Client) mergeFallback(ctx context.Context, repo, subject string, entrie
 	}
 	defer unlock()
 	for try := 0; ; try++ {
-		index, err := c.fallbackIndex(ctx, repo, subject, c.push(repo))
+		index, err := c.readFallbackIndex(ctx, repo, subject, c.pushScopes(repo))
 		if err != nil {
 			return err
 		}
@@ -185,13 +185,13 @@ func (c *Client) mergeFallback(ctx context.Context, repo, subject string, entrie
 
 // add appends the entries that the index lacks, and returns their digests.
 func (x *referrerIndex) add(entries []referrerEntry) (added map[string]bool) {
-	has := make(map[string]bool, len(x.entries))
+	present := make(map[string]bool, len(x.entries))
 	for _, e := range x.entries {
-		has[e.digest] = true
+		present[e.digest] = true
 	}
 	added = map[string]bool{}
 	for _, e := range entries {
-		if !has[e.digest] {
+		if !present[e.digest] {
 			added[e.digest] = true
 			x.entries = append(x.entries, e)
 		}
@@ -199,14 +199,14 @@ func (x *referrerIndex) add(entries []referrerEntry) (added map[string]bool) {
 	return added
 }
 
-// shorten removes the annotations of new entries, which the manifests have as well.
-func (x *referrerIndex) shorten(added map[string]bool) bool {
+// dropAnnotations removes the annotations of new entries, which the manifests have as well.
+func (x *referrerIndex) dropAnnotations(added map[string]bool) bool {
 	shorter := false
 	for i, e := range x.entries {
 		if !added[e.digest] {
 			continue
 		}
-		if raw, err := json.Marshal(describe(e.desc)); err == nil && len(raw) < len(e.raw) {
+		if raw, err := json.Marshal(toWireDescriptor(e.desc)); err == nil && len(raw) < len(e.raw) {
 			x.entries[i].raw = raw
 			shorter = true
 		}
@@ -220,30 +220,30 @@ func (c *Client) putIndex(ctx context.Context, repo, subject string, index *refe
 	added map[string]bool) error {
 	for {
 		m, err := index.manifest()
-		if errors.Is(err, errIndexSize) && index.shorten(added) {
+		if errors.Is(err, errIndexSize) && index.dropAnnotations(added) {
 			m, err = index.manifest()
 		}
 		if err != nil {
 			return fmt.Errorf("fallback tag %s:%s: %w", repo, FallbackTag(subject), err)
 		}
 		_, err = c.put(ctx, repo, FallbackTag(subject), m)
-		var e *Error
-		if !errors.Is(err, ErrBlobUnknown) || !errors.As(err, &e) {
+		var regErr *Error
+		if !errors.Is(err, ErrBlobUnknown) || !errors.As(err, &regErr) {
 			return err
 		}
 		before := len(index.entries)
 		index.entries = slices.DeleteFunc(index.entries,
-			func(entry referrerEntry) bool { return slices.Contains(e.Missing, entry.digest) })
-		if len(index.entries) == before || slices.ContainsFunc(e.Missing,
+			func(entry referrerEntry) bool { return slices.Contains(regErr.Missing, entry.digest) })
+		if len(index.entries) == before || slices.ContainsFunc(regErr.Missing,
 			func(d string) bool { return added[d] }) {
 			return err
 		}
 		c.log.Warn("referrers that the registry lacks are left out of its fallback tag", "repository", repo,
-			"digest", subject, "missing", e.Missing)
+			"digest", subject, "missing", regErr.Missing)
 	}
 }
 
-func newEntry(m Manifest, p Parsed) (referrerEntry, error) {
+func newReferrerEntry(m Manifest, p Parsed) (referrerEntry, error) {
 	d := &Descriptor{
 		MediaType:    m.MediaType,
 		Digest:       m.Digest,
@@ -253,11 +253,11 @@ func newEntry(m Manifest, p Parsed) (referrerEntry, error) {
 	raw, err := json.Marshal(struct {
 		wireDescriptor
 		Annotations map[string]string `json:"annotations,omitempty"`
-	}{describe(d), p.Annotations})
+	}{toWireDescriptor(d), p.Annotations})
 	return referrerEntry{digest: d.Digest, desc: d, raw: raw}, err
 }
 
-func describe(d *Descriptor) wireDescriptor {
+func toWireDescriptor(d *Descriptor) wireDescriptor {
 	return wireDescriptor{MediaType: d.MediaType, Digest: d.Digest, Size: d.Size, ArtifactType: d.ArtifactType}
 }
 
@@ -270,7 +270,7 @@ func ReferrersIndex(subject string, manifests []Manifest) (Manifest, error) {
 		if err != nil || parsed.Subject.GetDigest() != subject {
 			continue
 		}
-		entry, err := newEntry(m, parsed)
+		entry, err := newReferrerEntry(m, parsed)
 		if err != nil {
 			return Manifest{}, err
 		}

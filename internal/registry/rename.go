@@ -2,8 +2,8 @@ package registry
 
 import "fmt"
 
-// name returns the name that a repository has, or would have, in the registry: see checkName.
-func (c *Client) name(repo string) string {
+// nameInRegistry returns the name that a repository has, or would have, in the registry: see checkName.
+func (c *Client) nameInRegistry(repo string) string {
 	if c.rename == nil || repo == "" {
 		return repo
 	}
@@ -11,29 +11,29 @@ func (c *Client) name(repo string) string {
 	return name
 }
 
-// otherName returns the name of a repository in the registry if it differs.
-func (c *Client) otherName(repo string) string {
-	if name := c.name(repo); name != repo {
+// nameIfRenamed returns the name of a repository in the registry if it differs.
+func (c *Client) nameIfRenamed(repo string) string {
+	if name := c.nameInRegistry(repo); name != repo {
 		return name
 	}
 	return ""
 }
 
 // checkName returns an error for a repository that the registry can't have.
-func (c *Client) checkName(in call) error {
-	if c.rename == nil || in.repo == "" {
+func (c *Client) checkName(req call) error {
+	if c.rename == nil || req.repo == "" {
 		return nil
 	}
-	name, err := c.rename(in.repo)
+	name, err := c.rename(req.repo)
 	if err == nil && !ValidRepository(name) {
-		err = fmt.Errorf("%q, which %s would be in the registry, is not a repository name: %w", name, in.repo,
+		err = fmt.Errorf("%q, which %s would be in the registry, is not a repository name: %w", name, req.repo,
 			ErrInvalid)
 	}
 	if err != nil {
 		return &Error{
-			Op:         string(in.op),
-			Repository: in.repo,
-			Reference:  in.ref,
+			Op:         string(req.op),
+			Repository: req.repo,
+			Reference:  req.ref,
 			Message:    err.Error(),
 			kind:       ErrName,
 			cause:      err,
@@ -42,14 +42,16 @@ func (c *Client) checkName(in call) error {
 	return nil
 }
 
-// path returns the path of a repository, without a trailing slash.
-func (c *Client) path(repo string) string { return "/v2/" + c.name(repo) }
+// repoPath returns the path of a repository, without a trailing slash.
+func (c *Client) repoPath(repo string) string { return "/v2/" + c.nameInRegistry(repo) }
 
-// pull and push return the token scopes for a repository.
-func (c *Client) pull(repo string) []string { return []string{"repository:" + c.name(repo) + ":pull"} }
-func (c *Client) push(repo string) []string {
-	return []string{"repository:" + c.name(repo) + ":pull,push"}
+// pullScopes and push return the token scopes for a repository.
+func (c *Client) pullScopes(repo string) []string {
+	return []string{"repository:" + c.nameInRegistry(repo) + ":pull"}
 }
-func (c *Client) remove(repo string) []string {
-	return []string{"repository:" + c.name(repo) + ":delete,pull"}
+func (c *Client) pushScopes(repo string) []string {
+	return []string{"repository:" + c.nameInRegistry(repo) + ":pull,push"}
+}
+func (c *Client) deleteScopes(repo string) []string {
+	return []string{"repository:" + c.nameInRegistry(repo) + ":delete,pull"}
 }

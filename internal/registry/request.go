@@ -36,112 +36,112 @@ type call struct {
 	path   string
 	header http.Header
 	// body returns the body, again for each attempt; length is its size.
-	body   func() io.Reader
-	length int64
+	body     func() io.Reader
+	bodySize int64
 	// scopes of the token; ignored with api.
 	scopes []string
-	// api requests are sent with the credentials themselves.
-	api bool
-	// want are the statuses that mean success.
-	want []int
-	// fresh requests need a new login: an older token proves nothing about the current credentials.
-	fresh bool
-	// single requests are not repeated when the connection breaks.
-	single bool
-	// extra is the additional time that the response may take.
-	extra time.Duration
+	// basicAuth requests are sent with the credentials themselves.
+	basicAuth bool
+	// okStatuses are the statuses that mean success.
+	okStatuses []int
+	// needsNewLogin requests need a new login: an older token proves nothing about the current credentials.
+	needsNewLogin bool
+	// noRetry requests are not repeated when the connection breaks.
+	noRetry bool
+	// extraTimeout is the additional time that the response may take.
+	extraTimeout time.Duration
 }
 
 // do sends a request until there is a response, follows redirects of reads, and returns a response with a
 // wanted status or an error.
-func (c *Client) do(ctx context.Context, in call) (*http.Response, error) {
-	if err := c.checkName(in); err != nil {
+func (c *Client) do(ctx context.Context, req call) (*http.Response, error) {
+	if err := c.checkName(req); err != nil {
 		return nil, err
 	}
-	if c.harbor && in.repo != "" {
-		if _, _, err := c.harborProject(in.repo); err != nil {
+	if c.isHarbor && req.repo != "" {
+		if _, _, err := c.splitProject(req.repo); err != nil {
 			return nil, err
 		}
 	}
-	if err := c.checkProxyCache(ctx, in); err != nil {
+	if err := c.checkProxyCache(ctx, req); err != nil {
 		return nil, err
 	}
 	for try := 1; ; try++ {
-		if err := c.limit.check(in, c.otherName(in.repo)); err != nil {
+		if err := c.rateLimit.check(req, c.nameIfRenamed(req.repo)); err != nil {
 			return nil, err
 		}
-		resp, err := c.attempt(ctx, in)
-		c.limit.note(in, err)
+		resp, err := c.sendWithLogin(ctx, req)
+		c.rateLimit.record(req, err)
 		if err == nil {
 			return resp, nil
 		}
 		if ctx.Err() != nil {
 			// A refusal may not have been read or examined to its end. In Harbor, a missing project would then
 			// look like a wrong password.
-			return nil, canceled(in.op, ctx)
+			return nil, canceledError(req.op, ctx)
 		}
 		var e *Error
-		if !errors.As(err, &e) || e.Status != 0 || e.cause == nil || in.single || try == connectionTries ||
-			!brokenConnection(e) {
+		if !errors.As(err, &e) || e.Status != 0 || e.cause == nil || req.noRetry || try == connectionTries ||
+			!isBrokenConnection(e) {
 			return nil, err
 		}
-		c.log.Debug("registry connection broke; trying again", "op", in.op, "error", err)
+		c.log.Debug("registry connection broke; trying again", "op", req.op, "error", err)
 		if err := wait.For(ctx, time.Duration(try*try)*100*time.Millisecond); err != nil {
-			return nil, canceled(in.op, ctx)
+			return nil, canceledError(req.op, ctx)
 		}
 	}
 }
 
-// brokenConnection reports whether an immediate retry may help. After a hang it doesn't, since that took long
+// isBrokenConnection reports whether an immediate retry may help. After a hang it doesn't, since that took long
 // enough.
-func brokenConnection(e *Error) bool {
+func isBrokenConnection(e *Error) bool {
 	return e.kind == nil && !errors.Is(e.cause, ErrHangs)
 }
 
-func (c *Client) send(ctx context.Context, in call) (*http.Response, error) {
-	done, err := c.beginWrite(ctx, in)
+func (c *Client) send(ctx context.Context, req call) (*http.Response, error) {
+	done, err := c.beginWrite(ctx, req)
 	if err != nil {
 		return nil, err
 	}
 	defer done()
-	tr := &trace{extra: min(in.extra, c.commitTimeout)}
-	ctx = context.WithValue(ctx, traceKey{}, tr)
-	rt, err := c.transportFor(ctx, in)
+	trace := &requestTrace{extraTimeout: min(req.extraTimeout, c.commitTimeout)}
+	ctx = context.WithValue(ctx, traceKey{}, trace)
+	transport, err := c.transportFor(ctx, req)
 	if err != nil {
-		return nil, c.requestError(ctx, in, tr, err)
+		return nil, c.requestError(ctx, req, trace, err)
 	}
-	target, err := c.resolve(in.path)
+	target, err := c.registryURL(req.path)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", in.op, err)
+		return nil, fmt.Errorf("%s: %w", req.op, err)
 	}
 	for hop := 0; ; hop++ {
-		resp, err := rt.RoundTrip(in.request(ctx, target))
+		resp, err := transport.RoundTrip(req.request(ctx, target))
 		if err != nil {
 			if target.Host != c.base.Host {
 				err = &RedirectError{Host: target.Host, Err: err}
 			}
-			return nil, c.requestError(ctx, in, tr, err)
+			return nil, c.requestError(ctx, req, trace, err)
 		}
-		if slices.Contains(in.want, resp.StatusCode) {
+		if slices.Contains(req.okStatuses, resp.StatusCode) {
 			return resp, nil
 		}
-		if !redirects(resp) {
+		if !isRedirect(resp) {
 			// The registry's own proxy may pass a signed URL on to the storage.
-			if blob := in.op == OpGetBlob || in.op == OpStatBlob; target.Host != c.base.Host || blob && target.RawQuery != "" {
-				return nil, c.storageError(in, resp, target.Host)
+			if blob := req.op == OpGetBlob || req.op == OpStatBlob; target.Host != c.base.Host || blob && target.RawQuery != "" {
+				return nil, c.storageError(req, resp, target.Host)
 			}
-			return nil, c.responseError(in, resp)
+			return nil, c.responseError(req, resp)
 		}
 		resp.Body.Close()
-		if in.method != http.MethodGet && in.method != http.MethodHead {
-			return nil, c.requestError(ctx, in, tr, c.auth.creds.secrets.redirectError(resp))
+		if req.method != http.MethodGet && req.method != http.MethodHead {
+			return nil, c.requestError(ctx, req, trace, c.auth.creds.secrets.redirectError(resp))
 		}
 		if hop == maxRedirects {
-			return nil, c.requestError(ctx, in, tr,
+			return nil, c.requestError(ctx, req, trace,
 				fmt.Errorf("more than %d redirects: %w", maxRedirects, ErrInvalid))
 		}
-		if target, rt, err = c.redirected(target, resp, rt); err != nil {
-			return nil, c.requestError(ctx, in, tr, err)
+		if target, transport, err = c.redirectTarget(target, resp, transport); err != nil {
+			return nil, c.requestError(ctx, req, trace, err)
 		}
 	}
 }
@@ -156,16 +156,16 @@ func ForCleanup(ctx context.Context) context.Context {
 
 // beginWrite asks Config.MayWrite before a request that changes something. All requests pass here, except for those
 // that log in, and those to clean up.
-func (c *Client) beginWrite(ctx context.Context, in call) (done func(), err error) {
-	if c.mayWrite == nil || ctx.Value(cleanupKey{}) != nil || in.method == http.MethodGet || in.method == http.MethodHead {
+func (c *Client) beginWrite(ctx context.Context, req call) (done func(), err error) {
+	if c.mayWrite == nil || ctx.Value(cleanupKey{}) != nil || req.method == http.MethodGet || req.method == http.MethodHead {
 		return func() {}, nil
 	}
-	done, ok := c.mayWrite(in.repo)
+	done, ok := c.mayWrite(req.repo)
 	if !ok {
 		return nil, &Error{
-			Op:         string(in.op),
-			Repository: in.repo,
-			Reference:  in.ref,
+			Op:         string(req.op),
+			Repository: req.repo,
+			Reference:  req.ref,
 			kind:       ErrShadow,
 			Message:    "the agent is in shadow mode or waits for a restore, and does not change this",
 		}
@@ -173,14 +173,14 @@ func (c *Client) beginWrite(ctx context.Context, in call) (done func(), err erro
 	return done, nil
 }
 
-func (c *Client) transportFor(ctx context.Context, in call) (http.RoundTripper, error) {
-	if in.api {
-		return c.auth.basic()
+func (c *Client) transportFor(ctx context.Context, req call) (http.RoundTripper, error) {
+	if req.basicAuth {
+		return c.auth.basicTransport()
 	}
-	return c.auth.transport(ctx, in.scopes)
+	return c.auth.sessionTransport(ctx, req.scopes)
 }
 
-func redirects(resp *http.Response) bool {
+func isRedirect(resp *http.Response) bool {
 	switch resp.StatusCode {
 	case http.StatusMovedPermanently, http.StatusFound, http.StatusSeeOther, http.StatusTemporaryRedirect,
 		http.StatusPermanentRedirect:
@@ -189,34 +189,34 @@ func redirects(resp *http.Response) bool {
 	return false
 }
 
-// redirected returns the target of a redirected read. Another host (object storage) gets no credentials, for
+// redirectTarget returns the target of a redirected read. Another host (object storage) gets no credentials, for
 // this request and all that follow.
-func (c *Client) redirected(from *url.URL, resp *http.Response,
-	rt http.RoundTripper) (*url.URL, http.RoundTripper, error) {
+func (c *Client) redirectTarget(from *url.URL, resp *http.Response,
+	transport http.RoundTripper) (*url.URL, http.RoundTripper, error) {
 	location, err := from.Parse(resp.Header.Get("Location"))
 	if err != nil || location.Host == "" {
-		return nil, nil, fmt.Errorf("redirect to %q: %w", c.clean(destination(resp.Header.Get("Location"))),
+		return nil, nil, fmt.Errorf("redirect to %q: %w", c.clean(redactURL(resp.Header.Get("Location"))),
 			ErrInvalid)
 	}
 	if location.Host == c.base.Host {
 		if location.Scheme != c.base.Scheme {
 			return nil, nil, c.auth.creds.secrets.redirectError(resp)
 		}
-		return location, rt, nil
+		return location, transport, nil
 	}
 	if location.Scheme != "https" && (location.Scheme != "http" || c.base.Scheme != "http") {
 		return nil, nil, fmt.Errorf("redirect from https to %s://%s is not followed: %w",
 			c.clean(location.Scheme), c.clean(location.Host), ErrInvalid)
 	}
-	if addr, err := netip.ParseAddr(location.Hostname()); err == nil && neverServes(addr) {
+	if addr, err := netip.ParseAddr(location.Hostname()); err == nil && isForbiddenAddr(addr) {
 		return nil, nil, fmt.Errorf("redirect to %s is not followed: %w", addr, ErrInvalid)
 	}
 	location.User = nil
-	return location, c.auth.out, nil
+	return location, c.auth.outbound, nil
 }
 
 func (in call) request(ctx context.Context, target *url.URL) *http.Request {
-	req := (&http.Request{
+	httpReq := (&http.Request{
 		Method:     in.method,
 		URL:        target,
 		Host:       target.Host,
@@ -226,24 +226,24 @@ func (in call) request(ctx context.Context, target *url.URL) *http.Request {
 		ProtoMinor: 1,
 		Body:       http.NoBody,
 	}).WithContext(ctx)
-	if req.Header == nil {
-		req.Header = http.Header{}
+	if httpReq.Header == nil {
+		httpReq.Header = http.Header{}
 	}
-	if in.length > 0 {
+	if in.bodySize > 0 {
 		// The innermost transport gets a new body each time, since a request may be repeated with a renewed
 		// token.
-		req.ContentLength = in.length
-		req.Body = io.NopCloser(strings.NewReader(""))
-		req.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(in.body()), nil }
+		httpReq.ContentLength = in.bodySize
+		httpReq.Body = io.NopCloser(strings.NewReader(""))
+		httpReq.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(in.body()), nil }
 	}
-	return req
+	return httpReq
 }
 
-// resolve returns a URL at the configured registry, whatever host a Location had; see location.
-func (c *Client) resolve(path string) (*url.URL, error) {
+// registryURL returns a URL at the configured registry, whatever host a Location had; see location.
+func (c *Client) registryURL(path string) (*url.URL, error) {
 	u, err := url.Parse(path)
 	if err != nil || u.Host != "" || u.Scheme != "" || !strings.HasPrefix(path, "/") {
-		return nil, fmt.Errorf("request path %q: %w", c.clean(destination(path)), ErrInvalid)
+		return nil, fmt.Errorf("request path %q: %w", c.clean(redactURL(path)), ErrInvalid)
 	}
 	u.Scheme = c.base.Scheme
 	u.Host = c.base.Host
@@ -251,54 +251,54 @@ func (c *Client) resolve(path string) (*url.URL, error) {
 }
 
 // requestError returns the error of a request without a response.
-func (c *Client) requestError(ctx context.Context, in call, tr *trace, err error) error {
+func (c *Client) requestError(ctx context.Context, req call, trace *requestTrace, err error) error {
 	if ctx.Err() != nil {
-		return canceled(in.op, ctx)
+		return canceledError(req.op, ctx)
 	}
 	if known := new(Error); errors.As(err, &known) { // of a login for this request
-		e := *known
-		if e.NextLogin.IsZero() { // otherwise all requests return the same refusal
-			e.Op = string(in.op)
-			e.Repository = in.repo
-			e.Reference = in.ref
+		regErr := *known
+		if regErr.NextLogin.IsZero() { // otherwise all requests return the same refusal
+			regErr.Op = string(req.op)
+			regErr.Repository = req.repo
+			regErr.Reference = req.ref
 		}
-		return &e
+		return &regErr
 	}
-	e := &Error{
-		Op:         string(in.op),
-		Repository: in.repo,
-		Reference:  in.ref,
-		Message:    c.clean(c.noAnswer(err)),
+	regErr := &Error{
+		Op:         string(req.op),
+		Repository: req.repo,
+		Reference:  req.ref,
+		Message:    c.clean(c.describeNoResponse(err)),
 		cause:      err,
 	}
-	c.transportError(e, err)
-	if e.Status != 0 {
-		e.RetryAfter = tr.retryAfter
+	c.addTokenServiceDetails(regErr, err)
+	if regErr.Status != 0 {
+		regErr.RetryAfter = trace.retryAfter
 	}
 	for _, kind := range []error{ErrInvalid, ErrUnauthorized} {
 		if errors.Is(err, kind) {
-			e.kind = kind
+			regErr.kind = kind
 		}
 	}
-	return e
+	return regErr
 }
 
-// noAnswer describes why there is no response. To find out how to log in, the library tries https and http,
+// describeNoResponse describes why there is no response. To find out how to log in, the library tries https and http,
 // and joins both errors as text. Both requests go to the configured URL, see outbound, so the first error with
 // that URL says everything.
-func (c *Client) noAnswer(err error) string {
-	var request *url.Error
-	if !errors.As(err, &request) || request.Op == "parse" {
+func (c *Client) describeNoResponse(err error) string {
+	var urlErr *url.Error
+	if !errors.As(err, &urlErr) || urlErr.Op == "parse" {
 		return wording.Of(err)
 	}
-	first := *request
+	first := *urlErr
 	if path, ok := strings.CutPrefix(first.URL, "https://"+c.base.Host+"/"); ok {
 		first.URL = c.base.Scheme + "://" + c.base.Host + "/" + path
 	}
 	return wording.Of(&first)
 }
 
-func canceled(op Operation, ctx context.Context) error {
+func canceledError(op Operation, ctx context.Context) error {
 	if cause := context.Cause(ctx); cause != ctx.Err() {
 		return fmt.Errorf("%s: %w: %w", op, ctx.Err(), cause)
 	}
@@ -308,56 +308,56 @@ func canceled(op Operation, ctx context.Context) error {
 var digestInText = regexp.MustCompile(`sha512:[a-f0-9]{128}|sha256:[a-f0-9]{64}`)
 
 // responseError returns the error of a response with an unwanted status. It closes the body.
-func (c *Client) responseError(in call, resp *http.Response) *Error {
+func (c *Client) responseError(req call, resp *http.Response) *Error {
 	defer resp.Body.Close()
-	e := &Error{
-		Op:           string(in.op),
-		Repository:   in.repo,
-		registryName: c.otherName(in.repo),
-		Reference:    in.ref,
+	regErr := &Error{
+		Op:           string(req.op),
+		Repository:   req.repo,
+		registryName: c.nameIfRenamed(req.repo),
+		Reference:    req.ref,
 		Status:       resp.StatusCode,
 		RetryAfter:   retryAfter(resp.Header),
-		challenged:   resp.Header.Get("WWW-Authenticate") != "",
-		read:         in.method == http.MethodGet || in.method == http.MethodHead,
-		password:     strings.HasPrefix(resp.Request.Header.Get("Authorization"), "Basic "),
+		hasChallenge: resp.Header.Get("WWW-Authenticate") != "",
+		isRead:       req.method == http.MethodGet || req.method == http.MethodHead,
+		sentPassword: strings.HasPrefix(resp.Request.Header.Get("Authorization"), "Basic "),
 	}
-	if in.method == http.MethodPost && !in.api && e.Status == http.StatusNotFound {
-		e.kind = ErrNoRepository // for a read, the same response means that nothing was pushed yet
+	if req.method == http.MethodPost && !req.basicAuth && regErr.Status == http.StatusNotFound {
+		regErr.kind = ErrNoRepository // for a read, the same response means that nothing was pushed yet
 	}
 	body, err := io.ReadAll(io.LimitReader(resp.Body, maxErrorBytes))
 	if err != nil && len(body) == 0 {
-		return e
+		return regErr
 	}
-	var words struct {
+	var payload struct {
 		Errors []struct {
 			Code    string          `json:"code"`
 			Message string          `json:"message"`
 			Detail  json.RawMessage `json:"detail"`
 		} `json:"errors"`
 	}
-	if json.Unmarshal(body, &words) != nil || len(words.Errors) == 0 {
-		e.Message = c.plainMessage(resp, body)
-		return e
+	if json.Unmarshal(body, &payload) != nil || len(payload.Errors) == 0 {
+		regErr.Message = c.plainMessage(resp, body)
+		return regErr
 	}
-	e.Code = c.clean(words.Errors[0].Code)
-	e.Message = c.registryMessage(e.Code, words.Errors[0].Message, words.Errors[0].Detail)
-	if c.harbor && in.repo != "" && errors.Is(e, ErrProxyCache) {
-		c.forgetKind(in.repo)
+	regErr.Code = c.clean(payload.Errors[0].Code)
+	regErr.Message = c.registryMessage(regErr.Code, payload.Errors[0].Message, payload.Errors[0].Detail)
+	if c.isHarbor && req.repo != "" && errors.Is(regErr, ErrProxyCache) {
+		c.forgetProjectKind(req.repo)
 	}
-	for _, w := range words.Errors {
-		if w.Code != codeManifestBlobUnknown {
+	for _, entry := range payload.Errors {
+		if entry.Code != codeManifestBlobUnknown {
 			continue
 		}
-		if e.Code != w.Code {
-			e.Code, e.Message = w.Code, c.registryMessage(w.Code, w.Message, w.Detail)
+		if regErr.Code != entry.Code {
+			regErr.Code, regErr.Message = entry.Code, c.registryMessage(entry.Code, entry.Message, entry.Detail)
 		}
-		for _, d := range digestInText.FindAllString(string(w.Detail)+" "+w.Message, -1) {
-			if !slices.Contains(e.Missing, d) {
-				e.Missing = append(e.Missing, d)
+		for _, digest := range digestInText.FindAllString(string(entry.Detail)+" "+entry.Message, -1) {
+			if !slices.Contains(regErr.Missing, digest) {
+				regErr.Missing = append(regErr.Missing, digest)
 			}
 		}
 	}
-	return e
+	return regErr
 }
 
 // storageCode matches the error code in a response of S3 and of similar services.
@@ -365,24 +365,24 @@ var storageCode = regexp.MustCompile(`<Code>([A-Za-z]{1,64})</Code>`)
 
 // storageError is responseError for a host to which the registry has redirected. It keeps only the error code of the
 // body, since the rest may repeat the signed URL.
-func (c *Client) storageError(in call, resp *http.Response, host string) *Error {
+func (c *Client) storageError(req call, resp *http.Response, host string) *Error {
 	defer resp.Body.Close()
-	said := fmt.Sprintf("status %d", resp.StatusCode)
+	summary := fmt.Sprintf("status %d", resp.StatusCode)
 	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxErrorBytes)) // the status is enough
 	if m := storageCode.FindSubmatch(body); m != nil {
-		said += " " + string(m[1])
+		summary += " " + string(m[1])
 	}
-	cause := &RedirectError{Host: clean(host), Err: errors.New(said)}
+	cause := &RedirectError{Host: clean(host), Err: errors.New(summary)}
 	e := &Error{
-		Op:           string(in.op),
-		Repository:   in.repo,
-		registryName: c.otherName(in.repo),
-		Reference:    in.ref,
+		Op:           string(req.op),
+		Repository:   req.repo,
+		registryName: c.nameIfRenamed(req.repo),
+		Reference:    req.ref,
 		Status:       resp.StatusCode,
 		Message:      cause.Error(),
 		RetryAfter:   retryAfter(resp.Header),
 		cause:        cause,
-		read:         true,
+		isRead:       true,
 	}
 	// These answers mean the same as from the registry itself.
 	if !slices.Contains([]int{http.StatusNotFound, http.StatusPreconditionFailed, http.StatusTooManyRequests}, e.Status) {
@@ -425,39 +425,39 @@ func retryAfter(h http.Header) time.Duration {
 }
 
 // readAll reads a response of bounded size, and closes it.
-func (c *Client) readAll(ctx context.Context, in call, resp *http.Response, limit int64) ([]byte, error) {
+func (c *Client) readAll(ctx context.Context, req call, resp *http.Response, limit int64) ([]byte, error) {
 	defer resp.Body.Close()
 	body, err := io.ReadAll(io.LimitReader(resp.Body, limit+1))
 	if err != nil {
-		return nil, c.requestError(ctx, in, &trace{}, err)
+		return nil, c.requestError(ctx, req, &requestTrace{}, err)
 	}
 	if int64(len(body)) > limit {
-		return nil, in.invalidResponse(resp, fmt.Sprintf("the answer exceeds %d bytes", limit))
+		return nil, req.invalidResponse(resp, fmt.Sprintf("the answer exceeds %d bytes", limit))
 	}
 	return body, nil
 }
 
 // invalidResponse returns the error of a successful but unusable response.
-func (in call) invalidResponse(resp *http.Response, message string) *Error {
+func (req call) invalidResponse(resp *http.Response, message string) *Error {
 	if resp != nil && isHTML(resp.Header) {
 		message = "the answer is a web page, not a registry's; is the registry's url right, or does a login " +
 			"page stand before it?"
 	}
-	e := &Error{Op: string(in.op), Repository: in.repo, Reference: in.ref, Message: message, kind: ErrInvalid}
+	e := &Error{Op: string(req.op), Repository: req.repo, Reference: req.ref, Message: message, kind: ErrInvalid}
 	if resp != nil {
 		e.Status = resp.StatusCode
 	}
 	return e
 }
 
-// decode parses a JSON response.
-func (c *Client) decode(ctx context.Context, in call, resp *http.Response, into any) error {
-	body, err := c.readAll(ctx, in, resp, maxListBytes)
+// decodeJSON parses a JSON response.
+func (c *Client) decodeJSON(ctx context.Context, req call, resp *http.Response, into any) error {
+	body, err := c.readAll(ctx, req, resp, maxListBytes)
 	if err != nil {
 		return err
 	}
 	if err := json.Unmarshal(body, into); err != nil {
-		return in.invalidResponse(resp, "the answer is not valid JSON: "+c.clean(err.Error()))
+		return req.invalidResponse(resp, "the answer is not valid JSON: "+c.clean(err.Error()))
 	}
 	return nil
 }

@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	// minSecret is the minimum length of a secret, in bytes, that is redacted: a shorter one occurs in any
+	// minSecretBytes is the minimum length of a secret, in bytes, that is redacted: a shorter one occurs in any
 	// text.
-	minSecret = 4
+	minSecretBytes = 4
 	// maxCredentials and maxTokens bound how many are stored, each in several spellings.
 	maxCredentials = 256
 	maxTokens      = 2 * maxSessions
@@ -36,36 +36,36 @@ type secrets struct {
 func (s *secrets) add(config authn.AuthConfig) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	words := []string{config.Password, config.Auth, config.IdentityToken, config.RegistryToken}
+	values := []string{config.Password, config.Auth, config.IdentityToken, config.RegistryToken}
 	if config.Password != "" {
-		words = append(words, inBase64(config.Username+":"+config.Password)...)
-		words = append(words, inBase64(config.Password)...)
+		values = append(values, base64Forms(config.Username+":"+config.Password)...)
+		values = append(values, base64Forms(config.Password)...)
 	}
-	s.credentials = addSpellings(s.credentials, maxCredentials, words)
+	s.credentials = addEncodings(s.credentials, maxCredentials, values)
 }
 
 // addToken stores the tokens of the token service.
 func (s *secrets) addToken(t *transport.Token) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.tokens = addSpellings(s.tokens, maxTokens, []string{t.Token, t.AccessToken, t.RefreshToken})
+	s.tokens = addEncodings(s.tokens, maxTokens, []string{t.Token, t.AccessToken, t.RefreshToken})
 }
 
-// inBase64 encodes a text as in headers, without padding.
-func inBase64(text string) []string {
+// base64Forms encodes a text as in headers, without padding.
+func base64Forms(text string) []string {
 	return []string{base64.RawStdEncoding.EncodeToString([]byte(text)),
 		base64.RawURLEncoding.EncodeToString([]byte(text))}
 }
 
-// addSpellings adds words to a list in every spelling that a response may have. The oldest are dropped if the
+// addEncodings adds words to a list in every spelling that a response may have. The oldest are dropped if the
 // list is full.
-func addSpellings(list []string, limit int, words []string) []string {
-	for _, w := range words {
-		quoted, _ := json.Marshal(w) // a string can always be encoded
+func addEncodings(list []string, limit int, values []string) []string {
+	for _, value := range values {
+		quoted, _ := json.Marshal(value) // a string can always be encoded
 		inner := string(quoted[1 : len(quoted)-1])
-		for _, spelt := range []string{w, url.QueryEscape(w), url.PathEscape(w), inner,
-			strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(w), html.EscapeString(w)} {
-			if len(spelt) >= minSecret && !slices.Contains(list, spelt) {
+		for _, spelt := range []string{value, url.QueryEscape(value), url.PathEscape(value), inner,
+			strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(value), html.EscapeString(value)} {
+			if len(spelt) >= minSecretBytes && !slices.Contains(list, spelt) {
 				list = append(list, spelt)
 			}
 		}
@@ -75,16 +75,16 @@ func addSpellings(list []string, limit int, words []string) []string {
 
 // redact redacts the secrets in a registry's text.
 func (s *secrets) redact(text string) string {
-	if len(text) < minSecret {
+	if len(text) < minSecretBytes {
 		return text
 	}
 	s.mu.Lock()
-	words := slices.Concat(s.credentials, s.tokens)
+	values := slices.Concat(s.credentials, s.tokens)
 	s.mu.Unlock()
 	// The longest first, since a shorter one may be a part of it.
-	slices.SortFunc(words, func(a, b string) int { return cmp.Compare(len(b), len(a)) })
-	for _, w := range words {
-		text = strings.ReplaceAll(text, w, redacted)
+	slices.SortFunc(values, func(a, b string) int { return cmp.Compare(len(b), len(a)) })
+	for _, value := range values {
+		text = strings.ReplaceAll(text, value, redacted)
 	}
 	return text
 }
@@ -95,9 +95,9 @@ func (c *Client) clean(s string) string { return c.auth.creds.secrets.clean(s) }
 
 func (s *secrets) clean(text string) string { return clean(s.redact(text)) }
 
-// destination returns an address without the parts that may contain a signature or a secret: query, fragment
+// redactURL returns an address without the parts that may contain a signature or a secret: query, fragment
 // and user.
-func destination(address string) string {
+func redactURL(address string) string {
 	u, err := url.Parse(address)
 	if err != nil {
 		before, _, _ := strings.Cut(address, "?")

@@ -39,56 +39,56 @@ func parseTokenService(address string, registry *url.URL) (*url.URL, error) {
 		return nil, fmt.Errorf("token service %q: the registry has TLS, so a password does not go without "+
 			"it; want https://HOST[:PORT]: %w", address, ErrInvalid)
 	}
-	if addr, err := netip.ParseAddr(u.Hostname()); err == nil && neverServes(addr) {
+	if addr, err := netip.ParseAddr(u.Hostname()); err == nil && isForbiddenAddr(addr) {
 		return nil, fmt.Errorf("token service %q: no token service can have this address: %w", address,
 			ErrInvalid)
 	}
 	return u, nil
 }
 
-// neverServes reports whether an address can't belong to a registry's servers. Cloud services that return
+// isForbiddenAddr reports whether an address can't belong to a registry's servers. Cloud services that return
 // secrets have such addresses.
-func neverServes(addr netip.Addr) bool {
+func isForbiddenAddr(addr netip.Addr) bool {
 	addr = addr.Unmap()
 	return addr.IsLinkLocalUnicast() || addr.IsUnspecified() || addr.IsMulticast()
 }
 
-// untrusted returns an error if the registry names a token service that must not get the credentials.
-func (a *authenticator) untrusted(realm *url.URL) error {
+// checkRealm returns an error if the registry names a token service that must not get the credentials.
+func (a *authenticator) checkRealm(realm *url.URL) error {
 	addr, err := netip.ParseAddr(realm.Hostname())
 	private := err == nil && (addr.Unmap().IsPrivate() || addr.Unmap().IsLoopback())
-	if !private || realm.Host == a.reg.RegistryStr() || a.trusted(realm) {
+	if !private || realm.Host == a.registry.RegistryStr() || a.isTrustedRealm(realm) {
 		return nil // the library refuses other suspicious addresses
 	}
 	return &TokenServiceError{Service: a.creds.secrets.clean(realm.Scheme + "://" + realm.Host)}
 }
 
-// tokensElsewhere reports whether a challenge names a token service that must not get the credentials.
-func (a *authenticator) tokensElsewhere(challenge *transport.Challenge) bool {
+// hasUntrustedRealm reports whether a challenge names a token service that must not get the credentials.
+func (a *authenticator) hasUntrustedRealm(challenge *transport.Challenge) bool {
 	realm, err := url.Parse(challenge.Parameters["realm"])
-	return err == nil && a.untrusted(realm) != nil
+	return err == nil && a.checkRealm(realm) != nil
 }
 
-func (a *authenticator) trusted(realm *url.URL) bool {
+func (a *authenticator) isTrustedRealm(realm *url.URL) bool {
 	return a.tokenService != nil && sameOrigin(realm, a.tokenService)
 }
 
-// token requests a token from the token service that the registry names.
-func (a *authenticator) token(ctx context.Context, scopes []string,
+// fetchToken requests a token from the token service that the registry names.
+func (a *authenticator) fetchToken(ctx context.Context, scopes []string,
 	challenge *transport.Challenge) (*transport.Token, error) {
-	reg := a.reg
+	reg := a.registry
 	if realm, err := url.Parse(challenge.Parameters["realm"]); err == nil {
-		if err := a.untrusted(realm); err != nil {
+		if err := a.checkRealm(realm); err != nil {
 			return nil, err
 		}
-		if a.trusted(realm) {
+		if a.isTrustedRealm(realm) {
 			// The library sends credentials to a private address only if it is the registry's own.
 			if reg, err = name.NewRegistry(realm.Host, name.Insecure); err != nil {
 				return nil, fmt.Errorf("token service %s: %w: %w", a.tokenService, err, ErrInvalid)
 			}
 		}
 	}
-	token, err := transport.Exchange(ctx, reg, a.creds, a.out, scopes, challenge)
+	token, err := transport.Exchange(ctx, reg, a.creds, a.outbound, scopes, challenge)
 	if err != nil {
 		return nil, err
 	}

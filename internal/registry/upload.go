@@ -28,8 +28,8 @@ const (
 	// confirmTimeout bounds how long a blob may be missing, in addition to commitRate, after the registry
 	// announced that it will store it.
 	confirmTimeout = 5 * time.Second
-	// maxChunk bounds the minimum chunk size that a registry may demand.
-	maxChunk = 1 << 30
+	// maxDemandedChunk bounds the minimum chunk size that a registry may demand.
+	maxDemandedChunk = 1 << 30
 	// cancelTimeout bounds the cleanup after an abandoned upload.
 	cancelTimeout = 5 * time.Second
 )
@@ -54,29 +54,29 @@ func (c *Client) PushBlob(ctx context.Context, repo, digest string, src BlobSour
 	if src.Size() < 0 {
 		return false, fmt.Errorf("push blob %s@%s: size %d: %w", repo, digest, src.Size(), ErrInvalid)
 	}
-	t := &trial{manner: c.manners.recall(time.Now())}
+	trial := &strategyTrial{uploadStrategy: c.uploadStrategies.get(time.Now())}
 	for try := 1; ; try++ {
-		before := t.manner
-		u := &upload{c: c, repo: repo, digest: digest, src: src, size: src.Size(), trial: t}
-		u.passing, _ = src.(PassingSource)
-		mounted, err := u.run(ctx, mountFrom)
+		strategyBefore := trial.uploadStrategy
+		session := &upload{client: c, repo: repo, digest: digest, src: src, size: src.Size(), strategyTrial: trial}
+		session.passing, _ = src.(PassingSource)
+		mounted, err := session.run(ctx, mountFrom)
 		if err == nil {
 			if !mounted {
-				c.manners.keep(time.Now(), t.manner)
+				c.uploadStrategies.record(time.Now(), trial.uploadStrategy)
 			}
 			return mounted, nil
 		}
-		if !u.keepsSession(ctx, err) {
-			u.abandon(ctx)
+		if !session.keepsSession(ctx, err) {
+			session.abandon(ctx)
 		}
-		if ctx.Err() != nil || !errors.Is(err, errSession) {
+		if ctx.Err() != nil || !errors.Is(err, errSessionLost) {
 			return false, err
 		}
 		// The response to the closing request may have been lost.
 		if size, statErr := c.StatBlob(ctx, repo, digest); statErr == nil && size == src.Size() {
 			return false, nil
 		}
-		if t.manner != before {
+		if trial.uploadStrategy != strategyBefore {
 			try = 0 // another manner gets its own attempts
 		}
 		if try == uploadTries {
@@ -84,54 +84,54 @@ func (c *Client) PushBlob(ctx context.Context, repo, digest string, src BlobSour
 		}
 		c.log.Debug("upload begins again", "digest", digest, "error", err)
 		if err := wait.For(ctx, time.Duration(try*try)*50*time.Millisecond); err != nil {
-			return false, canceled(OpPushBlob, ctx)
+			return false, canceledError(OpPushBlob, ctx)
 		}
 		mountFrom = nil
 	}
 }
 
-// errSession marks an error that ended an upload session; a new session may succeed.
-var errSession = errors.New("upload session lost")
+// errSessionLost marks an error that ended an upload session; a new session may succeed.
+var errSessionLost = errors.New("upload session lost")
 
-// sessionError is errSession with the message of another error.
+// sessionError is errSessionLost with the message of another error.
 type sessionError struct{ error }
 
-func (e sessionError) Is(target error) bool { return target == errSession }
+func (e sessionError) Is(target error) bool { return target == errSessionLost }
 func (e sessionError) Unwrap() error        { return e.error }
 
 // upload is one session.
 type upload struct {
-	c            *Client
+	client       *Client
 	repo, digest string
 	src          BlobSource
 	passing      PassingSource // src if it is one, else nil
 	size         int64
-	*trial
+	*strategyTrial
 	// location of the next request; empty without a session.
 	location string
-	// least is the minimum chunk size of the registry.
-	least int64
-	// off is the number of acknowledged bytes.
-	off int64
+	// minChunk is the minimum chunk size of the registry.
+	minChunk int64
+	// offset is the number of acknowledged bytes.
+	offset int64
 	// resumes since the last progress.
 	resumes int
 	// resumed: the session was continued at the position that the registry reported.
 	resumed bool
-	// unreliable: the registry doesn't report its position correctly.
-	unreliable bool
-	// begun: the last request had started to send its bytes.
-	begun bool
+	// positionUnreliable: the registry doesn't report its position correctly.
+	positionUnreliable bool
+	// bodyStarted: the last request had started to send its bytes.
+	bodyStarted bool
 }
 
-func (u *upload) call(method, path string, want ...int) call {
+func (u *upload) newCall(method, path string, okStatuses ...int) call {
 	return call{
-		op:     OpPushBlob,
-		repo:   u.repo,
-		ref:    u.digest,
-		method: method,
-		path:   path,
-		want:   want,
-		scopes: u.c.push(u.repo),
+		op:         OpPushBlob,
+		repo:       u.repo,
+		ref:        u.digest,
+		method:     method,
+		path:       path,
+		okStatuses: okStatuses,
+		scopes:     u.client.pushScopes(u.repo),
 	}
 }
 
@@ -144,96 +144,96 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 	}
 	// Nothing is opened before the first byte of the blob has arrived, or everything that the first request
 	// needs in any case.
-	first := int64(1)
-	if u.way != inParts && u.passing == nil {
-		first = u.size
+	firstBytes := int64(1)
+	if u.mode != inParts && u.passing == nil {
+		firstBytes = u.size
 	}
-	have, err := u.wait(ctx, 0, first)
+	available, err := u.waitForBytes(ctx, 0, firstBytes)
 	if err != nil {
 		return false, err
 	}
 	if u.location == "" {
-		if err := u.begin(ctx); err != nil {
+		if err := u.openSession(ctx); err != nil {
 			return false, err
 		}
 	}
 	for {
-		minSize, maxSize := u.bounds()
-		if have, err = u.wait(ctx, have, minSize); err != nil {
+		minSize, maxSize := u.requestSizeBounds()
+		if available, err = u.waitForBytes(ctx, available, minSize); err != nil {
 			return false, err
 		}
-		n := u.next(have, minSize, maxSize)
-		if u.passing != nil && u.way != inParts {
-			n = u.size
+		length := u.nextRequestSize(available, minSize, maxSize)
+		if u.passing != nil && u.mode != inParts {
+			length = u.size
 		}
-		last := u.off+n == u.size && (n == 0 || u.way != inOnePatch)
-		if last {
-			err = u.commit(ctx, n)
+		isLast := u.offset+length == u.size && (length == 0 || u.mode != inOnePatch)
+		if isLast {
+			err = u.commit(ctx, length)
 		} else {
-			err = u.patch(ctx, n)
+			err = u.patch(ctx, length)
 		}
-		if err == nil && last {
+		if err == nil && isLast {
 			return false, nil
 		}
-		before := u.off
+		offsetBefore := u.offset
 		if err == nil {
-			u.off += n
+			u.offset += length
 			u.resumes = 0
-			u.accepted = max(u.accepted, n)
+			u.largestAccepted = max(u.largestAccepted, length)
 			u.reportProgress()
-		} else if err = u.resume(ctx, n, err); err != nil {
+		} else if err = u.handleFailure(ctx, length, err); err != nil {
 			return false, err
-		} else if u.off > before {
+		} else if u.offset > offsetBefore {
 			u.reportProgress()
 		}
-		have = max(0, before+have-u.off)
+		available = max(0, offsetBefore+available-u.offset)
 	}
 }
 
-// bounds returns the minimum and maximum size of a request.
-func (u *upload) bounds() (minSize, maxSize int64) {
-	if u.way != inParts {
+// requestSizeBounds returns the minimum and maximum size of a request.
+func (u *upload) requestSizeBounds() (minSize, maxSize int64) {
+	if u.mode != inParts {
 		if u.passing != nil {
 			return 1, u.size
 		}
 		return u.size, u.size
 	}
-	maxSize = u.c.chunk
+	maxSize = u.client.chunkBytes
 	if u.maxPartSize > 0 {
 		maxSize = min(maxSize, u.maxPartSize)
 	}
-	maxSize = max(maxSize, u.least)
-	minSize = max(PartBytes, (u.least+PartBytes-1)/PartBytes*PartBytes)
+	maxSize = max(maxSize, u.minChunk)
+	minSize = max(PartBytes, (u.minChunk+PartBytes-1)/PartBytes*PartBytes)
 	if u.passing != nil {
-		maxSize = min(maxSize, u.passingPart())
+		maxSize = min(maxSize, u.maxPassingPart())
 	}
 	return min(minSize, maxSize), maxSize
 }
 
-// next returns how many of the available bytes the next request carries.
-func (u *upload) next(have, minSize, maxSize int64) int64 {
-	n := min(have, maxSize)
-	if even := n - n%PartBytes; u.off+n < u.size && even >= minSize {
+// nextRequestSize returns how many of the available bytes the next request carries.
+func (u *upload) nextRequestSize(available, minSize, maxSize int64) int64 {
+	n := min(available, maxSize)
+	if even := n - n%PartBytes; u.offset+n < u.size && even >= minSize {
 		return even
 	}
 	return n
 }
 
-// wait blocks until least bytes are available from the acknowledged offset on, or the rest of the blob. have
+// waitForBytes blocks until least bytes are available from the acknowledged offset on, or the rest of the blob. have
 // is the number that was available before.
-func (u *upload) wait(ctx context.Context, have, least int64) (int64, error) {
-	for have < least && u.off+have < u.size {
-		n, err := u.src.Wait(ctx, u.off+have)
+func (u *upload) waitForBytes(ctx context.Context, available, needed int64) (int64, error) {
+	for available < needed && u.offset+available < u.size {
+		n, err := u.src.Wait(ctx, u.offset+available)
 		if err != nil {
 			return 0, fmt.Errorf("push blob %s@%s: waiting for its bytes: %w", u.repo, u.digest, err)
 		}
 		if n <= 0 {
 			return 0, fmt.Errorf("push blob %s@%s: its source ends at %d of %d bytes: %w", u.repo, u.digest,
-				u.off+have, u.size, io.ErrUnexpectedEOF)
+				u.offset+available, u.size, io.ErrUnexpectedEOF)
 		}
-		have += n
+		available += n
 	}
-	return min(have, u.size-u.off), nil
+	return min(available, u.size-u.offset), nil
 }
 
 // mount tries one repository after another. A registry that doesn't mount opens a session instead, and the
@@ -241,37 +241,37 @@ func (u *upload) wait(ctx context.Context, have, least int64) (int64, error) {
 func (u *upload) mount(ctx context.Context, from []string) (mounted bool, err error) {
 	tried := 0
 	for _, source := range from {
-		if source == u.c.name(u.repo) || tried == maxMounts {
+		if source == u.client.nameInRegistry(u.repo) || tried == maxMounts {
 			continue
 		}
 		tried++
 		u.cancel(ctx)
-		in := u.call(http.MethodPost, u.c.path(u.repo)+"/blobs/uploads/?"+url.Values{
+		req := u.newCall(http.MethodPost, u.client.repoPath(u.repo)+"/blobs/uploads/?"+url.Values{
 			"mount": {u.digest},
 			"from":  {source},
 		}.Encode(),
 			http.StatusCreated, http.StatusAccepted)
-		in.op, in.scopes = OpMountBlob, append(u.c.push(u.repo), "repository:"+source+":pull")
+		req.op, req.scopes = OpMountBlob, append(u.client.pushScopes(u.repo), "repository:"+source+":pull")
 		var resp *http.Response
-		err := u.c.withProject(ctx, u.repo, func() (err error) {
-			resp, err = u.c.do(ctx, in)
+		err := u.client.withProject(ctx, u.repo, func() (err error) {
+			resp, err = u.client.do(ctx, req)
 			return err
 		})
 		var e *Error
 		switch {
 		case err == nil && resp.StatusCode == http.StatusCreated:
 			closeBody(resp)
-			return true, u.succeeded(in, resp)
+			return true, u.checkStoredDigest(req, resp)
 		case err == nil:
 			closeBody(resp)
-			if err := u.opened(in, resp); err != nil {
+			if err := u.adoptSession(req, resp); err != nil {
 				return false, err
 			}
 		case errors.As(err, &e) && e.Status/100 == 4 && !errors.Is(err, ErrQuota) &&
 			!errors.Is(err, ErrTooMany) && !errors.Is(err, errNoProject):
 			// The credentials may not allow reading the source; the upload will show if there is another
 			// reason.
-			u.c.log.Debug("mount refused", "digest", u.digest, "repository", source, "error", err)
+			u.client.log.Debug("mount refused", "digest", u.digest, "repository", source, "error", err)
 		default:
 			return false, err
 		}
@@ -279,28 +279,28 @@ func (u *upload) mount(ctx context.Context, from []string) (mounted bool, err er
 	return false, nil
 }
 
-func (u *upload) begin(ctx context.Context) error {
-	in := u.call(http.MethodPost, u.c.path(u.repo)+"/blobs/uploads/", http.StatusAccepted)
-	return u.c.withProject(ctx, u.repo, func() error {
-		resp, err := u.c.do(ctx, in)
+func (u *upload) openSession(ctx context.Context) error {
+	req := u.newCall(http.MethodPost, u.client.repoPath(u.repo)+"/blobs/uploads/", http.StatusAccepted)
+	return u.client.withProject(ctx, u.repo, func() error {
+		resp, err := u.client.do(ctx, req)
 		if err != nil {
 			return err
 		}
 		closeBody(resp)
-		return u.opened(in, resp)
+		return u.adoptSession(req, resp)
 	})
 }
 
-func (u *upload) opened(in call, resp *http.Response) error {
-	if err := u.setLocation(in, resp); err != nil {
+func (u *upload) adoptSession(req call, resp *http.Response) error {
+	if err := u.setLocation(req, resp); err != nil {
 		return err
 	}
 	if s := resp.Header.Get("OCI-Chunk-Min-Length"); s != "" {
 		n, err := strconv.ParseInt(s, 10, 64)
-		if err != nil || n < 0 || n > maxChunk {
-			return in.invalidResponse(resp, "it demands chunks of at least "+u.c.clean(s)+" bytes")
+		if err != nil || n < 0 || n > maxDemandedChunk {
+			return req.invalidResponse(resp, "it demands chunks of at least "+u.client.clean(s)+" bytes")
 		}
-		u.least = n
+		u.minChunk = n
 	}
 	return nil
 }
@@ -308,16 +308,16 @@ func (u *upload) opened(in call, resp *http.Response) error {
 // setLocation takes the location of the next request from a response. Requests are only sent to the configured
 // registry: only path and query of the location are used, and a location on another host is refused. Port and
 // scheme are ignored, since registries behind a proxy often get them wrong.
-func (u *upload) setLocation(in call, resp *http.Response) error {
+func (u *upload) setLocation(req call, resp *http.Response) error {
 	text := resp.Header.Get("Location")
 	location, err := resp.Request.URL.Parse(text)
 	if err != nil || text == "" || !strings.HasPrefix(location.Path, "/") {
-		return in.invalidResponse(resp, fmt.Sprintf("the answer has upload location %q",
-			u.c.clean(destination(text))))
+		return req.invalidResponse(resp, fmt.Sprintf("the answer has upload location %q",
+			u.client.clean(redactURL(text))))
 	}
-	if !strings.EqualFold(location.Hostname(), u.c.base.Hostname()) {
-		return in.invalidResponse(resp, fmt.Sprintf(
-			"the answer sends the upload to another host, %q; is the registry's own external address set right?", u.c.clean(location.Host)))
+	if !strings.EqualFold(location.Hostname(), u.client.base.Hostname()) {
+		return req.invalidResponse(resp, fmt.Sprintf(
+			"the answer sends the upload to another host, %q; is the registry's own external address set right?", u.client.clean(location.Host)))
 	}
 	u.location = location.EscapedPath()
 	if location.RawQuery != "" {
@@ -327,52 +327,52 @@ func (u *upload) setLocation(in call, resp *http.Response) error {
 }
 
 func (u *upload) patch(ctx context.Context, n int64) error {
-	in := u.call(http.MethodPatch, u.location, http.StatusAccepted, http.StatusNoContent, http.StatusCreated,
+	req := u.newCall(http.MethodPatch, u.location, http.StatusAccepted, http.StatusNoContent, http.StatusCreated,
 		http.StatusOK)
-	in.header = http.Header{"Content-Type": {"application/octet-stream"}}
-	if u.way == inParts {
-		in.header.Set("Content-Range", fmt.Sprintf("%d-%d", u.off, u.off+n-1))
+	req.header = http.Header{"Content-Type": {"application/octet-stream"}}
+	if u.mode == inParts {
+		req.header.Set("Content-Range", fmt.Sprintf("%d-%d", u.offset, u.offset+n-1))
 	}
-	resp, err := u.send(ctx, in, n)
+	resp, err := u.send(ctx, req, n)
 	if err != nil {
 		return err
 	}
 	if isHTML(resp.Header) {
-		return in.invalidResponse(resp, "")
+		return req.invalidResponse(resp, "")
 	}
 	// Some registries report their position late, or count differently. The digest at the end decides.
-	if said := resp.Header.Get("Range"); said != "" {
-		end, ok := rangeEnd(said)
-		u.unreliable = u.unreliable || !ok || end != u.off+n-1
+	if reported := resp.Header.Get("Range"); reported != "" {
+		end, ok := rangeEnd(reported)
+		u.positionUnreliable = u.positionUnreliable || !ok || end != u.offset+n-1
 	}
 	if resp.Header.Get("Location") == "" {
 		return nil // it stays the same
 	}
-	return u.setLocation(in, resp)
+	return u.setLocation(req, resp)
 }
 
 // commit sends the rest and closes the upload.
 func (u *upload) commit(ctx context.Context, n int64) error {
-	sep := "?"
+	separator := "?"
 	if strings.Contains(u.location, "?") {
-		sep = "&"
+		separator = "&"
 	}
-	in := u.call(http.MethodPut, u.location+sep+"digest="+url.QueryEscape(u.digest), http.StatusCreated,
+	req := u.newCall(http.MethodPut, u.location+separator+"digest="+url.QueryEscape(u.digest), http.StatusCreated,
 		http.StatusOK, http.StatusNoContent, http.StatusAccepted)
-	in.header = http.Header{"Content-Type": {"application/octet-stream"}}
-	if u.off > 0 && n > 0 {
-		in.header.Set("Content-Range", fmt.Sprintf("%d-%d", u.off, u.off+n-1))
+	req.header = http.Header{"Content-Type": {"application/octet-stream"}}
+	if u.offset > 0 && n > 0 {
+		req.header.Set("Content-Range", fmt.Sprintf("%d-%d", u.offset, u.offset+n-1))
 	}
-	in.extra = time.Duration(u.size/commitRate) * time.Second
-	resp, err := u.send(ctx, in, n)
+	req.extraTimeout = time.Duration(u.size/commitRate) * time.Second
+	resp, err := u.send(ctx, req, n)
 	if err != nil {
-		return markLongDigest(u.digest, err)
+		return markSHA512Refusal(u.digest, err)
 	}
-	if err := u.succeeded(in, resp); err != nil {
+	if err := u.checkStoredDigest(req, resp); err != nil {
 		return err
 	}
 	if resp.StatusCode == http.StatusAccepted {
-		if err := u.confirm(ctx, in, resp); err != nil {
+		if err := u.waitUntilStored(ctx, req, resp); err != nil {
 			return err
 		}
 	}
@@ -380,11 +380,11 @@ func (u *upload) commit(ctx context.Context, n int64) error {
 	return nil
 }
 
-// confirm waits until the registry has a blob that it announced to store.
-func (u *upload) confirm(ctx context.Context, in call, resp *http.Response) error {
-	deadline := time.Now().Add(min(u.c.commitTimeout, confirmTimeout+in.extra))
+// waitUntilStored waits until the registry has a blob that it announced to store.
+func (u *upload) waitUntilStored(ctx context.Context, req call, resp *http.Response) error {
+	deadline := time.Now().Add(min(u.client.commitTimeout, confirmTimeout+req.extraTimeout))
 	for pause := 50 * time.Millisecond; ; pause = min(2*pause, time.Second) {
-		size, err := u.c.StatBlob(ctx, u.repo, u.digest)
+		size, err := u.client.StatBlob(ctx, u.repo, u.digest)
 		if err == nil && size == u.size {
 			return nil
 		}
@@ -392,22 +392,22 @@ func (u *upload) confirm(ctx context.Context, in call, resp *http.Response) erro
 			return err
 		}
 		if time.Now().After(deadline) {
-			return in.invalidResponse(resp, "the registry accepted the upload, but does not show the blob")
+			return req.invalidResponse(resp, "the registry accepted the upload, but does not show the blob")
 		}
 		if err := wait.For(ctx, pause); err != nil {
-			return canceled(OpPushBlob, ctx)
+			return canceledError(OpPushBlob, ctx)
 		}
 	}
 }
 
-// succeeded checks the headers of a successful response.
-func (u *upload) succeeded(in call, resp *http.Response) error {
+// checkStoredDigest checks the headers of a successful response.
+func (u *upload) checkStoredDigest(req call, resp *http.Response) error {
 	if isHTML(resp.Header) {
-		return in.invalidResponse(resp, "")
+		return req.invalidResponse(resp, "")
 	}
 	if got := resp.Header.Get("Docker-Content-Digest"); got != "" && got != u.digest &&
 		!digests.Long(u.digest) {
-		e := in.invalidResponse(resp, "the registry has stored digest "+u.c.clean(got))
+		e := req.invalidResponse(resp, "the registry has stored digest "+u.client.clean(got))
 		e.kind = ErrDigest
 		return e
 	}
@@ -415,20 +415,20 @@ func (u *upload) succeeded(in call, resp *http.Response) error {
 }
 
 // send sends n bytes from the acknowledged offset on. When it returns, the source is no longer read.
-func (u *upload) send(ctx context.Context, in call, n int64) (*http.Response, error) {
-	s := &sourceReader{src: u.src}
-	defer s.stop()
-	off := u.off
-	in.single = true
-	in.length = n
-	in.body = func() io.Reader { return io.NewSectionReader(s, off, n) }
-	straight := u.passing != nil && u.way != inParts && n > 0
-	if straight {
-		in.body = func() io.Reader { return &arriving{ctx: ctx, src: u.passing, off: off, end: off + n} }
+func (u *upload) send(ctx context.Context, req call, n int64) (*http.Response, error) {
+	reader := &sourceReader{src: u.src}
+	defer reader.stop()
+	off := u.offset
+	req.noRetry = true
+	req.bodySize = n
+	req.body = func() io.Reader { return io.NewSectionReader(reader, off, n) }
+	isStreamed := u.passing != nil && u.mode != inParts && n > 0
+	if isStreamed {
+		req.body = func() io.Reader { return &streamingBody{ctx: ctx, src: u.passing, offset: off, end: off + n} }
 	}
-	resp, err := u.c.do(ctx, in)
-	readErr := s.stop()
-	u.begun = s.begun || straight
+	resp, err := u.client.do(ctx, req)
+	readErr := reader.stop()
+	u.bodyStarted = reader.started || isStreamed
 	if readErr != nil {
 		if err == nil {
 			closeBody(resp)
@@ -442,54 +442,54 @@ func (u *upload) send(ctx context.Context, in call, n int64) (*http.Response, er
 	return resp, nil
 }
 
-// resume decides how the upload continues after a request of n bytes failed: in this session from u.off on
-// (nil), in a new one (errSession), or not at all. It also takes into account what the failure says about the
+// handleFailure decides how the upload continues after a request of n bytes failed: in this session from u.off on
+// (nil), in a new one (errSessionLost), or not at all. It also takes into account what the failure says about the
 // registry's manner.
-func (u *upload) resume(ctx context.Context, n int64, cause error) error {
-	var e *Error
-	if ctx.Err() != nil || !errors.As(cause, &e) {
+func (u *upload) handleFailure(ctx context.Context, n int64, cause error) error {
+	var regErr *Error
+	if ctx.Err() != nil || !errors.As(cause, &regErr) {
 		return cause
 	}
-	broken := e.Status == 0 && brokenConnection(e)
+	isBroken := regErr.Status == 0 && isBrokenConnection(regErr)
 	switch {
-	case errors.Is(e, ErrTooLarge):
-		if u.reduceParts(n, u.least) {
+	case errors.Is(regErr, ErrTooLarge):
+		if u.reduceParts(n, u.minChunk) {
 			return nil // none of it was accepted
 		}
-		return u.tooLarge(e, n)
-	case errors.Is(e, ErrDigest) && (n == u.size || u.way != inParts):
+		return u.tooLargeError(regErr, n)
+	case errors.Is(regErr, ErrDigest) && (n == u.size || u.mode != inParts):
 		return cause // the content itself is wrong
-	case broken:
+	case isBroken:
 		// Some proxies break the connection at their size limit.
-		if u.begun && n > u.accepted && u.unlikelyChance() {
-			u.reduceParts(n, u.least)
+		if u.bodyStarted && n > u.largestAccepted && u.recordAmbiguousFailure() {
+			u.reduceParts(n, u.minChunk)
 		}
-	case !refusesManner(e):
+	case !mayRefuseStrategy(regErr):
 		return cause
 	}
-	if u.way == inParts && (broken || e.Status == http.StatusRequestedRangeNotSatisfiable && u.off > 0) {
-		if found, err := u.locate(ctx, n); found || err != nil {
+	if u.mode == inParts && (isBroken || regErr.Status == http.StatusRequestedRangeNotSatisfiable && u.offset > 0) {
+		if found, err := u.syncOffset(ctx, n); found || err != nil {
 			return err
 		}
 	}
-	if broken {
+	if isBroken {
 		return sessionError{cause}
 	}
-	chance := lostSession(e) || u.resumed || e.Status == http.StatusRequestedRangeNotSatisfiable && u.off > 0
-	if (!chance || u.unlikelyChance()) && !u.nextWay(n == u.size) {
+	chance := isSessionUnknown(regErr) || u.resumed || regErr.Status == http.StatusRequestedRangeNotSatisfiable && u.offset > 0
+	if (!chance || u.recordAmbiguousFailure()) && !u.switchMode(n == u.size) {
 		return cause
 	}
 	return sessionError{cause}
 }
 
-// tooLarge returns the error if a request of n bytes is refused and no smaller one helps.
-func (u *upload) tooLarge(e *Error, n int64) error {
-	said := e.Message
-	if said != "" {
-		said += "; "
+// tooLargeError returns the error if a request of n bytes is refused and no smaller one helps.
+func (u *upload) tooLargeError(e *Error, n int64) error {
+	prefix := e.Message
+	if prefix != "" {
+		prefix += "; "
 	}
-	e.Message = fmt.Sprintf("%sa request of %d bytes is refused as too large", said, n)
-	if u.way != inParts {
+	e.Message = fmt.Sprintf("%sa request of %d bytes is refused as too large", prefix, n)
+	if u.mode != inParts {
 		e.Message += ", and smaller parts are not taken either"
 	}
 	e.Message += fmt.Sprintf("; raise the limit for request bodies of the registry, or of the proxy before "+
@@ -497,16 +497,16 @@ func (u *upload) tooLarge(e *Error, n int64) error {
 	return e
 }
 
-// locate moves the offset to the position that the registry reports; false if the session can't be continued.
-func (u *upload) locate(ctx context.Context, n int64) (found bool, err error) {
+// syncOffset moves the offset to the position that the registry reports; false if the session can't be continued.
+func (u *upload) syncOffset(ctx context.Context, n int64) (found bool, err error) {
 	u.resumes++
-	if u.resumes > resumeTries || u.unreliable {
+	if u.resumes > resumeTries || u.positionUnreliable {
 		return false, nil
 	}
-	in := u.call(http.MethodGet, u.location, http.StatusNoContent, http.StatusAccepted, http.StatusOK)
-	resp, err := u.c.do(ctx, in)
+	req := u.newCall(http.MethodGet, u.location, http.StatusNoContent, http.StatusAccepted, http.StatusOK)
+	resp, err := u.client.do(ctx, req)
 	if ctx.Err() != nil {
-		return false, canceled(OpPushBlob, ctx)
+		return false, canceledError(OpPushBlob, ctx)
 	}
 	if err != nil {
 		// Version 2.8 of the distribution registry never continues such a session. The error of the request
@@ -516,18 +516,18 @@ func (u *upload) locate(ctx context.Context, n int64) (found bool, err error) {
 	closeBody(resp)
 	end, ok := rangeEnd(resp.Header.Get("Range"))
 	// "0-0" can mean no byte or one.
-	if !ok || end == 0 || end+1 < u.off || end+1 > u.off+n {
+	if !ok || end == 0 || end+1 < u.offset || end+1 > u.offset+n {
 		return false, nil
 	}
 	if resp.Header.Get("Location") != "" {
-		if err := u.setLocation(in, resp); err != nil {
+		if err := u.setLocation(req, resp); err != nil {
 			return false, err
 		}
 	}
-	if end+1 > u.off {
+	if end+1 > u.offset {
 		u.resumes = 0
 	}
-	u.off = end + 1
+	u.offset = end + 1
 	u.resumed = true
 	return true, nil
 }
@@ -550,17 +550,17 @@ func (u *upload) cancel(ctx context.Context) {
 	// The reason why the upload ended must not prevent the cleanup.
 	ctx, stop := context.WithTimeout(context.WithoutCancel(ctx), cancelTimeout)
 	defer stop()
-	in := u.call(http.MethodDelete, u.location, http.StatusNoContent, http.StatusAccepted, http.StatusOK,
+	req := u.newCall(http.MethodDelete, u.location, http.StatusNoContent, http.StatusAccepted, http.StatusOK,
 		http.StatusNotFound)
-	in.single = true
+	req.noRetry = true
 	u.location = ""
-	resp, err := u.c.do(ctx, in)
-	if (errors.Is(err, ErrUnauthorized) || errors.Is(err, ErrDenied)) && !u.c.cancelRefused.Swap(true) {
-		u.c.log.Warn("the registry refuses to cancel uploads, so their files stay; let the account delete in repositories",
+	resp, err := u.client.do(ctx, req)
+	if (errors.Is(err, ErrUnauthorized) || errors.Is(err, ErrDenied)) && !u.client.loggedCancelRefusal.Swap(true) {
+		u.client.log.Warn("the registry refuses to cancel uploads, so their files stay; let the account delete in repositories",
 			"error", err)
 	}
 	if err != nil {
-		u.c.log.Debug("upload session not canceled", "digest", u.digest, "error", err)
+		u.client.log.Debug("upload session not canceled", "digest", u.digest, "error", err)
 		return
 	}
 	closeBody(resp)
@@ -573,7 +573,7 @@ type sourceReader struct {
 	src BlobSource
 
 	mu      wait.Lock // held during a read, which may wait for the source
-	begun   bool
+	started bool
 	stopped bool
 	err     error
 }
@@ -586,7 +586,7 @@ func (s *sourceReader) ReadAt(p []byte, off int64) (int, error) {
 	if s.stopped {
 		return 0, errStopped
 	}
-	s.begun = true
+	s.started = true
 	n, err := s.src.ReadAt(p, off)
 	if n == len(p) {
 		err = nil

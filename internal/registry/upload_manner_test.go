@@ -62,7 +62,7 @@ func TestPushBlob_RemembersWay(t *testing.T) {
 			push(1, tc.first)
 			push(2, tc.next)
 			// After some time the default way is tried again.
-			registry.AgeManner(c, 2*time.Hour)
+			registry.AgeUploadStrategy(c, 2*time.Hour)
 			push(3, tc.first)
 		})
 	}

@@ -24,7 +24,7 @@ type PassingSource interface {
 
 // keepsSession reports whether the session stays open at the registry after a failure, for the next push.
 func (u *upload) keepsSession(ctx context.Context, err error) bool {
-	if u.passing == nil || u.location == "" || u.way != inParts {
+	if u.passing == nil || u.location == "" || u.mode != inParts {
 		return false
 	}
 	if _, location := u.passing.Session(); location == "" {
@@ -51,46 +51,46 @@ func (u *upload) abandon(ctx context.Context) {
 
 // resumeEarlier resumes the session of an earlier push if the registry still has it unchanged, or starts one.
 func (u *upload) resumeEarlier(ctx context.Context) error {
-	if u.passing == nil || u.location != "" || u.way != inParts {
+	if u.passing == nil || u.location != "" || u.mode != inParts {
 		return nil
 	}
 	off, location := u.passing.Session()
 	if location == "" {
-		return u.begin(ctx) // before anything is fetched, since the registry may refuse it
+		return u.openSession(ctx) // before anything is fetched, since the registry may refuse it
 	}
 	u.location = location
-	in := u.call(http.MethodGet, u.location, http.StatusNoContent, http.StatusAccepted, http.StatusOK)
-	resp, err := u.c.do(ctx, in)
+	req := u.newCall(http.MethodGet, u.location, http.StatusNoContent, http.StatusAccepted, http.StatusOK)
+	resp, err := u.client.do(ctx, req)
 	if err != nil {
 		if u.keepsSession(ctx, err) {
 			return err
 		}
-		u.c.log.Debug("upload session can't be continued", "digest", u.digest, "error", err)
+		u.client.log.Debug("upload session can't be continued", "digest", u.digest, "error", err)
 		u.abandon(ctx)
-		return u.begin(ctx)
+		return u.openSession(ctx)
 	}
 	closeBody(resp)
 	end, ok := rangeEnd(resp.Header.Get("Range"))
 	if !ok || end+1 < off || end+1 > u.size || resp.Header.Get("Location") != "" &&
-		u.setLocation(in, resp) != nil {
+		u.setLocation(req, resp) != nil {
 		u.abandon(ctx)
-		return u.begin(ctx)
+		return u.openSession(ctx)
 	}
-	u.off = end + 1
+	u.offset = end + 1
 	u.resumed = true
 	u.reportProgress()
 	return nil
 }
 
-// passingPart returns the most bytes of a passing source that the next request waits for.
+// maxPassingPart returns the most bytes of a passing source that the next request waits for.
 //
 // A source with little room holds one piece, and fetches the next only when the registry has taken all of it.
 // After an interrupted request, the upload resumes within a piece. A part that reached into the next piece would
 // wait forever. So a part ends at a multiple of the room, unless the registry refuses such a short part.
-func (u *upload) passingPart() int64 {
+func (u *upload) maxPassingPart() int64 {
 	room := max(u.passing.Room(), 1)
-	toMultiple := room - u.off%room
-	if room >= PartBytes || toMultiple < u.least {
+	toMultiple := room - u.offset%room
+	if room >= PartBytes || toMultiple < u.minChunk {
 		return room
 	}
 	return toMultiple
@@ -99,32 +99,32 @@ func (u *upload) passingPart() int64 {
 // reportProgress reports the registry's position to a passing source.
 func (u *upload) reportProgress() {
 	if u.passing != nil {
-		u.passing.Taken(u.off, u.location)
+		u.passing.Taken(u.offset, u.location)
 	}
 }
 
-// arriving is the body of a request that is longer than what can be available at once, for registries that
+// streamingBody is the body of a request that is longer than what can be available at once, for registries that
 // accept no parts. Bytes are freed when they were read.
-type arriving struct {
-	ctx      context.Context
-	src      PassingSource
-	off, end int64
+type streamingBody struct {
+	ctx         context.Context
+	src         PassingSource
+	offset, end int64
 }
 
-func (a *arriving) Read(p []byte) (int, error) {
-	if a.off == a.end {
+func (a *streamingBody) Read(p []byte) (int, error) {
+	if a.offset == a.end {
 		return 0, io.EOF
 	}
-	n, err := a.src.Wait(a.ctx, a.off)
+	available, err := a.src.Wait(a.ctx, a.offset)
 	if err != nil {
 		return 0, err
 	}
-	if n <= 0 {
+	if available <= 0 {
 		return 0, io.ErrUnexpectedEOF
 	}
-	k, err := a.src.ReadAt(p[:min(int64(len(p)), n, a.end-a.off)], a.off)
-	a.off += int64(k)
-	a.src.Taken(a.off, "")
+	k, err := a.src.ReadAt(p[:min(int64(len(p)), available, a.end-a.offset)], a.offset)
+	a.offset += int64(k)
+	a.src.Taken(a.offset, "")
 	if k > 0 {
 		err = nil
 	}

@@ -10,9 +10,9 @@ import (
 // Bounds of a webhook.
 const (
 	// MaxHookBytes is the maximum size of a body.
-	MaxHookBytes = 4 << 20
-	maxHookItems = 10_000
-	maxActor     = 128
+	MaxHookBytes  = 4 << 20
+	maxHookItems  = 10_000
+	maxActorBytes = 128
 )
 
 // ErrEvent means that an event of a webhook has an invalid name. The other events are valid. It wraps
@@ -75,15 +75,15 @@ func ParseHarbor(body []byte) ([]Event, error) {
 	if len(body) > MaxHookBytes {
 		return nil, fmt.Errorf("webhook of %d bytes exceeds %d: %w", len(body), MaxHookBytes, ErrInvalid)
 	}
-	var h harborHook
-	if err := json.Unmarshal(body, &h); err != nil {
+	var hook harborHook
+	if err := json.Unmarshal(body, &hook); err != nil {
 		return nil, fmt.Errorf("webhook is not valid JSON (%v): %w", err, ErrInvalid)
 	}
-	if h.Type == "" {
+	if hook.Type == "" {
 		return nil, fmt.Errorf("webhook has no type: %w", ErrInvalid)
 	}
 	var action string
-	switch h.Type {
+	switch hook.Type {
 	case "PUSH_ARTIFACT", "harbor.artifact.pushed":
 		action = ActionPush
 	case "DELETE_ARTIFACT", "harbor.artifact.deleted":
@@ -91,15 +91,15 @@ func ParseHarbor(body []byte) ([]Event, error) {
 	default:
 		return nil, nil
 	}
-	data := h.EventData
+	data := hook.EventData
 	when := time.Time{}
-	if h.SpecVersion != "" {
-		data = h.Data
-		when, _ = time.Parse(time.RFC3339, h.Time)
-	} else if h.OccurAt > 0 {
-		when = time.Unix(h.OccurAt, 0)
+	if hook.SpecVersion != "" {
+		data = hook.Data
+		when, _ = time.Parse(time.RFC3339, hook.Time)
+	} else if hook.OccurAt > 0 {
+		when = time.Unix(hook.OccurAt, 0)
 	}
-	return data.events(action, actorName(h.Operator), when.UTC())
+	return data.events(action, actorName(hook.Operator), when.UTC())
 }
 
 func (d *harborData) events(action, actor string, when time.Time) ([]Event, error) {
@@ -112,23 +112,23 @@ func (d *harborData) events(action, actor string, when time.Time) ([]Event, erro
 			ErrInvalid)
 	}
 	events := make([]Event, 0, len(d.Resources))
-	var refused error
-	for _, r := range d.Resources {
-		e := Event{Action: action, Repository: repo, Tag: r.Tag, Digest: r.Digest, Actor: actor, Time: when}
+	var firstErr error
+	for _, resource := range d.Resources {
+		event := Event{Action: action, Repository: repo, Tag: resource.Tag, Digest: resource.Digest, Actor: actor, Time: when}
 		// A push by digest has the digest as its tag.
-		if ValidDigest(e.Tag) {
-			if e.Digest == "" {
-				e.Digest = e.Tag
+		if ValidDigest(event.Tag) {
+			if event.Digest == "" {
+				event.Digest = event.Tag
 			}
-			e.Tag = ""
+			event.Tag = ""
 		}
-		if err := e.check(); err != nil {
-			refused = cmp.Or(refused, err)
+		if err := event.check(); err != nil {
+			firstErr = cmp.Or(firstErr, err)
 			continue
 		}
-		events = append(events, e)
+		events = append(events, event)
 	}
-	return events, refused
+	return events, firstErr
 }
 
 // check refuses invalid names, and digests other than SHA-256 if there is no tag.
@@ -151,8 +151,8 @@ func (e *Event) check() error {
 
 // actorName shortens a name so that the catalog accepts it.
 func actorName(s string) string {
-	if len(s) > maxActor {
-		s = s[:maxActor]
+	if len(s) > maxActorBytes {
+		s = s[:maxActorBytes]
 	}
 	return clean(s)
 }
@@ -184,43 +184,43 @@ func ParseDistribution(body []byte) ([]Event, error) {
 	if len(body) > MaxHookBytes {
 		return nil, fmt.Errorf("notification of %d bytes exceeds %d: %w", len(body), MaxHookBytes, ErrInvalid)
 	}
-	var h distributionHook
-	if err := json.Unmarshal(body, &h); err != nil {
+	var hook distributionHook
+	if err := json.Unmarshal(body, &hook); err != nil {
 		return nil, fmt.Errorf("notification is not valid JSON (%v): %w", err, ErrInvalid)
 	}
-	if len(h.Events) > maxHookItems {
-		return nil, fmt.Errorf("notification with %d events exceeds %d: %w", len(h.Events), maxHookItems,
+	if len(hook.Events) > maxHookItems {
+		return nil, fmt.Errorf("notification with %d events exceeds %d: %w", len(hook.Events), maxHookItems,
 			ErrInvalid)
 	}
 	var (
-		events  []Event
-		refused error
+		events   []Event
+		firstErr error
 	)
-	for _, in := range h.Events {
-		if in.Action != ActionPush && in.Action != ActionDelete {
+	for _, notification := range hook.Events {
+		if notification.Action != ActionPush && notification.Action != ActionDelete {
 			continue
 		}
-		if in.Action == ActionPush && !isManifestType(in.Target.MediaType) {
+		if notification.Action == ActionPush && !isManifestType(notification.Target.MediaType) {
 			continue
 		}
-		e := Event{
-			Action:     in.Action,
-			Repository: in.Target.Repository,
-			Tag:        in.Target.Tag,
-			Digest:     in.Target.Digest,
-			Actor:      actorName(in.Actor.Name),
-			UserAgent:  clean(in.Request.UserAgent),
+		event := Event{
+			Action:     notification.Action,
+			Repository: notification.Target.Repository,
+			Tag:        notification.Target.Tag,
+			Digest:     notification.Target.Digest,
+			Actor:      actorName(notification.Actor.Name),
+			UserAgent:  clean(notification.Request.UserAgent),
 		}
-		if when, err := time.Parse(time.RFC3339, in.Timestamp); err == nil {
-			e.Time = when.UTC()
+		if when, err := time.Parse(time.RFC3339, notification.Timestamp); err == nil {
+			event.Time = when.UTC()
 		}
-		if err := e.check(); err != nil {
-			refused = cmp.Or(refused, err)
+		if err := event.check(); err != nil {
+			firstErr = cmp.Or(firstErr, err)
 			continue
 		}
-		events = append(events, e)
+		events = append(events, event)
 	}
-	return events, refused
+	return events, firstErr
 }
 
 func isManifestType(mediaType string) bool {

@@ -89,8 +89,8 @@ func IsHoldTag(tag string) bool { return holdPattern.MatchString(tag) }
 // Clean prepares text from outside for an error message: shortened, and without control characters.
 func Clean(s string) string {
 	const maxLen = 512
-	cut := len(s) > maxLen
-	if cut {
+	isTooLong := len(s) > maxLen
+	if isTooLong {
 		s = s[:maxLen]
 	}
 	s = strings.TrimSpace(strings.Map(func(r rune) rune {
@@ -99,7 +99,7 @@ func Clean(s string) string {
 		}
 		return r
 	}, s))
-	if cut {
+	if isTooLong {
 		s += " …"
 	}
 	return s
