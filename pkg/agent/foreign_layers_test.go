@@ -87,7 +87,7 @@ func testForeignLayersSourceAway(t *testing.T) {
 	wants, err := registry.ParsePlatforms([]string{"linux/amd64"})
 	must(t, err)
 	some := &source.Local{Registry: gd.registry, Checks: gd.Checks, Store: gd.Store, Platforms: wants}
-	if all, part := gd.content.HasWhole(p), some.HasWhole(p); !all || part {
+	if all, part := gd.content.HasWholeImage(p), some.HasWholeImage(p); !all || part {
 		t.Errorf("whole: %v; with some platforms: %v", all, part)
 	}
 

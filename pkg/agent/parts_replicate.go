@@ -60,7 +60,7 @@ func (a *Agent) buildSources() (err error) {
 		Checks:    a.Checks,
 		Store:     a.Store,
 		Platforms: a.desired.Platforms,
-		Heavy:     source.NewHeavy(),
+		Heavy:     source.NewManifestLimiter(),
 		Logger:    a.Logger,
 	}
 	a.sites, err = source.NewSites(a.neighbors, a.content, a.refs, transfer.FetcherConfig{

@@ -53,8 +53,8 @@ type Deliverer struct {
 	CloseProject func(ctx context.Context, repo string) error
 	// Reorder makes the transfers that wait for the link read their ranks again.
 	Reorder func()
-	Deltas  Deltas       // may be nil
-	Heavy   source.Heavy // bounds the large manifests in memory
+	Deltas  Deltas                 // may be nil
+	Heavy   source.ManifestLimiter // bounds the large manifests in memory
 	// Window returns a blob from other sites that passes through a window of the spool. It may be nil.
 	Window   func(transfer.Request) source.Window
 	Disk     *space.Disk // may be nil

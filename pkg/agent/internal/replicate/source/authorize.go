@@ -18,8 +18,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// catchUpTime bounds how long a request waits for the record that it names.
-const catchUpTime = 3 * time.Second
+// revisionTimeout bounds how long a request waits for the record that it names.
+const revisionTimeout = 3 * time.Second
 
 // AuthorizePeer returns an error unless the caller's TLS identity is that of a site and its group. People are no
 // sites, also those of the same group. Without TLS every caller is accepted.
@@ -41,52 +41,52 @@ func AuthorizePeer(ctx context.Context, tls bool, group, site string) error {
 // the scope of its group. If far is set, manifests that are needed to find that out may come from other
 // sites. It is the Authorize of transfer.ServerConfig.
 func (srv *Server) Authorize(
-	ctx context.Context, c *transferv1.Caller, p *transferv1.Purpose, far bool, digests ...string,
+	ctx context.Context, caller *transferv1.Caller, purpose *transferv1.Purpose, mayAskOthers bool, digests ...string,
 ) error {
-	if err := AuthorizePeer(ctx, srv.Config.TLS.Enabled(), c.GetGroup(), c.GetSite()); err != nil {
+	if err := AuthorizePeer(ctx, srv.Config.TLS.Enabled(), caller.GetGroup(), caller.GetSite()); err != nil {
 		return err
 	}
-	if strings.HasPrefix(srv.Config.Group, c.GetGroup()+"/") {
-		return srv.authorizeAbove(ctx, p, digests...)
+	if strings.HasPrefix(srv.Config.Group, caller.GetGroup()+"/") {
+		return srv.authorizeAbove(ctx, purpose, digests...)
 	}
-	sameGroup := c.GetGroup() == srv.Config.Group
-	if !sameGroup && !strings.HasPrefix(c.GetGroup(), srv.Config.Group+"/") {
-		return fmt.Errorf("%w: group %q is not below %q", transfer.ErrDenied, c.GetGroup(), srv.Config.Group)
+	sameGroup := caller.GetGroup() == srv.Config.Group
+	if !sameGroup && !strings.HasPrefix(caller.GetGroup(), srv.Config.Group+"/") {
+		return fmt.Errorf("%w: group %q is not below %q", transfer.ErrDenied, caller.GetGroup(), srv.Config.Group)
 	}
-	ref := refOf(p)
-	snap, rec := srv.waitForRevision(ctx, ref, p.GetRevision())
-	if rec.GetRevision() < p.GetRevision() {
+	ref := refOf(purpose)
+	snap, rec := srv.waitForRevision(ctx, ref, purpose.GetRevision())
+	if rec.GetRevision() < purpose.GetRevision() {
 		return fmt.Errorf("%w: %s has not seen revision %d of %s yet",
-			transfer.ErrUnavailable, srv.Config.Site, p.GetRevision(), ref)
+			transfer.ErrUnavailable, srv.Config.Site, purpose.GetRevision(), ref)
 	}
-	if !srv.InScope(snap, c.GetGroup(), ref.Repository) {
-		return fmt.Errorf("%w: %s is not in the scope of %s", transfer.ErrDenied, ref, c.GetGroup())
+	if !srv.InScope(snap, caller.GetGroup(), ref.Repository) {
+		return fmt.Errorf("%w: %s is not in the scope of %s", transfer.ErrDenied, ref, caller.GetGroup())
 	}
-	var elsewhere findManifest
-	if far || !sameGroup {
-		elsewhere = func(ctx context.Context, digest string) (store.Manifest, error) {
-			return srv.manifestFor(ctx, c, p, digest)
+	var findElsewhere findManifest
+	if mayAskOthers || !sameGroup {
+		findElsewhere = func(ctx context.Context, digest string) (store.Manifest, error) {
+			return srv.manifestForCaller(ctx, caller, purpose, digest)
 		}
 	}
-	target := cmp.Or(srv.recent.targetOf(rec, p.GetRoot()), frozenTarget(snap, ref, p.GetRoot()))
+	target := cmp.Or(srv.recent.targetOf(rec, purpose.GetRoot()), frozenTarget(snap, ref, purpose.GetRoot()))
 	// Only frozen groups and other masters fetch former images.
 	isMaster := sameGroup && srv.Config.Headquarters()
 	if target == nil && (isMaster || srv.hasFreezes(snap)) {
 		var err error
-		if target, err = srv.formerReferrer(ctx, snap, rec, p.GetRoot(), elsewhere); err != nil {
+		if target, err = srv.formerReferrer(ctx, snap, rec, purpose.GetRoot(), findElsewhere); err != nil {
 			return err
 		}
 	}
 	if target == nil {
-		return fmt.Errorf("%w: %s was never under %s", transfer.ErrDenied, p.GetRoot(), ref)
+		return fmt.Errorf("%w: %s was never under %s", transfer.ErrDenied, purpose.GetRoot(), ref)
 	}
-	return srv.checkUnder(ctx, ref, target, digests, elsewhere)
+	return srv.checkUnder(ctx, ref, target, digests, findElsewhere)
 }
 
 // InScope reports whether this group, or one below it, may read a repository here.
 func (srv *Server) InScope(snap *catalog.Snapshot, group, repo string) bool {
-	below, ok := snap.Group(group)
-	return group == srv.Config.Group || ok && catalog.MatchScope(below.GetDemand(), repo)
+	subgroup, ok := snap.Group(group)
+	return group == srv.Config.Group || ok && catalog.MatchScope(subgroup.GetDemand(), repo)
 }
 
 // IsPartOf reports whether a blob lies under an image that this site has in a repository, or holds for it. The image need
@@ -103,20 +103,20 @@ func (srv *Server) IsPartOf(ctx context.Context, repo, target, digest string) bo
 // checkUnder returns an error unless all digests lie under a root of a record. Manifests that are not here are read
 // through elsewhere, if it is set.
 func (srv *Server) checkUnder(
-	ctx context.Context, ref catalog.Ref, target *catalogv1.Descriptor, digests []string, elsewhere findManifest,
+	ctx context.Context, ref catalog.Ref, target *catalogv1.Descriptor, digests []string, findElsewhere findManifest,
 ) error {
 	if srv.Node.Catalog().Purged(ref.Repository, target.GetDigest()) {
 		return fmt.Errorf("%w: %s was purged", transfer.ErrDenied, target.GetDigest())
 	}
-	set, err := srv.Local.closureWith(ctx, digests, target, func(ctx context.Context, d string) (registry.Manifest, error) {
-		m, err := srv.manifestOr(ctx, ref.Repository, d, elsewhere)
+	closure, err := srv.Local.closureContaining(ctx, digests, target, func(ctx context.Context, d string) (registry.Manifest, error) {
+		m, err := srv.manifestOrFind(ctx, ref.Repository, d, findElsewhere)
 		return registry.Manifest(m), err
 	})
 	if err != nil {
 		return fmt.Errorf("%w: reading what is under %s: %w", transfer.ErrUnavailable, target.GetDigest(), err)
 	}
 	for _, d := range digests {
-		if !set.has(d) {
+		if !closure.has(d) {
 			return fmt.Errorf("%w: %s is not under %s of %s", transfer.ErrDenied, d, target.GetDigest(), ref)
 		}
 	}
@@ -128,15 +128,15 @@ func (srv *Server) checkUnder(
 func (srv *Server) waitForRevision(
 	ctx context.Context, ref catalog.Ref, revision uint64,
 ) (*catalog.Snapshot, *catalogv1.Record) {
-	ctx, cancel := context.WithTimeout(ctx, catchUpTime)
+	ctx, cancel := context.WithTimeout(ctx, revisionTimeout)
 	defer cancel()
 	changed, stop := srv.Node.Watch()
 	defer stop()
 	for {
 		snap := srv.Node.Catalog()
 		rec, ok := snap.Get(ref)
-		wasShed := !ok && snap.Position().GetRevision() >= revision
-		if wasShed && srv.OnDemand != nil { // another member may fetch it on demand
+		isLeftOut := !ok && snap.Position().GetRevision() >= revision
+		if isLeftOut && srv.OnDemand != nil { // another member may fetch it on demand
 			rec, _ = srv.OnDemand.Record(ctx, ref)
 			ok = rec != nil
 		}
@@ -179,14 +179,14 @@ func frozenTarget(snap *catalog.Snapshot, ref catalog.Ref, digest string) *catal
 // authorizeAbove returns an error unless digests lie under a record of this group. A group above asks for
 // them when it has lost them, so its revision may be older or newer. It gets nothing that is outside of this
 // group's scope.
-func (srv *Server) authorizeAbove(ctx context.Context, p *transferv1.Purpose, digests ...string) error {
-	ref := refOf(p)
+func (srv *Server) authorizeAbove(ctx context.Context, purpose *transferv1.Purpose, digests ...string) error {
+	ref := refOf(purpose)
 	rec, ok := srv.Node.Catalog().Get(ref)
-	target := cmp.Or(targetOf(rec, p.GetRoot()), frozenTarget(srv.Node.Catalog(), ref, p.GetRoot()))
+	target := cmp.Or(targetOf(rec, purpose.GetRoot()), frozenTarget(srv.Node.Catalog(), ref, purpose.GetRoot()))
 	if !ok || target == nil {
-		return fmt.Errorf("%w: %s under %s", transfer.ErrNotFound, p.GetRoot(), ref)
+		return fmt.Errorf("%w: %s under %s", transfer.ErrNotFound, purpose.GetRoot(), ref)
 	}
 	return srv.checkUnder(ctx, ref, target, digests, func(ctx context.Context, digest string) (store.Manifest, error) {
-		return srv.nearbyManifest(ctx, p, digest)
+		return srv.nearbyManifest(ctx, purpose, digest)
 	})
 }

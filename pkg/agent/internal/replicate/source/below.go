@@ -25,21 +25,21 @@ const (
 	BelowScheme = "below:"
 	// findTimeout bounds the search for a site that has a blob.
 	findTimeout = liveness.Timeout / 2
-	// maxAsked is how many children are asked at the same time.
-	maxAsked = 8
+	// maxParallelChildren is how many children are asked at the same time.
+	maxParallelChildren = 8
 )
 
 // ChildrenWith returns the children whose scope includes a repository, in a random order.
 func (n *Neighbors) ChildrenWith(repository string) []transfer.Source {
 	snap := n.Node.Catalog()
-	var out []transfer.Source
-	for _, t := range n.Node.Tunnels() {
-		if g, ok := snap.Group(t.Group); ok && catalog.MatchScope(g.GetDemand(), repository) {
-			out = append(out, transfer.Source{Site: t.Site, Addr: BelowScheme + t.Group, Upstream: true})
+	var children []transfer.Source
+	for _, tunnel := range n.Node.Tunnels() {
+		if g, ok := snap.Group(tunnel.Group); ok && catalog.MatchScope(g.GetDemand(), repository) {
+			children = append(children, transfer.Source{Site: tunnel.Site, Addr: BelowScheme + tunnel.Group, Upstream: true})
 		}
 	}
-	n.Env.Rand.Shuffle(len(out), func(i, j int) { out[i], out[j] = out[j], out[i] })
-	return out
+	n.Env.Rand.Shuffle(len(children), func(i, j int) { children[i], children[j] = children[j], children[i] })
+	return children
 }
 
 // FindBelow returns children that have, or below which there is, a complete blob. It is the Resort of
@@ -49,26 +49,26 @@ func (n *Neighbors) FindBelow(ctx context.Context, req transfer.Request) ([]tran
 	defer cancel()
 	var mu sync.Mutex
 	var found []transfer.Source
-	var g errgroup.Group
-	g.SetLimit(maxAsked)
-	for _, s := range n.ChildrenWith(req.Repository) {
+	var group errgroup.Group
+	group.SetLimit(maxParallelChildren)
+	for _, child := range n.ChildrenWith(req.Repository) {
 		if ctx.Err() != nil {
 			break
 		}
-		g.Go(func() error {
-			if len(n.withWholeBlob(ctx, req, []transfer.Source{s})) == 0 {
+		group.Go(func() error {
+			if len(n.withWholeBlob(ctx, req, []transfer.Source{child})) == 0 {
 				return nil
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			found = append(found, s)
+			found = append(found, child)
 			if len(found) > 1 {
 				cancel() // two are enough
 			}
 			return nil
 		})
 	}
-	_ = g.Wait()
+	_ = group.Wait()
 	if len(found) == 0 {
 		return nil, n.checkOrigin(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
 	}
@@ -96,17 +96,17 @@ func (n *Neighbors) checkOrigin(ref catalog.Ref) error {
 
 // FindNearby returns a member of this group, or a site below, that has a complete blob.
 func (n *Neighbors) FindNearby(
-	ctx context.Context, p *transferv1.Purpose, digest string,
+	ctx context.Context, purpose *transferv1.Purpose, digest string,
 ) (transferv1.TransferServiceClient, *transferv1.Purpose, error) {
-	p = n.withKnownRevision(p)
-	req := requestOf(p, digest)
+	purpose = n.withKnownRevision(purpose)
+	req := requestOf(purpose, digest)
 	sources := n.withWholeBlob(ctx, req, n.otherMembers())
 	if len(sources) == 0 {
 		sources, _ = n.FindBelow(ctx, req)
 	}
 	for _, s := range sources {
 		if client, err := n.DialTransfer(ctx, s.Addr); err == nil {
-			return client, p, nil
+			return client, purpose, nil
 		}
 	}
 	return nil, nil, fmt.Errorf("%w: no site of %s, or below it, has %s", transfer.ErrNotFound, n.Config.Group, digest)

@@ -21,32 +21,32 @@ func (c Closure) has(digest string) bool {
 	return has
 }
 
-// closures caches the closures of roots, which never change. When there are too many digests, it is emptied.
-type closures struct {
-	mu    sync.Mutex
-	sets  map[string]Closure
-	count int
+// closureCache caches the closures of roots, which never change. When there are too many digests, it is emptied.
+type closureCache struct {
+	mu          sync.Mutex
+	byKey       map[string]Closure
+	digestCount int
 }
 
 // maxClosureDigests bounds the digests in closures.
 const maxClosureDigests = 500_000
 
-func (c *closures) get(target string) Closure {
+func (c *closureCache) get(key string) Closure {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.sets[target]
+	return c.byKey[key]
 }
 
 // Put adds the closure of a root. A nil closure is read again when it is needed.
-func (c *closures) Put(target string, set Closure) {
+func (c *closureCache) Put(key string, closure Closure) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.sets == nil || c.count+len(set) > maxClosureDigests {
-		c.sets = map[string]Closure{}
-		c.count = 0
+	if c.byKey == nil || c.digestCount+len(closure) > maxClosureDigests {
+		c.byKey = map[string]Closure{}
+		c.digestCount = 0
 	}
-	c.sets[target] = set
-	c.count += len(set)
+	c.byKey[key] = closure
+	c.digestCount += len(closure)
 }
 
 // Closure returns the closure of a root for the platforms that this site subscribes to. It reads manifests
@@ -55,40 +55,40 @@ func (l *Local) Closure(ctx context.Context, target *catalogv1.Descriptor, get r
 	return l.closureFor(ctx, l.Platforms, target, get)
 }
 
-func closureKey(p registry.PlatformSelector, target string) string {
-	if p.All() {
+func closureKey(platforms registry.PlatformSelector, target string) string {
+	if platforms.All() {
 		return target
 	}
-	return target + " for " + p.String()
+	return target + " for " + platforms.String()
 }
 
 func (l *Local) closureFor(
-	ctx context.Context, p registry.PlatformSelector, target *catalogv1.Descriptor, get registry.GetFunc,
+	ctx context.Context, platforms registry.PlatformSelector, target *catalogv1.Descriptor, get registry.GetFunc,
 ) (Closure, error) {
-	key := closureKey(p, target.GetDigest())
+	key := closureKey(platforms, target.GetDigest())
 	if set := l.Closures.get(key); set != nil {
 		return set, nil
 	}
-	var names []string // by SHA-512
-	c, err := p.Survey(ctx, func(ctx context.Context, digest string) (registry.Manifest, error) {
+	var longNames []string // by SHA-512
+	survey, err := platforms.Survey(ctx, func(ctx context.Context, digest string) (registry.Manifest, error) {
 		m, err := get(ctx, digest)
 		if err == nil {
 			long, half := digests.LongNames(m.Content)
-			names = append(names, long, half)
+			longNames = append(longNames, long, half)
 		}
 		return m, err
 	}, target)
 	if err != nil {
 		return nil, err
 	}
-	set := make(Closure, len(c.Blobs)+len(c.Foreign)+len(c.Manifests))
-	for _, b := range slices.Concat(c.Blobs, c.Foreign) {
+	set := make(Closure, len(survey.Blobs)+len(survey.Foreign)+len(survey.Manifests))
+	for _, b := range slices.Concat(survey.Blobs, survey.Foreign) {
 		set[b.GetDigest()] = false
 	}
-	for _, m := range c.Manifests {
+	for _, m := range survey.Manifests {
 		set[m.Digest] = true
 	}
-	for _, name := range names {
+	for _, name := range longNames {
 		set[name] = true
 	}
 	l.Closures.Put(key, set)
@@ -146,9 +146,9 @@ func (l *Local) isLayer(target, digest string) bool {
 	return false
 }
 
-// closureWith returns a closure of a root that has the digests, if they lie under it. It prefers the one for
+// closureContaining returns a closure of a root that has the digests, if they lie under it. It prefers the one for
 // this site's platforms, which needs fewer manifests.
-func (l *Local) closureWith(
+func (l *Local) closureContaining(
 	ctx context.Context, digests []string, target *catalogv1.Descriptor, get registry.GetFunc,
 ) (Closure, error) {
 	if !l.Platforms.All() {

@@ -21,79 +21,79 @@ const foreignTimeout = liveness.Timeout
 
 // FindForeign reports whether a source has a foreign layer that this site lacks. After an error that is
 // unknown; a *transfer.OlderVersionError says that a source must be upgraded first.
-func (x *Sites) FindForeign(ctx context.Context, p *transferv1.Purpose, digest string) (bool, error) {
+func (x *Sites) FindForeign(ctx context.Context, purpose *transferv1.Purpose, digest string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, foreignTimeout)
 	defer cancel()
-	hq := x.Config.Headquarters()
-	sources, unknown := x.Sources(ctx, requestOf(p, digest))
-	if hq && errors.Is(unknown, causes.ErrNoMember) {
-		unknown = nil
+	isHeadquarters := x.Config.Headquarters()
+	sources, askErr := x.Sources(ctx, requestOf(purpose, digest))
+	if isHeadquarters && errors.Is(askErr, causes.ErrNoMember) {
+		askErr = nil
 	}
-	certain := x.Local.HasWhole(p)
-	var older *transfer.OlderVersionError
+	isCertain := x.Local.HasWholeImage(purpose)
+	var olderErr *transfer.OlderVersionError
 	for _, s := range sources {
-		has, sure, err := x.askForeign(ctx, s, p, digest)
+		has, sure, err := x.askForeign(ctx, s, purpose, digest)
 		switch {
 		case has:
 			return true, nil
-		case errors.As(err, &older):
+		case errors.As(err, &olderErr):
 		case err != nil:
-			unknown = err
-		case !sure && s.ReadThrough && !hq:
-			unknown = fmt.Errorf("%w: %s can't tell yet whether %s is available", transfer.ErrUnavailable, s.Site, digest)
+			askErr = err
+		case !sure && s.ReadThrough && !isHeadquarters:
+			askErr = fmt.Errorf("%w: %s can't tell yet whether %s is available", transfer.ErrUnavailable, s.Site, digest)
 		}
-		certain = certain || sure
+		isCertain = isCertain || sure
 		if sure && s.ReadThrough {
 			break
 		}
 	}
 	// Ask sites below only for what this group may have lost: new images come to headquarters first.
-	lost := x.Refs.Repair(refOf(p)) > 0
-	if lost || hq && !certain {
-		for _, s := range x.ChildrenWith(p.GetRepository()) {
-			has, sure, _ := x.askForeign(ctx, s, p, digest)
+	isRepair := x.Refs.Repair(refOf(purpose)) > 0
+	if isRepair || isHeadquarters && !isCertain {
+		for _, s := range x.ChildrenWith(purpose.GetRepository()) {
+			has, sure, _ := x.askForeign(ctx, s, purpose, digest)
 			if has {
 				return true, nil
 			}
-			certain = certain || sure
-			if certain && !lost {
+			isCertain = isCertain || sure
+			if isCertain && !isRepair {
 				break
 			}
 		}
 	}
 	switch {
-	case older != nil:
-		return false, older
-	case certain:
+	case olderErr != nil:
+		return false, olderErr
+	case isCertain:
 		return false, nil
 	}
-	return false, unknown
+	return false, askErr
 }
 
 // askForeign asks one source. It returns sure if the source lacks the layer, and either shows the image
 // without it or knows that its own sources lack it, too. Versions that don't support foreign layers reject
 // the request.
 func (x *Sites) askForeign(
-	ctx context.Context, s transfer.Source, p *transferv1.Purpose, digest string,
+	ctx context.Context, source transfer.Source, purpose *transferv1.Purpose, digest string,
 ) (has, sure bool, err error) {
-	client, err := x.DialTransfer(ctx, s.Addr)
+	client, err := x.DialTransfer(ctx, source.Addr)
 	if err != nil {
 		return false, false, err
 	}
 	resp, err := client.FindMissing(ctx, &transferv1.FindMissingRequest{
 		Caller:     x.Caller(),
-		Purpose:    p,
+		Purpose:    purpose,
 		Digests:    []string{digest},
-		AskSources: s.ReadThrough,
+		AskSources: source.ReadThrough,
 	})
 	err = transfer.FromStatus(err)
 	switch {
 	case errors.Is(err, transfer.ErrDenied):
-		return false, false, &transfer.OlderVersionError{Site: s.Site, What: transfer.ForeignLayers}
+		return false, false, &transfer.OlderVersionError{Site: source.Site, What: transfer.ForeignLayers}
 	case err != nil:
-		return false, false, fmt.Errorf("asking %s for %s: %w", s.Site, digest, err)
+		return false, false, fmt.Errorf("asking %s for %s: %w", source.Site, digest, err)
 	}
-	if len(resp.GetArriving()) > 0 && !s.ReadThrough {
+	if len(resp.GetArriving()) > 0 && !source.ReadThrough {
 		return false, false, nil // it may be waiting for this site
 	}
 	return len(resp.GetMissing()) == 0, resp.GetCertain(), nil
@@ -103,28 +103,28 @@ func (x *Sites) askForeign(
 // that is certain. It is the ConfirmMissing of transfer.ServerConfig.
 func (srv *Server) ConfirmMissing(
 	ctx context.Context, req *transferv1.FindMissingRequest, missing []string,
-) (still []string, certain bool) {
-	p := req.GetPurpose()
-	whole := srv.Local.HasWhole(req.GetPurpose())
+) (stillMissing []string, certain bool) {
+	purpose := req.GetPurpose()
+	hasWholeImage := srv.Local.HasWholeImage(req.GetPurpose())
 	sameGroup := req.GetCaller().GetGroup() == srv.Config.Group
 	switch {
 	case !req.GetAskSources():
-		return missing, whole
+		return missing, hasWholeImage
 	case sameGroup && srv.Config.Headquarters():
-		if whole || !srv.Node.IsRoot() {
-			return missing, whole
+		if hasWholeImage || !srv.Node.IsRoot() {
+			return missing, hasWholeImage
 		}
 	case sameGroup && !srv.Node.Roster().IsCarrier:
-		return missing, whole
+		return missing, hasWholeImage
 	}
 	certain = true
 	for _, digest := range missing {
-		has, err := srv.FindForeign(ctx, p, digest)
+		has, err := srv.FindForeign(ctx, purpose, digest)
 		if has {
 			continue
 		}
-		still = append(still, digest)
+		stillMissing = append(stillMissing, digest)
 		certain = certain && (err == nil || errors.As(err, new(*transfer.OlderVersionError)))
 	}
-	return still, certain
+	return stillMissing, certain
 }

@@ -18,7 +18,7 @@ const maxSubjects = 8
 // formerReferrer returns the root for a referrer of a former image of a record, or nil for any other digest. No record
 // lists these referrers, so they are recognized by their subjects.
 func (srv *Server) formerReferrer(
-	ctx context.Context, snap *catalog.Snapshot, rec *catalogv1.Record, digest string, elsewhere findManifest,
+	ctx context.Context, snap *catalog.Snapshot, rec *catalogv1.Record, digest string, findElsewhere findManifest,
 ) (*catalogv1.Descriptor, error) {
 	if rec == nil {
 		return nil, nil
@@ -27,7 +27,7 @@ func (srv *Server) formerReferrer(
 	images := formerImages(snap, rec)
 	subject := digest
 	for range maxSubjects {
-		m, err := srv.manifestOr(ctx, ref.Repository, subject, elsewhere)
+		m, err := srv.manifestOrFind(ctx, ref.Repository, subject, findElsewhere)
 		if err != nil {
 			return nil, fmt.Errorf("%w: reading the subject of %s: %w", transfer.ErrUnavailable, subject, err)
 		}

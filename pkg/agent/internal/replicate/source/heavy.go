@@ -7,26 +7,28 @@ import (
 )
 
 const (
-	// heavyManifest is the size from which a manifest is large, in bytes. Most have some thousand.
-	heavyManifest = 256 << 10
-	// heavyTogether bounds the large manifests in memory, in bytes. To process one takes several times its size.
-	heavyTogether = 8 << 20
+	// largeManifestSize is the size from which a manifest is large, in bytes. Most have some thousand.
+	largeManifestSize = 256 << 10
+	// maxLargeManifestBytes bounds the large manifests in memory, in bytes. To process one takes several times its size.
+	maxLargeManifestBytes = 8 << 20
 )
 
-// Heavy limits the large manifests in memory. Small ones never wait.
-type Heavy struct{ space *semaphore.Weighted }
+// ManifestLimiter limits the large manifests in memory. Small ones never wait.
+type ManifestLimiter struct{ space *semaphore.Weighted }
 
-// NewHeavy returns a limit that is not used yet.
-func NewHeavy() Heavy { return Heavy{semaphore.NewWeighted(heavyTogether)} }
+// NewManifestLimiter returns a limit that is not used yet.
+func NewManifestLimiter() ManifestLimiter {
+	return ManifestLimiter{semaphore.NewWeighted(maxLargeManifestBytes)}
+}
 
-// Take waits until a manifest of some size may be in memory. done must be called when it no longer is.
-func (h Heavy) Take(ctx context.Context, size int64) (done func(), err error) {
-	if size < heavyManifest {
+// Acquire waits until a manifest of some size may be in memory. done must be called when it no longer is.
+func (l ManifestLimiter) Acquire(ctx context.Context, size int64) (done func(), err error) {
+	if size < largeManifestSize {
 		return func() {}, nil
 	}
-	size = min(size, heavyTogether)
-	if err := h.space.Acquire(ctx, size); err != nil {
+	size = min(size, maxLargeManifestBytes)
+	if err := l.space.Acquire(ctx, size); err != nil {
 		return nil, context.Cause(ctx)
 	}
-	return func() { h.space.Release(size) }, nil
+	return func() { l.space.Release(size) }, nil
 }

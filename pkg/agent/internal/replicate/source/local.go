@@ -24,10 +24,10 @@ type Local struct {
 	Checks    *local.Checks
 	Store     naming.Store
 	Platforms registry.PlatformSelector // those that this site subscribes to
-	Heavy     Heavy                     // bounds the large manifests in memory
+	Heavy     ManifestLimiter           // bounds the large manifests in memory
 	Logger    *slog.Logger
 
-	Closures closures
+	Closures closureCache
 	small    smallBlobs
 }
 
@@ -62,16 +62,16 @@ func (l *Local) ReadManifest(ctx context.Context, repo, digest string) (store.Ma
 	if l.Registry == nil {
 		return m, fmt.Errorf("manifest %s: %w", digest, transfer.ErrNotFound)
 	}
-	rm, err := l.Registry.Manifest(ctx, repo, digest)
+	fromRegistry, err := l.Registry.Manifest(ctx, repo, digest)
 	if l.Registry.MayBeHeld(repo, err) {
 		repo = registry.HeldRepository
-		rm, err = l.Registry.Manifest(ctx, repo, digest)
+		fromRegistry, err = l.Registry.Manifest(ctx, repo, digest)
 	}
 	if err != nil {
 		return m, fmt.Errorf("manifest %s: %w", digest, transferError(err))
 	}
-	m = store.Manifest(rm)
-	if err := l.keepManifest(m); err != nil {
+	m = store.Manifest(fromRegistry)
+	if err := l.cacheManifest(m); err != nil {
 		return m, err
 	}
 	if err := l.Store.MarkManifests(repo, store.HasManifest, digest); err != nil && !errors.Is(err, store.ErrNoSpace) {
@@ -80,8 +80,8 @@ func (l *Local) ReadManifest(ctx context.Context, repo, digest string) (store.Ma
 	return m, nil
 }
 
-// keepManifest caches a manifest. If the disk is full, the manifest is used without that.
-func (l *Local) keepManifest(m store.Manifest) error {
+// cacheManifest caches a manifest. If the disk is full, the manifest is used without that.
+func (l *Local) cacheManifest(m store.Manifest) error {
 	err := l.Store.PutManifests(m)
 	if errors.Is(err, store.ErrNoSpace) {
 		l.Logger.Debug("a manifest was not cached", "digest", m.Digest, "error", err)
@@ -90,9 +90,9 @@ func (l *Local) keepManifest(m store.Manifest) error {
 	return err
 }
 
-// HasWhole reports whether this site's registry works and has everything that a delivery puts under a root. If the site
+// HasWholeImage reports whether this site's registry works and has everything that a delivery puts under a root. If the site
 // subscribes to some platforms only, a missing layer may belong to another platform.
-func (l *Local) HasWhole(p *transferv1.Purpose) bool {
+func (l *Local) HasWholeImage(p *transferv1.Purpose) bool {
 	if l.Registry == nil || !l.Platforms.All() || l.Checks.State().Err != nil {
 		return false
 	}
@@ -105,19 +105,19 @@ func (l *Local) IsIndexed(repo, digest string) (bool, error) { return l.Store.Ma
 
 // SpoolBlob puts a blob into the spool, unless it is there.
 func (l *Local) SpoolBlob(digest string, size int64, content io.Reader) error {
-	in, err := l.Store.Spool().Ingest(digest, size)
+	ingest, err := l.Store.Spool().Ingest(digest, size)
 	if errors.Is(err, store.ErrExists) {
 		return nil
 	} else if err != nil {
 		return err
 	}
-	defer in.Close()
-	pieces := bufio.NewWriterSize(io.NewOffsetWriter(in, 0), store.PieceSize)
+	defer ingest.Close()
+	pieces := bufio.NewWriterSize(io.NewOffsetWriter(ingest, 0), store.PieceSize)
 	if _, err := pieces.ReadFrom(content); err != nil {
 		return err
 	}
 	if err := pieces.Flush(); err != nil {
 		return err
 	}
-	return in.Commit()
+	return ingest.Commit()
 }

@@ -22,8 +22,8 @@ import (
 
 // ManifestFromPeers requests a manifest from the sources that would be asked for a blob. It is checked and
 // cached, and simultaneous calls for it send one request.
-func (x *Sites) ManifestFromPeers(ctx context.Context, p *transferv1.Purpose, digest string) (store.Manifest, error) {
-	done, err := x.asking.Lock(ctx, digest)
+func (x *Sites) ManifestFromPeers(ctx context.Context, purpose *transferv1.Purpose, digest string) (store.Manifest, error) {
+	done, err := x.manifestLocks.Lock(ctx, digest)
 	if err != nil {
 		return store.Manifest{}, err
 	}
@@ -31,40 +31,40 @@ func (x *Sites) ManifestFromPeers(ctx context.Context, p *transferv1.Purpose, di
 	if m, err := x.Local.Store.Manifest(digest); err == nil || !errors.Is(err, store.ErrNotFound) {
 		return m, err
 	}
-	sources, err := x.Sources(ctx, requestOf(p, digest))
-	below := x.ChildrenWith(p.GetRepository())
-	if err != nil && len(below) == 0 {
-		return store.Manifest{}, cmp.Or(x.checkOrigin(refOf(p)), err)
+	sources, err := x.Sources(ctx, requestOf(purpose, digest))
+	children := x.ChildrenWith(purpose.GetRepository())
+	if err != nil && len(children) == 0 {
+		return store.Manifest{}, cmp.Or(x.checkOrigin(refOf(purpose)), err)
 	}
-	return x.AskManifests(ctx, append(sources, below...), p, digest, false)
+	return x.AskManifests(ctx, append(sources, children...), purpose, digest, false)
 }
 
 // AskManifests requests a manifest from one source after the other. With atHand, a source does not request it
 // from others.
 func (x *Sites) AskManifests(
-	ctx context.Context, sources []transfer.Source, p *transferv1.Purpose, digest string, atHand bool,
+	ctx context.Context, sources []transfer.Source, purpose *transferv1.Purpose, digest string, atHand bool,
 ) (store.Manifest, error) {
-	all := &transfer.SourcesError{Digest: digest}
+	failures := &transfer.SourcesError{Digest: digest}
 	for _, s := range sources {
-		m, err := x.AskManifest(ctx, s, p, digest, atHand)
+		m, err := x.AskManifest(ctx, s, purpose, digest, atHand)
 		if err == nil {
 			return m, nil
 		}
-		all.Sources = append(all.Sources, s)
-		all.Errs = append(all.Errs, err)
+		failures.Sources = append(failures.Sources, s)
+		failures.Errs = append(failures.Errs, err)
 	}
-	if away := x.checkOrigin(refOf(p)); away != nil && !atHand {
-		all.Sources = append(all.Sources, transfer.Source{})
-		all.Errs = append(all.Errs, away)
+	if originErr := x.checkOrigin(refOf(purpose)); originErr != nil && !atHand {
+		failures.Sources = append(failures.Sources, transfer.Source{})
+		failures.Errs = append(failures.Errs, originErr)
 	}
-	return store.Manifest{}, fmt.Errorf("manifest: %w", all)
+	return store.Manifest{}, fmt.Errorf("manifest: %w", failures)
 }
 
 // AskManifest requests a manifest from one source.
 func (x *Sites) AskManifest(
-	ctx context.Context, s transfer.Source, p *transferv1.Purpose, digest string, atHand bool,
+	ctx context.Context, source transfer.Source, purpose *transferv1.Purpose, digest string, atHand bool,
 ) (store.Manifest, error) {
-	client, err := x.DialTransfer(ctx, s.Addr)
+	client, err := x.DialTransfer(ctx, source.Addr)
 	if err != nil {
 		return store.Manifest{}, err
 	}
@@ -72,30 +72,30 @@ func (x *Sites) AskManifest(
 	defer cancel()
 	stream, err := client.Manifests(ctx, &transferv1.ManifestsRequest{
 		Caller:  x.Caller(),
-		Purpose: p,
+		Purpose: purpose,
 		Digests: []string{digest},
 		AtHand:  atHand,
 	})
 	if err != nil {
-		return store.Manifest{}, s.Blame(transfer.FromStatus(err))
+		return store.Manifest{}, source.Blame(transfer.FromStatus(err))
 	}
-	silent := liveness.CancelIfSilent(stream.Context(), manifestSilence, cancel)
+	wasSilent := liveness.CancelIfSilent(stream.Context(), manifestSilence, cancel)
 	resp, err := stream.Recv()
 	if errors.Is(err, io.EOF) {
 		return store.Manifest{}, transfer.ErrNotFound
 	}
-	if err != nil && silent() {
+	if err != nil && wasSilent() {
 		return store.Manifest{}, fmt.Errorf("%w: no answer for manifest %s", transfer.ErrStalled, digest)
 	}
 	if err != nil {
-		return store.Manifest{}, s.Blame(transfer.FromStatus(err))
+		return store.Manifest{}, source.Blame(transfer.FromStatus(err))
 	}
 	got := resp.GetManifest()
 	m := store.Manifest{MediaType: got.GetMediaType(), Digest: got.GetDigest(), Content: got.GetContent()}
 	if m.Digest != digest {
 		return m, fmt.Errorf("%w: it sent manifest %s instead", transfer.ErrProtocol, m.Digest)
 	}
-	return m, x.Local.keepManifest(m)
+	return m, x.Local.cacheManifest(m)
 }
 
 // Manifests lets the tree send manifests along with records, and cache those that a parent sent.
@@ -104,15 +104,15 @@ type Manifests struct{ Store *store.Store }
 // maxSentAlong bounds the bytes of the manifests that are sent along with one record.
 const maxSentAlong = 1 << 20
 
-// errEnough ends a walk through manifests. The receiver requests the rest.
-var errEnough = errors.New("enough manifests")
+// errEnoughManifests ends a walk through manifests. The receiver requests the rest.
+var errEnoughManifests = errors.New("enough manifests")
 
 // Closure returns the cached manifests under a record, up to maxSentAlong.
 func (m Manifests) Closure(rec *catalogv1.Record) []*transferv1.Manifest {
 	if catalog.IsPurge(rec) {
 		return nil
 	}
-	var out []*transferv1.Manifest
+	var manifests []*transferv1.Manifest
 	size := 0
 	get := func(_ context.Context, digest string) (registry.Manifest, error) {
 		sm, err := m.Store.Manifest(digest)
@@ -121,27 +121,27 @@ func (m Manifests) Closure(rec *catalogv1.Record) []*transferv1.Manifest {
 	add := func(_ *registry.Descriptor, m registry.Manifest, _ registry.Parsed) error {
 		size += len(m.Content)
 		if size > maxSentAlong {
-			return errEnough
+			return errEnoughManifests
 		}
 		if digests.Long(m.Digest) {
 			return nil // earlier versions reject it here; the receiver requests it
 		}
-		out = append(out, &transferv1.Manifest{MediaType: m.MediaType, Digest: m.Digest, Content: m.Content})
+		manifests = append(manifests, &transferv1.Manifest{MediaType: m.MediaType, Digest: m.Digest, Content: m.Content})
 		return nil
 	}
 	for _, target := range desired.Targets(rec) {
 		_ = registry.Walk(context.Background(), get, target, add)
 	}
-	return out
+	return manifests
 }
 
 // Put caches manifests that a parent sent. The store checks their digests.
 func (m Manifests) Put(list []*transferv1.Manifest) error {
-	ms := make([]store.Manifest, 0, len(list))
-	for _, x := range list {
-		ms = append(ms, store.Manifest{MediaType: x.GetMediaType(), Digest: x.GetDigest(), Content: x.GetContent()})
+	manifests := make([]store.Manifest, 0, len(list))
+	for _, sent := range list {
+		manifests = append(manifests, store.Manifest{MediaType: sent.GetMediaType(), Digest: sent.GetDigest(), Content: sent.GetContent()})
 	}
-	return m.Store.PutManifests(ms...)
+	return m.Store.PutManifests(manifests...)
 }
 
 // A request for a manifest ends when its connection is silent, and at the latest when a link of 64 kbit/s would

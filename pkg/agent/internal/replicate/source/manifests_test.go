@@ -90,7 +90,7 @@ func TestManifestOr(t *testing.T) {
 			// The other site does not wait as long as a request to this registry may take.
 			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 			defer cancel()
-			got, err := srv.manifestOr(ctx, "app/web", want.Digest, tt.elsewhere)
+			got, err := srv.manifestOrFind(ctx, "app/web", want.Digest, tt.elsewhere)
 			if !errors.Is(err, tt.err) || tt.err == nil && (err != nil || got.Digest != want.Digest) {
 				t.Errorf("it returned %q and the error %v, want %v", got.Digest, err, tt.err)
 			}

@@ -10,38 +10,38 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 )
 
-// asLackError returns a IncompleteError, which names the missing part of an image, if the registry lacks something.
+// asIncompleteError returns a IncompleteError, which names the missing part of an image, if the registry lacks something.
 // seen are the manifests of the image that it has.
-func asLackError(seen iter.Seq[registry.Manifest], err error) error {
-	var re *registry.Error
-	if !errors.Is(err, registry.ErrNotFound) || !errors.As(err, &re) {
+func asIncompleteError(seen iter.Seq[registry.Manifest], err error) error {
+	var registryErr *registry.Error
+	if !errors.Is(err, registry.ErrNotFound) || !errors.As(err, &registryErr) {
 		return err
 	}
 	for m := range seen {
-		part := partOf(m, re.Reference)
+		part := describePart(m, registryErr.Reference)
 		if part == "" {
 			continue
 		}
 		if platform := platformOf(seen, m.Digest); platform != "" {
 			part += " of platform " + platform
 		}
-		return &causes.IncompleteError{What: part + ", " + re.Reference, Err: err}
+		return &causes.IncompleteError{What: part + ", " + registryErr.Reference, Err: err}
 	}
 	return err
 }
 
-// partOf describes what a manifest names by a digest; empty: nothing.
-func partOf(m registry.Manifest, digest string) string {
-	p, err := registry.ParseManifest(m)
+// describePart describes what a manifest names by a digest; empty: nothing.
+func describePart(m registry.Manifest, digest string) string {
+	parsed, err := registry.ParseManifest(m)
 	if err != nil {
 		return ""
 	}
-	for _, c := range p.Children {
+	for _, c := range parsed.Children {
 		if c.GetDigest() == digest {
 			return cmp.Or(prefixed("platform ", registry.PlatformOf(m.Content, digest)), "a manifest")
 		}
 	}
-	for _, b := range p.Blobs {
+	for _, b := range parsed.Blobs {
 		if b.GetDigest() != digest {
 			continue
 		}

@@ -89,11 +89,11 @@ func (n *Neighbors) Sources(ctx context.Context, req transfer.Request) ([]transf
 	}
 	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()
-	whole := n.withWholeBlob(ctx, req, members)
-	if len(whole)+len(upstream) == 0 {
+	membersWithBlob := n.withWholeBlob(ctx, req, members)
+	if len(membersWithBlob)+len(upstream) == 0 {
 		return nil, fmt.Errorf("group %s: %w", n.Config.Group, causes.ErrNoParent)
 	}
-	return append(whole, upstream...), nil
+	return append(membersWithBlob, upstream...), nil
 }
 
 // leaderLast moves headquarters' root to the end. It alone has tunnels, so it can also fetch from groups below.
@@ -150,8 +150,8 @@ func requestOf(p *transferv1.Purpose, digest string) transfer.Request {
 
 // DialTransfer returns a client for a site's address, or for a child group through its tunnel.
 func (n *Neighbors) DialTransfer(ctx context.Context, addr string) (transferv1.TransferServiceClient, error) {
-	group, below := strings.CutPrefix(addr, BelowScheme)
-	if !below {
+	group, isChild := strings.CutPrefix(addr, BelowScheme)
+	if !isChild {
 		return n.Dial(ctx, addr)
 	}
 	t, ok := n.Node.Toward(group)
@@ -171,13 +171,13 @@ func (n *Neighbors) dialMore(ctx context.Context, addr string, i int) (transferv
 
 // otherMembers returns the other members of this group as sources.
 func (n *Neighbors) otherMembers() []transfer.Source {
-	var out []transfer.Source
+	var members []transfer.Source
 	for _, m := range n.Node.Roster().Members {
 		if m.Site != n.Config.Site {
-			out = append(out, transfer.Source{Site: m.Site, Addr: m.Addr})
+			members = append(members, transfer.Source{Site: m.Site, Addr: m.Addr})
 		}
 	}
-	return out
+	return members
 }
 
 // hasOtherRegistry reports whether another member has a registry, whether or not its agent runs.

@@ -33,46 +33,46 @@ const projectTimeout = liveness.Timeout
 // NewProject returns how to set up the project of a repository that this site's Harbor lacks. It is the NewProject of
 // registry.Config.
 func (n *Neighbors) NewProject(ctx context.Context, repo string) (registry.ProjectSettings, error) {
-	out := registry.ProjectSettings{Metadata: map[string]string{}}
+	settings := registry.ProjectSettings{Metadata: map[string]string{}}
 	if desired.OwnRepository(repo) {
-		return out, nil
+		return settings, nil
 	}
 	var above registry.ProjectSettings
 	rules := n.Config.Registry.Projects
-	if rules.AskAbove() && !n.renamed(repo) {
+	if rules.AskAbove() && !n.isProjectRenamed(repo) {
 		var err error
-		if above, err = n.projectElsewhere(ctx, repo); err != nil && !errors.Is(err, transfer.ErrNotFound) {
-			return out, err
+		if above, err = n.askForProject(ctx, repo); err != nil && !errors.Is(err, transfer.ErrNotFound) {
+			return settings, err
 		}
 	}
 	if rules.Metadata == config.Same {
-		maps.Copy(out.Metadata, above.Metadata)
+		maps.Copy(settings.Metadata, above.Metadata)
 	}
-	if out.Metadata["prevent_vul"] == "true" && !n.Config.Headquarters() {
+	if settings.Metadata["prevent_vul"] == "true" && !n.Config.Headquarters() {
 		// Harbor would scan an image again whenever a tag moves to it, and refuse pulls meanwhile. The agent asks for scans.
-		delete(out.Metadata, "auto_scan")
+		delete(settings.Metadata, "auto_scan")
 	}
 	switch rules.Visibility {
 	case config.Same:
-		out.Metadata["public"] = above.Metadata["public"]
+		settings.Metadata["public"] = above.Metadata["public"]
 		if above.Metadata == nil && n.wasPublicBeforeRestore(repo) {
-			out.Metadata["public"] = "true"
+			settings.Metadata["public"] = "true"
 		}
 	default:
-		out.Metadata["public"] = fmt.Sprint(rules.Visibility == config.Public)
+		settings.Metadata["public"] = fmt.Sprint(rules.Visibility == config.Public)
 	}
-	if out.Metadata["public"] == "true" {
-		closed, err := n.needsLogin(ctx, repo, above)
+	if settings.Metadata["public"] == "true" {
+		isPrivate, err := n.needsLogin(ctx, repo, above)
 		if err != nil {
-			return out, err
+			return settings, err
 		}
-		out.Metadata["public"] = fmt.Sprint(!closed)
+		settings.Metadata["public"] = fmt.Sprint(!isPrivate)
 	}
-	out.StorageLimit = rules.StorageLimit()
+	settings.StorageLimit = rules.StorageLimit()
 	if rules.Quota == config.Same {
-		out.StorageLimit = above.StorageLimit
+		settings.StorageLimit = above.StorageLimit
 	}
-	return out, nil
+	return settings, nil
 }
 
 // wasPublicBeforeRestore reports whether the project of a repository was public in a Harbor that headquarters has lost.
@@ -80,7 +80,7 @@ func (n *Neighbors) wasPublicBeforeRestore(repo string) bool {
 	table := pull.TableOf(n.Node.Catalog().Access())
 	project := naming.ProjectOf(repo)
 	isRestored := table.ProjectsRestored || slices.Contains(table.AbsentProjects, project)
-	return isRestored && slices.Contains(table.PublicProjects, project) && !n.renamed(repo)
+	return isRestored && slices.Contains(table.PublicProjects, project) && !n.isProjectRenamed(repo)
 }
 
 // needsLogin reports whether the settings forbid a public project for a repository. above is the answer about its
@@ -96,7 +96,7 @@ func (n *Neighbors) needsLogin(ctx context.Context, repo string, above registry.
 	// The list of public projects may lack a new one.
 	if above.Metadata == nil {
 		var err error
-		if above, err = n.projectElsewhere(ctx, repo); err != nil && !errors.Is(err, transfer.ErrNotFound) {
+		if above, err = n.askForProject(ctx, repo); err != nil && !errors.Is(err, transfer.ErrNotFound) {
 			return false, err
 		}
 	}
@@ -105,28 +105,28 @@ func (n *Neighbors) needsLogin(ctx context.Context, repo string, above registry.
 
 // PrivateAbove reports whether other sites confirm that the project of a repository is private at headquarters.
 func (n *Neighbors) PrivateAbove(ctx context.Context, repo string) (bool, error) {
-	above, err := n.projectElsewhere(ctx, repo)
+	above, err := n.askForProject(ctx, repo)
 	if errors.Is(err, transfer.ErrNotFound) {
 		return false, nil
 	}
 	return above.Metadata["public"] == "false", err
 }
 
-// renamed reports whether a repository is in another project here. That may have images of several projects, also of
+// isProjectRenamed reports whether a repository is in another project here. That may have images of several projects, also of
 // private ones.
-func (n *Neighbors) renamed(repo string) bool {
+func (n *Neighbors) isProjectRenamed(repo string) bool {
 	return naming.ProjectOf(n.Names.Name(repo)) != naming.ProjectOf(repo)
 }
 
-// projectElsewhere asks other sites how headquarters has set up the project of a repository. transfer.ErrNotFound: that
+// askForProject asks other sites how headquarters has set up the project of a repository. transfer.ErrNotFound: that
 // is not known there, or they run an earlier version.
-func (n *Neighbors) projectElsewhere(ctx context.Context, repo string) (registry.ProjectSettings, error) {
+func (n *Neighbors) askForProject(ctx context.Context, repo string) (registry.ProjectSettings, error) {
 	ctx, cancel := context.WithTimeout(ctx, projectTimeout)
 	defer cancel()
 	req := &transferv1.DescribeProjectRequest{Caller: n.Caller(), Repository: repo}
-	unknown := fmt.Errorf("%w: no site above can be asked about the project of %s", transfer.ErrUnavailable, repo)
+	failure := fmt.Errorf("%w: no site above can be asked about the project of %s", transfer.ErrUnavailable, repo)
 	if n.Config.Headquarters() {
-		unknown = transfer.ErrNotFound
+		failure = transfer.ErrNotFound
 	}
 	for _, s := range n.projectSources() {
 		client, err := n.DialTransfer(ctx, s.Addr)
@@ -138,14 +138,14 @@ func (n *Neighbors) projectElsewhere(ctx context.Context, repo string) (registry
 		case codes.OK:
 			return registry.ProjectSettings{Metadata: resp.GetMetadata(), StorageLimit: resp.GetStorageLimit()}, nil
 		case codes.NotFound, codes.Unimplemented, codes.PermissionDenied:
-			unknown = transfer.ErrNotFound
+			failure = transfer.ErrNotFound
 		default:
-			if !errors.Is(unknown, transfer.ErrNotFound) {
-				unknown = fmt.Errorf("%w: asking %s about the project of %s: %w", transfer.ErrUnavailable, s.Site, repo, err)
+			if !errors.Is(failure, transfer.ErrNotFound) {
+				failure = fmt.Errorf("%w: asking %s about the project of %s: %w", transfer.ErrUnavailable, s.Site, repo, err)
 			}
 		}
 	}
-	return registry.ProjectSettings{}, unknown
+	return registry.ProjectSettings{}, failure
 }
 
 // projectSources returns who knows more about projects than this site: at headquarters the other members, elsewhere the
@@ -183,39 +183,39 @@ func (srv *Server) DescribeProject(ctx context.Context, req *transferv1.Describe
 	if err := srv.authorizeProject(ctx, caller, repo); err != nil {
 		return nil, err
 	}
-	hq := srv.Config.Headquarters()
-	member := caller.GetGroup() == srv.Config.Group
-	var above error
-	if !hq && (!member || srv.Node.Roster().IsCarrier) {
-		s, err := srv.projectElsewhere(ctx, repo)
+	isHeadquarters := srv.Config.Headquarters()
+	isMember := caller.GetGroup() == srv.Config.Group
+	var firstErr error
+	if !isHeadquarters && (!isMember || srv.Node.Roster().IsCarrier) {
+		s, err := srv.askForProject(ctx, repo)
 		if err == nil {
-			return describe(s), nil
+			return projectResponse(s), nil
 		}
-		above = err
+		firstErr = err
 	}
-	if s, err := srv.projectHere(ctx, repo); err == nil {
-		return describe(s), nil
-	} else if above == nil && !errors.Is(err, transfer.ErrNotFound) {
-		above = err
+	if s, err := srv.localProject(ctx, repo); err == nil {
+		return projectResponse(s), nil
+	} else if firstErr == nil && !errors.Is(err, transfer.ErrNotFound) {
+		firstErr = err
 	}
-	if hq && !member {
-		if s, err := srv.projectElsewhere(ctx, repo); err == nil {
-			return describe(s), nil
+	if isHeadquarters && !isMember {
+		if s, err := srv.askForProject(ctx, repo); err == nil {
+			return projectResponse(s), nil
 		}
 	}
-	if above == nil {
-		above = transfer.ErrNotFound
+	if firstErr == nil {
+		firstErr = transfer.ErrNotFound
 	}
-	return nil, above
+	return nil, firstErr
 }
 
-func describe(s registry.ProjectSettings) *transferv1.DescribeProjectResponse {
+func projectResponse(s registry.ProjectSettings) *transferv1.DescribeProjectResponse {
 	return &transferv1.DescribeProjectResponse{Metadata: s.Metadata, StorageLimit: s.StorageLimit}
 }
 
-// projectHere returns the settings of the project in this site's registry.
-func (srv *Server) projectHere(ctx context.Context, repo string) (registry.ProjectSettings, error) {
-	if srv.Local.Registry == nil || srv.renamed(repo) {
+// localProject returns the settings of the project in this site's registry.
+func (srv *Server) localProject(ctx context.Context, repo string) (registry.ProjectSettings, error) {
+	if srv.Local.Registry == nil || srv.isProjectRenamed(repo) {
 		return registry.ProjectSettings{}, transfer.ErrNotFound
 	}
 	s, err := srv.Local.Registry.ProjectSettings(ctx, repo)
@@ -231,13 +231,13 @@ func (srv *Server) projectHere(ctx context.Context, repo string) (registry.Proje
 
 // authorizeProject returns an error unless a site may know about a repository: it belongs to this group, or to one below
 // that subscribes to it.
-func (srv *Server) authorizeProject(ctx context.Context, c *transferv1.Caller, repo string) error {
-	if err := AuthorizePeer(ctx, srv.Config.TLS.Enabled(), c.GetGroup(), c.GetSite()); err != nil || c.GetGroup() == srv.Config.Group {
+func (srv *Server) authorizeProject(ctx context.Context, caller *transferv1.Caller, repo string) error {
+	if err := AuthorizePeer(ctx, srv.Config.TLS.Enabled(), caller.GetGroup(), caller.GetSite()); err != nil || caller.GetGroup() == srv.Config.Group {
 		return err
 	}
-	group, ok := srv.Node.Catalog().Group(c.GetGroup())
-	if !strings.HasPrefix(c.GetGroup(), srv.Config.Group+"/") || !ok || !catalog.MatchScope(group.GetDemand(), repo) {
-		return fmt.Errorf("%w: %s is not in the scope of %s", transfer.ErrDenied, repo, c.GetGroup())
+	group, ok := srv.Node.Catalog().Group(caller.GetGroup())
+	if !strings.HasPrefix(caller.GetGroup(), srv.Config.Group+"/") || !ok || !catalog.MatchScope(group.GetDemand(), repo) {
+		return fmt.Errorf("%w: %s is not in the scope of %s", transfer.ErrDenied, repo, caller.GetGroup())
 	}
 	return nil
 }

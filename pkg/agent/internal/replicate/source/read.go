@@ -48,21 +48,21 @@ func (l *Local) readClosure(
 		}
 		return m, l.Store.PutManifests(store.Manifest(m))
 	}
-	root, err := get(ctx, digest)
+	top, err := get(ctx, digest)
 	if err != nil {
 		return nil, registry.Closure{}, err
 	}
-	target := &catalogv1.Descriptor{MediaType: root.MediaType, Digest: root.Digest, Size: int64(len(root.Content))}
+	target := &catalogv1.Descriptor{MediaType: top.MediaType, Digest: top.Digest, Size: int64(len(top.Content))}
 	closure, err := l.Platforms.Survey(ctx, func(ctx context.Context, below string) (registry.Manifest, error) {
 		if below == digest {
-			return root, nil
+			return top, nil
 		}
 		return get(ctx, below)
 	}, target)
 	if err == nil {
-		err = l.remember(ctx, repo, closure, check)
+		err = l.checkAndStore(ctx, repo, closure, check)
 	}
-	return target, closure, asLackError(func(yield func(registry.Manifest) bool) {
+	return target, closure, asIncompleteError(func(yield func(registry.Manifest) bool) {
 		for _, digest := range seen {
 			if m, err := l.Store.Manifest(digest); err == nil && !yield(registry.Manifest(m)) {
 				return
@@ -71,20 +71,20 @@ func (l *Local) readClosure(
 	}, err)
 }
 
-// remember checks that the registry has the blobs of a closure, and stores that the repository has the
+// checkAndStore checks that the registry has the blobs of a closure, and stores that the repository has the
 // closure. Foreign layers may be missing.
-func (l *Local) remember(ctx context.Context, repo string, c registry.Closure, check blobCheck) error {
+func (l *Local) checkAndStore(ctx context.Context, repo string, closure registry.Closure, check blobCheck) error {
 	var mu sync.Mutex
 	sizes := map[string]int64{}
-	g, gctx := errgroup.WithContext(ctx)
-	g.SetLimit(wait.ParallelSteps)
-	stat := func(b *catalogv1.Descriptor, foreign bool) {
+	group, groupCtx := errgroup.WithContext(ctx)
+	group.SetLimit(wait.ParallelSteps)
+	startCheck := func(b *catalogv1.Descriptor, isForeign bool) {
 		if has, err := l.Registry.KnowsBlob(repo, b.GetDigest(), b.GetSize()); err == nil && has {
 			return
 		}
-		g.Go(func() error {
-			size, err := check(gctx, repo, b.GetDigest(), b.GetSize())
-			if foreign && (errors.Is(err, registry.ErrNotFound) || err == nil && size != b.GetSize()) {
+		group.Go(func() error {
+			size, err := check(groupCtx, repo, b.GetDigest(), b.GetSize())
+			if isForeign && (errors.Is(err, registry.ErrNotFound) || err == nil && size != b.GetSize()) {
 				return nil
 			}
 			if err != nil {
@@ -96,17 +96,17 @@ func (l *Local) remember(ctx context.Context, repo string, c registry.Closure, c
 			return nil
 		})
 	}
-	for _, b := range c.Blobs {
-		stat(b, false)
+	for _, b := range closure.Blobs {
+		startCheck(b, false)
 	}
-	for _, layer := range c.Foreign {
-		stat(layer, true)
+	for _, layer := range closure.Foreign {
+		startCheck(layer, true)
 	}
-	if err := g.Wait(); err != nil {
+	if err := group.Wait(); err != nil {
 		return err
 	}
-	digests := make([]string, 0, len(c.Manifests))
-	for _, m := range c.Manifests {
+	digests := make([]string, 0, len(closure.Manifests))
+	for _, m := range closure.Manifests {
 		digests = append(digests, m.Digest)
 	}
 	return errors.Join(l.Store.AddSizedBlobs(repo, sizes), l.Store.MarkManifests(repo, store.HasManifest, digests...))
@@ -134,8 +134,8 @@ func (l *Local) ReadToPublish(
 }
 
 // checkSizes compares the sizes that manifests name with those of the blobs in the registry.
-func (l *Local) checkSizes(ctx context.Context, repo string, c registry.Closure) error {
-	for _, b := range c.Blobs {
+func (l *Local) checkSizes(ctx context.Context, repo string, closure registry.Closure) error {
+	for _, b := range closure.Blobs {
 		size, known, err := l.Store.BlobSize(repo, b.GetDigest())
 		if err != nil || !known {
 			if size, err = l.Registry.StatBlob(ctx, repo, b.GetDigest()); err != nil {
@@ -144,7 +144,7 @@ func (l *Local) checkSizes(ctx context.Context, repo string, c registry.Closure)
 		}
 		if size != b.GetSize() {
 			return &causes.SizeError{
-				Manifest: l.manifestNaming(ctx, repo, c.Manifests, b.GetDigest()),
+				Manifest: l.manifestNaming(ctx, repo, closure.Manifests, b.GetDigest()),
 				Blob:     b.GetDigest(),
 				Named:    b.GetSize(),
 				Has:      fmt.Sprintf("it has %d", size),

@@ -16,8 +16,8 @@ import (
 // registry to have a blob.
 const maxRefusals = 5
 
-// maxOutage is how long this registry may be away before other sites no longer wait for it.
-const maxOutage = 30 * time.Second
+// maxRegistryOutage is how long this registry may be away before other sites no longer wait for it.
+const maxRegistryOutage = 30 * time.Second
 
 // PassOn relays a range of a blob that does not fit into the spool. If this registry will have the blob soon,
 // it returns an error instead, and the caller reads the blob from the registry later. It is the PassOn of
@@ -38,18 +38,18 @@ func (srv *Server) isReceiving(ref catalog.Ref) bool {
 	if !srv.Desired.Keeps(ref) {
 		return srv.Refs.IsRunning(ref)
 	}
-	s := srv.Local.Checks.State()
-	if s.Err != nil && srv.Env.Since(s.Since) > maxOutage {
+	health := srv.Local.Checks.State()
+	if health.Err != nil && srv.Env.Since(health.Since) > maxRegistryOutage {
 		return false
 	}
-	p := srv.Refs.Pending(ref)
-	if p == nil {
+	pending := srv.Refs.Pending(ref)
+	if pending == nil {
 		rec, ok := srv.Desired.Catalog().Get(ref)
 		return ok && !srv.Refs.Processed(rec.GetRevision()) // no worker has seen the record yet
 	}
-	switch p.GetState() {
+	switch pending.GetState() {
 	case refs.Waiting, refs.Delivering, refs.Failed:
-		return !p.GetRefused() || p.GetAttempts() < maxRefusals && (s.Err != nil || !srv.Refs.IsBlocked(ref))
+		return !pending.GetRefused() || pending.GetAttempts() < maxRefusals && (health.Err != nil || !srv.Refs.IsBlocked(ref))
 	}
 	return false
 }

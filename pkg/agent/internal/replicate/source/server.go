@@ -45,7 +45,7 @@ func (srv *Server) Transfer(cfg transfer.ServerConfig) (*transfer.Server, error)
 
 // OpenBlob implements transfer.Local.
 func (srv *Server) OpenBlob(ctx context.Context, repo, digest string, off, length int64) (rc io.ReadCloser, err error) {
-	err = srv.wherever(ctx, repo, digest, func(ctx context.Context, repo string) (err error) {
+	err = srv.readFromAnyRepository(ctx, repo, digest, func(ctx context.Context, repo string) (err error) {
 		rc, err = srv.Local.Registry.OpenBlob(ctx, repo, digest, off, length)
 		return err
 	})
@@ -54,7 +54,7 @@ func (srv *Server) OpenBlob(ctx context.Context, repo, digest string, off, lengt
 
 // StatBlob implements transfer.Local.
 func (srv *Server) StatBlob(ctx context.Context, repo, digest string) (size int64, err error) {
-	err = srv.wherever(ctx, repo, digest, func(ctx context.Context, repo string) (err error) {
+	err = srv.readFromAnyRepository(ctx, repo, digest, func(ctx context.Context, repo string) (err error) {
 		size, err = srv.Local.Registry.StatBlob(ctx, repo, digest)
 		return err
 	})
@@ -62,17 +62,17 @@ func (srv *Server) StatBlob(ctx context.Context, repo, digest string) (size int6
 }
 
 // CheckBlob is StatBlob for a blob that should have a size. A damaged one is not found, so it is fetched from elsewhere.
-func (srv *Server) CheckBlob(ctx context.Context, repo, digest string, size int64) (has int64, err error) {
-	err = srv.wherever(ctx, repo, digest, func(ctx context.Context, repo string) (err error) {
-		has, err = srv.Local.Registry.CheckBlob(ctx, repo, digest, size)
+func (srv *Server) CheckBlob(ctx context.Context, repo, digest string, size int64) (actualSize int64, err error) {
+	err = srv.readFromAnyRepository(ctx, repo, digest, func(ctx context.Context, repo string) (err error) {
+		actualSize, err = srv.Local.Registry.CheckBlob(ctx, repo, digest, size)
 		return err
 	})
-	return has, err
+	return actualSize, err
 }
 
-// wherever calls read for the repository of a blob. If that lacks it, a private hold may have it, or the repository from
+// readFromAnyRepository calls read for the repository of a blob. If that lacks it, a private hold may have it, or the repository from
 // which it is being promoted.
-func (srv *Server) wherever(ctx context.Context, repo, digest string, read func(context.Context, string) error) error {
+func (srv *Server) readFromAnyRepository(ctx context.Context, repo, digest string, read func(context.Context, string) error) error {
 	ctx, answered := srv.whileAnswering(ctx)
 	defer answered()
 	err := read(ctx, repo)
@@ -113,35 +113,35 @@ func transferError(err error) error {
 
 // ReadThrough starts or joins the fetch of a blob that another site requested and this site lacks.
 func (srv *Server) ReadThrough(ctx context.Context, req *transferv1.FetchRequest) (*transfer.Flight, error) {
-	mine := srv.Node.Roster().IsCarrier
+	fetchesForGroup := srv.Node.Roster().IsCarrier
 	if srv.Config.Headquarters() {
-		mine = srv.Node.IsRoot()
+		fetchesForGroup = srv.Node.IsRoot()
 	}
-	if req.GetCaller().GetGroup() == srv.Config.Group && !mine {
+	if req.GetCaller().GetGroup() == srv.Config.Group && !fetchesForGroup {
 		return nil, fmt.Errorf("%w: %s does not fetch from outside of the group", transfer.ErrNotFound, srv.Config.Site)
 	}
-	if srv.awaitsRegistry(ctx, req.GetDigest()) {
+	if srv.isInRestartingRegistry(ctx, req.GetDigest()) {
 		return nil, fmt.Errorf("%w: the registry of %s has %s, but has just stopped responding", transfer.ErrUnavailable,
 			srv.Config.Site, req.GetDigest())
 	}
-	r := requestOf(req.GetPurpose(), req.GetDigest())
-	r.Size = req.GetSize()
-	r.Delta = transfer.DeltaOf(req.GetDelta())
-	return srv.Fetcher.Fetch(ctx, r)
+	fetch := requestOf(req.GetPurpose(), req.GetDigest())
+	fetch.Size = req.GetSize()
+	fetch.Delta = transfer.DeltaOf(req.GetDelta())
+	return srv.Fetcher.Fetch(ctx, fetch)
 }
 
-// restartTime is how long a registry may be down before the blobs in it are fetched again for other sites.
-const restartTime = 30 * time.Second
+// registryRestartGrace is how long a registry may be down before the blobs in it are fetched again for other sites.
+const registryRestartGrace = 30 * time.Second
 
-// awaitsRegistry reports whether a blob is in this site's registry, and that registry may only be restarting. To fetch
+// isInRestartingRegistry reports whether a blob is in this site's registry, and that registry may only be restarting. To fetch
 // the blob now would send it over a link a second time. The caller can ask another member meanwhile.
-func (srv *Server) awaitsRegistry(ctx context.Context, digest string) bool {
+func (srv *Server) isInRestartingRegistry(ctx context.Context, digest string) bool {
 	if repos, _ := srv.Local.Store.BlobRepositories(digest); len(repos) == 0 || srv.Local.Registry == nil {
 		return false
 	}
 	if state := srv.Local.Checks.State(); state.Err != nil {
 		down := srv.Env.Since(state.Since)
-		return down >= 0 && down < restartTime // the clock may have been set back
+		return down >= 0 && down < registryRestartGrace // the clock may have been set back
 	}
 	// The checks may not have noticed the outage yet. If there is none, the registry has lost the blob or can't read it.
 	ctx, cancel := context.WithTimeout(ctx, local.CheckEvery)
@@ -157,47 +157,47 @@ func (srv *Server) ServeManifest(
 		// Earlier versions request the layers in an index as manifests. The registry would read the whole layer.
 		return store.Manifest{}, &transfer.OlderVersionError{Site: req.GetCaller().GetSite(), What: transfer.BuildCaches}
 	}
-	var elsewhere findManifest
+	var findElsewhere findManifest
 	if !req.GetAtHand() {
-		elsewhere = func(ctx context.Context, digest string) (store.Manifest, error) {
-			return srv.manifestFor(ctx, req.GetCaller(), req.GetPurpose(), digest)
+		findElsewhere = func(ctx context.Context, digest string) (store.Manifest, error) {
+			return srv.manifestForCaller(ctx, req.GetCaller(), req.GetPurpose(), digest)
 		}
 	}
-	return srv.manifestOr(ctx, req.GetPurpose().GetRepository(), digest, elsewhere)
+	return srv.manifestOrFind(ctx, req.GetPurpose().GetRepository(), digest, findElsewhere)
 }
 
 // findManifest returns a manifest that this site lacks.
 type findManifest func(ctx context.Context, digest string) (store.Manifest, error)
 
-// manifestOr returns a manifest from this site, or else from elsewhere, if that is set. A registry that can't be read
+// manifestOrFind returns a manifest from this site, or else from elsewhere, if that is set. A registry that can't be read
 // now holds up no other site.
-func (srv *Server) manifestOr(
-	ctx context.Context, repo, digest string, elsewhere findManifest,
+func (srv *Server) manifestOrFind(
+	ctx context.Context, repo, digest string, findElsewhere findManifest,
 ) (store.Manifest, error) {
-	answering, answered := srv.whileAnswering(ctx)
-	m, err := srv.Local.ReadManifest(answering, repo, digest)
+	readCtx, answered := srv.whileAnswering(ctx)
+	m, err := srv.Local.ReadManifest(readCtx, repo, digest)
 	answered()
-	if err == nil || elsewhere == nil {
+	if err == nil || findElsewhere == nil {
 		return m, err
 	}
-	other, oerr := elsewhere(ctx, digest)
-	if errors.Is(oerr, transfer.ErrNotFound) && !errors.Is(err, transfer.ErrNotFound) {
+	other, otherErr := findElsewhere(ctx, digest)
+	if errors.Is(otherErr, transfer.ErrNotFound) && !errors.Is(err, transfer.ErrNotFound) {
 		return m, err // this registry may have it
 	}
-	return other, oerr
+	return other, otherErr
 }
 
-// manifestFor returns a manifest that is not here, for another site. A group above gets it from this group or
+// manifestForCaller returns a manifest that is not here, for another site. A group above gets it from this group or
 // below. A group below, and a member if this site is the carrier, gets it from any source: a member learns of
 // a record at the same moment as this site, before the content is here.
-func (srv *Server) manifestFor(
-	ctx context.Context, c *transferv1.Caller, p *transferv1.Purpose, digest string,
+func (srv *Server) manifestForCaller(
+	ctx context.Context, caller *transferv1.Caller, purpose *transferv1.Purpose, digest string,
 ) (store.Manifest, error) {
-	switch sameGroup := c.GetGroup() == srv.Config.Group; {
-	case strings.HasPrefix(srv.Config.Group, c.GetGroup()+"/"), sameGroup && srv.Config.Headquarters() && srv.Node.IsRoot():
-		return srv.nearbyManifest(ctx, p, digest)
+	switch sameGroup := caller.GetGroup() == srv.Config.Group; {
+	case strings.HasPrefix(srv.Config.Group, caller.GetGroup()+"/"), sameGroup && srv.Config.Headquarters() && srv.Node.IsRoot():
+		return srv.nearbyManifest(ctx, purpose, digest)
 	case !sameGroup, srv.Node.Roster().IsCarrier && !srv.Config.Headquarters():
-		return srv.ManifestFromPeers(ctx, p, digest)
+		return srv.ManifestFromPeers(ctx, purpose, digest)
 	}
 	return store.Manifest{}, fmt.Errorf("manifest %s: %w", digest, transfer.ErrNotFound)
 }

@@ -27,7 +27,7 @@ type Sites struct {
 	Fetcher  *transfer.Fetcher // its owner must run it
 	OnDemand OnDemand          // may be nil
 
-	asking wait.Locks // for manifests that others are asked for, by digest
+	manifestLocks wait.Locks // for manifests that others are asked for, by digest
 }
 
 // OnDemand knows the images that clients pull although the group does not keep them.
@@ -87,12 +87,12 @@ func (x *Sites) Open(ctx context.Context, req transfer.Request, acquire func() e
 		return nil, err
 	}
 	before, _ := x.Local.Store.Spool().Stat(req.Digest) // zero if it is not there
-	isCached := before.Committed && x.OnDemand != nil && x.OnDemand.On()
+	neededOnDemand := before.Committed && x.OnDemand != nil && x.OnDemand.On()
 	flight, err := x.Fetcher.Fetch(ctx, req)
 	if err != nil {
 		return nil, x.offerWindow(req, err)
 	}
-	return &spooled{Reader: flight.Reader(), sites: x, req: req, flight: flight, isCached: isCached}, nil
+	return &spooledBlob{Reader: flight.Reader(), sites: x, req: req, flight: flight, neededOnDemand: neededOnDemand}, nil
 }
 
 // offerWindow turns the error for a blob that does not fit into the spool into a *TooLargeError.
@@ -116,18 +116,18 @@ func (n *Neighbors) IsLeaf() bool {
 	return len(n.Node.Roster().Members) == 0
 }
 
-// spooled is a blob that arrives in the spool.
-type spooled struct {
+// spooledBlob is a blob that arrives in the spool.
+type spooledBlob struct {
 	*store.Reader
 	sites  *Sites
 	req    transfer.Request
 	flight *transfer.Flight
-	// isCached means that an image on demand may need the blob for longer than the registry has it.
-	isCached bool
+	// neededOnDemand means that an image on demand may need the blob for longer than the registry has it.
+	neededOnDemand bool
 }
 
 // Wait implements Blob. If the fetch fails, it returns that error.
-func (b *spooled) Wait(ctx context.Context, off int64) (int64, error) {
+func (b *spooledBlob) Wait(ctx context.Context, off int64) (int64, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() {
@@ -144,7 +144,7 @@ func (b *spooled) Wait(ctx context.Context, off int64) (int64, error) {
 
 // Close implements Blob. A leaf need not keep a blob that its registry has: if a site asks for it all the same,
 // it is served from the registry.
-func (b *spooled) Close(ctx context.Context, result error) (sent map[string]int64, saved int64) {
+func (b *spooledBlob) Close(ctx context.Context, result error) (sent map[string]int64, saved int64) {
 	spool := b.sites.Local.Store.Spool()
 	if errors.Is(result, registry.ErrDigest) {
 		// The copy may have been damaged since it was verified. Verify drops it then, and the next attempt fetches
@@ -157,7 +157,7 @@ func (b *spooled) Close(ctx context.Context, result error) (sent map[string]int6
 	if have, size := b.flight.Progress(); result == nil && have == size {
 		_ = b.flight.Wait(ctx) // a delta is counted when the blob is committed, which the upload may overtake
 	}
-	isNeeded := b.isCached || !b.sites.IsLeaf()
+	isNeeded := b.neededOnDemand || !b.sites.IsLeaf()
 	if result == nil && !isNeeded && b.flight.Wait(ctx) == nil {
 		defer spool.Evict(b.req.Digest)
 	}

@@ -21,37 +21,37 @@ import (
 // That one read also is the check, before an image is published, that the registry has the blob.
 
 const (
-	// smallBlob is the size of the largest blob that is kept in memory, and maxSmallBytes that of all together.
-	smallBlob     = 1 << 20
-	maxSmallBytes = 16 << 20
-	maxSmallBlobs = 1024
-	// smallBlobLasts is how long a blob is served without asking whether the registry still has it.
-	smallBlobLasts = time.Minute
+	// maxSmallBlobSize is the size of the largest blob that is kept in memory, and maxSmallBytes that of all together.
+	maxSmallBlobSize = 1 << 20
+	maxSmallBytes    = 16 << 20
+	maxSmallBlobs    = 1024
+	// smallBlobLifetime is how long a blob is served without asking whether the registry still has it.
+	smallBlobLifetime = time.Minute
 )
 
 // smallBlobs has the verified content of the small blobs that were read last. The zero value is ready to use.
 type smallBlobs struct {
-	reading wait.Locks // by key
+	readLocks wait.Locks // by key
 
 	mu       sync.Mutex
-	blobs    lru.Cache[string, *keptBlob] // by repository and digest
+	blobs    lru.Cache[string, *cachedBlob] // by repository and digest
 	bytes    int
 	reserved int // for blobs that are being read ahead
 }
 
-type keptBlob struct {
+type cachedBlob struct {
 	content []byte
 	readAt  time.Time
 	served  bool
 }
 
-func (b *keptBlob) isFresh() bool { return time.Since(b.readAt) < smallBlobLasts }
+func (b *cachedBlob) isFresh() bool { return time.Since(b.readAt) < smallBlobLifetime }
 
 func smallKey(repo, digest string, size int64) string {
 	return fmt.Sprint(repo, "@", digest, " ", size)
 }
 
-func isSmall(size int64) bool { return size > 0 && size <= smallBlob }
+func isSmall(size int64) bool { return size > 0 && size <= maxSmallBlobSize }
 
 // get returns a blob, and notes that it was served.
 func (s *smallBlobs) get(key string) ([]byte, bool) {
@@ -73,13 +73,13 @@ func (s *smallBlobs) get(key string) ([]byte, bool) {
 func (s *smallBlobs) reserve(size int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var kept []*keptBlob
+	var cached []*cachedBlob
 	if s.blobs != nil {
-		kept = s.blobs.Values()
+		cached = s.blobs.Values()
 	}
 	count := 1
 	bytes := s.reserved + size
-	for _, blob := range kept {
+	for _, blob := range cached {
 		if !blob.served && blob.isFresh() {
 			count++
 			bytes += len(blob.content)
@@ -102,11 +102,11 @@ func (s *smallBlobs) put(key string, content []byte, served bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.blobs == nil {
-		evicted := func(_ string, blob *keptBlob) { s.bytes -= len(blob.content) }
+		evicted := func(_ string, blob *cachedBlob) { s.bytes -= len(blob.content) }
 		s.blobs = lru.NewUnlocked(maxSmallBlobs, evicted)
 	}
 	s.blobs.Remove(key)
-	s.blobs.Add(key, &keptBlob{content: content, readAt: time.Now(), served: served})
+	s.blobs.Add(key, &cachedBlob{content: content, readAt: time.Now(), served: served})
 	s.bytes += len(content)
 	for {
 		_, oldest, found := s.blobs.GetOldest()
@@ -125,7 +125,7 @@ func (srv *Server) ReadSmall(ctx context.Context, repo, digest string, size int6
 	}
 	small := &srv.Local.small
 	key := smallKey(repo, digest, size)
-	done, err := small.reading.Lock(ctx, key)
+	done, err := small.readLocks.Lock(ctx, key)
 	if err != nil {
 		return nil, err
 	}
@@ -159,12 +159,12 @@ func (srv *Server) ReadSmall(ctx context.Context, repo, digest string, size int6
 func (l *Local) checkByReading(ctx context.Context, repo, digest string, size int64) (int64, error) {
 	if isSmall(size) && !l.Registry.IsSuspect(digest) && l.small.reserve(int(size)) {
 		defer l.small.release(int(size))
-		content, hasSize := l.readWhole(ctx, repo, digest, size)
-		if hasSize && digests.Of(content, digest) == digest {
+		content, hasExpectedSize := l.readWhole(ctx, repo, digest, size)
+		if hasExpectedSize && digests.Of(content, digest) == digest {
 			l.small.put(smallKey(repo, digest, size), content, false)
 			return size, nil
 		}
-		if hasSize {
+		if hasExpectedSize {
 			if err := l.Registry.Suspect(digest); err != nil {
 				return 0, err
 			}
@@ -174,7 +174,7 @@ func (l *Local) checkByReading(ctx context.Context, repo, digest string, size in
 }
 
 // readWhole returns a blob, and whether it has the expected size.
-func (l *Local) readWhole(ctx context.Context, repo, digest string, size int64) (content []byte, hasSize bool) {
+func (l *Local) readWhole(ctx context.Context, repo, digest string, size int64) (content []byte, hasExpectedSize bool) {
 	body, err := l.Registry.OpenBlob(ctx, repo, digest, 0, -1)
 	if err != nil {
 		return nil, false

@@ -10,8 +10,8 @@ import (
 func TestSmallBlobs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var s smallBlobs
-		content := make([]byte, smallBlob)
-		const fit = maxSmallBytes / smallBlob
+		content := make([]byte, maxSmallBlobSize)
+		const fit = maxSmallBytes / maxSmallBlobSize
 		for n := range fit + 1 {
 			s.put(fmt.Sprint(n), content, true)
 			s.put(fmt.Sprint(n), content, true) // counts once
@@ -22,7 +22,7 @@ func TestSmallBlobs(t *testing.T) {
 			t.Errorf("after one blob too many, the oldest is kept: %t, the second: %t, with %d bytes", hasOldest, hasSecond, s.bytes)
 		}
 
-		time.Sleep(smallBlobLasts)
+		time.Sleep(smallBlobLifetime)
 		if _, found := s.get("1"); found {
 			t.Error("an old blob is served without a look at the registry")
 		}
@@ -36,26 +36,26 @@ func TestSmallBlobs(t *testing.T) {
 func TestSmallBlobs_Reserve(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var s smallBlobs
-		content := make([]byte, smallBlob)
-		for n := range maxSmallBytes / smallBlob / 2 {
-			if !s.reserve(smallBlob) {
+		content := make([]byte, maxSmallBlobSize)
+		for n := range maxSmallBytes / maxSmallBlobSize / 2 {
+			if !s.reserve(maxSmallBlobSize) {
 				t.Fatalf("there is no room beside %d blobs", n)
 			}
 			s.put(fmt.Sprint(n), content, false)
-			s.release(smallBlob)
+			s.release(maxSmallBlobSize)
 		}
-		if s.reserve(smallBlob) {
+		if s.reserve(maxSmallBlobSize) {
 			t.Error("more blobs are read ahead, although no site fetches them")
 		}
 		s.get("0")
-		if !s.reserve(smallBlob) {
+		if !s.reserve(maxSmallBlobSize) {
 			t.Error("a blob that a site has fetched still counts")
 		}
-		if s.reserve(smallBlob) {
+		if s.reserve(maxSmallBlobSize) {
 			t.Error("a blob that is being read does not count")
 		}
-		time.Sleep(smallBlobLasts)
-		if !s.reserve(smallBlob) {
+		time.Sleep(smallBlobLifetime)
+		if !s.reserve(maxSmallBlobSize) {
 			t.Error("blobs that no site has wanted still count after their lifetime")
 		}
 	})

@@ -68,28 +68,28 @@ type Chain []Source
 
 // Manifest implements Source.
 func (c Chain) Manifest(ctx context.Context, req transfer.Request) (Manifest, error) {
-	return first(c, func(s Source) (Manifest, error) { return s.Manifest(ctx, req) })
+	return firstSuccess(c, func(s Source) (Manifest, error) { return s.Manifest(ctx, req) })
 }
 
 // Open implements Source.
 func (c Chain) Open(ctx context.Context, req transfer.Request, acquire func() error) (Blob, error) {
-	return first(c, func(s Source) (Blob, error) { return s.Open(ctx, req, acquire) })
+	return firstSuccess(c, func(s Source) (Blob, error) { return s.Open(ctx, req, acquire) })
 }
 
 // Has implements Source. A layer is missing only if every source says so.
 func (c Chain) Has(ctx context.Context, req transfer.Request) (bool, error) {
-	var unknown error
+	var lastErr error
 	for _, s := range c {
 		has, err := s.Has(ctx, req)
 		if has {
 			return true, nil
 		}
-		unknown = cmp.Or(err, unknown)
+		lastErr = cmp.Or(err, lastErr)
 	}
-	return false, unknown
+	return false, lastErr
 }
 
-func first[T any](c Chain, ask func(Source) (T, error)) (found T, err error) {
+func firstSuccess[T any](c Chain, ask func(Source) (T, error)) (found T, err error) {
 	err = transfer.ErrNotFound
 	for _, s := range c {
 		if found, err = ask(s); err == nil {

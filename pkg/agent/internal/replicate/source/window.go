@@ -18,7 +18,7 @@ type window struct {
 	sites *Sites
 	req   transfer.Request
 
-	opening wait.Lock // held while a passage begins, which may wait for another one
+	openLock wait.Lock // held while a passage begins, which may wait for another one
 
 	mu      sync.Mutex
 	passage *transfer.Passage
@@ -27,24 +27,24 @@ type window struct {
 	closed  bool
 }
 
-// current returns the passage, or nil.
-func (w *window) current() *transfer.Passage {
+// currentPassage returns the passage, or nil.
+func (w *window) currentPassage() *transfer.Passage {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.passage
 }
 
-// open returns a passage that has the byte at off. It begins a new one if necessary.
-func (w *window) open(ctx context.Context, off int64) (*transfer.Passage, error) {
-	if err := w.opening.Lock(ctx); err != nil {
+// openPassage returns a passage that has the byte at off. It begins a new one if necessary.
+func (w *window) openPassage(ctx context.Context, off int64) (*transfer.Passage, error) {
+	if err := w.openLock.Lock(ctx); err != nil {
 		return nil, err
 	}
-	defer w.opening.Unlock()
-	old := w.current()
+	defer w.openLock.Unlock()
+	old := w.currentPassage()
 	if old != nil && off >= old.Begin() {
 		return old, nil
 	}
-	if closed := w.end(old); closed {
+	if closed := w.endPassage(old); closed {
 		return nil, store.ErrClosed
 	}
 	passage, err := w.sites.Fetcher.Pass(ctx, w.req, off)
@@ -64,8 +64,8 @@ func (w *window) open(ctx context.Context, off int64) (*transfer.Passage, error)
 	return passage, nil
 }
 
-// end releases a passage if it is the current one, and reports whether the window is closed.
-func (w *window) end(passage *transfer.Passage) (closed bool) {
+// endPassage releases a passage if it is the current one, and reports whether the window is closed.
+func (w *window) endPassage(passage *transfer.Passage) (closed bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if passage != nil && passage == w.passage {
@@ -81,13 +81,13 @@ func (w *window) end(passage *transfer.Passage) (closed bool) {
 
 // Wait implements Blob.
 func (w *window) Wait(ctx context.Context, off int64) (int64, error) {
-	passage, err := w.open(ctx, off)
+	passage, err := w.openPassage(ctx, off)
 	if err != nil {
 		return 0, err
 	}
 	n, err := passage.Wait(ctx, off)
 	if err != nil {
-		w.end(passage)
+		w.endPassage(passage)
 		return 0, err
 	}
 	return n, nil
@@ -95,7 +95,7 @@ func (w *window) Wait(ctx context.Context, off int64) (int64, error) {
 
 // ReadAt implements Blob.
 func (w *window) ReadAt(b []byte, off int64) (int, error) {
-	if passage := w.current(); passage != nil {
+	if passage := w.currentPassage(); passage != nil {
 		return passage.ReadAt(b, off)
 	}
 	return 0, store.ErrClosed
@@ -118,6 +118,6 @@ func (w *window) Close(context.Context, error) (sent map[string]int64, saved int
 	w.mu.Lock()
 	w.closed = true
 	w.mu.Unlock()
-	w.end(w.current())
+	w.endPassage(w.currentPassage())
 	return w.sent, w.saved
 }
