@@ -26,11 +26,11 @@ func (q *Queue) Admits() bool {
 	if q.lenLocked() < q.Backlog {
 		return true
 	}
-	stuck := max(0, len(q.failed)-q.count(Registry)) + q.count(Set|RolloutEnd)
-	if q.lenLocked()-stuck >= q.Backlog || time.Since(q.admitted) < time.Second {
+	stuck := max(0, len(q.failures)-q.countWaits(Registry)) + q.countWaits(Set|RolloutEnd)
+	if q.lenLocked()-stuck >= q.Backlog || time.Since(q.lastAdmitted) < time.Second {
 		return false
 	}
-	q.admitted = time.Now()
+	q.lastAdmitted = time.Now()
 	return true
 }
 
@@ -45,14 +45,14 @@ func (q *Queue) Prompted() (keys []Key) {
 	}
 	for _, entries := range []map[Key]entry{q.queued, q.active} {
 		for k, e := range entries {
-			add(k, e.why)
+			add(k, e.cause)
 		}
 	}
-	for k, why := range q.again {
+	for k, why := range q.readded {
 		add(k, why)
 	}
 	for k, w := range q.waits {
-		add(k, w.why)
+		add(k, w.cause)
 	}
 	return keys
 }

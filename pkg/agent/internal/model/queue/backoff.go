@@ -21,13 +21,13 @@ const (
 // little more than what the registry asked for, since the failed request may not have been the last one of the
 // attempt.
 func Delay(e *env.Env, failures int, maxDelay, minDelay time.Duration) time.Duration {
-	d := maxDelay
+	delay := maxDelay
 	if failures < 10 {
-		d = min(backoffBase<<failures, maxDelay)
+		delay = min(backoffBase<<failures, maxDelay)
 	}
-	d = e.Between(d/2, d)
+	delay = e.Between(delay/2, delay)
 	if minDelay > 0 {
 		minDelay += e.Between(minDelay/20, minDelay/10)
 	}
-	return max(d, minDelay)
+	return max(delay, minDelay)
 }

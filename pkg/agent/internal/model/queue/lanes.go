@@ -11,24 +11,24 @@ import (
 
 // lane names a lane.
 type lane struct {
-	priority transferv1.Priority // not set for the sweep
-	size     int                 // 0: the keys need no content, as far as is known. Else see permitLane.
-	old      bool                // for SweptOld
+	priority    transferv1.Priority // not set for the sweep
+	permitClass int                 // 0: the keys need no content, as far as is known. Else see permitLane.
+	isOld       bool                // for SweptOld
 }
 
 var (
 	sweptLane = lane{}
-	oldLane   = lane{old: true}
+	oldLane   = lane{isOld: true}
 	// noLane is for a key whose holder is no worker.
-	noLane = lane{size: -1}
+	noLane = lane{permitClass: -1}
 )
 
 // oldEvery means that one in so many keys of the sweep is a SweptOld one, even if others wait.
 const oldEvery = 4
 
 // laneFor returns the lane in which a key waits at first.
-func laneFor(why Cause) lane {
-	switch why {
+func laneFor(cause Cause) lane {
+	switch cause {
 	case Prompted:
 		return lane{priority: transferv1.Priority_PRIORITY_BACKLOG}
 	case SweptOld:
@@ -39,22 +39,22 @@ func laneFor(why Cause) lane {
 
 // entry is a key that is queued or active.
 type entry struct {
-	key    Key
-	why    Cause
-	lane   lane
-	ticket uint64 // its position in any lane. It keeps that while it waits for a permit or for the registry.
-	wants  lane   // the lane in which an active key has found no permit
-	woken  Event  // what has happened since the key became active
+	key        Key
+	cause      Cause
+	lane       lane
+	ticket     uint64 // its position in any lane. It keeps that while it waits for a permit or for the registry.
+	wantedLane lane   // the lane in which an active key has found no permit
+	seenEvents Event  // what has happened since the key became active
 }
 
 // lanes has the keys that wait, and counts those that are active.
 type lanes struct {
-	workers  int // for each priority
-	tickets  uint64
-	swept    int                         // keys of the sweep so far
-	ready    map[lane]sorted.Set[entry]  // by ticket
-	overflow map[quota]sorted.Set[entry] // keys of a repository that is as busy as it may be
-	busy     map[quota]int
+	workers     int // for each priority
+	lastTicket  uint64
+	sweptCount  int                         // keys of the sweep so far
+	ready       map[lane]sorted.Set[entry]  // by ticket
+	overflow    map[quota]sorted.Set[entry] // keys of a repository that is as busy as it may be
+	activeCount map[quota]int
 }
 
 // quota is the part that a repository has of the workers of a lane. Without a repository it is all of them.
@@ -65,21 +65,21 @@ type quota struct {
 
 func newLanes() lanes {
 	return lanes{
-		workers:  Workers,
-		ready:    map[lane]sorted.Set[entry]{},
-		overflow: map[quota]sorted.Set[entry]{},
-		busy:     map[quota]int{},
+		workers:     Workers,
+		ready:       map[lane]sorted.Set[entry]{},
+		overflow:    map[quota]sorted.Set[entry]{},
+		activeCount: map[quota]int{},
 	}
 }
 
 func (ls *lanes) nextTicket() uint64 {
-	ls.tickets++
-	return ls.tickets
+	ls.lastTicket++
+	return ls.lastTicket
 }
 
 // pool returns the lane whose workers serve l.
 func (l lane) pool() lane {
-	l.old = false
+	l.isOld = false
 	return l
 }
 
@@ -88,31 +88,31 @@ func (ls *lanes) limit(l lane) int {
 	switch {
 	case l.priority == 0:
 		return sweepWorkers
-	case l.size == 0:
+	case l.permitClass == 0:
 		return ls.workers
 	}
-	return permits[l.size-1]
+	return permits[l.permitClass-1]
 }
 
-func (ls *lanes) hasRoom(l lane) bool { return ls.busy[quota{lane: l.pool()}] < ls.limit(l) }
+func (ls *lanes) hasRoom(l lane) bool { return ls.activeCount[quota{lane: l.pool()}] < ls.limit(l) }
 
 // hasRoomFor reports whether a repository may have another worker of a lane.
 func (ls *lanes) hasRoomFor(l lane, repository string) bool {
 	limit := PerRepository
-	if l.size > 0 {
+	if l.permitClass > 0 {
 		limit = min(limit, ls.limit(l)/2)
 	}
-	return ls.busy[quota{l.pool(), repository}] < limit
+	return ls.activeCount[quota{l.pool(), repository}] < limit
 }
 
-func (ls *lanes) add(e entry) { put(ls.ready, e.lane, e) }
+func (ls *lanes) add(e entry) { putEntry(ls.ready, e.lane, e) }
 
 // remove takes a waiting key out of its lane.
 func (ls *lanes) remove(e entry) {
-	if drop(ls.ready, e.lane, e) {
+	if dropEntry(ls.ready, e.lane, e) {
 		ls.readmit(e.lane, e.key.Repository) // it may have left the overflow for a free worker
 	} else {
-		drop(ls.overflow, quota{e.lane, e.key.Repository}, e)
+		dropEntry(ls.overflow, quota{e.lane, e.key.Repository}, e)
 	}
 }
 
@@ -120,18 +120,18 @@ func (ls *lanes) remove(e entry) {
 func (ls *lanes) take() (e entry, ok bool) {
 	for p := transferv1.Priority_PRIORITY_URGENT; p > 0; p-- {
 		for size := range len(permits) + 1 {
-			if e, ok = ls.takeFrom(lane{priority: p, size: size}); ok {
+			if e, ok = ls.takeFrom(lane{priority: p, permitClass: size}); ok {
 				return e, true
 			}
 		}
 	}
 	order := []lane{sweptLane, oldLane}
-	if ls.swept%oldEvery == oldEvery-1 {
+	if ls.sweptCount%oldEvery == oldEvery-1 {
 		order = []lane{oldLane, sweptLane}
 	}
 	for _, l := range order {
 		if e, ok = ls.takeFrom(l); ok {
-			ls.swept++
+			ls.sweptCount++
 			break
 		}
 	}
@@ -141,33 +141,33 @@ func (ls *lanes) take() (e entry, ok bool) {
 func (ls *lanes) takeFrom(l lane) (entry, bool) {
 	for ls.ready[l] != nil && ls.hasRoom(l) {
 		e, _ := ls.ready[l].Min()
-		drop(ls.ready, l, e)
+		dropEntry(ls.ready, l, e)
 		if ls.hasRoomFor(l, e.key.Repository) {
-			ls.count(e, 1)
+			ls.addActive(e, 1)
 			return e, true
 		}
-		put(ls.overflow, quota{l, e.key.Repository}, e)
+		putEntry(ls.overflow, quota{l, e.key.Repository}, e)
 	}
 	return entry{}, false
 }
 
 // leave frees the worker of an active key.
 func (ls *lanes) leave(e entry) {
-	ls.count(e, -1)
+	ls.addActive(e, -1)
 	ls.readmit(e.lane.pool(), e.key.Repository)
 	if e.lane.pool() == sweptLane {
 		ls.readmit(oldLane, e.key.Repository)
 	}
 }
 
-func (ls *lanes) count(e entry, n int) {
+func (ls *lanes) addActive(e entry, n int) {
 	if e.lane == noLane {
 		return
 	}
 	for _, s := range []quota{{lane: e.lane.pool()}, {e.lane.pool(), e.key.Repository}} {
-		ls.busy[s] += n
-		if ls.busy[s] == 0 {
-			delete(ls.busy, s)
+		ls.activeCount[s] += n
+		if ls.activeCount[s] == 0 {
+			delete(ls.activeCount, s)
 		}
 	}
 }
@@ -176,21 +176,21 @@ func (ls *lanes) count(e entry, n int) {
 func (ls *lanes) readmit(l lane, repository string) {
 	if overflow := ls.overflow[quota{l, repository}]; overflow != nil {
 		e, _ := overflow.Min()
-		drop(ls.overflow, quota{l, repository}, e)
+		dropEntry(ls.overflow, quota{l, repository}, e)
 		ls.add(e)
 	}
 }
 
-// put adds an entry to one of the lists in a map.
-func put[K comparable](lists map[K]sorted.Set[entry], name K, e entry) {
+// putEntry adds an entry to one of the lists in a map.
+func putEntry[K comparable](lists map[K]sorted.Set[entry], name K, e entry) {
 	if lists[name] == nil {
 		lists[name] = sorted.New(func(a, b entry) bool { return a.ticket < b.ticket })
 	}
 	lists[name].Set(e)
 }
 
-// drop removes an entry from one of the lists in a map, and reports whether it was there. No list stays empty.
-func drop[K comparable](lists map[K]sorted.Set[entry], name K, e entry) (found bool) {
+// dropEntry removes an entry from one of the lists in a map, and reports whether it was there. No list stays empty.
+func dropEntry[K comparable](lists map[K]sorted.Set[entry], name K, e entry) (found bool) {
 	if list := lists[name]; list != nil {
 		_, found = list.Delete(e)
 		if list.Len() == 0 {

@@ -11,46 +11,46 @@ import (
 // that soon waits for the link again, all are tried.
 
 const (
-	// The time between two probes doubles from firstProbe to lastProbe, unless they are urgent. A probe may take as long as
-	// lastProbe.
-	firstProbe, lastProbe = time.Second, 30 * time.Second
-	// soonestProbe allows for a parent whose clock is a little behind.
-	soonestProbe = 200 * time.Millisecond
+	// The time between two probes doubles from minProbePause to maxProbePause, unless they are urgent. A probe may take as long as
+	// maxProbePause.
+	minProbePause, maxProbePause = time.Second, 30 * time.Second
+	// minReopenDelay allows for a parent whose clock is a little behind.
+	minReopenDelay = 200 * time.Millisecond
 )
 
 // linkProbes is the state of the probes. Queue.mu guards it.
 type linkProbes struct {
-	alarm alarm // for the next probe, or for the end of the running one
-	probe Key   // zero: none is running
-	pause time.Duration
-	since time.Time // when all keys were last tried
+	alarm     alarm // for the next probe, or for the end of the running one
+	probe     Key   // zero: none is running
+	pause     time.Duration
+	lastReset time.Time // when all keys were last tried
 }
 
 func (p *linkProbes) reset() {
 	p.alarm.stop()
-	*p = linkProbes{since: time.Now()}
+	*p = linkProbes{lastReset: time.Now()}
 }
 
-// noteLink plans the next probe after an attempt.
-func (q *Queue) noteLink(e entry, r Result) {
-	p := &q.link
-	if r.Imported.After(p.since) || p.probe == e.key && r.Wait&(Link|Permit) == 0 {
+// planProbe plans the next probe after an attempt.
+func (q *Queue) planProbe(e entry, result Result) {
+	probes := &q.link
+	if result.Imported.After(probes.lastReset) || probes.probe == e.key && result.Wait&(Link|Permit) == 0 {
 		q.wakeAll(Link, nil)
 		return
 	}
-	if r.Wait&Link == 0 {
+	if result.Wait&Link == 0 {
 		return
 	}
 	if e.lane.priority == transferv1.Priority_PRIORITY_URGENT {
-		p.pause = 0
+		probes.pause = 0
 	}
-	pause := max(p.pause, firstProbe)
-	if !r.Reopens.IsZero() {
-		pause = min(pause, max(time.Until(r.Reopens), soonestProbe))
+	pause := max(probes.pause, minProbePause)
+	if !result.Reopens.IsZero() {
+		pause = min(pause, max(time.Until(result.Reopens), minReopenDelay))
 	}
-	if p.probe == e.key || p.alarm.timer == nil || p.probe == (Key{}) && pause < time.Until(p.alarm.due) {
-		p.probe = Key{}
-		p.alarm.set(&q.mu, pause, q.probeLink)
+	if probes.probe == e.key || probes.alarm.timer == nil || probes.probe == (Key{}) && pause < time.Until(probes.alarm.due) {
+		probes.probe = Key{}
+		probes.alarm.set(&q.mu, pause, q.probeLink)
 	}
 }
 
@@ -67,8 +67,8 @@ func (q *Queue) probeLink() {
 		return
 	}
 	p.probe = next.key
-	p.pause = min(2*max(p.pause, firstProbe), lastProbe)
-	p.alarm.set(&q.mu, lastProbe, q.probeLink)
+	p.pause = min(2*max(p.pause, minProbePause), maxProbePause)
+	p.alarm.set(&q.mu, maxProbePause, q.probeLink)
 	q.addLocked(next.key, Prompted)
 }
 

@@ -14,7 +14,7 @@ func TestLink_Probes(t *testing.T) {
 	for name, c := range map[string]struct {
 		known  bool          // the end of the stop
 		within time.Duration // after that end, all keys are done
-	}{"the end is known": {true, time.Second}, "the stop is lifted": {false, lastProbe}} {
+	}{"the end is known": {true, time.Second}, "the stop is lifted": {false, maxProbePause}} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				q, end := NewQueue(), time.Now().Add(time.Hour)

@@ -17,35 +17,35 @@ const (
 )
 
 // permitLane returns the lane of the deliveries that fetch with a rank.
-func permitLane(r transfer.Rank) lane {
+func permitLane(rank transfer.Rank) lane {
 	switch {
-	case r.ClientWaits:
-		return lane{priority: r.Priority, size: clientLane}
-	case r.Left >= transfer.LastInClass:
-		return lane{priority: r.Priority, size: lastInClassLane}
+	case rank.ClientWaits:
+		return lane{priority: rank.Priority, permitClass: clientLane}
+	case rank.Left >= transfer.LastInClass:
+		return lane{priority: rank.Priority, permitClass: lastInClassLane}
 	}
-	above := r.SizeClass() - transfer.Rank{Left: 1<<20 - 1}.SizeClass()
-	return lane{priority: r.Priority, size: min(1+max(above, 0), largestImageLane)}
+	above := rank.SizeClass() - transfer.Rank{Left: 1<<20 - 1}.SizeClass()
+	return lane{priority: rank.Priority, permitClass: min(1+max(above, 0), largestImageLane)}
 }
 
 // Acquire reports whether the attempt for k may fetch content. It exchanges the worker for a permit, so that no worker
 // waits for the link. If none is free, the attempt must end with a wait for Permit, and the next one has it.
-func (q *Queue) Acquire(k Key, r transfer.Rank) bool {
+func (q *Queue) Acquire(k Key, rank transfer.Rank) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	l := permitLane(r)
+	wanted := permitLane(rank)
 	e, active := q.active[k]
-	if !active || e.lane == noLane || e.lane.size >= l.size {
+	if !active || e.lane == noLane || e.lane.permitClass >= wanted.permitClass {
 		return true
 	}
-	free := q.lanes.hasRoom(l) && q.lanes.hasRoomFor(l, k.Repository)
-	e.wants = l
-	if free {
+	isFree := q.lanes.hasRoom(wanted) && q.lanes.hasRoomFor(wanted, k.Repository)
+	e.wantedLane = wanted
+	if isFree {
 		q.lanes.leave(e)
-		e.lane = l
-		q.lanes.count(e, 1)
+		e.lane = wanted
+		q.lanes.addActive(e, 1)
 		q.signal()
 	}
 	q.active[k] = e
-	return free
+	return isFree
 }

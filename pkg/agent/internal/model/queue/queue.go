@@ -46,21 +46,21 @@ type Queue struct {
 	// Backlog is the number of keys at which the queue is full: see backlog.go.
 	Backlog int
 
-	mu       sync.Mutex
-	lanes    lanes
-	queued   map[Key]entry
-	active   map[Key]entry
-	again    map[Key]Cause
-	unranked map[Key]bool // prompted keys whose priority is not known yet
-	waits    map[Key]*waiter
-	waiters  map[Event]map[Key]*waiter // waits, by each single event
-	failed   map[Key]int
-	wake     chan struct{}
-	ended    chan struct{} // closed when work on some key ends; nil while nobody waits for that
-	link     linkProbes
-	registry slowStart
-	stopped  bool
-	admitted time.Time // see Admits
+	mu           sync.Mutex
+	lanes        lanes
+	queued       map[Key]entry
+	active       map[Key]entry
+	readded      map[Key]Cause
+	unranked     map[Key]bool // prompted keys whose priority is not known yet
+	waits        map[Key]*waiter
+	waiters      map[Event]map[Key]*waiter // waits, by each single event
+	failures     map[Key]int
+	wake         chan struct{}
+	released     chan struct{} // closed when work on some key ends; nil while nobody waits for that
+	link         linkProbes
+	registry     slowStart
+	stopped      bool
+	lastAdmitted time.Time // see Admits
 }
 
 // NewQueue returns an empty queue.
@@ -71,11 +71,11 @@ func NewQueue() *Queue {
 		wake:     make(chan struct{}, 1),
 		queued:   map[Key]entry{},
 		active:   map[Key]entry{},
-		again:    map[Key]Cause{},
+		readded:  map[Key]Cause{},
 		unranked: map[Key]bool{},
 		waits:    map[Key]*waiter{},
 		waiters:  map[Event]map[Key]*waiter{},
-		failed:   map[Key]int{},
+		failures: map[Key]int{},
 	}
 }
 
@@ -86,57 +86,57 @@ func (q *Queue) Add(k Key) { q.AddFor(k, Prompted) }
 func (q *Queue) Renew(k Key) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	delete(q.failed, k)
+	delete(q.failures, k)
 	q.addLocked(k, Prompted)
 }
 
 // AddFor adds k for a cause. The sweep ends only a wait that has no timeout.
-func (q *Queue) AddFor(k Key, why Cause) {
+func (q *Queue) AddFor(k Key, cause Cause) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if w := q.waits[k]; why != Prompted && w.timed() {
-		w.why = min(w.why, why)
+	if w := q.waits[k]; cause != Prompted && w.hasTimeout() {
+		w.cause = min(w.cause, cause)
 		return
 	}
-	q.addLocked(k, why)
+	q.addLocked(k, cause)
 }
 
 // AddUnlessWaiting is Add without ending a wait that has a timeout, for what is found again and again.
 func (q *Queue) AddUnlessWaiting(k Key) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if !q.waits[k].timed() {
+	if !q.waits[k].hasTimeout() {
 		q.addLocked(k, Prompted)
 	}
 }
 
-func (q *Queue) addLocked(k Key, why Cause) {
+func (q *Queue) addLocked(key Key, cause Cause) {
 	if q.stopped {
 		return
 	}
-	w := q.waits[k]
-	q.endWait(k)
-	if _, active := q.active[k]; active {
-		if was, again := q.again[k]; !again || why < was {
-			q.again[k] = why
+	w := q.waits[key]
+	q.endWait(key)
+	if _, active := q.active[key]; active {
+		if was, again := q.readded[key]; !again || cause < was {
+			q.readded[key] = cause
 		}
 		return
 	}
-	e, queued := q.queued[k]
-	if queued && why != Prompted && e.why <= why {
+	e, queued := q.queued[key]
+	if queued && cause != Prompted && e.cause <= cause {
 		return
 	}
 	if !queued {
-		e = entry{key: k, ticket: q.lanes.nextTicket()}
+		e = entry{key: key, ticket: q.lanes.nextTicket()}
 	}
 	if w != nil && w.events&Registry != 0 {
 		e.ticket = w.ticket
 	}
-	e.why = why
-	if why == Prompted {
-		q.unranked[k] = true
+	e.cause = cause
+	if cause == Prompted {
+		q.unranked[key] = true
 	}
-	q.enqueue(e, laneFor(why))
+	q.enqueue(e, laneFor(cause))
 }
 
 // enqueue puts a key into a lane, and takes it out of any other.
@@ -187,13 +187,13 @@ func (q *Queue) Next(ctx context.Context) (Key, bool) { return q.next(ctx, nil) 
 
 func (q *Queue) next(ctx context.Context, priority func(Key) transferv1.Priority) (Key, bool) {
 	for {
-		q.rank(priority)
+		q.rankNewKeys(priority)
 		q.mu.Lock()
 		e, ok := q.lanes.take()
 		if ok {
 			delete(q.queued, e.key)
 			q.endWait(e.key) // one that waited for a permit may have waited for more
-			e.woken = 0
+			e.seenEvents = 0
 			q.active[e.key] = e
 			q.signal()
 		}
@@ -209,8 +209,8 @@ func (q *Queue) next(ctx context.Context, priority func(Key) transferv1.Priority
 	}
 }
 
-// rank moves newly prompted keys to the lane of their priority. Add can't do that, since its callers hold locks.
-func (q *Queue) rank(priority func(Key) transferv1.Priority) {
+// rankNewKeys moves newly prompted keys to the lane of their priority. Add can't do that, since its callers hold locks.
+func (q *Queue) rankNewKeys(priority func(Key) transferv1.Priority) {
 	q.mu.Lock()
 	keys := slices.Collect(maps.Keys(q.unranked))
 	if len(keys) > 0 {
@@ -223,7 +223,7 @@ func (q *Queue) rank(priority func(Key) transferv1.Priority) {
 	for _, k := range keys {
 		l := lane{priority: priority(k)}
 		q.mu.Lock()
-		if e, queued := q.queued[k]; queued && e.why == Prompted && e.lane.size == 0 && e.lane != l {
+		if e, queued := q.queued[k]; queued && e.cause == Prompted && e.lane.permitClass == 0 && e.lane != l {
 			q.enqueue(e, l)
 		}
 		q.mu.Unlock()
@@ -232,28 +232,28 @@ func (q *Queue) rank(priority func(Key) transferv1.Priority) {
 
 // Take waits until no worker has k, and takes it for a caller that is not a worker. Finish must follow. If k is queued,
 // it is processed afterwards.
-func (q *Queue) Take(ctx context.Context, k Key) error {
+func (q *Queue) Take(ctx context.Context, key Key) error {
 	for {
 		q.mu.Lock()
-		_, active := q.active[k]
+		_, active := q.active[key]
 		if !active {
-			if e, queued := q.queued[k]; queued {
-				q.dequeue(k)
-				q.again[k] = e.why
+			if e, queued := q.queued[key]; queued {
+				q.dequeue(key)
+				q.readded[key] = e.cause
 			}
-			q.active[k] = entry{key: k, lane: noLane}
+			q.active[key] = entry{key: key, lane: noLane}
 			q.mu.Unlock()
 			return nil
 		}
-		if q.ended == nil {
-			q.ended = make(chan struct{})
+		if q.released == nil {
+			q.released = make(chan struct{})
 		}
-		ended := q.ended
+		released := q.released
 		q.mu.Unlock()
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
-		case <-ended:
+		case <-released:
 		}
 	}
 }
@@ -262,14 +262,14 @@ func (q *Queue) Take(ctx context.Context, k Key) error {
 func (q *Queue) Cause(k Key) Cause {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.active[k].why
+	return q.active[k].cause
 }
 
 // Failures returns the number of failures of k in a row.
 func (q *Queue) Failures(k Key) int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.failed[k]
+	return q.failures[k]
 }
 
 // release takes a key from its worker, and returns its entry.
@@ -279,9 +279,9 @@ func (q *Queue) release(k Key) entry {
 	if active {
 		q.lanes.leave(e)
 	}
-	if q.ended != nil {
-		close(q.ended)
-		q.ended = nil
+	if q.released != nil {
+		close(q.released)
+		q.released = nil
 	}
 	q.signal()
 	return e
@@ -313,10 +313,10 @@ func (q *Queue) HasSwept() bool {
 	swept := func(why Cause) bool { return why == Swept || why == SweptWhole }
 	for _, keys := range []map[Key]entry{q.active, q.queued} {
 		for _, e := range keys {
-			if swept(e.why) {
+			if swept(e.cause) {
 				return true
 			}
 		}
 	}
-	return slices.ContainsFunc(slices.Collect(maps.Values(q.again)), swept)
+	return slices.ContainsFunc(slices.Collect(maps.Values(q.readded)), swept)
 }

@@ -15,28 +15,28 @@ const rampStep = time.Second
 
 // slowStart is the state of the keys that wait for the Registry. Queue.mu guards it.
 type slowStart struct {
-	alarm   alarm        // for the end of the pause, or for the next step
-	window  int          // how many of them may run; 0 during the pause
-	running map[Key]bool // those that do
-	next    []*waiter    // the others, in order
-	futile  int          // the pauses since one of them succeeded
+	alarm        alarm        // for the end of the pause, or for the next step
+	window       int          // how many of them may run; 0 during the pause
+	running      map[Key]bool // those that do
+	pending      []*waiter    // the others, in order
+	futilePauses int          // the pauses since one of them succeeded
 }
 
-// noteRegistry begins a pause after a refusal. It extends none, or keys with a backoff of their own could make it endless.
+// updateSlowStart begins a pause after a refusal. It extends none, or keys with a backoff of their own could make it endless.
 // After another result it lets the next key run.
-func (q *Queue) noteRegistry(k Key, r Result) {
+func (q *Queue) updateSlowStart(k Key, result Result) {
 	s := &q.registry
 	switch {
-	case r.Wait&Registry != 0:
+	case result.Wait&Registry != 0:
 		if s.window > 0 || s.alarm.timer == nil {
 			s.window = 0
 			s.running = map[Key]bool{}
-			s.next = nil
-			s.alarm.set(&q.mu, min(time.Until(r.Reopens), BackoffMax), q.widenWindow)
+			s.pending = nil
+			s.alarm.set(&q.mu, min(time.Until(result.Reopens), BackoffMax), q.widenWindow)
 		}
 	case s.running[k]:
 		delete(s.running, k)
-		s.futile = 0
+		s.futilePauses = 0
 		q.fillWindow()
 	}
 }
@@ -44,24 +44,24 @@ func (q *Queue) noteRegistry(k Key, r Result) {
 func (q *Queue) widenWindow() {
 	s := &q.registry
 	if s.window == 0 {
-		s.next = slices.SortedFunc(maps.Values(q.waiters[Registry]), byRank)
-		if s.futile%2 == 1 { // the registry may always refuse some keys, and accept the others
-			slices.SortStableFunc(s.next, func(a, b *waiter) int { return q.failed[a.key] - q.failed[b.key] })
+		s.pending = slices.SortedFunc(maps.Values(q.waiters[Registry]), byRank)
+		if s.futilePauses%2 == 1 { // the registry may always refuse some keys, and accept the others
+			slices.SortStableFunc(s.pending, func(a, b *waiter) int { return q.failures[a.key] - q.failures[b.key] })
 		}
-		s.futile++
+		s.futilePauses++
 	}
 	s.window = max(1, 2*s.window)
 	q.fillWindow()
-	if len(s.next) > 0 {
+	if len(s.pending) > 0 {
 		s.alarm.set(&q.mu, rampStep, q.widenWindow)
 	}
 }
 
 func (q *Queue) fillWindow() {
-	for s := &q.registry; len(s.next) > 0 && len(s.running) < s.window; s.next = s.next[1:] {
-		if w := s.next[0]; q.waits[w.key] == w {
+	for s := &q.registry; len(s.pending) > 0 && len(s.running) < s.window; s.pending = s.pending[1:] {
+		if w := s.pending[0]; q.waits[w.key] == w {
 			s.running[w.key] = true
-			q.addLocked(w.key, w.why)
+			q.addLocked(w.key, w.cause)
 		}
 	}
 }

@@ -76,42 +76,42 @@ type waiter struct {
 	alarm  alarm
 }
 
-func (w *waiter) timed() bool { return w != nil && w.alarm.timer != nil }
+func (w *waiter) hasTimeout() bool { return w != nil && w.alarm.timer != nil }
 
 // Finish ends an attempt. An event that has happened during the attempt ends its wait at once, so none is missed.
-func (q *Queue) Finish(k Key, r Result) {
+func (q *Queue) Finish(key Key, result Result) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	e := q.release(k)
-	again, added := q.again[k]
-	delete(q.again, k)
-	if r.Failed {
-		q.failed[k]++
-	} else if r.Wait&Permit == 0 { // with a permit, the same attempt continues
-		delete(q.failed, k)
+	e := q.release(key)
+	again, added := q.readded[key]
+	delete(q.readded, key)
+	if result.Failed {
+		q.failures[key]++
+	} else if result.Wait&Permit == 0 { // with a permit, the same attempt continues
+		delete(q.failures, key)
 	}
 	if q.stopped {
 		return
 	}
-	if !r.Failed {
-		e.why = Prompted // the sweep only finds work
+	if !result.Failed {
+		e.cause = Prompted // the sweep only finds work
 	}
-	if r.Wait&Permit != 0 {
-		q.enqueue(e, e.wants)
+	if result.Wait&Permit != 0 {
+		q.enqueue(e, e.wantedLane)
 	}
-	if r.Wait&^(Permit|Timeout) != 0 || r.After > 0 {
-		q.beginWait(e, r.Wait, r.After)
+	if result.Wait&^(Permit|Timeout) != 0 || result.After > 0 {
+		q.beginWait(e, result.Wait, result.After)
 	}
 	switch {
-	case added && r.Wait != 0:
-		q.addLocked(k, min(again, e.why)) // what was asked for first is still to be done
+	case added && result.Wait != 0:
+		q.addLocked(key, min(again, e.cause)) // what was asked for first is still to be done
 	case added:
-		q.addLocked(k, again)
-	case e.woken&r.Wait != 0:
-		q.addLocked(k, e.why)
+		q.addLocked(key, again)
+	case e.seenEvents&result.Wait != 0:
+		q.addLocked(key, e.cause)
 	}
-	q.noteLink(e, r)
-	q.noteRegistry(k, r)
+	q.planProbe(e, result)
+	q.updateSlowStart(key, result)
 }
 
 // beginWait replaces the wait of a key.
@@ -126,7 +126,7 @@ func (q *Queue) beginWait(e entry, events Event, timeout time.Duration) {
 		q.waiters[event][e.key] = w
 	}
 	if timeout > 0 {
-		w.alarm.set(&q.mu, timeout, func() { q.addLocked(w.key, w.why) })
+		w.alarm.set(&q.mu, timeout, func() { q.addLocked(w.key, w.cause) })
 	}
 }
 
@@ -179,11 +179,11 @@ func (q *Queue) wakeAll(events Event, match func(Key) bool) {
 
 func (q *Queue) wakeKey(events Event, k Key) {
 	if e, active := q.active[k]; active {
-		e.woken |= events
+		e.seenEvents |= events
 		q.active[k] = e
 	}
 	if w := q.waits[k]; w != nil && w.events&events != 0 {
-		q.addLocked(k, w.why)
+		q.addLocked(k, w.cause)
 	}
 }
 
@@ -197,7 +197,7 @@ func byRank(a, b *waiter) int {
 func (q *Queue) Hurry() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	clear(q.failed)
+	clear(q.failures)
 	q.wakeAll(Recovery|Link|Member, nil)
 }
 
@@ -216,8 +216,8 @@ func (q *Queue) Later(k Key, d time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	_, queued := q.queued[k]
-	_, again := q.again[k]
-	if w := cmp.Or(q.waits[k], &waiter{entry: entry{key: k}}); !q.stopped && !w.timed() && !queued && !again {
+	_, again := q.readded[k]
+	if w := cmp.Or(q.waits[k], &waiter{entry: entry{key: k}}); !q.stopped && !w.hasTimeout() && !queued && !again {
 		q.beginWait(w.entry, w.events|Timeout, max(d, 1))
 	}
 }
@@ -233,10 +233,10 @@ func (q *Queue) WaitsFor(k Key, events Event) bool {
 func (q *Queue) Waiting(events Event) int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.count(events)
+	return q.countWaits(events)
 }
 
-func (q *Queue) count(events Event) (n int) {
+func (q *Queue) countWaits(events Event) (n int) {
 	for event := range events.each {
 		n += len(q.waiters[event])
 	}
