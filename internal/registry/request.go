@@ -215,12 +215,12 @@ func (c *Client) redirectTarget(from *url.URL, resp *http.Response,
 	return location, c.auth.outbound, nil
 }
 
-func (in call) request(ctx context.Context, target *url.URL) *http.Request {
+func (req call) request(ctx context.Context, target *url.URL) *http.Request {
 	httpReq := (&http.Request{
-		Method:     in.method,
+		Method:     req.method,
 		URL:        target,
 		Host:       target.Host,
-		Header:     in.header.Clone(),
+		Header:     req.header.Clone(),
 		Proto:      "HTTP/1.1",
 		ProtoMajor: 1,
 		ProtoMinor: 1,
@@ -229,12 +229,12 @@ func (in call) request(ctx context.Context, target *url.URL) *http.Request {
 	if httpReq.Header == nil {
 		httpReq.Header = http.Header{}
 	}
-	if in.bodySize > 0 {
+	if req.bodySize > 0 {
 		// The innermost transport gets a new body each time, since a request may be repeated with a renewed
 		// token.
-		httpReq.ContentLength = in.bodySize
+		httpReq.ContentLength = req.bodySize
 		httpReq.Body = io.NopCloser(strings.NewReader(""))
-		httpReq.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(in.body()), nil }
+		httpReq.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(req.body()), nil }
 	}
 	return httpReq
 }
