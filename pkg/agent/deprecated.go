@@ -76,9 +76,9 @@ type releasedProgress struct {
 
 func (p *releasedProgress) Touch()                                   { wait.Notifier(p.Dirty).Set() }
 func (p *releasedProgress) Want(ref catalog.Ref, revision uint64)    { p.refs.Want(ref, revision) }
-func (p *releasedProgress) Seen(revision uint64, s *catalogv1.Scope) { p.refs.Reach(revision, s) }
+func (p *releasedProgress) Seen(revision uint64, s *catalogv1.Scope) { p.refs.SetReached(revision, s) }
 func (p *releasedProgress) Reached() uint64                          { return p.refs.Reached() }
-func (p *releasedProgress) Covers() *catalogv1.Scope                 { return p.refs.Covered().GetReceived() }
+func (p *releasedProgress) Covers() *catalogv1.Scope                 { return p.refs.Coverage().GetReceived() }
 func (p *releasedProgress) Get(ref catalog.Ref) *treev1.PendingRef   { return p.refs.Pending(ref) }
 
 func (p *releasedProgress) Snapshot() (map[string]*treev1.PendingRef, uint64) {
@@ -104,16 +104,16 @@ func (k releasedKept) Has(s *catalog.Snapshot, ref catalog.Ref) bool { return k.
 
 type releasedLacksLayers struct{ refs *refs.Table }
 
-func (l releasedLacksLayers) Forget(ref catalog.Ref) { l.refs.SetLacking(ref, "", nil) }
+func (l releasedLacksLayers) Forget(ref catalog.Ref) { l.refs.SetMissingLayers(ref, "", nil) }
 
 func (l releasedLacksLayers) Why(ref catalog.Ref, digest string) (why *transfer.OlderVersionError, due bool) {
-	return l.refs.Lacking(ref, digest)
+	return l.refs.MissingLayers(ref, digest)
 }
 
 type releasedReceipts struct{ refs *refs.Table }
 
 func (r releasedReceipts) Note(ref catalog.Ref, digest string, from map[string]int64) {
-	r.refs.Receive(ref, digest, from, 0)
+	r.refs.AddReceived(ref, digest, from, 0)
 }
 
 // Deprecated: AccessOpenSince is internal to the agent.
@@ -214,7 +214,7 @@ func (a *Agent) LogSigningKeys(signer *trust.Signer, d *trust.Document) {
 
 // Deprecated: MarkDelivered is internal to the agent.
 func (a *Agent) MarkDelivered(ref catalog.Ref, rec *catalogv1.Record, since time.Time) error {
-	return a.refs.Delivered(rec, since)
+	return a.refs.MarkDelivered(rec, since)
 }
 
 // Deprecated: MarkDone is internal to the agent.
@@ -222,13 +222,13 @@ func (a *Agent) MarkDone(ref catalog.Ref, revision uint64) { a.refs.Done(ref, re
 
 // Deprecated: MarkReturned is internal to the agent.
 func (a *Agent) MarkReturned(ref catalog.Ref, rec *catalogv1.Record, since time.Time) error {
-	return a.refs.Returned(rec, since)
+	return a.refs.MarkReturned(rec, since)
 }
 
 // Deprecated: MarkTrimmed is internal to the agent.
 func (a *Agent) MarkTrimmed(ref catalog.Ref, rec *catalogv1.Record, gone bool) error {
 	if gone {
-		return a.refs.Trimmed(ref, rec.GetRevision())
+		return a.refs.MarkTrimmed(ref, rec.GetRevision())
 	}
 	a.refs.Dismiss(ref, rec.GetRevision())
 	return nil

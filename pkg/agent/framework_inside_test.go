@@ -221,7 +221,7 @@ func (l *live) meanRetryPause(ref, cause string) time.Duration {
 	failed := func(attempts uint32) (p *treev1.PendingRef) {
 		l.t.Helper()
 		eventually(l.t, "the site reports "+cause, func() error {
-			p = l.refs.ToDo(refOf(ref))
+			p = l.refs.NextWork(refOf(ref))
 			if p.GetTrouble().GetCause() != cause || p.GetAttempts() < attempts || p.GetNextAttempt() == nil {
 				return fmt.Errorf("pending: %v", p)
 			}

@@ -84,7 +84,7 @@ func (a *Agent) buildModel() (err error) {
 	a.Names = &naming.Names{
 		Rules: rules,
 		// Only the table of refs knows which repositories are in use.
-		InUse: func(repo string) (bool, error) { return a.refs.InUse(repo) },
+		InUse: func(repo string) (bool, error) { return a.refs.IsRepositoryInUse(repo) },
 	}
 	return nil
 }

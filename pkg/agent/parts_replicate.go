@@ -408,7 +408,7 @@ func (a *Agent) registryMayHaveChanged() {
 // registryIsBack resumes the work after an outage, in which the registry may have changed in any way.
 func (a *Agent) registryIsBack() {
 	a.registryMayHaveChanged()
-	a.refs.Rejoin()
+	a.refs.RejoinOrder()
 	a.queue.Hurry()
 	a.queue.Wake(queue.Registry)
 	a.history.Stale.Set()

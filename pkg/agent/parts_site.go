@@ -271,7 +271,7 @@ func (a *Agent) claimNames() error {
 		return nil
 	}
 	for _, repo := range append([]string{registry.MarkerRepository, registry.ScratchRepository, registry.HeldRepository}, repos...) {
-		if has, err := a.refs.Shows(repo); err != nil {
+		if has, err := a.refs.HasTags(repo); err != nil {
 			return err
 		} else if has || desired.OwnRepository(repo) {
 			a.Names.Claim(repo)

@@ -88,7 +88,7 @@ func (d *damagedLayers) isDamaged(ctx context.Context) bool {
 	pending, _ := a.refs.PendingRefs()
 	for p := range pending {
 		ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
-		hasFailed := p.GetTrouble() != nil || a.refs.Repair(ref) > 0 // a backlog may be long
+		hasFailed := p.GetTrouble() != nil || a.refs.RepairNumber(ref) > 0 // a backlog may be long
 		if hasFailed && isAffected(ref) {
 			d.ref = ref
 			return true

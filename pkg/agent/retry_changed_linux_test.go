@@ -97,7 +97,7 @@ func testKeepsChangingRaftLog(t *testing.T) {
 
 	restore()
 	eventually(t, "both show the same", func() error {
-		if a, b, p := leader.servedDigest(ref), member.servedDigest(ref), member.refs.ToDo(refOf(ref)); a != b || p != nil {
+		if a, b, p := leader.servedDigest(ref), member.servedDigest(ref), member.refs.NextWork(refOf(ref)); a != b || p != nil {
 			return fmt.Errorf("%s and %s; pending: %v", a, b, p)
 		}
 		return nil

@@ -135,14 +135,14 @@ func (w *Why) setOwn(h *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record, 
 		w.waitHere(h)
 		return status.Verdict{}
 	}
-	site := w.Refs.Covered()
-	if st, err := w.Refs.Stored(ref); err == nil && st.Known && st.In(w.Node.Catalog()).BaseRevision >= raw.GetRevision() {
+	site := w.Refs.Coverage()
+	if st, err := w.Refs.Stored(ref); err == nil && st.Known && st.InEpochOf(w.Node.Catalog()).BaseRevision >= raw.GetRevision() {
 		site = &treev1.SiteHealth{Revision: w.Node.Catalog().Position().GetRevision()} // it has applied this record
 	}
 	site.Site = w.Config.Site
 	site.Group = w.Config.Group
 	site.State = string(states.Synced)
-	report := status.Report{Site: site, Pending: w.Refs.ToDo(ref), Answer: answer, TagOnly: true}
+	report := status.Report{Site: site, Pending: w.Refs.NextWork(ref), Answer: answer, TagOnly: true}
 	v := w.Overview.Fabric(w.Node.Health(ref)).With(report, ref, raw)
 	copyVerdict(h, v)
 	switch {

@@ -136,7 +136,7 @@ func (o *Overview) receipt(ref catalog.Ref) (r trust.Receipt, known bool, err er
 		return r, false, err
 	}
 	pending := o.Refs.Pending(ref)
-	st = st.In(snap)
+	st = st.InEpochOf(snap)
 	r = trust.Receipt{Ref: ref.String(), Epoch: snap.Position().GetEpoch(), Revision: st.BaseRevision, Digest: st.Base}
 	if states.Of(pending) == states.Accepted {
 		r.Revision = pending.GetRevision()

@@ -123,7 +123,7 @@ func (r *Health) Run(ctx context.Context) {
 		// These come before the refs that they are about.
 		starting := r.starting()
 		comparing := r.Sweeper.Comparing()
-		covered := r.Refs.Covered()
+		covered := r.Refs.Coverage()
 		probe := r.Refs.LinkProbe()
 		pending, revision := r.changes()
 		if p := pending[probe]; p.GetState() == refs.Delivering && p.GetBlob().GetHave() == 0 {

@@ -92,7 +92,7 @@ func (x *Auditor) RepairImages(ctx context.Context, digest string) error {
 	locations := append(x.repositoriesWith(digest), registry.HeldRepository)
 	slices.Sort(locations)
 	for _, rec := range x.recordsContaining(ctx, digest, locations) {
-		if x.Desired.Shadows(rec.GetRepository()) || x.Refs.Repair(catalog.RefOf(rec)) > 0 {
+		if x.Desired.Shadows(rec.GetRepository()) || x.Refs.RepairNumber(catalog.RefOf(rec)) > 0 {
 			continue
 		}
 		if err := x.Refs.RequestRepair(catalog.RefOf(rec)); err != nil {

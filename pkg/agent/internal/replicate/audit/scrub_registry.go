@@ -247,7 +247,7 @@ func (ic *ItemChecker) repair(ctx context.Context, item scrubItem, digest string
 // them alone.
 func (ic *ItemChecker) shouldHave(ctx context.Context, rec *catalogv1.Record) (bool, error) {
 	ref := catalog.RefOf(rec)
-	if ic.A.Refs.Repair(ref) > 0 {
+	if ic.A.Refs.RepairNumber(ref) > 0 {
 		return true, nil // verify may have noted the loss, and left it
 	}
 	if s := ic.A.Refs.Pending(ref).GetState(); s != "" && s != refs.Drifted && s != refs.Accepted && s != refs.Held {

@@ -275,7 +275,7 @@ func (v *verification) repair(ctx context.Context) error {
 		left := uint64(0)
 		for ref := range refs {
 			failures := v.auditor.Failures(queue.KeyOf(ref))
-			if v.auditor.Refs.Repair(ref) > 0 && failures < repairAttempts {
+			if v.auditor.Refs.RepairNumber(ref) > 0 && failures < repairAttempts {
 				left++
 			}
 		}

@@ -105,7 +105,7 @@ func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke f
 	noRoom, isFull := errors.AsType[*causes.NoRoomError](err)
 	switch {
 	case err == nil:
-		dr.Refs.Fits(d.ref)
+		dr.Refs.NoteDiskHasRoom(d.ref)
 		return release, nil
 	case isFull && noRoom.InTransit:
 		return nil, diskBusy

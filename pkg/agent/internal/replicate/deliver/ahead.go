@@ -28,7 +28,7 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	if !dr.Desired.Keeps(ref) || dr.Refs.HasAhead(record) {
 		return nil
 	}
-	repair := dr.Refs.Repair(ref)
+	repair := dr.Refs.RepairNumber(ref)
 	if err := dr.Node.CheckRecord(record); err != nil {
 		return err
 	}
@@ -120,7 +120,7 @@ func (dr *Deliverer) fetchTarget(ctx context.Context, worker catalog.Ref, record
 	if err := dr.checkTurnToHold(ctx, wanted); err != nil {
 		return err
 	}
-	return dr.Refs.WhileKept(ctx, wanted, true, func(ctx context.Context) error {
+	return dr.Refs.RunDelivery(ctx, wanted, true, func(ctx context.Context) error {
 		observed, err := dr.Registry.Observe(ctx, ref)
 		if err != nil {
 			return err

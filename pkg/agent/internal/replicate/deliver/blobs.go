@@ -29,7 +29,7 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 	defer func() {
 		sent, saved, opened := blobUpload.close(ctx, err)
 		if opened {
-			d.site.Refs.Receive(d.ref, d.wanted.GetTarget().GetDigest(), sent, saved)
+			d.site.Refs.AddReceived(d.ref, d.wanted.GetTarget().GetDigest(), sent, saved)
 		}
 		describeBlob(span, req, mounted, opened, sent)
 	}()

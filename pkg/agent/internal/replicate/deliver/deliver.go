@@ -78,7 +78,7 @@ type Deliverer struct {
 func (dr *Deliverer) Deliver(ctx context.Context, wanted *catalogv1.Record, observed string) error {
 	m := dr.newMove(wanted, observed, dr.Env.Now())
 	m.kind = kindTagAlone
-	return dr.Refs.WhileKept(ctx, wanted, false, func(ctx context.Context) error {
+	return dr.Refs.RunDelivery(ctx, wanted, false, func(ctx context.Context) error {
 		if !dr.Refs.IsReplaced(m.ref) {
 			dr.Refs.Begin(m.ref, wanted.GetRevision(), observed)
 		} else if p := dr.Refs.Pending(m.ref); p != nil { // it stays pending for its newer record
@@ -106,5 +106,5 @@ func (dr *Deliverer) Trim(ctx context.Context, wanted *catalogv1.Record) error {
 		why = "subscribe.tags does not select it"
 	}
 	dr.Events.Normal("Trimmed", ref.String(), why)
-	return dr.Refs.Trimmed(ref, wanted.GetRevision())
+	return dr.Refs.MarkTrimmed(ref, wanted.GetRevision())
 }

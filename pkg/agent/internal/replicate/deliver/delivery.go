@@ -84,7 +84,7 @@ func (d *delivery) carryOut(ctx context.Context) error {
 }
 
 func (d *delivery) attempt(ctx context.Context) (err error) {
-	d.site.Refs.Receive(d.ref, d.wanted.GetTarget().GetDigest(), nil, 0)
+	d.site.Refs.AddReceived(d.ref, d.wanted.GetTarget().GetDigest(), nil, 0)
 	if err := d.gather(ctx); err != nil {
 		return err
 	}

@@ -153,7 +153,7 @@ func (dr *Deliverer) referrersOfReturn(ctx context.Context, record *catalogv1.Re
 	if digest == "" {
 		return nil, nil
 	}
-	had, err := dr.Refs.DescribeHad(dr.Desired.Catalog(), record, digest)
+	had, err := dr.Refs.DescribeFrozenImage(dr.Desired.Catalog(), record, digest)
 	if err != nil {
 		return nil, err
 	}

@@ -10,7 +10,7 @@ import (
 // of the report and the move together. A hold that fails stops no tag, and the next sweep reports it.
 func (dr *Deliverer) holdInUse(ctx context.Context, repo, image string) {
 	snap := dr.Desired.Catalog()
-	if !dr.Refs.Runs(snap, image) {
+	if !dr.Refs.ClusterRuns(snap, image) {
 		return
 	}
 	if stage, _ := dr.Refs.StageOfHold(snap, repo, image, false); stage == refs.InUse {

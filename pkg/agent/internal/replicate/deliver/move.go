@@ -110,16 +110,16 @@ func (dr *Deliverer) finish(m *move, rollout string) error {
 			dr.Events.Normal("Delivered", m.ref.String(), text)
 		}
 		dr.Counts.Delivered(m.seenAt)
-		dr.Refs.SetLacking(m.ref, digest, m.delivery.progress.olderSource)
+		dr.Refs.SetMissingLayers(m.ref, digest, m.delivery.progress.olderSource)
 	}
 	if err := dr.noteServed(m); err != nil {
 		return err
 	}
 	if !m.isFrozenReturn {
-		return dr.Refs.Delivered(m.wanted, m.seenAt)
+		return dr.Refs.MarkDelivered(m.wanted, m.seenAt)
 	}
 	defer dr.Queue.Add(queue.KeyOf(m.ref)) // its record still waits for the end of the freeze
-	return dr.Refs.Returned(m.wanted, m.seenAt)
+	return dr.Refs.MarkReturned(m.wanted, m.seenAt)
 }
 
 // checkTag reports whether a tag shows want already. Otherwise it returns causes.ErrChanged unless the tag still

@@ -76,7 +76,7 @@ func (dr *Deliverer) goesBack(m *move) bool {
 		return false // an old digest may be promoted again
 	}
 	stored, _ := dr.Refs.Stored(m.ref) // if that fails, so does the move
-	return desired.WithdrawnBy(record, dr.Config.Group, m.observed) != "" || stored.ShowedEarlier(catalog.TagDigest(m.wanted))
+	return desired.WithdrawnBy(record, dr.Config.Group, m.observed) != "" || stored.IsRollbackTarget(catalog.TagDigest(m.wanted))
 }
 
 // phaseWaitReason returns why the moves of one phase must wait for a ref outside their set, or nil.

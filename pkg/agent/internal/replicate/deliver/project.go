@@ -37,7 +37,7 @@ func (d *delivery) hadRepository() bool {
 	if record.GetOrigin() == site || snap.Lapsed(d.ref, site) {
 		return true
 	}
-	shows, _ := d.site.Refs.Shows(d.ref.Repository) // a store that fails ends the attempt elsewhere
+	shows, _ := d.site.Refs.HasTags(d.ref.Repository) // a store that fails ends the attempt elsewhere
 	return shows
 }
 

@@ -22,7 +22,7 @@ func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record) (bool
 	if err != nil {
 		return false, err
 	}
-	had, err := dr.Refs.Had(record, stored)
+	had, err := dr.Refs.FrozenImage(record, stored)
 	if err != nil {
 		dr.Refs.Begin(ref, record.GetRevision(), "") // so that the failure is reported
 		return true, err
@@ -47,7 +47,7 @@ func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record) (bool
 
 // formerReferrers returns the referrers with which a frozen tag gets an image again. If no record lists them,
 // it asks headquarters. Without an answer the image counts as lost, since it may be signed.
-func (dr *Deliverer) formerReferrers(ctx context.Context, had refs.Had) ([]*catalogv1.Descriptor, error) {
+func (dr *Deliverer) formerReferrers(ctx context.Context, had refs.FrozenImage) ([]*catalogv1.Descriptor, error) {
 	if !had.ReferrersUnknown {
 		return had.Wanted.GetReferrers(), nil
 	}
@@ -94,6 +94,6 @@ func (dr *Deliverer) freezeAllows(wanted *catalogv1.Record, stored refs.Stored, 
 		return back && before == digest
 	}
 	record, _ := dr.Desired.Record(catalog.RefOf(wanted))
-	had, _ := dr.Refs.Had(record, stored)
+	had, _ := dr.Refs.FrozenImage(record, stored)
 	return catalog.TagDigest(had.Wanted) == digest
 }

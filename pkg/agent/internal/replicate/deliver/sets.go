@@ -46,7 +46,7 @@ func (dr *Deliverer) moveSet(
 	if !refs.WaitsFor(err, queue.Permit) {
 		return err
 	}
-	return dr.Refs.WhileKept(ctx, records[0], true, func(ctx context.Context) error {
+	return dr.Refs.RunDelivery(ctx, records[0], true, func(ctx context.Context) error {
 		for _, m := range set {
 			if err := dr.prepare(ctx, m, catalog.RefOf(records[0])); err != nil {
 				return err
@@ -95,7 +95,7 @@ func (dr *Deliverer) FinishMove(ctx context.Context, wanted *catalogv1.Record) e
 	if served, err := dr.Registry.Observe(ctx, ref); err != nil || served != catalog.TagDigest(wanted) {
 		return cmp.Or(err, causes.ErrChanged)
 	}
-	return dr.Refs.Delivered(wanted, since)
+	return dr.Refs.MarkDelivered(wanted, since)
 }
 
 // applyPhases moves a sorted set phase by phase, and returns the outcome for the first record.

@@ -28,7 +28,7 @@ func (dr *Deliverer) CheckTurn(ctx context.Context, wanted *catalogv1.Record) er
 		}
 		return text
 	}
-	if dr.Refs.LeavesTo(ref, wanted.GetRevision(), member, progress) {
+	if dr.Refs.DelegatesTo(ref, wanted.GetRevision(), member, progress) {
 		cause := causes.SharedStorage(member)
 		return &refs.Wait{For: queue.Member, Reason: causes.Summary(cause), Cause: cause}
 	}

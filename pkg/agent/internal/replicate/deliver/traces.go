@@ -72,7 +72,7 @@ func (dr *Deliverer) isRepair(d *delivery) bool {
 	}
 	st, err := dr.Refs.Stored(d.ref)
 	return err == nil && st.Base == digest &&
-		st.In(dr.Desired.Catalog()).BaseRevision == d.wanted.GetRevision()
+		st.InEpochOf(dr.Desired.Catalog()).BaseRevision == d.wanted.GetRevision()
 }
 
 // endTrace ends the span of a delivery. It drops the span of a hold if there was nothing to do: holds are
@@ -109,7 +109,7 @@ func describeBlob(span *tracing.Span, req transfer.Request, mounted, fetched boo
 		return
 	}
 	span.Text(tracing.How, howFetched)
-	sites := refs.BySize(sent)
+	sites := refs.SendersBySize(sent)
 	counts := make([]int64, len(sites))
 	for i, s := range sites {
 		counts[i] = sent[s]

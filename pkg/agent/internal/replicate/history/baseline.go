@@ -328,7 +328,7 @@ func (h *History) listBaselineIf(ctx, startCtx context.Context, repo string, isN
 	if err != nil {
 		return err
 	}
-	if err := h.Refs.ListOld(repo, tags, loss.At); err != nil {
+	if err := h.Refs.MarkOld(repo, tags, loss.At); err != nil {
 		return err
 	}
 	baseline := &h.baseline

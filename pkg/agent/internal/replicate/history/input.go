@@ -19,7 +19,7 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 	snap := h.Desired.Catalog()
 	settings := snap.Settings()
 	pushedAt := h.Refs.LastPush(ref).TimeOf(observed)
-	inEpoch := st.In(snap).Unpruned(snap, rec)
+	inEpoch := st.InEpochOf(snap).WithoutPrunedRevision(snap, rec)
 	in := reconcile.Input{
 		Place:          reconcile.Below,
 		Ours:           reconcile.Side{Known: true, Digest: observed},

@@ -54,5 +54,5 @@ func (h *History) ForgetOld(ctx context.Context, ref catalog.Ref) error {
 	if err := h.Store.ReadValue(h.MarkerKeyHere(), &marker); err != nil {
 		return err
 	}
-	return h.Refs.OldGone(ref, marker.Confirmed > 0)
+	return h.Refs.MarkOldGone(ref, marker.Confirmed > 0)
 }

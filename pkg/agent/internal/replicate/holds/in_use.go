@@ -137,7 +137,7 @@ func (s *search) repositories(digest string, names []string) ([]string, error) {
 	}
 	slices.Sort(repos)
 	repos = slices.DeleteFunc(slices.Compact(repos), func(repo string) bool {
-		delivered, err := s.Refs.InUse(repo)
+		delivered, err := s.Refs.IsRepositoryInUse(repo)
 		failed = errors.Join(failed, err)
 		ofFabric := delivered || s.inCatalog(repo) || s.Registry.HasHolds(repo)
 		return !ofFabric || desired.OwnRepository(repo) || s.Desired.Shadows(repo)

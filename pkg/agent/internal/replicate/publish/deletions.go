@@ -73,7 +73,7 @@ func (p *Publisher) advanceDeletion(ctx context.Context, ref catalog.Ref, rec *c
 		if err != nil {
 			return false, err
 		}
-		return true, p.Refs.Delivered(p.Desired.Project(got), since)
+		return true, p.Refs.MarkDelivered(p.Desired.Project(got), since)
 	}
 	p.Refs.Done(ref, rec.GetRevision())
 	return false, nil

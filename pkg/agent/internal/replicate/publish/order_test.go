@@ -47,7 +47,7 @@ func (s *site) play(steps string) string {
 			s.pushDated(ref.Tag, w[2])
 		case "old":
 			s.pushDated(ref.Tag, w[2])
-			s.must(s.Refs.ListOld(ref.Repository, map[string]bool{ref.Tag: true}, time.Time{}))
+			s.must(s.Refs.MarkOld(ref.Repository, map[string]bool{ref.Tag: true}, time.Time{}))
 		case "index":
 			index := registrytest.NewIndex(s.pushDated("child", w[2]))
 			s.must(s.client.PutManifest(ctx, ref.Repository, ref.Tag, index))

@@ -81,7 +81,7 @@ func (p *Publisher) Publish(
 		p.Queue.Add(queue.KeyOf(ref))
 		return got, nil
 	}
-	return got, p.Refs.Delivered(got, seen)
+	return got, p.Refs.MarkDelivered(got, seen)
 }
 
 // Undo publishes the last target of a tombstone again, in the place that it had among the releases.

@@ -139,8 +139,8 @@ func TestPublishPush(t *testing.T) {
 		if list := rec.GetReferrers(); len(list) != 1 || list[0].GetDigest() != signature.Manifest.Digest {
 			t.Errorf("the referrers are %v", list)
 		}
-		if rec.GetOrigin() != "hq1" || PushedBy(rec.GetPublishedBy()) != "ci" || s.Refs.ToDo(web) != nil {
-			t.Errorf("the record is %v, and the report is %v", rec, s.Refs.ToDo(web))
+		if rec.GetOrigin() != "hq1" || PushedBy(rec.GetPublishedBy()) != "ci" || s.Refs.NextWork(web) != nil {
+			t.Errorf("the record is %v, and the report is %v", rec, s.Refs.NextWork(web))
 		}
 	})
 }
@@ -181,7 +181,7 @@ func TestPublishPush_UnderRollout(t *testing.T) {
 		if rec := s.record(); rec.GetRevision() != before.GetRevision() {
 			t.Errorf("the push was published: %v", rec)
 		}
-		if p := s.Refs.ToDo(web); p.GetState() != refs.Held || p.GetDigest() != image.Digest || !s.Queue.Idle() {
+		if p := s.Refs.NextWork(web); p.GetState() != refs.Held || p.GetDigest() != image.Digest || !s.Queue.Idle() {
 			t.Errorf("the report is %v, and the queue is idle: %v", p, s.Queue.Idle())
 		}
 	})
@@ -207,8 +207,8 @@ func TestPublishDeletion(t *testing.T) {
 		}
 		s.must(s.publisher.PublishDeletion(t.Context(), s.record(), time.Now()))
 		s.expectDelivered("", 2)
-		if d := s.Catalog.Snapshot().Deletion(web, "hq1"); d != nil || s.Refs.ToDo(web) != nil {
-			t.Errorf("the catalog lists %v, and the report is %v", d, s.Refs.ToDo(web))
+		if d := s.Catalog.Snapshot().Deletion(web, "hq1"); d != nil || s.Refs.NextWork(web) != nil {
+			t.Errorf("the catalog lists %v, and the report is %v", d, s.Refs.NextWork(web))
 		}
 	})
 }

@@ -41,7 +41,7 @@ func (p *Publisher) relist(
 	if err := p.Deliverer.CheckTurn(ctx, rec); err != nil {
 		return false, err
 	}
-	if !p.Refs.Relist(ref) {
+	if !p.Refs.TryRelist(ref) {
 		return false, nil
 	}
 	lost, err := p.ForgetLost(ctx, ref, unlisted)

@@ -68,13 +68,13 @@ func (k *Reconciler) decideAndAct(ctx context.Context, f *facts) error {
 		return k.republish(ctx, f)
 	case reconcile.Requeue:
 		if d.Action == reconcile.Deliver { // it is not delivered, however long it waits for a worker
-			k.Refs.Lack(f.ref, f.wanted.GetRevision())
+			k.Refs.WantAgain(f.ref, f.wanted.GetRevision())
 		}
 		k.Queue.Add(f.key)
 		return nil
 	case reconcile.Recall:
 		defer k.Queue.Add(f.key)
-		return k.Refs.Delivered(f.wanted, f.since)
+		return k.Refs.MarkDelivered(f.wanted, f.since)
 	case reconcile.Pause:
 		return &refs.Wait{For: queue.Timeout, After: d.Wait}
 	case reconcile.Distrust:
@@ -237,7 +237,7 @@ func (k *Reconciler) adopt(ctx context.Context, f *facts, v reconcile.Verdict) e
 		}
 	}
 	if !v.Referrers {
-		return k.Refs.Delivered(f.wanted, f.since)
+		return k.Refs.MarkDelivered(f.wanted, f.since)
 	}
 	err := k.Deliverer.Deliver(ctx, f.wanted, f.observed)
 	if k.Config.Headquarters() && !refs.WaitsFor(err, queue.Permit) && !errors.As(err, new(*registry.Error)) {

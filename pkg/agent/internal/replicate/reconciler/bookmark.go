@@ -75,7 +75,7 @@ func (f *Follower) resume(snap *catalog.Snapshot) uint64 {
 		ref.Repository, ref.Tag, _ = strings.Cut(id, ":")
 		if record, ok := snap.Get(ref); ok {
 			f.QueueRecord(snap, record)
-			f.Refs.Lack(ref, record.GetRevision()) // it may have drifted, which the store does not say
+			f.Refs.WantAgain(ref, record.GetRevision()) // it may have drifted, which the store does not say
 		}
 		f.Queue.Add(queue.KeyOf(ref))
 	}

@@ -72,7 +72,7 @@ func TestBookmark(t *testing.T) {
 			s.Desired.Few = 10
 			records := s.addRecords(n)
 			for _, wanted := range records[1:] {
-				s.must(s.Refs.Delivered(wanted, time.Now()))
+				s.must(s.Refs.MarkDelivered(wanted, time.Now()))
 			}
 			without, stop := s.restart(n)
 			s.Refs.Leave(catalog.RefOf(records[1]), records[1].GetRevision(), refs.Difference{State: refs.Drifted, Shows: imageB})
@@ -125,10 +125,10 @@ func TestFollower_BacklogOfAnotherEpoch(t *testing.T) {
 		revision := s.addRecords(20)[10].GetRevision()
 		time.Sleep(recentRecord)
 		s.Queue.Backlog = 5
-		s.Refs.Prefer(revision)
+		s.Refs.NoteOutOfTurn(revision)
 		defer s.follow()()
-		if !s.Refs.IsDeferred("10") || s.Refs.Processed(revision) {
-			t.Errorf("revision %d should be deferred, but the report is %v", revision, s.Refs.Covered())
+		if !s.Refs.IsDeferred("10") || s.Refs.IsProcessed(revision) {
+			t.Errorf("revision %d should be deferred, but the report is %v", revision, s.Refs.Coverage())
 		}
 	})
 }

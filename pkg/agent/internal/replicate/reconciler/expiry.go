@@ -33,7 +33,7 @@ func (k *Reconciler) lapse(ctx context.Context, f *facts) error {
 	}
 	if k.Desired.Lasts(f.record) {
 		if err := k.Deliverer.HoldContent(ctx, f.wanted); err != nil {
-			k.Refs.Lack(f.ref, f.wanted.GetRevision())
+			k.Refs.WantAgain(f.ref, f.wanted.GetRevision())
 			return err
 		}
 	}
@@ -43,9 +43,9 @@ func (k *Reconciler) lapse(ctx context.Context, f *facts) error {
 
 // leaveExpired leaves the tag of an expired record as it is, and notes if the registry no longer has it.
 func (k *Reconciler) leaveExpired(f *facts) error {
-	if f.observed == "" && f.state.Shows() {
-		err := k.Refs.Lost(f.wanted, f.since) // first, so that the last of an image's tags finds no other
-		if err == nil && !k.Config.Headquarters() && !f.Unkept && catalog.IsRelease(f.ref.Tag) && !k.Refs.HasAsNew(f.wanted) {
+	if f.observed == "" && f.state.TagMayExist() {
+		err := k.Refs.MarkExpiredGone(f.wanted, f.since) // first, so that the last of an image's tags finds no other
+		if err == nil && !k.Config.Headquarters() && !f.Unkept && catalog.IsRelease(f.ref.Tag) && !k.Refs.HasSameOrNewer(f.wanted) {
 			k.warnDeleted(f, reconcile.Verdict{
 				Reason: "the newest image was deleted here, and stays deleted, since it has expired at headquarters"})
 		}
@@ -54,7 +54,7 @@ func (k *Reconciler) leaveExpired(f *facts) error {
 	showsRecord := f.observed != "" && f.observed == catalog.TagDigest(f.wanted)
 	isStored := f.state.Base == f.observed && f.state.BaseRevision == f.wanted.GetRevision() && !f.unconfirmed
 	if showsRecord && !isStored && !f.Unkept {
-		return k.Refs.Delivered(f.wanted, f.since)
+		return k.Refs.MarkDelivered(f.wanted, f.since)
 	}
 	k.markDone(f)
 	return nil

@@ -103,7 +103,7 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 			read = 0
 			replaced = true
 			f.quiet = pos.GetRevision()
-			f.Refs.ForgetPreferred()
+			f.Refs.ForgetOutOfTurn()
 		}
 		if snap.Keep() != keep || !proto.Equal(snap.KeepRule(), rule) {
 			keep = snap.Keep()
@@ -141,7 +141,7 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 			}
 			f.queueDeferred(snap)
 			seen = pos.GetRevision()
-			f.Refs.Reach(seen, f.covered(snap))
+			f.Refs.SetReached(seen, f.covered(snap))
 			f.Refs.NoteEpoch(epoch)
 			f.keepBookmark(snap)
 		}
@@ -197,9 +197,9 @@ const recentRecord = 10 * time.Minute
 // offer queues a record, or defers it.
 func (f *Follower) offer(snap *catalog.Snapshot, record *catalogv1.Record) {
 	switch ref := catalog.RefOf(record); {
-	case refs.Preference(record, f.Env.Now()) != transferv1.Priority_PRIORITY_BACKLOG:
+	case refs.BasePriority(record, f.Env.Now()) != transferv1.Priority_PRIORITY_BACKLOG:
 		f.QueueRecord(snap, record)
-		f.Refs.Prefer(record.GetRevision())
+		f.Refs.NoteOutOfTurn(record.GetRevision())
 	case (f.Queue.Full() || f.Refs.IsDeferred(ref.Repository)) && f.mayWait(record):
 		f.Refs.Defer(ref, record.GetRevision())
 	default:
@@ -212,7 +212,7 @@ func (f *Follower) offer(snap *catalog.Snapshot, record *catalogv1.Record) {
 func (f *Follower) mayWait(record *catalogv1.Record) bool {
 	ref := catalog.RefOf(record)
 	if catalog.Tombstone(record) {
-		if st, _ := f.Refs.Stored(ref); st.Shows() {
+		if st, _ := f.Refs.Stored(ref); st.TagMayExist() {
 			return false
 		}
 	}
@@ -257,7 +257,7 @@ func (f *Follower) QueueKept(snap *catalog.Snapshot, changed map[string]bool) {
 func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record) {
 	f.Refs.NoteFirstRecord(snap)
 	if f.Config.Headquarters() { // only there is the order of pushes decided
-		f.Refs.See(record)
+		f.Refs.NoteSeen(record)
 	}
 	f.Refs.Supersede(record)
 	if !catalog.Tombstone(record) {
@@ -271,14 +271,14 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 	}
 	st, err := f.Refs.Stored(ref)
 	delivered := st.HasApplied(snap, wanted) && f.Refs.HasAhead(record) && st.HasPlatforms(wanted, f.Desired.Platforms)
-	missedRollback := st.Shows() && !catalog.Optional(wanted)
+	missedRollback := st.TagMayExist() && !catalog.Optional(wanted)
 	switch {
 	case st.Base == "" && f.Refs.HadImage(record, st): // a new site must get what its frozen group had
 		f.Refs.Want(ref, wanted.GetRevision())
 		f.Queue.Renew(queue.KeyOf(ref))
 	case catalog.Optional(record) && !missedRollback:
-		f.Refs.Unkeep(ref)
-		if err != nil || f.Refs.Pending(ref) != nil || st.Shows() && (!delivered || !f.Desired.KeepsIn(snap, ref)) {
+		f.Refs.CancelDelivery(ref)
+		if err != nil || f.Refs.Pending(ref) != nil || st.TagMayExist() && (!delivered || !f.Desired.KeepsIn(snap, ref)) {
 			f.Queue.Renew(queue.KeyOf(ref))
 		}
 		f.Refs.Dismiss(ref, wanted.GetRevision())
@@ -386,7 +386,7 @@ func (f *Follower) FollowRoster(ctx context.Context) {
 	for {
 		if now := f.Node.Roster(); !sameSources(was, now) {
 			was = now
-			f.Refs.Rejoin()
+			f.Refs.RejoinOrder()
 			f.Queue.Hurry()
 			if !wait.Sleep(ctx, hurryEvery) {
 				return

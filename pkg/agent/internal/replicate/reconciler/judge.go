@@ -45,7 +45,7 @@ func (k *Reconciler) Waits(ref catalog.Ref) bool {
 	default:
 		return true
 	}
-	return announced || k.Refs.Repair(ref) > 0 || !k.Desired.Shadows(ref.Repository) && !k.Refs.HasAhead(record) ||
+	return announced || k.Refs.RepairNumber(ref) > 0 || !k.Desired.Shadows(ref.Repository) && !k.Refs.HasAhead(record) ||
 		k.Desired.Catalog().Deletion(ref, k.Config.Site) != nil && !k.Desired.Rests(ref)
 }
 
@@ -58,7 +58,7 @@ func (k *Reconciler) NoteMissing(ref catalog.Ref) {
 	}
 	k.gather(f, "")
 	if d := reconcile.Decide(f.Facts); d.Next == reconcile.Requeue && d.Action == reconcile.Deliver {
-		k.Refs.Lack(ref, f.wanted.GetRevision())
+		k.Refs.WantAgain(ref, f.wanted.GetRevision())
 	}
 }
 

@@ -63,7 +63,7 @@ func (k *Reconciler) report(ctx context.Context, f *facts, v reconcile.Verdict) 
 // warnDeleted reports that the newest image or the live release was deleted. A rule does so every night, and only the
 // first time is news.
 func (k *Reconciler) warnDeleted(f *facts, v reconcile.Verdict) {
-	if catalog.SignedDigest(f.ref.Tag) != "" || !k.Refs.FirstLoss(f.ref, catalog.TagDigest(f.wanted)) {
+	if catalog.SignedDigest(f.ref.Tag) != "" || !k.Refs.NoteDeleted(f.ref, catalog.TagDigest(f.wanted)) {
 		return
 	}
 	what := v.Reason
@@ -79,7 +79,7 @@ func (k *Reconciler) warnDeleted(f *facts, v reconcile.Verdict) {
 // again.
 func (k *Reconciler) leaveForeign(ctx context.Context, f *facts) error {
 	if k.isNewOld(f) {
-		if err := k.Refs.ReadOld(f.ref, f.state, f.observed, f.since); err != nil {
+		if err := k.Refs.SetOldDigest(f.ref, f.state, f.observed, f.since); err != nil {
 			return err
 		}
 	} else if indexed, err := k.Content.IsIndexed(f.ref.Repository, f.observed); err != nil {
@@ -111,7 +111,7 @@ func (k *Reconciler) isNewOld(f *facts) bool {
 func (k *Reconciler) leaveEqual(ctx context.Context, f *facts) error {
 	absent := f.state.Known && f.observed == ""
 	if f.Unkept && absent {
-		return k.Refs.Trimmed(f.ref, f.wanted.GetRevision())
+		return k.Refs.MarkTrimmed(f.ref, f.wanted.GetRevision())
 	}
 	if f.Unkept {
 		k.Refs.Dismiss(f.ref, f.wanted.GetRevision())
@@ -146,6 +146,6 @@ func (k *Reconciler) markDone(f *facts) {
 	if f.wanted != nil {
 		k.Refs.Done(f.ref, f.wanted.GetRevision())
 	} else {
-		k.Refs.Drop(f.ref)
+		k.Refs.DropWithoutRecord(f.ref)
 	}
 }

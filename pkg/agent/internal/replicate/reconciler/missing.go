@@ -110,7 +110,7 @@ func (m *Missing) update(before, now map[string]bool) {
 			continue
 		}
 		if fix := m.Explainer.FixFor(exact, ref); fix.GetText() != p.GetTrouble().GetMend() {
-			m.Refs.Advise(ref, exact, fix)
+			m.Refs.SetFix(ref, exact, fix)
 		}
 	}
 }

@@ -72,7 +72,7 @@ func withSite(t *testing.T, test func(*testing.T, *site)) {
 				Repositories: []string{"**"}, Existing: "publish", Deletes: "propagate",
 			}},
 		}}})
-		s.must(s.Refs.Delivered(s.publish(imageA), time.Now()))
+		s.must(s.Refs.MarkDelivered(s.publish(imageA), time.Now()))
 		time.Sleep(time.Hour)
 		test(t, s)
 	})
@@ -183,7 +183,7 @@ func (s *site) Deliver(_ context.Context, wanted *catalogv1.Record, _ string) er
 		return s.fails
 	}
 	s.shows = catalog.TagDigest(wanted)
-	return errors.Join(s.did("deliver"), s.Refs.Delivered(wanted, time.Now()))
+	return errors.Join(s.did("deliver"), s.Refs.MarkDelivered(wanted, time.Now()))
 }
 
 func (s *site) Freeze(context.Context, *catalogv1.Record, string, *catalogv1.Freeze, time.Time) error {
@@ -240,9 +240,9 @@ func TestReconciler_DecidingChangesNothing(t *testing.T) {
 			s.expect(time.Second, "")
 			after, err := s.Refs.Stored(web)
 			s.must(err)
-			if d.Next != want || after != before || s.Refs.ToDo(web) != nil || s.Refs.DisputedFor(web, shows) != 0 ||
+			if d.Next != want || after != before || s.Refs.NextWork(web) != nil || s.Refs.DisputedFor(web, shows) != 0 ||
 				!s.Queue.Idle() {
-				t.Errorf("after the decision %+v, the store has %+v, and the report is %v", d, after, s.Refs.ToDo(web))
+				t.Errorf("after the decision %+v, the store has %+v, and the report is %v", d, after, s.Refs.NextWork(web))
 			}
 		}
 		decide(imageC, reconcile.Act)
@@ -275,7 +275,7 @@ func TestReconciler_ShadowOrdersMissedPush(t *testing.T) {
 	withSite(t, func(_ *testing.T, s *site) {
 		s.Config.Mode = config.ModeShadow
 		s.must(s.Refs.Forget(web))
-		s.Refs.See(s.publish(imageB))
+		s.Refs.NoteSeen(s.publish(imageB))
 		for _, step := range [][2]string{{imageC, ""}, {imageB, ""}, {imageC, "publish"}} {
 			s.shows = step[0]
 			s.must(s.keeper.reconcileTag(s.t.Context(), web, queue.Prompted))
@@ -329,12 +329,12 @@ func TestReconciler_ClosesRepair(t *testing.T) {
 		s.must(s.Refs.RequestRepair(web))
 		go s.keeper.Work(t.Context())
 		s.expect(0, "")
-		if s.Refs.Repair(web) == 0 {
+		if s.Refs.RepairNumber(web) == 0 {
 			t.Error("a failed attempt has closed the repair")
 		}
 		s.fails = nil
 		s.expect(time.Second, "deliver holds")
-		if s.Refs.Repair(web) != 0 {
+		if s.Refs.RepairNumber(web) != 0 {
 			t.Error("the repair is still open")
 		}
 	})

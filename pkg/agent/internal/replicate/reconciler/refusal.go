@@ -56,7 +56,7 @@ func (k *Reconciler) refusalWait(key queue.Key, err error, failures int) time.Du
 func (r *Reporter) refused(ref catalog.Ref, f refs.Failure) {
 	refused := new(causes.RefusedError)
 	isPush := !errors.As(f.Err, &refused) && r.Config.Headquarters()
-	if news := r.Refs.ToDo(ref).GetTrouble().GetSummary() != f.Cause.GetSummary(); news && ref.Tag != "" {
+	if news := r.Refs.NextWork(ref).GetTrouble().GetSummary() != f.Cause.GetSummary(); news && ref.Tag != "" {
 		if isPush || refused.Waits {
 			r.Events.Normal("PullRefused", ref.String(), f.Cause.GetSummary())
 		} else {

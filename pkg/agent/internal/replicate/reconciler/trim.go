@@ -32,7 +32,7 @@ func (k *Reconciler) mayGo(snap *catalog.Snapshot, record *catalogv1.Record) boo
 	arrived := func(t keep.Tag) bool {
 		return k.Refs.Serves(catalog.Ref{Repository: ref.Repository, Tag: t.Name}, t.Image)
 	}
-	runs := func(image string) bool { return k.Refs.Runs(snap, image) }
+	runs := func(image string) bool { return k.Refs.ClusterRuns(snap, image) }
 	return k.Desired.Tags(snap, ref.Repository).WithRunning(runs).MayGo(catalog.ShownBy(record, k.Config.Group), arrived)
 }
 
@@ -132,7 +132,7 @@ func (k *Reconciler) signsServedImage(ref catalog.Ref) (bool, error) {
 	if signed == "" || snap.KeepRule() == nil {
 		return false, nil
 	}
-	if k.Refs.Runs(snap, signed) && !snap.Purged(ref.Repository, signed) {
+	if k.Refs.ClusterRuns(snap, signed) && !snap.Purged(ref.Repository, signed) {
 		return true, nil
 	}
 	served, err := k.servedRecords(snap, ref.Repository)

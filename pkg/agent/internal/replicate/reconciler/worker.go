@@ -74,7 +74,7 @@ func (k *Reconciler) handle(ctx context.Context, key queue.Key) (tag queue.Resul
 	}
 	ref := key.Ref()
 	why := k.Queue.Cause(key)
-	repair := k.Refs.Repair(ref)
+	repair := k.Refs.RepairNumber(ref)
 	if repair > 0 {
 		why = queue.Prompted // a sweep only finds work, and what was lost would seem to be restored
 	}
@@ -95,7 +95,7 @@ func (k *Reconciler) handle(ctx context.Context, key queue.Key) (tag queue.Resul
 	if record, _ := k.Desired.Record(ref); catalog.Tombstone(record) && !tagStays {
 		k.Refs.Done(ref, record.GetRevision()) // an earlier attempt may have failed
 	}
-	return tag, k.Refs.Repaired(ref, repair)
+	return tag, k.Refs.CloseRepair(ref, repair)
 }
 
 // resumeOrReconcile continues a paused delivery whose image was replaced meanwhile, or else reconciles the tag.
@@ -103,7 +103,7 @@ func (k *Reconciler) resumeOrReconcile(ctx context.Context, ref catalog.Ref, why
 	if why == queue.Prompted {
 		defer func() { k.Refs.EndPause(ref, err) }()
 	}
-	paused := k.Refs.ToResume(ref)
+	paused := k.Refs.RecordToResume(ref)
 	if paused == nil {
 		return k.reconcileTag(ctx, ref, why)
 	}

@@ -48,7 +48,7 @@ func (x *Sites) FindForeign(ctx context.Context, purpose *transferv1.Purpose, di
 		}
 	}
 	// Ask sites below only for what this group may have lost: new images come to headquarters first.
-	isRepair := x.Refs.Repair(refOf(purpose)) > 0
+	isRepair := x.Refs.RepairNumber(refOf(purpose)) > 0
 	if isRepair || isHeadquarters && !isCertain {
 		for _, s := range x.ChildrenWith(purpose.GetRepository()) {
 			has, sure, _ := x.askForeign(ctx, s, purpose, digest)

@@ -45,7 +45,7 @@ func (srv *Server) isReceiving(ref catalog.Ref) bool {
 	pending := srv.Refs.Pending(ref)
 	if pending == nil {
 		rec, ok := srv.Desired.Catalog().Get(ref)
-		return ok && !srv.Refs.Processed(rec.GetRevision()) // no worker has seen the record yet
+		return ok && !srv.Refs.IsProcessed(rec.GetRevision()) // no worker has seen the record yet
 	}
 	switch pending.GetState() {
 	case refs.Waiting, refs.Delivering, refs.Failed:

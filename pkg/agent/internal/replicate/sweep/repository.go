@@ -298,7 +298,7 @@ func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record, due bool)
 	}
 	st, err := s.Refs.Stored(ref)
 	switch {
-	case catalog.Optional(rec) && !st.Shows():
+	case catalog.Optional(rec) && !st.TagMayExist():
 		return err
 	case !rec.GetDeleted() && (err != nil || !st.Known):
 		return err // the group keeps newer tags, and this one was never here

@@ -94,8 +94,8 @@ func (c *Collector) applyMissed(ctx context.Context) {
 func (c *Collector) findMissed(ctx context.Context, snap *catalog.Snapshot) (map[catalog.Ref]*catalogv1.Record, error) {
 	delivered := map[catalog.Ref]uint64{}
 	err := c.Refs.Each(func(ref catalog.Ref, st refs.Stored) bool {
-		st = st.In(snap)
-		if revision := max(st.BaseRevision, st.IntentRevision); st.Shows() && revision > 0 && revision < snap.Pruned() {
+		st = st.InEpochOf(snap)
+		if revision := max(st.BaseRevision, st.IntentRevision); st.TagMayExist() && revision > 0 && revision < snap.Pruned() {
 			if _, ok := snap.Get(ref); !ok && catalog.MatchScope(snap.Demand(), ref.Repository) {
 				delivered[ref] = revision
 			}
@@ -120,7 +120,7 @@ func (c *Collector) stillMissed(missed map[catalog.Ref]*catalogv1.Record) map[ca
 		if _, pushed := c.Node.Catalog().Get(ref); pushed {
 			continue
 		}
-		if st, err := c.Refs.Stored(ref); err != nil || st.Shows() || c.Refs.Pending(ref) != nil || c.Refs.Forget(ref) != nil {
+		if st, err := c.Refs.Stored(ref); err != nil || st.TagMayExist() || c.Refs.Pending(ref) != nil || c.Refs.Forget(ref) != nil {
 			left[ref] = rec
 		}
 	}

@@ -101,7 +101,7 @@ func (c *Collector) mayHave(snap *catalog.Snapshot, revision uint64, listed func
 	}
 	st, err := c.Refs.Stored(catalog.RefOf(rec))
 	if err != nil || st.Known || !catalog.Expired(rec) {
-		return err != nil || st.Shows()
+		return err != nil || st.TagMayExist()
 	}
 	// An agent that has lost its data has indexed the registry's images, but takes over an expired tag only in a later sweep.
 	indexed, err := c.Store.MayHold(rec.GetRepository(), catalog.TagDigest(rec))

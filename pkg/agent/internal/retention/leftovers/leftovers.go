@@ -80,7 +80,7 @@ func tagOf(ref catalog.Ref, st refs.Stored) tag {
 
 func newestFirst(x, y tag) int { return cmp.Or(cmp.Compare(y.revision, x.revision), x.Compare(y.Ref)) }
 
-func isDelivered(st refs.Stored) bool { return st.Shows() && !st.IsOld() }
+func isDelivered(st refs.Stored) bool { return st.TagMayExist() && !st.IsOld() }
 
 // Report returns the leftovers. An empty message means that they are not known yet.
 func (t *Tracker) Report() *treev1.Leftovers {

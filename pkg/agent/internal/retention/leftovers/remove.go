@@ -61,7 +61,7 @@ func (t *Tracker) remove(ctx context.Context, ref catalog.Ref) (deleted bool, _ 
 		return false, err
 	}
 	t.Events.Normal("Trimmed", ref.String(), served)
-	return true, t.Refs.Trimmed(ref, 0)
+	return true, t.Refs.MarkTrimmed(ref, 0)
 }
 
 // checkUnwanted returns an error if the group may still want a repository whose records its parent does not send. With

@@ -212,6 +212,6 @@ func (i *image) isManaged(ref catalog.Ref) (bool, error) {
 		return false, nil
 	}
 	st, err := i.Refs.Stored(ref)
-	delivered := st.IsOwn(i.digest) && !st.IsOld() && st.In(snap).BaseRevision <= snap.Position().GetRevision()
+	delivered := st.IsOwn(i.digest) && !st.IsOld() && st.InEpochOf(snap).BaseRevision <= snap.Position().GetRevision()
 	return delivered || !i.Config.Headquarters() && i.had(rec), err
 }

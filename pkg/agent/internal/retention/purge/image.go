@@ -113,7 +113,7 @@ func (i *image) hasLeftoverTag() (found bool, _ error) {
 	}
 	err := i.Refs.EachOf(i.repo, func(tag string, st refs.Stored) bool {
 		_, hasRecord := snap.Get(catalog.Ref{Repository: i.repo, Tag: tag})
-		found = !hasRecord && st.Shows() && st.IsOwn(i.digest)
+		found = !hasRecord && st.TagMayExist() && st.IsOwn(i.digest)
 		return !found
 	})
 	return found, err
@@ -133,7 +133,7 @@ func (i *image) stopDeliveries() error {
 	}
 	for rec := range i.Node.Catalog().Repository(i.repo) {
 		if i.had(rec) {
-			i.Refs.Unkeep(catalog.RefOf(rec))
+			i.Refs.CancelDelivery(catalog.RefOf(rec))
 		}
 	}
 	return errBusy

@@ -163,7 +163,7 @@ func TestPurge_AwaitsRecordOfDeliveredTag(t *testing.T) {
 	atSite(t, func(t *testing.T, s *site) {
 		leak := s.push("live")
 		target := &catalogv1.Descriptor{MediaType: leak.MediaType, Digest: leak.Digest}
-		s.must(s.Refs.Delivered(&catalogv1.Record{Repository: "app", Tag: "live", Revision: 1, Target: target}, time.Now()))
+		s.must(s.Refs.MarkDelivered(&catalogv1.Record{Repository: "app", Tag: "live", Revision: 1, Target: target}, time.Now()))
 		purge := s.purge(leak)
 		s.wantState(time.Second, purge, states.PurgeWaits)
 		s.wantPresent(true, leak)

@@ -7,31 +7,31 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// awaitedFor is how long a client counts as waiting for an image that it did not get. The kubelet tries again after at
+// awaitedTimeout is how long a client counts as waiting for an image that it did not get. The kubelet tries again after at
 // most five minutes.
-const awaitedFor = 6 * time.Minute
+const awaitedTimeout = 6 * time.Minute
 
 // NotePull notes that a client waits for a ref, if that is pending. It reports whether a rank has risen.
-func (t *Table) NotePull(ref catalog.Ref) (risen bool) {
-	for _, ref := range append(t.imagesOf(ref), ref) {
-		isNew := false
+func (t *Table) NotePull(ref catalog.Ref) (rankRose bool) {
+	for _, ref := range append(t.imagesBlocking(ref), ref) {
+		isNewlyAwaited := false
 		t.edit(ref, func(e *entry) {
-			isNew = e.pending != nil && !e.isAwaited()
-			e.lastAsked = time.Now()
+			isNewlyAwaited = e.pending != nil && !e.isAwaited()
+			e.lastPullAt = time.Now()
 		})
-		if isNew { // only then, so that no client can shorten the wait after a failure
+		if isNewlyAwaited { // only then, so that no client can shorten the wait after a failure
 			t.deps.Queue.Add(queue.KeyOf(ref))
-			risen = true
+			rankRose = true
 		}
 	}
-	return risen
+	return rankRose
 }
 
 // Awaited returns the pending refs for which a client waits.
 func (t *Table) Awaited() (refs []catalog.Ref) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for ref, e := range t.asked {
+	for ref, e := range t.awaited {
 		if e.isAwaited() {
 			refs = append(refs, ref)
 		}
@@ -40,14 +40,14 @@ func (t *Table) Awaited() (refs []catalog.Ref) {
 }
 
 func (e *entry) isAwaited() bool {
-	return !e.lastAsked.IsZero() && time.Since(e.lastAsked) < awaitedFor
+	return !e.lastPullAt.IsZero() && time.Since(e.lastPullAt) < awaitedTimeout
 }
 
-// imagesOf returns the images for which a chart waits.
-func (t *Table) imagesOf(chart catalog.Ref) (images []catalog.Ref) {
+// imagesBlocking returns the images for which a chart waits.
+func (t *Table) imagesBlocking(chart catalog.Ref) (images []catalog.Ref) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for image, charts := range t.charts {
+	for image, charts := range t.waitingCharts {
 		if charts[chart] {
 			images = append(images, image)
 		}

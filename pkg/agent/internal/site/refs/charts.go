@@ -20,14 +20,14 @@ import (
 // that came shortly before it in its project. It never waits for another chart, so no two wait for each other.
 
 const (
-	// shortlyBefore is how long before a chart an image may have come, if the chart is to wait for it.
-	shortlyBefore = 30 * time.Minute
+	// chartLookback is how long before a chart an image may have come, if the chart is to wait for it.
+	chartLookback = 30 * time.Minute
 	// maxChartWait bounds the wait, from when the site learned of the chart.
 	maxChartWait = 30 * time.Minute
-	// chartRecheck is how soon a chart notices that a budget has stopped its image. Other changes wake it.
-	chartRecheck = time.Minute
-	// stalledAfter is the number of failures in a row after which an image makes no progress.
-	stalledAfter = 3
+	// chartRecheckInterval is how soon a chart notices that a budget has stopped its image. Other changes wake it.
+	chartRecheckInterval = time.Minute
+	// stalledAttempts is the number of failures in a row after which an image makes no progress.
+	stalledAttempts = 3
 	// maxScanned bounds the pending refs of a project that a chart looks at.
 	maxScanned = 10_000
 )
@@ -41,24 +41,24 @@ func WaitsForImages(m registry.Manifest) bool {
 
 // isArriving reports whether a pending ref can be expected to get its tag soon.
 func isArriving(p *treev1.PendingRef) bool {
-	if p == nil || isLeft(p.GetState()) {
+	if p == nil || isLeftAsIs(p.GetState()) {
 		return false
 	}
-	return !p.GetAhead() && !p.GetRefused() && p.GetAttempts() < stalledAfter
+	return !p.GetAhead() && !p.GetRefused() && p.GetAttempts() < stalledAttempts
 }
 
 // CheckImages returns a *Wait if the tag of a pushed chart, whose content is here, must wait for an image.
 func (t *Table) CheckImages(chart *catalogv1.Record) error {
 	ref := catalog.RefOf(chart)
-	left := maxChartWait - t.deps.Env.Since(t.Pending(ref).GetSince().AsTime())
-	if left <= 0 || catalog.Urgent(chart, t.deps.Env.Now()) {
+	waitLeft := maxChartWait - t.deps.Env.Since(t.Pending(ref).GetSince().AsTime())
+	if waitLeft <= 0 || catalog.Urgent(chart, t.deps.Env.Now()) {
 		return nil
 	}
 	t.mu.Lock()
 	pending := t.pending.all.Copy()
-	isReading := t.receiving || t.revision < chart.GetRevision()
+	isReadingCatalog := t.expectsOlder || t.reached < chart.GetRevision()
 	t.mu.Unlock()
-	if isReading { // its images may not be pending yet
+	if isReadingCatalog { // its images may not be pending yet
 		return &Wait{For: queue.OlderTags, After: time.Second}
 	}
 
@@ -67,8 +67,8 @@ func (t *Table) CheckImages(chart *catalogv1.Record) error {
 	scanned := 0
 	pending.Ascend(&treev1.PendingRef{Repository: project}, func(p *treev1.PendingRef) bool {
 		rest, inProject := strings.CutPrefix(p.GetRepository(), project)
-		isElsewhere := project == "" && strings.Contains(rest, "/")
-		if inProject && !isElsewhere && t.precedes(p, chart) {
+		isInOtherProject := project == "" && strings.Contains(rest, "/")
+		if inProject && !isInOtherProject && t.blocksChart(p, chart) {
 			image = p
 		}
 		scanned++
@@ -77,18 +77,18 @@ func (t *Table) CheckImages(chart *catalogv1.Record) error {
 	if image == nil {
 		return nil
 	}
-	t.wakeAfter(refOf(image), ref)
+	t.addWaitingChart(refOf(image), ref)
 	return &Wait{
 		For:   queue.OlderTags,
-		After: min(left, chartRecheck),
+		After: min(waitLeft, chartRecheckInterval),
 		Reason: sentence.New("wait-image",
 			"its content is here; it waits for the image %s, which was published before it, for at most %s minutes",
 			refOf(image).String(), int(maxChartWait.Minutes())),
 	}
 }
 
-// precedes reports whether a chart should wait for a pending ref.
-func (t *Table) precedes(p *treev1.PendingRef, chart *catalogv1.Record) bool {
+// blocksChart reports whether a chart should wait for a pending ref.
+func (t *Table) blocksChart(p *treev1.PendingRef, chart *catalogv1.Record) bool {
 	ref := refOf(p)
 	if !isArriving(p) || !catalog.IsRelease(ref.Tag) || ref == catalog.RefOf(chart) {
 		return false
@@ -108,30 +108,30 @@ func isShortlyBefore(first, second *timestamppb.Timestamp) bool {
 		return false
 	}
 	between := second.AsTime().Sub(first.AsTime())
-	return between >= 0 && between <= shortlyBefore
+	return between >= 0 && between <= chartLookback
 }
 
-// wakeAfter makes a chart's wait end when an image no longer arrives.
-func (t *Table) wakeAfter(image, chart catalog.Ref) {
+// addWaitingChart makes a chart's wait end when an image no longer arrives.
+func (t *Table) addWaitingChart(image, chart catalog.Ref) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.charts[image] == nil {
-		t.charts[image] = map[catalog.Ref]bool{}
+	if t.waitingCharts[image] == nil {
+		t.waitingCharts[image] = map[catalog.Ref]bool{}
 	}
-	t.charts[image][chart] = true
+	t.waitingCharts[image][chart] = true
 	t.wakeCharts(image)
 }
 
 // wakeCharts queues the charts that wait for an image, unless that still arrives.
 func (t *Table) wakeCharts(image catalog.Ref) {
-	if len(t.charts) == 0 {
+	if len(t.waitingCharts) == 0 {
 		return
 	}
 	if e := t.entries[image]; e != nil && isArriving(e.pending) {
 		return
 	}
-	for chart := range t.charts[image] {
+	for chart := range t.waitingCharts[image] {
 		t.deps.Queue.WakeKey(queue.OlderTags, queue.KeyOf(chart))
 	}
-	delete(t.charts, image)
+	delete(t.waitingCharts, image)
 }

@@ -15,16 +15,16 @@ func TestRepairs(t *testing.T) {
 	f := newFixture(t)
 	f.must(f.RequestRepair(v1))
 	f.restart(nil)
-	first := f.Repair(v1)
-	if first == 0 || f.Repair(v2) != 0 || f.queue.Idle() {
+	first := f.RepairNumber(v1)
+	if first == 0 || f.RepairNumber(v2) != 0 || f.queue.Idle() {
 		t.Fatal("the repair was not queued again after a restart")
 	}
 	f.must(f.RequestRepair(v1))
-	if f.must(f.Repaired(v1, first)); !f.IsIncomplete(v1, "") {
+	if f.must(f.CloseRepair(v1, first)); !f.IsIncomplete(v1, "") {
 		t.Fatal("the later damage is forgotten")
 	}
-	f.must(f.Repaired(v1, f.Repair(v1)))
-	if f.restart(nil); f.Repair(v1) != 0 {
+	f.must(f.CloseRepair(v1, f.RepairNumber(v1)))
+	if f.restart(nil); f.RepairNumber(v1) != 0 {
 		t.Fatal("a repaired ref stays")
 	}
 }
@@ -34,8 +34,8 @@ func TestLacking(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		digest := f.record(v1).GetTarget().GetDigest()
-		f.SetLacking(v1, digest, &transfer.OlderVersionError{Site: "gd-a", What: transfer.ForeignLayers})
-		f.must(f.Delivered(f.record(v1), time.Now()))
+		f.SetMissingLayers(v1, digest, &transfer.OlderVersionError{Site: "gd-a", What: transfer.ForeignLayers})
+		f.must(f.MarkDelivered(f.record(v1), time.Now()))
 		if p := f.Pending(v1); p.GetState() != Accepted || f.IsIncomplete(v1, digest) {
 			t.Errorf("at first: %v", p)
 		}

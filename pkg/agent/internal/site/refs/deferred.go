@@ -10,17 +10,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// maxPreferred bounds the revisions that a site reports as processed out of turn.
-const maxPreferred = 500
+// maxOutOfTurn bounds the revisions that a site reports as processed out of turn.
+const maxOutOfTurn = 500
 
-// deferred are the repositories with records that are not looked at yet, because the queue is full.
-type deferred struct {
-	has   map[string]bool
-	order []string
-	below uint64 // the revision before the first of these records
-	last  uint64 // the revision of the last
-	// preferred are the newest revisions with a priority that were looked at, in order.
-	preferred []uint64
+// deferredRecords are the repositories with records that are not looked at yet, because the queue is full.
+type deferredRecords struct {
+	isDeferred  map[string]bool
+	repos       []string
+	beforeFirst uint64 // the revision before the first of these records
+	last        uint64 // the revision of the last
+	// outOfTurn are the newest revisions with a priority that were looked at, in order.
+	outOfTurn []uint64
 }
 
 // Defer notes that a record is neither delivered nor pending, as far as is known. Reached stays below it until
@@ -29,43 +29,43 @@ func (t *Table) Defer(ref catalog.Ref, revision uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	d := &t.deferred
-	if len(d.order) == 0 {
-		*d = deferred{has: map[string]bool{}, below: revision - 1, preferred: d.preferred}
+	if len(d.repos) == 0 {
+		*d = deferredRecords{isDeferred: map[string]bool{}, beforeFirst: revision - 1, outOfTurn: d.outOfTurn}
 	}
-	d.below = min(d.below, revision-1)
+	d.beforeFirst = min(d.beforeFirst, revision-1)
 	d.last = max(d.last, revision)
-	if !d.has[ref.Repository] {
-		d.has[ref.Repository] = true
-		d.order = append(d.order, ref.Repository)
+	if !d.isDeferred[ref.Repository] {
+		d.isDeferred[ref.Repository] = true
+		d.repos = append(d.repos, ref.Repository)
 	}
 }
 
-// Prefer notes that a record is delivered or pending, whatever is deferred around it.
-func (t *Table) Prefer(revision uint64) {
+// NoteOutOfTurn notes that a record is delivered or pending, whatever is deferred around it.
+func (t *Table) NoteOutOfTurn(revision uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	d := &t.deferred
-	if i, has := slices.BinarySearch(d.preferred, revision); !has {
-		d.preferred = slices.Insert(d.preferred, i, revision)
-		d.preferred = d.preferred[max(0, len(d.preferred)-maxPreferred):]
+	if i, found := slices.BinarySearch(d.outOfTurn, revision); !found {
+		d.outOfTurn = slices.Insert(d.outOfTurn, i, revision)
+		d.outOfTurn = d.outOfTurn[max(0, len(d.outOfTurn)-maxOutOfTurn):]
 	}
 }
 
-// ForgetPreferred drops what Prefer has noted. In another epoch, those revisions belong to other records.
-func (t *Table) ForgetPreferred() {
+// ForgetOutOfTurn drops what Prefer has noted. In another epoch, those revisions belong to other records.
+func (t *Table) ForgetOutOfTurn() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.deferred.preferred = nil
+	t.deferred.outOfTurn = nil
 }
 
 // report returns what the site reports once it has read the catalog up to a revision; nil: nothing is deferred.
-func (d *deferred) report(followed uint64) *treev1.Deferred {
-	if len(d.order) == 0 {
-		d.preferred = nil
+func (d *deferredRecords) report(followed uint64) *treev1.Deferred {
+	if len(d.repos) == 0 {
+		d.outOfTurn = nil
 		return nil
 	}
-	end, _ := slices.BinarySearch(d.preferred, d.last)
-	return &treev1.Deferred{Last: d.last, Followed: followed, Except: slices.Clone(d.preferred[:end])}
+	end, _ := slices.BinarySearch(d.outOfTurn, d.last)
+	return &treev1.Deferred{Last: d.last, Followed: followed, Except: slices.Clone(d.outOfTurn[:end])}
 }
 
 // TakeDeferred returns the repository that was deferred first. There must be one. The caller looks at all of its records
@@ -74,9 +74,9 @@ func (t *Table) TakeDeferred() string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	d := &t.deferred
-	repo := d.order[0]
-	d.order = d.order[1:]
-	delete(d.has, repo)
+	repo := d.repos[0]
+	d.repos = d.repos[1:]
+	delete(d.isDeferred, repo)
 	return repo
 }
 
@@ -84,32 +84,32 @@ func (t *Table) TakeDeferred() string {
 func (t *Table) IsDeferred(repo string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.deferred.has[repo]
+	return t.deferred.isDeferred[repo]
 }
 
 // HasDeferred reports whether any repository has deferred records.
 func (t *Table) HasDeferred() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return len(t.deferred.order) > 0
+	return len(t.deferred.repos) > 0
 }
 
-// Covered returns the part of this site's report that says which records are either delivered or pending.
-func (t *Table) Covered() *treev1.SiteHealth {
+// Coverage returns the part of this site's report that says which records are either delivered or pending.
+func (t *Table) Coverage() *treev1.SiteHealth {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return &treev1.SiteHealth{Revision: t.revision, Deferred: t.beyond, Received: t.received, EpochChecksum: t.epoch}
+	return &treev1.SiteHealth{Revision: t.reached, Deferred: t.deferredReport, Received: t.received, EpochChecksum: t.epochChecksum}
 }
 
 // NoteEpoch notes to which epoch the revision of the last Reach belongs.
 func (t *Table) NoteEpoch(epoch string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if sum := recovery.EpochChecksum(epoch); sum != t.epoch {
-		t.epoch = sum
+	if sum := recovery.EpochChecksum(epoch); sum != t.epochChecksum {
+		t.epochChecksum = sum
 		t.deps.Report.Set()
 	}
 }
 
-// Processed reports whether the record with a revision is either delivered or pending.
-func (t *Table) Processed(revision uint64) bool { return tree.Processed(t.Covered(), revision) }
+// IsProcessed reports whether the record with a revision is either delivered or pending.
+func (t *Table) IsProcessed(revision uint64) bool { return tree.Processed(t.Coverage(), revision) }

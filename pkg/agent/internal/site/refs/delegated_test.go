@@ -28,11 +28,11 @@ func TestStandBy(t *testing.T) {
 			{0, 2, "gd-b", "", true},
 		} {
 			time.Sleep(step.after)
-			if got := f.LeavesTo(v1, step.revision, step.who, func() string { return step.progress }); got != step.waits {
+			if got := f.DelegatesTo(v1, step.revision, step.who, func() string { return step.progress }); got != step.waits {
 				t.Errorf("step %d: it stands by: %t", i, got)
 			}
 		}
-		if f.must(f.Delivered(f.record(v1), time.Now())); len(f.entries) > 0 {
+		if f.must(f.MarkDelivered(f.record(v1), time.Now())); len(f.entries) > 0 {
 			t.Errorf("it remembers %v", f.entries)
 		}
 	})

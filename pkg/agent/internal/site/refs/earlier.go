@@ -24,13 +24,13 @@ func (t *Table) retainsByOrder() bool {
 // demoteEarlierBuilds handles the tags that have moved since the last call. The caller holds Table.mu, and all older
 // records must be pending by now.
 func (t *Table) demoteEarlierBuilds() {
-	moved := t.moved
-	t.moved = nil
+	moved := t.movedTags
+	t.movedTags = nil
 	if len(moved) == 0 || t.retainsByOrder() {
 		return
 	}
-	for _, p := range moved {
-		for _, ref := range t.earlierBuilds(p) {
+	for _, tag := range moved {
+		for _, ref := range t.earlierBuilds(tag) {
 			t.editLocked(ref, (*entry).demote)
 		}
 	}
@@ -38,28 +38,28 @@ func (t *Table) demoteEarlierBuilds() {
 
 // demote makes a pending ref an earlier build.
 func (e *entry) demote() {
-	e.earlier = e.pending.GetRevision()
-	if e.running != nil && e.running.left.Load() > 0 {
+	e.demotedRevision = e.pending.GetRevision()
+	if e.delivery != nil && e.delivery.bytesLeft.Load() > 0 {
 		e.interrupt() // it gives up its permit, and its sources learn the new rank
 	}
 }
 
-// demoteIfPassed makes a push an earlier build if the group has subscribe.keep, the link is still busy with an older image,
+// demoteIfOvertaken makes a push an earlier build if the group has subscribe.keep, the link is still busy with an older image,
 // and a newer one is waiting already. The newest goes next then, since it will be kept the longest.
-func (t *Table) demoteIfPassed(ref catalog.Ref, r *running) {
-	isNewTag := r.priority == transferv1.Priority_PRIORITY_PUSH && len(r.record.GetHistory()) == 0
+func (t *Table) demoteIfOvertaken(ref catalog.Ref, delivery *activeDelivery) {
+	isNewTag := delivery.priority == transferv1.Priority_PRIORITY_PUSH && len(delivery.record.GetHistory()) == 0
 	if !isNewTag || t.deps.Desired.Catalog().Keep() == 0 || t.retainsByOrder() {
 		return
 	}
 	t.edit(ref, func(e *entry) {
-		if e.running != r || e.position == nil || r.replaced.Load() {
+		if e.delivery != delivery || e.position == nil || delivery.replaced.Load() {
 			return
 		}
 		var behindOlder, hasNewer bool
-		for name, other := range t.competitors(ref, r) {
-			if catalog.CompareAge(other.record, r.record) < 0 {
+		for otherRef, other := range t.competitors(ref, delivery) {
+			if catalog.CompareAge(other.record, delivery.record) < 0 {
 				hasNewer = true
-			} else if t.entries[name].earlier == 0 && other.left.Load() <= r.left.Load() {
+			} else if t.entries[otherRef].demotedRevision == 0 && other.bytesLeft.Load() <= delivery.bytesLeft.Load() {
 				behindOlder = true
 			}
 		}
@@ -71,32 +71,32 @@ func (t *Table) demoteIfPassed(ref catalog.Ref, r *running) {
 
 // earlierBuilds returns the refs in the order that have an earlier image of a moved tag.
 func (t *Table) earlierBuilds(moved *position) (builds []catalog.Ref) {
-	e := t.entries[moved.ref()]
-	if e == nil || e.position != moved {
+	movedEntry := t.entries[moved.ref()]
+	if movedEntry == nil || movedEntry.position != moved {
 		return nil
 	}
-	_, head := t.deps.Desired.Record(moved.ref())
-	history := head.GetHistory()
+	_, movedRecord := t.deps.Desired.Record(moved.ref())
+	history := movedRecord.GetHistory()
 	unrelated := 0
 	pastHistory := false
-	t.order.Descend(moved, func(p *position) bool {
-		if p.repository != moved.repository {
+	t.order.Descend(moved, func(older *position) bool {
+		if older.repository != moved.repository {
 			return false
 		}
-		_, wanted := t.deps.Desired.Record(p.ref())
+		_, wanted := t.deps.Desired.Record(older.ref())
 		image := catalog.TagDigest(wanted)
-		stillNeeded := image == catalog.TagDigest(head) || e.running != nil && e.running.image == image
+		stillNeeded := image == catalog.TagDigest(movedRecord) || movedEntry.delivery != nil && movedEntry.delivery.image == image
 		hasMoved := len(wanted.GetHistory()) > 0
 		// A record names only its last images. If a backlog reaches beyond them, its older tags count as builds, too.
-		assumed := pastHistory && !t.isFresh(wanted, t.entries[p.ref()].pending.GetSince().AsTime())
-		isBuild := assumed || slices.Contains(history, image)
+		isAssumedBuild := pastHistory && !t.isFresh(wanted, t.entries[older.ref()].pending.GetSince().AsTime())
+		isBuild := isAssumedBuild || slices.Contains(history, image)
 		if !isBuild || stillNeeded || hasMoved {
 			unrelated++
 			return unrelated < maxUnrelated
 		}
-		builds = append(builds, p.ref())
+		builds = append(builds, older.ref())
 		unrelated = 0
-		if catalog.HistoryFull(head) && image == history[len(history)-1] {
+		if catalog.HistoryFull(movedRecord) && image == history[len(history)-1] {
 			pastHistory = true
 		}
 		return true

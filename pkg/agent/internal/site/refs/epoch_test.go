@@ -59,7 +59,7 @@ func TestCounted(t *testing.T) {
 	} {
 		st := store.RefState{Base: "b", BaseRevision: c.base, Intent: "i", IntentRevision: c.intent, Epoch: c.epoch}
 		want := store.RefState{Base: "b", BaseRevision: c.wantB, Intent: "i", IntentRevision: c.wantI, Epoch: c.wantEpochAfter}
-		if got := (Stored{RefState: st}).In(c.snap).RefState; got != want {
+		if got := (Stored{RefState: st}).InEpochOf(c.snap).RefState; got != want {
 			t.Errorf("%s: %+v, want %+v", c.name, got, want)
 		}
 	}
@@ -69,7 +69,7 @@ func TestCounted(t *testing.T) {
 // that would count in the new one.
 func TestRevisionIn(t *testing.T) {
 	revisionIn := func(snap *catalog.Snapshot, rec *catalogv1.Record) uint64 {
-		_, revision := changeOf(snap, rec)
+		_, revision := epochAndRevision(snap, rec)
 		return revision
 	}
 	m := catalog.New()
@@ -104,7 +104,7 @@ func TestUnpruned(t *testing.T) {
 	judge := func(snap *catalog.Snapshot) reconcile.Action {
 		wanted, _ := snap.Get(catalog.Ref{Repository: "app", Tag: "v1"})
 		return reconcile.Merge(reconcile.Input{
-			Ours: reconcile.Side{Known: true, Digest: "sha256:b"}, Base: reconcile.Side{Known: true}, BaseRevision: Stored{RefState: obeyed}.Unpruned(snap, wanted).BaseRevision,
+			Ours: reconcile.Side{Known: true, Digest: "sha256:b"}, Base: reconcile.Side{Known: true}, BaseRevision: Stored{RefState: obeyed}.WithoutPrunedRevision(snap, wanted).BaseRevision,
 			Theirs: wanted, PublishMatch: true,
 		}).Action
 	}
@@ -114,7 +114,7 @@ func TestUnpruned(t *testing.T) {
 	if got := judge(pruned); got != reconcile.Publish {
 		t.Errorf("after a dropped tombstone: %s", got)
 	}
-	if st := (Stored{RefState: store.RefState{BaseRevision: 3}}).Unpruned(pruned, nil); st.BaseRevision != 3 {
+	if st := (Stored{RefState: store.RefState{BaseRevision: 3}}).WithoutPrunedRevision(pruned, nil); st.BaseRevision != 3 {
 		t.Error("a revision that was not pruned no longer counts")
 	}
 }

@@ -10,16 +10,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// Shows reports whether the tag may exist, as far as this site has stored.
-func (st Stored) Shows() bool { return st.Base != "" || st.Intent != "" || st.Existing }
+// TagMayExist reports whether the tag may exist, as far as this site has stored.
+func (st Stored) TagMayExist() bool { return st.Base != "" || st.Intent != "" || st.Existing }
 
-// Lost stores that the registry was without the tag of an expired record after a time. If the record becomes live
+// MarkExpiredGone stores that the registry was without the tag of an expired record after a time. If the record becomes live
 // again, the tag is delivered like a new one.
-func (t *Table) Lost(wanted *catalogv1.Record, since time.Time) error {
+func (t *Table) MarkExpiredGone(wanted *catalogv1.Record, since time.Time) error {
 	ref := catalog.RefOf(wanted)
 	snap := t.deps.Desired.Catalog()
 	st := store.RefState{At: since}
-	st.Epoch, st.BaseRevision = changeOf(snap, wanted)
+	st.Epoch, st.BaseRevision = epochAndRevision(snap, wanted)
 	if err := t.put(ref, st); err != nil {
 		return err
 	}
@@ -28,11 +28,11 @@ func (t *Table) Lost(wanted *catalogv1.Record, since time.Time) error {
 	return nil
 }
 
-// HasAsNew reports whether a tag of this site has the image of a record, or a newer release of its repository.
-func (t *Table) HasAsNew(wanted *catalogv1.Record) bool {
+// HasSameOrNewer reports whether a tag of this site has the image of a record, or a newer release of its repository.
+func (t *Table) HasSameOrNewer(wanted *catalogv1.Record) bool {
 	for other := range t.deps.Desired.Catalog().Releases(wanted.GetRepository()) {
 		if catalog.CompareAge(other, wanted) < 0 || desired.HasContent(other, catalog.TagDigest(wanted)) {
-			if st, _ := t.Stored(catalog.RefOf(other)); st.Shows() {
+			if st, _ := t.Stored(catalog.RefOf(other)); st.TagMayExist() {
 				return true
 			}
 		}
@@ -42,12 +42,12 @@ func (t *Table) HasAsNew(wanted *catalogv1.Record) bool {
 
 // ForgetPruned removes the stored states of tags that are gone, and whose tombstones were pruned.
 func (t *Table) ForgetPruned(snap *catalog.Snapshot) error {
-	pruned := func(st store.RefState) bool {
-		return !Stored{RefState: st}.Shows() && st.BaseRevision > 0 && st.BaseRevision <= snap.Pruned()
+	isPruned := func(st store.RefState) bool {
+		return !Stored{RefState: st}.TagMayExist() && st.BaseRevision > 0 && st.BaseRevision <= snap.Pruned()
 	}
 	var ids []string
 	err := t.Each(func(ref catalog.Ref, st Stored) bool {
-		if _, ok := snap.Get(ref); !ok && pruned(st.RefState) {
+		if _, ok := snap.Get(ref); !ok && isPruned(st.RefState) {
 			ids = append(ids, ref.String())
 		}
 		return true
@@ -56,6 +56,6 @@ func (t *Table) ForgetPruned(snap *catalog.Snapshot) error {
 		return err
 	}
 	return t.deps.Store.UpdateRefStates(ids, func(_ string, st store.RefState, _ bool) (store.RefState, bool) {
-		return store.RefState{}, pruned(st)
+		return store.RefState{}, isPruned(st)
 	})
 }

@@ -10,23 +10,23 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// createdKey is the store's key for Table.created.
-const createdKey = "refs-created"
+// firstRecordKey is the store's key for Table.created.
+const firstRecordKey = "refs-created"
 
-// loadCreated reads when this site got its first record. A store from an older version has tags but no such time, so it
+// loadFirstRecordTime reads when this site got its first record. A store from an older version has tags but no such time, so it
 // counts as older than every freeze.
-func (t *Table) loadCreated() error {
-	values, err := t.deps.Store.Values(createdKey)
+func (t *Table) loadFirstRecordTime() error {
+	values, err := t.deps.Store.Values(firstRecordKey)
 	if err != nil {
 		return err
 	}
 	if value, ok := values[""]; ok {
-		t.created, _ = time.Parse(time.RFC3339Nano, string(value))
+		t.firstRecordAt, _ = time.Parse(time.RFC3339Nano, string(value))
 		return nil
 	}
-	t.isNew = true
+	t.isNewSite = true
 	return t.Each(func(catalog.Ref, Stored) bool {
-		t.isNew = false
+		t.isNewSite = false
 		return false
 	})
 }
@@ -34,30 +34,30 @@ func (t *Table) loadCreated() error {
 // NoteFirstRecord stores the time at which a new site gets its first record. That is after the start of the freezes that
 // it knows, whatever the clock of a new machine says. If the store fails, the next call tries again.
 func (t *Table) NoteFirstRecord(snap *catalog.Snapshot) {
-	t.createdMu.Lock()
-	defer t.createdMu.Unlock()
-	if !t.isNew {
+	t.firstRecordMu.Lock()
+	defer t.firstRecordMu.Unlock()
+	if !t.isNewSite {
 		return
 	}
-	t.created = t.deps.Env.Now()
-	for _, f := range snap.Freezes(t.created) {
-		if since := f.GetSince().AsTime(); !t.created.After(since) {
-			t.created = since.Add(time.Nanosecond)
+	t.firstRecordAt = t.deps.Env.Now()
+	for _, freeze := range snap.Freezes(t.firstRecordAt) {
+		if since := freeze.GetSince().AsTime(); !t.firstRecordAt.After(since) {
+			t.firstRecordAt = since.Add(time.Nanosecond)
 		}
 	}
-	err := t.deps.Store.PutValue(createdKey, []byte(t.created.Format(time.RFC3339Nano)))
-	t.isNew = err != nil
+	err := t.deps.Store.PutValue(firstRecordKey, []byte(t.firstRecordAt.Format(time.RFC3339Nano)))
+	t.isNewSite = err != nil
 }
 
 // isNewerThan reports whether this site got its first record after the start of a freeze.
-func (t *Table) isNewerThan(f *catalogv1.Freeze) bool {
-	t.createdMu.Lock()
-	defer t.createdMu.Unlock()
-	return t.isNew || t.created.After(f.GetSince().AsTime())
+func (t *Table) isNewerThan(freeze *catalogv1.Freeze) bool {
+	t.firstRecordMu.Lock()
+	defer t.firstRecordMu.Unlock()
+	return t.isNewSite || t.firstRecordAt.After(freeze.GetSince().AsTime())
 }
 
-// Had is what a frozen tag showed.
-type Had struct {
+// FrozenImage is what a frozen tag showed.
+type FrozenImage struct {
 	// Wanted makes the tag show that again. It is nil if there is nothing to put back.
 	Wanted *catalogv1.Record
 	// From is the record of headquarters that names the image: the current one, or a former one.
@@ -67,19 +67,19 @@ type Had struct {
 	ReferrersUnknown bool
 }
 
-// Had returns what a tag must get if the registry lacks it during a freeze. That is what this site has delivered last,
+// FrozenImage returns what a tag must get if the registry lacks it during a freeze. That is what this site has delivered last,
 // or what the group had if the site is newer than the freeze. The only error is causes.ErrFrozenLost.
-func (t *Table) Had(record *catalogv1.Record, st Stored) (Had, error) {
+func (t *Table) FrozenImage(record *catalogv1.Record, st Stored) (FrozenImage, error) {
 	view := t.deps.Desired
 	now := t.deps.Env.Now()
 	ref := catalog.RefOf(record)
 	snap := view.Catalog()
 	freeze := catalog.FirstFreeze(snap.Freezes(now), record, now)
 	if frozen := record != nil && freeze != nil; !frozen {
-		return Had{}, nil
+		return FrozenImage{}, nil
 	}
 	if st.IsOld() || view.Shadows(ref.Repository) {
-		return Had{}, nil // fanout does not manage this tag here
+		return FrozenImage{}, nil // fanout does not manage this tag here
 	}
 	digest := st.Base
 	known := true
@@ -87,18 +87,18 @@ func (t *Table) Had(record *catalogv1.Record, st Stored) (Had, error) {
 		digest, known = view.ServedAtFreeze(snap, freeze, record)
 	}
 	if !known {
-		return Had{}, causes.ErrFrozenLost
+		return FrozenImage{}, causes.ErrFrozenLost
 	}
-	if before, back := view.PastFreezes(record, digest); back {
+	if before, goesBack := view.PastFreezes(record, digest); goesBack {
 		digest = before
 	}
 	if digest == "" || snap.Purged(ref.Repository, digest) {
-		return Had{}, nil
+		return FrozenImage{}, nil
 	}
-	if then, _ := snap.AtFreeze(freeze, record); catalog.Optional(view.Project(then)) {
-		return Had{}, nil // no site gets an image that had expired
+	if atFreeze, _ := snap.AtFreeze(freeze, record); catalog.Optional(view.Project(atFreeze)) {
+		return FrozenImage{}, nil // no site gets an image that had expired
 	}
-	return t.DescribeHad(snap, record, digest)
+	return t.DescribeFrozenImage(snap, record, digest)
 }
 
 // NoteShared stores an earlier image of a frozen tag as its base, if another member has put that into the shared registry
@@ -107,29 +107,29 @@ func (t *Table) NoteShared(record *catalogv1.Record, observed string) error {
 	view := t.deps.Desired
 	wanted := view.Project(record)
 	newestFirst := append([]string{wanted.GetTarget().GetDigest()}, wanted.GetHistory()...)
-	at := slices.Index(newestFirst, observed)
-	if !view.Shared() || observed == "" || at < 0 {
+	observedIndex := slices.Index(newestFirst, observed)
+	if !view.Shared() || observed == "" || observedIndex < 0 {
 		return nil
 	}
 	st, err := t.Stored(catalog.RefOf(record))
-	isBehind := st.BaseRevision < record.GetRevision() && !slices.Contains(newestFirst[:at+1], st.Base)
+	isBehind := st.BaseRevision < record.GetRevision() && !slices.Contains(newestFirst[:observedIndex+1], st.Base)
 	if err != nil || st.IsOld() || !isBehind {
 		return err
 	}
-	served := &catalogv1.Record{
+	observedRecord := &catalogv1.Record{
 		Repository: record.GetRepository(),
 		Tag:        record.GetTag(),
 		Target:     &catalogv1.Descriptor{Digest: observed},
 	}
-	return t.Returned(served, t.deps.Env.Now())
+	return t.MarkReturned(observedRecord, t.deps.Env.Now())
 }
 
-// DescribeHad returns the record with which a tag gets an image again. Only an image that headquarters has published under
+// DescribeFrozenImage returns the record with which a tag gets an image again. Only an image that headquarters has published under
 // the tag qualifies, with the referrers that it had.
-func (t *Table) DescribeHad(snap *catalog.Snapshot, record *catalogv1.Record, digest string) (Had, error) {
+func (t *Table) DescribeFrozenImage(snap *catalog.Snapshot, record *catalogv1.Record, digest string) (FrozenImage, error) {
 	view := t.deps.Desired
 	if wanted := view.Project(record); catalog.TagDigest(wanted) == digest && !catalog.Optional(wanted) {
-		return Had{Wanted: wanted, From: record}, nil
+		return FrozenImage{Wanted: wanted, From: record}, nil
 	}
 	// It has an earlier revision, so that the current record still counts as new.
 	wanted := &catalogv1.Record{
@@ -145,15 +145,15 @@ func (t *Table) DescribeHad(snap *catalog.Snapshot, record *catalogv1.Record, di
 	for _, from := range records {
 		if referrers, listed := referrersIn(from, digest); listed {
 			wanted.Referrers = referrers
-			return Had{Wanted: wanted, From: from}, nil
+			return FrozenImage{Wanted: wanted, From: from}, nil
 		}
 	}
 	for _, from := range records {
 		if own := view.Project(from); own.GetTarget().GetDigest() == digest || slices.Contains(own.GetHistory(), digest) {
-			return Had{Wanted: wanted, From: from, ReferrersUnknown: true}, nil
+			return FrozenImage{Wanted: wanted, From: from, ReferrersUnknown: true}, nil
 		}
 	}
-	return Had{}, causes.ErrFrozenLost
+	return FrozenImage{}, causes.ErrFrozenLost
 }
 
 // referrersIn returns the referrers of an image, and whether a record lists them.
@@ -171,6 +171,6 @@ func referrersIn(record *catalogv1.Record, digest string) (referrers []*catalogv
 
 // HadImage reports whether a frozen tag had an image, even if that image is lost: see Had.
 func (t *Table) HadImage(record *catalogv1.Record, st Stored) bool {
-	had, err := t.Had(record, st)
-	return had.Wanted != nil || err != nil
+	image, err := t.FrozenImage(record, st)
+	return image.Wanted != nil || err != nil
 }

@@ -57,52 +57,52 @@ func (t *Table) firstFrom(repo string) (first *position) {
 
 // updateOrder makes the order follow a change of an entry.
 func (t *Table) updateOrder(ref catalog.Ref, e *entry) {
-	p := e.pending
-	was := e.position
-	if p == nil {
+	pending := e.pending
+	oldPosition := e.position
+	if pending == nil {
 		e.skipped = false
 	}
-	if e.earlier != p.GetRevision() {
-		e.earlier = 0
+	if e.demotedRevision != pending.GetRevision() {
+		e.demotedRevision = 0
 	}
-	overtakable := e.skipped || e.earlier != 0 || p.GetAhead() || isLeft(p.GetState())
+	overtakable := e.skipped || e.demotedRevision != 0 || pending.GetAhead() || isLeftAsIs(pending.GetState())
 	switch {
-	case p == nil || overtakable || !catalog.IsRelease(ref.Tag):
+	case pending == nil || overtakable || !catalog.IsRelease(ref.Tag):
 		e.position = nil
-	case was == nil || was.Revision < p.GetRevision():
+	case oldPosition == nil || oldPosition.Revision < pending.GetRevision():
 		e.position = nil
 		if _, wanted := t.deps.Desired.Record(ref); wanted != nil && !wanted.GetDeleted() {
 			e.position = &position{ref.Repository, catalog.AgeOf(wanted)}
 			if len(wanted.GetHistory()) > 0 {
-				t.moved = append(t.moved, e.position)
+				t.movedTags = append(t.movedTags, e.position)
 			}
 		}
 	}
-	if e.position == was {
+	if e.position == oldPosition {
 		return
 	}
-	if was != nil {
-		t.order.Delete(was)
+	if oldPosition != nil {
+		t.order.Delete(oldPosition)
 	}
 	if e.position != nil {
 		t.order.Set(e.position)
 	}
-	if was != nil {
+	if oldPosition != nil {
 		t.wakeFirst(ref.Repository)
 	}
 }
 
 // wakeFirst queues the first of a repository in the order, if it waits for that.
 func (t *Table) wakeFirst(repo string) {
-	if first := t.firstFrom(repo); first != nil && first.repository == repo && !t.receiving {
+	if first := t.firstFrom(repo); first != nil && first.repository == repo && !t.expectsOlder {
 		t.deps.Queue.WakeKey(queue.OlderTags, queue.KeyOf(first.ref()))
 	}
 }
 
 // CheckOrder returns a *Wait if the tag of a ref, whose content is here, must wait for an older one. again means that the
 // registry had the image before.
-func (t *Table) CheckOrder(ref catalog.Ref, again bool) error {
-	var o reconcile.Order
+func (t *Table) CheckOrder(ref catalog.Ref, wasDelivered bool) error {
+	var order reconcile.Order
 	t.edit(ref, func(e *entry) {
 		e.skipped = false // an earlier failure is over
 		t.updateOrder(ref, e)
@@ -116,15 +116,15 @@ func (t *Table) CheckOrder(ref catalog.Ref, again bool) error {
 		since := e.pending.GetSince().AsTime()
 		_, wanted := t.deps.Desired.Record(ref)
 		_, oldest := t.deps.Desired.Record(first.ref())
-		o = reconcile.Order{
-			Behind:      first != e.position || t.receiving,
+		order = reconcile.Order{
+			Behind:      first != e.position || t.expectsOlder,
 			Urgent:      catalog.Urgent(wanted, t.deps.Env.Now()),
 			Pending:     t.deps.Env.Since(since),
-			Fresh:       !again && t.isFresh(wanted, since),
+			Fresh:       !wasDelivered && t.isFresh(wanted, since),
 			OldestFresh: t.isFresh(oldest, t.entries[first.ref()].pending.GetSince().AsTime()),
 		}
 	})
-	if waits, maxWait := o.Waits(); waits {
+	if waits, maxWait := order.Waits(); waits {
 		return &Wait{
 			For:    queue.OlderTags,
 			After:  maxWait,
@@ -138,7 +138,7 @@ func (t *Table) CheckOrder(ref catalog.Ref, again bool) error {
 // following the catalog. Other records fill the site.
 func (t *Table) isFresh(wanted *catalogv1.Record, since time.Time) bool {
 	published := wanted.GetPublishedAt().AsTime()
-	return !published.Before(t.opened) && since.Sub(published) < freshArrival &&
+	return !published.Before(t.openedAt) && since.Sub(published) < freshArrival &&
 		(wanted.GetPublishedBy() == "sweep" || published.Sub(catalog.OrderedAt(wanted)) < freshAge)
 }
 
@@ -146,23 +146,23 @@ func (t *Table) isFresh(wanted *catalogv1.Record, since time.Time) bool {
 func (t *Table) ExpectOlder() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.receiving = true
+	t.expectsOlder = true
 }
 
-// endReceiving ends ExpectOlder.
-func (t *Table) endReceiving() {
-	if !t.receiving {
+// stopExpectingOlder ends ExpectOlder.
+func (t *Table) stopExpectingOlder() {
+	if !t.expectsOlder {
 		return
 	}
-	t.receiving = false
+	t.expectsOlder = false
 	for first := t.firstFrom(""); first != nil; first = t.firstFrom(first.repository + "\x00") {
 		t.wakeFirst(first.repository)
 	}
 }
 
-// Rejoin puts the refs that have failed back into the order, before all of them are tried again. Otherwise an outage
+// RejoinOrder puts the refs that have failed back into the order, before all of them are tried again. Otherwise an outage
 // during a fill would end its order.
-func (t *Table) Rejoin() {
+func (t *Table) RejoinOrder() {
 	t.editAll(func(_ catalog.Ref, e *entry) { e.skipped = e.skipped && e.pending.GetState() != Failed })
 }
 

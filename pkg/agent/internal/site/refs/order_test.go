@@ -33,9 +33,9 @@ func TestCheckOrder(t *testing.T) {
 		"in a set":   {func(x *refs.Table) { x.Await(older, &refs.Wait{For: queue.Set, Reason: sentence.Value("a set")}) }, false},
 
 		"during an outage": {func(x *refs.Table) { x.Fail(older, refs.Failure{Err: errors.New("down"), For: queue.Registry}) }, true},
-		"after an outage":  {func(x *refs.Table) { fail(x); x.Rejoin() }, true},
+		"after an outage":  {func(x *refs.Table) { fail(x); x.RejoinOrder() }, true},
 		"during a resync":  {func(x *refs.Table) { x.ExpectOlder(); x.Done(older, 1) }, true},
-		"after the resync": {func(x *refs.Table) { x.ExpectOlder(); x.Done(older, 1); x.Reach(2, nil) }, false},
+		"after the resync": {func(x *refs.Table) { x.ExpectOlder(); x.Done(older, 1); x.SetReached(2, nil) }, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := parttest.New(t, &config.Config{Site: "hq-a", Group: "hq"})

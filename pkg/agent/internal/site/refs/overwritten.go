@@ -32,16 +32,16 @@ func (o *ownPuts) mayHaveOverwritten(p Push) bool {
 }
 
 // notePut starts or continues the series of a tag that shows one digest, and is about to get another.
-func (t *Table) notePut(ref catalog.Ref, st Stored, shows, next string) {
+func (t *Table) notePut(ref catalog.Ref, st Stored, observed, next string) {
 	if !t.deps.Headquarters {
 		return
 	}
-	t.note(t.pushed, ref, func(e *entry) {
-		series := ownPuts{since: t.deps.Env.Now(), replaced: shows}
-		if e.ownPuts != nil && st.IsOwn(shows) {
+	t.editNote(t.pushNotes, ref, func(e *entry) {
+		series := ownPuts{since: t.deps.Env.Now(), replaced: observed}
+		if e.ownPuts != nil && st.IsOwn(observed) {
 			series = *e.ownPuts
 		}
-		digests := append(without(series.unnotified, next), next) // a put that has failed is repeated
+		digests := append(withoutDigest(series.unnotified, next), next) // a put that has failed is repeated
 		series.unnotified = digests[max(0, len(digests)-maxUnnotified):]
 		e.ownPuts = &series
 	})
@@ -54,26 +54,26 @@ func (t *Table) TakeOwnPut(ref catalog.Ref, digest string) (isOwn bool) {
 		isOwn = e.ownPuts != nil && slices.Contains(e.ownPuts.unnotified, digest)
 		if isOwn {
 			series := *e.ownPuts
-			series.unnotified = without(series.unnotified, digest)
+			series.unnotified = withoutDigest(series.unnotified, digest)
 			e.ownPuts = &series
 		}
 	})
 	return isOwn
 }
 
-// without returns a copy of a list that lacks a digest.
-func without(digests []string, digest string) []string {
+// withoutDigest returns a copy of a list that lacks a digest.
+func withoutDigest(digests []string, digest string) []string {
 	return slices.DeleteFunc(slices.Clone(digests), func(d string) bool { return d == digest })
 }
 
-// noteServed ends the series if somebody else has made the tag show a record. It also forgets a client's push that the
+// noteDelivered ends the series if somebody else has made the tag show a record. It also forgets a client's push that the
 // catalog has had, because the history of a record is short.
-func (t *Table) noteServed(wanted *catalogv1.Record, was Stored) {
+func (t *Table) noteDelivered(wanted *catalogv1.Record, previous Stored) {
 	t.edit(catalog.RefOf(wanted), func(e *entry) {
-		if !was.IsOwn(catalog.TagDigest(wanted)) {
+		if !previous.IsOwn(catalog.TagDigest(wanted)) {
 			e.ownPuts = nil
 		}
-		if p := e.clientPush; p != nil && (p.Digest == was.Base || p.IsIn(wanted)) {
+		if p := e.clientPush; p != nil && (p.Digest == previous.Base || p.IsIn(wanted)) {
 			e.clientPush = nil
 		}
 	})

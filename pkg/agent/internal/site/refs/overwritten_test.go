@@ -33,7 +33,7 @@ func TestPushDuringDelivery(t *testing.T) {
 			wanted := f.record(v1)
 			for _, shows := range []string{tt.shows, wanted.GetTarget().GetDigest()} {
 				f.must(f.Intend(wanted, shows))
-				f.must(f.Delivered(wanted, time.Now()))
+				f.must(f.MarkDelivered(wanted, time.Now()))
 				time.Sleep(time.Minute)
 			}
 			for _, p := range tt.reported {

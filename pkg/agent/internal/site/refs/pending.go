@@ -15,7 +15,7 @@ import (
 type pendingRefs struct {
 	all     sorted.Set[*treev1.PendingRef]     // by name; a copy is cheap
 	changed map[catalog.Ref]*treev1.PendingRef // since the last TakeChanges
-	counts  map[string]int                     // by countedAs
+	counts  map[string]int                     // by countedState
 }
 
 func refOf(p *treev1.PendingRef) catalog.Ref {
@@ -28,25 +28,25 @@ func newPendingRefs() pendingRefs {
 		map[catalog.Ref]*treev1.PendingRef{}, map[string]int{}}
 }
 
-// countedAs returns the state of a ref for the metrics. A refused ref counts as failed while it is tried again, as the
+// countedState returns the state of a ref for the metrics. A refused ref counts as failed while it is tried again, as the
 // tree has it: an alert waits for it to stay.
-func countedAs(p *treev1.PendingRef) string {
+func countedState(p *treev1.PendingRef) string {
 	if p.GetRefused() {
 		return Failed
 	}
 	return p.GetState()
 }
 
-func (s *pendingRefs) replace(ref catalog.Ref, was, now *treev1.PendingRef) {
-	s.changed[ref] = now
-	if was != nil {
-		s.counts[countedAs(was)]--
+func (s *pendingRefs) replace(ref catalog.Ref, before, after *treev1.PendingRef) {
+	s.changed[ref] = after
+	if before != nil {
+		s.counts[countedState(before)]--
 	}
-	if now != nil {
-		s.counts[countedAs(now)]++
-		s.all.Set(now)
-	} else if was != nil {
-		s.all.Delete(was)
+	if after != nil {
+		s.counts[countedState(after)]++
+		s.all.Set(after)
+	} else if before != nil {
+		s.all.Delete(before)
 	}
 }
 
@@ -56,26 +56,26 @@ func (e *entry) reported() *treev1.PendingRef {
 	switch {
 	case e == nil:
 		return nil
-	case e.push.isReported() && (e.pending == nil || !e.push.GetReferrers()):
-		return e.push.PendingRef
+	case e.unpublished.isReported() && (e.pending == nil || !e.unpublished.GetReferrers()):
+		return e.unpublished.PendingRef
 	}
 	return e.pending
 }
 
 // TakeChanges returns what the site reports of the refs that may have changed since the last call, and of some more. nil
 // means that a ref is synced. It also returns the revision that was reached then. Only one part may call it.
-func (t *Table) TakeChanges(more ...catalog.Ref) (map[catalog.Ref]*treev1.PendingRef, uint64) {
+func (t *Table) TakeChanges(extra ...catalog.Ref) (map[catalog.Ref]*treev1.PendingRef, uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	changes := t.pending.changed
 	t.pending.changed = map[catalog.Ref]*treev1.PendingRef{}
-	for ref, e := range t.pushes {
+	for ref, e := range t.unpublished {
 		changes[ref] = e.reported()
 	}
-	for _, ref := range more {
+	for _, ref := range extra {
 		changes[ref] = t.entries[ref].reported()
 	}
-	return changes, t.revision
+	return changes, t.reached
 }
 
 // Counts returns how many refs the site reports in each state, and the unpublished changes among them.
@@ -83,9 +83,9 @@ func (t *Table) Counts() (byState map[string]int, unpublished []*treev1.PendingR
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	byState = maps.Clone(t.pending.counts)
-	for _, e := range t.pushes {
+	for _, e := range t.unpublished {
 		if p := e.reported(); p != e.pending {
-			byState[countedAs(e.pending)]--
+			byState[countedState(e.pending)]--
 			byState[Unpublished]++
 			unpublished = append(unpublished, p)
 		}
@@ -97,14 +97,14 @@ func (t *Table) Counts() (byState map[string]int, unpublished []*treev1.PendingR
 func (t *Table) PendingRefs() (iter.Seq[*treev1.PendingRef], uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.pending.all.Copy().Scan, t.revision
+	return t.pending.all.Copy().Scan, t.reached
 }
 
 // AllPending is PendingRefs by name.
 func (t *Table) AllPending() (map[string]*treev1.PendingRef, uint64) {
-	each, revision := t.PendingRefs()
+	pending, revision := t.PendingRefs()
 	all := map[string]*treev1.PendingRef{}
-	for p := range each {
+	for p := range pending {
 		all[refOf(p).String()] = p
 	}
 	return all, revision

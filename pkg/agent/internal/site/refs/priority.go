@@ -16,10 +16,10 @@ const recentRollout = 72 * time.Hour
 
 // Priority returns the class of the work for a ref, and how many bytes its delivery still has to fetch. Nothing
 // stores it: it follows from the record, and from when this site learned of that.
-func (t *Table) Priority(ref catalog.Ref) (_ transferv1.Priority, left int64) {
+func (t *Table) Priority(ref catalog.Ref) (_ transferv1.Priority, bytesLeft int64) {
 	record, _ := t.deps.Desired.Catalog().Get(ref)
 	p := t.Pending(ref)
-	class := Preference(record, t.deps.Env.Now())
+	class := BasePriority(record, t.deps.Env.Now())
 	if class == transferv1.Priority_PRIORITY_BACKLOG && p != nil && t.isFresh(record, p.GetSince().AsTime()) {
 		class = transferv1.Priority_PRIORITY_PUSH
 	}
@@ -31,27 +31,29 @@ func (t *Table) Priority(ref catalog.Ref) (_ transferv1.Priority, left int64) {
 
 // Rank returns the place of a ref's content on the link.
 func (t *Table) Rank(ref catalog.Ref) transfer.Rank {
-	priority, left := t.Priority(ref)
+	priority, bytesLeft := t.Priority(ref)
 	e := t.get(ref)
 	switch {
 	case e.isAwaited() && priority == transferv1.Priority_PRIORITY_PUSH:
-		return transfer.Rank{Priority: priority, Left: left, ClientWaits: true}
-	case e.running.goesFirst():
+		return transfer.Rank{Priority: priority, Left: bytesLeft, ClientWaits: true}
+	case e.delivery.goesFirst():
 		// It counts half, so that it goes before other builds of its size. If they shared the link, none might arrive.
-		return transfer.Rank{Priority: max(priority, e.running.priority), Left: (e.running.left.Load() + 1) / 2}
-	case e.earlier != 0 && priority < transferv1.Priority_PRIORITY_ROLLOUT:
+		return transfer.Rank{Priority: max(priority, e.delivery.priority), Left: (e.delivery.bytesLeft.Load() + 1) / 2}
+	case e.demotedRevision != 0 && priority < transferv1.Priority_PRIORITY_ROLLOUT:
 		return transfer.Rank{Priority: priority, Left: transfer.LastInClass}
 	}
-	return transfer.Rank{Priority: priority, Left: left}
+	return transfer.Rank{Priority: priority, Left: bytesLeft}
 }
 
 // GoesFirst reports whether the delivery of a ref goes before other builds of its size.
-func (t *Table) GoesFirst(ref catalog.Ref) bool { return t.get(ref).running.goesFirst() }
+func (t *Table) GoesFirst(ref catalog.Ref) bool { return t.get(ref).delivery.goesFirst() }
 
-func (r *running) goesFirst() bool { return r != nil && (r.replaced.Load() || r.leads.Load()) }
+func (r *activeDelivery) goesFirst() bool {
+	return r != nil && (r.replaced.Load() || r.isFrontRunner.Load())
+}
 
-// Preference returns the priority that a record has at every site.
-func Preference(record *catalogv1.Record, now time.Time) transferv1.Priority {
+// BasePriority returns the priority that a record has at every site.
+func BasePriority(record *catalogv1.Record, now time.Time) transferv1.Priority {
 	// A rollback that has ended leaves no release.
 	byRollout := desired.ChangedBy(record) != "" ||
 		slices.ContainsFunc(record.GetReleases(), func(r *catalogv1.Release) bool { return r.GetRollout() != "" })

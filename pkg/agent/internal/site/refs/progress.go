@@ -23,8 +23,8 @@ import (
 // Want makes a ref pending for a new record. An earlier failure stays listed until the next attempt. If the tag
 // was left as it is for an earlier record, that is decided again for this one.
 func (t *Table) Want(ref catalog.Ref, revision uint64) {
-	t.apply(ref, want, func(p *treev1.PendingRef) {
-		if (isLeft(p.State) || causes.IsPullRule(p.Trouble)) && p.Revision < revision {
+	t.apply(ref, toPending, func(p *treev1.PendingRef) {
+		if (isLeftAsIs(p.State) || causes.IsPullRule(p.Trouble)) && p.Revision < revision {
 			p.State = Waiting
 			p.Reason = ""
 			p.Trouble = nil // the content of the new record may not be here
@@ -36,34 +36,34 @@ func (t *Table) Want(ref catalog.Ref, revision uint64) {
 	})
 }
 
-// Lack makes a ref pending because the registry does not show its record, although that is not new.
-func (t *Table) Lack(ref catalog.Ref, revision uint64) {
-	t.apply(ref, want, func(p *treev1.PendingRef) { p.Revision = max(p.Revision, revision) })
+// WantAgain makes a ref pending because the registry does not show its record, although that is not new.
+func (t *Table) WantAgain(ref catalog.Ref, revision uint64) {
+	t.apply(ref, toPending, func(p *treev1.PendingRef) { p.Revision = max(p.Revision, revision) })
 }
 
 // Begin moves a ref whose tag shows a digest to Delivering. The reason of the last failure stays until the
 // attempt ends. The reason why the tag was left as it is goes.
-func (t *Table) Begin(ref catalog.Ref, revision uint64, shows string) {
+func (t *Table) Begin(ref catalog.Ref, revision uint64, observed string) {
 	if p := t.Pending(ref); p.GetState() != Failed && causes.IsPullRule(p.GetTrouble()) && p.GetRevision() == revision {
 		return // it only asks again
 	}
-	t.apply(ref, deliver, func(p *treev1.PendingRef) {
+	t.apply(ref, toDelivering, func(p *treev1.PendingRef) {
 		if p.Attempts == 0 && p.State != Delivering {
 			p.Reason = ""
 			p.Trouble = nil
 		}
 		p.Revision = revision
-		p.Digest = shows
+		p.Digest = observed
 		p.NextAttempt = nil
 		p.Ahead = false
 	})
 }
 
 // BeginAhead is Begin for content that is delivered before its tag may move, for a reason.
-func (t *Table) BeginAhead(ref catalog.Ref, revision uint64, shows string, reason *sentence.Sentence) {
-	t.apply(ref, deliver, func(p *treev1.PendingRef) {
+func (t *Table) BeginAhead(ref catalog.Ref, revision uint64, observed string, reason *sentence.Sentence) {
+	t.apply(ref, toDelivering, func(p *treev1.PendingRef) {
 		p.Revision = revision
-		p.Digest = shows
+		p.Digest = observed
 		p.Reason, p.ReasonSentence = sentence.Fields(reason)
 		p.Trouble = nil
 		p.NextAttempt = nil
@@ -73,25 +73,25 @@ func (t *Table) BeginAhead(ref catalog.Ref, revision uint64, shows string, reaso
 
 // SetBytesLeft sets how many bytes a delivery still has to fetch.
 func (t *Table) SetBytesLeft(ref catalog.Ref, n int64) {
-	if r := t.get(ref).running; r != nil {
-		r.setLeft(n)
+	if r := t.get(ref).delivery; r != nil {
+		r.setBytesLeft(n)
 	}
-	t.apply(ref, amend, func(p *treev1.PendingRef) { p.BytesLeft = n })
+	t.apply(ref, keepState, func(p *treev1.PendingRef) { p.BytesLeft = n })
 }
 
 // NoteStored notes that the registry has stored a new image whole.
-func (t *Table) NoteStored() { t.storedAt.Store(new(t.deps.Env.Now())) }
+func (t *Table) NoteStored() { t.imageStoredAt.Store(new(t.deps.Env.Now())) }
 
 // HasStoredSince reports whether the registry has stored a new image whole after a time.
 func (t *Table) HasStoredSince(since time.Time) bool {
-	at := t.storedAt.Load()
+	at := t.imageStoredAt.Load()
 	return at != nil && at.After(since)
 }
 
 // ClearRefused notes that the registry accepts content of a ref again.
 func (t *Table) ClearRefused(ref catalog.Ref) {
 	if t.Pending(ref).GetRefused() {
-		t.apply(ref, amend, func(p *treev1.PendingRef) { p.Refused = false })
+		t.apply(ref, keepState, func(p *treev1.PendingRef) { p.Refused = false })
 	}
 }
 
@@ -106,30 +106,30 @@ type Failure struct {
 
 // Fail moves a pending ref to Failed, and notes the failure for its unpublished push. If only a referrer is
 // missing, the image is as it should be.
-func (t *Table) Fail(ref catalog.Ref, f Failure) {
+func (t *Table) Fail(ref catalog.Ref, failure Failure) {
 	describe := func(p *treev1.PendingRef) {
-		p.Reason = wording.Error(f.Err)
-		p.Trouble = f.Cause
-		p.Attempts = uint32(f.Attempts)
-		p.NextAttempt = timestamppb.New(f.Next)
+		p.Reason = wording.Error(failure.Err)
+		p.Trouble = failure.Cause
+		p.Attempts = uint32(failure.Attempts)
+		p.NextAttempt = timestamppb.New(failure.Next)
 	}
-	t.edit(ref, func(e *entry) { e.push = e.push.with(describe) })
-	if out := new(causes.LeftOutError); errors.As(f.Err, &out) {
-		t.Done(ref, out.Revision)
+	t.edit(ref, func(e *entry) { e.unpublished = e.unpublished.with(describe) })
+	if leftOut := new(causes.LeftOutError); errors.As(failure.Err, &leftOut) {
+		t.Done(ref, leftOut.Revision)
 		t.edit(ref, func(e *entry) { e.skipped = true })
 		return
 	}
-	noRoom := errors.As(f.Err, new(*causes.NoRoomError))
-	t.apply(ref, waits[cmp.Or(f.For, queue.Recovery)], func(p *treev1.PendingRef) {
+	noRoom := errors.As(failure.Err, new(*causes.NoRoomError))
+	t.apply(ref, waits[cmp.Or(failure.For, queue.Recovery)], func(p *treev1.PendingRef) {
 		describe(p)
-		p.Refused = noRoom || errors.As(f.Err, new(*registry.Error))
+		p.Refused = noRoom || errors.As(failure.Err, new(*registry.Error))
 	})
-	t.edit(ref, func(e *entry) { e.noRoom = noRoom })
+	t.edit(ref, func(e *entry) { e.lacksDiskRoom = noRoom })
 }
 
-// Advise replaces the advice of a ref that is pending for a cause.
-func (t *Table) Advise(ref catalog.Ref, cause string, fix *sentence.Sentence) {
-	t.apply(ref, amend, func(p *treev1.PendingRef) {
+// SetFix replaces the advice of a ref that is pending for a cause.
+func (t *Table) SetFix(ref catalog.Ref, cause string, fix *sentence.Sentence) {
+	t.apply(ref, keepState, func(p *treev1.PendingRef) {
 		if causes.Exact(p.GetTrouble()) == cause {
 			p.Trouble = proto.CloneOf(p.GetTrouble())
 			p.Trouble.Mend, p.Trouble.MendSentence = sentence.Fields(fix)
@@ -146,12 +146,12 @@ type Difference struct {
 }
 
 // Leave moves a ref to the state of a difference from a revision.
-func (t *Table) Leave(ref catalog.Ref, revision uint64, d Difference) {
-	t.apply(ref, transition{from: isAny, to: d.State}, func(p *treev1.PendingRef) {
+func (t *Table) Leave(ref catalog.Ref, revision uint64, diff Difference) {
+	t.apply(ref, transition{from: isAny, to: diff.State}, func(p *treev1.PendingRef) {
 		p.Revision = revision
-		p.Digest = d.Shows
-		p.Reason = d.Reason
-		p.Trouble = d.Cause
+		p.Digest = diff.Shows
+		p.Reason = diff.Reason
+		p.Trouble = diff.Cause
 		p.BytesLeft = 0
 		p.Attempts = 0
 		p.NextAttempt = nil
@@ -165,25 +165,25 @@ func (t *Table) Leave(ref catalog.Ref, revision uint64, d Difference) {
 // group waits for the newest release, and Accepted while foreign layers are missing.
 func (t *Table) Done(ref catalog.Ref, revision uint64) {
 	record, wanted := t.deps.Desired.Record(ref)
-	staged := len(record.GetReleases()) > 0 && !catalog.Optional(record) && t.deps.Desired.Keeps(ref)
-	if staged && !t.HasAhead(record) {
+	isStaged := len(record.GetReleases()) > 0 && !catalog.Optional(record) && t.deps.Desired.Keeps(ref)
+	if isStaged && !t.HasAhead(record) {
 		return
 	}
-	shows := catalog.TagDigest(wanted)
-	current := record.GetRevision() == revision
-	if shows != "" && t.Unserved(ref) == shows {
-		t.apply(ref, want, func(p *treev1.PendingRef) {
+	digest := catalog.TagDigest(wanted)
+	isCurrent := record.GetRevision() == revision
+	if digest != "" && t.Unserved(ref) == digest {
+		t.apply(ref, toPending, func(p *treev1.PendingRef) {
 			p.Revision = max(p.Revision, revision)
-			p.Digest = shows
+			p.Digest = digest
 		})
 		return
 	}
-	if reason := desired.HeldReason(record, wanted); staged && current && reason != nil {
-		t.Leave(ref, revision, Difference{State: Held, Shows: shows, Reason: reason.GetText(), Cause: causes.Held(record)})
+	if reason := desired.HeldReason(record, wanted); isStaged && isCurrent && reason != nil {
+		t.Leave(ref, revision, Difference{State: Held, Shows: digest, Reason: reason.GetText(), Cause: causes.Held(record)})
 		return
 	}
 	t.Dismiss(ref, revision)
-	if l := t.get(ref).lacking; l != nil && l.digest == shows && current {
+	if l := t.get(ref).missingLayers; l != nil && l.digest == digest && isCurrent {
 		t.Leave(ref, revision, l.difference())
 		t.deps.Queue.Later(queue.KeyOf(ref), LayersRetry)
 	}
@@ -204,8 +204,8 @@ func (t *Table) Dismiss(ref catalog.Ref, revision uint64) {
 	})
 }
 
-// Drop makes a ref synced if it has no record. An attempt may have made it pending again just after Retain.
-func (t *Table) Drop(ref catalog.Ref) {
+// DropWithoutRecord makes a ref synced if it has no record. An attempt may have made it pending again just after Retain.
+func (t *Table) DropWithoutRecord(ref catalog.Ref) {
 	t.edit(ref, func(e *entry) {
 		if record, _ := t.deps.Desired.Record(ref); record == nil {
 			e.pending = nil
@@ -219,29 +219,29 @@ func (t *Table) Retain(snap *catalog.Snapshot) {
 		if _, ok := snap.Get(ref); !ok {
 			e.interrupt()
 			e.pending = nil
-			e.ahead = 0
-			e.lacking = nil
-			e.delegated = nil
+			e.aheadRevision = 0
+			e.missingLayers = nil
+			e.delegation = nil
 			e.dispute = nil
 		}
 	})
 }
 
-// Reach notes that every record up to a revision is either delivered or pending, among those that the group
+// SetReached notes that every record up to a revision is either delivered or pending, among those that the group
 // has received. received is nil if the group has received all that it subscribes to.
-func (t *Table) Reach(revision uint64, received *catalogv1.Scope) {
+func (t *Table) SetReached(revision uint64, received *catalogv1.Scope) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.demoteEarlierBuilds()
-	t.endReceiving()
-	beyond := t.deferred.report(revision)
-	if beyond != nil {
-		revision = min(revision, t.deferred.below)
+	t.stopExpectingOlder()
+	deferredReport := t.deferred.report(revision)
+	if deferredReport != nil {
+		revision = min(revision, t.deferred.beforeFirst)
 	}
-	if revision != t.revision || received != t.received || !proto.Equal(beyond, t.beyond) {
-		t.revision = revision
+	if revision != t.reached || received != t.received || !proto.Equal(deferredReport, t.deferredReport) {
+		t.reached = revision
 		t.received = received
-		t.beyond = beyond
+		t.deferredReport = deferredReport
 		t.deps.Report.Set()
 	}
 }
@@ -250,7 +250,7 @@ func (t *Table) Reach(revision uint64, received *catalogv1.Scope) {
 func (t *Table) Reached() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.revision
+	return t.reached
 }
 
 // Pending returns the report of a ref, or nil if it is synced. The result never changes.

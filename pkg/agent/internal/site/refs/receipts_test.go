@@ -13,9 +13,9 @@ import (
 func TestReceipts(t *testing.T) {
 	r := newFixture(t)
 	ref := catalog.Ref{Repository: "team/app", Tag: "1"}
-	r.Receive(ref, "sha256:old", map[string]int64{"gd-a": 1000}, 7)
-	r.Receive(ref, "sha256:a", map[string]int64{"hq-a": 10}, 100) // bytes of the old digest do not count
-	r.Receive(ref, "sha256:a", map[string]int64{"hq-b": 20, "hq-c": 0}, 200)
+	r.AddReceived(ref, "sha256:old", map[string]int64{"gd-a": 1000}, 7)
+	r.AddReceived(ref, "sha256:a", map[string]int64{"hq-a": 10}, 100) // bytes of the old digest do not count
+	r.AddReceived(ref, "sha256:a", map[string]int64{"hq-b": 20, "hq-c": 0}, 200)
 	if got := r.takeReceipt(ref, "sha256:b"); got != nil {
 		t.Errorf("of another digest: %+v", got)
 	}
@@ -42,7 +42,7 @@ func TestLaterReceipt(t *testing.T) {
 		"of another content":     {&store.Receipt{Digest: "b", Bytes: 99}, small, small},
 		"adopted after another":  {&store.Receipt{Digest: "b", Bytes: 99}, nil, nil},
 	} {
-		if got := laterReceipt(tt.old, tt.later, "a"); got != tt.want {
+		if got := receiptToKeep(tt.old, tt.later, "a"); got != tt.want {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}

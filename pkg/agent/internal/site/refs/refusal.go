@@ -14,9 +14,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// unservedKeys is the prefix of the store's keys for unserved refs. Without them, a restart would report those as
+// unservedKeyPrefix is the prefix of the store's keys for unserved refs. Without them, a restart would report those as
 // delivered until a sweep asks for them.
-const unservedKeys = "unserved/"
+const unservedKeyPrefix = "unserved/"
 
 // unserved notes that a tag shows its record, but that the registry was not seen to serve the image. Until the note
 // goes, Done leaves the ref pending.
@@ -29,8 +29,8 @@ type unserved struct {
 // SetUnserved notes that the registry does not serve the digest that a tag shows by a revision. Without a refusal, it
 // queues the ref, so that a worker finds out why.
 func (t *Table) SetUnserved(ref catalog.Ref, revision uint64, digest string, refusal error) error {
-	if was := t.get(ref).unserved; was == nil || was.digest != digest || was.revision != revision {
-		if err := t.deps.Store.PutValue(unservedKeys+ref.String(), fmt.Appendf(nil, "%d %s", revision, digest)); err != nil {
+	if old := t.get(ref).unserved; old == nil || old.digest != digest || old.revision != revision {
+		if err := t.deps.Store.PutValue(unservedKeyPrefix+ref.String(), fmt.Appendf(nil, "%d %s", revision, digest)); err != nil {
 			return err
 		}
 	}
@@ -41,14 +41,14 @@ func (t *Table) SetUnserved(ref catalog.Ref, revision uint64, digest string, ref
 	return nil
 }
 
-func (t *Table) noteUnserved(ref catalog.Ref, u *unserved) {
+func (t *Table) noteUnserved(ref catalog.Ref, note *unserved) {
 	t.edit(ref, func(e *entry) {
-		e.unserved = u
+		e.unserved = note
 		e.skipped = true
 		if e.pending == nil {
-			e.pending = t.changed(ref, nil, func(p *treev1.PendingRef) {
-				p.Revision = u.revision
-				p.Digest = u.digest
+			e.pending = t.changedReport(ref, nil, func(p *treev1.PendingRef) {
+				p.Revision = note.revision
+				p.Digest = note.digest
 			})
 		}
 	})
@@ -60,7 +60,7 @@ func (t *Table) ClearUnserved(ref catalog.Ref) error {
 		return nil
 	}
 	t.edit(ref, func(e *entry) { e.unserved = nil })
-	return t.deps.Store.PutValue(unservedKeys+ref.String(), nil)
+	return t.deps.Store.PutValue(unservedKeyPrefix+ref.String(), nil)
 }
 
 // Unserved returns the digest that a tag shows if the registry was not seen to serve it, or "".
@@ -82,14 +82,14 @@ func (t *Table) Refusal(ref catalog.Ref) error {
 }
 
 func (t *Table) loadUnserved() error {
-	stored, err := t.deps.Store.Values(unservedKeys)
-	wait := queue.RefusalPause
+	stored, err := t.deps.Store.Values(unservedKeyPrefix)
+	delay := queue.RefusalPause
 	for id, value := range stored {
-		u := new(unserved)
-		if _, err := fmt.Sscan(string(value), &u.revision, &u.digest); err == nil {
-			t.noteUnserved(parseRef(id), u)
-			t.deps.Queue.Later(queue.KeyOf(parseRef(id)), wait)
-			wait += queue.RefusalPause
+		note := new(unserved)
+		if _, err := fmt.Sscan(string(value), &note.revision, &note.digest); err == nil {
+			t.noteUnserved(parseRef(id), note)
+			t.deps.Queue.Later(queue.KeyOf(parseRef(id)), delay)
+			delay += queue.RefusalPause
 		}
 	}
 	return err
@@ -97,14 +97,14 @@ func (t *Table) loadUnserved() error {
 
 // Refuse is Fail for a pull that a rule of the registry refuses. With waits, the ref has not failed. Neither has one that
 // waits for a wave, since that rollout may bring the image that replaces the refused one.
-func (t *Table) Refuse(ref catalog.Ref, f Failure, waits bool) {
+func (t *Table) Refuse(ref catalog.Ref, failure Failure, onlyWaits bool) {
 	record, wanted := t.deps.Desired.Record(ref)
-	forWave := desired.HeldReason(record, wanted) != nil && causes.Held(record).GetCause() == cause.Wave
+	waitsForWave := desired.HeldReason(record, wanted) != nil && causes.Held(record).GetCause() == cause.Wave
 	state := Failed
 	switch {
-	case forWave && t.HasAhead(record):
+	case waitsForWave && t.HasAhead(record):
 		state = Held
-	case forWave || waits:
+	case waitsForWave || onlyWaits:
 		state = Waiting
 	}
 	st, err := t.Stored(ref)
@@ -112,16 +112,16 @@ func (t *Table) Refuse(ref catalog.Ref, f Failure, waits bool) {
 		if err == nil {
 			p.Digest = st.Base
 		}
-		p.Reason = f.Cause.GetSummary()
-		p.Trouble = f.Cause
+		p.Reason = failure.Cause.GetSummary()
+		p.Trouble = failure.Cause
 		p.Refused = state == Failed
 		p.BytesLeft = 0
 		p.Attempts = 0
 		p.NextAttempt = nil
 		p.Ahead = false
 		if state == Failed {
-			p.Attempts = uint32(f.Attempts)
-			p.NextAttempt = timestamppb.New(f.Next)
+			p.Attempts = uint32(failure.Attempts)
+			p.NextAttempt = timestamppb.New(failure.Next)
 		}
 	})
 }

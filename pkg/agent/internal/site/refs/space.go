@@ -14,40 +14,40 @@ import (
 // spool, and cross the link again at each attempt. So only the ref that needs the least space keeps trying. Its content
 // stays in the spool, and those that need as much wait until the registry accepts it.
 
-// shortageLasts is how long a refusal counts if its ref is not tried again.
-const shortageLasts = 3 * queue.BackoffMax
+// shortageTimeout is how long a refusal counts if its ref is not tried again.
+const shortageTimeout = 3 * queue.BackoffMax
 
 // Shortage says that the registry had no space for the missing bytes of a ref. As an error, it is why another ref is not
 // tried.
 type Shortage struct {
-	Ref   catalog.Ref
-	Bytes int64
-	Err   error
-	at    time.Time
+	Ref       catalog.Ref
+	Bytes     int64
+	Err       error
+	refusedAt time.Time
 }
 
 func (s Shortage) Error() string { return s.Err.Error() }
 func (s Shortage) Unwrap() error { return s.Err }
 
 // IsFresh reports whether the registry has refused the ref only just now, so that another attempt would tell nothing new.
-func (s Shortage) IsFresh() bool { return time.Since(s.at) < time.Second }
+func (s Shortage) IsFresh() bool { return time.Since(s.refusedAt) < time.Second }
 
 // blocks reports whether a ref that lacks some bytes would be refused, too.
 func (s Shortage) blocks(ref catalog.Ref, bytes int64) bool {
-	return time.Since(s.at) < shortageLasts && ref != s.Ref && bytes >= s.Bytes
+	return time.Since(s.refusedAt) < shortageTimeout && ref != s.Ref && bytes >= s.Bytes
 }
 
 // NoteShortage notes a refusal in a project, or with "" in the whole registry. It counts while its ref is refused.
-func (t *Table) NoteShortage(project string, s Shortage) {
-	t.apply(s.Ref, amend, func(p *treev1.PendingRef) {
+func (t *Table) NoteShortage(project string, shortage Shortage) {
+	t.apply(shortage.Ref, keepState, func(p *treev1.PendingRef) {
 		p.Refused = true
-		s.at = time.Now()
-		was := t.shortages[project]
-		if was.blocks(s.Ref, s.Bytes) {
+		shortage.refusedAt = time.Now()
+		previous := t.shortages[project]
+		if previous.blocks(shortage.Ref, shortage.Bytes) {
 			return
 		}
-		t.shortages[project] = s
-		if was.Err != nil && s.Bytes > was.Bytes { // a ref that waits may now need the least
+		t.shortages[project] = shortage
+		if previous.Err != nil && shortage.Bytes > previous.Bytes { // a ref that waits may now need the least
 			t.deps.Queue.Wake(queue.Space)
 		}
 	})
@@ -65,10 +65,10 @@ func (t *Table) ShortageFor(project string, ref catalog.Ref, bytes int64) (_ Sho
 	return Shortage{}, false
 }
 
-// Fits notes that the disk has room for a ref. If it had none before, the ref stops saying so, since its bytes may take hours.
-func (t *Table) Fits(ref catalog.Ref) {
-	if t.get(ref).noRoom {
-		t.apply(ref, amend, func(p *treev1.PendingRef) {
+// NoteDiskHasRoom notes that the disk has room for a ref. If it had none before, the ref stops saying so, since its bytes may take hours.
+func (t *Table) NoteDiskHasRoom(ref catalog.Ref) {
+	if t.get(ref).lacksDiskRoom {
+		t.apply(ref, keepState, func(p *treev1.PendingRef) {
 			p.Refused = false
 			p.Reason = ""
 			p.Trouble = nil

@@ -47,27 +47,27 @@ func (s Stage) IsUndoable() bool { return s == Undoable || s == WantedAndUndoabl
 
 // Stage returns the stage of an image in a repository.
 func (t *Table) Stage(snap *catalog.Snapshot, repo, digest string) (Stage, error) {
-	return t.stage(snap, repo, digest, maxSigned)
+	return t.stage(snap, repo, digest, maxSignatureDepth)
 }
 
 // StageOfHold returns the stage that decides about one hold of an image. A report counts only for the hold in the image's own
 // repository, from which nodes pull. So it never changes what is fetched, or what is private.
 func (t *Table) StageOfHold(snap *catalog.Snapshot, repo, digest string, private bool) (Stage, error) {
-	if !private && t.Runs(snap, digest) && !snap.Purged(repo, digest) && !t.deps.Desired.Shadows(repo) {
+	if !private && t.ClusterRuns(snap, digest) && !snap.Purged(repo, digest) && !t.deps.Desired.Shadows(repo) {
 		return InUse, nil
 	}
 	return t.Stage(snap, repo, digest)
 }
 
-// Runs reports whether a cluster of the group runs an image or one of its platforms, under any name.
-func (t *Table) Runs(snap *catalog.Snapshot, image string) bool {
+// ClusterRuns reports whether a cluster of the group runs an image or one of its platforms, under any name.
+func (t *Table) ClusterRuns(snap *catalog.Snapshot, image string) bool {
 	reported := t.deps.Desired.Reported(snap)
 	isReported := func(digest string) bool { return reported[digest] != nil }
 	return len(reported) > 0 && (isReported(image) || slices.ContainsFunc(t.Children(image), isReported))
 }
 
-// maxSigned bounds a chain of signatures of signatures. Their tags can form a cycle.
-const maxSigned = 3
+// maxSignatureDepth bounds a chain of signatures of signatures. Their tags can form a cycle.
+const maxSignatureDepth = 3
 
 func (t *Table) stage(snap *catalog.Snapshot, repo, digest string, depth int) (Stage, error) {
 	if snap.Purged(repo, digest) { // neither a freeze nor a conflict keeps it
@@ -76,7 +76,7 @@ func (t *Table) stage(snap *catalog.Snapshot, repo, digest string, depth int) (S
 	highest := Unwanted
 	undoable := false
 	for _, record := range t.deps.Desired.Naming(snap, repo, digest) {
-		stage, err := t.stageIn(snap, record, digest)
+		stage, err := t.stageByRecord(snap, record, digest)
 		if err != nil {
 			return Unwanted, err
 		}
@@ -101,7 +101,7 @@ func (t *Table) stage(snap *catalog.Snapshot, repo, digest string, depth int) (S
 
 // HeldImagesOf returns the images that need a hold, and that a record signs. It may sign a part of them.
 func (t *Table) HeldImagesOf(snap *catalog.Snapshot, record *catalogv1.Record) ([]string, error) {
-	return t.heldImagesOf(snap, record, maxSigned-1)
+	return t.heldImagesOf(snap, record, maxSignatureDepth-1)
 }
 
 func (t *Table) heldImagesOf(snap *catalog.Snapshot, record *catalogv1.Record, depth int) (held []string, _ error) {
@@ -132,16 +132,16 @@ func (t *Table) Children(index string) (digests []string) {
 	return digests
 }
 
-// stageIn returns the stage that one record gives an image. In shadow mode no tag of a site below headquarters
+// stageByRecord returns the stage that one record gives an image. In shadow mode no tag of a site below headquarters
 // moves, so nothing is staged there.
-func (t *Table) stageIn(snap *catalog.Snapshot, record *catalogv1.Record, digest string) (Stage, error) {
+func (t *Table) stageByRecord(snap *catalog.Snapshot, record *catalogv1.Record, digest string) (Stage, error) {
 	view := t.deps.Desired
 	ref := catalog.RefOf(record)
-	current := desired.HasContent(record, digest)
+	isTarget := desired.HasContent(record, digest)
 	freeze, _ := view.Frozen(record)
-	frozen := freeze != nil && slices.Contains(record.GetHistory(), digest)
-	kept := (current || frozen) && view.KeepsIn(snap, ref)
-	if kept && !catalog.Expired(record) && view.MovesTags(ref.Repository) {
+	isFrozenImage := freeze != nil && slices.Contains(record.GetHistory(), digest)
+	isKept := (isTarget || isFrozenImage) && view.KeepsIn(snap, ref)
+	if isKept && !catalog.Expired(record) && view.MovesTags(ref.Repository) {
 		if catalog.IsPin(record) && !view.Project(record).GetDeleted() {
 			return Pinned, nil
 		}
@@ -150,8 +150,8 @@ func (t *Table) stageIn(snap *catalog.Snapshot, record *catalogv1.Record, digest
 		}
 		st, err := t.Stored(ref)
 		p := t.Pending(ref)
-		lost := p != nil && !isLeft(p.GetState()) && p.GetDigest() != digest // it is delivered again
-		if err != nil || frozen || len(record.GetReleases()) > 0 || st.Base != digest || lost {
+		lost := p != nil && !isLeftAsIs(p.GetState()) && p.GetDigest() != digest // it is delivered again
+		if err != nil || isFrozenImage || len(record.GetReleases()) > 0 || st.Base != digest || lost {
 			return Staged, err
 		}
 	}
@@ -161,9 +161,9 @@ func (t *Table) stageIn(snap *catalog.Snapshot, record *catalogv1.Record, digest
 		}
 	}
 	switch {
-	case kept && catalog.Expired(record):
+	case isKept && catalog.Expired(record):
 		return Expired, nil
-	case kept:
+	case isKept:
 		return Wanted, nil
 	case catalog.Purges(record, digest):
 		return Purged, nil

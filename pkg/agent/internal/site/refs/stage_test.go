@@ -48,7 +48,7 @@ func TestStage(t *testing.T) {
 				t.Fatal(err)
 			}
 			for _, wanted := range c.records {
-				if err := s.Refs.Delivered(wanted, time.Now()); err != nil {
+				if err := s.Refs.MarkDelivered(wanted, time.Now()); err != nil {
 					t.Fatal(err)
 				}
 			}

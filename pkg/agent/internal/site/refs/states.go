@@ -38,14 +38,14 @@ func isDelivering(state string) bool { return state == Delivering }
 
 // The transitions that are no waits.
 var (
-	want    = transition{from: isAny}
-	amend   = transition{from: isPending}
-	deliver = transition{from: isAny, to: Delivering}
+	toPending    = transition{from: isAny}
+	keepState    = transition{from: isPending}
+	toDelivering = transition{from: isAny, to: Delivering}
 )
 
 // waits has the transition of a ref that begins to wait for an event. pkg/agent/DESIGN.md shows it as a table.
 var waits = map[queue.Event]transition{
-	queue.Timeout:    amend,
+	queue.Timeout:    keepState,
 	queue.Recovery:   {from: isPending, to: Failed, skipped: true},
 	queue.Registry:   {from: isPending, to: Failed},
 	queue.Space:      {from: isPending, to: Failed, skipped: true},
@@ -62,38 +62,38 @@ var waits = map[queue.Event]transition{
 func (t *Table) apply(ref catalog.Ref, tr transition, describe func(*treev1.PendingRef)) {
 	t.edit(ref, func(e *entry) {
 		if tr.from(e.pending.GetState()) {
-			e.pending = t.changed(ref, e.pending, describe)
+			e.pending = t.changedReport(ref, e.pending, describe)
 			e.pending.State = cmp.Or(tr.to, e.pending.State)
 			e.skipped = e.skipped || tr.skipped
 		}
 	})
 }
 
-// isLeft reports whether a state means that the tag is left as it is on purpose.
-func isLeft(state string) bool { return state == Held || state == Drifted || state == Accepted }
+// isLeftAsIs reports whether a state means that the tag is left as it is on purpose.
+func isLeftAsIs(state string) bool { return state == Held || state == Drifted || state == Accepted }
 
-func (t *Table) changed(ref catalog.Ref, old *treev1.PendingRef, change func(*treev1.PendingRef)) *treev1.PendingRef {
-	p := &treev1.PendingRef{Site: t.deps.Site, Repository: ref.Repository, Tag: ref.Tag, State: Waiting}
+func (t *Table) changedReport(ref catalog.Ref, old *treev1.PendingRef, change func(*treev1.PendingRef)) *treev1.PendingRef {
+	report := &treev1.PendingRef{Site: t.deps.Site, Repository: ref.Repository, Tag: ref.Tag, State: Waiting}
 	if old == nil {
-		p.Since = timestamppb.New(t.deps.Env.Now())
+		report.Since = timestamppb.New(t.deps.Env.Now())
 	} else { // proto.Clone is too slow for each message of a transfer
-		p.Revision = old.Revision
-		p.State = old.State
-		p.Digest = old.Digest
-		p.Reason = old.Reason
-		p.Since = old.Since
-		p.BytesLeft = old.BytesLeft
-		p.NextAttempt = old.NextAttempt
-		p.Attempts = old.Attempts
-		p.Trouble = old.Trouble
-		p.Refused = old.Refused
-		p.Pushed = old.Pushed
-		p.Ahead = old.Ahead
-		p.ReasonSentence = old.ReasonSentence
+		report.Revision = old.Revision
+		report.State = old.State
+		report.Digest = old.Digest
+		report.Reason = old.Reason
+		report.Since = old.Since
+		report.BytesLeft = old.BytesLeft
+		report.NextAttempt = old.NextAttempt
+		report.Attempts = old.Attempts
+		report.Trouble = old.Trouble
+		report.Refused = old.Refused
+		report.Pushed = old.Pushed
+		report.Ahead = old.Ahead
+		report.ReasonSentence = old.ReasonSentence
 	}
-	change(p)
-	if p.ReasonSentence.GetText() != p.Reason || p.Trouble.GetSummary() == p.Reason {
-		p.ReasonSentence = nil // it belongs to an earlier reason, or the problem has it
+	change(report)
+	if report.ReasonSentence.GetText() != report.Reason || report.Trouble.GetSummary() == report.Reason {
+		report.ReasonSentence = nil // it belongs to an earlier reason, or the problem has it
 	}
-	return p
+	return report
 }

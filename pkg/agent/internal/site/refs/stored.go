@@ -26,27 +26,27 @@ func (st Stored) IsOld() bool {
 
 // IsOwn reports whether this site has made the tag show a digest, or was about to. An empty digest means that
 // the tag does not exist.
-func (st Stored) IsOwn(shows string) bool {
-	return shows == st.Base || st.Intent != "" && shows == st.Intent
+func (st Stored) IsOwn(digest string) bool {
+	return digest == st.Base || st.Intent != "" && digest == st.Intent
 }
 
 // HasApplied reports whether the last thing that this site did with the tag was to carry out a record.
 func (st Stored) HasApplied(snap *catalog.Snapshot, wanted *catalogv1.Record) bool {
-	return st.Known && st.Intent == "" && st.In(snap).BaseRevision == wanted.GetRevision()
+	return st.Known && st.Intent == "" && st.InEpochOf(snap).BaseRevision == wanted.GetRevision()
 }
 
 // maxEarlier is how many releases of a tag can be rolled back.
 const maxEarlier = 3
 
-// ShowedEarlier reports whether the tag showed a digest before its last releases.
-func (st Stored) ShowedEarlier(digest string) bool {
+// IsRollbackTarget reports whether the tag showed a digest before its last releases.
+func (st Stored) IsRollbackTarget(digest string) bool {
 	return slices.Contains(strings.Fields(st.Earlier), digest)
 }
 
 // earlierAfter returns Earlier for a tag that now shows a digest. Only a record with releases can be rolled back.
-func (st Stored) earlierAfter(digest string, releases bool) string {
+func (st Stored) earlierAfter(digest string, hasReleases bool) string {
 	earlier := strings.Fields(st.Earlier)
-	if i := slices.Index(earlier, digest); !releases {
+	if i := slices.Index(earlier, digest); !hasReleases {
 		return ""
 	} else if i >= 0 {
 		earlier = earlier[i+1:]
@@ -56,9 +56,9 @@ func (st Stored) earlierAfter(digest string, releases bool) string {
 	return strings.Join(earlier[:min(len(earlier), maxEarlier)], " ")
 }
 
-// nameOf returns the name of a repository in the registry, or "" if it is that of the catalog. What was stored
+// registryName returns the name of a repository in the registry, or "" if it is that of the catalog. What was stored
 // under another name says nothing about the tag.
-func (t *Table) nameOf(repo string) string {
+func (t *Table) registryName(repo string) string {
 	if name := t.deps.Names.Name(repo); name != repo {
 		return name
 	}
@@ -68,14 +68,14 @@ func (t *Table) nameOf(repo string) string {
 // Stored returns the stored part of a ref's entry.
 func (t *Table) Stored(ref catalog.Ref) (Stored, error) {
 	st, known, err := t.deps.Store.RefState(ref.String())
-	if err != nil || !known || st.Name != t.nameOf(ref.Repository) {
+	if err != nil || !known || st.Name != t.registryName(ref.Repository) {
 		return Stored{}, err
 	}
 	return Stored{st, true}, nil
 }
 
 func (t *Table) put(ref catalog.Ref, st store.RefState) error {
-	st.Name = t.nameOf(ref.Repository)
+	st.Name = t.registryName(ref.Repository)
 	return t.deps.Store.PutRefState(ref.String(), st)
 }
 
@@ -89,7 +89,7 @@ func (t *Table) Each(yield func(catalog.Ref, Stored) bool) error {
 // Unlisted returns at most limit refs that this site has delivered, and for which a catalog has no record.
 func (t *Table) Unlisted(snap *catalog.Snapshot, limit int) (list []catalog.Ref, err error) {
 	err = t.Each(func(ref catalog.Ref, st Stored) bool {
-		if _, listed := snap.Get(ref); !listed && st.Shows() && !st.IsOld() {
+		if _, listed := snap.Get(ref); !listed && st.TagMayExist() && !st.IsOld() {
 			list = append(list, ref)
 		}
 		return len(list) < limit
@@ -105,14 +105,14 @@ func parseRef(id string) catalog.Ref {
 
 // EachOf is Each for the tags of one repository.
 func (t *Table) EachOf(repo string, yield func(tag string, st Stored) bool) error {
-	name := t.nameOf(repo)
+	name := t.registryName(repo)
 	return t.deps.Store.RefStatesOf(repo, func(tag string, st store.RefState) bool {
 		return st.Name != name || yield(tag, Stored{st, true})
 	})
 }
 
-// Shows reports whether a repository of the registry has a tag, as far as this site has stored.
-func (t *Table) Shows(repo string) (has bool, err error) {
+// HasTags reports whether a repository of the registry has a tag, as far as this site has stored.
+func (t *Table) HasTags(repo string) (has bool, err error) {
 	err = t.EachOf(repo, func(_ string, st Stored) bool {
 		has = st.Base != "" || st.Intent != ""
 		return !has
@@ -132,8 +132,8 @@ func (t *Table) Serves(ref catalog.Ref, image string) bool {
 	return t.Unserved(ref) != image && !t.IsIncomplete(ref, image)
 }
 
-// InUse reports whether a repository is fanout's own, or has a tag in the catalog or in the registry.
-func (t *Table) InUse(repo string) (bool, error) {
+// IsRepositoryInUse reports whether a repository is fanout's own, or has a tag in the catalog or in the registry.
+func (t *Table) IsRepositoryInUse(repo string) (bool, error) {
 	if desired.OwnRepository(repo) {
 		return true, nil
 	}
@@ -142,27 +142,27 @@ func (t *Table) InUse(repo string) (bool, error) {
 			return true, nil
 		}
 	}
-	return t.Shows(repo)
+	return t.HasTags(repo)
 }
 
 // Intend stores that this site is about to make a tag, which shows a digest, show a record. It must be called
 // before the tag is put, so that after a crash the agent does not take its own work for a push.
-func (t *Table) Intend(wanted *catalogv1.Record, shows string) error {
+func (t *Table) Intend(wanted *catalogv1.Record, observed string) error {
 	ref := catalog.RefOf(wanted)
 	snap := t.deps.Desired.Catalog()
 	st, err := t.Stored(ref)
 	if err != nil {
 		return err
 	}
-	t.notePut(ref, st, shows, wanted.GetTarget().GetDigest())
-	st = st.In(snap)
+	t.notePut(ref, st, observed, wanted.GetTarget().GetDigest())
+	st = st.InEpochOf(snap)
 	if st.Existing {
-		st.Base = shows
+		st.Base = observed
 		st.Existing = false // now the digest from before the agent is known
 	}
 	st.Intent = wanted.GetTarget().GetDigest()
 	st.At = t.deps.Env.Now()
-	st.Epoch, st.IntentRevision = changeOf(snap, wanted)
+	st.Epoch, st.IntentRevision = epochAndRevision(snap, wanted)
 	return t.put(ref, st.RefState)
 }
 
@@ -177,42 +177,42 @@ func (t *Table) IntendBack(ref catalog.Ref, digest string) error {
 	return t.put(ref, st.RefState)
 }
 
-// Delivered stores that the registry shows a record, and that this was seen after since. Then it calls Done. If
+// MarkDelivered stores that the registry shows a record, and that this was seen after since. Then it calls Done. If
 // the registry was found wiped or restored after that time, it is not believed to show the record.
-func (t *Table) Delivered(wanted *catalogv1.Record, since time.Time) error {
+func (t *Table) MarkDelivered(wanted *catalogv1.Record, since time.Time) error {
 	ref := catalog.RefOf(wanted)
 	snap := t.deps.Desired.Catalog()
-	was, err := t.Stored(ref)
+	previous, err := t.Stored(ref)
 	if err != nil {
 		return err
 	}
 	st := store.RefState{At: since}
-	st.Epoch, st.BaseRevision = changeOf(snap, wanted)
+	st.Epoch, st.BaseRevision = epochAndRevision(snap, wanted)
 	if digest := catalog.TagDigest(wanted); digest != "" {
-		st.Receipt = laterReceipt(was.Receipt, t.takeReceipt(ref, digest), digest)
+		st.Receipt = receiptToKeep(previous.Receipt, t.takeReceipt(ref, digest), digest)
 		record, _ := snap.Get(ref)
-		st.Earlier = was.earlierAfter(digest, len(record.GetReleases()) > 0)
+		st.Earlier = previous.earlierAfter(digest, len(record.GetReleases()) > 0)
 	}
 	if err := t.setBase(wanted, st); err != nil {
 		return err
 	}
-	t.noteServed(wanted, was)
-	if was.IsOld() {
+	t.noteDelivered(wanted, previous)
+	if previous.IsOld() {
 		t.OldChanged.Set()
 	}
 	t.Done(ref, wanted.GetRevision())
 	return nil
 }
 
-// Returned stores that the registry shows again what it had before a rollout, in spite of a freeze. The revision
+// MarkReturned stores that the registry shows again what it had before a rollout, in spite of a freeze. The revision
 // stays, so that the catalog's record still counts as new.
-func (t *Table) Returned(wanted *catalogv1.Record, since time.Time) error {
-	was, err := t.Stored(catalog.RefOf(wanted))
+func (t *Table) MarkReturned(wanted *catalogv1.Record, since time.Time) error {
+	previous, err := t.Stored(catalog.RefOf(wanted))
 	if err != nil {
 		return err
 	}
-	was = was.In(t.deps.Desired.Catalog())
-	return t.setBase(wanted, store.RefState{BaseRevision: was.BaseRevision, Epoch: was.Epoch, At: since})
+	previous = previous.InEpochOf(t.deps.Desired.Catalog())
+	return t.setBase(wanted, store.RefState{BaseRevision: previous.BaseRevision, Epoch: previous.Epoch, At: since})
 }
 
 // setBase stores st with the digest of a record as its base.
@@ -226,7 +226,7 @@ func (t *Table) setBase(wanted *catalogv1.Record, st store.RefState) error {
 	}
 	t.Written.Set()
 	t.edit(catalog.RefOf(wanted), func(e *entry) {
-		e.delegated = nil
+		e.delegation = nil
 		e.dispute = nil
 	})
 	return nil
@@ -261,9 +261,9 @@ func (t *Table) Backdate(to time.Time) error {
 // Forget removes what is stored of a ref. The tag is then compared as if this site saw it for the first time.
 func (t *Table) Forget(ref catalog.Ref) error { return t.deps.Store.DeleteRefState(ref.String()) }
 
-// Trimmed notes that a tag which the group does not keep is gone from the registry. If the group keeps it
+// MarkTrimmed notes that a tag which the group does not keep is gone from the registry. If the group keeps it
 // again, it is delivered like a new one.
-func (t *Table) Trimmed(ref catalog.Ref, revision uint64) error {
+func (t *Table) MarkTrimmed(ref catalog.Ref, revision uint64) error {
 	if err := t.Forget(ref); err != nil {
 		return err
 	}
@@ -275,11 +275,11 @@ func (t *Table) Trimmed(ref catalog.Ref, revision uint64) error {
 // HasPlatforms reports whether the registry has all platforms of a record that this site subscribes to, as far
 // as st says. Only this site selects platforms: the catalog, and what others fetch through this site, are not
 // affected.
-func (st Stored) HasPlatforms(wanted *catalogv1.Record, wants registry.PlatformSelector) bool {
+func (st Stored) HasPlatforms(wanted *catalogv1.Record, subscribed registry.PlatformSelector) bool {
 	if st.Platforms == "" || st.Base != wanted.GetTarget().GetDigest() {
 		return true // it has all of them, or shows another image
 	}
-	has := strings.Fields(st.Platforms)
-	lacks := func(platform string) bool { return !slices.Contains(has, platform) }
-	return !wants.All() && !slices.ContainsFunc(strings.Fields(wants.String()), lacks)
+	delivered := strings.Fields(st.Platforms)
+	isMissing := func(platform string) bool { return !slices.Contains(delivered, platform) }
+	return !subscribed.All() && !slices.ContainsFunc(strings.Fields(subscribed.String()), isMissing)
 }

@@ -68,65 +68,65 @@ type Table struct {
 	deps     Deps
 	repairMu sync.Mutex // a repair changes in the store and in memory together
 
-	storedAt atomic.Pointer[time.Time] // see NoteStored
+	imageStoredAt atomic.Pointer[time.Time] // see NoteStored
 
-	createdMu sync.Mutex
-	created   time.Time // see NoteFirstRecord
-	isNew     bool      // the store was empty, and does not have that time yet
+	firstRecordMu sync.Mutex
+	firstRecordAt time.Time // see NoteFirstRecord
+	isNewSite     bool      // the store was empty, and does not have that time yet
 
 	mu      sync.Mutex
 	entries map[catalog.Ref]*entry // without those that are empty
 	// Indexes of the entries. edit keeps them up to date.
-	pending    pendingRefs
-	pushes     map[catalog.Ref]*entry // those with an unpublished push
-	asked      map[catalog.Ref]*entry // those with lastAsked
-	deliveries map[catalog.Ref]*running
+	pending     pendingRefs
+	unpublished map[catalog.Ref]*entry // those with an unpublished push
+	awaited     map[catalog.Ref]*entry // those with lastPullAt
+	deliveries  map[catalog.Ref]*activeDelivery
 	// The entries with a note of each bounded kind.
-	seen, pushed, effort, lost lru.Cache[catalog.Ref, struct{}]
+	seenNotes, pushNotes, effortNotes, deletionNotes lru.Cache[catalog.Ref, struct{}]
 
-	order     sorted.Set[*position] // see order.go
-	moved     []*position           // see demoteEarlierBuilds
-	receiving bool                  // see ExpectOlder
-	opened    time.Time
-	charts    map[catalog.Ref]map[catalog.Ref]bool // by the image for which they wait: see charts.go
+	order         sorted.Set[*position] // see order.go
+	movedTags     []*position           // see demoteEarlierBuilds
+	expectsOlder  bool                  // see ExpectOlder
+	openedAt      time.Time
+	waitingCharts map[catalog.Ref]map[catalog.Ref]bool // by the image for which they wait: see charts.go
 
-	repairs  uint64           // the number of the last repair
-	revision uint64           // see Reached
-	epoch    uint32           // see NoteEpoch
-	received *catalogv1.Scope // see Covers
-	beyond   *treev1.Deferred // see Deferred
-	deferred deferred
+	lastRepairNumber uint64           // the number of the last repair
+	reached          uint64           // see Reached
+	epochChecksum    uint32           // see NoteEpoch
+	received         *catalogv1.Scope // see Covers
+	deferredReport   *treev1.Deferred // see Deferred
+	deferred         deferredRecords
 
 	shortages map[string]Shortage // by scope: see space.go
 }
 
 // entry is the part of a ref's state that is in memory. Most refs have none.
 type entry struct {
-	pending   *treev1.PendingRef // nil: the ref is synced. It is replaced, never changed.
-	push      *unpublished       // a change in this registry that the catalog lacks
-	position  *position          // in the order, or nil
-	skipped   bool               // it has left the order, although it is pending
-	noRoom    bool               // its last failure was a causes.NoRoomError
-	earlier   uint64             // the pending revision, if that is an earlier build: see earlier.go
-	running   *running           // the delivery in progress
-	lastAsked time.Time          // when a client has last asked for the pending image: see awaited.go
-	putting   bool               // it puts the tag just now
+	pending         *treev1.PendingRef // nil: the ref is synced. It is replaced, never changed.
+	unpublished     *unpublished       // a change in this registry that the catalog lacks
+	position        *position          // in the order, or nil
+	skipped         bool               // it has left the order, although it is pending
+	lacksDiskRoom   bool               // its last failure was a causes.NoRoomError
+	demotedRevision uint64             // the pending revision, if that is an earlier build: see earlier.go
+	delivery        *activeDelivery    // the delivery in progress
+	lastPullAt      time.Time          // when a client has last asked for the pending image: see awaited.go
+	isPuttingTag    bool               // it puts the tag just now
 
-	ahead     uint64 // the revision whose content is all here, whatever the tag shows
-	repair    uint64 // the number of the last loss that is not repaired
-	lacking   *lackingLayers
-	unserved  *unserved
-	dispute   *dispute
-	delegated *delegated
+	aheadRevision uint64 // the revision whose content is all here, whatever the tag shows
+	repairNumber  uint64 // the number of the last loss that is not repaired
+	missingLayers *missingLayers
+	unserved      *unserved
+	dispute       *dispute
+	delegation    *delegation
 
 	// These notes may be dropped at any time.
-	seen         *seenRecord
-	pushed       *notedPush
-	clientPush   *notedPush // like pushed, but never ByAgent: see overwritten.go
-	lastNotified *notedPush // like pushed, but by the order of arrival
-	ownPuts      *ownPuts
-	effort       *effort
-	lost         string // see FirstLoss
+	seen          *seenRecord
+	lastPush      *notedPush
+	clientPush    *notedPush // like pushed, but never ByAgent: see overwritten.go
+	lastNotified  *notedPush // like pushed, but by the order of arrival
+	ownPuts       *ownPuts
+	effort        *effort
+	deletedDigest string // see NoteDeleted
 }
 
 // maxNotes bounds the refs that have a note of one kind, and those with an unpublished push.
@@ -135,32 +135,32 @@ const maxNotes = 10_000
 // Open returns the table of a store, and queues the refs with a repair that an earlier process left open.
 func Open(deps Deps) (*Table, error) {
 	t := &Table{
-		deps:       deps,
-		Written:    wait.NewNotifier(),
-		OldChanged: wait.NewNotifier(),
-		order:      newOrder(),
-		opened:     deps.Env.Now(),
-		entries:    map[catalog.Ref]*entry{},
-		pending:    newPendingRefs(),
-		pushes:     map[catalog.Ref]*entry{},
-		asked:      map[catalog.Ref]*entry{},
-		shortages:  map[string]Shortage{},
-		deliveries: map[catalog.Ref]*running{},
-		charts:     map[catalog.Ref]map[catalog.Ref]bool{},
+		deps:          deps,
+		Written:       wait.NewNotifier(),
+		OldChanged:    wait.NewNotifier(),
+		order:         newOrder(),
+		openedAt:      deps.Env.Now(),
+		entries:       map[catalog.Ref]*entry{},
+		pending:       newPendingRefs(),
+		unpublished:   map[catalog.Ref]*entry{},
+		awaited:       map[catalog.Ref]*entry{},
+		shortages:     map[string]Shortage{},
+		deliveries:    map[catalog.Ref]*activeDelivery{},
+		waitingCharts: map[catalog.Ref]map[catalog.Ref]bool{},
 	}
-	bounded := func(drop func(*entry)) lru.Cache[catalog.Ref, struct{}] {
+	newNotes := func(drop func(*entry)) lru.Cache[catalog.Ref, struct{}] {
 		return lru.NewUnlocked(maxNotes, func(ref catalog.Ref, _ struct{}) { t.editLocked(ref, drop) })
 	}
-	t.seen = bounded(func(e *entry) { e.seen = nil })
-	t.pushed = bounded(func(e *entry) {
-		e.pushed = nil
+	t.seenNotes = newNotes(func(e *entry) { e.seen = nil })
+	t.pushNotes = newNotes(func(e *entry) {
+		e.lastPush = nil
 		e.clientPush = nil
 		e.lastNotified = nil
 		e.ownPuts = nil
 	})
-	t.effort = bounded(func(e *entry) { e.effort = nil })
-	t.lost = bounded(func(e *entry) { e.lost = "" })
-	return t, errors.Join(t.loadRepairs(), t.loadUnserved(), t.loadCreated())
+	t.effortNotes = newNotes(func(e *entry) { e.effort = nil })
+	t.deletionNotes = newNotes(func(e *entry) { e.deletedDigest = "" })
+	return t, errors.Join(t.loadRepairs(), t.loadUnserved(), t.loadFirstRecordTime())
 }
 
 // get returns a copy of a ref's entry.
@@ -181,12 +181,12 @@ func (t *Table) edit(ref catalog.Ref, change func(*entry)) {
 	t.editLocked(ref, change)
 }
 
-// note is edit for a note of a bounded kind. It drops the oldest note of that kind if there are too many.
-func (t *Table) note(kind lru.Cache[catalog.Ref, struct{}], ref catalog.Ref, change func(*entry)) {
+// editNote is edit for a note of a bounded kind. It drops the oldest note of that kind if there are too many.
+func (t *Table) editNote(notes lru.Cache[catalog.Ref, struct{}], ref catalog.Ref, change func(*entry)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if _, has := kind.Get(ref); !has { // Add would drop the note that it has
-		kind.Add(ref, struct{}{})
+	if _, has := notes.Get(ref); !has { // Add would drop the note that it has
+		notes.Add(ref, struct{}{})
 	}
 	t.editLocked(ref, change)
 }
@@ -201,43 +201,43 @@ func (t *Table) editAll(change func(catalog.Ref, *entry)) {
 }
 
 func (t *Table) editLocked(ref catalog.Ref, change func(*entry)) {
-	e := t.entries[ref]
-	if e == nil {
-		e = new(entry)
+	current := t.entries[ref]
+	if current == nil {
+		current = new(entry)
 	}
-	was := *e
-	change(e)
-	e.noRoom = e.noRoom && e.pending.GetRefused()
-	if e.pending == nil {
-		e.lastAsked = time.Time{}
+	before := *current
+	change(current)
+	current.lacksDiskRoom = current.lacksDiskRoom && current.pending.GetRefused()
+	if current.pending == nil {
+		current.lastPullAt = time.Time{}
 	}
-	t.updateOrder(ref, e)
-	if *e == was {
+	t.updateOrder(ref, current)
+	if *current == before {
 		return
 	}
-	index(t.entries, ref, e, *e != entry{})
-	index(t.pushes, ref, e, e.push != nil)
-	index(t.asked, ref, e, !e.lastAsked.IsZero())
-	index(t.deliveries, ref, e.running, e.running != nil)
-	if was.pending != nil && e.pending == nil { // another worker may have done it
+	updateIndex(t.entries, ref, current, *current != entry{})
+	updateIndex(t.unpublished, ref, current, current.unpublished != nil)
+	updateIndex(t.awaited, ref, current, !current.lastPullAt.IsZero())
+	updateIndex(t.deliveries, ref, current.delivery, current.delivery != nil)
+	if before.pending != nil && current.pending == nil { // another worker may have done it
 		t.deps.Queue.WakeKey(queue.OlderTags|queue.Set|queue.Space, queue.KeyOf(ref))
 	}
 	t.wakeCharts(ref)
-	if was.pending.GetRefused() && !e.pending.GetRefused() {
+	if before.pending.GetRefused() && !current.pending.GetRefused() {
 		t.endShortage(ref)
 	}
-	if e.pending != was.pending || e.push != was.push {
-		t.pending.replace(ref, was.pending, e.pending)
+	if current.pending != before.pending || current.unpublished != before.unpublished {
+		t.pending.replace(ref, before.pending, current.pending)
 		t.deps.Report.Set()
 	}
-	if e.effort == nil && was.effort != nil { // most end with their delivery
-		t.effort.Remove(ref)
+	if current.effort == nil && before.effort != nil { // most end with their delivery
+		t.effortNotes.Remove(ref)
 	}
 }
 
-// index puts a value into a map, or removes it.
-func index[K comparable, V any](m map[K]V, key K, value V, in bool) {
-	if in {
+// updateIndex puts a value into a map, or removes it.
+func updateIndex[K comparable, V any](m map[K]V, key K, value V, belongs bool) {
+	if belongs {
 		m[key] = value
 	} else {
 		delete(m, key)

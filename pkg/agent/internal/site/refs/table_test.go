@@ -74,7 +74,7 @@ func (f *fixture) reports() map[string]*treev1.PendingRef {
 	for ref, p := range changes {
 		if p != nil {
 			all[ref.String()] = p
-			counts[countedAs(p)]--
+			counts[countedState(p)]--
 		}
 	}
 	for state, n := range counts {
@@ -137,7 +137,7 @@ func TestTable_Transitions(t *testing.T) {
 			t.Fatalf("%s: the ref is %v, and the report has %v", step.name, p, all)
 		}
 	}
-	if len(f.entries)+f.pending.all.Len()+len(f.pushes) > 0 {
+	if len(f.entries)+f.pending.all.Len()+len(f.unpublished) > 0 {
 		t.Errorf("left in memory: %v", f.entries)
 	}
 }
@@ -153,7 +153,7 @@ func TestTable_SurvivesARestart(t *testing.T) {
 		t.Errorf("after a crash before the put: %+v", st)
 	}
 	f.Want(v1, 1)
-	f.must(f.Delivered(f.record(v1), time.Now()))
+	f.must(f.MarkDelivered(f.record(v1), time.Now()))
 	if p := f.Pending(v1); p != nil {
 		t.Errorf("it is still pending: %v", p)
 	}
@@ -162,7 +162,7 @@ func TestTable_SurvivesARestart(t *testing.T) {
 		t.Errorf("after the delivery: %+v", st)
 	}
 	f.restart(naming.RenameRules([]config.Rename{{Match: "app", As: "mirror/app"}}))
-	if has, err := f.Shows("app"); f.stored(v1).Known || has || err != nil {
+	if has, err := f.HasTags("app"); f.stored(v1).Known || has || err != nil {
 		t.Errorf("under another name: %+v, %v", f.stored(v1), err)
 	}
 }
@@ -186,7 +186,7 @@ func TestTable_DropNeedsTheRecordGone(t *testing.T) {
 	listed, gone := catalog.RefOf(f.record(v1)), catalog.Ref{Repository: "secret/keys", Tag: "latest"}
 	for ref, stays := range map[catalog.Ref]bool{listed: true, gone: false} {
 		f.Begin(ref, 1, "")
-		if f.Drop(ref); (f.Pending(ref) != nil) != stays {
+		if f.DropWithoutRecord(ref); (f.Pending(ref) != nil) != stays {
 			t.Errorf("%s is pending as %v", ref, f.Pending(ref))
 		}
 	}
@@ -195,7 +195,7 @@ func TestTable_DropNeedsTheRecordGone(t *testing.T) {
 func TestTable_RetainEndsADelivery(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	err := f.WhileKept(t.Context(), f.record(v1), false, func(ctx context.Context) error {
+	err := f.RunDelivery(t.Context(), f.record(v1), false, func(ctx context.Context) error {
 		if f.Retain(f.catalog.Snapshot()); ctx.Err() != nil {
 			t.Error("a catalog with the ref ended the delivery")
 		}
@@ -212,9 +212,9 @@ func TestTable_NotesAreBounded(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	f.NotePush(v1, Push{At: time.Now(), Digest: "sha256:a"})
-	f.See(f.record(v2))
+	f.NoteSeen(f.record(v2))
 	for i := range maxNotes {
-		f.See(&catalogv1.Record{Repository: "many", Tag: strconv.Itoa(i), Revision: 1})
+		f.NoteSeen(&catalogv1.Record{Repository: "many", Tag: strconv.Itoa(i), Revision: 1})
 	}
 	if !f.SeenAt(f.record(v2)).IsZero() || f.LastPush(v1).Digest == "" || len(f.entries) != maxNotes+1 {
 		t.Errorf("%d entries; the push is %+v", len(f.entries), f.LastPush(v1))
@@ -248,11 +248,11 @@ func TestWaits(t *testing.T) {
 func TestTable_UnkeepEndsADelivery(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	err := f.WhileKept(t.Context(), f.record(v1), false, func(ctx context.Context) error {
-		if f.Unkeep(v2); ctx.Err() != nil {
+	err := f.RunDelivery(t.Context(), f.record(v1), false, func(ctx context.Context) error {
+		if f.CancelDelivery(v2); ctx.Err() != nil {
 			t.Error("another ref ended the delivery")
 		}
-		f.Unkeep(v1)
+		f.CancelDelivery(v1)
 		return ctx.Err()
 	})
 	if !errors.Is(err, causes.ErrChanged) || len(f.entries) > 0 {
@@ -265,23 +265,23 @@ func TestTable_Old(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	a, b := catalog.Ref{Repository: "app", Tag: "a"}, catalog.Ref{Repository: "app", Tag: "b"}
-	f.must(f.ListOld("app", map[string]bool{"a": true, "b": true, "v1": true}, time.Time{}))
+	f.must(f.MarkOld("app", map[string]bool{"a": true, "b": true, "v1": true}, time.Time{}))
 	if !f.stored(a).IsOld() || f.stored(v1).Known {
 		t.Fatalf("after the list: %+v, and %+v for a ref of the catalog", f.stored(a), f.stored(v1))
 	}
 	before := f.stored(a)
 	f.must(f.PushOverOld(a, "sha256:new", true))
-	f.must(f.ReadOld(a, before, "sha256:new", time.Now()))
-	f.must(f.OldGone(a, true))
+	f.must(f.SetOldDigest(a, before, "sha256:new", time.Now()))
+	f.must(f.MarkOldGone(a, true))
 	if st := f.stored(a); st.IsOld() || !st.Known {
 		t.Errorf("after a push: %+v", st)
 	}
-	f.must(f.ReadOld(b, f.stored(b), "sha256:old", time.Now()))
-	f.must(f.OldGone(b, false))
+	f.must(f.SetOldDigest(b, f.stored(b), "sha256:old", time.Now()))
+	f.must(f.MarkOldGone(b, false))
 	if st := f.stored(b); !st.IsOld() || !st.Gone || st.Base != "sha256:old" {
 		t.Errorf("missing in a registry without a marker: %+v", st)
 	}
-	f.must(f.ListOld("app", nil, time.Now().Add(time.Second)))
+	f.must(f.MarkOld("app", nil, time.Now().Add(time.Second)))
 	if st := f.stored(b); st.Known {
 		t.Errorf("after the registry was wiped: %+v", st)
 	}

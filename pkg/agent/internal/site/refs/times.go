@@ -18,9 +18,9 @@ type seenRecord struct {
 	served   bool // the tag was seen to show it
 }
 
-// See notes that this site has a record now.
-func (t *Table) See(wanted *catalogv1.Record) {
-	t.note(t.seen, catalog.RefOf(wanted), func(e *entry) {
+// NoteSeen notes that this site has a record now.
+func (t *Table) NoteSeen(wanted *catalogv1.Record) {
+	t.editNote(t.seenNotes, catalog.RefOf(wanted), func(e *entry) {
 		if e.seen == nil || e.seen.revision < wanted.GetRevision() {
 			e.seen = &seenRecord{revision: wanted.GetRevision(), at: t.deps.Env.Now()}
 		}
@@ -61,16 +61,16 @@ type Push struct {
 
 // TimeOf returns when the digest was pushed that the tag shows now, or zero if that is not known. If the push
 // was of another digest, there was a later one without a notification.
-func (p Push) TimeOf(shows string) time.Time {
-	if p.Digest != "" && shows != "" && p.Digest != shows {
+func (p Push) TimeOf(observed string) time.Time {
+	if p.Digest != "" && observed != "" && p.Digest != observed {
 		return time.Time{}
 	}
 	return p.At
 }
 
 // ActorOf returns who pushed the digest that the tag shows now, or "" if that is not known.
-func (p Push) ActorOf(shows string) string {
-	if shows == "" || p.Digest != shows {
+func (p Push) ActorOf(observed string) string {
+	if observed == "" || p.Digest != observed {
 		return ""
 	}
 	return p.Actor
@@ -79,34 +79,34 @@ func (p Push) ActorOf(shows string) string {
 // notedPush is a push with the time at which its notification came.
 type notedPush struct {
 	Push
-	noted time.Time // only its monotonic reading is used
+	notifiedAt time.Time // only its monotonic reading is used
 }
 
-// redate corrects the times of an entry's pushes if the clock was set back since. No push is later than its
+// correctPushTimes corrects the times of an entry's pushes if the clock was set back since. No push is later than its
 // notification. With a time that is too late, it would hide later pushes and seem newer than later deliveries.
-func (t *Table) redate(e *entry) {
-	e.pushed, e.clientPush = t.redated(e.pushed), t.redated(e.clientPush)
+func (t *Table) correctPushTimes(e *entry) {
+	e.lastPush, e.clientPush = t.withCorrectedTime(e.lastPush), t.withCorrectedTime(e.clientPush)
 }
 
-func (t *Table) redated(p *notedPush) *notedPush {
+func (t *Table) withCorrectedTime(p *notedPush) *notedPush {
 	if p == nil {
 		return nil
 	}
-	came := t.deps.Env.Now().Round(0).Add(-time.Since(p.noted))
-	if p.At.Sub(came) <= time.Second { // the two clocks are never read at the same moment
+	arrivedAt := t.deps.Env.Now().Round(0).Add(-time.Since(p.notifiedAt))
+	if p.At.Sub(arrivedAt) <= time.Second { // the two clocks are never read at the same moment
 		return p
 	}
 	corrected := *p
-	corrected.At = came
+	corrected.At = arrivedAt
 	return &corrected
 }
 
 // NotePush notes a push, unless a later one is known.
 func (t *Table) NotePush(ref catalog.Ref, p Push) {
-	t.note(t.pushed, ref, func(e *entry) {
-		t.redate(e)
-		if e.pushed == nil || p.At.After(e.pushed.At) {
-			e.pushed = &notedPush{p, time.Now()}
+	t.editNote(t.pushNotes, ref, func(e *entry) {
+		t.correctPushTimes(e)
+		if e.lastPush == nil || p.At.After(e.lastPush.At) {
+			e.lastPush = &notedPush{p, time.Now()}
 		}
 		e.lastNotified = &notedPush{p, time.Now()}
 		isLatest := e.clientPush == nil || !p.At.Before(e.clientPush.At)
@@ -120,11 +120,11 @@ func (t *Table) NotePush(ref catalog.Ref, p Push) {
 // clock. The registry's clock has no part in that.
 func (t *Table) NotifiedSince(ref catalog.Ref, digest string, since time.Time) bool {
 	p := t.get(ref).lastNotified
-	return p != nil && p.Digest == digest && time.Since(p.noted) < t.deps.Env.Now().Sub(since)
+	return p != nil && p.Digest == digest && time.Since(p.notifiedAt) < t.deps.Env.Now().Sub(since)
 }
 
-// ownPutNotifiedIn is the time after the start of a delivery in which a notification can count as that of its put.
-const ownPutNotifiedIn = time.Minute
+// ownPutNotificationWindow is the time after the start of a delivery in which a notification can count as that of its put.
+const ownPutNotificationWindow = time.Minute
 
 // HasJustPut reports whether this site has just delivered a digest under a ref, and no notification has come since. A
 // client may use the agent's account, so only the first notification can be taken for that of the delivery.
@@ -139,19 +139,19 @@ func (t *Table) HasJustPut(ref catalog.Ref, digest string) bool {
 	}
 	age := t.deps.Env.Since(st.At)
 	last := t.get(ref).lastNotified
-	isFirst := last == nil || time.Since(last.noted) > age
-	return isFirst && age >= 0 && age < ownPutNotifiedIn
+	isFirst := last == nil || time.Since(last.notifiedAt) > age
+	return isFirst && age >= 0 && age < ownPutNotificationWindow
 }
 
 // LastPush returns the last push of a ref. It is the zero value if none is known.
 func (t *Table) LastPush(ref catalog.Ref) (last Push) {
-	if t.get(ref).pushed == nil {
+	if t.get(ref).lastPush == nil {
 		return Push{}
 	}
 	t.edit(ref, func(e *entry) {
-		t.redate(e)
-		if e.pushed != nil {
-			last = e.pushed.Push
+		t.correctPushTimes(e)
+		if e.lastPush != nil {
+			last = e.lastPush.Push
 		}
 	})
 	return last
@@ -160,8 +160,8 @@ func (t *Table) LastPush(ref catalog.Ref) (last Push) {
 // ForgetPush forgets the push of a digest.
 func (t *Table) ForgetPush(ref catalog.Ref, digest string) {
 	t.edit(ref, func(e *entry) {
-		if e.pushed != nil && e.pushed.Digest == digest {
-			e.pushed = nil
+		if e.lastPush != nil && e.lastPush.Digest == digest {
+			e.lastPush = nil
 		}
 		if e.clientPush != nil && e.clientPush.Digest == digest {
 			e.clientPush = nil
@@ -175,34 +175,34 @@ func (t *Table) ForgetPush(ref catalog.Ref, digest string) {
 // dispute is since when a tag shows something that this site cannot explain yet. A notification, a record or
 // the end of a deletion may explain it in a moment.
 type dispute struct {
-	shows string
-	since time.Time
+	digest string
+	since  time.Time
 }
 
 // SetDisputed notes whether what a tag shows is unexplained. The time counts from the first call for a digest.
-func (t *Table) SetDisputed(ref catalog.Ref, shows string, disputed bool) {
+func (t *Table) SetDisputed(ref catalog.Ref, observed string, disputed bool) {
 	t.edit(ref, func(e *entry) {
 		if !disputed {
 			e.dispute = nil
-		} else if e.dispute == nil || e.dispute.shows != shows {
-			e.dispute = &dispute{shows, time.Now()}
+		} else if e.dispute == nil || e.dispute.digest != observed {
+			e.dispute = &dispute{observed, time.Now()}
 		}
 	})
 }
 
 // DisputedFor returns how long what a tag shows has been unexplained.
-func (t *Table) DisputedFor(ref catalog.Ref, shows string) time.Duration {
-	if d := t.get(ref).dispute; d != nil && d.shows == shows {
+func (t *Table) DisputedFor(ref catalog.Ref, observed string) time.Duration {
+	if d := t.get(ref).dispute; d != nil && d.digest == observed {
 		return time.Since(d.since)
 	}
 	return 0
 }
 
-// FirstLoss reports whether it is news that the registry deleted an image under a ref.
-func (t *Table) FirstLoss(ref catalog.Ref, digest string) (first bool) {
-	t.note(t.lost, ref, func(e *entry) {
-		first = e.lost != digest
-		e.lost = digest
+// NoteDeleted reports whether it is news that the registry deleted an image under a ref.
+func (t *Table) NoteDeleted(ref catalog.Ref, digest string) (isFirst bool) {
+	t.editNote(t.deletionNotes, ref, func(e *entry) {
+		isFirst = e.deletedDigest != digest
+		e.deletedDigest = digest
 	})
-	return first
+	return isFirst
 }

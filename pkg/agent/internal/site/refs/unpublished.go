@@ -12,9 +12,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// publishSoon is how long the first attempt may take before the push is reported. Most pushes are published
+// publishGrace is how long the first attempt may take before the push is reported. Most pushes are published
 // within a second.
-const publishSoon = 2 * time.Second
+const publishGrace = 2 * time.Second
 
 // Change is a change in a registry of headquarters that the catalog lacks. While there is one, the site is
 // neither synced nor delivered. A ref can have one and be pending at the same time.
@@ -43,7 +43,7 @@ func (c Change) reason() *sentence.Sentence {
 // unpublished is the report of a Change.
 type unpublished struct {
 	*treev1.PendingRef
-	begun time.Time // of the first attempt
+	begunAt time.Time // of the first attempt
 }
 
 // with returns a changed copy, or nil for nil.
@@ -53,47 +53,47 @@ func (u *unpublished) with(change func(*treev1.PendingRef)) *unpublished {
 	}
 	p := proto.CloneOf(u.PendingRef)
 	change(p)
-	return &unpublished{p, u.begun}
+	return &unpublished{p, u.begunAt}
 }
 
 // BeginPublish moves a ref to Unpublished. If the change is the same as before, its earlier attempts count.
-func (t *Table) BeginPublish(ref catalog.Ref, c Change) {
+func (t *Table) BeginPublish(ref catalog.Ref, change Change) {
 	now := time.Now()
-	if c.At.IsZero() {
-		c.At = t.deps.Env.Now()
+	if change.At.IsZero() {
+		change.At = t.deps.Env.Now()
 	}
 	t.edit(ref, func(e *entry) {
-		switch u := e.push; {
-		case u != nil && u.GetDigest() == c.Digest && u.GetReferrers() == c.Referrers && u.GetUnread() == c.Unread:
-			e.push = u.with(func(p *treev1.PendingRef) {
-				p.Revision = c.Revision
+		switch u := e.unpublished; {
+		case u != nil && u.GetDigest() == change.Digest && u.GetReferrers() == change.Referrers && u.GetUnread() == change.Unread:
+			e.unpublished = u.with(func(p *treev1.PendingRef) {
+				p.Revision = change.Revision
 				p.NextAttempt = nil
 			})
-		case u != nil || len(t.pushes) < maxNotes:
-			e.push = &unpublished{
-				begun: now,
+		case u != nil || len(t.unpublished) < maxNotes:
+			e.unpublished = &unpublished{
+				begunAt: now,
 				PendingRef: &treev1.PendingRef{
 					Repository: ref.Repository,
 					Tag:        ref.Tag,
 					State:      Unpublished,
-					Revision:   c.Revision,
-					Digest:     c.Digest,
-					Referrers:  c.Referrers,
-					Unread:     c.Unread,
-					Since:      timestamppb.New(c.At),
+					Revision:   change.Revision,
+					Digest:     change.Digest,
+					Referrers:  change.Referrers,
+					Unread:     change.Unread,
+					Since:      timestamppb.New(change.At),
 				},
 			}
-			e.push.Reason, e.push.ReasonSentence = sentence.Fields(c.reason())
+			e.unpublished.Reason, e.unpublished.ReasonSentence = sentence.Fields(change.reason())
 		}
 	})
 }
 
 // EndPublish notes that a tag, which should show a digest, has no unpublished change. New referrers of that
 // digest stay unpublished.
-func (t *Table) EndPublish(ref catalog.Ref, shows string) {
+func (t *Table) EndPublish(ref catalog.Ref, digest string) {
 	t.edit(ref, func(e *entry) {
-		if e.push != nil && (!e.push.GetReferrers() || e.push.GetDigest() != shows) {
-			e.push = nil
+		if e.unpublished != nil && (!e.unpublished.GetReferrers() || e.unpublished.GetDigest() != digest) {
+			e.unpublished = nil
 		}
 	})
 }
@@ -101,23 +101,23 @@ func (t *Table) EndPublish(ref catalog.Ref, shows string) {
 // EndPublishReferrers notes that a ref has no unpublished referrers.
 func (t *Table) EndPublishReferrers(ref catalog.Ref) {
 	t.edit(ref, func(e *entry) {
-		if e.push != nil && e.push.GetReferrers() {
-			e.push = nil
+		if e.unpublished != nil && e.unpublished.GetReferrers() {
+			e.unpublished = nil
 		}
 	})
 }
 
 // Unpublished returns the unpublished change of a ref, or nil. The result never changes.
 func (t *Table) Unpublished(ref catalog.Ref) *treev1.PendingRef {
-	if u := t.get(ref).push; u != nil {
+	if u := t.get(ref).unpublished; u != nil {
 		return u.PendingRef
 	}
 	return nil
 }
 
-// ToDo returns what this site has to do first for a ref: to publish a push, or else to deliver it. It returns
+// NextWork returns what this site has to do first for a ref: to publish a push, or else to deliver it. It returns
 // nil if nothing is known.
-func (t *Table) ToDo(ref catalog.Ref) *treev1.PendingRef {
+func (t *Table) NextWork(ref catalog.Ref) *treev1.PendingRef {
 	if p := t.Unpublished(ref); p != nil && !p.GetReferrers() && !p.GetUnread() {
 		return p
 	}
@@ -129,14 +129,14 @@ func (t *Table) AllUnpublished() map[string]*treev1.PendingRef {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	all := map[string]*treev1.PendingRef{}
-	for ref, e := range t.pushes {
-		if e.push.isReported() {
-			all[ref.String()] = e.push.PendingRef
+	for ref, e := range t.unpublished {
+		if e.unpublished.isReported() {
+			all[ref.String()] = e.unpublished.PendingRef
 		}
 	}
 	return all
 }
 
 func (u *unpublished) isReported() bool {
-	return u != nil && (u.GetAttempts() > 0 || time.Since(u.begun) >= publishSoon)
+	return u != nil && (u.GetAttempts() > 0 || time.Since(u.begunAt) >= publishGrace)
 }

@@ -15,7 +15,7 @@ func TestUnpublished(t *testing.T) {
 		if got := f.reports(); len(got) > 0 {
 			t.Errorf("at once: %v", got)
 		}
-		time.Sleep(publishSoon)
+		time.Sleep(publishGrace)
 		if got := f.reports(); got["app:v1"].GetReason() == "" {
 			t.Errorf("later: %v", got)
 		}
@@ -23,7 +23,7 @@ func TestUnpublished(t *testing.T) {
 		f.Fail(v1, Failure{Err: errors.New("no"), Attempts: 1, Next: next})
 		since := f.Unpublished(v1).GetSince().AsTime()
 		f.BeginPublish(v1, Change{Revision: 4, Digest: "sha256:a"})
-		if p := f.ToDo(v1); p.GetReason() != "no" || p.GetNextAttempt() != nil || p.GetRevision() != 4 || p.GetSince().AsTime() != since {
+		if p := f.NextWork(v1); p.GetReason() != "no" || p.GetNextAttempt() != nil || p.GetRevision() != 4 || p.GetSince().AsTime() != since {
 			t.Errorf("tried again: %v", p)
 		}
 		f.BeginPublish(v1, Change{Revision: 4, Digest: "sha256:b", At: next})
@@ -42,7 +42,7 @@ func TestUnpublished(t *testing.T) {
 			f.BeginPublish(v1, Change{Revision: 5, Digest: "sha256:b", Referrers: true})
 			f.EndPublish(v1, "sha256:b")
 			kept := f.Unpublished(v1) != nil
-			if end(); !kept || f.Unpublished(v1) != nil || len(f.pushes) != 0 {
+			if end(); !kept || f.Unpublished(v1) != nil || len(f.unpublished) != 0 {
 				t.Error("new referrers must be kept until they are published or the tag changes")
 			}
 		}

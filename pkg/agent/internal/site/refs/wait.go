@@ -40,32 +40,32 @@ func WaitsFor(err error, events queue.Event) bool {
 const TagEvents = queue.OlderTags | queue.Set | queue.Thaw | queue.RolloutEnd
 
 // Await reports that a ref waits. A wait without a reason is too short for that.
-func (t *Table) Await(ref catalog.Ref, w *Wait) {
-	if w.Reason == nil {
+func (t *Table) Await(ref catalog.Ref, wait *Wait) {
+	if wait.Reason == nil {
 		return
 	}
-	tr := waits[w.For]
+	tr := waits[wait.For]
 	t.apply(ref, tr, func(p *treev1.PendingRef) {
-		if w.For == queue.Permit { // the attempt continues later, so its reason stays
+		if wait.For == queue.Permit { // the attempt continues later, so its reason stays
 			if p.Reason == "" {
-				p.Reason, p.ReasonSentence = sentence.Fields(w.Reason)
+				p.Reason, p.ReasonSentence = sentence.Fields(wait.Reason)
 			}
 			return
 		}
-		p.Revision = cmp.Or(w.Revision, p.Revision)
-		p.Trouble = w.Cause
+		p.Revision = cmp.Or(wait.Revision, p.Revision)
+		p.Trouble = wait.Cause
 		p.NextAttempt = nil
-		p.Reason, p.ReasonSentence = sentence.Fields(w.Reason)
+		p.Reason, p.ReasonSentence = sentence.Fields(wait.Reason)
 		if !tr.skipped { // else other refs have ended the attempt, and its own failure may not be over
 			p.Attempts = 0
 		}
-		if w.For&TagEvents != 0 {
+		if wait.For&TagEvents != 0 {
 			p.BytesLeft = 0
 		}
 		if tr.to == Held {
-			p.Digest = w.Shows
+			p.Digest = wait.Shows
 			p.Refused = false
-			p.Pushed = w.For == queue.RolloutEnd
+			p.Pushed = wait.For == queue.RolloutEnd
 		}
 	})
 }
