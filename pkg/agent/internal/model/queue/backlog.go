@@ -2,39 +2,47 @@ package queue
 
 import "time"
 
-// A key costs memory, and so does its pending ref. So those that may find a million keys at once add them one
-// repository at a time, as the queue drains. Pushes never wait for that.
+// Each key costs memory, and so does the state of its pending ref. The sweep and the follower of the catalog
+// may find a million keys at once. So they add such a backlog one repository at a time, as the queue drains.
+// The keys of pushes are always added at once.
 
 // defaultBacklog is the default of Queue.Backlog. A key and its pending ref take nearly 2 kB.
 const defaultBacklog = 2_000
 
+// lenLocked returns the number of keys that are queued, active or waiting. The caller holds q.mu.
 func (q *Queue) lenLocked() int { return len(q.queued) + len(q.active) + len(q.waits) }
 
-// Full reports whether the queue has as many keys as a backlog may add.
+// Full reports whether the queue has reached Queue.Backlog keys.
 func (q *Queue) Full() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.lenLocked() >= q.Backlog
 }
 
-// Admits reports whether a backlog may add the keys of another repository. Keys that fail, or that wait for a
-// rollout, must not delay the rest. So a queue that is full because of them admits one repository a second. Keys
-// that wait for the registry, the link or a thaw do delay the rest, which would only wait for the same.
+// Admits reports whether the caller may add the keys of another repository of its backlog.
+//
+// Keys that fail, or that wait for a rollout, must not delay the rest of the backlog. So a queue that is full
+// only because of such stuck keys still admits one repository a second. Keys that wait for the registry, the
+// link or the end of a freeze do not count as stuck, because new keys would only wait for the same event.
 func (q *Queue) Admits() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	if q.lenLocked() < q.Backlog {
 		return true
 	}
+
 	stuck := max(0, len(q.failures)-q.countWaits(Registry)) + q.countWaits(Set|RolloutEnd)
 	if q.lenLocked()-stuck >= q.Backlog || time.Since(q.lastAdmitted) < time.Second {
 		return false
 	}
+
 	q.lastAdmitted = time.Now()
 	return true
 }
 
-// Prompted returns the keys that are queued, processed or waiting, except those of the sweep.
+// PromptedKeys returns the keys that are queued, active or waiting with the cause Prompted. It omits the keys
+// that only the sweep has added.
 func (q *Queue) Prompted() (keys []Key) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

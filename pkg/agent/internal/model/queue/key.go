@@ -12,7 +12,8 @@ func KeyOf(ref catalog.Ref) Key { return Key{Repository: ref.Repository, Tag: re
 // Ref returns the ref of a key.
 func (k Key) Ref() catalog.Ref { return catalog.Ref{Repository: k.Repository, Tag: k.Tag} }
 
-// Reserve keeps the workers away from a ref until release is called. It first waits for a worker that has it.
+// Reserve keeps the workers from processing a ref until release is called. If a worker is processing the ref,
+// Reserve first waits for the end of that attempt.
 func (q *Queue) Reserve(ctx context.Context, ref catalog.Ref) (release func(), err error) {
 	return func() { q.Finish(KeyOf(ref), Result{}) }, q.Take(ctx, KeyOf(ref))
 }

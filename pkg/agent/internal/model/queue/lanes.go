@@ -5,9 +5,12 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// Keys wait in lanes, first come, first served. Each lane has workers of its own, so no lane waits for another, and
-// none starves. There is a lane for each priority, whose workers never wait for the link. A key that needs the link
-// changes to the lane for its priority and its size: see permit.go. The two lanes of the sweep share their workers.
+// Queued keys wait in lanes. Each lane is first come, first served, and has its own workers, so no lane waits
+// for another lane or starves. There are three kinds of lanes:
+//
+//   - Each priority has a lane for keys that need no content, as far as is known. Its workers never wait for the link.
+//   - A key that must fetch content moves to a permit lane for its priority and its size: see permit.go.
+//   - The sweep has two lanes, which share their workers.
 
 // lane names a lane.
 type lane struct {
@@ -17,13 +20,15 @@ type lane struct {
 }
 
 var (
+	// sweptLane and oldLane are the two lanes of the sweep.
 	sweptLane = lane{}
 	oldLane   = lane{isOld: true}
-	// noLane is for a key whose holder is no worker.
+	// noLane is for a key that was taken with Queue.Take. Such a key uses no worker.
 	noLane = lane{permitClass: -1}
 )
 
-// oldEvery means that one in so many keys of the sweep is a SweptOld one, even if others wait.
+// oldEvery keeps oldLane from starving: one in oldEvery keys of the sweep comes from oldLane, even if keys
+// wait in sweptLane.
 const oldEvery = 4
 
 // laneFor returns the lane in which a key waits at first.
@@ -57,7 +62,8 @@ type lanes struct {
 	activeCount map[quota]int
 }
 
-// quota is the part that a repository has of the workers of a lane. Without a repository it is all of them.
+// quota identifies the workers of a lane that one repository uses. If repository is empty, it identifies all
+// workers of the lane.
 type quota struct {
 	lane       lane
 	repository string
@@ -105,6 +111,7 @@ func (ls *lanes) hasRoomFor(l lane, repository string) bool {
 	return ls.activeCount[quota{l.pool(), repository}] < limit
 }
 
+// add puts a key into its lane.
 func (ls *lanes) add(e entry) { putEntry(ls.ready, e.lane, e) }
 
 // remove takes a waiting key out of its lane.
@@ -116,7 +123,8 @@ func (ls *lanes) remove(e entry) {
 	}
 }
 
-// take returns the next key for which a worker is free, and counts it as active.
+// take returns the next key for which a worker is free, and counts it as active. Higher priorities come first,
+// and the lanes of the sweep come last.
 func (ls *lanes) take() (e entry, ok bool) {
 	for p := transferv1.Priority_PRIORITY_URGENT; p > 0; p-- {
 		for size := range len(permits) + 1 {
@@ -125,6 +133,7 @@ func (ls *lanes) take() (e entry, ok bool) {
 			}
 		}
 	}
+
 	order := []lane{sweptLane, oldLane}
 	if ls.sweptCount%oldEvery == oldEvery-1 {
 		order = []lane{oldLane, sweptLane}
@@ -138,6 +147,8 @@ func (ls *lanes) take() (e entry, ok bool) {
 	return e, ok
 }
 
+// takeFrom is take for one lane. It moves the keys whose repository may not have another worker to the
+// overflow.
 func (ls *lanes) takeFrom(l lane) (entry, bool) {
 	for ls.ready[l] != nil && ls.hasRoom(l) {
 		e, _ := ls.ready[l].Min()
@@ -160,6 +171,7 @@ func (ls *lanes) leave(e entry) {
 	}
 }
 
+// addActive adds n to the number of active keys of the entry's lane, in total and for its repository.
 func (ls *lanes) addActive(e entry, n int) {
 	if e.lane == noLane {
 		return
@@ -172,7 +184,7 @@ func (ls *lanes) addActive(e entry, n int) {
 	}
 }
 
-// readmit returns the first key of a repository's overflow to its lane.
+// readmit moves the first key of a repository's overflow back to its lane.
 func (ls *lanes) readmit(l lane, repository string) {
 	if overflow := ls.overflow[quota{l, repository}]; overflow != nil {
 		e, _ := overflow.Min()
@@ -181,7 +193,7 @@ func (ls *lanes) readmit(l lane, repository string) {
 	}
 }
 
-// putEntry adds an entry to one of the lists in a map.
+// putEntry adds an entry to the list lists[name], which it creates if necessary.
 func putEntry[K comparable](lists map[K]sorted.Set[entry], name K, e entry) {
 	if lists[name] == nil {
 		lists[name] = sorted.New(func(a, b entry) bool { return a.ticket < b.ticket })
@@ -189,7 +201,8 @@ func putEntry[K comparable](lists map[K]sorted.Set[entry], name K, e entry) {
 	lists[name].Set(e)
 }
 
-// dropEntry removes an entry from one of the lists in a map, and reports whether it was there. No list stays empty.
+// dropEntry removes an entry from the list lists[name], and reports whether it was there. It deletes a list
+// that becomes empty.
 func dropEntry[K comparable](lists map[K]sorted.Set[entry], name K, e entry) (found bool) {
 	if list := lists[name]; list != nil {
 		_, found = list.Delete(e)

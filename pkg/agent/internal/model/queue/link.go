@@ -6,9 +6,10 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// Very many keys may wait for a stopped link. Nothing tells this site when a stop further up is lifted, or when its
-// parent gets content from a disk. So from time to time one key of the highest priority is tried as a probe. Unless
-// that soon waits for the link again, all are tried.
+// When a budget stops a link, very many keys may wait for the event Link. This site gets no notification when
+// a stop further up the tree is lifted, or when its parent imports content from a disk. So from time to time
+// the queue tries one waiting key of the highest priority, the probe. If the probe soon waits for the link
+// again, the link is still stopped. Otherwise the queue wakes all keys that wait for it.
 
 const (
 	// The time between two probes doubles from minProbePause to maxProbePause, unless they are urgent. A probe may take as long as
@@ -31,7 +32,9 @@ func (p *linkProbes) reset() {
 	*p = linkProbes{lastReset: time.Now()}
 }
 
-// planProbe plans the next probe after an attempt.
+// planProbe is called after each attempt. It wakes all keys that wait for the link if the result shows that
+// they may succeed now. Otherwise it schedules the next probe, if the key waits for the link. The caller holds
+// q.mu.
 func (q *Queue) planProbe(e entry, result Result) {
 	probes := &q.link
 	if result.Imported.After(probes.lastReset) || probes.probe == e.key && result.Wait&(Link|Permit) == 0 {
@@ -41,6 +44,7 @@ func (q *Queue) planProbe(e entry, result Result) {
 	if result.Wait&Link == 0 {
 		return
 	}
+
 	if e.lane.priority == transferv1.Priority_PRIORITY_URGENT {
 		probes.pause = 0
 	}
@@ -54,6 +58,8 @@ func (q *Queue) planProbe(e entry, result Result) {
 	}
 }
 
+// probeLink starts a probe when the alarm fires. If the previous probe is still running, the link seems to
+// work, so it wakes all keys instead. The caller holds q.mu.
 func (q *Queue) probeLink() {
 	var next *waiter
 	for _, w := range q.waiters[Link] { // in random order
@@ -61,11 +67,13 @@ func (q *Queue) probeLink() {
 			next = w
 		}
 	}
+
 	p := &q.link
 	if next == nil || p.probe != (Key{}) {
 		q.wakeAll(Link, nil)
 		return
 	}
+
 	p.probe = next.key
 	p.pause = min(2*max(p.pause, minProbePause), maxProbePause)
 	p.alarm.set(&q.mu, maxProbePause, q.probeLink)

@@ -4,9 +4,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// permits is how many deliveries of one priority fetch at once, by their class of size: below 1 MiB, 8 MiB, 64 MiB,
-// 512 MiB, 4 GiB, and more. It takes many small images to fill a link, and few large ones. The last two numbers are for
-// the lanes below, whatever the size.
+// permits is the number of deliveries of one priority that may fetch content at once, indexed by
+// lane.permitClass-1.
+//
+// The first six numbers are for images below 1 MiB, 8 MiB, 64 MiB, 512 MiB and 4 GiB, and for larger images.
+// It takes many small images to fill a link, but only a few large images. The last two numbers are for
+// lastInClassLane and clientLane, which take images of any size.
 var permits = [...]int{32, 16, 8, 8, 8, 8, 16, 16}
 
 // These are values of lane.size.
@@ -16,7 +19,7 @@ const (
 	clientLane       = len(permits)
 )
 
-// permitLane returns the lane of the deliveries that fetch with a rank.
+// permitLane returns the lane for a delivery that fetches content with the given rank.
 func permitLane(rank transfer.Rank) lane {
 	switch {
 	case rank.ClientWaits:
@@ -28,16 +31,23 @@ func permitLane(rank transfer.Rank) lane {
 	return lane{priority: rank.Priority, permitClass: min(1+max(above, 0), largestImageLane)}
 }
 
-// Acquire reports whether the attempt for k may fetch content. It exchanges the worker for a permit, so that no worker
-// waits for the link. If none is free, the attempt must end with a wait for Permit, and the next one has it.
+// Acquire asks for a permit to fetch content in the running attempt for k, and reports whether the attempt may
+// fetch. The key gives up its worker in exchange for the permit, so that no worker waits for the link.
+//
+// If Acquire returns false, the attempt must end with a wait for Permit. The next attempt then starts with the
+// permit.
 func (q *Queue) Acquire(k Key, rank transfer.Rank) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	wanted := permitLane(rank)
 	e, active := q.active[k]
+
+	// A key that no worker processes needs no permit, and a permit of the same or a higher class is enough.
 	if !active || e.lane == noLane || e.lane.permitClass >= wanted.permitClass {
 		return true
 	}
+
 	isFree := q.lanes.hasRoom(wanted) && q.lanes.hasRoomFor(wanted, k.Repository)
 	e.wantedLane = wanted
 	if isFree {

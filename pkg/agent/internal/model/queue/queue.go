@@ -10,33 +10,38 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// Workers is the number of keys of one priority that are processed at once, besides those that fetch content.
+// Workers is the number of keys of one priority that are processed at once. Keys that fetch content have a
+// permit instead of a worker, and do not count.
 const Workers = 32
 
 const (
-	// PerRepository bounds the workers for one repository, so that one that hangs does not stop the others.
+	// PerRepository bounds the workers for one repository, so that a repository that hangs does not stop the
+	// others.
 	PerRepository = Workers / 4
 	// sweepWorkers bounds the workers for keys of the sweep, so that it neither overloads the registry nor delays
 	// other keys.
 	sweepWorkers = Workers / 4
 )
 
-// Key is a ref to process, or a manifest that may be a new referrer: then Digest is set, and Tag is not.
+// Key identifies a unit of work. It is usually a ref, with Repository and Tag. For a manifest that may be a
+// new referrer, Digest is set instead of Tag.
 type Key struct {
 	Repository, Tag, Digest string
 }
 
-// Cause is why a key is processed. If there are several, the lowest counts.
+// Cause is why a key is processed. If a key is added for several causes, the lowest value applies.
 type Cause int
 
 const (
-	// Prompted means a notification, the catalog or a user.
+	// Prompted means that a notification, a change in the catalog or a user has added the key.
 	Prompted Cause = iota
-	// SweptWhole means the sweep, which also wants the referrers to be checked.
+	// SweptWhole means that the sweep has added the key, and that its referrers must be checked, too.
 	SweptWhole
-	// Swept means the sweep, if the registry's lists show that the referrers have not changed.
+	// Swept means that the sweep has added the key, and that the registry's lists show no change of its
+	// referrers.
 	Swept
-	// SweptOld means the sweep, for a known tag that is not published. There may be very many.
+	// SweptOld means that the sweep has added the key for a known tag that is not published. There may be very
+	// many such keys.
 	SweptOld
 )
 
@@ -79,10 +84,11 @@ func NewQueue() *Queue {
 	}
 }
 
-// Add adds k. It ends any wait.
+// Add adds k with the cause Prompted. It ends any wait of k.
 func (q *Queue) Add(k Key) { q.AddFor(k, Prompted) }
 
-// Renew is Add for new work, or if a user wants another attempt: earlier failures no longer count for the wait.
+// Renew is like Add, but also resets the failures of k, so that its backoff starts from the beginning. It is
+// for new work, and for a user who asks for another attempt.
 func (q *Queue) Renew(k Key) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -90,7 +96,7 @@ func (q *Queue) Renew(k Key) {
 	q.addLocked(k, Prompted)
 }
 
-// AddFor adds k for a cause. The sweep ends only a wait that has no timeout.
+// AddFor adds k for a cause. If the cause is a sweep and k has a wait with a timeout, k keeps waiting.
 func (q *Queue) AddFor(k Key, cause Cause) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -101,7 +107,8 @@ func (q *Queue) AddFor(k Key, cause Cause) {
 	q.addLocked(k, cause)
 }
 
-// AddUnlessWaiting is Add without ending a wait that has a timeout, for what is found again and again.
+// AddUnlessWaiting is like Add, but does nothing if k has a wait with a timeout. It is for callers that find
+// the same key repeatedly.
 func (q *Queue) AddUnlessWaiting(k Key) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -110,10 +117,13 @@ func (q *Queue) AddUnlessWaiting(k Key) {
 	}
 }
 
+// addLocked ends the wait of a key and queues it. If the key is active, it is queued when its attempt ends.
+// The caller holds q.mu.
 func (q *Queue) addLocked(key Key, cause Cause) {
 	if q.stopped {
 		return
 	}
+
 	w := q.waits[key]
 	q.endWait(key)
 	if _, active := q.active[key]; active {
@@ -122,6 +132,7 @@ func (q *Queue) addLocked(key Key, cause Cause) {
 		}
 		return
 	}
+
 	e, queued := q.queued[key]
 	if queued && cause != Prompted && e.cause <= cause {
 		return
@@ -132,6 +143,7 @@ func (q *Queue) addLocked(key Key, cause Cause) {
 	if w != nil && w.events&Registry != 0 {
 		e.ticket = w.ticket
 	}
+
 	e.cause = cause
 	if cause == Prompted {
 		q.unranked[key] = true
@@ -155,6 +167,7 @@ func (q *Queue) dequeue(k Key) {
 	}
 }
 
+// signal wakes one goroutine that waits in next. It never blocks.
 func (q *Queue) signal() {
 	select {
 	case q.wake <- struct{}{}:
@@ -168,11 +181,13 @@ func (q *Queue) Serve(ctx context.Context, limit int, handle func(Key)) {
 	q.ServeByPriority(ctx, limit, nil, handle)
 }
 
-// ServeByPriority is Serve with a function that gives prompted keys their priority. That is called without any lock.
+// ServeByPriority is like Serve, but calls priority to choose the lane of each prompted key. No lock is held
+// during that call.
 func (q *Queue) ServeByPriority(ctx context.Context, limit int, priority func(Key) transferv1.Priority, handle func(Key)) {
 	q.mu.Lock()
 	q.lanes.workers = limit
 	q.mu.Unlock()
+
 	var running sync.WaitGroup
 	defer running.Wait()
 	for ctx.Err() == nil {
@@ -182,17 +197,20 @@ func (q *Queue) ServeByPriority(ctx context.Context, limit int, priority func(Ke
 	}
 }
 
-// Next waits for a key, which the caller then has. Finish must follow.
+// Next waits for a key and makes it active. The caller must call Finish for it. Next returns false if ctx ends
+// first.
 func (q *Queue) Next(ctx context.Context) (Key, bool) { return q.next(ctx, nil) }
 
 func (q *Queue) next(ctx context.Context, priority func(Key) transferv1.Priority) (Key, bool) {
 	for {
 		q.rankNewKeys(priority)
+
 		q.mu.Lock()
 		e, ok := q.lanes.take()
 		if ok {
 			delete(q.queued, e.key)
-			q.endWait(e.key) // one that waited for a permit may have waited for more
+			// A key that waited for a permit may also have waited for other events.
+			q.endWait(e.key)
 			e.seenEvents = 0
 			q.active[e.key] = e
 			q.signal()
@@ -201,6 +219,7 @@ func (q *Queue) next(ctx context.Context, priority func(Key) transferv1.Priority
 		if ok {
 			return e.key, true
 		}
+
 		select {
 		case <-ctx.Done():
 			return Key{}, false
@@ -209,7 +228,8 @@ func (q *Queue) next(ctx context.Context, priority func(Key) transferv1.Priority
 	}
 }
 
-// rankNewKeys moves newly prompted keys to the lane of their priority. Add can't do that, since its callers hold locks.
+// rankNewKeys moves newly prompted keys to the lane of their priority. Add can't call priority itself, since
+// the callers of Add hold locks.
 func (q *Queue) rankNewKeys(priority func(Key) transferv1.Priority) {
 	q.mu.Lock()
 	keys := slices.Collect(maps.Keys(q.unranked))
@@ -217,6 +237,7 @@ func (q *Queue) rankNewKeys(priority func(Key) transferv1.Priority) {
 		q.unranked = map[Key]bool{}
 	}
 	q.mu.Unlock()
+
 	if priority == nil {
 		return
 	}
@@ -230,8 +251,9 @@ func (q *Queue) rankNewKeys(priority func(Key) transferv1.Priority) {
 	}
 }
 
-// Take waits until no worker has k, and takes it for a caller that is not a worker. Finish must follow. If k is queued,
-// it is processed afterwards.
+// Take waits until a key is not active, and then makes it active for a caller that is not a worker. Unless
+// Take returns an error, the caller must call Finish. If the key was queued, a worker processes it after
+// Finish.
 func (q *Queue) Take(ctx context.Context, key Key) error {
 	for {
 		q.mu.Lock()
@@ -245,11 +267,13 @@ func (q *Queue) Take(ctx context.Context, key Key) error {
 			q.mu.Unlock()
 			return nil
 		}
+
 		if q.released == nil {
 			q.released = make(chan struct{})
 		}
 		released := q.released
 		q.mu.Unlock()
+
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
@@ -272,13 +296,14 @@ func (q *Queue) Failures(k Key) int {
 	return q.failures[k]
 }
 
-// release takes a key from its worker, and returns its entry.
+// release ends the active state of a key, frees its worker, and returns its entry. The caller holds q.mu.
 func (q *Queue) release(k Key) entry {
 	e, active := q.active[k]
 	delete(q.active, k)
 	if active {
 		q.lanes.leave(e)
 	}
+
 	if q.released != nil {
 		close(q.released)
 		q.released = nil
@@ -306,7 +331,8 @@ func (q *Queue) Idle() bool {
 	return q.lenLocked() == 0
 }
 
-// HasSwept reports whether a key that the sweep added for a record is queued or processed.
+// HasSwept reports whether a key with the cause Swept or SweptWhole is queued or active. The sweep uses these
+// causes for refs that have a record.
 func (q *Queue) HasSwept() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -6,9 +6,10 @@ import (
 	"time"
 )
 
-// A registry that is down, read-only or over its rate limit refuses all work, so its keys share one pause. Then they
-// return one at a time, and twice as many at a time after each second without a refusal. A small allowance of requests
-// thus finishes some images, and does not start all of them.
+// A registry that is down, read-only or over its rate limit refuses all work. So all keys that wait for the
+// event Registry share one pause, which is followed by a slow start: at first one key runs at a time, and this
+// window doubles after each second without a refusal. If the registry allows only a few requests, they thus
+// finish some images instead of starting all images.
 
 // rampStep is the time after which the window doubles.
 const rampStep = time.Second
@@ -22,8 +23,9 @@ type slowStart struct {
 	futilePauses int          // the pauses since one of them succeeded
 }
 
-// updateSlowStart begins a pause after a refusal. It extends none, or keys with a backoff of their own could make it endless.
-// After another result it lets the next key run.
+// updateSlowStart is called after each attempt. After a refusal by the registry it begins a pause, and after
+// any other result it lets the next key run. It never extends a pause, because keys with their own backoff
+// could then make the pause endless. The caller holds q.mu.
 func (q *Queue) updateSlowStart(k Key, result Result) {
 	s := &q.registry
 	switch {
@@ -41,6 +43,7 @@ func (q *Queue) updateSlowStart(k Key, result Result) {
 	}
 }
 
+// widenWindow ends the pause, or doubles the window. The alarm calls it with q.mu held.
 func (q *Queue) widenWindow() {
 	s := &q.registry
 	if s.window == 0 {
@@ -50,6 +53,7 @@ func (q *Queue) widenWindow() {
 		}
 		s.futilePauses++
 	}
+
 	s.window = max(1, 2*s.window)
 	q.fillWindow()
 	if len(s.pending) > 0 {

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Event is what a key can wait for. Events combine with |, and the first one that happens ends the wait.
-// pkg/agent/DESIGN.md has a row for each.
+// Event is something that a key can wait for. Events combine with |, and the first event that happens ends the
+// wait. A table in pkg/agent/DESIGN.md describes each event.
 type Event uint16
 
 // The events.
@@ -27,9 +27,11 @@ const (
 	Link
 	// Member means that another member may have delivered the ref to a shared storage.
 	Member
-	// OlderTags means that the older tags of the repository have been put, or the images before a chart.
+	// OlderTags means that the older tags of the repository have been put into the registry. For a chart, it
+	// means that the images that must precede the chart have been put.
 	OlderTags
-	// Set means that the tags that move together with this one can move, or have moved it.
+	// Set means that the tags that a rollout moves together with this tag are ready to move, or that the whole
+	// set has moved.
 	Set
 	// Thaw means that a freeze has ended or changed.
 	Thaw
@@ -45,22 +47,23 @@ func (e Event) each(yield func(Event) bool) {
 
 // Result is how an attempt ends. The zero value means that the work is done.
 type Result struct {
-	// Wait has the events that bring the key back.
+	// Wait has the events after which the key is queued again.
 	Wait Event
-	// After brings it back in any case; 0: only an event or the sweep does.
+	// After is the time after which the key is queued again even without an event. If it is 0, only an event
+	// or the sweep ends the wait.
 	After time.Duration
-	// Failed counts the attempt: see Failures.
+	// Failed counts the attempt as a failure: see Queue.Failures.
 	Failed bool
-	// Reopens is when the Link or the Registry is expected to work again; zero: that is not known.
+	// Reopens is when the link or the registry is expected to work again. It is zero if that is not known.
 	Reopens time.Time
-	// Imported is when a source behind the Link last got content from a disk.
+	// Imported is when a site between the stopped link and this site last imported content from a disk.
 	Imported time.Time
 }
 
 // Retry returns the result of a failure that is tried again after a backoff.
 func Retry(after time.Duration) Result { return Result{Wait: Recovery, After: after, Failed: true} }
 
-// Or returns a result that also ends with the wait of another one.
+// Or returns r with a wait that also ends when the wait of other would end.
 func (r Result) Or(other Result) Result {
 	r.Wait |= other.Wait
 	if r.After == 0 || other.After > 0 && other.After < r.After {
@@ -69,16 +72,18 @@ func (r Result) Or(other Result) Result {
 	return r
 }
 
-// waiter is a key that waits.
+// waiter is a key that waits for any of some events. Its alarm is set if the wait has a timeout.
 type waiter struct {
 	entry
 	events Event
 	alarm  alarm
 }
 
+// hasTimeout reports whether the wait has a timeout. w may be nil.
 func (w *waiter) hasTimeout() bool { return w != nil && w.alarm.timer != nil }
 
-// Finish ends an attempt. An event that has happened during the attempt ends its wait at once, so none is missed.
+// Finish ends the attempt for a key, and begins the wait that the result asks for. If an awaited event has
+// happened during the attempt, the wait ends at once, so no event is missed.
 func (q *Queue) Finish(key Key, result Result) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -93,8 +98,10 @@ func (q *Queue) Finish(key Key, result Result) {
 	if q.stopped {
 		return
 	}
+
 	if !result.Failed {
-		e.cause = Prompted // the sweep only finds work
+		// The sweep only finds work. A key that must wait without having failed continues as prompted work.
+		e.cause = Prompted
 	}
 	if result.Wait&Permit != 0 {
 		q.enqueue(e, e.wantedLane)
@@ -110,13 +117,15 @@ func (q *Queue) Finish(key Key, result Result) {
 	case e.seenEvents&result.Wait != 0:
 		q.addLocked(key, e.cause)
 	}
+
 	q.planProbe(e, result)
 	q.updateSlowStart(key, result)
 }
 
-// beginWait replaces the wait of a key.
+// beginWait replaces the wait of a key. A timeout of 0 means that there is none. The caller holds q.mu.
 func (q *Queue) beginWait(e entry, events Event, timeout time.Duration) {
 	q.endWait(e.key)
+
 	w := &waiter{entry: e, events: events}
 	q.waits[e.key] = w
 	for event := range events.each {
@@ -125,6 +134,7 @@ func (q *Queue) beginWait(e entry, events Event, timeout time.Duration) {
 		}
 		q.waiters[event][e.key] = w
 	}
+
 	if timeout > 0 {
 		w.alarm.set(&q.mu, timeout, func() { q.addLocked(w.key, w.cause) })
 	}
@@ -140,10 +150,10 @@ func (q *Queue) endWait(k Key) {
 	}
 }
 
-// Wake ends all waits for some events.
+// Wake ends all waits for any of the events.
 func (q *Queue) Wake(events Event) { q.WakeIf(events, nil) }
 
-// WakeIf is Wake for the keys that match. match must not call the queue.
+// WakeIf is like Wake, but only for the keys for which match returns true. match must not call the queue.
 func (q *Queue) WakeIf(events Event, match func(Key) bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -157,19 +167,24 @@ func (q *Queue) WakeKey(events Event, k Key) {
 	q.wakeKey(events, k)
 }
 
+// wakeAll implements WakeIf. match may be nil. The caller holds q.mu.
 func (q *Queue) wakeAll(events Event, match func(Key) bool) {
 	if events&Link != 0 {
 		q.link.reset()
 	}
+
 	var waiters []*waiter
 	for event := range events.each {
 		waiters = slices.AppendSeq(waiters, maps.Values(q.waiters[event]))
 	}
 	slices.SortFunc(waiters, byRank)
+
+	// Active keys are included, because their attempts may end with a wait for one of these events.
 	keys := slices.Collect(maps.Keys(q.active))
 	for _, w := range waiters {
 		keys = append(keys, w.key)
 	}
+
 	for _, k := range keys {
 		if match == nil || match(k) {
 			q.wakeKey(events, k)
@@ -177,6 +192,8 @@ func (q *Queue) wakeAll(events Event, match func(Key) bool) {
 	}
 }
 
+// wakeKey queues a key that waits for one of the events. For an active key it records the events, which Finish
+// checks. The caller holds q.mu.
 func (q *Queue) wakeKey(events Event, k Key) {
 	if e, active := q.active[k]; active {
 		e.seenEvents |= events
@@ -187,13 +204,13 @@ func (q *Queue) wakeKey(events Event, k Key) {
 	}
 }
 
-// byRank orders waiters by priority, and then by when they came.
+// byRank orders waiters by priority, highest first, and then by ticket.
 func byRank(a, b *waiter) int {
 	return cmp.Or(cmp.Compare(b.lane.priority, a.lane.priority), cmp.Compare(a.ticket, b.ticket))
 }
 
-// Hurry ends the waits that another source, another root or a registry that is back may end. Earlier failures no longer
-// count.
+// Hurry ends the waits for Recovery, Link and Member, and resets the failures of all keys. It is called when
+// there is a new source or a new leader, or when the registry is back.
 func (q *Queue) Hurry() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -201,7 +218,7 @@ func (q *Queue) Hurry() {
 	q.wakeAll(Recovery|Link|Member, nil)
 }
 
-// After adds k after some time. It replaces any other wait of k.
+// AddAfter adds k after the time d. It replaces any other wait of k.
 func (q *Queue) After(k Key, d time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -210,8 +227,9 @@ func (q *Queue) After(k Key, d time.Duration) {
 	}
 }
 
-// Later adds k after some time, unless it is queued or has a timeout already. It is for a later check of a ref that does
-// not wait now, or of another ref than the worker's own.
+// AddLater adds k after the time d, unless k is already queued or has a wait with a timeout. It schedules a
+// later check of a ref that does not wait now, or of a ref other than the one that the calling worker
+// processes.
 func (q *Queue) Later(k Key, d time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -222,14 +240,15 @@ func (q *Queue) Later(k Key, d time.Duration) {
 	}
 }
 
-// WaitsFor reports whether a key waits for one of some events.
+// WaitsFor reports whether a key waits for any of the events.
 func (q *Queue) WaitsFor(k Key, events Event) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.waits[k] != nil && q.waits[k].events&events != 0
 }
 
-// Waiting returns the number of waits for some events.
+// Waiting returns the number of waits for the events. A key that waits for several of them counts once for
+// each.
 func (q *Queue) Waiting(events Event) int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
