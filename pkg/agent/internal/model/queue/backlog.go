@@ -46,18 +46,20 @@ func (q *Queue) Admits() bool {
 func (q *Queue) Prompted() (keys []Key) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	add := func(k Key, why Cause) {
-		if why == Prompted {
+
+	add := func(k Key, cause Cause) {
+		if cause == Prompted {
 			keys = append(keys, k)
 		}
 	}
+
 	for _, entries := range []map[Key]entry{q.queued, q.active} {
 		for k, e := range entries {
 			add(k, e.cause)
 		}
 	}
-	for k, why := range q.readded {
-		add(k, why)
+	for k, cause := range q.readded {
+		add(k, cause)
 	}
 	for k, w := range q.waits {
 		add(k, w.cause)

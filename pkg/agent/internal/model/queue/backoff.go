@@ -18,6 +18,8 @@ const (
 	// RefusalPause is the mean time between two checks of old refs whose pull the registry refuses. It applies
 	// to all such refs together, so the rate of checks does not grow with their number.
 	RefusalPause = 100 * time.Millisecond
+	// maxDoublings is the number of failures from which Delay uses its limit. It keeps the shift from overflowing.
+	maxDoublings = 10
 )
 
 // Delay returns the wait after a number of failures. The wait doubles with each failure up to maxDelay, and
@@ -27,7 +29,7 @@ const (
 // minDelay, since the failed request may not have been the last request of the attempt.
 func Delay(e *env.Env, failures int, maxDelay, minDelay time.Duration) time.Duration {
 	delay := maxDelay
-	if failures < 10 {
+	if failures < maxDoublings {
 		delay = min(backoffBase<<failures, maxDelay)
 	}
 	delay = e.Between(delay/2, delay)

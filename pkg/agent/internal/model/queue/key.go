@@ -15,5 +15,6 @@ func (k Key) Ref() catalog.Ref { return catalog.Ref{Repository: k.Repository, Ta
 // Reserve keeps the workers from processing a ref until release is called. If a worker is processing the ref,
 // Reserve first waits for the end of that attempt.
 func (q *Queue) Reserve(ctx context.Context, ref catalog.Ref) (release func(), err error) {
-	return func() { q.Finish(KeyOf(ref), Result{}) }, q.Take(ctx, KeyOf(ref))
+	release = func() { q.Finish(KeyOf(ref), Result{}) }
+	return release, q.Take(ctx, KeyOf(ref))
 }

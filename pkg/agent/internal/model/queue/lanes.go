@@ -12,11 +12,14 @@ import (
 //   - A key that must fetch content moves to a permit lane for its priority and its size: see permit.go.
 //   - The sweep has two lanes, which share their workers.
 
-// lane names a lane.
+// lane identifies a lane.
 type lane struct {
-	priority    transferv1.Priority // not set for the sweep
-	permitClass int                 // 0: the keys need no content, as far as is known. Else see permitLane.
-	isOld       bool                // for SweptOld
+	// priority is not set for the lanes of the sweep.
+	priority transferv1.Priority
+	// permitClass is 0 if the keys are not known to need content. In a permit lane it counts from 1: see permitLane.
+	permitClass int
+	// isOld marks the lane for keys with the cause SweptOld.
+	isOld bool
 }
 
 var (
@@ -44,21 +47,28 @@ func laneFor(cause Cause) lane {
 
 // entry is a key that is queued or active.
 type entry struct {
-	key        Key
-	cause      Cause
-	lane       lane
-	ticket     uint64 // its position in any lane. It keeps that while it waits for a permit or for the registry.
-	wantedLane lane   // the lane in which an active key has found no permit
-	seenEvents Event  // what has happened since the key became active
+	key   Key
+	cause Cause
+	lane  lane
+	// ticket is the position of the key in any lane. The key keeps it while it waits for a permit or for the registry.
+	ticket uint64
+	// wantedLane is the permit lane that an active key has last asked for. If it got no permit, it is queued there.
+	wantedLane lane
+	// seenEvents has the events that have happened since the key became active.
+	seenEvents Event
 }
 
-// lanes has the keys that wait, and counts those that are active.
+// lanes holds the queued keys, and counts the active keys. Queue.mu guards it.
 type lanes struct {
-	workers     int // for each priority
-	lastTicket  uint64
-	sweptCount  int                         // keys of the sweep so far
-	ready       map[lane]sorted.Set[entry]  // by ticket
-	overflow    map[quota]sorted.Set[entry] // keys of a repository that is as busy as it may be
+	workers    int // the number of workers for each priority
+	lastTicket uint64
+	sweptCount int // the number of keys that were taken from the lanes of the sweep
+
+	// ready has the queued keys of each lane, ordered by ticket.
+	ready map[lane]sorted.Set[entry]
+	// overflow has the keys that were set aside because their repository already uses all the workers that it may.
+	overflow map[quota]sorted.Set[entry]
+	// activeCount has the number of active keys of each lane, in total and for each repository.
 	activeCount map[quota]int
 }
 
@@ -100,7 +110,10 @@ func (ls *lanes) limit(l lane) int {
 	return permits[l.permitClass-1]
 }
 
-func (ls *lanes) hasRoom(l lane) bool { return ls.activeCount[quota{lane: l.pool()}] < ls.limit(l) }
+// hasRoom reports whether a lane has a free worker.
+func (ls *lanes) hasRoom(l lane) bool {
+	return ls.activeCount[quota{lane: l.pool()}] < ls.limit(l)
+}
 
 // hasRoomFor reports whether a repository may have another worker of a lane.
 func (ls *lanes) hasRoomFor(l lane, repository string) bool {
@@ -117,7 +130,8 @@ func (ls *lanes) add(e entry) { putEntry(ls.ready, e.lane, e) }
 // remove takes a waiting key out of its lane.
 func (ls *lanes) remove(e entry) {
 	if dropEntry(ls.ready, e.lane, e) {
-		ls.readmit(e.lane, e.key.Repository) // it may have left the overflow for a free worker
+		// The key may have left the overflow to use a free worker. The next key of its repository now gets that chance.
+		ls.readmit(e.lane, e.key.Repository)
 	} else {
 		dropEntry(ls.overflow, quota{e.lane, e.key.Repository}, e)
 	}
@@ -127,8 +141,8 @@ func (ls *lanes) remove(e entry) {
 // and the lanes of the sweep come last.
 func (ls *lanes) take() (e entry, ok bool) {
 	for p := transferv1.Priority_PRIORITY_URGENT; p > 0; p-- {
-		for size := range len(permits) + 1 {
-			if e, ok = ls.takeFrom(lane{priority: p, permitClass: size}); ok {
+		for class := range len(permits) + 1 {
+			if e, ok = ls.takeFrom(lane{priority: p, permitClass: class}); ok {
 				return e, true
 			}
 		}
@@ -176,10 +190,13 @@ func (ls *lanes) addActive(e entry, n int) {
 	if e.lane == noLane {
 		return
 	}
-	for _, s := range []quota{{lane: e.lane.pool()}, {e.lane.pool(), e.key.Repository}} {
-		ls.activeCount[s] += n
-		if ls.activeCount[s] == 0 {
-			delete(ls.activeCount, s)
+
+	total := quota{lane: e.lane.pool()}
+	ofRepository := quota{e.lane.pool(), e.key.Repository}
+	for _, counter := range []quota{total, ofRepository} {
+		ls.activeCount[counter] += n
+		if ls.activeCount[counter] == 0 {
+			delete(ls.activeCount, counter)
 		}
 	}
 }

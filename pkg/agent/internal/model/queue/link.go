@@ -12,19 +12,25 @@ import (
 // again, the link is still stopped. Otherwise the queue wakes all keys that wait for it.
 
 const (
-	// The time between two probes doubles from minProbePause to maxProbePause, unless they are urgent. A probe may take as long as
-	// maxProbePause.
-	minProbePause, maxProbePause = time.Second, 30 * time.Second
-	// minReopenDelay allows for a parent whose clock is a little behind.
+	// The pause between two probes doubles from minProbePause to maxProbePause. It does not grow for urgent keys.
+	// maxProbePause is also how long a probe may run before all keys are woken.
+	minProbePause = time.Second
+	maxProbePause = 30 * time.Second
+	// minReopenDelay is the shortest wait for the announced end of a stop. It allows for a parent whose clock is a little
+	// behind.
 	minReopenDelay = 200 * time.Millisecond
 )
 
 // linkProbes is the state of the probes. Queue.mu guards it.
 type linkProbes struct {
-	alarm     alarm // for the next probe, or for the end of the running one
-	probe     Key   // zero: none is running
-	pause     time.Duration
-	lastReset time.Time // when all keys were last tried
+	// alarm starts the next probe, or ends the running probe.
+	alarm alarm
+	// probe is the key that is being tried. It is the zero key if no probe is running.
+	probe Key
+	// pause is the current time between two probes.
+	pause time.Duration
+	// lastReset is when all keys that waited for the link were last woken.
+	lastReset time.Time
 }
 
 func (p *linkProbes) reset() {
@@ -37,7 +43,10 @@ func (p *linkProbes) reset() {
 // q.mu.
 func (q *Queue) planProbe(e entry, result Result) {
 	probes := &q.link
-	if result.Imported.After(probes.lastReset) || probes.probe == e.key && result.Wait&(Link|Permit) == 0 {
+	isProbe := probes.probe == e.key
+	probePassed := isProbe && result.Wait&(Link|Permit) == 0
+	hasNewImport := result.Imported.After(probes.lastReset)
+	if hasNewImport || probePassed {
 		q.wakeAll(Link, nil)
 		return
 	}
@@ -52,7 +61,9 @@ func (q *Queue) planProbe(e entry, result Result) {
 	if !result.Reopens.IsZero() {
 		pause = min(pause, max(time.Until(result.Reopens), minReopenDelay))
 	}
-	if probes.probe == e.key || probes.alarm.timer == nil || probes.probe == (Key{}) && pause < time.Until(probes.alarm.due) {
+
+	advancesNextProbe := probes.probe == (Key{}) && pause < time.Until(probes.alarm.due)
+	if isProbe || probes.alarm.timer == nil || advancesNextProbe {
 		probes.probe = Key{}
 		probes.alarm.set(&q.mu, pause, q.probeLink)
 	}

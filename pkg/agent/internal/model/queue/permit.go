@@ -12,12 +12,15 @@ import (
 // lastInClassLane and clientLane, which take images of any size.
 var permits = [...]int{32, 16, 8, 8, 8, 8, 16, 16}
 
-// These are values of lane.size.
+// These are values of lane.permitClass.
 const (
-	largestImageLane = len(permits) - 2
-	lastInClassLane  = len(permits) - 1
-	clientLane       = len(permits)
+	largestImageLane = len(permits) - 2 // for images of 4 GiB and more
+	lastInClassLane  = len(permits) - 1 // for images that go after all others of their priority
+	clientLane       = len(permits)     // for images that a client waits for
 )
+
+// maxSmallestImage is the size of the largest image in the first permit lane.
+const maxSmallestImage = 1<<20 - 1
 
 // permitLane returns the lane for a delivery that fetches content with the given rank.
 func permitLane(rank transfer.Rank) lane {
@@ -27,8 +30,9 @@ func permitLane(rank transfer.Rank) lane {
 	case rank.Left >= transfer.LastInClass:
 		return lane{priority: rank.Priority, permitClass: lastInClassLane}
 	}
-	above := rank.SizeClass() - transfer.Rank{Left: 1<<20 - 1}.SizeClass()
-	return lane{priority: rank.Priority, permitClass: min(1+max(above, 0), largestImageLane)}
+
+	classesAboveSmallest := rank.SizeClass() - transfer.Rank{Left: maxSmallestImage}.SizeClass()
+	return lane{priority: rank.Priority, permitClass: min(1+max(classesAboveSmallest, 0), largestImageLane)}
 }
 
 // Acquire asks for a permit to fetch content in the running attempt for k, and reports whether the attempt may

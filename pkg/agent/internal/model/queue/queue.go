@@ -51,21 +51,27 @@ type Queue struct {
 	// Backlog is the number of keys at which the queue is full: see backlog.go.
 	Backlog int
 
-	mu           sync.Mutex
-	lanes        lanes
-	queued       map[Key]entry
-	active       map[Key]entry
-	readded      map[Key]Cause
-	unranked     map[Key]bool // prompted keys whose priority is not known yet
-	waits        map[Key]*waiter
-	waiters      map[Event]map[Key]*waiter // waits, by each single event
-	failures     map[Key]int
-	wake         chan struct{}
-	released     chan struct{} // closed when work on some key ends; nil while nobody waits for that
-	link         linkProbes
-	registry     slowStart
-	stopped      bool
-	lastAdmitted time.Time // see Admits
+	mu      sync.Mutex
+	stopped bool
+	lanes   lanes
+
+	queued   map[Key]entry // the keys that wait in a lane
+	active   map[Key]entry // the keys that are being processed
+	readded  map[Key]Cause // the active keys that must be processed again afterwards
+	unranked map[Key]bool  // the prompted keys whose priority is not known yet
+	failures map[Key]int   // the number of failed attempts in a row
+
+	waits    map[Key]*waiter           // the keys that wait for an event
+	waiters  map[Event]map[Key]*waiter // the same waits, indexed by each single event
+	link     linkProbes
+	registry slowStart
+
+	// wake signals to next that a key may be ready.
+	wake chan struct{}
+	// released is closed when any attempt ends. It is nil while no call of Take waits for that.
+	released chan struct{}
+	// lastAdmitted is when Admits last accepted a repository although the queue was full.
+	lastAdmitted time.Time
 }
 
 // NewQueue returns an empty queue.
@@ -126,8 +132,9 @@ func (q *Queue) addLocked(key Key, cause Cause) {
 
 	w := q.waits[key]
 	q.endWait(key)
+
 	if _, active := q.active[key]; active {
-		if was, again := q.readded[key]; !again || cause < was {
+		if earlierCause, isReadded := q.readded[key]; !isReadded || cause < earlierCause {
 			q.readded[key] = cause
 		}
 		return
@@ -183,7 +190,9 @@ func (q *Queue) Serve(ctx context.Context, limit int, handle func(Key)) {
 
 // ServeByPriority is like Serve, but calls priority to choose the lane of each prompted key. No lock is held
 // during that call.
-func (q *Queue) ServeByPriority(ctx context.Context, limit int, priority func(Key) transferv1.Priority, handle func(Key)) {
+func (q *Queue) ServeByPriority(
+	ctx context.Context, limit int, priority func(Key) transferv1.Priority, handle func(Key),
+) {
 	q.mu.Lock()
 	q.lanes.workers = limit
 	q.mu.Unlock()
@@ -244,7 +253,9 @@ func (q *Queue) rankNewKeys(priority func(Key) transferv1.Priority) {
 	for _, k := range keys {
 		l := lane{priority: priority(k)}
 		q.mu.Lock()
-		if e, queued := q.queued[k]; queued && e.cause == Prompted && e.lane.permitClass == 0 && e.lane != l {
+		e, queued := q.queued[k]
+		isInPriorityLane := queued && e.cause == Prompted && e.lane.permitClass == 0
+		if isInPriorityLane && e.lane != l {
 			q.enqueue(e, l)
 		}
 		q.mu.Unlock()
@@ -336,13 +347,14 @@ func (q *Queue) Idle() bool {
 func (q *Queue) HasSwept() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	swept := func(why Cause) bool { return why == Swept || why == SweptWhole }
+
+	isSwept := func(cause Cause) bool { return cause == Swept || cause == SweptWhole }
 	for _, keys := range []map[Key]entry{q.active, q.queued} {
 		for _, e := range keys {
-			if swept(e.cause) {
+			if isSwept(e.cause) {
 				return true
 			}
 		}
 	}
-	return slices.ContainsFunc(slices.Collect(maps.Values(q.readded)), swept)
+	return slices.ContainsFunc(slices.Collect(maps.Values(q.readded)), isSwept)
 }

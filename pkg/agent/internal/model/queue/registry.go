@@ -16,11 +16,12 @@ const rampStep = time.Second
 
 // slowStart is the state of the keys that wait for the Registry. Queue.mu guards it.
 type slowStart struct {
-	alarm        alarm        // for the end of the pause, or for the next step
-	window       int          // how many of them may run; 0 during the pause
-	running      map[Key]bool // those that do
-	pending      []*waiter    // the others, in order
-	futilePauses int          // the pauses since one of them succeeded
+	alarm   alarm        // ends the pause, or doubles the window
+	window  int          // the number of keys that may run at once; it is 0 during the pause
+	running map[Key]bool // the keys that run in the window
+	pending []*waiter    // the keys that have not run yet, in order
+	// futilePauses is the number of pauses since a key in the window last ended without a refusal.
+	futilePauses int
 }
 
 // updateSlowStart is called after each attempt. After a refusal by the registry it begins a pause, and after
@@ -48,7 +49,9 @@ func (q *Queue) widenWindow() {
 	s := &q.registry
 	if s.window == 0 {
 		s.pending = slices.SortedFunc(maps.Values(q.waiters[Registry]), byRank)
-		if s.futilePauses%2 == 1 { // the registry may always refuse some keys, and accept the others
+		// The registry may always refuse some keys and accept the others. So after every second futile pause, the keys
+		// with the fewest failures go first.
+		if s.futilePauses%2 == 1 {
 			slices.SortStableFunc(s.pending, func(a, b *waiter) int { return q.failures[a.key] - q.failures[b.key] })
 		}
 		s.futilePauses++
@@ -61,11 +64,14 @@ func (q *Queue) widenWindow() {
 	}
 }
 
+// fillWindow queues pending keys until the window is full. It skips keys whose wait has ended in the meantime.
 func (q *Queue) fillWindow() {
-	for s := &q.registry; len(s.pending) > 0 && len(s.running) < s.window; s.pending = s.pending[1:] {
+	s := &q.registry
+	for len(s.pending) > 0 && len(s.running) < s.window {
 		if w := s.pending[0]; q.waits[w.key] == w {
 			s.running[w.key] = true
 			q.addLocked(w.key, w.cause)
 		}
+		s.pending = s.pending[1:]
 	}
 }

@@ -41,7 +41,11 @@ const (
 
 // each yields the single events of a combination.
 func (e Event) each(yield func(Event) bool) {
-	for ; e != 0 && yield(e&-e); e &= e - 1 {
+	for rest := e; rest != 0; rest &= rest - 1 { // each round clears the lowest bit
+		lowestBit := rest & -rest
+		if !yield(lowestBit) {
+			return
+		}
 	}
 }
 
@@ -66,7 +70,8 @@ func Retry(after time.Duration) Result { return Result{Wait: Recovery, After: af
 // Or returns r with a wait that also ends when the wait of other would end.
 func (r Result) Or(other Result) Result {
 	r.Wait |= other.Wait
-	if r.After == 0 || other.After > 0 && other.After < r.After {
+	otherIsSooner := other.After > 0 && other.After < r.After
+	if r.After == 0 || otherIsSooner {
 		r.After = other.After
 	}
 	return r
@@ -87,9 +92,11 @@ func (w *waiter) hasTimeout() bool { return w != nil && w.alarm.timer != nil }
 func (q *Queue) Finish(key Key, result Result) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	e := q.release(key)
-	again, added := q.readded[key]
+	readdedCause, isReadded := q.readded[key]
 	delete(q.readded, key)
+
 	if result.Failed {
 		q.failures[key]++
 	} else if result.Wait&Permit == 0 { // with a permit, the same attempt continues
@@ -109,11 +116,13 @@ func (q *Queue) Finish(key Key, result Result) {
 	if result.Wait&^(Permit|Timeout) != 0 || result.After > 0 {
 		q.beginWait(e, result.Wait, result.After)
 	}
+
 	switch {
-	case added && result.Wait != 0:
-		q.addLocked(key, min(again, e.cause)) // what was asked for first is still to be done
-	case added:
-		q.addLocked(key, again)
+	case isReadded && result.Wait != 0:
+		// The work for the first cause is not done yet, so that cause still counts.
+		q.addLocked(key, min(readdedCause, e.cause))
+	case isReadded:
+		q.addLocked(key, readdedCause)
 	case e.seenEvents&result.Wait != 0:
 		q.addLocked(key, e.cause)
 	}
@@ -233,9 +242,12 @@ func (q *Queue) After(k Key, d time.Duration) {
 func (q *Queue) Later(k Key, d time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	_, queued := q.queued[k]
-	_, again := q.readded[k]
-	if w := cmp.Or(q.waits[k], &waiter{entry: entry{key: k}}); !q.stopped && !w.hasTimeout() && !queued && !again {
+	_, isReadded := q.readded[k]
+	w := cmp.Or(q.waits[k], &waiter{entry: entry{key: k}})
+	isScheduled := w.hasTimeout() || queued || isReadded
+	if !q.stopped && !isScheduled {
 		q.beginWait(w.entry, w.events|Timeout, max(d, 1))
 	}
 }
