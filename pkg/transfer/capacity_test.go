@@ -33,7 +33,7 @@ func TestMeasure(t *testing.T) {
 		least, most int64
 	}{
 		"a first download":             {lasts: time.Second, rate: steady(2 * mb), least: 1.9 * mb, most: 2.1 * mb},
-		"too short to tell":            {lasts: leastSample / 2, rate: steady(2 * mb)},
+		"too short to tell":            {lasts: minSampleTime / 2, rate: steady(2 * mb)},
 		"a short, fast download":       {known: mb, lasts: time.Second, rate: steady(2 * mb), least: 1.9 * mb, most: 2.1 * mb},
 		"a short, slow download":       {known: 10 * mb, lasts: time.Second, rate: steady(2 * mb), least: 10 * mb, most: 10 * mb},
 		"a long, slow download":        {known: 10 * mb, lasts: 4 * time.Second, rate: steady(2 * mb), least: 1.9 * mb, most: 2.1 * mb},
@@ -55,20 +55,20 @@ func TestMeasure(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := &scheduler{carries: c.known, carriedAt: time.Now()}
-				s.pacer.trip, s.pacer.window = c.trip, mb
+				s := &scheduler{measuredRate: c.known, measuredAt: time.Now()}
+				s.pacer.roundTrip, s.pacer.window = c.trip, mb
 				var m sample
 				const tick = 10 * time.Millisecond
 				for after := time.Duration(0); after < c.lasts; after += tick {
 					time.Sleep(tick)
 					n := int64(c.rate(after) * tick.Seconds())
-					s.pacer.arrived += n
+					s.pacer.arrivedBytes += n
 					if after < c.grows {
-						s.pacer.grew = time.Now()
+						s.pacer.lastGrowth = time.Now()
 					}
 					s.measure(&m, n, c.completes && after+tick >= c.lasts)
 				}
-				if got := s.measured(); got < c.least || got > c.most {
+				if got := s.knownCapacity(); got < c.least || got > c.most {
 					t.Errorf("measured %d bytes per second, want %d to %d", got, c.least, c.most)
 				}
 			})

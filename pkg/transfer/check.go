@@ -24,35 +24,35 @@ func checkDigest(d string) error {
 	return nil
 }
 
-// checkAsker requires a complete caller and purpose, with names of limited length. Authorize decides whether
+// checkCaller requires a complete caller and purpose, with names of limited length. Authorize decides whether
 // they are true.
-func checkAsker(c *transferv1.Caller, p *transferv1.Purpose) error {
-	if c.GetSite() == "" || c.GetGroup() == "" {
+func checkCaller(caller *transferv1.Caller, purpose *transferv1.Purpose) error {
+	if caller.GetSite() == "" || caller.GetGroup() == "" {
 		return fmt.Errorf("%w: caller has no group or site", ErrInvalid)
 	}
-	if p == nil {
+	if purpose == nil {
 		return fmt.Errorf("%w: no purpose", ErrInvalid)
 	}
-	for _, s := range []string{c.GetGroup(), c.GetSite(), p.GetRepository(), p.GetTag()} {
+	for _, s := range []string{caller.GetGroup(), caller.GetSite(), purpose.GetRepository(), purpose.GetTag()} {
 		if len(s) > maxName {
 			return fmt.Errorf("%w: a name of %d bytes, at most %d", ErrInvalid, len(s), maxName)
 		}
 	}
-	if p.GetRepository() == "" {
+	if purpose.GetRepository() == "" {
 		return fmt.Errorf("%w: purpose has no repository", ErrInvalid)
 	}
-	if err := checkDigest(p.GetRoot()); err != nil {
+	if err := checkDigest(purpose.GetRoot()); err != nil {
 		return fmt.Errorf("purpose's root: %w", err)
 	}
 	return nil
 }
 
 // checkDigests accepts at most MaxDigests valid digests.
-func checkDigests(ds []string) error {
-	if len(ds) > MaxDigests {
-		return fmt.Errorf("%w: %d digests, at most %d", ErrInvalid, len(ds), MaxDigests)
+func checkDigests(list []string) error {
+	if len(list) > MaxDigests {
+		return fmt.Errorf("%w: %d digests, at most %d", ErrInvalid, len(list), MaxDigests)
 	}
-	for _, d := range ds {
+	for _, d := range list {
 		if err := checkDigest(d); err != nil {
 			return err
 		}
@@ -61,25 +61,25 @@ func checkDigests(ds []string) error {
 }
 
 // checkFetch validates a fetch request and returns the end of its range.
-func checkFetch(r *transferv1.FetchRequest) (end int64, err error) {
-	if err := checkAsker(r.GetCaller(), r.GetPurpose()); err != nil {
+func checkFetch(req *transferv1.FetchRequest) (end int64, err error) {
+	if err := checkCaller(req.GetCaller(), req.GetPurpose()); err != nil {
 		return 0, err
 	}
-	if err := checkDigest(r.GetDigest()); err != nil {
+	if err := checkDigest(req.GetDigest()); err != nil {
 		return 0, err
 	}
-	size := r.GetSize()
-	off := r.GetOffset()
-	n := r.GetLength()
+	size := req.GetSize()
+	off := req.GetOffset()
+	length := req.GetLength()
 	switch {
 	case size < 0 || size > MaxBlob:
 		return 0, fmt.Errorf("%w: size %d, want 0 to %d", ErrInvalid, size, int64(MaxBlob))
 	case off < 0 || off > size:
 		return 0, fmt.Errorf("%w: offset %d of a blob of %d bytes", ErrInvalid, off, size)
-	case n < 0 || n > size-off:
-		return 0, fmt.Errorf("%w: length %d from offset %d of a blob of %d bytes", ErrInvalid, n, off, size)
-	case n == 0:
+	case length < 0 || length > size-off:
+		return 0, fmt.Errorf("%w: length %d from offset %d of a blob of %d bytes", ErrInvalid, length, off, size)
+	case length == 0:
 		return size, nil
 	}
-	return off + n, nil
+	return off + length, nil
 }

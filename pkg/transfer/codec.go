@@ -35,8 +35,8 @@ const (
 	// pingAfter is the silence after which a client pings. It is longer than the pause between the heartbeats
 	// of a link at rest, so their connection needs no pings.
 	pingAfter = 20 * time.Second
-	// closeAfter is how long a connection stays open without a call, since its pings cost bytes.
-	closeAfter = time.Minute
+	// idleTimeout is how long a connection stays open without a call, since its pings cost bytes.
+	idleTimeout = time.Minute
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -83,7 +83,7 @@ func DialOptions() []grpc.DialOption {
 			Timeout:             liveness.Timeout - pingAfter,
 			PermitWithoutStream: true,
 		}),
-		grpc.WithIdleTimeout(closeAfter),
+		grpc.WithIdleTimeout(idleTimeout),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff: backoff.Config{
 				BaseDelay:  200 * time.Millisecond,
@@ -142,8 +142,8 @@ func (p *piece) free() {
 // size returns the number of bytes of data.
 func (p *piece) size() int { return p.bufs.Len() + len(p.GetData()) }
 
-// sum returns the CRC-32C of the data.
-func (p *piece) sum() uint32 {
+// checksum returns the CRC-32C of the data.
+func (p *piece) checksum() uint32 {
 	crc := crc32.Checksum(p.GetData(), castagnoli)
 	for _, b := range p.bufs {
 		crc = crc32.Update(crc, castagnoli, b.ReadOnlyData())
@@ -172,9 +172,9 @@ type codec struct{ encoding.CodecV2 }
 
 func newCodec() encoding.CodecV2 { return codec{encoding.GetCodecV2("proto")} }
 
-// outgoing is a FetchResponse to send. It is not a proto.Message, so a server made without ServerOptions
+// outgoingPiece is a FetchResponse to send. It is not a proto.Message, so a server made without ServerOptions
 // fails with an error instead of sending nothing.
-type outgoing struct {
+type outgoingPiece struct {
 	off  int64
 	crc  uint32
 	data mem.Buffer
@@ -183,7 +183,7 @@ type outgoing struct {
 // Marshal encodes an outgoing message as a header (offset, CRC, tag and length of the data) followed by the
 // data itself.
 func (c codec) Marshal(v any) (mem.BufferSlice, error) {
-	p, ok := v.(*outgoing)
+	p, ok := v.(*outgoingPiece)
 	if !ok {
 		return c.CodecV2.Marshal(v)
 	}

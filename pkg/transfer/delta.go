@@ -54,17 +54,17 @@ type Deltas interface {
 
 // OfferDelta implements transferv1.TransferServiceServer.
 func (s *Server) OfferDelta(ctx context.Context, req *transferv1.OfferDeltaRequest) (*transferv1.OfferDeltaResponse, error) {
-	err := checkAsker(req.GetCaller(), req.GetPurpose())
+	err := checkCaller(req.GetCaller(), req.GetPurpose())
 	if err == nil {
 		err = s.authorizeDelta(ctx, req.GetCaller(), req.GetPurpose(), req.GetDelta())
 	}
 	if err != nil {
 		return nil, toStatus(err)
 	}
-	rank := s.askedRank(&transferv1.FetchRequest{Purpose: req.GetPurpose(), Priority: req.GetPriority()})
+	rank := s.remoteRank(&transferv1.FetchRequest{Purpose: req.GetPurpose(), Priority: req.GetPriority()})
 	req.Priority = rank.Priority
 	if !s.cfg.Fellow(req.GetCaller()) {
-		if err := s.link.stops(rank); err != nil {
+		if err := s.link.stopError(rank); err != nil {
 			return nil, toStatus(err)
 		}
 	}
@@ -83,22 +83,22 @@ func (s *Server) authorizeFetch(ctx context.Context, req *transferv1.FetchReques
 	return s.cfg.Deltas.Confirm(ctx, req)
 }
 
-func (s *Server) authorizeDelta(ctx context.Context, c *transferv1.Caller, p *transferv1.Purpose, d *transferv1.Delta) error {
-	target := d.GetTarget()
-	if err := checkDigests([]string{cmp.Or(d.GetBase(), target), cmp.Or(d.GetBaseRoot(), target), target}); err != nil {
+func (s *Server) authorizeDelta(ctx context.Context, caller *transferv1.Caller, purpose *transferv1.Purpose, delta *transferv1.Delta) error {
+	target := delta.GetTarget()
+	if err := checkDigests([]string{cmp.Or(delta.GetBase(), target), cmp.Or(delta.GetBaseRoot(), target), target}); err != nil {
 		return err
 	}
-	if size := d.GetTargetSize(); size <= 0 || size > MaxBlob {
+	if size := delta.GetTargetSize(); size <= 0 || size > MaxBlob {
 		return fmt.Errorf("%w: a target of %d bytes, want 1 to %d", ErrInvalid, size, int64(MaxBlob))
 	}
-	if s.cfg.Deltas == nil || !s.cfg.Fellow(c) && !s.isBelow(c) {
-		return fmt.Errorf("%w: this site has no deltas for %s", ErrNotFound, c.GetGroup())
+	if s.cfg.Deltas == nil || !s.cfg.Fellow(caller) && !s.isBelow(caller) {
+		return fmt.Errorf("%w: this site has no deltas for %s", ErrNotFound, caller.GetGroup())
 	}
-	return s.cfg.Authorize(ctx, c, p, true, target)
+	return s.cfg.Authorize(ctx, caller, purpose, true, target)
 }
 
 // Stops returns the StoppedError of this site's link if that stops content of a priority now, and otherwise nil.
-func (f *Fetcher) Stops(p transferv1.Priority) error { return f.link.stops(Rank{Priority: p}) }
+func (f *Fetcher) Stops(p transferv1.Priority) error { return f.link.stopError(Rank{Priority: p}) }
 
 // countLink counts the bytes that a flight has received from outside the group, once it is known what they were for.
 func (fl *flight) countLink() {
@@ -109,5 +109,5 @@ func (fl *flight) countLink() {
 			reason = linkDelta
 		}
 	}
-	fl.f.metrics.link.WithLabelValues(reason).Add(float64(fl.uncounted.Swap(0)))
+	fl.fetcher.metrics.link.WithLabelValues(reason).Add(float64(fl.uncountedBytes.Swap(0)))
 }

@@ -29,16 +29,16 @@ func segmentSize(size int64) int64 {
 
 // segments distributes the missing ranges in order.
 type segments struct {
-	mu   sync.Mutex
-	todo []store.Range
+	mu      sync.Mutex
+	pending []store.Range
 }
 
-func newSegments(missing []store.Range, size int64) *segments {
+func newSegments(missing []store.Range, segmentBytes int64) *segments {
 	s := new(segments)
 	for _, r := range missing {
 		for r.Len > 0 {
-			n := min(r.Len, size-r.Off%size)
-			s.todo = append(s.todo, store.Range{Off: r.Off, Len: n})
+			n := min(r.Len, segmentBytes-r.Off%segmentBytes)
+			s.pending = append(s.pending, store.Range{Off: r.Off, Len: n})
 			r.Off += n
 			r.Len -= n
 		}
@@ -50,17 +50,17 @@ func newSegments(missing []store.Range, size int64) *segments {
 func (s *segments) next(maxBytes int64) (store.Range, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.todo) == 0 {
+	if len(s.pending) == 0 {
 		return store.Range{}, false
 	}
-	r := s.todo[0]
+	r := s.pending[0]
 	maxBytes -= r.Off % maxBytes
 	if r.Len > maxBytes {
-		s.todo[0] = store.Range{Off: r.Off + maxBytes, Len: r.Len - maxBytes}
+		s.pending[0] = store.Range{Off: r.Off + maxBytes, Len: r.Len - maxBytes}
 		r.Len = maxBytes
 		return r, true
 	}
-	s.todo = s.todo[1:]
+	s.pending = s.pending[1:]
 	return r, true
 }
 
@@ -68,46 +68,46 @@ func (s *segments) next(maxBytes int64) (store.Range, bool) {
 func (s *segments) putBack(r store.Range) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	i, _ := slices.BinarySearchFunc(s.todo, r, func(a, b store.Range) int { return cmp.Compare(a.Off, b.Off) })
-	s.todo = slices.Insert(s.todo, i, r)
+	i, _ := slices.BinarySearchFunc(s.pending, r, func(a, b store.Range) int { return cmp.Compare(a.Off, b.Off) })
+	s.pending = slices.Insert(s.pending, i, r)
 }
 
 // download is a flight's attempt to get the missing ranges from one source.
 type download struct {
-	fl       *flight
-	in       content
-	src      Source
-	req      Request
-	client   transferv1.TransferServiceClient
-	segs     *segments
-	accepted func()
-	widen    func()          // starts the additional streams of a long link
-	wanted   context.Context // ends when all segments are taken
-	drained  func()
-	peer     *peer
-	sample   sample
-	enough   func() bool // ends the download early; it may be nil
-	// admitting ends when a stream has enough. That leaves a gap, so a window makes no more room for the others.
-	admitting     context.Context
+	flight           *flight
+	content          content
+	src              Source
+	req              Request
+	client           transferv1.TransferServiceClient
+	segments         *segments
+	onContent        func()
+	startLongStreams func()          // starts the additional streams of a long link
+	hasSegments      context.Context // ends when all segments are taken
+	markDrained      func()
+	peer             *peer
+	sample           sample
+	hasEnough        func() bool // ends the download early; it may be nil
+	// admitCtx ends when a stream has enough. That leaves a gap, so a window makes no more room for the others.
+	admitCtx      context.Context
 	stopAdmitting context.CancelCauseFunc
 }
 
 // downloadFrom gets everything that is missing from one source. It returns nil when nothing is missing any
 // more.
 func (fl *flight) downloadFrom(src Source, req Request) error {
-	return fl.routed(src, func(ctx context.Context) error { return fl.download(ctx, src, req, nil) })
+	return fl.withSource(src, func(ctx context.Context) error { return fl.download(ctx, src, req, nil) })
 }
 
-// routed makes src the source of the flight, and calls get with a context that Reroute ends.
-func (fl *flight) routed(src Source, get func(context.Context) error) error {
+// withSource makes src the source of the flight, and calls get with a context that Reroute ends.
+func (fl *flight) withSource(src Source, get func(context.Context) error) error {
 	ctx, reroute := context.WithCancelCause(fl.ctx)
 	defer reroute(nil)
 	fl.mu.Lock()
 	fl.source = src
 	fl.lastErr = nil
-	fl.reroute = reroute
+	fl.cancelDownload = reroute
 	fl.mu.Unlock()
-	if len(fl.yield) > 0 {
+	if len(fl.yieldRequest) > 0 {
 		return &localError{errRerouted}
 	}
 	err := get(ctx)
@@ -121,53 +121,53 @@ func (fl *flight) routed(src Source, get func(context.Context) error) error {
 //
 // It starts with one stream; the others start when the source has proven that it can send the blob. A blob that
 // overtakes others starts with all of them, or those would fill the link again during the first request.
-func (fl *flight) download(ctx context.Context, src Source, req Request, enough func() bool) error {
-	client, err := fl.f.cfg.Dial(ctx, src.Addr)
+func (fl *flight) download(ctx context.Context, src Source, req Request, hasEnough func() bool) error {
+	client, err := fl.fetcher.cfg.Dial(ctx, src.Addr)
 	if err != nil {
 		return fmt.Errorf("dialling: %w", err)
 	}
 	fl.fromMember.Store(!src.Upstream)
 	defer fl.fromMember.Store(false)
-	peer := fl.f.peers.get(src.Addr)
-	defer fl.f.peers.put(src.Addr)
+	peer := fl.fetcher.peers.acquire(src.Addr)
+	defer fl.fetcher.peers.release(src.Addr)
 	d := &download{
-		fl:     fl,
-		in:     fl.in,
-		src:    src,
-		req:    req,
-		client: client,
-		peer:   peer,
-		enough: enough,
-		segs:   newSegments(fl.parts.missing(fl.in), fl.segment()),
+		flight:    fl,
+		content:   fl.content,
+		src:       src,
+		req:       req,
+		client:    client,
+		peer:      peer,
+		hasEnough: hasEnough,
+		segments:  newSegments(fl.assembler.missing(fl.content), fl.segmentSize()),
 	}
-	g, ctx := errgroup.WithContext(ctx)
-	d.wanted, d.drained = context.WithCancel(ctx)
-	defer d.drained()
-	d.admitting, d.stopAdmitting = context.WithCancelCause(ctx)
+	group, ctx := errgroup.WithContext(ctx)
+	d.hasSegments, d.markDrained = context.WithCancel(ctx)
+	defer d.markDrained()
+	d.admitCtx, d.stopAdmitting = context.WithCancelCause(ctx)
 	defer d.stopAdmitting(nil)
-	streams := fl.f.cfg.Streams
-	start := func(from, to int) func() {
+	streams := fl.fetcher.cfg.Streams
+	starter := func(from, to int) func() {
 		return sync.OnceFunc(func() {
 			for n := from; n < to; n++ {
-				g.Go(func() error { return d.stream(ctx, n) })
+				group.Go(func() error { return d.stream(ctx, n) })
 			}
 		})
 	}
-	moreStreams := start(1, streams)
-	d.widen = start(streams, streamsPerConnection*fl.f.longConnections())
-	d.accepted = sync.OnceFunc(func() {
+	startMoreStreams := starter(1, streams)
+	d.startLongStreams = starter(streams, streamsPerConnection*fl.fetcher.longConnections())
+	d.onContent = sync.OnceFunc(func() {
 		fl.upstream.Store(src.Upstream)
-		fl.start()
-		moreStreams()
+		fl.markStarted()
+		startMoreStreams()
 	})
-	g.Go(func() error {
-		if src.Upstream && fl.f.link.overtakes(fl.rank()) {
-			moreStreams()
+	group.Go(func() error {
+		if src.Upstream && fl.fetcher.link.overtakes(fl.rank()) {
+			startMoreStreams()
 		}
 		return d.stream(ctx, 0)
 	})
 	defer fl.upstream.Store(false)
-	return g.Wait()
+	return group.Wait()
 }
 
 var (
@@ -176,16 +176,16 @@ var (
 	errEnough   = errors.New("no more is requested")
 )
 
-// wish returns what the scheduler must know of a request for some bytes at an offset.
-func (d *download) wish(off, size int64) wish {
-	return wish{
-		rank:     d.fl.rank,
-		off:      off,
-		size:     size,
-		left:     d.fl.left,
-		divides:  true,
-		budgeted: d.src.Upstream,
-		paced:    d.src.Upstream,
+// turnRequest returns what the scheduler must know of a request for some bytes at an offset.
+func (d *download) turnRequest(off, size int64) turnRequest {
+	return turnRequest{
+		rank:      d.flight.rank,
+		off:       off,
+		size:      size,
+		left:      d.flight.bytesLeft,
+		divisible: true,
+		budgeted:  d.src.Upstream,
+		paced:     d.src.Upstream,
 	}
 }
 
@@ -197,31 +197,31 @@ func (f *Fetcher) longConnections() int { return 2 * f.cfg.Streams }
 
 // stream is the n-th of the download, and fetches one segment after another.
 func (d *download) stream(ctx context.Context, n int) error {
-	f := d.fl.f
-	r := &request{client: d.client}
-	connection := n % f.longConnections() // 0 is the common one
-	spreads := connection > 0 && d.src.Upstream && d.fl.size >= SmallBlob && f.cfg.DialMore != nil
+	fetcher := d.flight.fetcher
+	state := &streamState{client: d.client}
+	connection := n % fetcher.longConnections() // 0 is the common one
+	mayConnect := connection > 0 && d.src.Upstream && d.flight.size >= SmallBlob && fetcher.cfg.DialMore != nil
 	for {
-		if spreads && f.link.isLong() {
-			d.widen()
-			r.client = d.connect(connection)
-			spreads = false
+		if mayConnect && fetcher.link.isLong() {
+			d.startLongStreams()
+			state.client = d.connect(connection)
+			mayConnect = false
 		}
-		seg, ok := d.segs.next(d.nextSize(r))
+		seg, ok := d.segments.next(d.nextSize(state))
 		if !ok {
-			d.drained()
+			d.markDrained()
 			return nil
 		}
-		if w := d.fl.window; d.fl.passing {
-			if err := w.Admit(d.admitting, seg.Off+seg.Len); context.Cause(d.admitting) == errEnough {
+		if w := d.flight.window; d.flight.isPassage {
+			if err := w.Admit(d.admitCtx, seg.Off+seg.Len); context.Cause(d.admitCtx) == errEnough {
 				return nil
 			} else if err != nil {
 				return &localError{err}
 			}
 		}
-		if err := d.fetch(ctx, r, seg); err == errEnough {
+		if err := d.fetch(ctx, state, seg); err == errEnough {
 			d.stopAdmitting(err)
-			d.drained()
+			d.markDrained()
 			return nil
 		} else if err != nil {
 			return err
@@ -234,14 +234,14 @@ func (d *download) stream(ctx context.Context, n int) error {
 // After a loss, one connection of a long link can be twenty times as slow as the others. The registry and the sites below
 // would all wait for its segment. So a stream takes no more there than it has lately brought in two horizons. A request
 // on an ordinary connection needs about one.
-func (d *download) nextSize(last *request) int64 {
-	link := &d.fl.f.link
-	size := link.requestSize(d.wish(0, 0))
+func (d *download) nextSize(last *streamState) int64 {
+	link := &d.flight.fetcher.link
+	size := link.requestSize(d.turnRequest(0, 0))
 	if !d.src.Upstream || !link.isLong() || last.rate == 0 {
 		return size
 	}
 	maxSize := int64(2 * link.horizon().Seconds() * last.rate)
-	for size > max(maxSize, longRequest) {
+	for size > max(maxSize, minLongRequest) {
 		size /= 2
 	}
 	return size
@@ -250,26 +250,26 @@ func (d *download) nextSize(last *request) int64 {
 // connect returns a client on the n-th additional connection, or else the common one. It requests the empty
 // range at the end of the blob, so that no turn waits for the handshake.
 func (d *download) connect(n int) transferv1.TransferServiceClient {
-	client, err := d.fl.f.cfg.DialMore(d.wanted, d.src.Addr, n)
+	client, err := d.flight.fetcher.cfg.DialMore(d.hasSegments, d.src.Addr, n)
 	if err != nil {
 		return d.client
 	}
-	if _, err := d.askEmpty(d.wanted, client, 0); !errors.Is(err, io.EOF) {
+	if _, err := d.requestEmptyRange(d.hasSegments, client, 0); !errors.Is(err, io.EOF) {
 		return d.client
 	}
 	return client
 }
 
-// askEmpty requests the empty range at the end of the blob, and returns the first answer.
-func (d *download) askEmpty(
+// requestEmptyRange requests the empty range at the end of the blob, and returns the first answer.
+func (d *download) requestEmptyRange(
 	ctx context.Context, client transferv1.TransferServiceClient, id uint64,
 ) (*transferv1.FetchResponse, error) {
 	stream, err := client.Fetch(ctx, &transferv1.FetchRequest{
-		Caller:  d.fl.f.cfg.Self,
+		Caller:  d.flight.fetcher.cfg.Self,
 		Purpose: d.req.Purpose(),
-		Digest:  d.fl.digest,
-		Size:    d.fl.size,
-		Offset:  d.fl.size,
+		Digest:  d.flight.digest,
+		Size:    d.flight.size,
+		Offset:  d.flight.size,
 		Delta:   d.req.Delta.Message(),
 		Id:      id,
 	})
@@ -279,18 +279,18 @@ func (d *download) askEmpty(
 	return stream.Recv()
 }
 
-// segment returns segmentSize, or less if the window could not hold several segments of that size.
-func (fl *flight) segment() int64 {
+// segmentSize returns segmentSize, or less if the window could not hold several segments of that size.
+func (fl *flight) segmentSize() int64 {
 	n := segmentSize(fl.size)
-	if fl.passing {
+	if fl.isPassage {
 		n = min(n, max(fl.window.Room()/4/store.PieceSize, 1)*store.PieceSize)
 	}
 	return n
 }
 
-// request is the state of a stream. It describes the current request, or the last one.
-type request struct {
-	expected
+// streamState is the state of a stream. It describes the current request, or the last one.
+type streamState struct {
+	expectedRange
 	client     transferv1.TransferServiceClient
 	turn       *turn
 	id         uint64
@@ -300,174 +300,174 @@ type request struct {
 
 // fetch gets one segment: with one request, or with several if its turns are shorter. After an error the
 // complete blocks are kept.
-func (d *download) fetch(ctx context.Context, r *request, seg store.Range) (err error) {
-	r.expected = expected{pos: seg.Off}
-	r.segmentEnd = seg.Off + seg.Len
-	for r.pos < r.segmentEnd && err == nil {
-		err = d.fetchInTurn(ctx, r)
-		kept := d.fl.parts.kept(r.pos)
-		d.lost(r.pos - kept)
-		r.pos = kept
+func (d *download) fetch(ctx context.Context, state *streamState, seg store.Range) (err error) {
+	state.expectedRange = expectedRange{pos: seg.Off}
+	state.segmentEnd = seg.Off + seg.Len
+	for state.pos < state.segmentEnd && err == nil {
+		err = d.fetchInTurn(ctx, state)
+		kept := d.flight.assembler.keptUpTo(state.pos)
+		d.countLost(state.pos - kept)
+		state.pos = kept
 	}
 	return err
 }
 
 // fetchInTurn waits for a turn, and requests as much of the segment as that allows.
-func (d *download) fetchInTurn(ctx context.Context, r *request) (err error) {
-	asking, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
+func (d *download) fetchInTurn(ctx context.Context, state *streamState) (err error) {
+	requestCtx, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer cancel(nil)
-	d.fl.updateRank()
-	w := d.wish(r.pos, r.segmentEnd-r.pos)
-	w.recall = func() { cancel(errRecalled) }
-	if r.turn, err = d.fl.f.link.take(ctx, w); err != nil {
+	d.flight.updateRank()
+	turnReq := d.turnRequest(state.pos, state.segmentEnd-state.pos)
+	turnReq.recall = func() { cancel(errRecalled) }
+	if state.turn, err = d.flight.fetcher.link.acquire(ctx, turnReq); err != nil {
 		return err
 	}
-	turn := r.turn
+	turn := state.turn
 	defer turn.end()
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	if d.enough != nil && d.enough() {
+	if d.hasEnough != nil && d.hasEnough() {
 		return errEnough
 	}
-	r.end, r.id = r.pos+r.turn.size, d.fl.f.requests.Add(1)
+	state.end, state.id = state.pos+state.turn.size, d.flight.fetcher.lastRequestID.Add(1)
 	// A client reads in order. If the link has become slower, one stream would bring its next bytes at a fraction of the rate.
-	if turn.ranked.ClientWaits && !d.fl.passing && r.end < r.segmentEnd {
-		d.segs.putBack(store.Range{Off: r.end, Len: r.segmentEnd - r.end})
-		r.segmentEnd = r.end
+	if turn.lastRank.ClientWaits && !d.flight.isPassage && state.end < state.segmentEnd {
+		d.segments.putBack(store.Range{Off: state.end, Len: state.segmentEnd - state.end})
+		state.segmentEnd = state.end
 	}
 	// What is under way crosses the link even if nobody wants it now. So it is kept for the next flight.
 	defer context.AfterFunc(ctx, func() {
-		if w.paced && context.Cause(ctx) == ErrReleased {
+		if turnReq.paced && context.Cause(ctx) == ErrReleased {
 			turn.abandon()
 		} else {
 			cancel(context.Cause(ctx))
 		}
 	})()
-	defer context.AfterFunc(d.fl.f.ctx, func() { cancel(ErrClosed) })()
-	asked := span{began: time.Now(), before: r.pos}
-	err = d.ask(asking, r)
-	r.rate = asked.rate(r.pos)
-	switch cause := context.Cause(asking); {
+	defer context.AfterFunc(d.flight.fetcher.ctx, func() { cancel(ErrClosed) })()
+	requestSpan := span{began: time.Now(), bytesBefore: state.pos}
+	err = d.sendRequest(requestCtx, state)
+	state.rate = requestSpan.rate(state.pos)
+	switch cause := context.Cause(requestCtx); {
 	case err != nil && errors.As(errors.Join(err, cause), new(*localError)): // this stream or another one can't write
-		go d.countRecalled(*r)
+		go d.countRecalled(*state)
 	case errors.Is(cause, errRecalled):
-		go d.countRecalled(*r)
+		go d.countRecalled(*state)
 		return nil
 	}
 	return err
 }
 
-// ask sends one request and takes the answers.
-func (d *download) ask(ctx context.Context, r *request) error {
+// sendRequest sends one request and takes the answers.
+func (d *download) sendRequest(ctx context.Context, state *streamState) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	w := newWatch(d.peer, d.fl.f.cfg.Stall, cancel)
-	defer w.disarm()
-	w.arm()
-	stream, err := r.client.Fetch(ctx, &transferv1.FetchRequest{
-		Caller:        d.fl.f.cfg.Self,
+	watchdog := newStallWatch(d.peer, d.flight.fetcher.cfg.Stall, cancel)
+	defer watchdog.disarm()
+	watchdog.arm()
+	stream, err := state.client.Fetch(ctx, &transferv1.FetchRequest{
+		Caller:        d.flight.fetcher.cfg.Self,
 		Purpose:       d.req.Purpose(),
-		Digest:        d.fl.digest,
-		Size:          d.fl.size,
-		Offset:        r.pos,
-		Length:        r.end - r.pos,
+		Digest:        d.flight.digest,
+		Size:          d.flight.size,
+		Offset:        state.pos,
+		Length:        state.end - state.pos,
 		ReadThrough:   d.src.ReadThrough,
-		Suspect:       d.fl.f.bad.suspect(d.src, d.fl.claim()),
+		Suspect:       d.flight.fetcher.penalties.isSuspect(d.src, d.flight.claim()),
 		ReportWaiting: d.src.ReadThrough,
-		Priority:      r.turn.ranked.Priority,
-		Left:          r.turn.ranked.Left,
-		ClientWaits:   r.turn.ranked.ClientWaits,
+		Priority:      state.turn.lastRank.Priority,
+		Left:          state.turn.lastRank.Left,
+		ClientWaits:   state.turn.lastRank.ClientWaits,
 		Delta:         d.req.Delta.Message(),
-		Id:            r.id,
+		Id:            state.id,
 	})
 	if err != nil {
 		return wireError(ctx, err)
 	}
-	w.follow(stream.Context())
-	m := &piece{FetchResponse: new(transferv1.FetchResponse)}
-	defer m.free()
-	for begin := r.pos; ; {
-		switch err := stream.RecvMsg(m); {
-		case errors.Is(err, io.EOF) && r.pos == r.end:
+	watchdog.follow(stream.Context())
+	msg := &piece{FetchResponse: new(transferv1.FetchResponse)}
+	defer msg.free()
+	for begin := state.pos; ; {
+		switch err := stream.RecvMsg(msg); {
+		case errors.Is(err, io.EOF) && state.pos == state.end:
 			return nil
 		case errors.Is(err, io.EOF):
-			return fmt.Errorf("%w: at byte %d of %d", ErrTruncated, r.pos, r.end)
+			return fmt.Errorf("%w: at byte %d of %d", ErrTruncated, state.pos, state.end)
 		case err != nil:
 			return wireError(ctx, err)
 		}
-		if m.GetWaiting() && d.src.ReadThrough {
-			w.sourceWaits()
-			r.turn.pause()
+		if msg.GetWaiting() && d.src.ReadThrough {
+			watchdog.noteSourceWaits()
+			state.turn.pause()
 			continue
 		}
-		w.disarm()
-		if r.pos == begin {
-			r.turn.lookedUp(lookupOf(stream))
+		watchdog.disarm()
+		if state.pos == begin {
+			state.turn.recordLookup(lookupOf(stream))
 		}
-		if err := d.take(r, m); err != nil {
+		if err := d.handleMessage(state, msg); err != nil {
 			return err
 		}
-		w.arm()
+		watchdog.arm()
 	}
 }
 
-// take checks one message and writes its data.
-func (d *download) take(r *request, m *piece) error {
-	fl := d.fl
-	n := m.size()
-	d.received(m.GetOffset(), n)
-	if err := r.check(m, n); err != nil {
-		d.lost(int64(n))
+// handleMessage checks one message and writes its data.
+func (d *download) handleMessage(state *streamState, msg *piece) error {
+	fl := d.flight
+	n := msg.size()
+	d.countReceived(msg.GetOffset(), n)
+	if err := state.check(msg, n); err != nil {
+		d.countLost(int64(n))
 		return err
 	}
-	r.turn.got(int64(n))
+	state.turn.recordBytes(int64(n))
 	if d.src.Upstream {
-		fl.f.link.measure(&d.sample, int64(n), fl.left() <= int64(n))
+		fl.fetcher.link.measure(&d.sample, int64(n), fl.bytesLeft() <= int64(n))
 	}
-	d.accepted()
-	before := fl.parts.kept(r.pos)
-	err := m.each(func(p []byte) error {
-		if err := fl.parts.add(d.in, r.pos, p); err != nil {
+	d.onContent()
+	before := fl.assembler.keptUpTo(state.pos)
+	err := msg.each(func(p []byte) error {
+		if err := fl.assembler.add(d.content, state.pos, p); err != nil {
 			// The piece is dropped. The callers count what this request has brought of it since the last whole block.
-			begin := r.pos - r.pos%store.PieceSize
+			begin := state.pos - state.pos%store.PieceSize
 			end := min(begin+store.PieceSize, fl.size)
-			d.lost(fl.parts.kept(r.pos) - begin + end - min(r.end, end))
-			return &localError{fmt.Errorf("writing %s at byte %d: %w", fl.digest, r.pos, err)}
+			d.countLost(fl.assembler.keptUpTo(state.pos) - begin + end - min(state.end, end))
+			return &localError{fmt.Errorf("writing %s at byte %d: %w", fl.digest, state.pos, err)}
 		}
-		r.pos += int64(len(p))
+		state.pos += int64(len(p))
 		return nil
 	})
-	m.free()
-	if kept := fl.parts.kept(r.pos) - before; kept > 0 {
+	msg.free()
+	if kept := fl.assembler.keptUpTo(state.pos) - before; kept > 0 {
 		fl.have.Add(kept)
 		fl.mu.Lock()
-		fl.gave[d.src] += kept
+		fl.bytesBySource[d.src] += kept
 		fl.mu.Unlock()
 	}
 	return err
 }
 
-func (d *download) received(off int64, n int) {
-	d.fl.f.count(d.src, d.peer, n)
+func (d *download) countReceived(off int64, n int) {
+	d.flight.fetcher.countReceived(d.src, d.peer, n)
 	switch {
-	case d.fl.seen:
-		d.fl.f.metrics.resent.WithLabelValues(resentEvicted).Add(float64(n))
-	case off < d.fl.passed:
-		d.fl.f.metrics.resent.WithLabelValues(resentPassed).Add(float64(n))
+	case d.flight.committedBefore:
+		d.flight.fetcher.metrics.resent.WithLabelValues(resentEvicted).Add(float64(n))
+	case off < d.flight.passedBefore:
+		d.flight.fetcher.metrics.resent.WithLabelValues(resentPassed).Add(float64(n))
 	}
-	d.fl.meter.add(n)
+	d.flight.meter.add(n)
 	if d.src.Upstream {
-		d.fl.uncounted.Add(int64(n))
-		if d.req.Delta == (Delta{}) || d.fl.rebuilds.Load() {
-			d.fl.countLink()
+		d.flight.uncountedBytes.Add(int64(n))
+		if d.req.Delta == (Delta{}) || d.flight.rebuilds.Load() {
+			d.flight.countLink()
 		}
 	}
 }
 
-// count records bytes received from a source.
-func (f *Fetcher) count(src Source, peer *peer, n int) {
-	peer.last.Store(time.Now().UnixNano())
+// countReceived records bytes received from a source.
+func (f *Fetcher) countReceived(src Source, peer *peer, n int) {
+	peer.lastReceived.Store(time.Now().UnixNano())
 	kind := kindMember
 	if src.Upstream {
 		kind = kindUpstream
@@ -479,9 +479,9 @@ func (f *Fetcher) count(src Source, peer *peer, n int) {
 	}
 }
 
-// lost counts received bytes that have to be sent again.
-func (d *download) lost(n int64) {
+// countLost counts received bytes that have to be sent again.
+func (d *download) countLost(n int64) {
 	if n > 0 {
-		d.fl.f.metrics.resent.WithLabelValues(resentBreak).Add(float64(n))
+		d.flight.fetcher.metrics.resent.WithLabelValues(resentBreak).Add(float64(n))
 	}
 }

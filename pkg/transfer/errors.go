@@ -79,12 +79,12 @@ func toStatus(err error) error {
 	case errors.Is(err, ErrCorrupt), errors.Is(err, store.ErrDigestMismatch):
 		code = codes.DataLoss
 	default:
-		var own interface{ GRPCStatus() *status.Status }
-		if errors.As(err, &own) && (own.GRPCStatus().Code() != codes.Unavailable ||
-			len(own.GRPCStatus().Details()) > 0) {
-			return own.GRPCStatus().Err()
+		var statusErr interface{ GRPCStatus() *status.Status }
+		if errors.As(err, &statusErr) && (statusErr.GRPCStatus().Code() != codes.Unavailable ||
+			len(statusErr.GRPCStatus().Details()) > 0) {
+			return statusErr.GRPCStatus().Err()
 		}
-		return unavailable(err)
+		return unavailableStatus(err)
 	}
 	return status.Error(code, wording.Of(err))
 }
@@ -113,7 +113,7 @@ func fromStatus(err error) error {
 	if err == nil {
 		return nil
 	}
-	if known := cmp.Or(fromOlder(err), fromStop(err)); known != nil {
+	if known := cmp.Or(fromOlderStatus(err), fromStopStatus(err)); known != nil {
 		return known
 	}
 	var sentinel error

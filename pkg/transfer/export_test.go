@@ -10,7 +10,7 @@ import (
 
 // Exported for tests.
 
-const Block = block
+const Block = blockSize
 
 var (
 	NewCodec    = newCodec
@@ -36,7 +36,7 @@ func Encode(c encoding.CodecV2, off int64, crc uint32, data []byte) ([]byte, err
 	copy(*buf, data)
 	b := mem.NewBuffer(buf, &buffers)
 	defer b.Free()
-	out, err := c.Marshal(&outgoing{off: off, crc: crc, data: b})
+	out, err := c.Marshal(&outgoingPiece{off: off, crc: crc, data: b})
 	if err != nil {
 		return nil, err
 	}
@@ -46,14 +46,14 @@ func Encode(c encoding.CodecV2, off int64, crc uint32, data []byte) ([]byte, err
 
 // Receiver receives one range without a network.
 type Receiver struct {
-	expected
+	expectedRange
 	in    *store.Ingest
 	parts *assembler
 }
 
 // NewReceiver expects [off, end) of the ingest's blob.
 func NewReceiver(in *store.Ingest, off, end, size int64) *Receiver {
-	return &Receiver{expected{off, end}, in, newAssembler(size)}
+	return &Receiver{expectedRange{off, end}, in, newAssembler(size)}
 }
 
 // Take decodes, checks and writes one message.

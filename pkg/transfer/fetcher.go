@@ -91,34 +91,34 @@ type FetcherConfig struct {
 
 // Fetcher brings blobs from other sites into the spool. Fetch blocks until Run is called.
 type Fetcher struct {
-	requests atomic.Uint64 // the last ID of a request
+	lastRequestID atomic.Uint64 // the last ID of a request
 
-	cfg     FetcherConfig
-	log     *slog.Logger
-	metrics *fetchMetrics
-	slots   slots
-	bad     penalties
-	peers   peers
-	link    scheduler
-	meter   meter
-	running chan struct{} // closed by Run
-	wg      sync.WaitGroup
+	cfg       FetcherConfig
+	log       *slog.Logger
+	metrics   *fetchMetrics
+	slots     slots
+	penalties penalties
+	peers     peers
+	link      scheduler
+	meter     meter
+	running   chan struct{} // closed by Run
+	wg        sync.WaitGroup
 
 	mu      sync.Mutex
 	ctx     context.Context // of the flights; nil before Run
 	closed  bool
 	flights map[string]*flight // by digest, until they have ended
 	// Digests committed by this process, to count what was evicted and fetched again; bounded.
-	had      map[string]bool
-	passed   map[string]int64 // how much of each blob came through windows, to count what came again; bounded
-	relays   relays
-	imported time.Time
+	committed   map[string]bool
+	passedBytes map[string]int64 // how much of each blob came through windows, to count what came again; bounded
+	relays      relays
+	lastImport  time.Time
 	// The unfinished pieces of flights that have failed, for the next attempt; bounded.
 	unfinished map[claim]*assembler
 }
 
-// maxHad bounds the number of digests in Fetcher.had and Fetcher.passed.
-const maxHad = 16384
+// maxRemembered bounds the number of digests in Fetcher.had and Fetcher.passed.
+const maxRemembered = 16384
 
 // NewFetcher validates cfg and returns a Fetcher that is idle until Run.
 func NewFetcher(cfg FetcherConfig) (*Fetcher, error) {
@@ -135,27 +135,27 @@ func NewFetcher(cfg FetcherConfig) (*Fetcher, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	m, err := newFetchMetrics(cfg.Registerer)
+	metrics, err := newFetchMetrics(cfg.Registerer)
 	if err != nil {
 		return nil, fmt.Errorf("registering metrics: %w", err)
 	}
 	return &Fetcher{
-		cfg:     cfg,
-		log:     cfg.Logger,
-		metrics: m,
-		slots:   slots{large: cfg.Blobs, small: cfg.SmallBlobs},
-		link:    scheduler{configured: limit{cfg.Download}},
-		running: make(chan struct{}),
-		flights: make(map[string]*flight),
-		had:     make(map[string]bool),
-		passed:  make(map[string]int64),
+		cfg:         cfg,
+		log:         cfg.Logger,
+		metrics:     metrics,
+		slots:       slots{large: cfg.Blobs, small: cfg.SmallBlobs},
+		link:        scheduler{configuredLimit: limit{cfg.Download}},
+		running:     make(chan struct{}),
+		flights:     make(map[string]*flight),
+		committed:   make(map[string]bool),
+		passedBytes: make(map[string]int64),
 
 		unfinished: make(map[claim]*assembler),
 	}, nil
 }
 
-// choices returns the functions that choose sources, in the order in which they are tried.
-func (f *Fetcher) choices() []func(context.Context, Request) ([]Source, error) {
+// sourceChoosers returns the functions that choose sources, in the order in which they are tried.
+func (f *Fetcher) sourceChoosers() []func(context.Context, Request) ([]Source, error) {
 	if f.cfg.Resort == nil {
 		return []func(context.Context, Request) ([]Source, error){f.cfg.Sources}
 	}
@@ -170,8 +170,8 @@ func (f *Fetcher) Run(ctx context.Context) error {
 		f.mu.Unlock()
 		return errors.New("transfer: Run called twice")
 	}
-	fctx, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
-	f.ctx = fctx
+	flightCtx, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
+	f.ctx = flightCtx
 	close(f.running)
 	f.mu.Unlock()
 
@@ -198,7 +198,7 @@ func (f *Fetcher) Fetch(ctx context.Context, req Request) (*Flight, error) {
 			req.Size, limit)
 	}
 	for {
-		fl, leaving, err := f.join(req)
+		handle, previousDone, err := f.join(req)
 		if errors.Is(err, errOtherSize) {
 			if err := f.resolveSize(ctx, req); err != nil {
 				return nil, err
@@ -208,16 +208,16 @@ func (f *Fetcher) Fetch(ctx context.Context, req Request) (*Flight, error) {
 		if err != nil {
 			return nil, err
 		}
-		if leaving != nil { // the previous flight of this digest is still closing its ingest
+		if previousDone != nil { // the previous flight of this digest is still closing its ingest
 			select {
-			case <-leaving:
+			case <-previousDone:
 				continue
 			case <-ctx.Done():
 				return nil, context.Cause(ctx)
 			}
 		}
-		fl.fl.askedFor(ctx)
-		return fl.begun(ctx)
+		handle.flight.addRemoteWaiter(ctx)
+		return handle.waitForStart(ctx)
 	}
 }
 
@@ -240,16 +240,16 @@ func (f *Fetcher) admit(ctx context.Context, req Request) error {
 	}
 }
 
-// begun waits until content has begun to arrive. If none does, it releases the handle and returns the reason.
-func (h *Flight) begun(ctx context.Context) (*Flight, error) {
+// waitForStart waits until content has begun to arrive. If none does, it releases the handle and returns the reason.
+func (h *Flight) waitForStart(ctx context.Context) (*Flight, error) {
 	select {
-	case <-h.fl.started:
-	case <-h.fl.done:
+	case <-h.flight.started:
+	case <-h.flight.done:
 	case <-ctx.Done():
 		h.Release()
 		return nil, context.Cause(ctx)
 	}
-	if err := h.fl.failure(); err != nil {
+	if err := h.flight.failure(); err != nil {
 		h.Release()
 		return nil, err
 	}
@@ -258,17 +258,17 @@ func (h *Flight) begun(ctx context.Context) (*Flight, error) {
 
 // join returns a handle on the digest's flight, which it starts if necessary, or a channel to wait for before
 // the next try.
-func (f *Fetcher) join(req Request) (h *Flight, leaving <-chan struct{}, err error) {
+func (f *Fetcher) join(req Request) (h *Flight, previousDone <-chan struct{}, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.closed {
 		return nil, nil, ErrClosed
 	}
 	fl := f.flights[req.Digest]
-	if fl != nil && (fl.refs == 0 || fl.ending) {
+	if fl != nil && (fl.holders == 0 || fl.ending) {
 		return nil, fl.done, nil
 	}
-	if fl != nil && fl.passing {
+	if fl != nil && fl.isPassage {
 		return nil, nil, fmt.Errorf("%w: %s passes through this site in a window", store.ErrSpoolFull,
 			req.Digest)
 	}
@@ -279,7 +279,7 @@ func (f *Fetcher) join(req Request) (h *Flight, leaving <-chan struct{}, err err
 		fl = newFlight(f, req)
 		f.launch(fl)
 	}
-	return fl.handle(req), nil, nil
+	return fl.addHolder(req), nil, nil
 }
 
 // launch starts a flight. The caller holds Fetcher.mu.
@@ -300,10 +300,10 @@ func (f *Fetcher) Lookup(digest string) (*Flight, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	fl := f.flights[digest]
-	if fl == nil || fl.refs == 0 || fl.ending {
+	if fl == nil || fl.holders == 0 || fl.ending {
 		return nil, false
 	}
-	return fl.handle(Request{}), true
+	return fl.addHolder(Request{}), true
 }
 
 // SetBudget limits the content that comes from outside the group, in addition to FetcherConfig.Download.
@@ -313,8 +313,8 @@ func (f *Fetcher) SetBudget(b Budget) { f.link.setBudget(b) }
 func (f *Fetcher) Reroute() {
 	for _, fl := range f.allFlights() {
 		fl.mu.Lock()
-		if fl.reroute != nil && fl.source.Upstream {
-			fl.reroute(errRerouted)
+		if fl.cancelDownload != nil && fl.source.Upstream {
+			fl.cancelDownload(errRerouted)
 		}
 		fl.mu.Unlock()
 	}
@@ -348,9 +348,9 @@ func (f *Fetcher) allFlights() []*flight {
 
 // Active lists the flights, oldest first.
 func (f *Fetcher) Active() []Progress {
-	fls := f.allFlights()
-	out := make([]Progress, len(fls))
-	for i, fl := range fls {
+	flights := f.allFlights()
+	out := make([]Progress, len(flights))
+	for i, fl := range flights {
 		out[i] = fl.progress()
 		out[i].Request = fl.request(0)
 	}
@@ -360,12 +360,12 @@ func (f *Fetcher) Active() []Progress {
 	return out
 }
 
-// remember records that a digest was committed.
-func (f *Fetcher) remember(digest string) {
+// noteCommitted records that a digest was committed.
+func (f *Fetcher) noteCommitted(digest string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	makeRoom(f.had, maxHad)
-	f.had[digest] = true
+	makeRoom(f.committed, maxRemembered)
+	f.committed[digest] = true
 }
 
 // makeRoom removes any entry of a map that is full.

@@ -11,20 +11,20 @@ import (
 
 // Flight is a handle on the fetch of one blob.
 type Flight struct {
-	fl   *flight
-	req  Request // zero for a Lookup
-	once sync.Once
+	flight      *flight
+	req         Request // zero for a Lookup
+	releaseOnce sync.Once
 }
 
 // Digest returns the digest of the blob.
-func (h *Flight) Digest() string { return h.fl.digest }
+func (h *Flight) Digest() string { return h.flight.digest }
 
 // Reader opens a reader of the blob, which may still be arriving. The caller closes it. When the flight
 // fails, the reader keeps waiting, because another flight may bring the rest; use Stream or Done to notice
 // the failure. When the content turns out to be corrupt, existing readers fail, and a new one follows the
 // next attempt. Reader returns nil only for a flight from Lookup that has not begun.
 func (h *Flight) Reader() *store.Reader {
-	r, err := h.fl.reader()
+	r, err := h.flight.reader()
 	if err != nil {
 		return nil
 	}
@@ -33,66 +33,66 @@ func (h *Flight) Reader() *store.Reader {
 
 // Stream reads the blob from off to its end while it arrives, and fails when the flight does.
 func (h *Flight) Stream(ctx context.Context, off int64) (io.ReadCloser, error) {
-	r, err := h.fl.reader()
+	r, err := h.flight.reader()
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := h.fl.alive(ctx)
-	return &followed{ReadCloser: r.Stream(ctx, off), r: r, cancel: cancel}, nil
+	ctx, cancel := h.flight.untilFailure(ctx)
+	return &flightStream{ReadCloser: r.Stream(ctx, off), reader: r, cancel: cancel}, nil
 }
 
-type followed struct {
+type flightStream struct {
 	io.ReadCloser
-	r      *store.Reader
+	reader *store.Reader
 	cancel func()
 }
 
-func (f *followed) Close() error {
+func (f *flightStream) Close() error {
 	f.cancel()
-	return errors.Join(f.ReadCloser.Close(), f.r.Close())
+	return errors.Join(f.ReadCloser.Close(), f.reader.Close())
 }
 
 // Done returns a channel that is closed when the blob is committed or the flight has failed.
-func (h *Flight) Done() <-chan struct{} { return h.fl.done }
+func (h *Flight) Done() <-chan struct{} { return h.flight.done }
 
 // Wait blocks until the blob is committed and returns nil, or until the flight has failed.
 func (h *Flight) Wait(ctx context.Context) error {
 	select {
-	case <-h.fl.done:
-		return h.fl.failure()
+	case <-h.flight.done:
+		return h.flight.failure()
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
 }
 
 // Progress returns how many bytes of the blob have arrived, and its size.
-func (h *Flight) Progress() (have, size int64) { return h.fl.have.Load(), h.fl.size }
+func (h *Flight) Progress() (have, size int64) { return h.flight.have.Load(), h.flight.size }
 
 // Gave returns how many bytes of the blob each site has sent so far. Bytes that were already in the spool are
 // not counted.
 func (h *Flight) Gave() map[string]int64 {
-	h.fl.mu.Lock()
-	defer h.fl.mu.Unlock()
-	out := make(map[string]int64, len(h.fl.gave))
-	for s, n := range h.fl.gave {
+	h.flight.mu.Lock()
+	defer h.flight.mu.Unlock()
+	out := make(map[string]int64, len(h.flight.bytesBySource))
+	for s, n := range h.flight.bytesBySource {
 		out[s.Site] += n
 	}
 	return out
 }
 
 // Upstream reports whether the flight is fetching from outside the group.
-func (h *Flight) Upstream() bool { return h.fl.upstream.Load() }
+func (h *Flight) Upstream() bool { return h.flight.upstream.Load() }
 
 // memberMayFollow reports whether a member of the group may wait for this flight: it is complete, or it does
 // not depend on another member, but only on a free slot, a limit or a site outside the group. A flight marks
 // itself before it asks a member. So if members ask each other in a circle, the last one finds a marked
 // flight and is refused.
 func (h *Flight) memberMayFollow() bool {
-	return !h.fl.fromMember.Load() || h.fl.have.Load() == h.fl.size
+	return !h.flight.fromMember.Load() || h.flight.have.Load() == h.flight.size
 }
 
 // Release releases the handle. Releasing the last handle cancels a running flight, whose pieces are kept, and
 // allows eviction of complete content. The flight still receives what is under way from outside the group.
 func (h *Flight) Release() {
-	h.once.Do(func() { h.fl.release(h.req) })
+	h.releaseOnce.Do(func() { h.flight.release(h.req) })
 }

@@ -14,36 +14,36 @@ import (
 const (
 	// idleRounds is how many rounds over all sources, for each distinct request, may bring nothing before a
 	// flight fails.
-	idleRounds = 3
-	pauseFirst = 200 * time.Millisecond
-	pauseMax   = 2 * time.Second
-	// pauseBusy is the pause after a round that brought some content.
-	pauseBusy = 50 * time.Millisecond
+	idleRounds      = 3
+	firstRoundPause = 200 * time.Millisecond
+	maxRoundPause   = 2 * time.Second
+	// progressPause is the pause after a round that brought some content.
+	progressPause = 50 * time.Millisecond
 )
 
-// rounds asks the sources in turn until the blob is committed, or returns the error that ends the flight.
-func (fl *flight) rounds() error {
+// runRounds asks the sources in turn until the blob is committed, or returns the error that ends the flight.
+func (fl *flight) runRounds() error {
 	idle := 0
-	for n := 0; ; n++ {
+	for round := 0; ; round++ {
 		before := fl.have.Load()
-		err := fl.round(fl.request(n))
+		err := fl.runRound(fl.request(round))
 		if err == nil {
 			return nil
 		}
-		var se *SourcesError
+		var sourcesErr *SourcesError
 		switch {
 		case fl.ctx.Err() != nil:
 			return context.Cause(fl.ctx)
-		case errors.Is(err, errRerouted) && fl.yields():
+		case errors.Is(err, errRerouted) && fl.shouldYield():
 			return errYielded
 		case errors.Is(err, errRerouted):
 			continue
-		case !errors.As(err, &se):
+		case !errors.As(err, &sourcesErr):
 			return err
 		}
 		fl.setSource(Source{}, err)
-		if stop, ok := StopOf(err); ok && !(fl.passing && fl.hasStarted()) { // a window would lose its content
-			return fl.f.withImport(stop)
+		if stop, ok := StopOf(err); ok && !(fl.isPassage && fl.hasStarted()) { // a window would lose its content
+			return fl.fetcher.withImport(stop)
 		}
 		if errors.Is(err, ErrLater) {
 			if !fl.hasStarted() {
@@ -54,14 +54,14 @@ func (fl *flight) rounds() error {
 			}
 			continue
 		}
-		wait := pauseBusy
+		wait := progressPause
 		if fl.have.Load() <= before {
-			wait = min(pauseFirst<<min(idle, 8), pauseMax)
+			wait = min(firstRoundPause<<min(idle, 8), maxRoundPause)
 			idle++
 		} else {
 			idle = 0
 		}
-		if fl.shouldFail(idle, se) {
+		if fl.shouldFail(idle, sourcesErr) {
 			return err
 		}
 		if err := fl.pause(wait); err != nil {
@@ -73,18 +73,18 @@ func (fl *flight) rounds() error {
 // request returns the holder's request to use in a round. Holders take turns, because a source may refuse one
 // purpose and accept another.
 func (fl *flight) request(round int) Request {
-	fl.f.mu.Lock()
-	defer fl.f.mu.Unlock()
+	fl.fetcher.mu.Lock()
+	defer fl.fetcher.mu.Unlock()
 	return fl.reqs[round%len(fl.reqs)]
 }
 
 // shouldFail decides whether the flight fails. If it does, no caller can join it any more.
 func (fl *flight) shouldFail(idle int, err *SourcesError) bool {
-	fl.f.mu.Lock()
-	defer fl.f.mu.Unlock()
+	fl.fetcher.mu.Lock()
+	defer fl.fetcher.mu.Unlock()
 	maxRounds := idleRounds * len(fl.reqs)
-	if fl.passing {
-		maxRounds *= idlePassage
+	if fl.isPassage {
+		maxRounds *= passageIdleFactor
 	}
 	if idle >= maxRounds || idle > 0 && (err.Is(ErrBadSource) || err.Is(ErrSize)) {
 		fl.ending = true
@@ -99,40 +99,40 @@ func (fl *flight) setSource(s Source, err error) {
 	fl.lastErr = err
 }
 
-// round tries each source once. It returns nil when the blob is committed, a *SourcesError if another round
+// runRound tries each source once. It returns nil when the blob is committed, a *SourcesError if another round
 // may help, and any other error if none can.
-func (fl *flight) round(req Request) error {
-	if fl.complete() {
-		again, err := fl.commit()
-		if err == nil || !again {
+func (fl *flight) runRound(req Request) error {
+	if fl.isComplete() {
+		canRetry, err := fl.commit()
+		if err == nil || !canRetry {
 			return err
 		}
 	}
-	all := &SourcesError{Digest: fl.digest}
+	failures := &SourcesError{Digest: fl.digest}
 	awaitsMember := false
-	for _, choose := range fl.f.choices() {
+	for _, choose := range fl.fetcher.sourceChoosers() {
 		sources, err := choose(fl.ctx, req)
 		if err != nil {
-			all.add(Source{}, fmt.Errorf("choosing sources: %w", err))
+			failures.add(Source{}, fmt.Errorf("choosing sources: %w", err))
 			continue
 		}
-		for _, src := range fl.f.bad.reorder(sources, fl.claim()) {
+		for _, src := range fl.fetcher.penalties.reorder(sources, fl.claim()) {
 			err := fl.fetchFrom(src, req)
 			var failed *sourceError
 			if !errors.As(err, &failed) {
 				return err
 			}
-			all.add(src, failed.err)
+			failures.add(src, failed.err)
 			if !src.Upstream && errors.Is(failed.err, ErrLater) {
 				awaitsMember = true
 			}
 		}
-		if _, stopped := StopOf(all); stopped || req.Delta != (Delta{}) {
+		if _, stopped := StopOf(failures); stopped || req.Delta != (Delta{}) {
 			break // the content is not lost
 		}
 	}
 	fl.fromMember.Store(awaitsMember) // that member must not follow this flight during the pause
-	return all
+	return failures
 }
 
 // sourceError is the failure of one source. Another source may succeed.
@@ -145,7 +145,7 @@ func (e *sourceError) Unwrap() error { return e.err }
 // fetchFrom gets what is missing from one source and commits the blob. It returns a *sourceError if another
 // source may help; any other error is final.
 func (fl *flight) fetchFrom(src Source, req Request) error {
-	if t := fl.f.bad.until(src, fl.claim()); !t.IsZero() {
+	if t := fl.fetcher.penalties.until(src, fl.claim()); !t.IsZero() {
 		return &sourceError{fmt.Errorf("%w: not asked again before %s", ErrBadSource,
 			t.UTC().Format(time.RFC3339))}
 	}
@@ -167,8 +167,8 @@ func (fl *flight) fetchFrom(src Source, req Request) error {
 		return &sourceError{err}
 	}
 	if err != nil {
-		fl.f.metrics.errors.WithLabelValues(errorKind(err)).Inc()
-		fl.f.log.Debug("source failed", "digest", fl.digest, "source", src.Site, "error", err)
+		fl.fetcher.metrics.errors.WithLabelValues(errorKind(err)).Inc()
+		fl.fetcher.log.Debug("source failed", "digest", fl.digest, "source", src.Site, "error", err)
 		if errors.Is(err, errDataLoss) {
 			if derr := fl.handleCorruptSource(src, err); derr != nil {
 				return derr
@@ -177,28 +177,28 @@ func (fl *flight) fetchFrom(src Source, req Request) error {
 		}
 		return &sourceError{err}
 	}
-	again, err := fl.commit()
-	if err != nil && again {
+	canRetry, err := fl.commit()
+	if err != nil && canRetry {
 		return &sourceError{fmt.Errorf("%w: %w", ErrBadSource, err)}
 	}
 	return err
 }
 
-func (fl *flight) complete() bool { return len(fl.in.Missing()) == 0 }
+func (fl *flight) isComplete() bool { return len(fl.content.Missing()) == 0 }
 
 // commit verifies the complete blob. After a mismatch it penalizes every source that sent a part, starts a
 // new ingest and returns again = true.
-func (fl *flight) commit() (again bool, err error) {
-	err = fl.in.Commit()
+func (fl *flight) commit() (canRetry bool, err error) {
+	err = fl.content.Commit()
 	switch {
 	case err == nil:
 		fl.mu.Lock()
-		fl.in = nil
-		for s := range fl.gave {
-			fl.f.bad.clear(s, fl.claim())
+		fl.content = nil
+		for s := range fl.bytesBySource {
+			fl.fetcher.penalties.clear(s, fl.claim())
 		}
 		fl.mu.Unlock()
-		fl.start()
+		fl.markStarted()
 		return false, nil
 	case !errors.Is(err, store.ErrDigestMismatch):
 		return false, fmt.Errorf("committing %s: %w", fl.digest, err)
@@ -206,16 +206,16 @@ func (fl *flight) commit() (again bool, err error) {
 	var names []string
 	var bytes int64
 	fl.mu.Lock()
-	for s, n := range fl.gave {
-		fl.f.bad.mark(s, fl.claim(), penaltyFirst)
+	for s, n := range fl.bytesBySource {
+		fl.fetcher.penalties.penalize(s, fl.claim(), penaltyFirst)
 		names = append(names, s.Site)
 		bytes += n
 	}
 	fl.mu.Unlock()
 	slices.Sort(names)
-	fl.f.metrics.resent.WithLabelValues(resentMismatch).Add(float64(bytes))
-	fl.f.log.Warn("content does not match its digest; dropped", "digest", fl.digest, "sources", names)
-	if fl.passing { // the reader already has most of it
+	fl.fetcher.metrics.resent.WithLabelValues(resentMismatch).Add(float64(bytes))
+	fl.fetcher.log.Warn("content does not match its digest; dropped", "digest", fl.digest, "sources", names)
+	if fl.isPassage { // the reader already has most of it
 		return false, fmt.Errorf("%w: %w, with content from %s", ErrCorrupt, err, strings.Join(names, ", "))
 	}
 	if rerr := fl.reopen(); rerr != nil {
@@ -226,29 +226,29 @@ func (fl *flight) commit() (again bool, err error) {
 
 // handleCorruptSource is called when a source reports that the content it sent is corrupt.
 func (fl *flight) handleCorruptSource(src Source, cause error) error {
-	fl.f.bad.mark(src, fl.claim(), penaltyOwnWord)
+	fl.fetcher.penalties.penalize(src, fl.claim(), penaltySelfReported)
 	fl.mu.Lock()
-	sent := fl.gave[src]
+	sent := fl.bytesBySource[src]
 	var bytes int64
-	for _, n := range fl.gave {
+	for _, n := range fl.bytesBySource {
 		bytes += n
 	}
 	fl.mu.Unlock()
 	if sent == 0 {
 		return nil // none of the content is from this source
 	}
-	fl.f.metrics.resent.WithLabelValues(resentMismatch).Add(float64(bytes))
+	fl.fetcher.metrics.resent.WithLabelValues(resentMismatch).Add(float64(bytes))
 	return fl.dropContent(cause)
 }
 
 // dropContent drops all that has arrived, since some of it is corrupt. An error ends the flight.
 func (fl *flight) dropContent(cause error) error {
-	fl.parts = newAssembler(fl.size)
-	if fl.passing {
+	fl.assembler = newAssembler(fl.size)
+	if fl.isPassage {
 		return fmt.Errorf("%w: %w", ErrCorrupt, cause)
 	}
-	if err := fl.in.Abort(fmt.Errorf("%w: %w", ErrCorrupt, cause)); err != nil {
-		fl.f.log.Warn("dropping corrupt content", "digest", fl.digest, "error", err)
+	if err := fl.content.Abort(fmt.Errorf("%w: %w", ErrCorrupt, cause)); err != nil {
+		fl.fetcher.log.Warn("dropping corrupt content", "digest", fl.digest, "error", err)
 	}
 	return fl.reopen()
 }

@@ -15,60 +15,60 @@ import (
 
 // flight is the shared state of the handles on one fetch.
 type flight struct {
-	f      *Fetcher
-	digest string
-	size   int64
-	since  time.Time
-	ctx    context.Context
-	cancel context.CancelCauseFunc
+	fetcher   *Fetcher
+	digest    string
+	size      int64
+	createdAt time.Time
+	ctx       context.Context
+	cancel    context.CancelCauseFunc
 	// failed ends when the flight fails, with the error as its cause. It does not end when the flight
 	// succeeds.
-	failed     context.Context
-	fail       context.CancelCauseFunc
-	started    chan struct{} // closed when content has begun to arrive
-	start      func()
-	done       chan struct{}
-	yield      chan struct{} // has a value while another flight asks for its space
-	have       atomic.Int64
-	upstream   atomic.Bool // content comes from outside the group
-	fromMember atomic.Bool // a member of the group is being asked, or has answered that it will have the blob later
-	queued     atomic.Bool
-	seen       bool // this process has committed the blob before
-	meter      meter
-	parts      *assembler // only the flight's goroutine replaces it, while no stream runs
-	ranking    sync.Mutex // of updateRank
-	ranked     atomic.Pointer[Rank]
-	later      atomic.Bool  // waits until a source has the complete blob
-	rebuilds   atomic.Bool  // it is a delta from which this site rebuilds a blob
-	deltaStep  atomic.Int32 // a transferv1.DeltaStep
-	uncounted  atomic.Int64 // bytes from outside the group: see countLink
-	// deltaFailures counts towards deltaTries. Only the flight's goroutine uses it.
+	failed          context.Context
+	fail            context.CancelCauseFunc
+	started         chan struct{} // closed when content has begun to arrive
+	markStarted     func()
+	done            chan struct{}
+	yieldRequest    chan struct{} // has a value while another flight asks for its space
+	have            atomic.Int64
+	upstream        atomic.Bool // content comes from outside the group
+	fromMember      atomic.Bool // a member of the group is being asked, or has answered that it will have the blob later
+	queued          atomic.Bool
+	committedBefore bool // this process has committed the blob before
+	meter           meter
+	assembler       *assembler // only the flight's goroutine replaces it, while no stream runs
+	rankMu          sync.Mutex // of updateRank
+	currentRank     atomic.Pointer[Rank]
+	awaitsSource    atomic.Bool  // waits until a source has the complete blob
+	rebuilds        atomic.Bool  // it is a delta from which this site rebuilds a blob
+	deltaStep       atomic.Int32 // a transferv1.DeltaStep
+	uncountedBytes  atomic.Int64 // bytes from outside the group: see countLink
+	// deltaFailures counts towards maxDeltaFailures. Only the flight's goroutine uses it.
 	deltaFailures int
-	// A passing flight streams the blob through a window, starting at byte from. The bytes before passed have
+	// A isPassage flight streams the blob through a window, starting at byte from. The bytes before passed have
 	// come through a window before.
-	passing      bool
-	from, passed int64
-	forgotten    chan struct{} // closed when others may start a flight of the same blob
+	isPassage                 bool
+	windowStart, passedBefore int64
+	unregistered              chan struct{} // closed when others may start a flight of the same blob
 
 	// The following fields are guarded by Fetcher.mu.
-	refs    int
-	ending  bool      // the flight will fail; a new caller starts another one after it
-	reqs    []Request // distinct requests of the holders; never empty
-	counts  map[Request]int
-	asked   Rank // the highest priority with which another site has waited lately; Left is LastInClass
-	askedAt time.Time
-	awaited []Rank // of the requests with which other sites wait now
+	holders          int
+	ending           bool      // the flight will fail; a new caller starts another one after it
+	reqs             []Request // distinct requests of the holders; never empty
+	holdersByRequest map[Request]int
+	remoteRank       Rank // the highest priority with which another site has waited lately; Left is LastInClass
+	remoteRankAt     time.Time
+	waitingRanks     []Rank // of the requests with which other sites wait now
 
-	mu      sync.Mutex
-	in      content       // nil after the end
-	latest  *store.Ingest // also after its end
-	window  *store.Window // of a passing flight, while it may be read
-	pin     *store.Reader // prevents eviction while the flight has a holder
-	gave    map[Source]int64
-	saved   int64
-	source  Source
-	lastErr error
-	reroute context.CancelCauseFunc // ends the download; nil: there is none
+	mu             sync.Mutex
+	content        content       // nil after the end
+	lastIngest     *store.Ingest // also after its end
+	window         *store.Window // of a passing flight, while it may be read
+	pin            *store.Reader // prevents eviction while the flight has a holder
+	bytesBySource  map[Source]int64
+	savedBytes     int64
+	source         Source
+	lastErr        error
+	cancelDownload context.CancelCauseFunc // ends the download; nil: there is none
 }
 
 // content is what a flight writes to: a *store.Ingest or a *store.Window.
@@ -82,80 +82,80 @@ type content interface {
 
 func (fl *flight) claim() claim { return claim{fl.digest, fl.size} }
 
-// left returns how many bytes have not arrived yet.
-func (fl *flight) left() int64 { return fl.size - fl.have.Load() }
+// bytesLeft returns how many bytes have not arrived yet.
+func (fl *flight) bytesLeft() int64 { return fl.size - fl.have.Load() }
 
 // newFlight continues the unfinished pieces of an earlier flight. The caller holds Fetcher.mu.
 func newFlight(f *Fetcher, req Request) *flight {
 	fl := &flight{
-		f:         f,
-		digest:    req.Digest,
-		size:      req.Size,
-		since:     time.Now(),
-		started:   make(chan struct{}),
-		done:      make(chan struct{}),
-		forgotten: make(chan struct{}),
-		reqs:      []Request{req},
-		counts:    make(map[Request]int),
-		gave:      make(map[Source]int64),
-		seen:      f.had[req.Digest],
-		yield:     make(chan struct{}, 1),
+		fetcher:          f,
+		digest:           req.Digest,
+		size:             req.Size,
+		createdAt:        time.Now(),
+		started:          make(chan struct{}),
+		done:             make(chan struct{}),
+		unregistered:     make(chan struct{}),
+		reqs:             []Request{req},
+		holdersByRequest: make(map[Request]int),
+		bytesBySource:    make(map[Source]int64),
+		committedBefore:  f.committed[req.Digest],
+		yieldRequest:     make(chan struct{}, 1),
 	}
-	fl.parts = f.unfinished[fl.claim()]
-	if fl.parts == nil {
-		fl.parts = newAssembler(req.Size)
+	fl.assembler = f.unfinished[fl.claim()]
+	if fl.assembler == nil {
+		fl.assembler = newAssembler(req.Size)
 	}
 	delete(f.unfinished, fl.claim())
 	fl.ctx, fl.cancel = context.WithCancelCause(f.ctx)
 	fl.failed, fl.fail = context.WithCancelCause(context.Background())
-	fl.start = sync.OnceFunc(func() { close(fl.started) })
+	fl.markStarted = sync.OnceFunc(func() { close(fl.started) })
 	return fl
 }
 
-// handle adds a holder. The caller holds Fetcher.mu.
-func (fl *flight) handle(req Request) *Flight {
-	fl.refs++
+// addHolder adds a holder. The caller holds Fetcher.mu.
+func (fl *flight) addHolder(req Request) *Flight {
+	fl.holders++
 	if req.rebuilds {
 		fl.rebuilds.Store(true)
 	}
 	if req != (Request{}) {
-		fl.counts[req]++
+		fl.holdersByRequest[req]++
 		if !slices.Contains(fl.reqs, req) {
 			fl.reqs = append(fl.reqs, req)
 		}
 	}
-	return &Flight{fl: fl, req: req}
+	return &Flight{flight: fl, req: req}
 }
 
 func (fl *flight) release(req Request) {
-	f := fl.f
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	fl.refs--
-	fl.counts[req]--
-	if fl.counts[req] <= 0 {
-		delete(fl.counts, req)
+	fetcher := fl.fetcher
+	fetcher.mu.Lock()
+	defer fetcher.mu.Unlock()
+	fl.holders--
+	fl.holdersByRequest[req]--
+	if fl.holdersByRequest[req] <= 0 {
+		delete(fl.holdersByRequest, req)
 		if len(fl.reqs) > 1 {
 			fl.reqs = slices.DeleteFunc(fl.reqs, func(r Request) bool { return r == req })
 		}
 	}
-	if fl.refs > 0 {
+	if fl.holders > 0 {
 		return
 	}
 	fl.cancel(ErrReleased)
 	select {
 	case <-fl.done:
 		fl.unpin()
-		fl.forget()
+		fl.unregister()
 	default: // the flight does both when it ends
 	}
 }
 
-// forget allows another flight of the same blob. The caller holds Fetcher.mu.
-func (fl *flight) forget() {
-	if fl.f.flights[fl.digest] == fl {
-		delete(fl.f.flights, fl.digest)
-		close(fl.forgotten)
+// unregister allows another flight of the same blob. The caller holds Fetcher.mu.
+func (fl *flight) unregister() {
+	if fl.fetcher.flights[fl.digest] == fl {
+		delete(fl.fetcher.flights, fl.digest)
+		close(fl.unregistered)
 	}
 }
 
@@ -167,8 +167,8 @@ func (fl *flight) failure() error {
 	return context.Cause(fl.failed)
 }
 
-// alive derives a context that also ends when the flight fails.
-func (fl *flight) alive(ctx context.Context) (context.Context, func()) {
+// untilFailure derives a context that also ends when the flight fails.
+func (fl *flight) untilFailure(ctx context.Context) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(fl.failed, func() { cancel(fl.failure()) })
 	return ctx, func() {
@@ -185,7 +185,7 @@ func (fl *flight) progress() Progress {
 		Size:      fl.size,
 		Have:      fl.have.Load(),
 		Source:    fl.source,
-		Since:     fl.since,
+		Since:     fl.createdAt,
 		Rate:      fl.meter.value(),
 		Queued:    fl.queued.Load(),
 		Err:       fl.lastErr,
@@ -197,53 +197,53 @@ func (fl *flight) progress() Progress {
 func (fl *flight) run() {
 	err := fl.fetch()
 	fl.mu.Lock()
-	in := fl.in
-	fl.in = nil
+	unfinished := fl.content
+	fl.content = nil
 	fl.mu.Unlock()
-	if fl.passing {
+	if fl.isPassage {
 		fl.endWindow(err)
 	}
 	if err != nil {
 		fl.unpin() // otherwise an ingest that received nothing would be kept
 	}
-	if in != nil {
+	if unfinished != nil {
 		// Close the ingest before the flight leaves the map, so that the next flight can write to it.
-		if cerr := in.Close(); cerr != nil {
-			fl.f.log.Warn("saving a fetch's progress", "digest", fl.digest, "error", cerr)
+		if cerr := unfinished.Close(); cerr != nil {
+			fl.fetcher.log.Warn("saving a fetch's progress", "digest", fl.digest, "error", cerr)
 		}
 	}
 	result := "done"
 	switch {
 	case err == nil:
 		fl.have.Store(fl.size)
-		fl.f.metrics.duration.Observe(time.Since(fl.since).Seconds())
-		fl.f.remember(fl.digest)
+		fl.fetcher.metrics.duration.Observe(time.Since(fl.createdAt).Seconds())
+		fl.fetcher.noteCommitted(fl.digest)
 	case errors.Is(err, ErrReleased), errors.Is(err, ErrClosed), SpoolTooSmall(err), errors.Is(err, ErrLater):
 		result = "cancelled"
 	default:
 		result = "failed"
-		fl.f.log.Info("fetch failed", "digest", fl.digest, "error", err)
+		fl.fetcher.log.Info("fetch failed", "digest", fl.digest, "error", err)
 	}
-	fl.f.metrics.flights.WithLabelValues(result).Inc()
-	fl.f.metrics.active.Dec()
+	fl.fetcher.metrics.flights.WithLabelValues(result).Inc()
+	fl.fetcher.metrics.active.Dec()
 	fl.countLink()
 
-	f := fl.f
-	f.mu.Lock()
-	defer f.mu.Unlock()
+	fetcher := fl.fetcher
+	fetcher.mu.Lock()
+	defer fetcher.mu.Unlock()
 	if err != nil {
 		fl.fail(err)
 	}
-	if err != nil && !fl.parts.empty() {
-		makeRoom(f.unfinished, f.cfg.Blobs+f.cfg.SmallBlobs)
-		f.unfinished[fl.claim()] = fl.parts
+	if err != nil && !fl.assembler.isEmpty() {
+		makeRoom(fetcher.unfinished, fetcher.cfg.Blobs+fetcher.cfg.SmallBlobs)
+		fetcher.unfinished[fl.claim()] = fl.assembler
 	}
-	if fl.refs == 0 {
+	if fl.holders == 0 {
 		fl.unpin()
 	}
 	// Otherwise another flight would bring the blob again while the registry is still reading this one.
-	if !fl.passing || err != nil || fl.refs == 0 {
-		fl.forget()
+	if !fl.isPassage || err != nil || fl.holders == 0 {
+		fl.unregister()
 	}
 	fl.cancel(nil)
 	close(fl.done)
@@ -275,36 +275,36 @@ var errNothingYet = errors.New("nothing has come yet")
 
 // waitLater waits before the flight again asks sources that returned ErrLater.
 func (fl *flight) waitLater() error {
-	fl.later.Store(true)
-	defer fl.later.Store(false)
+	fl.awaitsSource.Store(true)
+	defer fl.awaitsSource.Store(false)
 	return fl.pause(laterPause)
 }
 
 func (fl *flight) attempt() error {
-	if fl.passing {
+	if fl.isPassage {
 		if err := fl.openWindow(); err != nil {
 			return err
 		}
-	} else if whole, err := fl.openWhole(); whole || err != nil {
+	} else if whole, err := fl.openCommitted(); whole || err != nil {
 		return err
 	}
 	if fl.request(0).Delta == (Delta{}) { // its target has a slot, here or further down
-		release, err := fl.f.slots.acquire(fl)
+		release, err := fl.fetcher.slots.acquire(fl)
 		if err != nil {
 			return err
 		}
 		defer release()
 	}
-	if fl.passing {
-		return fl.rounds()
+	if fl.isPassage {
+		return fl.runRounds()
 	}
-	if err := fl.guardProgress(); err != nil {
+	if err := fl.protectOtherProgress(); err != nil {
 		return err
 	}
-	if whole, err := fl.open(); whole || err != nil {
+	if whole, err := fl.openIngest(); whole || err != nil {
 		return err
 	}
-	return fl.rounds()
+	return fl.runRounds()
 }
 
 func (fl *flight) pause(d time.Duration) error {

@@ -11,9 +11,9 @@ import (
 func (fl *flight) reader() (*store.Reader, error) {
 	fl.mu.Lock()
 	defer fl.mu.Unlock()
-	if fl.latest != nil {
+	if fl.lastIngest != nil {
 		// Also after the ingest has ended; the reader then fails with the reason.
-		return fl.latest.NewReader(), nil
+		return fl.lastIngest.NewReader(), nil
 	}
 	if fl.pin == nil {
 		if err := fl.failure(); err != nil {
@@ -21,7 +21,7 @@ func (fl *flight) reader() (*store.Reader, error) {
 		}
 		return nil, fmt.Errorf("%w: fetch of %s has not begun", ErrUnavailable, fl.digest)
 	}
-	r, err := fl.f.cfg.Spool.Open(fl.digest)
+	r, err := fl.fetcher.cfg.Spool.Open(fl.digest)
 	if err != nil {
 		// The content was removed although pinned; the pinned reader returns the reason, and may be closed
 		// twice.
@@ -44,27 +44,27 @@ func (fl *flight) unpin() {
 // closeEmpty closes an ingest or window that has received nothing.
 func (fl *flight) closeEmpty() {
 	fl.mu.Lock()
-	in := fl.in
+	empty := fl.content
 	pin := fl.pin
-	fl.in = nil
-	fl.latest = nil
+	fl.content = nil
+	fl.lastIngest = nil
 	fl.pin = nil
 	fl.window = nil
 	fl.mu.Unlock()
 	if pin != nil {
 		pin.Close()
 	}
-	if in == nil { // it has only waited for a slot
+	if empty == nil { // it has only waited for a slot
 		return
 	}
-	if err := in.Close(); err != nil {
-		fl.f.log.Warn("saving a fetch's progress", "digest", fl.digest, "error", err)
+	if err := empty.Close(); err != nil {
+		fl.fetcher.log.Warn("saving a fetch's progress", "digest", fl.digest, "error", err)
 	}
 }
 
-// openWhole uses the content that is already committed in the spool.
-func (fl *flight) openWhole() (bool, error) {
-	spool := fl.f.cfg.Spool
+// openCommitted uses the content that is already committed in the spool.
+func (fl *flight) openCommitted() (bool, error) {
+	spool := fl.fetcher.cfg.Spool
 	st, err := spool.Stat(fl.digest)
 	if errors.Is(err, store.ErrNotFound) || err == nil && !st.Committed {
 		return false, nil
@@ -72,7 +72,7 @@ func (fl *flight) openWhole() (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	r, err := spool.Open(fl.digest)
+	reader, err := spool.Open(fl.digest)
 	// Evicted in the meantime, or damaged by a power failure and removed.
 	if errors.Is(err, store.ErrNotFound) || errors.Is(err, store.ErrDamaged) {
 		return false, nil
@@ -83,51 +83,51 @@ func (fl *flight) openWhole() (bool, error) {
 	// The open reader prevents eviction. But the blob may have been evicted and be arriving again, so check
 	// once more.
 	if st, err := spool.Stat(fl.digest); err != nil || !st.Committed {
-		r.Close()
+		reader.Close()
 		return false, nil
 	}
-	if r.Size() != fl.size {
-		defer r.Close()
-		return false, &sizeError{digest: fl.digest, has: r.Size(), asked: fl.size}
+	if reader.Size() != fl.size {
+		defer reader.Close()
+		return false, &sizeError{digest: fl.digest, actual: reader.Size(), requested: fl.size}
 	}
-	fl.setContent(nil, r)
+	fl.setContent(nil, reader)
 	fl.have.Store(fl.size)
-	fl.start()
+	fl.markStarted()
 	return true, nil
 }
 
-func (fl *flight) setContent(in *store.Ingest, pin *store.Reader) {
+func (fl *flight) setContent(ingest *store.Ingest, pin *store.Reader) {
 	fl.mu.Lock()
 	old := fl.pin
-	fl.in = nil
-	fl.latest = in
+	fl.content = nil
+	fl.lastIngest = ingest
 	fl.pin = pin
-	if in != nil {
-		fl.in = in
+	if ingest != nil {
+		fl.content = ingest
 	}
-	clear(fl.gave)
+	clear(fl.bytesBySource)
 	fl.mu.Unlock()
 	if old != nil {
 		old.Close()
 	}
 }
 
-// open starts an ingest of the blob, or finds the blob complete.
-func (fl *flight) open() (whole bool, err error) {
+// openIngest starts an ingest of the blob, or finds the blob complete.
+func (fl *flight) openIngest() (whole bool, err error) {
 	for try := 0; ; try++ {
-		in, err := fl.f.cfg.Spool.Ingest(fl.digest, fl.size)
+		ingest, err := fl.fetcher.cfg.Spool.Ingest(fl.digest, fl.size)
 		switch {
 		case err == nil:
-			fl.setContent(in, in.NewReader())
+			fl.setContent(ingest, ingest.NewReader())
 			fl.countPresent()
 			return false, nil
 		case errors.Is(err, store.ErrExists):
-			if whole, err := fl.openWhole(); whole || err != nil {
+			if whole, err := fl.openCommitted(); whole || err != nil {
 				return whole, err
 			}
 		case errors.Is(err, store.ErrSizeMismatch):
 			return false, fmt.Errorf("%w: %w", ErrSize, err)
-		case errors.Is(err, store.ErrSpoolFull) && rankOf(fl.f.cfg.Rank, fl.request(0)).ClientWaits:
+		case errors.Is(err, store.ErrSpoolFull) && rankOf(fl.fetcher.cfg.Rank, fl.request(0)).ClientWaits:
 			// A client of this site can't read from a window, so the flight takes the next space that becomes free.
 			if fl.askForSpace() {
 				try = 0
@@ -148,7 +148,7 @@ func (fl *flight) open() (whole bool, err error) {
 // countPresent sets how much of the blob has arrived.
 func (fl *flight) countPresent() {
 	have := fl.size
-	for _, r := range fl.parts.missing(fl.in) {
+	for _, r := range fl.assembler.missing(fl.content) {
 		have -= r.Len
 	}
 	fl.have.Store(have)
@@ -163,9 +163,9 @@ const (
 // ingest.
 func (fl *flight) reopen() error {
 	fl.mu.Lock()
-	fl.in = nil
+	fl.content = nil
 	fl.mu.Unlock()
-	whole, err := fl.open()
+	whole, err := fl.openIngest()
 	if whole {
 		return fmt.Errorf("fetching %s: another writer has committed it in the meantime: %w", fl.digest,
 			store.ErrExists)

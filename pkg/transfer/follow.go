@@ -12,14 +12,14 @@ import (
 )
 
 // fromFlight follows a flight, and takes over its handle.
-func (s *Server) fromFlight(ctx context.Context, fl *Flight, req *transferv1.FetchRequest) (*origin, error) {
-	if fl.fl.size != req.GetSize() {
-		fl.Release()
-		return nil, &sizeError{digest: req.GetDigest(), has: fl.fl.size, asked: req.GetSize()}
+func (s *Server) fromFlight(ctx context.Context, handle *Flight, req *transferv1.FetchRequest) (*origin, error) {
+	if handle.flight.size != req.GetSize() {
+		handle.Release()
+		return nil, &sizeError{digest: req.GetDigest(), actual: handle.flight.size, requested: req.GetSize()}
 	}
-	fl.fl.askedFor(ctx)
-	member := s.cfg.Fellow(req.GetCaller())
-	f := &follower{fl: fl, member: member}
+	handle.flight.addRemoteWaiter(ctx)
+	isMember := s.cfg.Fellow(req.GetCaller())
+	f := &follower{handle: handle, isMember: isMember}
 	return &origin{name: "flight", read: f.read, close: f.close}, nil
 }
 
@@ -29,37 +29,37 @@ const linger = 50 * time.Second
 
 // follower reads the content of a flight while it arrives.
 type follower struct {
-	fl     *Flight
-	r      *store.Reader
-	member bool
+	handle   *Flight
+	reader   *store.Reader
+	isMember bool
 }
 
 func (f *follower) close() {
-	if f.r != nil {
-		f.r.Close()
+	if f.reader != nil {
+		f.reader.Close()
 	}
 	select {
-	case <-f.fl.Done():
-		f.fl.Release()
+	case <-f.handle.Done():
+		f.handle.Release()
 	default:
 		// The caller requests a blob range by range, and between two ranges the flight may have no other
 		// holder.
-		time.AfterFunc(linger, f.fl.Release)
+		time.AfterFunc(linger, f.handle.Release)
 	}
 }
 
 func (f *follower) read(ctx context.Context, p []byte, off int64) (int, error) {
-	ctx, cancel := f.fl.fl.alive(ctx)
+	ctx, cancel := f.handle.flight.untilFailure(ctx)
 	defer cancel()
 	for {
 		n, err := f.wait(ctx, off)
 		switch {
 		case err == nil:
-			return readPresent(f.r, p[:min(n, int64(len(p)))], off)
+			return readPresent(f.reader, p[:min(n, int64(len(p)))], off)
 		case errors.Is(err, store.ErrDigestMismatch), errors.Is(err, ErrCorrupt):
 			// The content sent so far is or may be corrupt.
 			return 0, fmt.Errorf("%w: %w", ErrCorrupt, err)
-		case errors.Is(err, errMemberTimeout) && f.fl.memberMayFollow():
+		case errors.Is(err, errMemberTimeout) && f.handle.memberMayFollow():
 			continue
 		case errors.Is(err, errMemberTimeout):
 			return 0, fmt.Errorf("%w: this site is waiting for another member of its group itself",
@@ -74,25 +74,25 @@ var errMemberTimeout = errors.New("waited too long for a member of the group")
 // wait blocks until there is content at off. For a member of the group it returns errMemberTimeout from time
 // to time, so that the caller can check that the members do not wait for each other.
 func (f *follower) wait(ctx context.Context, off int64) (int64, error) {
-	if f.member {
+	if f.isMember {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, memberTimeout, errMemberTimeout)
 		defer cancel()
 	}
-	if f.r == nil {
+	if f.reader == nil {
 		select {
-		case <-f.fl.fl.started:
-		case <-f.fl.fl.done:
+		case <-f.handle.flight.started:
+		case <-f.handle.flight.done:
 		case <-ctx.Done():
 			return 0, context.Cause(ctx)
 		}
-		r, err := f.fl.fl.reader()
+		r, err := f.handle.flight.reader()
 		if err != nil {
 			return 0, err
 		}
-		f.r = r
+		f.reader = r
 	}
-	n, err := f.r.Wait(ctx, off)
+	n, err := f.reader.Wait(ctx, off)
 	if err != nil && ctx.Err() != nil {
 		err = context.Cause(ctx)
 	}
@@ -104,22 +104,22 @@ func (f *follower) wait(ctx context.Context, off int64) (int64, error) {
 
 // readThrough makes this site fetch the blob, and follows the flight.
 func (s *Server) readThrough(ctx context.Context, req *transferv1.FetchRequest, out *sender) (*origin, error) {
-	asker := ctx // a relay lasts longer than this call
-	member := s.cfg.Fellow(req.GetCaller())
-	if !member && !s.isBelow(req.GetCaller()) {
+	requestCtx := ctx // a relay lasts longer than this call
+	isMember := s.cfg.Fellow(req.GetCaller())
+	if !isMember && !s.isBelow(req.GetCaller()) {
 		return nil, fmt.Errorf("%w: %s, and this site does not fetch it for %s", ErrNotFound, req.GetDigest(),
 			req.GetCaller().GetGroup())
 	}
-	if member {
+	if isMember {
 		var stop func()
 		ctx, stop = s.whileMemberMayFollow(ctx, req.GetDigest())
 		defer stop()
 	}
 	ctx, stop := s.untilLater(ctx, req.GetDigest())
 	defer stop()
-	fl, err := s.cfg.ReadThrough(ctx, req)
+	handle, err := s.cfg.ReadThrough(ctx, req)
 	if SpoolTooSmall(err) && s.cfg.PassOn != nil && req.GetDelta() == nil {
-		return s.passOn(asker, req, out)
+		return s.passOn(requestCtx, req, out)
 	}
 	if err != nil {
 		if errors.Is(context.Cause(ctx), ErrLater) {
@@ -130,12 +130,12 @@ func (s *Server) readThrough(ctx context.Context, req *transferv1.FetchRequest, 
 		}
 		return nil, err
 	}
-	if member && !fl.memberMayFollow() {
-		fl.Release()
+	if isMember && !handle.memberMayFollow() {
+		handle.Release()
 		return nil, fmt.Errorf("%w: %s comes from a member of the group here too", ErrUnavailable,
 			req.GetDigest())
 	}
-	return s.fromFlight(ctx, fl, req)
+	return s.fromFlight(ctx, handle, req)
 }
 
 // untilLater derives a context that ends with ErrLater when the flight of the digest waits for a source to
@@ -143,17 +143,17 @@ func (s *Server) readThrough(ctx context.Context, req *transferv1.FetchRequest, 
 func (s *Server) untilLater(ctx context.Context, digest string) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() {
-		t := time.NewTicker(laterPause / 2)
-		defer t.Stop()
+		ticker := time.NewTicker(laterPause / 2)
+		defer ticker.Stop()
 		for {
 			select {
 			case <-ctx.Done():
 				return
-			case <-t.C:
+			case <-ticker.C:
 			}
-			if fl, ok := s.flight(digest); ok {
-				later := fl.fl.later.Load()
-				fl.Release()
+			if handle, ok := s.lookupFlight(digest); ok {
+				later := handle.flight.awaitsSource.Load()
+				handle.Release()
 				if later {
 					cancel(fmt.Errorf("%w: another site above is still getting %s", ErrLater, digest))
 					return
@@ -170,20 +170,20 @@ func (s *Server) untilLater(ctx context.Context, digest string) (context.Context
 func (s *Server) whileMemberMayFollow(ctx context.Context, digest string) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() {
-		t := time.NewTicker(memberTimeout)
-		defer t.Stop()
+		ticker := time.NewTicker(memberTimeout)
+		defer ticker.Stop()
 		for {
 			select {
 			case <-ctx.Done():
 				return
-			case <-t.C:
+			case <-ticker.C:
 			}
-			fl, ok := s.flight(digest)
-			outside := ok && fl.memberMayFollow()
+			handle, ok := s.lookupFlight(digest)
+			mayFollow := ok && handle.memberMayFollow()
 			if ok {
-				fl.Release()
+				handle.Release()
 			}
-			if !outside {
+			if !mayFollow {
 				cancel(errMemberTimeout)
 				return
 			}

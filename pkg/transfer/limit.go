@@ -69,5 +69,5 @@ func (l limit) requestSize() int64 {
 		return MaxBlob
 	}
 	perSecond := int64(min(l.Limit(), MaxBlob))
-	return 1 << (bits.Len64(uint64(max(min(perSecond/2, store.PieceSize), perSecond/10, 4*block))) - 1)
+	return 1 << (bits.Len64(uint64(max(min(perSecond/2, store.PieceSize), perSecond/10, 4*blockSize))) - 1)
 }

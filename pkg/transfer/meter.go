@@ -9,17 +9,17 @@ import (
 // meter is a moving average of bytes per second, over about five seconds. It needs no ticker, because it
 // decays when it is read.
 type meter struct {
-	mu   sync.Mutex
-	rate float64
-	last time.Time
+	mu        sync.Mutex
+	rate      float64
+	lastDecay time.Time
 }
 
 const meterSpan = 5 * time.Second
 
 func (m *meter) decay(now time.Time) {
-	if d := now.Sub(m.last); d > 0 {
+	if d := now.Sub(m.lastDecay); d > 0 {
 		m.rate *= math.Exp(-d.Seconds() / meterSpan.Seconds())
-		m.last = now
+		m.lastDecay = now
 	}
 }
 

@@ -30,46 +30,46 @@ func (s *Server) fromNear(ctx context.Context, req *transferv1.FetchRequest, end
 		cancel()
 		return nil, wireError(ctx, err)
 	}
-	r := &remoteRange{recv: stream.RecvMsg, want: expected{pos: req.GetOffset(), end: end}}
+	r := &remoteRange{recv: stream.RecvMsg, expected: expectedRange{pos: req.GetOffset(), end: end}}
 	return &origin{name: "near", read: r.read, close: cancel}, nil
 }
 
 // remoteRange reads the messages of a Fetch from another site as bytes.
 type remoteRange struct {
-	recv func(m any) error
-	want expected
-	rest []byte
+	recv     func(m any) error
+	expected expectedRange
+	unread   []byte
 }
 
 func (r *remoteRange) read(ctx context.Context, p []byte, _ int64) (int, error) {
-	if len(r.rest) == 0 {
+	if len(r.unread) == 0 {
 		if err := r.next(ctx); err != nil {
 			return 0, err
 		}
 	}
-	n := copy(p, r.rest)
-	r.rest = r.rest[n:]
+	n := copy(p, r.unread)
+	r.unread = r.unread[n:]
 	return n, nil
 }
 
 func (r *remoteRange) next(ctx context.Context) error {
-	m := &piece{FetchResponse: new(transferv1.FetchResponse)}
-	defer m.free()
-	err := r.recv(m)
+	msg := &piece{FetchResponse: new(transferv1.FetchResponse)}
+	defer msg.free()
+	err := r.recv(msg)
 	if errors.Is(err, io.EOF) {
-		return fmt.Errorf("%w: at byte %d of %d", ErrTruncated, r.want.pos, r.want.end)
+		return fmt.Errorf("%w: at byte %d of %d", ErrTruncated, r.expected.pos, r.expected.end)
 	}
 	if err != nil {
 		return wireError(ctx, err)
 	}
-	n := m.size()
-	if err := r.want.check(m, n); err != nil {
+	n := msg.size()
+	if err := r.expected.check(msg, n); err != nil {
 		return err
 	}
-	r.want.pos += int64(n)
-	r.rest = r.rest[:0]
-	return m.each(func(b []byte) error {
-		r.rest = append(r.rest, b...)
+	r.expected.pos += int64(n)
+	r.unread = r.unread[:0]
+	return msg.each(func(b []byte) error {
+		r.unread = append(r.unread, b...)
 		return nil
 	})
 }

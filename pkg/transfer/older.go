@@ -26,7 +26,7 @@ func (e *OlderVersionError) Error() string {
 	return cmp.Or(e.Site, "another") + " runs a version that does not carry " + e.What
 }
 
-var olderText = regexp.MustCompile(
+var olderVersionPattern = regexp.MustCompile(
 	`([^\s:;,]+) runs a version that does not carry (SHA-512|build caches|foreign layers)`)
 
 // OlderVersionOf returns the OlderVersionError in an error chain, also if only one of several sources
@@ -36,9 +36,9 @@ func OlderVersionOf(err error) *OlderVersionError {
 	if errors.As(err, &one) {
 		return one
 	}
-	var all *SourcesError
-	if errors.As(err, &all) {
-		for _, err := range all.Errs {
+	var sourcesErr *SourcesError
+	if errors.As(err, &sourcesErr) {
+		for _, err := range sourcesErr.Errs {
 			if one := OlderVersionOf(err); one != nil {
 				return one
 			}
@@ -59,20 +59,20 @@ func (e *OlderVersionError) status() error {
 // OlderVersionIn finds an OlderVersionError in the text of an error. That is needed only for agents that
 // don't know the message transferv1.OlderVersion. They send or forward just the text, or they refuse SHA-512
 // digests with a text of their own that names no site.
-func OlderVersionIn(words string) *OlderVersionError {
-	if m := olderText.FindStringSubmatch(words); m != nil {
+func OlderVersionIn(text string) *OlderVersionError {
+	if m := olderVersionPattern.FindStringSubmatch(text); m != nil {
 		return &OlderVersionError{strings.TrimPrefix(m[1], "another"), m[2]}
 	}
-	if strings.Contains(words, "only sha256 is carried") ||
-		strings.Contains(words, "is not sha256:<64 hex digits>") {
+	if strings.Contains(text, "only sha256 is carried") ||
+		strings.Contains(text, "is not sha256:<64 hex digits>") {
 		return &OlderVersionError{What: LongDigests}
 	}
 	return nil
 }
 
-// fromOlder finds an OlderVersionError in a status. Earlier versions forward the text with codes of their
+// fromOlderStatus finds an OlderVersionError in a status. Earlier versions forward the text with codes of their
 // own.
-func fromOlder(err error) error {
+func fromOlderStatus(err error) error {
 	st := status.Convert(err)
 	for _, d := range st.Details() {
 		if older, ok := d.(*transferv1.OlderVersion); ok {
@@ -90,9 +90,9 @@ func fromOlder(err error) error {
 
 // Blame adds the source's name to an error about the version that the source runs.
 func (s Source) Blame(err error) error {
-	var one *OlderVersionError
-	if errors.As(err, &one) && one.Site == "" {
-		return &OlderVersionError{s.Site, one.What}
+	var older *OlderVersionError
+	if errors.As(err, &older) && older.Site == "" {
+		return &OlderVersionError{s.Site, older.What}
 	}
 	return err
 }

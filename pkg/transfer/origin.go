@@ -22,42 +22,42 @@ type origin struct {
 	close func()
 }
 
-// origin finds the place to serve a blob from: complete in the spool, a running flight, the own registry, or
+// findOrigin finds the place to serve a blob from: complete in the spool, a running flight, the own registry, or
 // other sites. The flight comes before the registry, because a flight exists only if the registry lacks the
 // blob: the registry would be asked in vain for every range of every child.
-func (s *Server) origin(ctx context.Context, req *transferv1.FetchRequest, end int64, out *sender) (*origin, error) {
+func (s *Server) findOrigin(ctx context.Context, req *transferv1.FetchRequest, end int64, out *sender) (*origin, error) {
 	if req.GetSuspect() {
 		s.verifySuspect(ctx, req.GetDigest())
 	}
-	o, err := s.fromSpool(req)
-	if o != nil || err != nil {
-		return o, err
+	found, err := s.fromSpool(req)
+	if found != nil || err != nil {
+		return found, err
 	}
-	fl, busy := s.flight(req.GetDigest())
-	if busy && fl.fl.passing {
-		fl.Release() // nobody can follow it
-		busy = false
+	handle, hasFlight := s.lookupFlight(req.GetDigest())
+	if hasFlight && handle.flight.isPassage {
+		handle.Release() // nobody can follow it
+		hasFlight = false
 	}
-	if busy {
-		if fl.fl.size == req.GetSize() && s.mayFollow(req.GetCaller(), fl) {
-			return s.fromFlight(ctx, fl, req)
+	if hasFlight {
+		if handle.flight.size == req.GetSize() && s.mayFollow(req.GetCaller(), handle) {
+			return s.fromFlight(ctx, handle, req)
 		}
-		fl.Release()
+		handle.Release()
 	}
 	refusal := fmt.Errorf("%w: %s", ErrNotFound, req.GetDigest())
 	// If all members of headquarters search for a lost blob, each must learn that the others lack it.
-	onlySearches := busy && fl.fl.have.Load() == 0 && grouppath.Parent(s.cfg.Self.GetGroup()) == ""
-	if busy && !onlySearches {
+	onlySearches := hasFlight && handle.flight.have.Load() == 0 && grouppath.Parent(s.cfg.Self.GetGroup()) == ""
+	if hasFlight && !onlySearches {
 		refusal = fmt.Errorf("%w: %s is still arriving here, and %s cannot wait for it", ErrUnavailable,
 			req.GetDigest(), req.GetCaller().GetGroup())
 	}
-	o, err = s.fromLocal(ctx, req, end)
-	var size *sizeError
+	found, err = s.fromLocal(ctx, req, end)
+	var sizeErr *sizeError
 	switch {
 	case err == nil:
-		return o, nil
-	case errors.As(err, &size):
-		if size.has > size.asked {
+		return found, nil
+	case errors.As(err, &sizeErr):
+		if sizeErr.actual > sizeErr.requested {
 			return nil, err
 		}
 		refusal = err // or the registry lost the end of the blob: other sites may have all of it
@@ -66,18 +66,18 @@ func (s *Server) origin(ctx context.Context, req *transferv1.FetchRequest, end i
 		s.log.Warn("reading from the own registry", "digest", req.GetDigest(), "error", err)
 	}
 	if s.isAbove(req.GetCaller()) && s.cfg.Near != nil {
-		if o, err := s.fromNear(ctx, req, end); err == nil || !errors.Is(err, ErrNotFound) {
-			return o, err
+		if found, err := s.fromNear(ctx, req, end); err == nil || !errors.Is(err, ErrNotFound) {
+			return found, err
 		}
 	}
 	if !req.GetReadThrough() || s.cfg.ReadThrough == nil {
 		return nil, refusal
 	}
-	o, err = s.readThrough(ctx, req, out)
+	found, err = s.readThrough(ctx, req, out)
 	if errors.Is(err, ErrNotFound) && !errors.Is(refusal, ErrNotFound) {
 		return nil, refusal
 	}
-	return o, err
+	return found, err
 }
 
 // How often content is verified again on suspicion, and for how many digests this is remembered.
@@ -91,15 +91,15 @@ const (
 func (s *Server) verifySuspect(ctx context.Context, digest string) {
 	now := time.Now()
 	s.mu.Lock()
-	soon := now.Sub(s.verified[digest]) < verifyEvery
-	if !soon {
+	isTooSoon := now.Sub(s.verified[digest]) < verifyEvery
+	if !isTooSoon {
 		if len(s.verified) >= maxVerified {
 			clear(s.verified)
 		}
 		s.verified[digest] = now
 	}
 	s.mu.Unlock()
-	if soon {
+	if isTooSoon {
 		return
 	}
 	switch err := s.cfg.Spool.Verify(ctx, digest); {
@@ -116,7 +116,7 @@ func (s *Server) fromSpool(req *transferv1.FetchRequest) (*origin, error) {
 		return nil, nil //nolint:nilerr // whatever it is, there are other places to look
 	}
 	if st.Size != req.GetSize() {
-		return nil, &sizeError{digest: req.GetDigest(), has: st.Size, asked: req.GetSize()}
+		return nil, &sizeError{digest: req.GetDigest(), actual: st.Size, requested: req.GetSize()}
 	}
 	r, err := s.cfg.Spool.Open(req.GetDigest())
 	if err != nil {
@@ -184,33 +184,33 @@ func (s *Server) fromLocal(ctx context.Context, req *transferv1.FetchRequest, en
 			return nil, err
 		}
 		if err == nil && size != req.GetSize() {
-			return nil, &sizeError{digest: req.GetDigest(), has: size, asked: req.GetSize()}
+			return nil, &sizeError{digest: req.GetDigest(), actual: size, requested: req.GetSize()}
 		}
 	}
-	rc, err := s.cfg.Local.OpenBlob(ctx, req.GetPurpose().GetRepository(), req.GetDigest(), req.GetOffset(),
+	blob, err := s.cfg.Local.OpenBlob(ctx, req.GetPurpose().GetRepository(), req.GetDigest(), req.GetOffset(),
 		end-req.GetOffset())
 	if err != nil {
 		return nil, err
 	}
-	br := bufio.NewReaderSize(rc, 4<<10)
-	if _, err := br.Peek(1); err != nil {
-		rc.Close()
-		return nil, fmt.Errorf("first byte: %w", noEOF(err))
+	buffered := bufio.NewReaderSize(blob, 4<<10)
+	if _, err := buffered.Peek(1); err != nil {
+		blob.Close()
+		return nil, fmt.Errorf("first byte: %w", unexpectedEOF(err))
 	}
 	return &origin{
 		name: "registry",
 		read: func(_ context.Context, p []byte, _ int64) (int, error) {
-			n, err := io.ReadFull(br, p)
+			n, err := io.ReadFull(buffered, p)
 			if err != nil {
-				return 0, fmt.Errorf("own registry: %w", noEOF(err))
+				return 0, fmt.Errorf("own registry: %w", unexpectedEOF(err))
 			}
 			return n, nil
 		},
-		close: func() { rc.Close() },
+		close: func() { blob.Close() },
 	}, nil
 }
 
-func noEOF(err error) error {
+func unexpectedEOF(err error) error {
 	if errors.Is(err, io.EOF) {
 		return io.ErrUnexpectedEOF
 	}

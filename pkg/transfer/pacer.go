@@ -11,16 +11,16 @@ import (
 const (
 	// Beyond two round trips, requested content should keep a link busy for the time of two pieces, within these
 	// bounds. That is how long more important content may have to share the link with it.
-	shortestQueue = 250 * time.Millisecond
-	longestQueue  = 2 * time.Second
-	// leastRate is that of the slowest link that is expected, 64 kbit/s. The window never falls below
+	minQueueTime = 250 * time.Millisecond
+	maxQueueTime = 2 * time.Second
+	// minRate is that of the slowest link that is expected, 64 kbit/s. The window never falls below
 	// it, since packets that are lost among the traffic of others look like an even slower link.
-	leastRate = 8 << 10
-	// longestTrip bounds the round trip, which a probe overestimates while earlier requests are still answered.
-	longestTrip = 15 * time.Second
-	// longTrip is the round trip from which a link is long, and longRequest the least size of a request there.
-	longTrip    = 100 * time.Millisecond
-	longRequest = 64 << 10
+	minRate = 8 << 10
+	// maxRoundTrip bounds the round trip, which a probe overestimates while earlier requests are still answered.
+	maxRoundTrip = 15 * time.Second
+	// longRoundTrip is the round trip from which a link is long, and minLongRequest the least size of a request there.
+	longRoundTrip  = 100 * time.Millisecond
+	minLongRequest = 64 << 10
 	// TCP speeds up only while it has more to send than it may. So while the rate of a long link is above startRate and
 	// still grows by startGain, the horizon is longer by startQueue.
 	startRate  = 128 << 10
@@ -28,9 +28,9 @@ const (
 	startQueue = 3 * time.Second
 	// startTrips is the number of round trips in which a new connection brings its first piece.
 	startTrips = 5
-	// growth bounds how much a quick answer widens the window, as a multiple of the answer's size. A router may
+	// maxGrowth bounds how much a quick answer widens the window, as a multiple of the answer's size. A router may
 	// let a burst pass at full speed, so one answer proves little.
-	growth = 3
+	maxGrowth = 3
 	// probeEvery is the number of horizons after which the round trip is measured again.
 	probeEvery = 20
 	// forgetAfter is the pause after which the link may have any other rate.
@@ -49,80 +49,82 @@ const (
 // fill, does not look like a slow link. From time to time one block is requested alone to measure it. A busy
 // registry takes another time for each request, so a source also says how long it has waited for its registry.
 type pacer struct {
-	window   int64
-	trip     time.Duration     // from a request to its first answer
-	lookup   time.Duration     // the recent mean of the times that sources have waited for their registries
-	probed   time.Time         // when the last probe began
-	probing  bool              // a probe waits for its answer
-	used     time.Time         // when a request last ended or brought bytes
-	arrived  int64             // all bytes so far
-	best     float64           // follows the highest rate, about one horizon late
-	measured time.Time         // when best last did
-	grew     time.Time         // when the rate of a long link last grew by startGain
-	rate     int64             // bytes per second, when the link was last full
-	open     [urgent + 1]int64 // the bytes that requests still expect, by priority
+	window       int64
+	roundTrip    time.Duration     // from a request to its first answer
+	lookupTime   time.Duration     // the recent mean of the times that sources have waited for their registries
+	lastProbe    time.Time         // when the last probe began
+	probing      bool              // a probe waits for its answer
+	lastUsed     time.Time         // when a request last ended or brought bytes
+	arrivedBytes int64             // all bytes so far
+	peakRate     float64           // follows the highest rate, about one horizon late
+	peakUpdated  time.Time         // when best last did
+	lastGrowth   time.Time         // when the rate of a long link last grew by startGain
+	rate         int64             // bytes per second, when the link was last full
+	openBytes    [urgent + 1]int64 // the bytes that requests still expect, by priority
 }
 
 // lease is the part of the window that one request has.
 type lease struct {
-	priority transferv1.Priority
-	size     int64 // bytes that it may request
-	got      int64
-	open     int64 // bytes that count against the window; 0 after its end
-	began    time.Time
-	before   int64 // pacer.arrived when it began
-	probe    bool
-	answered bool
+	priority      transferv1.Priority
+	size          int64 // bytes that it may request
+	received      int64
+	openBytes     int64 // bytes that count against the window; 0 after its end
+	began         time.Time
+	arrivedBefore int64 // pacer.arrived when it began
+	isProbe       bool
+	answered      bool
 }
 
 // horizon returns the time for which the window should keep a link of some bytes per second busy.
 func (p *pacer) horizon(rate float64) time.Duration {
-	pieces := time.Duration(2 * store.PieceSize / max(rate, leastRate) * float64(time.Second))
-	return 2*max(p.trip, p.lookup) + min(max(pieces, shortestQueue), longestQueue)
+	pieces := time.Duration(2 * store.PieceSize / max(rate, minRate) * float64(time.Second))
+	return 2*max(p.roundTrip, p.lookupTime) + min(max(pieces, minQueueTime), maxQueueTime)
 }
 
 // requestTimeout returns how long a request may keep its part of the window.
-func (p *pacer) requestTimeout() time.Duration { return 2 * p.horizon(leastRate) }
+func (p *pacer) requestTimeout() time.Duration { return 2 * p.horizon(minRate) }
 
 func (p *pacer) setWindow(n int64) {
-	p.window = max(n, int64(leastRate*p.horizon(leastRate).Seconds()))
+	p.window = max(n, int64(minRate*p.horizon(minRate).Seconds()))
 }
 
 // requestSize returns the most that one request asks for. At least two fit into the window, so the link is
 // busy while the next request travels. It is a power of two, so all sites cut a blob at the same offsets.
 func (p *pacer) requestSize() int64 {
-	if p.openFrom(0) == 0 && time.Since(p.used) > forgetAfter {
-		p.trip = 0
-		p.lookup = 0
-		p.best = 0
-		p.probed = time.Time{}
-		p.used = time.Now()
+	if p.openFrom(0) == 0 && time.Since(p.lastUsed) > forgetAfter {
+		p.roundTrip = 0
+		p.lookupTime = 0
+		p.peakRate = 0
+		p.lastProbe = time.Time{}
+		p.lastUsed = time.Now()
 		p.setWindow(0)
 	}
 	half := int64(1) << (bits.Len64(uint64(p.window)) - 2)
 	if p.isLong() {
-		return max(half/4, longRequest) // one for each connection
+		return max(half/4, minLongRequest) // one for each connection
 	}
 	return half
 }
 
 // isLong reports whether one connection may be unable to fill the link. A sender has at most a few megabytes under
 // way on each, and much less after a loss.
-func (p *pacer) isLong() bool { return p.trip-p.lookup >= longTrip && p.window >= 2*longRequest }
+func (p *pacer) isLong() bool {
+	return p.roundTrip-p.lookupTime >= longRoundTrip && p.window >= 2*minLongRequest
+}
 
-// speedsUp reports whether the connections of a long link are still speeding up. Their rate grows in bursts, since a new
+// isSpeedingUp reports whether the connections of a long link are still speeding up. Their rate grows in bursts, since a new
 // connection needs several round trips for its first piece.
-func (p *pacer) speedsUp() bool { return time.Since(p.grew) < startTrips*p.trip }
+func (p *pacer) isSpeedingUp() bool { return time.Since(p.lastGrowth) < startTrips*p.roundTrip }
 
 // openFrom returns the bytes that requests of at least some priority still expect.
-func (p *pacer) openFrom(least transferv1.Priority) (n int64) {
-	for _, open := range p.open[least:] {
+func (p *pacer) openFrom(minPriority transferv1.Priority) (n int64) {
+	for _, open := range p.openBytes[minPriority:] {
 		n += open
 	}
 	return n
 }
 
-func (p *pacer) probeIsDue() bool { return time.Since(p.probed) > probeEvery*p.horizon(leastRate) }
+func (p *pacer) probeIsDue() bool { return time.Since(p.lastProbe) > probeEvery*p.horizon(minRate) }
 
 // hasRoom reports whether a request may begin. The first one of a priority does not wait for those of lower ones.
 func (p *pacer) hasRoom(priority transferv1.Priority, size int64) bool {
@@ -133,38 +135,38 @@ func (p *pacer) hasRoom(priority transferv1.Priority, size int64) bool {
 func (p *pacer) begin(priority transferv1.Priority, size int64) lease {
 	probe := p.openFrom(0) == 0 && p.probeIsDue()
 	if probe {
-		size = min(size, block)
-		p.probed = time.Now()
+		size = min(size, blockSize)
+		p.lastProbe = time.Now()
 		p.probing = true
 	}
-	p.open[priority] += size
-	return lease{priority: priority, size: size, open: size, began: time.Now(), before: p.arrived, probe: probe}
+	p.openBytes[priority] += size
+	return lease{priority: priority, size: size, openBytes: size, began: time.Now(), arrivedBefore: p.arrivedBytes, isProbe: probe}
 }
 
-func (p *pacer) lookedUp(took time.Duration) {
-	p.lookup += (min(max(took, 0), longestTrip) - p.lookup) / 4
+func (p *pacer) recordLookup(took time.Duration) {
+	p.lookupTime += (min(max(took, 0), maxRoundTrip) - p.lookupTime) / 4
 }
 
-// answered measures the round trip by the first answer to a request, which its source has delayed for some time.
-func (p *pacer) answered(l *lease, delay time.Duration) {
-	if trip := max(time.Since(l.began)-delay, 0); !l.answered && (l.probe || trip < p.trip) {
-		p.trip = min(trip, longestTrip)
+// recordAnswer measures the round trip by the first answer to a request, which its source has delayed for some time.
+func (p *pacer) recordAnswer(l *lease, delay time.Duration) {
+	if trip := max(time.Since(l.began)-delay, 0); !l.answered && (l.isProbe || trip < p.roundTrip) {
+		p.roundTrip = min(trip, maxRoundTrip)
 	}
 	l.answered = true
 }
 
-// got records a message of n bytes.
-func (p *pacer) got(l *lease, n int64) {
-	p.arrived += n
-	p.used = time.Now()
-	p.answered(l, 0)
-	l.got += n
-	if l.got >= l.size {
+// recordBytes records a message of n bytes.
+func (p *pacer) recordBytes(l *lease, n int64) {
+	p.arrivedBytes += n
+	p.lastUsed = time.Now()
+	p.recordAnswer(l, 0)
+	l.received += n
+	if l.received >= l.size {
 		p.measure(l)
 		p.release(l)
-	} else if l.open > 0 {
-		l.open -= n
-		p.open[l.priority] -= n
+	} else if l.openBytes > 0 {
+		l.openBytes -= n
+		p.openBytes[l.priority] -= n
 	}
 }
 
@@ -172,24 +174,24 @@ func (p *pacer) got(l *lease, n int64) {
 // never narrows it, since there may have been nothing more to request. Neither does one whose lease has ended before.
 func (p *pacer) measure(l *lease) {
 	took := max(time.Since(l.began), time.Microsecond)
-	rate := float64(p.arrived-l.before) / took.Seconds()
+	rate := float64(p.arrivedBytes-l.arrivedBefore) / took.Seconds()
 	horizon := p.horizon(rate)
-	widest := p.window + growth*l.size
-	if p.isLong() && rate > startRate && rate > startGain*p.best {
+	maxWindow := p.window + maxGrowth*l.size
+	if p.isLong() && rate > startRate && rate > startGain*p.peakRate {
 		horizon += startQueue
-		widest = MaxBlob
-		p.grew = time.Now()
+		maxWindow = MaxBlob
+		p.lastGrowth = time.Now()
 	}
-	p.best += (max(rate, p.best) - p.best) * min(time.Since(p.measured).Seconds()/p.horizon(leastRate).Seconds(), 1)
-	p.measured = time.Now()
-	fits := int64(min(rate*horizon.Seconds(), MaxBlob))
+	p.peakRate += (max(rate, p.peakRate) - p.peakRate) * min(time.Since(p.peakUpdated).Seconds()/p.horizon(minRate).Seconds(), 1)
+	p.peakUpdated = time.Now()
+	fittingWindow := int64(min(rate*horizon.Seconds(), MaxBlob))
 	switch {
 	case took <= horizon:
-		p.setWindow(max(p.window, min(fits, widest)))
-	case l.open > 0:
-		p.setWindow(min(p.window, fits))
+		p.setWindow(max(p.window, min(fittingWindow, maxWindow)))
+	case l.openBytes > 0:
+		p.setWindow(min(p.window, fittingWindow))
 	}
-	if l.open == 0 {
+	if l.openBytes == 0 {
 		return
 	}
 	if took > horizon/2 && rate > 0 {
@@ -202,11 +204,11 @@ func (p *pacer) measure(l *lease) {
 // expire ends a lease that takes too long, and reports whether it was still open. If nothing has arrived at all, the
 // round trip may have become longer.
 func (p *pacer) expire(l *lease) bool {
-	if l.open == 0 {
+	if l.openBytes == 0 {
 		return false
 	}
-	if p.arrived == l.before {
-		p.probed = time.Time{}
+	if p.arrivedBytes == l.arrivedBefore {
+		p.lastProbe = time.Time{}
 	}
 	p.measure(l)
 	p.release(l)
@@ -215,10 +217,10 @@ func (p *pacer) expire(l *lease) bool {
 
 // release ends a lease without a measurement.
 func (p *pacer) release(l *lease) {
-	if l.open > 0 {
-		p.open[l.priority] -= l.open
-		l.open = 0
-		p.used = time.Now()
-		p.probing = p.probing && !l.probe
+	if l.openBytes > 0 {
+		p.openBytes[l.priority] -= l.openBytes
+		l.openBytes = 0
+		p.lastUsed = time.Now()
+		p.probing = p.probing && !l.isProbe
 	}
 }

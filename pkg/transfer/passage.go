@@ -21,14 +21,14 @@ func SpoolTooSmall(err error) bool {
 	return errors.Is(err, store.ErrTooLarge) || errors.Is(err, store.ErrSpoolFull)
 }
 
-// idlePassage is how many times more idle rounds a passage may have than a fetch into the spool, because the
+// passageIdleFactor is how many times more idle rounds a passage may have than a fetch into the spool, because the
 // content of a window is lost when the passage ends.
-const idlePassage = 10
+const passageIdleFactor = 10
 
 // Passage is a blob that passes through a window of the spool.
 type Passage struct {
-	h *Flight
-	w *store.Window
+	handle *Flight
+	window *store.Window
 }
 
 // Pass starts to stream a blob through a window, from about byte `from` on. It returns when content has begun
@@ -43,14 +43,14 @@ func (f *Fetcher) Pass(ctx context.Context, req Request, from int64) (*Passage, 
 		return nil, fmt.Errorf("%w: passage from byte %d of %d", ErrInvalid, from, req.Size)
 	}
 	for {
-		h, other, err := f.joinPassage(req, from)
+		handle, other, err := f.joinPassage(req, from)
 		if err != nil {
 			return nil, err
 		}
-		if h == nil {
-			wanted := other.wanted()
+		if handle == nil {
+			wanted := other.isWanted()
 			select {
-			case <-other.forgotten:
+			case <-other.unregistered:
 			case <-ctx.Done():
 				return nil, context.Cause(ctx)
 			}
@@ -59,13 +59,13 @@ func (f *Fetcher) Pass(ctx context.Context, req Request, from int64) (*Passage, 
 			}
 			continue
 		}
-		h.fl.askedFor(ctx)
-		if h, err = h.begun(ctx); err != nil {
+		handle.flight.addRemoteWaiter(ctx)
+		if handle, err = handle.waitForStart(ctx); err != nil {
 			return nil, err
 		}
-		h.fl.mu.Lock()
-		defer h.fl.mu.Unlock()
-		return &Passage{h: h, w: h.fl.window}, nil
+		handle.flight.mu.Lock()
+		defer handle.flight.mu.Unlock()
+		return &Passage{handle: handle, window: handle.flight.window}, nil
 	}
 }
 
@@ -80,36 +80,36 @@ func (f *Fetcher) joinPassage(req Request, from int64) (h *Flight, other *flight
 		return nil, fl, nil
 	}
 	fl := newFlight(f, req)
-	fl.passing = true
-	fl.from = from
-	fl.passed = f.passed[req.Digest]
+	fl.isPassage = true
+	fl.windowStart = from
+	fl.passedBefore = f.passedBytes[req.Digest]
 	f.launch(fl)
-	return fl.handle(req), nil, nil
+	return fl.addHolder(req), nil, nil
 }
 
-func (fl *flight) wanted() bool {
-	fl.f.mu.Lock()
-	defer fl.f.mu.Unlock()
-	return fl.refs > 0 && !fl.ending
+func (fl *flight) isWanted() bool {
+	fl.fetcher.mu.Lock()
+	defer fl.fetcher.mu.Unlock()
+	return fl.holders > 0 && !fl.ending
 }
 
 // notePassed records how much of a blob has come through windows. The caller holds Fetcher.mu.
 func (f *Fetcher) notePassed(digest string, front int64) {
-	if len(f.passed) >= maxHad {
-		clear(f.passed) // only a metric uses it
+	if len(f.passedBytes) >= maxRemembered {
+		clear(f.passedBytes) // only a metric uses it
 	}
-	f.passed[digest] = max(f.passed[digest], front)
+	f.passedBytes[digest] = max(f.passedBytes[digest], front)
 }
 
 // openWindow waits for free space in the spool. The flight holds no slot meanwhile, because the flights that
 // use the space may need one to finish.
 func (fl *flight) openWindow() error {
-	asked := Rank{Priority: transferv1.Priority_PRIORITY_BACKLOG}.class() // the class with which it has asked for space
-	for pause := busyPause; ; pause = min(2*pause, pauseMax) {
-		w, err := fl.f.cfg.Spool.Window(fl.digest, fl.size, fl.from)
+	askedClass := Rank{Priority: transferv1.Priority_PRIORITY_BACKLOG}.class() // the class with which it has asked for space
+	for pause := busyPause; ; pause = min(2*pause, maxRoundPause) {
+		w, err := fl.fetcher.cfg.Spool.Window(fl.digest, fl.size, fl.windowStart)
 		if err == nil {
 			fl.mu.Lock()
-			fl.in = w
+			fl.content = w
 			fl.window = w
 			fl.mu.Unlock()
 			fl.countPresent()
@@ -119,8 +119,8 @@ func (fl *flight) openWindow() error {
 			return err
 		}
 		fl.setSource(Source{}, err)
-		if class := fl.rank().class(); class > asked {
-			asked = class
+		if class := fl.rank().class(); class > askedClass {
+			askedClass = class
 			pause = busyPause
 			fl.askForSpace()
 		}
@@ -141,34 +141,34 @@ func (fl *flight) closeWindow(cause error) {
 }
 
 // Begin returns the offset of the first byte that can still be read.
-func (p *Passage) Begin() int64 { return p.w.Begin() }
+func (p *Passage) Begin() int64 { return p.window.Begin() }
 
 // Wait blocks until there is data at off and returns the number of available bytes, or 0 at the end. It fails
 // when the flight does.
 func (p *Passage) Wait(ctx context.Context, off int64) (int64, error) {
-	ctx, cancel := p.h.fl.alive(ctx)
+	ctx, cancel := p.handle.flight.untilFailure(ctx)
 	defer cancel()
-	n, err := p.w.Wait(ctx, off)
-	if failed := p.h.fl.failure(); err != nil && failed != nil {
+	n, err := p.window.Wait(ctx, off)
+	if failed := p.handle.flight.failure(); err != nil && failed != nil {
 		err = failed
 	}
 	return n, err
 }
 
 // ReadAt reads bytes that Wait has reported.
-func (p *Passage) ReadAt(b []byte, off int64) (int, error) { return p.w.ReadAt(b, off) }
+func (p *Passage) ReadAt(b []byte, off int64) (int, error) { return p.window.ReadAt(b, off) }
 
 // Free releases everything before off, which makes space for more content.
-func (p *Passage) Free(off int64) { p.w.Free(off) }
+func (p *Passage) Free(off int64) { p.window.Free(off) }
 
 // Gave returns how many bytes each site has sent.
-func (p *Passage) Gave() map[string]int64 { return p.h.Gave() }
+func (p *Passage) Gave() map[string]int64 { return p.handle.Gave() }
 
 // Saved returns how many bytes a delta has saved.
-func (p *Passage) Saved() int64 { return p.h.Saved() }
+func (p *Passage) Saved() int64 { return p.handle.Saved() }
 
 // Release ends the passage.
-func (p *Passage) Release() { p.h.Release() }
+func (p *Passage) Release() { p.handle.Release() }
 
 // laterPause is how long a site waits before it again asks a source that returned ErrLater.
 const laterPause = 2 * time.Second
@@ -181,9 +181,9 @@ func (fl *flight) endWindow(err error) {
 	if w == nil {
 		return
 	}
-	fl.f.mu.Lock()
-	fl.f.notePassed(fl.digest, w.Front())
-	fl.f.mu.Unlock()
+	fl.fetcher.mu.Lock()
+	fl.fetcher.notePassed(fl.digest, w.Front())
+	fl.fetcher.mu.Unlock()
 	if err != nil {
 		fl.closeWindow(err)
 	}

@@ -67,9 +67,9 @@ func rankOf(rank func(Request) Rank, req Request) Rank {
 	return r.withPull(r.ClientWaits)
 }
 
-// askedRank returns the rank of another site's request. Urgent content may exceed a budget, so this site's own
+// remoteRank returns the rank of another site's request. Urgent content may exceed a budget, so this site's own
 // record decides about that.
-func (s *Server) askedRank(req *transferv1.FetchRequest) Rank {
+func (s *Server) remoteRank(req *transferv1.FetchRequest) Rank {
 	r := rankOf(s.cfg.Rank, requestOf(req))
 	if asked := req.GetPriority(); asked > 0 && r.Priority != urgent {
 		r.Priority = min(asked, urgent-1)
@@ -92,70 +92,70 @@ func requestOf(req *transferv1.FetchRequest) Request {
 	}
 }
 
-// askedKey has the Rank in the context of another site's request, for the flight or the relay that serves it.
-type askedKey struct{}
+// remoteRankKey has the Rank in the context of another site's request, for the flight or the relay that serves it.
+type remoteRankKey struct{}
 
 // betweenRanges is how long a site still counts as waiting for a flight after its request has ended. On a slow link,
 // the last bytes take seconds to reach it, and only then does it ask for more.
 const betweenRanges = 8 * time.Second
 
-// askedFor notes the rank with which another site waits for the flight, if ctx is that of its request. The best priority
+// addRemoteWaiter notes the rank with which another site waits for the flight, if ctx is that of its request. The best priority
 // counts for as long as such a site holds the flight. Its place within that priority counts only while the site waits, so
 // a flight that lingers for a site that has lost interest delays nothing in its class.
-func (fl *flight) askedFor(ctx context.Context) {
-	if r, ok := ctx.Value(askedKey{}).(Rank); ok {
-		fl.f.mu.Lock()
-		if r.Priority >= fl.asked.Priority || time.Since(fl.askedAt) > linger {
-			fl.asked = Rank{Priority: r.Priority, Left: LastInClass}
-			fl.askedAt = time.Now()
+func (fl *flight) addRemoteWaiter(ctx context.Context) {
+	if r, ok := ctx.Value(remoteRankKey{}).(Rank); ok {
+		fl.fetcher.mu.Lock()
+		if r.Priority >= fl.remoteRank.Priority || time.Since(fl.remoteRankAt) > linger {
+			fl.remoteRank = Rank{Priority: r.Priority, Left: LastInClass}
+			fl.remoteRankAt = time.Now()
 		}
-		fl.awaited = append(fl.awaited, r)
-		fl.f.mu.Unlock()
-		context.AfterFunc(ctx, func() { time.AfterFunc(betweenRanges, func() { fl.endWait(r) }) })
+		fl.waitingRanks = append(fl.waitingRanks, r)
+		fl.fetcher.mu.Unlock()
+		context.AfterFunc(ctx, func() { time.AfterFunc(betweenRanges, func() { fl.removeRemoteWaiter(r) }) })
 	}
 	if fl.updateRank() {
-		fl.f.reorder()
+		fl.fetcher.reorder()
 	}
 }
 
-// endWait notes that a site no longer waits for the flight with a rank.
-func (fl *flight) endWait(r Rank) {
-	fl.f.mu.Lock()
-	fl.awaited = without(fl.awaited, r)
-	fl.f.mu.Unlock()
+// removeRemoteWaiter notes that a site no longer waits for the flight with a rank.
+func (fl *flight) removeRemoteWaiter(r Rank) {
+	fl.fetcher.mu.Lock()
+	fl.waitingRanks = without(fl.waitingRanks, r)
+	fl.fetcher.mu.Unlock()
 	if fl.ctx.Err() == nil {
 		fl.updateRank()
 	}
 }
 
 // rank returns the rank that updateRank found last.
-func (fl *flight) rank() Rank { return *fl.ranked.Load() }
+func (fl *flight) rank() Rank { return *fl.currentRank.Load() }
 
 // updateRank gives the flight the best rank of its holders, and reports whether it has risen. No lock may be held.
 func (fl *flight) updateRank() (risen bool) {
-	fl.ranking.Lock()
-	defer fl.ranking.Unlock()
-	fl.f.mu.Lock()
-	best := fl.asked
+	fl.rankMu.Lock()
+	defer fl.rankMu.Unlock()
+	fl.fetcher.mu.Lock()
+	best := fl.remoteRank
 	reqs := slices.Clone(fl.reqs)
-	for _, r := range fl.awaited {
+	for _, r := range fl.waitingRanks {
 		if r.compare(best) < 0 {
 			best = r
 		}
 	}
-	fl.f.mu.Unlock()
+	fl.fetcher.mu.Unlock()
 	for _, req := range reqs {
-		r := rankOf(fl.f.cfg.Rank, req)
+		r := rankOf(fl.fetcher.cfg.Rank, req)
 		if r.Left == 0 && r.class() == best.class() {
 			continue // this site fetches it only for others
 		}
-		r.Left = max(r.Left, fl.left())
+		r.Left = max(r.Left, fl.bytesLeft())
 		if r.compare(best) < 0 {
 			best = r
 		}
 	}
-	was := fl.ranked.Swap(&best)
-	return was != nil && best.compare(*was) < 0
+	previous := fl.currentRank.Swap(&best)
+	return previous != nil && best.compare(*previous) < 0
 }
 
 // Reorder asks FetcherConfig.Rank again for all flights. Call it when a priority may have risen.
@@ -174,36 +174,36 @@ func (f *Fetcher) reorder() {
 	f.link.reorder()
 }
 
-// smallShare is the part of a link that goes to the request that has waited longest, as 1/smallShare.
-const smallShare = 32
+// oldestShare is the part of a link that goes to the request that has waited longest, as 1/oldestShare.
+const oldestShare = 32
 
-// share keeps a queue from starving its last entries.
-type share struct {
+// fairShare keeps a queue from starving its last entries.
+type fairShare struct {
 	overtaken int64 // how much has gone before the oldest entry
 }
 
 // pick returns the entry that is next, among those in a queue that may go: mostly the first by an order, but for a
 // small share the oldest. It returns nil if none may go. Call took with the other result if the entry then goes.
-func pick[T any](s *share, queue []*T, may func(*T) bool, order func(a, b *T) int, size func(*T) int64) (
+func pick[T any](share *fairShare, queue []*T, mayGo func(*T) bool, order func(a, b *T) int, size func(*T) int64) (
 	next *T, isOldest bool) {
 	var oldest *T
-	for _, one := range queue {
+	for _, entry := range queue {
 		switch {
-		case !may(one):
+		case !mayGo(entry):
 		case oldest == nil:
-			oldest = one
-			next = one
-			if s.overtaken >= (smallShare-1)*size(one) {
-				return one, true
+			oldest = entry
+			next = entry
+			if share.overtaken >= (oldestShare-1)*size(entry) {
+				return entry, true
 			}
-		case order(one, next) < 0:
-			next = one
+		case order(entry, next) < 0:
+			next = entry
 		}
 	}
 	return next, next == oldest
 }
 
-func (s *share) took(size int64, isOldest bool) {
+func (s *fairShare) record(size int64, isOldest bool) {
 	s.overtaken += size
 	if isOldest {
 		s.overtaken = 0

@@ -32,10 +32,10 @@ func (s *Server) sendAnswered(req *transferv1.FetchRequest, stream grpc.ServerSt
 }
 
 // countRecalled counts the bytes that were under way when a request was recalled. An older source does not say.
-func (d *download) countRecalled(r request) {
-	ctx, cancel := context.WithTimeout(d.fl.f.ctx, d.fl.f.cfg.Stall)
+func (d *download) countRecalled(state streamState) {
+	ctx, cancel := context.WithTimeout(d.flight.fetcher.ctx, d.flight.fetcher.cfg.Stall)
 	defer cancel()
-	if m, err := d.askEmpty(ctx, r.client, r.id); err == nil && m.GetOffset() > r.pos {
-		d.fl.f.metrics.resent.WithLabelValues(resentRecalled).Add(float64(min(m.GetOffset(), r.end) - r.pos))
+	if m, err := d.requestEmptyRange(ctx, state.client, state.id); err == nil && m.GetOffset() > state.pos {
+		d.flight.fetcher.metrics.resent.WithLabelValues(resentRecalled).Add(float64(min(m.GetOffset(), state.end) - state.pos))
 	}
 }

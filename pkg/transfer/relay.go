@@ -20,53 +20,53 @@ type Relay struct {
 // would cross the link to the source once for each. The others get ErrLater, and may then find the blob at
 // the first site.
 type relays struct {
-	mu sync.Mutex
-	m  map[string]*relayLease
+	mu       sync.Mutex
+	byDigest map[string]*relayLease
 }
 
 // leasePause is how long a site keeps its lease between two ranges.
 const leasePause = 10 * time.Second
 
 type relayLease struct {
-	asker         string
+	caller        string
 	users         int
-	last          time.Time // end of the last range
+	lastUsed      time.Time // end of the last range
 	relayedBefore int64     // the bytes before this offset were relayed to another site before
 }
 
-// take allows a site to have a blob relayed, or refuses with ErrLater.
-func (r *relays) take(digest, asker string, passed int64) (*relayLease, error) {
+// acquire allows a site to have a blob relayed, or refuses with ErrLater.
+func (r *relays) acquire(digest, caller string, passed int64) (*relayLease, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
-	for d, one := range r.m {
-		if one.users == 0 && now.Sub(one.last) > leasePause {
-			delete(r.m, d)
+	for d, one := range r.byDigest {
+		if one.users == 0 && now.Sub(one.lastUsed) > leasePause {
+			delete(r.byDigest, d)
 		}
 	}
-	one := r.m[digest]
-	if one != nil && one.asker != asker {
-		return nil, fmt.Errorf("%w: %s is being handed through to %s", ErrLater, digest, one.asker)
+	one := r.byDigest[digest]
+	if one != nil && one.caller != caller {
+		return nil, fmt.Errorf("%w: %s is being handed through to %s", ErrLater, digest, one.caller)
 	}
 	if one == nil {
-		one = &relayLease{asker: asker, relayedBefore: passed}
-		if r.m == nil {
-			r.m = map[string]*relayLease{}
+		one = &relayLease{caller: caller, relayedBefore: passed}
+		if r.byDigest == nil {
+			r.byDigest = map[string]*relayLease{}
 		}
-		r.m[digest] = one
+		r.byDigest[digest] = one
 	}
 	one.users++
 	return one, nil
 }
 
-// put ends a range. One that brought nothing does not renew the lease. Its site asks others next, and if those were told
+// release ends a range. One that brought nothing does not renew the lease. Its site asks others next, and if those were told
 // to wait for it, it would wait forever for a blob that is lost.
-func (r *relays) put(one *relayLease, brought bool) {
+func (r *relays) release(lease *relayLease, hasRelayed bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	one.users--
-	if brought {
-		one.last = time.Now()
+	lease.users--
+	if hasRelayed {
+		lease.lastUsed = time.Now()
 	}
 }
 
@@ -77,31 +77,31 @@ func (f *Fetcher) Relay(ctx context.Context, req *transferv1.FetchRequest) (*Rel
 	if err != nil {
 		return nil, err
 	}
-	r := requestOf(req)
+	blob := requestOf(req)
 	f.mu.Lock()
-	passed := f.passed[r.Digest]
+	passed := f.passedBytes[blob.Digest]
 	f.mu.Unlock()
-	lease, err := f.relays.take(r.Digest, req.GetCaller().GetGroup()+" "+req.GetCaller().GetSite(), passed)
+	lease, err := f.relays.acquire(blob.Digest, req.GetCaller().GetGroup()+" "+req.GetCaller().GetSite(), passed)
 	if err != nil {
 		return nil, err
 	}
-	all := &SourcesError{Digest: r.Digest}
-	for _, choose := range f.choices() {
-		sources, err := choose(ctx, r)
+	failures := &SourcesError{Digest: blob.Digest}
+	for _, choose := range f.sourceChoosers() {
+		sources, err := choose(ctx, blob)
 		if err != nil {
-			all.add(Source{}, fmt.Errorf("choosing sources: %w", err))
+			failures.add(Source{}, fmt.Errorf("choosing sources: %w", err))
 			continue
 		}
-		for _, src := range f.bad.reorder(sources, claim{r.Digest, r.Size}) {
-			relay, err := f.relayFrom(ctx, src, r, req.GetOffset(), end, lease)
+		for _, src := range f.penalties.reorder(sources, claim{blob.Digest, blob.Size}) {
+			relay, err := f.relayFrom(ctx, src, blob, req.GetOffset(), end, lease)
 			if err == nil {
 				return relay, nil
 			}
-			all.add(src, err)
+			failures.add(src, err)
 		}
 	}
-	f.relays.put(lease, false)
-	return nil, all
+	f.relays.release(lease, false)
+	return nil, failures
 }
 
 // relayFrom requests a range from a source and waits for its first bytes.
@@ -112,11 +112,11 @@ func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, e
 		return nil, fmt.Errorf("dialling: %w", err)
 	}
 	// The caller's own pacer has chosen the size of the range, so only the limits apply.
-	rank, ok := ctx.Value(askedKey{}).(Rank)
+	rank, ok := ctx.Value(remoteRankKey{}).(Rank)
 	if !ok {
 		rank = rankOf(f.cfg.Rank, req)
 	}
-	turn, err := f.link.take(ctx, wish{
+	turn, err := f.link.acquire(ctx, turnRequest{
 		rank:     func() Rank { return rank },
 		off:      off,
 		size:     end - off,
@@ -126,12 +126,12 @@ func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, e
 		return nil, err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
-	peer := f.peers.get(src.Addr)
-	w := newWatch(peer, f.cfg.Stall, cancel)
+	peer := f.peers.acquire(src.Addr)
+	watchdog := newStallWatch(peer, f.cfg.Stall, cancel)
 	release := func() {
 		turn.end()
-		w.disarm()
-		f.peers.put(src.Addr)
+		watchdog.disarm()
+		f.peers.release(src.Addr)
 		cancel(nil)
 	}
 	stream, err := client.Fetch(ctx, &transferv1.FetchRequest{
@@ -142,7 +142,7 @@ func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, e
 		Offset:      off,
 		Length:      end - off,
 		ReadThrough: src.ReadThrough,
-		Suspect:     f.bad.suspect(src, claim{req.Digest, req.Size}),
+		Suspect:     f.penalties.isSuspect(src, claim{req.Digest, req.Size}),
 		Priority:    rank.Priority,
 		Left:        rank.Left,
 		ClientWaits: rank.ClientWaits,
@@ -151,35 +151,35 @@ func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, e
 		release()
 		return nil, wireError(ctx, err)
 	}
-	w.follow(stream.Context())
-	r := &Relay{remoteRange: remoteRange{want: expected{pos: off, end: end}}}
-	r.recv = func(m any) error {
-		w.arm()
-		defer w.disarm()
+	watchdog.follow(stream.Context())
+	relay := &Relay{remoteRange: remoteRange{expected: expectedRange{pos: off, end: end}}}
+	relay.recv = func(m any) error {
+		watchdog.arm()
+		defer watchdog.disarm()
 		err := stream.RecvMsg(m)
 		if cause := context.Cause(ctx); err != nil && errors.Is(cause, ErrStalled) {
 			return cause
 		}
 		if err == nil {
-			turn.got(int64(m.(*piece).size()))
-			f.relayedBytes(src, peer, req.Digest, r.want.pos, m.(*piece).size(), lease)
+			turn.recordBytes(int64(m.(*piece).size()))
+			f.countRelayed(src, peer, req.Digest, relay.expected.pos, m.(*piece).size(), lease)
 		}
 		return err
 	}
-	if err := r.next(ctx); err != nil {
+	if err := relay.next(ctx); err != nil {
 		release()
 		return nil, err
 	}
-	r.close = func() {
+	relay.close = func() {
 		release()
-		f.relays.put(lease, true)
+		f.relays.release(lease, true)
 	}
-	return r, nil
+	return relay, nil
 }
 
-// relayedBytes counts bytes that are being relayed.
-func (f *Fetcher) relayedBytes(src Source, peer *peer, digest string, off int64, n int, lease *relayLease) {
-	f.count(src, peer, n)
+// countRelayed counts bytes that are being relayed.
+func (f *Fetcher) countRelayed(src Source, peer *peer, digest string, off int64, n int, lease *relayLease) {
+	f.countReceived(src, peer, n)
 	if src.Upstream {
 		f.metrics.link.WithLabelValues(linkBlob).Add(float64(n))
 	}
@@ -193,8 +193,8 @@ func (f *Fetcher) relayedBytes(src Source, peer *peer, digest string, off int64,
 
 // passOn relays the requested range from another site.
 func (s *Server) passOn(ctx context.Context, req *transferv1.FetchRequest, out *sender) (*origin, error) {
-	out.held.Store(true) // the relay may wait for a budget, and notices a silent source itself
-	defer out.held.Store(false)
+	out.waitsForLimit.Store(true) // the relay may wait for a budget, and notices a silent source itself
+	defer out.waitsForLimit.Store(false)
 	r, err := s.cfg.PassOn(ctx, req)
 	if err != nil {
 		return nil, err

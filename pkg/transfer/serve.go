@@ -19,7 +19,7 @@ import (
 
 // serve sends the requested range.
 func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end int64, out *sender) error {
-	if out.below && s.link.stopped() { // so that nothing is fetched for a request that is refused
+	if out.callerIsBelow && s.link.isStopped() { // so that nothing is fetched for a request that is refused
 		stop := s.reportWaiting(ctx, req, out)
 		err := out.waitForTurn(ctx, req.GetOffset(), 0)
 		stop()
@@ -29,21 +29,21 @@ func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end in
 	}
 	stop := s.reportWaiting(ctx, req, out)
 	began := time.Now()
-	o, err := s.origin(ctx, req, end, out)
+	from, err := s.findOrigin(ctx, req, end, out)
 	stop()
 	if err != nil {
 		return err
 	}
-	if took := time.Since(began); o.name == "registry" && took > shortLookup {
+	if took := time.Since(began); from.name == "registry" && took > shortLookup {
 		// This fails only if the receiver was told to wait, and then it does not measure the request.
 		_ = out.stream.SetHeader(metadata.Pairs(lookupKey, took.Round(shortLookup).String()))
 	}
-	defer o.close()
+	defer from.close()
 	for pos := req.GetOffset(); pos < end; {
 		want := min(store.PieceSize-pos%store.PieceSize, end-pos)
 		buf := buffers.Get(int(want))
 		stop := s.reportWaiting(ctx, req, out)
-		n, err := o.read(ctx, *buf, pos)
+		n, err := from.read(ctx, *buf, pos)
 		if err == nil {
 			err = out.waitForTurn(ctx, pos, int64(n))
 		}
@@ -53,7 +53,7 @@ func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end in
 			return fmt.Errorf("reading %s at byte %d: %w", req.GetDigest(), pos, err)
 		}
 		*buf = (*buf)[:n]
-		if err := out.send(buf, pos, o.name); err != nil {
+		if err := out.send(buf, pos, from.name); err != nil {
 			return err
 		}
 		pos += int64(n)
@@ -91,7 +91,7 @@ func (s *Server) reportWaiting(ctx context.Context, req *transferv1.FetchRequest
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for d := firstWaiting; wait.For(ctx, d) == nil; d = nextWaiting {
-			if out.held.Load() || s.isArriving(req.GetCaller(), req.GetDigest()) {
+			if out.waitsForLimit.Load() || s.isArriving(req.GetCaller(), req.GetDigest()) {
 				_ = out.sendMsg(&transferv1.FetchResponse{Waiting: true}) // the next piece gets the error, too
 			}
 		}
@@ -104,25 +104,25 @@ func (s *Server) reportWaiting(ctx context.Context, req *transferv1.FetchRequest
 
 // sender sends the pieces of one request in their turns, and detects a peer that accepts no data.
 type sender struct {
-	s      *Server
-	stream grpc.ServerStream
-	req    *transferv1.FetchRequest
-	rank   Rank
-	below  bool        // the caller is a group below this one
-	held   atomic.Bool // it waits for a limit
-	timer  *time.Timer
-	stuck  chan struct{} // closed when the peer did not accept a message in time
+	server        *Server
+	stream        grpc.ServerStream
+	req           *transferv1.FetchRequest
+	rank          Rank
+	callerIsBelow bool        // the caller is a group below this one
+	waitsForLimit atomic.Bool // it waits for a limit
+	timer         *time.Timer
+	stuck         chan struct{} // closed when the peer did not accept a message in time
 }
 
 // waitForTurn waits until some bytes at an offset may be sent.
 func (p *sender) waitForTurn(ctx context.Context, off, size int64) error {
-	if p.below {
-		p.s.sending.Store(time.Now().UnixNano())
+	if p.callerIsBelow {
+		p.server.lastSent.Store(time.Now().UnixNano())
 	}
-	p.held.Store(true)
-	defer p.held.Store(false)
-	if p.s.isAbove(p.req.GetCaller()) {
-		if err := p.s.upward.spend(ctx, wish{
+	p.waitsForLimit.Store(true)
+	defer p.waitsForLimit.Store(false)
+	if p.server.isAbove(p.req.GetCaller()) {
+		if err := p.server.upward.spend(ctx, turnRequest{
 			rank:     func() Rank { return p.rank },
 			budgeted: true,
 			off:      off,
@@ -131,10 +131,10 @@ func (p *sender) waitForTurn(ctx context.Context, off, size int64) error {
 			return err
 		}
 	}
-	return p.s.link.spend(ctx, wish{
+	return p.server.link.spend(ctx, turnRequest{
 		rank:     func() Rank { return p.rank },
 		group:    p.req.GetCaller().GetGroup(),
-		budgeted: p.below,
+		budgeted: p.callerIsBelow,
 		off:      off,
 		size:     size,
 	})
@@ -145,17 +145,17 @@ func (p *sender) send(buf *[]byte, off int64, from string) error {
 	data := mem.NewBuffer(buf, &buffers)
 	defer data.Free()
 	n := data.Len()
-	m := &outgoing{off: off, crc: crc32.Checksum(data.ReadOnlyData(), castagnoli), data: data}
+	m := &outgoingPiece{off: off, crc: crc32.Checksum(data.ReadOnlyData(), castagnoli), data: data}
 	if err := p.sendMsg(m); err != nil {
 		return err
 	}
-	p.s.answered.Add(idOf(p.req), off+int64(n))
-	p.s.metrics.sent.WithLabelValues(from).Add(float64(n))
+	p.server.answered.Add(idOf(p.req), off+int64(n))
+	p.server.metrics.sent.WithLabelValues(from).Add(float64(n))
 	return nil
 }
 
 func (p *sender) sendMsg(m any) error {
-	p.timer.Reset(p.s.cfg.SlowReader)
+	p.timer.Reset(p.server.cfg.SlowReader)
 	defer p.timer.Stop()
 	return p.stream.SendMsg(m)
 }

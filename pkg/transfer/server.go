@@ -92,19 +92,19 @@ const (
 	DefaultSlowReader = 5 * time.Minute
 	// memberTimeout is how long a member of the group waits for a flight that does not yet fetch from outside
 	// the group. It also bounds how long two members that ask each other can wait.
-	memberTimeout = 10 * time.Second
-	statsAtOnce   = 8
+	memberTimeout    = 10 * time.Second
+	maxParallelStats = 8
 )
 
 // Server answers other agents' requests for content.
 type Server struct {
 	transferv1.UnimplementedTransferServiceServer
-	cfg     ServerConfig
-	log     *slog.Logger
-	metrics *serveMetrics
-	link    scheduler
-	upward  scheduler    // only for the budget of content that returns to a group above
-	sending atomic.Int64 // when content last waited for or used the budget, in Unix nanoseconds
+	cfg      ServerConfig
+	log      *slog.Logger
+	metrics  *serveMetrics
+	link     scheduler
+	upward   scheduler    // only for the budget of content that returns to a group above
+	lastSent atomic.Int64 // when content last waited for or used the budget, in Unix nanoseconds
 	// answered has the offset up to which recent requests were answered: see recalled.go.
 	answered lru.Cache[requestID, int64]
 
@@ -132,7 +132,7 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	m, err := newServeMetrics(cfg.Registerer)
+	metrics, err := newServeMetrics(cfg.Registerer)
 	if err != nil {
 		return nil, fmt.Errorf("registering metrics: %w", err)
 	}
@@ -140,8 +140,8 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	return &Server{
 		cfg:      cfg,
 		log:      cfg.Logger,
-		metrics:  m,
-		link:     scheduler{configured: limit{cfg.Upload}},
+		metrics:  metrics,
+		link:     scheduler{configuredLimit: limit{cfg.Upload}},
 		verified: make(map[string]time.Time),
 		answered: answered,
 	}, nil
@@ -154,7 +154,7 @@ func (s *Server) SetBudget(b Budget) { s.link.setBudget(b) }
 func (s *Server) SetUpwardBudget(b Budget) { s.upward.setBudget(b) }
 
 // LastSent returns when content for a group below last asked for its turn.
-func (s *Server) LastSent() time.Time { return time.Unix(0, s.sending.Load()) }
+func (s *Server) LastSent() time.Time { return time.Unix(0, s.lastSent.Load()) }
 
 // Fetch implements transferv1.TransferServiceServer.
 func (s *Server) Fetch(req *transferv1.FetchRequest,
@@ -186,28 +186,28 @@ func (s *Server) fetch(req *transferv1.FetchRequest,
 	s.answered.Remove(idOf(req)) // the caller may have used the ID before a restart
 	// Send in a separate goroutine, so that this handler can return when the peer accepts no data: gRPC ends
 	// a blocked send only when the handler returns. The goroutine then ends with the stream's context.
-	p := &sender{
-		s:      s,
-		stream: stream,
-		req:    req,
-		rank:   s.askedRank(req),
-		stuck:  make(chan struct{}),
-		below:  !s.cfg.Fellow(req.GetCaller()) && s.isBelow(req.GetCaller()),
+	out := &sender{
+		server:        s,
+		stream:        stream,
+		req:           req,
+		rank:          s.remoteRank(req),
+		stuck:         make(chan struct{}),
+		callerIsBelow: !s.cfg.Fellow(req.GetCaller()) && s.isBelow(req.GetCaller()),
 	}
-	ctx = context.WithValue(ctx, askedKey{}, p.rank)
-	once := sync.OnceFunc(func() { close(p.stuck) })
-	p.timer = time.AfterFunc(s.cfg.SlowReader, once)
-	p.timer.Stop()
+	ctx = context.WithValue(ctx, remoteRankKey{}, out.rank)
+	markStuck := sync.OnceFunc(func() { close(out.stuck) })
+	out.timer = time.AfterFunc(s.cfg.SlowReader, markStuck)
+	out.timer.Stop()
 	done := make(chan error, 1)
 	go func() {
-		err := s.serve(ctx, req, end, p)
-		s.delayOlder(ctx, p, err)
+		err := s.serve(ctx, req, end, out)
+		s.delayStopForOlder(ctx, out, err)
 		done <- err
 	}()
 	select {
 	case err := <-done:
 		return err
-	case <-p.stuck:
+	case <-out.stuck:
 		return fmt.Errorf("%w: the receiver accepted no data for %s; it can request the rest again",
 			ErrUnavailable, s.cfg.SlowReader)
 	}
@@ -223,7 +223,7 @@ func (s *Server) FindMissing(ctx context.Context, req *transferv1.FindMissingReq
 
 func (s *Server) findMissing(ctx context.Context, req *transferv1.FindMissingRequest) (
 	*transferv1.FindMissingResponse, error) {
-	if err := checkAsker(req.GetCaller(), req.GetPurpose()); err != nil {
+	if err := checkCaller(req.GetCaller(), req.GetPurpose()); err != nil {
 		return nil, err
 	}
 	digests := req.GetDigests()
@@ -239,27 +239,27 @@ func (s *Server) findMissing(ctx context.Context, req *transferv1.FindMissingReq
 		arriving
 	)
 	states := make([]int, len(digests))
-	var unsure atomic.Bool               // the registry could not answer
-	g, gctx := errgroup.WithContext(ctx) // ends with the group
-	g.SetLimit(statsAtOnce)
+	var registryFailed atomic.Bool               // the registry could not answer
+	group, groupCtx := errgroup.WithContext(ctx) // ends with the group
+	group.SetLimit(maxParallelStats)
 	for i, d := range digests {
 		if st, err := s.cfg.Spool.Stat(d); err == nil && st.Committed {
 			states[i] = here
 		} else if s.isArriving(req.GetCaller(), d) && !req.GetAskSources() { // else its own source must still have it
 			states[i] = arriving
 		} else if s.cfg.Local != nil {
-			g.Go(func() error {
-				_, err := s.cfg.Local.StatBlob(gctx, req.GetPurpose().GetRepository(), d)
+			group.Go(func() error {
+				_, err := s.cfg.Local.StatBlob(groupCtx, req.GetPurpose().GetRepository(), d)
 				if err == nil {
 					states[i] = here
 				} else if !errors.Is(err, ErrNotFound) {
-					unsure.Store(true)
+					registryFailed.Store(true)
 				}
-				return gctx.Err()
+				return groupCtx.Err()
 			})
 		}
 	}
-	if err := g.Wait(); err != nil {
+	if err := group.Wait(); err != nil {
 		return nil, err
 	}
 	resp := new(transferv1.FindMissingResponse)
@@ -278,14 +278,14 @@ func (s *Server) findMissing(ctx context.Context, req *transferv1.FindMissingReq
 	}
 	if len(resp.Missing) > 0 && s.cfg.ConfirmMissing != nil {
 		resp.Missing, resp.Certain = s.cfg.ConfirmMissing(ctx, req, resp.Missing)
-		resp.Certain = resp.Certain && (!unsure.Load() || s.sourcesDecide(req))
+		resp.Certain = resp.Certain && (!registryFailed.Load() || s.trustsSources(req))
 	}
 	return resp, nil
 }
 
-// sourcesDecide reports whether the answer of this site's sources is enough to be certain, whatever the own registry
+// trustsSources reports whether the answer of this site's sources is enough to be certain, whatever the own registry
 // would say. It has only what came from them, unless this is headquarters.
-func (s *Server) sourcesDecide(req *transferv1.FindMissingRequest) bool {
+func (s *Server) trustsSources(req *transferv1.FindMissingRequest) bool {
 	return req.GetAskSources() && grouppath.Parent(s.cfg.Self.GetGroup()) != "" && s.isBelow(req.GetCaller())
 }
 
@@ -298,7 +298,7 @@ func (s *Server) Manifests(req *transferv1.ManifestsRequest,
 func (s *Server) manifests(req *transferv1.ManifestsRequest,
 	stream grpc.ServerStreamingServer[transferv1.ManifestsResponse]) error {
 	ctx := stream.Context()
-	if err := checkAsker(req.GetCaller(), req.GetPurpose()); err != nil {
+	if err := checkCaller(req.GetCaller(), req.GetPurpose()); err != nil {
 		return err
 	}
 	if err := checkDigests(req.GetDigests()); err != nil {
@@ -311,28 +311,28 @@ func (s *Server) manifests(req *transferv1.ManifestsRequest,
 	if s.cfg.Manifests == nil {
 		return nil
 	}
-	for _, d := range req.GetDigests() {
-		m, err := s.cfg.Manifests(ctx, req, d)
+	for _, digest := range req.GetDigests() {
+		manifest, err := s.cfg.Manifests(ctx, req, digest)
 		if errors.Is(err, ErrNotFound) || errors.Is(err, store.ErrNotFound) {
 			continue
 		}
 		if err != nil {
-			return fmt.Errorf("manifest %s: %w", d, err)
+			return fmt.Errorf("manifest %s: %w", digest, err)
 		}
-		if len(m.Content) > MaxManifest {
-			return fmt.Errorf("%w: manifest %s has %d bytes, at most %d", ErrSize, d, len(m.Content),
+		if len(manifest.Content) > MaxManifest {
+			return fmt.Errorf("%w: manifest %s has %d bytes, at most %d", ErrSize, digest, len(manifest.Content),
 				MaxManifest)
 		}
-		err = s.link.spend(ctx, wish{
+		err = s.link.spend(ctx, turnRequest{
 			rank:  func() Rank { return Rank{Priority: urgent} },
 			group: req.GetCaller().GetGroup(),
-			size:  int64(len(m.Content)),
+			size:  int64(len(manifest.Content)),
 		})
 		if err != nil {
 			return err
 		}
 		err = stream.Send(&transferv1.ManifestsResponse{
-			Manifest: &transferv1.Manifest{MediaType: m.MediaType, Digest: m.Digest, Content: m.Content},
+			Manifest: &transferv1.Manifest{MediaType: manifest.MediaType, Digest: manifest.Digest, Content: manifest.Content},
 		})
 		if err != nil {
 			return err
@@ -345,9 +345,9 @@ func (s *Server) manifests(req *transferv1.ManifestsRequest,
 // other. Groups below this one can always follow, because they serve only complete content upwards, so this
 // site's flights never wait for them. Members of the group can follow a flight that does not depend on
 // another member.
-func (s *Server) mayFollow(c *transferv1.Caller, fl *Flight) bool {
+func (s *Server) mayFollow(c *transferv1.Caller, handle *Flight) bool {
 	if s.cfg.Fellow(c) {
-		return fl.memberMayFollow()
+		return handle.memberMayFollow()
 	}
 	return s.isBelow(c)
 }
@@ -364,15 +364,15 @@ func (s *Server) isAbove(c *transferv1.Caller) bool {
 }
 
 func (s *Server) isArriving(c *transferv1.Caller, digest string) bool {
-	fl, ok := s.flight(digest)
+	handle, ok := s.lookupFlight(digest)
 	if !ok {
 		return false
 	}
-	defer fl.Release()
-	return s.mayFollow(c, fl)
+	defer handle.Release()
+	return s.mayFollow(c, handle)
 }
 
-func (s *Server) flight(digest string) (*Flight, bool) {
+func (s *Server) lookupFlight(digest string) (*Flight, bool) {
 	if s.cfg.Flights == nil {
 		return nil, false
 	}

@@ -40,23 +40,23 @@ func FailingSites(err error) []string { return failedSitesOf(err).failing }
 // failedSites names the sites because of which content did not arrive.
 type failedSites struct{ silent, failing []string }
 
-func failedSitesOf(err error) (b failedSites) {
-	var all *SourcesError
-	var one *SilentError
+func failedSitesOf(err error) (sites failedSites) {
+	var sourcesErr *SourcesError
+	var silentErr *SilentError
 	switch {
-	case errors.As(err, &all):
-		for i, err := range all.Errs {
-			more := failedSitesAt(all.Sources[i].Site, err)
-			b.silent = append(b.silent, more.silent...)
-			b.failing = append(b.failing, more.failing...)
+	case errors.As(err, &sourcesErr):
+		for i, err := range sourcesErr.Errs {
+			more := failedSitesAt(sourcesErr.Sources[i].Site, err)
+			sites.silent = append(sites.silent, more.silent...)
+			sites.failing = append(sites.failing, more.failing...)
 		}
-	case errors.As(err, &one):
-		b.silent = []string{one.Site}
+	case errors.As(err, &silentErr):
+		sites.silent = []string{silentErr.Site}
 	}
-	return failedSites{bounded(b.silent), bounded(b.failing)}
+	return failedSites{sortAndBound(sites.silent), sortAndBound(sites.failing)}
 }
 
-func bounded(sites []string) []string {
+func sortAndBound(sites []string) []string {
 	slices.Sort(sites)
 	sites = slices.Compact(sites)
 	return sites[:min(len(sites), maxFailedSites)]
@@ -73,8 +73,8 @@ func failedSitesAt(site string, err error) failedSites {
 	if len(reported) > 0 { // the source answered
 		return failedSites{reported[0], slices.Concat(reported[1:]...)}
 	}
-	if b := failedSitesOf(err); len(b.silent)+len(b.failing) > 0 || site == "" {
-		return b
+	if nested := failedSitesOf(err); len(nested.silent)+len(nested.failing) > 0 || site == "" {
+		return nested
 	}
 	if code := status.Code(err); code != codes.Unknown && code != codes.Unavailable &&
 		code != codes.DeadlineExceeded {
@@ -87,24 +87,24 @@ func failedSitesAt(site string, err error) failedSites {
 }
 
 // namesIn reads a list of sites from another agent, in which an empty name means that agent.
-func namesIn(list *structpb.ListValue, own string) (sites []string) {
+func namesIn(list *structpb.ListValue, sender string) (sites []string) {
 	for _, v := range list.GetValues()[:min(len(list.GetValues()), maxFailedSites)] {
-		if name := cmp.Or(v.GetStringValue(), own); name != "" && len(name) <= 128 {
+		if name := cmp.Or(v.GetStringValue(), sender); name != "" && len(name) <= 128 {
 			sites = append(sites, name)
 		}
 	}
 	return sites
 }
 
-// unavailable returns the status of an error that another site may not have. It implies that this site
+// unavailableStatus returns the status of an error that another site may not have. It implies that this site
 // answers, and names the sites that did not answer or failed.
-func unavailable(err error) error {
-	b := failedSitesOf(err)
+func unavailableStatus(err error) error {
+	sites := failedSitesOf(err)
 	if !errors.Is(err, ErrUnavailable) {
-		b.failing = append(b.failing, "") // this site
+		sites.failing = append(sites.failing, "") // this site
 	}
 	st := status.New(codes.Unavailable, wording.Of(err))
-	if with, err := st.WithDetails(listOf(b.silent), listOf(b.failing)); err == nil {
+	if with, err := st.WithDetails(listOf(sites.silent), listOf(sites.failing)); err == nil {
 		st = with
 	}
 	return st.Err()

@@ -27,29 +27,29 @@ var errOtherSize = errors.New("being fetched with another size")
 
 // sizeError is an ErrSize with both sizes.
 type sizeError struct {
-	digest     string
-	has, asked int64
-	err        error // the error of a source, used instead of digest and asked
+	digest            string
+	actual, requested int64
+	err               error // the error of a source, used instead of digest and asked
 }
 
 func (e *sizeError) Error() string {
 	if e.err != nil {
 		return e.err.Error()
 	}
-	return fmt.Sprintf("%v: %s has %d bytes, asked for with %d", ErrSize, e.digest, e.has, e.asked)
+	return fmt.Sprintf("%v: %s has %d bytes, asked for with %d", ErrSize, e.digest, e.actual, e.requested)
 }
 
 func (e *sizeError) Unwrap() []error { return []error{ErrSize, e.err} }
 
 // SizeOf returns the real size of a blob if an error reports that another size was requested.
 func SizeOf(err error) (size int64, known bool) {
-	var one *sizeError
-	if errors.As(err, &one) {
-		return one.has, true
+	var sizeErr *sizeError
+	if errors.As(err, &sizeErr) {
+		return sizeErr.actual, true
 	}
-	var all *SourcesError
-	if errors.As(err, &all) {
-		for _, err := range all.Errs {
+	var sourcesErr *SourcesError
+	if errors.As(err, &sourcesErr) {
+		for _, err := range sourcesErr.Errs {
 			if size, known := SizeOf(err); known {
 				return size, true
 			}
@@ -73,7 +73,7 @@ func sizeStatus(err error) error {
 func fromSizeStatus(err error) error {
 	for _, d := range status.Convert(err).Details() {
 		if size, ok := d.(*wrapperspb.Int64Value); ok {
-			return &sizeError{has: size.GetValue(), err: err}
+			return &sizeError{actual: size.GetValue(), err: err}
 		}
 	}
 	return fmt.Errorf("%w: %w", ErrSize, err)
@@ -114,25 +114,25 @@ func (f *Fetcher) resolveSize(ctx context.Context, req Request) error {
 func (f *Fetcher) confirmSize(ctx context.Context, req Request) error {
 	ctx, cancel := context.WithTimeout(ctx, sizeWait)
 	defer cancel()
-	all := &SourcesError{Digest: req.Digest}
-	for _, choose := range f.choices() {
+	failures := &SourcesError{Digest: req.Digest}
+	for _, choose := range f.sourceChoosers() {
 		sources, err := choose(ctx, req)
 		if err != nil {
-			all.add(Source{}, fmt.Errorf("choosing sources: %w", err))
+			failures.add(Source{}, fmt.Errorf("choosing sources: %w", err))
 			continue
 		}
 		for _, src := range sources {
-			err := f.firstByte(ctx, src, req)
+			err := f.fetchFirstByte(ctx, src, req)
 			if err == nil {
 				return nil
 			}
-			all.add(src, err)
+			failures.add(src, err)
 		}
 	}
-	return all
+	return failures
 }
 
-func (f *Fetcher) firstByte(ctx context.Context, src Source, req Request) error {
+func (f *Fetcher) fetchFirstByte(ctx context.Context, src Source, req Request) error {
 	client, err := f.cfg.Dial(ctx, src.Addr)
 	if err != nil {
 		return fmt.Errorf("dialling: %w", err)
@@ -159,14 +159,14 @@ func (f *Fetcher) firstByte(ctx context.Context, src Source, req Request) error 
 	return nil
 }
 
-// guardProgress protects what a fetch with another size has left in the spool. That is dropped only after a
+// protectOtherProgress protects what a fetch with another size has left in the spool. That is dropped only after a
 // source has confirmed this flight's size.
-func (fl *flight) guardProgress() error {
-	st, err := fl.f.cfg.Spool.Stat(fl.digest)
+func (fl *flight) protectOtherProgress() error {
+	st, err := fl.fetcher.cfg.Spool.Stat(fl.digest)
 	if err != nil || st.Committed || st.Size == fl.size || st.Received == 0 {
 		return nil //nolint:nilerr // there is nothing to guard
 	}
-	if err := fl.f.confirmSize(fl.ctx, fl.request(0)); err != nil {
+	if err := fl.fetcher.confirmSize(fl.ctx, fl.request(0)); err != nil {
 		return fmt.Errorf("%d bytes of %s were fetched under a size of %d, not %d: %w", st.Received, fl.digest,
 			st.Size, fl.size, err)
 	}

@@ -15,31 +15,31 @@ type slots struct {
 
 	mu               sync.Mutex
 	running, waiting []*slot
-	share            share
+	share            fairShare
 }
 
 type slot struct {
-	fl    *flight
-	rank  Rank // of the flight, at the last grant
-	ready chan struct{}
+	flight *flight
+	rank   Rank // of the flight, at the last grant
+	ready  chan struct{}
 }
 
 // acquire waits for a slot. The caller must release it.
 func (s *slots) acquire(fl *flight) (release func(), err error) {
 	fl.queued.Store(true)
 	defer fl.queued.Store(false)
-	mine := &slot{fl: fl, ready: make(chan struct{})}
-	s.change(func() { s.waiting = append(s.waiting, mine) })
+	own := &slot{flight: fl, ready: make(chan struct{})}
+	s.update(func() { s.waiting = append(s.waiting, own) })
 	release = func() {
-		s.change(func() {
-			s.waiting = without(s.waiting, mine)
-			s.running = without(s.running, mine)
+		s.update(func() {
+			s.waiting = without(s.waiting, own)
+			s.running = without(s.running, own)
 		})
 	}
 	select {
-	case <-mine.ready:
+	case <-own.ready:
 		return release, nil
-	case <-fl.yield:
+	case <-fl.yieldRequest:
 		release()
 		return nil, errYielded
 	case <-fl.ctx.Done():
@@ -48,26 +48,26 @@ func (s *slots) acquire(fl *flight) (release func(), err error) {
 	}
 }
 
-func (s *slots) reorder() { s.change(func() {}) }
+func (s *slots) reorder() { s.update(func() {}) }
 
-// change calls fn, and then starts the flights that may run.
-func (s *slots) change(fn func()) {
+// update calls fn, and then starts the flights that may run.
+func (s *slots) update(fn func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	fn()
 	var ahead slotCounts
 	for _, one := range s.running {
-		one.rank = one.fl.rank()
+		one.rank = one.flight.rank()
 		ahead.add(one)
 	}
 	for _, one := range s.waiting {
-		one.rank = one.fl.rank()
+		one.rank = one.flight.rank()
 	}
 	free := func(one *slot) bool {
-		if one.fl.size >= SmallBlob {
-			return ahead.of(one)[0] < s.large
+		if one.flight.size >= SmallBlob {
+			return ahead.countsFor(one)[0] < s.large
 		}
-		return ahead.of(one)[0] < s.small
+		return ahead.countsFor(one)[0] < s.small
 	}
 	for {
 		next, oldest := pick(&s.share, s.waiting, free, func(a, b *slot) int { return a.rank.compare(b.rank) },
@@ -75,7 +75,7 @@ func (s *slots) change(fn func()) {
 		if next == nil {
 			return
 		}
-		s.share.took(1, oldest)
+		s.share.record(1, oldest)
 		s.waiting = without(s.waiting, next)
 		s.running = append(s.running, next)
 		ahead.add(next)
@@ -87,20 +87,20 @@ func (s *slots) change(fn func()) {
 // and the size of its image in powers of eight.
 type slotCounts [2][maxClass + 1][22]int
 
-// of returns the count for a slot, followed by those for larger images.
-func (c *slotCounts) of(s *slot) []int {
-	return c[min(s.fl.size/SmallBlob, 1)][s.rank.class()][s.rank.SizeClass():]
+// countsFor returns the count for a slot, followed by those for larger images.
+func (c *slotCounts) countsFor(s *slot) []int {
+	return c[min(s.flight.size/SmallBlob, 1)][s.rank.class()][s.rank.SizeClass():]
 }
 
 func (c *slotCounts) add(s *slot) {
-	counts := c.of(s)
+	counts := c.countsFor(s)
 	for i := range counts {
 		counts[i]++
 	}
 }
 
-func without[T comparable](list []T, one T) []T {
-	if i := slices.Index(list, one); i >= 0 {
+func without[T comparable](list []T, item T) []T {
+	if i := slices.Index(list, item); i >= 0 {
 		return slices.Delete(list, i, i+1)
 	}
 	return list

@@ -48,7 +48,7 @@ func (e *SourcesError) Error() string {
 
 // Is matches the reason that all sources share.
 func (e *SourcesError) Is(target error) bool {
-	all := func(reason error) bool {
+	allAre := func(reason error) bool {
 		for _, err := range e.Errs {
 			if !errors.Is(err, reason) {
 				return false
@@ -58,28 +58,28 @@ func (e *SourcesError) Is(target error) bool {
 	}
 	switch target {
 	case ErrNotFound:
-		return len(e.Errs) == 0 || all(ErrNotFound)
+		return len(e.Errs) == 0 || allAre(ErrNotFound)
 	case ErrDenied, ErrBadSource:
-		return all(target)
+		return allAre(target)
 	case ErrSize:
-		return e.otherSize()
+		return e.hasOtherSize()
 	case ErrLater:
 		return slices.ContainsFunc(e.Errs, func(err error) bool { return errors.Is(err, ErrLater) })
 	case ErrUnavailable:
-		return len(e.Errs) > 0 && !all(ErrNotFound) && !all(ErrDenied) && !all(ErrBadSource) && !e.otherSize()
+		return len(e.Errs) > 0 && !allAre(ErrNotFound) && !allAre(ErrDenied) && !allAre(ErrBadSource) && !e.hasOtherSize()
 	}
 	return false
 }
 
-// otherSize reports whether every source that has the content states another size than the requested one.
-func (e *SourcesError) otherSize() bool {
-	some := false
+// hasOtherSize reports whether every source that has the content states another size than the requested one.
+func (e *SourcesError) hasOtherSize() bool {
+	found := false
 	for _, err := range e.Errs {
 		if errors.Is(err, ErrSize) {
-			some = true
+			found = true
 		} else if !errors.Is(err, ErrNotFound) {
 			return false
 		}
 	}
-	return some
+	return found
 }

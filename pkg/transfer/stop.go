@@ -29,8 +29,8 @@ func (e StoppedError) Unwrap() error { return ErrLater }
 
 // StopOf returns the StoppedError in an error chain, also if only one of several sources returned it.
 func StopOf(err error) (stop StoppedError, found bool) {
-	if all := new(SourcesError); errors.As(err, &all) {
-		err = errors.Join(all.Errs...)
+	if sourcesErr := new(SourcesError); errors.As(err, &sourcesErr) {
+		err = errors.Join(sourcesErr.Errs...)
 	}
 	return stop, errors.As(err, &stop)
 }
@@ -51,8 +51,8 @@ func (e StoppedError) status() error {
 	return st.Err()
 }
 
-// fromStop is the inverse of status. It returns nil for any other error.
-func fromStop(err error) error {
+// fromStopStatus is the inverse of status. It returns nil for any other error.
+func fromStopStatus(err error) error {
 	const longestText, longestSentences = 1000, 4000
 	for _, d := range status.Convert(err).Details() {
 		if detail, ok := d.(*transferv1.Stop); ok && len(detail.GetReason())+len(detail.GetFix()) <= longestText {
@@ -83,23 +83,23 @@ func fromNow(n float64, unit time.Duration) time.Time {
 func (f *Fetcher) NoteImport() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.imported = time.Now()
+	f.lastImport = time.Now()
 }
 
 // withImport adds this site's last import to a stop.
 func (f *Fetcher) withImport(stop StoppedError) StoppedError {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.imported.After(stop.Imported) {
-		stop.Imported = f.imported
+	if f.lastImport.After(stop.Imported) {
+		stop.Imported = f.lastImport
 	}
 	return stop
 }
 
-// delayOlder holds back the news of a stop from an earlier version, which would ask again every two seconds.
-func (s *Server) delayOlder(ctx context.Context, out *sender, err error) {
+// delayStopForOlder holds back the news of a stop from an earlier version, which would ask again every two seconds.
+func (s *Server) delayStopForOlder(ctx context.Context, out *sender, err error) {
 	if _, stopped := StopOf(err); stopped && out.req.GetPriority() == transferv1.Priority_PRIORITY_UNSPECIFIED {
-		out.held.Store(true)
+		out.waitsForLimit.Store(true)
 		defer s.reportWaiting(ctx, out.req, out)()
 		_ = wait.For(ctx, 2*nextWaiting)
 	}

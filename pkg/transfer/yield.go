@@ -19,34 +19,34 @@ const yieldPause = 2 * time.Second
 // take the space next. It reports whether others of them are under way, and will release their space at their end.
 func (fl *flight) askForSpace() (moreLater bool) {
 	var lower []*flight
-	for _, other := range fl.f.allFlights() {
-		if r := other.ranked.Load(); r == nil || r.class() >= fl.rank().class() {
+	for _, other := range fl.fetcher.allFlights() {
+		if r := other.currentRank.Load(); r == nil || r.class() >= fl.rank().class() {
 			continue
 		}
 		if other.have.Load() > 0 {
-			moreLater = moreLater || other.left() > 0
+			moreLater = moreLater || other.bytesLeft() > 0
 			continue
 		}
 		lower = append(lower, other)
 		select {
-		case other.yield <- struct{}{}:
+		case other.yieldRequest <- struct{}{}:
 		default:
 		}
 	}
 	for _, other := range lower {
 		other.mu.Lock()
-		if other.reroute != nil {
-			other.reroute(errRerouted)
+		if other.cancelDownload != nil {
+			other.cancelDownload(errRerouted)
 		}
 		other.mu.Unlock()
 	}
 	return moreLater
 }
 
-// yields reports whether the flight was asked to yield, and still can. No stream of it may run.
-func (fl *flight) yields() bool {
+// shouldYield reports whether the flight was asked to yield, and still can. No stream of it may run.
+func (fl *flight) shouldYield() bool {
 	select {
-	case <-fl.yield:
+	case <-fl.yieldRequest:
 		return !fl.hasStarted()
 	default:
 		return false
