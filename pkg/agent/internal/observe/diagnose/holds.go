@@ -26,7 +26,7 @@ func (d *Doctor) checkHolds(ctx context.Context) Check {
 	if err == nil {
 		err = d.Registry.OverQuota()
 	}
-	if d.Desired.StagesPrivately() && !local.NeverPrivate(err) {
+	if d.Desired.StagesPrivately() && !local.IsPrivateUnsupported(err) {
 		meaning = ". So staged content does not arrive, rollouts fail here, and other " + tags
 	}
 	var refusal *registry.Error

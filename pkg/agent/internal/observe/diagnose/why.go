@@ -178,7 +178,7 @@ func copyVerdict(h *adminv1.WhyHop, v status.Verdict) {
 func (w *Why) compareRegistry(ctx context.Context, h *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record, v status.Verdict) {
 	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
 	defer cancel()
-	served, refusal, err := w.Registry.LookWhole(ctx, ref, v.Want)
+	served, refusal, err := w.Registry.LookWithPlatforms(ctx, ref, v.Want)
 	if err != nil {
 		h.Trouble = w.Explainer.Explain(ref, err)
 		h.Reason = wording.Error(err)

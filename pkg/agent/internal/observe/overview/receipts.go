@@ -155,7 +155,7 @@ func (o *Overview) look(ctx context.Context, ref catalog.Ref, r *trust.Receipt) 
 	if o.Registry == nil || ctx.Err() != nil {
 		return
 	}
-	served, refusal, err := o.Registry.LookWhole(ctx, ref, r.Digest)
+	served, refusal, err := o.Registry.LookWithPlatforms(ctx, ref, r.Digest)
 	if err != nil {
 		return
 	}

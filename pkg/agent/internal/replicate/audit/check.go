@@ -132,7 +132,7 @@ func (c *checker) checkRecord(ctx context.Context, rec *catalogv1.Record, tagsOn
 		}
 	}
 	add := l.add
-	if !c.auditor.Registry.RulesCount(ref) {
+	if !c.auditor.Registry.PullRulesMatter(ref) {
 		add = addAttached
 	}
 	d, refusal, err := c.auditor.Registry.Client.Look(ctx, ref.Repository, ref.Tag)

@@ -59,7 +59,7 @@ func (x *Auditor) forgetContent(d local.Defect) (err error) {
 		return nil
 	}
 	if d.Kind == local.KindWrongBytes && !d.Manifest {
-		err = x.Registry.Suspect(d.Digest)
+		err = x.Registry.MarkSuspect(d.Digest)
 	}
 	return errors.Join(err, x.Store.Forget(d.Ref.Repository, d.Digest), x.Store.Forget(registry.HeldRepository, d.Digest))
 }

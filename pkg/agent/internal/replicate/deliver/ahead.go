@@ -71,7 +71,7 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 func (dr *Deliverer) holdPin(ctx context.Context, wanted *catalogv1.Record, repair uint64) error {
 	repo := wanted.GetRepository()
 	digest := wanted.GetTarget().GetDigest()
-	held, err := dr.Registry.HoldsAll(dr.Registry.LocationOf(repo, digest), repo, digest)
+	held, err := dr.Registry.HasCompleteHold(dr.Registry.LocationOf(repo, digest), repo, digest)
 	if err == nil && (!held || len(wanted.GetReferrers()) > 0) { // they may be newer than the hold
 		err = dr.HoldContent(ctx, wanted)
 	}
@@ -200,7 +200,7 @@ func (d *delivery) putHold(ctx context.Context) error {
 		if err != nil || current == digest && d.progress.repo == repo {
 			return err
 		}
-	} else if held, err := d.site.Registry.HoldsAll(d.progress.repo, repo, digest); err != nil || held {
+	} else if held, err := d.site.Registry.HasCompleteHold(d.progress.repo, repo, digest); err != nil || held {
 		return err
 	}
 	m, err := d.manifest(ctx, digest)

@@ -74,7 +74,7 @@ func (d *delivery) carryOut(ctx context.Context) error {
 	err := d.attempt(ctx)
 	if err != nil && d.progress.repo != d.ref.Repository {
 		var fallsBack bool
-		fallsBack, err = d.site.Registry.FallsBack(ctx, d.ref.Repository, d.wanted.GetTarget().GetDigest(), err)
+		fallsBack, err = d.site.Registry.ShouldFallBack(ctx, d.ref.Repository, d.wanted.GetTarget().GetDigest(), err)
 		if fallsBack {
 			err = d.attempt(ctx) // in the repository of the ref
 		}
@@ -122,7 +122,7 @@ func (d *delivery) withDamage(err error) error {
 	hasFailed := err != nil && !waits && !isStopped
 	damaged := d.progress.damaged.Load()
 	staysDamaged := damaged != nil && d.site.Registry.IsSuspect(damaged.Blob)
-	if hasFailed && staysDamaged && !local.IsKept(err) {
+	if hasFailed && staysDamaged && !local.IsUnrepairedDamage(err) {
 		return fmt.Errorf("%w; replacing it: %w", damaged, err)
 	}
 	return err

@@ -42,7 +42,7 @@ func (d *delivery) askForBlobs(ctx context.Context, repo string, digests []strin
 			d.progress.damaged.Store(damaged)
 		}
 		switch {
-		case local.IsKept(err):
+		case local.IsUnrepairedDamage(err):
 			return err
 		case errors.Is(err, registry.ErrNotFound), errors.Is(err, registry.ErrUnauthorized), errors.Is(err, registry.ErrDenied):
 			return d.forgetUnconfirmed(repo, digest) // not there, or no permission to ask: then the upload shows it
@@ -80,7 +80,7 @@ func (d *delivery) forgetUnconfirmed(repo, digest string) error {
 // hasBlob reports whether one of some repositories is known to have a blob.
 func (d *delivery) hasBlob(digest string, repos ...string) (bool, error) {
 	for _, repo := range repos {
-		if has, err := d.site.Registry.KnowsBlob(repo, digest, d.blobSizes[digest]); has || err != nil {
+		if has, err := d.site.Registry.IsBlobRecorded(repo, digest, d.blobSizes[digest]); has || err != nil {
 			return has, err
 		}
 	}

@@ -96,7 +96,7 @@ func (dr *Deliverer) holdAhead(ctx context.Context, worker catalog.Ref, record, 
 	}
 	repo := wanted.GetRepository()
 	digest := wanted.GetTarget().GetDigest()
-	if held, err := dr.Registry.HoldsAll(dr.Registry.LocationOf(repo, digest), repo, digest); held || err != nil {
+	if held, err := dr.Registry.HasCompleteHold(dr.Registry.LocationOf(repo, digest), repo, digest); held || err != nil {
 		return err
 	}
 	return dr.fetchTarget(ctx, worker, record, catalog.Target{Descriptor: wanted.GetTarget(), Referrers: wanted.GetReferrers()})

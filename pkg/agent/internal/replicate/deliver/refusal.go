@@ -13,7 +13,7 @@ import (
 // needsProof reports whether the registry must serve the image of a move before its tag changes. That holds for all
 // that a rollout changes, forward or back, also at a site that learns of it after its end.
 func (dr *Deliverer) needsProof(m *move) bool {
-	if !dr.Registry.RulesCount(m.ref) || m.observed == m.wanted.GetTarget().GetDigest() {
+	if !dr.Registry.PullRulesMatter(m.ref) || m.observed == m.wanted.GetTarget().GetDigest() {
 		return false
 	}
 	record, _ := dr.Desired.Record(m.ref)

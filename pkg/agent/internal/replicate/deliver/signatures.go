@@ -39,7 +39,7 @@ func (dr *Deliverer) queueSignatures(repo string, t catalog.Target) {
 
 // holdsAll reports whether an image is held with everything under it, as far as the store knows.
 func (dr *Deliverer) holdsAll(repo, digest string) bool {
-	held, _ := dr.Registry.HoldsAll(dr.Registry.LocationOf(repo, digest), repo, digest)
+	held, _ := dr.Registry.HasCompleteHold(dr.Registry.LocationOf(repo, digest), repo, digest)
 	return held
 }
 

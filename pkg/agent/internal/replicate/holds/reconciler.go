@@ -181,7 +181,7 @@ func (r *Reconciler) put(ctx context.Context, h hold, state local.HoldState) err
 		return r.Registry.Hold(ctx, h.repo, h.digest)
 	}
 	for _, ref := range r.refsOf(h) {
-		if err := r.Registry.LoseHold(h.location(), h.repo, h.digest); err != nil {
+		if err := r.Registry.NoteLostHold(h.location(), h.repo, h.digest); err != nil {
 			return err
 		}
 		r.Refs.SetAhead(ref, 0)

@@ -79,7 +79,7 @@ func (l *Local) checkAndStore(ctx context.Context, repo string, closure registry
 	group, groupCtx := errgroup.WithContext(ctx)
 	group.SetLimit(wait.ParallelSteps)
 	startCheck := func(b *catalogv1.Descriptor, isForeign bool) {
-		if has, err := l.Registry.KnowsBlob(repo, b.GetDigest(), b.GetSize()); err == nil && has {
+		if has, err := l.Registry.IsBlobRecorded(repo, b.GetDigest(), b.GetSize()); err == nil && has {
 			return
 		}
 		group.Go(func() error {

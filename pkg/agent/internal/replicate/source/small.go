@@ -149,7 +149,7 @@ func (srv *Server) ReadSmall(ctx context.Context, repo, digest string, size int6
 		return nil, transfer.ErrSize
 	}
 	if digests.Of(content, digest) != digest {
-		return nil, errors.Join(transfer.ErrSize, srv.Local.Registry.Suspect(digest))
+		return nil, errors.Join(transfer.ErrSize, srv.Local.Registry.MarkSuspect(digest))
 	}
 	small.put(key, content, true)
 	return content, nil
@@ -165,7 +165,7 @@ func (l *Local) checkByReading(ctx context.Context, repo, digest string, size in
 			return size, nil
 		}
 		if hasExpectedSize {
-			if err := l.Registry.Suspect(digest); err != nil {
+			if err := l.Registry.MarkSuspect(digest); err != nil {
 				return 0, err
 			}
 		}

@@ -21,13 +21,13 @@ var ErrDamaged = fmt.Errorf("its file in the registry is damaged: %w", registry.
 // rereadFactor limits the share of time in which a damaged blob is being read. Hundreds of refs may wait for it.
 const rereadFactor = 50
 
-// KnowsBlob reports whether the store says that a repository has a blob, and nothing speaks against that.
-func (r *Registry) KnowsBlob(repo, digest string, size int64) (bool, error) {
+// IsBlobRecorded reports whether the store says that a repository has a blob, and nothing speaks against that.
+func (r *Registry) IsBlobRecorded(repo, digest string, size int64) (bool, error) {
 	if r.IsSuspect(digest) {
 		return false, nil
 	}
-	if has, known, err := r.Store.BlobSize(repo, digest); known || err != nil {
-		return known && has == size, err
+	if recordedSize, known, err := r.Store.BlobSize(repo, digest); known || err != nil {
+		return known && recordedSize == size, err
 	}
 	return r.Store.HasBlob(repo, digest)
 }
@@ -43,25 +43,25 @@ func (r *Registry) StoredSize(ctx context.Context, repo, digest string, size int
 // CheckBlob is StatBlob for a blob that should have a size. It returns another size only if the blob is intact. For a
 // damaged one it returns ErrDamaged. The embedded registry drops it; at another one, that is a *causes.DamagedError.
 func (r *Registry) CheckBlob(ctx context.Context, repo, digest string, size int64) (int64, error) {
-	stated, err := r.StoredSize(ctx, repo, digest, size)
+	statedSize, err := r.StoredSize(ctx, repo, digest, size)
 	isCut := errors.Is(err, registry.ErrCutShort)
 	if err != nil && !isCut {
 		return 0, err
 	}
-	if !isCut && stated == size && !r.IsSuspect(digest) {
+	if !isCut && statedSize == size && !r.IsSuspect(digest) {
 		return size, nil
 	}
-	odd, err := r.examine(ctx, repo, digest, stated, size)
-	if err != nil || !odd.suspect {
-		return odd.bytes, err
+	result, err := r.verifyBlob(ctx, repo, digest, statedSize, size)
+	if err != nil || !result.isSuspect {
+		return result.bytesRead, err
 	}
-	if err := r.discard(ctx, digest); err != nil {
+	if err := r.discardDamagedBlob(ctx, digest); err != nil {
 		return 0, err
 	}
 	if r.Embedded != nil {
 		return 0, fmt.Errorf("blob %s: %w", digest, ErrDamaged)
 	}
-	return 0, &causes.DamagedError{Blob: digest, Has: odd.bytes, Named: size, Kept: odd.kept, Err: ErrDamaged}
+	return 0, &causes.DamagedError{Blob: digest, Has: result.bytesRead, Named: size, Kept: result.survivedUpload, Err: ErrDamaged}
 }
 
 // FindBlob is CheckBlob for a blob that is probably missing. Harbor denies a HEAD from its database, which costs it half as
@@ -75,16 +75,16 @@ func (r *Registry) FindBlob(ctx context.Context, repo, digest string, size int64
 	return r.CheckBlob(ctx, repo, digest, size)
 }
 
-// examine reads a whole blob, unless the last result still holds.
-func (r *Registry) examine(ctx context.Context, repo, digest string, stated, named int64) (oddBlob, error) {
-	done, err := r.odd.reading.Lock(ctx, digest)
+// verifyBlob reads a whole blob, unless the last result still holds.
+func (r *Registry) verifyBlob(ctx context.Context, repo, digest string, statedSize, wantSize int64) (blobAnomaly, error) {
+	unlock, err := r.anomalies.readLocks.Lock(ctx, digest)
 	if err != nil {
-		return oddBlob{}, err
+		return blobAnomaly{}, err
 	}
-	defer done()
-	last, known := r.odd.get(digest)
-	wasIntact := known && !last.suspect && last.bytes == stated
-	manifestIsWrong := wasIntact && stated != named
+	defer unlock()
+	last, known := r.anomalies.get(digest)
+	wasIntact := known && !last.isSuspect && last.bytesRead == statedSize
+	manifestIsWrong := wasIntact && statedSize != wantSize
 	if manifestIsWrong || time.Now().Before(last.nextRead) {
 		return last, nil
 	}
@@ -92,27 +92,27 @@ func (r *Registry) examine(ctx context.Context, repo, digest string, stated, nam
 	hash := digests.New(digest)
 	bytes, err := r.ReadFile(ctx, repo, digest, hash)
 	if err != nil {
-		return oddBlob{}, err
+		return blobAnomaly{}, err
 	}
-	next := oddBlob{bytes: bytes, suspect: digests.Sum(hash) != digest}
-	if next.suspect {
-		next.kept = last.kept && last.bytes == bytes // else somebody has changed the file
+	next := blobAnomaly{bytesRead: bytes, isSuspect: digests.Sum(hash) != digest}
+	if next.isSuspect {
+		next.survivedUpload = last.survivedUpload && last.bytesRead == bytes // else somebody has changed the file
 		next.nextRead = time.Now().Add(rereadFactor * time.Since(began))
-		if !next.kept {
+		if !next.survivedUpload {
 			r.Logger.Warn("a blob in the registry is damaged", "repository", repo, "digest", digest, "size", bytes)
 		}
 	}
-	return next, r.setOdd(digest, next)
+	return next, r.setAnomaly(digest, next)
 }
 
 // ReadFile copies what the registry has of a blob that it lists. A file that ends early is no error. That looks like a
 // broken connection or an outage. So it counts only if two reads end at the same byte, while another blob can be read.
 func (r *Registry) ReadFile(ctx context.Context, repo, digest string, to io.Writer) (int64, error) {
 	total, err := r.copyBlob(ctx, repo, digest, 0, to)
-	for registry.MayBeDamage(err) && r.sendsOtherBlob(ctx, digest) {
+	for registry.MayBeDamage(err) && r.canReadOtherBlob(ctx, digest) {
 		var more int64
 		more, err = r.copyBlob(ctx, repo, digest, total, to)
-		if more == 0 && registry.MayBeDamage(err) && r.sendsOtherBlob(ctx, digest) {
+		if more == 0 && registry.MayBeDamage(err) && r.canReadOtherBlob(ctx, digest) {
 			return total, nil
 		}
 		total += more
@@ -129,8 +129,8 @@ func (r *Registry) copyBlob(ctx context.Context, repo, digest string, from int64
 	return io.Copy(to, body)
 }
 
-// sendsOtherBlob reports whether the registry sends a blob of the marker, or says that it has none.
-func (r *Registry) sendsOtherBlob(ctx context.Context, digest string) bool {
+// canReadOtherBlob reports whether the registry sends a blob of the marker, or says that it has none.
+func (r *Registry) canReadOtherBlob(ctx context.Context, digest string) bool {
 	other := registry.DigestOf([]byte(EmptyLayer))
 	if other == digest {
 		other = registry.DigestOf([]byte(ownConfig))
@@ -139,8 +139,8 @@ func (r *Registry) sendsOtherBlob(ctx context.Context, digest string) bool {
 	return !IsTemporary(err) && ctx.Err() == nil
 }
 
-// discard forgets a damaged blob in all repositories, and has their images repaired.
-func (r *Registry) discard(ctx context.Context, digest string) error {
+// discardDamagedBlob forgets a damaged blob in all repositories, and has their images repaired.
+func (r *Registry) discardDamagedBlob(ctx context.Context, digest string) error {
 	repos, err := r.Store.BlobRepositories(digest)
 	if err == nil && len(repos) > 0 && r.RepairImages != nil {
 		err = r.RepairImages(context.WithoutCancel(ctx), digest) // another blob's error must not end it halfway
@@ -151,8 +151,8 @@ func (r *Registry) discard(ctx context.Context, digest string) error {
 	return errors.Join(err, r.Store.ForgetDigest(digest))
 }
 
-// IsKept reports whether an error is about a damaged file that an upload has not replaced.
-func IsKept(err error) bool {
+// IsUnrepairedDamage reports whether an error is about a damaged file that an upload has not replaced.
+func IsUnrepairedDamage(err error) bool {
 	damaged, ok := errors.AsType[*causes.DamagedError](err)
 	return ok && damaged.Kept
 }
@@ -162,30 +162,30 @@ func IsKept(err error) bool {
 func (r *Registry) PushBlob(
 	ctx context.Context, repo, digest string, src registry.BlobSource, mountFrom ...string,
 ) (mounted bool, err error) {
-	_, once := src.(registry.PassingSource)
+	_, isLastAttempt := src.(registry.PassingSource)
 	for {
 		if mounted, err = r.Client.PushBlob(ctx, repo, digest, src, mountFrom...); err != nil {
 			return false, err
 		}
 		if r.IsSuspect(digest) {
-			r.odd.edit(digest, func(b *oddBlob) { b.nextRead = time.Time{} })
+			r.anomalies.edit(digest, func(b *blobAnomaly) { b.nextRead = time.Time{} })
 		}
 		_, err := r.CheckBlob(ctx, repo, digest, src.Size())
 		damaged, fileStays := errors.AsType[*causes.DamagedError](err)
 		mountedNothing := mounted && errors.Is(err, registry.ErrNotFound) // a cache has answered for a file that is gone
 		switch {
-		case IsTemporary(err), IsKept(err):
+		case IsTemporary(err), IsUnrepairedDamage(err):
 			return false, err
 		case !errors.Is(err, ErrDamaged) && !mountedNothing:
 			return mounted, nil // also if the account may not ask
 		case !mounted && fileStays:
-			r.odd.edit(digest, func(b *oddBlob) { b.kept = true })
+			r.anomalies.edit(digest, func(b *blobAnomaly) { b.survivedUpload = true })
 			damaged.Kept = true
 			return false, damaged
-		case once:
+		case isLastAttempt:
 			return false, err
 		}
-		once = true
+		isLastAttempt = true
 		mountFrom = nil
 	}
 }

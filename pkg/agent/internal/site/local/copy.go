@@ -16,8 +16,8 @@ type imageParts struct {
 	blobs, foreign []*registry.Descriptor
 }
 
-// reader reads manifests from the cache, or else from a repository.
-func (r *Registry) reader(repo string) registry.GetFunc {
+// manifestGetter reads manifests from the cache, or else from a repository.
+func (r *Registry) manifestGetter(repo string) registry.GetFunc {
 	return func(ctx context.Context, digest string) (registry.Manifest, error) {
 		if m, err := r.Store.Manifest(digest); err == nil {
 			return registry.Manifest(m), nil
@@ -29,20 +29,20 @@ func (r *Registry) reader(repo string) registry.GetFunc {
 // partsOf lists the parts of an image in a repository. It leaves out referrers that are incomplete or invalid.
 func (r *Registry) partsOf(ctx context.Context, repo, digest string) (parts imageParts, err error) {
 	seen := map[string]bool{}
-	unseen := func(digest string) bool {
+	markSeen := func(digest string) bool {
 		was := seen[digest]
 		seen[digest] = true
 		return !was
 	}
 	for roots := []string{digest}; len(roots) > 0 && len(parts.manifests) < registry.MaxClosureManifests; roots = roots[1:] {
-		c, err := r.Platforms.Survey(ctx, r.reader(repo), &registry.Descriptor{Digest: roots[0]})
+		closure, err := r.Platforms.Survey(ctx, r.manifestGetter(repo), &registry.Descriptor{Digest: roots[0]})
 		if err != nil && (roots[0] == digest || IsTemporary(err)) {
 			return parts, err
 		}
-		parts.blobs = append(parts.blobs, slices.DeleteFunc(c.Blobs, func(b *registry.Descriptor) bool { return !unseen(b.GetDigest()) })...)
-		parts.foreign = append(parts.foreign, c.Foreign...)
-		for _, m := range c.Manifests {
-			if !unseen(m.Digest) {
+		parts.blobs = append(parts.blobs, slices.DeleteFunc(closure.Blobs, func(b *registry.Descriptor) bool { return !markSeen(b.GetDigest()) })...)
+		parts.foreign = append(parts.foreign, closure.Foreign...)
+		for _, m := range closure.Manifests {
+			if !markSeen(m.Digest) {
 				continue
 			}
 			parts.manifests = append(parts.manifests, m.Digest)
@@ -64,10 +64,10 @@ func (r *Registry) copyImage(ctx context.Context, from, to, digest string) (imag
 	if err != nil {
 		return parts, err
 	}
-	for _, f := range parts.foreign {
-		if _, err := r.CheckBlob(ctx, from, f.GetDigest(), f.GetSize()); err == nil {
-			parts.blobs = append(parts.blobs, f)
-		} else if unlessMissing(err) != nil {
+	for _, foreign := range parts.foreign {
+		if _, err := r.CheckBlob(ctx, from, foreign.GetDigest(), foreign.GetSize()); err == nil {
+			parts.blobs = append(parts.blobs, foreign)
+		} else if ignoreNotFound(err) != nil {
 			return parts, err
 		}
 	}
@@ -75,10 +75,10 @@ func (r *Registry) copyImage(ctx context.Context, from, to, digest string) (imag
 	if err != nil {
 		return parts, err
 	}
-	for _, d := range parts.manifests {
-		m, err := r.reader(from)(ctx, d)
+	for _, manifestDigest := range parts.manifests {
+		m, err := r.manifestGetter(from)(ctx, manifestDigest)
 		if err == nil {
-			err = r.PutManifest(ctx, to, d, m)
+			err = r.PutManifest(ctx, to, manifestDigest, m)
 		}
 		if err != nil {
 			return parts, err
@@ -89,7 +89,7 @@ func (r *Registry) copyImage(ctx context.Context, from, to, digest string) (imag
 
 // mount mounts a blob, and returns ErrNoMount if the registry wants its bytes instead.
 func (r *Registry) mount(ctx context.Context, from, to string, b *registry.Descriptor) error {
-	_, err := r.PushBlob(ctx, to, b.GetDigest(), withoutBytes(b.GetSize()), r.Store.Name(from))
+	_, err := r.PushBlob(ctx, to, b.GetDigest(), mountOnlyBlob(b.GetSize()), r.Store.Name(from))
 	if errors.Is(err, ErrNoMount) {
 		// A mount that is refused for lack of rights looks the same. An upload gets the reason.
 		if _, refusal := r.PushBlob(ctx, to, registry.DigestOf([]byte(EmptyLayer)), InMemory(EmptyLayer)); refusal != nil {
@@ -100,12 +100,12 @@ func (r *Registry) mount(ctx context.Context, from, to string, b *registry.Descr
 	return err
 }
 
-// withoutBytes is a blob of a size that can only be mounted.
-type withoutBytes int64
+// mountOnlyBlob is a blob of a size that can only be mounted.
+type mountOnlyBlob int64
 
-func (b withoutBytes) Size() int64                              { return int64(b) }
-func (withoutBytes) Wait(context.Context, int64) (int64, error) { return 0, ErrNoMount }
-func (withoutBytes) ReadAt([]byte, int64) (int, error)          { return 0, ErrNoMount }
+func (b mountOnlyBlob) Size() int64                              { return int64(b) }
+func (mountOnlyBlob) Wait(context.Context, int64) (int64, error) { return 0, ErrNoMount }
+func (mountOnlyBlob) ReadAt([]byte, int64) (int, error)          { return 0, ErrNoMount }
 
 // verifyParts asks a repository for all parts of an image.
 func (r *Registry) verifyParts(ctx context.Context, repo string, parts imageParts) error {

@@ -14,50 +14,50 @@ import (
 
 const (
 	suspectKeys = "damaged/"
-	// maxOdd bounds oddBlobs.
-	maxOdd = 10_000
+	// maxAnomalies bounds blobAnomalies.
+	maxAnomalies = 10_000
 )
 
-// oddBlob is one that is suspect, or whose size in the registry is not the one that a manifest names.
-type oddBlob struct {
-	suspect bool
-	kept    bool // an upload has not replaced the damaged file
+// blobAnomaly is one that is suspect, or whose size in the registry is not the one that a manifest names.
+type blobAnomaly struct {
+	isSuspect      bool
+	survivedUpload bool // an upload has not replaced the damaged file
 	// The last whole read has returned so many bytes. A suspect blob is not read again before nextRead.
-	bytes    int64
-	nextRead time.Time
+	bytesRead int64
+	nextRead  time.Time
 }
 
-// oddBlobs keeps each attempt from reading and uploading such a blob again.
-type oddBlobs struct {
-	reading wait.Locks // by digest
+// blobAnomalies keeps each attempt from reading and uploading such a blob again.
+type blobAnomalies struct {
+	readLocks wait.Locks // by digest
 
-	mu sync.Mutex
-	by map[string]oddBlob // by digest
+	mu       sync.Mutex
+	byDigest map[string]blobAnomaly // byDigest digest
 }
 
-func (o *oddBlobs) get(digest string) (b oddBlob, found bool) {
+func (o *blobAnomalies) get(digest string) (b blobAnomaly, found bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	b, found = o.by[digest]
+	b, found = o.byDigest[digest]
 	return b, found
 }
 
 // edit changes or adds a blob. It returns the one that has made room for it, if any.
-func (o *oddBlobs) edit(digest string, change func(*oddBlob)) (evicted string) {
+func (o *blobAnomalies) edit(digest string, change func(*blobAnomaly)) (evicted string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.by == nil {
-		o.by = map[string]oddBlob{}
+	if o.byDigest == nil {
+		o.byDigest = map[string]blobAnomaly{}
 	}
-	b, found := o.by[digest]
-	if !found && len(o.by) >= maxOdd {
-		for evicted = range o.by {
+	b, found := o.byDigest[digest]
+	if !found && len(o.byDigest) >= maxAnomalies {
+		for evicted = range o.byDigest {
 			break
 		}
-		delete(o.by, evicted)
+		delete(o.byDigest, evicted)
 	}
 	change(&b)
-	o.by[digest] = b
+	o.byDigest[digest] = b
 	return evicted
 }
 
@@ -65,46 +65,46 @@ func (o *oddBlobs) edit(digest string, change func(*oddBlob)) (evicted string) {
 func (r *Registry) LoadSuspects() error {
 	stored, err := r.Store.Values(suspectKeys)
 	for digest := range stored {
-		r.odd.edit(digest, func(b *oddBlob) { b.suspect = true })
+		r.anomalies.edit(digest, func(b *blobAnomaly) { b.isSuspect = true })
 	}
 	return err
 }
 
 // IsSuspect reports whether the agent has seen damage in a blob, and no repair since.
 func (r *Registry) IsSuspect(digest string) bool {
-	b, _ := r.odd.get(digest)
-	return b.suspect
+	b, _ := r.anomalies.get(digest)
+	return b.isSuspect
 }
 
 // Suspects returns the digests of all suspect blobs.
 func (r *Registry) Suspects() (digests []string) {
-	r.odd.mu.Lock()
-	defer r.odd.mu.Unlock()
-	for digest, b := range r.odd.by {
-		if b.suspect {
+	r.anomalies.mu.Lock()
+	defer r.anomalies.mu.Unlock()
+	for digest, b := range r.anomalies.byDigest {
+		if b.isSuspect {
 			digests = append(digests, digest)
 		}
 	}
 	return digests
 }
 
-// Suspect notes that a read of a blob has returned wrong bytes.
-func (r *Registry) Suspect(digest string) error {
+// MarkSuspect notes that a read of a blob has returned wrong bytes.
+func (r *Registry) MarkSuspect(digest string) error {
 	if r.IsSuspect(digest) {
 		return nil
 	}
-	return r.setOdd(digest, oddBlob{suspect: true})
+	return r.setAnomaly(digest, blobAnomaly{isSuspect: true})
 }
 
-func (r *Registry) setOdd(digest string, next oddBlob) (err error) {
+func (r *Registry) setAnomaly(digest string, next blobAnomaly) (err error) {
 	wasSuspect := r.IsSuspect(digest)
-	if evicted := r.odd.edit(digest, func(b *oddBlob) { *b = next }); evicted != "" {
+	if evicted := r.anomalies.edit(digest, func(b *blobAnomaly) { *b = next }); evicted != "" {
 		err = r.Store.PutValue(suspectKeys+evicted, nil)
 	}
 	switch {
-	case next.suspect == wasSuspect:
+	case next.isSuspect == wasSuspect:
 		return err
-	case next.suspect:
+	case next.isSuspect:
 		return errors.Join(err, r.Store.WriteValue(suspectKeys+digest, true))
 	}
 	return errors.Join(err, r.Store.PutValue(suspectKeys+digest, nil))
@@ -113,11 +113,11 @@ func (r *Registry) setOdd(digest string, next oddBlob) (err error) {
 // RetrySuspects allows one more read and upload of each suspect blob. Harbor answers for a file that a person has
 // removed as for an empty one, so only an upload shows the difference.
 func (r *Registry) RetrySuspects() {
-	r.odd.mu.Lock()
-	defer r.odd.mu.Unlock()
-	for digest, b := range r.odd.by {
-		if b.suspect {
-			r.odd.by[digest] = oddBlob{suspect: true}
+	r.anomalies.mu.Lock()
+	defer r.anomalies.mu.Unlock()
+	for digest, b := range r.anomalies.byDigest {
+		if b.isSuspect {
+			r.anomalies.byDigest[digest] = blobAnomaly{isSuspect: true}
 		}
 	}
 }

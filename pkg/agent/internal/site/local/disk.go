@@ -32,8 +32,8 @@ func DiskOf(e *env.Env, dir string) *treev1.Disk {
 // WithFreeSpace adds the free space to an error of the embedded registry. Of a full disk such a registry says
 // no more than status 500.
 func WithFreeSpace(e *env.Env, cfg config.Registry, err error) error {
-	var re *registry.Error
-	if cfg.Type != "embedded" || !errors.As(err, &re) || re.Status < 500 {
+	var registryErr *registry.Error
+	if cfg.Type != "embedded" || !errors.As(err, &registryErr) || registryErr.Status < 500 {
 		return err
 	}
 	left, ok := FreeSpace(e, cfg.Data)

@@ -79,13 +79,13 @@ func (r *Registry) Hold(ctx context.Context, repo, digest string) error {
 	}
 	m, err := r.Manifest(ctx, repo, digest)
 	if errors.Is(err, registry.ErrPullRule) {
-		kept, keptErr := r.Store.Manifest(digest)
-		if errors.Is(keptErr, store.ErrNotFound) {
+		cached, cacheErr := r.Store.Manifest(digest)
+		if errors.Is(cacheErr, store.ErrNotFound) {
 			r.Logger.Warn("content is not held, since a rule of the registry forbids to pull it", "repository", repo, "digest", digest)
 			return nil // the rule must not stop a vulnerable image from being replaced
 		}
-		m = registry.Manifest(kept)
-		err = keptErr
+		m = registry.Manifest(cached)
+		err = cacheErr
 	}
 	if errors.Is(err, registry.ErrNotFound) {
 		return nil
@@ -104,7 +104,7 @@ func (r *Registry) PutHold(ctx context.Context, repo, digest string, m registry.
 	}
 	if location != repo {
 		if r.LocationOf(repo, digest) == location {
-			if now, err := r.Observe(ctx, HoldRef(location, repo, digest)); err != nil || now == digest {
+			if served, err := r.Observe(ctx, HoldRef(location, repo, digest)); err != nil || served == digest {
 				return err
 			}
 		}
@@ -129,11 +129,11 @@ func (r *Registry) BeginHold(location, repo, digest string) error {
 // TagHold puts the hold of a manifest in a location that has everything under it.
 func (r *Registry) TagHold(ctx context.Context, location, repo, digest string, m registry.Manifest) error {
 	if location != repo {
-		if err := r.private.tags.Lock(ctx); err != nil {
+		if err := r.private.tagLock.Lock(ctx); err != nil {
 			return err
 		}
-		defer r.private.tags.Unlock()
-		r.private.puts++
+		defer r.private.tagLock.Unlock()
+		r.private.putCount++
 		if err := r.deleteBlobList(ctx, repo, digest); IsTemporary(err) { // only this tag leads to it
 			return err
 		}
@@ -167,8 +167,8 @@ func (r *Registry) AdoptHold(ctx context.Context, repo, digest string) error {
 	return r.setHoldState(location, repo, digest, HoldPut)
 }
 
-// LoseHold stores that the registry no longer has the tag of a hold. Parts of a private one may be left.
-func (r *Registry) LoseHold(location, repo, digest string) error {
+// NoteLostHold stores that the registry no longer has the tag of a hold. Parts of a private one may be left.
+func (r *Registry) NoteLostHold(location, repo, digest string) error {
 	if location == repo {
 		return r.Store.PutValue(holdKey(location, repo, digest), nil)
 	}
@@ -226,9 +226,9 @@ func (r *Registry) HasHoldIn(location, repo, digest string) (bool, error) {
 	return state != "" && state != HoldBegun, err
 }
 
-// HoldsAll reports whether a digest is held in a location with everything under it, as far as the store knows. A delivery
+// HasCompleteHold reports whether a digest is held in a location with everything under it, as far as the store knows. A delivery
 // puts the hold last.
-func (r *Registry) HoldsAll(location, repo, digest string) (bool, error) {
+func (r *Registry) HasCompleteHold(location, repo, digest string) (bool, error) {
 	if held, err := r.HasHoldIn(location, repo, digest); !held {
 		return false, err
 	}
@@ -236,13 +236,13 @@ func (r *Registry) HoldsAll(location, repo, digest string) (bool, error) {
 }
 
 func (r *Registry) releaseInRepository(ctx context.Context, repo, digest string) error {
-	if err := r.DeleteTag(ctx, r.Tenant(repo), HoldTag(digest)); unlessMissing(err) != nil {
+	if err := r.DeleteTag(ctx, r.Tenant(repo), HoldTag(digest)); ignoreNotFound(err) != nil {
 		return err
 	}
-	return r.LoseHold(repo, repo, digest)
+	return r.NoteLostHold(repo, repo, digest)
 }
 
-func unlessMissing(err error) error {
+func ignoreNotFound(err error) error {
 	if errors.Is(err, registry.ErrNotFound) {
 		return nil
 	}

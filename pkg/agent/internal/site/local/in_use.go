@@ -17,7 +17,7 @@ func (r *Registry) Contains(ctx context.Context, repo, reference string) (bool, 
 	case IsClosed(err):
 		return false, nil
 	}
-	return false, unlessMissing(err)
+	return false, ignoreNotFound(err)
 }
 
 // CacheManifest returns a manifest of a repository, and leaves it in the store's cache.
@@ -35,15 +35,15 @@ func (r *Registry) CacheManifest(ctx context.Context, repo, digest string) (regi
 // HoldInRepository holds an image where clients pull it, and reports false if it is not there. It copies nothing into the
 // repository, so it can't reveal an image that is staged privately.
 func (r *Registry) HoldInRepository(ctx context.Context, repo, digest string) (bool, error) {
-	tagged, err := r.Contains(ctx, repo, HoldTag(digest))
+	isTagged, err := r.Contains(ctx, repo, HoldTag(digest))
 	if err != nil {
 		return false, err
 	}
-	stored, err := r.HasHoldIn(repo, repo, digest)
-	if err != nil || (tagged && stored) {
-		return tagged, err
+	isRecorded, err := r.HasHoldIn(repo, repo, digest)
+	if err != nil || (isTagged && isRecorded) {
+		return isTagged, err
 	}
-	if tagged { // by a member that shares the registry, or before the agent lost its data
+	if isTagged { // by a member that shares the registry, or before the agent lost its data
 		return true, r.BeginHold(repo, repo, digest)
 	}
 	if present, err := r.Contains(ctx, repo, digest); !present {
@@ -51,11 +51,11 @@ func (r *Registry) HoldInRepository(ctx context.Context, repo, digest string) (b
 	}
 	m, err := r.CacheManifest(ctx, repo, digest)
 	if err != nil {
-		return false, unlessMissing(err)
+		return false, ignoreNotFound(err)
 	}
 	err = r.TagHold(ctx, repo, repo, digest, m)
-	if err != nil && !stored && !IsTemporary(err) { // a delivery must not rely on a hold that the registry has refused
-		err = errors.Join(err, r.LoseHold(repo, repo, digest))
+	if err != nil && !isRecorded && !IsTemporary(err) { // a delivery must not rely on a hold that the registry has refused
+		err = errors.Join(err, r.NoteLostHold(repo, repo, digest))
 	}
 	return err == nil, err
 }

@@ -27,22 +27,22 @@ func (r *Registry) HoldBlobs(ctx context.Context, repo, digest string, blobs map
 	if err != nil || len(mounted) == 0 {
 		return err
 	}
-	if err := r.private.tags.Lock(ctx); err != nil {
+	if err := r.private.tagLock.Lock(ctx); err != nil {
 		return err
 	}
-	defer r.private.tags.Unlock()
-	r.private.puts++
+	defer r.private.tagLock.Unlock()
+	r.private.putCount++
 	hold := HoldRef(location, repo, digest)
 	list := ownManifest(mounted, "io.fanout.hold", hold.Tag)
-	before, err := r.Observe(ctx, hold)
-	if err != nil || before == digest || before == list.Digest {
+	previous, err := r.Observe(ctx, hold)
+	if err != nil || previous == digest || previous == list.Digest {
 		return err
 	}
 	if err := r.PutOwnManifest(ctx, location, hold.Tag, list); err != nil {
 		return err
 	}
-	if before != "" {
-		_ = r.DeleteManifest(ctx, location, before) // else it is left to the garbage collection
+	if previous != "" {
+		_ = r.DeleteManifest(ctx, location, previous) // else it is left to the garbage collection
 	}
 	return r.Store.AddSizedBlobs(location, mounted)
 }
@@ -57,7 +57,7 @@ func (r *Registry) mountPresent(ctx context.Context, repo string, blobs map[stri
 		}
 		if err == nil {
 			mounted[digest] = size
-		} else if unlessMissing(err) != nil && !errors.Is(err, ErrNoMount) {
+		} else if ignoreNotFound(err) != nil && !errors.Is(err, ErrNoMount) {
 			return nil, err
 		}
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 )
 
-// privateMemory is how long it is remembered whether the registry allows private holds.
-const privateMemory = 10 * time.Minute
+// privateCheckTTL is how long it is remembered whether the registry allows private holds.
+const privateCheckTTL = 10 * time.Minute
 
 // Reasons why holds are not private, besides the refusals of the registry.
 var (
@@ -24,12 +24,12 @@ var (
 
 // privateHolds has what is known about registry.HeldRepository.
 type privateHolds struct {
-	tags wait.Lock // no tag is put there while manifests are deleted
-	puts int       // counts the tags that were put there, under that lock
+	tagLock  wait.Lock // no tag is put there while manifests are deleted
+	putCount int       // counts the tags that were put there, under that lock
 
 	mu        sync.Mutex
 	refusal   error // why the registry does not allow them; nil: it does
-	at        time.Time
+	checkedAt time.Time
 	overQuota map[[2]string]error // by repository and digest: the holds that its quota has refused
 }
 
@@ -51,9 +51,9 @@ func (r *Registry) LocationFor(ctx context.Context, repo, digest string) (string
 func (r *Registry) allowsPrivate(ctx context.Context) (bool, error) {
 	r.private.mu.Lock()
 	refusal := r.private.refusal
-	at := r.private.at
+	checkedAt := r.private.checkedAt
 	r.private.mu.Unlock()
-	if time.Since(at) >= privateMemory {
+	if time.Since(checkedAt) >= privateCheckTTL {
 		refusal = r.TryPrivateHolds(ctx)
 		if IsTemporary(refusal) {
 			return false, refusal
@@ -62,12 +62,12 @@ func (r *Registry) allowsPrivate(ctx context.Context) (bool, error) {
 	return refusal == nil, nil
 }
 
-// NeverPrivate reports whether an error means that the registry can't keep anything private, whatever its settings: it
+// IsPrivateUnsupported reports whether an error means that the registry can't keep anything private, whatever its settings: it
 // does not mount, or does not say whether a project is public, as Harbor before 2.8.
-func NeverPrivate(err error) bool {
-	var e *registry.Error
+func IsPrivateUnsupported(err error) bool {
+	var registryErr *registry.Error
 	return errors.Is(err, ErrNoMount) ||
-		errors.Is(err, registry.ErrDenied) && errors.As(err, &e) && e.Operation() == registry.OpFindProject
+		errors.Is(err, registry.ErrDenied) && errors.As(err, &registryErr) && registryErr.Operation() == registry.OpFindProject
 }
 
 // LocationAhead is LocationFor for an image that is delivered ahead of its tag. One that must stay private has no other location,
@@ -78,13 +78,13 @@ func (r *Registry) LocationAhead(ctx context.Context, repo, digest string) (stri
 	if err != nil || location != repo {
 		return location, err
 	}
-	if needs, err := r.needsPrivate(ctx, repo, digest); !needs || err != nil {
+	if needs, err := r.mustStayPrivate(ctx, repo, digest); !needs || err != nil {
 		return repo, err
 	}
 	if r.LocationOf(repo, digest) != repo {
 		return registry.HeldRepository, nil // it is there
 	}
-	if err = r.tryMount(ctx); NeverPrivate(err) {
+	if err = r.tryMount(ctx); IsPrivateUnsupported(err) {
 		return repo, nil // doctor says that staged content can be pulled
 	} else if err != nil && !IsTemporary(err) {
 		err = &causes.PrivateError{Err: err}
@@ -92,7 +92,7 @@ func (r *Registry) LocationAhead(ctx context.Context, repo, digest string) (stri
 	return registry.HeldRepository, err
 }
 
-func (r *Registry) needsPrivate(ctx context.Context, repo, digest string) (bool, error) {
+func (r *Registry) mustStayPrivate(ctx context.Context, repo, digest string) (bool, error) {
 	if r.NeedsPrivate == nil {
 		return false, nil
 	}
@@ -106,14 +106,14 @@ func (r *Registry) needsPrivate(ctx context.Context, repo, digest string) (bool,
 	return err != nil && !errors.Is(err, registry.ErrPullRule), nil
 }
 
-// FallsBack reports whether the hold of an image goes into its repository, since an error means that the registry refuses
+// ShouldFallBack reports whether the hold of an image goes into its repository, since an error means that the registry refuses
 // the private one. Otherwise it returns the error to report.
-func (r *Registry) FallsBack(ctx context.Context, repo, digest string, err error) (bool, error) {
+func (r *Registry) ShouldFallBack(ctx context.Context, repo, digest string, err error) (bool, error) {
 	if errors.As(err, new(*causes.PrivateError)) || !r.noteRefusal(repo, digest, err) {
 		return false, err
 	}
-	needs, askErr := r.needsPrivate(ctx, repo, digest)
-	return !needs && askErr == nil, &causes.PrivateError{Err: err}
+	mustStayPrivate, checkErr := r.mustStayPrivate(ctx, repo, digest)
+	return !mustStayPrivate && checkErr == nil, &causes.PrivateError{Err: err}
 }
 
 // OverQuota returns the refusal of a private hold that is still wanted, and for which the quota had no room; nil: none.
@@ -139,7 +139,7 @@ func (r *Registry) OverQuota() (refusal error) {
 func (r *Registry) TryPrivateHolds(ctx context.Context) error {
 	err := r.tryMount(ctx)
 	if !IsTemporary(err) {
-		r.remember(err)
+		r.recordPrivateCheck(err)
 	}
 	return err
 }
@@ -162,14 +162,14 @@ func (r *Registry) tryMount(ctx context.Context) error {
 		&registry.Descriptor{Digest: registry.DigestOf([]byte(EmptyLayer)), Size: int64(len(EmptyLayer))})
 }
 
-func (r *Registry) remember(refusal error) {
+func (r *Registry) recordPrivateCheck(refusal error) {
 	r.private.mu.Lock()
 	defer r.private.mu.Unlock()
 	if refusal != nil && r.private.refusal == nil {
 		r.Logger.Warn("the registry refuses private holds", "repository", registry.HeldRepository, "error", refusal)
 	}
 	r.private.refusal = refusal
-	r.private.at = time.Now()
+	r.private.checkedAt = time.Now()
 }
 
 // maxOverQuota bounds privateHolds.overQuota.
@@ -178,28 +178,28 @@ const maxOverQuota = 1000
 // noteRefusal reports whether the error of a private hold means that the registry refuses them. Then it gets none for a
 // while, except those that have no other location.
 func (r *Registry) noteRefusal(repo, digest string, err error) bool {
-	var e *registry.Error
-	if !errors.As(err, &e) || e.Repository != registry.HeldRepository || IsTemporary(e) ||
-		!errors.Is(e, registry.ErrDenied) && !errors.Is(e, registry.ErrUnauthorized) && !errors.Is(e, registry.ErrNoRepository) {
+	var registryErr *registry.Error
+	if !errors.As(err, &registryErr) || registryErr.Repository != registry.HeldRepository || IsTemporary(registryErr) ||
+		!errors.Is(registryErr, registry.ErrDenied) && !errors.Is(registryErr, registry.ErrUnauthorized) && !errors.Is(registryErr, registry.ErrNoRepository) {
 		return false
 	}
-	r.remember(e)
-	if errors.Is(e, registry.ErrQuota) {
+	r.recordPrivateCheck(registryErr)
+	if errors.Is(registryErr, registry.ErrQuota) {
 		r.private.mu.Lock()
 		defer r.private.mu.Unlock()
 		if r.private.overQuota == nil || len(r.private.overQuota) >= maxOverQuota {
 			r.private.overQuota = map[[2]string]error{}
 		}
-		r.private.overQuota[[2]string{repo, digest}] = e
+		r.private.overQuota[[2]string{repo, digest}] = registryErr
 	}
 	return true
 }
 
 // IsTemporary reports whether an error says nothing about what the registry allows.
 func IsTemporary(err error) bool {
-	var e *registry.Error
+	var registryErr *registry.Error
 	return errors.Is(err, registry.ErrUnavailable) || errors.Is(err, registry.ErrTooMany) || errors.Is(err, registry.ErrReadOnly) ||
-		errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) || errors.As(err, &e) && !e.NextLogin.IsZero()
+		errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) || errors.As(err, &registryErr) && !registryErr.NextLogin.IsZero()
 }
 
 // holdPrivately puts the private hold of an image that its repository has, and returns what it consists of.
@@ -217,7 +217,7 @@ func (r *Registry) holdPrivately(ctx context.Context, repo, digest string) (part
 	if err != nil {
 		return parts, fmt.Errorf("hold %s@%s: %w", repo, digest, err)
 	}
-	m, err := r.reader(repo)(ctx, digest)
+	m, err := r.manifestGetter(repo)(ctx, digest)
 	if err != nil {
 		return parts, err
 	}
@@ -255,8 +255,8 @@ func (r *Registry) CopyHold(ctx context.Context, repo, digest string) (bool, err
 			return false, err
 		}
 	}
-	if now, err := r.Observe(ctx, HoldRef(location, repo, digest)); err != nil || now != digest {
-		return false, errors.Join(err, r.LoseHold(location, repo, digest))
+	if served, err := r.Observe(ctx, HoldRef(location, repo, digest)); err != nil || served != digest {
+		return false, errors.Join(err, r.NoteLostHold(location, repo, digest))
 	}
 	return true, nil
 }
@@ -271,7 +271,7 @@ func (r *Registry) Restore(ctx context.Context, repo, digest string) error {
 	if errors.Is(err, ErrNoMount) {
 		return nil // the hold has lost a part, which the repository may still have
 	}
-	return unlessMissing(err)
+	return ignoreNotFound(err)
 }
 
 // HasPrivateHolds reports whether content of a repository may be in registry.HeldRepository.
@@ -296,7 +296,7 @@ func (r *Registry) PrivateTags(ctx context.Context) (map[string]bool, error) {
 	tags := map[string]bool{}
 	for tag, err := range r.Tags(ctx, registry.HeldRepository) {
 		if err != nil {
-			return tags, unlessMissing(err)
+			return tags, ignoreNotFound(err)
 		}
 		tags[tag] = true
 	}

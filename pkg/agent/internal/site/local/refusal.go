@@ -14,19 +14,19 @@ import (
 // attestationLayer marks the entries of an index that describe a build. Clients don't pull them with the image.
 const attestationLayer = "application/vnd.in-toto+json"
 
-// ServesAll reports whether the registry can have no rule that refuses a pull.
-func (r *Registry) ServesAll() bool { return r.Embedded != nil }
+// HasNoPullRules reports whether the registry can have no rule that refuses a pull.
+func (r *Registry) HasNoPullRules() bool { return r.Embedded != nil }
 
-// RulesCount reports whether it is a problem if a rule refuses the pull of a ref. It is none for cosign's tags: no client
+// PullRulesMatter reports whether it is a problem if a rule refuses the pull of a ref. It is none for cosign's tags: no client
 // runs them, and nobody scans or signs an attestation or an SBOM.
-func (r *Registry) RulesCount(ref catalog.Ref) bool {
-	return !r.ServesAll() && catalog.SignedDigest(ref.Tag) == ""
+func (r *Registry) PullRulesMatter(ref catalog.Ref) bool {
+	return !r.HasNoPullRules() && catalog.SignedDigest(ref.Tag) == ""
 }
 
 // CheckPull asks whether a client gets the image of a ref by its tag or by its digest, with all platforms of this site. A
 // refusal is registry.ErrPullRule.
 func (r *Registry) CheckPull(ctx context.Context, ref catalog.Ref, reference, digest string) error {
-	if !r.RulesCount(ref) {
+	if !r.PullRulesMatter(ref) {
 		return nil
 	}
 	err := r.Client.CheckPull(ctx, ref.Repository, reference)
@@ -41,17 +41,17 @@ func (r *Registry) CheckPull(ctx context.Context, ref catalog.Ref, reference, di
 
 // CheckPlatforms is CheckPull without the image's own manifest. It leaves missing or invalid manifests to others.
 func (r *Registry) CheckPlatforms(ctx context.Context, ref catalog.Ref, digest string) error {
-	if !r.RulesCount(ref) {
+	if !r.PullRulesMatter(ref) {
 		return nil
 	}
 	repo := ref.Repository
 	isAttestation := func(b *registry.Descriptor) bool { return b.GetMediaType() == attestationLayer }
-	err := r.Platforms.Walk(ctx, r.reader(repo), &registry.Descriptor{Digest: digest},
+	err := r.Platforms.Walk(ctx, r.manifestGetter(repo), &registry.Descriptor{Digest: digest},
 		func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
 			if m.Digest == digest || slices.ContainsFunc(p.Blobs, isAttestation) {
 				return nil
 			}
-			return unlessMissing(r.Client.CheckPull(ctx, repo, m.Digest))
+			return ignoreNotFound(r.Client.CheckPull(ctx, repo, m.Digest))
 		})
 	if errors.Is(err, registry.ErrPullRule) || IsTemporary(err) {
 		return err
@@ -59,8 +59,8 @@ func (r *Registry) CheckPlatforms(ctx context.Context, ref catalog.Ref, digest s
 	return nil
 }
 
-// LookWhole is Look that also asks for the platforms if the tag shows want. There is no refusal of another image.
-func (r *Registry) LookWhole(ctx context.Context, ref catalog.Ref, want string) (digest string, refusal, err error) {
+// LookWithPlatforms is Look that also asks for the platforms if the tag shows want. There is no refusal of another image.
+func (r *Registry) LookWithPlatforms(ctx context.Context, ref catalog.Ref, want string) (digest string, refusal, err error) {
 	digest, refusal, err = r.Look(ctx, ref)
 	switch {
 	case err != nil || digest == "" || digest != want:
@@ -74,8 +74,8 @@ func (r *Registry) LookWhole(ctx context.Context, ref catalog.Ref, want string) 
 	return digest, nil, err
 }
 
-// duringScan matches Harbor's refusal of an image whose scan has not ended. The scan may end before the next request.
-var duringScan = regexp.MustCompile(`"(Pending|Scheduled|Running)" status of vulnerability scanning`)
+// scanInProgressPattern matches Harbor's refusal of an image whose scan has not ended. The scan may end before the next request.
+var scanInProgressPattern = regexp.MustCompile(`"(Pending|Scheduled|Running)" status of vulnerability scanning`)
 
 // HandleRefusal asks for a scan of a refused image if it lacks one, and describes the refusal.
 func (r *Registry) HandleRefusal(ctx context.Context, ref catalog.Ref, digest string, refusal error) *causes.RefusedError {
@@ -83,13 +83,13 @@ func (r *Registry) HandleRefusal(ctx context.Context, ref catalog.Ref, digest st
 	if err != nil && !errors.Is(err, registry.ErrUnsupported) {
 		r.Logger.Debug("Harbor does not scan a refused image", "ref", ref.String(), "digest", digest, "error", err)
 	}
-	return &causes.RefusedError{Ref: ref, Waits: scanning || duringScan.MatchString(refusal.Error()), Err: refusal}
+	return &causes.RefusedError{Ref: ref, Waits: scanning || scanInProgressPattern.MatchString(refusal.Error()), Err: refusal}
 }
 
 // AwaitsScan reports whether a refusal of a tag's image is due to a scan that has not ended. It asks for a scan that the
 // project requires and the image lacks.
 func (r *Registry) AwaitsScan(ctx context.Context, ref catalog.Ref, refusal error) bool {
-	if duringScan.MatchString(refusal.Error()) {
+	if scanInProgressPattern.MatchString(refusal.Error()) {
 		return true
 	}
 	if rules, err := r.PullRules(ctx, ref.Repository); err != nil || !rules.Scanned {

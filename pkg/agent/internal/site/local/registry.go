@@ -42,10 +42,10 @@ type Registry struct {
 	// TagTime is how long the registry takes for one tag.
 	TagTime Average
 
-	subjects longSubjects
-	private  privateHolds
-	odd      oddBlobs
-	rescans  rescans
+	subjects  longSubjects
+	private   privateHolds
+	anomalies blobAnomalies
+	rescans   rescans
 }
 
 // Observe returns the digest that the registry shows for a ref; empty: the tag does not exist.
@@ -58,22 +58,22 @@ func (r *Registry) Observe(ctx context.Context, ref catalog.Ref) (string, error)
 	return digest, err
 }
 
-// Look is Observe that also returns the refusal if a rule forbids to pull the tag, and that counts: see RulesCount.
+// Look is Observe that also returns the refusal if a rule forbids to pull the tag, and that counts: see PullRulesMatter.
 func (r *Registry) Look(ctx context.Context, ref catalog.Ref) (digest string, refusal, err error) {
-	d, refusal, err := r.Client.Look(ctx, ref.Repository, ref.Tag)
+	descriptor, refusal, err := r.Client.Look(ctx, ref.Repository, ref.Tag)
 	switch {
 	case err != nil:
-		return "", nil, unlessMissing(err)
-	case d == nil && r.Headquarters:
+		return "", nil, ignoreNotFound(err)
+	case descriptor == nil && r.Headquarters:
 		return "", nil, refusal
-	case !r.RulesCount(ref):
+	case !r.PullRulesMatter(ref):
 		refusal = nil
 	}
-	if d != nil {
-		return d.GetDigest(), refusal, nil
+	if descriptor != nil {
+		return descriptor.GetDigest(), refusal, nil
 	}
-	st, err := r.Stored(ref)
-	return st.Base, refusal, err
+	stored, err := r.Stored(ref)
+	return stored.Base, refusal, err
 }
 
 // IsListed reports whether the registry lists a tag, even if its manifest is missing.

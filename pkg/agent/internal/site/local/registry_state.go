@@ -42,26 +42,26 @@ type SweepCost struct {
 // Swept reports whether a first sweep has ended.
 func (s RegistryState) Swept() bool { return !s.SweptSince.IsZero() }
 
-// silent reports whether the last check got no answer: the registry is down, can't be reached, or hangs.
-func (s RegistryState) silent() bool {
-	var e *registry.Error
+// isSilent reports whether the last check got no answer: the registry is down, can't be reached, or hangs.
+func (s RegistryState) isSilent() bool {
+	var registryErr *registry.Error
 	return errors.Is(s.Err, context.DeadlineExceeded) ||
-		errors.As(s.Err, &e) && e.Status == 0 && errors.Is(e, registry.ErrUnavailable)
+		errors.As(s.Err, &registryErr) && registryErr.Status == 0 && errors.Is(registryErr, registry.ErrUnavailable)
 }
 
 // Checks has the state of the registry. It is safe for concurrent use.
 type Checks struct {
-	mu      sync.Mutex
-	state   RegistryState
-	swept   chan struct{}
-	answers context.Context // ends when the registry is silent
-	silence context.CancelFunc
+	mu              sync.Mutex
+	state           RegistryState
+	firstSweepDone  chan struct{}
+	answering       context.Context // ends when the registry is silent
+	cancelAnswering context.CancelFunc
 }
 
 // NewChecks returns the state of a registry that was not checked yet.
 func NewChecks() *Checks {
-	c := &Checks{swept: make(chan struct{})}
-	c.answers, c.silence = context.WithCancel(context.Background())
+	c := &Checks{firstSweepDone: make(chan struct{})}
+	c.answering, c.cancelAnswering = context.WithCancel(context.Background())
 	return c
 }
 
@@ -73,20 +73,20 @@ func (c *Checks) State() RegistryState {
 }
 
 // Update changes the state, and returns the one before.
-func (c *Checks) Update(change func(*RegistryState)) (was RegistryState) {
+func (c *Checks) Update(change func(*RegistryState)) (previous RegistryState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	was = c.state
+	previous = c.state
 	change(&c.state)
-	if !was.Swept() && c.state.Swept() {
-		close(c.swept)
+	if !previous.Swept() && c.state.Swept() {
+		close(c.firstSweepDone)
 	}
-	if c.state.silent() {
-		c.silence()
-	} else if c.answers.Err() != nil {
-		c.answers, c.silence = context.WithCancel(context.Background())
+	if c.state.isSilent() {
+		c.cancelAnswering()
+	} else if c.answering.Err() != nil {
+		c.answering, c.cancelAnswering = context.WithCancel(context.Background())
 	}
-	return was
+	return previous
 }
 
 // ErrSilent ends requests to a registry that does not answer.
@@ -96,12 +96,12 @@ var ErrSilent = errors.New("the registry does not answer")
 // silent: a request to one that hangs fails only after half a minute. After a call of answered, only ctx ends it.
 func (c *Checks) WhileAnswering(ctx context.Context) (_ context.Context, answered func()) {
 	c.mu.Lock()
-	answers := c.answers
+	answering := c.answering
 	c.mu.Unlock()
 	ctx, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(answers, func() { cancel(ErrSilent) })
+	stop := context.AfterFunc(answering, func() { cancel(ErrSilent) })
 	return ctx, func() { stop() }
 }
 
 // FirstSweep returns a channel that is closed when the first sweep has ended.
-func (c *Checks) FirstSweep() <-chan struct{} { return c.swept }
+func (c *Checks) FirstSweep() <-chan struct{} { return c.firstSweepDone }

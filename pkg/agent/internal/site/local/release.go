@@ -9,31 +9,31 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 )
 
-// listMemory is how long a Releaser trusts its list. Another member may put holds into a shared storage.
-const listMemory = time.Minute
+// tagListTTL is how long a Releaser trusts its list. Another member may put holds into a shared storage.
+const tagListTTL = time.Minute
 
 // Releaser removes holds, one after the other. It reads what the private holds need once, and not for each of them.
 type Releaser struct {
 	*Registry
-	tags   map[string][]string // the tags of registry.HeldRepository, each with the manifests that it holds
-	needed map[string]int      // by manifest, the number of tags that hold it
-	puts   int                 // privateHolds.puts when the tags were listed
-	at     time.Time
+	manifestsByTag    map[string][]string // the tags of registry.HeldRepository, each with the manifests that it holds
+	holdCounts        map[string]int      // by manifest, the number of tags that hold it
+	putCountAtListing int                 // privateHolds.puts when the tags were listed
+	listedAt          time.Time
 }
 
 // Releaser returns a Releaser for one pass.
 func (r *Registry) Releaser() *Releaser { return &Releaser{Registry: r} }
 
 // Release removes the holds of a digest, wherever they are. It is no error if there is none.
-func (r *Releaser) Release(ctx context.Context, repo, digest string) (failed error) {
+func (r *Releaser) Release(ctx context.Context, repo, digest string) (errs error) {
 	for _, location := range []string{registry.HeldRepository, repo} {
 		state, err := r.holdState(location, repo, digest)
 		if state != HoldAbsent {
 			err = r.ReleaseIn(ctx, location, repo, digest)
 		}
-		failed = errors.Join(failed, err)
+		errs = errors.Join(errs, err)
 	}
-	return failed
+	return errs
 }
 
 // ReleaseIn removes a hold, also one that the store does not know. It also works in shadow mode, since Harbor's replication
@@ -49,24 +49,24 @@ func (r *Releaser) ReleaseIn(ctx context.Context, location, repo, digest string)
 // releasePrivate removes a private hold. No retention rule cleans up in its repository, so it also deletes
 // the manifests that no other hold needs.
 func (r *Releaser) releasePrivate(ctx context.Context, repo, digest string) error {
-	if err := r.private.tags.Lock(ctx); err != nil {
+	if err := r.private.tagLock.Lock(ctx); err != nil {
 		return err
 	}
-	defer r.private.tags.Unlock()
-	if err := r.list(ctx); err != nil {
+	defer r.private.tagLock.Unlock()
+	if err := r.refreshTags(ctx); err != nil {
 		return err
 	}
 	hold := HoldRef(registry.HeldRepository, repo, digest)
-	if manifests, ok := r.tags[hold.Tag]; ok {
+	if manifests, ok := r.manifestsByTag[hold.Tag]; ok {
 		if err := r.deleteBlobList(ctx, repo, digest); IsTemporary(err) {
 			return err
 		}
-		if err := r.DeleteTag(ctx, hold.Repository, hold.Tag); unlessMissing(err) != nil {
+		if err := r.DeleteTag(ctx, hold.Repository, hold.Tag); ignoreNotFound(err) != nil {
 			return err
 		}
-		delete(r.tags, hold.Tag)
+		delete(r.manifestsByTag, hold.Tag)
 		for _, d := range manifests {
-			r.needed[d]--
+			r.holdCounts[d]--
 		}
 	}
 	// Without the right to delete them, they are left to the garbage collection.
@@ -76,37 +76,37 @@ func (r *Releaser) releasePrivate(ctx context.Context, repo, digest string) erro
 	return r.Store.PutValue(holdKey(hold.Repository, repo, digest), nil)
 }
 
-// list reads the tags and what they hold, unless that is known.
-func (r *Releaser) list(ctx context.Context) error {
-	if r.puts == r.private.puts && time.Since(r.at) < listMemory {
+// refreshTags reads the tags and what they hold, unless that is known.
+func (r *Releaser) refreshTags(ctx context.Context) error {
+	if r.putCountAtListing == r.private.putCount && time.Since(r.listedAt) < tagListTTL {
 		return nil
 	}
 	listed, err := r.PrivateTags(ctx)
 	if err != nil {
 		return err
 	}
-	tags := map[string][]string{}
-	needed := map[string]int{}
+	manifestsByTag := map[string][]string{}
+	holdCounts := map[string]int{}
 	for tag := range listed {
-		tags[tag] = r.tags[tag]
-		if held := HeldDigest(tag); held != "" && tags[tag] == nil {
-			c, err := r.Platforms.Survey(ctx, r.reader(registry.HeldRepository), &registry.Descriptor{Digest: held})
+		manifestsByTag[tag] = r.manifestsByTag[tag]
+		if held := HeldDigest(tag); held != "" && manifestsByTag[tag] == nil {
+			closure, err := r.Platforms.Survey(ctx, r.manifestGetter(registry.HeldRepository), &registry.Descriptor{Digest: held})
 			if IsTemporary(err) {
 				return err
 			}
-			tags[tag] = []string{held}
-			for _, m := range c.Manifests {
-				tags[tag] = append(tags[tag], m.Digest)
+			manifestsByTag[tag] = []string{held}
+			for _, m := range closure.Manifests {
+				manifestsByTag[tag] = append(manifestsByTag[tag], m.Digest)
 			}
 		}
-		for _, d := range tags[tag] {
-			needed[d]++
+		for _, d := range manifestsByTag[tag] {
+			holdCounts[d]++
 		}
 	}
-	r.tags = tags
-	r.needed = needed
-	r.puts = r.private.puts
-	r.at = time.Now()
+	r.manifestsByTag = manifestsByTag
+	r.holdCounts = holdCounts
+	r.putCountAtListing = r.private.putCount
+	r.listedAt = time.Now()
 	return nil
 }
 
@@ -115,7 +115,7 @@ func (r *Releaser) deleteUnheld(ctx context.Context, digest string) error {
 	const repo = registry.HeldRepository
 	parts, err := r.partsOf(ctx, repo, digest)
 	if errors.Is(err, registry.ErrNotFound) {
-		parts.manifests, err = r.remainsOf(ctx, repo, digest)
+		parts.manifests, err = r.remainingManifests(ctx, repo, digest)
 	}
 	if err != nil {
 		return err
@@ -123,23 +123,23 @@ func (r *Releaser) deleteUnheld(ctx context.Context, digest string) error {
 	var unheld []string
 	stays := map[string]bool{}
 	for _, d := range parts.manifests {
-		m, _ := r.reader(repo)(ctx, d)
+		m, _ := r.manifestGetter(repo)(ctx, d)
 		p, _ := registry.ParseManifest(m)
 		subject := p.Subject.GetDigest()
-		stays[d] = r.needed[d] > 0 || r.needed[subject] > 0 || stays[subject]
+		stays[d] = r.holdCounts[d] > 0 || r.holdCounts[subject] > 0 || stays[subject]
 		if !stays[d] {
 			unheld = append(unheld, d)
 		}
 	}
 	for _, d := range slices.Backward(unheld) {
-		if _, ok := r.tags[registry.FallbackTag(d)]; ok {
+		if _, ok := r.manifestsByTag[registry.FallbackTag(d)]; ok {
 			if list, err := r.Resolve(ctx, repo, registry.FallbackTag(d)); err == nil {
-				if err := r.DeleteManifest(ctx, repo, list.GetDigest()); unlessMissing(err) != nil {
+				if err := r.DeleteManifest(ctx, repo, list.GetDigest()); ignoreNotFound(err) != nil {
 					return err
 				}
 			}
 		}
-		if err := r.DeleteManifest(ctx, repo, d); unlessMissing(err) != nil {
+		if err := r.DeleteManifest(ctx, repo, d); ignoreNotFound(err) != nil {
 			return err
 		}
 	}
@@ -149,11 +149,11 @@ func (r *Releaser) deleteUnheld(ctx context.Context, digest string) error {
 	return r.Store.ForgetAll(r.Store.Name(repo), unheld...)
 }
 
-// remainsOf lists the manifests that are left of an incomplete image, children before parents.
-func (r *Releaser) remainsOf(ctx context.Context, repo, digest string) (remains []string, _ error) {
+// remainingManifests lists the manifests that are left of an incomplete image, children before parents.
+func (r *Releaser) remainingManifests(ctx context.Context, repo, digest string) (remains []string, _ error) {
 	listed := []string{digest}
 	for i := 0; i < min(len(listed), registry.MaxClosureManifests); i++ {
-		m, err := r.reader(repo)(ctx, listed[i])
+		m, err := r.manifestGetter(repo)(ctx, listed[i])
 		if errors.Is(err, registry.ErrNotFound) {
 			continue
 		}

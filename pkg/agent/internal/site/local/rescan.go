@@ -16,17 +16,17 @@ import (
 // after a put proves nothing there.
 
 const (
-	// scanStart is how long Harbor may take to start that scan.
-	scanStart = 3 * time.Second
-	// rulesLast is how long the rules of a project are remembered, so that a backlog does not ask for them for each tag.
-	rulesLast = 10 * time.Second
+	// maxScanDelay is how long Harbor may take to start that scan.
+	maxScanDelay = 3 * time.Second
+	// pullRulesTTL is how long the rules of a project are remembered, so that a backlog does not ask for them for each tag.
+	pullRulesTTL = 10 * time.Second
 )
 
 // rescans remembers the puts whose scans may not have started yet. The zero value is ready to use.
 type rescans struct {
-	mu       sync.Mutex
-	puts     map[string]time.Time // by repository and digest
-	harmless map[string]time.Time // when each project was found not to refuse an image after a put
+	mu           sync.Mutex
+	putTimes     map[string]time.Time // by repository and digest
+	safeProjects map[string]time.Time // when each project was found not to refuse an image after a put
 }
 
 // PutManifest puts a manifest by its digest or under a tag, and notes that for AwaitRescan.
@@ -44,8 +44,8 @@ func (r *Registry) MoveTag(ctx context.Context, repo, tag string, m registry.Man
 // notePut notes the start of a put, since another worker may see the tag before the answer arrives. The result notes its end.
 func (r *Registry) notePut(repo, digest string) (ended func()) {
 	note := func() {
-		if !r.ServesAll() {
-			r.rescans.note(&r.rescans.puts, repo+"@"+digest, scanStart)
+		if !r.HasNoPullRules() {
+			r.rescans.note(&r.rescans.putTimes, repo+"@"+digest, maxScanDelay)
 		}
 	}
 	note()
@@ -58,18 +58,18 @@ func (r *Registry) AwaitRescan(ctx context.Context, repo, digest string) bool {
 	s := &r.rescans
 	project, _, _ := strings.Cut(r.Store.Name(repo), "/")
 	s.mu.Lock()
-	put := s.puts[repo+"@"+digest]
-	harmless := s.harmless[project]
+	putAt := s.putTimes[repo+"@"+digest]
+	foundSafeAt := s.safeProjects[project]
 	s.mu.Unlock()
-	if time.Since(put) >= scanStart || time.Since(harmless) < rulesLast {
+	if time.Since(putAt) >= maxScanDelay || time.Since(foundSafeAt) < pullRulesTTL {
 		return false
 	}
 	rules, err := r.PullRules(ctx, repo)
 	if mayRefuse := rules.Scanned && rules.ScanOnPush || IsTemporary(err); !mayRefuse {
-		s.note(&s.harmless, project, rulesLast)
+		s.note(&s.safeProjects, project, pullRulesTTL)
 		return false
 	}
-	wait.Sleep(ctx, scanStart-time.Since(put))
+	wait.Sleep(ctx, maxScanDelay-time.Since(putAt))
 	return true
 }
 

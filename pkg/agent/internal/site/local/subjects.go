@@ -57,21 +57,21 @@ func (r *Registry) hasLongSubjects(repo string) bool {
 // SubjectNames returns the digests by which referrers may name the given manifests. Their content must be in
 // the store.
 func (r *Registry) SubjectNames(repo string, manifests []registry.Manifest) ([]string, error) {
-	long := r.hasLongSubjects(repo)
+	hasLongSubjects := r.hasLongSubjects(repo)
 	var names []string
 	for _, m := range manifests {
 		names = append(names, m.Digest)
-		if !long {
+		if !hasLongSubjects {
 			continue
 		}
-		kept, err := r.Store.Manifest(m.Digest)
+		cached, err := r.Store.Manifest(m.Digest)
 		if errors.Is(err, store.ErrNotFound) && m.MediaType == "" {
 			continue // of a platform that this site does not subscribe to
 		}
 		if err != nil {
 			return nil, fmt.Errorf("find referrers of %s: %w", m.Digest, err)
 		}
-		digest, _ := digests.LongNames(kept.Content)
+		digest, _ := digests.LongNames(cached.Content)
 		names = append(names, digest)
 	}
 	return names, nil

@@ -10,8 +10,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// blobsOf returns the sizes of an image's blobs. It is empty unless the manifests are in the cache.
-func (r *Registry) blobsOf(digest string) map[string]int64 {
+// cachedBlobSizes returns the sizes of an image's blobs. It is empty unless the manifests are in the cache.
+func (r *Registry) cachedBlobSizes(digest string) map[string]int64 {
 	c, _ := r.Platforms.Survey(context.Background(), func(_ context.Context, digest string) (registry.Manifest, error) {
 		m, err := r.Store.Manifest(digest)
 		return registry.Manifest(m), err
@@ -24,40 +24,40 @@ func (r *Registry) blobsOf(digest string) map[string]int64 {
 }
 
 // HeldBytes returns how many bytes of a project are there only because of holds in its repositories.
-func (r *Registry) HeldBytes(snap *catalog.Snapshot, project string) (n int64) {
+func (r *Registry) HeldBytes(snap *catalog.Snapshot, project string) (total int64) {
 	holds, _ := r.Holds(false)
 	held := map[string]int64{}
 	repos := map[string]bool{}
 	for key := range holds {
 		if repo, digest, _ := strings.Cut(key, "@"); naming.ProjectOf(r.Store.Name(repo)) == project {
 			repos[repo] = true
-			maps.Copy(held, r.blobsOf(digest))
+			maps.Copy(held, r.cachedBlobSizes(digest))
 		}
 	}
 	for repo := range repos {
 		for rec := range snap.Repository(repo) {
 			if st, _ := r.Stored(catalog.RefOf(rec)); st.Base != "" {
-				for blob := range r.blobsOf(st.Base) {
+				for blob := range r.cachedBlobSizes(st.Base) {
 					delete(held, blob)
 				}
 			}
 		}
 	}
 	for _, size := range held {
-		n += size
+		total += size
 	}
-	return n
+	return total
 }
 
 // BytesToMount returns how many bytes a repository gets from the private hold of an image, when a tag moves to it.
-func (r *Registry) BytesToMount(repo, digest string) (n int64) {
+func (r *Registry) BytesToMount(repo, digest string) (total int64) {
 	if digest == "" || r.LocationOf(repo, digest) == repo {
 		return 0
 	}
-	for blob, size := range r.blobsOf(digest) {
+	for blob, size := range r.cachedBlobSizes(digest) {
 		if has, _ := r.Store.HasBlob(repo, blob); !has {
-			n += size
+			total += size
 		}
 	}
-	return n
+	return total
 }
