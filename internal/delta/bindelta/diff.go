@@ -25,24 +25,24 @@ func Diff(
 		return fmt.Errorf("cannot make a delta from a base of %d bytes with %d bytes of memory", baseSize, memory)
 	}
 	frameSize := min(maxFrame, int64(1)<<(bits.Len64(uint64(memory))-6))
-	var x *index
+	var index *seedIndex
 	if err := cores.Run(func() (err error) {
-		x, err = newIndex(ctx, &cache{base: base, size: baseSize}, memory*2/5)
+		index, err = newSeedIndex(ctx, &baseCache{base: base, size: baseSize}, memory*2/5)
 		return err
 	}); err != nil {
 		return err
 	}
 	// zstd needs 6 MiB and two windows of two frames each, and two frames wait in the pipeline. A worker has a frame,
 	// its draft, the matches and sections, and its tables.
-	spare := memory - int64(len(x.entries))*4 - 6<<20 - 6*frameSize
-	workers = max(1, int(min(int64(workers), spare/(5*frameSize+2<<20))))
+	spareMemory := memory - int64(len(index.entries))*4 - 6<<20 - 6*frameSize
+	workers = max(1, int(min(int64(workers), spareMemory/(5*frameSize+2<<20))))
 
 	in := frameReader{target: target, size: int(frameSize), free: make(chan []byte, workers+3)}
 	out := frameWriter{delta: delta, window: 2 * int(frameSize)}
-	err := cores.Map(ctx, workers, in.next, func() func([]byte) (encoded, error) {
-		e := &encoder{searcher: searcher{base: cache{base: base, size: baseSize}, index: x}}
-		return func(frame []byte) (encoded, error) { return e.encode(ctx, frame), e.base.err }
-	}, func(f encoded) error {
+	err := cores.Map(ctx, workers, in.next, func() func([]byte) (encodedFrame, error) {
+		e := &encoder{searcher: searcher{base: baseCache{base: base, size: baseSize}, index: index}}
+		return func(frame []byte) (encodedFrame, error) { return e.encode(ctx, frame), e.base.err }
+	}, func(f encodedFrame) error {
 		err := out.write(f)
 		in.free <- f.body
 		return err
@@ -58,10 +58,10 @@ func Diff(
 
 // frameReader cuts the target into frames, whose capacity has room for padding.
 type frameReader struct {
-	target      io.Reader
-	size        int
-	free        chan []byte
-	large, done bool
+	target               io.Reader
+	size                 int
+	free                 chan []byte
+	needsFullSize, atEOF bool
 }
 
 func (r *frameReader) next() (frame []byte, err error) {
@@ -70,19 +70,19 @@ func (r *frameReader) next() (frame []byte, err error) {
 	default:
 	}
 	// io.ReadFull cannot tell the end of the target from a target that fails with io.ErrUnexpectedEOF.
-	for frame = frame[:0]; len(frame) < r.size && !r.done; {
+	for frame = frame[:0]; len(frame) < r.size && !r.atEOF; {
 		if len(frame)+wordSize >= cap(frame) {
 			size := 64 << 10
-			if r.large {
+			if r.needsFullSize {
 				size = r.size
 			}
 			frame = append(make([]byte, 0, size+wordSize), frame...)
-			r.large = true
+			r.needsFullSize = true
 		}
 		n, err := r.target.Read(frame[len(frame) : cap(frame)-wordSize])
 		frame = frame[:len(frame)+n]
-		r.done = err == io.EOF
-		if err != nil && !r.done {
+		r.atEOF = err == io.EOF
+		if err != nil && !r.atEOF {
 			return nil, fmt.Errorf("read the target: %w", err)
 		}
 	}
@@ -92,11 +92,11 @@ func (r *frameReader) next() (frame []byte, err error) {
 	return frame, nil
 }
 
-// encoded is a frame before compression.
-type encoded struct {
-	size  int
-	sizes [numSections]int
-	body  []byte // the sections
+// encodedFrame is a frame before compression.
+type encodedFrame struct {
+	size         int
+	sectionSizes [numSections]int
+	body         []byte // the sections
 }
 
 type encoder struct {
@@ -107,90 +107,90 @@ type encoder struct {
 }
 
 // encode returns the sections of the frame, in the frame's own memory.
-func (e *encoder) encode(ctx context.Context, frame []byte) encoded {
+func (e *encoder) encode(ctx context.Context, frame []byte) encodedFrame {
 	matches := e.search(ctx, frame)
-	s := &e.sections
-	for i := range s {
-		s[i] = s[i][:0]
+	out := &e.sections
+	for i := range out {
+		out[i] = out[i][:0]
 	}
 	padded := append(frame, make([]byte, wordSize)...)
 	e.draft = append(e.draft[:0], padded...)
-	end := 0
+	previousEnd := 0
 	unmatched := len(frame)
-	recent := recents{}
+	recent := recentDiagonals{}
 	for _, m := range matches {
 		origin, _ := recent.nearest(m.diagonal)
-		s[skips] = binary.AppendUvarint(s[skips], uint64(m.start-end))
-		s[lengths] = binary.AppendUvarint(s[lengths], uint64(m.end-m.start))
-		s[origins] = append(s[origins], byte(origin))
-		s[seeks] = binary.AppendVarint(s[seeks], m.diagonal-recent[origin])
+		out[skips] = binary.AppendUvarint(out[skips], uint64(m.start-previousEnd))
+		out[lengths] = binary.AppendUvarint(out[lengths], uint64(m.end-m.start))
+		out[origins] = append(out[origins], byte(origin))
+		out[seeks] = binary.AppendVarint(out[seeks], m.diagonal-recent[origin])
 		recent.use(m.diagonal)
 		e.base.read(e.draft[m.start:m.end], int64(m.start)+m.diagonal)
-		end = m.end
+		previousEnd = m.end
 		unmatched -= (m.end - m.start)
 	}
-	f := encoded{size: len(frame), body: frame}
+	result := encodedFrame{size: len(frame), body: frame}
 	if !e.findEdits(padded, matches, len(frame)-unmatched) {
-		f.sizes[literals] = len(frame)
-		return f
+		result.sectionSizes[literals] = len(frame)
+		return result
 	}
 	// The draft now equals the frame, so the frame may be overwritten.
-	f.body = frame[:0]
-	f.sizes[literals] = unmatched
-	end = 0
-	for i, section := range s[:literals] {
-		f.body = append(f.body, section...)
-		f.sizes[i] = len(section)
+	result.body = frame[:0]
+	result.sectionSizes[literals] = unmatched
+	previousEnd = 0
+	for i, section := range out[:literals] {
+		result.body = append(result.body, section...)
+		result.sectionSizes[i] = len(section)
 	}
 	for _, m := range matches {
-		f.body = append(f.body, e.draft[end:m.start]...)
-		end = m.end
+		result.body = append(result.body, e.draft[previousEnd:m.start]...)
+		previousEnd = m.end
 	}
-	f.body = append(f.body, e.draft[end:len(frame)]...)
-	return f
+	result.body = append(result.body, e.draft[previousEnd:len(frame)]...)
+	return result
 }
 
 // findEdits turns the draft into the frame, and records the edits. It reports whether the sections without the
 // literals fit into room.
-func (e *encoder) findEdits(frame []byte, matches []match, room int) bool {
+func (e *encoder) findEdits(frame []byte, matches []match, maxSize int) bool {
 	e.model = model{}
-	s := &e.sections
+	out := &e.sections
 	draft := e.draft
 	model := &e.model
-	room -= len(s[skips]) + len(s[lengths]) + len(s[origins]) + len(s[seeks])
-	p, edited := 0, 0
+	maxSize -= len(out[skips]) + len(out[lengths]) + len(out[origins]) + len(out[seeks])
+	pos, lastEditEnd := 0, 0
 	for _, m := range matches {
-		differs := -1
-		for p = max(p, m.start); p < m.end; p += wordSize {
-			if differs < p {
-				differs = p + commonPrefix(frame[p:m.end], draft[p:m.end])
+		nextDifference := -1
+		for pos = max(pos, m.start); pos < m.end; pos += wordSize {
+			if nextDifference < pos {
+				nextDifference = pos + commonPrefix(frame[pos:m.end], draft[pos:m.end])
 			}
-			p = model.nextReference(draft, p, differs)
-			if p == m.end {
+			pos = model.nextReference(draft, pos, nextDifference)
+			if pos == m.end {
 				break
 			}
-			value := le.Uint32(frame[p:]) - le.Uint32(draft[p:])
-			if p < model.limit && isReference(draft, p) && model.guess(draft, p, m.diagonal) == value {
-				model.correct(draft, p, m.diagonal, value)
+			value := le.Uint32(frame[pos:]) - le.Uint32(draft[pos:])
+			if pos < model.searchEnd && isReference(draft, pos) && model.predictCorrection(draft, pos, m.diagonal) == value {
+				model.applyCorrection(draft, pos, m.diagonal, value)
 				continue
 			}
-			value -= bias(draft, p, m.diagonal)
+			value -= editBias(draft, pos, m.diagonal)
 			code := seenCode(value)
-			if *model.similarTo(draft, p) == value {
+			if *model.similarEntry(draft, pos) == value {
 				code = codeSimilar
 			} else if model.seen[code] != value {
 				code = codeNew
-				s[values] = binary.AppendVarint(s[values], int64(int32(value-*model.roughly(draft, p))))
+				out[values] = binary.AppendVarint(out[values], int64(int32(value-*model.roughEntry(draft, pos))))
 			}
-			s[gaps], s[codes] = binary.AppendUvarint(s[gaps], uint64(p-edited)), append(s[codes], code)
-			if len(s[gaps])+len(s[codes])+len(s[values]) > room {
+			out[gaps], out[codes] = binary.AppendUvarint(out[gaps], uint64(pos-lastEditEnd)), append(out[codes], code)
+			if len(out[gaps])+len(out[codes])+len(out[values]) > maxSize {
 				return false
 			}
-			model.edit(draft, p, m.diagonal, value)
-			edited = p + wordSize
+			model.applyEdit(draft, pos, m.diagonal, value)
+			lastEditEnd = pos + wordSize
 		}
 	}
-	return room >= 0
+	return maxSize >= 0
 }
 
 // frameWriter compresses all frames as one stream, so that each has the earlier ones as its context.
@@ -201,13 +201,13 @@ type frameWriter struct {
 }
 
 // start begins the delta, given the size of the first frame. A short target gets a small encoder.
-func (w *frameWriter) start(size int) (err error) {
+func (w *frameWriter) start(firstFrameSize int) (err error) {
 	level := zstd.SpeedBetterCompression
-	if size < 64<<10 {
+	if firstFrameSize < 64<<10 {
 		level = zstd.SpeedDefault
 	}
-	if size < w.window/2 {
-		w.window = max(zstd.MinWindowSize, 1<<bits.Len(uint(size)))
+	if firstFrameSize < w.window/2 {
+		w.window = max(zstd.MinWindowSize, 1<<bits.Len(uint(firstFrameSize)))
 	}
 	if _, err := w.delta.Write([]byte{version}); err != nil {
 		return err
@@ -217,24 +217,24 @@ func (w *frameWriter) start(size int) (err error) {
 	return err
 }
 
-func (w *frameWriter) write(f encoded) error {
+func (w *frameWriter) write(frame encodedFrame) error {
 	if w.zstd == nil {
-		if err := w.start(f.size); err != nil {
+		if err := w.start(frame.size); err != nil {
 			return err
 		}
 	}
-	header := binary.AppendUvarint(nil, uint64(f.size))
-	if f.size > 0 {
-		for _, n := range f.sizes {
+	header := binary.AppendUvarint(nil, uint64(frame.size))
+	if frame.size > 0 {
+		for _, n := range frame.sectionSizes {
 			header = binary.AppendUvarint(header, uint64(n))
 		}
 	}
 	_, err := w.zstd.Write(header)
-	for _, n := range f.sizes {
+	for _, n := range frame.sectionSizes {
 		if err == nil {
-			_, err = w.zstd.Write(f.body[:n])
+			_, err = w.zstd.Write(frame.body[:n])
 		}
-		f.body = f.body[n:]
+		frame.body = frame.body[n:]
 		if err == nil && n >= 256 {
 			err = w.zstd.Flush() // a block of its own gives the section its own entropy codes
 		}
@@ -243,7 +243,7 @@ func (w *frameWriter) write(f encoded) error {
 }
 
 func (w *frameWriter) close() error {
-	if err := w.write(encoded{}); err != nil {
+	if err := w.write(encodedFrame{}); err != nil {
 		return err
 	}
 	return w.zstd.Close()

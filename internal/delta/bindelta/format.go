@@ -65,10 +65,10 @@ type match struct {
 	diagonal   int64
 }
 
-// recents holds the diagonals that were used last, the newest first.
-type recents [16]int64
+// recentDiagonals holds the diagonals that were used last, the newest first.
+type recentDiagonals [16]int64
 
-func (r *recents) use(diagonal int64) {
+func (r *recentDiagonals) use(diagonal int64) {
 	i := 0
 	for i < len(r)-1 && r[i] != diagonal {
 		i++
@@ -78,7 +78,7 @@ func (r *recents) use(diagonal int64) {
 }
 
 // nearest returns the number of the recent diagonal that is nearest to the given one, and its distance.
-func (r *recents) nearest(diagonal int64) (index int, distance int64) {
+func (r *recentDiagonals) nearest(diagonal int64) (index int, distance int64) {
 	distance = 1 << 62
 	for i, d := range r {
 		d = max(d-diagonal, diagonal-d)

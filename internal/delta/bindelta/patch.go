@@ -15,23 +15,23 @@ import (
 // Its work is proportional to its input plus its output. The caller must bound the output, and check its digest: a
 // wrong base usually gives a wrong target and no error.
 func Patch(base io.ReaderAt, baseSize int64, delta io.Reader) io.ReadCloser {
-	return &patcher{base: cache{base: base, size: baseSize}, delta: delta}
+	return &patcher{base: baseCache{base: base, size: baseSize}, delta: delta}
 }
 
 type patcher struct {
-	base        cache
-	delta       io.Reader
-	zstd        *zstd.Decoder
-	plain       *bufio.Reader
-	model       model
-	body, frame []byte
-	unread      []byte
-	err         error
+	base         baseCache
+	delta        io.Reader
+	zstd         *zstd.Decoder
+	decompressed *bufio.Reader
+	model        model
+	body, frame  []byte
+	unread       []byte
+	err          error
 }
 
 func (r *patcher) Read(p []byte) (int, error) {
 	if len(r.unread) == 0 && r.err == nil {
-		r.err = r.next()
+		r.err = r.decodeFrame()
 	}
 	if r.err != nil {
 		return 0, r.err
@@ -58,26 +58,26 @@ func (r *patcher) start() (err error) {
 	}
 	r.zstd, err = zstd.NewReader(in, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(false),
 		zstd.WithDecoderMaxWindow(maxWindow), zstd.WithDecoderMaxMemory(maxWindow))
-	r.plain = bufio.NewReader(r.zstd)
+	r.decompressed = bufio.NewReader(r.zstd)
 	return err
 }
 
-func readError(err error) error { return fmt.Errorf("read the delta: %w", unexpected(err)) }
+func readError(err error) error { return fmt.Errorf("read the delta: %w", shortReadError(err)) }
 
-// next decodes a frame into unread.
-func (r *patcher) next() error {
-	if r.plain == nil {
+// decodeFrame decodes a frame into unread.
+func (r *patcher) decodeFrame() error {
+	if r.decompressed == nil {
 		if err := r.start(); err != nil {
 			return err
 		}
 	}
-	size, s, err := r.readFrame()
+	size, frameSections, err := r.readFrame()
 	if err != nil {
 		return err
 	}
 	r.frame = grow(r.frame, size+wordSize)
 	clear(r.frame[size:])
-	if !r.draft(parser{sections: s}, size) || !r.edit(parser{sections: s}) {
+	if !r.buildDraft(parser{sections: frameSections}, size) || !r.applyEdits(parser{sections: frameSections}) {
 		return errCorrupt
 	}
 	r.unread = r.frame[:size]
@@ -93,109 +93,109 @@ func grow(b []byte, n int) []byte {
 }
 
 func (r *patcher) readFrame() (int, sections, error) {
-	var s sections
-	size, err := binary.ReadUvarint(r.plain)
+	var frameSections sections
+	size, err := binary.ReadUvarint(r.decompressed)
 	if err != nil {
-		return 0, s, readError(err)
+		return 0, frameSections, readError(err)
 	} else if size > maxFrame || size > 0 && r.frame != nil && len(r.frame) < minFrame+wordSize {
-		return 0, s, errCorrupt
+		return 0, frameSections, errCorrupt
 	} else if size == 0 {
-		if _, err = r.plain.ReadByte(); err == nil { // this read also verifies the checksum
+		if _, err = r.decompressed.ReadByte(); err == nil { // this read also verifies the checksum
 			err = errCorrupt
 		} else if err != io.EOF {
 			err = readError(err)
 		}
-		return 0, s, err
+		return 0, frameSections, err
 	}
 	var ends [numSections + 1]uint64
-	for i := range s {
-		n, err := binary.ReadUvarint(r.plain)
+	for i := range frameSections {
+		n, err := binary.ReadUvarint(r.decompressed)
 		if err != nil {
-			return 0, s, readError(err)
+			return 0, frameSections, readError(err)
 		} else if n > size-ends[i] {
-			return 0, s, errCorrupt
+			return 0, frameSections, errCorrupt
 		}
 		ends[i+1] = ends[i] + n
 	}
 	r.body = grow(r.body, int(ends[numSections]))
-	if _, err := io.ReadFull(r.plain, r.body); err != nil {
-		return 0, s, readError(err)
+	if _, err := io.ReadFull(r.decompressed, r.body); err != nil {
+		return 0, frameSections, readError(err)
 	}
-	for i := range s {
-		s[i] = r.body[ends[i]:ends[i+1]]
+	for i := range frameSections {
+		frameSections[i] = r.body[ends[i]:ends[i+1]]
 	}
-	return int(size), s, nil
+	return int(size), frameSections, nil
 }
 
-// draft fills the frame with matches and literals. It reports whether they are valid.
-func (r *patcher) draft(in parser, size int) bool {
-	rest := in.sections[literals]
-	end := 0
+// buildDraft fills the frame with matches and literals. It reports whether they are valid.
+func (r *patcher) buildDraft(in parser, size int) bool {
+	literalsLeft := in.sections[literals]
+	previousEnd := 0
 	for len(in.sections[skips]) > 0 {
-		m := in.match()
-		if in.bad || m.end > size || m.start-end > len(rest) ||
+		m := in.nextMatch()
+		if in.invalid || m.end > size || m.start-previousEnd > len(literalsLeft) ||
 			m.diagonal < -int64(m.start) || m.diagonal > r.base.size-int64(m.end) {
 			return false
 		}
-		rest = rest[copy(r.frame[end:m.start], rest):]
-		end = m.end
+		literalsLeft = literalsLeft[copy(r.frame[previousEnd:m.start], literalsLeft):]
+		previousEnd = m.end
 		r.base.read(r.frame[m.start:m.end], int64(m.start)+m.diagonal)
 	}
-	copy(r.frame[end:size], rest)
-	return len(rest) == size-end && len(in.sections[lengths])+len(in.sections[origins])+len(in.sections[seeks]) == 0
+	copy(r.frame[previousEnd:size], literalsLeft)
+	return len(literalsLeft) == size-previousEnd && len(in.sections[lengths])+len(in.sections[origins])+len(in.sections[seeks]) == 0
 }
 
-// edit corrects the draft. It reports whether the edits are valid.
-func (r *patcher) edit(in parser) bool {
+// applyEdits corrects the draft. It reports whether the edits are valid.
+func (r *patcher) applyEdits(in parser) bool {
 	r.model = model{}
 	frame := r.frame
 	model := &r.model
-	p := 0
-	next := in.nextEdit(0)
+	pos := 0
+	editPos := in.nextEdit(0)
 	for len(in.sections[skips]) > 0 {
-		m := in.match()
-		for p = max(p, m.start); p < m.end; p += wordSize {
-			if next < p || in.bad {
+		m := in.nextMatch()
+		for pos = max(pos, m.start); pos < m.end; pos += wordSize {
+			if editPos < pos || in.invalid {
 				return false
 			}
-			p = model.nextReference(frame, p, min(next, m.end))
-			if p == m.end {
+			pos = model.nextReference(frame, pos, min(editPos, m.end))
+			if pos == m.end {
 				break
-			} else if p < next {
-				model.correct(frame, p, m.diagonal, model.guess(frame, p, m.diagonal))
+			} else if pos < editPos {
+				model.applyCorrection(frame, pos, m.diagonal, model.predictCorrection(frame, pos, m.diagonal))
 				continue
 			}
 			var value uint32
-			switch code := in.byte(codes); code {
+			switch code := in.readByte(codes); code {
 			case codeNew:
-				value = *model.roughly(frame, p) + uint32(in.varint(values))
+				value = *model.roughEntry(frame, pos) + uint32(in.readVarint(values))
 			case codeSimilar:
-				value = *model.similarTo(frame, p)
+				value = *model.similarEntry(frame, pos)
 			default:
 				value = model.seen[code]
 			}
-			model.edit(frame, p, m.diagonal, value)
-			next = in.nextEdit(p + wordSize)
+			model.applyEdit(frame, pos, m.diagonal, value)
+			editPos = in.nextEdit(pos + wordSize)
 		}
 	}
-	return !in.bad && next == noEdit && len(in.sections[codes])+len(in.sections[values]) == 0
+	return !in.invalid && editPos == noEdit && len(in.sections[codes])+len(in.sections[values]) == 0
 }
 
 // parser takes numbers from the sections of a frame. If one is missing or out of range, it sets bad.
 type parser struct {
-	sections sections
-	recent   recents
-	end      int // of the last match
-	bad      bool
+	sections     sections
+	recent       recentDiagonals
+	lastMatchEnd int // of the last match
+	invalid      bool
 }
 
-func (in *parser) match() (m match) {
-	m.start = in.end + in.length(skips)
-	m.end = m.start + in.length(lengths)
-	origin := int(in.byte(origins))
-	m.diagonal = in.recent[origin%len(in.recent)] + in.varint(seeks)
+func (in *parser) nextMatch() (m match) {
+	m.start = in.lastMatchEnd + in.readLength(skips)
+	m.end = m.start + in.readLength(lengths)
+	origin := int(in.readByte(origins))
+	m.diagonal = in.recent[origin%len(in.recent)] + in.readVarint(seeks)
 	in.recent.use(m.diagonal)
-	in.end, in.bad = m.end, in.bad || m.end-m.start < minMatch || origin >= len(in.recent)
+	in.lastMatchEnd, in.invalid = m.end, in.invalid || m.end-m.start < minMatch || origin >= len(in.recent)
 	return m
 }
 
@@ -206,26 +206,26 @@ func (in *parser) nextEdit(end int) int {
 	if len(in.sections[gaps]) == 0 {
 		return noEdit
 	}
-	return end + in.length(gaps)
+	return end + in.readLength(gaps)
 }
 
-func (in *parser) length(section int) int {
+func (in *parser) readLength(section int) int {
 	v, n := binary.Uvarint(in.sections[section])
 	in.sections[section] = in.sections[section][max(n, 0):]
-	in.bad = in.bad || n <= 0 || v > maxFrame
+	in.invalid = in.invalid || n <= 0 || v > maxFrame
 	return int(min(v, maxFrame))
 }
 
-func (in *parser) varint(section int) int64 {
+func (in *parser) readVarint(section int) int64 {
 	v, n := binary.Varint(in.sections[section])
 	in.sections[section] = in.sections[section][max(n, 0):]
-	in.bad = in.bad || n <= 0
+	in.invalid = in.invalid || n <= 0
 	return v
 }
 
-func (in *parser) byte(section int) (b byte) {
+func (in *parser) readByte(section int) (b byte) {
 	if len(in.sections[section]) == 0 {
-		in.bad = true
+		in.invalid = true
 		return 0
 	}
 	b = in.sections[section][0]

@@ -6,27 +6,27 @@ import (
 )
 
 const (
-	goodScore    = 20   // of 32 bytes, how many must be equal to stay on a diagonal without a search
-	literalScore = 28   // of span bytes, how many must be equal to cost as little as compressed literals
-	nearCost     = 8    // how many more equal bytes a diagonal near a recent one must give
-	farCost      = 24   // the same for any other diagonal
-	nearAhead    = 2048 // how far ahead the short seeds reach
-	batch        = 16   // the number of index entries that are loaded together
-	nearBits     = 14
-	lookBack     = 1024 // how much of the earlier matches a new match may replace
-	giveUp       = 64   // how far the score of an extension may fall below its best
+	goodScore     = 20   // of 32 bytes, how many must be equal to stay on a diagonal without a search
+	literalScore  = 28   // of span bytes, how many must be equal to cost as little as compressed literals
+	nearCost      = 8    // how many more equal bytes a diagonal near a recent one must give
+	farCost       = 24   // the same for any other diagonal
+	nearAhead     = 2048 // how far ahead the short seeds reach
+	prefetchBatch = 16   // the number of index entries that are loaded together
+	nearBits      = 14
+	maxLookBack   = 1024 // how much of the earlier matches a new match may replace
+	maxScoreDrop  = 64   // how far the score of an extension may fall below its best
 )
 
 // searcher finds the matches of one frame. It follows a diagonal while most bytes are equal. Elsewhere it looks for a
 // better one: among the recent diagonals, near the current one with short seeds, and in the index.
 type searcher struct {
-	base    cache
-	index   *index
-	frame   []byte
-	matches []match // the last one is on the current diagonal, and may still grow
-	recent  recents
-	tables  tables
-	touched uint32 // keeps the compiler from removing index.touch
+	base        baseCache
+	index       *seedIndex
+	frame       []byte
+	matches     []match // the last one is on the current diagonal, and may still grow
+	recent      recentDiagonals
+	tableSearch tableSearch
+	prefetchSum uint32 // keeps the compiler from removing index.touch
 	// near holds the low bits of offsets in the base, by the hash of 8 bytes. The range that was added last is
 	// nearStart to nearEnd.
 	near               [1 << nearBits]uint32
@@ -36,43 +36,43 @@ type searcher struct {
 func (s *searcher) search(ctx context.Context, frame []byte) []match {
 	s.frame = frame
 	s.matches = append(s.matches[:0], match{})
-	s.recent = recents{}
+	s.recent = recentDiagonals{}
 	s.nearStart = 0
 	s.nearEnd = 0
 	clear(s.near[:])
-	s.tables = tables{old: s.tables.old}
+	s.tableSearch = tableSearch{baseBuf: s.tableSearch.baseBuf}
 	step, batchEnd := 1, 0
 	// The limit on matches bounds the memory.
-	for p, steps := 0, 0; p+seedSize <= len(frame) && len(s.matches) <= len(frame)/64+16; steps++ {
+	for pos, steps := 0, 0; pos+seedSize <= len(frame) && len(s.matches) <= len(frame)/64+16; steps++ {
 		if steps%4096 == 0 && ctx.Err() != nil {
 			break
 		}
-		lost := p - s.last().end
+		unmatched := pos - s.lastMatch().end
 		length := tableWindow / 2
-		diagonal, found := s.tableDiagonal(p)
+		diagonal, found := s.tableDiagonal(pos)
 		if !found {
-			diagonal = s.last().diagonal
+			diagonal = s.lastMatch().diagonal
 			length = minMatch
-			found = lost <= 256 && s.score(p, diagonal, 32) >= goodScore
+			found = unmatched <= 256 && s.score(pos, diagonal, 32) >= goodScore
 		}
 		if !found {
-			diagonal, found = s.better(p, lost)
+			diagonal, found = s.findBetterDiagonal(pos, unmatched)
 		}
 		if !found {
-			if p >= batchEnd {
+			if pos >= batchEnd {
 				// The step grows in new data. It is odd, so that it meets the stride of the index.
-				step = min(lost>>6, 30) | 1
-				batchEnd = p + batch*step
-				s.touched += s.index.touch(frame[min(p+step, len(frame)):min(batchEnd+seedSize, len(frame))], step)
+				step = min(unmatched>>6, 30) | 1
+				batchEnd = pos + prefetchBatch*step
+				s.prefetchSum += s.index.prefetch(frame[min(pos+step, len(frame)):min(batchEnd+seedSize, len(frame))], step)
 			}
-			p += step
+			pos += step
 			continue
 		}
-		s.follow(p, diagonal)
-		p = s.run(p+length, diagonal)
-		s.last().end, batchEnd = p, 0
+		s.followDiagonal(pos, diagonal)
+		pos = s.skipEqual(pos+length, diagonal)
+		s.lastMatch().end, batchEnd = pos, 0
 	}
-	s.last().end = s.forward(*s.last(), len(frame))
+	s.lastMatch().end = s.extendForward(*s.lastMatch(), len(frame))
 	kept := s.matches[:0]
 	for _, m := range s.matches {
 		if m.end-m.start >= minMatch {
@@ -82,54 +82,54 @@ func (s *searcher) search(ctx context.Context, frame []byte) []match {
 	return kept
 }
 
-func (s *searcher) last() *match { return &s.matches[len(s.matches)-1] }
+func (s *searcher) lastMatch() *match { return &s.matches[len(s.matches)-1] }
 
-// better looks for a diagonal that is worth a new match at p. The last match ended lost bytes before.
-func (s *searcher) better(p, lost int) (diagonal int64, found bool) {
-	current, word := s.last().diagonal, le.Uint64(s.frame[p:])
-	best := 0
+// findBetterDiagonal looks for a diagonal that is worth a new match at p. The last match ended lost bytes before.
+func (s *searcher) findBetterDiagonal(pos, unmatched int) (diagonal int64, found bool) {
+	current, word := s.lastMatch().diagonal, le.Uint64(s.frame[pos:])
+	bestGain := 0
 	currentScore := -1
 	try := func(d int64) {
-		if old := s.base.at(int64(p) + d); len(old) < 8 || le.Uint64(old) != word {
+		if old := s.base.bytesAt(int64(pos) + d); len(old) < 8 || le.Uint64(old) != word {
 			return
 		}
 		if currentScore < 0 {
-			currentScore = s.score(p, current, span)
+			currentScore = s.score(pos, current, scoreWindow)
 		}
-		gain := s.worth(p, d, currentScore)
-		if d == current && currentScore >= span/2 {
+		gain := s.switchGain(pos, d, currentScore)
+		if d == current && currentScore >= scoreWindow/2 {
 			gain = 1
 		}
-		if gain > best {
-			best = gain
+		if gain > bestGain {
+			bestGain = gain
 			diagonal = d
 		}
 	}
-	if lost < 8<<10 {
-		here := int64(p) + current
-		if lost&63 == 0 || here+64 > s.nearEnd {
-			s.addNear(here)
+	if unmatched < 8<<10 {
+		baseOffset := int64(pos) + current
+		if unmatched&63 == 0 || baseOffset+64 > s.nearEnd {
+			s.addNear(baseOffset)
 		}
 		try(current)
 		// Entries from elsewhere would cost a read of the base.
-		if d := int64(int32(s.near[hashNear(word)] - uint32(here))); max(d, -d) < 64<<10 {
+		if d := int64(int32(s.near[hashNear(word)] - uint32(baseOffset))); max(d, -d) < 64<<10 {
 			try(current + d)
 		}
-		if lost < 256 {
+		if unmatched < 256 {
 			for _, d := range s.recent[1:4] {
 				try(d)
 			}
 		}
 	}
-	if offset := s.index.find(s.frame[p:]); offset >= 0 {
-		try(offset - int64(p))
+	if offset := s.index.find(s.frame[pos:]); offset >= 0 {
+		try(offset - int64(pos))
 	}
-	return diagonal, best > 0
+	return diagonal, bestGain > 0
 }
 
-// worth estimates what a change to the diagonal at p saves.
-func (s *searcher) worth(p int, diagonal int64, currentScore int) int {
-	gain := s.score(p, diagonal, span) - max(currentScore, literalScore)
+// switchGain estimates what a change to the diagonal at p saves.
+func (s *searcher) switchGain(p int, diagonal int64, currentScore int) int {
+	gain := s.score(p, diagonal, scoreWindow) - max(currentScore, literalScore)
 	if gain <= nearCost {
 		return 0
 	}
@@ -148,7 +148,7 @@ func (s *searcher) addNear(offset int64) {
 		s.nearEnd = start
 	}
 	for s.nearEnd < end {
-		old := s.base.at(s.nearEnd)
+		old := s.base.bytesAt(s.nearEnd)
 		n := min(len(old)-7, int(end-s.nearEnd))
 		for i := 0; i < n; i += 2 {
 			s.near[hashNear(le.Uint64(old[i:]))] = uint32(s.nearEnd) + uint32(i)
@@ -161,7 +161,7 @@ func hashNear(word uint64) uint64 { return word * 0x9e3779b97f4a7c15 >> (64 - ne
 
 // score counts the equal bytes among the n at p.
 func (s *searcher) score(p int, diagonal int64, n int) int {
-	return countEqual(s.frame[p:], s.base.at(int64(p)+diagonal), n)
+	return countEqual(s.frame[p:], s.base.bytesAt(int64(p)+diagonal), n)
 }
 
 // countEqual counts the equal bytes among the first n. It looks only at whole groups of 8.
@@ -175,10 +175,10 @@ func countEqual(a, b []byte, n int) (equal int) {
 	return equal
 }
 
-// run returns the first position from p on at which the diagonal differs.
-func (s *searcher) run(p int, diagonal int64) int {
+// skipEqual returns the first position from p on at which the diagonal differs.
+func (s *searcher) skipEqual(p int, diagonal int64) int {
 	for {
-		old := s.base.at(int64(p) + diagonal)
+		old := s.base.bytesAt(int64(p) + diagonal)
 		n := commonPrefix(s.frame[p:], old)
 		p += n
 		if n == 0 || n < len(old) {
@@ -187,29 +187,29 @@ func (s *searcher) run(p int, diagonal int64) int {
 	}
 }
 
-// follow makes the last match one on the diagonal that reaches p. It shares the bytes before p between that match, the
+// followDiagonal makes the last match one on the diagonal that reaches p. It shares the bytes before p between that match, the
 // earlier ones and literals.
-func (s *searcher) follow(p int, diagonal int64) {
-	last := s.last()
-	if last.diagonal == diagonal && p-last.end <= 8 && int64(last.start)+diagonal >= 0 {
+func (s *searcher) followDiagonal(pos int, diagonal int64) {
+	last := s.lastMatch()
+	if last.diagonal == diagonal && pos-last.end <= 8 && int64(last.start)+diagonal >= 0 {
 		return
 	}
-	last.end = s.forward(*last, p)
-	floor := max(last.end-lookBack, 0)
+	last.end = s.extendForward(*last, pos)
+	floor := max(last.end-maxLookBack, 0)
 	if last.diagonal == diagonal {
 		floor = last.end
 	}
 	// Walk back, and compare the cost of the new diagonal with that of what covers each byte now.
-	start := p
+	start := pos
 	i := len(s.matches) - 1
-	for q, sum, best := p-1, 0, 0; q >= floor && int64(q)+diagonal >= 0 && sum > best-giveUp; q-- {
+	for q, sum, best := pos-1, 0, 0; q >= floor && int64(q)+diagonal >= 0 && sum > best-maxScoreDrop; q-- {
 		for i > 0 && q < s.matches[i].start {
 			i--
 		}
 		m := s.matches[i]
-		sum += s.weight(q, diagonal)
+		sum += s.byteGain(q, diagonal)
 		if q >= m.start && q < m.end {
-			sum -= s.weight(q, m.diagonal)
+			sum -= s.byteGain(q, m.diagonal)
 			if q == m.start {
 				sum += nearCost // that match is no longer needed
 			}
@@ -221,21 +221,21 @@ func (s *searcher) follow(p int, diagonal int64) {
 			break
 		}
 	}
-	for len(s.matches) > 1 && s.last().start >= start {
+	for len(s.matches) > 1 && s.lastMatch().start >= start {
 		s.matches = s.matches[:len(s.matches)-1]
 	}
 	s.recent.use(diagonal)
-	last = s.last()
+	last = s.lastMatch()
 	if last.diagonal != diagonal || start-last.end > 8 {
 		last.end = min(last.end, start)
-		s.matches = append(s.matches, match{start, p, diagonal})
+		s.matches = append(s.matches, match{start, pos, diagonal})
 	}
 }
 
-// forward returns the best end of the match, up to limit.
-func (s *searcher) forward(m match, limit int) int {
-	for p, sum, best := m.end, 0, 0; p < limit && int64(p)+m.diagonal < s.base.size && sum > best-giveUp; p++ {
-		sum += s.weight(p, m.diagonal)
+// extendForward returns the best end of the match, up to limit.
+func (s *searcher) extendForward(m match, limit int) int {
+	for p, sum, best := m.end, 0, 0; p < limit && int64(p)+m.diagonal < s.base.size && sum > best-maxScoreDrop; p++ {
+		sum += s.byteGain(p, m.diagonal)
 		if sum > best {
 			m.end = p + 1
 			best = sum
@@ -244,9 +244,9 @@ func (s *searcher) forward(m match, limit int) int {
 	return m.end
 }
 
-// weight is what a match gains over a literal at p, which must have a byte of the base on the diagonal.
-func (s *searcher) weight(p int, diagonal int64) int {
-	if s.base.at(int64(p) + diagonal)[0] == s.frame[p] {
+// byteGain is what a match gains over a literal at p, which must have a byte of the base on the diagonal.
+func (s *searcher) byteGain(p int, diagonal int64) int {
+	if s.base.bytesAt(int64(p) + diagonal)[0] == s.frame[p] {
 		return 2
 	}
 	return -1

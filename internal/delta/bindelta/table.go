@@ -8,51 +8,51 @@ const (
 	lowVariety  = 28
 )
 
-// tables is the state of the search in tables.
-type tables struct {
-	next     int // the position of the next attempt
-	failures int // each widens the next search, and delays it
-	tried    int // the number of diagonals so far
-	old      []byte
+// tableSearch is the state of the search in tables.
+type tableSearch struct {
+	nextAttempt    int // the position of the next attempt
+	failures       int // each widens the next search, and delays it
+	diagonalsTried int // the number of diagonals so far
+	baseBuf        []byte
 }
 
 // tableDiagonal returns the diagonal for the table at p, if there is one.
-func (s *searcher) tableDiagonal(p int) (diagonal int64, found bool) {
-	t := &s.tables
-	aligned := p &^ 3
-	here := int64(aligned) + s.last().diagonal
-	if p < t.next || p+tableWindow > len(s.frame) || here < 0 || here+tableWindow > s.base.size ||
-		countEqual(s.frame[p:], s.frame[p+rowSize:], 2*rowSize) < rowSize {
+func (s *searcher) tableDiagonal(pos int) (diagonal int64, found bool) {
+	state := &s.tableSearch
+	aligned := pos &^ 3
+	baseOffset := int64(aligned) + s.lastMatch().diagonal
+	if pos < state.nextAttempt || pos+tableWindow > len(s.frame) || baseOffset < 0 || baseOffset+tableWindow > s.base.size ||
+		countEqual(s.frame[pos:], s.frame[pos+rowSize:], 2*rowSize) < rowSize {
 		return 0, false
 	}
 	rows := s.frame[aligned : aligned+tableWindow]
-	t.old = resize(t.old, tableWindow)
-	s.base.read(t.old, here)
-	best := variety(rows, t.old, 4*lowVariety)
-	if best <= lowVariety {
-		diagonal = s.last().diagonal
+	state.baseBuf = resize(state.baseBuf, tableWindow)
+	s.base.read(state.baseBuf, baseOffset)
+	bestVariety := variety(rows, state.baseBuf, 4*lowVariety)
+	if bestVariety <= lowVariety {
+		diagonal = s.lastMatch().diagonal
 		found = true
-	} else if t.tried < 16<<10+p/8 { // the limit grows, so that later tables get their share
+	} else if state.diagonalsTried < 16<<10+pos/8 { // the limit grows, so that later tables get their share
 		// Files in a tar and tables in a file are aligned, so the diagonal is a multiple of 8.
-		radius := int64(512) << t.failures
-		start := max(here-radius, 0)&^7 + int64(aligned&7)
-		t.old = resize(t.old, int(min(here+radius+tableWindow, s.base.size)-start))
-		s.base.read(t.old, start)
-		t.tried += len(t.old) / 8
-		best = best * 3 / 4
-		for i := 0; i+tableWindow <= len(t.old); i += 8 {
-			if n := variety(rows, t.old[i:], best); n < best {
-				best = n
+		radius := int64(512) << state.failures
+		start := max(baseOffset-radius, 0)&^7 + int64(aligned&7)
+		state.baseBuf = resize(state.baseBuf, int(min(baseOffset+radius+tableWindow, s.base.size)-start))
+		s.base.read(state.baseBuf, start)
+		state.diagonalsTried += len(state.baseBuf) / 8
+		bestVariety = bestVariety * 3 / 4
+		for i := 0; i+tableWindow <= len(state.baseBuf); i += 8 {
+			if n := variety(rows, state.baseBuf[i:], bestVariety); n < bestVariety {
+				bestVariety = n
 				diagonal = start + int64(i-aligned)
 				found = true
 			}
 		}
 	}
 	if found {
-		t.failures = 0
+		state.failures = 0
 	} else {
-		t.next = p + 64<<t.failures
-		t.failures = min(t.failures+1, 7)
+		state.nextAttempt = pos + 64<<state.failures
+		state.failures = min(state.failures+1, 7)
 	}
 	return diagonal, found
 }
