@@ -8,7 +8,8 @@ import (
 // Average is a moving average of durations. It is safe for concurrent use.
 type Average struct{ nanoseconds atomic.Int64 }
 
-// Add adds a measured duration. The last few count most.
+// Add adds a measured duration. It moves the average a quarter of the way to d, so recent durations weigh
+// most.
 func (a *Average) Add(d time.Duration) {
 	old := a.nanoseconds.Load()
 	if old == 0 {
@@ -17,5 +18,5 @@ func (a *Average) Add(d time.Duration) {
 	a.nanoseconds.Store(old + (int64(d)-old)/4) // of two at once, one may get lost
 }
 
-// Get returns the average; 0 if nothing was measured.
+// Get returns the average. It returns 0 if nothing has been measured.
 func (a *Average) Get() time.Duration { return time.Duration(a.nanoseconds.Load()) }

@@ -12,27 +12,33 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 )
 
-// A power cut can leave a registry with a file that is empty or cut. The registry still answers that it has the blob,
-// mounts it, and discards every upload of it. Only a read shows that.
+// This file detects damaged blobs. A power failure can leave a registry with a blob file that is empty or
+// truncated. The registry still reports that it has the blob, mounts it into other repositories, and discards
+// every upload of it. Only reading the blob reveals the damage.
 
-// ErrDamaged means that a registry has a damaged file in place of a blob. It is also registry.ErrNotFound.
+// ErrDamaged means that a registry has a damaged file in place of a blob. It wraps registry.ErrNotFound.
 var ErrDamaged = fmt.Errorf("its file in the registry is damaged: %w", registry.ErrNotFound)
 
-// rereadFactor limits the share of time in which a damaged blob is being read. Hundreds of refs may wait for it.
+// rereadFactor limits how often a damaged blob is read, since hundreds of refs may be waiting for it. The
+// pause before the next read is this many times as long as the last read took.
 const rereadFactor = 50
 
-// IsBlobRecorded reports whether the store says that a repository has a blob, and nothing speaks against that.
+// IsBlobRecorded reports whether the agent's store records that a repository has a blob. It sends no request
+// to the registry. It returns false if the blob is suspect, or is recorded with another size.
 func (r *Registry) IsBlobRecorded(repo, digest string, size int64) (bool, error) {
 	if r.IsSuspect(digest) {
 		return false, nil
 	}
+
 	if recordedSize, known, err := r.Store.BlobSize(repo, digest); known || err != nil {
 		return known && recordedSize == size, err
 	}
 	return r.Store.HasBlob(repo, digest)
 }
 
-// StoredSize is registry.StoredSize. The embedded registry has no cache, so it needs no read.
+// StoredSize returns the size that the registry states for a blob that is expected to have the given size. It
+// reads the last byte to bypass the registry's cache: see registry.StoredSize. The embedded registry has no
+// cache, so StatBlob is enough there.
 func (r *Registry) StoredSize(ctx context.Context, repo, digest string, size int64) (int64, error) {
 	if r.Embedded != nil {
 		return r.StatBlob(ctx, repo, digest)
@@ -40,8 +46,12 @@ func (r *Registry) StoredSize(ctx context.Context, repo, digest string, size int
 	return registry.StoredSize(ctx, r.Client, repo, digest, size)
 }
 
-// CheckBlob is StatBlob for a blob that should have a size. It returns another size only if the blob is intact. For a
-// damaged one it returns ErrDamaged. The embedded registry drops it; at another one, that is a *causes.DamagedError.
+// CheckBlob returns the size of a blob in a repository, like StatBlob, and also checks for damage. size is the
+// expected size. If the registry states another size, or there is another sign of damage, CheckBlob reads the
+// whole blob. So it returns a different size only if the blob is intact.
+//
+// For a damaged blob, the error wraps ErrDamaged. The embedded registry then removes the file. In any other
+// registry the file stays, and the error is a *causes.DamagedError.
 func (r *Registry) CheckBlob(ctx context.Context, repo, digest string, size int64) (int64, error) {
 	statedSize, err := r.StoredSize(ctx, repo, digest, size)
 	isCut := errors.Is(err, registry.ErrCutShort)
@@ -51,10 +61,12 @@ func (r *Registry) CheckBlob(ctx context.Context, repo, digest string, size int6
 	if !isCut && statedSize == size && !r.IsSuspect(digest) {
 		return size, nil
 	}
+
 	result, err := r.verifyBlob(ctx, repo, digest, statedSize, size)
 	if err != nil || !result.isSuspect {
 		return result.bytesRead, err
 	}
+
 	if err := r.discardDamagedBlob(ctx, digest); err != nil {
 		return 0, err
 	}
@@ -64,8 +76,8 @@ func (r *Registry) CheckBlob(ctx context.Context, repo, digest string, size int6
 	return 0, &causes.DamagedError{Blob: digest, Has: result.bytesRead, Named: size, Kept: result.survivedUpload, Err: ErrDamaged}
 }
 
-// FindBlob is CheckBlob for a blob that is probably missing. Harbor denies a HEAD from its database, which costs it half as
-// much as a read.
+// FindBlob is like CheckBlob, but is cheaper for a blob that is probably missing. It sends a HEAD request
+// first. Harbor answers that for a missing blob from its database, at half the cost of a read.
 func (r *Registry) FindBlob(ctx context.Context, repo, digest string, size int64) (int64, error) {
 	if r.Embedded == nil && !r.IsSuspect(digest) {
 		if _, err := r.StatBlob(ctx, repo, digest); err != nil {
@@ -75,25 +87,32 @@ func (r *Registry) FindBlob(ctx context.Context, repo, digest string, size int64
 	return r.CheckBlob(ctx, repo, digest, size)
 }
 
-// verifyBlob reads a whole blob, unless the last result still holds.
+// verifyBlob reads a whole blob, compares it with its digest, and records and returns the result. It skips the
+// read if the previous result is still valid. statedSize is the size according to the registry, and wantSize
+// the size according to the manifest.
 func (r *Registry) verifyBlob(ctx context.Context, repo, digest string, statedSize, wantSize int64) (blobAnomaly, error) {
 	unlock, err := r.anomalies.readLocks.Lock(ctx, digest)
 	if err != nil {
 		return blobAnomaly{}, err
 	}
 	defer unlock()
+
+	// If the blob was found intact at the stated size, the manifest has the wrong size, and another read would
+	// show nothing new.
 	last, known := r.anomalies.get(digest)
 	wasIntact := known && !last.isSuspect && last.bytesRead == statedSize
 	manifestIsWrong := wasIntact && statedSize != wantSize
 	if manifestIsWrong || time.Now().Before(last.nextRead) {
 		return last, nil
 	}
+
 	began := time.Now()
 	hash := digests.New(digest)
 	bytes, err := r.ReadFile(ctx, repo, digest, hash)
 	if err != nil {
 		return blobAnomaly{}, err
 	}
+
 	next := blobAnomaly{bytesRead: bytes, isSuspect: digests.Sum(hash) != digest}
 	if next.isSuspect {
 		next.survivedUpload = last.survivedUpload && last.bytesRead == bytes // else somebody has changed the file
@@ -105,8 +124,12 @@ func (r *Registry) verifyBlob(ctx context.Context, repo, digest string, statedSi
 	return next, r.setAnomaly(digest, next)
 }
 
-// ReadFile copies what the registry has of a blob that it lists. A file that ends early is no error. That looks like a
-// broken connection or an outage. So it counts only if two reads end at the same byte, while another blob can be read.
+// ReadFile copies the bytes that the registry has of a blob to a writer, and returns their number. A truncated
+// file is not an error.
+//
+// A truncated file looks the same as a broken connection or an outage. So ReadFile continues after such a
+// failure. It accepts the end of the file only if two reads stop at the same byte while another blob can be
+// read.
 func (r *Registry) ReadFile(ctx context.Context, repo, digest string, to io.Writer) (int64, error) {
 	total, err := r.copyBlob(ctx, repo, digest, 0, to)
 	for registry.MayBeDamage(err) && r.canReadOtherBlob(ctx, digest) {
@@ -120,6 +143,7 @@ func (r *Registry) ReadFile(ctx context.Context, repo, digest string, to io.Writ
 	return total, err
 }
 
+// copyBlob copies a blob to a writer with one request, starting at the offset from.
 func (r *Registry) copyBlob(ctx context.Context, repo, digest string, from int64, to io.Writer) (int64, error) {
 	body, err := r.OpenBlob(ctx, repo, digest, from, -1)
 	if err != nil {
@@ -129,7 +153,8 @@ func (r *Registry) copyBlob(ctx context.Context, repo, digest string, from int64
 	return io.Copy(to, body)
 }
 
-// canReadOtherBlob reports whether the registry sends a blob of the marker, or says that it has none.
+// canReadOtherBlob reports whether the registry answers a read of a blob other than digest, which rules out an
+// outage. It reads a blob of the site's marker image. The answer that this blob is missing is good enough.
 func (r *Registry) canReadOtherBlob(ctx context.Context, digest string) bool {
 	other := registry.DigestOf([]byte(EmptyLayer))
 	if other == digest {
@@ -139,7 +164,8 @@ func (r *Registry) canReadOtherBlob(ctx context.Context, digest string) bool {
 	return !IsTemporary(err) && ctx.Err() == nil
 }
 
-// discardDamagedBlob forgets a damaged blob in all repositories, and has their images repaired.
+// discardDamagedBlob starts the repair of the images that contain a damaged blob, and removes the blob from
+// the store's records of all repositories. The embedded registry also deletes the file.
 func (r *Registry) discardDamagedBlob(ctx context.Context, digest string) error {
 	repos, err := r.Store.BlobRepositories(digest)
 	if err == nil && len(repos) > 0 && r.RepairImages != nil {
@@ -151,17 +177,20 @@ func (r *Registry) discardDamagedBlob(ctx context.Context, digest string) error 
 	return errors.Join(err, r.Store.ForgetDigest(digest))
 }
 
-// IsUnrepairedDamage reports whether an error is about a damaged file that an upload has not replaced.
+// IsUnrepairedDamage reports whether an error is about a damaged blob file that an upload has failed to
+// replace.
 func IsUnrepairedDamage(err error) bool {
 	damaged, ok := errors.AsType[*causes.DamagedError](err)
 	return ok && damaged.Kept
 }
 
-// PushBlob is that of the client, and checks what the registry has afterwards. If that is damaged, it uploads the blob
-// once more.
+// PushBlob mounts or uploads a blob like Client.PushBlob, and then checks what the registry has. If the blob
+// is damaged or missing, PushBlob uploads it once more, without trying a mount. If a damaged file survives an
+// upload, IsUnrepairedDamage is true for the error.
 func (r *Registry) PushBlob(
 	ctx context.Context, repo, digest string, src registry.BlobSource, mountFrom ...string,
 ) (mounted bool, err error) {
+	// A PassingSource frees the bytes that it has sent, so it gets only one attempt.
 	_, isLastAttempt := src.(registry.PassingSource)
 	for {
 		if mounted, err = r.Client.PushBlob(ctx, repo, digest, src, mountFrom...); err != nil {

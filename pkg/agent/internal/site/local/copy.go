@@ -10,13 +10,13 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
-// imageParts is everything under an image and its referrers.
+// imageParts lists the manifests and blobs of an image and of its referrers, such as signatures.
 type imageParts struct {
 	manifests      []string // children before parents, and subjects before referrers
 	blobs, foreign []*registry.Descriptor
 }
 
-// manifestGetter reads manifests from the cache, or else from a repository.
+// manifestGetter returns a function that reads a manifest from the store's cache, or else from a repository.
 func (r *Registry) manifestGetter(repo string) registry.GetFunc {
 	return func(ctx context.Context, digest string) (registry.Manifest, error) {
 		if m, err := r.Store.Manifest(digest); err == nil {
@@ -41,11 +41,13 @@ func (r *Registry) partsOf(ctx context.Context, repo, digest string) (parts imag
 		}
 		parts.blobs = append(parts.blobs, slices.DeleteFunc(closure.Blobs, func(b *registry.Descriptor) bool { return !markSeen(b.GetDigest()) })...)
 		parts.foreign = append(parts.foreign, closure.Foreign...)
+
 		for _, m := range closure.Manifests {
 			if !markSeen(m.Digest) {
 				continue
 			}
 			parts.manifests = append(parts.manifests, m.Digest)
+
 			referrers, err := r.Referrers(ctx, repo, m.Digest)
 			if IsTemporary(err) {
 				return parts, err
@@ -55,15 +57,19 @@ func (r *Registry) partsOf(ctx context.Context, repo, digest string) (parts imag
 			}
 		}
 	}
+
 	return parts, nil
 }
 
-// copyImage makes a repository have an image of another one with its referrers, without a tag. No blob is transferred.
+// copyImage copies an image and its referrers from one repository of the registry to another, and returns
+// their parts. It creates no tag. The blobs are mounted, so none is transferred.
 func (r *Registry) copyImage(ctx context.Context, from, to, digest string) (imageParts, error) {
 	parts, err := r.partsOf(ctx, from, digest)
 	if err != nil {
 		return parts, err
 	}
+
+	// A foreign layer is copied only if the source repository has it.
 	for _, foreign := range parts.foreign {
 		if _, err := r.CheckBlob(ctx, from, foreign.GetDigest(), foreign.GetSize()); err == nil {
 			parts.blobs = append(parts.blobs, foreign)
@@ -75,6 +81,7 @@ func (r *Registry) copyImage(ctx context.Context, from, to, digest string) (imag
 	if err != nil {
 		return parts, err
 	}
+
 	for _, manifestDigest := range parts.manifests {
 		m, err := r.manifestGetter(from)(ctx, manifestDigest)
 		if err == nil {
@@ -87,7 +94,8 @@ func (r *Registry) copyImage(ctx context.Context, from, to, digest string) (imag
 	return parts, nil
 }
 
-// mount mounts a blob, and returns ErrNoMount if the registry wants its bytes instead.
+// mount mounts a blob from one repository into another. It returns ErrNoMount if the registry asks for an
+// upload instead.
 func (r *Registry) mount(ctx context.Context, from, to string, b *registry.Descriptor) error {
 	_, err := r.PushBlob(ctx, to, b.GetDigest(), mountOnlyBlob(b.GetSize()), r.Store.Name(from))
 	if errors.Is(err, ErrNoMount) {
@@ -100,20 +108,23 @@ func (r *Registry) mount(ctx context.Context, from, to string, b *registry.Descr
 	return err
 }
 
-// mountOnlyBlob is a blob of a size that can only be mounted.
+// mountOnlyBlob is a registry.BlobSource that has a size, but no content. An attempt to upload it fails with
+// ErrNoMount.
 type mountOnlyBlob int64
 
 func (b mountOnlyBlob) Size() int64                              { return int64(b) }
 func (mountOnlyBlob) Wait(context.Context, int64) (int64, error) { return 0, ErrNoMount }
 func (mountOnlyBlob) ReadAt([]byte, int64) (int, error)          { return 0, ErrNoMount }
 
-// verifyParts asks a repository for all parts of an image.
+// verifyParts returns an error unless a repository has all manifests and blobs of an image, and the blobs have
+// the right sizes.
 func (r *Registry) verifyParts(ctx context.Context, repo string, parts imageParts) error {
 	for _, digest := range parts.manifests {
 		if _, err := r.Resolve(ctx, repo, digest); err != nil {
 			return err
 		}
 	}
+
 	return wait.Each(ctx, len(parts.blobs), func(ctx context.Context, i int) error {
 		b := parts.blobs[i]
 		size, err := r.StatBlob(ctx, repo, b.GetDigest())

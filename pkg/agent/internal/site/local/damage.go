@@ -8,17 +8,23 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
-// A blob is suspect from the moment at which the agent sees damage in it, until a read of all its bytes matches its digest.
-// Meanwhile no repository counts as having it. The store has the suspect blobs, since no request but that read shows wrong
-// bytes. What the last read and the last upload have shown is only in memory, so a restart repeats both once.
+// This file tracks suspect blobs. A blob becomes suspect when the agent sees damage in it, and stays suspect
+// until a read of all its bytes matches its digest. Until then, the agent treats it as missing from every
+// repository.
+//
+// The set of suspect blobs is saved in the store, because only a full read can reveal wrong bytes. The results
+// of the last read and the last upload are kept only in memory, so the agent repeats both once after a
+// restart.
 
 const (
+	// suspectKeys is the prefix of the store's keys for suspect blobs. The digest follows it.
 	suspectKeys = "damaged/"
-	// maxAnomalies bounds blobAnomalies.
+	// maxAnomalies is the maximum number of entries in blobAnomalies.
 	maxAnomalies = 10_000
 )
 
-// blobAnomaly is one that is suspect, or whose size in the registry is not the one that a manifest names.
+// blobAnomaly describes a blob that is suspect, or whose size in the registry differs from the size in a
+// manifest.
 type blobAnomaly struct {
 	isSuspect      bool
 	survivedUpload bool // an upload has not replaced the damaged file
@@ -27,9 +33,11 @@ type blobAnomaly struct {
 	nextRead  time.Time
 }
 
-// blobAnomalies keeps each attempt from reading and uploading such a blob again.
+// blobAnomalies remembers the anomalies of blobs, so that not every delivery attempt reads and uploads these
+// blobs again.
 type blobAnomalies struct {
-	readLocks wait.Locks // by digest
+	// readLocks has a lock for each digest, which is held while the blob is verified.
+	readLocks wait.Locks
 
 	mu       sync.Mutex
 	byDigest map[string]blobAnomaly // byDigest digest
@@ -42,13 +50,16 @@ func (o *blobAnomalies) get(digest string) (b blobAnomaly, found bool) {
 	return b, found
 }
 
-// edit changes or adds a blob. It returns the one that has made room for it, if any.
+// edit calls change for the entry of a digest, and adds the entry first if it is missing. If the map is full,
+// edit evicts an arbitrary entry and returns its digest. Otherwise it returns "".
 func (o *blobAnomalies) edit(digest string, change func(*blobAnomaly)) (evicted string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	if o.byDigest == nil {
 		o.byDigest = map[string]blobAnomaly{}
 	}
+
 	b, found := o.byDigest[digest]
 	if !found && len(o.byDigest) >= maxAnomalies {
 		for evicted = range o.byDigest {
@@ -56,12 +67,13 @@ func (o *blobAnomalies) edit(digest string, change func(*blobAnomaly)) (evicted 
 		}
 		delete(o.byDigest, evicted)
 	}
+
 	change(&b)
 	o.byDigest[digest] = b
 	return evicted
 }
 
-// LoadSuspects reads the suspect blobs from the store.
+// LoadSuspects loads the set of suspect blobs from the store. It is called when the agent starts.
 func (r *Registry) LoadSuspects() error {
 	stored, err := r.Store.Values(suspectKeys)
 	for digest := range stored {
@@ -88,7 +100,7 @@ func (r *Registry) Suspects() (digests []string) {
 	return digests
 }
 
-// MarkSuspect notes that a read of a blob has returned wrong bytes.
+// MarkSuspect records that a read of a blob has returned wrong bytes.
 func (r *Registry) MarkSuspect(digest string) error {
 	if r.IsSuspect(digest) {
 		return nil
@@ -96,11 +108,13 @@ func (r *Registry) MarkSuspect(digest string) error {
 	return r.setAnomaly(digest, blobAnomaly{isSuspect: true})
 }
 
+// setAnomaly replaces the entry of a digest, and updates the set of suspect blobs in the store.
 func (r *Registry) setAnomaly(digest string, next blobAnomaly) (err error) {
 	wasSuspect := r.IsSuspect(digest)
 	if evicted := r.anomalies.edit(digest, func(b *blobAnomaly) { *b = next }); evicted != "" {
 		err = r.Store.PutValue(suspectKeys+evicted, nil)
 	}
+
 	switch {
 	case next.isSuspect == wasSuspect:
 		return err
@@ -110,8 +124,9 @@ func (r *Registry) setAnomaly(digest string, next blobAnomaly) (err error) {
 	return errors.Join(err, r.Store.PutValue(suspectKeys+digest, nil))
 }
 
-// RetrySuspects allows one more read and upload of each suspect blob. Harbor answers for a file that a person has
-// removed as for an empty one, so only an upload shows the difference.
+// RetrySuspects allows one more read and upload of each suspect blob. A person may have removed the damaged
+// file. Harbor gives the same answers for a removed file as for an empty file, so only an upload reveals the
+// difference.
 func (r *Registry) RetrySuspects() {
 	r.anomalies.mu.Lock()
 	defer r.anomalies.mu.Unlock()

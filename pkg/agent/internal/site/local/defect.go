@@ -6,7 +6,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Kinds of defects.
+// These are the values of Defect.Kind and Damage.Kind.
 const (
 	KindMissingTag      = "missing-tag"
 	KindOtherDigest     = "other-digest"
@@ -29,7 +29,7 @@ type Defect struct {
 	Accepted                     bool   // by the settings it may stay
 }
 
-// Message returns the defect as a message.
+// Message converts the defect to its form in the admin API.
 func (d Defect) Message() *adminv1.Difference {
 	m := &adminv1.Difference{
 		Kind:     d.Kind,
@@ -45,7 +45,7 @@ func (d Defect) Message() *adminv1.Difference {
 	return m
 }
 
-// Damage is what is wrong with one manifest or blob.
+// Damage describes what is wrong with one manifest or blob.
 type Damage struct {
 	Kind, Reason string
 	Err          string // the full error that the reason summarizes

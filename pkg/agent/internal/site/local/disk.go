@@ -14,13 +14,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// FreeSpace returns the free bytes on the disk of a folder; false: they are not known.
+// FreeSpace returns the number of free bytes on the disk that contains dir. It returns false if the disk can't
+// be measured.
 func FreeSpace(e *env.Env, dir string) (int64, bool) {
 	free, _, ok := e.DiskSpace(dir)
 	return free, ok
 }
 
-// DiskOf measures the disk of a folder for the report; nil: its size is not known.
+// DiskOf measures the disk that contains dir, for the site's health report. It returns nil if the disk can't
+// be measured.
 func DiskOf(e *env.Env, dir string) *treev1.Disk {
 	free, total, ok := e.DiskSpace(dir)
 	if !ok {
@@ -29,17 +31,20 @@ func DiskOf(e *env.Env, dir string) *treev1.Disk {
 	return &treev1.Disk{Free: notice.RoundFree(free, total), Total: total}
 }
 
-// WithFreeSpace adds the free space to an error of the embedded registry. Of a full disk such a registry says
-// no more than status 500.
+// WithFreeSpace adds the free disk space to a server error of the embedded registry, because that registry
+// reports a full disk only as status 500. If the disk is full, the result is a *causes.DiskFullError. Other
+// errors are returned unchanged.
 func WithFreeSpace(e *env.Env, cfg config.Registry, err error) error {
 	var registryErr *registry.Error
 	if cfg.Type != "embedded" || !errors.As(err, &registryErr) || registryErr.Status < 500 {
 		return err
 	}
+
 	left, ok := FreeSpace(e, cfg.Data)
 	if !ok {
 		return err
 	}
+
 	if left >= notice.MinFree {
 		return fmt.Errorf("%w; the disk of the embedded registry has %s left", err, phrase.Bytes(left))
 	}

@@ -13,16 +13,24 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// A hold is a tag that keeps an image from garbage collection. Its location is registry.HeldRepository, where it is called
-// private, or else the image's own repository. While it moves, it is in both.
+// A hold is an extra tag that protects an image from the registry's garbage collection. The repository that
+// has this tag is the hold's location. There are two:
+//
+//   - A private hold is in registry.HeldRepository, fanout's own repository, together with a copy of the image.
+//   - Any other hold is in the image's own repository.
+//
+// In this package, location == repo therefore means that the hold is not private. While a hold is being moved, it
+// exists in both locations. The agent's store has a record of each hold that this site has put.
 
-// Prefixes of the keys in the store for the holds of this site. The repository, "@" and the digest follow.
+// These are the prefixes of the store's keys for holds in the image's repository and for private holds.
+// "repository@digest" follows the prefix.
 const (
 	holdKeys    = "hold/"
 	privateKeys = "hold-private/"
 )
 
-// HoldState is what the store has of a hold. For one in the image's repository, a time stands for HoldPut.
+// HoldState is the state of a hold, as recorded in the store. For a hold in the image's own repository, the
+// store has a timestamp instead of HoldPut.
 type HoldState string
 
 // The states.
@@ -39,7 +47,8 @@ func HoldTag(digest string) string {
 	return registry.HoldPrefix + strings.TrimPrefix(digest, "sha256:")[:12]
 }
 
-// HoldRef returns the tag of a hold in a location. A private one is the digest, a dot, and a hash of the repository.
+// HoldRef returns the ref of a hold in a location. The tag of a private hold consists of the hex digits of the
+// digest, a dot, and a hash of the name of the image's repository.
 func HoldRef(location, repo, digest string) catalog.Ref {
 	if location == repo {
 		return catalog.Ref{Repository: repo, Tag: HoldTag(digest)}
@@ -47,7 +56,7 @@ func HoldRef(location, repo, digest string) catalog.Ref {
 	return catalog.Ref{Repository: location, Tag: digests.Hex(digest) + "." + digests.Hex(registry.DigestOf([]byte(repo)))[:12]}
 }
 
-// HeldDigest returns the digest that a private hold names; "" for other tags.
+// HeldDigest returns the digest that the tag of a private hold contains. It returns "" for any other tag.
 func HeldDigest(tag string) string {
 	if hex, _, ok := strings.Cut(tag, "."); ok && registry.ValidDigest("sha256:"+hex) {
 		return "sha256:" + hex
@@ -55,6 +64,7 @@ func HeldDigest(tag string) string {
 	return ""
 }
 
+// holdKey returns the key under which the store records a hold.
 func holdKey(location, repo, digest string) string {
 	if location == repo {
 		return holdKeys + repo + "@" + digest
@@ -62,7 +72,7 @@ func holdKey(location, repo, digest string) string {
 	return privateKeys + repo + "@" + digest
 }
 
-// holdState returns what the store has of a hold in a location; "" if there is none.
+// holdState returns the recorded state of a hold in a location. It returns HoldAbsent if there is no record.
 func (r *Registry) holdState(location, repo, digest string) (HoldState, error) {
 	value, err := r.Store.Value(holdKey(location, repo, digest))
 	if errors.Is(err, store.ErrNotFound) {
@@ -71,14 +81,17 @@ func (r *Registry) holdState(location, repo, digest string) (HoldState, error) {
 	return HoldState(value), err
 }
 
-// Hold keeps a manifest and everything under it in this site's registry, whatever its other tags show, until
-// a sweep finds that nothing needs it. It does nothing if the registry does not have the manifest.
+// Hold protects a manifest and all content that it refers to from garbage collection, whatever happens to its
+// other tags. The hold stays until a sweep finds that nothing needs it. Hold does nothing if the registry does
+// not have the manifest.
 func (r *Registry) Hold(ctx context.Context, repo, digest string) error {
 	if digest == "" {
 		return nil
 	}
+
 	m, err := r.Manifest(ctx, repo, digest)
 	if errors.Is(err, registry.ErrPullRule) {
+		// The registry refuses to serve the manifest, but the store's cache may have it.
 		cached, cacheErr := r.Store.Manifest(digest)
 		if errors.Is(cacheErr, store.ErrNotFound) {
 			r.Logger.Warn("content is not held, since a rule of the registry forbids to pull it", "repository", repo, "digest", digest)
@@ -93,29 +106,38 @@ func (r *Registry) Hold(ctx context.Context, repo, digest string) error {
 	if err != nil {
 		return fmt.Errorf("hold %s@%s: %w", repo, digest, err)
 	}
+
 	return r.PutHold(ctx, repo, digest, m)
 }
 
-// PutHold puts the hold of a manifest that its repository has with everything under it.
+// PutHold puts a hold on a manifest. The repository must have the manifest and all content that it refers to.
+// The hold is private if LocationFor chooses that, and the registry does not refuse it.
 func (r *Registry) PutHold(ctx context.Context, repo, digest string, m registry.Manifest) error {
 	location, err := r.LocationFor(ctx, repo, digest)
 	if err != nil {
 		return err
 	}
+
 	if location != repo {
+		// There is nothing to do if the private hold is recorded, and the registry still has its tag.
 		if r.LocationOf(repo, digest) == location {
 			if served, err := r.Observe(ctx, HoldRef(location, repo, digest)); err != nil || served == digest {
 				return err
 			}
 		}
+
+		// After a permanent error, fall back to a hold in the image's repository.
 		if _, err := r.holdPrivately(ctx, repo, digest); err == nil || IsTemporary(err) {
 			return err
 		}
 	}
+
 	return r.TagHold(ctx, repo, repo, digest, m)
 }
 
-// BeginHold stores a hold before anything is put for it, so that nothing is left behind after a crash.
+// BeginHold records a hold in the store. It is called before anything is written to the registry for the hold,
+// so that a crash leaves nothing there that the agent can't find. An existing record of a private hold is not
+// changed.
 func (r *Registry) BeginHold(location, repo, digest string) error {
 	value := HoldBegun
 	if location == repo {
@@ -126,7 +148,8 @@ func (r *Registry) BeginHold(location, repo, digest string) error {
 	return r.setHoldState(location, repo, digest, value)
 }
 
-// TagHold puts the hold of a manifest in a location that has everything under it.
+// TagHold puts the tag of a hold on a manifest, and records the hold. The location must already have all
+// content that the manifest refers to.
 func (r *Registry) TagHold(ctx context.Context, location, repo, digest string, m registry.Manifest) error {
 	if location != repo {
 		if err := r.private.tagLock.Lock(ctx); err != nil {
@@ -138,12 +161,15 @@ func (r *Registry) TagHold(ctx context.Context, location, repo, digest string, m
 			return err
 		}
 	}
+
 	if err := r.BeginHold(location, repo, digest); err != nil {
 		return err
 	}
 	if err := r.PutManifest(ctx, location, HoldRef(location, repo, digest).Tag, m); err != nil {
 		return fmt.Errorf("hold %s@%s: %w", repo, digest, err)
 	}
+
+	// For a hold in the image's repository, the record from BeginHold is already final.
 	if location == repo {
 		return nil
 	}
@@ -154,7 +180,8 @@ func (r *Registry) setHoldState(location, repo, digest string, state HoldState) 
 	return r.Store.PutValue(holdKey(location, repo, digest), []byte(state))
 }
 
-// AdoptHold stores a private hold that the registry lists.
+// AdoptHold records a private hold whose tag was found in the registry. The hold counts as put if the tag
+// points to the image, and otherwise as begun.
 func (r *Registry) AdoptHold(ctx context.Context, repo, digest string) error {
 	const location = registry.HeldRepository
 	served, err := r.Observe(ctx, HoldRef(location, repo, digest))
@@ -167,7 +194,8 @@ func (r *Registry) AdoptHold(ctx context.Context, repo, digest string) error {
 	return r.setHoldState(location, repo, digest, HoldPut)
 }
 
-// NoteLostHold stores that the registry no longer has the tag of a hold. Parts of a private one may be left.
+// NoteLostHold records that the registry no longer has the tag of a hold. A private hold goes back to
+// HoldBegun, because parts of it may be left. The record of any other hold is removed.
 func (r *Registry) NoteLostHold(location, repo, digest string) error {
 	if location == repo {
 		return r.Store.PutValue(holdKey(location, repo, digest), nil)
@@ -175,7 +203,8 @@ func (r *Registry) NoteLostHold(location, repo, digest string) error {
 	return r.setHoldState(location, repo, digest, HoldBegun)
 }
 
-// NoteImmutableHold stores that a rule of the registry keeps a complete hold from being released.
+// NoteImmutableHold records that a rule of the registry prevents the release of a hold. It does nothing unless
+// the hold has been put.
 func (r *Registry) NoteImmutableHold(location, repo, digest string) error {
 	if has, err := r.HasHoldIn(location, repo, digest); !has {
 		return err
@@ -183,12 +212,14 @@ func (r *Registry) NoteImmutableHold(location, repo, digest string) error {
 	return r.setHoldState(location, repo, digest, HoldImmutable)
 }
 
-// Holds returns the private holds of this site, or the others, by "repository@digest".
+// Holds returns the recorded states of this site's holds, keyed by "repository@digest". It returns the private
+// holds if private is true, and otherwise the holds in the images' own repositories.
 func (r *Registry) Holds(private bool) (map[string]HoldState, error) {
 	prefix := holdKeys
 	if private {
 		prefix = privateKeys
 	}
+
 	stored, err := r.Store.Values(prefix)
 	holds := make(map[string]HoldState, len(stored))
 	for key, value := range stored {
@@ -197,13 +228,15 @@ func (r *Registry) Holds(private bool) (map[string]HoldState, error) {
 	return holds, err
 }
 
-// HasHoldTag reports whether a tag in a team's repository is a hold of this site.
+// HasHoldTag reports whether a hold tag in an image's own repository belongs to a hold that this site has
+// recorded.
 func (r *Registry) HasHoldTag(ref catalog.Ref) bool {
 	has, _ := r.Store.HasValues(holdKeys + ref.Repository + "@sha256:" + strings.TrimPrefix(ref.Tag, registry.HoldPrefix))
 	return has
 }
 
-// LocationOf returns the repository in which to look for an image that may be held.
+// LocationOf returns the repository in which to look for an image: registry.HeldRepository if the image has a
+// private hold, and otherwise repo. It may be called on a nil Registry.
 func (r *Registry) LocationOf(repo, digest string) string {
 	if r != nil {
 		if has, _ := r.HasHoldIn(registry.HeldRepository, repo, digest); has {
@@ -213,21 +246,23 @@ func (r *Registry) LocationOf(repo, digest string) string {
 	return repo
 }
 
-// HasHold reports whether this site holds a digest, or has begun to, as far as the store knows.
+// HasHold reports whether the store records a hold of a digest in either location, including a hold that is
+// only begun.
 func (r *Registry) HasHold(repo, digest string) (bool, error) {
 	own, err := r.holdState(repo, repo, digest)
 	private, privateErr := r.holdState(registry.HeldRepository, repo, digest)
 	return own != "" || private != "", errors.Join(err, privateErr)
 }
 
-// HasHoldIn reports whether this site has put the hold of a digest in a location, as far as the store knows.
+// HasHoldIn reports whether the store records that the hold of a digest has been put in a location. A hold
+// that is only begun does not count.
 func (r *Registry) HasHoldIn(location, repo, digest string) (bool, error) {
 	state, err := r.holdState(location, repo, digest)
 	return state != "" && state != HoldBegun, err
 }
 
-// HasCompleteHold reports whether a digest is held in a location with everything under it, as far as the store knows. A delivery
-// puts the hold last.
+// HasCompleteHold reports whether, according to the store, a location has the hold of a digest and all of the
+// image's content. It checks only the hold and the top manifest, because a delivery puts the hold last.
 func (r *Registry) HasCompleteHold(location, repo, digest string) (bool, error) {
 	if held, err := r.HasHoldIn(location, repo, digest); !held {
 		return false, err
@@ -235,6 +270,7 @@ func (r *Registry) HasCompleteHold(location, repo, digest string) (bool, error) 
 	return r.Store.MayHold(location, digest)
 }
 
+// releaseInRepository deletes the hold tag in an image's own repository, and the record of that hold.
 func (r *Registry) releaseInRepository(ctx context.Context, repo, digest string) error {
 	if err := r.DeleteTag(ctx, r.Tenant(repo), HoldTag(digest)); ignoreNotFound(err) != nil {
 		return err
@@ -242,6 +278,7 @@ func (r *Registry) releaseInRepository(ctx context.Context, repo, digest string)
 	return r.NoteLostHold(repo, repo, digest)
 }
 
+// ignoreNotFound returns nil if err is registry.ErrNotFound, and otherwise err.
 func ignoreNotFound(err error) error {
 	if errors.Is(err, registry.ErrNotFound) {
 		return nil

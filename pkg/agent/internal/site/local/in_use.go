@@ -8,7 +8,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// Contains reports whether a repository has a tag or a digest, even if a rule forbids to pull it.
+// Contains reports whether a repository has a tag or a digest, even if a rule of the registry forbids pulling
+// it.
 func (r *Registry) Contains(ctx context.Context, repo, reference string) (bool, error) {
 	_, err := r.Resolve(ctx, repo, reference)
 	switch {
@@ -20,7 +21,8 @@ func (r *Registry) Contains(ctx context.Context, repo, reference string) (bool, 
 	return false, ignoreNotFound(err)
 }
 
-// CacheManifest returns a manifest of a repository, and leaves it in the store's cache.
+// CacheManifest returns a manifest from the store's cache. If the cache does not have it, CacheManifest reads
+// it from the repository and adds it to the cache.
 func (r *Registry) CacheManifest(ctx context.Context, repo, digest string) (registry.Manifest, error) {
 	if m, err := r.Store.Manifest(digest); err == nil {
 		return registry.Manifest(m), nil
@@ -32,7 +34,8 @@ func (r *Registry) CacheManifest(ctx context.Context, repo, digest string) (regi
 	return m, r.Store.PutManifests(store.Manifest(m))
 }
 
-// HoldInRepository holds an image where clients pull it, and reports false if it is not there. It copies nothing into the
+// HoldInRepository puts a hold on an image in its own repository, from which clients pull it. It reports
+// whether the image is held, which is false if the repository does not have it. It copies nothing into the
 // repository, so it can't reveal an image that is staged privately.
 func (r *Registry) HoldInRepository(ctx context.Context, repo, digest string) (bool, error) {
 	isTagged, err := r.Contains(ctx, repo, HoldTag(digest))
@@ -46,6 +49,7 @@ func (r *Registry) HoldInRepository(ctx context.Context, repo, digest string) (b
 	if isTagged { // by a member that shares the registry, or before the agent lost its data
 		return true, r.BeginHold(repo, repo, digest)
 	}
+
 	if present, err := r.Contains(ctx, repo, digest); !present {
 		return false, err
 	}
@@ -53,6 +57,7 @@ func (r *Registry) HoldInRepository(ctx context.Context, repo, digest string) (b
 	if err != nil {
 		return false, ignoreNotFound(err)
 	}
+
 	err = r.TagHold(ctx, repo, repo, digest, m)
 	if err != nil && !isRecorded && !IsTemporary(err) { // a delivery must not rely on a hold that the registry has refused
 		err = errors.Join(err, r.NoteLostHold(repo, repo, digest))

@@ -12,27 +12,30 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 )
 
-// fanout's own manifests are ordinary images, since some registries refuse anything else.
+// fanout pushes some manifests of its own, such as the marker. They have the form of ordinary images, because
+// some registries refuse anything else.
 const (
-	// EmptyLayer is their layer: a compressed tar archive without files.
+	// EmptyLayer is the layer of these images. It is a compressed tar archive without files.
 	EmptyLayer = "\x1f\x8b\x08\x00\x00\x00\x00\x00\x02\xff\x63\x60\x18\x05\xa3" +
 		"\x60\x14\x8c\x54\x00\x00\x2e\xaf\xb5\xef\x00\x04\x00\x00"
-	// ownConfig is their config. It has the digest of that archive before compression.
+		// ownConfig is the config of these images. It contains the digest of the uncompressed EmptyLayer.
 	ownConfig = `{"architecture":"amd64","os":"linux","config":{},"rootfs":{"type":"layers","diff_ids":` +
 		`["sha256:5f70bf18a086007016e948b04aed3b82103a36bea41755b6cddfaf10ace3c6ef"]}}`
 )
 
-// OwnManifest returns an empty image that has annotations, which are given as pairs of a label and a value.
+// OwnManifest returns the manifest of an empty image with the given annotations. The arguments alternate
+// between keys and values.
 func OwnManifest(annotations ...string) registry.Manifest {
 	return ownManifest(map[string]int64{registry.DigestOf([]byte(EmptyLayer)): int64(len(EmptyLayer))}, annotations...)
 }
 
-// ownManifest is OwnManifest with some blobs as its layers, given by their sizes.
+// ownManifest is like OwnManifest, but uses the given blobs as layers. blobs maps each digest to its size.
 func ownManifest(blobs map[string]int64, annotations ...string) registry.Manifest {
 	var layers, pairs []string
 	for pair := range slices.Chunk(annotations, 2) {
 		pairs = append(pairs, fmt.Sprintf("%q:%q", pair[0], pair[1]))
 	}
+
 	describe := func(mediaType, digest string, size int64) string {
 		return fmt.Sprintf(`{"mediaType":%q,"digest":%q,"size":%d}`, mediaType, digest, size)
 	}
@@ -40,12 +43,14 @@ func ownManifest(blobs map[string]int64, annotations ...string) registry.Manifes
 		layers = append(layers, describe("application/vnd.oci.image.layer.v1.tar+gzip", digest, blobs[digest]))
 	}
 	config := describe("application/vnd.oci.image.config.v1+json", registry.DigestOf([]byte(ownConfig)), int64(len(ownConfig)))
+
 	content := fmt.Appendf(nil, `{"schemaVersion":2,"mediaType":%q,"config":%s,"layers":[%s],"annotations":{%s}}`,
 		registry.MediaTypeOCIManifest, config, strings.Join(layers, ","), strings.Join(pairs, ","))
 	return registry.Manifest{MediaType: registry.MediaTypeOCIManifest, Digest: registry.DigestOf(content), Content: content}
 }
 
-// PutOwnManifest pushes a manifest that OwnManifest returned, and its project and blobs if they are missing.
+// PutOwnManifest pushes a manifest that OwnManifest has returned. It first creates the project, and pushes the
+// config and the empty layer, if they are missing.
 func (r *Registry) PutOwnManifest(ctx context.Context, repo, tag string, m registry.Manifest) error {
 	if err := r.EnsureRepository(ctx, repo); err != nil {
 		return err
@@ -58,7 +63,7 @@ func (r *Registry) PutOwnManifest(ctx context.Context, repo, tag string, m regis
 	return r.PutManifest(ctx, repo, tag, m)
 }
 
-// PutBlob pushes a small blob to a repository if that lacks it.
+// PutBlob pushes a small blob, given by its content, unless the repository already has it.
 func (r *Registry) PutBlob(ctx context.Context, repo, blob string) error {
 	digest := registry.DigestOf([]byte(blob))
 	_, err := r.CheckBlob(ctx, repo, digest, int64(len(blob)))

@@ -7,11 +7,16 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 )
 
-// An image that has not arrived, or whose tag waits, has no manifest in the registry. So its private hold is a manifest of
-// fanout's own that lists its blobs. The store calls that hold begun, so nothing expects the image there.
+// This file holds images of which the registry has only blobs. An image has no manifest in the registry while
+// it is still arriving, or while its tag waits. So the tag of its private hold points to a "blob list": a
+// manifest of fanout's own that has these blobs as its layers. The store records such a hold as HoldBegun, so
+// no code expects to find the image itself there.
 
-// HoldBlobs keeps the blobs that a repository has of an image from garbage collection. blobs has the sizes of all that
-// the image has. It does nothing if the registry allows no private holds, or is embedded: that one asks what is needed.
+// HoldBlobs protects the blobs of an image that a repository already has from garbage collection. blobs maps
+// the digests of all the image's blobs to their sizes.
+//
+// It does nothing if the image already has a private hold, or if the registry does not allow private holds. It
+// also does nothing for the embedded registry, whose garbage collection asks the agent which blobs are needed.
 func (r *Registry) HoldBlobs(ctx context.Context, repo, digest string, blobs map[string]int64) error {
 	const location = registry.HeldRepository
 	if r.Embedded != nil || r.LocationOf(repo, digest) == location {
@@ -20,6 +25,7 @@ func (r *Registry) HoldBlobs(ctx context.Context, repo, digest string, blobs map
 	if allowed, err := r.allowsPrivate(ctx); !allowed {
 		return err
 	}
+
 	if err := r.BeginHold(location, repo, digest); err != nil {
 		return err
 	}
@@ -27,17 +33,21 @@ func (r *Registry) HoldBlobs(ctx context.Context, repo, digest string, blobs map
 	if err != nil || len(mounted) == 0 {
 		return err
 	}
+
 	if err := r.private.tagLock.Lock(ctx); err != nil {
 		return err
 	}
 	defer r.private.tagLock.Unlock()
 	r.private.putCount++
+
+	// Leave the tag alone if it already points to the image itself or to the same list.
 	hold := HoldRef(location, repo, digest)
 	list := ownManifest(mounted, "io.fanout.hold", hold.Tag)
 	previous, err := r.Observe(ctx, hold)
 	if err != nil || previous == digest || previous == list.Digest {
 		return err
 	}
+
 	if err := r.PutOwnManifest(ctx, location, hold.Tag, list); err != nil {
 		return err
 	}
@@ -47,7 +57,8 @@ func (r *Registry) HoldBlobs(ctx context.Context, repo, digest string, blobs map
 	return r.Store.AddSizedBlobs(location, mounted)
 }
 
-// mountPresent makes registry.HeldRepository have those of some blobs that a repository has, and returns all that it has.
+// mountPresent mounts into registry.HeldRepository each of the given blobs that repo has. It returns the given
+// blobs that registry.HeldRepository has afterwards. Both maps have the sizes by digest.
 func (r *Registry) mountPresent(ctx context.Context, repo string, blobs map[string]int64) (map[string]int64, error) {
 	mounted := map[string]int64{}
 	for digest, size := range blobs {
@@ -55,6 +66,7 @@ func (r *Registry) mountPresent(ctx context.Context, repo string, blobs map[stri
 		if has, _ := r.Store.HasBlob(repo, digest); has && err != nil && !IsTemporary(err) {
 			err = r.mount(ctx, repo, registry.HeldRepository, &registry.Descriptor{Digest: digest, Size: size})
 		}
+
 		if err == nil {
 			mounted[digest] = size
 		} else if ignoreNotFound(err) != nil && !errors.Is(err, ErrNoMount) {
@@ -64,7 +76,8 @@ func (r *Registry) mountPresent(ctx context.Context, repo string, blobs map[stri
 	return mounted, nil
 }
 
-// deleteBlobList deletes the manifest that HoldBlobs has put for an image, if its hold shows one.
+// deleteBlobList deletes the blob list that HoldBlobs has put for an image, if the tag of the private hold
+// points to such a list.
 func (r *Registry) deleteBlobList(ctx context.Context, repo, digest string) error {
 	if r.LocationOf(repo, digest) != repo {
 		return nil

@@ -13,16 +13,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 )
 
-// privateCheckTTL is how long it is remembered whether the registry allows private holds.
+// privateCheckTTL is how long the agent remembers whether the registry allows private holds.
 const privateCheckTTL = 10 * time.Minute
 
-// Reasons why holds are not private, besides the refusals of the registry.
+// These errors are reasons why holds can't be private. The other reasons are refusals by the registry.
 var (
 	ErrNoMount = errors.New("the registry does not mount blobs from other repositories")
 	ErrPublic  = errors.New("its project is public")
 )
 
-// privateHolds has what is known about registry.HeldRepository.
+// privateHolds is the agent's state for private holds, which are the holds in registry.HeldRepository. That
+// repository is fanout's own, so clients can't pull an image from it before the image is released.
 type privateHolds struct {
 	tagLock  wait.Lock // no tag is put there while manifests are deleted
 	putCount int       // counts the tags that were put there, under that lock
@@ -33,7 +34,8 @@ type privateHolds struct {
 	overQuota map[[2]string]error // by repository and digest: the holds that its quota has refused
 }
 
-// LocationFor returns the repository into which the hold of an image goes.
+// LocationFor returns the repository in which the hold of an image should be put. That is
+// registry.HeldRepository if the hold should be private and the registry allows that, and otherwise repo.
 func (r *Registry) LocationFor(ctx context.Context, repo, digest string) (string, error) {
 	if r.WantsPrivate == nil {
 		return repo, nil
@@ -47,12 +49,15 @@ func (r *Registry) LocationFor(ctx context.Context, repo, digest string) (string
 	return registry.HeldRepository, nil
 }
 
-// allowsPrivate reports whether the registry allows private holds. doctor reports why it does not.
+// allowsPrivate reports whether the registry allows private holds. It tests that again when the last result is
+// older than privateCheckTTL. It returns only temporary errors: the doctor command reports the reason for a
+// refusal.
 func (r *Registry) allowsPrivate(ctx context.Context) (bool, error) {
 	r.private.mu.Lock()
 	refusal := r.private.refusal
 	checkedAt := r.private.checkedAt
 	r.private.mu.Unlock()
+
 	if time.Since(checkedAt) >= privateCheckTTL {
 		refusal = r.TryPrivateHolds(ctx)
 		if IsTemporary(refusal) {
@@ -62,22 +67,27 @@ func (r *Registry) allowsPrivate(ctx context.Context) (bool, error) {
 	return refusal == nil, nil
 }
 
-// IsPrivateUnsupported reports whether an error means that the registry can't keep anything private, whatever its settings: it
-// does not mount, or does not say whether a project is public, as Harbor before 2.8.
+// IsPrivateUnsupported reports whether an error means that the registry can't keep anything private, whatever
+// its settings are. Such a registry does not mount blobs, or does not reveal whether a project is public, like
+// Harbor before 2.8.
 func IsPrivateUnsupported(err error) bool {
 	var registryErr *registry.Error
 	return errors.Is(err, ErrNoMount) ||
 		errors.Is(err, registry.ErrDenied) && errors.As(err, &registryErr) && registryErr.Operation() == registry.OpFindProject
 }
 
-// LocationAhead is LocationFor for an image that is delivered ahead of its tag. One that must stay private has no other location,
-// unless its repository has it already, or the registry is never private. It tries again at once what the registry has
-// refused.
+// LocationAhead is like LocationFor, for an image that is delivered ahead of its tag.
+//
+// An image that must stay private does not fall back to its own repository, unless that repository already has
+// it, or the registry does not support private holds at all. For such an image, LocationAhead ignores a
+// remembered refusal and tests the registry again at once. If the registry still refuses, the error is a
+// *causes.PrivateError.
 func (r *Registry) LocationAhead(ctx context.Context, repo, digest string) (string, error) {
 	location, err := r.LocationFor(ctx, repo, digest)
 	if err != nil || location != repo {
 		return location, err
 	}
+
 	if needs, err := r.mustStayPrivate(ctx, repo, digest); !needs || err != nil {
 		return repo, err
 	}
@@ -92,6 +102,8 @@ func (r *Registry) LocationAhead(ctx context.Context, repo, digest string) (stri
 	return registry.HeldRepository, err
 }
 
+// mustStayPrivate reports whether an image must be kept out of its own repository. That is the case if
+// NeedsPrivate requires it, and the repository does not have the image already.
 func (r *Registry) mustStayPrivate(ctx context.Context, repo, digest string) (bool, error) {
 	if r.NeedsPrivate == nil {
 		return false, nil
@@ -99,6 +111,7 @@ func (r *Registry) mustStayPrivate(ctx context.Context, repo, digest string) (bo
 	if needs, err := r.NeedsPrivate(repo, digest); !needs || err != nil {
 		return false, err
 	}
+
 	_, err := r.Resolve(ctx, repo, digest)
 	if IsTemporary(err) {
 		return false, err
@@ -106,8 +119,10 @@ func (r *Registry) mustStayPrivate(ctx context.Context, repo, digest string) (bo
 	return err != nil && !errors.Is(err, registry.ErrPullRule), nil
 }
 
-// ShouldFallBack reports whether the hold of an image goes into its repository, since an error means that the registry refuses
-// the private one. Otherwise it returns the error to report.
+// ShouldFallBack handles the error of a delivery to a private hold. It reports whether the caller should put
+// the hold in the image's own repository instead. That is the case if err is a refusal of private holds, and
+// the image does not have to stay private. If the result is false, the caller should report the returned
+// error.
 func (r *Registry) ShouldFallBack(ctx context.Context, repo, digest string, err error) (bool, error) {
 	if errors.As(err, new(*causes.PrivateError)) || !r.noteRefusal(repo, digest, err) {
 		return false, err
@@ -116,11 +131,14 @@ func (r *Registry) ShouldFallBack(ctx context.Context, repo, digest string, err 
 	return !mustStayPrivate && checkErr == nil, &causes.PrivateError{Err: err}
 }
 
-// OverQuota returns the refusal of a private hold that is still wanted, and for which the quota had no room; nil: none.
-// The small blob of TryPrivateHolds does not show that.
+// OverQuota returns the error of a private hold that the registry's quota has refused, and that is still
+// wanted. It returns nil if there is no such hold. TryPrivateHolds can't detect this case, because its test
+// blob is small.
 func (r *Registry) OverQuota() (refusal error) {
 	r.private.mu.Lock()
 	defer r.private.mu.Unlock()
+
+	// Forget the refusals that no longer matter, and keep any of the others as the result.
 	maps.DeleteFunc(r.private.overQuota, func(image [2]string, err error) bool {
 		repo := image[0]
 		digest := image[1]
@@ -135,7 +153,8 @@ func (r *Registry) OverQuota() (refusal error) {
 	return refusal
 }
 
-// TryPrivateHolds returns an error unless the registry allows private holds now.
+// TryPrivateHolds tests whether the registry allows private holds now, and returns an error if it does not. It
+// remembers the result, unless the error is temporary.
 func (r *Registry) TryPrivateHolds(ctx context.Context) error {
 	err := r.tryMount(ctx)
 	if !IsTemporary(err) {
@@ -144,10 +163,13 @@ func (r *Registry) TryPrivateHolds(ctx context.Context) error {
 	return err
 }
 
+// tryMount checks that registry.HeldRepository exists and is not public, and that a blob can be mounted into
+// it.
 func (r *Registry) tryMount(ctx context.Context) error {
 	if err := r.EnsureRepository(ctx, registry.HeldRepository); err != nil {
 		return err
 	}
+
 	project, err := r.ProjectSettings(ctx, registry.HeldRepository)
 	switch {
 	case err != nil && !errors.Is(err, registry.ErrUnsupported):
@@ -155,6 +177,7 @@ func (r *Registry) tryMount(ctx context.Context) error {
 	case project.Metadata["public"] == "true":
 		return ErrPublic
 	}
+
 	if err := r.PutBlob(ctx, registry.MarkerRepository, EmptyLayer); err != nil {
 		return err
 	}
@@ -162,6 +185,7 @@ func (r *Registry) tryMount(ctx context.Context) error {
 		&registry.Descriptor{Digest: registry.DigestOf([]byte(EmptyLayer)), Size: int64(len(EmptyLayer))})
 }
 
+// recordPrivateCheck remembers why the registry refuses private holds. refusal is nil if it allows them.
 func (r *Registry) recordPrivateCheck(refusal error) {
 	r.private.mu.Lock()
 	defer r.private.mu.Unlock()
@@ -172,17 +196,19 @@ func (r *Registry) recordPrivateCheck(refusal error) {
 	r.private.checkedAt = time.Now()
 }
 
-// maxOverQuota bounds privateHolds.overQuota.
+// maxOverQuota is the maximum number of entries in privateHolds.overQuota. A full map is cleared.
 const maxOverQuota = 1000
 
-// noteRefusal reports whether the error of a private hold means that the registry refuses them. Then it gets none for a
-// while, except those that have no other location.
+// noteRefusal reports whether the error of a private hold means that the registry refuses private holds. If
+// so, it remembers the refusal. For privateCheckTTL, the agent then attempts private holds only for images
+// that must stay private.
 func (r *Registry) noteRefusal(repo, digest string, err error) bool {
 	var registryErr *registry.Error
 	if !errors.As(err, &registryErr) || registryErr.Repository != registry.HeldRepository || IsTemporary(registryErr) ||
 		!errors.Is(registryErr, registry.ErrDenied) && !errors.Is(registryErr, registry.ErrUnauthorized) && !errors.Is(registryErr, registry.ErrNoRepository) {
 		return false
 	}
+
 	r.recordPrivateCheck(registryErr)
 	if errors.Is(registryErr, registry.ErrQuota) {
 		r.private.mu.Lock()
@@ -195,28 +221,35 @@ func (r *Registry) noteRefusal(repo, digest string, err error) bool {
 	return true
 }
 
-// IsTemporary reports whether an error says nothing about what the registry allows.
+// IsTemporary reports whether an error is temporary, and therefore proves nothing about what the registry has
+// or allows. Examples are an outage, a rate limit, read-only mode, an ended context, and a pause between
+// logins.
 func IsTemporary(err error) bool {
 	var registryErr *registry.Error
 	return errors.Is(err, registry.ErrUnavailable) || errors.Is(err, registry.ErrTooMany) || errors.Is(err, registry.ErrReadOnly) ||
 		errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) || errors.As(err, &registryErr) && !registryErr.NextLogin.IsZero()
 }
 
-// holdPrivately puts the private hold of an image that its repository has, and returns what it consists of.
+// holdPrivately copies an image from its repository to registry.HeldRepository, and puts the private hold on
+// it. It returns the parts of the image.
 func (r *Registry) holdPrivately(ctx context.Context, repo, digest string) (parts imageParts, err error) {
 	defer func() { r.noteRefusal(repo, digest, err) }()
+
 	const location = registry.HeldRepository
 	if err := r.BeginHold(location, repo, digest); err != nil {
 		return parts, err
 	}
+
 	parts, err = r.copyImage(ctx, repo, location, digest)
-	// A purge may have ended the hold meanwhile. Only the store leads to what was copied after that.
+	// Record the hold again, even if the copy has failed. A purge may have removed the record in the meantime,
+	// and without a record nothing would find the content that was copied after that.
 	if err := r.BeginHold(location, repo, digest); err != nil {
 		return parts, err
 	}
 	if err != nil {
 		return parts, fmt.Errorf("hold %s@%s: %w", repo, digest, err)
 	}
+
 	m, err := r.manifestGetter(repo)(ctx, digest)
 	if err != nil {
 		return parts, err
@@ -224,8 +257,8 @@ func (r *Registry) holdPrivately(ctx context.Context, repo, digest string) (part
 	return parts, r.TagHold(ctx, location, repo, digest, m)
 }
 
-// MoveHold replaces the hold in an image's repository by a private one, if it should be private. The old one goes only
-// after the registry has shown all of the new one.
+// MoveHold replaces the hold in an image's own repository with a private hold, if the hold should be private.
+// It releases the old hold only after it has verified that the registry has all parts of the new hold.
 func (r *Registry) MoveHold(ctx context.Context, repo, digest string) error {
 	if copied, err := r.CopyHold(ctx, repo, digest); !copied {
 		return err
@@ -233,16 +266,19 @@ func (r *Registry) MoveHold(ctx context.Context, repo, digest string) error {
 	return r.releaseInRepository(ctx, repo, digest)
 }
 
-// CopyHold is the first step of MoveHold. It reports whether the registry shows all of the private hold.
+// CopyHold is the first step of MoveHold: it creates and verifies the private hold. It reports whether the
+// registry has the complete private hold.
 func (r *Registry) CopyHold(ctx context.Context, repo, digest string) (bool, error) {
 	location, err := r.LocationFor(ctx, repo, digest)
 	if err != nil || location == repo {
 		return false, err
 	}
+
 	state, err := r.holdState(location, repo, digest)
 	if err != nil {
 		return false, err
 	}
+
 	if state != holdVerified {
 		parts, err := r.holdPrivately(ctx, repo, digest)
 		if err == nil {
@@ -255,18 +291,22 @@ func (r *Registry) CopyHold(ctx context.Context, repo, digest string) (bool, err
 			return false, err
 		}
 	}
+
+	// The verification may be from an earlier call, so check that the tag still points to the image.
 	if served, err := r.Observe(ctx, HoldRef(location, repo, digest)); err != nil || served != digest {
 		return false, errors.Join(err, r.NoteLostHold(location, repo, digest))
 	}
 	return true, nil
 }
 
-// Restore puts a privately held image back into its repository, without a tag.
+// Restore copies a privately held image back into its own repository, without a tag. It does nothing if the
+// image has no private hold. It is not an error if parts of the hold are missing.
 func (r *Registry) Restore(ctx context.Context, repo, digest string) error {
 	location := r.LocationOf(repo, digest)
 	if location == repo {
 		return nil
 	}
+
 	_, err := r.copyImage(ctx, location, repo, digest)
 	if errors.Is(err, ErrNoMount) {
 		return nil // the hold has lost a part, which the repository may still have
@@ -303,7 +343,7 @@ func (r *Registry) PrivateTags(ctx context.Context) (map[string]bool, error) {
 	return tags, nil
 }
 
-// HoldsFor returns the digests of the Holds of one repository.
+// HoldsFor returns the set of digests for which the store records a hold for a repository, in either location.
 func (r *Registry) HoldsFor(repo string) (map[string]bool, error) {
 	holds := map[string]bool{}
 	for _, prefix := range []string{holdKeys, privateKeys} {

@@ -11,24 +11,31 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// attestationLayer marks the entries of an index that describe a build. Clients don't pull them with the image.
+// This file deals with pull rules. A Harbor project can refuse to serve an image that is not signed, has not been
+// scanned, or is vulnerable. Such a refusal is an error that matches registry.ErrPullRule.
+
+// attestationLayer is the media type of the layers in the entries of an index that describe a build. Clients
+// don't pull these entries with the image.
 const attestationLayer = "application/vnd.in-toto+json"
 
-// HasNoPullRules reports whether the registry can have no rule that refuses a pull.
+// HasNoPullRules reports whether the registry is of a kind that has no pull rules. Only the embedded registry
+// is.
 func (r *Registry) HasNoPullRules() bool { return r.Embedded != nil }
 
-// PullRulesMatter reports whether it is a problem if a rule refuses the pull of a ref. It is none for cosign's tags: no client
-// runs them, and nobody scans or signs an attestation or an SBOM.
+// PullRulesMatter reports whether it would be a problem if a rule refused the pull of a ref. It is no problem
+// for cosign's tags: no client runs them, and nobody scans or signs an attestation or an SBOM.
 func (r *Registry) PullRulesMatter(ref catalog.Ref) bool {
 	return !r.HasNoPullRules() && catalog.SignedDigest(ref.Tag) == ""
 }
 
-// CheckPull asks whether a client gets the image of a ref by its tag or by its digest, with all platforms of this site. A
-// refusal is registry.ErrPullRule.
+// CheckPull checks that a client can pull the image of a ref, with all platforms that this site subscribes to.
+// reference is the tag or the digest by which the client asks, and digest identifies the image. If a rule
+// refuses the pull, the error matches registry.ErrPullRule.
 func (r *Registry) CheckPull(ctx context.Context, ref catalog.Ref, reference, digest string) error {
 	if !r.PullRulesMatter(ref) {
 		return nil
 	}
+
 	err := r.Client.CheckPull(ctx, ref.Repository, reference)
 	if err == nil && r.AwaitRescan(ctx, ref.Repository, digest) {
 		err = r.Client.CheckPull(ctx, ref.Repository, reference)
@@ -36,10 +43,12 @@ func (r *Registry) CheckPull(ctx context.Context, ref catalog.Ref, reference, di
 	if err != nil {
 		return err
 	}
+
 	return r.CheckPlatforms(ctx, ref, digest)
 }
 
-// CheckPlatforms is CheckPull without the image's own manifest. It leaves missing or invalid manifests to others.
+// CheckPlatforms is like CheckPull, but checks only the manifests below the image's top manifest. It ignores
+// missing and invalid manifests, which other checks report.
 func (r *Registry) CheckPlatforms(ctx context.Context, ref catalog.Ref, digest string) error {
 	if !r.PullRulesMatter(ref) {
 		return nil
@@ -59,7 +68,8 @@ func (r *Registry) CheckPlatforms(ctx context.Context, ref catalog.Ref, digest s
 	return nil
 }
 
-// LookWithPlatforms is Look that also asks for the platforms if the tag shows want. There is no refusal of another image.
+// LookWithPlatforms is like Look, but if the tag points to the digest want, it also checks whether a rule
+// refuses one of the image's platforms. If the tag points to another image, refusal is always nil.
 func (r *Registry) LookWithPlatforms(ctx context.Context, ref catalog.Ref, want string) (digest string, refusal, err error) {
 	digest, refusal, err = r.Look(ctx, ref)
 	switch {
@@ -74,10 +84,12 @@ func (r *Registry) LookWithPlatforms(ctx context.Context, ref catalog.Ref, want 
 	return digest, nil, err
 }
 
-// scanInProgressPattern matches Harbor's refusal of an image whose scan has not ended. The scan may end before the next request.
+// scanInProgressPattern matches the text with which Harbor refuses an image whose scan has not ended. The text
+// is needed because the scan may end before the next request could ask for its status.
 var scanInProgressPattern = regexp.MustCompile(`"(Pending|Scheduled|Running)" status of vulnerability scanning`)
 
-// HandleRefusal asks for a scan of a refused image if it lacks one, and describes the refusal.
+// HandleRefusal requests a scan of a refused image if the image has none. It returns the refusal as a
+// *causes.RefusedError, whose field Waits is true if a scan is in progress.
 func (r *Registry) HandleRefusal(ctx context.Context, ref catalog.Ref, digest string, refusal error) *causes.RefusedError {
 	scanning, err := r.EnsureScan(ctx, ref.Repository, digest)
 	if err != nil && !errors.Is(err, registry.ErrUnsupported) {
@@ -86,8 +98,8 @@ func (r *Registry) HandleRefusal(ctx context.Context, ref catalog.Ref, digest st
 	return &causes.RefusedError{Ref: ref, Waits: scanning || scanInProgressPattern.MatchString(refusal.Error()), Err: refusal}
 }
 
-// AwaitsScan reports whether a refusal of a tag's image is due to a scan that has not ended. It asks for a scan that the
-// project requires and the image lacks.
+// AwaitsScan reports whether the registry refuses a tag's image because of a scan that has not ended. If the
+// project requires a scan and the image has none, AwaitsScan requests it.
 func (r *Registry) AwaitsScan(ctx context.Context, ref catalog.Ref, refusal error) bool {
 	if scanInProgressPattern.MatchString(refusal.Error()) {
 		return true

@@ -1,5 +1,6 @@
-// Package local is this site's registry as the agent uses it: what its tags show, the holds in it, whether it
-// answers, and the disks that it is on.
+// Package local wraps the client of this site's registry with the operations that the agent needs. It reads
+// the digests that tags point to, puts and releases holds, detects damaged blobs and refused pulls, tracks
+// whether the registry answers, and measures its disks.
 package local
 
 import (
@@ -20,7 +21,8 @@ type Storage interface {
 	DropDamaged(ctx context.Context, digest string) (bool, error)
 }
 
-// Registry is the registry of this site. A witness has none. It is safe for concurrent use.
+// Registry is the registry of this site, together with the agent's records about it. A witness has no
+// Registry. It is safe for concurrent use.
 type Registry struct {
 	*registry.Client
 	Embedded     Storage // nil unless the registry is embedded
@@ -48,17 +50,19 @@ type Registry struct {
 	rescans   rescans
 }
 
-// Observe returns the digest that the registry shows for a ref; empty: the tag does not exist.
+// Observe returns the digest that a ref points to in the registry. It returns "" if the tag does not exist.
 //
-// If a rule forbids to pull it and the registry does not tell the digest, sites below headquarters assume that it is what
-// they delivered last, so that a new version replaces it. At headquarters it may be a push that was never read, which
+// A pull rule may make the registry refuse the request without revealing the digest. A site below headquarters
+// then assumes that the tag points to the image that it delivered last, so that a new version can replace it.
+// At headquarters, Observe returns the refusal as an error: the tag may be a push that was never read, which
 // must not be replaced.
 func (r *Registry) Observe(ctx context.Context, ref catalog.Ref) (string, error) {
 	digest, _, err := r.Look(ctx, ref)
 	return digest, err
 }
 
-// Look is Observe that also returns the refusal if a rule forbids to pull the tag, and that counts: see PullRulesMatter.
+// Look is like Observe, but also returns the refusal if a rule forbids pulling the tag. refusal is nil for
+// refs whose pull rules don't matter: see PullRulesMatter.
 func (r *Registry) Look(ctx context.Context, ref catalog.Ref) (digest string, refusal, err error) {
 	descriptor, refusal, err := r.Client.Look(ctx, ref.Repository, ref.Tag)
 	switch {
@@ -69,9 +73,12 @@ func (r *Registry) Look(ctx context.Context, ref catalog.Ref) (digest string, re
 	case !r.PullRulesMatter(ref):
 		refusal = nil
 	}
+
 	if descriptor != nil {
 		return descriptor.GetDigest(), refusal, nil
 	}
+
+	// The registry has not revealed the digest, so assume the image that this site delivered last.
 	stored, err := r.Stored(ref)
 	return stored.Base, refusal, err
 }
@@ -92,7 +99,7 @@ func (r *Registry) IsListed(ctx context.Context, ref catalog.Ref) (bool, error) 
 	return false, nil
 }
 
-// IsClosed reports whether an error means that a repository can have no content in the registry: it is in a
-// proxy-cache project of Harbor, or another repository has its name there. A tag under that name is not a push,
-// and there is nothing to delete.
+// IsClosed reports whether an error means that a repository can't have any content in this registry. Either it
+// is in a proxy-cache project of Harbor, or another repository has taken its name. A tag that is found under
+// that name is not a push to the repository, and there is nothing to delete.
 func IsClosed(err error) bool { return errors.Is(err, registry.ErrProxyCache) || naming.NameTaken(err) }

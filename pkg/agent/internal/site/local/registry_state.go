@@ -9,10 +9,12 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 )
 
-// CheckEvery is the time between two checks of a registry that answers. It also bounds one check.
+// CheckEvery is the interval between health checks of a registry that answers. It is also the timeout of one
+// check.
 const CheckEvery = 10 * time.Second
 
-// RegistryState is what the last check and the last sweep found out about the registry.
+// RegistryState has the results of the registry's last health check and last sweep. A sweep is the regular
+// comparison of the registry's tags with the catalog.
 type RegistryState struct {
 	Err        error     // of the last check
 	Since      time.Time // when checks began to fail, or to succeed again
@@ -30,7 +32,7 @@ type RegistryState struct {
 	UploadErr       error
 }
 
-// SweepCost is what a sweep cost.
+// SweepCost has the number of requests and the time that a sweep took.
 type SweepCost struct {
 	Requests int
 	Took     time.Duration
@@ -42,14 +44,16 @@ type SweepCost struct {
 // Swept reports whether a first sweep has ended.
 func (s RegistryState) Swept() bool { return !s.SweptSince.IsZero() }
 
-// isSilent reports whether the last check got no answer: the registry is down, can't be reached, or hangs.
+// isSilent reports whether the last check got no answer, because the registry is down, is unreachable, or
+// hangs.
 func (s RegistryState) isSilent() bool {
 	var registryErr *registry.Error
 	return errors.Is(s.Err, context.DeadlineExceeded) ||
 		errors.As(s.Err, &registryErr) && registryErr.Status == 0 && errors.Is(registryErr, registry.ErrUnavailable)
 }
 
-// Checks has the state of the registry. It is safe for concurrent use.
+// Checks holds the current RegistryState, and lets callers react to its changes. It is safe for concurrent
+// use.
 type Checks struct {
 	mu              sync.Mutex
 	state           RegistryState
@@ -58,29 +62,32 @@ type Checks struct {
 	cancelAnswering context.CancelFunc
 }
 
-// NewChecks returns the state of a registry that was not checked yet.
+// NewChecks returns the Checks of a registry that has not been checked yet.
 func NewChecks() *Checks {
 	c := &Checks{firstSweepDone: make(chan struct{})}
 	c.answering, c.cancelAnswering = context.WithCancel(context.Background())
 	return c
 }
 
-// State returns the state of the registry now.
+// State returns the current state of the registry.
 func (c *Checks) State() RegistryState {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.state
 }
 
-// Update changes the state, and returns the one before.
+// Update calls change to modify the state, and returns the previous state. change runs with the lock held.
 func (c *Checks) Update(change func(*RegistryState)) (previous RegistryState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	previous = c.state
 	change(&c.state)
+
 	if !previous.Swept() && c.state.Swept() {
 		close(c.firstSweepDone)
 	}
+
 	if c.state.isSilent() {
 		c.cancelAnswering()
 	} else if c.answering.Err() != nil {
@@ -89,15 +96,20 @@ func (c *Checks) Update(change func(*RegistryState)) (previous RegistryState) {
 	return previous
 }
 
-// ErrSilent ends requests to a registry that does not answer.
+// ErrSilent is the cause with which WhileAnswering cancels requests to a registry that does not answer.
 var ErrSilent = errors.New("the registry does not answer")
 
-// WhileAnswering returns a context for a question to the registry. It ends with ErrSilent while the registry is
-// silent: a request to one that hangs fails only after half a minute. After a call of answered, only ctx ends it.
+// WhileAnswering returns a context for a request to the registry. The context is canceled with the cause
+// ErrSilent if the health check finds, or has already found, that the registry does not answer. Without that,
+// a request to a registry that hangs would fail only after half a minute.
+//
+// The caller calls answered when the response has arrived. From then on, only ctx cancels the returned
+// context.
 func (c *Checks) WhileAnswering(ctx context.Context) (_ context.Context, answered func()) {
 	c.mu.Lock()
 	answering := c.answering
 	c.mu.Unlock()
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(answering, func() { cancel(ErrSilent) })
 	return ctx, func() { stop() }

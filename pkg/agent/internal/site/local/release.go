@@ -9,10 +9,12 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 )
 
-// tagListTTL is how long a Releaser trusts its list. Another member may put holds into a shared storage.
+// tagListTTL is how long a Releaser uses its list of tags. The list must expire because another member may put
+// holds into a shared storage.
 const tagListTTL = time.Minute
 
-// Releaser removes holds, one after the other. It reads what the private holds need once, and not for each of them.
+// Releaser releases a series of holds. Private holds can share manifests, so releasing one requires a list of
+// the manifests that the others need. A Releaser reads that list once and reuses it for the following holds.
 type Releaser struct {
 	*Registry
 	manifestsByTag    map[string][]string // the tags of registry.HeldRepository, each with the manifests that it holds
@@ -21,10 +23,10 @@ type Releaser struct {
 	listedAt          time.Time
 }
 
-// Releaser returns a Releaser for one pass.
+// Releaser returns a new Releaser, for one pass over the holds.
 func (r *Registry) Releaser() *Releaser { return &Releaser{Registry: r} }
 
-// Release removes the holds of a digest, wherever they are. It is no error if there is none.
+// Release removes the recorded holds of a digest from both locations. It is not an error if there is no hold.
 func (r *Releaser) Release(ctx context.Context, repo, digest string) (errs error) {
 	for _, location := range []string{registry.HeldRepository, repo} {
 		state, err := r.holdState(location, repo, digest)
@@ -36,8 +38,9 @@ func (r *Releaser) Release(ctx context.Context, repo, digest string) (errs error
 	return errs
 }
 
-// ReleaseIn removes a hold, also one that the store does not know. It also works in shadow mode, since Harbor's replication
-// would copy the hold to other registries.
+// ReleaseIn removes a hold from one location, even if the store has no record of it. It also works in shadow
+// mode, in which the agent otherwise leaves the registry unchanged, because Harbor's replication would copy
+// the hold to other registries.
 func (r *Releaser) ReleaseIn(ctx context.Context, location, repo, digest string) error {
 	ctx = registry.ForCleanup(ctx)
 	if location == repo {
@@ -46,16 +49,18 @@ func (r *Releaser) ReleaseIn(ctx context.Context, location, repo, digest string)
 	return r.releasePrivate(ctx, repo, digest)
 }
 
-// releasePrivate removes a private hold. No retention rule cleans up in its repository, so it also deletes
-// the manifests that no other hold needs.
+// releasePrivate removes a private hold. No retention rule cleans up registry.HeldRepository, so it also
+// deletes the image's manifests, unless another hold needs them.
 func (r *Releaser) releasePrivate(ctx context.Context, repo, digest string) error {
 	if err := r.private.tagLock.Lock(ctx); err != nil {
 		return err
 	}
 	defer r.private.tagLock.Unlock()
+
 	if err := r.refreshTags(ctx); err != nil {
 		return err
 	}
+
 	hold := HoldRef(registry.HeldRepository, repo, digest)
 	if manifests, ok := r.manifestsByTag[hold.Tag]; ok {
 		if err := r.deleteBlobList(ctx, repo, digest); IsTemporary(err) {
@@ -64,30 +69,37 @@ func (r *Releaser) releasePrivate(ctx context.Context, repo, digest string) erro
 		if err := r.DeleteTag(ctx, hold.Repository, hold.Tag); ignoreNotFound(err) != nil {
 			return err
 		}
+
 		delete(r.manifestsByTag, hold.Tag)
 		for _, d := range manifests {
 			r.holdCounts[d]--
 		}
 	}
-	// Without the right to delete them, they are left to the garbage collection.
+
+	// Only a temporary error stops the release. If the account may not delete the manifests, they are left to
+	// the garbage collection.
 	if err := r.deleteUnheld(ctx, digest); IsTemporary(err) {
 		return err
 	}
 	return r.Store.PutValue(holdKey(hold.Repository, repo, digest), nil)
 }
 
-// refreshTags reads the tags and what they hold, unless that is known.
+// refreshTags fills manifestsByTag and holdCounts from the registry, unless they are still up to date. The
+// caller must hold privateHolds.tagLock.
 func (r *Releaser) refreshTags(ctx context.Context) error {
 	if r.putCountAtListing == r.private.putCount && time.Since(r.listedAt) < tagListTTL {
 		return nil
 	}
+
 	listed, err := r.PrivateTags(ctx)
 	if err != nil {
 		return err
 	}
+
 	manifestsByTag := map[string][]string{}
 	holdCounts := map[string]int{}
 	for tag := range listed {
+		// A tag contains the digest that it holds, so the manifests from an earlier listing are still valid.
 		manifestsByTag[tag] = r.manifestsByTag[tag]
 		if held := HeldDigest(tag); held != "" && manifestsByTag[tag] == nil {
 			closure, err := r.Platforms.Survey(ctx, r.manifestGetter(registry.HeldRepository), &registry.Descriptor{Digest: held})
@@ -99,10 +111,12 @@ func (r *Releaser) refreshTags(ctx context.Context) error {
 				manifestsByTag[tag] = append(manifestsByTag[tag], m.Digest)
 			}
 		}
+
 		for _, d := range manifestsByTag[tag] {
 			holdCounts[d]++
 		}
 	}
+
 	r.manifestsByTag = manifestsByTag
 	r.holdCounts = holdCounts
 	r.putCountAtListing = r.private.putCount
@@ -110,7 +124,8 @@ func (r *Releaser) refreshTags(ctx context.Context) error {
 	return nil
 }
 
-// deleteUnheld deletes the manifests of an image in registry.HeldRepository, except those that a hold needs.
+// deleteUnheld deletes the manifests of an image and of its referrers from registry.HeldRepository, except for
+// the manifests that another hold needs.
 func (r *Releaser) deleteUnheld(ctx context.Context, digest string) error {
 	const repo = registry.HeldRepository
 	parts, err := r.partsOf(ctx, repo, digest)
@@ -149,7 +164,8 @@ func (r *Releaser) deleteUnheld(ctx context.Context, digest string) error {
 	return r.Store.ForgetAll(r.Store.Name(repo), unheld...)
 }
 
-// remainingManifests lists the manifests that are left of an incomplete image, children before parents.
+// remainingManifests returns the digests of the manifests that are left of an incomplete image, children
+// before their parents.
 func (r *Releaser) remainingManifests(ctx context.Context, repo, digest string) (remains []string, _ error) {
 	listed := []string{digest}
 	for i := 0; i < min(len(listed), registry.MaxClosureManifests); i++ {
@@ -168,6 +184,7 @@ func (r *Releaser) remainingManifests(ctx context.Context, repo, digest string) 
 			}
 		}
 	}
+
 	slices.Reverse(remains)
 	return remains, nil
 }

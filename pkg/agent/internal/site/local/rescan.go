@@ -11,14 +11,16 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
-// A Harbor project that scans on push starts a new scan a moment after each put of a manifest. If the project also
-// prevents vulnerable images, it refuses all tags of that image until the scan has succeeded. So a pull that works right
-// after a put proves nothing there.
+// A Harbor project that scans on push starts a new scan shortly after each put of a manifest. If the project
+// also prevents vulnerable images from being pulled, it refuses all tags of that image until the scan has
+// succeeded. So a successful pull right after a put does not prove that the image can be pulled. This file
+// lets the agent wait until the scan has started.
 
 const (
-	// maxScanDelay is how long Harbor may take to start that scan.
+	// maxScanDelay is how long Harbor may take to start the scan after a put.
 	maxScanDelay = 3 * time.Second
-	// pullRulesTTL is how long the rules of a project are remembered, so that a backlog does not ask for them for each tag.
+	// pullRulesTTL is how long the agent remembers that a project's rules don't cause such refusals. It saves
+	// a request for each tag of a backlog.
 	pullRulesTTL = 10 * time.Second
 )
 
@@ -29,19 +31,20 @@ type rescans struct {
 	safeProjects map[string]time.Time // when each project was found not to refuse an image after a put
 }
 
-// PutManifest puts a manifest by its digest or under a tag, and notes that for AwaitRescan.
+// PutManifest puts a manifest by its digest or under a tag, and records the time for AwaitRescan.
 func (r *Registry) PutManifest(ctx context.Context, repo, reference string, m registry.Manifest) error {
 	defer r.notePut(repo, m.Digest)()
 	return r.Client.PutManifest(ctx, repo, reference, m)
 }
 
-// MoveTag is PutManifest for a tag that was just seen not to have the manifest.
+// MoveTag is like PutManifest, for a tag that the caller has just seen not to point to the manifest.
 func (r *Registry) MoveTag(ctx context.Context, repo, tag string, m registry.Manifest) error {
 	defer r.notePut(repo, m.Digest)()
 	return registry.MoveTag(ctx, r.Client, repo, tag, m)
 }
 
-// notePut notes the start of a put, since another worker may see the tag before the answer arrives. The result notes its end.
+// notePut records the start of a put, and returns a function that records its end. The start matters because
+// another worker may see the tag before the response to the put arrives.
 func (r *Registry) notePut(repo, digest string) (ended func()) {
 	note := func() {
 		if !r.HasNoPullRules() {
@@ -73,13 +76,16 @@ func (r *Registry) AwaitRescan(ctx context.Context, repo, digest string) bool {
 	return true
 }
 
-// note stores the current time in one of the maps, and drops the entries that are older than keep.
+// note stores the current time under a key in one of the two maps of s. It also removes the entries of that
+// map that are older than keep.
 func (s *rescans) note(times *map[string]time.Time, key string, keep time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if *times == nil {
 		*times = map[string]time.Time{}
 	}
+
 	now := time.Now()
 	maps.DeleteFunc(*times, func(_ string, at time.Time) bool { return now.Sub(at) >= keep })
 	(*times)[key] = now

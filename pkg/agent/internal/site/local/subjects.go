@@ -11,21 +11,25 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// longSubjects has the repositories in which a manifest names its subject by SHA-512. Only there the agent
-// asks for referrers by those digests too, since each needs another request. They are also in the store.
+// longSubjects is the set of repositories that have a referrer, such as a signature, that names its subject by
+// a SHA-512 ("long") digest. Looking for referrers by SHA-512 costs another request for each manifest, so the
+// agent does it only in these repositories. The set is saved in the store.
 type longSubjects struct {
-	mu    sync.Mutex
-	repos map[string]bool // nil: not read yet
+	mu sync.Mutex
+	// repos is nil until the set has been loaded from the store.
+	repos map[string]bool
 }
 
 // longSubjectKeys is the prefix of the keys in the store for repositories with long subjects.
 const longSubjectKeys = "long-subjects/"
 
-// NoteSubject notes the digest by which a manifest in a repository names its subject.
+// NoteSubject is called with the digest by which a manifest in a repository names its subject. If that is a
+// SHA-512 digest, NoteSubject adds the repository to longSubjects.
 func (r *Registry) NoteSubject(repo, subject string) {
 	if !digests.Long(subject) || r.hasLongSubjects(repo) {
 		return
 	}
+
 	r.subjects.mu.Lock()
 	defer r.subjects.mu.Unlock()
 	if r.subjects.repos != nil {
@@ -40,22 +44,26 @@ func (r *Registry) NoteSubject(repo, subject string) {
 func (r *Registry) hasLongSubjects(repo string) bool {
 	r.subjects.mu.Lock()
 	defer r.subjects.mu.Unlock()
+
 	if r.subjects.repos == nil {
 		known, err := r.Store.Values(longSubjectKeys)
 		if err != nil {
 			r.Logger.Warn("the repositories with SHA-512 subjects were not read", "error", err)
 			return false // the next call tries again
 		}
+
 		r.subjects.repos = map[string]bool{}
 		for k := range known {
 			r.subjects.repos[strings.TrimPrefix(k, longSubjectKeys)] = true
 		}
 	}
+
 	return r.subjects.repos[repo]
 }
 
-// SubjectNames returns the digests by which referrers may name the given manifests. Their content must be in
-// the store.
+// SubjectNames returns the digests by which referrers may name the given manifests: their usual digests and,
+// in a repository with long subjects, also their SHA-512 digests. The content of the manifests must be in the
+// store.
 func (r *Registry) SubjectNames(repo string, manifests []registry.Manifest) ([]string, error) {
 	hasLongSubjects := r.hasLongSubjects(repo)
 	var names []string
@@ -64,6 +72,7 @@ func (r *Registry) SubjectNames(repo string, manifests []registry.Manifest) ([]s
 		if !hasLongSubjects {
 			continue
 		}
+
 		cached, err := r.Store.Manifest(m.Digest)
 		if errors.Is(err, store.ErrNotFound) && m.MediaType == "" {
 			continue // of a platform that this site does not subscribe to
@@ -71,6 +80,7 @@ func (r *Registry) SubjectNames(repo string, manifests []registry.Manifest) ([]s
 		if err != nil {
 			return nil, fmt.Errorf("find referrers of %s: %w", m.Digest, err)
 		}
+
 		digest, _ := digests.LongNames(cached.Content)
 		names = append(names, digest)
 	}

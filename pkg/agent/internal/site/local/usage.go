@@ -10,7 +10,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// cachedBlobSizes returns the sizes of an image's blobs. It is empty unless the manifests are in the cache.
+// cachedBlobSizes returns the sizes of an image's blobs, by digest. It reads manifests only from the store's
+// cache, and the result is empty unless they are there.
 func (r *Registry) cachedBlobSizes(digest string) map[string]int64 {
 	c, _ := r.Platforms.Survey(context.Background(), func(_ context.Context, digest string) (registry.Manifest, error) {
 		m, err := r.Store.Manifest(digest)
@@ -23,8 +24,9 @@ func (r *Registry) cachedBlobSizes(digest string) map[string]int64 {
 	return sizes
 }
 
-// HeldBytes returns how many bytes of a project are there only because of holds in its repositories.
+// HeldBytes returns the number of bytes in a project that only the holds in its repositories keep there.
 func (r *Registry) HeldBytes(snap *catalog.Snapshot, project string) (total int64) {
+	// Collect the blobs of all images that are held in the project.
 	holds, _ := r.Holds(false)
 	held := map[string]int64{}
 	repos := map[string]bool{}
@@ -34,6 +36,8 @@ func (r *Registry) HeldBytes(snap *catalog.Snapshot, project string) (total int6
 			maps.Copy(held, r.cachedBlobSizes(digest))
 		}
 	}
+
+	// Leave out the blobs that the delivered tags of these repositories need anyway.
 	for repo := range repos {
 		for rec := range snap.Repository(repo) {
 			if st, _ := r.Stored(catalog.RefOf(rec)); st.Base != "" {
@@ -43,17 +47,20 @@ func (r *Registry) HeldBytes(snap *catalog.Snapshot, project string) (total int6
 			}
 		}
 	}
+
 	for _, size := range held {
 		total += size
 	}
 	return total
 }
 
-// BytesToMount returns how many bytes a repository gets from the private hold of an image, when a tag moves to it.
+// BytesToMount returns the number of bytes that will be mounted from the private hold of an image into its
+// repository when a tag moves to the image. It returns 0 if the image has no private hold.
 func (r *Registry) BytesToMount(repo, digest string) (total int64) {
 	if digest == "" || r.LocationOf(repo, digest) == repo {
 		return 0
 	}
+
 	for blob, size := range r.cachedBlobSizes(digest) {
 		if has, _ := r.Store.HasBlob(repo, blob); !has {
 			total += size
