@@ -15,7 +15,9 @@ func (a *Average) Add(d time.Duration) {
 	if old == 0 {
 		old = int64(d)
 	}
-	a.nanoseconds.Store(old + (int64(d)-old)/4) // of two at once, one may get lost
+
+	// The load and the store are not one atomic step, so one of two concurrent measurements may be lost.
+	a.nanoseconds.Store(old + (int64(d)-old)/4)
 }
 
 // Get returns the average. It returns 0 if nothing has been measured.

@@ -73,7 +73,13 @@ func (r *Registry) CheckBlob(ctx context.Context, repo, digest string, size int6
 	if r.Embedded != nil {
 		return 0, fmt.Errorf("blob %s: %w", digest, ErrDamaged)
 	}
-	return 0, &causes.DamagedError{Blob: digest, Has: result.bytesRead, Named: size, Kept: result.survivedUpload, Err: ErrDamaged}
+	return 0, &causes.DamagedError{
+		Blob:  digest,
+		Has:   result.bytesRead,
+		Named: size,
+		Kept:  result.survivedUpload,
+		Err:   ErrDamaged,
+	}
 }
 
 // FindBlob is like CheckBlob, but is cheaper for a blob that is probably missing. It sends a HEAD request
@@ -115,7 +121,8 @@ func (r *Registry) verifyBlob(ctx context.Context, repo, digest string, statedSi
 
 	next := blobAnomaly{bytesRead: bytes, isSuspect: digests.Sum(hash) != digest}
 	if next.isSuspect {
-		next.survivedUpload = last.survivedUpload && last.bytesRead == bytes // else somebody has changed the file
+		// If the length differs, somebody has changed the file, and another upload may succeed.
+		next.survivedUpload = last.survivedUpload && last.bytesRead == bytes
 		next.nextRead = time.Now().Add(rereadFactor * time.Since(began))
 		if !next.survivedUpload {
 			r.Logger.Warn("a blob in the registry is damaged", "repository", repo, "digest", digest, "size", bytes)
@@ -169,7 +176,8 @@ func (r *Registry) canReadOtherBlob(ctx context.Context, digest string) bool {
 func (r *Registry) discardDamagedBlob(ctx context.Context, digest string) error {
 	repos, err := r.Store.BlobRepositories(digest)
 	if err == nil && len(repos) > 0 && r.RepairImages != nil {
-		err = r.RepairImages(context.WithoutCancel(ctx), digest) // another blob's error must not end it halfway
+		// An error of another blob may cancel ctx, which must not stop the repair halfway.
+		err = r.RepairImages(context.WithoutCancel(ctx), digest)
 	}
 	if err == nil && r.Embedded != nil {
 		_, err = r.Embedded.DropDamaged(ctx, digest)
@@ -196,17 +204,22 @@ func (r *Registry) PushBlob(
 		if mounted, err = r.Client.PushBlob(ctx, repo, digest, src, mountFrom...); err != nil {
 			return false, err
 		}
+
 		if r.IsSuspect(digest) {
+			// The push may have repaired the file, so allow CheckBlob to read it at once.
 			r.anomalies.edit(digest, func(b *blobAnomaly) { b.nextRead = time.Time{} })
 		}
 		_, err := r.CheckBlob(ctx, repo, digest, src.Size())
 		damaged, fileStays := errors.AsType[*causes.DamagedError](err)
-		mountedNothing := mounted && errors.Is(err, registry.ErrNotFound) // a cache has answered for a file that is gone
+
+		// A registry's cache may confirm the mount of a file that is gone.
+		mountedNothing := mounted && errors.Is(err, registry.ErrNotFound)
 		switch {
 		case IsTemporary(err), IsUnrepairedDamage(err):
 			return false, err
 		case !errors.Is(err, ErrDamaged) && !mountedNothing:
-			return mounted, nil // also if the account may not ask
+			// The push also counts as a success if the account has no permission for the check.
+			return mounted, nil
 		case !mounted && fileStays:
 			r.anomalies.edit(digest, func(b *blobAnomaly) { b.survivedUpload = true })
 			damaged.Kept = true
@@ -214,6 +227,7 @@ func (r *Registry) PushBlob(
 		case isLastAttempt:
 			return false, err
 		}
+
 		isLastAttempt = true
 		mountFrom = nil
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/wait"
@@ -12,8 +11,12 @@ import (
 
 // imageParts lists the manifests and blobs of an image and of its referrers, such as signatures.
 type imageParts struct {
-	manifests      []string // children before parents, and subjects before referrers
-	blobs, foreign []*registry.Descriptor
+	// manifests are digests in the order in which they can be pushed: children before their parents, and subjects
+	// before their referrers.
+	manifests []string
+	blobs     []*registry.Descriptor
+	// foreign are the layers that clients may download from elsewhere. The registry need not have them.
+	foreign []*registry.Descriptor
 }
 
 // manifestGetter returns a function that reads a manifest from the store's cache, or else from a repository.
@@ -29,17 +32,30 @@ func (r *Registry) manifestGetter(repo string) registry.GetFunc {
 // partsOf lists the parts of an image in a repository. It leaves out referrers that are incomplete or invalid.
 func (r *Registry) partsOf(ctx context.Context, repo, digest string) (parts imageParts, err error) {
 	seen := map[string]bool{}
+	// markSeen reports whether the digest is new.
 	markSeen := func(digest string) bool {
-		was := seen[digest]
+		wasSeen := seen[digest]
 		seen[digest] = true
-		return !was
+		return !wasSeen
 	}
-	for roots := []string{digest}; len(roots) > 0 && len(parts.manifests) < registry.MaxClosureManifests; roots = roots[1:] {
-		closure, err := r.Platforms.Survey(ctx, r.manifestGetter(repo), &registry.Descriptor{Digest: roots[0]})
-		if err != nil && (roots[0] == digest || IsTemporary(err)) {
+
+	// The queue starts with the image, and grows by the referrers of each manifest that is found.
+	queue := []string{digest}
+	for ; len(queue) > 0 && len(parts.manifests) < registry.MaxClosureManifests; queue = queue[1:] {
+		closure, err := r.Platforms.Survey(ctx, r.manifestGetter(repo), &registry.Descriptor{Digest: queue[0]})
+		isReferrer := queue[0] != digest
+		if err != nil && !isReferrer {
 			return parts, err
 		}
-		parts.blobs = append(parts.blobs, slices.DeleteFunc(closure.Blobs, func(b *registry.Descriptor) bool { return !markSeen(b.GetDigest()) })...)
+		if IsTemporary(err) {
+			return parts, err
+		}
+
+		for _, blob := range closure.Blobs {
+			if markSeen(blob.GetDigest()) {
+				parts.blobs = append(parts.blobs, blob)
+			}
+		}
 		parts.foreign = append(parts.foreign, closure.Foreign...)
 
 		for _, m := range closure.Manifests {
@@ -52,8 +68,8 @@ func (r *Registry) partsOf(ctx context.Context, repo, digest string) (parts imag
 			if IsTemporary(err) {
 				return parts, err
 			}
-			for _, d := range referrers {
-				roots = append(roots, d.GetDigest())
+			for _, referrer := range referrers {
+				queue = append(queue, referrer.GetDigest())
 			}
 		}
 	}
@@ -77,7 +93,10 @@ func (r *Registry) copyImage(ctx context.Context, from, to, digest string) (imag
 			return parts, err
 		}
 	}
-	err = wait.Each(ctx, len(parts.blobs), func(ctx context.Context, i int) error { return r.mount(ctx, from, to, parts.blobs[i]) })
+
+	err = wait.Each(ctx, len(parts.blobs), func(ctx context.Context, i int) error {
+		return r.mount(ctx, from, to, parts.blobs[i])
+	})
 	if err != nil {
 		return parts, err
 	}
@@ -99,8 +118,9 @@ func (r *Registry) copyImage(ctx context.Context, from, to, digest string) (imag
 func (r *Registry) mount(ctx context.Context, from, to string, b *registry.Descriptor) error {
 	_, err := r.PushBlob(ctx, to, b.GetDigest(), mountOnlyBlob(b.GetSize()), r.Store.Name(from))
 	if errors.Is(err, ErrNoMount) {
-		// A mount that is refused for lack of rights looks the same. An upload gets the reason.
-		if _, refusal := r.PushBlob(ctx, to, registry.DigestOf([]byte(EmptyLayer)), InMemory(EmptyLayer)); refusal != nil {
+		// A mount that is refused for lack of permission looks the same. A small upload returns the real reason.
+		emptyDigest := registry.DigestOf([]byte(EmptyLayer))
+		if _, refusal := r.PushBlob(ctx, to, emptyDigest, InMemory(EmptyLayer)); refusal != nil {
 			return refusal
 		}
 		return ErrNoMount

@@ -26,11 +26,13 @@ const (
 // blobAnomaly describes a blob that is suspect, or whose size in the registry differs from the size in a
 // manifest.
 type blobAnomaly struct {
-	isSuspect      bool
-	survivedUpload bool // an upload has not replaced the damaged file
-	// The last whole read has returned so many bytes. A suspect blob is not read again before nextRead.
+	isSuspect bool
+	// survivedUpload is true if the blob was uploaded again, and the registry kept the damaged file.
+	survivedUpload bool
+	// bytesRead is the number of bytes that the last full read returned.
 	bytesRead int64
-	nextRead  time.Time
+	// nextRead is the earliest time at which a suspect blob is read again.
+	nextRead time.Time
 }
 
 // blobAnomalies remembers the anomalies of blobs, so that not every delivery attempt reads and uploads these
@@ -40,7 +42,7 @@ type blobAnomalies struct {
 	readLocks wait.Locks
 
 	mu       sync.Mutex
-	byDigest map[string]blobAnomaly // byDigest digest
+	byDigest map[string]blobAnomaly
 }
 
 func (o *blobAnomalies) get(digest string) (b blobAnomaly, found bool) {
@@ -111,7 +113,9 @@ func (r *Registry) MarkSuspect(digest string) error {
 // setAnomaly replaces the entry of a digest, and updates the set of suspect blobs in the store.
 func (r *Registry) setAnomaly(digest string, next blobAnomaly) (err error) {
 	wasSuspect := r.IsSuspect(digest)
-	if evicted := r.anomalies.edit(digest, func(b *blobAnomaly) { *b = next }); evicted != "" {
+
+	evicted := r.anomalies.edit(digest, func(b *blobAnomaly) { *b = next })
+	if evicted != "" {
 		err = r.Store.PutValue(suspectKeys+evicted, nil)
 	}
 

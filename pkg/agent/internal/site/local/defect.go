@@ -21,12 +21,24 @@ const (
 
 // Defect is a difference between the registry and the catalog that a verification found.
 type Defect struct {
-	Ref                          catalog.Ref
-	Kind, Digest, Served, Reason string
-	Err                          string // the full error that the reason summarizes
-	Manifest                     bool   // the digest is that of a manifest
-	Forbidden                    bool   // see Fault
-	Accepted                     bool   // by the settings it may stay
+	Ref catalog.Ref
+	// Kind is one of the Kind constants.
+	Kind string
+	// Digest identifies the manifest or blob that is affected.
+	Digest string
+	// Served is the digest that the registry serves for the tag, if the defect is about a tag.
+	Served string
+
+	// Reason is a summary for people, and Err is the text of the full error.
+	Reason string
+	Err    string
+
+	// Manifest is true if Digest identifies a manifest.
+	Manifest bool
+	// Forbidden is true if a rule of the registry forbids pulling the content, which may be intact.
+	Forbidden bool
+	// Accepted is true if the settings allow the difference to stay.
+	Accepted bool
 }
 
 // Message converts the defect to its form in the admin API.
@@ -47,7 +59,11 @@ func (d Defect) Message() *adminv1.Difference {
 
 // Damage describes what is wrong with one manifest or blob.
 type Damage struct {
-	Kind, Reason string
-	Err          string // the full error that the reason summarizes
-	Forbidden    bool   // a rule of the registry forbids to pull it, so it may be undamaged
+	// Kind is one of the Kind constants.
+	Kind string
+	// Reason is a summary for people, and Err is the text of the full error.
+	Reason string
+	Err    string
+	// Forbidden is true if a rule of the registry forbids pulling the content, which may be intact.
+	Forbidden bool
 }

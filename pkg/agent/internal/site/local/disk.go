@@ -3,6 +3,7 @@ package local
 import (
 	"errors"
 	"fmt"
+	"net/http"
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
@@ -35,8 +36,11 @@ func DiskOf(e *env.Env, dir string) *treev1.Disk {
 // reports a full disk only as status 500. If the disk is full, the result is a *causes.DiskFullError. Other
 // errors are returned unchanged.
 func WithFreeSpace(e *env.Env, cfg config.Registry, err error) error {
+	if cfg.Type != "embedded" {
+		return err
+	}
 	var registryErr *registry.Error
-	if cfg.Type != "embedded" || !errors.As(err, &registryErr) || registryErr.Status < 500 {
+	if !errors.As(err, &registryErr) || registryErr.Status < http.StatusInternalServerError {
 		return err
 	}
 

@@ -29,22 +29,30 @@ const (
 	privateKeys = "hold-private/"
 )
 
+// holdHexDigits is the number of hex digits to which a hash is shortened in the tag of a hold.
+const holdHexDigits = 12
+
 // HoldState is the state of a hold, as recorded in the store. For a hold in the image's own repository, the
 // store has a timestamp instead of HoldPut.
 type HoldState string
 
-// The states.
 const (
-	HoldAbsent    HoldState = ""
-	HoldBegun     HoldState = "begun"     // the registry may have parts of it: see also HoldBlobs
-	HoldPut       HoldState = "put"       // the registry has accepted its tag
-	holdVerified  HoldState = "verified"  // it was read back, and can replace a hold in the image's repository
-	HoldImmutable HoldState = "immutable" // a rule of the registry keeps it from being released
+	// HoldAbsent means that the store has no record of the hold.
+	HoldAbsent HoldState = ""
+	// HoldBegun means that the registry may have parts of a private hold. See also HoldBlobs.
+	HoldBegun HoldState = "begun"
+	// HoldPut means that the registry has accepted the hold's tag.
+	HoldPut HoldState = "put"
+	// holdVerified means that all parts of a private hold were read back, so it can replace a hold in the image's
+	// repository.
+	holdVerified HoldState = "verified"
+	// HoldImmutable means that a rule of the registry prevents the release of the hold.
+	HoldImmutable HoldState = "immutable"
 )
 
 // HoldTag returns the tag that holds a digest in its own repository.
 func HoldTag(digest string) string {
-	return registry.HoldPrefix + strings.TrimPrefix(digest, "sha256:")[:12]
+	return registry.HoldPrefix + strings.TrimPrefix(digest, "sha256:")[:holdHexDigits]
 }
 
 // HoldRef returns the ref of a hold in a location. The tag of a private hold consists of the hex digits of the
@@ -53,7 +61,8 @@ func HoldRef(location, repo, digest string) catalog.Ref {
 	if location == repo {
 		return catalog.Ref{Repository: repo, Tag: HoldTag(digest)}
 	}
-	return catalog.Ref{Repository: location, Tag: digests.Hex(digest) + "." + digests.Hex(registry.DigestOf([]byte(repo)))[:12]}
+	repoHash := digests.Hex(registry.DigestOf([]byte(repo)))[:holdHexDigits]
+	return catalog.Ref{Repository: location, Tag: digests.Hex(digest) + "." + repoHash}
 }
 
 // HeldDigest returns the digest that the tag of a private hold contains. It returns "" for any other tag.
@@ -157,7 +166,9 @@ func (r *Registry) TagHold(ctx context.Context, location, repo, digest string, m
 		}
 		defer r.private.tagLock.Unlock()
 		r.private.putCount++
-		if err := r.deleteBlobList(ctx, repo, digest); IsTemporary(err) { // only this tag leads to it
+
+		// The tag may point to a list of blobs from HoldBlobs. Nothing could find that list after the tag has moved.
+		if err := r.deleteBlobList(ctx, repo, digest); IsTemporary(err) {
 			return err
 		}
 	}
@@ -231,7 +242,8 @@ func (r *Registry) Holds(private bool) (map[string]HoldState, error) {
 // HasHoldTag reports whether a hold tag in an image's own repository belongs to a hold that this site has
 // recorded.
 func (r *Registry) HasHoldTag(ref catalog.Ref) bool {
-	has, _ := r.Store.HasValues(holdKeys + ref.Repository + "@sha256:" + strings.TrimPrefix(ref.Tag, registry.HoldPrefix))
+	shortHex := strings.TrimPrefix(ref.Tag, registry.HoldPrefix)
+	has, _ := r.Store.HasValues(holdKeys + ref.Repository + "@sha256:" + shortHex)
 	return has
 }
 

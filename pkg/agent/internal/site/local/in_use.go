@@ -43,10 +43,15 @@ func (r *Registry) HoldInRepository(ctx context.Context, repo, digest string) (b
 		return false, err
 	}
 	isRecorded, err := r.HasHoldIn(repo, repo, digest)
-	if err != nil || (isTagged && isRecorded) {
+	if err != nil {
 		return isTagged, err
 	}
-	if isTagged { // by a member that shares the registry, or before the agent lost its data
+
+	if isTagged && isRecorded {
+		return true, nil
+	}
+	if isTagged {
+		// A member that shares the registry has put the tag, or this agent did before it lost its data.
 		return true, r.BeginHold(repo, repo, digest)
 	}
 
@@ -59,7 +64,8 @@ func (r *Registry) HoldInRepository(ctx context.Context, repo, digest string) (b
 	}
 
 	err = r.TagHold(ctx, repo, repo, digest, m)
-	if err != nil && !isRecorded && !IsTemporary(err) { // a delivery must not rely on a hold that the registry has refused
+	if err != nil && !isRecorded && !IsTemporary(err) {
+		// Remove the record that TagHold has made. A delivery must not rely on a hold that the registry has refused.
 		err = errors.Join(err, r.NoteLostHold(repo, repo, digest))
 	}
 	return err == nil, err

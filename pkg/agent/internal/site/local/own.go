@@ -26,7 +26,8 @@ const (
 // OwnManifest returns the manifest of an empty image with the given annotations. The arguments alternate
 // between keys and values.
 func OwnManifest(annotations ...string) registry.Manifest {
-	return ownManifest(map[string]int64{registry.DigestOf([]byte(EmptyLayer)): int64(len(EmptyLayer))}, annotations...)
+	layers := map[string]int64{registry.DigestOf([]byte(EmptyLayer)): int64(len(EmptyLayer))}
+	return ownManifest(layers, annotations...)
 }
 
 // ownManifest is like OwnManifest, but uses the given blobs as layers. blobs maps each digest to its size.
@@ -42,11 +43,16 @@ func ownManifest(blobs map[string]int64, annotations ...string) registry.Manifes
 	for _, digest := range slices.Sorted(maps.Keys(blobs)) {
 		layers = append(layers, describe("application/vnd.oci.image.layer.v1.tar+gzip", digest, blobs[digest]))
 	}
-	config := describe("application/vnd.oci.image.config.v1+json", registry.DigestOf([]byte(ownConfig)), int64(len(ownConfig)))
+	configDigest := registry.DigestOf([]byte(ownConfig))
+	config := describe("application/vnd.oci.image.config.v1+json", configDigest, int64(len(ownConfig)))
 
 	content := fmt.Appendf(nil, `{"schemaVersion":2,"mediaType":%q,"config":%s,"layers":[%s],"annotations":{%s}}`,
 		registry.MediaTypeOCIManifest, config, strings.Join(layers, ","), strings.Join(pairs, ","))
-	return registry.Manifest{MediaType: registry.MediaTypeOCIManifest, Digest: registry.DigestOf(content), Content: content}
+	return registry.Manifest{
+		MediaType: registry.MediaTypeOCIManifest,
+		Digest:    registry.DigestOf(content),
+		Content:   content,
+	}
 }
 
 // PutOwnManifest pushes a manifest that OwnManifest has returned. It first creates the project, and pushes the

@@ -52,7 +52,8 @@ func (r *Registry) HoldBlobs(ctx context.Context, repo, digest string, blobs map
 		return err
 	}
 	if previous != "" {
-		_ = r.DeleteManifest(ctx, location, previous) // else it is left to the garbage collection
+		// If this fails, the old list is left to the garbage collection.
+		_ = r.DeleteManifest(ctx, location, previous)
 	}
 	return r.Store.AddSizedBlobs(location, mounted)
 }
@@ -63,7 +64,9 @@ func (r *Registry) mountPresent(ctx context.Context, repo string, blobs map[stri
 	mounted := map[string]int64{}
 	for digest, size := range blobs {
 		_, err := r.StatBlob(ctx, registry.HeldRepository, digest)
-		if has, _ := r.Store.HasBlob(repo, digest); has && err != nil && !IsTemporary(err) {
+		isInRepo, _ := r.Store.HasBlob(repo, digest)
+		needsMount := err != nil && !IsTemporary(err)
+		if isInRepo && needsMount {
 			err = r.mount(ctx, repo, registry.HeldRepository, &registry.Descriptor{Digest: digest, Size: size})
 		}
 

@@ -25,13 +25,20 @@ var (
 // privateHolds is the agent's state for private holds, which are the holds in registry.HeldRepository. That
 // repository is fanout's own, so clients can't pull an image from it before the image is released.
 type privateHolds struct {
-	tagLock  wait.Lock // no tag is put there while manifests are deleted
-	putCount int       // counts the tags that were put there, under that lock
+	// tagLock ensures that no tag is put in the repository while manifests are being deleted there.
+	tagLock wait.Lock
+	// putCount counts the tags that were put, so that a Releaser notices when its list is outdated. It is guarded
+	// by tagLock.
+	putCount int
 
-	mu        sync.Mutex
-	refusal   error // why the registry does not allow them; nil: it does
+	mu sync.Mutex // guards the fields below
+	// refusal is the reason why the registry does not allow private holds. It is nil if the registry allows them.
+	refusal error
+	// checkedAt is the time at which refusal was last set.
 	checkedAt time.Time
-	overQuota map[[2]string]error // by repository and digest: the holds that its quota has refused
+	// overQuota has the errors of the holds that the registry's quota has refused. The key is the repository and
+	// the digest.
+	overQuota map[[2]string]error
 }
 
 // LocationFor returns the repository in which the hold of an image should be put. That is
@@ -71,9 +78,13 @@ func (r *Registry) allowsPrivate(ctx context.Context) (bool, error) {
 // its settings are. Such a registry does not mount blobs, or does not reveal whether a project is public, like
 // Harbor before 2.8.
 func IsPrivateUnsupported(err error) bool {
+	if errors.Is(err, ErrNoMount) {
+		return true
+	}
+
 	var registryErr *registry.Error
-	return errors.Is(err, ErrNoMount) ||
-		errors.Is(err, registry.ErrDenied) && errors.As(err, &registryErr) && registryErr.Operation() == registry.OpFindProject
+	return errors.Is(err, registry.ErrDenied) && errors.As(err, &registryErr) &&
+		registryErr.Operation() == registry.OpFindProject
 }
 
 // LocationAhead is like LocationFor, for an image that is delivered ahead of its tag.
@@ -92,11 +103,15 @@ func (r *Registry) LocationAhead(ctx context.Context, repo, digest string) (stri
 		return repo, err
 	}
 	if r.LocationOf(repo, digest) != repo {
-		return registry.HeldRepository, nil // it is there
+		return registry.HeldRepository, nil // the private hold already exists
 	}
-	if err = r.tryMount(ctx); IsPrivateUnsupported(err) {
-		return repo, nil // doctor says that staged content can be pulled
-	} else if err != nil && !IsTemporary(err) {
+
+	err = r.tryMount(ctx)
+	if IsPrivateUnsupported(err) {
+		// The doctor command reports that staged content can be pulled from this registry.
+		return repo, nil
+	}
+	if err != nil && !IsTemporary(err) {
 		err = &causes.PrivateError{Err: err}
 	}
 	return registry.HeldRepository, err
@@ -142,9 +157,12 @@ func (r *Registry) OverQuota() (refusal error) {
 	maps.DeleteFunc(r.private.overQuota, func(image [2]string, err error) bool {
 		repo := image[0]
 		digest := image[1]
-		held, _ := r.HasHoldIn(repo, repo, digest)
-		needs, _ := r.NeedsPrivate(repo, digest)
-		if r.LocationOf(repo, digest) != repo || !held && !needs {
+		isHeldInRepo, _ := r.HasHoldIn(repo, repo, digest)
+		needsPrivate, _ := r.NeedsPrivate(repo, digest)
+
+		isHeldPrivately := r.LocationOf(repo, digest) != repo
+		isStillWanted := isHeldInRepo || needsPrivate
+		if isHeldPrivately || !isStillWanted {
 			return true
 		}
 		refusal = err
@@ -181,8 +199,8 @@ func (r *Registry) tryMount(ctx context.Context) error {
 	if err := r.PutBlob(ctx, registry.MarkerRepository, EmptyLayer); err != nil {
 		return err
 	}
-	return r.mount(ctx, registry.MarkerRepository, registry.HeldRepository,
-		&registry.Descriptor{Digest: registry.DigestOf([]byte(EmptyLayer)), Size: int64(len(EmptyLayer))})
+	testBlob := &registry.Descriptor{Digest: registry.DigestOf([]byte(EmptyLayer)), Size: int64(len(EmptyLayer))}
+	return r.mount(ctx, registry.MarkerRepository, registry.HeldRepository, testBlob)
 }
 
 // recordPrivateCheck remembers why the registry refuses private holds. refusal is nil if it allows them.
@@ -204,8 +222,13 @@ const maxOverQuota = 1000
 // that must stay private.
 func (r *Registry) noteRefusal(repo, digest string, err error) bool {
 	var registryErr *registry.Error
-	if !errors.As(err, &registryErr) || registryErr.Repository != registry.HeldRepository || IsTemporary(registryErr) ||
-		!errors.Is(registryErr, registry.ErrDenied) && !errors.Is(registryErr, registry.ErrUnauthorized) && !errors.Is(registryErr, registry.ErrNoRepository) {
+	if !errors.As(err, &registryErr) || registryErr.Repository != registry.HeldRepository || IsTemporary(registryErr) {
+		return false
+	}
+	isRefusal := errors.Is(registryErr, registry.ErrDenied) ||
+		errors.Is(registryErr, registry.ErrUnauthorized) ||
+		errors.Is(registryErr, registry.ErrNoRepository)
+	if !isRefusal {
 		return false
 	}
 
@@ -225,9 +248,15 @@ func (r *Registry) noteRefusal(repo, digest string, err error) bool {
 // or allows. Examples are an outage, a rate limit, read-only mode, an ended context, and a pause between
 // logins.
 func IsTemporary(err error) bool {
+	switch {
+	case errors.Is(err, registry.ErrUnavailable), errors.Is(err, registry.ErrTooMany), errors.Is(err, registry.ErrReadOnly):
+		return true
+	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
+		return true
+	}
+
 	var registryErr *registry.Error
-	return errors.Is(err, registry.ErrUnavailable) || errors.Is(err, registry.ErrTooMany) || errors.Is(err, registry.ErrReadOnly) ||
-		errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) || errors.As(err, &registryErr) && !registryErr.NextLogin.IsZero()
+	return errors.As(err, &registryErr) && !registryErr.NextLogin.IsZero()
 }
 
 // holdPrivately copies an image from its repository to registry.HeldRepository, and puts the private hold on
@@ -309,7 +338,8 @@ func (r *Registry) Restore(ctx context.Context, repo, digest string) error {
 
 	_, err := r.copyImage(ctx, location, repo, digest)
 	if errors.Is(err, ErrNoMount) {
-		return nil // the hold has lost a part, which the repository may still have
+		// The hold has lost a blob, but the image's repository may still have it.
+		return nil
 	}
 	return ignoreNotFound(err)
 }

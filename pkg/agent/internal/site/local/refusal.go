@@ -53,15 +53,17 @@ func (r *Registry) CheckPlatforms(ctx context.Context, ref catalog.Ref, digest s
 	if !r.PullRulesMatter(ref) {
 		return nil
 	}
+
 	repo := ref.Repository
 	isAttestation := func(b *registry.Descriptor) bool { return b.GetMediaType() == attestationLayer }
-	err := r.Platforms.Walk(ctx, r.manifestGetter(repo), &registry.Descriptor{Digest: digest},
-		func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
-			if m.Digest == digest || slices.ContainsFunc(p.Blobs, isAttestation) {
-				return nil
-			}
-			return ignoreNotFound(r.Client.CheckPull(ctx, repo, m.Digest))
-		})
+	checkChild := func(_ *registry.Descriptor, m registry.Manifest, parsed registry.Parsed) error {
+		if m.Digest == digest || slices.ContainsFunc(parsed.Blobs, isAttestation) {
+			return nil
+		}
+		return ignoreNotFound(r.Client.CheckPull(ctx, repo, m.Digest))
+	}
+
+	err := r.Platforms.Walk(ctx, r.manifestGetter(repo), &registry.Descriptor{Digest: digest}, checkChild)
 	if errors.Is(err, registry.ErrPullRule) || IsTemporary(err) {
 		return err
 	}
@@ -78,7 +80,9 @@ func (r *Registry) LookWithPlatforms(ctx context.Context, ref catalog.Ref, want 
 	case refusal != nil:
 		return digest, refusal, nil
 	}
-	if err = r.CheckPlatforms(ctx, ref, digest); errors.Is(err, registry.ErrPullRule) {
+
+	err = r.CheckPlatforms(ctx, ref, digest)
+	if errors.Is(err, registry.ErrPullRule) {
 		return digest, err, nil
 	}
 	return digest, nil, err
@@ -95,7 +99,9 @@ func (r *Registry) HandleRefusal(ctx context.Context, ref catalog.Ref, digest st
 	if err != nil && !errors.Is(err, registry.ErrUnsupported) {
 		r.Logger.Debug("Harbor does not scan a refused image", "ref", ref.String(), "digest", digest, "error", err)
 	}
-	return &causes.RefusedError{Ref: ref, Waits: scanning || scanInProgressPattern.MatchString(refusal.Error()), Err: refusal}
+
+	awaitsScan := scanning || scanInProgressPattern.MatchString(refusal.Error())
+	return &causes.RefusedError{Ref: ref, Waits: awaitsScan, Err: refusal}
 }
 
 // AwaitsScan reports whether the registry refuses a tag's image because of a scan that has not ended. If the

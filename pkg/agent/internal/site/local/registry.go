@@ -25,23 +25,33 @@ type Storage interface {
 // Registry. It is safe for concurrent use.
 type Registry struct {
 	*registry.Client
-	Embedded     Storage // nil unless the registry is embedded
-	Headquarters bool
-	Store        naming.Store
-	// Stored returns what this site did last with a ref.
-	Stored func(catalog.Ref) (refs.Stored, error)
-	// Tenant returns the repository that has the name of the given one in the registry now.
-	Tenant func(repo string) string
-	// WantsPrivate reports whether the hold of an image should be private, if the registry allows it; nil: never.
-	WantsPrivate func(repo, digest string) (bool, error)
-	// NeedsPrivate reports whether an image must not get into its repository instead; nil: never.
-	NeedsPrivate func(repo, digest string) (bool, error)
-	// RepairImages delivers the images again that contain a damaged blob. It may be nil.
-	RepairImages func(ctx context.Context, digest string) error
-	Platforms    registry.PlatformSelector // those that this site subscribes to
-	Logger       *slog.Logger
 
-	// TagTime is how long the registry takes for one tag.
+	// Embedded is nil unless the registry is the agent's embedded registry.
+	Embedded Storage
+	// Headquarters is true if this site belongs to headquarters.
+	Headquarters bool
+	// Store is the agent's local database. It records holds and the registry's content, and caches manifests.
+	Store naming.Store
+
+	// Stored returns the record of what this site last did with a ref.
+	Stored func(catalog.Ref) (refs.Stored, error)
+	// Tenant returns the repository of the catalog that currently owns repo's name in the registry. That is repo
+	// itself, unless the rules for renaming give two repositories the same name.
+	Tenant func(repo string) string
+	// WantsPrivate reports whether the hold of an image should be private if the registry allows that. If the field
+	// is nil, no hold should be.
+	WantsPrivate func(repo, digest string) (bool, error)
+	// NeedsPrivate reports whether an image must stay out of its own repository even if the registry refuses the
+	// private hold. If the field is nil, no image must.
+	NeedsPrivate func(repo, digest string) (bool, error)
+	// RepairImages delivers all images that contain a damaged blob again. It may be nil.
+	RepairImages func(ctx context.Context, digest string) error
+
+	// Platforms selects the platforms that this site subscribes to.
+	Platforms registry.PlatformSelector
+	Logger    *slog.Logger
+
+	// TagTime is the average time that the registry takes to move one tag.
 	TagTime Average
 
 	subjects  longSubjects

@@ -16,29 +16,40 @@ const CheckEvery = 10 * time.Second
 // RegistryState has the results of the registry's last health check and last sweep. A sweep is the regular
 // comparison of the registry's tags with the catalog.
 type RegistryState struct {
-	Err        error     // of the last check
-	Since      time.Time // when checks began to fail, or to succeed again
-	FailedAt   time.Time // when a check last failed, by the monotonic clock
-	SweptSince time.Time // when the first sweep ended; zero: none has ended
-	SweepErr   error     // of the last sweep
-	NextSweep  time.Time
-	Compared   time.Time // all tags were compared with the catalog since then
-	Sweep      SweepCost // of the last whole sweep
+	// Err is the error of the last check.
+	Err error
+	// Since is the time at which checks began to fail, or began to succeed again.
+	Since time.Time
+	// FailedAt is the time at which a check last failed, by the monotonic clock.
+	FailedAt time.Time
 
-	// ReadOnlySince is zero while the registry accepts pushes. That is checked after a refusal, and while a load balancer asks.
+	// SweptSince is the time at which the first sweep ended. It is zero until then.
+	SweptSince time.Time
+	// SweepErr is the error of the last sweep.
+	SweepErr  error
+	NextSweep time.Time
+	// Compared is a time since which every tag has been compared with the catalog.
+	Compared time.Time
+	// Sweep is the cost of the last complete sweep.
+	Sweep SweepCost
+
+	// ReadOnlySince is the time since which the registry has refused pushes. It is zero while the registry accepts
+	// them. The agent checks this after a refused push, and while a load balancer asks for it.
 	ReadOnlySince time.Time
-	// HasReadOnlyMode and UploadErr are the two reasons for it: Harbor says so, or test uploads fail.
+	// HasReadOnlyMode is true if the reason is that Harbor reports its read-only mode.
 	HasReadOnlyMode bool
-	UploadErr       error
+	// UploadErr is set if the reason is that test uploads fail.
+	UploadErr error
 }
 
 // SweepCost has the number of requests and the time that a sweep took.
 type SweepCost struct {
 	Requests int
 	Took     time.Duration
-	// Tags is how many the registry and the catalog have that the registry must be asked for one by one, and Sweeps
-	// how many sweeps take turns with them.
-	Tags, Sweeps int
+	// Tags is the number of tags, in the registry or in the catalog, that each need a request of their own.
+	Tags int
+	// Sweeps is the number of sweeps over which these requests are spread.
+	Sweeps int
 }
 
 // Swept reports whether a first sweep has ended.
@@ -47,18 +58,24 @@ func (s RegistryState) Swept() bool { return !s.SweptSince.IsZero() }
 // isSilent reports whether the last check got no answer, because the registry is down, is unreachable, or
 // hangs.
 func (s RegistryState) isSilent() bool {
+	if errors.Is(s.Err, context.DeadlineExceeded) {
+		return true
+	}
+
 	var registryErr *registry.Error
-	return errors.Is(s.Err, context.DeadlineExceeded) ||
-		errors.As(s.Err, &registryErr) && registryErr.Status == 0 && errors.Is(registryErr, registry.ErrUnavailable)
+	return errors.As(s.Err, &registryErr) && registryErr.Status == 0 && errors.Is(registryErr, registry.ErrUnavailable)
 }
 
 // Checks holds the current RegistryState, and lets callers react to its changes. It is safe for concurrent
 // use.
 type Checks struct {
-	mu              sync.Mutex
-	state           RegistryState
-	firstSweepDone  chan struct{}
-	answering       context.Context // ends when the registry is silent
+	mu    sync.Mutex
+	state RegistryState
+	// firstSweepDone is closed when the first sweep has ended.
+	firstSweepDone chan struct{}
+
+	// answering is canceled when the registry becomes silent, and is replaced when the registry answers again.
+	answering       context.Context
 	cancelAnswering context.CancelFunc
 }
 

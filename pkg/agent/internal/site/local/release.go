@@ -17,9 +17,14 @@ const tagListTTL = time.Minute
 // the manifests that the others need. A Releaser reads that list once and reuses it for the following holds.
 type Releaser struct {
 	*Registry
-	manifestsByTag    map[string][]string // the tags of registry.HeldRepository, each with the manifests that it holds
-	holdCounts        map[string]int      // by manifest, the number of tags that hold it
-	putCountAtListing int                 // privateHolds.puts when the tags were listed
+
+	// manifestsByTag maps each tag of registry.HeldRepository to the digests of the manifests that it holds.
+	manifestsByTag map[string][]string
+	// holdCounts maps the digest of a manifest to a count that is positive while any tag holds the manifest.
+	holdCounts map[string]int
+
+	// putCountAtListing is the value of privateHolds.putCount at listedAt, when the tags were listed.
+	putCountAtListing int
 	listedAt          time.Time
 }
 
@@ -102,7 +107,8 @@ func (r *Releaser) refreshTags(ctx context.Context) error {
 		// A tag contains the digest that it holds, so the manifests from an earlier listing are still valid.
 		manifestsByTag[tag] = r.manifestsByTag[tag]
 		if held := HeldDigest(tag); held != "" && manifestsByTag[tag] == nil {
-			closure, err := r.Platforms.Survey(ctx, r.manifestGetter(registry.HeldRepository), &registry.Descriptor{Digest: held})
+			top := &registry.Descriptor{Digest: held}
+			closure, err := r.Platforms.Survey(ctx, r.manifestGetter(registry.HeldRepository), top)
 			if IsTemporary(err) {
 				return err
 			}
@@ -135,33 +141,54 @@ func (r *Releaser) deleteUnheld(ctx context.Context, digest string) error {
 	if err != nil {
 		return err
 	}
+
+	// A manifest stays if a hold needs it, or if it is a referrer of a manifest that stays. Subjects are listed
+	// before their referrers, so one pass is enough.
 	var unheld []string
 	stays := map[string]bool{}
-	for _, d := range parts.manifests {
-		m, _ := r.manifestGetter(repo)(ctx, d)
-		p, _ := registry.ParseManifest(m)
-		subject := p.Subject.GetDigest()
-		stays[d] = r.holdCounts[d] > 0 || r.holdCounts[subject] > 0 || stays[subject]
-		if !stays[d] {
-			unheld = append(unheld, d)
+	getManifest := r.manifestGetter(repo)
+	for _, manifestDigest := range parts.manifests {
+		m, _ := getManifest(ctx, manifestDigest)
+		parsed, _ := registry.ParseManifest(m)
+		subject := parsed.Subject.GetDigest()
+
+		subjectStays := r.holdCounts[subject] > 0 || stays[subject]
+		stays[manifestDigest] = r.holdCounts[manifestDigest] > 0 || subjectStays
+		if !stays[manifestDigest] {
+			unheld = append(unheld, manifestDigest)
 		}
 	}
-	for _, d := range slices.Backward(unheld) {
-		if _, ok := r.manifestsByTag[registry.FallbackTag(d)]; ok {
-			if list, err := r.Resolve(ctx, repo, registry.FallbackTag(d)); err == nil {
-				if err := r.DeleteManifest(ctx, repo, list.GetDigest()); ignoreNotFound(err) != nil {
-					return err
-				}
-			}
+
+	// Delete in reverse order: referrers before their subjects, and parents before their children.
+	for _, manifestDigest := range slices.Backward(unheld) {
+		if err := r.deleteReferrerList(ctx, manifestDigest); err != nil {
+			return err
 		}
-		if err := r.DeleteManifest(ctx, repo, d); ignoreNotFound(err) != nil {
+		if err := r.DeleteManifest(ctx, repo, manifestDigest); ignoreNotFound(err) != nil {
 			return err
 		}
 	}
-	for _, b := range parts.blobs {
-		unheld = append(unheld, b.GetDigest())
+
+	// Remove the deleted manifests and the image's blobs from the store's record of the repository's content.
+	for _, blob := range parts.blobs {
+		unheld = append(unheld, blob.GetDigest())
 	}
 	return r.Store.ForgetAll(r.Store.Name(repo), unheld...)
+}
+
+// deleteReferrerList deletes the list of a manifest's referrers from registry.HeldRepository. Only registries without
+// the referrers API have such a list, under a fallback tag. A list that can't be resolved is skipped.
+func (r *Releaser) deleteReferrerList(ctx context.Context, subject string) error {
+	tag := registry.FallbackTag(subject)
+	if _, ok := r.manifestsByTag[tag]; !ok {
+		return nil
+	}
+
+	list, err := r.Resolve(ctx, registry.HeldRepository, tag)
+	if err != nil {
+		return nil
+	}
+	return ignoreNotFound(r.DeleteManifest(ctx, registry.HeldRepository, list.GetDigest()))
 }
 
 // remainingManifests returns the digests of the manifests that are left of an incomplete image, children
@@ -177,7 +204,8 @@ func (r *Releaser) remainingManifests(ctx context.Context, repo, digest string) 
 			return nil, err
 		}
 		remains = append(remains, listed[i])
-		parsed, _ := registry.ParseManifest(m) // an invalid one has no children
+
+		parsed, _ := registry.ParseManifest(m) // an invalid manifest has no children
 		for _, child := range parsed.Children {
 			if !slices.Contains(listed, child.GetDigest()) {
 				listed = append(listed, child.GetDigest())

@@ -26,20 +26,24 @@ const (
 
 // rescans remembers the puts whose scans may not have started yet. The zero value is ready to use.
 type rescans struct {
-	mu           sync.Mutex
-	putTimes     map[string]time.Time // by repository and digest
-	safeProjects map[string]time.Time // when each project was found not to refuse an image after a put
+	mu sync.Mutex
+	// putTimes has the time of each recent put, by "repository@digest".
+	putTimes map[string]time.Time
+	// safeProjects has, by project, the time at which its rules were found not to refuse an image after a put.
+	safeProjects map[string]time.Time
 }
 
 // PutManifest puts a manifest by its digest or under a tag, and records the time for AwaitRescan.
 func (r *Registry) PutManifest(ctx context.Context, repo, reference string, m registry.Manifest) error {
-	defer r.notePut(repo, m.Digest)()
+	ended := r.notePut(repo, m.Digest)
+	defer ended()
 	return r.Client.PutManifest(ctx, repo, reference, m)
 }
 
 // MoveTag is like PutManifest, for a tag that the caller has just seen not to point to the manifest.
 func (r *Registry) MoveTag(ctx context.Context, repo, tag string, m registry.Manifest) error {
-	defer r.notePut(repo, m.Digest)()
+	ended := r.notePut(repo, m.Digest)
+	defer ended()
 	return registry.MoveTag(ctx, r.Client, repo, tag, m)
 }
 
@@ -58,20 +62,24 @@ func (r *Registry) notePut(repo, digest string) (ended func()) {
 // AwaitRescan waits until Harbor has had time to start the scan of a recently put image. It reports whether it has
 // waited. If so, the registry must be asked again whether it serves the image.
 func (r *Registry) AwaitRescan(ctx context.Context, repo, digest string) bool {
-	s := &r.rescans
 	project, _, _ := strings.Cut(r.Store.Name(repo), "/")
-	s.mu.Lock()
-	putAt := s.putTimes[repo+"@"+digest]
-	foundSafeAt := s.safeProjects[project]
-	s.mu.Unlock()
+
+	r.rescans.mu.Lock()
+	putAt := r.rescans.putTimes[repo+"@"+digest]
+	foundSafeAt := r.rescans.safeProjects[project]
+	r.rescans.mu.Unlock()
 	if time.Since(putAt) >= maxScanDelay || time.Since(foundSafeAt) < pullRulesTTL {
 		return false
 	}
+
+	// If the rules can't be read just now, wait to be safe.
 	rules, err := r.PullRules(ctx, repo)
-	if mayRefuse := rules.Scanned && rules.ScanOnPush || IsTemporary(err); !mayRefuse {
-		s.note(&s.safeProjects, project, pullRulesTTL)
+	refusesAfterPut := rules.Scanned && rules.ScanOnPush
+	if !refusesAfterPut && !IsTemporary(err) {
+		r.rescans.note(&r.rescans.safeProjects, project, pullRulesTTL)
 		return false
 	}
+
 	wait.Sleep(ctx, maxScanDelay-time.Since(putAt))
 	return true
 }

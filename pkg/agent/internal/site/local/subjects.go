@@ -75,7 +75,7 @@ func (r *Registry) SubjectNames(repo string, manifests []registry.Manifest) ([]s
 
 		cached, err := r.Store.Manifest(m.Digest)
 		if errors.Is(err, store.ErrNotFound) && m.MediaType == "" {
-			continue // of a platform that this site does not subscribe to
+			continue // the manifest belongs to a platform that this site does not subscribe to
 		}
 		if err != nil {
 			return nil, fmt.Errorf("find referrers of %s: %w", m.Digest, err)

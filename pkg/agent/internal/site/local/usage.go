@@ -13,12 +13,14 @@ import (
 // cachedBlobSizes returns the sizes of an image's blobs, by digest. It reads manifests only from the store's
 // cache, and the result is empty unless they are there.
 func (r *Registry) cachedBlobSizes(digest string) map[string]int64 {
-	c, _ := r.Platforms.Survey(context.Background(), func(_ context.Context, digest string) (registry.Manifest, error) {
+	getCached := func(_ context.Context, digest string) (registry.Manifest, error) {
 		m, err := r.Store.Manifest(digest)
 		return registry.Manifest(m), err
-	}, &registry.Descriptor{Digest: digest})
+	}
+	closure, _ := r.Platforms.Survey(context.Background(), getCached, &registry.Descriptor{Digest: digest})
+
 	sizes := map[string]int64{}
-	for _, b := range c.Blobs {
+	for _, b := range closure.Blobs {
 		sizes[b.GetDigest()] = b.GetSize()
 	}
 	return sizes
@@ -31,7 +33,8 @@ func (r *Registry) HeldBytes(snap *catalog.Snapshot, project string) (total int6
 	held := map[string]int64{}
 	repos := map[string]bool{}
 	for key := range holds {
-		if repo, digest, _ := strings.Cut(key, "@"); naming.ProjectOf(r.Store.Name(repo)) == project {
+		repo, digest, _ := strings.Cut(key, "@")
+		if naming.ProjectOf(r.Store.Name(repo)) == project {
 			repos[repo] = true
 			maps.Copy(held, r.cachedBlobSizes(digest))
 		}
