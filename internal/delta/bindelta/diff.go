@@ -12,18 +12,22 @@ import (
 	"github.com/fanout-io/fanout/internal/delta/cores"
 )
 
+// minMemory is the smallest memory limit that Diff accepts.
 const minMemory = 32 << 20
 
 // Diff writes the delta that turns base into target. It reads target once, in order.
 //
-// memory bounds all that Diff allocates. The usual value is 160 MiB, and the least is 32 MiB. A larger base gets a
-// sparser index, and Diff uses only as many workers as fit. The delta depends on memory, but not on workers.
+// memory is the limit in bytes for all that Diff allocates. The usual value is 160 MiB, and the minimum is 32
+// MiB. To stay within the limit, a larger base gets a sparser index, and Diff may use fewer workers than
+// requested. The bytes of the delta depend on memory, but not on workers.
 func Diff(
 	ctx context.Context, base io.ReaderAt, baseSize int64, target io.Reader, delta io.Writer, memory int64, workers int,
 ) error {
 	if baseSize < 0 || memory < minMemory {
 		return fmt.Errorf("cannot make a delta from a base of %d bytes with %d bytes of memory", baseSize, memory)
 	}
+
+	// A frame takes at most 1/32 of the memory, and the index at most two fifths.
 	frameSize := min(maxFrame, int64(1)<<(bits.Len64(uint64(memory))-6))
 	var index *seedIndex
 	if err := cores.Run(func() (err error) {
@@ -32,8 +36,9 @@ func Diff(
 	}); err != nil {
 		return err
 	}
-	// zstd needs 6 MiB and two windows of two frames each, and two frames wait in the pipeline. A worker has a frame,
-	// its draft, the matches and sections, and its tables.
+
+	// The workers share the rest. zstd needs 6 MiB and two windows of two frames each, and two more frames
+	// wait in the pipeline. A worker holds a frame, its draft, the matches, the sections and its hash tables.
 	spareMemory := memory - int64(len(index.entries))*4 - 6<<20 - 6*frameSize
 	workers = max(1, int(min(int64(workers), spareMemory/(5*frameSize+2<<20))))
 
@@ -56,7 +61,7 @@ func Diff(
 	return out.close()
 }
 
-// frameReader cuts the target into frames, whose capacity has room for padding.
+// frameReader cuts the target into frames. Each frame has wordSize bytes of spare capacity, for its padding.
 type frameReader struct {
 	target               io.Reader
 	size                 int
@@ -64,12 +69,15 @@ type frameReader struct {
 	needsFullSize, atEOF bool
 }
 
+// next returns the next frame, or io.EOF after the last one.
 func (r *frameReader) next() (frame []byte, err error) {
 	select {
 	case frame = <-r.free:
 	default:
 	}
-	// io.ReadFull cannot tell the end of the target from a target that fails with io.ErrUnexpectedEOF.
+
+	// This loop does not use io.ReadFull, which returns the same error at the end of the target as for a
+	// target that fails with io.ErrUnexpectedEOF.
 	for frame = frame[:0]; len(frame) < r.size && !r.atEOF; {
 		if len(frame)+wordSize >= cap(frame) {
 			size := 64 << 10
@@ -79,6 +87,7 @@ func (r *frameReader) next() (frame []byte, err error) {
 			frame = append(make([]byte, 0, size+wordSize), frame...)
 			r.needsFullSize = true
 		}
+
 		n, err := r.target.Read(frame[len(frame) : cap(frame)-wordSize])
 		frame = frame[:len(frame)+n]
 		r.atEOF = err == io.EOF
@@ -86,33 +95,42 @@ func (r *frameReader) next() (frame []byte, err error) {
 			return nil, fmt.Errorf("read the target: %w", err)
 		}
 	}
+
 	if len(frame) == 0 {
 		return nil, io.EOF
 	}
 	return frame, nil
 }
 
-// encodedFrame is a frame before compression.
+// encodedFrame is a frame that is split into its sections, but not yet compressed.
 type encodedFrame struct {
 	size         int
 	sectionSizes [numSections]int
 	body         []byte // the sections
 }
 
+// encoder turns frames into sections. Each worker has its own encoder, which reuses its buffers for all
+// frames.
 type encoder struct {
 	searcher
-	model    model
+	model model
+	// draft begins as the frame with each match replaced by the bytes of the base. The edits turn it into the
+	// frame.
 	draft    []byte
 	sections sections
 }
 
-// encode returns the sections of the frame, in the frame's own memory.
+// encode returns the sections of a frame. It overwrites the frame with them, so that it needs no second
+// buffer.
 func (e *encoder) encode(ctx context.Context, frame []byte) encodedFrame {
 	matches := e.search(ctx, frame)
+
 	out := &e.sections
 	for i := range out {
 		out[i] = out[i][:0]
 	}
+
+	// Record the matches, and build the same draft that Patch will build from them.
 	padded := append(frame, make([]byte, wordSize)...)
 	e.draft = append(e.draft[:0], padded...)
 	previousEnd := 0
@@ -129,12 +147,15 @@ func (e *encoder) encode(ctx context.Context, frame []byte) encodedFrame {
 		previousEnd = m.end
 		unmatched -= (m.end - m.start)
 	}
+
+	// The sections may not be larger than the frame. If they would be, the whole frame becomes literals.
 	result := encodedFrame{size: len(frame), body: frame}
 	if !e.findEdits(padded, matches, len(frame)-unmatched) {
 		result.sectionSizes[literals] = len(frame)
 		return result
 	}
-	// The draft now equals the frame, so the frame may be overwritten.
+
+	// The draft now equals the frame, so the frame may be overwritten. The literals are taken from the draft.
 	result.body = frame[:0]
 	result.sectionSizes[literals] = unmatched
 	previousEnd = 0
@@ -150,14 +171,18 @@ func (e *encoder) encode(ctx context.Context, frame []byte) encodedFrame {
 	return result
 }
 
-// findEdits turns the draft into the frame, and records the edits. It reports whether the sections without the
-// literals fit into room.
+// findEdits turns the draft into the frame, and appends the necessary edits to the sections. It reports
+// whether all sections except the literals fit into maxSize bytes, and stops early if they do not.
+//
+// It must update the model in the same way as patcher.applyEdits.
 func (e *encoder) findEdits(frame []byte, matches []match, maxSize int) bool {
 	e.model = model{}
 	out := &e.sections
 	draft := e.draft
 	model := &e.model
 	maxSize -= len(out[skips]) + len(out[lengths]) + len(out[origins]) + len(out[seeks])
+
+	// Visit each word of a match that differs from the draft, and each reference that the model might change.
 	pos, lastEditEnd := 0, 0
 	for _, m := range matches {
 		nextDifference := -1
@@ -169,11 +194,15 @@ func (e *encoder) findEdits(frame []byte, matches []match, maxSize int) bool {
 			if pos == m.end {
 				break
 			}
+
 			value := le.Uint32(frame[pos:]) - le.Uint32(draft[pos:])
 			if pos < model.searchEnd && isReference(draft, pos) && model.predictCorrection(draft, pos, m.diagonal) == value {
 				model.applyCorrection(draft, pos, m.diagonal, value)
 				continue
 			}
+
+			// Choose a code from which Patch can find the value. Only codeNew needs bytes in the values
+			// section.
 			value -= editBias(draft, pos, m.diagonal)
 			code := seenCode(value)
 			if *model.similarEntry(draft, pos) == value {
@@ -186,21 +215,25 @@ func (e *encoder) findEdits(frame []byte, matches []match, maxSize int) bool {
 			if len(out[gaps])+len(out[codes])+len(out[values]) > maxSize {
 				return false
 			}
+
 			model.applyEdit(draft, pos, m.diagonal, value)
 			lastEditEnd = pos + wordSize
 		}
 	}
+
 	return maxSize >= 0
 }
 
-// frameWriter compresses all frames as one stream, so that each has the earlier ones as its context.
+// frameWriter compresses all frames as one zstd stream, so that a frame can refer to the bytes of earlier
+// frames.
 type frameWriter struct {
 	delta  io.Writer
 	window int
 	zstd   *zstd.Encoder
 }
 
-// start begins the delta, given the size of the first frame. A short target gets a small encoder.
+// start writes the version byte, and creates the zstd encoder. A short first frame means a short target, which
+// gets an encoder that needs less memory.
 func (w *frameWriter) start(firstFrameSize int) (err error) {
 	level := zstd.SpeedBetterCompression
 	if firstFrameSize < 64<<10 {
@@ -209,6 +242,7 @@ func (w *frameWriter) start(firstFrameSize int) (err error) {
 	if firstFrameSize < w.window/2 {
 		w.window = max(zstd.MinWindowSize, 1<<bits.Len(uint(firstFrameSize)))
 	}
+
 	if _, err := w.delta.Write([]byte{version}); err != nil {
 		return err
 	}
@@ -223,12 +257,14 @@ func (w *frameWriter) write(frame encodedFrame) error {
 			return err
 		}
 	}
+
 	header := binary.AppendUvarint(nil, uint64(frame.size))
 	if frame.size > 0 {
 		for _, n := range frame.sectionSizes {
 			header = binary.AppendUvarint(header, uint64(n))
 		}
 	}
+
 	_, err := w.zstd.Write(header)
 	for _, n := range frame.sectionSizes {
 		if err == nil {
@@ -242,6 +278,7 @@ func (w *frameWriter) write(frame encodedFrame) error {
 	return err
 }
 
+// close writes the end mark, and finishes the zstd stream.
 func (w *frameWriter) close() error {
 	if err := w.write(encodedFrame{}); err != nil {
 		return err

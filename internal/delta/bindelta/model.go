@@ -1,19 +1,35 @@
 package bindelta
 
-// referenceReach is how far behind an edit the model looks for references. Unchanged files thus cost no time.
+// referenceReach is the number of bytes after an edit or a correction in which the model looks for references.
+// Files without changes have no edits, so the model spends no time on them.
 const referenceReach = 4096
 
-// The codes of edits. Higher codes are indexes of model.seen.
+// The code of an edit states where its value comes from.
 const (
-	codeNew     = iota // the section of values has the difference from model.rough
-	codeSimilar        // the value is that of the last edit of a similar word
+	// codeNew means that the values section has the value, as its difference from the entry in model.rough.
+	codeNew = iota
+	// codeSimilar means that the value is the entry in model.similar.
+	codeSimilar
+	// firstSeenCode and all higher codes are indexes into model.seen, which has the value.
 	firstSeenCode
 )
 
-// model predicts the edits of one frame. Diff and Patch update it in the same way.
+// model predicts the edits of one frame. An edit adds a value to a word of 32 bits in the draft, which is the
+// frame as copied from the base. Diff and Patch update their models in the same way, so both make the same
+// predictions, and the delta needs to contain only what the model gets wrong. The model is part of the format,
+// and must not change.
 //
-// A reference is a word that looks like the relative address in an x86 instruction. The model learns from the edits of
-// references how far each part of the base has moved. It then corrects later references to that part without an edit.
+// It makes two kinds of predictions:
+//
+// 1. Machine code. A reference is a word that looks like the relative address in an x86 instruction. When a function
+// moves, all references to it change. From the edit of one reference, the model learns how far the destination has
+// moved. It then corrects later references to the same region of the base by itself, without an edit.
+//
+// 2. Any other edit. Words with the same high bits, such as pointers into one region, tend to change by the same
+// value. So the model remembers the values of earlier edits, and an edit can name such a value by a code of one byte.
+//
+// In all functions of this file, frame is being corrected from left to right. The bytes before position p are final, and
+// the bytes from p on are still the draft. diagonal is the offset in the base minus p, for the match that contains p.
 type model struct {
 	fineMoves, coarseMoves [1 << 13]move   // by the address that a reference points to
 	similar                [1 << 12]uint32 // values by the high bits of the word
@@ -22,18 +38,22 @@ type model struct {
 	searchEnd              int             // where the search for references ends
 }
 
+// A move records how far a region of the base has moved.
 type move struct{ key, shift uint32 }
 
-// isReference reports whether a call, or an operand relative to the instruction pointer, has its address at p. The
-// bytes before p are final, and those from p on are the draft.
+// isReference reports whether the word at p looks like the relative address of a call, or of an operand in
+// memory.
 func isReference(frame []byte, p int) bool {
 	return p > 0 && (frame[p-1] == 0xe8 || frame[p-1]&0xc7 == 5) && frame[p+3]+4 < 8 && le.Uint32(frame[p:])+256 > 512
 }
 
-// nextReference returns the position of the first reference in frame[p:end] that is within reach, or else end.
+// nextReference returns the position of the first reference in frame[p:end] that begins before m.searchEnd. It
+// returns end if there is none.
 func (m *model) nextReference(frame []byte, p, end int) int {
 	const ones, highs = 0x0101010101010101, 0x8080808080808080
 	for limit := min(end, m.searchEnd); p < limit; p++ {
+		// Skip ahead to the next position that follows an opcode, testing 8 bytes at once. The XOR turns each
+		// wanted byte into zero, and (x-ones)&^x&highs has its lowest set bit in the first zero byte of x.
 		for p > 0 && p+8 <= limit {
 			w := le.Uint64(frame[p-1:])
 			call := w ^ 0xe8*ones
@@ -44,6 +64,7 @@ func (m *model) nextReference(frame []byte, p, end int) int {
 			}
 			p += 8
 		}
+
 		if p < limit && isReference(frame, p) {
 			return p
 		}
@@ -51,7 +72,8 @@ func (m *model) nextReference(frame []byte, p, end int) int {
 	return end
 }
 
-// moveEntries returns the entries for the address that the reference at p points to, and their keys.
+// moveEntries returns the entries of both tables for the destination of the reference at p. An entry belongs
+// to that destination only if it has the key that is returned with it.
 func (m *model) moveEntries(frame []byte, p int, diagonal int64) (fine, coarse *move, fineKey, coarseKey uint32) {
 	address := uint32(int64(p)+diagonal) + le.Uint32(frame[p:])
 	fineKey = address>>6 + 1
@@ -59,7 +81,11 @@ func (m *model) moveEntries(frame []byte, p int, diagonal int64) (fine, coarse *
 	return &m.fineMoves[hash32(fineKey)>>19], &m.coarseMoves[hash32(coarseKey)>>19], fineKey, coarseKey
 }
 
-// predictCorrection returns the value to add to the reference at p.
+// predictCorrection returns the amount to add to the reference at p, or 0 if the model has no move for its
+// destination.
+//
+// A relative address grows by the shift of its destination, and shrinks by the shift of the reference itself.
+// The reference has shifted by -diagonal.
 func (m *model) predictCorrection(frame []byte, p int, diagonal int64) uint32 {
 	switch fine, coarse, fineKey, coarseKey := m.moveEntries(frame, p, diagonal); {
 	case fine.key == fineKey:
@@ -70,7 +96,8 @@ func (m *model) predictCorrection(frame []byte, p int, diagonal int64) uint32 {
 	return 0
 }
 
-// applyCorrection adds a right guess to the reference at p.
+// applyCorrection adds a result of predictCorrection to the reference at p. The prediction may have come from
+// the coarse table, so it also records the move in the fine table. A correction of 0 changes nothing.
 func (m *model) applyCorrection(frame []byte, p int, diagonal int64, correction uint32) {
 	if correction != 0 {
 		fine, _, key, _ := m.moveEntries(frame, p, diagonal)
@@ -80,7 +107,9 @@ func (m *model) applyCorrection(frame []byte, p int, diagonal int64, correction 
 	}
 }
 
-// editBias returns what an edit at p adds besides its value. The value for a reference is the move of its destination.
+// editBias returns the amount that an edit at p adds to the word in addition to its value. For a reference
+// that is the diagonal, so the value is just the shift of the destination, wherever the reference itself has
+// moved.
 func editBias(frame []byte, p int, diagonal int64) uint32 {
 	if isReference(frame, p) {
 		return uint32(diagonal)
@@ -88,7 +117,7 @@ func editBias(frame []byte, p int, diagonal int64) uint32 {
 	return 0
 }
 
-// applyEdit applies an edit at p, and learns from it.
+// applyEdit adds value and the editBias to the word at p, and records the value for later predictions.
 func (m *model) applyEdit(frame []byte, p int, diagonal int64, value uint32) {
 	if isReference(frame, p) {
 		fine, coarse, fineKey, coarseKey := m.moveEntries(frame, p, diagonal)
@@ -99,14 +128,20 @@ func (m *model) applyEdit(frame []byte, p int, diagonal int64, value uint32) {
 	m.searchEnd = p + referenceReach
 }
 
+// similarEntry returns the entry with the value of the last edit of a word that had the same high 20 bits as
+// the word at p.
 func (m *model) similarEntry(frame []byte, p int) *uint32 {
 	return &m.similar[hash32(le.Uint32(frame[p:])>>12)>>20]
 }
 
+// roughEntry is like similarEntry for the high 16 bits. A value that is not predicted is stored as its
+// difference from this entry.
 func (m *model) roughEntry(frame []byte, p int) *uint32 {
 	return &m.rough[hash32(le.Uint32(frame[p:])>>16)>>22]
 }
 
+// seenCode hashes a value to its index in model.seen, which is from firstSeenCode to 255.
 func seenCode(value uint32) byte { return byte(firstSeenCode + hash32(value)>>16%(256-firstSeenCode)) }
 
+// hash32 is a multiplicative hash. Its high bits are mixed best, so callers use those.
 func hash32(v uint32) uint32 { return v * 0x9e3779b1 }

@@ -10,14 +10,16 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// Patch returns the target as a stream. It starts no goroutines, and needs at most 48 MiB whatever the delta says.
+// Patch applies a delta to its base, and returns the target as a stream. It starts no goroutines, and needs at
+// most 48 MiB for any delta, even a hostile one.
 //
-// Its work is proportional to its input plus its output. The caller must bound the output, and check its digest: a
-// wrong base usually gives a wrong target and no error.
+// Its work is proportional to the size of the delta plus the size of the output. The caller must limit the
+// output, and check its digest: a wrong base usually gives a wrong target and no error.
 func Patch(base io.ReaderAt, baseSize int64, delta io.Reader) io.ReadCloser {
 	return &patcher{base: baseCache{base: base, size: baseSize}, delta: delta}
 }
 
+// patcher is the reader that Patch returns. It decodes one frame at a time.
 type patcher struct {
 	base         baseCache
 	delta        io.Reader
@@ -49,6 +51,7 @@ func (r *patcher) Close() error {
 	return nil
 }
 
+// start checks the version byte, and creates the zstd decoder.
 func (r *patcher) start() (err error) {
 	in := bufio.NewReader(r.delta)
 	if v, err := in.ReadByte(); err != nil {
@@ -64,27 +67,31 @@ func (r *patcher) start() (err error) {
 
 func readError(err error) error { return fmt.Errorf("read the delta: %w", shortReadError(err)) }
 
-// decodeFrame decodes a frame into unread.
+// decodeFrame decodes the next frame into r.unread. It returns io.EOF after the last frame.
 func (r *patcher) decodeFrame() error {
 	if r.decompressed == nil {
 		if err := r.start(); err != nil {
 			return err
 		}
 	}
+
 	size, frameSections, err := r.readFrame()
 	if err != nil {
 		return err
 	}
+
 	r.frame = grow(r.frame, size+wordSize)
 	clear(r.frame[size:])
 	if !r.buildDraft(parser{sections: frameSections}, size) || !r.applyEdits(parser{sections: frameSections}) {
 		return errCorrupt
 	}
+
 	r.unread = r.frame[:size]
 	return r.base.err
 }
 
-// grow is resize for sizes that the delta chooses. It allocates at most twice.
+// grow is like resize, for sizes that come from the untrusted delta. The second allocation has the maximum
+// size, so that a series of growing frames cannot cause an allocation each.
 func grow(b []byte, n int) []byte {
 	if b != nil && n > cap(b) {
 		return make([]byte, n, maxFrame+wordSize)
@@ -92,6 +99,8 @@ func grow(b []byte, n int) []byte {
 	return resize(b, n)
 }
 
+// readFrame reads the next frame, and returns the size of its part of the target and its sections. It returns
+// io.EOF at the end mark.
 func (r *patcher) readFrame() (int, sections, error) {
 	var frameSections sections
 	size, err := binary.ReadUvarint(r.decompressed)
@@ -117,6 +126,7 @@ func (r *patcher) readFrame() (int, sections, error) {
 		}
 		ends[i+1] = ends[i] + n
 	}
+
 	r.body = grow(r.body, int(ends[numSections]))
 	if _, err := io.ReadFull(r.decompressed, r.body); err != nil {
 		return 0, frameSections, readError(err)
@@ -127,7 +137,8 @@ func (r *patcher) readFrame() (int, sections, error) {
 	return int(size), frameSections, nil
 }
 
-// buildDraft fills the frame with matches and literals. It reports whether they are valid.
+// buildDraft fills the first size bytes of r.frame with the matches and the literals. It reports whether their
+// sections are valid.
 func (r *patcher) buildDraft(in parser, size int) bool {
 	literalsLeft := in.sections[literals]
 	previousEnd := 0
@@ -141,23 +152,32 @@ func (r *patcher) buildDraft(in parser, size int) bool {
 		previousEnd = m.end
 		r.base.read(r.frame[m.start:m.end], int64(m.start)+m.diagonal)
 	}
+
+	// The remaining literals must fill the frame exactly, and the sections of the matches must be used up.
 	copy(r.frame[previousEnd:size], literalsLeft)
 	return len(literalsLeft) == size-previousEnd && len(in.sections[lengths])+len(in.sections[origins])+len(in.sections[seeks]) == 0
 }
 
-// applyEdits corrects the draft. It reports whether the edits are valid.
+// applyEdits turns the draft in r.frame into the target. It applies the edits of the delta, and between them
+// the corrections that the model predicts. It reports whether the edits are valid.
+//
+// It must update the model in the same way as encoder.findEdits.
 func (r *patcher) applyEdits(in parser) bool {
 	r.model = model{}
 	frame := r.frame
 	model := &r.model
+
 	pos := 0
 	editPos := in.nextEdit(0)
 	for len(in.sections[skips]) > 0 {
 		m := in.nextMatch()
 		for pos = max(pos, m.start); pos < m.end; pos += wordSize {
+			// An edit that the loop has passed is invalid: it begins in the literals, or overlaps an earlier
+			// change.
 			if editPos < pos || in.invalid {
 				return false
 			}
+
 			pos = model.nextReference(frame, pos, min(editPos, m.end))
 			if pos == m.end {
 				break
@@ -165,6 +185,7 @@ func (r *patcher) applyEdits(in parser) bool {
 				model.applyCorrection(frame, pos, m.diagonal, model.predictCorrection(frame, pos, m.diagonal))
 				continue
 			}
+
 			var value uint32
 			switch code := in.readByte(codes); code {
 			case codeNew:
@@ -181,14 +202,16 @@ func (r *patcher) applyEdits(in parser) bool {
 	return !in.invalid && editPos == noEdit && len(in.sections[codes])+len(in.sections[values]) == 0
 }
 
-// parser takes numbers from the sections of a frame. If one is missing or out of range, it sets bad.
+// parser reads numbers from the sections of a frame, and removes them from its copy of the slices. If a number
+// is missing or out of range, it sets invalid, which the caller must check.
 type parser struct {
 	sections     sections
 	recent       recentDiagonals
-	lastMatchEnd int // of the last match
+	lastMatchEnd int
 	invalid      bool
 }
 
+// nextMatch reads the next match. The caller must check that it lies within the frame and the base.
 func (in *parser) nextMatch() (m match) {
 	m.start = in.lastMatchEnd + in.readLength(skips)
 	m.end = m.start + in.readLength(lengths)
@@ -199,9 +222,11 @@ func (in *parser) nextMatch() (m match) {
 	return m
 }
 
+// noEdit is a position beyond any real edit. It means that no edit is left.
 const noEdit = 4 * maxFrame
 
-// nextEdit returns the position of the edit after the one that ended at end.
+// nextEdit returns the position of the next edit, or noEdit. end is the position at which the previous edit
+// ended.
 func (in *parser) nextEdit(end int) int {
 	if len(in.sections[gaps]) == 0 {
 		return noEdit
@@ -209,6 +234,7 @@ func (in *parser) nextEdit(end int) int {
 	return end + in.readLength(gaps)
 }
 
+// readLength reads a uvarint from a section. The result is at most maxFrame, even if the number is invalid.
 func (in *parser) readLength(section int) int {
 	v, n := binary.Uvarint(in.sections[section])
 	in.sections[section] = in.sections[section][max(n, 0):]

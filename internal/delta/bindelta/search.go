@@ -5,6 +5,8 @@ import (
 	"math/bits"
 )
 
+// The search rates a diagonal by its score, which is the number of bytes in a window that are equal in the
+// frame and the base. These constants are not part of the format.
 const (
 	goodScore     = 20   // of 32 bytes, how many must be equal to stay on a diagonal without a search
 	literalScore  = 28   // of span bytes, how many must be equal to cost as little as compressed literals
@@ -17,23 +19,39 @@ const (
 	maxScoreDrop  = 64   // how far the score of an extension may fall below its best
 )
 
-// searcher finds the matches of one frame. It follows a diagonal while most bytes are equal. Elsewhere it looks for a
-// better one: among the recent diagonals, near the current one with short seeds, and in the index.
+// searcher finds the matches of one frame. A match is a range of the frame that is mostly equal to a range of
+// the base, and its diagonal is the offset in the base minus the position in the frame.
+//
+// The searcher moves through the frame, and follows the current diagonal while most bytes are equal. Where
+// they are not, it looks for a better diagonal in three places:
+//   - near the current offset in the base, by seeds of only 8 bytes, which finds small insertions and deletions,
+//   - among the diagonals that it has used recently,
+//   - in the index of the whole base.
+//
+// Tables of addresses need another method, which is in table.go.
 type searcher struct {
-	base        baseCache
-	index       *seedIndex
-	frame       []byte
-	matches     []match // the last one is on the current diagonal, and may still grow
+	base  baseCache
+	index *seedIndex
+
+	frame []byte
+	// The last of the matches is on the current diagonal, and may still grow.
+	matches     []match
 	recent      recentDiagonals
 	tableSearch tableSearch
-	prefetchSum uint32 // keeps the compiler from removing index.touch
-	// near holds the low bits of offsets in the base, by the hash of 8 bytes. The range that was added last is
-	// nearStart to nearEnd.
+
+	// prefetchSum takes the results of seedIndex.prefetch, so that the compiler does not remove its loads.
+	prefetchSum uint32
+
+	// near is a hash table of the base around the current offset. It maps the hash of 8 bytes to the low 32
+	// bits of their offset. nearStart and nearEnd are the range of the base that was added last.
 	near               [1 << nearBits]uint32
 	nearStart, nearEnd int64
 }
 
+// search returns the matches of a frame, in order. They are valid until the next call. If ctx ends, it returns
+// the matches that it has found so far.
 func (s *searcher) search(ctx context.Context, frame []byte) []match {
+	// Begin with an empty match on diagonal 0, so that there always is a last match.
 	s.frame = frame
 	s.matches = append(s.matches[:0], match{})
 	s.recent = recentDiagonals{}
@@ -47,6 +65,9 @@ func (s *searcher) search(ctx context.Context, frame []byte) []match {
 		if steps%4096 == 0 && ctx.Err() != nil {
 			break
 		}
+
+		// Choose a diagonal for pos: that of a table, or else the current one, or else a better one. The next
+		// length bytes then belong to the match, even if they differ.
 		unmatched := pos - s.lastMatch().end
 		length := tableWindow / 2
 		diagonal, found := s.tableDiagonal(pos)
@@ -58,9 +79,12 @@ func (s *searcher) search(ctx context.Context, frame []byte) []match {
 		if !found {
 			diagonal, found = s.findBetterDiagonal(pos, unmatched)
 		}
+
 		if !found {
 			if pos >= batchEnd {
-				// The step grows in new data. It is odd, so that it meets the stride of the index.
+				// The longer nothing has matched, the larger is the step, so new data is skipped quickly. The
+				// step is odd and the stride of the index is a power of 2, so some position still meets an
+				// indexed seed.
 				step = min(unmatched>>6, 30) | 1
 				batchEnd = pos + prefetchBatch*step
 				s.prefetchSum += s.index.prefetch(frame[min(pos+step, len(frame)):min(batchEnd+seedSize, len(frame))], step)
@@ -68,11 +92,14 @@ func (s *searcher) search(ctx context.Context, frame []byte) []match {
 			pos += step
 			continue
 		}
+
 		s.followDiagonal(pos, diagonal)
 		pos = s.skipEqual(pos+length, diagonal)
 		s.lastMatch().end, batchEnd = pos, 0
 	}
 	s.lastMatch().end = s.extendForward(*s.lastMatch(), len(frame))
+
+	// Drop the matches that are too short for the format.
 	kept := s.matches[:0]
 	for _, m := range s.matches {
 		if m.end-m.start >= minMatch {
@@ -84,19 +111,25 @@ func (s *searcher) search(ctx context.Context, frame []byte) []match {
 
 func (s *searcher) lastMatch() *match { return &s.matches[len(s.matches)-1] }
 
-// findBetterDiagonal looks for a diagonal that is worth a new match at p. The last match ended lost bytes before.
+// findBetterDiagonal looks for a diagonal that is worth a new match at pos, and returns the best candidate.
+// unmatched is the number of bytes since the end of the last match.
 func (s *searcher) findBetterDiagonal(pos, unmatched int) (diagonal int64, found bool) {
 	current, word := s.lastMatch().diagonal, le.Uint64(s.frame[pos:])
 	bestGain := 0
+	// currentScore is computed only when the first candidate needs it.
 	currentScore := -1
+
+	// try keeps the diagonal d if its first 8 bytes are equal, and it gains more than the earlier candidates.
 	try := func(d int64) {
 		if old := s.base.bytesAt(int64(pos) + d); len(old) < 8 || le.Uint64(old) != word {
 			return
 		}
+
 		if currentScore < 0 {
 			currentScore = s.score(pos, current, scoreWindow)
 		}
 		gain := s.switchGain(pos, d, currentScore)
+		// The current diagonal gains nothing over itself, but is acceptable if half of its bytes are equal.
 		if d == current && currentScore >= scoreWindow/2 {
 			gain = 1
 		}
@@ -105,29 +138,36 @@ func (s *searcher) findBetterDiagonal(pos, unmatched int) (diagonal int64, found
 			diagonal = d
 		}
 	}
+
+	// Search near the current diagonal only while the last match is not far behind.
 	if unmatched < 8<<10 {
 		baseOffset := int64(pos) + current
 		if unmatched&63 == 0 || baseOffset+64 > s.nearEnd {
 			s.addNear(baseOffset)
 		}
 		try(current)
-		// Entries from elsewhere would cost a read of the base.
+
+		// Ignore entries that remain from distant parts of the base, since trying them would cost a read.
 		if d := int64(int32(s.near[hashNear(word)] - uint32(baseOffset))); max(d, -d) < 64<<10 {
 			try(current + d)
 		}
+
 		if unmatched < 256 {
 			for _, d := range s.recent[1:4] {
 				try(d)
 			}
 		}
 	}
+
 	if offset := s.index.find(s.frame[pos:]); offset >= 0 {
 		try(offset - int64(pos))
 	}
 	return diagonal, bestGain > 0
 }
 
-// switchGain estimates what a change to the diagonal at p saves.
+// switchGain estimates how much a change to the given diagonal at p saves, in equal bytes. It compares the
+// diagonal with the current one, whose score is currentScore, and with literals. The change pays if the result
+// is positive.
 func (s *searcher) switchGain(p int, diagonal int64, currentScore int) int {
 	gain := s.score(p, diagonal, scoreWindow) - max(currentScore, literalScore)
 	if gain <= nearCost {
@@ -139,7 +179,7 @@ func (s *searcher) switchGain(p int, diagonal int64, currentScore int) int {
 	return gain - nearCost
 }
 
-// addNear makes sure that near has the base around the offset.
+// addNear adds the bytes of the base around offset to s.near, except for the range that was added last.
 func (s *searcher) addNear(offset int64) {
 	start := max(offset-nearAhead/4, 0)
 	end := min(offset+nearAhead, s.base.size-8)
@@ -147,6 +187,8 @@ func (s *searcher) addNear(offset int64) {
 		s.nearStart = start
 		s.nearEnd = start
 	}
+
+	// Only every second offset is added.
 	for s.nearEnd < end {
 		old := s.base.bytesAt(s.nearEnd)
 		n := min(len(old)-7, int(end-s.nearEnd))
@@ -157,25 +199,30 @@ func (s *searcher) addNear(offset int64) {
 	}
 }
 
+// hashNear returns the index in searcher.near for 8 bytes.
 func hashNear(word uint64) uint64 { return word * 0x9e3779b97f4a7c15 >> (64 - nearBits) }
 
-// score counts the equal bytes among the n at p.
+// score returns how many of the n bytes at p are equal to the base on the given diagonal.
 func (s *searcher) score(p int, diagonal int64, n int) int {
 	return countEqual(s.frame[p:], s.base.bytesAt(int64(p)+diagonal), n)
 }
 
-// countEqual counts the equal bytes among the first n. It looks only at whole groups of 8.
+// countEqual returns how many of the first n bytes of a and b are equal. It compares only whole groups of 8
+// bytes.
 func countEqual(a, b []byte, n int) (equal int) {
 	const lows = 0x7f7f7f7f7f7f7f7f
 	n = min(n, len(a), len(b))
 	for i := 0; i+8 <= n; i += 8 {
+		// An equal byte is zero in x. Adding 0x7f to the low 7 bits of a byte carries into the top bit, unless
+		// they are all zero. So the expression leaves exactly one bit for each zero byte.
 		x := le.Uint64(a[i:]) ^ le.Uint64(b[i:])
 		equal += bits.OnesCount64(^(x&lows + lows | x | lows))
 	}
 	return equal
 }
 
-// skipEqual returns the first position from p on at which the diagonal differs.
+// skipEqual returns the first position from p on at which the frame differs from the base on the given
+// diagonal, or at which one of them ends.
 func (s *searcher) skipEqual(p int, diagonal int64) int {
 	for {
 		old := s.base.bytesAt(int64(p) + diagonal)
@@ -187,19 +234,23 @@ func (s *searcher) skipEqual(p int, diagonal int64) int {
 	}
 }
 
-// followDiagonal makes the last match one on the diagonal that reaches p. It shares the bytes before p between that match, the
-// earlier ones and literals.
+// followDiagonal makes the given diagonal the current one, for a match that continues at pos. It divides the
+// bytes before pos among that match, the earlier matches and literals, so that the total cost is low.
 func (s *searcher) followDiagonal(pos int, diagonal int64) {
 	last := s.lastMatch()
 	if last.diagonal == diagonal && pos-last.end <= 8 && int64(last.start)+diagonal >= 0 {
 		return
 	}
+
+	// Finish the last match. The new match may not begin before floor.
 	last.end = s.extendForward(*last, pos)
 	floor := max(last.end-maxLookBack, 0)
 	if last.diagonal == diagonal {
 		floor = last.end
 	}
-	// Walk back, and compare the cost of the new diagonal with that of what covers each byte now.
+
+	// Walk back from pos, and sum up what the new diagonal gains over the match or literal that covers each
+	// byte now. The new match starts where that sum is highest.
 	start := pos
 	i := len(s.matches) - 1
 	for q, sum, best := pos-1, 0, 0; q >= floor && int64(q)+diagonal >= 0 && sum > best-maxScoreDrop; q-- {
@@ -207,6 +258,7 @@ func (s *searcher) followDiagonal(pos int, diagonal int64) {
 			i--
 		}
 		m := s.matches[i]
+
 		sum += s.byteGain(q, diagonal)
 		if q >= m.start && q < m.end {
 			sum -= s.byteGain(q, m.diagonal)
@@ -214,6 +266,7 @@ func (s *searcher) followDiagonal(pos int, diagonal int64) {
 				sum += nearCost // that match is no longer needed
 			}
 		}
+
 		if sum > best {
 			start = q
 			best = sum
@@ -221,6 +274,8 @@ func (s *searcher) followDiagonal(pos int, diagonal int64) {
 			break
 		}
 	}
+
+	// Remove the matches that the new one covers completely, and shorten the match that it covers in part.
 	for len(s.matches) > 1 && s.lastMatch().start >= start {
 		s.matches = s.matches[:len(s.matches)-1]
 	}
@@ -232,7 +287,8 @@ func (s *searcher) followDiagonal(pos int, diagonal int64) {
 	}
 }
 
-// extendForward returns the best end of the match, up to limit.
+// extendForward returns the best end for a match, from m.end up to limit. That is the position at which the
+// added bytes gain most over literals.
 func (s *searcher) extendForward(m match, limit int) int {
 	for p, sum, best := m.end, 0, 0; p < limit && int64(p)+m.diagonal < s.base.size && sum > best-maxScoreDrop; p++ {
 		sum += s.byteGain(p, m.diagonal)
@@ -244,7 +300,8 @@ func (s *searcher) extendForward(m match, limit int) int {
 	return m.end
 }
 
-// byteGain is what a match gains over a literal at p, which must have a byte of the base on the diagonal.
+// byteGain returns what is gained if the byte at p is part of a match on the given diagonal, instead of a
+// literal. It is negative if the byte differs. The offset p+diagonal must be inside the base.
 func (s *searcher) byteGain(p int, diagonal int64) int {
 	if s.base.bytesAt(int64(p) + diagonal)[0] == s.frame[p] {
 		return 2
@@ -252,6 +309,7 @@ func (s *searcher) byteGain(p int, diagonal int64) int {
 	return -1
 }
 
+// commonPrefix returns the number of equal bytes at the start of a and b.
 func commonPrefix(a, b []byte) int {
 	n := min(len(a), len(b))
 	i := 0
@@ -259,16 +317,19 @@ func commonPrefix(a, b []byte) int {
 		if x := le.Uint64(a[i:]) ^ le.Uint64(b[i:]); x != 0 {
 			return i + firstByte(x)
 		}
-		// The comparison of strings uses vector instructions.
+
+		// After 64 equal bytes, try steps of 256 bytes. Comparing them as strings uses vector instructions,
+		// and copies nothing.
 		for i&63 == 56 && i+264 <= n && string(a[i+8:i+264]) == string(b[i+8:i+264]) {
 			i += 256
 		}
 	}
+
 	for i < n && a[i] == b[i] {
 		i++
 	}
 	return i
 }
 
-// firstByte returns the index of the lowest byte that is not zero.
+// firstByte returns the index of the lowest byte of x that is not zero.
 func firstByte(x uint64) int { return bits.TrailingZeros64(x) / 8 }

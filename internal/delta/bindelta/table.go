@@ -1,22 +1,36 @@
 package bindelta
 
-// In a table of addresses, such as the functions or relocations of a program, every row changes and all rows look
-// alike. Equal bytes do not show the right diagonal there. It is the one on which the words change by few values.
+// Programs contain tables of addresses, such as the lists of their functions or relocations. In a new version,
+// every row of such a table changes, and all rows look alike. So the number of equal bytes does not show which
+// rows of the base belong to which rows of the frame.
+//
+// The search in this file subtracts the words of the base from those of the frame instead. On the right
+// diagonal (offset in the base minus position in the frame), the addresses have all moved by the same few
+// amounts, so there are few distinct differences. Their number is called the variety.
 const (
-	rowSize     = 24  // a multiple of the usual sizes
-	tableWindow = 384 // the number of bytes by which a diagonal is judged
-	lowVariety  = 28
+	// rowSize is a multiple of the usual sizes of a row.
+	rowSize = 24
+	// tableWindow is the number of bytes that are compared to rate a diagonal.
+	tableWindow = 384
+	// lowVariety is the variety up to which the current diagonal is kept without a search.
+	lowVariety = 28
 )
 
-// tableSearch is the state of the search in tables.
+// tableSearch is the state of the search in tables, for one frame.
 type tableSearch struct {
-	nextAttempt    int // the position of the next attempt
-	failures       int // each widens the next search, and delays it
-	diagonalsTried int // the number of diagonals so far
-	baseBuf        []byte
+	// nextAttempt is the position in the frame before which no search is made.
+	nextAttempt int
+	// failures counts the failed attempts in a row. Each doubles the range of the next search, and the
+	// distance to it.
+	failures int
+	// diagonalsTried counts the diagonals that have been rated, to limit the work.
+	diagonalsTried int
+	// baseBuf is a reused buffer for bytes of the base.
+	baseBuf []byte
 }
 
-// tableDiagonal returns the diagonal for the table at p, if there is one.
+// tableDiagonal returns the diagonal for the table at pos. found is false if the frame has no table there, or
+// no diagonal fits it.
 func (s *searcher) tableDiagonal(pos int) (diagonal int64, found bool) {
 	state := &s.tableSearch
 	aligned := pos &^ 3
@@ -25,6 +39,8 @@ func (s *searcher) tableDiagonal(pos int) (diagonal int64, found bool) {
 		countEqual(s.frame[pos:], s.frame[pos+rowSize:], 2*rowSize) < rowSize {
 		return 0, false
 	}
+
+	// Rate the current diagonal first.
 	rows := s.frame[aligned : aligned+tableWindow]
 	state.baseBuf = resize(state.baseBuf, tableWindow)
 	s.base.read(state.baseBuf, baseOffset)
@@ -39,6 +55,8 @@ func (s *searcher) tableDiagonal(pos int) (diagonal int64, found bool) {
 		state.baseBuf = resize(state.baseBuf, int(min(baseOffset+radius+tableWindow, s.base.size)-start))
 		s.base.read(state.baseBuf, start)
 		state.diagonalsTried += len(state.baseBuf) / 8
+
+		// Another diagonal must be better than the current one by at least a quarter.
 		bestVariety = bestVariety * 3 / 4
 		for i := 0; i+tableWindow <= len(state.baseBuf); i += 8 {
 			if n := variety(rows, state.baseBuf[i:], bestVariety); n < bestVariety {
@@ -48,6 +66,7 @@ func (s *searcher) tableDiagonal(pos int) (diagonal int64, found bool) {
 			}
 		}
 	}
+
 	if found {
 		state.failures = 0
 	} else {
@@ -57,9 +76,11 @@ func (s *searcher) tableDiagonal(pos int) (diagonal int64, found bool) {
 	return diagonal, found
 }
 
-// variety estimates the number of distinct differences between the words of a and b. Differences that are far apart
-// count twice. It stops at the limit.
+// variety subtracts each 32-bit word of b from that of a, and estimates the number of distinct differences. A
+// difference counts twice if it is also far from all earlier ones. It stops counting once it has reached
+// limit.
 func variety(a, b []byte, limit int) (n int) {
+	// These are hash sets of the differences so far: of their exact values, and of their high 19 bits.
 	var exact, rough [256]byte
 	for i := 0; i+4 <= len(a) && n < limit; i += 4 {
 		d := le.Uint32(a[i:]) - le.Uint32(b[i:])

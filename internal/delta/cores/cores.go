@@ -10,20 +10,29 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// Run calls fn on a thread of low priority, and waits for it.
+// Run calls fn on a new thread of low priority, waits for it, and returns its error. Goroutines that fn starts
+// do not get the low priority.
 func Run(fn func() error) error {
 	done := make(chan error, 1)
 	go func() {
-		runtime.LockOSThread() // never unlocked, so the thread ends with the goroutine
+		// The thread is never unlocked, so it ends with this goroutine, and no other goroutine runs at its
+		// priority.
+		runtime.LockOSThread()
 		lower()
 		done <- fn()
 	}()
 	return <-done
 }
 
-// Map runs a pipeline. next returns one job after another, and then io.EOF. Up to n workers turn jobs into results, and
-// emit gets these in the order of the jobs. Each worker calls newWorker before its first job, so it can keep its own
-// buffers. At most n+2 jobs and results exist at a time. Map returns the first error, when all its calls have ended.
+// Map runs a pipeline of three stages on threads of low priority:
+//
+//   - next returns one job after another, and then io.EOF.
+//   - Up to n workers turn jobs into results. Each worker calls newWorker before its first job, and uses the returned
+//     function for all its jobs, so that function can keep its own buffers.
+//   - emit receives the results in the order of their jobs.
+//
+// At most n+2 jobs and results exist at a time. Map returns the first error, after all calls of these
+// functions have ended.
 func Map[J, R any](
 	ctx context.Context, n int, next func() (J, error), newWorker func() func(J) (R, error), emit func(R) error,
 ) error {
@@ -31,11 +40,16 @@ func Map[J, R any](
 		job    J
 		result chan R
 	}
+
 	n = max(n, 1)
 	g, ctx := errgroup.WithContext(ctx)
 	start := func(fn func() error) { g.Go(func() error { return Run(fn) }) }
+
+	// Each task has its own channel for its result. order holds these channels in the order of the jobs, and
+	// its capacity limits how far next can run ahead of emit.
 	tasks := make(chan task)
 	order := make(chan chan R, n)
+
 	worker := func() error {
 		work := sync.OnceValue(newWorker)
 		for t := range tasks {
@@ -47,6 +61,8 @@ func Map[J, R any](
 		}
 		return nil
 	}
+
+	// Read the jobs. Workers are started one by one, so a short input needs only a few threads.
 	start(func() error {
 		defer close(tasks)
 		for i := 0; ctx.Err() == nil; i++ {
@@ -57,6 +73,7 @@ func Map[J, R any](
 			} else if err != nil {
 				return err
 			}
+
 			if i < n {
 				start(worker)
 			}
@@ -66,12 +83,16 @@ func Map[J, R any](
 		}
 		return context.Cause(ctx)
 	})
+
+	// Emit the results.
 	start(func() error {
 		for {
 			result, err := receive(ctx, order)
+			// The channel is nil if order was closed after the last job, or if ctx has ended.
 			if result == nil {
 				return err
 			}
+
 			r, err := receive(ctx, result)
 			if err == nil {
 				err = emit(r)
@@ -81,9 +102,11 @@ func Map[J, R any](
 			}
 		}
 	})
+
 	return g.Wait()
 }
 
+// send sends v on a channel, unless ctx ends first.
 func send[T any](ctx context.Context, to chan<- T, v T) {
 	select {
 	case to <- v:
@@ -91,6 +114,8 @@ func send[T any](ctx context.Context, to chan<- T, v T) {
 	}
 }
 
+// receive returns the next value from a channel, or the zero value if the channel is closed. It returns an
+// error if ctx ends first.
 func receive[T any](ctx context.Context, from <-chan T) (v T, err error) {
 	select {
 	case v = <-from:

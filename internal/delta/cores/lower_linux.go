@@ -5,12 +5,14 @@ import (
 	"testing"
 )
 
-// niceness gives a thread about a tenth of a busy core. With less, the garbage collector would wait long for the thread,
-// and with it the whole program.
+// niceness gives a thread about a tenth of a busy core. With a smaller share, the garbage collector would have
+// to wait long for the thread, and that would delay the whole program.
 const niceness = 10
 
-// lower lowers the priority of the calling thread. It fails only if that is lower already. A test keeps its
-// priority, since the tests beside it would make it ten times slower.
+// lowerPriority lowers the priority of the calling thread.
+//
+// It skips the main thread, which never ends and would keep the low priority. It also does nothing in tests,
+// because other tests that run at the same time would make a test ten times slower.
 func lower() {
 	if tid := syscall.Gettid(); tid != syscall.Getpid() && !testing.Testing() { // the main thread never ends
 		_ = syscall.Setpriority(syscall.PRIO_PROCESS, tid, niceness)
