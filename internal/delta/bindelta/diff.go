@@ -30,28 +30,33 @@ func Diff(
 	// A frame takes at most 1/32 of the memory, and the index at most two fifths.
 	frameSize := min(maxFrame, int64(1)<<(bits.Len64(uint64(memory))-6))
 	var index *seedIndex
-	if err := cores.Run(func() (err error) {
+	err := cores.Run(func() (err error) {
 		index, err = newSeedIndex(ctx, &baseCache{base: base, size: baseSize}, memory*2/5)
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 
 	// The workers share the rest. zstd needs 6 MiB and two windows of two frames each, and two more frames
 	// wait in the pipeline. A worker holds a frame, its draft, the matches, the sections and its hash tables.
 	spareMemory := memory - int64(len(index.entries))*4 - 6<<20 - 6*frameSize
-	workers = max(1, int(min(int64(workers), spareMemory/(5*frameSize+2<<20))))
+	memoryPerWorker := 5*frameSize + 2<<20
+	workers = max(1, int(min(int64(workers), spareMemory/memoryPerWorker)))
 
 	in := frameReader{target: target, size: int(frameSize), free: make(chan []byte, workers+3)}
 	out := frameWriter{delta: delta, window: 2 * int(frameSize)}
-	err := cores.Map(ctx, workers, in.next, func() func([]byte) (encodedFrame, error) {
+	newWorker := func() func([]byte) (encodedFrame, error) {
 		e := &encoder{searcher: searcher{base: baseCache{base: base, size: baseSize}, index: index}}
 		return func(frame []byte) (encodedFrame, error) { return e.encode(ctx, frame), e.base.err }
-	}, func(f encodedFrame) error {
-		err := out.write(f)
-		in.free <- f.body
+	}
+	emit := func(frame encodedFrame) error {
+		err := out.write(frame)
+		in.free <- frame.body
 		return err
-	})
+	}
+
+	err = cores.Map(ctx, workers, in.next, newWorker, emit)
 	if err == nil {
 		err = context.Cause(ctx)
 	}
@@ -63,10 +68,13 @@ func Diff(
 
 // frameReader cuts the target into frames. Each frame has wordSize bytes of spare capacity, for its padding.
 type frameReader struct {
-	target               io.Reader
-	size                 int
-	free                 chan []byte
-	needsFullSize, atEOF bool
+	target io.Reader
+	size   int         // the size of a full frame
+	free   chan []byte // buffers of frames that have been written, for reuse
+
+	// needsFullSize is false until the first buffer is allocated. That buffer is small, since the target may be short.
+	needsFullSize bool
+	atEOF         bool
 }
 
 // next returns the next frame, or io.EOF after the last one.
@@ -104,9 +112,9 @@ func (r *frameReader) next() (frame []byte, err error) {
 
 // encodedFrame is a frame that is split into its sections, but not yet compressed.
 type encodedFrame struct {
-	size         int
+	size         int // the number of target bytes that the frame describes
 	sectionSizes [numSections]int
-	body         []byte // the sections
+	body         []byte // all sections, one after another
 }
 
 // encoder turns frames into sections. Each worker has its own encoder, which reuses its buffers for all
@@ -145,7 +153,7 @@ func (e *encoder) encode(ctx context.Context, frame []byte) encodedFrame {
 		recent.use(m.diagonal)
 		e.base.read(e.draft[m.start:m.end], int64(m.start)+m.diagonal)
 		previousEnd = m.end
-		unmatched -= (m.end - m.start)
+		unmatched -= m.end - m.start
 	}
 
 	// The sections may not be larger than the frame. If they would be, the whole frame becomes literals.
@@ -158,11 +166,12 @@ func (e *encoder) encode(ctx context.Context, frame []byte) encodedFrame {
 	// The draft now equals the frame, so the frame may be overwritten. The literals are taken from the draft.
 	result.body = frame[:0]
 	result.sectionSizes[literals] = unmatched
-	previousEnd = 0
 	for i, section := range out[:literals] {
 		result.body = append(result.body, section...)
 		result.sectionSizes[i] = len(section)
 	}
+
+	previousEnd = 0
 	for _, m := range matches {
 		result.body = append(result.body, e.draft[previousEnd:m.start]...)
 		previousEnd = m.end
@@ -197,6 +206,7 @@ func (e *encoder) findEdits(frame []byte, matches []match, maxSize int) bool {
 
 			value := le.Uint32(frame[pos:]) - le.Uint32(draft[pos:])
 			if pos < model.searchEnd && isReference(draft, pos) && model.predictCorrection(draft, pos, m.diagonal) == value {
+				// Patch makes the same prediction, so this word needs no edit.
 				model.applyCorrection(draft, pos, m.diagonal, value)
 				continue
 			}
@@ -209,9 +219,12 @@ func (e *encoder) findEdits(frame []byte, matches []match, maxSize int) bool {
 				code = codeSimilar
 			} else if model.seen[code] != value {
 				code = codeNew
-				out[values] = binary.AppendVarint(out[values], int64(int32(value-*model.roughEntry(draft, pos))))
+				difference := int32(value - *model.roughEntry(draft, pos))
+				out[values] = binary.AppendVarint(out[values], int64(difference))
 			}
-			out[gaps], out[codes] = binary.AppendUvarint(out[gaps], uint64(pos-lastEditEnd)), append(out[codes], code)
+
+			out[gaps] = binary.AppendUvarint(out[gaps], uint64(pos-lastEditEnd))
+			out[codes] = append(out[codes], code)
 			if len(out[gaps])+len(out[codes])+len(out[values]) > maxSize {
 				return false
 			}
@@ -228,8 +241,8 @@ func (e *encoder) findEdits(frame []byte, matches []match, maxSize int) bool {
 // frames.
 type frameWriter struct {
 	delta  io.Writer
-	window int
-	zstd   *zstd.Encoder
+	window int           // the size of the zstd window
+	zstd   *zstd.Encoder // nil until the first frame is written
 }
 
 // start writes the version byte, and creates the zstd encoder. A short first frame means a short target, which
@@ -251,6 +264,11 @@ func (w *frameWriter) start(firstFrameSize int) (err error) {
 	return err
 }
 
+// minOwnBlock is the size from which a section ends its zstd block. Each block has its own entropy codes, which then
+// fit the bytes of that section.
+const minOwnBlock = 256
+
+// write appends a frame to the delta. A frame of size 0 marks the end.
 func (w *frameWriter) write(frame encodedFrame) error {
 	if w.zstd == nil {
 		if err := w.start(frame.size); err != nil {
@@ -271,8 +289,8 @@ func (w *frameWriter) write(frame encodedFrame) error {
 			_, err = w.zstd.Write(frame.body[:n])
 		}
 		frame.body = frame.body[n:]
-		if err == nil && n >= 256 {
-			err = w.zstd.Flush() // a block of its own gives the section its own entropy codes
+		if err == nil && n >= minOwnBlock {
+			err = w.zstd.Flush()
 		}
 	}
 	return err

@@ -4,6 +4,23 @@ package bindelta
 // Files without changes have no edits, so the model spends no time on them.
 const referenceReach = 4096
 
+// The bytes that precede a relative address in x86 machine code.
+const (
+	callOpcode = 0xe8 // the instruction CALL
+
+	// A ModRM byte describes the operands of an instruction. If its bits in modRMMask are modRMRelative, an operand is in
+	// memory, at an address relative to the instruction pointer.
+	modRMMask     = 0xc7
+	modRMRelative = 0x05
+)
+
+// The sizes of the model's hash tables, as the number of bits in an index.
+const (
+	moveBits    = 13
+	similarBits = 12
+	roughBits   = 10
+)
+
 // The code of an edit states where its value comes from.
 const (
 	// codeNew means that the values section has the value, as its difference from the entry in model.rough.
@@ -31,33 +48,53 @@ const (
 // In all functions of this file, frame is being corrected from left to right. The bytes before position p are final, and
 // the bytes from p on are still the draft. diagonal is the offset in the base minus p, for the match that contains p.
 type model struct {
-	fineMoves, coarseMoves [1 << 13]move   // by the address that a reference points to
-	similar                [1 << 12]uint32 // values by the high bits of the word
-	rough                  [1 << 10]uint32 // values by even fewer bits
-	seen                   [256]uint32     // values by their hash
-	searchEnd              int             // where the search for references ends
+	// These hash tables record how far the regions of the base have moved. A fine region has 64 bytes, and a coarse
+	// region has 16 KiB. The coarse table is used if the fine table has no entry for a destination.
+	fineMoves, coarseMoves [1 << moveBits]move
+
+	// These hash tables hold the values of earlier edits.
+	similar [1 << similarBits]uint32 // by the high 20 bits of the edited word
+	rough   [1 << roughBits]uint32   // by the high 16 bits of the edited word
+	seen    [256]uint32              // by the seenCode of the value
+
+	// searchEnd is the position at which the search for references ends: referenceReach bytes after the last change.
+	searchEnd int
 }
 
 // A move records how far a region of the base has moved.
-type move struct{ key, shift uint32 }
+type move struct {
+	key   uint32 // the number of the region plus 1, so that an unused entry matches no region
+	shift uint32 // the position of the region in the frame minus its offset in the base
+}
 
 // isReference reports whether the word at p looks like the relative address of a call, or of an operand in
 // memory.
 func isReference(frame []byte, p int) bool {
-	return p > 0 && (frame[p-1] == 0xe8 || frame[p-1]&0xc7 == 5) && frame[p+3]+4 < 8 && le.Uint32(frame[p:])+256 > 512
+	if p <= 0 {
+		return false
+	}
+	followsOpcode := frame[p-1] == callOpcode || frame[p-1]&modRMMask == modRMRelative
+
+	// The address is a signed distance. It must be within 64 MiB, so its top byte is from -4 to 3, and it must be outside
+	// -256 to 256. Both additions wrap around, which lets one comparison check a signed range.
+	return followsOpcode && frame[p+3]+4 < 8 && le.Uint32(frame[p:])+256 > 512
 }
 
 // nextReference returns the position of the first reference in frame[p:end] that begins before m.searchEnd. It
 // returns end if there is none.
 func (m *model) nextReference(frame []byte, p, end int) int {
-	const ones, highs = 0x0101010101010101, 0x8080808080808080
+	const (
+		ones  = 0x0101010101010101 // a byte times ones is that byte in all 8 places
+		highs = 0x8080808080808080 // the top bit of each byte
+	)
+
 	for limit := min(end, m.searchEnd); p < limit; p++ {
 		// Skip ahead to the next position that follows an opcode, testing 8 bytes at once. The XOR turns each
 		// wanted byte into zero, and (x-ones)&^x&highs has its lowest set bit in the first zero byte of x.
 		for p > 0 && p+8 <= limit {
-			w := le.Uint64(frame[p-1:])
-			call := w ^ 0xe8*ones
-			operand := w&(0xc7*ones) ^ 5*ones
+			word := le.Uint64(frame[p-1:])
+			call := word ^ callOpcode*ones
+			operand := word&(modRMMask*ones) ^ modRMRelative*ones
 			if found := ((call-ones)&^call | (operand-ones)&^operand) & highs; found != 0 {
 				p += firstByte(found)
 				break
@@ -75,10 +112,11 @@ func (m *model) nextReference(frame []byte, p, end int) int {
 // moveEntries returns the entries of both tables for the destination of the reference at p. An entry belongs
 // to that destination only if it has the key that is returned with it.
 func (m *model) moveEntries(frame []byte, p int, diagonal int64) (fine, coarse *move, fineKey, coarseKey uint32) {
-	address := uint32(int64(p)+diagonal) + le.Uint32(frame[p:])
-	fineKey = address>>6 + 1
-	coarseKey = address>>14 + 1
-	return &m.fineMoves[hash32(fineKey)>>19], &m.coarseMoves[hash32(coarseKey)>>19], fineKey, coarseKey
+	destination := uint32(int64(p)+diagonal) + le.Uint32(frame[p:]) // an offset in the base
+	fineKey = destination>>6 + 1
+	coarseKey = destination>>14 + 1
+	return &m.fineMoves[hash32(fineKey)>>(32-moveBits)], &m.coarseMoves[hash32(coarseKey)>>(32-moveBits)],
+		fineKey, coarseKey
 }
 
 // predictCorrection returns the amount to add to the reference at p, or 0 if the model has no move for its
@@ -87,7 +125,8 @@ func (m *model) moveEntries(frame []byte, p int, diagonal int64) (fine, coarse *
 // A relative address grows by the shift of its destination, and shrinks by the shift of the reference itself.
 // The reference has shifted by -diagonal.
 func (m *model) predictCorrection(frame []byte, p int, diagonal int64) uint32 {
-	switch fine, coarse, fineKey, coarseKey := m.moveEntries(frame, p, diagonal); {
+	fine, coarse, fineKey, coarseKey := m.moveEntries(frame, p, diagonal)
+	switch {
 	case fine.key == fineKey:
 		return fine.shift + uint32(diagonal)
 	case coarse.key == coarseKey:
@@ -121,9 +160,15 @@ func editBias(frame []byte, p int, diagonal int64) uint32 {
 func (m *model) applyEdit(frame []byte, p int, diagonal int64, value uint32) {
 	if isReference(frame, p) {
 		fine, coarse, fineKey, coarseKey := m.moveEntries(frame, p, diagonal)
-		*fine, *coarse = move{fineKey, value}, move{coarseKey, value}
+		*fine = move{fineKey, value}
+		*coarse = move{coarseKey, value}
 	}
-	*m.similarEntry(frame, p), *m.roughEntry(frame, p), m.seen[seenCode(value)] = value, value, value
+
+	// The entries are chosen by the old word, so they are set before the word changes.
+	*m.similarEntry(frame, p) = value
+	*m.roughEntry(frame, p) = value
+	m.seen[seenCode(value)] = value
+
 	le.PutUint32(frame[p:], le.Uint32(frame[p:])+value+editBias(frame, p, diagonal))
 	m.searchEnd = p + referenceReach
 }
@@ -131,13 +176,13 @@ func (m *model) applyEdit(frame []byte, p int, diagonal int64, value uint32) {
 // similarEntry returns the entry with the value of the last edit of a word that had the same high 20 bits as
 // the word at p.
 func (m *model) similarEntry(frame []byte, p int) *uint32 {
-	return &m.similar[hash32(le.Uint32(frame[p:])>>12)>>20]
+	return &m.similar[hash32(le.Uint32(frame[p:])>>12)>>(32-similarBits)]
 }
 
 // roughEntry is like similarEntry for the high 16 bits. A value that is not predicted is stored as its
 // difference from this entry.
 func (m *model) roughEntry(frame []byte, p int) *uint32 {
-	return &m.rough[hash32(le.Uint32(frame[p:])>>16)>>22]
+	return &m.rough[hash32(le.Uint32(frame[p:])>>16)>>(32-roughBits)]
 }
 
 // seenCode hashes a value to its index in model.seen, which is from firstSeenCode to 255.

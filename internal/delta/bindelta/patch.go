@@ -21,14 +21,18 @@ func Patch(base io.ReaderAt, baseSize int64, delta io.Reader) io.ReadCloser {
 
 // patcher is the reader that Patch returns. It decodes one frame at a time.
 type patcher struct {
-	base         baseCache
-	delta        io.Reader
+	base  baseCache
+	delta io.Reader
+
+	// These are nil until the first Read.
 	zstd         *zstd.Decoder
-	decompressed *bufio.Reader
-	model        model
-	body, frame  []byte
-	unread       []byte
-	err          error
+	decompressed *bufio.Reader // the output of zstd
+
+	model  model
+	body   []byte // the sections of the current frame
+	frame  []byte // the current part of the target, and wordSize bytes of padding
+	unread []byte // the end of that part, which Read has not returned yet
+	err    error  // once set, every Read returns it
 }
 
 func (r *patcher) Read(p []byte) (int, error) {
@@ -54,11 +58,14 @@ func (r *patcher) Close() error {
 // start checks the version byte, and creates the zstd decoder.
 func (r *patcher) start() (err error) {
 	in := bufio.NewReader(r.delta)
-	if v, err := in.ReadByte(); err != nil {
+	deltaVersion, err := in.ReadByte()
+	if err != nil {
 		return readError(err)
-	} else if v != version {
-		return fmt.Errorf("the delta has the unknown version %d", v)
 	}
+	if deltaVersion != version {
+		return fmt.Errorf("the delta has the unknown version %d", deltaVersion)
+	}
+
 	r.zstd, err = zstd.NewReader(in, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(false),
 		zstd.WithDecoderMaxWindow(maxWindow), zstd.WithDecoderMaxMemory(maxWindow))
 	r.decompressed = bufio.NewReader(r.zstd)
@@ -82,7 +89,10 @@ func (r *patcher) decodeFrame() error {
 
 	r.frame = grow(r.frame, size+wordSize)
 	clear(r.frame[size:])
-	if !r.buildDraft(parser{sections: frameSections}, size) || !r.applyEdits(parser{sections: frameSections}) {
+	if !r.buildDraft(parser{sections: frameSections}, size) {
+		return errCorrupt
+	}
+	if !r.applyEdits(parser{sections: frameSections}) {
 		return errCorrupt
 	}
 
@@ -106,22 +116,25 @@ func (r *patcher) readFrame() (int, sections, error) {
 	size, err := binary.ReadUvarint(r.decompressed)
 	if err != nil {
 		return 0, frameSections, readError(err)
-	} else if size > maxFrame || size > 0 && r.frame != nil && len(r.frame) < minFrame+wordSize {
-		return 0, frameSections, errCorrupt
-	} else if size == 0 {
-		if _, err = r.decompressed.ReadByte(); err == nil { // this read also verifies the checksum
-			err = errCorrupt
-		} else if err != io.EOF {
-			err = readError(err)
-		}
-		return 0, frameSections, err
 	}
+	if size == 0 {
+		return 0, frameSections, r.checkEnd()
+	}
+
+	// Only the last frame may be short.
+	followsShortFrame := r.frame != nil && len(r.frame) < minFrame+wordSize
+	if size > maxFrame || followsShortFrame {
+		return 0, frameSections, errCorrupt
+	}
+
+	// Section i is r.body[ends[i]:ends[i+1]]. All sections together may have at most size bytes.
 	var ends [numSections + 1]uint64
 	for i := range frameSections {
 		n, err := binary.ReadUvarint(r.decompressed)
 		if err != nil {
 			return 0, frameSections, readError(err)
-		} else if n > size-ends[i] {
+		}
+		if n > size-ends[i] {
 			return 0, frameSections, errCorrupt
 		}
 		ends[i+1] = ends[i] + n
@@ -137,6 +150,19 @@ func (r *patcher) readFrame() (int, sections, error) {
 	return int(size), frameSections, nil
 }
 
+// checkEnd returns io.EOF if the delta ends after its end mark, and another error otherwise. Reading to the end also
+// makes zstd verify its checksum.
+func (r *patcher) checkEnd() error {
+	_, err := r.decompressed.ReadByte()
+	if err == nil {
+		return errCorrupt
+	}
+	if err != io.EOF {
+		return readError(err)
+	}
+	return io.EOF
+}
+
 // buildDraft fills the first size bytes of r.frame with the matches and the literals. It reports whether their
 // sections are valid.
 func (r *patcher) buildDraft(in parser, size int) bool {
@@ -144,18 +170,24 @@ func (r *patcher) buildDraft(in parser, size int) bool {
 	previousEnd := 0
 	for len(in.sections[skips]) > 0 {
 		m := in.nextMatch()
-		if in.invalid || m.end > size || m.start-previousEnd > len(literalsLeft) ||
-			m.diagonal < -int64(m.start) || m.diagonal > r.base.size-int64(m.end) {
+		if in.invalid || m.end > size || m.start-previousEnd > len(literalsLeft) {
 			return false
 		}
-		literalsLeft = literalsLeft[copy(r.frame[previousEnd:m.start], literalsLeft):]
+		isOutsideBase := m.diagonal < -int64(m.start) || m.diagonal > r.base.size-int64(m.end)
+		if isOutsideBase {
+			return false
+		}
+
+		copied := copy(r.frame[previousEnd:m.start], literalsLeft)
+		literalsLeft = literalsLeft[copied:]
 		previousEnd = m.end
 		r.base.read(r.frame[m.start:m.end], int64(m.start)+m.diagonal)
 	}
 
 	// The remaining literals must fill the frame exactly, and the sections of the matches must be used up.
 	copy(r.frame[previousEnd:size], literalsLeft)
-	return len(literalsLeft) == size-previousEnd && len(in.sections[lengths])+len(in.sections[origins])+len(in.sections[seeks]) == 0
+	unusedBytes := len(in.sections[lengths]) + len(in.sections[origins]) + len(in.sections[seeks])
+	return len(literalsLeft) == size-previousEnd && unusedBytes == 0
 }
 
 // applyEdits turns the draft in r.frame into the target. It applies the edits of the delta, and between them
@@ -181,13 +213,17 @@ func (r *patcher) applyEdits(in parser) bool {
 			pos = model.nextReference(frame, pos, min(editPos, m.end))
 			if pos == m.end {
 				break
-			} else if pos < editPos {
-				model.applyCorrection(frame, pos, m.diagonal, model.predictCorrection(frame, pos, m.diagonal))
+			}
+			if pos < editPos {
+				// This is a reference without an edit, so the model's prediction is right.
+				correction := model.predictCorrection(frame, pos, m.diagonal)
+				model.applyCorrection(frame, pos, m.diagonal, correction)
 				continue
 			}
 
 			var value uint32
-			switch code := in.readByte(codes); code {
+			code := in.readByte(codes)
+			switch code {
 			case codeNew:
 				value = *model.roughEntry(frame, pos) + uint32(in.readVarint(values))
 			case codeSimilar:
@@ -199,7 +235,9 @@ func (r *patcher) applyEdits(in parser) bool {
 			editPos = in.nextEdit(pos + wordSize)
 		}
 	}
-	return !in.invalid && editPos == noEdit && len(in.sections[codes])+len(in.sections[values]) == 0
+
+	unusedBytes := len(in.sections[codes]) + len(in.sections[values])
+	return !in.invalid && editPos == noEdit && unusedBytes == 0
 }
 
 // parser reads numbers from the sections of a frame, and removes them from its copy of the slices. If a number
@@ -218,7 +256,11 @@ func (in *parser) nextMatch() (m match) {
 	origin := int(in.readByte(origins))
 	m.diagonal = in.recent[origin%len(in.recent)] + in.readVarint(seeks)
 	in.recent.use(m.diagonal)
-	in.lastMatchEnd, in.invalid = m.end, in.invalid || m.end-m.start < minMatch || origin >= len(in.recent)
+
+	in.lastMatchEnd = m.end
+	if m.end-m.start < minMatch || origin >= len(in.recent) {
+		in.invalid = true
+	}
 	return m
 }
 

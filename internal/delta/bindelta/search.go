@@ -8,15 +8,34 @@ import (
 // The search rates a diagonal by its score, which is the number of bytes in a window that are equal in the
 // frame and the base. These constants are not part of the format.
 const (
-	goodScore     = 20   // of 32 bytes, how many must be equal to stay on a diagonal without a search
-	literalScore  = 28   // of span bytes, how many must be equal to cost as little as compressed literals
-	nearCost      = 8    // how many more equal bytes a diagonal near a recent one must give
-	farCost       = 24   // the same for any other diagonal
-	nearAhead     = 2048 // how far ahead the short seeds reach
-	prefetchBatch = 16   // the number of index entries that are loaded together
-	nearBits      = 14
-	maxLookBack   = 1024 // how much of the earlier matches a new match may replace
-	maxScoreDrop  = 64   // how far the score of an extension may fall below its best
+	// The search stays on the current diagonal, without looking for a better one, if the last match ended at most
+	// maxResumeGap bytes ago, and goodScore of the next goodWindow bytes are equal.
+	maxResumeGap = 256
+	goodScore    = 20
+	goodWindow   = 32
+
+	// literalScore is the score, of scoreWindow bytes, at which a match costs as little as compressed literals.
+	literalScore = 28
+
+	// A new match takes space in the delta, so its score must be higher than the alternative by a margin. The margin is
+	// nearCost if its diagonal is within nearDistance of a recent one, and farCost otherwise.
+	nearCost     = 8
+	farCost      = 24
+	nearDistance = 8 << 10
+
+	// nearAhead is the number of bytes of the base ahead of the current offset that searcher.near covers, and nearBits
+	// is the number of bits in an index of that table.
+	nearAhead = 2048
+	nearBits  = 14
+
+	// prefetchBatch is the number of index entries that are loaded together.
+	prefetchBatch = 16
+
+	// maxLookBack is the number of bytes that a new match may take over from earlier matches.
+	maxLookBack = 1024
+
+	// maxScoreDrop ends the extension of a match, once its gain has fallen that far below the best gain so far.
+	maxScoreDrop = 64
 )
 
 // searcher finds the matches of one frame. A match is a range of the frame that is mostly equal to a range of
@@ -59,10 +78,13 @@ func (s *searcher) search(ctx context.Context, frame []byte) []match {
 	s.nearEnd = 0
 	clear(s.near[:])
 	s.tableSearch = tableSearch{baseBuf: s.tableSearch.baseBuf}
-	step, batchEnd := 1, 0
-	// The limit on matches bounds the memory.
-	for pos, steps := 0, 0; pos+seedSize <= len(frame) && len(s.matches) <= len(frame)/64+16; steps++ {
-		if steps%4096 == 0 && ctx.Err() != nil {
+
+	const checkContextEvery = 4096
+	maxMatches := len(frame)/64 + 16 // this limit bounds the memory
+	step := 1
+	batchEnd := 0
+	for pos, steps := 0, 0; pos+seedSize <= len(frame) && len(s.matches) <= maxMatches; steps++ {
+		if steps%checkContextEvery == 0 && ctx.Err() != nil {
 			break
 		}
 
@@ -74,7 +96,7 @@ func (s *searcher) search(ctx context.Context, frame []byte) []match {
 		if !found {
 			diagonal = s.lastMatch().diagonal
 			length = minMatch
-			found = unmatched <= 256 && s.score(pos, diagonal, 32) >= goodScore
+			found = unmatched <= maxResumeGap && s.score(pos, diagonal, goodWindow) >= goodScore
 		}
 		if !found {
 			diagonal, found = s.findBetterDiagonal(pos, unmatched)
@@ -87,7 +109,8 @@ func (s *searcher) search(ctx context.Context, frame []byte) []match {
 				// indexed seed.
 				step = min(unmatched>>6, 30) | 1
 				batchEnd = pos + prefetchBatch*step
-				s.prefetchSum += s.index.prefetch(frame[min(pos+step, len(frame)):min(batchEnd+seedSize, len(frame))], step)
+				batch := frame[min(pos+step, len(frame)):min(batchEnd+seedSize, len(frame))]
+				s.prefetchSum += s.index.prefetch(batch, step)
 			}
 			pos += step
 			continue
@@ -95,7 +118,8 @@ func (s *searcher) search(ctx context.Context, frame []byte) []match {
 
 		s.followDiagonal(pos, diagonal)
 		pos = s.skipEqual(pos+length, diagonal)
-		s.lastMatch().end, batchEnd = pos, 0
+		s.lastMatch().end = pos
+		batchEnd = 0
 	}
 	s.lastMatch().end = s.extendForward(*s.lastMatch(), len(frame))
 
@@ -114,14 +138,16 @@ func (s *searcher) lastMatch() *match { return &s.matches[len(s.matches)-1] }
 // findBetterDiagonal looks for a diagonal that is worth a new match at pos, and returns the best candidate.
 // unmatched is the number of bytes since the end of the last match.
 func (s *searcher) findBetterDiagonal(pos, unmatched int) (diagonal int64, found bool) {
-	current, word := s.lastMatch().diagonal, le.Uint64(s.frame[pos:])
+	current := s.lastMatch().diagonal
+	word := le.Uint64(s.frame[pos:])
 	bestGain := 0
 	// currentScore is computed only when the first candidate needs it.
 	currentScore := -1
 
 	// try keeps the diagonal d if its first 8 bytes are equal, and it gains more than the earlier candidates.
 	try := func(d int64) {
-		if old := s.base.bytesAt(int64(pos) + d); len(old) < 8 || le.Uint64(old) != word {
+		baseBytes := s.base.bytesAt(int64(pos) + d)
+		if len(baseBytes) < 8 || le.Uint64(baseBytes) != word {
 			return
 		}
 
@@ -148,8 +174,9 @@ func (s *searcher) findBetterDiagonal(pos, unmatched int) (diagonal int64, found
 		try(current)
 
 		// Ignore entries that remain from distant parts of the base, since trying them would cost a read.
-		if d := int64(int32(s.near[hashNear(word)] - uint32(baseOffset))); max(d, -d) < 64<<10 {
-			try(current + d)
+		distance := int64(int32(s.near[hashNear(word)] - uint32(baseOffset)))
+		if max(distance, -distance) < 64<<10 {
+			try(current + distance)
 		}
 
 		if unmatched < 256 {
@@ -173,7 +200,7 @@ func (s *searcher) switchGain(p int, diagonal int64, currentScore int) int {
 	if gain <= nearCost {
 		return 0
 	}
-	if _, distance := s.recent.nearest(diagonal); distance > 8<<10 {
+	if _, distance := s.recent.nearest(diagonal); distance > nearDistance {
 		return gain - farCost
 	}
 	return gain - nearCost
@@ -237,8 +264,10 @@ func (s *searcher) skipEqual(p int, diagonal int64) int {
 // followDiagonal makes the given diagonal the current one, for a match that continues at pos. It divides the
 // bytes before pos among that match, the earlier matches and literals, so that the total cost is low.
 func (s *searcher) followDiagonal(pos int, diagonal int64) {
+	// A gap of up to maxGap bytes between two matches on the same diagonal becomes part of one match.
+	const maxGap = 8
 	last := s.lastMatch()
-	if last.diagonal == diagonal && pos-last.end <= 8 && int64(last.start)+diagonal >= 0 {
+	if last.diagonal == diagonal && pos-last.end <= maxGap && int64(last.start)+diagonal >= 0 {
 		return
 	}
 
@@ -253,7 +282,8 @@ func (s *searcher) followDiagonal(pos int, diagonal int64) {
 	// byte now. The new match starts where that sum is highest.
 	start := pos
 	i := len(s.matches) - 1
-	for q, sum, best := pos-1, 0, 0; q >= floor && int64(q)+diagonal >= 0 && sum > best-maxScoreDrop; q-- {
+	sum, best := 0, 0
+	for q := pos - 1; q >= floor && int64(q)+diagonal >= 0 && sum > best-maxScoreDrop; q-- {
 		for i > 0 && q < s.matches[i].start {
 			i--
 		}
@@ -271,7 +301,7 @@ func (s *searcher) followDiagonal(pos int, diagonal int64) {
 			start = q
 			best = sum
 		} else if q < last.end-128 && q < start-128 {
-			break
+			break // the walk is well inside the earlier matches, and has gained nothing for a while
 		}
 	}
 
@@ -281,7 +311,7 @@ func (s *searcher) followDiagonal(pos int, diagonal int64) {
 	}
 	s.recent.use(diagonal)
 	last = s.lastMatch()
-	if last.diagonal != diagonal || start-last.end > 8 {
+	if last.diagonal != diagonal || start-last.end > maxGap {
 		last.end = min(last.end, start)
 		s.matches = append(s.matches, match{start, pos, diagonal})
 	}
@@ -290,7 +320,8 @@ func (s *searcher) followDiagonal(pos int, diagonal int64) {
 // extendForward returns the best end for a match, from m.end up to limit. That is the position at which the
 // added bytes gain most over literals.
 func (s *searcher) extendForward(m match, limit int) int {
-	for p, sum, best := m.end, 0, 0; p < limit && int64(p)+m.diagonal < s.base.size && sum > best-maxScoreDrop; p++ {
+	sum, best := 0, 0
+	for p := m.end; p < limit && int64(p)+m.diagonal < s.base.size && sum > best-maxScoreDrop; p++ {
 		sum += s.byteGain(p, m.diagonal)
 		if sum > best {
 			m.end = p + 1

@@ -14,6 +14,8 @@ const (
 	tableWindow = 384
 	// lowVariety is the variety up to which the current diagonal is kept without a search.
 	lowVariety = 28
+	// maxTableFailures limits tableSearch.failures.
+	maxTableFailures = 7
 )
 
 // tableSearch is the state of the search in tables, for one frame.
@@ -35,8 +37,15 @@ func (s *searcher) tableDiagonal(pos int) (diagonal int64, found bool) {
 	state := &s.tableSearch
 	aligned := pos &^ 3
 	baseOffset := int64(aligned) + s.lastMatch().diagonal
-	if pos < state.nextAttempt || pos+tableWindow > len(s.frame) || baseOffset < 0 || baseOffset+tableWindow > s.base.size ||
-		countEqual(s.frame[pos:], s.frame[pos+rowSize:], 2*rowSize) < rowSize {
+	if pos < state.nextAttempt || pos+tableWindow > len(s.frame) {
+		return 0, false
+	}
+	if baseOffset < 0 || baseOffset+tableWindow > s.base.size {
+		return 0, false
+	}
+
+	// In a table, at least half of the bytes are equal to those of the next row.
+	if countEqual(s.frame[pos:], s.frame[pos+rowSize:], 2*rowSize) < rowSize {
 		return 0, false
 	}
 
@@ -45,11 +54,15 @@ func (s *searcher) tableDiagonal(pos int) (diagonal int64, found bool) {
 	state.baseBuf = resize(state.baseBuf, tableWindow)
 	s.base.read(state.baseBuf, baseOffset)
 	bestVariety := variety(rows, state.baseBuf, 4*lowVariety)
+
+	// The limit on the work grows with pos, so that later tables get their share.
+	maxDiagonals := 16<<10 + pos/8
 	if bestVariety <= lowVariety {
 		diagonal = s.lastMatch().diagonal
 		found = true
-	} else if state.diagonalsTried < 16<<10+pos/8 { // the limit grows, so that later tables get their share
-		// Files in a tar and tables in a file are aligned, so the diagonal is a multiple of 8.
+	} else if state.diagonalsTried < maxDiagonals {
+		// Rate the diagonals around the current one. Files in a tar and tables in a file are aligned, so only multiples
+		// of 8 are candidates.
 		radius := int64(512) << state.failures
 		start := max(baseOffset-radius, 0)&^7 + int64(aligned&7)
 		state.baseBuf = resize(state.baseBuf, int(min(baseOffset+radius+tableWindow, s.base.size)-start))
@@ -71,7 +84,7 @@ func (s *searcher) tableDiagonal(pos int) (diagonal int64, found bool) {
 		state.failures = 0
 	} else {
 		state.nextAttempt = pos + 64<<state.failures
-		state.failures = min(state.failures+1, 7)
+		state.failures = min(state.failures+1, maxTableFailures)
 	}
 	return diagonal, found
 }
@@ -83,10 +96,12 @@ func variety(a, b []byte, limit int) (n int) {
 	// These are hash sets of the differences so far: of their exact values, and of their high 19 bits.
 	var exact, rough [256]byte
 	for i := 0; i+4 <= len(a) && n < limit; i += 4 {
-		d := le.Uint32(a[i:]) - le.Uint32(b[i:])
-		e, r := &exact[hash32(d)>>24], &rough[hash32(d>>13)>>24]
-		n += int(2 - *e - *r)
-		*e, *r = 1, 1
+		difference := le.Uint32(a[i:]) - le.Uint32(b[i:])
+		seenExact := &exact[hash32(difference)>>24]
+		seenRough := &rough[hash32(difference>>13)>>24]
+		n += int(2 - *seenExact - *seenRough)
+		*seenExact = 1
+		*seenRough = 1
 	}
 	return n
 }

@@ -70,7 +70,8 @@ func Map[J, R any](
 			if err == io.EOF {
 				close(order)
 				return nil
-			} else if err != nil {
+			}
+			if err != nil {
 				return err
 			}
 

@@ -14,7 +14,12 @@ const niceness = 10
 // It skips the main thread, which never ends and would keep the low priority. It also does nothing in tests,
 // because other tests that run at the same time would make a test ten times slower.
 func lower() {
-	if tid := syscall.Gettid(); tid != syscall.Getpid() && !testing.Testing() { // the main thread never ends
-		_ = syscall.Setpriority(syscall.PRIO_PROCESS, tid, niceness)
+	tid := syscall.Gettid()
+	isMainThread := tid == syscall.Getpid()
+	if isMainThread || testing.Testing() {
+		return
 	}
+
+	// This fails only if the priority is already lower.
+	_ = syscall.Setpriority(syscall.PRIO_PROCESS, tid, niceness)
 }
