@@ -152,7 +152,7 @@ func (a *Agent) openHistory() (err error) {
 		Watch:       a.Node.Watch,
 		Suspended:   a.member.Suspended,
 		NoteMissing: a.explainer.NoteMissing,
-		Lost:        a.registryMayHaveChanged,
+		OnLost:      a.registryMayHaveChanged,
 		Report:      a.report,
 		Events:      a.Events,
 		Logger:      a.Logger,

@@ -38,7 +38,7 @@ type Deps struct {
 	Suspended func() bool
 	// NoteMissing is told of a push that failed, since a person may have to create its repository.
 	NoteMissing func(repo string, err error)
-	Lost        func()        // called when the registry was wiped or restored
+	OnLost      func()        // called when the registry was wiped or restored
 	Report      wait.Notifier // set when the site has something new to report
 	Events      *telemetry.Events
 	Logger      *slog.Logger

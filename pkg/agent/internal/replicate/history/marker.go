@@ -155,7 +155,7 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 		return false, err
 	}
 	h.Refs.ForgetAhead()
-	h.Lost()
+	h.OnLost()
 	h.Events.Warning("RegistryLost", "", reason+"; delivering all images of the catalog again")
 	h.Logger.Warn("the registry has lost images", "reason", reason)
 	h.Refs.Written.Set()
