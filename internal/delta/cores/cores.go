@@ -18,7 +18,7 @@ func Run(fn func() error) error {
 		// The thread is never unlocked, so it ends with this goroutine, and no other goroutine runs at its
 		// priority.
 		runtime.LockOSThread()
-		lower()
+		lowerPriority()
 		done <- fn()
 	}()
 	return <-done
@@ -42,8 +42,8 @@ func Map[J, R any](
 	}
 
 	n = max(n, 1)
-	g, ctx := errgroup.WithContext(ctx)
-	start := func(fn func() error) { g.Go(func() error { return Run(fn) }) }
+	group, ctx := errgroup.WithContext(ctx)
+	start := func(fn func() error) { group.Go(func() error { return Run(fn) }) }
 
 	// Each task has its own channel for its result. order holds these channels in the order of the jobs, and
 	// its capacity limits how far next can run ahead of emit.
@@ -104,7 +104,7 @@ func Map[J, R any](
 		}
 	})
 
-	return g.Wait()
+	return group.Wait()
 }
 
 // send sends v on a channel, unless ctx ends first.

@@ -13,7 +13,7 @@ const niceness = 10
 //
 // It skips the main thread, which never ends and would keep the low priority. It also does nothing in tests,
 // because other tests that run at the same time would make a test ten times slower.
-func lower() {
+func lowerPriority() {
 	tid := syscall.Gettid()
 	isMainThread := tid == syscall.Getpid()
 	if isMainThread || testing.Testing() {
