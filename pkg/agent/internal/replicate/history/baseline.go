@@ -17,69 +17,89 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// The tags that a registry of headquarters had before the agent came are not pushes. So the agent
-// lists the names of all tags at its first start, and again after the registry was wiped or restored: this is
-// the baseline. No tag is read for it, so it is quick.
+// Headquarters publishes each tag that is pushed to its registry. But the tags that the registry had before
+// the agent was installed are not pushes, and must not be published. They are called old tags. To recognize
+// them, the agent lists the names of all tags at its first start, and again after a loss of the registry (a
+// wipe or a restore). This list is the baseline. It is quick to make, since no manifest is read for it.
 //
-// The baseline is kept for each repository, so one that can't be listed affects itself alone: it gets its
-// baseline when it can be listed. A repository that was not in the first complete list of repositories is
-// new: all of its tags are pushes. The old tags are kept in the store, as states of refs.
+// The baseline is made in two steps:
 //
-// A registry may hide what the account may not see. If a list lacked something, that holds only for the account
-// that read the list. Harbor is also asked for its dates: see installed.go.
+//  1. EnterBaseline creates a pending entry for each repository that the registry lists.
+//  2. ListBaseline lists the tags of one repository, stores them as old in the states of their refs, and
+//     marks the entry as done.
+//
+// So a repository that can't be listed delays no other, and gets its baseline later. A repository that was not
+// in the first complete list of repositories is new: it needs no second step, and all of its tags are pushes.
+//
+// A registry may hide what the agent's account may not see. So if a list lacked something, that result is
+// valid only for the account that read the list. With Harbor, the agent also checks dates: see installed.go.
 
 const (
-	// BaselineKey holds the time at which a first sweep ended, even if it could not read everything.
+	// BaselineKey is the store's key for the time at which the first sweep ended, even if that sweep could not
+	// read everything.
 	BaselineKey = "baseline"
-	// SweepKey holds the progress of the sweeps.
+	// SweepKey is the store's key for the progress of the sweeps.
 	SweepKey = "sweep"
-	// reposListedKey holds the BaselineEntry of the first complete list of repositories.
+	// reposListedKey is the store's key for the BaselineEntry of the first complete list of repositories.
 	reposListedKey = "baselineCatalog"
-	// BaselinePrefix and a repository's name make the key of its BaselineEntry.
+	// BaselinePrefix, followed by the name of a repository, is the store's key for the BaselineEntry of that
+	// repository.
 	BaselinePrefix = "baseline/"
-	// maxConcurrentLists is how many repositories are listed at the same time.
+
+	// maxConcurrentLists is the number of repositories whose tags may be listed at the same time.
 	maxConcurrentLists = 8
 	// ListTimeout is how long a sweep waits for the next list of tags for the baseline.
 	ListTimeout = 10 * time.Second
-	// baselineTimeout bounds the list for which a publish waits.
+	// baselineTimeout is how long BeforePublish may delay a publish to list the old tags.
 	baselineTimeout = 15 * time.Second
 )
 
-// BaselineEntry says what the baseline has of a repository, or of the list of repositories.
+// BaselineEntry is the state of the baseline for one repository, or for the list of repositories. It is stored
+// as JSON.
 type BaselineEntry struct {
-	// Losses is how often the registry had been wiped or restored then. An entry with another number has no
-	// meaning.
+	// Losses is how often the registry had been wiped or restored when the entry was made. The entry is valid
+	// only while this equals the registry's current number of losses.
 	Losses int `json:"losses"`
-	// Pending: the repository's tags have not been listed yet.
+	// Pending is true while the tags of the repository have not been listed.
 	Pending bool `json:"pending,omitempty"`
-	// At is when the list was read. Earlier versions did not store it.
+	// At is when the list was read. Earlier versions of the agent did not store it.
 	At time.Time `json:"at,omitzero"`
-	// MissingFor is set if the entry relies on something that the registry did not show. It is the name of the account,
-	// which is empty for a client without one. Earlier versions did not store it.
+	// MissingFor is set if the entry relies on the absence of something that the registry may have hidden. It
+	// is the name of the account that read the list, which is empty for an anonymous client. Earlier versions
+	// of the agent did not store it.
 	MissingFor *string `json:"missingFor,omitempty"`
 }
 
-// isOfOtherAccount reports whether the entry relies on what another account could not see.
+// isOfOtherAccount reports whether the entry relies on something being absent for an account other than the
+// given one. Such an entry can't be trusted, since the given account may see more.
 func (e BaselineEntry) isOfOtherAccount(account string) bool {
 	return e.MissingFor != nil && *e.MissingFor != account
 }
 
-// Baseline is what is known of the registry's repositories. It is a copy of what is in the store.
+// Baseline tracks for which repositories the old tags have been listed. It is a copy in memory of the entries
+// in the store.
 type Baseline struct {
-	repoLocks wait.Locks    // of repositories whose tags are listed
-	listSlots chan struct{} // has an element for each list in progress
+	// repoLocks has a lock for each repository, which is held while its tags are listed.
+	repoLocks wait.Locks
+	// listSlots is a semaphore that limits the lists in progress to maxConcurrentLists.
+	listSlots chan struct{}
 
+	// mu guards the fields below.
 	mu sync.Mutex
-	// reposListed is nil until a complete list of repositories was read.
-	reposListed  *BaselineEntry
+	// reposListed is the entry of the first complete list of repositories. It is nil until such a list was
+	// read.
+	reposListed *BaselineEntry
+	// repositories has the entry of each repository, by name.
 	repositories map[string]BaselineEntry
-	// installedAt is when the agent first reached its Harbor, or zero.
+	// installedAt is when the agent first reached its Harbor. It is zero if that is not known.
 	installedAt time.Time
-	// confirmedNew has the repositories that Harbor has created since then. It only saves requests, and is not stored.
+	// confirmedNew is the set of repositories that Harbor has created after installedAt. It only saves
+	// requests, and is not stored.
 	confirmedNew map[string]bool
 }
 
-// loadBaseline reads what an earlier process stored.
+// loadBaseline reads the baseline that an earlier process has stored. Only headquarters has a baseline. Lists
+// that relied on what another account could see must be read again.
 func (h *History) loadBaseline() error {
 	baseline := &h.baseline
 	baseline.repositories = map[string]BaselineEntry{}
@@ -116,14 +136,16 @@ func (h *History) loadBaseline() error {
 			return err
 		}
 	}
+
 	return h.loadInstalled(h.firstSweptAt())
 }
 
-// skipBaselineIfNeedless notes that all tags of which nothing is known are pushes. That is true if the configuration says
-// so, or if version 0.1.0 has read the whole registry.
+// skipBaselineIfNeedless marks the baseline as complete without listing anything, so that every unknown tag
+// counts as a push. It does so if the configuration asks to publish existing tags, or if version 0.1.0 of the
+// agent has already read the whole registry.
 func (h *History) skipBaselineIfNeedless() error {
-	// That version stored BaselineKey only after it had read everything. Later ones also store the progress of their sweeps,
-	// and entries for repositories.
+	// Version 0.1.0 stored BaselineKey only after it had read everything. Later versions also store the
+	// progress of their sweeps, and entries for repositories.
 	hasSwept, err := h.hasValue(BaselineKey)
 	if err != nil {
 		return err
@@ -153,7 +175,7 @@ func (h *History) hasValue(key string) (bool, error) {
 	return err == nil, err
 }
 
-// firstSweptAt returns when the first sweep ended, or zero.
+// firstSweptAt returns when the first sweep ended, or the zero time if none has ended.
 func (h *History) firstSweptAt() time.Time {
 	text, _ := h.Store.Value(BaselineKey)
 	at, _ := time.Parse(time.RFC3339, string(text))
@@ -166,7 +188,8 @@ func (h *History) SweptBefore() bool {
 	return err == nil
 }
 
-// BaselineOf returns the entry of a repository.
+// BaselineOf returns the entry of a repository. ok is false if it has none, or only an entry from before the
+// last loss of the registry.
 func (h *History) BaselineOf(repo string) (entry BaselineEntry, ok bool) {
 	losses := h.LastLoss().Losses
 	b := &h.baseline
@@ -176,7 +199,8 @@ func (h *History) BaselineOf(repo string) (entry BaselineEntry, ok bool) {
 	return entry, ok && entry.Losses == losses
 }
 
-// HasBaseline reports whether a tag of a repository counts as a push when nothing is known of it.
+// HasBaseline reports whether the old tags of a repository are known, because they were listed or because the
+// repository is new. Only then does a tag without a stored state count as a push.
 func (h *History) HasBaseline(repo string) bool {
 	if e, ok := h.BaselineOf(repo); ok {
 		return !e.Pending
@@ -184,13 +208,15 @@ func (h *History) HasBaseline(repo string) bool {
 	return h.ReposListed()
 }
 
-// isPresumedNew reports whether a repository counts as new only because the registry did not show it earlier.
+// isPresumedNew reports whether a repository counts as new only because the registry did not list it earlier.
+// It may then be an old repository that was hidden from the agent's account.
 func (h *History) isPresumedNew(repo string) bool {
 	e, _ := h.BaselineOf(repo)
 	wasListed := !e.At.IsZero() && e.MissingFor == nil
 	if wasListed || !h.HasBaseline(repo) {
 		return false
 	}
+
 	h.baseline.mu.Lock()
 	defer h.baseline.mu.Unlock()
 	return !h.baseline.confirmedNew[repo]
@@ -203,7 +229,9 @@ func (h *History) confirmNew(repo string) {
 	h.baseline.confirmedNew[repo] = true
 }
 
-// BaselineAt returns when the old tags of a repository were listed, or zero. Its other tags were pushed later.
+// BaselineAt returns when the old tags of a repository were listed. For a new repository, it returns when the
+// list of repositories was read. All tags that are not old were pushed after that time. The result is zero if
+// the time is not known.
 func (h *History) BaselineAt(repo string) time.Time {
 	b := &h.baseline
 	b.mu.Lock()
@@ -214,8 +242,8 @@ func (h *History) BaselineAt(repo string) time.Time {
 	return b.reposListed.At
 }
 
-// ReposListed reports whether a complete list of the registry's repositories was read, at any time since it
-// was first seen.
+// ReposListed reports whether a complete list of the registry's repositories was read since the last loss of
+// the registry.
 func (h *History) ReposListed() bool {
 	losses := h.LastLoss().Losses
 	b := &h.baseline
@@ -224,9 +252,14 @@ func (h *History) ReposListed() bool {
 	return b.reposListed != nil && b.reposListed.Losses == losses
 }
 
-// EnterBaseline enters repositories that have no entry yet. The repositories in found are new if an earlier complete list
-// lacked them. Otherwise their old tags must be listed. So must those of the named repositories, since the registry
-// does not list them. All entries are stored at once, so that a restart does not make a new repository an old one.
+// EnterBaseline creates the entries of the repositories that have no valid entry yet.
+//
+// found has repositories that the registry has listed, and complete is true if that list is complete. They are
+// new if an earlier complete list lacked them. Otherwise they become pending, so that their old tags are
+// listed. configured has the repositories that the configuration names. They always become pending, since the
+// registry may not list them.
+//
+// All entries are stored in one transaction, so that a restart can't turn a new repository into an old one.
 func (h *History) EnterBaseline(found, configured []string, complete bool) error {
 	losses := h.LastLoss().Losses
 	baseline := &h.baseline
@@ -244,10 +277,12 @@ func (h *History) EnterBaseline(found, configured []string, complete bool) error
 	}
 	enter(found, !wasListed)
 	enter(configured, true)
+
 	isFirstCompleteList := complete && !wasListed
 	if !isFirstCompleteList && len(entries) == 0 {
 		return nil
 	}
+
 	values := map[string][]byte{}
 	put := func(key string, e BaselineEntry) (err error) {
 		values[key], err = json.Marshal(e)
@@ -267,6 +302,8 @@ func (h *History) EnterBaseline(found, configured []string, complete bool) error
 	if err := h.Store.PutValues(values); err != nil {
 		return err
 	}
+
+	// The copy in memory changes only after the store has the entries.
 	maps.Copy(baseline.repositories, entries)
 	if isFirstCompleteList {
 		baseline.reposListed = &listEntry
@@ -274,12 +311,13 @@ func (h *History) EnterBaseline(found, configured []string, complete bool) error
 	return nil
 }
 
-// PendingBaselines returns the repositories whose tags are still to be listed.
+// PendingBaselines returns the sorted names of the repositories whose old tags have not been listed yet.
 func (h *History) PendingBaselines() (out []string) {
 	losses := h.LastLoss().Losses
 	b := &h.baseline
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	for repo, e := range b.repositories {
 		if e.Pending && e.Losses == losses {
 			out = append(out, repo)
@@ -289,7 +327,8 @@ func (h *History) PendingBaselines() (out []string) {
 	return out
 }
 
-// EnteredRepositories returns all repositories with an entry, also those from before the registry was lost.
+// EnteredRepositories returns all repositories that have an entry, even if it is from before the last loss of
+// the registry.
 func (h *History) EnteredRepositories() []string {
 	b := &h.baseline
 	b.mu.Lock()
@@ -297,8 +336,9 @@ func (h *History) EnteredRepositories() []string {
 	return slices.Collect(maps.Keys(b.repositories))
 }
 
-// ListBaseline lists the old tags of a repository. After an error it stays pending. The list does not begin
-// once start has ended.
+// ListBaseline lists the tags of a pending repository, and stores them as old. After an error, the repository
+// stays pending. ctx bounds the requests. startCtx bounds only the wait for a turn: once it has ended, no list
+// begins.
 func (h *History) ListBaseline(ctx, startCtx context.Context, repo string) error {
 	isPending := func() bool {
 		e, ok := h.BaselineOf(repo)
@@ -307,22 +347,26 @@ func (h *History) ListBaseline(ctx, startCtx context.Context, repo string) error
 	return h.listBaselineIf(ctx, startCtx, repo, isPending)
 }
 
-// listBaselineIf is ListBaseline for a repository that needs the list as long as isNeeded says so.
+// listBaselineIf is like ListBaseline, but isNeeded decides whether the tags must still be listed. isNeeded is
+// called after the wait, with the lock of the repository held.
 func (h *History) listBaselineIf(ctx, startCtx context.Context, repo string, isNeeded func() bool) error {
 	unlock, err := h.baseline.repoLocks.Lock(startCtx, repo)
 	if err != nil {
 		return err
 	}
 	defer unlock()
+
 	select {
 	case <-startCtx.Done():
 		return context.Cause(startCtx)
 	case h.baseline.listSlots <- struct{}{}:
 		defer func() { <-h.baseline.listSlots }()
 	}
+
 	if !isNeeded() {
 		return nil // another goroutine has just listed them, so newer tags are pushes
 	}
+
 	loss := h.LastLoss()
 	tags, exists, err := h.listOldTags(ctx, repo)
 	if err != nil {
@@ -331,12 +375,14 @@ func (h *History) listBaselineIf(ctx, startCtx context.Context, repo string, isN
 	if err := h.Refs.MarkOld(repo, tags, loss.At); err != nil {
 		return err
 	}
+
 	baseline := &h.baseline
 	baseline.mu.Lock()
 	defer baseline.mu.Unlock()
 	if baseline.repositories[repo].Losses > loss.Losses {
 		return nil // the registry was lost meanwhile: they are listed again
 	}
+
 	entry := BaselineEntry{Losses: loss.Losses, At: h.Env.Now()}
 	if !exists {
 		entry.MissingFor = &h.Config.Registry.Username
@@ -348,8 +394,8 @@ func (h *History) listBaselineIf(ctx, startCtx context.Context, repo string, isN
 	return nil
 }
 
-// listOldTags returns the tags of a repository, without those that are known to be pushes. exists is false if the registry
-// denies that it has the repository.
+// listOldTags returns the set of tags in a repository, except for the tags that are known to be pushes. exists
+// is false if the registry answers that it has no such repository.
 func (h *History) listOldTags(ctx context.Context, repo string) (tags map[string]bool, exists bool, err error) {
 	tags = map[string]bool{}
 	for tag, err := range h.Registry.Tags(ctx, repo) {
@@ -357,7 +403,8 @@ func (h *History) listOldTags(ctx context.Context, repo string) (tags map[string
 		case errors.Is(err, registry.ErrProxyCache):
 			return nil, true, nil // all tags that a proxy cache has once it is an ordinary project are pushes
 		case errors.Is(err, registry.ErrNotFound):
-			// A proxy may answer 404 to everything while the registry behind it starts.
+			// A proxy may answer 404 to everything while the registry behind it starts. So the answer counts
+			// only if the registry works.
 			return nil, false, h.Registry.Ping(ctx)
 		case err != nil:
 			return nil, false, err
@@ -372,12 +419,14 @@ func (h *History) listOldTags(ctx context.Context, repo string) (tags map[string
 	return tags, true, err
 }
 
-// BeforePublish lists the old tags of a repository that the agent did not know, as when the registry does not
-// list its repositories. So a later push there is recognised.
+// BeforePublish makes the baseline of a repository that the agent did not know before this publish. That
+// happens if the registry does not list its repositories. With the baseline, later pushes to the repository
+// are recognized. A failure is only logged.
 func (h *History) BeforePublish(ctx context.Context, repo string) {
 	if _, ok := h.BaselineOf(repo); ok || h.ReposListed() {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, baselineTimeout)
 	defer cancel()
 	err := h.EnterBaseline([]string{repo}, nil, false)

@@ -13,13 +13,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// In shadow mode a registry has no marker. If its newest push is gone, its tags look the same after a deletion
-// and after the restore of a backup. But only a deletion sends a notification, and leaves content behind.
+// In shadow mode the agent writes nothing to the registry, so there is no marker that reveals a restore (see
+// marker.go). If the newest push is missing, the tags look the same after a deletion and after the restore of
+// a backup. This file tells the two apart: only a deletion sends a notification, and only a deletion leaves
+// the content of the image behind.
 
 // maxOtherTags is the largest number of unpublished tags that are read to decide about one missing tag.
 const maxOtherTags = 1000
 
-// NoteDeleted notes the notification of a deletion.
+// NoteDeleted remembers the registry's notification that a tag or a manifest was deleted.
 func (h *History) NoteDeleted(ev registry.Event) {
 	key := ev.Repository + ":" + ev.Tag
 	if ev.Tag == "" {
@@ -28,12 +30,14 @@ func (h *History) NoteDeleted(ev registry.Event) {
 	h.deletions.Add(key, refs.Push{Digest: ev.Digest, At: h.Env.Now()})
 }
 
-// DeletionReported reports whether the registry has notified this site that the image of a record was deleted.
-// A notification without a digest counts only if the registry is known to have shown the image.
+// DeletionReported reports whether the registry has notified this site that the image of a record was deleted,
+// after the record was published and after the last push to its tag. A notification without a digest counts
+// only if wasServed is true, which means that the registry is known to have served the image under the tag.
 func (h *History) DeletionReported(rec *catalogv1.Record, wasServed bool) bool {
 	ref := catalog.RefOf(rec)
 	digest := rec.GetTarget().GetDigest()
 	published := rec.GetPublishedAt().AsTime().Add(-causes.MaxClockDifference)
+
 	for _, key := range []string{ref.String(), ref.Repository + "@" + digest} {
 		d, _ := h.deletions.Peek(key)
 		if (d.Digest == digest || d.Digest == "" && wasServed) && d.At.After(published) && d.At.After(h.Refs.LastPush(ref).At) {
@@ -43,8 +47,10 @@ func (h *History) DeletionReported(rec *catalogv1.Record, wasServed bool) bool {
 	return false
 }
 
-// HasRemainingContent reports whether the registry has lost the tag of a record, and still has content that came with it:
-// the manifest, or else all blobs. A backup from before the push would lack what no other image of the repository has.
+// HasRemainingContent reports whether the registry, which lacks the tag of a record, still has content that
+// only the push of that tag can have brought. That is the image's manifest, or else all of its blobs, of which
+// at least one belongs to no other image. A backup from before the push would lack this content, so true means
+// that the tag was deleted.
 func (h *History) HasRemainingContent(ctx context.Context, rec *catalogv1.Record) (bool, error) {
 	repo := rec.GetRepository()
 	target := rec.GetTarget()
@@ -52,9 +58,13 @@ func (h *History) HasRemainingContent(ctx context.Context, rec *catalogv1.Record
 	if !known {
 		return false, nil
 	}
+
 	if _, err := h.Registry.Resolve(ctx, repo, target.GetDigest()); err == nil {
 		return h.isOnlyTag(ctx, rec)
 	}
+
+	// The manifest is gone. The blobs count only if all manifests below it are gone, too, and no blob is
+	// missing.
 	for _, m := range content.Manifests {
 		if _, err := h.Registry.Resolve(ctx, repo, m.Digest); !errors.Is(err, registry.ErrNotFound) {
 			return false, err
@@ -69,6 +79,8 @@ func (h *History) HasRemainingContent(ctx context.Context, rec *catalogv1.Record
 		}
 		uniqueBlobs[b.GetDigest()] = true
 	}
+
+	// A blob that another image of the repository contains proves nothing, since a backup can have it, too.
 	for other := range h.Desired.Catalog().Repository(repo) {
 		for _, digest := range append([]string{other.GetTarget().GetDigest()}, other.GetHistory()...) {
 			if digest == target.GetDigest() {
@@ -83,10 +95,13 @@ func (h *History) HasRemainingContent(ctx context.Context, rec *catalogv1.Record
 	return len(uniqueBlobs) > 0, nil
 }
 
-// isOnlyTag reports whether no other tag is known to have brought the manifest of a record into the registry.
+// isOnlyTag reports whether only the tag of a record can have brought its manifest into the registry. It
+// returns false if another tag points to the manifest, if the history of a record contains it, or if there are
+// too many tags to check.
 func (h *History) isOnlyTag(ctx context.Context, rec *catalogv1.Record) (bool, error) {
 	repo := rec.GetRepository()
 	digest := rec.GetTarget().GetDigest()
+
 	published := map[string]bool{}
 	for other := range h.Desired.Catalog().Repository(repo) {
 		published[other.GetTag()] = true
@@ -95,6 +110,8 @@ func (h *History) isOnlyTag(ctx context.Context, rec *catalogv1.Record) (bool, e
 			return false, nil
 		}
 	}
+
+	// The catalog does not cover unpublished tags, so the registry is asked for each of them.
 	requests := 0
 	for tag, err := range h.Registry.Tags(ctx, repo) {
 		if errors.Is(err, registry.ErrNotFound) {
@@ -106,6 +123,7 @@ func (h *History) isOnlyTag(ctx context.Context, rec *catalogv1.Record) (bool, e
 		if published[tag] {
 			continue
 		}
+
 		requests++
 		if requests > maxOtherTags {
 			return false, nil
@@ -118,7 +136,8 @@ func (h *History) isOnlyTag(ctx context.Context, rec *catalogv1.Record) (bool, e
 	return true, nil
 }
 
-// cachedContent returns everything under a manifest, if the store has all manifests.
+// cachedContent returns all manifests and blobs of an image, without a request to the registry. It returns
+// false if the store lacks one of the manifests.
 func (h *History) cachedContent(ctx context.Context, target *catalogv1.Descriptor) (registry.Closure, bool) {
 	c, err := registry.PlatformSelector{}.Survey(ctx, func(_ context.Context, digest string) (registry.Manifest, error) {
 		m, err := h.Store.Manifest(digest)

@@ -7,24 +7,28 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// LossKey is the key in the store of a Distrust.
+// LossKey is the store's key for the last Loss.
 const LossKey = "distrust"
 
-// Loss has the time of the last loss of the registry. What it shows since then counts only for tags that
-// this site has seen or put there later.
+// Loss describes the last time that the registry was found wiped or restored from a backup. After a loss, the
+// agent distrusts each tag until it has seen or put that tag again: see Distrusted. A Loss is stored as JSON.
 type Loss struct {
+	// At is when the agent noticed the loss. It is zero if the registry was never lost.
 	At time.Time
-	// Swept: all tags of the registry were read since. Only versions before baseline.go wrote it.
+	// Swept is true if all tags of the registry were read after the loss. Only versions of the agent without a
+	// baseline (see baseline.go) wrote it.
 	Swept bool
-	// Losses is how often the registry was lost.
+	// Losses is how often the registry was lost in total.
 	Losses int `json:",omitempty"`
 }
 
 // storeLoss stores that the registry was lost.
 func (h *History) storeLoss(loss Loss) error {
+	// A state with a time in the future would otherwise count as seen after the loss.
 	if err := h.Refs.Backdate(loss.At); err != nil {
 		return err
 	}
+
 	h.marker.mu.Lock()
 	defer h.marker.mu.Unlock()
 	if err := h.Store.WriteValue(LossKey, loss); err != nil {
@@ -34,7 +38,7 @@ func (h *History) storeLoss(loss Loss) error {
 	return nil
 }
 
-// LastLoss returns when the registry was last lost.
+// LastLoss returns the last loss of the registry. It returns the zero value if there was none.
 func (h *History) LastLoss() Loss {
 	h.marker.mu.Lock()
 	defer h.marker.mu.Unlock()
@@ -47,10 +51,9 @@ func (h *History) IsFromBeforeLoss(st refs.Stored) bool {
 	return st.Known && !lostAt.IsZero() && !st.At.After(lostAt)
 }
 
-// Distrusted reports whether the digest that the registry shows for a ref says nothing, since the registry
-// was lost. A push with a notification counts, also one from just before the loss was noticed: often it is
-// what made the agent check. A missing tag counts only if this site has seen it since the loss: neither the time of
-// a push nor the intent to put it proves that it was there.
+// Distrusted reports whether the state of a tag in the registry may result from a loss of the registry, so
+// that it proves neither a push nor a deletion. st is the stored state of the ref. observed is the digest that
+// the registry serves for the tag, or empty if the tag is missing.
 func (h *History) Distrusted(ref catalog.Ref, st refs.Stored, observed string) bool {
 	loss := h.LastLoss()
 	lastPush := h.Refs.LastPush(ref)

@@ -15,13 +15,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Existing has the number of images that were in the registry before the agent and are not published.
+// Existing summarizes the existing images: those that were in the registry before the agent was installed, and
+// that are not published. CountExisting keeps it up to date.
 type Existing struct {
+	// Images is the number of existing images.
 	Images atomic.Int64
 	since  atomic.Pointer[time.Time]
 }
 
-// Since returns when the agent found the first of them; zero if there are none.
+// Since returns when the agent found the first existing image, or the zero time if there is none.
 func (e *Existing) Since() time.Time {
 	if since := e.since.Load(); since != nil {
 		return *since
@@ -32,11 +34,13 @@ func (e *Existing) Since() time.Time {
 // minCountInterval is the least time between two counts.
 const minCountInterval = 500 * time.Millisecond
 
-// CountExisting counts again after each change. A count reads all states of refs, so it takes at most a
-// twentieth of the time.
+// CountExisting updates h.Existing until ctx ends. It counts again whenever the old tags or the settings for
+// publishing change. A count reads the stored states of all refs, so the pauses are long enough to spend at
+// most a twentieth of the time on it.
 func (h *History) CountExisting(ctx context.Context) {
 	changed, stop := h.Watch()
 	defer stop()
+
 	hasLogged := false
 	for first := true; ; first = false {
 		began := time.Now()
@@ -56,6 +60,8 @@ func (h *History) CountExisting(ctx context.Context) {
 			h.Logger.Info("images from before fanout are not published; to publish them: fanoutctl publish --existing", "count", result.Images)
 		}
 		nextCountAt := time.Now().Add(max(minCountInterval, 20*time.Since(began)))
+
+		// Wait for a change that can affect the count.
 		for needsCount := false; !needsCount; {
 			select {
 			case <-ctx.Done():
@@ -69,29 +75,37 @@ func (h *History) CountExisting(ctx context.Context) {
 		if result.Settings != nil {
 			_ = h.Store.PutValue(countKey, nil) // at worst, a start shows the old number until the next change
 		}
+
 		if !wait.Sleep(ctx, time.Until(nextCountAt)) {
 			return
 		}
 	}
 }
 
-// countKey is the key in the store of the last count, until something changes. So a start need not read all states.
+// countKey is the store's key for the last existingCount. It saves a starting agent from reading the states of
+// all refs, and is removed when the count becomes outdated.
 const countKey = "existing"
 
-// existingCount is the result of a count.
+// existingCount is the result of counting the existing images. It is stored as JSON.
 type existingCount struct {
-	Images   int64
-	Since    time.Time
-	Settings []byte // for publishing; nil: it is not stored
+	Images int64
+	// Since is when the agent found the first of the images.
+	Since time.Time
+	// Settings has the encoded settings for publishing with which the count was made. It is nil if the count
+	// is not stored.
+	Settings []byte
 }
 
-// loadOrCount counts the images from before the agent. The first count of a process may come from the store.
+// loadOrCount counts the existing images. If first is true, this is the first count of the process, and a
+// stored count for the same settings is returned instead.
 func (h *History) loadOrCount(snap *catalog.Snapshot, first bool) (result existingCount, err error) {
-	settings, _ := proto.MarshalOptions{Deterministic: true}.Marshal(snap.Settings().GetPublish()) // they came from a message
+	// Marshal can't fail, since the settings were decoded from a message.
+	settings, _ := proto.MarshalOptions{Deterministic: true}.Marshal(snap.Settings().GetPublish())
 	usesStore := h.Config.Headquarters() && len(settings) > 0
 	if usesStore && first && h.Store.ReadValue(countKey, &result) == nil && bytes.Equal(result.Settings, settings) {
 		return result, nil
 	}
+
 	result = existingCount{}
 	err = h.EachExisting(func(_ catalog.Ref, st refs.Stored) bool {
 		result.Images++
@@ -100,6 +114,7 @@ func (h *History) loadOrCount(snap *catalog.Snapshot, first bool) (result existi
 		}
 		return true
 	})
+
 	if err == nil && usesStore {
 		result.Settings = settings
 		_ = h.Store.WriteValue(countKey, result) // without it, a start counts again
@@ -107,9 +122,9 @@ func (h *History) loadOrCount(snap *catalog.Snapshot, first bool) (result existi
 	return result, err
 }
 
-// EachExisting calls yield for each image that was in the registry before the agent and that the catalog does
-// not know, in the order of refs, until it returns false. Images that would not be published if they were
-// pushed are left out.
+// EachExisting calls yield for each image that was in the registry before the agent and has no record, in the
+// order of refs, until yield returns false. It leaves out images that would not be published if they were
+// pushed.
 func (h *History) EachExisting(yield func(catalog.Ref, refs.Stored) bool) error {
 	snap := h.Desired.Catalog()
 	if !h.Config.Headquarters() || snap.Settings() == nil {
@@ -118,6 +133,8 @@ func (h *History) EachExisting(yield func(catalog.Ref, refs.Stored) bool) error 
 	return h.Refs.Each(func(ref catalog.Ref, st refs.Stored) bool { return !isExisting(snap, ref, st) || yield(ref, st) })
 }
 
+// isExisting reports whether a ref is an old tag that is still in the registry, may be published, and has no
+// record.
 func isExisting(snap *catalog.Snapshot, ref catalog.Ref, st refs.Stored) bool {
 	if !st.IsOld() || st.Gone || !desired.Publishable(snap.Settings().GetPublish(), ref) {
 		return false
@@ -126,11 +143,12 @@ func isExisting(snap *catalog.Snapshot, ref catalog.Ref, st refs.Stored) bool {
 	return !known
 }
 
-// HasExisting reports whether EachExisting has an image of a repository.
+// HasExisting reports whether a repository has an image that EachExisting would yield.
 func (h *History) HasExisting(repository string) (found bool) {
 	if h.Existing.Images.Load() == 0 {
 		return false
 	}
+
 	snap := h.Desired.Catalog()
 	err := h.Refs.EachOf(repository, func(tag string, st refs.Stored) bool {
 		found = isExisting(snap, catalog.Ref{Repository: repository, Tag: tag}, st)
@@ -139,8 +157,8 @@ func (h *History) HasExisting(repository string) (found bool) {
 	return found && err == nil
 }
 
-// DescribeExisting explains for a ref without a record that its image was in this site's registry before
-// fanout; empty: it was not.
+// DescribeExisting returns the explanation for a ref that has no record because its image was in this site's
+// registry before the agent. It returns "" if that is not the reason.
 func (h *History) DescribeExisting(ref catalog.Ref) string {
 	st, err := h.Refs.Stored(ref)
 	if err != nil || !st.IsOld() || st.Gone || !h.Config.Headquarters() {

@@ -1,6 +1,13 @@
-// Package history knows the past of the registry. From that follows what a difference between the registry
-// and the catalog means: a push, a deletion, an image from before the agent, or a registry that was wiped or
-// restored.
+// Package history tracks the past of a site's registry. That past decides what a difference between the
+// registry and the catalog means: a push, a deletion, an image from before the agent was installed, or a
+// registry that was wiped or restored from a backup.
+//
+// The package uses these terms:
+//
+//   - A registry is lost if it was wiped or restored from a backup (loss.go).
+//   - The marker is a small image with a counter, by which the agent notices a loss (marker.go).
+//   - An old tag was in a registry of headquarters before the agent was installed, so it is not a push (old.go).
+//   - The baseline is the list of the old tags (baseline.go).
 package history
 
 import (
@@ -18,45 +25,56 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// NotificationDelay is how long the notification of a push may come after the registry shows it.
+// NotificationDelay is how long the notification of a push may take after the registry serves the pushed
+// image.
 const NotificationDelay = 2 * time.Second
 
-// maxDeletions bounds the deletions that are remembered.
+// maxDeletions is the number of notified deletions that a History remembers.
 const maxDeletions = 10_000
 
-// Deps is what a History needs.
+// Deps contains the dependencies of a History.
 type Deps struct {
-	Config   *config.Config
-	Env      *env.Env
-	Registry *local.Registry // nil at a witness
+	Config *config.Config
+	Env    *env.Env
+	// Registry is nil at a witness, which has no registry.
+	Registry *local.Registry
 	Store    naming.Store
 	Desired  *desired.View
 	Refs     *refs.Table
-	// Watch reports changes of the catalog.
+
+	// Watch subscribes to changes of the catalog, until stop is called.
 	Watch func() (changed <-chan struct{}, stop func())
-	// Suspended is member.Member.Suspended; nil: never.
+	// Suspended reports whether this headquarters must change nothing but its own catalog, for example during
+	// a restore: see member.Member.Suspended. If it is nil, the site is never suspended.
 	Suspended func() bool
-	// NoteMissing is told of a push that failed, since a person may have to create its repository.
+	// NoteMissing is called when a push by the agent has failed, since a person may have to create the
+	// repository.
 	NoteMissing func(repo string, err error)
-	OnLost      func()        // called when the registry was wiped or restored
-	Report      wait.Notifier // set when the site has something new to report
-	Events      *telemetry.Events
-	Logger      *slog.Logger
+	// OnLost is called when the registry was found wiped or restored.
+	OnLost func()
+
+	// Report is set when the site has something new to report.
+	Report wait.Notifier
+	Events *telemetry.Events
+	Logger *slog.Logger
 }
 
-// History owns the marker of the registry, when the registry was last lost, and which repositories it had before
-// the agent. A registry is lost if it was wiped, or restored from a backup.
+// History owns the marker of the registry, the time of its last loss (a wipe or a restore from a backup), and
+// the baseline of the tags that it had before the agent.
 type History struct {
 	Deps
 	Existing Existing
-	Stale    wait.Notifier // the registry's content may have changed without notifications, so it must be swept
+	// Stale is set when the registry must be swept, because its content may have changed without
+	// notifications.
+	Stale wait.Notifier
 
-	deletions lru.Cache[string, refs.Push] // the last reported deletion of a tag, or of "repository@digest"
+	// deletions has the last notified deletion for each "repository:tag" and "repository@digest".
+	deletions lru.Cache[string, refs.Push]
 	marker    Marker
 	baseline  Baseline
 }
 
-// Open returns the history of a site's registry, with what an earlier process stored.
+// Open returns the history of a site's registry, and loads the state that an earlier process has stored.
 func Open(deps Deps) (*History, error) {
 	h := &History{Deps: deps, Stale: wait.NewNotifier()}
 	h.deletions = lru.New[string, refs.Push](maxDeletions)

@@ -14,7 +14,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
-// MergeInput returns what this site knows of a ref, for the three-way merge.
+// MergeInput returns the input of reconcile.Merge for a ref. That three-way merge compares the registry
+// (Ours), the catalog (Theirs), and what this site did last (Base).
+//
+// rec is the record as it applies to this site's group, or nil. st is the stored state of the ref. observed is
+// the digest that the registry serves for the tag, or empty if the tag is missing.
 func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string) reconcile.Input {
 	snap := h.Desired.Catalog()
 	settings := snap.Settings()
@@ -34,10 +38,14 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 		ClockBound:     causes.MaxClockDifference,
 		Own:            rec.GetOrigin() == h.Config.Site || h.Desired.SharesWith(rec.GetOrigin()),
 	}
+
 	if rec.GetDeleted() && catalog.HistoryFull(rec) {
-		stored, _ := snap.Get(ref) // a release that has not reached this group, or was rolled back, only looks deleted
+		// A release that has not reached this group, or was rolled back, only looks deleted in rec. The
+		// catalog's own record shows whether the tag was really deleted.
+		stored, _ := snap.Get(ref)
 		in.HistoryFull = catalog.Tombstone(stored) && desired.ChangedBy(stored) == ""
 	}
+
 	if rec != nil && !h.Config.Headquarters() {
 		compareWithBackup(&in, snap, st.LastChange(observed))
 	}
@@ -49,30 +57,36 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 		in.Existing = h.isOld(ref, rec, st, observed)
 		h.compareWithRestored(&in, snap, st)
 	}
+
 	in.BaseIsNewer = in.BaseIsNewer || h.awaitsDecision(ref, in, snap)
 	return in
 }
 
-// compareWithBackup completes the input for a tag whose last change a restore of headquarters has lost.
+// compareWithBackup adjusts the input at a site below headquarters if a restore of headquarters has lost the
+// last change that this site made to the tag. The site then keeps its newer image, unless a person has ordered
+// the group to move back.
 func compareWithBackup(in *reconcile.Input, snap *catalog.Snapshot, last *catalogv1.Decision) {
 	history := recovery.HistoryOf(snap)
 	if !history.IsLost(last) {
 		return
 	}
+
 	movesBack := snap.Recovery().GetMoveBackTo() == history.Epoch
 	in.BaseIsNewer = !movesBack && history.Keeps(last, in.Theirs, catalog.TagDigest(in.Theirs))
 	if !in.BaseIsNewer && in.Theirs.GetDeleted() && last.GetDigest() != "" {
-		// The record does not know the image, but it came from an earlier one. So the deletion applies to it.
+		// The deleted record does not list this site's image, but that image came from a lost record of the
+		// ref. Any revision above 0 tells the merge so, and the deletion then applies to the image.
 		in.BaseRevision = 1
 	}
 }
 
-// PushedHere reports whether this registry shows a record because it was pushed there. If the registry was
-// lost since, this site has delivered it.
+// PushedHere reports whether this registry has the image of a record because a client pushed it here. It
+// returns false if the registry was lost after the push, since the agent must then have delivered the image.
 func (h *History) PushedHere(rec *catalogv1.Record) bool {
 	if rec.GetOrigin() != h.Config.Site && !h.Desired.SharesWith(rec.GetOrigin()) {
 		return false
 	}
+
 	since := rec.GetPublishedAt().AsTime()
 	if seen := h.Refs.SeenAt(rec); !seen.IsZero() && seen.Before(since) {
 		since = seen
@@ -80,8 +94,10 @@ func (h *History) PushedHere(rec *catalogv1.Record) bool {
 	return !since.Before(h.LastLoss().At)
 }
 
-// DatePush asks Harbor when a tag was pushed, if only the lack of a notification makes that a conflict. It notes the time,
-// and reports true, if the push is then the later one. An earlier one stays a conflict, so a wrong clock loses nothing.
+// DatePush tries to resolve a conflict that exists only because no notification has reported the time of a
+// push. It asks Harbor for that time. If the push is then later than the record, DatePush notes the time and
+// returns true, and the caller must build the input again. An earlier push stays a conflict, so that a wrong
+// clock can't lose an image.
 func (h *History) DatePush(ctx context.Context, ref catalog.Ref, in reconcile.Input) (bool, error) {
 	if !in.PushedAt.IsZero() || reconcile.Merge(in).Action != reconcile.Conflict {
 		return false, nil
@@ -90,15 +106,18 @@ func (h *History) DatePush(ctx context.Context, ref catalog.Ref, in reconcile.In
 	if catalog.HistoryFull(in.Theirs) && !knowsOwnPuts {
 		return false, nil // it may be the late delivery of an image that the record no longer names
 	}
+
 	pushedAt, err := h.Registry.PushTime(ctx, ref.Repository, ref.Tag, in.Ours.Digest)
 	if local.IsTemporary(err) {
 		return false, err
 	}
+
 	in.PushedAt = pushedAt
 	isInFuture := pushedAt.Sub(h.Env.Now()) > in.ClockBound
 	if isInFuture || reconcile.Merge(in).Action != reconcile.Publish {
 		return false, nil
 	}
+
 	h.Refs.NotePush(ref, refs.Push{At: pushedAt, Digest: in.Ours.Digest})
 	return true, nil
 }

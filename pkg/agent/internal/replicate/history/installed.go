@@ -12,19 +12,26 @@ import (
 	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
-// A list can be incomplete without an error. Harbor leaves out the projects that the account may not see, and lists only
-// the public ones for a missing account. But it dates its content, so the agent notes when it was installed:
+// A list of repositories can be incomplete without an error. Harbor leaves out the projects that the agent's
+// account may not see, and lists only the public projects if the account does not exist. The baseline (see
+// baseline.go) would then treat old tags as pushes.
 //
-//   - A repository that the lists lacked is new only if Harbor has created it after that time. Otherwise it was hidden,
-//     and its old tags are listed now.
-//   - A tag that Harbor dates after that time is a push, however late its repository is listed.
+// But Harbor records when its content was created. So the agent stores the time of its own installation, and
+// applies two rules:
 //
-// The time is that of Harbor's clock, since a new machine may not have the right time yet.
+//   - A repository that the lists lacked is new only if Harbor has created it after the installation. Otherwise it
+//     was hidden, and its old tags are listed now.
+//   - A tag that was pushed after the installation is a push, however late its repository is listed.
+//
+// The time of the installation is taken from Harbor's clock, since a new machine may not have the right time
+// yet.
 
-// installedKey holds the time at which the agent first reached its Harbor.
+// installedKey is the store's key for the time of the installation, which is when the agent first reached its
+// Harbor.
 const installedKey = "installed"
 
-// harborDates returns nil unless the registry is a Harbor of headquarters.
+// harborDates returns the client that asks Harbor for dates. It returns nil unless the registry is a Harbor of
+// headquarters.
 func (h *History) harborDates() *registry.Dates {
 	if h.Registry == nil || !h.Config.Headquarters() {
 		return nil
@@ -39,11 +46,12 @@ func (h *History) installedAt() time.Time {
 	return h.baseline.installedAt
 }
 
-// setInstalled stores the time of the installation, unless one is stored.
+// setInstalled stores the time of the installation. It does nothing if a time is already stored.
 func (h *History) setInstalled(at time.Time) error {
 	b := &h.baseline
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if !b.installedAt.IsZero() {
 		return nil
 	}
@@ -64,12 +72,14 @@ func (h *History) NoteInstalled(ctx context.Context) error {
 
 	harborNow, err := dates.Now(ctx)
 	if err != nil {
-		// The list that follows fails too, and reports why. If it does not, the next one asks again.
+		// The list that follows will probably fail too, and report the reason. Otherwise, the time is
+		// requested again before the next list.
 		h.Logger.Debug("Harbor did not tell its time", "error", err)
 		return nil
 	}
 
-	// Harbor states whole seconds. The agent's clock gives the rest if it agrees.
+	// Harbor reports only whole seconds. The agent's more exact time is used if it lies within that second.
+	// Otherwise the end of the second is used.
 	at := h.Env.Now()
 	if latest := harborNow.Add(time.Second); at.Before(harborNow) || at.After(latest) {
 		at = latest
@@ -77,8 +87,9 @@ func (h *History) NoteInstalled(ctx context.Context) error {
 	return h.setInstalled(at)
 }
 
-// loadInstalled reads the time of the installation. An earlier version has stored none, so the time of its baseline
-// stands in for it. swept is when its first sweep ended, or zero.
+// loadInstalled reads the time of the installation from the store. Earlier versions of the agent did not store
+// it. It is then set to the time of the first list of repositories or to firstSweptAt, whichever is earlier.
+// firstSweptAt is when the first sweep ended, or zero.
 func (h *History) loadInstalled(firstSweptAt time.Time) error {
 	b := &h.baseline
 	if err := h.Store.ReadValue(installedKey, &b.installedAt); err != nil {
@@ -99,8 +110,9 @@ func (h *History) loadInstalled(firstSweptAt time.Time) error {
 	return h.setInstalled(at)
 }
 
-// MarkIfOld reports whether a tag that looks like a new push is an old one that earlier lists lacked. If so, it has stored
-// the tag as old, and the caller must read the state again. in is the input that was made with st.
+// MarkIfOld checks whether a tag that looks like a new push is really an old tag of a repository that earlier
+// lists lacked. If so, it stores the tag as old and returns true, and the caller must read the state of the
+// ref again. in is the input of the merge that was built from the stored state st.
 func (h *History) MarkIfOld(ctx context.Context, ref catalog.Ref, st refs.Stored, in reconcile.Input) (bool, error) {
 	isUnexplained := in.Theirs == nil && !st.Known && in.PushedAt.IsZero()
 	if !isUnexplained || reconcile.Merge(in).Action != reconcile.Publish {
@@ -116,12 +128,14 @@ func (h *History) MarkIfOld(ctx context.Context, ref catalog.Ref, st refs.Stored
 	return current.Known, err
 }
 
-// listIfHidden lists the old tags of a repository that counts as new, but that Harbor had before the installation.
+// listIfHidden lists the old tags of a repository that counts as new, although Harbor had it before the
+// installation. It does nothing for other repositories.
 func (h *History) listIfHidden(ctx context.Context, repo string) error {
 	dates := h.harborDates()
 	if dates == nil || h.Config.Publish.Existing == "publish" || !h.isPresumedNew(repo) {
 		return nil
 	}
+
 	if err := h.NoteInstalled(ctx); err != nil {
 		return err
 	}
@@ -141,7 +155,10 @@ func (h *History) listIfHidden(ctx context.Context, repo string) error {
 	if isTemporary(ctx, err) {
 		return err
 	}
-	isAPIClosed := err != nil // such as by a proxy, so only the lists can tell
+
+	// The API for dates may be blocked, for example by a proxy. Then only the lists can decide, so the
+	// repository counts as new.
+	isAPIClosed := err != nil
 	if isAPIClosed || created.After(installed) {
 		h.confirmNew(repo)
 		return nil
@@ -157,8 +174,8 @@ func (h *History) listIfHidden(ctx context.Context, repo string) error {
 	return nil
 }
 
-// pushedSinceInstalled returns the tags of a repository that Harbor dates after the installation, with those of their
-// signatures. It returns none for other registries.
+// pushedSinceInstalled returns the tags of a repository that were pushed after the installation according to
+// Harbor, and the signature tags of their images. It returns nil for other registries.
 func (h *History) pushedSinceInstalled(ctx context.Context, repo string) ([]string, error) {
 	dates := h.harborDates()
 	installed := h.installedAt()

@@ -15,13 +15,18 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 )
 
-// Each registry has a marker: a tag that shows a counter. This site raises it after it has changed something
-// there. If the counter is lower than before, the registry was restored from a backup. If the marker is gone,
-// the registry was wiped. Then its content shows neither pushes nor deletions, so nothing is published or
-// deleted because of it. What the catalog has is delivered again, and other tags are left alone.
+// The marker is a small image that the agent keeps in its registry to notice a loss of the registry. It
+// contains a counter, which the agent raises after it has changed something in the registry. If the counter is
+// lower than before, the registry was restored from a backup. If the marker is gone, the registry was wiped.
 //
-// Invariant: a counter is stored before it is put. So the registry never shows one that this site does not
-// know, unless this site's own data are from a backup. In Harbor, steps stand in for most raises: see marker_steps.go.
+// After such a loss, differences between the registry and the catalog are neither pushes nor deletions, so
+// nothing is published or deleted because of them. The images of the catalog are delivered again, and other
+// tags are left alone.
+//
+// Invariant: the agent stores a counter before it puts it into the registry. So the registry never has a
+// counter that this site does not know, unless the site's own data was restored from a backup.
+//
+// In Harbor, small blobs called steps replace most raises of the counter: see marker_steps.go.
 
 const (
 	// raiseDelay is the time between a change and the raise of the counter, and minRaiseInterval the least time
@@ -29,11 +34,12 @@ const (
 	raiseDelay       = 2 * time.Second
 	minRaiseInterval = 10 * time.Second
 
+	// counterLabel and siteLabel are the annotations in the marker's manifest.
 	counterLabel = "io.fanout.counter"
 	siteLabel    = "io.fanout.site"
 )
 
-// MarkerCounters has the counters of the marker that this site knows.
+// MarkerCounters is what this site knows of its marker. It is stored as JSON.
 type MarkerCounters struct {
 	// Confirmed was last seen in the registry; 0: there was no marker. Intended may have been put since.
 	Confirmed, Intended uint64
@@ -43,19 +49,24 @@ type MarkerCounters struct {
 	Steps            Steps  `json:",omitzero"`
 }
 
-// Marker has the state of this registry's marker, and whether the registry is trusted.
+// Marker is the state in memory of the registry's marker, and of the last loss that the marker has revealed.
 type Marker struct {
-	ioLock        wait.Lock // held while the marker is read or put
-	legacyCounter uint64    // the last counter that was seen in the form of an earlier version; guarded by io
+	// ioLock is held while the marker is read or put.
+	ioLock wait.Lock
+	// legacyCounter is the last counter that was seen in a marker of an earlier version of the agent. ioLock
+	// guards it.
+	legacyCounter uint64
 
+	// mu guards lastLoss.
 	mu       sync.Mutex
 	lastLoss Loss
 }
 
-// MarkerKey is the key in the store of the Counts.
+// MarkerKey is the store's key for the MarkerCounters, unless MarkerKeyHere extends it.
 const MarkerKey = "marker"
 
-// MarkerKeyHere returns the key for this registry. A marker under another name in the registry is another one.
+// MarkerKeyHere returns the store's key for the MarkerCounters of this registry. The configuration can give
+// the marker's repository another name in the registry. That is a different marker, so it gets its own key.
 func (h *History) MarkerKeyHere() string {
 	if name := h.Store.Name(registry.MarkerRepository); name != registry.MarkerRepository {
 		return MarkerKey + " " + name
@@ -63,7 +74,7 @@ func (h *History) MarkerKeyHere() string {
 	return MarkerKey
 }
 
-// counterOf returns the counter of a marker; 0: the content is not a marker.
+// counterOf returns the counter in the manifest of a marker. It returns 0 if the content is not a marker.
 func counterOf(content []byte) uint64 {
 	var m struct {
 		Annotations map[string]string `json:"annotations"`
@@ -71,6 +82,7 @@ func counterOf(content []byte) uint64 {
 	if json.Unmarshal(content, &m) != nil {
 		return 0
 	}
+
 	n, err := strconv.ParseUint(m.Annotations[counterLabel], 10, 63)
 	if err != nil {
 		return 0
@@ -78,8 +90,9 @@ func counterOf(content []byte) uint64 {
 	return n
 }
 
-// CheckMarker compares the registry's marker with what this site knows. It returns true if it finds that the
-// registry was wiped or restored. Then a sweep begins, which reconciles everything again.
+// CheckMarker compares the registry's marker with the stored counters. It returns true if it finds that the
+// registry was wiped or restored. It then stores the loss, and requests a sweep, which reconciles everything
+// again.
 func (h *History) CheckMarker(ctx context.Context) (lost bool, err error) {
 	if err := h.marker.ioLock.Lock(ctx); err != nil {
 		return false, err
@@ -88,12 +101,14 @@ func (h *History) CheckMarker(ctx context.Context) (lost bool, err error) {
 	return h.compareMarker(ctx)
 }
 
-// IsIntact reports whether the marker shows no new loss of the registry. Unlike CheckMarker it stores nothing.
+// IsIntact reports whether the marker reveals no new loss of the registry. Unlike CheckMarker, it stores
+// nothing.
 func (h *History) IsIntact(ctx context.Context) (bool, error) {
 	if err := h.marker.ioLock.Lock(ctx); err != nil {
 		return false, err
 	}
 	defer h.marker.ioLock.Unlock()
+
 	known, served, err := h.readMarker(ctx)
 	if err != nil || served != known.Confirmed {
 		return served >= known.Intended, err
@@ -108,11 +123,13 @@ func (h *History) HasMarker() bool {
 	return h.Store.ReadValue(h.MarkerKeyHere(), &known) == nil && known.Confirmed > 0
 }
 
-// readMarker returns the counters that this site knows, and the one in the registry; 0: there is no marker.
+// readMarker returns the stored counters, and the counter that the registry serves. served is 0 if the
+// registry has no marker. The caller must hold marker.ioLock.
 func (h *History) readMarker(ctx context.Context) (known MarkerCounters, served uint64, err error) {
 	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil {
 		return known, 0, err
 	}
+
 	served, err = h.servedCounter(ctx, known)
 	denied := errors.Is(err, registry.ErrUnauthorized) || errors.Is(err, registry.ErrDenied)
 	if errors.Is(err, registry.ErrNotFound) || denied && known.Confirmed == 0 { // the agent may not put a marker here
@@ -121,12 +138,13 @@ func (h *History) readMarker(ctx context.Context) (known MarkerCounters, served 
 	return known, served, err
 }
 
-// compareMarker is CheckMarker for a caller that holds marker.io.
+// compareMarker is CheckMarker for a caller that holds marker.ioLock.
 func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 	known, served, err := h.readMarker(ctx)
 	if err != nil {
 		return false, err
 	}
+
 	next := known
 	next.Confirmed = served
 	next.Steps = Steps{}
@@ -138,8 +156,8 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 		}
 		reason = fmt.Sprintf("the registry lacks the last change of marker %d: it was restored from a backup", served)
 	case served >= known.Intended:
-		// The put before a crash has happened, or this site's data are from a backup. It continues from
-		// there.
+		// The registry is ahead, which is no loss. Either the last put succeeded just before a crash, or this
+		// site's own data is from a backup. The site continues from the registry's counter.
 		next.Intended = served
 		return false, h.Store.WriteValue(h.MarkerKeyHere(), next)
 	case served == 0:
@@ -156,15 +174,18 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 	}
 	h.Refs.ForgetAhead()
 	h.OnLost()
+
 	h.Events.Warning("RegistryLost", "", reason+"; delivering all images of the catalog again")
 	h.Logger.Warn("the registry has lost images", "reason", reason)
+
+	// Request a new marker, and a sweep.
 	h.Refs.Written.Set()
 	h.Stale.Set()
 	return true, h.Store.WriteValue(h.MarkerKeyHere(), next)
 }
 
-// servedCounter returns the counter in the registry. Mostly it is the known one, which the digest shows without
-// a read.
+// servedCounter returns the counter of the marker in the registry. Usually it is the confirmed counter. The
+// digest of the tag is enough to see that, so the manifest is read only if the digest is unexpected.
 func (h *History) servedCounter(ctx context.Context, known MarkerCounters) (uint64, error) {
 	tag := registry.MarkerTag(h.Config.Site)
 	if known.Confirmed > 0 {
@@ -180,6 +201,7 @@ func (h *History) servedCounter(ctx context.Context, known MarkerCounters) (uint
 			return known.Confirmed, nil
 		}
 	}
+
 	m, err := h.Registry.Manifest(ctx, registry.MarkerRepository, tag)
 	if err != nil {
 		return 0, err
@@ -191,38 +213,45 @@ func (h *History) servedCounter(ctx context.Context, known MarkerCounters) (uint
 	return counter, nil
 }
 
-// noteLegacyMarker asks for a new marker, since an earlier version has put this one in another form.
+// noteLegacyMarker notes that an earlier version of the agent has put the marker with this counter in a legacy
+// form, and requests a new marker. The caller must hold marker.ioLock.
 func (h *History) noteLegacyMarker(counter uint64) {
 	h.marker.legacyCounter = counter
 	h.Refs.Written.Set()
 }
 
-// markerManifest returns the marker for a counter. Every version reads the counter from the annotation, so the rest
-// of the manifest may change. It names the site, so that deleting it takes no other site's tag.
+// markerManifest returns the marker for a counter. Every version of the agent reads the counter from the
+// annotation, so the rest of the manifest may change. The manifest also names the site. Its digest thus
+// differs from the markers of other sites in the same registry, and its deletion can't remove their tags.
 func (h *History) markerManifest(counter uint64) registry.Manifest {
 	return local.OwnManifest(counterLabel, strconv.FormatUint(counter, 10), siteLabel, registry.MarkerTag(h.Config.Site))
 }
 
-// KeepMarker raises the counter after this site has changed something in the registry. A registry without a
-// marker gets one at once, so that its loss is noticed from then on.
+// KeepMarker raises the counter whenever this site has changed something in the registry, until ctx ends. It
+// also removes the replaced markers. A registry without a marker gets one at once, so that a loss is noticed
+// from then on. In shadow mode it does nothing.
 func (h *History) KeepMarker(ctx context.Context) {
 	if h.Desired.Shadows(registry.MarkerRepository) {
 		return
 	}
+
 	var known MarkerCounters
 	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil {
 		h.Logger.Warn("the counter of the marker can't be read from the store", "error", err)
 	}
+
 	raised := wait.NewNotifier()
 	var removing sync.WaitGroup
 	defer removing.Wait()
 	removing.Go(func() { h.removeOldMarkers(ctx, raised) })
+
 	warned := false
 	delay := raiseDelay
 	if known.Confirmed == 0 {
 		delay = 0
 		h.Refs.Written.Set()
 	}
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -233,8 +262,10 @@ func (h *History) KeepMarker(ctx context.Context) {
 			return
 		}
 		delay = raiseDelay
+
 		if err := h.raiseMarker(ctx); err != nil && ctx.Err() == nil {
 			h.NoteMissing(registry.MarkerRepository, err)
+			// Only the first failure is a warning, since the attempt is repeated forever.
 			log := h.Logger.Debug
 			if !warned {
 				warned = true
@@ -243,6 +274,7 @@ func (h *History) KeepMarker(ctx context.Context) {
 			log("the registry has no marker, so a wipe or restore of it can't be noticed", "error", err, "retry_in", minRaiseInterval)
 			h.Refs.Written.Set()
 		}
+
 		raised.Set()
 		if !wait.Sleep(ctx, minRaiseInterval) {
 			return
@@ -250,13 +282,14 @@ func (h *History) KeepMarker(ctx context.Context) {
 	}
 }
 
-// raiseMarker puts a marker with the next counter, or a step.
+// raiseMarker puts a marker with the next counter. In Harbor, it puts a step instead where that is enough.
 func (h *History) raiseMarker(ctx context.Context) error {
 	if err := h.marker.ioLock.Lock(ctx); err != nil {
 		return err
 	}
 	defer h.marker.ioLock.Unlock()
-	// A new counter would hide that the registry was restored since the last check.
+
+	// Check first, since a new counter would hide that the registry was restored after the last check.
 	if _, err := h.compareMarker(ctx); err != nil {
 		return err
 	}
@@ -264,13 +297,18 @@ func (h *History) raiseMarker(ctx context.Context) error {
 	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil {
 		return err
 	}
+
+	// The new marker or step covers all changes until now, so they need no further raise.
 	select {
 	case <-h.Refs.Written: // what follows covers all changes until now
 	default:
 	}
+
 	if done, err := h.putStep(ctx, known); done || err != nil {
 		return err
 	}
+
+	// The new counter is stored before it is put: see the invariant at the top of this file.
 	known.Intended = max(known.Confirmed, known.Intended) + 1
 	known.Earlier = max(known.Earlier, h.marker.legacyCounter)
 	if err := h.Store.WriteValue(h.MarkerKeyHere(), known); err != nil {
@@ -283,6 +321,7 @@ func (h *History) raiseMarker(ctx context.Context) error {
 	if err := h.Registry.PutOwnManifest(ctx, registry.MarkerRepository, registry.MarkerTag(h.Config.Site), marker); err != nil {
 		return err
 	}
+
 	h.warnIfCollected(ctx, known.Steps)
 	known.Confirmed = known.Intended
 	known.Steps = Steps{}

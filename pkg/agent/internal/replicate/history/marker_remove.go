@@ -11,8 +11,9 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
-// A new marker leaves the one before without a tag. Its digest follows from its counter, so no list is needed to
-// remove it, nor to remove all those that earlier versions have left.
+// Each new marker takes the tag from the previous one, which stays in the registry as a manifest without a
+// tag. This file removes these manifests. The digest of a marker can be computed from its counter, so they
+// need not be listed. That also works for the legacy markers that earlier versions of the agent have left.
 
 const (
 	// removeInterval is the time between the removals of two markers, and removeRetryInterval that after a failure.
@@ -20,7 +21,8 @@ const (
 	removeRetryInterval = time.Hour
 )
 
-// legacyMarkerDigests returns the digests that a marker had in released versions. They are the same for all sites.
+// legacyMarkerDigests returns the digests that the marker with a counter had in earlier released versions of
+// the agent. Those markers did not name their site, so the digests are the same for all sites.
 func legacyMarkerDigests(counter uint64) []string {
 	label := fmt.Sprintf(`"annotations":{%q:"%d"}}`, counterLabel, counter)
 	return []string{
@@ -32,7 +34,8 @@ func legacyMarkerDigests(counter uint64) []string {
 	}
 }
 
-// removeOldMarkers removes the markers before the current one, until ctx ends. raised is set after each new one.
+// removeOldMarkers removes the markers that precede the current one, until ctx ends. The caller sets raised
+// after each new marker.
 func (h *History) removeOldMarkers(ctx context.Context, raised wait.Notifier) {
 	for alive := true; alive; {
 		switch removed, err := h.removeNextMarker(ctx); {
@@ -47,7 +50,8 @@ func (h *History) removeOldMarkers(ctx context.Context, raised wait.Notifier) {
 	}
 }
 
-// removeNextMarker removes the oldest marker. It returns false if only the current one is left.
+// removeNextMarker removes the oldest marker that is still in the registry. It returns false if only the
+// current marker is left.
 func (h *History) removeNextMarker(ctx context.Context) (removed bool, err error) {
 	var known MarkerCounters
 	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil || known.Removed+1 >= known.Confirmed {
@@ -58,6 +62,7 @@ func (h *History) removeNextMarker(ctx context.Context) (removed bool, err error
 			return false, err
 		}
 	}
+
 	counter := known.Removed + 1
 	digests := []string{h.markerManifest(counter).Digest}
 	if counter <= known.Earlier {
@@ -71,6 +76,9 @@ func (h *History) removeNextMarker(ctx context.Context) (removed bool, err error
 			return false, err
 		}
 	}
+
+	// Read the counters again, since they may have changed during the requests. A restore may also have
+	// lowered Removed, which then must not skip any marker.
 	if err := h.marker.ioLock.Lock(ctx); err != nil {
 		return false, err
 	}
@@ -82,12 +90,14 @@ func (h *History) removeNextMarker(ctx context.Context) (removed bool, err error
 	return true, h.Store.WriteValue(h.MarkerKeyHere(), known)
 }
 
-// storeLegacyCounter stores whether an earlier version has put the marker, and returns the counters.
+// storeLegacyCounter reads the marker. If that has a legacy form, it stores its counter as
+// MarkerCounters.Earlier. It returns the stored counters.
 func (h *History) storeLegacyCounter(ctx context.Context) (MarkerCounters, error) {
 	if err := h.marker.ioLock.Lock(ctx); err != nil {
 		return MarkerCounters{}, err
 	}
 	defer h.marker.ioLock.Unlock()
+
 	known, _, err := h.readMarker(ctx)
 	if err != nil || h.marker.legacyCounter <= known.Earlier {
 		return known, err
@@ -96,11 +106,14 @@ func (h *History) storeLegacyCounter(ctx context.Context) (MarkerCounters, error
 	return known, h.Store.WriteValue(h.MarkerKeyHere(), known)
 }
 
-// unusedLegacyMarkers is legacyMarkerDigests, unless another site with this registry shows that marker, or will with its next
-// change. A deletion would take its tag too. That site removes the marker after its own upgrade.
+// unusedLegacyMarkers returns the digests of the legacy markers with a counter, if they may be deleted. It
+// returns nil if another site with the same registry has that marker now, or will put it after its next
+// change. The deletion would remove the tag of that site, too. That site removes the marker itself after its
+// own upgrade.
 func (h *History) unusedLegacyMarkers(ctx context.Context, counter uint64) ([]string, error) {
 	digests := legacyMarkerDigests(counter)
 	inUse := slices.Concat(digests, legacyMarkerDigests(counter-1))
+
 	for tag, err := range h.Registry.Tags(ctx, registry.MarkerRepository) {
 		if err != nil {
 			return nil, err

@@ -9,33 +9,40 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 )
 
-// In Harbor each new marker is two rows of the audit log, and a blob is none. So there most changes are followed by a
-// step instead: a small new blob in the marker's repository. A backup from before the step lacks it.
+// In Harbor, each new marker (see marker.go) adds two rows to the audit log, while a new blob adds none. So
+// after most changes the agent puts a step instead of a marker. A step is a small new blob in the marker's
+// repository. A backup from before the step lacks it.
 //
-// No manifest names a step, so garbage collection removes it too. To tell that from a restore, each marker has a base:
-// another such blob, which is put before the marker. Every backup with that marker has the base, and a collection
-// removes it no later than the step. So the registry was restored if it has the base and lacks the last step. Harbor
-// spares blobs that were asked for in the last two hours, so the last step stays while the agent checks it.
+// No manifest refers to a step, so garbage collection removes it, too. To tell a collection from a restore,
+// each marker has a base: another such blob, which is put before the marker. Every backup with that marker
+// contains the base, and a collection removes the base no later than the step. So the registry was restored if
+// it has the base and lacks the last step.
+//
+// Harbor does not collect blobs that were requested in the last two hours, so the last step stays as long as
+// the agent checks it regularly.
 
-// maxStepsAge is how long steps stand in for a new marker. It bounds the changes whose loss is not noticed if Harbor
-// collects garbage after a restore, before the agent has seen it.
+// maxStepsAge is how long steps may be put before a new marker is needed. If Harbor collects garbage after a
+// restore, and before the agent has checked the marker, the restore is not noticed. This limit bounds the
+// changes that can be lost in that way.
 const maxStepsAge = 6 * time.Hour
 
-// Steps are those since the marker was last put.
+// Steps describes the steps that were put since the last marker. It is stored as JSON.
 type Steps struct {
-	// Last is the digest of the last one. Empty: there is none.
+	// Last is the digest of the last step. It is empty if there is no step.
 	Last string
-	// Since is the time of the first one.
+	// Since is the time of the first step.
 	Since time.Time
 }
 
+// usesSteps reports whether steps replace most markers in this registry.
 func (h *History) usesSteps() bool { return h.Config.Registry.Type == registry.TypeHarbor }
 
-// baseContent returns the content of a marker's base.
+// baseContent returns the content of the base blob for the marker with a counter.
 func (h *History) baseContent(counter uint64) string {
 	return fmt.Sprintf("fanout marker %s %d", registry.MarkerTag(h.Config.Site), counter)
 }
 
+// hasBlob reports whether the marker's repository has a blob.
 func (h *History) hasBlob(ctx context.Context, digest string) (bool, error) {
 	_, err := h.Registry.StatBlob(ctx, registry.MarkerRepository, digest)
 	if errors.Is(err, registry.ErrNotFound) {
@@ -44,16 +51,19 @@ func (h *History) hasBlob(ctx context.Context, digest string) (bool, error) {
 	return err == nil, err
 }
 
+// hasBase reports whether the registry has the base blob for the marker with a counter.
 func (h *History) hasBase(ctx context.Context, counter uint64) (bool, error) {
 	return h.hasBlob(ctx, registry.DigestOf([]byte(h.baseContent(counter))))
 }
 
-// isLastStepLost reports whether a registry that shows the known marker is from before the last step. It also asks for a new
-// marker if the steps are too old, or were collected.
+// isLastStepLost reports whether the registry, which serves the confirmed marker, was restored from a backup
+// that is older than the last step. It also requests a new marker if the last step is missing, or if the steps
+// are too old.
 func (h *History) isLastStepLost(ctx context.Context, known MarkerCounters) (bool, error) {
 	if known.Steps.Last == "" {
 		return false, nil
 	}
+
 	hasStep, err := h.hasBlob(ctx, known.Steps.Last)
 	if err != nil {
 		return false, err
@@ -61,15 +71,17 @@ func (h *History) isLastStepLost(ctx context.Context, known MarkerCounters) (boo
 	if !hasStep || h.Env.Since(known.Steps.Since) > maxStepsAge {
 		h.Refs.Written.Set()
 	}
+
 	if hasStep {
 		return false, nil
 	}
 	return h.hasBase(ctx, known.Confirmed)
 }
 
-// warnIfCollected says so if a collection has removed the last step before a new marker replaced it. That hides a restore,
-// after which headquarters takes missing tags for deletions, and deleted ones for pushes. To assume a restore would be
-// worse: the agent would overwrite what was pushed while it was away.
+// warnIfCollected warns if a garbage collection has removed the last step before a new marker replaced it.
+// Such a collection can hide a restore. Headquarters would then treat the tags that the backup lacks as
+// deletions, and the deleted tags that it brings back as pushes. But it would be worse to assume a restore:
+// the agent would overwrite the pushes that came while it was not running.
 func (h *History) warnIfCollected(ctx context.Context, replaced Steps) {
 	if replaced.Last == "" || !h.Config.Headquarters() {
 		return
@@ -77,13 +89,14 @@ func (h *History) warnIfCollected(ctx context.Context, replaced Steps) {
 	if has, err := h.hasBlob(ctx, replaced.Last); has || err != nil {
 		return
 	}
+
 	text := "after Harbor's garbage collection, the agent can't tell whether Harbor was restored from a backup; " +
 		"if it was, repeat the pushes and deletions since that backup"
 	h.Events.Warning("MarkerCollected", "", text)
 	h.Logger.Warn("a restore of the registry may have gone unnoticed", "reason", text)
 }
 
-// putStep puts a step. It returns false if a new marker is needed instead.
+// putStep puts a step, and stores its digest. It returns false if a new marker is needed instead.
 func (h *History) putStep(ctx context.Context, known MarkerCounters) (done bool, err error) {
 	if known.Steps.Last == "" {
 		known.Steps.Since = h.Env.Now()
@@ -95,6 +108,8 @@ func (h *History) putStep(ctx context.Context, known MarkerCounters) (done bool,
 	if has, err := h.hasBase(ctx, known.Confirmed); !has {
 		return false, err
 	}
+
+	// The time makes the content, and thus the digest, of each step unique.
 	blob := fmt.Sprint(h.baseContent(known.Confirmed), " ", time.Now().UnixNano())
 	if err := h.Registry.PutBlob(ctx, registry.MarkerRepository, blob); err != nil {
 		return false, err
@@ -103,7 +118,8 @@ func (h *History) putStep(ctx context.Context, known MarkerCounters) (done bool,
 	return true, h.Store.WriteValue(h.MarkerKeyHere(), known)
 }
 
-// putBase puts the base of a marker that is about to be put.
+// putBase puts the base blob for a marker that is about to be put. It does nothing in a registry without
+// steps.
 func (h *History) putBase(ctx context.Context, counter uint64) error {
 	if !h.usesSteps() {
 		return nil

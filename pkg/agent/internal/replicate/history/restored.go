@@ -12,10 +12,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
+// This file adjusts the input of the merge after the catalog of headquarters was restored from a backup. A restored
+// record can be older than the image in a registry, and must then not replace it. internal/rules/recovery/DESIGN.md
+// describes the model.
+
+// isSuspended reports whether this is a headquarters that must change nothing but its own catalog, as during a restore.
 func (h *History) isSuspended() bool { return h.Suspended != nil && h.Suspended() }
 
-// compareWithRestored completes the input at headquarters for a restored record that this site has not applied yet. The
-// registry may be older or newer than that record. So only a notification proves a push.
+// compareWithRestored adjusts the input at headquarters for a record from the backup that this site has not
+// applied yet. The registry may be older or newer than that record, so only a notification proves that a
+// different image is a push.
 func (h *History) compareWithRestored(in *reconcile.Input, snap *catalog.Snapshot, st refs.Stored) {
 	rec := in.Theirs
 	history := recovery.HistoryOf(snap)
@@ -24,7 +30,9 @@ func (h *History) compareWithRestored(in *reconcile.Input, snap *catalog.Snapsho
 	if in.BaseRevision > 0 || !history.IsRestored(rec, wanted) {
 		return
 	}
-	in.Own = false // the site that has published it had the same name, but another registry
+
+	// The site that published the record may have had this site's name, but it had another registry.
+	in.Own = false
 	if observed == "" || observed == wanted || observed == st.Intent {
 		return
 	}
@@ -35,22 +43,27 @@ func (h *History) compareWithRestored(in *reconcile.Input, snap *catalog.Snapsho
 		in.Existing = false
 		return
 	}
+
 	ref := catalog.RefOf(rec)
 	in.Existing = in.Existing || st.Existing || !h.HasBaseline(ref.Repository)
 
-	// A first release that had not reached headquarters, as far as the saved catalog knew, only looks deleted.
+	// The record only looks deleted if the first release of the tag had not reached headquarters when the
+	// backup was made. The image in the registry is then newer than the record, and stays.
 	stored, _ := snap.Get(ref)
 	isAdopted := history.Ancestors[len(history.Ancestors)-1].GetAdopted()
 	in.BaseIsNewer = rec.GetDeleted() && !catalog.Tombstone(stored) && (isAdopted || snap.ActiveRollout(ref) != nil)
 }
 
-// awaitsDecision reports whether an undecided tag stays as it is here, since the record has only the backup's image for it.
+// awaitsDecision reports whether a tag must keep its image at this site, because a restore has left the ref
+// undecided and the record offers this group only the image of the backup. A ref is undecided until a person
+// chooses among the images that the groups have.
 func (h *History) awaitsDecision(ref catalog.Ref, in reconcile.Input, snap *catalog.Snapshot) bool {
 	history := recovery.HistoryOf(snap)
 	observed := in.Ours.Digest
 	if len(history.Ancestors) == 0 || snap.Recovery().GetMoveBackTo() == history.Epoch {
 		return false
 	}
+
 	stored, _ := snap.Get(ref)
 	isNewImage := observed != "" && !slices.Contains(in.Theirs.GetHistory(), observed)
 	hasForgotten := !in.Base.Known && !h.Config.Headquarters()
@@ -63,14 +76,17 @@ func (h *History) awaitsDecision(ref catalog.Ref, in reconcile.Input, snap *cata
 	return !isPush && !removesPurged && history.Stays(stored, h.Config.Group, observed, wanted)
 }
 
-// isPurgedFrom reports whether a purge lists an image, and a record does not keep it.
+// isPurgedFrom reports whether an image was purged from the repository of a record, and the record no longer
+// contains it.
 func isPurgedFrom(snap *catalog.Snapshot, record *catalogv1.Record, digest string) bool {
 	pin, _ := snap.Get(catalog.PinRef(record.GetRepository(), digest))
 	isImage := func(image catalog.Target) bool { return image.Descriptor.GetDigest() == digest }
 	return catalog.Purges(pin, digest) && !slices.ContainsFunc(catalog.Content(record), isImage)
 }
 
-// awaitsLostWave reports whether an image is that of a restored rollout, whose wave for this group the backup lacks.
+// awaitsLostWave reports whether an image belongs to a restored rollout that had not reached this group when
+// the backup was made, and that was not rolled back. The restore has then lost the wave that brought the image
+// here.
 func (h *History) awaitsLostWave(history recovery.History, record *catalogv1.Record, digest string) bool {
 	isNotReleasedHere := desired.WithdrawnBy(record, h.Config.Group, digest) != ""
 	isRolledBack := recovery.Find(record.GetLifecycle().GetWithdrawn(), digest) != nil
