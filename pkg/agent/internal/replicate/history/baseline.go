@@ -158,7 +158,8 @@ func (h *History) skipBaselineIfNeedless() error {
 
 	loss := h.LastLoss()
 	wasLost := !loss.At.IsZero()
-	hasReadAll := isOfFirstVersion && (!wasLost || loss.Swept)
+	isReadSinceLoss := !wasLost || loss.Swept
+	hasReadAll := isOfFirstVersion && isReadSinceLoss
 	publishesOld := h.Config.Publish.Existing == "publish" && !wasLost && !h.isSuspended()
 	if !hasReadAll && !publishesOld {
 		return nil
@@ -265,12 +266,16 @@ func (h *History) EnterBaseline(found, configured []string, complete bool) error
 	baseline := &h.baseline
 	baseline.mu.Lock()
 	defer baseline.mu.Unlock()
+
 	wasListed := baseline.reposListed != nil && baseline.reposListed.Losses == losses
 	entries := map[string]BaselineEntry{}
 	enter := func(repos []string, pending bool) {
 		for _, repo := range repos {
-			e, ok := baseline.repositories[repo]
-			if _, entered := entries[repo]; !entered && !desired.OwnRepository(repo) && (!ok || e.Losses != losses) {
+			if _, isEntered := entries[repo]; isEntered || desired.OwnRepository(repo) {
+				continue
+			}
+			stored, ok := baseline.repositories[repo]
+			if !ok || stored.Losses != losses {
 				entries[repo] = BaselineEntry{Losses: losses, Pending: pending}
 			}
 		}
@@ -364,7 +369,7 @@ func (h *History) listBaselineIf(ctx, startCtx context.Context, repo string, isN
 	}
 
 	if !isNeeded() {
-		return nil // another goroutine has just listed them, so newer tags are pushes
+		return nil // Another goroutine has just listed the tags. Tags that have appeared since then are pushes.
 	}
 
 	loss := h.LastLoss()
@@ -380,7 +385,7 @@ func (h *History) listBaselineIf(ctx, startCtx context.Context, repo string, isN
 	baseline.mu.Lock()
 	defer baseline.mu.Unlock()
 	if baseline.repositories[repo].Losses > loss.Losses {
-		return nil // the registry was lost meanwhile: they are listed again
+		return nil // The registry was lost during the list, so the tags will be listed again.
 	}
 
 	entry := BaselineEntry{Losses: loss.Losses, At: h.Env.Now()}
@@ -401,7 +406,8 @@ func (h *History) listOldTags(ctx context.Context, repo string) (tags map[string
 	for tag, err := range h.Registry.Tags(ctx, repo) {
 		switch {
 		case errors.Is(err, registry.ErrProxyCache):
-			return nil, true, nil // all tags that a proxy cache has once it is an ordinary project are pushes
+			// A proxy cache has no old tags. If it becomes an ordinary project, all of its tags are pushes.
+			return nil, true, nil
 		case errors.Is(err, registry.ErrNotFound):
 			// A proxy may answer 404 to everything while the registry behind it starts. So the answer counts
 			// only if the registry works.

@@ -39,8 +39,12 @@ func (h *History) DeletionReported(rec *catalogv1.Record, wasServed bool) bool {
 	published := rec.GetPublishedAt().AsTime().Add(-causes.MaxClockDifference)
 
 	for _, key := range []string{ref.String(), ref.Repository + "@" + digest} {
-		d, _ := h.deletions.Peek(key)
-		if (d.Digest == digest || d.Digest == "" && wasServed) && d.At.After(published) && d.At.After(h.Refs.LastPush(ref).At) {
+		deletion, _ := h.deletions.Peek(key)
+		isImplied := deletion.Digest == "" && wasServed
+		if deletion.Digest != digest && !isImplied {
+			continue
+		}
+		if deletion.At.After(published) && deletion.At.After(h.Refs.LastPush(ref).At) {
 			return true
 		}
 	}
@@ -72,9 +76,11 @@ func (h *History) HasRemainingContent(ctx context.Context, rec *catalogv1.Record
 	}
 	uniqueBlobs := map[string]bool{}
 	for _, b := range content.Blobs {
-		if _, err := h.Registry.StatBlob(ctx, repo, b.GetDigest()); errors.Is(err, registry.ErrNotFound) {
+		_, err := h.Registry.StatBlob(ctx, repo, b.GetDigest())
+		if errors.Is(err, registry.ErrNotFound) {
 			return false, nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return false, err
 		}
 		uniqueBlobs[b.GetDigest()] = true
@@ -82,7 +88,8 @@ func (h *History) HasRemainingContent(ctx context.Context, rec *catalogv1.Record
 
 	// A blob that another image of the repository contains proves nothing, since a backup can have it, too.
 	for other := range h.Desired.Catalog().Repository(repo) {
-		for _, digest := range append([]string{other.GetTarget().GetDigest()}, other.GetHistory()...) {
+		images := append([]string{other.GetTarget().GetDigest()}, other.GetHistory()...)
+		for _, digest := range images {
 			if digest == target.GetDigest() {
 				continue
 			}
@@ -129,7 +136,10 @@ func (h *History) isOnlyTag(ctx context.Context, rec *catalogv1.Record) (bool, e
 			return false, nil
 		}
 		served, err := h.Registry.Resolve(ctx, repo, tag)
-		if err != nil && !errors.Is(err, registry.ErrNotFound) || served.GetDigest() == digest {
+		if err != nil && !errors.Is(err, registry.ErrNotFound) {
+			return false, err
+		}
+		if served.GetDigest() == digest {
 			return false, err
 		}
 	}
@@ -139,9 +149,10 @@ func (h *History) isOnlyTag(ctx context.Context, rec *catalogv1.Record) (bool, e
 // cachedContent returns all manifests and blobs of an image, without a request to the registry. It returns
 // false if the store lacks one of the manifests.
 func (h *History) cachedContent(ctx context.Context, target *catalogv1.Descriptor) (registry.Closure, bool) {
-	c, err := registry.PlatformSelector{}.Survey(ctx, func(_ context.Context, digest string) (registry.Manifest, error) {
+	readCached := func(_ context.Context, digest string) (registry.Manifest, error) {
 		m, err := h.Store.Manifest(digest)
 		return registry.Manifest(m), err
-	}, target)
-	return c, err == nil
+	}
+	content, err := registry.PlatformSelector{}.Survey(ctx, readCached, target)
+	return content, err == nil
 }

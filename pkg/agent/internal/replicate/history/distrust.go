@@ -57,14 +57,27 @@ func (h *History) IsFromBeforeLoss(st refs.Stored) bool {
 func (h *History) Distrusted(ref catalog.Ref, st refs.Stored, observed string) bool {
 	loss := h.LastLoss()
 	lastPush := h.Refs.LastPush(ref)
-	switch {
-	case loss.At.IsZero():
+	if loss.At.IsZero() {
 		return false
-	case st.Known && observed == "":
+	}
+
+	// A missing tag proves a deletion only if this site has seen the tag since the loss. Neither the time of a push nor
+	// the intent to put the tag proves that it was there.
+	if st.Known && observed == "" {
 		return !st.At.After(loss.At) || st.Intent != ""
-	case lastPush.At.After(loss.At), st.Known && observed != "" && lastPush.Digest == observed && lastPush.At.After(st.At):
+	}
+
+	// A push with a notification is trusted. That includes a push from just before the loss was noticed, since such a
+	// push is often what made the agent check the marker.
+	if lastPush.At.After(loss.At) {
 		return false
-	case st.Known:
+	}
+	servesLastPush := observed != "" && lastPush.Digest == observed
+	if st.Known && servesLastPush && lastPush.At.After(st.At) {
+		return false
+	}
+
+	if st.Known {
 		return !st.At.After(loss.At)
 	}
 	return !h.HasBaseline(ref.Repository)

@@ -31,8 +31,12 @@ func (e *Existing) Since() time.Time {
 	return time.Time{}
 }
 
-// minCountInterval is the least time between two counts.
-const minCountInterval = 500 * time.Millisecond
+const (
+	// minCountInterval is the minimum time between the starts of two counts.
+	minCountInterval = 500 * time.Millisecond
+	// countIntervalFactor is the minimum time between the starts of two counts, as a multiple of the duration of a count.
+	countIntervalFactor = 20
+)
 
 // CountExisting updates h.Existing until ctx ends. It counts again whenever the old tags or the settings for
 // publishing change. A count reads the stored states of all refs, so the pauses are long enough to spend at
@@ -59,7 +63,7 @@ func (h *History) CountExisting(ctx context.Context) {
 			hasLogged = true
 			h.Logger.Info("images from before fanout are not published; to publish them: fanoutctl publish --existing", "count", result.Images)
 		}
-		nextCountAt := time.Now().Add(max(minCountInterval, 20*time.Since(began)))
+		nextCountAt := time.Now().Add(max(minCountInterval, countIntervalFactor*time.Since(began)))
 
 		// Wait for a change that can affect the count.
 		for needsCount := false; !needsCount; {
@@ -72,8 +76,10 @@ func (h *History) CountExisting(ctx context.Context) {
 				needsCount = !proto.Equal(settings, h.Desired.Catalog().Settings().GetPublish())
 			}
 		}
+
+		// The stored count is outdated now. If it can't be removed, a start reports the old number until the next change.
 		if result.Settings != nil {
-			_ = h.Store.PutValue(countKey, nil) // at worst, a start shows the old number until the next change
+			_ = h.Store.PutValue(countKey, nil)
 		}
 
 		if !wait.Sleep(ctx, time.Until(nextCountAt)) {
@@ -102,8 +108,11 @@ func (h *History) loadOrCount(snap *catalog.Snapshot, first bool) (result existi
 	// Marshal can't fail, since the settings were decoded from a message.
 	settings, _ := proto.MarshalOptions{Deterministic: true}.Marshal(snap.Settings().GetPublish())
 	usesStore := h.Config.Headquarters() && len(settings) > 0
-	if usesStore && first && h.Store.ReadValue(countKey, &result) == nil && bytes.Equal(result.Settings, settings) {
-		return result, nil
+	if usesStore && first {
+		readErr := h.Store.ReadValue(countKey, &result)
+		if readErr == nil && bytes.Equal(result.Settings, settings) {
+			return result, nil
+		}
 	}
 
 	result = existingCount{}
@@ -117,7 +126,7 @@ func (h *History) loadOrCount(snap *catalog.Snapshot, first bool) (result existi
 
 	if err == nil && usesStore {
 		result.Settings = settings
-		_ = h.Store.WriteValue(countKey, result) // without it, a start counts again
+		_ = h.Store.WriteValue(countKey, result) // If this fails, the next start counts again.
 	}
 	return result, err
 }
@@ -130,7 +139,9 @@ func (h *History) EachExisting(yield func(catalog.Ref, refs.Stored) bool) error 
 	if !h.Config.Headquarters() || snap.Settings() == nil {
 		return nil
 	}
-	return h.Refs.Each(func(ref catalog.Ref, st refs.Stored) bool { return !isExisting(snap, ref, st) || yield(ref, st) })
+	return h.Refs.Each(func(ref catalog.Ref, st refs.Stored) bool {
+		return !isExisting(snap, ref, st) || yield(ref, st)
+	})
 }
 
 // isExisting reports whether a ref is an old tag that is still in the registry, may be published, and has no
@@ -161,7 +172,10 @@ func (h *History) HasExisting(repository string) (found bool) {
 // registry before the agent. It returns "" if that is not the reason.
 func (h *History) DescribeExisting(ref catalog.Ref) string {
 	st, err := h.Refs.Stored(ref)
-	if err != nil || !st.IsOld() || st.Gone || !h.Config.Headquarters() {
+	if err != nil || !h.Config.Headquarters() {
+		return ""
+	}
+	if !st.IsOld() || st.Gone {
 		return ""
 	}
 	return fmt.Sprintf("it was in the registry of %s before fanout; to publish it: fanoutctl publish %s", h.Config.Site, ref)

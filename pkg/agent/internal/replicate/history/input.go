@@ -104,7 +104,7 @@ func (h *History) DatePush(ctx context.Context, ref catalog.Ref, in reconcile.In
 	}
 	knowsOwnPuts := in.Base.Known && !h.Desired.Shared()
 	if catalog.HistoryFull(in.Theirs) && !knowsOwnPuts {
-		return false, nil // it may be the late delivery of an image that the record no longer names
+		return false, nil // The image may be a late delivery of an image that the record's history no longer lists.
 	}
 
 	pushedAt, err := h.Registry.PushTime(ctx, ref.Repository, ref.Tag, in.Ours.Digest)

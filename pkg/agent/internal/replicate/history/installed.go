@@ -169,7 +169,7 @@ func (h *History) listIfHidden(ctx context.Context, repo string) error {
 		return err
 	}
 	if isUnlisted() {
-		return causes.ErrChanged // Harbor has just shown a tag, and now denies the repository
+		return causes.ErrChanged // Harbor has just served a tag, and now answers that the repository does not exist.
 	}
 	return nil
 }
@@ -183,7 +183,7 @@ func (h *History) pushedSinceInstalled(ctx context.Context, repo string) ([]stri
 		return nil, nil
 	}
 	if !h.LastLoss().At.IsZero() {
-		return nil, nil // a restored backup has such tags, too
+		return nil, nil // A restored backup also contains tags from after the installation, and they are not pushes.
 	}
 
 	pushed, err := dates.PushedAfter(ctx, repo, installed)
@@ -208,5 +208,8 @@ func (h *History) pushedSinceInstalled(ctx context.Context, repo string) ([]stri
 
 // isTemporary reports whether a request has failed, and may succeed later.
 func isTemporary(ctx context.Context, err error) bool {
-	return err != nil && (local.IsTemporary(err) || ctx.Err() != nil)
+	if err == nil {
+		return false
+	}
+	return local.IsTemporary(err) || ctx.Err() != nil
 }

@@ -29,9 +29,10 @@ import (
 // In Harbor, small blobs called steps replace most raises of the counter: see marker_steps.go.
 
 const (
-	// raiseDelay is the time between a change and the raise of the counter, and minRaiseInterval the least time
-	// between two raises. A change of that time looks like a push if a backup with it is restored.
-	raiseDelay       = 2 * time.Second
+	// raiseDelay is the time between a change in the registry and the raise of the counter.
+	raiseDelay = 2 * time.Second
+	// minRaiseInterval is the minimum time between two raises. Until the next raise the marker does not cover a change,
+	// so the restore of a backup from that time can look like a push.
 	minRaiseInterval = 10 * time.Second
 
 	// counterLabel and siteLabel are the annotations in the marker's manifest.
@@ -41,12 +42,16 @@ const (
 
 // MarkerCounters is what this site knows of its marker. It is stored as JSON.
 type MarkerCounters struct {
-	// Confirmed was last seen in the registry; 0: there was no marker. Intended may have been put since.
-	Confirmed, Intended uint64
-	// Removed is the counter up to which old markers were removed, and Earlier that up to which an earlier version put
-	// them.
-	Removed, Earlier uint64 `json:",omitempty"`
-	Steps            Steps  `json:",omitzero"`
+	// Confirmed is the counter that was last seen in the registry. It is 0 if there was no marker.
+	Confirmed uint64
+	// Intended is the counter that the agent last began to put. The registry may or may not have it.
+	Intended uint64
+	// Removed is the counter up to which replaced markers were removed from the registry.
+	Removed uint64 `json:",omitempty"`
+	// Earlier is the counter up to which the markers have a legacy form, because an earlier version of the agent put them.
+	Earlier uint64 `json:",omitempty"`
+	// Steps describes the steps that were put after the confirmed marker.
+	Steps Steps `json:",omitzero"`
 }
 
 // Marker is the state in memory of the registry's marker, and of the last loss that the marker has revealed.
@@ -132,7 +137,9 @@ func (h *History) readMarker(ctx context.Context) (known MarkerCounters, served 
 
 	served, err = h.servedCounter(ctx, known)
 	denied := errors.Is(err, registry.ErrUnauthorized) || errors.Is(err, registry.ErrDenied)
-	if errors.Is(err, registry.ErrNotFound) || denied && known.Confirmed == 0 { // the agent may not put a marker here
+	// A denial is expected if the agent never had a marker here, since its account may not be allowed to put one.
+	isNotAllowed := denied && known.Confirmed == 0
+	if errors.Is(err, registry.ErrNotFound) || isNotAllowed {
 		err = nil
 	}
 	return known, served, err
@@ -164,9 +171,12 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 		reason = fmt.Sprintf("the registry has lost its marker, which was %d: it was wiped", known.Confirmed)
 	default:
 		reason = fmt.Sprintf("the registry shows marker %d, and showed %d: it was restored from a backup", served, known.Confirmed)
-		next.Removed = min(known.Removed, served-1)
+		next.Removed = min(known.Removed, served-1) // The backup may contain markers that were removed since.
 	}
-	if err := h.storeLoss(Loss{At: h.Env.Now(), Losses: h.LastLoss().Losses + 1}); err != nil {
+
+	// The registry was lost. Store that, and forget which content it had.
+	loss := Loss{At: h.Env.Now(), Losses: h.LastLoss().Losses + 1}
+	if err := h.storeLoss(loss); err != nil {
 		return false, err
 	}
 	if err := h.Store.ForgetBlobs(); err != nil {
@@ -300,7 +310,7 @@ func (h *History) raiseMarker(ctx context.Context) error {
 
 	// The new marker or step covers all changes until now, so they need no further raise.
 	select {
-	case <-h.Refs.Written: // what follows covers all changes until now
+	case <-h.Refs.Written:
 	default:
 	}
 

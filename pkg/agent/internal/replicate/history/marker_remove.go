@@ -16,8 +16,9 @@ import (
 // need not be listed. That also works for the legacy markers that earlier versions of the agent have left.
 
 const (
-	// removeInterval is the time between the removals of two markers, and removeRetryInterval that after a failure.
-	removeInterval      = time.Second
+	// removeInterval is the time between the removals of two markers.
+	removeInterval = time.Second
+	// removeRetryInterval is the time until the next attempt after a removal has failed.
 	removeRetryInterval = time.Hour
 )
 
@@ -25,20 +26,20 @@ const (
 // the agent. Those markers did not name their site, so the digests are the same for all sites.
 func legacyMarkerDigests(counter uint64) []string {
 	label := fmt.Sprintf(`"annotations":{%q:"%d"}}`, counterLabel, counter)
-	return []string{
-		registry.DigestOf(fmt.Appendf(nil, `{"schemaVersion":2,"mediaType":%q,"config":{"mediaType":`+
-			`"application/vnd.oci.empty.v1+json","digest":%q,"size":2},"layers":[],%s`,
-			registry.MediaTypeOCIManifest, registry.DigestOf([]byte("{}")), label)),
-		registry.DigestOf(fmt.Appendf(nil, `{"schemaVersion":2,"mediaType":%q,"manifests":[],%s`,
-			registry.MediaTypeOCIIndex, label)),
-	}
+	asImage := fmt.Appendf(nil, `{"schemaVersion":2,"mediaType":%q,"config":{"mediaType":`+
+		`"application/vnd.oci.empty.v1+json","digest":%q,"size":2},"layers":[],%s`,
+		registry.MediaTypeOCIManifest, registry.DigestOf([]byte("{}")), label)
+	asIndex := fmt.Appendf(nil, `{"schemaVersion":2,"mediaType":%q,"manifests":[],%s`,
+		registry.MediaTypeOCIIndex, label)
+	return []string{registry.DigestOf(asImage), registry.DigestOf(asIndex)}
 }
 
 // removeOldMarkers removes the markers that precede the current one, until ctx ends. The caller sets raised
 // after each new marker.
 func (h *History) removeOldMarkers(ctx context.Context, raised wait.Notifier) {
 	for alive := true; alive; {
-		switch removed, err := h.removeNextMarker(ctx); {
+		removed, err := h.removeNextMarker(ctx)
+		switch {
 		case err != nil:
 			h.Logger.Debug("an old marker was not removed", "error", err, "retry_in", removeRetryInterval)
 			alive = wait.Sleep(ctx, removeRetryInterval)
@@ -54,10 +55,16 @@ func (h *History) removeOldMarkers(ctx context.Context, raised wait.Notifier) {
 // current marker is left.
 func (h *History) removeNextMarker(ctx context.Context) (removed bool, err error) {
 	var known MarkerCounters
-	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil || known.Removed+1 >= known.Confirmed {
+	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil {
 		return false, err
 	}
-	if known.Removed == 0 { // no raise may have stored Earlier yet
+	if known.Removed+1 >= known.Confirmed {
+		return false, nil
+	}
+
+	// Before the first removal, it must be known which markers have a legacy form. A raise stores that, but there may
+	// have been none since the upgrade.
+	if known.Removed == 0 {
 		if known, err = h.storeLegacyCounter(ctx); err != nil {
 			return false, err
 		}
@@ -86,7 +93,7 @@ func (h *History) removeNextMarker(ctx context.Context) (removed bool, err error
 	if err := h.Store.ReadValue(h.MarkerKeyHere(), &known); err != nil {
 		return false, err
 	}
-	known.Removed = min(known.Removed+1, counter) // a restore may have lowered it
+	known.Removed = min(known.Removed+1, counter)
 	return true, h.Store.WriteValue(h.MarkerKeyHere(), known)
 }
 

@@ -101,8 +101,12 @@ func (h *History) putStep(ctx context.Context, known MarkerCounters) (done bool,
 	if known.Steps.Last == "" {
 		known.Steps.Since = h.Env.Now()
 	}
-	if !h.usesSteps() || known.Confirmed == 0 || known.Confirmed != known.Intended ||
-		h.Env.Since(known.Steps.Since) > maxStepsAge {
+
+	isMarkerConfirmed := known.Confirmed != 0 && known.Confirmed == known.Intended
+	if !h.usesSteps() || !isMarkerConfirmed {
+		return false, nil
+	}
+	if h.Env.Since(known.Steps.Since) > maxStepsAge {
 		return false, nil
 	}
 	if has, err := h.hasBase(ctx, known.Confirmed); !has {

@@ -36,8 +36,12 @@ func (h *History) compareWithRestored(in *reconcile.Input, snap *catalog.Snapsho
 	if observed == "" || observed == wanted || observed == st.Intent {
 		return
 	}
-	storedPush := st.Known && !st.IsOld() && st.Base == "" && st.Intent == "" && st.At.After(h.LastLoss().At)
-	if storedPush || in.PushedAt.After(catalog.OrderedAt(rec)) {
+
+	// If the push is proven, the record becomes the base, so that the merge treats the image as pushed over it.
+	// StorePush leaves a state that has a time, but no digest.
+	hasOnlyTime := st.Known && !st.IsOld() && st.Base == "" && st.Intent == ""
+	isStoredPush := hasOnlyTime && st.At.After(h.LastLoss().At)
+	if isStoredPush || in.PushedAt.After(catalog.OrderedAt(rec)) {
 		in.Base = reconcile.Side{Known: true, Digest: wanted}
 		in.BaseRevision = rec.GetRevision()
 		in.Existing = false
@@ -51,7 +55,8 @@ func (h *History) compareWithRestored(in *reconcile.Input, snap *catalog.Snapsho
 	// backup was made. The image in the registry is then newer than the record, and stays.
 	stored, _ := snap.Get(ref)
 	isAdopted := history.Ancestors[len(history.Ancestors)-1].GetAdopted()
-	in.BaseIsNewer = rec.GetDeleted() && !catalog.Tombstone(stored) && (isAdopted || snap.ActiveRollout(ref) != nil)
+	onlyLooksDeleted := rec.GetDeleted() && !catalog.Tombstone(stored)
+	in.BaseIsNewer = onlyLooksDeleted && (isAdopted || snap.ActiveRollout(ref) != nil)
 }
 
 // awaitsDecision reports whether a tag must keep its image at this site, because a restore has left the ref
@@ -70,7 +75,12 @@ func (h *History) awaitsDecision(ref catalog.Ref, in reconcile.Input, snap *cata
 	if hasForgotten && h.awaitsLostWave(history, stored, observed) {
 		return true
 	}
-	isPush := h.Config.Headquarters() && (isNewImage || in.PushedAt.After(stored.GetPublishedAt().AsTime()))
+
+	// A push at headquarters and a purge change the tag even while the ref is undecided.
+	isPush := false
+	if h.Config.Headquarters() {
+		isPush = isNewImage || in.PushedAt.After(stored.GetPublishedAt().AsTime())
+	}
 	wanted := catalog.TagDigest(in.Theirs)
 	removesPurged := wanted == "" && isPurgedFrom(snap, stored, observed)
 	return !isPush && !removesPurged && history.Stays(stored, h.Config.Group, observed, wanted)
