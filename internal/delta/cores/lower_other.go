@@ -2,5 +2,5 @@
 
 package cores
 
-// lower does nothing, since only Linux has priorities for single threads.
-func lower() {}
+// lowerPriority does nothing, since only Linux has priorities for single threads.
+func lowerPriority() {}
