@@ -95,14 +95,14 @@ func copyAll(ctx context.Context, to io.Writer, from io.Reader) error {
 	return context.Cause(ctx)
 }
 
-type counter struct {
-	w io.Writer
-	n int64
+type countingWriter struct {
+	dst     io.Writer
+	written int64
 }
 
-func (c *counter) Write(p []byte) (int, error) {
-	n, err := c.w.Write(p)
-	c.n += int64(n)
+func (c *countingWriter) Write(p []byte) (int, error) {
+	n, err := c.dst.Write(p)
+	c.written += int64(n)
 	return n, err
 }
 

@@ -109,7 +109,7 @@ func mustMake(t testing.TB, base, blob []byte, o Options) ([]byte, Estimate) {
 func apply(t testing.TB, base, delta []byte, size int) ([]byte, error) {
 	t.Helper()
 	var out bytes.Buffer
-	err := Apply(t.Context(), &memory{base}, whole(&memory{delta}), int64(size), &out, options())
+	err := Apply(t.Context(), &memory{base}, newFileReader(&memory{delta}), int64(size), &out, options())
 	if out.Len() > size || err == nil && out.Len() < size {
 		t.Fatalf("wrote %d of %d bytes: %v", out.Len(), size, err)
 	}
@@ -140,7 +140,7 @@ func TestMake_RoundTrip(t *testing.T) {
 func TestMake_LibraryFitsOnlyTheStart(t *testing.T) {
 	old := text(1, 4<<20)
 	blob := gzipped([]int{1, gzip.NoCompression}, old[:3<<20], old[3<<20:])
-	if _, ok := recompress.Identify(blob[:TargetHead], recompress.Available()); !ok {
+	if _, ok := recompress.Identify(blob[:TargetHeadSize], recompress.Available()); !ok {
 		t.Fatal("no library fits the start")
 	}
 	delta, _ := mustMake(t, old, blob, options())
@@ -315,7 +315,7 @@ func TestGuess(t *testing.T) {
 	for _, b := range builders[:3] {
 		base, blob := b.pack(old), b.pack(edited(old, 10_000))
 		_, made := mustMake(t, old, blob, options())
-		guess, err := Guess(t.Context(), base[:min(len(base), BaseHead)], blob[:TargetHead], int64(len(blob)), recompress.Available())
+		guess, err := EstimateFromHeads(t.Context(), base[:min(len(base), BaseHeadSize)], blob[:TargetHeadSize], int64(len(blob)), recompress.Available())
 		near := func(a, b int64) bool { return a < 3*b && b < 3*a }
 		if err != nil || guess.Builder != made.Builder || !near(guess.Size, made.Size) || !near(int64(guess.Rebuild), int64(made.Rebuild)) {
 			t.Errorf("%s: guessed %+v, made %+v: %v", b.name, guess, made, err)

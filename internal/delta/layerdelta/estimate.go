@@ -13,15 +13,15 @@ import (
 
 // How many bytes from the start of each blob Guess wants.
 const (
-	TargetHead = 1 << 20
-	BaseHead   = 2 << 20
+	TargetHeadSize = 1 << 20
+	BaseHeadSize   = 2 << 20
 )
 
 const (
-	// LeastLayer is the size from which a layer may travel as a delta. For less, the questions cost too much.
-	LeastLayer = 32 << 10
+	// MinLayerSize is the size from which a layer may travel as a delta. For less, the questions cost too much.
+	MinLayerSize = 32 << 10
 	// A delta must be smaller than Worthwhile times its layer. Otherwise the layer travels whole.
-	Worthwhile = 0.9
+	MaxDeltaShare = 0.9
 )
 
 // Nominal bytes per second on one core: of a tar, and for searchSpeed of the difference.
@@ -44,82 +44,82 @@ type Estimate struct {
 }
 
 // estimate leaves out the size of the difference, and the time to find it.
-func (m method) estimate(tar, recipe int64) Estimate {
-	both := takes(tar, unpackSpeed) + takes(tar, m.speed)
+func (m method) estimate(tarSize, recipeSize int64) Estimate {
+	unpackAndPack := timeFor(tarSize, unpackSpeed) + timeFor(tarSize, m.speed)
 	return Estimate{
 		Builder: m.builder,
-		Size:    recipe,
-		Recipe:  recipe,
-		Tar:     tar,
-		Make:    both,
-		Rebuild: both + takes(tar, patchSpeed),
+		Size:    recipeSize,
+		Recipe:  recipeSize,
+		Tar:     tarSize,
+		Make:    unpackAndPack,
+		Rebuild: unpackAndPack + timeFor(tarSize, patchSpeed),
 	}
 }
 
-func takes(bytes int64, speed float64) time.Duration {
+func timeFor(bytes int64, speed float64) time.Duration {
 	return time.Duration(float64(bytes) / speed * float64(time.Second))
 }
 
-func diffTime(tar, diff int64) time.Duration {
-	search := takes(diff, searchSpeed)
-	if float64(diff) > 0.9*float64(tar) {
+func diffTime(tarSize, diffSize int64) time.Duration {
+	search := timeFor(diffSize, searchSpeed)
+	if float64(diffSize) > 0.9*float64(tarSize) {
 		search /= 20 // random bytes are skipped
 	}
-	return takes(tar, diffSpeed) + search
+	return timeFor(tarSize, diffSpeed) + search
 }
 
 // findTime returns how long it takes to find some streams.
 func findTime(streams []stream) (sum time.Duration) {
 	for _, s := range streams {
 		if !s.declared {
-			sum += takes(s.plain, scanSpeed)
+			sum += timeFor(s.textSize, scanSpeed)
 		}
 	}
 	return sum
 }
 
-// Guess estimates the delta to a target of some size from the starts of both blobs. It takes about 0.1 s.
-func Guess(ctx context.Context, base, target []byte, size int64, libraries recompress.Set) (e Estimate, err error) {
-	const sample = 2 << 20
+// EstimateFromHeads estimates the delta to a target of some size from the starts of both blobs. It takes about 0.1 s.
+func EstimateFromHeads(ctx context.Context, baseHead, targetHead []byte, targetSize int64, libraries recompress.Set) (estimate Estimate, err error) {
+	const sampleSize = 2 << 20
 	err = cores.Run(func() error {
 		var m method
-		for m, err = range methodsFor(target, libraries) {
+		for m, err = range methodsFor(targetHead, libraries) {
 			break
 		}
 		if err != nil {
 			return err
 		}
-		old, _ := unpackHead(base, 3*sample)
-		next, used := unpackHead(target, sample)
-		diff := &counter{w: io.Discard}
-		if err := bindelta.Diff(ctx, bytes.NewReader(old), int64(len(old)), bytes.NewReader(next), diff, 32<<20, 1); err != nil {
+		baseTar, _ := unpackHead(baseHead, 3*sampleSize)
+		targetTar, used := unpackHead(targetHead, sampleSize)
+		diff := &countingWriter{dst: io.Discard}
+		if err := bindelta.Diff(ctx, bytes.NewReader(baseTar), int64(len(baseTar)), bytes.NewReader(targetTar), diff, 32<<20, 1); err != nil {
 			return err
 		}
-		times := float64(size) / float64(max(used, 1))
-		e = m.estimate(int64(times*float64(len(next))), int64(m.share*float64(size)))
-		diffSize := int64(times * float64(diff.n))
-		e.Size += diffSize
-		e.Make += diffTime(e.Tar, diffSize)
+		scale := float64(targetSize) / float64(max(used, 1))
+		estimate = m.estimate(int64(scale*float64(len(targetTar))), int64(m.recipeShare*float64(targetSize)))
+		diffSize := int64(scale * float64(diff.written))
+		estimate.Size += diffSize
+		estimate.Make += diffTime(estimate.Tar, diffSize)
 		if libraries&Version2 != 0 {
-			streams := findStreams(ctx, bytes.NewReader(next), []span{{0, int64(len(next))}}, unpackBudget(0))
-			e.Make += time.Duration(2 * times * float64(findTime(streams)))
+			streams := findStreams(ctx, bytes.NewReader(targetTar), []span{{0, int64(len(targetTar))}}, unpackBudget(0))
+			estimate.Make += time.Duration(2 * scale * float64(findTime(streams)))
 		}
 		return nil
 	})
-	return e, err
+	return estimate, err
 }
 
 // unpackHead returns up to most bytes of the tar, and about how many bytes of the blob they take.
 func unpackHead(head []byte, limit int64) (tar []byte, used int) {
 	blob := bytes.NewReader(head)
-	if plain, _, err := recompress.Unpack(dribble{blob}); err == nil {
+	if plain, _, err := recompress.Unpack(smallReader{blob}); err == nil {
 		defer plain.Close()
 		tar, _ = io.ReadAll(io.LimitReader(plain, limit)) // the head ends anywhere
 	}
 	return tar, len(head) - blob.Len()
 }
 
-// dribble keeps a decoder from reading far ahead.
-type dribble struct{ io.Reader }
+// smallReader keeps a decoder from reading far ahead.
+type smallReader struct{ io.Reader }
 
-func (d dribble) Read(p []byte) (int, error) { return d.Reader.Read(p[:min(len(p), 4<<10)]) }
+func (d smallReader) Read(p []byte) (int, error) { return d.Reader.Read(p[:min(len(p), 4<<10)]) }

@@ -165,10 +165,10 @@ func FuzzStreams(f *testing.F) {
 	f.Fuzz(func(t *testing.T, file []byte) {
 		_, _ = SketchOf(t.Context(), opener(file))
 		old, next := newSide(&memory{file}), newSide(&memory{file})
-		old.find(t.Context())
-		next.find(t.Context())
-		old.confirm(t.Context())
-		next.confirm(t.Context())
+		old.findStreams(t.Context())
+		next.findStreams(t.Context())
+		old.verifyStreams(t.Context())
+		next.verifyStreams(t.Context())
 		var parts files
 		if err := unpackLevel(t.Context(), old, next, &parts, options()); errors.Is(err, reflate.ErrDeclined) {
 			return
@@ -176,7 +176,7 @@ func FuzzStreams(f *testing.F) {
 			t.Fatal(err)
 		}
 		var got bytes.Buffer
-		err := reflate.Join(t.Context(), whole(old.File), whole(parts[1]), &got, 1)
+		err := reflate.Join(t.Context(), newFileReader(old.File), newFileReader(parts[1]), &got, 1)
 		if err != nil || !bytes.Equal(got.Bytes(), file) {
 			t.Fatal("the file differs:", err)
 		}

@@ -52,7 +52,7 @@ func (d *Delta) parts() files { return append(append(files{d.recipe}, d.levels..
 func (d *Delta) Reader() io.Reader {
 	parts := []io.Reader{bytes.NewReader(d.header())}
 	for _, f := range d.parts() {
-		parts = append(parts, whole(f))
+		parts = append(parts, newFileReader(f))
 	}
 	return io.MultiReader(parts...)
 }
@@ -61,17 +61,17 @@ func (d *Delta) Reader() io.Reader {
 func (d *Delta) Close() error { return d.parts().close() }
 
 // Make returns the delta from the tar of a base to a target blob, which it may read several times, also at once.
-func Make(ctx context.Context, base File, open Opener, o Options) (*Delta, error) {
-	return UnpackAndMake(ctx, func(context.Context) (File, error) { return borrowed{base}, nil }, open, o)
+func Make(ctx context.Context, base File, open Opener, opts Options) (*Delta, error) {
+	return UnpackAndMake(ctx, func(context.Context) (File, error) { return borrowedFile{base}, nil }, open, opts)
 }
 
 // An Unpacker returns a new file with the tar of a base.
 type Unpacker func(context.Context) (File, error)
 
 // UnpackAndMake is Make for a base that is still packed. It works on the target while the base is being unpacked.
-func UnpackAndMake(ctx context.Context, unpack Unpacker, open Opener, o Options) (*Delta, error) {
-	if o.Libraries&Version2 != 0 {
-		d, err := makeInFiles(ctx, unpack, open, o)
+func UnpackAndMake(ctx context.Context, unpack Unpacker, open Opener, opts Options) (*Delta, error) {
+	if opts.Libraries&Version2 != 0 {
+		d, err := makeInFiles(ctx, unpack, open, opts)
 		if !errors.Is(err, ErrNoScratch) {
 			return d, err
 		}
@@ -82,8 +82,8 @@ func UnpackAndMake(ctx context.Context, unpack Unpacker, open Opener, o Options)
 		return nil, err
 	}
 	defer base.Close()
-	d, err := splitTarget(ctx, open, o, func(ctx context.Context, tar io.Reader, diff io.Writer) error {
-		return o.diff(ctx, base, tar, diff)
+	d, err := splitTarget(ctx, open, opts, func(ctx context.Context, tar io.Reader, diff io.Writer) error {
+		return opts.diff(ctx, base, tar, diff)
 	})
 	if err != nil {
 		return nil, err
@@ -94,16 +94,16 @@ func UnpackAndMake(ctx context.Context, unpack Unpacker, open Opener, o Options)
 }
 
 // makeInFiles writes both tars to files, and then compares them.
-func makeInFiles(ctx context.Context, unpack Unpacker, open Opener, o Options) (*Delta, error) {
+func makeInFiles(ctx context.Context, unpack Unpacker, open Opener, opts Options) (*Delta, error) {
 	var base File
 	var d *draft
-	g, unpacking := errgroup.WithContext(ctx)
+	g, groupCtx := errgroup.WithContext(ctx)
 	g.Go(func() (err error) {
-		base, err = unpack(unpacking)
+		base, err = unpack(groupCtx)
 		return err
 	})
 	g.Go(func() (err error) {
-		d, err = splitTarget(unpacking, open, o, func(ctx context.Context, tar io.Reader, file io.Writer) error {
+		d, err = splitTarget(groupCtx, open, opts, func(ctx context.Context, tar io.Reader, file io.Writer) error {
 			return copyAll(ctx, file, tar)
 		})
 		return err
@@ -117,7 +117,7 @@ func makeInFiles(ctx context.Context, unpack Unpacker, open Opener, o Options) (
 	}
 	defer d.output.Close()
 	if err == nil {
-		err = d.compare(ctx, base, d.output, o)
+		err = d.computeDiff(ctx, base, d.output, opts)
 	}
 	if err := cmp.Or(context.Cause(ctx), err); err != nil {
 		return nil, errors.Join(err, d.Close())
@@ -126,11 +126,11 @@ func makeInFiles(ctx context.Context, unpack Unpacker, open Opener, o Options) (
 }
 
 // keepSmaller gives the delta these levels and this difference, unless it has smaller ones. It closes the other files.
-func (d *Delta) keepSmaller(levels files, diff File, rebuild time.Duration) {
+func (d *Delta) keepSmaller(levels files, diff File, rebuildTime time.Duration) {
 	size := int64(headerSize+8*len(levels)) + d.Recipe + levels.size() + diff.Size()
 	if d.diff == nil || size < d.Size {
 		d.Size = size
-		d.Rebuild = rebuild
+		d.Rebuild = rebuildTime
 		d.levels, levels = levels, d.levels
 		d.diff, diff = diff, d.diff
 	}
@@ -140,8 +140,8 @@ func (d *Delta) keepSmaller(levels files, diff File, rebuild time.Duration) {
 // A draft is a delta that has its recipe, but no difference yet.
 type draft struct {
 	*Delta
-	output      File // what a tarFilter has written
-	largeRecipe bool // for its method
+	output         File // what a tarFilter has written
+	hasLargeRecipe bool // for its method
 }
 
 func (d *draft) discard() error { return files{d.recipe, d.output}.close() }
@@ -150,33 +150,33 @@ func (d *draft) discard() error { return files{d.recipe, d.output}.close() }
 type tarFilter func(ctx context.Context, tar io.Reader, output io.Writer) error
 
 // splitTarget splits the target with the method that gives the smallest recipe.
-func splitTarget(ctx context.Context, open Opener, o Options, filter tarFilter) (d *draft, err error) {
+func splitTarget(ctx context.Context, open Opener, opts Options, filter tarFilter) (best *draft, err error) {
 	head, err := readHead(open)
 	if err != nil {
 		return nil, err
 	}
-	for m, unfit := range methodsFor(head, o.Libraries) { // the start of a blob may fit a method that the rest does not
+	for m, methodErr := range methodsFor(head, opts.Libraries) { // the start of a blob may fit a method that the rest does not
 		var other *draft
-		if err = unfit; err == nil {
-			other, err = splitWith(ctx, m, open, o, filter)
+		if err = methodErr; err == nil {
+			other, err = splitWith(ctx, m, open, opts, filter)
 		}
-		if d == nil || other != nil && other.Recipe < d.Recipe {
-			d, other = other, d
+		if best == nil || other != nil && other.Recipe < best.Recipe {
+			best, other = other, best
 		}
 		if other != nil {
 			_ = other.discard()
 		}
-		if err == nil && !d.largeRecipe || err != nil && !errors.Is(err, recompress.ErrDiffers) {
+		if err == nil && !best.hasLargeRecipe || err != nil && !errors.Is(err, recompress.ErrDiffers) {
 			break
 		}
 	}
-	if d == nil {
+	if best == nil {
 		return nil, err
 	}
 	if ctx.Err() != nil || errors.Is(err, ErrNoScratch) {
-		return nil, errors.Join(cmp.Or(context.Cause(ctx), err), d.discard())
+		return nil, errors.Join(cmp.Or(context.Cause(ctx), err), best.discard())
 	}
-	return d, nil
+	return best, nil
 }
 
 func readHead(open Opener) ([]byte, error) {
@@ -185,37 +185,37 @@ func readHead(open Opener) ([]byte, error) {
 		return nil, err
 	}
 	defer blob.Close()
-	return io.ReadAll(io.LimitReader(blob, TargetHead))
+	return io.ReadAll(io.LimitReader(blob, TargetHeadSize))
 }
 
-func splitWith(ctx context.Context, m method, open Opener, o Options, filter tarFilter) (_ *draft, err error) {
+func splitWith(ctx context.Context, m method, open Opener, opts Options, filter tarFilter) (_ *draft, err error) {
 	target, err := open()
 	if err != nil {
 		return nil, err
 	}
 	defer target.Close()
-	read := &counter{w: io.Discard}
-	blob := bufio.NewReaderSize(io.TeeReader(target, read), bufferSize)
-	d := &draft{Delta: &Delta{method: m.id, label: sha256.Sum256([]byte(o.Target))}}
-	if d.recipe, err = o.Scratch(); err != nil {
+	blobCounter := &countingWriter{dst: io.Discard}
+	blob := bufio.NewReaderSize(io.TeeReader(target, blobCounter), bufferSize)
+	d := &draft{Delta: &Delta{method: m.id, label: sha256.Sum256([]byte(opts.Target))}}
+	if d.recipe, err = opts.Scratch(); err != nil {
 		return nil, err
 	}
-	if d.output, err = o.Scratch(); err != nil {
+	if d.output, err = opts.Scratch(); err != nil {
 		return nil, errors.Join(err, d.recipe.Close())
 	}
-	tar := new(counter)
+	tarCounter := new(countingWriter)
 	err = pipe(ctx, func(ctx context.Context, w io.Writer) error {
-		tar.w = w
-		return m.split(ctx, blob, open, tar, d.recipe, o.Workers)
+		tarCounter.dst = w
+		return m.split(ctx, blob, open, tarCounter, d.recipe, opts.Workers)
 	}, func(ctx context.Context, r io.Reader) error { return filter(ctx, r, d.output) })
-	if err == nil && tar.n/maxGrowth > read.n {
+	if err == nil && tarCounter.written/maxGrowth > blobCounter.written {
 		err = fmt.Errorf("%w: it unpacks to more than %d times its size", ErrNoRecipe, maxGrowth)
 	}
 	if err != nil {
 		return nil, errors.Join(err, d.discard())
 	}
-	d.largeRecipe = float64(d.recipe.Size()) > 1000+m.maxShare*float64(read.n)
-	d.Estimate = m.estimate(tar.n, d.recipe.Size())
+	d.hasLargeRecipe = float64(d.recipe.Size()) > 1000+m.maxShare*float64(blobCounter.written)
+	d.Estimate = m.estimate(tarCounter.written, d.recipe.Size())
 	return d, nil
 }
 

@@ -31,21 +31,21 @@ func Images(digest, platform string, get func(digest string) ([]byte, error)) (i
 		Platform struct{ OS, Architecture, Variant string }
 	}
 	seen := map[child]bool{}
-	read := map[string]Image{} // an index may list one manifest for many platforms
-	for todo := []child{{Digest: digest}}; len(todo) > 0 && len(seen) < maxManifests; todo = todo[1:] {
+	imageByDigest := map[string]Image{} // an index may list one manifest for many platforms
+	for queue := []child{{Digest: digest}}; len(queue) > 0 && len(seen) < maxManifests; queue = queue[1:] {
 		name := ""
-		if p := todo[0].Platform; p.OS != "" {
+		if p := queue[0].Platform; p.OS != "" {
 			name = p.OS + "/" + p.Architecture
 			if p.Variant != "" && p.Variant != "v8" { // arm64 has no other
 				name += "/" + p.Variant
 			}
 		}
-		if seen[todo[0]] || !(Image{Platform: name}).Fits(Image{Platform: platform}) {
+		if seen[queue[0]] || !(Image{Platform: name}).Fits(Image{Platform: platform}) {
 			continue
 		}
-		seen[todo[0]] = true
-		digest := todo[0].Digest
-		image, wasRead := read[digest]
+		seen[queue[0]] = true
+		digest := queue[0].Digest
+		image, wasRead := imageByDigest[digest]
 		if !wasRead {
 			content, err := get(digest)
 			if err != nil {
@@ -62,8 +62,8 @@ func Images(digest, platform string, get func(digest string) ([]byte, error)) (i
 				return nil, fmt.Errorf("manifest %s: %w", digest, err)
 			}
 			image = m.Image
-			read[digest] = m.Image
-			todo = append(todo, m.Manifests...)
+			imageByDigest[digest] = m.Image
+			queue = append(queue, m.Manifests...)
 		}
 		if len(image.Layers) > 0 {
 			image.Platform = name
@@ -81,18 +81,18 @@ func (m Image) Fits(other Image) bool {
 // Candidates returns the layers of an old image in the order in which they are likely bases for the i-th layer of a new
 // one. That order decides between layers whose sketches are equally similar, or not known. A layer of about the same size
 // at the same position comes first, and then the others by their sizes. A layer that both images have comes last.
-func Candidates(old, next Image, i int) []Blob {
+func Candidates(oldImage, newImage Image, i int) []Blob {
 	distance := func(b Blob) float64 {
-		d := math.Abs(math.Log2(float64(b.Size) / float64(max(next.Layers[i].Size, 1))))
+		d := math.Abs(math.Log2(float64(b.Size) / float64(max(newImage.Layers[i].Size, 1))))
 		switch {
-		case slices.Contains(next.Layers, b):
+		case slices.Contains(newImage.Layers, b):
 			return d + 64
-		case len(old.Layers) == len(next.Layers) && b == old.Layers[i] && d < 0.5:
+		case len(oldImage.Layers) == len(newImage.Layers) && b == oldImage.Layers[i] && d < 0.5:
 			return -1
 		}
 		return d
 	}
-	layers := slices.DeleteFunc(slices.Clone(old.Layers), func(b Blob) bool { return b.Size < LeastLayer/2 || b == next.Layers[i] })
+	layers := slices.DeleteFunc(slices.Clone(oldImage.Layers), func(b Blob) bool { return b.Size < MinLayerSize/2 || b == newImage.Layers[i] })
 	slices.SortStableFunc(layers, func(a, b Blob) int { return cmp.Compare(distance(a), distance(b)) })
 	return layers
 }

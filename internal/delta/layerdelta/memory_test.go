@@ -43,7 +43,7 @@ func BenchmarkMemory(b *testing.B) {
 				_, err = io.Copy(delta, d.Reader())
 			}
 			return err
-		}}, {"apply", func() error { return Apply(b.Context(), base, whole(delta), size, io.Discard, o) }}} {
+		}}, {"apply", func() error { return Apply(b.Context(), base, newFileReader(delta), size, io.Discard, o) }}} {
 			peak, err := peakHeap(step.run)
 			if b.ReportMetric(float64(peak>>20), "MiB-"+step.name); err != nil || peak > o.Memory {
 				b.Errorf("%s takes %d MiB: %v", step.name, peak>>20, err)

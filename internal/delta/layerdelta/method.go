@@ -28,31 +28,31 @@ var ErrNoRecipe = errors.New("its compression can't be reproduced")
 
 // method is a way to reproduce the compression of a layer.
 type method struct {
-	id       byte
-	builder  string
-	encoder  recompress.Encoder
-	share    float64 // of the recipe, as a part of the blob
-	maxShare float64 // the share from which the next method may be better
-	speed    float64
+	id          byte
+	builder     string
+	encoder     recompress.Encoder
+	recipeShare float64 // of the recipe, as a part of the blob
+	maxShare    float64 // the share from which the next method may be better
+	speed       float64
 }
 
 // methodsFor yields the methods that fit the start of a blob, the best first. The last may be an error.
 func methodsFor(head []byte, libraries recompress.Set) iter.Seq2[method, error] {
 	return func(yield func(method, error) bool) {
-		e, ok := recompress.Identify(head, libraries&^recompress.Guides)
+		encoder, ok := recompress.Identify(head, libraries&^recompress.Guides)
 		if !ok {
-			e, ok = recompress.IdentifyBy(head, libraries&recompress.Guides, exactOnly)
+			encoder, ok = recompress.IdentifyBy(head, libraries&recompress.Guides, exactOnly)
 		}
-		if ok && !yield(method{id: methodLibrary, builder: e.String(), encoder: e, maxShare: 0.01, speed: e.Speed()}, nil) {
+		if ok && !yield(method{id: methodLibrary, builder: encoder.String(), encoder: encoder, maxShare: 0.01, speed: encoder.Speed()}, nil) {
 			return
 		}
-		e, ok = recompress.IdentifyBy(head, libraries&recompress.Guides, func(head, output []byte, _ bool) (float64, bool) {
+		encoder, ok = recompress.IdentifyBy(head, libraries&recompress.Guides, func(head, output []byte, _ bool) (float64, bool) {
 			return reflate.Disagreement(head, output)
 		})
-		if ok && !yield(method{methodGuided, e.String(), e, guidedShare, 0.02, guidedSpeed}, nil) {
+		if ok && !yield(method{methodGuided, encoder.String(), encoder, guidedShare, 0.02, guidedSpeed}, nil) {
 			return
 		}
-		yield(withoutLibrary(head))
+		yield(methodWithoutLibrary(head))
 	}
 }
 
@@ -65,14 +65,14 @@ func exactOnly(head, output []byte, whole bool) (share float64, known bool) {
 	return 0, whole || n >= 64
 }
 
-func withoutLibrary(head []byte) (method, error) {
+func methodWithoutLibrary(head []byte) (method, error) {
 	switch {
 	case bytes.HasPrefix(head, []byte("\x1f\x8b")):
 		model, share, speed, err := reflate.Probe(head)
 		if err != nil {
 			return method{}, fmt.Errorf("%w: %w", ErrNoRecipe, err)
 		}
-		return method{id: methodPredicted, builder: "gzip: " + model, share: share, speed: speed}, nil
+		return method{id: methodPredicted, builder: "gzip: " + model, recipeShare: share, speed: speed}, nil
 	case bytes.HasPrefix(head, []byte("\x28\xb5\x2f\xfd")):
 		return method{}, fmt.Errorf("%w: it is zstd of another library or version", ErrNoRecipe)
 	}

@@ -18,19 +18,19 @@ type File interface {
 	Size() int64
 }
 
-func whole(f File) *io.SectionReader { return io.NewSectionReader(f, 0, f.Size()) }
+func newFileReader(f File) *io.SectionReader { return io.NewSectionReader(f, 0, f.Size()) }
 
-// borrowed is a file that its owner closes.
-type borrowed struct{ File }
+// borrowedFile is a file that its owner closes.
+type borrowedFile struct{ File }
 
-func (borrowed) Close() error { return nil }
+func (borrowedFile) Close() error { return nil }
 
 // files are temporary files that are removed together.
 type files []File
 
 // write adds a file, and fills it on a thread of low priority.
-func (fs *files) write(o Options, fill func(io.Writer) error) (File, error) {
-	f, err := o.Scratch()
+func (fs *files) write(opts Options, fill func(io.Writer) error) (File, error) {
+	f, err := opts.Scratch()
 	if err != nil {
 		return nil, err
 	}
@@ -81,13 +81,13 @@ func (s *Scratch) File() (File, error) {
 		return nil, err
 	}
 	_ = os.Remove(f.Name()) // Windows refuses that until the file is closed
-	return &scratchFile{File: f, s: s}, nil
+	return &scratchFile{File: f, scratch: s}, nil
 }
 
 type scratchFile struct {
-	File          *os.File
-	s             *Scratch
-	size, checked int64
+	File            *os.File
+	scratch         *Scratch
+	size, nextCheck int64
 }
 
 func (f *scratchFile) Size() int64 { return f.size }
@@ -96,20 +96,20 @@ func (f *scratchFile) ReadAt(p []byte, off int64) (int, error) { return f.File.R
 
 func (f *scratchFile) Write(p []byte) (int, error) {
 	f.size += int64(len(p))
-	if f.s.used.Add(int64(len(p))) > f.s.Limit {
-		return 0, fmt.Errorf("%w: all layers together may take %d bytes", ErrNoScratch, f.s.Limit)
+	if f.scratch.used.Add(int64(len(p))) > f.scratch.Limit {
+		return 0, fmt.Errorf("%w: all layers together may take %d bytes", ErrNoScratch, f.scratch.Limit)
 	}
-	if f.size > f.checked && f.s.Full != nil {
-		f.checked = f.size + checkEvery
-		if f.s.Full() {
-			return 0, fmt.Errorf("%w: the disk of %s is almost full", ErrNoScratch, f.s.Dir)
+	if f.size > f.nextCheck && f.scratch.Full != nil {
+		f.nextCheck = f.size + checkEvery
+		if f.scratch.Full() {
+			return 0, fmt.Errorf("%w: the disk of %s is almost full", ErrNoScratch, f.scratch.Dir)
 		}
 	}
 	return f.File.Write(p)
 }
 
 func (f *scratchFile) Close() error {
-	f.s.used.Add(-f.size)
+	f.scratch.used.Add(-f.size)
 	f.size = 0
 	defer os.Remove(f.File.Name())
 	return f.File.Close()

@@ -24,7 +24,7 @@ func TestScratch(t *testing.T) {
 	first := write("123456", nil)
 	write("12345", ErrNoScratch).Close() // the files share the limit
 	write("1234", nil).Close()
-	if got, err := io.ReadAll(whole(first)); err != nil || string(got) != "123456" {
+	if got, err := io.ReadAll(newFileReader(first)); err != nil || string(got) != "123456" {
 		t.Errorf("read %q: %v", got, err)
 	}
 	first.Close()

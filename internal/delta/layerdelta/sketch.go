@@ -41,14 +41,14 @@ var gear = func() (table [256]uint64) {
 
 // SketchOf reads a layer, and returns its sketch. It runs at the usual priority, since even a first layer waits for it.
 func SketchOf(ctx context.Context, open Opener) (Sketch, error) {
-	w := newSketcher()
+	hasher := newSketcher()
 	err := withTar(open, func(tar io.Reader) error {
-		return readAhead(ctx, io.LimitReader(tar, sketchedBytes), func(tar io.Reader) error { return w.read(ctx, tar, 0) })
+		return readAhead(ctx, io.LimitReader(tar, sketchedBytes), func(tar io.Reader) error { return hasher.read(ctx, tar, 0) })
 	})
 	if err != nil {
 		return nil, err
 	}
-	return w.sketch(), nil
+	return hasher.sketch(), nil
 }
 
 // readAhead calls use with the content of a reader, which another goroutine reads meanwhile. use may return early.
@@ -64,12 +64,12 @@ func readAhead(ctx context.Context, from io.Reader, use func(io.Reader) error) e
 type sketcher struct {
 	hash, limit uint64 // only a hash below the limit is among the lowest
 	lowest      []uint64
-	left        int // bytes of text
-	in          [maxLevels + 1]*bufio.Reader
-	flate       [maxLevels]io.ReadCloser
+	remaining   int // bytes of text
+	readers     [maxLevels + 1]*bufio.Reader
+	decoders    [maxLevels]io.ReadCloser
 }
 
-func newSketcher() *sketcher { return &sketcher{limit: math.MaxUint64, left: sketchedBytes} }
+func newSketcher() *sketcher { return &sketcher{limit: math.MaxUint64, remaining: sketchedBytes} }
 
 func (s *sketcher) sketch() (sketch Sketch) {
 	for _, h := range s.lowest {
@@ -80,52 +80,52 @@ func (s *sketcher) sketch() (sketch Sketch) {
 
 // read hashes the text of some level. It does not go back after a start that is no stream, so it skips a few bytes there.
 func (s *sketcher) read(ctx context.Context, text io.Reader, level int) error {
-	if s.in[level] == nil {
-		s.in[level] = bufio.NewReaderSize(nil, 32<<10)
+	if s.readers[level] == nil {
+		s.readers[level] = bufio.NewReaderSize(nil, 32<<10)
 	}
-	failure := &firstError{r: text}
-	in := s.in[level]
-	for in.Reset(failure); s.left > 0 && ctx.Err() == nil; {
+	source := &stickyErrorReader{src: text}
+	in := s.readers[level]
+	for in.Reset(source); s.remaining > 0 && ctx.Err() == nil; {
 		buf, err := in.Peek(max(in.Buffered(), 2*maxStreamHeader))
 		n := len(buf)
-		header := int64(0)
+		headerLen := int64(0)
 		if n == 0 {
-			return failure.unlessEOF()
+			return source.unlessEOF()
 		} else if err == nil {
 			n -= maxStreamHeader
 		}
 		if level < maxLevels {
-			n, header = nextStream(buf, n)
+			n, headerLen = nextStream(buf, n)
 		}
 		_, _ = s.Write(buf[:n])
-		_, _ = in.Discard(n + int(header))
-		if header == 0 {
+		_, _ = in.Discard(n + int(headerLen))
+		if headerLen == 0 {
 			continue
 		}
-		s.left -= trialCost
-		if s.flate[level] == nil {
-			s.flate[level] = flate.NewReader(in)
+		s.remaining -= trialCost
+		if s.decoders[level] == nil {
+			s.decoders[level] = flate.NewReader(in)
 		}
-		_ = s.flate[level].(flate.Resetter).Reset(in, nil)
-		_ = s.read(ctx, s.flate[level], level+1)
+		_ = s.decoders[level].(flate.Resetter).Reset(in, nil)
+		_ = s.read(ctx, s.decoders[level], level+1)
 	}
 	return context.Cause(ctx)
 }
 
-// firstError repeats the error of a reader, which a bufio.Reader returns only once.
-type firstError struct {
-	r   io.Reader
+// stickyErrorReader repeats the error of a reader, which a bufio.Reader returns only once.
+type stickyErrorReader struct {
+	src io.Reader
 	err error
 }
 
-func (f *firstError) Read(p []byte) (n int, _ error) {
+func (f *stickyErrorReader) Read(p []byte) (n int, _ error) {
 	if f.err == nil {
-		n, f.err = f.r.Read(p)
+		n, f.err = f.src.Read(p)
 	}
 	return n, f.err
 }
 
-func (f *firstError) unlessEOF() error {
+func (f *stickyErrorReader) unlessEOF() error {
 	if f.err == io.EOF {
 		return nil
 	}
@@ -144,7 +144,7 @@ func (s *sketcher) Write(p []byte) (int, error) {
 	}
 	s.hash = hash
 	s.limit = limit
-	s.left -= len(p)
+	s.remaining -= len(p)
 	return len(p), nil
 }
 

@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// maxStreams bounds the streams of one level, and leastStream is the size from which one counts.
-	maxStreams  = 1 << 18
-	leastStream = 32
+	// maxStreams bounds the streams of one level, and minStreamSize is the size from which one counts.
+	maxStreams    = 1 << 18
+	minStreamSize = 32
 	// maxStreamHeader is how far the search looks for the end of a gzip header.
 	maxStreamHeader = 1 << 10
 	// trialCost is the least that a false start takes from the budget.
@@ -24,13 +24,13 @@ const (
 )
 
 // A span is a part of a file.
-type span struct{ at, size int64 }
+type span struct{ offset, size int64 }
 
 // A stream is a raw deflate stream in a file.
 type stream struct {
 	span
-	plain    int64  // the size of its text
-	sum      uint32 // the CRC-32 of that
+	textSize int64  // the size of its text
+	crc      uint32 // the CRC-32 of that
 	declared bool   // a zip file states these values, and they may be wrong
 }
 
@@ -40,35 +40,35 @@ type stream struct {
 func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int64) (found []stream) {
 	in := newInflater(file)
 	buf := make([]byte, bufferSize)
-	for _, sp := range spans {
-		for at, end := sp.at, sp.at+sp.size; at < end && ctx.Err() == nil; {
+	for _, within := range spans {
+		for at, end := within.offset, within.offset+within.size; at < end && ctx.Err() == nil; {
 			n, _ := file.ReadAt(buf[:min(int64(len(buf)), end-at)], at)
-			last := n
+			searchEnd := n
 			if n == 0 {
 				return found
 			} else if n == len(buf) {
-				last -= maxStreamHeader
+				searchEnd -= maxStreamHeader
 			}
 			i := int64(0)
-			for ; i < int64(last); i++ {
-				skipped, header := nextStream(buf[i:n], last-int(i))
+			for ; i < int64(searchEnd); i++ {
+				skipped, headerLen := nextStream(buf[i:n], searchEnd-int(i))
 				i += int64(skipped)
-				if header == 0 {
+				if headerLen == 0 {
 					break
 				}
-				rest := span{at + i + header, end - at - i - header}
-				s, valid := declaredStream(buf[i:n], header, rest)
-				if !valid || s.plain > budget {
+				rest := span{at + i + headerLen, end - at - i - headerLen}
+				s, valid := declaredStream(buf[i:n], headerLen, rest)
+				if !valid || s.textSize > budget {
 					s, valid = in.measure(ctx, rest, budget)
 				}
-				budget -= max(s.size, s.plain, trialCost)
+				budget -= max(s.size, s.textSize, trialCost)
 				if budget < 0 || len(found) == maxStreams {
 					return found
 				} else if !valid {
 					continue
 				}
-				i += header + s.size - 1
-				if s.size >= leastStream {
+				i += headerLen + s.size - 1
+				if s.size >= minStreamSize {
 					found = append(found, s)
 				}
 			}
@@ -79,23 +79,23 @@ func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int
 }
 
 // nextStream returns the position and the size of the first header that begins before end. Without one, they are end and 0.
-func nextStream(b []byte, end int) (at int, header int64) {
+func nextStream(b []byte, end int) (at int, headerLen int64) {
 	for at, c := range b[:end] {
 		if c == 'P' || c == 0x1f || c == 0x78 {
-			if header := streamHeader(b[at:]); header > 0 {
-				return at, header
+			if headerLen := streamHeaderLen(b[at:]); headerLen > 0 {
+				return at, headerLen
 			}
 		}
 	}
 	return end, 0
 }
 
-// streamHeader returns the size of the header with which b begins, if a deflate stream follows that. Otherwise it returns 0.
-func streamHeader(b []byte) int64 {
+// streamHeaderLen returns the size of the header with which b begins, if a deflate stream follows that. Otherwise it returns 0.
+func streamHeaderLen(b []byte) int64 {
 	const hasSum, hasExtra, hasName, hasComment = 2, 4, 8, 16
 	le := binary.LittleEndian
 	switch {
-	case len(b) < leastStream:
+	case len(b) < minStreamSize:
 	case b[0] == 0x78 && b[1]&0x20 == 0 && binary.BigEndian.Uint16(b)%31 == 0: // zlib, as in debug sections
 		return 2
 	case string(b[:4]) == zipHeader && le.Uint16(b[8:]) == 8:
@@ -118,40 +118,40 @@ func streamHeader(b []byte) int64 {
 
 // An inflater unpacks the streams of a file.
 type inflater struct {
-	file  io.ReaderAt
-	in    *bufio.Reader
-	flate io.ReadCloser // it takes no byte from in that follows its stream
-	buf   []byte
+	file    io.ReaderAt
+	in      *bufio.Reader
+	decoder io.ReadCloser // it takes no byte from in that follows its stream
+	buf     []byte
 }
 
 func newInflater(file io.ReaderAt) *inflater {
 	in := bufio.NewReaderSize(nil, 8<<10)
-	return &inflater{file: file, in: in, flate: flate.NewReader(in), buf: make([]byte, 32<<10)}
+	return &inflater{file: file, in: in, decoder: flate.NewReader(in), buf: make([]byte, 32<<10)}
 }
 
 // measure unpacks the stream with which a span begins. It reports whether that is valid, and has at most limit bytes of text.
 func (f *inflater) measure(ctx context.Context, within span, limit int64) (s stream, valid bool) {
 	sum := crc32.NewIEEE()
-	s, err := f.inflate(ctx, within, &bounded{sum, limit})
-	s.sum = sum.Sum32()
+	s, err := f.inflate(ctx, within, &limitedWriter{sum, limit})
+	s.crc = sum.Sum32()
 	return s, err == nil
 }
 
 // inflate writes the text of the stream with which a span begins. After an error, s says how far it came.
 func (f *inflater) inflate(ctx context.Context, within span, w io.Writer) (s stream, err error) {
-	section := io.NewSectionReader(f.file, within.at, max(within.size, 0))
+	section := io.NewSectionReader(f.file, within.offset, max(within.size, 0))
 	f.in.Reset(section)
-	err = f.flate.(flate.Resetter).Reset(f.in, nil)
+	err = f.decoder.(flate.Resetter).Reset(f.in, nil)
 	for err == nil {
 		var n int
-		n, err = f.flate.Read(f.buf)
-		s.plain += int64(n)
+		n, err = f.decoder.Read(f.buf)
+		s.textSize += int64(n)
 		if _, werr := w.Write(f.buf[:n]); werr != nil || ctx.Err() != nil {
 			err = errors.Join(werr, context.Cause(ctx))
 		}
 	}
 	read, _ := section.Seek(0, io.SeekCurrent)
-	s.span = (span{within.at, read - int64(f.in.Buffered())})
+	s.span = (span{within.offset, read - int64(f.in.Buffered())})
 	if err == io.EOF {
 		return s, nil
 	}
@@ -163,8 +163,8 @@ func writeList(w io.Writer, streams []stream) error {
 	var list []byte
 	end := int64(0)
 	for _, s := range streams {
-		list = binary.AppendUvarint(list, uint64(s.at-end))
-		end = s.at + s.size
+		list = binary.AppendUvarint(list, uint64(s.offset-end))
+		end = s.offset + s.size
 	}
 	_, err := w.Write(list)
 	return err
@@ -174,22 +174,22 @@ func writeList(w io.Writer, streams []stream) error {
 func unpackListed(ctx context.Context, file File, list io.Reader, w io.Writer) error {
 	in := newInflater(file)
 	entries := bufio.NewReader(list)
-	at := int64(0)
+	offset := int64(0)
 	for n := 0; ; n++ {
 		gap, err := binary.ReadUvarint(entries)
 		if err == io.EOF {
-			return copyAll(ctx, w, io.NewSectionReader(file, at, file.Size()-at))
-		} else if err != nil || gap > uint64(file.Size()-at) || n == maxStreams {
+			return copyAll(ctx, w, io.NewSectionReader(file, offset, file.Size()-offset))
+		} else if err != nil || gap > uint64(file.Size()-offset) || n == maxStreams {
 			return fmt.Errorf("%w: its list of streams does not fit the base", ErrDamaged)
 		}
-		if _, err := io.CopyBuffer(struct{ io.Writer }{w}, io.NewSectionReader(file, at, int64(gap)), in.buf); err != nil {
+		if _, err := io.CopyBuffer(struct{ io.Writer }{w}, io.NewSectionReader(file, offset, int64(gap)), in.buf); err != nil {
 			return err
 		}
-		at += int64(gap)
-		s, err := in.inflate(ctx, span{at, file.Size() - at}, w)
+		offset += int64(gap)
+		s, err := in.inflate(ctx, span{offset, file.Size() - offset}, w)
 		if err != nil {
-			return fmt.Errorf("unpacking the stream at byte %d of the base: %w", at, err)
+			return fmt.Errorf("unpacking the stream at byte %d of the base: %w", offset, err)
 		}
-		at += s.size
+		offset += s.size
 	}
 }

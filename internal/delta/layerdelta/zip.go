@@ -13,18 +13,18 @@ const zipHeader, zipDescriptor = "PK\x03\x04", "PK\x07\x08"
 
 // declaredStream returns the stream of the zip entry with which b begins. rest is what follows the entry's header in the
 // file. ok is false if b begins with another kind of header, or has no plausible values.
-func declaredStream(b []byte, header int64, rest span) (s stream, ok bool) {
+func declaredStream(b []byte, headerLen int64, rest span) (s stream, ok bool) {
 	const flagsAt, valuesAt, hasDescriptor = 6, 14, 8
-	if !bytes.HasPrefix(b, []byte(zipHeader)) || header > int64(len(b)) {
+	if !bytes.HasPrefix(b, []byte(zipHeader)) || headerLen > int64(len(b)) {
 		return stream{}, false
 	}
 	if b[flagsAt]&hasDescriptor == 0 {
 		s = parseDeclared(b[valuesAt:])
 	} else {
-		s = findDescriptor(b[header:])
+		s = findDescriptor(b[headerLen:])
 	}
-	s.at = rest.at
-	return s, s.plain > 0 && s.size > 0 && s.size <= rest.size
+	s.offset = rest.offset
+	return s, s.textSize > 0 && s.size > 0 && s.size <= rest.size
 }
 
 // findDescriptor returns the values that follow the stream with which b begins, or zeros. It stops at the next header, so
@@ -46,9 +46,9 @@ func findDescriptor(b []byte) stream {
 func parseDeclared(b []byte) stream {
 	le := binary.LittleEndian
 	return stream{
-		sum:      le.Uint32(b),
+		crc:      le.Uint32(b),
 		span:     span{size: int64(le.Uint32(b[4:]))},
-		plain:    int64(le.Uint32(b[8:])),
+		textSize: int64(le.Uint32(b[8:])),
 		declared: true,
 	}
 }

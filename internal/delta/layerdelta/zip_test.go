@@ -36,7 +36,7 @@ func TestFindStreams_TakesDeclaredValues(t *testing.T) {
 		"too much text":           {zipDeclaring(small, func(h *zip.FileHeader, _ []byte) { h.UncompressedSize64 = 1 << 30 }), false},
 	} {
 		s := newSide(&memory{c.file})
-		s.find(t.Context())
+		s.findStreams(t.Context())
 		if len(s.streams) != 1 {
 			t.Fatalf("%s: found %+v", name, s.streams)
 		}

@@ -116,7 +116,7 @@ func (j *Job) plan() (doc view.Savings, tasks []task) {
 			known[layer] = view.NoDeltaShared
 			row.SentBytes = layer.Size
 			doc.ChangedBytes += layer.Size
-			if layer.Size < layerdelta.LeastLayer {
+			if layer.Size < layerdelta.MinLayerSize {
 				row.Reason = view.NoDeltaSmall
 			} else if bases := layerdelta.Candidates(j.old.images[at], next, i); len(bases) == 0 {
 				row.Reason = view.NoDeltaBase
@@ -192,7 +192,7 @@ func (j *Job) measure(ctx context.Context, t task) error {
 	row.DeltaBytes = delta.Size
 	row.RecipeBytes = delta.Recipe
 	switch {
-	case float64(delta.Size) < layerdelta.Worthwhile*float64(row.Bytes):
+	case float64(delta.Size) < layerdelta.MaxDeltaShare*float64(row.Bytes):
 		row.SentBytes = delta.Size
 		row.RebuildSeconds = delta.Rebuild.Seconds()
 	case slices.Contains(t.image.Layers, base): // the new image still has the base, so it is not an earlier version

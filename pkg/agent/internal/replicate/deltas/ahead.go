@@ -70,7 +70,7 @@ func (s *Site) workAhead() {
 			for _, b := range image.Layers {
 				req.Digest = b.Digest
 				req.Size = b.Size
-				if b.Size >= layerdelta.LeastLayer && s.ctx.Err() == nil && s.isNew(req) {
+				if b.Size >= layerdelta.MinLayerSize && s.ctx.Err() == nil && s.isNew(req) {
 					s.makeAhead(s.ctx, req)
 				}
 			}

@@ -187,15 +187,15 @@ func (s *Site) work(ctx context.Context, p pair, b *build) (answer *transferv1.O
 }
 
 func (s *Site) estimate(ctx context.Context, p pair) (e layerdelta.Estimate, err error) {
-	old, err := s.head(ctx, p.base, layerdelta.BaseHead)
+	old, err := s.head(ctx, p.base, layerdelta.BaseHeadSize)
 	if err != nil {
 		return e, err
 	}
-	next, err := s.head(ctx, p.target, layerdelta.TargetHead)
+	next, err := s.head(ctx, p.target, layerdelta.TargetHeadSize)
 	if err != nil {
 		return e, err
 	}
-	if e, err = layerdelta.Guess(ctx, old, next, p.target.Size, p.libraries); e.Tar > s.scratch.Limit {
+	if e, err = layerdelta.EstimateFromHeads(ctx, old, next, p.target.Size, p.libraries); e.Tar > s.scratch.Limit {
 		err = fmt.Errorf("%w: it takes about %d bytes, more than limits.deltaScratch", layerdelta.ErrNoScratch, e.Tar)
 	}
 	return e, err

@@ -87,7 +87,7 @@ func (s *Site) Offer(ctx context.Context, req *transferv1.OfferDeltaRequest) (*t
 	// Nobody fetches a delta that gains nothing. Sites that wait for its layer ask again and again, and that must not cost
 	// the link above.
 	if answer := s.known(key); answer != nil &&
-		(s.inSpool(answer.GetDigest()) || float64(answer.GetSize()) >= layerdelta.Worthwhile*float64(key.TargetSize)) {
+		(s.inSpool(answer.GetDigest()) || float64(answer.GetSize()) >= layerdelta.MaxDeltaShare*float64(key.TargetSize)) {
 		return answer, nil
 	}
 	base.Size = s.localSize(ctx, base)

@@ -38,7 +38,7 @@ type attempt struct {
 
 // Rebuild is the Rebuild of transfer.FetcherConfig.
 func (s *Site) Rebuild(ctx context.Context, r *transfer.Rebuild) error {
-	if s.Config.Delta == "never" || s.Content.Local.Registry == nil || r.Request.Size < layerdelta.LeastLayer {
+	if s.Config.Delta == "never" || s.Content.Local.Registry == nil || r.Request.Size < layerdelta.MinLayerSize {
 		return nil
 	}
 	a := &attempt{Site: s, Rebuild: r, graceStart: time.Now()}

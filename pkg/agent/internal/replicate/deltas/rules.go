@@ -137,7 +137,7 @@ func (f facts) judgeOffer() verdict {
 
 // pays reports whether a delta of the given size is better than the rest of the layer.
 func (f facts) pays(size int64) bool {
-	if float64(size) >= layerdelta.Worthwhile*float64(f.layer) {
+	if float64(size) >= layerdelta.MaxDeltaShare*float64(f.layer) {
 		return false
 	}
 	if f.always {

@@ -111,7 +111,7 @@ func sizeRatio(a, b int64) float64 { return float64(max(a, b)) / float64(max(min
 
 // Delivered notes a blob that the registry has now, so that it is a base also for other repositories.
 func (s *Site) Delivered(req transfer.Request) {
-	if req.Size >= layerdelta.LeastLayer && s.Config.Delta != "never" {
+	if req.Size >= layerdelta.MinLayerSize && s.Config.Delta != "never" {
 		s.sketches.add(layerOf(req))
 	}
 }
