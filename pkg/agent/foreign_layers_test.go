@@ -50,7 +50,7 @@ func testForeignLayers(t *testing.T) {
 		diffs[0].GetDigest() != registry.DigestOf(lacks) {
 		t.Errorf("after it came to headquarters: %v, %v", done, diffs)
 	}
-	w := &audit.ItemChecker{A: sz.auditor, Pace: rate.NewLimiter(audit.ScrubRate, audit.MinBurst), Metrics: sz.Counts.Scrub}
+	w := &audit.ItemChecker{Auditor: sz.auditor, Limiter: rate.NewLimiter(audit.ScrubRate, audit.MinBurst), Metrics: sz.Counts.Scrub}
 	for item := range sz.auditor.ScrubList(t.Context(), "", "") {
 		if !w.Check(t.Context(), item) {
 			t.Errorf("%s was not checked", item.Digest)

@@ -200,21 +200,21 @@ func (a *Agent) buildDeliverer() {
 	}
 
 	a.auditor = &audit.Auditor{
-		Config:      a.Config,
-		Env:         a.env,
-		Registry:    a.registry,
-		Store:       a.Store,
-		Desired:     a.desired,
-		Refs:        a.refs,
-		Content:     a.content,
-		Sites:       a.sites,
-		HoldContent: a.deliverer.HoldContent,
-		Failures:    a.queue.Failures,
-		FirstSweep:  a.Checks.FirstSweep(),
-		Summarize:   a.explainer.Summarize,
-		Scrub:       a.Counts.Scrub,
-		Events:      a.Events,
-		Logger:      a.Logger,
+		Config:       a.Config,
+		Env:          a.env,
+		Registry:     a.registry,
+		Store:        a.Store,
+		Desired:      a.desired,
+		Refs:         a.refs,
+		Content:      a.content,
+		Sites:        a.sites,
+		HoldContent:  a.deliverer.HoldContent,
+		Failures:     a.queue.Failures,
+		FirstSweep:   a.Checks.FirstSweep(),
+		Summarize:    a.explainer.Summarize,
+		ScrubMetrics: a.Counts.Scrub,
+		Events:       a.Events,
+		Logger:       a.Logger,
 	}
 }
 

@@ -26,7 +26,7 @@ func testScrubByRepository(t *testing.T) {
 	}
 	x := gd.auditor
 	scrubbing := func() *audit.ItemChecker {
-		return &audit.ItemChecker{A: x, Pace: rate.NewLimiter(audit.ScrubRate, audit.MinBurst), Metrics: gd.Counts.Scrub}
+		return &audit.ItemChecker{Auditor: x, Limiter: rate.NewLimiter(audit.ScrubRate, audit.MinBurst), Metrics: gd.Counts.Scrub}
 	}
 
 	all, w := slices.Collect(x.ScrubList(t.Context(), "", "")), scrubbing()

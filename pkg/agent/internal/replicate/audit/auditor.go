@@ -37,8 +37,8 @@ type Auditor struct {
 	// FirstSweep is closed when the first sweep has ended.
 	FirstSweep <-chan struct{}
 
-	Summarize func(error) string
-	Scrub     telemetry.ScrubMetrics
-	Events    *telemetry.Events
-	Logger    *slog.Logger
+	Summarize    func(error) string
+	ScrubMetrics telemetry.ScrubMetrics
+	Events       *telemetry.Events
+	Logger       *slog.Logger
 }

@@ -22,7 +22,7 @@ func (x *Auditor) checkAfterPowerCut(ctx context.Context) {
 		return
 	}
 	x.Logger.Info("the machine went down while the agent ran; checking the content of the registry")
-	itemChecker := &ItemChecker{A: x, Pace: rate.NewLimiter(ScrubRate, MinBurst), Metrics: x.Scrub, shallow: true}
+	itemChecker := &ItemChecker{Auditor: x, Limiter: rate.NewLimiter(ScrubRate, MinBurst), Metrics: x.ScrubMetrics, shallow: true}
 	for item := range x.ScrubList(ctx, "", "") {
 		for !itemChecker.Check(ctx, item) {
 			if !wait.Sleep(ctx, scrubRetryDelay) {

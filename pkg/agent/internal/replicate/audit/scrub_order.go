@@ -61,7 +61,7 @@ func (ic *ItemChecker) wasReadRecently(digest string) bool {
 		ic.recentlyRead = lru.NewUnlocked[string, time.Time](maxRecentBlobs, nil)
 	}
 	at, ok := ic.recentlyRead.Get(digest)
-	return ok && time.Since(at) < ic.A.Config.Scrub.Interval/2
+	return ok && time.Since(at) < ic.Auditor.Config.Scrub.Interval/2
 }
 
 // withAllRepositories returns the item of a blob with all repositories that are known to have it. What is lost or damaged in
@@ -70,7 +70,7 @@ func (ic *ItemChecker) withAllRepositories(item scrubItem) scrubItem {
 	own := item.Repos
 	item.Prefix = ""
 	item.Repos = slices.Clone(own)
-	for _, repo := range ic.A.repositoriesWith(digests.FromHex(item.Digest)) {
+	for _, repo := range ic.Auditor.repositoriesWith(digests.FromHex(item.Digest)) {
 		if !slices.Contains(own, repo) {
 			item.Repos = append(item.Repos, repo)
 		}

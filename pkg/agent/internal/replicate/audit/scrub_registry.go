@@ -42,7 +42,7 @@ func (x *Auditor) ScrubForever(ctx context.Context) {
 	case <-x.FirstSweep: // before it, much may not have been delivered yet
 	}
 	x.checkAfterPowerCut(ctx)
-	itemChecker := &ItemChecker{A: x, Pace: rate.NewLimiter(ScrubRate, MinBurst), Metrics: x.Scrub}
+	itemChecker := &ItemChecker{Auditor: x, Limiter: rate.NewLimiter(ScrubRate, MinBurst), Metrics: x.ScrubMetrics}
 	s := &scrubber{
 		interval: x.Config.Scrub.Interval,
 		list:     x.ScrubList,
@@ -106,8 +106,8 @@ func (x *Auditor) addContent(ctx context.Context, w *window, repository string) 
 
 // ItemChecker checks single digests for the scrub.
 type ItemChecker struct {
-	A       *Auditor
-	Pace    *rate.Limiter
+	Auditor *Auditor
+	Limiter *rate.Limiter
 	Metrics telemetry.ScrubMetrics
 
 	shallow      bool                         // only ask for the size of a blob, and do not read it
@@ -117,7 +117,7 @@ type ItemChecker struct {
 
 // Check checks a digest in each of its repositories. It returns false if the registry does not answer.
 func (ic *ItemChecker) Check(ctx context.Context, item scrubItem) bool {
-	c := ic.A.newChecker(!ic.shallow, ic.Pace)
+	c := ic.Auditor.newChecker(!ic.shallow, ic.Limiter)
 	digest := digests.FromHex(item.Digest)
 	shared := item.Prefix != "" && !item.Manifest // the item of withAllRepositories has no prefix
 	wasRead := shared && ic.wasReadRecently(digest)
@@ -157,17 +157,17 @@ func (ic *ItemChecker) Check(ctx context.Context, item scrubItem) bool {
 	if len(damages) == 0 {
 		return true
 	}
-	if ic.A.Registry.Ping(ctx) != nil {
+	if ic.Auditor.Registry.Ping(ctx) != nil {
 		return false
 	}
 	if err := ic.repair(ctx, item, digest, damages); err != nil && ctx.Err() == nil {
-		ic.A.Logger.Warn("repairing lost or damaged content failed", "digest", digest, "error", err)
+		ic.Auditor.Logger.Warn("repairing lost or damaged content failed", "digest", digest, "error", err)
 		ic.failures++
 		if ic.failures < scrubRepairAttempts {
 			return false
 		}
 		// It must not hold up the rest. The next pass finds it again.
-		ic.A.Events.ReportError("Scrubbed", "", digest+" is lost or damaged, and can't be replaced: ", err)
+		ic.Auditor.Events.ReportError("Scrubbed", "", digest+" is lost or damaged, and can't be replaced: ", err)
 	}
 	ic.failures = 0
 	return true
@@ -175,14 +175,14 @@ func (ic *ItemChecker) Check(ctx context.Context, item scrubItem) bool {
 
 // checkHold checks the tag that holds a manifest for a repository, if that belongs where the checker is.
 func (ic *ItemChecker) checkHold(ctx context.Context, c *checker, owner, digest string) (*local.Damage, error) {
-	if ic.A.Registry.LocationOf(owner, digest) != c.repo {
+	if ic.Auditor.Registry.LocationOf(owner, digest) != c.repo {
 		return nil, nil
 	}
 	damage, err := c.checkHoldTag(ctx, owner, digest)
 	if damage == nil {
 		return nil, err
 	}
-	held, _ := ic.A.listHeldIn(ic.A.Desired.Catalog(), owner) // it may have been released since it was listed
+	held, _ := ic.Auditor.listHeldIn(ic.Auditor.Desired.Catalog(), owner) // it may have been released since it was listed
 	if !slices.ContainsFunc(held, func(h heldContent) bool { return h.rec.GetTarget().GetDigest() == digest }) {
 		return nil, nil
 	}
@@ -191,17 +191,17 @@ func (ic *ItemChecker) checkHold(ctx context.Context, c *checker, owner, digest 
 
 // repair delivers lost or damaged content again, and reports it in an event.
 func (ic *ItemChecker) repair(ctx context.Context, item scrubItem, digest string, damages map[string]*local.Damage) error {
-	held, err := ic.A.listHeld(ic.A.Desired.Catalog())
+	held, err := ic.Auditor.listHeld(ic.Auditor.Desired.Catalog())
 	if err != nil {
-		ic.A.Logger.Warn("listing held content failed", "error", err)
+		ic.Auditor.Logger.Warn("listing held content failed", "error", err)
 	}
 	var defects []local.Defect
 	for _, h := range held {
-		if t := damages[h.location]; t != nil && ic.A.Content.IsUnder(ctx, h.rec, digest) {
+		if t := damages[h.location]; t != nil && ic.Auditor.Content.IsUnder(ctx, h.rec, digest) {
 			defects = append(defects, defectOf(catalog.RefOf(h.rec), item.Manifest, digest, t, "; "+h.reason))
 		}
 	}
-	for _, rec := range ic.A.recordsContaining(ctx, digest, slices.Sorted(maps.Keys(damages))) {
+	for _, rec := range ic.Auditor.recordsContaining(ctx, digest, slices.Sorted(maps.Keys(damages))) {
 		t := damages[rec.GetRepository()]
 		if t == nil && len(rec.GetReleases()) > 0 {
 			t = damages[registry.HeldRepository]
@@ -219,7 +219,7 @@ func (ic *ItemChecker) repair(ctx context.Context, item scrubItem, digest string
 	if len(defects) == 0 {
 		return nil // no ref here contains it any more
 	}
-	blockers, err := ic.A.repair(ctx, defects)
+	blockers, err := ic.Auditor.repair(ctx, defects)
 	if err != nil {
 		return err
 	}
@@ -236,8 +236,8 @@ func (ic *ItemChecker) repair(ctx context.Context, item scrubItem, digest string
 	if n := len(defects) - len(names); n > 0 {
 		text += fmt.Sprintf(" and %d more", n)
 	}
-	ic.A.Events.Warning("Scrubbed", defects[0].Ref.String(), text)
-	ic.A.Logger.Warn("the registry lost or damaged content",
+	ic.Auditor.Events.Warning("Scrubbed", defects[0].Ref.String(), text)
+	ic.Auditor.Logger.Warn("the registry lost or damaged content",
 		"digest", digest, "reason", defects[0].Kind+": "+defects[0].Reason, "count", len(defects))
 	return nil
 }
@@ -247,21 +247,21 @@ func (ic *ItemChecker) repair(ctx context.Context, item scrubItem, digest string
 // them alone.
 func (ic *ItemChecker) shouldHave(ctx context.Context, rec *catalogv1.Record) (bool, error) {
 	ref := catalog.RefOf(rec)
-	if ic.A.Refs.RepairNumber(ref) > 0 {
+	if ic.Auditor.Refs.RepairNumber(ref) > 0 {
 		return true, nil // verify may have noted the loss, and left it
 	}
-	if s := ic.A.Refs.Pending(ref).GetState(); s != "" && s != refs.Drifted && s != refs.Accepted && s != refs.Held {
+	if s := ic.Auditor.Refs.Pending(ref).GetState(); s != "" && s != refs.Drifted && s != refs.Accepted && s != refs.Held {
 		return false, nil
 	}
 	if len(rec.GetReleases()) > 0 {
-		return ic.A.Refs.HasAhead(rec), nil // then all content is here, whatever the tag shows
+		return ic.Auditor.Refs.HasAhead(rec), nil // then all content is here, whatever the tag shows
 	}
-	observed, err := ic.A.Registry.Observe(ctx, ref)
+	observed, err := ic.Auditor.Registry.Observe(ctx, ref)
 	switch {
 	case err != nil:
 		return true, nil // the tag can't be read, which the repair fixes
 	case observed == "":
-		return ic.A.Registry.IsListed(ctx, ref)
+		return ic.Auditor.Registry.IsListed(ctx, ref)
 	}
 	return observed == rec.GetTarget().GetDigest(), nil
 }
