@@ -15,11 +15,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 )
 
-// maxIntact bounds the digests that a checker remembers as correct. Beyond it, a blob in several repositories is read once
-// for each.
+// maxIntact limits how many digests a checker remembers as intact. Beyond the limit, a blob that is in several
+// repositories is read once for each of them.
 const maxIntact = 1 << 20
 
-// checkBlob checks a blob in the repository. It is safe for concurrent use.
+// checkBlob checks a blob in the current repository. It returns nil if it finds no damage, and an error only
+// if ctx has ended. It is safe for concurrent use.
 func (c *checker) checkBlob(ctx context.Context, blob *catalogv1.Descriptor) (*local.Damage, error) {
 	digest := blob.GetDigest()
 	damage, known := c.cachedBlobResult(digest)
@@ -45,7 +46,8 @@ func (c *checker) checkBlob(ctx context.Context, blob *catalogv1.Descriptor) (*l
 	return c.cacheBlobResult(ctx, digest, damage)
 }
 
-// cachedBlobResult returns the result of an earlier check of a blob.
+// cachedBlobResult returns the result of an earlier check of a blob in the current repository, and whether
+// there was such a check.
 func (c *checker) cachedBlobResult(digest string) (damage *local.Damage, known bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -53,7 +55,8 @@ func (c *checker) cachedBlobResult(digest string) (damage *local.Damage, known b
 	return damage, known
 }
 
-// cacheBlobResult stores the result of a check and returns it. If ctx has ended, the check may have failed because of that.
+// cacheBlobResult caches the result of a check and returns it. If ctx has ended, it returns only the error of
+// ctx, because the cancellation may be the reason why the check failed.
 func (c *checker) cacheBlobResult(ctx context.Context, digest string, damage *local.Damage) (*local.Damage, error) {
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
@@ -64,8 +67,8 @@ func (c *checker) cacheBlobResult(ctx context.Context, digest string, damage *lo
 	return damage, nil
 }
 
-// checkBlobBytes checks the bytes of a blob. It reads them once for all repositories, because a registry stores them
-// once.
+// checkBlobBytes reads a blob and compares its bytes with its digest. It returns nil if they match. It reads
+// each blob only once for all repositories, because a registry stores it only once.
 func (c *checker) checkBlobBytes(ctx context.Context, digest string, size int64) *local.Damage {
 	key := sha256.Sum256([]byte(digest))
 	c.mu.Lock()
@@ -75,6 +78,7 @@ func (c *checker) checkBlobBytes(ctx context.Context, digest string, size int64)
 	if sound || wrong != nil {
 		return wrong
 	}
+
 	hash := digests.New(digest)
 	sent, err := c.auditor.Registry.ReadFile(ctx, c.repo, digest, io.MultiWriter(hash, throttledCounter{ctx, c}))
 	damage := c.auditor.damageOf(err, local.KindMissingBlob)
@@ -84,6 +88,7 @@ func (c *checker) checkBlobBytes(ctx context.Context, digest string, size int64)
 			damage.Reason = fmt.Sprintf("the registry lists it with %d bytes, but sends only %d", size, sent)
 		}
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if damage != nil {
@@ -94,7 +99,7 @@ func (c *checker) checkBlobBytes(ctx context.Context, digest string, size int64)
 	return damage
 }
 
-// throttledCounter counts the bytes that a checker reads, and limits their rate.
+// throttledCounter is an io.Writer that counts the bytes that a checker reads, and limits their rate.
 type throttledCounter struct {
 	ctx context.Context
 	*checker
@@ -105,7 +110,9 @@ func (p throttledCounter) Write(b []byte) (int, error) {
 	return len(b), p.limiter.WaitN(p.ctx, len(b))
 }
 
-// checkForeign checks a foreign layer. It is missing only if the repository had it, or a source has it now.
+// checkForeign checks a foreign layer, which is a layer that a registry need not store. So an absent layer
+// counts as missing only if the repository had it before, or if another site has it now. The purpose is sent
+// with the request to other sites.
 func (c *checker) checkForeign(ctx context.Context, p *transferv1.Purpose, f *catalogv1.Descriptor) (*local.Damage, error) {
 	digest := f.GetDigest()
 	t, known := c.cachedBlobResult(digest)

@@ -22,8 +22,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// checker checks what this site's registry has, and trusts neither the store nor the cache of manifests. It
-// asks for nothing twice, so it is for one pass. Use it from one goroutine.
+// checker checks the content of this site's registry. It asks the registry itself, and trusts neither the
+// store nor the cache of manifests. It caches its results so that it requests nothing twice, which means that
+// each pass needs a new checker. Use it from one goroutine.
 type checker struct {
 	auditor *Auditor
 	deep    bool
@@ -43,11 +44,12 @@ type checker struct {
 	counts counts
 }
 
-// counts has how much was checked, and how many bytes were read.
+// counts contains the numbers of refs, manifests and blobs that were checked, and of the bytes that were read.
 type counts struct{ refs, manifests, blobs, bytes atomic.Int64 }
 
-// mergeFirstPass takes over the counts of a first pass, after a second pass checked some of the same refs again. Only
-// the bytes of both passes are added up.
+// mergeFirstPass turns the counts of a second pass, which checked some refs again, into the counts of both
+// passes. The bytes are added up. The other counts are those of the first pass, so that nothing is counted
+// twice.
 func (c *counts) mergeFirstPass(first *counts) {
 	c.refs.Store(first.refs.Load())
 	c.manifests.Store(first.manifests.Load())
@@ -65,8 +67,8 @@ func (x *Auditor) newChecker(deep bool, limiter *rate.Limiter) *checker {
 	}
 }
 
-// enterRepository prepares the checker for a repository, and forgets the previous one. Refs come in the order of
-// repositories.
+// enterRepository makes repo the current repository, and drops the cached results of the previous one. They
+// are not needed again, because refs are checked in the order of their repositories.
 func (c *checker) enterRepository(repo string) {
 	if repo != c.repo || c.manifests == nil {
 		c.repo = repo
@@ -85,7 +87,8 @@ type refResult struct {
 	isHeld    bool // the tag shows something else, which is intended for now
 }
 
-// defectList collects what is wrong with a ref, each defect once: several manifests may share a blob.
+// defectList collects the defects of a ref. It lists each defect only once, although several manifests may
+// share a damaged blob.
 type defectList struct {
 	ref   catalog.Ref
 	note  string // added to each reason
@@ -104,7 +107,7 @@ func (l *defectList) add(isManifest bool, digest string, damage *local.Damage) {
 	l.items = append(l.items, defectOf(l.ref, isManifest, digest, damage, l.note))
 }
 
-// defectOf returns a fault of a digest as a defect of a ref, with a note added to its reason.
+// defectOf converts the damage of a manifest or blob into a defect of a ref. It appends note to the reason.
 func defectOf(ref catalog.Ref, isManifest bool, digest string, damage *local.Damage, note string) local.Defect {
 	return local.Defect{
 		Ref:       ref,
@@ -117,8 +120,8 @@ func defectOf(ref catalog.Ref, isManifest bool, digest string, damage *local.Dam
 	}
 }
 
-// checkRecord checks the tag of a live record and, unless tagsOnly is set, everything under it. It returns an error
-// only if ctx ended.
+// checkRecord checks the tag of a live record and, unless tagsOnly is set, all content under it. It returns an
+// error only if ctx has ended.
 func (c *checker) checkRecord(ctx context.Context, rec *catalogv1.Record, tagsOnly bool) (f refResult, err error) {
 	ref := catalog.RefOf(rec)
 	want := rec.GetTarget().GetDigest()
@@ -203,7 +206,9 @@ func (c *checker) checkRecord(ctx context.Context, rec *catalogv1.Record, tagsOn
 	return f, nil
 }
 
-// checkAhead checks the content of a record that its tag does not show here yet.
+// checkAhead checks the images that this site should have ahead of a release, before the tag points to them.
+// record is the record as the catalog contains it, and projected is the same record as it applies to this
+// group.
 func (c *checker) checkAhead(ctx context.Context, record, projected *catalogv1.Record) ([]local.Defect, error) {
 	defects := &defectList{ref: catalog.RefOf(record), note: "; it should be here ahead of a release"}
 	for _, image := range c.auditor.Desired.Needed(record) {
@@ -220,8 +225,8 @@ func (c *checker) checkAhead(ctx context.Context, record, projected *catalogv1.R
 	return defects.items, nil
 }
 
-// CheckContent asks the registry for everything under a digest, whatever the store remembers. It is for
-// content that a user publishes and that was not pushed just now.
+// CheckContent asks the registry for all content under target, regardless of what the store remembers, and
+// returns the first damage as an error. It is used when a user publishes content that was not pushed just now.
 func (x *Auditor) CheckContent(ctx context.Context, ref catalog.Ref, target *catalogv1.Descriptor) error {
 	c := x.newChecker(false, rate.NewLimiter(verifyRate, MinBurst))
 	c.enterRepository(ref.Repository)
@@ -238,7 +243,8 @@ func (x *Auditor) CheckContent(ctx context.Context, ref catalog.Ref, target *cat
 	return err
 }
 
-// hasTag reports whether the registry lists a tag that it can't resolve.
+// hasTag reports whether the registry lists the tag of ref, which it may do even if it can't resolve the tag.
+// The tags of the current repository are listed only once.
 func (c *checker) hasTag(ctx context.Context, ref catalog.Ref) bool {
 	if c.tags == nil {
 		tags := map[string]bool{}
@@ -253,7 +259,8 @@ func (c *checker) hasTag(ctx context.Context, ref catalog.Ref) bool {
 	return c.tags[ref.Tag]
 }
 
-// checkTarget checks everything under one root of a record, and calls add for each defect.
+// checkTarget checks all manifests and blobs under target, which is an image or a referrer of rec. It calls
+// add for each one that is missing or damaged. It returns an error only if ctx has ended.
 func (c *checker) checkTarget(
 	ctx context.Context, rec *catalogv1.Record, target *catalogv1.Descriptor,
 	add func(manifest bool, digest string, f *local.Damage),
@@ -319,8 +326,8 @@ func (c *checker) checkTarget(
 	return nil
 }
 
-// readManifest returns a manifest from this site or another one, so that a missing manifest does not prevent the
-// check of what lies under it.
+// readManifest reads a manifest from this site or, if that fails, from another site. So the content under a
+// missing manifest can still be checked.
 func (c *checker) readManifest(
 	ctx context.Context, rec *catalogv1.Record, target *catalogv1.Descriptor, digest string,
 ) (registry.Manifest, error) {
@@ -331,7 +338,8 @@ func (c *checker) readManifest(
 	return registry.Manifest(m), err
 }
 
-// PurposeOf returns the purpose for requesting content under a root of a record from other sites.
+// PurposeOf returns the purpose that goes with a request to another site for content under target, which is
+// the digest of an image or a referrer of rec.
 func PurposeOf(rec *catalogv1.Record, target string) *transferv1.Purpose {
 	return &transferv1.Purpose{
 		Repository: rec.GetRepository(),
@@ -341,11 +349,13 @@ func PurposeOf(rec *catalogv1.Record, target string) *transferv1.Purpose {
 	}
 }
 
-// checkManifest checks a manifest in the repository.
+// checkManifest checks a manifest in the current repository. It returns nil if it finds no damage, and an
+// error only if ctx has ended.
 func (c *checker) checkManifest(ctx context.Context, digest string) (*local.Damage, error) {
 	if damage, known := c.manifests[digest]; known {
 		return damage, nil
 	}
+
 	c.counts.manifests.Add(1)
 	var err error
 	if c.deep {
@@ -360,12 +370,13 @@ func (c *checker) checkManifest(ctx context.Context, digest string) (*local.Dama
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
+
 	damage := c.auditor.damageOf(err, local.KindMissingManifest)
 	c.manifests[digest] = damage
 	return damage, nil
 }
 
-// unreadableDamage returns the fault of content that the registry failed to return.
+// unreadableDamage returns the damage of content that the registry failed to return with err.
 func (x *Auditor) unreadableDamage(err error) *local.Damage {
 	return &local.Damage{
 		Kind:      local.KindUnreadable,
@@ -375,12 +386,13 @@ func (x *Auditor) unreadableDamage(err error) *local.Damage {
 	}
 }
 
-// damageOf returns the fault for an error of the registry; nil: there was no error. missing is the kind for
-// "not found".
+// damageOf converts an error of the registry into damage. It returns nil if err is nil. A "not found" error
+// becomes damage of the kind notFoundKind.
 func (x *Auditor) damageOf(err error, notFoundKind string) *local.Damage {
 	if err == nil {
 		return nil
 	}
+
 	damage := x.unreadableDamage(err)
 	switch {
 	case errors.Is(err, registry.ErrNotFound):
@@ -391,7 +403,8 @@ func (x *Auditor) damageOf(err error, notFoundKind string) *local.Damage {
 	return damage
 }
 
-// checkReferrerListed returns why the registry does not list a referrer of a record; nil: it does.
+// checkReferrerListed checks that the registry lists a referrer of rec, such as a signature, under its
+// subject. It returns nil if the registry does, and an error only if ctx has ended.
 func (c *checker) checkReferrerListed(
 	ctx context.Context, rec *catalogv1.Record, referrer *catalogv1.Descriptor,
 ) (*local.Damage, error) {
@@ -406,6 +419,7 @@ func (c *checker) checkReferrerListed(
 	if err != nil || parsed.Subject == nil {
 		return nil, nil // it refers to nothing, so no registry lists it
 	}
+
 	subject := parsed.Subject.GetDigest()
 	listed, known := c.referrers[subject]
 	if !known {
@@ -420,12 +434,14 @@ func (c *checker) checkReferrerListed(
 				Err:    wording.Error(err),
 			}, nil
 		}
+
 		listed = map[string]bool{}
 		for _, d := range all {
 			listed[d.GetDigest()] = true
 		}
 		c.referrers[subject] = listed
 	}
+
 	if listed[referrer.GetDigest()] {
 		return nil, nil
 	}

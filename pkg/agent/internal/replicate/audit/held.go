@@ -14,16 +14,19 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// heldContent is content under a hold: undoing a deletion, resolving a conflict, or repairing a pin needs
-// it. The content of records with releases is checked with those records instead.
+// heldContent is an image under a hold, which is an extra tag that protects it from garbage collection. The
+// image is needed to undo a deletion, to resolve a conflict, or to repair a pin.
+//
+// Images that are held for a release are no heldContent. They are checked together with their records.
 type heldContent struct {
-	// rec has the ref, the target and its referrers, and the revision for requesting them from other sites.
+	// rec contains the ref, the target and its referrers, and the revision with which they are requested from
+	// other sites.
 	rec *catalogv1.Record
-	// location is the repository that has the hold.
+	// location is the repository that contains the hold tag.
 	location string
-	// reason is a sentence that says why it is held.
+	// reason is a sentence for the operator that explains why the image is held.
 	reason string
-	// mayBeOnlyCopy is set if other sites may not have it.
+	// mayBeOnlyCopy is set if it is possible that no other site has the image.
 	mayBeOnlyCopy bool
 }
 
@@ -39,12 +42,13 @@ func (x *Auditor) listHeld(snap *catalog.Snapshot) (out []heldContent, _ error) 
 	return out, nil
 }
 
-// listHeldIn is listHeld for one repository.
+// listHeldIn returns the held content of one repository that this site still needs.
 func (x *Auditor) listHeldIn(snap *catalog.Snapshot, repo string) (out []heldContent, _ error) {
 	heldDigests, err := x.Registry.HoldsFor(repo)
 	if err != nil || len(heldDigests) == 0 {
 		return nil, err
 	}
+
 	for rec := range snap.Repository(repo) {
 		hasHold := heldDigests[rec.GetTarget().GetDigest()]
 		if hasHold && catalog.Tombstone(rec) && x.Env.Now().Before(x.Desired.UndoUntil(rec)) {
@@ -53,6 +57,7 @@ func (x *Auditor) listHeldIn(snap *catalog.Snapshot, repo string) (out []heldCon
 		if hasHold && catalog.IsPin(rec) && x.Refs.HasAhead(rec) {
 			out = append(out, heldContent{rec: x.Desired.Project(rec), reason: "it is held so that its pin can be repaired"})
 		}
+
 		for conflict := range snap.Conflicts(catalog.RefOf(rec)) {
 			if conflict.GetSite() == x.Config.Site && heldDigests[conflict.GetTarget().GetDigest()] {
 				out = append(out, heldContent{
@@ -68,13 +73,14 @@ func (x *Auditor) listHeldIn(snap *catalog.Snapshot, repo string) (out []heldCon
 			}
 		}
 	}
+
 	for i, h := range out {
 		out[i].location = x.Registry.LocationOf(repo, h.rec.GetTarget().GetDigest())
 	}
 	return out, nil
 }
 
-// checkHeld checks held content and the tag that holds it. It returns an error only if ctx ended.
+// checkHeld checks held content and its hold tag. It returns an error only if ctx has ended.
 func (c *checker) checkHeld(ctx context.Context, held heldContent) ([]local.Defect, error) {
 	c.enterRepository(held.location)
 	defects := &defectList{ref: catalog.RefOf(held.rec), note: "; " + held.reason}
@@ -83,6 +89,7 @@ func (c *checker) checkHeld(ctx context.Context, held heldContent) ([]local.Defe
 			return defects.items, err
 		}
 	}
+
 	damage, err := c.checkHoldTag(ctx, held.rec.GetRepository(), held.rec.GetTarget().GetDigest())
 	if damage != nil {
 		defects.add(true, held.rec.GetTarget().GetDigest(), damage)
@@ -90,13 +97,15 @@ func (c *checker) checkHeld(ctx context.Context, held heldContent) ([]local.Defe
 	return defects.items, err
 }
 
-// checkHoldTag checks the tag that holds a manifest of a repository.
+// checkHoldTag checks the hold tag that protects a manifest of repo. It looks for the tag in the checker's
+// current repository, which differs from repo if the hold is in registry.HeldRepository.
 func (c *checker) checkHoldTag(ctx context.Context, repo, digest string) (*local.Damage, error) {
 	hold := local.HoldRef(c.repo, repo, digest)
 	name := hold.Tag
 	if c.repo != repo {
 		name = hold.String()
 	}
+
 	resolved, err := c.auditor.Registry.Resolve(ctx, hold.Repository, hold.Tag)
 	switch {
 	case ctx.Err() != nil:
@@ -112,19 +121,22 @@ func (c *checker) checkHoldTag(ctx context.Context, repo, digest string) (*local
 			Reason: "the tag " + name + ", which should protect it from garbage collection, shows " + resolved.GetDigest(),
 		}, nil
 	}
-	return nil, nil // a tag that can't be read is no defect: the content was checked
+	// A tag that can't be read is no defect, because the content itself has been checked.
+	return nil, nil
 }
 
-// RepairHolds delivers lost content that is held for a ref again, with the tags that hold it.
+// RepairHolds delivers the held content of a ref again, with its hold tags, after the registry has lost it.
 func (x *Auditor) RepairHolds(ctx context.Context, ref catalog.Ref) error {
 	all, err := x.listHeldIn(x.Desired.Catalog(), ref.Repository)
 	if err != nil {
 		return err
 	}
+
 	for _, held := range all {
 		if catalog.RefOf(held.rec) != ref {
 			continue
 		}
+
 		err := x.HoldContent(ctx, &catalogv1.Record{
 			Repository: ref.Repository,
 			Tag:        ref.Tag,

@@ -8,14 +8,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 )
 
-// Outcome sums up the differences of a site.
+// Outcome summarizes the differences that a verification has found at one site. The zero value is ready to
+// use.
 type Outcome struct {
 	total, accepted uint64
 	isDifferent     bool
 	unknownReason   string // why it is not known whether it is equal
 }
 
-// Add adds a difference.
+// Add counts a difference.
 func (o *Outcome) Add(d *adminv1.Difference) {
 	o.total++
 	switch k := d.GetKind(); {
@@ -28,16 +29,20 @@ func (o *Outcome) Add(d *adminv1.Difference) {
 	}
 }
 
-// ApplyTo adds the state to a site's last message. A difference is more important than something unknown, and
-// that is more important than an accepted difference: each asks for another decision.
+// ApplyTo adds the outcome to done, the last message of a site's verification. Each state asks the operator
+// for another decision, so the most important one wins: "different" comes before "unknown", and "unknown"
+// before "accepted".
 func (o *Outcome) ApplyTo(done *adminv1.VerifyDone) {
 	done.Differences += o.total
+
 	switch {
 	case done.GetState() == "different":
+		// The message already has the most important state.
 	case o.isDifferent:
 		done.State = "different"
 		done.Reason = ""
 	case done.GetState() == "unknown":
+		// The message keeps its own reason.
 	case o.unknownReason != "":
 		done.State = "unknown"
 		done.Reason = o.unknownReason

@@ -11,16 +11,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// powerCutPause is the time between the checks of two digests. After a power cut, all nodes of the site may be pulling.
+// powerCutPause is the pause between the checks of two digests. It leaves the registry time for the nodes of
+// the site, which may all be pulling after a power cut.
 const powerCutPause = 20 * time.Millisecond
 
-// checkAfterPowerCut repairs the files that a power cut has left missing, empty or cut short, if there was one. The scrub
-// would need up to its whole interval to find them. This pass takes the same items, but compares only their sizes.
-// If the agent stops meanwhile, its next start repeats the pass.
+// checkAfterPowerCut repairs the files that a power cut has left missing, empty or truncated. It does nothing
+// if the store has not recorded a power cut.
+//
+// The regular scrub could need its whole interval to find these files. This pass checks the same items, but
+// compares only their sizes. If the agent stops during the pass, its next start repeats it.
 func (x *Auditor) checkAfterPowerCut(ctx context.Context) {
 	if _, err := x.Store.Value(store.PowerCutKey); errors.Is(err, store.ErrNotFound) {
 		return
 	}
+
 	x.Logger.Info("the machine went down while the agent ran; checking the content of the registry")
 	itemChecker := &ItemChecker{Auditor: x, Limiter: rate.NewLimiter(ScrubRate, MinBurst), Metrics: x.ScrubMetrics, shallow: true}
 	for item := range x.ScrubList(ctx, "", "") {
@@ -36,6 +40,7 @@ func (x *Auditor) checkAfterPowerCut(ctx context.Context) {
 	if ctx.Err() != nil {
 		return // the list may be incomplete
 	}
+
 	if err := x.Store.PutValue(store.PowerCutKey, nil); err != nil {
 		x.Logger.Warn("storing the end of the check after a power cut failed; the next start repeats it", "error", err)
 		return

@@ -16,8 +16,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// repair delivers the refs with defects again. It first forgets that the registry has the missing or damaged
-// content. obstacles says, by digest, what can't be repaired automatically.
+// repair queues the refs of the defects, so that they are delivered again. Before that, it removes damaged
+// content from the registry, and makes the store forget that the registry has the missing or damaged content.
+//
+// The result blockers explains, by digest, what can't be repaired automatically and what a person can do.
 func (x *Auditor) repair(ctx context.Context, defects []local.Defect) (blockers map[string]string, err error) {
 	blockers = map[string]string{}
 	dropped := map[string]bool{}
@@ -43,6 +45,7 @@ func (x *Auditor) repair(ctx context.Context, defects []local.Defect) (blockers 
 				blockers[defect.Digest] = why
 			}
 		}
+
 		if err := x.forgetContent(defect); err != nil {
 			return blockers, err
 		}
@@ -53,7 +56,8 @@ func (x *Auditor) repair(ctx context.Context, defects []local.Defect) (blockers 
 	return blockers, nil
 }
 
-// forgetContent forgets that the registry has the content of a defect.
+// forgetContent makes the store forget that the registry has the manifest or blob of a defect, so that the
+// next delivery does not skip it. A blob with wrong bytes is also marked as suspect.
 func (x *Auditor) forgetContent(d local.Defect) (err error) {
 	if !isLoss(d) && d.Kind != local.KindMissingReferrer && d.Kind != local.KindUnreadable {
 		return nil
@@ -64,17 +68,19 @@ func (x *Auditor) forgetContent(d local.Defect) (err error) {
 	return errors.Join(err, x.Store.Forget(d.Ref.Repository, d.Digest), x.Store.Forget(registry.HeldRepository, d.Digest))
 }
 
-// isLoss reports whether a defect keeps an image from being pulled, although its tag is there.
+// isLoss reports whether a defect prevents the pull of an image although its tag exists.
 func isLoss(d local.Defect) bool {
 	return slices.Contains([]string{local.KindMissingManifest, local.KindMissingBlob, local.KindWrongBytes}, d.Kind)
 }
 
-// recordLosses makes the refs fail that have lost content, and leaves their repair to the next sweep.
+// recordLosses marks the refs that have lost content as failed. It does not queue them, and leaves their
+// repair to the next sweep.
 func (x *Auditor) recordLosses(defects []local.Defect) error {
 	for _, d := range defects {
 		if !isLoss(d) || d.Accepted || x.Desired.Shadows(d.Ref.Repository) {
 			continue
 		}
+
 		err := x.forgetContent(d)
 		// An image that is on its way does not count as delivered anyway.
 		if p := x.Refs.Pending(d.Ref); p == nil || states.Of(p).Left() {
@@ -87,7 +93,7 @@ func (x *Auditor) recordLosses(defects []local.Defect) error {
 	return nil
 }
 
-// RepairImages queues a repair of each image that contains a blob.
+// RepairImages queues a repair of each image that contains the blob with the given digest.
 func (x *Auditor) RepairImages(ctx context.Context, digest string) error {
 	locations := append(x.repositoriesWith(digest), registry.HeldRepository)
 	slices.Sort(locations)
@@ -102,13 +108,15 @@ func (x *Auditor) RepairImages(ctx context.Context, digest string) error {
 	return nil
 }
 
-// repositoriesWith returns those of the catalog that are known to have a blob here.
+// repositoriesWith returns the repositories of the catalog in which this registry has a blob, according to the
+// store.
 func (x *Auditor) repositoriesWith(digest string) (repos []string) {
 	names, err := x.Store.BlobRepositories(digest)
 	if err != nil {
 		x.Logger.Warn("listing the repositories of a blob failed", "error", err)
 	}
 	slices.Sort(names)
+
 	for repo := range x.Desired.Catalog().Repositories("**") {
 		if _, has := slices.BinarySearch(names, x.Store.Name(repo)); has {
 			repos = append(repos, repo)
@@ -117,16 +125,19 @@ func (x *Auditor) repositoriesWith(digest string) (repos []string) {
 	return repos
 }
 
-// dropDamaged removes damaged content from the registry, so that it can be put again. It returns why that is
-// not possible, with advice.
+// dropDamaged removes a damaged manifest or blob from the registry, so that it can be uploaded again. If that
+// is impossible or may not be enough, it returns a blocker: a text that explains why, and what a person can
+// do.
 func (x *Auditor) dropDamaged(ctx context.Context, defect local.Defect) (blocker string, err error) {
 	if x.Registry.Embedded != nil {
 		dropped, err := x.Registry.Embedded.DropDamaged(ctx, defect.Digest)
 		if err != nil || !dropped {
 			return "", err
 		}
-		return "", x.Store.ForgetDigest(defect.Digest) // it is gone from all repositories
+		// The embedded registry has removed the content from all repositories.
+		return "", x.Store.ForgetDigest(defect.Digest)
 	}
+
 	advice := "remove the file " + causes.BlobFile(defect.Digest) + " from the registry's storage, and it is sent again"
 	if digests.Long(defect.Digest) {
 		advice = "remove it from the registry's storage, and it is sent again"
@@ -142,7 +153,8 @@ func (x *Auditor) dropDamaged(ctx context.Context, defect local.Defect) (blocker
 		}
 	}
 	if defect.Kind == local.KindUnreadable || defect.Manifest {
-		// Deleting a manifest would delete all its tags. Put it again, which some registries accept.
+		// Deleting a manifest would delete all its tags. So the content is only uploaded again, which is
+		// enough for some registries.
 		return "the registry keeps its copy when the content is put again; " + advice, nil
 	}
 	err = x.Registry.DeleteBlob(ctx, defect.Ref.Repository, defect.Digest)
@@ -159,7 +171,8 @@ func (x *Auditor) dropDamaged(ctx context.Context, defect local.Defect) (blocker
 	return "it was deleted and is put again; if the registry keeps the damaged file, " + advice, nil
 }
 
-// recordsContaining returns the live records that contain a digest, and have their content in one of some sorted repositories.
+// recordsContaining returns the live records that contain a digest, and whose content is in one of the
+// repositories in locations. locations must be sorted.
 func (x *Auditor) recordsContaining(ctx context.Context, digest string, locations []string) (out []*catalogv1.Record) {
 	snap := x.Desired.Catalog()
 	add := func(rec *catalogv1.Record) {

@@ -13,38 +13,43 @@ import (
 )
 
 const (
-	// scrubSlices is the number of slices of a pass, which take equal time. The repositories of each slice are
-	// listed when it begins, so that new content is checked, too.
+	// scrubSlices is the number of slices into which a pass is divided. Each slice takes the same time. Its
+	// repositories are listed when it begins, so that new content is checked, too.
 	scrubSlices = 64
 	// scrubWindow is how many digests are sorted in memory at a time.
 	scrubWindow = 4096
-	// scrubSaveInterval is the least time between two writes of the position.
+	// scrubSaveInterval is the minimum time between two writes of the position to the store.
 	scrubSaveInterval = 10 * time.Second
-	// scrubMaxSpeedup is how much faster than usual a late pass may go, for example after the agent was stopped
-	// for long.
+	// scrubMaxSpeedup is how many times faster than usual a late pass may run, for example after the agent was
+	// stopped for a long time.
 	scrubMaxSpeedup = 10
-	// scrubRetryDelay is the wait while the registry does not answer.
+	// scrubRetryDelay is the time to wait before the next attempt if the registry does not answer.
 	scrubRetryDelay = 10 * time.Second
 )
 
-// ScrubState is the position of a pass. The store keeps it over a restart.
+// ScrubState is the progress of a pass. It is stored, so that the pass continues after a restart.
 type ScrubState struct {
-	// Ends is when the pass should be through.
+	// Ends is when the pass should be finished.
 	Ends time.Time `json:"ends"`
-	// At is the digest that was checked last, as hex and after its prefix; empty: none yet.
+	// At is the position up to which the pass has checked: the Prefix and Digest of the last item, or the end
+	// of the last slice. It is empty at the beginning of a pass.
 	At string `json:"at,omitempty"`
-	// Done is the Due of the item that was checked last.
+	// Done is the scrubItem.Due of the item that was checked last.
 	Done float64 `json:"done,omitempty"`
 }
 
-// scrubber checks every digest of the catalog in turn, pass after pass.
+// scrubber schedules the scrub, the background check that reads all content of the registry. It checks every
+// digest of the catalog in turn, and completes one pass in each interval.
 //
-// It takes the items in the order of their positions: see scrub_order.go. An item says when it is due, so
-// nothing must be counted to spread the checks over the interval. A pass that was interrupted, or is late,
-// spreads the rest over the remaining time.
+// Each item has a position, a string of hex digits (see scrub_order.go). Positions are evenly distributed, so
+// the position of an item determines at which fraction of the pass it is due. This spreads the checks over the
+// interval without counting the items first. A pass that was interrupted or is late spreads the remaining
+// items over the remaining time.
 type scrubber struct {
 	interval time.Duration
-	// list yields the items whose position p has after < p < before, in order. An empty before is no bound.
+
+	// list yields the items whose position p satisfies after < p < before, in order. If before is empty, there
+	// is no upper bound.
 	list func(ctx context.Context, after, before string) iter.Seq[scrubItem]
 	// check checks one digest. It returns false if the registry does not answer; the scrub then tries again later.
 	check func(ctx context.Context, item scrubItem) bool
@@ -57,14 +62,16 @@ type scrubber struct {
 	savedAt time.Time
 }
 
-// fraction maps a position to a number between 0 and 1.
+// fraction maps a position to a number between 0 and 1, by reading its first 16 hex digits as a binary
+// fraction.
 func fraction(hexDigest string) float64 {
 	var b [8]byte
 	_, _ = hex.Decode(b[:], []byte(hexDigest[:min(len(hexDigest), 16)]))
 	return float64(binary.BigEndian.Uint64(b[:])) / (1 << 64)
 }
 
-// sliceEnd returns the first position after the slice of a position; empty: it is the last slice.
+// sliceEnd returns the position at which the slice that contains the given position ends, and the next slice
+// begins. It returns "" for the last slice.
 func sliceEnd(hexDigest string) string {
 	n := int(fraction(hexDigest)*scrubSlices) + 1
 	if n >= scrubSlices {
@@ -80,13 +87,16 @@ func (s *scrubber) run(ctx context.Context) {
 		s.log.Warn("loading the position of the scrub failed; it starts from the beginning", "error", err)
 		s.state = ScrubState{}
 	}
+
 	if s.state.Ends.IsZero() {
-		// So that sites that were installed together do not check the same content at the same time.
+		// The first pass starts after a random delay, so that sites that were installed together do not check
+		// the same content at the same time.
 		if !wait.Sleep(ctx, s.env.Between(0, s.interval/100)) {
 			return
 		}
 		s.state = ScrubState{Ends: s.env.Now().Add(s.interval)}
 	}
+
 	for s.finishPass(ctx) {
 		s.state = ScrubState{Ends: s.env.Now().Add(s.interval)}
 		s.saveState(true)
@@ -94,7 +104,7 @@ func (s *scrubber) run(ctx context.Context) {
 	s.saveState(true)
 }
 
-// saveState stores the position: at once, or if the last time was long ago.
+// saveState stores the state. Unless force is set, it does so at most once in scrubSaveInterval.
 func (s *scrubber) saveState(force bool) {
 	if !force && time.Since(s.savedAt) < scrubSaveInterval {
 		return
@@ -105,7 +115,7 @@ func (s *scrubber) saveState(force bool) {
 	}
 }
 
-// finishPass does the rest of a pass. It returns false if ctx ended.
+// finishPass runs the rest of the current pass. It returns false if ctx has ended.
 func (s *scrubber) finishPass(ctx context.Context) bool {
 	begin := time.Now()
 	from := max(fraction(s.state.At), s.state.Done)
@@ -129,10 +139,12 @@ func (s *scrubber) finishPass(ctx context.Context) bool {
 			if ctx.Err() != nil {
 				return false // the check may be incomplete
 			}
+
 			s.state.At = item.Prefix + item.Digest
 			s.state.Done = item.Due
 			s.saveState(false)
 		}
+
 		if end == "" {
 			return due(1)
 		}
@@ -143,5 +155,5 @@ func (s *scrubber) finishPass(ctx context.Context) bool {
 	}
 }
 
-// MinBurst is the burst of all rate limits, in bytes: the size of the largest message.
+// MinBurst is the minimum burst of all rate limiters, in bytes. It is the size of the largest message.
 const MinBurst = 1 << 20

@@ -13,14 +13,22 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 )
 
-// The scrub takes one repository at a time, in the order of the hashes of their names, so the catalog is its index. A
-// pass reads each manifest for one list only, and no list is longer than a repository. A position is that hash and a
-// digest. The checks of a repository are spread over the time from its hash to the next one.
+// This file defines the order of the scrub.
+//
+// The scrub takes one repository at a time, in the order of the hashes of their names. Within a repository, it
+// takes the manifests and blobs in the order of their digests. So the position of an item is the hash of its
+// repository, followed by its digest. The checks of a repository are spread over the part of the pass between
+// its hash and the hash of the next repository.
+//
+// With this order, the catalog is the only index that the scrub needs. A pass reads each manifest for only one
+// list of digests, and no list covers more than one repository.
 
-// maxRecentBlobs bounds the blobs that the scrub remembers as read. Those that many repositories have stay among them.
+// maxRecentBlobs limits how many blobs the scrub remembers as recently read. The cache evicts the least
+// recently used blob, so the blobs that many repositories share stay in it.
 const maxRecentBlobs = 50_000
 
-// ScrubList yields the digests between two positions that lie under live records and held content.
+// ScrubList yields, in order, the manifests and blobs of live records and of held content whose positions lie
+// between after and before. If before is empty, there is no upper bound.
 func (x *Auditor) ScrubList(ctx context.Context, after, before string) iter.Seq[scrubItem] {
 	repos := map[string]string{}
 	for repo := range x.Desired.Catalog().Repositories("**") {
@@ -54,8 +62,9 @@ func (x *Auditor) ScrubList(ctx context.Context, after, before string) iter.Seq[
 	}
 }
 
-// wasReadRecently reports whether the bytes of a blob were found correct for another repository a short time ago. A registry
-// stores them once.
+// wasReadRecently reports whether the scrub has found the bytes of a blob correct within the last half
+// interval, when it checked another repository. A registry stores a blob only once, so it need not be read
+// again.
 func (ic *ItemChecker) wasReadRecently(digest string) bool {
 	if ic.recentlyRead == nil {
 		ic.recentlyRead = lru.NewUnlocked[string, time.Time](maxRecentBlobs, nil)
@@ -64,8 +73,9 @@ func (ic *ItemChecker) wasReadRecently(digest string) bool {
 	return ok && time.Since(at) < ic.Auditor.Config.Scrub.Interval/2
 }
 
-// withAllRepositories returns the item of a blob with all repositories that are known to have it. What is lost or damaged in
-// one of them mostly is in all, and must not wait for their turns.
+// withAllRepositories extends the item of a blob to all repositories that have the blob, according to the
+// store. A blob that is lost or damaged in one repository usually is in all of them, and their repair must not
+// wait until the scrub reaches them. The result has no Prefix, so that Check does not extend it again.
 func (ic *ItemChecker) withAllRepositories(item scrubItem) scrubItem {
 	own := item.Repos
 	item.Prefix = ""

@@ -23,18 +23,20 @@ import (
 )
 
 const (
-	// ScrubRate is how many bytes a second the scrub reads from the registry at most.
+	// ScrubRate is the maximum number of bytes per second that the scrub reads from the registry.
 	ScrubRate = 32 << 20
 	// ScrubKey is the store's key for the position of the scrub.
 	ScrubKey = "scrub"
-	// scrubRepairAttempts is how often the repair of a digest may fail before the scrub continues.
+	// scrubRepairAttempts is how often the repair of a digest may fail before the scrub continues with the
+	// next digest.
 	scrubRepairAttempts = 3
-	// maxRefsInEvent is how many refs an event names.
+	// maxRefsInEvent is the maximum number of refs that an event of the scrub names.
 	maxRefsInEvent = 3
 )
 
-// ScrubForever checks once in scrub.interval all content that this site's registry should have: whether it
-// exists, and whether its bytes are correct. Lost and damaged content is delivered again.
+// ScrubForever runs the scrub until ctx ends. Once in each scrub.interval, it checks that all content that
+// this site's registry should have exists, and that its bytes are correct. Lost and damaged content is
+// delivered again.
 func (x *Auditor) ScrubForever(ctx context.Context) {
 	select {
 	case <-ctx.Done():
@@ -42,6 +44,7 @@ func (x *Auditor) ScrubForever(ctx context.Context) {
 	case <-x.FirstSweep: // before it, much may not have been delivered yet
 	}
 	x.checkAfterPowerCut(ctx)
+
 	itemChecker := &ItemChecker{Auditor: x, Limiter: rate.NewLimiter(ScrubRate, MinBurst), Metrics: x.ScrubMetrics}
 	s := &scrubber{
 		interval: x.Config.Scrub.Interval,
@@ -55,7 +58,8 @@ func (x *Auditor) ScrubForever(ctx context.Context) {
 	s.run(ctx)
 }
 
-// addContent adds all digests that lie under the live records and the held content of a repository to a window.
+// addContent adds the digests of all manifests and blobs that a repository should have to a window. They
+// belong to its live records and to its held content.
 func (x *Auditor) addContent(ctx context.Context, w *window, repository string) {
 	snap := x.Desired.Catalog()
 	walk := func(rec *catalogv1.Record, t catalog.Target, repo string) {
@@ -104,7 +108,7 @@ func (x *Auditor) addContent(ctx context.Context, w *window, repository string) 
 	}
 }
 
-// ItemChecker checks single digests for the scrub.
+// ItemChecker checks the items of the scrub one at a time, and repairs lost or damaged content.
 type ItemChecker struct {
 	Auditor *Auditor
 	Limiter *rate.Limiter
@@ -115,7 +119,9 @@ type ItemChecker struct {
 	recentlyRead lru.Cache[string, time.Time] // see wasRead
 }
 
-// Check checks a digest in each of its repositories. It returns false if the registry does not answer.
+// Check checks the manifest or blob of an item in each of its repositories, and repairs any damage. It returns
+// false if the caller should try the item again later, because the registry does not answer or the repair has
+// failed.
 func (ic *ItemChecker) Check(ctx context.Context, item scrubItem) bool {
 	c := ic.Auditor.newChecker(!ic.shallow, ic.Limiter)
 	digest := digests.FromHex(item.Digest)
@@ -173,11 +179,13 @@ func (ic *ItemChecker) Check(ctx context.Context, item scrubItem) bool {
 	return true
 }
 
-// checkHold checks the tag that holds a manifest for a repository, if that belongs where the checker is.
+// checkHold checks the hold tag that protects a manifest of the repository owner from garbage collection. It
+// does nothing unless that tag belongs in the current repository of c.
 func (ic *ItemChecker) checkHold(ctx context.Context, c *checker, owner, digest string) (*local.Damage, error) {
 	if ic.Auditor.Registry.LocationOf(owner, digest) != c.repo {
 		return nil, nil
 	}
+
 	damage, err := c.checkHoldTag(ctx, owner, digest)
 	if damage == nil {
 		return nil, err
@@ -189,12 +197,14 @@ func (ic *ItemChecker) checkHold(ctx context.Context, c *checker, owner, digest 
 	return damage, nil
 }
 
-// repair delivers lost or damaged content again, and reports it in an event.
+// repair queues all refs that contain a lost or damaged digest, so that they are delivered again, and reports
+// that in an event. damages contains the damage by repository.
 func (ic *ItemChecker) repair(ctx context.Context, item scrubItem, digest string, damages map[string]*local.Damage) error {
 	held, err := ic.Auditor.listHeld(ic.Auditor.Desired.Catalog())
 	if err != nil {
 		ic.Auditor.Logger.Warn("listing held content failed", "error", err)
 	}
+
 	var defects []local.Defect
 	for _, h := range held {
 		if t := damages[h.location]; t != nil && ic.Auditor.Content.IsUnder(ctx, h.rec, digest) {
@@ -219,11 +229,13 @@ func (ic *ItemChecker) repair(ctx context.Context, item scrubItem, digest string
 	if len(defects) == 0 {
 		return nil // no ref here contains it any more
 	}
+
 	blockers, err := ic.Auditor.repair(ctx, defects)
 	if err != nil {
 		return err
 	}
 	ic.Metrics.Damaged.Inc()
+
 	var names []string
 	for _, d := range defects[:min(len(defects), maxRefsInEvent)] {
 		names = append(names, d.Ref.String())
@@ -236,15 +248,16 @@ func (ic *ItemChecker) repair(ctx context.Context, item scrubItem, digest string
 	if n := len(defects) - len(names); n > 0 {
 		text += fmt.Sprintf(" and %d more", n)
 	}
+
 	ic.Auditor.Events.Warning("Scrubbed", defects[0].Ref.String(), text)
 	ic.Auditor.Logger.Warn("the registry lost or damaged content",
 		"digest", digest, "reason", defects[0].Kind+": "+defects[0].Reason, "count", len(defects))
 	return nil
 }
 
-// shouldHave reports whether this site's registry should have everything under a record: it was delivered,
-// and its tag still exists. Other refs are still to be delivered, or were changed here, and the scrub leaves
-// them alone.
+// shouldHave reports whether this site's registry should have all content of a record, because the record was
+// delivered and its tag still exists. The scrub does not repair other refs: they have not been delivered yet,
+// or somebody has changed them at this site.
 func (ic *ItemChecker) shouldHave(ctx context.Context, rec *catalogv1.Record) (bool, error) {
 	ref := catalog.RefOf(rec)
 	if ic.Auditor.Refs.RepairNumber(ref) > 0 {
@@ -261,6 +274,7 @@ func (ic *ItemChecker) shouldHave(ctx context.Context, rec *catalogv1.Record) (b
 	case err != nil:
 		return true, nil // the tag can't be read, which the repair fixes
 	case observed == "":
+		// Either the tag was deleted, or it is still listed and only its manifest is missing.
 		return ic.Auditor.Registry.IsListed(ctx, ref)
 	}
 	return observed == rec.GetTarget().GetDigest(), nil

@@ -17,8 +17,15 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
-// listSorted yields the digests after a given one that walk adds, in order. It walks once, and sorts in a temporary
-// file in dir what does not fit into memory. If that fails, as on a full disk, it walks again for each window.
+// listSorted calls walk, which adds digests to a window, and yields an item for each digest that is greater
+// than after, in ascending order.
+//
+// There may be more digests than fit into memory, so this is an external merge sort. Whenever the window is
+// full, it writes its items as a sorted run to a temporary file in dir. After the walk, the runs are merged.
+//
+// If the file fails, for example on a full disk, listSorted continues without it. A window then keeps only the
+// smallest digests, and walk is called again for each further window. That is slower, but yields the same
+// items.
 func listSorted(
 	ctx context.Context, dir string, log *slog.Logger, after string, walk func(context.Context, *window),
 ) iter.Seq[scrubItem] {
@@ -49,7 +56,8 @@ func listSorted(
 	}
 }
 
-// spill is a temporary file with sorted runs of items.
+// spill is a temporary file for the items that do not fit into memory. It contains sorted runs of items,
+// encoded as JSON, one run after the other.
 type spill struct {
 	dir  string
 	file *os.File // nil until the first write
@@ -58,13 +66,14 @@ type spill struct {
 	err  error // of the first write or read that failed
 }
 
-// sortedRun is a sorted list of items, of which head is the current one.
+// sortedRun is a cursor over a list of items that is sorted by digest.
 type sortedRun struct {
 	head scrubItem
 	next func(*scrubItem) error // io.EOF at the end
 }
 
-// write appends a run, and reports whether it could.
+// write appends the sorted items to the file as a new run, and reports whether that succeeded. The first call
+// creates the file.
 func (s *spill) write(items []scrubItem) bool {
 	if s.file == nil && s.err == nil {
 		if s.file, s.err = os.CreateTemp(s.dir, "scrub-"); s.err == nil {
@@ -87,7 +96,9 @@ func (s *spill) write(items []scrubItem) bool {
 	return true
 }
 
-// merge yields the items of all runs and of rest in order, each digest once. It stops if a read fails.
+// merge merges the runs in the file with the sorted items that are still in memory, and yields the result in
+// order. If several runs contain the same digest, their items are combined into one. If a read fails, merge
+// sets s.err and stops. s may be nil.
 func (s *spill) merge(rest []scrubItem) iter.Seq[scrubItem] {
 	if s == nil || len(s.runs) == 0 {
 		return slices.Values(rest)
@@ -125,7 +136,8 @@ func (s *spill) merge(rest []scrubItem) iter.Seq[scrubItem] {
 	}
 }
 
-// addItem adds what another window has collected about a digest.
+// addItem adds an item that another window has collected. If w already has an item with the same digest, their
+// repositories and holds are combined.
 func (w *window) addItem(item scrubItem) {
 	digest := digests.FromHex(item.Digest)
 	for _, repo := range item.Repos {
@@ -135,11 +147,13 @@ func (w *window) addItem(item scrubItem) {
 			w.add(digest, item.Manifest, item.Size, repo)
 		}
 	}
+
 	for _, repo := range item.Holds {
 		w.addHold(digest, repo)
 	}
 }
 
+// close closes the file, if one was created. That frees its disk space.
 func (s *spill) close() {
 	if s.file != nil {
 		_ = s.file.Close() // nothing in it is needed any more

@@ -26,25 +26,25 @@ import (
 const repairPollInterval = 250 * time.Millisecond
 
 const (
-	// verifyRate is how many bytes a second a deep verify reads from the registry.
+	// verifyRate is the maximum number of bytes per second that a deep verification reads from the registry.
 	verifyRate = 128 << 20
-	// progressInterval is how often a verify reports its progress. fanoutctl gives up after a much longer
-	// silence.
+	// progressInterval is how often a verification reports its progress. It is much shorter than the silence
+	// after which fanoutctl gives up.
 	progressInterval = 2 * time.Second
-	// repairAttempts is how often the repair of a ref may fail before it is reported. The agent continues to
-	// try.
+	// repairAttempts is how often the repair of a ref may fail before the verification reports it. The agent
+	// keeps trying after that.
 	repairAttempts = 2
-	// maxRepairRounds bounds how often a verify repairs what it finds.
+	// maxRepairRounds limits how often a verification repairs the defects that it has found, and checks again.
 	maxRepairRounds = 3
-	// maxUnreadable is how many refs in a row may be unreadable before the verify stops.
+	// maxUnreadable is how many refs in a row may be unreadable before the verification stops.
 	maxUnreadable = 20
 )
 
-// verification is one verify of this site.
+// verification is the state of one call of Auditor.Verify.
 type verification struct {
 	auditor *Auditor
 	req     *adminv1.VerifyRequest
-	// actor is who asked for it.
+	// actor is the name of the user who requested the verification.
 	actor string
 	send  func(*adminv1.VerifyResponse) error
 	snap  *catalog.Snapshot
@@ -59,8 +59,9 @@ type verification struct {
 	blockers    map[string]string // by digest: why it can't be repaired automatically
 }
 
-// Verify compares this site's registry with its catalog for somebody, and sends the result. The last message has done
-// set.
+// Verify compares this site's registry with its catalog on behalf of the user actor, and repairs the
+// differences if req asks for that. It calls send with the progress and with each difference. The last message
+// is a VerifyDone.
 func (x *Auditor) Verify(
 	ctx context.Context, req *adminv1.VerifyRequest, actor string, send func(*adminv1.VerifyResponse) error,
 ) error {
@@ -79,12 +80,14 @@ func (x *Auditor) Verify(
 		return send(m)
 	}
 	v.checker = x.newChecker(req.GetDeep(), rate.NewLimiter(verifyRate, MinBurst))
+
 	for range v.desiredRecords() {
 		v.totalRefs++
 	}
 	if x.Registry == nil {
 		return v.report() // a witness has a catalog only
 	}
+
 	if err := x.Registry.Ping(ctx); err != nil {
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -93,22 +96,26 @@ func (x *Auditor) Verify(
 	} else if err := v.checkAll(ctx); err != nil {
 		return err
 	}
+
 	if req.GetRepair() {
 		x.Registry.RetrySuspects()
 	} else if err := x.recordLosses(v.defects()); err != nil {
 		x.Logger.Warn("storing what verify has found failed", "error", err)
 	}
-	// A damaged tag or manifest can hide damage under it, which shows only after its repair.
+
+	// A damaged tag or manifest can hide more damage under it, which appears only after its repair. So the
+	// repair is repeated as long as new defects appear.
 	tried := map[[3]string]bool{}
 	for round := 0; round < maxRepairRounds && req.GetRepair() && v.hasNewDefects(tried); round++ {
 		if err := v.repair(ctx); err != nil {
 			return err
 		}
 	}
+
 	return v.report()
 }
 
-// desiredRecords yields the records that this site's registry should have.
+// desiredRecords yields the records that this site's registry should have, within the scopes of the request.
 func (v *verification) desiredRecords() func(func(*catalogv1.Record) bool) {
 	return func(yield func(*catalogv1.Record) bool) {
 		kept := v.snap.Newest(v.snap.Keep()).For(v.auditor.Config.Group).Under(v.snap.KeepRule())
@@ -120,7 +127,7 @@ func (v *verification) desiredRecords() func(func(*catalogv1.Record) bool) {
 	}
 }
 
-// hasNewDefects reports whether there are defects that are not in seen, and adds them.
+// hasNewDefects adds the current defects to seen, and reports whether any of them was not in it before.
 func (v *verification) hasNewDefects(seen map[[3]string]bool) bool {
 	before := len(seen)
 	for _, d := range v.defects() {
@@ -129,7 +136,7 @@ func (v *verification) hasNewDefects(seen map[[3]string]bool) bool {
 	return len(seen) > before
 }
 
-// defects returns those of all refs and of held content.
+// defects returns the defects of all refs and of held content.
 func (v *verification) defects() (all []local.Defect) {
 	for _, f := range v.mismatches {
 		all = append(all, f.defects...)
@@ -140,7 +147,7 @@ func (v *verification) defects() (all []local.Defect) {
 	return all
 }
 
-// checkAll checks every ref.
+// checkAll checks every ref, and then the held content. It stops early if the registry seems to be down.
 func (v *verification) checkAll(ctx context.Context) error {
 	unreadableInARow := 0
 	for rec := range v.desiredRecords() {
@@ -156,13 +163,17 @@ func (v *verification) checkAll(ctx context.Context) error {
 		if len(result.defects) > 0 || result.isHeld {
 			v.mismatches[catalog.RefOf(rec)] = result
 		}
-		if unreadableInARow == maxUnreadable && v.auditor.Registry.Embedded == nil { // that one answers, so its files are damaged
+
+		// The embedded registry always answers. If its refs are unreadable, its files are damaged, and the
+		// check continues.
+		if unreadableInARow == maxUnreadable && v.auditor.Registry.Embedded == nil {
 			v.siteDefects = append(v.siteDefects, local.Defect{
 				Kind:   local.KindUnreadable,
 				Reason: "stopped, because the registry answers no requests",
 			})
 			return nil
 		}
+
 		if err := v.sendProgress(false, uint64(v.checker.counts.refs.Load()), v.totalRefs); err != nil {
 			return err
 		}
@@ -170,15 +181,16 @@ func (v *verification) checkAll(ctx context.Context) error {
 	return v.checkHeld(ctx)
 }
 
-// checkHeld checks the held content.
 func (v *verification) checkHeld(ctx context.Context) error {
 	if v.req.GetTagsOnly() {
 		return nil
 	}
+
 	all, err := v.auditor.listHeld(v.snap)
 	if err != nil {
 		return err
 	}
+
 	for _, held := range all {
 		if !isWithinAll(v.req.GetWithin(), held.rec.GetRepository()) {
 			continue
@@ -194,9 +206,7 @@ func (v *verification) checkHeld(ctx context.Context) error {
 	return nil
 }
 
-// checkRef checks the tag of a ref, and the content that should be here ahead of it. A tag that is held as it
-// is, for example by a freeze, is no difference. A tag that was changed here, and stays so by the settings,
-// is an accepted difference.
+// checkRef checks the tag of a record, and the images that this site should have ahead of a release.
 func (v *verification) checkRef(ctx context.Context, record *catalogv1.Record) (refResult, error) {
 	projected := v.auditor.Desired.Project(record)
 	result := refResult{}
@@ -233,7 +243,9 @@ func (v *verification) checkRef(ctx context.Context, record *catalogv1.Record) (
 	return result, err
 }
 
-// acceptExpired returns the differences of an image that the registry need not have. A missing tag is none.
+// acceptExpired returns the defects of an image that the registry need not have, marked as accepted. It
+// returns nil if the tag is missing or points to another digest, because that is no difference for such an
+// image.
 func acceptExpired(defects []local.Defect) (out []local.Defect) {
 	for _, d := range defects {
 		if d.Kind == local.KindMissingTag || d.Kind == local.KindOtherDigest {
@@ -246,6 +258,8 @@ func acceptExpired(defects []local.Defect) (out []local.Defect) {
 	return out
 }
 
+// sendProgress reports that done of total refs have been checked or repaired. It sends at most one message in
+// each progressInterval.
 func (v *verification) sendProgress(repairing bool, done, total uint64) error {
 	if time.Since(v.progressAt) < progressInterval {
 		return nil
@@ -259,18 +273,21 @@ func (v *verification) sendProgress(repairing bool, done, total uint64) error {
 	}}})
 }
 
-// repair delivers what differs again, waits until that succeeded or failed some times, and checks again.
+// repair queues the refs with defects, so that they are delivered again. It waits until each repair has
+// succeeded or has failed repairAttempts times, and then checks the refs again.
 func (v *verification) repair(ctx context.Context) error {
 	all := v.defects()
 	refs := map[catalog.Ref]bool{}
 	for _, d := range all {
 		refs[d.Ref] = true
 	}
+
 	blockers, err := v.auditor.repair(ctx, all)
 	if err != nil {
 		return err
 	}
 	maps.Copy(v.blockers, blockers)
+
 	for {
 		left := uint64(0)
 		for ref := range refs {
@@ -282,6 +299,7 @@ func (v *verification) repair(ctx context.Context) error {
 		if left == 0 {
 			break
 		}
+
 		if err := v.sendProgress(true, uint64(len(refs))-left, uint64(len(refs))); err != nil {
 			return err
 		}
@@ -289,10 +307,12 @@ func (v *verification) repair(ctx context.Context) error {
 			return ctx.Err()
 		}
 	}
+
 	return v.recheck(ctx)
 }
 
-// recheck checks the refs that differed against the current catalog.
+// recheck checks the mismatched refs and the held content again after a repair, against the current catalog.
+// It counts the repaired refs, and adds to each remaining defect why its repair fails.
 func (v *verification) recheck(ctx context.Context) error {
 	oldMismatches := v.mismatches
 	failureReasons := map[string]string{}
@@ -305,15 +325,19 @@ func (v *verification) recheck(ctx context.Context) error {
 			fixes[id] = p.GetTrouble().GetMend()
 		}
 	}
+
+	// The old checker has cached the results from before the repair.
 	oldChecker := v.checker
 	v.checker = v.auditor.newChecker(oldChecker.deep, oldChecker.limiter)
 	v.mismatches = map[catalog.Ref]refResult{}
 	v.snap = v.auditor.Desired.Catalog()
+
 	for rec := range v.desiredRecords() {
 		ref := catalog.RefOf(rec)
 		if _, wrong := oldMismatches[ref]; !wrong {
 			continue
 		}
+
 		result, err := v.checkRef(ctx, rec)
 		if err != nil {
 			return err
@@ -327,6 +351,7 @@ func (v *verification) recheck(ctx context.Context) error {
 			}
 			continue
 		}
+
 		for i := range result.defects {
 			if why := failureReasons[ref.String()]; why != "" {
 				result.defects[i].Reason += "; repairing it fails: " + why
@@ -337,6 +362,7 @@ func (v *verification) recheck(ctx context.Context) error {
 		}
 		v.mismatches[ref] = result
 	}
+
 	oldHeldDefects := v.heldDefects
 	v.heldDefects = map[catalog.Ref][]local.Defect{}
 	if err := v.checkHeld(ctx); err != nil {
@@ -355,11 +381,13 @@ func (v *verification) recheck(ctx context.Context) error {
 			}
 		}
 	}
+
 	v.checker.counts.mergeFirstPass(&oldChecker.counts)
 	return nil
 }
 
-// report sends the differences, in the order of refs, and the summary.
+// report sends the differences in the order of refs, and then the summary. If the request asks for a list, it
+// also sends a message for each ref.
 func (v *verification) report() error {
 	var expected, served catalog.Tally
 	var outcome Outcome
@@ -368,16 +396,19 @@ func (v *verification) report() error {
 		outcome.Add(m)
 		return v.send(&adminv1.VerifyResponse{What: &adminv1.VerifyResponse_Difference{Difference: m}})
 	}
+
 	for _, d := range v.siteDefects {
 		if err := sendDifference(d); err != nil {
 			return err
 		}
 	}
+
 	for record := range v.desiredRecords() {
 		rec := v.auditor.Desired.Project(record)
 		ref := catalog.RefOf(rec)
 		want := catalog.TagDigest(rec)
 		referrers := catalog.ReferrersOf(rec)
+
 		result, isMismatch := v.mismatches[ref]
 		if want != "" {
 			expected.Add(ref.Repository, ref.Tag, want, referrers...)
@@ -388,6 +419,7 @@ func (v *verification) report() error {
 		if result.served != "" {
 			served.Add(ref.Repository, ref.Tag, result.served, result.referrers...)
 		}
+
 		if v.req.GetList() && want != "" {
 			if err := v.send(&adminv1.VerifyResponse{What: &adminv1.VerifyResponse_Ref{Ref: &adminv1.VerifiedRef{
 				Ref:       ref.String(),
@@ -405,6 +437,7 @@ func (v *verification) report() error {
 			}
 		}
 	}
+
 	for _, ref := range slices.SortedFunc(maps.Keys(v.heldDefects), catalog.Ref.Compare) {
 		for _, d := range v.heldDefects[ref] {
 			if err := sendDifference(d); err != nil {
@@ -412,9 +445,11 @@ func (v *verification) report() error {
 			}
 		}
 	}
+
 	if v.repaired > 0 {
 		v.auditor.Events.Normal("Repaired", "", phrase.Count(v.repaired, "ref")+" that differed from the catalog, by "+v.actor)
 	}
+
 	d := v.summary("equal")
 	d.View, d.Shown = expected.Digest(), served.Digest()
 	if v.auditor.Registry == nil {
@@ -425,6 +460,7 @@ func (v *verification) report() error {
 	return v.send(&adminv1.VerifyResponse{What: &adminv1.VerifyResponse_Done{Done: d}})
 }
 
+// summary returns the last message of the verification, with the given state and the counts.
 func (v *verification) summary(state string) *adminv1.VerifyDone {
 	l, pos := &v.checker.counts, v.snap.Position()
 	return &adminv1.VerifyDone{

@@ -7,7 +7,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// isWithinAll reports whether a repository lies in all scopes.
+// isWithinAll reports whether a repository matches all of the scopes.
 func isWithinAll(scopes []*catalogv1.Scope, repo string) bool {
 	for _, s := range scopes {
 		if !catalog.MatchScope(s, repo) {
@@ -17,7 +17,8 @@ func isWithinAll(scopes []*catalogv1.Scope, repo string) bool {
 	return true
 }
 
-// recordsInView yields the live records of a view that lie within the scopes, in the order of refs.
+// recordsInView yields the live records that match scope, in the order of refs. It skips the repositories that
+// do not match all scopes in within.
 func recordsInView(snap *catalog.Snapshot, scope *catalogv1.Scope, within []*catalogv1.Scope) func(func(*catalogv1.Record) bool) {
 	return func(yield func(*catalogv1.Record) bool) {
 		view := snap.View(scope)
@@ -34,14 +35,15 @@ func recordsInView(snap *catalog.Snapshot, scope *catalogv1.Scope, within []*cat
 	}
 }
 
-// WholeCatalog returns the scope that includes everything. A group's own catalog has no more than the group's
-// scope.
+// WholeCatalog returns the scope that matches every repository. A group can use it for its own catalog, which
+// contains nothing outside the group's scope anyway.
 func WholeCatalog() *catalogv1.Scope {
 	return &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: []string{"**"}}}}
 }
 
-// ViewDigest returns a digest of the records that a group may see. Two catalogs with the same records have
-// the same digest. If the group has a partial catalog, only the records that it keeps count.
+// ViewDigest returns a digest of a group's view, which is the set of records that the group may see. Two
+// catalogs with the same records have the same digest. If the group has a partial catalog, only the records
+// that it keeps count. The scopes in within limit the digest to some repositories.
 func ViewDigest(snap *catalog.Snapshot, group string, scope *catalogv1.Scope, partial *catalogv1.Partial,
 	within []*catalogv1.Scope) string {
 	var tally catalog.Tally
@@ -54,7 +56,7 @@ func ViewDigest(snap *catalog.Snapshot, group string, scope *catalogv1.Scope, pa
 	return tally.Digest()
 }
 
-// OwnView returns the digest of this site's catalog, with its position.
+// OwnView returns the ViewDigest of this site's catalog, with the catalog's epoch and revision.
 func (x *Auditor) OwnView(within []*catalogv1.Scope) *adminv1.ViewResponse {
 	snap := x.Desired.Catalog()
 	return &adminv1.ViewResponse{

@@ -10,23 +10,29 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
-// scrubItem is a digest that the catalog contains. A spill writes it as JSON.
+// scrubItem is a manifest or blob that the scrub must check. It is encoded as JSON when a window moves it to a
+// temporary file.
 type scrubItem struct {
 	Digest   string // without the algorithm: see digests.Hex
 	Manifest bool
 	Size     int64
 	Repos    []string
-	// Prefix is the part of its position before the digest: see scrub_order.go.
+	// Prefix is the hash of the repository's name. The position of the item in a pass is Prefix followed by
+	// Digest: see scrub_order.go.
 	Prefix string `json:"-"`
-	// Due is the part of a pass after which it is checked, if that is later than its position says.
+	// Due is the fraction of a pass, from 0 to 1, at which the item is checked. It applies only if it is later
+	// than the fraction that follows from the position.
 	Due float64 `json:"-"`
-	// Holds are the repositories for which this manifest is held.
+
+	// Holds are the repositories for which a hold tag protects this manifest from garbage collection.
 	Holds []string `json:",omitempty"`
-	// Foreign has, for repositories in which this is a foreign layer that may be missing, the purpose for requesting it.
+	// Foreign has an entry for each repository in which the blob is only a foreign layer, which the registry
+	// need not store. The value is the purpose with which the layer is requested from other sites.
 	Foreign map[string]*transferv1.Purpose
 }
 
-// window collects digests, and moves them to a file if there are many. If it can't, it keeps the first ones.
+// window collects items in a bounded amount of memory, for listSorted. When it is full, it moves its items to
+// a temporary file. If it has no file or the write fails, it keeps only the items with the smallest digests.
 type window struct {
 	after string
 	items map[string]*scrubItem
@@ -34,21 +40,23 @@ type window struct {
 	spill *spill // nil: there is none
 }
 
-// add adds a digest of a repository.
+// add records that repo must have the manifest or blob with the given digest.
 func (w *window) add(digest string, isManifest bool, size int64, repo string) {
 	if it, fresh := w.ensureItem(digest, isManifest, size, repo); !fresh && it != nil {
 		delete(it.Foreign, repo) // something needs it
 	}
 }
 
-// addHold notes that a manifest, which was just added, is held for a repository.
+// addHold records that a manifest is held for a repository. The caller must have added the manifest directly
+// before.
 func (w *window) addHold(digest, repo string) {
 	if it := w.items[digests.Hex(digest)]; it != nil && !slices.Contains(it.Holds, repo) {
 		it.Holds = append(it.Holds, repo)
 	}
 }
 
-// addForeign adds a foreign layer, which may be missing.
+// addForeign records that repo may have a foreign layer. It changes nothing if the blob was already added for
+// repo.
 func (w *window) addForeign(layer *catalogv1.Descriptor, repo string, purpose *transferv1.Purpose) {
 	it, fresh := w.ensureItem(layer.GetDigest(), false, layer.GetSize(), repo)
 	if !fresh {
@@ -60,7 +68,9 @@ func (w *window) addForeign(layer *catalogv1.Descriptor, repo string, purpose *t
 	it.Foreign[repo] = purpose
 }
 
-// ensureItem returns the item of a digest, or nil outside of the window, and whether the repository is new to it.
+// ensureItem returns the item of a digest, which it creates if necessary, and adds repo to it. isNewRepo
+// reports whether the item did not have repo before. The item is nil if the digest is outside the bounds of
+// the window.
 func (w *window) ensureItem(digest string, isManifest bool, size int64, repo string) (it *scrubItem, fresh bool) {
 	if len(w.items) >= 2*scrubWindow {
 		w.makeRoom()
@@ -81,19 +91,22 @@ func (w *window) ensureItem(digest string, isManifest bool, size int64, repo str
 	return it, false
 }
 
-// makeRoom makes room in memory.
+// makeRoom moves all items to the temporary file. If that is not possible, it keeps the scrubWindow smallest
+// digests, drops the others, and lowers the upper bound of the window.
 func (w *window) makeRoom() {
 	all := w.sorted()
 	if w.spill != nil && w.spill.write(all) {
 		clear(w.items)
 		return
 	}
+
 	for _, it := range all[scrubWindow:] {
 		delete(w.items, it.Digest)
 	}
 	w.upTo = all[scrubWindow-1].Digest
 }
 
+// sorted returns copies of the items in memory, sorted by digest.
 func (w *window) sorted() []scrubItem {
 	all := make([]scrubItem, 0, len(w.items))
 	for _, it := range w.items {
