@@ -27,10 +27,11 @@ func (c *checker) checkBlob(ctx context.Context, blob *catalogv1.Descriptor) (*l
 	if known {
 		return damage, nil
 	}
+
 	c.counts.blobs.Add(1)
 	size, err := c.auditor.Registry.StoredSize(ctx, c.repo, digest, blob.GetSize())
-	isCut := errors.Is(err, registry.ErrCutShort)
-	if !isCut {
+	isCutShort := errors.Is(err, registry.ErrCutShort)
+	if !isCutShort {
 		damage = c.auditor.damageOf(err, local.KindMissingBlob)
 	}
 	if damage == nil && size != blob.GetSize() {
@@ -39,7 +40,9 @@ func (c *checker) checkBlob(ctx context.Context, blob *catalogv1.Descriptor) (*l
 			Reason: fmt.Sprintf("it has %d bytes in the registry, not %d", size, blob.GetSize()),
 		}
 	}
-	needsRead := c.deep || isCut || c.auditor.Registry.IsSuspect(digest)
+
+	// Even a check that is not deep reads the whole blob if there is a sign of damage.
+	needsRead := c.deep || isCutShort || c.auditor.Registry.IsSuspect(digest)
 	if damage == nil && needsRead {
 		damage = c.checkBlobBytes(ctx, digest, size)
 	}
@@ -80,7 +83,8 @@ func (c *checker) checkBlobBytes(ctx context.Context, digest string, size int64)
 	}
 
 	hash := digests.New(digest)
-	sent, err := c.auditor.Registry.ReadFile(ctx, c.repo, digest, io.MultiWriter(hash, throttledCounter{ctx, c}))
+	counter := throttledCounter{ctx, c}
+	sent, err := c.auditor.Registry.ReadFile(ctx, c.repo, digest, io.MultiWriter(hash, counter))
 	damage := c.auditor.damageOf(err, local.KindMissingBlob)
 	if got := digests.Sum(hash); err == nil && got != digest {
 		damage = &local.Damage{Kind: local.KindWrongBytes, Reason: "its bytes in the registry have the digest " + got}
@@ -113,28 +117,35 @@ func (p throttledCounter) Write(b []byte) (int, error) {
 // checkForeign checks a foreign layer, which is a layer that a registry need not store. So an absent layer
 // counts as missing only if the repository had it before, or if another site has it now. The purpose is sent
 // with the request to other sites.
-func (c *checker) checkForeign(ctx context.Context, p *transferv1.Purpose, f *catalogv1.Descriptor) (*local.Damage, error) {
-	digest := f.GetDigest()
-	t, known := c.cachedBlobResult(digest)
+func (c *checker) checkForeign(
+	ctx context.Context, purpose *transferv1.Purpose, layer *catalogv1.Descriptor,
+) (*local.Damage, error) {
+	digest := layer.GetDigest()
+	damage, known := c.cachedBlobResult(digest)
 	if known {
-		return t, nil
+		return damage, nil
 	}
+
 	size, err := c.auditor.Registry.StatBlob(ctx, c.repo, digest)
-	if err == nil && size == f.GetSize() {
-		return c.checkBlob(ctx, f)
+	if err == nil && size == layer.GetSize() {
+		return c.checkBlob(ctx, layer)
 	}
-	if err != nil && !errors.Is(err, registry.ErrNotFound) {
-		t = c.auditor.unreadableDamage(err)
-	} else if err != nil {
-		had, _ := c.auditor.Store.HasBlob(c.repo, digest)
-		if had {
-			t = c.auditor.damageOf(err, local.KindMissingBlob)
-		} else if has, serr := c.auditor.Sites.FindForeign(ctx, p, digest); serr == nil && has {
-			t = &local.Damage{
+
+	switch {
+	case errors.Is(err, registry.ErrNotFound):
+		if hadBlob, _ := c.auditor.Store.HasBlob(c.repo, digest); hadBlob {
+			damage = c.auditor.damageOf(err, local.KindMissingBlob)
+			break
+		}
+		isAvailable, findErr := c.auditor.Sites.FindForeign(ctx, purpose, digest)
+		if findErr == nil && isAvailable {
+			damage = &local.Damage{
 				Kind:   local.KindMissingBlob,
 				Reason: "the registry lacks this foreign layer, and headquarters has it now",
 			}
 		}
+	case err != nil:
+		damage = c.auditor.unreadableDamage(err)
 	}
-	return c.cacheBlobResult(ctx, digest, t)
+	return c.cacheBlobResult(ctx, digest, damage)
 }

@@ -51,11 +51,17 @@ func (x *Auditor) listHeldIn(snap *catalog.Snapshot, repo string) (out []heldCon
 
 	for rec := range snap.Repository(repo) {
 		hasHold := heldDigests[rec.GetTarget().GetDigest()]
-		if hasHold && catalog.Tombstone(rec) && x.Env.Now().Before(x.Desired.UndoUntil(rec)) {
+		isUndoable := hasHold && catalog.Tombstone(rec) && x.Env.Now().Before(x.Desired.UndoUntil(rec))
+		if isUndoable {
 			out = append(out, heldContent{rec: rec, reason: "it is held so that its deletion can be undone"})
 		}
-		if hasHold && catalog.IsPin(rec) && x.Refs.HasAhead(rec) {
-			out = append(out, heldContent{rec: x.Desired.Project(rec), reason: "it is held so that its pin can be repaired"})
+
+		isDeliveredPin := hasHold && catalog.IsPin(rec) && x.Refs.HasAhead(rec)
+		if isDeliveredPin {
+			out = append(out, heldContent{
+				rec:    x.Desired.Project(rec),
+				reason: "it is held so that its pin can be repaired",
+			})
 		}
 
 		for conflict := range snap.Conflicts(catalog.RefOf(rec)) {
@@ -144,12 +150,14 @@ func (x *Auditor) RepairHolds(ctx context.Context, ref catalog.Ref) error {
 			Target:     held.rec.GetTarget(),
 			Referrers:  held.rec.GetReferrers(),
 		})
-		isUnavailable := errors.Is(err, transfer.ErrNotFound) || errors.Is(err, transfer.ErrDenied) ||
+		isUnavailable := errors.Is(err, transfer.ErrNotFound) ||
+			errors.Is(err, transfer.ErrDenied) ||
 			errors.Is(err, registry.ErrNotFound)
 		if held.mayBeOnlyCopy && isUnavailable {
+			// Another attempt would not help, so the loss is reported and the repair continues.
 			x.Events.Warning("Lost", ref.String(),
 				fmt.Sprintf("%s: %s, and no other site has it", held.rec.GetTarget().GetDigest(), held.reason))
-			continue // asking again would not help
+			continue
 		}
 		if err != nil {
 			return fmt.Errorf("%s, %s: %w", held.rec.GetTarget().GetDigest(), held.reason, err)

@@ -11,16 +11,21 @@ import (
 // Outcome summarizes the differences that a verification has found at one site. The zero value is ready to
 // use.
 type Outcome struct {
-	total, accepted uint64
-	isDifferent     bool
-	unknownReason   string // why it is not known whether it is equal
+	total    uint64 // the number of all differences
+	accepted uint64 // the number of differences that may stay
+
+	// isDifferent is set if at least one difference is certain and not accepted.
+	isDifferent bool
+	// unknownReason explains why the site could not be compared completely. It is empty if it could.
+	unknownReason string
 }
 
 // Add counts a difference.
 func (o *Outcome) Add(d *adminv1.Difference) {
 	o.total++
-	switch k := d.GetKind(); {
-	case k == local.KindUnreadable, k == local.KindCatalogUnknown:
+
+	switch kind := d.GetKind(); {
+	case kind == local.KindUnreadable, kind == local.KindCatalogUnknown:
 		o.unknownReason = cmp.Or(o.unknownReason, d.GetReason())
 	case d.GetAccepted():
 		o.accepted++

@@ -26,7 +26,12 @@ func (x *Auditor) checkAfterPowerCut(ctx context.Context) {
 	}
 
 	x.Logger.Info("the machine went down while the agent ran; checking the content of the registry")
-	itemChecker := &ItemChecker{Auditor: x, Limiter: rate.NewLimiter(ScrubRate, MinBurst), Metrics: x.ScrubMetrics, shallow: true}
+	itemChecker := &ItemChecker{
+		Auditor: x,
+		Limiter: rate.NewLimiter(ScrubRate, MinBurst),
+		Metrics: x.ScrubMetrics,
+		shallow: true,
+	}
 	for item := range x.ScrubList(ctx, "", "") {
 		for !itemChecker.Check(ctx, item) {
 			if !wait.Sleep(ctx, scrubRetryDelay) {
@@ -38,7 +43,7 @@ func (x *Auditor) checkAfterPowerCut(ctx context.Context) {
 		}
 	}
 	if ctx.Err() != nil {
-		return // the list may be incomplete
+		return // The list may have been incomplete.
 	}
 
 	if err := x.Store.PutValue(store.PowerCutKey, nil); err != nil {

@@ -53,10 +53,13 @@ type scrubber struct {
 	list func(ctx context.Context, after, before string) iter.Seq[scrubItem]
 	// check checks one digest. It returns false if the registry does not answer; the scrub then tries again later.
 	check func(ctx context.Context, item scrubItem) bool
-	load  func() (ScrubState, error)
-	save  func(ScrubState) error
-	log   *slog.Logger
-	env   *env.Env
+
+	// load and save read and write the state in the store.
+	load func() (ScrubState, error)
+	save func(ScrubState) error
+
+	log *slog.Logger
+	env *env.Env
 
 	state   ScrubState
 	savedAt time.Time
@@ -73,11 +76,12 @@ func fraction(hexDigest string) float64 {
 // sliceEnd returns the position at which the slice that contains the given position ends, and the next slice
 // begins. It returns "" for the last slice.
 func sliceEnd(hexDigest string) string {
-	n := int(fraction(hexDigest)*scrubSlices) + 1
-	if n >= scrubSlices {
+	nextSlice := int(fraction(hexDigest)*scrubSlices) + 1
+	if nextSlice >= scrubSlices {
 		return ""
 	}
-	return hex.EncodeToString([]byte{byte(n * 256 / scrubSlices)})
+	firstByte := byte(nextSlice * 256 / scrubSlices)
+	return hex.EncodeToString([]byte{firstByte})
 }
 
 // run scrubs until ctx ends.
@@ -118,26 +122,35 @@ func (s *scrubber) saveState(force bool) {
 // finishPass runs the rest of the current pass. It returns false if ctx has ended.
 func (s *scrubber) finishPass(ctx context.Context) bool {
 	begin := time.Now()
-	from := max(fraction(s.state.At), s.state.Done)
-	// An interval that was made shorter since counts at once.
-	left := min(max(s.env.Until(s.state.Ends), time.Duration(float64(s.interval/scrubMaxSpeedup)*(1-from))), s.interval)
-	due := func(p float64) bool {
-		at := begin.Add(time.Duration(float64(left) * (p - from) / (1 - from)))
-		return wait.Sleep(ctx, time.Until(at))
+	startFraction := max(fraction(s.state.At), s.state.Done)
+
+	// The rest of the pass should end on time, but may not run faster than scrubMaxSpeedup allows. It never takes
+	// longer than the interval, so that a shorter interval in the configuration takes effect at once.
+	minDuration := time.Duration(float64(s.interval/scrubMaxSpeedup) * (1 - startFraction))
+	duration := max(s.env.Until(s.state.Ends), minDuration)
+	duration = min(duration, s.interval)
+
+	// sleepUntil waits until the given fraction of the whole pass is due. It returns false if ctx has ended.
+	sleepUntil := func(due float64) bool {
+		offset := time.Duration(float64(duration) * (due - startFraction) / (1 - startFraction))
+		return wait.Sleep(ctx, time.Until(begin.Add(offset)))
 	}
+
 	for {
 		end := sliceEnd(s.state.At)
 		for item := range s.list(ctx, s.state.At, end) {
-			if !due(max(fraction(item.Prefix+item.Digest), item.Due)) {
+			due := max(fraction(item.Prefix+item.Digest), item.Due)
+			if !sleepUntil(due) {
 				return false
 			}
+
 			for !s.check(ctx, item) {
 				if !wait.Sleep(ctx, scrubRetryDelay) {
 					return false
 				}
 			}
 			if ctx.Err() != nil {
-				return false // the check may be incomplete
+				return false // The check may have been incomplete.
 			}
 
 			s.state.At = item.Prefix + item.Digest
@@ -146,9 +159,9 @@ func (s *scrubber) finishPass(ctx context.Context) bool {
 		}
 
 		if end == "" {
-			return due(1)
+			return sleepUntil(1)
 		}
-		if !due(fraction(end)) {
+		if !sleepUntil(fraction(end)) {
 			return false
 		}
 		s.state.At = end

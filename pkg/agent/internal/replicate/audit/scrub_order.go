@@ -30,31 +30,39 @@ const maxRecentBlobs = 50_000
 // ScrubList yields, in order, the manifests and blobs of live records and of held content whose positions lie
 // between after and before. If before is empty, there is no upper bound.
 func (x *Auditor) ScrubList(ctx context.Context, after, before string) iter.Seq[scrubItem] {
-	repos := map[string]string{}
+	repoByHash := map[string]string{}
 	for repo := range x.Desired.Catalog().Repositories("**") {
-		if hash := digests.Hex(registry.DigestOf([]byte(repo))); hash > after || strings.HasPrefix(after, hash) {
-			repos[hash] = repo
+		hash := digests.Hex(registry.DigestOf([]byte(repo)))
+		if hash > after || strings.HasPrefix(after, hash) {
+			repoByHash[hash] = repo
 		}
 	}
-	hashes := slices.Sorted(maps.Keys(repos))
+	hashes := slices.Sorted(maps.Keys(repoByHash))
+
 	return func(yield func(scrubItem) bool) {
 		for i, hash := range hashes {
 			if before != "" && hash >= before {
 				return
 			}
+
+			// The repository is checked between these two fractions of the pass.
 			begin := fraction(hash)
 			end := 1.0
 			if i+1 < len(hashes) {
 				end = fraction(hashes[i+1])
 			}
-			from, begun := strings.CutPrefix(after, hash)
-			if !begun {
-				from = ""
+
+			// If after lies within this repository, the list resumes at its digest.
+			afterDigest, isResumed := strings.CutPrefix(after, hash)
+			if !isResumed {
+				afterDigest = ""
 			}
-			add := func(ctx context.Context, w *window) { x.addContent(ctx, w, repos[hash]) }
-			for it := range listSorted(ctx, x.Config.DataDir, x.Logger, from, add) {
-				it.Prefix, it.Due = hash, begin+(end-begin)*fraction(it.Digest)
-				if !yield(it) {
+
+			walk := func(ctx context.Context, w *window) { x.addContent(ctx, w, repoByHash[hash]) }
+			for item := range listSorted(ctx, x.Config.DataDir, x.Logger, afterDigest, walk) {
+				item.Prefix = hash
+				item.Due = begin + (end-begin)*fraction(item.Digest)
+				if !yield(item) {
 					return
 				}
 			}

@@ -38,11 +38,13 @@ const (
 // this site's registry should have exists, and that its bytes are correct. Lost and damaged content is
 // delivered again.
 func (x *Auditor) ScrubForever(ctx context.Context) {
+	// Before the first sweep has ended, much content may not have been delivered yet.
 	select {
 	case <-ctx.Done():
 		return
-	case <-x.FirstSweep: // before it, much may not have been delivered yet
+	case <-x.FirstSweep:
 	}
+
 	x.checkAfterPowerCut(ctx)
 
 	itemChecker := &ItemChecker{Auditor: x, Limiter: rate.NewLimiter(ScrubRate, MinBurst), Metrics: x.ScrubMetrics}
@@ -62,61 +64,86 @@ func (x *Auditor) ScrubForever(ctx context.Context) {
 // belong to its live records and to its held content.
 func (x *Auditor) addContent(ctx context.Context, w *window, repository string) {
 	snap := x.Desired.Catalog()
-	walk := func(rec *catalogv1.Record, t catalog.Target, repo string) {
-		get := func(ctx context.Context, digest string) (registry.Manifest, error) {
-			w.add(digest, true, 0, repo) // even if it can't be read: then the check finds it missing
-			m, err := x.Content.ReadManifest(ctx, repo, digest)
-			return registry.Manifest(m), err
-		}
-		for _, target := range append([]*catalogv1.Descriptor{t.Descriptor}, t.Referrers...) {
-			// If a manifest is missing, what lies under it is checked after the repair.
-			_ = x.Desired.Platforms.Walk(ctx, get, target, func(_ *registry.Descriptor, _ registry.Manifest, p registry.Parsed) error {
-				for _, b := range p.Blobs {
-					w.add(b.GetDigest(), false, b.GetSize(), repo)
-				}
-				for _, f := range p.Foreign {
-					w.addForeign(f, repo, PurposeOf(rec, target.GetDigest()))
-				}
-				return nil
-			})
-		}
-	}
 	for rec := range snap.Repository(repository) {
-		if !catalog.Tombstone(rec) && !x.Desired.MayLack(x.Config.Site, rec) && x.Desired.KeepsIn(snap, catalog.RefOf(rec)) {
-			for _, t := range x.Desired.Needed(rec) {
-				repo := rec.GetRepository()
-				if st, _ := x.Refs.Stored(catalog.RefOf(rec)); st.Base != t.Descriptor.GetDigest() {
-					repo = x.Registry.LocationOf(repo, t.Descriptor.GetDigest())
-				}
-				if t.Descriptor.GetDigest() != catalog.ExpiredBase(rec) {
-					walk(rec, t, repo)
-				}
-			}
+		isRequired := !catalog.Tombstone(rec) && !x.Desired.MayLack(x.Config.Site, rec)
+		if isRequired && x.Desired.KeepsIn(snap, catalog.RefOf(rec)) {
+			x.addRecord(ctx, w, rec)
 		}
 		if ctx.Err() != nil {
 			return
 		}
 	}
+
 	held, err := x.listHeldIn(snap, repository)
 	if err != nil {
 		x.Logger.Warn("listing held content failed; it is not scrubbed", "error", err)
 	}
 	for _, h := range held {
-		walk(h.rec, catalog.Target{Descriptor: h.rec.GetTarget(), Referrers: h.rec.GetReferrers()}, h.location)
-		w.add(h.rec.GetTarget().GetDigest(), true, 0, h.location) // the window may have been emptied since
-		w.addHold(h.rec.GetTarget().GetDigest(), repository)
+		image := catalog.Target{Descriptor: h.rec.GetTarget(), Referrers: h.rec.GetReferrers()}
+		x.addImage(ctx, w, h.rec, image, h.location)
+
+		// addHold needs the item of the manifest in memory, but the window may have moved it to the file since.
+		digest := h.rec.GetTarget().GetDigest()
+		w.add(digest, true, 0, h.location)
+		w.addHold(digest, repository)
+	}
+}
+
+// addRecord adds the content of all images of a record that this site needs to a window.
+func (x *Auditor) addRecord(ctx context.Context, w *window, rec *catalogv1.Record) {
+	for _, image := range x.Desired.Needed(rec) {
+		digest := image.Descriptor.GetDigest()
+
+		// Any image other than the one that was delivered under the tag may be in the repository of held content.
+		location := rec.GetRepository()
+		if state, _ := x.Refs.Stored(catalog.RefOf(rec)); state.Base != digest {
+			location = x.Registry.LocationOf(location, digest)
+		}
+
+		if digest != catalog.ExpiredBase(rec) {
+			x.addImage(ctx, w, rec, image, location)
+		}
+	}
+}
+
+// addImage adds the manifests and blobs of one image of rec, and of its referrers, to a window. repo is the
+// repository in which the registry should have them.
+func (x *Auditor) addImage(ctx context.Context, w *window, rec *catalogv1.Record, image catalog.Target, repo string) {
+	getManifest := func(ctx context.Context, digest string) (registry.Manifest, error) {
+		// The manifest is added even if it can't be read, so that the check finds it missing.
+		w.add(digest, true, 0, repo)
+		manifest, err := x.Content.ReadManifest(ctx, repo, digest)
+		return registry.Manifest(manifest), err
+	}
+
+	for _, target := range append([]*catalogv1.Descriptor{image.Descriptor}, image.Referrers...) {
+		addBlobs := func(_ *registry.Descriptor, _ registry.Manifest, parsed registry.Parsed) error {
+			for _, blob := range parsed.Blobs {
+				w.add(blob.GetDigest(), false, blob.GetSize(), repo)
+			}
+			for _, layer := range parsed.Foreign {
+				w.addForeign(layer, repo, PurposeOf(rec, target.GetDigest()))
+			}
+			return nil
+		}
+
+		// The error is ignored: if a manifest is missing, the content under it is checked after its repair.
+		_ = x.Desired.Platforms.Walk(ctx, getManifest, target, addBlobs)
 	}
 }
 
 // ItemChecker checks the items of the scrub one at a time, and repairs lost or damaged content.
 type ItemChecker struct {
 	Auditor *Auditor
-	Limiter *rate.Limiter
+	Limiter *rate.Limiter // limits the bytes read per second
 	Metrics telemetry.ScrubMetrics
 
-	shallow      bool                         // only ask for the size of a blob, and do not read it
-	failures     int                          // failed repairs in a row
-	recentlyRead lru.Cache[string, time.Time] // see wasRead
+	// shallow makes it compare only the size of a blob, instead of reading the blob.
+	shallow bool
+	// failures is the number of repairs that have failed in a row.
+	failures int
+	// recentlyRead contains the time at which each blob was last read and found correct. See wasReadRecently.
+	recentlyRead lru.Cache[string, time.Time]
 }
 
 // Check checks the manifest or blob of an item in each of its repositories, and repairs any damage. It returns
@@ -125,37 +152,29 @@ type ItemChecker struct {
 func (ic *ItemChecker) Check(ctx context.Context, item scrubItem) bool {
 	c := ic.Auditor.newChecker(!ic.shallow, ic.Limiter)
 	digest := digests.FromHex(item.Digest)
-	shared := item.Prefix != "" && !item.Manifest // the item of withAllRepositories has no prefix
-	wasRead := shared && ic.wasReadRecently(digest)
+
+	// The item of a blob covers the content of one repository, but others may share the blob. An item without
+	// a prefix comes from withAllRepositories, and already covers them all.
+	mayBeShared := item.Prefix != "" && !item.Manifest
+	wasRead := mayBeShared && ic.wasReadRecently(digest)
 	c.intact[sha256.Sum256([]byte(digest))] = wasRead
-	damages := map[string]*local.Damage{}
+
+	damages := map[string]*local.Damage{} // by repository
 	for _, repo := range item.Repos {
 		c.enterRepository(repo)
-		var t *local.Damage
-		var err error
-		if item.Manifest {
-			t, err = c.checkManifest(ctx, digest)
-			for _, owner := range item.Holds {
-				if err == nil && t == nil {
-					t, err = ic.checkHold(ctx, c, owner, digest)
-				}
-			}
-		} else if p := item.Foreign[repo]; p != nil {
-			t, err = c.checkForeign(ctx, p, &catalogv1.Descriptor{Digest: digest, Size: item.Size})
-		} else {
-			t, err = c.checkBlob(ctx, &catalogv1.Descriptor{Digest: digest, Size: item.Size})
-		}
+		damage, err := ic.checkInCurrentRepository(ctx, c, item, digest)
 		if err != nil {
-			return true // ctx ended
+			return true // ctx has ended.
 		}
-		if t != nil && !t.Forbidden {
-			damages[repo] = t
+		if damage != nil && !damage.Forbidden {
+			damages[repo] = damage
 		}
 	}
-	if shared && len(damages) > 0 {
+	if mayBeShared && len(damages) > 0 {
 		return ic.Check(ctx, ic.withAllRepositories(item))
 	}
-	if shared && !wasRead && c.counts.bytes.Load() > 0 {
+
+	if mayBeShared && !wasRead && c.counts.bytes.Load() > 0 {
 		ic.recentlyRead.Add(digest, time.Now())
 	}
 	ic.Metrics.Checked.Inc()
@@ -163,20 +182,45 @@ func (ic *ItemChecker) Check(ctx context.Context, item scrubItem) bool {
 	if len(damages) == 0 {
 		return true
 	}
+
+	// While the registry is down, all content looks damaged.
 	if ic.Auditor.Registry.Ping(ctx) != nil {
 		return false
 	}
+
 	if err := ic.repair(ctx, item, digest, damages); err != nil && ctx.Err() == nil {
 		ic.Auditor.Logger.Warn("repairing lost or damaged content failed", "digest", digest, "error", err)
 		ic.failures++
 		if ic.failures < scrubRepairAttempts {
 			return false
 		}
-		// It must not hold up the rest. The next pass finds it again.
+		// One item must not block the rest of the pass. The next pass finds the damage again.
 		ic.Auditor.Events.ReportError("Scrubbed", "", digest+" is lost or damaged, and can't be replaced: ", err)
 	}
 	ic.failures = 0
 	return true
+}
+
+// checkInCurrentRepository checks an item, whose full digest is given, in the current repository of c. It returns
+// nil if it finds no damage, and an error only if ctx has ended.
+func (ic *ItemChecker) checkInCurrentRepository(
+	ctx context.Context, c *checker, item scrubItem, digest string,
+) (*local.Damage, error) {
+	if item.Manifest {
+		damage, err := c.checkManifest(ctx, digest)
+		for _, owner := range item.Holds {
+			if err == nil && damage == nil {
+				damage, err = ic.checkHold(ctx, c, owner, digest)
+			}
+		}
+		return damage, err
+	}
+
+	blob := &catalogv1.Descriptor{Digest: digest, Size: item.Size}
+	if purpose := item.Foreign[c.repo]; purpose != nil {
+		return c.checkForeign(ctx, purpose, blob)
+	}
+	return c.checkBlob(ctx, blob)
 }
 
 // checkHold checks the hold tag that protects a manifest of the repository owner from garbage collection. It
@@ -190,8 +234,13 @@ func (ic *ItemChecker) checkHold(ctx context.Context, c *checker, owner, digest 
 	if damage == nil {
 		return nil, err
 	}
-	held, _ := ic.Auditor.listHeldIn(ic.Auditor.Desired.Catalog(), owner) // it may have been released since it was listed
-	if !slices.ContainsFunc(held, func(h heldContent) bool { return h.rec.GetTarget().GetDigest() == digest }) {
+
+	// The hold may have been released since the item was listed.
+	held, _ := ic.Auditor.listHeldIn(ic.Auditor.Desired.Catalog(), owner)
+	isStillHeld := slices.ContainsFunc(held, func(h heldContent) bool {
+		return h.rec.GetTarget().GetDigest() == digest
+	})
+	if !isStillHeld {
 		return nil, nil
 	}
 	return damage, nil
@@ -199,7 +248,9 @@ func (ic *ItemChecker) checkHold(ctx context.Context, c *checker, owner, digest 
 
 // repair queues all refs that contain a lost or damaged digest, so that they are delivered again, and reports
 // that in an event. damages contains the damage by repository.
-func (ic *ItemChecker) repair(ctx context.Context, item scrubItem, digest string, damages map[string]*local.Damage) error {
+func (ic *ItemChecker) repair(
+	ctx context.Context, item scrubItem, digest string, damages map[string]*local.Damage,
+) error {
 	held, err := ic.Auditor.listHeld(ic.Auditor.Desired.Catalog())
 	if err != nil {
 		ic.Auditor.Logger.Warn("listing held content failed", "error", err)
@@ -207,27 +258,32 @@ func (ic *ItemChecker) repair(ctx context.Context, item scrubItem, digest string
 
 	var defects []local.Defect
 	for _, h := range held {
-		if t := damages[h.location]; t != nil && ic.Auditor.Content.IsUnder(ctx, h.rec, digest) {
-			defects = append(defects, defectOf(catalog.RefOf(h.rec), item.Manifest, digest, t, "; "+h.reason))
+		if damage := damages[h.location]; damage != nil && ic.Auditor.Content.IsUnder(ctx, h.rec, digest) {
+			defects = append(defects, defectOf(catalog.RefOf(h.rec), item.Manifest, digest, damage, "; "+h.reason))
 		}
 	}
-	for _, rec := range ic.Auditor.recordsContaining(ctx, digest, slices.Sorted(maps.Keys(damages))) {
-		t := damages[rec.GetRepository()]
-		if t == nil && len(rec.GetReleases()) > 0 {
-			t = damages[registry.HeldRepository]
+
+	damagedRepos := slices.Sorted(maps.Keys(damages))
+	for _, rec := range ic.Auditor.recordsContaining(ctx, digest, damagedRepos) {
+		damage := damages[rec.GetRepository()]
+		if damage == nil && len(rec.GetReleases()) > 0 {
+			damage = damages[registry.HeldRepository]
 		}
-		if t == nil {
+		if damage == nil {
 			continue
 		}
-		if meant, err := ic.shouldHave(ctx, rec); err != nil {
+
+		isExpected, err := ic.shouldHave(ctx, rec)
+		if err != nil {
 			return err
-		} else if !meant {
+		}
+		if !isExpected {
 			continue
 		}
-		defects = append(defects, defectOf(catalog.RefOf(rec), item.Manifest, digest, t, ""))
+		defects = append(defects, defectOf(catalog.RefOf(rec), item.Manifest, digest, damage, ""))
 	}
 	if len(defects) == 0 {
-		return nil // no ref here contains it any more
+		return nil // No ref at this site contains the digest any more.
 	}
 
 	blockers, err := ic.Auditor.repair(ctx, defects)
@@ -261,18 +317,25 @@ func (ic *ItemChecker) repair(ctx context.Context, item scrubItem, digest string
 func (ic *ItemChecker) shouldHave(ctx context.Context, rec *catalogv1.Record) (bool, error) {
 	ref := catalog.RefOf(rec)
 	if ic.Auditor.Refs.RepairNumber(ref) > 0 {
-		return true, nil // verify may have noted the loss, and left it
+		return true, nil // A verification may have recorded the loss without repairing it.
 	}
-	if s := ic.Auditor.Refs.Pending(ref).GetState(); s != "" && s != refs.Drifted && s != refs.Accepted && s != refs.Held {
+
+	switch ic.Auditor.Refs.Pending(ref).GetState() {
+	case "", refs.Drifted, refs.Accepted, refs.Held:
+	// No delivery is in progress.
+	default:
 		return false, nil
 	}
+
+	// The content of a record with releases is delivered ahead of the tag, so the tag does not matter.
 	if len(rec.GetReleases()) > 0 {
-		return ic.Auditor.Refs.HasAhead(rec), nil // then all content is here, whatever the tag shows
+		return ic.Auditor.Refs.HasAhead(rec), nil
 	}
+
 	observed, err := ic.Auditor.Registry.Observe(ctx, ref)
 	switch {
 	case err != nil:
-		return true, nil // the tag can't be read, which the repair fixes
+		return true, nil // The tag can't be read, which the repair fixes.
 	case observed == "":
 		// Either the tag was deleted, or it is still listed and only its manifest is missing.
 		return ic.Auditor.Registry.IsListed(ctx, ref)

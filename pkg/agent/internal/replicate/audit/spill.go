@@ -30,28 +30,36 @@ func listSorted(
 	ctx context.Context, dir string, log *slog.Logger, after string, walk func(context.Context, *window),
 ) iter.Seq[scrubItem] {
 	return func(yield func(scrubItem) bool) {
-		s := &spill{dir: dir}
-		defer s.close()
-		for at := after; ; s = nil {
-			w := &window{after: at, items: map[string]*scrubItem{}, spill: s}
+		tempFile := &spill{dir: dir}
+		defer tempFile.close()
+
+		position := after // the last digest that was yielded
+		for {
+			w := &window{after: position, items: map[string]*scrubItem{}, spill: tempFile}
 			walk(ctx, w)
 			if ctx.Err() != nil {
 				return
 			}
-			for it := range s.merge(w.sorted()) {
-				if w.upTo != "" && it.Digest > w.upTo {
+
+			for item := range tempFile.merge(w.sorted()) {
+				// Beyond upTo, the window has dropped items. The next walk finds them again.
+				if w.upTo != "" && item.Digest > w.upTo {
 					break
 				}
-				at = it.Digest
-				if !yield(it) {
+				position = item.Digest
+				if !yield(item) {
 					return
 				}
 			}
-			if s != nil && s.err != nil {
-				log.Warn("sorting digests in a temporary file failed; the scrub is slower", "error", s.err)
+
+			if tempFile != nil && tempFile.err != nil {
+				log.Warn("sorting digests in a temporary file failed; the scrub is slower", "error", tempFile.err)
 			} else if w.upTo == "" {
-				return
+				return // The window has dropped nothing, so the list is complete.
 			}
+
+			// Only the first walk uses the file.
+			tempFile = nil
 		}
 	}
 }
@@ -59,81 +67,118 @@ func listSorted(
 // spill is a temporary file for the items that do not fit into memory. It contains sorted runs of items,
 // encoded as JSON, one run after the other.
 type spill struct {
-	dir  string
+	dir  string   // the directory in which the file is created
 	file *os.File // nil until the first write
-	size int64
+	size int64    // the number of bytes written, which is the offset of the next run
 	runs []*sortedRun
-	err  error // of the first write or read that failed
+
+	// err is the error of the first write or read that failed. Nothing is written after it.
+	err error
 }
 
 // sortedRun is a cursor over a list of items that is sorted by digest.
 type sortedRun struct {
+	// head is the current item. It is the zero value before the first call of next.
 	head scrubItem
-	next func(*scrubItem) error // io.EOF at the end
+	// next reads the next item into its argument. It returns io.EOF at the end of the run.
+	next func(*scrubItem) error
 }
 
 // write appends the sorted items to the file as a new run, and reports whether that succeeded. The first call
 // creates the file.
 func (s *spill) write(items []scrubItem) bool {
 	if s.file == nil && s.err == nil {
-		if s.file, s.err = os.CreateTemp(s.dir, "scrub-"); s.err == nil {
-			s.err = os.Remove(s.file.Name()) // so that a crash leaves nothing behind
+		s.file, s.err = os.CreateTemp(s.dir, "scrub-")
+		if s.err == nil {
+			// The open file stays usable without its name, and a crash leaves nothing behind.
+			s.err = os.Remove(s.file.Name())
 		}
-	}
-	var buf bytes.Buffer
-	for i, enc := 0, json.NewEncoder(&buf); i < len(items) && s.err == nil; i++ {
-		s.err = enc.Encode(items[i])
-	}
-	if s.err == nil {
-		_, s.err = s.file.Write(buf.Bytes())
 	}
 	if s.err != nil {
 		return false
 	}
-	dec := json.NewDecoder(io.NewSectionReader(s.file, s.size, int64(buf.Len())))
-	s.runs = append(s.runs, &sortedRun{next: func(it *scrubItem) error { return dec.Decode(it) }})
-	s.size += int64(buf.Len())
+
+	var buf bytes.Buffer
+	encoder := json.NewEncoder(&buf)
+	for _, item := range items {
+		if err := encoder.Encode(item); err != nil {
+			s.err = err
+			return false
+		}
+	}
+	if _, err := s.file.Write(buf.Bytes()); err != nil {
+		s.err = err
+		return false
+	}
+
+	// Each run reads its own section of the file.
+	runSize := int64(buf.Len())
+	decoder := json.NewDecoder(io.NewSectionReader(s.file, s.size, runSize))
+	next := func(item *scrubItem) error { return decoder.Decode(item) }
+	s.runs = append(s.runs, &sortedRun{next: next})
+	s.size += runSize
 	return true
 }
 
 // merge merges the runs in the file with the sorted items that are still in memory, and yields the result in
 // order. If several runs contain the same digest, their items are combined into one. If a read fails, merge
 // sets s.err and stops. s may be nil.
-func (s *spill) merge(rest []scrubItem) iter.Seq[scrubItem] {
+func (s *spill) merge(inMemory []scrubItem) iter.Seq[scrubItem] {
 	if s == nil || len(s.runs) == 0 {
-		return slices.Values(rest)
+		return slices.Values(inMemory)
 	}
-	runs := append(s.runs, &sortedRun{next: func(it *scrubItem) error {
-		if len(rest) == 0 {
-			return io.EOF
-		}
-		*it = rest[0]
-		rest = rest[1:]
-		return nil
-	}})
+
+	runs := append(s.runs, newMemoryRun(inMemory))
 	return func(yield func(scrubItem) bool) {
-		for at := ""; ; { // the heads are empty at first
-			w := window{items: map[string]*scrubItem{}}
-			for i, r := range runs {
-				if r.head.Digest != at {
+		// Each round takes the smallest digest from the head of every run that has it, and advances those runs.
+		// All heads are empty at first, so the first round only fills them, and yields nothing.
+		smallest := ""
+		for {
+			combined := window{items: map[string]*scrubItem{}}
+			for i, run := range runs {
+				if run.head.Digest != smallest {
 					continue
 				}
-				w.addItem(r.head)
-				r.head = scrubItem{}
-				if err := r.next(&r.head); errors.Is(err, io.EOF) {
-					runs[i] = nil
+				combined.addItem(run.head)
+
+				run.head = scrubItem{}
+				err := run.next(&run.head)
+				if errors.Is(err, io.EOF) {
+					runs[i] = nil // The run has ended, and is removed below.
 				} else if err != nil {
 					s.err = err
 					return
 				}
 			}
-			runs = slices.DeleteFunc(runs, func(r *sortedRun) bool { return r == nil })
-			if it := w.items[at]; it != nil && !yield(*it) || len(runs) == 0 {
+			runs = slices.DeleteFunc(runs, func(run *sortedRun) bool { return run == nil })
+
+			if item := combined.items[smallest]; item != nil && !yield(*item) {
 				return
 			}
-			at = slices.MinFunc(runs, func(a, b *sortedRun) int { return strings.Compare(a.head.Digest, b.head.Digest) }).head.Digest
+			if len(runs) == 0 {
+				return
+			}
+			smallest = slices.MinFunc(runs, compareHeads).head.Digest
 		}
 	}
+}
+
+// newMemoryRun returns a run over sorted items in memory.
+func newMemoryRun(items []scrubItem) *sortedRun {
+	next := func(item *scrubItem) error {
+		if len(items) == 0 {
+			return io.EOF
+		}
+		*item = items[0]
+		items = items[1:]
+		return nil
+	}
+	return &sortedRun{next: next}
+}
+
+// compareHeads orders runs by the digests of their current items.
+func compareHeads(a, b *sortedRun) int {
+	return strings.Compare(a.head.Digest, b.head.Digest)
 }
 
 // addItem adds an item that another window has collected. If w already has an item with the same digest, their
@@ -141,8 +186,8 @@ func (s *spill) merge(rest []scrubItem) iter.Seq[scrubItem] {
 func (w *window) addItem(item scrubItem) {
 	digest := digests.FromHex(item.Digest)
 	for _, repo := range item.Repos {
-		if p := item.Foreign[repo]; p != nil {
-			w.addForeign(&catalogv1.Descriptor{Digest: digest, Size: item.Size}, repo, p)
+		if purpose := item.Foreign[repo]; purpose != nil {
+			w.addForeign(&catalogv1.Descriptor{Digest: digest, Size: item.Size}, repo, purpose)
 		} else {
 			w.add(digest, item.Manifest, item.Size, repo)
 		}
@@ -156,6 +201,6 @@ func (w *window) addItem(item scrubItem) {
 // close closes the file, if one was created. That frees its disk space.
 func (s *spill) close() {
 	if s.file != nil {
-		_ = s.file.Close() // nothing in it is needed any more
+		_ = s.file.Close() // The error does not matter, because the content is no longer needed.
 	}
 }

@@ -19,7 +19,9 @@ func isWithinAll(scopes []*catalogv1.Scope, repo string) bool {
 
 // recordsInView yields the live records that match scope, in the order of refs. It skips the repositories that
 // do not match all scopes in within.
-func recordsInView(snap *catalog.Snapshot, scope *catalogv1.Scope, within []*catalogv1.Scope) func(func(*catalogv1.Record) bool) {
+func recordsInView(
+	snap *catalog.Snapshot, scope *catalogv1.Scope, within []*catalogv1.Scope,
+) func(func(*catalogv1.Record) bool) {
 	return func(yield func(*catalogv1.Record) bool) {
 		view := snap.View(scope)
 		for repo := range snap.Repositories("**") {
@@ -44,8 +46,9 @@ func WholeCatalog() *catalogv1.Scope {
 // ViewDigest returns a digest of a group's view, which is the set of records that the group may see. Two
 // catalogs with the same records have the same digest. If the group has a partial catalog, only the records
 // that it keeps count. The scopes in within limit the digest to some repositories.
-func ViewDigest(snap *catalog.Snapshot, group string, scope *catalogv1.Scope, partial *catalogv1.Partial,
-	within []*catalogv1.Scope) string {
+func ViewDigest(
+	snap *catalog.Snapshot, group string, scope *catalogv1.Scope, partial *catalogv1.Partial, within []*catalogv1.Scope,
+) string {
 	var tally catalog.Tally
 	kept := snap.KeptUnder(partial)
 	for rec := range recordsInView(snap, scope, within) {

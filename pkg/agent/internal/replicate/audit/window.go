@@ -13,10 +13,11 @@ import (
 // scrubItem is a manifest or blob that the scrub must check. It is encoded as JSON when a window moves it to a
 // temporary file.
 type scrubItem struct {
-	Digest   string // without the algorithm: see digests.Hex
-	Manifest bool
-	Size     int64
-	Repos    []string
+	Digest   string   // the hex digits without the algorithm: see digests.Hex
+	Manifest bool     // whether it is a manifest, and not a blob
+	Size     int64    // the size of a blob in bytes
+	Repos    []string // the repositories that should have it
+
 	// Prefix is the hash of the repository's name. The position of the item in a pass is Prefix followed by
 	// Digest: see scrub_order.go.
 	Prefix string `json:"-"`
@@ -34,61 +35,72 @@ type scrubItem struct {
 // window collects items in a bounded amount of memory, for listSorted. When it is full, it moves its items to
 // a temporary file. If it has no file or the write fails, it keeps only the items with the smallest digests.
 type window struct {
+	// The window ignores all digests that are less than or equal to after, or greater than upTo. Both are hex
+	// digits. upTo is empty, which means no bound, until the window has to drop items.
 	after string
-	items map[string]*scrubItem
-	upTo  string // digests after it are not needed; empty: all are
-	spill *spill // nil: there is none
+	upTo  string
+
+	items map[string]*scrubItem // by scrubItem.Digest
+	spill *spill                // nil if there is no temporary file
 }
 
 // add records that repo must have the manifest or blob with the given digest.
 func (w *window) add(digest string, isManifest bool, size int64, repo string) {
-	if it, fresh := w.ensureItem(digest, isManifest, size, repo); !fresh && it != nil {
-		delete(it.Foreign, repo) // something needs it
+	item, isNewRepo := w.ensureItem(digest, isManifest, size, repo)
+	if item != nil && !isNewRepo {
+		// If the blob was added as a foreign layer before, it is no longer optional.
+		delete(item.Foreign, repo)
 	}
 }
 
 // addHold records that a manifest is held for a repository. The caller must have added the manifest directly
 // before.
 func (w *window) addHold(digest, repo string) {
-	if it := w.items[digests.Hex(digest)]; it != nil && !slices.Contains(it.Holds, repo) {
-		it.Holds = append(it.Holds, repo)
+	if item := w.items[digests.Hex(digest)]; item != nil && !slices.Contains(item.Holds, repo) {
+		item.Holds = append(item.Holds, repo)
 	}
 }
 
 // addForeign records that repo may have a foreign layer. It changes nothing if the blob was already added for
 // repo.
 func (w *window) addForeign(layer *catalogv1.Descriptor, repo string, purpose *transferv1.Purpose) {
-	it, fresh := w.ensureItem(layer.GetDigest(), false, layer.GetSize(), repo)
-	if !fresh {
+	item, isNewRepo := w.ensureItem(layer.GetDigest(), false, layer.GetSize(), repo)
+	if !isNewRepo {
 		return
 	}
-	if it.Foreign == nil {
-		it.Foreign = map[string]*transferv1.Purpose{}
+
+	if item.Foreign == nil {
+		item.Foreign = map[string]*transferv1.Purpose{}
 	}
-	it.Foreign[repo] = purpose
+	item.Foreign[repo] = purpose
 }
 
 // ensureItem returns the item of a digest, which it creates if necessary, and adds repo to it. isNewRepo
 // reports whether the item did not have repo before. The item is nil if the digest is outside the bounds of
 // the window.
-func (w *window) ensureItem(digest string, isManifest bool, size int64, repo string) (it *scrubItem, fresh bool) {
+func (w *window) ensureItem(digest string, isManifest bool, size int64, repo string) (item *scrubItem, isNewRepo bool) {
 	if len(w.items) >= 2*scrubWindow {
 		w.makeRoom()
 	}
-	d := digests.Hex(digest)
-	if d <= w.after || w.upTo != "" && d > w.upTo {
+
+	hexDigest := digests.Hex(digest)
+	if hexDigest <= w.after {
 		return nil, false
 	}
-	it = w.items[d]
-	if it == nil {
-		it = &scrubItem{Digest: d, Manifest: isManifest, Size: size}
-		w.items[d] = it
+	if w.upTo != "" && hexDigest > w.upTo {
+		return nil, false
 	}
-	if !slices.Contains(it.Repos, repo) {
-		it.Repos = append(it.Repos, repo)
-		return it, true
+
+	item = w.items[hexDigest]
+	if item == nil {
+		item = &scrubItem{Digest: hexDigest, Manifest: isManifest, Size: size}
+		w.items[hexDigest] = item
 	}
-	return it, false
+	if !slices.Contains(item.Repos, repo) {
+		item.Repos = append(item.Repos, repo)
+		return item, true
+	}
+	return item, false
 }
 
 // makeRoom moves all items to the temporary file. If that is not possible, it keeps the scrubWindow smallest
