@@ -55,8 +55,8 @@ func (h *History) StorePush(ref catalog.Ref, digest string, at time.Time) {
 
 // ForgetOld handles an old tag that is missing in the registry. If somebody has deleted it, the tag is
 // forgotten, so that it counts as a push when it comes back. If the registry was wiped or restored, nothing
-// changes. Without a marker the two cases can't be told apart, so the same image then stays old if it comes
-// back.
+// changes. Without a marker the agent can't distinguish the two cases, so the same image then stays old if it
+// comes back.
 func (h *History) ForgetOld(ctx context.Context, ref catalog.Ref) error {
 	if lost, err := h.CheckMarker(ctx); err != nil || lost || !h.HasBaseline(ref.Repository) {
 		return err
