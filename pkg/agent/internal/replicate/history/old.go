@@ -18,10 +18,14 @@ import (
 // serves for the tag, or empty if the tag is missing.
 func (h *History) isOld(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string) bool {
 	switch {
-	case observed == "", h.Refs.LastPush(ref).TimeOf(observed).After(h.LastLoss().At):
+	case observed == "":
+		return false
+	case h.Refs.LastPush(ref).TimeOf(observed).After(h.LastLoss().At):
+		// A notification has reported the push of this image.
 		return false
 	case rec == nil && h.Refs.LastPush(ref).Digest == observed:
-		return false // pushed after the registry was wiped or restored, and before that was noticed
+		// The image was pushed after the registry was wiped or restored, but before the agent noticed that.
+		return false
 	case st.Existing:
 		// The baseline lists the tag. But if the record is older than the baseline, this site has only joined
 		// later or lost its data, and the tag is not from before fanout.
@@ -47,7 +51,8 @@ func (h *History) StorePush(ref catalog.Ref, digest string, at time.Time) {
 
 	// During a restore of headquarters, a tag without a stored state may also come from a backup of the
 	// registry. So the baseline is not relied on then.
-	err := h.Refs.PushOverOld(ref, digest, h.HasBaseline(ref.Repository) && !h.isSuspended())
+	isListed := h.HasBaseline(ref.Repository) && !h.isSuspended()
+	err := h.Refs.PushOverOld(ref, digest, isListed)
 	if err != nil {
 		h.Logger.Warn("a push was not stored; it is not published if the agent ends first", "ref", ref.String(), "error", err)
 	}
@@ -58,13 +63,17 @@ func (h *History) StorePush(ref catalog.Ref, digest string, at time.Time) {
 // changes. Without a marker the agent can't distinguish the two cases, so the same image then stays old if it
 // comes back.
 func (h *History) ForgetOld(ctx context.Context, ref catalog.Ref) error {
-	if lost, err := h.CheckMarker(ctx); err != nil || lost || !h.HasBaseline(ref.Repository) {
+	if lost, err := h.CheckMarker(ctx); err != nil || lost {
 		return err
+	}
+	if !h.HasBaseline(ref.Repository) {
+		return nil
 	}
 
 	var marker MarkerCounters
 	if err := h.Store.ReadValue(h.MarkerKeyHere(), &marker); err != nil {
 		return err
 	}
-	return h.Refs.MarkOldGone(ref, marker.Confirmed > 0)
+	hasMarker := marker.Confirmed > 0
+	return h.Refs.MarkOldGone(ref, hasMarker)
 }

@@ -55,8 +55,10 @@ func (h *History) compareWithRestored(in *reconcile.Input, snap *catalog.Snapsho
 	// backup was made. The image in the registry is then newer than the record, and stays.
 	stored, _ := snap.Get(ref)
 	isAdopted := history.Ancestors[len(history.Ancestors)-1].GetAdopted()
-	onlyLooksDeleted := rec.GetDeleted() && !catalog.Tombstone(stored)
-	in.BaseIsNewer = onlyLooksDeleted && (isAdopted || snap.ActiveRollout(ref) != nil)
+	in.BaseIsNewer = false
+	if rec.GetDeleted() && !catalog.Tombstone(stored) {
+		in.BaseIsNewer = isAdopted || snap.ActiveRollout(ref) != nil
+	}
 }
 
 // awaitsDecision reports whether a tag must keep its image at this site, because a restore has left the ref
