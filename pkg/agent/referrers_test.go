@@ -156,8 +156,8 @@ func testFindReferrersRoom(t *testing.T) {
 		if !slices.Equal(got, want) {
 			t.Errorf("%d may be added: found %v, want %v", room, got, want)
 		}
-		if n := len(got) + len(here.Out.Reasons) + here.Out.Surplus; n != 9 || len(here.Listed) != 9 {
-			t.Errorf("%d may be added: %d of 9 are counted: %v", room, n, &here.Out)
+		if n := len(got) + len(here.LeftOut.Reasons) + here.LeftOut.Surplus; n != 9 || len(here.Listed) != 9 {
+			t.Errorf("%d may be added: %d of 9 are counted: %v", room, n, &here.LeftOut)
 		}
 	}
 }

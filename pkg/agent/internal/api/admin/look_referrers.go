@@ -80,8 +80,8 @@ func (s *PublishHandlers) readReferrers(ctx context.Context, ref catalog.Ref, su
 	}
 
 	p := &adminv1.PublishResponse{Ref: ref.String(), Referrers: here.Found, Done: true}
-	if !here.Out.Empty() {
-		p.Message = here.Out.Error()
+	if !here.LeftOut.Empty() {
+		p.Message = here.LeftOut.Error()
 	}
 	p.Subjects = union(subjects, digestsOf(here.Found))
 	p.SignatureTags, err = s.findSignatureTags(ctx, ref.Repository, p.GetSubjects())

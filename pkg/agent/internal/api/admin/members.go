@@ -99,7 +99,7 @@ func (s *GroupHandlers) RemoveMember(
 			if err := s.Node.RemoveMember(ctx, actor, req.GetSite()); err != nil {
 				return nil, membershipStatus(err)
 			}
-			if err := s.Publisher.DropOrphaned(ctx); err != nil {
+			if err := s.Publisher.DropOrphanedDeletions(ctx); err != nil {
 				s.Logger.Info("the next sweep does that", "error", err)
 			}
 			s.Events.Normal("MemberRemoved", "", fmt.Sprintf("%s was removed from %s, by %s", req.GetSite(),

@@ -38,7 +38,7 @@ func (s *RecordHandlers) purge(
 	return retryChanged(ctx, s.Env, ref, func() (*adminv1.PurgeResponse, error) {
 		rec, err := s.Overview.Named(ref)
 		if err != nil && catalog.PinnedDigest(ref.Tag) != "" {
-			rec, err = s.Publisher.Unpinned(ctx, ref)
+			rec, err = s.Publisher.PlaceholderPin(ctx, ref)
 		}
 		already := catalog.IsPurge(rec)
 		var parts overview.SharedParts

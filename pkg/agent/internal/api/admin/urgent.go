@@ -18,7 +18,7 @@ func (s *PublishHandlers) raise(ctx context.Context, rec *catalogv1.Record) (*ca
 	}
 	ref := catalog.RefOf(rec)
 	raised, err := reconciler.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (*catalogv1.Record, error) {
-		return s.Publisher.Raise(ctx, s.Desired.Project(rec), actor)
+		return s.Publisher.MakeUrgent(ctx, s.Desired.Project(rec), actor)
 	})
 	return s.Desired.Project(raised), s.Explainer.CallerError(ctx, ref, err)
 }

@@ -242,7 +242,7 @@ func (d *Doctor) webhookArrives(ctx context.Context) (arrives bool, untested str
 	}
 	wait, cancel := context.WithTimeout(ctx, cmp.Or(d.HookWait, HookWait))
 	defer cancel()
-	arrives = hooks.Arrive(wait, began) || hooks.Refusal().Count > 0
+	arrives = hooks.AwaitAccepted(wait, began) || hooks.Refusal().Count > 0
 	// If this fails, the tag stays until the next doctor, as the check of rights reports.
 	_ = d.Registry.DeleteTag(context.WithoutCancel(ctx), registry.ScratchRepository, tag)
 	return arrives, ""

@@ -20,8 +20,8 @@ const actorWebhook = "webhook"
 // ActorOf is Actor for the push of a digest, with the name of the user who pushed it if the registry reported
 // one.
 func (p *Publisher) ActorOf(ref catalog.Ref, digest string) string {
-	if by := p.Refs.LastPush(ref).ActorOf(digest); by != "" {
-		return webhookActor(by)
+	if user := p.Refs.LastPush(ref).ActorOf(digest); user != "" {
+		return webhookActor(user)
 	}
 	return p.Actor(ref)
 }
@@ -35,9 +35,9 @@ func webhookActor(user string) string {
 }
 
 // PushedBy returns the name that ActorOf added; empty: none.
-func PushedBy(publisher string) string {
-	if by, ok := strings.CutPrefix(publisher, actorWebhook+" ("); ok && strings.HasSuffix(by, ")") {
-		return strings.TrimSuffix(by, ")")
+func PushedBy(actor string) string {
+	if user, ok := strings.CutPrefix(actor, actorWebhook+" ("); ok && strings.HasSuffix(user, ")") {
+		return strings.TrimSuffix(user, ")")
 	}
 	return ""
 }

@@ -15,12 +15,12 @@ import (
 const (
 	// FirstCheck is the wait before the first check of an announced change. It doubles with each check.
 	FirstCheck = 25 * time.Millisecond
-	// workerFirst is how long the checks wait for the first look of a worker, so that a slow registry is not asked twice.
-	workerFirst = time.Second
+	// workerHeadStart is how long the checks wait for the first look of a worker, so that a slow registry is not asked twice.
+	workerHeadStart = time.Second
 	// MaxChecks of one change take 51 seconds. After them, a push at headquarters is reported as unpublished,
-	// and checked less and less often for checkLateFor.
-	MaxChecks    = 11
-	checkLateFor = time.Hour
+	// and checked less and less often for lateCheckPeriod.
+	MaxChecks       = 11
+	lateCheckPeriod = time.Hour
 	// earlyChecks take 1.6 seconds. Until then the registry is expected to show the change at any moment.
 	earlyChecks = 6
 	// Checkers is how many checks run at once. They are not workers, so a check never delays work on its ref.
@@ -35,117 +35,117 @@ type Announcement struct {
 	Deleted bool
 	Digest  string    // what was pushed or deleted; empty: not reported
 	At      time.Time // when it happened, by the registry's clock
-	noted   time.Time // when the notification came
+	notedAt time.Time // when the notification came
 	Checks  int       // done so far
 	Seen    bool      // the registry has answered since
 	served  string    // the digest that it showed then
 }
 
 // isReflectedBy reports whether a registry that shows a digest, or nothing, shows the change.
-func (n Announcement) isReflectedBy(digest string) bool {
+func (a Announcement) isReflectedBy(digest string) bool {
 	switch {
-	case n.Deleted:
-		return digest == "" || n.Digest != "" && digest != n.Digest
-	case n.Digest == "":
+	case a.Deleted:
+		return digest == "" || a.Digest != "" && digest != a.Digest
+	case a.Digest == "":
 		return digest != ""
 	}
-	return digest == n.Digest
+	return digest == a.Digest
 }
 
-// announced has the newest announcement of each key, until a worker has seen the change. Safe for concurrent
+// announcements has the newest announcement of each key, until a worker has seen the change. Safe for concurrent
 // use.
-type announced struct {
+type announcements struct {
 	Due *queue.Queue // of checks
 
-	mu sync.Mutex
-	of map[queue.Key]Announcement
+	mu    sync.Mutex
+	byKey map[queue.Key]Announcement
 }
 
-// newAnnounced returns an empty announced.
-func newAnnounced() *announced {
-	return &announced{Due: queue.NewQueue(), of: map[queue.Key]Announcement{}}
+// newAnnouncements returns an empty announced.
+func newAnnouncements() *announcements {
+	return &announcements{Due: queue.NewQueue(), byKey: map[queue.Key]Announcement{}}
 }
 
 // Note adds an announcement. It returns false if a newer one is known or there are too many.
-func (s *announced) Note(k queue.Key, n Announcement) bool {
+func (s *announcements) Note(key queue.Key, change Announcement) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	last, known := s.of[k]
-	if known && last.At.After(n.At) || !known && len(s.of) >= maxAnnounced {
+	last, known := s.byKey[key]
+	if known && last.At.After(change.At) || !known && len(s.byKey) >= maxAnnounced {
 		return false
 	}
-	n.noted = time.Now()
-	s.of[k] = n
+	change.notedAt = time.Now()
+	s.byKey[key] = change
 	return true
 }
 
 // Get returns the announcement of a key.
-func (s *announced) Get(k queue.Key) (Announcement, bool) {
+func (s *announcements) Get(key queue.Key) (Announcement, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	n, ok := s.of[k]
-	return n, ok
+	change, ok := s.byKey[key]
+	return change, ok
 }
 
-func (s *announced) forget(k queue.Key) {
+func (s *announcements) forget(key queue.Key) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.of, k)
+	delete(s.byKey, key)
 }
 
 // Expects reports whether a push of k was announced a moment ago, and the registry will soon show it instead
 // of digest.
-func (s *announced) Expects(k queue.Key, digest string) bool {
-	n, ok := s.Get(k)
-	return ok && !n.Deleted && n.Checks < earlyChecks && !n.isReflectedBy(digest)
+func (s *announcements) Expects(key queue.Key, digest string) bool {
+	change, ok := s.Get(key)
+	return ok && !change.Deleted && change.Checks < earlyChecks && !change.isReflectedBy(digest)
 }
 
 // NoteServed notes what the registry showed to a worker at a time. If it showed the change, the worker acts on
 // it, so the announcement is forgotten.
-func (s *announced) NoteServed(k queue.Key, digest string, asked time.Time) {
+func (s *announcements) NoteServed(key queue.Key, digest string, askedAt time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	n, ok := s.of[k]
+	change, ok := s.byKey[key]
 	switch {
-	case !ok || asked.Before(n.noted):
-	case n.isReflectedBy(digest):
-		delete(s.of, k)
+	case !ok || askedAt.Before(change.notedAt):
+	case change.isReflectedBy(digest):
+		delete(s.byKey, key)
 	default:
-		n.Seen = true
-		n.served = digest
-		s.of[k] = n
+		change.Seen = true
+		change.served = digest
+		s.byKey[key] = change
 	}
 }
 
 // noteCheck notes the result of a check. It reports whether a worker should process k now, and how long to
 // wait before the next check; 0: there is none. missing says that a push is still expected after the last
 // check.
-func (s *announced) noteCheck(
-	k queue.Key, was Announcement, digest string, err error, missing bool,
-) (work bool, again time.Duration) {
+func (s *announcements) noteCheck(
+	key queue.Key, checked Announcement, digest string, err error, isMissing bool,
+) (needsWorker bool, nextCheck time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	n, ok := s.of[k]
-	if !ok || !n.noted.Equal(was.noted) {
+	change, ok := s.byKey[key]
+	if !ok || !change.notedAt.Equal(checked.notedAt) {
 		return false, 0 // a worker has seen the change, or a newer announcement has its own checks
 	}
-	n.Checks++
-	work = n.Checks == earlyChecks // what the registry shows now is taken as it is
+	change.Checks++
+	needsWorker = change.Checks == earlyChecks // what the registry shows now is taken as it is
 	if err == nil {
 		// The announcement stays until a worker has seen the change: another replica may answer the worker.
-		work = work || n.isReflectedBy(digest) || n.Seen && n.served != digest
-		n.Seen = true
-		n.served = digest
+		needsWorker = needsWorker || change.isReflectedBy(digest) || change.Seen && change.served != digest
+		change.Seen = true
+		change.served = digest
 	}
-	_, fallback := registry.IsFallbackTag(k.Tag)
-	if age := time.Since(n.noted); n.Checks >= MaxChecks && missing && age < checkLateFor {
-		s.of[k] = n
-		return work || err != nil && n.Checks == MaxChecks, max(age/4, registry.RetryAfter(err))
+	_, isFallback := registry.IsFallbackTag(key.Tag)
+	if age := time.Since(change.notedAt); change.Checks >= MaxChecks && isMissing && age < lateCheckPeriod {
+		s.byKey[key] = change
+		return needsWorker || err != nil && change.Checks == MaxChecks, max(age/4, registry.RetryAfter(err))
 	}
-	if n.Checks >= MaxChecks || fallback && err == nil && n.isReflectedBy(digest) {
-		delete(s.of, k)
-		return work || err != nil, 0 // a worker retries until the registry answers
+	if change.Checks >= MaxChecks || isFallback && err == nil && change.isReflectedBy(digest) {
+		delete(s.byKey, key)
+		return needsWorker || err != nil, 0 // a worker retries until the registry answers
 	}
-	s.of[k] = n
-	return work, max(FirstCheck<<n.Checks, registry.RetryAfter(err))
+	s.byKey[key] = change
+	return needsWorker, max(FirstCheck<<change.Checks, registry.RetryAfter(err))
 }

@@ -52,7 +52,7 @@ func TestAnnouncedChecks(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s, start := newAnnounced(), time.Now()
+				s, start := newAnnouncements(), time.Now()
 				if !s.Note(k, Announcement{Digest: pushed, At: start}) || !s.Expects(k, was) {
 					t.Fatal("it is not remembered")
 				}
@@ -88,7 +88,7 @@ func TestAnnouncedChecks(t *testing.T) {
 
 // TestAnnouncedIsBounded: the newest announcement of a key replaces older ones, and their number is bounded.
 func TestAnnouncedIsBounded(t *testing.T) {
-	s, now := newAnnounced(), time.Now()
+	s, now := newAnnouncements(), time.Now()
 	k := queue.Key{Repository: "app", Tag: "1"}
 	s.Note(k, Announcement{Digest: "sha256:b", At: now})
 	if s.Note(k, Announcement{Digest: "sha256:a", At: now.Add(-time.Second)}) {
@@ -101,8 +101,8 @@ func TestAnnouncedIsBounded(t *testing.T) {
 	for i := range maxAnnounced + 10 {
 		s.Note(queue.Key{Repository: "app", Tag: fmt.Sprint(i)}, Announcement{Digest: "sha256:a", At: now})
 	}
-	if len(s.of) != maxAnnounced {
-		t.Errorf("%d are remembered", len(s.of))
+	if len(s.byKey) != maxAnnounced {
+		t.Errorf("%d are remembered", len(s.byKey))
 	}
 	if !s.Note(k, Announcement{Deleted: true, At: now}) {
 		t.Error("a newer one of a known key was refused")
@@ -113,7 +113,7 @@ func TestAnnouncedIsBounded(t *testing.T) {
 func TestAnnouncedLateChecks(t *testing.T) {
 	k := queue.Key{Repository: "app", Tag: "late"}
 	synctest.Test(t, func(t *testing.T) {
-		s, start := newAnnounced(), time.Now()
+		s, start := newAnnouncements(), time.Now()
 		s.Note(k, Announcement{Digest: "sha256:b", At: start})
 		for wait := FirstCheck; wait > 0; {
 			time.Sleep(wait)
@@ -123,7 +123,7 @@ func TestAnnouncedLateChecks(t *testing.T) {
 			n, _ := s.Get(k)
 			_, wait = s.noteCheck(k, n, "", nil, true)
 		}
-		if _, ok := s.Get(k); ok || time.Since(start) < checkLateFor {
+		if _, ok := s.Get(k); ok || time.Since(start) < lateCheckPeriod {
 			t.Errorf("it was checked until %s", time.Since(start))
 		}
 	})

@@ -14,99 +14,99 @@ import (
 
 // ExpectChange starts the checks for an announced change, the first one after a wait. It returns false if
 // checks for a newer change are running, or too many changes are expected.
-func (p *Publisher) ExpectChange(k queue.Key, n Announcement, wait time.Duration) bool {
-	if !p.Announced.Note(k, n) {
+func (p *Publisher) ExpectChange(key queue.Key, change Announcement, wait time.Duration) bool {
+	if !p.Announced.Note(key, change) {
 		return false
 	}
-	p.Announced.Due.After(k, wait)
+	p.Announced.Due.After(key, wait)
 	return true
 }
 
 // CheckAnnounced checks announced changes until ctx ends.
 func (p *Publisher) CheckAnnounced(ctx context.Context) {
-	p.Announced.Due.Serve(ctx, Checkers, func(k queue.Key) {
-		again := p.CheckChange(ctx, k)
-		p.Announced.Due.Finish(k, queue.Result{})
-		if again > 0 {
-			p.Announced.Due.Later(k, again)
+	p.Announced.Due.Serve(ctx, Checkers, func(key queue.Key) {
+		nextCheck := p.CheckChange(ctx, key)
+		p.Announced.Due.Finish(key, queue.Result{})
+		if nextCheck > 0 {
+			p.Announced.Due.Later(key, nextCheck)
 		}
 	})
 }
 
 // CheckChange asks the registry once whether it shows an announced change. It returns the wait before the
 // next check; 0: there is none.
-func (p *Publisher) CheckChange(ctx context.Context, k queue.Key) (again time.Duration) {
-	n, ok := p.Announced.Get(k)
+func (p *Publisher) CheckChange(ctx context.Context, key queue.Key) (nextCheck time.Duration) {
+	change, ok := p.Announced.Get(key)
 	if !ok {
 		return 0
 	}
 	// The change is also in the workers' queue, and a worker usually finds it first. Only a fallback tag has no worker.
-	if _, fallback := registry.IsFallbackTag(k.Tag); !fallback && !n.Seen && time.Since(n.noted) < workerFirst {
+	if _, fallback := registry.IsFallbackTag(key.Tag); !fallback && !change.Seen && time.Since(change.notedAt) < workerHeadStart {
 		return FirstCheck
 	}
-	reference := k.Tag
-	if k.Digest != "" {
-		reference = k.Digest
+	reference := key.Tag
+	if key.Digest != "" {
+		reference = key.Digest
 	}
-	digest, err := p.Registry.Observe(ctx, catalog.Ref{Repository: k.Repository, Tag: reference})
+	digest, err := p.Registry.Observe(ctx, catalog.Ref{Repository: key.Repository, Tag: reference})
 	if ctx.Err() != nil {
 		return 0
 	}
 	if errors.Is(err, registry.ErrProxyCache) {
-		p.Announced.forget(k)
+		p.Announced.forget(key)
 		return 0
 	}
-	missing := err != nil && !n.Deleted || p.stillExpected(k, n, digest)
-	work, again := p.Announced.noteCheck(k, n, digest, err, missing)
-	if n.Checks+1 >= MaxChecks && err == nil {
-		p.reportMissing(k, n, missing && again > 0)
+	isMissing := err != nil && !change.Deleted || p.isStillExpected(key, change, digest)
+	needsWorker, nextCheck := p.Announced.noteCheck(key, change, digest, err, isMissing)
+	if change.Checks+1 >= MaxChecks && err == nil {
+		p.reportMissing(key, change, isMissing && nextCheck > 0)
 	}
 	p.Logger.Debug("checked whether the registry shows an announced change",
-		"ref", k.Repository+":"+reference, "digest", digest, "attempts", n.Checks+1, "error", err)
-	if work {
-		p.QueueChanged(ctx, k)
+		"ref", key.Repository+":"+reference, "digest", digest, "attempts", change.Checks+1, "error", err)
+	if needsWorker {
+		p.QueueChanged(ctx, key)
 	}
-	return again
+	return nextCheck
 }
 
-// stillExpected reports whether a push that headquarters' registry has announced, and doesn't show, must
+// isStillExpected reports whether a push that headquarters' registry has announced, and doesn't show, must
 // still be published. It need not if the catalog has had it, or has something newer.
-func (p *Publisher) stillExpected(k queue.Key, n Announcement, digest string) bool {
-	ref := catalog.Ref{Repository: k.Repository, Tag: k.Tag}
+func (p *Publisher) isStillExpected(key queue.Key, change Announcement, digest string) bool {
+	ref := catalog.Ref{Repository: key.Repository, Tag: key.Tag}
 	switch {
-	case !p.Config.Headquarters(), k.Tag == "", n.Deleted, n.Digest == "", n.isReflectedBy(digest),
+	case !p.Config.Headquarters(), key.Tag == "", change.Deleted, change.Digest == "", change.isReflectedBy(digest),
 		!p.Desired.Publishes(ref):
 		return false
 	}
 	_, rec := p.Desired.Record(ref)
-	return rec == nil || !rec.GetPublishedAt().AsTime().After(n.At) &&
-		rec.GetTarget().GetDigest() != n.Digest && !slices.Contains(rec.GetHistory(), n.Digest)
+	return rec == nil || !rec.GetPublishedAt().AsTime().After(change.At) &&
+		rec.GetTarget().GetDigest() != change.Digest && !slices.Contains(rec.GetHistory(), change.Digest)
 }
 
 // AwaitsPush reports whether a push is reported as unpublished because the registry still shows digest
 // instead.
-func (p *Publisher) AwaitsPush(k queue.Key, digest string) bool {
-	n, ok := p.Announced.Get(k)
-	return ok && n.Checks >= MaxChecks && p.stillExpected(k, n, digest)
+func (p *Publisher) AwaitsPush(key queue.Key, digest string) bool {
+	change, ok := p.Announced.Get(key)
+	return ok && change.Checks >= MaxChecks && p.isStillExpected(key, change, digest)
 }
 
 // reportMissing reports an announced push that the registry doesn't show, or withdraws the report.
-func (p *Publisher) reportMissing(k queue.Key, n Announcement, missing bool) {
-	ref := catalog.Ref{Repository: k.Repository, Tag: k.Tag}
+func (p *Publisher) reportMissing(key queue.Key, change Announcement, isMissing bool) {
+	ref := catalog.Ref{Repository: key.Repository, Tag: key.Tag}
 	_, rec := p.Desired.Record(ref)
-	if !missing {
+	if !isMissing {
 		p.Refs.EndPublish(ref, catalog.TagDigest(rec))
 		return
 	}
-	p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision(), Digest: n.Digest, At: n.At, Missing: true})
+	p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision(), Digest: change.Digest, At: change.At, Missing: true})
 }
 
 // QueueChanged queues the refs that a notification is about.
-func (p *Publisher) QueueChanged(ctx context.Context, k queue.Key) {
-	if subject, ok := registry.IsFallbackTag(k.Tag); ok {
-		p.Registry.NoteSubject(k.Repository, subject)
-		p.subjectChanged(ctx, k.Repository, subject, "")
+func (p *Publisher) QueueChanged(ctx context.Context, key queue.Key) {
+	if subject, ok := registry.IsFallbackTag(key.Tag); ok {
+		p.Registry.NoteSubject(key.Repository, subject)
+		p.handleChangedSubject(ctx, key.Repository, subject, "")
 		return
 	}
-	p.Queue.Add(k)
+	p.Queue.Add(key)
 }

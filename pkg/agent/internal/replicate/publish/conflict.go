@@ -37,7 +37,7 @@ func (p *Publisher) listConflict(ctx context.Context, ref catalog.Ref, rec *cata
 	if err != nil {
 		return fmt.Errorf("reading the push that lost: %w", err)
 	}
-	c := &catalogv1.Conflict{
+	conflict := &catalogv1.Conflict{
 		Repository:        ref.Repository,
 		Tag:               ref.Tag,
 		Target:            target,
@@ -52,7 +52,7 @@ func (p *Publisher) listConflict(ctx context.Context, ref catalog.Ref, rec *cata
 		WinnerPublishedBy: rec.GetPublishedBy(),
 	}
 	err = p.Node.Change(ctx, "sweep", &catalogv1.Change{Kind: &catalogv1.Change_NoteConflict{
-		NoteConflict: &catalogv1.NoteConflict{Conflict: c, Current: true},
+		NoteConflict: &catalogv1.NoteConflict{Conflict: conflict, Current: true},
 	}})
 	if errors.Is(err, catalog.ErrConflict) {
 		return causes.ErrChanged // a newer revision may have resolved it

@@ -11,8 +11,8 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 )
 
-// maxDatedConfig bounds the size of a configuration that is read for its date.
-const maxDatedConfig = 1 << 20
+// maxConfigSize bounds the size of a configuration that is read for its date.
+const maxConfigSize = 1 << 20
 
 // buildTime returns the date of an image if that is plausible, or zero. An image has it in its configuration, and an
 // index has that of its first image. Helm charts, other artifacts and some indexes have an annotation.
@@ -38,7 +38,7 @@ func (p *Publisher) buildTimeAtDepth(ctx context.Context, repo, digest string, d
 		if !at.IsZero() || errors.Is(err, registry.ErrUnavailable) {
 			return at, err
 		}
-	} else if i := slices.IndexFunc(parsed.Blobs, isDatedConfig); i >= 0 {
+	} else if i := slices.IndexFunc(parsed.Blobs, isSmallImageConfig); i >= 0 {
 		if at, err := p.configTime(ctx, repo, parsed.Blobs[i].GetDigest()); err != nil || !at.IsZero() {
 			return at, err
 		}
@@ -46,9 +46,9 @@ func (p *Publisher) buildTimeAtDepth(ctx context.Context, repo, digest string, d
 	return plausibleDate(parsed.Annotations["org.opencontainers.image.created"], p.Env.Now()), nil
 }
 
-// isDatedConfig reports whether a blob is the configuration of an image, and small enough to be read.
-func isDatedConfig(b *registry.Descriptor) bool {
-	return b.GetSize() > 0 && b.GetSize() <= maxDatedConfig &&
+// isSmallImageConfig reports whether a blob is the configuration of an image, and small enough to be read.
+func isSmallImageConfig(b *registry.Descriptor) bool {
+	return b.GetSize() > 0 && b.GetSize() <= maxConfigSize &&
 		(b.GetMediaType() == "application/vnd.oci.image.config.v1+json" ||
 			b.GetMediaType() == "application/vnd.docker.container.image.v1+json")
 }
@@ -59,7 +59,7 @@ func (p *Publisher) configTime(ctx context.Context, repo, digest string) (time.T
 	if err != nil {
 		return time.Time{}, err
 	}
-	content, err := io.ReadAll(io.LimitReader(body, maxDatedConfig))
+	content, err := io.ReadAll(io.LimitReader(body, maxConfigSize))
 	var image struct {
 		Created string `json:"created"`
 	}

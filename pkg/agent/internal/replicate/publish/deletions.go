@@ -31,16 +31,16 @@ func (p *Publisher) PublishDeletion(ctx context.Context, rec *catalogv1.Record, 
 
 // advanceDeletion takes the next step of a deletion. It returns false while that is neither published nor held.
 func (p *Publisher) advanceDeletion(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, since time.Time) (done bool, err error) {
-	d := p.Desired.Catalog().Deletion(ref, p.Config.Site)
+	deletion := p.Desired.Catalog().Deletion(ref, p.Config.Site)
 	switch {
-	case d == nil:
+	case deletion == nil:
 		if err := p.listDeletion(ctx, rec, false); err != nil {
 			return false, err
 		}
 		p.Queue.Later(queue.KeyOf(ref), catalog.DeletionGrace)
-	case d.GetRestore():
+	case deletion.GetRestore():
 		return true, p.restoreTag(ctx, ref, rec)
-	case d.GetHeld():
+	case deletion.GetHeld():
 		p.Refs.Leave(ref, rec.GetRevision(), refs.Difference{
 			State: refs.Held,
 			Cause: causes.DeletionWaits(ref),
@@ -50,12 +50,12 @@ func (p *Publisher) advanceDeletion(ctx context.Context, ref catalog.Ref, rec *c
 		})
 		return true, nil
 	default:
-		passed := p.Env.Since(d.GetNotedAt().AsTime())
+		passed := p.Env.Since(deletion.GetNotedAt().AsTime())
 		if left := graceLeft(passed); left > 0 {
 			p.Queue.Later(queue.KeyOf(ref), left)
 			break
 		}
-		got, err := p.Unpublish(ctx, ref, rec, p.Config.Site, p.Actor(ref))
+		tombstone, err := p.Unpublish(ctx, ref, rec, p.Config.Site, p.Actor(ref))
 		if errors.Is(err, catalog.ErrHeld) && passed > 0 && passed < 2*catalog.DeletionGrace {
 			// The leader's clock is a little behind, or the deletion was held a moment ago.
 			p.Queue.Later(queue.KeyOf(ref), time.Second)
@@ -73,7 +73,7 @@ func (p *Publisher) advanceDeletion(ctx context.Context, ref catalog.Ref, rec *c
 		if err != nil {
 			return false, err
 		}
-		return true, p.Refs.MarkDelivered(p.Desired.Project(got), since)
+		return true, p.Refs.MarkDelivered(p.Desired.Project(tombstone), since)
 	}
 	p.Refs.Done(ref, rec.GetRevision())
 	return false, nil
@@ -135,7 +135,7 @@ func (p *Publisher) EndDeletion(ctx context.Context, rec *catalogv1.Record) erro
 
 // WithdrawDeletion removes this site's deletion of a ref from the list.
 func (p *Publisher) WithdrawDeletion(ctx context.Context, ref catalog.Ref) error {
-	if err := p.Node.Change(ctx, p.Actor(ref), unlist(ref, p.Config.Site)); err != nil {
+	if err := p.Node.Change(ctx, p.Actor(ref), unlistChange(ref, p.Config.Site)); err != nil {
 		return fmt.Errorf("withdraw the deletion of %s: %w", ref, err)
 	}
 	return nil
@@ -148,15 +148,15 @@ func (p *Publisher) WithdrawLapses(ctx context.Context, ref catalog.Ref) error {
 		if !p.Desired.Catalog().Lapsed(ref, site) {
 			continue
 		}
-		if err := p.Node.Change(ctx, p.Actor(ref), unlist(ref, site)); err != nil {
+		if err := p.Node.Change(ctx, p.Actor(ref), unlistChange(ref, site)); err != nil {
 			return fmt.Errorf("withdraw the deletion of %s at %s: %w", ref, site, err)
 		}
 	}
 	return nil
 }
 
-// unlist returns the change that removes a site's deletion of a ref from the list.
-func unlist(ref catalog.Ref, site string) *catalogv1.Change {
+// unlistChange returns the change that removes a site's deletion of a ref from the list.
+func unlistChange(ref catalog.Ref, site string) *catalogv1.Change {
 	return &catalogv1.Change{Kind: &catalogv1.Change_SettleDeletion{SettleDeletion: &catalogv1.SettleDeletion{
 		Repository: ref.Repository,
 		Tag:        ref.Tag,
@@ -171,20 +171,20 @@ func (p *Publisher) HeldDeletions() int {
 	})
 }
 
-// DropOrphaned removes the deletions of sites from the list that were removed from the tree: no agent there
+// DropOrphanedDeletions removes the deletions of sites from the list that were removed from the tree: no agent there
 // would ever complete them. It does nothing except at the root of headquarters.
-func (p *Publisher) DropOrphaned(ctx context.Context) error {
+func (p *Publisher) DropOrphanedDeletions(ctx context.Context) error {
 	snap := p.Desired.Catalog()
-	orphaned := func(d *catalogv1.Deletion) bool { return snap.Member(d.GetSite()).GetRemoved() }
-	if !p.Config.Headquarters() || !p.Node.IsRoot() || snap.CountDeletions(orphaned) == 0 {
+	isOrphaned := func(d *catalogv1.Deletion) bool { return snap.Member(d.GetSite()).GetRemoved() }
+	if !p.Config.Headquarters() || !p.Node.IsRoot() || snap.CountDeletions(isOrphaned) == 0 {
 		return nil
 	}
 	for d := range snap.AllDeletions() {
-		if !orphaned(d) {
+		if !isOrphaned(d) {
 			continue
 		}
 		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
-		if err := p.Node.Change(ctx, "fanout", unlist(ref, d.GetSite())); err != nil {
+		if err := p.Node.Change(ctx, "fanout", unlistChange(ref, d.GetSite())); err != nil {
 			return fmt.Errorf("drop the deletions of the removed site %s: %w", d.GetSite(), err)
 		}
 	}

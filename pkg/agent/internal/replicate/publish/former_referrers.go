@@ -20,16 +20,16 @@ func (p *Publisher) FormerReferrers(ctx context.Context, ref catalog.Ref, digest
 	if err != nil {
 		return nil, err
 	}
-	here, err := p.FindReferrers(ctx, ref, closure.Manifests, nil, catalog.MaxReferrers)
+	referrers, err := p.FindReferrers(ctx, ref, closure.Manifests, nil, catalog.MaxReferrers)
 	if err != nil {
 		return nil, err
 	}
-	if here.unread || len(here.Found) < len(here.Listed) {
+	if referrers.isPartial || len(referrers.Found) < len(referrers.Listed) {
 		return nil, fmt.Errorf("some referrers of %s can't be read", digest)
 	}
 	// The manifests may have come from the cache. A registry that has lost the image lists no referrers for it.
 	if _, err := p.Registry.Resolve(ctx, ref.Repository, digest); err != nil {
 		return nil, err
 	}
-	return here.Found, nil
+	return referrers.Found, nil
 }

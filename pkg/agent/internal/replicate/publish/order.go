@@ -18,8 +18,8 @@ import (
 // the time at which the tag was found. A tag without a time of its own takes that of a neighbour, so that the order
 // of versions decides.
 
-// foundTogether is how long after a push without a notification another one may still have come before it.
-const foundTogether = 5 * time.Minute
+// foundTogetherWindow is how long after a push without a notification another one may still have come before it.
+const foundTogetherWindow = 5 * time.Minute
 
 // dateTimeout bounds the requests for the time of one push.
 const dateTimeout = 5 * time.Second
@@ -50,30 +50,30 @@ func (p *Publisher) orderedAt(ctx context.Context, ref catalog.Ref, digest strin
 	}
 	others := releases(snap.Releases(ref.Repository))
 	switch own, old := cmp.Or(pushed, built), st.Existing || st.IsOld() && st.Base == digest; {
-	case old && own.IsZero() && p.endsUndated(ctx, ref.Repository):
-		return others.byVersion(ref.Tag, p.History.BaselineAt(ref.Repository)), nil
+	case old && own.IsZero() && p.isHighestUndated(ctx, ref.Repository):
+		return others.placeByVersion(ref.Tag, p.History.BaselineAt(ref.Repository)), nil
 	case old && own.IsZero():
-		return others.byVersion(ref.Tag, undated), nil
+		return others.placeByVersion(ref.Tag, undated), nil
 	case old:
 		return own, nil
-	case own.IsZero(), pushed.IsZero() && others.shareDate(built, digest):
-		return others.onTop(ref.Tag, p.History.BaselineAt(ref.Repository), p.Env.Now()), nil
+	case own.IsZero(), pushed.IsZero() && others.hasOtherImageAt(built, digest):
+		return others.placeOnTop(ref.Tag, p.History.BaselineAt(ref.Repository), p.Env.Now()), nil
 	default:
-		return others.behindEqual(ref.Tag, own), nil
+		return others.placeAfterEqual(ref.Tag, own), nil
 	}
 }
 
-// highestVersion is what endsUndated found last. Old tags are published repository by repository.
+// highestVersion is what isHighestUndated found last. Old tags are published repository by repository.
 type highestVersion struct {
-	repo    string
-	undated bool
+	repo      string
+	isUndated bool
 }
 
-// endsUndated reports whether the highest version in a repository has no date, as after a change to reproducible
+// isHighestUndated reports whether the highest version in a repository has no date, as after a change to reproducible
 // builds. Then old tags without a date are newer than those with one, whichever are published first.
-func (p *Publisher) endsUndated(ctx context.Context, repo string) bool {
-	if last := p.highest.Load(); last != nil && last.repo == repo {
-		return last.undated
+func (p *Publisher) isHighestUndated(ctx context.Context, repo string) bool {
+	if last := p.lastHighest.Load(); last != nil && last.repo == repo {
+		return last.isUndated
 	}
 	highest := catalog.Ref{Repository: repo}
 	for tag, err := range p.Registry.Tags(ctx, repo) {
@@ -94,17 +94,17 @@ func (p *Publisher) endsUndated(ctx context.Context, repo string) bool {
 		if err != nil {
 			return false
 		}
-		found.undated = built.IsZero()
+		found.isUndated = built.IsZero()
 	}
-	p.highest.Store(found)
-	return found.undated
+	p.lastHighest.Store(found)
+	return found.isUndated
 }
 
 // releases are the records of a repository.
 type releases iter.Seq[*catalogv1.Record]
 
-// byVersion places a tag from before fanout at a time or after the lower versions, but not after a higher one.
-func (all releases) byVersion(tag string, from time.Time) time.Time {
+// placeByVersion places a tag from before fanout at a time or after the lower versions, but not after a higher one.
+func (all releases) placeByVersion(tag string, from time.Time) time.Time {
 	at := cmp.Or(from, undated)
 	limit := time.Time{}
 	for rec := range all {
@@ -124,28 +124,28 @@ func (all releases) byVersion(tag string, from time.Time) time.Time {
 	return at
 }
 
-// onTop places a new push after all releases, and not before a time at which the registry did not have it. Versions
+// placeOnTop places a new push after all releases, and not before a time at which the registry did not have it. Versions
 // that are found together get the same time.
-func (all releases) onTop(tag string, notBefore, now time.Time) time.Time {
+func (all releases) placeOnTop(tag string, notBefore, now time.Time) time.Time {
 	at := undated
-	together := false
+	isTogether := false
 	if notBefore.After(at) {
 		at = notBefore
 	}
 	for rec := range all {
 		if t := catalog.OrderedAt(rec); !t.Before(at) {
-			found := rec.GetPushedAt() == nil && now.Sub(rec.GetPublishedAt().AsTime()) < foundTogether
-			at, together = t, found || together && t.Equal(at)
+			found := rec.GetPushedAt() == nil && now.Sub(rec.GetPublishedAt().AsTime()) < foundTogetherWindow
+			at, isTogether = t, found || isTogether && t.Equal(at)
 		}
 	}
-	if together && tagorder.IsVersion(tag) {
+	if isTogether && tagorder.IsVersion(tag) {
 		return at
 	}
 	return at.Add(time.Nanosecond)
 }
 
-// shareDate reports whether another image has the same date, as with reproducible builds.
-func (all releases) shareDate(date time.Time, digest string) bool {
+// hasOtherImageAt reports whether another image has the same date, as with reproducible builds.
+func (all releases) hasOtherImageAt(date time.Time, digest string) bool {
 	for rec := range all {
 		if isAt(rec, date) && rec.GetTarget().GetDigest() != digest {
 			return true
@@ -154,15 +154,15 @@ func (all releases) shareDate(date time.Time, digest string) bool {
 	return false
 }
 
-// behindEqual places a new push after those of the same time, unless its version can decide. Harbor's notifications
+// placeAfterEqual places a new push after those of the same time, unless its version can decide. Harbor's notifications
 // have whole seconds.
-func (all releases) behindEqual(tag string, own time.Time) time.Time {
+func (all releases) placeAfterEqual(tag string, ownTime time.Time) time.Time {
 	if tagorder.IsVersion(tag) {
-		return own
+		return ownTime
 	}
-	at := own
+	at := ownTime
 	for rec := range all {
-		if t := catalog.OrderedAt(rec); isAt(rec, own) && !t.Before(at) {
+		if t := catalog.OrderedAt(rec); isAt(rec, ownTime) && !t.Before(at) {
 			at = t.Add(time.Nanosecond)
 		}
 	}

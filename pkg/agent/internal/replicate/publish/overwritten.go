@@ -51,27 +51,27 @@ func (p *Publisher) republish(
 	if err != nil {
 		return false, err
 	}
-	here, err := p.FindReferrers(ctx, ref, closure.Manifests, nil, p.ReferrersLeft(ref, push.Digest))
+	referrers, err := p.FindReferrers(ctx, ref, closure.Manifests, nil, p.ReferrersLeft(ref, push.Digest))
 	if err != nil {
 		return false, err
 	}
 	// No origin: this registry no longer shows the push, so it is delivered here, too.
 	actor := webhookActor(push.Actor)
-	got, err := p.Tracer.TracePublish(ctx, telemetry.SpanPublish, ref, "", actor, func(ctx context.Context) (*catalogv1.Record, error) {
-		return p.Propose(ctx, ref, rec, target, here.Found, "", push.At, actor)
+	published, err := p.Tracer.TracePublish(ctx, telemetry.SpanPublish, ref, "", actor, func(ctx context.Context) (*catalogv1.Record, error) {
+		return p.Propose(ctx, ref, rec, target, referrers.Found, "", push.At, actor)
 	})
 	if err != nil {
 		return false, p.leaveUnderRollout(ref, rec, observed, err)
 	}
 	p.Logger.Info("published a push that a delivery had overwritten",
-		"ref", ref.String(), "digest", push.Digest, "revision", got.GetRevision())
+		"ref", ref.String(), "digest", push.Digest, "revision", published.GetRevision())
 	p.Events.Normal("Published", ref.String(), push.Digest+", pushed here during another delivery")
 	p.Queue.Add(queue.KeyOf(ref))
 	return true, nil
 }
 
-// Overwritten reports whether RecoverOverwritten has something to do. It makes no request.
-func (p *Publisher) Overwritten(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string) bool {
+// HasOverwrittenPush reports whether RecoverOverwritten has something to do. It makes no request.
+func (p *Publisher) HasOverwrittenPush(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string) bool {
 	_, verdict := p.findOverwritten(ref, rec, st, observed)
 	return verdict.Action == reconcile.Publish || verdict.Action == reconcile.Conflict
 }
@@ -81,9 +81,9 @@ func (p *Publisher) Overwritten(ref catalog.Ref, rec *catalogv1.Record, st refs.
 func (p *Publisher) findOverwritten(
 	ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string,
 ) (refs.Push, reconcile.Verdict) {
-	showsRecord := rec != nil && observed == catalog.TagDigest(rec)
-	delivered := st.Base == observed && st.BaseRevision > 0
-	if !p.Config.Headquarters() || !showsRecord || !delivered {
+	servesRecord := rec != nil && observed == catalog.TagDigest(rec)
+	isDelivered := st.Base == observed && st.BaseRevision > 0
+	if !p.Config.Headquarters() || !servesRecord || !isDelivered {
 		return refs.Push{}, reconcile.Verdict{}
 	}
 	push := p.Refs.PushDuringDelivery(ref, st)

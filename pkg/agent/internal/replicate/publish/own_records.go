@@ -15,8 +15,8 @@ import (
 const (
 	// publishWait is how long the catalog's follower waits until a publish has stored its result.
 	publishWait = 200 * time.Millisecond
-	// referrerNewsLasts is longer than a publish takes from its list of referrers until its record is applied.
-	referrerNewsLasts = 5 * time.Minute
+	// referrerChangeTTL is longer than a publish takes from its list of referrers until its record is applied.
+	referrerChangeTTL = 5 * time.Minute
 )
 
 // AwaitPublish waits briefly until a running publish of a ref has stored its result. Its record can reach the catalog
@@ -24,35 +24,35 @@ const (
 func (p *Publisher) AwaitPublish(ref catalog.Ref) {
 	ctx, cancel := context.WithTimeout(context.Background(), publishWait)
 	defer cancel()
-	if done, err := p.proposing.Lock(ctx, ref.String()); err == nil {
-		done()
+	if unlock, err := p.proposing.Lock(ctx, ref.String()); err == nil {
+		unlock()
 	}
 }
 
-// HasReferrerNews reports whether the registry has recently announced a change of referrers in a repository.
-func (p *Publisher) HasReferrerNews(repo string) bool {
-	n := &p.referrerNews
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return time.Since(n.at[repo]) < referrerNewsLasts
+// HasRecentReferrerChange reports whether the registry has recently announced a change of referrers in a repository.
+func (p *Publisher) HasRecentReferrerChange(repo string) bool {
+	changes := &p.referrerChanges
+	changes.mu.Lock()
+	defer changes.mu.Unlock()
+	return time.Since(changes.changedAt[repo]) < referrerChangeTTL
 }
 
-// referrerNews has the time of the last such announcement for each repository.
-type referrerNews struct {
-	mu     sync.Mutex
-	at     map[string]time.Time
-	pruned time.Time
+// referrerChanges has the time of the last such announcement for each repository.
+type referrerChanges struct {
+	mu        sync.Mutex
+	changedAt map[string]time.Time
+	prunedAt  time.Time
 }
 
-func (n *referrerNews) note(repo string) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.at == nil {
-		n.at = map[string]time.Time{}
+func (c *referrerChanges) note(repo string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.changedAt == nil {
+		c.changedAt = map[string]time.Time{}
 	}
-	if time.Since(n.pruned) > referrerNewsLasts {
-		maps.DeleteFunc(n.at, func(_ string, at time.Time) bool { return time.Since(at) >= referrerNewsLasts })
-		n.pruned = time.Now()
+	if time.Since(c.prunedAt) > referrerChangeTTL {
+		maps.DeleteFunc(c.changedAt, func(_ string, at time.Time) bool { return time.Since(at) >= referrerChangeTTL })
+		c.prunedAt = time.Now()
 	}
-	n.at[repo] = time.Now()
+	c.changedAt[repo] = time.Now()
 }

@@ -27,36 +27,36 @@ func (p *Publisher) promotedFrom(repo, digest string) []catalog.Ref {
 // queuePromoted queues the refs in other repositories that show an image with a manifest which was promoted there.
 func (p *Publisher) queuePromoted(ctx context.Context, repo, subject string) {
 	snap := p.Desired.Catalog()
-	images := map[string]map[string]bool{}
-	for _, x := range p.Promotions.Of(snap, map[string]bool{repo: true}) {
-		if x.From.Repository != repo {
+	promotedTo := map[string]map[string]bool{}
+	for _, promotion := range p.Promotions.Of(snap, map[string]bool{repo: true}) {
+		if promotion.From.Repository != repo {
 			continue
 		}
-		if images[x.To.Repository] == nil {
-			images[x.To.Repository] = map[string]bool{}
+		if promotedTo[promotion.To.Repository] == nil {
+			promotedTo[promotion.To.Repository] = map[string]bool{}
 		}
-		images[x.To.Repository][x.Target.GetDigest()] = true
+		promotedTo[promotion.To.Repository][promotion.Target.GetDigest()] = true
 	}
-	for to, promoted := range images {
-		for rec := range snap.Repository(to) {
+	for destination, promoted := range promotedTo {
+		for rec := range snap.Repository(destination) {
 			if slices.ContainsFunc(catalog.Content(rec), func(t catalog.Target) bool { return promoted[t.Descriptor.GetDigest()] }) &&
 				p.Content.IsUnder(ctx, rec, subject) {
-				p.Queue.Add(queue.Key{Repository: to, Tag: rec.GetTag()})
+				p.Queue.Add(queue.Key{Repository: destination, Tag: rec.GetTag()})
 			}
 		}
 	}
 }
 
-// referrersElsewhere returns the referrers of a ref's image, up to room that its record does not have, which are in the
+// referrersAtSources returns the referrers of a ref's image, up to room that its record does not have, which are in the
 // repositories from which it was promoted.
-func (p *Publisher) referrersElsewhere(
-	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, manifests []registry.Manifest, room int,
+func (p *Publisher) referrersAtSources(
+	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, manifests []registry.Manifest, limit int,
 ) (found []*catalogv1.Descriptor, err error) {
 	for _, from := range p.promotedFrom(ref.Repository, rec.GetTarget().GetDigest()) {
-		there, err := p.FindReferrers(ctx, from, manifests, rec.GetReferrers(), room-len(found))
+		atSource, err := p.FindReferrers(ctx, from, manifests, rec.GetReferrers(), limit-len(found))
 		switch {
 		case err == nil:
-			for _, d := range there.Found {
+			for _, d := range atSource.Found {
 				if !slices.ContainsFunc(found, func(x *catalogv1.Descriptor) bool { return x.GetDigest() == d.GetDigest() }) {
 					found = append(found, d)
 				}

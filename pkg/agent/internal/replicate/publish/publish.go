@@ -21,18 +21,18 @@ import (
 // Publish publishes the digest that this registry showed under a ref at a time. If rec is no longer the
 // current record, it returns ErrChanged, and the caller must read the tag again.
 func (p *Publisher) Publish(
-	ctx context.Context, ref catalog.Ref, digest string, rec *catalogv1.Record, actor string, seen time.Time,
+	ctx context.Context, ref catalog.Ref, digest string, rec *catalogv1.Record, actor string, seenAt time.Time,
 ) (*catalogv1.Record, error) {
 	p.History.BeforePublish(ctx, ref.Repository)
-	var here *referrers
+	var referrers *foundReferrers
 	unlock := func() {}
 	defer func() { unlock() }() // after the result is stored: see AwaitPublish
-	got, err := p.Tracer.TracePublish(ctx, telemetry.SpanPublish, ref, "", actor, func(ctx context.Context) (*catalogv1.Record, error) {
+	published, err := p.Tracer.TracePublish(ctx, telemetry.SpanPublish, ref, "", actor, func(ctx context.Context) (*catalogv1.Record, error) {
 		target, closure, err := p.Content.ReadToPublish(ctx, ref.Repository, digest)
 		if err != nil {
 			return nil, err
 		}
-		if here, err = p.FindReferrers(ctx, ref, closure.Manifests, nil, p.ReferrersLeft(ref, digest)); err != nil {
+		if referrers, err = p.FindReferrers(ctx, ref, closure.Manifests, nil, p.ReferrersLeft(ref, digest)); err != nil {
 			return nil, err
 		}
 		// Without a notification the time stays unknown. The time of discovery would outrank later pushes.
@@ -54,7 +54,7 @@ func (p *Publisher) Publish(
 			Repository: ref.Repository,
 			Tag:        ref.Tag,
 			Target:     target,
-			Referrers:  here.Found,
+			Referrers:  referrers.Found,
 			Origin:     p.Config.Site,
 			PushedAt:   wording.Timestamp(pushed),
 			OrderedAt:  wording.Timestamp(ordered),
@@ -63,25 +63,25 @@ func (p *Publisher) Publish(
 	if err != nil {
 		return nil, err
 	}
-	p.Events.Normal("Published", ref.String(), fmt.Sprintf("%s as revision %d, by %s", digest, got.GetRevision(), actor))
+	p.Events.Normal("Published", ref.String(), fmt.Sprintf("%s as revision %d, by %s", digest, published.GetRevision(), actor))
 	st, err := p.Refs.Stored(ref)
 	if err == nil && rec != nil && st.BaseRevision < rec.GetRevision() { // the push replaces an image that may not have come here
-		err = p.Deliverer.NoteSkipped(p.Desired.Project(got))
+		err = p.Deliverer.NoteSkipped(p.Desired.Project(published))
 		p.Queue.Add(queue.KeyOf(ref))
 	}
 	if err != nil {
-		return got, err
+		return published, err
 	}
-	if !here.Out.Empty() {
+	if !referrers.LeftOut.Empty() {
 		p.Queue.Add(queue.KeyOf(ref)) // so that they are reported
 	}
-	got = p.Desired.Project(got)
-	if len(got.GetReferrers()) > len(here.Found) {
+	published = p.Desired.Project(published)
+	if len(published.GetReferrers()) > len(referrers.Found) {
 		// Another member has published referrers that this registry lacks. The delivery of the record puts them.
 		p.Queue.Add(queue.KeyOf(ref))
-		return got, nil
+		return published, nil
 	}
-	return got, p.Refs.MarkDelivered(got, seen)
+	return published, p.Refs.MarkDelivered(published, seenAt)
 }
 
 // Undo publishes the last target of a tombstone again, in the place that it had among the releases.
@@ -97,25 +97,25 @@ func (p *Publisher) Undo(ctx context.Context, rec *catalogv1.Record, actor strin
 	}, actor)
 }
 
-// Raise makes the image of a record urgent. If the ref has another image by now, it returns the record unchanged.
-func (p *Publisher) Raise(ctx context.Context, rec *catalogv1.Record, actor string) (*catalogv1.Record, error) {
+// MakeUrgent makes the image of a record urgent. If the ref has another image by now, it returns the record unchanged.
+func (p *Publisher) MakeUrgent(ctx context.Context, rec *catalogv1.Record, actor string) (*catalogv1.Record, error) {
 	ref := catalog.RefOf(rec)
-	_, now := p.Desired.Record(ref)
-	if now.GetRevision() < rec.GetRevision() {
+	_, current := p.Desired.Record(ref)
+	if current.GetRevision() < rec.GetRevision() {
 		return nil, causes.ErrChanged // this member has not applied it yet
 	}
-	if catalog.TagDigest(now) != catalog.TagDigest(rec) || catalog.Expired(now) {
+	if catalog.TagDigest(current) != catalog.TagDigest(rec) || catalog.Expired(current) {
 		return rec, nil
 	}
-	raised, _, err := p.proposeRecord(ctx, "publishing", ref, &catalogv1.Change{Kind: &catalogv1.Change_Publish{
+	urgent, _, err := p.proposeRecord(ctx, "publishing", ref, &catalogv1.Change{Kind: &catalogv1.Change_Publish{
 		Publish: &catalogv1.Publish{
-			Expect:     now.GetRevision(),
+			Expect:     current.GetRevision(),
 			Repository: ref.Repository,
 			Tag:        ref.Tag,
-			Target:     now.GetTarget(),
+			Target:     current.GetTarget(),
 			Urgent:     true,
 		}}}, actor)
-	return cmp.Or(raised, now), err
+	return cmp.Or(urgent, current), err
 }
 
 // Propose proposes to publish a target, and returns the resulting record. origin is this site if its registry
@@ -163,12 +163,12 @@ func (p *Publisher) ProposePublish(ctx context.Context, push *catalogv1.Publish,
 
 // proposeRecord proposes a change of one record. changed is false if the record was so already.
 func (p *Publisher) proposeRecord(
-	ctx context.Context, what string, ref catalog.Ref, change *catalogv1.Change, actor string,
+	ctx context.Context, operation string, ref catalog.Ref, change *catalogv1.Change, actor string,
 ) (rec *catalogv1.Record, changed bool, err error) {
-	pctx, span := p.Tracer.Start(ctx, telemetry.SpanPropose)
-	pctx, cancel := context.WithTimeout(pctx, member.ProposeTimeout)
+	proposeCtx, span := p.Tracer.Start(ctx, telemetry.SpanPropose)
+	proposeCtx, cancel := context.WithTimeout(proposeCtx, member.ProposeTimeout)
 	defer cancel()
-	results, err := p.Node.Propose(pctx, actor, change)
+	results, err := p.Node.Propose(proposeCtx, actor, change)
 	if err == nil {
 		err = results[0].Err
 	}
@@ -182,9 +182,9 @@ func (p *Publisher) proposeRecord(
 	case errors.Is(err, catalog.ErrUnchanged):
 		return results[0].Record, false, nil
 	case errors.Is(err, catalog.ErrHeld):
-		return nil, false, fmt.Errorf("%s: %w", what, err)
+		return nil, false, fmt.Errorf("%s: %w", operation, err)
 	}
-	err = fmt.Errorf("%s: %w", what, err)
+	err = fmt.Errorf("%s: %w", operation, err)
 	p.Tracer.EndSpan(ctx, span, ref, err)
 	return nil, false, err
 }
@@ -209,9 +209,9 @@ func (p *Publisher) Unpublish(
 }
 
 func (p *Publisher) proposeUnpublish(
-	ctx context.Context, ref catalog.Ref, u *catalogv1.Unpublish, actor string,
+	ctx context.Context, ref catalog.Ref, unpublish *catalogv1.Unpublish, actor string,
 ) (*catalogv1.Record, error) {
-	change := &catalogv1.Change{Kind: &catalogv1.Change_Unpublish{Unpublish: u}}
+	change := &catalogv1.Change{Kind: &catalogv1.Change_Unpublish{Unpublish: unpublish}}
 	rec, changed, err := p.proposeRecord(ctx, "unpublishing", ref, change, actor)
 	if changed {
 		p.Events.Normal("Unpublished", ref.String(), fmt.Sprintf("revision %d, by %s", rec.GetRevision(), actor))

@@ -80,17 +80,17 @@ type Deps struct {
 type Publisher struct {
 	Deps
 	Webhooks        Webhooks        // how the notifications were answered
-	Announced       *announced      // changes that the registry reported and does not show yet
+	Announced       *announcements  // changes that the registry reported and does not show yet
 	pushedReferrers pushedReferrers // referrers of which a notification came
-	referrerNews    referrerNews
+	referrerChanges referrerChanges
 	proposing       wait.Locks // by ref: from the proposal until its result is stored
-	highest         atomic.Pointer[highestVersion]
+	lastHighest     atomic.Pointer[highestVersion]
 }
 
 // Open returns a Publisher, which knows when an earlier process last accepted a webhook.
 func Open(deps Deps) (*Publisher, error) {
-	p := &Publisher{Deps: deps, Announced: newAnnounced()}
+	p := &Publisher{Deps: deps, Announced: newAnnouncements()}
 	err := p.Store.ReadValue(acceptedKey, &p.Webhooks.Stored)
-	p.Webhooks.accepted = p.Webhooks.Stored
+	p.Webhooks.acceptedAt = p.Webhooks.Stored
 	return p, err
 }

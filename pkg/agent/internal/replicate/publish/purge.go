@@ -47,9 +47,9 @@ func (p *Publisher) pushedAt(ref catalog.Ref, digest string) (time.Time, error) 
 	return at, nil
 }
 
-// Unpinned returns a record that stands for a pin which is not in the catalog. The catalog or this site must know the image:
+// PlaceholderPin returns a record that stands for a pin which is not in the catalog. The catalog or this site must know the image:
 // the purge of a mistyped digest would succeed everywhere.
-func (p *Publisher) Unpinned(ctx context.Context, pin catalog.Ref) (*catalogv1.Record, error) {
+func (p *Publisher) PlaceholderPin(ctx context.Context, pin catalog.Ref) (*catalogv1.Record, error) {
 	digest := catalog.PinnedDigest(pin.Tag)
 	known, err := p.Store.MayHold(pin.Repository, digest)
 	for rec := range p.Desired.Catalog().Repository(pin.Repository) {

@@ -18,67 +18,67 @@ import (
 // ManifestPushed handles the notification of a manifest without a tag. If the manifest refers to something in
 // the catalog, the refs of that are queued.
 func (p *Publisher) ManifestPushed(ctx context.Context, repo, digest string) error {
-	asked := time.Now()
-	m, err := p.Registry.Manifest(ctx, repo, digest)
+	askedAt := time.Now()
+	manifest, err := p.Registry.Manifest(ctx, repo, digest)
 	if errors.Is(err, registry.ErrNotFound) {
-		return p.contentDeleted(ctx, repo, digest) // or it is not shown yet: see announced.go
+		return p.handleDeletedContent(ctx, repo, digest) // or it is not shown yet: see announced.go
 	}
 	if err != nil && !errors.Is(err, registry.ErrUnsupported) {
 		return err
 	}
-	p.Announced.NoteServed(queue.Key{Repository: repo, Digest: digest}, digest, asked)
+	p.Announced.NoteServed(queue.Key{Repository: repo, Digest: digest}, digest, askedAt)
 	if err != nil {
 		return nil
 	}
-	push, err := registry.ParseManifest(m)
-	if err != nil || push.Subject == nil {
+	parsed, err := registry.ParseManifest(manifest)
+	if err != nil || parsed.Subject == nil {
 		return nil // it refers to nothing
 	}
-	p.pushedReferrers.add(repo, push.Subject.GetDigest(), &catalogv1.Descriptor{
-		MediaType:    m.MediaType,
+	p.pushedReferrers.add(repo, parsed.Subject.GetDigest(), &catalogv1.Descriptor{
+		MediaType:    manifest.MediaType,
 		Digest:       digest,
-		Size:         int64(len(m.Content)),
-		ArtifactType: push.ArtifactType,
+		Size:         int64(len(manifest.Content)),
+		ArtifactType: parsed.ArtifactType,
 	})
-	p.Registry.NoteSubject(repo, push.Subject.GetDigest())
-	p.subjectChanged(ctx, repo, push.Subject.GetDigest(), digest)
+	p.Registry.NoteSubject(repo, parsed.Subject.GetDigest())
+	p.handleChangedSubject(ctx, repo, parsed.Subject.GetDigest(), digest)
 	return nil
 }
 
 // pushedReferrers are referrers that were pushed to this registry, by subject.
 type pushedReferrers struct {
-	mu    sync.Mutex
-	by    map[string][]*catalogv1.Descriptor
-	count int
+	mu        sync.Mutex
+	bySubject map[string][]*catalogv1.Descriptor
+	count     int
 }
 
 // maxPushedReferrers bounds pushedReferrers. Referrers that the registry lists are found without it.
 const maxPushedReferrers = 10_000
 
-func (n *pushedReferrers) add(repo, subject string, d *catalogv1.Descriptor) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	k := repo + "@" + subject
-	if slices.ContainsFunc(n.by[k], func(x *catalogv1.Descriptor) bool { return x.GetDigest() == d.GetDigest() }) {
+func (r *pushedReferrers) add(repo, subject string, referrer *catalogv1.Descriptor) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	key := repo + "@" + subject
+	if slices.ContainsFunc(r.bySubject[key], func(x *catalogv1.Descriptor) bool { return x.GetDigest() == referrer.GetDigest() }) {
 		return
 	}
-	if n.by == nil || n.count >= maxPushedReferrers {
-		n.by = map[string][]*catalogv1.Descriptor{}
-		n.count = 0
+	if r.bySubject == nil || r.count >= maxPushedReferrers {
+		r.bySubject = map[string][]*catalogv1.Descriptor{}
+		r.count = 0
 	}
-	n.by[k] = append(n.by[k], d)
-	n.count++
+	r.bySubject[key] = append(r.bySubject[key], referrer)
+	r.count++
 }
 
-func (n *pushedReferrers) get(repo, subject string) []*catalogv1.Descriptor {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return slices.Clone(n.by[repo+"@"+subject])
+func (r *pushedReferrers) get(repo, subject string) []*catalogv1.Descriptor {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.bySubject[repo+"@"+subject])
 }
 
-// subjectChanged queues the refs whose records contain a manifest. referrer is the one that was pushed, or empty.
-func (p *Publisher) subjectChanged(ctx context.Context, repo, subject, referrer string) {
-	p.referrerNews.note(repo) // first, so that a record which is not in the catalog yet finds it
+// handleChangedSubject queues the refs whose records contain a manifest. referrer is the one that was pushed, or empty.
+func (p *Publisher) handleChangedSubject(ctx context.Context, repo, subject, referrer string) {
+	p.referrerChanges.note(repo) // first, so that a record which is not in the catalog yet finds it
 	for rec := range p.Desired.Catalog().Repository(repo) {
 		if !catalog.Tombstone(rec) && !p.isDelivering(rec, referrer) && p.Content.IsUnder(ctx, rec, subject) {
 			p.Queue.Add(queue.Key{Repository: repo, Tag: rec.GetTag()})

@@ -22,71 +22,71 @@ import (
 // Referrers are checked one by one. If one can't be published, the image and the other referrers are
 // published all the same. It is reported as an unpublished push, and tried again.
 //
-// triesBeforeLeftOut is how often a ref must fail before a referrer is left out because of an error of the
+// failuresBeforeLeftOut is how often a ref must fail before a referrer is left out because of an error of the
 // registry. Most such errors are temporary, and then the image is published with all its signatures.
-const triesBeforeLeftOut = 3
+const failuresBeforeLeftOut = 3
 
-// referrers are the referrers of some manifests in this registry, and the referrers of those.
-type referrers struct {
-	Found  []*catalogv1.Descriptor // those that can be carried, sorted by digest
-	Listed map[string]bool         // all that are listed, by digest
-	unread bool                    // a list could not be read whole: what is not listed may be there all the same
-	Out    causes.LeftOutError
+// foundReferrers are the referrers of some manifests in this registry, and the referrers of those.
+type foundReferrers struct {
+	Found     []*catalogv1.Descriptor // those that can be carried, sorted by digest
+	Listed    map[string]bool         // all that are listed, by digest
+	isPartial bool                    // a list could not be read whole: what is not listed may be there all the same
+	LeftOut   causes.LeftOutError
 }
 
 // FindReferrers returns the referrers of manifests, and the referrers of those, from the registry's lists and
 // from notifications. It reads the known ones first, then up to room others: of each generation those with
 // the lowest digests.
 func (p *Publisher) FindReferrers(
-	ctx context.Context, ref catalog.Ref, manifests []registry.Manifest, known []*catalogv1.Descriptor, room int,
-) (*referrers, error) {
-	r := &referrers{Listed: map[string]bool{}}
+	ctx context.Context, ref catalog.Ref, manifests []registry.Manifest, known []*catalogv1.Descriptor, limit int,
+) (*foundReferrers, error) {
+	result := &foundReferrers{Listed: map[string]bool{}}
 	isKnown := map[string]bool{}
 	seen := map[string]bool{}
 	for _, d := range known {
 		isKnown[d.GetDigest()] = true
 	}
 	for len(manifests) > 0 {
-		listed, err := p.listReferrers(ctx, ref, manifests, r)
+		listed, err := p.listReferrers(ctx, ref, manifests, result)
 		if err != nil {
 			return nil, err
 		}
-		var old, fresh []*catalogv1.Descriptor
+		var listedKnown, listedNew []*catalogv1.Descriptor
 		for _, d := range listed {
 			switch {
 			case seen[d.GetDigest()]:
 			case isKnown[d.GetDigest()]:
-				old = append(old, d)
+				listedKnown = append(listedKnown, d)
 			default:
-				fresh = append(fresh, d)
+				listedNew = append(listedNew, d)
 			}
 			seen[d.GetDigest()] = true
 		}
-		if manifests, err = p.readReferrers(ctx, ref, old, r); err != nil {
+		if manifests, err = p.readReferrers(ctx, ref, listedKnown, result); err != nil {
 			return nil, err
 		}
-		for room > 0 && len(fresh) > 0 {
-			n := min(room, len(fresh))
-			had := len(r.Found)
-			more, err := p.readReferrers(ctx, ref, fresh[:n], r)
+		for limit > 0 && len(listedNew) > 0 {
+			batchSize := min(limit, len(listedNew))
+			foundBefore := len(result.Found)
+			more, err := p.readReferrers(ctx, ref, listedNew[:batchSize], result)
 			if err != nil {
 				return nil, err
 			}
 			manifests = append(manifests, more...)
-			fresh = fresh[n:]
-			room -= (len(r.Found) - had)
+			listedNew = listedNew[batchSize:]
+			limit -= (len(result.Found) - foundBefore)
 		}
-		r.Out.Surplus += len(fresh)
+		result.LeftOut.Surplus += len(listedNew)
 	}
-	slices.SortFunc(r.Found, byDigest)
-	return r, nil
+	slices.SortFunc(result.Found, byDigest)
+	return result, nil
 }
 
 func byDigest(x, y *catalogv1.Descriptor) int { return strings.Compare(x.GetDigest(), y.GetDigest()) }
 
 // listReferrers returns the referrers of manifests, sorted by digest.
 func (p *Publisher) listReferrers(
-	ctx context.Context, ref catalog.Ref, manifests []registry.Manifest, r *referrers,
+	ctx context.Context, ref catalog.Ref, manifests []registry.Manifest, result *foundReferrers,
 ) (all []*catalogv1.Descriptor, err error) {
 	subjects, err := p.Registry.SubjectNames(ref.Repository, manifests)
 	if err != nil {
@@ -96,7 +96,7 @@ func (p *Publisher) listReferrers(
 	errs := make([]error, len(subjects))
 	err = wait.Each(ctx, len(subjects), func(ctx context.Context, i int) (err error) {
 		lists[i], err = p.Registry.ListReferrers(ctx, ref.Repository, subjects[i])
-		if err != nil && p.concernsOne(ctx, ref, err) {
+		if err != nil && p.isSingleReferrerError(ctx, ref, err) {
 			errs[i] = fmt.Errorf("the list of referrers of %s: %w", subjects[i], err)
 			err = nil
 		}
@@ -107,13 +107,13 @@ func (p *Publisher) listReferrers(
 	}
 	for i, list := range lists {
 		if errs[i] != nil {
-			r.Out.Reasons = append(r.Out.Reasons, errs[i])
-			r.unread = true
+			result.LeftOut.Reasons = append(result.LeftOut.Reasons, errs[i])
+			result.isPartial = true
 		}
-		r.Out.Reasons = append(r.Out.Reasons, list.Invalid...)
-		r.unread = r.unread || list.Partial
+		result.LeftOut.Reasons = append(result.LeftOut.Reasons, list.Invalid...)
+		result.isPartial = result.isPartial || list.Partial
 		for _, d := range list.Referrers {
-			r.Listed[d.GetDigest()] = true
+			result.Listed[d.GetDigest()] = true
 		}
 		all = append(all, list.Referrers...)
 		// A pushed referrer may be missing in the fallback tag, which clients and this agent write at the same time.
@@ -126,16 +126,16 @@ func (p *Publisher) listReferrers(
 // readReferrers adds the complete referrers to r.Found, and returns the manifests under them. A list may name
 // referrers that no longer exist, because the registry does not maintain fallback tags.
 func (p *Publisher) readReferrers(
-	ctx context.Context, ref catalog.Ref, list []*catalogv1.Descriptor, r *referrers,
+	ctx context.Context, ref catalog.Ref, list []*catalogv1.Descriptor, result *foundReferrers,
 ) (manifests []registry.Manifest, err error) {
 	closures := make([]registry.Closure, len(list))
 	errs := make([]error, len(list))
 	err = wait.Each(ctx, len(list), func(ctx context.Context, i int) (err error) {
-		done, err := p.Content.Heavy.Acquire(ctx, list[i].GetSize())
+		release, err := p.Content.Heavy.Acquire(ctx, list[i].GetSize())
 		if err != nil {
 			return err
 		}
-		defer done()
+		defer release()
 		var target *catalogv1.Descriptor
 		target, closures[i], err = p.Content.ReadToPublish(ctx, ref.Repository, list[i].GetDigest())
 		switch {
@@ -143,7 +143,7 @@ func (p *Publisher) readReferrers(
 		case target == nil && errors.Is(err, registry.ErrNotFound):
 			errs[i] = errGone
 			err = nil
-		case p.concernsOne(ctx, ref, err):
+		case p.isSingleReferrerError(ctx, ref, err):
 			errs[i] = fmt.Errorf("referrer %s: %w", list[i].GetDigest(), err)
 			err = nil
 			var size *causes.SizeError
@@ -159,10 +159,10 @@ func (p *Publisher) readReferrers(
 	for i, d := range list {
 		switch {
 		case errs[i] == nil:
-			r.Found = append(r.Found, d)
+			result.Found = append(result.Found, d)
 			manifests = append(manifests, closures[i].Manifests...)
 		case !errors.Is(errs[i], errGone):
-			r.Out.Reasons = append(r.Out.Reasons, errs[i])
+			result.LeftOut.Reasons = append(result.LeftOut.Reasons, errs[i])
 		}
 	}
 	return manifests, nil
@@ -171,9 +171,9 @@ func (p *Publisher) readReferrers(
 // errGone means that a listed manifest is no longer in the registry.
 var errGone = errors.New("gone")
 
-// concernsOne reports whether an error is about one referrer or list alone. After other errors, such as those
+// isSingleReferrerError reports whether an error is about one referrer or list alone. After other errors, such as those
 // of a failing registry, the whole ref is tried again.
-func (p *Publisher) concernsOne(ctx context.Context, ref catalog.Ref, err error) bool {
+func (p *Publisher) isSingleReferrerError(ctx context.Context, ref catalog.Ref, err error) bool {
 	switch {
 	case ctx.Err() != nil:
 		return false
@@ -183,7 +183,7 @@ func (p *Publisher) concernsOne(ctx context.Context, ref catalog.Ref, err error)
 		return source.InvalidContent(err)
 	case ref.Tag == "": // a command asks, and has no earlier attempts to go by
 		return errors.Is(err, registry.ErrPullRule)
-	case p.Queue.Failures(queue.KeyOf(ref)) < triesBeforeLeftOut:
+	case p.Queue.Failures(queue.KeyOf(ref)) < failuresBeforeLeftOut:
 		return false
 	}
 	_, err = p.Registry.Resolve(ctx, ref.Repository, ref.Tag)
@@ -195,11 +195,11 @@ func (p *Publisher) concernsOne(ctx context.Context, ref catalog.Ref, err error)
 func (p *Publisher) ReferrersOf(
 	ctx context.Context, ref catalog.Ref, digest string, manifests []registry.Manifest,
 ) ([]*catalogv1.Descriptor, error) {
-	here, err := p.FindReferrers(ctx, ref, manifests, nil, p.ReferrersLeft(ref, digest))
+	referrers, err := p.FindReferrers(ctx, ref, manifests, nil, p.ReferrersLeft(ref, digest))
 	if err != nil {
 		return nil, err
 	}
-	return here.Found, nil
+	return referrers.Found, nil
 }
 
 // ReferrersLeft returns how many more referrers fit into the record of a ref if a target is published under
@@ -220,13 +220,13 @@ func (p *Publisher) PublishReferrers(
 	if rec.GetDeleted() || catalog.Optional(rec) {
 		return false, nil, nil
 	}
-	defer func() { p.referrersPublished(ref, rec, err) }()
+	defer func() { p.noteReferrersResult(ref, rec, err) }()
 	_, closure, err := p.Content.ReadClosure(ctx, ref.Repository, rec.GetTarget().GetDigest())
 	if err != nil {
 		return false, nil, err
 	}
 	digest := rec.GetTarget().GetDigest()
-	here, err := p.FindReferrers(ctx, ref, closure.Manifests, rec.GetReferrers(), p.ReferrersLeft(ref, digest))
+	inRegistry, err := p.FindReferrers(ctx, ref, closure.Manifests, rec.GetReferrers(), p.ReferrersLeft(ref, digest))
 	if err != nil {
 		return false, nil, err
 	}
@@ -235,40 +235,40 @@ func (p *Publisher) PublishReferrers(
 		known[d.GetDigest()] = true
 	}
 	isKnown := func(d *catalogv1.Descriptor) bool { return known[d.GetDigest()] }
-	fresh := slices.DeleteFunc(here.Found, isKnown)
-	for _, d := range fresh {
+	added := slices.DeleteFunc(inRegistry.Found, isKnown)
+	for _, d := range added {
 		known[d.GetDigest()] = true
 	}
-	elsewhere, err := p.referrersElsewhere(ctx, ref, rec, closure.Manifests, p.ReferrersLeft(ref, digest)-len(fresh))
+	atSources, err := p.referrersAtSources(ctx, ref, rec, closure.Manifests, p.ReferrersLeft(ref, digest)-len(added))
 	if err != nil {
 		return false, nil, err
 	}
-	fresh = append(fresh, slices.DeleteFunc(elsewhere, isKnown)...)
-	if len(fresh) == 0 {
-		if !here.Out.Empty() {
-			here.Out.Revision = rec.GetRevision()
-			err = &here.Out
+	added = append(added, slices.DeleteFunc(atSources, isKnown)...)
+	if len(added) == 0 {
+		if !inRegistry.LeftOut.Empty() {
+			inRegistry.LeftOut.Revision = rec.GetRevision()
+			err = &inRegistry.LeftOut
 		}
-		return false, here.unlisted(rec), err
+		return false, inRegistry.unlisted(rec), err
 	}
-	err = p.AddReferrers(ctx, rec, fresh, p.Config.Site, p.Actor(ref))
+	err = p.AddReferrers(ctx, rec, added, p.Config.Site, p.Actor(ref))
 	return err == nil, nil, err
 }
 
 // AddReferrers publishes more referrers of the image that a record has at headquarters. origin is as in Propose.
 func (p *Publisher) AddReferrers(
-	ctx context.Context, rec *catalogv1.Record, fresh []*catalogv1.Descriptor, origin, actor string,
+	ctx context.Context, rec *catalogv1.Record, added []*catalogv1.Descriptor, origin, actor string,
 ) error {
 	ref := catalog.RefOf(rec)
 	propose := func(ctx context.Context) (*catalogv1.Record, error) {
-		return p.Propose(ctx, ref, rec, rec.GetTarget(), fresh, origin, rec.GetPushedAt().AsTime(), actor)
+		return p.Propose(ctx, ref, rec, rec.GetTarget(), added, origin, rec.GetPushedAt().AsTime(), actor)
 	}
-	got, err := p.Tracer.TracePublish(ctx, telemetry.SpanReferrers, ref, rec.GetTraceparent(), actor, propose)
+	published, err := p.Tracer.TracePublish(ctx, telemetry.SpanReferrers, ref, rec.GetTraceparent(), actor, propose)
 	if err != nil {
 		return err
 	}
 	p.Events.Normal("ReferrersPublished", ref.String(),
-		fmt.Sprintf("%s, revision %d", phrase.Count(len(fresh), "new referrer"), got.GetRevision()))
+		fmt.Sprintf("%s, revision %d", phrase.Count(len(added), "new referrer"), published.GetRevision()))
 	p.Queue.Add(queue.KeyOf(ref))
 	return nil
 }

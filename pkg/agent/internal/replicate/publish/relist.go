@@ -30,8 +30,8 @@ func (p *Publisher) SyncReferrers(ctx context.Context, ref catalog.Ref, rec *cat
 	if changed || err != nil && !errors.As(err, &out) || len(unlisted) == 0 {
 		return changed, err
 	}
-	changed, lerr := p.relist(ctx, ref, rec, unlisted)
-	return changed, cmp.Or(lerr, err)
+	changed, relistErr := p.relist(ctx, ref, rec, unlisted)
+	return changed, cmp.Or(relistErr, err)
 }
 
 // relist makes the registry list referrers again.
@@ -44,7 +44,7 @@ func (p *Publisher) relist(
 	if !p.Refs.TryRelist(ref) {
 		return false, nil
 	}
-	lost, err := p.ForgetLost(ctx, ref, unlisted)
+	lost, err := p.ForgetLostReferrers(ctx, ref, unlisted)
 	if err != nil || lost == 0 {
 		return false, err
 	}
@@ -64,60 +64,60 @@ func (p *Publisher) UnlistedReferrers(
 	for _, digest := range closure.LeftOut { // this site still has their signatures
 		manifests = append(manifests, registry.Manifest{Digest: digest})
 	}
-	here, err := p.FindReferrers(ctx, ref, manifests, rec.GetReferrers(), 0)
+	referrers, err := p.FindReferrers(ctx, ref, manifests, rec.GetReferrers(), 0)
 	if err != nil {
 		return nil, err
 	}
-	return here.unlisted(rec), nil
+	return referrers.unlisted(rec), nil
 }
 
 // unlisted returns the referrers of a record that the registry does not list. If a list could not be read, it
 // returns none.
-func (r *referrers) unlisted(rec *catalogv1.Record) []*catalogv1.Descriptor {
-	if r.unread {
+func (r *foundReferrers) unlisted(rec *catalogv1.Record) []*catalogv1.Descriptor {
+	if r.isPartial {
 		return nil
 	}
-	listed := func(d *catalogv1.Descriptor) bool { return r.Listed[d.GetDigest()] }
-	return slices.DeleteFunc(slices.Clone(rec.GetReferrers()), listed)
+	isListed := func(d *catalogv1.Descriptor) bool { return r.Listed[d.GetDigest()] }
+	return slices.DeleteFunc(slices.Clone(rec.GetReferrers()), isListed)
 }
 
-// ForgetLost makes the next delivery list lost referrers again, and returns how many. A referrer whose
+// ForgetLostReferrers makes the next delivery list lost referrers again, and returns how many. A referrer whose
 // manifest is gone was deleted, and not overwritten: the setting for deleted tags decides about it.
-func (p *Publisher) ForgetLost(
+func (p *Publisher) ForgetLostReferrers(
 	ctx context.Context, ref catalog.Ref, unlisted []*catalogv1.Descriptor,
 ) (lost int, err error) {
-	set := p.Desired.Catalog().Settings().GetDrift()
-	changed := set.GetChanged()
-	deleted := set.GetDeleted()
+	settings := p.Desired.Catalog().Settings().GetDrift()
+	onChanged := settings.GetChanged()
+	onDeleted := settings.GetDeleted()
 	if p.Config.Headquarters() {
-		changed = "repair"
-		deleted = "report"
+		onChanged = "repair"
+		onDeleted = "report"
 	}
-	for _, d := range unlisted {
-		has, err := p.Store.Marked(ref.Repository, store.Listed, d.GetDigest())
+	for _, referrer := range unlisted {
+		wasListed, err := p.Store.Marked(ref.Repository, store.Listed, referrer.GetDigest())
 		if err != nil {
 			return lost, err
 		}
-		drift := changed
+		action := onChanged
 		what := "is no longer listed in the registry"
-		if has {
-			_, err := p.Registry.Manifest(ctx, ref.Repository, d.GetDigest())
+		if wasListed {
+			_, err := p.Registry.Manifest(ctx, ref.Repository, referrer.GetDigest())
 			switch {
 			case errors.Is(err, registry.ErrNotFound):
-				drift = deleted
+				action = onDeleted
 				what = "was deleted in the registry"
 			case err != nil:
 				return lost, err
 			}
 		}
-		if drift == "report" {
-			p.Events.Warning("Drift", ref.String(), "referrer "+d.GetDigest()+" "+what)
+		if action == "report" {
+			p.Events.Warning("Drift", ref.String(), "referrer "+referrer.GetDigest()+" "+what)
 		}
-		if drift != "" && drift != "repair" {
+		if action != "" && action != "repair" {
 			continue
 		}
 		lost++
-		if err := p.Store.Forget(ref.Repository, d.GetDigest()); err != nil {
+		if err := p.Store.Forget(ref.Repository, referrer.GetDigest()); err != nil {
 			return lost, err
 		}
 	}

@@ -13,10 +13,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// contentDeleted handles a manifest or a blob that the registry no longer has. Images that contain it, and whose
+// handleDeletedContent handles a manifest or a blob that the registry no longer has. Images that contain it, and whose
 // tag is still there, are delivered again. At headquarters a manifest's own tags are checked, since a registry may
 // not report that they went with it.
-func (p *Publisher) contentDeleted(ctx context.Context, repo, digest string) error {
+func (p *Publisher) handleDeletedContent(ctx context.Context, repo, digest string) error {
 	kind, err := p.kindOfLoss(ctx, repo, digest)
 	if err != nil || kind == "" {
 		return err

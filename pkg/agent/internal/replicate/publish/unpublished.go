@@ -18,12 +18,12 @@ import (
 
 // PublishPush publishes the digest that the tag of a ref showed at a time. Until that succeeds, the push counts
 // as unpublished.
-func (p *Publisher) PublishPush(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, observed string, seen time.Time) error {
+func (p *Publisher) PublishPush(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, observed string, seenAt time.Time) error {
 	pushed := p.Refs.LastPush(ref).TimeOf(observed)
 	p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision(), Digest: observed, At: pushed})
-	_, err := p.Publish(ctx, ref, observed, rec, p.ActorOf(ref, observed), seen)
+	_, err := p.Publish(ctx, ref, observed, rec, p.ActorOf(ref, observed), seenAt)
 	if err == nil && pushed.IsZero() {
-		p.pushMissed()
+		p.noteMissedPush()
 	}
 	return p.endAttempt(ref, rec, observed, err)
 }
@@ -48,7 +48,7 @@ func (p *Publisher) leaveUnderRollout(ref catalog.Ref, rec *catalogv1.Record, ob
 	}
 	why := sentence.New("wait-rollout-end", "%s; it is published when the rollout has ended: %s", what, sentence.Quote(err.Error()))
 	p.Events.Warning("UnderRollout", ref.String(), why.GetText())
-	w := &refs.Wait{
+	rolloutWait := &refs.Wait{
 		For:      queue.RolloutEnd,
 		Revision: rec.GetRevision(),
 		Shows:    observed,
@@ -56,11 +56,11 @@ func (p *Publisher) leaveUnderRollout(ref catalog.Ref, rec *catalogv1.Record, ob
 		Cause:    causes.UnderRollout(what),
 	}
 	if p.Desired.Catalog().ActiveRollout(ref) == nil { // it has just ended, or this site does not know it yet
-		w.After = time.Second
+		rolloutWait.After = time.Second
 	}
-	p.Refs.Await(ref, w) // before the push ends, so that no report shows the ref as synced
+	p.Refs.Await(ref, rolloutWait) // before the push ends, so that no report shows the ref as synced
 	p.Refs.EndPublish(ref, observed)
-	return w
+	return rolloutWait
 }
 
 // NoteUnread reports what is unknown after headquarters' registry failed to show a tag: whether a push that
@@ -70,14 +70,14 @@ func (p *Publisher) NoteUnread(ref catalog.Ref, rec *catalogv1.Record, st refs.S
 	if !p.Config.Headquarters() || !p.Desired.Publishes(ref) {
 		return
 	}
-	last := p.Refs.LastPush(ref)
-	noNews := last.Digest == "" || !last.At.After(st.At) || last.Digest == st.Base ||
-		last.Digest == catalog.TagDigest(rec) || slices.Contains(rec.GetHistory(), last.Digest)
-	waits := p.Refs.Unpublished(ref)
+	lastPush := p.Refs.LastPush(ref)
+	noNews := lastPush.Digest == "" || !lastPush.At.After(st.At) || lastPush.Digest == st.Base ||
+		lastPush.Digest == catalog.TagDigest(rec) || slices.Contains(rec.GetHistory(), lastPush.Digest)
+	reported := p.Refs.Unpublished(ref)
 	switch {
-	case !noNews && (waits.GetReferrers() || waits.GetUnread() || last.At.After(waits.GetSince().AsTime())):
-		p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision(), Digest: last.Digest, At: last.At})
-	case waits != nil && !waits.GetReferrers(): // keep what is reported
+	case !noNews && (reported.GetReferrers() || reported.GetUnread() || lastPush.At.After(reported.GetSince().AsTime())):
+		p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision(), Digest: lastPush.Digest, At: lastPush.At})
+	case reported != nil && !reported.GetReferrers(): // keep what is reported
 	case rec != nil && !p.isRegistryDown(err):
 		p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision(), Unread: true})
 	}
@@ -88,9 +88,9 @@ func (p *Publisher) isRegistryDown(err error) bool {
 	return p.Checks.State().Err != nil || errors.Is(err, registry.ErrUnavailable)
 }
 
-// referrersPublished notes the result of an attempt to publish new referrers. The image is delivered even if
+// noteReferrersResult notes the result of an attempt to publish new referrers. The image is delivered even if
 // its signatures are not published.
-func (p *Publisher) referrersPublished(ref catalog.Ref, rec *catalogv1.Record, err error) {
+func (p *Publisher) noteReferrersResult(ref catalog.Ref, rec *catalogv1.Record, err error) {
 	switch {
 	case err == nil:
 		p.Refs.EndPublishReferrers(ref)

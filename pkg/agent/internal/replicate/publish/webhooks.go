@@ -20,23 +20,23 @@ const (
 
 // Webhooks has the results of the registries' notifications. Safe for concurrent use.
 type Webhooks struct {
-	mu       sync.Mutex
-	accepted time.Time // the last one
-	refused  time.Time // the last one
-	since    time.Time // the first one of those that are reported
-	count    int       // of those
-	kind     string    // of the last one, as fanout_webhooks_refused_total counts it
-	why      string    // of the last one, in words
-	warned   map[string]time.Time
-	Stored   time.Time // the last acceptance that the store knows of
-	missed   time.Time // when the last push was published of which no notification had come
-	next     chan struct{}
+	mu           sync.Mutex
+	acceptedAt   time.Time // the last one
+	refusedAt    time.Time // the last one
+	refusedSince time.Time // the first one of those that are reported
+	refusedCount int       // of those
+	refusalKind  string    // of the last one, as fanout_webhooks_refused_total counts it
+	refusalText  string    // of the last one, in words
+	warnedAt     map[string]time.Time
+	Stored       time.Time // the last acceptance that the store knows of
+	missedAt     time.Time // when the last push was published of which no notification had come
+	nextAccepted chan struct{}
 }
 
 const (
 	acceptedKey = "webhook accepted"
-	// storeAcceptedEvery is how often the store is told that webhooks come.
-	storeAcceptedEvery = time.Hour
+	// storeAcceptedInterval is how often the store is told that webhooks come.
+	storeAcceptedInterval = time.Hour
 	// FirstSweepTime is how long after the first sweep its pushes are published.
 	FirstSweepTime = time.Minute
 )
@@ -50,19 +50,19 @@ func (p *Publisher) WebhookAccepted() {
 	}
 }
 
-// pushMissed notes that a push was found without a notification. It does not count pushes that the first
+// noteMissedPush notes that a push was found without a notification. It does not count pushes that the first
 // sweep finds: they may have been announced while the agent was stopped.
-func (p *Publisher) pushMissed() {
+func (p *Publisher) noteMissedPush() {
 	swept := p.Checks.State().SweptSince
 	if !swept.IsZero() && time.Since(swept) > FirstSweepTime {
-		p.Webhooks.miss()
+		p.Webhooks.noteMissed()
 	}
 }
 
 // PolledAt returns when the registry was last compared with the catalog, if headquarters' registry sends no
 // notifications. Newer pushes are then unknown. Otherwise it returns the zero time.
 func (p *Publisher) PolledAt() time.Time {
-	if p.Registry == nil || !p.Config.Headquarters() || p.Config.Registry.Type == "embedded" || p.Webhooks.come() {
+	if p.Registry == nil || !p.Config.Headquarters() || p.Config.Registry.Type == "embedded" || p.Webhooks.areArriving() {
 		return time.Time{}
 	}
 	return p.Checks.State().Compared
@@ -72,12 +72,12 @@ func (p *Publisher) PolledAt() time.Time {
 func (w *Webhooks) Accept(now time.Time) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.accepted = now
-	if w.next != nil {
-		close(w.next)
-		w.next = nil
+	w.acceptedAt = now
+	if w.nextAccepted != nil {
+		close(w.nextAccepted)
+		w.nextAccepted = nil
 	}
-	if now.Sub(w.Stored) < storeAcceptedEvery {
+	if now.Sub(w.Stored) < storeAcceptedInterval {
 		return false
 	}
 	w.Stored = now
@@ -88,21 +88,21 @@ func (w *Webhooks) Accept(now time.Time) bool {
 func (w *Webhooks) AcceptedSince(t time.Time) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.accepted.After(t)
+	return w.acceptedAt.After(t)
 }
 
-// Arrive waits until a webhook is accepted after a time, and reports whether that happened before ctx ended.
-func (w *Webhooks) Arrive(ctx context.Context, since time.Time) bool {
+// AwaitAccepted waits until a webhook is accepted after a time, and reports whether that happened before ctx ended.
+func (w *Webhooks) AwaitAccepted(ctx context.Context, since time.Time) bool {
 	for {
 		w.mu.Lock()
-		if w.accepted.After(since) {
+		if w.acceptedAt.After(since) {
 			w.mu.Unlock()
 			return true
 		}
-		if w.next == nil {
-			w.next = make(chan struct{}) // closed when the next one is accepted
+		if w.nextAccepted == nil {
+			w.nextAccepted = make(chan struct{}) // closed when the next one is accepted
 		}
-		next := w.next
+		next := w.nextAccepted
 		w.mu.Unlock()
 		select {
 		case <-ctx.Done():
@@ -112,47 +112,47 @@ func (w *Webhooks) Arrive(ctx context.Context, since time.Time) bool {
 	}
 }
 
-// miss notes that the sweep found a push without a notification.
-func (w *Webhooks) miss() {
+// noteMissed notes that the sweep found a push without a notification.
+func (w *Webhooks) noteMissed() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.missed = time.Now()
+	w.missedAt = time.Now()
 }
 
-// come reports whether the registry sends notifications: one came since the sweep last found a push without
+// areArriving reports whether the registry sends notifications: one came since the sweep last found a push without
 // one.
-func (w *Webhooks) come() bool {
+func (w *Webhooks) areArriving() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.accepted.After(w.missed)
+	return w.acceptedAt.After(w.missedAt)
 }
 
-// refuse notes a refusal, and reports whether it should be logged.
-func (w *Webhooks) refuse(reason, why string) bool {
+// noteRefused notes a refusal, and reports whether it should be logged.
+func (w *Webhooks) noteRefused(kind, why string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now := time.Now()
-	if !w.currentLocked(now) {
-		w.since = now
-		w.count = 0
+	if !w.isRefusingLocked(now) {
+		w.refusedSince = now
+		w.refusedCount = 0
 	}
-	w.refused = now
-	w.kind = reason
-	w.why = why
-	w.count++
-	if last, ok := w.warned[reason]; ok && now.Sub(last) < WebhookWarnEvery {
+	w.refusedAt = now
+	w.refusalKind = kind
+	w.refusalText = why
+	w.refusedCount++
+	if last, ok := w.warnedAt[kind]; ok && now.Sub(last) < WebhookWarnEvery {
 		return false
 	}
-	if w.warned == nil {
-		w.warned = map[string]time.Time{}
+	if w.warnedAt == nil {
+		w.warnedAt = map[string]time.Time{}
 	}
-	w.warned[reason] = now
+	w.warnedAt[kind] = now
 	return true
 }
 
-// currentLocked reports whether the last refusal is still reported. The caller holds mu.
-func (w *Webhooks) currentLocked(now time.Time) bool {
-	return !w.refused.IsZero() && (w.refused.After(w.accepted) || now.Sub(w.refused) < WebhookRecent)
+// isRefusingLocked reports whether the last refusal is still reported. The caller holds mu.
+func (w *Webhooks) isRefusingLocked(now time.Time) bool {
+	return !w.refusedAt.IsZero() && (w.refusedAt.After(w.acceptedAt) || now.Sub(w.refusedAt) < WebhookRecent)
 }
 
 // Refusal describes the webhooks that are refused now.
@@ -167,19 +167,19 @@ type Refusal struct {
 func (w *Webhooks) Refusal() Refusal {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if !w.currentLocked(time.Now()) {
+	if !w.isRefusingLocked(time.Now()) {
 		return Refusal{}
 	}
-	return Refusal{Since: w.since, Count: w.count, Kind: w.kind, Why: w.why}
+	return Refusal{Since: w.refusedSince, Count: w.refusedCount, Kind: w.refusalKind, Why: w.refusalText}
 }
 
 // WebhookRefused notes a webhook that was refused. from is the sender's address.
-func (p *Publisher) WebhookRefused(reason, why, from string) {
+func (p *Publisher) WebhookRefused(kind, why, from string) {
 	if host, _, err := net.SplitHostPort(from); err == nil {
 		why += "; it came from " + host
 	}
-	p.Counts.Webhooks.WithLabelValues(reason).Inc()
-	if p.Webhooks.refuse(reason, why) {
+	p.Counts.Webhooks.WithLabelValues(kind).Inc()
+	if p.Webhooks.noteRefused(kind, why) {
 		p.Logger.Warn("refused a registry's webhook; the sweep will find its pushes", "reason", why)
 	}
 }

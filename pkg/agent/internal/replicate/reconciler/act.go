@@ -232,7 +232,7 @@ func (k *Reconciler) adopt(ctx context.Context, f *facts, v reconcile.Verdict) e
 		}
 		// A client may have overwritten the list of referrers; its notification may be what led here. So
 		// those that are missing are entered again.
-		if _, err := k.Publisher.ForgetLost(ctx, f.ref, unlisted); err != nil {
+		if _, err := k.Publisher.ForgetLostReferrers(ctx, f.ref, unlisted); err != nil {
 			return err
 		}
 	}

@@ -38,7 +38,7 @@ type Tree interface {
 // OwnRecords knows about the records that this site publishes. *publish.Publisher implements it.
 type OwnRecords interface {
 	AwaitPublish(catalog.Ref)
-	HasReferrerNews(repo string) bool
+	HasRecentReferrerChange(repo string) bool
 }
 
 // Follower puts refs into the queue when the catalog or the group changes.
@@ -290,7 +290,7 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 	case !delivered:
 		f.Refs.Want(ref, wanted.GetRevision())
 		f.Queue.Renew(queue.KeyOf(ref))
-	case justPublished && f.Own.HasReferrerNews(ref.Repository):
+	case justPublished && f.Own.HasRecentReferrerChange(ref.Repository):
 		// A referrer that was pushed just before this record was published did not belong to any record then.
 		f.Queue.Add(queue.KeyOf(ref))
 	}

@@ -66,7 +66,7 @@ func (k *Reconciler) gather(f *facts, observed string) {
 		Shadow: k.Desired.Shadows(f.ref.Repository),
 		Frozen: f.freeze != nil,
 
-		Overwritten:  k.Publisher.Overwritten(f.ref, f.wanted, f.state, observed),
+		Overwritten:  k.Publisher.HasOverwrittenPush(f.ref, f.wanted, f.state, observed),
 		Announced:    k.Announced.Expects(f.key, observed),
 		Deletion:     snap.Deletion(f.ref, k.Config.Site),
 		HasPushTimes: k.Config.Registry.Type == registry.TypeHarbor,

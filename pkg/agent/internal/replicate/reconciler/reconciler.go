@@ -83,7 +83,7 @@ type Deliverer interface {
 
 // Publisher changes the catalog. *publish.Publisher implements it.
 type Publisher interface {
-	Overwritten(ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, observed string) bool
+	HasOverwrittenPush(ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, observed string) bool
 	AwaitsPush(k queue.Key, observed string) bool
 	UnlistedReferrers(context.Context, catalog.Ref, *catalogv1.Record) ([]*catalogv1.Descriptor, error)
 
@@ -100,7 +100,7 @@ type Publisher interface {
 	ManifestPushed(ctx context.Context, repo, digest string) error
 	PublishReferrers(context.Context, catalog.Ref, *catalogv1.Record) (changed bool, unlisted []*catalogv1.Descriptor, err error)
 	SyncReferrers(context.Context, catalog.Ref, *catalogv1.Record) (changed bool, err error)
-	ForgetLost(ctx context.Context, ref catalog.Ref, unlisted []*catalogv1.Descriptor) (int, error)
+	ForgetLostReferrers(ctx context.Context, ref catalog.Ref, unlisted []*catalogv1.Descriptor) (int, error)
 }
 
 // Sharing finds out which members use this registry, too. *sharing.Detector implements it.

@@ -130,19 +130,21 @@ func (s *site) did(action string) error {
 	return nil
 }
 
-func (s *site) Observe(context.Context, catalog.Ref) (string, error)               { return s.shows, nil }
-func (s *site) IsListed(context.Context, catalog.Ref) (bool, error)                { return false, nil }
-func (s *site) IsIntact(context.Context) (bool, error)                             { return !s.wiped, nil }
-func (s *site) Distrusted(catalog.Ref, refs.Stored, string) bool                   { return s.lost }
-func (s *site) IsFromBeforeLoss(st refs.Stored) bool                               { return s.lost && st.Known }
-func (s *site) Expects(queue.Key, string) bool                                     { return false }
-func (s *site) Get(queue.Key) (a publish.Announcement, ok bool)                    { return a, false }
-func (s *site) NoteServed(queue.Key, string, time.Time)                            {}
-func (s *site) AwaitsPush(queue.Key, string) bool                                  { return false }
-func (s *site) NoteSkipped(*catalogv1.Record) error                                { return nil }
-func (s *site) FetchSkipped(context.Context, catalog.Ref) error                    { return nil }
-func (s *site) FetchAhead(context.Context, catalog.Ref) error                      { return nil }
-func (*site) Overwritten(catalog.Ref, *catalogv1.Record, refs.Stored, string) bool { return false }
+func (s *site) Observe(context.Context, catalog.Ref) (string, error) { return s.shows, nil }
+func (s *site) IsListed(context.Context, catalog.Ref) (bool, error)  { return false, nil }
+func (s *site) IsIntact(context.Context) (bool, error)               { return !s.wiped, nil }
+func (s *site) Distrusted(catalog.Ref, refs.Stored, string) bool     { return s.lost }
+func (s *site) IsFromBeforeLoss(st refs.Stored) bool                 { return s.lost && st.Known }
+func (s *site) Expects(queue.Key, string) bool                       { return false }
+func (s *site) Get(queue.Key) (a publish.Announcement, ok bool)      { return a, false }
+func (s *site) NoteServed(queue.Key, string, time.Time)              {}
+func (s *site) AwaitsPush(queue.Key, string) bool                    { return false }
+func (s *site) NoteSkipped(*catalogv1.Record) error                  { return nil }
+func (s *site) FetchSkipped(context.Context, catalog.Ref) error      { return nil }
+func (s *site) FetchAhead(context.Context, catalog.Ref) error        { return nil }
+func (*site) HasOverwrittenPush(catalog.Ref, *catalogv1.Record, refs.Stored, string) bool {
+	return false
+}
 
 func (*site) MarkIfOld(context.Context, catalog.Ref, refs.Stored, reconcile.Input) (bool, error) {
 	return false, nil

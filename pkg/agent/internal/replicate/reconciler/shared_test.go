@@ -23,7 +23,7 @@ func (n laggingNode) Sync(context.Context) error { return n.sync() }
 
 func (*site) CheckTurn(context.Context, *catalogv1.Record) error { return nil }
 
-func (*site) ForgetLost(context.Context, catalog.Ref, []*catalogv1.Descriptor) (int, error) {
+func (*site) ForgetLostReferrers(context.Context, catalog.Ref, []*catalogv1.Descriptor) (int, error) {
 	return 0, nil
 }
 

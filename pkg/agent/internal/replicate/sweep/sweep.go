@@ -260,7 +260,7 @@ func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
 	s.queueMissing()
 	s.requests = s.pace.Asked
 	s.wholeRequests = s.pace.Asked
-	if err := s.Publisher.DropOrphaned(ctx); err != nil && ctx.Err() == nil {
+	if err := s.Publisher.DropOrphanedDeletions(ctx); err != nil && ctx.Err() == nil {
 		s.Logger.Warn("deletions of removed sites stay listed until the next sweep", "error", err)
 	}
 	if s.unavailable != nil {
