@@ -7,8 +7,9 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// The capacity of a link is measured during the download of a blob, since small requests say little about it. The
-// pacer's rate is not enough: one slow answer lowers that, and after deltas alone nothing would correct it.
+// The capacity of a link is the rate that it carries without any limit. It is measured during the download of
+// a blob, since small requests show little about it. The rate that the pacer has found is not enough: one slow
+// answer lowers that rate, and if only deltas follow, nothing corrects it.
 
 const (
 	// A sample needs minSampleTime and sampleTrips round trips, or else ampleSampleBytes bytes. While its rate is still growing, it
@@ -32,30 +33,35 @@ type sample struct {
 	recentRate, earlierRate float64 // bytes per second in the two steps before
 }
 
-// span is a time during which content arrives.
+// span is a period during which content arrives. It lasts from began until now.
 type span struct {
 	began       time.Time
 	bytesBefore int64 // the bytes that had arrived at that time
 }
 
+// rate returns the bytes per second during the span. arrived is the current value of the byte counter.
 func (s span) rate(arrived int64) float64 {
 	return float64(arrived-s.bytesBefore) / max(time.Since(s.began), time.Millisecond).Seconds()
 }
 
-// measure records a message of n bytes of a download from outside the group. last is true if it completes the blob.
+// measure adds a message of n bytes to the sample of a download from outside the group. It updates the link's
+// capacity if the sample is good enough. isLast is true if the message completes the blob.
 func (s *scheduler) measure(current *sample, n int64, isLast bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	now := span{time.Now(), s.pacer.arrivedBytes}
 	if current.whole.began.IsZero() {
 		*current = sample{whole: now, step: now}
 		return
 	}
+
 	current.received += n
 	steadyAfter := max(minSampleTime, sampleTrips*s.pacer.roundTrip)
 	if time.Since(current.step.began) >= steadyAfter/4 {
 		current.earlierRate, current.recentRate, current.step = current.recentRate, current.step.rate(s.pacer.arrivedBytes), now
 	}
+
 	took := time.Since(current.whole.began)
 	perSecond := current.whole.rate(s.pacer.arrivedBytes)
 	isAmple := current.received >= ampleSampleBytes
@@ -66,13 +72,17 @@ func (s *scheduler) measure(current *sample, n int64, isLast bool) {
 	if limit := s.lowestLimit(Rank{}); limit != rate.Inf && perSecond >= 0.8*float64(limit) {
 		return // it shows only the limit
 	}
+
 	lastStepIsFaster := current.recentRate > startGain*perSecond
-	if lastStepIsFaster { // one fast step alone may be what was buffered during a stall
+	// One fast step alone may only be content that was buffered during a stall. So the slower of the last two
+	// steps counts.
+	if lastStepIsFaster {
 		perSecond = max(perSecond, min(current.recentRate, current.earlierRate))
 	}
 
-	// A link carries at least what has arrived. But a short download is also slow while its connections speed up, and while
-	// a processor at either end is busy.
+	// A link carries at least the rate that was observed, so it is safe to raise the capacity. Lowering it
+	// needs a long sample, because a short download is also slow while its connections speed up, and while a
+	// processor at either end is busy.
 	raises := int64(perSecond) > s.knownCapacity()
 	isSteady := took >= steadyAfter && !lastStepIsFaster
 	var isUsable bool
@@ -88,13 +98,15 @@ func (s *scheduler) measure(current *sample, n int64, isLast bool) {
 		// deltas on a link that it has not measured.
 		isUsable = isLast && s.pacer.isLong()
 	}
+
 	if isUsable {
 		s.measuredRate = int64(perSecond)
 		s.measuredAt = now.began
 	}
 }
 
-// knownCapacity returns the bytes per second that the link carries without limits, or 0. The caller holds the lock.
+// knownCapacity returns the bytes per second that the link carries without limits. It returns 0 if there is no
+// valid measurement. The caller holds s.mu.
 func (s *scheduler) knownCapacity() int64 {
 	if time.Since(s.measuredAt) >= capacityLifetime {
 		return 0
@@ -102,7 +114,8 @@ func (s *scheduler) knownCapacity() int64 {
 	return s.measuredRate
 }
 
-// Measurement returns the bytes per second that the link was last seen to carry without limits, or 0, and how long ago.
+// Measurement returns the bytes per second that the link was last measured to carry without limits, and the
+// age of that measurement. perSecond is 0 if there is no valid measurement.
 func (f *Fetcher) Measurement() (perSecond int64, age time.Duration) {
 	f.link.mu.Lock()
 	defer f.link.mu.Unlock()
@@ -117,7 +130,7 @@ func (f *Fetcher) SetMeasurement(perSecond int64, age time.Duration) {
 	f.link.measuredAt = time.Now().Add(-age)
 }
 
-// linkRate is Fetcher.LinkRate. Until a large blob has crossed the link, the pacer's rate is all that is known.
+// linkRate implements Fetcher.LinkRate. Until a large blob has crossed the link, it uses the pacer's rate.
 func (s *scheduler) linkRate() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -128,10 +141,12 @@ func (s *scheduler) linkRate() int64 {
 	return perSecond
 }
 
-// capacity returns the bytes per second that the link and its limits let pass for a rank, or 0 if that is not known.
+// capacity returns the bytes per second that the link and its limits allow for content of a rank. It returns 0
+// if the link has neither a measurement nor a limit.
 func (s *scheduler) capacity(r Rank) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	maxRate := s.lowestLimit(r)
 	if measured := s.knownCapacity(); measured > 0 {
 		maxRate = min(maxRate, rate.Limit(measured))
@@ -142,12 +157,15 @@ func (s *scheduler) capacity(r Rank) int64 {
 	return max(int64(maxRate), 1)
 }
 
+// isLimited reports whether the configured limit or the budget applies to content of a rank.
 func (s *scheduler) isLimited(r Rank) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.lowestLimit(r) != rate.Inf
 }
 
+// lowestLimit returns the lowest rate limit that applies to content of a rank, or rate.Inf. The caller holds
+// s.mu.
 func (s *scheduler) lowestLimit(r Rank) rate.Limit {
 	lowest := rate.Inf
 	if s.configuredLimit.applies() {

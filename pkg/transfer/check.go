@@ -24,8 +24,8 @@ func checkDigest(d string) error {
 	return nil
 }
 
-// checkCaller requires a complete caller and purpose, with names of limited length. Authorize decides whether
-// they are true.
+// checkCaller requires a complete caller and purpose, with names of limited length. It checks only their form.
+// ServerConfig.Authorize verifies the caller's identity and rights.
 func checkCaller(caller *transferv1.Caller, purpose *transferv1.Purpose) error {
 	if caller.GetSite() == "" || caller.GetGroup() == "" {
 		return fmt.Errorf("%w: caller has no group or site", ErrInvalid)
@@ -33,11 +33,13 @@ func checkCaller(caller *transferv1.Caller, purpose *transferv1.Purpose) error {
 	if purpose == nil {
 		return fmt.Errorf("%w: no purpose", ErrInvalid)
 	}
+
 	for _, s := range []string{caller.GetGroup(), caller.GetSite(), purpose.GetRepository(), purpose.GetTag()} {
 		if len(s) > maxName {
 			return fmt.Errorf("%w: a name of %d bytes, at most %d", ErrInvalid, len(s), maxName)
 		}
 	}
+
 	if purpose.GetRepository() == "" {
 		return fmt.Errorf("%w: purpose has no repository", ErrInvalid)
 	}
@@ -68,6 +70,7 @@ func checkFetch(req *transferv1.FetchRequest) (end int64, err error) {
 	if err := checkDigest(req.GetDigest()); err != nil {
 		return 0, err
 	}
+
 	size := req.GetSize()
 	off := req.GetOffset()
 	length := req.GetLength()

@@ -53,9 +53,9 @@ func ServerOptions() []grpc.ServerOption {
 		grpc.MaxRecvMsgSize(MaxMessage),
 		grpc.MaxSendMsgSize(MaxMessage),
 		grpc.MaxConcurrentStreams(1024),
-		// A server's ping waits behind all content that it has sent, and a client that only reads sends
-		// nothing else. So it only frees the connections of clients that are long gone. Streams that must
-		// notice a dead client have heartbeats.
+		// A server's ping waits behind all content that the server has sent, and a client that only reads
+		// sends nothing else. So these pings only serve to free the connections of clients that are long gone.
+		// Streams that must notice a dead client have heartbeats.
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: time.Minute, Timeout: 2 * DefaultSlowReader}),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{
 			MinTime:             KeepaliveTime / 2,
@@ -96,10 +96,11 @@ func DialOptions() []grpc.DialOption {
 	}
 }
 
-// buffers holds buffers for pieces. As a mem.BufferPool it gets a buffer back from gRPC only when its last
-// byte was sent, which may be long after SendMsg returned.
+// buffers is the pool of buffers for pieces. It is a mem.BufferPool, so gRPC returns a buffer to it when the
+// last byte was sent. That may be long after SendMsg has returned.
 var buffers piecePool
 
+// piecePool is a pool of buffers of the size of a piece.
 type piecePool struct{ pool sync.Pool }
 
 // Get returns a buffer of length n ≤ store.PieceSize. Small ones are not pooled, since a parent may send thousands of
@@ -108,6 +109,7 @@ func (p *piecePool) Get(n int) *[]byte {
 	if n <= store.PieceSize/8 {
 		return new(make([]byte, n))
 	}
+
 	b, ok := p.pool.Get().(*[]byte)
 	if !ok {
 		s := make([]byte, store.PieceSize)
@@ -172,21 +174,22 @@ type codec struct{ encoding.CodecV2 }
 
 func newCodec() encoding.CodecV2 { return codec{encoding.GetCodecV2("proto")} }
 
-// outgoingPiece is a FetchResponse to send. It is not a proto.Message, so a server made without ServerOptions
-// fails with an error instead of sending nothing.
+// outgoingPiece is a FetchResponse to send. It is deliberately not a proto.Message, so a server that was made
+// without ServerOptions fails with an error instead of sending nothing.
 type outgoingPiece struct {
 	off  int64
 	crc  uint32
 	data mem.Buffer
 }
 
-// Marshal encodes an outgoing message as a header (offset, CRC, tag and length of the data) followed by the
-// data itself.
+// Marshal encodes an outgoingPiece as a header (offset, CRC, tag and length of the data) followed by the data
+// itself. It leaves other messages to the proto codec.
 func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 	p, ok := v.(*outgoingPiece)
 	if !ok {
 		return c.CodecV2.Marshal(v)
 	}
+
 	head := make([]byte, 0, 32)
 	head = protowire.AppendTag(head, fieldOffset, protowire.VarintType)
 	head = protowire.AppendVarint(head, uint64(p.off))
@@ -194,22 +197,25 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 	head = protowire.AppendVarint(head, uint64(p.crc))
 	head = protowire.AppendTag(head, fieldData, protowire.BytesType)
 	head = protowire.AppendVarint(head, uint64(p.data.Len()))
+
 	p.data.Ref() // gRPC frees one reference; the sender keeps its own
 	return mem.BufferSlice{mem.SliceBuffer(head), p.data}, nil
 }
 
-// Unmarshal references the part of the message that holds the piece's data instead of copying it. Messages of
-// an unusual form are decoded by proto, so both ways accept the same messages.
+// Unmarshal decodes a piece without copying its data: the piece references that part of gRPC's buffers.
+// Messages of an unusual form are left to the proto codec, so both codecs accept the same messages.
 func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	p, ok := v.(*piece)
 	if !ok {
 		return c.CodecV2.Unmarshal(data, v)
 	}
+
 	p.free()
 	proto.Reset(p.FetchResponse)
 	if p.decode(data) {
 		return nil
 	}
+
 	p.free()
 	return c.CodecV2.Unmarshal(data, p.FetchResponse)
 }
@@ -221,8 +227,8 @@ const (
 	fieldCRC    = 3
 )
 
-// decode reads a message in which each of these fields occurs at most once and no other does, as in every
-// FetchResponse with data. For any other message it returns false.
+// decode reads a message that has only the fields offset, data and CRC, each at most once. Every FetchResponse
+// with data has this form. For any other message decode returns false.
 func (p *piece) decode(data mem.BufferSlice) bool {
 	c := cursor{bufs: data, left: data.Len()}
 	var seen [4]bool
@@ -232,10 +238,12 @@ func (p *piece) decode(data mem.BufferSlice) bool {
 			return false
 		}
 		seen[tag>>3] = true
+
 		n, ok := c.varint() // a value, or the length of data
 		if !ok {
 			return false
 		}
+
 		switch tag {
 		case fieldOffset<<3 | uint64(protowire.VarintType):
 			p.Offset = int64(n)
@@ -260,11 +268,13 @@ type cursor struct {
 	left int
 }
 
+// byte reads the next byte. It returns false at the end of the data.
 func (c *cursor) byte() (byte, bool) {
 	for len(c.bufs) > 0 && c.pos == c.bufs[0].Len() {
 		c.bufs = c.bufs[1:]
 		c.pos = 0
 	}
+
 	if len(c.bufs) == 0 {
 		return 0, false
 	}
@@ -274,6 +284,8 @@ func (c *cursor) byte() (byte, bool) {
 	return b, true
 }
 
+// varint reads a protobuf varint of at most 63 bits. It returns false if the data ends first, or if the number
+// is longer.
 func (c *cursor) varint() (uint64, bool) {
 	var v uint64
 	for shift := 0; shift < 63; shift += 7 {
@@ -289,7 +301,7 @@ func (c *cursor) varint() (uint64, bool) {
 	return 0, false // negative or too long: left to proto
 }
 
-// take appends references to the next n ≤ left bytes.
+// take appends references to the next n bytes to out. n must not exceed c.left.
 func (c *cursor) take(out mem.BufferSlice, n int) mem.BufferSlice {
 	c.left -= n
 	for n > 0 {

@@ -8,7 +8,8 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// Delta names a delta between two blobs. A delta is content like any other, with a digest of its own.
+// Delta identifies a delta: the difference between a blob that a site needs (the target) and a similar blob
+// that it already has (the base). A delta is transferred like any other blob, and has a digest of its own.
 type Delta struct {
 	Base, Target string // digests
 	TargetSize   int64
@@ -17,7 +18,7 @@ type Delta struct {
 	BaseRepository, BaseRoot string
 }
 
-// DeltaOf returns the Delta of a message, which may be nil.
+// DeltaOf converts a message to a Delta. It returns the zero Delta if d is nil.
 func DeltaOf(d *transferv1.Delta) Delta {
 	return Delta{
 		Base:           d.GetBase(),
@@ -44,11 +45,13 @@ func (d Delta) Message() *transferv1.Delta {
 	}
 }
 
-// Deltas makes deltas for other sites, or finds them further up. The server has checked that the caller may read the
-// target, but not the base. Its methods return ErrNotFound if there is no such delta.
+// Deltas makes deltas for other sites, or finds them further up the tree. Before it calls a method, the server
+// has checked that the caller may read the target. It has not checked that for the base. The methods return
+// ErrNotFound if there is no such delta.
 type Deltas interface {
+	// Offer describes the requested delta.
 	Offer(context.Context, *transferv1.OfferDeltaRequest) (*transferv1.OfferDeltaResponse, error)
-	// Confirm returns an error unless the requested digest is that of the requested delta.
+	// Confirm returns an error unless the requested digest is the digest of the requested delta.
 	Confirm(context.Context, *transferv1.FetchRequest) error
 }
 
@@ -61,6 +64,7 @@ func (s *Server) OfferDelta(ctx context.Context, req *transferv1.OfferDeltaReque
 	if err != nil {
 		return nil, toStatus(err)
 	}
+
 	rank := s.remoteRank(&transferv1.FetchRequest{Purpose: req.GetPurpose(), Priority: req.GetPriority()})
 	req.Priority = rank.Priority
 	if !s.cfg.Fellow(req.GetCaller()) {
@@ -68,6 +72,7 @@ func (s *Server) OfferDelta(ctx context.Context, req *transferv1.OfferDeltaReque
 			return nil, toStatus(err)
 		}
 	}
+
 	offer, err := s.cfg.Deltas.Offer(ctx, req)
 	return offer, toStatus(err)
 }
@@ -97,10 +102,13 @@ func (s *Server) authorizeDelta(ctx context.Context, caller *transferv1.Caller, 
 	return s.cfg.Authorize(ctx, caller, purpose, true, target)
 }
 
-// Stops returns the StoppedError of this site's link if that stops content of a priority now, and otherwise nil.
+// Stops returns a StoppedError if the budget of this site's link currently stops content of the given
+// priority. Otherwise it returns nil.
 func (f *Fetcher) Stops(p transferv1.Priority) error { return f.link.stopError(Rank{Priority: p}) }
 
-// countLink counts the bytes that a flight has received from outside the group, once it is known what they were for.
+// countLink adds the bytes that the flight has received from outside the group to the link's metric. The label
+// depends on whether this site rebuilds a blob from a delta or only forwards the delta. Until that is known,
+// the bytes of a delta stay in uncountedBytes.
 func (fl *flight) countLink() {
 	reason := linkBlob
 	if fl.request(0).Delta != (Delta{}) {

@@ -1,13 +1,14 @@
 // Package transfer moves blobs between agents, in pieces, over gRPC.
 //
-// [Server] answers other agents. It sends a blob from the spool, from the site's own registry, or from a
-// fetch that is still running. [Fetcher] asks other agents. It runs one fetch (a flight) per digest for all
-// callers, writes the pieces to the spool and, when a link breaks, continues with the missing pieces, from
-// another source if necessary.
+// [Server] answers other agents. It sends a blob from the spool (the agent's disk cache), from the site's own
+// registry, or from a fetch that is still running. [Fetcher] requests blobs from other agents. It runs one fetch per
+// digest, called a flight, which all callers share. A flight writes the pieces to the spool. When a link breaks, it
+// continues with the missing pieces, from another source if necessary.
 //
-// The package does not decide which blobs are needed, which sites to ask or who may read what: functions in
-// the configurations do. It does not retry forever: a flight without progress in several rounds ends with an
-// error, and the caller's work queue retries. It uses the registry only through [Local].
+// The package does not decide which blobs are needed, which sites to ask or who may read what. Functions in
+// [FetcherConfig] and [ServerConfig] decide that. It does not retry forever: a flight that makes no progress in several
+// rounds over its sources ends with an error, and the caller's work queue retries. It uses the registry only through
+// [Local].
 //
 // Everything exported is safe for concurrent use. Flights are goroutines of [Fetcher.Run] and end with it;
 // the spool keeps their pieces.
@@ -20,8 +21,9 @@
 //     content, or content of a flight that is not fetching from another member, and a flight marks itself
 //     before it asks a member. So members cannot wait for each other in a circle, and a member may wait for
 //     as long as a queue, a limit or a link takes.
-//   - Ranges are requested in order, so that a site can follow its source closely. From outside the group
-//     only as much is requested as the link carries in a moment, and under a limit only when it has paid for all
-//     earlier requests.
-//   - Once a blob has a slot and space in the spool, it waits only in the scheduler, in the order of its [Rank].
+//   - Ranges are requested in order, so that a site can follow its source closely. From outside the group, a site
+//     requests only as much as the link carries in a short time. Under a rate limit, it sends a request only when
+//     the limit has allowed the bytes of all earlier requests.
+//   - Once a blob has a slot (the number of running flights is limited) and space in the spool, it waits only in the
+//     scheduler of the link, in the order of its [Rank].
 package transfer

@@ -27,12 +27,13 @@ func segmentSize(size int64) int64 {
 	return 8 << 20
 }
 
-// segments distributes the missing ranges in order.
+// segments is the list of missing ranges, from which the streams of a download take their work in order.
 type segments struct {
 	mu      sync.Mutex
 	pending []store.Range
 }
 
+// newSegments cuts the missing ranges at the multiples of segmentBytes.
 func newSegments(missing []store.Range, segmentBytes int64) *segments {
 	s := new(segments)
 	for _, r := range missing {
@@ -46,13 +47,15 @@ func newSegments(missing []store.Range, segmentBytes int64) *segments {
 	return s
 }
 
-// next returns the first missing range, up to the next multiple of `most`, which is a multiple of a block.
+// next removes and returns the first missing range, up to the next offset that is a multiple of maxBytes.
+// maxBytes must be a multiple of blockSize. next returns false if no range is left.
 func (s *segments) next(maxBytes int64) (store.Range, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.pending) == 0 {
 		return store.Range{}, false
 	}
+
 	r := s.pending[0]
 	maxBytes -= r.Off % maxBytes
 	if r.Len > maxBytes {
@@ -60,6 +63,7 @@ func (s *segments) next(maxBytes int64) (store.Range, bool) {
 		r.Len = maxBytes
 		return r, true
 	}
+
 	s.pending = s.pending[1:]
 	return r, true
 }
@@ -98,18 +102,23 @@ func (fl *flight) downloadFrom(src Source, req Request) error {
 	return fl.withSource(src, func(ctx context.Context) error { return fl.download(ctx, src, req, nil) })
 }
 
-// withSource makes src the source of the flight, and calls get with a context that Reroute ends.
+// withSource makes src the current source of the flight, and calls get. Fetcher.Reroute and a request to yield
+// (see yield.go) cancel the context of get. withSource then returns errRerouted in a *localError.
 func (fl *flight) withSource(src Source, get func(context.Context) error) error {
 	ctx, reroute := context.WithCancelCause(fl.ctx)
 	defer reroute(nil)
+
 	fl.mu.Lock()
 	fl.source = src
 	fl.lastErr = nil
 	fl.cancelDownload = reroute
 	fl.mu.Unlock()
+
+	// A request to yield may have come before cancelDownload was set.
 	if len(fl.yieldRequest) > 0 {
 		return &localError{errRerouted}
 	}
+
 	err := get(ctx)
 	if err != nil && errors.Is(context.Cause(ctx), errRerouted) {
 		return &localError{errRerouted}
@@ -117,15 +126,18 @@ func (fl *flight) withSource(src Source, get func(context.Context) error) error 
 	return err
 }
 
-// download requests what is missing, until enough returns true.
+// download requests the missing ranges from src, until the blob is complete or hasEnough returns true.
+// hasEnough may be nil.
 //
-// It starts with one stream; the others start when the source has proven that it can send the blob. A blob that
-// overtakes others starts with all of them, or those would fill the link again during the first request.
+// It starts with one stream. The other streams start when the source has proven that it can send the blob. But
+// a blob that overtakes other blobs starts with all its streams, because the other blobs would otherwise fill
+// the link again during its first request.
 func (fl *flight) download(ctx context.Context, src Source, req Request, hasEnough func() bool) error {
 	client, err := fl.fetcher.cfg.Dial(ctx, src.Addr)
 	if err != nil {
 		return fmt.Errorf("dialling: %w", err)
 	}
+
 	fl.fromMember.Store(!src.Upstream)
 	defer fl.fromMember.Store(false)
 	peer := fl.fetcher.peers.acquire(src.Addr)
@@ -140,11 +152,14 @@ func (fl *flight) download(ctx context.Context, src Source, req Request, hasEnou
 		hasEnough: hasEnough,
 		segments:  newSegments(fl.assembler.missing(fl.content), fl.segmentSize()),
 	}
+
 	group, ctx := errgroup.WithContext(ctx)
 	d.hasSegments, d.markDrained = context.WithCancel(ctx)
 	defer d.markDrained()
 	d.admitCtx, d.stopAdmitting = context.WithCancelCause(ctx)
 	defer d.stopAdmitting(nil)
+
+	// starter returns a function that starts the streams with the numbers from..to-1, at its first call.
 	streams := fl.fetcher.cfg.Streams
 	starter := func(from, to int) func() {
 		return sync.OnceFunc(func() {
@@ -160,6 +175,7 @@ func (fl *flight) download(ctx context.Context, src Source, req Request, hasEnou
 		fl.markStarted()
 		startMoreStreams()
 	})
+
 	group.Go(func() error {
 		if src.Upstream && fl.fetcher.link.overtakes(fl.rank()) {
 			startMoreStreams()
@@ -176,7 +192,7 @@ var (
 	errEnough   = errors.New("no more is requested")
 )
 
-// turnRequest returns what the scheduler must know of a request for some bytes at an offset.
+// turnRequest describes a request for size bytes at the offset off to the scheduler.
 func (d *download) turnRequest(off, size int64) turnRequest {
 	return turnRequest{
 		rank:      d.flight.rank,
@@ -189,13 +205,14 @@ func (d *download) turnRequest(off, size int64) turnRequest {
 	}
 }
 
-// A connection of a long link has several streams, so that it carries one answer while the next request travels.
+// streamsPerConnection is the number of streams on each connection of a long link (see pacer.isLong). With
+// two, the connection carries one answer while the next request travels.
 const streamsPerConnection = 2
 
 // longConnections returns the number of connections of a long link.
 func (f *Fetcher) longConnections() int { return 2 * f.cfg.Streams }
 
-// stream is the n-th of the download, and fetches one segment after another.
+// stream runs stream number n of the download. It fetches one segment after another, until none is left.
 func (d *download) stream(ctx context.Context, n int) error {
 	fetcher := d.flight.fetcher
 	state := &streamState{client: d.client}
@@ -207,6 +224,7 @@ func (d *download) stream(ctx context.Context, n int) error {
 			state.client = d.connect(connection)
 			mayConnect = false
 		}
+
 		seg, ok := d.segments.next(d.nextSize(state))
 		if !ok {
 			d.markDrained()
@@ -229,17 +247,19 @@ func (d *download) stream(ctx context.Context, n int) error {
 	}
 }
 
-// nextSize returns the most bytes that a stream takes as its next segment. It is a power of two.
+// nextSize returns the maximum size of a stream's next segment. It is a power of two.
 //
-// After a loss, one connection of a long link can be twenty times as slow as the others. The registry and the sites below
-// would all wait for its segment. So a stream takes no more there than it has lately brought in two horizons. A request
-// on an ordinary connection needs about one.
+// After a packet loss, one connection of a long link can be twenty times as slow as the others. The registry
+// and the sites below would all wait for the segment on that connection. So on a long link, a stream takes no
+// more than it can receive in two horizons (see pacer.horizon) at the rate of its last request. A request on
+// an ordinary connection needs about one horizon.
 func (d *download) nextSize(last *streamState) int64 {
 	link := &d.flight.fetcher.link
 	size := link.requestSize(d.turnRequest(0, 0))
 	if !d.src.Upstream || !link.isLong() || last.rate == 0 {
 		return size
 	}
+
 	maxSize := int64(2 * link.horizon().Seconds() * last.rate)
 	for size > max(maxSize, minLongRequest) {
 		size /= 2
@@ -247,8 +267,8 @@ func (d *download) nextSize(last *streamState) int64 {
 	return size
 }
 
-// connect returns a client on the n-th additional connection, or else the common one. It requests the empty
-// range at the end of the blob, so that no turn waits for the handshake.
+// connect returns a client on the n-th additional connection, or the common client if that connection fails.
+// It first requests an empty range, so that no scheduled request has to wait for the handshake.
 func (d *download) connect(n int) transferv1.TransferServiceClient {
 	client, err := d.flight.fetcher.cfg.DialMore(d.hasSegments, d.src.Addr, n)
 	if err != nil {
@@ -260,7 +280,9 @@ func (d *download) connect(n int) transferv1.TransferServiceClient {
 	return client
 }
 
-// requestEmptyRange requests the empty range at the end of the blob, and returns the first answer.
+// requestEmptyRange requests the empty range at the end of the blob, and returns the first answer. If id is
+// the ID of a recent request, the answer reports how far the source has sent that request: see recalled.go.
+// Otherwise the source sends nothing, and the error is io.EOF.
 func (d *download) requestEmptyRange(
 	ctx context.Context, client transferv1.TransferServiceClient, id uint64,
 ) (*transferv1.FetchResponse, error) {
@@ -279,7 +301,8 @@ func (d *download) requestEmptyRange(
 	return stream.Recv()
 }
 
-// segmentSize returns segmentSize, or less if the window could not hold several segments of that size.
+// segmentSize returns the size of the flight's segments. A passage gets smaller segments if its window could
+// not hold four of the usual size.
 func (fl *flight) segmentSize() int64 {
 	n := segmentSize(fl.size)
 	if fl.isPassage {
@@ -288,7 +311,7 @@ func (fl *flight) segmentSize() int64 {
 	return n
 }
 
-// streamState is the state of a stream. It describes the current request, or the last one.
+// streamState is the state of one stream. It describes the stream's current request, or else its last request.
 type streamState struct {
 	expectedRange
 	client     transferv1.TransferServiceClient
@@ -298,8 +321,8 @@ type streamState struct {
 	rate       float64 // bytes per second of the last request that has ended
 }
 
-// fetch gets one segment: with one request, or with several if its turns are shorter. After an error the
-// complete blocks are kept.
+// fetch gets one segment. It needs several requests if the scheduler grants less than the whole segment at a
+// time. After an error, the complete blocks are kept.
 func (d *download) fetch(ctx context.Context, state *streamState, seg store.Range) (err error) {
 	state.expectedRange = expectedRange{pos: seg.Off}
 	state.segmentEnd = seg.Off + seg.Len
@@ -312,10 +335,12 @@ func (d *download) fetch(ctx context.Context, state *streamState, seg store.Rang
 	return err
 }
 
-// fetchInTurn waits for a turn, and requests as much of the segment as that allows.
+// fetchInTurn waits for a turn of the scheduler, and requests as much of the segment as the turn allows. It
+// returns nil if the request was recalled, so that the caller sends it again.
 func (d *download) fetchInTurn(ctx context.Context, state *streamState) (err error) {
 	requestCtx, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer cancel(nil)
+
 	d.flight.updateRank()
 	turnReq := d.turnRequest(state.pos, state.segmentEnd-state.pos)
 	turnReq.recall = func() { cancel(errRecalled) }
@@ -324,6 +349,7 @@ func (d *download) fetchInTurn(ctx context.Context, state *streamState) (err err
 	}
 	turn := state.turn
 	defer turn.end()
+
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
@@ -345,6 +371,7 @@ func (d *download) fetchInTurn(ctx context.Context, state *streamState) (err err
 		}
 	})()
 	defer context.AfterFunc(d.flight.fetcher.ctx, func() { cancel(ErrClosed) })()
+
 	requestSpan := span{began: time.Now(), bytesBefore: state.pos}
 	err = d.sendRequest(requestCtx, state)
 	state.rate = requestSpan.rate(state.pos)
@@ -358,13 +385,14 @@ func (d *download) fetchInTurn(ctx context.Context, state *streamState) (err err
 	return err
 }
 
-// sendRequest sends one request and takes the answers.
+// sendRequest requests the range that state describes, and writes the answers. It fails if the source stalls.
 func (d *download) sendRequest(ctx context.Context, state *streamState) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	watchdog := newStallWatch(d.peer, d.flight.fetcher.cfg.Stall, cancel)
 	defer watchdog.disarm()
 	watchdog.arm()
+
 	stream, err := state.client.Fetch(ctx, &transferv1.FetchRequest{
 		Caller:        d.flight.fetcher.cfg.Self,
 		Purpose:       d.req.Purpose(),
@@ -385,6 +413,7 @@ func (d *download) sendRequest(ctx context.Context, state *streamState) error {
 		return wireError(ctx, err)
 	}
 	watchdog.follow(stream.Context())
+
 	msg := &piece{FetchResponse: new(transferv1.FetchResponse)}
 	defer msg.free()
 	for begin := state.pos; ; {
@@ -396,11 +425,13 @@ func (d *download) sendRequest(ctx context.Context, state *streamState) error {
 		case err != nil:
 			return wireError(ctx, err)
 		}
+
 		if msg.GetWaiting() && d.src.ReadThrough {
 			watchdog.noteSourceWaits()
 			state.turn.pause()
 			continue
 		}
+
 		watchdog.disarm()
 		if state.pos == begin {
 			state.turn.recordLookup(lookupOf(stream))
@@ -421,11 +452,13 @@ func (d *download) handleMessage(state *streamState, msg *piece) error {
 		d.countLost(int64(n))
 		return err
 	}
+
 	state.turn.recordBytes(int64(n))
 	if d.src.Upstream {
 		fl.fetcher.link.measure(&d.sample, int64(n), fl.bytesLeft() <= int64(n))
 	}
 	d.onContent()
+
 	before := fl.assembler.keptUpTo(state.pos)
 	err := msg.each(func(p []byte) error {
 		if err := fl.assembler.add(d.content, state.pos, p); err != nil {
@@ -439,6 +472,7 @@ func (d *download) handleMessage(state *streamState, msg *piece) error {
 		return nil
 	})
 	msg.free()
+
 	if kept := fl.assembler.keptUpTo(state.pos) - before; kept > 0 {
 		fl.have.Add(kept)
 		fl.mu.Lock()
@@ -448,6 +482,7 @@ func (d *download) handleMessage(state *streamState, msg *piece) error {
 	return err
 }
 
+// countReceived records n bytes at the offset off in the metrics and meters.
 func (d *download) countReceived(off int64, n int) {
 	d.flight.fetcher.countReceived(d.src, d.peer, n)
 	switch {
@@ -456,6 +491,7 @@ func (d *download) countReceived(off int64, n int) {
 	case off < d.flight.passedBefore:
 		d.flight.fetcher.metrics.resent.WithLabelValues(resentPassed).Add(float64(n))
 	}
+
 	d.flight.meter.add(n)
 	if d.src.Upstream {
 		d.flight.uncountedBytes.Add(int64(n))
@@ -465,7 +501,7 @@ func (d *download) countReceived(off int64, n int) {
 	}
 }
 
-// countReceived records bytes received from a source.
+// countReceived records n bytes that were received from a source.
 func (f *Fetcher) countReceived(src Source, peer *peer, n int) {
 	peer.lastReceived.Store(time.Now().UnixNano())
 	kind := kindMember

@@ -16,7 +16,8 @@ import (
 )
 
 var (
-	// ErrNotFound means that this site, or in a Fetch every source, neither has the content nor may get it.
+	// ErrNotFound means that this site neither has the content nor may get it. As the result of a fetch, it
+	// means that this is true of every source.
 	ErrNotFound = errors.New("content not found")
 	// ErrDenied means that the caller may not read the content for the purpose it named.
 	ErrDenied = errors.New("not in the asker's scope")
@@ -25,8 +26,8 @@ var (
 	// ErrLater means that the site is still getting the content and can serve it only when it is complete.
 	// Ask again.
 	ErrLater = fmt.Errorf("%w: not whole there yet", ErrUnavailable)
-	// ErrElsewhere means that the content was fetched for another repository, and may now be in the own
-	// registry.
+	// ErrElsewhere means that another flight has fetched the content in the meantime, for another repository.
+	// The content may now be in this site's registry.
 	ErrElsewhere = errors.New("fetched for another repository meanwhile")
 	// ErrCorrupt means that bytes do not match their CRC-32C, or the content does not match its digest.
 	ErrCorrupt = errors.New("corrupt content")
@@ -55,6 +56,7 @@ func toStatus(err error) error {
 	if err == nil {
 		return nil
 	}
+
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return status.Error(status.FromContextError(err).Code(), wording.Of(err))
 	}
@@ -89,7 +91,8 @@ func toStatus(err error) error {
 	return status.Error(code, wording.Of(err))
 }
 
-// laterStatus tells the caller when to ask again. Earlier versions treat it like any other ErrUnavailable.
+// laterStatus returns the status for ErrLater: Unavailable, with the time after which the caller should ask
+// again. Earlier versions treat it like any other ErrUnavailable.
 func laterStatus(err error) error {
 	st := status.New(codes.Unavailable, wording.Of(err))
 	if with, err := st.WithDetails(durationpb.New(laterPause)); err == nil {
@@ -98,6 +101,7 @@ func laterStatus(err error) error {
 	return st.Err()
 }
 
+// isLater reports whether a status was made by laterStatus.
 func isLater(err error) bool {
 	return slices.ContainsFunc(status.Convert(err).Details(), func(d any) bool {
 		_, ok := d.(*durationpb.Duration)
@@ -116,6 +120,7 @@ func fromStatus(err error) error {
 	if known := cmp.Or(fromOlderStatus(err), fromStopStatus(err)); known != nil {
 		return known
 	}
+
 	var sentinel error
 	switch status.Code(err) {
 	case codes.NotFound:
@@ -142,7 +147,8 @@ func fromStatus(err error) error {
 // errDataLoss means that the source itself reported its content as corrupt.
 var errDataLoss = fmt.Errorf("%w, says the source", ErrCorrupt)
 
-// wireError distinguishes a stall from other errors and maps a status to this package's errors.
+// wireError converts the error of a stream to this package's errors. If the stream's stallWatch has cancelled
+// ctx, it returns the cause of that instead.
 func wireError(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); errors.Is(cause, ErrStalled) || errors.Is(cause, ErrLater) {
 		return cause

@@ -41,8 +41,8 @@ func (q *Queue) Admits() bool {
 	return true
 }
 
-// PromptedKeys returns the keys that are queued, active or waiting with the cause Prompted. It omits the keys
-// that only the sweep has added.
+// Prompted returns the keys that are queued, active or waiting with the cause Prompted. It omits the keys that
+// only the sweep has added.
 func (q *Queue) Prompted() (keys []Key) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

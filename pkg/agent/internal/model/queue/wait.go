@@ -227,7 +227,7 @@ func (q *Queue) Hurry() {
 	q.wakeAll(Recovery|Link|Member, nil)
 }
 
-// AddAfter adds k after the time d. It replaces any other wait of k.
+// After adds k after the time d. It replaces any other wait of k.
 func (q *Queue) After(k Key, d time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -236,9 +236,8 @@ func (q *Queue) After(k Key, d time.Duration) {
 	}
 }
 
-// AddLater adds k after the time d, unless k is already queued or has a wait with a timeout. It schedules a
-// later check of a ref that does not wait now, or of a ref other than the one that the calling worker
-// processes.
+// Later adds k after the time d, unless k is already queued or has a wait with a timeout. It schedules a later
+// check of a ref that does not wait now, or of a ref other than the one that the calling worker processes.
 func (q *Queue) Later(k Key, d time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
