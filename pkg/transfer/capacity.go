@@ -12,31 +12,39 @@ import (
 // answer lowers that rate, and if only deltas follow, nothing corrects it.
 
 const (
-	// A sample needs minSampleTime and sampleTrips round trips, or else ampleSampleBytes bytes. While its rate is still growing, it
-	// is only a lower bound.
+	// A sample needs minSampleTime and sampleTrips round trips, or else ampleSampleBytes. While its rate is still
+	// growing, that rate is only a lower bound.
 	minSampleTime    = 400 * time.Millisecond
 	sampleTrips      = 10
 	ampleSampleBytes = 16 << 20
-	// Only a sample of longSampleTime, or of ampleSampleBytes bytes, can show that a link has become slower.
+	// minSampleBytes is the size below which a sample is ignored.
+	minSampleBytes = 16 * blockSize
+	// Only a sample of longSampleTime, or of ampleSampleBytes, can show that a link has become slower.
 	longSampleTime = 3 * time.Second
-	// capacityLifetime is how long a measured capacity is believed.
+
+	// limitedShare is the part of a rate limit from which a sample measures the limit, and not the link.
+	limitedShare = 0.8
+	// capacityLifetime is how long a measured capacity stays valid.
 	capacityLifetime = 7 * 24 * time.Hour
 )
 
 // sample is the measurement of one download. The lock of the scheduler guards it.
 type sample struct {
-	whole    span  // since the first message
-	received int64 // bytes of this download in that time
-	accepted bool  // this sample has set the link's rate, so its later values do, too
+	whole    span  // the time since the first message
+	received int64 // the bytes of this download in that time
+	// accepted is true if this sample has set the link's capacity. Its later values then do so, too.
+	accepted bool
 
-	step                    span    // since recent was last set
-	recentRate, earlierRate float64 // bytes per second in the two steps before
+	// The download is also measured in short steps, to see whether its rate is still growing.
+	step        span    // the current step
+	recentRate  float64 // bytes per second in the last finished step
+	earlierRate float64 // bytes per second in the step before that
 }
 
 // span is a period during which content arrives. It lasts from began until now.
 type span struct {
 	began       time.Time
-	bytesBefore int64 // the bytes that had arrived at that time
+	bytesBefore int64 // the value of the byte counter at began
 }
 
 // rate returns the bytes per second during the span. arrived is the current value of the byte counter.
@@ -59,18 +67,20 @@ func (s *scheduler) measure(current *sample, n int64, isLast bool) {
 	current.received += n
 	steadyAfter := max(minSampleTime, sampleTrips*s.pacer.roundTrip)
 	if time.Since(current.step.began) >= steadyAfter/4 {
-		current.earlierRate, current.recentRate, current.step = current.recentRate, current.step.rate(s.pacer.arrivedBytes), now
+		current.earlierRate = current.recentRate
+		current.recentRate = current.step.rate(s.pacer.arrivedBytes)
+		current.step = now
 	}
 
 	took := time.Since(current.whole.began)
 	perSecond := current.whole.rate(s.pacer.arrivedBytes)
 	isAmple := current.received >= ampleSampleBytes
-	tooSmall := took < minSampleTime || current.received < 16*blockSize
+	tooSmall := took < minSampleTime || current.received < minSampleBytes
 	if tooSmall && !isAmple {
 		return
 	}
-	if limit := s.lowestLimit(Rank{}); limit != rate.Inf && perSecond >= 0.8*float64(limit) {
-		return // it shows only the limit
+	if limit := s.lowestLimit(Rank{}); limit != rate.Inf && perSecond >= limitedShare*float64(limit) {
+		return // the sample measures only the limit
 	}
 
 	lastStepIsFaster := current.recentRate > startGain*perSecond
@@ -85,9 +95,10 @@ func (s *scheduler) measure(current *sample, n int64, isLast bool) {
 	// processor at either end is busy.
 	raises := int64(perSecond) > s.knownCapacity()
 	isSteady := took >= steadyAfter && !lastStepIsFaster
+	isLongEnough := isSteady || isAmple
 	var isUsable bool
 	switch {
-	case (isSteady || isAmple) && !s.pacer.isSpeedingUp():
+	case isLongEnough && !s.pacer.isSpeedingUp():
 		mayLower := took >= longSampleTime || isAmple
 		current.accepted = current.accepted || mayLower || raises
 		isUsable = current.accepted

@@ -81,7 +81,7 @@ func checkFetch(req *transferv1.FetchRequest) (end int64, err error) {
 		return 0, fmt.Errorf("%w: offset %d of a blob of %d bytes", ErrInvalid, off, size)
 	case length < 0 || length > size-off:
 		return 0, fmt.Errorf("%w: length %d from offset %d of a blob of %d bytes", ErrInvalid, length, off, size)
-	case length == 0:
+	case length == 0: // this means up to the end of the blob
 		return size, nil
 	}
 	return off + length, nil

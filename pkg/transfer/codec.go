@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/encoding"
-	_ "google.golang.org/grpc/encoding/proto" // registers the codec that everything but pieces falls to
+	_ "google.golang.org/grpc/encoding/proto" // registers the codec for all messages other than pieces
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
@@ -19,16 +19,23 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// Settings of all connections between agents. A window limits the bytes sent but not yet read: 8 MiB let one
-// stream carry 100 MB/s at a round trip of 80 ms.
+// Settings of all connections between agents.
 const (
-	StreamWindow  = 8 << 20
-	ConnWindow    = 16 << 20
-	MaxMessage    = 8 << 20          // the largest message holds a manifest of 4 MiB
-	MaxData       = 1 << 20          // bytes of data in one FetchResponse
-	KeepaliveTime = 10 * time.Second // after which earlier versions ping, so servers must allow it
-	writeBuffer   = 128 << 10        // connections share these
-	readBuffer    = 32 << 10         // each connection has one, and TLS fills at most half of it
+	// StreamWindow and ConnWindow limit the bytes that are sent but not yet read, on one stream and on one connection.
+	// 8 MiB let one stream carry 100 MB/s at a round trip of 80 ms.
+	StreamWindow = 8 << 20
+	ConnWindow   = 16 << 20
+	// MaxMessage is the size limit of a message. The largest message holds a manifest of 4 MiB.
+	MaxMessage = 8 << 20
+	// MaxData is the maximum number of bytes of data in one FetchResponse.
+	MaxData = 1 << 20
+	// KeepaliveTime is the silence after which earlier versions ping, so servers must allow pings that often.
+	KeepaliveTime = 10 * time.Second
+
+	// writeBuffer is the size of the write buffers, which the connections share.
+	writeBuffer = 128 << 10
+	// readBuffer is the size of each connection's own read buffer. TLS fills at most half of it.
+	readBuffer = 32 << 10
 )
 
 const (
@@ -177,8 +184,8 @@ func newCodec() encoding.CodecV2 { return codec{encoding.GetCodecV2("proto")} }
 // outgoingPiece is a FetchResponse to send. It is deliberately not a proto.Message, so a server that was made
 // without ServerOptions fails with an error instead of sending nothing.
 type outgoingPiece struct {
-	off  int64
-	crc  uint32
+	off  int64  // the offset of the data in the blob
+	crc  uint32 // the CRC-32C of the data
 	data mem.Buffer
 }
 
@@ -231,13 +238,16 @@ const (
 // with data has this form. For any other message decode returns false.
 func (p *piece) decode(data mem.BufferSlice) bool {
 	c := cursor{bufs: data, left: data.Len()}
-	var seen [4]bool
+	var seen [fieldCRC + 1]bool
 	for c.left > 0 {
+		// A protobuf tag has the field number above its three lowest bits, which are the wire type.
 		tag, ok := c.varint()
-		if !ok || tag>>3 < fieldOffset || tag>>3 > fieldCRC || seen[tag>>3] {
+		field := tag >> 3
+		isKnownField := field >= fieldOffset && field <= fieldCRC
+		if !ok || !isKnownField || seen[field] {
 			return false
 		}
-		seen[tag>>3] = true
+		seen[field] = true
 
 		n, ok := c.varint() // a value, or the length of data
 		if !ok {
@@ -264,8 +274,8 @@ func (p *piece) decode(data mem.BufferSlice) bool {
 // cursor reads a BufferSlice without owning it.
 type cursor struct {
 	bufs mem.BufferSlice
-	pos  int // in bufs[0]
-	left int
+	pos  int // the position in bufs[0]
+	left int // the number of unread bytes
 }
 
 // byte reads the next byte. It returns false at the end of the data.
@@ -298,7 +308,7 @@ func (c *cursor) varint() (uint64, bool) {
 			return v, true
 		}
 	}
-	return 0, false // negative or too long: left to proto
+	return 0, false // the proto codec handles numbers that are negative or too long
 }
 
 // take appends references to the next n bytes to out. n must not exceed c.left.

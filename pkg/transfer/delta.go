@@ -11,10 +11,14 @@ import (
 // Delta identifies a delta: the difference between a blob that a site needs (the target) and a similar blob
 // that it already has (the base). A delta is transferred like any other blob, and has a digest of its own.
 type Delta struct {
-	Base, Target string // digests
+	// Base and Target are the digests of the two blobs.
+	Base, Target string
 	TargetSize   int64
-	Libraries    uint64 // the compression libraries that the receiver has, and its versions of the format
-	// BaseRepository is empty if it is that of the target. BaseRoot is an image in it that has the base, and may be empty.
+	// Libraries has a bit for each compression library that the receiver has, and for each later version of the delta
+	// format that it supports.
+	Libraries uint64
+	// BaseRepository is the repository of the base. It is empty if that is also the repository of the target.
+	// BaseRoot is the digest of an image in that repository that contains the base. It may be empty.
 	BaseRepository, BaseRoot string
 }
 
@@ -56,7 +60,9 @@ type Deltas interface {
 }
 
 // OfferDelta implements transferv1.TransferServiceServer.
-func (s *Server) OfferDelta(ctx context.Context, req *transferv1.OfferDeltaRequest) (*transferv1.OfferDeltaResponse, error) {
+func (s *Server) OfferDelta(
+	ctx context.Context, req *transferv1.OfferDeltaRequest,
+) (*transferv1.OfferDeltaResponse, error) {
 	err := checkCaller(req.GetCaller(), req.GetPurpose())
 	if err == nil {
 		err = s.authorizeDelta(ctx, req.GetCaller(), req.GetPurpose(), req.GetDelta())
@@ -88,18 +94,30 @@ func (s *Server) authorizeFetch(ctx context.Context, req *transferv1.FetchReques
 	return s.cfg.Deltas.Confirm(ctx, req)
 }
 
-func (s *Server) authorizeDelta(ctx context.Context, caller *transferv1.Caller, purpose *transferv1.Purpose, delta *transferv1.Delta) error {
+// authorizeDelta validates a delta, and returns an error unless the caller may read its target. Only members of this
+// group and groups below it get deltas.
+func (s *Server) authorizeDelta(
+	ctx context.Context, caller *transferv1.Caller, purpose *transferv1.Purpose, delta *transferv1.Delta,
+) error {
+	// The base and its image are optional. The target stands in for a digest that is not set.
 	target := delta.GetTarget()
-	if err := checkDigests([]string{cmp.Or(delta.GetBase(), target), cmp.Or(delta.GetBaseRoot(), target), target}); err != nil {
+	named := []string{cmp.Or(delta.GetBase(), target), cmp.Or(delta.GetBaseRoot(), target), target}
+	if err := checkDigests(named); err != nil {
 		return err
 	}
 	if size := delta.GetTargetSize(); size <= 0 || size > MaxBlob {
 		return fmt.Errorf("%w: a target of %d bytes, want 1 to %d", ErrInvalid, size, int64(MaxBlob))
 	}
-	if s.cfg.Deltas == nil || !s.cfg.Fellow(caller) && !s.isBelow(caller) {
+
+	if s.cfg.Deltas == nil || !s.isMemberOrBelow(caller) {
 		return fmt.Errorf("%w: this site has no deltas for %s", ErrNotFound, caller.GetGroup())
 	}
 	return s.cfg.Authorize(ctx, caller, purpose, true, target)
+}
+
+// isMemberOrBelow reports whether the caller is a member of this group, or of a group below it.
+func (s *Server) isMemberOrBelow(caller *transferv1.Caller) bool {
+	return s.cfg.Fellow(caller) || s.isBelow(caller)
 }
 
 // Stops returns a StoppedError if the budget of this site's link currently stops content of the given

@@ -76,22 +76,29 @@ func (s *segments) putBack(r store.Range) {
 	s.pending = slices.Insert(s.pending, i, r)
 }
 
-// download is a flight's attempt to get the missing ranges from one source.
+// download is a flight's attempt to get the missing ranges from one source, over several streams.
 type download struct {
-	flight           *flight
-	content          content
-	src              Source
-	req              Request
-	client           transferv1.TransferServiceClient
-	segments         *segments
-	onContent        func()
-	startLongStreams func()          // starts the additional streams of a long link
-	hasSegments      context.Context // ends when all segments are taken
-	markDrained      func()
-	peer             *peer
-	sample           sample
-	hasEnough        func() bool // ends the download early; it may be nil
-	// admitCtx ends when a stream has enough. That leaves a gap, so a window makes no more room for the others.
+	flight   *flight
+	content  content // where the received pieces are written
+	src      Source
+	req      Request
+	client   transferv1.TransferServiceClient // uses the common connection to the source
+	peer     *peer
+	segments *segments
+	sample   sample // measures the capacity of the link
+
+	// onContent is called for each valid message. The first call marks the flight as started, and starts more streams.
+	onContent func()
+	// startLongStreams starts the additional streams of a long link. Only the first call has an effect.
+	startLongStreams func()
+	// hasEnough ends the download early when it returns true. It may be nil.
+	hasEnough func() bool
+
+	// hasSegments ends when no more segments will be taken. markDrained ends it.
+	hasSegments context.Context
+	markDrained func()
+	// admitCtx is for streams that wait for room in the window of a passage. stopAdmitting ends it when hasEnough has
+	// stopped a stream. That stream leaves a gap, so the window would never make room for the other streams.
 	admitCtx      context.Context
 	stopAdmitting context.CancelCauseFunc
 }
@@ -187,9 +194,12 @@ func (fl *flight) download(ctx context.Context, src Source, req Request, hasEnou
 }
 
 var (
+	// errRerouted ends a download so that the flight chooses its sources again.
 	errRerouted = errors.New("the sources are chosen again")
+	// errRecalled ends a request that the scheduler has recalled, because its rank or the budget has changed.
 	errRecalled = errors.New("the request is sent again")
-	errEnough   = errors.New("no more is requested")
+	// errEnough ends a stream when download.hasEnough returns true.
+	errEnough = errors.New("no more is requested")
 )
 
 // turnRequest describes a request for size bytes at the offset off to the scheduler.
@@ -216,8 +226,13 @@ func (f *Fetcher) longConnections() int { return 2 * f.cfg.Streams }
 func (d *download) stream(ctx context.Context, n int) error {
 	fetcher := d.flight.fetcher
 	state := &streamState{client: d.client}
-	connection := n % fetcher.longConnections() // 0 is the common one
-	mayConnect := connection > 0 && d.src.Upstream && d.flight.size >= SmallBlob && fetcher.cfg.DialMore != nil
+
+	// On a long link, the streams of a large blob spread over several connections. Connection 0 is the common
+	// connection, which every stream uses at first.
+	connection := n % fetcher.longConnections()
+	isLargeFromUpstream := d.src.Upstream && d.flight.size >= SmallBlob
+	mayConnect := connection > 0 && isLargeFromUpstream && fetcher.cfg.DialMore != nil
+
 	for {
 		if mayConnect && fetcher.link.isLong() {
 			d.startLongStreams()
@@ -230,18 +245,24 @@ func (d *download) stream(ctx context.Context, n int) error {
 			d.markDrained()
 			return nil
 		}
-		if w := d.flight.window; d.flight.isPassage {
-			if err := w.Admit(d.admitCtx, seg.Off+seg.Len); context.Cause(d.admitCtx) == errEnough {
+
+		if d.flight.isPassage {
+			err := d.flight.window.Admit(d.admitCtx, seg.Off+seg.Len)
+			if context.Cause(d.admitCtx) == errEnough {
 				return nil
-			} else if err != nil {
+			}
+			if err != nil {
 				return &localError{err}
 			}
 		}
-		if err := d.fetch(ctx, state, seg); err == errEnough {
+
+		err := d.fetch(ctx, state, seg)
+		if err == errEnough {
 			d.stopAdmitting(err)
 			d.markDrained()
 			return nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -306,7 +327,8 @@ func (d *download) requestEmptyRange(
 func (fl *flight) segmentSize() int64 {
 	n := segmentSize(fl.size)
 	if fl.isPassage {
-		n = min(n, max(fl.window.Room()/4/store.PieceSize, 1)*store.PieceSize)
+		piecesPerSegment := max(fl.window.Room()/4/store.PieceSize, 1)
+		n = min(n, piecesPerSegment*store.PieceSize)
 	}
 	return n
 }
@@ -338,13 +360,15 @@ func (d *download) fetch(ctx context.Context, state *streamState, seg store.Rang
 // fetchInTurn waits for a turn of the scheduler, and requests as much of the segment as the turn allows. It
 // returns nil if the request was recalled, so that the caller sends it again.
 func (d *download) fetchInTurn(ctx context.Context, state *streamState) (err error) {
+	// The request has its own context, because it may outlive ctx: see below.
 	requestCtx, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer cancel(nil)
 
 	d.flight.updateRank()
 	turnReq := d.turnRequest(state.pos, state.segmentEnd-state.pos)
 	turnReq.recall = func() { cancel(errRecalled) }
-	if state.turn, err = d.flight.fetcher.link.acquire(ctx, turnReq); err != nil {
+	state.turn, err = d.flight.fetcher.link.acquire(ctx, turnReq)
+	if err != nil {
 		return err
 	}
 	turn := state.turn
@@ -356,27 +380,39 @@ func (d *download) fetchInTurn(ctx context.Context, state *streamState) (err err
 	if d.hasEnough != nil && d.hasEnough() {
 		return errEnough
 	}
-	state.end, state.id = state.pos+state.turn.size, d.flight.fetcher.lastRequestID.Add(1)
-	// A client reads in order. If the link has become slower, one stream would bring its next bytes at a fraction of the rate.
-	if turn.lastRank.ClientWaits && !d.flight.isPassage && state.end < state.segmentEnd {
+
+	state.end = state.pos + state.turn.size
+	state.id = d.flight.fetcher.lastRequestID.Add(1)
+
+	// A waiting client reads the blob in order. If the link has become slower, this one stream would bring the client's
+	// next bytes at a fraction of the link's rate. So the other streams get the rest of the segment.
+	isShortened := state.end < state.segmentEnd
+	if turn.lastRank.ClientWaits && !d.flight.isPassage && isShortened {
 		d.segments.putBack(store.Range{Off: state.end, Len: state.segmentEnd - state.end})
 		state.segmentEnd = state.end
 	}
-	// What is under way crosses the link even if nobody wants it now. So it is kept for the next flight.
-	defer context.AfterFunc(ctx, func() {
+
+	// Bytes that are under way cross the link even if the flight was released. So a paced request then continues, and its
+	// bytes are kept for the next flight. In all other cases the request ends with ctx, or when the fetcher stops.
+	stopWatchingCtx := context.AfterFunc(ctx, func() {
 		if turnReq.paced && context.Cause(ctx) == ErrReleased {
 			turn.abandon()
 		} else {
 			cancel(context.Cause(ctx))
 		}
-	})()
-	defer context.AfterFunc(d.flight.fetcher.ctx, func() { cancel(ErrClosed) })()
+	})
+	defer stopWatchingCtx()
+	stopWatchingFetcher := context.AfterFunc(d.flight.fetcher.ctx, func() { cancel(ErrClosed) })
+	defer stopWatchingFetcher()
 
 	requestSpan := span{began: time.Now(), bytesBefore: state.pos}
 	err = d.sendRequest(requestCtx, state)
 	state.rate = requestSpan.rate(state.pos)
-	switch cause := context.Cause(requestCtx); {
-	case err != nil && errors.As(errors.Join(err, cause), new(*localError)): // this stream or another one can't write
+
+	cause := context.Cause(requestCtx)
+	switch {
+	case err != nil && errors.As(errors.Join(err, cause), new(*localError)):
+		// This stream or another stream can't write to the spool, so the bytes under way are lost.
 		go d.countRecalled(*state)
 	case errors.Is(cause, errRecalled):
 		go d.countRecalled(*state)
@@ -416,8 +452,10 @@ func (d *download) sendRequest(ctx context.Context, state *streamState) error {
 
 	msg := &piece{FetchResponse: new(transferv1.FetchResponse)}
 	defer msg.free()
-	for begin := state.pos; ; {
-		switch err := stream.RecvMsg(msg); {
+	begin := state.pos
+	for {
+		err := stream.RecvMsg(msg)
+		switch {
 		case errors.Is(err, io.EOF) && state.pos == state.end:
 			return nil
 		case errors.Is(err, io.EOF):
@@ -462,10 +500,13 @@ func (d *download) handleMessage(state *streamState, msg *piece) error {
 	before := fl.assembler.keptUpTo(state.pos)
 	err := msg.each(func(p []byte) error {
 		if err := fl.assembler.add(d.content, state.pos, p); err != nil {
-			// The piece is dropped. The callers count what this request has brought of it since the last whole block.
+			// The whole piece is dropped, and counts as lost: the part before the current block, and the part after the
+			// end of this request. fetch and countRecalled count the rest, which belongs to this request.
 			begin := state.pos - state.pos%store.PieceSize
 			end := min(begin+store.PieceSize, fl.size)
-			d.countLost(fl.assembler.keptUpTo(state.pos) - begin + end - min(state.end, end))
+			lostBefore := fl.assembler.keptUpTo(state.pos) - begin
+			lostAfter := end - min(state.end, end)
+			d.countLost(lostBefore + lostAfter)
 			return &localError{fmt.Errorf("writing %s at byte %d: %w", fl.digest, state.pos, err)}
 		}
 		state.pos += int64(len(p))

@@ -60,13 +60,14 @@ func toStatus(err error) error {
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return status.Error(status.FromContextError(err).Code(), wording.Of(err))
 	}
-	var code codes.Code
 	if older := OlderVersionOf(err); older != nil {
 		return older.status()
 	}
 	if stop, ok := StopOf(err); ok {
 		return stop.status()
 	}
+
+	var code codes.Code
 	switch {
 	case errors.Is(err, ErrSize):
 		return sizeStatus(err)
@@ -81,10 +82,13 @@ func toStatus(err error) error {
 	case errors.Is(err, ErrCorrupt), errors.Is(err, store.ErrDigestMismatch):
 		code = codes.DataLoss
 	default:
+		// An error that already has a status keeps it. But a bare Unavailable would look as if this site did not answer.
 		var statusErr interface{ GRPCStatus() *status.Status }
-		if errors.As(err, &statusErr) && (statusErr.GRPCStatus().Code() != codes.Unavailable ||
-			len(statusErr.GRPCStatus().Details()) > 0) {
-			return statusErr.GRPCStatus().Err()
+		if errors.As(err, &statusErr) {
+			st := statusErr.GRPCStatus()
+			if st.Code() != codes.Unavailable || len(st.Details()) > 0 {
+				return st.Err()
+			}
 		}
 		return unavailableStatus(err)
 	}
@@ -165,8 +169,13 @@ func errorKind(err error) string {
 		err  error
 		name string
 	}{
-		{ErrNotFound, "not_found"}, {ErrDenied, "denied"}, {ErrCorrupt, "corrupt"}, {ErrProtocol, "protocol"},
-		{ErrTruncated, "truncated"}, {ErrStalled, "stalled"}, {ErrInvalid, "invalid"},
+		{ErrNotFound, "not_found"},
+		{ErrDenied, "denied"},
+		{ErrCorrupt, "corrupt"},
+		{ErrProtocol, "protocol"},
+		{ErrTruncated, "truncated"},
+		{ErrStalled, "stalled"},
+		{ErrInvalid, "invalid"},
 		{ErrUnavailable, "unavailable"},
 	} {
 		if errors.Is(err, k.err) {
