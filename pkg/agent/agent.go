@@ -305,7 +305,7 @@ func (a *Agent) load(incarnation string) error {
 		Incarnation:     incarnation,
 		SpoolBytes:      int64(cfg.Limits.Spool),
 		Room:            a.space.DataRoom,
-		LeastSpoolBytes: a.space.LeastSpool(),
+		LeastSpoolBytes: a.space.MinSpoolBytes(),
 		Logger:          a.Logger,
 		NoSync:          a.env.NoSync,
 		Fault:           a.env.DiskFault,

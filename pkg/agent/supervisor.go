@@ -191,7 +191,7 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 			<-ctx.Done()
 			return nil
 		}
-		s.embedded.disk().Rescue(ctx)
+		s.embedded.disk().FreeForAgent(ctx)
 		if !wait.Sleep(ctx, max(pause, min(5*took, time.Minute))) {
 			return nil
 		}

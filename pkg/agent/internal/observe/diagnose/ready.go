@@ -74,7 +74,7 @@ func (d *Doctor) spoolSpace(needs []*adminv1.Need) Check {
 	}
 	text := fmt.Sprintf("%s has %s left, and the spool holds %s", d.Config.DataDir, phrase.Bytes(left),
 		phrase.Bytes(used))
-	if left+used < largest+d.Disk.LeastSpool() { // content in the spool is removed when space is needed
+	if left+used < largest+d.Disk.MinSpoolBytes() { // content in the spool is removed when space is needed
 		return Fail(name, text+"; a blob of "+phrase.Bytes(largest)+" must pass through it",
 			"free space on the disk of "+d.Config.DataDir)
 	}

@@ -22,9 +22,9 @@ type Claim struct {
 
 // claimedBlob is a blob on its way into the registry. Images that share it claim its space once.
 type claimedBlob struct {
-	claims             int
+	claimCount         int
 	granted, unwritten int64
-	advanced           time.Time // when it was claimed, or last got more bytes
+	lastProgress       time.Time // when it was claimed, or last got more bytes
 }
 
 // stalledAfter is the time without new bytes after which a blob is not worth waiting for.
@@ -47,7 +47,7 @@ func (d *Disk) Claim(ctx context.Context, c *Claim) (release func(), err error) 
 }
 
 // tryClaim makes a claim if it fits. Otherwise it returns how many bytes are missing.
-func (d *Disk) tryClaim(c *Claim) (lack int64) {
+func (d *Disk) tryClaim(c *Claim) (shortfall int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	var added int64
@@ -56,8 +56,8 @@ func (d *Disk) tryClaim(c *Claim) (lack int64) {
 			added = min(added+min(bytes, unlimited), unlimited)
 		}
 	}
-	if lack := d.lack(added); added > 0 && lack > 0 {
-		return lack
+	if shortfall := d.shortfall(added); added > 0 && shortfall > 0 {
+		return shortfall
 	}
 	if d.blobs == nil {
 		d.blobs = map[string]*claimedBlob{}
@@ -66,10 +66,10 @@ func (d *Disk) tryClaim(c *Claim) (lack int64) {
 	d.claims[c] = true
 	for digest, bytes := range c.Missing {
 		if d.blobs[digest] == nil {
-			d.blobs[digest] = &claimedBlob{granted: bytes, unwritten: bytes, advanced: time.Now()}
+			d.blobs[digest] = &claimedBlob{granted: bytes, unwritten: bytes, lastProgress: time.Now()}
 			d.claimed.Add(bytes)
 		}
-		d.blobs[digest].claims++
+		d.blobs[digest].claimCount++
 	}
 	return 0
 }
@@ -81,8 +81,8 @@ func (d *Disk) releaseLocked(c *Claim) {
 	delete(d.claims, c)
 	for digest := range c.Missing {
 		b := d.blobs[digest]
-		b.claims--
-		if b.claims == 0 {
+		b.claimCount--
+		if b.claimCount == 0 {
 			d.claimed.Add(-b.unwritten)
 			delete(d.blobs, digest)
 		}
@@ -110,9 +110,9 @@ func (c *Claim) outranks(other *Claim) bool {
 	if c.Rank == nil || other.Rank == nil {
 		return false
 	}
-	own := c.Rank()
-	theirs := other.Rank()
-	return own.Priority > theirs.Priority || own.Priority == theirs.Priority && own.Left < theirs.Left/2
+	rank := c.Rank()
+	otherRank := other.Rank()
+	return rank.Priority > otherRank.Priority || rank.Priority == otherRank.Priority && rank.Left < otherRank.Left/2
 }
 
 // bytesAhead returns the size of the unfinished blobs for which a claim can wait: those of the deliveries that it does
@@ -129,14 +129,14 @@ func (d *Disk) bytesAhead(c *Claim) (bytes int64) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	arriving := false // one is enough, since blobs take turns on the link
+	isArriving := false // one is enough, since blobs take turns on the link
 	for digest := range ahead {
 		if b := d.blobs[digest]; b != nil && b.unwritten > 0 {
 			bytes += b.granted
-			arriving = arriving || time.Since(b.advanced) < stalledAfter
+			isArriving = isArriving || time.Since(b.lastProgress) < stalledAfter
 		}
 	}
-	if !arriving { // a broken image must hold up no other
+	if !isArriving { // a broken image must hold up no other
 		return 0
 	}
 	return bytes
@@ -144,17 +144,17 @@ func (d *Disk) bytesAhead(c *Claim) (bytes int64) {
 
 // preempt revokes claims that c outranks until some bytes are free, and reports whether it has revoked any. It revokes none
 // if all of them and the busy bytes of the spool would be too little.
-func (d *Disk) preempt(c *Claim, bytes, busy int64) bool {
-	lower := map[*Claim]bool{}
+func (d *Disk) preempt(c *Claim, missing, busySpool int64) bool {
+	isOutranked := map[*Claim]bool{}
 	for _, other := range d.allClaims() { // Rank takes other locks
-		lower[other] = c.outranks(other)
+		isOutranked[other] = c.outranks(other)
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	needed := map[string]int64{}
 	maps.Copy(needed, c.Missing)
 	for other := range d.claims {
-		if !lower[other] {
+		if !isOutranked[other] {
 			maps.Copy(needed, other.Missing)
 		}
 	}
@@ -166,11 +166,11 @@ func (d *Disk) preempt(c *Claim, bytes, busy int64) bool {
 			unwritten += b.unwritten
 		}
 	}
-	if unwritten == 0 || unwritten+busy < bytes {
+	if unwritten == 0 || unwritten+busySpool < missing {
 		return false
 	}
 	slices.SortFunc(victims, func(a, b string) int { return cmp.Compare(d.blobs[b].unwritten, d.blobs[a].unwritten) })
-	goal := d.claimed.Load() - bytes
+	goal := d.claimed.Load() - missing
 	for _, digest := range victims {
 		if d.claimed.Load() > goal {
 			d.revokeLocked(digest)
@@ -187,7 +187,7 @@ func (d *Disk) NoteArrival(digest string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if b := d.blobs[digest]; b != nil {
-		b.advanced = time.Now()
+		b.lastProgress = time.Now()
 	}
 }
 
@@ -206,7 +206,7 @@ func (d *Disk) Progress(digest string, unwritten int64) {
 	b.unwritten = unwritten
 	if unwritten > b.granted { // the registry has lost the upload that was to be continued
 		b.granted = unwritten
-		if d.lack(0) > 0 {
+		if d.shortfall(0) > 0 {
 			d.revokeLocked(digest)
 		}
 	}

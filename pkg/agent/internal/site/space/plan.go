@@ -8,39 +8,39 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 )
 
-// sacrifice is what a site gives up for an image. It never includes an image that a tag, a pin, a rollout or a cluster needs.
-type sacrifice struct {
-	spool         int64     // bytes of idle blobs in the spool
-	undo          bool      // the holds of deletions: an undo can fetch their images again
-	previousUntil time.Time // the previous images that tags have left until then
+// reclaimPlan is what a site gives up for an image. It never includes an image that a tag, a pin, a rollout or a cluster needs.
+type reclaimPlan struct {
+	spoolBytes       int64     // bytes of idle blobs in the spool
+	releaseUndoHolds bool      // the holds of deletions: an undo can fetch their images again
+	previousUntil    time.Time // the previous images that tags have left until then
 }
 
 // removesImages reports whether more goes than blobs of the spool.
-func (s sacrifice) removesImages() bool { return s.undo || !s.previousUntil.IsZero() }
+func (s reclaimPlan) removesImages() bool { return s.releaseUndoHolds || !s.previousUntil.IsZero() }
 
 // removesMoreImagesThan compares two results of choose.
-func (s sacrifice) removesMoreImagesThan(other sacrifice) bool {
-	return (s.undo && !other.undo) || s.previousUntil.After(other.previousUntil)
+func (s reclaimPlan) removesMoreImagesThan(other reclaimPlan) bool {
+	return (s.releaseUndoHolds && !other.releaseUndoHolds) || s.previousUntil.After(other.previousUntil)
 }
 
-// choose returns the least that frees some bytes, beginning with what is easiest to replace. If everything together is too
+// planReclaim returns the least that frees some bytes, beginning with what is easiest to replace. If everything together is too
 // little, it gives up nothing, and returns how many bytes would still be missing.
-func choose(lack, idleSpool int64, r registry.Reclaimable) (s sacrifice, missing int64) {
-	lack = max(lack-r.Garbage, 0)
-	s.spool = min(lack, idleSpool)
-	lack -= s.spool
-	if lack > 0 && r.Expendable > 0 {
-		s.undo = true
-		lack -= r.Expendable
+func planReclaim(shortfall, idleSpool int64, reclaimable registry.Reclaimable) (plan reclaimPlan, missing int64) {
+	shortfall = max(shortfall-reclaimable.Garbage, 0)
+	plan.spoolBytes = min(shortfall, idleSpool)
+	shortfall -= plan.spoolBytes
+	if shortfall > 0 && reclaimable.Expendable > 0 {
+		plan.releaseUndoHolds = true
+		shortfall -= reclaimable.Expendable
 	}
-	for _, left := range slices.SortedFunc(maps.Keys(r.Previous), time.Time.Compare) {
-		if lack > 0 {
-			s.previousUntil = left
-			lack -= r.Previous[left]
+	for _, replacedAt := range slices.SortedFunc(maps.Keys(reclaimable.Previous), time.Time.Compare) {
+		if shortfall > 0 {
+			plan.previousUntil = replacedAt
+			shortfall -= reclaimable.Previous[replacedAt]
 		}
 	}
-	if lack > 0 {
-		return sacrifice{}, lack
+	if shortfall > 0 {
+		return reclaimPlan{}, shortfall
 	}
-	return s, 0
+	return plan, 0
 }

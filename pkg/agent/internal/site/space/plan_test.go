@@ -12,16 +12,16 @@ func TestChoose(t *testing.T) {
 	r := registry.Reclaimable{Garbage: 10, Expendable: 10, Previous: map[time.Time]int64{older: 10, newer: 10}}
 	for _, c := range []struct {
 		lack, missing int64
-		want          sacrifice
+		want          reclaimPlan
 	}{
 		{lack: 10},
-		{lack: 13, want: sacrifice{spool: 3}},
-		{lack: 21, want: sacrifice{spool: 10, undo: true}},
-		{lack: 40, want: sacrifice{spool: 10, undo: true, previousUntil: older}},
-		{lack: 50, want: sacrifice{spool: 10, undo: true, previousUntil: newer}},
+		{lack: 13, want: reclaimPlan{spoolBytes: 3}},
+		{lack: 21, want: reclaimPlan{spoolBytes: 10, releaseUndoHolds: true}},
+		{lack: 40, want: reclaimPlan{spoolBytes: 10, releaseUndoHolds: true, previousUntil: older}},
+		{lack: 50, want: reclaimPlan{spoolBytes: 10, releaseUndoHolds: true, previousUntil: newer}},
 		{lack: 57, missing: 7},
 	} {
-		if got, missing := choose(c.lack, 10, r); got != c.want || missing != c.missing {
+		if got, missing := planReclaim(c.lack, 10, r); got != c.want || missing != c.missing {
 			t.Errorf("for %d bytes: %+v and %d missing, want %+v and %d", c.lack, got, missing, c.want, c.missing)
 		}
 	}

@@ -19,8 +19,8 @@ const (
 	shortGrace = 10 * time.Second
 	// checkEvery is how often Run looks at the raft log, and tidyEvery how often it looks at the disk without a reason.
 	checkEvery, tidyEvery = 10 * time.Second, 5 * time.Minute
-	// collectShare is the inverse of the share of time that collections may take.
-	collectShare = 10
+	// collectPauseFactor is the inverse of the share of time that collections may take.
+	collectPauseFactor = 10
 )
 
 // makeRoom frees space for a claim until try succeeds. try returns how many bytes it lacks.
@@ -28,8 +28,8 @@ func (d *Disk) makeRoom(ctx context.Context, c *Claim, try func() (lack int64)) 
 	if try() <= 0 {
 		return nil
 	}
-	hopeful, err := d.reclaimFor(ctx, c, try, false)
-	if err == nil || !hopeful {
+	mayRetry, err := d.reclaimFor(ctx, c, try, false)
+	if err == nil || !mayRetry {
 		return err
 	}
 	if err := wait.For(ctx, shortGrace+time.Second); err != nil {
@@ -41,35 +41,35 @@ func (d *Disk) makeRoom(ctx context.Context, c *Claim, try func() (lack int64)) 
 
 // reclaimFor is one round of makeRoom. waited is true in the second round: garbage that has survived the grace period is
 // in use, and does not count. hopeful reports whether a second round may succeed.
-func (d *Disk) reclaimFor(ctx context.Context, c *Claim, try func() int64, waited bool) (hopeful bool, err error) {
-	if err := d.reclaiming.Lock(ctx); err != nil {
+func (d *Disk) reclaimFor(ctx context.Context, claim *Claim, try func() int64, isSecondRound bool) (mayRetry bool, err error) {
+	if err := d.reclaimLock.Lock(ctx); err != nil {
 		return false, err
 	}
-	defer d.reclaiming.Unlock()
-	fresh := d.collectIfDue(ctx)
+	defer d.reclaimLock.Unlock()
+	justCollected := d.collectIfDue(ctx)
 	lack := try()
 	if lack <= 0 {
 		return false, nil
 	}
-	idle, busy := d.spooled()
-	r := d.reclaimable
-	if waited && fresh {
-		r.Garbage = 0
+	idle, busy := d.spoolUsage()
+	reclaimable := d.reclaimable
+	if isSecondRound && justCollected {
+		reclaimable.Garbage = 0
 	}
-	s, missing := choose(lack, idle, r)
+	plan, missing := planReclaim(lack, idle, reclaimable)
 	mayFitLater := missing > 0 && missing <= busy+d.claimed.Load()
-	if s.removesImages() || mayFitLater {
+	if plan.removesImages() || mayFitLater {
 		hadPulls := d.endPulls()
 		if hadPulls {
 			return false, &causes.NoRoomError{Lacks: lack, InTransit: true}
 		}
 	}
-	if missing > 0 && d.preempt(c, missing, busy) {
+	if missing > 0 && d.preempt(claim, missing, busy) {
 		lack = try()
 		if lack <= 0 {
 			return false, nil
 		}
-		s, missing = choose(lack, idle, r)
+		plan, missing = planReclaim(lack, idle, reclaimable)
 	}
 	// An image that arrives may replace another. So only its arrival shows whether a person has to act.
 	if missing > busy+d.claimed.Load() {
@@ -78,14 +78,14 @@ func (d *Disk) reclaimFor(ctx context.Context, c *Claim, try func() int64, waite
 		return false, &causes.NoRoomError{Lacks: missing, InTransit: true}
 	}
 	// The deliveries that come first will leave the spool. No image is removed for the space that they take there.
-	passing := min(busy, d.bytesAhead(c))
-	if later, _ := choose(lack-passing, idle, r); s.removesMoreImagesThan(later) {
+	leavingSpool := min(busy, d.bytesAhead(claim))
+	if planAfterWaiting, _ := planReclaim(lack-leavingSpool, idle, reclaimable); plan.removesMoreImagesThan(planAfterWaiting) {
 		return false, &causes.NoRoomError{Lacks: lack, InTransit: true}
 	}
-	d.Spool.Shrink(s.spool)
-	if s.removesImages() {
+	d.Spool.Shrink(plan.spoolBytes)
+	if plan.removesImages() {
 		d.Logger.Info("untagged images are removed early to make room")
-		d.collect(ctx, s)
+		d.collect(ctx, plan)
 	}
 	if lack := try(); lack > 0 {
 		return true, &causes.NoRoomError{Lacks: lack}
@@ -93,8 +93,8 @@ func (d *Disk) reclaimFor(ctx context.Context, c *Claim, try func() int64, waite
 	return false, nil
 }
 
-// spooled returns the bytes that the spool takes of the registry's disk.
-func (d *Disk) spooled() (idle, busy int64) {
+// spoolUsage returns the bytes that the spool takes of the registry's disk.
+func (d *Disk) spoolUsage() (idle, busy int64) {
 	if !d.registryOnDataDisk() {
 		return 0, 0
 	}
@@ -107,41 +107,41 @@ func (d *Disk) spooled() (idle, busy int64) {
 func (d *Disk) collectIfDue(ctx context.Context) bool {
 	due := !time.Now().Before(d.nextCollect)
 	if due {
-		d.collect(ctx, sacrifice{})
+		d.collect(ctx, reclaimPlan{})
 	}
 	return due
 }
 
 // collect removes the garbage and a sacrifice from the registry, and measures what else could go. The caller holds
 // reclaiming.
-func (d *Disk) collect(ctx context.Context, s sacrifice) {
+func (d *Disk) collect(ctx context.Context, plan reclaimPlan) {
 	began := time.Now()
-	o := d.options()
-	o.PreviousUntil = s.previousUntil
-	holdsErr := d.Holds.ReleaseExpendable(ctx, s.undo)
-	reclaimErr := d.Registry.Reclaim(ctx, o)
+	options := d.reclaimOptions()
+	options.PreviousUntil = plan.previousUntil
+	holdsErr := d.Holds.ReleaseExpendable(ctx, plan.releaseUndoHolds)
+	reclaimErr := d.Registry.Reclaim(ctx, options)
 	var surveyErr error
-	d.reclaimable, surveyErr = d.survey(ctx)
+	d.reclaimable, surveyErr = d.measureReclaimable(ctx)
 	if err := errors.Join(holdsErr, reclaimErr, surveyErr); err != nil {
 		d.Logger.Debug("not all space was reclaimed", "error", err)
 	}
-	d.nextCollect = time.Now().Add(max(time.Second, collectShare*time.Since(began)))
+	d.nextCollect = time.Now().Add(max(time.Second, collectPauseFactor*time.Since(began)))
 }
 
-func (d *Disk) options() registry.ReclaimOptions {
-	o := registry.ReclaimOptions{Grace: shortGrace, Uploading: d.isUploading}
+func (d *Disk) reclaimOptions() registry.ReclaimOptions {
+	options := registry.ReclaimOptions{Grace: shortGrace, Uploading: d.isUploading}
 	if d.Config.Registry.Shared != "" { // the pushes and deliveries of the other registries are not known here
-		o.Grace = config.MinSharedGrace
+		options.Grace = config.MinSharedGrace
 	}
-	return o
+	return options
 }
 
-func (d *Disk) survey(ctx context.Context) (registry.Reclaimable, error) {
+func (d *Disk) measureReclaimable(ctx context.Context) (registry.Reclaimable, error) {
 	holds, err := d.Holds.Expendable()
 	if err != nil {
 		return registry.Reclaimable{}, err
 	}
-	return d.Registry.Reclaimable(ctx, d.options(), func(repo, tag string) bool {
+	return d.Registry.Reclaimable(ctx, d.reclaimOptions(), func(repo, tag string) bool {
 		return holds[catalog.Ref{Repository: repo, Tag: tag}]
 	})
 }
@@ -153,71 +153,71 @@ func (d *Disk) WouldLack(ctx context.Context, bytes int64) int64 {
 	if bytes == 0 || bytes <= room {
 		return 0
 	}
-	r, _ := d.survey(ctx) // what can't be measured does not count
-	idle, busy := d.spooled()
-	_, missing := choose(bytes-room, idle+busy, r)
+	reclaimable, _ := d.measureReclaimable(ctx) // what can't be measured does not count
+	idle, busy := d.spoolUsage()
+	_, missing := planReclaim(bytes-room, idle+busy, reclaimable)
 	return missing
 }
 
 // Run frees space before an image needs it, and when the agent itself does, until ctx ends.
 func (d *Disk) Run(ctx context.Context) {
-	tidied := time.Now()
+	lastTidy := time.Now()
 	for {
-		short, alive := d.Short.Wait(ctx, 0, checkEvery)
+		isShort, alive := d.Short.Wait(ctx, 0, checkEvery)
 		if !alive {
 			return
 		}
 		if d.LogError() != nil {
-			d.Rescue(ctx)
+			d.FreeForAgent(ctx)
 		}
-		if short || time.Since(tidied) >= tidyEvery {
-			d.tidy(ctx, short)
-			tidied = time.Now()
+		if isShort || time.Since(lastTidy) >= tidyEvery {
+			d.tidy(ctx, isShort)
+			lastTidy = time.Now()
 		}
 	}
 }
 
 // tidy collects garbage if little space is left, and takes the spool out of the reserve.
-func (d *Disk) tidy(ctx context.Context, short bool) {
+func (d *Disk) tidy(ctx context.Context, isShort bool) {
 	defer d.Spool.Shrink(0)
-	if d.Registry == nil || d.reclaiming.Lock(ctx) != nil {
+	if d.Registry == nil || d.reclaimLock.Lock(ctx) != nil {
 		return
 	}
-	defer d.reclaiming.Unlock()
-	if room, reserve := d.measure(d.Config.Registry.Data); short || room < reserve {
+	defer d.reclaimLock.Unlock()
+	if room, reserve := d.measure(d.Config.Registry.Data); isShort || room < reserve {
 		d.collectIfDue(ctx)
 	}
 }
 
-// Rescue frees a full disk for an agent that can't write its databases. It needs no catalog, since the agent can't read
+// FreeForAgent frees a full disk for an agent that can't write its databases. It needs no catalog, since the agent can't read
 // that without a write. It stops as soon as the agent has room to take orders, and leaves every tagged image.
-func (d *Disk) Rescue(ctx context.Context) {
-	lack := func() int64 {
+func (d *Disk) FreeForAgent(ctx context.Context) {
+	shortfall := func() int64 {
 		room, reserve := d.measure(d.Config.DataDir)
 		free := room + reserve
 		needed := reserve / 16 // enough to write the databases and take orders
 		return needed - free
 	}
-	enough := func() bool { return lack() <= 0 }
+	hasEnough := func() bool { return shortfall() <= 0 }
 	if d.Spool == nil {
-		store.ShrinkClosed(filepath.Join(d.Config.DataDir, "store"), enough)
+		store.ShrinkClosed(filepath.Join(d.Config.DataDir, "store"), hasEnough)
 	} else {
-		d.Spool.Shrink(lack())
+		d.Spool.Shrink(shortfall())
 	}
-	if enough() || d.Registry == nil || !d.registryOnDataDisk() {
+	if hasEnough() || d.Registry == nil || !d.registryOnDataDisk() {
 		return
 	}
-	o := d.options()
-	o.Uploading = nil
-	_ = d.Registry.Reclaim(ctx, o)           // without a catalog it removes only uploads
-	if enough() || d.Config.Headquarters() { // untagged content may be the only copy there
+	options := d.reclaimOptions()
+	options.Uploading = nil
+	_ = d.Registry.Reclaim(ctx, options)        // without a catalog it removes only uploads
+	if hasEnough() || d.Config.Headquarters() { // untagged content may be the only copy there
 		return
 	}
-	o.IgnoreKeep = true
-	r, err := d.Registry.Reclaimable(ctx, o, func(_, _ string) bool { return false })
-	if s, missing := choose(lack(), 0, r); err == nil && missing == 0 {
-		o.PreviousUntil = s.previousUntil
-		err = d.Registry.Reclaim(ctx, o)
+	options.IgnoreKeep = true
+	reclaimable, err := d.Registry.Reclaimable(ctx, options, func(_, _ string) bool { return false })
+	if plan, missing := planReclaim(shortfall(), 0, reclaimable); err == nil && missing == 0 {
+		options.PreviousUntil = plan.previousUntil
+		err = d.Registry.Reclaim(ctx, options)
 	}
 	if err != nil {
 		d.Logger.Debug("not all space was reclaimed", "error", err)

@@ -30,8 +30,8 @@ import (
 const (
 	// unlimited is the room on a disk that can't be measured. Sums with it do not overflow.
 	unlimited = math.MaxInt64 / 4
-	// ownBlob is the size up to which the agent can always upload, since it needs its marker and its probes.
-	ownBlob = 4 << 10
+	// maxAlwaysAdmitted is the size up to which the agent can always upload, since it needs its marker and its probes.
+	maxAlwaysAdmitted = 4 << 10
 )
 
 // Holds are the holds in the registry that may give way to an image.
@@ -72,7 +72,7 @@ type Disk struct {
 	claims  map[*Claim]bool
 	claimed atomic.Int64 // the unwritten bytes of blobs. The spool reads it under its own lock.
 
-	reclaiming  wait.Lock // guards the rest
+	reclaimLock wait.Lock // guards the rest
 	reclaimable registry.Reclaimable
 	nextCollect time.Time
 }
@@ -102,15 +102,15 @@ func (d *Disk) DataRoom() int64 {
 	return room
 }
 
-// LeastSpool returns how many bytes the spool may hold however full the disk is.
-func (d *Disk) LeastSpool() int64 {
+// MinSpoolBytes returns how many bytes the spool may hold however full the disk is.
+func (d *Disk) MinSpoolBytes() int64 {
 	_, reserve := d.measure(d.Config.DataDir)
 	return reserve / 4
 }
 
-// lack returns how many bytes are missing to add some to the registry, beside all that is claimed. It is not positive if they
+// shortfall returns how many bytes are missing to add some to the registry, beside all that is claimed. It is not positive if they
 // fit. If little would be left, it also wakes Run.
-func (d *Disk) lack(bytes int64) int64 {
+func (d *Disk) shortfall(bytes int64) int64 {
 	claimed := d.claimed.Load()
 	room, reserve := d.measure(d.Config.Registry.Data)
 	left := room - claimed - bytes
@@ -130,7 +130,7 @@ func (d *Disk) lack(bytes int64) int64 {
 
 // Check returns an error if some bytes do not fit into the registry as it is.
 func (d *Disk) Check(bytes int64) error {
-	if lack := d.lack(min(bytes, unlimited)); lack > 0 {
+	if lack := d.shortfall(min(bytes, unlimited)); lack > 0 {
 		return &causes.NoRoomError{Lacks: lack}
 	}
 	return nil
@@ -140,11 +140,11 @@ func (d *Disk) Check(bytes int64) error {
 // their claims, so they are only stopped if other programs have taken that space since.
 func (d *Disk) Admit(ctx context.Context, bytes int64, own bool) error {
 	if !own {
-		return d.makeRoom(ctx, &Claim{}, func() int64 { return d.lack(min(bytes, unlimited)) })
+		return d.makeRoom(ctx, &Claim{}, func() int64 { return d.shortfall(min(bytes, unlimited)) })
 	}
 	room, reserve := d.measure(d.Config.Registry.Data)
 	allowed := room + reserve/2 // a claimed upload may finish in the first half of the reserve
-	if bytes > max(ownBlob, allowed) {
+	if bytes > max(maxAlwaysAdmitted, allowed) {
 		return &causes.NoRoomError{Lacks: bytes - room}
 	}
 	return nil
