@@ -10,7 +10,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// Claim is the space for some blobs in a repository of the embedded registry.
+// Claim is a reservation of disk space for blobs that will be written to a repository of the embedded
+// registry.
 type Claim struct {
 	Repo    string
 	Missing map[string]int64 // the bytes that the registry lacks of each digest
@@ -20,25 +21,30 @@ type Claim struct {
 	Revoke func()
 }
 
-// claimedBlob is a blob on its way into the registry. Images that share it claim its space once.
+// claimedBlob is a blob that is on its way into the registry. Its space is reserved only once, even if several
+// claims include it.
 type claimedBlob struct {
 	claimCount         int
 	granted, unwritten int64
 	lastProgress       time.Time // when it was claimed, or last got more bytes
 }
 
-// stalledAfter is the time without new bytes after which a blob is not worth waiting for.
+// stalledAfter is the time without new bytes after which a blob counts as stalled. Other claims don't wait for
+// stalled blobs.
 const stalledAfter = 10 * time.Second
 
-// Claim reserves space until the caller calls release, or the claim is revoked. If the blobs can't be made to fit, the
-// error is a *causes.NoRoomError.
+// Claim reserves the space for c until the caller calls release, or the claim is revoked. It frees space first
+// if necessary. If the blobs still don't fit, the error is a *causes.NoRoomError. Claim does nothing if d is
+// nil, or the registry is not embedded.
 func (d *Disk) Claim(ctx context.Context, c *Claim) (release func(), err error) {
 	if d == nil || d.Registry == nil {
 		return func() {}, nil
 	}
+
 	if err := d.makeRoom(ctx, c, func() int64 { return d.tryClaim(c) }); err != nil {
 		return nil, err
 	}
+
 	return func() {
 		d.mu.Lock()
 		defer d.mu.Unlock()
@@ -46,10 +52,12 @@ func (d *Disk) Claim(ctx context.Context, c *Claim) (release func(), err error) 
 	}, nil
 }
 
-// tryClaim makes a claim if it fits. Otherwise it returns how many bytes are missing.
+// tryClaim grants a claim and returns 0 if the claim fits. Otherwise it returns the number of missing bytes.
 func (d *Disk) tryClaim(c *Claim) (shortfall int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
+	// Only blobs that no other claim includes need more space. The sum is capped so that it can't overflow.
 	var added int64
 	for digest, bytes := range c.Missing {
 		if d.blobs[digest] == nil {
@@ -59,10 +67,12 @@ func (d *Disk) tryClaim(c *Claim) (shortfall int64) {
 	if shortfall := d.shortfall(added); added > 0 && shortfall > 0 {
 		return shortfall
 	}
+
 	if d.blobs == nil {
 		d.blobs = map[string]*claimedBlob{}
 		d.claims = map[*Claim]bool{}
 	}
+
 	d.claims[c] = true
 	for digest, bytes := range c.Missing {
 		if d.blobs[digest] == nil {
@@ -74,11 +84,14 @@ func (d *Disk) tryClaim(c *Claim) (shortfall int64) {
 	return 0
 }
 
+// releaseLocked ends a claim, and frees the space of the blobs that no other claim includes. It does nothing
+// if the claim has already ended. The caller must hold d.mu.
 func (d *Disk) releaseLocked(c *Claim) {
 	if !d.claims[c] {
 		return
 	}
 	delete(d.claims, c)
+
 	for digest := range c.Missing {
 		b := d.blobs[digest]
 		b.claimCount--
@@ -89,7 +102,7 @@ func (d *Disk) releaseLocked(c *Claim) {
 	}
 }
 
-// revokeLocked revokes the claims that include a blob.
+// revokeLocked revokes the claims that include a blob. The caller must hold d.mu.
 func (d *Disk) revokeLocked(digest string) {
 	for c := range d.claims {
 		if _, includes := c.Missing[digest]; includes && c.Revoke != nil {
@@ -105,28 +118,37 @@ func (d *Disk) allClaims() []*Claim {
 	return slices.Collect(maps.Keys(d.claims))
 }
 
-// outranks reports whether a claim may take the space of another. Images of about the same size don't stop each other.
+// outranks reports whether c may take the space of another claim. It may if it has a higher priority, or the
+// same priority and less than half as many bytes left to fetch. So images of about the same size don't stop
+// each other.
 func (c *Claim) outranks(other *Claim) bool {
 	if c.Rank == nil || other.Rank == nil {
 		return false
 	}
+
 	rank := c.Rank()
 	otherRank := other.Rank()
 	return rank.Priority > otherRank.Priority || rank.Priority == otherRank.Priority && rank.Left < otherRank.Left/2
 }
 
-// bytesAhead returns the size of the unfinished blobs for which a claim can wait: those of the deliveries that it does
-// not outrank. A push or an import has no rank. It would fail instead of trying again, so it waits for nothing.
+// bytesAhead returns the total size of the unfinished blobs that c can wait for. These are the blobs of the
+// deliveries that c does not outrank.
+//
+// It returns 0 for a claim without a rank, which belongs to a push or an import. Such an operation fails
+// instead of trying again, so it can't wait.
 func (d *Disk) bytesAhead(c *Claim) (bytes int64) {
 	if c.Rank == nil {
 		return 0
 	}
+
+	// Rank takes other locks, so it is called before d.mu is locked.
 	ahead := map[string]int64{}
 	for _, other := range d.allClaims() { // Rank takes other locks
 		if other.Rank != nil && !c.outranks(other) {
 			maps.Copy(ahead, other.Missing)
 		}
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	isArriving := false // one is enough, since blobs take turns on the link
@@ -142,15 +164,20 @@ func (d *Disk) bytesAhead(c *Claim) (bytes int64) {
 	return bytes
 }
 
-// preempt revokes claims that c outranks until some bytes are free, and reports whether it has revoked any. It revokes none
-// if all of them and the busy bytes of the spool would be too little.
+// preempt revokes claims that c outranks until the missing bytes are free, and reports whether it has revoked
+// any. busySpool is the number of bytes that are in use in the spool. If these bytes and all revocable claims
+// together would not be enough, preempt revokes nothing.
 func (d *Disk) preempt(c *Claim, missing, busySpool int64) bool {
+	// Rank takes other locks, so it is called before d.mu is locked.
 	isOutranked := map[*Claim]bool{}
 	for _, other := range d.allClaims() { // Rank takes other locks
 		isOutranked[other] = c.outranks(other)
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
+	// A blob keeps its space if it belongs to c, or to a claim that c does not outrank.
 	needed := map[string]int64{}
 	maps.Copy(needed, c.Missing)
 	for other := range d.claims {
@@ -158,6 +185,7 @@ func (d *Disk) preempt(c *Claim, missing, busySpool int64) bool {
 			maps.Copy(needed, other.Missing)
 		}
 	}
+
 	var victims []string
 	var unwritten int64
 	for digest, b := range d.blobs {
@@ -179,7 +207,8 @@ func (d *Disk) preempt(c *Claim, missing, busySpool int64) bool {
 	return true
 }
 
-// NoteArrival notes that bytes of a claimed blob have reached the site. On a slow link, they are written much later.
+// NoteArrival records that bytes of a claimed blob have reached the site, so that the blob does not count as
+// stalled. On a slow link, the bytes are written to the registry much later.
 func (d *Disk) NoteArrival(digest string) {
 	if d == nil {
 		return
@@ -191,17 +220,20 @@ func (d *Disk) NoteArrival(digest string) {
 	}
 }
 
-// Progress notes how many bytes of a claimed blob are still to be written. The others show in the free space.
+// Progress records how many bytes of a claimed blob still have to be written. The written bytes need no
+// reservation any more, because the measured free space accounts for them.
 func (d *Disk) Progress(digest string, unwritten int64) {
 	if d == nil {
 		return
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	b := d.blobs[digest]
 	if b == nil {
 		return
 	}
+
 	d.claimed.Add(unwritten - b.unwritten)
 	b.unwritten = unwritten
 	if unwritten > b.granted { // the registry has lost the upload that was to be continued
@@ -212,8 +244,9 @@ func (d *Disk) Progress(digest string, unwritten int64) {
 	}
 }
 
-// isUploading reports whether an upload in the registry may belong to a delivery. One that only waits to be continued does
-// not count while most of the reserve is taken.
+// isUploading reports whether an unfinished upload in the registry may belong to a delivery, and so must not
+// be removed. An upload that only waits to be resumed loses this protection when more than half of the reserve
+// is used.
 func (d *Disk) isUploading(repo, id string) bool {
 	if slices.ContainsFunc(d.allClaims(), func(c *Claim) bool { return c.Repo == repo }) {
 		return true

@@ -15,23 +15,29 @@ import (
 )
 
 const (
-	// shortGrace replaces registry.gc.grace while space is short. It covers the pause between two requests of a pull.
+	// shortGrace replaces the setting registry.gc.grace while space is short. It is long enough to cover the
+	// pause between two requests of a pull.
 	shortGrace = 10 * time.Second
 	// checkEvery is how often Run looks at the raft log, and tidyEvery how often it looks at the disk without a reason.
 	checkEvery, tidyEvery = 10 * time.Second, 5 * time.Minute
-	// collectPauseFactor is the inverse of the share of time that collections may take.
+	// collectPauseFactor limits the time spent on garbage collection. The pause after a collection is this
+	// many times as long as the collection took.
 	collectPauseFactor = 10
 )
 
-// makeRoom frees space for a claim until try succeeds. try returns how many bytes it lacks.
+// makeRoom frees space for a claim until try succeeds. try returns the number of missing bytes, which is zero
+// or negative on success.
 func (d *Disk) makeRoom(ctx context.Context, c *Claim, try func() (lack int64)) error {
 	if try() <= 0 {
 		return nil
 	}
+
 	mayRetry, err := d.reclaimFor(ctx, c, try, false)
 	if err == nil || !mayRetry {
 		return err
 	}
+
+	// Garbage that is still in its grace period has survived the first round. Try again after that period.
 	if err := wait.For(ctx, shortGrace+time.Second); err != nil {
 		return err
 	}
@@ -39,13 +45,15 @@ func (d *Disk) makeRoom(ctx context.Context, c *Claim, try func() (lack int64)) 
 	return err
 }
 
-// reclaimFor is one round of makeRoom. waited is true in the second round: garbage that has survived the grace period is
-// in use, and does not count. hopeful reports whether a second round may succeed.
+// reclaimFor is one round of makeRoom. It takes the cheapest steps first: it collects garbage, ends pulls on
+// demand, revokes claims of a lower rank, and only then shrinks the spool and removes images. With an error,
+// mayRetry reports whether a second round may succeed.
 func (d *Disk) reclaimFor(ctx context.Context, claim *Claim, try func() int64, isSecondRound bool) (mayRetry bool, err error) {
 	if err := d.reclaimLock.Lock(ctx); err != nil {
 		return false, err
 	}
 	defer d.reclaimLock.Unlock()
+
 	justCollected := d.collectIfDue(ctx)
 	lack := try()
 	if lack <= 0 {
@@ -93,7 +101,8 @@ func (d *Disk) reclaimFor(ctx context.Context, claim *Claim, try func() int64, i
 	return false, nil
 }
 
-// spoolUsage returns the bytes that the spool takes of the registry's disk.
+// spoolUsage returns the bytes that the spool takes on the registry's disk. Idle bytes can be evicted now, and
+// busy bytes are being read or written. Both are 0 if the spool is on another disk.
 func (d *Disk) spoolUsage() (idle, busy int64) {
 	if !d.registryOnDataDisk() {
 		return 0, 0
@@ -103,7 +112,8 @@ func (d *Disk) spoolUsage() (idle, busy int64) {
 	return idle, max(used-idle, 0)
 }
 
-// collectIfDue collects garbage and reports true, unless that was done just now. The caller holds reclaiming.
+// collectIfDue collects garbage, unless the last collection was too recent. It reports whether it has
+// collected. The caller must hold d.reclaimLock.
 func (d *Disk) collectIfDue(ctx context.Context) bool {
 	due := !time.Now().Before(d.nextCollect)
 	if due {
@@ -112,12 +122,13 @@ func (d *Disk) collectIfDue(ctx context.Context) bool {
 	return due
 }
 
-// collect removes the garbage and a sacrifice from the registry, and measures what else could go. The caller holds
-// reclaiming.
+// collect removes the garbage and the images of a plan from the registry, and then measures what else could be
+// removed. The caller must hold d.reclaimLock.
 func (d *Disk) collect(ctx context.Context, plan reclaimPlan) {
 	began := time.Now()
 	options := d.reclaimOptions()
 	options.PreviousUntil = plan.previousUntil
+
 	holdsErr := d.Holds.ReleaseExpendable(ctx, plan.releaseUndoHolds)
 	reclaimErr := d.Registry.Reclaim(ctx, options)
 	var surveyErr error
@@ -125,6 +136,7 @@ func (d *Disk) collect(ctx context.Context, plan reclaimPlan) {
 	if err := errors.Join(holdsErr, reclaimErr, surveyErr); err != nil {
 		d.Logger.Debug("not all space was reclaimed", "error", err)
 	}
+
 	d.nextCollect = time.Now().Add(max(time.Second, collectPauseFactor*time.Since(began)))
 }
 
@@ -136,6 +148,8 @@ func (d *Disk) reclaimOptions() registry.ReclaimOptions {
 	return options
 }
 
+// measureReclaimable returns how many bytes the registry could free, including those that only expendable
+// holds protect.
 func (d *Disk) measureReclaimable(ctx context.Context) (registry.Reclaimable, error) {
 	holds, err := d.Holds.Expendable()
 	if err != nil {
@@ -146,8 +160,8 @@ func (d *Disk) measureReclaimable(ctx context.Context) (registry.Reclaimable, er
 	})
 }
 
-// WouldLack returns how many of some bytes would not fit into the registry, even after space was reclaimed. It ignores
-// claims, since they may be for the same bytes.
+// WouldLack returns how many of the given bytes would not fit into the registry, even after space has been
+// reclaimed. It ignores claims, because they may be for the same bytes.
 func (d *Disk) WouldLack(ctx context.Context, bytes int64) int64 {
 	room, _ := d.measure(d.Config.Registry.Data)
 	if bytes == 0 || bytes <= room {
@@ -159,7 +173,8 @@ func (d *Disk) WouldLack(ctx context.Context, bytes int64) int64 {
 	return missing
 }
 
-// Run frees space before an image needs it, and when the agent itself does, until ctx ends.
+// Run frees space in the background until ctx ends. It acts before an image needs the space, and when the
+// agent can't write its raft log.
 func (d *Disk) Run(ctx context.Context) {
 	lastTidy := time.Now()
 	for {
@@ -167,6 +182,7 @@ func (d *Disk) Run(ctx context.Context) {
 		if !alive {
 			return
 		}
+
 		if d.LogError() != nil {
 			d.FreeForAgent(ctx)
 		}
@@ -177,7 +193,7 @@ func (d *Disk) Run(ctx context.Context) {
 	}
 }
 
-// tidy collects garbage if little space is left, and takes the spool out of the reserve.
+// tidy collects garbage if little space is left. It also shrinks the spool if that has grown into the reserve.
 func (d *Disk) tidy(ctx context.Context, isShort bool) {
 	defer d.Spool.Shrink(0)
 	if d.Registry == nil || d.reclaimLock.Lock(ctx) != nil {
@@ -189,8 +205,9 @@ func (d *Disk) tidy(ctx context.Context, isShort bool) {
 	}
 }
 
-// FreeForAgent frees a full disk for an agent that can't write its databases. It needs no catalog, since the agent can't read
-// that without a write. It stops as soon as the agent has room to take orders, and leaves every tagged image.
+// FreeForAgent frees space on a full disk for an agent that can't write its databases. It works without the
+// catalog, because the agent can't read the catalog without writing. It stops as soon as the agent has enough
+// space to accept commands, and never removes a tagged image.
 func (d *Disk) FreeForAgent(ctx context.Context) {
 	shortfall := func() int64 {
 		room, reserve := d.measure(d.Config.DataDir)
@@ -199,6 +216,8 @@ func (d *Disk) FreeForAgent(ctx context.Context) {
 		return needed - free
 	}
 	hasEnough := func() bool { return shortfall() <= 0 }
+
+	// First shrink the spool.
 	if d.Spool == nil {
 		store.ShrinkClosed(filepath.Join(d.Config.DataDir, "store"), hasEnough)
 	} else {

@@ -1,12 +1,15 @@
-// Package space keeps images from filling the disk on which the agent takes its orders.
+// Package space keeps images from filling the disk that the agent needs for its own databases.
 //
-// Each disk has a reserve. The rest is for the embedded registry and the spool. A delivery claims the bytes that it will
-// add to the registry before it fetches the first one, so deliveries that run at once can't overbook the disk. The
-// spool gets what nobody has claimed. It may always use a quarter of the reserve, so that a claimed image can pass
-// through it in windows. If a claim does not fit, reclaim.go frees space. If that is too little, it revokes claims
-// of a lower rank. Their deliveries stop, and claim again later.
+// Each disk has a reserve. The rest is for the embedded registry and for the spool, the disk cache for blobs
+// in transit. Before a delivery fetches its first byte, it claims the space that it will need in the registry,
+// so concurrent deliveries can't overbook the disk. The spool gets the space that nobody has claimed. It may
+// always use a quarter of the reserve, so that a claimed image can pass through it in parts.
 //
-// Nothing here is durable. A claim ends with its attempt, and each decision measures the disk again.
+// If a claim does not fit, the code in reclaim.go frees space. If that is not enough, it revokes claims of a
+// lower rank. Their deliveries stop, and claim again later.
+//
+// The package stores nothing. A claim ends with its delivery attempt, and each decision measures the disk
+// again.
 package space
 
 import (
@@ -28,17 +31,21 @@ import (
 )
 
 const (
-	// unlimited is the room on a disk that can't be measured. Sums with it do not overflow.
+	// unlimited is the room that is assumed for a disk that can't be measured. It is small enough that sums
+	// with it don't overflow.
 	unlimited = math.MaxInt64 / 4
-	// maxAlwaysAdmitted is the size up to which the agent can always upload, since it needs its marker and its probes.
+	// maxAlwaysAdmitted is the size up to which the agent's own uploads are admitted even on a full disk. The
+	// agent must be able to upload its marker and its probes.
 	maxAlwaysAdmitted = 4 << 10
 )
 
-// Holds are the holds in the registry that may give way to an image.
+// Holds gives access to the expendable holds. A hold is a tag that protects an image from garbage collection.
+// It is expendable if it may be released to make room for another image.
 type Holds interface {
-	// Expendable returns their tags, under the registry's names.
+	// Expendable returns the tags of the expendable holds, with the repository names that the registry uses.
 	Expendable() (map[catalog.Ref]bool, error)
-	// ReleaseExpendable releases those that nothing needs any more, and with undo also the others.
+	// ReleaseExpendable releases the holds that nothing needs any more. If undo is true, it also releases the
+	// holds that only serve to undo a deletion.
 	ReleaseExpendable(ctx context.Context, undo bool) error
 }
 
@@ -50,7 +57,7 @@ type Reclaimer interface {
 	Reclaimable(ctx context.Context, o registry.ReclaimOptions, expendable func(repo, tag string) bool) (registry.Reclaimable, error)
 }
 
-// Disk accounts for the space of one site. It is safe for concurrent use once its fields are set.
+// Disk manages the disk space of one site. It is safe for concurrent use once its exported fields are set.
 type Disk struct {
 	Config   *config.Config
 	Env      *env.Env
@@ -77,7 +84,8 @@ type Disk struct {
 	nextCollect time.Time
 }
 
-// measure returns the free bytes beyond the reserve on the disk of a directory, which may be negative, and the reserve.
+// measure returns the room and the reserve of the disk that contains dir. The room is the free space minus the
+// reserve, so it is negative while a part of the reserve is in use.
 func (d *Disk) measure(dir string) (room, reserve int64) {
 	free, total, ok := d.Env.DiskSpace(dir)
 	if !ok || total == 0 {
@@ -87,12 +95,13 @@ func (d *Disk) measure(dir string) (room, reserve int64) {
 	return min(free-reserve, unlimited), reserve
 }
 
-// registryOnDataDisk reports whether the embedded registry is on the disk of dataDir.
+// registryOnDataDisk reports whether the registry is embedded, and is on the same disk as the agent's data
+// directory, which contains the spool.
 func (d *Disk) registryOnDataDisk() bool {
 	return d.Config.Registry.Type == "embedded" && sameDevice(d.Config.DataDir, d.Config.Registry.Data)
 }
 
-// DataRoom returns how many more bytes the spool and temporary files may write to dataDir.
+// DataRoom returns how many more bytes the spool and temporary files may write to the agent's data directory.
 func (d *Disk) DataRoom() int64 {
 	claimed := d.claimed.Load()
 	room, _ := d.measure(d.Config.DataDir)
@@ -102,14 +111,14 @@ func (d *Disk) DataRoom() int64 {
 	return room
 }
 
-// MinSpoolBytes returns how many bytes the spool may hold however full the disk is.
+// MinSpoolBytes returns how many bytes the spool may hold, however full the disk is.
 func (d *Disk) MinSpoolBytes() int64 {
 	_, reserve := d.measure(d.Config.DataDir)
 	return reserve / 4
 }
 
-// shortfall returns how many bytes are missing to add some to the registry, beside all that is claimed. It is not positive if they
-// fit. If little would be left, it also wakes Run.
+// shortfall returns how much space is missing to add the given bytes to the registry, on top of all claims.
+// The result is zero or negative if the bytes fit. If little space would be left, shortfall also wakes Run.
 func (d *Disk) shortfall(bytes int64) int64 {
 	claimed := d.claimed.Load()
 	room, reserve := d.measure(d.Config.Registry.Data)
@@ -128,7 +137,7 @@ func (d *Disk) shortfall(bytes int64) int64 {
 	return -left
 }
 
-// Check returns an error if some bytes do not fit into the registry as it is.
+// Check returns a *causes.NoRoomError if the given bytes don't fit into the registry now. It frees no space.
 func (d *Disk) Check(bytes int64) error {
 	if lack := d.shortfall(min(bytes, unlimited)); lack > 0 {
 		return &causes.NoRoomError{Lacks: lack}
@@ -136,12 +145,16 @@ func (d *Disk) Check(bytes int64) error {
 	return nil
 }
 
-// Admit is the Admit of registry.EmbeddedConfig. A client gets what nobody has claimed. The agent's own uploads have
-// their claims, so they are only stopped if other programs have taken that space since.
+// Admit returns an error if the embedded registry must not write more bytes of an upload. It is the callback
+// registry.EmbeddedConfig.Admit.
+//
+// A client's upload may use the space that nobody has claimed. The agent's own uploads, for which own is true,
+// already have claims. They are stopped only if other programs have taken that space in the meantime.
 func (d *Disk) Admit(ctx context.Context, bytes int64, own bool) error {
 	if !own {
 		return d.makeRoom(ctx, &Claim{}, func() int64 { return d.shortfall(min(bytes, unlimited)) })
 	}
+
 	room, reserve := d.measure(d.Config.Registry.Data)
 	allowed := room + reserve/2 // a claimed upload may finish in the first half of the reserve
 	if bytes > max(maxAlwaysAdmitted, allowed) {
