@@ -358,7 +358,8 @@ func (r *Registry) HasHolds(repo string) bool {
 
 // MayBeHeld reports whether an error means that a repository lacks content that a private hold may have.
 func (r *Registry) MayBeHeld(repo string, err error) bool {
-	return (errors.Is(err, registry.ErrNotFound) || errors.Is(err, registry.ErrUnauthorized)) && r.HasPrivateHolds(repo)
+	isMissing := errors.Is(err, registry.ErrNotFound) || errors.Is(err, registry.ErrUnauthorized)
+	return isMissing && r.HasPrivateHolds(repo)
 }
 
 // PrivateTags returns the tags of registry.HeldRepository.

@@ -13,20 +13,28 @@ import (
 // Claim is a reservation of disk space for blobs that will be written to a repository of the embedded
 // registry.
 type Claim struct {
-	Repo    string
-	Missing map[string]int64 // the bytes that the registry lacks of each digest
-	// Rank returns the current place of the blobs on the link. Revoke must stop their uploads, and must not block. A claim
-	// without these two is never revoked, and revokes no other.
-	Rank   func() transfer.Rank
+	Repo string
+	// Missing maps the digest of each blob to the number of its bytes that the registry does not have yet.
+	Missing map[string]int64
+
+	// Rank returns the current priority of the blobs on the link to the parent group. A claim can take the space of
+	// a claim with a lower rank. A claim without Rank and Revoke is never revoked, and revokes no other claim.
+	Rank func() transfer.Rank
+	// Revoke is called when the claim loses its space. It must stop the uploads of the blobs, and must not block.
 	Revoke func()
 }
 
 // claimedBlob is a blob that is on its way into the registry. Its space is reserved only once, even if several
 // claims include it.
 type claimedBlob struct {
-	claimCount         int
-	granted, unwritten int64
-	lastProgress       time.Time // when it was claimed, or last got more bytes
+	// claimCount is the number of claims that include the blob.
+	claimCount int
+	// granted is the number of bytes that were reserved for the blob.
+	granted int64
+	// unwritten is the number of bytes that still have to be written.
+	unwritten int64
+	// lastProgress is the time at which the blob was claimed, or last received bytes.
+	lastProgress time.Time
 }
 
 // stalledAfter is the time without new bytes after which a blob counts as stalled. Other claims don't wait for
@@ -64,7 +72,8 @@ func (d *Disk) tryClaim(c *Claim) (shortfall int64) {
 			added = min(added+min(bytes, unlimited), unlimited)
 		}
 	}
-	if shortfall := d.shortfall(added); added > 0 && shortfall > 0 {
+	shortfall = d.shortfall(added)
+	if added > 0 && shortfall > 0 {
 		return shortfall
 	}
 
@@ -128,7 +137,10 @@ func (c *Claim) outranks(other *Claim) bool {
 
 	rank := c.Rank()
 	otherRank := other.Rank()
-	return rank.Priority > otherRank.Priority || rank.Priority == otherRank.Priority && rank.Left < otherRank.Left/2
+	if rank.Priority != otherRank.Priority {
+		return rank.Priority > otherRank.Priority
+	}
+	return rank.Left < otherRank.Left/2
 }
 
 // bytesAhead returns the total size of the unfinished blobs that c can wait for. These are the blobs of the
@@ -143,7 +155,7 @@ func (d *Disk) bytesAhead(c *Claim) (bytes int64) {
 
 	// Rank takes other locks, so it is called before d.mu is locked.
 	ahead := map[string]int64{}
-	for _, other := range d.allClaims() { // Rank takes other locks
+	for _, other := range d.allClaims() {
 		if other.Rank != nil && !c.outranks(other) {
 			maps.Copy(ahead, other.Missing)
 		}
@@ -151,14 +163,18 @@ func (d *Disk) bytesAhead(c *Claim) (bytes int64) {
 
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	isArriving := false // one is enough, since blobs take turns on the link
+
+	// Blobs take turns on the link, so progress of any one of them is enough.
+	isArriving := false
 	for digest := range ahead {
 		if b := d.blobs[digest]; b != nil && b.unwritten > 0 {
 			bytes += b.granted
 			isArriving = isArriving || time.Since(b.lastProgress) < stalledAfter
 		}
 	}
-	if !isArriving { // a broken image must hold up no other
+
+	if !isArriving {
+		// A broken image must not hold up other images.
 		return 0
 	}
 	return bytes
@@ -170,7 +186,7 @@ func (d *Disk) bytesAhead(c *Claim) (bytes int64) {
 func (d *Disk) preempt(c *Claim, missing, busySpool int64) bool {
 	// Rank takes other locks, so it is called before d.mu is locked.
 	isOutranked := map[*Claim]bool{}
-	for _, other := range d.allClaims() { // Rank takes other locks
+	for _, other := range d.allClaims() {
 		isOutranked[other] = c.outranks(other)
 	}
 
@@ -197,7 +213,11 @@ func (d *Disk) preempt(c *Claim, missing, busySpool int64) bool {
 	if unwritten == 0 || unwritten+busySpool < missing {
 		return false
 	}
-	slices.SortFunc(victims, func(a, b string) int { return cmp.Compare(d.blobs[b].unwritten, d.blobs[a].unwritten) })
+
+	// Start with the blobs that free the most space.
+	slices.SortFunc(victims, func(a, b string) int {
+		return cmp.Compare(d.blobs[b].unwritten, d.blobs[a].unwritten)
+	})
 	goal := d.claimed.Load() - missing
 	for _, digest := range victims {
 		if d.claimed.Load() > goal {
@@ -236,7 +256,9 @@ func (d *Disk) Progress(digest string, unwritten int64) {
 
 	d.claimed.Add(unwritten - b.unwritten)
 	b.unwritten = unwritten
-	if unwritten > b.granted { // the registry has lost the upload that was to be continued
+
+	if unwritten > b.granted {
+		// The registry has lost the upload that was to be continued, so the blob needs more space than it claimed.
 		b.granted = unwritten
 		if d.shortfall(0) > 0 {
 			d.revokeLocked(digest)

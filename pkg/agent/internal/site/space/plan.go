@@ -11,9 +11,14 @@ import (
 // reclaimPlan describes what a site removes, in addition to garbage, to make room for an image. It never
 // includes an image that a tag, a pin, a rollout or a cluster needs.
 type reclaimPlan struct {
-	spoolBytes       int64     // bytes of idle blobs in the spool
-	releaseUndoHolds bool      // the holds of deletions: an undo can fetch their images again
-	previousUntil    time.Time // the previous images that tags have left until then
+	// spoolBytes is the number of bytes of idle blobs to evict from the spool.
+	spoolBytes int64
+	// releaseUndoHolds is true if the holds that keep the images of deleted tags are released. An undo of the
+	// deletion can fetch such an image again.
+	releaseUndoHolds bool
+	// previousUntil selects previous images, which are the images that tags pointed to before they moved. The plan
+	// removes the previous images of the tags that moved at or before this time. It is zero if all of them stay.
+	previousUntil time.Time
 }
 
 // removesImages reports whether the plan removes images from the registry, and not only blobs from the spool.
@@ -22,7 +27,10 @@ func (s reclaimPlan) removesImages() bool { return s.releaseUndoHolds || !s.prev
 // removesMoreImagesThan reports whether the plan removes images that the other plan keeps. Both plans must
 // come from planReclaim.
 func (s reclaimPlan) removesMoreImagesThan(other reclaimPlan) bool {
-	return (s.releaseUndoHolds && !other.releaseUndoHolds) || s.previousUntil.After(other.previousUntil)
+	if s.releaseUndoHolds && !other.releaseUndoHolds {
+		return true
+	}
+	return s.previousUntil.After(other.previousUntil)
 }
 
 // planReclaim returns the smallest plan that frees shortfall bytes. It starts with the content that is easiest
