@@ -299,7 +299,7 @@ func (a *Agent) load(incarnation string) error {
 		return fmt.Errorf("making dataDir: %w", err)
 	}
 	a.boot = boot.Inspect(cfg)
-	a.space = &space.Disk{Config: cfg, Env: a.env, Logger: a.Logger, Short: wait.NewNotifier()}
+	a.space = &space.Disk{Config: cfg, Env: a.env, Logger: a.Logger, LowSpace: wait.NewNotifier()}
 	a.Store.Store, err = store.Open(store.Config{
 		Dir:             filepath.Join(cfg.DataDir, "store"),
 		Incarnation:     incarnation,

@@ -178,7 +178,7 @@ func (d *Disk) WouldLack(ctx context.Context, bytes int64) int64 {
 func (d *Disk) Run(ctx context.Context) {
 	lastTidy := time.Now()
 	for {
-		isShort, alive := d.Short.Wait(ctx, 0, checkEvery)
+		isShort, alive := d.LowSpace.Wait(ctx, 0, checkEvery)
 		if !alive {
 			return
 		}

@@ -71,8 +71,8 @@ type Disk struct {
 	LogError func() error
 	// EndPulls ends the pulls on demand, whose blobs can then leave the spool. It reports whether there were any. It may be nil.
 	EndPulls func() bool
-	// Short wakes Run when a claim has left little space.
-	Short wait.Notifier
+	// LowSpace wakes Run when a claim has left little space.
+	LowSpace wait.Notifier
 
 	mu      sync.Mutex
 	blobs   map[string]*claimedBlob // by digest
@@ -132,7 +132,7 @@ func (d *Disk) shortfall(bytes int64) int64 {
 		left = room - claimed - bytes - unwritten
 	}
 	if left >= 0 && left < max(reserve, claimed+bytes) { // the spool would like as much again
-		d.Short.Set()
+		d.LowSpace.Set()
 	}
 	return -left
 }
