@@ -18,8 +18,10 @@ const (
 	// shortGrace replaces the setting registry.gc.grace while space is short. It is long enough to cover the
 	// pause between two requests of a pull.
 	shortGrace = 10 * time.Second
-	// checkEvery is how often Run looks at the raft log, and tidyEvery how often it looks at the disk without a reason.
-	checkEvery, tidyEvery = 10 * time.Second, 5 * time.Minute
+	// checkEvery is how often Run checks that the raft log can be written.
+	checkEvery = 10 * time.Second
+	// tidyEvery is how often Run checks the free space if nothing wakes it.
+	tidyEvery = 5 * time.Minute
 	// collectPauseFactor limits the time spent on garbage collection. The pause after a collection is this
 	// many times as long as the collection took.
 	collectPauseFactor = 10
@@ -55,48 +57,65 @@ func (d *Disk) reclaimFor(ctx context.Context, claim *Claim, try func() int64, i
 	defer d.reclaimLock.Unlock()
 
 	justCollected := d.collectIfDue(ctx)
-	lack := try()
-	if lack <= 0 {
+	shortfall := try()
+	if shortfall <= 0 {
 		return false, nil
 	}
+
 	idle, busy := d.spoolUsage()
 	reclaimable := d.reclaimable
 	if isSecondRound && justCollected {
+		// Garbage that has survived the grace period is in use, and can't be freed.
 		reclaimable.Garbage = 0
 	}
-	plan, missing := planReclaim(lack, idle, reclaimable)
+	plan, missing := planReclaim(shortfall, idle, reclaimable)
+
+	// Pulls on demand give way first. The caller tries again when their blobs can leave the spool.
 	mayFitLater := missing > 0 && missing <= busy+d.claimed.Load()
 	if plan.removesImages() || mayFitLater {
 		hadPulls := d.endPulls()
 		if hadPulls {
-			return false, &causes.NoRoomError{Lacks: lack, InTransit: true}
+			return false, &causes.NoRoomError{Lacks: shortfall, InTransit: true}
 		}
 	}
-	if missing > 0 && d.preempt(claim, missing, busy) {
-		lack = try()
-		if lack <= 0 {
-			return false, nil
+
+	if missing > 0 {
+		hasRevoked := d.preempt(claim, missing, busy)
+		if hasRevoked {
+			shortfall = try()
+			if shortfall <= 0 {
+				return false, nil
+			}
+			plan, missing = planReclaim(shortfall, idle, reclaimable)
 		}
-		plan, missing = planReclaim(lack, idle, reclaimable)
 	}
-	// An image that arrives may replace another. So only its arrival shows whether a person has to act.
+
+	// The disk is reported as too small only if the space of all blobs in transit would not be enough either. An
+	// arriving image may replace another image, so only its arrival shows whether a person has to act.
 	if missing > busy+d.claimed.Load() {
 		return false, &causes.NoRoomError{Lacks: missing - busy}
-	} else if missing > 0 {
+	}
+	if missing > 0 {
 		return false, &causes.NoRoomError{Lacks: missing, InTransit: true}
 	}
-	// The deliveries that come first will leave the spool. No image is removed for the space that they take there.
+
+	// The blobs of the deliveries ahead of this claim will leave the spool. Wait for that if it saves an image from
+	// being removed.
 	leavingSpool := min(busy, d.bytesAhead(claim))
-	if planAfterWaiting, _ := planReclaim(lack-leavingSpool, idle, reclaimable); plan.removesMoreImagesThan(planAfterWaiting) {
-		return false, &causes.NoRoomError{Lacks: lack, InTransit: true}
+	planAfterWaiting, _ := planReclaim(shortfall-leavingSpool, idle, reclaimable)
+	if plan.removesMoreImagesThan(planAfterWaiting) {
+		return false, &causes.NoRoomError{Lacks: shortfall, InTransit: true}
 	}
+
 	d.Spool.Shrink(plan.spoolBytes)
 	if plan.removesImages() {
 		d.Logger.Info("untagged images are removed early to make room")
 		d.collect(ctx, plan)
 	}
-	if lack := try(); lack > 0 {
-		return true, &causes.NoRoomError{Lacks: lack}
+
+	shortfall = try()
+	if shortfall > 0 {
+		return true, &causes.NoRoomError{Lacks: shortfall}
 	}
 	return false, nil
 }
@@ -142,7 +161,8 @@ func (d *Disk) collect(ctx context.Context, plan reclaimPlan) {
 
 func (d *Disk) reclaimOptions() registry.ReclaimOptions {
 	options := registry.ReclaimOptions{Grace: shortGrace, Uploading: d.isUploading}
-	if d.Config.Registry.Shared != "" { // the pushes and deliveries of the other registries are not known here
+	if d.Config.Registry.Shared != "" {
+		// This agent can't see the pushes and deliveries of the other registries that share the storage.
 		options.Grace = config.MinSharedGrace
 	}
 	return options
@@ -167,7 +187,8 @@ func (d *Disk) WouldLack(ctx context.Context, bytes int64) int64 {
 	if bytes == 0 || bytes <= room {
 		return 0
 	}
-	reclaimable, _ := d.measureReclaimable(ctx) // what can't be measured does not count
+
+	reclaimable, _ := d.measureReclaimable(ctx) // space that can't be measured does not count
 	idle, busy := d.spoolUsage()
 	_, missing := planReclaim(bytes-room, idle+busy, reclaimable)
 	return missing
@@ -196,11 +217,16 @@ func (d *Disk) Run(ctx context.Context) {
 // tidy collects garbage if little space is left. It also shrinks the spool if that has grown into the reserve.
 func (d *Disk) tidy(ctx context.Context, isShort bool) {
 	defer d.Spool.Shrink(0)
-	if d.Registry == nil || d.reclaimLock.Lock(ctx) != nil {
+	if d.Registry == nil {
+		return
+	}
+	if err := d.reclaimLock.Lock(ctx); err != nil {
 		return
 	}
 	defer d.reclaimLock.Unlock()
-	if room, reserve := d.measure(d.Config.Registry.Data); isShort || room < reserve {
+
+	room, reserve := d.measure(d.Config.Registry.Data)
+	if isShort || room < reserve {
 		d.collectIfDue(ctx)
 	}
 }
@@ -212,7 +238,7 @@ func (d *Disk) FreeForAgent(ctx context.Context) {
 	shortfall := func() int64 {
 		room, reserve := d.measure(d.Config.DataDir)
 		free := room + reserve
-		needed := reserve / 16 // enough to write the databases and take orders
+		needed := reserve / 16 // enough to write the databases and accept commands
 		return needed - free
 	}
 	hasEnough := func() bool { return shortfall() <= 0 }
@@ -226,15 +252,20 @@ func (d *Disk) FreeForAgent(ctx context.Context) {
 	if hasEnough() || d.Registry == nil || !d.registryOnDataDisk() {
 		return
 	}
+
+	// Next remove unfinished uploads. Without a catalog, Reclaim removes nothing else.
 	options := d.reclaimOptions()
 	options.Uploading = nil
-	_ = d.Registry.Reclaim(ctx, options)        // without a catalog it removes only uploads
-	if hasEnough() || d.Config.Headquarters() { // untagged content may be the only copy there
+	_ = d.Registry.Reclaim(ctx, options)
+
+	// Finally remove untagged content, except at headquarters, where it may be the only copy.
+	if hasEnough() || d.Config.Headquarters() {
 		return
 	}
 	options.IgnoreKeep = true
 	reclaimable, err := d.Registry.Reclaimable(ctx, options, func(_, _ string) bool { return false })
-	if plan, missing := planReclaim(shortfall(), 0, reclaimable); err == nil && missing == 0 {
+	plan, missing := planReclaim(shortfall(), 0, reclaimable)
+	if err == nil && missing == 0 {
 		options.PreviousUntil = plan.previousUntil
 		err = d.Registry.Reclaim(ctx, options)
 	}
@@ -243,5 +274,11 @@ func (d *Disk) FreeForAgent(ctx context.Context) {
 	}
 }
 
-// endPulls reports whether it has ended pulls on demand that use the registry's disk.
-func (d *Disk) endPulls() bool { return d.EndPulls != nil && d.registryOnDataDisk() && d.EndPulls() }
+// endPulls ends the pulls on demand if their blobs take space on the registry's disk. It reports whether it has ended
+// any.
+func (d *Disk) endPulls() bool {
+	if d.EndPulls == nil || !d.registryOnDataDisk() {
+		return false
+	}
+	return d.EndPulls()
+}

@@ -54,33 +54,44 @@ type Reclaimer interface {
 	// Reclaim removes garbage and abandoned uploads now.
 	Reclaim(ctx context.Context, o registry.ReclaimOptions) error
 	// Reclaimable measures what could be removed, if the expendable tags were deleted.
-	Reclaimable(ctx context.Context, o registry.ReclaimOptions, expendable func(repo, tag string) bool) (registry.Reclaimable, error)
+	Reclaimable(
+		ctx context.Context, o registry.ReclaimOptions, expendable func(repo, tag string) bool,
+	) (registry.Reclaimable, error)
 }
 
 // Disk manages the disk space of one site. It is safe for concurrent use once its exported fields are set.
 type Disk struct {
-	Config   *config.Config
-	Env      *env.Env
-	Logger   *slog.Logger
-	Spool    *store.Spool // nil without an agent: then only Rescue and Check work
-	Registry Reclaimer    // nil unless the registry is embedded
+	Config *config.Config
+	Env    *env.Env
+	Logger *slog.Logger
+
+	// Spool is nil while the agent is not running. Only FreeForAgent and Check may be called then.
+	Spool *store.Spool
+	// Registry is nil unless the site's registry is the embedded registry.
+	Registry Reclaimer
 	Holds    Holds
-	// Resumable reports whether a delivery will continue an upload.
+
+	// Resumable reports whether a delivery will continue the upload with the given ID.
 	Resumable func(repo, id string) bool
-	// LogError returns why the raft log can't be written, or nil.
+	// LogError returns the error that prevents writes to the raft log, or nil.
 	LogError func() error
-	// EndPulls ends the pulls on demand, whose blobs can then leave the spool. It reports whether there were any. It may be nil.
+	// EndPulls ends the pulls on demand, so that their blobs can leave the spool. It reports whether there were any.
+	// The field may be nil.
 	EndPulls func() bool
 	// LowSpace wakes Run when a claim has left little space.
 	LowSpace wait.Notifier
 
-	mu      sync.Mutex
-	blobs   map[string]*claimedBlob // by digest
-	claims  map[*Claim]bool
-	claimed atomic.Int64 // the unwritten bytes of blobs. The spool reads it under its own lock.
+	mu     sync.Mutex              // guards blobs and claims
+	blobs  map[string]*claimedBlob // by digest
+	claims map[*Claim]bool
+	// claimed is the sum of the unwritten bytes of all claimed blobs. It is atomic because the spool reads it while
+	// it holds its own lock.
+	claimed atomic.Int64
 
-	reclaimLock wait.Lock // guards the rest
+	reclaimLock wait.Lock // guards the fields below
+	// reclaimable is the space that could still be freed after the last collection.
 	reclaimable registry.Reclaimable
+	// nextCollect is the earliest time of the next collection.
 	nextCollect time.Time
 }
 
@@ -126,12 +137,18 @@ func (d *Disk) shortfall(bytes int64) int64 {
 	if d.Spool == nil {
 		return -left
 	}
-	if used, _ := d.Spool.Usage(); left < used && d.registryOnDataDisk() {
+
+	// If space is tight, also count the bytes that the spool has reserved on the same disk, but not written yet.
+	used, _ := d.Spool.Usage()
+	if left < used && d.registryOnDataDisk() {
 		unwritten := d.Spool.Footprint().Unwritten
-		room, _ = d.measure(d.Config.Registry.Data) // measured again: see Footprint.Unwritten
+		// The disk must be measured after Unwritten is read: see store.Footprint.
+		room, _ = d.measure(d.Config.Registry.Data)
 		left = room - claimed - bytes - unwritten
 	}
-	if left >= 0 && left < max(reserve, claimed+bytes) { // the spool would like as much again
+
+	// The claimed bytes pass through the spool, which can use the same amount of space again.
+	if left >= 0 && left < max(reserve, claimed+bytes) {
 		d.LowSpace.Set()
 	}
 	return -left
