@@ -14,14 +14,14 @@ import (
 // a blob and a manifest in one repository, for example if a saved manifest is a layer, so the two have
 // separate keys:
 //
-//	digest repository          a blob; the value is isBlob and, if it is known, the size in eight bytes
+//	digest repository          a blob; the value is blobFlag and, if it is known, the size in eight bytes
 //	digest repository "@" mark a manifest; see Mark
 //
 // The first release wrote the plain key for blobs and manifests alike, with an empty value. Such an entry
 // only makes the repository a possible source of a mount. For everything else the registry is asked again.
 
-// isBlob is the first byte of the value of a blob's entry.
-const isBlob = 1
+// blobFlag is the first byte of the value of a blob's entry.
+const blobFlag = 1
 
 func placeKey(k key, place string) []byte { return append(k[:len(k):len(k)], place...) }
 
@@ -58,8 +58,8 @@ func (s *Store) updatePlaces(op string, keys [][]byte, fn func(b *bolt.Bucket, i
 
 func deletePlace(b *bolt.Bucket, _ int, k []byte) error { return b.Delete(k) }
 
-// place returns the value of an entry, or nil if there is none.
-func (s *Store) place(repo, suffix, digest string) (value []byte, err error) {
+// placeValue returns the value of an entry, or nil if there is none.
+func (s *Store) placeValue(repo, suffix, digest string) (value []byte, err error) {
 	keys, err := placeKeys(repo, suffix, []string{digest})
 	if err != nil {
 		return nil, err
@@ -79,8 +79,8 @@ func (s *Store) place(repo, suffix, digest string) (value []byte, err error) {
 
 // placesOf lists, in order, what follows a digest in the keys: repositories, with and without marks.
 func placesOf(b *bolt.Bucket, k key) (places []string) {
-	c := b.Cursor()
-	for p, _ := c.Seek(k[:]); bytes.HasPrefix(p, k[:]); p, _ = c.Next() {
+	cursor := b.Cursor()
+	for p, _ := cursor.Seek(k[:]); bytes.HasPrefix(p, k[:]); p, _ = cursor.Next() {
 		places = append(places, string(p[len(k):]))
 	}
 	return places
@@ -97,7 +97,7 @@ func (s *Store) AddBlobs(repo string, digests ...string) error {
 		if len(b.Get(k)) > 0 {
 			return nil // it may contain the size
 		}
-		return b.Put(k, []byte{isBlob})
+		return b.Put(k, []byte{blobFlag})
 	})
 	if err != nil {
 		return fmt.Errorf("recording blobs of %s: %w", repo, err)
@@ -113,7 +113,7 @@ func (s *Store) AddSizedBlobs(repo string, sizes map[string]int64) error {
 		return err
 	}
 	err = s.updatePlaces("cache.blobs.put", keys, func(b *bolt.Bucket, i int, k []byte) error {
-		return b.Put(k, binary.BigEndian.AppendUint64([]byte{isBlob}, uint64(sizes[digests[i]])))
+		return b.Put(k, binary.BigEndian.AppendUint64([]byte{blobFlag}, uint64(sizes[digests[i]])))
 	})
 	if err != nil {
 		return fmt.Errorf("recording blobs of %s: %w", repo, err)
@@ -182,14 +182,14 @@ func (s *Store) BlobRepositories(digest string) (repos []string, err error) {
 
 // HasBlob reports whether this site's registry is known to have a blob in repo.
 func (s *Store) HasBlob(repo, digest string) (bool, error) {
-	v, err := s.place(repo, "", digest)
+	v, err := s.placeValue(repo, "", digest)
 	return len(v) > 0, err
 }
 
 // BlobSize returns the size of a blob in this site's registry. It returns known = false if the blob or its
 // size is not known.
 func (s *Store) BlobSize(repo, digest string) (size int64, known bool, err error) {
-	v, err := s.place(repo, "", digest)
+	v, err := s.placeValue(repo, "", digest)
 	if err != nil || len(v) != 9 {
 		return 0, false, err
 	}

@@ -35,19 +35,19 @@ var (
 // runs before all others.
 type cache struct {
 	path          string
-	marker        string
+	markerPath    string
 	boot          string
 	disk          disk
 	log           *slog.Logger
 	manifestLimit int64
 
-	// writing is held during updates, so that no update waits inside bbolt: a transaction that found damage
+	// updateMu is held during updates, so that no update waits inside bbolt: a transaction that found damage
 	// may never release bbolt's locks.
-	writing sync.Mutex
-	mu      sync.RWMutex // held for writing while db is replaced
-	db      *bolt.DB     // nil if it could not be replaced
-	closed  bool
-	reads   boltfile.Reads
+	updateMu sync.Mutex
+	mu       sync.RWMutex // held for writing while db is replaced
+	db       *bolt.DB     // nil if it could not be replaced
+	closed   bool
+	reads    boltfile.Reads
 
 	touchMu sync.Mutex
 	touched map[key]struct{} // manifests read since their use was last stored
@@ -56,35 +56,35 @@ type cache struct {
 // openMarker is the file that names the current boot while the cache is open.
 const openMarker = "cache.open"
 
-// wentDownOpen reports whether the cache in dir was still open when an earlier boot ended.
-func wentDownOpen(dir, boot string) bool {
-	was, err := os.ReadFile(filepath.Join(dir, openMarker))
-	return err == nil && string(was) != boot
+// crashedWhileOpen reports whether the cache in dir was still open when an earlier boot ended.
+func crashedWhileOpen(dir, boot string) bool {
+	markedBoot, err := os.ReadFile(filepath.Join(dir, openMarker))
+	return err == nil && string(markedBoot) != boot
 }
 
-func openCache(dir, boot string, manifestLimit int64, d disk, log *slog.Logger) (*cache, error) {
+func openCache(dir, boot string, manifestLimit int64, disk disk, log *slog.Logger) (*cache, error) {
 	c := &cache{
 		path:          filepath.Join(dir, "cache.db"),
-		marker:        filepath.Join(dir, openMarker),
+		markerPath:    filepath.Join(dir, openMarker),
 		boot:          boot,
-		disk:          d,
+		disk:          disk,
 		log:           log,
 		manifestLimit: manifestLimit,
 		touched:       make(map[key]struct{}),
 	}
-	if wentDownOpen(dir, boot) {
+	if crashedWhileOpen(dir, boot) {
 		log.Warn("the machine went down while the cache was open; starting with an empty one")
-		if err := d.remove("cache.remove", c.path); err != nil {
+		if err := disk.remove("cache.remove", c.path); err != nil {
 			return nil, fmt.Errorf("removing the cache: %w", err)
 		}
 	}
-	if err := c.mark(dir); err != nil {
+	if err := c.writeMarker(dir); err != nil {
 		return nil, fmt.Errorf("opening the cache: %w", err)
 	}
 	err := c.openDB()
 	if errors.Is(err, ErrDamaged) {
 		log.Warn("the cache is damaged; starting with an empty one", "error", err)
-		if err = d.remove("cache.remove", c.path); err == nil {
+		if err = disk.remove("cache.remove", c.path); err == nil {
 			err = c.openDB()
 		}
 	}
@@ -94,9 +94,9 @@ func openCache(dir, boot string, manifestLimit int64, d disk, log *slog.Logger) 
 	return c, nil
 }
 
-// mark durably records that the cache is open, before anything is written to it.
-func (c *cache) mark(dir string) error {
-	f, err := c.disk.open("cache.marker", c.marker, os.O_WRONLY|os.O_CREATE|os.O_TRUNC)
+// writeMarker durably records that the cache is open, before anything is written to it.
+func (c *cache) writeMarker(dir string) error {
+	f, err := c.disk.open("cache.marker", c.markerPath, os.O_WRONLY|os.O_CREATE|os.O_TRUNC)
 	if err != nil {
 		return err
 	}
@@ -119,8 +119,8 @@ func bootID() string {
 	return strings.TrimSpace(string(b))
 }
 
-// guard returns ErrDamaged if fn panics or causes a memory fault, as bbolt does on a damaged file.
-func guard(fn func() error) (err error) {
+// catchDamage returns ErrDamaged if fn panics or causes a memory fault, as bbolt does on a damaged file.
+func catchDamage(fn func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if p := recover(); p != nil {
@@ -131,11 +131,11 @@ func guard(fn func() error) (err error) {
 }
 
 func (c *cache) openDB() error {
-	if err := c.disk.check("cache.open"); err != nil {
+	if err := c.disk.injectedError("cache.open"); err != nil {
 		return err
 	}
 	var db *bolt.DB
-	err := guard(func() (err error) {
+	err := catchDamage(func() (err error) {
 		db, err = boltfile.Open(c.path, &bolt.Options{
 			Timeout:      lockTimeout,
 			NoSync:       true,
@@ -145,7 +145,7 @@ func (c *cache) openDB() error {
 		if err != nil {
 			return err
 		}
-		return db.Update(c.prepare)
+		return db.Update(c.initBuckets)
 	})
 	if err == nil {
 		c.db = db
@@ -154,9 +154,9 @@ func (c *cache) openDB() error {
 	if db != nil && !errors.Is(err, ErrDamaged) {
 		_ = db.Close()
 	}
-	var perr *os.PathError
+	var pathErr *os.PathError
 	switch {
-	case errors.Is(err, ErrDamaged), errors.Is(err, berrors.ErrTimeout), errors.As(err, &perr):
+	case errors.Is(err, ErrDamaged), errors.Is(err, berrors.ErrTimeout), errors.As(err, &pathErr):
 		return diskErr(err)
 	}
 	if err := diskErr(err); errors.Is(err, ErrNoSpace) {
@@ -165,15 +165,15 @@ func (c *cache) openDB() error {
 	return fmt.Errorf("%w: %w", ErrDamaged, err)
 }
 
-func (c *cache) prepare(tx *bolt.Tx) error {
+func (c *cache) initBuckets(tx *bolt.Tx) error {
 	for _, b := range [][]byte{bucketState, bucketBlobs, bucketManifests, bucketManifestUse, bucketManifestLRU,
 		bucketCheckpoints, bucketSketches} {
 		if _, err := tx.CreateBucketIfNotExists(b); err != nil {
 			return err
 		}
 	}
-	st := tx.Bucket(bucketState)
-	if string(st.Get(keyBoot)) == c.boot {
+	state := tx.Bucket(bucketState)
+	if string(state.Get(keyBoot)) == c.boot {
 		return nil
 	}
 	if err := tx.DeleteBucket(bucketCheckpoints); err != nil {
@@ -182,36 +182,36 @@ func (c *cache) prepare(tx *bolt.Tx) error {
 	if _, err := tx.CreateBucket(bucketCheckpoints); err != nil {
 		return err
 	}
-	return st.Put(keyBoot, []byte(c.boot))
+	return state.Put(keyBoot, []byte(c.boot))
 }
 
 func (c *cache) view(op string, fn func(*bolt.Tx) error) error {
-	return c.do(op, func(db *bolt.DB) error { return db.View(counted(&c.reads, fn)) })
+	return c.runWithRecovery(op, func(db *bolt.DB) error { return db.View(countingRead(&c.reads, fn)) })
 }
 
 // update runs fn in the caller's goroutine, where a panic can be caught. Without a sync a commit is so short
 // that batching would not help.
 func (c *cache) update(op string, fn func(*bolt.Tx) error) error {
-	c.writing.Lock()
-	defer c.writing.Unlock()
-	return c.do(op, func(db *bolt.DB) error { return db.Update(counted(&c.reads, fn)) })
+	c.updateMu.Lock()
+	defer c.updateMu.Unlock()
+	return c.runWithRecovery(op, func(db *bolt.DB) error { return db.Update(countingRead(&c.reads, fn)) })
 }
 
-func (c *cache) do(op string, fn func(*bolt.DB) error) error {
-	if err := c.disk.check(op); err != nil {
+func (c *cache) runWithRecovery(op string, fn func(*bolt.DB) error) error {
+	if err := c.disk.injectedError(op); err != nil {
 		return err
 	}
-	db, err := c.attempt(fn)
+	db, err := c.runOnce(fn)
 	if errors.Is(err, ErrDamaged) {
 		if err := c.replace(db, err); err != nil {
 			return err
 		}
-		_, err = c.attempt(fn)
+		_, err = c.runOnce(fn)
 	}
 	return dbErr(err)
 }
 
-func (c *cache) attempt(fn func(*bolt.DB) error) (*bolt.DB, error) {
+func (c *cache) runOnce(fn func(*bolt.DB) error) (*bolt.DB, error) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	if c.closed {
@@ -220,7 +220,7 @@ func (c *cache) attempt(fn func(*bolt.DB) error) (*bolt.DB, error) {
 	if c.db == nil {
 		return nil, fmt.Errorf("%w: %s could not be replaced", ErrDamaged, c.path)
 	}
-	err := guard(func() error { return fn(c.db) })
+	err := catchDamage(func() error { return fn(c.db) })
 	if errors.Is(err, berrors.ErrIncompatibleValue) { // a stale page has a bucket in place of a value
 		err = fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
@@ -228,13 +228,13 @@ func (c *cache) attempt(fn func(*bolt.DB) error) (*bolt.DB, error) {
 }
 
 // replace starts a new file, unless another caller has already done so.
-func (c *cache) replace(bad *bolt.DB, cause error) error {
+func (c *cache) replace(damaged *bolt.DB, cause error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
 		return ErrClosed
 	}
-	if c.db != bad {
+	if c.db != damaged {
 		return nil
 	}
 	c.log.Warn("the cache is damaged; continuing with an empty one", "error", cause)
@@ -264,12 +264,12 @@ func (c *cache) close() error {
 	}
 	// Without the marker only synced data can be trusted. If the sync fails, the marker stays, and at worst
 	// the next start begins with an empty cache.
-	serr := guard(c.db.Sync)
-	if err := guard(c.db.Close); err != nil {
+	syncErr := catchDamage(c.db.Sync)
+	if err := catchDamage(c.db.Close); err != nil {
 		return fmt.Errorf("closing the cache: %w", err)
 	}
-	if serr != nil {
-		return fmt.Errorf("syncing the cache: %w", serr)
+	if syncErr != nil {
+		return fmt.Errorf("syncing the cache: %w", syncErr)
 	}
-	return c.disk.remove("cache.marker.remove", c.marker)
+	return c.disk.remove("cache.marker.remove", c.markerPath)
 }

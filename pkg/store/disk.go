@@ -15,7 +15,7 @@ type disk struct {
 	noSync        bool
 }
 
-func (d disk) check(op string) error {
+func (d disk) injectedError(op string) error {
 	if d.injectFailure == nil {
 		return nil
 	}
@@ -26,18 +26,18 @@ func (d disk) check(op string) error {
 }
 
 func (d disk) open(op, path string, flag int) (*file, error) {
-	if err := d.check(op + ".open"); err != nil {
+	if err := d.injectedError(op + ".open"); err != nil {
 		return nil, err
 	}
 	f, err := os.OpenFile(path, flag, 0o600)
 	if err != nil {
 		return nil, diskErr(err)
 	}
-	return &file{f: f, d: d, op: op}, nil
+	return &file{osFile: f, disk: d, label: op}, nil
 }
 
 func (d disk) rename(op, from, to string) error {
-	if err := d.check(op); err != nil {
+	if err := d.injectedError(op); err != nil {
 		return err
 	}
 	return diskErr(os.Rename(from, to))
@@ -45,7 +45,7 @@ func (d disk) rename(op, from, to string) error {
 
 // remove succeeds if the file is gone, whoever removed it.
 func (d disk) remove(op, path string) error {
-	if err := d.check(op); err != nil {
+	if err := d.injectedError(op); err != nil {
 		return err
 	}
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -55,14 +55,14 @@ func (d disk) remove(op, path string) error {
 }
 
 func (d disk) readDir(op, path string) ([]os.DirEntry, error) {
-	if err := d.check(op); err != nil {
+	if err := d.injectedError(op); err != nil {
 		return nil, err
 	}
 	return os.ReadDir(path)
 }
 
 func (d disk) syncDir(op, path string) error {
-	if err := d.check(op); err != nil || d.noSync {
+	if err := d.injectedError(op); err != nil || d.noSync {
 		return err
 	}
 	f, err := os.Open(path)
@@ -77,7 +77,7 @@ func (d disk) syncDir(op, path string) error {
 }
 
 func (d disk) touch(op, path string, t time.Time) error {
-	if err := d.check(op); err != nil {
+	if err := d.injectedError(op); err != nil {
 		return err
 	}
 	return os.Chtimes(path, time.Time{}, t)
@@ -85,50 +85,50 @@ func (d disk) touch(op, path string, t time.Time) error {
 
 // file is an *os.File whose operations have labels, made of the label it was opened with and a verb.
 type file struct {
-	f  *os.File
-	d  disk
-	op string
+	osFile *os.File
+	disk   disk
+	label  string
 }
 
 func (f *file) readAt(p []byte, off int64) (int, error) {
-	if f.d.injectFailure != nil {
-		if err := f.d.check(f.op + ".read"); err != nil {
+	if f.disk.injectFailure != nil {
+		if err := f.disk.injectedError(f.label + ".read"); err != nil {
 			return 0, err
 		}
 	}
-	return f.f.ReadAt(p, off)
+	return f.osFile.ReadAt(p, off)
 }
 
 func (f *file) writeAt(p []byte, off int64) error {
-	if f.d.injectFailure != nil {
-		if err := f.d.check(f.op + ".write"); err != nil {
-			_, _ = f.f.WriteAt(p[:len(p)/2], off)
+	if f.disk.injectFailure != nil {
+		if err := f.disk.injectedError(f.label + ".write"); err != nil {
+			_, _ = f.osFile.WriteAt(p[:len(p)/2], off)
 			return err
 		}
 	}
-	_, err := f.f.WriteAt(p, off)
+	_, err := f.osFile.WriteAt(p, off)
 	return diskErr(err)
 }
 
 func (f *file) truncate(size int64) error {
-	if err := f.d.check(f.op + ".truncate"); err != nil {
+	if err := f.disk.injectedError(f.label + ".truncate"); err != nil {
 		return err
 	}
-	return diskErr(f.f.Truncate(size))
+	return diskErr(f.osFile.Truncate(size))
 }
 
 func (f *file) sync() error {
-	if err := f.d.check(f.op + ".sync"); err != nil || f.d.noSync {
+	if err := f.disk.injectedError(f.label + ".sync"); err != nil || f.disk.noSync {
 		return err
 	}
-	return diskErr(f.f.Sync())
+	return diskErr(f.osFile.Sync())
 }
 
 func (f *file) size() (int64, error) {
-	if err := f.d.check(f.op + ".stat"); err != nil {
+	if err := f.disk.injectedError(f.label + ".stat"); err != nil {
 		return 0, err
 	}
-	fi, err := f.f.Stat()
+	fi, err := f.osFile.Stat()
 	if err != nil {
 		return 0, err
 	}
@@ -146,7 +146,7 @@ func (f *file) readFull(p []byte, off int64) (int, error) {
 
 func (f *file) close() {
 	if f != nil {
-		_ = f.f.Close()
+		_ = f.osFile.Close()
 	}
 }
 

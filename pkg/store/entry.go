@@ -17,18 +17,18 @@ import (
 
 // entry is a blob in the spool. After its removal from the spool it exists as long as a reader has it open.
 type entry struct {
-	sp  *Spool
-	key key
+	spool *Spool
+	key   key
 	// The digest, if it cannot be derived from the key; set by the first caller that names it.
-	name   atomic.Pointer[string]
-	size   int64
-	pieces int
+	longDigest atomic.Pointer[string]
+	size       int64
+	numPieces  int
 
 	// The following fields are guarded by Spool.mu.
-	elem   *list.Element // nil after removal
-	open   int           // number of readers and writers; the entry is evicted only at 0
-	writer bool
-	ingest *Ingest // the writer, once it is prepared
+	lruElem   *list.Element // nil after removal
+	openCount int           // number of readers and writers; the entry is evicted only at 0
+	hasWriter bool
+	ingest    *Ingest // the writer, once it is prepared
 
 	// Written with both Spool.mu and mu held, read with either.
 	committed bool
@@ -48,48 +48,48 @@ type entry struct {
 	started time.Time
 	updated time.Time
 	// ready is set once the fields below match the files on disk.
-	ready    bool
-	present  bitset
-	busy     bitset // pieces being written
-	received int64
-	front    int // first missing piece
-	waiters  []*waiter
+	ready        bool
+	present      bitset
+	busy         bitset // pieces being written
+	received     int64
+	firstMissing int // first missing piece
+	waiters      []*waiter
 
 	// Only the goroutine that has set hashing uses the hash. It writes hashed and saved with mu held.
-	hashing bool
-	hash    hash.Hash
-	hashed  int64 // always whole pieces, or size
-	saved   int64 // covered by the checkpoint
-	resumed bool  // the hash was restored from a checkpoint
+	hashing      bool
+	hash         hash.Hash
+	hashed       int64 // always whole pieces, or size
+	checkpointed int64 // covered by the checkpoint
+	resumed      bool  // the hash was restored from a checkpoint
 }
 
 func newEntry(sp *Spool, k key, size int64) *entry {
-	e := &entry{sp: sp, key: k, size: size, pieces: pieceCount(size)}
+	e := &entry{spool: sp, key: k, size: size, numPieces: pieceCount(size)}
 	e.cond.L = &e.mu
 	return e
 }
 
 // digest returns the digest of the content.
 func (e *entry) digest() string {
-	if name := e.name.Load(); name != nil {
+	if name := e.longDigest.Load(); name != nil {
 		return *name
 	}
 	return e.key.String()
 }
 
-// setName records the digest by which the entry was found. The caller holds Spool.mu.
-func (e *entry) setName(digest string) {
-	if digests.Long(digest) && e.name.Load() == nil {
-		e.name.Store(&digest)
+// setDigest records the digest by which the entry was found. The caller holds Spool.mu.
+func (e *entry) setDigest(digest string) {
+	if digests.Long(digest) && e.longDigest.Load() == nil {
+		e.longDigest.Store(&digest)
 	}
 }
 
 // blobPath returns the path of the committed content. The caller holds Spool.mu or mu.
 func (e *entry) blobPath() string {
 	if e.unverified {
-		return filepath.Join(e.sp.unverifiedDir(), blobName(e.key, e.size))
+		return filepath.Join(e.spool.unverifiedDir(), blobName(e.key, e.size))
 	}
-	return e.sp.blobPath(e.key, e.size)
+	return e.spool.blobPath(e.key, e.size)
 }
 
 func (e *entry) failure() error {
@@ -155,11 +155,11 @@ func (e *entry) available(off int64) int64 {
 		return e.size - off
 	case !e.ready || off >= e.size:
 		return 0
-	case off < e.offset(e.front):
-		return e.offset(e.front) - off
+	case off < e.offset(e.firstMissing):
+		return e.offset(e.firstMissing) - off
 	}
 	i := int(off / PieceSize)
-	j := e.present.nextClear(i, e.pieces)
+	j := e.present.nextClear(i, e.numPieces)
 	if j == i {
 		return 0
 	}
@@ -170,8 +170,8 @@ func (e *entry) available(off int64) int64 {
 func (e *entry) markPresent(i, j int) {
 	e.present.setRange(i, j)
 	e.received += e.offset(j) - e.offset(i)
-	if e.front >= i && e.front < j {
-		e.front = e.present.nextClear(j, e.pieces)
+	if e.firstMissing >= i && e.firstMissing < j {
+		e.firstMissing = e.present.nextClear(j, e.numPieces)
 	}
 	keep := e.waiters[:0]
 	for _, w := range e.waiters {
@@ -197,8 +197,8 @@ func (e *entry) create() error {
 }
 
 func (e *entry) createFiles() error {
-	h := header{nonce: newNonce(), key: e.key, size: e.size, started: time.Now()}
-	data, err := e.sp.disk.open("ingest.data", e.sp.dataPath(e.key), os.O_RDWR|os.O_CREATE|os.O_TRUNC)
+	hdr := header{nonce: newNonce(), key: e.key, size: e.size, started: time.Now()}
+	data, err := e.spool.disk.open("ingest.data", e.spool.dataPath(e.key), os.O_RDWR|os.O_CREATE|os.O_TRUNC)
 	if err != nil {
 		return err
 	}
@@ -206,45 +206,45 @@ func (e *entry) createFiles() error {
 		data.close()
 		return err
 	}
-	marks, err := e.sp.disk.open("ingest.pieces", e.sp.piecesPath(e.key), os.O_RDWR|os.O_CREATE|os.O_TRUNC)
+	marks, err := e.spool.disk.open("ingest.pieces", e.spool.piecesPath(e.key), os.O_RDWR|os.O_CREATE|os.O_TRUNC)
 	if err != nil {
 		data.close()
 		return err
 	}
-	if err := marks.writeAt(h.encode(), 0); err != nil {
+	if err := marks.writeAt(hdr.encode(), 0); err != nil {
 		data.close()
 		marks.close()
 		return err
 	}
-	if err := e.adopt(data, marks); err != nil {
+	if err := e.attachFiles(data, marks); err != nil {
 		return err
 	}
-	return e.install(loaded{
-		header:     h,
-		present:    newBitset(e.pieces),
+	return e.install(ingestState{
+		header:     hdr,
+		present:    newBitset(e.numPieces),
 		checkpoint: checkpoint{hash: digests.New(e.digest())},
 	})
 }
 
 // install sets the state of the entry to what was read from disk or newly created.
-func (e *entry) install(l loaded) error {
+func (e *entry) install(state ingestState) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.err != nil {
 		return e.err
 	}
-	e.nonce = l.header.nonce
-	e.started = l.header.started
-	e.present = l.present
-	e.busy = newBitset(e.pieces)
-	e.hash, e.hashed, e.saved, e.resumed = l.checkpoint.hash, l.checkpoint.hashed, l.checkpoint.hashed,
-		l.checkpoint.hashed > 0
+	e.nonce = state.header.nonce
+	e.started = state.header.started
+	e.present = state.present
+	e.busy = newBitset(e.numPieces)
+	e.hash, e.hashed, e.checkpointed, e.resumed = state.checkpoint.hash, state.checkpoint.hashed, state.checkpoint.hashed,
+		state.checkpoint.hashed > 0
 	e.received = 0
-	e.front = 0
-	for i := e.present.nextSet(0, e.pieces); i < e.pieces; {
-		j := e.present.nextClear(i, e.pieces)
+	e.firstMissing = 0
+	for i := e.present.nextSet(0, e.numPieces); i < e.numPieces; {
+		j := e.present.nextClear(i, e.numPieces)
 		e.markPresent(i, j)
-		i = e.present.nextSet(j, e.pieces)
+		i = e.present.nextSet(j, e.numPieces)
 	}
 	if e.updated.IsZero() {
 		e.updated = e.started
@@ -260,20 +260,20 @@ func (e *entry) prepare() error {
 	e.mu.Lock()
 	committed := e.committed
 	err := e.err
-	usable := committed || e.ready
-	open := e.data != nil
+	isLoaded := committed || e.ready
+	isOpen := e.data != nil
 	e.mu.Unlock()
 	switch {
 	case err != nil:
 		return err
-	case usable && open:
+	case isLoaded && isOpen:
 		return nil
 	case committed:
 		return e.openCommitted()
-	case !open:
+	case !isOpen:
 		err = e.openIngest()
 	}
-	if err != nil || usable {
+	if err != nil || isLoaded {
 		return err
 	}
 	return e.load()
@@ -282,35 +282,35 @@ func (e *entry) prepare() error {
 func (e *entry) openCommitted() error {
 	e.mu.Lock()
 	path := e.blobPath()
-	unproved := e.unverified
+	isUnverified := e.unverified
 	e.mu.Unlock()
-	f, err := e.sp.disk.open("blob", path, os.O_RDONLY)
+	f, err := e.spool.disk.open("blob", path, os.O_RDONLY)
 	if err != nil {
-		return lostFile(err)
+		return missingAsDamaged(err)
 	}
-	if unproved {
+	if isUnverified {
 		if err := e.verifyCommitted(f); err != nil {
 			f.close()
 			return err
 		}
 	}
-	return e.adopt(f, nil)
+	return e.attachFiles(f, nil)
 }
 
 func (e *entry) openIngest() error {
-	data, err := e.sp.disk.open("ingest.data", e.sp.dataPath(e.key), os.O_RDWR)
+	data, err := e.spool.disk.open("ingest.data", e.spool.dataPath(e.key), os.O_RDWR)
 	if err != nil {
-		return lostFile(err)
+		return missingAsDamaged(err)
 	}
-	marks, err := e.sp.disk.open("ingest.pieces", e.sp.piecesPath(e.key), os.O_RDWR)
+	marks, err := e.spool.disk.open("ingest.pieces", e.spool.piecesPath(e.key), os.O_RDWR)
 	if err != nil {
 		data.close()
-		return lostFile(err)
+		return missingAsDamaged(err)
 	}
-	return e.adopt(data, marks)
+	return e.attachFiles(data, marks)
 }
 
-func (e *entry) adopt(data, marks *file) error {
+func (e *entry) attachFiles(data, marks *file) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.err != nil {
@@ -323,8 +323,8 @@ func (e *entry) adopt(data, marks *file) error {
 	return nil
 }
 
-// lostFile returns ErrDamaged if a file is missing, because starting from scratch repairs that.
-func lostFile(err error) error {
+// missingAsDamaged returns ErrDamaged if a file is missing, because starting from scratch repairs that.
+func missingAsDamaged(err error) error {
 	if errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("%w: %w", ErrDamaged, err)
 	}

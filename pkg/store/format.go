@@ -24,8 +24,8 @@ const (
 	headerMagic = "fanoutp1"
 	headerSize  = 128
 	markSize    = 4
-	// maxBlob prevents overflows in arithmetic on sizes and piece numbers.
-	maxBlob = 1 << 50
+	// maxBlobSize prevents overflows in arithmetic on sizes and piece numbers.
+	maxBlobSize = 1 << 50
 )
 
 // nonce identifies the ingest to which a checkpoint belongs.
@@ -70,7 +70,7 @@ func decodeHeader(b []byte) (header, error) {
 	copy(h.key[:], b[24:])
 	h.size = int64(binary.LittleEndian.Uint64(b[56:]))
 	h.started = time.Unix(0, int64(binary.LittleEndian.Uint64(b[64:])))
-	if h.size < 0 || h.size > maxBlob {
+	if h.size < 0 || h.size > maxBlobSize {
 		return header{}, fmt.Errorf("%w: header of pieces states the size %d", ErrDamaged, h.size)
 	}
 	return h, nil
@@ -92,13 +92,13 @@ type checkpoint struct {
 }
 
 const (
-	checkpointVersion = 1
-	checkpointFixed   = 33
-	maxCheckpoint     = 512
+	checkpointVersion   = 1
+	checkpointFixedSize = 33
+	maxCheckpointSize   = 512
 )
 
 func (c checkpoint) encode() ([]byte, error) {
-	b := make([]byte, checkpointFixed, 256)
+	b := make([]byte, checkpointFixedSize, 256)
 	b[0] = checkpointVersion
 	copy(b[1:], c.nonce[:])
 	binary.LittleEndian.PutUint64(b[17:], uint64(c.size))
@@ -112,7 +112,7 @@ func (c checkpoint) encode() ([]byte, error) {
 }
 
 func decodeCheckpoint(b []byte) (checkpoint, error) {
-	if len(b) < checkpointFixed+4 || len(b) > maxCheckpoint || b[0] != checkpointVersion {
+	if len(b) < checkpointFixedSize+4 || len(b) > maxCheckpointSize || b[0] != checkpointVersion {
 		return checkpoint{}, fmt.Errorf("%w: not a checkpoint", ErrDamaged)
 	}
 	body, sum := b[:len(b)-4], binary.LittleEndian.Uint32(b[len(b)-4:])
@@ -123,14 +123,14 @@ func decodeCheckpoint(b []byte) (checkpoint, error) {
 	copy(c.nonce[:], b[1:])
 	c.size = int64(binary.LittleEndian.Uint64(b[17:]))
 	c.hashed = int64(binary.LittleEndian.Uint64(b[25:]))
-	if c.size < 0 || c.size > maxBlob || c.hashed < 0 || c.hashed > c.size ||
+	if c.size < 0 || c.size > maxBlobSize || c.hashed < 0 || c.hashed > c.size ||
 		(c.hashed%PieceSize != 0 && c.hashed != c.size) {
 		return checkpoint{}, fmt.Errorf("%w: checkpoint at byte %d of %d", ErrDamaged, c.hashed, c.size)
 	}
 	// The hash state of another version of Go is refused here. The blob is then hashed from the start.
 	var err error
 	for _, c.hash = range []hash.Hash{sha256.New(), sha512.New()} {
-		if err = c.hash.(encoding.BinaryUnmarshaler).UnmarshalBinary(body[checkpointFixed:]); err == nil {
+		if err = c.hash.(encoding.BinaryUnmarshaler).UnmarshalBinary(body[checkpointFixedSize:]); err == nil {
 			return c, nil
 		}
 	}

@@ -41,7 +41,7 @@ func FuzzPieces(f *testing.F) {
 	f.Add(append(good, 1, 2, 3, 4, 0, 0, 0, 0, 9))
 	f.Add(good)
 	f.Add(good[:100])
-	f.Add(header{key: k, size: maxBlob, started: time.Unix(5, 0)}.encode())
+	f.Add(header{key: k, size: maxBlobSize, started: time.Unix(5, 0)}.encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		path := filepath.Join(t.TempDir(), "x")
 		if err := os.WriteFile(path, b, 0o600); err != nil {
@@ -59,7 +59,7 @@ func FuzzPieces(f *testing.F) {
 			}
 			return
 		}
-		if h.size < 0 || h.size > maxBlob || len(marks) > pieceCount(h.size) || len(marks) > len(b)/markSize {
+		if h.size < 0 || h.size > maxBlobSize || len(marks) > pieceCount(h.size) || len(marks) > len(b)/markSize {
 			t.Fatalf("accepted %+v with %d marks", h, len(marks))
 		}
 	})

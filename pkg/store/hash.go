@@ -10,23 +10,23 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// catchUp bounds how much a writer hashes in addition to its own bytes when its pieces close a gap, so that
+// maxCatchUpBytes bounds how much a writer hashes in addition to its own bytes when its pieces close a gap, so that
 // its stream does not stop for long. Later writes and Commit hash the rest.
-const catchUp = 4 << 20
+const maxCatchUpBytes = 4 << 20
 
 var piecePool = sync.Pool{New: func() any { return new([PieceSize]byte) }}
 
 func getPiece() *[PieceSize]byte  { return piecePool.Get().(*[PieceSize]byte) }
 func putPiece(b *[PieceSize]byte) { piecePool.Put(b) }
 
-// advance hashes at most budget bytes, as long as the next piece is present. p was just written at off and is
+// advanceHash hashes at most budget bytes, as long as the next piece is present. p was just written at off and is
 // still in memory; other pieces are read from disk. If another goroutine is hashing, advance leaves the work
 // to it, because that one checks for more after each piece.
-func (e *entry) advance(p []byte, off, budget int64) error {
+func (e *entry) advanceHash(p []byte, off, budget int64) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for budget > 0 {
-		n := min(e.offset(e.front)-e.hashed, PieceSize)
+		n := min(e.offset(e.firstMissing)-e.hashed, PieceSize)
 		if e.hashing || e.err != nil || n <= 0 {
 			return nil
 		}
@@ -38,8 +38,8 @@ func (e *entry) advance(p []byte, off, budget int64) error {
 		hashed := from
 		if err == nil {
 			hashed += n
-			if hashed-e.saved >= e.sp.checkpointEvery && hashed < e.size {
-				e.save(hashed)
+			if hashed-e.checkpointed >= e.spool.checkpointEvery && hashed < e.size {
+				e.saveCheckpoint(hashed)
 			}
 		}
 		e.mu.Lock()
@@ -58,7 +58,7 @@ func (e *entry) advance(p []byte, off, budget int64) error {
 func (e *entry) hashPiece(p []byte, off, from, n int64, data *file) error {
 	if from >= off && from+n <= off+int64(len(p)) {
 		e.hash.Write(p[from-off:][:n])
-		e.sp.hashed.Add(n)
+		e.spool.hashedBytes.Add(n)
 		return nil
 	}
 	if data == nil {
@@ -72,12 +72,12 @@ func (e *entry) hashPiece(p []byte, off, from, n int64, data *file) error {
 		return fmt.Errorf("reading back %s at %d: %w: %w", e.digest(), from, ErrDamaged, io.ErrUnexpectedEOF)
 	}
 	e.hash.Write(buf[:n])
-	e.sp.hashed.Add(n)
+	e.spool.hashedBytes.Add(n)
 	return nil
 }
 
-// takeHash waits until no other goroutine is hashing and reserves the hash; giveHash releases it.
-func (e *entry) takeHash() {
+// acquireHash waits until no other goroutine is hashing and reserves the hash; releaseHash releases it.
+func (e *entry) acquireHash() {
 	e.mu.Lock()
 	for e.hashing {
 		e.cond.Wait()
@@ -86,7 +86,7 @@ func (e *entry) takeHash() {
 	e.mu.Unlock()
 }
 
-func (e *entry) giveHash() {
+func (e *entry) releaseHash() {
 	e.mu.Lock()
 	e.hashing = false
 	e.cond.Broadcast()
@@ -95,7 +95,7 @@ func (e *entry) giveHash() {
 
 // finishHash hashes the rest. All pieces must be present.
 func (e *entry) finishHash() error {
-	if err := e.advance(nil, 0, math.MaxInt64); err != nil {
+	if err := e.advanceHash(nil, 0, math.MaxInt64); err != nil {
 		return err
 	}
 	e.mu.Lock()
@@ -109,44 +109,44 @@ func (e *entry) finishHash() error {
 	return nil
 }
 
-// save stores a checkpoint at hashed. Only the goroutine that has reserved the hash may call it. Without the
+// saveCheckpoint stores a checkpoint at hashed. Only the goroutine that has reserved the hash may call it. Without the
 // checkpoint a restart only has to read and hash more.
-func (e *entry) save(hashed int64) {
+func (e *entry) saveCheckpoint(hashed int64) {
 	e.mu.Lock()
-	n := e.nonce
+	ingestNonce := e.nonce
 	e.mu.Unlock()
-	v, err := checkpoint{nonce: n, size: e.size, hashed: hashed, hash: e.hash}.encode()
+	encoded, err := checkpoint{nonce: ingestNonce, size: e.size, hashed: hashed, hash: e.hash}.encode()
 	if err == nil {
-		err = e.sp.cache.update("checkpoint.put", func(tx *bolt.Tx) error {
-			return tx.Bucket(bucketCheckpoints).Put(e.key[:], v)
+		err = e.spool.cache.update("checkpoint.put", func(tx *bolt.Tx) error {
+			return tx.Bucket(bucketCheckpoints).Put(e.key[:], encoded)
 		})
 	}
 	if err != nil {
-		e.sp.log.Warn("storing a checkpoint", "digest", e.digest(), "error", err)
+		e.spool.log.Warn("storing a checkpoint", "digest", e.digest(), "error", err)
 		return
 	}
 	e.mu.Lock()
-	e.saved = hashed
+	e.checkpointed = hashed
 	e.mu.Unlock()
 }
 
 // forgetCheckpoint removes the checkpoint of this ingest, but not that of a later one.
 func (e *entry) forgetCheckpoint() {
 	e.mu.Lock()
-	n := e.nonce
-	skip := e.nonce == nonce{} || e.ready && e.saved == 0
+	ingestNonce := e.nonce
+	skip := e.nonce == nonce{} || e.ready && e.checkpointed == 0
 	e.mu.Unlock()
 	if skip {
 		return
 	}
-	err := e.sp.cache.update("checkpoint.delete", func(tx *bolt.Tx) error {
+	err := e.spool.cache.update("checkpoint.delete", func(tx *bolt.Tx) error {
 		b := tx.Bucket(bucketCheckpoints)
-		if v := b.Get(e.key[:]); len(v) < checkpointFixed || nonce(v[1:17]) != n {
+		if v := b.Get(e.key[:]); len(v) < checkpointFixedSize || nonce(v[1:17]) != ingestNonce {
 			return nil
 		}
 		return b.Delete(e.key[:])
 	})
 	if err != nil && !errors.Is(err, ErrClosed) {
-		e.sp.log.Warn("removing a checkpoint; the next start tries again", "digest", e.digest(), "error", err)
+		e.spool.log.Warn("removing a checkpoint; the next start tries again", "digest", e.digest(), "error", err)
 	}
 }

@@ -13,30 +13,30 @@ import (
 // Ingest is the only writer of a blob. It ends with Commit, Abort or Close; later calls have no effect or
 // fail with ErrClosed.
 type Ingest struct {
-	e *entry
-	// life is held for reading during a write, and for writing while the ingest ends.
-	life sync.RWMutex
-	done bool
+	entry *entry
+	// lifetimeMu is held for reading during a write, and for writing while the ingest ends.
+	lifetimeMu sync.RWMutex
+	done       bool
 }
 
 // Status describes the progress of the blob.
-func (in *Ingest) Status() Status { return in.e.status() }
+func (in *Ingest) Status() Status { return in.entry.status() }
 
 // Missing lists the missing ranges in order, aligned to pieces. Adjacent pieces form one range.
 func (in *Ingest) Missing() []Range {
-	e := in.e
+	e := in.entry
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.committed || !e.ready {
 		return nil
 	}
-	var out []Range
-	for i := e.present.nextClear(0, e.pieces); i < e.pieces; {
-		j := e.present.nextSet(i, e.pieces)
-		out = append(out, Range{Off: e.offset(i), Len: e.offset(j) - e.offset(i)})
-		i = e.present.nextClear(j, e.pieces)
+	var missing []Range
+	for i := e.present.nextClear(0, e.numPieces); i < e.numPieces; {
+		j := e.present.nextSet(i, e.numPieces)
+		missing = append(missing, Range{Off: e.offset(i), Len: e.offset(j) - e.offset(i)})
+		i = e.present.nextClear(j, e.numPieces)
 	}
-	return out
+	return missing
 }
 
 // WriteAt writes whole pieces, starting at the beginning of a piece; only the end of the blob may be part of
@@ -44,21 +44,21 @@ func (in *Ingest) Missing() []Range {
 // them. n is the number of bytes of p, from its start, that are now present. On a full disk WriteAt returns
 // ErrNoSpace and keeps what was written.
 func (in *Ingest) WriteAt(p []byte, off int64) (n int, err error) {
-	e := in.e
+	e := in.entry
 	end := off + int64(len(p))
 	if off < 0 || off%PieceSize != 0 || off > e.size || end > e.size || (end%PieceSize != 0 && end != e.size) {
 		return 0, fmt.Errorf("%w: write of %d bytes at %d into %s of %d bytes is not whole pieces of it",
 			ErrInvalid, len(p), off, e.digest(), e.size)
 	}
-	in.life.RLock()
-	defer in.life.RUnlock()
+	in.lifetimeMu.RLock()
+	defer in.lifetimeMu.RUnlock()
 	if in.done {
 		return 0, fmt.Errorf("writing %s: %w", e.digest(), ErrClosed)
 	}
 	first := int(off / PieceSize)
-	last := pieceCount(end)
-	for i := first; i < last; {
-		j, wrote, err := e.writeSome(i, last, p[e.offset(i)-off:])
+	endPiece := pieceCount(end)
+	for i := first; i < endPiece; {
+		j, wrote, err := e.writeNextRun(i, endPiece, p[e.offset(i)-off:])
 		if err != nil {
 			return int(e.offset(i) - off), fmt.Errorf("writing %s at %d: %w", e.digest(), e.offset(i), err)
 		}
@@ -66,7 +66,7 @@ func (in *Ingest) WriteAt(p []byte, off int64) (n int, err error) {
 		if wrote {
 			run = p[e.offset(i)-off : e.offset(j)-off]
 		}
-		if err := e.advance(run, e.offset(i), int64(len(run))+catchUp); err != nil {
+		if err := e.advanceHash(run, e.offset(i), int64(len(run))+maxCatchUpBytes); err != nil {
 			return int(e.offset(j) - off), fmt.Errorf("writing %s: %w", e.digest(), err)
 		}
 		i = j
@@ -80,9 +80,9 @@ const maxRun = 16
 // marksPool holds buffers for the marks of one run.
 var marksPool = sync.Pool{New: func() any { return new([maxRun * markSize]byte) }}
 
-// writeSome ensures that at least piece i is present, and returns the next piece to process. It wrote either
+// writeNextRun ensures that at least piece i is present, and returns the next piece to process. It wrote either
 // all pieces before that from p, or none.
-func (e *entry) writeSome(i, last int, p []byte) (next int, wrote bool, err error) {
+func (e *entry) writeNextRun(i, end int, p []byte) (next int, wrote bool, err error) {
 	e.mu.Lock()
 	for e.err == nil && e.busy.get(i) && !e.present.get(i) {
 		e.cond.Wait()
@@ -98,7 +98,7 @@ func (e *entry) writeSome(i, last int, p []byte) (next int, wrote bool, err erro
 		return next, false, err
 	}
 	j := i
-	for j < last && j < i+maxRun && !e.busy.get(j) && !e.present.get(j) {
+	for j < end && j < i+maxRun && !e.busy.get(j) && !e.present.get(j) {
 		e.busy.set(j)
 		j++
 	}
@@ -143,29 +143,29 @@ func (e *entry) writeRun(data, marks *file, i, j int, p []byte) error {
 // NewReader opens a reader of the same blob. It always returns one: if nothing can be read any more, the
 // reader's methods return the error.
 func (in *Ingest) NewReader() *Reader {
-	e := in.e
-	sp := in.e.sp
+	e := in.entry
+	sp := in.entry.spool
 	sp.mu.Lock()
 	var err error
 	switch {
 	case sp.closed:
 		err = ErrClosed
-	case e.elem == nil:
+	case e.lruElem == nil:
 		e.mu.Lock()
 		err = e.err
 		e.mu.Unlock()
 	default:
-		e.open++
+		e.openCount++
 	}
 	sp.mu.Unlock()
 	if err != nil {
-		return deadReader(e, err)
+		return failedReader(e, err)
 	}
 	if err := e.prepare(); err != nil {
 		sp.release(e)
-		return deadReader(e, err)
+		return failedReader(e, err)
 	}
-	return &Reader{e: e}
+	return &Reader{entry: e}
 }
 
 // Commit publishes the blob after verifying its size and digest. If pieces are missing, it returns
@@ -173,10 +173,10 @@ func (in *Ingest) NewReader() *Reader {
 // ErrDigestMismatch. After any other error the ingest stays open: call Commit again, or close it and open a
 // new one.
 func (in *Ingest) Commit() error {
-	in.life.Lock()
-	defer in.life.Unlock()
-	e := in.e
-	sp := in.e.sp
+	in.lifetimeMu.Lock()
+	defer in.lifetimeMu.Unlock()
+	e := in.entry
+	sp := in.entry.spool
 	if in.done {
 		return fmt.Errorf("committing %s: %w", e.digest(), ErrClosed)
 	}
@@ -216,7 +216,7 @@ func (in *Ingest) Commit() error {
 
 // verify hashes the rest and checks size and digest.
 func (in *Ingest) verify() error {
-	e := in.e
+	e := in.entry
 	e.mu.Lock()
 	err := e.err
 	missing := e.size - e.received
@@ -233,8 +233,8 @@ func (in *Ingest) verify() error {
 	if err := e.finishHash(); err != nil {
 		return err
 	}
-	e.takeHash()
-	defer e.giveHash()
+	e.acquireHash()
+	defer e.releaseHash()
 	length, err := data.size()
 	if err != nil {
 		return err
@@ -259,15 +259,15 @@ func (in *Ingest) verify() error {
 			return nil
 		}
 	}
-	e.sp.mismatches.Add(1)
+	e.spool.mismatches.Add(1)
 	return fmt.Errorf("%w: it is %s", ErrDigestMismatch, digests.Sum(e.hash))
 }
 
 // Abort removes the content. Readers get an error that wraps ErrAborted and err. After Commit it has no
 // effect.
 func (in *Ingest) Abort(err error) error {
-	in.life.Lock()
-	defer in.life.Unlock()
+	in.lifetimeMu.Lock()
+	defer in.lifetimeMu.Unlock()
 	if in.done {
 		return nil
 	}
@@ -276,8 +276,8 @@ func (in *Ingest) Abort(err error) error {
 	if err != nil {
 		cause = fmt.Errorf("%w: %w", ErrAborted, err)
 	}
-	in.e.sp.drop(in.e, cause)
-	in.e.sp.releaseWriter(in.e)
+	in.entry.spool.drop(in.entry, cause)
+	in.entry.spool.releaseWriter(in.entry)
 	return nil
 }
 
@@ -285,27 +285,27 @@ func (in *Ingest) Abort(err error) error {
 // one until their contexts end. An ingest without any content and without readers is removed. After Commit or
 // Abort, Close has no effect.
 func (in *Ingest) Close() error {
-	in.life.Lock()
-	defer in.life.Unlock()
+	in.lifetimeMu.Lock()
+	defer in.lifetimeMu.Unlock()
 	if in.done {
 		return nil
 	}
 	in.done = true
-	e := in.e
-	sp := in.e.sp
-	e.takeHash()
+	e := in.entry
+	sp := in.entry.spool
+	e.acquireHash()
 	e.mu.Lock()
 	hashed := e.hashed
-	worth := e.err == nil && e.hashed > e.saved
+	hasUnsavedProgress := e.err == nil && e.hashed > e.checkpointed
 	e.mu.Unlock()
-	if worth {
-		e.save(hashed)
+	if hasUnsavedProgress {
+		e.saveCheckpoint(hashed)
 	}
-	e.giveHash()
+	e.releaseHash()
 
 	sp.mu.Lock()
-	var trash []dropped
-	if e.open == 1 && e.status().Received == 0 {
+	var trash []droppedEntry
+	if e.openCount == 1 && e.status().Received == 0 {
 		trash = sp.dropLocked(e, fmt.Errorf("%w: nothing of %s was received", ErrNotFound, e.digest()))
 	}
 	sp.mu.Unlock()

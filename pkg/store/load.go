@@ -18,10 +18,10 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
-// found is an entry found by load.
-type found struct {
-	e    *entry
-	used time.Time
+// foundEntry is an entry found by load.
+type foundEntry struct {
+	entry    *entry
+	lastUsed time.Time
 }
 
 // load reads the content of the spool directory and removes what a crash has left behind. It ignores files
@@ -52,16 +52,16 @@ func (sp *Spool) load(newBoot bool) error {
 	}
 	// Unverified blobs come last. If a blob was started or committed again since, the unverified one was
 	// damaged.
-	unproved, err := sp.loadBlobs(sp.unverifiedDir(), true)
+	unverified, err := sp.loadBlobs(sp.unverifiedDir(), true)
 	if err != nil {
 		return err
 	}
-	all := slices.Concat(blobs, ingests, unproved)
-	slices.SortStableFunc(all, func(a, b found) int {
-		return cmp.Compare(a.used.UnixNano(), b.used.UnixNano())
+	all := slices.Concat(blobs, ingests, unverified)
+	slices.SortStableFunc(all, func(a, b foundEntry) int {
+		return cmp.Compare(a.lastUsed.UnixNano(), b.lastUsed.UnixNano())
 	})
 	for _, f := range all {
-		sp.addLocked(f.e)
+		sp.addLocked(f.entry)
 	}
 	if err := sp.pruneCheckpoints(); err != nil {
 		return err
@@ -72,13 +72,13 @@ func (sp *Spool) load(newBoot bool) error {
 }
 
 func (sp *Spool) emptyTrash() error {
-	des, err := sp.disk.readDir("trash.list", sp.trashDir())
+	files, err := sp.disk.readDir("trash.list", sp.trashDir())
 	if err != nil {
 		return err
 	}
-	for _, de := range des {
+	for _, de := range files {
 		if _, err := strconv.ParseUint(de.Name(), 10, 64); err != nil {
-			sp.unknownFile(sp.trashDir(), de)
+			sp.warnUnknownFile(sp.trashDir(), de)
 			continue
 		}
 		if err := sp.disk.remove("trash.remove", filepath.Join(sp.trashDir(), de.Name())); err != nil {
@@ -88,7 +88,7 @@ func (sp *Spool) emptyTrash() error {
 	return nil
 }
 
-func (sp *Spool) unknownFile(dir string, de os.DirEntry) {
+func (sp *Spool) warnUnknownFile(dir string, de os.DirEntry) {
 	sp.log.Warn("ignored an unknown file in the spool", "path", filepath.Join(dir, de.Name()))
 }
 
@@ -99,69 +99,69 @@ func parseBlobName(name string) (k key, size int64, ok bool) {
 		return key{}, 0, false
 	}
 	size, err := strconv.ParseInt(s, 10, 64)
-	if err != nil || size < 0 || size > maxBlob || strconv.FormatInt(size, 10) != s {
+	if err != nil || size < 0 || size > maxBlobSize || strconv.FormatInt(size, 10) != s {
 		return key{}, 0, false
 	}
 	return k, size, true
 }
 
-func (sp *Spool) loadBlobs(dir string, unproved bool) ([]found, error) {
-	des, err := sp.disk.readDir("blob.list", dir)
+func (sp *Spool) loadBlobs(dir string, isUnverified bool) ([]foundEntry, error) {
+	files, err := sp.disk.readDir("blob.list", dir)
 	if err != nil {
 		return nil, err
 	}
-	var out []found
-	for _, de := range des {
-		k, size, ok := parseBlobName(de.Name())
+	var blobs []foundEntry
+	for _, dirEntry := range files {
+		k, size, ok := parseBlobName(dirEntry.Name())
 		if !ok {
-			sp.unknownFile(dir, de)
+			sp.warnUnknownFile(dir, dirEntry)
 			continue
 		}
-		fi, err := de.Info()
+		info, err := dirEntry.Info()
 		if err != nil {
 			return nil, err
 		}
-		if !fi.Mode().IsRegular() || fi.Size() != size || sp.entries[k] != nil {
+		if !info.Mode().IsRegular() || info.Size() != size || sp.entries[k] != nil {
 			sp.log.Warn("removed a committed blob of the wrong size, or its duplicate", "digest", k.String(),
-				"size", fi.Size(), "want", size)
-			if err := sp.disk.remove("blob.remove", filepath.Join(dir, de.Name())); err != nil {
+				"size", info.Size(), "want", size)
+			if err := sp.disk.remove("blob.remove", filepath.Join(dir, dirEntry.Name())); err != nil {
 				return nil, err
 			}
 			continue
 		}
 		e := newEntry(sp, k, size)
-		e.committed, e.unverified, e.updated = true, unproved, fi.ModTime()
-		out = append(out, found{e, fi.ModTime()})
+		e.committed, e.unverified, e.updated = true, isUnverified, info.ModTime()
+		blobs = append(blobs, foundEntry{e, info.ModTime()})
 		sp.entries[k] = e
 	}
-	return out, nil
+	return blobs, nil
 }
 
-func (sp *Spool) loadIngests() ([]found, error) {
-	des, err := sp.disk.readDir("ingest.list", sp.ingestDir())
+func (sp *Spool) loadIngests() ([]foundEntry, error) {
+	files, err := sp.disk.readDir("ingest.list", sp.ingestDir())
 	if err != nil {
 		return nil, err
 	}
 	const hasData, hasPieces = 1, 2
-	has := make(map[key]int)
-	for _, de := range des {
+	filesByKey := make(map[key]int)
+	for _, de := range files {
 		var k key
 		h, kind, _ := strings.Cut(de.Name(), ".")
 		switch {
 		case parseHex(&k, h) && kind == "data":
-			has[k] |= hasData
+			filesByKey[k] |= hasData
 		case parseHex(&k, h) && kind == "pieces":
-			has[k] |= hasPieces
+			filesByKey[k] |= hasPieces
 		default:
-			sp.unknownFile(sp.ingestDir(), de)
+			sp.warnUnknownFile(sp.ingestDir(), de)
 		}
 	}
-	var out []found
-	for k, what := range has {
-		if what == hasData|hasPieces && sp.entries[k] == nil {
+	var ingests []foundEntry
+	for k, present := range filesByKey {
+		if present == hasData|hasPieces && sp.entries[k] == nil {
 			e, err := sp.loadIngest(k)
 			if err == nil {
-				out = append(out, found{e, e.updated})
+				ingests = append(ingests, foundEntry{e, e.updated})
 				sp.entries[k] = e
 				continue
 			}
@@ -176,7 +176,7 @@ func (sp *Spool) loadIngests() ([]found, error) {
 			return nil, err
 		}
 	}
-	return out, nil
+	return ingests, nil
 }
 
 // loadIngest trusts the marks for now. They are checked when the ingest is opened.
@@ -186,7 +186,7 @@ func (sp *Spool) loadIngest(k key) (*entry, error) {
 		return nil, err
 	}
 	defer f.close()
-	fi, err := f.f.Stat()
+	fi, err := f.osFile.Stat()
 	if err != nil {
 		return nil, err
 	}
@@ -207,38 +207,38 @@ func (sp *Spool) loadIngest(k key) (*entry, error) {
 // readMarks reads a .pieces file. Marks that are missing in the file are 0. It returns ErrDamaged if the file
 // is damaged.
 func readMarks(f *file, k key) (header, []uint32, error) {
-	b := make([]byte, headerSize)
-	n, err := f.readFull(b, 0)
+	buf := make([]byte, headerSize)
+	n, err := f.readFull(buf, 0)
 	if err != nil {
 		return header{}, nil, err
 	}
-	h, err := decodeHeader(b[:n])
+	hdr, err := decodeHeader(buf[:n])
 	if err != nil {
 		return header{}, nil, err
 	}
-	if h.key != k {
-		return header{}, nil, fmt.Errorf("%w: pieces of %s are named as %s", ErrDamaged, h.key, k)
+	if hdr.key != k {
+		return header{}, nil, fmt.Errorf("%w: pieces of %s are named as %s", ErrDamaged, hdr.key, k)
 	}
 	// Read no more than the file contains, whatever size the header states.
-	end, err := f.size()
+	fileSize, err := f.size()
 	if err != nil {
 		return header{}, nil, err
 	}
-	n64 := min(int64(pieceCount(h.size)), max(end-headerSize, 0)/markSize)
-	b = make([]byte, n64*markSize)
-	n, err = f.readFull(b, headerSize)
+	markCount := min(int64(pieceCount(hdr.size)), max(fileSize-headerSize, 0)/markSize)
+	buf = make([]byte, markCount*markSize)
+	n, err = f.readFull(buf, headerSize)
 	if err != nil {
 		return header{}, nil, err
 	}
 	marks := make([]uint32, n/markSize)
 	for i := range marks {
-		marks[i] = binary.LittleEndian.Uint32(b[i*markSize:])
+		marks[i] = binary.LittleEndian.Uint32(buf[i*markSize:])
 	}
-	return h, marks, nil
+	return hdr, marks, nil
 }
 
-// loaded is the state of an ingest according to its files and checkpoint.
-type loaded struct {
+// ingestState is the state of an ingest according to its files and checkpoint.
+type ingestState struct {
 	header     header
 	present    bitset
 	checkpoint checkpoint
@@ -249,28 +249,28 @@ type loaded struct {
 func (e *entry) load() error {
 	e.mu.Lock()
 	data := e.data
-	pieces := e.marks
+	marksFile := e.marks
 	e.mu.Unlock()
-	if data == nil || pieces == nil {
+	if data == nil || marksFile == nil {
 		return ErrClosed
 	}
-	h, marks, err := readMarks(pieces, e.key)
+	hdr, marks, err := readMarks(marksFile, e.key)
 	if err != nil {
 		return err
 	}
-	if h.size != e.size {
-		return fmt.Errorf("%w: pieces of %s state the size %d, not %d", ErrDamaged, e.digest(), h.size, e.size)
+	if hdr.size != e.size {
+		return fmt.Errorf("%w: pieces of %s state the size %d, not %d", ErrDamaged, e.digest(), hdr.size, e.size)
 	}
 	length, err := data.size()
 	if err != nil {
 		return err
 	}
-	cp, err := e.readCheckpoint(h)
+	cp, err := e.readCheckpoint(hdr)
 	if err != nil {
 		return err
 	}
 	if cp.hashed > length {
-		e.sp.log.Warn("an ingest is shorter than its checkpoint; reading it again from the start",
+		e.spool.log.Warn("an ingest is shorter than its checkpoint; reading it again from the start",
 			"digest", e.digest())
 		cp = checkpoint{hash: digests.New(e.digest())}
 	}
@@ -279,17 +279,17 @@ func (e *entry) load() error {
 			return err
 		}
 	}
-	l := loaded{header: h, present: newBitset(e.pieces), checkpoint: cp}
-	if err := e.readBack(data, marks, l); err != nil {
+	state := ingestState{header: hdr, present: newBitset(e.numPieces), checkpoint: cp}
+	if err := e.findPresentPieces(data, marks, state); err != nil {
 		return err
 	}
-	return e.install(l)
+	return e.install(state)
 }
 
 // readCheckpoint returns the checkpoint of this ingest, or a checkpoint at 0 if there is none.
 func (e *entry) readCheckpoint(h header) (checkpoint, error) {
 	var raw []byte
-	err := e.sp.cache.view("checkpoint.get", func(tx *bolt.Tx) error {
+	err := e.spool.cache.view("checkpoint.get", func(tx *bolt.Tx) error {
 		raw = slices.Clone(tx.Bucket(bucketCheckpoints).Get(e.key[:]))
 		return nil
 	})
@@ -303,10 +303,10 @@ func (e *entry) readCheckpoint(h header) (checkpoint, error) {
 	return cp, nil
 }
 
-// readBack marks the pieces covered by the checkpoint as present, and compares the others with their marks.
-func (e *entry) readBack(data *file, marks []uint32, l loaded) error {
-	trusted := pieceCount(l.checkpoint.hashed)
-	l.present.setRange(0, trusted)
+// findPresentPieces marks the pieces covered by the checkpoint as present, and compares the others with their marks.
+func (e *entry) findPresentPieces(data *file, marks []uint32, state ingestState) error {
+	trusted := pieceCount(state.checkpoint.hashed)
+	state.present.setRange(0, trusted)
 	buf := getPiece()
 	defer putPiece(buf)
 	for i := trusted; i < len(marks); i++ {
@@ -321,11 +321,11 @@ func (e *entry) readBack(data *file, marks []uint32, l loaded) error {
 		if err != nil {
 			return err
 		}
-		e.sp.readBack.Add(int64(n))
+		e.spool.readBackBytes.Add(int64(n))
 		if n == len(p) && pieceMark(p) == marks[i] {
-			l.present.set(i)
+			state.present.set(i)
 		} else {
-			e.sp.log.Warn("a piece is damaged on disk and counts as missing", "digest", e.digest(), "piece", i)
+			e.spool.log.Warn("a piece is damaged on disk and counts as missing", "digest", e.digest(), "piece", i)
 		}
 	}
 	return nil
@@ -338,7 +338,7 @@ func (sp *Spool) pruneCheckpoints() error {
 		stale = nil
 		return tx.Bucket(bucketCheckpoints).ForEach(func(k, v []byte) error {
 			if e := sp.entries[key(padKey(k))]; e == nil || len(k) != len(key{}) || e.committed ||
-				len(v) < checkpointFixed || nonce(v[1:17]) != e.nonce {
+				len(v) < checkpointFixedSize || nonce(v[1:17]) != e.nonce {
 				stale = append(stale, slices.Clone(k))
 			}
 			return nil

@@ -25,10 +25,10 @@ type Manifest struct {
 // PutManifests verifies the digest of each manifest, and stores all of them or none. It evicts the least
 // recently used manifests to make space. It returns ErrTooLarge if one manifest exceeds MaxManifestBytes, or
 // if all together exceed Config.ManifestBytes. This is a cache: a manifest may be gone later.
-func (s *Store) PutManifests(ms ...Manifest) error {
-	keys := make([]key, len(ms))
+func (s *Store) PutManifests(manifests ...Manifest) error {
+	keys := make([]key, len(manifests))
 	var total int64
-	for i, m := range ms {
+	for i, m := range manifests {
 		k, err := parseDigest(m.Digest)
 		if err != nil {
 			return err
@@ -50,12 +50,12 @@ func (s *Store) PutManifests(ms ...Manifest) error {
 		return fmt.Errorf("%w: %d bytes of manifests at once, the whole cache has %d", ErrTooLarge, total,
 			s.cache.manifestLimit)
 	}
-	if len(ms) == 0 {
+	if len(manifests) == 0 {
 		return nil
 	}
 	err := s.cache.update("cache.manifests.put", func(tx *bolt.Tx) error {
 		t := manifestTx{tx}
-		for i, m := range ms {
+		for i, m := range manifests {
 			if err := t.put(keys[i], m); err != nil {
 				return err
 			}
@@ -74,7 +74,7 @@ func (s *Store) Manifest(digest string) (Manifest, error) { return s.manifest(di
 // PeekManifest is Manifest for a pass over many images. It does not count as a use, so it writes nothing.
 func (s *Store) PeekManifest(digest string) (Manifest, error) { return s.manifest(digest, false) }
 
-func (s *Store) manifest(digest string, used bool) (Manifest, error) {
+func (s *Store) manifest(digest string, countsAsUse bool) (Manifest, error) {
 	k, err := parseDigest(digest)
 	if err != nil {
 		return Manifest{}, err
@@ -103,7 +103,7 @@ func (s *Store) manifest(digest string, used bool) (Manifest, error) {
 	if !found {
 		return Manifest{}, fmt.Errorf("%w: manifest %s", ErrNotFound, digest)
 	}
-	if used {
+	if countsAsUse {
 		s.cache.touch(k)
 	}
 	return m, nil
@@ -160,15 +160,15 @@ func (c *cache) touch(k key) {
 
 func (c *cache) flushTouched() error {
 	c.touchMu.Lock()
-	ks := c.touched
+	keys := c.touched
 	c.touched = make(map[key]struct{})
 	c.touchMu.Unlock()
-	if len(ks) == 0 {
+	if len(keys) == 0 {
 		return nil
 	}
 	return c.update("cache.manifests.touch", func(tx *bolt.Tx) error {
-		for k := range ks {
-			if err := (manifestTx{tx}).use(k); err != nil {
+		for k := range keys {
+			if err := (manifestTx{tx}).markUsed(k); err != nil {
 				return err
 			}
 		}
@@ -195,14 +195,14 @@ func (t manifestTx) put(k key, m Manifest) error {
 		return err
 	}
 	cost := manifestCost(m)
-	if err := t.setUse(k, cost); err != nil {
+	if err := t.appendToLRU(k, cost); err != nil {
 		return err
 	}
 	return t.addTotal(cost)
 }
 
-// setUse gives k the next sequence number.
-func (t manifestTx) setUse(k key, cost int64) error {
+// appendToLRU gives k the next sequence number.
+func (t manifestTx) appendToLRU(k key, cost int64) error {
 	lru := t.tx.Bucket(bucketManifestLRU)
 	seq, err := lru.NextSequence()
 	if err != nil {
@@ -215,8 +215,8 @@ func (t manifestTx) setUse(k key, cost int64) error {
 	return t.tx.Bucket(bucketManifestUse).Put(k[:], binary.BigEndian.AppendUint64(u[:8:8], uint64(cost)))
 }
 
-// unuse removes k from the order of use and returns its cost. It returns found = false if k is not there.
-func (t manifestTx) unuse(k key) (cost int64, found bool, err error) {
+// removeFromLRU removes k from the order of use and returns its cost. It returns found = false if k is not there.
+func (t manifestTx) removeFromLRU(k key) (cost int64, found bool, err error) {
 	use := t.tx.Bucket(bucketManifestUse)
 	v := use.Get(k[:])
 	if len(v) != 16 {
@@ -230,16 +230,16 @@ func (t manifestTx) unuse(k key) (cost int64, found bool, err error) {
 	return cost, true, use.Delete(k[:])
 }
 
-func (t manifestTx) use(k key) error {
-	cost, found, err := t.unuse(k)
+func (t manifestTx) markUsed(k key) error {
+	cost, found, err := t.removeFromLRU(k)
 	if err != nil || !found {
 		return err
 	}
-	return t.setUse(k, cost)
+	return t.appendToLRU(k, cost)
 }
 
 func (t manifestTx) remove(k key) error {
-	cost, _, err := t.unuse(k)
+	cost, _, err := t.removeFromLRU(k)
 	if err != nil {
 		return err
 	}

@@ -21,12 +21,12 @@ const (
 	Begun Mark = "begun"
 )
 
-// markSign separates a repository from a mark. The name of a repository cannot contain it.
-const markSign = "@"
+// markSeparator separates a repository from a mark. The name of a repository cannot contain it.
+const markSeparator = "@"
 
-func (m Mark) suffix() string { return markSign + string(m) }
+func (m Mark) suffix() string { return markSeparator + string(m) }
 
-func isMarked(place string) bool { return strings.Contains(place, markSign) }
+func isMarked(place string) bool { return strings.Contains(place, markSeparator) }
 
 // MarkManifests adds a mark to manifests in a repository.
 func (s *Store) MarkManifests(repo string, mark Mark, digests ...string) error {
@@ -80,7 +80,7 @@ func (s *Store) forget(repo string, digests []string, suffixes ...string) error 
 
 // Marked reports whether a manifest has a mark in a repository.
 func (s *Store) Marked(repo string, mark Mark, digest string) (bool, error) {
-	v, err := s.place(repo, mark.suffix(), digest)
+	v, err := s.placeValue(repo, mark.suffix(), digest)
 	return v != nil, err
 }
 
@@ -90,6 +90,6 @@ func (s *Store) MayHold(repo, digest string) (bool, error) {
 	if held, err := s.Marked(repo, HasManifest, digest); held || err != nil {
 		return held, err
 	}
-	v, err := s.place(repo, "", digest)
+	v, err := s.placeValue(repo, "", digest)
 	return v != nil && len(v) == 0, err
 }

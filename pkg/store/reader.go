@@ -14,13 +14,13 @@ import (
 // Remove) or the store is closed (ErrClosed). It does not notice that a writer has ended, because another one
 // may continue.
 type Reader struct {
-	e      *entry
-	closed atomic.Bool
-	dead   error // set from the start if there is nothing to read
+	entry   *entry
+	closed  atomic.Bool
+	openErr error // set from the start if there is nothing to read
 }
 
-func deadReader(e *entry, err error) *Reader {
-	r := &Reader{e: e, dead: err}
+func failedReader(e *entry, err error) *Reader {
+	r := &Reader{entry: e, openErr: err}
 	r.closed.Store(true)
 	return r
 }
@@ -28,26 +28,26 @@ func deadReader(e *entry, err error) *Reader {
 // waiter is a call of Wait. It is either in entry.waiters or has been woken, never both. wake is called with
 // entry.mu held.
 type waiter struct {
-	ch  chan struct{}
-	off int64
-	r   *Reader
+	woken  chan struct{}
+	off    int64
+	reader *Reader
 }
 
-func (w *waiter) wake() { w.ch <- struct{}{} } // does not block, because the channel has a buffer of one
+func (w *waiter) wake() { w.woken <- struct{}{} } // does not block, because the channel has a buffer of one
 
 // Digest returns the digest of the whole blob.
-func (r *Reader) Digest() string { return r.e.digest() }
+func (r *Reader) Digest() string { return r.entry.digest() }
 
 // Size returns the size of the whole blob.
-func (r *Reader) Size() int64 { return r.e.size }
+func (r *Reader) Size() int64 { return r.entry.size }
 
-// check returns why nothing can be read, if so. The caller holds entry.mu.
-func (r *Reader) check() error {
+// failure returns why nothing can be read, if so. The caller holds entry.mu.
+func (r *Reader) failure() error {
 	switch {
-	case r.dead != nil:
-		return r.dead
-	case r.e.err != nil:
-		return r.e.err
+	case r.openErr != nil:
+		return r.openErr
+	case r.entry.err != nil:
+		return r.entry.err
 	case r.closed.Load():
 		return ErrClosed
 	}
@@ -57,13 +57,13 @@ func (r *Reader) check() error {
 // Wait blocks until at least one byte at off is present. It returns the number of contiguous bytes available
 // there, or 0 at the end of the blob.
 func (r *Reader) Wait(ctx context.Context, off int64) (n int64, err error) {
-	e := r.e
+	e := r.entry
 	if off < 0 || off > e.size {
 		return 0, fmt.Errorf("%w: offset %d of %s, which has %d bytes", ErrInvalid, off, e.digest(), e.size)
 	}
 	for {
 		e.mu.Lock()
-		if err := r.check(); err != nil {
+		if err := r.failure(); err != nil {
 			e.mu.Unlock()
 			return 0, fmt.Errorf("reading %s: %w", e.digest(), err)
 		}
@@ -72,13 +72,13 @@ func (r *Reader) Wait(ctx context.Context, off int64) (n int64, err error) {
 			return n, nil
 		}
 		// Not pooled: a channel belongs to the synctest bubble that created it.
-		w := &waiter{ch: make(chan struct{}, 1), off: off, r: r}
+		w := &waiter{woken: make(chan struct{}, 1), off: off, reader: r}
 		e.waiters = append(e.waiters, w)
 		e.mu.Unlock()
 		select {
-		case <-w.ch:
+		case <-w.woken:
 		case <-ctx.Done():
-			e.forget(w)
+			e.removeWaiter(w)
 			err = context.Cause(ctx)
 		}
 		if err != nil {
@@ -87,8 +87,8 @@ func (r *Reader) Wait(ctx context.Context, off int64) (n int64, err error) {
 	}
 }
 
-// forget removes a waiter whose context has ended, or receives the wake-up that was sent just before.
-func (e *entry) forget(w *waiter) {
+// removeWaiter removes a waiter whose context has ended, or receives the wake-up that was sent just before.
+func (e *entry) removeWaiter(w *waiter) {
 	e.mu.Lock()
 	i := slices.Index(e.waiters, w)
 	if i >= 0 {
@@ -98,19 +98,19 @@ func (e *entry) forget(w *waiter) {
 	}
 	e.mu.Unlock()
 	if i < 0 {
-		<-w.ch
+		<-w.woken
 	}
 }
 
 // ReadAt reads the bytes that are present. If it returns fewer bytes than requested, the error is ErrAbsent
 // where the next byte has not arrived, or io.EOF at the end of the blob.
 func (r *Reader) ReadAt(p []byte, off int64) (int, error) {
-	e := r.e
+	e := r.entry
 	if off < 0 || off > e.size {
 		return 0, fmt.Errorf("%w: offset %d of %s, which has %d bytes", ErrInvalid, off, e.digest(), e.size)
 	}
 	e.mu.Lock()
-	err := r.check()
+	err := r.failure()
 	avail := e.available(off)
 	data := e.data
 	e.mu.Unlock()
@@ -148,11 +148,11 @@ func (r *Reader) ReadAt(p []byte, off int64) (int, error) {
 // waiting. Closing the stream ends a blocked Read. It does not close the Reader, which may have many streams.
 func (r *Reader) Stream(ctx context.Context, off int64) io.ReadCloser {
 	ctx, cancel := context.WithCancelCause(ctx)
-	return &stream{r: r, ctx: ctx, cancel: cancel, off: off}
+	return &stream{reader: r, ctx: ctx, cancel: cancel, off: off}
 }
 
 type stream struct {
-	r      *Reader
+	reader *Reader
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 	off    int64
@@ -166,24 +166,24 @@ func (s *stream) Read(p []byte) (int, error) {
 	if s.ctx.Err() != nil {
 		return 0, context.Cause(s.ctx)
 	}
-	n, err := s.r.Wait(s.ctx, s.off)
+	available, err := s.reader.Wait(s.ctx, s.off)
 	if err != nil {
 		return 0, err
 	}
-	if n == 0 {
+	if available == 0 {
 		return 0, io.EOF
 	}
-	k, err := s.r.ReadAt(p[:min(int64(len(p)), n)], s.off)
-	s.off += int64(k)
-	if k > 0 && (err == io.EOF || errors.Is(err, ErrAbsent)) {
+	read, err := s.reader.ReadAt(p[:min(int64(len(p)), available)], s.off)
+	s.off += int64(read)
+	if read > 0 && (err == io.EOF || errors.Is(err, ErrAbsent)) {
 		err = nil
 	}
-	return k, err
+	return read, err
 }
 
 // Close ends the stream.
 func (s *stream) Close() error {
-	s.cancel(fmt.Errorf("stream of %s: %w", s.r.e.digest(), ErrClosed))
+	s.cancel(fmt.Errorf("stream of %s: %w", s.reader.entry.digest(), ErrClosed))
 	return nil
 }
 
@@ -192,11 +192,11 @@ func (r *Reader) Close() error {
 	if r.closed.Swap(true) {
 		return nil
 	}
-	e := r.e
+	e := r.entry
 	e.mu.Lock()
 	keep := e.waiters[:0]
 	for _, w := range e.waiters {
-		if w.r == r {
+		if w.reader == r {
 			w.wake()
 		} else {
 			keep = append(keep, w)
@@ -205,6 +205,6 @@ func (r *Reader) Close() error {
 	clear(e.waiters[len(keep):])
 	e.waiters = keep
 	e.mu.Unlock()
-	e.sp.release(e)
+	e.spool.release(e)
 	return nil
 }

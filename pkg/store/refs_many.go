@@ -8,8 +8,8 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// updatePart is how many refs UpdateRefStates changes in one transaction.
-const updatePart = 1000
+// updateBatchSize is how many refs UpdateRefStates changes in one transaction.
+const updateBatchSize = 1000
 
 // UpdateRefStates changes the states of many refs. For each ref, change gets the current state and returns
 // the new one and whether it differs; no other write to the ref happens in between. The zero state removes a
@@ -24,11 +24,11 @@ func (s *Store) UpdateRefStates(
 		}
 	}
 	for len(refs) > 0 {
-		part := refs[:min(len(refs), updatePart)]
-		refs = refs[len(part):]
+		batch := refs[:min(len(refs), updateBatchSize)]
+		refs = refs[len(batch):]
 		err := s.update("meta.ref.update", func(tx *bolt.Tx) error {
 			b := tx.Bucket(bucketRefs)
-			for _, ref := range part {
+			for _, ref := range batch {
 				s.reads.Add(tx, 1)
 				var st RefState
 				v := b.Get([]byte(ref))
@@ -77,9 +77,9 @@ func (s *Store) RefStatesOf(repository string, yield func(tag string, st RefStat
 
 // Repositories lists the repositories that have ref states.
 func (s *Store) Repositories() ([]string, error) {
-	var out []string
+	var repos []string
 	err := s.view("meta.ref.repositories", func(tx *bolt.Tx) error {
-		out = nil
+		repos = nil
 		c := tx.Bucket(bucketRefs).Cursor()
 		for k, _ := c.First(); k != nil; {
 			i := bytes.IndexByte(k, ':')
@@ -87,7 +87,7 @@ func (s *Store) Repositories() ([]string, error) {
 				k, _ = c.Next()
 				continue
 			}
-			out = append(out, string(k[:i]))
+			repos = append(repos, string(k[:i]))
 			s.reads.Add(tx, 1)
 			k, _ = c.Seek(append(bytes.Clone(k[:i]), ':'+1)) // skips its other tags
 		}
@@ -96,5 +96,5 @@ func (s *Store) Repositories() ([]string, error) {
 	if err != nil {
 		return nil, fmt.Errorf("listing repositories: %w", err)
 	}
-	return out, nil
+	return repos, nil
 }

@@ -17,7 +17,7 @@ func (sp *Spool) limitLocked() int64 {
 	}
 	written := sp.used - sp.footprintLocked().Unwritten
 	room := min(sp.room(), sp.limit) // measured again: see Footprint.Unwritten
-	return min(max(written+room, sp.least), sp.limit)
+	return min(max(written+room, sp.minLimit), sp.limit)
 }
 
 // Footprint describes the bytes that Spool.Usage counts.
@@ -37,12 +37,12 @@ func (sp *Spool) Footprint() Footprint {
 }
 
 func (sp *Spool) footprintLocked() Footprint {
-	f := Footprint{Unwritten: sp.windowed}
+	f := Footprint{Unwritten: sp.windowBytes}
 	for _, e := range sp.entries {
 		if !e.committed {
 			f.Unwritten += e.size - e.status().Received
 		}
-		if e.open == 0 {
+		if e.openCount == 0 {
 			f.Idle += e.size
 		}
 	}
@@ -53,7 +53,7 @@ func (sp *Spool) footprintLocked() Footprint {
 // blobs go before unfinished ones.
 func (sp *Spool) Shrink(bytes int64) {
 	sp.mu.Lock()
-	var trash []dropped
+	var trash []droppedEntry
 	if !sp.closed {
 		victims, _ := sp.victimsLocked(max(bytes, sp.used-sp.limitLocked()))
 		trash = sp.evictLocked(victims)

@@ -9,8 +9,8 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// claim finds or creates the entry and makes the caller its writer.
-func (sp *Spool) claim(k key, digest string, size int64) (e *entry, fresh bool, trash []dropped, err error) {
+// claimWriter finds or creates the entry and makes the caller its writer.
+func (sp *Spool) claimWriter(k key, digest string, size int64) (e *entry, isNew bool, trash []droppedEntry, err error) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	if sp.closed {
@@ -23,9 +23,9 @@ func (sp *Spool) claim(k key, digest string, size int64) (e *entry, fresh bool, 
 		return nil, false, nil, fmt.Errorf("%w: %s is committed with %d bytes, not %d", ErrSizeMismatch, digest,
 			e.size, size)
 	case e.committed:
-		sp.lru.MoveToBack(e.elem)
+		sp.lru.MoveToBack(e.lruElem)
 		return nil, false, nil, fmt.Errorf("%w: %s", ErrExists, digest)
-	case e.writer:
+	case e.hasWriter:
 		return nil, false, nil, fmt.Errorf("%w: %s", ErrBusy, digest)
 	case e.size != size:
 		trash = append(trash, sp.dropLocked(e, fmt.Errorf("%w: started with %d bytes, now %d", ErrSizeMismatch,
@@ -33,32 +33,32 @@ func (sp *Spool) claim(k key, digest string, size int64) (e *entry, fresh bool, 
 		e = nil
 	}
 	if e == nil {
-		t, err := sp.reserveLocked(digest, size)
-		trash = append(trash, t...)
+		evicted, err := sp.reserveLocked(digest, size)
+		trash = append(trash, evicted...)
 		if err != nil {
 			return nil, false, trash, err
 		}
 		e = newEntry(sp, k, size)
-		fresh = true
+		isNew = true
 		// Until create has finished, so that a reader that finds the entry waits for its files.
 		e.prepareMu.Lock()
 		sp.addLocked(e)
 	}
-	e.setName(digest)
-	e.writer = true
-	e.open++
-	sp.lru.MoveToBack(e.elem)
-	return e, fresh, trash, nil
+	e.setDigest(digest)
+	e.hasWriter = true
+	e.openCount++
+	sp.lru.MoveToBack(e.lruElem)
+	return e, isNew, trash, nil
 }
 
 func (sp *Spool) addLocked(e *entry) {
 	sp.entries[e.key] = e
-	e.elem = sp.lru.PushBack(e)
+	e.lruElem = sp.lru.PushBack(e)
 	sp.used += e.size
 }
 
 // reserveLocked frees space for size bytes. If that is not possible, it evicts nothing.
-func (sp *Spool) reserveLocked(digest string, size int64) (trash []dropped, err error) {
+func (sp *Spool) reserveLocked(digest string, size int64) (trash []droppedEntry, err error) {
 	limit := sp.limitLocked()
 	victims, enough := sp.victimsLocked(sp.used + size - limit)
 	if !enough {
@@ -74,7 +74,7 @@ func (sp *Spool) reserveLocked(digest string, size int64) (trash []dropped, err 
 func (sp *Spool) victimsLocked(need int64) (victims []*entry, enough bool) {
 	for _, committed := range []bool{true, false} {
 		for el := sp.lru.Front(); el != nil && need > 0; el = el.Next() {
-			if e := el.Value.(*entry); e.open == 0 && e.committed == committed && e.size > 0 {
+			if e := el.Value.(*entry); e.openCount == 0 && e.committed == committed && e.size > 0 {
 				victims = append(victims, e)
 				need -= e.size
 			}
@@ -83,7 +83,7 @@ func (sp *Spool) victimsLocked(need int64) (victims []*entry, enough bool) {
 	return victims, need <= 0
 }
 
-func (sp *Spool) evictLocked(victims []*entry) (trash []dropped) {
+func (sp *Spool) evictLocked(victims []*entry) (trash []droppedEntry) {
 	for _, e := range victims {
 		trash = append(trash, sp.dropLocked(e, errEvicted)...)
 		sp.evictedBlobs.Add(1)
@@ -102,22 +102,22 @@ func (sp *Spool) drop(e *entry, cause error) {
 	sp.unlink(trash)
 }
 
-// dropped is an entry that was removed from the spool, with the work that remains to be done without the
+// droppedEntry is an entry that was removed from the spool, with the work that remains to be done without the
 // lock.
-type dropped struct {
-	e    *entry
-	path string // of its content in trash
+type droppedEntry struct {
+	entry *entry
+	path  string // of its content in trash
 }
 
 // dropLocked moves the content to the trash directory. So its name is free at once, and unlinking, which
 // takes long for large files, happens later without the lock.
-func (sp *Spool) dropLocked(e *entry, cause error) (trash []dropped) {
-	if e.elem == nil {
+func (sp *Spool) dropLocked(e *entry, cause error) (trash []droppedEntry) {
+	if e.lruElem == nil {
 		return nil
 	}
 	delete(sp.entries, e.key)
-	sp.lru.Remove(e.elem)
-	e.elem = nil
+	sp.lru.Remove(e.lruElem)
+	e.lruElem = nil
 	sp.used -= e.size
 	e.fail(cause)
 	from := e.blobPath()
@@ -135,12 +135,12 @@ func (sp *Spool) dropLocked(e *entry, cause error) (trash []dropped) {
 		}
 		to = ""
 	}
-	return []dropped{{e, to}}
+	return []droppedEntry{{e, to}}
 }
 
-func (sp *Spool) unlink(trash []dropped) {
+func (sp *Spool) unlink(trash []droppedEntry) {
 	for _, t := range trash {
-		t.e.forgetCheckpoint()
+		t.entry.forgetCheckpoint()
 		if t.path == "" {
 			continue
 		}
@@ -161,9 +161,9 @@ func (sp *Spool) lookup(k key, digest string) (*entry, error) {
 	if e == nil {
 		return nil, fmt.Errorf("%w: %s is not in the spool", ErrNotFound, digest)
 	}
-	e.setName(digest)
-	e.open++
-	sp.lru.MoveToBack(e.elem)
+	e.setDigest(digest)
+	e.openCount++
+	sp.lru.MoveToBack(e.lruElem)
 	return e, nil
 }
 
@@ -176,21 +176,21 @@ func (sp *Spool) release(e *entry) {
 func (sp *Spool) releaseWriter(e *entry) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
-	e.writer = false
+	e.hasWriter = false
 	e.ingest = nil
 	sp.releaseLocked(e)
 }
 
 func (sp *Spool) releaseLocked(e *entry) {
-	e.open--
-	if e.open > 0 {
+	e.openCount--
+	if e.openCount > 0 {
 		return
 	}
 	e.closeFiles()
-	if e.elem == nil {
+	if e.lruElem == nil {
 		return
 	}
-	sp.lru.MoveToBack(e.elem)
+	sp.lru.MoveToBack(e.lruElem)
 	if e.committed {
 		// The time is only needed for the order of eviction after a restart.
 		_ = sp.disk.touch("blob.touch", e.blobPath(), time.Now())
@@ -205,8 +205,8 @@ func (sp *Spool) Evict(digest string) bool {
 		return false
 	}
 	sp.mu.Lock()
-	var trash []dropped
-	if e := sp.entries[k]; e != nil && !sp.closed && e.committed && e.open == 0 {
+	var trash []droppedEntry
+	if e := sp.entries[k]; e != nil && !sp.closed && e.committed && e.openCount == 0 {
 		trash = sp.dropLocked(e, errEvicted)
 	}
 	sp.mu.Unlock()

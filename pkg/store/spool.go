@@ -57,12 +57,12 @@ type Spool struct {
 	cache           *cache
 	log             *slog.Logger
 	limit           int64
-	least           int64        // the limit on a full disk
+	minLimit        int64        // the limit on a full disk
 	room            func() int64 // may be nil
 	checkpointEvery int64
 	trashSeq        atomic.Uint64
-	hashed          atomic.Int64
-	readBack        atomic.Int64
+	hashedBytes     atomic.Int64
+	readBackBytes   atomic.Int64
 	evictedBlobs    atomic.Int64
 	evictedBytes    atomic.Int64
 	mismatches      atomic.Int64
@@ -71,10 +71,10 @@ type Spool struct {
 	closed  bool
 	entries map[key]*entry
 	// lru has all entries, the least recently used first.
-	lru      *list.List
-	used     int64 // sum of the sizes of all entries and windows
-	windows  map[*Window]bool
-	windowed int64 // the part of used that belongs to windows
+	lru         *list.List
+	used        int64 // sum of the sizes of all entries and windows
+	windows     map[*Window]bool
+	windowBytes int64 // the part of used that belongs to windows
 }
 
 func (sp *Spool) ingestDir() string { return filepath.Join(sp.dir, "ingest") }
@@ -108,7 +108,7 @@ func (sp *Spool) Ingest(digest string, size int64) (*Ingest, error) {
 	if err != nil {
 		return nil, err
 	}
-	if size < 0 || size > maxBlob {
+	if size < 0 || size > maxBlobSize {
 		return nil, fmt.Errorf("%w: size of %s is %d", ErrInvalid, digest, size)
 	}
 	if size > sp.limit {
@@ -118,28 +118,28 @@ func (sp *Spool) Ingest(digest string, size int64) (*Ingest, error) {
 	if err := sp.ensureVerified(k, digest); err != nil {
 		return nil, err
 	}
-	e, fresh, trash, err := sp.claim(k, digest, size)
+	e, isNew, trash, err := sp.claimWriter(k, digest, size)
 	sp.unlink(trash)
 	if err != nil {
 		return nil, err
 	}
-	if fresh {
+	if isNew {
 		err = e.create()
 	} else {
 		err = e.prepare()
 	}
 	if err != nil {
-		if fresh || errors.Is(err, ErrDamaged) {
+		if isNew || errors.Is(err, ErrDamaged) {
 			sp.drop(e, err)
 		}
 		sp.releaseWriter(e)
 		return nil, fmt.Errorf("opening ingest of %s: %w", digest, err)
 	}
-	in := &Ingest{e: e}
+	in := &Ingest{entry: e}
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	if sp.closed { // while the ingest was being prepared
-		e.writer = false
+		e.hasWriter = false
 		sp.releaseLocked(e)
 		return nil, ErrClosed
 	}
@@ -166,7 +166,7 @@ func (sp *Spool) Open(digest string) (*Reader, error) {
 		sp.release(e)
 		return nil, fmt.Errorf("opening %s: %w", digest, err)
 	}
-	return &Reader{e: e}, nil
+	return &Reader{entry: e}, nil
 }
 
 // Stat returns the progress of a blob, or ErrNotFound.
@@ -178,7 +178,7 @@ func (sp *Spool) Stat(digest string) (Status, error) {
 	sp.mu.Lock()
 	e := sp.entries[k]
 	if e != nil {
-		e.setName(digest)
+		e.setDigest(digest)
 	}
 	sp.mu.Unlock()
 	if e == nil {
@@ -190,17 +190,17 @@ func (sp *Spool) Stat(digest string) (Status, error) {
 // List returns the progress of all blobs, ordered by digest.
 func (sp *Spool) List() []Status {
 	sp.mu.Lock()
-	es := make([]*entry, 0, len(sp.entries))
+	entries := make([]*entry, 0, len(sp.entries))
 	for _, e := range sp.entries {
-		es = append(es, e)
+		entries = append(entries, e)
 	}
 	sp.mu.Unlock()
-	out := make([]Status, len(es))
-	for i, e := range es {
-		out[i] = e.status()
+	statuses := make([]Status, len(entries))
+	for i, e := range entries {
+		statuses[i] = e.status()
 	}
-	slices.SortFunc(out, func(a, b Status) int { return strings.Compare(a.Digest, b.Digest) })
-	return out
+	slices.SortFunc(statuses, func(a, b Status) int { return strings.Compare(a.Digest, b.Digest) })
+	return statuses
 }
 
 // Usage returns the space in use or reserved, and the limit.
@@ -213,8 +213,8 @@ func (sp *Spool) Usage() (used, limit int64) {
 // Counters returns the counters since the store was opened.
 func (sp *Spool) Counters() Counters {
 	return Counters{
-		HashedBytes:   sp.hashed.Load(),
-		ReadBackBytes: sp.readBack.Load(),
+		HashedBytes:   sp.hashedBytes.Load(),
+		ReadBackBytes: sp.readBackBytes.Load(),
 		EvictedBlobs:  sp.evictedBlobs.Load(),
 		EvictedBytes:  sp.evictedBytes.Load(),
 		Mismatches:    sp.mismatches.Load(),
@@ -238,7 +238,7 @@ func (sp *Spool) Remove(digest string, cause error) error {
 		err = ErrClosed
 	case e == nil:
 		err = fmt.Errorf("%w: %s is not in the spool", ErrNotFound, digest)
-	case e.writer:
+	case e.hasWriter:
 		err = fmt.Errorf("%w: %s", ErrBusy, digest)
 	}
 	sp.mu.Unlock()

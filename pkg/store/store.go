@@ -136,7 +136,7 @@ func Open(cfg Config) (_ *Store, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if wentDownOpen(cfg.Dir, boot) { // openCache removes the evidence
+	if crashedWhileOpen(cfg.Dir, boot) { // openCache removes the evidence
 		if err := s.PutValue(PowerCutKey, []byte(boot)); err != nil {
 			return nil, fmt.Errorf("recording a power cut: %w", err)
 		}
@@ -150,12 +150,12 @@ func Open(cfg Config) (_ *Store, err error) {
 		cache:           s.cache,
 		log:             cfg.Logger,
 		limit:           cfg.SpoolBytes,
-		least:           cfg.SpoolBytes,
+		minLimit:        cfg.SpoolBytes,
 		room:            cfg.Room,
 		checkpointEvery: cfg.CheckpointBytes,
 	}
 	if cfg.Room != nil {
-		s.spool.least = min(max(cfg.LeastSpoolBytes, PieceSize), cfg.SpoolBytes)
+		s.spool.minLimit = min(max(cfg.LeastSpoolBytes, PieceSize), cfg.SpoolBytes)
 	}
 	if err := s.spool.load(lastBoot != boot); err != nil {
 		return nil, fmt.Errorf("opening the spool: %w", err)
@@ -192,7 +192,7 @@ func (s *Store) openMeta(log *slog.Logger) (lastBoot string, err error) {
 				"empty one", ErrDamaged, path, p)
 		}
 	}()
-	if err := s.disk.check("meta.open"); err != nil {
+	if err := s.disk.injectedError("meta.open"); err != nil {
 		return "", fmt.Errorf("opening %s: %w", path, err)
 	}
 	db, err := boltfile.Open(path, &bolt.Options{
@@ -223,23 +223,23 @@ func (s *Store) openMeta(log *slog.Logger) (lastBoot string, err error) {
 		if err := tx.DeleteBucket(bucketCheckpoints); err != nil && !errors.Is(err, berrors.ErrBucketNotFound) {
 			return err
 		}
-		st := tx.Bucket(bucketState)
-		if format := st.Get(keyFormat); format != nil {
+		state := tx.Bucket(bucketState)
+		if format := state.Get(keyFormat); format != nil {
 			if err := checkFormat(format); err != nil {
 				return fmt.Errorf("%w: %w: use the program that wrote it", ErrDamaged, err)
 			}
 		}
-		lastBoot = string(st.Get(keyBoot))
-		s.incarnation = cmp.Or(s.incarnation, string(st.Get(keyIncarnation)))
+		lastBoot = string(state.Get(keyBoot))
+		s.incarnation = cmp.Or(s.incarnation, string(state.Get(keyIncarnation)))
 		if s.incarnation == "" {
 			var b [16]byte
 			rand.Read(b[:]) // never fails: crypto/rand ends the program instead
 			s.incarnation = hex.EncodeToString(b[:])
 		}
-		if err := st.Put(keyFormat, []byte(strconv.Itoa(formatVersion))); err != nil {
+		if err := state.Put(keyFormat, []byte(strconv.Itoa(formatVersion))); err != nil {
 			return err
 		}
-		return st.Put(keyIncarnation, []byte(s.incarnation))
+		return state.Put(keyIncarnation, []byte(s.incarnation))
 	})
 	if err != nil {
 		return "", diskErr(fmt.Errorf("preparing %s: %w", path, err))
@@ -277,10 +277,10 @@ func (s *Store) Spool() *Spool { return s.spool }
 
 // update runs fn in a synced transaction that may be shared with other calls. fn may run more than once.
 func (s *Store) update(op string, fn func(*bolt.Tx) error) error {
-	if err := s.disk.check(op); err != nil {
+	if err := s.disk.injectedError(op); err != nil {
 		return err
 	}
-	fn = counted(&s.reads, fn)
+	fn = countingRead(&s.reads, fn)
 	if s.disk.noSync {
 		// There is no sync to share. The timer of a batch would also stop virtual time if the caller holds a mutex.
 		return dbErr(s.meta.Update(fn))
@@ -289,14 +289,14 @@ func (s *Store) update(op string, fn func(*bolt.Tx) error) error {
 }
 
 func (s *Store) view(op string, fn func(*bolt.Tx) error) error {
-	if err := s.disk.check(op); err != nil {
+	if err := s.disk.injectedError(op); err != nil {
 		return err
 	}
-	return dbErr(s.meta.View(counted(&s.reads, fn)))
+	return dbErr(s.meta.View(countingRead(&s.reads, fn)))
 }
 
-// counted counts a transaction as one read. One that reads many pages must count them itself.
-func counted(reads *boltfile.Reads, fn func(*bolt.Tx) error) func(*bolt.Tx) error {
+// countingRead counts a transaction as one read. One that reads many pages must count them itself.
+func countingRead(reads *boltfile.Reads, fn func(*bolt.Tx) error) func(*bolt.Tx) error {
 	return func(tx *bolt.Tx) error {
 		reads.Add(tx, 1)
 		return fn(tx)

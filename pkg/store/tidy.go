@@ -7,8 +7,8 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// dropPart is how many manifests DropManifests examines in one transaction.
-const dropPart = 10_000
+// dropBatchSize is how many manifests DropManifests examines in one transaction.
+const dropBatchSize = 10_000
 
 // Place is an entry of the index of what the own registry has.
 type Place struct {
@@ -29,10 +29,10 @@ func (s *Store) Places(from string, limit int, inUse func(digest string) bool) (
 	err = s.cache.view("cache.blobs.scan", func(tx *bolt.Tx) error {
 		places = nil
 		c := tx.Bucket(bucketBlobs).Cursor()
-		read := s.scanning(tx)
+		countKey := s.scanCounter(tx)
 		for k, _ := c.Seek(start[:]); len(k) > len(start) && len(places) < limit; k, _ = c.Next() {
-			read()
-			repo, _, marked := strings.Cut(string(k[len(start):]), markSign)
+			countKey()
+			repo, _, marked := strings.Cut(string(k[len(start):]), markSeparator)
 			p := Place{Repository: repo, Digest: key(k).String(), Manifest: marked}
 			if !inUse(p.Digest) && (len(places) == 0 || places[len(places)-1] != p) {
 				places = append(places, p)
@@ -53,10 +53,10 @@ func (s *Store) DropManifests(inUse func(digest string) bool) (err error) {
 		err = s.cache.update("cache.manifests.drop", func(tx *bolt.Tx) error {
 			var unused []key
 			c := tx.Bucket(bucketManifestUse).Cursor()
-			read := s.scanning(tx)
+			countKey := s.scanCounter(tx)
 			k, _ := c.Seek(from[:])
-			for n := 0; len(k) == len(key{}) && n < dropPart; k, _ = c.Next() {
-				read()
+			for n := 0; len(k) == len(key{}) && n < dropBatchSize; k, _ = c.Next() {
+				countKey()
 				n++
 				if !inUse(key(k).String()) && len(placesOf(tx.Bucket(bucketBlobs), key(k))) == 0 {
 					unused = append(unused, key(k))
@@ -81,8 +81,8 @@ func (s *Store) DropManifests(inUse func(digest string) bool) (err error) {
 	return nil
 }
 
-// scanning returns a function to call for each key of a scan of the cache. It counts about one read for each page.
-func (s *Store) scanning(tx *bolt.Tx) func() {
+// scanCounter returns a function to call for each key of a scan of the cache. It counts about one read for each page.
+func (s *Store) scanCounter(tx *bolt.Tx) func() {
 	const keysPerPage = 32
 	keys := 0
 	return func() {

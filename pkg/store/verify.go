@@ -15,12 +15,12 @@ import (
 // synced, so a crash of the machine may have damaged them. The directory alone records whether a blob is
 // verified, so this can be interrupted and repeated at any point.
 func (sp *Spool) setAsideBlobs() error {
-	des, err := sp.disk.readDir("blob.list", sp.blobDir())
+	files, err := sp.disk.readDir("blob.list", sp.blobDir())
 	if err != nil {
 		return err
 	}
-	n := 0
-	for _, de := range des {
+	moved := 0
+	for _, de := range files {
 		if _, _, ok := parseBlobName(de.Name()); !ok {
 			continue
 		}
@@ -29,10 +29,10 @@ func (sp *Spool) setAsideBlobs() error {
 		if err := sp.disk.rename("blob.unprove", from, to); err != nil {
 			return err
 		}
-		n++
+		moved++
 	}
-	if n > 0 {
-		sp.log.Info("the machine was restarted; each blob is verified when it is next opened", "count", n)
+	if moved > 0 {
+		sp.log.Info("the machine was restarted; each blob is verified when it is next opened", "count", moved)
 	}
 	return nil
 }
@@ -40,15 +40,15 @@ func (sp *Spool) setAsideBlobs() error {
 // verifyCommitted hashes the content of an unverified blob. Unreadable or different content is damaged. The
 // caller holds prepareMu, so one caller verifies and the others share the result.
 func (e *entry) verifyCommitted(f *file) error {
-	err := e.compare(f)
+	err := e.compareWithDigest(f)
 	if err != nil {
 		e.fail(err)
 		return err
 	}
-	sp := e.sp
+	sp := e.spool
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
-	if e.elem == nil {
+	if e.lruElem == nil {
 		return e.failure() // removed in the meantime
 	}
 	if err := sp.disk.rename("blob.proved", e.blobPath(), sp.blobPath(e.key, e.size)); err != nil {
@@ -61,8 +61,8 @@ func (e *entry) verifyCommitted(f *file) error {
 	return nil
 }
 
-// compare checks the content of a file against the digest.
-func (e *entry) compare(f *file) error {
+// compareWithDigest checks the content of a file against the digest.
+func (e *entry) compareWithDigest(f *file) error {
 	buf := getPiece()
 	defer putPiece(buf)
 	h := digests.New(e.digest())
@@ -72,7 +72,7 @@ func (e *entry) compare(f *file) error {
 		}
 		p := buf[:min(PieceSize, e.size-off)]
 		n, err := f.readFull(p, off)
-		e.sp.readBack.Add(int64(n))
+		e.spool.readBackBytes.Add(int64(n))
 		if n < len(p) {
 			return fmt.Errorf("%w: reading back %s at %d: %w", ErrDamaged, e.digest(), off,
 				cmp.Or(err, io.ErrUnexpectedEOF))
@@ -115,19 +115,19 @@ func (sp *Spool) Verify(ctx context.Context, digest string) error {
 		return err
 	}
 	defer r.Close()
-	if !r.e.status().Committed {
+	if !r.entry.status().Committed {
 		return fmt.Errorf("verifying %s: %w", digest, ErrIncomplete)
 	}
 	buf := getPiece()
 	defer putPiece(buf)
 	h := digests.New(digest)
-	for off := int64(0); off < r.e.size; {
+	for off := int64(0); off < r.entry.size; {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		n, err := r.ReadAt(buf[:min(PieceSize, r.e.size-off)], off)
+		n, err := r.ReadAt(buf[:min(PieceSize, r.entry.size-off)], off)
 		if errors.Is(err, ErrDamaged) {
-			sp.drop(r.e, err)
+			sp.drop(r.entry, err)
 			return err
 		} else if err != nil && n == 0 {
 			return err
@@ -140,6 +140,6 @@ func (sp *Spool) Verify(ctx context.Context, digest string) error {
 	}
 	sp.mismatches.Add(1)
 	err = fmt.Errorf("%w: committed content of %s changed on disk; dropped", ErrDigestMismatch, digest)
-	sp.drop(r.e, err)
+	sp.drop(r.entry, err)
 	return err
 }

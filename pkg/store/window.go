@@ -21,22 +21,22 @@ const maxWindow = 64 << 20
 // writer, with the methods of an Ingest, and one reader, which releases with Free what it no longer needs. A
 // window does not survive the process.
 type Window struct {
-	sp       *Spool
+	spool    *Spool
 	digest   string
 	size     int64
 	capacity int64 // capacity in bytes; whole pieces
 	path     string
 	file     *file // a ring buffer: see place
 
-	mu      sync.Mutex
-	changed chan struct{} // closed and replaced when a field below changes
-	begin   int64         // everything before it was released or never requested; the start of a piece, or size
-	front   int64         // everything from begin up to here is present
-	ahead   map[int64]bool
-	hash    hash.Hash // of everything before front; nil if the window does not start at the first byte
-	whole   bool      // committed
-	err     error
-	closed  bool
+	mu        sync.Mutex
+	changed   chan struct{} // closed and replaced when a field below changes
+	begin     int64         // everything before it was released or never requested; the start of a piece, or size
+	front     int64         // everything from begin up to here is present
+	ahead     map[int64]bool
+	hash      hash.Hash // of everything before front; nil if the window does not start at the first byte
+	committed bool      // committed
+	err       error
+	closed    bool
 }
 
 // Window opens a window for a blob. It starts at the first byte, or at the start of the piece that contains
@@ -46,14 +46,14 @@ func (sp *Spool) Window(digest string, size, from int64) (*Window, error) {
 	if _, err := parseDigest(digest); err != nil {
 		return nil, err
 	}
-	if size < 0 || size > maxBlob || from < 0 || from > size {
+	if size < 0 || size > maxBlobSize || from < 0 || from > size {
 		return nil, fmt.Errorf("%w: window for %s from byte %d of %d", ErrInvalid, digest, from, size)
 	}
 	w := &Window{
-		sp:       sp,
+		spool:    sp,
 		digest:   digest,
 		size:     size,
-		capacity: windowCapacity(sp.least, size),
+		capacity: windowCapacity(sp.minLimit, size),
 		changed:  make(chan struct{}),
 		ahead:    map[int64]bool{},
 	}
@@ -95,16 +95,16 @@ func windowCapacity(limit, size int64) int64 {
 }
 
 // WindowRoom returns how many bytes of a blob of that size can be in a window at once.
-func (sp *Spool) WindowRoom(size int64) int64 { return windowCapacity(sp.least, size) }
+func (sp *Spool) WindowRoom(size int64) int64 { return windowCapacity(sp.minLimit, size) }
 
-func (sp *Spool) addWindow(w *Window) ([]dropped, error) {
+func (sp *Spool) addWindow(w *Window) ([]droppedEntry, error) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	if sp.closed {
 		return nil, ErrClosed
 	}
 	// Blobs that do not fit into their windows take long. Leave half of the spool to others.
-	if w.capacity < w.size && sp.windowed > 0 && sp.windowed+w.capacity > sp.limitLocked()/2 {
+	if w.capacity < w.size && sp.windowBytes > 0 && sp.windowBytes+w.capacity > sp.limitLocked()/2 {
 		return nil, fmt.Errorf("%w: %s waits until other blobs have passed", ErrSpoolFull, w.digest)
 	}
 	trash, err := sp.reserveLocked(w.digest, w.capacity)
@@ -112,7 +112,7 @@ func (sp *Spool) addWindow(w *Window) ([]dropped, error) {
 		return trash, err
 	}
 	sp.used += w.capacity
-	sp.windowed += w.capacity
+	sp.windowBytes += w.capacity
 	if sp.windows == nil {
 		sp.windows = map[*Window]bool{}
 	}
@@ -137,14 +137,14 @@ func (w *Window) Front() int64 {
 	return w.front
 }
 
-// change wakes all waiting callers. The caller holds mu.
-func (w *Window) change() {
+// notifyChange wakes all waiting callers. The caller holds mu.
+func (w *Window) notifyChange() {
 	close(w.changed)
 	w.changed = make(chan struct{})
 }
 
-// until waits for a condition, which is checked with mu held.
-func (w *Window) until(ctx context.Context, ok func() bool) error {
+// waitUntil waits for a condition, which is checked with mu held.
+func (w *Window) waitUntil(ctx context.Context, ok func() bool) error {
 	for {
 		w.mu.Lock()
 		err := w.err
@@ -167,14 +167,14 @@ func (w *Window) until(ctx context.Context, ok func() bool) error {
 
 // Admit waits until there is space for all bytes before end.
 func (w *Window) Admit(ctx context.Context, end int64) error {
-	return w.until(ctx, func() bool { return end <= w.begin+w.capacity })
+	return w.waitUntil(ctx, func() bool { return end <= w.begin+w.capacity })
 }
 
 // Missing lists the ranges that have not arrived, as Ingest.Missing does.
 func (w *Window) Missing() []Range {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	var out []Range
+	var missing []Range
 	for off := w.front; off < w.size; {
 		end := off
 		for last := w.begin + w.capacity; end < last && end < w.size && !w.ahead[end]; {
@@ -184,26 +184,26 @@ func (w *Window) Missing() []Range {
 			end = w.size // nothing beyond the window can be present
 		}
 		if end > off {
-			out = append(out, Range{Off: off, Len: end - off})
+			missing = append(missing, Range{Off: off, Len: end - off})
 		}
 		for off = end; off < w.size && w.ahead[off]; {
 			off = min(off+PieceSize, w.size)
 		}
 	}
-	return out
+	return missing
 }
 
-// place returns where a byte of the blob is in the file.
-func (w *Window) place(off int64) int64 { return off % w.capacity }
+// fileOffset returns where a byte of the blob is in the file.
+func (w *Window) fileOffset(off int64) int64 { return off % w.capacity }
 
 // WriteAt writes whole pieces for which Admit has returned.
 func (w *Window) WriteAt(p []byte, off int64) (int, error) {
 	for n := 0; n < len(p); {
-		one := p[n:min(n+PieceSize, len(p))]
-		if err := w.writePiece(one, off+int64(n)); err != nil {
+		piece := p[n:min(n+PieceSize, len(p))]
+		if err := w.writePiece(piece, off+int64(n)); err != nil {
 			return n, fmt.Errorf("writing %s at %d: %w", w.digest, off+int64(n), err)
 		}
-		n += len(one)
+		n += len(piece)
 	}
 	return len(p), nil
 }
@@ -212,16 +212,16 @@ func (w *Window) writePiece(p []byte, off int64) error {
 	end := off + int64(len(p))
 	w.mu.Lock()
 	err := w.err
-	there := off < w.front || w.ahead[off]
+	isPresent := off < w.front || w.ahead[off]
 	if err == nil && (off < 0 || off%PieceSize != 0 || end > w.size || end > w.begin+w.capacity ||
 		end%PieceSize != 0 && end != w.size) {
 		err = fmt.Errorf("%w: %d bytes are not a piece in the window from %d on", ErrInvalid, len(p), w.begin)
 	}
 	w.mu.Unlock()
-	if err != nil || there {
+	if err != nil || isPresent {
 		return err
 	}
-	if err := w.file.writeAt(p, w.place(off)); err != nil {
+	if err := w.file.writeAt(p, w.fileOffset(off)); err != nil {
 		return err
 	}
 	w.mu.Lock()
@@ -232,7 +232,7 @@ func (w *Window) writePiece(p []byte, off int64) error {
 
 // advance moves front over the present pieces. p was just written at off. The caller holds mu.
 func (w *Window) advance(p []byte, off int64) error {
-	was := w.front
+	oldFront := w.front
 	for w.ahead[w.front] && w.err == nil {
 		n := min(PieceSize, w.size-w.front)
 		if err := w.hashPiece(p, off, n); err != nil {
@@ -241,8 +241,8 @@ func (w *Window) advance(p []byte, off int64) error {
 		delete(w.ahead, w.front)
 		w.front += n
 	}
-	if w.front > was {
-		w.change()
+	if w.front > oldFront {
+		w.notifyChange()
 	}
 	return w.err
 }
@@ -255,21 +255,21 @@ func (w *Window) hashPiece(p []byte, off, n int64) error {
 		buf := getPiece()
 		defer putPiece(buf)
 		p = buf[:n]
-		if k, err := w.file.readFull(p, w.place(w.front)); err != nil {
+		if k, err := w.file.readFull(p, w.fileOffset(w.front)); err != nil {
 			return err
 		} else if int64(k) < n {
 			return fmt.Errorf("%w: %w", ErrDamaged, io.ErrUnexpectedEOF)
 		}
 	}
 	w.hash.Write(p)
-	w.sp.hashed.Add(n)
+	w.spool.hashedBytes.Add(n)
 	return nil
 }
 
-// readable returns the offset up to which the reader may read. The last piece becomes readable only when the
+// readableEnd returns the offset up to which the reader may read. The last piece becomes readable only when the
 // whole blob is verified. The caller holds mu.
-func (w *Window) readable() int64 {
-	if w.front < w.size || w.whole || w.size == 0 {
+func (w *Window) readableEnd() int64 {
+	if w.front < w.size || w.committed || w.size == 0 {
 		return w.front
 	}
 	return max(w.begin, (w.size-1)/PieceSize*PieceSize)
@@ -281,13 +281,13 @@ func (w *Window) Wait(ctx context.Context, off int64) (n int64, err error) {
 	if off < 0 || off > w.size {
 		return 0, fmt.Errorf("%w: offset %d of %s, which has %d bytes", ErrInvalid, off, w.digest, w.size)
 	}
-	passed := false
-	err = w.until(ctx, func() bool {
-		n = w.readable() - off
-		passed = off < w.begin
-		return n > 0 || passed || off == w.size
+	isFreed := false
+	err = w.waitUntil(ctx, func() bool {
+		n = w.readableEnd() - off
+		isFreed = off < w.begin
+		return n > 0 || isFreed || off == w.size
 	})
-	if err == nil && passed {
+	if err == nil && isFreed {
 		return 0, fmt.Errorf("%w: byte %d of %s has passed", ErrAbsent, off, w.digest)
 	}
 	return max(n, 0), err
@@ -296,7 +296,7 @@ func (w *Window) Wait(ctx context.Context, off int64) (n int64, err error) {
 // ReadAt reads bytes that Wait has reported.
 func (w *Window) ReadAt(p []byte, off int64) (n int, err error) {
 	w.mu.Lock()
-	begin, front, err := w.begin, w.readable(), w.err
+	begin, front, err := w.begin, w.readableEnd(), w.err
 	w.mu.Unlock()
 	if err != nil {
 		return 0, fmt.Errorf("reading %s: %w", w.digest, err)
@@ -305,7 +305,7 @@ func (w *Window) ReadAt(p []byte, off int64) (n int, err error) {
 		return 0, fmt.Errorf("reading %s at %d: %w", w.digest, off, ErrAbsent)
 	}
 	for want := min(int64(len(p)), front-off); int64(n) < want; {
-		at := w.place(off + int64(n))
+		at := w.fileOffset(off + int64(n))
 		part := p[n : int64(n)+min(want-int64(n), w.capacity-at)]
 		k, err := w.file.readFull(part, at)
 		n += k
@@ -335,7 +335,7 @@ func (w *Window) Free(off int64) {
 	}
 	if off > w.begin {
 		w.begin = off
-		w.change()
+		w.notifyChange()
 	}
 }
 
@@ -355,50 +355,50 @@ func (w *Window) Commit() error {
 		sum = digests.Sum(w.hash)
 	}
 	if w.hash == nil || sum == w.digest {
-		w.whole = true
-		w.change()
+		w.committed = true
+		w.notifyChange()
 		return nil
 	}
-	w.sp.mismatches.Add(1)
+	w.spool.mismatches.Add(1)
 	w.err = fmt.Errorf("%w: it is %s", ErrDigestMismatch, sum)
-	w.change()
+	w.notifyChange()
 	return fmt.Errorf("committing %s: %w", w.digest, w.err)
 }
 
 // Abort fails the reader with err and releases the space.
 func (w *Window) Abort(err error) error {
-	w.end(fmt.Errorf("%w: %w", ErrAborted, err))
+	w.shutDown(fmt.Errorf("%w: %w", ErrAborted, err))
 	return nil
 }
 
 // Close releases the space.
 func (w *Window) Close() error {
-	w.end(ErrClosed)
+	w.shutDown(ErrClosed)
 	return nil
 }
 
-func (w *Window) end(cause error) {
+func (w *Window) shutDown(cause error) {
 	w.mu.Lock()
 	if w.err == nil {
 		w.err = cause
-		w.change()
+		w.notifyChange()
 	}
-	again := w.closed
+	wasClosed := w.closed
 	f := w.file
 	w.closed = true
 	w.mu.Unlock()
-	if again {
+	if wasClosed {
 		return
 	}
 	f.close()
-	if err := w.sp.disk.remove("window.remove", w.path); err != nil {
-		w.sp.log.Warn("removing trash; the next start tries again", "path", w.path, "error", err)
+	if err := w.spool.disk.remove("window.remove", w.path); err != nil {
+		w.spool.log.Warn("removing trash; the next start tries again", "path", w.path, "error", err)
 	}
-	w.sp.mu.Lock()
-	defer w.sp.mu.Unlock()
-	if w.sp.windows[w] {
-		delete(w.sp.windows, w)
-		w.sp.used -= w.capacity
-		w.sp.windowed -= w.capacity
+	w.spool.mu.Lock()
+	defer w.spool.mu.Unlock()
+	if w.spool.windows[w] {
+		delete(w.spool.windows, w)
+		w.spool.used -= w.capacity
+		w.spool.windowBytes -= w.capacity
 	}
 }
