@@ -389,6 +389,7 @@ func (v *verification) recheck(ctx context.Context) error {
 // report sends the differences in the order of refs, and then the summary. If the request asks for a list, it
 // also sends a message for each ref.
 func (v *verification) report() error {
+	// These tallies sum up the tags that the catalog expects and the tags that the registry serves.
 	var expected, served catalog.Tally
 	var outcome Outcome
 	sendDifference := func(d local.Defect) error {
@@ -413,6 +414,7 @@ func (v *verification) report() error {
 		if want != "" {
 			expected.Add(ref.Repository, ref.Tag, want, referrers...)
 		}
+		// Only mismatches were kept. For any other ref, the registry serves what the record contains.
 		if !isMismatch && want != "" && v.auditor.Registry != nil {
 			result = refResult{served: want, referrers: referrers}
 		}
