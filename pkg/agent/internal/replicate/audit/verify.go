@@ -49,14 +49,26 @@ type verification struct {
 	send  func(*adminv1.VerifyResponse) error
 	snap  *catalog.Snapshot
 
-	checker     *checker
-	totalRefs   uint64
-	progressAt  time.Time
-	mismatches  map[catalog.Ref]refResult      // of refs that are not as they should be
-	heldDefects map[catalog.Ref][]local.Defect // defects of held content
-	siteDefects []local.Defect                 // about the site as a whole
-	repaired    uint64
-	blockers    map[string]string // by digest: why it can't be repaired automatically
+	checker    *checker
+	totalRefs  uint64    // the number of refs to check
+	progressAt time.Time // when the progress was last sent
+
+	// mismatches contains the results of the refs that have defects, or whose tag differs on purpose.
+	mismatches map[catalog.Ref]refResult
+	// heldDefects contains the defects of held content, which are images that only a hold tag protects.
+	heldDefects map[catalog.Ref][]local.Defect
+	// siteDefects are the defects that concern the whole site, such as a registry that does not answer.
+	siteDefects []local.Defect
+
+	// repaired is the number of refs that were repaired.
+	repaired uint64
+	// blockers explains, by digest, why content can't be repaired automatically.
+	blockers map[string]string
+}
+
+// defectKey identifies a defect across the rounds of a repair.
+type defectKey struct {
+	ref, kind, digest string
 }
 
 // Verify compares this site's registry with its catalog on behalf of the user actor, and repairs the
@@ -85,7 +97,7 @@ func (x *Auditor) Verify(
 		v.totalRefs++
 	}
 	if x.Registry == nil {
-		return v.report() // a witness has a catalog only
+		return v.report() // A witness has only a catalog.
 	}
 
 	if err := x.Registry.Ping(ctx); err != nil {
@@ -105,8 +117,11 @@ func (x *Auditor) Verify(
 
 	// A damaged tag or manifest can hide more damage under it, which appears only after its repair. So the
 	// repair is repeated as long as new defects appear.
-	tried := map[[3]string]bool{}
-	for round := 0; round < maxRepairRounds && req.GetRepair() && v.hasNewDefects(tried); round++ {
+	attempted := map[defectKey]bool{}
+	for range maxRepairRounds {
+		if !req.GetRepair() || !v.hasNewDefects(attempted) {
+			break
+		}
 		if err := v.repair(ctx); err != nil {
 			return err
 		}
@@ -118,7 +133,8 @@ func (x *Auditor) Verify(
 // desiredRecords yields the records that this site's registry should have, within the scopes of the request.
 func (v *verification) desiredRecords() func(func(*catalogv1.Record) bool) {
 	return func(yield func(*catalogv1.Record) bool) {
-		kept := v.snap.Newest(v.snap.Keep()).For(v.auditor.Config.Group).Under(v.snap.KeepRule())
+		newest := v.snap.Newest(v.snap.Keep())
+		kept := newest.For(v.auditor.Config.Group).Under(v.snap.KeepRule())
 		for rec := range recordsInView(v.snap, WholeCatalog(), v.req.GetWithin()) {
 			if kept.Has(catalog.RefOf(rec)) && !yield(rec) {
 				return
@@ -128,21 +144,21 @@ func (v *verification) desiredRecords() func(func(*catalogv1.Record) bool) {
 }
 
 // hasNewDefects adds the current defects to seen, and reports whether any of them was not in it before.
-func (v *verification) hasNewDefects(seen map[[3]string]bool) bool {
+func (v *verification) hasNewDefects(seen map[defectKey]bool) bool {
 	before := len(seen)
 	for _, d := range v.defects() {
-		seen[[3]string{d.Ref.String(), d.Kind, d.Digest}] = true
+		seen[defectKey{ref: d.Ref.String(), kind: d.Kind, digest: d.Digest}] = true
 	}
 	return len(seen) > before
 }
 
 // defects returns the defects of all refs and of held content.
 func (v *verification) defects() (all []local.Defect) {
-	for _, f := range v.mismatches {
-		all = append(all, f.defects...)
+	for _, result := range v.mismatches {
+		all = append(all, result.defects...)
 	}
-	for _, diffs := range v.heldDefects {
-		all = append(all, diffs...)
+	for _, defects := range v.heldDefects {
+		all = append(all, defects...)
 	}
 	return all
 }
@@ -155,7 +171,8 @@ func (v *verification) checkAll(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if len(result.defects) == 1 && result.defects[0].Kind == local.KindUnreadable && !result.defects[0].Forbidden {
+
+		if result.isUnreadable() {
 			unreadableInARow++
 		} else {
 			unreadableInARow = 0
@@ -181,6 +198,13 @@ func (v *verification) checkAll(ctx context.Context) error {
 	return v.checkHeld(ctx)
 }
 
+// isUnreadable reports whether the only defect of a ref is that the registry failed to return it, for a reason
+// other than a rule that forbids its pull.
+func (r refResult) isUnreadable() bool {
+	return len(r.defects) == 1 && r.defects[0].Kind == local.KindUnreadable && !r.defects[0].Forbidden
+}
+
+// checkHeld checks the held content within the scopes of the request, and adds its defects to v.heldDefects.
 func (v *verification) checkHeld(ctx context.Context) error {
 	if v.req.GetTagsOnly() {
 		return nil
@@ -208,6 +232,7 @@ func (v *verification) checkHeld(ctx context.Context) error {
 
 // checkRef checks the tag of a record, and the images that this site should have ahead of a release.
 func (v *verification) checkRef(ctx context.Context, record *catalogv1.Record) (refResult, error) {
+	// The projected record describes the tag as this site's group should have it.
 	projected := v.auditor.Desired.Project(record)
 	result := refResult{}
 	if projected.GetDeleted() {
@@ -215,32 +240,52 @@ func (v *verification) checkRef(ctx context.Context, record *catalogv1.Record) (
 		v.checker.counts.refs.Add(1)
 	} else {
 		var err error
-		if result, err = v.checker.checkRecord(ctx, projected, v.req.GetTagsOnly()); err != nil {
+		result, err = v.checker.checkRecord(ctx, projected, v.req.GetTagsOnly())
+		if err != nil {
 			return result, err
 		}
-		if !v.req.GetTagsOnly() && v.auditor.Desired.MayLack(v.auditor.Config.Site, projected) { // diff names every tag that differs
+
+		// A request for tags only comes from "fanoutctl diff", which lists every tag that differs.
+		if !v.req.GetTagsOnly() && v.auditor.Desired.MayLack(v.auditor.Config.Site, projected) {
 			result.defects = acceptExpired(result.defects)
 		}
-		if len(result.defects) == 1 && (result.defects[0].Kind == local.KindOtherDigest || result.defects[0].Kind == local.KindMissingTag) {
-			switch p := v.auditor.Refs.Pending(catalog.RefOf(record)); {
-			case p.GetDigest() != result.served:
-			case states.Of(p) == states.Held:
-				result.defects = nil
-				result.isHeld = true
-			case states.Of(p) == states.Accepted:
-				result.defects[0].Accepted = true
-				result.defects[0].Reason += "; " + p.GetTrouble().GetSummary()
-			case causes.IsPullRule(p.GetTrouble()):
-				result.defects[0].Reason += "; " + p.GetTrouble().GetSummary()
-			}
+		if len(result.defects) == 1 && isTagDefect(result.defects[0]) {
+			v.explainTagDefect(catalog.RefOf(record), &result)
 		}
 	}
+
 	if v.req.GetTagsOnly() || len(record.GetReleases()) == 0 || catalog.Optional(record) {
 		return result, nil
 	}
-	more, err := v.checker.checkAhead(ctx, record, projected)
-	result.defects = append(result.defects, more...)
+	aheadDefects, err := v.checker.checkAhead(ctx, record, projected)
+	result.defects = append(result.defects, aheadDefects...)
 	return result, err
+}
+
+// isTagDefect reports whether a defect is a tag that is missing, or that points to another digest.
+func isTagDefect(d local.Defect) bool {
+	return d.Kind == local.KindOtherDigest || d.Kind == local.KindMissingTag
+}
+
+// explainTagDefect adjusts a result whose only defect is its tag, if the agent has a reason to leave the tag as it
+// is. A tag that is held, for example by a freeze, is no difference. A tag that somebody has changed at this site,
+// and that the settings allow to stay, is an accepted difference.
+func (v *verification) explainTagDefect(ref catalog.Ref, result *refResult) {
+	pending := v.auditor.Refs.Pending(ref)
+	if pending.GetDigest() != result.served {
+		return // The pending state is not about the digest that the registry serves now.
+	}
+
+	switch {
+	case states.Of(pending) == states.Held:
+		result.defects = nil
+		result.isHeld = true
+	case states.Of(pending) == states.Accepted:
+		result.defects[0].Accepted = true
+		result.defects[0].Reason += "; " + pending.GetTrouble().GetSummary()
+	case causes.IsPullRule(pending.GetTrouble()):
+		result.defects[0].Reason += "; " + pending.GetTrouble().GetSummary()
+	}
 }
 
 // acceptExpired returns the defects of an image that the registry need not have, marked as accepted. It
@@ -248,7 +293,7 @@ func (v *verification) checkRef(ctx context.Context, record *catalogv1.Record) (
 // image.
 func acceptExpired(defects []local.Defect) (out []local.Defect) {
 	for _, d := range defects {
-		if d.Kind == local.KindMissingTag || d.Kind == local.KindOtherDigest {
+		if isTagDefect(d) {
 			return nil
 		}
 		d.Accepted = true
@@ -265,12 +310,14 @@ func (v *verification) sendProgress(repairing bool, done, total uint64) error {
 		return nil
 	}
 	v.progressAt = time.Now()
-	return v.send(&adminv1.VerifyResponse{What: &adminv1.VerifyResponse_Progress{Progress: &adminv1.VerifyProgress{
+
+	progress := &adminv1.VerifyProgress{
 		Refs:      done,
 		RefsTotal: total,
 		Bytes:     v.checker.counts.bytes.Load(),
 		Repairing: repairing,
-	}}})
+	}
+	return v.send(&adminv1.VerifyResponse{What: &adminv1.VerifyResponse_Progress{Progress: progress}})
 }
 
 // repair queues the refs with defects, so that they are delivered again. It waits until each repair has
@@ -292,7 +339,8 @@ func (v *verification) repair(ctx context.Context) error {
 		left := uint64(0)
 		for ref := range refs {
 			failures := v.auditor.Failures(queue.KeyOf(ref))
-			if v.auditor.Refs.RepairNumber(ref) > 0 && failures < repairAttempts {
+			isOpen := v.auditor.Refs.RepairNumber(ref) > 0
+			if isOpen && failures < repairAttempts {
 				left++
 			}
 		}
@@ -315,14 +363,16 @@ func (v *verification) repair(ctx context.Context) error {
 // It counts the repaired refs, and adds to each remaining defect why its repair fails.
 func (v *verification) recheck(ctx context.Context) error {
 	oldMismatches := v.mismatches
+
+	// Both maps are keyed by the ref as a string.
 	failureReasons := map[string]string{}
 	fixes := map[string]string{}
-	pending, _ := v.auditor.Refs.AllPending()
-	for id, p := range pending {
-		failureReasons[id] = p.GetReason()
-		if causes.Exact(p.GetTrouble()) == cause.BlobDamaged {
-			failureReasons[id] = p.GetTrouble().GetSummary()
-			fixes[id] = p.GetTrouble().GetMend()
+	allPending, _ := v.auditor.Refs.AllPending()
+	for id, pending := range allPending {
+		failureReasons[id] = pending.GetReason()
+		if causes.Exact(pending.GetTrouble()) == cause.BlobDamaged {
+			failureReasons[id] = pending.GetTrouble().GetSummary()
+			fixes[id] = pending.GetTrouble().GetMend()
 		}
 	}
 
@@ -334,7 +384,7 @@ func (v *verification) recheck(ctx context.Context) error {
 
 	for rec := range v.desiredRecords() {
 		ref := catalog.RefOf(rec)
-		if _, wrong := oldMismatches[ref]; !wrong {
+		if _, wasMismatch := oldMismatches[ref]; !wasMismatch {
 			continue
 		}
 
@@ -423,13 +473,14 @@ func (v *verification) report() error {
 		}
 
 		if v.req.GetList() && want != "" {
-			if err := v.send(&adminv1.VerifyResponse{What: &adminv1.VerifyResponse_Ref{Ref: &adminv1.VerifiedRef{
+			verified := &adminv1.VerifiedRef{
 				Ref:       ref.String(),
 				Want:      want,
 				Revision:  rec.GetRevision(),
 				Shown:     result.served,
 				Referrers: uint32(len(result.referrers)),
-			}}}); err != nil {
+			}
+			if err := v.send(&adminv1.VerifyResponse{What: &adminv1.VerifyResponse_Ref{Ref: verified}}); err != nil {
 				return err
 			}
 		}
@@ -449,30 +500,33 @@ func (v *verification) report() error {
 	}
 
 	if v.repaired > 0 {
-		v.auditor.Events.Normal("Repaired", "", phrase.Count(v.repaired, "ref")+" that differed from the catalog, by "+v.actor)
+		v.auditor.Events.Normal("Repaired", "",
+			phrase.Count(v.repaired, "ref")+" that differed from the catalog, by "+v.actor)
 	}
 
-	d := v.summary("equal")
-	d.View, d.Shown = expected.Digest(), served.Digest()
+	done := v.summary("equal")
+	done.View = expected.Digest()
+	done.Shown = served.Digest()
 	if v.auditor.Registry == nil {
-		d.State = "witness"
-		d.Shown = ""
+		done.State = "witness"
+		done.Shown = ""
 	}
-	outcome.ApplyTo(d)
-	return v.send(&adminv1.VerifyResponse{What: &adminv1.VerifyResponse_Done{Done: d}})
+	outcome.ApplyTo(done)
+	return v.send(&adminv1.VerifyResponse{What: &adminv1.VerifyResponse_Done{Done: done}})
 }
 
 // summary returns the last message of the verification, with the given state and the counts.
 func (v *verification) summary(state string) *adminv1.VerifyDone {
-	l, pos := &v.checker.counts, v.snap.Position()
+	checked := &v.checker.counts
+	pos := v.snap.Position()
 	return &adminv1.VerifyDone{
 		State:     state,
 		Epoch:     pos.GetEpoch(),
 		Revision:  pos.GetRevision(),
-		Refs:      uint64(l.refs.Load()),
-		Manifests: uint64(l.manifests.Load()),
-		Blobs:     uint64(l.blobs.Load()),
-		Bytes:     l.bytes.Load(),
+		Refs:      uint64(checked.refs.Load()),
+		Manifests: uint64(checked.manifests.Load()),
+		Blobs:     uint64(checked.blobs.Load()),
+		Bytes:     checked.bytes.Load(),
 		Repaired:  v.repaired,
 	}
 }
