@@ -22,20 +22,25 @@ import (
 // The result blockers explains, by digest, what can't be repaired automatically and what a person can do.
 func (x *Auditor) repair(ctx context.Context, defects []local.Defect) (blockers map[string]string, err error) {
 	blockers = map[string]string{}
-	dropped := map[string]bool{}
+	dropped := map[string]bool{} // by repository and digest
 	for _, defect := range defects {
-		if defect.Ref == (catalog.Ref{}) || x.Desired.Shadows(defect.Ref.Repository) {
+		isAboutWholeSite := defect.Ref == (catalog.Ref{})
+		if isAboutWholeSite || x.Desired.Shadows(defect.Ref.Repository) {
 			continue
 		}
+
 		if defect.Forbidden {
 			blockers[defect.Digest] = "nothing is damaged; scan, sign or fix the image, as the registry requires"
-			if err := x.Refs.RequestRepair(defect.Ref); err != nil { // which asks for a scan, and reports the refusal
+			// The new delivery asks the registry for a scan, and reports the refusal.
+			if err := x.Refs.RequestRepair(defect.Ref); err != nil {
 				return blockers, err
 			}
 			continue
 		}
-		damaged := defect.Digest != "" && (defect.Kind == local.KindWrongBytes || defect.Kind == local.KindUnreadable)
-		if location := defect.Ref.Repository + "@" + defect.Digest; damaged && !dropped[location] {
+
+		isCorrupt := defect.Kind == local.KindWrongBytes || defect.Kind == local.KindUnreadable
+		location := defect.Ref.Repository + "@" + defect.Digest
+		if isCorrupt && defect.Digest != "" && !dropped[location] {
 			dropped[location] = true
 			why, err := x.dropDamaged(ctx, defect)
 			if err != nil {
@@ -59,13 +64,19 @@ func (x *Auditor) repair(ctx context.Context, defects []local.Defect) (blockers 
 // forgetContent makes the store forget that the registry has the manifest or blob of a defect, so that the
 // next delivery does not skip it. A blob with wrong bytes is also marked as suspect.
 func (x *Auditor) forgetContent(d local.Defect) (err error) {
-	if !isLoss(d) && d.Kind != local.KindMissingReferrer && d.Kind != local.KindUnreadable {
+	concernsContent := isLoss(d) || d.Kind == local.KindMissingReferrer || d.Kind == local.KindUnreadable
+	if !concernsContent {
 		return nil
 	}
+
 	if d.Kind == local.KindWrongBytes && !d.Manifest {
 		err = x.Registry.MarkSuspect(d.Digest)
 	}
-	return errors.Join(err, x.Store.Forget(d.Ref.Repository, d.Digest), x.Store.Forget(registry.HeldRepository, d.Digest))
+	return errors.Join(
+		err,
+		x.Store.Forget(d.Ref.Repository, d.Digest),
+		x.Store.Forget(registry.HeldRepository, d.Digest),
+	)
 }
 
 // isLoss reports whether a defect prevents the pull of an image although its tag exists.
@@ -82,8 +93,11 @@ func (x *Auditor) recordLosses(defects []local.Defect) error {
 		}
 
 		err := x.forgetContent(d)
-		// An image that is on its way does not count as delivered anyway.
-		if p := x.Refs.Pending(d.Ref); p == nil || states.Of(p).Left() {
+
+		// An image that is still on its way needs no mark, because it does not count as delivered anyway.
+		pending := x.Refs.Pending(d.Ref)
+		isOnItsWay := pending != nil && !states.Of(pending).Left()
+		if !isOnItsWay {
 			err = errors.Join(err, x.Refs.NoteLoss(d.Ref, causes.ContentDamaged(x.Config.Site)))
 		}
 		if err != nil {
@@ -97,11 +111,16 @@ func (x *Auditor) recordLosses(defects []local.Defect) error {
 func (x *Auditor) RepairImages(ctx context.Context, digest string) error {
 	locations := append(x.repositoriesWith(digest), registry.HeldRepository)
 	slices.Sort(locations)
+
 	for _, rec := range x.recordsContaining(ctx, digest, locations) {
-		if x.Desired.Shadows(rec.GetRepository()) || x.Refs.RepairNumber(catalog.RefOf(rec)) > 0 {
+		if x.Desired.Shadows(rec.GetRepository()) {
 			continue
 		}
-		if err := x.Refs.RequestRepair(catalog.RefOf(rec)); err != nil {
+		ref := catalog.RefOf(rec)
+		if x.Refs.RepairNumber(ref) > 0 {
+			continue // A repair is already open.
+		}
+		if err := x.Refs.RequestRepair(ref); err != nil {
 			return err
 		}
 	}
@@ -142,9 +161,12 @@ func (x *Auditor) dropDamaged(ctx context.Context, defect local.Defect) (blocker
 	if digests.Long(defect.Digest) {
 		advice = "remove it from the registry's storage, and it is sent again"
 	}
-	if x.Config.Registry.Type == registry.TypeHarbor && !defect.Manifest && defect.Kind == local.KindWrongBytes {
-		return "", nil // the delivery fails with the advice
+
+	isCorruptBlob := !defect.Manifest && defect.Kind == local.KindWrongBytes
+	if x.Config.Registry.Type == registry.TypeHarbor && isCorruptBlob {
+		return "", nil // The delivery will fail, and its error contains the advice.
 	}
+
 	if defect.Kind == local.KindUnreadable && defect.Manifest {
 		if _, err := x.Registry.Manifest(ctx, defect.Ref.Repository, defect.Digest); err == nil {
 			return fmt.Sprintf("its manifest is intact; if the tag stays unreadable, remove the file "+
@@ -157,11 +179,16 @@ func (x *Auditor) dropDamaged(ctx context.Context, defect local.Defect) (blocker
 		// enough for some registries.
 		return "the registry keeps its copy when the content is put again; " + advice, nil
 	}
+
 	err = x.Registry.DeleteBlob(ctx, defect.Ref.Repository, defect.Digest)
-	if x.Registry.HasPrivateHolds(defect.Ref.Repository) && x.Registry.DeleteBlob(ctx, registry.HeldRepository, defect.Digest) == nil &&
-		errors.Is(err, registry.ErrNotFound) {
-		err = nil
+	if x.Registry.HasPrivateHolds(defect.Ref.Repository) {
+		// The blob may also be in the repository of held content, or only there.
+		heldErr := x.Registry.DeleteBlob(ctx, registry.HeldRepository, defect.Digest)
+		if heldErr == nil && errors.Is(err, registry.ErrNotFound) {
+			err = nil
+		}
 	}
+
 	switch {
 	case ctx.Err() != nil:
 		return "", ctx.Err()
@@ -176,19 +203,23 @@ func (x *Auditor) dropDamaged(ctx context.Context, defect local.Defect) (blocker
 func (x *Auditor) recordsContaining(ctx context.Context, digest string, locations []string) (out []*catalogv1.Record) {
 	snap := x.Desired.Catalog()
 	add := func(rec *catalogv1.Record) {
-		if !catalog.Tombstone(rec) && !catalog.Expired(rec) && x.Desired.KeepsIn(snap, catalog.RefOf(rec)) &&
-			x.Content.IsUnder(ctx, rec, digest) {
+		isLive := !catalog.Tombstone(rec) && !catalog.Expired(rec)
+		if isLive && x.Desired.KeepsIn(snap, catalog.RefOf(rec)) && x.Content.IsUnder(ctx, rec, digest) {
 			out = append(out, rec)
 		}
 	}
+
 	for _, repo := range locations {
 		for rec := range snap.Repository(repo) {
 			add(rec)
 		}
 	}
+
+	// The repository of held content has no records of its own. It may contain the releases of any repository.
 	if slices.Contains(locations, registry.HeldRepository) {
 		for rec := range snap.Marked() {
-			if _, added := slices.BinarySearch(locations, rec.GetRepository()); !added && len(rec.GetReleases()) > 0 {
+			_, wasVisited := slices.BinarySearch(locations, rec.GetRepository())
+			if !wasVisited && len(rec.GetReleases()) > 0 {
 				add(rec)
 			}
 		}
