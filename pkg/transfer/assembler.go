@@ -8,13 +8,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// blockSize is the unit of a request. On a slow link a piece takes half a minute, so it is requested in parts.
+// blockSize is the smallest unit of a request. The spool stores pieces, but on a slow link a piece takes half
+// a minute. So a piece is requested in up to 64 blocks.
 const blockSize = store.PieceSize / 64
 
-// expectedRange is the part of a requested range that has not arrived yet.
+// expectedRange is the part of a requested range that has not arrived yet, from pos up to end.
 type expectedRange struct{ pos, end int64 }
 
-// check rejects a message that is not the expected next one, before any of it is written.
+// check returns an error unless msg, which has n bytes of data, is the next message of the range and matches
+// its CRC. The caller must check a message before it writes any of its data.
 func (r expectedRange) check(msg *piece, n int) error {
 	switch {
 	case msg.GetOffset() != r.pos:
@@ -26,6 +28,7 @@ func (r expectedRange) check(msg *piece, n int) error {
 	case int64(n) > r.end-r.pos:
 		return fmt.Errorf("%w: %d bytes at byte %d, asked for up to byte %d", ErrProtocol, n, r.pos, r.end)
 	}
+
 	if sum := msg.checksum(); sum != msg.GetCrc32C() {
 		return fmt.Errorf("%w: %d bytes at byte %d have CRC %08x, not %08x", ErrCorrupt, n, r.pos, sum,
 			msg.GetCrc32C())
@@ -34,7 +37,7 @@ func (r expectedRange) check(msg *piece, n int) error {
 }
 
 // assembler builds the pieces of one blob from messages of any size, which may come from several streams. It
-// keeps unfinished pieces in memory, so a broken stream loses less than a block.
+// keeps unfinished pieces in memory, so a broken stream loses less than one block.
 type assembler struct {
 	size int64 // of the blob
 
@@ -52,7 +55,8 @@ func newAssembler(size int64) *assembler {
 	return &assembler{size: size, partials: map[int64]*partialPiece{}}
 }
 
-// keptUpTo returns the offset up to which a stream at pos has brought whole blocks.
+// keptUpTo returns the offset up to which the bytes of a stream are kept if the stream breaks at pos. Only
+// complete blocks are kept. The last block of the blob may be shorter than the others.
 func (a *assembler) keptUpTo(pos int64) int64 {
 	if pos == a.size {
 		return pos
@@ -60,8 +64,8 @@ func (a *assembler) keptUpTo(pos int64) int64 {
 	return pos - pos%blockSize
 }
 
-// add takes bytes at off, and writes every piece that is then complete. A stream must begin at a block and
-// add its bytes in order.
+// add stores the bytes p at the offset off, and writes each piece that becomes complete to dst. A stream must
+// begin at the start of a block, and add its bytes in order.
 func (a *assembler) add(dst content, off int64, p []byte) error {
 	for len(p) > 0 {
 		begin := off - off%store.PieceSize
@@ -79,19 +83,23 @@ func (a *assembler) add(dst content, off int64, p []byte) error {
 	return nil
 }
 
-// fill copies what fits into the piece at begin. If that completes the piece, the caller gets its buffer.
+// fill copies as much of p as fits into the piece that starts at begin, and returns the number of copied
+// bytes. If that completes the piece, it also returns the piece's buffer, which the caller then owns.
 func (a *assembler) fill(begin, off int64, p []byte) (n int, whole *[]byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	partial := a.partials[begin]
 	if partial == nil {
 		partial = &partialPiece{buf: buffers.Get(int(min(store.PieceSize, a.size-begin)))}
 		a.partials[begin] = partial
 	}
+
 	n = copy((*partial.buf)[off-begin:], p)
 	for at := off - off%blockSize; at < a.keptUpTo(off+int64(n)); at += blockSize {
 		partial.blocks |= 1 << ((at - begin) / blockSize)
 	}
+
 	if bits.OnesCount64(partial.blocks)*blockSize < len(*partial.buf) {
 		return n, nil
 	}
@@ -99,12 +107,14 @@ func (a *assembler) fill(begin, off int64, p []byte) (n int, whole *[]byte) {
 	return n, partial.buf
 }
 
-// missing returns the ranges that neither the content nor an unfinished piece has, in order.
+// missing returns, in order, the ranges that are neither in the stored content nor in an unfinished piece.
 func (a *assembler) missing(stored content) (out []store.Range) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	for _, r := range stored.Missing() {
 		for off, end := r.Off, r.Off+r.Len; off < end; {
+			// Step through an unfinished piece block by block, and through any other piece at once.
 			partial := a.partials[off-off%store.PieceSize]
 			n := min(store.PieceSize, end-off)
 			if partial != nil {
@@ -123,6 +133,7 @@ func (a *assembler) missing(stored content) (out []store.Range) {
 	return out
 }
 
+// isEmpty reports whether the assembler has no unfinished pieces.
 func (a *assembler) isEmpty() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -57,32 +57,41 @@ type Source struct {
 // FetcherConfig configures a Fetcher. Spool, Self, Sources and Dial are required.
 type FetcherConfig struct {
 	Spool *store.Spool
-	// Self is this site, as sources see it.
+	// Self identifies this site to its sources.
 	Self *transferv1.Caller
-	// Sources returns the sites to try, best first. Each round calls it again.
+
+	// Sources returns the sites to try, best first. A flight calls it again for each round over its sources.
 	Sources func(ctx context.Context, req Request) ([]Source, error)
-	// Resort returns the sites to try when none of Sources could send the blob. It may be nil.
+	// Resort returns the sites to try as a last resort, when no site from Sources could send the blob. It may
+	// be nil.
 	Resort func(ctx context.Context, req Request) ([]Source, error)
+
 	// Dial returns a client for an address. It is called often, so it should keep and share connections. They
 	// must be made with DialOptions.
 	Dial func(ctx context.Context, addr string) (transferv1.TransferServiceClient, error)
-	// DialMore is Dial for the n-th additional connection to an address, from 1 on. A large blob uses them on a long
-	// link, with four times as many streams. It may be nil.
+	// DialMore is like Dial, but for the n-th additional connection to an address, counted from 1. On a link
+	// with a long round trip, a large blob uses these connections, with four times as many streams. It may be
+	// nil.
 	DialMore func(ctx context.Context, addr string, n int) (transferv1.TransferServiceClient, error)
-	// Rebuild may rebuild a blob from a delta. If it returns nil without having done so, the whole blob is requested. An
-	// error counts as one of the source. It may be nil.
+
+	// Rebuild is called before a blob is requested from outside the group, and may rebuild the blob from a
+	// delta. If it returns nil without having done so, the whole blob is requested. An error counts as a
+	// failure of the source. Rebuild may be nil.
 	Rebuild func(context.Context, *Rebuild) error
+
 	// Download limits the received bytes. Nil means unlimited.
 	Download *rate.Limiter
-	// Rank returns the rank of a request now. It is called often, and must not block. If it is nil, all requests have
-	// the same priority.
+	// Rank returns the current rank of a request. It is called often, and must not block. If it is nil, all
+	// requests have the same priority.
 	Rank func(Request) Rank
-	// Streams is the most streams of one blob, Blobs the number of large blobs at a time, and SmallBlobs the
-	// number of small blobs at a time in addition. These numbers apply to each priority, and a much smaller image
-	// does not wait for them. A slow link carries fewer streams.
+	// Streams is the maximum number of streams for one blob. A slow link carries fewer streams. Blobs is the
+	// number of large blobs that are fetched at a time, and SmallBlobs the number of small blobs in addition.
+	// Both numbers apply to each priority separately, and the blobs of an image do not wait for the blobs of
+	// much larger images.
 	Streams, Blobs, SmallBlobs int
 	// Stall is how long a source may send nothing before the next one is tried.
-	Stall      time.Duration
+	Stall time.Duration
+
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer
 	// OnBytes is called for every received message. It must not block.
@@ -117,7 +126,7 @@ type Fetcher struct {
 	unfinished map[claim]*assembler
 }
 
-// maxRemembered bounds the number of digests in Fetcher.had and Fetcher.passed.
+// maxRemembered bounds the number of digests in Fetcher.committed and Fetcher.passedBytes.
 const maxRemembered = 16384
 
 // NewFetcher validates cfg and returns a Fetcher that is idle until Run.
@@ -128,6 +137,7 @@ func NewFetcher(cfg FetcherConfig) (*Fetcher, error) {
 	if cfg.Self.GetGroup() == "" || cfg.Self.GetSite() == "" {
 		return nil, errors.New("transfer: a fetcher needs Self with group and site")
 	}
+
 	cfg.Streams = cmp.Or(max(cfg.Streams, 0), DefaultStreams)
 	cfg.Blobs = cmp.Or(max(cfg.Blobs, 0), DefaultBlobs)
 	cfg.SmallBlobs = cmp.Or(max(cfg.SmallBlobs, 0), DefaultSmallBlobs)
@@ -135,6 +145,7 @@ func NewFetcher(cfg FetcherConfig) (*Fetcher, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
+
 	metrics, err := newFetchMetrics(cfg.Registerer)
 	if err != nil {
 		return nil, fmt.Errorf("registering metrics: %w", err)
@@ -197,6 +208,7 @@ func (f *Fetcher) Fetch(ctx context.Context, req Request) (*Flight, error) {
 		return nil, fmt.Errorf("%w: %s has %d bytes, the whole spool %d", store.ErrTooLarge, req.Digest,
 			req.Size, limit)
 	}
+
 	for {
 		handle, previousDone, err := f.join(req)
 		if errors.Is(err, errOtherSize) {
@@ -208,6 +220,8 @@ func (f *Fetcher) Fetch(ctx context.Context, req Request) (*Flight, error) {
 		if err != nil {
 			return nil, err
 		}
+
+		// The previous flight of this digest is still closing its ingest.
 		if previousDone != nil { // the previous flight of this digest is still closing its ingest
 			select {
 			case <-previousDone:
@@ -216,6 +230,7 @@ func (f *Fetcher) Fetch(ctx context.Context, req Request) (*Flight, error) {
 				return nil, context.Cause(ctx)
 			}
 		}
+
 		handle.flight.addRemoteWaiter(ctx)
 		return handle.waitForStart(ctx)
 	}
@@ -232,6 +247,7 @@ func (f *Fetcher) admit(ctx context.Context, req Request) error {
 	if req.Size == 0 && req.Digest != digests.Of(nil, req.Digest) {
 		return fmt.Errorf("%w: %s is not the digest of 0 bytes", ErrSize, req.Digest)
 	}
+
 	select {
 	case <-f.running:
 		return nil
@@ -240,7 +256,8 @@ func (f *Fetcher) admit(ctx context.Context, req Request) error {
 	}
 }
 
-// waitForStart waits until content has begun to arrive. If none does, it releases the handle and returns the reason.
+// waitForStart waits until content has begun to arrive, and returns h. If the flight fails or ctx ends first,
+// it releases the handle and returns the reason.
 func (h *Flight) waitForStart(ctx context.Context) (*Flight, error) {
 	select {
 	case <-h.flight.started:
@@ -249,6 +266,7 @@ func (h *Flight) waitForStart(ctx context.Context) (*Flight, error) {
 		h.Release()
 		return nil, context.Cause(ctx)
 	}
+
 	if err := h.flight.failure(); err != nil {
 		h.Release()
 		return nil, err
@@ -256,14 +274,16 @@ func (h *Flight) waitForStart(ctx context.Context) (*Flight, error) {
 	return h, nil
 }
 
-// join returns a handle on the digest's flight, which it starts if necessary, or a channel to wait for before
-// the next try.
+// join returns a handle on the digest's flight, which it starts if necessary. If the previous flight of the
+// digest is still ending, join instead returns a channel. The caller waits until that is closed, and tries
+// again.
 func (f *Fetcher) join(req Request) (h *Flight, previousDone <-chan struct{}, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.closed {
 		return nil, nil, ErrClosed
 	}
+
 	fl := f.flights[req.Digest]
 	if fl != nil && (fl.holders == 0 || fl.ending) {
 		return nil, fl.done, nil
@@ -275,6 +295,7 @@ func (f *Fetcher) join(req Request) (h *Flight, previousDone <-chan struct{}, er
 	if fl != nil && fl.size != req.Size {
 		return nil, nil, errOtherSize
 	}
+
 	if fl == nil {
 		fl = newFlight(f, req)
 		f.launch(fl)
@@ -309,7 +330,8 @@ func (f *Fetcher) Lookup(digest string) (*Flight, bool) {
 // SetBudget limits the content that comes from outside the group, in addition to FetcherConfig.Download.
 func (f *Fetcher) SetBudget(b Budget) { f.link.setBudget(b) }
 
-// Reroute makes the flights that fetch from outside the group choose their sources again. They keep what they have.
+// Reroute makes the flights that fetch from outside the group choose their sources again. They keep the bytes
+// that they have received.
 func (f *Fetcher) Reroute() {
 	for _, fl := range f.allFlights() {
 		fl.mu.Lock()
@@ -323,8 +345,8 @@ func (f *Fetcher) Reroute() {
 // Rate returns the bytes received per second, averaged over the last few seconds.
 func (f *Fetcher) Rate() int64 { return f.meter.value() }
 
-// LinkRate returns the bytes per second that the link from outside the group was measured to carry, whatever a budget
-// allows now. It returns 0 if nothing has been measured yet.
+// LinkRate returns the bytes per second that the link from outside the group was measured to carry, regardless
+// of the current budget. It returns 0 if nothing has been measured yet.
 func (f *Fetcher) LinkRate() int64 { return f.link.linkRate() }
 
 // Progress describes a flight.
@@ -354,6 +376,7 @@ func (f *Fetcher) Active() []Progress {
 		out[i] = fl.progress()
 		out[i].Request = fl.request(0)
 	}
+
 	slices.SortFunc(out, func(a, b Progress) int {
 		return cmp.Or(a.Since.Compare(b.Since), cmp.Compare(a.Digest, b.Digest))
 	})
@@ -368,7 +391,7 @@ func (f *Fetcher) noteCommitted(digest string) {
 	f.committed[digest] = true
 }
 
-// makeRoom removes any entry of a map that is full.
+// makeRoom removes arbitrary entries from a map until it has fewer than maxEntries.
 func makeRoom[K comparable, V any](m map[K]V, maxEntries int) {
 	for k := range m {
 		if len(m) < maxEntries {

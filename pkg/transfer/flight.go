@@ -9,7 +9,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// Flight is a handle on the fetch of one blob.
+// Flight is a handle on the fetch of one blob. All callers that need the same digest share one fetch, and each
+// of them holds its own handle. The fetch is cancelled when the last handle is released.
 type Flight struct {
 	flight      *flight
 	req         Request // zero for a Lookup
@@ -41,6 +42,7 @@ func (h *Flight) Stream(ctx context.Context, off int64) (io.ReadCloser, error) {
 	return &flightStream{ReadCloser: r.Stream(ctx, off), reader: r, cancel: cancel}, nil
 }
 
+// flightStream is the result of Flight.Stream. Closing it also closes the underlying reader.
 type flightStream struct {
 	io.ReadCloser
 	reader *store.Reader
@@ -83,16 +85,18 @@ func (h *Flight) Gave() map[string]int64 {
 // Upstream reports whether the flight is fetching from outside the group.
 func (h *Flight) Upstream() bool { return h.flight.upstream.Load() }
 
-// memberMayFollow reports whether a member of the group may wait for this flight: it is complete, or it does
-// not depend on another member, but only on a free slot, a limit or a site outside the group. A flight marks
-// itself before it asks a member. So if members ask each other in a circle, the last one finds a marked
-// flight and is refused.
+// memberMayFollow reports whether a member of the group may wait for this flight. That is so if the flight is
+// complete, or if it depends on no other member, but only on a free slot, a limit or a site outside the group.
+//
+// A flight sets fromMember before it asks a member. So if members ask each other in a circle, the last member
+// finds a flight with that mark, and is refused.
 func (h *Flight) memberMayFollow() bool {
 	return !h.flight.fromMember.Load() || h.flight.have.Load() == h.flight.size
 }
 
 // Release releases the handle. Releasing the last handle cancels a running flight, whose pieces are kept, and
-// allows eviction of complete content. The flight still receives what is under way from outside the group.
+// allows eviction of complete content. A cancelled flight still receives the bytes that are under way from
+// outside the group.
 func (h *Flight) Release() {
 	h.releaseOnce.Do(func() { h.flight.release(h.req) })
 }

@@ -21,7 +21,7 @@ const (
 	progressPause = 50 * time.Millisecond
 )
 
-// runRounds asks the sources in turn until the blob is committed, or returns the error that ends the flight.
+// runRounds runs rounds until the blob is committed, or returns the error that ends the attempt.
 func (fl *flight) runRounds() error {
 	idle := 0
 	for round := 0; ; round++ {
@@ -30,6 +30,7 @@ func (fl *flight) runRounds() error {
 		if err == nil {
 			return nil
 		}
+
 		var sourcesErr *SourcesError
 		switch {
 		case fl.ctx.Err() != nil:
@@ -54,6 +55,7 @@ func (fl *flight) runRounds() error {
 			}
 			continue
 		}
+
 		wait := progressPause
 		if fl.have.Load() <= before {
 			wait = min(firstRoundPause<<min(idle, 8), maxRoundPause)
@@ -61,6 +63,7 @@ func (fl *flight) runRounds() error {
 		} else {
 			idle = 0
 		}
+
 		if fl.shouldFail(idle, sourcesErr) {
 			return err
 		}
@@ -70,18 +73,20 @@ func (fl *flight) runRounds() error {
 	}
 }
 
-// request returns the holder's request to use in a round. Holders take turns, because a source may refuse one
-// purpose and accept another.
+// request returns the request to use in a round. The requests of the holders take turns, because a source may
+// refuse one purpose and accept another.
 func (fl *flight) request(round int) Request {
 	fl.fetcher.mu.Lock()
 	defer fl.fetcher.mu.Unlock()
 	return fl.reqs[round%len(fl.reqs)]
 }
 
-// shouldFail decides whether the flight fails. If it does, no caller can join it any more.
+// shouldFail decides whether the flight fails after a number of idle rounds in a row. err is the error of the
+// last round. Once the flight is going to fail, no caller can join it.
 func (fl *flight) shouldFail(idle int, err *SourcesError) bool {
 	fl.fetcher.mu.Lock()
 	defer fl.fetcher.mu.Unlock()
+
 	maxRounds := idleRounds * len(fl.reqs)
 	if fl.isPassage {
 		maxRounds *= passageIdleFactor
@@ -92,6 +97,7 @@ func (fl *flight) shouldFail(idle int, err *SourcesError) bool {
 	return fl.ending
 }
 
+// setSource sets the source and the error that the flight's Progress reports.
 func (fl *flight) setSource(s Source, err error) {
 	fl.mu.Lock()
 	defer fl.mu.Unlock()
@@ -100,7 +106,7 @@ func (fl *flight) setSource(s Source, err error) {
 }
 
 // runRound tries each source once. It returns nil when the blob is committed, a *SourcesError if another round
-// may help, and any other error if none can.
+// may help, and any other error if no round can help.
 func (fl *flight) runRound(req Request) error {
 	if fl.isComplete() {
 		canRetry, err := fl.commit()
@@ -108,6 +114,7 @@ func (fl *flight) runRound(req Request) error {
 			return err
 		}
 	}
+
 	failures := &SourcesError{Digest: fl.digest}
 	awaitsMember := false
 	for _, choose := range fl.fetcher.sourceChoosers() {
@@ -131,7 +138,9 @@ func (fl *flight) runRound(req Request) error {
 			break // the content is not lost
 		}
 	}
-	fl.fromMember.Store(awaitsMember) // that member must not follow this flight during the pause
+
+	// A member that this flight waits for must not follow the flight during the pause before the next round.
+	fl.fromMember.Store(awaitsMember)
 	return failures
 }
 
@@ -142,13 +151,14 @@ func (e *sourceError) Error() string { return e.err.Error() }
 
 func (e *sourceError) Unwrap() error { return e.err }
 
-// fetchFrom gets what is missing from one source and commits the blob. It returns a *sourceError if another
-// source may help; any other error is final.
+// fetchFrom gets the missing bytes from one source, as a delta if possible, and commits the blob. It returns a
+// *sourceError if another source may help. Any other error is final.
 func (fl *flight) fetchFrom(src Source, req Request) error {
 	if t := fl.fetcher.penalties.until(src, fl.claim()); !t.IsZero() {
 		return &sourceError{fmt.Errorf("%w: not asked again before %s", ErrBadSource,
 			t.UTC().Format(time.RFC3339))}
 	}
+
 	rebuilt, err := fl.rebuild(src, req)
 	if rebuilt {
 		return nil
@@ -156,6 +166,7 @@ func (fl *flight) fetchFrom(src Source, req Request) error {
 	if err == nil {
 		err = src.Blame(fl.downloadFrom(src, req))
 	}
+
 	if fl.ctx.Err() != nil {
 		return context.Cause(fl.ctx)
 	}
@@ -166,6 +177,7 @@ func (fl *flight) fetchFrom(src Source, req Request) error {
 	if errors.Is(err, ErrLater) {
 		return &sourceError{err}
 	}
+
 	if err != nil {
 		fl.fetcher.metrics.errors.WithLabelValues(errorKind(err)).Inc()
 		fl.fetcher.log.Debug("source failed", "digest", fl.digest, "source", src.Site, "error", err)
@@ -177,6 +189,7 @@ func (fl *flight) fetchFrom(src Source, req Request) error {
 		}
 		return &sourceError{err}
 	}
+
 	canRetry, err := fl.commit()
 	if err != nil && canRetry {
 		return &sourceError{fmt.Errorf("%w: %w", ErrBadSource, err)}
@@ -186,8 +199,9 @@ func (fl *flight) fetchFrom(src Source, req Request) error {
 
 func (fl *flight) isComplete() bool { return len(fl.content.Missing()) == 0 }
 
-// commit verifies the complete blob. After a mismatch it penalizes every source that sent a part, starts a
-// new ingest and returns again = true.
+// commit verifies and commits the complete blob. If the content does not match the digest, commit penalizes
+// every source that sent a part. Unless the flight is a passage, it then starts a new ingest and returns
+// canRetry = true.
 func (fl *flight) commit() (canRetry bool, err error) {
 	err = fl.content.Commit()
 	switch {
@@ -203,6 +217,8 @@ func (fl *flight) commit() (canRetry bool, err error) {
 	case !errors.Is(err, store.ErrDigestMismatch):
 		return false, fmt.Errorf("committing %s: %w", fl.digest, err)
 	}
+
+	// The content is corrupt, and it is not known which source sent the corrupt part.
 	var names []string
 	var bytes int64
 	fl.mu.Lock()
@@ -212,9 +228,11 @@ func (fl *flight) commit() (canRetry bool, err error) {
 		bytes += n
 	}
 	fl.mu.Unlock()
+
 	slices.Sort(names)
 	fl.fetcher.metrics.resent.WithLabelValues(resentMismatch).Add(float64(bytes))
 	fl.fetcher.log.Warn("content does not match its digest; dropped", "digest", fl.digest, "sources", names)
+
 	if fl.isPassage { // the reader already has most of it
 		return false, fmt.Errorf("%w: %w, with content from %s", ErrCorrupt, err, strings.Join(names, ", "))
 	}
@@ -224,9 +242,11 @@ func (fl *flight) commit() (canRetry bool, err error) {
 	return true, fmt.Errorf("%w, with content from %s", err, strings.Join(names, ", "))
 }
 
-// handleCorruptSource is called when a source reports that the content it sent is corrupt.
+// handleCorruptSource is called when a source reports that the content it sent is corrupt. It penalizes the
+// source, and drops the flight's content if the source has sent any of it. An error ends the flight.
 func (fl *flight) handleCorruptSource(src Source, cause error) error {
 	fl.fetcher.penalties.penalize(src, fl.claim(), penaltySelfReported)
+
 	fl.mu.Lock()
 	sent := fl.bytesBySource[src]
 	var bytes int64
@@ -234,6 +254,7 @@ func (fl *flight) handleCorruptSource(src Source, cause error) error {
 		bytes += n
 	}
 	fl.mu.Unlock()
+
 	if sent == 0 {
 		return nil // none of the content is from this source
 	}
@@ -241,7 +262,8 @@ func (fl *flight) handleCorruptSource(src Source, cause error) error {
 	return fl.dropContent(cause)
 }
 
-// dropContent drops all that has arrived, since some of it is corrupt. An error ends the flight.
+// dropContent drops all bytes that have arrived, since some of them are corrupt, and starts a new ingest. A
+// passage can't start again, so it gets an error. An error ends the flight.
 func (fl *flight) dropContent(cause error) error {
 	fl.assembler = newAssembler(fl.size)
 	if fl.isPassage {

@@ -71,7 +71,8 @@ type flight struct {
 	cancelDownload context.CancelCauseFunc // ends the download; nil: there is none
 }
 
-// content is what a flight writes to: a *store.Ingest or a *store.Window.
+// content is the place in the spool to which a flight writes: a *store.Ingest, which stores the whole blob, or
+// a *store.Window.
 type content interface {
 	Missing() []store.Range
 	WriteAt(p []byte, off int64) (int, error)
@@ -85,7 +86,8 @@ func (fl *flight) claim() claim { return claim{fl.digest, fl.size} }
 // bytesLeft returns how many bytes have not arrived yet.
 func (fl *flight) bytesLeft() int64 { return fl.size - fl.have.Load() }
 
-// newFlight continues the unfinished pieces of an earlier flight. The caller holds Fetcher.mu.
+// newFlight returns a flight that has not been launched. It takes over the unfinished pieces of an earlier
+// flight of the blob. The caller holds Fetcher.mu.
 func newFlight(f *Fetcher, req Request) *flight {
 	fl := &flight{
 		fetcher:          f,
@@ -101,18 +103,20 @@ func newFlight(f *Fetcher, req Request) *flight {
 		committedBefore:  f.committed[req.Digest],
 		yieldRequest:     make(chan struct{}, 1),
 	}
+
 	fl.assembler = f.unfinished[fl.claim()]
 	if fl.assembler == nil {
 		fl.assembler = newAssembler(req.Size)
 	}
 	delete(f.unfinished, fl.claim())
+
 	fl.ctx, fl.cancel = context.WithCancelCause(f.ctx)
 	fl.failed, fl.fail = context.WithCancelCause(context.Background())
 	fl.markStarted = sync.OnceFunc(func() { close(fl.started) })
 	return fl
 }
 
-// addHolder adds a holder. The caller holds Fetcher.mu.
+// addHolder adds a holder with its request, and returns the holder's handle. The caller holds Fetcher.mu.
 func (fl *flight) addHolder(req Request) *Flight {
 	fl.holders++
 	if req.rebuilds {
@@ -127,10 +131,12 @@ func (fl *flight) addHolder(req Request) *Flight {
 	return &Flight{flight: fl, req: req}
 }
 
+// release removes a holder with its request. After the last holder it cancels the flight.
 func (fl *flight) release(req Request) {
 	fetcher := fl.fetcher
 	fetcher.mu.Lock()
 	defer fetcher.mu.Unlock()
+
 	fl.holders--
 	fl.holdersByRequest[req]--
 	if fl.holdersByRequest[req] <= 0 {
@@ -139,6 +145,7 @@ func (fl *flight) release(req Request) {
 			fl.reqs = slices.DeleteFunc(fl.reqs, func(r Request) bool { return r == req })
 		}
 	}
+
 	if fl.holders > 0 {
 		return
 	}
@@ -151,7 +158,8 @@ func (fl *flight) release(req Request) {
 	}
 }
 
-// unregister allows another flight of the same blob. The caller holds Fetcher.mu.
+// unregister removes the flight from its fetcher, which allows another flight of the same blob. The caller
+// holds Fetcher.mu.
 func (fl *flight) unregister() {
 	if fl.fetcher.flights[fl.digest] == fl {
 		delete(fl.fetcher.flights, fl.digest)
@@ -193,13 +201,16 @@ func (fl *flight) progress() Progress {
 	}
 }
 
-// run is the goroutine of the flight.
+// run is the goroutine of the flight. It fetches the blob, closes the content, records the metrics, and then
+// reports the result to the holders.
 func (fl *flight) run() {
 	err := fl.fetch()
+
 	fl.mu.Lock()
 	unfinished := fl.content
 	fl.content = nil
 	fl.mu.Unlock()
+
 	if fl.isPassage {
 		fl.endWindow(err)
 	}
@@ -212,6 +223,7 @@ func (fl *flight) run() {
 			fl.fetcher.log.Warn("saving a fetch's progress", "digest", fl.digest, "error", cerr)
 		}
 	}
+
 	result := "done"
 	switch {
 	case err == nil:
@@ -241,7 +253,8 @@ func (fl *flight) run() {
 	if fl.holders == 0 {
 		fl.unpin()
 	}
-	// Otherwise another flight would bring the blob again while the registry is still reading this one.
+	// A successful passage stays registered while it has a holder. Otherwise another flight would fetch the
+	// blob again while the registry is still reading the window.
 	if !fl.isPassage || err != nil || fl.holders == 0 {
 		fl.unregister()
 	}
@@ -249,8 +262,9 @@ func (fl *flight) run() {
 	close(fl.done)
 }
 
-// fetch brings the blob. While every source only reports ErrLater, the flight releases its slot and its space
-// in the spool.
+// fetch repeats attempts until the blob is committed or the flight fails. An attempt that has received nothing
+// ends early if a source will have the blob later, or if a flight of a higher priority needs its space. Until
+// the next attempt, the flight then holds neither a slot nor space in the spool.
 func (fl *flight) fetch() error {
 	for {
 		err := fl.attempt()
@@ -280,6 +294,8 @@ func (fl *flight) waitLater() error {
 	return fl.pause(laterPause)
 }
 
+// attempt gets space in the spool and a slot, and then runs the rounds. A passage gets its window before the
+// slot. Any other flight opens its ingest only when it has a slot.
 func (fl *flight) attempt() error {
 	if fl.isPassage {
 		if err := fl.openWindow(); err != nil {
@@ -295,6 +311,7 @@ func (fl *flight) attempt() error {
 		}
 		defer release()
 	}
+
 	if fl.isPassage {
 		return fl.runRounds()
 	}
@@ -307,6 +324,7 @@ func (fl *flight) attempt() error {
 	return fl.runRounds()
 }
 
+// pause waits for the time d. It returns an error if the flight is cancelled first.
 func (fl *flight) pause(d time.Duration) error {
 	if wait.For(fl.ctx, d) != nil {
 		return context.Cause(fl.ctx)

@@ -8,11 +8,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
+// reader opens a reader of the flight's content, which may still be arriving. It fails if the flight has no
+// content yet.
 func (fl *flight) reader() (*store.Reader, error) {
 	fl.mu.Lock()
 	defer fl.mu.Unlock()
+
 	if fl.lastIngest != nil {
-		// Also after the ingest has ended; the reader then fails with the reason.
+		// This also works after the ingest has ended. If the ingest has failed, the reader fails with the
+		// reason.
 		return fl.lastIngest.NewReader(), nil
 	}
 	if fl.pin == nil {
@@ -21,20 +25,24 @@ func (fl *flight) reader() (*store.Reader, error) {
 		}
 		return nil, fmt.Errorf("%w: fetch of %s has not begun", ErrUnavailable, fl.digest)
 	}
+
+	// The blob was already complete in the spool, so the flight has no ingest.
 	r, err := fl.fetcher.cfg.Spool.Open(fl.digest)
 	if err != nil {
-		// The content was removed although pinned; the pinned reader returns the reason, and may be closed
-		// twice.
+		// The content was removed although it was pinned. The pinned reader returns the reason, and it is safe
+		// to close that reader twice.
 		return fl.pin, nil
 	}
 	return r, nil
 }
 
+// unpin allows the spool to evict the flight's content, and ends the window of a passage.
 func (fl *flight) unpin() {
 	fl.mu.Lock()
 	pin := fl.pin
 	fl.pin = nil
 	fl.mu.Unlock()
+
 	if pin != nil {
 		pin.Close()
 	}
@@ -51,6 +59,7 @@ func (fl *flight) closeEmpty() {
 	fl.pin = nil
 	fl.window = nil
 	fl.mu.Unlock()
+
 	if pin != nil {
 		pin.Close()
 	}
@@ -62,7 +71,8 @@ func (fl *flight) closeEmpty() {
 	}
 }
 
-// openCommitted uses the content that is already committed in the spool.
+// openCommitted reports whether the blob is already committed in the spool. If it is, the flight pins it and
+// is complete.
 func (fl *flight) openCommitted() (bool, error) {
 	spool := fl.fetcher.cfg.Spool
 	st, err := spool.Stat(fl.digest)
@@ -72,20 +82,23 @@ func (fl *flight) openCommitted() (bool, error) {
 	if err != nil {
 		return false, err
 	}
+
 	reader, err := spool.Open(fl.digest)
-	// Evicted in the meantime, or damaged by a power failure and removed.
+	// The blob may have been evicted in the meantime, or been damaged by a power failure and removed.
 	if errors.Is(err, store.ErrNotFound) || errors.Is(err, store.ErrDamaged) {
 		return false, nil
 	}
 	if err != nil {
 		return false, err
 	}
+
 	// The open reader prevents eviction. But the blob may have been evicted and be arriving again, so check
 	// once more.
 	if st, err := spool.Stat(fl.digest); err != nil || !st.Committed {
 		reader.Close()
 		return false, nil
 	}
+
 	if reader.Size() != fl.size {
 		defer reader.Close()
 		return false, &sizeError{digest: fl.digest, actual: reader.Size(), requested: fl.size}
@@ -96,6 +109,8 @@ func (fl *flight) openCommitted() (bool, error) {
 	return true, nil
 }
 
+// setContent replaces the flight's ingest, and the reader that pins its content. ingest is nil if the blob is
+// already committed.
 func (fl *flight) setContent(ingest *store.Ingest, pin *store.Reader) {
 	fl.mu.Lock()
 	old := fl.pin
@@ -107,12 +122,14 @@ func (fl *flight) setContent(ingest *store.Ingest, pin *store.Reader) {
 	}
 	clear(fl.bytesBySource)
 	fl.mu.Unlock()
+
 	if old != nil {
 		old.Close()
 	}
 }
 
-// openIngest starts an ingest of the blob, or finds the blob complete.
+// openIngest starts an ingest, which writes the blob to the spool. It returns whole = true instead if it finds
+// the blob committed. While the spool is busy, it tries again up to busyTries times.
 func (fl *flight) openIngest() (whole bool, err error) {
 	for try := 0; ; try++ {
 		ingest, err := fl.fetcher.cfg.Spool.Ingest(fl.digest, fl.size)
@@ -128,13 +145,16 @@ func (fl *flight) openIngest() (whole bool, err error) {
 		case errors.Is(err, store.ErrSizeMismatch):
 			return false, fmt.Errorf("%w: %w", ErrSize, err)
 		case errors.Is(err, store.ErrSpoolFull) && rankOf(fl.fetcher.cfg.Rank, fl.request(0)).ClientWaits:
-			// A client of this site can't read from a window, so the flight takes the next space that becomes free.
+			// A client of this site waits for the blob, and can't read from a window. So the flight does not
+			// fail, but takes the next space that becomes free. It keeps trying while flights of lower
+			// priorities still run.
 			if fl.askForSpace() {
 				try = 0
 			}
 		case !errors.Is(err, store.ErrBusy):
 			return false, err
 		}
+
 		// Another writer has the blob, others are releasing their space, or the blob was evicted between two checks.
 		if try == busyTries {
 			return false, fmt.Errorf("opening %s in the spool: %w", fl.digest, err)
@@ -145,7 +165,7 @@ func (fl *flight) openIngest() (whole bool, err error) {
 	}
 }
 
-// countPresent sets how much of the blob has arrived.
+// countPresent sets fl.have to the number of bytes that are in the content or in unfinished pieces.
 func (fl *flight) countPresent() {
 	have := fl.size
 	for _, r := range fl.assembler.missing(fl.content) {
@@ -154,6 +174,7 @@ func (fl *flight) countPresent() {
 	fl.have.Store(have)
 }
 
+// openIngest tries again up to busyTries times, each time after busyPause.
 const (
 	busyTries = 10
 	busyPause = 100 * time.Millisecond

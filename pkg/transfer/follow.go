@@ -11,12 +11,14 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// fromFlight follows a flight, and takes over its handle.
+// fromFlight returns an origin that follows a flight: it serves the blob while this site is still receiving
+// it. It takes over the handle, also if it returns an error.
 func (s *Server) fromFlight(ctx context.Context, handle *Flight, req *transferv1.FetchRequest) (*origin, error) {
 	if handle.flight.size != req.GetSize() {
 		handle.Release()
 		return nil, &sizeError{digest: req.GetDigest(), actual: handle.flight.size, requested: req.GetSize()}
 	}
+
 	handle.flight.addRemoteWaiter(ctx)
 	isMember := s.cfg.Fellow(req.GetCaller())
 	f := &follower{handle: handle, isMember: isMember}
@@ -34,10 +36,12 @@ type follower struct {
 	isMember bool
 }
 
+// close releases the flight: at once if it has ended, and otherwise after linger.
 func (f *follower) close() {
 	if f.reader != nil {
 		f.reader.Close()
 	}
+
 	select {
 	case <-f.handle.Done():
 		f.handle.Release()
@@ -48,6 +52,7 @@ func (f *follower) close() {
 	}
 }
 
+// read implements origin.read.
 func (f *follower) read(ctx context.Context, p []byte, off int64) (int, error) {
 	ctx, cancel := f.handle.flight.untilFailure(ctx)
 	defer cancel()
@@ -71,14 +76,16 @@ func (f *follower) read(ctx context.Context, p []byte, off int64) (int, error) {
 
 var errMemberTimeout = errors.New("waited too long for a member of the group")
 
-// wait blocks until there is content at off. For a member of the group it returns errMemberTimeout from time
-// to time, so that the caller can check that the members do not wait for each other.
+// wait blocks until there is content at off, and returns the number of available bytes. For a member of the
+// group it returns errMemberTimeout from time to time, so that read can check that the members do not wait for
+// each other.
 func (f *follower) wait(ctx context.Context, off int64) (int64, error) {
 	if f.isMember {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, memberTimeout, errMemberTimeout)
 		defer cancel()
 	}
+
 	if f.reader == nil {
 		select {
 		case <-f.handle.flight.started:
@@ -92,6 +99,7 @@ func (f *follower) wait(ctx context.Context, off int64) (int64, error) {
 		}
 		f.reader = r
 	}
+
 	n, err := f.reader.Wait(ctx, off)
 	if err != nil && ctx.Err() != nil {
 		err = context.Cause(ctx)
@@ -102,14 +110,18 @@ func (f *follower) wait(ctx context.Context, off int64) (int64, error) {
 	return n, err
 }
 
-// readThrough makes this site fetch the blob, and follows the flight.
+// readThrough makes this site fetch a blob that it lacks, and returns an origin that follows the flight. If
+// the spool cannot hold the blob, it relays the range instead. It does so only for members of this group and
+// for groups below it.
 func (s *Server) readThrough(ctx context.Context, req *transferv1.FetchRequest, out *sender) (*origin, error) {
-	requestCtx := ctx // a relay lasts longer than this call
+	// A relay outlives this call, so it can't use the contexts that are derived below.
+	requestCtx := ctx
 	isMember := s.cfg.Fellow(req.GetCaller())
 	if !isMember && !s.isBelow(req.GetCaller()) {
 		return nil, fmt.Errorf("%w: %s, and this site does not fetch it for %s", ErrNotFound, req.GetDigest(),
 			req.GetCaller().GetGroup())
 	}
+
 	if isMember {
 		var stop func()
 		ctx, stop = s.whileMemberMayFollow(ctx, req.GetDigest())
@@ -117,10 +129,12 @@ func (s *Server) readThrough(ctx context.Context, req *transferv1.FetchRequest, 
 	}
 	ctx, stop := s.untilLater(ctx, req.GetDigest())
 	defer stop()
+
 	handle, err := s.cfg.ReadThrough(ctx, req)
 	if SpoolTooSmall(err) && s.cfg.PassOn != nil && req.GetDelta() == nil {
 		return s.passOn(requestCtx, req, out)
 	}
+
 	if err != nil {
 		if errors.Is(context.Cause(ctx), ErrLater) {
 			return nil, context.Cause(ctx)
@@ -130,6 +144,7 @@ func (s *Server) readThrough(ctx context.Context, req *transferv1.FetchRequest, 
 		}
 		return nil, err
 	}
+
 	if isMember && !handle.memberMayFollow() {
 		handle.Release()
 		return nil, fmt.Errorf("%w: %s comes from a member of the group here too", ErrUnavailable,
@@ -178,6 +193,7 @@ func (s *Server) whileMemberMayFollow(ctx context.Context, digest string) (conte
 				return
 			case <-ticker.C:
 			}
+
 			handle, ok := s.lookupFlight(digest)
 			mayFollow := ok && handle.memberMayFollow()
 			if ok {

@@ -12,22 +12,25 @@ import (
 
 // Budget is the rate that a link may carry now. The zero value has no limit.
 type Budget struct {
+	// Limited is false if there is no limit.
 	Limited bool
 	// Rate is in bytes per second on the wire, with the headers of all protocols. At 0 no content passes.
 	Rate int64
 	// UrgentExceeds means that the rate does not apply to urgent content.
 	UrgentExceeds bool
-	// Stop is the error for content at a rate of 0. If it is not set, the content waits.
+	// Stop is the error with which content is refused at a rate of 0. If it is not set, the content waits.
 	Stop StoppedError
 }
 
-// payloadShare is the part of the bytes on a wire that is content, if its packets have 1,500 bytes.
+// payloadShare is the fraction of the bytes on the wire that is content, if packets have 1,500 bytes.
 const payloadShare = 0.96
 
-// limit is a rate that is charged first and waited for afterwards, so that the scheduler decides who is next, and
-// not the order of reservations. A nil limiter allows everything, and one with a burst of 0 nothing.
+// limit is a rate limit. Bytes are charged to it first, and the next user waits until that debt is paid off.
+// So the scheduler decides who goes next, and not the order of reservations. A nil Limiter allows everything,
+// and a Limiter with a burst of 0 allows nothing.
 type limit struct{ *rate.Limiter }
 
+// limit returns the limit for the content under a budget. Its burst is the bytes of a tenth of a second.
 func (b Budget) limit() limit {
 	if !b.Limited {
 		return limit{}
@@ -36,12 +39,13 @@ func (b Budget) limit() limit {
 	return limit{rate.NewLimiter(rate.Limit(perSecond), int(math.Ceil(perSecond/10)))}
 }
 
+// applies reports whether l limits anything.
 func (l limit) applies() bool { return l.Limiter != nil && l.Limit() != rate.Inf }
 
 // never is the delay of a limit that allows nothing.
 const never = time.Duration(math.MaxInt64)
 
-// delay returns how long it takes until all that was charged is paid for.
+// delay returns how long it takes until all bytes that were charged are paid off.
 func (l limit) delay(now time.Time) time.Duration {
 	if !l.applies() {
 		return 0
@@ -52,8 +56,9 @@ func (l limit) delay(now time.Time) time.Duration {
 	return time.Duration(math.Ceil(max(-l.TokensAt(now), 0) / float64(l.Limit()) * float64(time.Second)))
 }
 
-// charge counts n bytes. A negative number returns bytes that never came.
+// charge counts n bytes against the limit. A negative n refunds bytes that were charged but never arrived.
 func (l limit) charge(now time.Time, n int64) {
+	// A rate.Limiter accepts at most its burst in one reservation.
 	for n != 0 && l.applies() && l.Burst() > 0 {
 		part := min(n, int64(l.Burst()))
 		l.ReserveN(now, int(part))
