@@ -39,10 +39,10 @@ func (r expectedRange) check(msg *piece, n int) error {
 // assembler builds the pieces of one blob from messages of any size, which may come from several streams. It
 // keeps unfinished pieces in memory, so a broken stream loses less than one block.
 type assembler struct {
-	size int64 // of the blob
+	size int64 // the size of the blob
 
 	mu       sync.Mutex
-	partials map[int64]*partialPiece // by offset
+	partials map[int64]*partialPiece // the unfinished pieces, by their offset in the blob
 }
 
 // partialPiece is an unfinished piece.
@@ -120,8 +120,11 @@ func (a *assembler) missing(stored content) (out []store.Range) {
 			if partial != nil {
 				n = min(blockSize, n)
 			}
-			switch last := len(out) - 1; {
-			case partial != nil && partial.blocks&(1<<(off%store.PieceSize/blockSize)) != 0:
+
+			hasArrived := partial != nil && partial.blocks&(1<<(off%store.PieceSize/blockSize)) != 0
+			last := len(out) - 1
+			switch {
+			case hasArrived:
 			case last >= 0 && out[last].Off+out[last].Len == off:
 				out[last].Len += n
 			default:

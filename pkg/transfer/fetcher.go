@@ -35,11 +35,12 @@ const (
 type Request struct {
 	Repository, Tag string
 	Revision        uint64
-	Root            string // digest of the record's target or of a referrer
-	Digest          string // of the blob
-	Size            int64  // of the blob, according to its descriptor
-	Delta           Delta  // set if the blob is a delta
-	rebuilds        bool   // this site rebuilds a blob from the delta, and does not only forward it
+	Root            string // the digest of the record's target, or of one of its referrers
+	Digest          string // the digest of the blob
+	Size            int64  // the size of the blob, according to its descriptor
+	Delta           Delta  // is set if the blob is a delta
+	// rebuilds is true if this site rebuilds a blob from the delta, and does not only forward the delta.
+	rebuilds bool
 }
 
 // Purpose returns the record that needs the blob.
@@ -50,8 +51,8 @@ func (r Request) Purpose() *transferv1.Purpose {
 // Source is a site that may have a blob.
 type Source struct {
 	Site, Addr  string
-	Upstream    bool // outside the own group
-	ReadThrough bool // it may be asked to fetch a blob that it lacks
+	Upstream    bool // the site is outside this site's group
+	ReadThrough bool // the site may be asked to fetch a blob that it lacks
 }
 
 // FetcherConfig configures a Fetcher. Spool, Self, Sources and Dial are required.
@@ -98,9 +99,10 @@ type FetcherConfig struct {
 	OnBytes func(source Source, n int)
 }
 
-// Fetcher brings blobs from other sites into the spool. Fetch blocks until Run is called.
+// Fetcher brings blobs from other sites into the spool. It runs one fetch per digest, called a flight, which all callers
+// share. Fetch blocks until Run is called.
 type Fetcher struct {
-	lastRequestID atomic.Uint64 // the last ID of a request
+	lastRequestID atomic.Uint64 // the ID of the last request that was sent to a source
 
 	cfg       FetcherConfig
 	log       *slog.Logger
@@ -108,21 +110,26 @@ type Fetcher struct {
 	slots     slots
 	penalties penalties
 	peers     peers
-	link      scheduler
+	link      scheduler // decides which request is sent next
 	meter     meter
-	running   chan struct{} // closed by Run
-	wg        sync.WaitGroup
+	running   chan struct{}  // closed by Run
+	wg        sync.WaitGroup // counts the goroutines of the flights
 
-	mu      sync.Mutex
-	ctx     context.Context // of the flights; nil before Run
-	closed  bool
-	flights map[string]*flight // by digest, until they have ended
-	// Digests committed by this process, to count what was evicted and fetched again; bounded.
-	committed   map[string]bool
-	passedBytes map[string]int64 // how much of each blob came through windows, to count what came again; bounded
-	relays      relays
-	lastImport  time.Time
-	// The unfinished pieces of flights that have failed, for the next attempt; bounded.
+	mu         sync.Mutex
+	ctx        context.Context // the parent context of all flights; it is nil before Run
+	closed     bool
+	flights    map[string]*flight // the flights by digest, until they have ended
+	relays     relays
+	lastImport time.Time // see NoteImport
+
+	// The following maps are bounded.
+
+	// committed has the digests that this process has committed, to count blobs that were evicted and fetched again.
+	committed map[string]bool
+	// passedBytes has, by digest, how much of a blob has come through a window or a relay, to count bytes that come
+	// again.
+	passedBytes map[string]int64
+	// unfinished keeps the unfinished pieces of failed flights for the next attempt.
 	unfinished map[claim]*assembler
 }
 
@@ -160,8 +167,7 @@ func NewFetcher(cfg FetcherConfig) (*Fetcher, error) {
 		flights:     make(map[string]*flight),
 		committed:   make(map[string]bool),
 		passedBytes: make(map[string]int64),
-
-		unfinished: make(map[claim]*assembler),
+		unfinished:  make(map[claim]*assembler),
 	}, nil
 }
 
@@ -222,7 +228,7 @@ func (f *Fetcher) Fetch(ctx context.Context, req Request) (*Flight, error) {
 		}
 
 		// The previous flight of this digest is still closing its ingest.
-		if previousDone != nil { // the previous flight of this digest is still closing its ingest
+		if previousDone != nil {
 			select {
 			case <-previousDone:
 				continue
@@ -285,7 +291,7 @@ func (f *Fetcher) join(req Request) (h *Flight, previousDone <-chan struct{}, er
 	}
 
 	fl := f.flights[req.Digest]
-	if fl != nil && (fl.holders == 0 || fl.ending) {
+	if fl != nil && !fl.isJoinable() {
 		return nil, fl.done, nil
 	}
 	if fl != nil && fl.isPassage {
@@ -321,7 +327,7 @@ func (f *Fetcher) Lookup(digest string) (*Flight, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	fl := f.flights[digest]
-	if fl == nil || fl.holders == 0 || fl.ending {
+	if fl == nil || !fl.isJoinable() {
 		return nil, false
 	}
 	return fl.addHolder(Request{}), true
@@ -352,13 +358,13 @@ func (f *Fetcher) LinkRate() int64 { return f.link.linkRate() }
 // Progress describes a flight.
 type Progress struct {
 	Digest     string
-	Size, Have int64
-	Request    Request // of the first holder
-	Rate       int64   // bytes received per second, averaged over the last few seconds
-	Source     Source  // zero while there is none
-	Since      time.Time
-	Queued     bool  // waits for a free slot
-	Err        error // why the last source failed, if nothing has arrived since
+	Size, Have int64     // the size of the blob, and the bytes that have arrived
+	Request    Request   // the request of the flight's first holder
+	Rate       int64     // bytes received per second, averaged over the last few seconds
+	Source     Source    // the current source; it is zero while there is none
+	Since      time.Time // when the flight was created
+	Queued     bool      // the flight waits for a free slot
+	Err        error     // why the last source failed, if nothing has arrived since
 	DeltaStep  transferv1.DeltaStep
 }
 

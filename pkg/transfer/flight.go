@@ -13,7 +13,7 @@ import (
 // of them holds its own handle. The fetch is cancelled when the last handle is released.
 type Flight struct {
 	flight      *flight
-	req         Request // zero for a Lookup
+	req         Request // the holder's request; it is zero for a handle from Lookup
 	releaseOnce sync.Once
 }
 

@@ -11,10 +11,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
+// A flight works in rounds. In each round it tries each of its sources once. A round is idle if it brings no content.
 const (
-	// idleRounds is how many rounds over all sources, for each distinct request, may bring nothing before a
-	// flight fails.
-	idleRounds      = 3
+	// idleRounds is the number of idle rounds in a row, for each distinct request, after which a flight fails.
+	idleRounds = 3
+	// The pause after an idle round doubles from firstRoundPause to maxRoundPause.
 	firstRoundPause = 200 * time.Millisecond
 	maxRoundPause   = 2 * time.Second
 	// progressPause is the pause after a round that brought some content.
@@ -42,9 +43,15 @@ func (fl *flight) runRounds() error {
 		case !errors.As(err, &sourcesErr):
 			return err
 		}
+
 		fl.setSource(Source{}, err)
-		if stop, ok := StopOf(err); ok && !(fl.isPassage && fl.hasStarted()) { // a window would lose its content
-			return fl.fetcher.withImport(stop)
+		if stop, ok := StopOf(err); ok {
+			// A budget has stopped a link. A passage that has begun waits instead of failing, since it would lose the
+			// content of its window.
+			hasWindowContent := fl.isPassage && fl.hasStarted()
+			if !hasWindowContent {
+				return fl.fetcher.withImport(stop)
+			}
 		}
 		if errors.Is(err, ErrLater) {
 			if !fl.hasStarted() {
@@ -91,11 +98,17 @@ func (fl *flight) shouldFail(idle int, err *SourcesError) bool {
 	if fl.isPassage {
 		maxRounds *= passageIdleFactor
 	}
-	if idle >= maxRounds || idle > 0 && (err.Is(ErrBadSource) || err.Is(ErrSize)) {
+
+	isHopeless := idle > 0 && failsEveryRound(err)
+	if idle >= maxRounds || isHopeless {
 		fl.ending = true
 	}
 	return fl.ending
 }
+
+// failsEveryRound reports whether another round would end with the same error: all sources have a penalty for corrupt
+// content, or they report another size.
+func failsEveryRound(err *SourcesError) bool { return err.Is(ErrBadSource) || err.Is(ErrSize) }
 
 // setSource sets the source and the error that the flight's Progress reports.
 func (fl *flight) setSource(s Source, err error) {
@@ -134,8 +147,11 @@ func (fl *flight) runRound(req Request) error {
 				awaitsMember = true
 			}
 		}
+
+		// The last resort is for content that the usual sources have lost. That is not the case if a budget has only
+		// stopped the link, or if only a delta is missing.
 		if _, stopped := StopOf(failures); stopped || req.Delta != (Delta{}) {
-			break // the content is not lost
+			break
 		}
 	}
 
@@ -233,7 +249,7 @@ func (fl *flight) commit() (canRetry bool, err error) {
 	fl.fetcher.metrics.resent.WithLabelValues(resentMismatch).Add(float64(bytes))
 	fl.fetcher.log.Warn("content does not match its digest; dropped", "digest", fl.digest, "sources", names)
 
-	if fl.isPassage { // the reader already has most of it
+	if fl.isPassage { // the reader of the window has already read most of the content
 		return false, fmt.Errorf("%w: %w, with content from %s", ErrCorrupt, err, strings.Join(names, ", "))
 	}
 	if rerr := fl.reopen(); rerr != nil {

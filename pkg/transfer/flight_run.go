@@ -13,62 +13,75 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// flight is the shared state of the handles on one fetch.
+// flight is the fetch of one blob into the spool. Everybody who needs the blob holds a handle (a Flight) on the same
+// flight. It has its own goroutine: see run.
 type flight struct {
 	fetcher   *Fetcher
 	digest    string
 	size      int64
 	createdAt time.Time
-	ctx       context.Context
-	cancel    context.CancelCauseFunc
-	// failed ends when the flight fails, with the error as its cause. It does not end when the flight
-	// succeeds.
-	failed          context.Context
-	fail            context.CancelCauseFunc
-	started         chan struct{} // closed when content has begun to arrive
-	markStarted     func()
-	done            chan struct{}
-	yieldRequest    chan struct{} // has a value while another flight asks for its space
-	have            atomic.Int64
-	upstream        atomic.Bool // content comes from outside the group
-	fromMember      atomic.Bool // a member of the group is being asked, or has answered that it will have the blob later
-	queued          atomic.Bool
-	committedBefore bool // this process has committed the blob before
-	meter           meter
-	assembler       *assembler // only the flight's goroutine replaces it, while no stream runs
-	rankMu          sync.Mutex // of updateRank
-	currentRank     atomic.Pointer[Rank]
-	awaitsSource    atomic.Bool  // waits until a source has the complete blob
-	rebuilds        atomic.Bool  // it is a delta from which this site rebuilds a blob
-	deltaStep       atomic.Int32 // a transferv1.DeltaStep
-	uncountedBytes  atomic.Int64 // bytes from outside the group: see countLink
+	// committedBefore is true if this process has committed the blob before, so that it must have been evicted.
+	committedBefore bool
+
+	// isPassage is true if the blob passes through a window of the spool, and is not stored whole: see passage.go.
+	isPassage bool
+	// windowStart is the offset at which the passage starts. The bytes before passedBefore have already come through an
+	// earlier window.
+	windowStart, passedBefore int64
+
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	// failed ends when the flight fails, with the error as its cause. It does not end when the flight succeeds.
+	failed context.Context
+	fail   context.CancelCauseFunc
+
+	started      chan struct{} // closed when content has begun to arrive
+	markStarted  func()        // closes started; it may be called repeatedly
+	done         chan struct{} // closed when the flight has succeeded or failed
+	unregistered chan struct{} // closed when others may start a flight of the same blob
+	yieldRequest chan struct{} // has a value while another flight asks for this flight's space: see yield.go
+
+	have         atomic.Int64 // the bytes of the blob that have arrived
+	meter        meter
+	upstream     atomic.Bool // content is arriving from outside the group
+	fromMember   atomic.Bool // a member of the group is being asked, or has answered that it will have the blob later
+	queued       atomic.Bool // the flight waits for a slot
+	awaitsSource atomic.Bool // the flight waits until a source has the complete blob
+	// assembler has the unfinished pieces. Only the flight's goroutine replaces it, while no stream runs.
+	assembler *assembler
+
+	rankMu      sync.Mutex // serializes updateRank
+	currentRank atomic.Pointer[Rank]
+
+	rebuilds       atomic.Bool  // the blob is a delta from which this site rebuilds another blob
+	deltaStep      atomic.Int32 // a transferv1.DeltaStep
+	uncountedBytes atomic.Int64 // the bytes from outside the group that countLink has not counted yet
 	// deltaFailures counts towards maxDeltaFailures. Only the flight's goroutine uses it.
 	deltaFailures int
-	// A isPassage flight streams the blob through a window, starting at byte from. The bytes before passed have
-	// come through a window before.
-	isPassage                 bool
-	windowStart, passedBefore int64
-	unregistered              chan struct{} // closed when others may start a flight of the same blob
 
 	// The following fields are guarded by Fetcher.mu.
-	holders          int
-	ending           bool      // the flight will fail; a new caller starts another one after it
-	reqs             []Request // distinct requests of the holders; never empty
+	holders          int       // the number of handles that have not been released
+	ending           bool      // the flight will fail, so a new caller starts another flight after it
+	reqs             []Request // the distinct requests of the holders; it is never empty
 	holdersByRequest map[Request]int
-	remoteRank       Rank // the highest priority with which another site has waited lately; Left is LastInClass
-	remoteRankAt     time.Time
-	waitingRanks     []Rank // of the requests with which other sites wait now
+	// remoteRank has the highest priority with which another site has waited for the flight lately, at remoteRankAt. Its
+	// Left is LastInClass.
+	remoteRank   Rank
+	remoteRankAt time.Time
+	waitingRanks []Rank // the ranks of the requests with which other sites wait now
 
-	mu             sync.Mutex
-	content        content       // nil after the end
-	lastIngest     *store.Ingest // also after its end
-	window         *store.Window // of a passing flight, while it may be read
-	pin            *store.Reader // prevents eviction while the flight has a holder
-	bytesBySource  map[Source]int64
-	savedBytes     int64
-	source         Source
-	lastErr        error
-	cancelDownload context.CancelCauseFunc // ends the download; nil: there is none
+	// mu guards the following fields.
+	mu            sync.Mutex
+	content       content          // the open ingest or window; it is nil after the end
+	lastIngest    *store.Ingest    // the latest ingest, which stays set after it has ended
+	window        *store.Window    // the window of a passage, while it may be read
+	pin           *store.Reader    // prevents eviction while the flight has a holder
+	bytesBySource map[Source]int64 // the bytes of the current content that each source has sent
+	savedBytes    int64            // the bytes that a delta has saved
+	source        Source           // the current source; it is zero between two rounds
+	lastErr       error            // why the last round failed, or why a passage waits for space
+	// cancelDownload ends the download from the current source. It is nil before the first download.
+	cancelDownload context.CancelCauseFunc
 }
 
 // content is the place in the spool to which a flight writes: a *store.Ingest, which stores the whole blob, or
@@ -116,6 +129,10 @@ func newFlight(f *Fetcher, req Request) *flight {
 	return fl
 }
 
+// isJoinable reports whether the flight accepts new holders. It does not once it is cancelled or going to fail. The
+// caller holds Fetcher.mu.
+func (fl *flight) isJoinable() bool { return fl.holders > 0 && !fl.ending }
+
 // addHolder adds a holder with its request, and returns the holder's handle. The caller holds Fetcher.mu.
 func (fl *flight) addHolder(req Request) *Flight {
 	fl.holders++
@@ -154,7 +171,7 @@ func (fl *flight) release(req Request) {
 	case <-fl.done:
 		fl.unpin()
 		fl.unregister()
-	default: // the flight does both when it ends
+	default: // run unpins and unregisters the flight when it ends
 	}
 }
 
@@ -255,7 +272,8 @@ func (fl *flight) run() {
 	}
 	// A successful passage stays registered while it has a holder. Otherwise another flight would fetch the
 	// blob again while the registry is still reading the window.
-	if !fl.isPassage || err != nil || fl.holders == 0 {
+	isStillRead := fl.isPassage && err == nil && fl.holders > 0
+	if !isStillRead {
 		fl.unregister()
 	}
 	fl.cancel(nil)
@@ -304,7 +322,9 @@ func (fl *flight) attempt() error {
 	} else if whole, err := fl.openCommitted(); whole || err != nil {
 		return err
 	}
-	if fl.request(0).Delta == (Delta{}) { // its target has a slot, here or further down
+
+	// A delta needs no slot, because the flight of its target has one, at this site or further down.
+	if fl.request(0).Delta == (Delta{}) {
 		release, err := fl.fetcher.slots.acquire(fl)
 		if err != nil {
 			return err

@@ -63,7 +63,7 @@ func (fl *flight) closeEmpty() {
 	if pin != nil {
 		pin.Close()
 	}
-	if empty == nil { // it has only waited for a slot
+	if empty == nil { // the flight has only waited for a slot
 		return
 	}
 	if err := empty.Close(); err != nil {
@@ -76,7 +76,8 @@ func (fl *flight) closeEmpty() {
 func (fl *flight) openCommitted() (bool, error) {
 	spool := fl.fetcher.cfg.Spool
 	st, err := spool.Stat(fl.digest)
-	if errors.Is(err, store.ErrNotFound) || err == nil && !st.Committed {
+	isIncomplete := err == nil && !st.Committed
+	if errors.Is(err, store.ErrNotFound) || isIncomplete {
 		return false, nil
 	}
 	if err != nil {

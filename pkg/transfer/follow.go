@@ -32,8 +32,8 @@ const linger = 50 * time.Second
 // follower reads the content of a flight while it arrives.
 type follower struct {
 	handle   *Flight
-	reader   *store.Reader
-	isMember bool
+	reader   *store.Reader // is nil until the first wait has opened it
+	isMember bool          // the caller is a member of this site's group
 }
 
 // close releases the flight: at once if it has ended, and otherwise after linger.

@@ -53,7 +53,10 @@ func (l limit) delay(now time.Time) time.Duration {
 	if l.Burst() <= 0 || l.Limit() <= 0 {
 		return never
 	}
-	return time.Duration(math.Ceil(max(-l.TokensAt(now), 0) / float64(l.Limit()) * float64(time.Second)))
+
+	debt := max(-l.TokensAt(now), 0)
+	seconds := debt / float64(l.Limit())
+	return time.Duration(math.Ceil(seconds * float64(time.Second)))
 }
 
 // charge counts n bytes against the limit. A negative n refunds bytes that were charged but never arrived.
@@ -66,13 +69,20 @@ func (l limit) charge(now time.Time, n int64) {
 	}
 }
 
-// requestSize returns how many bytes to request at a time, as a power of two. A receiver can only keep a limit by
-// requesting less, since requested content comes at the full speed of the link. It is what the limit allows in half a
-// second, and beyond one piece in a tenth.
+// minLimitedRequest is the smallest size to which a limit cuts a request.
+const minLimitedRequest = 4 * blockSize
+
+// requestSize returns how many bytes to request at a time, as a power of two. A receiver can keep a limit only by
+// requesting less, since requested content arrives at the full speed of the link.
+//
+// The size is the bytes that the limit allows in half a second, up to one piece. At higher rates, it is the bytes that
+// the limit allows in a tenth of a second.
 func (l limit) requestSize() int64 {
 	if !l.applies() {
 		return MaxBlob
 	}
+
 	perSecond := int64(min(l.Limit(), MaxBlob))
-	return 1 << (bits.Len64(uint64(max(min(perSecond/2, store.PieceSize), perSecond/10, 4*blockSize))) - 1)
+	size := max(min(perSecond/2, store.PieceSize), perSecond/10, minLimitedRequest)
+	return 1 << (bits.Len64(uint64(size)) - 1) // round down to a power of two
 }
