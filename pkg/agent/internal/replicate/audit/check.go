@@ -27,19 +27,22 @@ import (
 // each pass needs a new checker. Use it from one goroutine.
 type checker struct {
 	auditor *Auditor
-	deep    bool
-	limiter *rate.Limiter // of bytes that are read
+	deep    bool          // whether to read all bytes, instead of checking only existence and size
+	limiter *rate.Limiter // limits the bytes read per second
 
-	// What is known of the current repository, by digest.
+	// These fields cache the results for the current repository. A nil Damage means that the check found none.
 	repo      string
-	manifests map[string]*local.Damage
-	blobs     map[string]*local.Damage
-	referrers map[string]map[string]bool // by subject
-	tags      map[string]bool            // nil: not listed yet
+	manifests map[string]*local.Damage   // by digest
+	blobs     map[string]*local.Damage   // by digest
+	referrers map[string]map[string]bool // the listed referrers, by the digest of their subject
+	tags      map[string]bool            // nil until the tags have been listed
 
-	mu      sync.Mutex
-	intact  map[[sha256.Size]byte]bool // SHA-256 of the digests whose bytes are correct
-	damaged map[string]*local.Damage   // digests whose bytes are wrong or can't be read
+	// mu guards blobs, intact and damaged, because checkTarget checks several blobs at a time.
+	mu sync.Mutex
+	// intact is the set of blobs whose bytes are correct, in any repository. The key is the SHA-256 of the digest.
+	intact map[[sha256.Size]byte]bool
+	// damaged contains the blobs whose bytes are wrong or can't be read, by digest.
+	damaged map[string]*local.Damage
 
 	counts counts
 }
@@ -81,20 +84,25 @@ func (c *checker) enterRepository(repo string) {
 
 // refResult is the result of checking one ref.
 type refResult struct {
-	served    string   // the digest that the tag shows
-	referrers []string // those of the record that the registry lists
+	served    string   // the digest that the registry serves for the tag
+	referrers []string // the digests of the record's referrers that the registry lists
 	defects   []local.Defect
-	isHeld    bool // the tag shows something else, which is intended for now
+
+	// isHeld is set if the tag differs from the record on purpose for now, for example during a freeze.
+	isHeld bool
 }
 
 // defectList collects the defects of a ref. It lists each defect only once, although several manifests may
 // share a damaged blob.
 type defectList struct {
 	ref   catalog.Ref
-	note  string // added to each reason
+	note  string // appended to the reason of each defect
 	items []local.Defect
-	seen  map[string]bool
+	seen  map[string]bool // the kind and digest of each item
 }
+
+// addDamageFunc records the damage of the manifest or blob with the given digest.
+type addDamageFunc func(isManifest bool, digest string, damage *local.Damage)
 
 func (l *defectList) add(isManifest bool, digest string, damage *local.Damage) {
 	if l.seen[damage.Kind+digest] {
@@ -122,88 +130,105 @@ func defectOf(ref catalog.Ref, isManifest bool, digest string, damage *local.Dam
 
 // checkRecord checks the tag of a live record and, unless tagsOnly is set, all content under it. It returns an
 // error only if ctx has ended.
-func (c *checker) checkRecord(ctx context.Context, rec *catalogv1.Record, tagsOnly bool) (f refResult, err error) {
+func (c *checker) checkRecord(ctx context.Context, rec *catalogv1.Record, tagsOnly bool) (result refResult, err error) {
 	ref := catalog.RefOf(rec)
 	want := rec.GetTarget().GetDigest()
 	c.enterRepository(ref.Repository)
 	c.counts.refs.Add(1)
-	l := &defectList{ref: ref}
-	defer func() { f.defects = l.items }()
-	addAttached := func(manifest bool, digest string, f *local.Damage) { // no client runs it, so a rule may refuse it
-		if !f.Forbidden {
-			l.add(manifest, digest, f)
+
+	defects := &defectList{ref: ref}
+	defer func() { result.defects = defects.items }()
+
+	// No client runs attached content such as a signature. So it is no defect if a rule of the registry
+	// refuses its pull.
+	addUnlessForbidden := func(isManifest bool, digest string, damage *local.Damage) {
+		if !damage.Forbidden {
+			defects.add(isManifest, digest, damage)
 		}
 	}
-	add := l.add
+	add := defects.add
 	if !c.auditor.Registry.PullRulesMatter(ref) {
-		add = addAttached
+		add = addUnlessForbidden
 	}
-	d, refusal, err := c.auditor.Registry.Client.Look(ctx, ref.Repository, ref.Tag)
-	if d == nil && err == nil {
+
+	// The tag must exist, and point to the target of the record.
+	resolved, refusal, err := c.auditor.Registry.Client.Look(ctx, ref.Repository, ref.Tag)
+	if resolved == nil && err == nil {
 		err = refusal
 	}
 	switch {
 	case ctx.Err() != nil:
-		return f, ctx.Err()
+		return result, ctx.Err()
 	case errors.Is(err, registry.ErrNotFound):
-		if c.hasTag(ctx, ref) {
-			l.add(true, want, &local.Damage{
-				Kind:   local.KindMissingManifest,
-				Reason: "the tag exists, but its manifest is missing",
-				Err:    wording.Error(err),
-			})
-		} else {
-			l.add(true, want, &local.Damage{
-				Kind:   local.KindMissingTag,
-				Reason: "the registry has no such tag",
-				Err:    wording.Error(err),
-			})
-		}
-		return f, ctx.Err()
+		defects.add(true, want, c.notFoundDamage(ctx, ref, err))
+		return result, ctx.Err()
 	case err != nil:
 		add(true, want, c.auditor.unreadableDamage(err))
-		return f, nil
+		return result, nil
 	}
-	f.served = d.GetDigest()
-	if f.served != want {
-		l.items = append(l.items, local.Defect{
+
+	result.served = resolved.GetDigest()
+	if result.served != want {
+		defects.items = append(defects.items, local.Defect{
 			Ref:      ref,
 			Kind:     local.KindOtherDigest,
 			Digest:   want,
-			Served:   f.served,
+			Served:   result.served,
 			Reason:   "the tag shows another digest",
 			Manifest: true,
 		})
-		return f, nil
+		return result, nil
 	}
+
+	// A rule of the registry may allow the pull of an index, but refuse the pull of one of its platforms.
 	if refusal == nil && !tagsOnly {
 		refusal = c.auditor.Registry.CheckPlatforms(ctx, ref, want)
 	}
 	if errors.Is(refusal, registry.ErrPullRule) {
 		add(true, want, c.auditor.unreadableDamage(&causes.RefusedError{Ref: ref, Err: refusal}))
 	}
+
 	if !tagsOnly {
 		if err := c.checkTarget(ctx, rec, rec.GetTarget(), add); err != nil {
-			return f, err
+			return result, err
 		}
 	}
-	for _, r := range rec.GetReferrers() {
+
+	for _, referrer := range rec.GetReferrers() {
 		if !tagsOnly {
-			if err := c.checkTarget(ctx, rec, r, addAttached); err != nil {
-				return f, err
+			if err := c.checkTarget(ctx, rec, referrer, addUnlessForbidden); err != nil {
+				return result, err
 			}
 		}
-		why, err := c.checkReferrerListed(ctx, rec, r)
+
+		damage, err := c.checkReferrerListed(ctx, rec, referrer)
 		if err != nil {
-			return f, err
+			return result, err
 		}
-		if why == nil {
-			f.referrers = append(f.referrers, r.GetDigest())
+		if damage == nil {
+			result.referrers = append(result.referrers, referrer.GetDigest())
 			continue
 		}
-		l.add(true, r.GetDigest(), why)
+		defects.add(true, referrer.GetDigest(), damage)
 	}
-	return f, nil
+	return result, nil
+}
+
+// notFoundDamage returns the damage of a ref that the registry failed to resolve with the "not found" error err.
+// Either the tag is missing, or only the manifest to which it points.
+func (c *checker) notFoundDamage(ctx context.Context, ref catalog.Ref, err error) *local.Damage {
+	if c.hasTag(ctx, ref) {
+		return &local.Damage{
+			Kind:   local.KindMissingManifest,
+			Reason: "the tag exists, but its manifest is missing",
+			Err:    wording.Error(err),
+		}
+	}
+	return &local.Damage{
+		Kind:   local.KindMissingTag,
+		Reason: "the registry has no such tag",
+		Err:    wording.Error(err),
+	}
 }
 
 // checkAhead checks the images that this site should have ahead of a release, before the tag points to them.
@@ -212,10 +237,13 @@ func (c *checker) checkRecord(ctx context.Context, rec *catalogv1.Record, tagsOn
 func (c *checker) checkAhead(ctx context.Context, record, projected *catalogv1.Record) ([]local.Defect, error) {
 	defects := &defectList{ref: catalog.RefOf(record), note: "; it should be here ahead of a release"}
 	for _, image := range c.auditor.Desired.Needed(record) {
-		if d := image.Descriptor.GetDigest(); d == catalog.TagDigest(projected) || d == catalog.ExpiredBase(record) {
+		// checkRecord checks the image of the tag, and no site needs to have an expired image.
+		digest := image.Descriptor.GetDigest()
+		if digest == catalog.TagDigest(projected) || digest == catalog.ExpiredBase(record) {
 			continue
 		}
-		c.enterRepository(c.auditor.Registry.LocationOf(record.GetRepository(), image.Descriptor.GetDigest()))
+
+		c.enterRepository(c.auditor.Registry.LocationOf(record.GetRepository(), digest))
 		for _, target := range append([]*catalogv1.Descriptor{image.Descriptor}, image.Referrers...) {
 			if err := c.checkTarget(ctx, record, target, defects.add); err != nil {
 				return defects.items, err
@@ -230,15 +258,16 @@ func (c *checker) checkAhead(ctx context.Context, record, projected *catalogv1.R
 func (x *Auditor) CheckContent(ctx context.Context, ref catalog.Ref, target *catalogv1.Descriptor) error {
 	c := x.newChecker(false, rate.NewLimiter(verifyRate, MinBurst))
 	c.enterRepository(ref.Repository)
-	var lacks *local.Damage
+
+	var firstDamage *local.Damage
 	rec := &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Target: target}
-	err := c.checkTarget(ctx, rec, target, func(_ bool, _ string, t *local.Damage) {
-		if lacks == nil {
-			lacks = t
+	err := c.checkTarget(ctx, rec, target, func(_ bool, _ string, damage *local.Damage) {
+		if firstDamage == nil {
+			firstDamage = damage
 		}
 	})
-	if err == nil && lacks != nil {
-		err = errors.New(lacks.Reason)
+	if err == nil && firstDamage != nil {
+		err = errors.New(firstDamage.Reason)
 	}
 	return err
 }
@@ -262,55 +291,64 @@ func (c *checker) hasTag(ctx context.Context, ref catalog.Ref) bool {
 // checkTarget checks all manifests and blobs under target, which is an image or a referrer of rec. It calls
 // add for each one that is missing or damaged. It returns an error only if ctx has ended.
 func (c *checker) checkTarget(
-	ctx context.Context, rec *catalogv1.Record, target *catalogv1.Descriptor,
-	add func(manifest bool, digest string, f *local.Damage),
+	ctx context.Context, rec *catalogv1.Record, target *catalogv1.Descriptor, add addDamageFunc,
 ) error {
-	var blobs, foreign []*catalogv1.Descriptor
-	listed := map[string]bool{}
-	named := false // what stops the walk
-	get := func(ctx context.Context, digest string) (registry.Manifest, error) {
-		t, err := c.checkManifest(ctx, digest)
+	// The walk checks each manifest that it reads, and collects the blobs.
+	walkErrorAdded := false // whether add has been called for the manifest that stopped the walk
+	getManifest := func(ctx context.Context, digest string) (registry.Manifest, error) {
+		damage, err := c.checkManifest(ctx, digest)
 		if err != nil {
 			return registry.Manifest{}, err
 		}
-		if t != nil {
-			add(true, digest, t)
+		if damage != nil {
+			add(true, digest, damage)
 		}
-		m, err := c.readManifest(ctx, rec, target, digest)
-		named = err != nil
-		if named && t == nil {
+
+		manifest, err := c.readManifest(ctx, rec, target, digest)
+		walkErrorAdded = err != nil
+		if walkErrorAdded && damage == nil {
 			add(true, digest, c.auditor.unreadableDamage(err))
 		}
-		return m, err
+		return manifest, err
 	}
-	err := c.auditor.Desired.Platforms.Walk(ctx, get, target, func(_ *registry.Descriptor, _ registry.Manifest, p registry.Parsed) error {
-		for _, b := range p.Blobs {
-			if !listed[b.GetDigest()] {
-				listed[b.GetDigest()] = true
-				blobs = append(blobs, b)
+
+	var blobs, foreign []*catalogv1.Descriptor
+	isRequired := map[string]bool{}
+	collectBlobs := func(_ *registry.Descriptor, _ registry.Manifest, parsed registry.Parsed) error {
+		for _, blob := range parsed.Blobs {
+			if !isRequired[blob.GetDigest()] {
+				isRequired[blob.GetDigest()] = true
+				blobs = append(blobs, blob)
 			}
 		}
-		foreign = append(foreign, p.Foreign...)
+		foreign = append(foreign, parsed.Foreign...)
 		return nil
-	})
+	}
+
+	err := c.auditor.Desired.Platforms.Walk(ctx, getManifest, target, collectBlobs)
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	if err != nil && !named {
+	if err != nil && !walkErrorAdded {
 		add(true, target.GetDigest(), c.auditor.unreadableDamage(err))
 	}
-	foreign = slices.DeleteFunc(foreign, func(f *catalogv1.Descriptor) bool { return listed[f.GetDigest()] })
-	needed := len(blobs)
+
+	// A layer that is foreign in one manifest and an ordinary blob in another is checked as an ordinary blob.
+	foreign = slices.DeleteFunc(foreign, func(layer *catalogv1.Descriptor) bool {
+		return isRequired[layer.GetDigest()]
+	})
+	requiredCount := len(blobs)
 	blobs = append(blobs, foreign...)
+
 	damages := make([]*local.Damage, len(blobs))
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(wait.ParallelSteps)
-	for i, b := range blobs {
+	for i, blob := range blobs {
 		g.Go(func() (err error) {
-			if i < needed {
-				damages[i], err = c.checkBlob(gctx, b)
+			if i < requiredCount {
+				damages[i], err = c.checkBlob(gctx, blob)
 			} else {
-				damages[i], err = c.checkForeign(gctx, PurposeOf(rec, target.GetDigest()), b)
+				damages[i], err = c.checkForeign(gctx, PurposeOf(rec, target.GetDigest()), blob)
 			}
 			return err
 		})
@@ -318,9 +356,10 @@ func (c *checker) checkTarget(
 	if err := g.Wait(); err != nil {
 		return err
 	}
-	for i, t := range damages {
-		if t != nil {
-			add(false, blobs[i].GetDigest(), t)
+
+	for i, damage := range damages {
+		if damage != nil {
+			add(false, blobs[i].GetDigest(), damage)
 		}
 	}
 	return nil
@@ -359,10 +398,12 @@ func (c *checker) checkManifest(ctx context.Context, digest string) (*local.Dama
 	c.counts.manifests.Add(1)
 	var err error
 	if c.deep {
-		var m registry.Manifest
-		if m, err = c.auditor.Registry.Manifest(ctx, c.repo, digest); err == nil {
-			c.counts.bytes.Add(int64(len(m.Content)))
-			err = c.limiter.WaitN(ctx, min(len(m.Content), c.limiter.Burst()))
+		var manifest registry.Manifest
+		manifest, err = c.auditor.Registry.Manifest(ctx, c.repo, digest)
+		if err == nil {
+			size := len(manifest.Content)
+			c.counts.bytes.Add(int64(size))
+			err = c.limiter.WaitN(ctx, min(size, c.limiter.Burst()))
 		}
 	} else {
 		_, err = c.auditor.Registry.Resolve(ctx, c.repo, digest)
@@ -413,11 +454,12 @@ func (c *checker) checkReferrerListed(
 		return nil, ctx.Err()
 	}
 	if err != nil {
-		return &local.Damage{Kind: local.KindMissingReferrer, Reason: c.auditor.Summarize(err), Err: wording.Error(err)}, nil
+		return c.missingReferrerDamage(err), nil
 	}
+
 	parsed, err := registry.ParseManifest(manifest)
 	if err != nil || parsed.Subject == nil {
-		return nil, nil // it refers to nothing, so no registry lists it
+		return nil, nil // The manifest refers to nothing, so no registry lists it.
 	}
 
 	subject := parsed.Subject.GetDigest()
@@ -428,11 +470,7 @@ func (c *checker) checkReferrerListed(
 			return nil, ctx.Err()
 		}
 		if err != nil {
-			return &local.Damage{
-				Kind:   local.KindMissingReferrer,
-				Reason: c.auditor.Summarize(err),
-				Err:    wording.Error(err),
-			}, nil
+			return c.missingReferrerDamage(err), nil
 		}
 
 		listed = map[string]bool{}
@@ -446,4 +484,13 @@ func (c *checker) checkReferrerListed(
 		return nil, nil
 	}
 	return &local.Damage{Kind: local.KindMissingReferrer, Reason: "the registry does not list it under " + subject}, nil
+}
+
+// missingReferrerDamage returns the damage of a referrer whose check has failed with err.
+func (c *checker) missingReferrerDamage(err error) *local.Damage {
+	return &local.Damage{
+		Kind:   local.KindMissingReferrer,
+		Reason: c.auditor.Summarize(err),
+		Err:    wording.Error(err),
+	}
 }
