@@ -46,11 +46,11 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 		return nil, errNotSwept
 	}
 	keep := map[string]bool{}
-	get := func(_ context.Context, digest string) (registry.Manifest, error) {
+	getManifest := func(_ context.Context, digest string) (registry.Manifest, error) {
 		m, err := c.Store.Manifest(digest)
 		return registry.Manifest(m), err
 	}
-	add := func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
+	keepContent := func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
 		keep[m.Digest] = true
 		for _, b := range slices.Concat(p.Blobs, p.Foreign) {
 			keep[b.GetDigest()] = true
@@ -58,33 +58,33 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 		return nil
 	}
 	records := snap.Repository(repo)
-	held := repo == registry.HeldRepository
-	if held {
+	isHeldRepository := repo == registry.HeldRepository
+	if isHeldRepository {
 		records = snap.Marked() // staged content has no tag there until all of it has arrived
 	}
 	for rec := range records {
-		if catalog.Tombstone(rec) || held && len(rec.GetReleases()) == 0 {
+		if catalog.Tombstone(rec) || isHeldRepository && len(rec.GetReleases()) == 0 {
 			continue
 		}
-		for _, t := range catalog.Content(rec) {
-			stage, err := c.Refs.Stage(snap, rec.GetRepository(), t.Descriptor.GetDigest())
+		for _, image := range catalog.Content(rec) {
+			stage, err := c.Refs.Stage(snap, rec.GetRepository(), image.Descriptor.GetDigest())
 			if err != nil {
 				return nil, err
 			} else if stage < refs.Wanted {
 				continue
 			}
-			for _, target := range append([]*registry.Descriptor{t.Descriptor}, t.Referrers...) {
+			for _, target := range append([]*registry.Descriptor{image.Descriptor}, image.Referrers...) {
 				keep[target.GetDigest()] = true
 				// If a manifest is not in the cache, either nothing under it was delivered yet, or a tag shows all of it.
-				_ = c.Desired.Platforms.Walk(context.Background(), get, target, add)
+				_ = c.Desired.Platforms.Walk(context.Background(), getManifest, target, keepContent)
 			}
 		}
 	}
 	for _, target := range frozenTargets(snap, repo) {
 		keep[target.GetDigest()] = true
-		_ = c.Desired.Platforms.Walk(context.Background(), get, target, add)
+		_ = c.Desired.Platforms.Walk(context.Background(), getManifest, target, keepContent)
 	}
-	if held { // a hold that was begun, as during a freeze, has no tag either
+	if isHeldRepository { // a hold that was begun, as during a freeze, has no tag either
 		stored, err := c.Holds(true)
 		if err != nil {
 			return nil, err
@@ -92,12 +92,12 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 		for key, state := range stored {
 			if state == local.HoldBegun {
 				target := &registry.Descriptor{Digest: parseHold(key, true).digest}
-				_ = c.Desired.Platforms.Walk(context.Background(), get, target, add)
+				_ = c.Desired.Platforms.Walk(context.Background(), getManifest, target, keepContent)
 			}
 		}
 	}
 	for _, image := range c.Refs.ImagesUnderway(repo) { // a paused delivery may have an image that is no longer wanted
-		_ = c.Desired.Platforms.Walk(context.Background(), get, &registry.Descriptor{Digest: image}, add)
+		_ = c.Desired.Platforms.Walk(context.Background(), getManifest, &registry.Descriptor{Digest: image}, keepContent)
 	}
 	c.Underway(repo, keep)
 	return keep, nil
@@ -109,9 +109,9 @@ func frozenTargets(snap *catalog.Snapshot, repo string) (targets []*registry.Des
 		return nil
 	}
 	for ref := range snap.Refs(repo) {
-		for _, t := range snap.FrozenContent(ref) {
-			if !snap.Purged(repo, t.Descriptor.GetDigest()) {
-				targets = append(append(targets, t.Descriptor), t.Referrers...)
+		for _, image := range snap.FrozenContent(ref) {
+			if !snap.Purged(repo, image.Descriptor.GetDigest()) {
+				targets = append(append(targets, image.Descriptor), image.Referrers...)
 			}
 		}
 	}
@@ -126,27 +126,27 @@ func CollectionReporter(metrics prometheus.Registerer) func(*telemetry.Events, r
 		metrics.MustRegister(c)
 		return c
 	}
-	size := counter("fanout_registry_collected_bytes_total", "Bytes that garbage collection removed from the embedded registry.")
+	collectedBytes := counter("fanout_registry_collected_bytes_total", "Bytes that garbage collection removed from the embedded registry.")
 	blobs := counter("fanout_registry_collected_blobs_total", "Blobs and manifests that garbage collection removed from the embedded registry.")
 	manifests := counter("fanout_registry_collected_manifests_total", "Manifests that garbage collection removed from repositories of the embedded registry.")
 	failures := counter("fanout_registry_collection_failures_total", "Incomplete garbage collections of the embedded registry.")
-	last := prometheus.NewGauge(prometheus.GaugeOpts{
+	lastCollection := prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "fanout_registry_collection_last_timestamp_seconds",
 		Help: "Last garbage collection of the embedded registry; 0 if there was none since the start.",
 	})
-	metrics.MustRegister(last)
-	return func(to *telemetry.Events, c registry.Collection, err error) {
-		size.Add(float64(c.Bytes))
+	metrics.MustRegister(lastCollection)
+	return func(events *telemetry.Events, c registry.Collection, err error) {
+		collectedBytes.Add(float64(c.Bytes))
 		blobs.Add(float64(c.Blobs))
 		manifests.Add(float64(c.Manifests))
-		last.Set(float64(time.Now().Unix()))
+		lastCollection.Set(float64(time.Now().Unix()))
 		if c.Blobs+c.Manifests+c.Links > 0 {
-			to.Normal("Collected", "", fmt.Sprintf("%s with %s, and %s of repositories",
+			events.Normal("Collected", "", fmt.Sprintf("%s with %s, and %s of repositories",
 				phrase.Count(c.Blobs, "blob"), phrase.Bytes(c.Bytes), phrase.Count(c.Manifests, "manifest")))
 		}
 		if err != nil {
 			failures.Inc()
-			to.ReportError("CollectFailed", "", "", err)
+			events.ReportError("CollectFailed", "", "", err)
 		}
 	}
 }

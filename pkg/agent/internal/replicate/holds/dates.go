@@ -38,8 +38,8 @@ const (
 	datePrefix = registry.HoldPrefix + "00000"
 	// dateStep is the least time between a put and the next date.
 	dateStep = time.Second
-	// olderPoll is the time between two checks whether older releases are still on their way.
-	olderPoll = 10 * time.Second
+	// olderPollInterval is the time between two checks whether older releases are still on their way.
+	olderPollInterval = 10 * time.Second
 )
 
 func isDateTag(tag string) bool { return strings.HasPrefix(tag, datePrefix) }
@@ -51,8 +51,8 @@ func needsDate(view *desired.View, h hold) bool {
 		func(record *catalogv1.Record) bool { return catalog.TagDigest(view.Project(record)) == h.digest })
 }
 
-// disorder is what the store has of a repository whose images are out of order. It is stored before the older tag is put.
-type disorder struct {
+// datingState is what the store has of a repository whose images are out of order. It is stored before the older tag is put.
+type datingState struct {
 	Undated     []string  `json:"undated"` // digests. The images that are newer than one of them need a date, too.
 	NewestDated bool      `json:"newestDated,omitempty"`
 	LastPut     time.Time `json:"lastPut"`
@@ -72,8 +72,8 @@ type Dates struct {
 	locks wait.Locks // by repository: no tag is put while an image gets its date
 }
 
-// matters reports whether this site may have retention rules that go by the dates of tags.
-func (d *Dates) matters() bool {
+// isEnabled reports whether this site may have retention rules that go by the dates of tags.
+func (d *Dates) isEnabled() bool {
 	return d != nil && d.Config.Registry.Type == registry.TypeHarbor &&
 		d.Desired.Catalog().Settings().GetDrift().GetDeleted() == "accept"
 }
@@ -93,7 +93,7 @@ func (d *Dates) servedReleases(repo string) (records []*catalogv1.Record, images
 // BeforePut notes which images need a new date once the tag of a record is put. The caller must call done after that. A
 // live release counts as new.
 func (d *Dates) BeforePut(ctx context.Context, record *catalogv1.Record) (done func(), err error) {
-	if !d.matters() || !catalog.IsRelease(record.GetTag()) {
+	if !d.isEnabled() || !catalog.IsRelease(record.GetTag()) {
 		return func() {}, nil
 	}
 	repo := record.GetRepository()
@@ -102,37 +102,37 @@ func (d *Dates) BeforePut(ctx context.Context, record *catalogv1.Record) (done f
 	if err != nil {
 		return nil, err
 	}
-	var o disorder
-	err = d.Registry.Store.ReadValue(dateKeys+repo, &o)
+	var state datingState
+	err = d.Registry.Store.ReadValue(dateKeys+repo, &state)
 	records, images := d.servedReleases(repo)
 	live := d.Desired.Current(d.Desired.Catalog(), repo).Live[digest]
 	var undated []string
 	for i, image := range images {
 		newer := !live && catalog.CompareAge(records[i], record) < 0 && !slices.Contains(images[:i], digest)
-		if image != digest && (newer || slices.Contains(o.Undated, image)) {
+		if image != digest && (newer || slices.Contains(state.Undated, image)) {
 			undated = append(undated, image)
 		}
 	}
-	if err == nil && len(undated)+len(o.Undated) == 0 {
+	if err == nil && len(undated)+len(state.Undated) == 0 {
 		return unlock, nil
 	}
-	if err := cmp.Or(err, d.save(repo, disorder{Undated: undated})); err != nil {
+	if err := cmp.Or(err, d.save(repo, datingState{Undated: undated})); err != nil {
 		unlock()
 		return nil, err
 	}
 	return func() {
 		defer unlock()
-		_ = d.save(repo, disorder{Undated: undated}) // only its time is new
+		_ = d.save(repo, datingState{Undated: undated}) // only its time is new
 		d.Due.After(queue.Key{Repository: repo}, dateStep)
 	}, nil
 }
 
-func (d *Dates) save(repo string, o disorder) error {
-	o.LastPut = d.Env.Now()
-	if len(o.Undated) == 0 {
+func (d *Dates) save(repo string, state datingState) error {
+	state.LastPut = d.Env.Now()
+	if len(state.Undated) == 0 {
 		return d.Registry.Store.PutValue(dateKeys+repo, nil)
 	}
-	return d.Registry.Store.WriteValue(dateKeys+repo, o)
+	return d.Registry.Store.WriteValue(dateKeys+repo, state)
 }
 
 // Run gives images their dates until ctx ends. The site must have its catalog.
@@ -140,58 +140,58 @@ func (d *Dates) Run(ctx context.Context) {
 	defer d.Due.Stop()
 	stored, _ := d.Registry.Store.Values(dateKeys) // else the next put finds them
 	for repo := range stored {
-		d.Due.After(queue.Key{Repository: repo}, olderPoll)
+		d.Due.After(queue.Key{Repository: repo}, olderPollInterval)
 	}
-	d.Due.Serve(ctx, queue.PerRepository, func(k queue.Key) {
-		next, err := d.step(ctx, k.Repository)
+	d.Due.Serve(ctx, queue.PerRepository, func(key queue.Key) {
+		next, err := d.dateNextImage(ctx, key.Repository)
 		result := queue.Result{Wait: queue.Timeout, After: next}
-		failures := d.Due.Failures(k)
+		failures := d.Due.Failures(key)
 		if err != nil {
 			if failures == 0 && ctx.Err() == nil {
-				d.Logger.Info("images wait for their dates", "repository", k.Repository, "error", err)
+				d.Logger.Info("images wait for their dates", "repository", key.Repository, "error", err)
 			}
 			result = queue.Retry(dateStep + queue.Delay(d.Env, failures, queue.BackoffMax, registry.RetryAfter(err)))
 		}
-		d.Due.Finish(k, result)
+		d.Due.Finish(key, result)
 	})
 }
 
-// step dates one image of a repository, and returns the time until the next step; 0: all are in order.
-func (d *Dates) step(ctx context.Context, repo string) (next time.Duration, err error) {
+// dateNextImage dates one image of a repository, and returns the time until the next step; 0: all are in order.
+func (d *Dates) dateNextImage(ctx context.Context, repo string) (next time.Duration, err error) {
 	unlock, err := d.locks.Lock(ctx, repo)
 	if err != nil {
 		return 0, err
 	}
 	defer unlock()
-	var o disorder
-	if err := d.Registry.Store.ReadValue(dateKeys+repo, &o); err != nil || len(o.Undated) == 0 {
+	var state datingState
+	if err := d.Registry.Store.ReadValue(dateKeys+repo, &state); err != nil || len(state.Undated) == 0 {
 		return 0, err
 	}
-	if passed := d.Env.Since(o.LastPut); passed >= 0 && passed < dateStep {
+	if passed := d.Env.Since(state.LastPut); passed >= 0 && passed < dateStep {
 		return dateStep - passed, nil
 	}
 	records, images := d.servedReleases(repo)
 	i := len(images) - 1
-	for i >= 0 && !slices.Contains(o.Undated, images[i]) {
+	for i >= 0 && !slices.Contains(state.Undated, images[i]) {
 		i--
 	}
 	switch {
-	case i < 0 || !d.matters() || d.Desired.Shadows(repo):
-		return 0, d.save(repo, disorder{})
+	case i < 0 || !d.isEnabled() || d.Desired.Shadows(repo):
+		return 0, d.save(repo, datingState{})
 	case !d.Refs.AwaitsOlder(records[i]):
-		o = disorder{Undated: images[:i]}
-	case o.NewestDated:
-		return olderPoll, nil
+		state = datingState{Undated: images[:i]}
+	case state.NewestDated:
+		return olderPollInterval, nil
 	default:
 		i = 0
-		o.NewestDated = true
+		state.NewestDated = true
 	}
 	if err := d.redate(ctx, catalog.RefOf(records[i]), images[i]); local.IsTemporary(err) {
 		return 0, err
 	} else if err != nil { // the newer images must still get their dates
 		d.Logger.Warn("an image may not be dated in the order of headquarters", "repository", repo, "digest", images[i], "error", err)
 	}
-	return dateStep, d.save(repo, o)
+	return dateStep, d.save(repo, state)
 }
 
 // redate makes an image the most recently pushed one, if a ref still shows it. It keeps a date tag in between.
@@ -201,23 +201,23 @@ func (d *Dates) redate(ctx context.Context, ref catalog.Ref, digest string) erro
 	}
 	repo := ref.Repository
 	tag := datePrefix + digests.Hex(digest)[:6]
-	next := tag + "1"
-	last := tag + "2"
-	if served, err := d.Registry.Observe(ctx, catalog.Ref{Repository: repo, Tag: next}); err != nil {
+	newTag := tag + "1"
+	oldTag := tag + "2"
+	if served, err := d.Registry.Observe(ctx, catalog.Ref{Repository: repo, Tag: newTag}); err != nil {
 		return err
 	} else if served != "" {
-		next, last = last, next
+		newTag, oldTag = oldTag, newTag
 		// After an attempt that ended between its put and its deletion, this one exists too, and would keep its old time.
-		if err := d.Registry.DeleteTag(ctx, repo, next); err != nil && !errors.Is(err, registry.ErrNotFound) {
+		if err := d.Registry.DeleteTag(ctx, repo, newTag); err != nil && !errors.Is(err, registry.ErrNotFound) {
 			return err
 		}
 	}
-	m, err := d.Content.ReadManifest(ctx, repo, digest)
+	manifest, err := d.Content.ReadManifest(ctx, repo, digest)
 	if err == nil {
-		err = d.Registry.PutManifest(ctx, repo, next, registry.Manifest(m))
+		err = d.Registry.PutManifest(ctx, repo, newTag, registry.Manifest(manifest))
 	}
 	if err == nil {
-		err = d.Registry.DeleteTag(ctx, repo, last)
+		err = d.Registry.DeleteTag(ctx, repo, oldTag)
 	}
 	if errors.Is(err, registry.ErrNotFound) {
 		return nil

@@ -15,61 +15,61 @@ type hold struct {
 	private      bool
 }
 
-// sighting is what the registry's lists say about the tag of a hold.
-type sighting int
+// tagStatus is what the registry's lists say about the tag of a hold.
+type tagStatus int
 
 const (
-	unlisted  sighting = iota // no list was read
-	missing                   // the list lacks it
-	seen                      // the list has it
-	seenAgain                 // an earlier pass has seen it, too, so the catalog is newer than the hold
+	tagUnchecked tagStatus = iota // no list was read
+	tagMissing                    // the list lacks it
+	tagSeen                       // the list has it
+	tagSeenAgain                  // an earlier pass has seen it, too, so the catalog is newer than the hold
 )
 
-// facts is what is wanted and what is seen of a hold.
-type facts struct {
+// holdFacts is what is wanted and what is seen of a hold.
+type holdFacts struct {
 	private bool
 	state   local.HoldState
-	sighting
+	tagStatus
 
-	needed         bool // the stage of the image needs a hold
-	belongsPrivate bool
-	lacksPrivate   bool // the image runs, and a record needs a private hold of it, too
+	needed           bool // the stage of the image needs a hold
+	belongsPrivate   bool
+	needsPrivateCopy bool // the image runs, and a record needs a private hold of it, too
 	// The rest is about a hold that the store does not have. Harbor's replication copies holds from other registries,
 	// and a restored backup brings back old ones.
-	replaced bool // the image has a private hold instead
-	claimed  bool // another agent may need it
+	replaced      bool // the image has a private hold instead
+	othersMayNeed bool // another agent may need it
 }
 
 // action is what to do about a hold.
 type action int
 
 const (
-	keep action = iota
-	put
-	move      // into registry.HeldRepository
-	duplicate // like move, but it also stays where it is
-	release
-	adopt
+	actionKeep action = iota
+	actionPut
+	actionMove // into registry.HeldRepository
+	actionCopy // like move, but it also stays where it is
+	actionRelease
+	actionAdopt
 )
 
 // decide returns what to do about a hold. In doubt it stays.
-func decide(f facts) action {
-	known := f.state != local.HoldAbsent
+func decide(f holdFacts) action {
+	isRecorded := f.state != local.HoldAbsent
 	switch {
-	case known && !f.needed:
-		return release
-	case f.sighting == missing && f.needed && f.state != local.HoldBegun:
-		return put
-	case known && !f.private && f.belongsPrivate:
-		return move
-	case known && f.lacksPrivate:
-		return duplicate
-	case known, f.sighting < seen:
-		return keep
+	case isRecorded && !f.needed:
+		return actionRelease
+	case f.tagStatus == tagMissing && f.needed && f.state != local.HoldBegun:
+		return actionPut
+	case isRecorded && !f.private && f.belongsPrivate:
+		return actionMove
+	case isRecorded && f.needsPrivateCopy:
+		return actionCopy
+	case isRecorded, f.tagStatus < tagSeen:
+		return actionKeep
 	case f.needed && f.private:
-		return adopt
-	case f.sighting == seenAgain && !f.claimed && (!f.needed || f.replaced):
-		return release
+		return actionAdopt
+	case f.tagStatus == tagSeenAgain && !f.othersMayNeed && (!f.needed || f.replaced):
+		return actionRelease
 	}
-	return keep
+	return actionKeep
 }

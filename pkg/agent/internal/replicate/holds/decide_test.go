@@ -9,26 +9,26 @@ import (
 func TestDecide(t *testing.T) {
 	const stored, begun = local.HoldPut, local.HoldBegun
 	for name, c := range map[string]struct {
-		facts
+		holdFacts
 		want action
 	}{
-		"needed":                    {facts{state: stored, needed: true}, keep},
-		"no longer needed":          {facts{state: stored}, release},
-		"left by a crash":           {facts{private: true, state: begun, sighting: missing}, release},
-		"being put":                 {facts{private: true, state: begun, sighting: missing, needed: true}, keep},
-		"a list of blobs":           {facts{private: true, state: begun, sighting: seen, needed: true}, keep},
-		"lost":                      {facts{private: true, state: stored, sighting: missing, needed: true}, put},
-		"a conflict without a hold": {facts{sighting: missing, needed: true}, put},
-		"beside its image":          {facts{state: stored, needed: true, belongsPrivate: true}, move},
-		"private for good":          {facts{private: true, state: stored, needed: true}, keep},
-		"unknown and needed":        {facts{private: true, sighting: seen, needed: true}, adopt},
-		"unknown, at first sight":   {facts{sighting: seen}, keep},
-		"unknown, at second sight":  {facts{sighting: seenAgain}, release},
-		"of another agent":          {facts{sighting: seenAgain, claimed: true}, keep},
-		"copied and needed":         {facts{sighting: seenAgain, needed: true, belongsPrivate: true}, keep},
-		"copied and replaced":       {facts{sighting: seenAgain, needed: true, replaced: true}, release},
+		"needed":                    {holdFacts{state: stored, needed: true}, actionKeep},
+		"no longer needed":          {holdFacts{state: stored}, actionRelease},
+		"left by a crash":           {holdFacts{private: true, state: begun, tagStatus: tagMissing}, actionRelease},
+		"being put":                 {holdFacts{private: true, state: begun, tagStatus: tagMissing, needed: true}, actionKeep},
+		"a list of blobs":           {holdFacts{private: true, state: begun, tagStatus: tagSeen, needed: true}, actionKeep},
+		"lost":                      {holdFacts{private: true, state: stored, tagStatus: tagMissing, needed: true}, actionPut},
+		"a conflict without a hold": {holdFacts{tagStatus: tagMissing, needed: true}, actionPut},
+		"beside its image":          {holdFacts{state: stored, needed: true, belongsPrivate: true}, actionMove},
+		"private for good":          {holdFacts{private: true, state: stored, needed: true}, actionKeep},
+		"unknown and needed":        {holdFacts{private: true, tagStatus: tagSeen, needed: true}, actionAdopt},
+		"unknown, at first sight":   {holdFacts{tagStatus: tagSeen}, actionKeep},
+		"unknown, at second sight":  {holdFacts{tagStatus: tagSeenAgain}, actionRelease},
+		"of another agent":          {holdFacts{tagStatus: tagSeenAgain, othersMayNeed: true}, actionKeep},
+		"copied and needed":         {holdFacts{tagStatus: tagSeenAgain, needed: true, belongsPrivate: true}, actionKeep},
+		"copied and replaced":       {holdFacts{tagStatus: tagSeenAgain, needed: true, replaced: true}, actionRelease},
 	} {
-		if got := decide(c.facts); got != c.want {
+		if got := decide(c.holdFacts); got != c.want {
 			t.Errorf("%s: action %d, want %d", name, got, c.want)
 		}
 	}

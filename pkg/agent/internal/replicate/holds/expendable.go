@@ -13,19 +13,19 @@ import (
 // of deletions, because headquarters keeps its own, and an undo fetches the image from there.
 
 // isExpendable reports whether nothing needs a hold. With undo, a deletion that can be undone does not count as a need.
-func (r *Reconciler) isExpendable(h hold, undo bool) bool {
+func (r *Reconciler) isExpendable(h hold, includeUndo bool) bool {
 	snap := r.Desired.Catalog()
 	stage, err := r.Refs.StageOfHold(snap, h.repo, h.digest, h.private)
 	if err != nil || !desired.IsComplete(snap) {
 		return false
 	}
 	if stage.IsUndoable() {
-		return undo && !r.Config.Headquarters()
+		return includeUndo && !r.Config.Headquarters()
 	}
 	return !stage.NeedsHold()
 }
 
-func (r *Reconciler) expendable(undo bool) (map[hold]local.HoldState, error) {
+func (r *Reconciler) listExpendable(includeUndo bool) (map[hold]local.HoldState, error) {
 	found := map[hold]local.HoldState{}
 	for _, private := range []bool{false, true} {
 		stored, err := r.Registry.Holds(private)
@@ -33,7 +33,7 @@ func (r *Reconciler) expendable(undo bool) (map[hold]local.HoldState, error) {
 			return nil, err
 		}
 		for key, state := range stored {
-			if h := parseHold(key, private); r.isExpendable(h, undo) {
+			if h := parseHold(key, private); r.isExpendable(h, includeUndo) {
 				found[h] = state
 			}
 		}
@@ -43,7 +43,7 @@ func (r *Reconciler) expendable(undo bool) (map[hold]local.HoldState, error) {
 
 // Expendable implements space.Holds.
 func (r *Reconciler) Expendable() (map[catalog.Ref]bool, error) {
-	found, err := r.expendable(true)
+	found, err := r.listExpendable(true)
 	tags := map[catalog.Ref]bool{}
 	for h := range found {
 		tags[catalog.Ref{Repository: r.Registry.Store.Name(h.location()), Tag: h.tag()}] = true
@@ -52,18 +52,18 @@ func (r *Reconciler) Expendable() (map[catalog.Ref]bool, error) {
 }
 
 // ReleaseExpendable implements space.Holds.
-func (r *Reconciler) ReleaseExpendable(ctx context.Context, undo bool) error {
-	if err := r.running.Lock(ctx); err != nil {
+func (r *Reconciler) ReleaseExpendable(ctx context.Context, includeUndo bool) error {
+	if err := r.runLock.Lock(ctx); err != nil {
 		return err
 	}
-	defer r.running.Unlock()
-	found, err := r.expendable(undo)
-	if len(found) == 0 || !r.sync(ctx) {
+	defer r.runLock.Unlock()
+	found, err := r.listExpendable(includeUndo)
+	if len(found) == 0 || !r.syncCatalog(ctx) {
 		return err
 	}
 	p := &pass{Reconciler: r, releaser: r.Registry.Releaser()}
 	for h, state := range found {
-		if r.recallPlatforms(ctx, h) == nil && r.isExpendable(h, undo) { // the catalog may be newer now
+		if r.ensureManifestCached(ctx, h) == nil && r.isExpendable(h, includeUndo) { // the catalog may be newer now
 			err = errors.Join(err, p.release(ctx, h, state))
 		}
 	}

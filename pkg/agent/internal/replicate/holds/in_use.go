@@ -20,21 +20,21 @@ import (
 // This file finds the images that the group's clusters run, and puts their holds. They end like all other holds.
 
 const (
-	// followPause is the least time between two looks at the clusters, and followRetry the pause after an outage.
-	followPause, followRetry = time.Second, 10 * time.Second
-	// maxPlaces bounds the repositories in which a digest is held, besides those that a cluster names.
-	maxPlaces = 16
+	// followPause is the least time between two looks at the clusters, and followRetryDelay the pause after an outage.
+	followPause, followRetryDelay = time.Second, 10 * time.Second
+	// maxRepositoriesPerDigest bounds the repositories in which a digest is held, besides those that a cluster names.
+	maxRepositoriesPerDigest = 16
 )
 
 // FollowClusters holds the images that begin to run, until ctx ends. A sweep could come too late, since Harbor's garbage
 // collection has no grace period.
 func (r *Reconciler) FollowClusters(ctx context.Context, changed wait.Notifier) {
-	for r.running.Lock(ctx) == nil {
+	for r.runLock.Lock(ctx) == nil {
 		err := r.holdInUse(ctx, func(string) bool { return false })
-		r.running.Unlock()
+		r.runLock.Unlock()
 		pause := r.Config.Sweep.Interval // the sweep reports the errors that last
 		if local.IsTemporary(err) {
-			pause = followRetry
+			pause = followRetryDelay
 		}
 		if _, alive := changed.Wait(ctx, followPause, pause); !alive {
 			return
@@ -45,27 +45,27 @@ func (r *Reconciler) FollowClusters(ctx context.Context, changed wait.Notifier) 
 // reviewInUse is the work of a sweep. It looks for the images that were not here, and puts lost holds again. A large site
 // examines only a share of the others.
 func (r *Reconciler) reviewInUse(ctx context.Context, afterOutage bool) error {
-	parts := r.shares(len(r.inUse) + r.Desired.Catalog().Len())
+	shares := r.shareCount(len(r.inUse) + r.Desired.Catalog().Len())
 	return r.holdInUse(ctx, func(digest string) bool {
-		return afterOutage || len(r.inUse[digest]) == 0 || r.hasTurn(digest, parts)
+		return afterOutage || len(r.inUse[digest]) == 0 || r.hasTurn(digest, shares)
 	})
 }
 
 // holdInUse holds the images of the reported digests that are new, or that again selects.
-func (r *Reconciler) holdInUse(ctx context.Context, again func(digest string) bool) (failed error) {
+func (r *Reconciler) holdInUse(ctx context.Context, shouldRecheck func(digest string) bool) (errs error) {
 	snap := r.Desired.Catalog()
 	reported := r.Desired.Reported(snap)
-	r.dropEnded(reported)
-	s := &search{Reconciler: r, snap: snap, indexes: map[string]map[string][]string{}}
+	r.forgetStoppedImages(reported)
+	s := &inUseSearch{Reconciler: r, snap: snap, indexes: map[string]map[string][]string{}}
 	outages := 0
 	for _, digest := range slices.Sorted(maps.Keys(reported)) {
-		if _, known := r.inUse[digest]; known && !again(digest) {
+		if _, known := r.inUse[digest]; known && !shouldRecheck(digest) {
 			continue
 		}
 		held, err := s.holdEverywhere(ctx, digest, reported[digest])
 		r.inUse[digest] = held
 		if err != nil {
-			failed = errors.Join(failed, fmt.Errorf("the hold of the running image %s: %w", digest, err))
+			errs = errors.Join(errs, fmt.Errorf("the hold of the running image %s: %w", digest, err))
 		}
 		if local.IsTemporary(err) {
 			delete(r.inUse, digest)
@@ -75,11 +75,11 @@ func (r *Reconciler) holdInUse(ctx context.Context, again func(digest string) bo
 			break
 		}
 	}
-	return failed
+	return errs
 }
 
-// dropEnded forgets the digests that no longer run, and queues the tags that have stayed for them.
-func (r *Reconciler) dropEnded(reported map[string][]string) {
+// forgetStoppedImages forgets the digests that no longer run, and queues the tags that have stayed for them.
+func (r *Reconciler) forgetStoppedImages(reported map[string][]string) {
 	if r.inUse == nil {
 		r.inUse = map[string][]hold{}
 	}
@@ -99,38 +99,38 @@ func (r *Reconciler) dropEnded(reported map[string][]string) {
 	}
 }
 
-// search is one call of holdInUse.
-type search struct {
+// inUseSearch is one call of holdInUse.
+type inUseSearch struct {
 	*Reconciler
 	snap    *catalog.Snapshot
 	indexes map[string]map[string][]string // by repository, and by a manifest that they list
 }
 
-func (s *search) holdEverywhere(ctx context.Context, digest string, names []string) (all []hold, _ error) {
+func (s *inUseSearch) holdEverywhere(ctx context.Context, digest string, names []string) (all []hold, _ error) {
 	if !strings.HasPrefix(digest, "sha256:") { // no record can name it
 		return nil, nil
 	}
-	repos, failed := s.repositories(digest, names)
+	repos, errs := s.candidateRepositories(digest, names)
 	for _, repo := range repos {
 		held, err := s.holdIn(ctx, repo, digest)
 		all = append(all, held...)
-		failed = errors.Join(failed, err)
+		errs = errors.Join(errs, err)
 	}
-	return all, failed
+	return all, errs
 }
 
-// repositories returns those of this fabric that may have a digest. A mirror can give a repository any name, so the
+// candidateRepositories returns those of this fabric that may have a digest. A mirror can give a repository any name, so the
 // store's index is asked, too.
-func (s *search) repositories(digest string, names []string) ([]string, error) {
-	places, failed := s.Registry.Store.Places(digest, maxPlaces, func(string) bool { return false })
-	inRegistry := slices.Clone(names)
-	for _, p := range places {
-		if p.Digest == digest && p.Manifest {
-			inRegistry = append(inRegistry, p.Repository)
+func (s *inUseSearch) candidateRepositories(digest string, names []string) ([]string, error) {
+	places, errs := s.Registry.Store.Places(digest, maxRepositoriesPerDigest, func(string) bool { return false })
+	registryNames := slices.Clone(names)
+	for _, place := range places {
+		if place.Digest == digest && place.Manifest {
+			registryNames = append(registryNames, place.Repository)
 		}
 	}
 	repos := slices.Clone(names)
-	for _, name := range inRegistry {
+	for _, name := range registryNames {
 		if repo, ok := s.Names.CatalogName(name); ok {
 			repos = append(repos, repo)
 		}
@@ -138,19 +138,19 @@ func (s *search) repositories(digest string, names []string) ([]string, error) {
 	slices.Sort(repos)
 	repos = slices.DeleteFunc(slices.Compact(repos), func(repo string) bool {
 		delivered, err := s.Refs.IsRepositoryInUse(repo)
-		failed = errors.Join(failed, err)
-		ofFabric := delivered || s.inCatalog(repo) || s.Registry.HasHolds(repo)
-		return !ofFabric || desired.OwnRepository(repo) || s.Desired.Shadows(repo)
+		errs = errors.Join(errs, err)
+		belongsToFabric := delivered || s.inCatalog(repo) || s.Registry.HasHolds(repo)
+		return !belongsToFabric || desired.OwnRepository(repo) || s.Desired.Shadows(repo)
 	})
-	return repos, failed
+	return repos, errs
 }
 
 // holdIn holds the indexes of a repository that list a manifest. If there is none, it holds the manifest itself.
-func (s *search) holdIn(ctx context.Context, repo, digest string) (held []hold, _ error) {
+func (s *inUseSearch) holdIn(ctx context.Context, repo, digest string) (held []hold, _ error) {
 	if present, err := s.Registry.Contains(ctx, repo, digest); !present {
 		return nil, err
 	}
-	indexes, failed := s.indexesWith(repo, digest)
+	indexes, errs := s.indexesWith(repo, digest)
 	for _, image := range slices.Concat(indexes, []string{digest}) {
 		if image == digest && len(held) > 0 {
 			break
@@ -163,13 +163,13 @@ func (s *search) holdIn(ctx context.Context, repo, digest string) (held []hold, 
 		if isHeld {
 			held = append(held, hold{repo: repo, digest: image})
 		}
-		failed = errors.Join(failed, err)
+		errs = errors.Join(errs, err)
 	}
-	return held, failed
+	return held, errs
 }
 
 // indexesWith returns the indexes that list a manifest, among those that a repository has, had or holds.
-func (s *search) indexesWith(repo, digest string) ([]string, error) {
+func (s *inUseSearch) indexesWith(repo, digest string) ([]string, error) {
 	if isIndex := len(s.Refs.Children(digest)) > 0; isIndex {
 		return nil, nil
 	}
@@ -188,7 +188,7 @@ func (s *search) indexesWith(repo, digest string) ([]string, error) {
 	return s.indexes[repo][digest], nil
 }
 
-func (s *search) possibleIndexes(repo string) (map[string]bool, error) {
+func (s *inUseSearch) possibleIndexes(repo string) (map[string]bool, error) {
 	images, err := s.Registry.HoldsFor(repo)
 	if err != nil {
 		return nil, err
@@ -212,9 +212,9 @@ func (s *search) possibleIndexes(repo string) (map[string]bool, error) {
 	})
 }
 
-// recallPlatforms reads the manifest of a held image again if the cache has lost it. Only that tells whether a cluster
+// ensureManifestCached reads the manifest of a held image again if the cache has lost it. Only that tells whether a cluster
 // runs one of its platforms.
-func (r *Reconciler) recallPlatforms(ctx context.Context, h hold) error {
+func (r *Reconciler) ensureManifestCached(ctx context.Context, h hold) error {
 	snap := r.Desired.Catalog()
 	if h.private || len(snap.Clusters()) == 0 || snap.Purged(h.repo, h.digest) {
 		return nil

@@ -19,9 +19,9 @@ import (
 )
 
 const (
-	// round is in how many passes each hold is examined once if there are very many, and after how many an agent without
+	// passesPerRound is in how many passes each hold is examined once if there are very many, and after how many an agent without
 	// private holds looks for those that Harbor has copied.
-	round = 12
+	passesPerRound = 12
 	// unknownKeys is the prefix of the store's keys for the unknown holds in teams' repositories. A sweep may not list such a
 	// repository again for a day.
 	unknownKeys = "hold-unknown/"
@@ -52,63 +52,63 @@ func (p *pass) observe(ctx context.Context) error {
 		}
 		for key, state := range stored {
 			h := parseHold(key, private)
-			p.holds[h] = (facts{state: state})
+			p.holds[h] = (holdFacts{state: state})
 			if state == local.HoldImmutable {
-				p.warned[p.Explainer.ProjectHere(h.repo)] = true
+				p.warnedProjects[p.Explainer.ProjectHere(h.repo)] = true
 			}
 		}
 	}
-	parts := p.shares(len(p.holds))
-	err := errors.Join(p.observeNoted(), p.observePrivate(ctx))
+	shares := p.shareCount(len(p.holds))
+	err := errors.Join(p.observeStoredUnknown(), p.observePrivate(ctx))
 	for c := range p.Desired.Catalog().AllConflicts() {
 		h := hold{repo: c.GetRepository(), digest: c.GetTarget().GetDigest()}
-		p.lost[h] = true
+		p.conflictLosers[h] = true
 		if has, _ := p.Registry.HasHold(h.repo, h.digest); !has && c.GetSite() == p.Config.Site && !p.Desired.Shadows(h.repo) {
-			p.holds[h] = facts{sighting: missing}
+			p.holds[h] = holdFacts{tagStatus: tagMissing}
 		}
 	}
-	before := p.unknown
+	unknownBefore := p.unknown
 	p.unknown = map[hold]bool{}
 	for h, f := range p.holds {
 		switch {
-		case f.state == local.HoldAbsent && f.sighting == seen:
+		case f.state == local.HoldAbsent && f.tagStatus == tagSeen:
 			p.unknown[h] = true
-			if before[h] {
-				p.holds[h] = facts{sighting: seenAgain}
+			if unknownBefore[h] {
+				p.holds[h] = holdFacts{tagStatus: tagSeenAgain}
 			}
-		case f.sighting != missing && !p.hasTurn(h.repo, parts):
+		case f.tagStatus != tagMissing && !p.hasTurn(h.repo, shares):
 			delete(p.holds, h)
 		}
 	}
 	return err
 }
 
-// shares returns over how many passes the work on some items is spread.
-func (r *Reconciler) shares(items int) uint32 {
-	return uint32(1 + min(items/(r.Desired.Few+1), env.Bound(r.Env, round-1))) //nolint:gosec // it is positive
+// shareCount returns over how many passes the work on some items is spread.
+func (r *Reconciler) shareCount(items int) uint32 {
+	return uint32(1 + min(items/(r.Desired.Few+1), env.Bound(r.Env, passesPerRound-1))) //nolint:gosec // it is positive
 }
 
 func (r *Reconciler) hasTurn(key string, shares uint32) bool {
 	return crc32.ChecksumIEEE([]byte(key))%shares == r.passes%shares
 }
 
-// observeNoted adds the holds that SeeTag has noted.
-func (p *pass) observeNoted() error {
-	noted, err := p.Registry.Store.Values(unknownKeys)
-	if len(noted) == 0 {
+// observeStoredUnknown adds the holds that ObserveHoldTag has noted.
+func (p *pass) observeStoredUnknown() error {
+	unknownHolds, err := p.Registry.Store.Values(unknownKeys)
+	if len(unknownHolds) == 0 {
 		return err
 	}
 	// Two repositories can have had the same name in the registry, one after the other.
-	inRegistry := func(h hold) hold { return hold{p.Registry.Store.Name(h.repo), h.digest, h.private} }
-	own := map[hold]bool{}
+	withRegistryName := func(h hold) hold { return hold{p.Registry.Store.Name(h.repo), h.digest, h.private} }
+	recorded := map[hold]bool{}
 	for h := range p.holds {
-		own[inRegistry(h)] = true
+		recorded[withRegistryName(h)] = true
 	}
-	for key := range noted {
-		if h := parseHold(key, false); own[inRegistry(h)] {
+	for key := range unknownHolds {
+		if h := parseHold(key, false); recorded[withRegistryName(h)] {
 			err = errors.Join(err, p.Registry.Store.PutValue(h.unknownKey(), nil))
 		} else {
-			p.holds[h] = facts{sighting: seen}
+			p.holds[h] = holdFacts{tagStatus: tagSeen}
 		}
 	}
 	return err
@@ -119,12 +119,12 @@ func (p *pass) observePrivate(ctx context.Context) error {
 	isPublic := func(h hold) bool { return !h.private }
 	stored := slices.DeleteFunc(slices.Collect(maps.Keys(p.holds)), isPublic)
 	unknown := slices.DeleteFunc(slices.Collect(maps.Keys(p.unknown)), isPublic)
-	copied := p.Config.Registry.Type == registry.TypeHarbor && p.passes%round == 0
-	if !p.Desired.MayHoldPrivately() || len(stored)+len(unknown) == 0 && p.listed && !copied {
+	copied := p.Config.Registry.Type == registry.TypeHarbor && p.passes%passesPerRound == 0
+	if !p.Desired.MayHoldPrivately() || len(stored)+len(unknown) == 0 && p.privateListed && !copied {
 		return nil
 	}
 	tags, err := p.Registry.PrivateTags(ctx)
-	p.listed = !errors.Is(err, registry.ErrUnavailable) && !errors.Is(err, registry.ErrTooMany)
+	p.privateListed = !errors.Is(err, registry.ErrUnavailable) && !errors.Is(err, registry.ErrTooMany)
 	if err != nil {
 		if len(stored) == 0 {
 			return nil // the account may have no rights there
@@ -132,9 +132,9 @@ func (p *pass) observePrivate(ctx context.Context) error {
 		return err
 	}
 	for _, h := range stored {
-		f := facts{state: p.holds[h].state, sighting: missing}
+		f := holdFacts{state: p.holds[h].state, tagStatus: tagMissing}
 		if tags[h.tag()] {
-			f.sighting = seen
+			f.tagStatus = tagSeen
 		}
 		p.holds[h] = f
 		delete(tags, h.tag())
@@ -148,15 +148,15 @@ func (p *pass) observePrivate(ctx context.Context) error {
 			}
 		}
 		if repo := repos[path.Ext(tag)]; digest != "" && repo != "" {
-			p.holds[hold{repo, digest, true}] = facts{sighting: seen}
+			p.holds[hold{repo, digest, true}] = holdFacts{tagStatus: tagSeen}
 		}
 	}
 	return nil
 }
 
-// SeeTag notes a tag in the form of a hold that a team's repository lists, unless this site has put it or another agent
+// ObserveHoldTag notes a tag in the form of a hold that a team's repository lists, unless this site has put it or another agent
 // may need it. read returns its digest. A tag that only dates an image is removed when that is no longer needed.
-func (r *Reconciler) SeeTag(ctx context.Context, ref catalog.Ref, read func() (string, error)) error {
+func (r *Reconciler) ObserveHoldTag(ctx context.Context, ref catalog.Ref, read func() (string, error)) error {
 	if !isDateTag(ref.Tag) {
 		start := hold{repo: ref.Repository, digest: "sha256:" + strings.TrimPrefix(ref.Tag, registry.HoldPrefix)}
 		noted, err := r.Registry.Store.HasValues(start.unknownKey())
@@ -179,8 +179,8 @@ func (r *Reconciler) SeeTag(ctx context.Context, ref catalog.Ref, read func() (s
 	return nil
 }
 
-// SeeList has the holds of a record put again that the list of its repository lacks, and reports whether there are any.
-func (r *Reconciler) SeeList(ctx context.Context, record *catalogv1.Record, tags map[string]string) (lost bool, _ error) {
+// RestoreLostHolds has the holds of a record put again that the list of its repository lacks, and reports whether there are any.
+func (r *Reconciler) RestoreLostHolds(ctx context.Context, record *catalogv1.Record, tags map[string]string) (lost bool, _ error) {
 	if !desired.HoldsContent(record) || tags == nil {
 		return false, nil
 	}
@@ -206,27 +206,27 @@ func (r *Reconciler) inCatalog(repo string) bool {
 	return false
 }
 
-// aloneHere reports whether no other fabric uses the registry. Below headquarters, two would overwrite each other's tags.
+// isOnlyFabric reports whether no other fabric uses the registry. Below headquarters, two would overwrite each other's tags.
 // At headquarters both can publish from it, and then each has a marker there.
-func (r *Reconciler) aloneHere(ctx context.Context) (bool, error) {
+func (r *Reconciler) isOnlyFabric(ctx context.Context) (bool, error) {
 	if !r.Config.Headquarters() {
 		return true, nil
 	}
-	members := map[string]bool{}
+	memberMarkers := map[string]bool{}
 	for _, m := range r.Desired.Catalog().AllMembers() { // a removed member leaves its marker in a shared registry
-		members[registry.MarkerTag(m.GetSite())] = true
+		memberMarkers[registry.MarkerTag(m.GetSite())] = true
 	}
-	own := false
+	hasOwnMarker := false
 	for tag, err := range r.Registry.Tags(ctx, registry.MarkerRepository) {
 		if errors.Is(err, registry.ErrNotFound) {
 			break
 		}
-		if err != nil || !members[tag] {
+		if err != nil || !memberMarkers[tag] {
 			return false, err
 		}
-		own = own || tag == registry.MarkerTag(r.Config.Site)
+		hasOwnMarker = hasOwnMarker || tag == registry.MarkerTag(r.Config.Site)
 	}
-	return own, nil // without a marker of its own, others may have none, too
+	return hasOwnMarker, nil // without a marker of its own, others may have none, too
 }
 
 // hasNewestCatalog reports whether this site has all that headquarters has published, as far as its group knows.

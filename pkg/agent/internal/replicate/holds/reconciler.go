@@ -48,46 +48,46 @@ type Reconciler struct {
 	Events    *telemetry.Events
 	Logger    *slog.Logger
 
-	running wait.Lock // guards the rest
-	passes  uint32
-	listed  bool              // the private holds were listed since the start or the last outage
-	unknown map[hold]bool     // those that the last pass has seen, and that the store did not have
-	inUse   map[string][]hold // by the reported digests that were examined
+	runLock       wait.Lock // guards the rest
+	passes        uint32
+	privateListed bool              // the private holds were listed since the start or the last outage
+	unknown       map[hold]bool     // those that the last pass has seen, and that the store did not have
+	inUse         map[string][]hold // by the reported digests that were examined
 }
 
 // pass is one call of Reconcile.
 type pass struct {
 	*Reconciler
-	holds    map[hold]facts
-	lost     map[hold]bool   // the images that lost a conflict at any site; private is not set
-	warned   map[string]bool // the projects whose immutable holds were reported
-	releaser *local.Releaser
-	// synced and alone cost requests, so a pass asks at most once, and only if it matters.
-	synced, alone func() bool
+	holds          map[hold]holdFacts
+	conflictLosers map[hold]bool   // the images that lost a conflict at any site; private is not set
+	warnedProjects map[string]bool // the projects whose immutable holds were reported
+	releaser       *local.Releaser
+	// syncOnce and isOnlyFabricOnce cost requests, so a pass asks at most once, and only if it matters.
+	syncOnce, isOnlyFabricOnce func() bool
 }
 
 // Reconcile examines the holds that are due. What fails is tried again at the next call. afterOutage means that the registry
 // may have changed in any way.
 func (r *Reconciler) Reconcile(ctx context.Context, afterOutage bool) error {
-	if err := r.running.Lock(ctx); err != nil {
+	if err := r.runLock.Lock(ctx); err != nil {
 		return err
 	}
-	defer r.running.Unlock()
+	defer r.runLock.Unlock()
 	r.passes++
-	r.listed = r.listed && !afterOutage
+	r.privateListed = r.privateListed && !afterOutage
 	if !desired.IsComplete(r.Desired.Catalog()) {
 		return nil // it is not known what is needed
 	}
 	errs := []error{r.reviewInUse(ctx, afterOutage)}
 	p := &pass{
-		Reconciler: r,
-		holds:      map[hold]facts{},
-		lost:       map[hold]bool{},
-		warned:     map[string]bool{},
-		releaser:   r.Registry.Releaser(),
-		synced:     sync.OnceValue(func() bool { return r.sync(ctx) }),
-		alone: sync.OnceValue(func() bool {
-			alone, err := r.aloneHere(ctx)
+		Reconciler:     r,
+		holds:          map[hold]holdFacts{},
+		conflictLosers: map[hold]bool{},
+		warnedProjects: map[string]bool{},
+		releaser:       r.Registry.Releaser(),
+		syncOnce:       sync.OnceValue(func() bool { return r.syncCatalog(ctx) }),
+		isOnlyFabricOnce: sync.OnceValue(func() bool {
+			alone, err := r.isOnlyFabric(ctx)
 			errs = append(errs, err)
 			return alone
 		}),
@@ -101,7 +101,7 @@ func (r *Reconciler) Reconcile(ctx context.Context, afterOutage bool) error {
 		if stalled[h.repo] || len(stalled) > 1 || ctx.Err() != nil {
 			continue
 		}
-		err := p.reconcile(ctx, h)
+		err := p.reconcileHold(ctx, h)
 		if errors.Is(err, registry.ErrTooMany) || errors.Is(err, registry.ErrHangs) {
 			stalled[h.repo] = true
 		}
@@ -110,55 +110,55 @@ func (r *Reconciler) Reconcile(ctx context.Context, afterOutage bool) error {
 	return errors.Join(errs...)
 }
 
-// reconcile decides about one hold, and acts.
-func (p *pass) reconcile(ctx context.Context, h hold) error {
-	if err := p.recallPlatforms(ctx, h); err != nil {
+// reconcileHold decides about one hold, and acts.
+func (p *pass) reconcileHold(ctx context.Context, h hold) error {
+	if err := p.ensureManifestCached(ctx, h); err != nil {
 		return err
 	}
-	f, err := p.complete(h)
-	if err == nil && decide(f) == release { // what needs the hold may be newer than this member's catalog
-		if !p.synced() {
+	facts, err := p.gatherFacts(h)
+	if err == nil && decide(facts) == actionRelease { // what needs the hold may be newer than this member's catalog
+		if !p.syncOnce() {
 			return nil
 		}
-		f, err = p.complete(h)
+		facts, err = p.gatherFacts(h)
 	}
 	if err != nil {
 		return err
 	}
-	switch decide(f) {
-	case put:
-		err = p.put(ctx, h, f.state)
-	case move:
+	switch decide(facts) {
+	case actionPut:
+		err = p.put(ctx, h, facts.state)
+	case actionMove:
 		err = p.Registry.MoveHold(ctx, h.repo, h.digest)
-	case duplicate:
+	case actionCopy:
 		_, err = p.Registry.CopyHold(ctx, h.repo, h.digest)
-	case adopt:
+	case actionAdopt:
 		err = p.Registry.AdoptHold(ctx, h.repo, h.digest)
-	case release:
-		err = p.release(ctx, h, f.state)
+	case actionRelease:
+		err = p.release(ctx, h, facts.state)
 	}
 	switch {
 	case err == nil, errors.Is(err, registry.ErrUnsupported): // in such a registry the tag stays for good
 		return nil
 	case errors.Is(err, registry.ErrImmutable):
-		return p.noteImmutable(h, f.state)
+		return p.reportImmutable(h, facts.state)
 	}
 	return fmt.Errorf("the hold of %s@%s: %w", h.repo, h.digest, err)
 }
 
-// complete adds what is wanted now to what was seen of a hold.
-func (p *pass) complete(h hold) (facts, error) {
+// gatherFacts adds what is wanted now to what was seen of a hold.
+func (p *pass) gatherFacts(h hold) (holdFacts, error) {
 	f := p.holds[h]
 	stage, err := p.Refs.StageOfHold(p.Desired.Catalog(), h.repo, h.digest, h.private)
 	f.private, f.needed, f.belongsPrivate = h.private, stage.NeedsHold(), p.Refs.BelongsPrivate(stage)
 	if stage == refs.InUse && p.Registry.LocationOf(h.repo, h.digest) == h.repo {
 		other, err := p.Refs.StageOfHold(p.Desired.Catalog(), h.repo, h.digest, true)
-		f.lacksPrivate = other.NeedsHold() && p.Refs.BelongsPrivate(other)
+		f.needsPrivateCopy = other.NeedsHold() && p.Refs.BelongsPrivate(other)
 		return f, err
 	}
-	if f.sighting == seenAgain && stage != refs.InUse {
+	if f.tagStatus == tagSeenAgain && stage != refs.InUse {
 		f.replaced = !h.private && p.Registry.LocationOf(h.repo, h.digest) != h.repo
-		f.claimed = p.othersMayNeed(h, f.replaced)
+		f.othersMayNeed = p.othersMayNeed(h, f.replaced)
 	}
 	return f, err
 }
@@ -167,11 +167,11 @@ func (p *pass) complete(h hold) (facts, error) {
 // the same way need the same holds, so each removes those of one that is gone.
 func (p *pass) othersMayNeed(h hold, replaced bool) bool {
 	onlyWatched := !h.private && p.Desired.Shadows(h.repo)
-	lostConflict := !replaced && p.lost[hold{repo: h.repo, digest: h.digest}]
+	lostConflict := !replaced && p.conflictLosers[hold{repo: h.repo, digest: h.digest}]
 	if p.Desired.SharesDifferently() || onlyWatched || lostConflict {
 		return true
 	}
-	return !p.hasNewestCatalog() || !p.alone()
+	return !p.hasNewestCatalog() || !p.isOnlyFabricOnce()
 }
 
 // put puts a hold that was never put, or has a worker put a lost one again, since it may have to fetch the image. The
@@ -213,13 +213,13 @@ func (r *Reconciler) refsOf(h hold) (list []catalog.Ref) {
 	return list
 }
 
-// noteImmutable reports that a rule keeps a hold of this site from being removed, once for each project.
-func (p *pass) noteImmutable(h hold, state local.HoldState) error {
+// reportImmutable reports that a rule keeps a hold of this site from being removed, once for each project.
+func (p *pass) reportImmutable(h hold, state local.HoldState) error {
 	if state == local.HoldAbsent || state == local.HoldImmutable {
 		return nil
 	}
-	if project := p.Explainer.ProjectHere(h.repo); !p.warned[project] {
-		p.warned[project] = true
+	if project := p.Explainer.ProjectHere(h.repo); !p.warnedProjects[project] {
+		p.warnedProjects[project] = true
 		p.Events.Warning("HoldsKept", "", fmt.Sprintf("a rule in %s makes the tags %s* of %s immutable, "+
 			"so that the content of deleted images stays: let the rule exclude these tags",
 			p.Explainer.Address, registry.HoldPrefix, project))
@@ -230,9 +230,9 @@ func (p *pass) noteImmutable(h hold, state local.HoldState) error {
 
 const syncTimeout = 10 * time.Second
 
-// sync waits until this site's catalog has everything that was committed before: what a hold is for may be newer than the catalog
+// syncCatalog waits until this site's catalog has everything that was committed before: what a hold is for may be newer than the catalog
 // of a member that is not the root. It returns false if the root does not answer.
-func (r *Reconciler) sync(ctx context.Context) bool {
+func (r *Reconciler) syncCatalog(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	return r.Node.Sync(ctx) == nil

@@ -130,7 +130,7 @@ func (s *Sweeper) sweepTags(ctx context.Context, repo string, tags map[string]st
 			continue
 		}
 		if registry.IsHoldTag(tag) {
-			if err := s.Holds.SeeTag(ctx, ref, func() (string, error) { return s.readHold(ctx, ref, served) }); err != nil {
+			if err := s.Holds.ObserveHoldTag(ctx, ref, func() (string, error) { return s.readHold(ctx, ref, served) }); err != nil {
 				s.Logger.Debug("a hold can't be read", "ref", ref.String(), "error", err)
 			}
 			continue
@@ -223,7 +223,7 @@ func (s *Sweeper) sweepUnknown(ctx context.Context, ref catalog.Ref, served stri
 func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bool, indexes map[string]string) error {
 	ref := catalog.RefOf(rec)
 	tags := s.at.tags
-	if lost, err := s.Holds.SeeList(ctx, rec, tags); err != nil || lost {
+	if lost, err := s.Holds.RestoreLostHolds(ctx, rec, tags); err != nil || lost {
 		s.at.found = true
 		s.Queue.Add(queue.KeyOf(ref))
 		return err
