@@ -16,34 +16,42 @@ import (
 	"golang.org/x/sync/singleflight"
 )
 
+// maxSessions is the maximum number of cached sessions. When the cache is full, it is emptied.
 const maxSessions = 1024
 
-// session is an authenticated transport for some scopes.
+// session is a transport that authenticates requests for a set of token scopes.
 type session struct {
 	transport http.RoundTripper
-	expires   time.Time // zero: never
+	// expires is when the session must be replaced. It is zero if the session never expires.
+	expires time.Time
 }
 
-// authenticator caches the registry's challenge, and a token for each set of scopes or project of Harbor.
+// authenticator provides transports that authenticate requests to one registry. It caches the registry's
+// challenge (the WWW-Authenticate header, which describes how to log in), and one session for each set of
+// scopes. For Harbor, it caches one session for each project.
 type authenticator struct {
 	registry name.Registry
 	creds    *credentials
+	// outbound is the transport below authentication. It adds no credentials.
 	outbound http.RoundTripper
-	// configuredAsHarbor reports whether the registry is configured as a Harbor.
+	// configuredAsHarbor is true if Config.Type is TypeHarbor.
 	configuredAsHarbor bool
-	// tokenService receives the credentials although it has another private address than the registry; nil if
-	// there is none.
+	// tokenService is the token service that may receive the credentials although it has a private address
+	// other than the registry's. It is nil if Config.TokenService is empty.
 	tokenService *url.URL
-	tokenLocks   keyedLock
+
+	// tokenLocks has one lock for each session key, so that only one request at a time fetches a token for it.
+	tokenLocks keyedLock
 	// logins merges the logins of concurrent requests into one.
 	logins singleflight.Group
 
+	// mu guards challenge and sessions.
 	mu        sync.Mutex
 	challenge *transport.Challenge
 	sessions  map[string]session
 }
 
-// reset drops tokens and the challenge, after credentials changed.
+// reset drops the cached challenge and all tokens. Call it after the credentials have changed or were refused.
 func (a *authenticator) reset() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -51,35 +59,44 @@ func (a *authenticator) reset() {
 	a.sessions = nil
 }
 
-// forgetTokens drops tokens, after the rights in them changed.
+// forgetTokens drops all cached tokens. Call it when the account's rights may have changed, because a token
+// keeps the rights with which it was issued.
 func (a *authenticator) forgetTokens() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.sessions = nil
 }
 
-// basicTransport returns a transport that sends the credentials themselves, as Harbor's API requires.
+// basicTransport returns a transport that sends the user name and the password with each request, as Harbor's
+// API requires.
 func (a *authenticator) basicTransport() (http.RoundTripper, error) {
 	return transport.FromToken(a.registry, a.creds, a.outbound, &transport.Challenge{Scheme: "basic"}, nil)
 }
 
+// sessionTransport returns a transport that authenticates requests for the scopes. It uses a cached session if
+// there is one, and creates a session otherwise.
 func (a *authenticator) sessionTransport(ctx context.Context, scopes []string) (http.RoundTripper, error) {
 	key := a.sessionKey(scopes)
 	if s, ok := a.cachedSession(key); ok {
 		return s.transport, nil
 	}
+
 	unlock, err := a.tokenLocks.lock(ctx, key)
 	if err != nil {
 		return nil, err
 	}
 	defer unlock()
+
+	// Another request may have created the session while this request waited for the lock.
 	if s, ok := a.cachedSession(key); ok {
 		return s.transport, nil
 	}
+
 	s, err := a.newSession(ctx, key, scopes)
 	if err != nil {
 		return nil, err
 	}
+
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.sessions == nil || len(a.sessions) >= maxSessions {
@@ -89,24 +106,29 @@ func (a *authenticator) sessionTransport(ctx context.Context, scopes []string) (
 	return s.transport, nil
 }
 
-// sessionKey names the session for some scopes. Harbor grants all rights that the account has in a project,
-// whatever the scope, and accepts the token for each repository there. So one token serves a project.
+// sessionKey returns the key under which the session for the scopes is cached. For Harbor, the key consists of
+// project names. Harbor grants all rights that the account has in a project, whatever scope was requested, and
+// accepts the token for every repository of that project. So one token serves a whole project.
 func (a *authenticator) sessionKey(scopes []string) string {
 	if !a.configuredAsHarbor {
 		return strings.Join(scopes, " ")
 	}
+
 	var projects []string
 	for _, scope := range scopes {
 		project, _, _ := strings.Cut(strings.TrimPrefix(scope, "repository:"), "/")
 		projects = append(projects, project)
 	}
+
 	slices.Sort(projects)
 	return strings.Join(slices.Compact(projects), " ")
 }
 
+// cachedSession returns the session with the key, unless it is missing or has expired.
 func (a *authenticator) cachedSession(key string) (session, bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	s, ok := a.sessions[key]
 	if !ok || !s.expires.IsZero() && time.Now().After(s.expires) {
 		return session{}, false
@@ -114,11 +136,13 @@ func (a *authenticator) cachedSession(key string) (session, bool) {
 	return s, true
 }
 
+// newSession creates a session with the kind of authentication that the registry's challenge asks for.
 func (a *authenticator) newSession(ctx context.Context, key string, scopes []string) (session, error) {
 	challenge, err := a.getChallenge(ctx)
 	if err != nil {
 		return session{}, err
 	}
+
 	if a.isHarbor(challenge) && a.hasUntrustedRealm(challenge) {
 		// Harbor also accepts the credentials themselves with every request.
 		rt, err := a.basicTransport()
@@ -128,6 +152,7 @@ func (a *authenticator) newSession(ctx context.Context, key string, scopes []str
 		rt, err := transport.FromToken(a.registry, a.creds, a.outbound, challenge, nil)
 		return session{transport: rt}, err
 	}
+
 	b := &bearerTransport{auth: a, sessionKey: key, scopes: scopes, challenge: challenge}
 	lifetime, err := b.exchange(ctx, "")
 	if err != nil {
@@ -137,27 +162,30 @@ func (a *authenticator) newSession(ctx context.Context, key string, scopes []str
 	return session{transport: b, expires: time.Now().Add(lifetime * 3 / 4)}, nil
 }
 
-// tokenProvesCredentials reports whether a token proves that the credentials are valid. For a wrong password, Harbor
-// returns a token without rights, and its API an anonymous view; only /v2/ with the credentials themselves
-// shows the difference.
+// tokenProvesCredentials reports whether getting a token from this registry proves that the credentials are
+// valid. That is not so in Harbor. For a wrong password, Harbor issues a token without rights, and its API
+// answers as it does for an anonymous user. Only a request for /v2/ with the password itself shows the
+// difference.
 func (a *authenticator) tokenProvesCredentials() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.challenge != nil && strings.EqualFold(a.challenge.Scheme, "bearer") && !a.isHarbor(a.challenge)
 }
 
-// isHarbor reports whether the registry is a Harbor, by the configuration or by its challenge.
+// isHarbor reports whether the configuration or the challenge identifies the registry as a Harbor.
 func (a *authenticator) isHarbor(challenge *transport.Challenge) bool {
 	return a.configuredAsHarbor || challenge.Parameters["service"] == "harbor-registry"
 }
 
-// isKnownHarbor is isHarbor for the last challenge, if there is one.
+// isKnownHarbor reports whether the configuration or the cached challenge identifies the registry as a Harbor.
+// It sends no request.
 func (a *authenticator) isKnownHarbor() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.configuredAsHarbor || a.challenge != nil && a.isHarbor(a.challenge)
 }
 
+// getChallenge returns the registry's challenge. If none is cached, it requests /v2/ to get one.
 func (a *authenticator) getChallenge(ctx context.Context) (*transport.Challenge, error) {
 	a.mu.Lock()
 	challenge := a.challenge
@@ -165,18 +193,20 @@ func (a *authenticator) getChallenge(ctx context.Context) (*transport.Challenge,
 	if challenge != nil {
 		return challenge, nil
 	}
+
 	challenge, err := transport.Ping(ctx, a.registry, noRedirects{a.outbound, &a.creds.secrets})
 	if err != nil {
 		return nil, err
 	}
+
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.challenge = challenge
 	return challenge, nil
 }
 
-// noRedirects refuses redirects: if a registry redirects its own address, the configured address is wrong,
-// and requests with a body would fail.
+// noRedirects is a transport that turns a redirect into an error. If a registry redirects requests for its own
+// address, the configured address is wrong, and requests with a body would fail.
 type noRedirects struct {
 	inner   http.RoundTripper
 	secrets *secrets
@@ -191,17 +221,21 @@ func (t noRedirects) RoundTrip(req *http.Request) (*http.Response, error) {
 	return nil, t.secrets.redirectError(resp)
 }
 
+// redirectError returns the error for a redirect which shows that the configured URL is wrong. Secrets are
+// removed from the redirect's target.
 func (s *secrets) redirectError(resp *http.Response) error {
 	return fmt.Errorf("the registry redirects to %q; set the registry's url to the address that serves it: %w",
 		s.clean(redactURL(resp.Header.Get("Location"))), ErrInvalid)
 }
 
-// addTokenServiceDetails converts an error of the auth transport into an Error.
+// addTokenServiceDetails copies the status, code and message of the token service's response into e. It does
+// nothing if err does not contain such a response.
 func (c *Client) addTokenServiceDetails(e *Error, err error) {
 	var serviceErr *transport.Error
 	if !errors.As(err, &serviceErr) {
 		return
 	}
+
 	e.Status = serviceErr.StatusCode
 	e.hasChallenge = true
 	e.sentPassword = true
@@ -209,6 +243,7 @@ func (c *Client) addTokenServiceDetails(e *Error, err error) {
 	if serviceErr.StatusCode >= 500 {
 		e.Message = "the registry's token service fails"
 	}
+
 	if len(serviceErr.Errors) > 0 {
 		e.Code = c.clean(string(serviceErr.Errors[0].Code))
 		if message := c.registryMessage(e.Code, serviceErr.Errors[0].Message, nil); message != "" {
@@ -217,17 +252,22 @@ func (c *Client) addTokenServiceDetails(e *Error, err error) {
 	}
 }
 
-// keyedLock is a mutex per key. Waiting for it ends with a context.
+// keyedLock is a set of mutexes, one for each key. The zero value is ready to use.
 type keyedLock struct {
 	mu    sync.Mutex
 	locks map[string]*keyLock
 }
 
+// keyLock is the mutex for one key of a keyedLock.
 type keyLock struct {
-	held  chan struct{}
+	// held contains a value while the lock is held.
+	held chan struct{}
+	// users counts the goroutines that hold the lock or wait for it. It is guarded by keyedLock.mu.
 	users int
 }
 
+// lock waits for the lock of the key, and returns the function that releases it. If ctx ends first, lock
+// returns the context's cause.
 func (k *keyedLock) lock(ctx context.Context, key string) (unlock func(), err error) {
 	k.mu.Lock()
 	if k.locks == nil {
@@ -240,6 +280,8 @@ func (k *keyedLock) lock(ctx context.Context, key string) (unlock func(), err er
 	}
 	entry.users++
 	k.mu.Unlock()
+
+	// The last user removes the entry, so that the map does not grow with every key.
 	dropUser := func() {
 		k.mu.Lock()
 		defer k.mu.Unlock()
@@ -248,6 +290,7 @@ func (k *keyedLock) lock(ctx context.Context, key string) (unlock func(), err er
 			delete(k.locks, key)
 		}
 	}
+
 	select {
 	case entry.held <- struct{}{}:
 		return func() {

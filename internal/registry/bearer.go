@@ -11,26 +11,30 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
 )
 
-// bearerTransport sends requests with a token, and repeats them once with a new token if the first is refused. The
-// library's own transport would request the new token without scopes unless the refusal names some, and would
-// keep that useless token: Harbor's refusal names none.
+// bearerTransport sends requests with a bearer token. If the registry refuses the token, it repeats the
+// request once with a new token.
+//
+// It replaces the transport of go-containerregistry, which requests the new token without scopes unless the
+// refusal names some, and then keeps that useless token. Harbor's refusals name no scopes.
 type bearerTransport struct {
 	auth       *authenticator
 	sessionKey string
 	scopes     []string
 	challenge  *transport.Challenge
 
+	// mu guards token, issuedAt and scopes.
 	mu       sync.Mutex
 	token    string
 	issuedAt time.Time // when the token was issued
 }
 
-// newTokenGrace is how long a token is kept although it and a newer one are refused. If clocks differ, a token
-// is not valid in its first seconds, and the older one will be valid first.
+// newTokenGrace is how long a token is kept after it was issued, if the registry refuses both that token and a
+// newer one. When the clocks of the registry and its token service differ, a token is not valid in its first
+// seconds. The older token then becomes valid first.
 const newTokenGrace = 15 * time.Second
 
-// maxTokenLife bounds how long a token is used, since it has the rights that the account had when it was
-// issued.
+// maxTokenLife limits how long a token is used, because a token keeps the rights that the account had when it
+// was issued.
 const maxTokenLife = 5 * time.Minute
 
 // RoundTrip implements http.RoundTripper.
@@ -39,16 +43,20 @@ func (b *bearerTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	token := b.token
 	issuedAt := b.issuedAt
 	b.mu.Unlock()
+
 	resp, err := b.send(req, token)
 	if err != nil || resp.StatusCode != http.StatusUnauthorized || resp.Header.Get("WWW-Authenticate") == "" {
-		// Without a challenge another token doesn't help: this is how Harbor reports a missing project.
+		// If a 401 has no challenge, another token would not help. This is how Harbor reports a missing
+		// project.
 		return resp, err
 	}
 	closeBody(resp)
+
 	renewed, err := b.renew(req.Context(), token, challengeScopes(resp.Header))
 	if err != nil {
 		return nil, err
 	}
+
 	resp, err = b.send(req, renewed)
 	if err == nil && resp.StatusCode == http.StatusUnauthorized && time.Since(issuedAt) < newTokenGrace {
 		b.mu.Lock()
@@ -61,6 +69,7 @@ func (b *bearerTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	return resp, err
 }
 
+// send sends a request, and adds the token only if the request is for the registry's own host.
 func (b *bearerTransport) send(req *http.Request, token string) (*http.Response, error) {
 	if req.URL.Host == b.auth.registry.RegistryStr() {
 		req.Header.Set("Authorization", "Bearer "+token)
@@ -68,23 +77,26 @@ func (b *bearerTransport) send(req *http.Request, token string) (*http.Response,
 	return b.auth.outbound.RoundTrip(req)
 }
 
-// renew returns another token than the refused one. If many requests are refused at once, one of them
-// requests the new token.
+// renew returns a token to use in place of refusedToken. If many requests are refused at once, only one of
+// them fetches the new token.
 func (b *bearerTransport) renew(ctx context.Context, refusedToken string, extraScopes []string) (string, error) {
 	unlock, err := b.auth.tokenLocks.lock(ctx, b.sessionKey)
 	if err != nil {
 		return "", err
 	}
 	defer unlock()
+
 	if _, err := b.exchange(ctx, refusedToken, extraScopes...); err != nil {
 		return "", err
 	}
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.token, nil
 }
 
-// exchange requests a token, unless there is already another than the refused one, and returns its lifetime.
+// exchange fetches a token for the transport's scopes and extraScopes, stores it, and returns its lifetime. If
+// refusedToken has already been replaced, it fetches nothing and returns 0.
 func (b *bearerTransport) exchange(ctx context.Context, refusedToken string, extraScopes ...string) (time.Duration, error) {
 	b.mu.Lock()
 	alreadyRenewed := b.token != refusedToken
@@ -93,16 +105,19 @@ func (b *bearerTransport) exchange(ctx context.Context, refusedToken string, ext
 	if alreadyRenewed {
 		return 0, nil
 	}
+
 	for _, scope := range extraScopes {
 		if !slices.Contains(scopes, scope) {
 			// Some token services read only the first scope.
 			scopes = slices.Insert(scopes, 0, scope)
 		}
 	}
+
 	token, err := b.auth.fetchToken(ctx, scopes, b.challenge)
 	if err != nil {
 		return 0, err
 	}
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.token = token.Token
@@ -116,9 +131,10 @@ func (b *bearerTransport) exchange(ctx context.Context, refusedToken string, ext
 	return life, nil
 }
 
+// scopeParameter matches the scope in a bearer challenge.
 var scopeParameter = regexp.MustCompile(`(?i)^bearer .*\bscope="([^"]+)"`)
 
-// challengeScopes returns the scopes that a refusal names.
+// challengeScopes returns the scopes that the challenges in the header of a 401 response ask for.
 func challengeScopes(h http.Header) (scopes []string) {
 	for _, v := range h.Values("WWW-Authenticate") {
 		if m := scopeParameter.FindStringSubmatch(v); m != nil {

@@ -18,7 +18,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Types of registry.
+// These are the values of Config.Type.
 const (
 	// TypeOCI is any registry that follows the OCI distribution specification.
 	TypeOCI = "oci"
@@ -32,128 +32,150 @@ const (
 	DefaultChunkBytes = 32 << 20
 	// MaxManifestBytes is the maximum size of a manifest.
 	MaxManifestBytes = oci.MaxManifestBytes
-	// DefaultHeaderTimeout is how long a registry may take until its response begins.
+
+	// DefaultHeaderTimeout is how long a registry may take to begin its response.
 	DefaultHeaderTimeout = 60 * time.Second
-	// DefaultCommitTimeout bounds the additional time for the response to the request that closes an upload,
-	// which grows with the size of the blob: some registries copy the blob in their storage then.
+	// DefaultCommitTimeout limits the extra time that a registry gets to answer the request that closes an
+	// upload. The extra time grows with the size of the blob, because some registries copy the blob within
+	// their storage at that point.
 	DefaultCommitTimeout = 10 * time.Minute
-	// DefaultStallTimeout is how long a body may make no progress.
+	// DefaultStallTimeout is how long the transfer of a request or response body may make no progress.
 	DefaultStallTimeout = 60 * time.Second
-	// DefaultUserAgent is the User-Agent unless Config has one.
+
+	// DefaultUserAgent is the User-Agent that is sent if Config.UserAgent is empty.
 	DefaultUserAgent = "fanout"
-	// HarborUserAgent is always sent to Harbor, which counts a pull for every GET of a manifest unless the
-	// header has exactly this value.
+	// HarborUserAgent is the User-Agent that is always sent to Harbor. Harbor counts every GET of a manifest
+	// as a pull, unless the header has exactly this value.
 	HarborUserAgent = "harbor-registry-client"
 )
 
-// Descriptor names content: media type, digest, size, artifact type.
+// Descriptor identifies content by its media type, digest, size and artifact type.
 type Descriptor = catalogv1.Descriptor
 
 // Manifest is an image manifest, an index, or another manifest, with the bytes that were pushed.
 type Manifest struct {
 	MediaType string
-	// Digest as "sha256:<64 hex>".
+	// Digest has the form "sha256:<64 hex digits>".
 	Digest  string
 	Content []byte
 }
 
-// BlobSource is a blob that may still be arriving.
+// BlobSource provides the bytes of a blob for an upload. The blob may still be arriving from elsewhere.
 type BlobSource interface {
-	// Size of the whole blob.
+	// Size returns the size of the whole blob.
 	Size() int64
-	// Wait blocks until there is at least one byte at off, and returns how many bytes are available from off
-	// on.
+	// Wait blocks until the byte at offset off is available, and returns the number of bytes that are
+	// available from that offset.
 	Wait(ctx context.Context, off int64) (int64, error)
 	// ReadAt reads bytes that Wait has reported as available.
 	ReadAt(p []byte, off int64) (int, error)
 }
 
-// Config of a Client. Type and URL are required.
+// Config is the configuration of a Client. Only URL is required.
 type Config struct {
-	// Type of the registry: TypeOCI or TypeHarbor; empty: TypeOCI.
+	// Type is TypeOCI or TypeHarbor. The default is TypeOCI.
 	Type string
-	// URL as http(s)://HOST[:PORT], without a path.
+	// URL is the address of the registry, as http(s)://HOST[:PORT] without a path.
 	URL string
 	// TokenService is the address of the registry's token service, as http(s)://HOST[:PORT]. It is required
-	// only if that is another private address than the registry's.
+	// only if the token service has a private address other than the registry's.
 	TokenService string
-	// Username; if empty, credentials are taken from ~/.docker/config.json and its helpers, or none are sent.
+
+	// Username is the name of the account. If it is empty, the credentials come from ~/.docker/config.json and
+	// its credential helpers. If these have none, no credentials are sent.
 	Username string
-	// Password is called at the start, and again whenever the registry refuses it, so that a renewed secret
-	// is found. A refused password is not sent again for some minutes.
+	// Password returns the password of the account. It is called before the first request, and again whenever
+	// the registry refuses the password, so that a renewed secret is found. A refused password is not sent
+	// again for some minutes.
 	Password func() (string, error)
-	// PasswordWritten returns when the password was last stored; nil: not known. When that changes, a refused password
-	// is sent again at once, since its account may have been repaired.
+	// PasswordWritten returns when the password was last stored. When that time changes, a refused password is
+	// sent again at once, because its account may have been repaired. It may be nil.
 	PasswordWritten func() time.Time
-	// CAFile contains PEM certificates to trust in addition to the system's.
+
+	// CAFile is the path of a file with PEM certificates, which are trusted in addition to the system's.
 	CAFile string
 	// InsecureSkipVerify accepts any certificate.
 	InsecureSkipVerify bool
-	// UserAgent is sent with every request; empty: DefaultUserAgent. Harbor always gets HarborUserAgent.
+	// UserAgent is sent with every request. The default is DefaultUserAgent. Harbor always gets
+	// HarborUserAgent.
 	UserAgent string
-	// Transport replaces the HTTP transport; CAFile and InsecureSkipVerify are ignored then.
+	// Transport replaces the HTTP transport. If it is set, CAFile and InsecureSkipVerify are ignored.
 	Transport http.RoundTripper
-	// Env replaces the network of the machine in tests; nil: the real one.
+	// Env replaces the machine's network in tests. If it is nil, the real network is used.
 	Env *env.Env
-	// Logger; nil: no logs.
+	// Logger receives the client's logs. If it is nil, nothing is logged.
 	Logger *slog.Logger
-	// Rename returns the name of a repository in this registry; nil: the same name. All methods take the
-	// names that Rename takes, except for the sources of mounts. If Rename returns an error, requests about
-	// the repository are refused as ErrName, with that reason. It must be safe for concurrent use.
+
+	// Rename maps the caller's name of a repository to its name in this registry. If Rename is nil, the names
+	// are the same. All methods of Client take the caller's names, except for the repositories from which
+	// PushBlob mounts. If Rename returns an error, requests for the repository fail with ErrName and that
+	// reason. Rename must be safe for concurrent use.
 	Rename func(repository string) (string, error)
-	// NewProject returns how to set up the project of a repository, before the client creates it in Harbor. After an
-	// error it does not create it. If it is nil, new projects are private.
+	// NewProject returns the settings for the Harbor project of a repository. The client calls it before it
+	// creates that project, and does not create the project if NewProject fails. If NewProject is nil, new
+	// projects are private.
 	NewProject func(ctx context.Context, repository string) (ProjectSettings, error)
-	// MayWrite is called before each request that changes a repository, with its name as the methods take it. If
-	// it returns false, the request is not sent, and fails as ErrShadow; else done is called after the request. nil:
-	// all are sent. It must be safe for concurrent use.
+	// MayWrite is called before each request that changes a repository, with the caller's name of the
+	// repository (see Rename). If ok is false, the request is not sent, and fails with ErrShadow. Otherwise
+	// the client calls done after the request. If MayWrite is nil, all requests are sent. It must be safe for
+	// concurrent use.
 	MayWrite func(repository string) (done func(), ok bool)
-	// ChunkBytes is the maximum size of an upload request; 0: DefaultChunkBytes.
+
+	// ChunkBytes is the maximum size of an upload request. The default is DefaultChunkBytes.
 	ChunkBytes int64
-	// HeaderTimeout, CommitTimeout and StallTimeout; 0: the defaults.
+	// HeaderTimeout, CommitTimeout and StallTimeout replace DefaultHeaderTimeout, DefaultCommitTimeout and
+	// DefaultStallTimeout, unless they are zero.
 	HeaderTimeout, CommitTimeout, StallTimeout time.Duration
-	// ObeyRateLimit makes all requests fail with ErrTooMany without being sent, once two paths have got a 429 in a row.
-	// That lasts as long as Retry-After says, at least a second and at most a minute.
+	// ObeyRateLimit makes the client pause after two consecutive requests for different paths were answered
+	// with status 429. During the pause, requests fail with ErrTooMany and are not sent. The pause lasts as
+	// long as the Retry-After header asks, but at least a second and at most a minute.
 	ObeyRateLimit bool
 }
 
-// Client sends requests to one registry.
+// Client sends requests to one registry. It is safe for concurrent use.
 type Client struct {
-	log           *slog.Logger
+	log *slog.Logger
+	// base is the scheme and the host of the registry.
 	base          *url.URL
 	isHarbor      bool
 	chunkBytes    int64
 	commitTimeout time.Duration
-	rename        func(string) (string, error)
-	newProject    func(context.Context, string) (ProjectSettings, error)
-	mayWrite      func(string) (func(), bool)
-	auth          *authenticator
-	transport     http.RoundTripper
-	rateLimit     *rateLimit // nil without Config.ObeyRateLimit
-	// fallbackLocks serialises changes of a fallback tag.
+
+	rename     func(string) (string, error)
+	newProject func(context.Context, string) (ProjectSettings, error)
+	mayWrite   func(string) (func(), bool)
+
+	auth      *authenticator
+	transport http.RoundTripper
+	// rateLimit is nil unless Config.ObeyRateLimit is set.
+	rateLimit *rateLimit
+
+	// fallbackLocks serialises the changes of each fallback tag, which lists the referrers of a manifest.
 	fallbackLocks keyedLock
-	// uploadStrategies is how this registry accepts uploads.
+	// uploadStrategies remembers how this registry accepts uploads.
 	uploadStrategies strategyCache
-	// projectLocks serialises the creation of projects.
+	// projectLocks serialises the creation of each Harbor project.
 	projectLocks keyedLock
-	// loggedCancelRefusal: the log has said that uploads can't be cancelled.
+	// loggedCancelRefusal is set once the client has warned that the registry refuses to cancel uploads.
 	loggedCancelRefusal atomic.Bool
 
+	// mu guards the fields in this paragraph, which cache facts about the registry.
 	mu sync.Mutex
-	// existingProjects that are known to exist (Harbor).
+	// existingProjects contains the Harbor projects that are known to exist.
 	existingProjects map[string]bool
-	// projectKinds of projects (Harbor), see proxy_cache.go.
+	// projectKinds records for each Harbor project whether it is a proxy cache. See proxy_cache.go.
 	projectKinds map[string]projectKind
 	// noReferrersAPIAt is when the registry was last found to lack the referrers API.
 	noReferrersAPIAt time.Time
-	// deletionRefusal is the registry's last refusal to delete manifests, and deletionRefusedAt its time.
+	// deletionRefusal is the registry's last refusal to delete manifests, and deletionRefusedAt is its time.
 	deletionRefusal   *Error
 	deletionRefusedAt time.Time
 
-	lastByteReads lastByteReads // see StoredSize
+	// lastByteReads pauses the reads of StoredSize while they fail.
+	lastByteReads lastByteReads
 }
 
-// New checks cfg. It sends no request; see Ping.
+// New checks cfg and returns a client. It sends no request. Use Ping to check the address and the credentials.
 func New(cfg Config) (*Client, error) {
 	base, err := parseURL(cfg.URL)
 	if err != nil {
@@ -167,12 +189,14 @@ func New(cfg Config) (*Client, error) {
 	if cfg.ChunkBytes < 0 {
 		return nil, fmt.Errorf("registry chunk of %d bytes: %w", cfg.ChunkBytes, ErrInvalid)
 	}
+
 	reg, err := name.NewRegistry(base.Host)
 	if err != nil {
 		return nil, fmt.Errorf("registry url %q: %v: %w", cfg.URL, err, ErrInvalid)
 	}
-	// Some names are aliases of another host.
+	// Some host names are aliases, such as docker.io for index.docker.io.
 	base.Host = reg.RegistryStr()
+
 	tokenService, err := parseTokenService(cfg.TokenService, base)
 	if err != nil {
 		return nil, err
@@ -181,6 +205,7 @@ func New(cfg Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	c := &Client{
 		log:              cfg.Logger,
 		base:             base,
@@ -197,6 +222,7 @@ func New(cfg Config) (*Client, error) {
 	if c.log == nil {
 		c.log = slog.New(slog.DiscardHandler)
 	}
+
 	userAgent := orDefault(cfg.UserAgent, DefaultUserAgent)
 	if c.isHarbor {
 		userAgent = HarborUserAgent
@@ -215,6 +241,7 @@ func New(cfg Config) (*Client, error) {
 			stallTimeout:  orDefault(cfg.StallTimeout, DefaultStallTimeout),
 		},
 	}
+
 	if cfg.ObeyRateLimit {
 		c.rateLimit = new(rateLimit)
 	}
@@ -226,6 +253,7 @@ func (c *Client) CloseIdleConnections() {
 	(&http.Client{Transport: c.transport}).CloseIdleConnections()
 }
 
+// orDefault returns v, or fallback if v is the zero value.
 func orDefault[T comparable](v, fallback T) T {
 	var zero T
 	if v == zero {
@@ -234,6 +262,7 @@ func orDefault[T comparable](v, fallback T) T {
 	return v
 }
 
+// parseURL parses an address of the form http(s)://HOST[:PORT], and refuses any other URL.
 func parseURL(s string) (*url.URL, error) {
 	u, err := url.Parse(s)
 	if err != nil {
@@ -267,13 +296,14 @@ func (c *Client) Ping(ctx context.Context) error {
 		return err
 	}
 	defer closeBody(resp)
+
 	if isHTML(resp.Header) {
 		return req.invalidResponse(resp, "")
 	}
 	return nil
 }
 
-// CloseIdle closes idle connections, as at the end of a program or a test.
+// CloseIdle closes the connections that no request uses, for example at the end of a program or a test.
 func (c *Client) CloseIdle() {
 	if out, ok := c.auth.outbound.(*outbound); ok {
 		if t, ok := out.inner.(interface{ CloseIdleConnections() }); ok {

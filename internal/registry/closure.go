@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// Bounds of a closure.
+// These are the limits of a closure, which is a manifest with everything that it refers to. See Closure.
 const (
 	// MaxDepth is the maximum nesting of indexes.
 	MaxDepth = 16
@@ -19,24 +19,32 @@ const (
 // GetFunc returns a manifest by digest.
 type GetFunc func(ctx context.Context, digest string) (Manifest, error)
 
-// VisitFunc is called for a manifest after all its children. desc is the descriptor that referred to it.
+// VisitFunc is called for a manifest after it was called for all of the manifest's children. desc is the
+// descriptor that referred to the manifest, and p is its parsed content.
 type VisitFunc func(desc *Descriptor, m Manifest, p Parsed) error
 
-// Walk visits root and every manifest below it once, children before parents. It verifies the digests of what
-// get returns, and the sizes if they are known. It doesn't follow subjects and referrers.
+// Walk visits root and every manifest below it once, children before parents. It verifies the digest of each
+// manifest that get returns, and also its size if the descriptor has one. It does not follow subjects and
+// referrers.
 func Walk(ctx context.Context, get GetFunc, root *Descriptor, visit VisitFunc) error {
 	return PlatformSelector{}.Walk(ctx, get, root, visit)
 }
 
+// walker holds the state of one call of Walk.
 type walker struct {
 	get      GetFunc
 	visit    VisitFunc
 	selector PlatformSelector
-	// seen manifests; marked before their children are walked, so that a cycle ends.
-	seen       map[string]bool
+
+	// seen contains the digests of the manifests that the walk has reached. A manifest is added before its
+	// children are walked, so that a cycle ends.
+	seen map[string]bool
+	// totalBytes is the size of all manifests that were read so far.
 	totalBytes int64
 }
 
+// walk reads and verifies the manifest of desc, walks its selected children, and then visits it. depth is the
+// number of indexes above the manifest.
 func (w *walker) walk(ctx context.Context, desc *Descriptor, depth int) error {
 	if w.seen[desc.GetDigest()] {
 		return nil
@@ -50,6 +58,7 @@ func (w *walker) walk(ctx context.Context, desc *Descriptor, depth int) error {
 			ErrInvalid)
 	}
 	w.seen[desc.GetDigest()] = true
+
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -57,6 +66,7 @@ func (w *walker) walk(ctx context.Context, desc *Descriptor, depth int) error {
 	if err != nil {
 		return err
 	}
+
 	if !hasDigest(manifest.Content, desc.GetDigest()) {
 		return fmt.Errorf("manifest %s: got content with digest %s: %w", desc.GetDigest(), DigestOf(manifest.Content),
 			ErrDigest)
@@ -66,11 +76,13 @@ func (w *walker) walk(ctx context.Context, desc *Descriptor, depth int) error {
 			len(manifest.Content), desc.GetSize(), ErrInvalid)
 	}
 	manifest.Digest = desc.GetDigest()
+
 	w.totalBytes += int64(len(manifest.Content))
 	if w.totalBytes > MaxClosureBytes {
 		return fmt.Errorf("manifest %s: manifests exceed %d bytes together: %w", desc.GetDigest(),
 			MaxClosureBytes, ErrInvalid)
 	}
+
 	parsed, err := ParseManifest(manifest)
 	if err != nil {
 		return err
@@ -81,20 +93,22 @@ func (w *walker) walk(ctx context.Context, desc *Descriptor, depth int) error {
 			return err
 		}
 	}
+
 	return w.visit(desc, manifest, parsed)
 }
 
-// Closure is everything below a manifest, without its referrers.
+// Closure is a manifest together with all manifests and blobs below it. It does not include referrers.
 type Closure struct {
-	// Manifests, children before parents.
+	// Manifests lists the manifests, children before parents.
 	Manifests []Manifest
-	// Blobs, each digest once.
+	// Blobs lists the blobs that the manifests need, each digest once.
 	Blobs []*Descriptor
-	// Foreign layers that are not among Blobs, each digest once. The registry need not have them.
+	// Foreign lists the foreign layers that are not also in Blobs, each digest once. Clients can fetch a
+	// foreign layer from a URL, so the registry need not have it.
 	Foreign []*Descriptor
 	// ManifestBytes is the total size of the manifests.
 	ManifestBytes int64
-	// LeftOut are the manifests that an index names for platforms that were not selected.
+	// LeftOut lists the digests of the manifests that an index names for platforms that were not selected.
 	LeftOut []string
 }
 
@@ -103,23 +117,27 @@ func Collect(ctx context.Context, get GetFunc, root *Descriptor) (Closure, error
 	return collect(ctx, PlatformSelector{}, get, root, func(m Manifest) Manifest { return m })
 }
 
-// Survey returns the closure of the selected manifests without their bytes, which may total MaxClosureBytes:
-// only one manifest is in memory at a time.
+// Survey returns the closure of root for the selected platforms. The returned manifests have no Content, since
+// that could add up to MaxClosureBytes. So only one manifest is in memory at a time.
 func (s PlatformSelector) Survey(ctx context.Context, get GetFunc, root *Descriptor) (Closure, error) {
 	return collect(ctx, s, get, root, func(m Manifest) Manifest {
 		return Manifest{MediaType: m.MediaType, Digest: m.Digest}
 	})
 }
 
+// collect returns the closure of root for the selected platforms. keep returns the form in which a manifest is
+// stored in the closure.
 func collect(ctx context.Context, selector PlatformSelector, get GetFunc, root *Descriptor,
 	keep func(Manifest) Manifest) (Closure, error) {
 	var closure Closure
 	blobSizes := map[string]int64{}
 	foreign := map[string]*Descriptor{}
+
 	err := selector.Walk(ctx, get, root, func(_ *Descriptor, m Manifest, parsed Parsed) error {
 		closure.Manifests = append(closure.Manifests, keep(m))
 		closure.LeftOut = append(closure.LeftOut, parsed.LeftOut...)
 		closure.ManifestBytes += int64(len(m.Content))
+
 		for _, blob := range parsed.Blobs {
 			size, seen := blobSizes[blob.Digest]
 			if seen && size != blob.Size {
@@ -130,6 +148,7 @@ func collect(ctx context.Context, selector PlatformSelector, get GetFunc, root *
 				closure.Blobs = append(closure.Blobs, blob)
 			}
 		}
+
 		for _, layer := range parsed.Foreign {
 			if foreign[layer.Digest] == nil {
 				foreign[layer.Digest] = layer
@@ -141,6 +160,9 @@ func collect(ctx context.Context, selector PlatformSelector, get GetFunc, root *
 	if err != nil {
 		return Closure{}, err
 	}
+
+	// A layer that is foreign in one manifest may be an ordinary blob in another. The registry must then have
+	// it.
 	closure.Foreign = slices.DeleteFunc(closure.Foreign, func(layer *Descriptor) bool {
 		_, needed := blobSizes[layer.Digest]
 		return needed

@@ -12,21 +12,25 @@ import (
 	"github.com/google/go-containerregistry/pkg/name"
 )
 
-// loginWaits are the times for which a password is not sent after the first, second and later refusals in a row.
+// loginWaits is a schedule of the times for which a refused password is not sent again. The first time applies
+// after the first refusal, the second time after the second refusal in a row, and so on.
 type loginWaits struct {
-	// early comes first if the password has worked before, since whatever checks it may only be restarting.
+	// early starts the schedule if the password has worked before, because the service that checks passwords
+	// may only be restarting.
 	early []time.Duration
-	// usual follows. Its last time repeats.
+	// usual is the rest of the schedule. Its last time repeats.
 	usual []time.Duration
 }
 
 var (
-	// userWaits allow four logins in half an hour. Directories typically lock an account after five.
+	// userWaits is the schedule for an ordinary account. It allows four logins in half an hour, because user
+	// directories typically lock an account after five failed logins.
 	userWaits = loginWaits{
 		early: []time.Duration{20 * time.Second},
 		usual: []time.Duration{5 * time.Minute, 10 * time.Minute, 15 * time.Minute},
 	}
-	// robotWaits are for a robot account of Harbor, which is never locked.
+
+	// robotWaits is the schedule for a robot account of Harbor, which is never locked.
 	robotWaits = loginWaits{
 		early: []time.Duration{5 * time.Second, 20 * time.Second},
 		usual: []time.Duration{time.Minute},
@@ -34,28 +38,34 @@ var (
 )
 
 const (
-	// deniedCheckInterval is the minimum time between two logins that check whether a 403 is about the password: most
-	// are about missing rights.
+	// deniedCheckInterval is the minimum time between two logins that check whether a 403 was caused by the
+	// password. Most responses with that status are caused by missing rights.
 	deniedCheckInterval = 5 * time.Minute
-	// While credentials are refused, they are read again for each request. If reading takes longer than
-	// slowLoadThreshold, as with a helper of Docker, it is not repeated for slowLoadPauseFactor times as long.
+
+	// While the credentials are refused, they are loaded again for each request. If loading takes longer than
+	// slowLoadThreshold, as it does with a credential helper of Docker, the next load waits for
+	// slowLoadPauseFactor times that duration.
 	slowLoadThreshold   = 10 * time.Millisecond
 	slowLoadPauseFactor = 20
 )
 
-// credentials are what is sent to the registry and its token service, and whether they are accepted. While
-// they are refused, nothing is sent. It is safe for concurrent use.
+// credentials holds the credentials for the registry and its token service, and tracks whether the registry
+// accepts them. After a refusal they are not sent for a while, so that a wrong password does not lock the
+// account. It is safe for concurrent use.
 type credentials struct {
+	// load reads the current credentials from their source.
 	load func() (authn.AuthConfig, error)
-	// passwordWritten is Config.PasswordWritten, or nil.
+	// passwordWritten is Config.PasswordWritten. It may be nil.
 	passwordWritten func() time.Time
-	// isRobot: they are those of a robot account of Harbor.
+	// isRobot is true for a robot account of Harbor.
 	isRobot bool
-	// secrets in the loaded credentials, and the tokens issued for them.
+	// secrets collects the loaded passwords and the tokens issued for them, to redact them in error messages.
 	secrets secrets
 
+	// mu guards all fields below.
 	mu     sync.Mutex
 	loaded bool
+	// config is the current credentials. It is valid once loaded is true.
 	config authn.AuthConfig
 	// generation counts the changes of config.
 	generation int
@@ -78,6 +88,8 @@ type credentials struct {
 	lastDeniedCheck time.Time
 }
 
+// newCredentials returns the credentials of cfg. If cfg has no user name, they come from Docker's
+// configuration for reg. They are loaded when they are first needed.
 func newCredentials(cfg Config, reg name.Registry) *credentials {
 	if cfg.Username == "" {
 		return &credentials{load: func() (authn.AuthConfig, error) {
@@ -86,6 +98,7 @@ func newCredentials(cfg Config, reg name.Registry) *credentials {
 				return authn.AuthConfig{}, fmt.Errorf("reading the docker configuration: %w: %w", err,
 					ErrUnauthorized)
 			}
+
 			config, err := auth.Authorization()
 			if err != nil {
 				return authn.AuthConfig{}, fmt.Errorf("reading the docker configuration: %w: %w", err,
@@ -94,6 +107,7 @@ func newCredentials(cfg Config, reg name.Registry) *credentials {
 			return *config, nil
 		}}
 	}
+
 	isRobot := cfg.Type == TypeHarbor && strings.HasPrefix(cfg.Username, "robot$")
 	return &credentials{
 		passwordWritten: cfg.PasswordWritten,
@@ -112,22 +126,24 @@ func newCredentials(cfg Config, reg name.Registry) *credentials {
 	}
 }
 
-// Authorization implements authn.Authenticator. Everything that sends the password calls it, so none is sent
-// while the password is refused.
+// Authorization implements authn.Authenticator. Every transport that sends the password gets it here. While
+// the password is refused, Authorization returns the refusal, so nothing can send the password.
 func (c *credentials) Authorization() (*authn.AuthConfig, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if err := c.ensureLoaded(); err != nil {
 		return nil, err
 	}
 	if c.refusal != nil {
 		return nil, c.copyRefusal()
 	}
+
 	config := c.config
 	return &config, nil
 }
 
-// ensureLoaded loads the credentials if that hasn't been done. c.mu is held.
+// ensureLoaded loads the credentials unless they are already loaded. c.mu must be held.
 func (c *credentials) ensureLoaded() error {
 	if c.loaded {
 		return nil
@@ -139,7 +155,8 @@ func (c *credentials) ensureLoaded() error {
 	return err
 }
 
-// set sets the credentials, and reports whether they changed. c.mu is held.
+// set stores the credentials, and reports whether they replace different ones. For new credentials, it resets
+// the results of earlier logins. c.mu must be held.
 func (c *credentials) set(config authn.AuthConfig) (changed bool) {
 	// A password file that is being written may be empty for a moment.
 	unfinished := c.loaded && config.Password == "" && config.Username != "" &&
@@ -147,24 +164,28 @@ func (c *credentials) set(config authn.AuthConfig) (changed bool) {
 	if c.loaded && config == c.config || unfinished {
 		return false
 	}
+
 	changed = c.loaded
 	c.loaded = true
 	c.config = config
 	c.generation++
+
 	c.lastAcceptedLogin = 0
 	c.refusal = nil
 	c.refusalCount = 0
 	c.lastDeniedCheck = time.Time{}
 	c.everAccepted = false
 	c.retriedEarly = false
+
 	c.secrets.add(config)
 	return changed
 }
 
-// reload reads the credentials again, and reports whether they differ from those of a generation.
+// reload loads the credentials again, and reports whether they have changed since the given generation.
 func (c *credentials) reload(generation int) (changed bool, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	config, err := c.load()
 	if err != nil {
 		return false, err
@@ -173,30 +194,38 @@ func (c *credentials) reload(generation int) (changed bool, err error) {
 	return c.generation != generation, nil
 }
 
-// loginState is the state of the credentials when a request begins.
+// loginState is a snapshot of the credentials' counters, taken when a request or a login begins.
 type loginState struct {
 	generation, loginsStarted int
-	// accepted: a login with them succeeded after the required one.
+	// accepted is true if a request may be sent without another login. See credentials.state.
 	accepted bool
 }
 
-// state reports whether a login that was started after a given one has succeeded. While the credentials are
-// refused, it returns the refusal; it also reads them again then, and uses changed ones immediately.
+// state returns the current loginState. Its field accepted is true if a login with a number greater than
+// afterLogin has succeeded, or if there are no credentials to check.
+//
+// While the credentials are refused and the wait for the next login is not over, state returns the refusal. It
+// first loads the credentials again, so that changed ones are used at once.
 func (c *credentials) state(afterLogin int) (loginState, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if err := c.ensureLoaded(); err != nil {
 		return loginState{}, err
 	}
+
 	now := time.Now()
 	if c.refusal != nil && now.After(c.nextLoad) {
 		config, err := c.load()
 		if err == nil {
 			c.set(config)
 		}
+
+		// If the password was stored again, its account may have been repaired, so the wait ends.
 		if c.passwordWritten != nil && !c.passwordWritten().Equal(c.writtenAtLastLogin) {
 			c.nextLogin = now
 		}
+
 		if took := time.Since(now); took > slowLoadThreshold {
 			c.nextLoad = time.Now().Add(slowLoadPauseFactor * took)
 		}
@@ -204,11 +233,12 @@ func (c *credentials) state(afterLogin int) (loginState, error) {
 	if c.refusal != nil && now.Before(c.nextLogin) {
 		return loginState{}, c.copyRefusal()
 	}
+
 	anonymous := c.config == authn.AuthConfig{}
 	return loginState{c.generation, c.loginsStarted, anonymous || c.lastAcceptedLogin > afterLogin}, nil
 }
 
-// copyRefusal returns a copy of the refusal. c.mu is held.
+// copyRefusal returns a copy of c.refusal, which must not be nil. c.mu must be held.
 func (c *credentials) copyRefusal() *Error {
 	e := *c.refusal
 	return &e
@@ -221,10 +251,12 @@ func (c *credentials) loginCount() int {
 	return c.loginsStarted
 }
 
-// startLogin starts a login, which sends credentials that were refused before.
+// startLogin records the start of a login, and returns the state to pass to recordAccepted or recordRefused.
+// It clears the last refusal, so that the login can send credentials that were refused before.
 func (c *credentials) startLogin() loginState {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.loginsStarted++
 	c.refusal = nil
 	if c.passwordWritten != nil {
@@ -233,10 +265,12 @@ func (c *credentials) startLogin() loginState {
 	return loginState{generation: c.generation, loginsStarted: c.loginsStarted}
 }
 
-// recordAccepted records a successful login.
+// recordAccepted records a successful login. It does nothing if the credentials have changed since the login
+// began.
 func (c *credentials) recordAccepted(state loginState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if c.generation == state.generation {
 		c.lastAcceptedLogin = max(c.lastAcceptedLogin, state.loginsStarted)
 		c.refusalCount = 0
@@ -245,33 +279,38 @@ func (c *credentials) recordAccepted(state loginState) {
 	}
 }
 
-// recordRefused records a refused login, and returns the error for all requests until the next one. kind is
-// ErrUnauthorized, or ErrUnavailable if the registry could not check the credentials.
+// recordRefused records a refused login, and returns the error with which all requests fail until the next
+// login. kind is ErrUnauthorized, or ErrUnavailable if the registry could not check the credentials. If the
+// credentials have changed since the login began, it only returns the error.
 func (c *credentials) recordRefused(state loginState, e *Error, kind error) *Error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	refusal := *e
 	refusal.kind = kind
 	if c.generation != state.generation {
 		return &refusal
 	}
+
 	c.nextLogin = time.Now().Add(c.nextWait())
 	c.nextProbe = time.Now().Add(probeInterval)
 	if kind == ErrUnauthorized {
 		refusal.NextLogin = c.nextLogin
 	}
+
 	c.refusalCount++
 	c.lastAcceptedLogin = 0
 	c.refusal = &refusal
 	return &refusal
 }
 
-// nextWait returns how long the credentials are not sent after another refusal. c.mu is held.
+// nextWait returns how long the credentials must not be sent if they are refused now. c.mu must be held.
 func (c *credentials) nextWait() time.Duration {
 	schedule := userWaits
 	if c.isRobot {
 		schedule = robotWaits
 	}
+
 	waits := schedule.usual
 	if c.everAccepted {
 		waits = slices.Concat(schedule.early, schedule.usual)
@@ -279,11 +318,13 @@ func (c *credentials) nextWait() time.Duration {
 	return waits[min(c.refusalCount, len(waits)-1)]
 }
 
-// needsLoginCheck reports whether a request may have been refused because of the credentials, so that a login
-// must check them. For refusals because of missing rights it returns true only once in some minutes.
+// needsLoginCheck reports whether the credentials may be the reason why a request failed with e, so that a
+// login must check them. state is the state from before the request. For a 403 that is probably caused by a
+// missing right, it returns true at most once in deniedCheckInterval.
 func (c *credentials) needsLoginCheck(state loginState, e *Error) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	switch {
 	case e.Status == http.StatusUnauthorized:
 		return !e.isUnknownHarborPath()
@@ -295,6 +336,7 @@ func (c *credentials) needsLoginCheck(state loginState, e *Error) bool {
 	case time.Since(c.lastDeniedCheck) < deniedCheckInterval:
 		return false
 	}
+
 	c.lastDeniedCheck = time.Now()
 	return true
 }

@@ -5,14 +5,16 @@ import (
 	"net/http"
 )
 
-// DeleteBlob deletes a blob from a repository, so that it can be pushed again. Deleting a missing blob
-// succeeds. Use it only for damaged blobs. It returns ErrUnsupported if the registry can't delete blobs. It
-// also does so for Harbor, whose database would still list the blob. There the operator must repair the
-// storage.
+// DeleteBlob deletes a blob from a repository, so that it can be pushed again. Use it only for damaged blobs.
+// Deleting a missing blob succeeds.
+//
+// It returns ErrUnsupported if the registry can't delete blobs. It also returns ErrUnsupported for Harbor,
+// whose database would still list the blob. In Harbor, the operator must repair the storage.
 func (c *Client) DeleteBlob(ctx context.Context, repo, digest string) error {
 	if err := checkDigest(repo, digest); err != nil {
 		return err
 	}
+
 	req := c.blobCall(OpDeleteBlob, repo, digest, http.MethodDelete)
 	if c.isHarbor {
 		return &Error{
@@ -23,6 +25,7 @@ func (c *Client) DeleteBlob(ctx context.Context, repo, digest string) error {
 			kind:       ErrUnsupported,
 		}
 	}
+
 	req.scopes = c.deleteScopes(repo)
 	req.okStatuses = []int{http.StatusOK, http.StatusAccepted, http.StatusNoContent, http.StatusNotFound}
 	resp, err := c.do(ctx, req)

@@ -8,16 +8,19 @@ import (
 	"time"
 )
 
-// Some registries, such as version 2.8 of the distribution registry, delete manifests only by digest,
-// together with all their tags. There, the tag is first moved to a placeholder: a manifest that no other tag
-// has, so that deleting it deletes only this tag. A placeholder must never be taken for an image, so Resolve
-// and Manifest report a tag with its placeholder as missing.
+// Some registries, such as version 2.8 of the distribution registry, delete manifests only by digest, together
+// with all their tags. To delete a single tag in such a registry, the client first moves the tag to a
+// placeholder. That is a manifest to which no other tag points, so deleting it removes only this tag.
+//
+// A placeholder must never be treated as an image. Resolve and Manifest therefore report a tag that points to
+// its placeholder as missing.
 
-// deletionRefusalTTL is how long a registry's refusal to delete manifests is remembered.
+// deletionRefusalTTL is how long the client remembers that the registry refuses to delete manifests.
 const deletionRefusalTTL = 10 * time.Minute
 
-// placeholder returns an empty index, which needs no blob. The one without a tag is used to check that
-// manifests can be deleted. All versions of fanout must agree on its bytes.
+// placeholder returns the placeholder manifest of a tag. It is an empty index, so it needs no blob. With an
+// empty tag, it returns the manifest that probeDeletion uses. All versions of fanout must produce the same
+// bytes.
 func placeholder(repo, tag string) Manifest {
 	content := fmt.Appendf(nil,
 		`{"schemaVersion":2,"mediaType":%q,"manifests":[],"annotations":{"io.fanout.deleted":%q}}`,
@@ -25,12 +28,12 @@ func placeholder(repo, tag string) Manifest {
 	return Manifest{MediaType: MediaTypeOCIIndex, Digest: DigestOf(content), Content: content}
 }
 
-// IsPlaceholder reports whether a digest is that of a tag's placeholder. If the tag is empty, it reports
-// whether the digest is that of the manifest with which the client tests deletion.
+// IsPlaceholder reports whether digest identifies the placeholder of the tag. If tag is empty, it reports
+// whether digest identifies the manifest with which the client tests deletion.
 func IsPlaceholder(repo, tag, digest string) bool { return digest == placeholder(repo, tag).Digest }
 
-// DeleteTag deletes a tag, but not the manifest and its other tags. It returns ErrUnsupported if the registry
-// can't do that, or has deletion disabled.
+// DeleteTag deletes a tag, and keeps the manifest and its other tags. It returns ErrUnsupported if the
+// registry can't do that, or if deletion is disabled in the registry.
 func (c *Client) DeleteTag(ctx context.Context, repo, tag string) error {
 	if err := checkReference(repo, tag); err != nil {
 		return err
@@ -38,6 +41,7 @@ func (c *Client) DeleteTag(ctx context.Context, repo, tag string) error {
 	if ValidDigest(tag) {
 		return fmt.Errorf("delete tag %s@%s: a digest is not a tag: %w", repo, tag, ErrInvalid)
 	}
+
 	req := c.deletion(OpDeleteTag, repo, tag)
 	if c.isHarbor {
 		path, err := c.harborArtifactPath(repo, tag)
@@ -47,6 +51,7 @@ func (c *Client) DeleteTag(ctx context.Context, repo, tag string) error {
 		req.path = path + "/tags/" + tag
 		req.basicAuth = true
 	}
+
 	resp, err := c.do(ctx, req)
 	var e *Error
 	if errors.As(err, &e) && !errors.Is(err, ErrReadOnly) &&
@@ -59,6 +64,7 @@ func (c *Client) DeleteTag(ctx context.Context, repo, tag string) error {
 	if err != nil {
 		return err
 	}
+
 	closeBody(resp)
 	return nil
 }
@@ -74,6 +80,7 @@ func (c *Client) DeleteManifest(ctx context.Context, repo, digest string) error 
 	return c.deleteManifest(ctx, repo, digest)
 }
 
+// deletion returns the call that deletes a manifest by tag or by digest.
 func (c *Client) deletion(op Operation, repo, reference string) call {
 	return call{
 		op:         op,
@@ -86,6 +93,7 @@ func (c *Client) deletion(op Operation, repo, reference string) call {
 	}
 }
 
+// markDeletionUnsupported changes e into an ErrUnsupported with an explanation, and returns it.
 func (c *Client) markDeletionUnsupported(e *Error) error {
 	e.kind = ErrUnsupported
 	e.Message = c.clean("this registry cannot remove a tag alone, or deletion is switched off in it: " +
@@ -93,17 +101,20 @@ func (c *Client) markDeletionUnsupported(e *Error) error {
 	return e
 }
 
+// deleteByPlaceholder deletes a tag by moving it to its placeholder and deleting the placeholder.
 func (c *Client) deleteByPlaceholder(ctx context.Context, repo, tag string) error {
 	tagPlaceholder := placeholder(repo, tag)
 	current, err := c.resolveByPull(ctx, repo, tag, c.pullScopes(repo))
-	// An invalid manifest can be deleted.
+	// A tag that points to an invalid manifest can still be deleted.
 	if err != nil && !errors.Is(err, ErrInvalid) && !errors.Is(err, ErrDigest) {
 		return err
 	}
+
+	// After an interrupted deletion, the tag already points to the placeholder.
 	if current.GetDigest() != tagPlaceholder.Digest {
 		if err := c.probeDeletion(ctx, repo); err != nil {
 			if e := new(Error); errors.As(err, &e) {
-				// The refusal may come from another repository.
+				// The error may be a cached refusal for another repository.
 				e.Op = string(OpDeleteTag)
 				e.Repository = repo
 				e.Reference = tag
@@ -114,7 +125,8 @@ func (c *Client) deleteByPlaceholder(ctx context.Context, repo, tag string) erro
 			return err
 		}
 	}
-	// The placeholder must not stay because the caller gives up.
+
+	// The placeholder must be deleted even if the caller cancels ctx.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cancelTimeout)
 	defer cancel()
 	if err := c.deleteManifest(ctx, repo, tagPlaceholder.Digest); err != nil && !errors.Is(err, ErrNotFound) {
@@ -123,8 +135,9 @@ func (c *Client) deleteByPlaceholder(ctx context.Context, repo, tag string) erro
 	return nil
 }
 
-// probeDeletion deletes a manifest without a tag, since a placeholder that can't be deleted would replace the
-// image for good.
+// probeDeletion checks that the registry deletes manifests, by pushing and deleting a manifest without a tag.
+// This must happen before a tag is moved, because a placeholder that can't be deleted would replace the image
+// permanently. A refusal is remembered for deletionRefusalTTL.
 func (c *Client) probeDeletion(ctx context.Context, repo string) error {
 	c.mu.Lock()
 	lastRefusal := c.deletionRefusal
@@ -134,6 +147,7 @@ func (c *Client) probeDeletion(ctx context.Context, repo string) error {
 		e := *lastRefusal
 		return &e
 	}
+
 	probe := placeholder(repo, "")
 	_, err := c.put(ctx, repo, probe.Digest, probe)
 	if err == nil {
@@ -162,11 +176,14 @@ func (c *Client) deleteManifest(ctx context.Context, repo, digest string) error 
 	return nil
 }
 
-// finishDeletion returns an error if a tag has its placeholder, and completes the interrupted deletion.
+// finishDeletion checks whether reference is a tag that points to its placeholder, given the digest to which
+// it has resolved. If so, a deletion was interrupted: finishDeletion tries to complete it, and returns
+// ErrNotFound. Otherwise it returns nil.
 func (c *Client) finishDeletion(ctx context.Context, repo, reference, digest string) error {
 	if ValidDigest(reference) || !IsPlaceholder(repo, reference, digest) {
 		return nil
 	}
+
 	if err := c.deleteManifest(ctx, repo, digest); err != nil && !errors.Is(err, ErrNotFound) {
 		c.log.Warn("the placeholder of a deleted tag stays in the registry", "ref", repo+":"+reference,
 			"error", err)

@@ -1,7 +1,9 @@
-// Package registry is the client of a container registry. Package pkg/registry exports it together with the embedded
-// registry, and has its invariants and its design.
+// Package registry is a client for a container registry. Package pkg/registry exports this client together with
+// the embedded registry (the registry that runs inside the agent), and documents its invariants and its design.
 //
-// Import this package unless you run the embedded registry, whose libraries take seconds to link.
+// Import this package and not pkg/registry, unless you run the embedded registry, whose libraries take seconds
+// to link.
 //
-// The types have aliases in pkg/registry. So their exported fields and methods are public, and must stay compatible.
+// The types of this package have aliases in pkg/registry. Their exported fields and methods are therefore public
+// API, and must stay compatible.
 package registry

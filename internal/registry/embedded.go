@@ -7,45 +7,50 @@ import (
 	"time"
 )
 
-// This file has the values that the parts of the agent exchange with Embedded of pkg/registry. They are declared here,
-// so that those parts need not link the server.
+// This file declares the types that the parts of the agent exchange with the embedded registry, which is the
+// type Embedded of pkg/registry. They are declared here so that those parts need not link the server.
 
-// EmbeddedAuth decides who may use an Embedded registry. Clients of Embedded.Client need no login.
+// EmbeddedAuth defines who may use an Embedded registry. The clients that Embedded.Client returns need no
+// login.
 type EmbeddedAuth struct {
-	// Htpasswd is a file with users and bcrypt hashes, as "htpasswd -B" writes it. They may do everything. The
-	// file is read again when it changes. Empty: there are no such users.
+	// Htpasswd is the path of a file with users and bcrypt hashes, as "htpasswd -B" writes it. These users may
+	// do everything. The file is read again when it changes. If the path is empty, there are no such users.
 	Htpasswd string
-	// AnonymousPull allows pulls without a login, and with a wrong one.
+	// AnonymousPull allows pulls without credentials, and also with wrong credentials.
 	AnonymousPull bool
-	// Certificate, if set, decides about clients that show a certificate instead of a password. It must verify
-	// the certificate, and returns nil if the client may pull from a repository, or push and delete there. The
-	// repository is empty for requests about none. TLS must ask clients for certificates.
+	// Certificate, if set, authorizes clients that present a certificate instead of a password. It must verify
+	// the certificate. It returns nil if the client may pull from the repository or, if push is true, may push
+	// and delete there. repository is empty for a request that concerns no repository. The server's TLS
+	// configuration must ask clients for certificates.
 	Certificate func(cs tls.ConnectionState, repository string, push bool) error
 }
 
-// EmbeddedPulls restricts who may pull from an Embedded registry, and has accounts that may only pull.
+// EmbeddedPulls restricts who may pull from an Embedded registry, and defines accounts that may only pull.
 type EmbeddedPulls struct {
-	// NeedsLogin, if set, reports whether a repository is closed to clients without a login, whatever EmbeddedAuth says.
+	// NeedsLogin, if set, reports whether a repository is closed to clients without a login. It takes
+	// precedence over EmbeddedAuth.
 	NeedsLogin func(repository string) bool
-	// Accounts has the bcrypt hashes of the valid secrets of each account, by its name.
+	// Accounts maps the name of each account to the bcrypt hashes of its valid secrets.
 	Accounts map[string][][]byte
 	// MayPull reports whether an account may pull from a repository. It is required if there are accounts.
 	MayPull func(account, repository string) bool
 }
 
-// Missing answers the pulls for which an Embedded registry has no content. Every client that may pull from a repository
-// gets these answers. An error with a *Miss has the reason for the client.
+// Missing serves pulls of content that an Embedded registry does not have. Every client that may pull from a
+// repository gets this content. If a method returns an error that contains a *Miss, the client gets its
+// reason.
 type Missing interface {
 	// Manifest returns the manifest of a tag or a digest.
 	Manifest(ctx context.Context, repo, reference string) (Manifest, error)
-	// Blob returns a blob, which may still be arriving. Its reads end with ctx.
+	// Blob returns a reader for a blob, which may still be arriving. Reads stop when ctx ends.
 	Blob(ctx context.Context, repo, digest string) (io.ReadSeekCloser, error)
 }
 
-// Miss says in one line why a client does not get something.
+// Miss is an error that explains to a client why it does not get a manifest or a blob.
 type Miss struct {
+	// Reason is the explanation, in one line.
 	Reason string
-	// Temporary means that the content exists, or may exist, and can't be fetched now.
+	// Temporary is true if the content exists or may exist, but can't be fetched now.
 	Temporary bool
 }
 
@@ -53,33 +58,39 @@ func (m *Miss) Error() string { return m.Reason }
 
 // Collection is the result of one garbage collection.
 type Collection struct {
-	// Manifests that were removed, and Links of repositories to blobs.
+	// Manifests is the number of removed manifests. Links is the number of removed links from repositories to
+	// blobs.
 	Manifests, Links int
-	// Blobs that no repository had any more, and their total size in Bytes.
+	// Blobs is the number of blobs that were removed because no repository had them any more. Bytes is their
+	// total size.
 	Blobs int
 	Bytes int64
-	// Took is the duration.
+	// Took is how long the collection ran.
 	Took time.Duration
 }
 
-// ReclaimOptions describes a collection for a disk that is short of space.
+// ReclaimOptions configures Embedded.Reclaim, which is a garbage collection for a disk that is short of space.
 type ReclaimOptions struct {
-	// Grace replaces a longer EmbeddedConfig.Grace. It should be several seconds at least.
+	// Grace is how long content must be unused before it is removed. It applies if it is shorter than
+	// EmbeddedConfig.Grace, and should be at least several seconds.
 	Grace time.Duration
-	// PreviousUntil frees the previous images of tags that moved at or before this time, despite EmbeddedConfig.KeepPrevious.
+	// PreviousUntil overrides EmbeddedConfig.KeepPrevious: if a tag has moved at or before this time, the
+	// image to which it pointed before is not kept.
 	PreviousUntil time.Time
-	// Uploading, if set, reports whether the caller will continue an upload.
+	// Uploading, if set, reports whether the caller will continue an upload, which is then not removed.
 	Uploading func(repo, id string) bool
-	// IgnoreKeep ignores EmbeddedConfig.Keep, and the errors of EmbeddedConfig.Forget.
+	// IgnoreKeep makes the collection ignore EmbeddedConfig.Keep, and the errors of EmbeddedConfig.Forget.
 	IgnoreKeep bool
 }
 
-// Reclaimable says how many bytes Reclaim could free.
+// Reclaimable contains the numbers of bytes that Embedded.Reclaim could free.
 type Reclaimable struct {
 	// Garbage is the size of the content that only its grace period protects.
 	Garbage int64
-	// Expendable is the size of the content that only expendable tags protect.
+	// Expendable is the size of the content that is protected only by tags that the caller is willing to
+	// delete.
 	Expendable int64
-	// Previous is kept by the previous images of tags. The key is the ReclaimOptions.PreviousUntil that frees it.
+	// Previous has the sizes of the content that is kept only for the previous images of tags. Each key is the
+	// value of ReclaimOptions.PreviousUntil that frees that content.
 	Previous map[time.Time]int64
 }

@@ -77,47 +77,48 @@ var (
 	ErrInvalid = errors.New("invalid")
 )
 
-// Error is a response of the registry other than success, or a missing response. Use errors.Is with the
-// sentinels of this package to find its kind.
+// Error describes a request that the registry has refused or has not answered. To find out its kind, use
+// errors.Is with the Err variables of this package.
 type Error struct {
 	// Op is the Operation, such as "put manifest".
 	Op string
-	// Repository and Reference (a tag, a digest, or empty) of the request.
+	// Repository and Reference are the object of the request. Reference is a tag, a digest, or empty.
 	Repository, Reference string
-	// Status of the response; 0 if there was none.
+	// Status is the HTTP status of the response, or 0 if there was no response.
 	Status int
-	// Code and Message are the registry's own, as defined by the OCI distribution specification, shortened
-	// and without control characters.
+	// Code and Message come from the registry's error response, as defined by the OCI distribution
+	// specification. They are shortened, and contain no control characters.
 	Code, Message string
-	// RetryAfter is the registry's Retry-After; 0 if there was none.
+	// RetryAfter is the value of the response's Retry-After header, or 0 if it had none.
 	RetryAfter time.Duration
-	// NextLogin is when refused credentials are sent again. Until then requests fail with the same refusal,
-	// unless the credentials change. Zero: they are not refused.
+	// NextLogin is when refused credentials will be sent again. Until then, requests fail with the same error,
+	// unless the credentials change. It is zero if the credentials are not refused.
 	NextLogin time.Time
-	// Missing are the digests that a refused manifest names and the repository lacks.
+	// Missing lists the digests that a refused manifest names and the repository lacks.
 	Missing []string
 
-	// registryName is the repository's name in the registry if it differs; otherwise empty.
+	// registryName is the repository's name in the registry. It is empty if that is the same as Repository.
 	registryName string
-	// kind is a sentinel that doesn't follow from status and code.
+	// kind is one of the Err variables, for a kind that can't be derived from Status and Code. It may be nil.
 	kind error
-	// cause of a missing response.
+	// cause is the underlying error, such as the reason why there was no response. It may be nil.
 	cause error
-	// isRead: the request was a read.
+	// isRead is true if the request was a GET or a HEAD.
 	isRead bool
-	// hasChallenge: a 401 came with a challenge.
+	// hasChallenge is true if the response had a WWW-Authenticate header.
 	hasChallenge bool
-	// sentPassword: the refused request had the credentials themselves, not a token.
+	// sentPassword is true if the request contained the credentials themselves, and not a token.
 	sentPassword bool
 }
 
-// messageHas reports whether the registry's message contains one of some words.
+// messageHas reports whether the registry's message contains any of the words, ignoring case. The words must
+// be in lower case.
 func (e *Error) messageHas(words ...string) bool {
 	m := strings.ToLower(e.Message)
 	return slices.ContainsFunc(words, func(w string) bool { return strings.Contains(m, w) })
 }
 
-// Error returns the operation, object, status, code and message.
+// Error returns a text with the operation, its object, and the status, code and message of the response.
 func (e *Error) Error() string {
 	var b strings.Builder
 	b.WriteString(e.Op)
@@ -133,6 +134,7 @@ func (e *Error) Error() string {
 			b.WriteString(" (" + e.registryName + " in the registry)")
 		}
 	}
+
 	b.WriteString(":")
 	if e.Status != 0 {
 		fmt.Fprintf(&b, " %d %s", e.Status, http.StatusText(e.Status))
@@ -146,6 +148,7 @@ func (e *Error) Error() string {
 		}
 		b.WriteString(" " + e.Message)
 	}
+
 	if e.RetryAfter > 0 {
 		fmt.Fprintf(&b, " (retry after %s)", e.RetryAfter)
 	}
@@ -156,10 +159,12 @@ func (e *Error) Error() string {
 	return b.String()
 }
 
-// Unwrap returns the cause of a missing response.
+// Unwrap returns the underlying error, such as the reason why there was no response.
 func (e *Error) Unwrap() error { return e.cause }
 
-// Is reports whether the error is of a kind.
+// Is reports whether the error is of the kind target, which is one of the Err variables of this package.
+// Registries report the same situation in different ways, so most kinds are derived from the status, the code
+// and the message together.
 func (e *Error) Is(target error) bool {
 	if e.kind != nil && e.kind == target {
 		return true
@@ -167,6 +172,7 @@ func (e *Error) Is(target error) bool {
 	if e.kind == ErrStorage {
 		return target == ErrUnavailable
 	}
+
 	switch target {
 	case ErrNotFound:
 		return e.Status == http.StatusNotFound && e.Code != codeManifestBlobUnknown &&
@@ -212,7 +218,8 @@ func (e *Error) Is(target error) bool {
 	return false
 }
 
-// Codes of the OCI distribution specification that this package distinguishes.
+// These are the error codes that this package distinguishes. Most come from the OCI distribution
+// specification.
 const (
 	codeBlobUploadInvalid   = "BLOB_UPLOAD_INVALID"
 	codeBlobUploadUnknown   = "BLOB_UPLOAD_UNKNOWN"
@@ -225,8 +232,9 @@ const (
 	codeUnsupported         = "UNSUPPORTED"
 )
 
-// registryMessage returns the registry's message for a code. The fixed message of the distribution registry
-// says no more than the code: then the detail is returned.
+// registryMessage returns the cleaned message of an entry in a registry's error response. For the code
+// UNKNOWN, the distribution registry sends a fixed message without information, so the text of the detail is
+// returned instead.
 func (c *Client) registryMessage(code, message string, detail json.RawMessage) string {
 	if code == codeUnknown && message == "unknown error" {
 		return c.clean(detailText(detail))
@@ -234,7 +242,7 @@ func (c *Client) registryMessage(code, message string, detail json.RawMessage) s
 	return c.clean(message)
 }
 
-// RetryAfter returns the registry's Retry-After in err, or 0.
+// RetryAfter returns the RetryAfter of the *Error in err, or 0 if err contains no *Error.
 func RetryAfter(err error) time.Duration {
 	var e *Error
 	if errors.As(err, &e) {
