@@ -130,7 +130,10 @@ func (a *authenticator) cachedSession(key string) (session, bool) {
 	defer a.mu.Unlock()
 
 	s, ok := a.sessions[key]
-	if !ok || !s.expires.IsZero() && time.Now().After(s.expires) {
+	if !ok {
+		return session{}, false
+	}
+	if !s.expires.IsZero() && time.Now().After(s.expires) {
 		return session{}, false
 	}
 	return s, true
@@ -144,22 +147,25 @@ func (a *authenticator) newSession(ctx context.Context, key string, scopes []str
 	}
 
 	if a.isHarbor(challenge) && a.hasUntrustedRealm(challenge) {
-		// Harbor also accepts the credentials themselves with every request.
-		rt, err := a.basicTransport()
-		return session{transport: rt}, err
+		// The token service must not get the credentials. But Harbor also accepts them with each request, in
+		// place of a token.
+		basic, err := a.basicTransport()
+		return session{transport: basic}, err
 	}
 	if !strings.EqualFold(challenge.Scheme, "bearer") {
 		rt, err := transport.FromToken(a.registry, a.creds, a.outbound, challenge, nil)
 		return session{transport: rt}, err
 	}
 
-	b := &bearerTransport{auth: a, sessionKey: key, scopes: scopes, challenge: challenge}
-	lifetime, err := b.exchange(ctx, "")
+	bearer := &bearerTransport{auth: a, sessionKey: key, scopes: scopes, challenge: challenge}
+	lifetime, err := bearer.exchange(ctx, "")
 	if err != nil {
 		return session{}, err
 	}
-	// The transport renews a token that is refused earlier.
-	return session{transport: b, expires: time.Now().Add(lifetime * 3 / 4)}, nil
+
+	// The session ends before its token expires. If the registry refuses the token even earlier, the transport
+	// renews it.
+	return session{transport: bearer, expires: time.Now().Add(lifetime * 3 / 4)}, nil
 }
 
 // tokenProvesCredentials reports whether getting a token from this registry proves that the credentials are
@@ -182,7 +188,11 @@ func (a *authenticator) isHarbor(challenge *transport.Challenge) bool {
 func (a *authenticator) isKnownHarbor() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.configuredAsHarbor || a.challenge != nil && a.isHarbor(a.challenge)
+
+	if a.configuredAsHarbor {
+		return true
+	}
+	return a.challenge != nil && a.isHarbor(a.challenge)
 }
 
 // getChallenge returns the registry's challenge. If none is cached, it requests /v2/ to get one.
@@ -240,7 +250,7 @@ func (c *Client) addTokenServiceDetails(e *Error, err error) {
 	e.hasChallenge = true
 	e.sentPassword = true
 	e.Message = "the registry's token service refuses"
-	if serviceErr.StatusCode >= 500 {
+	if serviceErr.StatusCode >= http.StatusInternalServerError {
 		e.Message = "the registry's token service fails"
 	}
 

@@ -25,7 +25,7 @@ type bearerTransport struct {
 	// mu guards token, issuedAt and scopes.
 	mu       sync.Mutex
 	token    string
-	issuedAt time.Time // when the token was issued
+	issuedAt time.Time
 }
 
 // newTokenGrace is how long a token is kept after it was issued, if the registry refuses both that token and a
@@ -36,6 +36,12 @@ const newTokenGrace = 15 * time.Second
 // maxTokenLife limits how long a token is used, because a token keeps the rights that the account had when it
 // was issued.
 const maxTokenLife = 5 * time.Minute
+
+// defaultTokenLife is the lifetime of a token that states none, as defined by the token specification.
+const defaultTokenLife = 60 * time.Second
+
+// maxExpiresIn limits the lifetime that a token states, in seconds, before it is converted to a time.Duration.
+const maxExpiresIn = 3600
 
 // RoundTrip implements http.RoundTripper.
 func (b *bearerTransport) RoundTrip(req *http.Request) (*http.Response, error) {
@@ -58,7 +64,9 @@ func (b *bearerTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	}
 
 	resp, err = b.send(req, renewed)
-	if err == nil && resp.StatusCode == http.StatusUnauthorized && time.Since(issuedAt) < newTokenGrace {
+	refusedAgain := err == nil && resp.StatusCode == http.StatusUnauthorized
+	if refusedAgain && time.Since(issuedAt) < newTokenGrace {
+		// Return to the older token, which will become valid first. See newTokenGrace.
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		if b.token == renewed {
@@ -123,12 +131,13 @@ func (b *bearerTransport) exchange(ctx context.Context, refusedToken string, ext
 	b.token = token.Token
 	b.issuedAt = time.Now()
 	b.scopes = scopes
-	// By the token specification, a token without a lifetime is valid for a minute.
-	life := 60 * time.Second
+
+	lifetime := defaultTokenLife
 	if token.ExpiresIn > 0 {
-		life = min(time.Duration(min(token.ExpiresIn, 3600))*time.Second, maxTokenLife)
+		seconds := min(token.ExpiresIn, maxExpiresIn)
+		lifetime = min(time.Duration(seconds)*time.Second, maxTokenLife)
 	}
-	return life, nil
+	return lifetime, nil
 }
 
 // scopeParameter matches the scope in a bearer challenge.

@@ -141,6 +141,7 @@ type Client struct {
 	chunkBytes    int64
 	commitTimeout time.Duration
 
+	// rename, newProject and mayWrite are the callbacks of Config. Each may be nil.
 	rename     func(string) (string, error)
 	newProject func(context.Context, string) (ProjectSettings, error)
 	mayWrite   func(string) (func(), bool)
@@ -250,7 +251,8 @@ func New(cfg Config) (*Client, error) {
 
 // CloseIdleConnections closes the connections that no request uses. The client stays usable.
 func (c *Client) CloseIdleConnections() {
-	(&http.Client{Transport: c.transport}).CloseIdleConnections()
+	client := &http.Client{Transport: c.transport}
+	client.CloseIdleConnections()
 }
 
 // orDefault returns v, or fallback if v is the zero value.
@@ -268,8 +270,10 @@ func parseURL(s string) (*url.URL, error) {
 	if err != nil {
 		return nil, fmt.Errorf("registry url: %w: %w", err, ErrInvalid)
 	}
+
+	isHTTP := u.Scheme == "http" || u.Scheme == "https"
 	switch {
-	case u.Scheme != "http" && u.Scheme != "https" || u.Host == "":
+	case !isHTTP || u.Host == "":
 		return nil, fmt.Errorf("registry url %q: want http://HOST[:PORT] or https://HOST[:PORT]: %w", clean(s),
 			ErrInvalid)
 	case u.User != nil:

@@ -69,23 +69,33 @@ type credentials struct {
 	config authn.AuthConfig
 	// generation counts the changes of config.
 	generation int
-	// loginsStarted counts the logins that were started; accepted is the number of the last successful one with
-	// config.
-	loginsStarted, lastAcceptedLogin int
-	// refusal of config; refusals counts them. The next login is at until, or when config changes, which is
-	// checked at nextLoad.
-	refusal             *Error
-	refusalCount        int
-	nextLogin, nextLoad time.Time
-	// everAccepted reports whether config was ever accepted.
+
+	// loginsStarted counts the logins that were started, and so gives each login a number.
+	loginsStarted int
+	// lastAcceptedLogin is the number of the last successful login with config. It is 0 if there was none, or if
+	// config was refused afterwards.
+	lastAcceptedLogin int
+	// everAccepted is true if config was ever accepted.
 	everAccepted bool
-	// nextProbe and retriedEarly are for a refusal during an outage of Harbor; see checkOutage.
-	nextProbe    time.Time
-	retriedEarly bool
-	// writtenAtLastLogin is what written returned before the last login.
+	// writtenAtLastLogin is the time that passwordWritten returned before the last login.
 	writtenAtLastLogin time.Time
 	// lastDeniedCheck is when a 403 last led to a login with config.
 	lastDeniedCheck time.Time
+
+	// refusal is the error of the last login if that was refused, and nil otherwise.
+	refusal *Error
+	// refusalCount is the number of refusals of config in a row.
+	refusalCount int
+	// nextLogin is when the refused config may be sent again. Changed credentials are sent at once.
+	nextLogin time.Time
+	// nextLoad is the earliest time at which refused credentials are loaded again, to find a change.
+	nextLoad time.Time
+
+	// nextProbe and retriedEarly apply to a refusal during an outage of Harbor (see checkOutage). nextProbe is the
+	// earliest time to check whether the outage is over. retriedEarly is true once the end of an outage has
+	// shortened the wait for the next login.
+	nextProbe    time.Time
+	retriedEarly bool
 }
 
 // newCredentials returns the credentials of cfg. If cfg has no user name, they come from Docker's
@@ -158,11 +168,13 @@ func (c *credentials) ensureLoaded() error {
 // set stores the credentials, and reports whether they replace different ones. For new credentials, it resets
 // the results of earlier logins. c.mu must be held.
 func (c *credentials) set(config authn.AuthConfig) (changed bool) {
-	// A password file that is being written may be empty for a moment.
-	unfinished := c.loaded && config.Password == "" && config.Username != "" &&
-		config.Username == c.config.Username
-	if c.loaded && config == c.config || unfinished {
-		return false
+	if c.loaded {
+		// A password file that is being written may be empty for a moment.
+		isSameUser := config.Username != "" && config.Username == c.config.Username
+		isBeingWritten := isSameUser && config.Password == ""
+		if config == c.config || isBeingWritten {
+			return false
+		}
 	}
 
 	changed = c.loaded
@@ -235,7 +247,11 @@ func (c *credentials) state(afterLogin int) (loginState, error) {
 	}
 
 	anonymous := c.config == authn.AuthConfig{}
-	return loginState{c.generation, c.loginsStarted, anonymous || c.lastAcceptedLogin > afterLogin}, nil
+	return loginState{
+		generation:    c.generation,
+		loginsStarted: c.loginsStarted,
+		accepted:      anonymous || c.lastAcceptedLogin > afterLogin,
+	}, nil
 }
 
 // copyRefusal returns a copy of c.refusal, which must not be nil. c.mu must be held.
@@ -328,9 +344,10 @@ func (c *credentials) needsLoginCheck(state loginState, e *Error) bool {
 	switch {
 	case e.Status == http.StatusUnauthorized:
 		return !e.isUnknownHarborPath()
-	case e.Status != http.StatusForbidden || !e.sentPassword || e.Is(ErrQuota) || e.Is(ErrReadOnly) ||
-		e.Is(ErrProxyCache) || e.Is(ErrImmutable):
+	case e.Status != http.StatusForbidden || !e.sentPassword:
 		return false
+	case e.Is(ErrQuota), e.Is(ErrReadOnly), e.Is(ErrProxyCache), e.Is(ErrImmutable):
+		return false // The 403 has another known cause.
 	case c.generation != state.generation || e.messageHas("expired"):
 		return true
 	case time.Since(c.lastDeniedCheck) < deniedCheckInterval:

@@ -54,8 +54,7 @@ func (c *Client) DeleteTag(ctx context.Context, repo, tag string) error {
 
 	resp, err := c.do(ctx, req)
 	var e *Error
-	if errors.As(err, &e) && !errors.Is(err, ErrReadOnly) &&
-		(errors.Is(err, ErrUnsupported) || e.Status == http.StatusBadRequest && !c.isHarbor) {
+	if errors.As(err, &e) && c.cannotDeleteTags(e) {
 		if c.isHarbor {
 			return c.markDeletionUnsupported(e)
 		}
@@ -67,6 +66,18 @@ func (c *Client) DeleteTag(ctx context.Context, repo, tag string) error {
 
 	closeBody(resp)
 	return nil
+}
+
+// cannotDeleteTags reports whether e, the error of a request to delete a tag, means that the registry does not
+// support that request.
+func (c *Client) cannotDeleteTags(e *Error) bool {
+	if errors.Is(e, ErrReadOnly) {
+		return false
+	}
+	if errors.Is(e, ErrUnsupported) {
+		return true
+	}
+	return e.Status == http.StatusBadRequest && !c.isHarbor
 }
 
 // DeleteManifest deletes a manifest by its digest, together with all its tags.
@@ -113,7 +124,8 @@ func (c *Client) deleteByPlaceholder(ctx context.Context, repo, tag string) erro
 	// After an interrupted deletion, the tag already points to the placeholder.
 	if current.GetDigest() != tagPlaceholder.Digest {
 		if err := c.probeDeletion(ctx, repo); err != nil {
-			if e := new(Error); errors.As(err, &e) {
+			var e *Error
+			if errors.As(err, &e) {
 				// The error may be a cached refusal for another repository.
 				e.Op = string(OpDeleteTag)
 				e.Repository = repo
@@ -153,11 +165,20 @@ func (c *Client) probeDeletion(ctx context.Context, repo string) error {
 	if err == nil {
 		err = c.deleteManifest(ctx, repo, probe.Digest)
 	}
+
 	var e *Error
-	if !errors.As(err, &e) || e.Status/100 != 4 || errors.Is(err, ErrTooMany) || errors.Is(err, ErrReadOnly) ||
-		errors.Is(err, ErrUnauthorized) || errors.Is(err, ErrDenied) {
-		return err // the right may be missing in this repository only
+	if !errors.As(err, &e) || e.Status/100 != 4 {
+		return err
 	}
+
+	// These refusals do not show that the registry can't delete manifests. They may be temporary, or the right may
+	// be missing only in this repository.
+	isTemporary := errors.Is(err, ErrTooMany) || errors.Is(err, ErrReadOnly)
+	lacksRight := errors.Is(err, ErrUnauthorized) || errors.Is(err, ErrDenied)
+	if isTemporary || lacksRight {
+		return err
+	}
+
 	err = c.markDeletionUnsupported(e)
 	refusal := *e
 	c.mu.Lock()

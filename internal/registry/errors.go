@@ -10,70 +10,77 @@ import (
 	"time"
 )
 
+// These are the kinds of errors of this package. Test for them with errors.Is. One error may match several kinds.
 var (
-	// ErrNotFound: the repository, manifest, tag or blob doesn't exist.
+	// ErrNotFound means that the repository, manifest, tag or blob doesn't exist.
 	ErrNotFound = errors.New("not found")
-	// ErrUnauthorized: the registry doesn't accept the credentials.
+	// ErrUnauthorized means that the registry doesn't accept the credentials.
 	ErrUnauthorized = errors.New("unauthorized")
-	// ErrDenied: the credentials lack a right, or a rule of the registry forbids the request.
+	// ErrDenied means that the account lacks a right, or that a rule of the registry forbids the request.
 	ErrDenied = errors.New("denied")
-	// ErrQuota: a quota is exhausted. It is also ErrDenied.
+	// ErrQuota means that a quota is exhausted. If the status is 403, the error also matches ErrDenied.
 	ErrQuota = errors.New("quota exceeded")
-	// ErrImmutable: a rule makes the tag immutable.
+	// ErrImmutable means that a rule of the registry makes the tag immutable.
 	ErrImmutable = errors.New("immutable tag")
-	// ErrReferenced: a manifest can't be deleted, because an index names it.
+	// ErrReferenced means that a manifest can't be deleted, because an index names it.
 	ErrReferenced = errors.New("an index names the manifest")
-	// ErrPullRule: a rule of the registry forbids pulling existing content, such as Harbor's rules against
-	// vulnerable or unsigned images.
+	// ErrPullRule means that a rule of the registry forbids pulling content that exists. Harbor has such rules
+	// for vulnerable and for unsigned images.
 	ErrPullRule = errors.New("pull forbidden by a rule")
-	// ErrReadOnly: the registry is in read-only mode.
+	// ErrReadOnly means that the registry is in read-only mode.
 	ErrReadOnly = errors.New("registry is read-only")
-	// ErrProxyCache: the repository is in a proxy-cache project, into which nothing can be pushed.
+	// ErrProxyCache means that the repository is in a proxy-cache project, into which nothing can be pushed.
 	ErrProxyCache = errors.New("proxy-cache project")
-	// ErrTooMany: the registry limits the rate of requests; see Error.RetryAfter.
+	// ErrTooMany means that the registry limits the rate of requests. See Error.RetryAfter.
 	ErrTooMany = errors.New("too many requests")
-	// ErrBlobUnknown: a manifest names content that the repository lacks; see Error.Missing.
+
+	// ErrBlobUnknown means that a manifest names content that the repository lacks. See Error.Missing.
 	ErrBlobUnknown = errors.New("manifest names unknown content")
-	// ErrForeignLayer: the registry refuses images with foreign layers, because of their URLs or because it
-	// lacks them.
+	// ErrForeignLayer means that the registry refuses images with foreign layers, either because of their URLs
+	// or because it does not have these layers.
 	ErrForeignLayer = errors.New("foreign layers refused")
-	// ErrBuildCache: the registry accepts no index of layers, such as a build cache.
+	// ErrBuildCache means that the registry refuses an index that lists layers, such as a build cache.
 	ErrBuildCache = errors.New("index of layers refused")
-	// ErrDigestAlgorithm: the registry accepts no content with a SHA-512 digest.
+	// ErrDigestAlgorithm means that the registry refuses content with a SHA-512 digest.
 	ErrDigestAlgorithm = errors.New("sha512 digest refused")
-	// ErrUnsupported: the registry, or this package, doesn't support the operation.
+	// ErrUnsupported means that the registry, or this package, doesn't support the operation.
 	ErrUnsupported = errors.New("unsupported")
-	// ErrSchema1: a manifest is in Docker's schema 1, which can't be copied. It is also ErrUnsupported.
+	// ErrSchema1 means that a manifest is in Docker's schema 1, which can't be copied. The error also matches
+	// ErrUnsupported.
 	ErrSchema1 = errors.New("docker schema 1 manifests are not supported")
-	// ErrStorage: the storage to which the registry redirects refuses a request, or fails. It never sees the
-	// credentials, so the error is ErrUnavailable and no other kind, whatever its status.
+
+	// ErrStorage means that the storage to which the registry redirects has refused a request or has failed. The
+	// storage never sees the credentials. So whatever the status is, ErrUnavailable is the only other kind that
+	// the error matches.
 	ErrStorage = errors.New("the registry's storage fails")
-	// ErrUnavailable: the registry can't be reached, hangs, or returns a status of 500 or more.
+	// ErrUnavailable means that the registry can't be reached, hangs, or returns a status of 500 or more.
 	ErrUnavailable = errors.New("registry unavailable")
-	// ErrDiskFull: the disk or the storage of the registry is full. It is also ErrUnavailable.
+	// ErrDiskFull means that the registry's disk or storage is full. The error also matches ErrUnavailable.
 	ErrDiskFull = errors.New("the registry's disk is full")
-	// ErrHangs is the cause of a request that was cancelled because it made no progress. The error is also
+	// ErrHangs means that a request was cancelled because it made no progress. The error also matches
 	// ErrUnavailable.
 	ErrHangs = errors.New("the registry hangs")
-	// ErrNoProject: the repository is in a project of Harbor that doesn't exist, and these credentials may
-	// not create it.
+
+	// ErrNoProject means that the repository's project doesn't exist in Harbor, and that the account may not
+	// create it.
 	ErrNoProject = errors.New("missing project")
-	// ErrNoRepository: the repository doesn't exist, and the registry doesn't create it by a push. It is also
-	// ErrNotFound.
+	// ErrNoRepository means that the repository doesn't exist, and that the registry doesn't create it on a push.
+	// The error also matches ErrNotFound.
 	ErrNoRepository = errors.New("missing repository")
-	// ErrName: the registry can't have a repository with this name.
+	// ErrName means that the registry can't have a repository with this name.
 	ErrName = errors.New("repository name refused")
-	// ErrNameWithoutProject: the repository is in no project, which Harbor requires.
+	// ErrNameWithoutProject means that the repository's name contains no project, which Harbor requires.
 	ErrNameWithoutProject = errors.New("repository name without a project")
-	// ErrProjectName: Harbor can't have a project with this name.
+	// ErrProjectName means that Harbor can't have a project with this name.
 	ErrProjectName = errors.New("project name refused")
-	// ErrTooLarge: the registry, or a proxy in front of it, refuses the size of a request (413).
+
+	// ErrTooLarge means that the registry, or a proxy in front of it, refuses the size of a request (status 413).
 	ErrTooLarge = errors.New("request too large")
-	// ErrDigest: content doesn't match its digest.
+	// ErrDigest means that content doesn't match its digest.
 	ErrDigest = errors.New("digest mismatch")
-	// ErrShadow: Config.MayWrite does not allow to change the repository.
+	// ErrShadow means that Config.MayWrite has forbidden a change of the repository.
 	ErrShadow = errors.New("shadow mode")
-	// ErrInvalid: a response of the registry, some content, or a name is invalid.
+	// ErrInvalid means that a response of the registry, some content, or a name is invalid.
 	ErrInvalid = errors.New("invalid")
 )
 
@@ -175,25 +182,35 @@ func (e *Error) Is(target error) bool {
 
 	switch target {
 	case ErrNotFound:
-		return e.Status == http.StatusNotFound && e.Code != codeManifestBlobUnknown &&
-			e.kind != ErrBlobUnknown && e.kind != ErrBuildCache
+		lacksContent := e.Code == codeManifestBlobUnknown || e.kind == ErrBlobUnknown
+		return e.Status == http.StatusNotFound && !lacksContent && e.kind != ErrBuildCache
 	case ErrUnauthorized:
 		return e.Status == http.StatusUnauthorized && e.kind != ErrNotFound
 	case ErrDenied:
 		return e.Status == http.StatusForbidden
 	case ErrQuota:
-		return e.Status == http.StatusInsufficientStorage ||
-			e.Status == http.StatusForbidden && e.messageHas("exceed the configured upper limit", "quota")
+		if e.Status == http.StatusInsufficientStorage {
+			return true
+		}
+		return e.Status == http.StatusForbidden && e.messageHas("exceed the configured upper limit", "quota")
 	case ErrImmutable:
-		return !e.Is(ErrPullRule) && !e.Is(ErrReferenced) && (e.Status == http.StatusPreconditionFailed ||
-			e.Status/100 == 4 && e.messageHas("immutable"))
+		if e.Is(ErrPullRule) || e.Is(ErrReferenced) {
+			return false
+		}
+		if e.Status == http.StatusPreconditionFailed {
+			return true
+		}
+		return e.Status/100 == 4 && e.messageHas("immutable")
 	case ErrReferenced:
 		return e.Code == codeForeignKey
 	case ErrPullRule:
-		return e.Status == http.StatusPreconditionFailed && (e.isRead || e.Code == codePolicyViolation)
+		if e.Status != http.StatusPreconditionFailed {
+			return false
+		}
+		return e.isRead || e.Code == codePolicyViolation
 	case ErrReadOnly:
-		return (e.Status == http.StatusForbidden || e.Status == http.StatusMethodNotAllowed) &&
-			e.messageHas("read only", "read-only", "readonly")
+		isRefused := e.Status == http.StatusForbidden || e.Status == http.StatusMethodNotAllowed
+		return isRefused && e.messageHas("read only", "read-only", "readonly")
 	case ErrProxyCache:
 		return e.Status/100 == 4 && e.messageHas("proxy project", "proxy cache", "proxy-cache")
 	case ErrTooMany:
@@ -204,10 +221,14 @@ func (e *Error) Is(target error) bool {
 		return e.Code == codeUnsupported || e.Status == http.StatusMethodNotAllowed ||
 			e.Status == http.StatusNotImplemented
 	case ErrUnavailable:
-		return e.Status == 0 && e.cause != nil && e.kind == nil ||
-			e.Status >= 500 && e.kind != ErrForeignLayer || e.Status == http.StatusRequestTimeout
+		hasNoResponse := e.Status == 0 && e.cause != nil && e.kind == nil
+		isServerError := e.Status >= http.StatusInternalServerError && e.kind != ErrForeignLayer
+		return hasNoResponse || isServerError || e.Status == http.StatusRequestTimeout
 	case ErrDiskFull:
-		return e.Status == http.StatusInsufficientStorage || e.Status >= 500 && diskFullPattern.MatchString(e.Message)
+		if e.Status == http.StatusInsufficientStorage {
+			return true
+		}
+		return e.Status >= http.StatusInternalServerError && diskFullPattern.MatchString(e.Message)
 	case ErrName:
 		return e.Code == codeNameInvalid
 	case ErrTooLarge:
@@ -224,10 +245,10 @@ const (
 	codeBlobUploadInvalid   = "BLOB_UPLOAD_INVALID"
 	codeBlobUploadUnknown   = "BLOB_UPLOAD_UNKNOWN"
 	codeDigestInvalid       = "DIGEST_INVALID"
-	codeForeignKey          = "VIOLATE_FOREIGN_KEY_CONSTRAINT" // Harbor's own
+	codeForeignKey          = "VIOLATE_FOREIGN_KEY_CONSTRAINT" // Only Harbor uses this code.
 	codeManifestBlobUnknown = "MANIFEST_BLOB_UNKNOWN"
 	codeNameInvalid         = "NAME_INVALID"
-	codePolicyViolation     = "PROJECTPOLICYVIOLATION" // Harbor's own
+	codePolicyViolation     = "PROJECTPOLICYVIOLATION" // Only Harbor uses this code.
 	codeUnknown             = "UNKNOWN"
 	codeUnsupported         = "UNSUPPORTED"
 )
