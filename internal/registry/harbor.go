@@ -13,14 +13,15 @@ import (
 	"strings"
 )
 
+// harborAPI is the path prefix of Harbor's own API, which exists beside the registry API at /v2/.
 const harborAPI = "/api/v2.0"
 
 // harborProjectName is the format of project names in Harbor 2.
 var harborProjectName = regexp.MustCompile(`^[a-z0-9]+(?:[._-][a-z0-9]+)*$`)
 
-// EnsureRepository creates the Harbor project that a push into repo needs, with the settings of
-// Config.NewProject. In other registries it does nothing. A project that was found is not checked again until
-// a push fails.
+// EnsureRepository creates the Harbor project that a push into repo needs, with the settings from
+// Config.NewProject. For other registries it does nothing. Once a project is known to exist, it is not checked
+// again until a push fails.
 func (c *Client) EnsureRepository(ctx context.Context, repo string) error {
 	if err := checkRepository(repo); err != nil {
 		return err
@@ -32,17 +33,20 @@ func (c *Client) EnsureRepository(ctx context.Context, repo string) error {
 	if err != nil {
 		return err
 	}
+
 	unlock, err := c.projectLocks.lock(ctx, project)
 	if err != nil {
 		return fmt.Errorf("make project %s: %w", project, err)
 	}
 	defer unlock()
+
 	c.mu.Lock()
 	knownToExist := c.existingProjects[project]
 	c.mu.Unlock()
 	if knownToExist {
 		return nil
 	}
+
 	exists, err := c.projectExists(ctx, repo, project)
 	if err != nil {
 		return err
@@ -53,13 +57,15 @@ func (c *Client) EnsureRepository(ctx context.Context, repo string) error {
 		}
 		c.auth.forgetTokens()
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.existingProjects[project] = true
 	return nil
 }
 
-// splitProject splits the name of a repository in the registry into the project and the name in it.
+// splitProject splits a repository's name in the registry into the Harbor project and the name within the
+// project. It returns ErrNameWithoutProject if the name has only one part.
 func (c *Client) splitProject(repo string) (project, name string, err error) {
 	project, name, ok := strings.Cut(c.nameInRegistry(repo), "/")
 	if !ok {
@@ -78,7 +84,7 @@ func (c *Client) splitProject(repo string) (project, name string, err error) {
 type Quota struct {
 	Project string
 	Used    int64
-	// Limit is negative if there is none.
+	// Limit is negative if the project's storage is unlimited.
 	Limit int64
 }
 
@@ -95,6 +101,7 @@ func (c *Client) Quota(ctx context.Context, repo string) (Quota, error) {
 	if err != nil {
 		return Quota{}, err
 	}
+
 	req := call{
 		op:     OpReadQuota,
 		repo:   repo,
@@ -110,6 +117,7 @@ func (c *Client) Quota(ctx context.Context, repo string) (Quota, error) {
 	if summary.Quota == nil { // Harbor omits what the account may not read
 		return Quota{}, fmt.Errorf("quota of project %s: %w", project, ErrDenied)
 	}
+
 	quota := Quota{Project: project, Used: summary.Quota.Used["storage"], Limit: -1}
 	if limit, limited := summary.Quota.Hard["storage"]; limited {
 		quota.Limit = limit
@@ -117,6 +125,7 @@ func (c *Client) Quota(ctx context.Context, repo string) (Quota, error) {
 	return quota, nil
 }
 
+// projectExists asks Harbor whether the project exists. repo is the repository that needs the project.
 func (c *Client) projectExists(ctx context.Context, repo, project string) (bool, error) {
 	resp, err := c.do(ctx, call{
 		op:         OpFindProject,
@@ -133,6 +142,7 @@ func (c *Client) projectExists(ctx context.Context, repo, project string) (bool,
 	return resp.StatusCode == http.StatusOK, nil
 }
 
+// createProject creates the Harbor project for repo. It also succeeds if the project already exists.
 func (c *Client) createProject(ctx context.Context, repo, project string) error {
 	settings, err := c.newProjectBody(ctx, repo, project)
 	if err != nil {
@@ -142,6 +152,7 @@ func (c *Client) createProject(ctx context.Context, repo, project string) error 
 	if err != nil {
 		return err
 	}
+
 	resp, err := c.do(ctx, call{
 		op:         OpCreateProject,
 		repo:       repo,
@@ -169,27 +180,31 @@ func (c *Client) createProject(ctx context.Context, repo, project string) error 
 	if err != nil {
 		return err
 	}
+
 	closeBody(resp)
 	c.log.Info("created a project", "repository", project)
 	return nil
 }
 
-// errNoProject marks a refusal because the project doesn't exist.
+// errNoProject marks a request that was refused because its Harbor project doesn't exist.
 var errNoProject = fmt.Errorf("%w: %w", ErrNoProject, ErrNotFound)
 
-// isUnknownHarborPath reports whether Harbor does not know the path of a request, such as that of the referrers API before
-// version 2.8. It answers with 401 then, before it looks at the credentials.
+// isUnknownHarborPath reports whether Harbor has refused a request because it does not serve that path, as
+// with the referrers API before version 2.8. Harbor answers such a request with 401 before it looks at the
+// credentials.
 func (e *Error) isUnknownHarborPath() bool {
 	return e.Status == http.StatusUnauthorized && !e.hasChallenge && e.messageHas("un-recognized request")
 }
 
-// checkMissingProject finds out whether a 401 of Harbor means that the project doesn't exist: Harbor reports that
-// with 401 and no challenge. If the project exists, it was created in the meantime, and the request may
-// succeed when repeated.
+// checkMissingProject finds out whether a request failed with e because its project doesn't exist. Harbor
+// reports a missing project with a 401 that has no challenge. If the project is missing, checkMissingProject
+// marks e with errNoProject. If the project exists, it was created in the meantime, and the result is true
+// because the request may succeed when it is repeated.
 func (c *Client) checkMissingProject(ctx context.Context, req call, e *Error) (retry bool) {
 	if !c.isHarbor || req.basicAuth || req.repo == "" || e.Status != http.StatusUnauthorized || e.hasChallenge {
 		return false
 	}
+
 	project, _, err := c.splitProject(req.repo)
 	if err != nil {
 		return false
@@ -198,14 +213,17 @@ func (c *Client) checkMissingProject(ctx context.Context, req call, e *Error) (r
 	if err != nil {
 		return false
 	}
+
 	// Tokens issued before the project was created have no rights in it.
 	c.auth.forgetTokens()
 	if exists {
 		return true
 	}
+
 	c.mu.Lock()
 	delete(c.existingProjects, project)
 	c.mu.Unlock()
+
 	e.kind = ErrNotFound
 	e.cause = errNoProject
 	if e.Message == "" {
@@ -214,26 +232,29 @@ func (c *Client) checkMissingProject(ctx context.Context, req call, e *Error) (r
 	return false
 }
 
-// withProject runs f, and repeats it after creating the project if that was missing.
+// withProject calls f. If f fails because the repository's Harbor project is missing, withProject creates the
+// project and calls f once more.
 func (c *Client) withProject(ctx context.Context, repo string, f func() error) error {
 	err := f()
 	if !errors.Is(err, errNoProject) {
 		return err
 	}
+
 	if err := c.EnsureRepository(ctx, repo); err != nil {
 		return err
 	}
 	return f()
 }
 
-// harborRepositories lists repositories with Harbor's API. The API shows an anonymous view for wrong
-// credentials, so these are checked first.
+// harborRepositories lists repositories with Harbor's API. It checks the credentials first, because the API
+// does not refuse wrong credentials: it answers as it does for an anonymous user.
 func (c *Client) harborRepositories(ctx context.Context) iter.Seq2[string, error] {
 	return func(yield func(string, error) bool) {
 		if err := c.Ping(ctx); err != nil {
 			yield("", err)
 			return
 		}
+
 		type entry struct {
 			Name string `json:"name"`
 		}
@@ -246,12 +267,14 @@ func (c *Client) harborRepositories(ctx context.Context) iter.Seq2[string, error
 	}
 }
 
-// harborArtifact resolves a tag or digest with Harbor's API. It needs the right to read artifacts.
+// harborArtifact resolves a tag or a digest with Harbor's API. The descriptor has no size. The account needs
+// the right to read artifacts.
 func (c *Client) harborArtifact(ctx context.Context, repo, reference string) (*Descriptor, error) {
 	path, err := c.harborArtifactPath(repo, reference)
 	if err != nil {
 		return nil, err
 	}
+
 	req := call{
 		op:         OpLookUp,
 		repo:       repo,
@@ -266,6 +289,7 @@ func (c *Client) harborArtifact(ctx context.Context, repo, reference string) (*D
 		return nil, err
 	}
 	defer closeBody(resp)
+
 	var artifact struct {
 		Digest    string `json:"digest"`
 		MediaType string `json:"manifest_media_type"`
@@ -273,12 +297,15 @@ func (c *Client) harborArtifact(ctx context.Context, repo, reference string) (*D
 	if err := c.decodeJSON(ctx, req, resp, &artifact); err != nil {
 		return nil, err
 	}
+
 	if !ValidDigest(artifact.Digest) {
 		return nil, req.invalidResponse(resp, "the answer has no digest")
 	}
 	return &Descriptor{MediaType: artifact.MediaType, Digest: artifact.Digest}, nil
 }
 
+// harborArtifactPath returns the path of an artifact in Harbor's API. reference is a tag or a digest. If it is
+// empty, the result is the path of the repository's list of artifacts, followed by a slash.
 func (c *Client) harborArtifactPath(repo, reference string) (string, error) {
 	project, name, err := c.splitProject(repo)
 	// The name is escaped twice, in case a proxy unescapes it once.

@@ -6,6 +6,8 @@ import "net/http"
 // Harbor refuses these credentials, the transport does not send them.
 func (c *Client) HarborAPI() http.RoundTripper { return harborTransport{c} }
 
+// harborTransport is the transport that HarborAPI returns. It asks Config.MayWrite before a request that
+// changes something, and sends every request to the client's registry.
 type harborTransport struct{ client *Client }
 
 func (t harborTransport) RoundTrip(req *http.Request) (*http.Response, error) {
@@ -14,6 +16,7 @@ func (t harborTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 	defer done()
+
 	rt, err := t.client.auth.basicTransport()
 	if err != nil {
 		return nil, err

@@ -8,10 +8,11 @@ import (
 	"time"
 )
 
-// Dates asks a Harbor when its content came. All times are those of Harbor's clock.
+// Dates reads from a Harbor when its repositories were created and its tags were pushed. All times come from
+// Harbor's clock.
 type Dates struct{ client *Client }
 
-// DatesOf returns the dates of a client's registry. It returns nil if that is not a Harbor.
+// DatesOf returns the Dates for a client's registry. It returns nil if the registry is not a Harbor.
 func DatesOf(c *Client) *Dates {
 	if !c.isHarbor {
 		return nil
@@ -19,7 +20,8 @@ func DatesOf(c *Client) *Dates {
 	return &Dates{c}
 }
 
-// Now returns Harbor's time, in whole seconds. It needs no account, and any answer will do.
+// Now returns the current time of Harbor's clock, in whole seconds. It reads the Date header of a response, so
+// it needs no account and accepts any status.
 func (d *Dates) Now(ctx context.Context) (time.Time, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -39,13 +41,14 @@ func (d *Dates) Now(ctx context.Context) (time.Time, error) {
 	return now, nil
 }
 
-// Created returns when a repository got its first image. Each account that sees the repository may ask for that. The
-// time is zero if Harbor does not list the repository for this account.
+// Created returns when a repository got its first image. Every account that can see the repository may read
+// that time. The time is zero if Harbor does not list the repository for this account.
 func (d *Dates) Created(ctx context.Context, repo string) (time.Time, error) {
 	type repository struct {
 		Name    string    `json:"name"`
 		Created time.Time `json:"creation_time"`
 	}
+
 	name := d.client.nameInRegistry(repo)
 	req := call{op: OpListRepositories, path: harborAPI + "/repositories"}
 	for r, err := range apiPages[repository](ctx, d.client, req, url.Values{"q": {"name=" + name}}) {
@@ -59,21 +62,25 @@ func (d *Dates) Created(ctx context.Context, repo string) (time.Time, error) {
 	return time.Time{}, nil
 }
 
-// PushedTag is a tag with the time at which it was made to show its digest.
+// PushedTag is a tag, the digest to which it points, and the time at which it was set to that digest.
 type PushedTag struct {
 	Tag    string
 	Digest string
 	At     time.Time
 }
 
-// PushedAfter returns the tags of a repository that were pushed after a time. The account must be allowed to list
-// artifacts. Harbor does not list the tags of signatures. A new tag of an earlier image is found only if that image is
-// among the hundred newest, so that a repository without new images costs one request.
+// PushedAfter returns the tags of a repository that were pushed after the given time. The account must be
+// allowed to list artifacts. The tags of signatures are missing, because Harbor does not list them.
+//
+// It reads the artifacts from the newest to the oldest, and stops after the first page that ends with an older
+// artifact. So a repository without new images costs only one request. In return, a new tag of an older image
+// is certain to be found only if that image is among the hundred newest.
 func (d *Dates) PushedAfter(ctx context.Context, repo string, after time.Time) ([]PushedTag, error) {
 	path, err := d.client.harborArtifactPath(repo, "")
 	if err != nil {
 		return nil, err
 	}
+
 	type artifact struct {
 		Digest string    `json:"digest"`
 		Pushed time.Time `json:"push_time"`
@@ -82,6 +89,7 @@ func (d *Dates) PushedAfter(ctx context.Context, repo string, after time.Time) (
 			Pushed time.Time `json:"push_time"`
 		} `json:"tags"`
 	}
+
 	req := call{op: OpListTags, repo: repo, path: path[:len(path)-len("/")]}
 	query := url.Values{
 		"q":        {"tags=*"},

@@ -11,16 +11,17 @@ import (
 	"github.com/fanout-io/fanout/internal/names/harborversion"
 )
 
-// Harbor's own API lists a hundred repositories, or a hundred artifacts with their tags, at once. It reads
-// Harbor's database. So it shows every push, tag and deletion, whoever made it, but not whether the storage
-// beneath still has the content.
+// One request to Harbor's own API lists a hundred repositories, or a hundred artifacts with their tags. These
+// lists come from Harbor's database. So they reflect every push, tag and deletion, whoever made it. But they
+// do not show whether Harbor's storage still has the content.
 
-// RepositoryStates returns an opaque text for each repository of a Harbor. The text changes whenever a tag or
-// an artifact in that repository changes, including signatures. It also changes after a pull, because Harbor
-// counts pulls. Callers only compare it with an earlier text, so clocks don't matter. A repository that moves
-// between two pages of the list may be missing.
+// RepositoryStates returns an opaque state for each repository of a Harbor, by the repository's name in the
+// registry. The state changes whenever a tag or an artifact in that repository changes, including signatures.
+// It also changes after a pull, because Harbor counts pulls. Callers only compare a state with an earlier one,
+// so clocks don't matter. A repository may be missing if it moves from one page of the list to another during
+// the call.
 //
-// ErrUnsupported means that this registry does not show all changes in its list.
+// It returns ErrUnsupported if the registry is not a Harbor, or if its list does not reflect all changes.
 func (c *Client) RepositoryStates(ctx context.Context) (map[string]string, error) {
 	if !c.isHarbor {
 		return nil, fmt.Errorf("list what changed: %w", ErrUnsupported)
@@ -28,12 +29,14 @@ func (c *Client) RepositoryStates(ctx context.Context) (map[string]string, error
 	if err := c.checkTracksChanges(ctx); err != nil {
 		return nil, err
 	}
+
 	type entry struct {
 		ID        int64  `json:"id"`
 		Name      string `json:"name"`
 		Updated   string `json:"update_time"`
 		Artifacts int64  `json:"artifact_count"`
 	}
+
 	states := map[string]string{}
 	req := call{op: OpListRepositories, path: harborAPI + "/repositories"}
 	for r, err := range apiPages[entry](ctx, c, req, url.Values{"sort": {"repository_id"}}) {
@@ -45,19 +48,22 @@ func (c *Client) RepositoryStates(ctx context.Context) (map[string]string, error
 	return states, nil
 }
 
-// RecentRepository is a repository of a Harbor. Its value changes like the text of RepositoryStates.
+// RecentRepository is an entry in Harbor's list of repositories. Like a state from RepositoryStates, the value
+// changes when the repository changes or is pulled from.
 type RecentRepository struct {
 	Name    string `json:"name"`
 	Updated string `json:"update_time"`
 	Pulls   int64  `json:"pull_count"`
 }
 
-// RecentRepositories returns the repositories of a Harbor that changed or were pulled last, with one request. It
-// shows changes only where RepositoryStates is supported.
+// RecentRepositories returns the repositories of a Harbor that were most recently changed or pulled from. It
+// sends one request, so it returns at most a hundred. The result reflects changes only in a Harbor that
+// supports RepositoryStates.
 func (c *Client) RecentRepositories(ctx context.Context) (list []RecentRepository, err error) {
 	if !c.isHarbor {
 		return nil, fmt.Errorf("list what changed: %w", ErrUnsupported)
 	}
+
 	req := call{op: OpListRepositories, path: harborAPI + "/repositories"}
 	for r, err := range apiPages[RecentRepository](ctx, c, req, url.Values{"sort": {"-update_time"}}) {
 		if err != nil {
@@ -71,9 +77,9 @@ func (c *Client) RecentRepositories(ctx context.Context) (list []RecentRepositor
 	return list, nil
 }
 
-// checkTracksChanges returns ErrUnsupported for a Harbor that is too old for RepositoryStates. Harbor tells
-// its version only to accounts that it knows. So this also finds wrong credentials, for which Harbor would
-// list nothing but public repositories.
+// checkTracksChanges returns ErrUnsupported if the Harbor is too old for RepositoryStates. Harbor reveals its
+// version only to accounts that have logged in. So this check also detects wrong credentials, for which Harbor
+// would list only the public repositories.
 func (c *Client) checkTracksChanges(ctx context.Context) error {
 	var info struct {
 		Version string `json:"harbor_version"`
@@ -81,17 +87,22 @@ func (c *Client) checkTracksChanges(ctx context.Context) error {
 	if err := c.getJSON(ctx, call{op: OpListRepositories, path: harborAPI + "/systeminfo"}, &info); err != nil {
 		return err
 	}
-	// Earlier versions renew the update_time of a repository for pulls and descriptions only, and not when a tag or an
-	// artifact is created, moved or deleted.
+
+	// Before version 2.15.2, Harbor changes the update_time of a repository only for pulls and descriptions,
+	// and not when a tag or an artifact is created, moved or deleted.
 	if !harborversion.Known(info.Version) || harborversion.Before(info.Version, 2, 15, 2) {
 		return fmt.Errorf("list what changed: Harbor has version %q: %w", c.clean(info.Version), ErrUnsupported)
 	}
 	return nil
 }
 
-// TagDigests returns the tags of a repository with the digest that each shows. An empty digest means that only
-// a request for that tag can tell: the registry is not a Harbor, or the account may not list artifacts, or the
-// tag is that of a signature, which Harbor does not list, or it moved at this moment.
+// TagDigests returns the tags of a repository, each with the digest to which it points. An empty digest means
+// that the caller must resolve that tag itself. This happens if
+//
+//   - the registry is not a Harbor,
+//   - the account may not list artifacts,
+//   - the tag belongs to a signature, which Harbor does not list, or
+//   - the tag has moved during the call.
 func (c *Client) TagDigests(ctx context.Context, repo string) (map[string]string, error) {
 	tags := map[string]string{}
 	for tag, err := range c.Tags(ctx, repo) {
@@ -103,6 +114,7 @@ func (c *Client) TagDigests(ctx context.Context, repo string) (map[string]string
 	if !c.isHarbor || len(tags) == 0 {
 		return tags, nil
 	}
+
 	path, err := c.harborArtifactPath(repo, "")
 	if err != nil {
 		return nil, err
@@ -113,6 +125,7 @@ func (c *Client) TagDigests(ctx context.Context, repo string) (map[string]string
 			Name string `json:"name"`
 		} `json:"tags"`
 	}
+
 	query := url.Values{
 		"q":                  {"tags=*"},
 		"sort":               {"id"},
@@ -121,6 +134,7 @@ func (c *Client) TagDigests(ctx context.Context, repo string) (map[string]string
 		"with_scan_overview": {"false"},
 	}
 	req := call{op: OpListTags, repo: repo, path: path[:len(path)-len("/")]}
+
 	var moved []string
 	for artifact, err := range apiPages[entry](ctx, c, req, query) {
 		if err != nil {
@@ -135,18 +149,22 @@ func (c *Client) TagDigests(ctx context.Context, repo string) (map[string]string
 			}
 		}
 	}
+
+	// A tag that was listed with two digests has moved during the listing, so its digest is unknown.
 	for _, tag := range moved {
 		tags[tag] = ""
 	}
 	return tags, nil
 }
 
-// apiPages lists the entries of all pages of a list in Harbor's API. An error ends the list.
+// apiPages yields the entries of all pages of a list in Harbor's API. req.path is the path of the list,
+// without a query. An error ends the list.
 func apiPages[T any](ctx context.Context, c *Client, req call, query url.Values) iter.Seq2[T, error] {
 	req.method = http.MethodGet
 	req.basicAuth = true
 	req.okStatuses = []int{http.StatusOK}
 	path := req.path
+
 	return func(yield func(T, error) bool) {
 		var zero T
 		query.Set("page_size", strconv.Itoa(harborPageSize))
@@ -162,6 +180,7 @@ func apiPages[T any](ctx context.Context, c *Client, req call, query url.Values)
 				yield(zero, err)
 				return
 			}
+
 			for _, entry := range page {
 				if !yield(entry, nil) {
 					return
@@ -171,6 +190,7 @@ func apiPages[T any](ctx context.Context, c *Client, req call, query url.Values)
 				return
 			}
 		}
+
 		yield(zero, req.invalidResponse(nil, fmt.Sprintf("its list has more than %d pages", maxPages)))
 	}
 }

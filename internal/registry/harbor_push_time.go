@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// PushTime returns when a tag was made to show a digest. Only Harbor tells that, and only to an account that may read
-// artifacts. The time is zero for other registries, and if the tag shows another digest.
+// PushTime returns when a tag was set to a digest. Only Harbor reports that time, and only to an account that
+// may read artifacts. The time is zero for other registries, and also if the tag points to another digest.
 func (c *Client) PushTime(ctx context.Context, repo, tag, digest string) (time.Time, error) {
 	if !c.isHarbor {
 		return time.Time{}, nil
@@ -15,6 +15,7 @@ func (c *Client) PushTime(ctx context.Context, repo, tag, digest string) (time.T
 	if err != nil {
 		return time.Time{}, err
 	}
+
 	req := call{op: OpLookUp, repo: repo, ref: tag, path: path + "?with_tag=true"}
 	var artifact struct {
 		Tags []struct {
@@ -25,6 +26,7 @@ func (c *Client) PushTime(ctx context.Context, repo, tag, digest string) (time.T
 	if err := c.getJSON(ctx, req, &artifact); err != nil {
 		return time.Time{}, err
 	}
+
 	for _, t := range artifact.Tags {
 		if t.Name == tag {
 			return t.Pushed, nil

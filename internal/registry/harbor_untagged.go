@@ -8,8 +8,9 @@ import (
 	"time"
 )
 
-// Untagged returns the digests of the artifacts without a tag in a repository, each with the time of its push. Harbor
-// leaves out the parts of an index, and referrers. Other registries can't list them: the error is ErrUnsupported.
+// Untagged returns the digests of a repository's artifacts that have no tag, each with the time of its push.
+// Harbor leaves out referrers and the manifests that belong to an index. Only Harbor can list such artifacts,
+// so Untagged returns ErrUnsupported for other registries.
 func (c *Client) Untagged(ctx context.Context, repo string) (map[string]time.Time, error) {
 	if !c.isHarbor {
 		return nil, fmt.Errorf("list artifacts without a tag: %w", ErrUnsupported)
@@ -18,6 +19,7 @@ func (c *Client) Untagged(ctx context.Context, repo string) (map[string]time.Tim
 	if err != nil {
 		return nil, err
 	}
+
 	type entry struct {
 		Digest string     `json:"digest"`
 		Pushed time.Time  `json:"push_time"`

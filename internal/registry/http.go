@@ -15,30 +15,35 @@ import (
 	"github.com/fanout-io/fanout/internal/transport/redial"
 )
 
-// outbound is the innermost transport: every request to the registry, its token service and the targets of
-// its redirects passes through it. It sets the exact User-Agent, never sends Expect, restores the body of a
-// repeated request, and cancels requests that make no progress.
+// outbound is the client's innermost transport. Every request to the registry, to its token service and to the
+// targets of its redirects passes through it. It sets the exact User-Agent, removes the Expect header, gives a
+// repeated request a fresh body, and cancels requests that make no progress.
 type outbound struct {
-	inner                       http.RoundTripper
-	userAgent                   string
+	inner     http.RoundTripper
+	userAgent string
+	// host and scheme are the configured address of the registry.
 	host, scheme                string
 	headerTimeout, stallTimeout time.Duration
 }
 
-// requestTrace carries what the auth transport doesn't pass on.
+// requestTrace carries values between Client.send and outbound in the request's context, because the
+// authenticating transport between them does not pass these values on.
 type requestTrace struct {
-	// extraTimeout is the additional time that the response may take.
+	// extraTimeout is the time that the response may take in addition to the header timeout.
 	extraTimeout time.Duration
-	// retryAfter of the last response other than success.
+	// retryAfter is the Retry-After of the last response with an error status.
 	retryAfter time.Duration
 }
 
+// traceKey is the context key of a *requestTrace.
 type traceKey struct{}
 
+// newTransport returns cfg.Transport if that is set, and otherwise a transport with the TLS settings of cfg.
 func newTransport(cfg Config) (http.RoundTripper, error) {
 	if cfg.Transport != nil {
 		return cfg.Transport, nil
 	}
+
 	conf := &tls.Config{MinVersion: tls.VersionTLS12, InsecureSkipVerify: cfg.InsecureSkipVerify}
 	if cfg.CAFile != "" {
 		pool, err := files.ReadCertPool(cfg.CAFile)
@@ -50,19 +55,22 @@ func newTransport(cfg Config) (http.RoundTripper, error) {
 		}
 		conf.RootCAs = pool
 	}
+
 	return redial.New(cfg.Env, conf, ForBlobs), nil
 }
 
-// ForBlobs sets up connections for many requests at once.
+// ForBlobs configures a transport for transferring blobs with many concurrent requests.
 func ForBlobs(t *http.Transport) {
-	// A fill has hundreds of small requests at once. Their connections must be kept, or most requests open one. Large
-	// buffers would not help: a body bypasses them.
+	// Filling an empty registry takes hundreds of small requests at once. Their connections must be kept, or
+	// most requests would open a new one. Larger buffers would not help, because a body bypasses them.
 	t.MaxIdleConns = 512
 	t.MaxIdleConnsPerHost = 512
-	// A blob is stored as received; a compressed response would have another digest.
+
+	// A blob is stored as it is received, and a compressed response would have another digest.
 	t.DisableCompression = true
 }
 
+// RoundTrip implements http.RoundTripper.
 func (o *outbound) RoundTrip(original *http.Request) (*http.Response, error) {
 	trace, _ := original.Context().Value(traceKey{}).(*requestTrace)
 	headerTimeout := o.headerTimeout
@@ -71,13 +79,15 @@ func (o *outbound) RoundTrip(original *http.Request) (*http.Response, error) {
 	}
 	ctx, cancel := context.WithCancelCause(original.Context())
 	dog := &watchdog{cancel: cancel, stallTimeout: o.stallTimeout, headerTimeout: headerTimeout}
+
 	req := original.Clone(ctx)
 	req.Header.Set("User-Agent", o.userAgent)
 	req.Header.Del("Expect")
 	if req.URL.Host == o.host {
-		// The auth transport's handshake always tries https first.
+		// go-containerregistry always tries https first when it asks for the challenge.
 		req.URL.Scheme = o.scheme
 	}
+
 	if original.GetBody != nil && original.ContentLength > 0 {
 		body, err := original.GetBody()
 		if err != nil {
@@ -86,6 +96,7 @@ func (o *outbound) RoundTrip(original *http.Request) (*http.Response, error) {
 		}
 		req.Body = &requestBody{ReadCloser: body, watchdog: dog}
 	}
+
 	dog.timer = time.AfterFunc(headerTimeout, dog.fire)
 	resp, err := o.inner.RoundTrip(req)
 	dog.stopSendTimer()
@@ -93,6 +104,7 @@ func (o *outbound) RoundTrip(original *http.Request) (*http.Response, error) {
 		cancel(nil)
 		return nil, dog.explainError(err)
 	}
+
 	if trace != nil && resp.StatusCode >= 400 {
 		trace.retryAfter = retryAfter(resp.Header)
 	}
@@ -101,24 +113,29 @@ func (o *outbound) RoundTrip(original *http.Request) (*http.Response, error) {
 	return resp, nil
 }
 
-// watchdog cancels a request that makes no progress: for the stall time while a body is sent or read, and for
-// the header time after it was sent. There is no limit on the whole request, since a blob may have any size.
+// watchdog cancels a request that makes no progress. While a body is sent or read, each step may take
+// stallTimeout. After the request was sent, the response must begin within headerTimeout. There is no limit
+// for the whole request, because a blob may have any size.
 type watchdog struct {
 	cancel                      context.CancelCauseFunc
 	stallTimeout, headerTimeout time.Duration
-	fired                       atomic.Bool
+	// fired is true once the watchdog has cancelled the request.
+	fired atomic.Bool
 
-	mu       sync.Mutex
-	timer    *time.Timer
+	mu    sync.Mutex
+	timer *time.Timer
+	// answered is true once the wait for the response has ended.
 	answered bool
 }
 
+// fire cancels the request. The timer calls it.
 func (w *watchdog) fire() {
 	w.fired.Store(true)
 	w.cancel(context.DeadlineExceeded)
 }
 
-// stopSendTimer stops the timer for sending; a body that is still being sent has no effect on it afterwards.
+// stopSendTimer stops the timer when the wait for the response has ended. The transport may still be sending
+// the request's body, but that no longer restarts the timer.
 func (w *watchdog) stopSendTimer() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -126,6 +143,7 @@ func (w *watchdog) stopSendTimer() {
 	w.timer.Stop()
 }
 
+// resetSendTimer restarts the timer with the duration d, unless the wait for the response has ended.
 func (w *watchdog) resetSendTimer(d time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -134,6 +152,7 @@ func (w *watchdog) resetSendTimer(d time.Duration) {
 	}
 }
 
+// explainError returns ErrHangs in place of err if the watchdog has cancelled the request.
 func (w *watchdog) explainError(err error) error {
 	if err != nil && err != io.EOF && w.fired.Load() {
 		return ErrHangs
@@ -141,7 +160,7 @@ func (w *watchdog) explainError(err error) error {
 	return err
 }
 
-// requestBody is the body of a request.
+// requestBody is the body of a request. It restarts the watchdog's timer whenever the transport reads from it.
 type requestBody struct {
 	io.ReadCloser
 	watchdog *watchdog
@@ -161,14 +180,15 @@ func (b *requestBody) Close() error {
 	return b.ReadCloser.Close()
 }
 
-// responseBody is the body of a response.
+// responseBody is the body of a response. It lets the watchdog limit the duration of each read.
 type responseBody struct {
 	io.ReadCloser
 	watchdog *watchdog
 }
 
 func (b *responseBody) Read(p []byte) (int, error) {
-	// Between reads the reader is slow, not the registry.
+	// The timer runs only during a read. A delay between two reads is caused by the caller, not by the
+	// registry.
 	b.watchdog.timer.Reset(b.watchdog.stallTimeout)
 	n, err := b.ReadCloser.Read(p)
 	b.watchdog.timer.Stop()

@@ -9,18 +9,18 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
 )
 
-// Identity is what a registry reveals about itself without a login.
+// Identity describes a registry, as far as that is possible without a login.
 type Identity struct {
 	// Type is TypeHarbor or TypeOCI.
 	Type string
-	// Login reports whether the registry wants credentials.
+	// Login is true if the registry asks for credentials.
 	Login bool
 }
 
-// errNoRegistry means that something else answers.
+// errNoRegistry means that the server at the configured address is not a registry.
 var errNoRegistry = errors.New("this is not the address of a registry")
 
-// Identify asks the registry what it is. It sends no credentials.
+// Identify finds out the type of the registry, and whether it asks for a login. It sends no credentials.
 func (c *Client) Identify(ctx context.Context) (Identity, error) {
 	detector := &webPageDetector{inner: noRedirects{c.auth.outbound, &c.auth.creds.secrets}}
 	challenge, err := transport.Ping(ctx, c.auth.registry, detector)
@@ -36,6 +36,7 @@ func (c *Client) Identify(ctx context.Context) (Identity, error) {
 	case err != nil:
 		return Identity{}, c.requestError(ctx, call{op: OpPing}, &requestTrace{}, err)
 	}
+
 	id := Identity{Type: TypeOCI, Login: challenge.Scheme != ""}
 	if c.auth.isHarbor(challenge) {
 		id.Type = TypeHarbor
@@ -43,7 +44,8 @@ func (c *Client) Identify(ctx context.Context) (Identity, error) {
 	return id, nil
 }
 
-// webPageDetector notes whether an answer is a web page. It is safe for concurrent use.
+// webPageDetector is a transport that records whether any response was a web page. It is safe for concurrent
+// use.
 type webPageDetector struct {
 	inner      http.RoundTripper
 	sawWebPage atomic.Bool

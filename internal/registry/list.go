@@ -12,9 +12,11 @@ import (
 )
 
 const (
-	pageSize       = 500
+	// pageSize is the number of names that the client asks for in one page of tags or repositories.
+	pageSize = 500
+	// harborPageSize is the number of entries in one page of Harbor's API.
 	harborPageSize = 100
-	// maxPages bounds a list, in case the pages of a registry form a cycle.
+	// maxPages limits the length of a list, in case the pages of a registry form a cycle.
 	maxPages = 20_000
 )
 
@@ -39,8 +41,9 @@ func (c *Client) Repositories(ctx context.Context) iter.Seq2[string, error] {
 	}
 }
 
+// catalog lists the repositories with the registry API's /v2/_catalog.
 func (c *Client) catalog(ctx context.Context) iter.Seq2[string, error] {
-	// Harbor accepts only basic credentials here.
+	// Harbor accepts no token for this request, only basic authentication.
 	req := call{
 		op:        OpListRepositories,
 		method:    http.MethodGet,
@@ -51,11 +54,13 @@ func (c *Client) catalog(ctx context.Context) iter.Seq2[string, error] {
 	return c.listNames(ctx, req, ValidRepository, "repositories")
 }
 
-// Tags lists the tags of a repository; ErrNotFound if the repository doesn't exist. An error ends the list.
+// Tags lists the tags of a repository. It yields ErrNotFound if the repository doesn't exist. An error ends
+// the list.
 func (c *Client) Tags(ctx context.Context, repo string) iter.Seq2[string, error] {
 	if err := checkRepository(repo); err != nil {
 		return func(yield func(string, error) bool) { yield("", err) }
 	}
+
 	req := call{
 		op:     OpListTags,
 		repo:   repo,
@@ -66,11 +71,13 @@ func (c *Client) Tags(ctx context.Context, repo string) iter.Seq2[string, error]
 	return c.listNames(ctx, req, ValidTag, "tags")
 }
 
-// listNames lists the valid names in a field of all pages of a list.
+// listNames yields the names on all pages of a list in the registry API. field is the JSON field that contains
+// the names. Names for which isValid returns false are skipped. An error ends the list.
 func (c *Client) listNames(ctx context.Context, req call, isValid func(string) bool,
 	field string) iter.Seq2[string, error] {
 	req.okStatuses = []int{http.StatusOK}
 	path := req.path
+
 	return func(yield func(string, error) bool) {
 		query := url.Values{"n": {strconv.Itoa(pageSize)}}
 		seenQueries := map[string]bool{}
@@ -88,6 +95,7 @@ func (c *Client) listNames(ctx context.Context, req call, isValid func(string) b
 				yield("", err)
 				return
 			}
+
 			names, err := c.readNames(ctx, req, resp, field, isValid)
 			if err != nil {
 				yield("", err)
@@ -108,11 +116,13 @@ func (c *Client) listNames(ctx context.Context, req call, isValid func(string) b
 			}
 			query = next
 		}
+
 		yield("", req.invalidResponse(nil, fmt.Sprintf("its list has more than %d pages", maxPages)))
 	}
 }
 
-// nextPage returns the query of the next page. Its host and path are ignored.
+// nextPage returns the query of the next page from the Link header, or nil if there is no next page. It
+// ignores the host and the path of the link.
 func nextPage(h http.Header) (url.Values, error) {
 	for _, link := range strings.Split(strings.Join(h.Values("Link"), ","), ",") {
 		target, params, ok := strings.Cut(link, ";")
@@ -120,6 +130,7 @@ func nextPage(h http.Header) (url.Values, error) {
 		if !ok || !strings.Contains(rel, "rel=next") {
 			continue
 		}
+
 		u, err := url.Parse(strings.Trim(strings.TrimSpace(target), "<>"))
 		if err != nil {
 			return nil, err

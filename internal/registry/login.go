@@ -6,13 +6,16 @@ import (
 	"net/http"
 )
 
-// errLoginCanceled: the request that made a login was cancelled, while others wait for it.
+// errLoginCanceled means that the request that performed a shared login was cancelled. The other requests that
+// waited for this login then start another one.
 var errLoginCanceled = errors.New("the login was cancelled")
 
-// sendWithLogin sends a request with accepted credentials, and repeats it if it is refused and the credentials have
-// changed.
+// sendWithLogin makes sure that the registry accepts the credentials, and then sends a request. If the request
+// is refused and the credentials have changed in the meantime, it repeats the request once with the new
+// credentials.
 func (c *Client) sendWithLogin(ctx context.Context, req call) (*http.Response, error) {
 	c.checkOutage(ctx)
+
 	afterLogin := 0
 	if req.needsNewLogin {
 		afterLogin = c.auth.creds.loginCount()
@@ -22,6 +25,7 @@ func (c *Client) sendWithLogin(ctx context.Context, req call) (*http.Response, e
 		if err != nil {
 			return nil, err
 		}
+
 		resp, err := c.send(ctx, req)
 		var regErr *Error
 		if err == nil || !errors.As(err, &regErr) || regErr.kind == ErrStorage { // a storage never sees the credentials
@@ -30,9 +34,12 @@ func (c *Client) sendWithLogin(ctx context.Context, req call) (*http.Response, e
 		if regErr.Status == http.StatusForbidden && !regErr.sentPassword {
 			c.auth.forgetTokens() // the right may have been granted by the next attempt
 		}
+
 		if !c.auth.creds.needsLoginCheck(state, regErr) {
 			return nil, err
 		}
+
+		// The password may have been replaced since it was loaded.
 		changed, loadErr := c.auth.creds.reload(state.generation)
 		switch {
 		case loadErr != nil:
@@ -41,14 +48,17 @@ func (c *Client) sendWithLogin(ctx context.Context, req call) (*http.Response, e
 			c.auth.reset()
 			continue
 		}
+
 		if !regErr.sentPassword && c.auth.tokenProvesCredentials() {
 			return nil, regErr // the token was new, so the credentials are valid
 		}
-		// A login distinguishes a refused password from an outage, a missing right, a token that is not valid
-		// yet and, in Harbor, a missing project.
+
+		// Only a new login can distinguish a refused password from the other possible causes: an outage, a
+		// missing right, a token that is not valid yet and, in Harbor, a missing project.
 		if _, err := c.ensureLogin(ctx, req, state.loginsStarted); errors.Is(err, ErrUnauthorized) || errors.Is(err, ErrUnavailable) {
 			return nil, err
 		}
+
 		if again := c.checkMissingProject(ctx, req, regErr); again {
 			return c.send(ctx, req)
 		}
@@ -56,8 +66,9 @@ func (c *Client) sendWithLogin(ctx context.Context, req call) (*http.Response, e
 	}
 }
 
-// ensureLogin makes sure that the registry accepts the credentials, by a login that was started after a given one.
-// One of all waiting requests makes it, so that a wrong password is sent only once.
+// ensureLogin returns once a login with a number greater than afterLogin has succeeded, and logs in if
+// necessary. With afterLogin 0, any successful login is enough. Concurrent requests share one login, so that a
+// wrong password is sent only once. req is the request that needs the login, and is named in errors.
 func (c *Client) ensureLogin(ctx context.Context, req call, afterLogin int) (loginState, error) {
 	for {
 		state, err := c.auth.creds.state(afterLogin)
@@ -67,6 +78,7 @@ func (c *Client) ensureLogin(ctx context.Context, req call, afterLogin int) (log
 		if state.accepted {
 			return state, nil
 		}
+
 		done := c.auth.logins.DoChan("", func() (any, error) {
 			if state, err := c.auth.creds.state(afterLogin); err != nil || state.accepted {
 				return nil, err // another login has ended since this request asked
@@ -77,6 +89,7 @@ func (c *Client) ensureLogin(ctx context.Context, req call, afterLogin int) (log
 			}
 			return nil, err
 		})
+
 		select {
 		case <-ctx.Done():
 			return state, canceledError(req.op, ctx)
@@ -88,8 +101,8 @@ func (c *Client) ensureLogin(ctx context.Context, req call, afterLogin int) (log
 	}
 }
 
-// tryLogin sends the credentials to the registry or its token service, and repeats it if they are refused and
-// have changed.
+// tryLogin performs a login and records its result. If the credentials are refused and have changed in the
+// meantime, it tries once more with the new credentials.
 func (c *Client) tryLogin(ctx context.Context) error {
 	for isRetry := false; ; isRetry = true {
 		state := c.auth.creds.startLogin()
@@ -106,6 +119,7 @@ func (c *Client) tryLogin(ctx context.Context) error {
 			c.auth.creds.recordAccepted(state)
 			return nil
 		}
+
 		changed, loadErr := c.auth.creds.reload(state.generation)
 		if loadErr != nil {
 			c.log.Warn("reading the registry's credentials again", "error", loadErr)
@@ -117,7 +131,9 @@ func (c *Client) tryLogin(ctx context.Context) error {
 	}
 }
 
-// handleRefusedLogin records that the registry has refused a login, and returns the reason.
+// handleRefusedLogin records that the registry has refused a login with e, and returns the error for the
+// waiting requests. That is ErrUnavailable if the registry is a Harbor that can't check passwords now, and
+// ErrUnauthorized otherwise.
 func (c *Client) handleRefusedLogin(ctx context.Context, state loginState, e *Error) error {
 	defer c.auth.reset()
 	if c.auth.isKnownHarbor() {
@@ -128,19 +144,22 @@ func (c *Client) handleRefusedLogin(ctx context.Context, state loginState, e *Er
 	return c.auth.creds.recordRefused(state, e, ErrUnauthorized)
 }
 
-// sendCredentials sends the credentials to the registry or its token service.
+// sendCredentials lets the registry check the credentials. It requests a token if that proves them valid.
+// Otherwise it requests /v2/ with basic authentication.
 func (c *Client) sendCredentials(ctx context.Context) error {
 	req := call{op: OpLogin, method: http.MethodGet, path: "/v2/", okStatuses: []int{http.StatusOK}, basicAuth: true}
 	challenge, err := c.auth.getChallenge(ctx)
 	if err != nil {
 		return c.requestError(ctx, req, &requestTrace{}, err)
 	}
+
 	if c.auth.tokenProvesCredentials() {
 		if _, err := c.auth.fetchToken(ctx, nil, challenge); err != nil {
 			return c.requestError(ctx, req, &requestTrace{}, err)
 		}
 		return nil
 	}
+
 	resp, err := c.send(ctx, req)
 	if err == nil {
 		closeBody(resp)

@@ -9,16 +9,17 @@ import (
 const (
 	// probeInterval is the minimum time between two probes of a Harbor that can't check passwords.
 	probeInterval = time.Second
-	// probeTimeout bounds one probe.
+	// probeTimeout limits the duration of one probe.
 	probeTimeout = 5 * time.Second
 )
 
-// probeHarbor returns an error if Harbor can't check passwords now. Without its database, it answers 401 to the
-// right password. The probe lists a public project, which needs the database but no password. Harbor's own health
-// check would not do, since its result is ten seconds old.
+// probeHarbor returns an error if Harbor can't check passwords now, and nil otherwise. While its database is
+// down, Harbor answers even the right password with 401. The probe lists a public project, which needs the
+// database but no password. Harbor's own health check is not suitable, because its result is ten seconds old.
 func (c *Client) probeHarbor(ctx context.Context) *Error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
+
 	target := *c.base
 	target.Path = harborAPI + "/projects"
 	target.RawQuery = "page_size=1&with_detail=false"
@@ -32,6 +33,7 @@ func (c *Client) probeHarbor(ctx context.Context) *Error {
 		return outage
 	}
 	closeBody(resp)
+
 	if resp.StatusCode < http.StatusInternalServerError || resp.StatusCode == http.StatusNotImplemented {
 		return nil
 	}
@@ -39,14 +41,16 @@ func (c *Client) probeHarbor(ctx context.Context) *Error {
 	return outage
 }
 
-// checkOutage allows the next login at once if the last one failed in an outage of Harbor that is over.
+// checkOutage ends the wait for the next login if the last login failed during an outage of Harbor, and that
+// outage is over.
 func (c *Client) checkOutage(ctx context.Context) {
 	if c.auth.creds.startProbe() && c.probeHarbor(ctx) == nil {
 		c.auth.creds.endOutage()
 	}
 }
 
-// startProbe reports whether the caller should probe Harbor now.
+// startProbe reports whether the caller should probe Harbor now. It returns true at most once in
+// probeInterval.
 func (c *credentials) startProbe() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -57,7 +61,7 @@ func (c *credentials) startProbe() bool {
 	return true
 }
 
-// endOutage ends the wait for the next login.
+// endOutage ends the wait for the next login, if mayRetryEarly allows that.
 func (c *credentials) endOutage() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -67,8 +71,9 @@ func (c *credentials) endOutage() {
 	}
 }
 
-// mayRetryEarly reports whether the end of an outage would end the wait for the next login. That happens only once
-// until a login succeeds. Otherwise a Harbor that fails now and then would get a wrong password often. c.mu is held.
+// mayRetryEarly reports whether the end of an outage may end the wait for the next login. That is allowed only
+// once until a login succeeds. Otherwise a Harbor with repeated outages would receive a wrong password often.
+// c.mu must be held.
 func (c *credentials) mayRetryEarly() bool {
 	return c.refusal != nil && c.refusal.kind == ErrUnavailable && !c.retriedEarly
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/fanout-io/fanout/internal/registry/oci"
 )
 
-// Media types of manifests.
+// These are the media types of the supported manifests.
 const (
 	MediaTypeOCIManifest    = "application/vnd.oci.image.manifest.v1+json"
 	MediaTypeOCIIndex       = "application/vnd.oci.image.index.v1+json"
@@ -19,9 +19,11 @@ const (
 	MediaTypeDockerList     = "application/vnd.docker.distribution.manifest.list.v2+json"
 )
 
+// acceptManifests is the Accept header of a request for a manifest.
 var acceptManifests = strings.Join([]string{
 	MediaTypeOCIIndex, MediaTypeOCIManifest, MediaTypeDockerList, MediaTypeDockerManifest, MediaTypeOCIArtifact,
-	// Requested so that a schema 1 manifest is refused with a message, not as "not found".
+	// Schema 1 is requested too, so that such a manifest is refused with an explanation and not reported as
+	// missing.
 	"application/vnd.docker.distribution.manifest.v1+prettyjws",
 	"application/vnd.docker.distribution.manifest.v1+json",
 }, ", ")
@@ -29,25 +31,30 @@ var acceptManifests = strings.Join([]string{
 // MaxEntries is the maximum number of entries in one manifest.
 const MaxEntries = 10_000
 
-// Parsed is the content of a manifest.
+// Parsed is the parsed content of a manifest.
 type Parsed struct {
-	// Children of an index.
+	// Children are the manifests that an index lists.
 	Children []*Descriptor
-	// LeftOut are the digests of other children, for platforms that were not selected: see PlatformSelector.
+	// LeftOut has the digests of the children that were removed from Children because their platforms are not
+	// selected. See PlatformSelector.
 	LeftOut []string
-	// Blobs that must exist: config and layers, each digest once. For an index they are the entries that are
-	// not manifests, as in a build cache.
+	// Blobs are the config and the layers that the registry must have, each digest once. For an index, they
+	// are the entries that are not manifests, such as the layers of a build cache.
 	Blobs []*Descriptor
-	// Foreign layers, which name URLs from which they can be fetched. A registry may have them, but need not.
+	// Foreign are the foreign layers, which name URLs from which clients can fetch them. A registry may have
+	// these layers, but need not.
 	Foreign []*Descriptor
-	// Subject of the manifest; nil if it has none.
+	// Subject is the manifest to which this manifest refers, as a signature refers to its image. It is nil if
+	// there is none.
 	Subject *Descriptor
-	// ArtifactType as in a list of referrers: that of the manifest, or else the config's media type.
+	// ArtifactType is the type that a list of referrers shows for the manifest. That is the manifest's own
+	// artifact type or, if it has none, the media type of its config.
 	ArtifactType string
-	// Annotations of the manifest.
+	// Annotations are the annotations of the manifest itself.
 	Annotations map[string]string
 }
 
+// wireDescriptor is the JSON form of a descriptor.
 type wireDescriptor struct {
 	MediaType    string   `json:"mediaType"`
 	Digest       string   `json:"digest"`
@@ -56,6 +63,7 @@ type wireDescriptor struct {
 	URLs         []string `json:"urls,omitempty"`
 }
 
+// wireManifest is the JSON form of a manifest. It combines the fields of all kinds of manifests.
 type wireManifest struct {
 	SchemaVersion int               `json:"schemaVersion"`
 	MediaType     string            `json:"mediaType"`
@@ -69,7 +77,8 @@ type wireManifest struct {
 	FSLayers      json.RawMessage   `json:"fsLayers"`
 }
 
-// ParseManifest returns the content of a manifest. It refuses ambiguous ones.
+// ParseManifest parses and checks the content of a manifest. It refuses an ambiguous manifest, which has the
+// fields of both an index and an image, or declares another media type than m.MediaType.
 func ParseManifest(m Manifest) (Parsed, error) {
 	if len(m.Content) > MaxManifestBytes {
 		return Parsed{}, fmt.Errorf("manifest of %d bytes exceeds %d: %w", len(m.Content), MaxManifestBytes,
@@ -78,6 +87,7 @@ func ParseManifest(m Manifest) (Parsed, error) {
 	if isSchema1(m.MediaType) {
 		return Parsed{}, schema1Error()
 	}
+
 	var wire wireManifest
 	if err := json.Unmarshal(m.Content, &wire); err != nil {
 		return Parsed{}, fmt.Errorf("manifest %s is not valid JSON (%v): %w", m.Digest, err, ErrInvalid)
@@ -89,6 +99,7 @@ func ParseManifest(m Manifest) (Parsed, error) {
 		return Parsed{}, fmt.Errorf("manifest %s was sent as %q but declares %q: %w", m.Digest,
 			clean(m.MediaType), clean(wire.MediaType), ErrInvalid)
 	}
+
 	parsed, err := wire.parse(mediaTypeOf(m.MediaType, wire.MediaType))
 	if err != nil {
 		return Parsed{}, fmt.Errorf("manifest %s: %w", m.Digest, err)
@@ -104,6 +115,8 @@ func schema1Error() error {
 	return fmt.Errorf("%w; push the image again with a current client: %w", ErrSchema1, ErrUnsupported)
 }
 
+// mediaTypeOf returns the media type with which a manifest was sent (outer) or, if that is empty, the media
+// type that its content declares (inner).
 func mediaTypeOf(outer, inner string) string {
 	if outer != "" {
 		return outer
@@ -111,11 +124,13 @@ func mediaTypeOf(outer, inner string) string {
 	return inner
 }
 
+// parse interprets the fields as a manifest of the given media type.
 func (w *wireManifest) parse(mediaType string) (Parsed, error) {
 	parsed := Parsed{ArtifactType: w.ArtifactType, Annotations: w.Annotations}
 	if n := len(w.Layers) + len(w.Blobs) + len(w.Manifests); n > MaxEntries {
 		return parsed, fmt.Errorf("%d entries exceed %d: %w", n, MaxEntries, ErrInvalid)
 	}
+
 	ambiguous := false
 	var err error
 	switch mediaType {
@@ -148,6 +163,7 @@ func (w *wireManifest) parse(mediaType string) (Parsed, error) {
 	if ambiguous {
 		return parsed, fmt.Errorf("both an index and an image: %w", ErrInvalid)
 	}
+
 	if w.Subject != nil {
 		if parsed.Subject, err = w.Subject.descriptor("subject"); err != nil {
 			return parsed, err
@@ -157,8 +173,8 @@ func (w *wireManifest) parse(mediaType string) (Parsed, error) {
 }
 
 // splitEntries splits the entries of an index into manifests and other content. A build cache is an index of
-// layers, and reading one of these as a manifest could mean gigabytes. An entry without a media type counts
-// as a manifest.
+// layers, and reading a layer as if it were a manifest could mean reading gigabytes. An entry without a media
+// type counts as a manifest.
 func (w *wireManifest) splitEntries() (manifests, content []wireDescriptor) {
 	for _, d := range w.Manifests {
 		if d.MediaType == "" || isManifestType(d.MediaType) || strings.Contains(d.MediaType, "manifest") {
@@ -170,7 +186,9 @@ func (w *wireManifest) splitEntries() (manifests, content []wireDescriptor) {
 	return manifests, content
 }
 
-// convertDescriptors returns each digest once, separated into those that must exist in a registry and foreign ones.
+// convertDescriptors checks and converts the entries of a manifest, and drops duplicates. It returns the
+// entries that a registry must have separately from the foreign layers. role names the entries in errors, for
+// example "layer".
 func convertDescriptors(role string, entries []wireDescriptor) (needed, foreign []*Descriptor, err error) {
 	sizes := make(map[string]int64, len(entries))
 	for i := range entries {
@@ -178,6 +196,7 @@ func convertDescriptors(role string, entries []wireDescriptor) (needed, foreign 
 		if err != nil {
 			return nil, nil, err
 		}
+
 		if size, seen := sizes[desc.Digest]; seen {
 			if size != desc.Size {
 				return nil, nil, fmt.Errorf("%s %s has two sizes, %d and %d: %w", role, desc.Digest, size, desc.Size,
@@ -186,6 +205,7 @@ func convertDescriptors(role string, entries []wireDescriptor) (needed, foreign 
 			continue
 		}
 		sizes[desc.Digest] = desc.Size
+
 		if entries[i].isForeign() {
 			foreign = append(foreign, desc)
 			continue
@@ -195,6 +215,8 @@ func convertDescriptors(role string, entries []wireDescriptor) (needed, foreign 
 	return needed, foreign, nil
 }
 
+// descriptor checks w and converts it to a Descriptor. role names w in errors. For the role "referrer", the
+// digest must be SHA-256.
 func (w *wireDescriptor) descriptor(role string) (*Descriptor, error) {
 	switch {
 	case !isSupportedDigest(w.Digest):
@@ -207,7 +229,8 @@ func (w *wireDescriptor) descriptor(role string) (*Descriptor, error) {
 	if w.Size < 0 {
 		return nil, fmt.Errorf("%s %s has size %d: %w", role, w.Digest, w.Size, ErrInvalid)
 	}
-	// An image may have thousands of manifests with the same base layers.
+
+	// An image may have thousands of manifests with the same base layers, so equal strings share their memory.
 	intern := func(s string) string { return unique.Make(s).Value() }
 	return &Descriptor{
 		MediaType:    intern(w.MediaType),
@@ -217,16 +240,17 @@ func (w *wireDescriptor) descriptor(role string) (*Descriptor, error) {
 	}, nil
 }
 
+// isForeign reports whether w is a foreign layer, which clients fetch from one of its URLs.
 func (w *wireDescriptor) isForeign() bool {
 	return len(w.URLs) > 0 && (strings.Contains(w.MediaType, ".nondistributable.") ||
 		strings.Contains(w.MediaType, ".foreign."))
 }
 
-// clean prepares text from outside for an error message: shortened, and without control characters.
+// clean prepares untrusted text for an error message. It shortens the text and replaces control characters.
 func clean(s string) string { return oci.Clean(s) }
 
-// Platforms returns the platforms of an index as OS/ARCHITECTURE[/VARIANT], each once. It returns none for
-// other manifests, and skips entries without a platform, such as attestations.
+// Platforms returns the platforms of an index as OS/ARCHITECTURE[/VARIANT], each once. It skips entries
+// without a platform, such as attestations. For a manifest that is not an index, it returns nil.
 func Platforms(index []byte) (out []string) {
 	for _, e := range platformEntries(index) {
 		if name := e.Platform.name(); name != "" && len(out) < MaxEntries && !slices.Contains(out, name) {
@@ -236,7 +260,8 @@ func Platforms(index []byte) (out []string) {
 	return out
 }
 
-// PlatformOf returns the platform of an entry of an index in the same form; empty if it has none.
+// PlatformOf returns the platform of the index entry with the digest, as OS/ARCHITECTURE[/VARIANT]. It returns
+// "" if there is no such entry, or if the entry has no platform.
 func PlatformOf(index []byte, digest string) string {
 	for _, e := range platformEntries(index) {
 		if e.Digest == digest {
@@ -246,6 +271,7 @@ func PlatformOf(index []byte, digest string) string {
 	return ""
 }
 
+// platformEntry is an entry of an index, reduced to its digest and its platform.
 type platformEntry struct {
 	Digest   string
 	Platform platform
@@ -253,6 +279,8 @@ type platformEntry struct {
 
 type platform struct{ OS, Architecture, Variant string }
 
+// name returns the platform as OS/ARCHITECTURE[/VARIANT]. It returns "" if the OS is missing or "unknown", as
+// it is for an attestation.
 func (p platform) name() string {
 	if p.OS == "" || p.OS == "unknown" {
 		return ""
@@ -260,6 +288,7 @@ func (p platform) name() string {
 	return strings.TrimSuffix(clean(p.OS)+"/"+clean(p.Architecture)+"/"+clean(p.Variant), "/")
 }
 
+// platformEntries returns the entries of an index, or nil if the index can't be parsed.
 func platformEntries(index []byte) []platformEntry {
 	var doc struct{ Manifests []platformEntry }
 	if json.Unmarshal(index, &doc) != nil {

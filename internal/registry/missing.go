@@ -11,14 +11,18 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
-// maxParallelLookups is the number of concurrent requests for blobs after a manifest was refused.
+// maxParallelLookups is the number of concurrent requests that check the content of a refused manifest.
 const maxParallelLookups = 8
 
-// findMissing finds out whether a manifest was refused because the repository lacks content that it names, as
-// after a garbage collection. Registries report this with different codes, and many name no missing content,
-// or only the first. The error is then ErrBlobUnknown with all missing digests. mistaken reports that the
-// registry claims missing content although everything exists. If the registry doesn't accept manifests of
-// this kind, the error is ErrForeignLayer, ErrBuildCache or ErrDigestAlgorithm.
+// findMissing finds out whether the registry has refused a manifest because the repository lacks content that
+// the manifest names, as can happen after a garbage collection. Registries report this with different codes,
+// and many name none of the missing digests, or only the first. So findMissing looks up each blob and each
+// child manifest.
+//
+// It always returns refusal as err, after adding what it has found. If content is missing, the error is
+// ErrBlobUnknown and lists all missing digests. If the registry doesn't accept manifests of this kind, the
+// error is ErrForeignLayer, ErrBuildCache or ErrDigestAlgorithm. isFalseAlarm is true if the registry claims
+// that content is missing although all of it exists.
 func (c *Client) findMissing(ctx context.Context, repo string, m Manifest,
 	refusal error) (isFalseAlarm bool, err error) {
 	var regErr *Error
@@ -38,11 +42,14 @@ func (c *Client) findMissing(ctx context.Context, repo string, m Manifest,
 	if !mayMeanMissingContent(regErr) {
 		return false, refusal
 	}
-	// Some registries search the layers of an index among their manifests, and report them as missing.
+
+	// Some registries look for the layers of an index among their manifests, and wrongly report them as
+	// missing.
 	isBuildCache := isIndex(m.MediaType) && len(parsed.Blobs) > 0
 	if isBuildCache {
 		regErr.Missing = slices.DeleteFunc(regErr.Missing, func(d string) bool { return containsDigest(parsed.Blobs, d) })
 	}
+
 	required := slices.Concat(parsed.Blobs, parsed.Children)
 	isMissing := make([]bool, len(required))
 	g, gctx := errgroup.WithContext(ctx)
@@ -62,6 +69,7 @@ func (c *Client) findMissing(ctx context.Context, repo string, m Manifest,
 		})
 	}
 	err = g.Wait()
+
 	if errors.Is(err, ErrDigestAlgorithm) {
 		regErr.kind = ErrDigestAlgorithm
 		return false, refusal
@@ -70,6 +78,7 @@ func (c *Client) findMissing(ctx context.Context, repo string, m Manifest,
 		c.log.Debug("content of a refused manifest not checked", "repository", repo, "error", err)
 		return false, refusal
 	}
+
 	for i, d := range required {
 		if isMissing[i] {
 			regErr.kind = ErrBlobUnknown
@@ -91,18 +100,21 @@ func (c *Client) findMissing(ctx context.Context, repo string, m Manifest,
 	case errors.Is(refusal, ErrBlobUnknown):
 		return true, refusal
 	}
+
 	for _, d := range required {
 		refusal = markSHA512Refusal(d.Digest, refusal)
 	}
 	return false, refusal
 }
 
-// markSHA512Refusal marks the refusal of a SHA-512 digest, which many registries don't support.
+// markSHA512Refusal marks err as ErrDigestAlgorithm if digest is a SHA-512 digest and the status suggests that
+// the registry does not support it. Many registries don't. It returns err in any case.
 func markSHA512Refusal(digest string, err error) error {
 	var e *Error
 	if !digests.Long(digest) || !errors.As(err, &e) || e.kind != nil {
 		return err
 	}
+
 	switch e.Status {
 	case http.StatusBadRequest, http.StatusMethodNotAllowed, http.StatusUnprocessableEntity,
 		http.StatusNotImplemented:
@@ -119,7 +131,8 @@ func isIndex(mediaType string) bool {
 	return mediaType == MediaTypeOCIIndex || mediaType == MediaTypeDockerList
 }
 
-// mayMeanMissingContent reports whether a manifest may have been refused because of missing content.
+// mayMeanMissingContent reports whether missing content may be the reason why a manifest was refused with e.
+// That is so for every 4xx response that has no other known cause.
 func mayMeanMissingContent(e *Error) bool {
 	switch e.Status {
 	case http.StatusUnauthorized, http.StatusPaymentRequired, http.StatusForbidden,
@@ -128,6 +141,7 @@ func mayMeanMissingContent(e *Error) bool {
 		http.StatusTooManyRequests:
 		return false
 	}
+
 	for _, other := range []error{ErrImmutable, ErrReadOnly, ErrProxyCache, ErrQuota, ErrTooMany,
 		ErrNoProject} {
 		if errors.Is(e, other) {

@@ -13,25 +13,29 @@ import (
 // DigestOf returns the SHA-256 digest of content.
 func DigestOf(content []byte) string { return oci.DigestOf(content) }
 
-// ValidRepository reports whether s is a repository name by the OCI distribution specification.
+// ValidRepository reports whether s is a valid repository name according to the OCI distribution
+// specification.
 func ValidRepository(s string) bool { return oci.ValidRepository(s) }
 
 // ValidTag reports whether s is a valid tag.
 func ValidTag(s string) bool { return oci.ValidTag(s) }
 
-// ValidDigest reports whether s is a SHA-256 digest, as images and referrers have.
+// ValidDigest reports whether s is a SHA-256 digest. Images and referrers are always identified by such a
+// digest.
 func ValidDigest(s string) bool { return oci.ValidDigest(s) }
 
-// isSupportedDigest reports whether s is a supported digest: by SHA-256, or for content below an image by SHA-512.
+// isSupportedDigest reports whether s is a SHA-256 or a SHA-512 digest. SHA-512 is supported for the content
+// below an image, such as its layers.
 func isSupportedDigest(s string) bool { return oci.KnownDigest(s) }
 
 // hasDigest reports whether content matches a digest.
 func hasDigest(content []byte, digest string) bool { return oci.HasDigest(content, digest) }
 
-// ParseRef parses "REPOSITORY[:TAG]" as people write it; the default tag is "latest". A registry's host and a
-// digest are refused, since a ref is the same in every registry. A host is recognised by its port, or if it
-// is "localhost" or an IP address. A first part with only a dot in it may be a project of Harbor, see
-// MayBeHost.
+// ParseRef parses "REPOSITORY[:TAG]" as people write it. The default tag is "latest". It refuses a digest, and
+// it refuses a registry's host, because a ref is the same in every registry.
+//
+// The first part of the name counts as a host if it has a port, or is "localhost" or an IP address. A dot
+// alone is not enough, because a project of Harbor may contain one. See MayBeHost.
 func ParseRef(s string) (repository, tag string, err error) {
 	if len(s) > oci.MaxRepository+129 {
 		return "", "", invalidRefError(fmt.Sprintf("reference of %d bytes is too long", len(s)))
@@ -44,6 +48,7 @@ func ParseRef(s string) (repository, tag string, err error) {
 		return "", "", invalidRefError(fmt.Sprintf("reference %q begins with a registry's host; give "+
 			"REPOSITORY:TAG without it", s))
 	}
+
 	repository, tag, tagged := strings.Cut(s, ":")
 	if !tagged {
 		tag = "latest"
@@ -59,13 +64,14 @@ func ParseRef(s string) (repository, tag string, err error) {
 	return repository, tag, nil
 }
 
-// invalidRefError explains to the user why a text is not a valid reference. It is ErrInvalid.
+// invalidRefError explains to the user why a text is not a valid reference. It matches ErrInvalid.
 type invalidRefError string
 
 func (e invalidRefError) Error() string { return string(e) }
 
 func (e invalidRefError) Unwrap() error { return ErrInvalid }
 
+// looksLikeHost reports whether the first part of a reference is an IP address, is "localhost", or has a port.
 func looksLikeHost(part string) bool {
 	if _, err := netip.ParseAddr(part); err == nil {
 		return true
@@ -80,23 +86,27 @@ func MayBeHost(repository string) bool {
 	return nested && strings.Contains(first, ".")
 }
 
-// FallbackTag returns the tag at which registries without the referrers API have the list of a digest's
-// referrers. A whole SHA-512 doesn't fit into a tag.
+// FallbackTag returns the tag under which a registry without the referrers API stores the list of a digest's
+// referrers. A SHA-512 digest is shortened, because it doesn't fit into a tag.
 func FallbackTag(digest string) string { return oci.FallbackTag(digest) }
 
-// IsFallbackTag reports whether tag is a fallback referrers tag, and returns its digest; for SHA-512, only
-// the first half is known.
+// IsFallbackTag reports whether tag has the form that FallbackTag returns. If so, it also returns the digest
+// whose referrers the tag lists. For SHA-512, that is only the first half of the digest.
 func IsFallbackTag(tag string) (digest string, ok bool) { return oci.IsFallbackTag(tag) }
 
-// IsCosignTag reports whether tag is that of a signature, an attestation or an SBOM in cosign's tag scheme,
-// and returns the digest of its subject.
+// IsCosignTag reports whether tag names a signature, an attestation or an SBOM in cosign's tag scheme. If so,
+// it also returns the digest of the image to which that artifact refers.
 func IsCosignTag(tag string) (digest string, ok bool) { return oci.IsCosignTag(tag) }
 
-// Repositories that agents use for themselves, by their names at headquarters.
+// These are the repositories that agents use for their own purposes, by their names at headquarters.
 const (
-	MarkerRepository  = "fanout/marker"
+	// MarkerRepository contains the markers. A marker is a small image that an agent keeps in its registry, to
+	// notice a wipe or a restore.
+	MarkerRepository = "fanout/marker"
+	// ScratchRepository receives the test pushes that check a registry.
 	ScratchRepository = "fanout/doctor"
-	HeldRepository    = "fanout/held"
+	// HeldRepository contains holds, which are tags that protect images from garbage collection.
+	HeldRepository = "fanout/held"
 )
 
 // MarkerTag returns the tag of a site's marker in MarkerRepository.
@@ -112,6 +122,7 @@ const HoldPrefix = oci.HoldPrefix
 // collection.
 func IsHoldTag(tag string) bool { return oci.IsHoldTag(tag) }
 
+// checkRepository returns ErrInvalid unless repo is a valid repository name.
 func checkRepository(repo string) error {
 	if !ValidRepository(repo) {
 		return fmt.Errorf("%q is not a repository name: %w", repo, ErrInvalid)
@@ -119,6 +130,7 @@ func checkRepository(repo string) error {
 	return nil
 }
 
+// checkReference returns ErrInvalid unless repo is a valid name and reference is a tag or a supported digest.
 func checkReference(repo, reference string) error {
 	if err := checkRepository(repo); err != nil {
 		return err
@@ -129,6 +141,7 @@ func checkReference(repo, reference string) error {
 	return nil
 }
 
+// checkDigest returns ErrInvalid unless repo is a valid name and digest is a supported digest.
 func checkDigest(repo, digest string) error {
 	if err := checkRepository(repo); err != nil {
 		return err

@@ -11,17 +11,20 @@ import (
 )
 
 const (
-	// maxNameBytes bounds the size of one entry in a list. The list itself may have any length, as registries
-	// without pages return all of it at once.
+	// maxNameBytes limits the size of one entry in a list. The size of the whole response is not limited,
+	// because a registry without pagination returns the whole list at once.
 	maxNameBytes = 1 << 20
-	// maxNames bounds a page, in case a response never ends.
+	// maxNames limits the number of entries in one response, in case the response never ends.
 	maxNames = 10_000_000
 )
 
-// readNames reads the valid names in a field of a response one by one, and closes the response.
+// readNames returns the names in one page of a list of tags or repositories, and closes the response. field is
+// the JSON field that contains the names. Invalid names are logged and skipped. The body is decoded as a
+// stream, because it may be very large.
 func (c *Client) readNames(ctx context.Context, req call, resp *http.Response, field string,
 	isValid func(string) bool) ([]string, error) {
 	defer closeBody(resp)
+
 	body := &entryReader{source: resp.Body}
 	names, err := decodeNames(body, field, func(name string) bool {
 		if isValid(name) {
@@ -31,6 +34,7 @@ func (c *Client) readNames(ctx context.Context, req call, resp *http.Response, f
 			"repository", req.repo)
 		return false
 	})
+
 	switch {
 	case err == nil:
 		return names, nil
@@ -47,11 +51,15 @@ var (
 	errLongList  = fmt.Errorf("its list has more than %d entries in one answer", maxNames)
 )
 
-// entryReader bounds the size of one entry.
+// entryReader is a reader that fails with errLongEntry once more than maxNameBytes were read for one entry of
+// a list. The caller marks the beginning of each entry with startEntry.
 type entryReader struct {
-	source     io.Reader
+	source io.Reader
+	// entryBytes counts the bytes that were read since the last call of startEntry.
 	entryBytes int
-	sourceErr  error // of from, except io.EOF
+	// sourceErr is the last error of source other than io.EOF. It distinguishes a failed read from invalid
+	// JSON.
+	sourceErr error
 }
 
 func (r *entryReader) Read(p []byte) (int, error) {
@@ -66,15 +74,17 @@ func (r *entryReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// startEntry starts another entry.
+// startEntry resets the count of bytes, because the next entry begins.
 func (r *entryReader) startEntry() { r.entryBytes = 0 }
 
-// decodeNames returns the strings that keep accepts from the array in a field of a JSON object.
+// decodeNames decodes a JSON object whose given field is an array of strings, and returns the strings that
+// keep accepts. It skips all other fields.
 func decodeNames(reader *entryReader, field string, keep func(string) bool) (names []string, err error) {
 	decoder := json.NewDecoder(reader)
 	if err := expectDelim(decoder, '{'); err != nil {
 		return nil, err
 	}
+
 	for decoder.More() {
 		reader.startEntry()
 		key, err := decoder.Token()
@@ -87,6 +97,7 @@ func decodeNames(reader *entryReader, field string, keep func(string) bool) (nam
 			}
 			continue
 		}
+
 		opening, err := decoder.Token()
 		if err != nil {
 			return nil, err
@@ -98,6 +109,7 @@ func decodeNames(reader *entryReader, field string, keep func(string) bool) (nam
 		if opening != json.Delim('[') {
 			return nil, fmt.Errorf("%s is %v, not a list", field, opening)
 		}
+
 		for n := 0; decoder.More(); n++ {
 			reader.startEntry()
 			if n == maxNames {
@@ -119,6 +131,7 @@ func decodeNames(reader *entryReader, field string, keep func(string) bool) (nam
 			return nil, err
 		}
 	}
+
 	if err := expectDelim(decoder, '}'); err != nil {
 		return nil, err
 	}
@@ -128,6 +141,7 @@ func decodeNames(reader *entryReader, field string, keep func(string) bool) (nam
 	return names, nil
 }
 
+// expectDelim reads the next token, and returns an error unless it is the delimiter want.
 func expectDelim(d *json.Decoder, want json.Delim) error {
 	t, err := d.Token()
 	if err == io.EOF {
@@ -139,7 +153,7 @@ func expectDelim(d *json.Decoder, want json.Delim) error {
 	return err
 }
 
-// skipValue skips a value of any kind.
+// skipValue reads and discards the next JSON value, including all values nested in it. r is the reader of d.
 func skipValue(d *json.Decoder, r *entryReader) error {
 	for depth := 0; ; {
 		r.startEntry()
@@ -147,6 +161,7 @@ func skipValue(d *json.Decoder, r *entryReader) error {
 		if err != nil {
 			return err
 		}
+
 		switch t {
 		case json.Delim('{'), json.Delim('['):
 			depth++

@@ -3,10 +3,11 @@ package registry
 // Operation is the purpose of a request to a registry. The constants below are the only values.
 type Operation string
 
-// The operations.
+// These are the operations. Their texts are written to stand before the repository's name in an error message.
 const (
-	OpPing             Operation = "ping registry"
-	OpLogin            Operation = "log in to registry"
+	OpPing  Operation = "ping registry"
+	OpLogin Operation = "log in to registry"
+
 	OpResolve          Operation = "resolve" // the digest of a tag, or whether a manifest exists
 	OpGetManifest      Operation = "get manifest"
 	OpStatBlob         Operation = "stat blob"
@@ -15,19 +16,23 @@ const (
 	OpListRepositories Operation = "list repositories"
 	OpListTags         Operation = "list tags"
 	OpListReferrers    Operation = "list referrers"
-	OpPushBlob         Operation = "push blob"
-	OpMountBlob        Operation = "mount blob"
-	OpPutManifest      Operation = "put manifest" // by its digest
-	OpPutTag           Operation = "put tag"      // a manifest by a tag
-	OpEnterReferrer    Operation = "enter referrer of"
-	OpDeleteTag        Operation = "delete tag"
-	OpDeleteManifest   Operation = "delete manifest"
-	OpDeleteBlob       Operation = "delete blob"
-	OpReadQuota        Operation = "read the quota of the project of"
-	OpFindProject      Operation = "look for the project of"
-	OpCreateProject    Operation = "make the project of"
-	OpUseRepository    Operation = "use repository" // the name of a repository was checked, without a request
-	OpNotify           Operation = "deliver notification"
+
+	OpPushBlob      Operation = "push blob"
+	OpMountBlob     Operation = "mount blob"
+	OpPutManifest   Operation = "put manifest" // by its digest
+	OpPutTag        Operation = "put tag"      // a manifest by a tag
+	OpEnterReferrer Operation = "enter referrer of"
+
+	OpDeleteTag      Operation = "delete tag"
+	OpDeleteManifest Operation = "delete manifest"
+	OpDeleteBlob     Operation = "delete blob"
+
+	OpReadQuota     Operation = "read the quota of the project of"
+	OpFindProject   Operation = "look for the project of"
+	OpCreateProject Operation = "make the project of"
+
+	OpUseRepository Operation = "use repository" // the name of a repository was checked, without a request
+	OpNotify        Operation = "deliver notification"
 )
 
 // Operation returns the purpose of the failed request.

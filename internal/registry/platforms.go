@@ -14,7 +14,8 @@ type PlatformSelector struct {
 	wanted []platform
 }
 
-// ParsePlatforms reads platforms as OS/ARCHITECTURE[/VARIANT].
+// ParsePlatforms returns a selector for platforms that are written as OS/ARCHITECTURE[/VARIANT]. Without
+// names, the selector selects all platforms.
 func ParsePlatforms(names []string) (PlatformSelector, error) {
 	var selector PlatformSelector
 	for _, name := range names {
@@ -23,6 +24,7 @@ func ParsePlatforms(names []string) (PlatformSelector, error) {
 			return PlatformSelector{}, fmt.Errorf("%q is not a platform; write OS/ARCHITECTURE[/VARIANT], "+
 				"such as linux/arm64: %w", clean(name), ErrInvalid)
 		}
+
 		wanted := platform{OS: parts[0], Architecture: parts[1]}
 		if len(parts) == 3 {
 			wanted.Variant = parts[2]
@@ -32,10 +34,11 @@ func ParsePlatforms(names []string) (PlatformSelector, error) {
 	return selector, nil
 }
 
-// All reports whether everything is selected.
+// All reports whether the selector selects all platforms.
 func (s PlatformSelector) All() bool { return len(s.wanted) == 0 }
 
-// String returns the sorted platforms in normal form; empty: all.
+// String returns the normalized platforms, sorted and separated by spaces. It returns "" if all platforms are
+// selected.
 func (s PlatformSelector) String() string {
 	names := make([]string, len(s.wanted))
 	for i, w := range s.wanted {
@@ -45,9 +48,11 @@ func (s PlatformSelector) String() string {
 	return strings.Join(slices.Compact(names), " ")
 }
 
-// normalize returns a platform in the form of containerd, so that equal platforms are written equally.
+// normalize returns the platform in the form that containerd uses, so that different spellings of one platform
+// are equal.
 func (p platform) normalize() platform {
 	p = platform{strings.ToLower(p.OS), strings.ToLower(p.Architecture), strings.ToLower(p.Variant)}
+
 	switch p.Architecture {
 	case "x86_64", "x86-64":
 		p.Architecture = "amd64"
@@ -62,9 +67,13 @@ func (p platform) normalize() platform {
 		p.Architecture = "arm"
 		p.Variant = "v6"
 	}
+
+	// A variant that is only a number gets the prefix "v".
 	if p.Variant != "" && strings.Trim(p.Variant, "0123456789.") == "" {
 		p.Variant = "v" + p.Variant
 	}
+
+	// The default variant is left out for arm64 and amd64, and is written out for arm.
 	switch p.Architecture + "/" + p.Variant {
 	case "arm64/v8", "amd64/v1":
 		p.Variant = ""
@@ -74,8 +83,8 @@ func (p platform) normalize() platform {
 	return p
 }
 
-// compatiblePlatforms returns the platforms that a machine can run, best first. It uses the first of these that an index
-// has.
+// compatiblePlatforms returns the platforms whose images a machine of platform p can run, the best first. The
+// machine uses the first of these platforms that an index offers. p must be normalized.
 func (p platform) compatiblePlatforms() []platform {
 	variants := map[string][]string{
 		"arm":   {"v8", "v7", "v6", "v5"},
@@ -92,6 +101,7 @@ func (p platform) compatiblePlatforms() []platform {
 		}
 		return list
 	}
+
 	var list []platform
 	for _, v := range variants[i:] {
 		list = append(list, platform{p.OS, p.Architecture, v})
@@ -99,23 +109,27 @@ func (p platform) compatiblePlatforms() []platform {
 	return list
 }
 
-// subjectAnnotation is the annotation with the digest of an attestation's image in an index, as Docker's
-// builder writes it.
+// subjectAnnotation is the annotation with which Docker's builder marks an attestation in an index. Its value
+// is the digest of the image that the attestation describes.
 const subjectAnnotation = "vnd.docker.reference.digest"
 
+// annotatedEntry is an entry of an index, with the fields that determine whether it is selected.
 type annotatedEntry struct {
 	Digest      string
 	Platform    platform
 	Annotations map[string]string
 }
 
-// LeftOut returns the digests in an index that are not selected. An attestation is selected with its image.
-// Entries without a platform are selected. It is not a method, because a method would be public.
+// LeftOut returns the digests of the entries of an index that the selector does not select. An attestation is
+// selected if its image is selected. Other entries without a platform are always selected.
+//
+// LeftOut is a function because the methods of PlatformSelector are public API.
 func LeftOut(selector PlatformSelector, index []byte) map[string]bool {
 	var doc struct{ Manifests []annotatedEntry }
 	if selector.All() || json.Unmarshal(index, &doc) != nil {
 		return nil
 	}
+
 	selected := map[string]bool{}
 	leftOut := map[string]bool{}
 	for _, wanted := range selector.wanted {
@@ -145,18 +159,21 @@ func LeftOut(selector PlatformSelector, index []byte) map[string]bool {
 	return leftOut
 }
 
-// SelectsNone reports whether nothing in an index is selected, because it has none of the platforms.
+// SelectsNone reports whether no entry of an index is selected, because the index offers none of the
+// platforms.
 func (s PlatformSelector) SelectsNone(index []byte) bool {
 	leftOut := LeftOut(s, index)
 	return len(leftOut) > 0 && !slices.ContainsFunc(platformEntries(index),
 		func(e platformEntry) bool { return !leftOut[e.Digest] })
 }
 
-// removeUnselected removes the entries of an index that are not selected, and returns them.
+// removeUnselected removes the children that are not selected from parsed, which is the content of m. It
+// returns their digests.
 func (s PlatformSelector) removeUnselected(m Manifest, parsed *Parsed) (removed []string) {
 	if s.All() || len(parsed.Children) == 0 {
 		return nil
 	}
+
 	leftOut := LeftOut(s, m.Content)
 	parsed.Children = slices.DeleteFunc(parsed.Children, func(d *Descriptor) bool {
 		if leftOut[d.GetDigest()] {
@@ -167,7 +184,7 @@ func (s PlatformSelector) removeUnselected(m Manifest, parsed *Parsed) (removed 
 	return removed
 }
 
-// Walk is like the function Walk, for the selected manifests.
+// Walk is like the function Walk, but skips the manifests of platforms that are not selected.
 func (s PlatformSelector) Walk(ctx context.Context, get GetFunc, root *Descriptor, visit VisitFunc) error {
 	w := walker{get: get, visit: visit, selector: s, seen: map[string]bool{}}
 	return w.walk(ctx, root, 0)

@@ -9,21 +9,26 @@ import (
 	"regexp"
 )
 
+// metadataPublic is the key of the setting that makes a Harbor project public.
 const metadataPublic = "public"
 
-// portableMetadataKeys are the settings of a project in Harbor that mean the same in every Harbor.
+// portableMetadataKeys are the keys of the project settings that mean the same in every Harbor, and can
+// therefore be copied from one Harbor to another.
 var portableMetadataKeys = []string{
 	metadataPublic, "auto_scan", "auto_sbom_generation", "enable_content_trust", "enable_content_trust_cosign",
 	"prevent_vul", "severity", "reuse_sys_cve_allowlist",
 }
 
+// metadataValuePattern matches the values that these settings may have, such as "true" or "high".
 var metadataValuePattern = regexp.MustCompile(`^[a-z]{1,16}$`)
 
 // ProjectSettings are the settings of a Harbor project.
 type ProjectSettings struct {
-	// Metadata has settings by their names in Harbor's API. A project is private unless public is "true".
+	// Metadata contains the settings by their names in Harbor's API. A project is private unless "public" is
+	// "true".
 	Metadata map[string]string
-	// StorageLimit is the quota in bytes; negative: none; 0: Harbor's default, or not known.
+	// StorageLimit is the quota in bytes. A negative value means that there is no limit. Zero stands for
+	// Harbor's default, or for a quota that is not known.
 	StorageLimit int64
 }
 
@@ -41,6 +46,7 @@ func (c *Client) ProjectSettings(ctx context.Context, repo string) (ProjectSetti
 	if err != nil {
 		return settings, err
 	}
+
 	req := call{
 		op:         OpFindProject,
 		repo:       repo,
@@ -54,6 +60,7 @@ func (c *Client) ProjectSettings(ctx context.Context, repo string) (ProjectSetti
 	if err != nil {
 		return settings, err
 	}
+
 	var answer struct {
 		Upstream int64             `json:"registry_id"`
 		Metadata map[string]string `json:"metadata"`
@@ -64,12 +71,15 @@ func (c *Client) ProjectSettings(ctx context.Context, repo string) (ProjectSetti
 	if answer.Upstream > 0 {
 		return settings, fmt.Errorf("project %s is a proxy cache: %w", project, ErrNotFound)
 	}
+
 	settings.Metadata = cleanMetadata(answer.Metadata)
 	if settings.Metadata["reuse_sys_cve_allowlist"] == "false" {
-		// Its own list of accepted vulnerabilities can't be set with a new project. Without it, Harbor would refuse
-		// pulls that it allows here.
+		// The project has its own list of accepted vulnerabilities, and that list can't be set when a project
+		// is created. With "prevent_vul" but without the list, a new project would refuse pulls that this
+		// project allows.
 		delete(settings.Metadata, "prevent_vul")
 	}
+
 	quota, err := c.Quota(ctx, repo)
 	if err != nil && !errors.Is(err, ErrDenied) {
 		return settings, err
@@ -78,7 +88,8 @@ func (c *Client) ProjectSettings(ctx context.Context, repo string) (ProjectSetti
 	return settings, nil
 }
 
-// cleanMetadata returns the settings that a new project may get.
+// cleanMetadata returns the settings that may be copied to a new project. It drops other keys and invalid
+// values.
 func cleanMetadata(in map[string]string) map[string]string {
 	out := map[string]string{}
 	for _, key := range portableMetadataKeys {
@@ -89,7 +100,8 @@ func cleanMetadata(in map[string]string) map[string]string {
 	return out
 }
 
-// newProjectBody returns what Harbor needs to create a project for a repository.
+// newProjectBody returns the body of the request that creates the Harbor project for repo, with the settings
+// from Config.NewProject.
 func (c *Client) newProjectBody(ctx context.Context, repo, project string) (map[string]any, error) {
 	var settings ProjectSettings
 	if c.newProject != nil {
@@ -98,10 +110,12 @@ func (c *Client) newProjectBody(ctx context.Context, repo, project string) (map[
 			return nil, fmt.Errorf("how to create project %s: %w", project, err)
 		}
 	}
+
 	metadata := cleanMetadata(settings.Metadata)
 	if metadata[metadataPublic] != "true" {
 		metadata[metadataPublic] = "false"
 	}
+
 	body := map[string]any{"project_name": project, "metadata": metadata}
 	if settings.StorageLimit != 0 {
 		body["storage_limit"] = max(settings.StorageLimit, -1)
