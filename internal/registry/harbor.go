@@ -55,6 +55,7 @@ func (c *Client) EnsureRepository(ctx context.Context, repo string) error {
 		if err := c.createProject(ctx, repo, project); err != nil {
 			return err
 		}
+		// Tokens that were issued before the project existed have no rights in it.
 		c.auth.forgetTokens()
 	}
 
@@ -114,7 +115,7 @@ func (c *Client) Quota(ctx context.Context, repo string) (Quota, error) {
 	if err := c.getJSON(ctx, req, &summary); err != nil {
 		return Quota{}, err
 	}
-	if summary.Quota == nil { // Harbor omits what the account may not read
+	if summary.Quota == nil { // Harbor omits the quota if the account may not read it.
 		return Quota{}, fmt.Errorf("quota of project %s: %w", project, ErrDenied)
 	}
 
@@ -164,18 +165,22 @@ func (c *Client) createProject(ctx context.Context, repo, project string) error 
 		bodySize:   int64(len(body)),
 		okStatuses: []int{http.StatusCreated, http.StatusConflict},
 	})
+
 	var e *Error
-	refused := errors.As(err, &e) && (errors.Is(err, ErrDenied) || errors.Is(err, ErrUnauthorized))
-	// Harbor checks the right first, but a right for a project that can't exist would not help.
-	if e != nil && (e.Status == http.StatusBadRequest || refused && !harborProjectName.MatchString(project)) {
-		e.kind = ErrProjectName
-		return e
-	}
-	if refused {
-		e.Message = c.clean(fmt.Sprintf("project %s does not exist, and the account of the agent may not create it: "+
-			"create it in Harbor, or use a system robot account that may create projects (%s)", project, e.Message))
-		e.kind = ErrNoProject
-		return e
+	if errors.As(err, &e) {
+		lacksRight := errors.Is(err, ErrDenied) || errors.Is(err, ErrUnauthorized)
+		// Harbor checks the right before the name. But if the name is invalid, granting the right would not help.
+		rightWouldNotHelp := lacksRight && !harborProjectName.MatchString(project)
+		if e.Status == http.StatusBadRequest || rightWouldNotHelp {
+			e.kind = ErrProjectName
+			return e
+		}
+		if lacksRight {
+			e.Message = c.clean(fmt.Sprintf("project %s does not exist, and the account of the agent may not create it: "+
+				"create it in Harbor, or use a system robot account that may create projects (%s)", project, e.Message))
+			e.kind = ErrNoProject
+			return e
+		}
 	}
 	if err != nil {
 		return err
@@ -201,7 +206,10 @@ func (e *Error) isUnknownHarborPath() bool {
 // marks e with errNoProject. If the project exists, it was created in the meantime, and the result is true
 // because the request may succeed when it is repeated.
 func (c *Client) checkMissingProject(ctx context.Context, req call, e *Error) (retry bool) {
-	if !c.isHarbor || req.basicAuth || req.repo == "" || e.Status != http.StatusUnauthorized || e.hasChallenge {
+	if !c.isHarbor || req.basicAuth || req.repo == "" {
+		return false
+	}
+	if e.Status != http.StatusUnauthorized || e.hasChallenge {
 		return false
 	}
 
@@ -260,7 +268,10 @@ func (c *Client) harborRepositories(ctx context.Context) iter.Seq2[string, error
 		}
 		req := call{op: OpListRepositories, path: harborAPI + "/repositories"}
 		for repo, err := range apiPages[entry](ctx, c, req, url.Values{"sort": {"repository_id"}}) {
-			if (err != nil || ValidRepository(repo.Name)) && !yield(repo.Name, err) {
+			if err == nil && !ValidRepository(repo.Name) {
+				continue
+			}
+			if !yield(repo.Name, err) {
 				return
 			}
 		}
@@ -308,7 +319,9 @@ func (c *Client) harborArtifact(ctx context.Context, repo, reference string) (*D
 // empty, the result is the path of the repository's list of artifacts, followed by a slash.
 func (c *Client) harborArtifactPath(repo, reference string) (string, error) {
 	project, name, err := c.splitProject(repo)
+
 	// The name is escaped twice, in case a proxy unescapes it once.
-	return harborAPI + "/projects/" + url.PathEscape(project) + "/repositories/" +
-		url.PathEscape(url.PathEscape(name)) + "/artifacts/" + reference, err
+	escapedName := url.PathEscape(url.PathEscape(name))
+	repositoryPath := harborAPI + "/projects/" + url.PathEscape(project) + "/repositories/" + escapedName
+	return repositoryPath + "/artifacts/" + reference, err
 }

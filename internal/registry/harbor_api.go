@@ -21,7 +21,11 @@ func (t harborTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// Only the configured host may get the credentials, whatever host the request names.
 	req = req.Clone(req.Context())
-	req.URL.Scheme, req.URL.Host, req.Host = t.client.base.Scheme, t.client.base.Host, "" // the only host that gets the credentials
+	req.URL.Scheme = t.client.base.Scheme
+	req.URL.Host = t.client.base.Host
+	req.Host = ""
 	return rt.RoundTrip(req)
 }

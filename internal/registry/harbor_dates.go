@@ -28,7 +28,8 @@ func (d *Dates) Now(ctx context.Context) (time.Time, error) {
 
 	target := *d.client.base
 	target.Path = harborAPI + "/ping"
-	resp, err := d.client.auth.outbound.RoundTrip(call{method: http.MethodGet}.request(ctx, &target))
+	req := call{method: http.MethodGet}.request(ctx, &target)
+	resp, err := d.client.auth.outbound.RoundTrip(req)
 	if err != nil {
 		return time.Time{}, fmt.Errorf("ask for Harbor's time: %w", err)
 	}

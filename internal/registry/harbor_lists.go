@@ -142,9 +142,10 @@ func (c *Client) TagDigests(ctx context.Context, repo string) (map[string]string
 			break
 		}
 		for _, tag := range artifact.Tags {
-			if before, listed := tags[tag.Name]; before != "" && before != artifact.Digest {
+			earlierDigest, isListed := tags[tag.Name]
+			if earlierDigest != "" && earlierDigest != artifact.Digest {
 				moved = append(moved, tag.Name)
-			} else if listed && ValidDigest(artifact.Digest) {
+			} else if isListed && ValidDigest(artifact.Digest) {
 				tags[tag.Name] = artifact.Digest
 			}
 		}

@@ -32,17 +32,15 @@ func (c *Client) Untagged(ctx context.Context, repo string) (map[string]time.Tim
 		"with_label":         {"false"},
 		"with_scan_overview": {"false"},
 	}
+	req := call{op: OpListTags, repo: repo, path: strings.TrimSuffix(path, "/")}
+
 	found := map[string]time.Time{}
-	for a, err := range apiPages[entry](ctx, c, call{
-		op:   OpListTags,
-		repo: repo,
-		path: strings.TrimSuffix(path, "/"),
-	}, query) {
+	for artifact, err := range apiPages[entry](ctx, c, req, query) {
 		if err != nil {
 			return nil, err
 		}
-		if len(a.Tags) == 0 && ValidDigest(a.Digest) {
-			found[a.Digest] = a.Pushed
+		if len(artifact.Tags) == 0 && ValidDigest(artifact.Digest) {
+			found[artifact.Digest] = artifact.Pushed
 		}
 	}
 	return found, nil

@@ -59,12 +59,15 @@ func newTransport(cfg Config) (http.RoundTripper, error) {
 	return redial.New(cfg.Env, conf, ForBlobs), nil
 }
 
+// maxIdleConns is the number of idle connections that ForBlobs lets a transport keep.
+const maxIdleConns = 512
+
 // ForBlobs configures a transport for transferring blobs with many concurrent requests.
 func ForBlobs(t *http.Transport) {
 	// Filling an empty registry takes hundreds of small requests at once. Their connections must be kept, or
 	// most requests would open a new one. Larger buffers would not help, because a body bypasses them.
-	t.MaxIdleConns = 512
-	t.MaxIdleConnsPerHost = 512
+	t.MaxIdleConns = maxIdleConns
+	t.MaxIdleConnsPerHost = maxIdleConns
 
 	// A blob is stored as it is received, and a compressed response would have another digest.
 	t.DisableCompression = true
@@ -105,7 +108,7 @@ func (o *outbound) RoundTrip(original *http.Request) (*http.Response, error) {
 		return nil, dog.explainError(err)
 	}
 
-	if trace != nil && resp.StatusCode >= 400 {
+	if trace != nil && resp.StatusCode >= http.StatusBadRequest {
 		trace.retryAfter = retryAfter(resp.Header)
 	}
 	resp.Request = req

@@ -24,9 +24,13 @@ var errNoRegistry = errors.New("this is not the address of a registry")
 func (c *Client) Identify(ctx context.Context) (Identity, error) {
 	detector := &webPageDetector{inner: noRedirects{c.auth.outbound, &c.auth.creds.secrets}}
 	challenge, err := transport.Ping(ctx, c.auth.registry, detector)
-	refusal := new(transport.Error)
+
+	// A registry answers the ping with success or with a challenge, and never with a web page.
+	var refusal *transport.Error
+	isWebPage := err == nil && detector.sawWebPage.Load()
+	isRefused := errors.As(err, &refusal) && refusal.StatusCode < http.StatusInternalServerError
 	switch {
-	case err == nil && detector.sawWebPage.Load(), errors.As(err, &refusal) && refusal.StatusCode < http.StatusInternalServerError:
+	case isWebPage || isRefused:
 		return Identity{}, &Error{
 			Op:      string(OpPing),
 			Message: errNoRegistry.Error(),

@@ -24,17 +24,18 @@ const (
 // ends the list, which is then incomplete.
 func (c *Client) Repositories(ctx context.Context) iter.Seq2[string, error] {
 	return func(yield func(string, error) bool) {
-		first := true
-		more := true
+		isFirst := true
 		for name, err := range c.catalog(ctx) {
-			// A robot of one project may not list the catalog; Harbor's API lists what it may see.
-			if first && c.isHarbor && (errors.Is(err, ErrUnauthorized) || errors.Is(err, ErrDenied)) {
+			// A robot account of a single project may not list the catalog. Harbor's API lists the repositories
+			// that such an account may see.
+			isRefused := errors.Is(err, ErrUnauthorized) || errors.Is(err, ErrDenied)
+			if isFirst && c.isHarbor && isRefused {
 				c.harborRepositories(ctx)(yield)
 				return
 			}
-			first = false
-			more = yield(name, err)
-			if !more {
+
+			isFirst = false
+			if !yield(name, err) {
 				return
 			}
 		}
@@ -85,9 +86,10 @@ func (c *Client) listNames(ctx context.Context, req call, isValid func(string) b
 			req.path = path + "?" + query.Encode()
 			seenQueries[query.Encode()] = true
 			resp, err := c.do(ctx, req)
-			if e := (*Error)(nil); errors.As(err, &e) && e.Code == "PAGINATION_NUMBER_INVALID" &&
-				query.Has("n") {
-				// The registry refuses pages of this size: it chooses the size.
+
+			var e *Error
+			if errors.As(err, &e) && e.Code == "PAGINATION_NUMBER_INVALID" && query.Has("n") {
+				// The registry refuses pages of this size, so let it choose the size.
 				query.Del("n")
 				continue
 			}
@@ -106,8 +108,10 @@ func (c *Client) listNames(ctx context.Context, req call, isValid func(string) b
 					return
 				}
 			}
+
 			next, err := nextPage(resp.Header)
-			if err != nil || next != nil && seenQueries[next.Encode()] {
+			isCycle := next != nil && seenQueries[next.Encode()]
+			if err != nil || isCycle {
 				yield("", req.invalidResponse(resp, "the pages of its list form a cycle or lead nowhere"))
 				return
 			}
@@ -124,14 +128,16 @@ func (c *Client) listNames(ctx context.Context, req call, isValid func(string) b
 // nextPage returns the query of the next page from the Link header, or nil if there is no next page. It
 // ignores the host and the path of the link.
 func nextPage(h http.Header) (url.Values, error) {
-	for _, link := range strings.Split(strings.Join(h.Values("Link"), ","), ",") {
+	links := strings.Join(h.Values("Link"), ",")
+	for _, link := range strings.Split(links, ",") {
 		target, params, ok := strings.Cut(link, ";")
 		rel := strings.ReplaceAll(strings.ToLower(params), `"`, "")
 		if !ok || !strings.Contains(rel, "rel=next") {
 			continue
 		}
 
-		u, err := url.Parse(strings.Trim(strings.TrimSpace(target), "<>"))
+		address := strings.Trim(strings.TrimSpace(target), "<>")
+		u, err := url.Parse(address)
 		if err != nil {
 			return nil, err
 		}

@@ -20,7 +20,7 @@ func (c *Client) sendWithLogin(ctx context.Context, req call) (*http.Response, e
 	if req.needsNewLogin {
 		afterLogin = c.auth.creds.loginCount()
 	}
-	for again := false; ; again = true {
+	for isRetry := false; ; isRetry = true {
 		state, err := c.ensureLogin(ctx, req, afterLogin)
 		if err != nil {
 			return nil, err
@@ -28,11 +28,14 @@ func (c *Client) sendWithLogin(ctx context.Context, req call) (*http.Response, e
 
 		resp, err := c.send(ctx, req)
 		var regErr *Error
-		if err == nil || !errors.As(err, &regErr) || regErr.kind == ErrStorage { // a storage never sees the credentials
+		if err == nil || !errors.As(err, &regErr) {
+			return resp, err
+		}
+		if regErr.kind == ErrStorage { // The storage never sees the credentials, so they can't be the cause.
 			return resp, err
 		}
 		if regErr.Status == http.StatusForbidden && !regErr.sentPassword {
-			c.auth.forgetTokens() // the right may have been granted by the next attempt
+			c.auth.forgetTokens() // The missing right may be granted before the next attempt, which needs a new token then.
 		}
 
 		if !c.auth.creds.needsLoginCheck(state, regErr) {
@@ -44,22 +47,23 @@ func (c *Client) sendWithLogin(ctx context.Context, req call) (*http.Response, e
 		switch {
 		case loadErr != nil:
 			c.log.Warn("reading the registry's credentials again", "error", loadErr)
-		case changed && !again:
+		case changed && !isRetry:
 			c.auth.reset()
 			continue
 		}
 
 		if !regErr.sentPassword && c.auth.tokenProvesCredentials() {
-			return nil, regErr // the token was new, so the credentials are valid
+			return nil, regErr // The token was new, so the credentials are valid.
 		}
 
 		// Only a new login can distinguish a refused password from the other possible causes: an outage, a
 		// missing right, a token that is not valid yet and, in Harbor, a missing project.
-		if _, err := c.ensureLogin(ctx, req, state.loginsStarted); errors.Is(err, ErrUnauthorized) || errors.Is(err, ErrUnavailable) {
-			return nil, err
+		_, loginErr := c.ensureLogin(ctx, req, state.loginsStarted)
+		if errors.Is(loginErr, ErrUnauthorized) || errors.Is(loginErr, ErrUnavailable) {
+			return nil, loginErr
 		}
 
-		if again := c.checkMissingProject(ctx, req, regErr); again {
+		if retry := c.checkMissingProject(ctx, req, regErr); retry {
 			return c.send(ctx, req)
 		}
 		return nil, regErr
@@ -81,7 +85,7 @@ func (c *Client) ensureLogin(ctx context.Context, req call, afterLogin int) (log
 
 		done := c.auth.logins.DoChan("", func() (any, error) {
 			if state, err := c.auth.creds.state(afterLogin); err != nil || state.accepted {
-				return nil, err // another login has ended since this request asked
+				return nil, err // Another login has ended since the check above.
 			}
 			err := c.tryLogin(ctx)
 			if ctx.Err() != nil {
@@ -107,15 +111,23 @@ func (c *Client) tryLogin(ctx context.Context) error {
 	for isRetry := false; ; isRetry = true {
 		state := c.auth.creds.startLogin()
 		err := c.sendCredentials(ctx)
-		var regErr *Error
-		switch {
-		case err == nil:
+		if err == nil {
 			c.auth.creds.recordAccepted(state)
 			return nil
-		case !errors.As(err, &regErr) || regErr.Status == 0 || regErr.Status == http.StatusTooManyRequests || regErr.Status >= 500:
+		}
+
+		// If the registry could not answer, it is unknown whether the credentials are valid.
+		var regErr *Error
+		if !errors.As(err, &regErr) || regErr.Status == 0 {
 			return err
-		case !regErr.sentPassword || regErr.Status != http.StatusUnauthorized && regErr.Status != http.StatusForbidden:
-			// The registry answers; the request itself will get this error.
+		}
+		if regErr.Status == http.StatusTooManyRequests || regErr.Status >= http.StatusInternalServerError {
+			return err
+		}
+
+		isRefusal := regErr.Status == http.StatusUnauthorized || regErr.Status == http.StatusForbidden
+		if !regErr.sentPassword || !isRefusal {
+			// The error is not about the password. The request that needs the login will get this error itself.
 			c.auth.creds.recordAccepted(state)
 			return nil
 		}

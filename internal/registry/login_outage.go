@@ -28,7 +28,9 @@ func (c *Client) probeHarbor(ctx context.Context) *Error {
 		kind:    ErrUnavailable,
 		Message: "Harbor can't check passwords now; its database may be down",
 	}
-	resp, err := c.auth.outbound.RoundTrip(call{method: http.MethodGet}.request(ctx, &target))
+
+	req := call{method: http.MethodGet}.request(ctx, &target)
+	resp, err := c.auth.outbound.RoundTrip(req)
 	if err != nil {
 		return outage
 	}
@@ -44,7 +46,10 @@ func (c *Client) probeHarbor(ctx context.Context) *Error {
 // checkOutage ends the wait for the next login if the last login failed during an outage of Harbor, and that
 // outage is over.
 func (c *Client) checkOutage(ctx context.Context) {
-	if c.auth.creds.startProbe() && c.probeHarbor(ctx) == nil {
+	if !c.auth.creds.startProbe() {
+		return
+	}
+	if outage := c.probeHarbor(ctx); outage == nil {
 		c.auth.creds.endOutage()
 	}
 }

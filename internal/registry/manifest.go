@@ -74,7 +74,7 @@ type wireManifest struct {
 	Manifests     []wireDescriptor  `json:"manifests"`
 	Subject       *wireDescriptor   `json:"subject"`
 	Annotations   map[string]string `json:"annotations"`
-	FSLayers      json.RawMessage   `json:"fsLayers"`
+	FSLayers      json.RawMessage   `json:"fsLayers"` // Only Docker's schema 1 has this field.
 }
 
 // ParseManifest parses and checks the content of a manifest. It refuses an ambiguous manifest, which has the
@@ -137,7 +137,8 @@ func (w *wireManifest) parse(mediaType string) (Parsed, error) {
 	case MediaTypeOCIIndex, MediaTypeDockerList:
 		ambiguous = len(w.Layers)+len(w.Blobs) > 0 || w.Config != nil
 		manifests, content := w.splitEntries()
-		if parsed.Children, _, err = convertDescriptors("manifest", manifests); err == nil {
+		parsed.Children, _, err = convertDescriptors("manifest", manifests)
+		if err == nil {
 			parsed.Blobs, parsed.Foreign, err = convertDescriptors("entry", content)
 		}
 	case MediaTypeOCIManifest, MediaTypeDockerManifest:
@@ -148,7 +149,8 @@ func (w *wireManifest) parse(mediaType string) (Parsed, error) {
 		if parsed.ArtifactType == "" {
 			parsed.ArtifactType = w.Config.MediaType
 		}
-		parsed.Blobs, parsed.Foreign, err = convertDescriptors("layer", append([]wireDescriptor{*w.Config}, w.Layers...))
+		blobs := append([]wireDescriptor{*w.Config}, w.Layers...)
+		parsed.Blobs, parsed.Foreign, err = convertDescriptors("layer", blobs)
 	case MediaTypeOCIArtifact:
 		ambiguous = len(w.Manifests)+len(w.Layers) > 0 || w.Config != nil
 		parsed.Blobs, parsed.Foreign, err = convertDescriptors("blob", w.Blobs)
@@ -242,8 +244,10 @@ func (w *wireDescriptor) descriptor(role string) (*Descriptor, error) {
 
 // isForeign reports whether w is a foreign layer, which clients fetch from one of its URLs.
 func (w *wireDescriptor) isForeign() bool {
-	return len(w.URLs) > 0 && (strings.Contains(w.MediaType, ".nondistributable.") ||
-		strings.Contains(w.MediaType, ".foreign."))
+	if len(w.URLs) == 0 {
+		return false
+	}
+	return strings.Contains(w.MediaType, ".nondistributable.") || strings.Contains(w.MediaType, ".foreign.")
 }
 
 // clean prepares untrusted text for an error message. It shortens the text and replaces control characters.
@@ -253,7 +257,8 @@ func clean(s string) string { return oci.Clean(s) }
 // without a platform, such as attestations. For a manifest that is not an index, it returns nil.
 func Platforms(index []byte) (out []string) {
 	for _, e := range platformEntries(index) {
-		if name := e.Platform.name(); name != "" && len(out) < MaxEntries && !slices.Contains(out, name) {
+		name := e.Platform.name()
+		if name != "" && len(out) < MaxEntries && !slices.Contains(out, name) {
 			out = append(out, name)
 		}
 	}

@@ -33,9 +33,10 @@ func (c *Client) findMissing(ctx context.Context, repo string, m Manifest,
 	if err != nil {
 		return false, refusal
 	}
-	onlyForeignMissing := len(regErr.Missing) > 0 && !slices.ContainsFunc(regErr.Missing,
-		func(d string) bool { return !containsDigest(parsed.Foreign, d) })
-	// How the distribution registry refuses their URLs.
+
+	// The distribution registry refuses the URLs of foreign layers with status 500, and lists these layers as missing.
+	isNotForeign := func(digest string) bool { return !containsDigest(parsed.Foreign, digest) }
+	onlyForeignMissing := len(regErr.Missing) > 0 && !slices.ContainsFunc(regErr.Missing, isNotForeign)
 	if onlyForeignMissing && regErr.Status == http.StatusInternalServerError {
 		regErr.kind = ErrForeignLayer
 	}
@@ -47,7 +48,9 @@ func (c *Client) findMissing(ctx context.Context, repo string, m Manifest,
 	// missing.
 	isBuildCache := isIndex(m.MediaType) && len(parsed.Blobs) > 0
 	if isBuildCache {
-		regErr.Missing = slices.DeleteFunc(regErr.Missing, func(d string) bool { return containsDigest(parsed.Blobs, d) })
+		regErr.Missing = slices.DeleteFunc(regErr.Missing, func(digest string) bool {
+			return containsDigest(parsed.Blobs, digest)
+		})
 	}
 
 	required := slices.Concat(parsed.Blobs, parsed.Children)
@@ -87,11 +90,15 @@ func (c *Client) findMissing(ctx context.Context, repo string, m Manifest,
 			}
 		}
 	}
-	switch {
-	case slices.Contains(isMissing, true):
+	if slices.Contains(isMissing, true) {
 		return false, refusal
-	// Gitea does not report what is missing
-	case onlyForeignMissing || len(parsed.Foreign) > 0 && regErr.Status != http.StatusUnsupportedMediaType:
+	}
+
+	// All content exists, so the registry probably refuses this kind of manifest. Gitea does not report which
+	// content it misses, so foreign layers count as the cause even if the error names none of them.
+	mayMissForeign := len(parsed.Foreign) > 0 && regErr.Status != http.StatusUnsupportedMediaType
+	switch {
+	case onlyForeignMissing || mayMissForeign:
 		regErr.kind = ErrForeignLayer
 		return false, refusal
 	case isBuildCache:
@@ -142,8 +149,8 @@ func mayMeanMissingContent(e *Error) bool {
 		return false
 	}
 
-	for _, other := range []error{ErrImmutable, ErrReadOnly, ErrProxyCache, ErrQuota, ErrTooMany,
-		ErrNoProject} {
+	otherCauses := []error{ErrImmutable, ErrReadOnly, ErrProxyCache, ErrQuota, ErrTooMany, ErrNoProject}
+	for _, other := range otherCauses {
 		if errors.Is(e, other) {
 			return false
 		}

@@ -31,13 +31,16 @@ func isSupportedDigest(s string) bool { return oci.KnownDigest(s) }
 // hasDigest reports whether content matches a digest.
 func hasDigest(content []byte, digest string) bool { return oci.HasDigest(content, digest) }
 
+// maxTagLength is the maximum length of a tag.
+const maxTagLength = 128
+
 // ParseRef parses "REPOSITORY[:TAG]" as people write it. The default tag is "latest". It refuses a digest, and
 // it refuses a registry's host, because a ref is the same in every registry.
 //
 // The first part of the name counts as a host if it has a port, or is "localhost" or an IP address. A dot
 // alone is not enough, because a project of Harbor may contain one. See MayBeHost.
 func ParseRef(s string) (repository, tag string, err error) {
-	if len(s) > oci.MaxRepository+129 {
+	if len(s) > oci.MaxRepository+len(":")+maxTagLength {
 		return "", "", invalidRefError(fmt.Sprintf("reference of %d bytes is too long", len(s)))
 	}
 	if strings.Contains(s, "@") {

@@ -102,9 +102,9 @@ func decodeNames(reader *entryReader, field string, keep func(string) bool) (nam
 		if err != nil {
 			return nil, err
 		}
-		names = nil
+		names = nil // If the field occurs twice, the last occurrence counts.
 		if opening == nil {
-			continue // null: an empty list
+			continue // The value null stands for an empty list.
 		}
 		if opening != json.Delim('[') {
 			return nil, fmt.Errorf("%s is %v, not a list", field, opening)

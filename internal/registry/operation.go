@@ -8,19 +8,19 @@ const (
 	OpPing  Operation = "ping registry"
 	OpLogin Operation = "log in to registry"
 
-	OpResolve          Operation = "resolve" // the digest of a tag, or whether a manifest exists
+	OpResolve          Operation = "resolve" // Finds the digest of a tag, or whether a manifest exists.
 	OpGetManifest      Operation = "get manifest"
 	OpStatBlob         Operation = "stat blob"
 	OpGetBlob          Operation = "get blob"
-	OpLookUp           Operation = "look up" // an artifact in Harbor's API
+	OpLookUp           Operation = "look up" // Reads an artifact with Harbor's API.
 	OpListRepositories Operation = "list repositories"
 	OpListTags         Operation = "list tags"
 	OpListReferrers    Operation = "list referrers"
 
 	OpPushBlob      Operation = "push blob"
 	OpMountBlob     Operation = "mount blob"
-	OpPutManifest   Operation = "put manifest" // by its digest
-	OpPutTag        Operation = "put tag"      // a manifest by a tag
+	OpPutManifest   Operation = "put manifest" // Puts a manifest by its digest.
+	OpPutTag        Operation = "put tag"      // Puts a manifest by a tag.
 	OpEnterReferrer Operation = "enter referrer of"
 
 	OpDeleteTag      Operation = "delete tag"
@@ -31,7 +31,7 @@ const (
 	OpFindProject   Operation = "look for the project of"
 	OpCreateProject Operation = "make the project of"
 
-	OpUseRepository Operation = "use repository" // the name of a repository was checked, without a request
+	OpUseRepository Operation = "use repository" // Checks the name of a repository, without a request.
 	OpNotify        Operation = "deliver notification"
 )
 

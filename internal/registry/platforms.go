@@ -51,7 +51,9 @@ func (s PlatformSelector) String() string {
 // normalize returns the platform in the form that containerd uses, so that different spellings of one platform
 // are equal.
 func (p platform) normalize() platform {
-	p = platform{strings.ToLower(p.OS), strings.ToLower(p.Architecture), strings.ToLower(p.Variant)}
+	p.OS = strings.ToLower(p.OS)
+	p.Architecture = strings.ToLower(p.Architecture)
+	p.Variant = strings.ToLower(p.Variant)
 
 	switch p.Architecture {
 	case "x86_64", "x86-64":
@@ -86,18 +88,23 @@ func (p platform) normalize() platform {
 // compatiblePlatforms returns the platforms whose images a machine of platform p can run, the best first. The
 // machine uses the first of these platforms that an index offers. p must be normalized.
 func (p platform) compatiblePlatforms() []platform {
-	variants := map[string][]string{
+	// A machine can run its own variant, and all older variants, which follow it in these lists.
+	variantsByArchitecture := map[string][]string{
 		"arm":   {"v8", "v7", "v6", "v5"},
 		"amd64": {"v4", "v3", "v2", ""},
-	}[p.Architecture]
+	}
+	variants := variantsByArchitecture[p.Architecture]
 	i := slices.Index(variants, p.Variant)
+
 	if i < 0 {
 		list := []platform{p}
 		if p.Architecture == "arm64" {
 			if p.Variant != "" {
 				list = append(list, platform{p.OS, "arm64", ""})
 			}
-			list = append(list, platform{p.OS, "arm", "v8"}.compatiblePlatforms()...)
+			// An arm64 machine can also run images for 32-bit arm.
+			arm32 := platform{p.OS, "arm", "v8"}
+			list = append(list, arm32.compatiblePlatforms()...)
 		}
 		return list
 	}
@@ -130,8 +137,8 @@ func LeftOut(selector PlatformSelector, index []byte) map[string]bool {
 		return nil
 	}
 
+	// For each wanted platform, select the entries of the best compatible platform that the index offers.
 	selected := map[string]bool{}
-	leftOut := map[string]bool{}
 	for _, wanted := range selector.wanted {
 		for _, candidate := range wanted.compatiblePlatforms() {
 			found := false
@@ -146,13 +153,18 @@ func LeftOut(selector PlatformSelector, index []byte) map[string]bool {
 			}
 		}
 	}
+
+	leftOut := map[string]bool{}
 	for _, entry := range doc.Manifests {
 		if entry.Platform.name() != "" && !selected[entry.Digest] {
 			leftOut[entry.Digest] = true
 		}
 	}
+
+	// An attestation is left out together with its image.
 	for _, entry := range doc.Manifests {
-		if subject := entry.Annotations[subjectAnnotation]; entry.Platform.name() == "" && leftOut[subject] {
+		subject := entry.Annotations[subjectAnnotation]
+		if entry.Platform.name() == "" && leftOut[subject] {
 			leftOut[entry.Digest] = true
 		}
 	}
@@ -163,8 +175,8 @@ func LeftOut(selector PlatformSelector, index []byte) map[string]bool {
 // platforms.
 func (s PlatformSelector) SelectsNone(index []byte) bool {
 	leftOut := LeftOut(s, index)
-	return len(leftOut) > 0 && !slices.ContainsFunc(platformEntries(index),
-		func(e platformEntry) bool { return !leftOut[e.Digest] })
+	isSelected := func(e platformEntry) bool { return !leftOut[e.Digest] }
+	return len(leftOut) > 0 && !slices.ContainsFunc(platformEntries(index), isSelected)
 }
 
 // removeUnselected removes the children that are not selected from parsed, which is the content of m. It

@@ -62,7 +62,7 @@ func (c *Client) ProjectSettings(ctx context.Context, repo string) (ProjectSetti
 	}
 
 	var answer struct {
-		Upstream int64             `json:"registry_id"`
+		Upstream int64             `json:"registry_id"` // Only a proxy cache has an upstream registry.
 		Metadata map[string]string `json:"metadata"`
 	}
 	if err := c.decodeJSON(ctx, req, resp, &answer); err != nil {
