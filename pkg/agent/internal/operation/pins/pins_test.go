@@ -52,7 +52,7 @@ func atSite(t *testing.T, test func(*testing.T, *site)) {
 			Logger: state.Logger,
 		}
 		content := &source.Local{
-			Registry: reg, Checks: local.NewChecks(), Store: state.Store, Heavy: source.NewManifestLimiter(), Logger: state.Logger,
+			Registry: reg, Checks: local.NewChecks(), Store: state.Store, ManifestLimiter: source.NewManifestLimiter(), Logger: state.Logger,
 		}
 		publisher := &publish.Publisher{Deps: publish.Deps{
 			Config: state.Config, Registry: reg, Content: content, Store: state.Store, Desired: state.Desired, Node: node,

@@ -135,8 +135,8 @@ func (dr *Deliverer) fetchTarget(ctx context.Context, worker catalog.Ref, record
 // the others find it there.
 func (dr *Deliverer) checkTurnToHold(ctx context.Context, wanted *catalogv1.Record) error {
 	digest := wanted.GetTarget().GetDigest()
-	if !dr.Desired.Shared() || dr.Has(ctx, wanted.GetRepository(), digest) ||
-		dr.Desired.MayHoldPrivately() && dr.Has(ctx, registry.HeldRepository, digest) {
+	if !dr.Desired.Shared() || dr.HasImage(ctx, wanted.GetRepository(), digest) ||
+		dr.Desired.MayHoldPrivately() && dr.HasImage(ctx, registry.HeldRepository, digest) {
 		return nil
 	}
 	return dr.CheckTurn(ctx, wanted)

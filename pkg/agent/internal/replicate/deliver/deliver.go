@@ -43,8 +43,8 @@ type Deliverer struct {
 	Queue    *queue.Queue
 	// MergeInput returns what is known of a ref whose tag shows a digest.
 	MergeInput func(ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, observed string) reconcile.Input
-	// Has reports whether the registry has everything under a manifest. Only a shared storage needs it.
-	Has func(ctx context.Context, repo, digest string) bool
+	// HasImage reports whether the registry has everything under a manifest. Only a shared storage needs it.
+	HasImage func(ctx context.Context, repo, digest string) bool
 	// Remote asks the other members about their registries.
 	Remote *remote.Registries
 	// RecheckSharing finds out again which members share the storage.
@@ -52,9 +52,9 @@ type Deliverer struct {
 	// CloseProject makes the project of a repository private if the settings ask for that. It may be nil.
 	CloseProject func(ctx context.Context, repo string) error
 	// Reorder makes the transfers that wait for the link read their ranks again.
-	Reorder func()
-	Deltas  Deltas                 // may be nil
-	Heavy   source.ManifestLimiter // bounds the large manifests in memory
+	Reorder         func()
+	Deltas          Deltas                 // may be nil
+	ManifestLimiter source.ManifestLimiter // bounds the large manifests in memory
 	// Window returns a blob from other sites that passes through a window of the spool. It may be nil.
 	Window   func(transfer.Request) source.Window
 	Disk     *space.Disk // may be nil

@@ -305,7 +305,7 @@ func (d *delivery) runStep(ctx context.Context, step reconcile.Step) error {
 		d.progress.wrote.Store(true)
 	}
 	if step.Kind == reconcile.PutManifest || step.Kind == reconcile.PutReferrer {
-		done, err := d.site.Heavy.Acquire(ctx, d.manifestSizes[step.Digest])
+		done, err := d.site.ManifestLimiter.Acquire(ctx, d.manifestSizes[step.Digest])
 		if err != nil {
 			return err
 		}

@@ -128,7 +128,7 @@ func atSite(t *testing.T, test func(*testing.T, *site)) {
 			Registry: &local.Registry{
 				Client: reg.Client(), Store: state.Store, Stored: state.Refs.Stored, Logger: state.Logger,
 			},
-			Source: src, Heavy: source.NewManifestLimiter(), Underway: new(Underway),
+			Source: src, ManifestLimiter: source.NewManifestLimiter(), Underway: new(Underway),
 			Counts: telemetry.NewCounts(), Events: state.Events, Logger: state.Logger,
 		}})
 		for _, b := range src.blobs {

@@ -70,7 +70,7 @@ func (d *delivery) gatherTarget(ctx context.Context, target *catalogv1.Descripto
 	get := func(ctx context.Context, digest string) (registry.Manifest, error) {
 		return d.readManifest(ctx, target.GetDigest(), digest)
 	}
-	done, err := d.site.Heavy.Acquire(ctx, target.GetSize())
+	done, err := d.site.ManifestLimiter.Acquire(ctx, target.GetSize())
 	if err != nil {
 		return nil, err
 	}

@@ -21,7 +21,7 @@ func TestGather_KeepsFewBytes(t *testing.T) {
 	t.Parallel()
 	state := parttest.New(t, agenttest.City())
 	s := state.Store
-	dr := &Deliverer{Desired: state.Desired, Source: &source.Local{Store: s}, Heavy: source.NewManifestLimiter()}
+	dr := &Deliverer{Desired: state.Desired, Source: &source.Local{Store: s}, ManifestLimiter: source.NewManifestLimiter()}
 	put := func(m map[string]any) map[string]any {
 		t.Helper()
 		m["schemaVersion"], m["mediaType"] = 2, registry.MediaTypeOCIIndex

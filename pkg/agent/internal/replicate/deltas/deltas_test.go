@@ -51,7 +51,7 @@ func atSite(t *testing.T, test func(*testing.T, *site)) {
 			Logger: state.Logger,
 		}
 		content := &source.Local{
-			Registry: reg, Checks: local.NewChecks(), Store: state.Store, Heavy: source.NewManifestLimiter(), Logger: state.Logger,
+			Registry: reg, Checks: local.NewChecks(), Store: state.Store, ManifestLimiter: source.NewManifestLimiter(), Logger: state.Logger,
 		}
 		node := state.Found(t)
 		neighbors := &source.Neighbors{Config: state.Config, Node: node}

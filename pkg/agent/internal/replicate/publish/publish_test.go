@@ -57,7 +57,7 @@ func withRegistry(t *testing.T, knobs harbortest.Knobs, test func(*testing.T, *s
 		var err error
 		s.publisher, err = Open(Deps{
 			Config: s.Config, Registry: reg, Checks: checks, Store: s.Store, Desired: s.Desired, Refs: s.Refs,
-			Content: &source.Local{Registry: reg, Checks: checks, Store: s.Store, Heavy: source.NewManifestLimiter(), Logger: s.Logger},
+			Content: &source.Local{Registry: reg, Checks: checks, Store: s.Store, ManifestLimiter: source.NewManifestLimiter(), Logger: s.Logger},
 			Node:    s, History: s, Queue: s.Queue, Events: s.Events, Logger: s.Logger,
 			Policies: func() *faults.Policies { return faults.OfPolicies(nil) }, Promotions: &desired.Promotions{},
 		})

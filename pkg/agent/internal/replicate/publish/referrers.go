@@ -131,7 +131,7 @@ func (p *Publisher) readReferrers(
 	closures := make([]registry.Closure, len(list))
 	errs := make([]error, len(list))
 	err = wait.Each(ctx, len(list), func(ctx context.Context, i int) (err error) {
-		release, err := p.Content.Heavy.Acquire(ctx, list[i].GetSize())
+		release, err := p.Content.ManifestLimiter.Acquire(ctx, list[i].GetSize())
 		if err != nil {
 			return err
 		}

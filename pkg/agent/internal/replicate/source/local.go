@@ -20,12 +20,12 @@ import (
 // Local is the content at this site: the manifests in the cache, and the registry. It owns a cache of what lies
 // under each root, and one of small blobs.
 type Local struct {
-	Registry  *local.Registry // nil at a witness
-	Checks    *local.Checks
-	Store     naming.Store
-	Platforms registry.PlatformSelector // those that this site subscribes to
-	Heavy     ManifestLimiter           // bounds the large manifests in memory
-	Logger    *slog.Logger
+	Registry        *local.Registry // nil at a witness
+	Checks          *local.Checks
+	Store           naming.Store
+	Platforms       registry.PlatformSelector // those that this site subscribes to
+	ManifestLimiter ManifestLimiter           // bounds the large manifests in memory
+	Logger          *slog.Logger
 
 	Closures closureCache
 	small    smallBlobs
