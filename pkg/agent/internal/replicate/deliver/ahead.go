@@ -17,8 +17,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// FetchAhead makes this registry hold the needed content of a pin, or of a record that has releases. If it
-// is here already, that costs only a read of the store.
+// FetchAhead fetches content before the tag may move to it, and protects it from garbage collection with a
+// hold (an extra tag). It does that for a pin, and for a record that has releases, such as a staged image. If
+// the content is already here, it only reads the store.
 func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	record, _ := dr.Desired.Record(ref)
 	if !desired.HoldsContent(record) || catalog.Optional(record) {
@@ -28,10 +29,12 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	if !dr.Desired.Keeps(ref) || dr.Refs.HasAhead(record) {
 		return nil
 	}
+
 	repair := dr.Refs.RepairNumber(ref)
 	if err := dr.Node.CheckRecord(record); err != nil {
 		return err
 	}
+
 	if len(record.GetReleases()) == 0 {
 		return dr.holdPin(ctx, record, repair)
 	}
@@ -53,6 +56,7 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	if privateErr != nil {
 		return privateErr
 	}
+
 	dr.Refs.ConfirmAhead(record, repair)
 	dr.Events.Normal("Held", ref.String(), fmt.Sprintf("all content of revision %d is here", record.GetRevision()))
 	dr.Queue.Add(queue.KeyOf(ref)) // it may be complete now
@@ -67,7 +71,8 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	return nil
 }
 
-// holdPin holds the image of a pin, so that the tag can be put back without a transfer.
+// holdPin holds the image of a pin, so that the tag can be put back without a transfer. repair is the number
+// of the ref's repair that was open when the work began, or 0.
 func (dr *Deliverer) holdPin(ctx context.Context, wanted *catalogv1.Record, repair uint64) error {
 	repo := wanted.GetRepository()
 	digest := wanted.GetTarget().GetDigest()
@@ -82,16 +87,19 @@ func (dr *Deliverer) holdPin(ctx context.Context, wanted *catalogv1.Record, repa
 	return err
 }
 
-// aheadReason returns why content is delivered ahead of its tag.
+// aheadReason returns the sentence that explains to a person why only the content of the record is delivered
+// for now, and not its tag.
 func (dr *Deliverer) aheadReason(record *catalogv1.Record) *sentence.Sentence {
 	contentOnly := sentence.New("ahead", "only the content for now")
 	if f, until := dr.Desired.Frozen(record); f != nil {
 		return sentence.Colon(contentOnly, sentence.New("ahead-of-thaw", "the tag is frozen %s", causes.DescribeFreeze(f, until)))
 	}
+
 	releases := record.GetReleases()
 	if len(releases) == 0 {
 		return contentOnly
 	}
+
 	newest := releases[len(releases)-1]
 	switch id := newest.GetRollout(); {
 	case newest.GetTarget().GetDigest() == catalog.TagDigest(dr.Desired.Project(record)):
@@ -102,13 +110,15 @@ func (dr *Deliverer) aheadReason(record *catalogv1.Record) *sentence.Sentence {
 	return sentence.Colon(contentOnly, sentence.New("ahead-of-promotion", "the tag waits for a promotion"))
 }
 
-// fetchTarget makes this registry hold one target of a record, whatever the tag shows.
+// fetchTarget fetches and holds one image of a record with its referrers. It does not change the tag. worker
+// is the ref whose worker runs this delivery.
 func (dr *Deliverer) fetchTarget(ctx context.Context, worker catalog.Ref, record *catalogv1.Record, target catalog.Target) error {
 	ref := catalog.RefOf(record)
 	defer dr.queueSignatures(ref.Repository, target)
 	if base := catalog.ExpiredBase(record); base == target.Descriptor.GetDigest() {
 		return dr.Registry.Hold(ctx, ref.Repository, base) // for a rollback, if it is still here
 	}
+
 	wanted := &catalogv1.Record{
 		Repository:  ref.Repository,
 		Tag:         ref.Tag,
@@ -120,6 +130,7 @@ func (dr *Deliverer) fetchTarget(ctx context.Context, worker catalog.Ref, record
 	if err := dr.checkTurnToHold(ctx, wanted); err != nil {
 		return err
 	}
+
 	return dr.Refs.RunDelivery(ctx, wanted, true, func(ctx context.Context) error {
 		observed, err := dr.Registry.Observe(ctx, ref)
 		if err != nil {
@@ -131,8 +142,9 @@ func (dr *Deliverer) fetchTarget(ctx context.Context, worker catalog.Ref, record
 	})
 }
 
-// checkTurnToHold is CheckTurn for content that is not in the shared storage yet. One member delivers it, and
-// the others find it there.
+// checkTurnToHold returns a *refs.Wait if this site shares its storage, the image is not there yet, and
+// another member should deliver it. Only one member delivers the content, and the others then find it in the
+// storage.
 func (dr *Deliverer) checkTurnToHold(ctx context.Context, wanted *catalogv1.Record) error {
 	digest := wanted.GetTarget().GetDigest()
 	if !dr.Desired.Shared() || dr.HasImage(ctx, wanted.GetRepository(), digest) ||
@@ -142,8 +154,8 @@ func (dr *Deliverer) checkTurnToHold(ctx context.Context, wanted *catalogv1.Reco
 	return dr.CheckTurn(ctx, wanted)
 }
 
-// HoldContent makes this registry hold the target and the referrers of a record, whatever the tag shows and
-// whatever this site remembers.
+// HoldContent fetches and holds the target and the referrers of a record. It does not change the tag. It asks
+// the registry whether the hold exists, and does not rely on the store for that.
 func (dr *Deliverer) HoldContent(ctx context.Context, wanted *catalogv1.Record) error {
 	if err := dr.checkTurnToHold(ctx, wanted); err != nil {
 		return err
@@ -153,12 +165,17 @@ func (dr *Deliverer) HoldContent(ctx context.Context, wanted *catalogv1.Record) 
 	return d.carryOut(ctx)
 }
 
-// chooseLocation sets the repository into which the content goes, and the one from which it may be mounted. A registry
-// collects what no tag keeps, so what this site remembers of such content does not count.
+// chooseLocation sets progress.repo, the repository into which the content goes, and progress.otherRepo, from
+// which blobs may be mounted. The two candidates are the repository of the ref and the private repository for
+// holds.
+//
+// A registry's garbage collection removes content that no tag protects. So if the chosen repository has no tag
+// for the image, the store's entries about the image there are unreliable, and chooseLocation removes them.
 func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 	reg := d.site.Registry
 	repo := d.ref.Repository
 	digest := d.wanted.GetTarget().GetDigest()
+
 	d.progress.repo = repo
 	d.progress.otherRepo = ""
 	if d.kind.isHold() {
@@ -176,10 +193,13 @@ func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 		}
 		return errors.Join(reg.BeginHold(d.progress.repo, repo, digest), d.forgetImage(d.progress.repo))
 	case heldIn != repo:
+		// The content is held privately, and now goes into the repository of the ref.
 		d.progress.otherRepo = heldIn
 		d.progress.hadImage = true
 		served := d.observed
-		if d.kind.isHold() { // otherwise each attempt puts the referrers again, and their notifications cause the next one
+		// A hold checks its own tag. Otherwise each attempt would forget the referrers and put them again, and
+		// their notifications would cause the next attempt.
+		if d.kind.isHold() {
 			served, err = reg.Observe(ctx, local.HoldRef(repo, repo, digest))
 		}
 		if err != nil || served == digest {
@@ -190,7 +210,8 @@ func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 	return nil
 }
 
-// putHold keeps delivered content from the registry's garbage collection while no other tag shows it.
+// putHold puts the hold tag, which protects the delivered content from the registry's garbage collection while
+// no other tag points to it.
 func (d *delivery) putHold(ctx context.Context) error {
 	repo := d.ref.Repository
 	digest := d.wanted.GetTarget().GetDigest()
@@ -203,6 +224,7 @@ func (d *delivery) putHold(ctx context.Context) error {
 	} else if held, err := d.site.Registry.HasCompleteHold(d.progress.repo, repo, digest); err != nil || held {
 		return err
 	}
+
 	m, err := d.manifest(ctx, digest)
 	if err != nil {
 		return err

@@ -9,11 +9,15 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
-// errNotStarted means that a move was prepared, and another one of its set failed before.
+// errNotStarted means that a move was prepared, but did not change its tag because another move of its set had
+// failed.
 var errNotStarted = errors.New("another tag that moves together with it could not move")
 
-// barrier lets the moves of a set change their tags at the same time, after each has prepared its own. So a site shows
-// a part of the set only for as long as the registry takes for the tags, and one that can't be prepared changes nothing.
+// barrier lets the moves of a set change their tags at the same time, after all of them are prepared. So a
+// site serves a mix of old and new tags only for as long as the registry needs to put the tags. And if one
+// move can't be prepared, no tag changes.
+//
+// One move can be chosen to go first. The others then wait until it has changed its tag.
 type barrier struct {
 	semaphore   chan struct{} // for moves that work, not for those that wait
 	first       int           // the move that goes before the others; -1: none
@@ -26,6 +30,7 @@ type barrier struct {
 	unprepared int
 }
 
+// newBarrier returns a barrier for n moves. first is the index of the move that goes before the others, or -1.
 func newBarrier(n, first int) *barrier {
 	return &barrier{
 		semaphore:   make(chan struct{}, wait.ParallelSteps),
@@ -37,20 +42,26 @@ func newBarrier(n, first int) *barrier {
 	}
 }
 
-// run carries out the i-th move. It must call start once it has prepared all else; later calls return at once.
+// run calls move, the function of the move with index i, and returns its error. move must call start just
+// before it changes its tag. start blocks until the tag may change, or returns an error if it must not. After
+// start has succeeded, further calls of it return at once.
 func (b *barrier) run(ctx context.Context, i int, move func(start func(context.Context) error) error) error {
 	b.semaphore <- struct{}{}
 	defer func() { <-b.semaphore }()
+
 	started := false
 	prepared := sync.OnceFunc(b.markPrepared)
 	err := move(func(ctx context.Context) error {
 		if started {
 			return nil
 		}
+
+		// Give up the slot while waiting, so that the remaining moves can prepare.
 		prepared()
 		<-b.semaphore
 		err := b.wait(ctx, i)
 		b.semaphore <- struct{}{}
+
 		started = err == nil
 		return err
 	})
@@ -64,7 +75,7 @@ func (b *barrier) run(ctx context.Context, i int, move func(start func(context.C
 	return err
 }
 
-// markPrepared counts a move that is prepared.
+// markPrepared counts one more move as prepared, and opens the barrier after the last one.
 func (b *barrier) markPrepared() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -74,15 +85,18 @@ func (b *barrier) markPrepared() {
 	}
 }
 
-// wait waits until the i-th move may change its tag.
+// wait blocks until the move with index i may change its tag. It returns errNotStarted if another move has
+// failed.
 func (b *barrier) wait(ctx context.Context, i int) error {
 	gates := []chan struct{}{b.allPrepared}
 	if b.first >= 0 && b.first != i {
 		gates = append(gates, b.firstMoved)
 	}
+
 	for _, gate := range gates {
 		select {
 		case <-gate:
+			// If both channels are closed, the outer select chooses at random, but the failure must win.
 			select {
 			case <-b.failed:
 				return errNotStarted

@@ -1,6 +1,16 @@
-// Package deliver changes tags in this site's registry. To deliver an image it gathers the manifests, puts what
-// the registry lacks, and moves the tag last. It reads content through source.Source, and does not know where
-// that comes from.
+// Package deliver changes tags in this site's registry. To deliver an image, it reads the manifests, puts the
+// content that the registry lacks, and moves the tag last. It reads content through source.Source, so it does
+// not depend on where the content comes from.
+//
+// The package uses these terms:
+//
+//   - A delivery is one attempt to bring an image into the registry.
+//   - A move is the change or removal of one tag. A set is several moves that happen together, as in a rollout.
+//   - A hold is an extra tag that protects an image from garbage collection while no other tag points to it.
+//   - The store is the agent's own database. It remembers which content the registry has, but can be out of date.
+//   - A *refs.Wait is an error that reports no failure. It names the event for which the ref has to wait.
+//
+// DESIGN.md describes the retries and the order of tags.
 package deliver
 
 import (
@@ -30,7 +40,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Deliverer changes tags in this site's registry. It owns the turn of the sets of tags that move together.
+// Deliverer changes tags in this site's registry. It also makes sure that only one set of tags moves at a
+// time.
 type Deliverer struct {
 	Config   *config.Config
 	Env      *env.Env
@@ -41,9 +52,11 @@ type Deliverer struct {
 	Source   source.Source
 	Node     *tree.Node
 	Queue    *queue.Queue
-	// MergeInput returns what is known of a ref whose tag shows a digest.
+
+	// MergeInput returns the input of reconcile.Merge for a ref whose tag points to the observed digest.
 	MergeInput func(ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, observed string) reconcile.Input
-	// HasImage reports whether the registry has everything under a manifest. Only a shared storage needs it.
+	// HasImage reports whether the registry has a manifest and everything under it. It is only called if this
+	// site shares its storage with other members.
 	HasImage func(ctx context.Context, repo, digest string) bool
 	// Remote asks the other members about their registries.
 	Remote *remote.Registries
@@ -73,8 +86,11 @@ type Deliverer struct {
 	registryUnwritable atomic.Bool  // the last upload found the registry read-only or down
 }
 
-// Deliver makes the registry show a record: first everything under it, then the tag. observed is the digest that the
-// tag shows now. After an interruption at any point it can be called again. Like all steps, it may return a *refs.Wait.
+// Deliver makes a tag point to the image of the wanted record. It first puts all content of the image, and
+// then the tag. observed is the digest that the tag has now, or empty if the tag does not exist.
+//
+// Deliver can be called again after an interruption at any point. Like the other methods that change the
+// registry, it may return a *refs.Wait.
 func (dr *Deliverer) Deliver(ctx context.Context, wanted *catalogv1.Record, observed string) error {
 	m := dr.newMove(wanted, observed, dr.Env.Now())
 	m.kind = kindTagAlone
@@ -89,18 +105,19 @@ func (dr *Deliverer) Deliver(ctx context.Context, wanted *catalogv1.Record, obse
 	})
 }
 
-// Remove deletes the tag of a deleted record. The tag showed the observed digest at a time.
+// Remove deletes the tag of a deleted record. observed is the digest that the tag had at the time seenAt.
 func (dr *Deliverer) Remove(ctx context.Context, wanted *catalogv1.Record, observed string, seenAt time.Time) error {
 	return dr.moveAlone(ctx, dr.newMove(wanted, observed, seenAt), desired.ChangedBy(wanted))
 }
 
-// Trim removes a tag that this site delivered, since the group keeps newer ones. No hold keeps its content,
-// which can be fetched again.
+// Trim removes a tag that this site has delivered, because the group keeps only newer tags or no longer
+// selects this one. It puts no hold, since the content can be fetched again.
 func (dr *Deliverer) Trim(ctx context.Context, wanted *catalogv1.Record) error {
 	ref := catalog.RefOf(wanted)
 	if err := dr.deleteTag(ctx, ref); err != nil {
 		return err
 	}
+
 	why := "newer tags are kept"
 	if !dr.Desired.SelectedAt(dr.Config.Group, ref) {
 		why = "subscribe.tags does not select it"

@@ -23,12 +23,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// maxPlans is how many plans a delivery makes. It makes a new one when the registry turns out to lack content that
-// this site remembered there.
+// maxPlans limits how often a delivery plans its steps. It plans again when the registry turns out to lack
+// content that the store lists there.
 const maxPlans = 3
 
 // delivery is one attempt to bring an image into this site's registry.
 type delivery struct {
+	// site provides the registry, the store and the other parts of this site.
 	site *Deliverer
 
 	order             // what it was asked to do
@@ -68,23 +69,30 @@ func newDelivery(dr *Deliverer, o order) *delivery {
 	}
 }
 
-// carryOut puts everything that the registry lacks, then the tag or the hold.
+// carryOut runs the delivery. It puts everything that the registry lacks, and then the tag or the hold.
 func (d *delivery) carryOut(ctx context.Context) error {
 	ctx, span := d.site.traceDelivery(ctx, d)
 	err := d.attempt(ctx)
+
+	// If the registry refuses the private repository for holds, a second attempt may use the repository of the
+	// ref.
 	if err != nil && d.progress.repo != d.ref.Repository {
 		var fallsBack bool
 		fallsBack, err = d.site.Registry.ShouldFallBack(ctx, d.ref.Repository, d.wanted.GetTarget().GetDigest(), err)
 		if fallsBack {
-			err = d.attempt(ctx) // in the repository of the ref
+			err = d.attempt(ctx)
 		}
 	}
+
 	d.endTrace(ctx, span, err)
 	return err
 }
 
+// attempt reads the manifests, chooses the repository, and then makes and runs plans until one succeeds or a
+// new plan would not help.
 func (d *delivery) attempt(ctx context.Context) (err error) {
 	d.site.Refs.AddReceived(d.ref, d.wanted.GetTarget().GetDigest(), nil, 0)
+
 	if err := d.gather(ctx); err != nil {
 		return err
 	}
@@ -111,11 +119,13 @@ func (d *delivery) attempt(ctx context.Context) (err error) {
 			break
 		}
 	}
+
 	d.holdAfterAttempt(ctx, err)
 	return d.withDamage(err)
 }
 
-// withDamage adds a damaged file to the failure of its replacement, since a person must remove it in any case.
+// withDamage extends err if the delivery has found a damaged blob in the registry and has failed to replace
+// it. The error then names the damage, too, since a person must remove that file in any case.
 func (d *delivery) withDamage(err error) error {
 	_, waits := errors.AsType[*refs.Wait](err)
 	_, isStopped := transfer.StopOf(err)
@@ -128,7 +138,8 @@ func (d *delivery) withDamage(err error) error {
 	return err
 }
 
-// request returns the request to a source for a digest under a root of the record.
+// request returns the request for a manifest or blob. target is the digest of the image or referrer that
+// contains it.
 func (d *delivery) request(target, digest string) transfer.Request {
 	return transfer.Request{
 		Repository: d.ref.Repository,
@@ -139,11 +150,13 @@ func (d *delivery) request(target, digest string) transfer.Request {
 	}
 }
 
-// runPlan compares the repository with the record, and puts what is missing, stage by stage.
+// runPlan compares the repository with the record, makes a plan, and puts the missing content stage by stage.
 func (d *delivery) runPlan(ctx context.Context) error {
 	if err := d.ensureProject(ctx); err != nil {
 		return err
 	}
+
+	// Find out which blobs the registry has, and which foreign layers can be left out.
 	if err := d.findBlobs(ctx, d.progress.repo); err != nil {
 		return err
 	}
@@ -155,6 +168,7 @@ func (d *delivery) runPlan(ctx context.Context) error {
 	if err := d.findForeign(ctx); err != nil {
 		return err
 	}
+
 	plan, err := d.makePlan()
 	if err != nil {
 		return err
@@ -167,6 +181,7 @@ func (d *delivery) runPlan(ctx context.Context) error {
 	}
 	d.progress.bytesLeft.Store(plan.BytesToFetch)
 	d.updateSaving(plan)
+
 	claimCtx, revoke := context.WithCancel(ctx)
 	defer revoke()
 	d.reportLeft()
@@ -187,7 +202,9 @@ func (d *delivery) runPlan(ctx context.Context) error {
 			}
 		})()
 	}
+
 	for _, stage := range plan.Stages {
+		// A stage that fetches blobs ends if the claim on their disk space is revoked.
 		stageCtx := ctx
 		if slices.ContainsFunc(stage, isFetch) {
 			stageCtx = claimCtx
@@ -203,6 +220,7 @@ func (d *delivery) runPlan(ctx context.Context) error {
 			return err
 		}
 	}
+
 	if plan.BytesToFetch > 0 {
 		d.site.Refs.NoteStored()
 	}
@@ -210,11 +228,14 @@ func (d *delivery) runPlan(ctx context.Context) error {
 	return nil
 }
 
-// runStage runs some steps at once. A blob behind a stopped link does not end the others, which may come from nearby.
+// runStage runs the steps of a stage concurrently. The first error cancels the other steps, with one
+// exception: if a budget has stopped the link for one blob, the others continue, since they may come from a
+// nearby site. That error is returned at the end.
 func (d *delivery) runStage(ctx context.Context, stage []reconcile.Step) error {
 	stopErrs := make([]error, len(stage))
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(wait.ParallelSteps)
+
 	for i, step := range stage {
 		group.Go(func() error {
 			err := d.runStep(ctx, step)
@@ -227,13 +248,15 @@ func (d *delivery) runStage(ctx context.Context, stage []reconcile.Step) error {
 			return err
 		})
 	}
+
 	if err := group.Wait(); err != nil {
 		return err
 	}
 	return cmp.Or(stopErrs...)
 }
 
-// makePlan lists what the repository still needs, from what this site remembers of it.
+// makePlan returns the steps that the repository still needs. It relies on the store, and does not ask the
+// registry.
 func (d *delivery) makePlan() (reconcile.Plan, error) {
 	repo := d.progress.repo
 	marked := func(mark store.Mark) func(string) bool {
@@ -242,6 +265,7 @@ func (d *delivery) makePlan() (reconcile.Plan, error) {
 			return err == nil && ok
 		}
 	}
+
 	return reconcile.NewPlan(d.ref, d.progress.record, d.parsed, reconcile.Have{
 		Manifest: marked(store.HasManifest),
 		Referrer: marked(store.Listed),
@@ -259,13 +283,15 @@ func (d *delivery) makePlan() (reconcile.Plan, error) {
 	})
 }
 
-// bytesPresentIn returns how many bytes of blobs need not be put, by a plan.
+// bytesPresentIn returns the total size of the blobs that the repository already has, so that the plan neither
+// mounts nor fetches them.
 func (d *delivery) bytesPresentIn(plan reconcile.Plan) (n int64) {
 	for digest, size := range d.blobSizes {
 		if !d.progress.absentForeign[digest] {
 			n += size
 		}
 	}
+
 	for _, stage := range plan.Stages {
 		for _, s := range stage {
 			if s.Kind == reconcile.MountBlob || s.Kind == reconcile.FetchBlob {
@@ -276,9 +302,9 @@ func (d *delivery) bytesPresentIn(plan reconcile.Plan) (n int64) {
 	return n
 }
 
-// countPresent counts the bytes that the repository already had when the first delivery of this target began.
-// The store remembers that it began: what later attempts find in the repository was fetched for this target,
-// so it is not counted.
+// countPresent adds the bytes that the repository already had to the metric of saved transfers. It does that
+// only for the first delivery of an image, and marks in the store that this delivery has begun. Content that
+// later attempts find was fetched for this image, so it is no saving.
 func (d *delivery) countPresent() error {
 	if first, err := d.isFirstDelivery(); !first {
 		return err
@@ -290,7 +316,8 @@ func (d *delivery) countPresent() error {
 	return nil
 }
 
-// isFirstDelivery reports whether the repository is not known to have had the target, and no delivery of it has made a plan.
+// isFirstDelivery reports whether this is the first delivery of the image to the repository. That is true if
+// the store has no sign that the repository had the image, and no earlier delivery of it has made a plan.
 func (d *delivery) isFirstDelivery() (bool, error) {
 	digest := d.wanted.GetTarget().GetDigest()
 	if has, err := d.site.Store.MayHold(d.progress.repo, digest); err != nil || has || d.progress.hadImage {
@@ -300,10 +327,12 @@ func (d *delivery) isFirstDelivery() (bool, error) {
 	return !begun && err == nil, err
 }
 
+// runStep runs one step of a plan.
 func (d *delivery) runStep(ctx context.Context, step reconcile.Step) error {
 	if step.Kind != reconcile.PutTag {
 		d.progress.wrote.Store(true)
 	}
+
 	if step.Kind == reconcile.PutManifest || step.Kind == reconcile.PutReferrer {
 		done, err := d.site.ManifestLimiter.Acquire(ctx, d.manifestSizes[step.Digest])
 		if err != nil {
@@ -311,6 +340,7 @@ func (d *delivery) runStep(ctx context.Context, step reconcile.Step) error {
 		}
 		defer done()
 	}
+
 	switch step.Kind {
 	case reconcile.MountBlob, reconcile.FetchBlob:
 		return d.traceBlob(ctx, step)
@@ -324,7 +354,8 @@ func (d *delivery) runStep(ctx context.Context, step reconcile.Step) error {
 	return fmt.Errorf("the plan has a step of unknown kind %s", step.Kind)
 }
 
-// putTarget is the last step of a plan. It puts the image's own manifest in the way that the kind of the order asks for.
+// putTarget is the last step of a plan. It puts the image's own manifest: by its digest, under a hold or under
+// the tag, depending on the kind of the order.
 func (d *delivery) putTarget(ctx context.Context) error {
 	switch {
 	case d.kind == kindUntagged:
@@ -336,7 +367,8 @@ func (d *delivery) putTarget(ctx context.Context) error {
 	}
 }
 
-// putTagWhenReady moves the tag if nothing has to come before it, and notes whether the registry then serves the image.
+// putTagWhenReady moves the tag if nothing else has to happen first. It then records in progress.served
+// whether the registry serves the image by that tag.
 func (d *delivery) putTagWhenReady(ctx context.Context) error {
 	if err := d.restoreSignatures(ctx); err != nil {
 		return err
@@ -365,9 +397,10 @@ func (d *delivery) putTagWhenReady(ctx context.Context) error {
 	return err
 }
 
-// forgetMissing reports whether the registry refused a manifest because content under it is missing. It then
-// forgets that any part of the image is in the repository, so that the next plan checks all of them. The refusal
-// does not name referrers, which may be lost as well.
+// forgetMissing reports whether a new plan may help, because the registry refused a manifest whose content is
+// missing. In that case it removes the whole image from the store's entries for the repository, so that the
+// next plan checks every part. To remove only the parts that the refusal names is not enough, since referrers
+// may be lost as well.
 func (d *delivery) forgetMissing(err error) bool {
 	if !errors.Is(err, registry.ErrBlobUnknown) || errors.As(err, new(*causes.PlatformsRefusedError)) {
 		return false
@@ -375,8 +408,9 @@ func (d *delivery) forgetMissing(err error) bool {
 	return d.forgetImage(d.progress.repo) == nil
 }
 
-// forgetLostIndex forgets the parts of an index that the store remembers, but the registry has lost. A garbage collection or
-// another member's purge may have removed them. A registry that is set up for some platforms accepts the index without them.
+// forgetLostIndex removes an index and its parts from the store if the registry has lost the index, for
+// example to a garbage collection or to another member's purge. The put of the index would not reveal the
+// missing parts: a registry that is set up for only some platforms accepts an index without them.
 func (d *delivery) forgetLostIndex(ctx context.Context) error {
 	target := d.wanted.GetTarget()
 	if d.kind.isHold() || d.observed == target.GetDigest() || !desired.IsIndex(target) {
@@ -385,6 +419,7 @@ func (d *delivery) forgetLostIndex(ctx context.Context) error {
 	if remembered, err := d.site.Store.Marked(d.progress.repo, store.HasManifest, target.GetDigest()); !remembered {
 		return err
 	}
+
 	_, err := d.site.Registry.Resolve(ctx, d.progress.repo, target.GetDigest())
 	switch {
 	case errors.Is(err, registry.ErrNotFound):
@@ -392,16 +427,17 @@ func (d *delivery) forgetLostIndex(ctx context.Context) error {
 	case errors.Is(err, registry.ErrUnavailable):
 		return err
 	}
-	return nil // the put shows what else is wrong
+	// If anything else is wrong, the put of the index will report it.
+	return nil
 }
 
-// forgetImage forgets that any part of the image is in a repository.
+// forgetImage removes all manifests and blobs of the image from the store's entries for a repository.
 func (d *delivery) forgetImage(repo string) error {
 	return d.site.Store.Forget(repo, slices.AppendSeq(slices.Collect(maps.Keys(d.blobSizes)), maps.Keys(d.manifestSizes))...)
 }
 
-// asPlatformsError returns a PlatformsRefusedError if the registry refused an index only because it lacks platforms that
-// this site does not subscribe to.
+// asPlatformsError converts err to a *causes.PlatformsRefusedError if the registry refused an index only
+// because it lacks platforms that this site does not subscribe to. Other errors are returned unchanged.
 func (d *delivery) asPlatformsError(err error) error {
 	var registryErr *registry.Error
 	if d.site.Desired.Platforms.All() || !errors.Is(err, registry.ErrBlobUnknown) || !errors.As(err, &registryErr) || len(registryErr.Missing) == 0 {

@@ -9,24 +9,26 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// savingEvery is how often a delivery asks what deltas will save.
+// savingEvery is the interval at which a delivery updates its estimate of the bytes that deltas will save.
 const savingEvery = 2 * time.Second
 
-// Deltas is what a delivery needs of package deltas.
+// Deltas is the part of package deltas that a delivery uses. A delta is the difference between a new layer and
+// a similar layer that the site already has, the base. It crosses the link in place of the new layer.
 type Deltas interface {
 	// Saving returns how many of a blob's missing bytes are not expected to cross the link.
 	Saving(repo, digest string, size int64) int64
-	// Delivered notes a blob that the registry has now.
+	// Delivered records that the registry now has a blob, so that it can be the base of later deltas.
 	Delivered(transfer.Request)
 }
 
-// reportLeft reports the bytes that are still expected to cross the link.
+// reportLeft updates the ref's state with the number of bytes that are still expected to cross the link.
 func (d *delivery) reportLeft() {
 	n := max(d.progress.bytesLeft.Load(), 0)
 	d.site.Refs.SetBytesLeft(d.ref, max(n-d.progress.deltaSaving.Load(), min(n, 1)))
 }
 
-// updateSaving asks how many bytes of a plan deltas are expected to save, and reports whether that has changed.
+// updateSaving estimates again how many of the plan's bytes deltas will save, and reports whether the estimate
+// has changed.
 func (d *delivery) updateSaving(plan reconcile.Plan) bool {
 	var n int64
 	for _, stage := range plan.Stages {
@@ -39,7 +41,8 @@ func (d *delivery) updateSaving(plan reconcile.Plan) bool {
 	return d.progress.deltaSaving.Swap(n) != n
 }
 
-// offerAsBases notes the blobs of a delivery that has succeeded, however they came.
+// offerAsBases offers the blobs of a successful delivery as bases for later deltas, whether they were fetched,
+// mounted or already present.
 func (d *delivery) offerAsBases() {
 	for _, digest := range slices.Sorted(maps.Keys(d.blobSizes)) {
 		req := d.request(d.targetOf[digest], digest)

@@ -13,10 +13,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 )
 
-// The store knows the blobs that this agent has put. The registry may have others: from a disk, from another tool, or from
-// before the agent lost its data. So a delivery asks the registry before it fetches a blob.
+// The store lists the blobs that this agent has put. The registry may have more: from a seed disk, from
+// another tool, or from before the agent lost its data. So a delivery asks the registry before it fetches a
+// blob.
 
-// findBlobs asks the registry for blobs of which the store knows nothing, and stores those that a repository has.
+// findBlobs looks in repo for the blobs of the image that the store lists neither there nor in the repository
+// into which the content goes. It adds the blobs that it finds to the store.
 func (d *delivery) findBlobs(ctx context.Context, repo string) error {
 	var unknown []string
 	for _, digest := range slices.Sorted(maps.Keys(d.blobSizes)) {
@@ -31,7 +33,7 @@ func (d *delivery) findBlobs(ctx context.Context, repo string) error {
 	return d.askForBlobs(ctx, repo, unknown)
 }
 
-// askForBlobs stores which of some blobs a repository has.
+// askForBlobs asks the registry which of the given blobs the repository has, and adds those to the store.
 func (d *delivery) askForBlobs(ctx context.Context, repo string, digests []string) error {
 	var mu sync.Mutex
 	found := map[string]int64{}
@@ -41,6 +43,7 @@ func (d *delivery) askForBlobs(ctx context.Context, repo string, digests []strin
 		if damaged, ok := errors.AsType[*causes.DamagedError](err); ok {
 			d.progress.damaged.Store(damaged)
 		}
+
 		switch {
 		case local.IsUnrepairedDamage(err):
 			return err
@@ -51,6 +54,7 @@ func (d *delivery) askForBlobs(ctx context.Context, repo string, digests []strin
 		case err != nil:
 			return err
 		}
+
 		mu.Lock()
 		defer mu.Unlock()
 		found[digest] = size
@@ -59,15 +63,18 @@ func (d *delivery) askForBlobs(ctx context.Context, repo string, digests []strin
 	if err != nil {
 		return err
 	}
+
 	return d.site.Store.AddSizedBlobs(repo, found)
 }
 
+// canMount reports whether the store lists the blob in any repository, and no damage was seen in it.
 func (d *delivery) canMount(digest string) bool {
 	repos, _ := d.site.Store.BlobRepositories(digest)
 	return len(repos) > 0 && !d.site.Registry.IsSuspect(digest)
 }
 
-// forgetUnconfirmed forgets a blob that is suspect or has another size in the store, and that the registry did not confirm.
+// forgetUnconfirmed handles a blob that the registry did not confirm. It removes the blob from the store if
+// damage was seen in it, or if the store lists it with another size.
 func (d *delivery) forgetUnconfirmed(repo, digest string) error {
 	size, known, err := d.site.Store.BlobSize(repo, digest)
 	hasOtherSize := known && size != d.blobSizes[digest]
@@ -77,7 +84,7 @@ func (d *delivery) forgetUnconfirmed(repo, digest string) error {
 	return d.site.Store.Forget(repo, digest)
 }
 
-// hasBlob reports whether one of some repositories is known to have a blob.
+// hasBlob reports whether the store lists the blob in one of the repositories.
 func (d *delivery) hasBlob(digest string, repos ...string) (bool, error) {
 	for _, repo := range repos {
 		if has, err := d.site.Registry.IsBlobRecorded(repo, digest, d.blobSizes[digest]); has || err != nil {
