@@ -19,15 +19,18 @@ var errNotStarted = errors.New("another tag that moves together with it could no
 //
 // One move can be chosen to go first. The others then wait until it has changed its tag.
 type barrier struct {
-	semaphore   chan struct{} // for moves that work, not for those that wait
-	first       int           // the move that goes before the others; -1: none
-	firstMoved  chan struct{} // closed when the first has moved
-	allPrepared chan struct{} // closed when all are prepared
-	failed      chan struct{} // closed when one can't move before the others have started
+	// semaphore limits how many moves work at the same time. A move that waits at the barrier has no slot.
+	semaphore chan struct{}
+	// first is the index of the move that goes before the others, or -1 if there is none.
+	first int
+
+	allPrepared chan struct{} // closed when all moves are prepared
+	firstMoved  chan struct{} // closed when the first move has changed its tag
+	failed      chan struct{} // closed when a move fails before the others may change their tags
 	failOnce    sync.Once
 
 	mu         sync.Mutex
-	unprepared int
+	unprepared int // the number of moves that are not prepared yet
 }
 
 // newBarrier returns a barrier for n moves. first is the index of the move that goes before the others, or -1.
@@ -65,13 +68,18 @@ func (b *barrier) run(ctx context.Context, i int, move func(start func(context.C
 		started = err == nil
 		return err
 	})
-	// A registry that can't remove tags keeps this one, and the others go on.
-	if err != nil && !errors.Is(err, registry.ErrUnsupported) && (!started || i == b.first) {
+
+	// A registry that can't remove tags keeps this tag, and the other moves continue.
+	hasFailed := err != nil && !errors.Is(err, registry.ErrUnsupported)
+	othersStillWait := !started || i == b.first
+	if hasFailed && othersStillWait {
 		b.failOnce.Do(func() { close(b.failed) })
 	} else if i == b.first {
 		close(b.firstMoved)
 	}
-	prepared() // a tag that needed no change did not start
+
+	// A move whose tag needed no change has not called start, but the others must not wait for it.
+	prepared()
 	return err
 }
 

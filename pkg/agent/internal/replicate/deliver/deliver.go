@@ -64,15 +64,21 @@ type Deliverer struct {
 	RecheckSharing func(context.Context)
 	// CloseProject makes the project of a repository private if the settings ask for that. It may be nil.
 	CloseProject func(ctx context.Context, repo string) error
+
 	// Reorder makes the transfers that wait for the link read their ranks again.
-	Reorder         func()
-	Deltas          Deltas                 // may be nil
-	ManifestLimiter source.ManifestLimiter // bounds the large manifests in memory
+	Reorder func()
+	// Deltas estimates how many bytes deltas will save. It may be nil.
+	Deltas Deltas
+	// ManifestLimiter bounds the memory that large manifests take.
+	ManifestLimiter source.ManifestLimiter
 	// Window returns a blob from other sites that passes through a window of the spool. It may be nil.
-	Window   func(transfer.Request) source.Window
-	Disk     *space.Disk // may be nil
+	Window func(transfer.Request) source.Window
+	// Disk reserves disk space for the blobs of a delivery. It may be nil.
+	Disk *space.Disk
+	// Underway lists the running deliveries for the garbage collection.
 	Underway *Underway
-	Dates    *holds.Dates
+	// Dates keeps the images of each repository in the same order as at headquarters.
+	Dates *holds.Dates
 
 	Counts *telemetry.Counts
 	Events *telemetry.Events
@@ -81,9 +87,9 @@ type Deliverer struct {
 
 	sets               moveSets
 	skipped            skippedImages
-	lastReorder        atomic.Int64 // the second of the last Reorder
-	uploadLocks        wait.Locks   // by digest: see awaitTurn
-	registryUnwritable atomic.Bool  // the last upload found the registry read-only or down
+	lastReorder        atomic.Int64 // the Unix time in seconds of the last call of Reorder
+	uploadLocks        wait.Locks   // one lock for each blob digest: see upload.awaitTurn
+	registryUnwritable atomic.Bool  // set if the last upload found the registry read-only or down
 }
 
 // Deliver makes a tag point to the image of the wanted record. It first puts all content of the image, and
@@ -97,10 +103,13 @@ func (dr *Deliverer) Deliver(ctx context.Context, wanted *catalogv1.Record, obse
 	return dr.Refs.RunDelivery(ctx, wanted, false, func(ctx context.Context) error {
 		if !dr.Refs.IsReplaced(m.ref) {
 			dr.Refs.Begin(m.ref, wanted.GetRevision(), observed)
-		} else if p := dr.Refs.Pending(m.ref); p != nil { // it stays pending for its newer record
-			dr.Refs.Begin(m.ref, p.GetRevision(), observed)
+		} else if pending := dr.Refs.Pending(m.ref); pending != nil {
+			// A newer record has replaced the wanted one, so the ref stays pending for that newer revision.
+			dr.Refs.Begin(m.ref, pending.GetRevision(), observed)
 		}
-		defer dr.keepReviewing(ctx, wanted)()
+
+		stopReviewing := dr.keepReviewing(ctx, wanted)
+		defer stopReviewing()
 		return dr.moveAlone(ctx, m, "")
 	})
 }

@@ -39,13 +39,18 @@ type delivery struct {
 
 // contents describes the manifests and blobs under a record. gather fills it, and all its maps are keyed by digest.
 type contents struct {
-	manifests     map[string]registry.Manifest // those beyond maxManifestBytes lack their Content: use delivery.manifest
-	manifestBytes atomic.Int64                 // the total size of the Content in manifests
+	// manifests contains all manifests. Once their total size exceeds maxManifestBytes, further entries have no
+	// Content, so use delivery.manifest to read one.
+	manifests     map[string]registry.Manifest
+	manifestBytes atomic.Int64 // the total size of the Content in manifests
 	manifestSizes map[string]int64
-	parsed        map[string]reconcile.Manifest
-	blobSizes     map[string]int64  // includes foreign layers
-	targetOf      map[string]string // the image or referrer under which a manifest or blob was found first
-	foreign       map[string]bool   // the blobs that are foreign layers
+	parsed        map[string]reconcile.Manifest // the manifests in the form that the planner needs
+
+	blobSizes map[string]int64 // the sizes of all blobs, including foreign layers
+	foreign   map[string]bool  // the blobs that are foreign layers
+
+	// targetOf maps each manifest and blob to the image or referrer under which it was found first.
+	targetOf map[string]string
 }
 
 func newDelivery(dr *Deliverer, o order) *delivery {
@@ -105,17 +110,25 @@ func (d *delivery) attempt(ctx context.Context) (err error) {
 	if err := d.forgetLostReferrers(ctx); err != nil {
 		return err
 	}
-	defer d.site.Underway.add(d)()
-	// A purge waits for the deliveries that are under way, so this comes after that.
+
+	// A purge waits for the deliveries that are under way. So register first, and only then check for a purge.
+	unregister := d.site.Underway.add(d)
+	defer unregister()
 	if d.site.Desired.Catalog().Purged(d.ref.Repository, d.wanted.GetTarget().GetDigest()) {
 		return fmt.Errorf("%w: the image was purged", causes.ErrChanged)
 	}
+
 	for range maxPlans {
 		err = d.runPlan(ctx)
+		// The image can be delivered without a referrer or a foreign layer whose size is wrong. Each round leaves
+		// out one of them, so this loop ends.
 		for d.leaveOutWrongSize(err) || d.leaveOutWrongForeign(err) {
 			err = d.runPlan(ctx)
 		}
-		if err = d.asPlatformsError(err); !d.forgetMissing(err) {
+
+		err = d.asPlatformsError(err)
+		planAgain := d.forgetMissing(err)
+		if !planAgain {
 			break
 		}
 	}
@@ -194,13 +207,19 @@ func (d *delivery) runPlan(ctx context.Context) error {
 		if err := cmp.Or(d.checkWritable(ctx), d.checkSpace(plan.BytesToFetch)); err != nil {
 			return err
 		}
-		_ = d.acquirePermit(plan.BytesToFetch) // other sources may take long, too, but only the link insists on a permit
-		defer wait.Repeat(ctx, holdEvery, func() { d.holdArrived(ctx) })()
-		defer wait.Repeat(ctx, savingEvery, func() {
+
+		// Ask for a permit now, since any source may take long. A refusal can be ignored here: only a fetch over
+		// the link requires the permit, and it asks again.
+		_ = d.acquirePermit(plan.BytesToFetch)
+
+		stopHolding := wait.Repeat(ctx, holdEvery, func() { d.holdArrived(ctx) })
+		defer stopHolding()
+		stopEstimating := wait.Repeat(ctx, savingEvery, func() {
 			if d.updateSaving(plan) {
 				d.reportLeft()
 			}
-		})()
+		})
+		defer stopEstimating()
 	}
 
 	for _, stage := range plan.Stages {
@@ -210,7 +229,8 @@ func (d *delivery) runPlan(ctx context.Context) error {
 			stageCtx = claimCtx
 		}
 		if err := d.runStage(stageCtx, stage); err != nil {
-			if stageCtx.Err() != nil && ctx.Err() == nil {
+			wasRevoked := stageCtx.Err() != nil && ctx.Err() == nil
+			if wasRevoked {
 				return claimRevoked
 			}
 			d.noteRefusal(plan.BytesToFetch, err)
@@ -271,12 +291,14 @@ func (d *delivery) makePlan() (reconcile.Plan, error) {
 		Referrer: marked(store.Listed),
 		Blob: func(digest string) bool {
 			ok, err := d.site.Store.HasBlob(repo, digest)
-			return err == nil && ok || d.progress.absentForeign[digest]
+			isStored := err == nil && ok
+			return isStored || d.progress.absentForeign[digest]
 		},
 		BlobElsewhere: func(digest string) []string {
 			repos, _ := d.site.Store.BlobRepositories(digest)
+			// Only the first few repositories are tried for a mount, so move the most likely one to the front.
 			if i := slices.Index(repos, d.site.Store.Name(d.progress.otherRepo)); i > 0 {
-				repos[0], repos[i] = repos[i], repos[0] // only the first few are tried
+				repos[0], repos[i] = repos[i], repos[0]
 			}
 			return slices.DeleteFunc(repos, func(from string) bool { return from == d.site.Store.Name(repo) })
 		},
@@ -433,18 +455,27 @@ func (d *delivery) forgetLostIndex(ctx context.Context) error {
 
 // forgetImage removes all manifests and blobs of the image from the store's entries for a repository.
 func (d *delivery) forgetImage(repo string) error {
-	return d.site.Store.Forget(repo, slices.AppendSeq(slices.Collect(maps.Keys(d.blobSizes)), maps.Keys(d.manifestSizes))...)
+	digests := slices.Collect(maps.Keys(d.blobSizes))
+	digests = slices.AppendSeq(digests, maps.Keys(d.manifestSizes))
+	return d.site.Store.Forget(repo, digests...)
 }
 
 // asPlatformsError converts err to a *causes.PlatformsRefusedError if the registry refused an index only
 // because it lacks platforms that this site does not subscribe to. Other errors are returned unchanged.
 func (d *delivery) asPlatformsError(err error) error {
-	var registryErr *registry.Error
-	if d.site.Desired.Platforms.All() || !errors.Is(err, registry.ErrBlobUnknown) || !errors.As(err, &registryErr) || len(registryErr.Missing) == 0 {
+	if d.site.Desired.Platforms.All() || !errors.Is(err, registry.ErrBlobUnknown) {
 		return err
 	}
+	var registryErr *registry.Error
+	if !errors.As(err, &registryErr) || len(registryErr.Missing) == 0 {
+		return err
+	}
+
+	// If a part of this delivery is missing, the platforms are not the only reason.
 	for _, digest := range registryErr.Missing {
-		if _, blob := d.blobSizes[digest]; blob || d.manifests[digest].Digest != "" {
+		_, isOwnBlob := d.blobSizes[digest]
+		isOwnManifest := d.manifests[digest].Digest != ""
+		if isOwnBlob || isOwnManifest {
 			return err
 		}
 	}

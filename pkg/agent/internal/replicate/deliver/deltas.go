@@ -23,8 +23,11 @@ type Deltas interface {
 
 // reportLeft updates the ref's state with the number of bytes that are still expected to cross the link.
 func (d *delivery) reportLeft() {
-	n := max(d.progress.bytesLeft.Load(), 0)
-	d.site.Refs.SetBytesLeft(d.ref, max(n-d.progress.deltaSaving.Load(), min(n, 1)))
+	left := max(d.progress.bytesLeft.Load(), 0)
+	afterDeltas := left - d.progress.deltaSaving.Load()
+
+	// The saving is only an estimate, so report at least one byte while content is missing.
+	d.site.Refs.SetBytesLeft(d.ref, max(afterDeltas, min(left, 1)))
 }
 
 // updateSaving estimates again how many of the plan's bytes deltas will save, and reports whether the estimate
