@@ -11,8 +11,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 )
 
-// addForeign adds the foreign layers that a manifest names, and returns them. It skips those that another
-// manifest names with another size.
+// A foreign layer is a layer whose manifest names a URL to download it from, as in Windows images. A registry need
+// not have it. A site gets the foreign layers that its sources have, and serves the image without the others.
+
+// addForeign adds the foreign layers of a manifest to the delivery, and returns them. It skips a layer that an
+// earlier manifest has listed with another size. target is the digest of the image or referrer that contains
+// the manifest.
 func (d *delivery) addForeign(target string, m parsedManifest) (layers []*catalogv1.Descriptor) {
 	for _, layer := range m.Foreign {
 		digest := layer.GetDigest()
@@ -20,6 +24,7 @@ func (d *delivery) addForeign(target string, m parsedManifest) (layers []*catalo
 		if isKnown && size != layer.GetSize() {
 			continue
 		}
+
 		if !isKnown {
 			d.blobSizes[digest] = layer.GetSize()
 			d.targetOf[digest] = target
@@ -30,11 +35,12 @@ func (d *delivery) addForeign(target string, m parsedManifest) (layers []*catalo
 	return layers
 }
 
-// findForeign finds the foreign layers that neither the registry nor any source has. The image is shown
-// without them.
+// findForeign sets progress.absentForeign to the foreign layers that neither the registry nor any source has.
+// The image is delivered without them.
 func (d *delivery) findForeign(ctx context.Context) error {
 	d.progress.absentForeign = map[string]bool{}
 	d.progress.olderSource = nil
+
 	for digest := range d.foreign {
 		inRegistry, err := d.hasBlob(digest, d.progress.repo, cmp.Or(d.progress.otherRepo, d.progress.repo))
 		if err != nil {
@@ -43,10 +49,14 @@ func (d *delivery) findForeign(ctx context.Context) error {
 		if inRegistry {
 			continue
 		}
+
 		if d.progress.wrongSizeForeign[digest] {
 			d.progress.absentForeign[digest] = true
 			continue
 		}
+
+		// A source whose version is too old for foreign layers is only recorded. It does not fail the
+		// delivery.
 		has, err := d.site.Source.Has(ctx, d.request(d.targetOf[digest], digest))
 		if err != nil && !errors.As(err, &d.progress.olderSource) {
 			return fmt.Errorf("foreign layer: %w", err)
@@ -56,8 +66,9 @@ func (d *delivery) findForeign(ctx context.Context) error {
 	return nil
 }
 
-// leaveOutWrongForeign reports whether an error is about a foreign layer whose size at the sources differs
-// from the one in the manifest. The delivery continues without that layer.
+// leaveOutWrongForeign reports whether err is about a foreign layer whose size at the sources differs from the
+// size in the manifest. If so, it marks the layer, and the next plan leaves it out. It reports each layer only
+// once.
 func (d *delivery) leaveOutWrongForeign(err error) bool {
 	var sizeErr *causes.SizeError
 	if !errors.As(err, &sizeErr) || !d.foreign[sizeErr.Blob] || d.progress.wrongSizeForeign[sizeErr.Blob] {

@@ -16,10 +16,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Freeze handles a tag that shows the observed digest and that a freeze keeps from moving until a time.
+// Freeze handles a tag that a freeze keeps from moving until the given time. observed is the digest that the
+// tag has now. Usually the tag stays as it is: Freeze only fetches the new content, and returns a *refs.Wait.
 //
-// A person can have frozen groups follow a rollback. Then the tags that show its images go back to those from
-// before the rollout, all at once. Whatever was released since waits for the end of the freeze.
+// There are two exceptions. A tag that the registry has lost gets its former image again. And a person can
+// order frozen groups to follow a rollback. Then all tags that point to images of that rollout return together
+// to the images from before it. Anything that was released since then waits for the end of the freeze.
 func (dr *Deliverer) Freeze(
 	ctx context.Context, record *catalogv1.Record, observed string, freeze *catalogv1.Freeze, until time.Time,
 ) error {
@@ -31,6 +33,7 @@ func (dr *Deliverer) Freeze(
 	if err := dr.Refs.NoteShared(record, observed); err != nil {
 		return err
 	}
+
 	ownMove, err := dr.planReturn(ctx, record)
 	switch {
 	case err != nil:
@@ -41,12 +44,16 @@ func (dr *Deliverer) Freeze(
 	if err := dr.CheckTurn(ctx, ownMove.wanted); err != nil {
 		return err
 	}
+
+	// explain adds the name of the other ref to its error, since the error is reported for this ref.
 	explain := func(other *catalogv1.Record, err error) error {
 		if err == nil || other == record {
 			return err
 		}
 		return fmt.Errorf("its tag goes back together with %s: %w", catalog.RefOf(other), err)
 	}
+
+	// Fetch the content for all tags that return, before any of them moves.
 	rollout, others := dr.returningWith(ownMove.ref, ownMove.observed)
 	records := append([]*catalogv1.Record{record}, others...)
 	for _, other := range records {
@@ -58,17 +65,20 @@ func (dr *Deliverer) Freeze(
 			return explain(other, err)
 		}
 	}
+
 	err = dr.moveSet(ctx, rollout, records, func(other *catalogv1.Record) (*move, error) {
 		m, err := dr.planReturn(ctx, other)
 		return m, explain(other, err)
 	})
 	if err == nil {
-		dr.Queue.Add(queue.KeyOf(ownMove.ref)) // also if it went with another set, or the freeze has ended
+		// Queue the ref in any case: its tag may have returned with another set, or the freeze may have ended.
+		dr.Queue.Add(queue.KeyOf(ownMove.ref))
 	}
 	return err
 }
 
-// keepFrozen leaves a tag as it is, and fetches the content that it should show after the freeze.
+// keepFrozen leaves a tag as it is, and fetches the content to which it will point after the freeze. It then
+// returns a *refs.Wait for the end of the freeze.
 func (dr *Deliverer) keepFrozen(
 	ctx context.Context, record *catalogv1.Record, observed string, freeze *catalogv1.Freeze, until time.Time,
 ) error {
@@ -77,8 +87,10 @@ func (dr *Deliverer) keepFrozen(
 		return err
 	}
 	if !slices.Contains(dr.Desired.Catalog().Freezes(dr.Env.Now()), freeze) {
-		return causes.ErrChanged // it has ended or changed while the content came
+		// The freeze has ended or changed while the content arrived.
+		return causes.ErrChanged
 	}
+
 	return &refs.Wait{
 		For:      queue.Thaw,
 		After:    max(dr.Env.Pause(until), time.Second),
@@ -89,11 +101,14 @@ func (dr *Deliverer) keepFrozen(
 	}
 }
 
-// holdAhead makes this registry hold the content of wanted, which the tag of record will show, unless it does already.
+// holdAhead fetches and holds the image of wanted, unless it is already held. record is the catalog's record
+// of the ref, and wanted describes the image to which its tag will point. worker is the ref whose worker runs
+// the delivery.
 func (dr *Deliverer) holdAhead(ctx context.Context, worker catalog.Ref, record, wanted *catalogv1.Record) error {
 	if wanted.GetDeleted() {
 		return nil
 	}
+
 	repo := wanted.GetRepository()
 	digest := wanted.GetTarget().GetDigest()
 	if held, err := dr.Registry.HasCompleteHold(dr.Registry.LocationOf(repo, digest), repo, digest); held || err != nil {
@@ -102,15 +117,17 @@ func (dr *Deliverer) holdAhead(ctx context.Context, worker catalog.Ref, record, 
 	return dr.fetchTarget(ctx, worker, record, catalog.Target{Descriptor: wanted.GetTarget(), Referrers: wanted.GetReferrers()})
 }
 
-// planReturn returns the move of a frozen tag that goes back, or nil if it stays. The tag never shows an image
-// that its record does not know, since only those can be requested from other sites. It never replaces what
-// somebody pushed here.
+// planReturn returns the move with which a frozen tag follows a rollback, or nil if the tag stays as it is.
+//
+// The tag only returns to an image that its record lists, since no other image can be requested from other
+// sites. The move never replaces an image that somebody has pushed to this registry.
 func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (*move, error) {
 	ref := catalog.RefOf(record)
 	seenAt := dr.Env.Now()
 	if dr.Desired.Shadows(ref.Repository) || !dr.Desired.Keeps(ref) {
 		return nil, nil
 	}
+
 	observed, err := dr.Registry.Observe(ctx, ref)
 	if err != nil {
 		return nil, err
@@ -119,21 +136,27 @@ func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (
 	if err != nil {
 		return nil, err
 	}
+
+	// before is empty if the tag did not exist before the rollout. The move then removes it.
 	before, goesBack := dr.Desired.PastFreezes(record, observed)
 	wanted := dr.Desired.Project(record)
 	isKnownImage := before == "" || wanted.GetTarget().GetDigest() == before || slices.Contains(wanted.GetHistory(), before)
-	pushedHere := stored.Known && !stored.IsOwn(observed) // an agent that has lost its data knows nothing of its own tags
+	// An agent that has lost its data can't recognize its own tags, so it does not treat them as pushes.
+	pushedHere := stored.Known && !stored.IsOwn(observed)
 	if !goesBack || !isKnownImage || pushedHere {
 		return nil, nil
 	}
+
 	if err := dr.Node.CheckRecord(record); err != nil {
 		return nil, err
 	}
 	referrers, err := dr.referrersOfReturn(ctx, record, before)
 	if err != nil {
-		dr.Refs.Begin(ref, record.GetRevision(), observed) // so that the failure is reported
+		// Mark the ref as pending, so that the failure is reported.
+		dr.Refs.Begin(ref, record.GetRevision(), observed)
 		return nil, err
 	}
+
 	m := dr.newMove(&catalogv1.Record{
 		Repository:  ref.Repository,
 		Tag:         ref.Tag,
@@ -148,11 +171,13 @@ func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (
 	return m, nil
 }
 
-// referrersOfReturn returns the referrers of the image to which a frozen tag goes back. An empty digest has none.
+// referrersOfReturn returns the referrers of the image to which a frozen tag returns. It returns nil if digest
+// is empty.
 func (dr *Deliverer) referrersOfReturn(ctx context.Context, record *catalogv1.Record, digest string) ([]*catalogv1.Descriptor, error) {
 	if digest == "" {
 		return nil, nil
 	}
+
 	had, err := dr.Refs.DescribeFrozenImage(dr.Desired.Catalog(), record, digest)
 	if err != nil {
 		return nil, err
@@ -163,7 +188,8 @@ func (dr *Deliverer) referrersOfReturn(ctx context.Context, record *catalogv1.Re
 	return dr.formerReferrers(ctx, had)
 }
 
-// returningWith returns the other records that a rollback names together with a tag that shows the observed digest.
+// returningWith finds the rollback that lets a frozen tag return from the observed digest. It returns the ID
+// of the rollout, and the records of the other tags that return together with this one.
 func (dr *Deliverer) returningWith(ref catalog.Ref, observed string) (rollout string, others []*catalogv1.Record) {
 	snap := dr.Desired.Catalog()
 	seen := map[catalog.Ref]bool{ref: true}

@@ -11,19 +11,21 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 )
 
-// A registry collects blobs that no manifest names, and Harbor does so after two hours. So a delivery holds what has arrived
-// if it takes long, or ends without its tag.
+// A registry's garbage collection removes blobs that no manifest lists, and Harbor does that after two hours.
+// So a delivery that takes long, or that ends without its tag, protects the blobs that have arrived with a
+// hold (an extra tag).
 
 const (
-	// holdEvery is how often a running delivery holds what has arrived.
+	// holdEvery is the interval at which a running delivery holds the blobs that have arrived.
 	holdEvery = 30 * time.Minute
-	// holdDelay is how long a tag waits for older ones before its content is held.
+	// holdDelay is how long a tag waits for older tags before its content is held.
 	holdDelay = 5 * time.Minute
-	// minHeldBytes is the size from which blobs are worth the requests of a hold.
+	// minHeldBytes is the smallest amount of new content that is worth the requests for a hold.
 	minHeldBytes = 1 << 20
 )
 
-// holdArrived holds the blobs that the registry has of the image, if enough of them are new. A failure only costs bytes.
+// holdArrived holds the blobs of the image that the registry has so far, if enough bytes have arrived since
+// the last hold. A failure is only logged, since at worst the blobs must be fetched again.
 func (d *delivery) holdArrived(ctx context.Context) {
 	if d.progress.bytesUnheld.Load() < minHeldBytes || !d.site.Desired.MayHoldPrivately() {
 		return
@@ -34,8 +36,11 @@ func (d *delivery) holdArrived(ctx context.Context) {
 	}
 }
 
-// holdAfterAttempt holds what has arrived if an attempt has ended without its tag. If content has just arrived and the tag waits
-// for older ones, it instead shortens that wait to holdDelay, so that the next attempt holds it.
+// holdAfterAttempt holds the blobs that have arrived if an attempt has ended with the error err, and so
+// without its tag.
+//
+// If the content has only just arrived and the tag waits for older tags, it puts no hold yet. Instead it
+// changes the *refs.Wait in err to end after holdDelay, so that the next attempt holds the content.
 func (d *delivery) holdAfterAttempt(ctx context.Context, err error) {
 	if w, ok := errors.AsType[*refs.Wait](err); ok && w.For == queue.OlderTags {
 		if w.After > 0 { // it waits for far less than a registry keeps blobs

@@ -6,8 +6,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 )
 
-// holdInUse holds a running image before a tag leaves it. Usually it has its hold already, but a member that was away learns
-// of the report and the move together. A hold that fails stops no tag, and the next sweep reports it.
+// holdInUse protects an image from garbage collection with a hold if a cluster still runs it. It is called
+// before a tag moves away from the image.
+//
+// Usually the image already has its hold. But a member that was offline gets the cluster's report and the move
+// of the tag at the same time. If the hold fails, the tag still moves, and the next sweep reports the failure.
 func (dr *Deliverer) holdInUse(ctx context.Context, repo, image string) {
 	snap := dr.Desired.Catalog()
 	if !dr.Refs.ClusterRuns(snap, image) {

@@ -20,18 +20,22 @@ import (
 	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
-// maxManifestBytes bounds the Content of manifests that a delivery keeps in memory. The rest is read from the
-// cache when it is put.
+// maxManifestBytes limits the total size of the manifests that a delivery keeps in memory. Further manifests
+// are read from the cache again when they are put.
 const maxManifestBytes = 1 << 20
 
-// gather reads all manifests under the record.
+// gather reads all manifests of the record's image and referrers, and fills the contents of the delivery. It
+// leaves out an invalid referrer, but fails if the image itself is invalid.
 func (d *delivery) gather(ctx context.Context) (err error) {
 	ctx, span := d.site.Tracer.Start(ctx, telemetry.SpanGather)
 	defer func() {
+		// Holds are checked often, so their span is dropped if all manifests were already at this site.
 		if err != nil || d.progress.askedPeers.Load() || !d.kind.isHold() {
 			d.site.Tracer.EndSpan(ctx, span, d.ref, err)
 		}
 	}()
+
+	// Invalid content does not cancel the other reads. Its error is handled below.
 	targets := desired.Targets(d.progress.record)
 	found := make([][]parsedManifest, len(targets))
 	errs := make([]error, len(targets))
@@ -46,6 +50,7 @@ func (d *delivery) gather(ctx context.Context) (err error) {
 	if err != nil {
 		return fmt.Errorf("gathering manifests: %w", err)
 	}
+
 	sizes := agreedBlobSizes(found)
 	for i, target := range targets {
 		if errs[i] == nil {
@@ -58,14 +63,14 @@ func (d *delivery) gather(ctx context.Context) (err error) {
 	return nil
 }
 
-// parsedManifest is a manifest with its parsed content. The manifest's own Content may be left out.
+// parsedManifest is a manifest together with its parsed form. Its Content may be nil to save memory.
 type parsedManifest struct {
 	registry.Manifest
 	registry.Parsed
 	size int64
 }
 
-// gatherTarget reads the manifests under one root, children before parents.
+// gatherTarget reads the manifests of one image or referrer, and returns children before their parents.
 func (d *delivery) gatherTarget(ctx context.Context, target *catalogv1.Descriptor) (found []parsedManifest, err error) {
 	get := func(ctx context.Context, digest string) (registry.Manifest, error) {
 		return d.readManifest(ctx, target.GetDigest(), digest)
@@ -88,7 +93,8 @@ func (d *delivery) gatherTarget(ctx context.Context, target *catalogv1.Descripto
 	return found, err
 }
 
-// readManifest returns a manifest under a root.
+// readManifest reads a manifest from the source. target is the digest of the image or referrer that contains
+// it.
 func (d *delivery) readManifest(ctx context.Context, target, digest string) (registry.Manifest, error) {
 	m, err := d.site.Source.Manifest(ctx, d.request(target, digest))
 	if m.Fetched {
@@ -97,11 +103,13 @@ func (d *delivery) readManifest(ctx context.Context, target, digest string) (reg
 	return m.Manifest, err
 }
 
-// manifest returns a gathered manifest with its Content.
+// manifest returns a gathered manifest with its Content. If the Content was not kept in memory, it reads and
+// verifies the manifest again.
 func (d *delivery) manifest(ctx context.Context, digest string) (registry.Manifest, error) {
 	if m := d.manifests[digest]; m.Content != nil {
 		return m, nil
 	}
+
 	m, err := d.readManifest(ctx, d.targetOf[digest], digest)
 	if err == nil && digests.Of(m.Content, digest) != digest {
 		err = fmt.Errorf("manifest %s: %w", digest, registry.ErrDigest)
@@ -109,8 +117,9 @@ func (d *delivery) manifest(ctx context.Context, digest string) (registry.Manife
 	return m, err
 }
 
-// addManifests adds the manifests under a root to the delivery. It fails if one of them names a blob with a wrong
-// size.
+// addManifests adds the manifests of one image or referrer, and their blobs, to the contents of the delivery.
+// sizes is the result of agreedBlobSizes. If a manifest lists a blob with another size, addManifests adds
+// nothing and returns a *causes.SizeError.
 func (d *delivery) addManifests(target string, found []parsedManifest, sizes map[string]int64) error {
 	for _, m := range found {
 		for _, b := range m.Blobs {
@@ -120,20 +129,24 @@ func (d *delivery) addManifests(target string, found []parsedManifest, sizes map
 			}
 		}
 	}
+
 	for _, m := range found {
 		planned := reconcile.Manifest{Digest: m.Digest, Subject: m.Subject.GetDigest()}
 		d.site.Registry.NoteSubject(d.ref.Repository, planned.Subject)
 		for _, c := range m.Children {
 			planned.Children = append(planned.Children, c.GetDigest())
 		}
+
 		for _, b := range m.Blobs {
 			if _, again := d.blobSizes[b.GetDigest()]; !again {
 				d.blobSizes[b.GetDigest()] = b.GetSize()
 				d.targetOf[b.GetDigest()] = target
 			}
+			// A blob is required if any manifest lists it as an ordinary layer.
 			delete(d.foreign, b.GetDigest())
 		}
 		planned.Blobs = slices.Concat(m.Blobs, d.addForeign(target, m))
+
 		d.manifests[m.Digest] = m.Manifest
 		d.parsed[m.Digest] = planned
 		d.manifestSizes[m.Digest] = m.size
@@ -144,8 +157,11 @@ func (d *delivery) addManifests(target string, found []parsedManifest, sizes map
 	return nil
 }
 
-// agreedBlobSizes returns the size of each blob that the manifests name. The first root is the image. Where manifests
-// disagree, the image decides, else most of the referrers, else the smaller size.
+// agreedBlobSizes returns one size for each blob that the manifests list. targets[0] contains the manifests of
+// the image, and the other elements contain the manifests of its referrers.
+//
+// Manifests can disagree about a size, so they vote. The image always wins. Among the referrers, the most
+// frequent size wins, and in a tie the smaller one.
 func agreedBlobSizes(targets [][]parsedManifest) map[string]int64 {
 	sizes := map[string]int64{}
 	votes := map[string]map[int64]int{}
@@ -164,6 +180,7 @@ func agreedBlobSizes(targets [][]parsedManifest) map[string]int64 {
 			}
 		}
 	}
+
 	for digest, votesBySize := range votes {
 		candidates := slices.Sorted(maps.Keys(votesBySize))
 		sizes[digest] = slices.MaxFunc(candidates, func(x, y int64) int { return cmp.Compare(votesBySize[x], votesBySize[y]) }) // the first of equals

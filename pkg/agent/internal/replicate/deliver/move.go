@@ -15,8 +15,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// move is one tag that is put or removed. Every change of a tag to a record is a move: alone or in a set,
-// forward or back.
+// move is the change or removal of one tag. Whenever a tag is made to match a record, that is a move: alone or
+// in a set of tags, in a release or in a rollback.
 type move struct {
 	ref      catalog.Ref
 	wanted   *catalogv1.Record // what the tag shows afterwards
@@ -36,6 +36,7 @@ type move struct {
 	delivery *delivery
 }
 
+// newMove returns a move of kindTag that the worker of its own ref carries out.
 func (dr *Deliverer) newMove(wanted *catalogv1.Record, observed string, seenAt time.Time) *move {
 	ref := catalog.RefOf(wanted)
 	return &move{
@@ -53,13 +54,14 @@ func (m *move) removes() bool {
 	return m.wanted.GetDeleted()
 }
 
-// forWorker sets the ref whose worker carries out the move: see order.worker.
+// forWorker sets the ref whose worker carries out the move, and returns m. See order.worker.
 func (m *move) forWorker(ref catalog.Ref) *move {
 	m.worker = ref
 	return m
 }
 
-// moveAlone carries out a move that waits for no other.
+// moveAlone applies and finishes a move that does not wait for other moves. rollout is the ID of the rollout
+// that has caused the move, or empty.
 func (dr *Deliverer) moveAlone(ctx context.Context, m *move, rollout string) error {
 	if err := dr.apply(ctx, m, func(context.Context) error { return nil }); err != nil {
 		return err
@@ -67,7 +69,8 @@ func (dr *Deliverer) moveAlone(ctx context.Context, m *move, rollout string) err
 	return dr.finish(m, rollout)
 }
 
-// apply prepares a move, calls start, and changes the tag.
+// apply puts the content that a move needs, calls start, and then changes or removes the tag. If start returns
+// an error, the tag stays as it is. After a success, the caller must call finish or putBack.
 func (dr *Deliverer) apply(ctx context.Context, m *move, start func(context.Context) error) error {
 	if !m.removes() {
 		m.delivery = newDelivery(dr, order{
@@ -82,13 +85,15 @@ func (dr *Deliverer) apply(ctx context.Context, m *move, start func(context.Cont
 		})
 		return m.delivery.carryOut(ctx)
 	}
+
 	if err := start(ctx); err != nil {
 		return err
 	}
 	return dr.traceRemoval(ctx, m.ref, m.wanted, m.observed, func(ctx context.Context) error { return dr.removeTag(ctx, m) })
 }
 
-// finish stores and reports that a tag has moved. rollout is empty if no rollout moved it.
+// finish records in the store that a tag has moved, and emits the event for it. rollout is the ID of the
+// rollout that has moved the tag, or empty.
 func (dr *Deliverer) finish(m *move, rollout string) error {
 	digest := catalog.TagDigest(m.wanted)
 	text := fmt.Sprintf("%s, revision %d", digest, m.wanted.GetRevision())
@@ -103,6 +108,7 @@ func (dr *Deliverer) finish(m *move, rollout string) error {
 	case rollout != "":
 		text += ", by rollout " + rollout
 	}
+
 	if m.removes() {
 		dr.Events.Normal("Removed", m.ref.String(), text)
 	} else {
@@ -112,18 +118,22 @@ func (dr *Deliverer) finish(m *move, rollout string) error {
 		dr.Counts.Delivered(m.seenAt)
 		dr.Refs.SetMissingLayers(m.ref, digest, m.delivery.progress.olderSource)
 	}
+
 	if err := dr.noteServed(m); err != nil {
 		return err
 	}
 	if !m.isFrozenReturn {
 		return dr.Refs.MarkDelivered(m.wanted, m.seenAt)
 	}
+
+	// Queue the ref again, since its current record still waits for the end of the freeze.
 	defer dr.Queue.Add(queue.KeyOf(m.ref)) // its record still waits for the end of the freeze
 	return dr.Refs.MarkReturned(m.wanted, m.seenAt)
 }
 
-// checkTag reports whether a tag shows want already. Otherwise it returns causes.ErrChanged unless the tag still
-// shows the observed digest. Another worker may have been faster, and then the set of this tag must not be put back.
+// checkTag reads a tag again just before it is changed. It returns done if the tag already points to want.
+// That is no failure: another worker may have been faster, and the other tags of the set must not be put back
+// then. It returns causes.ErrChanged if the tag points neither to want nor to the observed digest.
 func (dr *Deliverer) checkTag(ctx context.Context, ref catalog.Ref, observed, want string) (done bool, err error) {
 	current, err := dr.Registry.Observe(ctx, ref)
 	if err == nil && current != observed && current != want {
@@ -132,13 +142,16 @@ func (dr *Deliverer) checkTag(ctx context.Context, ref catalog.Ref, observed, wa
 	return err == nil && current == want, err
 }
 
-// putTag moves the tag, unless it changed since this delivery began.
+// putTag moves the tag to the image, unless the tag has changed since the delivery began.
 func (d *delivery) putTag(ctx context.Context) error {
 	dr := d.site
 	digest := d.wanted.GetTarget().GetDigest()
+
+	// Check the project again, since the settings may have changed while the content arrived.
 	if err := d.closeProject(ctx); err != nil { // the settings may have changed while the content arrived
 		return err
 	}
+
 	dr.holdInUse(ctx, d.ref.Repository, d.observed)
 	if d.waitsForOlderTags() && d.observed != digest {
 		done, err := dr.Dates.BeforePut(ctx, d.progress.record)
@@ -147,6 +160,7 @@ func (d *delivery) putTag(ctx context.Context) error {
 		}
 		defer done()
 	}
+
 	if done, err := dr.checkTag(ctx, d.ref, d.observed, digest); done || err != nil {
 		return err
 	}
@@ -154,6 +168,7 @@ func (d *delivery) putTag(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	stored, err := dr.Refs.Stored(d.ref)
 	if err != nil {
 		return err
@@ -161,9 +176,12 @@ func (d *delivery) putTag(ctx context.Context) error {
 	if !dr.freezeAllows(d.progress.record, stored, d.observed) {
 		return fmt.Errorf("%w: a freeze began", causes.ErrChanged)
 	}
+
+	// Store the intent first, so that after a crash the agent does not mistake its own put for a push.
 	if err := dr.Refs.Intend(d.progress.record, d.observed); err != nil {
 		return err
 	}
+
 	began := time.Now()
 	put := func() error { return dr.Registry.MoveTag(ctx, d.ref.Repository, d.ref.Tag, manifest) }
 	if err := dr.Refs.WhilePutting(d.ref, put); err != nil {
@@ -175,7 +193,7 @@ func (d *delivery) putTag(ctx context.Context) error {
 
 // removeTag deletes the tag of a move, unless it changed since the move was planned.
 func (dr *Deliverer) removeTag(ctx context.Context, m *move) error {
-	// Put the hold before the tag goes, so that the registry does not collect what an undo needs.
+	// Put the hold before the tag is removed, so that the garbage collection keeps the content for an undo.
 	isPurged := catalog.Purges(m.wanted, m.observed) || dr.Desired.Catalog().Purged(m.ref.Repository, m.observed)
 	if dr.Env.Believed().Before(dr.Desired.UndoUntil(m.wanted)) && !isPurged {
 		if err := dr.holdForUndo(ctx, m); err != nil {
@@ -183,6 +201,7 @@ func (dr *Deliverer) removeTag(ctx context.Context, m *move) error {
 		}
 	}
 	dr.holdInUse(ctx, m.ref.Repository, m.observed)
+
 	if done, err := dr.checkTag(ctx, m.ref, m.observed, ""); done || err != nil {
 		return err
 	}
@@ -197,11 +216,13 @@ func (dr *Deliverer) deleteTag(ctx context.Context, ref catalog.Ref) error {
 	return nil
 }
 
-// putBack undoes a move that was applied and not finished.
+// putBack undoes a move that was applied but not finished. The tag gets its former image again, or is removed
+// if the move has created it.
 func (dr *Deliverer) putBack(ctx context.Context, m *move) error {
 	if m.observed == "" {
 		return dr.deleteTag(ctx, m.ref)
 	}
+
 	oldManifest, err := dr.Registry.Manifest(ctx, m.ref.Repository, m.observed)
 	if err != nil {
 		return err

@@ -8,23 +8,27 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// kind says what a delivery does with the image once the registry has everything under it.
+// kind selects the last step of a delivery, which runs when the registry has all content of the image.
 type kind int
 
 const (
-	// kindTag moves the tag as a part of other work: in a set of tags, as the signature of an image that is being
-	// delivered, or to refill a frozen tag with a former image. That work decides when the tag may move.
+	// kindTag moves the tag as a part of other work: in a set of tags, as the signature of an image that is
+	// being delivered, or to give a frozen tag its former image again. That work decides when the tag may
+	// move.
 	kindTag kind = iota
-	// kindTagAlone moves a tag that has no set. The delivery itself checks whether the tag must wait for tags that were
-	// published earlier.
+	// kindTagAlone moves a tag that belongs to no set. The delivery itself checks whether the tag must wait
+	// for tags that were published earlier.
 	kindTagAlone
-	// kindHold puts the image under a hold, unless the store says that it is held. The tag stays as it is.
+	// kindHold protects the image with a hold (an extra tag), unless the store already lists that hold. The
+	// tag of the ref stays as it is.
 	kindHold
 	// kindRecheckHold is like kindHold, but asks the registry instead of the store whether the hold exists.
 	kindRecheckHold
-	// kindUntagged puts the image only by its digest. A master does that for an image that its tag has skipped.
+	// kindUntagged puts the image only by its digest. A master does that for an image that the tag had while
+	// this master was offline: see skipped.go.
 	kindUntagged
-	// kindGatherOnly only reads the manifests, to learn how many bytes the site lacks. It is never carried out.
+	// kindGatherOnly only reads the manifests, to find out how many bytes the site lacks. Such a delivery is
+	// never carried out.
 	kindGatherOnly
 )
 
@@ -37,10 +41,10 @@ func (k kind) isHold() bool {
 type order struct {
 	kind kind
 	ref  catalog.Ref
-	// wanted names the image and its referrers. Some of these may turn out to be invalid: see progress.record.
+	// wanted names the image and its referrers. A referrer may turn out to be invalid: see progress.record.
 	wanted *catalogv1.Record
-	// worker is the ref whose worker runs the delivery, and whose permit it uses to wait for the link. It is zero if
-	// the delivery must not wait for the link.
+	// worker is the ref for which the queue's worker runs this delivery. The delivery uses that ref's permit
+	// to wait for the link. worker is the zero value if the delivery must not wait for the link.
 	worker catalog.Ref
 
 	// The remaining fields are set only for kindTag and kindTagAlone.

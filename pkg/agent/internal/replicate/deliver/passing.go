@@ -14,18 +14,22 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
+// A blob that does not fit into the spool (the agent's disk cache) passes through a window of the spool: each part is
+// uploaded to the registry, and then dropped to make room for the next one. The upload session is stored, so that a
+// later attempt can continue it without fetching the dropped parts again.
+
 const (
 	// UploadKeys is the prefix of the store's keys for upload sessions.
 	UploadKeys = "upload/"
-	// sessionLifetime is how long a session is remembered. Registries remove unfinished uploads after a week.
+	// sessionLifetime is how long a stored session is used. Registries remove unfinished uploads after a week.
 	sessionLifetime = 7 * 24 * time.Hour
-	// maxSessionFailures is how many attempts in a row may fail to continue a session before the upload starts from
-	// scratch.
+	// maxSessionFailures is how many attempts in a row may fail to continue a session. After that, the upload
+	// starts again from the first byte.
 	maxSessionFailures = 5
 )
 
-// UploadSession is a stored upload to the registry. It lets the next attempt continue where the registry is,
-// so that no bytes are fetched again.
+// UploadSession is the stored state of an unfinished upload to the registry. It lets the next attempt continue
+// after the bytes that the registry has received, so that no bytes are fetched again.
 type UploadSession struct {
 	Offset   int64     `json:"offset"`
 	Location string    `json:"location"`
@@ -34,7 +38,8 @@ type UploadSession struct {
 	Failed int `json:"failed,omitempty"`
 }
 
-// windowedUpload is an upload through a window. It is sent in parts, and continues after a restart.
+// windowedUpload is the upload of a blob through a window of the spool. It is sent in parts, and continues
+// after a restart. It implements registry.PassingSource.
 type windowedUpload struct {
 	*upload
 	delivery *delivery
@@ -47,11 +52,13 @@ type windowedUpload struct {
 	isStuck         bool // the registry has accepted nothing since
 }
 
+// uploadKey returns the store's key for the upload session of a blob.
 func (d *delivery) uploadKey(digest string) string {
 	return UploadKeys + d.progress.repo + "@" + digest
 }
 
-// uploadedBytes returns how many bytes of a blob the registry has got in the session of an earlier attempt.
+// uploadedBytes returns how many bytes of a blob the registry has received in the session of an earlier
+// attempt. It returns 0 if there is no such session, or if it has expired.
 func (d *delivery) uploadedBytes(digest string) int64 {
 	var s UploadSession
 	if d.site.Store.ReadValue(d.uploadKey(digest), &s) != nil || d.site.Env.Since(s.At) > sessionLifetime {
@@ -60,8 +67,9 @@ func (d *delivery) uploadedBytes(digest string) int64 {
 	return s.Offset
 }
 
-// continuesUpload reports whether a blob goes through a window again, although the spool may have room for it by now.
-// Otherwise its first part would cross the link twice, and take twice its space.
+// continuesUpload reports whether an earlier attempt has uploaded a part of the blob through a window, and the
+// spool does not have the blob. The delivery then uses a window again, even if the spool has enough room by
+// now. Otherwise the first part would cross the link twice, and take twice its space.
 func (d *delivery) continuesUpload(digest string) bool {
 	if d.site.Window == nil || d.uploadedBytes(digest) == 0 {
 		return false
@@ -70,7 +78,8 @@ func (d *delivery) continuesUpload(digest string) bool {
 	return errors.Is(err, store.ErrNotFound)
 }
 
-// BlobOfUpload returns the digest for which a session in the registry is stored, or "".
+// BlobOfUpload returns the digest of the blob that is being uploaded in the registry's session with the given
+// ID. It returns "" if no such session is stored.
 func (dr *Deliverer) BlobOfUpload(id string) (string, error) {
 	all, err := dr.Store.Values(UploadKeys)
 	for name, value := range all {
@@ -83,12 +92,14 @@ func (dr *Deliverer) BlobOfUpload(id string) (string, error) {
 	return "", err
 }
 
-// pushThroughWindow puts a blob into the registry that does not fit into the spool.
+// pushThroughWindow uploads a blob that does not fit into the spool. It continues the session of an earlier
+// attempt if there is one, and deletes the stored session after a success.
 func (d *delivery) pushThroughWindow(ctx context.Context, up *upload, window source.Window) error {
 	windowed := &windowedUpload{upload: up, delivery: d, window: window, key: d.uploadKey(up.req.Digest)}
 	if err := windowed.loadSession(); err != nil {
 		return err
 	}
+
 	if _, err := d.site.Registry.PushBlob(ctx, d.progress.repo, up.req.Digest, windowed); err != nil {
 		windowed.noteFailure(err)
 		return err
@@ -102,6 +113,7 @@ func (w *windowedUpload) loadSession() error {
 	if err != nil {
 		return err
 	}
+
 	expired := map[string][]byte{}
 	for name, value := range all {
 		var session UploadSession
@@ -111,18 +123,21 @@ func (w *windowedUpload) loadSession() error {
 			w.session = session
 		}
 	}
+
 	if len(expired) == 0 {
 		return nil
 	}
 	return w.delivery.site.Store.PutValues(expired)
 }
 
-// noteFailure gives up a session that the registry refused to report, or failed to continue, maxSessionFailures times in
-// a row. An error about the content, such as an exceeded quota, does not count.
+// noteFailure counts a failed upload against the session if the session may be the reason. After
+// maxSessionFailures such failures in a row, it drops the session. An error about the content, such as an
+// exceeded quota, does not count.
 func (w *windowedUpload) noteFailure(err error) {
 	var registryErr *registry.Error
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if w.session.Location == "" || !errors.As(err, &registryErr) {
 		return
 	}
@@ -130,6 +145,7 @@ func (w *windowedUpload) noteFailure(err error) {
 	if !(w.sessionReported && w.isStuck && registryErr.Status >= 500 || !w.sessionReported && refused) {
 		return
 	}
+
 	w.session.Failed++
 	if w.session.Failed >= maxSessionFailures {
 		w.session = UploadSession{}
@@ -144,7 +160,8 @@ func (w *windowedUpload) Room() int64 { return w.window.Room() }
 func (w *windowedUpload) Wait(ctx context.Context, off int64) (int64, error) {
 	n, err := w.upload.Wait(ctx, off)
 	if errors.Is(err, transfer.ErrCorrupt) || errors.Is(err, store.ErrDigestMismatch) {
-		w.Taken(0, "") // the registry has wrong bytes
+		// The registry has received wrong bytes, so drop the session.
+		w.Taken(0, "")
 	}
 	return n, err
 }
@@ -156,14 +173,18 @@ func (w *windowedUpload) Session() (int64, string) {
 	return w.session.Offset, w.session.Location
 }
 
-// Taken implements registry.PassingSource. If storing the session fails, only a restart loses it.
+// Taken implements registry.PassingSource. It frees the first off bytes of the window, which the registry has
+// received, and stores the session. If the store fails, the session remains in memory and only a restart loses
+// it.
 func (w *windowedUpload) Taken(off int64, location string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	w.window.Free(off)
 	if off > w.session.Offset {
 		w.delivery.site.Refs.ClearRefused(w.delivery.ref)
 	}
+
 	previous := w.session
 	w.session = UploadSession{Offset: off, Location: location, At: w.delivery.site.Env.Now().UTC()}
 	w.sessionReported = w.sessionReported || location != ""
@@ -171,12 +192,14 @@ func (w *windowedUpload) Taken(off int64, location string) {
 	if w.isStuck {
 		w.session.Failed = previous.Failed
 	}
+
 	if location != "" || previous.Location != "" {
 		w.saveSession()
 	}
 }
 
-// saveSession stores the session. The caller holds mu.
+// saveSession writes the session to the store, or deletes it there if it has no location. The caller must hold
+// mu.
 func (w *windowedUpload) saveSession() {
 	var value []byte
 	if w.session.Location != "" {

@@ -19,11 +19,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// phase orders the tags of a release. An artifact is anything but a container image. A cluster may deploy it as soon as
-// its tag moves, so it comes after the images, and goes back before them.
+// phase orders the moves of the tags in a release. An artifact is anything that is not a container image, such
+// as a Helm chart. A cluster may deploy an artifact as soon as its tag moves, and then needs the images that
+// it refers to. So artifacts move after the images in a release, and before them in a rollback.
 //
-// A move waits only for earlier phases, so no two moves wait for each other. A completed phase is never undone. Each
-// attempt finds out from the records and the registry what is left, so the order also holds after a restart.
+// A move waits only for earlier phases, so no two moves wait for each other. A completed phase is never
+// undone. Each attempt derives the remaining moves from the records and the registry, so the order also holds
+// after a restart.
 type phase int
 
 const (
@@ -33,13 +35,13 @@ const (
 )
 
 const (
-	// phasePoll is how often a move checks an earlier phase outside its set.
+	// phasePoll is the interval at which a move checks whether an earlier phase outside its set has ended.
 	phasePoll = 2 * time.Second
-	// maxRolloutRefs is how many refs a rollout can have.
+	// maxRolloutRefs is the largest number of refs that a rollout can have.
 	maxRolloutRefs = 256
 )
 
-// classify sets the direction and the phase of a move. After an error, it counts as that of an image.
+// classify sets the fields isRollback and phase of a move. If it returns an error, the phase is phaseImages.
 func (dr *Deliverer) classify(ctx context.Context, m *move) error {
 	m.phase, m.isRollback = phaseImages, dr.goesBack(m)
 	digest := cmp.Or(catalog.TagDigest(m.wanted), m.observed)
@@ -50,12 +52,16 @@ func (dr *Deliverer) classify(ctx context.Context, m *move) error {
 		Root:       digest,
 		Digest:     digest,
 	})
-	if err != nil && !m.removes() { // a tag can be removed without its manifest
+	// A tag can be removed even if its manifest can't be read.
+	if err != nil && !m.removes() {
 		return fmt.Errorf("gathering manifests: %w", err)
 	}
+
+	// Ignore an invalid manifest here, since the delivery reports it.
 	parsed, _ := registry.ParseManifest(found.Manifest) // the delivery reports an invalid one
 	switch parsed.ArtifactType {
 	case "", "application/vnd.oci.image.config.v1+json", "application/vnd.docker.container.image.v1+json":
+		// It is a container image, or an index without an artifact type.
 	default:
 		m.phase = phaseArtifactsForward
 		if m.isRollback {
@@ -65,8 +71,8 @@ func (dr *Deliverer) classify(ctx context.Context, m *move) error {
 	return nil
 }
 
-// goesBack reports whether a move undoes a release. A rollback that has ended leaves no trace in the record, so a site
-// that was away recognizes it by what the tag showed earlier.
+// goesBack reports whether a move undoes a release. A rollback that has ended leaves no trace in the record.
+// So a site that was offline recognizes it by the fact that the tag pointed to the wanted digest earlier.
 func (dr *Deliverer) goesBack(m *move) bool {
 	if m.removes() || m.isFrozenReturn {
 		return true
@@ -79,13 +85,15 @@ func (dr *Deliverer) goesBack(m *move) bool {
 	return desired.WithdrawnBy(record, dr.Config.Group, m.observed) != "" || stored.IsRollbackTarget(catalog.TagDigest(m.wanted))
 }
 
-// phaseWaitReason returns why the moves of one phase must wait for a ref outside their set, or nil.
-// A set lacks refs of its release if the site has missed rollouts, or goes back to several earlier ones.
+// phaseWaitReason returns why the moves of one phase must wait for a ref outside their set, or nil if they
+// need not wait. A set does not contain all refs of its release if the site has missed rollouts, or if it goes
+// back to several earlier rollouts.
 func (dr *Deliverer) phaseWaitReason(ctx context.Context, moves []*move, set []*catalogv1.Record) *sentence.Sentence {
 	seen := map[catalog.Ref]bool{}
 	for _, record := range set {
 		seen[catalog.RefOf(record)] = true
 	}
+
 	for _, m := range moves {
 		if reason := dr.moveWaitReason(ctx, m, seen); reason != nil {
 			return reason
@@ -94,7 +102,9 @@ func (dr *Deliverer) phaseWaitReason(ctx context.Context, moves []*move, set []*
 	return nil
 }
 
-// postpone lets some moves wait for an earlier phase. It returns the wait of the worker's own ref, if that is among them.
+// postpone makes the moves wait for an earlier phase, and queues their refs again after phasePoll. worker is
+// the ref that the caller works on. If it is among the moves, postpone returns its *refs.Wait and leaves the
+// queuing to the caller.
 func (dr *Deliverer) postpone(worker catalog.Ref, moves []*move, reason *sentence.Sentence) (err error) {
 	for _, m := range moves {
 		w := waitForSet(m.wanted, reason)
@@ -109,7 +119,8 @@ func (dr *Deliverer) postpone(worker catalog.Ref, moves []*move, reason *sentenc
 	return err
 }
 
-// moveWaitReason returns what a move waits for, or nil. It skips the refs in seen, and adds those that it checks.
+// moveWaitReason returns why a move must wait for a ref of an earlier phase, or nil if it need not wait. It
+// skips the refs in seen, and adds the refs that it checks to seen.
 func (dr *Deliverer) moveWaitReason(ctx context.Context, m *move, seen map[catalog.Ref]bool) *sentence.Sentence {
 	if m.phase == phaseArtifactsBack || m.phase == phaseImages && !m.isRollback || m.isFrozenReturn {
 		return nil
@@ -146,8 +157,11 @@ func reasonMovesAfter(ref catalog.Ref) *sentence.Sentence {
 	return sentence.New("wait-phase", "its tag moves after that of %s", ref)
 }
 
-// recordsOfStep returns the records that a rollout has changed at the same time as record, and their last revision. They belong
-// together even if the rollout's releases were removed from them.
+// recordsOfStep returns the records that a rollout has changed in the same step as the given record, and the
+// highest of their revisions. It returns nil if no rollout made the last change of the record.
+//
+// The records are recognized by their publisher and their time of publication. So they belong together even if
+// the rollout's releases were removed from them.
 func recordsOfStep(snap *catalog.Snapshot, record *catalogv1.Record) (step []*catalogv1.Record, lastRevision uint64) {
 	if desired.ChangedBy(record) == "" {
 		return nil, 0
@@ -163,7 +177,7 @@ func recordsOfStep(snap *catalog.Snapshot, record *catalogv1.Record) (step []*ca
 	return step, lastRevision
 }
 
-// movesBefore reports whether the tag of a record has yet to move in a phase before p.
+// movesBefore reports whether the tag of a record still has to move, and belongs to a phase before p.
 func (dr *Deliverer) movesBefore(ctx context.Context, record *catalogv1.Record, p phase) bool {
 	ref := catalog.RefOf(record)
 	wanted := dr.Desired.Project(record)
@@ -177,6 +191,7 @@ func (dr *Deliverer) movesBefore(ctx context.Context, record *catalogv1.Record, 
 	if m.phase >= p { // its own worker reports errors
 		return false
 	}
+
 	m, err = dr.planMove(ctx, record)
 	return m != nil || err != nil
 }

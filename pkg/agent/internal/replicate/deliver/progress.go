@@ -15,26 +15,31 @@ const notPlanned = -1
 // progress is what a delivery has found out and done so far. The steps of a stage run concurrently, so the fields that
 // they share are atomic or have a lock.
 type progress struct {
-	// record is the ordered record without the referrers that have turned out to be invalid.
+	// record is order.wanted without the referrers that have turned out to be invalid.
 	record *catalogv1.Record
 
-	// repo is the repository into which the content goes: that of the ref, or the location of the hold.
+	// repo is the repository into which the content goes. It is either the repository of the ref or the
+	// private repository for holds.
 	repo string
-	// otherRepo is the other one of these two if it may have the content. Otherwise it is empty.
+	// otherRepo is the other one of these two repositories if it may have the content, so that blobs can be
+	// mounted from it. Otherwise it is empty.
 	otherRepo string
-	// hadImage means that the registry had the image already, so what the delivery finds there is no saved transfer.
+	// hadImage means that the registry already had the image. Blobs that the delivery finds or mounts then do
+	// not count as saved transfers.
 	hadImage bool
 
-	// absentForeign has the foreign layers that the image is delivered without: see findForeign.
+	// absentForeign contains the foreign layers without which the image is delivered: see findForeign.
 	absentForeign map[string]bool
-	// wrongSizeForeign has the foreign layers whose size at the sources differs from that in the manifest.
+	// wrongSizeForeign contains the foreign layers whose size at the sources differs from the size in the
+	// manifest.
 	wrongSizeForeign map[string]bool
 	// olderSource names a source whose version is too old to send some foreign layers. It may be nil.
 	olderSource *transfer.OlderVersionError
 
-	// damaged is a file of the registry that the delivery has found damaged.
+	// damaged describes a damaged blob that the delivery has found in the registry. It is nil if there was
+	// none.
 	damaged atomic.Pointer[causes.DamagedError]
-	// unlisted has the referrers that were put, but are not yet in the list of their subject.
+	// unlisted contains the referrers that were put, but are not yet in the list of their subject.
 	unlisted unlistedReferrers
 
 	bytesPresent int64        // bytes of blobs that the repository had at the first plan, or notPlanned

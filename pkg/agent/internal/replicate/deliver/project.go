@@ -7,21 +7,24 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 )
 
-// A team's project is created with its first image, even a staged one, so that a promotion can check its quota. But a hold
-// does not bring back a project that somebody has deleted since.
+// A team's project in Harbor is created with its first image, even a staged one, so that a promotion can check
+// its quota. But a hold does not create a project again that somebody has deleted since.
 
 // ensureProject creates the project that the delivery needs, if it is missing.
 func (d *delivery) ensureProject(ctx context.Context) error {
 	if err := d.closeProject(ctx); err != nil {
 		return err
 	}
+
+	// For a private hold, the team's project is only created if the repository has never existed here.
 	if d.progress.repo != d.ref.Repository && d.hadRepository() {
 		return d.site.Registry.EnsureRepository(ctx, d.progress.repo)
 	}
 	return d.site.Registry.EnsureRepository(ctx, d.ref.Repository)
 }
 
-// closeProject returns an error while the image would be in a public project that is due to become private.
+// closeProject makes the project of the ref private if the settings require that. It returns an error as long
+// as the project is still public, so that the image is not put there.
 func (d *delivery) closeProject(ctx context.Context) error {
 	if d.site.CloseProject == nil {
 		return nil
@@ -29,7 +32,8 @@ func (d *delivery) closeProject(ctx context.Context) error {
 	return d.site.CloseProject(ctx, d.ref.Repository)
 }
 
-// hadRepository reports whether this site's registry is known to have had the repository of the ref.
+// hadRepository reports whether the catalog or the store shows that this site's registry has had the
+// repository of the ref.
 func (d *delivery) hadRepository() bool {
 	snap := d.site.Desired.Catalog()
 	site := d.site.Config.Site
@@ -41,8 +45,8 @@ func (d *delivery) hadRepository() bool {
 	return shows
 }
 
-// holdLocation returns the repository for the hold of the image. At headquarters that is the private one if the team's
-// project was deleted, whatever holds.staged says.
+// holdLocation returns the repository for the hold of the image. If the team's project was deleted at a Harbor
+// of headquarters, that is the private repository for holds, regardless of the setting holds.staged.
 func (d *delivery) holdLocation(ctx context.Context) (string, error) {
 	dr := d.site
 	repo := d.ref.Repository
@@ -55,6 +59,7 @@ func (d *delivery) holdLocation(ctx context.Context) (string, error) {
 	if !mayBeRetired || !dr.Desired.MayHoldPrivately() {
 		return repo, nil
 	}
+
 	_, err = dr.Registry.Resolve(ctx, repo, digest)
 	if errors.Is(err, registry.ErrNoProject) && dr.Registry.TryPrivateHolds(ctx) == nil {
 		return registry.HeldRepository, nil

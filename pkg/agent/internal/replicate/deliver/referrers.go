@@ -17,8 +17,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// unlistedReferrers are referrers that were put into a registry that does not list them by itself. They are
-// added to the list of their subject together, because each change reads and writes the whole list.
+// unlistedReferrers collects the referrers (such as signatures and SBOMs) that were put into a registry that
+// does not list them by itself. The agent maintains the list for each subject, the manifest to which they
+// refer. It adds them in batches, because each change reads and writes the whole list.
 type unlistedReferrers struct {
 	mu        sync.Mutex
 	bySubject map[string][]string // digests, bySubject subject
@@ -33,6 +34,7 @@ func (l *unlistedReferrers) add(subject, digest string) {
 	l.bySubject[subject] = append(l.bySubject[subject], digest)
 }
 
+// take returns the collected referrers by subject, and empties the collection.
 func (l *unlistedReferrers) take() map[string][]string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -41,7 +43,8 @@ func (l *unlistedReferrers) take() map[string][]string {
 	return taken
 }
 
-// putReferrer puts a referrer. If the registry does not list it by itself, listReferrers adds it to the list.
+// putReferrer puts the manifest of a referrer. If the registry does not list it by itself, listReferrers later
+// adds it to the list of its subject.
 func (d *delivery) putReferrer(ctx context.Context, digest string) error {
 	m, err := d.manifest(ctx, digest)
 	if err != nil {
@@ -54,6 +57,7 @@ func (d *delivery) putReferrer(ctx context.Context, digest string) error {
 	if err := d.site.Store.MarkManifests(d.progress.repo, store.HasManifest, digest); err != nil {
 		return err
 	}
+
 	if listed {
 		return d.site.Store.MarkManifests(d.progress.repo, store.Listed, digest)
 	}
@@ -61,8 +65,8 @@ func (d *delivery) putReferrer(ctx context.Context, digest string) error {
 	return nil
 }
 
-// listReferrers adds the referrers that were put to the lists of their subjects. If something else is in the
-// place of a list, it reports an event, and the image is delivered all the same.
+// listReferrers adds the referrers that were put to the lists of their subjects. If the tag of a list points
+// to something that is no list, it only emits an event, and the delivery continues.
 func (d *delivery) listReferrers(ctx context.Context) error {
 	for subject, digests := range d.progress.unlisted.take() {
 		for len(digests) > 0 {
@@ -74,6 +78,7 @@ func (d *delivery) listReferrers(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
+
 			if err := d.site.Store.MarkManifests(d.progress.repo, store.Listed, digests[:n]...); err != nil {
 				return err
 			}
@@ -83,10 +88,11 @@ func (d *delivery) listReferrers(ctx context.Context) error {
 	return nil
 }
 
-// maxListedBytes bounds the bytes of the manifests that are listed together.
+// maxListedBytes limits the total size of the manifests that are added to a list in one batch.
 const maxListedBytes = 8 << 20
 
-// listBatch lists the first n referrers, as many as fit into memory together.
+// listBatch adds the first referrers in digests to the list of their subject, until their size reaches
+// maxListedBytes. It returns their number.
 func (d *delivery) listBatch(ctx context.Context, subject string, digests []string) (n int, err error) {
 	var manifests []registry.Manifest
 	for size := 0; n < len(digests) && size < maxListedBytes; n++ {
@@ -100,8 +106,9 @@ func (d *delivery) listBatch(ctx context.Context, subject string, digests []stri
 	return n, d.site.Registry.EnterReferrers(ctx, d.progress.repo, subject, manifests...)
 }
 
-// leaveOutReferrer removes a referrer from the record that an earlier version published although it is
-// invalid. It reports whether the error is about one.
+// leaveOutReferrer removes the referrer with the digest target from progress.record if err means that it is
+// invalid, and reports whether it did. Earlier versions of fanout have published such referrers. The image
+// itself is never left out.
 func (d *delivery) leaveOutReferrer(target string, err error) bool {
 	record := d.progress.record
 	i := slices.IndexFunc(record.GetReferrers(), func(r *catalogv1.Descriptor) bool { return r.GetDigest() == target })
@@ -119,7 +126,8 @@ func (d *delivery) leaveOutReferrer(target string, err error) bool {
 	return true
 }
 
-// leaveOutWrongSize is leaveOutReferrer for an error about the size of a referrer's blob.
+// leaveOutWrongSize removes a referrer from progress.record if err means that one of its blobs has a wrong
+// size, and reports whether it did.
 func (d *delivery) leaveOutWrongSize(err error) bool {
 	var sizeErr *causes.SizeError
 	return errors.As(err, &sizeErr) && d.leaveOutReferrer(d.targetOf[sizeErr.Blob], err)

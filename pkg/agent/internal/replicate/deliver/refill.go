@@ -15,27 +15,34 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// refill gives a frozen tag that the registry lacks the image that it had. It reports whether there was one.
+// refill restores a frozen tag that the registry has lost. The tag gets the image that it had before, which
+// need not be the image of the current record. refill returns false if there is no such image.
 func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record) (bool, error) {
 	ref := catalog.RefOf(record)
 	stored, err := dr.Refs.Stored(ref)
 	if err != nil {
 		return false, err
 	}
+
 	had, err := dr.Refs.FrozenImage(record, stored)
 	if err != nil {
-		dr.Refs.Begin(ref, record.GetRevision(), "") // so that the failure is reported
+		// Mark the ref as pending, so that the failure is reported.
+		dr.Refs.Begin(ref, record.GetRevision(), "")
 		return true, err
 	}
 	if had.Wanted == nil {
 		return false, nil
 	}
+
 	if err := cmp.Or(dr.Node.CheckRecord(had.From), dr.CheckTurn(ctx, had.Wanted)); err != nil {
 		return true, err
 	}
+
+	// If the tag had the image of the current record, an ordinary delivery restores it.
 	if had.Wanted.GetRevision() == record.GetRevision() && dr.Desired.Keeps(ref) {
 		return true, dr.Deliver(ctx, had.Wanted, "")
 	}
+
 	if had.ReferrersUnknown {
 		if had.Wanted.Referrers, err = dr.formerReferrers(ctx, had); err != nil {
 			dr.Refs.Begin(ref, record.GetRevision(), "") // so that the failure is reported
@@ -45,8 +52,9 @@ func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record) (bool
 	return true, dr.deliverFormer(ctx, record, had.Wanted)
 }
 
-// formerReferrers returns the referrers with which a frozen tag gets an image again. If no record lists them,
-// it asks headquarters. Without an answer the image counts as lost, since it may be signed.
+// formerReferrers returns the referrers of the former image of a frozen tag. If no record lists them, it asks
+// headquarters. Without an answer, the image counts as lost, since it may be signed and must not be served
+// without its signatures.
 func (dr *Deliverer) formerReferrers(ctx context.Context, had refs.FrozenImage) ([]*catalogv1.Descriptor, error) {
 	if !had.ReferrersUnknown {
 		return had.Wanted.GetReferrers(), nil
@@ -58,7 +66,9 @@ func (dr *Deliverer) formerReferrers(ctx context.Context, had refs.FrozenImage) 
 	return referrers, nil
 }
 
-// deliverFormer is Deliver for an image that only a freeze keeps in the group. Newer records do not interrupt it.
+// deliverFormer delivers the former image of a frozen tag, which the group keeps only because of the freeze.
+// record is the current record of the ref, and wanted describes the former image. Unlike with Deliver, a newer
+// record does not interrupt the delivery.
 func (dr *Deliverer) deliverFormer(ctx context.Context, record, wanted *catalogv1.Record) error {
 	m := dr.newMove(wanted, "", dr.Env.Now())
 	dr.Refs.Begin(m.ref, record.GetRevision(), "")
@@ -76,23 +86,32 @@ func (dr *Deliverer) deliverFormer(ctx context.Context, record, wanted *catalogv
 	if err != nil {
 		return err
 	}
+
 	if target := wanted.GetTarget(); target.GetMediaType() == "" {
 		target.MediaType = m.delivery.manifests[target.GetDigest()].MediaType
 	}
+
+	// Queue the ref again, since its current record still waits for the end of the freeze.
 	defer dr.Queue.Add(queue.KeyOf(m.ref)) // its record still waits for the end of the freeze
 	return dr.finish(m, "")
 }
 
-// freezeAllows reports whether the freezes let a tag move from the observed digest to the wanted one.
+// freezeAllows reports whether the freezes let a tag move from the observed digest to the image of wanted. A
+// frozen tag may only get the image that this site has delivered last, follow a rollback, or be restored after
+// a loss.
 func (dr *Deliverer) freezeAllows(wanted *catalogv1.Record, stored refs.Stored, observed string) bool {
 	digest := wanted.GetTarget().GetDigest()
 	if f, _ := dr.Desired.Frozen(wanted); f == nil || stored.Base == digest {
 		return true
 	}
+
+	// An existing tag may only follow a rollback.
 	if observed != "" {
 		before, back := dr.Desired.PastFreezes(wanted, observed)
 		return back && before == digest
 	}
+
+	// A missing tag may only get the image that it had.
 	record, _ := dr.Desired.Record(catalog.RefOf(wanted))
 	had, _ := dr.Refs.FrozenImage(record, stored)
 	return catalog.TagDigest(had.Wanted) == digest

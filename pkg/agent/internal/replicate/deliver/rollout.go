@@ -14,9 +14,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
-// MoveWithRollout moves a tag that shows the observed digest together with the other tags of the rollout that moves it, or lets
-// it wait for them. It returns false if the tag moves alone, and can move now. Content that arrives puts waiting refs
-// into the queue.
+// MoveWithRollout moves a tag together with the other tags of its rollout, or lets it wait for them. observed
+// is the digest that the tag has now.
+//
+// It returns true if it has handled the tag. It returns false and no error if the tag moves alone and may move
+// now, which the caller must then do. A ref that waits for content is queued again when that content arrives.
 func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Record, observed string) (bool, error) {
 	rollout, back := desired.RolloutOf(record, dr.Config.Group, observed)
 	if !back && !dr.Desired.Project(record).GetDeleted() {
@@ -24,11 +26,14 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Reco
 			return true, err
 		}
 	}
+
+	// A tag that moves alone may still have to wait for an earlier phase of its release.
 	others := dr.movingWith(record, rollout, back)
 	if len(others) == 0 {
 		if len(record.GetReleases()) == 0 && desired.ChangedBy(record) == "" {
 			return false, nil
 		}
+
 		m := dr.newMove(dr.Desired.Project(record), observed, dr.Env.Now())
 		if err := dr.classify(ctx, m); err != nil {
 			return false, err
@@ -38,6 +43,8 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Reco
 		}
 		return false, nil
 	}
+
+	// The set moves only when the content of all its tags is here.
 	ref := catalog.RefOf(record)
 	if !dr.canMove(record) {
 		if err := dr.FetchAhead(ctx, ref); err != nil && !(errors.As(err, new(*causes.PrivateError)) && dr.canMove(record)) {
@@ -59,16 +66,16 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Reco
 		func(record *catalogv1.Record) (*move, error) { return dr.planMove(ctx, record) })
 }
 
-// canMove reports whether the image that a tag should show is here. The record's other images may still be missing,
-// such as a staged push that came after the rollout.
+// canMove reports whether the tag of a record needs no more content before it can move. Other images of the
+// record may still be missing, such as a staged push that came after the rollout.
 func (dr *Deliverer) canMove(record *catalogv1.Record) bool {
 	repo := record.GetRepository()
 	digest := catalog.TagDigest(dr.Desired.Project(record))
 	return digest == "" || dr.Refs.HasAhead(record) || dr.holdsAll(repo, digest)
 }
 
-// planMove returns the move that a record still needs, or nil. It leaves out a tag that was changed in this
-// registry: that one is reconciled alone.
+// planMove returns the move that the tag of a record still needs, or nil if it needs none. It also returns nil
+// for a tag that somebody has changed in this registry, since such a tag is reconciled alone.
 func (dr *Deliverer) planMove(ctx context.Context, record *catalogv1.Record) (*move, error) {
 	ref := catalog.RefOf(record)
 	wanted := dr.Desired.Project(record)
@@ -79,6 +86,7 @@ func (dr *Deliverer) planMove(ctx context.Context, record *catalogv1.Record) (*m
 	if err := dr.Node.CheckRecord(record); err != nil {
 		return nil, fmt.Errorf("%s moves together with other refs: %w", ref, err)
 	}
+
 	stored, err := dr.Refs.Stored(ref)
 	if err != nil {
 		return nil, err
@@ -87,6 +95,7 @@ func (dr *Deliverer) planMove(ctx context.Context, record *catalogv1.Record) (*m
 	if err != nil {
 		return nil, err
 	}
+
 	action := reconcile.Merge(dr.MergeInput(ref, wanted, stored, observed)).Action
 	if action == reconcile.Remove || action == reconcile.Deliver && observed != catalog.TagDigest(wanted) {
 		return dr.newMove(wanted, observed, seenAt), nil
@@ -94,12 +103,13 @@ func (dr *Deliverer) planMove(ctx context.Context, record *catalogv1.Record) (*m
 	return nil, nil
 }
 
-// movingWith returns the other records that a rollout moves at this group: those that it released, or with
-// back those that it withdrew.
+// movingWith returns the other records whose tags the rollout moves at this group. These are the records that
+// it has released to the group or, if back is set, that it has withdrawn from the group.
 func (dr *Deliverer) movingWith(record *catalogv1.Record, rollout string, back bool) []*catalogv1.Record {
 	if rollout == "" {
 		return nil
 	}
+
 	var others []*catalogv1.Record
 	snap := dr.Desired.Catalog()
 	for candidate := range snap.InRollout(rollout) {
@@ -107,6 +117,7 @@ func (dr *Deliverer) movingWith(record *catalogv1.Record, rollout string, back b
 		if catalog.Optional(candidate) || ref == catalog.RefOf(record) || !dr.Desired.KeepsIn(snap, ref) {
 			continue
 		}
+
 		released := desired.ReleaseFor(candidate, dr.Config.Group)
 		moves := released.GetRollout() == rollout && released.GetTarget() != nil
 		if back {
@@ -119,15 +130,18 @@ func (dr *Deliverer) movingWith(record *catalogv1.Record, rollout string, back b
 	return others
 }
 
-// maxAwaitedFailures is how many failures of a ref end the wait of awaitTakenOver.
+// maxAwaitedFailures is the number of failed attempts of a ref after which tags outside its set stop waiting
+// for it.
 const maxAwaitedFailures = 5
 
-// awaitTakenOver returns a *refs.Wait if a tag has to wait for a ref of its rollout that a later one has taken over, and whose
-// content is not here yet. Else a site that missed both would show, until then, a set that nobody has released.
+// awaitTakenOver returns a *refs.Wait if another ref of the rollout was taken over by a later rollout, and its
+// new content is not here yet. Without this wait, a site that has missed both rollouts would for some time
+// serve a combination of images that nobody has released.
 func (dr *Deliverer) awaitTakenOver(record *catalogv1.Record, rollout string) error {
 	if rollout == "" {
 		return nil
 	}
+
 	snap := dr.Desired.Catalog()
 	for candidate := range snap.InRollout(rollout) {
 		other := catalog.RefOf(candidate)

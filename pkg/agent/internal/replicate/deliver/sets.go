@@ -20,25 +20,27 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// moveSets lets one set of refs move at a time.
+// moveSets is the state of the sets of tags that move together. Only one set moves at a time.
 //
-// Refs that one rollout released to this group, or withdraws from it, move together. Once the content of all of
-// them is here and each is prepared, their tags are put or removed at the same time. If one fails, the others are
-// put back; a registry offers nothing better. A registry that can't remove tags keeps them, and the other refs
-// move without them. A set with both images and artifacts does that once for each phase.
+// A set consists of the refs that one rollout releases to this group, or withdraws from it. When the content
+// of all of them is here and each move is prepared, their tags are put or removed at the same time. Registries
+// have no transactions, so if one move fails, the other tags are put back.
+//
+// A registry that can't remove tags keeps them, and the other refs move without them. A set with both images
+// and artifacts goes through these steps once for each phase.
 type moveSets struct {
 	lock       wait.Lock
 	lastFailed map[string]catalog.Ref // by rollout: the ref that failed last, which is tried first
 }
 
-// maxLastFailed bounds failed.
+// maxLastFailed limits the entries of moveSets.lastFailed. The map is emptied when it has more.
 const maxLastFailed = 256
 
-// moveSet moves the tags of some records together. The caller works on the first record. plan returns the move
-// that a record needs now, or nil.
+// moveSet moves the tags of the records together. The first record belongs to the ref that the caller works
+// on, and the returned error is reported for that ref. plan returns the move that a record needs now, or nil.
 //
-// No set waits for the link while it has the turn. If content turns out to be missing, it is fetched afterwards, and
-// the set is tried again.
+// A set never waits for the link while it holds the lock. If content turns out to be missing, moveSet fetches
+// it after releasing the lock, and returns causes.ErrChanged so that the set is tried again.
 func (dr *Deliverer) moveSet(
 	ctx context.Context, rollout string, records []*catalogv1.Record, plan func(*catalogv1.Record) (*move, error),
 ) error {
@@ -46,6 +48,8 @@ func (dr *Deliverer) moveSet(
 	if !refs.WaitsFor(err, queue.Permit) {
 		return err
 	}
+
+	// A move needs the link. Fetch its content now, with the permit of the caller's ref.
 	return dr.Refs.RunDelivery(ctx, records[0], true, func(ctx context.Context) error {
 		for _, m := range set {
 			if err := dr.prepare(ctx, m, catalog.RefOf(records[0])); err != nil {
@@ -56,7 +60,8 @@ func (dr *Deliverer) moveSet(
 	})
 }
 
-// tryMoveSet is one attempt of moveSet. It returns the moves that it has planned.
+// tryMoveSet makes one attempt to move the set, while it holds the lock. It returns the moves that it has
+// planned.
 func (dr *Deliverer) tryMoveSet(
 	ctx context.Context, rollout string, records []*catalogv1.Record, plan func(*catalogv1.Record) (*move, error),
 ) (set []*move, err error) {
@@ -64,12 +69,14 @@ func (dr *Deliverer) tryMoveSet(
 		return nil, err
 	}
 	defer dr.sets.lock.Unlock()
+
 	for _, record := range records {
 		m, err := plan(record)
 		if err != nil {
 			return nil, err
 		}
 		if m != nil {
+			// A move without a worker gets no permit, so it does not wait for the link.
 			set = append(set, m.forWorker(catalog.Ref{}))
 		}
 	}
@@ -80,13 +87,15 @@ func (dr *Deliverer) tryMoveSet(
 	return set, dr.applyPhases(ctx, rollout, records, set)
 }
 
-// FinishMove stores that a record is delivered, if the agent has put its tag and then ended or got no answer. It takes
-// the turn, since a set that is still moving may put the tag back.
+// FinishMove stores that a record is delivered. It completes a move whose tag was put, but which was not
+// finished because the agent stopped or got no answer from the registry. It takes the lock of the sets, since
+// a set that is still moving may put the tag back.
 func (dr *Deliverer) FinishMove(ctx context.Context, wanted *catalogv1.Record) error {
 	if err := dr.sets.lock.Lock(ctx); err != nil {
 		return err
 	}
 	defer dr.sets.lock.Unlock()
+
 	ref := catalog.RefOf(wanted)
 	since := dr.Env.Now()
 	if stored, err := dr.Refs.Stored(ref); err != nil || stored.Intent == "" {
@@ -98,7 +107,8 @@ func (dr *Deliverer) FinishMove(ctx context.Context, wanted *catalogv1.Record) e
 	return dr.Refs.MarkDelivered(wanted, since)
 }
 
-// applyPhases moves a sorted set phase by phase, and returns the outcome for the first record.
+// applyPhases applies and finishes the moves of a set, one phase after the other. set must be sorted by phase.
+// The result is the outcome for the ref of the first record.
 func (dr *Deliverer) applyPhases(ctx context.Context, rollout string, records []*catalogv1.Record, set []*move) (outcome error) {
 	ref := catalog.RefOf(records[0])
 	ownRefMoved := false
@@ -120,6 +130,7 @@ func (dr *Deliverer) applyPhases(ctx context.Context, rollout string, records []
 		} else if err != nil {
 			return err
 		}
+
 		for _, m := range moved {
 			if err := dr.finish(m, rollout); err != nil {
 				return err
@@ -127,14 +138,17 @@ func (dr *Deliverer) applyPhases(ctx context.Context, rollout string, records []
 			dr.Queue.WakeKey(queue.Set, queue.KeyOf(m.ref))
 			ownRefMoved = ownRefMoved || m.ref == ref
 		}
+
 		set = later
 		outcome = cmp.Or(outcome, unsupported)
 	}
+
 	delete(dr.sets.lastFailed, rollout)
 	return outcome
 }
 
-// prepare does all of a move but the change of its tag, as a part of the attempt for a ref.
+// prepare puts all content that a move needs, but does not change its tag. worker is the ref whose permit it
+// uses to wait for the link, or the zero value if it must not wait.
 func (dr *Deliverer) prepare(ctx context.Context, m *move, worker catalog.Ref) error {
 	prepared := &refs.Wait{For: queue.Set}
 	err := dr.apply(ctx, dr.newMove(m.wanted, m.observed, m.seenAt).forWorker(worker), func(context.Context) error { return prepared })
@@ -144,12 +158,13 @@ func (dr *Deliverer) prepare(ctx context.Context, m *move, worker catalog.Ref) e
 	return err
 }
 
-// waitForSet returns the wait of a record's tag for the others that move with it.
+// waitForSet returns the *refs.Wait with which the tag of a record waits for the other tags of its set.
 func waitForSet(wanted *catalogv1.Record, reason *sentence.Sentence) *refs.Wait {
 	return &refs.Wait{For: queue.Set, Revision: wanted.GetRevision(), Reason: reason, Cause: causes.MovesTogether()}
 }
 
-// errorInSet returns the error of a move as that of a ref of its set.
+// errorInSet returns the error of the move m in the form in which it is reported for ref. If m moves another
+// ref of the set, the error names that ref.
 func errorInSet(ref catalog.Ref, m *move, err error) error {
 	if err == nil || m.ref == ref {
 		return err
@@ -157,9 +172,12 @@ func errorInSet(ref catalog.Ref, m *move, err error) error {
 	return fmt.Errorf("its tag moves together with %s: %w", m.ref, err)
 }
 
-// applyAll moves a set of tags, and returns those that moved. When one fails, it puts the others back. The one that
-// failed last time goes first, so that a registry that refuses one tag for good does not show the others for a moment
-// at each attempt. unsupported is the registry's error if it can't remove the tag of ref itself.
+// applyAll applies the moves of one phase at the same time, and returns the moves that succeeded. If one
+// fails, it puts the other tags back, and returns the error for ref, on which the caller works. unsupported is
+// the registry's error if it can't remove the tag of ref itself.
+//
+// The move that failed last time goes first. Otherwise, if the registry refused one tag permanently, each
+// attempt would change the other tags for a moment.
 func (dr *Deliverer) applyAll(
 	ctx context.Context, ref catalog.Ref, rollout string, set []*move,
 ) (moved []*move, unsupported, err error) {
@@ -173,6 +191,9 @@ func (dr *Deliverer) applyAll(
 		})
 	}
 	moving.Wait()
+
+	// Find the move that has caused a failure. errNotStarted is only a consequence, so any other error
+	// replaces it.
 	failed := -1
 	for i, m := range set {
 		switch {
@@ -189,12 +210,14 @@ func (dr *Deliverer) applyAll(
 	if failed < 0 {
 		return moved, unsupported, nil
 	}
+
 	if dr.sets.lastFailed == nil || len(dr.sets.lastFailed) > maxLastFailed {
 		dr.sets.lastFailed = map[string]catalog.Ref{}
 	}
 	m := set[failed]
 	err = errs[failed]
 	dr.sets.lastFailed[rollout] = m.ref
+
 	dr.putBackAll(ctx, moved)
 	if m.ref != ref {
 		dr.Queue.Add(queue.KeyOf(m.ref))
@@ -202,11 +225,13 @@ func (dr *Deliverer) applyAll(
 	return nil, nil, errorInSet(ref, m, err)
 }
 
-// putBackAll makes moved tags show again what they showed before. A tag for which that fails stays as it is
+// putBackAll gives the moved tags their former images again. If that fails for a tag, the tag stays as it is
 // until the whole set is delivered.
 func (dr *Deliverer) putBackAll(ctx context.Context, set []*move) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), member.ProposeTimeout) // also when the agent stops
+	// The tags must be put back even if the agent is stopping.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), member.ProposeTimeout)
 	defer cancel()
+
 	for _, m := range slices.Backward(set) {
 		if err := dr.putBack(ctx, m); err != nil {
 			dr.Logger.Warn("putting back a tag failed; another ref of its rollout could not move",

@@ -11,16 +11,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// CheckTurn returns a *refs.Wait if another member should deliver a record to the shared storage.
+// CheckTurn returns a *refs.Wait if several members share this site's storage, and another one of them should
+// deliver the record. If that member makes no progress for some time, CheckTurn returns nil, so that this site
+// takes over.
 func (dr *Deliverer) CheckTurn(ctx context.Context, wanted *catalogv1.Record) error {
 	if !dr.Desired.Shared() {
 		return nil
 	}
+
 	member := dr.deliveringMember()
 	ref := catalog.RefOf(wanted)
 	if member == dr.Config.Site {
 		return nil
 	}
+
 	progress := func() string {
 		text, delivered := dr.Remote.ProgressOf(ctx, ref, member)
 		if delivered { // but not to this registry, so one of the two may have been replaced
@@ -35,7 +39,9 @@ func (dr *Deliverer) CheckTurn(ctx context.Context, wanted *catalogv1.Record) er
 	return nil
 }
 
-// deliveringMember returns the member that delivers to this site's storage.
+// deliveringMember returns the name of the member that delivers to this site's storage. That is the carrier
+// (the member that fetches over the group's link) if it shares the storage, and otherwise the first member
+// that shares it.
 func (dr *Deliverer) deliveringMember() string {
 	roster := dr.Node.Roster()
 	switch {

@@ -15,10 +15,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Harbor deletes the signatures of an image together with it. Referrers are part of the image's record and of its
-// hold. A signature with a tag has its own record, and its own hold for as long as its image has one.
+// Harbor deletes the signatures of an image together with the image, so they must be held and restored with
+// it. There are two kinds of signatures. A referrer is part of the image's record, and of the image's hold. A
+// signature with a tag, as cosign makes it, has its own record. It also has its own hold for as long as its
+// image has one.
 
-// signaturesOf returns the records of the signatures with tags of an image and of its parts.
+// signaturesOf returns the records of the tagged signatures of an image, of its platforms and of its
+// referrers.
 func (dr *Deliverer) signaturesOf(repo string, t catalog.Target) []*catalogv1.Record {
 	image := t.Descriptor.GetDigest()
 	manifests := append(dr.Refs.Children(image), image)
@@ -28,7 +31,8 @@ func (dr *Deliverer) signaturesOf(repo string, t catalog.Target) []*catalogv1.Re
 	return desired.Signatures(dr.Desired.Catalog(), repo, manifests...)
 }
 
-// queueSignatures has the signatures of a held image held, too. One that can't be held does not delay the image.
+// queueSignatures queues the tagged signatures of a held image, so that their own workers hold them, too. That
+// way, a signature that can't be held does not delay the image.
 func (dr *Deliverer) queueSignatures(repo string, t catalog.Target) {
 	for _, record := range dr.signaturesOf(repo, t) {
 		if digest := catalog.TagDigest(record); digest != "" && !dr.holdsAll(repo, digest) {
@@ -37,13 +41,14 @@ func (dr *Deliverer) queueSignatures(repo string, t catalog.Target) {
 	}
 }
 
-// holdsAll reports whether an image is held with everything under it, as far as the store knows.
+// holdsAll reports whether the store lists a hold for the image with all of its content.
 func (dr *Deliverer) holdsAll(repo, digest string) bool {
 	held, _ := dr.Registry.HasCompleteHold(dr.Registry.LocationOf(repo, digest), repo, digest)
 	return held
 }
 
-// SignsHeld reports whether a record is a signature of an image that this site holds, and still needs to.
+// SignsHeld reports whether a record is the tagged signature of an image that this site holds and still needs
+// to hold.
 func (dr *Deliverer) SignsHeld(record *catalogv1.Record) (bool, error) {
 	repo := record.GetRepository()
 	if catalog.SignedDigest(record.GetTag()) == "" || catalog.TagDigest(record) == "" || !dr.Registry.HasHolds(repo) {
@@ -56,7 +61,8 @@ func (dr *Deliverer) SignsHeld(record *catalogv1.Record) (bool, error) {
 	}), err
 }
 
-// holdSignature holds the content of a record if that signs a held image. An expired one is not fetched.
+// holdSignature fetches and holds the content of a record if it is the signature of a held image. An expired
+// signature is not fetched, and is only held if the registry still has it.
 func (dr *Deliverer) holdSignature(ctx context.Context, record *catalogv1.Record) error {
 	repo := record.GetRepository()
 	digest := catalog.TagDigest(record)
@@ -76,12 +82,14 @@ func (dr *Deliverer) holdSignature(ctx context.Context, record *catalogv1.Record
 	return err
 }
 
-// holdForUndo holds the image of a tag that is about to be removed, and the signatures that the registry has of it.
+// holdForUndo holds the image of a tag that is about to be removed, so that the deletion can be undone. It
+// also holds the tagged signatures of the image that the registry has.
 func (dr *Deliverer) holdForUndo(ctx context.Context, m *move) error {
 	repo := m.ref.Repository
 	if err := dr.Registry.Hold(ctx, repo, m.observed); err != nil {
 		return err
 	}
+
 	image := catalog.Target{Descriptor: &catalogv1.Descriptor{Digest: m.observed}, Referrers: m.wanted.GetReferrers()}
 	for _, record := range dr.signaturesOf(repo, image) {
 		if err := dr.Registry.Hold(ctx, repo, catalog.TagDigest(record)); err != nil {
@@ -91,8 +99,9 @@ func (dr *Deliverer) holdForUndo(ctx context.Context, m *move) error {
 	return nil
 }
 
-// forgetLostReferrers forgets the referrers that the registry no longer lists, before a tag moves to their image.
-// Nothing else shows their loss, since the registry accepts an image without them.
+// forgetLostReferrers removes the referrers that the registry no longer lists from the store, so that the plan
+// puts them again before the tag moves to their image. No later step would reveal the loss, since the registry
+// accepts an image without its referrers.
 func (d *delivery) forgetLostReferrers(ctx context.Context) error {
 	if d.kind.isHold() || d.observed == d.wanted.GetTarget().GetDigest() {
 		return nil
@@ -103,11 +112,14 @@ func (d *delivery) forgetLostReferrers(ctx context.Context) error {
 			known[m.Subject] = append(known[m.Subject], digest)
 		}
 	}
+
 	for subject, digests := range known {
 		listed, err := d.site.Registry.Referrers(ctx, d.progress.repo, subject)
 		if errors.Is(err, registry.ErrUnavailable) {
 			return err
 		}
+
+		// After any other error the list is empty, so all referrers of the subject are put again.
 		for _, r := range listed { // what can't be listed is put again
 			digests = slices.DeleteFunc(digests, func(digest string) bool { return digest == r.GetDigest() })
 		}
@@ -118,17 +130,19 @@ func (d *delivery) forgetLostReferrers(ctx context.Context) error {
 	return nil
 }
 
-// restoreSignatures puts the missing tags of an image's signatures before a tag moves to it, whatever the settings for
-// drift say.
+// restoreSignatures puts the missing tags of an image's signatures before a tag moves to the image. It does so
+// regardless of the settings for drift.
 func (d *delivery) restoreSignatures(ctx context.Context) error {
 	if d.observed == d.wanted.GetTarget().GetDigest() {
 		return nil
 	}
+
 	dr := d.site
 	image, _ := dr.Desired.Record(d.ref)
 	for _, record := range desired.Signatures(dr.Desired.Catalog(), d.ref.Repository, slices.Sorted(maps.Keys(d.parsed))...) {
 		ref := catalog.RefOf(record)
-		if ref == d.ref || slices.Contains(d.signedRefs, ref) { // tags can form a cycle
+		// Signature tags can form a cycle, so skip the refs whose deliveries have led to this one.
+		if ref == d.ref || slices.Contains(d.signedRefs, ref) {
 			continue
 		}
 		if err := d.restoreSignature(ctx, record, desired.HoldsContent(image)); err != nil {
@@ -138,8 +152,11 @@ func (d *delivery) restoreSignatures(ctx context.Context) error {
 	return nil
 }
 
-// restoreSignature delivers a signature whose tag is missing. The first delivery of a signature is left to its own
-// worker, unless the image is released: a push must not wait for a signature of a lower priority.
+// restoreSignature delivers the signature in record if its tag is missing. isReleased is true if the signed
+// image is pinned or has releases.
+//
+// Otherwise the first delivery of a signature is left to the worker of its own ref, because a push must not
+// wait for a signature that has a lower priority.
 func (d *delivery) restoreSignature(ctx context.Context, record *catalogv1.Record, isReleased bool) error {
 	dr, ref, wanted := d.site, catalog.RefOf(record), d.site.Desired.Project(record)
 	stored, err := dr.Refs.Stored(ref)
@@ -164,7 +181,11 @@ func (d *delivery) restoreSignature(ctx context.Context, record *catalogv1.Recor
 	if err := dr.Node.CheckRecord(record); err != nil {
 		return err
 	}
+
+	// Queue the signature afterwards. Its own worker may have seen that the tag was missing, and may have
+	// listed that as a deletion.
 	defer dr.Queue.Add(queue.KeyOf(ref)) // its own worker may have seen it missing, and its deletion may be listed
+
 	m := dr.newMove(wanted, "", seenAt)
 	m.worker = d.worker
 	m.signedRefs = append(slices.Clone(d.signedRefs), d.ref)

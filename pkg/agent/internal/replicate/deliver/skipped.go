@@ -18,19 +18,24 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// A tag may move several times while a master is away. Clients behind the load balancer pull these images by their digests,
-// so the master fetches each one that it has skipped, as long as the record names it and another master has it.
+// Headquarters can have several registries, the masters, behind a load balancer. A tag may move several times
+// while one master is offline, so that this master skips some images. Clients may pull those images by their
+// digests from any master. So the master fetches each skipped image, as long as the record lists it and
+// another master has it.
 //
-// They come before the tag, since retention rules take the last push for the newest image. But they hold up neither a rollout
-// nor a push here, and one that can't be had now does not hold up the tag: the store lists it, and the ref's worker tries again.
+// The skipped images are put before the tag, since retention rules treat the last push as the newest image.
+// But they delay neither a rollout nor a push to this master. An image that can't be fetched now does not
+// delay the tag either: it stays listed in the store, and the worker of the ref tries again later.
 
 const (
+	// skippedKeys is the prefix of the store's keys for the lists of skipped images.
 	skippedKeys = "skipped/"
-	// skippedRetry is the time until that next attempt.
+	// skippedRetry is the pause after a failed attempt to fetch a skipped image.
 	skippedRetry = 30 * time.Second
 )
 
-// skippedImages has the digests that are still to be fetched for each ref, the oldest first.
+// skippedImages lists for each ref the digests of the skipped images that are still to be fetched, the oldest
+// first. It is a copy in memory of the lists in the store.
 type skippedImages struct {
 	mu    sync.Mutex
 	byRef map[catalog.Ref][]string
@@ -45,6 +50,7 @@ func (s *skippedImages) get(ref catalog.Ref) []string {
 func (s *skippedImages) set(ref catalog.Ref, digests []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if len(digests) == 0 {
 		delete(s.byRef, ref)
 		return
@@ -55,7 +61,8 @@ func (s *skippedImages) set(ref catalog.Ref, digests []string) {
 	s.byRef[ref] = digests
 }
 
-// LoadSkipped queues the refs whose skipped images an earlier run has not fetched.
+// LoadSkipped reads the lists of skipped images that an earlier run of the agent has left in the store, and
+// queues their refs.
 func (dr *Deliverer) LoadSkipped() error {
 	stored, err := dr.Store.Values(skippedKeys)
 	for name, digests := range stored {
@@ -74,12 +81,16 @@ func (dr *Deliverer) LacksSkipped() bool {
 	return len(dr.skipped.byRef) > 0
 }
 
-// NoteSkipped lists the earlier images of a record that this registry has never had. Their place in the history does not show
-// whether they came after the image that the tag has here: an image moves to the front while a release names it.
+// NoteSkipped adds the earlier images of a record that this registry has never had to the list of skipped
+// images.
+//
+// It checks the whole history of the record. The place of an image in the history does not show whether it is
+// newer than the image that the tag has here, because an image moves to the front while a release names it.
 func (dr *Deliverer) NoteSkipped(wanted *catalogv1.Record) error {
 	if !dr.Desired.HasOtherMaster() || catalog.TagDigest(wanted) == "" {
 		return nil
 	}
+
 	ref := catalog.RefOf(wanted)
 	listed := dr.skippedStillWanted(ref)
 	for _, digest := range slices.Backward(wanted.GetHistory()) {
@@ -90,35 +101,42 @@ func (dr *Deliverer) NoteSkipped(wanted *catalogv1.Record) error {
 	return dr.storeSkipped(ref, listed)
 }
 
-// skippedStillWanted returns the listed images of a ref that its record names, except for purged ones.
+// skippedStillWanted returns the skipped images of a ref that its current record still lists, except for
+// purged images.
 func (dr *Deliverer) skippedStillWanted(ref catalog.Ref) []string {
 	_, wanted := dr.Desired.Record(ref)
 	return slices.DeleteFunc(slices.Clone(dr.skipped.get(ref)), func(digest string) bool {
-		// This member may not have applied the record of its own push yet.
+		// The current image counts, too, since this member may not have applied the record of its own push
+		// yet.
 		isNamed := slices.Contains(wanted.GetHistory(), digest) || digest == catalog.TagDigest(wanted)
 		return wanted.GetDeleted() || !isNamed || dr.Desired.Catalog().Purged(ref.Repository, digest)
 	})
 }
 
-// FetchSkipped fetches the listed images of a ref. It returns a *refs.Wait if some are left.
+// FetchSkipped fetches the skipped images of a ref, the oldest first. It returns a *refs.Wait if some of them
+// must be tried again later.
 func (dr *Deliverer) FetchSkipped(ctx context.Context, ref catalog.Ref) error {
 	if len(dr.skipped.get(ref)) == 0 {
 		return nil
 	}
+
 	_, wanted := dr.Desired.Record(ref)
 	for left := dr.skippedStillWanted(ref); ; left = left[1:] {
 		if err := dr.storeSkipped(ref, left); err != nil || len(left) == 0 {
 			return err
 		}
 		if _, current := dr.Desired.Record(ref); current.GetRevision() != wanted.GetRevision() {
-			return causes.ErrChanged // it may be a rollback, which goes first
+			// The new record may be a rollback, which must go first.
+			return causes.ErrChanged
 		}
+
 		err := dr.fetchSkippedImage(ctx, wanted, left[0])
 		switch {
 		case err == nil:
 		case refs.WaitsFor(err, queue.Permit):
 			return err
 		case errors.As(err, new(*registry.Error)) && causes.LastsForImage(dr.Tracer.Explain(ref, err)):
+			// Another attempt would fail in the same way, so give up this image.
 			dr.Events.ReportError("Lost", ref.String(), "its earlier image "+left[0]+" stays only at another master: ", err)
 		default:
 			dr.Logger.Debug("an earlier image was not fetched", "ref", ref.String(), "digest", left[0], "error", err)
@@ -127,12 +145,14 @@ func (dr *Deliverer) FetchSkipped(ctx context.Context, ref catalog.Ref) error {
 	}
 }
 
-// everHadImage reports whether a repository is known to have had an image. If somebody has deleted it, it must not return.
+// everHadImage reports whether the store lists the image in the repository. That includes an image that
+// somebody has deleted from the registry, which must not be fetched again.
 func (dr *Deliverer) everHadImage(repo, digest string) bool {
 	had, err := dr.Store.Marked(repo, store.HasManifest, digest)
 	return err == nil && had
 }
 
+// storeSkipped replaces the list of a ref's skipped images, in the store and in memory.
 func (dr *Deliverer) storeSkipped(ref catalog.Ref, digests []string) error {
 	var value []byte
 	if len(digests) > 0 {
@@ -141,6 +161,7 @@ func (dr *Deliverer) storeSkipped(ref catalog.Ref, digests []string) error {
 	if slices.Equal(digests, dr.skipped.get(ref)) {
 		return nil
 	}
+
 	if err := dr.Store.PutValue(skippedKeys+ref.String(), value); err != nil {
 		return err
 	}
@@ -148,13 +169,15 @@ func (dr *Deliverer) storeSkipped(ref catalog.Ref, digests []string) error {
 	return nil
 }
 
-// fetchSkippedImage puts an earlier image of a record without a tag.
+// fetchSkippedImage fetches an earlier image of a record from another master, and puts it without a tag. It
+// returns nil without fetching if no other master has the image.
 func (dr *Deliverer) fetchSkippedImage(ctx context.Context, wanted *catalogv1.Record, digest string) error {
 	ref := catalog.RefOf(wanted)
 	image, err := dr.Remote.FindAtOtherMaster(ctx, ref.Repository, digest)
 	if image.Descriptor == nil {
 		return err
 	}
+
 	earlier := &catalogv1.Record{
 		Repository: ref.Repository,
 		Tag:        ref.Tag,

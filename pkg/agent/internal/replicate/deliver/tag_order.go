@@ -7,18 +7,19 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 )
 
-// maxRolloutChangeAge is how long a rollout's change of a record may take to reach a site, if it is to count as a step of
-// that rollout although it leaves no release.
+// maxRolloutChangeAge is how long after its publication a rollout's change of a record still counts as a step
+// of that rollout, if the change leaves no release in the record. That is the case for a rollback.
 const maxRolloutChangeAge = 10 * time.Minute
 
-// waitsForOlderTags reports whether the tag must be put after older ones, for the sake of the registry's retention rules.
-// The embedded registry has no such rules.
+// waitsForOlderTags reports whether the tag must be put after the older tags of its repository. A registry's
+// retention rules treat the last push as the newest image, so the order matters. The embedded registry has no
+// such rules.
 func (d *delivery) waitsForOlderTags() bool {
 	return d.kind == kindTagAlone && d.site.Config.Registry.Type != "embedded"
 }
 
-// checkTagOrder returns a *refs.Wait if the tag must wait for older ones. A tag that only gets referrers never waits, and
-// neither does one that a rollout moves to another image.
+// checkTagOrder returns a *refs.Wait if the tag must wait for older tags. A tag whose image only gets new
+// referrers never waits, and neither does a tag that a rollout moves to another image.
 func (d *delivery) checkTagOrder() error {
 	dr := d.site
 	digest := d.wanted.GetTarget().GetDigest()
@@ -36,12 +37,15 @@ func (d *delivery) checkTagOrder() error {
 	return dr.Refs.CheckOrder(d.ref, hadImage)
 }
 
-// checkChartOrder returns a *refs.Wait if the tag is that of a pushed chart, and must wait for the images before it.
+// checkChartOrder returns a *refs.Wait if the tag belongs to a pushed Helm chart that must wait for the images
+// that were published before it.
 func (d *delivery) checkChartOrder() error {
 	digest := d.wanted.GetTarget().GetDigest()
 	if d.kind != kindTagAlone || d.observed == digest || !refs.WaitsForImages(d.manifests[digest]) {
 		return nil
 	}
+
+	// A rollout orders its tags by phases instead.
 	record, _ := d.site.Desired.Record(d.ref)
 	rollout, _ := desired.RolloutOf(record, d.site.Config.Group, d.observed)
 	if rollout != "" || desired.ChangedBy(record) != "" {

@@ -15,36 +15,40 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// Ways in which a blob came into a repository.
+// These values of the span attribute tracing.How describe how a blob came into a repository.
 const (
 	howMounted = "mounted" // from another repository of the same registry
 	howFetched = "fetched" // from other sites, or from the spool
 	howPresent = "present" // the registry had it
 )
 
-// traceRemoval runs do, which deletes a tag, in a span.
+// traceRemoval calls remove, which deletes the tag of ref, inside a span.
 func (dr *Deliverer) traceRemoval(
 	ctx context.Context, ref catalog.Ref, wanted *catalogv1.Record, observed string, remove func(context.Context) error,
 ) error {
 	if dr.Tracer.Tracer == nil {
 		return remove(ctx)
 	}
+
 	record, _ := dr.Desired.Record(ref)
 	from := tracing.From{Parent: telemetry.TraceCause(record, wanted, dr.Config.Group, observed)}
 	ctx, span := dr.Tracer.StartFrom(ctx, telemetry.SpanRemove, from)
 	telemetry.DescribeRecord(span, ref, wanted)
 	span.Text(tracing.Digest, observed)
+
 	err := remove(ctx)
 	dr.Tracer.EndSpan(ctx, span, ref, err)
 	return err
 }
 
-// traceDelivery starts the span of a delivery. Its parent is the publish that caused it. A repair of content
-// that the registry lost gets its own trace with a link to the publish.
+// traceDelivery starts the span of a delivery. The parent of the span is the publish that has caused the
+// delivery. A repair of content that the registry has lost starts a new trace instead, with a link to that
+// publish. The span is nil if tracing is off.
 func (dr *Deliverer) traceDelivery(ctx context.Context, d *delivery) (context.Context, *tracing.Span) {
 	if dr.Tracer.Tracer == nil {
 		return ctx, nil
 	}
+
 	from := tracing.From{Parent: d.wanted.GetTraceparent()}
 	name := telemetry.SpanDeliver
 	if d.kind.isHold() {
@@ -57,26 +61,29 @@ func (dr *Deliverer) traceDelivery(ctx context.Context, d *delivery) (context.Co
 		from = tracing.From{Link: d.wanted.GetTraceparent(), Anew: true}
 		name = telemetry.SpanRepair
 	}
+
 	ctx, span := dr.Tracer.StartFrom(ctx, name, from)
 	telemetry.DescribeRecord(span, d.ref, d.wanted)
 	span.Number(tracing.Attempt, int64(dr.Queue.Failures(queue.KeyOf(d.ref)))+1)
 	return ctx, span
 }
 
-// isRepair reports whether this registry showed, or held, the target of a delivery before.
+// isRepair reports whether this registry has had the image of a delivery before, under the same tag and
+// revision or under a hold.
 func (dr *Deliverer) isRepair(d *delivery) bool {
 	digest := d.wanted.GetTarget().GetDigest()
 	if d.kind.isHold() {
 		held, err := dr.Registry.HasHoldIn(dr.Registry.LocationOf(d.ref.Repository, digest), d.ref.Repository, digest)
 		return err == nil && held
 	}
+
 	st, err := dr.Refs.Stored(d.ref)
 	return err == nil && st.Base == digest &&
 		st.InEpochOf(dr.Desired.Catalog()).BaseRevision == d.wanted.GetRevision()
 }
 
-// endTrace ends the span of a delivery. It drops the span of a hold if there was nothing to do: holds are
-// checked with each change of their record.
+// endTrace ends the span of a delivery. It drops the span of a hold that had nothing to do, because holds are
+// checked after every change of their record.
 func (d *delivery) endTrace(ctx context.Context, span *tracing.Span, err error) {
 	if d.kind.isHold() && err == nil && !d.progress.askedPeers.Load() && !d.progress.wrote.Load() {
 		return
@@ -85,7 +92,7 @@ func (d *delivery) endTrace(ctx context.Context, span *tracing.Span, err error) 
 	d.site.Tracer.EndSpan(ctx, span, d.ref, err)
 }
 
-// traceBlob is pushBlob in a span.
+// traceBlob calls pushBlob inside a span.
 func (d *delivery) traceBlob(ctx context.Context, s reconcile.Step) error {
 	ctx, span := d.site.Tracer.Start(ctx, telemetry.SpanBlob)
 	err := d.asSizeError(s.Digest, d.pushBlob(ctx, s, span))
@@ -98,6 +105,7 @@ func describeBlob(span *tracing.Span, req transfer.Request, mounted, fetched boo
 	if !span.Recorded() {
 		return
 	}
+
 	span.Text(tracing.Blob, req.Digest)
 	span.Number(tracing.Size, req.Size)
 	switch {
@@ -108,6 +116,7 @@ func describeBlob(span *tracing.Span, req transfer.Request, mounted, fetched boo
 		span.Text(tracing.How, howPresent)
 		return
 	}
+
 	span.Text(tracing.How, howFetched)
 	sites := refs.SendersBySize(sent)
 	counts := make([]int64, len(sites))
@@ -118,7 +127,8 @@ func describeBlob(span *tracing.Span, req transfer.Request, mounted, fetched boo
 	span.Numbers(tracing.Bytes, counts)
 }
 
-// contentTrace returns the traceparent of the newest release of a digest, else that of the publish.
+// contentTrace returns the traceparent (the W3C trace context) of the newest release of a digest. If the
+// digest has no release, it returns the traceparent of the record's publish.
 func contentTrace(record *catalogv1.Record, digest string) string {
 	for _, r := range slices.Backward(record.GetReleases()) {
 		if r.GetTarget().GetDigest() == digest {
