@@ -114,7 +114,9 @@ func (dr *Deliverer) holdAhead(ctx context.Context, worker catalog.Ref, record, 
 	if held, err := dr.Registry.HasCompleteHold(dr.Registry.LocationOf(repo, digest), repo, digest); held || err != nil {
 		return err
 	}
-	return dr.fetchTarget(ctx, worker, record, catalog.Target{Descriptor: wanted.GetTarget(), Referrers: wanted.GetReferrers()})
+
+	target := catalog.Target{Descriptor: wanted.GetTarget(), Referrers: wanted.GetReferrers()}
+	return dr.fetchTarget(ctx, worker, record, target)
 }
 
 // planReturn returns the move with which a frozen tag follows a rollback, or nil if the tag stays as it is.
@@ -173,7 +175,9 @@ func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (
 
 // referrersOfReturn returns the referrers of the image to which a frozen tag returns. It returns nil if digest
 // is empty.
-func (dr *Deliverer) referrersOfReturn(ctx context.Context, record *catalogv1.Record, digest string) ([]*catalogv1.Descriptor, error) {
+func (dr *Deliverer) referrersOfReturn(
+	ctx context.Context, record *catalogv1.Record, digest string,
+) ([]*catalogv1.Descriptor, error) {
 	if digest == "" {
 		return nil, nil
 	}
@@ -191,15 +195,18 @@ func (dr *Deliverer) referrersOfReturn(ctx context.Context, record *catalogv1.Re
 // returningWith finds the rollback that lets a frozen tag return from the observed digest. It returns the ID
 // of the rollout, and the records of the other tags that return together with this one.
 func (dr *Deliverer) returningWith(ref catalog.Ref, observed string) (rollout string, others []*catalogv1.Record) {
+	isOwnReturn := func(r *catalogv1.FrozenReturn) bool {
+		return r.GetRepository() == ref.Repository && r.GetTag() == ref.Tag && r.GetDigest() == observed
+	}
+
 	snap := dr.Desired.Catalog()
 	seen := map[catalog.Ref]bool{ref: true}
 	for _, freeze := range snap.Freezes(dr.Env.Now()) {
 		for _, exception := range freeze.GetExceptions() {
-			if !slices.ContainsFunc(exception.GetReturns(), func(r *catalogv1.FrozenReturn) bool {
-				return r.GetRepository() == ref.Repository && r.GetTag() == ref.Tag && r.GetDigest() == observed
-			}) {
+			if !slices.ContainsFunc(exception.GetReturns(), isOwnReturn) {
 				continue
 			}
+
 			rollout = exception.GetRollout()
 			for _, r := range exception.GetReturns() {
 				other := catalog.Ref{Repository: r.GetRepository(), Tag: r.GetTag()}

@@ -30,8 +30,10 @@ func (d *delivery) holdArrived(ctx context.Context) {
 	if d.progress.bytesUnheld.Load() < minHeldBytes || !d.site.Desired.MayHoldPrivately() {
 		return
 	}
+
 	d.progress.bytesUnheld.Store(0)
-	if err := d.site.Registry.HoldBlobs(ctx, d.ref.Repository, d.wanted.GetTarget().GetDigest(), d.blobSizes); err != nil {
+	digest := d.wanted.GetTarget().GetDigest()
+	if err := d.site.Registry.HoldBlobs(ctx, d.ref.Repository, digest, d.blobSizes); err != nil {
 		d.site.Logger.Debug("content that waits for its tag is not held", "ref", d.ref.String(), "error", err)
 	}
 }
@@ -43,21 +45,31 @@ func (d *delivery) holdArrived(ctx context.Context) {
 // changes the *refs.Wait in err to end after holdDelay, so that the next attempt holds the content.
 func (d *delivery) holdAfterAttempt(ctx context.Context, err error) {
 	if w, ok := errors.AsType[*refs.Wait](err); ok && w.For == queue.OlderTags {
-		if w.After > 0 { // it waits for far less than a registry keeps blobs
+		if w.After > 0 {
+			// This wait is far shorter than the time for which a registry keeps blobs.
 			return
 		}
+
 		held, _ := d.site.Registry.HasHold(d.ref.Repository, d.wanted.GetTarget().GetDigest())
 		switch {
-		case held: // it is extended now, since a later attempt would not know what it lacks
+		case held:
+		// Extend the existing hold now, since a later attempt could not tell which blobs the hold lacks.
 		case d.progress.wrote.Load():
-			// In a backlog, most tags wait only until the deliveries beside them end. A hold would double their requests.
+			// In a backlog, most tags wait only until the concurrent deliveries end. A hold would double their
+			// requests.
 			w.After = holdDelay
 			return
 		default:
-			d.progress.bytesUnheld.Add(d.progress.bytesPresent) // an earlier attempt may have ended before it could hold them
+			// An earlier attempt may have ended before it could hold the blobs that it had put.
+			d.progress.bytesUnheld.Add(d.progress.bytesPresent)
 		}
 	}
-	if err != nil && ctx.Err() == nil && !(errors.As(err, new(*registry.Error)) && local.IsTemporary(err)) {
+
+	if err == nil || ctx.Err() != nil {
+		return
+	}
+	isRegistryOutage := errors.As(err, new(*registry.Error)) && local.IsTemporary(err)
+	if !isRegistryOutage {
 		d.holdArrived(ctx)
 	}
 }

@@ -67,29 +67,33 @@ func (d *delivery) gather(ctx context.Context) (err error) {
 type parsedManifest struct {
 	registry.Manifest
 	registry.Parsed
-	size int64
+	size int64 // the size of the manifest in bytes, even if Content is nil
 }
 
 // gatherTarget reads the manifests of one image or referrer, and returns children before their parents.
 func (d *delivery) gatherTarget(ctx context.Context, target *catalogv1.Descriptor) (found []parsedManifest, err error) {
-	get := func(ctx context.Context, digest string) (registry.Manifest, error) {
-		return d.readManifest(ctx, target.GetDigest(), digest)
-	}
 	done, err := d.site.ManifestLimiter.Acquire(ctx, target.GetSize())
 	if err != nil {
 		return nil, err
 	}
 	defer done()
-	err = d.site.Desired.Platforms.Walk(ctx, get, target, func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
+
+	get := func(ctx context.Context, digest string) (registry.Manifest, error) {
+		return d.readManifest(ctx, target.GetDigest(), digest)
+	}
+	collect := func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
 		size := int64(len(m.Content))
-		if d.manifestBytes.Add(size) > maxManifestBytes {
+		total := d.manifestBytes.Add(size)
+		if total > maxManifestBytes {
 			d.manifestBytes.Add(-size)
 			m.Content = nil
 		}
 		p.Annotations = nil
 		found = append(found, parsedManifest{m, p, size})
 		return nil
-	})
+	}
+
+	err = d.site.Desired.Platforms.Walk(ctx, get, target, collect)
 	return found, err
 }
 
@@ -138,7 +142,7 @@ func (d *delivery) addManifests(target string, found []parsedManifest, sizes map
 		}
 
 		for _, b := range m.Blobs {
-			if _, again := d.blobSizes[b.GetDigest()]; !again {
+			if _, isKnown := d.blobSizes[b.GetDigest()]; !isKnown {
 				d.blobSizes[b.GetDigest()] = b.GetSize()
 				d.targetOf[b.GetDigest()] = target
 			}
@@ -183,7 +187,10 @@ func agreedBlobSizes(targets [][]parsedManifest) map[string]int64 {
 
 	for digest, votesBySize := range votes {
 		candidates := slices.Sorted(maps.Keys(votesBySize))
-		sizes[digest] = slices.MaxFunc(candidates, func(x, y int64) int { return cmp.Compare(votesBySize[x], votesBySize[y]) }) // the first of equals
+		// MaxFunc returns the first of equal elements, which is the smallest size.
+		sizes[digest] = slices.MaxFunc(candidates, func(x, y int64) int {
+			return cmp.Compare(votesBySize[x], votesBySize[y])
+		})
 	}
 	return sizes
 }

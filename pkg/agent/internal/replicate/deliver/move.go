@@ -19,13 +19,17 @@ import (
 // in a set of tags, in a release or in a rollback.
 type move struct {
 	ref      catalog.Ref
-	wanted   *catalogv1.Record // what the tag shows afterwards
-	observed string            // the digest that it showed before
-	seenAt   time.Time         // when it did
-	// isFrozenReturn means that wanted is not the catalog's record, but what a frozen tag goes back to.
+	wanted   *catalogv1.Record // the record that the tag matches after the move
+	observed string            // the digest that the tag had before the move, or empty if it did not exist
+	seenAt   time.Time         // the time at which the tag was observed
+
+	// isFrozenReturn means that a frozen tag follows a rollback. wanted is then not the catalog's record, but
+	// describes the image to which the tag returns.
 	isFrozenReturn bool
-	isRollback     bool  // it undoes a release: see classify
-	phase          phase // see classify
+
+	// classify sets these fields.
+	isRollback bool  // true if the move undoes a release
+	phase      phase // the place of the move in the order of its release
 
 	// apply copies these fields into the order of the delivery.
 	kind       kind // kindTag or kindTagAlone
@@ -89,7 +93,9 @@ func (dr *Deliverer) apply(ctx context.Context, m *move, start func(context.Cont
 	if err := start(ctx); err != nil {
 		return err
 	}
-	return dr.traceRemoval(ctx, m.ref, m.wanted, m.observed, func(ctx context.Context) error { return dr.removeTag(ctx, m) })
+	return dr.traceRemoval(ctx, m.ref, m.wanted, m.observed, func(ctx context.Context) error {
+		return dr.removeTag(ctx, m)
+	})
 }
 
 // finish records in the store that a tag has moved, and emits the event for it. rollout is the ID of the

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"net/http"
 	"strings"
 	"sync"
 	"time"
@@ -31,9 +32,12 @@ const (
 // UploadSession is the stored state of an unfinished upload to the registry. It lets the next attempt continue
 // after the bytes that the registry has received, so that no bytes are fetched again.
 type UploadSession struct {
-	Offset   int64     `json:"offset"`
-	Location string    `json:"location"`
-	At       time.Time `json:"at"`
+	// Offset is the number of bytes that the registry has received.
+	Offset int64 `json:"offset"`
+	// Location is the URL of the session at the registry.
+	Location string `json:"location"`
+	// At is the time at which the registry last reported the offset.
+	At time.Time `json:"at"`
 	// Failed counts attempts in a row that may have failed because of the session.
 	Failed int `json:"failed,omitempty"`
 }
@@ -44,12 +48,12 @@ type windowedUpload struct {
 	*upload
 	delivery *delivery
 	window   source.Window
-	key      string
+	key      string // the key of the session in the store
 
 	mu              sync.Mutex
 	session         UploadSession
-	sessionReported bool // the registry reported the session in this attempt
-	isStuck         bool // the registry has accepted nothing since
+	sessionReported bool // true if the registry has reported the session during this attempt
+	isStuck         bool // true if the offset that the registry reported last was no progress
 }
 
 // uploadKey returns the store's key for the upload session of a blob.
@@ -141,8 +145,13 @@ func (w *windowedUpload) noteFailure(err error) {
 	if w.session.Location == "" || !errors.As(err, &registryErr) {
 		return
 	}
-	refused := registryErr.Status >= 400 && registryErr.Status < 500 && !errors.Is(registryErr, registry.ErrTooMany)
-	if !(w.sessionReported && w.isStuck && registryErr.Status >= 500 || !w.sessionReported && refused) {
+
+	// The session is suspect if the registry refuses to report it, or reports it and then fails to continue it.
+	isClientError := registryErr.Status >= http.StatusBadRequest && registryErr.Status < http.StatusInternalServerError
+	isServerError := registryErr.Status >= http.StatusInternalServerError
+	refusedToReport := !w.sessionReported && isClientError && !errors.Is(registryErr, registry.ErrTooMany)
+	failedToContinue := w.sessionReported && w.isStuck && isServerError
+	if !refusedToReport && !failedToContinue {
 		return
 	}
 

@@ -47,7 +47,7 @@ type progress struct {
 	deltaSaving  atomic.Int64 // how many of bytesLeft deltas are expected to save
 	bytesUnheld  atomic.Int64 // bytes that were uploaded and have no hold yet: see holdArrived
 
-	askedPeers atomic.Bool // a manifest was requested from other sites
-	wrote      atomic.Bool // something was sent to the registry, even if the registry refused it
-	served     bool        // the tag has moved, and the registry has served the image by that tag
+	askedPeers atomic.Bool // set if a manifest was requested from other sites
+	wrote      atomic.Bool // set if anything was sent to the registry, even if the registry refused it
+	served     bool        // set if the tag has moved, and the registry has served the image by that tag
 }

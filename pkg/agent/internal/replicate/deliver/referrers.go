@@ -22,7 +22,7 @@ import (
 // refer. It adds them in batches, because each change reads and writes the whole list.
 type unlistedReferrers struct {
 	mu        sync.Mutex
-	bySubject map[string][]string // digests, bySubject subject
+	bySubject map[string][]string // the digests of the referrers, by the digest of their subject
 }
 
 func (l *unlistedReferrers) add(subject, digest string) {
@@ -72,7 +72,8 @@ func (d *delivery) listReferrers(ctx context.Context) error {
 		for len(digests) > 0 {
 			n, err := d.listBatch(ctx, subject, digests)
 			if errors.Is(err, registry.ErrNoList) {
-				d.site.Events.ReportError("ReferrersNotListed", d.ref.String(), phrase.Count(len(digests), "referrer")+" can't be listed: ", err)
+				prefix := phrase.Count(len(digests), "referrer") + " can't be listed: "
+				d.site.Events.ReportError("ReferrersNotListed", d.ref.String(), prefix, err)
 				break
 			}
 			if err != nil {
@@ -111,7 +112,9 @@ func (d *delivery) listBatch(ctx context.Context, subject string, digests []stri
 // itself is never left out.
 func (d *delivery) leaveOutReferrer(target string, err error) bool {
 	record := d.progress.record
-	i := slices.IndexFunc(record.GetReferrers(), func(r *catalogv1.Descriptor) bool { return r.GetDigest() == target })
+	i := slices.IndexFunc(record.GetReferrers(), func(referrer *catalogv1.Descriptor) bool {
+		return referrer.GetDigest() == target
+	})
 	if i < 0 || target == d.wanted.GetTarget().GetDigest() || !source.InvalidContent(err) {
 		return false
 	}

@@ -44,8 +44,10 @@ func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record) (bool
 	}
 
 	if had.ReferrersUnknown {
-		if had.Wanted.Referrers, err = dr.formerReferrers(ctx, had); err != nil {
-			dr.Refs.Begin(ref, record.GetRevision(), "") // so that the failure is reported
+		had.Wanted.Referrers, err = dr.formerReferrers(ctx, had)
+		if err != nil {
+			// Mark the ref as pending, so that the failure is reported.
+			dr.Refs.Begin(ref, record.GetRevision(), "")
 			return true, err
 		}
 	}
@@ -78,9 +80,12 @@ func (dr *Deliverer) deliverFormer(ctx context.Context, record, wanted *catalogv
 		}
 		return nil
 	})
-	// A source that lacks the content answers that it is unavailable if it can't ask all other sites.
-	attached := dr.Node.Roster().Parent != ""
-	if errors.Is(err, transfer.ErrNotFound) || attached && errors.Is(err, transfer.ErrUnavailable) {
+
+	// A source that lacks the content answers ErrUnavailable if it can't ask all other sites. So that error counts
+	// as a loss, too, unless this group is cut off from its parent.
+	isAttached := dr.Node.Roster().Parent != ""
+	sourcesLackIt := isAttached && errors.Is(err, transfer.ErrUnavailable)
+	if errors.Is(err, transfer.ErrNotFound) || sourcesLackIt {
 		return fmt.Errorf("%w: %w", causes.ErrFrozenLost, err)
 	}
 	if err != nil {

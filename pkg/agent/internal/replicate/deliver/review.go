@@ -63,7 +63,9 @@ func (dr *Deliverer) keepReviewing(ctx context.Context, wanted *catalogv1.Record
 // reorder calls Reorder at most once a second. The call is needed because a blob that waits for the link does
 // not notice that the rank of its image has risen.
 func (dr *Deliverer) reorder() {
-	if now := time.Now().Unix(); dr.lastReorder.Swap(now) != now {
+	now := time.Now().Unix()
+	previous := dr.lastReorder.Swap(now)
+	if previous != now {
 		dr.Reorder()
 	}
 }

@@ -47,23 +47,31 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Reco
 	// The set moves only when the content of all its tags is here.
 	ref := catalog.RefOf(record)
 	if !dr.canMove(record) {
-		if err := dr.FetchAhead(ctx, ref); err != nil && !(errors.As(err, new(*causes.PrivateError)) && dr.canMove(record)) {
-			return true, err
+		// An error about another image of the record, which has no private place, does not stop this tag.
+		if err := dr.FetchAhead(ctx, ref); err != nil {
+			onlyOtherImageFailed := errors.As(err, new(*causes.PrivateError)) && dr.canMove(record)
+			if !onlyOtherImageFailed {
+				return true, err
+			}
 		}
 	}
-	for _, o := range others {
-		if !dr.canMove(o) {
+	for _, other := range others {
+		if !dr.canMove(other) {
 			return true, waitForSet(record, sentence.New("wait-set",
-				"its content is here; its tag moves together with %s, whose content is not here yet", catalog.RefOf(o)))
+				"its content is here; its tag moves together with %s, whose content is not here yet", catalog.RefOf(other)))
 		}
 	}
-	for _, o := range others {
-		if f, until := dr.Desired.Frozen(o); f != nil {
-			return true, dr.keepFrozen(ctx, record, observed, f, until)
+
+	// If one tag of the set is frozen, all of them wait.
+	for _, other := range others {
+		if freeze, until := dr.Desired.Frozen(other); freeze != nil {
+			return true, dr.keepFrozen(ctx, record, observed, freeze, until)
 		}
 	}
-	return true, dr.moveSet(ctx, rollout, append([]*catalogv1.Record{record}, others...),
-		func(record *catalogv1.Record) (*move, error) { return dr.planMove(ctx, record) })
+
+	set := append([]*catalogv1.Record{record}, others...)
+	plan := func(record *catalogv1.Record) (*move, error) { return dr.planMove(ctx, record) }
+	return true, dr.moveSet(ctx, rollout, set, plan)
 }
 
 // canMove reports whether the tag of a record needs no more content before it can move. Other images of the
@@ -97,7 +105,8 @@ func (dr *Deliverer) planMove(ctx context.Context, record *catalogv1.Record) (*m
 	}
 
 	action := reconcile.Merge(dr.MergeInput(ref, wanted, stored, observed)).Action
-	if action == reconcile.Remove || action == reconcile.Deliver && observed != catalog.TagDigest(wanted) {
+	needsNewImage := action == reconcile.Deliver && observed != catalog.TagDigest(wanted)
+	if action == reconcile.Remove || needsNewImage {
 		return dr.newMove(wanted, observed, seenAt), nil
 	}
 	return nil, nil
@@ -145,10 +154,16 @@ func (dr *Deliverer) awaitTakenOver(record *catalogv1.Record, rollout string) er
 	snap := dr.Desired.Catalog()
 	for candidate := range snap.InRollout(rollout) {
 		other := catalog.RefOf(candidate)
-		if !desired.TakenOver(candidate, rollout, dr.Config.Group) || !dr.Desired.KeepsIn(snap, other) || dr.Refs.HasAhead(candidate) {
+		if !desired.TakenOver(candidate, rollout, dr.Config.Group) {
 			continue
 		}
-		if f, _ := dr.Desired.Frozen(candidate); f != nil || dr.Refs.Pending(other).GetAttempts() >= maxAwaitedFailures {
+		if !dr.Desired.KeepsIn(snap, other) || dr.Refs.HasAhead(candidate) {
+			continue
+		}
+
+		// Do not wait for a ref that is frozen, or that keeps failing.
+		freeze, _ := dr.Desired.Frozen(candidate)
+		if freeze != nil || dr.Refs.Pending(other).GetAttempts() >= maxAwaitedFailures {
 			continue
 		}
 		return waitForSet(record, sentence.New("wait-taken-over",

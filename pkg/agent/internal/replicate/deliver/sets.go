@@ -29,8 +29,10 @@ import (
 // A registry that can't remove tags keeps them, and the other refs move without them. A set with both images
 // and artifacts goes through these steps once for each phase.
 type moveSets struct {
-	lock       wait.Lock
-	lastFailed map[string]catalog.Ref // by rollout: the ref that failed last, which is tried first
+	// lock is held while a set moves. It also guards lastFailed.
+	lock wait.Lock
+	// lastFailed maps the ID of a rollout to its ref that failed last. The next attempt moves that ref first.
+	lastFailed map[string]catalog.Ref
 }
 
 // maxLastFailed limits the entries of moveSets.lastFailed. The map is emptied when it has more.
@@ -80,10 +82,17 @@ func (dr *Deliverer) tryMoveSet(
 			set = append(set, m.forWorker(catalog.Ref{}))
 		}
 	}
-	if err := wait.Each(ctx, len(set), func(ctx context.Context, i int) error { return dr.classify(ctx, set[i]) }); err != nil {
+
+	err = wait.Each(ctx, len(set), func(ctx context.Context, i int) error {
+		return dr.classify(ctx, set[i])
+	})
+	if err != nil {
 		return set, err
 	}
-	slices.SortFunc(set, func(x, y *move) int { return cmp.Or(cmp.Compare(x.phase, y.phase), x.ref.Compare(y.ref)) })
+
+	slices.SortFunc(set, func(x, y *move) int {
+		return cmp.Or(cmp.Compare(x.phase, y.phase), x.ref.Compare(y.ref))
+	})
 	return set, dr.applyPhases(ctx, rollout, records, set)
 }
 
@@ -109,25 +118,34 @@ func (dr *Deliverer) FinishMove(ctx context.Context, wanted *catalogv1.Record) e
 
 // applyPhases applies and finishes the moves of a set, one phase after the other. set must be sorted by phase.
 // The result is the outcome for the ref of the first record.
-func (dr *Deliverer) applyPhases(ctx context.Context, rollout string, records []*catalogv1.Record, set []*move) (outcome error) {
+func (dr *Deliverer) applyPhases(
+	ctx context.Context, rollout string, records []*catalogv1.Record, set []*move,
+) (outcome error) {
 	ref := catalog.RefOf(records[0])
 	ownRefMoved := false
 	for len(set) > 0 {
 		current := slices.DeleteFunc(slices.Clone(set), func(m *move) bool { return m.phase != set[0].phase })
 		later := set[len(current):]
 		if reason := dr.phaseWaitReason(ctx, current, records); reason != nil {
-			return cmp.Or(outcome, dr.postpone(ref, current, reason),
-				dr.postpone(ref, later, reasonMovesAfter(current[0].ref)))
+			currentWait := dr.postpone(ref, current, reason)
+			laterWait := dr.postpone(ref, later, reasonMovesAfter(current[0].ref))
+			return cmp.Or(outcome, currentWait, laterWait)
 		}
-		if err := wait.Each(ctx, len(later), func(ctx context.Context, i int) error {
+
+		// A completed phase is never undone, so prepare the later phases before any tag of this one moves.
+		err := wait.Each(ctx, len(later), func(ctx context.Context, i int) error {
 			return errorInSet(ref, later[i], dr.prepare(ctx, later[i], catalog.Ref{}))
-		}); err != nil {
+		})
+		if err != nil {
 			return err
 		}
+
 		moved, unsupported, err := dr.applyAll(ctx, ref, rollout, current)
 		if err != nil && ownRefMoved {
-			return outcome // the ref that failed is queued, and reports that itself
-		} else if err != nil {
+			// The caller's ref has moved in an earlier phase. The failed ref is queued, and reports the error itself.
+			return outcome
+		}
+		if err != nil {
 			return err
 		}
 
@@ -150,9 +168,13 @@ func (dr *Deliverer) applyPhases(ctx context.Context, rollout string, records []
 // prepare puts all content that a move needs, but does not change its tag. worker is the ref whose permit it
 // uses to wait for the link, or the zero value if it must not wait.
 func (dr *Deliverer) prepare(ctx context.Context, m *move, worker catalog.Ref) error {
+	// Apply a copy of the move, and stop it with this error just before the tag would change.
 	prepared := &refs.Wait{For: queue.Set}
-	err := dr.apply(ctx, dr.newMove(m.wanted, m.observed, m.seenAt).forWorker(worker), func(context.Context) error { return prepared })
-	if errors.Is(err, prepared) || errors.Is(err, causes.ErrChanged) { // the move itself finds the change again
+	trial := dr.newMove(m.wanted, m.observed, m.seenAt).forWorker(worker)
+	err := dr.apply(ctx, trial, func(context.Context) error { return prepared })
+
+	// A change is no error here, since the real move will find it again.
+	if errors.Is(err, prepared) || errors.Is(err, causes.ErrChanged) {
 		return nil
 	}
 	return err
@@ -187,7 +209,9 @@ func (dr *Deliverer) applyAll(
 	var moving sync.WaitGroup
 	for i, m := range set {
 		moving.Go(func() {
-			errs[i] = startBarrier.run(ctx, i, func(start func(context.Context) error) error { return dr.apply(ctx, m, start) })
+			errs[i] = startBarrier.run(ctx, i, func(start func(context.Context) error) error {
+				return dr.apply(ctx, m, start)
+			})
 		})
 	}
 	moving.Wait()

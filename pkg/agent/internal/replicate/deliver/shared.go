@@ -27,7 +27,9 @@ func (dr *Deliverer) CheckTurn(ctx context.Context, wanted *catalogv1.Record) er
 
 	progress := func() string {
 		text, delivered := dr.Remote.ProgressOf(ctx, ref, member)
-		if delivered { // but not to this registry, so one of the two may have been replaced
+		if delivered {
+			// The member's registry has the record, but this one does not. One of the two may have been replaced,
+			// so that they no longer share a storage.
 			dr.RecheckSharing(ctx)
 		}
 		return text
@@ -45,7 +47,8 @@ func (dr *Deliverer) CheckTurn(ctx context.Context, wanted *catalogv1.Record) er
 func (dr *Deliverer) deliveringMember() string {
 	roster := dr.Node.Roster()
 	switch {
-	case dr.Desired.SharesWith(roster.Carrier): // right after a probe, the roster does not list that yet
+	case dr.Desired.SharesWith(roster.Carrier):
+		// This is checked first, because right after a probe of the storage, roster.Sharing lacks the carrier.
 		return roster.Carrier
 	case !roster.IsCarrier && len(roster.Sharing) > 0:
 		return roster.Sharing[0].Site

@@ -51,14 +51,17 @@ func (dr *Deliverer) holdsAll(repo, digest string) bool {
 // to hold.
 func (dr *Deliverer) SignsHeld(record *catalogv1.Record) (bool, error) {
 	repo := record.GetRepository()
-	if catalog.SignedDigest(record.GetTag()) == "" || catalog.TagDigest(record) == "" || !dr.Registry.HasHolds(repo) {
+	isSignature := catalog.SignedDigest(record.GetTag()) != "" && catalog.TagDigest(record) != ""
+	if !isSignature || !dr.Registry.HasHolds(repo) {
 		return false, nil
 	}
-	images, err := dr.Refs.HeldImagesOf(dr.Desired.Catalog(), record)
-	return slices.ContainsFunc(images, func(image string) bool {
+
+	isHeld := func(image string) bool {
 		held, _ := dr.Registry.HasHold(repo, image)
 		return held
-	}), err
+	}
+	images, err := dr.Refs.HeldImagesOf(dr.Desired.Catalog(), record)
+	return slices.ContainsFunc(images, isHeld), err
 }
 
 // holdSignature fetches and holds the content of a record if it is the signature of a held image. An expired
@@ -66,20 +69,27 @@ func (dr *Deliverer) SignsHeld(record *catalogv1.Record) (bool, error) {
 func (dr *Deliverer) holdSignature(ctx context.Context, record *catalogv1.Record) error {
 	repo := record.GetRepository()
 	digest := catalog.TagDigest(record)
-	if signs, err := dr.SignsHeld(record); !signs || err != nil || dr.holdsAll(repo, digest) {
+	signsHeld, err := dr.SignsHeld(record)
+	if err != nil || !signsHeld {
 		return err
+	}
+	if dr.holdsAll(repo, digest) {
+		return nil
 	}
 	if catalog.Optional(record) {
 		return dr.Registry.Hold(ctx, repo, digest)
 	}
-	err := dr.Node.CheckRecord(record)
-	if err == nil {
-		err = dr.HoldContent(ctx, record)
+
+	if err := dr.Node.CheckRecord(record); err != nil {
+		return err
 	}
-	if err == nil { // an attestation may be signed itself
-		dr.queueSignatures(repo, catalog.Target{Descriptor: record.GetTarget(), Referrers: record.GetReferrers()})
+	if err := dr.HoldContent(ctx, record); err != nil {
+		return err
 	}
-	return err
+
+	// An attestation may have a signature itself.
+	dr.queueSignatures(repo, catalog.Target{Descriptor: record.GetTarget(), Referrers: record.GetReferrers()})
+	return nil
 }
 
 // holdForUndo holds the image of a tag that is about to be removed, so that the deletion can be undone. It
@@ -106,7 +116,8 @@ func (d *delivery) forgetLostReferrers(ctx context.Context) error {
 	if d.kind.isHold() || d.observed == d.wanted.GetTarget().GetDigest() {
 		return nil
 	}
-	known := map[string][]string{} // by subject
+
+	known := map[string][]string{} // the digests of the referrers that the store lists, by subject
 	for digest, m := range d.parsed {
 		if has, _ := d.site.Store.MayHold(d.progress.repo, digest); has && m.Subject != "" {
 			known[m.Subject] = append(known[m.Subject], digest)
@@ -139,7 +150,8 @@ func (d *delivery) restoreSignatures(ctx context.Context) error {
 
 	dr := d.site
 	image, _ := dr.Desired.Record(d.ref)
-	for _, record := range desired.Signatures(dr.Desired.Catalog(), d.ref.Repository, slices.Sorted(maps.Keys(d.parsed))...) {
+	manifests := slices.Sorted(maps.Keys(d.parsed))
+	for _, record := range desired.Signatures(dr.Desired.Catalog(), d.ref.Repository, manifests...) {
 		ref := catalog.RefOf(record)
 		// Signature tags can form a cycle, so skip the refs whose deliveries have led to this one.
 		if ref == d.ref || slices.Contains(d.signedRefs, ref) {
@@ -158,7 +170,9 @@ func (d *delivery) restoreSignatures(ctx context.Context) error {
 // Otherwise the first delivery of a signature is left to the worker of its own ref, because a push must not
 // wait for a signature that has a lower priority.
 func (d *delivery) restoreSignature(ctx context.Context, record *catalogv1.Record, isReleased bool) error {
-	dr, ref, wanted := d.site, catalog.RefOf(record), d.site.Desired.Project(record)
+	dr := d.site
+	ref := catalog.RefOf(record)
+	wanted := dr.Desired.Project(record)
 	stored, err := dr.Refs.Stored(ref)
 	if err != nil || wanted.GetDeleted() {
 		return err
@@ -167,16 +181,22 @@ func (d *delivery) restoreSignature(ctx context.Context, record *catalogv1.Recor
 	if !dr.freezeAllows(wanted, stored, "") {
 		return nil
 	}
-	hadTag := stored.Base != "" || stored.BaseRevision > 0 // an expired one keeps only its revision; a failed put stores neither
-	needed := (hadTag || isReleased) && !catalog.Optional(wanted) && dr.Desired.Keeps(ref)
-	if !needed && !dr.holdsAll(ref.Repository, digest) {
+
+	// For an expired signature, only the revision is stored. After a failed put, neither field is set.
+	hadTag := stored.Base != "" || stored.BaseRevision > 0
+	isDue := hadTag || isReleased
+	isNeeded := isDue && !catalog.Optional(wanted) && dr.Desired.Keeps(ref)
+	if !isNeeded && !dr.holdsAll(ref.Repository, digest) {
 		return nil
 	}
+
 	seenAt := d.site.Env.Now()
-	if _, err := dr.Registry.Resolve(ctx, ref.Repository, ref.Tag); errors.Is(err, registry.ErrPullRule) {
-		return nil // it is there
-	} else if !errors.Is(err, registry.ErrNotFound) {
-		return err
+	_, err = dr.Registry.Resolve(ctx, ref.Repository, ref.Tag)
+	if errors.Is(err, registry.ErrPullRule) {
+		return nil // the tag exists, and only its pull is refused
+	}
+	if !errors.Is(err, registry.ErrNotFound) {
+		return err // nil if the tag exists
 	}
 	if err := dr.Node.CheckRecord(record); err != nil {
 		return err

@@ -26,13 +26,20 @@ func (d *delivery) checkTagOrder() error {
 	if !d.waitsForOlderTags() || d.observed == digest {
 		return nil
 	}
+
 	stored, err := dr.Refs.Stored(d.ref)
+	if err != nil {
+		return err
+	}
+
 	record, _ := dr.Desired.Record(d.ref)
 	rollout, _ := desired.RolloutOf(record, dr.Config.Group, d.observed)
-	justChanged := desired.ChangedBy(record) != "" && d.site.Env.Since(record.GetPublishedAt().AsTime()) < maxRolloutChangeAge
+	justChangedByRollout := desired.ChangedBy(record) != "" &&
+		dr.Env.Since(record.GetPublishedAt().AsTime()) < maxRolloutChangeAge
+	isRolloutStep := rollout != "" || justChangedByRollout
 	hadImage := stored.Base == digest
-	if err != nil || !hadImage && (rollout != "" || justChanged) {
-		return err
+	if isRolloutStep && !hadImage {
+		return nil
 	}
 	return dr.Refs.CheckOrder(d.ref, hadImage)
 }

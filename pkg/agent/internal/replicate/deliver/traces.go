@@ -85,9 +85,11 @@ func (dr *Deliverer) isRepair(d *delivery) bool {
 // endTrace ends the span of a delivery. It drops the span of a hold that had nothing to do, because holds are
 // checked after every change of their record.
 func (d *delivery) endTrace(ctx context.Context, span *tracing.Span, err error) {
-	if d.kind.isHold() && err == nil && !d.progress.askedPeers.Load() && !d.progress.wrote.Load() {
+	didWork := d.progress.askedPeers.Load() || d.progress.wrote.Load()
+	if d.kind.isHold() && err == nil && !didWork {
 		return
 	}
+
 	span.Number(tracing.Present, max(0, d.progress.bytesPresent))
 	d.site.Tracer.EndSpan(ctx, span, d.ref, err)
 }
@@ -95,7 +97,8 @@ func (d *delivery) endTrace(ctx context.Context, span *tracing.Span, err error) 
 // traceBlob calls pushBlob inside a span.
 func (d *delivery) traceBlob(ctx context.Context, s reconcile.Step) error {
 	ctx, span := d.site.Tracer.Start(ctx, telemetry.SpanBlob)
-	err := d.asSizeError(s.Digest, d.pushBlob(ctx, s, span))
+	err := d.pushBlob(ctx, s, span)
+	err = d.asSizeError(s.Digest, err)
 	d.site.Tracer.EndSpan(ctx, span, d.ref, err)
 	return err
 }
