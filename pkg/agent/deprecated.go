@@ -308,7 +308,7 @@ func (a *Agent) RemovedReason() string { return a.member.RemovedReason() }
 
 // Deprecated: ReportDifference is internal to the agent.
 func (a *Agent) ReportDifference(ref catalog.Ref, rec *catalogv1.Record, ours, state, reason string, why *treev1.Trouble) {
-	a.refs.Leave(ref, rec.GetRevision(), refs.Difference{State: state, Shows: ours, Reason: reason, Cause: why})
+	a.refs.Leave(ref, rec.GetRevision(), refs.Difference{State: state, Digest: ours, Reason: reason, Cause: why})
 }
 
 // Deprecated: ReportError is internal to the agent.

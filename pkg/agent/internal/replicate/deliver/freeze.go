@@ -95,7 +95,7 @@ func (dr *Deliverer) keepFrozen(
 		For:      queue.Thaw,
 		After:    max(dr.Env.Pause(until), time.Second),
 		Revision: record.GetRevision(),
-		Shows:    observed,
+		Digest:   observed,
 		Reason:   sentence.New("wait-thaw", "frozen %s", causes.DescribeFreeze(freeze, until)),
 		Cause:    causes.Frozen(freeze, until),
 	}

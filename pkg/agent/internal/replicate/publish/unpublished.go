@@ -51,7 +51,7 @@ func (p *Publisher) leaveUnderRollout(ref catalog.Ref, rec *catalogv1.Record, ob
 	rolloutWait := &refs.Wait{
 		For:      queue.RolloutEnd,
 		Revision: rec.GetRevision(),
-		Shows:    observed,
+		Digest:   observed,
 		Reason:   why,
 		Cause:    causes.UnderRollout(what),
 	}

@@ -75,7 +75,7 @@ func TestBookmark(t *testing.T) {
 				s.must(s.Refs.MarkDelivered(wanted, time.Now()))
 			}
 			without, stop := s.restart(n)
-			s.Refs.Leave(catalog.RefOf(records[1]), records[1].GetRevision(), refs.Difference{State: refs.Drifted, Shows: imageB})
+			s.Refs.Leave(catalog.RefOf(records[1]), records[1].GetRevision(), refs.Difference{State: refs.Drifted, Digest: imageB})
 			time.Sleep(2 * bookmarkEvery)
 			stop()
 

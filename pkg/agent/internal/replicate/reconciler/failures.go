@@ -52,7 +52,7 @@ func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duratio
 	why := r.Explainer.Explain(ref, err)
 	failure.Err = err
 	failure.Cause = why
-	failure.Next = r.Env.Now().Add(wait)
+	failure.NextAttempt = r.Env.Now().Add(wait)
 	if causes.IsPullRule(why) {
 		r.refused(ref, failure)
 		return

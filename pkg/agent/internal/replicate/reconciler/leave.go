@@ -22,7 +22,7 @@ import (
 func (k *Reconciler) leave(f *facts, state, reason string, cause *treev1.Trouble) {
 	k.Refs.Leave(f.ref, f.wanted.GetRevision(), refs.Difference{
 		State:  state,
-		Shows:  f.observed,
+		Digest: f.observed,
 		Reason: reason,
 		Cause:  cause,
 	})

@@ -130,7 +130,7 @@ type missingLayers struct {
 func (l *missingLayers) difference() Difference {
 	return Difference{
 		State:  Accepted,
-		Shows:  l.digest,
+		Digest: l.digest,
 		Reason: "shown without its foreign layers: " + l.err.Error(),
 		Cause: causes.New(cause.Older,
 			sentence.New("without-foreign-layers", "it is shown without its foreign layers, since %s", sentence.Quote(l.err.Error())),

@@ -97,11 +97,11 @@ func (t *Table) ClearRefused(ref catalog.Ref) {
 
 // Failure describes an attempt that failed.
 type Failure struct {
-	Err      error
-	Cause    *treev1.Trouble
-	Attempts int // in a row
-	Next     time.Time
-	For      queue.Event // Registry or Space; else the failure is the ref's own
+	Err         error
+	Cause       *treev1.Trouble
+	Attempts    int // in a row
+	NextAttempt time.Time
+	For         queue.Event // Registry or Space; else the failure is the ref's own
 }
 
 // Fail moves a pending ref to Failed, and notes the failure for its unpublished push. If only a referrer is
@@ -111,7 +111,7 @@ func (t *Table) Fail(ref catalog.Ref, failure Failure) {
 		p.Reason = wording.Error(failure.Err)
 		p.Trouble = failure.Cause
 		p.Attempts = uint32(failure.Attempts)
-		p.NextAttempt = timestamppb.New(failure.Next)
+		p.NextAttempt = timestamppb.New(failure.NextAttempt)
 	}
 	t.edit(ref, func(e *entry) { e.unpublished = e.unpublished.with(describe) })
 	if leftOut := new(causes.LeftOutError); errors.As(failure.Err, &leftOut) {
@@ -140,7 +140,7 @@ func (t *Table) SetFix(ref catalog.Ref, cause string, fix *sentence.Sentence) {
 // Difference describes a tag that is left as it is, although its record differs.
 type Difference struct {
 	State  string // Held, Drifted or Accepted
-	Shows  string // the digest of the tag; empty: it does not exist
+	Digest string // the digest of the tag; empty: it does not exist
 	Reason string
 	Cause  *treev1.Trouble
 }
@@ -149,7 +149,7 @@ type Difference struct {
 func (t *Table) Leave(ref catalog.Ref, revision uint64, diff Difference) {
 	t.apply(ref, transition{from: isAny, to: diff.State}, func(p *treev1.PendingRef) {
 		p.Revision = revision
-		p.Digest = diff.Shows
+		p.Digest = diff.Digest
 		p.Reason = diff.Reason
 		p.Trouble = diff.Cause
 		p.BytesLeft = 0
@@ -179,7 +179,7 @@ func (t *Table) Done(ref catalog.Ref, revision uint64) {
 		return
 	}
 	if reason := desired.HeldReason(record, wanted); isStaged && isCurrent && reason != nil {
-		t.Leave(ref, revision, Difference{State: Held, Shows: digest, Reason: reason.GetText(), Cause: causes.Held(record)})
+		t.Leave(ref, revision, Difference{State: Held, Digest: digest, Reason: reason.GetText(), Cause: causes.Held(record)})
 		return
 	}
 	t.Dismiss(ref, revision)

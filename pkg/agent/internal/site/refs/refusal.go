@@ -121,7 +121,7 @@ func (t *Table) Refuse(ref catalog.Ref, failure Failure, onlyWaits bool) {
 		p.Ahead = false
 		if state == Failed {
 			p.Attempts = uint32(failure.Attempts)
-			p.NextAttempt = timestamppb.New(failure.Next)
+			p.NextAttempt = timestamppb.New(failure.NextAttempt)
 		}
 	})
 }

@@ -20,7 +20,7 @@ func TestUnpublished(t *testing.T) {
 			t.Errorf("later: %v", got)
 		}
 		next := time.Now().Add(time.Minute)
-		f.Fail(v1, Failure{Err: errors.New("no"), Attempts: 1, Next: next})
+		f.Fail(v1, Failure{Err: errors.New("no"), Attempts: 1, NextAttempt: next})
 		since := f.Unpublished(v1).GetSince().AsTime()
 		f.BeginPublish(v1, Change{Revision: 4, Digest: "sha256:a"})
 		if p := f.NextWork(v1); p.GetReason() != "no" || p.GetNextAttempt() != nil || p.GetRevision() != 4 || p.GetSince().AsTime() != since {

@@ -22,7 +22,7 @@ type Wait struct {
 	Cause  *treev1.Trouble
 
 	Revision uint64 // of the record, if the ref may not be pending for it yet
-	Shows    string // the digest of a tag that becomes Held
+	Digest   string // the digest of a tag that becomes Held
 }
 
 func (w *Wait) Error() string { return w.Reason.GetText() }
@@ -63,7 +63,7 @@ func (t *Table) Await(ref catalog.Ref, wait *Wait) {
 			p.BytesLeft = 0
 		}
 		if tr.to == Held {
-			p.Digest = wait.Shows
+			p.Digest = wait.Digest
 			p.Refused = false
 			p.Pushed = wait.For == queue.RolloutEnd
 		}
