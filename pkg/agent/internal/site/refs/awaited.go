@@ -7,11 +7,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// awaitedTimeout is how long a client counts as waiting for an image that it did not get. The kubelet tries again after at
-// most five minutes.
+// awaitedTimeout is how long a client counts as waiting for an image after its pull has failed. The kubelet
+// tries again after at most five minutes.
 const awaitedTimeout = 6 * time.Minute
 
-// NotePull notes that a client waits for a ref, if that is pending. It reports whether a rank has risen.
+// NotePull notes that a client has tried to pull a ref that is still pending. The ref is then "awaited", which
+// raises its rank on the link. If the ref is a chart, the images that it waits for become awaited, too.
+// NotePull reports whether the rank of any ref has risen.
 func (t *Table) NotePull(ref catalog.Ref) (rankRose bool) {
 	for _, ref := range append(t.imagesBlocking(ref), ref) {
 		isNewlyAwaited := false
@@ -24,6 +26,7 @@ func (t *Table) NotePull(ref catalog.Ref) (rankRose bool) {
 			rankRose = true
 		}
 	}
+
 	return rankRose
 }
 
@@ -31,6 +34,7 @@ func (t *Table) NotePull(ref catalog.Ref) (rankRose bool) {
 func (t *Table) Awaited() (refs []catalog.Ref) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	for ref, e := range t.awaited {
 		if e.isAwaited() {
 			refs = append(refs, ref)
@@ -39,14 +43,16 @@ func (t *Table) Awaited() (refs []catalog.Ref) {
 	return refs
 }
 
+// isAwaited reports whether a client has recently tried to pull the pending image of the entry.
 func (e *entry) isAwaited() bool {
 	return !e.lastPullAt.IsZero() && time.Since(e.lastPullAt) < awaitedTimeout
 }
 
-// imagesBlocking returns the images for which a chart waits.
+// imagesBlocking returns the images for which the tag of a chart waits.
 func (t *Table) imagesBlocking(chart catalog.Ref) (images []catalog.Ref) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	for image, charts := range t.waitingCharts {
 		if charts[chart] {
 			images = append(images, image)

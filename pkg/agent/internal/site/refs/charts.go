@@ -15,31 +15,35 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A cluster deploys a Helm chart or a Flux artifact as soon as its tag appears. Both are called charts here. A chart is small,
-// so it would overtake the images that its pipeline has pushed before it. Nothing says which those are, so it waits for all
-// that came shortly before it in its project. It never waits for another chart, so no two wait for each other.
+// A cluster deploys a Helm chart or a Flux artifact as soon as its tag appears. This file calls both "charts".
+// A chart is small, so it would arrive before the images that its pipeline has pushed before it. The agent
+// does not know which images a chart uses. So the tag of a chart waits for all images of its project that were
+// pushed shortly before it. A chart never waits for another chart, so two refs never wait for each other.
 
 const (
-	// chartLookback is how long before a chart an image may have come, if the chart is to wait for it.
+	// chartLookback is how long before a chart an image may have been pushed or published, for the chart to
+	// wait for it.
 	chartLookback = 30 * time.Minute
-	// maxChartWait bounds the wait, from when the site learned of the chart.
+	// maxChartWait is how long a chart waits at most, counted from when it became pending at this site.
 	maxChartWait = 30 * time.Minute
-	// chartRecheckInterval is how soon a chart notices that a budget has stopped its image. Other changes wake it.
+	// chartRecheckInterval is how often a waiting chart checks its images again. This is how it notices that a
+	// budget has stopped an image. All other changes wake the chart at once.
 	chartRecheckInterval = time.Minute
-	// stalledAttempts is the number of failures in a row after which an image makes no progress.
+	// stalledAttempts is the number of consecutive failed attempts after which an image counts as stalled.
 	stalledAttempts = 3
-	// maxScanned bounds the pending refs of a project that a chart looks at.
+	// maxScanned is the maximum number of pending refs that CheckImages examines for one chart.
 	maxScanned = 10_000
 )
 
 // WaitsForImages reports whether a manifest is that of a Helm chart or a Flux artifact.
 func WaitsForImages(m registry.Manifest) bool {
-	parsed, _ := registry.ParseManifest(m) // an invalid one is no chart
+	// An invalid manifest has no artifact type, so it does not count as a chart.
+	parsed, _ := registry.ParseManifest(m)
 	return parsed.ArtifactType == "application/vnd.cncf.helm.config.v1+json" ||
 		parsed.ArtifactType == "application/vnd.cncf.flux.config.v1+json"
 }
 
-// isArriving reports whether a pending ref can be expected to get its tag soon.
+// isArriving reports whether a pending ref can be expected to get its tag soon. It returns false if p is nil.
 func isArriving(p *treev1.PendingRef) bool {
 	if p == nil || isLeftAsIs(p.GetState()) {
 		return false
@@ -47,13 +51,15 @@ func isArriving(p *treev1.PendingRef) bool {
 	return !p.GetAhead() && !p.GetRefused() && p.GetAttempts() < stalledAttempts
 }
 
-// CheckImages returns a *Wait if the tag of a pushed chart, whose content is here, must wait for an image.
+// CheckImages returns a *Wait if the tag of a chart must wait for an image that was pushed before it, and nil
+// if the tag may be put now. Call it when the content of the chart has arrived at this site.
 func (t *Table) CheckImages(chart *catalogv1.Record) error {
 	ref := catalog.RefOf(chart)
 	waitLeft := maxChartWait - t.deps.Env.Since(t.Pending(ref).GetSince().AsTime())
 	if waitLeft <= 0 || catalog.Urgent(chart, t.deps.Env.Now()) {
 		return nil
 	}
+
 	t.mu.Lock()
 	pending := t.pending.all.Copy()
 	isReadingCatalog := t.expectsOlder || t.reached < chart.GetRevision()
@@ -62,6 +68,9 @@ func (t *Table) CheckImages(chart *catalogv1.Record) error {
 		return &Wait{For: queue.OlderTags, After: time.Second}
 	}
 
+	// Find the first image of the project that blocks the chart. The pending refs are sorted by name, so the
+	// scan starts at the project's prefix. The prefix includes its slash, and is empty if the repository is in
+	// no project.
 	var image *treev1.PendingRef
 	project := ref.Repository[:strings.Index(ref.Repository, "/")+1] // with its slash; empty if there is none
 	scanned := 0
@@ -77,6 +86,7 @@ func (t *Table) CheckImages(chart *catalogv1.Record) error {
 	if image == nil {
 		return nil
 	}
+
 	t.addWaitingChart(refOf(image), ref)
 	return &Wait{
 		For:   queue.OlderTags,
@@ -87,22 +97,28 @@ func (t *Table) CheckImages(chart *catalogv1.Record) error {
 	}
 }
 
-// blocksChart reports whether a chart should wait for a pending ref.
+// blocksChart reports whether a chart must wait for the pending ref p. That is the case if p is an image, was
+// pushed shortly before the chart, and is expected to arrive soon.
 func (t *Table) blocksChart(p *treev1.PendingRef, chart *catalogv1.Record) bool {
 	ref := refOf(p)
 	if !isArriving(p) || !catalog.IsRelease(ref.Tag) || ref == catalog.RefOf(chart) {
 		return false
 	}
+
 	_, image := t.deps.Desired.Record(ref)
-	// A signature publishes an image again, so the time of the push counts, too.
+	// A new signature publishes an image again, which changes the time of its publication. So the times of the
+	// pushes are compared, too.
 	cameBefore := isShortlyBefore(image.GetPublishedAt(), chart.GetPublishedAt()) || isShortlyBefore(image.GetPushedAt(), chart.GetPushedAt())
 	if !cameBefore || image.GetDeleted() || t.deps.Queue.WaitsFor(queue.KeyOf(ref), queue.Link) {
 		return false
 	}
+
 	m, _ := t.deps.Store.PeekManifest(image.GetTarget().GetDigest())
 	return !WaitsForImages(registry.Manifest(m))
 }
 
+// isShortlyBefore reports whether first is at most chartLookback before second. It returns false if a time is
+// nil.
 func isShortlyBefore(first, second *timestamppb.Timestamp) bool {
 	if first == nil || second == nil {
 		return false
@@ -111,10 +127,12 @@ func isShortlyBefore(first, second *timestamppb.Timestamp) bool {
 	return between >= 0 && between <= chartLookback
 }
 
-// addWaitingChart makes a chart's wait end when an image no longer arrives.
+// addWaitingChart notes that a chart waits for an image. The chart is woken when the image has arrived, or is
+// no longer expected to arrive soon.
 func (t *Table) addWaitingChart(image, chart catalog.Ref) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.waitingCharts[image] == nil {
 		t.waitingCharts[image] = map[catalog.Ref]bool{}
 	}
@@ -122,7 +140,8 @@ func (t *Table) addWaitingChart(image, chart catalog.Ref) {
 	t.wakeCharts(image)
 }
 
-// wakeCharts queues the charts that wait for an image, unless that still arrives.
+// wakeCharts queues the charts that wait for an image, unless the image is still arriving. The caller must
+// hold t.mu.
 func (t *Table) wakeCharts(image catalog.Ref) {
 	if len(t.waitingCharts) == 0 {
 		return
@@ -130,6 +149,7 @@ func (t *Table) wakeCharts(image catalog.Ref) {
 	if e := t.entries[image]; e != nil && isArriving(e.pending) {
 		return
 	}
+
 	for chart := range t.waitingCharts[image] {
 		t.deps.Queue.WakeKey(queue.OlderTags, queue.KeyOf(chart))
 	}

@@ -15,16 +15,22 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// What is known of the content under a ref, beyond what its tag shows.
+// This file tracks the content of a ref, apart from the digest that its tag points to:
+//
+//   - Content that was delivered "ahead" of the tag. A site fetches the images of a staged release or of a pin, and
+//     holds them, whatever the tag points to.
+//   - Repairs of content that the registry has lost.
+//   - Foreign layers that could not be fetched.
 
-// SetAhead notes that all content of a revision with releases is here, whatever the tag shows. Revision 0 notes
-// that some may be missing.
+// SetAhead notes that this site has all content of the given revision of a ref, whatever the tag points to.
+// Revision 0 notes that some content may be missing.
 func (t *Table) SetAhead(ref catalog.Ref, revision uint64) {
 	t.edit(ref, func(e *entry) { e.aheadRevision = revision })
 }
 
-// ConfirmAhead is SetAhead for a fetch that began during the repair with a number, which may be 0. It does nothing if a
-// loss was found since then.
+// ConfirmAhead notes that this site has fetched all content of a record. repairNumber is the result of
+// RepairNumber from before the fetch, and may be 0. If the number has changed since, content was lost during
+// the fetch, and ConfirmAhead does nothing.
 func (t *Table) ConfirmAhead(record *catalogv1.Record, repairNumber uint64) {
 	t.edit(catalog.RefOf(record), func(e *entry) {
 		if e.repairNumber == repairNumber {
@@ -33,21 +39,22 @@ func (t *Table) ConfirmAhead(record *catalogv1.Record, repairNumber uint64) {
 	})
 }
 
-// ForgetAhead notes that the registry may have lost any content.
+// ForgetAhead forgets for all refs that their content is complete. Call it if the registry may have lost any
+// content.
 func (t *Table) ForgetAhead() { t.editAll(func(_ catalog.Ref, e *entry) { e.aheadRevision = 0 }) }
 
-// HasAhead reports whether all content of a record is here. Without releases or a pin, or after it has expired, there is
-// nothing to bring ahead of the tag.
+// HasAhead reports whether this site has all content of a record that it must fetch ahead of the tag. It
+// returns true if there is no such content: the record has no releases and is not a pin, or it has expired.
 func (t *Table) HasAhead(record *catalogv1.Record) bool {
 	return !desired.HoldsContent(record) || catalog.Optional(record) || t.get(catalog.RefOf(record)).aheadRevision == record.GetRevision()
 }
 
-// repairKeyPrefix is the prefix of the store's keys for refs that need a repair. Without them, damage might not be
-// found again for days after a restart.
+// repairKeyPrefix starts the store's keys for the refs that need a repair. Repairs are stored because after a
+// restart it could take days to find the damage again.
 const repairKeyPrefix = "amend/"
 
-// RequestRepair stores that the registry has lost content under a ref, and queues it. The ref is delivered again
-// even if its tag is correct.
+// RequestRepair stores that the registry has lost content of a ref, and queues the ref. The ref is then
+// delivered again, even if its tag is correct.
 func (t *Table) RequestRepair(ref catalog.Ref) error {
 	if err := t.storeRepair(ref); err != nil {
 		return err
@@ -56,15 +63,18 @@ func (t *Table) RequestRepair(ref catalog.Ref) error {
 	return nil
 }
 
-// NoteLoss is RequestRepair without queueing the ref. It is Failed until its next attempt.
+// NoteLoss is like RequestRepair, but does not queue the ref. The ref is reported as Failed with the given
+// condition until its next attempt. NoteLoss does nothing if the ref has no record.
 func (t *Table) NoteLoss(ref catalog.Ref, condition *treev1.Trouble) error {
 	_, wanted := t.deps.Desired.Record(ref)
 	if wanted == nil {
 		return nil
 	}
+
 	if err := t.storeRepair(ref); err != nil {
 		return err
 	}
+
 	t.apply(ref, transition{from: isAny, to: Failed, skipped: true}, func(p *treev1.PendingRef) {
 		p.Revision = wanted.GetRevision()
 		p.Reason = condition.GetSummary()
@@ -73,6 +83,7 @@ func (t *Table) NoteLoss(ref catalog.Ref, condition *treev1.Trouble) error {
 	return nil
 }
 
+// storeRepair opens a repair for a ref, in the store and in memory.
 func (t *Table) storeRepair(ref catalog.Ref) error {
 	t.repairMu.Lock()
 	defer t.repairMu.Unlock()
@@ -83,6 +94,7 @@ func (t *Table) storeRepair(ref catalog.Ref) error {
 	return nil
 }
 
+// openRepair gives a ref a new repair number. It changes only the state in memory.
 func (t *Table) openRepair(ref catalog.Ref) {
 	t.edit(ref, func(e *entry) {
 		t.lastRepairNumber++
@@ -91,6 +103,7 @@ func (t *Table) openRepair(ref catalog.Ref) {
 	})
 }
 
+// loadRepairs opens the repairs that an earlier process has stored, and queues their refs.
 func (t *Table) loadRepairs() error {
 	stored, err := t.deps.Store.Values(repairKeyPrefix)
 	for id := range stored {
@@ -102,31 +115,36 @@ func (t *Table) loadRepairs() error {
 	return err
 }
 
-// RepairNumber returns the number of a ref's open repair, or 0. Each request gets a new number.
+// RepairNumber returns the number of a ref's open repair, or 0 if there is none. Each request for a repair
+// gets a new number, so a worker can detect a loss that was found while it worked.
 func (t *Table) RepairNumber(ref catalog.Ref) uint64 { return t.get(ref).repairNumber }
 
-// CloseRepair closes the repair with a number. A loss that was found since stays open.
+// CloseRepair closes the repair with the given number. If another loss was found since, the ref has a new
+// number, and its repair stays open.
 func (t *Table) CloseRepair(ref catalog.Ref, number uint64) error {
 	t.repairMu.Lock()
 	defer t.repairMu.Unlock()
+
 	if number == 0 || t.RepairNumber(ref) != number {
 		return nil
 	}
+
 	t.edit(ref, func(e *entry) { e.repairNumber = 0 })
 	return t.deps.Store.PutValue(repairKeyPrefix+ref.String(), nil)
 }
 
-// LayersRetry is the time after which the sources of an image are asked again for its foreign layers, if one
-// of them runs a version that does not carry them.
+// LayersRetry is how long a site waits before it asks the sources of an image for its foreign layers again. It
+// applies if a source runs an older version, which does not transfer such layers.
 const LayersRetry = 10 * time.Minute
 
-// missingLayers describes an image that is shown without its foreign layers.
+// missingLayers describes an image that was delivered without its foreign layers.
 type missingLayers struct {
 	digest string
 	err    *transfer.OlderVersionError
 	since  time.Time
 }
 
+// difference returns the Difference with which the image is reported.
 func (l *missingLayers) difference() Difference {
 	return Difference{
 		State:  Accepted,
@@ -138,7 +156,8 @@ func (l *missingLayers) difference() Difference {
 	}
 }
 
-// SetMissingLayers notes why a ref shows a digest without foreign layers. why is nil if it has them all.
+// SetMissingLayers notes why the image with the given digest was delivered without its foreign layers. A nil
+// reason notes that no layer is missing.
 func (t *Table) SetMissingLayers(ref catalog.Ref, digest string, reason *transfer.OlderVersionError) {
 	t.edit(ref, func(e *entry) {
 		e.missingLayers = nil
@@ -148,7 +167,8 @@ func (t *Table) SetMissingLayers(ref catalog.Ref, digest string, reason *transfe
 	})
 }
 
-// MissingLayers returns what SetMissingLayers has noted for a digest, and whether it is time to ask for the layers again.
+// MissingLayers returns the reason that SetMissingLayers has noted for a digest, or nil. isRetryDue reports
+// whether it is time to ask for the layers again.
 func (t *Table) MissingLayers(ref catalog.Ref, digest string) (reason *transfer.OlderVersionError, isRetryDue bool) {
 	if l := t.get(ref).missingLayers; l != nil && l.digest == digest {
 		return l.err, time.Since(l.since) >= LayersRetry
@@ -156,8 +176,9 @@ func (t *Table) MissingLayers(ref catalog.Ref, digest string) (reason *transfer.
 	return nil, false
 }
 
-// IsIncomplete reports whether a ref, whose tag shows a digest, must be delivered again: it needs a repair, or
-// it is time to ask for its foreign layers again.
+// IsIncomplete reports whether a ref must be delivered again, even if its tag is correct. That is the case if
+// it needs a repair, or if it is time to ask for its foreign layers again. observed is the digest that the tag
+// points to.
 func (t *Table) IsIncomplete(ref catalog.Ref, observed string) bool {
 	_, isRetryDue := t.MissingLayers(ref, observed)
 	return isRetryDue || t.RepairNumber(ref) > 0

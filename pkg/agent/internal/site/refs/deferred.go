@@ -10,28 +10,39 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// maxOutOfTurn bounds the revisions that a site reports as processed out of turn.
+// While the queue is full, a site does not queue each record that it reads from the catalog. It "defers" the record: it
+// only remembers the repository, and processes all records of that repository later. A record counts as "processed" once
+// it is either delivered or pending. Records of rollouts and urgent images are never deferred. They are processed "out of
+// turn", and the site reports their revisions one by one.
+
+// maxOutOfTurn is the maximum number of revisions that a site reports as processed out of turn.
 const maxOutOfTurn = 500
 
-// deferredRecords are the repositories with records that are not looked at yet, because the queue is full.
+// deferredRecords tracks the records that are not processed yet because the queue is full.
 type deferredRecords struct {
-	isDeferred  map[string]bool
-	repos       []string
-	beforeFirst uint64 // the revision before the first of these records
-	last        uint64 // the revision of the last
-	// outOfTurn are the newest revisions with a priority that were looked at, in order.
+	// isDeferred is the set of repositories with deferred records.
+	isDeferred map[string]bool
+	// repos lists the same repositories, in the order in which they were deferred.
+	repos []string
+	// beforeFirst is the revision just before the first deferred record.
+	beforeFirst uint64
+	// last is the revision of the last deferred record.
+	last uint64
+	// outOfTurn are the newest revisions that were processed out of turn, in ascending order.
 	outOfTurn []uint64
 }
 
-// Defer notes that a record is neither delivered nor pending, as far as is known. Reached stays below it until
-// TakeDeferred has returned all repositories.
+// Defer notes that the record of a ref is not processed yet. Reached stays below its revision until
+// TakeDeferred has returned all deferred repositories.
 func (t *Table) Defer(ref catalog.Ref, revision uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	d := &t.deferred
 	if len(d.repos) == 0 {
 		*d = deferredRecords{isDeferred: map[string]bool{}, beforeFirst: revision - 1, outOfTurn: d.outOfTurn}
 	}
+
 	d.beforeFirst = min(d.beforeFirst, revision-1)
 	d.last = max(d.last, revision)
 	if !d.isDeferred[ref.Repository] {
@@ -40,10 +51,12 @@ func (t *Table) Defer(ref catalog.Ref, revision uint64) {
 	}
 }
 
-// NoteOutOfTurn notes that a record is delivered or pending, whatever is deferred around it.
+// NoteOutOfTurn notes that the record with the given revision is processed, even if records before and after
+// it are deferred.
 func (t *Table) NoteOutOfTurn(revision uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	d := &t.deferred
 	if i, found := slices.BinarySearch(d.outOfTurn, revision); !found {
 		d.outOfTurn = slices.Insert(d.outOfTurn, i, revision)
@@ -51,28 +64,33 @@ func (t *Table) NoteOutOfTurn(revision uint64) {
 	}
 }
 
-// ForgetOutOfTurn drops what Prefer has noted. In another epoch, those revisions belong to other records.
+// ForgetOutOfTurn drops the revisions that NoteOutOfTurn has noted. Call it when the epoch of the catalog
+// changes, since the same revisions then belong to other records.
 func (t *Table) ForgetOutOfTurn() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.deferred.outOfTurn = nil
 }
 
-// report returns what the site reports once it has read the catalog up to a revision; nil: nothing is deferred.
+// report describes the deferred records for the site's report. followed is the revision up to which the site
+// has read the catalog. If nothing is deferred, report forgets the revisions that were processed out of turn,
+// and returns nil.
 func (d *deferredRecords) report(followed uint64) *treev1.Deferred {
 	if len(d.repos) == 0 {
 		d.outOfTurn = nil
 		return nil
 	}
+
 	end, _ := slices.BinarySearch(d.outOfTurn, d.last)
 	return &treev1.Deferred{Last: d.last, Followed: followed, Except: slices.Clone(d.outOfTurn[:end])}
 }
 
-// TakeDeferred returns the repository that was deferred first. There must be one. The caller looks at all of its records
-// before the next Reach.
+// TakeDeferred removes and returns the repository that was deferred first. It panics unless HasDeferred is
+// true. The caller must process all records of the repository before the next call of SetReached.
 func (t *Table) TakeDeferred() string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	d := &t.deferred
 	repo := d.repos[0]
 	d.repos = d.repos[1:]
@@ -94,14 +112,14 @@ func (t *Table) HasDeferred() bool {
 	return len(t.deferred.repos) > 0
 }
 
-// Coverage returns the part of this site's report that says which records are either delivered or pending.
+// Coverage returns the fields of this site's report that describe which records it has processed.
 func (t *Table) Coverage() *treev1.SiteHealth {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return &treev1.SiteHealth{Revision: t.reached, Deferred: t.deferredReport, Received: t.received, EpochChecksum: t.epochChecksum}
 }
 
-// NoteEpoch notes to which epoch the revision of the last Reach belongs.
+// NoteEpoch notes the epoch of the catalog to which the revision of the last SetReached belongs.
 func (t *Table) NoteEpoch(epoch string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -111,5 +129,5 @@ func (t *Table) NoteEpoch(epoch string) {
 	}
 }
 
-// IsProcessed reports whether the record with a revision is either delivered or pending.
+// IsProcessed reports whether the record with the given revision is either delivered or pending.
 func (t *Table) IsProcessed(revision uint64) bool { return tree.Processed(t.Coverage(), revision) }

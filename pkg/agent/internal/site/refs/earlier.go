@@ -7,13 +7,16 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// A pipeline gives each build a tag of its own, and also moves a tag such as main to it. Once main has moved on, the
-// build's own tag is an earlier build. It leaves the order of tags and goes last in its class, so main does not wait for it.
+// A pipeline typically gives each build a tag of its own, and also moves a tag such as "main" to the build.
+// Once "main" has moved on to a newer image, the build's own tag is an "earlier build". If it is still
+// pending, it is demoted: it leaves the order of tags (see order.go), and its content goes last in its
+// priority class. So "main" does not wait for it.
 
-// maxUnrelated is how many other tags in a row end the search for earlier builds.
+// maxUnrelated is the number of consecutive unrelated tags after which the search for earlier builds stops.
 const maxUnrelated = 32
 
-// retainsByOrder reports whether the registry may delete images for good by the order in which it got their tags.
+// retainsByOrder reports whether retention rules of the registry may delete images for good, based on the
+// order in which their tags were put. No build is demoted then, since that would change the order.
 func (t *Table) retainsByOrder() bool {
 	if t.deps.Embedded {
 		return false
@@ -21,14 +24,15 @@ func (t *Table) retainsByOrder() bool {
 	return t.deps.Headquarters || t.deps.Desired.Catalog().Settings().GetDrift().GetDeleted() == "accept"
 }
 
-// demoteEarlierBuilds handles the tags that have moved since the last call. The caller holds Table.mu, and all older
-// records must be pending by now.
+// demoteEarlierBuilds demotes the earlier builds of all tags that have moved since the last call. All older
+// records must be pending by now. The caller must hold t.mu.
 func (t *Table) demoteEarlierBuilds() {
 	moved := t.movedTags
 	t.movedTags = nil
 	if len(moved) == 0 || t.retainsByOrder() {
 		return
 	}
+
 	for _, tag := range moved {
 		for _, ref := range t.earlierBuilds(tag) {
 			t.editLocked(ref, (*entry).demote)
@@ -36,25 +40,29 @@ func (t *Table) demoteEarlierBuilds() {
 	}
 }
 
-// demote makes a pending ref an earlier build.
+// demote marks a pending ref as an earlier build.
 func (e *entry) demote() {
 	e.demotedRevision = e.pending.GetRevision()
 	if e.delivery != nil && e.delivery.bytesLeft.Load() > 0 {
-		e.interrupt() // it gives up its permit, and its sources learn the new rank
+		// The delivery begins again. So it releases its permit, and its sources learn the new rank.
+		e.interrupt()
 	}
 }
 
-// demoteIfOvertaken makes a push an earlier build if the group has subscribe.keep, the link is still busy with an older image,
-// and a newer one is waiting already. The newest goes next then, since it will be kept the longest.
+// demoteIfOvertaken demotes the delivery of a newly pushed tag that is between two others: the link is still
+// busy with an older image, and a newer image is already waiting. This applies only if the group sets
+// subscribe.keep. The newest image should then go next, since the group will keep it the longest.
 func (t *Table) demoteIfOvertaken(ref catalog.Ref, delivery *activeDelivery) {
 	isNewTag := delivery.priority == transferv1.Priority_PRIORITY_PUSH && len(delivery.record.GetHistory()) == 0
 	if !isNewTag || t.deps.Desired.Catalog().Keep() == 0 || t.retainsByOrder() {
 		return
 	}
+
 	t.edit(ref, func(e *entry) {
 		if e.delivery != delivery || e.position == nil || delivery.replaced.Load() {
 			return
 		}
+
 		var behindOlder, hasNewer bool
 		for otherRef, other := range t.competitors(ref, delivery) {
 			if catalog.CompareAge(other.record, delivery.record) < 0 {
@@ -63,26 +71,31 @@ func (t *Table) demoteIfOvertaken(ref catalog.Ref, delivery *activeDelivery) {
 				behindOlder = true
 			}
 		}
+
 		if behindOlder && hasNewer {
 			e.demote()
 		}
 	})
 }
 
-// earlierBuilds returns the refs in the order that have an earlier image of a moved tag.
+// earlierBuilds returns the pending refs that point to a former image of a moved tag. It searches the order of
+// tags from the moved tag to older ones. The caller must hold t.mu.
 func (t *Table) earlierBuilds(moved *position) (builds []catalog.Ref) {
 	movedEntry := t.entries[moved.ref()]
 	if movedEntry == nil || movedEntry.position != moved {
 		return nil
 	}
+
 	_, movedRecord := t.deps.Desired.Record(moved.ref())
 	history := movedRecord.GetHistory()
 	unrelated := 0
 	pastHistory := false
+
 	t.order.Descend(moved, func(older *position) bool {
 		if older.repository != moved.repository {
 			return false
 		}
+
 		_, wanted := t.deps.Desired.Record(older.ref())
 		image := catalog.TagDigest(wanted)
 		stillNeeded := image == catalog.TagDigest(movedRecord) || movedEntry.delivery != nil && movedEntry.delivery.image == image
@@ -94,6 +107,7 @@ func (t *Table) earlierBuilds(moved *position) (builds []catalog.Ref) {
 			unrelated++
 			return unrelated < maxUnrelated
 		}
+
 		builds = append(builds, older.ref())
 		unrelated = 0
 		if catalog.HistoryFull(movedRecord) && image == history[len(history)-1] {

@@ -7,21 +7,26 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// InEpochOf returns the state with the revisions that are valid in the present epoch of the catalog. After
-// headquarters was rebuilt, or restored from an old backup, the same numbers belong to other changes. So a
-// revision becomes 0 if its epoch is not an ancestor of the present one, or if that ancestor ended before the
-// revision. The digests stay true. Without a catalog the state stays as it is.
+// InEpochOf returns the state with only those revisions that are valid in the epoch of snap.
+//
+// An epoch is one history of the catalog. After headquarters was rebuilt or restored from an old backup, the
+// same revision numbers belong to other changes. So a revision becomes 0 if its epoch is not an ancestor of
+// the current epoch, or if that ancestor ended before the revision. The digests remain valid. The state is
+// returned unchanged if it has no epoch, or if the site has no catalog yet.
 func (st Stored) InEpochOf(snap *catalog.Snapshot) Stored {
 	epoch := snap.Position().GetEpoch()
 	if st.Epoch == "" || epoch == "" || st.Epoch == epoch {
 		return st
 	}
-	lastValid := uint64(0) // revision of the old epoch that is part of the present one
+
+	// lastValid is the last revision of the stored epoch that is also part of the current epoch.
+	lastValid := uint64(0)
 	for _, ancestor := range snap.Ancestors() {
 		if p := ancestor.GetPosition(); p.GetEpoch() == st.Epoch {
 			lastValid = p.GetRevision()
 		}
 	}
+
 	if st.BaseRevision > lastValid {
 		st.BaseRevision = 0
 	}
@@ -32,9 +37,9 @@ func (st Stored) InEpochOf(snap *catalog.Snapshot) Stored {
 	return st
 }
 
-// WithoutPrunedRevision returns the state without the revision of a tombstone that the catalog has dropped since. Then
-// the ref is like a new one, and a push to it is published. With that revision, the catalog would seem to be
-// outdated.
+// WithoutPrunedRevision returns the state with BaseRevision set to 0 if that revision belongs to a tombstone
+// that the catalog has pruned since. wanted is the ref's record, or nil. The ref then counts as new, and a
+// push to it is published. With the revision, the catalog would seem to be older than this site's content.
 func (st Stored) WithoutPrunedRevision(snap *catalog.Snapshot, wanted *catalogv1.Record) Stored {
 	if wanted == nil && st.BaseRevision <= snap.Pruned() {
 		st.BaseRevision = 0
@@ -42,15 +47,16 @@ func (st Stored) WithoutPrunedRevision(snap *catalog.Snapshot, wanted *catalogv1
 	return st
 }
 
-// MissedDeletion reports, for a ref without a record at headquarters, whether its tombstone was dropped before this site
-// applied it.
+// MissedDeletion reports whether the catalog has pruned the tombstone of a ref before this site applied it.
+// Call it only at headquarters, for a ref that has no record.
 func (st Stored) MissedDeletion(snap *catalog.Snapshot) bool {
 	revision := st.InEpochOf(snap).BaseRevision
 	wasDelivered := st.Base != "" && revision > 0
 	return wasDelivered && revision <= snap.PrunedEarly() && snap.NeverLostRecords()
 }
 
-// LastChange returns the change of the catalog that this site has carried out last for a tag, which shows a digest now.
+// LastChange returns the last change of the catalog that this site has applied to a tag. observed is the
+// digest that the tag points to now. It shows whether a stored intent was carried out.
 func (st Stored) LastChange(observed string) *catalogv1.Decision {
 	if st.Intent != "" && st.Intent == observed {
 		return &catalogv1.Decision{Digest: st.Intent, Epoch: st.Epoch, Revision: st.IntentRevision}
@@ -58,8 +64,12 @@ func (st Stored) LastChange(observed string) *catalogv1.Decision {
 	return &catalogv1.Decision{Digest: st.Base, Epoch: st.Epoch, Revision: st.BaseRevision}
 }
 
-// epochAndRevision returns the epoch and the revision of a record. The revision is 0 if its epoch is not known. A record that a
-// restored catalog is just replacing belongs to the saved epoch, so the site still knows afterwards that it is ahead.
+// epochAndRevision returns the epoch and the revision to store for a record. The revision is 0 if the record's
+// epoch is not known.
+//
+// While a restored catalog is replacing the records, a record that is not replaced yet is assigned to the last
+// ancestor, which is the epoch of the backup. So the site can still detect afterwards that its content is
+// newer than the backup.
 func epochAndRevision(snap *catalog.Snapshot, wanted *catalogv1.Record) (epoch string, revision uint64) {
 	history := recovery.HistoryOf(snap)
 	if snap.EpochOf(wanted) != "" {

@@ -10,11 +10,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// TagMayExist reports whether the tag may exist, as far as this site has stored.
+// TagMayExist reports whether the registry may have the tag, according to the stored state.
 func (st Stored) TagMayExist() bool { return st.Base != "" || st.Intent != "" || st.Existing }
 
-// MarkExpiredGone stores that the registry was without the tag of an expired record after a time. If the record becomes live
-// again, the tag is delivered like a new one.
+// MarkExpiredGone stores that the registry no longer has the tag of an expired record. The tag was seen to be
+// missing after the time since. If the record becomes live again, the tag is delivered like a new one.
 func (t *Table) MarkExpiredGone(wanted *catalogv1.Record, since time.Time) error {
 	ref := catalog.RefOf(wanted)
 	snap := t.deps.Desired.Catalog()
@@ -23,12 +23,14 @@ func (t *Table) MarkExpiredGone(wanted *catalogv1.Record, since time.Time) error
 	if err := t.put(ref, st); err != nil {
 		return err
 	}
+
 	t.Written.Set()
 	t.Dismiss(ref, wanted.GetRevision())
 	return nil
 }
 
-// HasSameOrNewer reports whether a tag of this site has the image of a record, or a newer release of its repository.
+// HasSameOrNewer reports whether this site has a tag in the repository of a record that points to the record's
+// image, or to a newer release.
 func (t *Table) HasSameOrNewer(wanted *catalogv1.Record) bool {
 	for other := range t.deps.Desired.Catalog().Releases(wanted.GetRepository()) {
 		if catalog.CompareAge(other, wanted) < 0 || desired.HasContent(other, catalog.TagDigest(wanted)) {
@@ -45,6 +47,7 @@ func (t *Table) ForgetPruned(snap *catalog.Snapshot) error {
 	isPruned := func(st store.RefState) bool {
 		return !Stored{RefState: st}.TagMayExist() && st.BaseRevision > 0 && st.BaseRevision <= snap.Pruned()
 	}
+
 	var ids []string
 	err := t.Each(func(ref catalog.Ref, st Stored) bool {
 		if _, ok := snap.Get(ref); !ok && isPruned(st.RefState) {
@@ -55,6 +58,8 @@ func (t *Table) ForgetPruned(snap *catalog.Snapshot) error {
 	if err != nil {
 		return err
 	}
+
+	// A state may have changed since it was read, so it is checked again. An empty state removes the entry.
 	return t.deps.Store.UpdateRefStates(ids, func(_ string, st store.RefState, _ bool) (store.RefState, bool) {
 		return store.RefState{}, isPruned(st)
 	})

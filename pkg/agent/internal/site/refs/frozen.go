@@ -10,11 +10,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// firstRecordKey is the store's key for Table.created.
+// A freeze stops all changes of tags in a group. But a registry may lack a frozen tag, because it has lost the tag or
+// because the site is new. The tag must then get the image that it had before the freeze, and not that of the current
+// record. This file finds that image.
+
+// firstRecordKey is the store's key for Table.firstRecordAt.
 const firstRecordKey = "refs-created"
 
-// loadFirstRecordTime reads when this site got its first record. A store from an older version has tags but no such time, so it
-// counts as older than every freeze.
+// loadFirstRecordTime reads from the store when this site got its first record. A store of an older version
+// has the states of tags, but not this time. The time then stays zero, so the site counts as older than every
+// freeze.
 func (t *Table) loadFirstRecordTime() error {
 	values, err := t.deps.Store.Values(firstRecordKey)
 	if err != nil {
@@ -24,6 +29,8 @@ func (t *Table) loadFirstRecordTime() error {
 		t.firstRecordAt, _ = time.Parse(time.RFC3339Nano, string(value))
 		return nil
 	}
+
+	// Without a stored time, the site is new only if it has not stored any ref either.
 	t.isNewSite = true
 	return t.Each(func(catalog.Ref, Stored) bool {
 		t.isNewSite = false
@@ -31,20 +38,24 @@ func (t *Table) loadFirstRecordTime() error {
 	})
 }
 
-// NoteFirstRecord stores the time at which a new site gets its first record. That is after the start of the freezes that
-// it knows, whatever the clock of a new machine says. If the store fails, the next call tries again.
+// NoteFirstRecord stores the time at which a new site gets its first record. It does nothing if the site is
+// not new. If the time can't be stored, the next call tries again.
 func (t *Table) NoteFirstRecord(snap *catalog.Snapshot) {
 	t.firstRecordMu.Lock()
 	defer t.firstRecordMu.Unlock()
 	if !t.isNewSite {
 		return
 	}
+
+	// The clock of a new machine may be wrong. So make sure that the time is after the start of each known
+	// freeze.
 	t.firstRecordAt = t.deps.Env.Now()
 	for _, freeze := range snap.Freezes(t.firstRecordAt) {
 		if since := freeze.GetSince().AsTime(); !t.firstRecordAt.After(since) {
 			t.firstRecordAt = since.Add(time.Nanosecond)
 		}
 	}
+
 	err := t.deps.Store.PutValue(firstRecordKey, []byte(t.firstRecordAt.Format(time.RFC3339Nano)))
 	t.isNewSite = err != nil
 }
@@ -56,19 +67,24 @@ func (t *Table) isNewerThan(freeze *catalogv1.Freeze) bool {
 	return t.isNewSite || t.firstRecordAt.After(freeze.GetSince().AsTime())
 }
 
-// FrozenImage is what a frozen tag showed.
+// FrozenImage describes the image that a tag pointed to before a freeze.
 type FrozenImage struct {
-	// Wanted makes the tag show that again. It is nil if there is nothing to put back.
+	// Wanted is a record that makes the tag point to the image again. It is nil if there is nothing to put
+	// back.
 	Wanted *catalogv1.Record
-	// From is the record of headquarters that names the image: the current one, or a former one.
+	// From is the record of headquarters that names the image. It is the current record or a former one.
 	From *catalogv1.Record
-	// ReferrersUnknown means that From has only the digest of the image. Wanted lacks the referrers then, and must not be
-	// delivered without them.
+	// ReferrersUnknown means that From has only the digest of the image. Wanted then lacks the referrers, and
+	// must not be delivered until they are added.
 	ReferrersUnknown bool
 }
 
-// FrozenImage returns what a tag must get if the registry lacks it during a freeze. That is what this site has delivered last,
-// or what the group had if the site is newer than the freeze. The only error is causes.ErrFrozenLost.
+// FrozenImage returns the image that a tag must get if the registry lacks the tag during a freeze. That is the
+// image that this site has delivered last. If the site is newer than the freeze, it is the image that the
+// group had when the freeze started.
+//
+// The result is the zero value if the tag is not frozen, or if there is nothing to put back. The only error is
+// causes.ErrFrozenLost, which means that the image can't be determined.
 func (t *Table) FrozenImage(record *catalogv1.Record, st Stored) (FrozenImage, error) {
 	view := t.deps.Desired
 	now := t.deps.Env.Now()
@@ -81,6 +97,7 @@ func (t *Table) FrozenImage(record *catalogv1.Record, st Stored) (FrozenImage, e
 	if st.IsOld() || view.Shadows(ref.Repository) {
 		return FrozenImage{}, nil // fanout does not manage this tag here
 	}
+
 	digest := st.Base
 	known := true
 	if digest == "" && t.isNewerThan(freeze) {
@@ -89,20 +106,25 @@ func (t *Table) FrozenImage(record *catalogv1.Record, st Stored) (FrozenImage, e
 	if !known {
 		return FrozenImage{}, causes.ErrFrozenLost
 	}
+
+	// A person can let frozen groups follow a rollback. The tag then gets the image from before the rollout.
 	if before, goesBack := view.PastFreezes(record, digest); goesBack {
 		digest = before
 	}
+
 	if digest == "" || snap.Purged(ref.Repository, digest) {
 		return FrozenImage{}, nil
 	}
 	if atFreeze, _ := snap.AtFreeze(freeze, record); catalog.Optional(view.Project(atFreeze)) {
 		return FrozenImage{}, nil // no site gets an image that had expired
 	}
+
 	return t.DescribeFrozenImage(snap, record, digest)
 }
 
-// NoteShared stores an earlier image of a frozen tag as its base, if another member has put that into the shared registry
-// while this one was away. After a wipe, this member would otherwise bring back an older image.
+// NoteShared stores the observed digest as the base of a frozen tag, if it is an image of the record that is
+// newer than the stored base. That happens if another member has put the image into the shared registry while
+// this site was away. Without this, the site would bring back an older image after the registry is wiped.
 func (t *Table) NoteShared(record *catalogv1.Record, observed string) error {
 	view := t.deps.Desired
 	wanted := view.Project(record)
@@ -111,11 +133,13 @@ func (t *Table) NoteShared(record *catalogv1.Record, observed string) error {
 	if !view.Shared() || observed == "" || observedIndex < 0 {
 		return nil
 	}
+
 	st, err := t.Stored(catalog.RefOf(record))
 	isBehind := st.BaseRevision < record.GetRevision() && !slices.Contains(newestFirst[:observedIndex+1], st.Base)
 	if err != nil || st.IsOld() || !isBehind {
 		return err
 	}
+
 	observedRecord := &catalogv1.Record{
 		Repository: record.GetRepository(),
 		Tag:        record.GetTag(),
@@ -124,14 +148,16 @@ func (t *Table) NoteShared(record *catalogv1.Record, observed string) error {
 	return t.MarkReturned(observedRecord, t.deps.Env.Now())
 }
 
-// DescribeFrozenImage returns the record with which a tag gets an image again. Only an image that headquarters has published under
-// the tag qualifies, with the referrers that it had.
+// DescribeFrozenImage returns the FrozenImage that makes the tag of a record point to digest again. Only an
+// image that headquarters has published under this tag qualifies, together with the referrers that it had. For
+// any other digest, it returns causes.ErrFrozenLost.
 func (t *Table) DescribeFrozenImage(snap *catalog.Snapshot, record *catalogv1.Record, digest string) (FrozenImage, error) {
 	view := t.deps.Desired
 	if wanted := view.Project(record); catalog.TagDigest(wanted) == digest && !catalog.Optional(wanted) {
 		return FrozenImage{Wanted: wanted, From: record}, nil
 	}
-	// It has an earlier revision, so that the current record still counts as new.
+
+	// The new record gets an earlier revision, so that the current record still counts as new.
 	wanted := &catalogv1.Record{
 		Repository:  record.GetRepository(),
 		Tag:         record.GetTag(),
@@ -140,6 +166,9 @@ func (t *Table) DescribeFrozenImage(snap *catalog.Snapshot, record *catalogv1.Re
 		PublishedAt: record.GetPublishedAt(),
 		MaxFreeze:   record.GetMaxFreeze(),
 	}
+
+	// Prefer a record that lists the image with its referrers. Search the newest first, since it may have more
+	// of them.
 	records := append(snap.FormerRecords(catalog.RefOf(record)), record)
 	slices.Reverse(records) // a later record may have more referrers
 	for _, from := range records {
@@ -148,18 +177,24 @@ func (t *Table) DescribeFrozenImage(snap *catalog.Snapshot, record *catalogv1.Re
 			return FrozenImage{Wanted: wanted, From: from}, nil
 		}
 	}
+
+	// Otherwise, use a record that has at least the digest.
 	for _, from := range records {
 		if own := view.Project(from); own.GetTarget().GetDigest() == digest || slices.Contains(own.GetHistory(), digest) {
 			return FrozenImage{Wanted: wanted, From: from, ReferrersUnknown: true}, nil
 		}
 	}
+
 	return FrozenImage{}, causes.ErrFrozenLost
 }
 
-// referrersIn returns the referrers of an image, and whether a record lists them.
+// referrersIn returns the referrers that a record lists for the image with the given digest. listed is false
+// if the record has no information about the referrers of that image.
 func referrersIn(record *catalogv1.Record, digest string) (referrers []*catalogv1.Descriptor, listed bool) {
 	if catalog.Tombstone(record) && len(record.GetReferrers()) == 0 {
-		return nil, false // an expiry or the rollback of a new tag leaves only the image
+		// After an expiry or the rollback of a new tag, the tombstone names only the image, without its
+		// referrers.
+		return nil, false
 	}
 	for _, image := range catalog.Images(record) {
 		if image.Descriptor.GetDigest() == digest {
@@ -169,7 +204,8 @@ func referrersIn(record *catalogv1.Record, digest string) (referrers []*catalogv
 	return nil, false
 }
 
-// HadImage reports whether a frozen tag had an image, even if that image is lost: see Had.
+// HadImage reports whether a frozen tag had an image before the freeze, even if that image is lost. See
+// Table.FrozenImage.
 func (t *Table) HadImage(record *catalogv1.Record, st Stored) bool {
 	image, err := t.FrozenImage(record, st)
 	return image.Wanted != nil || err != nil

@@ -10,10 +10,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// An old image was in a registry of headquarters before the agent, so it is no push. These transitions race with
-// notifications, which do not wait for a worker. So each reads and writes in one transaction.
+// A tag or an image is "old" if it was in a registry of headquarters before the agent was installed. It does
+// not count as a push, so it is not published automatically.
+//
+// The transitions in this file race with the registry's notifications, which are handled without waiting for a
+// worker. So each transition reads and writes the stored state in one transaction.
 
-// updateStored changes the stored states of refs where change returns true. An empty state is removed.
+// updateStored calls change for the stored state of each ref in ids, and stores the result if change returns
+// true. An empty result removes the state.
 func (t *Table) updateStored(ids []string, change func(catalog.Ref, Stored) (store.RefState, bool)) error {
 	defer t.OldChanged.Set()
 	return t.deps.Store.UpdateRefStates(ids, func(id string, st store.RefState, known bool) (store.RefState, bool) {
@@ -21,12 +25,16 @@ func (t *Table) updateStored(ids []string, change func(catalog.Ref, Stored) (sto
 	})
 }
 
-// MarkOld stores that the tags of a repository are old, unless the catalog or this site knows them. lost is when
-// the registry was last wiped or restored, or zero. What was stored before that time no longer counts.
+// MarkOld stores that the given tags of a repository are old, unless the catalog has a record for them or this
+// site has stored a state for them. tags is the set of all tags that the registry lists.
+//
+// lostAt is when the registry was last wiped or restored, or zero if that never happened. States that were
+// stored before that time are stale, and no longer count.
 func (t *Table) MarkOld(repo string, tags map[string]bool, lostAt time.Time) error {
 	snap := t.deps.Desired.Catalog()
 	now := t.deps.Env.Now()
 	isStale := func(st Stored) bool { return !lostAt.IsZero() && !st.At.After(lostAt) }
+
 	var present []string
 	for tag := range tags {
 		if _, fallback := registry.IsFallbackTag(tag); !fallback && !registry.IsHoldTag(tag) {
@@ -34,6 +42,7 @@ func (t *Table) MarkOld(repo string, tags map[string]bool, lostAt time.Time) err
 		}
 	}
 	slices.Sort(present) // as the store has them
+
 	err := t.updateStored(present, func(ref catalog.Ref, st Stored) (store.RefState, bool) {
 		record, inCatalog := snap.Get(ref)
 		isRestored := recovery.HistoryOf(snap).IsRestored(record, catalog.TagDigest(record))
@@ -49,7 +58,9 @@ func (t *Table) MarkOld(repo string, tags map[string]bool, lostAt time.Time) err
 	if err != nil || lostAt.IsZero() {
 		return err
 	}
-	// A tag that the registry lost, and that is not delivered again, is a push when it comes back.
+
+	// Reset the states of the tags that the registry has lost, and that no record delivers again. Such a tag
+	// counts as a push if it comes back.
 	var gone []string
 	err = t.EachOf(repo, func(tag string, st Stored) bool {
 		record, ok := snap.Get(catalog.Ref{Repository: repo, Tag: tag})
@@ -61,6 +72,7 @@ func (t *Table) MarkOld(repo string, tags map[string]bool, lostAt time.Time) err
 	if err != nil {
 		return err
 	}
+
 	return t.updateStored(gone, func(_ catalog.Ref, st Stored) (store.RefState, bool) {
 		if st.BaseRevision == 0 {
 			return store.RefState{}, isStale(st)
@@ -69,16 +81,18 @@ func (t *Table) MarkOld(repo string, tags map[string]bool, lostAt time.Time) err
 	})
 }
 
-// SetOldDigest stores the digest that an old tag has shown since a time, so that a push to it is noticed. It does
-// nothing if the state is no longer was, because a push was noted meanwhile.
+// SetOldDigest stores the digest that an old tag was observed to point to after the time since, so that a
+// later push to the tag is noticed. It does nothing if the stored state differs from expected, which means
+// that a push was noted meanwhile.
 func (t *Table) SetOldDigest(ref catalog.Ref, expected Stored, observed string, since time.Time) error {
 	return t.updateStored([]string{ref.String()}, func(_ catalog.Ref, st Stored) (store.RefState, bool) {
 		return store.RefState{Base: observed, At: since}, st.At.Equal(expected.At) && st.Existing == expected.Existing && st.Base == expected.Base
 	})
 }
 
-// PushOverOld stores that a digest was pushed to a tag that would otherwise count as old. The digest is empty if
-// it is not known. listed says that the old tags of the repository have been listed.
+// PushOverOld stores that a digest was pushed to a tag that would otherwise count as old. digest is empty if
+// it is not known. hasBaseline means that the old tags of the repository have already been listed. Until then,
+// every tag without a stored state may be old.
 func (t *Table) PushOverOld(ref catalog.Ref, digest string, hasBaseline bool) error {
 	countsAsOld := func(st Stored) bool {
 		if !st.Known {
@@ -94,8 +108,9 @@ func (t *Table) PushOverOld(ref catalog.Ref, digest string, hasBaseline bool) er
 	})
 }
 
-// MarkOldGone stores that the tag of an old image is missing. If it is certain that a user deleted it, the tag is a
-// push when it comes back. Otherwise the same image stays old.
+// MarkOldGone stores that an old tag is missing from the registry. deletedByUser means that a user has
+// certainly deleted it. The tag then counts as a push if it comes back. Otherwise it is still old if it comes
+// back with the same image.
 func (t *Table) MarkOldGone(ref catalog.Ref, deletedByUser bool) error {
 	return t.updateStored([]string{ref.String()}, func(_ catalog.Ref, st Stored) (store.RefState, bool) {
 		switch {
@@ -104,6 +119,7 @@ func (t *Table) MarkOldGone(ref catalog.Ref, deletedByUser bool) error {
 		case deletedByUser:
 			return store.RefState{}, true
 		}
+
 		st.Gone = true
 		return st.RefState, true
 	})

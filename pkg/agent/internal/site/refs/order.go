@@ -13,18 +13,22 @@ import (
 	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
-// Retention rules keep what was pushed last, so a site puts the tags of a repository oldest first. The releases
-// that are on their way are kept in that order. One whose content is here waits until it is the first of its repository.
-// A release is skipped if it has failed by itself, or waits for a person, a rollout or another member.
+// Retention rules of registries keep the images that were pushed last. So a site puts the tags of a repository
+// oldest first. For that, the table keeps its pending releases sorted by age, in "the order". A release whose
+// content has arrived waits until it is the first of its repository in the order.
+//
+// A release leaves the order, so that newer ones do not wait for it, if it has failed for a reason of its own,
+// or if it waits for a person, a rollout or another member.
 
 const (
-	// freshArrival is how soon after its publication the record of a fresh push reaches a site.
+	// freshArrival is how soon after its publication a record must reach the site to count as a fresh push.
 	freshArrival = 30 * time.Second
-	// freshAge is how old an image that a user publishes may be, if it is to count as a fresh push.
+	// freshAge is how old an image may be at its publication to count as a fresh push. It matters for images
+	// that a user publishes.
 	freshAge = time.Hour
 )
 
-// position is what the order keeps of a record.
+// position is an element of the order. It has the fields of a record by which the order is sorted.
 type position struct {
 	repository string
 	catalog.Age
@@ -45,8 +49,8 @@ func newOrder() sorted.Set[*position] {
 	})
 }
 
-// firstFrom returns the oldest release of a repository in the order. If it has none, that is the one of the next
-// repository, or nil.
+// firstFrom returns the oldest release of a repository in the order. If the repository has none, it returns
+// the oldest release of the next repository, or nil if there is none. The caller must hold t.mu.
 func (t *Table) firstFrom(repo string) (first *position) {
 	t.order.Ascend(&position{repository: repo}, func(p *position) bool {
 		first = p
@@ -55,10 +59,13 @@ func (t *Table) firstFrom(repo string) (first *position) {
 	return first
 }
 
-// updateOrder makes the order follow a change of an entry.
+// updateOrder adds a ref to the order, moves it or removes it, after its entry has changed. The caller must
+// hold t.mu.
 func (t *Table) updateOrder(ref catalog.Ref, e *entry) {
 	pending := e.pending
 	oldPosition := e.position
+
+	// These two marks end with the pending state or the revision for which they were set.
 	if pending == nil {
 		e.skipped = false
 	}
@@ -81,6 +88,7 @@ func (t *Table) updateOrder(ref catalog.Ref, e *entry) {
 	if e.position == oldPosition {
 		return
 	}
+
 	if oldPosition != nil {
 		t.order.Delete(oldPosition)
 	}
@@ -92,15 +100,17 @@ func (t *Table) updateOrder(ref catalog.Ref, e *entry) {
 	}
 }
 
-// wakeFirst queues the first of a repository in the order, if it waits for that.
+// wakeFirst queues the oldest release of a repository in the order, if it is waiting for older tags. The
+// caller must hold t.mu.
 func (t *Table) wakeFirst(repo string) {
 	if first := t.firstFrom(repo); first != nil && first.repository == repo && !t.expectsOlder {
 		t.deps.Queue.WakeKey(queue.OlderTags, queue.KeyOf(first.ref()))
 	}
 }
 
-// CheckOrder returns a *Wait if the tag of a ref, whose content is here, must wait for an older one. again means that the
-// registry had the image before.
+// CheckOrder returns a *Wait if the tag of a ref must wait for an older tag, and nil if it may be put now.
+// Call it when the content of the ref has arrived. wasDelivered means that the tag has pointed to this image
+// before, so that it is not a fresh push.
 func (t *Table) CheckOrder(ref catalog.Ref, wasDelivered bool) error {
 	var order reconcile.Order
 	t.edit(ref, func(e *entry) {
@@ -112,6 +122,7 @@ func (t *Table) CheckOrder(ref catalog.Ref, wasDelivered bool) error {
 		if e.isAwaited() {
 			return // only embedded registries have such images, and they have no retention rules
 		}
+
 		first := t.firstFrom(ref.Repository)
 		since := e.pending.GetSince().AsTime()
 		_, wanted := t.deps.Desired.Record(ref)
@@ -124,6 +135,7 @@ func (t *Table) CheckOrder(ref catalog.Ref, wasDelivered bool) error {
 			OldestFresh: t.isFresh(oldest, t.entries[first.ref()].pending.GetSince().AsTime()),
 		}
 	})
+
 	if waits, maxWait := order.Waits(); waits {
 		return &Wait{
 			For:    queue.OlderTags,
@@ -134,42 +146,47 @@ func (t *Table) CheckOrder(ref catalog.Ref, wasDelivered bool) error {
 	return nil
 }
 
-// isFresh reports whether a record that has been pending since a time is a push that came while this site was
-// following the catalog. Other records fill the site.
+// isFresh reports whether a record is a fresh push: a new image that was published while this site was
+// following the catalog. All other records belong to the backlog. since is when the record became pending.
 func (t *Table) isFresh(wanted *catalogv1.Record, since time.Time) bool {
 	published := wanted.GetPublishedAt().AsTime()
 	return !published.Before(t.openedAt) && since.Sub(published) < freshArrival &&
 		(wanted.GetPublishedBy() == "sweep" || published.Sub(catalog.OrderedAt(wanted)) < freshAge)
 }
 
-// ExpectOlder makes all tags wait until the next Reach, since older records may not be pending yet.
+// ExpectOlder makes all tags in the order wait until the next call of SetReached. Call it before reading
+// records from the catalog, since older records may not be pending yet.
 func (t *Table) ExpectOlder() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.expectsOlder = true
 }
 
-// stopExpectingOlder ends ExpectOlder.
+// stopExpectingOlder ends the effect of ExpectOlder, and wakes the first release of each repository. The
+// caller must hold t.mu.
 func (t *Table) stopExpectingOlder() {
 	if !t.expectsOlder {
 		return
 	}
 	t.expectsOlder = false
+
+	// A name with "\x00" appended sorts directly after that name, so each step finds the next repository.
 	for first := t.firstFrom(""); first != nil; first = t.firstFrom(first.repository + "\x00") {
 		t.wakeFirst(first.repository)
 	}
 }
 
-// RejoinOrder puts the refs that have failed back into the order, before all of them are tried again. Otherwise an outage
-// during a fill would end its order.
+// RejoinOrder puts the failed refs back into the order. Call it before all of them are tried again. Otherwise,
+// after an outage during a backlog, the remaining tags would be put in any order.
 func (t *Table) RejoinOrder() {
 	t.editAll(func(_ catalog.Ref, e *entry) { e.skipped = e.skipped && e.pending.GetState() != Failed })
 }
 
-// AwaitsOlder reports whether a release that is older than a record is on its way.
+// AwaitsOlder reports whether the order has a release of the same repository that is older than a record.
 func (t *Table) AwaitsOlder(record *catalogv1.Record) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	first := t.firstFrom(record.GetRepository())
 	return first != nil && first.repository == record.GetRepository() && first.Compare(catalog.AgeOf(record)) > 0
 }

@@ -10,45 +10,55 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Registries have no compare-and-set, so a put of a tag can overwrite a push that this site never saw. Only the push's
-// notification reveals it. That may come after further revisions were delivered, and the stored state describes only the
-// last of them. So a site of headquarters remembers since when it has seen nothing but its own puts under a tag.
+// Registries have no compare-and-set. So when this site puts a tag, it can overwrite a client's push that it
+// has never seen. Only the notification of that push reveals it. The notification may arrive after further
+// revisions were delivered, and the stored state describes only the last of them. So a site of headquarters
+// also remembers since when it has seen only its own puts of a tag.
 
-// ownPuts is a series of puts of a tag, between which this site saw nobody else change it.
+// ownPuts is a series of puts of one tag by this site, during which it saw nobody else change the tag.
 type ownPuts struct {
-	since    time.Time // of the first put
-	replaced string    // the digest that the tag showed before it
-	// unnotified has the digests of the last puts that no notification has been taken for, oldest first.
+	// since is the time of the first put.
+	since time.Time
+	// replaced is the digest that the tag pointed to before the first put.
+	replaced string
+	// unnotified has the digests of the last puts whose notifications TakeOwnPut has not matched yet, oldest
+	// first.
 	unnotified []string
 }
 
-// maxUnnotified bounds ownPuts.unnotified. With most registries, nothing ever takes a digest from it.
+// maxUnnotified is the maximum length of ownPuts.unnotified. The limit is needed because with most registries
+// no digest is ever removed from the list.
 const maxUnnotified = 4
 
-// mayHaveOverwritten reports whether a push came during the series. The time of a push is not exact: it is from the
-// registry's clock, and Harbor reports only whole seconds.
+// mayHaveOverwritten reports whether a push may have happened during the series. It allows for some
+// inaccuracy: the time of a push comes from the registry's clock, and Harbor reports only whole seconds.
 func (o *ownPuts) mayHaveOverwritten(p Push) bool {
 	return p.Digest != o.replaced && p.At.After(o.since.Add(-causes.MaxClockDifference))
 }
 
-// notePut starts or continues the series of a tag that shows one digest, and is about to get another.
+// notePut starts or continues the series of own puts of a tag. The tag points to observed, and is about to be
+// moved to next.
 func (t *Table) notePut(ref catalog.Ref, st Stored, observed, next string) {
 	if !t.deps.Headquarters {
 		return
 	}
+
 	t.editNote(t.pushNotes, ref, func(e *entry) {
 		series := ownPuts{since: t.deps.Env.Now(), replaced: observed}
 		if e.ownPuts != nil && st.IsOwn(observed) {
 			series = *e.ownPuts
 		}
-		digests := append(withoutDigest(series.unnotified, next), next) // a put that has failed is repeated
+
+		// A failed put is repeated, so the digest may already be in the list.
+		digests := append(withoutDigest(series.unnotified, next), next)
 		series.unnotified = digests[max(0, len(digests)-maxUnnotified):]
 		e.ownPuts = &series
 	})
 }
 
-// TakeOwnPut reports whether a notification that does not name its sender is that of a put by this site. Only the first one
-// of a digest is, since a client may push the same image afterwards.
+// TakeOwnPut reports whether a notification about a digest was caused by a put of this site. It is meant for
+// notifications that do not name their sender. Each put matches only one notification, since a client may push
+// the same image afterwards.
 func (t *Table) TakeOwnPut(ref catalog.Ref, digest string) (isOwn bool) {
 	t.edit(ref, func(e *entry) {
 		isOwn = e.ownPuts != nil && slices.Contains(e.ownPuts.unnotified, digest)
@@ -61,15 +71,16 @@ func (t *Table) TakeOwnPut(ref catalog.Ref, digest string) (isOwn bool) {
 	return isOwn
 }
 
-// withoutDigest returns a copy of a list that lacks a digest.
+// withoutDigest returns a copy of digests without the given digest.
 func withoutDigest(digests []string, digest string) []string {
 	return slices.DeleteFunc(slices.Clone(digests), func(d string) bool { return d == digest })
 }
 
-// noteDelivered ends the series if somebody else has made the tag show a record. It also forgets a client's push that the
-// catalog has had, because the history of a record is short.
+// noteDelivered updates the notes about pushes after a tag was found to match a record. previous is the state
+// that was stored before.
 func (t *Table) noteDelivered(wanted *catalogv1.Record, previous Stored) {
 	t.edit(catalog.RefOf(wanted), func(e *entry) {
+		// If somebody else has moved the tag, the series of own puts ends.
 		if !previous.IsOwn(catalog.TagDigest(wanted)) {
 			e.ownPuts = nil
 		}
@@ -84,10 +95,11 @@ func (p Push) IsIn(rec *catalogv1.Record) bool {
 	return p.Digest == rec.GetTarget().GetDigest() || slices.Contains(rec.GetHistory(), p.Digest)
 }
 
-// PushDuringDelivery returns the last reported push that this site's changes of a tag may have overwritten, or the zero
-// value.
+// PushDuringDelivery returns the last notified push that this site may have overwritten when it changed the
+// tag. It returns the zero value if there is none.
 func (t *Table) PushDuringDelivery(ref catalog.Ref, st Stored) Push {
-	last := t.LastPush(ref) // first, because it also corrects the time of clientPush
+	// LastPush must be called first, because it also corrects the time of entry.clientPush.
+	last := t.LastPush(ref)
 	if e := t.get(ref); e.ownPuts != nil && e.clientPush != nil && e.ownPuts.mayHaveOverwritten(e.clientPush.Push) {
 		return e.clientPush.Push
 	}

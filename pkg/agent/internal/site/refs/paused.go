@@ -8,28 +8,37 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// A delivery that has advanced only pauses when a budget stops the link. It has no worker and no permit then, but it stays in
-// the table, and ends by the same rules as one that runs. Otherwise each day's build would discard the last night's work.
+// When a budget stops the link, a delivery that has already received bytes does not end, but pauses. A paused
+// delivery has no worker and no permit. But it stays in the table, and ends by the same rules as a running
+// delivery (see running.go). Otherwise, at a site whose link is open only at night, each day's build would
+// discard the work of the last night.
 
+// isPaused reports whether the delivery is paused. It returns false for a nil receiver.
 func (r *activeDelivery) isPaused() bool { return r != nil && r.paused.Load() }
 
-// pausesFor reports whether the delivery outlasts an attempt that ends with an error.
+// pausesFor reports whether the delivery pauses, instead of ending, after an attempt that returned err. That
+// is the case if a budget has stopped the link, or if a delivery that was paused before now waits for a
+// permit.
 func (r *activeDelivery) pausesFor(err error) bool {
 	_, isLinkStopped := transfer.StopOf(err)
 	return !r.ahead && r.hasAdvanced.Load() && (isLinkStopped || r.bytesLeftAtPause > 0 && WaitsFor(err, queue.Permit))
 }
 
-// inherit takes over the progress of a paused delivery of the same image, and reports whether that has the same record, too.
+// inherit copies the progress of the previous delivery of the ref, if that is paused and fetches the same
+// image. previous may be nil. inherit reports whether both deliveries also have the same record, so that r
+// resumes the previous delivery.
 func (r *activeDelivery) inherit(previous *activeDelivery) (resumes bool) {
 	if !previous.isPaused() || previous.image != r.image {
 		return false
 	}
+
 	r.bytesLeftAtPause = previous.bytesLeft.Load()
 	r.bytesLeft.Store(r.bytesLeftAtPause)
 	r.hasAdvanced.Store(true)
 	if previous.wanted != r.wanted {
 		return false
 	}
+
 	r.record = previous.record
 	r.priority = previous.priority
 	return true
@@ -38,20 +47,23 @@ func (r *activeDelivery) inherit(previous *activeDelivery) (resumes bool) {
 // setBytesLeft notes how many bytes the delivery still has to fetch.
 func (r *activeDelivery) setBytesLeft(n int64) {
 	if r.bytesLeftAtPause > 0 {
-		n = min(n, r.bytesLeftAtPause) // a new plan has not counted the spool's pieces yet
+		// The new plan of a resumed delivery has not yet counted the pieces that are already in the spool.
+		n = min(n, r.bytesLeftAtPause)
 	}
 	if before := r.bytesLeft.Swap(n); n < before {
 		r.hasAdvanced.Store(true)
 	}
 }
 
-// RecordToResume returns the record of a ref's paused delivery if a newer image is wanted in its place, or else nil. A delivery
-// that is still wanted continues with the ref's usual attempt.
+// RecordToResume returns the record of a ref's paused delivery, if that delivery must be resumed although a
+// newer image is wanted in its place. Otherwise it returns nil. In particular, a delivery whose image is still
+// wanted continues with the usual attempt for the ref.
 func (t *Table) RecordToResume(ref catalog.Ref) *catalogv1.Record {
 	view, delivery := t.deps.Desired, t.get(ref).delivery
 	if !delivery.isPaused() {
 		return nil
 	}
+
 	record, wanted := view.Record(ref)
 	stillWanted := catalog.TagDigest(wanted) == delivery.image && view.Keeps(ref)
 	if freeze, _ := view.Frozen(record); stillWanted || freeze != nil || view.Shadows(ref.Repository) {
@@ -60,7 +72,8 @@ func (t *Table) RecordToResume(ref catalog.Ref) *catalogv1.Record {
 	return delivery.wanted
 }
 
-// EndPause forgets the paused delivery of a ref, unless the ref's attempt has ended with another wait for the link.
+// EndPause forgets the paused delivery of a ref after an attempt, unless the result of the attempt pauses it
+// again.
 func (t *Table) EndPause(ref catalog.Ref, result error) {
 	t.edit(ref, func(e *entry) {
 		if e.delivery.isPaused() && !e.delivery.pausesFor(result) {
@@ -75,10 +88,11 @@ func (t *Table) IsReplaced(ref catalog.Ref) bool {
 	return r != nil && r.replaced.Load()
 }
 
-// ImagesUnderway returns the images that running and paused deliveries bring to a repository.
+// ImagesUnderway returns the digests of the images that running and paused deliveries fetch for a repository.
 func (t *Table) ImagesUnderway(repo string) (images []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	for ref, delivery := range t.deliveries {
 		if ref.Repository == repo {
 			images = append(images, delivery.image)

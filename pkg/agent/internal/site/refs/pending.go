@@ -10,12 +10,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// pendingRefs is the index of the entries that are pending. There may be a million, so no reader visits them under
-// Table.mu.
+// pendingRefs is the index of the pending refs. There may be a million of them, so no reader iterates over
+// them while it holds Table.mu.
 type pendingRefs struct {
-	all     sorted.Set[*treev1.PendingRef]     // by name; a copy is cheap
-	changed map[catalog.Ref]*treev1.PendingRef // since the last TakeChanges
-	counts  map[string]int                     // by countedState
+	// all has the reports of all pending refs, sorted by name. The set is cheap to copy.
+	all sorted.Set[*treev1.PendingRef]
+	// changed has the reports that have changed since the last TakeChanges. A nil value means that the ref is
+	// synced.
+	changed map[catalog.Ref]*treev1.PendingRef
+	// counts has the number of refs in each state, as countedState returns it.
+	counts map[string]int
 }
 
 func refOf(p *treev1.PendingRef) catalog.Ref {
@@ -28,8 +32,9 @@ func newPendingRefs() pendingRefs {
 		map[catalog.Ref]*treev1.PendingRef{}, map[string]int{}}
 }
 
-// countedState returns the state of a ref for the metrics. A refused ref counts as failed while it is tried again, as the
-// tree has it: an alert waits for it to stay.
+// countedState returns the state under which the metrics count a ref. A ref that the registry has refused
+// counts as failed even while it is tried again, as it does in the tree. Alerts depend on that, since they
+// fire only if the state lasts.
 func countedState(p *treev1.PendingRef) string {
 	if p.GetRefused() {
 		return Failed
@@ -37,6 +42,8 @@ func countedState(p *treev1.PendingRef) string {
 	return p.GetState()
 }
 
+// replace updates the index after the report of a ref has changed. A nil report means that the ref is not
+// pending.
 func (s *pendingRefs) replace(ref catalog.Ref, before, after *treev1.PendingRef) {
 	s.changed[ref] = after
 	if before != nil {
@@ -50,8 +57,9 @@ func (s *pendingRefs) replace(ref catalog.Ref, before, after *treev1.PendingRef)
 	}
 }
 
-// reported returns what the site reports of a ref. An unpublished change replaces its report, unless only referrers are
-// new.
+// reported returns the report that the site sends for a ref, or nil if there is none. e may be nil.
+//
+// An unpublished change takes precedence over a pending delivery, unless the change only adds referrers.
 func (e *entry) reported() *treev1.PendingRef {
 	switch {
 	case e == nil:
@@ -62,26 +70,35 @@ func (e *entry) reported() *treev1.PendingRef {
 	return e.pending
 }
 
-// TakeChanges returns what the site reports of the refs that may have changed since the last call, and of some more. nil
-// means that a ref is synced. It also returns the revision that was reached then. Only one part may call it.
+// TakeChanges returns the reports of the refs that may have changed since the last call, and of the extra
+// refs. A nil report means that the ref is synced. It also returns the value of Reached at the same instant.
+//
+// Each change is returned only once, so TakeChanges must have a single caller.
 func (t *Table) TakeChanges(extra ...catalog.Ref) (map[catalog.Ref]*treev1.PendingRef, uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	changes := t.pending.changed
 	t.pending.changed = map[catalog.Ref]*treev1.PendingRef{}
+
+	// An unpublished change begins to be reported when time passes, without an edit. So all of them are
+	// included.
 	for ref, e := range t.unpublished {
 		changes[ref] = e.reported()
 	}
+
 	for _, ref := range extra {
 		changes[ref] = t.entries[ref].reported()
 	}
 	return changes, t.reached
 }
 
-// Counts returns how many refs the site reports in each state, and the unpublished changes among them.
+// Counts returns how many refs the site reports in each state, and the reports of the refs that are
+// unpublished.
 func (t *Table) Counts() (byState map[string]int, unpublished []*treev1.PendingRef) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	byState = maps.Clone(t.pending.counts)
 	for _, e := range t.unpublished {
 		if p := e.reported(); p != e.pending {
@@ -90,17 +107,19 @@ func (t *Table) Counts() (byState map[string]int, unpublished []*treev1.PendingR
 			unpublished = append(unpublished, p)
 		}
 	}
+
 	return byState, unpublished
 }
 
-// PendingRefs returns the reports of all pending refs in order, and the revision that was reached then.
+// PendingRefs returns the reports of all pending refs, sorted by name, and the value of Reached at the same
+// instant. The iterator reads a copy, so it holds no lock.
 func (t *Table) PendingRefs() (iter.Seq[*treev1.PendingRef], uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.pending.all.Copy().Scan, t.reached
 }
 
-// AllPending is PendingRefs by name.
+// AllPending is like PendingRefs, but returns a map with keys of the form "repository:tag".
 func (t *Table) AllPending() (map[string]*treev1.PendingRef, uint64) {
 	pending, revision := t.PendingRefs()
 	all := map[string]*treev1.PendingRef{}

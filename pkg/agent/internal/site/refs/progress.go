@@ -20,8 +20,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Want makes a ref pending for a new record. An earlier failure stays listed until the next attempt. If the tag
-// was left as it is for an earlier record, that is decided again for this one.
+// Want makes a ref pending for a new record with the given revision. An earlier failure stays in its report
+// until the next attempt.
 func (t *Table) Want(ref catalog.Ref, revision uint64) {
 	t.apply(ref, toPending, func(p *treev1.PendingRef) {
 		if (isLeftAsIs(p.State) || causes.IsPullRule(p.Trouble)) && p.Revision < revision {
@@ -36,13 +36,14 @@ func (t *Table) Want(ref catalog.Ref, revision uint64) {
 	})
 }
 
-// WantAgain makes a ref pending because the registry does not show its record, although that is not new.
+// WantAgain makes a ref pending for a record that is not new, because the registry does not match that record.
 func (t *Table) WantAgain(ref catalog.Ref, revision uint64) {
 	t.apply(ref, toPending, func(p *treev1.PendingRef) { p.Revision = max(p.Revision, revision) })
 }
 
-// Begin moves a ref whose tag shows a digest to Delivering. The reason of the last failure stays until the
-// attempt ends. The reason why the tag was left as it is goes.
+// Begin moves a ref to Delivering when an attempt starts. observed is the digest that its tag points to. The
+// reason of the last failure stays in the report until the attempt ends. Any other reason, such as why the tag
+// was left as it is, is cleared.
 func (t *Table) Begin(ref catalog.Ref, revision uint64, observed string) {
 	if p := t.Pending(ref); p.GetState() != Failed && causes.IsPullRule(p.GetTrouble()) && p.GetRevision() == revision {
 		return // it only asks again
@@ -59,7 +60,8 @@ func (t *Table) Begin(ref catalog.Ref, revision uint64, observed string) {
 	})
 }
 
-// BeginAhead is Begin for content that is delivered before its tag may move, for a reason.
+// BeginAhead is like Begin, for a delivery that only fetches the content ahead of the tag. reason explains why
+// the tag may not move yet.
 func (t *Table) BeginAhead(ref catalog.Ref, revision uint64, observed string, reason *sentence.Sentence) {
 	t.apply(ref, toDelivering, func(p *treev1.PendingRef) {
 		p.Revision = revision
@@ -79,10 +81,10 @@ func (t *Table) SetBytesLeft(ref catalog.Ref, n int64) {
 	t.apply(ref, keepState, func(p *treev1.PendingRef) { p.BytesLeft = n })
 }
 
-// NoteStored notes that the registry has stored a new image whole.
+// NoteStored notes that the registry has just stored a complete new image.
 func (t *Table) NoteStored() { t.imageStoredAt.Store(new(t.deps.Env.Now())) }
 
-// HasStoredSince reports whether the registry has stored a new image whole after a time.
+// HasStoredSince reports whether the registry has stored a complete new image after the given time.
 func (t *Table) HasStoredSince(since time.Time) bool {
 	at := t.imageStoredAt.Load()
 	return at != nil && at.After(since)
@@ -97,15 +99,21 @@ func (t *Table) ClearRefused(ref catalog.Ref) {
 
 // Failure describes an attempt that failed.
 type Failure struct {
-	Err         error
-	Cause       *treev1.Trouble
-	Attempts    int // in a row
+	// Err is the error of the attempt.
+	Err error
+	// Cause explains the error to an operator.
+	Cause *treev1.Trouble
+	// Attempts is the number of consecutive failed attempts.
+	Attempts int
+	// NextAttempt is when the ref is tried again.
 	NextAttempt time.Time
-	For         queue.Event // Registry or Space; else the failure is the ref's own
+	// For is queue.Registry or queue.Space if the ref waits for that event. It is 0 if the failure concerns
+	// only this ref.
+	For queue.Event
 }
 
-// Fail moves a pending ref to Failed, and notes the failure for its unpublished push. If only a referrer is
-// missing, the image is as it should be.
+// Fail moves a pending ref to Failed. If the ref has an unpublished change, the failure is added to that
+// report, too.
 func (t *Table) Fail(ref catalog.Ref, failure Failure) {
 	describe := func(p *treev1.PendingRef) {
 		p.Reason = wording.Error(failure.Err)
@@ -127,7 +135,7 @@ func (t *Table) Fail(ref catalog.Ref, failure Failure) {
 	t.edit(ref, func(e *entry) { e.lacksDiskRoom = noRoom })
 }
 
-// SetFix replaces the advice of a ref that is pending for a cause.
+// SetFix replaces the suggested fix in the report of a ref, if the ref is pending with the given cause.
 func (t *Table) SetFix(ref catalog.Ref, cause string, fix *sentence.Sentence) {
 	t.apply(ref, keepState, func(p *treev1.PendingRef) {
 		if causes.Exact(p.GetTrouble()) == cause {
@@ -137,15 +145,19 @@ func (t *Table) SetFix(ref catalog.Ref, cause string, fix *sentence.Sentence) {
 	})
 }
 
-// Difference describes a tag that is left as it is, although its record differs.
+// Difference describes a tag that is left as it is on purpose, although it differs from its record.
 type Difference struct {
-	State  string // Held, Drifted or Accepted
-	Digest string // the digest of the tag; empty: it does not exist
+	// State is Held, Drifted or Accepted.
+	State string
+	// Digest is the digest that the tag points to. It is empty if the tag does not exist.
+	Digest string
+	// Reason and Cause explain the difference to an operator.
 	Reason string
 	Cause  *treev1.Trouble
 }
 
-// Leave moves a ref to the state of a difference from a revision.
+// Leave notes that the tag of a ref is left as it is, although it differs from the record with the given
+// revision. It moves the ref to diff.State.
 func (t *Table) Leave(ref catalog.Ref, revision uint64, diff Difference) {
 	t.apply(ref, transition{from: isAny, to: diff.State}, func(p *treev1.PendingRef) {
 		p.Revision = revision
@@ -160,15 +172,20 @@ func (t *Table) Leave(ref catalog.Ref, revision uint64, diff Difference) {
 	})
 }
 
-// Done notes that the tag shows what a revision asks for. Mostly the ref is then synced. But it stays pending
-// while content for a later wave is missing, and while the registry does not serve the image. It is Held while the
-// group waits for the newest release, and Accepted while foreign layers are missing.
+// Done notes that the tag of a ref matches the record with the given revision. Usually the ref is then synced.
+// There are four exceptions:
+//
+//   - It stays pending while content for a later wave is missing.
+//   - It stays pending while the registry does not serve the image.
+//   - It becomes Held while the group waits for the newest release.
+//   - It becomes Accepted while foreign layers are missing.
 func (t *Table) Done(ref catalog.Ref, revision uint64) {
 	record, wanted := t.deps.Desired.Record(ref)
 	isStaged := len(record.GetReleases()) > 0 && !catalog.Optional(record) && t.deps.Desired.Keeps(ref)
 	if isStaged && !t.HasAhead(record) {
 		return
 	}
+
 	digest := catalog.TagDigest(wanted)
 	isCurrent := record.GetRevision() == revision
 	if digest != "" && t.Unserved(ref) == digest {
@@ -178,10 +195,12 @@ func (t *Table) Done(ref catalog.Ref, revision uint64) {
 		})
 		return
 	}
+
 	if reason := desired.HeldReason(record, wanted); isStaged && isCurrent && reason != nil {
 		t.Leave(ref, revision, Difference{State: Held, Digest: digest, Reason: reason.GetText(), Cause: causes.Held(record)})
 		return
 	}
+
 	t.Dismiss(ref, revision)
 	if l := t.get(ref).missingLayers; l != nil && l.digest == digest && isCurrent {
 		t.Leave(ref, revision, l.difference())
@@ -189,22 +208,24 @@ func (t *Table) Done(ref catalog.Ref, revision uint64) {
 	}
 }
 
-// Dismiss makes a ref synced because this site has nothing to do for a revision. The ref stays pending if a
-// later revision is wanted.
+// Dismiss makes a ref synced, because this site has nothing to do for the given revision. The ref stays
+// pending if it is pending for a later revision.
 func (t *Table) Dismiss(ref catalog.Ref, revision uint64) {
 	t.edit(ref, func(e *entry) {
 		if e.pending.GetRevision() <= revision {
 			e.pending = nil
 			return
 		}
-		// After a restore of headquarters, the current record can have a lower revision than the one that was wanted.
+
+		// After a restore of headquarters, the current record can have a lower revision than the pending one.
 		if record, _ := t.deps.Desired.Record(ref); record != nil && record.GetRevision() == revision {
 			e.pending = nil
 		}
 	})
 }
 
-// DropWithoutRecord makes a ref synced if it has no record. An attempt may have made it pending again just after Retain.
+// DropWithoutRecord makes a ref synced if it has no record. Retain does that, too, but a running attempt may
+// have made the ref pending again just afterwards.
 func (t *Table) DropWithoutRecord(ref catalog.Ref) {
 	t.edit(ref, func(e *entry) {
 		if record, _ := t.deps.Desired.Record(ref); record == nil {
@@ -213,7 +234,8 @@ func (t *Table) DropWithoutRecord(ref catalog.Ref) {
 	})
 }
 
-// Retain ends the deliveries and forgets the progress of the refs that are not in a catalog, after that was replaced.
+// Retain ends the deliveries and forgets the progress of all refs that have no record in snap. Call it after
+// the catalog was replaced.
 func (t *Table) Retain(snap *catalog.Snapshot) {
 	t.editAll(func(ref catalog.Ref, e *entry) {
 		if _, ok := snap.Get(ref); !ok {
@@ -227,17 +249,22 @@ func (t *Table) Retain(snap *catalog.Snapshot) {
 	})
 }
 
-// SetReached notes that every record up to a revision is either delivered or pending, among those that the group
-// has received. received is nil if the group has received all that it subscribes to.
+// SetReached notes that each record up to the given revision is delivered, pending or deferred. received is
+// the part of the group's subscription whose records it has received so far. It is nil if the group has
+// received all of them.
 func (t *Table) SetReached(revision uint64, received *catalogv1.Scope) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	t.demoteEarlierBuilds()
 	t.stopExpectingOlder()
+
+	// The reported revision must stay below the first deferred record.
 	deferredReport := t.deferred.report(revision)
 	if deferredReport != nil {
 		revision = min(revision, t.deferred.beforeFirst)
 	}
+
 	if revision != t.reached || received != t.received || !proto.Equal(deferredReport, t.deferredReport) {
 		t.reached = revision
 		t.received = received
@@ -253,8 +280,10 @@ func (t *Table) Reached() uint64 {
 	return t.reached
 }
 
-// Pending returns the report of a ref, or nil if it is synced. The result never changes.
+// Pending returns the report of a pending ref, or nil if the ref is synced. The table never modifies a report
+// that it has returned, and the caller must not modify it either.
 func (t *Table) Pending(ref catalog.Ref) *treev1.PendingRef { return t.get(ref).pending }
 
-// LinkProbe returns the ref whose attempt only tests whether a budget still stops the link, or the zero ref.
+// LinkProbe returns the ref whose attempt only tests whether a budget still stops the link. It returns the
+// zero ref if there is none.
 func (t *Table) LinkProbe() catalog.Ref { return t.deps.Queue.LinkProbe().Ref() }
