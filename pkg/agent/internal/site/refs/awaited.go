@@ -21,7 +21,9 @@ func (t *Table) NotePull(ref catalog.Ref) (rankRose bool) {
 			isNewlyAwaited = e.pending != nil && !e.isAwaited()
 			e.lastPullAt = time.Now()
 		})
-		if isNewlyAwaited { // only then, so that no client can shorten the wait after a failure
+
+		// Only the first pull queues the ref. Otherwise a client could shorten the backoff after a failure.
+		if isNewlyAwaited {
 			t.deps.Queue.Add(queue.KeyOf(ref))
 			rankRose = true
 		}

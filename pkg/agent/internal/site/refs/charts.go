@@ -64,7 +64,7 @@ func (t *Table) CheckImages(chart *catalogv1.Record) error {
 	pending := t.pending.all.Copy()
 	isReadingCatalog := t.expectsOlder || t.reached < chart.GetRevision()
 	t.mu.Unlock()
-	if isReadingCatalog { // its images may not be pending yet
+	if isReadingCatalog { // the chart's images may not be pending yet
 		return &Wait{For: queue.OlderTags, After: time.Second}
 	}
 
@@ -72,7 +72,7 @@ func (t *Table) CheckImages(chart *catalogv1.Record) error {
 	// scan starts at the project's prefix. The prefix includes its slash, and is empty if the repository is in
 	// no project.
 	var image *treev1.PendingRef
-	project := ref.Repository[:strings.Index(ref.Repository, "/")+1] // with its slash; empty if there is none
+	project := ref.Repository[:strings.Index(ref.Repository, "/")+1]
 	scanned := 0
 	pending.Ascend(&treev1.PendingRef{Repository: project}, func(p *treev1.PendingRef) bool {
 		rest, inProject := strings.CutPrefix(p.GetRepository(), project)
@@ -108,7 +108,8 @@ func (t *Table) blocksChart(p *treev1.PendingRef, chart *catalogv1.Record) bool 
 	_, image := t.deps.Desired.Record(ref)
 	// A new signature publishes an image again, which changes the time of its publication. So the times of the
 	// pushes are compared, too.
-	cameBefore := isShortlyBefore(image.GetPublishedAt(), chart.GetPublishedAt()) || isShortlyBefore(image.GetPushedAt(), chart.GetPushedAt())
+	cameBefore := isShortlyBefore(image.GetPublishedAt(), chart.GetPublishedAt()) ||
+		isShortlyBefore(image.GetPushedAt(), chart.GetPushedAt())
 	if !cameBefore || image.GetDeleted() || t.deps.Queue.WaitsFor(queue.KeyOf(ref), queue.Link) {
 		return false
 	}
@@ -137,6 +138,8 @@ func (t *Table) addWaitingChart(image, chart catalog.Ref) {
 		t.waitingCharts[image] = map[catalog.Ref]bool{}
 	}
 	t.waitingCharts[image][chart] = true
+
+	// The image may have arrived since the caller examined it.
 	t.wakeCharts(image)
 }
 

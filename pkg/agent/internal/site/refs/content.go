@@ -41,12 +41,17 @@ func (t *Table) ConfirmAhead(record *catalogv1.Record, repairNumber uint64) {
 
 // ForgetAhead forgets for all refs that their content is complete. Call it if the registry may have lost any
 // content.
-func (t *Table) ForgetAhead() { t.editAll(func(_ catalog.Ref, e *entry) { e.aheadRevision = 0 }) }
+func (t *Table) ForgetAhead() {
+	t.editAll(func(_ catalog.Ref, e *entry) { e.aheadRevision = 0 })
+}
 
 // HasAhead reports whether this site has all content of a record that it must fetch ahead of the tag. It
 // returns true if there is no such content: the record has no releases and is not a pin, or it has expired.
 func (t *Table) HasAhead(record *catalogv1.Record) bool {
-	return !desired.HoldsContent(record) || catalog.Optional(record) || t.get(catalog.RefOf(record)).aheadRevision == record.GetRevision()
+	if !desired.HoldsContent(record) || catalog.Optional(record) {
+		return true
+	}
+	return t.get(catalog.RefOf(record)).aheadRevision == record.GetRevision()
 }
 
 // repairKeyPrefix starts the store's keys for the refs that need a repair. Repairs are stored because after a
@@ -87,7 +92,9 @@ func (t *Table) NoteLoss(ref catalog.Ref, condition *treev1.Trouble) error {
 func (t *Table) storeRepair(ref catalog.Ref) error {
 	t.repairMu.Lock()
 	defer t.repairMu.Unlock()
-	if err := t.deps.Store.PutValue(repairKeyPrefix+ref.String(), []byte(t.deps.Env.Now().UTC().Format(time.RFC3339))); err != nil {
+
+	now := t.deps.Env.Now().UTC().Format(time.RFC3339)
+	if err := t.deps.Store.PutValue(repairKeyPrefix+ref.String(), []byte(now)); err != nil {
 		return err
 	}
 	t.openRepair(ref)
@@ -146,13 +153,13 @@ type missingLayers struct {
 
 // difference returns the Difference with which the image is reported.
 func (l *missingLayers) difference() Difference {
+	summary := sentence.New("without-foreign-layers", "it is shown without its foreign layers, since %s",
+		sentence.Quote(l.err.Error()))
 	return Difference{
 		State:  Accepted,
 		Digest: l.digest,
 		Reason: "shown without its foreign layers: " + l.err.Error(),
-		Cause: causes.New(cause.Older,
-			sentence.New("without-foreign-layers", "it is shown without its foreign layers, since %s", sentence.Quote(l.err.Error())),
-			causes.Upgrade(l.err.Site)),
+		Cause:  causes.New(cause.Older, summary, causes.Upgrade(l.err.Site)),
 	}
 }
 
@@ -162,7 +169,7 @@ func (t *Table) SetMissingLayers(ref catalog.Ref, digest string, reason *transfe
 	t.edit(ref, func(e *entry) {
 		e.missingLayers = nil
 		if reason != nil {
-			e.missingLayers = &missingLayers{digest, reason, time.Now()}
+			e.missingLayers = &missingLayers{digest: digest, err: reason, since: time.Now()}
 		}
 	})
 }

@@ -116,7 +116,13 @@ func (t *Table) HasDeferred() bool {
 func (t *Table) Coverage() *treev1.SiteHealth {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return &treev1.SiteHealth{Revision: t.reached, Deferred: t.deferredReport, Received: t.received, EpochChecksum: t.epochChecksum}
+
+	return &treev1.SiteHealth{
+		Revision:      t.reached,
+		Deferred:      t.deferredReport,
+		Received:      t.received,
+		EpochChecksum: t.epochChecksum,
+	}
 }
 
 // NoteEpoch notes the epoch of the catalog to which the revision of the last SetReached belongs.

@@ -65,9 +65,11 @@ func (t *Table) demoteIfOvertaken(ref catalog.Ref, delivery *activeDelivery) {
 
 		var behindOlder, hasNewer bool
 		for otherRef, other := range t.competitors(ref, delivery) {
-			if catalog.CompareAge(other.record, delivery.record) < 0 {
+			isNewer := catalog.CompareAge(other.record, delivery.record) < 0
+			isDemoted := t.entries[otherRef].demotedRevision != 0
+			if isNewer {
 				hasNewer = true
-			} else if t.entries[otherRef].demotedRevision == 0 && other.bytesLeft.Load() <= delivery.bytesLeft.Load() {
+			} else if !isDemoted && other.bytesLeft.Load() <= delivery.bytesLeft.Load() {
 				behindOlder = true
 			}
 		}
@@ -83,7 +85,7 @@ func (t *Table) demoteIfOvertaken(ref catalog.Ref, delivery *activeDelivery) {
 func (t *Table) earlierBuilds(moved *position) (builds []catalog.Ref) {
 	movedEntry := t.entries[moved.ref()]
 	if movedEntry == nil || movedEntry.position != moved {
-		return nil
+		return nil // the tag has left the order, or has moved again
 	}
 
 	_, movedRecord := t.deps.Desired.Record(moved.ref())
@@ -98,9 +100,12 @@ func (t *Table) earlierBuilds(moved *position) (builds []catalog.Ref) {
 
 		_, wanted := t.deps.Desired.Record(older.ref())
 		image := catalog.TagDigest(wanted)
-		stillNeeded := image == catalog.TagDigest(movedRecord) || movedEntry.delivery != nil && movedEntry.delivery.image == image
+		isBeingDelivered := movedEntry.delivery != nil && movedEntry.delivery.image == image
+		stillNeeded := image == catalog.TagDigest(movedRecord) || isBeingDelivered
 		hasMoved := len(wanted.GetHistory()) > 0
-		// A record names only its last images. If a backlog reaches beyond them, its older tags count as builds, too.
+
+		// The history of a record lists only its last images. If the backlog goes further back, its older tags are
+		// assumed to be builds, too.
 		isAssumedBuild := pastHistory && !t.isFresh(wanted, t.entries[older.ref()].pending.GetSince().AsTime())
 		isBuild := isAssumedBuild || slices.Contains(history, image)
 		if !isBuild || stillNeeded || hasMoved {

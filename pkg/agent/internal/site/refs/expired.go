@@ -33,7 +33,8 @@ func (t *Table) MarkExpiredGone(wanted *catalogv1.Record, since time.Time) error
 // image, or to a newer release.
 func (t *Table) HasSameOrNewer(wanted *catalogv1.Record) bool {
 	for other := range t.deps.Desired.Catalog().Releases(wanted.GetRepository()) {
-		if catalog.CompareAge(other, wanted) < 0 || desired.HasContent(other, catalog.TagDigest(wanted)) {
+		isNewer := catalog.CompareAge(other, wanted) < 0
+		if isNewer || desired.HasContent(other, catalog.TagDigest(wanted)) {
 			if st, _ := t.Stored(catalog.RefOf(other)); st.TagMayExist() {
 				return true
 			}
@@ -45,7 +46,8 @@ func (t *Table) HasSameOrNewer(wanted *catalogv1.Record) bool {
 // ForgetPruned removes the stored states of tags that are gone, and whose tombstones were pruned.
 func (t *Table) ForgetPruned(snap *catalog.Snapshot) error {
 	isPruned := func(st store.RefState) bool {
-		return !Stored{RefState: st}.TagMayExist() && st.BaseRevision > 0 && st.BaseRevision <= snap.Pruned()
+		tagMayExist := Stored{RefState: st}.TagMayExist()
+		return !tagMayExist && st.BaseRevision > 0 && st.BaseRevision <= snap.Pruned()
 	}
 
 	var ids []string

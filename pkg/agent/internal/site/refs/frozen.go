@@ -91,7 +91,7 @@ func (t *Table) FrozenImage(record *catalogv1.Record, st Stored) (FrozenImage, e
 	ref := catalog.RefOf(record)
 	snap := view.Catalog()
 	freeze := catalog.FirstFreeze(snap.Freezes(now), record, now)
-	if frozen := record != nil && freeze != nil; !frozen {
+	if record == nil || freeze == nil {
 		return FrozenImage{}, nil
 	}
 	if st.IsOld() || view.Shadows(ref.Repository) {
@@ -170,7 +170,7 @@ func (t *Table) DescribeFrozenImage(snap *catalog.Snapshot, record *catalogv1.Re
 	// Prefer a record that lists the image with its referrers. Search the newest first, since it may have more
 	// of them.
 	records := append(snap.FormerRecords(catalog.RefOf(record)), record)
-	slices.Reverse(records) // a later record may have more referrers
+	slices.Reverse(records)
 	for _, from := range records {
 		if referrers, listed := referrersIn(from, digest); listed {
 			wanted.Referrers = referrers
@@ -180,7 +180,8 @@ func (t *Table) DescribeFrozenImage(snap *catalog.Snapshot, record *catalogv1.Re
 
 	// Otherwise, use a record that has at least the digest.
 	for _, from := range records {
-		if own := view.Project(from); own.GetTarget().GetDigest() == digest || slices.Contains(own.GetHistory(), digest) {
+		projected := view.Project(from)
+		if projected.GetTarget().GetDigest() == digest || slices.Contains(projected.GetHistory(), digest) {
 			return FrozenImage{Wanted: wanted, From: from, ReferrersUnknown: true}, nil
 		}
 	}

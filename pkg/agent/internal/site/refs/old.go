@@ -37,21 +37,24 @@ func (t *Table) MarkOld(repo string, tags map[string]bool, lostAt time.Time) err
 
 	var present []string
 	for tag := range tags {
-		if _, fallback := registry.IsFallbackTag(tag); !fallback && !registry.IsHoldTag(tag) {
+		_, isFallback := registry.IsFallbackTag(tag)
+		if !isFallback && !registry.IsHoldTag(tag) {
 			present = append(present, repo+":"+tag)
 		}
 	}
-	slices.Sort(present) // as the store has them
+	slices.Sort(present) // in the order of the store's keys
 
 	err := t.updateStored(present, func(ref catalog.Ref, st Stored) (store.RefState, bool) {
 		record, inCatalog := snap.Get(ref)
 		isRestored := recovery.HistoryOf(snap).IsRestored(record, catalog.TagDigest(record))
 		switch {
-		case st.Known && !isStale(st), st.BaseRevision > 0: // if it is stale, the catalog's record is delivered again
+		case st.Known && !isStale(st), st.BaseRevision > 0:
+		// Keep the state. If it is stale and came from a record, that record is delivered again.
 		case !inCatalog, isRestored && lostAt.IsZero():
 			return store.RefState{Existing: true, At: now}, true
 		case !st.Known && !lostAt.IsZero():
-			return store.RefState{At: lostAt}, true // no push, until the tag shows what the catalog says
+			// With this stale state, the tag does not count as a push until it matches its record.
+			return store.RefState{At: lostAt}, true
 		}
 		return st.RefState, false
 	})
@@ -64,7 +67,8 @@ func (t *Table) MarkOld(repo string, tags map[string]bool, lostAt time.Time) err
 	var gone []string
 	err = t.EachOf(repo, func(tag string, st Stored) bool {
 		record, ok := snap.Get(catalog.Ref{Repository: repo, Tag: tag})
-		if !tags[tag] && isStale(st) && (!ok || catalog.Tombstone(record)) {
+		hasLiveRecord := ok && !catalog.Tombstone(record)
+		if !tags[tag] && isStale(st) && !hasLiveRecord {
 			gone = append(gone, repo+":"+tag)
 		}
 		return true
@@ -86,7 +90,8 @@ func (t *Table) MarkOld(repo string, tags map[string]bool, lostAt time.Time) err
 // that a push was noted meanwhile.
 func (t *Table) SetOldDigest(ref catalog.Ref, expected Stored, observed string, since time.Time) error {
 	return t.updateStored([]string{ref.String()}, func(_ catalog.Ref, st Stored) (store.RefState, bool) {
-		return store.RefState{Base: observed, At: since}, st.At.Equal(expected.At) && st.Existing == expected.Existing && st.Base == expected.Base
+		isUnchanged := st.At.Equal(expected.At) && st.Existing == expected.Existing && st.Base == expected.Base
+		return store.RefState{Base: observed, At: since}, isUnchanged
 	})
 }
 
@@ -98,9 +103,13 @@ func (t *Table) PushOverOld(ref catalog.Ref, digest string, hasBaseline bool) er
 		if !st.Known {
 			return !hasBaseline
 		}
-		return st.IsOld() && (st.Existing || digest == "" || digest == st.Base)
+		// A push that differs from the known old digest is recognized without a change of the state.
+		mayBeOldImage := st.Existing || digest == "" || digest == st.Base
+		return st.IsOld() && mayBeOldImage
 	}
-	if st, err := t.Stored(ref); err != nil || !countsAsOld(st) { // most pushes need no write
+
+	// Most pushes need no write, so check before starting a transaction.
+	if st, err := t.Stored(ref); err != nil || !countsAsOld(st) {
 		return err
 	}
 	return t.updateStored([]string{ref.String()}, func(_ catalog.Ref, st Stored) (store.RefState, bool) {

@@ -42,7 +42,8 @@ func newOrder() sorted.Set[*position] {
 		if c := strings.Compare(a.repository, b.repository); c != 0 {
 			return c < 0
 		}
-		if a.Tag == "" || b.Tag == "" { // the search for the first of a repository
+		// A position without a tag is the search key of firstFrom. It sorts before all releases of its repository.
+		if a.Tag == "" || b.Tag == "" {
 			return b.Tag != ""
 		}
 		return a.Compare(b.Age) > 0
@@ -72,6 +73,7 @@ func (t *Table) updateOrder(ref catalog.Ref, e *entry) {
 	if e.demotedRevision != pending.GetRevision() {
 		e.demotedRevision = 0
 	}
+
 	overtakable := e.skipped || e.demotedRevision != 0 || pending.GetAhead() || isLeftAsIs(pending.GetState())
 	switch {
 	case pending == nil || overtakable || !catalog.IsRelease(ref.Tag):
@@ -79,7 +81,7 @@ func (t *Table) updateOrder(ref catalog.Ref, e *entry) {
 	case oldPosition == nil || oldPosition.Revision < pending.GetRevision():
 		e.position = nil
 		if _, wanted := t.deps.Desired.Record(ref); wanted != nil && !wanted.GetDeleted() {
-			e.position = &position{ref.Repository, catalog.AgeOf(wanted)}
+			e.position = &position{repository: ref.Repository, Age: catalog.AgeOf(wanted)}
 			if len(wanted.GetHistory()) > 0 {
 				t.movedTags = append(t.movedTags, e.position)
 			}
@@ -96,14 +98,15 @@ func (t *Table) updateOrder(ref catalog.Ref, e *entry) {
 		t.order.Set(e.position)
 	}
 	if oldPosition != nil {
-		t.wakeFirst(ref.Repository)
+		t.wakeFirst(ref.Repository) // another release may be the first now
 	}
 }
 
 // wakeFirst queues the oldest release of a repository in the order, if it is waiting for older tags. The
 // caller must hold t.mu.
 func (t *Table) wakeFirst(repo string) {
-	if first := t.firstFrom(repo); first != nil && first.repository == repo && !t.expectsOlder {
+	first := t.firstFrom(repo)
+	if first != nil && first.repository == repo && !t.expectsOlder {
 		t.deps.Queue.WakeKey(queue.OlderTags, queue.KeyOf(first.ref()))
 	}
 }
@@ -120,7 +123,7 @@ func (t *Table) CheckOrder(ref catalog.Ref, wasDelivered bool) error {
 			return
 		}
 		if e.isAwaited() {
-			return // only embedded registries have such images, and they have no retention rules
+			return // clients wait for images only at embedded registries, which have no retention rules
 		}
 
 		first := t.firstFrom(ref.Repository)
@@ -150,8 +153,11 @@ func (t *Table) CheckOrder(ref catalog.Ref, wasDelivered bool) error {
 // following the catalog. All other records belong to the backlog. since is when the record became pending.
 func (t *Table) isFresh(wanted *catalogv1.Record, since time.Time) bool {
 	published := wanted.GetPublishedAt().AsTime()
-	return !published.Before(t.openedAt) && since.Sub(published) < freshArrival &&
-		(wanted.GetPublishedBy() == "sweep" || published.Sub(catalog.OrderedAt(wanted)) < freshAge)
+	arrivedPromptly := !published.Before(t.openedAt) && since.Sub(published) < freshArrival
+	if !arrivedPromptly {
+		return false
+	}
+	return wanted.GetPublishedBy() == "sweep" || published.Sub(catalog.OrderedAt(wanted)) < freshAge
 }
 
 // ExpectOlder makes all tags in the order wait until the next call of SetReached. Call it before reading
@@ -179,7 +185,11 @@ func (t *Table) stopExpectingOlder() {
 // RejoinOrder puts the failed refs back into the order. Call it before all of them are tried again. Otherwise,
 // after an outage during a backlog, the remaining tags would be put in any order.
 func (t *Table) RejoinOrder() {
-	t.editAll(func(_ catalog.Ref, e *entry) { e.skipped = e.skipped && e.pending.GetState() != Failed })
+	t.editAll(func(_ catalog.Ref, e *entry) {
+		if e.pending.GetState() == Failed {
+			e.skipped = false
+		}
+	})
 }
 
 // AwaitsOlder reports whether the order has a release of the same repository that is older than a record.

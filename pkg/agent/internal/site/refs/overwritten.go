@@ -84,7 +84,14 @@ func (t *Table) noteDelivered(wanted *catalogv1.Record, previous Stored) {
 		if !previous.IsOwn(catalog.TagDigest(wanted)) {
 			e.ownPuts = nil
 		}
-		if p := e.clientPush; p != nil && (p.Digest == previous.Base || p.IsIn(wanted)) {
+
+		// Forget a client's push once the catalog has had it. The history of a record is short, so later the push would
+		// look unpublished.
+		push := e.clientPush
+		if push == nil {
+			return
+		}
+		if push.Digest == previous.Base || push.IsIn(wanted) {
 			e.clientPush = nil
 		}
 	})
@@ -100,10 +107,13 @@ func (p Push) IsIn(rec *catalogv1.Record) bool {
 func (t *Table) PushDuringDelivery(ref catalog.Ref, st Stored) Push {
 	// LastPush must be called first, because it also corrects the time of entry.clientPush.
 	last := t.LastPush(ref)
-	if e := t.get(ref); e.ownPuts != nil && e.clientPush != nil && e.ownPuts.mayHaveOverwritten(e.clientPush.Push) {
+	e := t.get(ref)
+	if e.ownPuts != nil && e.clientPush != nil && e.ownPuts.mayHaveOverwritten(e.clientPush.Push) {
 		return e.clientPush.Push
 	}
-	if last.At.After(st.At) { // this needs no series, so it also works after a restart
+
+	// This check needs no series of puts, so it also works after a restart.
+	if last.At.After(st.At) {
 		return last
 	}
 	return Push{}

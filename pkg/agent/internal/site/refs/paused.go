@@ -21,7 +21,15 @@ func (r *activeDelivery) isPaused() bool { return r != nil && r.paused.Load() }
 // permit.
 func (r *activeDelivery) pausesFor(err error) bool {
 	_, isLinkStopped := transfer.StopOf(err)
-	return !r.ahead && r.hasAdvanced.Load() && (isLinkStopped || r.bytesLeftAtPause > 0 && WaitsFor(err, queue.Permit))
+	if r.ahead || !r.hasAdvanced.Load() {
+		return false
+	}
+	if isLinkStopped {
+		return true
+	}
+
+	wasPaused := r.bytesLeftAtPause > 0
+	return wasPaused && WaitsFor(err, queue.Permit)
 }
 
 // inherit copies the progress of the previous delivery of the ref, if that is paused and fetches the same
@@ -59,14 +67,16 @@ func (r *activeDelivery) setBytesLeft(n int64) {
 // newer image is wanted in its place. Otherwise it returns nil. In particular, a delivery whose image is still
 // wanted continues with the usual attempt for the ref.
 func (t *Table) RecordToResume(ref catalog.Ref) *catalogv1.Record {
-	view, delivery := t.deps.Desired, t.get(ref).delivery
+	view := t.deps.Desired
+	delivery := t.get(ref).delivery
 	if !delivery.isPaused() {
 		return nil
 	}
 
 	record, wanted := view.Record(ref)
 	stillWanted := catalog.TagDigest(wanted) == delivery.image && view.Keeps(ref)
-	if freeze, _ := view.Frozen(record); stillWanted || freeze != nil || view.Shadows(ref.Repository) {
+	freeze, _ := view.Frozen(record)
+	if stillWanted || freeze != nil || view.Shadows(ref.Repository) {
 		return nil
 	}
 	return delivery.wanted

@@ -28,8 +28,11 @@ func refOf(p *treev1.PendingRef) catalog.Ref {
 
 func newPendingRefs() pendingRefs {
 	byName := func(x, y *treev1.PendingRef) bool { return refOf(x).Compare(refOf(y)) < 0 }
-	return pendingRefs{sorted.New(byName),
-		map[catalog.Ref]*treev1.PendingRef{}, map[string]int{}}
+	return pendingRefs{
+		all:     sorted.New(byName),
+		changed: map[catalog.Ref]*treev1.PendingRef{},
+		counts:  map[string]int{},
+	}
 }
 
 // countedState returns the state under which the metrics count a ref. A ref that the registry has refused
@@ -61,13 +64,16 @@ func (s *pendingRefs) replace(ref catalog.Ref, before, after *treev1.PendingRef)
 //
 // An unpublished change takes precedence over a pending delivery, unless the change only adds referrers.
 func (e *entry) reported() *treev1.PendingRef {
-	switch {
-	case e == nil:
+	if e == nil {
 		return nil
-	case e.unpublished.isReported() && (e.pending == nil || !e.unpublished.GetReferrers()):
-		return e.unpublished.PendingRef
 	}
-	return e.pending
+	if !e.unpublished.isReported() {
+		return e.pending
+	}
+	if e.pending != nil && e.unpublished.GetReferrers() {
+		return e.pending
+	}
+	return e.unpublished.PendingRef
 }
 
 // TakeChanges returns the reports of the refs that may have changed since the last call, and of the extra

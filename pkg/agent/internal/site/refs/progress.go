@@ -24,10 +24,13 @@ import (
 // until the next attempt.
 func (t *Table) Want(ref catalog.Ref, revision uint64) {
 	t.apply(ref, toPending, func(p *treev1.PendingRef) {
-		if (isLeftAsIs(p.State) || causes.IsPullRule(p.Trouble)) && p.Revision < revision {
+		// If the tag was left as it is for an earlier record, or a rule of the registry refused its pull, that is decided
+		// again for the new record.
+		isDecided := isLeftAsIs(p.State) || causes.IsPullRule(p.Trouble)
+		if isDecided && p.Revision < revision {
 			p.State = Waiting
 			p.Reason = ""
-			p.Trouble = nil // the content of the new record may not be here
+			p.Trouble = nil // this site may not have the content of the new record
 			p.Attempts = 0
 			p.NextAttempt = nil
 			p.Refused = false
@@ -45,9 +48,14 @@ func (t *Table) WantAgain(ref catalog.Ref, revision uint64) {
 // reason of the last failure stays in the report until the attempt ends. Any other reason, such as why the tag
 // was left as it is, is cleared.
 func (t *Table) Begin(ref catalog.Ref, revision uint64, observed string) {
-	if p := t.Pending(ref); p.GetState() != Failed && causes.IsPullRule(p.GetTrouble()) && p.GetRevision() == revision {
-		return // it only asks again
+	// If the ref only waits for a rule of the registry to allow pulls, the attempt just asks the registry again. Its report
+	// does not change for that.
+	pending := t.Pending(ref)
+	waitsForPullRule := pending.GetState() != Failed && causes.IsPullRule(pending.GetTrouble())
+	if waitsForPullRule && pending.GetRevision() == revision {
+		return
 	}
+
 	t.apply(ref, toDelivering, func(p *treev1.PendingRef) {
 		if p.Attempts == 0 && p.State != Delivering {
 			p.Reason = ""
@@ -82,7 +90,10 @@ func (t *Table) SetBytesLeft(ref catalog.Ref, n int64) {
 }
 
 // NoteStored notes that the registry has just stored a complete new image.
-func (t *Table) NoteStored() { t.imageStoredAt.Store(new(t.deps.Env.Now())) }
+func (t *Table) NoteStored() {
+	now := t.deps.Env.Now()
+	t.imageStoredAt.Store(&now)
+}
 
 // HasStoredSince reports whether the registry has stored a complete new image after the given time.
 func (t *Table) HasStoredSince(since time.Time) bool {
@@ -122,13 +133,18 @@ func (t *Table) Fail(ref catalog.Ref, failure Failure) {
 		p.NextAttempt = timestamppb.New(failure.NextAttempt)
 	}
 	t.edit(ref, func(e *entry) { e.unpublished = e.unpublished.with(describe) })
-	if leftOut := new(causes.LeftOutError); errors.As(failure.Err, &leftOut) {
+
+	// If only referrers were left out, the image itself is as it should be, so the ref is done.
+	var leftOut *causes.LeftOutError
+	if errors.As(failure.Err, &leftOut) {
 		t.Done(ref, leftOut.Revision)
 		t.edit(ref, func(e *entry) { e.skipped = true })
 		return
 	}
+
 	noRoom := errors.As(failure.Err, new(*causes.NoRoomError))
-	t.apply(ref, waits[cmp.Or(failure.For, queue.Recovery)], func(p *treev1.PendingRef) {
+	event := cmp.Or(failure.For, queue.Recovery)
+	t.apply(ref, waits[event], func(p *treev1.PendingRef) {
 		describe(p)
 		p.Refused = noRoom || errors.As(failure.Err, new(*registry.Error))
 	})
@@ -196,14 +212,17 @@ func (t *Table) Done(ref catalog.Ref, revision uint64) {
 		return
 	}
 
-	if reason := desired.HeldReason(record, wanted); isStaged && isCurrent && reason != nil {
-		t.Leave(ref, revision, Difference{State: Held, Digest: digest, Reason: reason.GetText(), Cause: causes.Held(record)})
+	reason := desired.HeldReason(record, wanted)
+	if isStaged && isCurrent && reason != nil {
+		held := Difference{State: Held, Digest: digest, Reason: reason.GetText(), Cause: causes.Held(record)}
+		t.Leave(ref, revision, held)
 		return
 	}
 
 	t.Dismiss(ref, revision)
-	if l := t.get(ref).missingLayers; l != nil && l.digest == digest && isCurrent {
-		t.Leave(ref, revision, l.difference())
+	missing := t.get(ref).missingLayers
+	if missing != nil && missing.digest == digest && isCurrent {
+		t.Leave(ref, revision, missing.difference())
 		t.deps.Queue.Later(queue.KeyOf(ref), LayersRetry)
 	}
 }
@@ -265,7 +284,8 @@ func (t *Table) SetReached(revision uint64, received *catalogv1.Scope) {
 		revision = min(revision, t.deferred.beforeFirst)
 	}
 
-	if revision != t.reached || received != t.received || !proto.Equal(deferredReport, t.deferredReport) {
+	hasChanged := revision != t.reached || received != t.received || !proto.Equal(deferredReport, t.deferredReport)
+	if hasChanged {
 		t.reached = revision
 		t.received = received
 		t.deferredReport = deferredReport
