@@ -11,21 +11,27 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// effort is what this site has spent on a ref lately.
+// effort records the recent work of this site for a ref. When a delivery ends, its byte counts become the
+// stored receipt.
 type effort struct {
-	digest      string           // that is being delivered
-	bytesBySite map[string]int64 // that each site sent for it, over all attempts
-	bytesSaved  int64            // bytes that deltas saved
-	relistedAt  time.Time        // when the referrers were last listed again
+	// digest is the image that is being delivered.
+	digest string
+	// bytesBySite is how many bytes each site has sent for the image, summed over all attempts.
+	bytesBySite map[string]int64
+	// bytesSaved is how many bytes deltas have saved.
+	bytesSaved int64
+	// relistedAt is the time of the last attempt that TryRelist has allowed.
+	relistedAt time.Time
 }
 
-// editEffort replaces a ref's effort by a changed copy.
+// editEffort replaces the effort of a ref by a changed copy. It drops an effort that has become empty.
 func (t *Table) editEffort(ref catalog.Ref, change func(*effort)) {
 	t.editNote(t.effortNotes, ref, func(e *entry) {
 		var next effort
 		if e.effort != nil {
 			next = *e.effort
 		}
+
 		change(&next)
 		e.effort = &next
 		if next.bytesBySite == nil && next.relistedAt.IsZero() {
@@ -34,16 +40,18 @@ func (t *Table) editEffort(ref catalog.Ref, change func(*effort)) {
 	})
 }
 
-// AddReceived adds what sites sent for the delivery of a digest, and what deltas saved. Another digest than before starts
-// a new receipt.
+// AddReceived adds to the byte counts of the delivery of a digest: the bytes that each site has sent, and the
+// bytes that deltas have saved. If the digest differs from that of the last call, the counts start at zero.
 func (t *Table) AddReceived(ref catalog.Ref, digest string, bytesBySite map[string]int64, saved int64) {
 	t.editEffort(ref, func(e *effort) {
+		// Copies of the effort share the old map, so it must not be modified.
 		sum := map[string]int64{}
 		if e.digest == digest {
 			maps.Copy(sum, e.bytesBySite)
 		} else {
 			e.bytesSaved = 0
 		}
+
 		for site, n := range bytesBySite {
 			sum[site] += n
 		}
@@ -53,17 +61,19 @@ func (t *Table) AddReceived(ref catalog.Ref, digest string, bytesBySite map[stri
 	})
 }
 
-// takeReceipt returns the receipt of a delivery that has ended, and forgets it. It returns nil if nothing was
-// delivered.
+// takeReceipt returns the receipt of the finished delivery of a digest, and resets the byte counts. It returns
+// nil if no delivery of that digest was counted.
 func (t *Table) takeReceipt(ref catalog.Ref, digest string) *store.Receipt {
 	e := t.get(ref).effort
 	if e == nil || e.digest != digest {
 		return nil
 	}
+
 	t.editEffort(ref, func(e *effort) {
 		e.digest = ""
 		e.bytesBySite = nil
 	})
+
 	receipt := &store.Receipt{Digest: digest, At: t.deps.Env.Now().UTC(), Saved: e.bytesSaved}
 	receipt.Sources = slices.DeleteFunc(SendersBySize(e.bytesBySite), func(site string) bool { return e.bytesBySite[site] == 0 })
 	for _, n := range e.bytesBySite {
@@ -72,19 +82,22 @@ func (t *Table) takeReceipt(ref catalog.Ref, digest string) *store.Receipt {
 	return receipt
 }
 
-// LastReceipt returns when this site last delivered an image, or zero. Call it before deliveries begin.
+// LastReceipt returns when this site last delivered an image, or the zero time if it never did. Call it before
+// deliveries begin.
 func (t *Table) LastReceipt() (time.Time, error) { return t.deps.Store.LastReceipt() }
 
-// SendersBySize returns the sites that sent bytes, the largest sender first.
+// SendersBySize returns the sites in sent, which maps each site to the bytes that it has sent. The largest
+// sender comes first.
 func SendersBySize(sent map[string]int64) []string {
 	return slices.SortedFunc(maps.Keys(sent), func(x, y string) int {
 		return cmp.Or(cmp.Compare(sent[y], sent[x]), cmp.Compare(x, y))
 	})
 }
 
-// receiptToKeep returns the receipt to keep for a digest. That is the later one, unless it has fewer bytes, as when
-// only a signature was added, or none: then the site had the image already, and only its record has changed.
-// Saved bytes count, since a delta can be smaller than a signature.
+// receiptToKeep chooses between the stored receipt of a tag and that of a later delivery of digest. Both may
+// be nil.
+//
+// For the same image, it keeps the receipt of the delivery that brought the image itself.
 func receiptToKeep(old, later *store.Receipt, digest string) *store.Receipt {
 	if old == nil || old.Digest != digest || later != nil && later.Bytes > 0 && later.Bytes+later.Saved >= old.Bytes+old.Saved {
 		return later
@@ -92,17 +105,18 @@ func receiptToKeep(old, later *store.Receipt, digest string) *store.Receipt {
 	return old
 }
 
-// minRelistInterval is the least time between two attempts to list the referrers of a ref again. Some registries
-// accept referrers and never list them.
+// minRelistInterval is the minimum time between two attempts to make the registry list the referrers of a ref
+// again. Some registries accept referrers but never list them.
 const minRelistInterval = 5 * time.Second
 
-// TryRelist notes an attempt to list the referrers of a ref again. If the last one was too recent, it queues the
-// ref for later instead, and returns false.
+// TryRelist reports whether the caller may now try to make the registry list the referrers of a ref again, and
+// notes the attempt. If the last attempt was too recent, it queues the ref for later, and returns false.
 func (t *Table) TryRelist(ref catalog.Ref) bool {
 	if e := t.get(ref).effort; e != nil && time.Since(e.relistedAt) < minRelistInterval {
 		t.deps.Queue.Later(queue.KeyOf(ref), minRelistInterval-time.Since(e.relistedAt))
 		return false
 	}
+
 	t.editEffort(ref, func(e *effort) { e.relistedAt = time.Now() })
 	return true
 }

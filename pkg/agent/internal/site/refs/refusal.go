@@ -14,20 +14,24 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// unservedKeyPrefix is the prefix of the store's keys for unserved refs. Without them, a restart would report those as
-// delivered until a sweep asks for them.
+// unservedKeyPrefix starts the store's keys for unserved refs. They are stored because a restart would
+// otherwise report them as delivered until a sweep checks them.
 const unservedKeyPrefix = "unserved/"
 
-// unserved notes that a tag shows its record, but that the registry was not seen to serve the image. Until the note
-// goes, Done leaves the ref pending.
+// unserved is the note that a tag matches its record, but that the registry was not seen to serve the image to
+// clients. For example, a rule of the registry may refuse pulls until the image is scanned. While a ref has
+// this note, Done leaves it pending.
 type unserved struct {
 	digest   string
 	revision uint64
-	refusal  error // nil: no worker has asked yet
+	// refusal is the error with which the registry refused the pull. It is nil if no worker has asked the
+	// registry yet.
+	refusal error
 }
 
-// SetUnserved notes that the registry does not serve the digest that a tag shows by a revision. Without a refusal, it
-// queues the ref, so that a worker finds out why.
+// SetUnserved notes that the registry does not serve an image. The tag points to digest, as the record with
+// the given revision requires. If refusal is nil, SetUnserved queues the ref, so that a worker finds out the
+// reason.
 func (t *Table) SetUnserved(ref catalog.Ref, revision uint64, digest string, refusal error) error {
 	if old := t.get(ref).unserved; old == nil || old.digest != digest || old.revision != revision {
 		if err := t.deps.Store.PutValue(unservedKeyPrefix+ref.String(), fmt.Appendf(nil, "%d %s", revision, digest)); err != nil {
@@ -41,6 +45,7 @@ func (t *Table) SetUnserved(ref catalog.Ref, revision uint64, digest string, ref
 	return nil
 }
 
+// noteUnserved sets the note in memory, and makes the ref pending. Newer tags do not wait for the ref.
 func (t *Table) noteUnserved(ref catalog.Ref, note *unserved) {
 	t.edit(ref, func(e *entry) {
 		e.unserved = note
@@ -54,7 +59,8 @@ func (t *Table) noteUnserved(ref catalog.Ref, note *unserved) {
 	})
 }
 
-// ClearUnserved notes that the registry serves what a tag shows, or that this no longer matters.
+// ClearUnserved removes the note of SetUnserved, because the registry serves the image now, or because that no
+// longer matters.
 func (t *Table) ClearUnserved(ref catalog.Ref) error {
 	if t.Unserved(ref) == "" {
 		return nil
@@ -63,7 +69,8 @@ func (t *Table) ClearUnserved(ref catalog.Ref) error {
 	return t.deps.Store.PutValue(unservedKeyPrefix+ref.String(), nil)
 }
 
-// Unserved returns the digest that a tag shows if the registry was not seen to serve it, or "".
+// Unserved returns the digest that a tag points to, if the registry was not seen to serve that image.
+// Otherwise it returns "".
 func (t *Table) Unserved(ref catalog.Ref) string {
 	if u := t.get(ref).unserved; u != nil {
 		return u.digest
@@ -71,7 +78,8 @@ func (t *Table) Unserved(ref catalog.Ref) string {
 	return ""
 }
 
-// Refusal returns why the registry does not serve the current record of a ref, or nil.
+// Refusal returns the error with which the registry refuses pulls of a ref's current record, or nil if none is
+// known.
 func (t *Table) Refusal(ref catalog.Ref) error {
 	if u := t.get(ref).unserved; u != nil {
 		if _, wanted := t.deps.Desired.Record(ref); wanted.GetRevision() == u.revision {
@@ -81,8 +89,11 @@ func (t *Table) Refusal(ref catalog.Ref) error {
 	return nil
 }
 
+// loadUnserved restores the notes that an earlier process has stored, and queues their refs with a pause
+// between each two. It ignores notes that it can't parse.
 func (t *Table) loadUnserved() error {
 	stored, err := t.deps.Store.Values(unservedKeyPrefix)
+
 	delay := queue.RefusalPause
 	for id, value := range stored {
 		note := new(unserved)
@@ -95,11 +106,14 @@ func (t *Table) loadUnserved() error {
 	return err
 }
 
-// Refuse is Fail for a pull that a rule of the registry refuses. With waits, the ref has not failed. Neither has one that
-// waits for a wave, since that rollout may bring the image that replaces the refused one.
+// Refuse is like Fail, for an image whose pull a rule of the registry refuses.
+//
+// In two cases the ref does not count as failed. With onlyWaits, it becomes Waiting. And a ref that waits for
+// a wave becomes Waiting or Held, since that rollout may bring the image that replaces the refused one.
 func (t *Table) Refuse(ref catalog.Ref, failure Failure, onlyWaits bool) {
 	record, wanted := t.deps.Desired.Record(ref)
 	waitsForWave := desired.HeldReason(record, wanted) != nil && causes.Held(record).GetCause() == cause.Wave
+
 	state := Failed
 	switch {
 	case waitsForWave && t.HasAhead(record):
@@ -107,6 +121,7 @@ func (t *Table) Refuse(ref catalog.Ref, failure Failure, onlyWaits bool) {
 	case waitsForWave || onlyWaits:
 		state = Waiting
 	}
+
 	st, err := t.Stored(ref)
 	t.apply(ref, transition{from: isPending, to: state, skipped: true}, func(p *treev1.PendingRef) {
 		if err == nil {

@@ -17,38 +17,62 @@ import (
 	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
-// activeDelivery is a delivery in progress. If it is ended, the spool keeps its pieces.
+// activeDelivery is a delivery that is running or paused. If it is ended early, the spool keeps the pieces
+// that it has fetched.
+//
+// The methods in this file decide whether a delivery continues when a newer image is wanted in its place.
+// DESIGN.md has the rules, under "What uses the link".
 type activeDelivery struct {
-	cancel           context.CancelCauseFunc
-	record           *catalogv1.Record // when it began
-	wanted           *catalogv1.Record // what it delivers
-	priority         transferv1.Priority
-	image            string // the digest that it fetches
-	ahead            bool   // the tag does not move
-	bytesLeftAtPause int64  // what was left when it last paused, or 0
+	// cancel ends the context of the delivery.
+	cancel context.CancelCauseFunc
+	// record is the ref's record in the catalog when the delivery began.
+	record *catalogv1.Record
+	// wanted is the record that is being delivered.
+	wanted *catalogv1.Record
+	// priority is the ref's priority class when the delivery began.
+	priority transferv1.Priority
+	// image is the digest of the image that is being fetched.
+	image string
+	// ahead means that the delivery only fetches content, and does not move the tag.
+	ahead bool
+	// bytesLeftAtPause is the value of bytesLeft when the delivery last paused. It is 0 if it has never
+	// paused.
+	bytesLeftAtPause int64
 
-	bytesLeft     atomic.Int64 // the bytes that it still has to fetch; 0 before its first plan
-	replaced      atomic.Bool  // it continues, although a newer image is wanted in its place
-	isFrontRunner atomic.Bool  // see updateFrontRunner
-	hasAdvanced   atomic.Bool  // some of its bytes have arrived
-	paused        atomic.Bool  // see paused.go
+	// bytesLeft is how many bytes are still to be fetched. It is 0 until the delivery has made its first plan.
+	bytesLeft atomic.Int64
+	// replaced means that the delivery continues, although a newer image is wanted in its place.
+	replaced atomic.Bool
+	// isFrontRunner means that this push has the fewest bytes left among several pushes to its repository.
+	isFrontRunner atomic.Bool
+	// hasAdvanced means that some bytes of the image have arrived.
+	hasAdvanced atomic.Bool
+	// paused means that the delivery waits for the link, without a worker. See paused.go.
+	paused atomic.Bool
 }
 
-// RunDelivery calls deliver for a record, with a context that Retain and the methods in this file can end. Then it
-// returns causes.ErrChanged. ahead means that the tag does not move.
+// RunDelivery registers a delivery of the record wanted, and calls deliver to carry it out. ahead means that
+// the delivery only fetches content, and does not move the tag.
+//
+// Retain and the methods in this file can cancel the context that deliver gets. RunDelivery then returns
+// causes.ErrChanged, as it does if the record is already outdated. Otherwise it returns the result of deliver.
 func (t *Table) RunDelivery(ctx context.Context, wanted *catalogv1.Record, ahead bool, deliver func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	ref := catalog.RefOf(wanted)
 	delivery := &activeDelivery{cancel: cancel, wanted: wanted, image: wanted.GetTarget().GetDigest(), ahead: ahead}
 	delivery.record, _ = t.deps.Desired.Catalog().Get(ref)
 	delivery.priority, _ = t.Priority(ref)
+
 	var resumes bool
 	t.edit(ref, func(e *entry) {
 		resumes = delivery.inherit(e.delivery)
 		e.delivery = delivery
 	})
-	// An earlier change has found no delivery to end.
+
+	// If the record changed before the delivery was registered, that change found no delivery to end. So check
+	// the record again. Only a resumed delivery may continue with an outdated record.
 	record, _ := t.deps.Desired.Catalog().Get(ref)
 	outdated := record.GetRevision() > wanted.GetRevision() || catalog.Optional(record) || !t.deps.Desired.Keeps(ref)
 	err := causes.ErrChanged
@@ -56,33 +80,40 @@ func (t *Table) RunDelivery(ctx context.Context, wanted *catalogv1.Record, ahead
 		delivery.replaced.Store(outdated)
 		err = deliver(ctx)
 	}
+
+	// A paused delivery stays in the table. Any other is removed.
 	t.edit(ref, func(e *entry) {
 		delivery.paused.Store(ctx.Err() == nil && delivery.pausesFor(err))
 		if e.delivery == delivery && !delivery.paused.Load() {
 			e.delivery = nil
 		}
 	})
+
 	if delivery.replaced.Load() && !delivery.paused.Load() {
 		t.deps.Queue.Add(queue.KeyOf(ref)) // its tag may have to go again
 	}
+
 	if !errors.Is(context.Cause(ctx), causes.ErrUnkept) {
 		return err
 	}
 	return causes.ErrChanged
 }
 
-// WhilePutting calls put, which Supersede and Interrupt do not end. A registry may carry out a cancelled request
-// later, after the next one for the same tag.
+// WhilePutting calls put, which writes the tag of a ref. Meanwhile, Supersede and Interrupt do not cancel the
+// ref's delivery. The reason is that a registry may still carry out a cancelled request, even after the next
+// request for the same tag.
 func (t *Table) WhilePutting(ref catalog.Ref, put func() error) error {
 	t.edit(ref, func(e *entry) { e.isPuttingTag = true })
 	defer t.edit(ref, func(e *entry) { e.isPuttingTag = false })
 	return put()
 }
 
-// IsRunning reports whether a ref is being delivered. It need not be pending: see ReviewKept.
+// IsRunning reports whether a ref has a running or paused delivery. Such a ref is not always pending: see
+// ReviewKept.
 func (t *Table) IsRunning(ref catalog.Ref) bool { return t.get(ref).delivery != nil }
 
-// CancelDelivery ends the delivery of a ref whose image must not arrive, if there is one.
+// CancelDelivery ends the delivery of a ref, if there is one, because its image must not arrive. Unlike
+// Interrupt, it does so even while the tag is being put.
 func (t *Table) CancelDelivery(ref catalog.Ref) { t.edit(ref, (*entry).cancelDelivery) }
 
 // Interrupt makes the delivery of a ref begin again, whether it is running or waits for a permit.
@@ -91,12 +122,14 @@ func (t *Table) Interrupt(ref catalog.Ref) {
 	t.deps.Queue.Add(queue.KeyOf(ref))
 }
 
+// interrupt ends the delivery of the entry, unless that is putting the tag right now.
 func (e *entry) interrupt() {
 	if !e.isPuttingTag {
 		e.cancelDelivery()
 	}
 }
 
+// cancelDelivery cancels a running delivery, or forgets a paused one.
 func (e *entry) cancelDelivery() {
 	if e.delivery.isPaused() {
 		e.delivery = nil
@@ -105,7 +138,8 @@ func (e *entry) cancelDelivery() {
 	}
 }
 
-// Supersede ends the delivery of an earlier record of a ref, if a new record must not wait for it.
+// Supersede is called when a new record of a ref arrives. It ends the delivery of an earlier record, if the
+// new record must not wait for that delivery.
 func (t *Table) Supersede(record *catalogv1.Record) {
 	ref := catalog.RefOf(record)
 	if delivery := t.get(ref).delivery; delivery != nil && delivery.record.GetRevision() != record.GetRevision() && t.supersedes(record, delivery) {
@@ -113,6 +147,7 @@ func (t *Table) Supersede(record *catalogv1.Record) {
 	}
 }
 
+// supersedes reports whether a new record of a ref must interrupt the delivery of an earlier record.
 func (t *Table) supersedes(record *catalogv1.Record, delivery *activeDelivery) bool {
 	nextImage := catalog.TagDigest(t.deps.Desired.Project(record))
 	priority, _ := t.Priority(catalog.RefOf(record))
@@ -125,27 +160,32 @@ func (t *Table) supersedes(record *catalogv1.Record, delivery *activeDelivery) b
 	}.Interrupts()
 }
 
-// ReviewMoved ends the delivery of a ref whose tag has moved, if the new image has fewer bytes left to fetch. lacks is
-// that number.
+// ReviewMoved reviews the delivery of a ref whose record has moved the tag to a new image. newBytesLeft is how
+// many bytes of the new image this site lacks. The delivery ends if it has more bytes left than that.
 func (t *Table) ReviewMoved(ref catalog.Ref, newBytesLeft int64) {
 	if delivery := t.get(ref).delivery; delivery != nil {
 		t.applySuccessor(ref, delivery, reconcile.Successor{Sooner: newBytesLeft < delivery.bytesLeft.Load()})
 	}
 }
 
-// ReviewKept ends or demotes the delivery of a ref if newer tags have taken its place. Of the images that the group no
-// longer keeps, one in each repository may continue, and gets its tag. Otherwise nothing would arrive while builds come
-// faster than the link carries them.
+// ReviewKept reviews the delivery of a ref after newer tags may have taken its place under subscribe.keep. It
+// may end or demote the delivery.
+//
+// In each repository, one image that the group no longer keeps may continue, and gets its tag. Otherwise
+// nothing would arrive while builds come faster than the link can carry them.
 func (t *Table) ReviewKept(ref catalog.Ref) {
 	view, delivery := t.deps.Desired, t.get(ref).delivery
 	if delivery == nil {
 		return
 	}
+
 	if view.Keeps(ref) {
 		t.demoteIfOvertaken(ref, delivery)
 		t.updateFrontRunner(ref, delivery)
 		return
 	}
+
+	// Only a release that newer tags have displaced may continue.
 	record, _ := view.Record(ref)
 	if record == nil || !catalog.IsRelease(ref.Tag) || !view.SelectedAt(t.deps.Group, ref) {
 		t.CancelDelivery(ref)
@@ -154,7 +194,8 @@ func (t *Table) ReviewKept(ref catalog.Ref) {
 	t.applySuccessor(ref, delivery, reconcile.Successor{Ahead: delivery.ahead, NoNewImage: t.hasDeliveredNewer(delivery.record), Sooner: t.hasFasterCompetitor(ref, delivery)})
 }
 
-// applySuccessor ends a delivery that has a successor, or lets it continue.
+// applySuccessor ends a delivery if its successor interrupts it. Otherwise it marks the delivery as replaced,
+// and lets it continue.
 func (t *Table) applySuccessor(ref catalog.Ref, delivery *activeDelivery, successor reconcile.Successor) {
 	ends := successor.Interrupts()
 	delivery.replaced.Store(!ends)
@@ -165,11 +206,12 @@ func (t *Table) applySuccessor(ref catalog.Ref, delivery *activeDelivery, succes
 	})
 }
 
-// hasFasterCompetitor reports whether another image of the repository will arrive sooner than that of a delivery, and is newer or
-// was replaced, too. Of two that lack the same, the older one has been on its way for longer.
+// hasFasterCompetitor reports whether another delivery to the same repository will finish first, and has an
+// image that is newer or was replaced, too.
 func (t *Table) hasFasterCompetitor(ref catalog.Ref, delivery *activeDelivery) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	for _, other := range t.competitors(ref, delivery) {
 		age := catalog.CompareAge(other.record, delivery.record)
 		isNewer := age < 0
@@ -184,13 +226,17 @@ func (t *Table) hasFasterCompetitor(ref catalog.Ref, delivery *activeDelivery) b
 	return false
 }
 
-// updateFrontRunner notes whether a push lacks the least among several of its repository. Of two that lack the same, the newer leads.
+// updateFrontRunner notes whether a push has the fewest bytes left among several pushes to its repository. If
+// two have the same number, the newer one wins. Earlier builds do not take part. The front runner is preferred
+// on the link: see Rank.
 func (t *Table) updateFrontRunner(ref catalog.Ref, delivery *activeDelivery) {
 	if delivery.priority != transferv1.Priority_PRIORITY_PUSH {
 		return
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	others := t.competitors(ref, delivery)
 	isFrontRunner := len(others) > 0 && t.deliveries[ref] == delivery && t.entries[ref].demotedRevision == 0
 	for otherRef, other := range others {
@@ -202,7 +248,8 @@ func (t *Table) updateFrontRunner(ref catalog.Ref, delivery *activeDelivery) {
 	delivery.isFrontRunner.Store(isFrontRunner)
 }
 
-// competitors returns the deliveries that fetch other releases for the repository of one. The caller holds Table.mu.
+// competitors returns the deliveries that compete with the given delivery: they fetch other releases of the
+// same repository, have bytes left, and will move their tags. The caller must hold t.mu.
 func (t *Table) competitors(ref catalog.Ref, delivery *activeDelivery) map[catalog.Ref]*activeDelivery {
 	found := map[catalog.Ref]*activeDelivery{}
 	for otherRef, other := range t.deliveries {
@@ -214,17 +261,20 @@ func (t *Table) competitors(ref catalog.Ref, delivery *activeDelivery) map[catal
 	return found
 }
 
-// hasDeliveredNewer reports whether this site has delivered a release of a record's repository that is newer than it.
+// hasDeliveredNewer reports whether this site has delivered a release of the same repository that is newer
+// than the given record, and has another image.
 func (t *Table) hasDeliveredNewer(than *catalogv1.Record) bool {
 	view := t.deps.Desired
 	for record := range view.Catalog().Repository(than.GetRepository()) {
 		if !catalog.IsRelease(record.GetTag()) || catalog.CompareAge(record, than) >= 0 {
 			continue
 		}
+
 		image := catalog.TagDigest(view.Project(record))
 		if image == "" || desired.HasContent(than, image) {
 			continue
 		}
+
 		if st, err := t.Stored(catalog.RefOf(record)); err == nil && st.Base == image {
 			return true
 		}
@@ -232,7 +282,7 @@ func (t *Table) hasDeliveredNewer(than *catalogv1.Record) bool {
 	return false
 }
 
-// hasDeliveredImage reports whether this site has delivered an image to some tag of a repository.
+// hasDeliveredImage reports whether this site has delivered an image under any tag of a repository.
 func (t *Table) hasDeliveredImage(repo, digest string) bool {
 	view := t.deps.Desired
 	return slices.ContainsFunc(view.Naming(view.Catalog(), repo, digest), func(record *catalogv1.Record) bool {

@@ -10,42 +10,52 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A registry says that it is full only when it gets the bytes. If all refs tried, they would evict each other from the
-// spool, and cross the link again at each attempt. So only the ref that needs the least space keeps trying. Its content
-// stays in the spool, and those that need as much wait until the registry accepts it.
+// A registry reports that it is full only when it receives the bytes of an image. If all pending refs kept
+// trying, they would evict each other from the spool, and cross the link again at each attempt. So only the
+// ref that needs the least space keeps trying, and its content stays in the spool. The refs that need at least
+// as much space wait until the registry has accepted it.
 
-// shortageTimeout is how long a refusal counts if its ref is not tried again.
+// shortageTimeout is how long a Shortage blocks other refs if its own ref is not tried again.
 const shortageTimeout = 3 * queue.BackoffMax
 
-// Shortage says that the registry had no space for the missing bytes of a ref. As an error, it is why another ref is not
-// tried.
+// Shortage records that the registry had no space for a ref. It is also an error, which explains why another
+// ref is not tried.
 type Shortage struct {
-	Ref       catalog.Ref
-	Bytes     int64
-	Err       error
+	// Ref is the ref that the registry has refused.
+	Ref catalog.Ref
+	// Bytes is how much space the missing content of the ref needs.
+	Bytes int64
+	// Err is the error of the refusal.
+	Err error
+	// refusedAt is set by NoteShortage.
 	refusedAt time.Time
 }
 
 func (s Shortage) Error() string { return s.Err.Error() }
 func (s Shortage) Unwrap() error { return s.Err }
 
-// IsFresh reports whether the registry has refused the ref only just now, so that another attempt would tell nothing new.
+// IsFresh reports whether the registry has only just refused the ref, so that another attempt would have the
+// same result.
 func (s Shortage) IsFresh() bool { return time.Since(s.refusedAt) < time.Second }
 
-// blocks reports whether a ref that lacks some bytes would be refused, too.
+// blocks reports whether the registry would also refuse another ref that needs the given number of bytes.
 func (s Shortage) blocks(ref catalog.Ref, bytes int64) bool {
 	return time.Since(s.refusedAt) < shortageTimeout && ref != s.Ref && bytes >= s.Bytes
 }
 
-// NoteShortage notes a refusal in a project, or with "" in the whole registry. It counts while its ref is refused.
+// NoteShortage notes that a project of the registry had no space for a ref. An empty project stands for the
+// whole registry. For each project, the table keeps the shortage of the ref that needs the least space. The
+// shortage ends when that ref is no longer refused.
 func (t *Table) NoteShortage(project string, shortage Shortage) {
 	t.apply(shortage.Ref, keepState, func(p *treev1.PendingRef) {
 		p.Refused = true
 		shortage.refusedAt = time.Now()
+
 		previous := t.shortages[project]
 		if previous.blocks(shortage.Ref, shortage.Bytes) {
 			return
 		}
+
 		t.shortages[project] = shortage
 		if previous.Err != nil && shortage.Bytes > previous.Bytes { // a ref that waits may now need the least
 			t.deps.Queue.Wake(queue.Space)
@@ -53,10 +63,12 @@ func (t *Table) NoteShortage(project string, shortage Shortage) {
 	})
 }
 
-// ShortageFor returns why some bytes of a ref can't fit into a project.
+// ShortageFor returns the shortage, in the whole registry or in the given project, that blocks a ref which
+// needs the given number of bytes. found is false if the ref may be tried.
 func (t *Table) ShortageFor(project string, ref catalog.Ref, bytes int64) (_ Shortage, found bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	for _, scope := range []string{"", project} {
 		if s := t.shortages[scope]; s.blocks(ref, bytes) {
 			return s, true
@@ -65,7 +77,8 @@ func (t *Table) ShortageFor(project string, ref catalog.Ref, bytes int64) (_ Sho
 	return Shortage{}, false
 }
 
-// NoteDiskHasRoom notes that the disk has room for a ref. If it had none before, the ref stops saying so, since its bytes may take hours.
+// NoteDiskHasRoom notes that the disk has room for a ref. If the last attempt failed for lack of room, that
+// failure is removed from the report at once, since the new attempt may take hours.
 func (t *Table) NoteDiskHasRoom(ref catalog.Ref) {
 	if t.get(ref).lacksDiskRoom {
 		t.apply(ref, keepState, func(p *treev1.PendingRef) {
@@ -77,7 +90,8 @@ func (t *Table) NoteDiskHasRoom(ref catalog.Ref) {
 	}
 }
 
-// endShortage ends the waits behind a ref that is no longer refused.
+// endShortage removes the shortages of a ref that is no longer refused, and wakes the refs that wait for
+// space. The caller must hold t.mu.
 func (t *Table) endShortage(ref catalog.Ref) {
 	before := len(t.shortages)
 	maps.DeleteFunc(t.shortages, func(_ string, s Shortage) bool { return s.Ref == ref })

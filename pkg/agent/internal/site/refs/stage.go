@@ -9,40 +9,47 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// Stage is where an image is in its life at this site: see DESIGN.md. If several records name an image, the
-// highest of their stages counts.
+// Stage is the stage of an image's life at this site. It decides whether the image needs a hold, which is an
+// extra tag that protects it from garbage collection. If several records name an image, the highest of their
+// stages counts. DESIGN.md has the rules.
 type Stage int
 
-// The stages.
+// The stages, from the lowest to the highest.
 const (
-	// Unwanted: no record needs the image here.
+	// Unwanted means that no record needs the image at this site.
 	Unwanted Stage = iota
-	// Undoable: it is held, so that its deletion can be undone, or a new machine in a frozen group can get it.
+	// Undoable means that the image is held so that its deletion can be undone, or so that a new machine in a
+	// frozen group can get it.
 	Undoable
-	// Purged: it must be removed for good.
+	// Purged means that the image must be removed for good.
 	Purged
-	// Expired: headquarters has deleted its tags. It stays while the registry has it.
+	// Expired means that headquarters has deleted the image's tags. The image stays as long as the registry
+	// keeps it.
 	Expired
-	// Wanted: a tag must show it.
+	// Wanted means that a tag must point to the image.
 	Wanted
-	// WantedAndUndoable: both apply. It stays held, since the tag that shows it can move at any time.
+	// WantedAndUndoable means that both Wanted and Undoable apply. The image stays held, since the tag that
+	// points to it can move at any time.
 	WantedAndUndoable
-	// Disputed: it is held, since it lost a conflict that is not resolved.
+	// Disputed means that the image is held because it lost a conflict that is not resolved yet.
 	Disputed
-	// Staged: it is held, since it waits for its tag, or a wave, a rollback or the end of a freeze may move a tag to it.
+	// Staged means that the image is held because it waits for its tag, or because a wave, a rollback or the
+	// end of a freeze may move a tag to it.
 	Staged
-	// Signing: it is held, since it is a signature of a held image.
+	// Signing means that the image is held because it is a signature of a held image.
 	Signing
-	// Pinned: a pin's tag must show it, and it is held for a repair.
+	// Pinned means that the tag of a pin must point to the image. The image is also held, so that it can be
+	// repaired.
 	Pinned
-	// InUse: a cluster runs it, so it is held in its own repository. Only StageOfHold returns this.
+	// InUse means that a cluster runs the image, so it is held in its own repository. Only StageOfHold returns
+	// this stage.
 	InUse
 )
 
-// NeedsHold reports whether an image must be held.
+// NeedsHold reports whether an image in this stage must be held.
 func (s Stage) NeedsHold() bool { return s.IsUndoable() || s >= Disputed }
 
-// IsUndoable reports whether an image is held only for an undo.
+// IsUndoable reports whether an image in this stage is held only so that its deletion can be undone.
 func (s Stage) IsUndoable() bool { return s == Undoable || s == WantedAndUndoable }
 
 // Stage returns the stage of an image in a repository.
@@ -50,8 +57,11 @@ func (t *Table) Stage(snap *catalog.Snapshot, repo, digest string) (Stage, error
 	return t.stage(snap, repo, digest, maxSignatureDepth)
 }
 
-// StageOfHold returns the stage that decides about one hold of an image. A report counts only for the hold in the image's own
-// repository, from which nodes pull. So it never changes what is fetched, or what is private.
+// StageOfHold returns the stage that decides whether one hold of an image is needed. private selects the hold
+// in fanout's private repository, instead of the hold in the image's own repository.
+//
+// That a cluster runs the image counts only for the hold in the image's own repository, from which nodes pull.
+// So the report of a cluster never changes which images are fetched, or which are private.
 func (t *Table) StageOfHold(snap *catalog.Snapshot, repo, digest string, private bool) (Stage, error) {
 	if !private && t.ClusterRuns(snap, digest) && !snap.Purged(repo, digest) && !t.deps.Desired.Shadows(repo) {
 		return InUse, nil
@@ -66,13 +76,16 @@ func (t *Table) ClusterRuns(snap *catalog.Snapshot, image string) bool {
 	return len(reported) > 0 && (isReported(image) || slices.ContainsFunc(t.Children(image), isReported))
 }
 
-// maxSignatureDepth bounds a chain of signatures of signatures. Their tags can form a cycle.
+// maxSignatureDepth limits how far a chain of signatures of signatures is followed. Their tags can form a
+// cycle.
 const maxSignatureDepth = 3
 
+// stage implements Stage. depth is how many more levels of signatures it may follow.
 func (t *Table) stage(snap *catalog.Snapshot, repo, digest string, depth int) (Stage, error) {
 	if snap.Purged(repo, digest) { // neither a freeze nor a conflict keeps it
 		return Purged, nil
 	}
+
 	highest := Unwanted
 	undoable := false
 	for _, record := range t.deps.Desired.Naming(snap, repo, digest) {
@@ -82,6 +95,8 @@ func (t *Table) stage(snap *catalog.Snapshot, repo, digest string, depth int) (S
 		}
 		highest = max(highest, stage)
 		undoable = undoable || stage == Undoable
+
+		// If the image is a signature, it is held as long as the image that it signs.
 		if catalog.TagDigest(record) == digest && depth > 0 {
 			if held, err := t.heldImagesOf(snap, record, depth-1); err != nil {
 				return Unwanted, err
@@ -99,11 +114,14 @@ func (t *Table) stage(snap *catalog.Snapshot, repo, digest string, depth int) (S
 	return highest, nil
 }
 
-// HeldImagesOf returns the images that need a hold, and that a record signs. It may sign a part of them.
+// HeldImagesOf returns the images that a signature record signs, and that need a hold. An image also counts if
+// the record signs only a part of it, such as one platform. The result is empty if the record is not a
+// signature.
 func (t *Table) HeldImagesOf(snap *catalog.Snapshot, record *catalogv1.Record) ([]string, error) {
 	return t.heldImagesOf(snap, record, maxSignatureDepth-1)
 }
 
+// heldImagesOf implements HeldImagesOf. depth is as for Table.stage.
 func (t *Table) heldImagesOf(snap *catalog.Snapshot, record *catalogv1.Record, depth int) (held []string, _ error) {
 	repo := record.GetRepository()
 	signed := catalog.SignedDigest(record.GetTag())
@@ -122,7 +140,8 @@ func (t *Table) heldImagesOf(snap *catalog.Snapshot, record *catalogv1.Record, d
 	return held, nil
 }
 
-// Children returns the manifests that an index lists, if it is in the cache.
+// Children returns the digests of the manifests that an index lists. It returns nil if the index is not in the
+// cache of manifests.
 func (t *Table) Children(index string) (digests []string) {
 	m, _ := t.deps.Store.PeekManifest(index)
 	parsed, _ := registry.ParseManifest(registry.Manifest(m))
@@ -132,11 +151,11 @@ func (t *Table) Children(index string) (digests []string) {
 	return digests
 }
 
-// stageByRecord returns the stage that one record gives an image. In shadow mode no tag of a site below headquarters
-// moves, so nothing is staged there.
+// stageByRecord returns the stage that a single record gives to an image.
 func (t *Table) stageByRecord(snap *catalog.Snapshot, record *catalogv1.Record, digest string) (Stage, error) {
 	view := t.deps.Desired
 	ref := catalog.RefOf(record)
+
 	isTarget := desired.HasContent(record, digest)
 	freeze, _ := view.Frozen(record)
 	isFrozenImage := freeze != nil && slices.Contains(record.GetHistory(), digest)
@@ -155,11 +174,13 @@ func (t *Table) stageByRecord(snap *catalog.Snapshot, record *catalogv1.Record, 
 			return Staged, err
 		}
 	}
+
 	for c := range snap.Conflicts(ref) {
 		if c.GetTarget().GetDigest() == digest && c.GetSite() == t.deps.Site {
 			return Disputed, nil
 		}
 	}
+
 	switch {
 	case isKept && catalog.Expired(record):
 		return Expired, nil
@@ -176,24 +197,27 @@ func (t *Table) stageByRecord(snap *catalog.Snapshot, record *catalogv1.Record, 
 	return Unwanted, nil
 }
 
-// HoldsPrivately reports whether the hold of an image belongs into fanout's own repository.
+// HoldsPrivately reports whether the hold of an image belongs in fanout's private repository.
 func (t *Table) HoldsPrivately(repo, digest string) (bool, error) {
 	stage, err := t.Stage(t.deps.Desired.Catalog(), repo, digest)
 	return t.BelongsPrivate(stage), err
 }
 
-// BelongsPrivate is HoldsPrivately for a stage.
+// BelongsPrivate reports whether the hold of an image in the given stage belongs in fanout's private
+// repository.
 func (t *Table) BelongsPrivate(s Stage) bool {
 	return s != InUse && t.deps.Desired.MayHoldPrivately() && (t.deps.Desired.StagesPrivately() || s != Staged)
 }
 
-// MustStayPrivate reports whether an image must stay out of its repository for now, whatever becomes of fanout's own: it
-// is staged privately, and has not been released to this group, or waits for the end of a freeze.
+// MustStayPrivate reports whether an image must stay out of its own repository for now, even if fanout's
+// private repository can't be used. That is the case if the site stages images privately, and the image has
+// not been released to this group yet, or waits for the end of a freeze.
 func (t *Table) MustStayPrivate(repo, digest string) (bool, error) {
 	view := t.deps.Desired
 	if !view.StagesPrivately() || !view.MayHoldPrivately() {
 		return false, nil
 	}
+
 	snap := view.Catalog()
 	for _, record := range view.Naming(snap, repo, digest) {
 		st, err := t.Stored(catalog.RefOf(record))
@@ -201,6 +225,7 @@ func (t *Table) MustStayPrivate(repo, digest string) (bool, error) {
 			return false, err
 		}
 	}
+
 	stage, err := t.Stage(snap, repo, digest)
 	return stage == Staged || stage == Pinned, err
 }

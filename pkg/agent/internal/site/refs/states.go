@@ -12,7 +12,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// The states of a ref that is not synced, as the text in its report. A synced ref has no report.
+// The states of a ref that is not synced, as they appear in its report. A synced ref has no report.
+// pkg/agent/DESIGN.md describes the states.
 const (
 	Waiting     = string(states.Waiting)
 	Delivering  = string(states.Delivering)
@@ -23,27 +24,36 @@ const (
 	Unpublished = string(states.Unpublished)
 )
 
-// transition is a change of a ref's state. Workers, the catalog and the sweep run at once, so what one of them has found
-// may be outdated. A transition therefore says where it can begin, and changes nothing elsewhere.
+// transition is a change of a ref's state. Workers, the follower of the catalog and the sweep run
+// concurrently, so the state that one of them has seen may be outdated. A transition therefore names the
+// states in which it applies, and does nothing in any other state.
 type transition struct {
-	from func(state string) bool // the state of a synced ref is ""
-	to   string                  // "": a pending ref keeps its state, and a synced one becomes Waiting
-	// skipped means that newer tags do not wait for the ref: see order.go.
+	// from reports whether the transition applies in a state. The state of a synced ref is "".
+	from func(state string) bool
+	// to is the new state. If it is empty, a pending ref keeps its state, and a synced ref becomes Waiting.
+	to string
+	// skipped means that the ref leaves the order of tags, so that newer tags do not wait for it. See
+	// order.go.
 	skipped bool
 }
 
+// These predicates are the values of transition.from.
 func isAny(string) bool              { return true }
 func isPending(state string) bool    { return state != "" }
 func isDelivering(state string) bool { return state == Delivering }
 
-// The transitions that are no waits.
+// The transitions that do not start a wait.
 var (
-	toPending    = transition{from: isAny}
-	keepState    = transition{from: isPending}
+	// toPending makes a synced ref Waiting, and keeps the state of a pending ref.
+	toPending = transition{from: isAny}
+	// keepState only changes the report of a ref that is already pending.
+	keepState = transition{from: isPending}
+	// toDelivering starts an attempt.
 	toDelivering = transition{from: isAny, to: Delivering}
 )
 
-// waits has the transition of a ref that begins to wait for an event. pkg/agent/DESIGN.md shows it as a table.
+// waits maps each event to the transition of a ref that begins to wait for the event. pkg/agent/DESIGN.md has
+// the same table, with explanations.
 var waits = map[queue.Event]transition{
 	queue.Timeout:    keepState,
 	queue.Recovery:   {from: isPending, to: Failed, skipped: true},
@@ -58,7 +68,9 @@ var waits = map[queue.Event]transition{
 	queue.RolloutEnd: {from: isAny, to: Held},
 }
 
-// apply makes a transition if the ref's state allows it. describe changes a copy of the report, and sees the old state.
+// apply makes a transition if the state of the ref allows it. It calls describe to change the other fields of
+// the ref's report. describe gets a copy of the report that still has the old state, and runs while t.mu is
+// held.
 func (t *Table) apply(ref catalog.Ref, tr transition, describe func(*treev1.PendingRef)) {
 	t.edit(ref, func(e *entry) {
 		if tr.from(e.pending.GetState()) {
@@ -72,6 +84,8 @@ func (t *Table) apply(ref catalog.Ref, tr transition, describe func(*treev1.Pend
 // isLeftAsIs reports whether a state means that the tag is left as it is on purpose.
 func isLeftAsIs(state string) bool { return state == Held || state == Drifted || state == Accepted }
 
+// changedReport returns a copy of the report old to which change was applied. If old is nil, it starts with a
+// new report in the state Waiting.
 func (t *Table) changedReport(ref catalog.Ref, old *treev1.PendingRef, change func(*treev1.PendingRef)) *treev1.PendingRef {
 	report := &treev1.PendingRef{Site: t.deps.Site, Repository: ref.Repository, Tag: ref.Tag, State: Waiting}
 	if old == nil {

@@ -13,24 +13,29 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// Stored is the stored part of an entry: what this site did last with a tag.
+// Stored is the persistent part of a ref's state. It records what this site did last with the tag.
+//
+// Base is the digest that this site last delivered, published or found correct. It is the base of the
+// three-way merge in package reconcile. Intent is a digest that this site is about to put. It is stored first,
+// so that the site recognizes its own change after a crash.
 type Stored struct {
 	store.RefState
-	Known bool // false: nothing is stored
+	// Known is false if nothing is stored for the ref.
+	Known bool
 }
 
-// IsOld reports whether the image was in the registry before the agent.
+// IsOld reports whether the image was in the registry before the agent was installed. See old.go.
 func (st Stored) IsOld() bool {
 	return st.Existing || st.Base != "" && st.BaseRevision == 0 && st.Intent == ""
 }
 
-// IsOwn reports whether this site has made the tag show a digest, or was about to. An empty digest means that
-// the tag does not exist.
+// IsOwn reports whether this site has made the tag point to digest, or was about to. An empty digest means
+// that the tag does not exist.
 func (st Stored) IsOwn(digest string) bool {
 	return digest == st.Base || st.Intent != "" && digest == st.Intent
 }
 
-// HasApplied reports whether the last thing that this site did with the tag was to carry out a record.
+// HasApplied reports whether the last thing that this site did with the tag was to apply the record wanted.
 func (st Stored) HasApplied(snap *catalog.Snapshot, wanted *catalogv1.Record) bool {
 	return st.Known && st.Intent == "" && st.InEpochOf(snap).BaseRevision == wanted.GetRevision()
 }
@@ -38,12 +43,14 @@ func (st Stored) HasApplied(snap *catalog.Snapshot, wanted *catalogv1.Record) bo
 // maxEarlier is how many releases of a tag can be rolled back.
 const maxEarlier = 3
 
-// IsRollbackTarget reports whether the tag showed a digest before its last releases.
+// IsRollbackTarget reports whether the tag pointed to digest before one of its last releases, so that a
+// rollback can return it there.
 func (st Stored) IsRollbackTarget(digest string) bool {
 	return slices.Contains(strings.Fields(st.Earlier), digest)
 }
 
-// earlierAfter returns Earlier for a tag that now shows a digest. Only a record with releases can be rolled back.
+// earlierAfter returns the new value of st.Earlier for a tag that has moved to digest. hasReleases reports
+// whether the tag's record has releases. Without them, the tag can't be rolled back, and the result is empty.
 func (st Stored) earlierAfter(digest string, hasReleases bool) string {
 	earlier := strings.Fields(st.Earlier)
 	if i := slices.Index(earlier, digest); !hasReleases {
@@ -56,8 +63,9 @@ func (st Stored) earlierAfter(digest string, hasReleases bool) string {
 	return strings.Join(earlier[:min(len(earlier), maxEarlier)], " ")
 }
 
-// registryName returns the name of a repository in the registry, or "" if it is that of the catalog. What was stored
-// under another name says nothing about the tag.
+// registryName returns the name of a repository in the registry, or "" if it is the same as in the catalog.
+// Each state is stored with this name. A state with another name describes another repository of the registry,
+// and does not count.
 func (t *Table) registryName(repo string) string {
 	if name := t.deps.Names.Name(repo); name != repo {
 		return name
@@ -65,7 +73,7 @@ func (t *Table) registryName(repo string) string {
 	return ""
 }
 
-// Stored returns the stored part of a ref's entry.
+// Stored returns the stored state of a ref. It returns the zero value if there is none.
 func (t *Table) Stored(ref catalog.Ref) (Stored, error) {
 	st, known, err := t.deps.Store.RefState(ref.String())
 	if err != nil || !known || st.Name != t.registryName(ref.Repository) {
@@ -74,19 +82,20 @@ func (t *Table) Stored(ref catalog.Ref) (Stored, error) {
 	return Stored{st, true}, nil
 }
 
+// put stores the state of a ref, together with the current name of its repository in the registry.
 func (t *Table) put(ref catalog.Ref, st store.RefState) error {
 	st.Name = t.registryName(ref.Repository)
 	return t.deps.Store.PutRefState(ref.String(), st)
 }
 
-// Each calls yield for each ref with a stored state, in order, until it returns false.
+// Each calls yield for each ref that has a stored state, sorted by name, until yield returns false.
 func (t *Table) Each(yield func(catalog.Ref, Stored) bool) error {
 	return t.deps.Store.RefStates(func(id string, st store.RefState) bool {
 		return yield(parseRef(id), Stored{st, true})
 	})
 }
 
-// Unlisted returns at most limit refs that this site has delivered, and for which a catalog has no record.
+// Unlisted returns at most limit refs that this site has delivered, and for which snap has no record.
 func (t *Table) Unlisted(snap *catalog.Snapshot, limit int) (list []catalog.Ref, err error) {
 	err = t.Each(func(ref catalog.Ref, st Stored) bool {
 		if _, listed := snap.Get(ref); !listed && st.TagMayExist() && !st.IsOld() {
@@ -97,13 +106,14 @@ func (t *Table) Unlisted(snap *catalog.Snapshot, limit int) (list []catalog.Ref,
 	return list, err
 }
 
-// parseRef splits a key of the store.
+// parseRef parses a key of the store, which has the form "repository:tag".
 func parseRef(id string) catalog.Ref {
 	repo, tag, _ := strings.Cut(id, ":")
 	return catalog.Ref{Repository: repo, Tag: tag}
 }
 
-// EachOf is Each for the tags of one repository.
+// EachOf is like Each, for the tags of one repository. It skips states that were stored under another registry
+// name.
 func (t *Table) EachOf(repo string, yield func(tag string, st Stored) bool) error {
 	name := t.registryName(repo)
 	return t.deps.Store.RefStatesOf(repo, func(tag string, st store.RefState) bool {
@@ -111,7 +121,7 @@ func (t *Table) EachOf(repo string, yield func(tag string, st Stored) bool) erro
 	})
 }
 
-// HasTags reports whether a repository of the registry has a tag, as far as this site has stored.
+// HasTags reports whether a repository has any tag in the registry, according to the stored states.
 func (t *Table) HasTags(repo string) (has bool, err error) {
 	err = t.EachOf(repo, func(_ string, st Stored) bool {
 		has = st.Base != "" || st.Intent != ""
@@ -120,7 +130,8 @@ func (t *Table) HasTags(repo string) (has bool, err error) {
 	return has, err
 }
 
-// Serves reports whether clients can pull an image by a tag that this site has delivered. In doubt they can't.
+// Serves reports whether clients can pull an image by the tag of a ref that this site has delivered. If in
+// doubt, it returns false.
 func (t *Table) Serves(ref catalog.Ref, image string) bool {
 	st, err := t.Stored(ref)
 	if err != nil || st.Base == "" || st.Base != image {
@@ -132,7 +143,8 @@ func (t *Table) Serves(ref catalog.Ref, image string) bool {
 	return t.Unserved(ref) != image && !t.IsIncomplete(ref, image)
 }
 
-// IsRepositoryInUse reports whether a repository is fanout's own, or has a tag in the catalog or in the registry.
+// IsRepositoryInUse reports whether a repository is one of fanout's own, or has a tag in the catalog or in the
+// registry.
 func (t *Table) IsRepositoryInUse(repo string) (bool, error) {
 	if desired.OwnRepository(repo) {
 		return true, nil
@@ -145,8 +157,9 @@ func (t *Table) IsRepositoryInUse(repo string) (bool, error) {
 	return t.HasTags(repo)
 }
 
-// Intend stores that this site is about to make a tag, which shows a digest, show a record. It must be called
-// before the tag is put, so that after a crash the agent does not take its own work for a push.
+// Intend stores that this site is about to move a tag from the digest observed to the target of the record
+// wanted. It must be called before the tag is put, so that after a crash the agent does not mistake its own
+// change for a push.
 func (t *Table) Intend(wanted *catalogv1.Record, observed string) error {
 	ref := catalog.RefOf(wanted)
 	snap := t.deps.Desired.Catalog()
@@ -154,19 +167,22 @@ func (t *Table) Intend(wanted *catalogv1.Record, observed string) error {
 	if err != nil {
 		return err
 	}
+
 	t.notePut(ref, st, observed, wanted.GetTarget().GetDigest())
+
 	st = st.InEpochOf(snap)
 	if st.Existing {
 		st.Base = observed
 		st.Existing = false // now the digest from before the agent is known
 	}
+
 	st.Intent = wanted.GetTarget().GetDigest()
 	st.At = t.deps.Env.Now()
 	st.Epoch, st.IntentRevision = epochAndRevision(snap, wanted)
 	return t.put(ref, st.RefState)
 }
 
-// IntendBack is Intend for the digest that a tag showed before a move that is undone.
+// IntendBack is like Intend, for undoing a move. digest is the digest that the tag pointed to before the move.
 func (t *Table) IntendBack(ref catalog.Ref, digest string) error {
 	st, err := t.Stored(ref)
 	if err != nil {
@@ -177,8 +193,9 @@ func (t *Table) IntendBack(ref catalog.Ref, digest string) error {
 	return t.put(ref, st.RefState)
 }
 
-// MarkDelivered stores that the registry shows a record, and that this was seen after since. Then it calls Done. If
-// the registry was found wiped or restored after that time, it is not believed to show the record.
+// MarkDelivered stores that the tag matches the record wanted, and then calls Done. The tag was seen to match
+// after the time since. If the registry is found to be wiped or restored after that time, the stored state is
+// no longer trusted.
 func (t *Table) MarkDelivered(wanted *catalogv1.Record, since time.Time) error {
 	ref := catalog.RefOf(wanted)
 	snap := t.deps.Desired.Catalog()
@@ -186,6 +203,7 @@ func (t *Table) MarkDelivered(wanted *catalogv1.Record, since time.Time) error {
 	if err != nil {
 		return err
 	}
+
 	st := store.RefState{At: since}
 	st.Epoch, st.BaseRevision = epochAndRevision(snap, wanted)
 	if digest := catalog.TagDigest(wanted); digest != "" {
@@ -196,6 +214,7 @@ func (t *Table) MarkDelivered(wanted *catalogv1.Record, since time.Time) error {
 	if err := t.setBase(wanted, st); err != nil {
 		return err
 	}
+
 	t.noteDelivered(wanted, previous)
 	if previous.IsOld() {
 		t.OldChanged.Set()
@@ -204,8 +223,9 @@ func (t *Table) MarkDelivered(wanted *catalogv1.Record, since time.Time) error {
 	return nil
 }
 
-// MarkReturned stores that the registry shows again what it had before a rollout, in spite of a freeze. The revision
-// stays, so that the catalog's record still counts as new.
+// MarkReturned stores that a frozen tag has returned to the image of the record wanted, which it had before a
+// rollout. The stored revision does not change, so the record in the catalog still counts as new. since is as
+// for MarkDelivered.
 func (t *Table) MarkReturned(wanted *catalogv1.Record, since time.Time) error {
 	previous, err := t.Stored(catalog.RefOf(wanted))
 	if err != nil {
@@ -215,7 +235,8 @@ func (t *Table) MarkReturned(wanted *catalogv1.Record, since time.Time) error {
 	return t.setBase(wanted, store.RefState{BaseRevision: previous.BaseRevision, Epoch: previous.Epoch, At: since})
 }
 
-// setBase stores st with the digest of a record as its base.
+// setBase stores st with the digest of the record wanted as its base. It also ends the ref's delegation and
+// dispute.
 func (t *Table) setBase(wanted *catalogv1.Record, st store.RefState) error {
 	st.Base = catalog.TagDigest(wanted)
 	if st.Base != "" && desired.IsIndex(wanted.GetTarget()) {
@@ -224,6 +245,7 @@ func (t *Table) setBase(wanted *catalogv1.Record, st store.RefState) error {
 	if err := t.put(catalog.RefOf(wanted), st); err != nil {
 		return err
 	}
+
 	t.Written.Set()
 	t.edit(catalog.RefOf(wanted), func(e *entry) {
 		e.delegation = nil
@@ -232,15 +254,15 @@ func (t *Table) setBase(wanted *catalogv1.Record, st store.RefState) error {
 	return nil
 }
 
-// Confirm stores that a tag was still as st says at a time. After a loss of the registry, a later change to the
-// tag then counts again.
+// Confirm stores that a tag still matched its stored state st at the given time. After the registry was wiped
+// or restored, this makes the state trusted again, so that later changes of the tag count.
 func (t *Table) Confirm(ref catalog.Ref, st Stored, at time.Time) error {
 	st.At = at
 	return t.put(ref, st.RefState)
 }
 
-// Backdate gives a time to the states that are dated in the future, since the clock was ahead when they were stored.
-// Otherwise they would count as seen after a loss of the registry.
+// Backdate sets the time of all states that are dated in the future to the given time. Such states were stored
+// while the clock was ahead. Without this, they would seem to be newer than a wipe or restore of the registry.
 func (t *Table) Backdate(to time.Time) error {
 	var ids []string
 	err := t.Each(func(ref catalog.Ref, st Stored) bool {
@@ -252,17 +274,18 @@ func (t *Table) Backdate(to time.Time) error {
 	if err != nil {
 		return err
 	}
+
 	return t.deps.Store.UpdateRefStates(ids, func(_ string, st store.RefState, known bool) (store.RefState, bool) {
 		st.At = to
 		return st, known
 	})
 }
 
-// Forget removes what is stored of a ref. The tag is then compared as if this site saw it for the first time.
+// Forget removes the stored state of a ref. The tag is then treated as if this site saw it for the first time.
 func (t *Table) Forget(ref catalog.Ref) error { return t.deps.Store.DeleteRefState(ref.String()) }
 
-// MarkTrimmed notes that a tag which the group does not keep is gone from the registry. If the group keeps it
-// again, it is delivered like a new one.
+// MarkTrimmed notes that a tag which the group does not keep is gone from the registry. If the group keeps the
+// tag again later, it is delivered like a new one.
 func (t *Table) MarkTrimmed(ref catalog.Ref, revision uint64) error {
 	if err := t.Forget(ref); err != nil {
 		return err
@@ -272,13 +295,14 @@ func (t *Table) MarkTrimmed(ref catalog.Ref, revision uint64) error {
 	return nil
 }
 
-// HasPlatforms reports whether the registry has all platforms of a record that this site subscribes to, as far
-// as st says. Only this site selects platforms: the catalog, and what others fetch through this site, are not
-// affected.
+// HasPlatforms reports whether the registry has all subscribed platforms of a record, according to the stored
+// state. The selection of platforms applies only to this site's registry. It affects neither the catalog, nor
+// the content that other sites fetch through this site.
 func (st Stored) HasPlatforms(wanted *catalogv1.Record, subscribed registry.PlatformSelector) bool {
 	if st.Platforms == "" || st.Base != wanted.GetTarget().GetDigest() {
 		return true // it has all of them, or shows another image
 	}
+
 	delivered := strings.Fields(st.Platforms)
 	isMissing := func(platform string) bool { return !slices.Contains(delivered, platform) }
 	return !subscribed.All() && !slices.ContainsFunc(strings.Fields(subscribed.String()), isMissing)

@@ -1,10 +1,14 @@
-// Package refs is the only owner of what a site knows about each ref. Other parts read it, and change it through
-// the transitions of a Table. pkg/agent/DESIGN.md shows the states.
+// Package refs owns the state of each ref (a repository and a tag) at this site. Other packages read the
+// state, and change it only through the methods of a Table. pkg/agent/DESIGN.md describes the states.
 //
-// An entry has a stored part and a part in memory. The stored part says what this site did last with the tag
-// (stored.go, old.go). The part in memory says what is still to do (states.go, unpublished.go), and has notes
-// that save work or time. After a restart it is built again from the catalog, the registry and the stored part.
-// Only a repair (content.go) and a refusal (refusal.go) are in both.
+// A ref is "synced" if the site has nothing to do for it. Otherwise it is "pending", and has a report (a
+// treev1.PendingRef) that the site sends to its leader. In this package, "record" usually names a record as
+// the catalog has it, and "wanted" names the record as it applies to this site's group.
+//
+// The state of a ref has two parts. The stored part records what this site did last with the tag (stored.go,
+// old.go). The part in memory records what is still to do (states.go, unpublished.go), and has notes that save
+// work or time. After a restart, it is rebuilt from the catalog, the registry and the stored part. Only
+// repairs (content.go) and refused pulls (refusal.go) are in both parts.
 //
 // The package makes no request to the registry or to another site.
 package refs
@@ -29,7 +33,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// Store keeps the stored part of the entries. It is a *store.Store.
+// Store keeps the persistent part of the state of refs. *store.Store implements it.
 type Store interface {
 	RefState(ref string) (store.RefState, bool, error)
 	PutRefState(ref string, st store.RefState) error
@@ -43,39 +47,56 @@ type Store interface {
 	PutValue(key string, value []byte) error
 }
 
-// Deps is what a Table needs.
+// Deps are the dependencies of a Table.
 type Deps struct {
-	Site    string
-	Group   string
+	// Site and Group are the names of this site and of its group.
+	Site  string
+	Group string
+
 	Store   Store
 	Desired *desired.View
-	Names   *rename.Map // nil if the registry uses the names of the catalog
-	Queue   *queue.Queue
-	Report  wait.Notifier // set when the site has something new to report
-	Env     *env.Env      // may be nil
+	// Names maps the repository names of the catalog to those of the registry. It is nil if they are the same.
+	Names *rename.Map
+	Queue *queue.Queue
+	// Report is set when the site has something new to report.
+	Report wait.Notifier
+	// Env provides the time of day. It may be nil.
+	Env *env.Env
 
-	Embedded     bool // the registry is embedded
-	Headquarters bool // the site belongs to headquarters
+	// Embedded means that the site uses the embedded registry.
+	Embedded bool
+	// Headquarters means that the site belongs to headquarters.
+	Headquarters bool
 }
 
-// Table has one entry for each ref. It is safe for concurrent use.
+// Table holds the state of all refs at this site. It is safe for concurrent use.
 type Table struct {
-	// Written is set when this site has changed a tag, or found it as it should be.
+	// Written is set when this site has changed a tag, or has found a tag to be correct.
 	Written wait.Notifier
-	// OldChanged is set when the images from before the agent may have changed.
+	// OldChanged is set when the set of old images may have changed. See old.go.
 	OldChanged wait.Notifier
 
-	deps     Deps
-	repairMu sync.Mutex // a repair changes in the store and in memory together
+	deps Deps
 
-	imageStoredAt atomic.Pointer[time.Time] // see NoteStored
+	// repairMu makes the change of a repair in the store and in memory one step.
+	repairMu sync.Mutex
 
+	// imageStoredAt is when the registry last stored a complete new image. It is nil until NoteStored is
+	// called.
+	imageStoredAt atomic.Pointer[time.Time]
+
+	// firstRecordMu guards the two fields below it.
 	firstRecordMu sync.Mutex
-	firstRecordAt time.Time // see NoteFirstRecord
-	isNewSite     bool      // the store was empty, and does not have that time yet
+	// firstRecordAt is when this site got its first record. See NoteFirstRecord.
+	firstRecordAt time.Time
+	// isNewSite means that the store was empty at the start, and that firstRecordAt is not stored yet.
+	isNewSite bool
 
-	mu      sync.Mutex
-	entries map[catalog.Ref]*entry // without those that are empty
+	// mu guards all fields below it.
+	mu sync.Mutex
+	// entries has the refs whose entry is not empty.
+	entries map[catalog.Ref]*entry
+
 	// Indexes of the entries. edit keeps them up to date.
 	pending     pendingRefs
 	unpublished map[catalog.Ref]*entry // those with an unpublished push
@@ -84,40 +105,71 @@ type Table struct {
 	// The entries with a note of each bounded kind.
 	seenNotes, pushNotes, effortNotes, deletionNotes lru.Cache[catalog.Ref, struct{}]
 
-	order         sorted.Set[*position] // see order.go
-	movedTags     []*position           // see demoteEarlierBuilds
-	expectsOlder  bool                  // see ExpectOlder
-	openedAt      time.Time
-	waitingCharts map[catalog.Ref]map[catalog.Ref]bool // by the image for which they wait: see charts.go
+	// order has the pending releases, sorted by repository and age. See order.go.
+	order sorted.Set[*position]
+	// movedTags are the moved tags whose earlier builds demoteEarlierBuilds has not demoted yet.
+	movedTags []*position
+	// expectsOlder means that older records may not be pending yet. See ExpectOlder.
+	expectsOlder bool
+	// openedAt is when the table was opened.
+	openedAt time.Time
 
-	lastRepairNumber uint64           // the number of the last repair
-	reached          uint64           // see Reached
-	epochChecksum    uint32           // see NoteEpoch
-	received         *catalogv1.Scope // see Covers
-	deferredReport   *treev1.Deferred // see Deferred
-	deferred         deferredRecords
+	// waitingCharts maps an image to the set of charts that wait for it. See charts.go.
+	waitingCharts map[catalog.Ref]map[catalog.Ref]bool
 
-	shortages map[string]Shortage // by scope: see space.go
+	// lastRepairNumber is the number that the last opened repair got.
+	lastRepairNumber uint64
+
+	// reached is the revision up to which each record is either delivered or pending.
+	reached uint64
+	// epochChecksum identifies the epoch of the catalog to which that revision belongs.
+	epochChecksum uint32
+	// received is the part of the subscription whose records the group has received. It is nil if that is all
+	// of it.
+	received *catalogv1.Scope
+	// deferredReport describes the deferred records as of the last SetReached. It is nil if there were none.
+	deferredReport *treev1.Deferred
+	// deferred tracks the records that were put off because the queue was full. See deferred.go.
+	deferred deferredRecords
+
+	// shortages maps a project to its lack of space. The key "" stands for the whole registry. See space.go.
+	shortages map[string]Shortage
 }
 
-// entry is the part of a ref's state that is in memory. Most refs have none.
+// entry is the part of a ref's state that is kept in memory. Most refs have no entry. A nil pointer in an
+// entry means that the ref has no such state.
 type entry struct {
-	pending         *treev1.PendingRef // nil: the ref is synced. It is replaced, never changed.
-	unpublished     *unpublished       // a change in this registry that the catalog lacks
-	position        *position          // in the order, or nil
-	skipped         bool               // it has left the order, although it is pending
-	lacksDiskRoom   bool               // its last failure was a causes.NoRoomError
-	demotedRevision uint64             // the pending revision, if that is an earlier build: see earlier.go
-	delivery        *activeDelivery    // the delivery in progress
-	lastPullAt      time.Time          // when a client has last asked for the pending image: see awaited.go
-	isPuttingTag    bool               // it puts the tag just now
+	// pending is the ref's report. It is nil if the ref is synced. A report is replaced, and never modified.
+	pending *treev1.PendingRef
+	// unpublished is a change of the tag in this registry that the catalog does not have yet.
+	unpublished *unpublished
+	// position is the ref's place in the order of tags. See order.go.
+	position *position
+	// skipped means that the ref has left the order of tags, although it is pending.
+	skipped bool
+	// lacksDiskRoom means that the last attempt failed with a causes.NoRoomError.
+	lacksDiskRoom bool
+	// demotedRevision is the pending revision if that is an earlier build, and 0 otherwise. See earlier.go.
+	demotedRevision uint64
+	// delivery is the running or paused delivery.
+	delivery *activeDelivery
+	// lastPullAt is when a client last tried to pull the pending image. See awaited.go.
+	lastPullAt time.Time
+	// isPuttingTag means that a request to put the tag is in progress.
+	isPuttingTag bool
 
-	aheadRevision uint64 // the revision whose content is all here, whatever the tag shows
-	repairNumber  uint64 // the number of the last loss that is not repaired
+	// aheadRevision is the revision whose content is complete at this site, whatever the tag points to.
+	aheadRevision uint64
+	// repairNumber identifies the last loss of content that is not repaired yet. It is 0 if there is none.
+	repairNumber uint64
+	// missingLayers is set if the image was delivered without its foreign layers.
 	missingLayers *missingLayers
-	unserved      *unserved
-	dispute       *dispute
-	delegation    *delegation
+	// unserved is set if the registry was not seen to serve the image.
+	unserved *unserved
+	// dispute is set while the tag has a digest that this site can't explain.
+	dispute *dispute
+	// delegation is set if another member delivers the ref to a shared storage.
+	delegation *delegation
 
 	// These notes may be dropped at any time.
 	seen          *seenRecord
@@ -129,10 +181,12 @@ type entry struct {
 	deletedDigest string // see NoteDeleted
 }
 
-// maxNotes bounds the refs that have a note of one kind, and those with an unpublished push.
+// maxNotes is the maximum number of refs that have a note of one kind. It also limits the refs with an
+// unpublished change.
 const maxNotes = 10_000
 
-// Open returns the table of a store, and queues the refs with a repair that an earlier process left open.
+// Open returns a Table for the store in deps. It queues the refs that an earlier process has left with an open
+// repair, or as unserved.
 func Open(deps Deps) (*Table, error) {
 	t := &Table{
 		deps:          deps,
@@ -148,6 +202,8 @@ func Open(deps Deps) (*Table, error) {
 		deliveries:    map[catalog.Ref]*activeDelivery{},
 		waitingCharts: map[catalog.Ref]map[catalog.Ref]bool{},
 	}
+
+	// newNotes returns the cache for one kind of note. drop removes that kind of note from an entry.
 	newNotes := func(drop func(*entry)) lru.Cache[catalog.Ref, struct{}] {
 		return lru.NewUnlocked(maxNotes, func(ref catalog.Ref, _ struct{}) { t.editLocked(ref, drop) })
 	}
@@ -160,10 +216,11 @@ func Open(deps Deps) (*Table, error) {
 	})
 	t.effortNotes = newNotes(func(e *entry) { e.effort = nil })
 	t.deletionNotes = newNotes(func(e *entry) { e.deletedDigest = "" })
+
 	return t, errors.Join(t.loadRepairs(), t.loadUnserved(), t.loadFirstRecordTime())
 }
 
-// get returns a copy of a ref's entry.
+// get returns a copy of a ref's entry, or the zero entry if the ref has none.
 func (t *Table) get(ref catalog.Ref) entry {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -173,15 +230,17 @@ func (t *Table) get(ref catalog.Ref) entry {
 	return entry{}
 }
 
-// edit is the only way to change an entry. change replaces the values behind pointers and does not modify them,
-// since copies from get share them.
+// edit calls change with the entry of a ref while t.mu is held. Entries may only be changed through edit and
+// its variants. change must replace the values behind the entry's pointers instead of modifying them, since
+// the copies that get returns share these values.
 func (t *Table) edit(ref catalog.Ref, change func(*entry)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.editLocked(ref, change)
 }
 
-// editNote is edit for a note of a bounded kind. It drops the oldest note of that kind if there are too many.
+// editNote is like edit, for a change that sets a note. notes is the cache for that kind of note. If the cache
+// is full, the oldest note of that kind is dropped.
 func (t *Table) editNote(notes lru.Cache[catalog.Ref, struct{}], ref catalog.Ref, change func(*entry)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -191,7 +250,7 @@ func (t *Table) editNote(notes lru.Cache[catalog.Ref, struct{}], ref catalog.Ref
 	t.editLocked(ref, change)
 }
 
-// editAll changes all entries.
+// editAll calls change for each existing entry, as edit does.
 func (t *Table) editAll(change func(catalog.Ref, *entry)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -200,6 +259,8 @@ func (t *Table) editAll(change func(catalog.Ref, *entry)) {
 	}
 }
 
+// editLocked implements edit. After the change, it updates the indexes, and wakes the refs that have waited
+// for this one. The caller must hold t.mu.
 func (t *Table) editLocked(ref catalog.Ref, change func(*entry)) {
 	current := t.entries[ref]
 	if current == nil {
@@ -207,6 +268,8 @@ func (t *Table) editLocked(ref catalog.Ref, change func(*entry)) {
 	}
 	before := *current
 	change(current)
+
+	// Reset the fields that have no meaning in the new state.
 	current.lacksDiskRoom = current.lacksDiskRoom && current.pending.GetRefused()
 	if current.pending == nil {
 		current.lastPullAt = time.Time{}
@@ -215,6 +278,7 @@ func (t *Table) editLocked(ref catalog.Ref, change func(*entry)) {
 	if *current == before {
 		return
 	}
+
 	updateIndex(t.entries, ref, current, *current != entry{})
 	updateIndex(t.unpublished, ref, current, current.unpublished != nil)
 	updateIndex(t.awaited, ref, current, !current.lastPullAt.IsZero())
@@ -226,16 +290,18 @@ func (t *Table) editLocked(ref catalog.Ref, change func(*entry)) {
 	if before.pending.GetRefused() && !current.pending.GetRefused() {
 		t.endShortage(ref)
 	}
+
 	if current.pending != before.pending || current.unpublished != before.unpublished {
 		t.pending.replace(ref, before.pending, current.pending)
 		t.deps.Report.Set()
 	}
+
 	if current.effort == nil && before.effort != nil { // most end with their delivery
 		t.effortNotes.Remove(ref)
 	}
 }
 
-// updateIndex puts a value into a map, or removes it.
+// updateIndex puts a value into the map if it belongs there, and otherwise removes its key.
 func updateIndex[K comparable, V any](m map[K]V, key K, value V, belongs bool) {
 	if belongs {
 		m[key] = value

@@ -8,17 +8,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// When things happened to a ref. With these times the order of pushes is known more often. Without them, the
-// agent works all the same.
+// This file notes when things happened to a ref: when this site first saw a record, and when the tag was
+// pushed. With these times, the agent can more often decide which of two pushes came later. They are only in
+// memory, and the agent also works without them.
 
-// seenRecord is when this site first saw a revision.
+// seenRecord notes when this site first saw a revision of a ref's record.
 type seenRecord struct {
 	revision uint64
 	at       time.Time
-	served   bool // the tag was seen to show it
+	// served means that the tag was seen to match the record.
+	served bool
 }
 
-// NoteSeen notes that this site has a record now.
+// NoteSeen notes the current time as the time at which this site first saw a record. It does nothing if this
+// revision or a later one is already noted.
 func (t *Table) NoteSeen(wanted *catalogv1.Record) {
 	t.editNote(t.seenNotes, catalog.RefOf(wanted), func(e *entry) {
 		if e.seen == nil || e.seen.revision < wanted.GetRevision() {
@@ -27,7 +30,7 @@ func (t *Table) NoteSeen(wanted *catalogv1.Record) {
 	})
 }
 
-// SeenAt returns when this site first saw a record, or zero if that is not known.
+// SeenAt returns when this site first saw a record, or the zero time if that is not known.
 func (t *Table) SeenAt(wanted *catalogv1.Record) time.Time {
 	if s := t.get(catalog.RefOf(wanted)).seen; s != nil && s.revision == wanted.GetRevision() {
 		return s.at
@@ -35,7 +38,8 @@ func (t *Table) SeenAt(wanted *catalogv1.Record) time.Time {
 	return time.Time{}
 }
 
-// MarkServed notes that the tag shows a record, where no base is stored.
+// MarkServed notes that the tag was seen to match a record. It is used in shadow mode, where no base is
+// stored.
 func (t *Table) MarkServed(wanted *catalogv1.Record) {
 	t.edit(catalog.RefOf(wanted), func(e *entry) {
 		if s := e.seen; s != nil && s.revision == wanted.GetRevision() {
@@ -44,7 +48,7 @@ func (t *Table) MarkServed(wanted *catalogv1.Record) {
 	})
 }
 
-// WasServed reports whether MarkServed has noted a record.
+// WasServed reports whether MarkServed was called for a record.
 func (t *Table) WasServed(wanted *catalogv1.Record) bool {
 	s := t.get(catalog.RefOf(wanted)).seen
 	return s != nil && s.revision == wanted.GetRevision() && s.served
@@ -52,15 +56,19 @@ func (t *Table) WasServed(wanted *catalogv1.Record) bool {
 
 // Push is a push to a ref, as the registry's notification reports it.
 type Push struct {
-	At     time.Time
-	Digest string // empty: not known
-	Actor  string // who pushed it, as the registry names them; empty: not known
-	// ByAgent means that the push is taken for a put of this agent, which the registry reports, too.
+	// At is the time of the push.
+	At time.Time
+	// Digest is the pushed digest. It is empty if it is not known.
+	Digest string
+	// Actor is the registry's name for the user who pushed. It is empty if it is not known.
+	Actor string
+	// ByAgent means that the push is treated as a put of this agent. The registry reports those like any other
+	// push.
 	ByAgent bool
 }
 
-// TimeOf returns when the digest was pushed that the tag shows now, or zero if that is not known. If the push
-// was of another digest, there was a later one without a notification.
+// TimeOf returns when the digest observed was pushed, which the tag points to now. It returns the zero time if
+// p pushed another digest. In that case there was a later push without a notification.
 func (p Push) TimeOf(observed string) time.Time {
 	if p.Digest != "" && observed != "" && p.Digest != observed {
 		return time.Time{}
@@ -68,7 +76,8 @@ func (p Push) TimeOf(observed string) time.Time {
 	return p.At
 }
 
-// ActorOf returns who pushed the digest that the tag shows now, or "" if that is not known.
+// ActorOf returns who pushed the digest observed, which the tag points to now. It returns "" if that is not
+// known.
 func (p Push) ActorOf(observed string) string {
 	if observed == "" || p.Digest != observed {
 		return ""
@@ -76,32 +85,40 @@ func (p Push) ActorOf(observed string) string {
 	return p.Actor
 }
 
-// notedPush is a push with the time at which its notification came.
+// notedPush is a push, together with the time at which its notification arrived.
 type notedPush struct {
 	Push
-	notifiedAt time.Time // only its monotonic reading is used
+	// notifiedAt is used only for its monotonic clock reading.
+	notifiedAt time.Time
 }
 
-// correctPushTimes corrects the times of an entry's pushes if the clock was set back since. No push is later than its
-// notification. With a time that is too late, it would hide later pushes and seem newer than later deliveries.
+// correctPushTimes corrects the times of an entry's pushes if the clock was set back after they were noted.
+// With a time in the future, a push would hide later pushes, and would seem newer than later deliveries.
 func (t *Table) correctPushTimes(e *entry) {
 	e.lastPush, e.clientPush = t.withCorrectedTime(e.lastPush), t.withCorrectedTime(e.clientPush)
 }
 
+// withCorrectedTime returns p, or a corrected copy if its push time is later than the arrival of its
+// notification, which is impossible. It returns nil if p is nil.
 func (t *Table) withCorrectedTime(p *notedPush) *notedPush {
 	if p == nil {
 		return nil
 	}
+
+	// Compute the time of arrival on today's wall clock from the elapsed monotonic time. The two clocks are
+	// never read at the same instant, so allow a second of difference.
 	arrivedAt := t.deps.Env.Now().Round(0).Add(-time.Since(p.notifiedAt))
 	if p.At.Sub(arrivedAt) <= time.Second { // the two clocks are never read at the same moment
 		return p
 	}
+
 	corrected := *p
 	corrected.At = arrivedAt
 	return &corrected
 }
 
-// NotePush notes a push, unless a later one is known.
+// NotePush notes the notification of a push. It becomes the ref's last push, unless a later push is already
+// known.
 func (t *Table) NotePush(ref catalog.Ref, p Push) {
 	t.editNote(t.pushNotes, ref, func(e *entry) {
 		t.correctPushTimes(e)
@@ -109,6 +126,7 @@ func (t *Table) NotePush(ref catalog.Ref, p Push) {
 			e.lastPush = &notedPush{p, time.Now()}
 		}
 		e.lastNotified = &notedPush{p, time.Now()}
+
 		isLatest := e.clientPush == nil || !p.At.Before(e.clientPush.At)
 		if isLatest && !p.ByAgent {
 			e.clientPush = &notedPush{p, time.Now()}
@@ -116,18 +134,20 @@ func (t *Table) NotePush(ref catalog.Ref, p Push) {
 	})
 }
 
-// NotifiedSince reports whether the last notification of a ref is about a digest, and came after a time of this agent's
-// clock. The registry's clock has no part in that.
+// NotifiedSince reports whether the last notification for a ref is about digest, and arrived after the time
+// since. It uses only this agent's clock, and not that of the registry.
 func (t *Table) NotifiedSince(ref catalog.Ref, digest string, since time.Time) bool {
 	p := t.get(ref).lastNotified
 	return p != nil && p.Digest == digest && time.Since(p.notifiedAt) < t.deps.Env.Now().Sub(since)
 }
 
-// ownPutNotificationWindow is the time after the start of a delivery in which a notification can count as that of its put.
+// ownPutNotificationWindow is how long after the start of a delivery a notification can be attributed to the
+// delivery's put.
 const ownPutNotificationWindow = time.Minute
 
-// HasJustPut reports whether this site has just delivered a digest under a ref, and no notification has come since. A
-// client may use the agent's account, so only the first notification can be taken for that of the delivery.
+// HasJustPut reports whether this site has just delivered digest under a ref, and no notification has arrived
+// since. A client may use the agent's account, so only the first notification can be attributed to the
+// delivery.
 func (t *Table) HasJustPut(ref catalog.Ref, digest string) bool {
 	st, err := t.Stored(ref)
 	if err != nil {
@@ -137,17 +157,19 @@ func (t *Table) HasJustPut(ref catalog.Ref, digest string) bool {
 	if !isDelivered {
 		return false
 	}
+
 	age := t.deps.Env.Since(st.At)
 	last := t.get(ref).lastNotified
 	isFirst := last == nil || time.Since(last.notifiedAt) > age
 	return isFirst && age >= 0 && age < ownPutNotificationWindow
 }
 
-// LastPush returns the last push of a ref. It is the zero value if none is known.
+// LastPush returns the last notified push to a ref, or the zero value if none is known.
 func (t *Table) LastPush(ref catalog.Ref) (last Push) {
 	if t.get(ref).lastPush == nil {
 		return Push{}
 	}
+
 	t.edit(ref, func(e *entry) {
 		t.correctPushTimes(e)
 		if e.lastPush != nil {
@@ -157,7 +179,7 @@ func (t *Table) LastPush(ref catalog.Ref) (last Push) {
 	return last
 }
 
-// ForgetPush forgets the push of a digest.
+// ForgetPush forgets all noted pushes of digest to a ref.
 func (t *Table) ForgetPush(ref catalog.Ref, digest string) {
 	t.edit(ref, func(e *entry) {
 		if e.lastPush != nil && e.lastPush.Digest == digest {
@@ -172,14 +194,15 @@ func (t *Table) ForgetPush(ref catalog.Ref, digest string) {
 	})
 }
 
-// dispute is since when a tag shows something that this site cannot explain yet. A notification, a record or
-// the end of a deletion may explain it in a moment.
+// dispute notes since when a tag has pointed to a digest that this site can't explain. A notification, a new
+// record or the end of a deletion may explain it soon.
 type dispute struct {
 	digest string
 	since  time.Time
 }
 
-// SetDisputed notes whether what a tag shows is unexplained. The time counts from the first call for a digest.
+// SetDisputed notes whether the digest observed, which a tag points to, is unexplained. The dispute starts
+// with the first such call for a digest.
 func (t *Table) SetDisputed(ref catalog.Ref, observed string, disputed bool) {
 	t.edit(ref, func(e *entry) {
 		if !disputed {
@@ -190,7 +213,7 @@ func (t *Table) SetDisputed(ref catalog.Ref, observed string, disputed bool) {
 	})
 }
 
-// DisputedFor returns how long what a tag shows has been unexplained.
+// DisputedFor returns for how long the digest observed has been unexplained, or 0 if it is not disputed.
 func (t *Table) DisputedFor(ref catalog.Ref, observed string) time.Duration {
 	if d := t.get(ref).dispute; d != nil && d.digest == observed {
 		return time.Since(d.since)
@@ -198,7 +221,8 @@ func (t *Table) DisputedFor(ref catalog.Ref, observed string) time.Duration {
 	return 0
 }
 
-// NoteDeleted reports whether it is news that the registry deleted an image under a ref.
+// NoteDeleted notes that the registry has deleted the image of a ref. It returns false if the last noted
+// deletion was of the same digest, so that the caller can warn only once.
 func (t *Table) NoteDeleted(ref catalog.Ref, digest string) (isFirst bool) {
 	t.editNote(t.deletionNotes, ref, func(e *entry) {
 		isFirst = e.deletedDigest != digest

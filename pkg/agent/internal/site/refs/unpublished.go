@@ -12,22 +12,30 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// publishGrace is how long the first attempt may take before the push is reported. Most pushes are published
-// within a second.
+// publishGrace is how long the first attempt to publish a change may take before the site reports the change
+// as unpublished. Most pushes are published within a second.
 const publishGrace = 2 * time.Second
 
-// Change is a change in a registry of headquarters that the catalog lacks. While there is one, the site is
-// neither synced nor delivered. A ref can have one and be pending at the same time.
+// Change is a push or a deletion in a registry of headquarters that the catalog does not have yet. While a
+// site has such a change, it counts as neither synced nor delivered. A ref can have a change and be pending at
+// the same time.
 type Change struct {
-	Revision  uint64    // of the current record; 0: there is none
-	Digest    string    // empty: the tag was deleted
-	At        time.Time // zero: not known
-	Referrers bool      // the tag shows what the record says, and has referrers that the record lacks
-	Unread    bool      // the registry does not say what the tag shows
-	Missing   bool      // the registry has reported the push, and does not show it
+	// Revision is the revision of the ref's current record, or 0 if there is none.
+	Revision uint64
+	// Digest is the pushed digest. It is empty if the tag was deleted.
+	Digest string
+	// At is the time of the change. It is zero if that is not known.
+	At time.Time
+	// Referrers means that the tag matches its record, but that the image has referrers which the record
+	// lacks.
+	Referrers bool
+	// Unread means that the agent could not read the tag from the registry.
+	Unread bool
+	// Missing means that the registry has reported the push, but does not serve it yet.
+	Missing bool
 }
 
-// reason returns why a change is not published, before an attempt has failed.
+// reason explains why a change is not published yet. It applies until an attempt fails.
 func (c Change) reason() *sentence.Sentence {
 	switch {
 	case c.Unread:
@@ -43,10 +51,11 @@ func (c Change) reason() *sentence.Sentence {
 // unpublished is the report of a Change.
 type unpublished struct {
 	*treev1.PendingRef
-	begunAt time.Time // of the first attempt
+	// begunAt is when the first attempt to publish the change began.
+	begunAt time.Time
 }
 
-// with returns a changed copy, or nil for nil.
+// with returns a copy of the report to which change was applied. It returns nil for a nil receiver.
 func (u *unpublished) with(change func(*treev1.PendingRef)) *unpublished {
 	if u == nil {
 		return nil
@@ -56,12 +65,15 @@ func (u *unpublished) with(change func(*treev1.PendingRef)) *unpublished {
 	return &unpublished{p, u.begunAt}
 }
 
-// BeginPublish moves a ref to Unpublished. If the change is the same as before, its earlier attempts count.
+// BeginPublish notes that an attempt to publish a change begins, and makes the ref Unpublished. If the same
+// change is already noted, its earlier attempts still count. A new ref is not noted if maxNotes refs are
+// already unpublished.
 func (t *Table) BeginPublish(ref catalog.Ref, change Change) {
 	now := time.Now()
 	if change.At.IsZero() {
 		change.At = t.deps.Env.Now()
 	}
+
 	t.edit(ref, func(e *entry) {
 		switch u := e.unpublished; {
 		case u != nil && u.GetDigest() == change.Digest && u.GetReferrers() == change.Referrers && u.GetUnread() == change.Unread:
@@ -88,8 +100,8 @@ func (t *Table) BeginPublish(ref catalog.Ref, change Change) {
 	})
 }
 
-// EndPublish notes that a tag, which should show a digest, has no unpublished change. New referrers of that
-// digest stay unpublished.
+// EndPublish notes that the tag of a ref has no unpublished change. digest is the digest that the tag should
+// point to. New referrers of that digest stay unpublished: see EndPublishReferrers.
 func (t *Table) EndPublish(ref catalog.Ref, digest string) {
 	t.edit(ref, func(e *entry) {
 		if e.unpublished != nil && (!e.unpublished.GetReferrers() || e.unpublished.GetDigest() != digest) {
@@ -107,7 +119,8 @@ func (t *Table) EndPublishReferrers(ref catalog.Ref) {
 	})
 }
 
-// Unpublished returns the unpublished change of a ref, or nil. The result never changes.
+// Unpublished returns the report of a ref's unpublished change, or nil if there is none. The table never
+// modifies a report that it has returned.
 func (t *Table) Unpublished(ref catalog.Ref) *treev1.PendingRef {
 	if u := t.get(ref).unpublished; u != nil {
 		return u.PendingRef
@@ -115,8 +128,8 @@ func (t *Table) Unpublished(ref catalog.Ref) *treev1.PendingRef {
 	return nil
 }
 
-// NextWork returns what this site has to do first for a ref: to publish a push, or else to deliver it. It returns
-// nil if nothing is known.
+// NextWork returns the report of the work that this site has to do first for a ref. That is an unpublished
+// push or deletion if there is one, and otherwise the pending delivery. It returns nil if no work is known.
 func (t *Table) NextWork(ref catalog.Ref) *treev1.PendingRef {
 	if p := t.Unpublished(ref); p != nil && !p.GetReferrers() && !p.GetUnread() {
 		return p
@@ -124,10 +137,12 @@ func (t *Table) NextWork(ref catalog.Ref) *treev1.PendingRef {
 	return t.Pending(ref)
 }
 
-// AllUnpublished returns the unpublished changes by ref, except those whose first attempt may succeed soon.
+// AllUnpublished returns the unpublished changes, with keys of the form "repository:tag". It leaves out
+// changes whose first attempt has only just begun.
 func (t *Table) AllUnpublished() map[string]*treev1.PendingRef {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	all := map[string]*treev1.PendingRef{}
 	for ref, e := range t.unpublished {
 		if e.unpublished.isReported() {
@@ -137,6 +152,8 @@ func (t *Table) AllUnpublished() map[string]*treev1.PendingRef {
 	return all
 }
 
+// isReported reports whether the site includes the change in its report. It does once an attempt has failed,
+// or publishGrace has passed. It returns false for a nil receiver.
 func (u *unpublished) isReported() bool {
 	return u != nil && (u.GetAttempts() > 0 || time.Since(u.begunAt) >= publishGrace)
 }

@@ -13,37 +13,48 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Wait is what a step returns if it can't continue before an event. It is an error only so that it passes through the
-// callers of the step, like fs.SkipDir. The worker gives it to Await and to the queue.
+// Wait is returned by a step of a delivery that can't continue until an event happens. It is not a failure.
+// Like fs.SkipDir, it implements error only so that it passes through the callers of the step. The worker
+// passes it to Table.Await and to the queue.
 type Wait struct {
-	For    queue.Event   // a single one
-	After  time.Duration // the ref is tried again then, whatever happens; 0: at a sweep
+	// For is the event that ends the wait. It must be a single event.
+	For queue.Event
+	// After is the time after which the ref is tried again even without the event. If it is 0, the next sweep
+	// does that.
+	After time.Duration
+	// Reason and Cause explain the wait in the ref's report.
 	Reason *sentence.Sentence
 	Cause  *treev1.Trouble
 
-	Revision uint64 // of the record, if the ref may not be pending for it yet
-	Digest   string // the digest of a tag that becomes Held
+	// Revision is the revision of the record. It is needed only if the ref may not be pending for that record
+	// yet.
+	Revision uint64
+	// Digest is the digest that the tag points to. It is needed only if the wait makes the ref Held.
+	Digest string
 }
 
 func (w *Wait) Error() string { return w.Reason.GetText() }
 
-// Is lets packages below this one tell a wait from a failure.
+// Is makes a Wait match causes.ErrWaits, so that packages which can't import this one can distinguish a wait
+// from a failure.
 func (w *Wait) Is(target error) bool { return target == causes.ErrWaits }
 
-// WaitsFor reports whether an error is a wait for one of some events.
+// WaitsFor reports whether err is a *Wait for any of the given events.
 func WaitsFor(err error, events queue.Event) bool {
 	w, ok := errors.AsType[*Wait](err)
 	return ok && w.For&events != 0
 }
 
-// TagEvents are those for which only the tag waits. Other content of the ref can be fetched meanwhile.
+// TagEvents are the events for which only the tag waits. Other content of the ref can be fetched meanwhile.
 const TagEvents = queue.OlderTags | queue.Set | queue.Thaw | queue.RolloutEnd
 
-// Await reports that a ref waits. A wait without a reason is too short for that.
+// Await updates the state and the report of a ref that begins to wait. It ignores a wait without a reason,
+// since such a wait is too short to be reported.
 func (t *Table) Await(ref catalog.Ref, wait *Wait) {
 	if wait.Reason == nil {
 		return
 	}
+
 	tr := waits[wait.For]
 	t.apply(ref, tr, func(p *treev1.PendingRef) {
 		if wait.For == queue.Permit { // the attempt continues later, so its reason stays
@@ -52,6 +63,7 @@ func (t *Table) Await(ref catalog.Ref, wait *Wait) {
 			}
 			return
 		}
+
 		p.Revision = cmp.Or(wait.Revision, p.Revision)
 		p.Trouble = wait.Cause
 		p.NextAttempt = nil
@@ -70,7 +82,8 @@ func (t *Table) Await(ref catalog.Ref, wait *Wait) {
 	})
 }
 
-// IsBlocked reports whether a ref waits until the registry accepts another one. Its own attempts may rise only hourly.
+// IsBlocked reports whether a ref waits until the registry accepts another ref. A blocked ref may be tried
+// only once an hour, so its count of attempts rises slowly.
 func (t *Table) IsBlocked(ref catalog.Ref) bool {
 	return t.deps.Queue.WaitsFor(queue.KeyOf(ref), queue.Registry|queue.Space)
 }
