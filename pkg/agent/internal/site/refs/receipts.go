@@ -75,7 +75,8 @@ func (t *Table) takeReceipt(ref catalog.Ref, digest string) *store.Receipt {
 	})
 
 	receipt := &store.Receipt{Digest: digest, At: t.deps.Env.Now().UTC(), Saved: e.bytesSaved}
-	receipt.Sources = slices.DeleteFunc(SendersBySize(e.bytesBySite), func(site string) bool { return e.bytesBySite[site] == 0 })
+	sentNothing := func(site string) bool { return e.bytesBySite[site] == 0 }
+	receipt.Sources = slices.DeleteFunc(SendersBySize(e.bytesBySite), sentNothing)
 	for _, n := range e.bytesBySite {
 		receipt.Bytes += n
 	}
@@ -99,10 +100,21 @@ func SendersBySize(sent map[string]int64) []string {
 //
 // For the same image, it keeps the receipt of the delivery that brought the image itself.
 func receiptToKeep(old, later *store.Receipt, digest string) *store.Receipt {
-	if old == nil || old.Digest != digest || later != nil && later.Bytes > 0 && later.Bytes+later.Saved >= old.Bytes+old.Saved {
+	if old == nil || old.Digest != digest {
 		return later
 	}
-	return old
+
+	// Without any bytes, the site had the image already, and only its record has changed.
+	if later == nil || later.Bytes <= 0 {
+		return old
+	}
+
+	// A smaller delivery has only added something, such as a signature. Saved bytes count, since the delta of a whole
+	// image can be smaller than a signature.
+	if later.Bytes+later.Saved < old.Bytes+old.Saved {
+		return old
+	}
+	return later
 }
 
 // minRelistInterval is the minimum time between two attempts to make the registry list the referrers of a ref

@@ -33,12 +33,15 @@ type unserved struct {
 // the given revision requires. If refusal is nil, SetUnserved queues the ref, so that a worker finds out the
 // reason.
 func (t *Table) SetUnserved(ref catalog.Ref, revision uint64, digest string, refusal error) error {
-	if old := t.get(ref).unserved; old == nil || old.digest != digest || old.revision != revision {
-		if err := t.deps.Store.PutValue(unservedKeyPrefix+ref.String(), fmt.Appendf(nil, "%d %s", revision, digest)); err != nil {
+	old := t.get(ref).unserved
+	if old == nil || old.digest != digest || old.revision != revision {
+		value := fmt.Appendf(nil, "%d %s", revision, digest)
+		if err := t.deps.Store.PutValue(unservedKeyPrefix+ref.String(), value); err != nil {
 			return err
 		}
 	}
-	t.noteUnserved(ref, &unserved{digest, revision, refusal})
+
+	t.noteUnserved(ref, &unserved{digest: digest, revision: revision, refusal: refusal})
 	if refusal == nil {
 		t.deps.Queue.Add(queue.KeyOf(ref))
 	}

@@ -61,7 +61,12 @@ func (t *Table) RunDelivery(ctx context.Context, wanted *catalogv1.Record, ahead
 	defer cancel(nil)
 
 	ref := catalog.RefOf(wanted)
-	delivery := &activeDelivery{cancel: cancel, wanted: wanted, image: wanted.GetTarget().GetDigest(), ahead: ahead}
+	delivery := &activeDelivery{
+		cancel: cancel,
+		wanted: wanted,
+		image:  wanted.GetTarget().GetDigest(),
+		ahead:  ahead,
+	}
 	delivery.record, _ = t.deps.Desired.Catalog().Get(ref)
 	delivery.priority, _ = t.Priority(ref)
 
@@ -90,7 +95,7 @@ func (t *Table) RunDelivery(ctx context.Context, wanted *catalogv1.Record, ahead
 	})
 
 	if delivery.replaced.Load() && !delivery.paused.Load() {
-		t.deps.Queue.Add(queue.KeyOf(ref)) // its tag may have to go again
+		t.deps.Queue.Add(queue.KeyOf(ref)) // the tag of the replaced image may have to be removed again
 	}
 
 	if !errors.Is(context.Cause(ctx), causes.ErrUnkept) {
@@ -142,7 +147,12 @@ func (e *entry) cancelDelivery() {
 // new record must not wait for that delivery.
 func (t *Table) Supersede(record *catalogv1.Record) {
 	ref := catalog.RefOf(record)
-	if delivery := t.get(ref).delivery; delivery != nil && delivery.record.GetRevision() != record.GetRevision() && t.supersedes(record, delivery) {
+	delivery := t.get(ref).delivery
+	if delivery == nil || delivery.record.GetRevision() == record.GetRevision() {
+		return
+	}
+
+	if t.supersedes(record, delivery) {
 		t.edit(ref, (*entry).interrupt)
 	}
 }
@@ -151,13 +161,16 @@ func (t *Table) Supersede(record *catalogv1.Record) {
 func (t *Table) supersedes(record *catalogv1.Record, delivery *activeDelivery) bool {
 	nextImage := catalog.TagDigest(t.deps.Desired.Project(record))
 	priority, _ := t.Priority(catalog.RefOf(record))
-	return reconcile.Successor{
+
+	successor := reconcile.Successor{
 		SameImage:   nextImage == catalog.TagDigest(t.deps.Desired.Project(delivery.record)),
 		Ahead:       delivery.ahead,
 		StillNeeded: t.deps.Desired.Needs(record, delivery.image),
 		Outranks:    priority > delivery.priority || priority == transferv1.Priority_PRIORITY_URGENT,
-		NoNewImage:  nextImage == "" || desired.HasContent(delivery.record, nextImage) || t.hasDeliveredImage(record.GetRepository(), nextImage),
-	}.Interrupts()
+		NoNewImage: nextImage == "" || desired.HasContent(delivery.record, nextImage) ||
+			t.hasDeliveredImage(record.GetRepository(), nextImage),
+	}
+	return successor.Interrupts()
 }
 
 // ReviewMoved reviews the delivery of a ref whose record has moved the tag to a new image. newBytesLeft is how
@@ -174,7 +187,8 @@ func (t *Table) ReviewMoved(ref catalog.Ref, newBytesLeft int64) {
 // In each repository, one image that the group no longer keeps may continue, and gets its tag. Otherwise
 // nothing would arrive while builds come faster than the link can carry them.
 func (t *Table) ReviewKept(ref catalog.Ref) {
-	view, delivery := t.deps.Desired, t.get(ref).delivery
+	view := t.deps.Desired
+	delivery := t.get(ref).delivery
 	if delivery == nil {
 		return
 	}
@@ -191,7 +205,12 @@ func (t *Table) ReviewKept(ref catalog.Ref) {
 		t.CancelDelivery(ref)
 		return
 	}
-	t.applySuccessor(ref, delivery, reconcile.Successor{Ahead: delivery.ahead, NoNewImage: t.hasDeliveredNewer(delivery.record), Sooner: t.hasFasterCompetitor(ref, delivery)})
+
+	t.applySuccessor(ref, delivery, reconcile.Successor{
+		Ahead:      delivery.ahead,
+		NoNewImage: t.hasDeliveredNewer(delivery.record),
+		Sooner:     t.hasFasterCompetitor(ref, delivery),
+	})
 }
 
 // applySuccessor ends a delivery if its successor interrupts it. Otherwise it marks the delivery as replaced,
@@ -218,8 +237,12 @@ func (t *Table) hasFasterCompetitor(ref catalog.Ref, delivery *activeDelivery) b
 		isOlder := age > 0
 		otherBytesLeft := other.bytesLeft.Load()
 		ownBytesLeft := delivery.bytesLeft.Load()
-		arrivesFirst := otherBytesLeft < ownBytesLeft || (otherBytesLeft == ownBytesLeft && isOlder)
-		if arrivesFirst && (isNewer || other.replaced.Load()) {
+
+		// Of two images with the same number of bytes left, the older one has been on its way for longer, and wins.
+		winsTie := otherBytesLeft == ownBytesLeft && isOlder
+		arrivesFirst := otherBytesLeft < ownBytesLeft || winsTie
+		isAlternative := isNewer || other.replaced.Load()
+		if arrivesFirst && isAlternative {
 			return true
 		}
 	}
@@ -240,8 +263,10 @@ func (t *Table) updateFrontRunner(ref catalog.Ref, delivery *activeDelivery) {
 	others := t.competitors(ref, delivery)
 	isFrontRunner := len(others) > 0 && t.deliveries[ref] == delivery && t.entries[ref].demotedRevision == 0
 	for otherRef, other := range others {
-		sooner := cmp.Or(cmp.Compare(other.bytesLeft.Load(), delivery.bytesLeft.Load()), catalog.CompareAge(other.record, delivery.record)) < 0
-		if sooner && other.priority == delivery.priority && t.entries[otherRef].demotedRevision == 0 {
+		byBytesLeft := cmp.Compare(other.bytesLeft.Load(), delivery.bytesLeft.Load())
+		byAge := catalog.CompareAge(other.record, delivery.record)
+		otherWins := cmp.Or(byBytesLeft, byAge) < 0
+		if otherWins && other.priority == delivery.priority && t.entries[otherRef].demotedRevision == 0 {
 			isFrontRunner = false
 		}
 	}
@@ -253,7 +278,8 @@ func (t *Table) updateFrontRunner(ref catalog.Ref, delivery *activeDelivery) {
 func (t *Table) competitors(ref catalog.Ref, delivery *activeDelivery) map[catalog.Ref]*activeDelivery {
 	found := map[catalog.Ref]*activeDelivery{}
 	for otherRef, other := range t.deliveries {
-		isOtherRelease := otherRef.Repository == ref.Repository && catalog.IsRelease(otherRef.Tag) && other.image != delivery.image
+		isOtherRelease := otherRef.Repository == ref.Repository && catalog.IsRelease(otherRef.Tag) &&
+			other.image != delivery.image
 		if isOtherRelease && !other.ahead && other.bytesLeft.Load() > 0 {
 			found[otherRef] = other
 		}
@@ -285,7 +311,8 @@ func (t *Table) hasDeliveredNewer(than *catalogv1.Record) bool {
 // hasDeliveredImage reports whether this site has delivered an image under any tag of a repository.
 func (t *Table) hasDeliveredImage(repo, digest string) bool {
 	view := t.deps.Desired
-	return slices.ContainsFunc(view.Naming(view.Catalog(), repo, digest), func(record *catalogv1.Record) bool {
+	records := view.Naming(view.Catalog(), repo, digest)
+	return slices.ContainsFunc(records, func(record *catalogv1.Record) bool {
 		st, err := t.Stored(catalog.RefOf(record))
 		return err == nil && st.TagMayExist() && st.Base == digest
 	})

@@ -57,7 +57,9 @@ func (t *Table) NoteShortage(project string, shortage Shortage) {
 		}
 
 		t.shortages[project] = shortage
-		if previous.Err != nil && shortage.Bytes > previous.Bytes { // a ref that waits may now need the least
+
+		// If the new shortage is larger, one of the waiting refs may now need the least space.
+		if previous.Err != nil && shortage.Bytes > previous.Bytes {
 			t.deps.Queue.Wake(queue.Space)
 		}
 	})

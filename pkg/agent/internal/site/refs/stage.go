@@ -63,7 +63,8 @@ func (t *Table) Stage(snap *catalog.Snapshot, repo, digest string) (Stage, error
 // That a cluster runs the image counts only for the hold in the image's own repository, from which nodes pull.
 // So the report of a cluster never changes which images are fetched, or which are private.
 func (t *Table) StageOfHold(snap *catalog.Snapshot, repo, digest string, private bool) (Stage, error) {
-	if !private && t.ClusterRuns(snap, digest) && !snap.Purged(repo, digest) && !t.deps.Desired.Shadows(repo) {
+	isInUse := !private && t.ClusterRuns(snap, digest)
+	if isInUse && !snap.Purged(repo, digest) && !t.deps.Desired.Shadows(repo) {
 		return InUse, nil
 	}
 	return t.Stage(snap, repo, digest)
@@ -72,8 +73,12 @@ func (t *Table) StageOfHold(snap *catalog.Snapshot, repo, digest string, private
 // ClusterRuns reports whether a cluster of the group runs an image or one of its platforms, under any name.
 func (t *Table) ClusterRuns(snap *catalog.Snapshot, image string) bool {
 	reported := t.deps.Desired.Reported(snap)
+	if len(reported) == 0 {
+		return false
+	}
+
 	isReported := func(digest string) bool { return reported[digest] != nil }
-	return len(reported) > 0 && (isReported(image) || slices.ContainsFunc(t.Children(image), isReported))
+	return isReported(image) || slices.ContainsFunc(t.Children(image), isReported)
 }
 
 // maxSignatureDepth limits how far a chain of signatures of signatures is followed. Their tags can form a
@@ -82,7 +87,7 @@ const maxSignatureDepth = 3
 
 // stage implements Stage. depth is how many more levels of signatures it may follow.
 func (t *Table) stage(snap *catalog.Snapshot, repo, digest string, depth int) (Stage, error) {
-	if snap.Purged(repo, digest) { // neither a freeze nor a conflict keeps it
+	if snap.Purged(repo, digest) { // a purge outranks even a freeze and a conflict
 		return Purged, nil
 	}
 
@@ -98,14 +103,18 @@ func (t *Table) stage(snap *catalog.Snapshot, repo, digest string, depth int) (S
 
 		// If the image is a signature, it is held as long as the image that it signs.
 		if catalog.TagDigest(record) == digest && depth > 0 {
-			if held, err := t.heldImagesOf(snap, record, depth-1); err != nil {
+			held, err := t.heldImagesOf(snap, record, depth-1)
+			if err != nil {
 				return Unwanted, err
-			} else if len(held) > 0 {
+			}
+			if len(held) > 0 {
 				highest = max(highest, Signing)
 			}
 		}
 	}
-	switch { // a higher stage without a hold must not end the hold for an undo
+
+	// Wanted and Expired are higher than Undoable, but have no hold. They must not end the hold that an undo needs.
+	switch {
 	case undoable && highest == Wanted:
 		return WantedAndUndoable, nil
 	case undoable && highest == Expired:
@@ -128,7 +137,9 @@ func (t *Table) heldImagesOf(snap *catalog.Snapshot, record *catalogv1.Record, d
 	if signed == "" {
 		return nil, nil
 	}
-	for _, image := range append([]string{signed}, t.deps.Desired.Containing(snap, repo, signed, t.Children)...) {
+
+	containing := t.deps.Desired.Containing(snap, repo, signed, t.Children)
+	for _, image := range append([]string{signed}, containing...) {
 		stage, err := t.stage(snap, repo, image, depth)
 		if err != nil {
 			return nil, err
@@ -159,28 +170,37 @@ func (t *Table) stageByRecord(snap *catalog.Snapshot, record *catalogv1.Record, 
 	isTarget := desired.HasContent(record, digest)
 	freeze, _ := view.Frozen(record)
 	isFrozenImage := freeze != nil && slices.Contains(record.GetHistory(), digest)
-	isKept := (isTarget || isFrozenImage) && view.KeepsIn(snap, ref)
+	isNamed := isTarget || isFrozenImage
+	isKept := isNamed && view.KeepsIn(snap, ref)
+
+	// In shadow mode, a site below headquarters moves no tags, so nothing is pinned or staged there.
 	if isKept && !catalog.Expired(record) && view.MovesTags(ref.Repository) {
 		if catalog.IsPin(record) && !view.Project(record).GetDeleted() {
 			return Pinned, nil
 		}
 		if snap.Lapsed(ref, t.deps.Site) && view.Lasts(record) {
-			return Staged, nil
+			return Staged, nil // this registry has deleted the tag, but the record must not expire
 		}
+
+		// The image is staged unless the tag already points to it, and no rollout or freeze can change that.
 		st, err := t.Stored(ref)
-		p := t.Pending(ref)
-		lost := p != nil && !isLeftAsIs(p.GetState()) && p.GetDigest() != digest // it is delivered again
-		if err != nil || isFrozenImage || len(record.GetReleases()) > 0 || st.Base != digest || lost {
+		pending := t.Pending(ref)
+		isDeliveredAgain := pending != nil && !isLeftAsIs(pending.GetState()) && pending.GetDigest() != digest
+		waitsForTag := st.Base != digest || isDeliveredAgain
+		tagMayMove := isFrozenImage || len(record.GetReleases()) > 0
+		if err != nil || tagMayMove || waitsForTag {
 			return Staged, err
 		}
 	}
 
-	for c := range snap.Conflicts(ref) {
-		if c.GetTarget().GetDigest() == digest && c.GetSite() == t.deps.Site {
+	for conflict := range snap.Conflicts(ref) {
+		if conflict.GetTarget().GetDigest() == digest && conflict.GetSite() == t.deps.Site {
 			return Disputed, nil
 		}
 	}
 
+	isImage := func(target catalog.Target) bool { return target.Descriptor.GetDigest() == digest }
+	isDeletedImage := catalog.Tombstone(record) && record.GetTarget().GetDigest() == digest
 	switch {
 	case isKept && catalog.Expired(record):
 		return Expired, nil
@@ -188,10 +208,11 @@ func (t *Table) stageByRecord(snap *catalog.Snapshot, record *catalogv1.Record, 
 		return Wanted, nil
 	case catalog.Purges(record, digest):
 		return Purged, nil
-	case slices.ContainsFunc(snap.FrozenContent(ref), func(c catalog.Target) bool { return c.Descriptor.GetDigest() == digest }):
+	case slices.ContainsFunc(snap.FrozenContent(ref), isImage):
 		return Undoable, nil
-	case catalog.Optional(record): // no site has the image, so there is nothing to undo
-	case catalog.Tombstone(record) && record.GetTarget().GetDigest() == digest && t.deps.Env.Believed().Before(view.UndoUntil(record)):
+	case catalog.Optional(record):
+	// The record became a tombstone because no site has the image any more, so there is nothing to undo.
+	case isDeletedImage && t.deps.Env.Believed().Before(view.UndoUntil(record)):
 		return Undoable, nil
 	}
 	return Unwanted, nil
@@ -206,7 +227,11 @@ func (t *Table) HoldsPrivately(repo, digest string) (bool, error) {
 // BelongsPrivate reports whether the hold of an image in the given stage belongs in fanout's private
 // repository.
 func (t *Table) BelongsPrivate(s Stage) bool {
-	return s != InUse && t.deps.Desired.MayHoldPrivately() && (t.deps.Desired.StagesPrivately() || s != Staged)
+	view := t.deps.Desired
+	if s == InUse || !view.MayHoldPrivately() {
+		return false
+	}
+	return view.StagesPrivately() || s != Staged
 }
 
 // MustStayPrivate reports whether an image must stay out of its own repository for now, even if fanout's
@@ -221,8 +246,15 @@ func (t *Table) MustStayPrivate(repo, digest string) (bool, error) {
 	snap := view.Catalog()
 	for _, record := range view.Naming(snap, repo, digest) {
 		st, err := t.Stored(catalog.RefOf(record))
-		if freeze, _ := view.Frozen(record); err != nil || st.Base == digest || freeze == nil && view.Released(record, digest) {
+		freeze, _ := view.Frozen(record)
+		if err != nil {
 			return false, err
+		}
+		if st.Base == digest {
+			return false, nil // a tag already points to the image
+		}
+		if freeze == nil && view.Released(record, digest) {
+			return false, nil
 		}
 	}
 

@@ -38,6 +38,7 @@ type transition struct {
 }
 
 // These predicates are the values of transition.from.
+
 func isAny(string) bool              { return true }
 func isPending(state string) bool    { return state != "" }
 func isDelivering(state string) bool { return state == Delivering }
@@ -90,7 +91,8 @@ func (t *Table) changedReport(ref catalog.Ref, old *treev1.PendingRef, change fu
 	report := &treev1.PendingRef{Site: t.deps.Site, Repository: ref.Repository, Tag: ref.Tag, State: Waiting}
 	if old == nil {
 		report.Since = timestamppb.New(t.deps.Env.Now())
-	} else { // proto.Clone is too slow for each message of a transfer
+	} else {
+		// The fields are copied by hand, because proto.Clone is too slow to run for each message of a transfer.
 		report.Revision = old.Revision
 		report.State = old.State
 		report.Digest = old.Digest
@@ -105,9 +107,12 @@ func (t *Table) changedReport(ref catalog.Ref, old *treev1.PendingRef, change fu
 		report.Ahead = old.Ahead
 		report.ReasonSentence = old.ReasonSentence
 	}
+
 	change(report)
+
+	// Drop the translatable form of the reason if it belongs to an earlier reason, or if Trouble already contains it.
 	if report.ReasonSentence.GetText() != report.Reason || report.Trouble.GetSummary() == report.Reason {
-		report.ReasonSentence = nil // it belongs to an earlier reason, or the problem has it
+		report.ReasonSentence = nil
 	}
 	return report
 }

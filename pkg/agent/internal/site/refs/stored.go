@@ -26,13 +26,15 @@ type Stored struct {
 
 // IsOld reports whether the image was in the registry before the agent was installed. See old.go.
 func (st Stored) IsOld() bool {
-	return st.Existing || st.Base != "" && st.BaseRevision == 0 && st.Intent == ""
+	hasBaseWithoutRecord := st.Base != "" && st.BaseRevision == 0 && st.Intent == ""
+	return st.Existing || hasBaseWithoutRecord
 }
 
 // IsOwn reports whether this site has made the tag point to digest, or was about to. An empty digest means
 // that the tag does not exist.
 func (st Stored) IsOwn(digest string) bool {
-	return digest == st.Base || st.Intent != "" && digest == st.Intent
+	isIntent := st.Intent != "" && digest == st.Intent
+	return digest == st.Base || isIntent
 }
 
 // HasApplied reports whether the last thing that this site did with the tag was to apply the record wanted.
@@ -52,11 +54,13 @@ func (st Stored) IsRollbackTarget(digest string) bool {
 // earlierAfter returns the new value of st.Earlier for a tag that has moved to digest. hasReleases reports
 // whether the tag's record has releases. Without them, the tag can't be rolled back, and the result is empty.
 func (st Stored) earlierAfter(digest string, hasReleases bool) string {
-	earlier := strings.Fields(st.Earlier)
-	if i := slices.Index(earlier, digest); !hasReleases {
+	if !hasReleases {
 		return ""
-	} else if i >= 0 {
-		earlier = earlier[i+1:]
+	}
+
+	earlier := strings.Fields(st.Earlier)
+	if i := slices.Index(earlier, digest); i >= 0 {
+		earlier = earlier[i+1:] // the tag was rolled back
 	} else if st.Base != "" && st.Base != digest {
 		earlier = slices.Insert(earlier, 0, st.Base)
 	}
@@ -98,7 +102,8 @@ func (t *Table) Each(yield func(catalog.Ref, Stored) bool) error {
 // Unlisted returns at most limit refs that this site has delivered, and for which snap has no record.
 func (t *Table) Unlisted(snap *catalog.Snapshot, limit int) (list []catalog.Ref, err error) {
 	err = t.Each(func(ref catalog.Ref, st Stored) bool {
-		if _, listed := snap.Get(ref); !listed && st.TagMayExist() && !st.IsOld() {
+		_, listed := snap.Get(ref)
+		if !listed && st.TagMayExist() && !st.IsOld() {
 			list = append(list, ref)
 		}
 		return len(list) < limit
@@ -117,7 +122,10 @@ func parseRef(id string) catalog.Ref {
 func (t *Table) EachOf(repo string, yield func(tag string, st Stored) bool) error {
 	name := t.registryName(repo)
 	return t.deps.Store.RefStatesOf(repo, func(tag string, st store.RefState) bool {
-		return st.Name != name || yield(tag, Stored{st, true})
+		if st.Name != name {
+			return true
+		}
+		return yield(tag, Stored{st, true})
 	})
 }
 
@@ -173,7 +181,7 @@ func (t *Table) Intend(wanted *catalogv1.Record, observed string) error {
 	st = st.InEpochOf(snap)
 	if st.Existing {
 		st.Base = observed
-		st.Existing = false // now the digest from before the agent is known
+		st.Existing = false // the digest of the old tag is known now
 	}
 
 	st.Intent = wanted.GetTarget().GetDigest()
@@ -300,7 +308,7 @@ func (t *Table) MarkTrimmed(ref catalog.Ref, revision uint64) error {
 // the content that other sites fetch through this site.
 func (st Stored) HasPlatforms(wanted *catalogv1.Record, subscribed registry.PlatformSelector) bool {
 	if st.Platforms == "" || st.Base != wanted.GetTarget().GetDigest() {
-		return true // it has all of them, or shows another image
+		return true // all platforms were delivered, or the state describes another image
 	}
 
 	delivered := strings.Fields(st.Platforms)

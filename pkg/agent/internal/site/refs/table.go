@@ -97,12 +97,14 @@ type Table struct {
 	// entries has the refs whose entry is not empty.
 	entries map[catalog.Ref]*entry
 
-	// Indexes of the entries. edit keeps them up to date.
+	// These fields are indexes of the entries. editLocked keeps them up to date.
 	pending     pendingRefs
-	unpublished map[catalog.Ref]*entry // those with an unpublished push
-	awaited     map[catalog.Ref]*entry // those with lastPullAt
+	unpublished map[catalog.Ref]*entry // the entries with an unpublished change
+	awaited     map[catalog.Ref]*entry // the entries whose lastPullAt is set
 	deliveries  map[catalog.Ref]*activeDelivery
-	// The entries with a note of each bounded kind.
+
+	// Each of these caches lists the refs that have one kind of note. When a cache evicts a ref, the note is dropped from
+	// the ref's entry.
 	seenNotes, pushNotes, effortNotes, deletionNotes lru.Cache[catalog.Ref, struct{}]
 
 	// order has the pending releases, sorted by repository and age. See order.go.
@@ -171,14 +173,22 @@ type entry struct {
 	// delegation is set if another member delivers the ref to a shared storage.
 	delegation *delegation
 
-	// These notes may be dropped at any time.
-	seen          *seenRecord
-	lastPush      *notedPush
-	clientPush    *notedPush // like pushed, but never ByAgent: see overwritten.go
-	lastNotified  *notedPush // like pushed, but by the order of arrival
-	ownPuts       *ownPuts
-	effort        *effort
-	deletedDigest string // see NoteDeleted
+	// The remaining fields are notes. Their number is limited, so they may be dropped at any time.
+
+	// seen records when this site first saw the ref's latest record.
+	seen *seenRecord
+	// lastPush is the notified push with the latest push time.
+	lastPush *notedPush
+	// clientPush is like lastPush, but ignores the puts of this agent. See overwritten.go.
+	clientPush *notedPush
+	// lastNotified is the push whose notification arrived last.
+	lastNotified *notedPush
+	// ownPuts is the current series of this site's puts of the tag.
+	ownPuts *ownPuts
+	// effort has the byte counts of the current delivery.
+	effort *effort
+	// deletedDigest is the digest of the last call of NoteDeleted.
+	deletedDigest string
 }
 
 // maxNotes is the maximum number of refs that have a note of one kind. It also limits the refs with an
@@ -244,7 +254,9 @@ func (t *Table) edit(ref catalog.Ref, change func(*entry)) {
 func (t *Table) editNote(notes lru.Cache[catalog.Ref, struct{}], ref catalog.Ref, change func(*entry)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if _, has := notes.Get(ref); !has { // Add would drop the note that it has
+
+	// Adding a ref that is already in the cache would drop its note.
+	if _, has := notes.Get(ref); !has {
 		notes.Add(ref, struct{}{})
 	}
 	t.editLocked(ref, change)
@@ -283,7 +295,9 @@ func (t *Table) editLocked(ref catalog.Ref, change func(*entry)) {
 	updateIndex(t.unpublished, ref, current, current.unpublished != nil)
 	updateIndex(t.awaited, ref, current, !current.lastPullAt.IsZero())
 	updateIndex(t.deliveries, ref, current.delivery, current.delivery != nil)
-	if before.pending != nil && current.pending == nil { // another worker may have done it
+
+	// If the ref is synced now, it may still wait in the queue, because the worker of another ref may have delivered it.
+	if before.pending != nil && current.pending == nil {
 		t.deps.Queue.WakeKey(queue.OlderTags|queue.Set|queue.Space, queue.KeyOf(ref))
 	}
 	t.wakeCharts(ref)
@@ -296,7 +310,8 @@ func (t *Table) editLocked(ref catalog.Ref, change func(*entry)) {
 		t.deps.Report.Set()
 	}
 
-	if current.effort == nil && before.effort != nil { // most end with their delivery
+	// Most efforts end with their delivery, and should not keep a place in the cache.
+	if current.effort == nil && before.effort != nil {
 		t.effortNotes.Remove(ref)
 	}
 }

@@ -95,7 +95,8 @@ type notedPush struct {
 // correctPushTimes corrects the times of an entry's pushes if the clock was set back after they were noted.
 // With a time in the future, a push would hide later pushes, and would seem newer than later deliveries.
 func (t *Table) correctPushTimes(e *entry) {
-	e.lastPush, e.clientPush = t.withCorrectedTime(e.lastPush), t.withCorrectedTime(e.clientPush)
+	e.lastPush = t.withCorrectedTime(e.lastPush)
+	e.clientPush = t.withCorrectedTime(e.clientPush)
 }
 
 // withCorrectedTime returns p, or a corrected copy if its push time is later than the arrival of its
@@ -108,7 +109,7 @@ func (t *Table) withCorrectedTime(p *notedPush) *notedPush {
 	// Compute the time of arrival on today's wall clock from the elapsed monotonic time. The two clocks are
 	// never read at the same instant, so allow a second of difference.
 	arrivedAt := t.deps.Env.Now().Round(0).Add(-time.Since(p.notifiedAt))
-	if p.At.Sub(arrivedAt) <= time.Second { // the two clocks are never read at the same moment
+	if p.At.Sub(arrivedAt) <= time.Second {
 		return p
 	}
 
@@ -151,7 +152,7 @@ const ownPutNotificationWindow = time.Minute
 func (t *Table) HasJustPut(ref catalog.Ref, digest string) bool {
 	st, err := t.Stored(ref)
 	if err != nil {
-		return false // the worker reads the tag, and reports the store's error
+		return false // a worker then reads the tag, and reports the store's error
 	}
 	isDelivered := digest != "" && st.Base == digest && t.Pending(ref) == nil
 	if !isDelivered {
@@ -208,7 +209,7 @@ func (t *Table) SetDisputed(ref catalog.Ref, observed string, disputed bool) {
 		if !disputed {
 			e.dispute = nil
 		} else if e.dispute == nil || e.dispute.digest != observed {
-			e.dispute = &dispute{observed, time.Now()}
+			e.dispute = &dispute{digest: observed, since: time.Now()}
 		}
 	})
 }

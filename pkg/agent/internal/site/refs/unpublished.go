@@ -75,13 +75,17 @@ func (t *Table) BeginPublish(ref catalog.Ref, change Change) {
 	}
 
 	t.edit(ref, func(e *entry) {
-		switch u := e.unpublished; {
-		case u != nil && u.GetDigest() == change.Digest && u.GetReferrers() == change.Referrers && u.GetUnread() == change.Unread:
-			e.unpublished = u.with(func(p *treev1.PendingRef) {
+		previous := e.unpublished
+		isSameChange := previous != nil && previous.GetDigest() == change.Digest &&
+			previous.GetReferrers() == change.Referrers && previous.GetUnread() == change.Unread
+
+		switch {
+		case isSameChange:
+			e.unpublished = previous.with(func(p *treev1.PendingRef) {
 				p.Revision = change.Revision
 				p.NextAttempt = nil
 			})
-		case u != nil || len(t.unpublished) < maxNotes:
+		case previous != nil || len(t.unpublished) < maxNotes:
 			e.unpublished = &unpublished{
 				begunAt: now,
 				PendingRef: &treev1.PendingRef{
@@ -104,7 +108,11 @@ func (t *Table) BeginPublish(ref catalog.Ref, change Change) {
 // point to. New referrers of that digest stay unpublished: see EndPublishReferrers.
 func (t *Table) EndPublish(ref catalog.Ref, digest string) {
 	t.edit(ref, func(e *entry) {
-		if e.unpublished != nil && (!e.unpublished.GetReferrers() || e.unpublished.GetDigest() != digest) {
+		if e.unpublished == nil {
+			return
+		}
+		hasNewReferrers := e.unpublished.GetReferrers() && e.unpublished.GetDigest() == digest
+		if !hasNewReferrers {
 			e.unpublished = nil
 		}
 	})
@@ -155,5 +163,8 @@ func (t *Table) AllUnpublished() map[string]*treev1.PendingRef {
 // isReported reports whether the site includes the change in its report. It does once an attempt has failed,
 // or publishGrace has passed. It returns false for a nil receiver.
 func (u *unpublished) isReported() bool {
-	return u != nil && (u.GetAttempts() > 0 || time.Since(u.begunAt) >= publishGrace)
+	if u == nil {
+		return false
+	}
+	return u.GetAttempts() > 0 || time.Since(u.begunAt) >= publishGrace
 }

@@ -57,7 +57,8 @@ func (t *Table) Await(ref catalog.Ref, wait *Wait) {
 
 	tr := waits[wait.For]
 	t.apply(ref, tr, func(p *treev1.PendingRef) {
-		if wait.For == queue.Permit { // the attempt continues later, so its reason stays
+		// After a wait for a permit, the same attempt continues. So an existing reason stays.
+		if wait.For == queue.Permit {
 			if p.Reason == "" {
 				p.Reason, p.ReasonSentence = sentence.Fields(wait.Reason)
 			}
@@ -68,7 +69,10 @@ func (t *Table) Await(ref catalog.Ref, wait *Wait) {
 		p.Trouble = wait.Cause
 		p.NextAttempt = nil
 		p.Reason, p.ReasonSentence = sentence.Fields(wait.Reason)
-		if !tr.skipped { // else other refs have ended the attempt, and its own failure may not be over
+
+		// A ref that leaves the order of tags was stopped by other refs, so its own failure may not be over, and its
+		// count of attempts stays.
+		if !tr.skipped {
 			p.Attempts = 0
 		}
 		if wait.For&TagEvents != 0 {
