@@ -8,26 +8,36 @@ import (
 )
 
 const (
-	blockSize   = 4 << 10
-	scoreWindow = 64 // the number of bytes by which a match is judged, and by which cached blocks overlap
+	// blockSize is the unit in which baseCache reads the base.
+	blockSize = 4 << 10
+
+	// scoreWindow is the number of bytes that the search compares to rate a match. Cached blocks overlap by
+	// that many bytes, so such a comparison never needs two blocks.
+	scoreWindow = 64
 )
 
-// baseCache reads the base in blocks. It keeps the first error, so that callers need to check only once for each frame.
+// baseCache reads the base through a small cache of blocks. It keeps the first read error in err, so that
+// callers need to check for errors only once for each frame. It is not safe for concurrent use.
 type baseCache struct {
-	base   io.ReaderAt
-	size   int64
-	err    error
+	base io.ReaderAt
+	size int64
+	err  error
+
+	// blocks is indexed by a hash of the block's number. A block replaces any other with the same hash.
 	blocks [256]struct {
 		start int64
 		data  []byte
 	}
 }
 
-// bytesAt returns bytes from the offset on: more than span, unless the base ends. It returns nil outside the base.
+// bytesAt returns the bytes of the base from offset to the end of their cached block. The result has more than
+// scoreWindow bytes unless the base ends sooner, and it is valid until the next call. It is nil if offset is
+// outside the base.
 func (c *baseCache) bytesAt(offset int64) []byte {
 	if offset < 0 || offset >= c.size {
 		return nil
 	}
+
 	start := offset &^ (blockSize - 1)
 	block := &c.blocks[hash32(uint32(offset/blockSize))>>24]
 	if block.start != start || block.data == nil {
@@ -38,7 +48,8 @@ func (c *baseCache) bytesAt(offset int64) []byte {
 	return block.data[offset-start:]
 }
 
-// read fills p from a range that lies in the base.
+// read fills p with the bytes at offset. The whole range must be inside the base. Large reads bypass the
+// cache.
 func (c *baseCache) read(p []byte, offset int64) {
 	if len(p) >= blockSize {
 		c.readDirect(p, offset)
@@ -47,6 +58,7 @@ func (c *baseCache) read(p []byte, offset int64) {
 	}
 }
 
+// readDirect fills p with the bytes at offset, without the cache. It does nothing after an earlier error.
 func (c *baseCache) readDirect(p []byte, offset int64) {
 	if c.err != nil {
 		return
@@ -56,7 +68,8 @@ func (c *baseCache) readDirect(p []byte, offset int64) {
 	}
 }
 
-// shortReadError returns the error of a read that ended early.
+// shortReadError returns the error to report for a read that returned too few bytes. It turns nil and io.EOF
+// into io.ErrUnexpectedEOF.
 func shortReadError(err error) error {
 	if err == nil || err == io.EOF {
 		return io.ErrUnexpectedEOF
@@ -64,18 +77,28 @@ func shortReadError(err error) error {
 	return err
 }
 
-// seedSize is the number of bytes that the index hashes.
+// seedSize is the length of a seed. A seed is a short run of bytes that the search looks up in the index, to
+// find a place in the base where a match may begin.
 const seedSize = 24
 
-// seedIndex finds seeds in the base. It has only those at multiples of a stride, which makes it quick to build: the search
-// tries neighbouring positions of the target instead. An entry holds the number of a seed, counted from 1. Its other
-// bits are from the hash, so that few lookups need to read the base.
+// seedIndex is a hash table that maps a seed to its offset in the base.
+//
+// It contains only the seeds that begin at a multiple of a stride, which makes it quick to build. To make up
+// for that, the search tries several neighbouring positions of the target, until one of them meets an indexed
+// seed.
 type seedIndex struct {
-	entries     []uint32
-	strideShift int    // the stride is 1<<shift
-	numberMask  uint32 // the bits of the seed's number
+	// An entry has the number of a seed in its low bits. Numbers count from 1, so an unused entry is 0. The
+	// other bits are copied from the seed's hash, so that most false hits are rejected without reading the
+	// base.
+	entries []uint32
+
+	// strideShift is the binary logarithm of the stride.
+	strideShift int
+	// numberMask selects the bits of an entry that hold the seed's number.
+	numberMask uint32
 }
 
+// newSeedIndex reads the whole base, and returns an index of it that takes at most memory bytes.
 func newSeedIndex(ctx context.Context, base *baseCache, memory int64) (*seedIndex, error) {
 	index := &seedIndex{strideShift: 4}
 	maxEntries := min(memory/4, 1<<26)
@@ -92,8 +115,10 @@ func newSeedIndex(ctx context.Context, base *baseCache, memory int64) (*seedInde
 		if ctx.Err() != nil {
 			return nil, context.Cause(ctx)
 		}
+
 		buf = buf[:min(int64(len(buf)), base.size-start)]
 		base.readDirect(buf, start)
+
 		number := uint32(start >> index.strideShift)
 		for i := 0; i+seedSize <= len(buf) && int64(i) < chunkSize; i += 1 << index.strideShift {
 			number++
@@ -102,24 +127,30 @@ func newSeedIndex(ctx context.Context, base *baseCache, memory int64) (*seedInde
 			}
 		}
 	}
+
 	return index, base.err
 }
 
+// entry returns the entry for a hash. It scales the high 32 bits of the hash to the size of the table.
 func (x *seedIndex) entry(hash uint64) *uint32 {
 	return &x.entries[hash>>32*uint64(len(x.entries))>>32]
 }
 
-// find returns the offset at which the base probably has the seed, or a negative number.
+// find returns the offset at which the base probably has the seed, or a negative number if the index has no
+// entry for it. The caller must compare the bytes.
 func (x *seedIndex) find(seed []byte) int64 {
 	h := hashSeed(seed)
+
+	// If the hash bits of the entry are those of this seed, the XOR clears them and leaves only the number.
 	if e := *x.entry(h) ^ uint32(h)&^x.numberMask; e <= x.numberMask {
 		return (int64(e) - 1) << x.strideShift
 	}
 	return -1
 }
 
-// prefetch loads the entries for the seeds at every step. The processor waits for these loads together, which is several
-// times as fast as one wait in each call of find.
+// prefetch brings the entries for the seeds at every step-th byte of b into the processor's cache. The
+// processor waits for these loads together, which is several times as fast as one wait in each call of find.
+// The result has no meaning, but the caller must store it, or the compiler could remove the loads.
 func (x *seedIndex) prefetch(b []byte, step int) (sum uint32) {
 	for i := 0; i+seedSize <= len(b); i += step {
 		sum += *x.entry(hashSeed(b[i:]))
@@ -127,7 +158,9 @@ func (x *seedIndex) prefetch(b []byte, step int) (sum uint32) {
 	return sum
 }
 
+// hashSeed hashes the first seedSize bytes of b. The constants only serve to mix the bits.
 func hashSeed(b []byte) uint64 {
+	// This one bounds check covers all loads below.
 	_ = b[seedSize-1]
 	hi, lo := bits.Mul64(le.Uint64(b)^0x9e3779b97f4a7c15, le.Uint64(b[8:])^0xd6e8feb86659fd93)
 	hi, lo = bits.Mul64(hi^lo^le.Uint64(b[16:]), 0xbf58476d1ce4e5b9)

@@ -12,7 +12,7 @@ import (
 	"github.com/fanout-io/fanout/internal/delta/reflate"
 )
 
-// parsedDelta has the parts of a delta.
+// parsedDelta has the values of a delta's header, and a reader for each part that follows the header.
 type parsedDelta struct {
 	method       byte
 	tarSize      int64
@@ -20,6 +20,8 @@ type parsedDelta struct {
 	levels       []struct{ list, recipe *io.SectionReader }
 }
 
+// parseDelta reads the header of a delta, and checks that its sizes are plausible. targetSize is the size of
+// the target blob. Errors wrap ErrDamaged.
 func parseDelta(delta *io.SectionReader, targetSize int64) (p parsedDelta, err error) {
 	var header [headerSize + 16*maxLevels]byte
 	n, _ := delta.ReadAt(header[:], 0)
@@ -49,20 +51,27 @@ func parseDelta(delta *io.SectionReader, targetSize int64) (p parsedDelta, err e
 	return p, err
 }
 
-// Apply writes the target of a delta, which has size bytes. base is the tar of the base.
+// Apply rebuilds the target blob from a delta, and writes it to target. base is the tar of the base layer, and
+// targetSize is the size of the target blob. The caller must check the digest of the result.
 func Apply(ctx context.Context, base File, delta *io.SectionReader, targetSize int64, target io.Writer, opts Options) error {
 	parts, err := parseDelta(delta, targetSize)
 	if err != nil {
 		return err
 	}
+
 	var temporary files
 	defer func() { _ = temporary.close() }()
+
+	// Unpack the same streams of the base as the maker of the delta did, from the outer level inwards.
 	maxSize := maxUnpacked(base.Size())
 	for _, l := range parts.levels {
 		if base, err = temporary.write(opts, func(w io.Writer) error { return unpackListed(ctx, base, l.list, &limitedWriter{w, maxSize}) }); err != nil {
 			return err
 		}
 	}
+
+	// The patch yields the target's tar with its streams unpacked. Pack them again, from the inner level
+	// outwards.
 	patch := bindelta.Patch(base, base.Size(), parts.diff)
 	defer patch.Close()
 	var text io.Reader = patch
@@ -76,6 +85,8 @@ func Apply(ctx context.Context, base File, delta *io.SectionReader, targetSize i
 		}
 		text = newFileReader(packed)
 	}
+
+	// Compress the tar as the layer's builder did.
 	out := &limitedWriter{dst: target, remaining: targetSize}
 	err = cores.Run(func() error {
 		return join(ctx, parts.method, io.LimitReader(text, parts.tarSize), parts.recipe, out, opts.Workers)
@@ -90,6 +101,7 @@ func Apply(ctx context.Context, base File, delta *io.SectionReader, targetSize i
 	return nil
 }
 
+// limitedWriter passes a limited number of bytes to dst. A write beyond the limit fails with ErrDamaged.
 type limitedWriter struct {
 	dst       io.Writer
 	remaining int64

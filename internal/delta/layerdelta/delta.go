@@ -1,23 +1,38 @@
-// Package layerdelta turns one version of a compressed layer into the next, bit for bit. It knows nothing of agents.
+// Package layerdelta makes and applies deltas between compressed image layers. From an old layer, the base, and a
+// delta, it rebuilds a new layer, the target, bit for bit. It does not depend on the agent.
 //
-// A delta has the difference of the two tars (internal/delta/bindelta), and a recipe that compresses the new tar as its builder
-// did (internal/delta/reflate or internal/delta/recompress). In version 2, the deflate streams in which the tars differ are
-// unpacked first, in up to two levels. The format is frozen, and its numbers are big-endian:
+// # Idea
 //
-//	"fdelta" 0x01   the name
+// A small change in a tar changes all compressed bytes after it, so the layers are compared without their compression.
+// A delta has two main parts:
+//
+//   - The difference of the two tars (internal/delta/bindelta).
+//   - A recipe, which has the information to compress the new tar exactly as its builder did, so that the result has
+//     the right digest (internal/delta/reflate or internal/delta/recompress).
+//
+// A tar often contains files that are compressed themselves, such as jars. Their compressed parts are called streams,
+// and the uncompressed content of a stream is its text. In version 2 of the format, the deflate streams in which the
+// tars differ are replaced by their text before the comparison. That text may contain further streams, so this is done
+// in up to two levels.
+//
+// # Format
+//
+// The format is frozen, and its numbers are big-endian:
+//
+//	"fdelta" 0x01   the magic bytes
 //	1 byte          the method (see methodPlain) plus 16 times the number of levels, which is 0 in version 1
 //	8 bytes         the size of the new tar
 //	8 bytes         the size of the recipe
-//	32 bytes        the SHA-256 of the text of the target's digest, so that a purge finds the delta
+//	32 bytes        the label: the SHA-256 of the target's digest as a string, by which a purge finds the delta
 //	16 bytes        for each level, the sizes of its list and of its recipe
 //	the recipe
-//	for each level, from the outer one: a list of the base's streams, and a recipe that packs those of the target
+//	for each level, the outer one first: a list of the base's streams, and a recipe that packs the target's streams
 //	the difference of the unpacked tars, up to the end
 //
-// A list has a uvarint for each stream: its distance from the end of the one before. Both versions have the same name and
-// label, so that an agent that only forwards a delta can purge it.
+// A list has a uvarint for each stream: its distance from the end of the previous stream. Both versions have the same
+// magic bytes and label, so that an agent that only forwards a delta can purge it.
 //
-// A delta is untrusted. Apply bounds what it reads and writes, but only the digest of the result shows that it is right.
+// A delta is untrusted. Apply limits what it reads and writes, but only the digest of the result shows that it is right.
 package layerdelta
 
 import (
@@ -42,16 +57,19 @@ const (
 	bufferSize = 256 << 10
 )
 
-// Version2 is the bit among its libraries by which a receiver announces that version.
+// Version2 is the bit by which a receiver announces that it can apply version 2 of the format. It is no
+// library, but travels in the same set as the receiver's compression libraries.
 const Version2 recompress.Set = 1 << 32
 
-// Libraries returns what this build announces.
+// Libraries returns the set that this build announces when it requests a delta: its usable compression
+// libraries, and Version2.
 func Libraries() recompress.Set { return recompress.Available() | Version2 }
 
-// ErrDamaged means that a delta is not one, or not for this base and size.
+// ErrDamaged means that the input is not a valid delta, or was made for another base or another size of the
+// target.
 var ErrDamaged = errors.New("the delta is damaged")
 
-// Options are the means for making a delta. Apply needs only Workers and Scratch.
+// Options has the parameters and resources for making a delta. Apply uses only Workers and Scratch.
 type Options struct {
 	Target    string         // the digest of the target
 	Libraries recompress.Set // that the receiver has
@@ -60,7 +78,8 @@ type Options struct {
 	Scratch   func() (File, error)
 }
 
-// Unpack writes the tar of a base, and checks that the blob has its digest.
+// Unpack decompresses the blob of a base layer, and writes its tar. It returns an error if the blob does not
+// have the given digest.
 func Unpack(ctx context.Context, blob io.Reader, digest string, tar io.Writer) error {
 	return cores.Run(func() error {
 		hash := digests.New(digest)
@@ -70,12 +89,16 @@ func Unpack(ctx context.Context, blob io.Reader, digest string, tar io.Writer) e
 			return err
 		}
 		defer plain.Close()
+
 		if err := copyAll(ctx, tar, plain); err != nil {
 			return err
 		}
+
+		// The decoder may have stopped before the end of the blob, but the digest must cover all of it.
 		if err := copyAll(ctx, io.Discard, blob); err != nil {
 			return err
 		}
+
 		if got := digests.Sum(hash); got != digest {
 			return fmt.Errorf("the base %s has the digest %s", digest, got)
 		}
@@ -83,7 +106,9 @@ func Unpack(ctx context.Context, blob io.Reader, digest string, tar io.Writer) e
 	})
 }
 
+// copyAll copies from a reader to a writer through a large buffer. Unlike io.Copy, it stops when ctx ends.
 func copyAll(ctx context.Context, to io.Writer, from io.Reader) error {
+	// The wrapper hides a ReadFrom method of the destination, which would bypass the buffer.
 	w := bufio.NewWriterSize(struct{ io.Writer }{to}, bufferSize)
 	for ctx.Err() == nil {
 		if _, err := io.CopyN(w, from, 4*bufferSize); err == io.EOF {
@@ -95,6 +120,7 @@ func copyAll(ctx context.Context, to io.Writer, from io.Reader) error {
 	return context.Cause(ctx)
 }
 
+// countingWriter counts the bytes that it passes to dst.
 type countingWriter struct {
 	dst     io.Writer
 	written int64
@@ -106,7 +132,7 @@ func (c *countingWriter) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// LeadsTo reports whether some content is a delta to one of some blobs.
+// LeadsTo reports whether content is a delta whose target has one of the given digests.
 func LeadsTo(content io.ReaderAt, digests []string) bool {
 	var header [headerSize]byte
 	_, _ = content.ReadAt(header[:], 0)

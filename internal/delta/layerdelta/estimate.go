@@ -11,20 +11,23 @@ import (
 	"github.com/fanout-io/fanout/internal/delta/recompress"
 )
 
-// How many bytes from the start of each blob Guess wants.
+// These are the numbers of bytes from the start of each blob that EstimateFromHeads needs.
 const (
 	TargetHeadSize = 1 << 20
 	BaseHeadSize   = 2 << 20
 )
 
 const (
-	// MinLayerSize is the size from which a layer may travel as a delta. For less, the questions cost too much.
+	// MinLayerSize is the size of the smallest layer that may be sent as a delta. For a smaller layer, the
+	// requests about a delta cost too much.
 	MinLayerSize = 32 << 10
-	// A delta must be smaller than Worthwhile times its layer. Otherwise the layer travels whole.
+
+	// MaxDeltaShare is the limit for the size of a delta, as a share of its layer's size. If a delta is not
+	// smaller than that, the whole layer is sent.
 	MaxDeltaShare = 0.9
 )
 
-// Nominal bytes per second on one core: of a tar, and for searchSpeed of the difference.
+// The nominal speeds of the steps, in bytes per second on one core.
 const (
 	unpackSpeed = 300e6
 	diffSpeed   = 250e6 // with the index
@@ -35,7 +38,7 @@ const (
 	packSpeed = 25e6
 )
 
-// Estimate describes a delta.
+// Estimate describes the size of a delta, and the processor time that it needs.
 type Estimate struct {
 	Builder           string // how the target is compressed, for people
 	Size, Recipe, Tar int64  // bytes of the delta, of its recipe, and of the target's tar
@@ -43,7 +46,8 @@ type Estimate struct {
 	Make, Rebuild time.Duration
 }
 
-// estimate leaves out the size of the difference, and the time to find it.
+// estimate returns the part of an Estimate that depends on the method. The caller must add the size of the
+// difference of the tars, and the time to compute it.
 func (m method) estimate(tarSize, recipeSize int64) Estimate {
 	unpackAndPack := timeFor(tarSize, unpackSpeed) + timeFor(tarSize, m.speed)
 	return Estimate{
@@ -56,19 +60,23 @@ func (m method) estimate(tarSize, recipeSize int64) Estimate {
 	}
 }
 
+// timeFor returns how long it takes to process a number of bytes at a speed in bytes per second.
 func timeFor(bytes int64, speed float64) time.Duration {
 	return time.Duration(float64(bytes) / speed * float64(time.Second))
 }
 
+// diffTime returns the nominal time to compute a difference of diffSize bytes for a tar of tarSize bytes.
 func diffTime(tarSize, diffSize int64) time.Duration {
 	search := timeFor(diffSize, searchSpeed)
 	if float64(diffSize) > 0.9*float64(tarSize) {
-		search /= 20 // random bytes are skipped
+		// The tar is mostly random bytes, which the search skips quickly.
+		search /= 20
 	}
 	return timeFor(tarSize, diffSpeed) + search
 }
 
-// findTime returns how long it takes to find some streams.
+// findTime returns the nominal time that findStreams needs for these streams. A stream that a zip file
+// declares costs nothing, since it is found without unpacking it.
 func findTime(streams []stream) (sum time.Duration) {
 	for _, s := range streams {
 		if !s.declared {
@@ -78,10 +86,13 @@ func findTime(streams []stream) (sum time.Duration) {
 	return sum
 }
 
-// EstimateFromHeads estimates the delta to a target of some size from the starts of both blobs. It takes about 0.1 s.
+// EstimateFromHeads estimates the delta between two blobs from their first bytes. It computes a real
+// difference for these, and scales the result to targetSize, which is the size of the whole target blob. It
+// takes about 0.1 s.
 func EstimateFromHeads(ctx context.Context, baseHead, targetHead []byte, targetSize int64, libraries recompress.Set) (estimate Estimate, err error) {
 	const sampleSize = 2 << 20
 	err = cores.Run(func() error {
+		// Take the first method, which is the best.
 		var m method
 		for m, err = range methodsFor(targetHead, libraries) {
 			break
@@ -89,17 +100,21 @@ func EstimateFromHeads(ctx context.Context, baseHead, targetHead []byte, targetS
 		if err != nil {
 			return err
 		}
+
 		baseTar, _ := unpackHead(baseHead, 3*sampleSize)
 		targetTar, used := unpackHead(targetHead, sampleSize)
 		diff := &countingWriter{dst: io.Discard}
 		if err := bindelta.Diff(ctx, bytes.NewReader(baseTar), int64(len(baseTar)), bytes.NewReader(targetTar), diff, 32<<20, 1); err != nil {
 			return err
 		}
+
 		scale := float64(targetSize) / float64(max(used, 1))
 		estimate = m.estimate(int64(scale*float64(len(targetTar))), int64(m.recipeShare*float64(targetSize)))
 		diffSize := int64(scale * float64(diff.written))
 		estimate.Size += diffSize
 		estimate.Make += diffTime(estimate.Tar, diffSize)
+
+		// Version 2 also searches both tars for streams. Assume that the base takes as long as the target.
 		if libraries&Version2 != 0 {
 			streams := findStreams(ctx, bytes.NewReader(targetTar), []span{{0, int64(len(targetTar))}}, unpackBudget(0))
 			estimate.Make += time.Duration(2 * scale * float64(findTime(streams)))
@@ -109,17 +124,19 @@ func EstimateFromHeads(ctx context.Context, baseHead, targetHead []byte, targetS
 	return estimate, err
 }
 
-// unpackHead returns up to most bytes of the tar, and about how many bytes of the blob they take.
+// unpackHead decompresses the start of a blob. It returns up to limit bytes of the tar, and roughly how many
+// bytes of the blob they came from.
 func unpackHead(head []byte, limit int64) (tar []byte, used int) {
 	blob := bytes.NewReader(head)
 	if plain, _, err := recompress.Unpack(smallReader{blob}); err == nil {
 		defer plain.Close()
-		tar, _ = io.ReadAll(io.LimitReader(plain, limit)) // the head ends anywhere
+		// An error is expected, since the head is cut at an arbitrary byte.
+		tar, _ = io.ReadAll(io.LimitReader(plain, limit))
 	}
 	return tar, len(head) - blob.Len()
 }
 
-// smallReader keeps a decoder from reading far ahead.
+// smallReader returns at most 4 KiB for each Read. That keeps a decoder from reading far ahead of its output.
 type smallReader struct{ io.Reader }
 
 func (d smallReader) Read(p []byte) (int, error) { return d.Reader.Read(p[:min(len(p), 4<<10)]) }

@@ -14,24 +14,29 @@ import (
 	"github.com/fanout-io/fanout/internal/delta/reflate"
 )
 
-// maxLevels is how deep streams are unpacked. A war has two levels: its jars, and their classes.
+// maxLevels is the maximum depth to which nested streams are unpacked. A stream is a deflate-compressed part
+// of a file in the tar, and its text is its uncompressed content. A Java war file needs two levels: one for
+// its jars, and one for their classes.
 const maxLevels = 2
 
 const (
-	// If one in manyChangesRatio bytes of a tar is in changed streams whose text resembles that of the base, opening
-	// the streams usually pays.
+	// Unpacking the streams usually pays if the changed streams make up at least 1/manyChangesRatio of the
+	// tar, and their text resembles that of the base's streams.
 	manyChangesRatio = 500
-	// One in minorPartRatio bytes of a delta is not worth another pass over the tars.
+
+	// Saving 1/minorPartRatio of a delta is not worth another pass over the tars.
 	minorPartRatio = 20
 )
 
-// unpackBudget bounds the text of the streams that one level finds in a tar of some size.
+// unpackBudget returns how many bytes of text the streams of one level may have, for a tar of the given size.
 func unpackBudget(tarSize int64) int64 { return 8*tarSize + 16<<20 }
 
-// maxUnpacked bounds the size of a tar whose streams are unpacked. It is part of the format.
+// maxUnpacked returns the maximum size of a tar after all levels of its streams are unpacked. It is part of
+// the format.
 func maxUnpacked(tarSize int64) int64 { return tarSize + maxLevels*unpackBudget(tarSize) }
 
-// side is the base or the target, with the streams of some levels unpacked.
+// side is one of the two files that are compared: the base or the target. It begins as the tar, and each level
+// replaces the file by a copy in which the changed streams are unpacked.
 type side struct {
 	File
 	budget    int64
@@ -50,7 +55,8 @@ func (s *side) findStreams(ctx context.Context) {
 	s.streams = findStreams(ctx, s.File, s.spans, s.budget)
 }
 
-// verifyStreams unpacks the streams, and sketches their text. It removes those that are not what their zip file declares.
+// verifyStreams unpacks the streams, and sets s.sketch from their text. It removes each stream that is
+// invalid, or does not have the sizes that its zip file declares.
 func (s *side) verifyStreams(ctx context.Context) {
 	in := newInflater(s.File)
 	text := newSketcher()
@@ -61,7 +67,7 @@ func (s *side) verifyStreams(ctx context.Context) {
 	s.sketch = text.sketch()
 }
 
-// runTogether runs some steps at the same time, on threads of low priority.
+// runTogether runs the steps at the same time, on threads of low priority, and waits for all of them.
 func runTogether(ctx context.Context, steps ...func(context.Context)) {
 	var running sync.WaitGroup
 	for _, step := range steps {
@@ -75,6 +81,7 @@ func runTogether(ctx context.Context, steps ...func(context.Context)) {
 	running.Wait()
 }
 
+// totalSizes returns the sums of the compressed and of the uncompressed sizes of the streams.
 func totalSizes(streams []stream) (packed, text int64) {
 	for _, s := range streams {
 		packed += s.size
@@ -83,7 +90,8 @@ func totalSizes(streams []stream) (packed, text int64) {
 	return packed, text
 }
 
-// withoutCommon returns the streams of which others has no copy.
+// withoutCommon returns the streams that do not also occur in others. Two streams count as equal if they have
+// the same sizes and checksum, at any offset.
 func withoutCommon(streams, others []stream) []stream {
 	inOthers := make(map[stream]bool, len(others))
 	contentKey := func(s stream) stream { return stream{span: span{size: s.size}, textSize: s.textSize, crc: s.crc} }
@@ -93,13 +101,16 @@ func withoutCommon(streams, others []stream) []stream {
 	return slices.DeleteFunc(slices.Clone(streams), func(s stream) bool { return inOthers[contentKey(s)] })
 }
 
-// unpackStreams replaces the file by the one that unpack writes, in which its streams are unpacked.
+// unpackStreams moves the side to the next level. unpack must write a copy of the file in which each of
+// s.streams is replaced by its text. That copy becomes the side's file.
 func (s *side) unpackStreams(opts Options, unpack func(io.Writer) error) error {
 	unpacked, err := s.temporary.write(opts, unpack)
 	if err != nil {
 		return err
 	}
 	s.File = unpacked
+
+	// Streams of the next level can only be inside the text that was just unpacked.
 	s.spans = s.spans[:0]
 	shift := int64(0)
 	for _, found := range s.streams {
@@ -109,15 +120,21 @@ func (s *side) unpackStreams(opts Options, unpack func(io.Writer) error) error {
 	return nil
 }
 
-// computeDiff gives a delta the difference of the tars, with their streams packed or opened. Each way reads both tars. So it
-// begins with the more promising one, and tries the other only if that may be better.
+// computeDiff computes the difference of the two tars, and stores it in the delta.
+//
+// There are two ways to compare the tars: as they are, or with their changed streams unpacked. Each way reads
+// both tars completely. So computeDiff begins with the more promising way, and tries the other only if that
+// may give a smaller delta.
 func (d *Delta) computeDiff(ctx context.Context, base, tar File, opts Options) error {
-	levelCost := 4<<10 + d.Tar>>13 // about what a level costs
+	// levelCost is roughly the number of bytes that one level adds to a delta.
+	levelCost := 4<<10 + d.Tar>>13
 	rebuildTime := d.Rebuild
+
 	baseSide := newSide(base)
 	targetSide := newSide(tar)
 	changedBytes := d.findChanged(ctx, baseSide, targetSide)
 	similarity, _ := targetSide.sketch.Similarity(baseSide.sketch)
+
 	unpacksFirst := similarity > 0 && changedBytes >= max(levelCost, d.Tar/manyChangesRatio)
 	if unpacksFirst {
 		err := d.tryUnpackedDiff(ctx, baseSide, targetSide, max(levelCost, changedBytes/minorPartRatio), opts)
@@ -126,9 +143,11 @@ func (d *Delta) computeDiff(ctx context.Context, base, tar File, opts Options) e
 			return nil
 		}
 	}
+
 	if err := d.tryDiff(ctx, base, tar, nil, rebuildTime, opts); err != nil {
 		return err
 	}
+
 	minChanged := max(levelCost, d.diff.Size()/minorPartRatio)
 	if !unpacksFirst && d.diff.Size() >= levelCost && changedBytes >= minChanged {
 		_ = d.tryUnpackedDiff(ctx, baseSide, targetSide, minChanged, opts) // the delta is valid without that
@@ -136,8 +155,9 @@ func (d *Delta) computeDiff(ctx context.Context, base, tar File, opts Options) e
 	return nil
 }
 
-// findChanged finds the streams of the next level that the other side lacks. It returns their packed size in the target,
-// or 0 if the base has none to compare them with.
+// findChanged finds the streams of the next level on both sides, and keeps only those that the other side does
+// not have. It returns the compressed size of the target's remaining streams. It returns 0 if no streams
+// remain in the base, since there is then nothing to compare them with.
 func (d *Delta) findChanged(ctx context.Context, base, target *side) (packed int64) {
 	runTogether(ctx, base.findStreams, target.findStreams)
 	d.Make += findTime(base.streams) + findTime(target.streams)
@@ -145,18 +165,24 @@ func (d *Delta) findChanged(ctx context.Context, base, target *side) (packed int
 	if len(base.streams) == 0 {
 		return 0
 	}
+
 	runTogether(ctx, base.verifyStreams, target.verifyStreams)
 	packed, _ = totalSizes(target.streams)
 	return packed
 }
 
-// tryUnpackedDiff tries a difference of version 2. It unpacks only the streams that findChanged has left, so unchanged
-// libraries cost no recipe, and no time at the receiver. A further level needs least bytes of changed streams.
+// tryUnpackedDiff unpacks streams level by level, computes the difference of the results (version 2 of the
+// format), and keeps it if the delta has no smaller one.
+//
+// The caller must have called findChanged for the first level. Only the changed streams are unpacked, so an
+// unchanged library needs no recipe, and no time at the receiver. A further level is added only if it has at
+// least minChanged bytes of changed streams.
 func (d *Delta) tryUnpackedDiff(ctx context.Context, base, target *side, minChanged int64, opts Options) error {
 	defer func() {
 		_ = base.temporary.close()
 		_ = target.temporary.close()
 	}()
+
 	var levels files
 	rebuildTime := d.Rebuild
 	for level := range maxLevels {
@@ -166,36 +192,45 @@ func (d *Delta) tryUnpackedDiff(ctx context.Context, base, target *side, minChan
 		if err := unpackLevel(ctx, base, target, &levels, opts); err != nil {
 			return errors.Join(err, levels.close())
 		}
+
+		// Both the maker and the receiver spend this time on the level.
 		_, textSize := totalSizes(target.streams)
 		work := timeFor(textSize, packSpeed) + timeFor(textSize, scanSpeed) + timeFor(base.Size()+target.Size(), patchSpeed)
 		d.Make += work
 		rebuildTime += work
 	}
+
 	return d.tryDiff(ctx, base.File, target.File, levels, rebuildTime, opts)
 }
 
-// tryDiff computes the difference of two files, and keeps it if the delta has no smaller one. It takes over the levels.
+// tryDiff computes the difference of two files, and keeps it if the delta has no smaller one. It takes
+// ownership of the files in levels: it either stores them in the delta or closes them.
 func (d *Delta) tryDiff(ctx context.Context, base, target File, levels files, rebuildTime time.Duration, opts Options) error {
 	var written files
 	diff, err := written.write(opts, func(w io.Writer) error { return opts.diff(ctx, base, newFileReader(target), w) })
 	if err != nil {
 		return errors.Join(err, written.close(), levels.close())
 	}
+
 	d.Make += diffTime(target.Size(), diff.Size())
 	d.keepSmaller(levels, diff, rebuildTime)
 	return nil
 }
 
-// unpackLevel unpacks the streams of both sides, and adds the list and the recipe to parts.
+// unpackLevel unpacks the streams of both sides, at the same time. It appends two files to parts: the list of
+// the base's streams, and the recipe that packs the target's streams again.
 func unpackLevel(ctx context.Context, base, target *side, parts *files, opts Options) error {
 	list, err := parts.write(opts, func(w io.Writer) error { return writeList(w, base.streams) })
 	if err != nil {
 		return err
 	}
+
+	// The base is unpacked from the list, in the same way as Apply will unpack it.
 	var g errgroup.Group
 	g.Go(func() error {
 		return base.unpackStreams(opts, func(w io.Writer) error { return unpackListed(ctx, base.File, newFileReader(list), w) })
 	})
+
 	offsets := make([]int64, len(target.streams))
 	for i, s := range target.streams {
 		offsets[i] = s.offset
@@ -205,5 +240,6 @@ func unpackLevel(ctx context.Context, base, target *side, parts *files, opts Opt
 			return reflate.SplitStreams(ctx, newFileReader(target.File), target.Size(), offsets, w, recipe, opts.Workers)
 		})
 	})
+
 	return errors.Join(err, g.Wait())
 }

@@ -19,16 +19,18 @@ import (
 	"github.com/fanout-io/fanout/internal/delta/recompress"
 )
 
-// splitMemory is the part of Options.Memory that is not for the difference of the tars. That gets half of the rest,
-// because the garbage collector lets the heap grow to twice its size.
+// splitMemory is the part of Options.Memory that is reserved for splitting the target into its tar and its
+// recipe. The difference of the tars gets only half of the rest, because the garbage collector lets the heap
+// grow to twice the memory in use.
 const splitMemory = 64 << 20
 
-// An Opener returns a new reader of a blob.
+// An Opener returns a new reader of a blob, from its start.
 type Opener func() (io.ReadCloser, error)
 
-// Delta is a delta in temporary files. The caller closes it.
+// Delta is a finished delta, whose parts are in temporary files. The caller must close it.
 type Delta struct {
-	Estimate // with exact sizes
+	// The sizes in this Estimate are exact.
+	Estimate
 
 	method       byte
 	label        [sha256.Size]byte
@@ -36,6 +38,7 @@ type Delta struct {
 	levels       files // a list and a recipe for each
 }
 
+// header returns the bytes that precede the parts. The package comment describes them.
 func (d *Delta) header() []byte {
 	h := append([]byte(magic), d.method|byte(len(d.levels)/2)<<4)
 	h = binary.BigEndian.AppendUint64(h, uint64(d.Tar))
@@ -46,6 +49,7 @@ func (d *Delta) header() []byte {
 	return h
 }
 
+// parts returns the files of the delta, in the order of the format.
 func (d *Delta) parts() files { return append(append(files{d.recipe}, d.levels...), d.diff) }
 
 // Reader returns a new reader of the whole delta.
@@ -57,18 +61,20 @@ func (d *Delta) Reader() io.Reader {
 	return io.MultiReader(parts...)
 }
 
-// Close removes the files.
+// Close removes the temporary files.
 func (d *Delta) Close() error { return d.parts().close() }
 
-// Make returns the delta from the tar of a base to a target blob, which it may read several times, also at once.
+// Make returns the delta that turns a base into a target. base is the tar of the base layer, and stays open.
+// open opens the target blob. Make may call it several times, and use several of the readers at the same time.
 func Make(ctx context.Context, base File, open Opener, opts Options) (*Delta, error) {
 	return UnpackAndMake(ctx, func(context.Context) (File, error) { return borrowedFile{base}, nil }, open, opts)
 }
 
-// An Unpacker returns a new file with the tar of a base.
+// An Unpacker returns a new file with the tar of a base. Its caller closes the file.
 type Unpacker func(context.Context) (File, error)
 
-// UnpackAndMake is Make for a base that is still packed. It works on the target while the base is being unpacked.
+// UnpackAndMake is like Make, for a base that is still compressed. If possible, it works on the target while
+// the base is being unpacked. It may call unpack twice.
 func UnpackAndMake(ctx context.Context, unpack Unpacker, open Opener, opts Options) (*Delta, error) {
 	if opts.Libraries&Version2 != 0 {
 		d, err := makeInFiles(ctx, unpack, open, opts)
@@ -76,24 +82,29 @@ func UnpackAndMake(ctx context.Context, unpack Unpacker, open Opener, opts Optio
 			return d, err
 		}
 	}
-	// Version 1 needs no space for the tar of the target.
+
+	// Make a delta of version 1. That compares the target's tar while it is being unpacked, so it needs no
+	// disk space for that tar.
 	base, err := unpack(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer base.Close()
+
 	d, err := splitTarget(ctx, open, opts, func(ctx context.Context, tar io.Reader, diff io.Writer) error {
 		return opts.diff(ctx, base, tar, diff)
 	})
 	if err != nil {
 		return nil, err
 	}
+
 	d.Make += diffTime(d.Tar, d.output.Size())
 	d.keepSmaller(nil, d.output, d.Rebuild)
 	return d.Delta, nil
 }
 
-// makeInFiles writes both tars to files, and then compares them.
+// makeInFiles writes both tars to temporary files, at the same time, and then compares them. Version 2 of the
+// format needs these files, since it reads the tars several times.
 func makeInFiles(ctx context.Context, unpack Unpacker, open Opener, opts Options) (*Delta, error) {
 	var base File
 	var d *draft
@@ -108,6 +119,7 @@ func makeInFiles(ctx context.Context, unpack Unpacker, open Opener, opts Options
 		})
 		return err
 	})
+
 	err := g.Wait()
 	if base != nil {
 		defer base.Close()
@@ -116,6 +128,7 @@ func makeInFiles(ctx context.Context, unpack Unpacker, open Opener, opts Options
 		return nil, err
 	}
 	defer d.output.Close()
+
 	if err == nil {
 		err = d.computeDiff(ctx, base, d.output, opts)
 	}
@@ -125,7 +138,9 @@ func makeInFiles(ctx context.Context, unpack Unpacker, open Opener, opts Options
 	return d.Delta, nil
 }
 
-// keepSmaller gives the delta these levels and this difference, unless it has smaller ones. It closes the other files.
+// keepSmaller stores the given levels and difference in the delta, if it has no difference yet or becomes
+// smaller with them. It closes the files that it does not keep, which are either the given ones or the earlier
+// ones.
 func (d *Delta) keepSmaller(levels files, diff File, rebuildTime time.Duration) {
 	size := int64(headerSize+8*len(levels)) + d.Recipe + levels.size() + diff.Size()
 	if d.diff == nil || size < d.Size {
@@ -137,19 +152,25 @@ func (d *Delta) keepSmaller(levels files, diff File, rebuildTime time.Duration) 
 	_ = append(levels, diff).close()
 }
 
-// A draft is a delta that has its recipe, but no difference yet.
+// A draft is a delta that has its recipe, but whose difference is not set yet.
 type draft struct {
 	*Delta
 	output         File // what a tarFilter has written
 	hasLargeRecipe bool // for its method
 }
 
+// discard removes the files of a draft that is not used.
 func (d *draft) discard() error { return files{d.recipe, d.output}.close() }
 
-// A tarFilter reads the tar of the target, and writes what is needed of it.
+// A tarFilter reads the tar of the target while it is being unpacked, and writes what the caller needs of it:
+// either a copy of the tar, or its difference from the base.
 type tarFilter func(ctx context.Context, tar io.Reader, output io.Writer) error
 
-// splitTarget splits the target with the method that gives the smallest recipe.
+// splitTarget splits the target blob into a recipe and its tar, which it passes through filter.
+//
+// The methods are chosen by the start of the blob, but a method that fits the start may not fit the rest. So
+// splitTarget tries one method after another until a recipe is small, and returns the draft with the smallest
+// recipe.
 func splitTarget(ctx context.Context, open Opener, opts Options, filter tarFilter) (best *draft, err error) {
 	head, err := readHead(open)
 	if err != nil {
@@ -170,6 +191,7 @@ func splitTarget(ctx context.Context, open Opener, opts Options, filter tarFilte
 			break
 		}
 	}
+
 	if best == nil {
 		return nil, err
 	}
@@ -179,6 +201,7 @@ func splitTarget(ctx context.Context, open Opener, opts Options, filter tarFilte
 	return best, nil
 }
 
+// readHead returns the first TargetHeadSize bytes of a blob, or all of it if it is shorter.
 func readHead(open Opener) ([]byte, error) {
 	blob, err := open()
 	if err != nil {
@@ -188,6 +211,7 @@ func readHead(open Opener) ([]byte, error) {
 	return io.ReadAll(io.LimitReader(blob, TargetHeadSize))
 }
 
+// splitWith splits the target blob with one method, and passes its tar through filter.
 func splitWith(ctx context.Context, m method, open Opener, opts Options, filter tarFilter) (_ *draft, err error) {
 	target, err := open()
 	if err != nil {
@@ -196,6 +220,7 @@ func splitWith(ctx context.Context, m method, open Opener, opts Options, filter 
 	defer target.Close()
 	blobCounter := &countingWriter{dst: io.Discard}
 	blob := bufio.NewReaderSize(io.TeeReader(target, blobCounter), bufferSize)
+
 	d := &draft{Delta: &Delta{method: m.id, label: sha256.Sum256([]byte(opts.Target))}}
 	if d.recipe, err = opts.Scratch(); err != nil {
 		return nil, err
@@ -203,6 +228,7 @@ func splitWith(ctx context.Context, m method, open Opener, opts Options, filter 
 	if d.output, err = opts.Scratch(); err != nil {
 		return nil, errors.Join(err, d.recipe.Close())
 	}
+
 	tarCounter := new(countingWriter)
 	err = pipe(ctx, func(ctx context.Context, w io.Writer) error {
 		tarCounter.dst = w
@@ -214,19 +240,24 @@ func splitWith(ctx context.Context, m method, open Opener, opts Options, filter 
 	if err != nil {
 		return nil, errors.Join(err, d.discard())
 	}
+
 	d.hasLargeRecipe = float64(d.recipe.Size()) > 1000+m.maxShare*float64(blobCounter.written)
 	d.Estimate = m.estimate(tarCounter.written, d.recipe.Size())
 	return d, nil
 }
 
+// diff runs bindelta.Diff within the limits of the options.
 func (o Options) diff(ctx context.Context, base File, target io.Reader, diff io.Writer) error {
 	return bindelta.Diff(ctx, base, base.Size(), target, diff, (o.Memory-splitMemory)/2, o.Workers)
 }
 
-// pipe runs a writer and a reader of the same bytes, and returns the first error.
+// pipe runs write and read at the same time, connected by a pipe, and returns the first error. write runs on a
+// thread of low priority. If read returns before the end of the data, further writes fail with its error, or
+// with ErrDamaged.
 func pipe(ctx context.Context, write func(context.Context, io.Writer) error, read func(context.Context, io.Reader) error) error {
 	r, w := io.Pipe()
 	g, ctx := errgroup.WithContext(ctx)
+
 	g.Go(func() error {
 		err := cores.Run(func() error { return write(ctx, w) })
 		w.CloseWithError(err)
@@ -237,20 +268,23 @@ func pipe(ctx context.Context, write func(context.Context, io.Writer) error, rea
 		r.CloseWithError(cmp.Or(err, ErrDamaged))
 		return err
 	})
+
 	return g.Wait()
 }
 
-// withTar calls read with the tar of a blob.
+// withTar opens a blob, and calls read with its decompressed content.
 func withTar(open Opener, read func(io.Reader) error) error {
 	blob, err := open()
 	if err != nil {
 		return err
 	}
 	defer blob.Close()
+
 	tar, _, err := recompress.Unpack(blob)
 	if err != nil {
 		return err
 	}
 	defer tar.Close()
+
 	return read(tar)
 }

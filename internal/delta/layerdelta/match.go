@@ -8,23 +8,27 @@ import (
 	"slices"
 )
 
-// Blob is a layer or a config.
+// Blob identifies a layer or the config of an image.
 type Blob struct {
 	Digest string
 	Size   int64
 }
 
-// Image is the image of one platform.
+// Image has the blobs of an image for one platform.
 type Image struct {
-	Platform string // empty if it is not part of an index
+	// Platform is a name such as "linux/amd64". It is empty if the image is not part of an index.
+	Platform string
 	Config   Blob
 	Layers   []Blob
 }
 
-// maxManifests bounds how many manifests of an index Images reads.
+// maxManifests is the maximum number of manifests that Images visits under an index.
 const maxManifests = 10_000
 
-// Images returns the images under a manifest that fit a platform. get may return nil for a manifest that is to be left out.
+// Images returns the images under the manifest with the given digest, which may be an index. If platform is
+// not empty, it leaves out the images of other platforms.
+//
+// get returns the content of a manifest. It may return nil, and the manifest is then left out.
 func Images(digest, platform string, get func(digest string) ([]byte, error)) (images []Image, err error) {
 	type child struct {
 		Digest   string
@@ -65,22 +69,27 @@ func Images(digest, platform string, get func(digest string) ([]byte, error)) (i
 			imageByDigest[digest] = m.Image
 			queue = append(queue, m.Manifests...)
 		}
+
 		if len(image.Layers) > 0 {
 			image.Platform = name
 			images = append(images, image)
 		}
 	}
+
 	return images, nil
 }
 
-// Fits reports whether two images may be for the same platform.
+// Fits reports whether two images may be for the same platform. An image without a platform fits any other.
 func (m Image) Fits(other Image) bool {
 	return m.Platform == other.Platform || m.Platform == "" || other.Platform == ""
 }
 
-// Candidates returns the layers of an old image in the order in which they are likely bases for the i-th layer of a new
-// one. That order decides between layers whose sketches are equally similar, or not known. A layer of about the same size
-// at the same position comes first, and then the others by their sizes. A layer that both images have comes last.
+// Candidates returns the layers of oldImage that may be the base of a delta for layer i of newImage, the most
+// likely one first. Callers use this order to decide between layers whose sketches are equally similar, or
+// unknown.
+//
+// A layer of about the same size at the same position comes first. The others follow by how close their sizes
+// are. A layer that both images have comes last.
 func Candidates(oldImage, newImage Image, i int) []Blob {
 	distance := func(b Blob) float64 {
 		d := math.Abs(math.Log2(float64(b.Size) / float64(max(newImage.Layers[i].Size, 1))))

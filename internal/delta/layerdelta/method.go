@@ -12,7 +12,7 @@ import (
 	"github.com/fanout-io/fanout/internal/delta/reflate"
 )
 
-// Methods, as the header names them.
+// The IDs of the methods, as they appear in the header of a delta.
 const (
 	methodPlain     = iota // the layer is not compressed
 	methodPredicted        // a recipe of reflate
@@ -26,7 +26,8 @@ const guidedShare, guidedSpeed = 0.0005, 40e6
 // ErrNoRecipe means that no known method compresses a tar as the layer's builder did.
 var ErrNoRecipe = errors.New("its compression can't be reproduced")
 
-// method is a way to reproduce the compression of a layer.
+// method is a way to compress a tar to exactly the bytes of its layer. The information that it needs besides
+// the tar is called the recipe.
 type method struct {
 	id          byte
 	builder     string
@@ -36,7 +37,8 @@ type method struct {
 	speed       float64
 }
 
-// methodsFor yields the methods that fit the start of a blob, the best first. The last may be an error.
+// methodsFor yields the methods that fit head, which is the start of a blob, the best method first. They use
+// only the given libraries. The last value may be an error that wraps ErrNoRecipe.
 func methodsFor(head []byte, libraries recompress.Set) iter.Seq2[method, error] {
 	return func(yield func(method, error) bool) {
 		encoder, ok := recompress.Identify(head, libraries&^recompress.Guides)
@@ -56,7 +58,9 @@ func methodsFor(head []byte, libraries recompress.Set) iter.Seq2[method, error] 
 	}
 }
 
-// exactOnly accepts only an encoder that is exact. Another one gives a smaller recipe as a guide than with edits.
+// exactOnly is a recompress.Distance that accepts an encoder only if its output equals the blob. It is used
+// for the libraries that can be guides: if their output differs at all, methodGuided gives a smaller recipe
+// than methodLibrary.
 func exactOnly(head, output []byte, whole bool) (share float64, known bool) {
 	n := min(len(head), len(output))
 	if !bytes.Equal(head[:n], output[:n]) {
@@ -65,6 +69,8 @@ func exactOnly(head, output []byte, whole bool) (share float64, known bool) {
 	return 0, whole || n >= 64
 }
 
+// methodWithoutLibrary returns the method for a blob that no available library reproduces. It returns an error
+// that wraps ErrNoRecipe if there is none.
 func methodWithoutLibrary(head []byte) (method, error) {
 	switch {
 	case bytes.HasPrefix(head, []byte("\x1f\x8b")):
@@ -79,7 +85,8 @@ func methodWithoutLibrary(head []byte) (method, error) {
 	return method{id: methodPlain, builder: "not compressed", speed: patchSpeed}, nil
 }
 
-// split writes the tar and the recipe of a blob. open returns the same blob.
+// split reads a blob, and writes its tar and its recipe. open must open the same blob, which methodGuided
+// reads a second time.
 func (m method) split(ctx context.Context, blob io.Reader, open Opener, tar, recipe io.Writer, workers int) (err error) {
 	switch m.id {
 	case methodPlain:
@@ -98,13 +105,14 @@ func (m method) split(ctx context.Context, blob io.Reader, open Opener, tar, rec
 			})
 		})
 	}
+
 	if errors.Is(err, reflate.ErrDeclined) {
 		return fmt.Errorf("%w: %w", ErrNoRecipe, err)
 	}
 	return err
 }
 
-// join is the inverse of split.
+// join is the inverse of split: it reads a tar and a recipe of the given method, and writes the blob.
 func join(ctx context.Context, method byte, tar, recipe io.Reader, blob io.Writer, workers int) error {
 	switch method {
 	case methodPlain:
@@ -115,7 +123,8 @@ func join(ctx context.Context, method byte, tar, recipe io.Reader, blob io.Write
 		return recompress.Join(ctx, tar, recipe, blob, workers)
 	case methodGuided:
 		var id [1]byte
-		_, _ = recipe.Read(id[:]) // 0 is no encoder
+		// If the read fails, the ID stays 0, which is rejected as an unknown encoder.
+		_, _ = recipe.Read(id[:])
 		return withGuide(ctx, recompress.EncoderOf(id[0]), tar, func(ctx context.Context, guide io.Reader) error {
 			return reflate.JoinGuided(ctx, guide, recipe, blob, workers)
 		})
@@ -123,7 +132,7 @@ func join(ctx context.Context, method byte, tar, recipe io.Reader, blob io.Write
 	return fmt.Errorf("%w: method %d is unknown", ErrDamaged, method)
 }
 
-// withGuide calls use with what an encoder makes of a tar.
+// withGuide compresses a tar with an encoder, and calls use with the output while that is being written.
 func withGuide(ctx context.Context, e recompress.Encoder, tar io.Reader, use func(context.Context, io.Reader) error) error {
 	return pipe(ctx, func(ctx context.Context, w io.Writer) error { return recompress.Compress(ctx, e, tar, w, 1) },
 		func(ctx context.Context, guide io.Reader) error {

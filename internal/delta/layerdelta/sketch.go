@@ -12,9 +12,15 @@ import (
 	"github.com/klauspost/compress/flate"
 )
 
-// A Sketch is a sample of a layer's content, by which layers are compared. Each run of 32 bytes in the tar, and in the
-// text of its streams, has a hash. The sketch has the lowest of them in ascending order, each as a big-endian float32. Sites exchange and store sketches, so
-// the hash is frozen. An empty sketch means that none is known.
+// A Sketch is a small sample of a layer's content. Comparing two sketches estimates how much content the
+// layers have in common, without reading the layers.
+//
+// The method is known as bottom-k MinHash. Each run of 32 bytes is hashed, both in the tar and in the
+// uncompressed text of the deflate streams inside it. The sketch keeps only the lowest hashes. These are a
+// random sample of the runs, and content that two layers share puts the same hashes into both samples.
+//
+// The hashes are stored in ascending order, each as a big-endian float32. Sites exchange and store sketches,
+// so the hash function is frozen. An empty Sketch means that the layer's sketch is unknown.
 type Sketch []byte
 
 const (
@@ -29,7 +35,7 @@ const (
 	sketchedBytes = 512 << 20
 )
 
-// gear has a random number for each byte.
+// gear maps each byte value to a fixed pseudo-random number, for the rolling hash in sketcher.Write.
 var gear = func() (table [256]uint64) {
 	for i := range table {
 		x := uint64(i+1) * 0x9e3779b97f4a7c15
@@ -39,7 +45,8 @@ var gear = func() (table [256]uint64) {
 	return table
 }()
 
-// SketchOf reads a layer, and returns its sketch. It runs at the usual priority, since even a first layer waits for it.
+// SketchOf reads a layer, and returns its sketch. Unlike the other work of this package, it runs at normal
+// priority, because even a layer that turns out to have no base waits for its sketch.
 func SketchOf(ctx context.Context, open Opener) (Sketch, error) {
 	hasher := newSketcher()
 	err := withTar(open, func(tar io.Reader) error {
@@ -51,16 +58,19 @@ func SketchOf(ctx context.Context, open Opener) (Sketch, error) {
 	return hasher.sketch(), nil
 }
 
-// readAhead calls use with the content of a reader, which another goroutine reads meanwhile. use may return early.
+// readAhead calls use with the content of from, which another goroutine reads at the same time. use may return
+// before the end of the content.
 func readAhead(ctx context.Context, from io.Reader, use func(io.Reader) error) error {
 	r, w := io.Pipe()
 	var reading sync.WaitGroup
 	reading.Go(func() { w.CloseWithError(copyAll(ctx, w, from)) })
 	defer reading.Wait()
 	defer r.Close()
+
 	return use(bufio.NewReaderSize(r, bufferSize))
 }
 
+// sketcher computes a Sketch.
 type sketcher struct {
 	hash, limit uint64 // only a hash below the limit is among the lowest
 	lowest      []uint64
@@ -71,6 +81,7 @@ type sketcher struct {
 
 func newSketcher() *sketcher { return &sketcher{limit: math.MaxUint64, remaining: sketchedBytes} }
 
+// sketch returns the sketch of all bytes that have been hashed.
 func (s *sketcher) sketch() (sketch Sketch) {
 	for _, h := range s.lowest {
 		sketch = binary.BigEndian.AppendUint32(sketch, math.Float32bits(float32(h)))
@@ -78,7 +89,11 @@ func (s *sketcher) sketch() (sketch Sketch) {
 	return sketch
 }
 
-// read hashes the text of some level. It does not go back after a start that is no stream, so it skips a few bytes there.
+// read hashes text, which is the tar at level 0 and the content of a stream at higher levels. Where it finds
+// the header of a deflate stream, it calls itself to hash the unpacked content of that stream.
+//
+// Some bytes only look like a header. read does not go back after such a false start, so the few bytes that
+// the decoder has consumed are not hashed.
 func (s *sketcher) read(ctx context.Context, text io.Reader, level int) error {
 	if s.readers[level] == nil {
 		s.readers[level] = bufio.NewReaderSize(nil, 32<<10)
@@ -102,6 +117,8 @@ func (s *sketcher) read(ctx context.Context, text io.Reader, level int) error {
 		if headerLen == 0 {
 			continue
 		}
+
+		// Hash the content of the stream. Errors are ignored, since the header may have been a false start.
 		s.remaining -= trialCost
 		if s.decoders[level] == nil {
 			s.decoders[level] = flate.NewReader(in)
@@ -109,10 +126,12 @@ func (s *sketcher) read(ctx context.Context, text io.Reader, level int) error {
 		_ = s.decoders[level].(flate.Resetter).Reset(in, nil)
 		_ = s.read(ctx, s.decoders[level], level+1)
 	}
+
 	return context.Cause(ctx)
 }
 
-// stickyErrorReader repeats the error of a reader, which a bufio.Reader returns only once.
+// stickyErrorReader returns the first error of src from every later Read. A bufio.Reader alone returns an
+// error only once, so the decoder of a stream could consume it.
 type stickyErrorReader struct {
 	src io.Reader
 	err error
@@ -125,6 +144,7 @@ func (f *stickyErrorReader) Read(p []byte) (n int, _ error) {
 	return n, f.err
 }
 
+// unlessEOF returns the error of src, or nil if that is io.EOF.
 func (f *stickyErrorReader) unlessEOF() error {
 	if f.err == io.EOF {
 		return nil
@@ -132,23 +152,27 @@ func (f *stickyErrorReader) unlessEOF() error {
 	return f.err
 }
 
-// Write hashes text, without a search for streams.
+// Write hashes p as it is, without searching it for streams.
 func (s *sketcher) Write(p []byte) (int, error) {
 	hash := s.hash
 	limit := s.limit
+
 	for _, b := range p {
+		// Each step shifts the hash by 2 bits, so a byte stops affecting it after 32 steps.
 		hash = hash<<2 + gear[b]
 		if hash < limit {
 			limit = s.add(hash)
 		}
 	}
+
 	s.hash = hash
 	s.limit = limit
 	s.remaining -= len(p)
 	return len(p), nil
 }
 
-// add returns the new limit.
+// add inserts a hash into s.lowest, and drops the highest hash if that is full. It returns the new value for
+// s.limit.
 func (s *sketcher) add(hash uint64) uint64 {
 	if i, found := slices.BinarySearch(s.lowest, hash); !found {
 		s.lowest = slices.Insert(s.lowest[:min(len(s.lowest), sketchHashes-1)], i, hash)
@@ -159,8 +183,12 @@ func (s *sketcher) add(hash uint64) uint64 {
 	return s.lowest[sketchHashes-1]
 }
 
-// Similarity estimates which part of a layer is in a base, from 0 to below 1. It is 0 if the two are unrelated, or if that
-// is not known: a sketch may be missing, and that of a much larger base has few of the layer's hashes.
+// Similarity estimates the share of a layer's content that is also in a base, from 0 to below 1. s is the
+// sketch of the layer.
+//
+// A share of 0 has two meanings. If unrelated is true, the two are known to have little in common. Otherwise
+// the sketches allow no conclusion: a sketch may be missing, or the base may be so much larger that its sketch
+// ends below most of the layer's hashes.
 func (s Sketch) Similarity(base Sketch) (share float64, unrelated bool) {
 	shared, compared := 0, 0
 	for len(s) >= 4 && len(base) >= 4 && (shared > 0 || compared < 48) {
@@ -177,6 +205,7 @@ func (s Sketch) Similarity(base Sketch) (share float64, unrelated bool) {
 			base = base[4:]
 		}
 	}
+
 	share = float64(shared) / float64(compared+1)
 	if share >= minSimilarity {
 		return share, false

@@ -23,10 +23,11 @@ const (
 	trialCost = 256
 )
 
-// A span is a part of a file.
+// A span is a range of bytes in a file.
 type span struct{ offset, size int64 }
 
-// A stream is a raw deflate stream in a file.
+// A stream is a raw deflate stream in a file, such as the content of a zip entry or of a .gz file. Its span
+// covers the compressed bytes without any header. Its uncompressed content is called its text.
 type stream struct {
 	span
 	textSize int64  // the size of its text
@@ -34,9 +35,11 @@ type stream struct {
 	declared bool   // a zip file states these values, and they may be wrong
 }
 
-// findStreams returns the streams within some spans of a file, in order. It knows the starts of zip entries, gzip and
-// zlib, and unpacks each stream that no zip file declares. It ends after about budget bytes of text. Streams that it misses
-// only make a delta larger, so it reports no errors.
+// findStreams returns the streams within the given spans of a file, in order. It recognizes the headers of zip
+// entries, gzip and zlib. To find the end of a stream, it unpacks the stream, unless a zip file declares its
+// sizes. It stops after about budget bytes of text.
+//
+// It reports no errors, since a stream that it misses only makes a delta larger.
 func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int64) (found []stream) {
 	in := newInflater(file)
 	buf := make([]byte, bufferSize)
@@ -56,11 +59,13 @@ func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int
 				if headerLen == 0 {
 					break
 				}
+
 				rest := span{at + i + headerLen, end - at - i - headerLen}
 				s, valid := declaredStream(buf[i:n], headerLen, rest)
 				if !valid || s.textSize > budget {
 					s, valid = in.measure(ctx, rest, budget)
 				}
+
 				budget -= max(s.size, s.textSize, trialCost)
 				if budget < 0 || len(found) == maxStreams {
 					return found
@@ -78,9 +83,11 @@ func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int
 	return found
 }
 
-// nextStream returns the position and the size of the first header that begins before end. Without one, they are end and 0.
+// nextStream returns the position and the length of the first stream header that begins in b[:end]. If there
+// is none, it returns end and 0.
 func nextStream(b []byte, end int) (at int, headerLen int64) {
 	for at, c := range b[:end] {
+		// These are the first bytes of a zip entry, of gzip and of zlib.
 		if c == 'P' || c == 0x1f || c == 0x78 {
 			if headerLen := streamHeaderLen(b[at:]); headerLen > 0 {
 				return at, headerLen
@@ -90,7 +97,8 @@ func nextStream(b []byte, end int) (at int, headerLen int64) {
 	return end, 0
 }
 
-// streamHeaderLen returns the size of the header with which b begins, if a deflate stream follows that. Otherwise it returns 0.
+// streamHeaderLen returns the length of the zlib, zip or gzip header at the start of b. It returns 0 if b
+// begins with no such header, or the header announces something other than a deflate stream.
 func streamHeaderLen(b []byte) int64 {
 	const hasSum, hasExtra, hasName, hasComment = 2, 4, 8, 16
 	le := binary.LittleEndian
@@ -116,11 +124,12 @@ func streamHeaderLen(b []byte) int64 {
 	return 0
 }
 
-// An inflater unpacks the streams of a file.
+// An inflater unpacks the streams of a file, one after another, with the same decoder and buffers.
 type inflater struct {
-	file    io.ReaderAt
-	in      *bufio.Reader
-	decoder io.ReadCloser // it takes no byte from in that follows its stream
+	file io.ReaderAt
+	in   *bufio.Reader
+	// decoder reads from in, and consumes no byte after the end of its stream.
+	decoder io.ReadCloser
 	buf     []byte
 }
 
@@ -129,7 +138,8 @@ func newInflater(file io.ReaderAt) *inflater {
 	return &inflater{file: file, in: in, decoder: flate.NewReader(in), buf: make([]byte, 32<<10)}
 }
 
-// measure unpacks the stream with which a span begins. It reports whether that is valid, and has at most limit bytes of text.
+// measure unpacks the stream at the start of a span, and returns its sizes and checksum. valid is false if the
+// stream is invalid, or has more than limit bytes of text.
 func (f *inflater) measure(ctx context.Context, within span, limit int64) (s stream, valid bool) {
 	sum := crc32.NewIEEE()
 	s, err := f.inflate(ctx, within, &limitedWriter{sum, limit})
@@ -137,11 +147,13 @@ func (f *inflater) measure(ctx context.Context, within span, limit int64) (s str
 	return s, err == nil
 }
 
-// inflate writes the text of the stream with which a span begins. After an error, s says how far it came.
+// inflate unpacks the stream at the start of a span, writes its text to w, and returns its sizes. After an
+// error, the sizes show how much it has read and unpacked.
 func (f *inflater) inflate(ctx context.Context, within span, w io.Writer) (s stream, err error) {
 	section := io.NewSectionReader(f.file, within.offset, max(within.size, 0))
 	f.in.Reset(section)
 	err = f.decoder.(flate.Resetter).Reset(f.in, nil)
+
 	for err == nil {
 		var n int
 		n, err = f.decoder.Read(f.buf)
@@ -150,6 +162,8 @@ func (f *inflater) inflate(ctx context.Context, within span, w io.Writer) (s str
 			err = errors.Join(werr, context.Cause(ctx))
 		}
 	}
+
+	// The stream ends where the decoder has stopped, which is before the bytes that are still buffered.
 	read, _ := section.Seek(0, io.SeekCurrent)
 	s.span = (span{within.offset, read - int64(f.in.Buffered())})
 	if err == io.EOF {
@@ -158,7 +172,8 @@ func (f *inflater) inflate(ctx context.Context, within span, w io.Writer) (s str
 	return s, err
 }
 
-// writeList writes where some streams are.
+// writeList writes the positions of the streams. Each is a uvarint with the distance from the end of the
+// previous stream.
 func writeList(w io.Writer, streams []stream) error {
 	var list []byte
 	end := int64(0)
@@ -170,11 +185,13 @@ func writeList(w io.Writer, streams []stream) error {
 	return err
 }
 
-// unpackListed writes a file with each listed stream replaced by its text.
+// unpackListed writes a copy of a file in which each stream of the list is replaced by its text. The list has
+// the format of writeList, and is untrusted.
 func unpackListed(ctx context.Context, file File, list io.Reader, w io.Writer) error {
 	in := newInflater(file)
 	entries := bufio.NewReader(list)
 	offset := int64(0)
+
 	for n := 0; ; n++ {
 		gap, err := binary.ReadUvarint(entries)
 		if err == io.EOF {
@@ -186,6 +203,7 @@ func unpackListed(ctx context.Context, file File, list io.Reader, w io.Writer) e
 			return err
 		}
 		offset += int64(gap)
+
 		s, err := in.inflate(ctx, span{offset, file.Size() - offset}, w)
 		if err != nil {
 			return fmt.Errorf("unpacking the stream at byte %d of the base: %w", offset, err)

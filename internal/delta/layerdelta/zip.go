@@ -5,14 +5,18 @@ import (
 	"encoding/binary"
 )
 
-// A zip file declares the checksum and the sizes of each entry. That is enough to see that both sides have an entry, so
-// only the others need to be unpacked.
+// A zip file declares the checksum and the sizes of each entry. These values are enough to see that the base
+// and the target have the same entry, so only the other entries need to be unpacked.
+//
+// The values are in the header before the entry's compressed stream. If the writer did not know them yet, they
+// are in a record after the stream instead, which is called the data descriptor.
 
 // The signatures of the records before and after the stream of an entry.
 const zipHeader, zipDescriptor = "PK\x03\x04", "PK\x07\x08"
 
-// declaredStream returns the stream of the zip entry with which b begins. rest is what follows the entry's header in the
-// file. ok is false if b begins with another kind of header, or has no plausible values.
+// declaredStream returns the stream of the zip entry at the start of b, with the values that the zip file
+// declares. headerLen is the length of the entry's header, and rest is the part of the file after that header.
+// ok is false if b begins with another kind of header, or the values are missing or not plausible.
 func declaredStream(b []byte, headerLen int64, rest span) (s stream, ok bool) {
 	const flagsAt, valuesAt, hasDescriptor = 6, 14, 8
 	if !bytes.HasPrefix(b, []byte(zipHeader)) || headerLen > int64(len(b)) {
@@ -24,11 +28,13 @@ func declaredStream(b []byte, headerLen int64, rest span) (s stream, ok bool) {
 		s = findDescriptor(b[headerLen:])
 	}
 	s.offset = rest.offset
+
 	return s, s.textSize > 0 && s.size > 0 && s.size <= rest.size
 }
 
-// findDescriptor returns the values that follow the stream with which b begins, or zeros. It stops at the next header, so
-// that no byte is searched twice.
+// findDescriptor returns the values of the data descriptor that follows the stream at the start of b. It
+// returns the zero stream if it finds none. It searches only up to the next entry's header, so that no byte is
+// searched twice.
 func findDescriptor(b []byte) stream {
 	const descriptorSize = 16
 	entry, _, _ := bytes.Cut(b, []byte(zipHeader))
@@ -36,6 +42,9 @@ func findDescriptor(b []byte) stream {
 	if size < 0 || size+descriptorSize > len(entry) {
 		return stream{}
 	}
+
+	// The signature may occur inside the stream by chance. A real descriptor declares the size of the bytes
+	// before it.
 	s := parseDeclared(entry[size+len(zipDescriptor):])
 	if s.size != int64(size) {
 		return stream{}
@@ -43,6 +52,8 @@ func findDescriptor(b []byte) stream {
 	return s
 }
 
+// parseDeclared parses the three values at the start of b: the CRC-32, the compressed size and the
+// uncompressed size.
 func parseDeclared(b []byte) stream {
 	le := binary.LittleEndian
 	return stream{
