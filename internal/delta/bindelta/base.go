@@ -100,16 +100,25 @@ type seedIndex struct {
 
 // newSeedIndex reads the whole base, and returns an index of it that takes at most memory bytes.
 func newSeedIndex(ctx context.Context, base *baseCache, memory int64) (*seedIndex, error) {
-	index := &seedIndex{strideShift: 4}
-	maxEntries := min(memory/4, 1<<26)
+	const (
+		entrySize      = 4
+		minStrideShift = 4
+		readSize       = 128 << 10
+	)
+
+	// Choose the smallest stride for which the entries fit into memory.
+	index := &seedIndex{strideShift: minStrideShift}
+	maxEntries := min(memory/entrySize, 1<<26)
 	for base.size>>index.strideShift > maxEntries {
 		index.strideShift++
 	}
 	seeds := base.size>>index.strideShift + 1
 	index.entries = make([]uint32, min(seeds*3/2, maxEntries))
 	index.numberMask = 1<<bits.Len64(uint64(seeds)) - 1
-	chunkSize := max(128<<10, int64(1)<<index.strideShift)
-	buf := make([]byte, min(128<<10+seedSize, base.size))
+
+	// Read the base in chunks. The buffer is longer by one seed, so that a seed may cross the end of its chunk.
+	chunkSize := max(readSize, int64(1)<<index.strideShift)
+	buf := make([]byte, min(readSize+seedSize, base.size))
 	lastHash := uint64(0)
 	for start := int64(0); start < base.size && base.err == nil; start += chunkSize {
 		if ctx.Err() != nil {
@@ -122,8 +131,10 @@ func newSeedIndex(ctx context.Context, base *baseCache, memory int64) (*seedInde
 		number := uint32(start >> index.strideShift)
 		for i := 0; i+seedSize <= len(buf) && int64(i) < chunkSize; i += 1 << index.strideShift {
 			number++
-			if h := hashSeed(buf[i:]); h != lastHash { // the start of a run gives the longest match
-				*index.entry(h), lastHash = uint32(h)&^index.numberMask|number, h
+			// Of a run of equal seeds, index only the first, since the longest match begins there.
+			if hash := hashSeed(buf[i:]); hash != lastHash {
+				*index.entry(hash) = uint32(hash)&^index.numberMask | number
+				lastHash = hash
 			}
 		}
 	}

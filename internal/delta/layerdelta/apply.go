@@ -14,38 +14,53 @@ import (
 
 // parsedDelta has the values of a delta's header, and a reader for each part that follows the header.
 type parsedDelta struct {
-	method       byte
-	tarSize      int64
-	recipe, diff *io.SectionReader
-	levels       []struct{ list, recipe *io.SectionReader }
+	method  byte
+	tarSize int64             // the size of the target's tar
+	recipe  *io.SectionReader // compresses that tar to the target blob
+	levels  []parsedLevel     // the outer level first
+	diff    *io.SectionReader // the output of bindelta.Diff
+}
+
+// parsedLevel has the parts of a delta for one level of unpacked streams.
+type parsedLevel struct {
+	list   *io.SectionReader // lists the streams to unpack in the base
+	recipe *io.SectionReader // packs the streams of the target again
 }
 
 // parseDelta reads the header of a delta, and checks that its sizes are plausible. targetSize is the size of
 // the target blob. Errors wrap ErrDamaged.
 func parseDelta(delta *io.SectionReader, targetSize int64) (p parsedDelta, err error) {
-	var header [headerSize + 16*maxLevels]byte
+	var header [headerSize + levelHeaderSize*maxLevels]byte
 	n, _ := delta.ReadAt(header[:], 0)
-	levelCount := int(header[len(magic)] >> 4)
-	offset := int64(headerSize + 16*levelCount)
+	levelCount := int(header[methodOffset] >> 4)
+	offset := int64(headerSize + levelHeaderSize*levelCount) // of the next part
 	if string(header[:len(magic)]) != magic || levelCount > maxLevels || int64(n) < offset {
 		return p, fmt.Errorf("%w: it has no header of version 1 or 2", ErrDamaged)
 	}
-	number := func(i int) uint64 { return binary.BigEndian.Uint64(header[i:]) }
-	part := func(i int) *io.SectionReader {
-		if number(i) > uint64(delta.Size()-offset) {
-			err = fmt.Errorf("%w: it names a part of %d bytes", ErrDamaged, number(i))
-			return nil
-		}
-		offset += int64(number(i))
-		return io.NewSectionReader(delta, offset-int64(number(i)), int64(number(i)))
-	}
-	tarSize := number(len(magic) + 1)
+
+	tarSize := binary.BigEndian.Uint64(header[tarSizeOffset:])
 	if tarSize/maxGrowth > uint64(targetSize) {
 		return p, fmt.Errorf("%w: it names a tar of %d bytes", ErrDamaged, tarSize)
 	}
-	p = parsedDelta{method: header[len(magic)] & 15, tarSize: int64(tarSize), recipe: part(len(magic) + 9)}
+
+	// nextPart returns the next part, whose size is in the header at sizeOffset. It sets err if the delta is too short.
+	nextPart := func(sizeOffset int) *io.SectionReader {
+		size := binary.BigEndian.Uint64(header[sizeOffset:])
+		if size > uint64(delta.Size()-offset) {
+			err = fmt.Errorf("%w: it names a part of %d bytes", ErrDamaged, size)
+			return nil
+		}
+		part := io.NewSectionReader(delta, offset, int64(size))
+		offset += int64(size)
+		return part
+	}
+
+	p = parsedDelta{method: header[methodOffset] & 15, tarSize: int64(tarSize)}
+	p.recipe = nextPart(recipeSizeOffset)
 	for i := range levelCount {
-		p.levels = append(p.levels, struct{ list, recipe *io.SectionReader }{part(headerSize + 16*i), part(headerSize + 16*i + 8)})
+		list := nextPart(headerSize + levelHeaderSize*i)
+		recipe := nextPart(headerSize + levelHeaderSize*i + 8)
+		p.levels = append(p.levels, parsedLevel{list: list, recipe: recipe})
 	}
 	p.diff = io.NewSectionReader(delta, offset, delta.Size()-offset)
 	return p, err
@@ -64,8 +79,11 @@ func Apply(ctx context.Context, base File, delta *io.SectionReader, targetSize i
 
 	// Unpack the same streams of the base as the maker of the delta did, from the outer level inwards.
 	maxSize := maxUnpacked(base.Size())
-	for _, l := range parts.levels {
-		if base, err = temporary.write(opts, func(w io.Writer) error { return unpackListed(ctx, base, l.list, &limitedWriter{w, maxSize}) }); err != nil {
+	for _, level := range parts.levels {
+		base, err = temporary.write(opts, func(w io.Writer) error {
+			return unpackListed(ctx, base, level.list, &limitedWriter{w, maxSize})
+		})
+		if err != nil {
 			return err
 		}
 	}
@@ -75,10 +93,10 @@ func Apply(ctx context.Context, base File, delta *io.SectionReader, targetSize i
 	patch := bindelta.Patch(base, base.Size(), parts.diff)
 	defer patch.Close()
 	var text io.Reader = patch
-	for _, l := range slices.Backward(parts.levels) {
+	for _, level := range slices.Backward(parts.levels) {
 		maxSize := maxUnpacked(parts.tarSize)
 		packed, err := temporary.write(opts, func(w io.Writer) error {
-			return reflate.Join(ctx, io.LimitReader(text, maxSize), l.recipe, &limitedWriter{w, maxSize}, opts.Workers)
+			return reflate.Join(ctx, io.LimitReader(text, maxSize), level.recipe, &limitedWriter{w, maxSize}, opts.Workers)
 		})
 		if err != nil {
 			return err
@@ -93,9 +111,12 @@ func Apply(ctx context.Context, base File, delta *io.SectionReader, targetSize i
 	})
 	if err != nil {
 		return err
-	} else if out.remaining > 0 {
+	}
+
+	if out.remaining > 0 {
 		return fmt.Errorf("%w: its target lacks %d of %d bytes", ErrDamaged, out.remaining, targetSize)
-	} else if _, err := io.ReadFull(text, make([]byte, 1)); err != io.EOF {
+	}
+	if _, err := io.ReadFull(text, make([]byte, 1)); err != io.EOF {
 		return fmt.Errorf("%w: it does not end with its tar", ErrDamaged)
 	}
 	return nil
@@ -107,10 +128,10 @@ type limitedWriter struct {
 	remaining int64
 }
 
-func (b *limitedWriter) Write(p []byte) (int, error) {
-	b.remaining -= int64(len(p))
-	if b.remaining < 0 {
+func (w *limitedWriter) Write(p []byte) (int, error) {
+	w.remaining -= int64(len(p))
+	if w.remaining < 0 {
 		return 0, fmt.Errorf("%w: it unpacks to too many bytes", ErrDamaged)
 	}
-	return b.dst.Write(p)
+	return w.dst.Write(p)
 }

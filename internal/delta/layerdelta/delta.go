@@ -49,11 +49,22 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
+// The layout of the header, which the package comment describes.
 const (
-	magic      = "fdelta\x01"
-	headerSize = len(magic) + 1 + 8 + 8 + sha256.Size
-	// maxGrowth bounds how many times larger a tar is than its layer. gzip reaches 1,032.
-	maxGrowth  = 1100
+	magic            = "fdelta\x01"
+	methodOffset     = len(magic)
+	tarSizeOffset    = methodOffset + 1
+	recipeSizeOffset = tarSizeOffset + 8
+	labelOffset      = recipeSizeOffset + 8
+	headerSize       = labelOffset + sha256.Size // without the levels
+	levelHeaderSize  = 16
+)
+
+const (
+	// maxGrowth is the largest accepted ratio between the sizes of a tar and of its layer. gzip can reach 1,032.
+	maxGrowth = 1100
+
+	// bufferSize is the size of the buffers for reading and writing files.
 	bufferSize = 256 << 10
 )
 
@@ -71,11 +82,17 @@ var ErrDamaged = errors.New("the delta is damaged")
 
 // Options has the parameters and resources for making a delta. Apply uses only Workers and Scratch.
 type Options struct {
-	Target    string         // the digest of the target
-	Libraries recompress.Set // that the receiver has
-	Workers   int
-	Memory    int64 // at least 128 MiB
-	Scratch   func() (File, error)
+	// Target is the digest of the target blob.
+	Target string
+	// Libraries is the set that the receiver has announced. The delta needs nothing outside this set.
+	Libraries recompress.Set
+
+	// Workers is the maximum number of parallel workers in each step.
+	Workers int
+	// Memory is the memory limit in bytes. It must be at least 128 MiB.
+	Memory int64
+	// Scratch creates a temporary file.
+	Scratch func() (File, error)
 }
 
 // Unpack decompresses the blob of a base layer, and writes its tar. It returns an error if the blob does not
@@ -111,9 +128,11 @@ func copyAll(ctx context.Context, to io.Writer, from io.Reader) error {
 	// The wrapper hides a ReadFrom method of the destination, which would bypass the buffer.
 	w := bufio.NewWriterSize(struct{ io.Writer }{to}, bufferSize)
 	for ctx.Err() == nil {
-		if _, err := io.CopyN(w, from, 4*bufferSize); err == io.EOF {
+		_, err := io.CopyN(w, from, 4*bufferSize)
+		if err == io.EOF {
 			return w.Flush()
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -136,7 +155,10 @@ func (c *countingWriter) Write(p []byte) (int, error) {
 func LeadsTo(content io.ReaderAt, digests []string) bool {
 	var header [headerSize]byte
 	_, _ = content.ReadAt(header[:], 0)
-	return string(header[:len(magic)]) == magic && slices.ContainsFunc(digests, func(digest string) bool {
-		return sha256.Sum256([]byte(digest)) == [sha256.Size]byte(header[headerSize-sha256.Size:])
-	})
+	if string(header[:len(magic)]) != magic {
+		return false
+	}
+
+	label := [sha256.Size]byte(header[labelOffset:])
+	return slices.ContainsFunc(digests, func(digest string) bool { return sha256.Sum256([]byte(digest)) == label })
 }

@@ -29,20 +29,28 @@ const (
 
 // The nominal speeds of the steps, in bytes per second on one core.
 const (
+	// These count the bytes of a tar.
 	unpackSpeed = 300e6
-	diffSpeed   = 250e6 // with the index
+	diffSpeed   = 250e6 // including the time to build the index of the base
 	patchSpeed  = 1000e6
+
+	// searchSpeed counts the bytes of the difference, since the search is slow where the tars differ.
 	searchSpeed = 2.5e6
-	// These are for the text of the streams inside a tar.
+
+	// These count the uncompressed bytes of the deflate streams inside a tar.
 	scanSpeed = 150e6
 	packSpeed = 25e6
 )
 
 // Estimate describes the size of a delta, and the processor time that it needs.
 type Estimate struct {
-	Builder           string // how the target is compressed, for people
-	Size, Recipe, Tar int64  // bytes of the delta, of its recipe, and of the target's tar
-	// Make and Rebuild are how long one ordinary core works at each end.
+	// Builder describes for people how the target is compressed.
+	Builder string
+
+	// Size, Recipe and Tar are the sizes in bytes of the whole delta, of its recipe, and of the target's tar.
+	Size, Recipe, Tar int64
+
+	// Make is the time that one ordinary core needs to make the delta, and Rebuild is the time to apply it.
 	Make, Rebuild time.Duration
 }
 
@@ -89,8 +97,14 @@ func findTime(streams []stream) (sum time.Duration) {
 // EstimateFromHeads estimates the delta between two blobs from their first bytes. It computes a real
 // difference for these, and scales the result to targetSize, which is the size of the whole target blob. It
 // takes about 0.1 s.
-func EstimateFromHeads(ctx context.Context, baseHead, targetHead []byte, targetSize int64, libraries recompress.Set) (estimate Estimate, err error) {
-	const sampleSize = 2 << 20
+func EstimateFromHeads(
+	ctx context.Context, baseHead, targetHead []byte, targetSize int64, libraries recompress.Set,
+) (estimate Estimate, err error) {
+	const (
+		sampleSize = 2 << 20 // bytes of the target's tar that are compared
+		diffMemory = 32 << 20
+	)
+
 	err = cores.Run(func() error {
 		// Take the first method, which is the best.
 		var m method
@@ -104,7 +118,8 @@ func EstimateFromHeads(ctx context.Context, baseHead, targetHead []byte, targetS
 		baseTar, _ := unpackHead(baseHead, 3*sampleSize)
 		targetTar, used := unpackHead(targetHead, sampleSize)
 		diff := &countingWriter{dst: io.Discard}
-		if err := bindelta.Diff(ctx, bytes.NewReader(baseTar), int64(len(baseTar)), bytes.NewReader(targetTar), diff, 32<<20, 1); err != nil {
+		err := bindelta.Diff(ctx, bytes.NewReader(baseTar), int64(len(baseTar)), bytes.NewReader(targetTar), diff, diffMemory, 1)
+		if err != nil {
 			return err
 		}
 
@@ -139,4 +154,4 @@ func unpackHead(head []byte, limit int64) (tar []byte, used int) {
 // smallReader returns at most 4 KiB for each Read. That keeps a decoder from reading far ahead of its output.
 type smallReader struct{ io.Reader }
 
-func (d smallReader) Read(p []byte) (int, error) { return d.Reader.Read(p[:min(len(p), 4<<10)]) }
+func (r smallReader) Read(p []byte) (int, error) { return r.Reader.Read(p[:min(len(p), 4<<10)]) }

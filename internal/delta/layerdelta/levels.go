@@ -39,11 +39,13 @@ func maxUnpacked(tarSize int64) int64 { return tarSize + maxLevels*unpackBudget(
 // replaces the file by a copy in which the changed streams are unpacked.
 type side struct {
 	File
-	budget    int64
-	spans     []span   // where the next level may have streams
-	streams   []stream // of the next level
-	sketch    Sketch   // of their text
-	temporary files    // one for each unpacked level
+	budget    int64 // the unpackBudget of the original tar
+	temporary files // one file for each unpacked level
+
+	// These describe the next level.
+	spans   []span   // the parts of the file in which to search for streams
+	streams []stream // the streams that were found there
+	sketch  Sketch   // a sample of the text of these streams
 }
 
 func newSide(tar File) *side {
@@ -137,9 +139,12 @@ func (d *Delta) computeDiff(ctx context.Context, base, tar File, opts Options) e
 
 	unpacksFirst := similarity > 0 && changedBytes >= max(levelCost, d.Tar/manyChangesRatio)
 	if unpacksFirst {
-		err := d.tryUnpackedDiff(ctx, baseSide, targetSide, max(levelCost, changedBytes/minorPartRatio), opts)
-		cheapLevels := d.levels.size() <= d.Size/minorPartRatio // otherwise they may cost more than they save
-		if err == nil && cheapLevels {
+		minChanged := max(levelCost, changedBytes/minorPartRatio)
+		err := d.tryUnpackedDiff(ctx, baseSide, targetSide, minChanged, opts)
+
+		// If the lists and recipes of the levels are large, they may cost more than they save.
+		levelsAreCheap := d.levels.size() <= d.Size/minorPartRatio
+		if err == nil && levelsAreCheap {
 			return nil
 		}
 	}
@@ -149,8 +154,10 @@ func (d *Delta) computeDiff(ctx context.Context, base, tar File, opts Options) e
 	}
 
 	minChanged := max(levelCost, d.diff.Size()/minorPartRatio)
-	if !unpacksFirst && d.diff.Size() >= levelCost && changedBytes >= minChanged {
-		_ = d.tryUnpackedDiff(ctx, baseSide, targetSide, minChanged, opts) // the delta is valid without that
+	unpackingMayPay := d.diff.Size() >= levelCost && changedBytes >= minChanged
+	if !unpacksFirst && unpackingMayPay {
+		// An error is ignored, since the delta already has a valid difference.
+		_ = d.tryUnpackedDiff(ctx, baseSide, targetSide, minChanged, opts)
 	}
 	return nil
 }
@@ -161,7 +168,11 @@ func (d *Delta) computeDiff(ctx context.Context, base, tar File, opts Options) e
 func (d *Delta) findChanged(ctx context.Context, base, target *side) (packed int64) {
 	runTogether(ctx, base.findStreams, target.findStreams)
 	d.Make += findTime(base.streams) + findTime(target.streams)
-	base.streams, target.streams = withoutCommon(base.streams, target.streams), withoutCommon(target.streams, base.streams)
+
+	onlyInBase := withoutCommon(base.streams, target.streams)
+	onlyInTarget := withoutCommon(target.streams, base.streams)
+	base.streams = onlyInBase
+	target.streams = onlyInTarget
 	if len(base.streams) == 0 {
 		return 0
 	}
@@ -205,9 +216,13 @@ func (d *Delta) tryUnpackedDiff(ctx context.Context, base, target *side, minChan
 
 // tryDiff computes the difference of two files, and keeps it if the delta has no smaller one. It takes
 // ownership of the files in levels: it either stores them in the delta or closes them.
-func (d *Delta) tryDiff(ctx context.Context, base, target File, levels files, rebuildTime time.Duration, opts Options) error {
+func (d *Delta) tryDiff(
+	ctx context.Context, base, target File, levels files, rebuildTime time.Duration, opts Options,
+) error {
 	var written files
-	diff, err := written.write(opts, func(w io.Writer) error { return opts.diff(ctx, base, newFileReader(target), w) })
+	diff, err := written.write(opts, func(w io.Writer) error {
+		return opts.diff(ctx, base, newFileReader(target), w)
+	})
 	if err != nil {
 		return errors.Join(err, written.close(), levels.close())
 	}
@@ -228,7 +243,9 @@ func unpackLevel(ctx context.Context, base, target *side, parts *files, opts Opt
 	// The base is unpacked from the list, in the same way as Apply will unpack it.
 	var g errgroup.Group
 	g.Go(func() error {
-		return base.unpackStreams(opts, func(w io.Writer) error { return unpackListed(ctx, base.File, newFileReader(list), w) })
+		return base.unpackStreams(opts, func(w io.Writer) error {
+			return unpackListed(ctx, base.File, newFileReader(list), w)
+		})
 	})
 
 	offsets := make([]int64, len(target.streams))

@@ -32,17 +32,21 @@ type Delta struct {
 	// The sizes in this Estimate are exact.
 	Estimate
 
-	method       byte
-	label        [sha256.Size]byte
-	recipe, diff File
-	levels       files // a list and a recipe for each
+	method byte
+	label  [sha256.Size]byte // identifies the target: see LeadsTo
+
+	recipe File  // compresses the target's tar to the target blob
+	levels files // two files for each level of unpacked streams: a list and a recipe
+	diff   File  // the difference of the tars
 }
 
 // header returns the bytes that precede the parts. The package comment describes them.
 func (d *Delta) header() []byte {
-	h := append([]byte(magic), d.method|byte(len(d.levels)/2)<<4)
+	levelCount := byte(len(d.levels) / 2)
+	h := append([]byte(magic), d.method|levelCount<<4)
 	h = binary.BigEndian.AppendUint64(h, uint64(d.Tar))
-	h = append(binary.BigEndian.AppendUint64(h, uint64(d.Recipe)), d.label[:]...)
+	h = binary.BigEndian.AppendUint64(h, uint64(d.Recipe))
+	h = append(h, d.label[:]...)
 	for _, f := range d.levels {
 		h = binary.BigEndian.AppendUint64(h, uint64(f.Size()))
 	}
@@ -50,7 +54,10 @@ func (d *Delta) header() []byte {
 }
 
 // parts returns the files of the delta, in the order of the format.
-func (d *Delta) parts() files { return append(append(files{d.recipe}, d.levels...), d.diff) }
+func (d *Delta) parts() files {
+	parts := append(files{d.recipe}, d.levels...)
+	return append(parts, d.diff)
+}
 
 // Reader returns a new reader of the whole delta.
 func (d *Delta) Reader() io.Reader {
@@ -67,7 +74,8 @@ func (d *Delta) Close() error { return d.parts().close() }
 // Make returns the delta that turns a base into a target. base is the tar of the base layer, and stays open.
 // open opens the target blob. Make may call it several times, and use several of the readers at the same time.
 func Make(ctx context.Context, base File, open Opener, opts Options) (*Delta, error) {
-	return UnpackAndMake(ctx, func(context.Context) (File, error) { return borrowedFile{base}, nil }, open, opts)
+	unpack := func(context.Context) (File, error) { return borrowedFile{base}, nil }
+	return UnpackAndMake(ctx, unpack, open, opts)
 }
 
 // An Unpacker returns a new file with the tar of a base. Its caller closes the file.
@@ -155,8 +163,8 @@ func (d *Delta) keepSmaller(levels files, diff File, rebuildTime time.Duration) 
 // A draft is a delta that has its recipe, but whose difference is not set yet.
 type draft struct {
 	*Delta
-	output         File // what a tarFilter has written
-	hasLargeRecipe bool // for its method
+	output         File // the output of the tarFilter
+	hasLargeRecipe bool // the recipe is so large that another method may be better
 }
 
 // discard removes the files of a draft that is not used.
@@ -176,18 +184,27 @@ func splitTarget(ctx context.Context, open Opener, opts Options, filter tarFilte
 	if err != nil {
 		return nil, err
 	}
-	for m, methodErr := range methodsFor(head, opts.Libraries) { // the start of a blob may fit a method that the rest does not
+
+	for m, methodErr := range methodsFor(head, opts.Libraries) {
 		var other *draft
-		if err = methodErr; err == nil {
+		err = methodErr
+		if err == nil {
 			other, err = splitWith(ctx, m, open, opts, filter)
 		}
-		if best == nil || other != nil && other.Recipe < best.Recipe {
+
+		// Keep the better of the two drafts, and discard the other.
+		isSmaller := best != nil && other != nil && other.Recipe < best.Recipe
+		if best == nil || isSmaller {
 			best, other = other, best
 		}
 		if other != nil {
 			_ = other.discard()
 		}
-		if err == nil && !best.hasLargeRecipe || err != nil && !errors.Is(err, recompress.ErrDiffers) {
+
+		if err == nil && !best.hasLargeRecipe {
+			break
+		}
+		if err != nil && !errors.Is(err, recompress.ErrDiffers) {
 			break
 		}
 	}
@@ -230,10 +247,12 @@ func splitWith(ctx context.Context, m method, open Opener, opts Options, filter 
 	}
 
 	tarCounter := new(countingWriter)
-	err = pipe(ctx, func(ctx context.Context, w io.Writer) error {
+	split := func(ctx context.Context, w io.Writer) error {
 		tarCounter.dst = w
 		return m.split(ctx, blob, open, tarCounter, d.recipe, opts.Workers)
-	}, func(ctx context.Context, r io.Reader) error { return filter(ctx, r, d.output) })
+	}
+	consume := func(ctx context.Context, tar io.Reader) error { return filter(ctx, tar, d.output) }
+	err = pipe(ctx, split, consume)
 	if err == nil && tarCounter.written/maxGrowth > blobCounter.written {
 		err = fmt.Errorf("%w: it unpacks to more than %d times its size", ErrNoRecipe, maxGrowth)
 	}
@@ -241,7 +260,8 @@ func splitWith(ctx context.Context, m method, open Opener, opts Options, filter 
 		return nil, errors.Join(err, d.discard())
 	}
 
-	d.hasLargeRecipe = float64(d.recipe.Size()) > 1000+m.maxShare*float64(blobCounter.written)
+	const recipeAllowance = 1000 // bytes that any recipe may have, however small the blob is
+	d.hasLargeRecipe = float64(d.recipe.Size()) > recipeAllowance+m.maxShare*float64(blobCounter.written)
 	d.Estimate = m.estimate(tarCounter.written, d.recipe.Size())
 	return d, nil
 }
@@ -254,7 +274,9 @@ func (o Options) diff(ctx context.Context, base File, target io.Reader, diff io.
 // pipe runs write and read at the same time, connected by a pipe, and returns the first error. write runs on a
 // thread of low priority. If read returns before the end of the data, further writes fail with its error, or
 // with ErrDamaged.
-func pipe(ctx context.Context, write func(context.Context, io.Writer) error, read func(context.Context, io.Reader) error) error {
+func pipe(
+	ctx context.Context, write func(context.Context, io.Writer) error, read func(context.Context, io.Reader) error,
+) error {
 	r, w := io.Pipe()
 	g, ctx := errgroup.WithContext(ctx)
 

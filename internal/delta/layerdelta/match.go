@@ -30,25 +30,17 @@ const maxManifests = 10_000
 //
 // get returns the content of a manifest. It may return nil, and the manifest is then left out.
 func Images(digest, platform string, get func(digest string) ([]byte, error)) (images []Image, err error) {
-	type child struct {
-		Digest   string
-		Platform struct{ OS, Architecture, Variant string }
-	}
 	seen := map[child]bool{}
 	imageByDigest := map[string]Image{} // an index may list one manifest for many platforms
 	for queue := []child{{Digest: digest}}; len(queue) > 0 && len(seen) < maxManifests; queue = queue[1:] {
-		name := ""
-		if p := queue[0].Platform; p.OS != "" {
-			name = p.OS + "/" + p.Architecture
-			if p.Variant != "" && p.Variant != "v8" { // arm64 has no other
-				name += "/" + p.Variant
-			}
-		}
-		if seen[queue[0]] || !(Image{Platform: name}).Fits(Image{Platform: platform}) {
+		entry := queue[0]
+		name := entry.platformName()
+		if seen[entry] || !(Image{Platform: name}).Fits(Image{Platform: platform}) {
 			continue
 		}
-		seen[queue[0]] = true
-		digest := queue[0].Digest
+		seen[entry] = true
+
+		digest := entry.Digest
 		image, wasRead := imageByDigest[digest]
 		if !wasRead {
 			content, err := get(digest)
@@ -58,16 +50,18 @@ func Images(digest, platform string, get func(digest string) ([]byte, error)) (i
 			if content == nil {
 				continue
 			}
-			var m struct {
+
+			// A manifest has either layers or further manifests.
+			var manifest struct {
 				Image
 				Manifests []child
 			}
-			if err := json.Unmarshal(content, &m); err != nil {
+			if err := json.Unmarshal(content, &manifest); err != nil {
 				return nil, fmt.Errorf("manifest %s: %w", digest, err)
 			}
-			image = m.Image
-			imageByDigest[digest] = m.Image
-			queue = append(queue, m.Manifests...)
+			image = manifest.Image
+			imageByDigest[digest] = manifest.Image
+			queue = append(queue, manifest.Manifests...)
 		}
 
 		if len(image.Layers) > 0 {
@@ -77,6 +71,27 @@ func Images(digest, platform string, get func(digest string) ([]byte, error)) (i
 	}
 
 	return images, nil
+}
+
+// child is an entry in the list of manifests of an index.
+type child struct {
+	Digest   string
+	Platform struct{ OS, Architecture, Variant string }
+}
+
+// platformName returns a name such as "linux/arm/v7", or "" if the entry has no platform. It leaves out the variant v8,
+// since arm64 has no other.
+func (c child) platformName() string {
+	platform := c.Platform
+	if platform.OS == "" {
+		return ""
+	}
+
+	name := platform.OS + "/" + platform.Architecture
+	if platform.Variant != "" && platform.Variant != "v8" {
+		name += "/" + platform.Variant
+	}
+	return name
 }
 
 // Fits reports whether two images may be for the same platform. An image without a platform fits any other.
@@ -91,17 +106,23 @@ func (m Image) Fits(other Image) bool {
 // A layer of about the same size at the same position comes first. The others follow by how close their sizes
 // are. A layer that both images have comes last.
 func Candidates(oldImage, newImage Image, i int) []Blob {
+	target := newImage.Layers[i]
+
+	// The distance is the number of doublings between the two sizes, except for the two special cases.
 	distance := func(b Blob) float64 {
-		d := math.Abs(math.Log2(float64(b.Size) / float64(max(newImage.Layers[i].Size, 1))))
-		switch {
-		case slices.Contains(newImage.Layers, b):
-			return d + 64
-		case len(oldImage.Layers) == len(newImage.Layers) && b == oldImage.Layers[i] && d < 0.5:
+		doublings := math.Abs(math.Log2(float64(b.Size) / float64(max(target.Size, 1))))
+		if slices.Contains(newImage.Layers, b) {
+			return doublings + 64
+		}
+		hasSamePosition := len(oldImage.Layers) == len(newImage.Layers) && b == oldImage.Layers[i]
+		if hasSamePosition && doublings < 0.5 {
 			return -1
 		}
-		return d
+		return doublings
 	}
-	layers := slices.DeleteFunc(slices.Clone(oldImage.Layers), func(b Blob) bool { return b.Size < MinLayerSize/2 || b == newImage.Layers[i] })
+
+	isUnusable := func(b Blob) bool { return b.Size < MinLayerSize/2 || b == target }
+	layers := slices.DeleteFunc(slices.Clone(oldImage.Layers), isUnusable)
 	slices.SortStableFunc(layers, func(a, b Blob) int { return cmp.Compare(distance(a), distance(b)) })
 	return layers
 }

@@ -14,14 +14,27 @@ import (
 
 // The IDs of the methods, as they appear in the header of a delta.
 const (
-	methodPlain     = iota // the layer is not compressed
-	methodPredicted        // a recipe of reflate
-	methodLibrary          // a recipe of recompress
-	methodGuided           // the ID of an encoder, and a recipe of reflate for which its output is the guide
+	// methodPlain means that the layer is not compressed, and needs no recipe.
+	methodPlain = iota
+	// methodPredicted has a recipe of the package reflate, which predicts the encoder's choices with its own models.
+	methodPredicted
+	// methodLibrary has a recipe of the package recompress, which runs the same library as the builder.
+	methodLibrary
+	// methodGuided has the ID of an encoder of recompress, and then a recipe of reflate. The output of that encoder is
+	// the guide, from which reflate takes its predictions.
+	methodGuided
 )
 
-// guidedShare is the usual size of a guided recipe, as a part of the blob, and guidedSpeed its nominal bytes per second.
-const guidedShare, guidedSpeed = 0.0005, 40e6
+const (
+	// guidedShare is the usual size of a recipe of methodGuided, as a share of the blob's size.
+	guidedShare = 0.0005
+	// guidedSpeed is the nominal speed of that method, in bytes of the tar per second.
+	guidedSpeed = 40e6
+
+	// These are method.maxShare for methodLibrary and methodGuided.
+	libraryMaxShare = 0.01
+	guidedMaxShare  = 0.02
+)
 
 // ErrNoRecipe means that no known method compresses a tar as the layer's builder did.
 var ErrNoRecipe = errors.New("its compression can't be reproduced")
@@ -29,31 +42,57 @@ var ErrNoRecipe = errors.New("its compression can't be reproduced")
 // method is a way to compress a tar to exactly the bytes of its layer. The information that it needs besides
 // the tar is called the recipe.
 type method struct {
-	id          byte
-	builder     string
-	encoder     recompress.Encoder
-	recipeShare float64 // of the recipe, as a part of the blob
-	maxShare    float64 // the share from which the next method may be better
-	speed       float64
+	id      byte
+	builder string             // describes the compression for people
+	encoder recompress.Encoder // only for methodLibrary and methodGuided
+
+	// recipeShare is the expected size of the recipe, as a share of the blob's size.
+	recipeShare float64
+	// maxShare is the share above which the next method may give a smaller recipe.
+	maxShare float64
+	// speed is the nominal number of bytes of the tar that one core compresses in a second.
+	speed float64
 }
 
 // methodsFor yields the methods that fit head, which is the start of a blob, the best method first. They use
 // only the given libraries. The last value may be an error that wraps ErrNoRecipe.
 func methodsFor(head []byte, libraries recompress.Set) iter.Seq2[method, error] {
 	return func(yield func(method, error) bool) {
+		// First try to reproduce the blob with its library.
 		encoder, ok := recompress.Identify(head, libraries&^recompress.Guides)
 		if !ok {
 			encoder, ok = recompress.IdentifyBy(head, libraries&recompress.Guides, exactOnly)
 		}
-		if ok && !yield(method{id: methodLibrary, builder: encoder.String(), encoder: encoder, maxShare: 0.01, speed: encoder.Speed()}, nil) {
-			return
+		if ok {
+			library := method{
+				id:       methodLibrary,
+				builder:  encoder.String(),
+				encoder:  encoder,
+				maxShare: libraryMaxShare,
+				speed:    encoder.Speed(),
+			}
+			if !yield(library, nil) {
+				return
+			}
 		}
-		encoder, ok = recompress.IdentifyBy(head, libraries&recompress.Guides, func(head, output []byte, _ bool) (float64, bool) {
-			return reflate.Disagreement(head, output)
-		})
-		if ok && !yield(method{methodGuided, encoder.String(), encoder, guidedShare, 0.02, guidedSpeed}, nil) {
-			return
+
+		// Then try a library that finds the same matches, but may write them with other Huffman codes.
+		disagreement := func(head, output []byte, _ bool) (float64, bool) { return reflate.Disagreement(head, output) }
+		encoder, ok = recompress.IdentifyBy(head, libraries&recompress.Guides, disagreement)
+		if ok {
+			guided := method{
+				id:          methodGuided,
+				builder:     encoder.String(),
+				encoder:     encoder,
+				recipeShare: guidedShare,
+				maxShare:    guidedMaxShare,
+				speed:       guidedSpeed,
+			}
+			if !yield(guided, nil) {
+				return
+			}
 		}
+
 		yield(methodWithoutLibrary(head))
 	}
 }
@@ -62,24 +101,27 @@ func methodsFor(head []byte, libraries recompress.Set) iter.Seq2[method, error] 
 // for the libraries that can be guides: if their output differs at all, methodGuided gives a smaller recipe
 // than methodLibrary.
 func exactOnly(head, output []byte, whole bool) (share float64, known bool) {
+	const minCompared = 64 // bytes
 	n := min(len(head), len(output))
 	if !bytes.Equal(head[:n], output[:n]) {
 		return 1, true
 	}
-	return 0, whole || n >= 64
+	return 0, whole || n >= minCompared
 }
 
 // methodWithoutLibrary returns the method for a blob that no available library reproduces. It returns an error
 // that wraps ErrNoRecipe if there is none.
 func methodWithoutLibrary(head []byte) (method, error) {
+	const gzipMagic, zstdMagic = "\x1f\x8b", "\x28\xb5\x2f\xfd"
+
 	switch {
-	case bytes.HasPrefix(head, []byte("\x1f\x8b")):
+	case bytes.HasPrefix(head, []byte(gzipMagic)):
 		model, share, speed, err := reflate.Probe(head)
 		if err != nil {
 			return method{}, fmt.Errorf("%w: %w", ErrNoRecipe, err)
 		}
 		return method{id: methodPredicted, builder: "gzip: " + model, recipeShare: share, speed: speed}, nil
-	case bytes.HasPrefix(head, []byte("\x28\xb5\x2f\xfd")):
+	case bytes.HasPrefix(head, []byte(zstdMagic)):
 		return method{}, fmt.Errorf("%w: it is zstd of another library or version", ErrNoRecipe)
 	}
 	return method{id: methodPlain, builder: "not compressed", speed: patchSpeed}, nil
@@ -133,13 +175,17 @@ func join(ctx context.Context, method byte, tar, recipe io.Reader, blob io.Write
 }
 
 // withGuide compresses a tar with an encoder, and calls use with the output while that is being written.
-func withGuide(ctx context.Context, e recompress.Encoder, tar io.Reader, use func(context.Context, io.Reader) error) error {
-	return pipe(ctx, func(ctx context.Context, w io.Writer) error { return recompress.Compress(ctx, e, tar, w, 1) },
-		func(ctx context.Context, guide io.Reader) error {
-			err := use(ctx, guide)
-			if err == nil {
-				_, err = io.Copy(io.Discard, guide) // its trailer
-			}
+func withGuide(
+	ctx context.Context, encoder recompress.Encoder, tar io.Reader, use func(context.Context, io.Reader) error,
+) error {
+	compress := func(ctx context.Context, w io.Writer) error { return recompress.Compress(ctx, encoder, tar, w, 1) }
+	consume := func(ctx context.Context, guide io.Reader) error {
+		if err := use(ctx, guide); err != nil {
 			return err
-		})
+		}
+		// Read the gzip trailer too, so that the encoder can finish.
+		_, err := io.Copy(io.Discard, guide)
+		return err
+	}
+	return pipe(ctx, compress, consume)
 }

@@ -97,9 +97,10 @@ func (s *Scratch) File() (File, error) {
 
 // scratchFile is a File whose size counts towards the limit of a Scratch.
 type scratchFile struct {
-	File            *os.File
-	scratch         *Scratch
-	size, nextCheck int64
+	File      *os.File
+	scratch   *Scratch
+	size      int64
+	nextCheck int64 // the size beyond which Write calls Scratch.Full again
 }
 
 func (f *scratchFile) Size() int64 { return f.size }
@@ -108,7 +109,8 @@ func (f *scratchFile) ReadAt(p []byte, off int64) (int, error) { return f.File.R
 
 func (f *scratchFile) Write(p []byte) (int, error) {
 	f.size += int64(len(p))
-	if f.scratch.used.Add(int64(len(p))) > f.scratch.Limit {
+	used := f.scratch.used.Add(int64(len(p)))
+	if used > f.scratch.Limit {
 		return 0, fmt.Errorf("%w: all layers together may take %d bytes", ErrNoScratch, f.scratch.Limit)
 	}
 

@@ -24,15 +24,24 @@ import (
 type Sketch []byte
 
 const (
-	// SketchSize is the size of a full sketch.
-	SketchSize = 4 * sketchHashes
-	// minSimilarity is the part of a layer from which it is taken to be related to a base. With fewer than minCompared
-	// hashes, a lower one shows nothing.
-	minSimilarity, minCompared = 0.1, 8
+	// SketchSize is the size of a full sketch in bytes.
+	SketchSize = hashSize * sketchHashes
 
+	// A full sketch has sketchHashes hashes of hashSize bytes each.
 	sketchHashes = 128
-	// sketchedBytes is how much text a sketch covers, which bounds its time.
+	hashSize     = 4
+
+	// sketchedBytes is the maximum number of uncompressed bytes that a sketch covers. It limits the time to make one.
 	sketchedBytes = 512 << 20
+)
+
+const (
+	// minSimilarity is the share of a layer that must be in a base for the two to count as related.
+	minSimilarity = 0.1
+	// minCompared is the number of hashes that must be compared before a lower share shows that they are unrelated.
+	minCompared = 8
+	// maxUnshared is the number of hashes after which a comparison gives up, if none of them was shared.
+	maxUnshared = 48
 )
 
 // gear maps each byte value to a fixed pseudo-random number, for the rolling hash in sketcher.Write.
@@ -50,7 +59,9 @@ var gear = func() (table [256]uint64) {
 func SketchOf(ctx context.Context, open Opener) (Sketch, error) {
 	hasher := newSketcher()
 	err := withTar(open, func(tar io.Reader) error {
-		return readAhead(ctx, io.LimitReader(tar, sketchedBytes), func(tar io.Reader) error { return hasher.read(ctx, tar, 0) })
+		return readAhead(ctx, io.LimitReader(tar, sketchedBytes), func(tar io.Reader) error {
+			return hasher.read(ctx, tar, 0)
+		})
 	})
 	if err != nil {
 		return nil, err
@@ -72,11 +83,14 @@ func readAhead(ctx context.Context, from io.Reader, use func(io.Reader) error) e
 
 // sketcher computes a Sketch.
 type sketcher struct {
-	hash, limit uint64 // only a hash below the limit is among the lowest
-	lowest      []uint64
-	remaining   int // bytes of text
-	readers     [maxLevels + 1]*bufio.Reader
-	decoders    [maxLevels]io.ReadCloser
+	hash      uint64   // the rolling hash of the last 32 bytes
+	lowest    []uint64 // the lowest hashes so far, in ascending order
+	limit     uint64   // only a hash below this can enter lowest
+	remaining int      // how many more bytes may be hashed
+
+	// These are reused for all streams of a level. Level 0 is the tar, and decoders[i] unpacks the streams in level i.
+	readers  [maxLevels + 1]*bufio.Reader
+	decoders [maxLevels]io.ReadCloser
 }
 
 func newSketcher() *sketcher { return &sketcher{limit: math.MaxUint64, remaining: sketchedBytes} }
@@ -100,15 +114,21 @@ func (s *sketcher) read(ctx context.Context, text io.Reader, level int) error {
 	}
 	source := &stickyErrorReader{src: text}
 	in := s.readers[level]
-	for in.Reset(source); s.remaining > 0 && ctx.Err() == nil; {
+	in.Reset(source)
+
+	for s.remaining > 0 && ctx.Err() == nil {
 		buf, err := in.Peek(max(in.Buffered(), 2*maxStreamHeader))
 		n := len(buf)
 		headerLen := int64(0)
 		if n == 0 {
 			return source.unlessEOF()
-		} else if err == nil {
+		}
+		if err == nil {
+			// More bytes follow. Leave the last ones for the next round, since a header in them may be incomplete.
 			n -= maxStreamHeader
 		}
+
+		// Hash the bytes up to the next header, and skip the header.
 		if level < maxLevels {
 			n, headerLen = nextStream(buf, n)
 		}
@@ -190,19 +210,25 @@ func (s *sketcher) add(hash uint64) uint64 {
 // the sketches allow no conclusion: a sketch may be missing, or the base may be so much larger that its sketch
 // ends below most of the layer's hashes.
 func (s Sketch) Similarity(base Sketch) (share float64, unrelated bool) {
+	// Walk through both sorted lists until one ends. Up to that point, a hash of the layer is in the base exactly if it
+	// is in the base's sketch. Positive floats have the same order as their bits.
 	shared, compared := 0, 0
-	for len(s) >= 4 && len(base) >= 4 && (shared > 0 || compared < 48) {
+	for len(s) >= hashSize && len(base) >= hashSize {
+		if shared == 0 && compared >= maxUnshared {
+			break
+		}
+
 		a := binary.BigEndian.Uint32(s)
 		b := binary.BigEndian.Uint32(base)
 		if a == b {
 			shared++
 		}
 		if a <= b {
-			s = s[4:]
+			s = s[hashSize:]
 			compared++
 		}
 		if b <= a {
-			base = base[4:]
+			base = base[hashSize:]
 		}
 	}
 

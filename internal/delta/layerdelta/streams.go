@@ -14,12 +14,14 @@ import (
 )
 
 const (
-	// maxStreams bounds the streams of one level, and minStreamSize is the size from which one counts.
-	maxStreams    = 1 << 18
+	// maxStreams is the maximum number of streams in one level.
+	maxStreams = 1 << 18
+	// minStreamSize is the compressed size below which a stream is ignored.
 	minStreamSize = 32
-	// maxStreamHeader is how far the search looks for the end of a gzip header.
+	// maxStreamHeader is the number of bytes in which the search looks for the end of a gzip header.
 	maxStreamHeader = 1 << 10
-	// trialCost is the least that a false start takes from the budget.
+	// trialCost is the minimum that each attempt to read a stream takes from the budget. It limits the work for bytes
+	// that only look like a header.
 	trialCost = 256
 )
 
@@ -30,9 +32,9 @@ type span struct{ offset, size int64 }
 // covers the compressed bytes without any header. Its uncompressed content is called its text.
 type stream struct {
 	span
-	textSize int64  // the size of its text
-	crc      uint32 // the CRC-32 of that
-	declared bool   // a zip file states these values, and they may be wrong
+	textSize int64
+	crc      uint32 // the CRC-32 of the text
+	declared bool   // the values are taken from a zip file without a check, and may be wrong
 }
 
 // findStreams returns the streams within the given spans of a file, in order. It recognizes the headers of zip
@@ -43,15 +45,21 @@ type stream struct {
 func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int64) (found []stream) {
 	in := newInflater(file)
 	buf := make([]byte, bufferSize)
+
 	for _, within := range spans {
-		for at, end := within.offset, within.offset+within.size; at < end && ctx.Err() == nil; {
+		end := within.offset + within.size
+		for at := within.offset; at < end && ctx.Err() == nil; {
 			n, _ := file.ReadAt(buf[:min(int64(len(buf)), end-at)], at)
-			searchEnd := n
 			if n == 0 {
 				return found
-			} else if n == len(buf) {
+			}
+
+			// If the buffer is full, leave its last bytes for the next round, since a header in them may be incomplete.
+			searchEnd := n
+			if n == len(buf) {
 				searchEnd -= maxStreamHeader
 			}
+
 			i := int64(0)
 			for ; i < int64(searchEnd); i++ {
 				skipped, headerLen := nextStream(buf[i:n], searchEnd-int(i))
@@ -69,9 +77,12 @@ func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int
 				budget -= max(s.size, s.textSize, trialCost)
 				if budget < 0 || len(found) == maxStreams {
 					return found
-				} else if !valid {
+				}
+				if !valid {
 					continue
 				}
+
+				// Continue after the stream, which may end beyond the buffer. The loop adds the last 1.
 				i += headerLen + s.size - 1
 				if s.size >= minStreamSize {
 					found = append(found, s)
@@ -100,26 +111,35 @@ func nextStream(b []byte, end int) (at int, headerLen int64) {
 // streamHeaderLen returns the length of the zlib, zip or gzip header at the start of b. It returns 0 if b
 // begins with no such header, or the header announces something other than a deflate stream.
 func streamHeaderLen(b []byte) int64 {
-	const hasSum, hasExtra, hasName, hasComment = 2, 4, 8, 16
-	le := binary.LittleEndian
 	switch {
 	case len(b) < minStreamSize:
-	case b[0] == 0x78 && b[1]&0x20 == 0 && binary.BigEndian.Uint16(b)%31 == 0: // zlib, as in debug sections
+		return 0
+
+	// zlib (RFC 1950), as in debug sections: no preset dictionary, and both bytes together are a multiple of 31.
+	case b[0] == 0x78 && b[1]&0x20 == 0 && binary.BigEndian.Uint16(b)%31 == 0:
 		return 2
-	case string(b[:4]) == zipHeader && le.Uint16(b[8:]) == 8:
-		return 30 + int64(le.Uint16(b[26:])) + int64(le.Uint16(b[28:]))
+
+	// A zip entry with the method deflate. The fixed part of its header is followed by a name and an extra field.
+	case string(b[:4]) == zipHeader && binary.LittleEndian.Uint16(b[zipMethodOffset:]) == zipMethodDeflate:
+		nameLen := binary.LittleEndian.Uint16(b[zipNameLenOffset:])
+		extraLen := binary.LittleEndian.Uint16(b[zipExtraLenOffset:])
+		return zipFixedHeaderLen + int64(nameLen) + int64(extraLen)
+
+	// gzip (RFC 1952), without any of the reserved flags. The flags announce optional fields after the fixed part.
 	case string(b[:3]) == "\x1f\x8b\x08" && b[3] < 32:
+		const hasSum, hasExtra, hasName, hasComment = 2, 4, 8, 16
 		b := b[:min(len(b), maxStreamHeader)]
+		flags := b[3]
 		n := 10
-		if b[3]&hasExtra != 0 {
-			n += 2 + int(le.Uint16(b[n:]))
+		if flags&hasExtra != 0 {
+			n += 2 + int(binary.LittleEndian.Uint16(b[n:]))
 		}
 		for _, flag := range []byte{hasName, hasComment} {
-			if b[3]&flag != 0 {
-				n += bytes.IndexByte(b[min(n, len(b)):], 0) + 1
+			if flags&flag != 0 {
+				n += bytes.IndexByte(b[min(n, len(b)):], 0) + 1 // the field ends with a zero byte
 			}
 		}
-		return int64(n + int(b[3]&hasSum))
+		return int64(n + int(flags&hasSum)) // the checksum has 2 bytes, which is also the value of its flag
 	}
 	return 0
 }
@@ -158,14 +178,15 @@ func (f *inflater) inflate(ctx context.Context, within span, w io.Writer) (s str
 		var n int
 		n, err = f.decoder.Read(f.buf)
 		s.textSize += int64(n)
-		if _, werr := w.Write(f.buf[:n]); werr != nil || ctx.Err() != nil {
-			err = errors.Join(werr, context.Cause(ctx))
+		_, writeErr := w.Write(f.buf[:n])
+		if writeErr != nil || ctx.Err() != nil {
+			err = errors.Join(writeErr, context.Cause(ctx))
 		}
 	}
 
 	// The stream ends where the decoder has stopped, which is before the bytes that are still buffered.
 	read, _ := section.Seek(0, io.SeekCurrent)
-	s.span = (span{within.offset, read - int64(f.in.Buffered())})
+	s.span = span{within.offset, read - int64(f.in.Buffered())}
 	if err == io.EOF {
 		return s, nil
 	}
@@ -196,10 +217,14 @@ func unpackListed(ctx context.Context, file File, list io.Reader, w io.Writer) e
 		gap, err := binary.ReadUvarint(entries)
 		if err == io.EOF {
 			return copyAll(ctx, w, io.NewSectionReader(file, offset, file.Size()-offset))
-		} else if err != nil || gap > uint64(file.Size()-offset) || n == maxStreams {
+		}
+		if err != nil || gap > uint64(file.Size()-offset) || n == maxStreams {
 			return fmt.Errorf("%w: its list of streams does not fit the base", ErrDamaged)
 		}
-		if _, err := io.CopyBuffer(struct{ io.Writer }{w}, io.NewSectionReader(file, offset, int64(gap)), in.buf); err != nil {
+
+		// Copy the bytes before the stream. The wrapper hides a ReadFrom method of w, so that in.buf is used.
+		before := io.NewSectionReader(file, offset, int64(gap))
+		if _, err := io.CopyBuffer(struct{ io.Writer }{w}, before, in.buf); err != nil {
 			return err
 		}
 		offset += int64(gap)

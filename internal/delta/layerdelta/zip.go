@@ -11,19 +11,35 @@ import (
 // The values are in the header before the entry's compressed stream. If the writer did not know them yet, they
 // are in a record after the stream instead, which is called the data descriptor.
 
-// The signatures of the records before and after the stream of an entry.
-const zipHeader, zipDescriptor = "PK\x03\x04", "PK\x07\x08"
+// The signatures with which the header and the data descriptor of an entry begin.
+const (
+	zipHeader     = "PK\x03\x04"
+	zipDescriptor = "PK\x07\x08"
+)
+
+// The layout of an entry's header.
+const (
+	zipFlagsOffset    = 6
+	zipMethodOffset   = 8
+	zipValuesOffset   = 14 // the checksum and the sizes: see parseDeclared
+	zipNameLenOffset  = 26
+	zipExtraLenOffset = 28
+	zipFixedHeaderLen = 30
+
+	zipFlagHasDescriptor = 8
+	zipMethodDeflate     = 8
+)
 
 // declaredStream returns the stream of the zip entry at the start of b, with the values that the zip file
 // declares. headerLen is the length of the entry's header, and rest is the part of the file after that header.
 // ok is false if b begins with another kind of header, or the values are missing or not plausible.
 func declaredStream(b []byte, headerLen int64, rest span) (s stream, ok bool) {
-	const flagsAt, valuesAt, hasDescriptor = 6, 14, 8
 	if !bytes.HasPrefix(b, []byte(zipHeader)) || headerLen > int64(len(b)) {
 		return stream{}, false
 	}
-	if b[flagsAt]&hasDescriptor == 0 {
-		s = parseDeclared(b[valuesAt:])
+
+	if b[zipFlagsOffset]&zipFlagHasDescriptor == 0 {
+		s = parseDeclared(b[zipValuesOffset:])
 	} else {
 		s = findDescriptor(b[headerLen:])
 	}
