@@ -19,18 +19,18 @@ type spec struct {
 	name    string
 	library Set
 	level   int
-	cuts    cuts
+	cuts    blockCuts
 	header  string  // how its blobs usually start
 	speed   float64 // in MB/s
 }
 
-// cuts is where a program makes its library end a block.
-type cuts int
+// blockCuts is where a program makes its library end a block.
+type blockCuts int
 
 const (
-	uncut    cuts = iota
-	parallel      // after each chunk, which is compressed on its own: pgzip
-	sniffed       // after the 8 bytes that Podman and skopeo have read to detect the format
+	noCuts       blockCuts = iota
+	parallelCuts           // after each chunk, which is compressed on its own: pgzip
+	sniffedCut             // after the 8 bytes that Podman and skopeo have read to detect the format
 )
 
 const (
@@ -49,17 +49,17 @@ const (
 // the first is chosen.
 var specs = [...]spec{
 	0:  {name: "no encoder"},
-	1:  {"gzip of Go up to 1.26 at level 1, as crane and ko write it", goFlate, 1, uncut, goFastHeader, 85},
-	2:  {"gzip of Go 1.27 at level 1, as crane and ko write it", klauspostFlate, 1, uncut, goFastHeader, 140},
-	3:  {"gzip of Go 1.27, as Docker and BuildKit write it", klauspostFlate, 6, uncut, goHeader, 70},
-	4:  {"pgzip, as Podman writes it", klauspostFlate, 5, parallel, pgzipHeader, 80},
-	5:  {"gzip of klauspost/compress", klauspostFlate, 5, uncut, pgzipHeader, 80},
-	6:  {"zstd, as containerd and BuildKit write it", klauspostZstd, 2, uncut, zstdHeader, 110},
-	7:  {"zstd of klauspost/compress at its fastest level", klauspostZstd, 1, uncut, zstdFastHeader, 140},
-	8:  {"zstd of klauspost/compress at its better level", klauspostZstd, 3, uncut, zstdHeader, 40},
-	9:  {"zstd, as Podman writes it", klauspostZstd, 2, sniffed, zstdHeader + sniffedBlock, 110},
-	10: {"zstd, as Podman writes it at its fastest level", klauspostZstd, 1, sniffed, zstdFastHeader + sniffedBlock, 140},
-	11: {"zstd, as Podman writes it at its better level", klauspostZstd, 3, sniffed, zstdHeader + sniffedBlock, 40},
+	1:  {"gzip of Go up to 1.26 at level 1, as crane and ko write it", goFlate, 1, noCuts, goFastHeader, 85},
+	2:  {"gzip of Go 1.27 at level 1, as crane and ko write it", klauspostFlate, 1, noCuts, goFastHeader, 140},
+	3:  {"gzip of Go 1.27, as Docker and BuildKit write it", klauspostFlate, 6, noCuts, goHeader, 70},
+	4:  {"pgzip, as Podman writes it", klauspostFlate, 5, parallelCuts, pgzipHeader, 80},
+	5:  {"gzip of klauspost/compress", klauspostFlate, 5, noCuts, pgzipHeader, 80},
+	6:  {"zstd, as containerd and BuildKit write it", klauspostZstd, 2, noCuts, zstdHeader, 110},
+	7:  {"zstd of klauspost/compress at its fastest level", klauspostZstd, 1, noCuts, zstdFastHeader, 140},
+	8:  {"zstd of klauspost/compress at its better level", klauspostZstd, 3, noCuts, zstdHeader, 40},
+	9:  {"zstd, as Podman writes it", klauspostZstd, 2, sniffedCut, zstdHeader + sniffedBlock, 110},
+	10: {"zstd, as Podman writes it at its fastest level", klauspostZstd, 1, sniffedCut, zstdFastHeader + sniffedBlock, 140},
+	11: {"zstd, as Podman writes it at its better level", klauspostZstd, 3, sniffedCut, zstdHeader + sniffedBlock, 40},
 }
 
 func (e Encoder) spec() *spec { return &specs[e.id] }
@@ -102,19 +102,19 @@ func (s *spec) newWriter(w io.Writer) (io.WriteCloser, error) {
 // newPacker returns a function that compresses a chunk. Unless the encoder is parallel, the function must get all
 // chunks in order. A short chunk that is not the last gives a prefix of the output.
 func (e Encoder) newPacker() func(chunk) (chunk, error) {
-	s := e.spec()
+	encoderSpec := e.spec()
 	var out bytes.Buffer
-	w, err := s.newWriter(&out)
+	w, err := encoderSpec.newWriter(&out)
 	return func(c chunk) (chunk, error) {
 		if err != nil {
 			return c, err
 		}
 		out.Reset()
-		if c.first && s.library != klauspostZstd {
-			out.WriteString(s.header)
+		if c.first && encoderSpec.library != klauspostZstd {
+			out.WriteString(encoderSpec.header)
 		}
-		err := s.write(w, &out, c)
-		if c.last && s.library != klauspostZstd {
+		err := encoderSpec.write(w, &out, c)
+		if c.last && encoderSpec.library != klauspostZstd {
 			out.Write(binary.LittleEndian.AppendUint64(nil, uint64(c.size)<<32|uint64(c.crc)))
 		}
 		c.plain, c.packed = nil, bytes.Clone(out.Bytes())
@@ -124,10 +124,10 @@ func (e Encoder) newPacker() func(chunk) (chunk, error) {
 
 // write passes a chunk to w, which writes to out.
 func (s *spec) write(w io.WriteCloser, out io.Writer, c chunk) error {
-	if s.cuts == parallel {
+	if s.cuts == parallelCuts {
 		w.(*flate.Writer).ResetDict(out, c.dict)
 	}
-	if s.cuts == sniffed && c.first && len(c.plain) >= 8 {
+	if s.cuts == sniffedCut && c.first && len(c.plain) >= 8 {
 		_, err := w.Write(c.plain[:8])
 		if err = errors.Join(err, w.(*zstd.Encoder).Flush()); err != nil {
 			return err
@@ -135,7 +135,7 @@ func (s *spec) write(w io.WriteCloser, out io.Writer, c chunk) error {
 		c.plain = c.plain[8:]
 	}
 	_, err := w.Write(c.plain)
-	if err == nil && s.cuts == parallel && (c.last || len(c.plain) == chunkSize) {
+	if err == nil && s.cuts == parallelCuts && (c.last || len(c.plain) == chunkSize) {
 		err = w.(*flate.Writer).Flush()
 	}
 	if err == nil && c.last {
@@ -145,12 +145,12 @@ func (s *spec) write(w io.WriteCloser, out io.Writer, c chunk) error {
 }
 
 // predict returns the output for a plain text in memory. If the text is not whole, it returns a prefix.
-func (e Encoder) predict(plain []byte, whole bool) (out []byte, err error) {
-	chunks := chunker{r: bytes.NewReader(plain)}
+func (e Encoder) predict(plain []byte, isComplete bool) (out []byte, err error) {
+	chunks := chunker{src: bytes.NewReader(plain)}
 	pack := e.newPacker()
 	for err == nil && !chunks.prev.last {
 		c, _ := chunks.next() // reading from memory cannot fail
-		c.last = c.last && whole
+		c.last = c.last && isComplete
 		c, err = pack(c)
 		out = append(out, c.packed...)
 	}

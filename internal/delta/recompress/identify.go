@@ -19,13 +19,13 @@ type Distance func(head, output []byte, whole bool) (share float64, known bool)
 
 // IdentifyBy is Identify with another measure.
 func IdentifyBy(head []byte, allowed Set, distance Distance) (Encoder, bool) {
-	var fit []Encoder
+	var candidates []Encoder
 	for id, s := range specs {
-		if s.library&allowed != 0 && s.mayWrite(head) && s.library&Available() != 0 {
-			fit = append(fit, Encoder{byte(id)})
+		if s.library&allowed != 0 && s.matchesHeader(head) && s.library&Available() != 0 {
+			candidates = append(candidates, Encoder{byte(id)})
 		}
 	}
-	if len(fit) == 0 {
+	if len(candidates) == 0 {
 		return Encoder{}, false
 	}
 	text, _, err := unpack(bytes.NewReader(head), encoderWindow)
@@ -35,32 +35,32 @@ func IdentifyBy(head []byte, allowed Set, distance Distance) (Encoder, bool) {
 	defer text.Close()
 
 	// One block rejects most encoders. Only pgzip's second block tells it from plain gzip.
-	block := 64 << 10
-	if fit[0].Needs() == klauspostZstd {
-		block = 128 << 10
+	blockSize := 64 << 10
+	if candidates[0].Needs() == klauspostZstd {
+		blockSize = 128 << 10
 	}
 	var plain bytes.Buffer
-	var cost [len(specs)]float64
-	for _, size := range []int{block, chunkSize + 4*block} {
+	var shares [len(specs)]float64
+	for _, size := range []int{blockSize, chunkSize + 4*blockSize} {
 		_, err := io.CopyN(&plain, text, int64(size-plain.Len()))
-		final := err != nil || size > block
-		fit = slices.DeleteFunc(fit, func(e Encoder) bool {
-			output, failure := e.predict(plain.Bytes(), err == io.EOF)
+		isLastRound := err != nil || size > blockSize
+		candidates = slices.DeleteFunc(candidates, func(e Encoder) bool {
+			output, predictErr := e.predict(plain.Bytes(), err == io.EOF)
 			var known bool
-			cost[e.id], known = distance(head, output, err == io.EOF)
-			return failure != nil || known && cost[e.id] > maxShare || final && !known
+			shares[e.id], known = distance(head, output, err == io.EOF)
+			return predictErr != nil || known && shares[e.id] > maxShare || isLastRound && !known
 		})
-		if len(fit) == 0 {
+		if len(candidates) == 0 {
 			return Encoder{}, false
-		} else if final {
+		} else if isLastRound {
 			break
 		}
 	}
-	return slices.MinFunc(fit, func(a, b Encoder) int { return cmp.Compare(cost[a.id], cost[b.id]) }), true
+	return slices.MinFunc(candidates, func(a, b Encoder) int { return cmp.Compare(shares[a.id], shares[b.id]) }), true
 }
 
-// mayWrite reports whether the blob's header has the fingerprint of the encoder.
-func (s *spec) mayWrite(head []byte) bool {
+// matchesHeader reports whether the blob's header has the fingerprint of the encoder.
+func (s *spec) matchesHeader(head []byte) bool {
 	if s.library == klauspostZstd {
 		// The library states the size only of a text that fits into one block.
 		var h zstd.Header
@@ -73,15 +73,15 @@ func (s *spec) mayWrite(head []byte) bool {
 }
 
 // editShare is the Distance that counts the bytes of the edits.
-func editShare(head, packed []byte, whole bool) (share float64, known bool) {
-	if !whole {
-		head = head[:min(len(head), len(packed))]
+func editShare(head, output []byte, isComplete bool) (share float64, known bool) {
+	if !isComplete {
+		head = head[:min(len(head), len(output))]
 	}
-	if !whole && len(head) < 64 {
+	if !isComplete && len(head) < 64 {
 		return 0, false
 	}
 	var d differ
-	if d.add(head, packed, true) != nil {
+	if d.add(head, output, true) != nil {
 		return 1, true
 	}
 	return float64(d.cost) / float64(len(head)), true

@@ -52,7 +52,7 @@ func (s Set) String() string {
 func Available() Set { return available() }
 
 var available = sync.OnceValue(func() (s Set) {
-	text := vector(chunkSize + 100_000)
+	text := testVector(chunkSize + 100_000)
 	for _, l := range libraries {
 		if vectorSum(l.bit, text) == l.sum {
 			s |= l.bit
@@ -65,14 +65,14 @@ var available = sync.OnceValue(func() (s Set) {
 func vectorSum(library Set, text []byte) string {
 	h := sha256.New()
 	for id, s := range specs {
-		if s.library != library || s.cuts == sniffed {
+		if s.library != library || s.cuts == sniffedCut {
 			continue
 		}
-		long := 500_000
-		if s.cuts == parallel {
-			long = len(text)
+		longSize := 500_000
+		if s.cuts == parallelCuts {
+			longSize = len(text)
 		}
-		for _, n := range []int{long, 3000} {
+		for _, n := range []int{longSize, 3000} {
 			out, err := Encoder{byte(id)}.predict(text[:n], true)
 			if err != nil {
 				return err.Error()
@@ -83,9 +83,9 @@ func vectorSum(library Set, text []byte) string {
 	return fmt.Sprintf("%x", h.Sum(nil))
 }
 
-// vector returns a frozen text of n bytes. It mixes literals, runs, and near, far and repeated matches. The mix
+// testVector returns a frozen text of n bytes. It mixes literals, runs, and near, far and repeated matches. The mix
 // changes every 64 KiB, so encoders choose all kinds of blocks.
-func vector(n int) []byte {
+func testVector(n int) []byte {
 	state := uint64(1)
 	random := func(limit int) int {
 		state = state*6364136223846793005 + 1442695040888963407

@@ -29,18 +29,18 @@ type patcher struct {
 
 	keep, skip, insert uint64 // the bits that remain of the current edit
 	out                []byte // whole bytes that are not written yet
-	acc                uint64 // the n bits after them
-	n                  int
+	pendingBits        uint64 // the n bits after them
+	pendingCount       int
 	crc                uint32
 }
 
 // add takes the next bytes of the prediction.
 func (p *patcher) add(packed []byte, last bool) error {
-	guess := bitQueue{buf: packed}
+	prediction := bitQueue{buf: packed}
 	for p.ctx.Err() == nil {
-		p.keep -= p.move(&guess, p.keep)
-		skipped := min(p.skip, uint64(guess.len()))
-		guess.pos += int(skipped)
+		p.keep -= p.copyBits(&prediction, p.keep)
+		skipped := min(p.skip, uint64(prediction.len()))
+		prediction.pos += int(skipped)
 		p.skip -= skipped
 		if p.keep > 0 || p.skip > 0 {
 			if last {
@@ -52,7 +52,7 @@ func (p *patcher) add(packed []byte, last bool) error {
 			return err
 		}
 		if p.keep|p.skip|p.insert == 0 {
-			if !last || guess.len() > 0 || p.n > 0 {
+			if !last || prediction.len() > 0 || p.pendingCount > 0 {
 				return errMismatch
 			}
 			return p.finish()
@@ -72,7 +72,7 @@ func (p *patcher) nextEdit() (err error) {
 	if _, err := io.ReadFull(p.recipe, inserted.buf); err != nil {
 		return badRecipe(err)
 	}
-	p.move(&inserted, p.insert)
+	p.copyBits(&inserted, p.insert)
 	for _, n := range []*uint64{&p.keep, &p.skip, &p.insert} {
 		if *n, err = binary.ReadUvarint(p.recipe); err != nil {
 			return badRecipe(err)
@@ -84,17 +84,17 @@ func (p *patcher) nextEdit() (err error) {
 	return nil
 }
 
-// move appends up to limit bits of q to the output, and returns their number.
-func (p *patcher) move(q *bitQueue, limit uint64) uint64 {
+// copyBits appends up to limit bits of q to the output, and returns their number.
+func (p *patcher) copyBits(q *bitQueue, limit uint64) uint64 {
 	limit = min(limit, uint64(q.len()))
-	for left := int(limit); left > 0; left -= step {
-		n := min(left, step)
-		p.acc |= q.peek(0) & (1<<n - 1) << p.n
+	for left := int(limit); left > 0; left -= peekBits {
+		n := min(left, peekBits)
+		p.pendingBits |= q.peek(0) & (1<<n - 1) << p.pendingCount
 		q.pos += n
-		p.n += n
-		p.out = binary.LittleEndian.AppendUint64(p.out, p.acc)[:len(p.out)+p.n/8]
-		p.acc >>= p.n &^ 7
-		p.n &= 7
+		p.pendingCount += n
+		p.out = binary.LittleEndian.AppendUint64(p.out, p.pendingBits)[:len(p.out)+p.pendingCount/8]
+		p.pendingBits >>= p.pendingCount &^ 7
+		p.pendingCount &= 7
 	}
 	return limit
 }

@@ -47,24 +47,24 @@ func Split(ctx context.Context, e Encoder, blob io.Reader, plain, recipe io.Writ
 	if err := e.check(); err != nil {
 		return err
 	}
-	src := &tap{ctx: ctx, r: blob}
-	text, packed, err := unpack(src, encoderWindow)
+	source := &tapReader{ctx: ctx, src: blob}
+	text, packed, err := unpack(source, encoderWindow)
 	if err != nil {
-		return src.explain(err)
+		return source.classifyError(err)
 	}
 	defer text.Close()
 	if !packed {
 		return fmt.Errorf("%w: it is not compressed", ErrDiffers)
 	}
-	chunks := chunker{r: text}
+	chunks := chunker{src: text}
 	next := func() (chunk, error) {
 		c, err := chunks.next()
 		if err == io.EOF {
 			return c, err
 		} else if err != nil {
-			return c, src.explain(err)
+			return c, source.classifyError(err)
 		}
-		c.raw, src.raw = src.raw, make([]byte, 0, len(src.raw))
+		c.raw, source.raw = source.raw, make([]byte, 0, len(source.raw))
 		_, err = plain.Write(c.plain)
 		return c, err
 	}
@@ -94,7 +94,7 @@ func Join(ctx context.Context, plain, recipe io.Reader, blob io.Writer, workers 
 	if err := e.check(); err != nil {
 		return err
 	}
-	chunks := chunker{r: plain}
+	chunks := chunker{src: plain}
 	return e.run(ctx, workers, chunks.next, func(c chunk) error { return p.add(c.packed, c.last) })
 }
 
@@ -103,7 +103,7 @@ func Compress(ctx context.Context, e Encoder, plain io.Reader, blob io.Writer, w
 	if err := e.check(); err != nil {
 		return err
 	}
-	chunks := chunker{r: plain}
+	chunks := chunker{src: plain}
 	return e.run(ctx, workers, chunks.next, func(c chunk) error {
 		_, err := blob.Write(c.packed)
 		return err
@@ -112,7 +112,7 @@ func Compress(ctx context.Context, e Encoder, plain io.Reader, blob io.Writer, w
 
 // run compresses the chunks from next, and passes them to emit in order.
 func (e Encoder) run(ctx context.Context, workers int, next func() (chunk, error), emit func(chunk) error) error {
-	if e.spec().cuts != parallel {
+	if e.spec().cuts != parallelCuts {
 		workers = 1
 	}
 	return cores.Map(ctx, workers, next, e.newPacker, emit)
@@ -129,7 +129,7 @@ type chunk struct {
 }
 
 type chunker struct {
-	r    io.Reader
+	src  io.Reader
 	prev chunk // without its plain text, and with the dictionary for the next chunk
 }
 
@@ -142,7 +142,7 @@ func (k *chunker) next() (chunk, error) {
 	if !c.first {
 		buf.Grow(chunkSize + bytes.MinRead)
 	}
-	n, err := buf.ReadFrom(io.LimitReader(k.r, chunkSize))
+	n, err := buf.ReadFrom(io.LimitReader(k.src, chunkSize))
 	c.plain = buf.Bytes()
 	c.last = n < chunkSize
 	c.crc = crc32.Update(k.prev.crc, crc32.IEEETable, c.plain)
@@ -151,22 +151,22 @@ func (k *chunker) next() (chunk, error) {
 	return c, err
 }
 
-// A tap keeps the bytes that a decoder reads. It fills each buffer, so the recipe does not depend on how r cuts them.
-type tap struct {
+// A tapReader keeps the bytes that a decoder reads. It fills each buffer, so the recipe does not depend on how r cuts them.
+type tapReader struct {
 	ctx context.Context
-	r   io.Reader
+	src io.Reader
 	raw []byte
 	err error
 }
 
-func (t *tap) Read(p []byte) (n int, err error) {
+func (t *tapReader) Read(p []byte) (n int, err error) {
 	if len(t.raw) > maxRaw {
 		return 0, errors.New("too many bytes have no plain text")
 	}
 	for n < len(p) && t.err == nil {
 		if t.err = context.Cause(t.ctx); t.err == nil {
 			var m int
-			m, t.err = t.r.Read(p[n:])
+			m, t.err = t.src.Read(p[n:])
 			n += m
 		}
 	}
@@ -177,8 +177,8 @@ func (t *tap) Read(p []byte) (n int, err error) {
 	return 0, t.err
 }
 
-// explain tells a failed read from an invalid blob, after the decoder has returned err.
-func (t *tap) explain(err error) error {
+// classifyError tells a failed read from an invalid blob, after the decoder has returned err.
+func (t *tapReader) classifyError(err error) error {
 	if t.err != nil && t.err != io.EOF {
 		return t.err
 	}

@@ -110,7 +110,7 @@ func TestGolden(t *testing.T) {
 }
 
 func TestSizes(t *testing.T) {
-	text := bytes.Repeat(vector(5000), 500)
+	text := bytes.Repeat(testVector(5000), 500)
 	for id := 1; id < len(specs); id++ {
 		e := Encoder{byte(id)}
 		t.Run(e.String(), func(t *testing.T) {
@@ -151,7 +151,7 @@ func TestOtherBlobs(t *testing.T) {
 }
 
 func TestCutHead(t *testing.T) {
-	blob := must(pgzip.predict(vector(500_000), true))
+	blob := must(pgzip.predict(testVector(500_000), true))
 	if e, _ := Identify(blob[:len(blob)/2], all); e != pgzip {
 		t.Error("identified as", e)
 	}
@@ -163,7 +163,7 @@ func TestCutHead(t *testing.T) {
 }
 
 func TestFailedCalls(t *testing.T) {
-	text := vector(3000)
+	text := testVector(3000)
 	blob := must(pgzip.predict(text, true))
 	_, recipe, _ := split(pgzip, blob)
 	broken := io.MultiReader(bytes.NewReader(blob[:100]), iotest.ErrReader(io.ErrClosedPipe))
@@ -197,13 +197,13 @@ func TestFailedCalls(t *testing.T) {
 // Any edits of any stream are undone, wherever the streams are cut.
 func TestEdits(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
-	text := vector(1 << 20)
+	text := testVector(1 << 20)
 	for round := range 20 {
 		guess := text[:len(text)-random.IntN(1000)]
 		var edited patcher
 		for q := (bitQueue{buf: guess}); q.len() > 0; {
-			edited.move(&q, random.Uint64N(400_000))
-			edited.move(&bitQueue{buf: text, pos: random.IntN(1 << 22)}, random.Uint64N(2000))
+			edited.copyBits(&q, random.Uint64N(400_000))
+			edited.copyBits(&bitQueue{buf: text, pos: random.IntN(1 << 22)}, random.Uint64N(2000))
 			q.pos += min(q.len(), random.IntN(2000))
 		}
 		var d differ
@@ -222,7 +222,7 @@ func TestEdits(t *testing.T) {
 }
 
 func TestUnpack(t *testing.T) {
-	text := vector(3000)
+	text := testVector(3000)
 	for _, blob := range [][]byte{gzipped(text, 6, "name"), must(Encoder{6}.predict(text, true))} {
 		if got, err := unpackAll(slices.Concat(blob, blob)); err != nil || !bytes.Equal(got, slices.Concat(text, text)) {
 			t.Errorf("two members of %x: %v", blob[:2], err)
@@ -249,7 +249,7 @@ func TestUnpack(t *testing.T) {
 
 func FuzzSplit(f *testing.F) {
 	for id := 1; id < len(specs); id++ {
-		f.Add(must(Encoder{byte(id)}.predict(vector(1000), true)))
+		f.Add(must(Encoder{byte(id)}.predict(testVector(1000), true)))
 	}
 	f.Fuzz(func(t *testing.T, blob []byte) {
 		if text, _ := unpackAll(blob); len(text) == 4<<20 {
@@ -264,7 +264,7 @@ func FuzzSplit(f *testing.F) {
 }
 
 func FuzzJoin(f *testing.F) {
-	text := vector(1000)
+	text := testVector(1000)
 	blob := must(pgzip.predict(text, true))
 	blob[4]++
 	_, recipe, _ := split(pgzip, blob)

@@ -21,42 +21,42 @@ func Unpack(blob io.Reader) (plain io.ReadCloser, packed bool, err error) {
 	return unpack(blob, 64<<20)
 }
 
-func unpack(blob io.Reader, window uint64) (io.ReadCloser, bool, error) {
-	r := bufio.NewReaderSize(blob, 32<<10)
-	magic, err := r.Peek(len(zstdMagic))
+func unpack(blob io.Reader, maxWindow uint64) (io.ReadCloser, bool, error) {
+	buffered := bufio.NewReaderSize(blob, 32<<10)
+	magic, err := buffered.Peek(len(zstdMagic))
 	if err != nil && err != io.EOF {
 		return nil, false, err
 	}
-	skippable := len(magic) == 4 && magic[0]>>4 == 5 && string(magic[1:]) == "\x2a\x4d\x18"
+	isSkippableFrame := len(magic) == 4 && magic[0]>>4 == 5 && string(magic[1:]) == "\x2a\x4d\x18"
 	switch {
 	case bytes.HasPrefix(magic, []byte(gzipMagic)):
-		z, err := gzip.NewReader(r)
+		z, err := gzip.NewReader(buffered)
 		if err == io.EOF { // the header ends within a name
 			err = io.ErrUnexpectedEOF
 		}
 		if err != nil {
 			return nil, true, err
 		}
-		return reader{z, func() {}}, true, nil
-	case string(magic) == zstdMagic || skippable:
+		return decoderReader{z, func() {}}, true, nil
+	case string(magic) == zstdMagic || isSkippableFrame:
 		// The limit on memory bounds the window of a frame that states only its size.
-		z, err := zstd.NewReader(r, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(window),
-			zstd.WithDecoderMaxMemory(window))
+		z, err := zstd.NewReader(buffered, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(maxWindow),
+			zstd.WithDecoderMaxMemory(maxWindow))
 		if err != nil {
 			return nil, true, err
 		}
-		return reader{z, z.Close}, true, nil
+		return decoderReader{z, z.Close}, true, nil
 	}
-	return io.NopCloser(r), false, nil
+	return io.NopCloser(buffered), false, nil
 }
 
-// A reader hides a decoder's WriteTo, which cannot be mixed with Read.
-type reader struct {
+// A decoderReader hides a decoder's WriteTo, which cannot be mixed with Read.
+type decoderReader struct {
 	io.Reader
 	release func()
 }
 
-func (r reader) Close() error {
+func (r decoderReader) Close() error {
 	r.release()
 	return nil
 }
