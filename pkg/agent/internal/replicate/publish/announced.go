@@ -8,29 +8,35 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 )
 
-// A registry may send a notification before it shows the change: the distribution registry reports a push and
-// then writes the tag, and a cache in front of a registry shows the old tag for a while. So the agent asks
-// again until the registry shows the announced change. What it doesn't show within a minute is left to the
+// A registry may send the notification of a change before it serves the change. The distribution registry
+// reports a push and only then writes the tag, and a cache in front of a registry serves the old tag for a
+// while. So the agent remembers each notification as an announcement, and checks the registry again and again
+// until it serves the change (see changes.go). A change that is not served within a minute is left to the
 // sweep.
 const (
 	// FirstCheck is the wait before the first check of an announced change. It doubles with each check.
 	FirstCheck = 25 * time.Millisecond
-	// workerHeadStart is how long the checks wait for the first look of a worker, so that a slow registry is not asked twice.
+	// workerHeadStart is how long the checks wait for a worker to read the tag first, so that a slow registry
+	// does not get the same request twice.
 	workerHeadStart = time.Second
 	// MaxChecks of one change take 51 seconds. After them, a push at headquarters is reported as unpublished,
 	// and checked less and less often for lateCheckPeriod.
 	MaxChecks       = 11
 	lateCheckPeriod = time.Hour
-	// earlyChecks take 1.6 seconds. Until then the registry is expected to show the change at any moment.
+	// earlyChecks is the number of checks during which the registry is expected to serve the change at any
+	// moment. They take 1.6 seconds in total.
 	earlyChecks = 6
-	// Checkers is how many checks run at once. They are not workers, so a check never delays work on its ref.
+
+	// Checkers is the number of checks that run at the same time. Checks do not use the workers of the
+	// reconciler, so a check never delays the work on its ref.
 	Checkers = 2 * queue.PerRepository
-	// maxAnnounced bounds the remembered announcements. Further changes are checked once, and then by the
-	// sweep.
+	// maxAnnounced is the number of announcements that are remembered. Further changes are read once by a
+	// worker, and are then left to the sweep.
 	maxAnnounced = 10_000
 )
 
-// Announcement is a change that the registry has reported and that no worker has seen yet.
+// Announcement is a change that the registry has reported in a notification, and that no worker has seen in
+// the registry yet.
 type Announcement struct {
 	Deleted bool
 	Digest  string    // what was pushed or deleted; empty: not reported
@@ -41,7 +47,8 @@ type Announcement struct {
 	served  string    // the digest that it showed then
 }
 
-// isReflectedBy reports whether a registry that shows a digest, or nothing, shows the change.
+// isReflectedBy reports whether the change is visible in a registry that serves the given digest for the tag.
+// digest is empty if the tag is missing.
 func (a Announcement) isReflectedBy(digest string) bool {
 	switch {
 	case a.Deleted:
@@ -52,21 +59,23 @@ func (a Announcement) isReflectedBy(digest string) bool {
 	return digest == a.Digest
 }
 
-// announcements has the newest announcement of each key, until a worker has seen the change. Safe for concurrent
-// use.
+// announcements holds the newest announcement for each key, until a worker has seen the change. It is safe for
+// concurrent use.
 type announcements struct {
-	Due *queue.Queue // of checks
+	// Due is the queue of the checks. A key waits there until its next check is due.
+	Due *queue.Queue
 
 	mu    sync.Mutex
 	byKey map[queue.Key]Announcement
 }
 
-// newAnnouncements returns an empty announced.
+// newAnnouncements returns an empty set of announcements.
 func newAnnouncements() *announcements {
 	return &announcements{Due: queue.NewQueue(), byKey: map[queue.Key]Announcement{}}
 }
 
-// Note adds an announcement. It returns false if a newer one is known or there are too many.
+// Note adds the announcement for a key. It adds nothing and returns false if the key has a newer announcement,
+// or if there are too many.
 func (s *announcements) Note(key queue.Key, change Announcement) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -74,6 +83,7 @@ func (s *announcements) Note(key queue.Key, change Announcement) bool {
 	if known && last.At.After(change.At) || !known && len(s.byKey) >= maxAnnounced {
 		return false
 	}
+
 	change.notedAt = time.Now()
 	s.byKey[key] = change
 	return true
@@ -93,21 +103,23 @@ func (s *announcements) forget(key queue.Key) {
 	delete(s.byKey, key)
 }
 
-// Expects reports whether a push of k was announced a moment ago, and the registry will soon show it instead
-// of digest.
+// Expects reports whether a push to a key was announced a moment ago, so that the registry will probably soon
+// serve it instead of the given digest.
 func (s *announcements) Expects(key queue.Key, digest string) bool {
 	change, ok := s.Get(key)
 	return ok && !change.Deleted && change.Checks < earlyChecks && !change.isReflectedBy(digest)
 }
 
-// NoteServed notes what the registry showed to a worker at a time. If it showed the change, the worker acts on
-// it, so the announcement is forgotten.
+// NoteServed notes the digest that the registry has served to a worker which asked at askedAt. If that digest
+// reflects the change, the worker handles it, so the announcement is removed.
 func (s *announcements) NoteServed(key queue.Key, digest string, askedAt time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	change, ok := s.byKey[key]
 	switch {
 	case !ok || askedAt.Before(change.notedAt):
+		// An answer from before the notification proves nothing about the change.
 	case change.isReflectedBy(digest):
 		delete(s.byKey, key)
 	default:
@@ -117,26 +129,34 @@ func (s *announcements) NoteServed(key queue.Key, digest string, askedAt time.Ti
 	}
 }
 
-// noteCheck notes the result of a check. It reports whether a worker should process k now, and how long to
-// wait before the next check; 0: there is none. missing says that a push is still expected after the last
-// check.
+// noteCheck notes the result of a check. checked is the announcement for which the check began, and digest and
+// err are the registry's answer. isMissing is true if the change is a push that must still be published, so
+// that the checks continue after MaxChecks.
+//
+// needsWorker is true if a worker should process the key now. nextCheck is the wait before the next check, or
+// 0 if the checks have ended.
 func (s *announcements) noteCheck(
 	key queue.Key, checked Announcement, digest string, err error, isMissing bool,
 ) (needsWorker bool, nextCheck time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	change, ok := s.byKey[key]
 	if !ok || !change.notedAt.Equal(checked.notedAt) {
 		return false, 0 // a worker has seen the change, or a newer announcement has its own checks
 	}
+
 	change.Checks++
-	needsWorker = change.Checks == earlyChecks // what the registry shows now is taken as it is
+	// When the early checks are over, a worker acts on whatever the registry serves.
+	needsWorker = change.Checks == earlyChecks
 	if err == nil {
-		// The announcement stays until a worker has seen the change: another replica may answer the worker.
+		// The announcement stays until a worker has seen the change, since the worker's request may reach
+		// another replica of the registry.
 		needsWorker = needsWorker || change.isReflectedBy(digest) || change.Seen && change.served != digest
 		change.Seen = true
 		change.served = digest
 	}
+
 	_, isFallback := registry.IsFallbackTag(key.Tag)
 	if age := time.Since(change.notedAt); change.Checks >= MaxChecks && isMissing && age < lateCheckPeriod {
 		s.byKey[key] = change
@@ -146,6 +166,7 @@ func (s *announcements) noteCheck(
 		delete(s.byKey, key)
 		return needsWorker || err != nil, 0 // a worker retries until the registry answers
 	}
+
 	s.byKey[key] = change
 	return needsWorker, max(FirstCheck<<change.Checks, registry.RetryAfter(err))
 }

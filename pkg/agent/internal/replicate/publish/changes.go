@@ -12,8 +12,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// ExpectChange starts the checks for an announced change, the first one after a wait. It returns false if
-// checks for a newer change are running, or too many changes are expected.
+// ExpectChange starts the checks for a change that the registry has announced (see announced.go). The first
+// check runs after wait. ExpectChange returns false if a newer change of the key is already being checked, or
+// if too many changes are expected.
 func (p *Publisher) ExpectChange(key queue.Key, change Announcement, wait time.Duration) bool {
 	if !p.Announced.Note(key, change) {
 		return false
@@ -22,7 +23,7 @@ func (p *Publisher) ExpectChange(key queue.Key, change Announcement, wait time.D
 	return true
 }
 
-// CheckAnnounced checks announced changes until ctx ends.
+// CheckAnnounced runs the checks of announced changes as they become due, until ctx ends.
 func (p *Publisher) CheckAnnounced(ctx context.Context) {
 	p.Announced.Due.Serve(ctx, Checkers, func(key queue.Key) {
 		nextCheck := p.CheckChange(ctx, key)
@@ -33,17 +34,20 @@ func (p *Publisher) CheckAnnounced(ctx context.Context) {
 	})
 }
 
-// CheckChange asks the registry once whether it shows an announced change. It returns the wait before the
-// next check; 0: there is none.
+// CheckChange asks the registry once whether it serves the announced change of a key, and queues the key for a
+// worker if necessary. It returns the wait before the next check, or 0 if the checks have ended.
 func (p *Publisher) CheckChange(ctx context.Context, key queue.Key) (nextCheck time.Duration) {
 	change, ok := p.Announced.Get(key)
 	if !ok {
 		return 0
 	}
-	// The change is also in the workers' queue, and a worker usually finds it first. Only a fallback tag has no worker.
+
+	// The key is also in the workers' queue, and a worker usually finds the change first. So the check waits
+	// for the worker, except for a fallback tag (the list of an image's referrers), which no worker reads.
 	if _, fallback := registry.IsFallbackTag(key.Tag); !fallback && !change.Seen && time.Since(change.notedAt) < workerHeadStart {
 		return FirstCheck
 	}
+
 	reference := key.Tag
 	if key.Digest != "" {
 		reference = key.Digest
@@ -56,11 +60,13 @@ func (p *Publisher) CheckChange(ctx context.Context, key queue.Key) (nextCheck t
 		p.Announced.forget(key)
 		return 0
 	}
+
 	isMissing := err != nil && !change.Deleted || p.isStillExpected(key, change, digest)
 	needsWorker, nextCheck := p.Announced.noteCheck(key, change, digest, err, isMissing)
 	if change.Checks+1 >= MaxChecks && err == nil {
 		p.reportMissing(key, change, isMissing && nextCheck > 0)
 	}
+
 	p.Logger.Debug("checked whether the registry shows an announced change",
 		"ref", key.Repository+":"+reference, "digest", digest, "attempts", change.Checks+1, "error", err)
 	if needsWorker {
@@ -69,8 +75,9 @@ func (p *Publisher) CheckChange(ctx context.Context, key queue.Key) (nextCheck t
 	return nextCheck
 }
 
-// isStillExpected reports whether a push that headquarters' registry has announced, and doesn't show, must
-// still be published. It need not if the catalog has had it, or has something newer.
+// isStillExpected reports whether an announced push at headquarters must still be published, although the
+// registry serves the given digest instead. That is not necessary if the record has or had the pushed image,
+// or was published after the push.
 func (p *Publisher) isStillExpected(key queue.Key, change Announcement, digest string) bool {
 	ref := catalog.Ref{Repository: key.Repository, Tag: key.Tag}
 	switch {
@@ -83,14 +90,15 @@ func (p *Publisher) isStillExpected(key queue.Key, change Announcement, digest s
 		rec.GetTarget().GetDigest() != change.Digest && !slices.Contains(rec.GetHistory(), change.Digest)
 }
 
-// AwaitsPush reports whether a push is reported as unpublished because the registry still shows digest
-// instead.
+// AwaitsPush reports whether an announced push is reported as unpublished because, after all regular checks,
+// the registry still serves the given digest instead.
 func (p *Publisher) AwaitsPush(key queue.Key, digest string) bool {
 	change, ok := p.Announced.Get(key)
 	return ok && change.Checks >= MaxChecks && p.isStillExpected(key, change, digest)
 }
 
-// reportMissing reports an announced push that the registry doesn't show, or withdraws the report.
+// reportMissing reports an announced push as unpublished, since the registry does not serve it. If isMissing
+// is false, it withdraws that report.
 func (p *Publisher) reportMissing(key queue.Key, change Announcement, isMissing bool) {
 	ref := catalog.Ref{Repository: key.Repository, Tag: key.Tag}
 	_, rec := p.Desired.Record(ref)
@@ -101,7 +109,8 @@ func (p *Publisher) reportMissing(key queue.Key, change Announcement, isMissing 
 	p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision(), Digest: change.Digest, At: change.At, Missing: true})
 }
 
-// QueueChanged queues the refs that a notification is about.
+// QueueChanged queues the refs that a notification about a key concerns. For a fallback tag, which lists the
+// referrers of a manifest, these are the refs whose images contain that manifest.
 func (p *Publisher) QueueChanged(ctx context.Context, key queue.Key) {
 	if subject, ok := registry.IsFallbackTag(key.Tag); ok {
 		p.Registry.NoteSubject(key.Repository, subject)

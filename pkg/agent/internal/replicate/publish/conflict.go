@@ -14,9 +14,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// RecordConflict adds the push that lost against the catalog's record to the list of conflicts, and keeps its
-// content under a hold. It must be called before the tag moves, so that the push is not lost if nobody
-// decides in time.
+// RecordConflict handles a push to this registry that has lost against the record in the catalog. observed is
+// the pushed digest. RecordConflict adds the push to the catalog's list of conflicts, and protects its content
+// from garbage collection with a hold.
+//
+// It must be called before the tag moves to the record's image. The push is then not lost, however long a
+// person takes to decide.
 func (p *Publisher) RecordConflict(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, observed, reason string,
 ) error {
@@ -30,6 +33,7 @@ func (p *Publisher) RecordConflict(
 
 func (p *Publisher) listConflict(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, loser refs.Push, reason string) error {
 	p.Events.Warning("Conflict", ref.String(), fmt.Sprintf("%s; this site showed %s", reason, loser.Digest))
+
 	target, _, err := p.Content.ReadClosure(ctx, ref.Repository, loser.Digest)
 	if errors.Is(err, registry.ErrNotFound) {
 		return nil // it is no longer complete, so nobody can choose it
@@ -37,6 +41,7 @@ func (p *Publisher) listConflict(ctx context.Context, ref catalog.Ref, rec *cata
 	if err != nil {
 		return fmt.Errorf("reading the push that lost: %w", err)
 	}
+
 	conflict := &catalogv1.Conflict{
 		Repository:        ref.Repository,
 		Tag:               ref.Tag,
@@ -60,6 +65,7 @@ func (p *Publisher) listConflict(ctx context.Context, ref catalog.Ref, rec *cata
 	if err != nil {
 		return err
 	}
-	// List the conflict first, or a sweep in between removes a hold that nothing needs.
+
+	// The hold comes after the conflict is listed. Otherwise a sweep in between would remove it as unneeded.
 	return p.Registry.Hold(ctx, ref.Repository, loser.Digest)
 }

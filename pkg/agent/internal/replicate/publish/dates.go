@@ -11,20 +11,23 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 )
 
-// maxConfigSize bounds the size of a configuration that is read for its date.
+// maxConfigSize is the size in bytes of the largest image configuration that is read for its date.
 const maxConfigSize = 1 << 20
 
-// buildTime returns the date of an image if that is plausible, or zero. An image has it in its configuration, and an
-// index has that of its first image. Helm charts, other artifacts and some indexes have an annotation.
+// buildTime returns when an image was built, or the zero time if it has no plausible date. A single image has
+// the date in its configuration, and an index takes the date of its first image. Helm charts, other artifacts
+// and some indexes have the date in an annotation.
 func (p *Publisher) buildTime(ctx context.Context, repo, digest string) (time.Time, error) {
 	return p.buildTimeAtDepth(ctx, repo, digest, 0)
 }
 
-// buildTimeAtDepth is buildTime for a manifest below some indexes. One that is too deep to be published has no date.
+// buildTimeAtDepth is buildTime for a manifest below depth levels of indexes. A manifest that is nested too
+// deeply to be published has no date.
 func (p *Publisher) buildTimeAtDepth(ctx context.Context, repo, digest string, depth int) (time.Time, error) {
 	if depth > registry.MaxDepth {
 		return time.Time{}, nil
 	}
+
 	m, err := p.Content.ReadManifest(ctx, repo, digest)
 	if err != nil {
 		return time.Time{}, err
@@ -33,6 +36,7 @@ func (p *Publisher) buildTimeAtDepth(ctx context.Context, repo, digest string, d
 	if err != nil {
 		return time.Time{}, err
 	}
+
 	if len(parsed.Children) > 0 {
 		at, err := p.buildTimeAtDepth(ctx, repo, parsed.Children[0].GetDigest(), depth+1)
 		if !at.IsZero() || errors.Is(err, registry.ErrUnavailable) {
@@ -43,6 +47,7 @@ func (p *Publisher) buildTimeAtDepth(ctx context.Context, repo, digest string, d
 			return at, err
 		}
 	}
+
 	return plausibleDate(parsed.Annotations["org.opencontainers.image.created"], p.Env.Now()), nil
 }
 
@@ -53,7 +58,7 @@ func isSmallImageConfig(b *registry.Descriptor) bool {
 			b.GetMediaType() == "application/vnd.docker.container.image.v1+json")
 }
 
-// configTime returns the date in the configuration of an image if that is plausible, or zero.
+// configTime returns the date in the configuration of an image, or the zero time if it has no plausible date.
 func (p *Publisher) configTime(ctx context.Context, repo, digest string) (time.Time, error) {
 	body, err := p.Registry.OpenBlob(ctx, repo, digest, 0, -1)
 	if err != nil {
@@ -69,8 +74,9 @@ func (p *Publisher) configTime(ctx context.Context, repo, digest string) (time.T
 	return plausibleDate(image.Created, p.Env.Now()), nil
 }
 
-// plausibleDate parses the date of an image. It returns zero for one in the future, and for those that reproducible
-// builds write: a day in 1970 or 1980, or the first moment of a year.
+// plausibleDate parses the date of an image. It returns the zero time for an invalid date, for a date in the
+// future, and for the fixed dates that reproducible builds write: a day in 1970 or 1980, or the first instant
+// of a year.
 func plausibleDate(text string, now time.Time) time.Time {
 	at, err := time.Parse(time.RFC3339, text)
 	if err != nil || at.Year() <= 1980 || at.After(now.Add(time.Minute)) ||

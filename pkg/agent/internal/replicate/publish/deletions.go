@@ -14,12 +14,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A tag that vanishes from a registry of headquarters is deleted everywhere if the settings say so. First the
-// deletion is listed in the catalog for catalog.DeletionGrace. If it is one of many then, or a live release, the
-// catalog holds it until an operator approves it, or has the tags restored.
+// If the settings propagate deletions, a tag that vanishes from a registry of headquarters is deleted at all
+// sites. That takes two steps. First this site lists the deletion in the catalog. After catalog.DeletionGrace,
+// it proposes to unpublish the ref.
+//
+// If the deletion is one of many by then, or concerns a live release, the catalog holds it back. An operator
+// must then approve the deletion, or order the tag to be restored.
 
-// PublishDeletion publishes the deletion of a tag that was missing in this registry at a time, as soon as that is
-// due. Until then, the deletion counts as unpublished.
+// PublishDeletion takes the next step to publish the deletion of a tag. since is the time after which the tag
+// was found missing in this registry. If the deletion is not due yet, the ref is queued for later, and counts
+// as unpublished until then.
 func (p *Publisher) PublishDeletion(ctx context.Context, rec *catalogv1.Record, since time.Time) error {
 	ref := catalog.RefOf(rec)
 	p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision()})
@@ -29,7 +33,9 @@ func (p *Publisher) PublishDeletion(ctx context.Context, rec *catalogv1.Record, 
 	return nil
 }
 
-// advanceDeletion takes the next step of a deletion. It returns false while that is neither published nor held.
+// advanceDeletion takes the next step of a deletion, depending on its entry in the catalog. done is true if
+// the deletion was published, is held for approval, or was undone. Otherwise the ref is queued again for the
+// next step.
 func (p *Publisher) advanceDeletion(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, since time.Time) (done bool, err error) {
 	deletion := p.Desired.Catalog().Deletion(ref, p.Config.Site)
 	switch {
@@ -38,8 +44,10 @@ func (p *Publisher) advanceDeletion(ctx context.Context, ref catalog.Ref, rec *c
 			return false, err
 		}
 		p.Queue.Later(queue.KeyOf(ref), catalog.DeletionGrace)
+
 	case deletion.GetRestore():
 		return true, p.restoreTag(ctx, ref, rec)
+
 	case deletion.GetHeld():
 		p.Refs.Leave(ref, rec.GetRevision(), refs.Difference{
 			State: refs.Held,
@@ -49,12 +57,14 @@ func (p *Publisher) advanceDeletion(ctx context.Context, ref catalog.Ref, rec *c
 				"see 'fanoutctl deletions list' and publish.deleteLimit",
 		})
 		return true, nil
+
 	default:
 		passed := p.Env.Since(deletion.GetNotedAt().AsTime())
 		if left := graceLeft(passed); left > 0 {
 			p.Queue.Later(queue.KeyOf(ref), left)
 			break
 		}
+
 		tombstone, err := p.Unpublish(ctx, ref, rec, p.Config.Site, p.Actor(ref))
 		if errors.Is(err, catalog.ErrHeld) && passed > 0 && passed < 2*catalog.DeletionGrace {
 			// The leader's clock is a little behind, or the deletion was held a moment ago.
@@ -62,8 +72,8 @@ func (p *Publisher) advanceDeletion(ctx context.Context, ref catalog.Ref, rec *c
 			break
 		}
 		if errors.Is(err, catalog.ErrHeld) {
-			// A leader with a wrong clock may have listed the deletion. Then this lists it again, else it
-			// changes nothing.
+			// A leader with a wrong clock may have listed the deletion with a wrong time. In that case,
+			// listing it again corrects the time. Otherwise it changes nothing.
 			if err := p.listDeletion(ctx, rec, false); err != nil {
 				return false, err
 			}
@@ -75,12 +85,14 @@ func (p *Publisher) advanceDeletion(ctx context.Context, ref catalog.Ref, rec *c
 		}
 		return true, p.Refs.MarkDelivered(p.Desired.Project(tombstone), since)
 	}
+
 	p.Refs.Done(ref, rec.GetRevision())
 	return false, nil
 }
 
-// graceLeft returns how long a deletion still waits that was listed some time ago. If it was listed in the
-// future, the leader's clock was wrong then, or this one is wrong now: the catalog decides.
+// graceLeft returns how much longer a deletion must wait, given the time that has passed since it was listed.
+// A negative time means that the leader's clock was wrong then, or that this site's clock is wrong now. The
+// result is then 0, so that the catalog decides.
 func graceLeft(passed time.Duration) time.Duration {
 	if passed < 0 {
 		return 0
@@ -88,12 +100,15 @@ func graceLeft(passed time.Duration) time.Duration {
 	return max(0, catalog.DeletionGrace-passed)
 }
 
-// ListLapse lists that this registry has deleted the tag of a record, and that this is not propagated.
+// ListLapse lists a lapse in the catalog: this registry has deleted the tag of a record, and the deletion is
+// not propagated to other sites. The record can expire when all registries of headquarters have listed a
+// lapse.
 func (p *Publisher) ListLapse(ctx context.Context, rec *catalogv1.Record) error {
 	return p.listDeletion(ctx, rec, true)
 }
 
-// listDeletion lists the deletion of a ref at this site in the catalog, if it is not listed yet.
+// listDeletion lists in the catalog that this site has deleted the tag of a record, unless that is already
+// listed. expires is true for a lapse (see ListLapse). It returns causes.ErrChanged if the record is outdated.
 func (p *Publisher) listDeletion(ctx context.Context, rec *catalogv1.Record, expires bool) error {
 	ref := catalog.RefOf(rec)
 	deletion := &catalogv1.NoteDeletion{
@@ -113,8 +128,8 @@ func (p *Publisher) listDeletion(ctx context.Context, rec *catalogv1.Record, exp
 	return nil
 }
 
-// restoreTag makes the registry show a tag again that vanished from it. The next time the ref is reconciled,
-// the deletion is withdrawn.
+// restoreTag delivers a tag again that has vanished from the registry. It then queues the ref, so that the
+// next reconciliation withdraws the listed deletion.
 func (p *Publisher) restoreTag(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record) error {
 	if err := p.Deliverer.Deliver(ctx, rec, ""); err != nil {
 		return err
@@ -123,8 +138,8 @@ func (p *Publisher) restoreTag(ctx context.Context, ref catalog.Ref, rec *catalo
 	return nil
 }
 
-// EndDeletion ends the listed deletion of a tag that is missing here, since deletions are no longer
-// published. The tag stays missing unless an operator had it restored.
+// EndDeletion ends the listed deletion of a tag that is missing here, when the settings no longer propagate
+// deletions. The tag stays missing, unless an operator has ordered it to be restored.
 func (p *Publisher) EndDeletion(ctx context.Context, rec *catalogv1.Record) error {
 	ref := catalog.RefOf(rec)
 	if p.Desired.Catalog().Deletion(ref, p.Config.Site).GetRestore() {
@@ -133,7 +148,7 @@ func (p *Publisher) EndDeletion(ctx context.Context, rec *catalogv1.Record) erro
 	return p.WithdrawDeletion(ctx, ref)
 }
 
-// WithdrawDeletion removes this site's deletion of a ref from the list.
+// WithdrawDeletion removes this site's deletion of a ref from the catalog's list.
 func (p *Publisher) WithdrawDeletion(ctx context.Context, ref catalog.Ref) error {
 	if err := p.Node.Change(ctx, p.Actor(ref), unlistChange(ref, p.Config.Site)); err != nil {
 		return fmt.Errorf("withdraw the deletion of %s: %w", ref, err)
@@ -141,8 +156,9 @@ func (p *Publisher) WithdrawDeletion(ctx context.Context, ref catalog.Ref) error
 	return nil
 }
 
-// WithdrawLapses notes that this registry has a deleted tag again, so that it counts as a copy. It does so for all members that
-// share the storage, since the report of any of them may count for this site.
+// WithdrawLapses removes the lapses of a ref (see ListLapse) from the catalog, because this registry has the
+// tag again and should count as a copy. It also removes the lapses of all members that share the storage,
+// since the report of any of them may count for this site.
 func (p *Publisher) WithdrawLapses(ctx context.Context, ref catalog.Ref) error {
 	for _, site := range append(p.Desired.SharingMembers(), p.Config.Site) {
 		if !p.Desired.Catalog().Lapsed(ref, site) {
@@ -171,14 +187,15 @@ func (p *Publisher) HeldDeletions() int {
 	})
 }
 
-// DropOrphanedDeletions removes the deletions of sites from the list that were removed from the tree: no agent there
-// would ever complete them. It does nothing except at the root of headquarters.
+// DropOrphanedDeletions removes the listed deletions of sites that are no longer members, since no agent would
+// ever complete them. It does nothing unless this site is the leader of headquarters.
 func (p *Publisher) DropOrphanedDeletions(ctx context.Context) error {
 	snap := p.Desired.Catalog()
 	isOrphaned := func(d *catalogv1.Deletion) bool { return snap.Member(d.GetSite()).GetRemoved() }
 	if !p.Config.Headquarters() || !p.Node.IsRoot() || snap.CountDeletions(isOrphaned) == 0 {
 		return nil
 	}
+
 	for d := range snap.AllDeletions() {
 		if !isOrphaned(d) {
 			continue

@@ -14,27 +14,34 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A record gets its place among the releases of its repository from a time: see catalog.CompareAge. That is never
-// the time at which the tag was found. A tag without a time of its own takes that of a neighbour, so that the order
-// of versions decides.
+// The releases of a repository are ordered by age, using the time ordered_at in their records (see
+// catalog.CompareAge). This file chooses that time for a tag that is being published.
+//
+// The best time is that of the push, and the next best is that of the build. The time at which the agent found
+// the tag is never used. A tag without a usable time takes the time of a neighbouring release. Since releases
+// with equal times are ordered by version, the version then decides.
 
-// foundTogetherWindow is how long after a push without a notification another one may still have come before it.
+// foundTogetherWindow is the time within which pushes without a notification count as found together. Their
+// real order is unknown: the push that was published second may have come first.
 const foundTogetherWindow = 5 * time.Minute
 
-// dateTimeout bounds the requests for the time of one push.
+// dateTimeout bounds the requests that find out the time of one push.
 const dateTimeout = 5 * time.Second
 
-// undated is the time of a release that is older than all others, as far as anybody knows.
+// undated is the time for a release without any date. It makes the release older than all releases with a
+// date.
 var undated = time.Unix(0, 0)
 
-// orderedAt returns ordered_at for the image that a tag shows. pushed is the time in the notification, or zero. The
-// result is zero if the catalog needs none.
+// orderedAt returns the value of ordered_at for the image that is being published under a ref. pushed is the
+// time in the notification of the push, or zero. The result is zero if the record needs no such time.
 func (p *Publisher) orderedAt(ctx context.Context, ref catalog.Ref, digest string, pushed time.Time) (time.Time, error) {
 	snap := p.Desired.Catalog()
 	if snap.Level() < feature.Lifecycle || !catalog.IsRelease(ref.Tag) {
 		return time.Time{}, nil
 	}
-	// An error only leaves a time unknown. It must not keep a push from being published.
+
+	// Errors of the registry are ignored here. They only leave a time unknown, and must not keep the push from
+	// being published.
 	ctx, cancel := context.WithTimeout(ctx, dateTimeout)
 	defer cancel()
 	var built time.Time
@@ -44,6 +51,7 @@ func (p *Publisher) orderedAt(ctx context.Context, ref catalog.Ref, digest strin
 	if pushed.IsZero() {
 		built, _ = p.buildTime(ctx, ref.Repository, digest)
 	}
+
 	st, err := p.Refs.Stored(ref)
 	if err != nil {
 		return time.Time{}, err
@@ -63,18 +71,21 @@ func (p *Publisher) orderedAt(ctx context.Context, ref catalog.Ref, digest strin
 	}
 }
 
-// highestVersion is what isHighestUndated found last. Old tags are published repository by repository.
+// highestVersion is the cached result of isHighestUndated for one repository. One entry is enough, since old
+// tags are published one repository after another.
 type highestVersion struct {
 	repo      string
 	isUndated bool
 }
 
-// isHighestUndated reports whether the highest version in a repository has no date, as after a change to reproducible
-// builds. Then old tags without a date are newer than those with one, whichever are published first.
+// isHighestUndated reports whether the image with the highest version in a repository has no build date, as
+// after a change to reproducible builds. In that case, the old tags without a date are newer than the old tags
+// with one, whichever are published first. It returns false after an error.
 func (p *Publisher) isHighestUndated(ctx context.Context, repo string) bool {
 	if last := p.lastHighest.Load(); last != nil && last.repo == repo {
 		return last.isUndated
 	}
+
 	highest := catalog.Ref{Repository: repo}
 	for tag, err := range p.Registry.Tags(ctx, repo) {
 		if err != nil {
@@ -84,6 +95,7 @@ func (p *Publisher) isHighestUndated(ctx context.Context, repo string) bool {
 			highest.Tag = tag
 		}
 	}
+
 	found := &highestVersion{repo: repo}
 	if highest.Tag != "" {
 		digest, err := p.Registry.Observe(ctx, highest)
@@ -100,10 +112,13 @@ func (p *Publisher) isHighestUndated(ctx context.Context, repo string) bool {
 	return found.isUndated
 }
 
-// releases are the records of a repository.
+// releases is the sequence of the records of a repository's releases. Its methods compute the time that places
+// a new record among them.
 type releases iter.Seq[*catalogv1.Record]
 
-// placeByVersion places a tag from before fanout at a time or after the lower versions, but not after a higher one.
+// placeByVersion returns the time for an old tag without a date. That is from, or the time of the latest lower
+// version if that is later. But it is never later than the time of a higher version. Releases without a date
+// are ignored.
 func (all releases) placeByVersion(tag string, from time.Time) time.Time {
 	at := cmp.Or(from, undated)
 	limit := time.Time{}
@@ -124,27 +139,34 @@ func (all releases) placeByVersion(tag string, from time.Time) time.Time {
 	return at
 }
 
-// placeOnTop places a new push after all releases, and not before a time at which the registry did not have it. Versions
-// that are found together get the same time.
+// placeOnTop returns the time for a new push without a usable date. It is later than all releases, and not
+// earlier than notBefore, when the registry did not have the tag yet. But if the newest release was found
+// together with this push (see foundTogetherWindow) and the tag is a version, both get the same time, so that
+// their versions decide.
 func (all releases) placeOnTop(tag string, notBefore, now time.Time) time.Time {
 	at := undated
 	isTogether := false
 	if notBefore.After(at) {
 		at = notBefore
 	}
+
+	// Find the time of the newest release, and whether any release with that time was just found without a
+	// notification.
 	for rec := range all {
 		if t := catalog.OrderedAt(rec); !t.Before(at) {
 			found := rec.GetPushedAt() == nil && now.Sub(rec.GetPublishedAt().AsTime()) < foundTogetherWindow
 			at, isTogether = t, found || isTogether && t.Equal(at)
 		}
 	}
+
 	if isTogether && tagorder.IsVersion(tag) {
 		return at
 	}
 	return at.Add(time.Nanosecond)
 }
 
-// hasOtherImageAt reports whether another image has the same date, as with reproducible builds.
+// hasOtherImageAt reports whether a release with another digest has the given date, as happens with
+// reproducible builds.
 func (all releases) hasOtherImageAt(date time.Time, digest string) bool {
 	for rec := range all {
 		if isAt(rec, date) && rec.GetTarget().GetDigest() != digest {
@@ -154,12 +176,14 @@ func (all releases) hasOtherImageAt(date time.Time, digest string) bool {
 	return false
 }
 
-// placeAfterEqual places a new push after those of the same time, unless its version can decide. Harbor's notifications
-// have whole seconds.
+// placeAfterEqual returns the time for a new push that has a time of its own. Equal times are common, since
+// Harbor's notifications have only whole seconds. A version keeps its time, since the order of versions then
+// decides. Any other tag is placed just after the releases with the same time.
 func (all releases) placeAfterEqual(tag string, ownTime time.Time) time.Time {
 	if tagorder.IsVersion(tag) {
 		return ownTime
 	}
+
 	at := ownTime
 	for rec := range all {
 		if t := catalog.OrderedAt(rec); isAt(rec, ownTime) && !t.Before(at) {
@@ -169,7 +193,7 @@ func (all releases) placeAfterEqual(tag string, ownTime time.Time) time.Time {
 	return at
 }
 
-// isAt reports whether a record has a time, or was placed just after it.
+// isAt reports whether a record has the time t, or was placed just after t.
 func isAt(rec *catalogv1.Record, t time.Time) bool {
 	d := catalog.OrderedAt(rec).Sub(t)
 	return d >= 0 && d < time.Millisecond

@@ -16,11 +16,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
-// RecoverOverwritten recovers a push at headquarters that a delivery to the same tag has overwritten.
-// Registries have no compare-and-set, so a client can push between the delivery's last check and its own
-// write. The client was told that the push succeeded, and the registry's notification reports it. So every
-// acknowledged and reported push is in the catalog's history, or was replaced by a later push, or is listed as a
-// conflict. done reports whether the push was published.
+// RecoverOverwritten recovers a push at headquarters that a delivery to the same tag has overwritten. It
+// publishes the push, or lists it as a conflict. done is true if the push was published.
+//
+// Registries have no compare-and-set, so a client can push between the delivery's last check of the tag and
+// its write. The client sees a successful push, and only the registry's notification reveals it to the agent.
+// With this recovery, every push that the registry has acknowledged and reported is in the history of its
+// record, was replaced by a later push, or is listed as a conflict.
 func (p *Publisher) RecoverOverwritten(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string,
 ) (done bool, err error) {
@@ -33,11 +35,14 @@ func (p *Publisher) RecoverOverwritten(
 			return false, err
 		}
 		p.Refs.ForgetPush(ref, push.Digest)
-		p.Announced.NoteServed(queue.KeyOf(ref), push.Digest, time.Now()) // or it would be reported as unpublished
+		// End the announcement of the push. Otherwise the push would be reported as unpublished.
+		p.Announced.NoteServed(queue.KeyOf(ref), push.Digest, time.Now())
 	}
 	return false, nil
 }
 
+// republish publishes an overwritten push. It returns false without an error if the registry no longer has the
+// pushed image.
 func (p *Publisher) republish(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, observed string, push refs.Push,
 ) (done bool, err error) {
@@ -55,7 +60,9 @@ func (p *Publisher) republish(
 	if err != nil {
 		return false, err
 	}
-	// No origin: this registry no longer shows the push, so it is delivered here, too.
+
+	// The record gets no origin. This registry no longer serves the push under its tag, so the image must be
+	// delivered here like at any other site.
 	actor := webhookActor(push.Actor)
 	published, err := p.Tracer.TracePublish(ctx, telemetry.SpanPublish, ref, "", actor, func(ctx context.Context) (*catalogv1.Record, error) {
 		return p.Propose(ctx, ref, rec, target, referrers.Found, "", push.At, actor)
@@ -63,6 +70,7 @@ func (p *Publisher) republish(
 	if err != nil {
 		return false, p.leaveUnderRollout(ref, rec, observed, err)
 	}
+
 	p.Logger.Info("published a push that a delivery had overwritten",
 		"ref", ref.String(), "digest", push.Digest, "revision", published.GetRevision())
 	p.Events.Normal("Published", ref.String(), push.Digest+", pushed here during another delivery")
@@ -70,14 +78,16 @@ func (p *Publisher) republish(
 	return true, nil
 }
 
-// HasOverwrittenPush reports whether RecoverOverwritten has something to do. It makes no request.
+// HasOverwrittenPush reports whether RecoverOverwritten has something to do. It makes no request to the
+// registry.
 func (p *Publisher) HasOverwrittenPush(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string) bool {
 	_, verdict := p.findOverwritten(ref, rec, st, observed)
 	return verdict.Action == reconcile.Publish || verdict.Action == reconcile.Conflict
 }
 
-// findOverwritten returns a push that a delivery has replaced, and that nothing else has published. The verdict is the one
-// that the push would get if the tag still showed it. Its action is None if there is no such push.
+// findOverwritten returns a push that a delivery has overwritten and that is not published. It also returns
+// the verdict that the merge would give if the tag still pointed to the pushed image. The verdict's action is
+// reconcile.None if there is no such push.
 func (p *Publisher) findOverwritten(
 	ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string,
 ) (refs.Push, reconcile.Verdict) {
@@ -86,14 +96,17 @@ func (p *Publisher) findOverwritten(
 	if !p.Config.Headquarters() || !servesRecord || !isDelivered {
 		return refs.Push{}, reconcile.Verdict{}
 	}
+
 	push := p.Refs.PushDuringDelivery(ref, st)
 	if push.Digest == "" || push.IsIn(rec) || p.History.PushedHere(rec) {
 		return refs.Push{}, reconcile.Verdict{}
 	}
-	// If the push is still expected, it was not overwritten.
+
+	// If the registry is still expected to serve the push, the push was not overwritten.
 	if !p.Desired.Publishes(ref) || p.Announced.Expects(queue.KeyOf(ref), observed) {
 		return refs.Push{}, reconcile.Verdict{}
 	}
+
 	return push, reconcile.Merge(reconcile.Input{
 		Place:        reconcile.Headquarters,
 		PublishMatch: true,

@@ -9,18 +9,21 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A site reads its registry before it publishes. So when the record comes back through the catalog, the registry need not
-// be asked again, unless a referrer was pushed in between. That one did not belong to any record then.
+// This file helps the follower of the catalog to handle records that this site has published itself. The site
+// has read its registry before it published. So when the record arrives through the catalog, the registry need
+// not be read again. The exception is a referrer that was pushed in between: its notification matched no
+// record at that time, so the ref must be checked again.
 
 const (
-	// publishWait is how long the catalog's follower waits until a publish has stored its result.
+	// publishWait is how long AwaitPublish waits at most.
 	publishWait = 200 * time.Millisecond
-	// referrerChangeTTL is longer than a publish takes from its list of referrers until its record is applied.
+	// referrerChangeTTL is how long a change of referrers counts as recent. It is longer than the time from a
+	// publish's list of referrers until its record is applied.
 	referrerChangeTTL = 5 * time.Minute
 )
 
-// AwaitPublish waits briefly until a running publish of a ref has stored its result. Its record can reach the catalog
-// before that.
+// AwaitPublish waits briefly until a running publish of a ref has stored its result. The new record can reach
+// this site's catalog before that, and would then look undelivered.
 func (p *Publisher) AwaitPublish(ref catalog.Ref) {
 	ctx, cancel := context.WithTimeout(context.Background(), publishWait)
 	defer cancel()
@@ -29,7 +32,8 @@ func (p *Publisher) AwaitPublish(ref catalog.Ref) {
 	}
 }
 
-// HasRecentReferrerChange reports whether the registry has recently announced a change of referrers in a repository.
+// HasRecentReferrerChange reports whether the registry has recently announced a change of referrers in a
+// repository.
 func (p *Publisher) HasRecentReferrerChange(repo string) bool {
 	changes := &p.referrerChanges
 	changes.mu.Lock()
@@ -37,16 +41,20 @@ func (p *Publisher) HasRecentReferrerChange(repo string) bool {
 	return time.Since(changes.changedAt[repo]) < referrerChangeTTL
 }
 
-// referrerChanges has the time of the last such announcement for each repository.
+// referrerChanges remembers when the registry last announced a change of referrers in each repository.
 type referrerChanges struct {
-	mu        sync.Mutex
+	mu sync.Mutex
+	// changedAt has the time of the last change, by repository.
 	changedAt map[string]time.Time
-	prunedAt  time.Time
+	// prunedAt is when expired entries were last removed from changedAt.
+	prunedAt time.Time
 }
 
+// note notes that referrers in a repository have changed just now.
 func (c *referrerChanges) note(repo string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if c.changedAt == nil {
 		c.changedAt = map[string]time.Time{}
 	}

@@ -11,11 +11,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// An image can be promoted into another repository, and be signed in the first one after that. While the ref from which it was
-// promoted has the image, its record gets the referrer, and the rollouts pass it on. Later, nothing in the catalog says that the
-// first repository has the image. So the refs that show it are compared with that repository, too.
+// An image can be promoted from one repository (the source) into another (the destination), and be signed in
+// the source afterwards. The new signature must then reach the destination, too.
+//
+// As long as the source ref still has the image, its record gets the referrer, and the rollouts pass it on.
+// But once the source ref has moved on, no record shows that the source repository has the image. So the refs
+// of the destination also search the source repository for referrers.
 
-// promotedFrom returns the refs in other repositories from which an image was promoted into a repository, and which have others now.
+// promotedFrom returns the refs in other repositories from which an image was promoted into repo, and whose
+// records no longer contain that image.
 func (p *Publisher) promotedFrom(repo, digest string) []catalog.Ref {
 	snap := p.Desired.Catalog()
 	return slices.DeleteFunc(p.Promotions.Sources(snap, repo, digest), func(source catalog.Ref) bool {
@@ -24,9 +28,12 @@ func (p *Publisher) promotedFrom(repo, digest string) []catalog.Ref {
 	})
 }
 
-// queuePromoted queues the refs in other repositories that show an image with a manifest which was promoted there.
+// queuePromoted handles a change of the referrers of the manifest subject in repo. It queues the refs in other
+// repositories whose image was promoted from repo and contains that manifest.
 func (p *Publisher) queuePromoted(ctx context.Context, repo, subject string) {
 	snap := p.Desired.Catalog()
+
+	// promotedTo has the digests of the promoted images for each destination repository.
 	promotedTo := map[string]map[string]bool{}
 	for _, promotion := range p.Promotions.Of(snap, map[string]bool{repo: true}) {
 		if promotion.From.Repository != repo {
@@ -37,6 +44,7 @@ func (p *Publisher) queuePromoted(ctx context.Context, repo, subject string) {
 		}
 		promotedTo[promotion.To.Repository][promotion.Target.GetDigest()] = true
 	}
+
 	for destination, promoted := range promotedTo {
 		for rec := range snap.Repository(destination) {
 			if slices.ContainsFunc(catalog.Content(rec), func(t catalog.Target) bool { return promoted[t.Descriptor.GetDigest()] }) &&
@@ -47,8 +55,9 @@ func (p *Publisher) queuePromoted(ctx context.Context, repo, subject string) {
 	}
 }
 
-// referrersAtSources returns the referrers of a ref's image, up to room that its record does not have, which are in the
-// repositories from which it was promoted.
+// referrersAtSources returns the referrers that a ref's image has in the repositories from which it was
+// promoted. At most limit of them are referrers that the record does not have yet. manifests are the manifests
+// of the image.
 func (p *Publisher) referrersAtSources(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, manifests []registry.Manifest, limit int,
 ) (found []*catalogv1.Descriptor, err error) {
