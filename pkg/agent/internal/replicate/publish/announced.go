@@ -19,10 +19,14 @@ const (
 	// workerHeadStart is how long the checks wait for a worker to read the tag first, so that a slow registry
 	// does not get the same request twice.
 	workerHeadStart = time.Second
-	// MaxChecks of one change take 51 seconds. After them, a push at headquarters is reported as unpublished,
-	// and checked less and less often for lateCheckPeriod.
-	MaxChecks       = 11
+
+	// MaxChecks is the number of regular checks of one change, which take 51 seconds in total.
+	MaxChecks = 11
+	// lateCheckPeriod is how long the checks continue for a push at headquarters that is still missing after MaxChecks.
+	// Such a push is reported as unpublished, and is checked less and less often.
 	lateCheckPeriod = time.Hour
+	// lateCheckDivisor sets the wait between these late checks: it is the age of the announcement divided by this number.
+	lateCheckDivisor = 4
 	// earlyChecks is the number of checks during which the registry is expected to serve the change at any
 	// moment. They take 1.6 seconds in total.
 	earlyChecks = 6
@@ -38,13 +42,21 @@ const (
 // Announcement is a change that the registry has reported in a notification, and that no worker has seen in
 // the registry yet.
 type Announcement struct {
+	// Deleted is true for a deletion, and false for a push.
 	Deleted bool
-	Digest  string    // what was pushed or deleted; empty: not reported
-	At      time.Time // when it happened, by the registry's clock
-	notedAt time.Time // when the notification came
-	Checks  int       // done so far
-	Seen    bool      // the registry has answered since
-	served  string    // the digest that it showed then
+	// Digest is the digest that was pushed or deleted. It is empty if the notification had none.
+	Digest string
+	// At is when the change happened, by the registry's clock.
+	At time.Time
+	// notedAt is when the notification arrived.
+	notedAt time.Time
+
+	// Checks is the number of checks so far.
+	Checks int
+	// Seen is true if the registry has answered a check or a worker since the notification.
+	Seen bool
+	// served is the digest in the last of these answers.
+	served string
 }
 
 // isReflectedBy reports whether the change is visible in a registry that serves the given digest for the tag.
@@ -52,7 +64,8 @@ type Announcement struct {
 func (a Announcement) isReflectedBy(digest string) bool {
 	switch {
 	case a.Deleted:
-		return digest == "" || a.Digest != "" && digest != a.Digest
+		isReplaced := a.Digest != "" && digest != a.Digest
+		return digest == "" || isReplaced
 	case a.Digest == "":
 		return digest != ""
 	}
@@ -79,8 +92,12 @@ func newAnnouncements() *announcements {
 func (s *announcements) Note(key queue.Key, change Announcement) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	last, known := s.byKey[key]
-	if known && last.At.After(change.At) || !known && len(s.byKey) >= maxAnnounced {
+	if known && last.At.After(change.At) {
+		return false
+	}
+	if !known && len(s.byKey) >= maxAnnounced {
 		return false
 	}
 
@@ -107,7 +124,8 @@ func (s *announcements) forget(key queue.Key) {
 // serve it instead of the given digest.
 func (s *announcements) Expects(key queue.Key, digest string) bool {
 	change, ok := s.Get(key)
-	return ok && !change.Deleted && change.Checks < earlyChecks && !change.isReflectedBy(digest)
+	isFreshPush := ok && !change.Deleted && change.Checks < earlyChecks
+	return isFreshPush && !change.isReflectedBy(digest)
 }
 
 // NoteServed notes the digest that the registry has served to a worker which asked at askedAt. If that digest
@@ -143,7 +161,7 @@ func (s *announcements) noteCheck(
 
 	change, ok := s.byKey[key]
 	if !ok || !change.notedAt.Equal(checked.notedAt) {
-		return false, 0 // a worker has seen the change, or a newer announcement has its own checks
+		return false, 0 // A worker has seen the change, or a newer announcement has its own checks.
 	}
 
 	change.Checks++
@@ -152,19 +170,26 @@ func (s *announcements) noteCheck(
 	if err == nil {
 		// The announcement stays until a worker has seen the change, since the worker's request may reach
 		// another replica of the registry.
-		needsWorker = needsWorker || change.isReflectedBy(digest) || change.Seen && change.served != digest
+		hasChanged := change.Seen && change.served != digest
+		needsWorker = needsWorker || change.isReflectedBy(digest) || hasChanged
 		change.Seen = true
 		change.served = digest
 	}
 
-	_, isFallback := registry.IsFallbackTag(key.Tag)
-	if age := time.Since(change.notedAt); change.Checks >= MaxChecks && isMissing && age < lateCheckPeriod {
+	// A missing push gets late checks, with growing waits.
+	age := time.Since(change.notedAt)
+	if change.Checks >= MaxChecks && isMissing && age < lateCheckPeriod {
 		s.byKey[key] = change
-		return needsWorker || err != nil && change.Checks == MaxChecks, max(age/4, registry.RetryAfter(err))
+		hasLastRegularCheckFailed := err != nil && change.Checks == MaxChecks
+		return needsWorker || hasLastRegularCheckFailed, max(age/lateCheckDivisor, registry.RetryAfter(err))
 	}
-	if change.Checks >= MaxChecks || isFallback && err == nil && change.isReflectedBy(digest) {
+
+	// No worker reads a fallback tag (the list of an image's referrers), so its announcement ends with a check.
+	_, isFallback := registry.IsFallbackTag(key.Tag)
+	isFallbackServed := isFallback && err == nil && change.isReflectedBy(digest)
+	if change.Checks >= MaxChecks || isFallbackServed {
 		delete(s.byKey, key)
-		return needsWorker || err != nil, 0 // a worker retries until the registry answers
+		return needsWorker || err != nil, 0 // After an error, a worker retries until the registry answers.
 	}
 
 	s.byKey[key] = change

@@ -44,7 +44,8 @@ func (p *Publisher) CheckChange(ctx context.Context, key queue.Key) (nextCheck t
 
 	// The key is also in the workers' queue, and a worker usually finds the change first. So the check waits
 	// for the worker, except for a fallback tag (the list of an image's referrers), which no worker reads.
-	if _, fallback := registry.IsFallbackTag(key.Tag); !fallback && !change.Seen && time.Since(change.notedAt) < workerHeadStart {
+	_, isFallback := registry.IsFallbackTag(key.Tag)
+	if !isFallback && !change.Seen && time.Since(change.notedAt) < workerHeadStart {
 		return FirstCheck
 	}
 
@@ -61,7 +62,8 @@ func (p *Publisher) CheckChange(ctx context.Context, key queue.Key) (nextCheck t
 		return 0
 	}
 
-	isMissing := err != nil && !change.Deleted || p.isStillExpected(key, change, digest)
+	isUnreadPush := err != nil && !change.Deleted
+	isMissing := isUnreadPush || p.isStillExpected(key, change, digest)
 	needsWorker, nextCheck := p.Announced.noteCheck(key, change, digest, err, isMissing)
 	if change.Checks+1 >= MaxChecks && err == nil {
 		p.reportMissing(key, change, isMissing && nextCheck > 0)
@@ -80,14 +82,22 @@ func (p *Publisher) CheckChange(ctx context.Context, key queue.Key) (nextCheck t
 // or was published after the push.
 func (p *Publisher) isStillExpected(key queue.Key, change Announcement, digest string) bool {
 	ref := catalog.Ref{Repository: key.Repository, Tag: key.Tag}
-	switch {
-	case !p.Config.Headquarters(), key.Tag == "", change.Deleted, change.Digest == "", change.isReflectedBy(digest),
-		!p.Desired.Publishes(ref):
+	isPushOfTag := key.Tag != "" && !change.Deleted && change.Digest != ""
+	if !p.Config.Headquarters() || !isPushOfTag {
 		return false
 	}
+	if change.isReflectedBy(digest) || !p.Desired.Publishes(ref) {
+		return false
+	}
+
 	_, rec := p.Desired.Record(ref)
-	return rec == nil || !rec.GetPublishedAt().AsTime().After(change.At) &&
-		rec.GetTarget().GetDigest() != change.Digest && !slices.Contains(rec.GetHistory(), change.Digest)
+	if rec == nil {
+		return true
+	}
+	if rec.GetPublishedAt().AsTime().After(change.At) {
+		return false
+	}
+	return rec.GetTarget().GetDigest() != change.Digest && !slices.Contains(rec.GetHistory(), change.Digest)
 }
 
 // AwaitsPush reports whether an announced push is reported as unpublished because, after all regular checks,

@@ -24,19 +24,23 @@ func (p *Publisher) RecordConflict(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, observed, reason string,
 ) error {
 	last := p.Refs.LastPush(ref)
-	return p.listConflict(ctx, ref, rec, refs.Push{
+	loser := refs.Push{
 		Digest: observed,
 		At:     last.TimeOf(observed),
 		Actor:  last.ActorOf(observed),
-	}, reason)
+	}
+	return p.listConflict(ctx, ref, rec, loser, reason)
 }
 
-func (p *Publisher) listConflict(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, loser refs.Push, reason string) error {
+// listConflict lists the conflict between a record and a push that has lost, and puts a hold on the pushed image.
+func (p *Publisher) listConflict(
+	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, loser refs.Push, reason string,
+) error {
 	p.Events.Warning("Conflict", ref.String(), fmt.Sprintf("%s; this site showed %s", reason, loser.Digest))
 
 	target, _, err := p.Content.ReadClosure(ctx, ref.Repository, loser.Digest)
 	if errors.Is(err, registry.ErrNotFound) {
-		return nil // it is no longer complete, so nobody can choose it
+		return nil // The pushed image is no longer complete, so nobody can choose it.
 	}
 	if err != nil {
 		return fmt.Errorf("reading the push that lost: %w", err)
@@ -60,7 +64,7 @@ func (p *Publisher) listConflict(ctx context.Context, ref catalog.Ref, rec *cata
 		NoteConflict: &catalogv1.NoteConflict{Conflict: conflict, Current: true},
 	}})
 	if errors.Is(err, catalog.ErrConflict) {
-		return causes.ErrChanged // a newer revision may have resolved it
+		return causes.ErrChanged // The record has a newer revision, which may have resolved the conflict.
 	}
 	if err != nil {
 		return err

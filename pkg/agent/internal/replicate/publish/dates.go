@@ -53,9 +53,11 @@ func (p *Publisher) buildTimeAtDepth(ctx context.Context, repo, digest string, d
 
 // isSmallImageConfig reports whether a blob is the configuration of an image, and small enough to be read.
 func isSmallImageConfig(b *registry.Descriptor) bool {
-	return b.GetSize() > 0 && b.GetSize() <= maxConfigSize &&
-		(b.GetMediaType() == "application/vnd.oci.image.config.v1+json" ||
-			b.GetMediaType() == "application/vnd.docker.container.image.v1+json")
+	if b.GetSize() <= 0 || b.GetSize() > maxConfigSize {
+		return false
+	}
+	return b.GetMediaType() == "application/vnd.oci.image.config.v1+json" ||
+		b.GetMediaType() == "application/vnd.docker.container.image.v1+json"
 }
 
 // configTime returns the date in the configuration of an image, or the zero time if it has no plausible date.
@@ -65,11 +67,15 @@ func (p *Publisher) configTime(ctx context.Context, repo, digest string) (time.T
 		return time.Time{}, err
 	}
 	content, err := io.ReadAll(io.LimitReader(body, maxConfigSize))
+	if err := errors.Join(err, body.Close()); err != nil {
+		return time.Time{}, err
+	}
+
 	var image struct {
 		Created string `json:"created"`
 	}
-	if err = errors.Join(err, body.Close()); err != nil || json.Unmarshal(content, &image) != nil {
-		return time.Time{}, err
+	if json.Unmarshal(content, &image) != nil {
+		return time.Time{}, nil // An invalid configuration only means that there is no date.
 	}
 	return plausibleDate(image.Created, p.Env.Now()), nil
 }
@@ -79,8 +85,13 @@ func (p *Publisher) configTime(ctx context.Context, repo, digest string) (time.T
 // of a year.
 func plausibleDate(text string, now time.Time) time.Time {
 	at, err := time.Parse(time.RFC3339, text)
-	if err != nil || at.Year() <= 1980 || at.After(now.Add(time.Minute)) ||
-		at.Equal(time.Date(at.Year(), time.January, 1, 0, 0, 0, 0, time.UTC)) {
+	if err != nil || at.After(now.Add(time.Minute)) {
+		return time.Time{}
+	}
+
+	const lastFixedYear = 1980
+	startOfYear := time.Date(at.Year(), time.January, 1, 0, 0, 0, 0, time.UTC)
+	if at.Year() <= lastFixedYear || at.Equal(startOfYear) {
 		return time.Time{}
 	}
 	return at

@@ -27,16 +27,19 @@ import (
 func (p *Publisher) PublishDeletion(ctx context.Context, rec *catalogv1.Record, since time.Time) error {
 	ref := catalog.RefOf(rec)
 	p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision()})
-	if done, err := p.advanceDeletion(ctx, ref, rec, since); done || err != nil {
-		return p.endAttempt(ref, rec, "", err)
+	done, err := p.advanceDeletion(ctx, ref, rec, since)
+	if !done && err == nil {
+		return nil
 	}
-	return nil
+	return p.endAttempt(ref, rec, "", err)
 }
 
 // advanceDeletion takes the next step of a deletion, depending on its entry in the catalog. done is true if
 // the deletion was published, is held for approval, or was undone. Otherwise the ref is queued again for the
 // next step.
-func (p *Publisher) advanceDeletion(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, since time.Time) (done bool, err error) {
+func (p *Publisher) advanceDeletion(
+	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, since time.Time,
+) (done bool, err error) {
 	deletion := p.Desired.Catalog().Deletion(ref, p.Config.Site)
 	switch {
 	case deletion == nil:
@@ -118,7 +121,9 @@ func (p *Publisher) listDeletion(ctx context.Context, rec *catalogv1.Record, exp
 		Expect:     rec.GetRevision(),
 		Expires:    expires,
 	}
-	err := p.Node.Change(ctx, p.Actor(ref), &catalogv1.Change{Kind: &catalogv1.Change_NoteDeletion{NoteDeletion: deletion}})
+
+	change := &catalogv1.Change{Kind: &catalogv1.Change_NoteDeletion{NoteDeletion: deletion}}
+	err := p.Node.Change(ctx, p.Actor(ref), change)
 	if errors.Is(err, catalog.ErrConflict) {
 		return causes.ErrChanged
 	}

@@ -57,17 +57,23 @@ func (p *Publisher) orderedAt(ctx context.Context, ref catalog.Ref, digest strin
 		return time.Time{}, err
 	}
 	others := releases(snap.Releases(ref.Repository))
-	switch own, old := cmp.Or(pushed, built), st.Existing || st.IsOld() && st.Base == digest; {
-	case old && own.IsZero() && p.isHighestUndated(ctx, ref.Repository):
+
+	// A tag is old if it was in the registry before the agent. Otherwise it is a new push.
+	hasOldImage := st.IsOld() && st.Base == digest
+	isOld := st.Existing || hasOldImage
+	ownTime := cmp.Or(pushed, built)
+	switch {
+	case isOld && ownTime.IsZero() && p.isHighestUndated(ctx, ref.Repository):
 		return others.placeByVersion(ref.Tag, p.History.BaselineAt(ref.Repository)), nil
-	case old && own.IsZero():
+	case isOld && ownTime.IsZero():
 		return others.placeByVersion(ref.Tag, undated), nil
-	case old:
-		return own, nil
-	case own.IsZero(), pushed.IsZero() && others.hasOtherImageAt(built, digest):
+	case isOld:
+		return ownTime, nil
+	case ownTime.IsZero(), pushed.IsZero() && others.hasOtherImageAt(built, digest):
+		// The push has no time, or only a build date that other images have, too.
 		return others.placeOnTop(ref.Tag, p.History.BaselineAt(ref.Repository), p.Env.Now()), nil
 	default:
-		return others.placeAfterEqual(ref.Tag, own), nil
+		return others.placeAfterEqual(ref.Tag, ownTime), nil
 	}
 }
 
@@ -121,18 +127,22 @@ type releases iter.Seq[*catalogv1.Record]
 // are ignored.
 func (all releases) placeByVersion(tag string, from time.Time) time.Time {
 	at := cmp.Or(from, undated)
-	limit := time.Time{}
+	var limit time.Time // the earliest time of a higher version
 	for rec := range all {
-		t := catalog.OrderedAt(rec)
-		if !t.After(undated) {
+		recTime := catalog.OrderedAt(rec)
+		if !recTime.After(undated) {
 			continue
 		}
-		if c := tagorder.Compare(rec.GetTag(), tag); c < 0 && t.After(at) {
-			at = t
-		} else if c > 0 && (limit.IsZero() || t.Before(limit)) {
-			limit = t
+
+		order := tagorder.Compare(rec.GetTag(), tag)
+		isEarliest := limit.IsZero() || recTime.Before(limit)
+		if order < 0 && recTime.After(at) {
+			at = recTime
+		} else if order > 0 && isEarliest {
+			limit = recTime
 		}
 	}
+
 	if !limit.IsZero() && limit.Before(at) {
 		return limit
 	}
@@ -153,10 +163,14 @@ func (all releases) placeOnTop(tag string, notBefore, now time.Time) time.Time {
 	// Find the time of the newest release, and whether any release with that time was just found without a
 	// notification.
 	for rec := range all {
-		if t := catalog.OrderedAt(rec); !t.Before(at) {
-			found := rec.GetPushedAt() == nil && now.Sub(rec.GetPublishedAt().AsTime()) < foundTogetherWindow
-			at, isTogether = t, found || isTogether && t.Equal(at)
+		recTime := catalog.OrderedAt(rec)
+		if recTime.Before(at) {
+			continue
 		}
+		wasJustFound := rec.GetPushedAt() == nil && now.Sub(rec.GetPublishedAt().AsTime()) < foundTogetherWindow
+		tiesWithJustFound := isTogether && recTime.Equal(at)
+		isTogether = wasJustFound || tiesWithJustFound
+		at = recTime
 	}
 
 	if isTogether && tagorder.IsVersion(tag) {

@@ -64,9 +64,10 @@ func (p *Publisher) republish(
 	// The record gets no origin. This registry no longer serves the push under its tag, so the image must be
 	// delivered here like at any other site.
 	actor := webhookActor(push.Actor)
-	published, err := p.Tracer.TracePublish(ctx, telemetry.SpanPublish, ref, "", actor, func(ctx context.Context) (*catalogv1.Record, error) {
+	propose := func(ctx context.Context) (*catalogv1.Record, error) {
 		return p.Propose(ctx, ref, rec, target, referrers.Found, "", push.At, actor)
-	})
+	}
+	published, err := p.Tracer.TracePublish(ctx, telemetry.SpanPublish, ref, "", actor, propose)
 	if err != nil {
 		return false, p.leaveUnderRollout(ref, rec, observed, err)
 	}

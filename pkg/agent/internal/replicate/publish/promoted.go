@@ -22,10 +22,12 @@ import (
 // records no longer contain that image.
 func (p *Publisher) promotedFrom(repo, digest string) []catalog.Ref {
 	snap := p.Desired.Catalog()
-	return slices.DeleteFunc(p.Promotions.Sources(snap, repo, digest), func(source catalog.Ref) bool {
+	isImage := func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest }
+	stillHasImage := func(source catalog.Ref) bool {
 		rec, _ := snap.Get(source)
-		return slices.ContainsFunc(catalog.Content(rec), func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest })
-	})
+		return slices.ContainsFunc(catalog.Content(rec), isImage)
+	}
+	return slices.DeleteFunc(p.Promotions.Sources(snap, repo, digest), stillHasImage)
 }
 
 // queuePromoted handles a change of the referrers of the manifest subject in repo. It queues the refs in other
@@ -46,9 +48,9 @@ func (p *Publisher) queuePromoted(ctx context.Context, repo, subject string) {
 	}
 
 	for destination, promoted := range promotedTo {
+		isPromoted := func(t catalog.Target) bool { return promoted[t.Descriptor.GetDigest()] }
 		for rec := range snap.Repository(destination) {
-			if slices.ContainsFunc(catalog.Content(rec), func(t catalog.Target) bool { return promoted[t.Descriptor.GetDigest()] }) &&
-				p.Content.IsUnder(ctx, rec, subject) {
+			if slices.ContainsFunc(catalog.Content(rec), isPromoted) && p.Content.IsUnder(ctx, rec, subject) {
 				p.Queue.Add(queue.Key{Repository: destination, Tag: rec.GetTag()})
 			}
 		}
@@ -65,14 +67,17 @@ func (p *Publisher) referrersAtSources(
 		atSource, err := p.FindReferrers(ctx, from, manifests, rec.GetReferrers(), limit-len(found))
 		switch {
 		case err == nil:
-			for _, d := range atSource.Found {
-				if !slices.ContainsFunc(found, func(x *catalogv1.Descriptor) bool { return x.GetDigest() == d.GetDigest() }) {
-					found = append(found, d)
+			for _, referrer := range atSource.Found {
+				isSame := func(d *catalogv1.Descriptor) bool { return d.GetDigest() == referrer.GetDigest() }
+				if !slices.ContainsFunc(found, isSame) {
+					found = append(found, referrer)
 				}
 			}
 		case ctx.Err() != nil, p.isRegistryDown(err):
 			return nil, err
-		default: // such as a repository that may no longer be read, which must not keep back what is here
+		default:
+			// For example, the agent may no longer read the source. That must not block the referrers in the ref's own
+			// repository.
 			p.Logger.Warn("signatures were not looked for where an image was promoted from", "ref", ref.String(),
 				"repository", from.Repository, "error", err)
 		}
