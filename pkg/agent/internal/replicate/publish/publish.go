@@ -18,12 +18,19 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Publish publishes the digest that this registry showed under a ref at a time. If rec is no longer the
-// current record, it returns ErrChanged, and the caller must read the tag again.
+// Publish enters an image of this registry in the catalog, together with its referrers (such as signatures),
+// and returns the new record. It checks first that the image is complete.
+//
+// digest is the digest that the registry served for the ref when it was asked after seenAt. rec is the record
+// that the image replaces, or nil. If rec is no longer the current record, Publish returns causes.ErrChanged,
+// and the caller must read the tag again.
 func (p *Publisher) Publish(
 	ctx context.Context, ref catalog.Ref, digest string, rec *catalogv1.Record, actor string, seenAt time.Time,
 ) (*catalogv1.Record, error) {
 	p.History.BeforePublish(ctx, ref.Repository)
+
+	// The lock on the ref is taken just before the proposal, and is released only after the result is stored:
+	// see AwaitPublish.
 	var referrers *foundReferrers
 	unlock := func() {}
 	defer func() { unlock() }() // after the result is stored: see AwaitPublish
@@ -35,7 +42,9 @@ func (p *Publisher) Publish(
 		if referrers, err = p.FindReferrers(ctx, ref, closure.Manifests, nil, p.ReferrersLeft(ref, digest)); err != nil {
 			return nil, err
 		}
-		// Without a notification the time stays unknown. The time of discovery would outrank later pushes.
+
+		// Without a notification, the time of the push stays unknown. If the time of its discovery were used,
+		// the push could win against pushes that really came later.
 		pushed, err := p.pushedAt(ref, digest)
 		if err != nil {
 			return nil, err
@@ -44,6 +53,7 @@ func (p *Publisher) Publish(
 		if err != nil {
 			return nil, err
 		}
+
 		done, err := p.proposing.Lock(ctx, ref.String())
 		if err != nil {
 			return nil, err
@@ -63,7 +73,11 @@ func (p *Publisher) Publish(
 	if err != nil {
 		return nil, err
 	}
+
 	p.Events.Normal("Published", ref.String(), fmt.Sprintf("%s as revision %d, by %s", digest, published.GetRevision(), actor))
+
+	// The push may replace a record that this site has not applied. Its image may then never have come here,
+	// so it is noted as skipped, and is fetched later.
 	st, err := p.Refs.Stored(ref)
 	if err == nil && rec != nil && st.BaseRevision < rec.GetRevision() { // the push replaces an image that may not have come here
 		err = p.Deliverer.NoteSkipped(p.Desired.Project(published))
@@ -72,19 +86,24 @@ func (p *Publisher) Publish(
 	if err != nil {
 		return published, err
 	}
+
+	// A worker reports the referrers that could not be published.
 	if !referrers.LeftOut.Empty() {
 		p.Queue.Add(queue.KeyOf(ref)) // so that they are reported
 	}
+
 	published = p.Desired.Project(published)
 	if len(published.GetReferrers()) > len(referrers.Found) {
-		// Another member has published referrers that this registry lacks. The delivery of the record puts them.
+		// Another member has published referrers that this registry lacks. So the record does not count as
+		// delivered until a worker has put them.
 		p.Queue.Add(queue.KeyOf(ref))
 		return published, nil
 	}
 	return published, p.Refs.MarkDelivered(published, seenAt)
 }
 
-// Undo publishes the last target of a tombstone again, in the place that it had among the releases.
+// Undo brings back a deleted tag. It publishes the last target of the tombstone rec again, at the place that
+// the tag had in the order of releases.
 func (p *Publisher) Undo(ctx context.Context, rec *catalogv1.Record, actor string) (*catalogv1.Record, error) {
 	return p.ProposePublish(ctx, &catalogv1.Publish{
 		Expect:     rec.GetRevision(),
@@ -97,7 +116,8 @@ func (p *Publisher) Undo(ctx context.Context, rec *catalogv1.Record, actor strin
 	}, actor)
 }
 
-// MakeUrgent makes the image of a record urgent. If the ref has another image by now, it returns the record unchanged.
+// MakeUrgent gives the image of a record the urgent priority, and returns the resulting record. If the ref has
+// another image by now, or has expired, it changes nothing and returns rec.
 func (p *Publisher) MakeUrgent(ctx context.Context, rec *catalogv1.Record, actor string) (*catalogv1.Record, error) {
 	ref := catalog.RefOf(rec)
 	_, current := p.Desired.Record(ref)
@@ -118,8 +138,9 @@ func (p *Publisher) MakeUrgent(ctx context.Context, rec *catalogv1.Record, actor
 	return cmp.Or(urgent, current), err
 }
 
-// Propose proposes to publish a target, and returns the resulting record. origin is this site if its registry
-// shows the target under the tag, else empty. pushed is zero if the time of the push is unknown.
+// Propose proposes to the leader that a ref gets a target, and returns the resulting record. rec is the record
+// that it replaces, or nil. origin is this site if its registry serves the target under the tag, and is empty
+// otherwise. pushed is the time of the push, or zero if that is unknown.
 func (p *Publisher) Propose(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, target *catalogv1.Descriptor,
 	referrers []*catalogv1.Descriptor, origin string, pushed time.Time, actor string,
@@ -135,7 +156,9 @@ func (p *Publisher) Propose(
 	}, actor)
 }
 
-// ProposePublish proposes a publish. The span in ctx becomes that of the record.
+// ProposePublish checks that a push may be published, proposes it to the leader, and returns the resulting
+// record. It fills in the trace and the child manifests of push. The span in ctx becomes the span of the
+// record.
 func (p *Publisher) ProposePublish(ctx context.Context, push *catalogv1.Publish, actor string) (*catalogv1.Record, error) {
 	push.Traceparent = p.Tracer.Traceparent(ctx)
 	ref := catalog.Ref{Repository: push.GetRepository(), Tag: push.GetTag()}
@@ -150,7 +173,9 @@ func (p *Publisher) ProposePublish(ctx context.Context, push *catalogv1.Publish,
 			return nil, err
 		}
 	}
+
 	if p.Desired.Catalog().Level() >= feature.Lifecycle {
+		// The first manifest is the target itself.
 		push.Children = p.Content.Manifests(push.GetTarget().GetDigest())[1:]
 	}
 	change := &catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: push}}
@@ -161,7 +186,9 @@ func (p *Publisher) ProposePublish(ctx context.Context, push *catalogv1.Publish,
 	return rec, err
 }
 
-// proposeRecord proposes a change of one record. changed is false if the record was so already.
+// proposeRecord proposes the change of one record to the leader, and returns the resulting record. changed is
+// false if the record already had that content. If the record has changed since the caller read it, the error
+// is causes.ErrChanged. operation is the prefix for other errors.
 func (p *Publisher) proposeRecord(
 	ctx context.Context, operation string, ref catalog.Ref, change *catalogv1.Change, actor string,
 ) (rec *catalogv1.Record, changed bool, err error) {
@@ -184,14 +211,15 @@ func (p *Publisher) proposeRecord(
 	case errors.Is(err, catalog.ErrHeld):
 		return nil, false, fmt.Errorf("%s: %w", operation, err)
 	}
+
 	err = fmt.Errorf("%s: %w", operation, err)
 	p.Tracer.EndSpan(ctx, span, ref, err)
 	return nil, false, err
 }
 
-// Unpublish proposes to delete a ref from the catalog, and returns the resulting tombstone. origin is this
-// site if its registry no longer shows the tag and nobody asked for the deletion: then catalog.ErrHeld may
-// refuse it.
+// Unpublish proposes to delete a ref from the catalog, and returns the resulting tombstone (the record of a
+// deletion). origin is empty if somebody has asked for the deletion. It is this site if the tag has only
+// vanished from its registry, and the catalog may then refuse the deletion with catalog.ErrHeld.
 func (p *Publisher) Unpublish(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, origin, actor string,
 ) (*catalogv1.Record, error) {
@@ -208,6 +236,7 @@ func (p *Publisher) Unpublish(
 	return p.Tracer.TracePublish(ctx, telemetry.SpanUnpublish, ref, rec.GetTraceparent(), actor, propose)
 }
 
+// proposeUnpublish proposes a deletion or a purge, and adds an event if the record has changed.
 func (p *Publisher) proposeUnpublish(
 	ctx context.Context, ref catalog.Ref, unpublish *catalogv1.Unpublish, actor string,
 ) (*catalogv1.Record, error) {

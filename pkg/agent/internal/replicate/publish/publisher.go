@@ -1,5 +1,9 @@
-// Package publish enters pushes and deletions at headquarters' registries in the catalog. At every site it also
-// follows the registry's notifications, and compares the referrers of a ref with its record.
+// Package publish enters the pushes and deletions at the registries of headquarters in the catalog. At every
+// site, it also follows the registry's notifications, and compares the referrers of a ref with its record.
+//
+// A referrer is a manifest that is attached to another manifest, its subject. Signatures are referrers. A
+// registry without the referrers API lists them under a fallback tag, which is named after the digest of the
+// subject.
 package publish
 
 import (
@@ -31,7 +35,7 @@ type Node interface {
 	IsRoot() bool
 }
 
-// History knows the past of the registry. *history.History implements it.
+// History answers questions about the past of the registry. *history.History implements it.
 type History interface {
 	BeforePublish(ctx context.Context, repo string)
 	BaselineAt(repo string) time.Time
@@ -45,26 +49,31 @@ type Deliverer interface {
 	NoteSkipped(wanted *catalogv1.Record) error
 }
 
-// Deps is what a Publisher needs.
+// Deps contains the dependencies of a Publisher.
 type Deps struct {
-	Config    *config.Config
-	Env       *env.Env
-	Registry  *local.Registry // nil at a witness
-	Checks    *local.Checks
-	Content   *source.Local
-	Store     naming.Store
-	Desired   *desired.View
-	Refs      *refs.Table
+	Config *config.Config
+	Env    *env.Env
+	// Registry is nil at a witness, which has no registry.
+	Registry *local.Registry
+	Checks   *local.Checks
+	Content  *source.Local
+	Store    naming.Store
+	Desired  *desired.View
+	Refs     *refs.Table
+
 	Node      Node
 	History   History
 	Deliverer Deliverer
 	Queue     *queue.Queue
+
 	// Policies returns the faults of the current policies.
-	Policies   func() *faults.Policies
+	Policies func() *faults.Policies
+	// Promotions finds the images that were promoted from one repository into another.
 	Promotions *desired.Promotions
 	// HasRemoved reports whether this site has carried out the purge of an image.
 	HasRemoved func(repo, digest string) (bool, error)
-	// CheckProject returns an error while the groups would let too many pull a repository. It may be nil.
+	// CheckProject returns an error while the groups would treat the private project of a repository as
+	// public, so that nothing must be published there. It may be nil.
 	CheckProject func(ctx context.Context, repo string) error
 	// Published is called with each image that this site has published, and must not block. It may be nil.
 	Published func(rec *catalogv1.Record, digest string)
@@ -75,19 +84,27 @@ type Deps struct {
 	Logger *slog.Logger
 }
 
-// Publisher publishes what is pushed to a registry of headquarters. It owns what the registry's notifications
-// have said.
+// Publisher publishes what is pushed to a registry of headquarters. It also keeps the state that results from
+// the registry's notifications.
 type Publisher struct {
 	Deps
-	Webhooks        Webhooks        // how the notifications were answered
-	Announced       *announcements  // changes that the registry reported and does not show yet
-	pushedReferrers pushedReferrers // referrers of which a notification came
+
+	// Webhooks tracks which notifications were accepted and which were refused.
+	Webhooks Webhooks
+	// Announced has the changes that the registry has reported and does not serve yet.
+	Announced *announcements
+
+	// pushedReferrers has the referrers whose pushes the registry has reported.
+	pushedReferrers pushedReferrers
+	// referrerChanges has the repositories in which referrers have recently changed.
 	referrerChanges referrerChanges
-	proposing       wait.Locks // by ref: from the proposal until its result is stored
-	lastHighest     atomic.Pointer[highestVersion]
+	// proposing has a lock for each ref. Publish holds it from the proposal until the result is stored.
+	proposing wait.Locks
+	// lastHighest caches the last result of isHighestUndated.
+	lastHighest atomic.Pointer[highestVersion]
 }
 
-// Open returns a Publisher, which knows when an earlier process last accepted a webhook.
+// Open returns a Publisher. It reads from the store when an earlier process last accepted a webhook.
 func Open(deps Deps) (*Publisher, error) {
 	p := &Publisher{Deps: deps, Announced: newAnnouncements()}
 	err := p.Store.ReadValue(acceptedKey, &p.Webhooks.Stored)

@@ -16,7 +16,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Purge proposes to purge the images of a record, and returns the resulting tombstone. The record may be one of Unpinned.
+// Purge proposes to remove the images of a record from all sites for good, and returns the resulting tombstone
+// (the record of a deletion). rec may be a result of PlaceholderPin.
 func (p *Publisher) Purge(ctx context.Context, rec *catalogv1.Record, actor string) (*catalogv1.Record, error) {
 	ref := catalog.RefOf(rec)
 	propose := func(ctx context.Context) (*catalogv1.Record, error) {
@@ -32,8 +33,11 @@ func (p *Publisher) Purge(ctx context.Context, rec *catalogv1.Record, actor stri
 	return p.Tracer.TracePublish(ctx, telemetry.SpanUnpublish, ref, rec.GetTraceparent(), actor, propose)
 }
 
-// pushedAt returns when an image was pushed to a ref, or zero. The catalog does not end a purge for a push that is dated
-// before it. If this site has removed the image, the push came later: such a date is then wrong, and is left out.
+// pushedAt returns when an image was pushed to a ref, or the zero time if that is not known.
+//
+// A new push of a purged image ends the purge, but not if the push is dated before the purge. If this site has
+// already removed the image and has it again, the push must have come after the purge. An earlier date is then
+// wrong, so pushedAt returns the zero time instead.
 func (p *Publisher) pushedAt(ref catalog.Ref, digest string) (time.Time, error) {
 	at := p.Refs.LastPush(ref).TimeOf(digest)
 	snap := p.Desired.Catalog()
@@ -41,14 +45,17 @@ func (p *Publisher) pushedAt(ref catalog.Ref, digest string) (time.Time, error) 
 		!at.Before(pin.GetPublishedAt().AsTime()) {
 		return at, nil
 	}
+
 	if removed, err := p.HasRemoved(ref.Repository, digest); removed || err != nil {
 		return time.Time{}, err
 	}
 	return at, nil
 }
 
-// PlaceholderPin returns a record that stands for a pin which is not in the catalog. The catalog or this site must know the image:
-// the purge of a mistyped digest would succeed everywhere.
+// PlaceholderPin returns a record for a pin (an image that is published by its digest) that is not in the
+// catalog, so that the image can be purged by its digest. It fails unless the catalog, the store or the
+// registry knows the image. Otherwise the purge of a mistyped digest would succeed at every site without
+// removing anything.
 func (p *Publisher) PlaceholderPin(ctx context.Context, pin catalog.Ref) (*catalogv1.Record, error) {
 	digest := catalog.PinnedDigest(pin.Tag)
 	known, err := p.Store.MayHold(pin.Repository, digest)

@@ -15,25 +15,31 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// ManifestPushed handles the notification of a manifest without a tag. If the manifest refers to something in
-// the catalog, the refs of that are queued.
+// ManifestPushed handles the notification about a manifest without a tag. If the manifest is a referrer, such
+// as a signature, it queues the refs whose images contain the referrer's subject. If the registry does not
+// have the manifest, it handles that as a deletion.
 func (p *Publisher) ManifestPushed(ctx context.Context, repo, digest string) error {
 	askedAt := time.Now()
 	manifest, err := p.Registry.Manifest(ctx, repo, digest)
 	if errors.Is(err, registry.ErrNotFound) {
-		return p.handleDeletedContent(ctx, repo, digest) // or it is not shown yet: see announced.go
+		// The manifest was deleted, or the registry does not serve it yet. The checks in announced.go cover
+		// the second case.
+		return p.handleDeletedContent(ctx, repo, digest)
 	}
 	if err != nil && !errors.Is(err, registry.ErrUnsupported) {
 		return err
 	}
+
 	p.Announced.NoteServed(queue.Key{Repository: repo, Digest: digest}, digest, askedAt)
 	if err != nil {
 		return nil
 	}
+
 	parsed, err := registry.ParseManifest(manifest)
 	if err != nil || parsed.Subject == nil {
 		return nil // it refers to nothing
 	}
+
 	p.pushedReferrers.add(repo, parsed.Subject.GetDigest(), &catalogv1.Descriptor{
 		MediaType:    manifest.MediaType,
 		Digest:       digest,
@@ -45,23 +51,30 @@ func (p *Publisher) ManifestPushed(ctx context.Context, repo, digest string) err
 	return nil
 }
 
-// pushedReferrers are referrers that were pushed to this registry, by subject.
+// pushedReferrers remembers the referrers whose pushes this registry has reported, since its lists of
+// referrers may lack them.
 type pushedReferrers struct {
-	mu        sync.Mutex
+	mu sync.Mutex
+	// bySubject has the referrers for each "repository@digest" of a subject.
 	bySubject map[string][]*catalogv1.Descriptor
-	count     int
+	// count is the total number of referrers in bySubject.
+	count int
 }
 
-// maxPushedReferrers bounds pushedReferrers. Referrers that the registry lists are found without it.
+// maxPushedReferrers is the number of referrers at which pushedReferrers forgets all of them. The referrers
+// that the registry lists are still found then.
 const maxPushedReferrers = 10_000
 
+// add remembers a referrer of a subject, unless it is already known.
 func (r *pushedReferrers) add(repo, subject string, referrer *catalogv1.Descriptor) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	key := repo + "@" + subject
 	if slices.ContainsFunc(r.bySubject[key], func(x *catalogv1.Descriptor) bool { return x.GetDigest() == referrer.GetDigest() }) {
 		return
 	}
+
 	if r.bySubject == nil || r.count >= maxPushedReferrers {
 		r.bySubject = map[string][]*catalogv1.Descriptor{}
 		r.count = 0
@@ -70,15 +83,20 @@ func (r *pushedReferrers) add(repo, subject string, referrer *catalogv1.Descript
 	r.count++
 }
 
+// get returns a copy of the remembered referrers of a subject.
 func (r *pushedReferrers) get(repo, subject string) []*catalogv1.Descriptor {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Clone(r.bySubject[repo+"@"+subject])
 }
 
-// handleChangedSubject queues the refs whose records contain a manifest. referrer is the one that was pushed, or empty.
+// handleChangedSubject handles a change of the referrers of the manifest subject. It queues the refs whose
+// images contain that manifest. referrer is the digest of the pushed referrer, or empty if that is not known.
 func (p *Publisher) handleChangedSubject(ctx context.Context, repo, subject, referrer string) {
-	p.referrerChanges.note(repo) // first, so that a record which is not in the catalog yet finds it
+	// The change is noted before the catalog is read, so that it is not missed for a record that arrives just
+	// now: see own_records.go.
+	p.referrerChanges.note(repo)
+
 	for rec := range p.Desired.Catalog().Repository(repo) {
 		if !catalog.Tombstone(rec) && !p.isDelivering(rec, referrer) && p.Content.IsUnder(ctx, rec, subject) {
 			p.Queue.Add(queue.Key{Repository: repo, Tag: rec.GetTag()})
@@ -89,12 +107,14 @@ func (p *Publisher) handleChangedSubject(ctx context.Context, repo, subject, ref
 	}
 }
 
-// isDelivering reports whether a referrer belongs to a record that is on its way to this registry. Harbor also reports the
-// agent's own puts, so each attempt for a tag that waits would otherwise cause the next one.
+// isDelivering reports whether a referrer belongs to a record that is being delivered to this registry. The
+// notification of such a referrer must not queue the ref. Harbor also reports the agent's own puts, so each
+// attempt for a waiting tag would otherwise cause the next attempt.
 func (p *Publisher) isDelivering(rec *catalogv1.Record, referrer string) bool {
 	if state := p.Refs.Pending(catalog.RefOf(rec)).GetState(); state != refs.Delivering && state != refs.Waiting {
 		return false
 	}
+
 	isReferrer := func(d *catalogv1.Descriptor) bool { return d.GetDigest() == referrer }
 	return slices.ContainsFunc(catalog.Content(rec), func(image catalog.Target) bool {
 		return slices.ContainsFunc(image.Referrers, isReferrer)

@@ -19,24 +19,33 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Referrers are checked one by one. If one can't be published, the image and the other referrers are
-// published all the same. It is reported as an unpublished push, and tried again.
-//
-// failuresBeforeLeftOut is how often a ref must fail before a referrer is left out because of an error of the
-// registry. Most such errors are temporary, and then the image is published with all its signatures.
+// A referrer is a manifest that is attached to another manifest, such as a signature. Referrers are checked one by one.
+// If a referrer can't be published, the image and the other referrers are still published. The referrer that was left
+// out is reported as an unpublished push, and is tried again.
+
+// failuresBeforeLeftOut is how often a ref must fail before a referrer is left out because of an error of the registry.
+// Most such errors are temporary, so a later attempt usually publishes the image with all of its signatures.
 const failuresBeforeLeftOut = 3
 
-// foundReferrers are the referrers of some manifests in this registry, and the referrers of those.
+// foundReferrers is the result of FindReferrers.
 type foundReferrers struct {
-	Found     []*catalogv1.Descriptor // those that can be carried, sorted by digest
-	Listed    map[string]bool         // all that are listed, by digest
-	isPartial bool                    // a list could not be read whole: what is not listed may be there all the same
-	LeftOut   causes.LeftOutError
+	// Found has the referrers that are complete and can be published, sorted by digest.
+	Found []*catalogv1.Descriptor
+	// Listed has the digests of all referrers that the registry lists.
+	Listed map[string]bool
+	// isPartial is true if a list could not be read completely. The registry may then have referrers that are
+	// not in Listed.
+	isPartial bool
+	// LeftOut describes the referrers that can't be published, and why.
+	LeftOut causes.LeftOutError
 }
 
-// FindReferrers returns the referrers of manifests, and the referrers of those, from the registry's lists and
-// from notifications. It reads the known ones first, then up to room others: of each generation those with
-// the lowest digests.
+// FindReferrers returns the referrers that this registry has for some manifests. It uses the registry's lists
+// and its notifications.
+//
+// A referrer can have referrers itself, so the search proceeds in generations. In each generation it first
+// reads the referrers that are in known, which are always included. It then reads new referrers in the order
+// of their digests, until it has found limit new ones in total.
 func (p *Publisher) FindReferrers(
 	ctx context.Context, ref catalog.Ref, manifests []registry.Manifest, known []*catalogv1.Descriptor, limit int,
 ) (*foundReferrers, error) {
@@ -46,11 +55,14 @@ func (p *Publisher) FindReferrers(
 	for _, d := range known {
 		isKnown[d.GetDigest()] = true
 	}
+
+	// Each round finds the referrers of the manifests that the previous round has found.
 	for len(manifests) > 0 {
 		listed, err := p.listReferrers(ctx, ref, manifests, result)
 		if err != nil {
 			return nil, err
 		}
+
 		var listedKnown, listedNew []*catalogv1.Descriptor
 		for _, d := range listed {
 			switch {
@@ -62,9 +74,13 @@ func (p *Publisher) FindReferrers(
 			}
 			seen[d.GetDigest()] = true
 		}
+
 		if manifests, err = p.readReferrers(ctx, ref, listedKnown, result); err != nil {
 			return nil, err
 		}
+
+		// A referrer that is gone or left out does not count against the limit, so several batches may be
+		// needed.
 		for limit > 0 && len(listedNew) > 0 {
 			batchSize := min(limit, len(listedNew))
 			foundBefore := len(result.Found)
@@ -78,13 +94,15 @@ func (p *Publisher) FindReferrers(
 		}
 		result.LeftOut.Surplus += len(listedNew)
 	}
+
 	slices.SortFunc(result.Found, byDigest)
 	return result, nil
 }
 
 func byDigest(x, y *catalogv1.Descriptor) int { return strings.Compare(x.GetDigest(), y.GetDigest()) }
 
-// listReferrers returns the referrers of manifests, sorted by digest.
+// listReferrers returns the direct referrers of some manifests, sorted by digest and possibly with duplicates.
+// It notes in result which of them the registry lists, and which lists could not be read.
 func (p *Publisher) listReferrers(
 	ctx context.Context, ref catalog.Ref, manifests []registry.Manifest, result *foundReferrers,
 ) (all []*catalogv1.Descriptor, err error) {
@@ -92,6 +110,9 @@ func (p *Publisher) listReferrers(
 	if err != nil {
 		return nil, err
 	}
+
+	// The lists are read concurrently. An error that concerns only one list goes into errs, and does not end
+	// the search.
 	lists := make([]registry.ReferrerList, len(subjects))
 	errs := make([]error, len(subjects))
 	err = wait.Each(ctx, len(subjects), func(ctx context.Context, i int) (err error) {
@@ -105,6 +126,7 @@ func (p *Publisher) listReferrers(
 	if err != nil {
 		return nil, err
 	}
+
 	for i, list := range lists {
 		if errs[i] != nil {
 			result.LeftOut.Reasons = append(result.LeftOut.Reasons, errs[i])
@@ -116,18 +138,25 @@ func (p *Publisher) listReferrers(
 			result.Listed[d.GetDigest()] = true
 		}
 		all = append(all, list.Referrers...)
-		// A pushed referrer may be missing in the fallback tag, which clients and this agent write at the same time.
+
+		// The fallback tag, which lists the referrers, may lack a pushed referrer. Clients and this agent can
+		// write that tag at the same time, and overwrite each other's entries.
 		all = append(all, p.pushedReferrers.get(ref.Repository, subjects[i])...)
 	}
+
 	slices.SortStableFunc(all, byDigest)
 	return all, nil
 }
 
-// readReferrers adds the complete referrers to r.Found, and returns the manifests under them. A list may name
-// referrers that no longer exist, because the registry does not maintain fallback tags.
+// readReferrers reads the referrers in list, and returns the manifests that they consist of. It adds the
+// complete referrers to result.Found, and the reasons why others are unusable to result.LeftOut. It silently
+// skips referrers that no longer exist. A list can contain those, because a registry does not update fallback
+// tags.
 func (p *Publisher) readReferrers(
 	ctx context.Context, ref catalog.Ref, list []*catalogv1.Descriptor, result *foundReferrers,
 ) (manifests []registry.Manifest, err error) {
+	// The referrers are read concurrently. An error that concerns only one referrer goes into errs, and does
+	// not end the search.
 	closures := make([]registry.Closure, len(list))
 	errs := make([]error, len(list))
 	err = wait.Each(ctx, len(list), func(ctx context.Context, i int) (err error) {
@@ -136,6 +165,7 @@ func (p *Publisher) readReferrers(
 			return err
 		}
 		defer release()
+
 		var target *catalogv1.Descriptor
 		target, closures[i], err = p.Content.ReadToPublish(ctx, ref.Repository, list[i].GetDigest())
 		switch {
@@ -148,7 +178,8 @@ func (p *Publisher) readReferrers(
 			err = nil
 			var size *causes.SizeError
 			if errors.As(errs[i], &size) {
-				errs[i] = errors.New("referrer: " + size.What()) // not the advice to build the image again
+				// The full error would advise to build the image again, which does not help with a referrer.
+				errs[i] = errors.New("referrer: " + size.What())
 			}
 		}
 		return err
@@ -156,6 +187,7 @@ func (p *Publisher) readReferrers(
 	if err != nil {
 		return nil, err
 	}
+
 	for i, d := range list {
 		switch {
 		case errs[i] == nil:
@@ -171,8 +203,8 @@ func (p *Publisher) readReferrers(
 // errGone means that a listed manifest is no longer in the registry.
 var errGone = errors.New("gone")
 
-// isSingleReferrerError reports whether an error is about one referrer or list alone. After other errors, such as those
-// of a failing registry, the whole ref is tried again.
+// isSingleReferrerError reports whether an error concerns only one referrer or one list, which can then be
+// left out. After any other error, such as that of a failing registry, the whole ref is tried again.
 func (p *Publisher) isSingleReferrerError(ctx context.Context, ref catalog.Ref, err error) bool {
 	switch {
 	case ctx.Err() != nil:
@@ -186,12 +218,15 @@ func (p *Publisher) isSingleReferrerError(ctx context.Context, ref catalog.Ref, 
 	case p.Queue.Failures(queue.KeyOf(ref)) < failuresBeforeLeftOut:
 		return false
 	}
+
+	// The ref has failed several times. If the registry still serves the tag, it works, and the error is
+	// limited to the referrer.
 	_, err = p.Registry.Resolve(ctx, ref.Repository, ref.Tag)
 	return err == nil
 }
 
-// ReferrersOf returns the referrers that a ref's record would get if an image were published under it. manifests are
-// those of the image.
+// ReferrersOf returns the referrers that the record of a ref would get if the image with the given digest and
+// manifests were published under the ref.
 func (p *Publisher) ReferrersOf(
 	ctx context.Context, ref catalog.Ref, digest string, manifests []registry.Manifest,
 ) ([]*catalogv1.Descriptor, error) {
@@ -210,10 +245,12 @@ func (p *Publisher) ReferrersLeft(ref catalog.Ref, target string) int {
 	return snap.ReferrersLeft(record, target)
 }
 
-// PublishReferrers adds referrers of the target to a record if this registry has them and the record does
-// not. Otherwise it returns the record's referrers that the registry does not list. If some referrers can't
-// be published, the error is a *LeftOutError, and the other results are valid. It does nothing for a deleted
-// record, whose content may never have been here.
+// PublishReferrers publishes the referrers of a record's image that this registry has and the record lacks.
+// changed is true if it has published some. If there are none to publish, it returns in unlisted the record's
+// referrers that the registry does not list.
+//
+// If some referrers can't be published, the error is a *causes.LeftOutError, and the other results are valid.
+// PublishReferrers does nothing for a deleted or expired record, whose content may never have been here.
 func (p *Publisher) PublishReferrers(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record,
 ) (changed bool, unlisted []*catalogv1.Descriptor, err error) {
@@ -221,6 +258,7 @@ func (p *Publisher) PublishReferrers(
 		return false, nil, nil
 	}
 	defer func() { p.noteReferrersResult(ref, rec, err) }()
+
 	_, closure, err := p.Content.ReadClosure(ctx, ref.Repository, rec.GetTarget().GetDigest())
 	if err != nil {
 		return false, nil, err
@@ -230,6 +268,9 @@ func (p *Publisher) PublishReferrers(
 	if err != nil {
 		return false, nil, err
 	}
+
+	// The new referrers are those in the ref's repository, and those in the repositories from which the image
+	// was promoted.
 	known := map[string]bool{}
 	for _, d := range rec.GetReferrers() {
 		known[d.GetDigest()] = true
@@ -244,6 +285,7 @@ func (p *Publisher) PublishReferrers(
 		return false, nil, err
 	}
 	added = append(added, slices.DeleteFunc(atSources, isKnown)...)
+
 	if len(added) == 0 {
 		if !inRegistry.LeftOut.Empty() {
 			inRegistry.LeftOut.Revision = rec.GetRevision()
@@ -251,11 +293,13 @@ func (p *Publisher) PublishReferrers(
 		}
 		return false, inRegistry.unlisted(rec), err
 	}
+
 	err = p.AddReferrers(ctx, rec, added, p.Config.Site, p.Actor(ref))
 	return err == nil, nil, err
 }
 
-// AddReferrers publishes more referrers of the image that a record has at headquarters. origin is as in Propose.
+// AddReferrers adds referrers to the record of an image at headquarters, and queues the ref. origin has the
+// same meaning as in Propose.
 func (p *Publisher) AddReferrers(
 	ctx context.Context, rec *catalogv1.Record, added []*catalogv1.Descriptor, origin, actor string,
 ) error {
@@ -267,6 +311,7 @@ func (p *Publisher) AddReferrers(
 	if err != nil {
 		return err
 	}
+
 	p.Events.Normal("ReferrersPublished", ref.String(),
 		fmt.Sprintf("%s, revision %d", phrase.Count(len(added), "new referrer"), published.GetRevision()))
 	p.Queue.Add(queue.KeyOf(ref))

@@ -15,10 +15,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// SyncReferrers compares the referrers of a ref, whose tag is correct, with its record. At headquarters it
-// publishes new ones. Everywhere it lists those again that the registry no longer lists, because a client may
-// have overwritten the fallback tag. Below headquarters that is drift, which the settings may report or
-// accept instead.
+// SyncReferrers compares the referrers (such as signatures) in the registry with the record of a ref whose tag
+// is correct. changed is true if it has published or delivered something.
+//
+// At headquarters it publishes new referrers. At every site it delivers those referrers of the record again
+// that the registry no longer lists, because a client may have overwritten the fallback tag that lists them.
+// Below headquarters such a difference is drift, so the settings may choose to only report it, or to accept
+// it.
 func (p *Publisher) SyncReferrers(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record) (changed bool, err error) {
 	var unlisted []*catalogv1.Descriptor
 	if p.Config.Headquarters() {
@@ -30,11 +33,13 @@ func (p *Publisher) SyncReferrers(ctx context.Context, ref catalog.Ref, rec *cat
 	if changed || err != nil && !errors.As(err, &out) || len(unlisted) == 0 {
 		return changed, err
 	}
+
 	changed, relistErr := p.relist(ctx, ref, rec, unlisted)
 	return changed, cmp.Or(relistErr, err)
 }
 
-// relist makes the registry list referrers again.
+// relist delivers a record again, so that the registry lists its unlisted referrers. It does nothing if the
+// last attempt was too recent, or if the settings do not repair this drift.
 func (p *Publisher) relist(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, unlisted []*catalogv1.Descriptor,
 ) (changed bool, err error) {
@@ -44,10 +49,12 @@ func (p *Publisher) relist(
 	if !p.Refs.TryRelist(ref) {
 		return false, nil
 	}
+
 	lost, err := p.ForgetLostReferrers(ctx, ref, unlisted)
 	if err != nil || lost == 0 {
 		return false, err
 	}
+
 	p.Events.Normal("ReferrersEntered", ref.String(), phrase.Count(lost, "referrer")+" that the registry no longer listed")
 	return true, p.Deliverer.Deliver(ctx, rec, rec.GetTarget().GetDigest())
 }
@@ -60,10 +67,12 @@ func (p *Publisher) UnlistedReferrers(
 	if err != nil {
 		return nil, err
 	}
+
 	manifests := closure.Manifests
 	for _, digest := range closure.LeftOut { // this site still has their signatures
 		manifests = append(manifests, registry.Manifest{Digest: digest})
 	}
+
 	referrers, err := p.FindReferrers(ctx, ref, manifests, rec.GetReferrers(), 0)
 	if err != nil {
 		return nil, err
@@ -71,8 +80,8 @@ func (p *Publisher) UnlistedReferrers(
 	return referrers.unlisted(rec), nil
 }
 
-// unlisted returns the referrers of a record that the registry does not list. If a list could not be read, it
-// returns none.
+// unlisted returns the referrers of a record that the registry does not list. It returns nil if a list could
+// not be read completely, since nothing is then known to be missing.
 func (r *foundReferrers) unlisted(rec *catalogv1.Record) []*catalogv1.Descriptor {
 	if r.isPartial {
 		return nil
@@ -81,8 +90,13 @@ func (r *foundReferrers) unlisted(rec *catalogv1.Record) []*catalogv1.Descriptor
 	return slices.DeleteFunc(slices.Clone(rec.GetReferrers()), isListed)
 }
 
-// ForgetLostReferrers makes the next delivery list lost referrers again, and returns how many. A referrer whose
-// manifest is gone was deleted, and not overwritten: the setting for deleted tags decides about it.
+// ForgetLostReferrers removes unlisted referrers from the store's index of the registry, so that the next
+// delivery puts and lists them again. It returns how many it has removed.
+//
+// The drift settings decide for each referrer whether it is repaired, reported or accepted. If its manifest is
+// still in the registry, only the list was overwritten, and the setting for changed tags applies. If its
+// manifest is gone, it was deleted, and the setting for deleted tags applies. Headquarters always repairs the
+// first case, and reports the second.
 func (p *Publisher) ForgetLostReferrers(
 	ctx context.Context, ref catalog.Ref, unlisted []*catalogv1.Descriptor,
 ) (lost int, err error) {
@@ -93,11 +107,13 @@ func (p *Publisher) ForgetLostReferrers(
 		onChanged = "repair"
 		onDeleted = "report"
 	}
+
 	for _, referrer := range unlisted {
 		wasListed, err := p.Store.Marked(ref.Repository, store.Listed, referrer.GetDigest())
 		if err != nil {
 			return lost, err
 		}
+
 		action := onChanged
 		what := "is no longer listed in the registry"
 		if wasListed {
@@ -110,6 +126,7 @@ func (p *Publisher) ForgetLostReferrers(
 				return lost, err
 			}
 		}
+
 		if action == "report" {
 			p.Events.Warning("Drift", ref.String(), "referrer "+referrer.GetDigest()+" "+what)
 		}

@@ -13,14 +13,17 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// handleDeletedContent handles a manifest or a blob that the registry no longer has. Images that contain it, and whose
-// tag is still there, are delivered again. At headquarters a manifest's own tags are checked, since a registry may
-// not report that they went with it.
+// handleDeletedContent handles a manifest or a blob that the registry no longer has. It requests the repair of
+// each delivered image that contains it.
+//
+// If the digest is the target of a tag itself, the tag was probably deleted with it. Headquarters then queues
+// the ref, since a registry may not report the deletion of such tags.
 func (p *Publisher) handleDeletedContent(ctx context.Context, repo, digest string) error {
 	kind, err := p.kindOfLoss(ctx, repo, digest)
 	if err != nil || kind == "" {
 		return err
 	}
+
 	for record := range p.Desired.Catalog().Repository(repo) {
 		rec := p.Desired.Project(record)
 		ref := catalog.RefOf(rec)
@@ -34,6 +37,7 @@ func (p *Publisher) handleDeletedContent(ctx context.Context, repo, digest strin
 			}
 			continue
 		}
+
 		if !p.Desired.Keeps(ref) || p.Refs.Pending(ref) != nil {
 			continue
 		}
@@ -47,8 +51,9 @@ func (p *Publisher) handleDeletedContent(ctx context.Context, repo, digest strin
 	return nil
 }
 
-// kindOfLoss returns the kind of defect for a digest that the registry does not have as a manifest. It is empty if
-// nothing is missing that the registry was known to have. A notification does not say whether a digest was a blob.
+// kindOfLoss returns which kind of content is missing for a digest that the registry does not have as a
+// manifest: a manifest or a blob. A notification does not contain that information. The result is "" if the
+// registry lacks nothing that it was known to have.
 func (p *Publisher) kindOfLoss(ctx context.Context, repo, digest string) (string, error) {
 	hadManifest, err := p.Store.Marked(repo, store.HasManifest, digest)
 	if err != nil {
@@ -57,6 +62,7 @@ func (p *Publisher) kindOfLoss(ctx context.Context, repo, digest string) (string
 	if hadManifest {
 		return local.KindMissingManifest, nil
 	}
+
 	if hadBlob, err := p.Store.HasBlob(repo, digest); err != nil || !hadBlob {
 		return "", err
 	}
@@ -66,11 +72,14 @@ func (p *Publisher) kindOfLoss(ctx context.Context, repo, digest string) (string
 	return local.KindMissingBlob, nil
 }
 
-// RepairLostManifest delivers an image again of which the registry lost a manifest.
+// RepairLostManifest requests that the image of a ref is delivered again, because the registry has lost one of
+// its manifests.
 func (p *Publisher) RepairLostManifest(ref catalog.Ref, digest string) error {
 	return p.repairLost(ref, local.KindMissingManifest, digest)
 }
 
+// repairLost forgets that the registry had a manifest or a blob, and requests that the image of a ref is
+// delivered again.
 func (p *Publisher) repairLost(ref catalog.Ref, kind, digest string) error {
 	if err := p.Store.Forget(ref.Repository, digest); err != nil {
 		return err

@@ -16,11 +16,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// PublishPush publishes the digest that the tag of a ref showed at a time. Until that succeeds, the push counts
-// as unpublished.
+// PublishPush publishes a push that a worker has found. observed is the digest that the registry served for
+// the ref when it was asked after seenAt. Until the publish succeeds, the site reports the push as
+// unpublished.
 func (p *Publisher) PublishPush(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, observed string, seenAt time.Time) error {
 	pushed := p.Refs.LastPush(ref).TimeOf(observed)
 	p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision(), Digest: observed, At: pushed})
+
 	_, err := p.Publish(ctx, ref, observed, rec, p.ActorOf(ref, observed), seenAt)
 	if err == nil && pushed.IsZero() {
 		p.noteMissedPush()
@@ -28,7 +30,8 @@ func (p *Publisher) PublishPush(ctx context.Context, ref catalog.Ref, rec *catal
 	return p.endAttempt(ref, rec, observed, err)
 }
 
-// endAttempt ends an attempt to publish a change of a tag, which has the error err.
+// endAttempt ends an attempt to publish a push or a deletion, given its error. After a success, the change is
+// no longer reported as unpublished. It returns the error for the worker.
 func (p *Publisher) endAttempt(ref catalog.Ref, rec *catalogv1.Record, observed string, err error) error {
 	if err = p.leaveUnderRollout(ref, rec, observed, err); err == nil {
 		p.Refs.EndPublish(ref, observed)
@@ -36,18 +39,21 @@ func (p *Publisher) endAttempt(ref catalog.Ref, rec *catalogv1.Record, observed 
 	return err
 }
 
-// leaveUnderRollout handles the error of a publish that a rollout prevents: the registry is left as it was
-// changed, and the change is published when the rollout has ended. It returns other errors unchanged.
+// leaveUnderRollout handles the error of a publish that a running rollout prevents. The changed tag stays as
+// it is, and the returned *refs.Wait makes the ref wait until the rollout has ended. Other errors are returned
+// unchanged.
 func (p *Publisher) leaveUnderRollout(ref catalog.Ref, rec *catalogv1.Record, observed string, err error) error {
 	if !errors.Is(err, catalog.ErrUnderRollout) {
 		return err
 	}
+
 	what := sentence.New("pushed-here", "pushed here")
 	if observed == "" {
 		what = sentence.New("deleted-here", "deleted here")
 	}
 	why := sentence.New("wait-rollout-end", "%s; it is published when the rollout has ended: %s", what, sentence.Quote(err.Error()))
 	p.Events.Warning("UnderRollout", ref.String(), why.GetText())
+
 	rolloutWait := &refs.Wait{
 		For:      queue.RolloutEnd,
 		Revision: rec.GetRevision(),
@@ -58,14 +64,19 @@ func (p *Publisher) leaveUnderRollout(ref catalog.Ref, rec *catalogv1.Record, ob
 	if p.Desired.Catalog().ActiveRollout(ref) == nil { // it has just ended, or this site does not know it yet
 		rolloutWait.After = time.Second
 	}
-	p.Refs.Await(ref, rolloutWait) // before the push ends, so that no report shows the ref as synced
+
+	// The wait is noted before the unpublished change ends, so that no report in between lists the ref as
+	// synced.
+	p.Refs.Await(ref, rolloutWait)
 	p.Refs.EndPublish(ref, observed)
 	return rolloutWait
 }
 
-// NoteUnread reports what is unknown after headquarters' registry failed to show a tag: whether a push that
-// it reported is still there, or whether there is a newer one. If the registry does not answer at all, the
-// site's health reports that instead.
+// NoteUnread updates the report of a ref after a registry of headquarters has failed to answer a request for
+// its tag with err. The agent then can't know whether the tag has a push that must be published.
+//
+// If the registry has announced a new push, that push is reported as unpublished. Otherwise the tag is
+// reported as unread, unless the registry does not answer at all, which the site's health reports instead.
 func (p *Publisher) NoteUnread(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, err error) {
 	if !p.Config.Headquarters() || !p.Desired.Publishes(ref) {
 		return
@@ -88,13 +99,14 @@ func (p *Publisher) isRegistryDown(err error) bool {
 	return p.Checks.State().Err != nil || errors.Is(err, registry.ErrUnavailable)
 }
 
-// noteReferrersResult notes the result of an attempt to publish new referrers. The image is delivered even if
-// its signatures are not published.
+// noteReferrersResult updates the report of a ref after an attempt to publish its new referrers has ended with
+// err. A failure is reported for the referrers alone, since the image still counts as delivered.
 func (p *Publisher) noteReferrersResult(ref catalog.Ref, rec *catalogv1.Record, err error) {
 	switch {
 	case err == nil:
 		p.Refs.EndPublishReferrers(ref)
 	case errors.Is(err, causes.ErrChanged), p.isRegistryDown(err):
+		// These errors are not caused by the referrers, so the report stays as it is.
 	default:
 		p.Refs.BeginPublish(ref, refs.Change{
 			Revision:  rec.GetRevision(),

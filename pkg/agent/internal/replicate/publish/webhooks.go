@@ -12,13 +12,15 @@ import (
 )
 
 const (
-	// WebhookWarnEvery is the least time between two warnings in the log for the same reason.
+	// WebhookWarnEvery is the minimum time between two warnings in the log about the same kind of refusal.
 	WebhookWarnEvery = time.Hour
-	// WebhookRecent is how long a refusal is reported after another webhook was accepted.
+	// WebhookRecent is how long a refusal is still reported if a later webhook was accepted.
 	WebhookRecent = 10 * time.Minute
 )
 
-// Webhooks has the results of the registries' notifications. Safe for concurrent use.
+// Webhooks tracks which webhooks (the registry's notifications) the agent has accepted and refused. The site
+// uses that to report a wrongly configured webhook, and to find out whether notifications arrive at all. It is
+// safe for concurrent use.
 type Webhooks struct {
 	mu           sync.Mutex
 	acceptedAt   time.Time // the last one
@@ -34,14 +36,16 @@ type Webhooks struct {
 }
 
 const (
+	// acceptedKey is the store's key for the time of the last accepted webhook.
 	acceptedKey = "webhook accepted"
-	// storeAcceptedInterval is how often the store is told that webhooks come.
+	// storeAcceptedInterval is the minimum time between two writes of that time to the store.
 	storeAcceptedInterval = time.Hour
-	// FirstSweepTime is how long after the first sweep its pushes are published.
+	// FirstSweepTime is the time after the end of the first sweep within which the pushes that it has found
+	// are expected to be published.
 	FirstSweepTime = time.Minute
 )
 
-// WebhookAccepted notes an accepted webhook.
+// WebhookAccepted notes that a webhook was accepted, and stores the time now and then.
 func (p *Publisher) WebhookAccepted() {
 	if now := time.Now(); p.Webhooks.Accept(now) {
 		if err := p.Store.WriteValue(acceptedKey, now); err != nil {
@@ -50,8 +54,8 @@ func (p *Publisher) WebhookAccepted() {
 	}
 }
 
-// noteMissedPush notes that a push was found without a notification. It does not count pushes that the first
-// sweep finds: they may have been announced while the agent was stopped.
+// noteMissedPush notes that a push was found without a notification. It ignores the pushes that the first
+// sweep has found, since their notifications may have been sent while the agent was stopped.
 func (p *Publisher) noteMissedPush() {
 	swept := p.Checks.State().SweptSince
 	if !swept.IsZero() && time.Since(swept) > FirstSweepTime {
@@ -59,8 +63,9 @@ func (p *Publisher) noteMissedPush() {
 	}
 }
 
-// PolledAt returns when the registry was last compared with the catalog, if headquarters' registry sends no
-// notifications. Newer pushes are then unknown. Otherwise it returns the zero time.
+// PolledAt is for a registry of headquarters that sends no notifications, so that only sweeps find its pushes.
+// It returns when that registry was last compared with the catalog. Later pushes are not known yet. For all
+// other registries it returns the zero time.
 func (p *Publisher) PolledAt() time.Time {
 	if p.Registry == nil || !p.Config.Headquarters() || p.Config.Registry.Type == "embedded" || p.Webhooks.areArriving() {
 		return time.Time{}
@@ -68,15 +73,18 @@ func (p *Publisher) PolledAt() time.Time {
 	return p.Checks.State().Compared
 }
 
-// Accept notes an accepted webhook, and reports whether the store should be updated.
+// Accept notes that a webhook was accepted at now. It returns true if the caller should write that time to the
+// store.
 func (w *Webhooks) Accept(now time.Time) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	w.acceptedAt = now
 	if w.nextAccepted != nil {
 		close(w.nextAccepted)
 		w.nextAccepted = nil
 	}
+
 	if now.Sub(w.Stored) < storeAcceptedInterval {
 		return false
 	}
@@ -91,7 +99,7 @@ func (w *Webhooks) AcceptedSince(t time.Time) bool {
 	return w.acceptedAt.After(t)
 }
 
-// AwaitAccepted waits until a webhook is accepted after a time, and reports whether that happened before ctx ended.
+// AwaitAccepted waits until a webhook has been accepted after since. It returns false if ctx ends first.
 func (w *Webhooks) AwaitAccepted(ctx context.Context, since time.Time) bool {
 	for {
 		w.mu.Lock()
@@ -104,6 +112,7 @@ func (w *Webhooks) AwaitAccepted(ctx context.Context, since time.Time) bool {
 		}
 		next := w.nextAccepted
 		w.mu.Unlock()
+
 		select {
 		case <-ctx.Done():
 			return false
@@ -112,25 +121,26 @@ func (w *Webhooks) AwaitAccepted(ctx context.Context, since time.Time) bool {
 	}
 }
 
-// noteMissed notes that the sweep found a push without a notification.
+// noteMissed notes that a sweep has found a push for which no webhook had arrived.
 func (w *Webhooks) noteMissed() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.missedAt = time.Now()
 }
 
-// areArriving reports whether the registry sends notifications: one came since the sweep last found a push without
-// one.
+// areArriving reports whether the registry sends webhooks. That is assumed if a webhook was accepted after a
+// sweep last found a push without one.
 func (w *Webhooks) areArriving() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.acceptedAt.After(w.missedAt)
 }
 
-// noteRefused notes a refusal, and reports whether it should be logged.
+// noteRefused notes that a webhook was refused. It returns true if the caller should log a warning.
 func (w *Webhooks) noteRefused(kind, why string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	now := time.Now()
 	if !w.isRefusingLocked(now) {
 		w.refusedSince = now
@@ -140,6 +150,7 @@ func (w *Webhooks) noteRefused(kind, why string) bool {
 	w.refusalKind = kind
 	w.refusalText = why
 	w.refusedCount++
+
 	if last, ok := w.warnedAt[kind]; ok && now.Sub(last) < WebhookWarnEvery {
 		return false
 	}
@@ -150,20 +161,25 @@ func (w *Webhooks) noteRefused(kind, why string) bool {
 	return true
 }
 
-// isRefusingLocked reports whether the last refusal is still reported. The caller holds mu.
+// isRefusingLocked reports whether the last refusal is still reported: no webhook was accepted after it, or it
+// is recent. The caller must hold mu.
 func (w *Webhooks) isRefusingLocked(now time.Time) bool {
 	return !w.refusedAt.IsZero() && (w.refusedAt.After(w.acceptedAt) || now.Sub(w.refusedAt) < WebhookRecent)
 }
 
-// Refusal describes the webhooks that are refused now.
+// Refusal describes the current series of refused webhooks.
 type Refusal struct {
+	// Since is when the first webhook of the series was refused.
 	Since time.Time
-	Count int    // 0: none are refused
-	Kind  string // of the last one, as fanout_webhooks_refused_total counts it
-	Why   string // the last one was refused
+	// Count is the number of refused webhooks. It is 0 if none are being refused.
+	Count int
+	// Kind is the kind of the last refusal, as the metric fanout_webhooks_refused_total labels it.
+	Kind string
+	// Why explains the last refusal to a person.
+	Why string
 }
 
-// Refusal returns the webhooks that are refused now.
+// Refusal returns the current series of refused webhooks, or the zero value if there is none.
 func (w *Webhooks) Refusal() Refusal {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -173,7 +189,8 @@ func (w *Webhooks) Refusal() Refusal {
 	return Refusal{Since: w.refusedSince, Count: w.refusedCount, Kind: w.refusalKind, Why: w.refusalText}
 }
 
-// WebhookRefused notes a webhook that was refused. from is the sender's address.
+// WebhookRefused counts and logs a refused webhook. kind is the label for the metric, why is the explanation
+// for a person, and from is the sender's network address.
 func (p *Publisher) WebhookRefused(kind, why, from string) {
 	if host, _, err := net.SplitHostPort(from); err == nil {
 		why += "; it came from " + host
@@ -188,8 +205,8 @@ func (p *Publisher) WebhookRefused(kind, why, from string) {
 const CompareSecret = "have the registry send the whole text of the file webhook.secretFile as the header Authorization" +
 	" (distribution: notifications.endpoints.headers; Harbor: Auth Header)"
 
-// ReportWebhooks adds refused webhooks to this site's health. The text does not change with each one, so that
-// it is not sent again and again.
+// ReportWebhooks adds the refusal of webhooks to this site's health. It leaves out their number, so that the
+// report does not change, and is not sent again, with each refused webhook.
 func (p *Publisher) ReportWebhooks(h *treev1.SiteHealth) {
 	if r := p.Webhooks.Refusal(); r.Count > 0 {
 		h.WebhooksRefusedSince = wording.Timestamp(r.Since)
