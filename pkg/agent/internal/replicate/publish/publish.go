@@ -33,8 +33,9 @@ func (p *Publisher) Publish(
 	// see AwaitPublish.
 	var referrers *foundReferrers
 	unlock := func() {}
-	defer func() { unlock() }() // after the result is stored: see AwaitPublish
-	published, err := p.Tracer.TracePublish(ctx, telemetry.SpanPublish, ref, "", actor, func(ctx context.Context) (*catalogv1.Record, error) {
+	defer func() { unlock() }()
+
+	propose := func(ctx context.Context) (*catalogv1.Record, error) {
 		target, closure, err := p.Content.ReadToPublish(ctx, ref.Repository, digest)
 		if err != nil {
 			return nil, err
@@ -69,7 +70,8 @@ func (p *Publisher) Publish(
 			PushedAt:   wording.Timestamp(pushed),
 			OrderedAt:  wording.Timestamp(ordered),
 		}, actor)
-	})
+	}
+	published, err := p.Tracer.TracePublish(ctx, telemetry.SpanPublish, ref, "", actor, propose)
 	if err != nil {
 		return nil, err
 	}
@@ -79,7 +81,7 @@ func (p *Publisher) Publish(
 	// The push may replace a record that this site has not applied. Its image may then never have come here,
 	// so it is noted as skipped, and is fetched later.
 	st, err := p.Refs.Stored(ref)
-	if err == nil && rec != nil && st.BaseRevision < rec.GetRevision() { // the push replaces an image that may not have come here
+	if err == nil && rec != nil && st.BaseRevision < rec.GetRevision() {
 		err = p.Deliverer.NoteSkipped(p.Desired.Project(published))
 		p.Queue.Add(queue.KeyOf(ref))
 	}
@@ -89,7 +91,7 @@ func (p *Publisher) Publish(
 
 	// A worker reports the referrers that could not be published.
 	if !referrers.LeftOut.Empty() {
-		p.Queue.Add(queue.KeyOf(ref)) // so that they are reported
+		p.Queue.Add(queue.KeyOf(ref))
 	}
 
 	published = p.Desired.Project(published)
@@ -122,19 +124,20 @@ func (p *Publisher) MakeUrgent(ctx context.Context, rec *catalogv1.Record, actor
 	ref := catalog.RefOf(rec)
 	_, current := p.Desired.Record(ref)
 	if current.GetRevision() < rec.GetRevision() {
-		return nil, causes.ErrChanged // this member has not applied it yet
+		return nil, causes.ErrChanged // This member's catalog does not have rec yet.
 	}
 	if catalog.TagDigest(current) != catalog.TagDigest(rec) || catalog.Expired(current) {
 		return rec, nil
 	}
-	urgent, _, err := p.proposeRecord(ctx, "publishing", ref, &catalogv1.Change{Kind: &catalogv1.Change_Publish{
-		Publish: &catalogv1.Publish{
-			Expect:     current.GetRevision(),
-			Repository: ref.Repository,
-			Tag:        ref.Tag,
-			Target:     current.GetTarget(),
-			Urgent:     true,
-		}}}, actor)
+
+	change := &catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: &catalogv1.Publish{
+		Expect:     current.GetRevision(),
+		Repository: ref.Repository,
+		Tag:        ref.Tag,
+		Target:     current.GetTarget(),
+		Urgent:     true,
+	}}}
+	urgent, _, err := p.proposeRecord(ctx, "publishing", ref, change, actor)
 	return cmp.Or(urgent, current), err
 }
 
@@ -162,9 +165,13 @@ func (p *Publisher) Propose(
 func (p *Publisher) ProposePublish(ctx context.Context, push *catalogv1.Publish, actor string) (*catalogv1.Record, error) {
 	push.Traceparent = p.Tracer.Traceparent(ctx)
 	ref := catalog.Ref{Repository: push.GetRepository(), Tag: push.GetTag()}
-	if fault := p.Policies().StopsPush(ref.Repository); fault != "" && catalog.SignedDigest(ref.Tag) == "" {
-		// New referrers of an image that all groups have move no tag.
-		if held, _ := p.Desired.Catalog().Get(ref); catalog.TagDigest(held) != push.GetTarget().GetDigest() {
+
+	// A faulty policy may have been meant to stage the repository, so it stops new images. It does not stop signature
+	// tags. Neither does it stop new referrers of an image that all groups have, since they move no tag.
+	fault := p.Policies().StopsPush(ref.Repository)
+	if fault != "" && catalog.SignedDigest(ref.Tag) == "" {
+		current, _ := p.Desired.Catalog().Get(ref)
+		if catalog.TagDigest(current) != push.GetTarget().GetDigest() {
 			return nil, &causes.PolicyError{Ref: ref, Fault: fault}
 		}
 	}
@@ -199,11 +206,13 @@ func (p *Publisher) proposeRecord(
 	if err == nil {
 		err = results[0].Err
 	}
+
+	// The span is ended, and thus recorded, only after a success or a real failure. A change that came too late, or that
+	// will be proposed again, leaves no span.
 	switch {
 	case err == nil:
 		span.End()
 		return results[0].Record, true, nil
-	// A change that came too late, or that is proposed again later, has no span.
 	case errors.Is(err, catalog.ErrConflict), errors.Is(err, catalog.ErrStale):
 		return nil, false, causes.ErrChanged
 	case errors.Is(err, catalog.ErrUnchanged):

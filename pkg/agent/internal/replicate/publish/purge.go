@@ -41,8 +41,9 @@ func (p *Publisher) Purge(ctx context.Context, rec *catalogv1.Record, actor stri
 func (p *Publisher) pushedAt(ref catalog.Ref, digest string) (time.Time, error) {
 	at := p.Refs.LastPush(ref).TimeOf(digest)
 	snap := p.Desired.Catalog()
-	if pin, _ := snap.Get(catalog.PinRef(ref.Repository, digest)); !catalog.Purges(pin, digest) ||
-		!at.Before(pin.GetPublishedAt().AsTime()) {
+	pin, _ := snap.Get(catalog.PinRef(ref.Repository, digest))
+	isBeforePurge := catalog.Purges(pin, digest) && at.Before(pin.GetPublishedAt().AsTime())
+	if !isBeforePurge {
 		return at, nil
 	}
 
@@ -59,21 +60,25 @@ func (p *Publisher) pushedAt(ref catalog.Ref, digest string) (time.Time, error) 
 func (p *Publisher) PlaceholderPin(ctx context.Context, pin catalog.Ref) (*catalogv1.Record, error) {
 	digest := catalog.PinnedDigest(pin.Tag)
 	known, err := p.Store.MayHold(pin.Repository, digest)
+	isImage := func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest }
 	for rec := range p.Desired.Catalog().Repository(pin.Repository) {
-		known = known || slices.Contains(rec.GetHistory(), digest) || slices.ContainsFunc(catalog.Images(rec),
-			func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest })
+		known = known || slices.Contains(rec.GetHistory(), digest) || slices.ContainsFunc(catalog.Images(rec), isImage)
 	}
 	if !known && p.Registry != nil {
 		_, err = p.Registry.Resolve(ctx, pin.Repository, digest)
 		known = err == nil
 	}
-	switch {
-	case known:
-	case err != nil && !errors.Is(err, registry.ErrNotFound):
-		return nil, err
-	default:
+
+	if !known {
+		if err != nil && !errors.Is(err, registry.ErrNotFound) {
+			return nil, err
+		}
 		return nil, status.Errorf(codes.NotFound, "%s is not known to have had the image %s; check the digest",
 			pin.Repository, digest)
 	}
-	return &catalogv1.Record{Repository: pin.Repository, Tag: pin.Tag, Target: &catalogv1.Descriptor{Digest: digest}}, nil
+	return &catalogv1.Record{
+		Repository: pin.Repository,
+		Tag:        pin.Tag,
+		Target:     &catalogv1.Descriptor{Digest: digest},
+	}, nil
 }

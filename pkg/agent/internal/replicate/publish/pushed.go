@@ -32,12 +32,12 @@ func (p *Publisher) ManifestPushed(ctx context.Context, repo, digest string) err
 
 	p.Announced.NoteServed(queue.Key{Repository: repo, Digest: digest}, digest, askedAt)
 	if err != nil {
-		return nil
+		return nil // The manifest has an unsupported type.
 	}
 
 	parsed, err := registry.ParseManifest(manifest)
 	if err != nil || parsed.Subject == nil {
-		return nil // it refers to nothing
+		return nil // The manifest is not a referrer.
 	}
 
 	p.pushedReferrers.add(repo, parsed.Subject.GetDigest(), &catalogv1.Descriptor{
@@ -71,7 +71,8 @@ func (r *pushedReferrers) add(repo, subject string, referrer *catalogv1.Descript
 	defer r.mu.Unlock()
 
 	key := repo + "@" + subject
-	if slices.ContainsFunc(r.bySubject[key], func(x *catalogv1.Descriptor) bool { return x.GetDigest() == referrer.GetDigest() }) {
+	isSame := func(d *catalogv1.Descriptor) bool { return d.GetDigest() == referrer.GetDigest() }
+	if slices.ContainsFunc(r.bySubject[key], isSame) {
 		return
 	}
 
@@ -111,7 +112,8 @@ func (p *Publisher) handleChangedSubject(ctx context.Context, repo, subject, ref
 // notification of such a referrer must not queue the ref. Harbor also reports the agent's own puts, so each
 // attempt for a waiting tag would otherwise cause the next attempt.
 func (p *Publisher) isDelivering(rec *catalogv1.Record, referrer string) bool {
-	if state := p.Refs.Pending(catalog.RefOf(rec)).GetState(); state != refs.Delivering && state != refs.Waiting {
+	state := p.Refs.Pending(catalog.RefOf(rec)).GetState()
+	if state != refs.Delivering && state != refs.Waiting {
 		return false
 	}
 

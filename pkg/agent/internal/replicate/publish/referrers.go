@@ -90,7 +90,7 @@ func (p *Publisher) FindReferrers(
 			}
 			manifests = append(manifests, more...)
 			listedNew = listedNew[batchSize:]
-			limit -= (len(result.Found) - foundBefore)
+			limit -= len(result.Found) - foundBefore
 		}
 		result.LeftOut.Surplus += len(listedNew)
 	}
@@ -213,7 +213,8 @@ func (p *Publisher) isSingleReferrerError(ctx context.Context, ref catalog.Ref, 
 		return true
 	case !errors.As(err, new(*registry.Error)):
 		return source.InvalidContent(err)
-	case ref.Tag == "": // a command asks, and has no earlier attempts to go by
+	case ref.Tag == "":
+		// The caller is a command, so there are no earlier attempts to count.
 		return errors.Is(err, registry.ErrPullRule)
 	case p.Queue.Failures(queue.KeyOf(ref)) < failuresBeforeLeftOut:
 		return false
@@ -280,7 +281,8 @@ func (p *Publisher) PublishReferrers(
 	for _, d := range added {
 		known[d.GetDigest()] = true
 	}
-	atSources, err := p.referrersAtSources(ctx, ref, rec, closure.Manifests, p.ReferrersLeft(ref, digest)-len(added))
+	limit := p.ReferrersLeft(ref, digest) - len(added)
+	atSources, err := p.referrersAtSources(ctx, ref, rec, closure.Manifests, limit)
 	if err != nil {
 		return false, nil, err
 	}

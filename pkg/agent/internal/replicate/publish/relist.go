@@ -29,8 +29,11 @@ func (p *Publisher) SyncReferrers(ctx context.Context, ref catalog.Ref, rec *cat
 	} else if len(rec.GetReferrers()) > 0 {
 		unlisted, err = p.UnlistedReferrers(ctx, ref, rec)
 	}
-	var out *causes.LeftOutError // the other referrers are listed all the same
-	if changed || err != nil && !errors.As(err, &out) || len(unlisted) == 0 {
+
+	// If some new referrers were left out, the unlisted referrers of the record are still listed again.
+	var leftOut *causes.LeftOutError
+	hasFailed := err != nil && !errors.As(err, &leftOut)
+	if changed || hasFailed || len(unlisted) == 0 {
 		return changed, err
 	}
 
@@ -69,7 +72,8 @@ func (p *Publisher) UnlistedReferrers(
 	}
 
 	manifests := closure.Manifests
-	for _, digest := range closure.LeftOut { // this site still has their signatures
+	// The site does not subscribe to the platforms that were left out, but still has their signatures.
+	for _, digest := range closure.LeftOut {
 		manifests = append(manifests, registry.Manifest{Digest: digest})
 	}
 

@@ -19,7 +19,9 @@ import (
 // PublishPush publishes a push that a worker has found. observed is the digest that the registry served for
 // the ref when it was asked after seenAt. Until the publish succeeds, the site reports the push as
 // unpublished.
-func (p *Publisher) PublishPush(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, observed string, seenAt time.Time) error {
+func (p *Publisher) PublishPush(
+	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, observed string, seenAt time.Time,
+) error {
 	pushed := p.Refs.LastPush(ref).TimeOf(observed)
 	p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision(), Digest: observed, At: pushed})
 
@@ -51,7 +53,8 @@ func (p *Publisher) leaveUnderRollout(ref catalog.Ref, rec *catalogv1.Record, ob
 	if observed == "" {
 		what = sentence.New("deleted-here", "deleted here")
 	}
-	why := sentence.New("wait-rollout-end", "%s; it is published when the rollout has ended: %s", what, sentence.Quote(err.Error()))
+	why := sentence.New("wait-rollout-end", "%s; it is published when the rollout has ended: %s",
+		what, sentence.Quote(err.Error()))
 	p.Events.Warning("UnderRollout", ref.String(), why.GetText())
 
 	rolloutWait := &refs.Wait{
@@ -61,7 +64,8 @@ func (p *Publisher) leaveUnderRollout(ref catalog.Ref, rec *catalogv1.Record, ob
 		Reason:   why,
 		Cause:    causes.UnderRollout(what),
 	}
-	if p.Desired.Catalog().ActiveRollout(ref) == nil { // it has just ended, or this site does not know it yet
+	if p.Desired.Catalog().ActiveRollout(ref) == nil {
+		// The rollout has just ended, or is not in this site's catalog yet. Its end may not wake the ref, so retry soon.
 		rolloutWait.After = time.Second
 	}
 
@@ -81,14 +85,19 @@ func (p *Publisher) NoteUnread(ref catalog.Ref, rec *catalogv1.Record, st refs.S
 	if !p.Config.Headquarters() || !p.Desired.Publishes(ref) {
 		return
 	}
+
 	lastPush := p.Refs.LastPush(ref)
-	noNews := lastPush.Digest == "" || !lastPush.At.After(st.At) || lastPush.Digest == st.Base ||
-		lastPush.Digest == catalog.TagDigest(rec) || slices.Contains(rec.GetHistory(), lastPush.Digest)
+	isAfterState := lastPush.Digest != "" && lastPush.At.After(st.At)
+	isInRecord := lastPush.Digest == catalog.TagDigest(rec) || slices.Contains(rec.GetHistory(), lastPush.Digest)
+	isNewPush := isAfterState && lastPush.Digest != st.Base && !isInRecord
+
 	reported := p.Refs.Unpublished(ref)
+	replacesReport := reported.GetReferrers() || reported.GetUnread() || lastPush.At.After(reported.GetSince().AsTime())
 	switch {
-	case !noNews && (reported.GetReferrers() || reported.GetUnread() || lastPush.At.After(reported.GetSince().AsTime())):
+	case isNewPush && replacesReport:
 		p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision(), Digest: lastPush.Digest, At: lastPush.At})
-	case reported != nil && !reported.GetReferrers(): // keep what is reported
+	case reported != nil && !reported.GetReferrers():
+		// A change of the tag is already reported, and that report stays.
 	case rec != nil && !p.isRegistryDown(err):
 		p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision(), Unread: true})
 	}

@@ -22,17 +22,29 @@ const (
 // uses that to report a wrongly configured webhook, and to find out whether notifications arrive at all. It is
 // safe for concurrent use.
 type Webhooks struct {
-	mu           sync.Mutex
-	acceptedAt   time.Time // the last one
-	refusedAt    time.Time // the last one
-	refusedSince time.Time // the first one of those that are reported
-	refusedCount int       // of those
-	refusalKind  string    // of the last one, as fanout_webhooks_refused_total counts it
-	refusalText  string    // of the last one, in words
-	warnedAt     map[string]time.Time
-	Stored       time.Time // the last acceptance that the store knows of
-	missedAt     time.Time // when the last push was published of which no notification had come
+	// mu guards all fields.
+	mu sync.Mutex
+
+	// acceptedAt is when the last webhook was accepted.
+	acceptedAt time.Time
+	// Stored is the value of acceptedAt that was last written to the store.
+	Stored time.Time
+	// nextAccepted is closed when the next webhook is accepted. It is nil while nobody waits for that.
 	nextAccepted chan struct{}
+	// missedAt is when the agent last published a push for which no webhook had arrived.
+	missedAt time.Time
+
+	// refusedAt is when the last webhook was refused.
+	refusedAt time.Time
+	// refusedSince and refusedCount are the start and the length of the series of refusals that is reported.
+	refusedSince time.Time
+	refusedCount int
+	// refusalKind is the kind of the last refusal, as the metric fanout_webhooks_refused_total labels it.
+	refusalKind string
+	// refusalText explains the last refusal to a person.
+	refusalText string
+	// warnedAt has the time of the last warning in the log for each kind of refusal.
+	warnedAt map[string]time.Time
 }
 
 const (
@@ -47,10 +59,12 @@ const (
 
 // WebhookAccepted notes that a webhook was accepted, and stores the time now and then.
 func (p *Publisher) WebhookAccepted() {
-	if now := time.Now(); p.Webhooks.Accept(now) {
-		if err := p.Store.WriteValue(acceptedKey, now); err != nil {
-			p.Logger.Warn("storing the time of the last webhook failed", "error", err)
-		}
+	now := time.Now()
+	if !p.Webhooks.Accept(now) {
+		return
+	}
+	if err := p.Store.WriteValue(acceptedKey, now); err != nil {
+		p.Logger.Warn("storing the time of the last webhook failed", "error", err)
 	}
 }
 
@@ -67,7 +81,10 @@ func (p *Publisher) noteMissedPush() {
 // It returns when that registry was last compared with the catalog. Later pushes are not known yet. For all
 // other registries it returns the zero time.
 func (p *Publisher) PolledAt() time.Time {
-	if p.Registry == nil || !p.Config.Headquarters() || p.Config.Registry.Type == "embedded" || p.Webhooks.areArriving() {
+	if p.Registry == nil || !p.Config.Headquarters() {
+		return time.Time{}
+	}
+	if p.Config.Registry.Type == "embedded" || p.Webhooks.areArriving() {
 		return time.Time{}
 	}
 	return p.Checks.State().Compared
@@ -108,7 +125,7 @@ func (w *Webhooks) AwaitAccepted(ctx context.Context, since time.Time) bool {
 			return true
 		}
 		if w.nextAccepted == nil {
-			w.nextAccepted = make(chan struct{}) // closed when the next one is accepted
+			w.nextAccepted = make(chan struct{})
 		}
 		next := w.nextAccepted
 		w.mu.Unlock()
@@ -164,7 +181,10 @@ func (w *Webhooks) noteRefused(kind, why string) bool {
 // isRefusingLocked reports whether the last refusal is still reported: no webhook was accepted after it, or it
 // is recent. The caller must hold mu.
 func (w *Webhooks) isRefusingLocked(now time.Time) bool {
-	return !w.refusedAt.IsZero() && (w.refusedAt.After(w.acceptedAt) || now.Sub(w.refusedAt) < WebhookRecent)
+	if w.refusedAt.IsZero() {
+		return false
+	}
+	return w.refusedAt.After(w.acceptedAt) || now.Sub(w.refusedAt) < WebhookRecent
 }
 
 // Refusal describes the current series of refused webhooks.
