@@ -41,6 +41,6 @@ func (o *observer) waitsForBudget(r *catalogv1.Rollout, group string) *sentence.
 // lacksContent reports whether a site has yet to fetch something for a rollout, or has not begun to find that out.
 func (o *observer) lacksContent(r *catalogv1.Rollout, h *treev1.SiteHealth) bool {
 	return slices.ContainsFunc(r.GetItems(), func(it *catalogv1.RolloutItem) bool {
-		return o.verdict(h, catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}).Fetches()
+		return o.verdict(h, catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}).HasToFetch()
 	})
 }

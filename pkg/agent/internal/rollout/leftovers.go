@@ -32,7 +32,7 @@ func (o *observer) outOfReach(
 		return "", nil
 	}
 	unreported := v.Leftover == status.LeftoverUnreported || watched && v.State.Is(states.Waiting, states.Unknown, states.Failed)
-	missesRollback := o.servesOnDemand(h, ref.Repository) && status.Followed(h) < rec.GetRevision()
+	missesRollback := o.servesOnDemand(h, ref.Repository) && status.FollowedRevision(h) < rec.GetRevision()
 	mayStillKeep := v.Cause == status.NotKept && o.mayStillKeep(h, ref, release, v)
 	unreported = unreported || missesRollback || mayStillKeep
 	mayServe := v.Digest == release || v.Leftover == status.LeftoverUnlisted || v.Pending.GetDigestUnknown()
@@ -64,7 +64,7 @@ func (o *observer) mayStillKeep(h *treev1.SiteHealth, ref catalog.Ref, release s
 	}
 	p := o.fabric.Reports.Pending(h.GetSite(), ref)
 	isPending := p != nil && (p.GetDigest() == release || p.GetDigest() == "")
-	return isPending || !v.Received || searched < status.Followed(h)
+	return isPending || !v.Received || searched < status.FollowedRevision(h)
 }
 
 // addWatchers adds the sites of a group that take no part in a rollout, but serve its release after a rollback.

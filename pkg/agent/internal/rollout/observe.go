@@ -74,7 +74,7 @@ func NewObserver(
 	}
 	other := map[*treev1.GroupHealth]bool{}
 	o.fabric = status.Fabric{
-		Own:          own,
+		OwnGroup:     own,
 		Now:          now,
 		Desired:      desired.At(snap, own),
 		Reports:      reports{o.groups, v.Pending},
@@ -277,7 +277,7 @@ func (o *observer) items(
 		}
 		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
 		if o.watches(h, ref) {
-			shows = shows && o.verdict(h, ref).Shows()
+			shows = shows && o.verdict(h, ref).IsTagCorrect()
 			continue
 		}
 		state, reason := o.confirmed(r, g, h, ref)
@@ -441,10 +441,10 @@ func (o *observer) site(
 	switch {
 	case accepted && causes.IsShadow(p.GetTrouble()) && !Watches(o.takeovers, h, ref.Repository):
 		return catalog.ObservedPending, sentence.New("takeover-unknown", "does not know yet that fanout took over %s", ref.Repository)
-	case v.Shows() && g.GetAttempts() > 0 && causes.IsPullRule(p.GetTrouble()):
+	case v.IsTagCorrect() && g.GetAttempts() > 0 && causes.IsPullRule(p.GetTrouble()):
 		// The site can't tell a rollback from a wave that will replace the refused image, so it reports the ref as held.
 		return catalog.ObservedPending, sentence.Colon(ref, causes.ReasonField(p))
-	case v.State == states.Unsubscribed, v.Shows(), accepted:
+	case v.State == states.Unsubscribed, v.IsTagCorrect(), accepted:
 		return catalog.ObservedDelivered, nil
 	case v.Cause == status.Cloned:
 		return catalog.ObservedPending, causes.ReasonField(h)

@@ -79,7 +79,7 @@ func (o *observer) watched(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *cat
 			}
 			v := o.verdict(h, ref)
 			switch state, reason := o.site(r, g, h, ref, v); {
-			case v.Shows() && (o.receipt == nil || g.GetGroup() == o.own): // a site signs only what it did itself
+			case v.IsTagCorrect() && (o.receipt == nil || g.GetGroup() == o.own): // a site signs only what it did itself
 				continue
 			case state == catalog.ObservedPending && v.Pending.GetAttempts() == 0 && states.OfSite(h) != states.Unreachable:
 				// It will compare the tag.

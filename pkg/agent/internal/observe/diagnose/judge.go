@@ -84,7 +84,7 @@ func (w *Why) decide(view tree.HealthView, last *adminv1.WhyHop, raw *catalogv1.
 	unreported := &treev1.SiteHealth{Site: last.GetSite(), Group: last.GetGroup()}
 	report := fabric.ReportOf(cmp.Or(overview.FindSite(view, last.GetSite()), unreported), ref)
 	report.Hop = last
-	v := fabric.With(report, ref, raw)
+	v := fabric.AtWithReport(report, ref, raw)
 	if v.Cause != status.Relayed {
 		before := states.Of(last)
 		explained := last.GetTrouble()

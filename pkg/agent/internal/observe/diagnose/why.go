@@ -121,7 +121,7 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 			}
 		}
 		w.addRegistryProblem(h, ref)
-	case v.Confirmable():
+	case v.IsConfirmable():
 		w.compareRegistry(ctx, h, ref, raw, v)
 	}
 	return h
@@ -143,7 +143,7 @@ func (w *Why) setOwn(h *adminv1.WhyHop, ref catalog.Ref, raw *catalogv1.Record, 
 	site.Group = w.Config.Group
 	site.State = string(states.Synced)
 	report := status.Report{Site: site, Pending: w.Refs.NextWork(ref), Answer: answer, TagOnly: true}
-	v := w.Overview.Fabric(w.Node.Health(ref)).With(report, ref, raw)
+	v := w.Overview.Fabric(w.Node.Health(ref)).AtWithReport(report, ref, raw)
 	copyVerdict(h, v)
 	switch {
 	case v.Pending != nil, v.Cause == status.Answered:

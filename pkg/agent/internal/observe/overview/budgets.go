@@ -49,5 +49,5 @@ func (o *Overview) Overdue(h *treev1.SiteHealth) time.Duration {
 	}
 	route := budgets.NewLimits(o.Node.Catalog(), o.Config.Group, nil).To(h.GetGroup(), false,
 		func(string) bool { return true })
-	return max(lag-route.Schedules().Stopped(now.Add(-lag), now), o.recordLag(h.GetGroup(), status.Followed(h)))
+	return max(lag-route.Schedules().Stopped(now.Add(-lag), now), o.recordLag(h.GetGroup(), status.FollowedRevision(h)))
 }

@@ -64,7 +64,7 @@ func (o *Overview) askSites(
 		}
 		for _, rec := range records {
 			ref := catalog.RefOf(rec)
-			if v := o.Fabric(view).At(status.ReportFor(view, h), ref, rec); rec != nil && v.Confirmable() {
+			if v := o.Fabric(view).At(status.ReportFor(view, h), ref, rec); rec != nil && v.IsConfirmable() {
 				questions = append(questions, question{h.GetGroup(), h.GetSite(), ref, rec.GetRevision(), v.Digest})
 			}
 		}

@@ -44,7 +44,7 @@ func (o *Overview) WhyMissing(names *naming.Names, name, reference string) strin
 	report.Site = o.Config.Site
 	report.Group = o.Config.Group
 	report.State = string(states.Synced)
-	v := o.Fabric(tree.HealthView{AsOf: o.Env.Now()}).With(status.Report{Site: report, Pending: o.Refs.NextWork(ref)}, ref, record)
+	v := o.Fabric(tree.HealthView{AsOf: o.Env.Now()}).AtWithReport(status.Report{Site: report, Pending: o.Refs.NextWork(ref)}, ref, record)
 	switch {
 	case v.Cause == status.NotSelected, record == nil && !o.Desired.SelectedAt(o.Config.Group, ref):
 		return site + " is not subscribed to this tag"

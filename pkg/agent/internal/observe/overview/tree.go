@@ -285,7 +285,7 @@ func refusedBy(m *adminv1.TreeMember) bool {
 
 // Lag returns for how long a site has lacked the oldest record or ref that it should have.
 func (o *Overview) Lag(h *treev1.SiteHealth) time.Duration {
-	longest := o.recordLag(h.GetGroup(), status.Followed(h))
+	longest := o.recordLag(h.GetGroup(), status.FollowedRevision(h))
 	if h.GetPendingTotal() == 0 {
 		return longest
 	}

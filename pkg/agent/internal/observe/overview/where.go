@@ -161,7 +161,7 @@ func (o *Overview) SiteRef(
 func (o *Overview) siteRef(
 	view tree.HealthView, report status.Report, ref catalog.Ref, raw *catalogv1.Record, again func() causes.Advice,
 ) *adminv1.SiteRef {
-	h, v := report.Site, o.Fabric(view).With(report, ref, raw)
+	h, v := report.Site, o.Fabric(view).AtWithReport(report, ref, raw)
 	s := v.SiteRef()
 	s.Offline = status.Offline(h, view.Sites, o.Env.Now())
 	s.Outage = status.Outage(h, view.Sites).GetText()

@@ -28,7 +28,7 @@ func (pl *Planner) missingBytes(
 	if !slices.ContainsFunc(catalog.Content(rec), isItem) {
 		return c.bytes
 	}
-	return pl.Overview.Fabric(view).At(h, c.ref, rec).Missing(c.bytes)
+	return pl.Overview.Fabric(view).At(h, c.ref, rec).MissingBytes(c.bytes)
 }
 
 // estimate sets how long each site needs for what it lacks: -1 if that is not known. It warns of a site whose content a

@@ -52,7 +52,7 @@ func (r *Registries) reportedState(ref catalog.Ref, site string) *adminv1.WhereR
 			continue
 		}
 		report := fabric.ReportOf(status.ReportFor(view, health), ref)
-		state := fabric.With(report, ref, record).SiteRef()
+		state := fabric.AtWithReport(report, ref, record).SiteRef()
 		state.Site = site // the report may be that of a stand-in
 		where.Sites = append(where.Sites, state)
 	}

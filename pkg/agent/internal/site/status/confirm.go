@@ -15,23 +15,23 @@ import (
 	"github.com/fanout-io/fanout/pkg/trust"
 )
 
-// Confirmable reports whether a site should show a ref by its report, or may still show it. Its registry may have
+// IsConfirmable reports whether a site should show a ref by its report, or may still show it. Its registry may have
 // changed since, so it is worth asking.
-func (v Verdict) Confirmable() bool {
+func (v Verdict) IsConfirmable() bool {
 	return v.State.Is(states.Delivered, states.Held, states.Expired)
 }
 
 // ServedDigest returns the digest that a site shows, as far as it knows.
-func ServedDigest(r trust.Receipt) string {
-	if r.Asked {
-		return r.Shown
+func ServedDigest(answer trust.Receipt) string {
+	if answer.Asked {
+		return answer.Shown
 	}
-	return r.Digest
+	return answer.Digest
 }
 
 // withHop takes the verdict of another agent, except where the reader knows better. That agent may have an older record,
 // another history, or a record that a group on the route has changed.
-func (v Verdict) withHop(hop *adminv1.WhyHop, g Group) Verdict {
+func (v Verdict) withHop(hop *adminv1.WhyHop, group Group) Verdict {
 	state := states.Of(hop)
 	switch {
 	case state == states.NoRegistry:
@@ -44,49 +44,49 @@ func (v Verdict) withHop(hop *adminv1.WhyHop, g Group) Verdict {
 	v.Cause = Relayed
 	v.Digest = hop.GetDigest()
 	v.Pending = nil
-	showsOther := hop.GetLive() && hop.GetReason() == "" && v.Digest != "" && v.Digest != v.Want
+	servesOther := hop.GetLive() && hop.GetReason() == "" && v.Digest != "" && v.Digest != v.Want
 	switch {
 	case state != states.Delivered:
 	case hop.GetRevision() < v.record.GetRevision():
 		v.State = states.Waiting
 		v.Cause = NotReceived
-	case g.OtherHistory:
+	case group.OtherHistory:
 		v.State = states.Unknown
 		v.Cause = OtherHistory
-	case showsOther && g.Newest:
+	case servesOther && group.Newest:
 		v.Digest = v.Want
-		return v.withAnswer(trust.Receipt{Revision: hop.GetRevision(), Digest: hop.GetDigest()}, g.Reader)
+		return v.withAnswer(trust.Receipt{Revision: hop.GetRevision(), Digest: hop.GetDigest()}, group.Reader)
 	}
 	return v
 }
 
 // withAnswer compares the digest that a site is expected to show with its own answer.
-func (v Verdict) withAnswer(r trust.Receipt, reader string) Verdict {
+func (v Verdict) withAnswer(answer trust.Receipt, reader string) Verdict {
 	expected := v.Digest
-	served := ServedDigest(r)
-	isRefused := r.Refusal != "" && served == "" && r.Digest == expected
-	hasNews := r.Revision > v.record.GetRevision() && grouppath.Parent(reader) != ""
-	knowsNothing := !r.Asked && r.Revision == 0
-	is := func(state states.Ref, reason *sentence.Sentence, problem *treev1.Trouble) Verdict {
+	served := ServedDigest(answer)
+	isRefused := answer.Refusal != "" && served == "" && answer.Digest == expected
+	hasNewerRecord := answer.Revision > v.record.GetRevision() && grouppath.Parent(reader) != ""
+	isEmpty := !answer.Asked && answer.Revision == 0
+	answered := func(state states.Ref, reason *sentence.Sentence, problem *treev1.Trouble) Verdict {
 		v.State = state
 		v.Cause = Answered
 		v.reason = reason
 		v.problem = problem
 		return v
 	}
-	v.answer = &r
+	v.answer = &answer
 	switch {
 	case v.State == states.Expired:
 		v.Digest = served
 		if served != "" && served == v.Want {
-			return is(states.Delivered, causes.Summary(v.expired()), nil)
+			return answered(states.Delivered, causes.Summary(v.expiredProblem()), nil)
 		}
 		return v
 	case isRefused:
-		return is(states.Failed, nil, causes.Refusal(r.Refusal, r.Fix))
+		return answered(states.Failed, nil, causes.Refusal(answer.Refusal, answer.Fix))
 	case served == expected:
 		return v
-	case hasNews, knowsNothing:
+	case hasNewerRecord, isEmpty:
 		v.answer = nil
 		return v
 	}
@@ -98,38 +98,38 @@ func (v Verdict) withAnswer(r trust.Receipt, reader string) Verdict {
 	switch {
 	case catalog.Purges(v.record, served):
 		v.Purge = states.PurgeWaits
-		return is(states.Waiting, DescribeChange(served), nil)
+		return answered(states.Waiting, DescribeChange(served), nil)
 	case expected == "" && isUsersPush: // the deletion was carried out
-		return is(v.State, sentence.New("set-after-deletion", "the tag was set there after its deletion"), nil)
+		return answered(v.State, sentence.New("set-after-deletion", "the tag was set there after its deletion"), nil)
 	case catalog.Optional(rec):
-		t := causes.Expired(catalog.RefOf(rec), true)
+		expired := causes.Expired(catalog.RefOf(rec), true)
 		if catalog.Tombstone(v.record) {
-			t.Mend = ""
-			t.MendSentence = nil // there is nothing to undo
+			expired.Mend = ""
+			expired.MendSentence = nil // there is nothing to undo
 		}
-		return is(states.Expired, nil, t)
-	case r.Accepted:
-		return is(states.Accepted, nil, causes.DifferenceAccepted())
-	case r.Digest == expected:
-		return is(states.Waiting, DescribeChange(served), nil)
-	case r.Revision < v.record.GetRevision():
-		return is(states.Waiting, nil, otherImage(v.site, served, reader))
+		return answered(states.Expired, nil, expired)
+	case answer.Accepted:
+		return answered(states.Accepted, nil, causes.DifferenceAccepted())
+	case answer.Digest == expected:
+		return answered(states.Waiting, DescribeChange(served), nil)
+	case answer.Revision < v.record.GetRevision():
+		return answered(states.Waiting, nil, otherImageProblem(v.site, served, reader))
 	}
-	return is(states.Drifted, nil, otherImage(v.site, served, reader))
+	return answered(states.Drifted, nil, otherImageProblem(v.site, served, reader))
 }
 
-// otherImage is the problem of a site that took another image for the one that headquarters published, or none.
-func otherImage(s *treev1.SiteHealth, served, reader string) *treev1.Trouble {
-	what := sentence.New("other-image", "the site itself says that it shows another image than headquarters published")
+// otherImageProblem is the problem of a site that took another image for the one that headquarters published, or none.
+func otherImageProblem(site *treev1.SiteHealth, served, reader string) *treev1.Trouble {
+	summary := sentence.New("other-image", "the site itself says that it shows another image than headquarters published")
 	if served == "" {
-		what = sentence.New("no-image", "the site itself says that it does not show the image that headquarters published")
+		summary = sentence.New("no-image", "the site itself says that it does not show the image that headquarters published")
 	}
-	fix := sentence.New("fix-run-doctor", "run fanoutctl doctor at %s", s.GetSite())
-	if s.GetGroup() != reader {
+	fix := sentence.New("fix-run-doctor", "run fanoutctl doctor at %s", site.GetSite())
+	if site.GetGroup() != reader {
 		fix = sentence.New("fix-other-image", "check the agents of %s: they, or a group above them, pass on other records "+
-			"than headquarters published; signed records prevent that", grouppath.Parent(s.GetGroup()))
+			"than headquarters published; signed records prevent that", grouppath.Parent(site.GetGroup()))
 	}
-	return causes.New(cause.OtherImage, what, fix)
+	return causes.New(cause.OtherImage, summary, fix)
 }
 
 // DescribeChange describes what a registry shows that its agent has not processed yet.

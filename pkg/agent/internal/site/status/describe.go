@@ -19,81 +19,81 @@ import (
 
 // SiteRef returns a verdict as commands show it, with its reason.
 func (v Verdict) SiteRef() *adminv1.SiteRef {
-	h := v.site
+	site := v.site
 	published := v.record.GetPublishedAt()
-	s := &adminv1.SiteRef{Site: h.GetSite(), Group: h.GetGroup(), Want: v.Want}
+	out := &adminv1.SiteRef{Site: site.GetSite(), Group: site.GetGroup(), Want: v.Want}
 	if v.Pending != nil && v.State != states.Delivered {
-		FillReported(s, v.Pending)
+		FillReported(out, v.Pending)
 	}
-	s.State = string(v.State)
-	s.Digest = v.Digest
-	s.Purge = v.Purge
-	if r := v.answer; r != nil {
-		s.Confirmed = r.Asked
-		if ServedDigest(*r) == r.Digest && r.Digest == v.Want {
-			s.BytesReceived = r.BytesReceived
-			s.BytesSaved = r.BytesSaved
+	out.State = string(v.State)
+	out.Digest = v.Digest
+	out.Purge = v.Purge
+	if answer := v.answer; answer != nil {
+		out.Confirmed = answer.Asked
+		if ServedDigest(*answer) == answer.Digest && answer.Digest == v.Want {
+			out.BytesReceived = answer.BytesReceived
+			out.BytesSaved = answer.BytesSaved
 		}
 	}
 	switch v.Cause {
 	case None:
-		SetReason(s, v.heldReason())
+		SetReason(out, v.heldReason())
 	case NotSelected:
-		SetReason(s, causes.NotSelected(h.GetGroup(), v.record.GetTag()))
+		SetReason(out, causes.NotSelected(site.GetGroup(), v.record.GetTag()))
 	case Cloned:
-		SetProblem(s, causes.Cloned(h.GetReason()))
+		SetProblem(out, causes.Cloned(site.GetReason()))
 	case OtherHistory:
-		SetProblem(s, causes.OtherHistory(h.GetGroup()))
+		SetProblem(out, causes.OtherHistory(site.GetGroup()))
 	case Deleted:
-		SetProblem(s, v.expired())
+		SetProblem(out, v.expiredProblem())
 	case NewerRecords:
-		SetReason(s, sentence.New("newer-records",
+		SetReason(out, sentence.New("newer-records",
 			"the site has newer records than this group; run fanoutctl where at headquarters"))
 	case NoReport:
-		SetReason(s, cmp.Or(causes.ReasonField(h), sentence.New("site-not-reported", "the site has not reported yet")))
+		SetReason(out, cmp.Or(causes.ReasonField(site), sentence.New("site-not-reported", "the site has not reported yet")))
 	case Silent:
 		if v.Pending != nil {
-			SetReason(s, lastKnown(v.Pending))
-			s.NextAttempt = nil
+			SetReason(out, lastKnownReason(v.Pending))
+			out.NextAttempt = nil
 		} else {
-			SetReason(s, sentence.New("site-unreachable", "the site is unreachable"))
-			s.Since = later(h.GetLastContact(), published)
+			SetReason(out, sentence.New("site-unreachable", "the site is unreachable"))
+			out.Since = laterTime(site.GetLastContact(), published)
 		}
 	case NotReceived:
 		reason := sentence.New("site-lacks-record", "the site has not received the record yet")
-		if states.OfSite(h) == states.Degraded {
-			reason = sentence.Join(reason, causes.ReasonField(h))
+		if states.OfSite(site) == states.Degraded {
+			reason = sentence.Join(reason, causes.ReasonField(site))
 		}
-		SetReason(s, reason)
-		s.Since = published
+		SetReason(out, reason)
+		out.Since = published
 	case Backlog:
-		SetReason(s, sentence.New("backlog-unlisted", "%s refs are pending there, more than the site reports one by one, "+
-			"so this one may be delivered; fanoutctl why asks the site itself", h.GetPendingTotal()))
-		s.Since = published
+		SetReason(out, sentence.New("backlog-unlisted", "%s refs are pending there, more than the site reports one by one, "+
+			"so this one may be delivered; fanoutctl why asks the site itself", site.GetPendingTotal()))
+		out.Since = published
 	case LeftUnlisted:
-		SetReason(s, sentence.New("left-unlisted", "the site leaves more refs as they are than it reports one by one, "+
+		SetReason(out, sentence.New("left-unlisted", "the site leaves more refs as they are than it reports one by one, "+
 			"so it may show another image; fanoutctl why asks the site itself"))
 	case KeepUnsure:
-		SetReason(s, sentence.New("keep-unsure", "the site has not received the last changes of the repository, "+
+		SetReason(out, sentence.New("keep-unsure", "the site has not received the last changes of the repository, "+
 			"so subscribe.keep may still leave this tag out"))
 	case Purging, Answered:
-		SetProblem(s, v.problem)
+		SetProblem(out, v.problem)
 		if v.reason != nil {
-			SetReason(s, v.reason)
+			SetReason(out, v.reason)
 		}
-		return s
+		return out
 	case NotSubscribed, NotKept, Listed, Unread, Relayed:
 	}
 	if t := v.OnDemandReason(); t != nil {
-		SetReason(s, causes.Summary(t))
+		SetReason(out, causes.Summary(t))
 	}
 	if t := v.LeftoverProblem(); t != nil {
-		SetProblem(s, t)
+		SetProblem(out, t)
 	}
-	return s
+	return out
 }
 
-func (v Verdict) expired() *treev1.Trouble {
+func (v Verdict) expiredProblem() *treev1.Trouble {
 	return causes.Expired(catalog.RefOf(v.record), catalog.Expired(v.record))
 }
 
@@ -103,14 +103,14 @@ func SetReason(s *adminv1.SiteRef, reason *sentence.Sentence) {
 }
 
 // SetProblem sets the problem of a ref at a site, and makes its summary the reason. t may be nil.
-func SetProblem(s *adminv1.SiteRef, t *treev1.Trouble) {
-	s.Reason = t.GetSummary()
+func SetProblem(s *adminv1.SiteRef, problem *treev1.Trouble) {
+	s.Reason = problem.GetSummary()
 	s.ReasonSentence = nil
-	s.Trouble = t
+	s.Trouble = problem
 }
 
-// lastKnown returns the reason of a ref that was pending when its site fell silent.
-func lastKnown(p *treev1.PendingRef) *sentence.Sentence {
+// lastKnownReason returns the reason of a ref that was pending when its site fell silent.
+func lastKnownReason(p *treev1.PendingRef) *sentence.Sentence {
 	state := sentence.State(p.GetState())
 	if reason := causes.Reason(p); reason != nil {
 		return sentence.New("last-known-because", "the site does not answer; last known: %s, %s", state, reason)
@@ -119,45 +119,45 @@ func lastKnown(p *treev1.PendingRef) *sentence.Sentence {
 }
 
 // FillReported sets what a site has reported of a ref. Alone, it describes a push that has no record yet.
-func FillReported(s *adminv1.SiteRef, p *treev1.PendingRef) {
-	s.State = p.GetState()
-	s.Digest = p.GetDigest()
-	s.Since = p.GetSince()
-	s.BytesLeft = p.GetBytesLeft()
-	s.NextAttempt = p.GetNextAttempt()
-	s.Attempts = p.GetAttempts()
-	s.Trouble = CorrectReported(s.GetSite(), p.GetReason(), p.GetTrouble())
-	reason := causes.ReasonField(p)
-	if causes.IsShadow(p.GetTrouble()) && p.GetTrouble().GetSummary() == "" { // one of many, without its texts
-		reason = causes.Would(s.GetWant())
+func FillReported(out *adminv1.SiteRef, pending *treev1.PendingRef) {
+	out.State = pending.GetState()
+	out.Digest = pending.GetDigest()
+	out.Since = pending.GetSince()
+	out.BytesLeft = pending.GetBytesLeft()
+	out.NextAttempt = pending.GetNextAttempt()
+	out.Attempts = pending.GetAttempts()
+	out.Trouble = CorrectReported(out.GetSite(), pending.GetReason(), pending.GetTrouble())
+	reason := causes.ReasonField(pending)
+	if causes.IsShadow(pending.GetTrouble()) && pending.GetTrouble().GetSummary() == "" { // one of many, without its texts
+		reason = causes.Would(out.GetWant())
 	}
-	if p.GetDigestUnknown() {
+	if pending.GetDigestUnknown() {
 		reason = sentence.Join(reason, sentence.New("shows-another-image", "the tag shows another image"))
 	}
-	SetReason(s, reason)
-	if p.GetUnread() {
-		s.State = string(states.Unknown)
+	SetReason(out, reason)
+	if pending.GetUnread() {
+		out.State = string(states.Unknown)
 	}
 }
 
 // CorrectReported returns the problem that a site reported for a ref. A site with an older version calls content
 // invalid that it only does not support; that is corrected.
-func CorrectReported(site, reason string, t *treev1.Trouble) *treev1.Trouble {
-	switch t.GetCause() {
+func CorrectReported(site, reason string, problem *treev1.Trouble) *treev1.Trouble {
+	switch problem.GetCause() {
 	case "content-invalid", "content-nowhere", "sources-unreachable":
 	default:
-		return t
+		return problem
 	}
 	older := transfer.OlderVersionIn(reason)
 	if older == nil {
-		return t
+		return problem
 	}
 	older.Site = cmp.Or(older.Site, site)
 	return causes.New(cause.Older, sentence.Quote(older.Error()), causes.Upgrade(older.Site))
 }
 
-// later returns the later of two times: a site can't have waited for a record before it was published.
-func later(x, y *timestamppb.Timestamp) *timestamppb.Timestamp {
+// laterTime returns the later of two times: a site can't have waited for a record before it was published.
+func laterTime(x, y *timestamppb.Timestamp) *timestamppb.Timestamp {
 	if x == nil || x.AsTime().Before(y.AsTime()) {
 		return y
 	}

@@ -23,10 +23,10 @@ type Reports interface {
 // Fabric is what an agent knows of its group and of those below. It gathers the arguments of Of, so that all readers
 // judge by the same facts.
 type Fabric struct {
-	Own     string // the agent's group
-	Now     time.Time
-	Desired *desired.View
-	Reports Reports
+	OwnGroup string // the agent's group
+	Now      time.Time
+	Desired  *desired.View
+	Reports  Reports
 	// OtherHistory reports whether the catalog of a group is not in the history of the agent's.
 	OtherHistory func(*treev1.GroupHealth) bool
 	// Children returns the digests of the manifests below an index.
@@ -34,76 +34,76 @@ type Fabric struct {
 }
 
 // At returns the state of a ref at a site. Its record is nil if the catalog has none.
-func (f Fabric) At(h *treev1.SiteHealth, ref catalog.Ref, record *catalogv1.Record) Verdict {
-	return f.With(f.ReportOf(h, ref), ref, record)
+func (f Fabric) At(site *treev1.SiteHealth, ref catalog.Ref, record *catalogv1.Record) Verdict {
+	return f.AtWithReport(f.ReportOf(site, ref), ref, record)
 }
 
 // TagAt is At for a caller that asks only what the tag shows, and does not wait for a purge.
-func (f Fabric) TagAt(h *treev1.SiteHealth, ref catalog.Ref, record *catalogv1.Record) Verdict {
-	r := f.ReportOf(h, ref)
-	r.TagOnly = true
-	return f.With(r, ref, record)
+func (f Fabric) TagAt(site *treev1.SiteHealth, ref catalog.Ref, record *catalogv1.Record) Verdict {
+	report := f.ReportOf(site, ref)
+	report.TagOnly = true
+	return f.AtWithReport(report, ref, record)
 }
 
 // ReportOf returns what a site has reported of a ref.
-func (f Fabric) ReportOf(h *treev1.SiteHealth, ref catalog.Ref) Report {
-	return Report{Site: h, Pending: f.Reports.Pending(h.GetSite(), ref)}
+func (f Fabric) ReportOf(site *treev1.SiteHealth, ref catalog.Ref) Report {
+	return Report{Site: site, Pending: f.Reports.Pending(site.GetSite(), ref)}
 }
 
-// With is At for a given report, such as the one that this site would send now.
-func (f Fabric) With(r Report, ref catalog.Ref, record *catalogv1.Record) Verdict {
+// AtWithReport is At for a given report, such as the one that this site would send now.
+func (f Fabric) AtWithReport(report Report, ref catalog.Ref, record *catalogv1.Record) Verdict {
 	if record == nil {
 		record = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag}
 	}
-	for _, signature := range f.Desired.Catalog().SignaturesOf(record, awaitedImage(record, r), f.Children) {
-		r.Signatures = append(r.Signatures, f.judge(f.ReportOf(r.Site, catalog.RefOf(signature)), signature))
+	for _, signature := range f.Desired.Catalog().SignaturesOf(record, awaitedImage(record, report), f.Children) {
+		report.Signatures = append(report.Signatures, f.verdictOf(f.ReportOf(report.Site, catalog.RefOf(signature)), signature))
 	}
-	return f.judge(r, record)
+	return f.verdictOf(report, record)
 }
 
-// judge calls Of with what is known of the site's group.
-func (f Fabric) judge(r Report, record *catalogv1.Record) Verdict {
+// verdictOf calls Of with what is known of the site's group.
+func (f Fabric) verdictOf(report Report, record *catalogv1.Record) Verdict {
 	snap := f.Desired.Catalog()
-	path := r.Site.GetGroup()
+	path := report.Site.GetGroup()
 	ref := catalog.RefOf(record)
 	health := f.Reports.Group(path)
-	g := Group{
-		Reader:       f.Own,
-		Unsubscribed: f.unsubscribed(path, record),
-		Receiving:    !includes(health.GetReceived(), ref.Repository),
-		OtherHistory: f.OtherHistory(health) || hasOtherEpoch(r.Site, health),
+	group := Group{
+		Reader:       f.OwnGroup,
+		Unsubscribed: f.unsubscribedCause(path, record),
+		Receiving:    !scopeIncludes(health.GetReceived(), ref.Repository),
+		OtherHistory: f.OtherHistory(health) || hasOtherEpoch(report.Site, health),
 		KeptSince:    func(revision uint64) bool { return f.Desired.KeptSince(path, record, revision) },
 	}
-	g.Stored, _ = f.Desired.Catalog().Group(path) // snap may be older than the subscription that was just read
+	group.Stored, _ = f.Desired.Catalog().Group(path) // snap may be older than the subscription that was just read
 	if stored, known := snap.Group(path); known && keepsLess(health, stored) {
-		g.KeptSince = func(uint64) bool { return catalog.Tombstone(record) || catalog.IsPin(record) }
+		group.KeptSince = func(uint64) bool { return catalog.Tombstone(record) || catalog.IsPin(record) }
 	}
-	if path != f.Own {
-		g.Receiving = g.Receiving || !includes(health.GetDemand(), ref.Repository)
-		if grouppath.Parent(f.Own) != "" {
-			g.KnownUpTo = snap.Reached().GetRevision()
+	if path != f.OwnGroup {
+		group.Receiving = group.Receiving || !scopeIncludes(health.GetDemand(), ref.Repository)
+		if grouppath.Parent(f.OwnGroup) != "" {
+			group.KnownUpTo = snap.Reached().GetRevision()
 		}
 	}
-	if r.Hop != nil && grouppath.Parent(f.Own) == "" {
+	if report.Hop != nil && grouppath.Parent(f.OwnGroup) == "" {
 		current, exists := snap.Get(ref)
-		g.Newest = exists && current.GetRevision() == record.GetRevision()
+		group.Newest = exists && current.GetRevision() == record.GetRevision()
 	}
 	freeze, _ := catalog.FrozenBy(f.Freezes(path), record, f.Now)
-	g.Frozen, r.Lapsed = freeze != nil, snap.Lapsed(ref, r.Site.GetSite())
-	r.Pending = f.withDelivererProblem(r.Pending, ref)
-	isLeftOut := g.Unsubscribed == NotKept || g.Unsubscribed == NotSelected
-	if isLeftOut && r.Site.GetPull().GetOnDemand() {
-		g.OnDemand = desired.OnDemand(snap, record, path, f.Freezes(path), f.Now)
+	group.Frozen, report.Lapsed = freeze != nil, snap.Lapsed(ref, report.Site.GetSite())
+	report.Pending = f.withDelivererProblem(report.Pending, ref)
+	isLeftOut := group.Unsubscribed == NotKept || group.Unsubscribed == NotSelected
+	if isLeftOut && report.Site.GetPull().GetOnDemand() {
+		group.OnDemand = desired.OnDemand(snap, record, path, f.Freezes(path), f.Now)
 	}
-	return Of(record, g, r)
+	return Of(record, group, report)
 }
 
 // hasOtherEpoch reports whether a site's revision is not of its group's epoch. A member may be away while its group follows a
 // restored headquarters, which uses the lost revisions again.
 func hasOtherEpoch(site *treev1.SiteHealth, group *treev1.GroupHealth) bool {
-	own := site.GetEpochChecksum()
-	groups := recovery.EpochChecksum(group.GetPosition().GetEpoch())
-	return own != 0 && groups != 0 && own != groups
+	siteEpoch := site.GetEpochChecksum()
+	groupEpoch := recovery.EpochChecksum(group.GetPosition().GetEpoch())
+	return siteEpoch != 0 && groupEpoch != 0 && siteEpoch != groupEpoch
 }
 
 // keepsLess reports whether a group has reported a subscribe.keep or subscribe.tags that may leave out more than those in
@@ -120,10 +120,10 @@ func (f Fabric) Wants(group string, ref catalog.Ref) bool {
 	if !ok {
 		record = &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag}
 	}
-	return f.unsubscribed(group, record) == None
+	return f.unsubscribedCause(group, record) == None
 }
 
-func (f Fabric) unsubscribed(group string, record *catalogv1.Record) Cause {
+func (f Fabric) unsubscribedCause(group string, record *catalogv1.Record) Cause {
 	switch ref := catalog.RefOf(record); {
 	case !f.Desired.SubscribedAt(group, ref.Repository):
 		return NotSubscribed
@@ -137,7 +137,7 @@ func (f Fabric) unsubscribed(group string, record *catalogv1.Record) Cause {
 
 // Freeze returns the freeze of a group, or nil. It may have ended.
 func (f Fabric) Freeze(group string) *catalogv1.Freeze {
-	if group == f.Own {
+	if group == f.OwnGroup {
 		return f.Desired.Catalog().Freeze()
 	}
 	return f.Reports.Group(group).GetFreeze()

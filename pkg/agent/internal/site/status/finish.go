@@ -26,16 +26,16 @@ type Link struct {
 // no limit applies now.
 func Finish(now time.Time, links ...Link) (end time.Time, known bool) {
 	end = now
-	limited := slices.ContainsFunc(links, func(l Link) bool { return l.Limits.At(now) != budget.Unlimited })
-	for _, l := range links {
-		speed, limit := l.Capacity, l.Limits.At(now)
+	limited := slices.ContainsFunc(links, func(link Link) bool { return link.Limits.At(now) != budget.Unlimited })
+	for _, link := range links {
+		speed, limit := link.Capacity, link.Limits.At(now)
 		switch {
-		case l.Rate > 0 && (limit == budget.Unlimited || 8*l.Rate < limit/2): // else it shows only the limit
-			speed = l.Rate
+		case link.Rate > 0 && (limit == budget.Unlimited || 8*link.Rate < limit/2): // else it shows only the limit
+			speed = link.Rate
 		case speed == 0 && limited:
 			speed = FastLink
 		}
-		t, known := l.Limits.Finish(now, l.Bytes, 8*speed)
+		t, known := link.Limits.Finish(now, link.Bytes, 8*speed)
 		if !known {
 			return time.Time{}, false
 		}
@@ -54,16 +54,16 @@ func Route(
 ) ([]Link, budgets.Route) {
 	own.Limits = limits.To(group, urgent, func(string) bool { return false }).Schedules()
 	links := []Link{own}
-	all := limits.To(group, urgent, func(group string) bool {
-		l := above(group)
-		l.Bytes = min(l.Bytes, links[len(links)-1].Bytes)
-		if l.Bytes > 0 {
-			links = append(links, l)
+	route := limits.To(group, urgent, func(group string) bool {
+		link := above(group)
+		link.Bytes = min(link.Bytes, links[len(links)-1].Bytes)
+		if link.Bytes > 0 {
+			links = append(links, link)
 		}
-		return l.Bytes > 0
+		return link.Bytes > 0
 	})
 	for i := range links[1:] {
-		links[i+1].Limits = all.Schedules()
+		links[i+1].Limits = route.Schedules()
 	}
-	return links, all
+	return links, route
 }

@@ -26,22 +26,22 @@ const (
 	LeftoverUnreported                 // the report is from before the group stopped wanting the tag, or there is none
 )
 
-// knowsLeftovers reports whether a site's list of leftovers would have a record that its group does not want.
-func knowsLeftovers(h *treev1.SiteHealth, record *catalogv1.Record, g Group) bool {
-	report := h.GetLeftovers()
+// isLeftoverReportCurrent reports whether a site's list of leftovers would have a record that its group does not want.
+func isLeftoverReportCurrent(site *treev1.SiteHealth, record *catalogv1.Record, group Group) bool {
+	report := site.GetLeftovers()
 	switch {
-	case g.Unsubscribed != NotKept && !catalog.MatchScope(g.Stored.GetLeftovers(), record.GetRepository()):
+	case group.Unsubscribed != NotKept && !catalog.MatchScope(group.Stored.GetLeftovers(), record.GetRepository()):
 		return true
-	case !HasReported(h):
+	case !HasReported(site):
 		return false
 	case report == nil: // an older agent never lists any
 		return true
-	case g.Unsubscribed == NotSubscribed:
-		return !includes(report.GetFollowed(), record.GetRepository())
-	case g.Unsubscribed == NotSelected:
-		return report.GetFilterSum() == tagfilter.Sum(g.Stored.GetKeepRule().GetTags())
+	case group.Unsubscribed == NotSubscribed:
+		return !scopeIncludes(report.GetFollowed(), record.GetRepository())
+	case group.Unsubscribed == NotSelected:
+		return report.GetFilterSum() == tagfilter.Sum(group.Stored.GetKeepRule().GetTags())
 	}
-	return report.GetFollowed() != nil && (g.Stored.GetKeep() == 0 || report.GetRevision() >= record.GetRevision())
+	return report.GetFollowed() != nil && (group.Stored.GetKeep() == 0 || report.GetRevision() >= record.GetRevision())
 }
 
 func searchLeftovers(report *treev1.Leftovers, repo string, match func(*treev1.LeftoverTag) bool) (Leftover, *treev1.LeftoverTag) {
@@ -60,19 +60,19 @@ func searchLeftovers(report *treev1.Leftovers, repo string, match func(*treev1.L
 	return NoLeftover, nil
 }
 
-// leftover returns what the site still shows of a record that its group does not want.
-func (v Verdict) leftover(g Group) (Leftover, string) {
-	if !knowsLeftovers(v.site, v.record, g) {
+// findLeftover returns what the site still shows of a record that its group does not want.
+func (v Verdict) findLeftover(group Group) (Leftover, string) {
+	if !isLeftoverReportCurrent(v.site, v.record, group) {
 		return LeftoverUnreported, ""
 	}
 	report := v.site.GetLeftovers()
 	isTag := func(t *treev1.LeftoverTag) bool { return t.GetTag() == v.record.GetTag() }
 	state, tag := searchLeftovers(report, v.record.GetRepository(), isTag)
-	if state != LeftoverUnlisted || g.Unsubscribed == NotSubscribed {
+	if state != LeftoverUnlisted || group.Unsubscribed == NotSubscribed {
 		return state, tag.GetDigest()
 	}
 	// Tags of followed repositories come first. So all of them are listed if the list has room for another one.
-	isDropped := func(t *treev1.LeftoverTag) bool { return !includes(report.GetFollowed(), t.GetRepository()) }
+	isDropped := func(t *treev1.LeftoverTag) bool { return !scopeIncludes(report.GetFollowed(), t.GetRepository()) }
 	if slices.ContainsFunc(report.GetTags(), isDropped) {
 		return NoLeftover, ""
 	}
@@ -94,7 +94,7 @@ func (v Verdict) LeftoverProblem() *treev1.Trouble {
 		name = cause.Unsubscribed
 	}
 	return causes.New(name,
-		sentence.Join(stillServes(tag, v.Digest), sentence.New("leftover-unkept", "%s no longer keeps this tag", group)),
+		sentence.Join(describeLeftover(tag, v.Digest), sentence.New("leftover-unkept", "%s no longer keeps this tag", group)),
 		sentence.New("fix-leftover-unkept",
 			"the site removes the tag when its group is not frozen, and the images that replace it have arrived"))
 }
@@ -108,11 +108,11 @@ func droppedProblem(group string, record *catalogv1.Record, tag, digest string) 
 		fix = sentence.New("fix-leftover-purged", "let the group get the repository again until the purge is done")
 	}
 	return causes.New(cause.Unsubscribed,
-		sentence.Join(stillServes(tag, digest), sentence.New("leftover-dropped", "%s no longer gets %s", group, repo)), fix)
+		sentence.Join(describeLeftover(tag, digest), sentence.New("leftover-dropped", "%s no longer gets %s", group, repo)), fix)
 }
 
-// stillServes names a leftover. The digest is empty if the site does not list it.
-func stillServes(tag, digest string) *sentence.Sentence {
+// describeLeftover names a leftover. The digest is empty if the site does not list it.
+func describeLeftover(tag, digest string) *sentence.Sentence {
 	if digest == "" {
 		return sentence.New("leftover-unlisted", "the site may still serve it, since it has more leftover tags than it lists")
 	}

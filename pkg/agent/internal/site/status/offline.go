@@ -24,19 +24,19 @@ const OfflineAfter = 10 * time.Second
 
 // Offline reports whether commands and waves may skip a site: it is unreachable or its registry has an outage, and not only
 // for a moment. sites includes the members of its group.
-func Offline(h *treev1.SiteHealth, sites []*treev1.SiteHealth, now time.Time) bool {
-	lasts := func(since *timestamppb.Timestamp) bool { return now.Sub(since.AsTime()).Abs() >= OfflineAfter }
-	if states.OfSite(h) == states.Unreachable {
-		return lasts(h.GetLastContact())
+func Offline(site *treev1.SiteHealth, sites []*treev1.SiteHealth, now time.Time) bool {
+	hasLasted := func(since *timestamppb.Timestamp) bool { return now.Sub(since.AsTime()).Abs() >= OfflineAfter }
+	if states.OfSite(site) == states.Unreachable {
+		return hasLasted(site.GetLastContact())
 	}
-	reporter := outageReporter(h, sites)
-	return reporter != nil && lasts(downSince(reporter)) && !awaitsOtherMaster(h, sites)
+	reporter := outageReporter(site, sites)
+	return reporter != nil && hasLasted(downSince(reporter)) && !awaitsOtherMaster(site, sites)
 }
 
 // Outage returns why the registry of a site can store nothing. It returns nil if the registry works, or if the site does not
 // answer.
-func Outage(h *treev1.SiteHealth, sites []*treev1.SiteHealth) *sentence.Sentence {
-	reporter := outageReporter(h, sites)
+func Outage(site *treev1.SiteHealth, sites []*treev1.SiteHealth) *sentence.Sentence {
+	reporter := outageReporter(site, sites)
 	if reporter == nil {
 		return nil
 	}
@@ -54,39 +54,39 @@ func Outage(h *treev1.SiteHealth, sites []*treev1.SiteHealth) *sentence.Sentence
 
 // outageReporter returns the report that shows an outage of a site's registry, or nil. Of the members that use one server, only
 // the one that delivers finds out that uploads fail.
-func outageReporter(h *treev1.SiteHealth, sites []*treev1.SiteHealth) *treev1.SiteHealth {
-	if states.OfSite(h).Silent() {
+func outageReporter(site *treev1.SiteHealth, sites []*treev1.SiteHealth) *treev1.SiteHealth {
+	if states.OfSite(site).Silent() {
 		return nil
 	}
-	if downSince(h) != nil {
-		return h
+	if downSince(site) != nil {
+		return site
 	}
-	if len(h.GetSharesRegistryWith()) == 0 {
+	if len(site.GetSharesRegistryWith()) == 0 {
 		return nil
 	}
-	return workingMember(h, sites, func(other *treev1.SiteHealth) bool {
-		isSameServer := other.GetRegistryType() == "harbor" || other.GetRegistry() == h.GetRegistry()
-		isShared := slices.Contains(h.GetSharesRegistryWith(), other.GetSite())
+	return workingMember(site, sites, func(other *treev1.SiteHealth) bool {
+		isSameServer := other.GetRegistryType() == "harbor" || other.GetRegistry() == site.GetRegistry()
+		isShared := slices.Contains(site.GetSharesRegistryWith(), other.GetSite())
 		return isShared && isSameServer && other.GetReadOnlySince() != nil
 	})
 }
 
 // awaitsOtherMaster reports whether a load balancer still sends clients to a read-only registry, because the member that could
 // replace it has not caught up yet.
-func awaitsOtherMaster(h *treev1.SiteHealth, sites []*treev1.SiteHealth) bool {
-	if h.GetRegistryFailingSince() != nil {
+func awaitsOtherMaster(site *treev1.SiteHealth, sites []*treev1.SiteHealth) bool {
+	if site.GetRegistryFailingSince() != nil {
 		return false
 	}
 	canReplace := func(other *treev1.SiteHealth) bool {
-		return downSince(other) == nil && !slices.Contains(other.GetSharesRegistryWith(), h.GetSite())
+		return downSince(other) == nil && !slices.Contains(other.GetSharesRegistryWith(), site.GetSite())
 	}
 	hasReplaced := func(other *treev1.SiteHealth) bool {
 		return canReplace(other) && !other.GetCatchingUp()
 	}
-	return workingMember(h, sites, canReplace) != nil && workingMember(h, sites, hasReplaced) == nil
+	return workingMember(site, sites, canReplace) != nil && workingMember(site, sites, hasReplaced) == nil
 }
 
 // downSince returns since when a site's registry accepts no images, or nil.
-func downSince(h *treev1.SiteHealth) *timestamppb.Timestamp {
-	return cmp.Or(h.GetReadOnlySince(), h.GetRegistryFailingSince())
+func downSince(site *treev1.SiteHealth) *timestamppb.Timestamp {
+	return cmp.Or(site.GetReadOnlySince(), site.GetRegistryFailingSince())
 }

@@ -21,34 +21,34 @@ func (v Verdict) withPurge() Verdict {
 	if v.State == states.Unsubscribed {
 		return v.withUnreachedPurge()
 	}
-	h := v.site
+	site := v.site
 	report := v.site.GetPurges()
 	revision := v.record.GetRevision()
-	deleted := v.State == states.Delivered
+	isTagDeleted := v.State == states.Delivered
 	var open *treev1.OpenPurge
 	if i := slices.IndexFunc(report.GetOpen(), func(p *treev1.OpenPurge) bool { return p.GetRevision() == revision }); i >= 0 {
 		open = report.GetOpen()[i]
 	}
 	v.Purge = states.PurgeWaits
-	switch state, t := open.GetState(), open.GetTrouble(); {
-	case slices.Contains(report.GetDone(), revision) && deleted:
+	switch state, problem := open.GetState(), open.GetTrouble(); {
+	case slices.Contains(report.GetDone(), revision) && isTagDeleted:
 		v.Purge = states.Purged
-	case state == states.PurgeAwaitsGC && deleted:
-		return v.purging(states.Delivered, state,
+	case state == states.PurgeAwaitsGC && isTagDeleted:
+		return v.withPurgeState(states.Delivered, state,
 			sentence.New("purge-awaits-gc", "the image is deleted; its layers stay until the registry's garbage collection"), nil)
 	case state == states.PurgeKept:
 		kept := sentence.New("purge-kept", "the image stays, since another tag or a pin has it")
-		return v.purging(states.Accepted, state, cmp.Or(causes.Summary(t), kept), t)
-	case states.OfSite(h).Silent() && !deleted: // the reason of the tag is also that of the purge
+		return v.withPurgeState(states.Accepted, state, cmp.Or(causes.Summary(problem), kept), problem)
+	case states.OfSite(site).Silent() && !isTagDeleted: // the reason of the tag is also that of the purge
 	case state == states.PurgeRefused:
-		return v.purging(states.Failed, state, causes.Summary(t), t)
-	case report == nil && h.GetRevision() >= revision, deleted && state == "" && report.GetRevision() >= revision:
-		t = causes.PurgeUnknown(h.GetSite())
-		return v.purging(states.Accepted, states.PurgeTooOld, causes.Summary(t), t)
-	case t != nil:
-		return v.purging(states.Waiting, states.PurgeWaits, causes.Summary(t), t)
-	case deleted:
-		return v.purging(states.Waiting, states.PurgeWaits,
+		return v.withPurgeState(states.Failed, state, causes.Summary(problem), problem)
+	case report == nil && site.GetRevision() >= revision, isTagDeleted && state == "" && report.GetRevision() >= revision:
+		problem = causes.PurgeUnknown(site.GetSite())
+		return v.withPurgeState(states.Accepted, states.PurgeTooOld, causes.Summary(problem), problem)
+	case problem != nil:
+		return v.withPurgeState(states.Waiting, states.PurgeWaits, causes.Summary(problem), problem)
+	case isTagDeleted:
+		return v.withPurgeState(states.Waiting, states.PurgeWaits,
 			sentence.New("purge-waits", "the tag is deleted, and the image is not removed yet"), nil)
 	}
 	return v
@@ -58,7 +58,7 @@ func (v Verdict) withPurge() Verdict {
 // serve a purged image by a tag.
 func (v Verdict) withUnreachedPurge() Verdict {
 	if v.Leftover == LeftoverUnreported {
-		return v.purging(states.Waiting, states.PurgeWaits, sentence.New("leftover-unreported",
+		return v.withPurgeState(states.Waiting, states.PurgeWaits, sentence.New("leftover-unreported",
 			"the site does not get the repository, but has not reported yet whether it still has tags of it"), nil)
 	}
 	isPurged := func(t *treev1.LeftoverTag) bool { return catalog.Purges(v.record, t.GetDigest()) }
@@ -67,10 +67,10 @@ func (v Verdict) withUnreachedPurge() Verdict {
 		return v
 	}
 	v.Digest = tag.GetDigest()
-	return v.purging(states.Failed, states.PurgeRefused, nil, droppedProblem(v.site.GetGroup(), v.record, tag.GetTag(), v.Digest))
+	return v.withPurgeState(states.Failed, states.PurgeRefused, nil, droppedProblem(v.site.GetGroup(), v.record, tag.GetTag(), v.Digest))
 }
 
-func (v Verdict) purging(state states.Ref, purge string, reason *sentence.Sentence, problem *treev1.Trouble) Verdict {
+func (v Verdict) withPurgeState(state states.Ref, purge string, reason *sentence.Sentence, problem *treev1.Trouble) Verdict {
 	v.State = state
 	v.Cause = Purging
 	v.Purge = purge

@@ -19,28 +19,28 @@ import (
 
 // StandIn returns the member whose report counts for a site that does not answer or can't use its registry, because both use
 // the same one. It returns nil if there is none, or if the site needs none.
-func StandIn(h *treev1.SiteHealth, group *treev1.GroupHealth, sites []*treev1.SiteHealth) *treev1.SiteHealth {
-	if !states.OfSite(h).Silent() && h.GetRegistryFailingSince() == nil {
+func StandIn(site *treev1.SiteHealth, group *treev1.GroupHealth, sites []*treev1.SiteHealth) *treev1.SiteHealth {
+	if !states.OfSite(site).Silent() && site.GetRegistryFailingSince() == nil {
 		return nil
 	}
-	return workingMember(h, sites, func(other *treev1.SiteHealth) bool {
+	return workingMember(site, sites, func(other *treev1.SiteHealth) bool {
 		// A probe proves one storage. The site may have its own server for that, which has failed with it. A Harbor has one
 		// address for its clients, however the agents reach it.
-		stillServes := other.GetRegistryType() == "harbor" || hasSameServer(h, other, group)
-		return stillServes && slices.Contains(other.GetSharesRegistryWith(), h.GetSite()) && !reportsOtherRegistry(h, other)
+		stillServes := other.GetRegistryType() == "harbor" || hasSameServer(site, other, group)
+		return stillServes && slices.Contains(other.GetSharesRegistryWith(), site.GetSite()) && !reportsOtherRegistry(site, other)
 	})
 }
 
 // reportsOtherRegistry reports whether a site's last report contradicts a member that claims to share its registry. A site
 // that has moved to another registry knows that before the other members do.
-func reportsOtherRegistry(h, other *treev1.SiteHealth) bool {
-	hasOtherURL := h.GetRegistry() != "" && h.GetRegistry() != other.GetRegistry()
-	return hasOtherURL && !slices.Contains(h.GetSharesRegistryWith(), other.GetSite())
+func reportsOtherRegistry(site, other *treev1.SiteHealth) bool {
+	hasOtherURL := site.GetRegistry() != "" && site.GetRegistry() != other.GetRegistry()
+	return hasOtherURL && !slices.Contains(site.GetSharesRegistryWith(), other.GetSite())
 }
 
 // hasSameServer reports whether the URLs of two members' registries lead to one server. The URL of h is taken from its group,
 // since h may not have reported to this root.
-func hasSameServer(h, other *treev1.SiteHealth, group *treev1.GroupHealth) bool {
+func hasSameServer(site, other *treev1.SiteHealth, group *treev1.GroupHealth) bool {
 	registry, err := url.Parse(other.GetRegistry())
 	if err != nil {
 		return false
@@ -50,25 +50,25 @@ func hasSameServer(h, other *treev1.SiteHealth, group *treev1.GroupHealth) bool 
 		return false
 	}
 	return slices.ContainsFunc(group.GetSites(), func(s *catalogv1.GroupSite) bool {
-		return s.GetSite() == h.GetSite() && slices.Contains(s.GetRegistryUrls(), other.GetRegistry())
+		return s.GetSite() == site.GetSite() && slices.Contains(s.GetRegistryUrls(), other.GetRegistry())
 	})
 }
 
 // CountsInRollouts reports whether a rollout waits for a site. It does not for one that has a StandIn. Neither does it for a
 // member that has joined beside the registry of another one, and has no account yet: until somebody runs 'harbor setup'
 // there, each rollout would fail.
-func CountsInRollouts(h *treev1.SiteHealth, group *treev1.GroupHealth, sites []*treev1.SiteHealth) bool {
-	if h.GetRegistryType() == "none" || StandIn(h, group, sites) != nil {
+func CountsInRollouts(site *treev1.SiteHealth, group *treev1.GroupHealth, sites []*treev1.SiteHealth) bool {
+	if site.GetRegistryType() == "none" || StandIn(site, group, sites) != nil {
 		return false
 	}
-	sameServer := func(other *treev1.SiteHealth) bool { return hasSameServer(h, other, group) }
-	return problem.Condition(h, cause.NoAccount) == nil || workingMember(h, sites, sameServer) == nil
+	sameServer := func(other *treev1.SiteHealth) bool { return hasSameServer(site, other, group) }
+	return problem.Condition(site, cause.NoAccount) == nil || workingMember(site, sites, sameServer) == nil
 }
 
 // workingMember returns a member of a site's group that matches, answers, and can use its registry.
-func workingMember(h *treev1.SiteHealth, sites []*treev1.SiteHealth, match func(*treev1.SiteHealth) bool) *treev1.SiteHealth {
+func workingMember(site *treev1.SiteHealth, sites []*treev1.SiteHealth, match func(*treev1.SiteHealth) bool) *treev1.SiteHealth {
 	for _, other := range sites {
-		if other == h || other.GetGroup() != h.GetGroup() {
+		if other == site || other.GetGroup() != site.GetGroup() {
 			continue
 		}
 		if other.GetRegistryOk() && !states.OfSite(other).Silent() && match(other) {
@@ -80,11 +80,11 @@ func workingMember(h *treev1.SiteHealth, sites []*treev1.SiteHealth, match func(
 
 // DelivererProblem returns the report of the member that delivers a ref to a shared storage, if something holds that
 // member up. waits is the cause that another member has reported. It returns nil if that member waits for no other.
-func (f Fabric) DelivererProblem(waits *treev1.Trouble, ref catalog.Ref) *treev1.PendingRef {
-	if waits.GetDeliverer() == "" {
+func (f Fabric) DelivererProblem(reported *treev1.Trouble, ref catalog.Ref) *treev1.PendingRef {
+	if reported.GetDeliverer() == "" {
 		return nil
 	}
-	p := f.Reports.Pending(waits.GetDeliverer(), ref)
+	p := f.Reports.Pending(reported.GetDeliverer(), ref)
 	if p.GetTrouble().GetSummary() == "" || p.GetTrouble().GetDeliverer() != "" {
 		return nil
 	}

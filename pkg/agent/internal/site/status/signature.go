@@ -16,34 +16,34 @@ import (
 // delivered only together with that.
 
 // awaitedImage returns the image whose signatures a site must have. Where a release is staged, that is the new one.
-func awaitedImage(record *catalogv1.Record, r Report) string {
-	if !isStaged(record, r) {
-		return catalog.ShownBy(record, r.Site.GetGroup())
+func awaitedImage(record *catalogv1.Record, report Report) string {
+	if !isStaged(record, report) {
+		return catalog.ShownBy(record, report.Site.GetGroup())
 	}
 	releases := record.GetReleases()
 	return releases[len(releases)-1].GetTarget().GetDigest()
 }
 
 // isStaged reports whether a site keeps a release without its tag, and the caller asks about more than the tag.
-func isStaged(record *catalogv1.Record, r Report) bool {
-	if r.TagOnly || len(record.GetReleases()) == 0 {
+func isStaged(record *catalogv1.Record, report Report) bool {
+	if report.TagOnly || len(record.GetReleases()) == 0 {
 		return false
 	}
-	return desired.HeldReason(record, catalog.Project(record, r.Site.GetGroup())) != nil
+	return desired.HeldReason(record, catalog.Project(record, report.Site.GetGroup())) != nil
 }
 
 // missingSignature returns a signature that a site lacks although it has the image, or nil.
-func missingSignature(image Verdict, r Report) *Verdict {
+func missingSignature(image Verdict, report Report) *Verdict {
 	complete := states.Delivered
-	if len(r.Signatures) > 0 && isStaged(image.record, r) {
+	if len(report.Signatures) > 0 && isStaged(image.record, report) {
 		complete = states.Held
 	}
 	if image.State != complete {
 		return nil
 	}
-	for i, signature := range r.Signatures {
+	for i, signature := range report.Signatures {
 		if isMissing(signature) {
-			return &r.Signatures[i]
+			return &report.Signatures[i]
 		}
 	}
 	return nil
@@ -55,23 +55,23 @@ func isMissing(signature Verdict) bool {
 	isExpected := signature.Want != "" && !signature.State.Is(states.Expired, states.Unknown, states.Unpublished)
 	hasTag := signature.Digest != "" || signature.Pending.GetDigestUnknown()
 	isChanged := signature.State.Left() && hasTag
-	return isExpected && !signature.Shows() && !isChanged
+	return isExpected && !signature.IsTagCorrect() && !isChanged
 }
 
 // withoutSignature returns what a site would report of an image that lacks a signature.
 func withoutSignature(image Verdict, signature *Verdict) *treev1.PendingRef {
-	s := signature.SiteRef()
+	described := signature.SiteRef()
 	reason := causes.SignatureMissing(signature.record.GetTag(),
-		cmp.Or(causes.Summary(s.GetTrouble()), causes.ReasonField(s), causes.Queued()))
+		cmp.Or(causes.Summary(described.GetTrouble()), causes.ReasonField(described), causes.Queued()))
 	return &treev1.PendingRef{
-		State:       s.GetState(),
+		State:       described.GetState(),
 		Revision:    image.record.GetRevision(),
 		Digest:      image.Digest,
 		Reason:      reason.GetText(),
-		Since:       s.GetSince(),
-		BytesLeft:   s.GetBytesLeft(),
-		Attempts:    s.GetAttempts(),
-		NextAttempt: s.GetNextAttempt(),
-		Trouble:     causes.New(causes.Exact(s.GetTrouble()), reason, causes.Fix(s.GetTrouble())),
+		Since:       described.GetSince(),
+		BytesLeft:   described.GetBytesLeft(),
+		Attempts:    described.GetAttempts(),
+		NextAttempt: described.GetNextAttempt(),
+		Trouble:     causes.New(causes.Exact(described.GetTrouble()), reason, causes.Fix(described.GetTrouble())),
 	}
 }

@@ -114,119 +114,119 @@ type Verdict struct {
 	problem *treev1.Trouble
 }
 
-// Shows reports whether the tag is as it should be for now. A later release may be held for it.
-func (v Verdict) Shows() bool {
+// IsTagCorrect reports whether the tag is as it should be for now. A later release may be held for it.
+func (v Verdict) IsTagCorrect() bool {
 	return v.State.HasContent() && v.Received && v.Digest == v.Want && !v.Pending.GetDigestUnknown()
 }
 
 // Of returns the final state of a record, as the catalog has it, at a site. Each step takes in one more fact.
-func Of(record *catalogv1.Record, g Group, r Report) Verdict {
-	v := byReport(record, g, r)
-	hop := r.Hop
-	if signature := missingSignature(v, r); signature != nil {
-		r.Pending = withoutSignature(v, signature)
-		v = byReport(record, g, r)
+func Of(record *catalogv1.Record, group Group, report Report) Verdict {
+	v := fromReport(record, group, report)
+	hop := report.Hop
+	if signature := missingSignature(v, report); signature != nil {
+		report.Pending = withoutSignature(v, signature)
+		v = fromReport(record, group, report)
 		if states.Of(hop).HasContent() && hop.GetRevision() < signature.record.GetRevision() {
 			hop = nil // that agent does not know of the signature
 		}
 	}
 	if hop != nil {
-		v = v.withHop(hop, g)
+		v = v.withHop(hop, group)
 	}
-	if catalog.IsPurge(record) && !r.TagOnly {
+	if catalog.IsPurge(record) && !report.TagOnly {
 		v = v.withPurge()
 	}
-	if r.Answer != nil && v.Confirmable() {
-		v = v.withAnswer(*r.Answer, g.Reader)
+	if report.Answer != nil && v.IsConfirmable() {
+		v = v.withAnswer(*report.Answer, group.Reader)
 	}
 	return v
 }
 
-// byReport returns the state of the tag, as it follows from the site's last report.
-func byReport(record *catalogv1.Record, g Group, r Report) Verdict {
-	h := r.Site
+// fromReport returns the state of the tag, as it follows from the site's last report.
+func fromReport(record *catalogv1.Record, group Group, report Report) Verdict {
+	site := report.Site
 	revision := record.GetRevision()
-	silent := states.OfSite(h).Silent()
-	v := Verdict{record: record, site: h, Want: catalog.ShownBy(record, h.GetGroup()), Certain: !silent}
-	v.Received = tree.Processed(h, revision) && !h.GetStarting() && !g.Receiving &&
-		includes(h.GetReceived(), record.GetRepository()) && !h.GetCloned() && !g.OtherHistory
-	v.Pending = r.Pending
-	if !v.Received && decidedAgain(r.Pending) {
+	silent := states.OfSite(site).Silent()
+	v := Verdict{record: record, site: site, Want: catalog.ShownBy(record, site.GetGroup()), Certain: !silent}
+	v.Received = tree.Processed(site, revision) && !site.GetStarting() && !group.Receiving &&
+		scopeIncludes(site.GetReceived(), record.GetRepository()) && !site.GetCloned() && !group.OtherHistory
+	v.Pending = report.Pending
+	if !v.Received && isLeftAsIs(report.Pending) {
 		v.Pending = nil
 	}
-	is := func(s states.Ref, c Cause) Verdict {
+	withState := func(s states.Ref, c Cause) Verdict {
 		v.State = s
 		v.Cause = c
 		return v
 	}
-	maybe := func(s states.Ref, c Cause) Verdict {
+	uncertain := func(s states.Ref, c Cause) Verdict {
 		v.Certain = false
-		return is(s, c)
+		return withState(s, c)
 	}
 
-	switch p := v.Pending; {
-	case g.Unsubscribed != None:
+	switch pending := v.Pending; {
+	case group.Unsubscribed != None:
 		v.Want = ""
 		v.Pending = nil
 		v.Certain = true
-		v.Leftover, v.Digest = v.leftover(g)
-		v.OnDemand = g.OnDemand
-		return is(states.Unsubscribed, g.Unsubscribed)
-	case h.GetCloned():
+		v.Leftover, v.Digest = v.findLeftover(group)
+		v.OnDemand = group.OnDemand
+		return withState(states.Unsubscribed, group.Unsubscribed)
+	case site.GetCloned():
 		v.Pending = nil
-		return maybe(states.Unknown, Cloned)
-	case g.OtherHistory:
+		return uncertain(states.Unknown, Cloned)
+	case group.OtherHistory:
 		v.Pending = nil
-		return maybe(states.Unknown, OtherHistory)
-	case p.GetReferrers(): // only new signatures wait to be published
+		return uncertain(states.Unknown, OtherHistory)
+	case pending.GetReferrers(): // only new signatures wait to be published
 		v.Digest = v.Want
-		return is(states.Delivered, Listed)
-	case !silent && publishedSince(p, record, h.GetGroup()):
+		return withState(states.Delivered, Listed)
+	case !silent && isPushPublished(pending, record, site.GetGroup()):
 		v.Pending = nil
 		v.Received = false
-		v.Digest = p.GetDigest()
-		return is(states.Waiting, NotReceived)
-	case p != nil:
-		v.State = states.Of(p)
+		v.Digest = pending.GetDigest()
+		return withState(states.Waiting, NotReceived)
+	case pending != nil:
+		v.State = states.Of(pending)
 		v.Cause = Listed
-		v.Digest = p.GetDigest()
-		if silent && !v.Shows() {
-			return maybe(states.Waiting, Silent)
-		} else if p.GetUnread() {
-			return maybe(states.Unknown, Unread)
+		v.Digest = pending.GetDigest()
+		if silent && !v.IsTagCorrect() {
+			return uncertain(states.Waiting, Silent)
+		} else if pending.GetUnread() {
+			return uncertain(states.Unknown, Unread)
 		}
 		return v
-	case !catalog.Tombstone(record) && (catalog.Optional(record) || r.Lapsed):
-		return is(states.Expired, Deleted)
-	case g.KnownUpTo > 0 && Followed(h) > g.KnownUpTo:
-		return maybe(states.Unknown, NewerRecords)
-	case silent && !HasReported(h):
-		return maybe(states.Unknown, NoReport)
-	case silent && (!v.Received || inGap(h, revision)):
-		return maybe(states.Waiting, Silent)
-	case !v.Received && (revision > h.GetDeferred().GetFollowed() || h.GetStarting()):
-		return is(states.Waiting, NotReceived)
-	case !v.Received || inGap(h, revision):
-		return maybe(states.Waiting, Backlog)
-	case revision < h.GetUnlistedBelow(), g.Frozen && mayOmitHeld(h):
-		return maybe(states.Unknown, LeftUnlisted)
-	case g.KeptSince != nil && !g.KeptSince(Followed(h)):
-		return maybe(states.Unknown, KeepUnsure)
+	case !catalog.Tombstone(record) && (catalog.Optional(record) || report.Lapsed):
+		return withState(states.Expired, Deleted)
+	case group.KnownUpTo > 0 && FollowedRevision(site) > group.KnownUpTo:
+		return uncertain(states.Unknown, NewerRecords)
+	case silent && !HasReported(site):
+		return uncertain(states.Unknown, NoReport)
+	case silent && (!v.Received || mayBeUnlisted(site, revision)):
+		return uncertain(states.Waiting, Silent)
+	case !v.Received && (revision > site.GetDeferred().GetFollowed() || site.GetStarting()):
+		return withState(states.Waiting, NotReceived)
+	case !v.Received || mayBeUnlisted(site, revision):
+		return uncertain(states.Waiting, Backlog)
+	case revision < site.GetUnlistedBelow(), group.Frozen && mayOmitHeld(site):
+		return uncertain(states.Unknown, LeftUnlisted)
+	case group.KeptSince != nil && !group.KeptSince(FollowedRevision(site)):
+		return uncertain(states.Unknown, KeepUnsure)
 	}
 	v.Digest = v.Want
 	if v.heldReason() != nil {
-		return is(states.Held, None)
+		return withState(states.Held, None)
 	}
-	return is(states.Delivered, None)
+	return withState(states.Delivered, None)
 }
 
-// decidedAgain reports whether a site has left a tag as it is. It decides that again when it gets a new record.
-func decidedAgain(p *treev1.PendingRef) bool {
+// isLeftAsIs reports whether a site has left a tag as it is. It decides that again when it gets a new record.
+func isLeftAsIs(p *treev1.PendingRef) bool {
 	return p.GetReferrers() || states.Of(p).Is(states.Held, states.Drifted, states.Accepted) && !tree.Unpublished(p)
 }
 
-// publishedSince reports whether a record has published the push that a site still reports as unpublished.
-func publishedSince(p *treev1.PendingRef, record *catalogv1.Record, group string) bool {
+// isPushPublished reports whether a record has published the push that a site still reports as unpublished.
+func isPushPublished(p *treev1.PendingRef, record *catalogv1.Record, group string) bool {
 	if states.Of(p) != states.Unpublished || p.GetUnread() || p.GetDigest() == "" {
 		return false
 	}
@@ -236,18 +236,18 @@ func publishedSince(p *treev1.PendingRef, record *catalogv1.Record, group string
 	return (isCurrent || isEarlier) && p.GetDigest() == catalog.ShownBy(record, group)
 }
 
-// inGap reports whether a ref may be missing from the list of those that a site has still to deliver.
-func inGap(h *treev1.SiteHealth, revision uint64) bool {
-	return h.GetPendingFrom() > 0 && revision >= h.GetPendingFrom()
+// mayBeUnlisted reports whether a ref may be missing from the list of those that a site has still to deliver.
+func mayBeUnlisted(site *treev1.SiteHealth, revision uint64) bool {
+	return site.GetPendingFrom() > 0 && revision >= site.GetPendingFrom()
 }
 
 // mayOmitHeld reports whether a site may leave out held refs without saying so, as an agent of 0.1.0 does.
-func mayOmitHeld(h *treev1.SiteHealth) bool {
-	return h.GetIndexSum() == 0 && h.GetUnlistedBelow() == 0 && h.GetPendingTotal() >= maxListed
+func mayOmitHeld(site *treev1.SiteHealth) bool {
+	return site.GetIndexSum() == 0 && site.GetUnlistedBelow() == 0 && site.GetPendingTotal() >= maxListed
 }
 
-// includes is catalog.MatchScope for a scope in a report, where none means all.
-func includes(s *catalogv1.Scope, repository string) bool {
+// scopeIncludes is catalog.MatchScope for a scope in a report, where none means all.
+func scopeIncludes(s *catalogv1.Scope, repository string) bool {
 	return s == nil || catalog.MatchScope(s, repository)
 }
 
@@ -256,8 +256,8 @@ func (v Verdict) heldReason() *sentence.Sentence {
 	return desired.HeldReason(v.record, catalog.Project(v.record, v.site.GetGroup()))
 }
 
-// Missing returns how many bytes a site lacks of one of the record's images. size is that of the whole image.
-func (v Verdict) Missing(size int64) int64 {
+// MissingBytes returns how many bytes a site lacks of one of the record's images. size is that of the whole image.
+func (v Verdict) MissingBytes(size int64) int64 {
 	switch {
 	case !v.Received:
 		return size
@@ -269,26 +269,26 @@ func (v Verdict) Missing(size int64) int64 {
 	return size // the delivery has not begun
 }
 
-// Fetches reports whether a site has yet to fetch something for the record, or has not begun to find that out.
-func (v Verdict) Fetches() bool {
+// HasToFetch reports whether a site has yet to fetch something for the record, or has not begun to find that out.
+func (v Verdict) HasToFetch() bool {
 	p := v.Pending
 	return v.Cause == Backlog || p.GetBytesLeft() > 0 || states.Of(p) == states.Waiting && p.GetTrouble() == nil
 }
 
-// Followed returns the revision up to which a site has received records, with those that it has put off.
-func Followed(h *treev1.SiteHealth) uint64 {
-	return max(h.GetRevision(), h.GetDeferred().GetFollowed())
+// FollowedRevision returns the revision up to which a site has received records, with those that it has put off.
+func FollowedRevision(site *treev1.SiteHealth) uint64 {
+	return max(site.GetRevision(), site.GetDeferred().GetFollowed())
 }
 
 // HasReported reports whether it is known which records a site has. It is not known for a site that has just started,
 // was cloned, or was away when this root was elected: to count from revision 0 would mean that it lacks everything.
-func HasReported(h *treev1.SiteHealth) bool {
-	return !h.GetStarting() && !h.GetCloned() && (h.GetLastContact().IsValid() || h.GetRevision() > 0)
+func HasReported(site *treev1.SiteHealth) bool {
+	return !site.GetStarting() && !site.GetCloned() && (site.GetLastContact().IsValid() || site.GetRevision() > 0)
 }
 
 // OfSite returns the state of a site as a whole. head is the newest revision that the reader knows.
-func OfSite(h *treev1.SiteHealth, head uint64) states.Site {
-	if s := states.OfSite(h); s != states.Synced || h.GetRevision() >= head {
+func OfSite(site *treev1.SiteHealth, head uint64) states.Site {
+	if s := states.OfSite(site); s != states.Synced || site.GetRevision() >= head {
 		return s
 	}
 	return states.Behind

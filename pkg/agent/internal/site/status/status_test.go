@@ -100,8 +100,8 @@ func TestOf(t *testing.T) {
 		h := &site{Site: "sz-a", Group: city, State: "synced", Revision: 7}
 		proto.Merge(h, c.site)
 		v := Of(record(c.record), c.group, Report{Site: h, Pending: c.pending})
-		if v.State != c.state || v.Cause != c.cause || v.Certain != c.certain || v.Shows() != c.shows {
-			t.Errorf("%s: %s, cause %d, certain %t, shows %t; want %s, %d, %t, %t", c.name, v.State, v.Cause, v.Certain, v.Shows(),
+		if v.State != c.state || v.Cause != c.cause || v.Certain != c.certain || v.IsTagCorrect() != c.shows {
+			t.Errorf("%s: %s, cause %d, certain %t, shows %t; want %s, %d, %t, %t", c.name, v.State, v.Cause, v.Certain, v.IsTagCorrect(),
 				c.state, c.cause, c.certain, c.shows)
 		}
 		if s := v.SiteRef(); states.Of(s) != v.State || v.State.Missing() && v.Pending == nil && s.GetReason() == "" {
@@ -123,7 +123,7 @@ func TestMissing(t *testing.T) {
 		{Group{}, &pending{State: "held"}, 0}, {Group{}, &pending{State: "waiting"}, 100},
 		{Group{}, &pending{State: "delivering", BytesLeft: 30}, 30},
 	} {
-		if got := Of(record(nil), c.group, Report{Site: h, Pending: c.pending}).Missing(100); got != c.want {
+		if got := Of(record(nil), c.group, Report{Site: h, Pending: c.pending}).MissingBytes(100); got != c.want {
 			t.Errorf("%+v, %v: %d bytes are missing, want %d", c.group, c.pending, got, c.want)
 		}
 	}

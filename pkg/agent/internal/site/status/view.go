@@ -12,7 +12,7 @@ import (
 // NewFabric returns the Fabric for the reports in a view, as an agent of the group own reads them.
 func NewFabric(own string, wanted *desired.View, view tree.HealthView, otherHistory func(*treev1.GroupHealth) bool) Fabric {
 	return Fabric{
-		Own:          own,
+		OwnGroup:     own,
 		Now:          view.AsOf,
 		Desired:      wanted,
 		Reports:      view,
@@ -22,6 +22,6 @@ func NewFabric(own string, wanted *desired.View, view tree.HealthView, otherHist
 }
 
 // ReportFor returns the report that counts for a site's registry: its own, or that of its StandIn.
-func ReportFor(view tree.HealthView, h *treev1.SiteHealth) *treev1.SiteHealth {
-	return cmp.Or(StandIn(h, view.Group(h.GetGroup()), view.Sites), h)
+func ReportFor(view tree.HealthView, site *treev1.SiteHealth) *treev1.SiteHealth {
+	return cmp.Or(StandIn(site, view.Group(site.GetGroup()), view.Sites), site)
 }
