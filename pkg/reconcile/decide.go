@@ -158,11 +158,11 @@ func Decide(f Facts) Decision {
 		d.Deletion = nil
 	}
 	rules := []func(){
-		d.overwritten, d.listedDeletion, d.newest, d.platforms, d.expiry, d.signature, d.refill, d.sweep, d.announced,
-		d.losses, d.earlierImage, d.intact, d.setBack, d.conflict, d.freeze, d.shared,
+		d.republishOverwritten, d.resumeListedDeletion, d.restoreNewest, d.completePlatforms, d.allowLapse, d.keepHeldSignature, d.refillFrozen, d.requeueSwept, d.awaitAnnouncedPush,
+		d.repairLosses, d.resolveEarlierImage, d.checkIntact, d.detectMissedRestore, d.awaitPushTime, d.applyFreeze, d.coordinateSharedStorage,
 	}
 	if f.Shadow {
-		rules = []func(){d.overwritten, d.deletedUnseen, d.onlyPublish, d.sweep, d.announced, d.intact, d.byUser}
+		rules = []func(){d.republishOverwritten, d.recallUnseenDeletion, d.watchUnlessPublishing, d.requeueSwept, d.awaitAnnouncedPush, d.checkIntact, d.requireUserChange}
 	}
 	for _, rule := range rules {
 		rule()
@@ -198,22 +198,22 @@ func (d *decider) pause(atLeast time.Duration) {
 	}
 }
 
-// live reports whether the tag should exist at this site.
-func (d *decider) live() bool {
+// isLive reports whether the tag should exist at this site.
+func (d *decider) isLive() bool {
 	return d.Theirs != nil && !d.Theirs.GetDeleted() && !d.Unkept && !catalog.Optional(d.Theirs)
 }
 
-// overwritten publishes a push that a delivery has replaced, before anything else changes the tag.
-func (d *decider) overwritten() {
+// republishOverwritten publishes a push that a delivery has replaced, before anything else changes the tag.
+func (d *decider) republishOverwritten() {
 	if d.Overwritten {
 		d.Next = Republish
 	}
 }
 
-// newest puts back the newest image and the live release, although deletions are accepted: that setting is for retention
+// restoreNewest puts back the newest image and the live release, although deletions are accepted: that setting is for retention
 // rules, and those are meant for old images. The only image of a repository stays deleted, since that is how a person
 // removes a repository from a site.
-func (d *decider) newest() {
+func (d *decider) restoreNewest() {
 	d.Warn = d.Action == Accept && d.Ours.Digest == "" && (d.Newest || d.Live)
 	if !d.Warn {
 		return
@@ -225,74 +225,74 @@ func (d *decider) newest() {
 	}
 }
 
-// platforms delivers an index again if the registry lacks platforms of it. Where another client may have pushed
+// completePlatforms delivers an index again if the registry lacks platforms of it. Where another client may have pushed
 // the index, only the registry knows.
-func (d *decider) platforms() {
-	if d.Action != None && d.Action != Adopt || d.Place == Headquarters || !d.live() || !d.Index ||
+func (d *decider) completePlatforms() {
+	if d.Action != None && d.Action != Adopt || d.Place == Headquarters || !d.isLive() || !d.Index ||
 		d.Ours.Digest != catalog.TagDigest(d.Theirs) {
 		return
 	}
-	lacks := d.LacksPlatforms
+	lacksPlatforms := d.LacksPlatforms
 	if d.Action == Adopt && !d.Base.Known {
 		has, answered := d.ask(HasPlatforms)
-		lacks = answered && !has
+		lacksPlatforms = answered && !has
 	}
-	if lacks {
+	if lacksPlatforms {
 		d.Verdict = verdict(Deliver, "the registry lacks platforms that this site subscribes to")
 	}
 }
 
-// signature keeps the record of a signature that the registry has collected with a held image. Both may come back. The
+// keepHeldSignature keeps the record of a signature that the registry has collected with a held image. Both may come back. The
 // deletion of a signature alone counts like any other.
-func (d *decider) signature() {
+func (d *decider) keepHeldSignature() {
 	deleted := d.Action == Unpublish || d.Action == Lapse || d.Action == Report
 	if !deleted || !d.SignsHeld || d.Ours.Digest != "" || d.Deletion.GetRestore() {
 		return
 	}
-	if left, _ := d.ask(LeftWithImage); left {
+	if leftWithImage, _ := d.ask(LeftWithImage); leftWithImage {
 		d.Verdict = verdict(Accept, "deleted with its image; both are held")
 		d.Withdraw = d.Deletion != nil
 	}
 }
 
-// listedDeletion continues a deletion that this site has listed before it lost its store. The catalog drops that entry when
+// resumeListedDeletion continues a deletion that this site has listed before it lost its store. The catalog drops that entry when
 // the tag gets another image, so the registry has shown the image of Theirs.
-func (d *decider) listedDeletion() {
+func (d *decider) resumeListedDeletion() {
 	propagates := d.Deletion != nil && !d.Deletion.GetRestore() && !d.Deletion.GetExpires()
-	if propagates && !d.Base.Known && d.live() {
+	if propagates && !d.Base.Known && d.isLive() {
 		d.Next = Recall
 	}
 }
 
-// refill gives a new or wiped registry a frozen tag, even if the catalog has deleted it since, or newer tags have taken
+// refillFrozen gives a new or wiped registry a frozen tag, even if the catalog has deleted it since, or newer tags have taken
 // its place.
-func (d *decider) refill() {
+func (d *decider) refillFrozen() {
 	lost := d.Base.Digest == "" || d.Distrusted
-	if d.HadImage && lost && !d.live() {
+	if d.HadImage && lost && !d.isLive() {
 		d.Verdict = verdict(Deliver, "the frozen group had this tag")
 	}
 }
 
-// sweep leaves work to a regular worker, since only few workers serve the sweep.
-func (d *decider) sweep() {
+// requeueSwept leaves work to a regular worker, since only few workers serve the sweep.
+func (d *decider) requeueSwept() {
 	if d.Swept && d.Action.Changes() {
 		d.Next = Requeue
 		d.Disputed = d.DisputedFor > 0
 	}
 }
 
-// announced publishes nothing while the registry still shows what was there before a push.
-func (d *decider) announced() {
+// awaitAnnouncedPush publishes nothing while the registry still shows what was there before a push.
+func (d *decider) awaitAnnouncedPush() {
 	if (d.Action.Publishes() || d.Action == Lapse) && d.Announced {
 		d.Next = Pause
 	}
 }
 
-// losses delivers an image again of which the registry lost something. A tag that is listed and shows nothing
+// repairLosses delivers an image again of which the registry lost something. A tag that is listed and shows nothing
 // has lost its manifest, unless the registry is just deleting it.
-func (d *decider) losses() {
+func (d *decider) repairLosses() {
 	isOutdated := d.Theirs.GetRevision() < d.BaseRevision || d.BaseIsNewer
-	if !d.live() || isOutdated || d.Action == Lapse && d.Deletion.GetExpires() {
+	if !d.isLive() || isOutdated || d.Action == Lapse && d.Deletion.GetExpires() {
 		return
 	}
 	if d.Ours.Digest != "" {
@@ -315,28 +315,28 @@ func (d *decider) losses() {
 // notice a restore, and take a delivery over.
 const memberDelay = 2 * time.Minute
 
-// earlierImage decides about a shared storage that shows an earlier image, where this site has never seen the one that another
+// resolveEarlierImage decides about a shared storage that shows an earlier image, where this site has never seen the one that another
 // member has published. Either somebody has pushed the earlier image again, or the storage was restored from a backup. This
 // site's marker can't tell, since the backup may be newer than all that the site has seen.
-func (d *decider) earlierImage() {
+func (d *decider) resolveEarlierImage() {
 	ours := d.Ours.Digest
-	t := d.Theirs
-	unseen := d.ByMember && !d.TheirsShown && d.BaseRevision < t.GetRevision()
-	earlier := ours == d.Base.Digest || slices.Contains(t.GetHistory(), ours)
-	if !unseen || !earlier || ours == "" {
+	theirs := d.Theirs
+	isTheirsUnseen := d.ByMember && !d.TheirsShown && d.BaseRevision < theirs.GetRevision()
+	isEarlier := ours == d.Base.Digest || slices.Contains(theirs.GetHistory(), ours)
+	if !isTheirsUnseen || !isEarlier || ours == "" {
 		return
 	}
-	withoutBase := d.Action == Deliver && !d.Base.Known && ours != catalog.TagDigest(t)
+	withoutBase := d.Action == Deliver && !d.Base.Known && ours != catalog.TagDigest(theirs)
 	mayPublish := d.PublishMatch && !d.Distrusted
 	if d.Action != Publish && !(withoutBase && mayPublish) {
 		return
 	}
 
-	if notified := known(d.PushedAt) && !d.surelyBefore(latestPush(t)); notified {
+	if notified := isKnownTime(d.PushedAt) && !d.pushedBefore(latestPush(theirs)); notified {
 		d.Verdict = verdict(Publish, "pushed here")
 		return
 	}
-	if d.live() {
+	if d.isLive() {
 		// A push leaves the image that it replaces in the repository.
 		if has, _ := d.ask(HasTarget); !has {
 			d.Verdict = verdict(Deliver, "the registry was wiped or restored")
@@ -349,13 +349,13 @@ func (d *decider) earlierImage() {
 	}
 }
 
-// intact publishes nothing from a registry that was wiped or restored a moment ago, whose content looks like
+// checkIntact publishes nothing from a registry that was wiped or restored a moment ago, whose content looks like
 // deletions and older pushes. A new ref with a notification is a push in any case. Neither does a frozen site take
 // such a loss for the deletion that waits for the thaw.
-func (d *decider) intact() {
-	lists := d.Action == Lapse && !d.Deletion.GetExpires()
+func (d *decider) checkIntact() {
+	listsDeletion := d.Action == Lapse && !d.Deletion.GetExpires()
 	forgetsFrozen := d.Action == Adopt && d.HadImage
-	trustsRegistry := d.Action.Publishes() || lists || forgetsFrozen
+	trustsRegistry := d.Action.Publishes() || listsDeletion || forgetsFrozen
 	isNewPush := d.Action == Publish && d.Theirs == nil && !d.PushedAt.IsZero()
 	if !trustsRegistry || isNewPush {
 		return
@@ -365,15 +365,15 @@ func (d *decider) intact() {
 	}
 }
 
-// setBack does not publish an image that a backup has brought back, where the marker has missed the restore. This site saw
+// detectMissedRestore does not publish an image that a backup has brought back, where the marker has missed the restore. This site saw
 // the tag show Theirs. So a push would be newer than that, while a backup has the time of the earlier push.
-func (d *decider) setBack() {
-	if d.Action != Publish || !d.HasPushTimes || !d.live() {
+func (d *decider) detectMissedRestore() {
+	if d.Action != Publish || !d.HasPushTimes || !d.isLive() {
 		return
 	}
-	showedTheirs := d.Base.Digest == catalog.TagDigest(d.Theirs)
-	notified := known(d.PushedAt) && !d.surelyBefore(latestPush(d.Theirs))
-	if !showedTheirs || notified {
+	hadTheirs := d.Base.Digest == catalog.TagDigest(d.Theirs)
+	notified := isKnownTime(d.PushedAt) && !d.pushedBefore(latestPush(d.Theirs))
+	if !hadTheirs || notified {
 		return
 	}
 	predates, _ := d.ask(PredatesTarget)
@@ -391,30 +391,30 @@ func (d *decider) setBack() {
 	d.Verdict = Merge(d.Input)
 }
 
-// conflict waits for the notification that says when the tag was pushed, since that may resolve the conflict.
-func (d *decider) conflict() {
+// awaitPushTime waits for the notification that says when the tag was pushed, since that may resolve the conflict.
+func (d *decider) awaitPushTime() {
 	if d.Action == Conflict && d.PushedAt.IsZero() {
 		d.pause(d.NotificationDelay)
 	}
 }
 
-// freeze keeps a tag from moving. To restore what this site last made it show is no move.
-func (d *decider) freeze() {
+// applyFreeze keeps a tag from moving. To restore what this site last made it show is no move.
+func (d *decider) applyFreeze() {
 	switch want := catalog.TagDigest(d.Theirs); d.Action {
 	case Deliver, Conflict:
 		d.Moves = d.Ours.Digest != want && !(d.Base.Known && d.Base.Digest == want)
 	case Remove, Trim:
 		d.Moves = true
 	}
-	refills := d.HadImage && d.Action == Deliver && !d.live()
+	refills := d.HadImage && d.Action == Deliver && !d.isLive()
 	if d.Frozen && (d.Moves || refills) {
 		d.Next = Freeze
 	}
 }
 
-// shared lets one member at a time change a shared storage. A tag that this site did not put there may show a
+// coordinateSharedStorage lets one member at a time change a shared storage. A tag that this site did not put there may show a
 // record that it has not received yet, and must not be turned back.
-func (d *decider) shared() {
+func (d *decider) coordinateSharedStorage() {
 	if !d.Shared {
 		return
 	}

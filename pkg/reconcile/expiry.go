@@ -9,29 +9,29 @@ import (
 // mergeExpired decides on a record that has expired, or has left the catalog after that. No tag changes for it. All
 // registries of headquarters were without the tag, so a tag there is a push, unless it can come from a backup.
 func mergeExpired(in Input) Verdict {
-	t := in.Theirs
+	theirs := in.Theirs
 	ours := in.Ours.Digest
 	if in.Place == Headquarters && ours != "" {
-		published := ours == t.GetTarget().GetDigest() || slices.Contains(t.GetHistory(), ours)
-		adopted := in.Base == in.Ours && in.BaseRevision == t.GetRevision()
-		isNew := !in.Distrusted && (in.surelyAfter(t.GetPublishedAt().AsTime()) || in.BaseRevision > 0 && !adopted)
+		wasPublished := ours == theirs.GetTarget().GetDigest() || slices.Contains(theirs.GetHistory(), ours)
+		isAdopted := in.Base == in.Ours && in.BaseRevision == theirs.GetRevision()
+		isNew := !in.Distrusted && (in.pushedAfter(theirs.GetPublishedAt().AsTime()) || in.BaseRevision > 0 && !isAdopted)
 		switch {
-		case isNew && ours == catalog.TagDigest(t):
+		case isNew && ours == catalog.TagDigest(theirs):
 			return verdict(Publish, "pushed here after its deletion")
-		case isNew, !published, in.Distrusted && ours != catalog.TagDigest(t):
-			return pushed(in, "pushed here after its deletion")
+		case isNew, !wasPublished, in.Distrusted && ours != catalog.TagDigest(theirs):
+			return pushVerdict(in, "pushed here after its deletion")
 		}
 	}
-	if ours != "" && ours == catalog.TagDigest(t) {
+	if ours != "" && ours == catalog.TagDigest(theirs) {
 		return verdict(mergeEqual(in).Action, "as the catalog says")
 	}
 	return verdict(None, "it has expired")
 }
 
-// expiry lets a tag stay deleted at headquarters if its deletion is not propagated. A registry that never had the
+// allowLapse lets a tag stay deleted at headquarters if its deletion is not propagated. A registry that never had the
 // image does not fetch it after another one has deleted it.
-func (d *decider) expiry() {
-	if !d.MayLapse || d.Ours.Digest != "" || !d.live() || d.Deletion.GetRestore() {
+func (d *decider) allowLapse() {
+	if !d.MayLapse || d.Ours.Digest != "" || !d.isLive() || d.Deletion.GetRestore() {
 		return
 	}
 	if d.Deletion.GetExpires() || d.Action == Report || d.Action == Deliver && d.LapsedElsewhere && !d.Distrusted {

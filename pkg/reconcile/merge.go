@@ -221,45 +221,45 @@ func Merge(in Input) Verdict {
 		in.Base = in.Ours
 		in.BaseRevision = max(in.BaseRevision, in.IntentRevision)
 	}
-	t := in.Theirs
-	if t == nil {
+	theirs := in.Theirs
+	if theirs == nil {
 		return mergeUnlisted(in)
 	}
-	if t.GetRevision() < in.BaseRevision {
+	if theirs.GetRevision() < in.BaseRevision {
 		return verdict(None, "the catalog here is older than the content of this site")
 	}
-	if in.Unkept && !t.GetDeleted() {
+	if in.Unkept && !theirs.GetDeleted() {
 		return mergeUnkept(in)
 	}
-	if catalog.Optional(t) {
+	if catalog.Optional(theirs) {
 		return mergeExpired(in)
 	}
-	if in.Ours.Digest == catalog.TagDigest(t) {
+	if in.Ours.Digest == catalog.TagDigest(theirs) {
 		return mergeEqual(in)
 	}
 	if in.BaseIsNewer {
 		return verdict(Report, "the catalog here is older than the content of this site")
 	}
-	if catalog.IsPin(t) && !t.GetDeleted() {
+	if catalog.IsPin(theirs) && !theirs.GetDeleted() {
 		return verdict(Deliver, "it is pinned")
 	}
-	if in.Own && in.Base.Known && t.GetRevision() > in.BaseRevision {
-		in.Base = Side{Known: true, Digest: catalog.TagDigest(t)}
-		in.BaseRevision = t.GetRevision()
+	if in.Own && in.Base.Known && theirs.GetRevision() > in.BaseRevision {
+		in.Base = Side{Known: true, Digest: catalog.TagDigest(theirs)}
+		in.BaseRevision = theirs.GetRevision()
 	}
-	if t.GetDeleted() {
+	if theirs.GetDeleted() {
 		return mergeTombstone(in)
 	}
 	if in.Base.Known && in.Base.Digest == in.Ours.Digest {
 		if in.Place == Headquarters && in.Existing && in.BaseRevision == 0 && in.Ours.Digest != "" &&
-			!in.Distrusted && !slices.Contains(t.GetHistory(), in.Ours.Digest) {
+			!in.Distrusted && !slices.Contains(theirs.GetHistory(), in.Ours.Digest) {
 			return verdict(Conflict, "set here before fanout was installed")
 		}
 		return verdict(Deliver, "the catalog has a newer version")
 	}
 	if in.Distrusted {
 		if in.Place == Headquarters && in.PublishMatch && in.Ours.Digest != "" &&
-			!slices.Contains(t.GetHistory(), in.Ours.Digest) {
+			!slices.Contains(theirs.GetHistory(), in.Ours.Digest) {
 			return verdict(Conflict, "the registry was wiped or restored, and has a version that was never "+
 				"published")
 		}
@@ -271,7 +271,7 @@ func Merge(in Input) Verdict {
 	switch {
 	case !in.Base.Known:
 		return mergeBaseLost(in)
-	case in.Base.Digest == t.GetTarget().GetDigest():
+	case in.Base.Digest == theirs.GetTarget().GetDigest():
 		return mergeChangedHere(in)
 	}
 	return mergeAllDiffer(in)
@@ -286,7 +286,7 @@ func mergeUnlisted(in Input) Verdict {
 	case in.Place == Below:
 		return verdict(Foreign, "not in the catalog")
 	}
-	return pushed(in, "pushed here")
+	return pushVerdict(in, "pushed here")
 }
 
 func mergeUnkept(in Input) Verdict {
@@ -301,17 +301,17 @@ func mergeUnkept(in Input) Verdict {
 }
 
 func mergeEqual(in Input) Verdict {
-	t := in.Theirs
-	if in.Base == in.Ours && in.BaseRevision == t.GetRevision() {
+	theirs := in.Theirs
+	if in.Base == in.Ours && in.BaseRevision == theirs.GetRevision() {
 		return verdict(None, "as the catalog says")
 	}
 	v := verdict(Adopt, "as the catalog says")
-	v.Referrers = !t.GetDeleted() && len(t.GetReferrers()) > 0
+	v.Referrers = !theirs.GetDeleted() && len(theirs.GetReferrers()) > 0
 	return v
 }
 
-// pushed decides on a tag that was set at headquarters and does not contradict the catalog.
-func pushed(in Input, reason string) Verdict {
+// pushVerdict decides on a tag that was set at headquarters and does not contradict the catalog.
+func pushVerdict(in Input, reason string) Verdict {
 	switch {
 	case in.Distrusted:
 		return verdict(Foreign, "the registry was wiped or restored, so its tags are not published")
@@ -324,31 +324,31 @@ func pushed(in Input, reason string) Verdict {
 }
 
 func mergeTombstone(in Input) Verdict {
-	t := in.Theirs
+	theirs := in.Theirs
 	ours := in.Ours.Digest
-	wasServed := ours == t.GetTarget().GetDigest() || slices.Contains(t.GetHistory(), ours)
+	wasPublished := ours == theirs.GetTarget().GetDigest() || slices.Contains(theirs.GetHistory(), ours)
 	// A site that has already carried out this tombstone knows that the tag was set again later. A site that
 	// saw the tag missing before the tombstone does not.
-	obeyed := in.Base.Known && in.Base.Digest == "" && in.BaseRevision == t.GetRevision()
+	isApplied := in.Base.Known && in.Base.Digest == "" && in.BaseRevision == theirs.GetRevision()
 	switch {
 	case in.Base.Known && in.Base.Digest == ours && in.BaseRevision > 0:
 		return verdict(Remove, "deleted at headquarters")
-	case in.Distrusted && wasServed:
+	case in.Distrusted && wasPublished:
 		return verdict(Remove, "deleted at headquarters, before the registry was restored")
-	case in.Place == Below && !wasServed && !in.Base.Known && in.HistoryFull: // a live record would have replaced it, too
-		return drift(in.Drift.Changed, Remove, "deleted at headquarters")
-	case in.Place == Below && !wasServed:
+	case in.Place == Below && !wasPublished && !in.Base.Known && in.HistoryFull: // a live record would have replaced it, too
+		return driftVerdict(in.Drift.Changed, Remove, "deleted at headquarters")
+	case in.Place == Below && !wasPublished:
 		return verdict(Foreign, "deleted at headquarters; the version here was never in the catalog")
-	case in.Place == Below && obeyed:
-		return drift(in.Drift.Changed, Remove, "set here after its deletion at headquarters")
+	case in.Place == Below && isApplied:
+		return driftVerdict(in.Drift.Changed, Remove, "set here after its deletion at headquarters")
 	case in.Place == Below:
 		return verdict(Remove, "deleted at headquarters")
-	case obeyed:
-		return pushed(in, "pushed here after its deletion")
-	case wasServed && !in.surelyAfter(t.GetPublishedAt().AsTime()):
+	case isApplied:
+		return pushVerdict(in, "pushed here after its deletion")
+	case wasPublished && !in.pushedAfter(theirs.GetPublishedAt().AsTime()):
 		return verdict(Remove, "deleted at headquarters")
 	}
-	return pushed(in, "pushed here, deleted elsewhere")
+	return pushVerdict(in, "pushed here, deleted elsewhere")
 }
 
 func mergeBelow(in Input) Verdict {
@@ -358,41 +358,41 @@ func mergeBelow(in Input) Verdict {
 	case in.Base.Digest != catalog.TagDigest(in.Theirs):
 		return verdict(Deliver, "changed here and at headquarters")
 	case in.Ours.Digest == "":
-		return drift(in.Drift.Deleted, Deliver, "deleted here")
+		return driftVerdict(in.Drift.Deleted, Deliver, "deleted here")
 	}
-	return drift(in.Drift.Changed, Deliver, "changed here")
+	return driftVerdict(in.Drift.Changed, Deliver, "changed here")
 }
 
-func drift(setting string, repair Action, what string) Verdict {
+func driftVerdict(setting string, repair Action, reason string) Verdict {
 	switch setting {
 	case "", "repair":
-		return verdict(repair, what+": repaired")
+		return verdict(repair, reason+": repaired")
 	case "accept":
-		return verdict(Accept, what+": accepted")
+		return verdict(Accept, reason+": accepted")
 	}
-	return verdict(Report, what)
+	return verdict(Report, reason)
 }
 
 func mergeBaseLost(in Input) Verdict {
-	t := in.Theirs
+	theirs := in.Theirs
 	ours := in.Ours.Digest
 	switch {
 	case ours == "":
 		return verdict(Deliver, "missing here")
-	case slices.Contains(t.GetHistory(), ours):
+	case slices.Contains(theirs.GetHistory(), ours):
 		return verdict(Deliver, "an older version is here")
 	case !in.PublishMatch:
 		return verdict(Conflict, "set here, in a repository that is not published")
 	case in.Existing:
 		return verdict(Conflict, "set here before fanout was installed")
-	case in.surelyBefore(t.GetPushedAt().AsTime()):
+	case in.pushedBefore(theirs.GetPushedAt().AsTime()):
 		return verdict(Deliver, "the version here was pushed earlier")
-	case in.surelyAfter(latestPush(t)), in.Own, in.TheirsShown:
+	case in.pushedAfter(latestPush(theirs)), in.Own, in.TheirsShown:
 		return verdict(Publish, "pushed here")
 	}
 	// A missing base says nothing about the order. The tag may be new on both sides, or both pushes may have
 	// come while this site was down.
-	return unordered(in)
+	return unorderedVerdict(in)
 }
 
 func mergeChangedHere(in Input) Verdict {
@@ -409,53 +409,53 @@ func mergeChangedHere(in Input) Verdict {
 }
 
 func mergeAllDiffer(in Input) Verdict {
-	t := in.Theirs
+	theirs := in.Theirs
 	ours := in.Ours.Digest
 	switch {
 	case ours == "":
 		return verdict(Deliver, "deleted here, pushed elsewhere")
-	case !in.PublishMatch && slices.Contains(t.GetHistory(), ours):
+	case !in.PublishMatch && slices.Contains(theirs.GetHistory(), ours):
 		return verdict(Deliver, "an older version is here")
 	case !in.PublishMatch:
 		return verdict(Conflict, "changed here, in a repository that is not published, and published elsewhere")
-	case in.surelyAfter(latestPush(t)):
+	case in.pushedAfter(latestPush(theirs)):
 		return verdict(Publish, "pushed here later than elsewhere")
-	case in.surelyBefore(t.GetPushedAt().AsTime()):
+	case in.pushedBefore(theirs.GetPushedAt().AsTime()):
 		return verdict(Deliver, "pushed elsewhere later than here")
-	case slices.Contains(t.GetHistory(), ours):
+	case slices.Contains(theirs.GetHistory(), ours):
 		return verdict(Deliver, "an older version is here")
 	}
-	return unordered(in)
+	return unorderedVerdict(in)
 }
 
-// unordered is the verdict on two pushes of which either may be the later one. Neither is dropped.
-func unordered(in Input) Verdict {
-	if !known(in.PushedAt) || !known(in.Theirs.GetPushedAt().AsTime()) {
+// unorderedVerdict is the verdict on two pushes of which either may be the later one. Neither is dropped.
+func unorderedVerdict(in Input) Verdict {
+	if !isKnownTime(in.PushedAt) || !isKnownTime(in.Theirs.GetPushedAt().AsTime()) {
 		return verdict(Conflict, "pushed here and elsewhere, in an unknown order")
 	}
 	return verdict(Conflict, "pushed here and elsewhere at about the same time")
 }
 
 // latestPush returns the latest time at which the target of a record can have been pushed.
-func latestPush(t *catalogv1.Record) time.Time {
-	if at := t.GetPushedAt().AsTime(); known(at) {
+func latestPush(rec *catalogv1.Record) time.Time {
+	if at := rec.GetPushedAt().AsTime(); isKnownTime(at) {
 		return at
 	}
-	return t.GetPublishedAt().AsTime()
+	return rec.GetPublishedAt().AsTime()
 }
 
-// surelyAfter reports whether ours was pushed after the time at, allowing for differences between the clocks.
-func (in Input) surelyAfter(at time.Time) bool {
-	if known(in.PushedAt) && known(in.TheirsSeen) && in.PushedAt.After(in.TheirsSeen) {
+// pushedAfter reports whether ours was pushed after the time at, allowing for differences between the clocks.
+func (in Input) pushedAfter(at time.Time) bool {
+	if isKnownTime(in.PushedAt) && isKnownTime(in.TheirsSeen) && in.PushedAt.After(in.TheirsSeen) {
 		return true
 	}
-	return known(in.PushedAt) && known(at) && in.PushedAt.Sub(at) > in.ClockBound
+	return isKnownTime(in.PushedAt) && isKnownTime(at) && in.PushedAt.Sub(at) > in.ClockBound
 }
 
-func (in Input) surelyBefore(at time.Time) bool {
-	return known(in.PushedAt) && known(at) && at.Sub(in.PushedAt) > in.ClockBound
+func (in Input) pushedBefore(at time.Time) bool {
+	return isKnownTime(in.PushedAt) && isKnownTime(at) && at.Sub(in.PushedAt) > in.ClockBound
 }
 
-// known reports whether a timestamp was set. An unset one is the zero time, or 1970 if it comes from a
+// isKnownTime reports whether a timestamp was set. An unset one is the zero time, or 1970 if it comes from a
 // missing message.
-func known(t time.Time) bool { return !t.IsZero() && !t.Equal(time.Unix(0, 0)) }
+func isKnownTime(t time.Time) bool { return !t.IsZero() && !t.Equal(time.Unix(0, 0)) }

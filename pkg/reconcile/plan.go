@@ -130,15 +130,15 @@ func NewPlan(ref catalog.Ref, rec *catalogv1.Record, manifests map[string]Manife
 		manifests: manifests,
 		have:      have,
 		target:    target,
-		sizes:     map[string]int64{},
+		blobSizes: map[string]int64{},
 		referrers: map[string]bool{},
 	}
-	roots := []string{target}
-	for _, d := range rec.GetReferrers() {
-		p.referrers[d.GetDigest()] = true
-		roots = append(roots, d.GetDigest())
+	starts := []string{target}
+	for _, referrer := range rec.GetReferrers() {
+		p.referrers[referrer.GetDigest()] = true
+		starts = append(starts, referrer.GetDigest())
 	}
-	if err := p.walk(roots); err != nil {
+	if err := p.walk(starts); err != nil {
 		return Plan{}, fmt.Errorf("planning %s at revision %d: %w", ref, rec.GetRevision(), err)
 	}
 	plan, err := p.stages()
@@ -149,21 +149,21 @@ func NewPlan(ref catalog.Ref, rec *catalogv1.Record, manifests map[string]Manife
 }
 
 type planner struct {
-	manifests map[string]Manifest
-	have      Have
-	target    string
-	referrers map[string]bool
-	closure   []string         // available manifests, in the order found
-	named     bool             // the target is a child of another manifest
-	sizes     map[string]int64 // of all blobs
-	blobs     []Step           // those to mount or fetch
+	manifests     map[string]Manifest
+	have          Have
+	target        string
+	referrers     map[string]bool
+	closure       []string         // available manifests, in the order found
+	targetIsChild bool             // the target is a child of another manifest
+	blobSizes     map[string]int64 // of all blobs
+	blobSteps     []Step           // those to mount or fetch
 }
 
 // walk finds the closure. It does not recurse, so that a deep closure does not exhaust the stack.
-func (p *planner) walk(roots []string) error {
+func (p *planner) walk(starts []string) error {
 	seen := map[string]bool{}
 	missing := map[string]bool{}
-	todo := slices.Clone(roots)
+	todo := slices.Clone(starts)
 	for len(todo) > 0 {
 		digest := todo[len(todo)-1]
 		todo = todo[:len(todo)-1]
@@ -187,7 +187,7 @@ func (p *planner) walk(roots []string) error {
 			return err
 		}
 		for _, child := range m.Children {
-			p.named = p.named || child == p.target
+			p.targetIsChild = p.targetIsChild || child == p.target
 			todo = append(todo, child)
 		}
 	}
@@ -200,31 +200,31 @@ func (p *planner) walk(roots []string) error {
 // addBlobs adds the steps for a manifest's blobs. It does so also if the registry has the manifest, because
 // the registry may have lost a blob.
 func (p *planner) addBlobs(m Manifest) error {
-	for _, d := range m.Blobs {
-		digest := d.GetDigest()
-		if digest == "" || d.GetSize() < 0 {
+	for _, blob := range m.Blobs {
+		digest := blob.GetDigest()
+		if digest == "" || blob.GetSize() < 0 {
 			return fmt.Errorf("%w: manifest %s names a blob %q of size %d", ErrMalformed, m.Digest, digest,
-				d.GetSize())
+				blob.GetSize())
 		}
-		if size, again := p.sizes[digest]; again {
-			if size != d.GetSize() {
+		if size, seen := p.blobSizes[digest]; seen {
+			if size != blob.GetSize() {
 				return fmt.Errorf("%w: blob %s has size %d and size %d", ErrMalformed, digest, size,
-					d.GetSize())
+					blob.GetSize())
 			}
 			continue
 		}
-		p.sizes[digest] = d.GetSize()
+		p.blobSizes[digest] = blob.GetSize()
 		if p.have.Blob != nil && p.have.Blob(digest) {
 			continue
 		}
-		step := Step{Kind: FetchBlob, Digest: digest, Size: d.GetSize()}
+		step := Step{Kind: FetchBlob, Digest: digest, Size: blob.GetSize()}
 		if p.have.BlobElsewhere != nil {
 			if from := p.have.BlobElsewhere(digest); len(from) > 0 {
 				step.Kind = MountBlob
 				step.From = from
 			}
 		}
-		p.blobs = append(p.blobs, step)
+		p.blobSteps = append(p.blobSteps, step)
 	}
 	return nil
 }
@@ -233,8 +233,8 @@ func (p *planner) hasManifest(digest string) bool {
 	return p.have.Manifest != nil && p.have.Manifest(digest)
 }
 
-// done reports whether a manifest needs no step.
-func (p *planner) done(digest string) bool {
+// isPresent reports whether a manifest needs no step.
+func (p *planner) isPresent(digest string) bool {
 	if p.referrers[digest] && p.have.Referrer != nil {
 		return p.have.Referrer(digest) && p.hasManifest(digest)
 	}
@@ -243,7 +243,7 @@ func (p *planner) done(digest string) bool {
 
 func (p *planner) stages() (Plan, error) {
 	var plan Plan
-	for _, step := range p.blobs {
+	for _, step := range p.blobSteps {
 		if step.Kind == FetchBlob {
 			plan.BytesToFetch += step.Size
 			if plan.BytesToFetch < 0 {
@@ -251,12 +251,12 @@ func (p *planner) stages() (Plan, error) {
 			}
 		}
 	}
-	slices.SortFunc(p.blobs, func(a, b Step) int {
+	slices.SortFunc(p.blobSteps, func(a, b Step) int {
 		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Size, b.Size),
 			strings.Compare(a.Digest, b.Digest))
 	})
-	if len(p.blobs) > 0 {
-		plan.Stages = append(plan.Stages, p.blobs)
+	if len(p.blobSteps) > 0 {
+		plan.Stages = append(plan.Stages, p.blobSteps)
 	}
 	levels, err := p.levels()
 	if err != nil {
@@ -265,7 +265,7 @@ func (p *planner) stages() (Plan, error) {
 	for _, level := range levels {
 		var stage []Step
 		for _, digest := range level {
-			if digest == p.target && !p.named || p.done(digest) {
+			if digest == p.target && !p.targetIsChild || p.isPresent(digest) {
 				continue
 			}
 			step := Step{Kind: PutManifest, Digest: digest}
@@ -282,9 +282,9 @@ func (p *planner) stages() (Plan, error) {
 	return plan, nil
 }
 
-// needs returns the manifests to upload before this one: its children, and its subject if that is uploaded
+// dependencies returns the manifests to upload before this one: its children, and its subject if that is uploaded
 // too. The target does not count as a subject, because it comes last.
-func (p *planner) needs(digest string) []string {
+func (p *planner) dependencies(digest string) []string {
 	m := p.manifests[digest]
 	if m.Subject == "" || m.Subject == p.target {
 		return m.Children
@@ -296,22 +296,22 @@ func (p *planner) needs(digest string) []string {
 // other. Real digests cannot form a cycle. Manifests that were not verified against their digests can, and
 // are refused.
 func (p *planner) levels() ([][]string, error) {
-	waiting := map[string]int{} // number of needed manifests that are not placed yet
+	unplacedNeeds := map[string]int{} // number of needed manifests that are not placed yet
 	neededBy := map[string][]string{}
 	for _, digest := range p.closure {
-		waiting[digest] = 0
+		unplacedNeeds[digest] = 0
 	}
 	for _, digest := range p.closure {
-		for _, need := range p.needs(digest) {
-			if _, inside := waiting[need]; inside {
-				waiting[digest]++
+		for _, need := range p.dependencies(digest) {
+			if _, inClosure := unplacedNeeds[need]; inClosure {
+				unplacedNeeds[digest]++
 				neededBy[need] = append(neededBy[need], digest)
 			}
 		}
 	}
 	var levels [][]string
 	var level []string
-	for digest, n := range waiting {
+	for digest, n := range unplacedNeeds {
 		if n == 0 {
 			level = append(level, digest)
 		}
@@ -323,10 +323,10 @@ func (p *planner) levels() ([][]string, error) {
 		placed += len(level)
 		var next []string
 		for _, digest := range level {
-			for _, by := range neededBy[digest] {
-				waiting[by]--
-				if waiting[by] == 0 {
-					next = append(next, by)
+			for _, dependent := range neededBy[digest] {
+				unplacedNeeds[dependent]--
+				if unplacedNeeds[dependent] == 0 {
+					next = append(next, dependent)
 				}
 			}
 		}

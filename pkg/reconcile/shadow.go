@@ -13,9 +13,9 @@ import (
 // may come from Harbor's replication or from a backup is no push and no deletion, and then the state is
 // forgotten. So what others did meanwhile is neither drift nor a conflict when the mode ends.
 
-// deletedUnseen finds the deletion of an image that the registry has reported, although this site never stored
+// recallUnseenDeletion finds the deletion of an image that the registry has reported, although this site never stored
 // that the registry showed the image. With that base, Merge finds the deletion too.
-func (d *decider) deletedUnseen() {
+func (d *decider) recallUnseenDeletion() {
 	if d.Place == Headquarters && d.Ours.Digest == "" && catalog.TagDigest(d.Theirs) != "" &&
 		d.BaseRevision < d.Theirs.GetRevision() && (d.ImageDeleted || d.DeletionReported && d.Own) &&
 		!d.Deletion.GetRestore() {
@@ -23,8 +23,8 @@ func (d *decider) deletedUnseen() {
 	}
 }
 
-// onlyPublish turns every other action into a report.
-func (d *decider) onlyPublish() {
+// watchUnlessPublishing turns every other action into a report.
+func (d *decider) watchUnlessPublishing() {
 	if d.Action.Publishes() {
 		return
 	}
@@ -37,28 +37,28 @@ func (d *decider) onlyPublish() {
 	}
 }
 
-// byUser publishes a deletion, or the push of an older image, only if it is known not to come from a backup or
+// requireUserChange publishes a deletion, or the push of an older image, only if it is known not to come from a backup or
 // from Harbor's replication. Those bring back what was there before.
-func (d *decider) byUser() {
-	gone := d.Ours.Digest == ""
+func (d *decider) requireUserChange() {
+	isGone := d.Ours.Digest == ""
 	switch {
-	case !gone && !slices.Contains(d.Theirs.GetHistory(), d.Ours.Digest):
+	case !isGone && !slices.Contains(d.Theirs.GetHistory(), d.Ours.Digest):
 		return
 	case d.Deletion.GetRestore():
-	case gone && (d.Deletion != nil || d.DeletionReported): // it was listed for that reason
+	case isGone && (d.Deletion != nil || d.DeletionReported): // it was listed for that reason
 		return
 	case !d.Own:
-	case !gone && d.PushedAt.After(d.Theirs.GetPublishedAt().AsTime()):
+	case !isGone && d.PushedAt.After(d.Theirs.GetPublishedAt().AsTime()):
 		return
 	default:
-		if meant, answered := d.ask(ChangedByUser); meant || !answered {
+		if byUser, answered := d.ask(ChangedByUser); byUser || !answered {
 			return
 		}
 	}
 	d.Forget = true
 	d.Verdict = verdict(Deliver, "an older version is here")
-	if gone {
+	if isGone {
 		d.Reason = "the tag is missing here"
 	}
-	d.onlyPublish()
+	d.watchUnlessPublishing()
 }
