@@ -54,7 +54,7 @@ func (k *Reconciler) reconcileTag(ctx context.Context, ref catalog.Ref, why queu
 }
 
 // decideAndAct takes the next step for a ref.
-func (k *Reconciler) decideAndAct(ctx context.Context, f *facts) error {
+func (k *Reconciler) decideAndAct(ctx context.Context, f *refFacts) error {
 	d, err := k.decide(ctx, f)
 	if d.Withdraw { // also if a question failed, since the tag is back in any case
 		err = cmp.Or(k.Publisher.WithdrawDeletion(ctx, f.ref), err)
@@ -115,7 +115,7 @@ func (k *Reconciler) decideAndAct(ctx context.Context, f *facts) error {
 }
 
 // fetchSkipped lists the images that a master's tag is about to skip, and fetches them before an ordinary push.
-func (k *Reconciler) fetchSkipped(ctx context.Context, f *facts, d reconcile.Decision) error {
+func (k *Reconciler) fetchSkipped(ctx context.Context, f *refFacts, d reconcile.Decision) error {
 	isBehind := f.Distrusted || f.wanted.GetRevision() > f.BaseRevision
 	if !k.Config.Headquarters() || !isBehind || !d.Action.Changes() {
 		return nil
@@ -133,7 +133,7 @@ func (k *Reconciler) fetchSkipped(ctx context.Context, f *facts, d reconcile.Dec
 }
 
 // carryOut carries out a verdict.
-func (k *Reconciler) carryOut(ctx context.Context, f *facts, d reconcile.Decision) error {
+func (k *Reconciler) carryOut(ctx context.Context, f *refFacts, d reconcile.Decision) error {
 	if catalog.Optional(f.wanted) && (d.Action == reconcile.None || d.Action == reconcile.Adopt) {
 		return k.leaveExpired(f)
 	}
@@ -175,7 +175,7 @@ func (k *Reconciler) carryOut(ctx context.Context, f *facts, d reconcile.Decisio
 
 // republish publishes a push that a delivery has overwritten. If it can't be published, the tag is reconciled
 // as it is.
-func (k *Reconciler) republish(ctx context.Context, f *facts) error {
+func (k *Reconciler) republish(ctx context.Context, f *refFacts) error {
 	done, err := k.Publisher.RecoverOverwritten(ctx, f.ref, f.wanted, f.state, f.observed)
 	if err != nil {
 		k.Publisher.NoteUnread(f.ref, f.wanted, f.state, err)
@@ -189,7 +189,7 @@ func (k *Reconciler) republish(ctx context.Context, f *facts) error {
 }
 
 // move makes the tag show the record, or removes it. A tag that a rollout moves goes together with the others.
-func (k *Reconciler) move(ctx context.Context, f *facts, d reconcile.Decision) (err error) {
+func (k *Reconciler) move(ctx context.Context, f *refFacts, d reconcile.Decision) (err error) {
 	together := false
 	if d.Moves {
 		together, err = k.Deliverer.MoveWithRollout(ctx, f.record, f.observed)
@@ -216,7 +216,7 @@ func (k *Reconciler) move(ctx context.Context, f *facts, d reconcile.Decision) (
 }
 
 // adopt notes that the registry shows the record already. Its referrers are published or delivered first.
-func (k *Reconciler) adopt(ctx context.Context, f *facts, v reconcile.Verdict) error {
+func (k *Reconciler) adopt(ctx context.Context, f *refFacts, v reconcile.Verdict) error {
 	if f.Shared && !f.wanted.GetDeleted() {
 		// Another member may have delivered it. Reading it notes what the storage has, so that this site does not
 		// send that again.
@@ -248,7 +248,7 @@ func (k *Reconciler) adopt(ctx context.Context, f *facts, v reconcile.Verdict) e
 
 // checkSigned returns an error if a verdict follows from a record that this site must not apply, since a group
 // above may have changed it. Then everything stays as it is, until the group has a record that verifies.
-func (k *Reconciler) checkSigned(f *facts, v reconcile.Verdict) error {
+func (k *Reconciler) checkSigned(f *refFacts, v reconcile.Verdict) error {
 	if !v.Action.Changes() || k.Config.Headquarters() {
 		return nil
 	}

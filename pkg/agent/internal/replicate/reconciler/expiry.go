@@ -13,7 +13,7 @@ import (
 
 // gatherLapse adds the facts about a tag that is missing at headquarters. Without a marker, a wiped registry would
 // look like retention, so its deletions are only reported.
-func (k *Reconciler) gatherLapse(f *facts, snap *catalog.Snapshot) {
+func (k *Reconciler) gatherLapse(f *refFacts, snap *catalog.Snapshot) {
 	if !k.Config.Headquarters() || f.observed != "" || f.wanted == nil || snap.Level() < feature.Lifecycle {
 		return
 	}
@@ -25,7 +25,7 @@ func (k *Reconciler) gatherLapse(f *facts, snap *catalog.Snapshot) {
 
 // lapse lists the deletion of a tag that stays deleted here. The image is held if its record must not expire, so that
 // other sites still get it.
-func (k *Reconciler) lapse(ctx context.Context, f *facts) error {
+func (k *Reconciler) lapse(ctx context.Context, f *refFacts) error {
 	if !f.Deletion.GetExpires() {
 		if err := k.Publisher.ListLapse(ctx, f.wanted); err != nil {
 			return err
@@ -42,7 +42,7 @@ func (k *Reconciler) lapse(ctx context.Context, f *facts) error {
 }
 
 // leaveExpired leaves the tag of an expired record as it is, and notes if the registry no longer has it.
-func (k *Reconciler) leaveExpired(f *facts) error {
+func (k *Reconciler) leaveExpired(f *refFacts) error {
 	if f.observed == "" && f.state.TagMayExist() {
 		err := k.Refs.MarkExpiredGone(f.wanted, f.since) // first, so that the last of an image's tags finds no other
 		if err == nil && !k.Config.Headquarters() && !f.Unkept && catalog.IsRelease(f.ref.Tag) && !k.Refs.HasSameOrNewer(f.wanted) {

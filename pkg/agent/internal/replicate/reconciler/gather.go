@@ -28,8 +28,8 @@ const DeletionTime = 2 * time.Second
 // its record yet.
 const recordDelay = 3 * time.Second
 
-// facts are what is known of a ref when it is reconciled.
-type facts struct {
+// refFacts are what is known of a ref when it is reconciled.
+type refFacts struct {
 	reconcile.Facts
 	ref      catalog.Ref
 	key      queue.Key
@@ -47,8 +47,8 @@ type facts struct {
 }
 
 // recall returns the record and the stored state of a ref. They must be read before the registry.
-func (k *Reconciler) recall(ref catalog.Ref, why queue.Cause) (f *facts, err error) {
-	f = &facts{ref: ref, key: queue.KeyOf(ref), why: why}
+func (k *Reconciler) recall(ref catalog.Ref, why queue.Cause) (f *refFacts, err error) {
+	f = &refFacts{ref: ref, key: queue.KeyOf(ref), why: why}
 	f.record, f.wanted = k.Desired.Record(ref)
 	f.since = k.Env.Now()
 	f.state, err = k.Refs.Stored(ref)
@@ -56,7 +56,7 @@ func (k *Reconciler) recall(ref catalog.Ref, why queue.Cause) (f *facts, err err
 }
 
 // gather completes the facts of a ref whose tag shows the observed digest, with all that needs no request.
-func (k *Reconciler) gather(f *facts, observed string) {
+func (k *Reconciler) gather(f *refFacts, observed string) {
 	snap := k.Desired.Catalog()
 	f.observed = observed
 	f.freeze, f.frozenUntil = k.Desired.Frozen(f.record)
@@ -120,7 +120,7 @@ func (k *Reconciler) gather(f *facts, observed string) {
 }
 
 // decide answers the questions of reconcile.Decide, until that has a decision.
-func (k *Reconciler) decide(ctx context.Context, f *facts) (reconcile.Decision, error) {
+func (k *Reconciler) decide(ctx context.Context, f *refFacts) (reconcile.Decision, error) {
 	f.Answers = map[reconcile.Question]bool{}
 	for {
 		d := reconcile.Decide(f.Facts)
@@ -136,7 +136,7 @@ func (k *Reconciler) decide(ctx context.Context, f *facts) (reconcile.Decision, 
 }
 
 // answer asks the registry.
-func (k *Reconciler) answer(ctx context.Context, f *facts, q reconcile.Question) (bool, error) {
+func (k *Reconciler) answer(ctx context.Context, f *refFacts, q reconcile.Question) (bool, error) {
 	switch q {
 	case reconcile.HasPlatforms:
 		_, _, err := k.Content.ReadClosure(ctx, f.ref.Repository, f.observed)
@@ -171,7 +171,7 @@ func (k *Reconciler) answer(ctx context.Context, f *facts, q reconcile.Question)
 
 // predatesTarget reports whether the registry dates a tag before the push of its record, and before this site saw that
 // record there. These times come from different clocks, and both must agree.
-func (k *Reconciler) predatesTarget(ctx context.Context, f *facts) (bool, error) {
+func (k *Reconciler) predatesTarget(ctx context.Context, f *refFacts) (bool, error) {
 	if k.Refs.NotifiedSince(f.ref, f.observed, f.state.At) {
 		// A restore sends no notification, and a push leaves the image that it replaces. So the registry's clock is behind.
 		if has, err := k.answer(ctx, f, reconcile.HasTarget); has || err != nil {
@@ -200,7 +200,7 @@ func HasManifest(ctx context.Context, r Registry, repo, digest string) (bool, er
 
 // servesNewer reports whether the registry still shows something that was published from it later than a record. Then
 // it was not restored from a backup since. Without the shadow mode, the marker tells that.
-func (k *Reconciler) servesNewer(ctx context.Context, f *facts) (bool, error) {
+func (k *Reconciler) servesNewer(ctx context.Context, f *refFacts) (bool, error) {
 	const tries, maxRecords = 3, 10_000 // requests, and records
 	n, read := 0, 0
 	for record := range k.Desired.Catalog().Since(f.wanted.GetRevision()) {

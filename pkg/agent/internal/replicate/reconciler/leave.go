@@ -19,7 +19,7 @@ import (
 // The steps that leave a tag as it is.
 
 // leave reports a tag that differs from its record.
-func (k *Reconciler) leave(f *facts, state, reason string, cause *treev1.Trouble) {
+func (k *Reconciler) leave(f *refFacts, state, reason string, cause *treev1.Trouble) {
 	k.Refs.Leave(f.ref, f.wanted.GetRevision(), refs.Difference{
 		State:  state,
 		Digest: f.observed,
@@ -30,7 +30,7 @@ func (k *Reconciler) leave(f *facts, state, reason string, cause *treev1.Trouble
 
 // leaveUnread handles the error of a tag that could not be read. In a closed repository that is no error, unless
 // the site should have the image.
-func (k *Reconciler) leaveUnread(f *facts, err error) error {
+func (k *Reconciler) leaveUnread(f *refFacts, err error) error {
 	if !local.IsClosed(err) {
 		k.Publisher.NoteUnread(f.ref, f.wanted, f.state, err)
 		return err
@@ -45,7 +45,7 @@ func (k *Reconciler) leaveUnread(f *facts, err error) error {
 }
 
 // report reports a tag that differs from its record and is left as it is.
-func (k *Reconciler) report(ctx context.Context, f *facts, v reconcile.Verdict) error {
+func (k *Reconciler) report(ctx context.Context, f *refFacts, v reconcile.Verdict) error {
 	if f.observed == "" && f.Deletion != nil {
 		return k.Publisher.EndDeletion(ctx, f.wanted)
 	}
@@ -62,7 +62,7 @@ func (k *Reconciler) report(ctx context.Context, f *facts, v reconcile.Verdict) 
 
 // warnDeleted reports that the newest image or the live release was deleted. A rule does so every night, and only the
 // first time is news.
-func (k *Reconciler) warnDeleted(f *facts, v reconcile.Verdict) {
+func (k *Reconciler) warnDeleted(f *refFacts, v reconcile.Verdict) {
 	if catalog.SignedDigest(f.ref.Tag) != "" || !k.Refs.NoteDeleted(f.ref, catalog.TagDigest(f.wanted)) {
 		return
 	}
@@ -77,7 +77,7 @@ func (k *Reconciler) warnDeleted(f *facts, v reconcile.Verdict) {
 // leaveForeign leaves a tag alone that does not belong to the catalog, and notes what helps later: what an
 // old tag shows, so that a push to it is noticed; else where its content is, so that it need not be sent
 // again.
-func (k *Reconciler) leaveForeign(ctx context.Context, f *facts) error {
+func (k *Reconciler) leaveForeign(ctx context.Context, f *refFacts) error {
 	if k.isNewOld(f) {
 		if err := k.Refs.SetOldDigest(f.ref, f.state, f.observed, f.since); err != nil {
 			return err
@@ -101,14 +101,14 @@ func (k *Reconciler) leaveForeign(ctx context.Context, f *facts) error {
 }
 
 // isNewOld reports whether a tag shows an image from before the agent, and this site has not noted that yet.
-func (k *Reconciler) isNewOld(f *facts) bool {
+func (k *Reconciler) isNewOld(f *refFacts) bool {
 	isNoted := f.state.Base == f.observed && f.state.BaseRevision == 0 && !f.state.Gone
 	isUnnotedOld := f.Existing && !isNoted
 	return k.Config.Headquarters() && (f.Distrusted || isUnnotedOld)
 }
 
 // leaveEqual leaves a tag alone that is as it should be, and brings what this site knows of it up to date.
-func (k *Reconciler) leaveEqual(ctx context.Context, f *facts) error {
+func (k *Reconciler) leaveEqual(ctx context.Context, f *refFacts) error {
 	absent := f.state.Known && f.observed == ""
 	if f.Unkept && absent {
 		return k.Refs.MarkTrimmed(f.ref, f.wanted.GetRevision())
@@ -142,7 +142,7 @@ func (k *Reconciler) leaveEqual(ctx context.Context, f *facts) error {
 }
 
 // markDone notes that nothing is left to do for the ref.
-func (k *Reconciler) markDone(f *facts) {
+func (k *Reconciler) markDone(f *refFacts) {
 	if f.wanted != nil {
 		k.Refs.Done(f.ref, f.wanted.GetRevision())
 	} else {

@@ -15,7 +15,7 @@ import (
 
 // checkServed notes whether the registry serves the image of a tag that shows its record. refusal is its answer for the
 // tag itself. The platforms cost a request each, so a sweep asks for them only together with the referrers.
-func (k *Reconciler) checkServed(ctx context.Context, f *facts, refusal error) error {
+func (k *Reconciler) checkServed(ctx context.Context, f *refFacts, refusal error) error {
 	if f.observed == "" || f.observed != catalog.TagDigest(f.wanted) || f.Shadow || f.Unkept || catalog.Optional(f.wanted) {
 		return k.Refs.ClearUnserved(f.ref)
 	}

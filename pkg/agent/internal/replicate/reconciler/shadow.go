@@ -13,7 +13,7 @@ import (
 )
 
 // watch reports what would be done for a tag if its repository were not in shadow mode.
-func (k *Reconciler) watch(ctx context.Context, f *facts, d reconcile.Decision) error {
+func (k *Reconciler) watch(ctx context.Context, f *refFacts, d reconcile.Decision) error {
 	if d.Forget && f.state.Known && !f.state.IsOld() {
 		if err := k.Refs.Forget(f.ref); err != nil {
 			return err
@@ -41,7 +41,7 @@ func (k *Reconciler) watch(ctx context.Context, f *facts, d reconcile.Decision) 
 
 // watchEqual handles a tag that is as the catalog says. Nothing is stored, since others change the registry. When
 // the shadow mode ends, the tag is compared as if this site saw it for the first time.
-func (k *Reconciler) watchEqual(ctx context.Context, f *facts) error {
+func (k *Reconciler) watchEqual(ctx context.Context, f *refFacts) error {
 	if f.wanted == nil {
 		return nil
 	}
@@ -59,7 +59,7 @@ func (k *Reconciler) watchEqual(ctx context.Context, f *facts) error {
 
 // lookAgain lets a difference be compared again soon while its record is new: Harbor's replication takes longer than the
 // record, and nothing says when it has ended. Each wait is as long as the record is old. Later, the sweeps do it.
-func (k *Reconciler) lookAgain(f *facts) {
+func (k *Reconciler) lookAgain(f *refFacts) {
 	const atLeast, until = time.Second, 5 * time.Minute
 	if age := k.Env.Since(f.wanted.GetPublishedAt().AsTime()).Abs(); age < until {
 		k.Queue.Later(f.key, max(age, atLeast))

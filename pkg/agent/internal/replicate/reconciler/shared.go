@@ -14,7 +14,7 @@ import (
 const syncTimeout = 5 * time.Second
 
 // checkSharing makes sure that it is known which members use this registry. The meaning of a tag depends on that.
-func (k *Reconciler) checkSharing(ctx context.Context, f *facts, observed string) {
+func (k *Reconciler) checkSharing(ctx context.Context, f *refFacts, observed string) {
 	k.Sharing.Check(ctx)
 
 	// If another member has published a push to this registry, and the tag is as it was before, somebody has pushed the
@@ -28,7 +28,7 @@ func (k *Reconciler) checkSharing(ctx context.Context, f *facts, observed string
 // checkCurrent returns an error unless the group had no newer record when the tag was read. Another member may have
 // delivered such a record to the shared storage, and this one would take that for drift, and undo it. Only the leader can
 // rule that out: a member that was cut off does not know how far it is behind.
-func (k *Reconciler) checkCurrent(ctx context.Context, f *facts) error {
+func (k *Reconciler) checkCurrent(ctx context.Context, f *refFacts) error {
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	if k.Node.Roster().Root == "" || k.Node.Sync(ctx) != nil {

@@ -77,7 +77,7 @@ func (k *Reconciler) servedRecords(snap *catalog.Snapshot, repo string) (served 
 
 // trim removes a tag that the group does not keep. A signature stays while a tag here still shows its image: the next
 // image can take hours to arrive, and clusters verify the one that they get until then.
-func (k *Reconciler) trim(ctx context.Context, f *facts) error {
+func (k *Reconciler) trim(ctx context.Context, f *refFacts) error {
 	needed, err := k.signsServedImage(f.ref)
 	if err != nil {
 		return err
