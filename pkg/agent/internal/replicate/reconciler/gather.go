@@ -47,146 +47,146 @@ type refFacts struct {
 }
 
 // recall returns the record and the stored state of a ref. They must be read before the registry.
-func (k *Reconciler) recall(ref catalog.Ref, why queue.Cause) (f *refFacts, err error) {
-	f = &refFacts{ref: ref, key: queue.KeyOf(ref), why: why}
-	f.record, f.wanted = k.Desired.Record(ref)
-	f.since = k.Env.Now()
-	f.state, err = k.Refs.Stored(ref)
-	return f, err
+func (r *Reconciler) recall(ref catalog.Ref, why queue.Cause) (facts *refFacts, err error) {
+	facts = &refFacts{ref: ref, key: queue.KeyOf(ref), why: why}
+	facts.record, facts.wanted = r.Desired.Record(ref)
+	facts.since = r.Env.Now()
+	facts.state, err = r.Refs.Stored(ref)
+	return facts, err
 }
 
 // gather completes the facts of a ref whose tag shows the observed digest, with all that needs no request.
-func (k *Reconciler) gather(f *refFacts, observed string) {
-	snap := k.Desired.Catalog()
-	f.observed = observed
-	f.freeze, f.frozenUntil = k.Desired.Frozen(f.record)
-	f.Facts = reconcile.Facts{
-		Input:  k.History.MergeInput(f.ref, f.wanted, f.state, observed),
-		Swept:  f.why != queue.Prompted,
-		Shadow: k.Desired.Shadows(f.ref.Repository),
-		Frozen: f.freeze != nil,
+func (r *Reconciler) gather(facts *refFacts, observed string) {
+	snap := r.Desired.Catalog()
+	facts.observed = observed
+	facts.freeze, facts.frozenUntil = r.Desired.Frozen(facts.record)
+	facts.Facts = reconcile.Facts{
+		Input:  r.History.MergeInput(facts.ref, facts.wanted, facts.state, observed),
+		Swept:  facts.why != queue.Prompted,
+		Shadow: r.Desired.Shadows(facts.ref.Repository),
+		Frozen: facts.freeze != nil,
 
-		Overwritten:  k.Publisher.HasOverwrittenPush(f.ref, f.wanted, f.state, observed),
-		Announced:    k.Announced.Expects(f.key, observed),
-		Deletion:     snap.Deletion(f.ref, k.Config.Site),
-		HasPushTimes: k.Config.Registry.Type == registry.TypeHarbor,
+		Overwritten:  r.Publisher.HasOverwrittenPush(facts.ref, facts.wanted, facts.state, observed),
+		Announced:    r.Announced.Expects(facts.key, observed),
+		Deletion:     snap.Deletion(facts.ref, r.Config.Site),
+		HasPushTimes: r.Config.Registry.Type == registry.TypeHarbor,
 
-		Index:          desired.IsIndex(f.wanted.GetTarget()),
-		LacksPlatforms: !f.state.HasPlatforms(f.wanted, k.Desired.Platforms),
-		Incomplete:     k.Refs.IsIncomplete(f.ref, observed),
+		Index:          desired.IsIndex(facts.wanted.GetTarget()),
+		LacksPlatforms: !facts.state.HasPlatforms(facts.wanted, r.Desired.Platforms),
+		Incomplete:     r.Refs.IsIncomplete(facts.ref, observed),
 
-		Shared:            k.Desired.Shared(),
-		ByMember:          k.Desired.SharesWith(f.wanted.GetOrigin()),
-		DisputedFor:       k.Refs.DisputedFor(f.ref, observed),
+		Shared:            r.Desired.Shared(),
+		ByMember:          r.Desired.SharesWith(facts.wanted.GetOrigin()),
+		DisputedFor:       r.Refs.DisputedFor(facts.ref, observed),
 		NotificationDelay: history.NotificationDelay,
 		DeletionTime:      DeletionTime,
 		RecordDelay:       recordDelay,
 	}
-	f.Distrusted = k.History.Distrusted(f.ref, f.state, observed)
-	f.unconfirmed = k.History.IsFromBeforeLoss(f.state) && f.wanted.GetRevision() == f.state.BaseRevision
-	f.HadImage = observed == "" && k.Refs.HadImage(f.record, f.state)
-	f.Unkept = f.wanted != nil && !f.wanted.GetDeleted() && !k.Desired.KeepsIn(snap, f.ref)
-	adoptable := !f.state.Known && observed == catalog.TagDigest(f.wanted)
-	if f.Unkept && adoptable && k.Refs.HadImage(f.record, f.state) {
-		f.Unkept = false // a new agent adopts what the frozen group kept, so that it can remove that after the freeze
+	facts.Distrusted = r.History.Distrusted(facts.ref, facts.state, observed)
+	facts.unconfirmed = r.History.IsFromBeforeLoss(facts.state) && facts.wanted.GetRevision() == facts.state.BaseRevision
+	facts.HadImage = observed == "" && r.Refs.HadImage(facts.record, facts.state)
+	facts.Unkept = facts.wanted != nil && !facts.wanted.GetDeleted() && !r.Desired.KeepsIn(snap, facts.ref)
+	adoptable := !facts.state.Known && observed == catalog.TagDigest(facts.wanted)
+	if facts.Unkept && adoptable && r.Refs.HadImage(facts.record, facts.state) {
+		facts.Unkept = false // a new agent adopts what the frozen group kept, so that it can remove that after the freeze
 	}
-	isFromLostRecord := f.BaseRevision == 0 && f.state.BaseRevision > 0
-	if f.Unkept && isFromLostRecord && !f.BaseIsNewer {
-		f.BaseRevision = 1 // a restore has lost that revision, but this site has still put the tag
+	isFromLostRecord := facts.BaseRevision == 0 && facts.state.BaseRevision > 0
+	if facts.Unkept && isFromLostRecord && !facts.BaseIsNewer {
+		facts.BaseRevision = 1 // a restore has lost that revision, but this site has still put the tag
 	}
-	f.Stays = f.Unkept && observed != "" && !k.mayGo(snap, f.record)
-	if f.wanted != nil && observed == "" && f.Drift.Deleted == "accept" {
-		current := k.Desired.Current(snap, f.ref.Repository)
-		image := cmp.Or(catalog.SignedDigest(f.ref.Tag), f.wanted.GetTarget().GetDigest())
-		f.Newest = image == current.Newest
-		f.Only = current.Only
-		f.Live = current.Live[image]
-		if pin, _ := snap.Get(catalog.PinRef(f.ref.Repository, catalog.SignedDigest(f.ref.Tag))); catalog.IsPin(pin) {
-			f.Live = true // a pin keeps its signatures
+	facts.Stays = facts.Unkept && observed != "" && !r.mayGo(snap, facts.record)
+	if facts.wanted != nil && observed == "" && facts.Drift.Deleted == "accept" {
+		current := r.Desired.Current(snap, facts.ref.Repository)
+		image := cmp.Or(catalog.SignedDigest(facts.ref.Tag), facts.wanted.GetTarget().GetDigest())
+		facts.Newest = image == current.Newest
+		facts.Only = current.Only
+		facts.Live = current.Live[image]
+		if pin, _ := snap.Get(catalog.PinRef(facts.ref.Repository, catalog.SignedDigest(facts.ref.Tag))); catalog.IsPin(pin) {
+			facts.Live = true // a pin keeps its signatures
 		}
 	}
-	if f.Shadow && f.wanted != nil && observed == "" {
-		f.DeletionReported, f.ImageDeleted = k.History.DeletionReported(f.wanted, true), k.History.DeletionReported(f.wanted, false)
+	if facts.Shadow && facts.wanted != nil && observed == "" {
+		facts.DeletionReported, facts.ImageDeleted = r.History.DeletionReported(facts.wanted, true), r.History.DeletionReported(facts.wanted, false)
 	}
-	if observed == "" && catalog.SignedDigest(f.ref.Tag) != "" {
-		f.SignsHeld, _ = k.Deliverer.SignsHeld(f.record) // a store that fails ends the attempt elsewhere
+	if observed == "" && catalog.SignedDigest(facts.ref.Tag) != "" {
+		facts.SignsHeld, _ = r.Deliverer.SignsHeld(facts.record) // a store that fails ends the attempt elsewhere
 	}
-	k.gatherLapse(f, snap)
-	if f.Shared {
-		roster := k.Node.Roster()
-		f.UpToDate = roster.Root != "" && snap.Position().GetRevision() >= roster.Head
-		f.MemberWorks = slices.ContainsFunc(roster.Sharing, func(m tree.Peer) bool { return m.Site == f.wanted.GetOrigin() })
+	r.gatherLapse(facts, snap)
+	if facts.Shared {
+		roster := r.Node.Roster()
+		facts.UpToDate = roster.Root != "" && snap.Position().GetRevision() >= roster.Head
+		facts.MemberWorks = slices.ContainsFunc(roster.Sharing, func(m tree.Peer) bool { return m.Site == facts.wanted.GetOrigin() })
 	}
 }
 
 // decide answers the questions of reconcile.Decide, until that has a decision.
-func (k *Reconciler) decide(ctx context.Context, f *refFacts) (reconcile.Decision, error) {
-	f.Answers = map[reconcile.Question]bool{}
+func (r *Reconciler) decide(ctx context.Context, facts *refFacts) (reconcile.Decision, error) {
+	facts.Answers = map[reconcile.Question]bool{}
 	for {
-		d := reconcile.Decide(f.Facts)
-		if d.Next != reconcile.Ask {
-			return d, nil
+		decision := reconcile.Decide(facts.Facts)
+		if decision.Next != reconcile.Ask {
+			return decision, nil
 		}
-		yes, err := k.answer(ctx, f, d.Question)
+		yes, err := r.answer(ctx, facts, decision.Question)
 		if err != nil {
-			return d, err
+			return decision, err
 		}
-		f.Answers[d.Question] = yes
+		facts.Answers[decision.Question] = yes
 	}
 }
 
 // answer asks the registry.
-func (k *Reconciler) answer(ctx context.Context, f *refFacts, q reconcile.Question) (bool, error) {
+func (r *Reconciler) answer(ctx context.Context, facts *refFacts, q reconcile.Question) (bool, error) {
 	switch q {
 	case reconcile.HasPlatforms:
-		_, _, err := k.Content.ReadClosure(ctx, f.ref.Repository, f.observed)
+		_, _, err := r.Content.ReadClosure(ctx, facts.ref.Repository, facts.observed)
 		if errors.Is(err, registry.ErrUnavailable) || ctx.Err() != nil {
 			return false, cmp.Or(err, ctx.Err())
 		}
 		return !errors.Is(err, registry.ErrNotFound), nil
 	case reconcile.IsListed:
-		return k.Registry.IsListed(ctx, f.ref)
+		return r.Registry.IsListed(ctx, facts.ref)
 	case reconcile.IsIntact:
-		intact, err := k.History.IsIntact(ctx)
+		intact, err := r.History.IsIntact(ctx)
 		// Another worker may have noted the loss since the facts were gathered.
-		return intact && k.History.Distrusted(f.ref, f.state, f.observed) == f.Distrusted, err
+		return intact && r.History.Distrusted(facts.ref, facts.state, facts.observed) == facts.Distrusted, err
 	case reconcile.ChangedByUser:
-		if newer, err := k.servesNewer(ctx, f); newer || err != nil || f.observed != "" {
+		if newer, err := r.servesNewer(ctx, facts); newer || err != nil || facts.observed != "" {
 			return newer, err
 		}
-		return k.History.HasRemainingContent(ctx, f.wanted)
+		return r.History.HasRemainingContent(ctx, facts.wanted)
 	case reconcile.LeftWithImage:
-		has, err := HasManifest(ctx, k.Registry, f.ref.Repository, catalog.SignedDigest(f.ref.Tag))
+		has, err := HasManifest(ctx, r.Registry, facts.ref.Repository, catalog.SignedDigest(facts.ref.Tag))
 		return !has, err
 	case reconcile.HasTarget:
-		return HasManifest(ctx, k.Registry, f.ref.Repository, catalog.TagDigest(f.wanted))
+		return HasManifest(ctx, r.Registry, facts.ref.Repository, catalog.TagDigest(facts.wanted))
 	case reconcile.PredatesTarget:
-		return k.predatesTarget(ctx, f)
+		return r.predatesTarget(ctx, facts)
 	case reconcile.HasReferrers:
-		unlisted, err := k.Publisher.UnlistedReferrers(ctx, f.ref, f.wanted)
+		unlisted, err := r.Publisher.UnlistedReferrers(ctx, facts.ref, facts.wanted)
 		return len(unlisted) == 0, err
 	}
-	return false, fmt.Errorf("unknown question %d about %s", q, f.ref)
+	return false, fmt.Errorf("unknown question %d about %s", q, facts.ref)
 }
 
 // predatesTarget reports whether the registry dates a tag before the push of its record, and before this site saw that
 // record there. These times come from different clocks, and both must agree.
-func (k *Reconciler) predatesTarget(ctx context.Context, f *refFacts) (bool, error) {
-	if k.Refs.NotifiedSince(f.ref, f.observed, f.state.At) {
+func (r *Reconciler) predatesTarget(ctx context.Context, facts *refFacts) (bool, error) {
+	if r.Refs.NotifiedSince(facts.ref, facts.observed, facts.state.At) {
 		// A restore sends no notification, and a push leaves the image that it replaces. So the registry's clock is behind.
-		if has, err := k.answer(ctx, f, reconcile.HasTarget); has || err != nil {
+		if has, err := r.answer(ctx, facts, reconcile.HasTarget); has || err != nil {
 			return false, err
 		}
 	}
-	pushed, err := k.Registry.PushTime(ctx, f.ref.Repository, f.ref.Tag, f.observed)
+	pushed, err := r.Registry.PushTime(ctx, facts.ref.Repository, facts.ref.Tag, facts.observed)
 	if errors.Is(err, registry.ErrUnavailable) || ctx.Err() != nil {
 		return false, cmp.Or(err, ctx.Err())
 	}
 	if pushed.IsZero() { // for example, the account may not read artifacts
 		return false, nil
 	}
-	latest := pushed.Add(f.ClockBound)
-	return latest.Before(catalog.OrderedAt(f.wanted)) && latest.Before(f.state.At), nil
+	latest := pushed.Add(facts.ClockBound)
+	return latest.Before(catalog.OrderedAt(facts.wanted)) && latest.Before(facts.state.At), nil
 }
 
 // HasManifest reports whether a repository has a manifest, even if the registry refuses to serve it.
@@ -200,22 +200,22 @@ func HasManifest(ctx context.Context, r Registry, repo, digest string) (bool, er
 
 // servesNewer reports whether the registry still shows something that was published from it later than a record. Then
 // it was not restored from a backup since. Without the shadow mode, the marker tells that.
-func (k *Reconciler) servesNewer(ctx context.Context, f *refFacts) (bool, error) {
+func (r *Reconciler) servesNewer(ctx context.Context, facts *refFacts) (bool, error) {
 	const tries, maxRecords = 3, 10_000 // requests, and records
 	n, read := 0, 0
-	for record := range k.Desired.Catalog().Since(f.wanted.GetRevision()) {
+	for record := range r.Desired.Catalog().Since(facts.wanted.GetRevision()) {
 		read++
 		if read > maxRecords {
 			break
 		}
-		if record.GetOrigin() != k.Config.Site || catalog.Tombstone(record) || catalog.RefOf(record) == f.ref {
+		if record.GetOrigin() != r.Config.Site || catalog.Tombstone(record) || catalog.RefOf(record) == facts.ref {
 			continue
 		}
 		n++
 		if n > tries {
 			break
 		}
-		served, err := k.Registry.Observe(ctx, catalog.RefOf(record))
+		served, err := r.Registry.Observe(ctx, catalog.RefOf(record))
 		if err != nil {
 			return false, err
 		}

@@ -15,40 +15,40 @@ import (
 
 // checkServed notes whether the registry serves the image of a tag that shows its record. refusal is its answer for the
 // tag itself. The platforms cost a request each, so a sweep asks for them only together with the referrers.
-func (k *Reconciler) checkServed(ctx context.Context, f *refFacts, refusal error) error {
-	if f.observed == "" || f.observed != catalog.TagDigest(f.wanted) || f.Shadow || f.Unkept || catalog.Optional(f.wanted) {
-		return k.Refs.ClearUnserved(f.ref)
+func (r *Reconciler) checkServed(ctx context.Context, facts *refFacts, refusal error) error {
+	if facts.observed == "" || facts.observed != catalog.TagDigest(facts.wanted) || facts.Shadow || facts.Unkept || catalog.Optional(facts.wanted) {
+		return r.Refs.ClearUnserved(facts.ref)
 	}
-	if refusal == nil && desired.IsIndex(f.wanted.GetTarget()) && (f.why != queue.Swept || k.Refs.Unserved(f.ref) != "") {
-		refusal = k.Registry.CheckPlatforms(ctx, f.ref, f.observed)
+	if refusal == nil && desired.IsIndex(facts.wanted.GetTarget()) && (facts.why != queue.Swept || r.Refs.Unserved(facts.ref) != "") {
+		refusal = r.Registry.CheckPlatforms(ctx, facts.ref, facts.observed)
 	}
 	switch {
 	case refusal == nil:
-		return k.Refs.ClearUnserved(f.ref)
+		return r.Refs.ClearUnserved(facts.ref)
 	case !errors.Is(refusal, registry.ErrPullRule):
 		return refusal
 	}
-	return k.Refs.SetUnserved(f.ref, f.wanted.GetRevision(), f.observed, k.Registry.HandleRefusal(ctx, f.ref, f.observed, refusal))
+	return r.Refs.SetUnserved(facts.ref, facts.wanted.GetRevision(), facts.observed, r.Registry.HandleRefusal(ctx, facts.ref, facts.observed, refusal))
 }
 
 // refusalWait returns when to ask again for a pull that a rule refuses. No notification says that the rule allows it now.
 // People wait for rollouts and fresh pushes, so these are checked often. All others share one rate.
-func (k *Reconciler) refusalWait(key queue.Key, err error, failures int) time.Duration {
+func (r *Reconciler) refusalWait(key queue.Key, err error, failures int) time.Duration {
 	ref := key.Ref()
 	if refused := new(causes.RefusedError); errors.As(err, &refused) && refused.Ref != ref {
-		return k.Env.Between(queue.BackoffMax/2, queue.BackoffMax) // the refused ref moves its whole set
+		return r.Env.Between(queue.BackoffMax/2, queue.BackoffMax) // the refused ref moves its whole set
 	}
-	wait := queue.Delay(k.Env, failures, queue.FetchBackoffMax, 0)
-	record, _ := k.Desired.Record(ref)
+	wait := queue.Delay(r.Env, failures, queue.FetchBackoffMax, 0)
+	record, _ := r.Desired.Record(ref)
 	since := record.GetPublishedAt()
-	if push := k.Refs.Unpublished(ref); push != nil {
+	if push := r.Refs.Unpublished(ref); push != nil {
 		since = push.GetSince()
 	}
-	if k.Env.Since(since.AsTime()) < recentRecord || desired.HoldsContent(record) && k.Refs.Pending(ref).GetState() == refs.Waiting {
+	if r.Env.Since(since.AsTime()) < recentRecord || desired.HoldsContent(record) && r.Refs.Pending(ref).GetState() == refs.Waiting {
 		return wait
 	}
-	round := time.Duration(k.Queue.Waiting(queue.Recovery|queue.Timeout)) * queue.RefusalPause
-	return max(wait, k.Env.Between(round/2, round+round/2))
+	round := time.Duration(r.Queue.Waiting(queue.Recovery|queue.Timeout)) * queue.RefusalPause
+	return max(wait, r.Env.Between(round/2, round+round/2))
 }
 
 // refused is Failed for a pull that a rule refuses. It is reported once, not at each attempt. A push to headquarters

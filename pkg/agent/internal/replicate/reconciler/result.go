@@ -31,12 +31,12 @@ func (k *Reconciler) conclude(key queue.Key, err error) queue.Result {
 		return queue.Result{}
 	}
 	failures := k.Queue.Failures(key)
-	if w, ok := errors.AsType[*refs.Wait](err); ok {
-		k.Refs.Await(key.Ref(), w)
-		if w.For == queue.Member {
-			return queue.Result{Wait: w.For, After: queue.Delay(k.Env, failures, memberPoll, 0), Failed: true}
+	if waitErr, ok := errors.AsType[*refs.Wait](err); ok {
+		k.Refs.Await(key.Ref(), waitErr)
+		if waitErr.For == queue.Member {
+			return queue.Result{Wait: waitErr.For, After: queue.Delay(k.Env, failures, memberPoll, 0), Failed: true}
 		}
-		return queue.Result{Wait: w.For, After: w.After}
+		return queue.Result{Wait: waitErr.For, After: waitErr.After}
 	}
 	if stop, ok := transfer.StopOf(err); ok {
 		cause := causes.Stopped(stop)
@@ -49,29 +49,29 @@ func (k *Reconciler) conclude(key queue.Key, err error) queue.Result {
 	}
 	event, pause := k.backoff(key, err, failures)
 	r := queue.Result{Wait: event, After: pause, Reopens: time.Now().Add(pause), Failed: true}
-	f := refs.Failure{Err: err, Attempts: failures + 1, For: event & (queue.Registry | queue.Space)}
+	failure := refs.Failure{Err: err, Attempts: failures + 1, For: event & (queue.Registry | queue.Space)}
 	// A ref of a rollout keeps trying, since its failures decide whether its group has failed.
-	if f.For != 0 && k.priority(key) < transferv1.Priority_PRIORITY_ROLLOUT {
+	if failure.For != 0 && k.priority(key) < transferv1.Priority_PRIORITY_ROLLOUT {
 		r.After += k.Env.Between(registryTimeout/2, registryTimeout)
 	}
-	if errors.Is(err, registry.ErrTooMany) && f.Attempts > maxLimited {
-		f.For = queue.Recovery // only for the order of tags: the key still waits for the Registry
+	if errors.Is(err, registry.ErrTooMany) && failure.Attempts > maxLimited {
+		failure.For = queue.Recovery // only for the order of tags: the key still waits for the Registry
 	}
-	if !errors.Is(err, causes.ErrChanged) || f.Attempts >= ChangedFailed {
-		k.Failed(key, f, pause)
+	if !errors.Is(err, causes.ErrChanged) || failure.Attempts >= ChangedFailed {
+		k.Failed(key, failure, pause)
 	}
 	return r
 }
 
 // backoff returns what a key waits for after a failure, and when the next attempt is expected.
-func (k *Reconciler) backoff(key queue.Key, err error, failures int) (queue.Event, time.Duration) {
+func (r *Reconciler) backoff(key queue.Key, err error, failures int) (queue.Event, time.Duration) {
 	asked := registry.RetryAfter(err)
-	upTo := func(limit time.Duration) time.Duration { return queue.Delay(k.Env, failures, limit, asked) }
+	upTo := func(limit time.Duration) time.Duration { return queue.Delay(r.Env, failures, limit, asked) }
 	switch {
 	case errors.Is(err, causes.ErrChanged):
-		return queue.Recovery, ChangedWait(k.Env, failures)
+		return queue.Recovery, ChangedWait(r.Env, failures)
 	case errors.Is(err, registry.ErrPullRule):
-		pause := k.refusalWait(key, err, failures)
+		pause := r.refusalWait(key, err, failures)
 		if pause > queue.BackoffMax { // there are very many, so they must not all return at once
 			return queue.Timeout, pause
 		}
@@ -80,7 +80,7 @@ func (k *Reconciler) backoff(key queue.Key, err error, failures int) (queue.Even
 		return queue.Space, upTo(queue.BackoffMax)
 	case errors.Is(err, registry.ErrTooMany):
 		return queue.Registry, upTo(cmp.Or(asked, registryPoll))
-	case errors.Is(err, registry.ErrReadOnly), errors.Is(err, registry.ErrUnavailable) && k.Checks.State().Err != nil:
+	case errors.Is(err, registry.ErrReadOnly), errors.Is(err, registry.ErrUnavailable) && r.Checks.State().Err != nil:
 		return queue.Registry, upTo(registryPoll)
 	case asked > 0:
 		return queue.Timeout, upTo(queue.BackoffMax)

@@ -13,55 +13,55 @@ import (
 )
 
 // watch reports what would be done for a tag if its repository were not in shadow mode.
-func (k *Reconciler) watch(ctx context.Context, f *refFacts, d reconcile.Decision) error {
-	if d.Forget && f.state.Known && !f.state.IsOld() {
-		if err := k.Refs.Forget(f.ref); err != nil {
+func (r *Reconciler) watch(ctx context.Context, facts *refFacts, decision reconcile.Decision) error {
+	if decision.Forget && facts.state.Known && !facts.state.IsOld() {
+		if err := r.Refs.Forget(facts.ref); err != nil {
 			return err
 		}
 	}
-	would := causes.Would(catalog.TagDigest(f.wanted))
-	why := causes.Shadow(would, d.Reason)
-	switch d.Action {
+	would := causes.Would(catalog.TagDigest(facts.wanted))
+	why := causes.Shadow(would, decision.Reason)
+	switch decision.Action {
 	case reconcile.None, reconcile.Adopt:
-		return k.watchEqual(ctx, f)
+		return r.watchEqual(ctx, facts)
 	case reconcile.Foreign:
-		return k.leaveForeign(ctx, f)
+		return r.leaveForeign(ctx, facts)
 	case reconcile.Remove, reconcile.Trim:
 		would = causes.Would("")
-		why = causes.Shadow(would, d.Reason)
+		why = causes.Shadow(would, decision.Reason)
 	case reconcile.Report, reconcile.Accept:
 		would = sentence.New("would-leave", "would leave the tag as it is")
 		why = causes.New(cause.Accepted,
-			sentence.New("stays-after-shadow", "it stays as it is, also after the shadow mode: %s", sentence.Quote(d.Reason)), nil)
+			sentence.New("stays-after-shadow", "it stays as it is, also after the shadow mode: %s", sentence.Quote(decision.Reason)), nil)
 	}
-	k.leave(f, refs.Accepted, would.GetText()+": "+d.Reason, why)
-	k.lookAgain(f)
+	r.leave(facts, refs.Accepted, would.GetText()+": "+decision.Reason, why)
+	r.lookAgain(facts)
 	return nil
 }
 
 // watchEqual handles a tag that is as the catalog says. Nothing is stored, since others change the registry. When
 // the shadow mode ends, the tag is compared as if this site saw it for the first time.
-func (k *Reconciler) watchEqual(ctx context.Context, f *refFacts) error {
-	if f.wanted == nil {
+func (r *Reconciler) watchEqual(ctx context.Context, facts *refFacts) error {
+	if facts.wanted == nil {
 		return nil
 	}
-	if f.observed == catalog.TagDigest(f.wanted) {
-		k.Refs.MarkServed(f.wanted) // so the next push here is later, even without a notification
+	if facts.observed == catalog.TagDigest(facts.wanted) {
+		r.Refs.MarkServed(facts.wanted) // so the next push here is later, even without a notification
 	}
-	if k.Config.Headquarters() && !f.Swept && f.observed != "" && f.observed == catalog.TagDigest(f.wanted) {
-		if changed, _, err := k.Publisher.PublishReferrers(ctx, f.ref, f.wanted); changed || err != nil {
+	if r.Config.Headquarters() && !facts.Swept && facts.observed != "" && facts.observed == catalog.TagDigest(facts.wanted) {
+		if changed, _, err := r.Publisher.PublishReferrers(ctx, facts.ref, facts.wanted); changed || err != nil {
 			return err
 		}
 	}
-	k.Refs.Dismiss(f.ref, f.wanted.GetRevision())
+	r.Refs.Dismiss(facts.ref, facts.wanted.GetRevision())
 	return nil
 }
 
 // lookAgain lets a difference be compared again soon while its record is new: Harbor's replication takes longer than the
 // record, and nothing says when it has ended. Each wait is as long as the record is old. Later, the sweeps do it.
-func (k *Reconciler) lookAgain(f *refFacts) {
+func (r *Reconciler) lookAgain(facts *refFacts) {
 	const atLeast, until = time.Second, 5 * time.Minute
-	if age := k.Env.Since(f.wanted.GetPublishedAt().AsTime()).Abs(); age < until {
-		k.Queue.Later(f.key, max(age, atLeast))
+	if age := r.Env.Since(facts.wanted.GetPublishedAt().AsTime()).Abs(); age < until {
+		r.Queue.Later(facts.key, max(age, atLeast))
 	}
 }

@@ -14,29 +14,29 @@ import (
 const syncTimeout = 5 * time.Second
 
 // checkSharing makes sure that it is known which members use this registry. The meaning of a tag depends on that.
-func (k *Reconciler) checkSharing(ctx context.Context, f *refFacts, observed string) {
-	k.Sharing.Check(ctx)
+func (r *Reconciler) checkSharing(ctx context.Context, facts *refFacts, observed string) {
+	r.Sharing.Check(ctx)
 
 	// If another member has published a push to this registry, and the tag is as it was before, somebody has pushed the
 	// older image again. Or this agent now talks to a copy of the registry, and must not publish that image.
-	unchanged := observed != "" && observed == f.state.Base && observed != catalog.TagDigest(f.wanted)
-	if unchanged && k.Desired.SharesWith(f.wanted.GetOrigin()) {
-		k.Sharing.Recheck(ctx)
+	unchanged := observed != "" && observed == facts.state.Base && observed != catalog.TagDigest(facts.wanted)
+	if unchanged && r.Desired.SharesWith(facts.wanted.GetOrigin()) {
+		r.Sharing.Recheck(ctx)
 	}
 }
 
 // checkCurrent returns an error unless the group had no newer record when the tag was read. Another member may have
 // delivered such a record to the shared storage, and this one would take that for drift, and undo it. Only the leader can
 // rule that out: a member that was cut off does not know how far it is behind.
-func (k *Reconciler) checkCurrent(ctx context.Context, f *refFacts) error {
+func (r *Reconciler) checkCurrent(ctx context.Context, facts *refFacts) error {
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
-	if k.Node.Roster().Root == "" || k.Node.Sync(ctx) != nil {
+	if r.Node.Roster().Root == "" || r.Node.Sync(ctx) != nil {
 		return &refs.Wait{For: queue.Member}
 	}
-	record, _ := k.Desired.Record(f.ref)
-	keptAgain := f.Unkept && !k.mayGo(k.Desired.Catalog(), f.record)
-	if record.GetRevision() != f.record.GetRevision() || keptAgain {
+	record, _ := r.Desired.Record(facts.ref)
+	keptAgain := facts.Unkept && !r.mayGo(r.Desired.Catalog(), facts.record)
+	if record.GetRevision() != facts.record.GetRevision() || keptAgain {
 		return causes.ErrChanged
 	}
 	return nil

@@ -21,35 +21,35 @@ import (
 const trimAgain = 5 * time.Minute
 
 // mayGo reports whether the subscription lets this site remove the tag of a record now.
-func (k *Reconciler) mayGo(snap *catalog.Snapshot, record *catalogv1.Record) bool {
+func (r *Reconciler) mayGo(snap *catalog.Snapshot, record *catalogv1.Record) bool {
 	ref := catalog.RefOf(record)
-	if k.Desired.KeepsIn(snap, ref) {
+	if r.Desired.KeepsIn(snap, ref) {
 		return false
 	}
-	if !catalog.IsRelease(ref.Tag) || !k.Desired.SelectedAt(k.Config.Group, ref) {
+	if !catalog.IsRelease(ref.Tag) || !r.Desired.SelectedAt(r.Config.Group, ref) {
 		return true
 	}
 	arrived := func(t keep.Tag) bool {
-		return k.Refs.Serves(catalog.Ref{Repository: ref.Repository, Tag: t.Name}, t.Image)
+		return r.Refs.Serves(catalog.Ref{Repository: ref.Repository, Tag: t.Name}, t.Image)
 	}
-	runs := func(image string) bool { return k.Refs.ClusterRuns(snap, image) }
-	return k.Desired.Tags(snap, ref.Repository).WithRunning(runs).MayGo(catalog.ShownBy(record, k.Config.Group), arrived)
+	runs := func(image string) bool { return r.Refs.ClusterRuns(snap, image) }
+	return r.Desired.Tags(snap, ref.Repository).WithRunning(runs).MayGo(catalog.ShownBy(record, r.Config.Group), arrived)
 }
 
 // queueReplaced queues the tags that may go, now that another tag of their repository may have arrived.
-func (k *Reconciler) queueReplaced(by catalog.Ref) error {
-	snap := k.Desired.Catalog()
+func (r *Reconciler) queueReplaced(by catalog.Ref) error {
+	snap := r.Desired.Catalog()
 	record, _ := snap.Get(by)
-	if snap.Keep() == 0 || !catalog.IsRelease(by.Tag) || !k.Refs.Serves(by, catalog.ShownBy(record, k.Config.Group)) {
+	if snap.Keep() == 0 || !catalog.IsRelease(by.Tag) || !r.Refs.Serves(by, catalog.ShownBy(record, r.Config.Group)) {
 		return nil
 	}
-	if k.mayGo(snap, record) {
+	if r.mayGo(snap, record) {
 		return nil // it replaces nothing, and two tags that can't be removed must not queue each other
 	}
-	served, err := k.servedRecords(snap, by.Repository)
+	served, err := r.servedRecords(snap, by.Repository)
 	for _, s := range served {
-		if k.mayGo(snap, s.record) {
-			k.Queue.Add(queue.KeyOf(catalog.RefOf(s.record)))
+		if r.mayGo(snap, s.record) {
+			r.Queue.Add(queue.KeyOf(catalog.RefOf(s.record)))
 		}
 	}
 	return err
@@ -62,8 +62,8 @@ type servedRecord struct {
 }
 
 // servedRecords returns the records of the tags that this site has delivered to a repository, without the signatures.
-func (k *Reconciler) servedRecords(snap *catalog.Snapshot, repo string) (served []servedRecord, err error) {
-	err = k.Refs.EachOf(repo, func(tag string, st refs.Stored) bool {
+func (r *Reconciler) servedRecords(snap *catalog.Snapshot, repo string) (served []servedRecord, err error) {
+	err = r.Refs.EachOf(repo, func(tag string, st refs.Stored) bool {
 		if st.Base == "" || catalog.SignedDigest(tag) != "" {
 			return true
 		}
@@ -77,48 +77,48 @@ func (k *Reconciler) servedRecords(snap *catalog.Snapshot, repo string) (served 
 
 // trim removes a tag that the group does not keep. A signature stays while a tag here still shows its image: the next
 // image can take hours to arrive, and clusters verify the one that they get until then.
-func (k *Reconciler) trim(ctx context.Context, f *refFacts) error {
-	needed, err := k.signsServedImage(f.ref)
+func (r *Reconciler) trim(ctx context.Context, facts *refFacts) error {
+	needed, err := r.signsServedImage(facts.ref)
 	if err != nil {
 		return err
 	}
-	outlives, err := k.outlivesRestore(f.ref, f.observed)
+	outlives, err := r.outlivesRestore(facts.ref, facts.observed)
 	if err != nil {
 		return err
 	}
-	if needed || outlives || k.Deliverer.SignsUnderway(f.ref) {
-		k.Queue.Later(f.key, trimAgain)
+	if needed || outlives || r.Deliverer.SignsUnderway(facts.ref) {
+		r.Queue.Later(facts.key, trimAgain)
 		return nil
 	}
-	if err := k.Deliverer.Trim(ctx, f.wanted); err != nil {
+	if err := r.Deliverer.Trim(ctx, facts.wanted); err != nil {
 		return err
 	}
-	k.queueSignatures(f.ref.Repository, f.observed)
+	r.queueSignatures(facts.ref.Repository, facts.observed)
 	return nil
 }
 
 // outlivesRestore reports whether another tag than ref keeps an image here, since it is newer than a restored catalog. That
 // catalog may not know that the image is live in this group, so its other tags stay, too.
-func (k *Reconciler) outlivesRestore(ref catalog.Ref, image string) (bool, error) {
-	snap := k.Desired.Catalog()
+func (r *Reconciler) outlivesRestore(ref catalog.Ref, image string) (bool, error) {
+	snap := r.Desired.Catalog()
 	if len(snap.Ancestors()) == 0 { // no restore so far
 		return false, nil
 	}
-	served, err := k.servedRecords(snap, ref.Repository)
+	served, err := r.servedRecords(snap, ref.Repository)
 	if err != nil {
 		return false, err
 	}
 	for _, s := range served {
 		other := catalog.RefOf(s.record)
-		if other == ref || s.image != image || catalog.ShownBy(s.record, k.Config.Group) == image {
+		if other == ref || s.image != image || catalog.ShownBy(s.record, r.Config.Group) == image {
 			continue
 		}
-		f, err := k.recall(other, queue.Swept)
+		facts, err := r.recall(other, queue.Swept)
 		if err != nil {
 			return false, err
 		}
-		k.gather(f, image)
-		if f.BaseIsNewer {
+		r.gather(facts, image)
+		if facts.BaseIsNewer {
 			return true, nil
 		}
 	}
@@ -126,31 +126,31 @@ func (k *Reconciler) outlivesRestore(ref catalog.Ref, image string) (bool, error
 }
 
 // signsServedImage reports whether a ref is the signature of an image that runs, or that keeps a tag here for now.
-func (k *Reconciler) signsServedImage(ref catalog.Ref) (bool, error) {
-	snap := k.Desired.Catalog()
+func (r *Reconciler) signsServedImage(ref catalog.Ref) (bool, error) {
+	snap := r.Desired.Catalog()
 	signed := catalog.SignedDigest(ref.Tag)
 	if signed == "" || snap.KeepRule() == nil {
 		return false, nil
 	}
-	if k.Refs.ClusterRuns(snap, signed) && !snap.Purged(ref.Repository, signed) {
+	if r.Refs.ClusterRuns(snap, signed) && !snap.Purged(ref.Repository, signed) {
 		return true, nil
 	}
-	served, err := k.servedRecords(snap, ref.Repository)
+	served, err := r.servedRecords(snap, ref.Repository)
 	return slices.ContainsFunc(served, func(s servedRecord) bool {
-		return slices.Contains(k.Content.Manifests(s.image), signed) && !k.mayGo(snap, s.record)
+		return slices.Contains(r.Content.Manifests(s.image), signed) && !r.mayGo(snap, s.record)
 	}), err
 }
 
 // queueSignatures queues the signatures that may have waited for a tag to leave an image.
-func (k *Reconciler) queueSignatures(repo, image string) {
-	snap := k.Desired.Catalog()
+func (r *Reconciler) queueSignatures(repo, image string) {
+	snap := r.Desired.Catalog()
 	if image == "" || snap.KeepRule() == nil {
 		return
 	}
-	for _, digest := range k.Content.Manifests(image) {
+	for _, digest := range r.Content.Manifests(image) {
 		for _, tag := range catalog.SignatureTags(digest) {
-			if ref := (catalog.Ref{Repository: repo, Tag: tag}); !k.Desired.KeepsIn(snap, ref) {
-				k.Queue.Add(queue.KeyOf(ref))
+			if ref := (catalog.Ref{Repository: repo, Tag: tag}); !r.Desired.KeepsIn(snap, ref) {
+				r.Queue.Add(queue.KeyOf(ref))
 			}
 		}
 	}
