@@ -23,11 +23,16 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// A delivery fetches content only if the registry may accept it, and if it has a permit.
+// This file decides whether a delivery may fetch content. There are two requirements. The registry must be
+// likely to accept the content, so that no bytes cross the link in vain. And the delivery must have a permit
+// from the work queue, which limits how many deliveries wait for the link at the same time.
 
+// noPermit is the wait of a delivery that got no permit.
 var noPermit = &refs.Wait{For: queue.Permit, Reason: sentence.New("wait-permit", "other images are fetched first")}
 
-// acquirePermit returns a *refs.Wait unless the delivery may wait for the link, to fetch at least some bytes.
+// acquirePermit takes a permit to wait for the link, for a fetch of at least the given number of bytes. It
+// returns a *refs.Wait if no permit is free, or if the delivery has no worker and so must not wait for the
+// link.
 func (d *delivery) acquirePermit(bytes int64) error {
 	rank := d.site.Refs.Rank(d.ref)
 	rank.Left = max(rank.Left, bytes)
@@ -37,17 +42,19 @@ func (d *delivery) acquirePermit(bytes int64) error {
 	return nil
 }
 
-// projectName returns the project in the registry into which the content goes.
+// projectName returns the registry's name for the project into which the content goes.
 func (d *delivery) projectName() string {
 	project, _, _ := strings.Cut(d.site.Store.Name(d.progress.repo), "/")
 	return project
 }
 
-// checkWritable returns the refusal of a registry that still accepts no upload. It asks with a blob that needs no link.
+// checkWritable returns an error if the registry has refused an earlier upload and still accepts none. It
+// tests that with a tiny blob from memory, which does not have to cross the link.
 func (d *delivery) checkWritable(ctx context.Context) error {
 	if !d.site.registryUnwritable.Load() {
 		return nil
 	}
+
 	digest := registry.DigestOf([]byte(local.EmptyLayer))
 	_, err := d.site.Registry.PushBlob(ctx, d.progress.repo, digest, local.InMemory(local.EmptyLayer))
 	// A registry may finish an upload after its proxy has stopped waiting.
@@ -56,31 +63,38 @@ func (d *delivery) checkWritable(ctx context.Context) error {
 			err = nil
 		}
 	}
+
 	if local.IsTemporary(err) {
 		return err
 	}
+
 	d.site.registryUnwritable.Store(false)
 	return nil
 }
 
 var (
-	// diskBusy is the wait of an image that would fit on the disk without the blobs that are on their way.
+	// diskBusy is the wait of an image that would fit on the disk if no other blobs were in transit.
 	diskBusy = &refs.Wait{For: queue.Timeout, After: queue.FetchBackoffMax, Reason: noPermit.Reason}
-	// claimRevoked is longer, so that the image for which the claim was revoked tries first.
+	// claimRevoked is the wait of an image whose disk space was given to another image. It is longer than
+	// diskBusy, so that the other image tries first.
 	claimRevoked = &refs.Wait{For: queue.Timeout, After: time.Minute, Reason: noPermit.Reason}
 )
 
+// isFetch reports whether a step of a plan reads a blob from a source.
 func isFetch(s reconcile.Step) bool { return s.Kind == reconcile.FetchBlob }
 
-// claimRank is the Rank of the delivery's space.Claim.
+// claimRank returns the current rank of the delivery on the link. It is the Rank function of its space.Claim.
 func (d *delivery) claimRank() transfer.Rank {
 	rank := d.site.Refs.Rank(d.ref)
 	rank.Left = cmp.Or(rank.Left, d.progress.bytesLeft.Load())
 	return rank
 }
 
-// claimSpace reserves the disk space for the blobs that a plan fetches. Of the refs that don't fit, only the smallest
-// keeps trying.
+// claimSpace reserves the disk space for the blobs that the plan fetches, until the caller calls release. The
+// disk calls revoke if it takes the space back.
+//
+// Of all refs that do not fit, only the smallest keeps trying. The others get a refs.Shortage as their error,
+// and wait for that ref.
 func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke func()) (release func(), err error) {
 	dr := d.site
 	missing := map[string]int64{}
@@ -96,6 +110,7 @@ func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke f
 		missing[s.Digest] = size
 		bytes += size
 	}
+
 	release, err = dr.Disk.Claim(ctx, &space.Claim{
 		Repo:    dr.Store.Name(d.progress.repo),
 		Missing: missing,
@@ -120,23 +135,29 @@ func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke f
 	return nil, err
 }
 
-// checkSpace returns a refs.Shortage if the registry has refused an image that needs no more than some bytes. Somebody may
-// have made space since. So a ref that is new, or that people wait for, makes that image try again. One that is both
-// tries itself.
+// checkSpace returns a refs.Shortage if the registry has refused another image for lack of space, and that
+// image needs no more than the given bytes.
+//
+// Somebody may have freed space since then. So a ref that is new, or that people wait for, wakes the refused
+// image for another attempt. A ref that is both new and awaited is not held back at all.
 func (d *delivery) checkSpace(bytes int64) error {
 	dr := d.site
 	shortage, found := dr.Refs.ShortageFor(d.projectName(), d.ref, bytes)
-	outdated := errors.As(shortage.Err, new(*causes.NoRoomError)) // this delivery has its claim
+	// A lack of room on the measured disk is outdated, because this delivery has just claimed its space there.
+	outdated := errors.As(shortage.Err, new(*causes.NoRoomError))
 	if !found || outdated || shortage.Ref == d.worker {
 		return nil
 	}
+
 	priority, _ := dr.Refs.Priority(d.ref)
 	isNew := dr.Queue.Failures(queue.KeyOf(d.ref)) == 0
 	isAwaited := priority > transferv1.Priority_PRIORITY_PUSH
 	if isNew && isAwaited {
 		return nil
 	}
-	// A refusal can wake this ref. If it answered each one with a new attempt, the two refs would wake each other without end.
+
+	// The refusal of the other image can wake this ref. If this ref answered each refusal by waking that
+	// image, the two would wake each other without end.
 	asksAgain := isAwaited && !shortage.IsFresh()
 	if isNew || asksAgain {
 		dr.Queue.WakeKey(queue.Recovery, queue.KeyOf(shortage.Ref))
@@ -144,10 +165,12 @@ func (d *delivery) checkSpace(bytes int64) error {
 	return shortage
 }
 
-// noteRefusal notes whether an error means that the registry accepts no upload, or has no space for some bytes.
+// noteRefusal records what a failed stage reveals about the registry: that it accepts no uploads, or that it
+// has no space for the given bytes. checkWritable and checkSpace then hold back later deliveries.
 func (d *delivery) noteRefusal(bytes int64, err error) {
 	dr := d.site
 	shortage := refs.Shortage{Ref: d.ref, Bytes: bytes, Err: err}
+
 	switch {
 	case errors.Is(err, registry.ErrReadOnly):
 		dr.registryUnwritable.Store(true)

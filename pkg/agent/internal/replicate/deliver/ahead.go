@@ -194,6 +194,7 @@ func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 		return errors.Join(reg.BeginHold(d.progress.repo, repo, digest), d.forgetImage(d.progress.repo))
 	case heldIn != repo:
 		// The content is held privately, and now goes into the repository of the ref.
+		// The content is held privately, and now goes into the repository of the ref.
 		d.progress.otherRepo = heldIn
 		d.progress.hadImage = true
 		served := d.observed

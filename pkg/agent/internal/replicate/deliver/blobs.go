@@ -19,8 +19,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// pushBlob puts a blob into the registry. It mounts the blob from another repository, or reads it from the source
-// and uploads it while it is still arriving.
+// pushBlob puts a blob into the registry. It mounts the blob from another repository, or reads it from the
+// source and uploads it while it is still arriving. A blob that does not fit into the spool (the agent's disk
+// cache) is uploaded in parts through a window of the spool.
 func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *tracing.Span) (err error) {
 	req := d.request(d.targetOf[step.Digest], step.Digest)
 	req.Size = d.blobSizes[step.Digest]
@@ -39,10 +40,14 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 		if err := d.acquirePermit(req.Size); err != nil {
 			return err
 		}
-		err = &source.TooLargeError{Err: store.ErrSpoolFull, Window: d.site.Window(req)} // selects pushThroughWindow below
+		// This error leads to pushThroughWindow below, which continues the earlier upload.
+		err = &source.TooLargeError{Err: store.ErrSpoolFull, Window: d.site.Window(req)}
 	default:
-		_, err = blobUpload.open(ctx) // so that bytes arrive while the upload is being opened
+		// Open the blob now, so that bytes already arrive while the registry opens the upload.
+		_, err = blobUpload.open(ctx)
 	}
+
+	// The embedded registry gets only one upload of a blob at a time.
 	mountFrom := step.From
 	if err == nil && len(mountFrom) == 0 && d.site.Registry.Embedded != nil {
 		var done func()
@@ -51,6 +56,7 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 			mountFrom, err = d.site.Store.BlobRepositories(step.Digest) // another delivery may have put it since the plan
 		}
 	}
+
 	// If another tag of this repository has brought the blob meanwhile, there is nothing left to mount or to upload.
 	inRepository := slices.Contains(mountFrom, d.site.Store.Name(d.progress.repo))
 	if err == nil && !inRepository {
@@ -64,6 +70,7 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 	if err != nil {
 		return err
 	}
+
 	d.site.Disk.Progress(step.Digest, 0)
 	if isFetch(step) {
 		blobUpload.arrivals.advanceTo(req.Size)
@@ -74,11 +81,14 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 		d.site.Counts.Saved.WithLabelValues(telemetry.SavedMounted).Add(float64(req.Size))
 		d.site.Logger.Debug("mounted a blob", "ref", d.ref.String(), "digest", step.Digest)
 	}
-	// Before the blob is closed: another delivery that waits for it mounts it from this repository.
+
+	// Record the blob before the deferred calls close it, so that another delivery that waits for it can mount
+	// it from this repository.
 	return d.site.Store.AddBlobs(d.progress.repo, step.Digest)
 }
 
-// upload is a blob for the registry. It is opened when the registry needs the first byte.
+// upload is a blob on its way into the registry. It implements registry.BlobSource. It opens the blob at the
+// source at the latest when the registry needs the first byte, so a successful mount fetches nothing.
 type upload struct {
 	req      transfer.Request
 	arrivals arrivalCounter
@@ -88,11 +98,13 @@ type upload struct {
 	closed   bool
 }
 
+// open returns the blob, and opens it at the source if that has not happened yet.
 func (u *upload) open(ctx context.Context) (_ source.Blob, err error) {
 	if err := u.openLock.Lock(ctx); err != nil {
 		return nil, err
 	}
 	defer u.openLock.Unlock()
+
 	switch {
 	case u.closed:
 		return nil, store.ErrClosed
@@ -103,13 +115,16 @@ func (u *upload) open(ctx context.Context) (_ source.Blob, err error) {
 	return u.blob, err
 }
 
-// awaitTurn waits until no other delivery uploads the blob. Each upload takes its own space on the disk, and a blob is
-// claimed only once. Meanwhile it counts the bytes that arrive, and fails if their transfer does.
+// awaitTurn waits until no other delivery uploads the same blob. Each upload takes its own space on the disk,
+// but the space for a blob is claimed only once. The caller must call done after its upload.
+//
+// While it waits, awaitTurn counts the bytes that arrive, and it fails if their transfer fails.
 func (u *upload) awaitTurn(ctx context.Context) (done func(), err error) {
 	ctx, stop := context.WithCancelCause(ctx)
 	var counting sync.WaitGroup
 	defer counting.Wait()
 	defer stop(nil)
+
 	counting.Go(func() {
 		for off := int64(0); off < u.req.Size; {
 			n, err := u.Wait(ctx, off)
@@ -120,10 +135,12 @@ func (u *upload) awaitTurn(ctx context.Context) (done func(), err error) {
 			off += n
 		}
 	})
+
 	return u.arrivals.delivery.site.uploadLocks.Lock(ctx, u.req.Digest)
 }
 
-// close closes the blob if it was opened, and returns how many bytes each sender gave and a delta saved.
+// close ends the read of the blob. result is the error of the upload, or nil. close returns how many bytes
+// each site has sent, how many a delta has saved, and whether the blob was opened at all.
 func (u *upload) close(ctx context.Context, result error) (sent map[string]int64, saved int64, opened bool) {
 	u.openLock.Hold()
 	defer u.openLock.Unlock()
@@ -144,6 +161,7 @@ func (u *upload) Wait(ctx context.Context, off int64) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	n, err := blob.Wait(ctx, off)
 	if err == nil {
 		u.arrivals.advanceTo(off + n)
@@ -152,19 +170,22 @@ func (u *upload) Wait(ctx context.Context, off int64) (int64, error) {
 	return n, err
 }
 
-// ReadAt implements registry.BlobSource. Wait has opened the blob.
+// ReadAt implements registry.BlobSource. It requires an earlier call of Wait, which opens the blob.
 func (u *upload) ReadAt(p []byte, off int64) (int, error) {
 	u.arrivals.delivery.site.Disk.Progress(u.req.Digest, u.req.Size-off)
 	return u.blob.ReadAt(p, off)
 }
 
-// arrivalCounter counts the bytes of one blob that have arrived, and lowers the delivery's remaining bytes by them.
+// arrivalCounter counts the bytes of one blob that have arrived, and subtracts them from the bytes that the
+// delivery still has to fetch.
 type arrivalCounter struct {
 	delivery *delivery
 	mu       sync.Mutex
 	bytes    int64
 }
 
+// advanceTo records that the first n bytes of the blob have arrived. It ignores a number that is lower than an
+// earlier one.
 func (a *arrivalCounter) advanceTo(n int64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -175,12 +196,13 @@ func (a *arrivalCounter) advanceTo(n int64) {
 	}
 }
 
-// asSizeError returns a SizeError, which names the wrong manifest, if the sources have a blob with another
-// size.
+// asSizeError converts err to a *causes.SizeError if it means that the blob has another size at the sources
+// than in its manifest. The new error names that manifest. Other errors are returned unchanged.
 func (d *delivery) asSizeError(blob string, err error) error {
 	if !errors.Is(err, transfer.ErrSize) {
 		return err
 	}
+
 	manifest := ""
 	for digest, m := range d.parsed {
 		if slices.ContainsFunc(m.Blobs, func(b *catalogv1.Descriptor) bool { return b.GetDigest() == blob }) {
@@ -188,6 +210,7 @@ func (d *delivery) asSizeError(blob string, err error) error {
 			break
 		}
 	}
+
 	actual := "it has another size"
 	if size, known := transfer.SizeOf(err); known {
 		actual = fmt.Sprintf("it has %d", size)
