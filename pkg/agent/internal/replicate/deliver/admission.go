@@ -127,9 +127,11 @@ func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke f
 	case !isFull || d.worker != d.ref:
 		return nil, err
 	}
-	if s, found := dr.Refs.ShortageFor("", d.ref, bytes); found {
-		s.Err = err // each ref says what it lacks itself
-		return nil, s
+
+	// If a ref that needs no more space has failed already, wait for it. Otherwise the others wait for this ref.
+	if shortage, found := dr.Refs.ShortageFor("", d.ref, bytes); found {
+		shortage.Err = err // each ref reports how much space it lacks itself
+		return nil, shortage
 	}
 	dr.Refs.NoteShortage("", refs.Shortage{Ref: d.ref, Bytes: bytes, Err: err})
 	return nil, err
@@ -175,12 +177,14 @@ func (d *delivery) noteRefusal(bytes int64, err error) {
 	case errors.Is(err, registry.ErrReadOnly):
 		dr.registryUnwritable.Store(true)
 	case bytes == 0 || d.worker != d.ref || errors.As(err, new(*causes.SignatureError)):
+		// Record nothing if there was nothing to fetch, or if the attempt or the error belongs to another ref.
 	case errors.Is(err, registry.ErrQuota):
 		dr.Refs.NoteShortage(d.projectName(), shortage)
 	case errors.Is(err, registry.ErrDiskFull),
 		errors.As(local.WithFreeSpace(dr.Env, dr.Config.Registry, err), new(*causes.DiskFullError)):
 		dr.Refs.NoteShortage("", shortage)
-	case errors.Is(err, registry.ErrUnavailable): // its storage may be down although it answers
+	case errors.Is(err, registry.ErrUnavailable):
+		// The storage of the registry may be down although the registry itself answers.
 		dr.registryUnwritable.Store(true)
 	}
 }

@@ -38,16 +38,23 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	if len(record.GetReleases()) == 0 {
 		return dr.holdPin(ctx, record, repair)
 	}
-	for _, t := range catalog.Content(record) {
-		if digest := t.Descriptor.GetDigest(); dr.Desired.OnlyForRollback(record, digest) && dr.Desired.Released(record, digest) {
+
+	// An image that would only serve a rollback is not fetched. It is held if the registry still has it.
+	for _, target := range catalog.Content(record) {
+		digest := target.Descriptor.GetDigest()
+		if dr.Desired.OnlyForRollback(record, digest) && dr.Desired.Released(record, digest) {
 			if err := dr.Registry.Hold(ctx, ref.Repository, digest); err != nil {
 				return err
 			}
 		}
 	}
-	var privateErr error // an image that has no location must not delay those that are released
-	for _, t := range dr.Desired.Needed(record) {
-		if err := dr.fetchTarget(ctx, ref, record, t); errors.As(err, new(*causes.PrivateError)) {
+
+	// An image may have to stay private while the registry has no private place for it. It must not delay the images
+	// that are released, so its error is returned last.
+	var privateErr error
+	for _, target := range dr.Desired.Needed(record) {
+		err := dr.fetchTarget(ctx, ref, record, target)
+		if errors.As(err, new(*causes.PrivateError)) {
 			privateErr = err
 		} else if err != nil {
 			return err
@@ -59,12 +66,13 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 
 	dr.Refs.ConfirmAhead(record, repair)
 	dr.Events.Normal("Held", ref.String(), fmt.Sprintf("all content of revision %d is here", record.GetRevision()))
-	dr.Queue.Add(queue.KeyOf(ref)) // it may be complete now
-	for _, r := range record.GetReleases() {
+
+	// The ref may be complete now, and the tags that move together with it may have waited for this content.
+	dr.Queue.Add(queue.KeyOf(ref))
+	for _, release := range record.GetReleases() {
 		for _, back := range []bool{false, true} {
-			for _, m := range dr.movingWith(record, r.GetRollout(), back) {
-				// It may have waited for this content.
-				dr.Queue.Add(queue.KeyOf(catalog.RefOf(m)))
+			for _, other := range dr.movingWith(record, release.GetRollout(), back) {
+				dr.Queue.Add(queue.KeyOf(catalog.RefOf(other)))
 			}
 		}
 	}
@@ -77,14 +85,20 @@ func (dr *Deliverer) holdPin(ctx context.Context, wanted *catalogv1.Record, repa
 	repo := wanted.GetRepository()
 	digest := wanted.GetTarget().GetDigest()
 	held, err := dr.Registry.HasCompleteHold(dr.Registry.LocationOf(repo, digest), repo, digest)
-	if err == nil && (!held || len(wanted.GetReferrers()) > 0) { // they may be newer than the hold
-		err = dr.HoldContent(ctx, wanted)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		dr.Refs.ConfirmAhead(wanted, repair)
-		dr.queueSignatures(repo, catalog.Target{Descriptor: wanted.GetTarget(), Referrers: wanted.GetReferrers()})
+
+	// Even if the image is held, its referrers may be newer than the hold.
+	if !held || len(wanted.GetReferrers()) > 0 {
+		if err := dr.HoldContent(ctx, wanted); err != nil {
+			return err
+		}
 	}
-	return err
+
+	dr.Refs.ConfirmAhead(wanted, repair)
+	dr.queueSignatures(repo, catalog.Target{Descriptor: wanted.GetTarget(), Referrers: wanted.GetReferrers()})
+	return nil
 }
 
 // aheadReason returns the sentence that explains to a person why only the content of the record is delivered
@@ -101,22 +115,27 @@ func (dr *Deliverer) aheadReason(record *catalogv1.Record) *sentence.Sentence {
 	}
 
 	newest := releases[len(releases)-1]
-	switch id := newest.GetRollout(); {
+	rollout := newest.GetRollout()
+	switch {
 	case newest.GetTarget().GetDigest() == catalog.TagDigest(dr.Desired.Project(record)):
 		return contentOnly
-	case id != "":
-		return sentence.Colon(contentOnly, sentence.New("ahead-of-wave", "the tag waits for its wave of rollout %s", id))
+	case rollout != "":
+		return sentence.Colon(contentOnly, sentence.New("ahead-of-wave", "the tag waits for its wave of rollout %s", rollout))
 	}
 	return sentence.Colon(contentOnly, sentence.New("ahead-of-promotion", "the tag waits for a promotion"))
 }
 
 // fetchTarget fetches and holds one image of a record with its referrers. It does not change the tag. worker
 // is the ref whose worker runs this delivery.
-func (dr *Deliverer) fetchTarget(ctx context.Context, worker catalog.Ref, record *catalogv1.Record, target catalog.Target) error {
+func (dr *Deliverer) fetchTarget(
+	ctx context.Context, worker catalog.Ref, record *catalogv1.Record, target catalog.Target,
+) error {
 	ref := catalog.RefOf(record)
 	defer dr.queueSignatures(ref.Repository, target)
+
+	// An expired image is not fetched. If the registry still has it, it is held for a rollback.
 	if base := catalog.ExpiredBase(record); base == target.Descriptor.GetDigest() {
-		return dr.Registry.Hold(ctx, ref.Repository, base) // for a rollback, if it is still here
+		return dr.Registry.Hold(ctx, ref.Repository, base)
 	}
 
 	wanted := &catalogv1.Record{
@@ -147,8 +166,10 @@ func (dr *Deliverer) fetchTarget(ctx context.Context, worker catalog.Ref, record
 // storage.
 func (dr *Deliverer) checkTurnToHold(ctx context.Context, wanted *catalogv1.Record) error {
 	digest := wanted.GetTarget().GetDigest()
-	if !dr.Desired.Shared() || dr.HasImage(ctx, wanted.GetRepository(), digest) ||
-		dr.Desired.MayHoldPrivately() && dr.HasImage(ctx, registry.HeldRepository, digest) {
+	if !dr.Desired.Shared() || dr.HasImage(ctx, wanted.GetRepository(), digest) {
+		return nil
+	}
+	if dr.Desired.MayHoldPrivately() && dr.HasImage(ctx, registry.HeldRepository, digest) {
 		return nil
 	}
 	return dr.CheckTurn(ctx, wanted)
@@ -184,8 +205,11 @@ func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	switch heldIn := reg.LocationOf(repo, digest); {
+
+	heldIn := reg.LocationOf(repo, digest)
+	switch {
 	case d.progress.repo != repo:
+		// The content goes into the private repository. Its hold there may exist already.
 		d.progress.otherRepo = repo
 		d.progress.hadImage, err = d.site.Store.MayHold(repo, digest)
 		if err != nil || heldIn == d.progress.repo {
@@ -216,10 +240,12 @@ func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 func (d *delivery) putHold(ctx context.Context) error {
 	repo := d.ref.Repository
 	digest := d.wanted.GetTarget().GetDigest()
+
 	if d.kind == kindRecheckHold {
-		// Ask first: where tags are immutable, the registry refuses even the digest that the tag shows.
+		// Ask first: where tags are immutable, the registry even refuses to put the digest that a tag already has.
 		current, err := d.site.Registry.Observe(ctx, local.HoldRef(d.progress.repo, repo, digest))
-		if err != nil || current == digest && d.progress.repo == repo {
+		isHeldInOwnRepo := current == digest && d.progress.repo == repo
+		if err != nil || isHeldInOwnRepo {
 			return err
 		}
 	} else if held, err := d.site.Registry.HasCompleteHold(d.progress.repo, repo, digest); err != nil || held {

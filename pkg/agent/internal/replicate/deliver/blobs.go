@@ -34,8 +34,10 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 		}
 		describeBlob(span, req, mounted, opened, sent)
 	}()
+
 	switch {
-	case len(step.From) > 0: // try a mount first, and fetch nothing yet
+	case len(step.From) > 0:
+		// Try a mount first, and fetch nothing yet.
 	case d.continuesUpload(step.Digest):
 		if err := d.acquirePermit(req.Size); err != nil {
 			return err
@@ -51,9 +53,11 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 	mountFrom := step.From
 	if err == nil && len(mountFrom) == 0 && d.site.Registry.Embedded != nil {
 		var done func()
-		if done, err = blobUpload.awaitTurn(ctx); err == nil {
+		done, err = blobUpload.awaitTurn(ctx)
+		if err == nil {
 			defer done()
-			mountFrom, err = d.site.Store.BlobRepositories(step.Digest) // another delivery may have put it since the plan
+			// Another delivery may have put the blob since the plan was made.
+			mountFrom, err = d.site.Store.BlobRepositories(step.Digest)
 		}
 	}
 
@@ -62,10 +66,10 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 	if err == nil && !inRepository {
 		mounted, err = d.site.Registry.PushBlob(ctx, d.progress.repo, step.Digest, blobUpload, mountFrom...)
 	}
-	if large := new(source.TooLargeError); errors.As(err, &large) {
+	if tooLarge, ok := errors.AsType[*source.TooLargeError](err); ok {
 		blobUpload.close(ctx, err)
-		blobUpload = &upload{req: req, arrivals: arrivalCounter{delivery: d}, blob: large.Window}
-		err = d.pushThroughWindow(ctx, blobUpload, large.Window)
+		blobUpload = &upload{req: req, arrivals: arrivalCounter{delivery: d}, blob: tooLarge.Window}
+		err = d.pushThroughWindow(ctx, blobUpload, tooLarge.Window)
 	}
 	if err != nil {
 		return err

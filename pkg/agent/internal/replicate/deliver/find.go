@@ -47,10 +47,14 @@ func (d *delivery) askForBlobs(ctx context.Context, repo string, digests []strin
 		switch {
 		case local.IsUnrepairedDamage(err):
 			return err
-		case errors.Is(err, registry.ErrNotFound), errors.Is(err, registry.ErrUnauthorized), errors.Is(err, registry.ErrDenied):
-			return d.forgetUnconfirmed(repo, digest) // not there, or no permission to ask: then the upload shows it
+		case errors.Is(err, registry.ErrNotFound),
+			errors.Is(err, registry.ErrUnauthorized),
+			errors.Is(err, registry.ErrDenied):
+			// The blob is missing, or the agent may not ask for it. The upload will reveal a missing permission.
+			return d.forgetUnconfirmed(repo, digest)
 		case registry.IsInternal(err) && d.canMount(digest):
-			return nil // a mount on a full disk leaves an empty link, which only the next mount replaces
+			// A mount on a full disk leaves an empty link file in the registry. Only another mount replaces it.
+			return nil
 		case err != nil:
 			return err
 		}

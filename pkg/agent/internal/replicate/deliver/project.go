@@ -41,8 +41,9 @@ func (d *delivery) hadRepository() bool {
 	if record.GetOrigin() == site || snap.Lapsed(d.ref, site) {
 		return true
 	}
-	shows, _ := d.site.Refs.HasTags(d.ref.Repository) // a store that fails ends the attempt elsewhere
-	return shows
+
+	hasTags, _ := d.site.Refs.HasTags(d.ref.Repository) // if the store fails, a later step ends the attempt
+	return hasTags
 }
 
 // holdLocation returns the repository for the hold of the image. If the team's project was deleted at a Harbor
@@ -55,8 +56,10 @@ func (d *delivery) holdLocation(ctx context.Context) (string, error) {
 	if err != nil || location != repo {
 		return location, err
 	}
-	mayBeRetired := dr.Config.Headquarters() && dr.Config.Registry.Type == registry.TypeHarbor && d.hadRepository()
-	if !mayBeRetired || !dr.Desired.MayHoldPrivately() {
+
+	isHeadquartersHarbor := dr.Config.Headquarters() && dr.Config.Registry.Type == registry.TypeHarbor
+	projectMayBeDeleted := isHeadquartersHarbor && d.hadRepository()
+	if !projectMayBeDeleted || !dr.Desired.MayHoldPrivately() {
 		return repo, nil
 	}
 
