@@ -19,6 +19,7 @@ const (
 	linkForwarded = "forwarded" // a delta that only sites below need
 )
 
+// fetchMetrics has the metrics of a Fetcher.
 type fetchMetrics struct {
 	received *prometheus.CounterVec
 	link     *prometheus.CounterVec
@@ -29,6 +30,7 @@ type fetchMetrics struct {
 	duration prometheus.Histogram
 }
 
+// serveMetrics has the metrics of a Server.
 type serveMetrics struct {
 	sent    *prometheus.CounterVec
 	streams prometheus.Gauge
@@ -67,6 +69,7 @@ func newFetchMetrics(r prometheus.Registerer) (*fetchMetrics, error) {
 			Buckets: prometheus.ExponentialBuckets(0.01, 4, 11), // 10 ms to 2.9 h
 		}),
 	}
+
 	return m, register(r, m.received, m.link, m.resent, m.flights, m.errors, m.active, m.duration)
 }
 
@@ -85,9 +88,11 @@ func newServeMetrics(r prometheus.Registerer) (*serveMetrics, error) {
 			Help: "Failed requests for blobs, by gRPC code.",
 		}, []string{"code"}),
 	}
+
 	return m, register(r, m.sent, m.streams, m.refused)
 }
 
+// register registers the collectors with r. It does nothing if r is nil.
 func register(r prometheus.Registerer, cs ...prometheus.Collector) error {
 	if r == nil {
 		return nil

@@ -9,14 +9,18 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// fromNear forwards a range from a site at or below this group to a caller above it. It keeps nothing of it
-// and does not wait for a flight, because the flight of a blob that the groups above lack may be waiting for
-// this very caller.
+// fromNear serves a caller above this group, which has lost a blob. It returns an origin that forwards the
+// range from a near site: a site in this group or below it that has the complete blob. This site stores
+// nothing of the range.
+//
+// It never waits for a flight. The groups above lack the blob, so a flight may be waiting for this very
+// caller.
 func (s *Server) fromNear(ctx context.Context, req *transferv1.FetchRequest, end int64) (*origin, error) {
 	client, purpose, err := s.cfg.Near(ctx, req.GetPurpose(), req.GetDigest())
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	stream, err := client.Fetch(ctx, &transferv1.FetchRequest{
 		Caller:  s.cfg.Self,
@@ -30,6 +34,7 @@ func (s *Server) fromNear(ctx context.Context, req *transferv1.FetchRequest, end
 		cancel()
 		return nil, wireError(ctx, err)
 	}
+
 	r := &remoteRange{recv: stream.RecvMsg, expected: expectedRange{pos: req.GetOffset(), end: end}}
 	return &origin{name: "near", read: r.read, close: cancel}, nil
 }
@@ -41,17 +46,20 @@ type remoteRange struct {
 	unread   []byte
 }
 
+// read implements origin.read. It ignores the offset, because a range is read in order.
 func (r *remoteRange) read(ctx context.Context, p []byte, _ int64) (int, error) {
 	if len(r.unread) == 0 {
 		if err := r.next(ctx); err != nil {
 			return 0, err
 		}
 	}
+
 	n := copy(p, r.unread)
 	r.unread = r.unread[n:]
 	return n, nil
 }
 
+// next receives and checks the next message, and copies its data to r.unread.
 func (r *remoteRange) next(ctx context.Context) error {
 	msg := &piece{FetchResponse: new(transferv1.FetchResponse)}
 	defer msg.free()
@@ -62,11 +70,13 @@ func (r *remoteRange) next(ctx context.Context) error {
 	if err != nil {
 		return wireError(ctx, err)
 	}
+
 	n := msg.size()
 	if err := r.expected.check(msg, n); err != nil {
 		return err
 	}
 	r.expected.pos += int64(n)
+
 	r.unread = r.unread[:0]
 	return msg.each(func(b []byte) error {
 		r.unread = append(r.unread, b...)

@@ -13,6 +13,7 @@ import (
 )
 
 // OlderVersionError means that a site on the route runs a version that does not support some kind of content.
+// Site is empty if the site's name is not known. What is the kind of content, such as LongDigests.
 type OlderVersionError struct{ Site, What string }
 
 // Kinds of content that earlier versions do not support.
@@ -26,11 +27,13 @@ func (e *OlderVersionError) Error() string {
 	return cmp.Or(e.Site, "another") + " runs a version that does not carry " + e.What
 }
 
+// olderVersionPattern matches the text of an OlderVersionError. Its groups are the site and the kind of
+// content.
 var olderVersionPattern = regexp.MustCompile(
 	`([^\s:;,]+) runs a version that does not carry (SHA-512|build caches|foreign layers)`)
 
-// OlderVersionOf returns the OlderVersionError in an error chain, also if only one of several sources
-// returned it, or nil.
+// OlderVersionOf returns the OlderVersionError in an error chain, even if only one of several sources returned
+// it. It returns nil if there is none.
 func OlderVersionOf(err error) *OlderVersionError {
 	var one *OlderVersionError
 	if errors.As(err, &one) {
@@ -47,7 +50,8 @@ func OlderVersionOf(err error) *OlderVersionError {
 	return nil
 }
 
-// status returns the error for a caller. Earlier versions read its text.
+// status returns the gRPC status that is sent to a caller. Earlier versions ignore its details, and read its
+// text.
 func (e *OlderVersionError) status() error {
 	st := status.New(codes.Unimplemented, e.Error())
 	if with, err := st.WithDetails(&transferv1.OlderVersion{Site: e.Site, Kind: e.What}); err == nil {
@@ -56,9 +60,9 @@ func (e *OlderVersionError) status() error {
 	return st.Err()
 }
 
-// OlderVersionIn finds an OlderVersionError in the text of an error. That is needed only for agents that
-// don't know the message transferv1.OlderVersion. They send or forward just the text, or they refuse SHA-512
-// digests with a text of their own that names no site.
+// OlderVersionIn finds an OlderVersionError in the text of an error, or returns nil. That is needed only for
+// agents that don't support the message transferv1.OlderVersion. They send or forward just the text, or they
+// refuse SHA-512 digests with a text of their own that names no site.
 func OlderVersionIn(text string) *OlderVersionError {
 	if m := olderVersionPattern.FindStringSubmatch(text); m != nil {
 		return &OlderVersionError{strings.TrimPrefix(m[1], "another"), m[2]}
@@ -70,8 +74,7 @@ func OlderVersionIn(text string) *OlderVersionError {
 	return nil
 }
 
-// fromOlderStatus finds an OlderVersionError in a status. Earlier versions forward the text with codes of their
-// own.
+// fromOlderStatus returns the OlderVersionError in a gRPC status, or nil if there is none.
 func fromOlderStatus(err error) error {
 	st := status.Convert(err)
 	for _, d := range st.Details() {
@@ -79,6 +82,8 @@ func fromOlderStatus(err error) error {
 			return &OlderVersionError{older.GetSite(), older.GetKind()}
 		}
 	}
+
+	// Earlier versions forward only the text, with codes of their own.
 	switch st.Code() {
 	case codes.Unimplemented, codes.InvalidArgument, codes.Unavailable:
 		if older := OlderVersionIn(st.Message()); older != nil {
@@ -88,7 +93,8 @@ func fromOlderStatus(err error) error {
 	return nil
 }
 
-// Blame adds the source's name to an error about the version that the source runs.
+// Blame adds the source's name to an OlderVersionError that names no site. It returns any other error
+// unchanged.
 func (s Source) Blame(err error) error {
 	var older *OlderVersionError
 	if errors.As(err, &older) && older.Site == "" {

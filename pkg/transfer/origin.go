@@ -22,17 +22,21 @@ type origin struct {
 	close func()
 }
 
-// findOrigin finds the place to serve a blob from: complete in the spool, a running flight, the own registry, or
-// other sites. The flight comes before the registry, because a flight exists only if the registry lacks the
-// blob: the registry would be asked in vain for every range of every child.
+// findOrigin returns the place from which to serve a request, whose range ends at end. It tries in this order:
+// the complete blob in the spool, a running flight, this site's registry, and other sites.
+//
+// The flight comes before the registry, because a flight exists only if the registry lacks the blob. Otherwise
+// the registry would be asked in vain for every range of every child.
 func (s *Server) findOrigin(ctx context.Context, req *transferv1.FetchRequest, end int64, out *sender) (*origin, error) {
 	if req.GetSuspect() {
 		s.verifySuspect(ctx, req.GetDigest())
 	}
+
 	found, err := s.fromSpool(req)
 	if found != nil || err != nil {
 		return found, err
 	}
+
 	handle, hasFlight := s.lookupFlight(req.GetDigest())
 	if hasFlight && handle.flight.isPassage {
 		handle.Release() // nobody can follow it
@@ -51,6 +55,7 @@ func (s *Server) findOrigin(ctx context.Context, req *transferv1.FetchRequest, e
 		refusal = fmt.Errorf("%w: %s is still arriving here, and %s cannot wait for it", ErrUnavailable,
 			req.GetDigest(), req.GetCaller().GetGroup())
 	}
+
 	found, err = s.fromLocal(ctx, req, end)
 	var sizeErr *sizeError
 	switch {
@@ -60,11 +65,14 @@ func (s *Server) findOrigin(ctx context.Context, req *transferv1.FetchRequest, e
 		if sizeErr.actual > sizeErr.requested {
 			return nil, err
 		}
-		refusal = err // or the registry lost the end of the blob: other sites may have all of it
+		// The requested size may be wrong. But the registry may also have lost the end of the blob, and other
+		// sites may have all of it.
+		refusal = err
 	case !errors.Is(err, ErrNotFound):
 		refusal = fmt.Errorf("%w: own registry: %w", ErrUnavailable, err)
 		s.log.Warn("reading from the own registry", "digest", req.GetDigest(), "error", err)
 	}
+
 	if s.isAbove(req.GetCaller()) && s.cfg.Near != nil {
 		if found, err := s.fromNear(ctx, req, end); err == nil || !errors.Is(err, ErrNotFound) {
 			return found, err
@@ -86,8 +94,8 @@ const (
 	maxVerified = 1024
 )
 
-// verifySuspect reads content of the spool again after a receiver found it to be corrupt. The spool drops
-// content that is damaged on this disk, and it is then fetched again.
+// verifySuspect reads a blob in the spool again, after a receiver has found it to be corrupt. The spool drops
+// a blob that is damaged on this disk, and the blob is then fetched again.
 func (s *Server) verifySuspect(ctx context.Context, digest string) {
 	now := time.Now()
 	s.mu.Lock()
@@ -99,6 +107,7 @@ func (s *Server) verifySuspect(ctx context.Context, digest string) {
 		s.verified[digest] = now
 	}
 	s.mu.Unlock()
+
 	if isTooSoon {
 		return
 	}
@@ -109,7 +118,8 @@ func (s *Server) verifySuspect(ctx context.Context, digest string) {
 	}
 }
 
-// fromSpool returns nil if the spool does not have the complete blob.
+// fromSpool returns an origin that reads the blob from the spool. It returns nil and no error if the spool
+// does not have the complete blob.
 func (s *Server) fromSpool(req *transferv1.FetchRequest) (*origin, error) {
 	st, err := s.cfg.Spool.Stat(req.GetDigest())
 	if err != nil || !st.Committed {
@@ -118,6 +128,7 @@ func (s *Server) fromSpool(req *transferv1.FetchRequest) (*origin, error) {
 	if st.Size != req.GetSize() {
 		return nil, &sizeError{digest: req.GetDigest(), actual: st.Size, requested: req.GetSize()}
 	}
+
 	r, err := s.cfg.Spool.Open(req.GetDigest())
 	if err != nil {
 		return nil, nil //nolint:nilerr // evicted meanwhile
@@ -143,12 +154,14 @@ func readPresent(r *store.Reader, p []byte, off int64) (int, error) {
 	return 0, err
 }
 
-// damageChecker is a Local that can tell a damaged blob from a request with a wrong size.
+// damageChecker is an optional interface of Local. It distinguishes a damaged blob from a request with a wrong
+// size.
 type damageChecker interface {
-	// CheckBlob is StatBlob that returns ErrNotFound for a damaged blob.
+	// CheckBlob is like StatBlob, but returns ErrNotFound for a damaged blob.
 	CheckBlob(ctx context.Context, repository, digest string, size int64) (int64, error)
 }
 
+// localSize returns the size of the requested blob in this site's registry.
 func (s *Server) localSize(ctx context.Context, req *transferv1.FetchRequest) (int64, error) {
 	if c, ok := s.cfg.Local.(damageChecker); ok {
 		return c.CheckBlob(ctx, req.GetPurpose().GetRepository(), req.GetDigest(), req.GetSize())
@@ -156,18 +169,19 @@ func (s *Server) localSize(ctx context.Context, req *transferv1.FetchRequest) (i
 	return s.cfg.Local.StatBlob(ctx, req.GetPurpose().GetRepository(), req.GetDigest())
 }
 
-// smallReader is a Local that reads a small blob once for all who ask for it. It returns ErrSize for other blobs, and for
-// content that is not as expected.
+// smallReader is an optional interface of Local. It reads a small blob once for all callers. ReadSmall returns
+// ErrSize for a blob that is not small, and for content that is not as expected.
 type smallReader interface {
 	ReadSmall(ctx context.Context, repository, digest string, size int64) ([]byte, error)
 }
 
-// fromLocal opens the blob in the own registry. It also reads the first byte, because some registries fail
-// only then.
+// fromLocal returns an origin that reads the requested range from this site's registry. It also reads the
+// first byte, because some registries fail only then.
 func (s *Server) fromLocal(ctx context.Context, req *transferv1.FetchRequest, end int64) (*origin, error) {
 	if s.cfg.Local == nil || req.GetDelta() != nil {
 		return nil, ErrNotFound
 	}
+
 	if small, ok := s.cfg.Local.(smallReader); ok {
 		content, err := small.ReadSmall(ctx, req.GetPurpose().GetRepository(), req.GetDigest(), req.GetSize())
 		if err == nil {
@@ -187,6 +201,7 @@ func (s *Server) fromLocal(ctx context.Context, req *transferv1.FetchRequest, en
 			return nil, &sizeError{digest: req.GetDigest(), actual: size, requested: req.GetSize()}
 		}
 	}
+
 	blob, err := s.cfg.Local.OpenBlob(ctx, req.GetPurpose().GetRepository(), req.GetDigest(), req.GetOffset(),
 		end-req.GetOffset())
 	if err != nil {
@@ -197,6 +212,7 @@ func (s *Server) fromLocal(ctx context.Context, req *transferv1.FetchRequest, en
 		blob.Close()
 		return nil, fmt.Errorf("first byte: %w", unexpectedEOF(err))
 	}
+
 	return &origin{
 		name: "registry",
 		read: func(_ context.Context, p []byte, _ int64) (int, error) {
@@ -210,6 +226,7 @@ func (s *Server) fromLocal(ctx context.Context, req *transferv1.FetchRequest, en
 	}, nil
 }
 
+// unexpectedEOF converts io.EOF to io.ErrUnexpectedEOF, and returns any other error unchanged.
 func unexpectedEOF(err error) error {
 	if errors.Is(err, io.EOF) {
 		return io.ErrUnexpectedEOF

@@ -75,7 +75,8 @@ type lease struct {
 	answered      bool
 }
 
-// horizon returns the time for which the window should keep a link of some bytes per second busy.
+// horizon returns the time for which the open requests should keep a link busy that carries rate bytes per
+// second.
 func (p *pacer) horizon(rate float64) time.Duration {
 	pieces := time.Duration(2 * store.PieceSize / max(rate, minRate) * float64(time.Second))
 	return 2*max(p.roundTrip, p.lookupTime) + min(max(pieces, minQueueTime), maxQueueTime)
@@ -84,12 +85,16 @@ func (p *pacer) horizon(rate float64) time.Duration {
 // requestTimeout returns how long a request may keep its part of the window.
 func (p *pacer) requestTimeout() time.Duration { return 2 * p.horizon(minRate) }
 
+// setWindow sets the window to n bytes, but not below the window of a link with minRate.
 func (p *pacer) setWindow(n int64) {
 	p.window = max(n, int64(minRate*p.horizon(minRate).Seconds()))
 }
 
-// requestSize returns the most that one request asks for. At least two fit into the window, so the link is
-// busy while the next request travels. It is a power of two, so all sites cut a blob at the same offsets.
+// requestSize returns the maximum size of one request. At least two requests fit into the window, so the link
+// is busy while the next request travels. The size is a power of two, so all sites cut a blob at the same
+// offsets.
+//
+// If the link has been idle for forgetAfter, requestSize first discards the pacer's measurements.
 func (p *pacer) requestSize() int64 {
 	if p.openFrom(0) == 0 && time.Since(p.lastUsed) > forgetAfter {
 		p.roundTrip = 0
@@ -99,6 +104,8 @@ func (p *pacer) requestSize() int64 {
 		p.lastUsed = time.Now()
 		p.setWindow(0)
 	}
+
+	// half is the largest power of two that fits into the window twice.
 	half := int64(1) << (bits.Len64(uint64(p.window)) - 2)
 	if p.isLong() {
 		return max(half/4, minLongRequest) // one for each connection
@@ -106,17 +113,18 @@ func (p *pacer) requestSize() int64 {
 	return half
 }
 
-// isLong reports whether one connection may be unable to fill the link. A sender has at most a few megabytes under
-// way on each, and much less after a loss.
+// isLong reports whether the link is long: its round trip is so high that one connection may be unable to fill
+// it. A sender has at most a few megabytes under way on each connection, and much less after a packet loss.
 func (p *pacer) isLong() bool {
 	return p.roundTrip-p.lookupTime >= longRoundTrip && p.window >= 2*minLongRequest
 }
 
-// isSpeedingUp reports whether the connections of a long link are still speeding up. Their rate grows in bursts, since a new
-// connection needs several round trips for its first piece.
+// isSpeedingUp reports whether the connections of a long link are still speeding up. Their rate grows in
+// bursts, since a new connection needs several round trips for its first piece.
 func (p *pacer) isSpeedingUp() bool { return time.Since(p.lastGrowth) < startTrips*p.roundTrip }
 
-// openFrom returns the bytes that requests of at least some priority still expect.
+// openFrom returns the bytes that the requests with minPriority or a higher priority still expect. With 0, it
+// counts all requests.
 func (p *pacer) openFrom(minPriority transferv1.Priority) (n int64) {
 	for _, open := range p.openBytes[minPriority:] {
 		n += open
@@ -126,12 +134,14 @@ func (p *pacer) openFrom(minPriority transferv1.Priority) (n int64) {
 
 func (p *pacer) probeIsDue() bool { return time.Since(p.lastProbe) > probeEvery*p.horizon(minRate) }
 
-// hasRoom reports whether a request may begin. The first one of a priority does not wait for those of lower ones.
+// hasRoom reports whether a request of size bytes may begin. The first request of a priority does not wait for
+// requests of lower priorities.
 func (p *pacer) hasRoom(priority transferv1.Priority, size int64) bool {
 	return p.openFrom(priority) == 0 || !p.probing && !p.probeIsDue() && p.openFrom(0)+size <= p.window
 }
 
-// begin returns the lease of a request for up to size bytes.
+// begin returns the lease of a request for up to size bytes. If a probe is due and no request is open, the
+// request becomes the probe, and gets only one block.
 func (p *pacer) begin(priority transferv1.Priority, size int64) lease {
 	probe := p.openFrom(0) == 0 && p.probeIsDue()
 	if probe {
@@ -143,11 +153,14 @@ func (p *pacer) begin(priority transferv1.Priority, size int64) lease {
 	return lease{priority: priority, size: size, openBytes: size, began: time.Now(), arrivedBefore: p.arrivedBytes, isProbe: probe}
 }
 
+// recordLookup adds the time that a source has waited for its registry to the moving average, with a weight of
+// a quarter.
 func (p *pacer) recordLookup(took time.Duration) {
 	p.lookupTime += (min(max(took, 0), maxRoundTrip) - p.lookupTime) / 4
 }
 
-// recordAnswer measures the round trip by the first answer to a request, which its source has delayed for some time.
+// recordAnswer measures the round trip by the first answer to a request. delay is how long the source has
+// deliberately held back that answer. Only a probe can raise the round trip, but any request can lower it.
 func (p *pacer) recordAnswer(l *lease, delay time.Duration) {
 	if trip := max(time.Since(l.began)-delay, 0); !l.answered && (l.isProbe || trip < p.roundTrip) {
 		p.roundTrip = min(trip, maxRoundTrip)
@@ -155,11 +168,12 @@ func (p *pacer) recordAnswer(l *lease, delay time.Duration) {
 	l.answered = true
 }
 
-// recordBytes records a message of n bytes.
+// recordBytes records a message of n bytes. The last message of a request ends its lease.
 func (p *pacer) recordBytes(l *lease, n int64) {
 	p.arrivedBytes += n
 	p.lastUsed = time.Now()
 	p.recordAnswer(l, 0)
+
 	l.received += n
 	if l.received >= l.size {
 		p.measure(l)
@@ -170,13 +184,16 @@ func (p *pacer) recordBytes(l *lease, n int64) {
 	}
 }
 
-// measure adapts the window to what the link has carried during a request. One that ends within the horizon
-// never narrows it, since there may have been nothing more to request. Neither does one whose lease has ended before.
+// measure adapts the window to the rate that the link has carried during a request. A request that ends within
+// the horizon never narrows the window, since there may have been nothing more to request. Neither does a
+// request whose lease has already ended.
 func (p *pacer) measure(l *lease) {
 	took := max(time.Since(l.began), time.Microsecond)
 	rate := float64(p.arrivedBytes-l.arrivedBefore) / took.Seconds()
 	horizon := p.horizon(rate)
 	maxWindow := p.window + maxGrowth*l.size
+
+	// While the connections of a long link speed up, the window must stay ahead of them: see startRate.
 	if p.isLong() && rate > startRate && rate > startGain*p.peakRate {
 		horizon += startQueue
 		maxWindow = MaxBlob
@@ -184,6 +201,7 @@ func (p *pacer) measure(l *lease) {
 	}
 	p.peakRate += (max(rate, p.peakRate) - p.peakRate) * min(time.Since(p.peakUpdated).Seconds()/p.horizon(minRate).Seconds(), 1)
 	p.peakUpdated = time.Now()
+
 	fittingWindow := int64(min(rate*horizon.Seconds(), MaxBlob))
 	switch {
 	case took <= horizon:
@@ -191,6 +209,9 @@ func (p *pacer) measure(l *lease) {
 	case l.openBytes > 0:
 		p.setWindow(min(p.window, fittingWindow))
 	}
+
+	// Only a request that took a good part of the horizon shows the rate of a full link. A quicker request can
+	// only show that the known rate is far too low.
 	if l.openBytes == 0 {
 		return
 	}
@@ -201,15 +222,17 @@ func (p *pacer) measure(l *lease) {
 	}
 }
 
-// expire ends a lease that takes too long, and reports whether it was still open. If nothing has arrived at all, the
-// round trip may have become longer.
+// expire ends a lease that takes too long, and reports whether it was still open.
 func (p *pacer) expire(l *lease) bool {
 	if l.openBytes == 0 {
 		return false
 	}
+
+	// If no bytes have arrived at all, the round trip may have become longer. So a probe is due.
 	if p.arrivedBytes == l.arrivedBefore {
 		p.lastProbe = time.Time{}
 	}
+
 	p.measure(l)
 	p.release(l)
 	return true

@@ -10,10 +10,13 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// The spool may be unable to hold a blob, because the blob is larger than the spool or other content needs
-// the space. Such a blob passes through this site in a window. Only one reader can use the window, the upload
-// to the own registry. All others get ErrLater until the registry has the complete blob. If no registry of
-// this site needs the blob, its ranges are relayed to the site that asks for them: see Relay.
+// The spool may be unable to hold a blob, because the blob is larger than the spool or other content needs the
+// space. Such a blob passes through this site in a window: a small part of the spool that holds only the bytes
+// that have arrived and not yet been read. A flight that writes to a window is called a passage.
+//
+// A window has only one reader, the upload to this site's registry. All others get ErrLater until the registry
+// has the complete blob. If this site's registry does not need the blob, its ranges are instead relayed to the
+// site that asks for them: see Relay.
 
 // SpoolTooSmall reports whether a fetch failed because the spool cannot hold the whole blob, now or ever. Pass may
 // succeed then.
@@ -21,8 +24,8 @@ func SpoolTooSmall(err error) bool {
 	return errors.Is(err, store.ErrTooLarge) || errors.Is(err, store.ErrSpoolFull)
 }
 
-// passageIdleFactor is how many times more idle rounds a passage may have than a fetch into the spool, because the
-// content of a window is lost when the passage ends.
+// passageIdleFactor multiplies the number of rounds without progress after which a passage fails. A passage
+// tries longer than other flights, because the content of its window is lost when it ends.
 const passageIdleFactor = 10
 
 // Passage is a blob that passes through a window of the spool.
@@ -31,10 +34,11 @@ type Passage struct {
 	window *store.Window
 }
 
-// Pass starts to stream a blob through a window, from about byte `from` on. It returns when content has begun
-// to arrive, or with the reason for the failure. If another fetch of the same blob is running, Pass waits
-// until that has ended, also for the reader of its window, and returns ErrElsewhere. The caller must release
-// the returned Passage.
+// Pass starts to stream a blob through a window, beginning at about the offset from. It returns when content
+// has begun to arrive, or with the reason for the failure. The caller must release the returned Passage.
+//
+// If another fetch of the same blob is running, Pass waits until that fetch has ended and its window, if it
+// has one, has been read. It then returns ErrElsewhere.
 func (f *Fetcher) Pass(ctx context.Context, req Request, from int64) (*Passage, error) {
 	if err := f.admit(ctx, req); err != nil {
 		return nil, err
@@ -42,11 +46,15 @@ func (f *Fetcher) Pass(ctx context.Context, req Request, from int64) (*Passage, 
 	if from < 0 || from > req.Size {
 		return nil, fmt.Errorf("%w: passage from byte %d of %d", ErrInvalid, from, req.Size)
 	}
+
 	for {
 		handle, other, err := f.joinPassage(req, from)
 		if err != nil {
 			return nil, err
 		}
+
+		// Another flight of the blob has to end first. If that flight is already cancelled or failing, it
+		// won't deliver the blob, so this call then starts its own passage.
 		if handle == nil {
 			wanted := other.isWanted()
 			select {
@@ -59,17 +67,20 @@ func (f *Fetcher) Pass(ctx context.Context, req Request, from int64) (*Passage, 
 			}
 			continue
 		}
+
 		handle.flight.addRemoteWaiter(ctx)
 		if handle, err = handle.waitForStart(ctx); err != nil {
 			return nil, err
 		}
+
 		handle.flight.mu.Lock()
 		defer handle.flight.mu.Unlock()
 		return &Passage{handle: handle, window: handle.flight.window}, nil
 	}
 }
 
-// joinPassage returns a handle on a new flight, or the flight of the same digest that has to end first.
+// joinPassage starts a passage and returns a handle on it. If the digest already has a flight, joinPassage
+// instead returns that flight, which has to end first.
 func (f *Fetcher) joinPassage(req Request, from int64) (h *Flight, other *flight, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -79,6 +90,7 @@ func (f *Fetcher) joinPassage(req Request, from int64) (h *Flight, other *flight
 	if fl := f.flights[req.Digest]; fl != nil {
 		return nil, fl, nil
 	}
+
 	fl := newFlight(f, req)
 	fl.isPassage = true
 	fl.windowStart = from
@@ -87,13 +99,15 @@ func (f *Fetcher) joinPassage(req Request, from int64) (h *Flight, other *flight
 	return fl.addHolder(req), nil, nil
 }
 
+// isWanted reports whether the flight has a holder and is not going to fail.
 func (fl *flight) isWanted() bool {
 	fl.fetcher.mu.Lock()
 	defer fl.fetcher.mu.Unlock()
 	return fl.holders > 0 && !fl.ending
 }
 
-// notePassed records how much of a blob has come through windows. The caller holds Fetcher.mu.
+// notePassed records that a blob has come through a window or a relay up to the offset front. The caller holds
+// Fetcher.mu.
 func (f *Fetcher) notePassed(digest string, front int64) {
 	if len(f.passedBytes) >= maxRemembered {
 		clear(f.passedBytes) // only a metric uses it
@@ -101,10 +115,12 @@ func (f *Fetcher) notePassed(digest string, front int64) {
 	f.passedBytes[digest] = max(f.passedBytes[digest], front)
 }
 
-// openWindow waits for free space in the spool. The flight holds no slot meanwhile, because the flights that
-// use the space may need one to finish.
+// openWindow opens the window of a passage, and waits for free space in the spool if necessary. The flight
+// holds no slot meanwhile, because the flights that use the space may need a slot to finish.
 func (fl *flight) openWindow() error {
-	askedClass := Rank{Priority: transferv1.Priority_PRIORITY_BACKLOG}.class() // the class with which it has asked for space
+	// The flight asks lower classes for their space once, and again whenever its own class rises. askedClass
+	// is the class with which it has last asked. The backlog has no lower class to ask.
+	askedClass := Rank{Priority: transferv1.Priority_PRIORITY_BACKLOG}.class()
 	for pause := busyPause; ; pause = min(2*pause, maxRoundPause) {
 		w, err := fl.fetcher.cfg.Spool.Window(fl.digest, fl.size, fl.windowStart)
 		if err == nil {
@@ -118,6 +134,7 @@ func (fl *flight) openWindow() error {
 		if !errors.Is(err, store.ErrSpoolFull) {
 			return err
 		}
+
 		fl.setSource(Source{}, err)
 		if class := fl.rank().class(); class > askedClass {
 			askedClass = class
@@ -173,7 +190,8 @@ func (p *Passage) Release() { p.handle.Release() }
 // laterPause is how long a site waits before it again asks a source that returned ErrLater.
 const laterPause = 2 * time.Second
 
-// endWindow records how much has passed, and reports a failure of the flight to the reader.
+// endWindow is called when a passage ends with the error err, which may be nil. It records how much of the
+// blob has passed, and reports an error to the window's reader.
 func (fl *flight) endWindow(err error) {
 	fl.mu.Lock()
 	w := fl.window
@@ -181,6 +199,7 @@ func (fl *flight) endWindow(err error) {
 	if w == nil {
 		return
 	}
+
 	fl.fetcher.mu.Lock()
 	fl.fetcher.notePassed(fl.digest, w.Front())
 	fl.fetcher.mu.Unlock()

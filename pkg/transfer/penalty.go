@@ -30,6 +30,7 @@ type penalties struct {
 	byKey map[penaltyKey]*penalty
 }
 
+// penaltyKey identifies a source, by its site and address, and a claim.
 type penaltyKey struct {
 	site, addr string
 	claim      claim
@@ -41,10 +42,11 @@ type penalty struct {
 	until      time.Time
 }
 
-// penalize penalizes a source. The first penalty lasts as long as base.
+// penalize records that a source has sent corrupt content for a blob. base is the length of the first penalty.
 func (b *penalties) penalize(s Source, blob claim, base time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	now := time.Now()
 	if b.byKey == nil {
 		b.byKey = make(map[penaltyKey]*penalty)
@@ -62,11 +64,13 @@ func (b *penalties) penalize(s Source, blob claim, base time.Duration) {
 	p.until = now.Add(d)
 }
 
-// makeSpace removes forgotten penalties and, if none is forgotten, the oldest one.
+// makeSpace makes room for one more penalty if the map is full. It removes the penalties that are older than
+// penaltyForget or, if there are none, the oldest penalty. The caller holds b.mu.
 func (b *penalties) makeSpace(now time.Time) {
 	if len(b.byKey) < maxPenalties {
 		return
 	}
+
 	var oldest penaltyKey
 	var oldestAt time.Time
 	for k, p := range b.byKey {
@@ -77,25 +81,29 @@ func (b *penalties) makeSpace(now time.Time) {
 			oldestAt = p.lastStrike
 		}
 	}
+
 	if len(b.byKey) >= maxPenalties {
 		delete(b.byKey, oldest)
 	}
 }
 
-// reorder returns the sources without a penalty first. Sources whose penalty is over also come last:
-// otherwise all sites of a chain would return to the bad source at the same moment.
+// reorder returns the sources ordered by their number of strikes, so those without a penalty come first. A
+// source stays at the end even when its penalty is over. Otherwise all sites of a chain would return to the
+// bad source at the same time.
 func (b *penalties) reorder(sources []Source, blob claim) []Source {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(b.byKey) == 0 {
 		return sources
 	}
+
 	strikes := func(s Source) int {
 		if p := b.byKey[penaltyKey{s.Site, s.Addr, blob}]; p != nil && time.Since(p.lastStrike) < penaltyForget {
 			return p.strikes
 		}
 		return 0
 	}
+
 	sources = slices.Clone(sources)
 	slices.SortStableFunc(sources, func(x, y Source) int { return strikes(x) - strikes(y) })
 	return sources

@@ -10,16 +10,19 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// Rank orders content on a link: the higher priority first, and then the image that lacks less.
+// Rank orders content on a link. The higher priority goes first, and within a priority the image with fewer
+// missing bytes.
 type Rank struct {
 	Priority transferv1.Priority
 	// Left is how many bytes of the whole image are still expected on the link. 0 means that it is not known.
 	Left int64
-	// ClientWaits means that a client waits for the image. It then goes before all pushes, and after rollouts.
+	// ClientWaits means that a client is waiting to pull the image. The image then goes before all pushes, but
+	// after rollouts.
 	ClientWaits bool
 }
 
-// LastInClass is the Left of content that goes after all other content of its priority. No image is that large.
+// LastInClass is the value of Rank.Left for content that goes after all other content of its priority. No
+// image is that large.
 const LastInClass = 1 << 56
 
 const (
@@ -29,7 +32,9 @@ const (
 	maxClass = int(urgent) + 1
 )
 
-// class numbers the priorities with pulls among them. Older agents know only the priorities, and take a pull for a push.
+// class returns the priority on a finer scale, which has an extra step for pulls (content that a client waits
+// for): backlog, push, pull, rollout, urgent. A higher class goes first. Older agents support only the
+// priorities, and treat a pull as a push.
 func (r Rank) class() int {
 	if r.ClientWaits || r.Priority > push {
 		return int(r.Priority) + 1
@@ -37,7 +42,8 @@ func (r Rank) class() int {
 	return int(r.Priority)
 }
 
-// withPull returns the rank of the same content when a client waits for it, or when none does.
+// withPull returns the rank of the same content, depending on whether a client waits for it. A pull always has
+// the priority push. Content of a higher priority never counts as a pull, since it already goes before pulls.
 func (r Rank) withPull(clientWaits bool) Rank {
 	r.ClientWaits = clientWaits && r.Priority <= push
 	if r.ClientWaits {
@@ -46,18 +52,21 @@ func (r Rank) withPull(clientWaits bool) Rank {
 	return r
 }
 
-// compare returns a negative number if r goes first. Images of about the same size are equal, so that all sites
-// take the blobs of an image in the same order, however far they are.
+// compare returns a negative number if r goes before other, and a positive number if it goes after it. Images
+// of about the same size compare as equal, so that all sites take the blobs of an image in the same order,
+// whatever their progress.
 func (r Rank) compare(other Rank) int {
 	return cmp.Or(cmp.Compare(other.class(), r.class()), cmp.Compare(r.magnitude(), other.magnitude()))
 }
 
+// magnitude returns the number of bits of Left, so it grows by one whenever the size doubles.
 func (r Rank) magnitude() int { return bits.Len64(uint64(r.Left)) }
 
 // SizeClass returns the class of the image's size. Each class is eight times as large as the one before it.
 func (r Rank) SizeClass() int { return r.magnitude() / 3 }
 
-// rankOf returns what a function of a configuration says of a request, with a known priority.
+// rankOf calls the Rank function of a configuration for a request, and limits the result to the valid
+// priorities. If rank is nil, the request has the priority push.
 func rankOf(rank func(Request) Rank, req Request) Rank {
 	r := Rank{Priority: push}
 	if rank != nil {
@@ -67,8 +76,9 @@ func rankOf(rank func(Request) Rank, req Request) Rank {
 	return r.withPull(r.ClientWaits)
 }
 
-// remoteRank returns the rank of another site's request. Urgent content may exceed a budget, so this site's own
-// record decides about that.
+// remoteRank returns the rank of another site's request. It uses the priority that the caller names, if there
+// is one. But urgent content may exceed a budget, so only this site's own record decides whether a request is
+// urgent.
 func (s *Server) remoteRank(req *transferv1.FetchRequest) Rank {
 	r := rankOf(s.cfg.Rank, requestOf(req))
 	if asked := req.GetPriority(); asked > 0 && r.Priority != urgent {
@@ -78,7 +88,7 @@ func (s *Server) remoteRank(req *transferv1.FetchRequest) Rank {
 	return r.withPull(req.GetClientWaits())
 }
 
-// requestOf returns what another site requests.
+// requestOf converts another site's request to a Request.
 func requestOf(req *transferv1.FetchRequest) Request {
 	p := req.GetPurpose()
 	return Request{
@@ -92,16 +102,20 @@ func requestOf(req *transferv1.FetchRequest) Request {
 	}
 }
 
-// remoteRankKey has the Rank in the context of another site's request, for the flight or the relay that serves it.
+// remoteRankKey is the context key for the Rank of another site's request. The flight or the relay that serves
+// the request reads it.
 type remoteRankKey struct{}
 
-// betweenRanges is how long a site still counts as waiting for a flight after its request has ended. On a slow link,
-// the last bytes take seconds to reach it, and only then does it ask for more.
+// betweenRanges is how long a site still counts as waiting for a flight after its request has ended. On a slow
+// link, the last bytes take seconds to reach that site, and only then does it ask for more.
 const betweenRanges = 8 * time.Second
 
-// addRemoteWaiter notes the rank with which another site waits for the flight, if ctx is that of its request. The best priority
-// counts for as long as such a site holds the flight. Its place within that priority counts only while the site waits, so
-// a flight that lingers for a site that has lost interest delays nothing in its class.
+// addRemoteWaiter records that another site waits for the flight, if ctx carries the rank of that site's
+// request. In any case it updates the flight's rank.
+//
+// The highest priority of such sites counts for as long as they hold the flight (remoteRank). But a site's
+// place within its priority counts only while the site waits (waitingRanks). So a flight that lingers for a
+// site that has lost interest delays nothing else in its class.
 func (fl *flight) addRemoteWaiter(ctx context.Context) {
 	if r, ok := ctx.Value(remoteRankKey{}).(Rank); ok {
 		fl.fetcher.mu.Lock()
@@ -113,12 +127,13 @@ func (fl *flight) addRemoteWaiter(ctx context.Context) {
 		fl.fetcher.mu.Unlock()
 		context.AfterFunc(ctx, func() { time.AfterFunc(betweenRanges, func() { fl.removeRemoteWaiter(r) }) })
 	}
+
 	if fl.updateRank() {
 		fl.fetcher.reorder()
 	}
 }
 
-// removeRemoteWaiter notes that a site no longer waits for the flight with a rank.
+// removeRemoteWaiter records that a site which waited with the rank r no longer waits for the flight.
 func (fl *flight) removeRemoteWaiter(r Rank) {
 	fl.fetcher.mu.Lock()
 	fl.waitingRanks = without(fl.waitingRanks, r)
@@ -131,10 +146,12 @@ func (fl *flight) removeRemoteWaiter(r Rank) {
 // rank returns the rank that updateRank found last.
 func (fl *flight) rank() Rank { return *fl.currentRank.Load() }
 
-// updateRank gives the flight the best rank of its holders, and reports whether it has risen. No lock may be held.
+// updateRank gives the flight the best rank among its holders and the sites that wait for it, and reports
+// whether the rank has risen. The caller must hold no lock.
 func (fl *flight) updateRank() (risen bool) {
 	fl.rankMu.Lock()
 	defer fl.rankMu.Unlock()
+
 	fl.fetcher.mu.Lock()
 	best := fl.remoteRank
 	reqs := slices.Clone(fl.reqs)
@@ -144,6 +161,7 @@ func (fl *flight) updateRank() (risen bool) {
 		}
 	}
 	fl.fetcher.mu.Unlock()
+
 	for _, req := range reqs {
 		r := rankOf(fl.fetcher.cfg.Rank, req)
 		if r.Left == 0 && r.class() == best.class() {
@@ -154,11 +172,12 @@ func (fl *flight) updateRank() (risen bool) {
 			best = r
 		}
 	}
+
 	previous := fl.currentRank.Swap(&best)
 	return previous != nil && best.compare(*previous) < 0
 }
 
-// Reorder asks FetcherConfig.Rank again for all flights. Call it when a priority may have risen.
+// Reorder calls FetcherConfig.Rank again for all flights. Call it when a priority may have risen.
 func (f *Fetcher) Reorder() {
 	risen := false
 	for _, fl := range f.allFlights() {
@@ -169,15 +188,17 @@ func (f *Fetcher) Reorder() {
 	}
 }
 
+// reorder applies risen ranks to the flights that wait for a slot, and to the requests on the link.
 func (f *Fetcher) reorder() {
 	f.slots.reorder()
 	f.link.reorder()
 }
 
-// oldestShare is the part of a link that goes to the request that has waited longest, as 1/oldestShare.
+// oldestShare prevents starvation: 1/oldestShare of a link, or of the slots, goes to the entry that has waited
+// longest.
 const oldestShare = 32
 
-// fairShare keeps a queue from starving its last entries.
+// fairShare is the state with which pick keeps the entries of a low rank from starving.
 type fairShare struct {
 	overtaken int64 // how much has gone before the oldest entry
 }
@@ -203,6 +224,7 @@ func pick[T any](share *fairShare, queue []*T, mayGo func(*T) bool, order func(a
 	return next, next == oldest
 }
 
+// record counts an entry that pick has returned and that has left the queue.
 func (s *fairShare) record(size int64, isOldest bool) {
 	s.overtaken += size
 	if isOldest {

@@ -11,9 +11,9 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// Rebuild is the chance to rebuild a blob from a delta, before it is requested from a source outside the group. It is
-// valid during one call of FetcherConfig.Rebuild. The rebuilt bytes go where received ones would, so readers and other
-// sites follow them in the same way.
+// Rebuild lets FetcherConfig.Rebuild build a blob from a delta, before the blob is requested from a source
+// outside the group. It is valid only during that call. The rebuilt bytes are written to the same place as
+// received bytes, so readers and other sites follow them in the same way.
 type Rebuild struct {
 	Request Request
 	Source  Source
@@ -24,10 +24,13 @@ type Rebuild struct {
 	fatalErr  error // why the flight can't continue
 }
 
-// maxDeltaFailures is how often a flight may get nothing of a delta that was offered, before it requests the whole blob.
+// maxDeltaFailures is how often a flight may fail to get any byte of an offered delta, before it requests the
+// whole blob.
 const maxDeltaFailures = 2
 
-// rebuild reports whether the blob was rebuilt and committed. Its errors are those of downloadFrom.
+// rebuild tries to get the blob as a delta from src, and reports whether the blob was rebuilt and committed.
+// If it returns false and no error, the caller downloads the whole blob. It returns the same kinds of errors
+// as downloadFrom.
 func (fl *flight) rebuild(src Source, req Request) (committed bool, err error) {
 	if fl.fetcher.cfg.Rebuild == nil || !src.Upstream || !src.ReadThrough || req.Delta != (Delta{}) ||
 		fl.deltaFailures >= maxDeltaFailures {
@@ -36,9 +39,11 @@ func (fl *flight) rebuild(src Source, req Request) (committed bool, err error) {
 	if err := fl.fetcher.link.stopError(fl.rank()); err != nil {
 		return false, err
 	}
+
 	rebuild := &Rebuild{Request: req, Source: src, flight: fl}
 	defer rebuild.SetStep(transferv1.DeltaStep_DELTA_STEP_UNSPECIFIED)
 	err = fl.withSource(src, func(ctx context.Context) error { return fl.fetcher.cfg.Rebuild(ctx, rebuild) })
+
 	if rebuild.fatalErr != nil {
 		return false, &localError{rebuild.fatalErr}
 	}
@@ -46,12 +51,13 @@ func (fl *flight) rebuild(src Source, req Request) (committed bool, err error) {
 		return true, nil
 	}
 	if err == nil {
+		// FetcherConfig.Rebuild has decided against a delta, so it is not called again for this flight.
 		fl.deltaFailures = maxDeltaFailures
 	}
 	return false, err
 }
 
-// Priority returns the priority of the blob now.
+// Priority returns the current priority of the blob.
 func (r *Rebuild) Priority() transferv1.Priority { return r.flight.rank().Priority }
 
 // ClientWaits reports whether a client waits for the blob.
@@ -63,7 +69,8 @@ func (r *Rebuild) SetStep(step transferv1.DeltaStep) { r.flight.deltaStep.Store(
 // Limited reports whether a budget or a configured limit applies to the blob now.
 func (r *Rebuild) Limited() bool { return r.flight.fetcher.link.isLimited(r.flight.rank()) }
 
-// Left returns how many bytes of the blob are missing, and how many of other blobs that do not come after it.
+// Left returns how many bytes of the blob are missing, and how many bytes are missing of the other blobs with
+// the same or a better rank.
 func (r *Rebuild) Left() (own, others int64) {
 	for _, other := range r.flight.fetcher.allFlights() {
 		if rank := other.currentRank.Load(); other != r.flight && rank != nil && rank.compare(r.flight.rank()) <= 0 {
@@ -101,8 +108,9 @@ func (r *Rebuild) Download(ctx context.Context, enough func() bool) error {
 	return r.Source.Blame(r.flight.download(ctx, r.Source, r.Request, enough))
 }
 
-// Fetch brings a delta into the spool, and returns a reader that the caller must close. It calls begun when the delta
-// has begun to arrive, and the delta continues meanwhile. It needs no slot, since the blob has one.
+// Fetch brings a delta into the spool, and returns a reader of it, which the caller must close. digest and
+// size are those of the delta itself. Fetch calls begun when the delta has begun to arrive, and the transfer
+// continues during that call. The delta needs no slot, since the blob already has one.
 func (r *Rebuild) Fetch(ctx context.Context, d Delta, digest string, size int64, begun func() error) (
 	_ *store.Reader, err error) {
 	req := r.Request
@@ -116,6 +124,7 @@ func (r *Rebuild) Fetch(ctx context.Context, d Delta, digest string, size int64,
 			r.flight.deltaFailures++
 		}
 	}()
+
 	handle, err := r.flight.fetcher.Fetch(context.WithValue(ctx, remoteRankKey{}, r.flight.rank()), req)
 	if err != nil {
 		return nil, err
@@ -133,20 +142,23 @@ func (r *Rebuild) Fetch(ctx context.Context, d Delta, digest string, size int64,
 	return r.flight.fetcher.cfg.Spool.Open(digest)
 }
 
-// Write calls write for the whole blob, and commits it if it has its digest. Otherwise what was written is dropped.
-// deltaSize is for the counts. Write returns how many bytes the link has saved.
+// Write calls write, which must write the whole blob, and commits the blob if it matches its digest. Otherwise
+// the written bytes are dropped. deltaSize is the size of the delta, and is used only for the statistics.
+// Write returns how many bytes the delta has saved on the link.
 //
-// Dropped content fails its readers, which may end ctx at once. So only the error says what happened: it is ErrCorrupt
-// if the delta did not give the blob.
+// Dropping the content fails its readers, which may end ctx at once. So the caller must judge by the error,
+// and not by ctx. The error is ErrCorrupt if the delta did not produce the blob.
 func (r *Rebuild) Write(ctx context.Context, deltaSize int64, write func(io.Writer) error) (saved int64, err error) {
 	fl := r.flight
 	writer := &pieceWriter{ctx: ctx, flight: fl, buf: make([]byte, 0, min(store.PieceSize, fl.size))}
 	if err = write(writer); err == nil && writer.off < fl.size {
 		err = fmt.Errorf("%w: the delta gives %d of %d bytes", ErrCorrupt, writer.off+int64(len(writer.buf)), fl.size)
 	}
+
 	if err == nil {
 		err = fl.content.Commit()
 	}
+
 	switch {
 	case err == nil:
 		r.committed = true
@@ -158,6 +170,7 @@ func (r *Rebuild) Write(ctx context.Context, deltaSize int64, write func(io.Writ
 		r.fatalErr = writer.err
 		return 0, writer.err
 	}
+
 	fl.fetcher.metrics.resent.WithLabelValues(resentDelta).Add(float64(deltaSize))
 	if writer.off > 0 {
 		r.fatalErr = fl.dropContent(err)
@@ -168,12 +181,14 @@ func (r *Rebuild) Write(ctx context.Context, deltaSize int64, write func(io.Writ
 	return 0, err
 }
 
-// finishRebuild notes that the blob is committed with the help of a delta, and returns how many bytes that has saved.
+// finishRebuild records that the blob was committed with the help of a delta, and returns how many bytes that
+// has saved.
 func (fl *flight) finishRebuild(src Source, deltaSize int64) int64 {
 	fl.mu.Lock()
 	defer fl.mu.Unlock()
 	fl.bytesBySource[src] += deltaSize
 	fl.content = nil
+
 	fl.savedBytes = fl.size
 	for _, n := range fl.bytesBySource {
 		fl.savedBytes = max(fl.savedBytes-n, 0)
@@ -188,7 +203,7 @@ func (h *Flight) Saved() int64 {
 	return h.flight.savedBytes
 }
 
-// pieceWriter writes a blob from its start to the content of a flight.
+// pieceWriter collects a blob from its first byte into pieces, and writes them to the content of a flight.
 type pieceWriter struct {
 	ctx    context.Context
 	flight *flight
@@ -201,6 +216,7 @@ func (w *pieceWriter) Write(p []byte) (int, error) {
 	if int64(len(p)) > w.flight.size-w.off-int64(len(w.buf)) {
 		return 0, fmt.Errorf("%w: the delta gives more than %d bytes", ErrCorrupt, w.flight.size)
 	}
+
 	for rest := p; len(rest) > 0 && w.err == nil; {
 		n := min(len(rest), cap(w.buf)-len(w.buf))
 		w.buf = append(w.buf, rest[:n]...)
@@ -214,6 +230,8 @@ func (w *pieceWriter) Write(p []byte) (int, error) {
 	return len(p), w.err
 }
 
+// flush writes the current piece, which ends at the offset end. In a passage it first waits for room in the
+// window.
 func (w *pieceWriter) flush(end int64) error {
 	fl := w.flight
 	if fl.isPassage {
@@ -224,6 +242,7 @@ func (w *pieceWriter) flush(end int64) error {
 			return err
 		}
 	}
+
 	if _, err := fl.content.WriteAt(w.buf, w.off); err != nil {
 		return fmt.Errorf("writing %s at byte %d: %w", fl.digest, w.off, err)
 	}

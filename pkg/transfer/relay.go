@@ -10,15 +10,15 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// Relay is a range of a blob that is forwarded from a source to another site. Nothing of it is kept here.
+// Relay is a range of a blob that is forwarded from a source to another site. This site stores nothing of it.
 type Relay struct {
 	remoteRange
 	close func()
 }
 
-// relays records to which site each blob is relayed. Only one site gets a blob at a time, because the blob
-// would cross the link to the source once for each. The others get ErrLater, and may then find the blob at
-// the first site.
+// relays records to which site each blob is being relayed. Only one site gets a blob at a time, because the
+// blob would otherwise cross the link from the source once for each site. Other sites get ErrLater, and may
+// then find the blob at the first site.
 type relays struct {
 	mu       sync.Mutex
 	byDigest map[string]*relayLease
@@ -59,8 +59,9 @@ func (r *relays) acquire(digest, caller string, passed int64) (*relayLease, erro
 	return one, nil
 }
 
-// release ends a range. One that brought nothing does not renew the lease. Its site asks others next, and if those were told
-// to wait for it, it would wait forever for a blob that is lost.
+// release ends one range of a lease. A range that has relayed nothing does not renew the lease. The site with
+// the lease asks other sites next. If those sites got ErrLater here because of that lease, it would wait
+// forever for a blob that is lost.
 func (r *relays) release(lease *relayLease, hasRelayed bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -77,6 +78,7 @@ func (f *Fetcher) Relay(ctx context.Context, req *transferv1.FetchRequest) (*Rel
 	if err != nil {
 		return nil, err
 	}
+
 	blob := requestOf(req)
 	f.mu.Lock()
 	passed := f.passedBytes[blob.Digest]
@@ -85,6 +87,7 @@ func (f *Fetcher) Relay(ctx context.Context, req *transferv1.FetchRequest) (*Rel
 	if err != nil {
 		return nil, err
 	}
+
 	failures := &SourcesError{Digest: blob.Digest}
 	for _, choose := range f.sourceChoosers() {
 		sources, err := choose(ctx, blob)
@@ -100,6 +103,7 @@ func (f *Fetcher) Relay(ctx context.Context, req *transferv1.FetchRequest) (*Rel
 			failures.add(src, err)
 		}
 	}
+
 	f.relays.release(lease, false)
 	return nil, failures
 }
@@ -111,7 +115,9 @@ func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, e
 	if err != nil {
 		return nil, fmt.Errorf("dialling: %w", err)
 	}
-	// The caller's own pacer has chosen the size of the range, so only the limits apply.
+
+	// The pacer of the requesting site has already chosen the size of the range. So the turn is not paced, and
+	// only the limits apply.
 	rank, ok := ctx.Value(remoteRankKey{}).(Rank)
 	if !ok {
 		rank = rankOf(f.cfg.Rank, req)
@@ -125,6 +131,7 @@ func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, e
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	peer := f.peers.acquire(src.Addr)
 	watchdog := newStallWatch(peer, f.cfg.Stall, cancel)
@@ -134,6 +141,7 @@ func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, e
 		f.peers.release(src.Addr)
 		cancel(nil)
 	}
+
 	stream, err := client.Fetch(ctx, &transferv1.FetchRequest{
 		Caller:      f.cfg.Self,
 		Purpose:     req.Purpose(),
@@ -152,6 +160,7 @@ func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, e
 		return nil, wireError(ctx, err)
 	}
 	watchdog.follow(stream.Context())
+
 	relay := &Relay{remoteRange: remoteRange{expected: expectedRange{pos: off, end: end}}}
 	relay.recv = func(m any) error {
 		watchdog.arm()
@@ -166,6 +175,7 @@ func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, e
 		}
 		return err
 	}
+
 	if err := relay.next(ctx); err != nil {
 		release()
 		return nil, err
@@ -177,12 +187,13 @@ func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, e
 	return relay, nil
 }
 
-// countRelayed counts bytes that are being relayed.
+// countRelayed records n relayed bytes at the offset off in the metrics.
 func (f *Fetcher) countRelayed(src Source, peer *peer, digest string, off int64, n int, lease *relayLease) {
 	f.countReceived(src, peer, n)
 	if src.Upstream {
 		f.metrics.link.WithLabelValues(linkBlob).Add(float64(n))
 	}
+
 	f.mu.Lock()
 	f.notePassed(digest, off+int64(n))
 	f.mu.Unlock()
@@ -191,9 +202,11 @@ func (f *Fetcher) countRelayed(src Source, peer *peer, digest string, off int64,
 	}
 }
 
-// passOn relays the requested range from another site.
+// passOn returns an origin that relays the requested range from another site.
 func (s *Server) passOn(ctx context.Context, req *transferv1.FetchRequest, out *sender) (*origin, error) {
-	out.waitsForLimit.Store(true) // the relay may wait for a budget, and notices a silent source itself
+	// The receiver is told to keep waiting meanwhile. The relay may wait for a budget, and it notices a silent
+	// source itself.
+	out.waitsForLimit.Store(true)
 	defer out.waitsForLimit.Store(false)
 	r, err := s.cfg.PassOn(ctx, req)
 	if err != nil {
