@@ -2,20 +2,26 @@ package transfer
 
 import "github.com/prometheus/client_golang/prometheus"
 
-// Values of metric labels.
+// Values of the label "source" of the received bytes.
 const (
-	kindUpstream = "upstream" // outside the own group
-	kindMember   = "fellow"
+	kindUpstream = "upstream" // a site outside this site's group
+	kindMember   = "fellow"   // a member of this site's group
+)
 
-	resentBreak    = "break"    // incomplete pieces when a stream broke
-	resentMismatch = "mismatch" // content that did not match its digest
-	resentEvicted  = "evicted"  // fetched before, but evicted from the spool since
-	resentPassed   = "passed"   // came through a window before, which keeps nothing
-	resentRecalled = "recalled" // under way when a request was recalled
-	resentDelta    = "delta"    // a delta that did not give its target
+// Values of the label "reason" of the bytes that had to be received again.
+const (
+	resentBreak    = "break"    // the bytes belonged to an incomplete piece when a stream broke
+	resentMismatch = "mismatch" // the content did not match its digest
+	resentEvicted  = "evicted"  // the blob was fetched before, but has been evicted from the spool
+	resentPassed   = "passed"   // the bytes came through a window before, and a window keeps nothing
+	resentRecalled = "recalled" // the bytes were under way when their request was recalled
+	resentDelta    = "delta"    // the bytes were a delta that did not produce its target
+)
 
-	linkBlob      = "blob"
-	linkDelta     = "delta"     // from which this site rebuilds a blob
+// Values of the label "reason" of the bytes that came from outside the group.
+const (
+	linkBlob      = "blob"      // an ordinary blob
+	linkDelta     = "delta"     // a delta from which this site rebuilds a blob
 	linkForwarded = "forwarded" // a delta that only sites below need
 )
 

@@ -41,9 +41,9 @@ func (s *Server) fromNear(ctx context.Context, req *transferv1.FetchRequest, end
 
 // remoteRange reads the messages of a Fetch from another site as bytes.
 type remoteRange struct {
-	recv     func(m any) error
+	recv     func(m any) error // receives the next message of the stream
 	expected expectedRange
-	unread   []byte
+	unread   []byte // the rest of the last message
 }
 
 // read implements origin.read. It ignores the offset, because a range is read in order.

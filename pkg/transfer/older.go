@@ -35,15 +35,16 @@ var olderVersionPattern = regexp.MustCompile(
 // OlderVersionOf returns the OlderVersionError in an error chain, even if only one of several sources returned
 // it. It returns nil if there is none.
 func OlderVersionOf(err error) *OlderVersionError {
-	var one *OlderVersionError
-	if errors.As(err, &one) {
-		return one
+	var older *OlderVersionError
+	if errors.As(err, &older) {
+		return older
 	}
+
 	var sourcesErr *SourcesError
 	if errors.As(err, &sourcesErr) {
 		for _, err := range sourcesErr.Errs {
-			if one := OlderVersionOf(err); one != nil {
-				return one
+			if older := OlderVersionOf(err); older != nil {
+				return older
 			}
 		}
 	}
@@ -65,7 +66,8 @@ func (e *OlderVersionError) status() error {
 // refuse SHA-512 digests with a text of their own that names no site.
 func OlderVersionIn(text string) *OlderVersionError {
 	if m := olderVersionPattern.FindStringSubmatch(text); m != nil {
-		return &OlderVersionError{strings.TrimPrefix(m[1], "another"), m[2]}
+		site := strings.TrimPrefix(m[1], "another") // Error writes "another" for an unknown site
+		return &OlderVersionError{Site: site, What: m[2]}
 	}
 	if strings.Contains(text, "only sha256 is carried") ||
 		strings.Contains(text, "is not sha256:<64 hex digits>") {

@@ -16,7 +16,7 @@ import (
 
 // origin is the place from which a blob's bytes are served.
 type origin struct {
-	name string // label of the metric
+	name string // the value of the label "from" of the sent bytes
 	// read waits for at least one byte at off, and returns at most len(p) bytes.
 	read  func(ctx context.Context, p []byte, off int64) (int, error)
 	close func()
@@ -27,7 +27,9 @@ type origin struct {
 //
 // The flight comes before the registry, because a flight exists only if the registry lacks the blob. Otherwise
 // the registry would be asked in vain for every range of every child.
-func (s *Server) findOrigin(ctx context.Context, req *transferv1.FetchRequest, end int64, out *sender) (*origin, error) {
+func (s *Server) findOrigin(
+	ctx context.Context, req *transferv1.FetchRequest, end int64, out *sender,
+) (*origin, error) {
 	if req.GetSuspect() {
 		s.verifySuspect(ctx, req.GetDigest())
 	}
@@ -39,7 +41,7 @@ func (s *Server) findOrigin(ctx context.Context, req *transferv1.FetchRequest, e
 
 	handle, hasFlight := s.lookupFlight(req.GetDigest())
 	if hasFlight && handle.flight.isPassage {
-		handle.Release() // nobody can follow it
+		handle.Release() // nobody can follow a passage
 		hasFlight = false
 	}
 	if hasFlight {
@@ -48,8 +50,11 @@ func (s *Server) findOrigin(ctx context.Context, req *transferv1.FetchRequest, e
 		}
 		handle.Release()
 	}
+
+	// refusal is the error for the case that no other place has the blob. A flight that the caller may not follow makes
+	// that ErrUnavailable. The exception is a flight at headquarters that has received nothing: if all members there search
+	// for a lost blob, each of them must learn that the others lack it.
 	refusal := fmt.Errorf("%w: %s", ErrNotFound, req.GetDigest())
-	// If all members of headquarters search for a lost blob, each must learn that the others lack it.
 	onlySearches := hasFlight && handle.flight.have.Load() == 0 && grouppath.Parent(s.cfg.Self.GetGroup()) == ""
 	if hasFlight && !onlySearches {
 		refusal = fmt.Errorf("%w: %s is still arriving here, and %s cannot wait for it", ErrUnavailable,
@@ -88,9 +93,10 @@ func (s *Server) findOrigin(ctx context.Context, req *transferv1.FetchRequest, e
 	return found, err
 }
 
-// How often content is verified again on suspicion, and for how many digests this is remembered.
 const (
+	// verifyEvery is the shortest time between two verifications of the same suspected blob.
 	verifyEvery = time.Minute
+	// maxVerified bounds the number of digests in Server.verified.
 	maxVerified = 1024
 )
 
@@ -111,9 +117,10 @@ func (s *Server) verifySuspect(ctx context.Context, digest string) {
 	if isTooSoon {
 		return
 	}
-	switch err := s.cfg.Spool.Verify(ctx, digest); {
-	case err == nil, errors.Is(err, store.ErrNotFound), errors.Is(err, store.ErrIncomplete):
-	default:
+
+	err := s.cfg.Spool.Verify(ctx, digest)
+	isAbsent := errors.Is(err, store.ErrNotFound) || errors.Is(err, store.ErrIncomplete)
+	if err != nil && !isAbsent {
 		s.log.Warn("verifying suspected content", "digest", digest, "error", err)
 	}
 }
@@ -192,7 +199,9 @@ func (s *Server) fromLocal(ctx context.Context, req *transferv1.FetchRequest, en
 			return nil, err
 		}
 	}
-	if req.GetOffset() == 0 || end == req.GetSize() { // once or twice per blob
+
+	// Only the first and the last range check the size, so that this costs one or two requests per blob.
+	if req.GetOffset() == 0 || end == req.GetSize() {
 		size, err := s.localSize(ctx, req)
 		if _, checksDamage := s.cfg.Local.(damageChecker); checksDamage && errors.Is(err, ErrNotFound) {
 			return nil, err

@@ -8,78 +8,87 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
+// The terms window, horizon and probe are explained at the type pacer.
 const (
-	// Beyond two round trips, requested content should keep a link busy for the time of two pieces, within these
-	// bounds. That is how long more important content may have to share the link with it.
+	// The horizon is two round trips plus a queue time. That is the time for two pieces, within these bounds. More
+	// important content may have to share the link for that long with content that was requested before it.
 	minQueueTime = 250 * time.Millisecond
 	maxQueueTime = 2 * time.Second
-	// minRate is that of the slowest link that is expected, 64 kbit/s. The window never falls below
-	// it, since packets that are lost among the traffic of others look like an even slower link.
+	// minRate is the rate of the slowest link that is expected, 64 kbit/s. The window always allows this rate, since
+	// packets that are lost among other traffic look like an even slower link.
 	minRate = 8 << 10
-	// maxRoundTrip bounds the round trip, which a probe overestimates while earlier requests are still answered.
+	// maxRoundTrip bounds the round trip, which a probe overestimates while earlier requests are still being answered.
 	maxRoundTrip = 15 * time.Second
-	// longRoundTrip is the round trip from which a link is long, and minLongRequest the least size of a request there.
-	longRoundTrip  = 100 * time.Millisecond
+
+	// longRoundTrip is the round trip from which a link counts as long.
+	longRoundTrip = 100 * time.Millisecond
+	// minLongRequest is the minimum size of a request on a long link.
 	minLongRequest = 64 << 10
-	// TCP speeds up only while it has more to send than it may. So while the rate of a long link is above startRate and
-	// still grows by startGain, the horizon is longer by startQueue.
+
+	// TCP speeds up only while it has more data than it may send. So while the rate of a long link is above startRate and
+	// still grows by the factor startGain, the horizon is longer by startQueue.
 	startRate  = 128 << 10
 	startGain  = 1.5
 	startQueue = 3 * time.Second
 	// startTrips is the number of round trips in which a new connection brings its first piece.
 	startTrips = 5
+
 	// maxGrowth bounds how much a quick answer widens the window, as a multiple of the answer's size. A router may
 	// let a burst pass at full speed, so one answer proves little.
 	maxGrowth = 3
 	// probeEvery is the number of horizons after which the round trip is measured again.
 	probeEvery = 20
-	// forgetAfter is the pause after which the link may have any other rate.
+	// forgetAfter is the idle time after which the pacer discards its measurements, since the link may have changed.
 	forgetAfter = 30 * time.Second
 )
 
-// pacer decides how much content this site has requested from outside its group at a time. The lock of its scheduler
-// guards it.
+// pacer limits how many bytes this site has requested from outside its group and not yet received. The lock of its
+// scheduler guards it.
 //
-// A source sends at once what is requested, and the router before a slow link queues it. Heartbeats and
-// everything else on the link would wait behind it. So the bytes of all open requests stay within a window: what the
-// link has carried in one horizon. The size of a request and the number of streams follow from that. On a fast link
-// the window soon exceeds what the streams ask for.
+// A source sends requested content at once, and the router in front of a slow link queues it. Heartbeats and all other
+// traffic on the link would wait behind that queue. So the bytes of all open requests must fit into a window. The window
+// is the number of bytes that the link has carried in a short time, the horizon. The size of a request and the number of
+// busy streams follow from the window. On a fast link, the window soon exceeds what the streams request.
 //
-// The horizon includes the round trip of a request, so that a distant or busy source, or a queue that others
-// fill, does not look like a slow link. From time to time one block is requested alone to measure it. A busy
-// registry takes another time for each request, so a source also says how long it has waited for its registry.
+// The horizon includes the round trip of a request, so that a distant or busy source, or a queue that other traffic
+// fills, does not look like a slow link. To measure the round trip, the pacer from time to time requests one block
+// alone, the probe. A busy registry takes a different time for each request, so a source also reports how long it has
+// waited for its registry.
 type pacer struct {
-	window       int64
-	roundTrip    time.Duration     // from a request to its first answer
-	lookupTime   time.Duration     // the recent mean of the times that sources have waited for their registries
-	lastProbe    time.Time         // when the last probe began
-	probing      bool              // a probe waits for its answer
+	window       int64             // the limit for the sum of openBytes
+	openBytes    [urgent + 1]int64 // the bytes that open requests still expect, by priority
+	arrivedBytes int64             // all bytes that have arrived so far
 	lastUsed     time.Time         // when a request last ended or brought bytes
-	arrivedBytes int64             // all bytes so far
-	peakRate     float64           // follows the highest rate, about one horizon late
-	peakUpdated  time.Time         // when best last did
-	lastGrowth   time.Time         // when the rate of a long link last grew by startGain
-	rate         int64             // bytes per second, when the link was last full
-	openBytes    [urgent + 1]int64 // the bytes that requests still expect, by priority
+
+	roundTrip  time.Duration // the time from a request to its first answer
+	lookupTime time.Duration // the moving average of the times that sources have waited for their registries
+	lastProbe  time.Time     // when the last probe began
+	probing    bool          // a probe is waiting for its answer
+
+	rate        int64     // bytes per second when the link was last full, or 0 if that is not known
+	peakRate    float64   // follows the highest rate, about one horizon late
+	peakUpdated time.Time // when peakRate was last updated
+	lastGrowth  time.Time // when the rate of a long link last grew by startGain
 }
 
-// lease is the part of the window that one request has.
+// lease is the part of the window that one request uses.
 type lease struct {
 	priority      transferv1.Priority
-	size          int64 // bytes that it may request
-	received      int64
-	openBytes     int64 // bytes that count against the window; 0 after its end
+	size          int64 // the bytes that the request may ask for
+	received      int64 // the bytes that have arrived for the request
+	openBytes     int64 // the bytes that count against the window; it is 0 when the lease has ended
 	began         time.Time
-	arrivedBefore int64 // pacer.arrived when it began
+	arrivedBefore int64 // the value of pacer.arrivedBytes when the lease began
 	isProbe       bool
-	answered      bool
+	answered      bool // the first answer has arrived
 }
 
 // horizon returns the time for which the open requests should keep a link busy that carries rate bytes per
 // second.
 func (p *pacer) horizon(rate float64) time.Duration {
-	pieces := time.Duration(2 * store.PieceSize / max(rate, minRate) * float64(time.Second))
-	return 2*max(p.roundTrip, p.lookupTime) + min(max(pieces, minQueueTime), maxQueueTime)
+	twoPieces := time.Duration(2 * store.PieceSize / max(rate, minRate) * float64(time.Second))
+	queueTime := min(max(twoPieces, minQueueTime), maxQueueTime)
+	return 2*max(p.roundTrip, p.lookupTime) + queueTime
 }
 
 // requestTimeout returns how long a request may keep its part of the window.
@@ -108,7 +117,7 @@ func (p *pacer) requestSize() int64 {
 	// half is the largest power of two that fits into the window twice.
 	half := int64(1) << (bits.Len64(uint64(p.window)) - 2)
 	if p.isLong() {
-		return max(half/4, minLongRequest) // one for each connection
+		return max(half/4, minLongRequest) // one request for each of the eight connections
 	}
 	return half
 }
@@ -137,20 +146,34 @@ func (p *pacer) probeIsDue() bool { return time.Since(p.lastProbe) > probeEvery*
 // hasRoom reports whether a request of size bytes may begin. The first request of a priority does not wait for
 // requests of lower priorities.
 func (p *pacer) hasRoom(priority transferv1.Priority, size int64) bool {
-	return p.openFrom(priority) == 0 || !p.probing && !p.probeIsDue() && p.openFrom(0)+size <= p.window
+	if p.openFrom(priority) == 0 {
+		return true
+	}
+	if p.probing || p.probeIsDue() { // a probe needs the link for itself
+		return false
+	}
+	return p.openFrom(0)+size <= p.window
 }
 
 // begin returns the lease of a request for up to size bytes. If a probe is due and no request is open, the
 // request becomes the probe, and gets only one block.
 func (p *pacer) begin(priority transferv1.Priority, size int64) lease {
-	probe := p.openFrom(0) == 0 && p.probeIsDue()
-	if probe {
+	isProbe := p.openFrom(0) == 0 && p.probeIsDue()
+	if isProbe {
 		size = min(size, blockSize)
 		p.lastProbe = time.Now()
 		p.probing = true
 	}
+
 	p.openBytes[priority] += size
-	return lease{priority: priority, size: size, openBytes: size, began: time.Now(), arrivedBefore: p.arrivedBytes, isProbe: probe}
+	return lease{
+		priority:      priority,
+		size:          size,
+		openBytes:     size,
+		began:         time.Now(),
+		arrivedBefore: p.arrivedBytes,
+		isProbe:       isProbe,
+	}
 }
 
 // recordLookup adds the time that a source has waited for its registry to the moving average, with a weight of
@@ -162,7 +185,9 @@ func (p *pacer) recordLookup(took time.Duration) {
 // recordAnswer measures the round trip by the first answer to a request. delay is how long the source has
 // deliberately held back that answer. Only a probe can raise the round trip, but any request can lower it.
 func (p *pacer) recordAnswer(l *lease, delay time.Duration) {
-	if trip := max(time.Since(l.began)-delay, 0); !l.answered && (l.isProbe || trip < p.roundTrip) {
+	trip := max(time.Since(l.began)-delay, 0)
+	setsRoundTrip := l.isProbe || trip < p.roundTrip
+	if !l.answered && setsRoundTrip {
 		p.roundTrip = min(trip, maxRoundTrip)
 	}
 	l.answered = true
@@ -199,7 +224,10 @@ func (p *pacer) measure(l *lease) {
 		maxWindow = MaxBlob
 		p.lastGrowth = time.Now()
 	}
-	p.peakRate += (max(rate, p.peakRate) - p.peakRate) * min(time.Since(p.peakUpdated).Seconds()/p.horizon(minRate).Seconds(), 1)
+
+	// Move peakRate towards a higher rate, by the fraction of a horizon that has passed since the last update.
+	weight := min(time.Since(p.peakUpdated).Seconds()/p.horizon(minRate).Seconds(), 1)
+	p.peakRate += (max(rate, p.peakRate) - p.peakRate) * weight
 	p.peakUpdated = time.Now()
 
 	fittingWindow := int64(min(rate*horizon.Seconds(), MaxBlob))

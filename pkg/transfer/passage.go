@@ -69,7 +69,8 @@ func (f *Fetcher) Pass(ctx context.Context, req Request, from int64) (*Passage, 
 		}
 
 		handle.flight.addRemoteWaiter(ctx)
-		if handle, err = handle.waitForStart(ctx); err != nil {
+		handle, err = handle.waitForStart(ctx)
+		if err != nil {
 			return nil, err
 		}
 
@@ -103,14 +104,14 @@ func (f *Fetcher) joinPassage(req Request, from int64) (h *Flight, other *flight
 func (fl *flight) isWanted() bool {
 	fl.fetcher.mu.Lock()
 	defer fl.fetcher.mu.Unlock()
-	return fl.holders > 0 && !fl.ending
+	return fl.isJoinable()
 }
 
 // notePassed records that a blob has come through a window or a relay up to the offset front. The caller holds
 // Fetcher.mu.
 func (f *Fetcher) notePassed(digest string, front int64) {
 	if len(f.passedBytes) >= maxRemembered {
-		clear(f.passedBytes) // only a metric uses it
+		clear(f.passedBytes) // this is harmless, since only a metric uses the map
 	}
 	f.passedBytes[digest] = max(f.passedBytes[digest], front)
 }

@@ -6,15 +6,23 @@ import (
 	"time"
 )
 
-// How long a source is not asked again for a digest for which it sent corrupt content. The time doubles with
-// each repetition. A source that reported the corruption itself is already replacing the content, so its
-// first penalty is short.
+// A source that has sent corrupt content for a digest gets a penalty: it is not asked for that digest again for some
+// time. The time doubles with each repetition.
 const (
+	// penaltyFirst is the length of the first penalty.
+	penaltyFirst = 10 * time.Second
+	// penaltySelfReported replaces penaltyFirst if the source itself reported the corruption. It is short, because such a
+	// source is already replacing the content.
 	penaltySelfReported = 2 * time.Second
-	penaltyFirst        = 10 * time.Second
-	penaltyMax          = 10 * time.Minute
-	penaltyForget       = time.Hour // a penalty this old is forgotten
-	maxPenalties        = 1024
+	// penaltyMax is the length of the longest penalty.
+	penaltyMax = 10 * time.Minute
+	// maxPenaltyDoublings keeps the doubling from overflowing.
+	maxPenaltyDoublings = 10
+
+	// penaltyForget is the age at which a penalty is forgotten.
+	penaltyForget = time.Hour
+	// maxPenalties bounds the number of recorded penalties.
+	maxPenalties = 1024
 )
 
 // claim is a digest with the size that a manifest states for it. If that size is wrong, the content of every
@@ -36,10 +44,11 @@ type penaltyKey struct {
 	claim      claim
 }
 
+// penalty records how often a source has sent corrupt content for one claim.
 type penalty struct {
-	strikes    int
-	lastStrike time.Time
-	until      time.Time
+	strikes    int       // how often that has happened
+	lastStrike time.Time // when it last happened
+	until      time.Time // when the source may be asked again
 }
 
 // penalize records that a source has sent corrupt content for a blob. base is the length of the first penalty.
@@ -58,7 +67,8 @@ func (b *penalties) penalize(s Source, blob claim, base time.Duration) {
 		p = new(penalty)
 		b.byKey[k] = p
 	}
-	d := min(base<<min(p.strikes, 10), penaltyMax)
+
+	d := min(base<<min(p.strikes, maxPenaltyDoublings), penaltyMax)
 	p.strikes++
 	p.lastStrike = now
 	p.until = now.Add(d)

@@ -8,8 +8,9 @@ import (
 
 // DescribeProject implements transferv1.TransferServiceServer. It returns how headquarters has set up the
 // Harbor project of a repository. ServerConfig.Project checks the caller and finds the answer.
-func (s *Server) DescribeProject(ctx context.Context, req *transferv1.DescribeProjectRequest) (
-	*transferv1.DescribeProjectResponse, error) {
+func (s *Server) DescribeProject(
+	ctx context.Context, req *transferv1.DescribeProjectRequest,
+) (*transferv1.DescribeProjectResponse, error) {
 	if s.cfg.Project == nil {
 		return nil, toStatus(ErrNotFound)
 	}

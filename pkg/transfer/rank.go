@@ -125,7 +125,9 @@ func (fl *flight) addRemoteWaiter(ctx context.Context) {
 		}
 		fl.waitingRanks = append(fl.waitingRanks, r)
 		fl.fetcher.mu.Unlock()
-		context.AfterFunc(ctx, func() { time.AfterFunc(betweenRanges, func() { fl.removeRemoteWaiter(r) }) })
+
+		stopWaiting := func() { fl.removeRemoteWaiter(r) }
+		context.AfterFunc(ctx, func() { time.AfterFunc(betweenRanges, stopWaiting) })
 	}
 
 	if fl.updateRank() {
@@ -165,7 +167,7 @@ func (fl *flight) updateRank() (risen bool) {
 	for _, req := range reqs {
 		r := rankOf(fl.fetcher.cfg.Rank, req)
 		if r.Left == 0 && r.class() == best.class() {
-			continue // this site fetches it only for others
+			continue // this site fetches the blob only for other sites, so their rank applies
 		}
 		r.Left = max(r.Left, fl.bytesLeft())
 		if r.compare(best) < 0 {
@@ -200,13 +202,17 @@ const oldestShare = 32
 
 // fairShare is the state with which pick keeps the entries of a low rank from starving.
 type fairShare struct {
-	overtaken int64 // how much has gone before the oldest entry
+	overtaken int64 // the total size of the entries that have gone before the oldest entry
 }
 
-// pick returns the entry that is next, among those in a queue that may go: mostly the first by an order, but for a
-// small share the oldest. It returns nil if none may go. Call took with the other result if the entry then goes.
-func pick[T any](share *fairShare, queue []*T, mayGo func(*T) bool, order func(a, b *T) int, size func(*T) int64) (
-	next *T, isOldest bool) {
+// pick returns the next entry of a queue, among the entries for which mayGo returns true. The queue has its oldest entry
+// first. pick usually returns the entry that is first by order. But it returns the oldest entry when enough others have
+// overtaken that entry: see oldestShare. It returns nil if no entry may go.
+//
+// If the caller lets the entry go, it must call share.record with the entry's size and isOldest.
+func pick[T any](
+	share *fairShare, queue []*T, mayGo func(*T) bool, order func(a, b *T) int, size func(*T) int64,
+) (next *T, isOldest bool) {
 	var oldest *T
 	for _, entry := range queue {
 		switch {

@@ -19,8 +19,8 @@ type Rebuild struct {
 	Source  Source
 
 	flight    *flight
-	received  int64 // bytes of the delta that this attempt has brought
-	committed bool
+	received  int64 // the bytes of deltas that have arrived in this attempt
+	committed bool  // Write has committed the blob
 	fatalErr  error // why the flight can't continue
 }
 
@@ -32,8 +32,12 @@ const maxDeltaFailures = 2
 // If it returns false and no error, the caller downloads the whole blob. It returns the same kinds of errors
 // as downloadFrom.
 func (fl *flight) rebuild(src Source, req Request) (committed bool, err error) {
-	if fl.fetcher.cfg.Rebuild == nil || !src.Upstream || !src.ReadThrough || req.Delta != (Delta{}) ||
-		fl.deltaFailures >= maxDeltaFailures {
+	isDelta := req.Delta != (Delta{})
+	sourceHasDeltas := src.Upstream && src.ReadThrough
+	if fl.fetcher.cfg.Rebuild == nil || isDelta || !sourceHasDeltas {
+		return false, nil
+	}
+	if fl.deltaFailures >= maxDeltaFailures {
 		return false, nil
 	}
 	if err := fl.fetcher.link.stopError(fl.rank()); err != nil {
@@ -73,7 +77,11 @@ func (r *Rebuild) Limited() bool { return r.flight.fetcher.link.isLimited(r.flig
 // the same or a better rank.
 func (r *Rebuild) Left() (own, others int64) {
 	for _, other := range r.flight.fetcher.allFlights() {
-		if rank := other.currentRank.Load(); other != r.flight && rank != nil && rank.compare(r.flight.rank()) <= 0 {
+		rank := other.currentRank.Load()
+		if other == r.flight || rank == nil {
+			continue
+		}
+		if rank.compare(r.flight.rank()) <= 0 {
 			others += other.bytesLeft()
 		}
 	}
@@ -111,16 +119,22 @@ func (r *Rebuild) Download(ctx context.Context, enough func() bool) error {
 // Fetch brings a delta into the spool, and returns a reader of it, which the caller must close. digest and
 // size are those of the delta itself. Fetch calls begun when the delta has begun to arrive, and the transfer
 // continues during that call. The delta needs no slot, since the blob already has one.
-func (r *Rebuild) Fetch(ctx context.Context, d Delta, digest string, size int64, begun func() error) (
-	_ *store.Reader, err error) {
+func (r *Rebuild) Fetch(
+	ctx context.Context, d Delta, digest string, size int64, begun func() error,
+) (_ *store.Reader, err error) {
 	req := r.Request
 	req.Digest = digest
 	req.Size = size
 	req.Delta = d
 	req.rebuilds = true
-	before := r.received
+
+	// An error counts against deltas only if no byte has arrived, and if it is neither a cancellation nor ErrLater.
+	receivedBefore := r.received
 	defer func() {
-		if err != nil && ctx.Err() == nil && r.received == before && !errors.Is(err, ErrLater) {
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+		if r.received == receivedBefore && !errors.Is(err, ErrLater) {
 			r.flight.deltaFailures++
 		}
 	}()
@@ -130,7 +144,9 @@ func (r *Rebuild) Fetch(ctx context.Context, d Delta, digest string, size int64,
 		return nil, err
 	}
 	defer handle.Release()
-	if err = begun(); err == nil {
+
+	err = begun()
+	if err == nil {
 		err = handle.Wait(ctx)
 	}
 	for _, n := range handle.Gave() {
@@ -151,7 +167,8 @@ func (r *Rebuild) Fetch(ctx context.Context, d Delta, digest string, size int64,
 func (r *Rebuild) Write(ctx context.Context, deltaSize int64, write func(io.Writer) error) (saved int64, err error) {
 	fl := r.flight
 	writer := &pieceWriter{ctx: ctx, flight: fl, buf: make([]byte, 0, min(store.PieceSize, fl.size))}
-	if err = write(writer); err == nil && writer.off < fl.size {
+	err = write(writer)
+	if err == nil && writer.off < fl.size {
 		err = fmt.Errorf("%w: the delta gives %d of %d bytes", ErrCorrupt, writer.off+int64(len(writer.buf)), fl.size)
 	}
 
@@ -207,9 +224,9 @@ func (h *Flight) Saved() int64 {
 type pieceWriter struct {
 	ctx    context.Context
 	flight *flight
-	buf    []byte // of the piece at off
-	off    int64
-	err    error // of the spool
+	buf    []byte // the beginning of the current piece
+	off    int64  // the offset of the current piece in the blob
+	err    error  // the first error of the spool
 }
 
 func (w *pieceWriter) Write(p []byte) (int, error) {
@@ -221,7 +238,10 @@ func (w *pieceWriter) Write(p []byte) (int, error) {
 		n := min(len(rest), cap(w.buf)-len(w.buf))
 		w.buf = append(w.buf, rest[:n]...)
 		rest = rest[n:]
-		if end := w.off + int64(len(w.buf)); len(w.buf) == cap(w.buf) || end == w.flight.size {
+
+		end := w.off + int64(len(w.buf))
+		isPieceComplete := len(w.buf) == cap(w.buf) || end == w.flight.size
+		if isPieceComplete {
 			w.err = w.flush(end)
 			w.buf = w.buf[:0]
 			w.off = end
@@ -236,7 +256,7 @@ func (w *pieceWriter) flush(end int64) error {
 	fl := w.flight
 	if fl.isPassage {
 		if end <= fl.window.Begin() {
-			return nil // the registry has it
+			return nil // the registry already has this piece
 		}
 		if err := fl.window.Admit(w.ctx, end); err != nil {
 			return err

@@ -40,7 +40,10 @@ func (s *Server) sendAnswered(req *transferv1.FetchRequest, stream grpc.ServerSt
 func (d *download) countRecalled(state streamState) {
 	ctx, cancel := context.WithTimeout(d.flight.fetcher.ctx, d.flight.fetcher.cfg.Stall)
 	defer cancel()
-	if m, err := d.requestEmptyRange(ctx, state.client, state.id); err == nil && m.GetOffset() > state.pos {
-		d.flight.fetcher.metrics.resent.WithLabelValues(resentRecalled).Add(float64(min(m.GetOffset(), state.end) - state.pos))
+
+	answer, err := d.requestEmptyRange(ctx, state.client, state.id)
+	if err == nil && answer.GetOffset() > state.pos {
+		underWay := min(answer.GetOffset(), state.end) - state.pos
+		d.flight.fetcher.metrics.resent.WithLabelValues(resentRecalled).Add(float64(underWay))
 	}
 }

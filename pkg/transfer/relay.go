@@ -27,36 +27,40 @@ type relays struct {
 // leasePause is how long a site keeps its lease between two ranges.
 const leasePause = 10 * time.Second
 
+// relayLease is the exclusive right of one site to have a blob relayed.
 type relayLease struct {
-	caller        string
-	users         int
-	lastUsed      time.Time // end of the last range
-	relayedBefore int64     // the bytes before this offset were relayed to another site before
+	caller        string    // the group and the name of that site
+	users         int       // the number of ranges that are being relayed
+	lastUsed      time.Time // when the last range ended
+	relayedBefore int64     // the bytes before this offset had already passed this site when the lease began
 }
 
-// acquire allows a site to have a blob relayed, or refuses with ErrLater.
+// acquire returns the lease of a blob for one range. It returns ErrLater if another site than the caller has the lease.
+// passed is the relayedBefore of a new lease. The caller must call release when the range ends.
 func (r *relays) acquire(digest, caller string, passed int64) (*relayLease, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	now := time.Now()
-	for d, one := range r.byDigest {
-		if one.users == 0 && now.Sub(one.lastUsed) > leasePause {
+	for d, lease := range r.byDigest {
+		if lease.users == 0 && now.Sub(lease.lastUsed) > leasePause {
 			delete(r.byDigest, d)
 		}
 	}
-	one := r.byDigest[digest]
-	if one != nil && one.caller != caller {
-		return nil, fmt.Errorf("%w: %s is being handed through to %s", ErrLater, digest, one.caller)
+
+	lease := r.byDigest[digest]
+	if lease != nil && lease.caller != caller {
+		return nil, fmt.Errorf("%w: %s is being handed through to %s", ErrLater, digest, lease.caller)
 	}
-	if one == nil {
-		one = &relayLease{caller: caller, relayedBefore: passed}
+	if lease == nil {
+		lease = &relayLease{caller: caller, relayedBefore: passed}
 		if r.byDigest == nil {
 			r.byDigest = map[string]*relayLease{}
 		}
-		r.byDigest[digest] = one
+		r.byDigest[digest] = lease
 	}
-	one.users++
-	return one, nil
+	lease.users++
+	return lease, nil
 }
 
 // release ends one range of a lease. A range that has relayed nothing does not renew the lease. The site with
@@ -83,7 +87,8 @@ func (f *Fetcher) Relay(ctx context.Context, req *transferv1.FetchRequest) (*Rel
 	f.mu.Lock()
 	passed := f.passedBytes[blob.Digest]
 	f.mu.Unlock()
-	lease, err := f.relays.acquire(blob.Digest, req.GetCaller().GetGroup()+" "+req.GetCaller().GetSite(), passed)
+	caller := req.GetCaller().GetGroup() + " " + req.GetCaller().GetSite()
+	lease, err := f.relays.acquire(blob.Digest, caller, passed)
 	if err != nil {
 		return nil, err
 	}
@@ -109,8 +114,9 @@ func (f *Fetcher) Relay(ctx context.Context, req *transferv1.FetchRequest) (*Rel
 }
 
 // relayFrom requests a range from a source and waits for its first bytes.
-func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, end int64,
-	lease *relayLease) (*Relay, error) {
+func (f *Fetcher) relayFrom(
+	ctx context.Context, src Source, req Request, off, end int64, lease *relayLease,
+) (*Relay, error) {
 	client, err := f.cfg.Dial(ctx, src.Addr)
 	if err != nil {
 		return nil, fmt.Errorf("dialling: %w", err)
@@ -170,8 +176,9 @@ func (f *Fetcher) relayFrom(ctx context.Context, src Source, req Request, off, e
 			return cause
 		}
 		if err == nil {
-			turn.recordBytes(int64(m.(*piece).size()))
-			f.countRelayed(src, peer, req.Digest, relay.expected.pos, m.(*piece).size(), lease)
+			n := m.(*piece).size()
+			turn.recordBytes(int64(n))
+			f.countRelayed(src, peer, req.Digest, relay.expected.pos, n, lease)
 		}
 		return err
 	}
