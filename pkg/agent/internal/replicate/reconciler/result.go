@@ -41,18 +41,18 @@ func (k *Reconciler) conclude(key queue.Key, err error) queue.Result {
 	if stop, ok := transfer.StopOf(err); ok {
 		cause := causes.Stopped(stop)
 		k.Refs.Await(key.Ref(), &refs.Wait{For: queue.Link, Reason: causes.Summary(cause), Cause: cause})
-		r := queue.Result{Wait: queue.Link, After: linkTimeout, Imported: stop.Imported}
+		result := queue.Result{Wait: queue.Link, After: linkTimeout, Imported: stop.Imported}
 		if !stop.Until.IsZero() { // the queue knows no time of day
-			r.Reopens = time.Now().Add(k.Env.Pause(stop.Until))
+			result.Reopens = time.Now().Add(k.Env.Pause(stop.Until))
 		}
-		return r
+		return result
 	}
 	event, pause := k.backoff(key, err, failures)
-	r := queue.Result{Wait: event, After: pause, Reopens: time.Now().Add(pause), Failed: true}
+	result := queue.Result{Wait: event, After: pause, Reopens: time.Now().Add(pause), Failed: true}
 	failure := refs.Failure{Err: err, Attempts: failures + 1, For: event & (queue.Registry | queue.Space)}
 	// A ref of a rollout keeps trying, since its failures decide whether its group has failed.
 	if failure.For != 0 && k.priority(key) < transferv1.Priority_PRIORITY_ROLLOUT {
-		r.After += k.Env.Between(registryTimeout/2, registryTimeout)
+		result.After += k.Env.Between(registryTimeout/2, registryTimeout)
 	}
 	if errors.Is(err, registry.ErrTooMany) && failure.Attempts > maxLimited {
 		failure.For = queue.Recovery // only for the order of tags: the key still waits for the Registry
@@ -60,7 +60,7 @@ func (k *Reconciler) conclude(key queue.Key, err error) queue.Result {
 	if !errors.Is(err, causes.ErrChanged) || failure.Attempts >= ChangedFailed {
 		k.Failed(key, failure, pause)
 	}
-	return r
+	return result
 }
 
 // backoff returns what a key waits for after a failure, and when the next attempt is expected.
