@@ -229,7 +229,7 @@ func (l *live) meanRetryPause(ref, cause string) time.Duration {
 		})
 		return p
 	}
-	first := failed(reconciler.ChangedFailed)
+	first := failed(reconciler.ChangedFailureThreshold)
 	next := failed(first.GetAttempts() + 1)
 	passed := next.GetNextAttempt().AsTime().Sub(first.GetNextAttempt().AsTime())
 	return passed / time.Duration(next.GetAttempts()-first.GetAttempts())
@@ -553,7 +553,7 @@ func (l *live) whyPublished(ref, site string) (w *adminv1.WhyResponse) {
 }
 
 // leastPause is the shortest wait after ChangedFailed attempts that met ErrChanged.
-const leastPause = reconciler.ChangedFirst << (reconciler.ChangedFailed - reconciler.ChangedAtOnce) / 2
+const leastPause = reconciler.ChangedFirstWait << (reconciler.ChangedFailureThreshold - reconciler.ChangedImmediateRetries) / 2
 
 // foreignLayer is a descriptor of a layer that names a URL.
 func foreignLayer(content []byte) map[string]any {

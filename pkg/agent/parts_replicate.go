@@ -287,7 +287,7 @@ func (a *Agent) buildReconciler() {
 		Recheck:     wait.NewNotifier(),
 		Address:     a.explainer.Address,
 		Embedded:    a.Embedded != nil,
-		Back:        a.registryIsBack,
+		OnRecovery:  a.registryIsBack,
 		Checks:      a.Checks,
 		Env:         a.env,
 		Report:      a.report,

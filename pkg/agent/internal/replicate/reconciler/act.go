@@ -18,13 +18,13 @@ import (
 // reconcileTag compares a tag in the catalog, in the registry and in this site's store, and does what follows
 // from the difference.
 func (r *Reconciler) reconcileTag(ctx context.Context, ref catalog.Ref, why queue.Cause) error {
-	facts, err := r.recall(ref, why)
+	facts, err := r.readLocalFacts(ref, why)
 	if err != nil {
 		return err
 	}
 	observed, refusal, err := r.Registry.Look(ctx, ref)
-	served := observed != "" && refusal == nil
-	if served && r.Registry.AwaitRescan(ctx, ref.Repository, observed) {
+	isServed := observed != "" && refusal == nil
+	if isServed && r.Registry.AwaitRescan(ctx, ref.Repository, observed) {
 		return r.reconcileTag(ctx, ref, why) // a scan may have started, so the registry may refuse the image now
 	}
 	if err != nil {
@@ -39,14 +39,14 @@ func (r *Reconciler) reconcileTag(ctx context.Context, ref catalog.Ref, why queu
 	if isOld {
 		return r.reconcileTag(ctx, ref, why)
 	}
-	dated, err := r.History.DatePush(ctx, ref, facts.Input)
+	isDated, err := r.History.DatePush(ctx, ref, facts.Input)
 	if err != nil {
 		return err
 	}
-	if dated {
+	if isDated {
 		r.gather(facts, observed)
 	}
-	r.Announced.NoteServed(facts.key, observed, facts.since)
+	r.Announced.NoteServed(facts.key, observed, facts.askedAt)
 	if err := r.checkServed(ctx, facts, refusal); err != nil {
 		return err
 	}
@@ -74,14 +74,14 @@ func (r *Reconciler) decideAndAct(ctx context.Context, facts *refFacts) error {
 		return nil
 	case reconcile.Recall:
 		defer r.Queue.Add(facts.key)
-		return r.Refs.MarkDelivered(facts.wanted, facts.since)
+		return r.Refs.MarkDelivered(facts.wanted, facts.askedAt)
 	case reconcile.Pause:
 		return &refs.Wait{For: queue.Timeout, After: decision.Wait}
 	case reconcile.Distrust:
 		_, err := r.History.CheckMarker(ctx)
 		return cmp.Or(err, causes.ErrChanged)
 	case reconcile.Watch:
-		return r.watch(ctx, facts, decision)
+		return r.reportInShadow(ctx, facts, decision)
 	}
 	if err := r.checkSigned(facts, decision.Verdict); err != nil {
 		return err
@@ -107,7 +107,7 @@ func (r *Reconciler) decideAndAct(ctx context.Context, facts *refFacts) error {
 		return err
 	}
 	if facts.Shared && (decision.Turn || decision.Action == reconcile.Trim) {
-		if err := r.checkCurrent(ctx, facts); err != nil {
+		if err := r.checkCatalogCurrent(ctx, facts); err != nil {
 			return err
 		}
 	}
@@ -144,9 +144,9 @@ func (r *Reconciler) carryOut(ctx context.Context, facts *refFacts, decision rec
 	case reconcile.Lapse:
 		return r.lapse(ctx, facts)
 	case reconcile.Publish:
-		return r.Publisher.PublishPush(ctx, facts.ref, facts.wanted, facts.observed, facts.since)
+		return r.Publisher.PublishPush(ctx, facts.ref, facts.wanted, facts.observed, facts.askedAt)
 	case reconcile.Unpublish:
-		return r.Publisher.PublishDeletion(ctx, facts.wanted, facts.since)
+		return r.Publisher.PublishDeletion(ctx, facts.wanted, facts.askedAt)
 	case reconcile.Conflict:
 		if err := r.Publisher.RecordConflict(ctx, facts.ref, facts.wanted, facts.observed, decision.Reason); err != nil {
 			return err
@@ -159,7 +159,7 @@ func (r *Reconciler) carryOut(ctx context.Context, facts *refFacts, decision rec
 	case reconcile.Adopt:
 		return r.adopt(ctx, facts, decision.Verdict)
 	case reconcile.Report:
-		return r.report(ctx, facts, decision.Verdict)
+		return r.reportDrift(ctx, facts, decision.Verdict)
 	case reconcile.Accept:
 		cause := causes.DifferenceAccepted()
 		if facts.Answers[reconcile.LeftWithImage] {
@@ -190,14 +190,14 @@ func (r *Reconciler) republish(ctx context.Context, facts *refFacts) error {
 
 // move makes the tag show the record, or removes it. A tag that a rollout moves goes together with the others.
 func (r *Reconciler) move(ctx context.Context, facts *refFacts, decision reconcile.Decision) (err error) {
-	together := false
+	movedTogether := false
 	if decision.Moves {
-		together, err = r.Deliverer.MoveWithRollout(ctx, facts.record, facts.observed)
+		movedTogether, err = r.Deliverer.MoveWithRollout(ctx, facts.record, facts.observed)
 	}
 	switch {
-	case together || err != nil:
+	case movedTogether || err != nil:
 	case decision.Action == reconcile.Remove:
-		err = r.Deliverer.Remove(ctx, facts.wanted, facts.observed, facts.since)
+		err = r.Deliverer.Remove(ctx, facts.wanted, facts.observed, facts.askedAt)
 	default:
 		err = r.Deliverer.Deliver(ctx, facts.wanted, facts.observed)
 	}
@@ -237,7 +237,7 @@ func (r *Reconciler) adopt(ctx context.Context, facts *refFacts, verdict reconci
 		}
 	}
 	if !verdict.Referrers {
-		return r.Refs.MarkDelivered(facts.wanted, facts.since)
+		return r.Refs.MarkDelivered(facts.wanted, facts.askedAt)
 	}
 	err := r.Deliverer.Deliver(ctx, facts.wanted, facts.observed)
 	if r.Config.Headquarters() && !refs.WaitsFor(err, queue.Permit) && !errors.As(err, new(*registry.Error)) {

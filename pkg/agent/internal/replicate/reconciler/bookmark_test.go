@@ -76,7 +76,7 @@ func TestBookmark(t *testing.T) {
 			}
 			without, stop := s.restart(n)
 			s.Refs.Leave(catalog.RefOf(records[1]), records[1].GetRevision(), refs.Difference{State: refs.Drifted, Digest: imageB})
-			time.Sleep(2 * bookmarkEvery)
+			time.Sleep(2 * bookmarkInterval)
 			stop()
 
 			with, stop := s.restart(n)
@@ -101,7 +101,7 @@ func TestBookmark(t *testing.T) {
 func TestFollower_Backlog(t *testing.T) {
 	withSite(t, func(t *testing.T, s *site) {
 		s.addRecords(20)
-		time.Sleep(recentRecord)
+		time.Sleep(recentRecordAge)
 		s.publish(imageB)
 		_, stop := s.restart(5)
 		defer stop()
@@ -123,7 +123,7 @@ func TestFollower_Backlog(t *testing.T) {
 func TestFollower_BacklogOfAnotherEpoch(t *testing.T) {
 	withSite(t, func(t *testing.T, s *site) {
 		revision := s.addRecords(20)[10].GetRevision()
-		time.Sleep(recentRecord)
+		time.Sleep(recentRecordAge)
 		s.Queue.Backlog = 5
 		s.Refs.NoteOutOfTurn(revision)
 		defer s.follow()()

@@ -16,34 +16,34 @@ import (
 // an old catalog, which the leader contradicts each time; and a registry with replicas may give two answers
 // in turn.
 const (
-	ChangedAtOnce = 2 // attempts that follow at once
-	ChangedFirst  = 20 * time.Millisecond
-	changedMax    = 5 * time.Second
-	ChangedFailed = 8 // attempts in a row after which it counts as a failure
+	ChangedImmediateRetries = 2 // attempts that follow at once
+	ChangedFirstWait        = 20 * time.Millisecond
+	changedMaxWait          = 5 * time.Second
+	ChangedFailureThreshold = 8 // attempts in a row after which it counts as a failure
 )
 
 // ChangedWait returns the wait after an attempt that met ErrChanged, given how many failed before it.
 func ChangedWait(e *env.Env, failures int) time.Duration {
-	if failures < ChangedAtOnce {
+	if failures < ChangedImmediateRetries {
 		return time.Millisecond
 	}
-	d := min(ChangedFirst<<min(failures-ChangedAtOnce, 10), changedMax)
+	d := min(ChangedFirstWait<<min(failures-ChangedImmediateRetries, 10), changedMaxWait)
 	return e.Between(d/2, d)
 }
 
 // WhileChanged calls try again, ever more rarely, as long as it returns ErrChanged. It ends with ctx, or with
 // ErrBehind if disk returns why the raft log can't be written.
-func WhileChanged[T any](ctx context.Context, e *env.Env, disk func() error, try func() (T, error)) (T, error) {
+func WhileChanged[T any](ctx context.Context, e *env.Env, diskError func() error, try func() (T, error)) (T, error) {
 	for failures := 0; ; failures++ {
-		got, err := try()
+		result, err := try()
 		if !errors.Is(err, causes.ErrChanged) {
-			return got, err
+			return result, err
 		}
-		if cause := disk(); cause != nil && failures+1 >= ChangedFailed {
-			return got, fmt.Errorf("%w: %w", causes.ErrBehind, cause)
+		if cause := diskError(); cause != nil && failures+1 >= ChangedFailureThreshold {
+			return result, fmt.Errorf("%w: %w", causes.ErrBehind, cause)
 		}
 		if !wait.Sleep(ctx, ChangedWait(e, failures)) {
-			return got, ctx.Err()
+			return result, ctx.Err()
 		}
 	}
 }

@@ -15,7 +15,7 @@ func TestChangedWait(t *testing.T) {
 	var all time.Duration
 	for n := range 40 {
 		wait := ChangedWait(nil, n)
-		if n < ChangedAtOnce && wait > time.Millisecond || wait <= 0 || wait > changedMax {
+		if n < ChangedImmediateRetries && wait > time.Millisecond || wait <= 0 || wait > changedMaxWait {
 			t.Errorf("after %d failures: %v", n, wait)
 		}
 		all += wait
@@ -42,7 +42,7 @@ func TestWhileChanged(t *testing.T) {
 		full := func() error { return syscall.ENOSPC }
 		tries = 0
 		_, err = WhileChanged(t.Context(), nil, full, func() (int, error) { tries++; return 0, causes.ErrChanged })
-		if !errors.Is(err, causes.ErrBehind) || !errors.Is(err, syscall.ENOSPC) || tries != ChangedFailed {
+		if !errors.Is(err, causes.ErrBehind) || !errors.Is(err, syscall.ENOSPC) || tries != ChangedFailureThreshold {
 			t.Errorf("after %d tries: %v", tries, err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -44,7 +44,7 @@ func (r *Reconciler) lapse(ctx context.Context, facts *refFacts) error {
 // leaveExpired leaves the tag of an expired record as it is, and notes if the registry no longer has it.
 func (r *Reconciler) leaveExpired(facts *refFacts) error {
 	if facts.observed == "" && facts.state.TagMayExist() {
-		err := r.Refs.MarkExpiredGone(facts.wanted, facts.since) // first, so that the last of an image's tags finds no other
+		err := r.Refs.MarkExpiredGone(facts.wanted, facts.askedAt) // first, so that the last of an image's tags finds no other
 		if err == nil && !r.Config.Headquarters() && !facts.Unkept && catalog.IsRelease(facts.ref.Tag) && !r.Refs.HasSameOrNewer(facts.wanted) {
 			r.warnDeleted(facts, reconcile.Verdict{
 				Reason: "the newest image was deleted here, and stays deleted, since it has expired at headquarters"})
@@ -52,9 +52,9 @@ func (r *Reconciler) leaveExpired(facts *refFacts) error {
 		return err
 	}
 	showsRecord := facts.observed != "" && facts.observed == catalog.TagDigest(facts.wanted)
-	isStored := facts.state.Base == facts.observed && facts.state.BaseRevision == facts.wanted.GetRevision() && !facts.unconfirmed
+	isStored := facts.state.Base == facts.observed && facts.state.BaseRevision == facts.wanted.GetRevision() && !facts.isUnconfirmed
 	if showsRecord && !isStored && !facts.Unkept {
-		return r.Refs.MarkDelivered(facts.wanted, facts.since)
+		return r.Refs.MarkDelivered(facts.wanted, facts.askedAt)
 	}
 	r.markDone(facts)
 	return nil

@@ -36,7 +36,7 @@ type Reporter struct {
 	Events    *telemetry.Events
 	Logger    *slog.Logger
 
-	warned warnings
+	warnings warningLimiter
 }
 
 // Failed reports that work on a key has failed, and is retried after wait.
@@ -49,26 +49,26 @@ func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duratio
 	}
 	err = local.WithFreeSpace(r.Env, r.Config.Registry, err)
 	r.Explainer.NoteMissing(ref.Repository, err)
-	why := r.Explainer.Explain(ref, err)
+	explanation := r.Explainer.Explain(ref, err)
 	failure.Err = err
-	failure.Cause = why
+	failure.Cause = explanation
 	failure.NextAttempt = r.Env.Now().Add(wait)
-	if causes.IsPullRule(why) {
-		r.refused(ref, failure)
+	if causes.IsPullRule(explanation) {
+		r.reportRefusedPull(ref, failure)
 		return
 	}
-	displayed := any(why.GetSummary())
-	if why.GetCause() == cause.AgentError {
+	displayed := any(explanation.GetSummary())
+	if explanation.GetCause() == cause.AgentError {
 		displayed = err // the advice is to report it with the log
 	}
-	if others, shouldLog := r.warned.next(fmt.Sprint(why.GetCause(), displayed, why.GetMend()), time.Now()); shouldLog {
+	if suppressed, shouldLog := r.warnings.allow(fmt.Sprint(explanation.GetCause(), displayed, explanation.GetMend()), time.Now()); shouldLog {
 		r.Logger.Warn("work on a ref failed", "ref", ref.String(), "digest", key.Digest, "error", displayed,
-			"cause", why.GetCause(), "to_do", why.GetMend(), "attempts", failures, "retry_in", wait, "count", 1+others)
+			"cause", explanation.GetCause(), "to_do", explanation.GetMend(), "attempts", failures, "retry_in", wait, "count", 1+suppressed)
 	}
 	r.Logger.Debug("work on a ref failed: the error in full", "ref", ref.String(), "digest", key.Digest, "error", err,
 		"attempts", failures, "retry_in", wait)
-	r.Counts.Failed(why.GetCause())
-	r.Events.Add("Warning", "Failed", ref.String(), why.GetSummary(), wording.Error(err))
+	r.Counts.Failed(explanation.GetCause())
+	r.Events.Add("Warning", "Failed", ref.String(), explanation.GetSummary(), wording.Error(err))
 	// A proxy may answer 404 or 401 to everything while the registry restarts. The monitor must know before a wave fails.
 	mayBeProxy := errors.Is(err, registry.ErrNotFound) || errors.Is(err, registry.ErrUnauthorized)
 	isEarly := failures < states.FailedAttempts
@@ -76,44 +76,44 @@ func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duratio
 		r.Recheck.Set()
 	}
 	r.Refs.Fail(ref, failure)
-	if causes.SuggestsNoStorage(why) {
+	if causes.SuggestsNoStorage(explanation) {
 		r.Refused.Set()
 	}
 }
 
 const (
-	// warnEvery is how often the log repeats why work fails.
-	warnEvery = 10 * time.Minute
+	// warnInterval is how often the log repeats why work fails.
+	warnInterval = 10 * time.Minute
 	// maxWarnings bounds the reasons that are remembered.
 	maxWarnings = 1024
 )
 
-// warnings limits the warnings in the log to one for each reason, since often all refs fail for the same one, such as a
+// warningLimiter limits the warnings in the log to one for each reason, since often all refs fail for the same one, such as a
 // missing login.
-type warnings struct {
+type warningLimiter struct {
 	mu   sync.Mutex
-	last lru.Cache[string, warning] // by reason
+	last lru.Cache[string, lastWarning] // by reason
 }
 
-// warning is the last one for a reason, and the failures since.
-type warning struct {
-	at     time.Time
-	others int
+// lastWarning is the last one for a reason, and the failures since.
+type lastWarning struct {
+	at         time.Time
+	suppressed int
 }
 
-// next reports whether to log a failure, and how many others for the same reason were not logged before.
-func (w *warnings) next(reason string, now time.Time) (others int, shouldLog bool) {
+// allow reports whether to log a failure, and how many others for the same reason were not logged before.
+func (w *warningLimiter) allow(reason string, now time.Time) (suppressed int, shouldLog bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.last == nil {
-		w.last = lru.New[string, warning](maxWarnings)
+		w.last = lru.New[string, lastWarning](maxWarnings)
 	}
 	last, ok := w.last.Get(reason)
-	if ok && now.Sub(last.at) < warnEvery {
-		last.others++
+	if ok && now.Sub(last.at) < warnInterval {
+		last.suppressed++
 		w.last.Add(reason, last)
 		return 0, false
 	}
-	w.last.Add(reason, warning{at: now})
-	return last.others, true
+	w.last.Add(reason, lastWarning{at: now})
+	return last.suppressed, true
 }

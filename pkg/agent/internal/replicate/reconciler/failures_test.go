@@ -54,7 +54,7 @@ func TestReportFailure_Once(t *testing.T) {
 		if n := lines(); n != 2 {
 			t.Errorf("%d warnings of two immutable tags", n)
 		}
-		time.Sleep(warnEvery)
+		time.Sleep(warnInterval)
 		fail("2", registry.OpPing, http.StatusUnauthorized)
 		if text := log.String(); !strings.Contains(text, "count=4") || lines() != 1 {
 			t.Errorf("later: %s", text)

@@ -62,9 +62,9 @@ type Follower struct {
 	Events      *telemetry.Events
 	Logger      *slog.Logger
 
-	quiet      uint64   // up to this revision, the sweep looks for new referrers of what was published here
-	bookmark   bookmark // the last one that this process has stored
-	bookmarked time.Time
+	sweepCoversUpTo uint64   // up to this revision, the sweep looks for new referrers of what was published here
+	lastBookmark    bookmark // the last one that this process has stored
+	lastBookmarkAt  time.Time
 }
 
 // FollowCatalog puts every ref whose record changed into the queue until ctx ends. It starts at the
@@ -102,7 +102,7 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 			seen = 0
 			read = 0
 			replaced = true
-			f.quiet = pos.GetRevision()
+			f.sweepCoversUpTo = pos.GetRevision()
 			f.Refs.ForgetOutOfTurn()
 		}
 		if snap.Keep() != keep || !proto.Equal(snap.KeepRule(), rule) {
@@ -120,13 +120,13 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 			seen = 0
 		}
 		if seen == 0 {
-			f.quiet = max(f.quiet, f.Desired.BeforeRecent(snap))
+			f.sweepCoversUpTo = max(f.sweepCoversUpTo, f.Desired.BeforeRecent(snap))
 		}
 		if seen == 0 || snap.Resyncing() != "" {
 			f.Refs.ExpectOlder()
 		}
 		if first {
-			seen = f.resume(snap)
+			seen = f.resumeFromBookmark(snap)
 		}
 		if snap.Resyncing() == "" { // else older records that arrive are read once, at the end
 			read = 0
@@ -141,11 +141,11 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 			}
 			f.queueDeferred(snap)
 			seen = pos.GetRevision()
-			f.Refs.SetReached(seen, f.covered(snap))
+			f.Refs.SetReached(seen, f.coveredScope(snap))
 			f.Refs.NoteEpoch(epoch)
-			f.keepBookmark(snap)
+			f.storeBookmarkIfDue(snap)
 		}
-		again := bookmarkEvery
+		again := bookmarkInterval
 		if f.Refs.HasDeferred() {
 			again = time.Second
 		}
@@ -162,61 +162,61 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 func (f *Follower) queueSince(snap *catalog.Snapshot, revision uint64) uint64 {
 	changed := map[string]bool{}
 	// To find out whether a tag is kept takes its whole repository, so QueueKept does that much faster.
-	together := keepsSome(snap)
+	queuesByRepository := keepsOnlySomeTags(snap)
 	for record := range snap.Since(revision) {
 		revision = record.GetRevision()
 		if snap.EpochOf(record) == "" { // it is not complete yet, or about to be replaced
 			continue
 		}
 		changed[record.GetRepository()] = true
-		if !together || catalog.Tombstone(record) {
-			f.offer(snap, record)
+		if !queuesByRepository || catalog.Tombstone(record) {
+			f.queueOrDefer(snap, record)
 		}
 	}
 	f.QueueKept(snap, changed)
 	return revision
 }
 
-// maxCovered is the size of the largest demand that each report may repeat, in bytes.
-const maxCovered = 2 << 10
+// maxCoveredSize is the size of the largest demand that each report may repeat, in bytes.
+const maxCoveredSize = 2 << 10
 
-// covered returns the repositories that this site's report is about; nil stands for the group's demand. In a group of
+// coveredScope returns the repositories that this site's report is about; nil stands for the group's demand. In a group of
 // several members the report names them, since the demand can grow while it is away and its last report still counts.
-func (f *Follower) covered(snap *catalog.Snapshot) *catalogv1.Scope {
+func (f *Follower) coveredScope(snap *catalog.Snapshot) *catalogv1.Scope {
 	received := f.Node.Received(snap)
 	if received == nil && len(snap.Members()) > 1 && snap.Position().GetScope() != "" && desired.IsComplete(snap) &&
-		proto.Size(snap.Demand()) <= maxCovered {
+		proto.Size(snap.Demand()) <= maxCoveredSize {
 		return snap.Demand()
 	}
 	return received
 }
 
-// recentRecord is the age up to which a record is queued however full the queue is.
-const recentRecord = 10 * time.Minute
+// recentRecordAge is the age up to which a record is queued however full the queue is.
+const recentRecordAge = 10 * time.Minute
 
-// offer queues a record, or defers it.
-func (f *Follower) offer(snap *catalog.Snapshot, record *catalogv1.Record) {
+// queueOrDefer queues a record, or defers it.
+func (f *Follower) queueOrDefer(snap *catalog.Snapshot, record *catalogv1.Record) {
 	switch ref := catalog.RefOf(record); {
 	case refs.BasePriority(record, f.Env.Now()) != transferv1.Priority_PRIORITY_BACKLOG:
 		f.QueueRecord(snap, record)
 		f.Refs.NoteOutOfTurn(record.GetRevision())
-	case (f.Queue.Full() || f.Refs.IsDeferred(ref.Repository)) && f.mayWait(record):
+	case (f.Queue.Full() || f.Refs.IsDeferred(ref.Repository)) && f.mayDefer(record):
 		f.Refs.Defer(ref, record.GetRevision())
 	default:
 		f.QueueRecord(snap, record)
 	}
 }
 
-// mayWait reports whether a record is neither a fresh push nor the deletion of a tag that is here, and interrupts
+// mayDefer reports whether a record is neither a fresh push nor the deletion of a tag that is here, and interrupts
 // no delivery.
-func (f *Follower) mayWait(record *catalogv1.Record) bool {
+func (f *Follower) mayDefer(record *catalogv1.Record) bool {
 	ref := catalog.RefOf(record)
 	if catalog.Tombstone(record) {
 		if st, _ := f.Refs.Stored(ref); st.TagMayExist() {
 			return false
 		}
 	}
-	return f.Env.Since(record.GetPublishedAt().AsTime()).Abs() >= env.Bound(f.Env, recentRecord) && f.Refs.Pending(ref) == nil
+	return f.Env.Since(record.GetPublishedAt().AsTime()).Abs() >= env.Bound(f.Env, recentRecordAge) && f.Refs.Pending(ref) == nil
 }
 
 // queueDeferred queues deferred records while the queue admits them. It takes whole repositories, since their tags are
@@ -230,12 +230,14 @@ func (f *Follower) queueDeferred(snap *catalog.Snapshot) {
 	}
 }
 
-func keepsSome(snap *catalog.Snapshot) bool { return snap.Keep() != 0 || snap.KeepRule() != nil }
+func keepsOnlySomeTags(snap *catalog.Snapshot) bool {
+	return snap.Keep() != 0 || snap.KeepRule() != nil
+}
 
 // QueueKept handles all refs of the repositories in which something changed, if the group keeps only some
 // tags. A newer tag replaces an older one, and a deleted one lets an older one in.
 func (f *Follower) QueueKept(snap *catalog.Snapshot, changed map[string]bool) {
-	if !keepsSome(snap) {
+	if !keepsOnlySomeTags(snap) {
 		return
 	}
 	for repo := range changed {
@@ -247,7 +249,7 @@ func (f *Follower) QueueKept(snap *catalog.Snapshot, changed map[string]bool) {
 				f.Refs.ReviewKept(ref)
 			}
 			if snap.EpochOf(record) != "" {
-				f.offer(snap, record)
+				f.queueOrDefer(snap, record)
 			}
 		}
 	}
@@ -265,12 +267,12 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 	}
 	ref := catalog.RefOf(record)
 	wanted := f.Desired.Project(record)
-	justPublished := f.Config.Headquarters() && wanted.GetOrigin() == f.Config.Site && wanted.GetRevision() > f.quiet
+	justPublished := f.Config.Headquarters() && wanted.GetOrigin() == f.Config.Site && wanted.GetRevision() > f.sweepCoversUpTo
 	if justPublished {
 		f.Own.AwaitPublish(ref)
 	}
 	st, err := f.Refs.Stored(ref)
-	delivered := st.HasApplied(snap, wanted) && f.Refs.HasAhead(record) && st.HasPlatforms(wanted, f.Desired.Platforms)
+	isDelivered := st.HasApplied(snap, wanted) && f.Refs.HasAhead(record) && st.HasPlatforms(wanted, f.Desired.Platforms)
 	missedRollback := st.TagMayExist() && !catalog.Optional(wanted)
 	switch {
 	case st.Base == "" && f.Refs.HadImage(record, st): // a new site must get what its frozen group had
@@ -278,7 +280,7 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 		f.Queue.Renew(queue.KeyOf(ref))
 	case catalog.Optional(record) && !missedRollback:
 		f.Refs.CancelDelivery(ref)
-		if err != nil || f.Refs.Pending(ref) != nil || st.TagMayExist() && (!delivered || !f.Desired.KeepsIn(snap, ref)) {
+		if err != nil || f.Refs.Pending(ref) != nil || st.TagMayExist() && (!isDelivered || !f.Desired.KeepsIn(snap, ref)) {
 			f.Queue.Renew(queue.KeyOf(ref))
 		}
 		f.Refs.Dismiss(ref, wanted.GetRevision())
@@ -287,7 +289,7 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 			f.Queue.Add(queue.KeyOf(ref)) // it was delivered here, and may have to go
 		}
 		f.Refs.Dismiss(ref, wanted.GetRevision())
-	case !delivered:
+	case !isDelivered:
 		f.Refs.Want(ref, wanted.GetRevision())
 		f.Queue.Renew(queue.KeyOf(ref))
 	case justPublished && f.Own.HasRecentReferrerChange(ref.Repository):
@@ -323,72 +325,72 @@ func (w *freezeWatch) update(f *Follower, snap *catalog.Snapshot) {
 	for _, freeze := range snap.Freezes(f.Env.Now()) {
 		list = append(list, causes.DescribeFrozen(freeze))
 	}
-	now := strings.Join(list, "; ")
-	if now == w.reported {
+	current := strings.Join(list, "; ")
+	if current == w.reported {
 		return
 	}
-	if now != "" {
-		f.Events.Warning("Frozen", "", now)
+	if current != "" {
+		f.Events.Warning("Frozen", "", current)
 	} else {
 		f.Events.Normal("Thawed", "", "tags may change again")
 	}
-	w.reported = now
+	w.reported = current
 	f.Queue.Wake(queue.Thaw)
 	f.Report.Set()
 }
 
 // deletionWatch follows the state of this site's deletions in the catalog, which changes without a record.
 type deletionWatch struct {
-	held    int
-	last    *catalogv1.Deletion                 // see LastRestore
-	restore map[catalog.Ref]*catalogv1.Deletion // those that were put into the queue
+	heldCount      int
+	lastRestore    *catalogv1.Deletion                 // see LastRestore
+	queuedRestores map[catalog.Ref]*catalogv1.Deletion // those that were put into the queue
 }
 
 func (w *deletionWatch) update(f *Follower, snap *catalog.Snapshot) {
-	own := func(d *catalogv1.Deletion) bool { return d.GetSite() == f.Config.Site }
-	restored := func(d *catalogv1.Deletion) bool { return own(d) && d.GetRestore() }
-	held := snap.CountDeletions(func(d *catalogv1.Deletion) bool { return own(d) && d.GetHeld() && !d.GetRestore() })
-	if snap.CountDeletions(restored) == 0 {
-		w.restore = nil
-	} else if w.last != snap.LastRestore() {
+	isOwn := func(d *catalogv1.Deletion) bool { return d.GetSite() == f.Config.Site }
+	isToRestore := func(d *catalogv1.Deletion) bool { return isOwn(d) && d.GetRestore() }
+	held := snap.CountDeletions(func(d *catalogv1.Deletion) bool { return isOwn(d) && d.GetHeld() && !d.GetRestore() })
+	if snap.CountDeletions(isToRestore) == 0 {
+		w.queuedRestores = nil
+	} else if w.lastRestore != snap.LastRestore() {
 		restore := map[catalog.Ref]*catalogv1.Deletion{}
 		for d := range snap.AllDeletions() {
-			if ref := (catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}); restored(d) {
+			if ref := (catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}); isToRestore(d) {
 				restore[ref] = d
-				if w.restore[ref] != d {
+				if w.queuedRestores[ref] != d {
 					f.Queue.Add(queue.KeyOf(ref))
 				}
 			}
 		}
-		w.last = snap.LastRestore()
-		w.restore = restore
+		w.lastRestore = snap.LastRestore()
+		w.queuedRestores = restore
 	}
-	if held > 0 && w.held == 0 {
+	if held > 0 && w.heldCount == 0 {
 		f.Events.Warning("DeletionsHeld", "", "a live release or many tags vanished from this registry; their deletion "+
 			"waits for approval: see 'fanoutctl deletions list' and publish.deleteLimit")
 		f.Logger.Warn("deletions are held", "count", held)
 	}
-	if held != w.held {
+	if held != w.heldCount {
 		f.Report.Set()
 	}
-	w.held = held
+	w.heldCount = held
 }
 
-// hurryEvery is the least time between two events that end the waits of failed refs.
-const hurryEvery = 250 * time.Millisecond
+// minHurryInterval is the least time between two events that end the waits of failed refs.
+const minHurryInterval = 250 * time.Millisecond
 
 // FollowRoster retries failed work at once when there is another agent to fetch from, or a new root to
 // publish through.
 func (f *Follower) FollowRoster(ctx context.Context) {
 	changed, stop := f.Node.WatchRoster()
 	defer stop()
-	var was tree.Roster
+	var last tree.Roster
 	for {
-		if now := f.Node.Roster(); !sameSources(was, now) {
-			was = now
+		if now := f.Node.Roster(); !hasSameSources(last, now) {
+			last = now
 			f.Refs.RejoinOrder()
 			f.Queue.Hurry()
-			if !wait.Sleep(ctx, hurryEvery) {
+			if !wait.Sleep(ctx, minHurryInterval) {
 				return
 			}
 			continue // it may have changed meanwhile
@@ -401,8 +403,8 @@ func (f *Follower) FollowRoster(ctx context.Context) {
 	}
 }
 
-// sameSources reports whether two rosters name the same agents to fetch from and to publish through.
-func sameSources(x, y tree.Roster) bool {
+// hasSameSources reports whether two rosters name the same agents to fetch from and to publish through.
+func hasSameSources(x, y tree.Roster) bool {
 	return x.Root == y.Root && x.RootAddr == y.RootAddr && x.Carrier == y.Carrier && x.Parent == y.Parent &&
 		slices.Equal(x.Members, y.Members) && slices.Equal(x.Parents, y.Parents)
 }

@@ -38,19 +38,19 @@ type refFacts struct {
 	wanted   *catalogv1.Record // as this site's group should show it
 	state    refs.Stored       // what this site did last with the ref
 	observed string            // the digest that the registry shows; empty: the tag is not there
-	since    time.Time         // the registry was asked after this time
-	// unconfirmed means that the state is from before a loss of the registry, and its record has not changed since.
-	unconfirmed bool
+	askedAt  time.Time         // the registry was asked after this time
+	// isUnconfirmed means that the state is from before a loss of the registry, and its record has not changed since.
+	isUnconfirmed bool
 
 	freeze      *catalogv1.Freeze // nil: the tag is not frozen
 	frozenUntil time.Time
 }
 
-// recall returns the record and the stored state of a ref. They must be read before the registry.
-func (r *Reconciler) recall(ref catalog.Ref, why queue.Cause) (facts *refFacts, err error) {
+// readLocalFacts returns the record and the stored state of a ref. They must be read before the registry.
+func (r *Reconciler) readLocalFacts(ref catalog.Ref, why queue.Cause) (facts *refFacts, err error) {
 	facts = &refFacts{ref: ref, key: queue.KeyOf(ref), why: why}
 	facts.record, facts.wanted = r.Desired.Record(ref)
-	facts.since = r.Env.Now()
+	facts.askedAt = r.Env.Now()
 	facts.state, err = r.Refs.Stored(ref)
 	return facts, err
 }
@@ -83,7 +83,7 @@ func (r *Reconciler) gather(facts *refFacts, observed string) {
 		RecordDelay:       recordDelay,
 	}
 	facts.Distrusted = r.History.Distrusted(facts.ref, facts.state, observed)
-	facts.unconfirmed = r.History.IsFromBeforeLoss(facts.state) && facts.wanted.GetRevision() == facts.state.BaseRevision
+	facts.isUnconfirmed = r.History.IsFromBeforeLoss(facts.state) && facts.wanted.GetRevision() == facts.state.BaseRevision
 	facts.HadImage = observed == "" && r.Refs.HadImage(facts.record, facts.state)
 	facts.Unkept = facts.wanted != nil && !facts.wanted.GetDeleted() && !r.Desired.KeepsIn(snap, facts.ref)
 	adoptable := !facts.state.Known && observed == catalog.TagDigest(facts.wanted)
@@ -94,7 +94,7 @@ func (r *Reconciler) gather(facts *refFacts, observed string) {
 	if facts.Unkept && isFromLostRecord && !facts.BaseIsNewer {
 		facts.BaseRevision = 1 // a restore has lost that revision, but this site has still put the tag
 	}
-	facts.Stays = facts.Unkept && observed != "" && !r.mayGo(snap, facts.record)
+	facts.Stays = facts.Unkept && observed != "" && !r.mayTrim(snap, facts.record)
 	if facts.wanted != nil && observed == "" && facts.Drift.Deleted == "accept" {
 		current := r.Desired.Current(snap, facts.ref.Repository)
 		image := cmp.Or(catalog.SignedDigest(facts.ref.Tag), facts.wanted.GetTarget().GetDigest())
@@ -136,8 +136,8 @@ func (r *Reconciler) decide(ctx context.Context, facts *refFacts) (reconcile.Dec
 }
 
 // answer asks the registry.
-func (r *Reconciler) answer(ctx context.Context, facts *refFacts, q reconcile.Question) (bool, error) {
-	switch q {
+func (r *Reconciler) answer(ctx context.Context, facts *refFacts, question reconcile.Question) (bool, error) {
+	switch question {
 	case reconcile.HasPlatforms:
 		_, _, err := r.Content.ReadClosure(ctx, facts.ref.Repository, facts.observed)
 		if errors.Is(err, registry.ErrUnavailable) || ctx.Err() != nil {
@@ -166,7 +166,7 @@ func (r *Reconciler) answer(ctx context.Context, facts *refFacts, q reconcile.Qu
 		unlisted, err := r.Publisher.UnlistedReferrers(ctx, facts.ref, facts.wanted)
 		return len(unlisted) == 0, err
 	}
-	return false, fmt.Errorf("unknown question %d about %s", q, facts.ref)
+	return false, fmt.Errorf("unknown question %d about %s", question, facts.ref)
 }
 
 // predatesTarget reports whether the registry dates a tag before the push of its record, and before this site saw that
@@ -202,17 +202,17 @@ func HasManifest(ctx context.Context, r Registry, repo, digest string) (bool, er
 // it was not restored from a backup since. Without the shadow mode, the marker tells that.
 func (r *Reconciler) servesNewer(ctx context.Context, facts *refFacts) (bool, error) {
 	const tries, maxRecords = 3, 10_000 // requests, and records
-	n, read := 0, 0
+	requests, records := 0, 0
 	for record := range r.Desired.Catalog().Since(facts.wanted.GetRevision()) {
-		read++
-		if read > maxRecords {
+		records++
+		if records > maxRecords {
 			break
 		}
 		if record.GetOrigin() != r.Config.Site || catalog.Tombstone(record) || catalog.RefOf(record) == facts.ref {
 			continue
 		}
-		n++
-		if n > tries {
+		requests++
+		if requests > tries {
 			break
 		}
 		served, err := r.Registry.Observe(ctx, catalog.RefOf(record))

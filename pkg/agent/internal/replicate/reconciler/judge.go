@@ -11,13 +11,13 @@ import (
 
 // What a sweep asks, so that it queues only refs with something to do.
 
-// Agrees reports whether a worker would find nothing to do for a ref whose tag shows a digest, so that the
+// IsUpToDate reports whether a worker would find nothing to do for a ref whose tag shows a digest, so that the
 // registry need not be asked for it.
-func (r *Reconciler) Agrees(ref catalog.Ref, served string) (bool, error) {
-	if served == "" || r.Desired.Rests(ref) || r.Refs.Pending(ref) != nil || r.Waits(ref) {
+func (r *Reconciler) IsUpToDate(ref catalog.Ref, served string) (bool, error) {
+	if served == "" || r.Desired.Rests(ref) || r.Refs.Pending(ref) != nil || r.HasOpenWork(ref) {
 		return false, nil
 	}
-	facts, err := r.recall(ref, queue.Swept)
+	facts, err := r.readLocalFacts(ref, queue.Swept)
 	if err != nil {
 		return false, err
 	}
@@ -26,33 +26,33 @@ func (r *Reconciler) Agrees(ref catalog.Ref, served string) (bool, error) {
 	}
 	r.gather(facts, served)
 	switch d := reconcile.Decide(facts.Facts); {
-	case facts.Distrusted, facts.unconfirmed, d.Next != reconcile.Act && d.Next != reconcile.Watch:
+	case facts.Distrusted, facts.isUnconfirmed, d.Next != reconcile.Act && d.Next != reconcile.Watch:
 		return false, nil
-	case d.Action == reconcile.Foreign && facts.wanted == nil && !r.isNewOld(facts):
+	case d.Action == reconcile.Foreign && facts.wanted == nil && !r.isUnrecordedOld(facts):
 		return r.Content.IsIndexed(ref.Repository, served)
 	default: // in shadow mode nothing is stored of a tag that is as the catalog says
 		return d.Action == reconcile.None || d.Action == reconcile.Adopt && facts.Shadow, nil
 	}
 }
 
-// Waits reports whether something is to be done for a ref although its tag has not changed. In shadow mode no content is
+// HasOpenWork reports whether something is to be done for a ref although its tag has not changed. In shadow mode no content is
 // brought ahead of a tag.
-func (r *Reconciler) Waits(ref catalog.Ref) bool {
+func (r *Reconciler) HasOpenWork(ref catalog.Ref) bool {
 	record, _ := r.Desired.Record(ref)
-	_, announced := r.Announced.Get(queue.KeyOf(ref))
+	_, isAnnounced := r.Announced.Get(queue.KeyOf(ref))
 	switch r.Refs.Pending(ref).GetState() {
 	case "", refs.Accepted, refs.Drifted: // the tag is left as it is
 	default:
 		return true
 	}
-	return announced || r.Refs.RepairNumber(ref) > 0 || !r.Desired.Shadows(ref.Repository) && !r.Refs.HasAhead(record) ||
+	return isAnnounced || r.Refs.RepairNumber(ref) > 0 || !r.Desired.Shadows(ref.Repository) && !r.Refs.HasAhead(record) ||
 		r.Desired.Catalog().Deletion(ref, r.Config.Site) != nil && !r.Desired.Rests(ref)
 }
 
 // NoteMissing makes a ref pending that a wiped or restored registry does not list. So all such tags are in the order before
 // the first one is put.
 func (r *Reconciler) NoteMissing(ref catalog.Ref) {
-	facts, err := r.recall(ref, queue.Swept)
+	facts, err := r.readLocalFacts(ref, queue.Swept)
 	if err != nil || !r.History.Distrusted(ref, facts.state, "") {
 		return
 	}

@@ -44,8 +44,8 @@ func (r *Reconciler) leaveUnread(facts *refFacts, err error) error {
 	return nil
 }
 
-// report reports a tag that differs from its record and is left as it is.
-func (r *Reconciler) report(ctx context.Context, facts *refFacts, verdict reconcile.Verdict) error {
+// reportDrift reports a tag that differs from its record and is left as it is.
+func (r *Reconciler) reportDrift(ctx context.Context, facts *refFacts, verdict reconcile.Verdict) error {
 	if facts.observed == "" && facts.Deletion != nil {
 		return r.Publisher.EndDeletion(ctx, facts.wanted)
 	}
@@ -78,8 +78,8 @@ func (r *Reconciler) warnDeleted(facts *refFacts, verdict reconcile.Verdict) {
 // old tag shows, so that a push to it is noticed; else where its content is, so that it need not be sent
 // again.
 func (r *Reconciler) leaveForeign(ctx context.Context, facts *refFacts) error {
-	if r.isNewOld(facts) {
-		if err := r.Refs.SetOldDigest(facts.ref, facts.state, facts.observed, facts.since); err != nil {
+	if r.isUnrecordedOld(facts) {
+		if err := r.Refs.SetOldDigest(facts.ref, facts.state, facts.observed, facts.askedAt); err != nil {
 			return err
 		}
 	} else if indexed, err := r.Content.IsIndexed(facts.ref.Repository, facts.observed); err != nil {
@@ -100,8 +100,8 @@ func (r *Reconciler) leaveForeign(ctx context.Context, facts *refFacts) error {
 	return nil
 }
 
-// isNewOld reports whether a tag shows an image from before the agent, and this site has not noted that yet.
-func (r *Reconciler) isNewOld(facts *refFacts) bool {
+// isUnrecordedOld reports whether a tag shows an image from before the agent, and this site has not noted that yet.
+func (r *Reconciler) isUnrecordedOld(facts *refFacts) bool {
 	isNoted := facts.state.Base == facts.observed && facts.state.BaseRevision == 0 && !facts.state.Gone
 	isUnnotedOld := facts.Existing && !isNoted
 	return r.Config.Headquarters() && (facts.Distrusted || isUnnotedOld)
@@ -109,20 +109,20 @@ func (r *Reconciler) isNewOld(facts *refFacts) bool {
 
 // leaveEqual leaves a tag alone that is as it should be, and brings what this site knows of it up to date.
 func (r *Reconciler) leaveEqual(ctx context.Context, facts *refFacts) error {
-	absent := facts.state.Known && facts.observed == ""
-	if facts.Unkept && absent {
+	isAbsent := facts.state.Known && facts.observed == ""
+	if facts.Unkept && isAbsent {
 		return r.Refs.MarkTrimmed(facts.ref, facts.wanted.GetRevision())
 	}
 	if facts.Unkept {
 		r.Refs.Dismiss(facts.ref, facts.wanted.GetRevision())
 		return nil
 	}
-	if facts.wanted == nil && absent && facts.state.IsOld() && r.Config.Headquarters() {
+	if facts.wanted == nil && isAbsent && facts.state.IsOld() && r.Config.Headquarters() {
 		return r.History.ForgetOld(ctx, facts.ref)
 	}
-	if facts.unconfirmed {
+	if facts.isUnconfirmed {
 		// The tag was found correct since the registry was lost, so a later change to it counts again.
-		if err := r.Refs.Confirm(facts.ref, facts.state, facts.since); err != nil {
+		if err := r.Refs.Confirm(facts.ref, facts.state, facts.askedAt); err != nil {
 			return err
 		}
 	}

@@ -26,8 +26,8 @@ import (
 const (
 	// searchTimeout bounds a search. 'fanoutctl doctor' waits for one.
 	searchTimeout = 6 * time.Second
-	// missingEvery is the time between two searches while something is missing.
-	missingEvery = 15 * time.Second
+	// searchInterval is the time between two searches while something is missing.
+	searchInterval = 15 * time.Second
 	// MaxSearched bounds the repositories that a search tries, and those that 'fanoutctl doctor' names.
 	MaxSearched = 100
 )
@@ -54,7 +54,7 @@ func (m *Missing) Run(ctx context.Context) {
 			}
 		}
 		m.Search(ctx)
-		if !wait.Sleep(ctx, missingEvery) {
+		if !wait.Sleep(ctx, searchInterval) {
 			return
 		}
 	}
@@ -70,46 +70,46 @@ func (m *Missing) Search(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
 	repos := m.neededRepositories()
-	lacks := make([]bool, len(repos))
+	isMissing := make([]bool, len(repos))
 	var g errgroup.Group
 	g.SetLimit(queue.PerRepository)
 	for i, repo := range repos {
-		lacks[i] = m.Explainer.Missing.Has(repo)
+		isMissing[i] = m.Explainer.Missing.Has(repo)
 		if i >= MaxSearched {
 			continue
 		}
 		g.Go(func() error {
 			if err := m.tryRepository(ctx, repo); err == nil || m.Explainer.MustCreate(err) { // another error says nothing
-				lacks[i] = err != nil
+				isMissing[i] = err != nil
 			}
 			return nil
 		})
 	}
 	_ = g.Wait()
-	now := map[string]bool{}
+	missing := map[string]bool{}
 	for i, repo := range repos {
-		if lacks[i] {
-			now[repo] = true
+		if isMissing[i] {
+			missing[repo] = true
 		}
 	}
-	m.update(m.Explainer.Missing.Replace(now), now)
+	m.updatePendingRefs(m.Explainer.Missing.Replace(missing), missing)
 }
 
-// update updates the advice for pending refs whose repositories are missing, and retries those whose
+// updatePendingRefs updates the advice for pending refs whose repositories are missing, and retries those whose
 // repositories exist now.
-func (m *Missing) update(before, now map[string]bool) {
+func (m *Missing) updatePendingRefs(wasMissing, isMissing map[string]bool) {
 	pending, _ := m.Refs.PendingRefs()
-	for p := range pending {
-		exact := causes.Exact(p.GetTrouble())
+	for report := range pending {
+		exact := causes.Exact(report.GetTrouble())
 		if exact != cause.NoRepository && exact != cause.NoProject {
 			continue
 		}
-		ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
-		if before[ref.Repository] && !now[ref.Repository] {
+		ref := catalog.Ref{Repository: report.GetRepository(), Tag: report.GetTag()}
+		if wasMissing[ref.Repository] && !isMissing[ref.Repository] {
 			m.Queue.Add(queue.KeyOf(ref))
 			continue
 		}
-		if fix := m.Explainer.FixFor(exact, ref); fix.GetText() != p.GetTrouble().GetMend() {
+		if fix := m.Explainer.FixFor(exact, ref); fix.GetText() != report.GetTrouble().GetMend() {
 			m.Refs.SetFix(ref, exact, fix)
 		}
 	}

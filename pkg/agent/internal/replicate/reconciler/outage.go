@@ -13,18 +13,18 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/telemetry"
 )
 
-// checkAgain is the time between two checks of a registry that does not answer, and the least between any two.
-const checkAgain = time.Second
+// outageCheckInterval is the time between two checks of a registry that does not answer, and the least between any two.
+const outageCheckInterval = time.Second
 
 // Monitor notices when the registry fails and when it is back. It writes the result into Checks.
 type Monitor struct {
 	Ping func(context.Context) error
 	// CheckMarker finds out whether the registry was wiped or restored.
 	CheckMarker func(context.Context) (lost bool, err error)
-	// Back is called when the registry answers again.
-	Back    func()
-	Recheck wait.Notifier // set when a request got no answer
-	Address string
+	// OnRecovery is called when the registry answers again.
+	OnRecovery func()
+	Recheck    wait.Notifier // set when a request got no answer
+	Address    string
 	// Embedded means that the registry can't lose power without the agent.
 	Embedded bool
 	Checks   *local.Checks
@@ -38,12 +38,12 @@ type Monitor struct {
 // request got no answer.
 func (m *Monitor) Run(ctx context.Context) {
 	for {
-		cctx, cancel := context.WithTimeout(ctx, local.CheckEvery)
-		err := m.Ping(cctx)
+		checkCtx, cancel := context.WithTimeout(ctx, local.CheckEvery)
+		err := m.Ping(checkCtx)
 		if err == nil {
 			// It may have been replaced since the last check.
-			if _, merr := m.CheckMarker(cctx); merr != nil {
-				m.Logger.Debug("the registry's marker was not checked", "error", merr)
+			if _, markerErr := m.CheckMarker(checkCtx); markerErr != nil {
+				m.Logger.Debug("the registry's marker was not checked", "error", markerErr)
 			}
 		}
 		cancel()
@@ -54,11 +54,11 @@ func (m *Monitor) Run(ctx context.Context) {
 			err = nil // it answers. The sweep after an outage would use up each new allowance.
 		}
 		m.SetRegistryError(err)
-		wait := local.CheckEvery
+		interval := local.CheckEvery
 		if err != nil {
-			wait = checkAgain
+			interval = outageCheckInterval
 		}
-		if _, alive := m.Recheck.Wait(ctx, checkAgain/2, m.Env.Between(wait/2, wait)); !alive {
+		if _, alive := m.Recheck.Wait(ctx, outageCheckInterval/2, m.Env.Between(interval/2, interval)); !alive {
 			return
 		}
 	}
@@ -68,7 +68,7 @@ func (m *Monitor) Run(ctx context.Context) {
 // once, and a sweep begins: notifications of the last pushes may be missing, and the content may have
 // changed.
 func (m *Monitor) SetRegistryError(err error) {
-	was := m.Checks.Update(func(s *local.RegistryState) {
+	previous := m.Checks.Update(func(s *local.RegistryState) {
 		if s.Err == nil {
 			s.Since = m.Env.Now()
 		}
@@ -77,7 +77,7 @@ func (m *Monitor) SetRegistryError(err error) {
 		}
 		s.Err = err
 	}).Err
-	if (err == nil) == (was == nil) {
+	if (err == nil) == (previous == nil) {
 		return
 	}
 	m.Report.Set()
@@ -90,5 +90,5 @@ func (m *Monitor) SetRegistryError(err error) {
 		text += "; if its machine lost power, run fanoutctl verify --repair to find damaged files"
 	}
 	m.Events.Normal("RegistryAvailable", "", text)
-	m.Back()
+	m.OnRecovery()
 }

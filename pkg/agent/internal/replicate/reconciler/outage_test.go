@@ -14,7 +14,7 @@ import (
 func TestMonitor_AdviceAfterAnOutage(t *testing.T) {
 	for _, embedded := range []bool{false, true} {
 		m := &Monitor{
-			Embedded: embedded, Back: func() {}, Checks: local.NewChecks(), Report: wait.NewNotifier(),
+			Embedded: embedded, OnRecovery: func() {}, Checks: local.NewChecks(), Report: wait.NewNotifier(),
 			Events: telemetry.NewEvents(nil, "gd-a", error.Error),
 		}
 		m.SetRegistryError(errors.New("no answer"))

@@ -234,7 +234,7 @@ func TestReconciler_DecidingChangesNothing(t *testing.T) {
 		s.must(err)
 		decide := func(shows string, want reconcile.Next) {
 			t.Helper()
-			f, err := s.keeper.recall(web, queue.Prompted)
+			f, err := s.keeper.readLocalFacts(web, queue.Prompted)
 			s.must(err)
 			s.keeper.gather(f, shows)
 			d, err := s.keeper.decide(t.Context(), f)

@@ -44,29 +44,29 @@ func (r *Reconciler) refusalWait(key queue.Key, err error, failures int) time.Du
 	if push := r.Refs.Unpublished(ref); push != nil {
 		since = push.GetSince()
 	}
-	if r.Env.Since(since.AsTime()) < recentRecord || desired.HoldsContent(record) && r.Refs.Pending(ref).GetState() == refs.Waiting {
+	if r.Env.Since(since.AsTime()) < recentRecordAge || desired.HoldsContent(record) && r.Refs.Pending(ref).GetState() == refs.Waiting {
 		return wait
 	}
-	round := time.Duration(r.Queue.Waiting(queue.Recovery|queue.Timeout)) * queue.RefusalPause
-	return max(wait, r.Env.Between(round/2, round+round/2))
+	roundTime := time.Duration(r.Queue.Waiting(queue.Recovery|queue.Timeout)) * queue.RefusalPause
+	return max(wait, r.Env.Between(roundTime/2, roundTime+roundTime/2))
 }
 
-// refused is Failed for a pull that a rule refuses. It is reported once, not at each attempt. A push to headquarters
+// reportRefusedPull is Failed for a pull that a rule refuses. It is reported once, not at each attempt. A push to headquarters
 // that waits for its scan or its signature is no failure.
-func (r *Reporter) refused(ref catalog.Ref, f refs.Failure) {
+func (r *Reporter) reportRefusedPull(ref catalog.Ref, failure refs.Failure) {
 	refused := new(causes.RefusedError)
-	isPush := !errors.As(f.Err, &refused) && r.Config.Headquarters()
-	if news := r.Refs.NextWork(ref).GetTrouble().GetSummary() != f.Cause.GetSummary(); news && ref.Tag != "" {
+	isPush := !errors.As(failure.Err, &refused) && r.Config.Headquarters()
+	if news := r.Refs.NextWork(ref).GetTrouble().GetSummary() != failure.Cause.GetSummary(); news && ref.Tag != "" {
 		if isPush || refused.Waits {
-			r.Events.Normal("PullRefused", ref.String(), f.Cause.GetSummary())
+			r.Events.Normal("PullRefused", ref.String(), failure.Cause.GetSummary())
 		} else {
-			r.Counts.Failed(f.Cause.GetCause())
-			r.Events.Warning("Failed", ref.String(), f.Cause.GetSummary())
+			r.Counts.Failed(failure.Cause.GetCause())
+			r.Events.Warning("Failed", ref.String(), failure.Cause.GetSummary())
 		}
 	}
 	if isPush {
-		r.Refs.Fail(ref, f)
+		r.Refs.Fail(ref, failure)
 	} else {
-		r.Refs.Refuse(ref, f, refused.Waits)
+		r.Refs.Refuse(ref, failure, refused.Waits)
 	}
 }

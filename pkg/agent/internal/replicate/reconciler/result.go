@@ -21,52 +21,52 @@ const (
 	registryPoll = 30 * time.Second
 	// While another ref finds out whether the link or the registry works again, a ref still tries itself after these times.
 	linkTimeout, registryTimeout = 24 * time.Hour, time.Hour
-	// maxLimited is how often a ref may get a 429 before newer tags stop waiting for it. It may never fit into the limit.
-	maxLimited = 5
+	// maxRateLimitedAttempts is how often a ref may get a 429 before newer tags stop waiting for it. It may never fit into the limit.
+	maxRateLimitedAttempts = 5
 )
 
 // conclude turns what a step has returned into the report of the ref and the result for the queue.
-func (k *Reconciler) conclude(key queue.Key, err error) queue.Result {
+func (r *Reconciler) conclude(key queue.Key, err error) queue.Result {
 	if err == nil || errors.Is(err, registry.ErrShadow) { // the repository was given back during the attempt: see Follower
 		return queue.Result{}
 	}
-	failures := k.Queue.Failures(key)
+	failures := r.Queue.Failures(key)
 	if waitErr, ok := errors.AsType[*refs.Wait](err); ok {
-		k.Refs.Await(key.Ref(), waitErr)
+		r.Refs.Await(key.Ref(), waitErr)
 		if waitErr.For == queue.Member {
-			return queue.Result{Wait: waitErr.For, After: queue.Delay(k.Env, failures, memberPoll, 0), Failed: true}
+			return queue.Result{Wait: waitErr.For, After: queue.Delay(r.Env, failures, memberPoll, 0), Failed: true}
 		}
 		return queue.Result{Wait: waitErr.For, After: waitErr.After}
 	}
 	if stop, ok := transfer.StopOf(err); ok {
 		cause := causes.Stopped(stop)
-		k.Refs.Await(key.Ref(), &refs.Wait{For: queue.Link, Reason: causes.Summary(cause), Cause: cause})
+		r.Refs.Await(key.Ref(), &refs.Wait{For: queue.Link, Reason: causes.Summary(cause), Cause: cause})
 		result := queue.Result{Wait: queue.Link, After: linkTimeout, Imported: stop.Imported}
 		if !stop.Until.IsZero() { // the queue knows no time of day
-			result.Reopens = time.Now().Add(k.Env.Pause(stop.Until))
+			result.Reopens = time.Now().Add(r.Env.Pause(stop.Until))
 		}
 		return result
 	}
-	event, pause := k.backoff(key, err, failures)
+	event, pause := r.backoff(key, err, failures)
 	result := queue.Result{Wait: event, After: pause, Reopens: time.Now().Add(pause), Failed: true}
 	failure := refs.Failure{Err: err, Attempts: failures + 1, For: event & (queue.Registry | queue.Space)}
 	// A ref of a rollout keeps trying, since its failures decide whether its group has failed.
-	if failure.For != 0 && k.priority(key) < transferv1.Priority_PRIORITY_ROLLOUT {
-		result.After += k.Env.Between(registryTimeout/2, registryTimeout)
+	if failure.For != 0 && r.priority(key) < transferv1.Priority_PRIORITY_ROLLOUT {
+		result.After += r.Env.Between(registryTimeout/2, registryTimeout)
 	}
-	if errors.Is(err, registry.ErrTooMany) && failure.Attempts > maxLimited {
+	if errors.Is(err, registry.ErrTooMany) && failure.Attempts > maxRateLimitedAttempts {
 		failure.For = queue.Recovery // only for the order of tags: the key still waits for the Registry
 	}
-	if !errors.Is(err, causes.ErrChanged) || failure.Attempts >= ChangedFailed {
-		k.Failed(key, failure, pause)
+	if !errors.Is(err, causes.ErrChanged) || failure.Attempts >= ChangedFailureThreshold {
+		r.Failed(key, failure, pause)
 	}
 	return result
 }
 
 // backoff returns what a key waits for after a failure, and when the next attempt is expected.
 func (r *Reconciler) backoff(key queue.Key, err error, failures int) (queue.Event, time.Duration) {
-	asked := registry.RetryAfter(err)
-	upTo := func(limit time.Duration) time.Duration { return queue.Delay(r.Env, failures, limit, asked) }
+	retryAfter := registry.RetryAfter(err)
+	upTo := func(limit time.Duration) time.Duration { return queue.Delay(r.Env, failures, limit, retryAfter) }
 	switch {
 	case errors.Is(err, causes.ErrChanged):
 		return queue.Recovery, ChangedWait(r.Env, failures)
@@ -79,10 +79,10 @@ func (r *Reconciler) backoff(key queue.Key, err error, failures int) (queue.Even
 	case errors.As(err, new(refs.Shortage)):
 		return queue.Space, upTo(queue.BackoffMax)
 	case errors.Is(err, registry.ErrTooMany):
-		return queue.Registry, upTo(cmp.Or(asked, registryPoll))
+		return queue.Registry, upTo(cmp.Or(retryAfter, registryPoll))
 	case errors.Is(err, registry.ErrReadOnly), errors.Is(err, registry.ErrUnavailable) && r.Checks.State().Err != nil:
 		return queue.Registry, upTo(registryPoll)
-	case asked > 0:
+	case retryAfter > 0:
 		return queue.Timeout, upTo(queue.BackoffMax)
 	case errors.As(err, new(*registry.Error)):
 		return queue.Recovery, upTo(queue.BackoffMax)

@@ -12,8 +12,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/reconcile"
 )
 
-// watch reports what would be done for a tag if its repository were not in shadow mode.
-func (r *Reconciler) watch(ctx context.Context, facts *refFacts, decision reconcile.Decision) error {
+// reportInShadow reports what would be done for a tag if its repository were not in shadow mode.
+func (r *Reconciler) reportInShadow(ctx context.Context, facts *refFacts, decision reconcile.Decision) error {
 	if decision.Forget && facts.state.Known && !facts.state.IsOld() {
 		if err := r.Refs.Forget(facts.ref); err != nil {
 			return err
@@ -23,7 +23,7 @@ func (r *Reconciler) watch(ctx context.Context, facts *refFacts, decision reconc
 	why := causes.Shadow(would, decision.Reason)
 	switch decision.Action {
 	case reconcile.None, reconcile.Adopt:
-		return r.watchEqual(ctx, facts)
+		return r.leaveEqualInShadow(ctx, facts)
 	case reconcile.Foreign:
 		return r.leaveForeign(ctx, facts)
 	case reconcile.Remove, reconcile.Trim:
@@ -35,13 +35,13 @@ func (r *Reconciler) watch(ctx context.Context, facts *refFacts, decision reconc
 			sentence.New("stays-after-shadow", "it stays as it is, also after the shadow mode: %s", sentence.Quote(decision.Reason)), nil)
 	}
 	r.leave(facts, refs.Accepted, would.GetText()+": "+decision.Reason, why)
-	r.lookAgain(facts)
+	r.recheckSoon(facts)
 	return nil
 }
 
-// watchEqual handles a tag that is as the catalog says. Nothing is stored, since others change the registry. When
+// leaveEqualInShadow handles a tag that is as the catalog says. Nothing is stored, since others change the registry. When
 // the shadow mode ends, the tag is compared as if this site saw it for the first time.
-func (r *Reconciler) watchEqual(ctx context.Context, facts *refFacts) error {
+func (r *Reconciler) leaveEqualInShadow(ctx context.Context, facts *refFacts) error {
 	if facts.wanted == nil {
 		return nil
 	}
@@ -57,9 +57,9 @@ func (r *Reconciler) watchEqual(ctx context.Context, facts *refFacts) error {
 	return nil
 }
 
-// lookAgain lets a difference be compared again soon while its record is new: Harbor's replication takes longer than the
+// recheckSoon lets a difference be compared again soon while its record is new: Harbor's replication takes longer than the
 // record, and nothing says when it has ended. Each wait is as long as the record is old. Later, the sweeps do it.
-func (r *Reconciler) lookAgain(facts *refFacts) {
+func (r *Reconciler) recheckSoon(facts *refFacts) {
 	const atLeast, until = time.Second, 5 * time.Minute
 	if age := r.Env.Since(facts.wanted.GetPublishedAt().AsTime()).Abs(); age < until {
 		r.Queue.Later(facts.key, max(age, atLeast))

@@ -17,11 +17,11 @@ import (
 // keep lets it go, which depends on what has arrived here. Nothing is stored for a tag that stays meanwhile: each change of
 // its repository, each arrival and each sweep asks again.
 
-// trimAgain is the time after which a signature that had to stay is looked at again, unless a tag moves before.
-const trimAgain = 5 * time.Minute
+// trimRetryInterval is the time after which a signature that had to stay is looked at again, unless a tag moves before.
+const trimRetryInterval = 5 * time.Minute
 
-// mayGo reports whether the subscription lets this site remove the tag of a record now.
-func (r *Reconciler) mayGo(snap *catalog.Snapshot, record *catalogv1.Record) bool {
+// mayTrim reports whether the subscription lets this site remove the tag of a record now.
+func (r *Reconciler) mayTrim(snap *catalog.Snapshot, record *catalogv1.Record) bool {
 	ref := catalog.RefOf(record)
 	if r.Desired.KeepsIn(snap, ref) {
 		return false
@@ -29,26 +29,26 @@ func (r *Reconciler) mayGo(snap *catalog.Snapshot, record *catalogv1.Record) boo
 	if !catalog.IsRelease(ref.Tag) || !r.Desired.SelectedAt(r.Config.Group, ref) {
 		return true
 	}
-	arrived := func(t keep.Tag) bool {
+	hasArrived := func(t keep.Tag) bool {
 		return r.Refs.Serves(catalog.Ref{Repository: ref.Repository, Tag: t.Name}, t.Image)
 	}
-	runs := func(image string) bool { return r.Refs.ClusterRuns(snap, image) }
-	return r.Desired.Tags(snap, ref.Repository).WithRunning(runs).MayGo(catalog.ShownBy(record, r.Config.Group), arrived)
+	isRunning := func(image string) bool { return r.Refs.ClusterRuns(snap, image) }
+	return r.Desired.Tags(snap, ref.Repository).WithRunning(isRunning).MayGo(catalog.ShownBy(record, r.Config.Group), hasArrived)
 }
 
 // queueReplaced queues the tags that may go, now that another tag of their repository may have arrived.
-func (r *Reconciler) queueReplaced(by catalog.Ref) error {
+func (r *Reconciler) queueReplaced(arrived catalog.Ref) error {
 	snap := r.Desired.Catalog()
-	record, _ := snap.Get(by)
-	if snap.Keep() == 0 || !catalog.IsRelease(by.Tag) || !r.Refs.Serves(by, catalog.ShownBy(record, r.Config.Group)) {
+	record, _ := snap.Get(arrived)
+	if snap.Keep() == 0 || !catalog.IsRelease(arrived.Tag) || !r.Refs.Serves(arrived, catalog.ShownBy(record, r.Config.Group)) {
 		return nil
 	}
-	if r.mayGo(snap, record) {
+	if r.mayTrim(snap, record) {
 		return nil // it replaces nothing, and two tags that can't be removed must not queue each other
 	}
-	served, err := r.servedRecords(snap, by.Repository)
+	served, err := r.servedRecords(snap, arrived.Repository)
 	for _, s := range served {
-		if r.mayGo(snap, s.record) {
+		if r.mayTrim(snap, s.record) {
 			r.Queue.Add(queue.KeyOf(catalog.RefOf(s.record)))
 		}
 	}
@@ -78,16 +78,16 @@ func (r *Reconciler) servedRecords(snap *catalog.Snapshot, repo string) (served 
 // trim removes a tag that the group does not keep. A signature stays while a tag here still shows its image: the next
 // image can take hours to arrive, and clusters verify the one that they get until then.
 func (r *Reconciler) trim(ctx context.Context, facts *refFacts) error {
-	needed, err := r.signsServedImage(facts.ref)
+	isNeededSignature, err := r.signsServedImage(facts.ref)
 	if err != nil {
 		return err
 	}
-	outlives, err := r.outlivesRestore(facts.ref, facts.observed)
+	isNewerThanBackup, err := r.isKeptAfterRestore(facts.ref, facts.observed)
 	if err != nil {
 		return err
 	}
-	if needed || outlives || r.Deliverer.SignsUnderway(facts.ref) {
-		r.Queue.Later(facts.key, trimAgain)
+	if isNeededSignature || isNewerThanBackup || r.Deliverer.SignsUnderway(facts.ref) {
+		r.Queue.Later(facts.key, trimRetryInterval)
 		return nil
 	}
 	if err := r.Deliverer.Trim(ctx, facts.wanted); err != nil {
@@ -97,9 +97,9 @@ func (r *Reconciler) trim(ctx context.Context, facts *refFacts) error {
 	return nil
 }
 
-// outlivesRestore reports whether another tag than ref keeps an image here, since it is newer than a restored catalog. That
+// isKeptAfterRestore reports whether another tag than ref keeps an image here, since it is newer than a restored catalog. That
 // catalog may not know that the image is live in this group, so its other tags stay, too.
-func (r *Reconciler) outlivesRestore(ref catalog.Ref, image string) (bool, error) {
+func (r *Reconciler) isKeptAfterRestore(ref catalog.Ref, image string) (bool, error) {
 	snap := r.Desired.Catalog()
 	if len(snap.Ancestors()) == 0 { // no restore so far
 		return false, nil
@@ -113,7 +113,7 @@ func (r *Reconciler) outlivesRestore(ref catalog.Ref, image string) (bool, error
 		if other == ref || s.image != image || catalog.ShownBy(s.record, r.Config.Group) == image {
 			continue
 		}
-		facts, err := r.recall(other, queue.Swept)
+		facts, err := r.readLocalFacts(other, queue.Swept)
 		if err != nil {
 			return false, err
 		}
@@ -137,7 +137,7 @@ func (r *Reconciler) signsServedImage(ref catalog.Ref) (bool, error) {
 	}
 	served, err := r.servedRecords(snap, ref.Repository)
 	return slices.ContainsFunc(served, func(s servedRecord) bool {
-		return slices.Contains(r.Content.Manifests(s.image), signed) && !r.mayGo(snap, s.record)
+		return slices.Contains(r.Content.Manifests(s.image), signed) && !r.mayTrim(snap, s.record)
 	}), err
 }
 

@@ -19,10 +19,10 @@ import (
 )
 
 const (
-	// hookMemory is how long the webhook of a project is taken to be right, so that a large Harbor gets few requests.
-	hookMemory = time.Hour
-	// hooksAtOnce is how many projects are checked at the same time.
-	hooksAtOnce = 8
+	// webhookCheckTTL is how long the webhook of a project is taken to be right, so that a large Harbor gets few requests.
+	webhookCheckTTL = time.Hour
+	// maxConcurrentProjects is how many projects are checked at the same time.
+	maxConcurrentProjects = 8
 )
 
 // Webhooks gives the projects of a Harbor their webhook. It remembers which of them had the right one, and when.
@@ -33,9 +33,9 @@ type Webhooks struct {
 	Secret   string
 	Logger   *slog.Logger
 
-	mu      wait.Lock
-	right   map[int64]time.Time
-	problem string // the last one that was logged
+	mu          wait.Lock
+	checkedAt   map[int64]time.Time
+	lastProblem string // the last one that was logged
 }
 
 // Harbor returns a client for the API of this site's Harbor; nil: the registry is another one.
@@ -61,10 +61,10 @@ func (w *Webhooks) Run(ctx context.Context) {
 		if err != nil {
 			problem = err.Error()
 		}
-		if problem != "" && problem != w.problem {
+		if problem != "" && problem != w.lastProblem {
 			w.Logger.Warn("projects without a webhook: the sweep finds their pushes", "error", err)
 		}
-		w.problem = problem
+		w.lastProblem = problem
 		if !wait.Sleep(ctx, w.Config.Sweep.Interval) {
 			return
 		}
@@ -73,7 +73,7 @@ func (w *Webhooks) Run(ctx context.Context) {
 
 // Ensure gives each project the webhook that it should have. With all, it also checks the projects that were right
 // lately. The error names the projects that have none.
-func (w *Webhooks) Ensure(ctx context.Context, all bool) error {
+func (w *Webhooks) Ensure(ctx context.Context, recheckAll bool) error {
 	if err := w.mu.Lock(ctx); err != nil {
 		return err
 	}
@@ -86,41 +86,41 @@ func (w *Webhooks) Ensure(ctx context.Context, all bool) error {
 	if err != nil {
 		return err
 	}
-	before := w.right
+	checkedBefore := w.checkedAt
 	now := time.Now()
-	w.right = map[int64]time.Time{}
+	w.checkedAt = map[int64]time.Time{}
 	hook := harbor.Webhook{Name: harbor.WebhookName(w.Config.Site), Address: w.Config.Webhook.URL, Secret: w.Secret}
 	errs := make([]error, len(projects))
 	var g errgroup.Group
-	g.SetLimit(hooksAtOnce)
-	for i, p := range projects {
-		if at := before[p.ID]; !all && now.Sub(at) < hookMemory {
-			w.right[p.ID] = at
+	g.SetLimit(maxConcurrentProjects)
+	for i, project := range projects {
+		if at := checkedBefore[project.ID]; !recheckAll && now.Sub(at) < webhookCheckTTL {
+			w.checkedAt[project.ID] = at
 			continue
 		}
-		w.right[p.ID] = now
+		w.checkedAt[project.ID] = now
 		g.Go(func() error {
-			errs[i] = w.ensureWebhook(ctx, client, p, hook)
+			errs[i] = w.ensureWebhook(ctx, client, project, hook)
 			return nil
 		})
 	}
 	_ = g.Wait() // the errors are in errs
-	var without []string
-	var first error
-	for i, p := range projects {
+	var failedProjects []string
+	var firstErr error
+	for i, project := range projects {
 		if errs[i] != nil {
-			delete(w.right, p.ID)
-			without = append(without, p.Name)
-			first = cmp.Or(first, errs[i])
+			delete(w.checkedAt, project.ID)
+			failedProjects = append(failedProjects, project.Name)
+			firstErr = cmp.Or(firstErr, errs[i])
 		}
 	}
 	switch {
-	case first == nil:
+	case firstErr == nil:
 		return nil
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
 	}
-	return fmt.Errorf("%s: %w", phrase.List(without, maxNamed), first)
+	return fmt.Errorf("%s: %w", phrase.List(failedProjects, maxNamedProjects), firstErr)
 }
 
 func (w *Webhooks) ensureWebhook(ctx context.Context, client *harbor.Client, p harbor.Project, hook harbor.Webhook) error {
@@ -134,5 +134,5 @@ func (w *Webhooks) ensureWebhook(ctx context.Context, client *harbor.Client, p h
 	return err
 }
 
-// maxNamed is how many projects a message names.
-const maxNamed = 10
+// maxNamedProjects is how many projects a message names.
+const maxNamedProjects = 10

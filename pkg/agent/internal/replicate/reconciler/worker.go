@@ -24,7 +24,7 @@ func (r *Reconciler) Work(ctx context.Context) {
 func (r *Reconciler) attempt(ctx context.Context, key queue.Key) queue.Result {
 	record, _ := r.Desired.Catalog().Get(key.Ref())
 	freeze, _ := r.Desired.Frozen(record)
-	tag, err := r.handle(ctx, key)
+	tagWait, err := r.handle(ctx, key)
 	if r.Queue.Cause(key) == queue.Prompted { // a sweep delivers nothing, and looks at the older tags itself
 		err = cmp.Or(err, r.queueReplaced(key.Ref()))
 	}
@@ -32,15 +32,15 @@ func (r *Reconciler) attempt(ctx context.Context, key queue.Key) queue.Result {
 		err = r.Refs.Refusal(key.Ref()) // last, so that it delays no other work for the ref
 	}
 	if err == nil && r.Config.Headquarters() {
-		tag = tag.Or(r.retrySkipped(ctx, key))
+		tagWait = tagWait.Or(r.retrySkipped(ctx, key))
 	}
 	if ctx.Err() != nil {
 		return queue.Result{}
 	}
 	if freeze != nil && err != nil {
-		tag.Wait |= queue.Thaw // then the tag may need other work
+		tagWait.Wait |= queue.Thaw // then the tag may need other work
 	}
-	return r.conclude(key, err).Or(tag)
+	return r.conclude(key, err).Or(tagWait)
 }
 
 // retrySkipped fetches the earlier images of a ref that a master still lacks. The ref's state does not depend on them.
@@ -68,34 +68,34 @@ func (r *Reconciler) priority(key queue.Key) transferv1.Priority {
 }
 
 // handle publishes a referrer, or reconciles a ref. tag is what the tag waits for, and err is the outcome of all else.
-func (r *Reconciler) handle(ctx context.Context, key queue.Key) (tag queue.Result, err error) {
+func (r *Reconciler) handle(ctx context.Context, key queue.Key) (tagWait queue.Result, err error) {
 	if key.Digest != "" {
-		return tag, r.Publisher.ManifestPushed(ctx, key.Repository, key.Digest)
+		return tagWait, r.Publisher.ManifestPushed(ctx, key.Repository, key.Digest)
 	}
 	ref := key.Ref()
 	why := r.Queue.Cause(key)
-	repair := r.Refs.RepairNumber(ref)
-	if repair > 0 {
+	repairNumber := r.Refs.RepairNumber(ref)
+	if repairNumber > 0 {
 		why = queue.Prompted // a sweep only finds work, and what was lost would seem to be restored
 	}
 	if err = r.resumeOrReconcile(ctx, ref, why); refs.WaitsFor(err, refs.TagEvents) {
-		tag = r.conclude(key, err)
+		tagWait = r.conclude(key, err)
 		err = nil
 	}
 	if r.Desired.Shadows(ref.Repository) {
-		return tag, err
+		return tagWait, err
 	}
-	if err = r.fetchAhead(ctx, ref, why, err); err != nil || repair == 0 || tag.Wait == queue.OlderTags {
-		return tag, err
+	if err = r.fetchAhead(ctx, ref, why, err); err != nil || repairNumber == 0 || tagWait.Wait == queue.OlderTags {
+		return tagWait, err
 	}
 	if err := r.RepairHolds(ctx, ref); err != nil {
-		return tag, err
+		return tagWait, err
 	}
-	tagStays := tag.Wait != 0 || states.Of(r.Refs.Pending(ref)).Left() // as during a freeze
+	tagStays := tagWait.Wait != 0 || states.Of(r.Refs.Pending(ref)).Left() // as during a freeze
 	if record, _ := r.Desired.Record(ref); catalog.Tombstone(record) && !tagStays {
 		r.Refs.Done(ref, record.GetRevision()) // an earlier attempt may have failed
 	}
-	return tag, r.Refs.CloseRepair(ref, repair)
+	return tagWait, r.Refs.CloseRepair(ref, repairNumber)
 }
 
 // resumeOrReconcile continues a paused delivery whose image was replaced meanwhile, or else reconciles the tag.

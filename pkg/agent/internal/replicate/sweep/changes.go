@@ -158,7 +158,7 @@ func (s *Sweeper) compareSettings() {
 // now. A change of the record brings the ref into the queue by itself.
 func (s *Sweeper) judged(ref catalog.Ref, served string) bool {
 	p := s.Refs.Pending(ref)
-	return s.depth == regular && s.Changes.same && s.Desired.Shadows(ref.Repository) && p.GetState() == refs.Accepted && p.GetDigest() == served && !s.Judge.Waits(ref)
+	return s.depth == regular && s.Changes.same && s.Desired.Shadows(ref.Repository) && p.GetState() == refs.Accepted && p.GetDigest() == served && !s.Judge.HasOpenWork(ref)
 }
 
 // repositoryUnchanged sweeps a repository that has not changed: only refs that wait for something go into the
@@ -178,7 +178,7 @@ func (s *Sweeper) repositoryUnchanged(ctx context.Context, repo string) {
 				requests = wholeCost
 			}
 		}
-		if why == queue.Swept && !s.Judge.Waits(ref) {
+		if why == queue.Swept && !s.Judge.HasOpenWork(ref) {
 			continue
 		}
 		if s.pace.Wait(ctx, requests) != nil {

@@ -25,8 +25,8 @@ import (
 
 // Judge knows what a worker would do for a ref. *keeper.Keeper implements it.
 type Judge interface {
-	Agrees(ref catalog.Ref, served string) (bool, error)
-	Waits(catalog.Ref) bool
+	IsUpToDate(ref catalog.Ref, served string) (bool, error)
+	HasOpenWork(catalog.Ref) bool
 	NoteMissing(catalog.Ref)
 	Index(context.Context, catalog.Ref)
 }

@@ -201,7 +201,7 @@ func (s *Sweeper) sweepUnknown(ctx context.Context, ref catalog.Ref, served stri
 		return nil
 	}
 	if !isNew {
-		if agrees, err := s.Judge.Agrees(ref, served); agrees || err != nil {
+		if agrees, err := s.Judge.IsUpToDate(ref, served); agrees || err != nil {
 			return err
 		}
 	}
@@ -252,7 +252,7 @@ func (s *Sweeper) sweepRecord(ctx context.Context, rec *catalogv1.Record, due bo
 		if served != "" && s.judged(ref, served) {
 			return nil
 		}
-		if agrees, err := s.Judge.Agrees(ref, served); agrees || err != nil {
+		if agrees, err := s.Judge.IsUpToDate(ref, served); agrees || err != nil {
 			return err
 		}
 	}
