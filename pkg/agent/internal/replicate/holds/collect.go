@@ -20,25 +20,30 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// errNotSwept means that no sweep has ended yet, so it is not known what the registry needs.
+// errNotSwept means that no sweep has ended yet, so it is not known which content the registry needs.
 var errNotSwept = errors.New("the registry was not swept yet")
 
-// Collection tells the garbage collection of the embedded registry what is needed.
+// Collection determines which content the garbage collection of the embedded registry must keep.
 type Collection struct {
 	Desired *desired.View
 	Refs    *refs.Table
 	Names   *naming.Names
 	Store   *store.Store
 	Checks  *local.Checks
-	// Holds is local.Registry.Holds.
+
+	// Holds returns the recorded holds by "repository@digest": either the private holds, which are in
+	// registry.HeldRepository, or the others. It is local.Registry.Holds.
 	Holds func(private bool) (map[string]local.HoldState, error)
-	// Underway adds the digests that deliveries in progress put into a repository.
+	// Underway adds to keep the digests that deliveries in progress are uploading to a repository.
 	Underway func(repo string, keep map[string]bool)
 }
 
-// Keep returns the digests that the embedded registry must not collect from a repository, whatever
-// its tags show: the images that this site wants or holds, and under deliveries in progress. So a delivery that
-// takes longer than the grace period, with breaks and restarts, finds what it has put there.
+// Keep returns the digests that the garbage collection must not remove from a repository, even if no tag
+// points to them. They are the content of the images that this site needs or holds, and of deliveries in
+// progress. So a delivery that takes longer than the grace period of the collection, with pauses and restarts,
+// still finds what it has uploaded.
+//
+// repo is the name that the repository has in the registry.
 func (c *Collection) Keep(repo string) (map[string]bool, error) {
 	repo, _ = c.Names.CatalogName(repo)
 	snap := c.Desired.Catalog()
@@ -103,11 +108,13 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 	return keep, nil
 }
 
-// frozenTargets returns the images and referrers that headquarters keeps for new machines in frozen groups.
+// frozenTargets returns the images and referrers of a repository that headquarters keeps so that new machines
+// in frozen groups can still get them. It returns nil in other groups.
 func frozenTargets(snap *catalog.Snapshot, repo string) (targets []*registry.Descriptor) {
 	if !snap.Founded() || !snap.HasFrozenTags() {
 		return nil
 	}
+
 	for ref := range snap.Refs(repo) {
 		for _, image := range snap.FrozenContent(ref) {
 			if !snap.Purged(repo, image.Descriptor.GetDigest()) {
@@ -118,28 +125,32 @@ func frozenTargets(snap *catalog.Snapshot, repo string) (targets []*registry.Des
 	return targets
 }
 
-// CollectionReporter returns a function that reports each garbage collection of the embedded registry as
-// metrics and events.
+// CollectionReporter registers the metrics of the embedded registry's garbage collection. It returns a
+// function that reports the result of one collection in these metrics and as events.
 func CollectionReporter(metrics prometheus.Registerer) func(*telemetry.Events, registry.Collection, error) {
 	counter := func(name, help string) prometheus.Counter {
 		c := prometheus.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
 		metrics.MustRegister(c)
 		return c
 	}
+
 	collectedBytes := counter("fanout_registry_collected_bytes_total", "Bytes that garbage collection removed from the embedded registry.")
 	blobs := counter("fanout_registry_collected_blobs_total", "Blobs and manifests that garbage collection removed from the embedded registry.")
 	manifests := counter("fanout_registry_collected_manifests_total", "Manifests that garbage collection removed from repositories of the embedded registry.")
 	failures := counter("fanout_registry_collection_failures_total", "Incomplete garbage collections of the embedded registry.")
+
 	lastCollection := prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "fanout_registry_collection_last_timestamp_seconds",
 		Help: "Last garbage collection of the embedded registry; 0 if there was none since the start.",
 	})
 	metrics.MustRegister(lastCollection)
+
 	return func(events *telemetry.Events, c registry.Collection, err error) {
 		collectedBytes.Add(float64(c.Bytes))
 		blobs.Add(float64(c.Blobs))
 		manifests.Add(float64(c.Manifests))
 		lastCollection.Set(float64(time.Now().Unix()))
+
 		if c.Blobs+c.Manifests+c.Links > 0 {
 			events.Normal("Collected", "", fmt.Sprintf("%s with %s, and %s of repositories",
 				phrase.Count(c.Blobs, "blob"), phrase.Bytes(c.Bytes), phrase.Count(c.Manifests, "manifest")))

@@ -24,19 +24,24 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// A retention rule keeps the most recently pushed images, and a fix may overtake older releases. So after an older tag is
-// put, the newer images get new dates in the order of headquarters. The newest gets one at once, and all of them when no
-// older release is on its way any more.
+// This file keeps the push times of the images in Harbor in the same order as at headquarters.
 //
-// Harbor dates an image by its newest tag, in whole seconds, and a tag that is put again keeps its time. So each image has
-// two tags that take turns. They have the form of holds, which every version of fanout leaves out of the catalog.
+// Harbor's retention rules keep the most recently pushed images. But releases can arrive out of order: a fix
+// may overtake older releases, which then look newer than the fix. So after an older tag is put, each newer
+// image is dated again, which means that it gets a new push time. The newest image is dated at once. All of
+// them are dated, oldest first, when no older release is on its way any more.
+//
+// Harbor takes the push time of an image from its newest tag, in whole seconds, and a tag that is put again
+// keeps its old time. So each image has two date tags, which are put in turn. They have the form of hold tags,
+// which every version of fanout leaves out of the catalog.
 
 const (
-	// dateKeys is the prefix of the store's keys for the repositories whose images are out of order.
+	// dateKeys is the prefix of the store's keys for datingState. The name of the repository follows it.
 	dateKeys = "dates/"
-	// datePrefix begins the tags that date images.
+	// datePrefix is the prefix of date tags.
 	datePrefix = registry.HoldPrefix + "00000"
-	// dateStep is the least time between a put and the next date.
+	// dateStep is the minimum time between the put of a tag and the next date, since Harbor compares whole
+	// seconds.
 	dateStep = time.Second
 	// olderPollInterval is the time between two checks whether older releases are still on their way.
 	olderPollInterval = 10 * time.Second
@@ -44,21 +49,23 @@ const (
 
 func isDateTag(tag string) bool { return strings.HasPrefix(tag, datePrefix) }
 
-// needsDate reports whether an image is among those whose order is kept.
+// needsDate reports whether the image of h is among the latest releases of its repository, whose order is
+// maintained. It also reports true while the catalog is incomplete.
 func needsDate(view *desired.View, h hold) bool {
 	snap := view.Catalog()
 	return !desired.IsComplete(snap) || slices.ContainsFunc(view.Current(snap, h.repo).Latest,
 		func(record *catalogv1.Record) bool { return catalog.TagDigest(view.Project(record)) == h.digest })
 }
 
-// datingState is what the store has of a repository whose images are out of order. It is stored before the older tag is put.
+// datingState is the stored state of a repository whose images are out of order. It is stored before the older
+// tag is put, so that it survives a crash.
 type datingState struct {
 	Undated     []string  `json:"undated"` // digests. The images that are newer than one of them need a date, too.
 	NewestDated bool      `json:"newestDated,omitempty"`
 	LastPut     time.Time `json:"lastPut"`
 }
 
-// Dates keeps the images of each repository in the order of headquarters.
+// Dates keeps the push times of the images of each repository in the same order as at headquarters.
 type Dates struct {
 	Config   *config.Config
 	Env      *env.Env
@@ -66,19 +73,23 @@ type Dates struct {
 	Content  *source.Local
 	Desired  *desired.View
 	Refs     *refs.Table
-	Due      *queue.Queue // of repositories; Run stops it
-	Logger   *slog.Logger
+	// Due is the queue of the repositories whose images need dates. Run stops it when it returns.
+	Due    *queue.Queue
+	Logger *slog.Logger
 
-	locks wait.Locks // by repository: no tag is put while an image gets its date
+	// locks has a lock for each repository, so that no tag is put while an image gets its date.
+	locks wait.Locks
 }
 
-// isEnabled reports whether this site may have retention rules that go by the dates of tags.
+// isEnabled reports whether this site may have retention rules that depend on push times: its registry is a
+// Harbor, and the settings accept that tags are deleted there. d may be nil.
 func (d *Dates) isEnabled() bool {
 	return d != nil && d.Config.Registry.Type == registry.TypeHarbor &&
 		d.Desired.Catalog().Settings().GetDrift().GetDeleted() == "accept"
 }
 
-// servedReleases returns the latest releases of a repository that this site has put, newest first, and their digests.
+// servedReleases returns the latest releases of a repository whose tags this site has put, newest first.
+// images[i] is the digest of records[i].
 func (d *Dates) servedReleases(repo string) (records []*catalogv1.Record, images []string) {
 	for _, record := range d.Desired.Current(d.Desired.Catalog(), repo).Latest {
 		digest := catalog.ShownBy(record, d.Config.Group)
@@ -90,18 +101,22 @@ func (d *Dates) servedReleases(repo string) (records []*catalogv1.Record, images
 	return records, images
 }
 
-// BeforePut notes which images need a new date once the tag of a record is put. The caller must call done after that. A
-// live release counts as new.
+// BeforePut must be called before the tag of a record is put. It locks the repository, and stores which images
+// will need a new date. The caller must call done after the put.
+//
+// A live release, which is the image of a channel such as "live", counts as the newest image whatever its age.
 func (d *Dates) BeforePut(ctx context.Context, record *catalogv1.Record) (done func(), err error) {
 	if !d.isEnabled() || !catalog.IsRelease(record.GetTag()) {
 		return func() {}, nil
 	}
+
 	repo := record.GetRepository()
 	digest := catalog.TagDigest(record)
 	unlock, err := d.locks.Lock(ctx, repo)
 	if err != nil {
 		return nil, err
 	}
+
 	var state datingState
 	err = d.Registry.Store.ReadValue(dateKeys+repo, &state)
 	records, images := d.servedReleases(repo)
@@ -120,6 +135,7 @@ func (d *Dates) BeforePut(ctx context.Context, record *catalogv1.Record) (done f
 		unlock()
 		return nil, err
 	}
+
 	return func() {
 		defer unlock()
 		_ = d.save(repo, datingState{Undated: undated}) // only its time is new
@@ -127,6 +143,8 @@ func (d *Dates) BeforePut(ctx context.Context, record *catalogv1.Record) (done f
 	}, nil
 }
 
+// save stores the state of a repository, with the current time as LastPut. It deletes the state if no image
+// needs a date.
 func (d *Dates) save(repo string, state datingState) error {
 	state.LastPut = d.Env.Now()
 	if len(state.Undated) == 0 {
@@ -135,13 +153,17 @@ func (d *Dates) save(repo string, state datingState) error {
 	return d.Registry.Store.WriteValue(dateKeys+repo, state)
 }
 
-// Run gives images their dates until ctx ends. The site must have its catalog.
+// Run dates the images of the queued repositories until ctx ends. The site must already have its catalog.
 func (d *Dates) Run(ctx context.Context) {
 	defer d.Due.Stop()
-	stored, _ := d.Registry.Store.Values(dateKeys) // else the next put finds them
+
+	// Resume the work from before a restart. If this read fails, the next put in each repository finds its
+	// state.
+	stored, _ := d.Registry.Store.Values(dateKeys)
 	for repo := range stored {
 		d.Due.After(queue.Key{Repository: repo}, olderPollInterval)
 	}
+
 	d.Due.Serve(ctx, queue.PerRepository, func(key queue.Key) {
 		next, err := d.dateNextImage(ctx, key.Repository)
 		result := queue.Result{Wait: queue.Timeout, After: next}
@@ -156,13 +178,15 @@ func (d *Dates) Run(ctx context.Context) {
 	})
 }
 
-// dateNextImage dates one image of a repository, and returns the time until the next step; 0: all are in order.
+// dateNextImage dates at most one image of a repository. It returns the time until it should be called again,
+// or 0 if all images are in order.
 func (d *Dates) dateNextImage(ctx context.Context, repo string) (next time.Duration, err error) {
 	unlock, err := d.locks.Lock(ctx, repo)
 	if err != nil {
 		return 0, err
 	}
 	defer unlock()
+
 	var state datingState
 	if err := d.Registry.Store.ReadValue(dateKeys+repo, &state); err != nil || len(state.Undated) == 0 {
 		return 0, err
@@ -175,14 +199,19 @@ func (d *Dates) dateNextImage(ctx context.Context, repo string) (next time.Durat
 	for i >= 0 && !slices.Contains(state.Undated, images[i]) {
 		i--
 	}
+
 	switch {
 	case i < 0 || !d.isEnabled() || d.Desired.Shadows(repo):
+		// There is nothing left to do.
 		return 0, d.save(repo, datingState{})
 	case !d.Refs.AwaitsOlder(records[i]):
+		// No older release is on its way. Date this image now, and all newer ones after it.
 		state = datingState{Undated: images[:i]}
 	case state.NewestDated:
+		// Wait for the older releases.
 		return olderPollInterval, nil
 	default:
+		// Older releases are still on their way, so date only the newest image for now.
 		i = 0
 		state.NewestDated = true
 	}
@@ -194,7 +223,8 @@ func (d *Dates) dateNextImage(ctx context.Context, repo string) (next time.Durat
 	return dateStep, d.save(repo, state)
 }
 
-// redate makes an image the most recently pushed one, if a ref still shows it. It keeps a date tag in between.
+// redate makes an image the most recently pushed one, unless the tag of ref no longer points to it. It puts
+// the new date tag before it deletes the old one, so that the image keeps a date tag in between.
 func (d *Dates) redate(ctx context.Context, ref catalog.Ref, digest string) error {
 	if served, err := d.Registry.Observe(ctx, ref); err != nil || served != digest {
 		return err
@@ -212,6 +242,7 @@ func (d *Dates) redate(ctx context.Context, ref catalog.Ref, digest string) erro
 			return err
 		}
 	}
+
 	manifest, err := d.Content.ReadManifest(ctx, repo, digest)
 	if err == nil {
 		err = d.Registry.PutManifest(ctx, repo, newTag, registry.Manifest(manifest))

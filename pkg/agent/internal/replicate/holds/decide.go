@@ -1,21 +1,26 @@
-// Package holds keeps a registry from cleaning up what its site still needs. refs.Table.Stage says what that is.
+// Package holds prevents a registry from cleaning up images that its site still needs. The stage of an image
+// (refs.Table.Stage) determines whether it is needed.
 //
-// A hold is a tag that keeps an image from garbage collection. A delivery puts the holds that it needs before it changes
-// a tag. The Reconciler does all else: it compares each hold with the stage of its image, and does what decide says.
-// The embedded registry needs fewer holds, since it asks a Collection. Dates keeps images in order for retention rules.
+// A hold is an extra tag that protects an image from garbage collection. It is either in the image's own
+// repository, or it is private: then it is in registry.HeldRepository, together with a copy of the image. A
+// delivery puts the holds that it needs before it changes a tag. This package does the rest:
+//
+//   - Reconciler compares each hold with the stage of its image, and carries out the action that decide returns.
+//   - Collection lists what the embedded registry must keep, so that this registry needs fewer holds.
+//   - Dates keeps the push times of images in order, for Harbor's retention rules.
 package holds
 
 import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 )
 
-// hold names the hold of an image in one location: registry.HeldRepository, or the image's own repository.
+// hold identifies the hold of an image in one location.
 type hold struct {
 	repo, digest string
 	private      bool
 }
 
-// tagStatus is what the registry's lists say about the tag of a hold.
+// tagStatus is the result of looking for the tag of a hold in the registry's list of tags.
 type tagStatus int
 
 const (
@@ -25,7 +30,7 @@ const (
 	tagSeenAgain                  // an earlier pass has seen it, too, so the catalog is newer than the hold
 )
 
-// holdFacts is what is wanted and what is seen of a hold.
+// holdFacts contains everything on which the decision about a hold depends: what exists, and what is needed.
 type holdFacts struct {
 	private bool
 	state   local.HoldState
@@ -40,7 +45,7 @@ type holdFacts struct {
 	othersMayNeed bool // another agent may need it
 }
 
-// action is what to do about a hold.
+// action is the result of the decision about a hold.
 type action int
 
 const (
@@ -52,7 +57,7 @@ const (
 	actionAdopt
 )
 
-// decide returns what to do about a hold. In doubt it stays.
+// decide returns the action for a hold. In case of doubt, the hold is kept.
 func decide(f holdFacts) action {
 	isRecorded := f.state != local.HoldAbsent
 	switch {
@@ -66,6 +71,8 @@ func decide(f holdFacts) action {
 		return actionCopy
 	case isRecorded, f.tagStatus < tagSeen:
 		return actionKeep
+
+		// In the remaining cases, the registry has a hold that the store has not recorded.
 	case f.needed && f.private:
 		return actionAdopt
 	case f.tagStatus == tagSeenAgain && !f.othersMayNeed && (!f.needed || f.replaced):

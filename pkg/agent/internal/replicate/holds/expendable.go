@@ -9,22 +9,26 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// A site that is short of space does not wait for a sweep to release the holds that have ended. It can also give up the holds
-// of deletions, because headquarters keeps its own, and an undo fetches the image from there.
+// This file releases holds early when a site is short of disk space. Such a site does not wait for a sweep to
+// release the holds that are no longer needed. Below headquarters, it can also release the holds that only
+// serve to undo a deletion: headquarters keeps its own, and an undo fetches the image from there.
 
-// isExpendable reports whether nothing needs a hold. With undo, a deletion that can be undone does not count as a need.
+// isExpendable reports whether a hold can be released. If includeUndo is set, that includes a hold below
+// headquarters that only serves to undo a deletion.
 func (r *Reconciler) isExpendable(h hold, includeUndo bool) bool {
 	snap := r.Desired.Catalog()
 	stage, err := r.Refs.StageOfHold(snap, h.repo, h.digest, h.private)
 	if err != nil || !desired.IsComplete(snap) {
 		return false
 	}
+
 	if stage.IsUndoable() {
 		return includeUndo && !r.Config.Headquarters()
 	}
 	return !stage.NeedsHold()
 }
 
+// listExpendable returns the recorded holds for which isExpendable is true, with their states.
 func (r *Reconciler) listExpendable(includeUndo bool) (map[hold]local.HoldState, error) {
 	found := map[hold]local.HoldState{}
 	for _, private := range []bool{false, true} {
@@ -41,7 +45,8 @@ func (r *Reconciler) listExpendable(includeUndo bool) (map[hold]local.HoldState,
 	return found, nil
 }
 
-// Expendable implements space.Holds.
+// Expendable returns the tags of the holds that can be released to free space, including those that only serve
+// to undo a deletion. The refs have the repository names that the registry uses. It implements space.Holds.
 func (r *Reconciler) Expendable() (map[catalog.Ref]bool, error) {
 	found, err := r.listExpendable(true)
 	tags := map[catalog.Ref]bool{}
@@ -51,7 +56,8 @@ func (r *Reconciler) Expendable() (map[catalog.Ref]bool, error) {
 	return tags, err
 }
 
-// ReleaseExpendable implements space.Holds.
+// ReleaseExpendable releases the holds that are no longer needed. If includeUndo is set, it also releases
+// those that only serve to undo a deletion. It implements space.Holds.
 func (r *Reconciler) ReleaseExpendable(ctx context.Context, includeUndo bool) error {
 	if err := r.runLock.Lock(ctx); err != nil {
 		return err

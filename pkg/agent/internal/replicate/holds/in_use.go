@@ -17,7 +17,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// This file finds the images that the group's clusters run, and puts their holds. They end like all other holds.
+// This file finds the images that the group's clusters run, and puts holds on them, so that nodes can still
+// pull them. Reconcile releases these holds like all others.
 
 const (
 	// followPause is the least time between two looks at the clusters, and followRetryDelay the pause after an outage.
@@ -26,8 +27,9 @@ const (
 	maxRepositoriesPerDigest = 16
 )
 
-// FollowClusters holds the images that begin to run, until ctx ends. A sweep could come too late, since Harbor's garbage
-// collection has no grace period.
+// FollowClusters puts holds on images as soon as a cluster reports that it runs them, until ctx ends. changed
+// signals a new report. The next sweep could come too late, because Harbor's garbage collection has no grace
+// period.
 func (r *Reconciler) FollowClusters(ctx context.Context, changed wait.Notifier) {
 	for r.runLock.Lock(ctx) == nil {
 		err := r.holdInUse(ctx, func(string) bool { return false })
@@ -42,8 +44,9 @@ func (r *Reconciler) FollowClusters(ctx context.Context, changed wait.Notifier) 
 	}
 }
 
-// reviewInUse is the work of a sweep. It looks for the images that were not here, and puts lost holds again. A large site
-// examines only a share of the others.
+// reviewInUse checks the running images again, once for each sweep. It looks for the images that the registry
+// did not have before, and puts lost holds again. A large site checks only a share of the images that are
+// already held, except after an outage.
 func (r *Reconciler) reviewInUse(ctx context.Context, afterOutage bool) error {
 	shares := r.shareCount(len(r.inUse) + r.Desired.Catalog().Len())
 	return r.holdInUse(ctx, func(digest string) bool {
@@ -51,22 +54,26 @@ func (r *Reconciler) reviewInUse(ctx context.Context, afterOutage bool) error {
 	})
 }
 
-// holdInUse holds the images of the reported digests that are new, or that again selects.
+// holdInUse puts holds on the images that the clusters report as running. It skips a digest that it has
+// examined before, unless shouldRecheck returns true for it. The caller must hold r.runLock.
 func (r *Reconciler) holdInUse(ctx context.Context, shouldRecheck func(digest string) bool) (errs error) {
 	snap := r.Desired.Catalog()
 	reported := r.Desired.Reported(snap)
 	r.forgetStoppedImages(reported)
+
 	s := &inUseSearch{Reconciler: r, snap: snap, indexes: map[string]map[string][]string{}}
 	outages := 0
 	for _, digest := range slices.Sorted(maps.Keys(reported)) {
 		if _, known := r.inUse[digest]; known && !shouldRecheck(digest) {
 			continue
 		}
+
 		held, err := s.holdEverywhere(ctx, digest, reported[digest])
 		r.inUse[digest] = held
 		if err != nil {
 			errs = errors.Join(errs, fmt.Errorf("the hold of the running image %s: %w", digest, err))
 		}
+
 		if local.IsTemporary(err) {
 			delete(r.inUse, digest)
 			outages++
@@ -78,16 +85,19 @@ func (r *Reconciler) holdInUse(ctx context.Context, shouldRecheck func(digest st
 	return errs
 }
 
-// forgetStoppedImages forgets the digests that no longer run, and queues the tags that have stayed for them.
+// forgetStoppedImages removes the digests that no cluster runs any more from r.inUse. If the group keeps only
+// the newest tags, it also queues their refs, because their tags may have been kept only while the images ran.
 func (r *Reconciler) forgetStoppedImages(reported map[string][]string) {
 	if r.inUse == nil {
 		r.inUse = map[string][]hold{}
 	}
+
 	for digest, held := range r.inUse {
 		if reported[digest] != nil {
 			continue
 		}
 		delete(r.inUse, digest)
+
 		if r.Desired.Catalog().Keep() == 0 {
 			continue
 		}
@@ -99,17 +109,22 @@ func (r *Reconciler) forgetStoppedImages(reported map[string][]string) {
 	}
 }
 
-// inUseSearch is one call of holdInUse.
+// inUseSearch is the state of one call of holdInUse.
 type inUseSearch struct {
 	*Reconciler
-	snap    *catalog.Snapshot
-	indexes map[string]map[string][]string // by repository, and by a manifest that they list
+	snap *catalog.Snapshot
+	// indexes caches, for each repository, the digests of the indexes that list a manifest. The keys are the
+	// repository and then the manifest's digest.
+	indexes map[string]map[string][]string
 }
 
+// holdEverywhere holds a running image in each repository that has it, and returns the holds. names are the
+// repository names that the clusters have reported for it.
 func (s *inUseSearch) holdEverywhere(ctx context.Context, digest string, names []string) (all []hold, _ error) {
 	if !strings.HasPrefix(digest, "sha256:") { // no record can name it
 		return nil, nil
 	}
+
 	repos, errs := s.candidateRepositories(digest, names)
 	for _, repo := range repos {
 		held, err := s.holdIn(ctx, repo, digest)
@@ -119,8 +134,9 @@ func (s *inUseSearch) holdEverywhere(ctx context.Context, digest string, names [
 	return all, errs
 }
 
-// candidateRepositories returns those of this fabric that may have a digest. A mirror can give a repository any name, so the
-// store's index is asked, too.
+// candidateRepositories returns the repositories of this fabric that may have a digest, by their names in the
+// catalog. The reported names are not enough, because a mirror can give a repository any name. So it also
+// looks up the digest in the store.
 func (s *inUseSearch) candidateRepositories(digest string, names []string) ([]string, error) {
 	places, errs := s.Registry.Store.Places(digest, maxRepositoriesPerDigest, func(string) bool { return false })
 	registryNames := slices.Clone(names)
@@ -129,12 +145,14 @@ func (s *inUseSearch) candidateRepositories(digest string, names []string) ([]st
 			registryNames = append(registryNames, place.Repository)
 		}
 	}
+
 	repos := slices.Clone(names)
 	for _, name := range registryNames {
 		if repo, ok := s.Names.CatalogName(name); ok {
 			repos = append(repos, repo)
 		}
 	}
+
 	slices.Sort(repos)
 	repos = slices.DeleteFunc(slices.Compact(repos), func(repo string) bool {
 		delivered, err := s.Refs.IsRepositoryInUse(repo)
@@ -145,16 +163,19 @@ func (s *inUseSearch) candidateRepositories(digest string, names []string) ([]st
 	return repos, errs
 }
 
-// holdIn holds the indexes of a repository that list a manifest. If there is none, it holds the manifest itself.
+// holdIn holds a running manifest in one repository, and returns the holds. It holds the indexes that list the
+// manifest. Only if it can hold no such index does it hold the manifest itself.
 func (s *inUseSearch) holdIn(ctx context.Context, repo, digest string) (held []hold, _ error) {
 	if present, err := s.Registry.Contains(ctx, repo, digest); !present {
 		return nil, err
 	}
+
 	indexes, errs := s.indexesWith(repo, digest)
 	for _, image := range slices.Concat(indexes, []string{digest}) {
 		if image == digest && len(held) > 0 {
 			break
 		}
+
 		stage, err := s.Refs.StageOfHold(s.Desired.Catalog(), repo, image, false)
 		isHeld := false
 		if stage == refs.InUse {
@@ -168,11 +189,13 @@ func (s *inUseSearch) holdIn(ctx context.Context, repo, digest string) (held []h
 	return held, errs
 }
 
-// indexesWith returns the indexes that list a manifest, among those that a repository has, had or holds.
+// indexesWith returns the digests of the indexes that list a manifest. It considers the indexes that a
+// repository has, had before, or holds.
 func (s *inUseSearch) indexesWith(repo, digest string) ([]string, error) {
 	if isIndex := len(s.Refs.Children(digest)) > 0; isIndex {
 		return nil, nil
 	}
+
 	if s.indexes[repo] == nil {
 		images, err := s.possibleIndexes(repo)
 		if err != nil {
@@ -188,11 +211,14 @@ func (s *inUseSearch) indexesWith(repo, digest string) ([]string, error) {
 	return s.indexes[repo][digest], nil
 }
 
+// possibleIndexes returns the digests of the images of a repository that may be indexes: its held images, the
+// former images of its records, and their current indexes.
 func (s *inUseSearch) possibleIndexes(repo string) (map[string]bool, error) {
 	images, err := s.Registry.HoldsFor(repo)
 	if err != nil {
 		return nil, err
 	}
+
 	for record := range s.snap.Repository(repo) {
 		for _, earlier := range record.GetHistory() {
 			images[earlier] = true
@@ -203,6 +229,7 @@ func (s *inUseSearch) possibleIndexes(repo string) (map[string]bool, error) {
 			}
 		}
 	}
+
 	if catalog.MatchScope(s.snap.Demand(), repo) {
 		return images, nil
 	}
@@ -212,8 +239,8 @@ func (s *inUseSearch) possibleIndexes(repo string) (map[string]bool, error) {
 	})
 }
 
-// ensureManifestCached reads the manifest of a held image again if the cache has lost it. Only that tells whether a cluster
-// runs one of its platforms.
+// ensureManifestCached reads the manifest of a held image again if the cache has lost it. The manifest is
+// needed to determine whether a cluster runs one of the image's platforms. It returns only temporary errors.
 func (r *Reconciler) ensureManifestCached(ctx context.Context, h hold) error {
 	snap := r.Desired.Catalog()
 	if h.private || len(snap.Clusters()) == 0 || snap.Purged(h.repo, h.digest) {

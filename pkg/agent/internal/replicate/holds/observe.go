@@ -19,16 +19,20 @@ import (
 )
 
 const (
-	// passesPerRound is in how many passes each hold is examined once if there are very many, and after how many an agent without
-	// private holds looks for those that Harbor has copied.
+	// passesPerRound is the number of passes in which each hold is examined once, if there are very many. It
+	// is also how often an agent without private holds looks for private holds that Harbor's replication has
+	// copied here.
 	passesPerRound = 12
-	// unknownKeys is the prefix of the store's keys for the unknown holds in teams' repositories. A sweep may not list such a
-	// repository again for a day.
+	// unknownKeys is the prefix of the store's keys for unknown holds outside registry.HeldRepository. An
+	// unknown hold is a hold tag that the registry has, but that this site has not put. These holds are stored
+	// because a sweep may not examine their repository again for a day.
 	unknownKeys = "hold-unknown/"
 )
 
+// unknownKey returns the store's key under which h is recorded as an unknown hold.
 func (h hold) unknownKey() string { return unknownKeys + h.repo + "@" + h.digest }
 
+// location returns the repository that contains the tag of the hold.
 func (h hold) location() string {
 	if h.private {
 		return registry.HeldRepository
@@ -38,12 +42,14 @@ func (h hold) location() string {
 
 func (h hold) tag() string { return local.HoldRef(h.location(), h.repo, h.digest).Tag }
 
+// parseHold returns the hold for a key of the form "repository@digest".
 func parseHold(key string, private bool) hold {
 	repo, digest, _ := strings.Cut(key, "@")
 	return hold{repo, digest, private}
 }
 
-// observe collects the holds that this pass examines, from the store, the catalog and the registry.
+// observe fills p.holds with the holds that this pass examines. It finds them in the store, the registry and
+// the catalog.
 func (p *pass) observe(ctx context.Context) error {
 	for _, private := range []bool{false, true} { // before the list, so that a hold that is put meanwhile does not seem lost
 		stored, err := p.Registry.Holds(private)
@@ -83,27 +89,34 @@ func (p *pass) observe(ctx context.Context) error {
 	return err
 }
 
-// shareCount returns over how many passes the work on some items is spread.
+// shareCount returns the number of passes over which the work on a number of items is spread. It is 1 for few
+// items, and at most passesPerRound.
 func (r *Reconciler) shareCount(items int) uint32 {
 	return uint32(1 + min(items/(r.Desired.Few+1), env.Bound(r.Env, passesPerRound-1))) //nolint:gosec // it is positive
 }
 
+// hasTurn reports whether the current pass examines the item with the given key. Each item has its turn once
+// in the given number of shares.
 func (r *Reconciler) hasTurn(key string, shares uint32) bool {
 	return crc32.ChecksumIEEE([]byte(key))%shares == r.passes%shares
 }
 
-// observeStoredUnknown adds the holds that ObserveHoldTag has noted.
+// observeStoredUnknown adds the unknown holds that ObserveHoldTag has stored to p.holds. If this site has
+// recorded such a hold as its own in the meantime, it deletes the stored entry instead.
 func (p *pass) observeStoredUnknown() error {
 	unknownHolds, err := p.Registry.Store.Values(unknownKeys)
 	if len(unknownHolds) == 0 {
 		return err
 	}
-	// Two repositories can have had the same name in the registry, one after the other.
+
+	// Holds are compared by the names in the registry, because two repositories of the catalog can have had
+	// the same name there, one after the other.
 	withRegistryName := func(h hold) hold { return hold{p.Registry.Store.Name(h.repo), h.digest, h.private} }
 	recorded := map[hold]bool{}
 	for h := range p.holds {
 		recorded[withRegistryName(h)] = true
 	}
+
 	for key := range unknownHolds {
 		if h := parseHold(key, false); recorded[withRegistryName(h)] {
 			err = errors.Join(err, p.Registry.Store.PutValue(h.unknownKey(), nil))
@@ -114,7 +127,8 @@ func (p *pass) observeStoredUnknown() error {
 	return err
 }
 
-// observePrivate lists the private holds, unless there is no reason to expect any.
+// observePrivate lists the tags of registry.HeldRepository, and updates the private holds in p.holds from that
+// list. It skips the request if there is no reason to expect any private hold.
 func (p *pass) observePrivate(ctx context.Context) error {
 	isPublic := func(h hold) bool { return !h.private }
 	stored := slices.DeleteFunc(slices.Collect(maps.Keys(p.holds)), isPublic)
@@ -131,6 +145,7 @@ func (p *pass) observePrivate(ctx context.Context) error {
 		}
 		return err
 	}
+
 	for _, h := range stored {
 		f := holdFacts{state: p.holds[h].state, tagStatus: tagMissing}
 		if tags[h.tag()] {
@@ -154,8 +169,11 @@ func (p *pass) observePrivate(ctx context.Context) error {
 	return nil
 }
 
-// ObserveHoldTag notes a tag in the form of a hold that a team's repository lists, unless this site has put it or another agent
-// may need it. read returns its digest. A tag that only dates an image is removed when that is no longer needed.
+// ObserveHoldTag handles a tag in the form of a hold that a sweep has found outside registry.HeldRepository.
+// It stores the tag as an unknown hold, unless this site has put it or another agent may need it. If the tag
+// is a date tag (see dates.go), it deletes the tag once its image no longer needs a date.
+//
+// read returns the digest to which the tag points. It is only called if necessary.
 func (r *Reconciler) ObserveHoldTag(ctx context.Context, ref catalog.Ref, read func() (string, error)) error {
 	if !isDateTag(ref.Tag) {
 		start := hold{repo: ref.Repository, digest: "sha256:" + strings.TrimPrefix(ref.Tag, registry.HoldPrefix)}
@@ -179,7 +197,9 @@ func (r *Reconciler) ObserveHoldTag(ctx context.Context, ref catalog.Ref, read f
 	return nil
 }
 
-// RestoreLostHolds has the holds of a record put again that the list of its repository lacks, and reports whether there are any.
+// RestoreLostHolds looks for the holds of a record that the store has recorded, but that are missing in tags,
+// the list of the record's repository. It arranges for them to be put again, and reports whether there were
+// any. tags is nil if the repository was not listed.
 func (r *Reconciler) RestoreLostHolds(ctx context.Context, record *catalogv1.Record, tags map[string]string) (lost bool, _ error) {
 	if !desired.HoldsContent(record) || tags == nil {
 		return false, nil
@@ -198,7 +218,8 @@ func (r *Reconciler) RestoreLostHolds(ctx context.Context, record *catalogv1.Rec
 	return lost, nil
 }
 
-// inCatalog reports whether the catalog has a record of a repository. If not, another group may deliver it here.
+// inCatalog reports whether the catalog has any record of a repository. If it has none, another group may be
+// delivering that repository to this registry.
 func (r *Reconciler) inCatalog(repo string) bool {
 	for range r.Desired.Catalog().Refs(repo) {
 		return true
@@ -206,8 +227,9 @@ func (r *Reconciler) inCatalog(repo string) bool {
 	return false
 }
 
-// isOnlyFabric reports whether no other fabric uses the registry. Below headquarters, two would overwrite each other's tags.
-// At headquarters both can publish from it, and then each has a marker there.
+// isOnlyFabric reports whether no other fabric uses this registry. Below headquarters that is assumed, because
+// two fabrics would overwrite each other's tags. At headquarters, two fabrics can publish from the same
+// registry. Each of their sites then keeps a marker there, which is a tag in registry.MarkerRepository.
 func (r *Reconciler) isOnlyFabric(ctx context.Context) (bool, error) {
 	if !r.Config.Headquarters() {
 		return true, nil
@@ -216,6 +238,7 @@ func (r *Reconciler) isOnlyFabric(ctx context.Context) (bool, error) {
 	for _, m := range r.Desired.Catalog().AllMembers() { // a removed member leaves its marker in a shared registry
 		memberMarkers[registry.MarkerTag(m.GetSite())] = true
 	}
+
 	hasOwnMarker := false
 	for tag, err := range r.Registry.Tags(ctx, registry.MarkerRepository) {
 		if errors.Is(err, registry.ErrNotFound) {
@@ -226,10 +249,13 @@ func (r *Reconciler) isOnlyFabric(ctx context.Context) (bool, error) {
 		}
 		hasOwnMarker = hasOwnMarker || tag == registry.MarkerTag(r.Config.Site)
 	}
-	return hasOwnMarker, nil // without a marker of its own, others may have none, too
+
+	// If this site has no marker, the sites of another fabric may have none either.
+	return hasOwnMarker, nil
 }
 
-// hasNewestCatalog reports whether this site has all that headquarters has published, as far as its group knows.
+// hasNewestCatalog reports whether this site has all records that headquarters has published, according to the
+// latest information of its group.
 func (r *Reconciler) hasNewestCatalog() bool {
 	snap := r.Desired.Catalog()
 	roster := r.Node.Roster()

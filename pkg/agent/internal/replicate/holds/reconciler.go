@@ -27,14 +27,20 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// Node is this site's member of its group.
+// Node is this site's member of its raft group. *tree.Node implements it.
 type Node interface {
+	// Roster returns the group's view of the tree, including the state of its link to headquarters.
 	Roster() tree.Roster
+	// Sync waits until this member's catalog has everything that the group has committed.
 	Sync(context.Context) error
 }
 
-// Reconciler makes the holds in a registry agree with the stages of their images. The sweep calls it. The store has the
-// holds of this site, and the unknown ones in teams' repositories. A restart only delays a release by a pass.
+// Reconciler makes the holds in a registry match the stages of their images: it puts missing holds, and
+// releases holds that are no longer needed. Each sweep calls Reconcile, which runs one pass.
+//
+// The store records the holds that this site has put, and the unknown holds outside registry.HeldRepository.
+// An unknown hold is a hold tag that this site has not put. All other state is in memory, so a restart only
+// delays a release by one pass.
 type Reconciler struct {
 	Config    *config.Config
 	Env       *env.Env
@@ -55,7 +61,7 @@ type Reconciler struct {
 	inUse         map[string][]hold // by the reported digests that were examined
 }
 
-// pass is one call of Reconcile.
+// pass is the state of one call of Reconcile.
 type pass struct {
 	*Reconciler
 	holds          map[hold]holdFacts
@@ -66,18 +72,20 @@ type pass struct {
 	syncOnce, isOnlyFabricOnce func() bool
 }
 
-// Reconcile examines the holds that are due. What fails is tried again at the next call. afterOutage means that the registry
-// may have changed in any way.
+// Reconcile runs one pass over the holds that are due. Anything that fails is tried again by the next call.
+// afterOutage means that the registry may have changed in any way.
 func (r *Reconciler) Reconcile(ctx context.Context, afterOutage bool) error {
 	if err := r.runLock.Lock(ctx); err != nil {
 		return err
 	}
 	defer r.runLock.Unlock()
+
 	r.passes++
 	r.privateListed = r.privateListed && !afterOutage
 	if !desired.IsComplete(r.Desired.Catalog()) {
 		return nil // it is not known what is needed
 	}
+
 	errs := []error{r.reviewInUse(ctx, afterOutage)}
 	p := &pass{
 		Reconciler:     r,
@@ -110,11 +118,12 @@ func (r *Reconciler) Reconcile(ctx context.Context, afterOutage bool) error {
 	return errors.Join(errs...)
 }
 
-// reconcileHold decides about one hold, and acts.
+// reconcileHold decides about one hold, and carries out the action.
 func (p *pass) reconcileHold(ctx context.Context, h hold) error {
 	if err := p.ensureManifestCached(ctx, h); err != nil {
 		return err
 	}
+
 	facts, err := p.gatherFacts(h)
 	if err == nil && decide(facts) == actionRelease { // what needs the hold may be newer than this member's catalog
 		if !p.syncOnce() {
@@ -125,6 +134,7 @@ func (p *pass) reconcileHold(ctx context.Context, h hold) error {
 	if err != nil {
 		return err
 	}
+
 	switch decide(facts) {
 	case actionPut:
 		err = p.put(ctx, h, facts.state)
@@ -137,6 +147,7 @@ func (p *pass) reconcileHold(ctx context.Context, h hold) error {
 	case actionRelease:
 		err = p.release(ctx, h, facts.state)
 	}
+
 	switch {
 	case err == nil, errors.Is(err, registry.ErrUnsupported): // in such a registry the tag stays for good
 		return nil
@@ -146,7 +157,8 @@ func (p *pass) reconcileHold(ctx context.Context, h hold) error {
 	return fmt.Errorf("the hold of %s@%s: %w", h.repo, h.digest, err)
 }
 
-// gatherFacts adds what is wanted now to what was seen of a hold.
+// gatherFacts returns the facts that observe has collected about a hold, completed with the needs of the
+// current catalog.
 func (p *pass) gatherFacts(h hold) (holdFacts, error) {
 	f := p.holds[h]
 	stage, err := p.Refs.StageOfHold(p.Desired.Catalog(), h.repo, h.digest, h.private)
@@ -163,8 +175,11 @@ func (p *pass) gatherFacts(h hold) (holdFacts, error) {
 	return f, err
 }
 
-// othersMayNeed reports whether another agent may need a hold that this site has not put. Members that share a storage in
-// the same way need the same holds, so each removes those of one that is gone.
+// othersMayNeed reports whether another agent may need a hold that this site has not put. replaced means that
+// the image has a private hold instead.
+//
+// Members that share their storage with the same layout need the same holds. So each of them may release the
+// holds of a member that is gone.
 func (p *pass) othersMayNeed(h hold, replaced bool) bool {
 	onlyWatched := !h.private && p.Desired.Shadows(h.repo)
 	lostConflict := !replaced && p.conflictLosers[hold{repo: h.repo, digest: h.digest}]
@@ -174,12 +189,14 @@ func (p *pass) othersMayNeed(h hold, replaced bool) bool {
 	return !p.hasNewestCatalog() || !p.isOnlyFabricOnce()
 }
 
-// put puts a hold that was never put, or has a worker put a lost one again, since it may have to fetch the image. The
+// put restores a missing hold. If the hold was never put, it puts the tag itself. If the registry has lost the
+// hold, it queues the refs that contain the image, because a worker may have to fetch the image first. The
 // lost holds of deletions and conflicts are left to verify and the scrub.
 func (r *Reconciler) put(ctx context.Context, h hold, state local.HoldState) error {
 	if state == local.HoldAbsent {
 		return r.Registry.Hold(ctx, h.repo, h.digest)
 	}
+
 	for _, ref := range r.refsOf(h) {
 		if err := r.Registry.NoteLostHold(h.location(), h.repo, h.digest); err != nil {
 			return err
@@ -190,10 +207,12 @@ func (r *Reconciler) put(ctx context.Context, h hold, state local.HoldState) err
 	return nil
 }
 
+// release removes a hold from the registry, and updates the state that refers to it.
 func (p *pass) release(ctx context.Context, h hold, state local.HoldState) error {
 	if err := p.releaser.ReleaseIn(ctx, h.location(), h.repo, h.digest); err != nil {
 		return err
 	}
+
 	if state == local.HoldAbsent && !h.private {
 		return p.Registry.Store.PutValue(h.unknownKey(), nil)
 	}
@@ -203,7 +222,7 @@ func (p *pass) release(ctx context.Context, h hold, state local.HoldState) error
 	return nil
 }
 
-// refsOf returns the refs whose records have the image of a hold.
+// refsOf returns the refs whose records contain the image of a hold.
 func (r *Reconciler) refsOf(h hold) (list []catalog.Ref) {
 	for _, record := range r.Desired.Naming(r.Desired.Catalog(), h.repo, h.digest) {
 		if desired.HasContent(record, h.digest) {
@@ -213,11 +232,13 @@ func (r *Reconciler) refsOf(h hold) (list []catalog.Ref) {
 	return list
 }
 
-// reportImmutable reports that a rule keeps a hold of this site from being removed, once for each project.
+// reportImmutable records that a rule for immutable tags prevents the release of one of this site's holds. It
+// warns once for each project.
 func (p *pass) reportImmutable(h hold, state local.HoldState) error {
 	if state == local.HoldAbsent || state == local.HoldImmutable {
 		return nil
 	}
+
 	if project := p.Explainer.ProjectHere(h.repo); !p.warnedProjects[project] {
 		p.warnedProjects[project] = true
 		p.Events.Warning("HoldsKept", "", fmt.Sprintf("a rule in %s makes the tags %s* of %s immutable, "+
@@ -228,10 +249,12 @@ func (p *pass) reportImmutable(h hold, state local.HoldState) error {
 	return p.Registry.NoteImmutableHold(h.location(), h.repo, h.digest)
 }
 
+// syncTimeout limits how long syncCatalog waits for the leader.
 const syncTimeout = 10 * time.Second
 
-// syncCatalog waits until this site's catalog has everything that was committed before: what a hold is for may be newer than the catalog
-// of a member that is not the root. It returns false if the root does not answer.
+// syncCatalog waits until this site's catalog has everything that the group has committed so far. On a member
+// that is not the leader, the record that needs a hold may be newer than the catalog. It returns false if the
+// leader does not answer.
 func (r *Reconciler) syncCatalog(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
