@@ -47,65 +47,85 @@ type Collection struct {
 func (c *Collection) Keep(repo string) (map[string]bool, error) {
 	repo, _ = c.Names.CatalogName(repo)
 	snap := c.Desired.Catalog()
-	if !c.Checks.State().Swept() || snap.Resyncing() != "" || snap.Position().GetEpoch() == "" {
+	isCatalogKnown := snap.Resyncing() == "" && snap.Position().GetEpoch() != ""
+	if !c.Checks.State().Swept() || !isCatalogKnown {
 		return nil, errNotSwept
 	}
+
 	keep := map[string]bool{}
-	getManifest := func(_ context.Context, digest string) (registry.Manifest, error) {
-		m, err := c.Store.Manifest(digest)
-		return registry.Manifest(m), err
-	}
-	keepContent := func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
-		keep[m.Digest] = true
-		for _, b := range slices.Concat(p.Blobs, p.Foreign) {
-			keep[b.GetDigest()] = true
-		}
-		return nil
-	}
-	records := snap.Repository(repo)
 	isHeldRepository := repo == registry.HeldRepository
+	records := snap.Repository(repo)
 	if isHeldRepository {
-		records = snap.Marked() // staged content has no tag there until all of it has arrived
+		// This repository has the staged images of all others. Such an image gets its tag there only when all
+		// of its content has arrived.
+		records = snap.Marked()
 	}
 	for rec := range records {
-		if catalog.Tombstone(rec) || isHeldRepository && len(rec.GetReleases()) == 0 {
+		if catalog.Tombstone(rec) {
 			continue
 		}
+		if isHeldRepository && len(rec.GetReleases()) == 0 {
+			continue
+		}
+
 		for _, image := range catalog.Content(rec) {
 			stage, err := c.Refs.Stage(snap, rec.GetRepository(), image.Descriptor.GetDigest())
 			if err != nil {
 				return nil, err
-			} else if stage < refs.Wanted {
+			}
+			if stage < refs.Wanted {
 				continue
 			}
 			for _, target := range append([]*registry.Descriptor{image.Descriptor}, image.Referrers...) {
 				keep[target.GetDigest()] = true
-				// If a manifest is not in the cache, either nothing under it was delivered yet, or a tag shows all of it.
-				_ = c.Desired.Platforms.Walk(context.Background(), getManifest, target, keepContent)
+				c.addContent(keep, target)
 			}
 		}
 	}
+
 	for _, target := range frozenTargets(snap, repo) {
 		keep[target.GetDigest()] = true
-		_ = c.Desired.Platforms.Walk(context.Background(), getManifest, target, keepContent)
+		c.addContent(keep, target)
 	}
-	if isHeldRepository { // a hold that was begun, as during a freeze, has no tag either
+
+	// A hold that was only begun, for example during a freeze, has no tag yet either.
+	if isHeldRepository {
 		stored, err := c.Holds(true)
 		if err != nil {
 			return nil, err
 		}
 		for key, state := range stored {
 			if state == local.HoldBegun {
-				target := &registry.Descriptor{Digest: parseHold(key, true).digest}
-				_ = c.Desired.Platforms.Walk(context.Background(), getManifest, target, keepContent)
+				c.addContent(keep, &registry.Descriptor{Digest: parseHold(key, true).digest})
 			}
 		}
 	}
-	for _, image := range c.Refs.ImagesUnderway(repo) { // a paused delivery may have an image that is no longer wanted
-		_ = c.Desired.Platforms.Walk(context.Background(), getManifest, &registry.Descriptor{Digest: image}, keepContent)
+
+	// A paused delivery may be working on an image that is no longer wanted.
+	for _, image := range c.Refs.ImagesUnderway(repo) {
+		c.addContent(keep, &registry.Descriptor{Digest: image})
 	}
 	c.Underway(repo, keep)
 	return keep, nil
+}
+
+// addContent adds the digests of the manifests and blobs under target to keep. It reads only cached manifests.
+func (c *Collection) addContent(keep map[string]bool, target *registry.Descriptor) {
+	getManifest := func(_ context.Context, digest string) (registry.Manifest, error) {
+		manifest, err := c.Store.Manifest(digest)
+		return registry.Manifest(manifest), err
+	}
+	addDigests := func(_ *registry.Descriptor, manifest registry.Manifest, parsed registry.Parsed) error {
+		keep[manifest.Digest] = true
+		for _, blob := range slices.Concat(parsed.Blobs, parsed.Foreign) {
+			keep[blob.GetDigest()] = true
+		}
+		return nil
+	}
+
+	// The error is ignored. If a manifest is not in the cache, then either nothing under it has been delivered
+	// yet, or a tag protects all of it.
+	_ = c.Desired.Platforms.Walk(context.Background(), getManifest, target, addDigests)
 }
 
 // frozenTargets returns the images and referrers of a repository that headquarters keeps so that new machines
@@ -118,7 +138,8 @@ func frozenTargets(snap *catalog.Snapshot, repo string) (targets []*registry.Des
 	for ref := range snap.Refs(repo) {
 		for _, image := range snap.FrozenContent(ref) {
 			if !snap.Purged(repo, image.Descriptor.GetDigest()) {
-				targets = append(append(targets, image.Descriptor), image.Referrers...)
+				targets = append(targets, image.Descriptor)
+				targets = append(targets, image.Referrers...)
 			}
 		}
 	}
@@ -134,10 +155,14 @@ func CollectionReporter(metrics prometheus.Registerer) func(*telemetry.Events, r
 		return c
 	}
 
-	collectedBytes := counter("fanout_registry_collected_bytes_total", "Bytes that garbage collection removed from the embedded registry.")
-	blobs := counter("fanout_registry_collected_blobs_total", "Blobs and manifests that garbage collection removed from the embedded registry.")
-	manifests := counter("fanout_registry_collected_manifests_total", "Manifests that garbage collection removed from repositories of the embedded registry.")
-	failures := counter("fanout_registry_collection_failures_total", "Incomplete garbage collections of the embedded registry.")
+	collectedBytes := counter("fanout_registry_collected_bytes_total",
+		"Bytes that garbage collection removed from the embedded registry.")
+	blobs := counter("fanout_registry_collected_blobs_total",
+		"Blobs and manifests that garbage collection removed from the embedded registry.")
+	manifests := counter("fanout_registry_collected_manifests_total",
+		"Manifests that garbage collection removed from repositories of the embedded registry.")
+	failures := counter("fanout_registry_collection_failures_total",
+		"Incomplete garbage collections of the embedded registry.")
 
 	lastCollection := prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "fanout_registry_collection_last_timestamp_seconds",

@@ -45,6 +45,8 @@ const (
 	dateStep = time.Second
 	// olderPollInterval is the time between two checks whether older releases are still on their way.
 	olderPollInterval = 10 * time.Second
+	// dateTagHexDigits is how many hex digits of the image's digest a date tag contains.
+	dateTagHexDigits = 6
 )
 
 func isDateTag(tag string) bool { return strings.HasPrefix(tag, datePrefix) }
@@ -53,16 +55,24 @@ func isDateTag(tag string) bool { return strings.HasPrefix(tag, datePrefix) }
 // maintained. It also reports true while the catalog is incomplete.
 func needsDate(view *desired.View, h hold) bool {
 	snap := view.Catalog()
-	return !desired.IsComplete(snap) || slices.ContainsFunc(view.Current(snap, h.repo).Latest,
-		func(record *catalogv1.Record) bool { return catalog.TagDigest(view.Project(record)) == h.digest })
+	if !desired.IsComplete(snap) {
+		return true
+	}
+	return slices.ContainsFunc(view.Current(snap, h.repo).Latest, func(record *catalogv1.Record) bool {
+		return catalog.TagDigest(view.Project(record)) == h.digest
+	})
 }
 
 // datingState is the stored state of a repository whose images are out of order. It is stored before the older
 // tag is put, so that it survives a crash.
 type datingState struct {
-	Undated     []string  `json:"undated"` // digests. The images that are newer than one of them need a date, too.
-	NewestDated bool      `json:"newestDated,omitempty"`
-	LastPut     time.Time `json:"lastPut"`
+	// Undated contains the digests of the images that need a new date. Any image that is newer than one of them
+	// needs a new date, too.
+	Undated []string `json:"undated"`
+	// NewestDated is set if the newest image has been dated while older releases are still on their way.
+	NewestDated bool `json:"newestDated,omitempty"`
+	// LastPut is when a tag was last put in the repository.
+	LastPut time.Time `json:"lastPut"`
 }
 
 // Dates keeps the push times of the images of each repository in the same order as at headquarters.
@@ -84,8 +94,10 @@ type Dates struct {
 // isEnabled reports whether this site may have retention rules that depend on push times: its registry is a
 // Harbor, and the settings accept that tags are deleted there. d may be nil.
 func (d *Dates) isEnabled() bool {
-	return d != nil && d.Config.Registry.Type == registry.TypeHarbor &&
-		d.Desired.Catalog().Settings().GetDrift().GetDeleted() == "accept"
+	if d == nil || d.Config.Registry.Type != registry.TypeHarbor {
+		return false
+	}
+	return d.Desired.Catalog().Settings().GetDrift().GetDeleted() == "accept"
 }
 
 // servedReleases returns the latest releases of a repository whose tags this site has put, newest first.
@@ -119,26 +131,34 @@ func (d *Dates) BeforePut(ctx context.Context, record *catalogv1.Record) (done f
 
 	var state datingState
 	err = d.Registry.Store.ReadValue(dateKeys+repo, &state)
+
+	// An image needs a date if it is newer than the image that is being put, or if it needed one before.
 	records, images := d.servedReleases(repo)
-	live := d.Desired.Current(d.Desired.Catalog(), repo).Live[digest]
+	isLive := d.Desired.Current(d.Desired.Catalog(), repo).Live[digest]
 	var undated []string
 	for i, image := range images {
-		newer := !live && catalog.CompareAge(records[i], record) < 0 && !slices.Contains(images[:i], digest)
-		if image != digest && (newer || slices.Contains(state.Undated, image)) {
+		if image == digest {
+			continue
+		}
+		// The image that is being put may already be here under a newer tag. Then that tag determines its place.
+		isNewer := !isLive && catalog.CompareAge(records[i], record) < 0 && !slices.Contains(images[:i], digest)
+		if isNewer || slices.Contains(state.Undated, image) {
 			undated = append(undated, image)
 		}
 	}
-	if err == nil && len(undated)+len(state.Undated) == 0 {
+	if err == nil && len(undated) == 0 && len(state.Undated) == 0 {
 		return unlock, nil
 	}
-	if err := cmp.Or(err, d.save(repo, datingState{Undated: undated})); err != nil {
+
+	saveErr := d.save(repo, datingState{Undated: undated})
+	if err := cmp.Or(err, saveErr); err != nil {
 		unlock()
 		return nil, err
 	}
 
 	return func() {
 		defer unlock()
-		_ = d.save(repo, datingState{Undated: undated}) // only its time is new
+		_ = d.save(repo, datingState{Undated: undated}) // This only updates LastPut.
 		d.Due.After(queue.Key{Repository: repo}, dateStep)
 	}, nil
 }
@@ -194,6 +214,8 @@ func (d *Dates) dateNextImage(ctx context.Context, repo string) (next time.Durat
 	if passed := d.Env.Since(state.LastPut); passed >= 0 && passed < dateStep {
 		return dateStep - passed, nil
 	}
+
+	// Find the oldest image that needs a date.
 	records, images := d.servedReleases(repo)
 	i := len(images) - 1
 	for i >= 0 && !slices.Contains(state.Undated, images[i]) {
@@ -215,10 +237,15 @@ func (d *Dates) dateNextImage(ctx context.Context, repo string) (next time.Durat
 		i = 0
 		state.NewestDated = true
 	}
-	if err := d.redate(ctx, catalog.RefOf(records[i]), images[i]); local.IsTemporary(err) {
+
+	err = d.redate(ctx, catalog.RefOf(records[i]), images[i])
+	if local.IsTemporary(err) {
 		return 0, err
-	} else if err != nil { // the newer images must still get their dates
-		d.Logger.Warn("an image may not be dated in the order of headquarters", "repository", repo, "digest", images[i], "error", err)
+	}
+	if err != nil {
+		// Continue anyway, because the newer images must still get their dates.
+		d.Logger.Warn("an image may not be dated in the order of headquarters",
+			"repository", repo, "digest", images[i], "error", err)
 	}
 	return dateStep, d.save(repo, state)
 }
@@ -229,15 +256,20 @@ func (d *Dates) redate(ctx context.Context, ref catalog.Ref, digest string) erro
 	if served, err := d.Registry.Observe(ctx, ref); err != nil || served != digest {
 		return err
 	}
+
+	// The two date tags take turns. If the first one exists, the second one is put.
 	repo := ref.Repository
-	tag := datePrefix + digests.Hex(digest)[:6]
-	newTag := tag + "1"
-	oldTag := tag + "2"
-	if served, err := d.Registry.Observe(ctx, catalog.Ref{Repository: repo, Tag: newTag}); err != nil {
+	tagPrefix := datePrefix + digests.Hex(digest)[:dateTagHexDigits]
+	newTag := tagPrefix + "1"
+	oldTag := tagPrefix + "2"
+	existing, err := d.Registry.Observe(ctx, catalog.Ref{Repository: repo, Tag: newTag})
+	if err != nil {
 		return err
-	} else if served != "" {
+	}
+	if existing != "" {
 		newTag, oldTag = oldTag, newTag
-		// After an attempt that ended between its put and its deletion, this one exists too, and would keep its old time.
+		// If an earlier attempt ended between its put and its deletion, both tags exist. The new tag must be
+		// deleted first, because it would keep its old time.
 		if err := d.Registry.DeleteTag(ctx, repo, newTag); err != nil && !errors.Is(err, registry.ErrNotFound) {
 			return err
 		}

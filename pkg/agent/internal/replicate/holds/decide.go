@@ -16,50 +16,64 @@ import (
 
 // hold identifies the hold of an image in one location.
 type hold struct {
-	repo, digest string
-	private      bool
+	repo, digest string // the image's own repository, and its digest
+	private      bool   // whether the hold is in registry.HeldRepository instead of repo
 }
 
 // tagStatus is the result of looking for the tag of a hold in the registry's list of tags.
 type tagStatus int
 
 const (
-	tagUnchecked tagStatus = iota // no list was read
-	tagMissing                    // the list lacks it
-	tagSeen                       // the list has it
-	tagSeenAgain                  // an earlier pass has seen it, too, so the catalog is newer than the hold
+	// tagUnchecked means that no list was read.
+	tagUnchecked tagStatus = iota
+	// tagMissing means that the list lacks the tag.
+	tagMissing
+	// tagSeen means that the list contains the tag.
+	tagSeen
+	// tagSeenAgain means that an earlier pass has seen the tag, too. So the catalog is newer than the hold.
+	tagSeenAgain
 )
 
 // holdFacts contains everything on which the decision about a hold depends: what exists, and what is needed.
 type holdFacts struct {
-	private bool
-	state   local.HoldState
+	private bool            // whether the hold is in registry.HeldRepository
+	state   local.HoldState // the state that the store has recorded
 	tagStatus
 
-	needed           bool // the stage of the image needs a hold
-	belongsPrivate   bool
-	needsPrivateCopy bool // the image runs, and a record needs a private hold of it, too
-	// The rest is about a hold that the store does not have. Harbor's replication copies holds from other registries,
-	// and a restored backup brings back old ones.
-	replaced      bool // the image has a private hold instead
-	othersMayNeed bool // another agent may need it
+	// needed is set if the stage of the image requires a hold.
+	needed bool
+	// belongsPrivate is set if the hold should be in registry.HeldRepository.
+	belongsPrivate bool
+	// needsPrivateCopy is set if a cluster runs the image, so that this hold must stay in the image's repository,
+	// and a record also needs a private hold of the image.
+	needsPrivateCopy bool
+
+	// The remaining fields are only set for a hold that the store has not recorded. Such holds exist because
+	// Harbor's replication copies holds from other registries, and a restored backup brings back old holds.
+
+	// replaced is set if the image has a private hold instead.
+	replaced bool
+	// othersMayNeed is set if another agent may need the hold.
+	othersMayNeed bool
 }
 
 // action is the result of the decision about a hold.
 type action int
 
 const (
-	actionKeep action = iota
-	actionPut
-	actionMove // into registry.HeldRepository
-	actionCopy // like move, but it also stays where it is
-	actionRelease
-	actionAdopt
+	actionKeep    action = iota // leave the hold as it is
+	actionPut                   // put its missing tag
+	actionMove                  // move it into registry.HeldRepository
+	actionCopy                  // copy it into registry.HeldRepository, and also keep it where it is
+	actionRelease               // remove it
+	actionAdopt                 // record it in the store as a hold of this site
 )
 
 // decide returns the action for a hold. In case of doubt, the hold is kept.
 func decide(f holdFacts) action {
 	isRecorded := f.state != local.HoldAbsent
+	isSuperfluous := !f.needed || f.replaced
+
 	switch {
 	case isRecorded && !f.needed:
 		return actionRelease
@@ -75,7 +89,7 @@ func decide(f holdFacts) action {
 		// In the remaining cases, the registry has a hold that the store has not recorded.
 	case f.needed && f.private:
 		return actionAdopt
-	case f.tagStatus == tagSeenAgain && !f.othersMayNeed && (!f.needed || f.replaced):
+	case f.tagStatus == tagSeenAgain && isSuperfluous && !f.othersMayNeed:
 		return actionRelease
 	}
 	return actionKeep

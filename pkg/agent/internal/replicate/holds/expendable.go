@@ -63,13 +63,22 @@ func (r *Reconciler) ReleaseExpendable(ctx context.Context, includeUndo bool) er
 		return err
 	}
 	defer r.runLock.Unlock()
+
 	found, err := r.listExpendable(includeUndo)
-	if len(found) == 0 || !r.syncCatalog(ctx) {
+	if len(found) == 0 {
 		return err
 	}
+	if !r.syncCatalog(ctx) {
+		return err
+	}
+
 	p := &pass{Reconciler: r, releaser: r.Registry.Releaser()}
 	for h, state := range found {
-		if r.ensureManifestCached(ctx, h) == nil && r.isExpendable(h, includeUndo) { // the catalog may be newer now
+		if r.ensureManifestCached(ctx, h) != nil {
+			continue
+		}
+		// Check again, because the catalog may be newer now.
+		if r.isExpendable(h, includeUndo) {
 			err = errors.Join(err, p.release(ctx, h, state))
 		}
 	}

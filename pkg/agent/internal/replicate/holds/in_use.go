@@ -21,9 +21,12 @@ import (
 // pull them. Reconcile releases these holds like all others.
 
 const (
-	// followPause is the least time between two looks at the clusters, and followRetryDelay the pause after an outage.
-	followPause, followRetryDelay = time.Second, 10 * time.Second
-	// maxRepositoriesPerDigest bounds the repositories in which a digest is held, besides those that a cluster names.
+	// followPause is the minimum time between two checks of the clusters' reports.
+	followPause = time.Second
+	// followRetryDelay is the time until the next check after a temporary error of the registry.
+	followRetryDelay = 10 * time.Second
+	// maxRepositoriesPerDigest limits the repositories in which a digest is held, apart from the repositories that
+	// a cluster has named.
 	maxRepositoriesPerDigest = 16
 )
 
@@ -31,10 +34,15 @@ const (
 // signals a new report. The next sweep could come too late, because Harbor's garbage collection has no grace
 // period.
 func (r *Reconciler) FollowClusters(ctx context.Context, changed wait.Notifier) {
-	for r.runLock.Lock(ctx) == nil {
+	for {
+		if err := r.runLock.Lock(ctx); err != nil {
+			return
+		}
 		err := r.holdInUse(ctx, func(string) bool { return false })
 		r.runLock.Unlock()
-		pause := r.Config.Sweep.Interval // the sweep reports the errors that last
+
+		// A lasting error is not reported here, since the sweep reports it.
+		pause := r.Config.Sweep.Interval
 		if local.IsTemporary(err) {
 			pause = followRetryDelay
 		}
@@ -61,25 +69,25 @@ func (r *Reconciler) holdInUse(ctx context.Context, shouldRecheck func(digest st
 	reported := r.Desired.Reported(snap)
 	r.forgetStoppedImages(reported)
 
-	s := &inUseSearch{Reconciler: r, snap: snap, indexes: map[string]map[string][]string{}}
-	outages := 0
+	search := &inUseSearch{Reconciler: r, snap: snap, indexes: map[string]map[string][]string{}}
+	temporaryErrors := 0
 	for _, digest := range slices.Sorted(maps.Keys(reported)) {
 		if _, known := r.inUse[digest]; known && !shouldRecheck(digest) {
 			continue
 		}
 
-		held, err := s.holdEverywhere(ctx, digest, reported[digest])
+		held, err := search.holdEverywhere(ctx, digest, reported[digest])
 		r.inUse[digest] = held
 		if err != nil {
 			errs = errors.Join(errs, fmt.Errorf("the hold of the running image %s: %w", digest, err))
 		}
 
 		if local.IsTemporary(err) {
-			delete(r.inUse, digest)
-			outages++
+			delete(r.inUse, digest) // The next call examines it again.
+			temporaryErrors++
 		}
-		if outages > 1 && r.Registry.Ping(ctx) != nil {
-			break
+		if temporaryErrors > 1 && r.Registry.Ping(ctx) != nil {
+			break // The registry is down.
 		}
 	}
 	return errs
@@ -121,8 +129,8 @@ type inUseSearch struct {
 // holdEverywhere holds a running image in each repository that has it, and returns the holds. names are the
 // repository names that the clusters have reported for it.
 func (s *inUseSearch) holdEverywhere(ctx context.Context, digest string, names []string) (all []hold, _ error) {
-	if !strings.HasPrefix(digest, "sha256:") { // no record can name it
-		return nil, nil
+	if !strings.HasPrefix(digest, "sha256:") {
+		return nil, nil // No record can contain such a digest.
 	}
 
 	repos, errs := s.candidateRepositories(digest, names)
@@ -154,10 +162,12 @@ func (s *inUseSearch) candidateRepositories(digest string, names []string) ([]st
 	}
 
 	slices.Sort(repos)
-	repos = slices.DeleteFunc(slices.Compact(repos), func(repo string) bool {
-		delivered, err := s.Refs.IsRepositoryInUse(repo)
+	repos = slices.Compact(repos)
+
+	repos = slices.DeleteFunc(repos, func(repo string) bool {
+		isInUse, err := s.Refs.IsRepositoryInUse(repo)
 		errs = errors.Join(errs, err)
-		belongsToFabric := delivered || s.inCatalog(repo) || s.Registry.HasHolds(repo)
+		belongsToFabric := isInUse || s.inCatalog(repo) || s.Registry.HasHolds(repo)
 		return !belongsToFabric || desired.OwnRepository(repo) || s.Desired.Shadows(repo)
 	})
 	return repos, errs
@@ -173,7 +183,7 @@ func (s *inUseSearch) holdIn(ctx context.Context, repo, digest string) (held []h
 	indexes, errs := s.indexesWith(repo, digest)
 	for _, image := range slices.Concat(indexes, []string{digest}) {
 		if image == digest && len(held) > 0 {
-			break
+			break // An index already protects the manifest.
 		}
 
 		stage, err := s.Refs.StageOfHold(s.Desired.Catalog(), repo, image, false)
@@ -233,10 +243,14 @@ func (s *inUseSearch) possibleIndexes(repo string) (map[string]bool, error) {
 	if catalog.MatchScope(s.snap.Demand(), repo) {
 		return images, nil
 	}
-	return images, s.Refs.EachOf(repo, func(_ string, st refs.Stored) bool { // leftovers have no records
-		images[st.Base] = true
+
+	// The group no longer subscribes to the repository. The tags that are left there have no records, so their
+	// images are taken from the stored states.
+	err = s.Refs.EachOf(repo, func(_ string, state refs.Stored) bool {
+		images[state.Base] = true
 		return true
 	})
+	return images, err
 }
 
 // ensureManifestCached reads the manifest of a held image again if the cache has lost it. The manifest is

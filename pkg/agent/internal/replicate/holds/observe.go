@@ -51,28 +51,38 @@ func parseHold(key string, private bool) hold {
 // observe fills p.holds with the holds that this pass examines. It finds them in the store, the registry and
 // the catalog.
 func (p *pass) observe(ctx context.Context) error {
-	for _, private := range []bool{false, true} { // before the list, so that a hold that is put meanwhile does not seem lost
+	// The store is read before the registry's list, so that a hold that is put in between does not seem lost.
+	for _, private := range []bool{false, true} {
 		stored, err := p.Registry.Holds(private)
 		if err != nil {
 			return err
 		}
 		for key, state := range stored {
 			h := parseHold(key, private)
-			p.holds[h] = (holdFacts{state: state})
+			p.holds[h] = holdFacts{state: state}
 			if state == local.HoldImmutable {
 				p.warnedProjects[p.Explainer.ProjectHere(h.repo)] = true
 			}
 		}
 	}
 	shares := p.shareCount(len(p.holds))
-	err := errors.Join(p.observeStoredUnknown(), p.observePrivate(ctx))
-	for c := range p.Desired.Catalog().AllConflicts() {
-		h := hold{repo: c.GetRepository(), digest: c.GetTarget().GetDigest()}
+
+	unknownErr := p.observeStoredUnknown()
+	privateErr := p.observePrivate(ctx)
+
+	// An image that has lost a conflict at this site needs a hold until the conflict is resolved.
+	for conflict := range p.Desired.Catalog().AllConflicts() {
+		h := hold{repo: conflict.GetRepository(), digest: conflict.GetTarget().GetDigest()}
 		p.conflictLosers[h] = true
-		if has, _ := p.Registry.HasHold(h.repo, h.digest); !has && c.GetSite() == p.Config.Site && !p.Desired.Shadows(h.repo) {
+
+		hasHold, _ := p.Registry.HasHold(h.repo, h.digest)
+		lostHere := conflict.GetSite() == p.Config.Site
+		if !hasHold && lostHere && !p.Desired.Shadows(h.repo) {
 			p.holds[h] = holdFacts{tagStatus: tagMissing}
 		}
 	}
+
+	// Unknown and missing holds are examined in every pass, and the others only when it is their turn.
 	unknownBefore := p.unknown
 	p.unknown = map[hold]bool{}
 	for h, f := range p.holds {
@@ -86,13 +96,14 @@ func (p *pass) observe(ctx context.Context) error {
 			delete(p.holds, h)
 		}
 	}
-	return err
+	return errors.Join(unknownErr, privateErr)
 }
 
 // shareCount returns the number of passes over which the work on a number of items is spread. It is 1 for few
 // items, and at most passesPerRound.
 func (r *Reconciler) shareCount(items int) uint32 {
-	return uint32(1 + min(items/(r.Desired.Few+1), env.Bound(r.Env, passesPerRound-1))) //nolint:gosec // it is positive
+	extraPasses := min(items/(r.Desired.Few+1), env.Bound(r.Env, passesPerRound-1))
+	return uint32(1 + extraPasses) //nolint:gosec // it is positive
 }
 
 // hasTurn reports whether the current pass examines the item with the given key. Each item has its turn once
@@ -111,7 +122,9 @@ func (p *pass) observeStoredUnknown() error {
 
 	// Holds are compared by the names in the registry, because two repositories of the catalog can have had
 	// the same name there, one after the other.
-	withRegistryName := func(h hold) hold { return hold{p.Registry.Store.Name(h.repo), h.digest, h.private} }
+	withRegistryName := func(h hold) hold {
+		return hold{repo: p.Registry.Store.Name(h.repo), digest: h.digest, private: h.private}
+	}
 	recorded := map[hold]bool{}
 	for h := range p.holds {
 		recorded[withRegistryName(h)] = true
@@ -133,15 +146,17 @@ func (p *pass) observePrivate(ctx context.Context) error {
 	isPublic := func(h hold) bool { return !h.private }
 	stored := slices.DeleteFunc(slices.Collect(maps.Keys(p.holds)), isPublic)
 	unknown := slices.DeleteFunc(slices.Collect(maps.Keys(p.unknown)), isPublic)
-	copied := p.Config.Registry.Type == registry.TypeHarbor && p.passes%passesPerRound == 0
-	if !p.Desired.MayHoldPrivately() || len(stored)+len(unknown) == 0 && p.privateListed && !copied {
+	mayHaveCopies := p.Config.Registry.Type == registry.TypeHarbor && p.passes%passesPerRound == 0
+	expectsNone := len(stored)+len(unknown) == 0 && p.privateListed && !mayHaveCopies
+	if !p.Desired.MayHoldPrivately() || expectsNone {
 		return nil
 	}
+
 	tags, err := p.Registry.PrivateTags(ctx)
 	p.privateListed = !errors.Is(err, registry.ErrUnavailable) && !errors.Is(err, registry.ErrTooMany)
 	if err != nil {
 		if len(stored) == 0 {
-			return nil // the account may have no rights there
+			return nil // The account may have no rights in that repository.
 		}
 		return err
 	}
@@ -154,16 +169,25 @@ func (p *pass) observePrivate(ctx context.Context) error {
 		p.holds[h] = f
 		delete(tags, h.tag())
 	}
-	repos := map[string]string{} // by the end of their tags
+
+	// The remaining tags are unknown holds. The tag of a private hold ends in a dot and a hash of the image's
+	// repository, so the repository is found by computing that suffix for all repositories of the catalog.
+	repoBySuffix := map[string]string{}
 	for tag := range tags {
 		digest := local.HeldDigest(tag)
-		if digest != "" && len(repos) == 0 {
+		if digest == "" {
+			continue
+		}
+
+		if len(repoBySuffix) == 0 {
 			for repo := range p.Desired.Catalog().Repositories("**") {
-				repos[path.Ext(hold{repo, digest, true}.tag())] = repo
+				candidate := hold{repo: repo, digest: digest, private: true}
+				repoBySuffix[path.Ext(candidate.tag())] = repo
 			}
 		}
-		if repo := repos[path.Ext(tag)]; digest != "" && repo != "" {
-			p.holds[hold{repo, digest, true}] = holdFacts{tagStatus: tagSeen}
+		if repo := repoBySuffix[path.Ext(tag)]; repo != "" {
+			h := hold{repo: repo, digest: digest, private: true}
+			p.holds[h] = holdFacts{tagStatus: tagSeen}
 		}
 	}
 	return nil
@@ -176,17 +200,22 @@ func (p *pass) observePrivate(ctx context.Context) error {
 // read returns the digest to which the tag points. It is only called if necessary.
 func (r *Reconciler) ObserveHoldTag(ctx context.Context, ref catalog.Ref, read func() (string, error)) error {
 	if !isDateTag(ref.Tag) {
-		start := hold{repo: ref.Repository, digest: "sha256:" + strings.TrimPrefix(ref.Tag, registry.HoldPrefix)}
-		noted, err := r.Registry.Store.HasValues(start.unknownKey())
-		if err != nil || noted || r.Registry.HasHoldTag(ref) {
+		// The tag contains only the beginning of the digest, so the store is searched by that prefix.
+		partial := hold{repo: ref.Repository, digest: "sha256:" + strings.TrimPrefix(ref.Tag, registry.HoldPrefix)}
+		isStored, err := r.Registry.Store.HasValues(partial.unknownKey())
+		if err != nil || isStored || r.Registry.HasHoldTag(ref) {
 			return err
 		}
-		if ofOtherAgent := r.Desired.SharesDifferently() || !r.inCatalog(ref.Repository); ofOtherAgent {
+
+		mayBelongToOtherAgent := r.Desired.SharesDifferently() || !r.inCatalog(ref.Repository)
+		if mayBelongToOtherAgent {
 			return nil
 		}
 	}
+
 	digest, err := read()
-	switch h := (hold{repo: ref.Repository, digest: digest}); {
+	h := hold{repo: ref.Repository, digest: digest}
+	switch {
 	case err != nil || digest == "":
 		return err
 	case h.tag() == ref.Tag:
@@ -200,14 +229,17 @@ func (r *Reconciler) ObserveHoldTag(ctx context.Context, ref catalog.Ref, read f
 // RestoreLostHolds looks for the holds of a record that the store has recorded, but that are missing in tags,
 // the list of the record's repository. It arranges for them to be put again, and reports whether there were
 // any. tags is nil if the repository was not listed.
-func (r *Reconciler) RestoreLostHolds(ctx context.Context, record *catalogv1.Record, tags map[string]string) (lost bool, _ error) {
+func (r *Reconciler) RestoreLostHolds(
+	ctx context.Context, record *catalogv1.Record, tags map[string]string,
+) (lost bool, _ error) {
 	if !desired.HoldsContent(record) || tags == nil {
 		return false, nil
 	}
-	for _, t := range catalog.Content(record) {
-		h := hold{repo: record.GetRepository(), digest: t.Descriptor.GetDigest()}
-		has, err := r.Registry.HasHoldIn(h.repo, h.repo, h.digest)
-		if _, listed := tags[h.tag()]; has && !listed {
+
+	for _, image := range catalog.Content(record) {
+		h := hold{repo: record.GetRepository(), digest: image.Descriptor.GetDigest()}
+		isRecorded, err := r.Registry.HasHoldIn(h.repo, h.repo, h.digest)
+		if _, isListed := tags[h.tag()]; isRecorded && !isListed {
 			lost = true
 			err = r.put(ctx, h, local.HoldPut)
 		}
@@ -234,8 +266,10 @@ func (r *Reconciler) isOnlyFabric(ctx context.Context) (bool, error) {
 	if !r.Config.Headquarters() {
 		return true, nil
 	}
+
+	// Removed members count, too, because they leave their markers in a shared registry.
 	memberMarkers := map[string]bool{}
-	for _, m := range r.Desired.Catalog().AllMembers() { // a removed member leaves its marker in a shared registry
+	for _, m := range r.Desired.Catalog().AllMembers() {
 		memberMarkers[registry.MarkerTag(m.GetSite())] = true
 	}
 

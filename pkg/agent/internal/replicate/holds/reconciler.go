@@ -54,21 +54,32 @@ type Reconciler struct {
 	Events    *telemetry.Events
 	Logger    *slog.Logger
 
-	runLock       wait.Lock // guards the rest
-	passes        uint32
-	privateListed bool              // the private holds were listed since the start or the last outage
-	unknown       map[hold]bool     // those that the last pass has seen, and that the store did not have
-	inUse         map[string][]hold // by the reported digests that were examined
+	// runLock allows one pass at a time, and guards the fields below.
+	runLock wait.Lock
+	// passes is the number of passes since the start.
+	passes uint32
+	// privateListed is set if the private holds have been listed since the start or the last outage.
+	privateListed bool
+	// unknown is the set of unknown holds that the last pass has seen.
+	unknown map[hold]bool
+	// inUse contains the holds of each running image that has been examined, by the digest that a cluster reported.
+	inUse map[string][]hold
 }
 
 // pass is the state of one call of Reconcile.
 type pass struct {
 	*Reconciler
-	holds          map[hold]holdFacts
-	conflictLosers map[hold]bool   // the images that lost a conflict at any site; private is not set
-	warnedProjects map[string]bool // the projects whose immutable holds were reported
+
+	// holds contains the holds that this pass examines, with the facts that observe has collected.
+	holds map[hold]holdFacts
+	// conflictLosers is the set of images that have lost a conflict at any site. In its keys, private is not set.
+	conflictLosers map[hold]bool
+	// warnedProjects is the set of projects whose immutable holds have already been reported.
+	warnedProjects map[string]bool
 	releaser       *local.Releaser
-	// syncOnce and isOnlyFabricOnce cost requests, so a pass asks at most once, and only if it matters.
+
+	// These functions call syncCatalog and isOnlyFabric, and cache the results. Both cost requests, so a pass calls
+	// each at most once, and only if the result matters.
 	syncOnce, isOnlyFabricOnce func() bool
 }
 
@@ -83,7 +94,7 @@ func (r *Reconciler) Reconcile(ctx context.Context, afterOutage bool) error {
 	r.passes++
 	r.privateListed = r.privateListed && !afterOutage
 	if !desired.IsComplete(r.Desired.Catalog()) {
-		return nil // it is not known what is needed
+		return nil // Without the whole catalog, it is not known which holds are needed.
 	}
 
 	errs := []error{r.reviewInUse(ctx, afterOutage)}
@@ -101,14 +112,21 @@ func (r *Reconciler) Reconcile(ctx context.Context, afterOutage bool) error {
 		}),
 	}
 	errs = append(errs, p.observe(ctx))
-	stalled := map[string]bool{} // by repository. After two, the registry itself is the cause.
-	// A stage takes all records of its repository, so holds are sorted by that.
-	for _, h := range slices.SortedFunc(maps.Keys(p.holds), func(a, b hold) int {
+
+	// Computing a stage reads all records of a repository, so the holds are examined by repository.
+	sorted := slices.SortedFunc(maps.Keys(p.holds), func(a, b hold) int {
 		return cmp.Or(strings.Compare(a.repo, b.repo), strings.Compare(a.digest, b.digest))
-	}) {
-		if stalled[h.repo] || len(stalled) > 1 || ctx.Err() != nil {
+	})
+
+	// A repository for which the registry hangs or limits requests is skipped for the rest of the pass. If that
+	// happens to two repositories, the registry itself is the cause, and all are skipped.
+	stalled := map[string]bool{}
+	for _, h := range sorted {
+		isRegistryStalled := len(stalled) > 1
+		if stalled[h.repo] || isRegistryStalled || ctx.Err() != nil {
 			continue
 		}
+
 		err := p.reconcileHold(ctx, h)
 		if errors.Is(err, registry.ErrTooMany) || errors.Is(err, registry.ErrHangs) {
 			stalled[h.repo] = true
@@ -125,7 +143,8 @@ func (p *pass) reconcileHold(ctx context.Context, h hold) error {
 	}
 
 	facts, err := p.gatherFacts(h)
-	if err == nil && decide(facts) == actionRelease { // what needs the hold may be newer than this member's catalog
+	if err == nil && decide(facts) == actionRelease {
+		// A record that needs the hold may be newer than this member's catalog. So catch up, and decide again.
 		if !p.syncOnce() {
 			return nil
 		}
@@ -149,7 +168,10 @@ func (p *pass) reconcileHold(ctx context.Context, h hold) error {
 	}
 
 	switch {
-	case err == nil, errors.Is(err, registry.ErrUnsupported): // in such a registry the tag stays for good
+	case err == nil:
+		return nil
+	case errors.Is(err, registry.ErrUnsupported):
+		// In such a registry, the tag stays forever.
 		return nil
 	case errors.Is(err, registry.ErrImmutable):
 		return p.reportImmutable(h, facts.state)
@@ -160,19 +182,25 @@ func (p *pass) reconcileHold(ctx context.Context, h hold) error {
 // gatherFacts returns the facts that observe has collected about a hold, completed with the needs of the
 // current catalog.
 func (p *pass) gatherFacts(h hold) (holdFacts, error) {
-	f := p.holds[h]
+	facts := p.holds[h]
 	stage, err := p.Refs.StageOfHold(p.Desired.Catalog(), h.repo, h.digest, h.private)
-	f.private, f.needed, f.belongsPrivate = h.private, stage.NeedsHold(), p.Refs.BelongsPrivate(stage)
+	facts.private = h.private
+	facts.needed = stage.NeedsHold()
+	facts.belongsPrivate = p.Refs.BelongsPrivate(stage)
+
+	// A running image is held in its own repository. If it has no private hold, a record may need that, too.
 	if stage == refs.InUse && p.Registry.LocationOf(h.repo, h.digest) == h.repo {
-		other, err := p.Refs.StageOfHold(p.Desired.Catalog(), h.repo, h.digest, true)
-		f.needsPrivateCopy = other.NeedsHold() && p.Refs.BelongsPrivate(other)
-		return f, err
+		privateStage, err := p.Refs.StageOfHold(p.Desired.Catalog(), h.repo, h.digest, true)
+		facts.needsPrivateCopy = privateStage.NeedsHold() && p.Refs.BelongsPrivate(privateStage)
+		return facts, err
 	}
-	if f.tagStatus == tagSeenAgain && stage != refs.InUse {
-		f.replaced = !h.private && p.Registry.LocationOf(h.repo, h.digest) != h.repo
-		f.othersMayNeed = p.othersMayNeed(h, f.replaced)
+
+	// These facts matter only for the release of an unknown hold.
+	if facts.tagStatus == tagSeenAgain && stage != refs.InUse {
+		facts.replaced = !h.private && p.Registry.LocationOf(h.repo, h.digest) != h.repo
+		facts.othersMayNeed = p.othersMayNeed(h, facts.replaced)
 	}
-	return f, err
+	return facts, err
 }
 
 // othersMayNeed reports whether another agent may need a hold that this site has not put. replaced means that
@@ -217,7 +245,8 @@ func (p *pass) release(ctx context.Context, h hold, state local.HoldState) error
 		return p.Registry.Store.PutValue(h.unknownKey(), nil)
 	}
 	for _, ref := range p.refsOf(h) {
-		p.Refs.SetAhead(ref, 0) // after a shadow mode it may be needed again
+		// The content may be needed again after a period in shadow mode, so it no longer counts as present.
+		p.Refs.SetAhead(ref, 0)
 	}
 	return nil
 }
