@@ -16,23 +16,23 @@ import (
 const (
 	// maxArriving bounds the blobs that arrive at once. They continue without their clients.
 	maxArriving = 64
-	// checkEvery is how often a fetch or a reader checks that it may continue.
-	checkEvery = time.Second
-	// sourceEvery is how often a fetch checks that it has a source, while the way to headquarters is cut.
-	sourceEvery = 5 * time.Second
-	// givesWayFor is how long no fetch starts after a delivery has needed its space. Otherwise a client would take
+	// checkInterval is how often a fetch or a reader checks that it may continue.
+	checkInterval = time.Second
+	// sourceCheckInterval is how often a fetch checks that it has a source, while the way to headquarters is cut.
+	sourceCheckInterval = 5 * time.Second
+	// giveWayPause is how long no fetch starts after a delivery has needed its space. Otherwise a client would take
 	// the space before the delivery tries again.
-	givesWayFor = 30 * time.Second
-	// verifiedFor is how long a cached blob is not verified again. Some clients read a blob in many small ranges.
-	verifiedFor = time.Minute
+	giveWayPause = 30 * time.Second
+	// verifiedTTL is how long a cached blob is not verified again. Some clients read a blob in many small ranges.
+	verifiedTTL = time.Minute
 )
 
 // fetch keeps a blob in the spool while it arrives, and while clients read it.
 type fetch struct {
 	content
-	ctx   context.Context // ends with the reason if the fetch fails, or must give way
-	stop  context.CancelCauseFunc
-	begun chan struct{} // closed when flight is set
+	ctx     context.Context // ends with the reason if the fetch fails, or must give way
+	stop    context.CancelCauseFunc
+	started chan struct{} // closed when flight is set
 
 	flight      *transfer.Flight
 	downloading atomic.Bool // it is coming from another site
@@ -40,9 +40,9 @@ type fetch struct {
 	readers     int // guarded by fetches.mu
 }
 
-type fetches struct {
-	admitting sync.Mutex // one fetch is admitted at a time. The fetcher may ask for ranks meanwhile.
-	gaveWay   time.Time  // of the last GiveWay; guarded by admitting
+type fetchSet struct {
+	admitMu   sync.Mutex // one fetch is admitted at a time. The fetcher may ask for ranks meanwhile.
+	gaveWayAt time.Time  // of the last GiveWay; guarded by admitting
 
 	mu       sync.Mutex
 	ctx      context.Context // nil before Start
@@ -51,121 +51,121 @@ type fetches struct {
 	stopped  bool // wait has begun
 }
 
-func (all *fetches) start(ctx context.Context) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	all.ctx = ctx
+func (set *fetchSet) start(ctx context.Context) {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	set.ctx = ctx
 }
 
-func (all *fetches) started() bool {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	return all.ctx != nil && all.ctx.Err() == nil
+func (set *fetchSet) isRunning() bool {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	return set.ctx != nil && set.ctx.Err() == nil
 }
 
-// background runs some work, unless the site is stopping.
-func (all *fetches) background(work func(context.Context)) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	if ctx := all.ctx; !all.stopped {
-		all.running.Go(func() { work(ctx) })
+// runInBackground runs some work, unless the site is stopping.
+func (set *fetchSet) runInBackground(work func(context.Context)) {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	if ctx := set.ctx; !set.stopped {
+		set.running.Go(func() { work(ctx) })
 	}
 }
 
 // wait waits for all work, after the context of start has ended.
-func (all *fetches) wait() {
-	all.mu.Lock()
-	all.stopped = true
-	all.mu.Unlock()
-	all.running.Wait()
+func (set *fetchSet) wait() {
+	set.mu.Lock()
+	set.stopped = true
+	set.mu.Unlock()
+	set.running.Wait()
 }
 
-func (all *fetches) list() []*fetch {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	return slices.Collect(maps.Values(all.byDigest))
+func (set *fetchSet) list() []*fetch {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	return slices.Collect(maps.Values(set.byDigest))
 }
 
 // GiveWay ends all fetches, so that the spool can evict their blobs. It reports whether there were any.
 func (s *Site) GiveWay() bool {
-	s.fetches.admitting.Lock()
-	defer s.fetches.admitting.Unlock()
+	s.fetches.admitMu.Lock()
+	defer s.fetches.admitMu.Unlock()
 	all := s.fetches.list()
 	for _, f := range all {
-		f.stop(s.postpone(noRoom))
-		s.fetches.gaveWay = time.Now()
+		f.stop(s.temporaryRefusal(reasonNoRoom))
+		s.fetches.gaveWayAt = time.Now()
 	}
 	return len(all) > 0
 }
 
-// join returns the fetch of a blob, and starts it if necessary. The caller must call leave.
-func (s *Site) join(c content) (*fetch, error) {
-	all := &s.fetches
+// joinFetch returns the fetch of a blob, and starts it if necessary. The caller must call leave.
+func (s *Site) joinFetch(c content) (*fetch, error) {
+	set := &s.fetches
 	digest := c.request.Digest
-	all.admitting.Lock()
-	defer all.admitting.Unlock()
+	set.admitMu.Lock()
+	defer set.admitMu.Unlock()
 	refusal := s.admit(c.request)
 
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	if f := all.byDigest[digest]; f != nil {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	if f := set.byDigest[digest]; f != nil {
 		f.readers++
 		return f, nil
 	}
-	if err := errors.Join(refusal, all.ctx.Err()); err != nil {
+	if err := errors.Join(refusal, set.ctx.Err()); err != nil {
 		return nil, err
 	}
-	f := &fetch{content: c, begun: make(chan struct{}), readers: 1}
-	f.ctx, f.stop = context.WithCancelCause(all.ctx)
-	all.byDigest[digest] = f
-	all.running.Go(func() { s.run(f) })
+	f := &fetch{content: c, started: make(chan struct{}), readers: 1}
+	f.ctx, f.stop = context.WithCancelCause(set.ctx)
+	set.byDigest[digest] = f
+	set.running.Go(func() { s.runFetch(f) })
 	return f, nil
 }
 
-func (s *Site) leave(f *fetch) {
+func (s *Site) leaveFetch(f *fetch) {
 	s.fetches.mu.Lock()
 	defer s.fetches.mu.Unlock()
 	f.readers--
 }
 
-// run fetches a blob, and holds it until it is complete and has no readers.
-func (s *Site) run(f *fetch) {
-	defer s.remove(f)
-	defer wait.Repeat(f.ctx, checkEvery, func() { s.review(f) })()
+// runFetch fetches a blob, and holds it until it is complete and has no readers.
+func (s *Site) runFetch(f *fetch) {
+	defer s.removeFetch(f)
+	defer wait.Repeat(f.ctx, checkInterval, func() { s.stopIfUnneeded(f) })()
 	s.dropIfDamaged(f.ctx, f.request.Digest)
-	err := s.fill(f)
+	err := s.fillSpool(f)
 	if f.flight != nil {
 		defer f.flight.Release()
 	}
 	if err != nil {
-		f.stop(s.explain(err))
+		f.stop(s.toMiss(err))
 		return
 	}
 	f.complete.Store(true)
 	<-f.ctx.Done()
 }
 
-// fill sets the flight of a fetch, and waits until the spool has the whole blob.
-func (s *Site) fill(f *fetch) (err error) {
+// fillSpool sets the flight of a fetch, and waits until the spool has the whole blob.
+func (s *Site) fillSpool(f *fetch) (err error) {
 	if err := s.copyFromRegistry(f.ctx, f.request); err != nil {
 		return err
 	}
 	wasSpooled := s.isSpooled(f.request.Digest)
 	if !wasSpooled {
 		if s.lacksSource(f) { // before the client gets a header, so that it can get the reason
-			return s.postpone(linkDown)
+			return s.temporaryRefusal(reasonLinkDown)
 		}
 		defer s.watchTransfer(f)()
 	}
 	if f.flight, err = s.Content.Fetcher.Fetch(f.ctx, f.request); err != nil {
 		return err
 	}
-	close(f.begun)
+	close(f.started)
 	if err := f.flight.Wait(f.ctx); err != nil {
 		return err
 	}
 	if !wasSpooled { // a manifest or a cached blob does not show that pulls work again
-		s.misses.forget(name{f.request.Repository, f.request.Tag}, name{f.request.Repository, f.request.Root})
+		s.misses.forget(imageName{f.request.Repository, f.request.Tag}, imageName{f.request.Repository, f.request.Root})
 	}
 	return nil
 }
@@ -174,9 +174,9 @@ func (s *Site) fill(f *fetch) (err error) {
 func (s *Site) watchTransfer(f *fetch) (stop func()) {
 	f.downloading.Store(true)
 	s.Report.Set()
-	stopChecks := wait.Repeat(f.ctx, sourceEvery, func() {
+	stopChecks := wait.Repeat(f.ctx, sourceCheckInterval, func() {
 		if s.isCutOff() && !s.isReceiving(f) && s.lacksSource(f) {
-			f.stop(s.postpone(linkDown))
+			f.stop(s.temporaryRefusal(reasonLinkDown))
 		}
 	})
 	return func() {
@@ -198,7 +198,7 @@ func (s *Site) lacksSource(f *fetch) bool {
 	if !s.isCutOff() {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(f.ctx, cutOffTime)
+	ctx, cancel := context.WithTimeout(f.ctx, cutOffTimeout)
 	defer cancel()
 	has, _ := s.Content.Has(ctx, f.request)
 	return !has && !s.isSpooled(f.request.Digest)
@@ -208,7 +208,7 @@ func (s *Site) lacksSource(f *fetch) bool {
 // bytes can't tell the site, and its retries would keep the blob from being evicted.
 func (s *Site) dropIfDamaged(ctx context.Context, digest string) {
 	last, _ := s.verified.Get(digest)
-	if !s.isSpooled(digest) || time.Since(last) < verifiedFor {
+	if !s.isSpooled(digest) || time.Since(last) < verifiedTTL {
 		return
 	}
 	err := s.Content.Local.Store.Spool().Verify(ctx, digest)
@@ -220,24 +220,24 @@ func (s *Site) dropIfDamaged(ctx context.Context, digest string) {
 	}
 }
 
-// review ends a fetch that is no longer needed.
-func (s *Site) review(f *fetch) {
-	isWanted := !f.complete.Load() && s.stillPermits(f.content) == nil // a reader checks its own image
+// stopIfUnneeded ends a fetch that is no longer needed.
+func (s *Site) stopIfUnneeded(f *fetch) {
+	isWanted := !f.complete.Load() && s.checkStillPermitted(f.content) == nil // a reader checks its own image
 	s.fetches.mu.Lock()
 	defer s.fetches.mu.Unlock()
 	if f.readers == 0 && !isWanted {
-		s.removeLocked(f) // before the next reader can join it
+		s.removeFetchLocked(f) // before the next reader can join it
 		f.stop(nil)
 	}
 }
 
-func (s *Site) remove(f *fetch) {
+func (s *Site) removeFetch(f *fetch) {
 	s.fetches.mu.Lock()
 	defer s.fetches.mu.Unlock()
-	s.removeLocked(f)
+	s.removeFetchLocked(f)
 }
 
-func (s *Site) removeLocked(f *fetch) {
+func (s *Site) removeFetchLocked(f *fetch) {
 	if s.fetches.byDigest[f.request.Digest] == f {
 		delete(s.fetches.byDigest, f.request.Digest)
 	}

@@ -36,13 +36,13 @@ func (s *Site) permit(record *catalogv1.Record) (projected *catalogv1.Record, _ 
 	case isNew && listed && s.Desired.KeepsIn(snap, ref): // its delivery moves it, together with the other tags of its rollout
 		return nil, registry.ErrNotFound
 	case availability == desired.Unreleased:
-		return nil, s.refuse("the tag is waiting for its wave of a rollout at %s, or is not promoted yet")
+		return nil, s.refusal("the tag is waiting for its wave of a rollout at %s, or is not promoted yet")
 	case record.GetRevision() > snap.Position().GetRevision(): // the group may turn out to keep it
-		return nil, s.refuse("the image is on its way to %s")
+		return nil, s.refusal("the image is on its way to %s")
 	case isNew && availability == desired.AfterFreeze:
-		return nil, s.refuse("%s is frozen, and the image was published or changed after the freeze began")
+		return nil, s.refusal("%s is frozen, and the image was published or changed after the freeze began")
 	case s.Node.CheckRecord(record) != nil:
-		return nil, s.refuse("%s can't verify that headquarters has published the image")
+		return nil, s.refusal("%s can't verify that headquarters has published the image")
 	}
 	return projected, nil
 }
@@ -71,7 +71,7 @@ func (s *Site) find(ctx context.Context, repo, reference string, isManifest bool
 			return found, nil
 		}
 	}
-	records, refusal := s.ask(ctx, name{repo, reference})
+	records, refusal := s.ask(ctx, imageName{repo, reference})
 	for _, record := range records {
 		found, err := s.findUnder(ctx, record, reference, isManifest)
 		if err == nil {
@@ -87,7 +87,7 @@ func (s *Site) findUnder(ctx context.Context, record *catalogv1.Record, digest s
 	if record == nil {
 		return content{}, registry.ErrNotFound
 	}
-	record = s.newest(record)
+	record = s.newestRecord(record)
 	projected, err := s.permit(record)
 	if err != nil {
 		return content{}, err
@@ -95,10 +95,10 @@ func (s *Site) findUnder(ctx context.Context, record *catalogv1.Record, digest s
 	for _, target := range desired.Targets(projected) {
 		img, err := s.imageOf(ctx, projected, target, s.readManifest)
 		if err != nil {
-			return content{}, s.explain(err)
+			return content{}, s.toMiss(err)
 		}
 		if p, has := img.parts[digest]; has && p.isManifest == isManifest {
-			s.keepNote(record, catalog.TagDigest(projected))
+			s.updateNote(record, catalog.TagDigest(projected))
 			request := requestFor(projected, target.GetDigest(), digest)
 			request.Size = p.size
 			return content{record: record, projected: projected, request: request, image: img}, nil
@@ -130,22 +130,22 @@ func (s *Site) knownImages(ctx context.Context, record *catalogv1.Record) (image
 	return images
 }
 
-// stillPermits returns an error if some content has been purged, rolled back or deleted since it was found.
-func (s *Site) stillPermits(c content) error {
-	projected, err := s.permit(s.newest(c.record))
+// checkStillPermitted returns an error if some content has been purged, rolled back or deleted since it was found.
+func (s *Site) checkStillPermitted(c content) error {
+	projected, err := s.permit(s.newestRecord(c.record))
 	if err != nil || catalog.TagDigest(projected) != catalog.TagDigest(c.projected) {
-		return s.refuse("%s no longer serves this image on demand")
+		return s.refusal("%s no longer serves this image on demand")
 	}
 	return nil
 }
 
 // image is what lies under a root, for the platforms that the site subscribes to.
 type image struct {
-	parts map[string]part // by digest
+	parts map[string]imagePart // by digest
 	bytes int64
 }
 
-type part struct {
+type imagePart struct {
 	isManifest bool
 	size       int64 // of a blob
 }
@@ -163,13 +163,13 @@ func (s *Site) imageOf(
 	if err != nil {
 		return image{}, err
 	}
-	img := image{parts: map[string]part{}}
-	for _, b := range slices.Concat(closure.Blobs, closure.Foreign) {
-		img.parts[b.GetDigest()] = part{size: b.GetSize()}
-		img.bytes += b.GetSize()
+	img := image{parts: map[string]imagePart{}}
+	for _, blob := range slices.Concat(closure.Blobs, closure.Foreign) {
+		img.parts[blob.GetDigest()] = imagePart{size: blob.GetSize()}
+		img.bytes += blob.GetSize()
 	}
 	for _, m := range closure.Manifests {
-		img.parts[m.Digest] = part{isManifest: true}
+		img.parts[m.Digest] = imagePart{isManifest: true}
 	}
 	s.images.Add(target.GetDigest(), img)
 	return img, nil

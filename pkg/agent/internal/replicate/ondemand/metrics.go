@@ -48,7 +48,7 @@ func (s *Site) countFailure(err error) {
 }
 
 func (s *Site) cachedBytes() (bytes float64) {
-	parts := map[string]part{}
+	parts := map[string]imagePart{}
 	for _, record := range s.Noted() {
 		for _, img := range s.knownImages(context.Background(), record) {
 			maps.Copy(parts, img.parts)

@@ -28,7 +28,7 @@ type note struct {
 	record *catalogv1.Record
 }
 
-type notes struct {
+type noteCache struct {
 	mu    sync.Mutex
 	byRef lru.Cache[catalog.Ref, note]
 }
@@ -52,8 +52,8 @@ func (s *Site) storeNote(ref catalog.Ref, value []byte) {
 	}
 }
 
-// keepNote notes a record, unless a later one is noted. served is its image if a client gets that, or else "".
-func (s *Site) keepNote(record *catalogv1.Record, served string) {
+// updateNote notes a record, unless a later one is noted. served is its image if a client gets that, or else "".
+func (s *Site) updateNote(record *catalogv1.Record, served string) {
 	s.notes.mu.Lock()
 	defer s.notes.mu.Unlock()
 	ref := catalog.RefOf(record)
@@ -64,10 +64,10 @@ func (s *Site) keepNote(record *catalogv1.Record, served string) {
 	if isUnchanged || old.record.GetRevision() > record.GetRevision() {
 		return
 	}
-	n := note{Epoch: position.GetEpoch(), Revision: position.GetRevision(), Served: served, record: record}
-	n.Encoded, _ = proto.Marshal(record) // it was decoded before
-	value, _ := json.Marshal(n)
-	s.notes.byRef.Add(ref, n)
+	updated := note{Epoch: position.GetEpoch(), Revision: position.GetRevision(), Served: served, record: record}
+	updated.Encoded, _ = proto.Marshal(record) // it was decoded before
+	value, _ := json.Marshal(updated)
+	s.notes.byRef.Add(ref, updated)
 	s.storeNote(ref, value)
 }
 
@@ -78,7 +78,7 @@ func (s *Site) noteAbsent(ref catalog.Ref) {
 		s.dropNote(ref)
 	}
 	if catalog.SignedDigest(ref.Tag) != "" {
-		s.keepNote(&catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Deleted: true}, "")
+		s.updateNote(&catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Deleted: true}, "")
 	}
 }
 
@@ -123,7 +123,7 @@ func (s *Site) FollowCatalog() {
 		case n.Epoch != snap.Position().GetEpoch(), mayHaveChanged:
 			s.dropNote(ref)
 		case record.GetRevision() > n.record.GetRevision():
-			s.keepNote(record, "")
+			s.updateNote(record, "")
 		}
 	}
 }

@@ -39,10 +39,10 @@ const (
 	maxRemembered = 1000
 	// maxImages bounds the images whose parts are in memory.
 	maxImages = 256
-	// findTime bounds the search for an image and its manifests. containerd waits 30 seconds for an answer.
-	findTime = 15 * time.Second
-	// cutOffTime bounds a question to other sites while the way to headquarters is cut. Clients try several times.
-	cutOffTime = 4 * time.Second
+	// findTimeout bounds the search for an image and its manifests. containerd waits 30 seconds for an answer.
+	findTimeout = 15 * time.Second
+	// cutOffTimeout bounds a question to other sites while the way to headquarters is cut. Clients try several times.
+	cutOffTimeout = 4 * time.Second
 )
 
 // Deps is what a Site needs.
@@ -64,11 +64,11 @@ type Deps struct {
 // concurrent use.
 type Site struct {
 	Deps
-	notes    notes
-	answers  answers
+	notes    noteCache
+	answers  answerCache
 	images   lru.Cache[string, image] // by root
-	fetches  fetches
-	misses   misses
+	fetches  fetchSet
+	misses   missTracker
 	requests *prometheus.CounterVec
 
 	copying  sync.Map                     // the roots for which cacheSharedLayers is running
@@ -80,10 +80,10 @@ type Site struct {
 func New(deps Deps) *Site {
 	s := &Site{
 		Deps:     deps,
-		answers:  newAnswers(),
+		answers:  newAnswerCache(),
 		images:   lru.New[string, image](maxImages),
-		fetches:  fetches{byDigest: map[string]*fetch{}},
-		misses:   misses{counts: lru.NewUnlocked[name, count](maxRemembered, nil), reported: map[name]time.Time{}},
+		fetches:  fetchSet{byDigest: map[string]*fetch{}},
+		misses:   missTracker{counts: lru.NewUnlocked[imageName, missCount](maxRemembered, nil), reported: map[imageName]time.Time{}},
 		verified: lru.New[string, time.Time](maxRemembered),
 		warnings: rate.Sometimes{Interval: time.Minute},
 		requests: newRequests(),
@@ -113,14 +113,14 @@ func (s *Site) serves(repo string) bool {
 	return leavesOut && isSubscribed && s.On()
 }
 
-// refuse returns a reason for a client, with the site's name in place of %s. The client may be anonymous, so the texts are fixed.
-func (s *Site) refuse(format string) *registry.Miss {
+// refusal returns a reason for a client, with the site's name in place of %s. The client may be anonymous, so the texts are fixed.
+func (s *Site) refusal(format string) *registry.Miss {
 	return &registry.Miss{Reason: fmt.Sprintf(format, "fanout site "+s.Config.Site)}
 }
 
-// postpone is refuse for something that a later attempt may get.
-func (s *Site) postpone(format string) *registry.Miss {
-	miss := s.refuse(format)
+// temporaryRefusal is refuse for something that a later attempt may get.
+func (s *Site) temporaryRefusal(format string) *registry.Miss {
+	miss := s.refusal(format)
 	miss.Temporary = true
 	return miss
 }
@@ -130,8 +130,8 @@ func isTemporary(err error) bool {
 	return explained && miss.Temporary
 }
 
-// explain turns the error of a question or a transfer into a reason.
-func (s *Site) explain(err error) *registry.Miss {
+// toMiss turns the error of a question or a transfer into a reason.
+func (s *Site) toMiss(err error) *registry.Miss {
 	if miss, ok := errors.AsType[*registry.Miss](err); ok {
 		return miss
 	}
@@ -139,21 +139,21 @@ func (s *Site) explain(err error) *registry.Miss {
 	_, stopped := transfer.StopOf(err)
 	switch {
 	case stopped:
-		return s.postpone("%s can't fetch the image now, because a budget has stopped its link")
+		return s.temporaryRefusal("%s can't fetch the image now, because a budget has stopped its link")
 	case transfer.SpoolTooSmall(err):
-		return s.postpone(noRoom)
+		return s.temporaryRefusal(reasonNoRoom)
 	case s.isCutOff():
-		return s.postpone(linkDown)
+		return s.temporaryRefusal(reasonLinkDown)
 	}
 	if !errors.Is(err, context.Canceled) { // the client gets a fixed text, so only the log has the cause
 		s.warnings.Do(func() { s.Logger.Warn("can't fetch an image on demand", "error", err) })
 	}
-	return s.postpone("%s can't fetch the image now, because the sites above it do not send it")
+	return s.temporaryRefusal("%s can't fetch the image now, because the sites above it do not send it")
 }
 
 const (
-	linkDown = "%s does not have the image, and its link to headquarters is down"
-	noRoom   = "%s lacks the space to fetch the image on demand; see limits.spool and its disk"
+	reasonLinkDown = "%s does not have the image, and its link to headquarters is down"
+	reasonNoRoom   = "%s lacks the space to fetch the image on demand; see limits.spool and its disk"
 )
 
 func (s *Site) isDetached() bool { return s.Node.Roster().Parent == "" }
@@ -161,80 +161,80 @@ func (s *Site) isDetached() bool { return s.Node.Roster().Parent == "" }
 // isCutOff reports whether this group, or one above it, is attached to no parent.
 func (s *Site) isCutOff() bool { return s.Node.Roster().CutOff != nil || s.isDetached() }
 
-func (s *Site) withFindTime(ctx context.Context) (context.Context, context.CancelFunc) {
+func (s *Site) withFindTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	if s.isCutOff() {
-		return context.WithTimeout(ctx, cutOffTime)
+		return context.WithTimeout(ctx, cutOffTimeout)
 	}
-	return context.WithTimeout(ctx, findTime)
+	return context.WithTimeout(ctx, findTimeout)
 }
 
 // Manifest implements registry.Missing.
-func (s *Site) Manifest(ctx context.Context, nameHere, reference string) (registry.Manifest, error) {
-	repo, known := s.Names.CatalogName(nameHere)
-	if !known || !s.fetches.started() {
+func (s *Site) Manifest(ctx context.Context, registryName, reference string) (registry.Manifest, error) {
+	repo, known := s.Names.CatalogName(registryName)
+	if !known || !s.fetches.isRunning() {
 		return registry.Manifest{}, registry.ErrNotFound
 	}
-	ctx, cancel := s.withFindTime(ctx)
+	ctx, cancel := s.withFindTimeout(ctx)
 	defer cancel()
 	if oci.IsDigestTag(reference) {
-		return s.attachment(ctx, repo, reference)
+		return s.serveAttachment(ctx, repo, reference)
 	}
-	m, err := s.manifest(ctx, repo, reference)
+	m, err := s.serveManifest(ctx, repo, reference)
 	if err != nil {
-		s.countMiss(name{repo, reference})
+		s.countMiss(imageName{repo, reference})
 		s.countFailure(err)
 		s.prioritizeDelivery(repo, reference)
 	}
 	return m, err
 }
 
-func (s *Site) manifest(ctx context.Context, repo, reference string) (registry.Manifest, error) {
+func (s *Site) serveManifest(ctx context.Context, repo, reference string) (registry.Manifest, error) {
 	found, err := s.find(ctx, repo, reference, true)
 	if err != nil {
 		return registry.Manifest{}, err
 	}
 	m, err := s.readManifest(ctx, found.request)
 	if err != nil {
-		return m, s.explain(err)
+		return m, s.toMiss(err)
 	}
 	parsed, _ := registry.ParseManifest(m) // find has read it
-	if !s.fits(ctx, repo, parsed.Blobs) {
-		return m, s.postpone(noRoom)
+	if !s.hasSpaceFor(ctx, repo, parsed.Blobs) {
+		return m, s.temporaryRefusal(reasonNoRoom)
 	}
 	return m, nil
 }
 
-// attachment returns a signature in cosign's tags, or the index under the fallback tag for referrers. Clients try these
+// serveAttachment returns a signature in cosign's tags, or the index under the fallback tag for referrers. Clients try these
 // for every image, and must get a plain "not found" for a kept one, also while the link is down.
-func (s *Site) attachment(ctx context.Context, repo, tag string) (registry.Manifest, error) {
-	referred, isIndex := oci.IsFallbackTag(tag)
-	subject := cmp.Or(referred, catalog.SignedDigest(tag))
+func (s *Site) serveAttachment(ctx context.Context, repo, tag string) (registry.Manifest, error) {
+	fallbackSubject, isFallbackTag := oci.IsFallbackTag(tag)
+	subject := cmp.Or(fallbackSubject, catalog.SignedDigest(tag))
 	if subject == "" || !s.serves(repo) || s.isKept(repo, subject) {
 		return registry.Manifest{}, registry.ErrNotFound
 	}
 	found, err := s.find(ctx, repo, subject, true)
-	if isTemporary(err) && !s.isStored(context.WithoutCancel(ctx), repo, subject) {
+	if isTemporary(err) && !s.isManifestInRegistry(context.WithoutCancel(ctx), repo, subject) {
 		return registry.Manifest{}, err // it is not known whether the image is signed
 	}
 	if err != nil {
 		return registry.Manifest{}, registry.ErrNotFound
 	}
-	if !isIndex {
-		return s.manifest(ctx, repo, tag)
+	if !isFallbackTag {
+		return s.serveManifest(ctx, repo, tag)
 	}
 	var referrers []registry.Manifest
-	for _, d := range found.projected.GetReferrers() {
-		m, err := s.readManifest(ctx, requestFor(found.projected, d.GetDigest(), d.GetDigest()))
+	for _, referrer := range found.projected.GetReferrers() {
+		m, err := s.readManifest(ctx, requestFor(found.projected, referrer.GetDigest(), referrer.GetDigest()))
 		if err != nil {
-			return m, s.explain(err)
+			return m, s.toMiss(err)
 		}
 		referrers = append(referrers, m)
 	}
 	return registry.ReferrersIndex(subject, referrers)
 }
 
-// isStored reports whether the registry has a manifest, such as that of one platform, or one that was pushed here.
-func (s *Site) isStored(ctx context.Context, repo, digest string) bool {
+// isManifestInRegistry reports whether the registry has a manifest, such as that of one platform, or one that was pushed here.
+func (s *Site) isManifestInRegistry(ctx context.Context, repo, digest string) bool {
 	_, err := s.Content.Local.Registry.Resolve(ctx, repo, digest)
 	return err == nil
 }
@@ -247,12 +247,12 @@ func (s *Site) isKept(repo, digest string) bool {
 }
 
 // Blob implements registry.Missing.
-func (s *Site) Blob(ctx context.Context, nameHere, digest string) (io.ReadSeekCloser, error) {
-	repo, known := s.Names.CatalogName(nameHere)
-	if !known || !s.fetches.started() {
+func (s *Site) Blob(ctx context.Context, registryName, digest string) (io.ReadSeekCloser, error) {
+	repo, known := s.Names.CatalogName(registryName)
+	if !known || !s.fetches.isRunning() {
 		return nil, registry.ErrNotFound
 	}
-	findCtx, cancel := s.withFindTime(ctx)
+	findCtx, cancel := s.withFindTimeout(ctx)
 	defer cancel()
 	found, err := s.find(findCtx, repo, digest, false)
 	if err != nil {
@@ -260,13 +260,13 @@ func (s *Site) Blob(ctx context.Context, nameHere, digest string) (io.ReadSeekCl
 		return nil, err
 	}
 	result := resultMiss
-	if s.isHere(ctx, found.request) {
+	if s.isLocal(ctx, found.request) {
 		result = resultHit
 	}
-	blob, err := s.open(ctx, found)
+	blob, err := s.openReader(ctx, found)
 	if err != nil {
-		miss := s.explain(err)
-		s.countMiss(name{repo, found.projected.GetTag()})
+		miss := s.toMiss(err)
+		s.countMiss(imageName{repo, found.projected.GetTag()})
 		s.countFailure(miss)
 		return nil, miss
 	}

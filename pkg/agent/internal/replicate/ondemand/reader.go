@@ -8,9 +8,9 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
-// firstByteTime is how long a client waits for the headers, so that it learns the reason if the fetch fails at once.
+// firstByteTimeout is how long a client waits for the headers, so that it learns the reason if the fetch fails at once.
 // A delta or a busy link may take longer.
-const firstByteTime = 8 * time.Second
+const firstByteTimeout = 8 * time.Second
 
 // reader reads a blob for one client. It returns the last byte only when the blob is verified.
 type reader struct {
@@ -22,11 +22,11 @@ type reader struct {
 	stream io.ReadCloser // at offset; nil: it is not open
 }
 
-// open returns a reader that ends with ctx, or when its image is no longer permitted.
-func (s *Site) open(ctx context.Context, c content) (*reader, error) {
+// openReader returns a reader that ends with ctx, or when its image is no longer permitted.
+func (s *Site) openReader(ctx context.Context, c content) (*reader, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	stopChecks := wait.Repeat(ctx, checkEvery, func() {
-		if err := s.stillPermits(c); err != nil {
+	stopChecks := wait.Repeat(ctx, checkInterval, func() {
+		if err := s.checkStillPermitted(c); err != nil {
 			cancel(err)
 		}
 	})
@@ -38,7 +38,7 @@ func (s *Site) open(ctx context.Context, c content) (*reader, error) {
 			stopChecks()
 		},
 	}
-	if s.inRegistry(ctx, req.Repository, req.Digest, req.Size) {
+	if s.isInRegistry(ctx, req.Repository, req.Digest, req.Size) {
 		r.open = func(offset int64) (io.ReadCloser, error) {
 			return s.Content.OpenBlob(ctx, req.Repository, req.Digest, offset, -1)
 		}
@@ -46,22 +46,22 @@ func (s *Site) open(ctx context.Context, c content) (*reader, error) {
 		return r, nil
 	}
 
-	f, err := s.join(c)
+	f, err := s.joinFetch(c)
 	if err != nil {
 		r.release()
 		return nil, err
 	}
-	unlink := context.AfterFunc(f.ctx, func() { cancel(context.Cause(f.ctx)) })
+	stopForwarding := context.AfterFunc(f.ctx, func() { cancel(context.Cause(f.ctx)) })
 	context.AfterFunc(ctx, func() {
-		unlink()
-		s.leave(f)
+		stopForwarding()
+		s.leaveFetch(f)
 	})
 	select {
 	case <-ctx.Done():
 		r.release()
 		return nil, context.Cause(ctx)
-	case <-f.begun:
-	case <-time.After(firstByteTime):
+	case <-f.started:
+	case <-time.After(firstByteTimeout):
 	}
 	r.open = func(offset int64) (io.ReadCloser, error) { return f.stream(ctx, offset) }
 	r.verify = func() error { return f.flight.Wait(ctx) }
@@ -73,7 +73,7 @@ func (f *fetch) stream(ctx context.Context, offset int64) (io.ReadCloser, error)
 	select {
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
-	case <-f.begun:
+	case <-f.started:
 	}
 	stream, err := f.flight.Stream(ctx, offset)
 	if err != nil {
@@ -84,8 +84,8 @@ func (f *fetch) stream(ctx context.Context, offset int64) (io.ReadCloser, error)
 }
 
 func (r *reader) Read(p []byte) (n int, err error) {
-	left := r.size - r.offset
-	if left <= 0 {
+	remaining := r.size - r.offset
+	if remaining <= 0 {
 		return 0, io.EOF
 	}
 	if r.stream == nil {
@@ -93,8 +93,8 @@ func (r *reader) Read(p []byte) (n int, err error) {
 			return 0, err
 		}
 	}
-	if left > 1 {
-		p = p[:min(int64(len(p)), left-1)]
+	if remaining > 1 {
+		p = p[:min(int64(len(p)), remaining-1)]
 	} else if err := r.verify(); err != nil {
 		return 0, err
 	}

@@ -16,7 +16,7 @@ func (s *Site) cacheSharedLayers(c content) {
 	if _, isRunning := s.copying.LoadOrStore(target, true); isRunning {
 		return
 	}
-	s.fetches.background(func(ctx context.Context) {
+	s.fetches.runInBackground(func(ctx context.Context) {
 		defer s.copying.Delete(target)
 		if err := s.copySharedLayers(ctx, c); err != nil {
 			s.Logger.Debug("the shared layers of an image on demand are not cached", "digest", target, "error", err)
@@ -25,19 +25,19 @@ func (s *Site) cacheSharedLayers(c content) {
 }
 
 func (s *Site) copySharedLayers(ctx context.Context, c content) error {
-	var lacking int64
+	var neededBytes int64
 	for digest, p := range c.image.parts {
-		if !s.hasBegun(digest) {
-			lacking += p.size
+		if !s.isReserved(digest) {
+			neededBytes += p.size
 		}
 	}
-	if lacking > min(s.share(), s.room()) {
-		return s.postpone(noRoom) // the layers that must travel come first
+	if neededBytes > min(s.spoolShare(), s.availableSpace()) {
+		return s.temporaryRefusal(reasonNoRoom) // the layers that must travel come first
 	}
 	for digest, p := range c.image.parts {
 		c.request.Digest = digest
 		c.request.Size = p.size
-		if p.isManifest || !s.onlyInRegistry(ctx, c.request) {
+		if p.isManifest || !s.isOnlyInRegistry(ctx, c.request) {
 			continue
 		}
 		if err := s.startFetch(c); err != nil {
@@ -49,13 +49,13 @@ func (s *Site) copySharedLayers(ctx context.Context, c content) error {
 
 // startFetch starts a fetch, and waits until its blob can be read. A copy from the registry is then complete.
 func (s *Site) startFetch(c content) error {
-	f, err := s.join(c)
+	f, err := s.joinFetch(c)
 	if err != nil {
 		return err
 	}
-	defer s.leave(f)
+	defer s.leaveFetch(f)
 	select {
-	case <-f.begun:
+	case <-f.started:
 		return nil
 	case <-f.ctx.Done():
 		return context.Cause(f.ctx)
@@ -64,7 +64,7 @@ func (s *Site) startFetch(c content) error {
 
 // copyFromRegistry copies a blob to the spool, if only the registry has it.
 func (s *Site) copyFromRegistry(ctx context.Context, req transfer.Request) error {
-	if !s.onlyInRegistry(ctx, req) {
+	if !s.isOnlyInRegistry(ctx, req) {
 		return nil
 	}
 	blob, err := s.Content.OpenBlob(ctx, req.Repository, req.Digest, 0, -1)

@@ -39,10 +39,10 @@ func (s *Site) prioritizeDelivery(repo, reference string) {
 		}
 		for _, tag := range catalog.SignatureTags(catalog.ShownBy(record, s.Config.Group)) { // the tag moves only with them
 			if signature, listed := snap.Get(catalog.Ref{Repository: repo, Tag: tag}); listed {
-				s.raise(snap, signature)
+				s.raisePriority(snap, signature)
 			}
 		}
-		s.raise(snap, record)
+		s.raisePriority(snap, record)
 	}
 }
 
@@ -62,7 +62,7 @@ func (s *Site) recordsOf(snap *catalog.Snapshot, repo, reference string) (record
 	return records
 }
 
-func (s *Site) raise(snap *catalog.Snapshot, record *catalogv1.Record) {
+func (s *Site) raisePriority(snap *catalog.Snapshot, record *catalogv1.Record) {
 	table := s.Content.Refs
 	ref := catalog.RefOf(record)
 	if table.IsDeferred(ref.Repository) && table.Pending(ref) == nil {
