@@ -16,20 +16,23 @@ const (
 	peekBits      = 56            // the bits that one load returns at any position
 )
 
-// A bitQueue holds the unread bits of a stream.
+// A bitQueue holds the unread bits of a stream. Bits are counted from the lowest bit of each byte.
 type bitQueue struct {
 	buf []byte
-	pos int // in bits
+	// pos is the position of the first unread bit in buf.
+	pos int
 }
 
+// push appends p, and drops the bytes that have been read completely.
 func (q *bitQueue) push(p []byte) {
 	q.buf = append(append(q.buf[:0], q.buf[q.pos/8:]...), p...)
 	q.pos %= 8
 }
 
+// len returns the number of unread bits.
 func (q *bitQueue) len() int { return 8*len(q.buf) - q.pos }
 
-// peek returns the step bits that start i bits ahead. Bits beyond the end are zero.
+// peek returns peekBits bits, starting at the i-th unread bit. Bits beyond the end are zero.
 func (q *bitQueue) peek(i int) uint64 {
 	i += q.pos
 	p := q.buf[i>>3:]
@@ -41,7 +44,9 @@ func (q *bitQueue) peek(i int) uint64 {
 	return binary.LittleEndian.Uint64(p) >> (i & 7) & (1<<peekBits - 1)
 }
 
-// A differ writes the edits that turn the prediction into the blob.
+// A differ compares a blob with its prediction, which is the encoder's output for the same plain text. It
+// writes the edits that turn the prediction into the blob. Each edit copies some equal bits, skips some bits
+// of the prediction, and inserts some bits of the blob. The package comment has the format.
 type differ struct {
 	blob, prediction bitQueue
 	recipe           []byte // the caller may drain it
@@ -50,16 +55,21 @@ type differ struct {
 	crc              uint32
 }
 
-// add takes the next bytes of both streams.
+// add compares the next bytes of the blob and of the prediction, and appends edits to d.recipe. If last is
+// set, both end here, and add finishes the recipe. It returns an error that wraps ErrDiffers if the two differ
+// too much.
 func (d *differ) add(blob, prediction []byte, last bool) error {
 	d.blob.push(blob)
 	d.prediction.push(prediction)
 	d.blobSize += int64(len(blob))
 	d.crc = crc32.Update(d.crc, crc32.IEEETable, blob)
+
 	limit := int64(maxShare * float64(d.blobSize))
 	if !last {
 		limit += costAllowance
 	}
+
+	// Each round passes a run of equal bits, and then the difference that ends it.
 	for d.cost <= limit {
 		n := d.countEqual(0, 0, d.blob.len())
 		d.equalBits += uint64(n)
@@ -70,9 +80,11 @@ func (d *differ) add(blob, prediction []byte, last bool) error {
 		}
 		d.cost += int64(d.appendEdit(d.resync()))
 	}
+
 	if d.cost > limit || max(d.blob.len(), d.prediction.len()) > 8*maxLag {
 		return fmt.Errorf("%w: too much differs in its first %d bytes", ErrDiffers, d.blobSize)
 	}
+
 	if last {
 		if d.equalBits > 0 {
 			d.appendEdit(0, 0)
@@ -82,7 +94,8 @@ func (d *differ) add(blob, prediction []byte, last bool) error {
 	return nil
 }
 
-// countEqual counts the equal bits, up to limit, from bit i of the blob and bit j of the prediction.
+// countEqual returns the length of the run of equal bits that starts at bit i of the blob and bit j of the
+// prediction, up to limit.
 func (d *differ) countEqual(i, j, limit int) int {
 	limit = min(limit, d.blob.len()-i, d.prediction.len()-j)
 	for n := 0; n < limit; n += peekBits {
@@ -93,17 +106,26 @@ func (d *differ) countEqual(i, j, limit int) int {
 	return limit
 }
 
-// resync returns after how many bits the blob and the prediction agree again. It tries short ranges first, because
-// most differences are short, and because a far match in repetitive data is often the wrong one.
+// resync finds the end of the difference at the front of both queues. The two agree again after insert bits of
+// the blob and skip bits of the prediction. If it finds no such place, it returns a range to replace as a
+// whole.
+//
+// It searches short ranges first, because most differences are short, and because a distant match in
+// repetitive data is often the wrong one.
 func (d *differ) resync() (insert, skip int) {
 	for searchRange := lookahead >> 9; searchRange <= lookahead; searchRange <<= 3 {
 		insert, skip = min(searchRange, d.blob.len()), min(searchRange, d.prediction.len())
+
+		// Put every 64th position of the blob into a hash table. The loop runs backwards, so the earliest
+		// position wins.
 		hashBits := bits.Len(uint(insert / 32))
 		slot := func(v uint64) uint64 { return v * 0x9e3779b97f4a7c15 >> (64 - hashBits) }
 		table := make([]int32, 1<<hashBits)
 		for i := (insert - minMatch) &^ 63; i >= 0; i -= 64 {
 			table[slot(d.blob.peek(i))] = int32(i)
 		}
+
+		// Look up every position of the prediction in the table.
 		for j := 0; j+minMatch <= skip; j++ {
 			v := d.prediction.peek(j)
 			if i := int(table[slot(v)]); d.blob.peek(i) == v && d.countEqual(i, j, minMatch) == minMatch {
@@ -115,14 +137,17 @@ func (d *differ) resync() (insert, skip int) {
 			}
 		}
 	}
-	// The second half of a full range may still agree with what follows it.
+
+	// Nothing agrees. Of a full range, replace only the first half, since the second half may still agree with
+	// bits beyond the range.
 	if insert == lookahead && skip == lookahead {
 		return insert / 2, skip / 2
 	}
 	return insert, skip
 }
 
-// appendEdit appends an edit to the recipe, and returns its size.
+// appendEdit appends an edit that copies d.equalBits bits, skips skip bits of the prediction, and inserts the
+// next insert bits of the blob. It advances both queues, and returns the size of the edit in bytes.
 func (d *differ) appendEdit(insert, skip int) int {
 	before := len(d.recipe)
 	for _, n := range []uint64{d.equalBits, uint64(skip), uint64(insert)} {
@@ -131,6 +156,7 @@ func (d *differ) appendEdit(insert, skip int) int {
 	for i := 0; i < insert; i += 8 {
 		d.recipe = append(d.recipe, byte(d.blob.peek(i)&(1<<min(8, insert-i)-1)))
 	}
+
 	d.equalBits = 0
 	d.blob.pos += insert
 	d.prediction.pos += skip

@@ -12,9 +12,11 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// An Encoder is a library with its settings. [Identify] returns one. The zero value is not valid.
+// An Encoder is a compression library with the settings that some build tool uses. [Identify] returns the
+// Encoder for a blob. The zero value is not valid.
 type Encoder struct{ id byte }
 
+// spec describes an encoder.
 type spec struct {
 	name    string
 	library Set
@@ -24,7 +26,7 @@ type spec struct {
 	speed   float64 // in MB/s
 }
 
-// blockCuts is where a program makes its library end a block.
+// blockCuts describes where a program forces its library to end a block. The output depends on that.
 type blockCuts int
 
 const (
@@ -44,9 +46,9 @@ const (
 	sniffedBlock   = "\x40\x00\x00"                             // a raw block of 8 bytes
 )
 
-// specs is part of the format: only append to it, and give new encoders a new bit of [Set], since older sites do not
-// know them. An encoder runs the release of its library that both sites have. If two encoders fit a blob equally well,
-// the first is chosen.
+// specs lists the encoders by their IDs. It is part of the format: only append to it, and give new encoders a
+// new bit of [Set], since older sites do not have them. An encoder is used only if both sites have the same
+// release of its library. If two encoders fit a blob equally well, the first is chosen.
 var specs = [...]spec{
 	0:  {name: "no encoder"},
 	1:  {"gzip of Go up to 1.26 at level 1, as crane and ko write it", goFlate, 1, noCuts, goFastHeader, 85},
@@ -67,18 +69,20 @@ func (e Encoder) spec() *spec { return &specs[e.id] }
 // String describes the encoder for people.
 func (e Encoder) String() string { return e.spec().name }
 
-// ID returns the number of the encoder in the format, and EncoderOf is its inverse.
+// ID returns the number by which a recipe names the encoder. [EncoderOf] is its inverse.
 func (e Encoder) ID() byte { return e.id }
 
-// EncoderOf returns the encoder with an ID, which need not be valid.
+// EncoderOf returns the encoder with the given ID. If the ID is unknown, [Compress] and [Split] return an
+// error for it.
 func EncoderOf(id byte) Encoder { return Encoder{id} }
 
-// Needs returns the library that [Split] and [Join] need.
+// Needs returns the library that [Split] and [Join] need for this encoder.
 func (e Encoder) Needs() Set { return e.spec().library }
 
 // Speed returns the nominal speed of [Join] on one core, in bytes of plain text per second.
 func (e Encoder) Speed() float64 { return e.spec().speed * 1e6 }
 
+// check returns an error if the encoder is unknown, or its library is not [Available].
 func (e Encoder) check() error {
 	if e.id == 0 || int(e.id) >= len(specs) {
 		return fmt.Errorf("unknown encoder %d", e.id)
@@ -89,6 +93,8 @@ func (e Encoder) check() error {
 	return nil
 }
 
+// newWriter returns the library's compressor. For gzip it writes only the deflate stream, without header and
+// trailer.
 func (s *spec) newWriter(w io.Writer) (io.WriteCloser, error) {
 	switch s.library {
 	case goFlate:
@@ -99,8 +105,9 @@ func (s *spec) newWriter(w io.Writer) (io.WriteCloser, error) {
 	return zstd.NewWriter(w, zstd.WithEncoderLevel(zstd.EncoderLevel(s.level)), zstd.WithEncoderConcurrency(1))
 }
 
-// newPacker returns a function that compresses a chunk. Unless the encoder is parallel, the function must get all
-// chunks in order. A short chunk that is not the last gives a prefix of the output.
+// newPacker returns a function that compresses a chunk: it sets chunk.packed, and drops chunk.plain. The
+// function must be called with all chunks in order, unless the encoder has parallelCuts. A short chunk that is
+// not marked as the last gives a prefix of the real output.
 func (e Encoder) newPacker() func(chunk) (chunk, error) {
 	encoderSpec := e.spec()
 	var out bytes.Buffer
@@ -122,7 +129,8 @@ func (e Encoder) newPacker() func(chunk) (chunk, error) {
 	}
 }
 
-// write passes a chunk to w, which writes to out.
+// write passes a chunk to the compressor w, and ends blocks where the imitated program does. out is the
+// destination of w.
 func (s *spec) write(w io.WriteCloser, out io.Writer, c chunk) error {
 	if s.cuts == parallelCuts {
 		w.(*flate.Writer).ResetDict(out, c.dict)
@@ -134,6 +142,7 @@ func (s *spec) write(w io.WriteCloser, out io.Writer, c chunk) error {
 		}
 		c.plain = c.plain[8:]
 	}
+
 	_, err := w.Write(c.plain)
 	if err == nil && s.cuts == parallelCuts && (c.last || len(c.plain) == chunkSize) {
 		err = w.(*flate.Writer).Flush()
@@ -144,7 +153,8 @@ func (s *spec) write(w io.WriteCloser, out io.Writer, c chunk) error {
 	return err
 }
 
-// predict returns the output for a plain text in memory. If the text is not whole, it returns a prefix.
+// predict returns the encoder's output for a plain text in memory. If isComplete is false, plain is only the
+// start of a text, and the result is a prefix of the output.
 func (e Encoder) predict(plain []byte, isComplete bool) (out []byte, err error) {
 	chunks := chunker{src: bytes.NewReader(plain)}
 	pack := e.newPacker()

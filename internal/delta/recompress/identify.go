@@ -9,15 +9,21 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// Identify returns the encoder that reproduces the start of a blob, among the allowed libraries that are [Available].
-// The head may be cut anywhere, and should have 1 MiB if the blob has. [Split] may still find that the rest differs.
+// Identify returns the encoder that reproduces head, which is the start of a blob. It considers only the
+// libraries that are in allowed and are [Available], and returns false if none of their encoders fits.
+//
+// head may end at any byte, and should have 1 MiB unless the blob is shorter. [Split] may still find that the
+// rest of the blob differs.
 func Identify(head []byte, allowed Set) (Encoder, bool) { return IdentifyBy(head, allowed, editShare) }
 
-// A Distance returns the part of a blob that an encoder's output gets wrong. known is false if the output is too short.
-// Unless whole is set, the output is a prefix.
+// A Distance compares the start of a blob with an encoder's output, and returns the share of the blob that the
+// output gets wrong. known is false if the output is too short to judge. If isComplete is false, output is
+// only a prefix of the encoder's output.
 type Distance func(head, output []byte, whole bool) (share float64, known bool)
 
-// IdentifyBy is Identify with another measure.
+// IdentifyBy is like [Identify], but rates the encoders with the given Distance. It decompresses head,
+// compresses the result again with each encoder whose header fits, and returns the encoder with the smallest
+// distance.
 func IdentifyBy(head []byte, allowed Set, distance Distance) (Encoder, bool) {
 	var candidates []Encoder
 	for id, s := range specs {
@@ -28,17 +34,20 @@ func IdentifyBy(head []byte, allowed Set, distance Distance) (Encoder, bool) {
 	if len(candidates) == 0 {
 		return Encoder{}, false
 	}
+
 	text, _, err := unpack(bytes.NewReader(head), encoderWindow)
 	if err != nil {
 		return Encoder{}, false
 	}
 	defer text.Close()
 
-	// One block rejects most encoders. Only pgzip's second block tells it from plain gzip.
+	// There are two rounds. The first compresses only one block, which rejects most encoders cheaply. The
+	// second goes beyond the first chunk, because only there does pgzip differ from plain gzip.
 	blockSize := 64 << 10
 	if candidates[0].Needs() == klauspostZstd {
 		blockSize = 128 << 10
 	}
+
 	var plain bytes.Buffer
 	var shares [len(specs)]float64
 	for _, size := range []int{blockSize, chunkSize + 4*blockSize} {
@@ -56,10 +65,11 @@ func IdentifyBy(head []byte, allowed Set, distance Distance) (Encoder, bool) {
 			break
 		}
 	}
+
 	return slices.MinFunc(candidates, func(a, b Encoder) int { return cmp.Compare(shares[a.id], shares[b.id]) }), true
 }
 
-// matchesHeader reports whether the blob's header has the fingerprint of the encoder.
+// matchesHeader reports whether the header of a blob could have been written by this encoder.
 func (s *spec) matchesHeader(head []byte) bool {
 	if s.library == klauspostZstd {
 		// The library states the size only of a text that fits into one block.
@@ -72,7 +82,8 @@ func (s *spec) matchesHeader(head []byte) bool {
 		(string(head[4:8]) != goHeader[4:8] || s.header[4:8] == goHeader[4:8])
 }
 
-// editShare is the Distance that counts the bytes of the edits.
+// editShare is the Distance of [Identify]: the size of the edits that turn the output into head, divided by
+// the size of head.
 func editShare(head, output []byte, isComplete bool) (share float64, known bool) {
 	if !isComplete {
 		head = head[:min(len(head), len(output))]
@@ -80,6 +91,7 @@ func editShare(head, output []byte, isComplete bool) (share float64, known bool)
 	if !isComplete && len(head) < 64 {
 		return 0, false
 	}
+
 	var d differ
 	if d.add(head, output, true) != nil {
 		return 1, true

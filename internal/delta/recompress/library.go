@@ -7,8 +7,8 @@ import (
 	"sync"
 )
 
-// A Set is a set of libraries. Each bit stands for all releases of a library that write the same bytes. Sites
-// exchange sets, so a bit never changes its meaning.
+// A Set is a set of compression libraries. Each bit stands for all releases of a library that write the same
+// bytes. Sites exchange sets, so a bit never changes its meaning.
 type Set uint64
 
 const (
@@ -19,11 +19,13 @@ const (
 	klauspostZstd
 )
 
-// Guides are the libraries whose releases find the same matches, and differ in their Huffman codes.
+// Guides is the set of libraries whose releases all find the same matches, and differ only in their Huffman
+// codes. The output of such a library can be the guide for reflate.SplitGuided, even if the blob is from
+// another release.
 const Guides = klauspostFlate
 
-// libraries has the SHA-256 of what each library's encoders write for the vectors. Never change a sum: a release that
-// writes other bytes needs a new bit.
+// libraries has the expected vectorSum of each library. Never change a sum: a release that writes other bytes
+// needs a new bit.
 var libraries = [...]struct {
 	bit       Set
 	name, sum string
@@ -33,7 +35,7 @@ var libraries = [...]struct {
 	{klauspostZstd, "klauspost/zstd 1.20.5", "879118b416a3af71be2561e145c77634c92178df0368d81264b76c1dd4e6973d"},
 }
 
-// String names the libraries for people.
+// String returns the names of the libraries, for people.
 func (s Set) String() string {
 	var names []string
 	for _, l := range libraries {
@@ -47,8 +49,8 @@ func (s Set) String() string {
 	return strings.Join(names, ", ")
 }
 
-// Available returns the libraries that reproduce their known vectors in this build, on this processor. The first call
-// takes about 0.15 seconds.
+// Available returns the libraries that write the expected bytes for a test text, in this build and on this
+// processor. The first call takes about 0.15 seconds.
 func Available() Set { return available() }
 
 var available = sync.OnceValue(func() (s Set) {
@@ -61,13 +63,16 @@ var available = sync.OnceValue(func() (s Set) {
 	return s
 })
 
-// vectorSum compresses two starts of the text with each encoder of a library, and returns the SHA-256 of the output.
+// vectorSum compresses a long and a short prefix of text with each encoder of a library, and returns the
+// SHA-256 of all output. If an encoder fails, it returns the error's text, which equals no expected sum.
 func vectorSum(library Set, text []byte) string {
 	h := sha256.New()
 	for id, s := range specs {
 		if s.library != library || s.cuts == sniffedCut {
 			continue
 		}
+
+		// An encoder with parallelCuts needs more than one chunk.
 		longSize := 500_000
 		if s.cuts == parallelCuts {
 			longSize = len(text)
@@ -80,12 +85,16 @@ func vectorSum(library Set, text []byte) string {
 			h.Write(out)
 		}
 	}
+
 	return fmt.Sprintf("%x", h.Sum(nil))
 }
 
-// testVector returns a frozen text of n bytes. It mixes literals, runs, and near, far and repeated matches. The mix
-// changes every 64 KiB, so encoders choose all kinds of blocks.
+// testVector returns the test text, with n bytes. It is frozen, since the sums in libraries depend on it.
+//
+// The text mixes literals, runs, and near, far and repeated matches. The mix changes every 64 KiB, so that the
+// encoders choose all kinds of blocks.
 func testVector(n int) []byte {
+	// This is a linear congruential generator, whose output does not depend on the version of Go.
 	state := uint64(1)
 	random := func(limit int) int {
 		state = state*6364136223846793005 + 1442695040888963407
@@ -100,6 +109,8 @@ func testVector(n int) []byte {
 		for range random(mix.literals) {
 			text = append(text, byte(random(mix.alphabet)))
 		}
+
+		// Append a match. One in four has the same distance as the previous match.
 		if random(4) > 0 {
 			distance = 1 + random(min(len(text), 1<<random(20)))
 		}

@@ -10,10 +10,12 @@ import (
 	"io"
 )
 
-const maxInsert = 1 << 20 // in bits
+// maxInsert is the maximum number of bits that one edit may insert.
+const maxInsert = 1 << 20
 
 var errMismatch = errors.New("the recipe does not fit the plain text")
 
+// badRecipe wraps an error from reading or parsing the recipe.
 func badRecipe(err error) error {
 	if err == io.EOF {
 		err = io.ErrUnexpectedEOF
@@ -21,7 +23,8 @@ func badRecipe(err error) error {
 	return fmt.Errorf("read the recipe: %w", err)
 }
 
-// A patcher applies the edits of a recipe to the prediction, and writes the blob.
+// A patcher applies the edits of a recipe to the prediction, which is the encoder's output, and writes the
+// blob. The package comment describes the edits.
 type patcher struct {
 	ctx    context.Context
 	recipe *bufio.Reader
@@ -34,7 +37,8 @@ type patcher struct {
 	crc                uint32
 }
 
-// add takes the next bytes of the prediction.
+// add applies edits to the next bytes of the prediction, until these are used up. last is set for the final
+// bytes, with which the recipe must end too.
 func (p *patcher) add(packed []byte, last bool) error {
 	prediction := bitQueue{buf: packed}
 	for p.ctx.Err() == nil {
@@ -42,12 +46,15 @@ func (p *patcher) add(packed []byte, last bool) error {
 		skipped := min(p.skip, uint64(prediction.len()))
 		prediction.pos += int(skipped)
 		p.skip -= skipped
+
+		// If the edit is not finished, it needs more of the prediction.
 		if p.keep > 0 || p.skip > 0 {
 			if last {
 				return errMismatch
 			}
 			return p.flush()
 		}
+
 		if err := p.nextEdit(); err != nil {
 			return err
 		}
@@ -57,6 +64,7 @@ func (p *patcher) add(packed []byte, last bool) error {
 			}
 			return p.finish()
 		}
+
 		if len(p.out) >= chunkSize {
 			if err := p.flush(); err != nil {
 				return err
@@ -66,13 +74,14 @@ func (p *patcher) add(packed []byte, last bool) error {
 	return context.Cause(p.ctx)
 }
 
-// nextEdit inserts the bits of the current edit, and reads the next one.
+// nextEdit finishes the current edit by inserting its bits, and then reads the three numbers of the next edit.
 func (p *patcher) nextEdit() (err error) {
 	inserted := bitQueue{buf: make([]byte, (p.insert+7)/8)}
 	if _, err := io.ReadFull(p.recipe, inserted.buf); err != nil {
 		return badRecipe(err)
 	}
 	p.copyBits(&inserted, p.insert)
+
 	for _, n := range []*uint64{&p.keep, &p.skip, &p.insert} {
 		if *n, err = binary.ReadUvarint(p.recipe); err != nil {
 			return badRecipe(err)
@@ -84,7 +93,7 @@ func (p *patcher) nextEdit() (err error) {
 	return nil
 }
 
-// copyBits appends up to limit bits of q to the output, and returns their number.
+// copyBits moves up to limit bits from q to the output, and returns how many it has moved.
 func (p *patcher) copyBits(q *bitQueue, limit uint64) uint64 {
 	limit = min(limit, uint64(q.len()))
 	for left := int(limit); left > 0; left -= peekBits {
@@ -92,6 +101,8 @@ func (p *patcher) copyBits(q *bitQueue, limit uint64) uint64 {
 		p.pendingBits |= q.peek(0) & (1<<n - 1) << p.pendingCount
 		q.pos += n
 		p.pendingCount += n
+
+		// Append all 8 bytes, but keep only the complete ones. The remaining bits stay pending.
 		p.out = binary.LittleEndian.AppendUint64(p.out, p.pendingBits)[:len(p.out)+p.pendingCount/8]
 		p.pendingBits >>= p.pendingCount &^ 7
 		p.pendingCount &= 7
@@ -99,6 +110,7 @@ func (p *patcher) copyBits(q *bitQueue, limit uint64) uint64 {
 	return limit
 }
 
+// flush writes the complete bytes of the output to the blob.
 func (p *patcher) flush() error {
 	p.crc = crc32.Update(p.crc, crc32.IEEETable, p.out)
 	_, err := p.blob.Write(p.out)
@@ -106,11 +118,13 @@ func (p *patcher) flush() error {
 	return err
 }
 
-// finish writes the rest of the blob, and checks the end of the recipe.
+// finish writes the rest of the blob, and checks that the recipe ends with the blob's checksum.
 func (p *patcher) finish() error {
 	if err := p.flush(); err != nil {
 		return err
 	}
+
+	// Exactly 4 bytes must be left, so asking for 5 must give io.EOF.
 	rest, err := p.recipe.Peek(5)
 	switch {
 	case err == nil:

@@ -1,12 +1,15 @@
-// Package recompress splits a compressed blob into its plain text and a small recipe, and joins them to the same
-// blob. It runs the library that wrote the blob. The output of a library changes between its releases, so a recipe
-// works only in builds whose library reproduces the same known vectors: see [Available].
+// Package recompress splits a compressed blob into its plain text and a small recipe, and joins the two to exactly the
+// same blob again.
+//
+// It does that by compressing the plain text with the library that wrote the blob, with the same settings. The result
+// is called the prediction, and the recipe lists the places in which the blob differs from it. The output of a library
+// changes between its releases, so a recipe works only in builds whose library writes the same bytes: see [Available].
 //
 // # Format
 //
-// A recipe edits the output of an encoder, which is called the prediction. The edits work on bits, because related
-// releases of klauspost/flate differ in the headers of their blocks, and each difference shifts all later bytes.
-// Bits are counted from the lowest bit of a byte, as in deflate. The format is frozen:
+// A recipe consists of edits to the prediction. The edits work on bits, because related releases of klauspost/flate
+// differ in the headers of their blocks, and each such difference shifts all later bits. Bits are counted from the
+// lowest bit of a byte, as in deflate. The format is frozen:
 //
 //	version  one byte: 1
 //	encoder  one byte: an index of the table in encoder.go
@@ -15,7 +18,7 @@
 //	end      an edit of three zeros. The edits before it have used up the prediction.
 //	check    the CRC-32 (IEEE) of the blob, little-endian
 //
-// The prediction of a gzip blob has the encoder's usual header. Any other header is an edit.
+// The prediction of a gzip blob has the encoder's usual header. Any other header takes an edit.
 package recompress
 
 import (
@@ -40,13 +43,14 @@ const (
 // ErrDiffers means that the encoder does not reproduce the blob.
 var ErrDiffers = errors.New("the encoder does not reproduce the blob")
 
-// Split reads a blob, and writes its plain text and a recipe for [Join]. It returns an error that wraps [ErrDiffers]
-// if the blob is invalid, or if more than about a tenth of it differs from the encoder's output. The plain text is the
-// same as from [Unpack]. With 4 workers Split holds at most 64 MiB.
+// Split reads a blob, and writes its plain text and a recipe for [Join]. The plain text is the same as from
+// [Unpack]. It returns an error that wraps [ErrDiffers] if the blob is invalid, or if more than about a tenth
+// of it differs from the encoder's output. With 4 workers, Split needs at most 64 MiB.
 func Split(ctx context.Context, e Encoder, blob io.Reader, plain, recipe io.Writer, workers int) error {
 	if err := e.check(); err != nil {
 		return err
 	}
+
 	source := &tapReader{ctx: ctx, src: blob}
 	text, packed, err := unpack(source, encoderWindow)
 	if err != nil {
@@ -56,6 +60,9 @@ func Split(ctx context.Context, e Encoder, blob io.Reader, plain, recipe io.Writ
 	if !packed {
 		return fmt.Errorf("%w: it is not compressed", ErrDiffers)
 	}
+
+	// Each chunk of plain text carries the bytes of the blob that it came from, for the comparison with its
+	// prediction.
 	chunks := chunker{src: text}
 	next := func() (chunk, error) {
 		c, err := chunks.next()
@@ -68,6 +75,7 @@ func Split(ctx context.Context, e Encoder, blob io.Reader, plain, recipe io.Writ
 		_, err = plain.Write(c.plain)
 		return c, err
 	}
+
 	d := differ{recipe: []byte{version, e.id}}
 	return e.run(ctx, workers, next, func(c chunk) error {
 		if err := d.add(c.raw, c.packed, c.last); err != nil {
@@ -79,8 +87,9 @@ func Split(ctx context.Context, e Encoder, blob io.Reader, plain, recipe io.Writ
 	})
 }
 
-// Join writes the blob that [Split] has read. It refuses a recipe whose library is not [Available]. It reads both
-// inputs to their ends. After an error, the bytes that it has written are not valid.
+// Join writes the blob from which [Split] made the plain text and the recipe. It refuses a recipe whose
+// library is not [Available]. It reads both inputs to their ends. After an error, the bytes that it has
+// written are not valid.
 func Join(ctx context.Context, plain, recipe io.Reader, blob io.Writer, workers int) error {
 	p := patcher{ctx: ctx, recipe: bufio.NewReader(recipe), blob: blob}
 	var head [2]byte
@@ -90,15 +99,17 @@ func Join(ctx context.Context, plain, recipe io.Reader, blob io.Writer, workers 
 	if head[0] != version {
 		return badRecipe(fmt.Errorf("unknown version %d", head[0]))
 	}
+
 	e := Encoder{head[1]}
 	if err := e.check(); err != nil {
 		return err
 	}
+
 	chunks := chunker{src: plain}
 	return e.run(ctx, workers, chunks.next, func(c chunk) error { return p.add(c.packed, c.last) })
 }
 
-// Compress writes what an encoder makes of a plain text.
+// Compress writes the encoder's output for a plain text, without any edits.
 func Compress(ctx context.Context, e Encoder, plain io.Reader, blob io.Writer, workers int) error {
 	if err := e.check(); err != nil {
 		return err
@@ -110,7 +121,8 @@ func Compress(ctx context.Context, e Encoder, plain io.Reader, blob io.Writer, w
 	})
 }
 
-// run compresses the chunks from next, and passes them to emit in order.
+// run compresses the chunks from next, and passes them to emit in order. It uses several workers only if the
+// encoder compresses each chunk on its own.
 func (e Encoder) run(ctx context.Context, workers int, next func() (chunk, error), emit func(chunk) error) error {
 	if e.spec().cuts != parallelCuts {
 		workers = 1
@@ -118,7 +130,8 @@ func (e Encoder) run(ctx context.Context, workers int, next func() (chunk, error
 	return cores.Map(ctx, workers, next, e.newPacker, emit)
 }
 
-// A chunk is a part of the plain text. All chunks but the last have chunkSize bytes, so the last may be empty.
+// A chunk is a part of the plain text. All chunks but the last have exactly chunkSize bytes. The last is
+// shorter, and may be empty.
 type chunk struct {
 	plain       []byte
 	dict        []byte // the end of the previous chunk
@@ -128,30 +141,38 @@ type chunk struct {
 	packed      []byte // what the encoder has written since the previous chunk
 }
 
+// chunker cuts a plain text into chunks.
 type chunker struct {
-	src  io.Reader
-	prev chunk // without its plain text, and with the dictionary for the next chunk
+	src io.Reader
+	// prev is the previous chunk without its plain text. Its dict is the dictionary for the next chunk.
+	prev chunk
 }
 
+// next returns the next chunk, or io.EOF after the last one.
 func (k *chunker) next() (chunk, error) {
 	if k.prev.last {
 		return chunk{}, io.EOF
 	}
+
+	// The buffer for the first chunk grows as needed, since the whole text may be short.
 	c := chunk{dict: k.prev.dict, first: k.prev.dict == nil}
 	var buf bytes.Buffer
 	if !c.first {
 		buf.Grow(chunkSize + bytes.MinRead)
 	}
 	n, err := buf.ReadFrom(io.LimitReader(k.src, chunkSize))
+
 	c.plain = buf.Bytes()
 	c.last = n < chunkSize
 	c.crc = crc32.Update(k.prev.crc, crc32.IEEETable, c.plain)
 	c.size = k.prev.size + uint32(n)
+
 	k.prev = chunk{dict: bytes.Clone(c.plain[max(0, n-dictSize):]), last: c.last, crc: c.crc, size: c.size}
 	return c, err
 }
 
-// A tapReader keeps the bytes that a decoder reads. It fills each buffer, so the recipe does not depend on how r cuts them.
+// A tapReader passes a blob to a decoder, and keeps a copy of the bytes in raw. Read always fills its buffer
+// if it can, so that the recipe does not depend on how many bytes each read of src returns.
 type tapReader struct {
 	ctx context.Context
 	src io.Reader
@@ -163,6 +184,7 @@ func (t *tapReader) Read(p []byte) (n int, err error) {
 	if len(t.raw) > maxRaw {
 		return 0, errors.New("too many bytes have no plain text")
 	}
+
 	for n < len(p) && t.err == nil {
 		if t.err = context.Cause(t.ctx); t.err == nil {
 			var m int
@@ -170,6 +192,7 @@ func (t *tapReader) Read(p []byte) (n int, err error) {
 			n += m
 		}
 	}
+
 	t.raw = append(t.raw, p[:n]...)
 	if n > 0 {
 		return n, nil
@@ -177,7 +200,8 @@ func (t *tapReader) Read(p []byte) (n int, err error) {
 	return 0, t.err
 }
 
-// classifyError tells a failed read from an invalid blob, after the decoder has returned err.
+// classifyError returns the error to report after the decoder has returned err. If reading the blob has
+// failed, that is the read error. Otherwise the blob is invalid, and the result wraps ErrDiffers.
 func (t *tapReader) classifyError(err error) error {
 	if t.err != nil && t.err != io.EOF {
 		return t.err
