@@ -8,12 +8,22 @@ import (
 )
 
 const (
-	maxShare      = 0.1           // the part of a blob that its recipe may take
-	costAllowance = 1 << 20       // by how many bytes a recipe may exceed that before the end of the blob
-	maxLag        = 4 << 20       // by how many bytes the blob and the prediction may drift apart
-	lookahead     = 8 * (1 << 17) // how far the differ searches for the end of a difference, in bits
-	minMatch      = 256           // the bits that must be equal to end a difference
-	peekBits      = 56            // the bits that one load returns at any position
+	// maxShare is the maximum size of a recipe, as a share of its blob's size.
+	maxShare = 0.1
+	// costAllowance is the number of bytes by which a recipe may exceed that limit before the blob has ended.
+	costAllowance = 1 << 20
+	// maxLag is the number of bytes by which the blob and the prediction may drift apart.
+	maxLag = 4 << 20
+)
+
+// These are numbers of bits.
+const (
+	// lookahead is how far the differ searches for the end of a difference.
+	lookahead = 8 * (1 << 17)
+	// minMatch is the number of equal bits that end a difference.
+	minMatch = 256
+	// peekBits is the number of bits that one load of 8 bytes provides, at any bit position.
+	peekBits = 56
 )
 
 // A bitQueue holds the unread bits of a stream. Bits are counted from the lowest bit of each byte.
@@ -25,7 +35,8 @@ type bitQueue struct {
 
 // push appends p, and drops the bytes that have been read completely.
 func (q *bitQueue) push(p []byte) {
-	q.buf = append(append(q.buf[:0], q.buf[q.pos/8:]...), p...)
+	q.buf = append(q.buf[:0], q.buf[q.pos/8:]...)
+	q.buf = append(q.buf, p...)
 	q.pos %= 8
 }
 
@@ -48,11 +59,15 @@ func (q *bitQueue) peek(i int) uint64 {
 // writes the edits that turn the prediction into the blob. Each edit copies some equal bits, skips some bits
 // of the prediction, and inserts some bits of the blob. The package comment has the format.
 type differ struct {
-	blob, prediction bitQueue
-	recipe           []byte // the caller may drain it
-	equalBits        uint64 // the bits that the next edit copies
-	blobSize, cost   int64  // the bytes of the blob, and of the edits that change something
-	crc              uint32
+	blob, prediction bitQueue // the bits that are not compared yet
+	recipe           []byte   // the output, which the caller may empty between calls of add
+
+	equalBits uint64 // the number of bits that the next edit copies
+	cost      int64  // the total size in bytes of the edits that change something
+
+	// These are the size and the CRC-32 of the blob so far.
+	blobSize int64
+	crc      uint32
 }
 
 // add compares the next bytes of the blob and of the prediction, and appends edits to d.recipe. If last is
@@ -75,10 +90,15 @@ func (d *differ) add(blob, prediction []byte, last bool) error {
 		d.equalBits += uint64(n)
 		d.blob.pos += n
 		d.prediction.pos += n
-		if !last && min(d.blob.len(), d.prediction.len()) < lookahead || d.blob.len()+d.prediction.len() == 0 {
+
+		// The search for the end of a difference needs lookahead bits of both, unless no more will come.
+		needsMoreInput := !last && min(d.blob.len(), d.prediction.len()) < lookahead
+		isDone := d.blob.len()+d.prediction.len() == 0
+		if needsMoreInput || isDone {
 			break
 		}
-		d.cost += int64(d.appendEdit(d.resync()))
+		insert, skip := d.resync()
+		d.cost += int64(d.appendEdit(insert, skip))
 	}
 
 	if d.cost > limit || max(d.blob.len(), d.prediction.len()) > 8*maxLag {
@@ -89,7 +109,8 @@ func (d *differ) add(blob, prediction []byte, last bool) error {
 		if d.equalBits > 0 {
 			d.appendEdit(0, 0)
 		}
-		d.recipe = binary.LittleEndian.AppendUint32(append(d.recipe, 0, 0, 0), d.crc)
+		d.recipe = append(d.recipe, 0, 0, 0) // the end mark
+		d.recipe = binary.LittleEndian.AppendUint32(d.recipe, d.crc)
 	}
 	return nil
 }
@@ -114,7 +135,8 @@ func (d *differ) countEqual(i, j, limit int) int {
 // repetitive data is often the wrong one.
 func (d *differ) resync() (insert, skip int) {
 	for searchRange := lookahead >> 9; searchRange <= lookahead; searchRange <<= 3 {
-		insert, skip = min(searchRange, d.blob.len()), min(searchRange, d.prediction.len())
+		insert = min(searchRange, d.blob.len())
+		skip = min(searchRange, d.prediction.len())
 
 		// Put every 64th position of the blob into a hash table. The loop runs backwards, so the earliest
 		// position wins.
@@ -127,8 +149,10 @@ func (d *differ) resync() (insert, skip int) {
 
 		// Look up every position of the prediction in the table.
 		for j := 0; j+minMatch <= skip; j++ {
-			v := d.prediction.peek(j)
-			if i := int(table[slot(v)]); d.blob.peek(i) == v && d.countEqual(i, j, minMatch) == minMatch {
+			word := d.prediction.peek(j)
+			i := int(table[slot(word)])
+			if d.blob.peek(i) == word && d.countEqual(i, j, minMatch) == minMatch {
+				// The equal run may begin before the position that the table has.
 				for i > 0 && j > 0 && d.countEqual(i-1, j-1, 1) == 1 {
 					i--
 					j--

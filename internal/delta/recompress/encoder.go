@@ -22,28 +22,37 @@ type spec struct {
 	library Set
 	level   int
 	cuts    blockCuts
-	header  string  // how its blobs usually start
-	speed   float64 // in MB/s
+	header  string  // the bytes with which its blobs usually start
+	speed   float64 // the nominal speed on one core, in MB of plain text per second
 }
 
 // blockCuts describes where a program forces its library to end a block. The output depends on that.
 type blockCuts int
 
 const (
-	noCuts       blockCuts = iota
-	parallelCuts           // after each chunk, which is compressed on its own: pgzip
-	sniffedCut             // after the 8 bytes that Podman and skopeo have read to detect the format
+	// noCuts means that the library alone decides.
+	noCuts blockCuts = iota
+	// parallelCuts means after each chunk, as in pgzip. Each chunk is compressed on its own, so that works in parallel.
+	parallelCuts
+	// sniffedCut means after the first sniffedSize bytes, which Podman and skopeo read first to detect the format.
+	sniffedCut
 )
 
 const (
-	encoderWindow = 8 << 20 // the largest zstd window of the encoders
+	// encoderWindow is the largest zstd window that any of the encoders uses.
+	encoderWindow = 8 << 20
+	// sniffedSize is the size of the first block for sniffedCut.
+	sniffedSize = 8
+)
 
+// The bytes with which the encoders begin a blob.
+const (
 	goHeader       = gzipMagic + "\x00\x00\x00\x00\x00\x00\xff"
 	goFastHeader   = gzipMagic + "\x00\x00\x00\x00\x00\x04\xff"
-	pgzipHeader    = gzipMagic + "\x00\x00\x09\x6e\x88\x00\xff" // the time is the zero of time.Time
-	zstdHeader     = zstdMagic + "\x04\x68"                     // a checksum, and a window of 8 MiB
-	zstdFastHeader = zstdMagic + "\x04\x60"                     // 4 MiB
-	sniffedBlock   = "\x40\x00\x00"                             // a raw block of 8 bytes
+	pgzipHeader    = gzipMagic + "\x00\x00\x09\x6e\x88\x00\xff" // its timestamp is the zero value of time.Time
+	zstdHeader     = zstdMagic + "\x04\x68"                     // announces a checksum, and a window of 8 MiB
+	zstdFastHeader = zstdMagic + "\x04\x60"                     // announces a checksum, and a window of 4 MiB
+	sniffedBlock   = "\x40\x00\x00"                             // the header of an uncompressed block of 8 bytes
 )
 
 // specs lists the encoders by their IDs. It is part of the format: only append to it, and give new encoders a
@@ -110,21 +119,27 @@ func (s *spec) newWriter(w io.Writer) (io.WriteCloser, error) {
 // not marked as the last gives a prefix of the real output.
 func (e Encoder) newPacker() func(chunk) (chunk, error) {
 	encoderSpec := e.spec()
+	isGzip := encoderSpec.library != klauspostZstd
 	var out bytes.Buffer
 	w, err := encoderSpec.newWriter(&out)
+
 	return func(c chunk) (chunk, error) {
 		if err != nil {
 			return c, err
 		}
+
 		out.Reset()
-		if c.first && encoderSpec.library != klauspostZstd {
+		if c.first && isGzip {
 			out.WriteString(encoderSpec.header)
 		}
 		err := encoderSpec.write(w, &out, c)
-		if c.last && encoderSpec.library != klauspostZstd {
+		if c.last && isGzip {
+			// The trailer has the checksum and then the size of the plain text.
 			out.Write(binary.LittleEndian.AppendUint64(nil, uint64(c.size)<<32|uint64(c.crc)))
 		}
-		c.plain, c.packed = nil, bytes.Clone(out.Bytes())
+
+		c.plain = nil
+		c.packed = bytes.Clone(out.Bytes())
 		return c, err
 	}
 }
@@ -135,16 +150,18 @@ func (s *spec) write(w io.WriteCloser, out io.Writer, c chunk) error {
 	if s.cuts == parallelCuts {
 		w.(*flate.Writer).ResetDict(out, c.dict)
 	}
-	if s.cuts == sniffedCut && c.first && len(c.plain) >= 8 {
-		_, err := w.Write(c.plain[:8])
-		if err = errors.Join(err, w.(*zstd.Encoder).Flush()); err != nil {
+	if s.cuts == sniffedCut && c.first && len(c.plain) >= sniffedSize {
+		_, writeErr := w.Write(c.plain[:sniffedSize])
+		flushErr := w.(*zstd.Encoder).Flush()
+		if err := errors.Join(writeErr, flushErr); err != nil {
 			return err
 		}
-		c.plain = c.plain[8:]
+		c.plain = c.plain[sniffedSize:]
 	}
 
 	_, err := w.Write(c.plain)
-	if err == nil && s.cuts == parallelCuts && (c.last || len(c.plain) == chunkSize) {
+	isCompleteChunk := c.last || len(c.plain) == chunkSize
+	if err == nil && s.cuts == parallelCuts && isCompleteChunk {
 		err = w.(*flate.Writer).Flush()
 	}
 	if err == nil && c.last {

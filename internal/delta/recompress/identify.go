@@ -19,7 +19,7 @@ func Identify(head []byte, allowed Set) (Encoder, bool) { return IdentifyBy(head
 // A Distance compares the start of a blob with an encoder's output, and returns the share of the blob that the
 // output gets wrong. known is false if the output is too short to judge. If isComplete is false, output is
 // only a prefix of the encoder's output.
-type Distance func(head, output []byte, whole bool) (share float64, known bool)
+type Distance func(head, output []byte, isComplete bool) (share float64, known bool)
 
 // IdentifyBy is like [Identify], but rates the encoders with the given Distance. It decompresses head,
 // compresses the result again with each encoder whose header fits, and returns the encoder with the smallest
@@ -52,16 +52,25 @@ func IdentifyBy(head []byte, allowed Set, distance Distance) (Encoder, bool) {
 	var shares [len(specs)]float64
 	for _, size := range []int{blockSize, chunkSize + 4*blockSize} {
 		_, err := io.CopyN(&plain, text, int64(size-plain.Len()))
+		isComplete := err == io.EOF
 		isLastRound := err != nil || size > blockSize
+
 		candidates = slices.DeleteFunc(candidates, func(e Encoder) bool {
-			output, predictErr := e.predict(plain.Bytes(), err == io.EOF)
-			var known bool
-			shares[e.id], known = distance(head, output, err == io.EOF)
-			return predictErr != nil || known && shares[e.id] > maxShare || isLastRound && !known
+			output, predictErr := e.predict(plain.Bytes(), isComplete)
+			share, known := distance(head, output, isComplete)
+			shares[e.id] = share
+			if predictErr != nil {
+				return true
+			}
+			if !known {
+				return isLastRound
+			}
+			return share > maxShare
 		})
 		if len(candidates) == 0 {
 			return Encoder{}, false
-		} else if isLastRound {
+		}
+		if isLastRound {
 			break
 		}
 	}
@@ -72,23 +81,43 @@ func IdentifyBy(head []byte, allowed Set, distance Distance) (Encoder, bool) {
 // matchesHeader reports whether the header of a blob could have been written by this encoder.
 func (s *spec) matchesHeader(head []byte) bool {
 	if s.library == klauspostZstd {
-		// The library states the size only of a text that fits into one block.
-		var h zstd.Header
-		return bytes.HasPrefix(head, []byte(s.header)) ||
-			h.Decode(head) == nil && h.HasCheckSum && h.FrameContentSize <= 128<<10 && (h.HasFCS || h.WindowSize <= 1<<10)
+		return bytes.HasPrefix(head, []byte(s.header)) || isShortZstdHeader(head)
 	}
-	// Programs may set the name and the time, but the level and the unknown system stay. A time of zero is Go's own.
-	return len(head) >= 10 && string(head[:3]) == gzipMagic && string(head[8:10]) == s.header[8:] &&
-		(string(head[4:8]) != goHeader[4:8] || s.header[4:8] == goHeader[4:8])
+	if len(head) < 10 || string(head[:3]) != gzipMagic {
+		return false
+	}
+
+	// Programs may set the file name and the timestamp. But the last two bytes are the library's: the flag for the level,
+	// and the operating system.
+	if string(head[8:10]) != s.header[8:] {
+		return false
+	}
+
+	// A timestamp of zero is the default of Go's own gzip, so it rules out the encoders with another default.
+	zeroTime := goHeader[4:8]
+	return string(head[4:8]) != zeroTime || s.header[4:8] == zeroTime
+}
+
+// isShortZstdHeader reports whether head begins with a header that klauspost/zstd writes for a short text. The library
+// states the size of a text only if it fits into one block, and such a header differs from the usual one.
+func isShortZstdHeader(head []byte) bool {
+	const maxBlockSize, minWindowSize = 128 << 10, 1 << 10
+
+	var header zstd.Header
+	if header.Decode(head) != nil || !header.HasCheckSum || header.FrameContentSize > maxBlockSize {
+		return false
+	}
+	return header.HasFCS || header.WindowSize <= minWindowSize
 }
 
 // editShare is the Distance of [Identify]: the size of the edits that turn the output into head, divided by
 // the size of head.
 func editShare(head, output []byte, isComplete bool) (share float64, known bool) {
+	const minCompared = 64 // bytes
 	if !isComplete {
 		head = head[:min(len(head), len(output))]
 	}
-	if !isComplete && len(head) < 64 {
+	if !isComplete && len(head) < minCompared {
 		return 0, false
 	}
 

@@ -13,8 +13,8 @@ type Set uint64
 
 const (
 	goFlate Set = 1 << iota
-	_           // klauspost/flate 1.18.2 to 1.20.3
-	_           // klauspost/zstd 1.16.7 to 1.20.2
+	_           // reserved: klauspost/flate 1.18.2 to 1.20.3
+	_           // reserved: klauspost/zstd 1.16.7 to 1.20.2
 	klauspostFlate
 	klauspostZstd
 )
@@ -100,12 +100,16 @@ func testVector(n int) []byte {
 		state = state*6364136223846793005 + 1442695040888963407
 		return int(state>>33) % limit
 	}
+
+	// Each mix has the number of different bytes, and the limits for a run of literals and for the length of a match.
+	mixes := [...]struct{ alphabet, literals, length int }{
+		{40, 6, 24}, {40, 6, 24}, {256, 12, 600}, {256, 1 << 15, 4}, {256, 1 << 15, 4}, {200, 4, 9}, {16, 300, 6},
+	}
+
 	text := []byte{0}
 	distance := 1
 	for len(text) < n {
-		mix := [...]struct{ alphabet, literals, length int }{
-			{40, 6, 24}, {40, 6, 24}, {256, 12, 600}, {256, 1 << 15, 4}, {256, 1 << 15, 4}, {200, 4, 9}, {16, 300, 6},
-		}[len(text)>>16%7]
+		mix := mixes[(len(text)>>16)%len(mixes)]
 		for range random(mix.literals) {
 			text = append(text, byte(random(mix.alphabet)))
 		}

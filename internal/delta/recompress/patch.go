@@ -30,11 +30,13 @@ type patcher struct {
 	recipe *bufio.Reader
 	blob   io.Writer
 
-	keep, skip, insert uint64 // the bits that remain of the current edit
-	out                []byte // whole bytes that are not written yet
-	pendingBits        uint64 // the n bits after them
-	pendingCount       int
-	crc                uint32
+	// These are the numbers of bits that the current edit has yet to copy, to skip and to insert, in that order.
+	keep, skip, insert uint64
+
+	out          []byte // whole bytes of the blob that are not written yet
+	pendingBits  uint64 // the bits after out, which do not fill a byte yet
+	pendingCount int    // the number of those bits
+	crc          uint32 // the CRC-32 of the bytes that are written
 }
 
 // add applies edits to the next bytes of the prediction, until these are used up. last is set for the final
@@ -58,7 +60,9 @@ func (p *patcher) add(packed []byte, last bool) error {
 		if err := p.nextEdit(); err != nil {
 			return err
 		}
-		if p.keep|p.skip|p.insert == 0 {
+
+		isEndMark := p.keep|p.skip|p.insert == 0
+		if isEndMark {
 			if !last || prediction.len() > 0 || p.pendingCount > 0 {
 				return errMismatch
 			}

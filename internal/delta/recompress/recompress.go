@@ -34,10 +34,14 @@ import (
 )
 
 const (
-	version   = 1
-	chunkSize = 1 << 20  // pgzip's default block size
-	dictSize  = 16 << 10 // how much of the previous block pgzip uses
-	maxRaw    = 2 << 20  // the most bytes of a blob that a chunk may take
+	version = 1
+
+	// chunkSize is the unit in which the plain text is compressed. It is the default block size of pgzip.
+	chunkSize = 1 << 20
+	// dictSize is the number of bytes from the end of the previous chunk that pgzip uses as a dictionary.
+	dictSize = 16 << 10
+	// maxRaw is the maximum number of bytes of the blob for one chunk of plain text.
+	maxRaw = 2 << 20
 )
 
 // ErrDiffers means that the encoder does not reproduce the blob.
@@ -68,10 +72,13 @@ func Split(ctx context.Context, e Encoder, blob io.Reader, plain, recipe io.Writ
 		c, err := chunks.next()
 		if err == io.EOF {
 			return c, err
-		} else if err != nil {
+		}
+		if err != nil {
 			return c, source.classifyError(err)
 		}
-		c.raw, source.raw = source.raw, make([]byte, 0, len(source.raw))
+
+		c.raw = source.raw
+		source.raw = make([]byte, 0, len(c.raw))
 		_, err = plain.Write(c.plain)
 		return c, err
 	}
@@ -136,9 +143,12 @@ type chunk struct {
 	plain       []byte
 	dict        []byte // the end of the previous chunk
 	first, last bool
-	crc, size   uint32 // of the plain text up to the end of this chunk
-	raw         []byte // what Split has read from the blob since the previous chunk
-	packed      []byte // what the encoder has written since the previous chunk
+
+	// crc and size cover the whole plain text up to the end of this chunk. The gzip trailer needs them.
+	crc, size uint32
+
+	raw    []byte // the bytes that Split has read from the blob since the previous chunk
+	packed []byte // the bytes that the encoder has written since the previous chunk
 }
 
 // chunker cuts a plain text into chunks.
@@ -176,8 +186,8 @@ func (k *chunker) next() (chunk, error) {
 type tapReader struct {
 	ctx context.Context
 	src io.Reader
-	raw []byte
-	err error
+	raw []byte // the bytes that were read since the caller last took them
+	err error  // the first error of src or ctx
 }
 
 func (t *tapReader) Read(p []byte) (n int, err error) {
@@ -186,11 +196,13 @@ func (t *tapReader) Read(p []byte) (n int, err error) {
 	}
 
 	for n < len(p) && t.err == nil {
-		if t.err = context.Cause(t.ctx); t.err == nil {
-			var m int
-			m, t.err = t.src.Read(p[n:])
-			n += m
+		t.err = context.Cause(t.ctx)
+		if t.err != nil {
+			break
 		}
+		var count int
+		count, t.err = t.src.Read(p[n:])
+		n += count
 	}
 
 	t.raw = append(t.raw, p[:n]...)
