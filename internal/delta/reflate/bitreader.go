@@ -5,37 +5,37 @@ import (
 	"math/bits"
 )
 
-// overrun is the number of bytes that a parser may read before it checks for the end of its input. A dynamic header
+// maxOverrun is the number of bytes that a parser may read before it checks for the end of its input. A dynamic header
 // has at most 290.
-const overrun = 400
+const maxOverrun = 400
 
 // A bitReader reads a deflate stream. After the end it yields arbitrary bits, so its user must check short.
 type bitReader struct {
-	src  io.Reader
-	err  error  // of src
-	buf  []byte // has room for overrun bytes and a word after end
-	end  int    // bytes of input in buf
-	pos  int    // in bits
-	gone int64  // bytes of input before buf
+	src       io.Reader
+	err       error  // of src
+	buf       []byte // has room for overrun bytes and a word after end
+	end       int    // bytes of input in buf
+	pos       int    // in bits
+	discarded int64  // bytes of input before buf
 }
 
 // fill buffers at least overrun bytes, if the input has them.
 func (r *bitReader) fill() {
 	from := r.pos >> 3
-	if r.end-from >= overrun || r.err != nil {
+	if r.end-from >= maxOverrun || r.err != nil {
 		return
 	}
 	r.end = copy(r.buf, r.buf[from:r.end])
 	r.pos = r.pos & 7
-	r.gone += int64(from)
-	for n := 0; r.end < overrun && r.err == nil; r.end += n {
-		n, r.err = r.src.Read(r.buf[r.end : len(r.buf)-overrun-8])
+	r.discarded += int64(from)
+	for n := 0; r.end < maxOverrun && r.err == nil; r.end += n {
+		n, r.err = r.src.Read(r.buf[r.end : len(r.buf)-maxOverrun-8])
 	}
 }
 
-func (r *bitReader) short() bool   { return r.pos > 8*r.end }
-func (r *bitReader) offset() int64 { return 8*r.gone + int64(r.pos) }
-func (r *bitReader) peek() uint64  { return load64(r.buf, r.pos>>3) >> (r.pos & 7) }
+func (r *bitReader) isPastEnd() bool  { return r.pos > 8*r.end }
+func (r *bitReader) bitOffset() int64 { return 8*r.discarded + int64(r.pos) }
+func (r *bitReader) peek() uint64     { return load64(r.buf, r.pos>>3) >> (r.pos & 7) }
 
 func (r *bitReader) take(n int) int {
 	v := r.peek() & (1<<n - 1)
@@ -45,7 +45,7 @@ func (r *bitReader) take(n int) int {
 
 // appendBytes appends n bytes from a byte boundary, or fewer if the input is short.
 func (r *bitReader) appendBytes(to []byte, n int) []byte {
-	for n > 0 && !r.short() {
+	for n > 0 && !r.isPastEnd() {
 		r.fill()
 		from := r.pos >> 3
 		part := r.buf[from:min(from+n, r.end)]
@@ -56,41 +56,41 @@ func (r *bitReader) appendBytes(to []byte, n int) []byte {
 	return to
 }
 
-// lengthOrder is the order in which a dynamic header lists the code for its code lengths.
-var lengthOrder = [19]uint8{16, 17, 18, 0, 8, 7, 9, 6, 10, 5, 11, 4, 12, 3, 13, 2, 14, 1, 15}
+// headerSymbolOrder is the order in which a dynamic header lists the code for its code lengths.
+var headerSymbolOrder = [19]uint8{16, 17, 18, 0, 8, 7, 9, 6, 10, 5, 11, 4, 12, 3, 13, 2, 14, 1, 15}
 
-// repeats has the shortest run and the extra bits of the symbols 16, 17 and 18 of a dynamic header.
-var repeats = [3]span{{3, 2}, {3, 3}, {11, 7}}
+// repeatSpans has the shortest run and the extra bits of the symbols 16, 17 and 18 of a dynamic header.
+var repeatSpans = [3]symbolSpan{{3, 2}, {3, 3}, {11, 7}}
 
-// header reads a dynamic header after the block type, and reports whether it is valid.
-func (r *bitReader) header(lengths *codeLengths) bool {
-	lits, dists, listed := r.take(5)+257, r.take(5)+1, r.take(4)+4
-	var own [len(lengthOrder)]uint8
-	for _, s := range lengthOrder[:listed] {
-		own[s] = uint8(r.take(3))
+// readDynamicHeader reads a dynamic header after the block type, and reports whether it is valid.
+func (r *bitReader) readDynamicHeader(lengths *codeLengths) bool {
+	litCount, distCount, headerCount := r.take(5)+257, r.take(5)+1, r.take(4)+4
+	var headerLengths [len(headerSymbolOrder)]uint8
+	for _, s := range headerSymbolOrder[:headerCount] {
+		headerLengths[s] = uint8(r.take(3))
 	}
-	var d decoder
-	if !d.init(own[:]) {
+	var headerDecoder huffmanDecoder
+	if !headerDecoder.init(headerLengths[:]) {
 		return false
 	}
 	var all codeLengths
-	for i := 0; i < lits+dists; {
-		e := d.lookup(r.peek())
-		r.pos += int(e & 15)
-		s := int(e >> 4)
+	for i := 0; i < litCount+distCount; {
+		entry := headerDecoder.lookup(r.peek())
+		r.pos += int(entry & 15)
+		s := int(entry >> 4)
 		run := 1
-		if e == 0 || s == 16 && i == 0 {
+		if entry == 0 || s == 16 && i == 0 {
 			return false
 		}
 		length := uint8(s)
 		if s >= 16 {
 			length = 0
-			run = int(repeats[s-16].base) + r.take(int(repeats[s-16].extra))
+			run = int(repeatSpans[s-16].base) + r.take(int(repeatSpans[s-16].extra))
 		}
 		if s == 16 {
 			length = all[i-1]
 		}
-		if i+run > lits+dists {
+		if i+run > litCount+distCount {
 			return false
 		}
 		for ; run > 0; i, run = i+1, run-1 {
@@ -98,31 +98,31 @@ func (r *bitReader) header(lengths *codeLengths) bool {
 		}
 	}
 	clear(lengths[:])
-	copy(lengths[:], all[:lits])
-	copy(lengths[litSymbols:], all[lits:lits+dists])
-	return lengths[endOfBlock] > 0 && !r.short()
+	copy(lengths[:], all[:litCount])
+	copy(lengths[litSymbols:], all[litCount:litCount+distCount])
+	return lengths[endOfBlock] > 0 && !r.isPastEnd()
 }
 
 const tableBits = 10
 
-// A decoder decodes a Huffman code, which may be incomplete. An entry is symbol<<4 | length, or 0 for an unused code.
-type decoder struct {
-	table [1 << tableBits]uint16
-	long  [litSymbols]uint16 // the entries of the longer codes, in the order of their codes
-	runs  [16]struct{ code, count, index uint16 }
+// A huffmanDecoder decodes a Huffman code, which may be incomplete. An entry is symbol<<4 | length, or 0 for an unused code.
+type huffmanDecoder struct {
+	table      [1 << tableBits]uint16
+	long       [litSymbols]uint16 // the entries of the longer codes, in the order of their codes
+	longRanges [16]struct{ code, count, index uint16 }
 }
 
-func (d *decoder) init(lengths []uint8) bool {
+func (d *huffmanDecoder) init(lengths []uint8) bool {
 	var codes [litSymbols]uint16
-	if !canonical(lengths, codes[:]) {
+	if !assignCodes(lengths, codes[:]) {
 		return false
 	}
-	*d = decoder{}
+	*d = huffmanDecoder{}
 	for s, n := range lengths {
 		if n > tableBits {
-			d.runs[n].count++
-			if d.runs[n].count == 1 {
-				d.runs[n].code = bits.Reverse16(codes[s]) >> (16 - n)
+			d.longRanges[n].count++
+			if d.longRanges[n].count == 1 {
+				d.longRanges[n].code = bits.Reverse16(codes[s]) >> (16 - n)
 			}
 			continue
 		}
@@ -131,17 +131,17 @@ func (d *decoder) init(lengths []uint8) bool {
 		}
 	}
 	for n := tableBits + 1; n < 15; n++ {
-		d.runs[n+1].index = d.runs[n].index + d.runs[n].count
+		d.longRanges[n+1].index = d.longRanges[n].index + d.longRanges[n].count
 	}
 	for s, n := range lengths {
-		if r := d.runs[n]; n > tableBits {
+		if r := d.longRanges[n]; n > tableBits {
 			d.long[r.index+bits.Reverse16(codes[s])>>(16-n)-r.code] = uint16(s<<4) | uint16(n)
 		}
 	}
 	return true
 }
 
-func (d *decoder) lookup(b uint64) uint16 {
+func (d *huffmanDecoder) lookup(b uint64) uint16 {
 	if e := d.table[b%(1<<tableBits)]; e != 0 {
 		return e
 	}
@@ -149,10 +149,10 @@ func (d *decoder) lookup(b uint64) uint16 {
 }
 
 //go:noinline
-func (d *decoder) lookupLong(b uint64) uint16 {
+func (d *huffmanDecoder) lookupLong(b uint64) uint16 {
 	code := bits.Reverse16(uint16(b))
 	for n := tableBits + 1; n < 16; n++ {
-		if r := &d.runs[n]; code>>(16-n)-r.code < r.count {
+		if r := &d.longRanges[n]; code>>(16-n)-r.code < r.count {
 			return d.long[r.index+code>>(16-n)-r.code]
 		}
 	}

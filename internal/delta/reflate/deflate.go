@@ -10,9 +10,9 @@ import (
 type token uint32
 
 const (
-	firstLength = 256
-	odd258      = 512 // the length 258, written as 227 + 31 although it has its own symbol
-	values      = 513
+	firstLength  = 256
+	altLength258 = 512 // the length 258, written as 227 + 31 although it has its own symbol
+	numValues    = 513
 
 	endOfBlock  = 256
 	litSymbols  = 288
@@ -20,17 +20,17 @@ const (
 	noDistance  = 30 // the distance symbol of a literal, which takes no bits
 )
 
-func match(length, dist int) token { return token(dist<<16 | (firstLength + length - 3)) }
-func (t token) dist() int          { return int(t >> 16) }
-func (t token) value() int         { return int(t & 1023) }
-func (t token) length() int        { return int(valueInfo[t.value()].length) }
+func matchToken(length, dist int) token { return token(dist<<16 | (firstLength + length - 3)) }
+func (t token) dist() int               { return int(t >> 16) }
+func (t token) value() int              { return int(t & 1023) }
+func (t token) length() int             { return int(valueInfo[t.value()].length) }
 
-// A span is the range of values or distances that a symbol and its extra bits stand for.
-type span struct{ base, extra uint16 }
+// A symbolSpan is the range of values or distances that a symbol and its extra bits stand for.
+type symbolSpan struct{ base, extra uint16 }
 
 var (
-	valueSpan  [litSymbols]span
-	distSpan   [distSymbols]span
+	valueSpan  [litSymbols]symbolSpan
+	distSpan   [distSymbols]symbolSpan
 	valueInfo  [1024]struct{ symbol, length uint16 }
 	distSymbol [1 << 16]uint8
 	fixedCodes codeLengths
@@ -41,7 +41,7 @@ func init() {
 		if s == endOfBlock {
 			continue
 		}
-		valueSpan[s] = span{uint16(v), uint16(max(s-261, 0) / 4)}
+		valueSpan[s] = symbolSpan{uint16(v), uint16(max(s-261, 0) / 4)}
 		for range 1 << valueSpan[s].extra {
 			valueInfo[v].symbol = uint16(s)
 			valueInfo[v].length = 1
@@ -51,12 +51,12 @@ func init() {
 			v++
 		}
 	}
-	valueSpan[285].base = odd258 - 1
-	valueInfo[odd258] = valueInfo[odd258-1]
-	valueInfo[odd258-1].symbol = 285
+	valueSpan[285].base = altLength258 - 1
+	valueInfo[altLength258] = valueInfo[altLength258-1]
+	valueInfo[altLength258-1].symbol = 285
 	distSymbol[0] = noDistance
 	for s, d := 0, 1; s < noDistance; s++ {
-		distSpan[s] = span{uint16(d), uint16(max(s-2, 0) / 2)}
+		distSpan[s] = symbolSpan{uint16(d), uint16(max(s-2, 0) / 2)}
 		for range 1 << distSpan[s].extra {
 			distSymbol[d] = uint8(s)
 			d++
@@ -85,8 +85,8 @@ func (h *histogram) count(tokens []token) {
 	h[litSymbols+noDistance] = 0
 }
 
-// canonical assigns the codes, with their bits in the order of writing. It reports whether all codes fit.
-func canonical(lengths []uint8, codes []uint16) bool {
+// assignCodes assigns the codes, with their bits in the order of writing. It reports whether all codes fit.
+func assignCodes(lengths []uint8, codes []uint16) bool {
 	var count, next [17]int
 	for _, n := range lengths {
 		count[n]++
@@ -106,23 +106,23 @@ func load64(b []byte, i int) uint64 { return binary.LittleEndian.Uint64(b[i : i+
 
 // A bitWriter collects whole bytes in buf, and keeps the last n < 8 bits in acc.
 type bitWriter struct {
-	buf []byte
-	acc uint64
-	n   uint
+	buf     []byte
+	acc0    uint64
+	accBits uint
 }
 
 // maxOutput is the most that a segment can write: 48 bits for each token, stored text, headers and framing.
-const maxOutput = 6*maxTokens + (maxPlain - 3*maxTokens) + maxItems*overrun + maxRaw
+const maxOutput = 6*maxTokens + (maxPlain - 3*maxTokens) + maxItems*maxOverrun + maxRaw
 
 func (w *bitWriter) put(v int, n uint) {
-	for w.acc, w.n = w.acc|uint64(v)<<w.n, w.n+n; w.n >= 8; w.acc, w.n = w.acc>>8, w.n-8 {
-		w.buf = append(w.buf, byte(w.acc))
+	for w.acc0, w.accBits = w.acc0|uint64(v)<<w.accBits, w.accBits+n; w.accBits >= 8; w.acc0, w.accBits = w.acc0>>8, w.accBits-8 {
+		w.buf = append(w.buf, byte(w.acc0))
 	}
 }
 
 // align fills the current byte with the bits of pad.
 func (w *bitWriter) align(pad int) {
-	n := -w.n & 7
+	n := -w.accBits & 7
 	w.put(pad&(1<<n-1), n)
 }
 
@@ -133,60 +133,60 @@ func (w *bitWriter) copyBits(b []byte, n int) {
 	}
 }
 
-// tokens writes tokens, and the end of their block if last is set. It reports whether the codes are valid.
-func (w *bitWriter) tokens(tokens []token, lengths *codeLengths, last bool) bool {
+// writeTokens writes tokens, and the end of their block if last is set. It reports whether the codes are valid.
+func (w *bitWriter) writeTokens(tokens []token, lengths *codeLengths, last bool) bool {
 	var codes [len(lengths)]uint16
-	if !canonical(lengths[:litSymbols], codes[:]) || !canonical(lengths[litSymbols:], codes[litSymbols:]) {
+	if !assignCodes(lengths[:litSymbols], codes[:]) || !assignCodes(lengths[litSymbols:], codes[litSymbols:]) {
 		return false
 	}
 	// The tables treat literals like matches, so that a mix of both needs no branch for each token.
-	var value [1024]uint32 // the code and its extra bits, above their number
-	for v := range values {
+	var valueCodes [1024]uint32 // the code and its extra bits, above their number
+	for v := range numValues {
 		s := valueInfo[v].symbol
-		extra := uint32(min(v, odd258-1)) - uint32(valueSpan[s].base)
-		value[v] = (uint32(codes[s])|extra<<lengths[s])<<8 | (uint32(lengths[s]) + uint32(valueSpan[s].extra))
+		extra := uint32(min(v, altLength258-1)) - uint32(valueSpan[s].base)
+		valueCodes[v] = (uint32(codes[s])|extra<<lengths[s])<<8 | (uint32(lengths[s]) + uint32(valueSpan[s].extra))
 	}
-	var dist [distSymbols]struct{ code, base, size, total uint16 }
+	var distCodes [distSymbols]struct{ code, base, size, total uint16 }
 	for s, span := range distSpan[:noDistance] {
-		d := &dist[s]
+		d := &distCodes[s]
 		d.code = codes[litSymbols+s]
 		d.base = span.base
 		d.size = uint16(lengths[litSymbols+s])
 		d.total = d.size + span.extra
 	}
 	buf := reserve(w.buf, 6*len(tokens)+8, maxOutput)
-	i := len(w.buf)
-	acc := w.acc
-	n := w.n
+	outPos := len(w.buf)
+	acc := w.acc0
+	accBits := w.accBits
 	buf = buf[:cap(buf)]
 	for k := 0; k < len(tokens); {
 		t := tokens[k]
 		threeLiterals := k+2 < len(tokens) && (t|tokens[k+1]|tokens[k+2]).dist() == 0
 		if threeLiterals { // they take at most 45 bits
-			a := value[uint8(t)]
-			b := value[uint8(tokens[k+1])]
-			c := value[uint8(tokens[k+2])]
+			a := valueCodes[uint8(t)]
+			b := valueCodes[uint8(tokens[k+1])]
+			c := valueCodes[uint8(tokens[k+2])]
 			joined := uint64(c>>8)<<(b&63) | uint64(b>>8)
 			joined = joined<<(a&63) | uint64(a>>8)
-			acc |= joined << (n & 63)
-			n += uint((a + b + c) & 255)
+			acc |= joined << (accBits & 63)
+			accBits += uint((a + b + c) & 255)
 			k += 3
 		} else {
-			v, d := value[t.value()], &dist[distSymbol[t.dist()]%distSymbols]
-			acc |= uint64(v>>8) << (n & 63)
-			n += uint(v & 255)
-			acc |= (uint64(d.code) | uint64(uint16(t.dist())-d.base)<<(d.size&63)) << (n & 63)
-			n += uint(d.total)
+			v, d := valueCodes[t.value()], &distCodes[distSymbol[t.dist()]%distSymbols]
+			acc |= uint64(v>>8) << (accBits & 63)
+			accBits += uint(v & 255)
+			acc |= (uint64(d.code) | uint64(uint16(t.dist())-d.base)<<(d.size&63)) << (accBits & 63)
+			accBits += uint(d.total)
 			k++
 		}
-		binary.LittleEndian.PutUint64(buf[i:i+8:i+8], acc)
-		i += int(n >> 3)
-		acc = acc >> (n & 56)
-		n = n & 7
+		binary.LittleEndian.PutUint64(buf[outPos:outPos+8:outPos+8], acc)
+		outPos += int(accBits >> 3)
+		acc = acc >> (accBits & 56)
+		accBits = accBits & 7
 	}
-	w.buf = buf[:i]
-	w.acc = acc
-	w.n = n
+	w.buf = buf[:outPos]
+	w.acc0 = acc
+	w.accBits = accBits
 	if last {
 		w.put(int(codes[endOfBlock]), uint(lengths[endOfBlock]))
 	}

@@ -10,16 +10,16 @@ const (
 )
 
 // predictHeader returns the code lengths that an encoder chooses, and writes its header after the block type.
-func predictHeader(style int, h histogram, w *bitWriter) (lengths codeLengths) {
-	build := heapLengths
+func predictHeader(style int, counts histogram, w *bitWriter) (lengths codeLengths) {
+	buildLengths := huffmanLengths
 	if style == goStyle {
-		build = mergeLengths
-		if slices.Max(h[litSymbols:]) == 0 {
-			h[litSymbols] = 1
+		buildLengths = packageMergeLengths
+		if slices.Max(counts[litSymbols:]) == 0 {
+			counts[litSymbols] = 1
 		}
 	}
-	build(h[:litSymbols], 15, lengths[:litSymbols])
-	build(h[litSymbols:], 15, lengths[litSymbols:])
+	buildLengths(counts[:litSymbols], 15, lengths[:litSymbols])
+	buildLengths(counts[litSymbols:], 15, lengths[litSymbols:])
 	lit := trimZeros(lengths[:litSymbols], 257)
 	dist := trimZeros(lengths[litSymbols:], 1)
 	runs := make([]run, 0, len(lengths))
@@ -29,35 +29,35 @@ func predictHeader(style int, h histogram, w *bitWriter) (lengths codeLengths) {
 		runs = appendRuns(appendRuns(runs, lit), dist)
 	}
 	var (
-		counts      [len(lengthOrder)]uint32
-		own, listed [len(lengthOrder)]uint8
-		codes       [len(lengthOrder)]uint16
+		headerCounts             [len(headerSymbolOrder)]uint32
+		headerLengths, reordered [len(headerSymbolOrder)]uint8
+		headerCodes              [len(headerSymbolOrder)]uint16
 	)
 	for _, r := range runs {
-		counts[r.symbol]++
+		headerCounts[r.symbol]++
 	}
-	build(counts[:], 7, own[:])
-	canonical(own[:], codes[:])
-	for i, s := range lengthOrder {
-		listed[i] = own[s]
+	buildLengths(headerCounts[:], 7, headerLengths[:])
+	assignCodes(headerLengths[:], headerCodes[:])
+	for i, s := range headerSymbolOrder {
+		reordered[i] = headerLengths[s]
 	}
-	list := trimZeros(listed[:], 4)
+	list := trimZeros(reordered[:], 4)
 	w.put((len(lit)-257)|(len(dist)-1)<<5|(len(list)-4)<<10, 14)
 	for _, n := range list {
 		w.put(int(n), 3)
 	}
 	for _, r := range runs {
-		w.put(int(codes[r.symbol]), uint(own[r.symbol]))
+		w.put(int(headerCodes[r.symbol]), uint(headerLengths[r.symbol]))
 		if r.symbol >= 16 {
-			span := repeats[r.symbol-16]
+			span := repeatSpans[r.symbol-16]
 			w.put(int(r.count)-int(span.base), uint(span.extra))
 		}
 	}
 	return lengths
 }
 
-func trimZeros(b []uint8, least int) []uint8 {
-	for len(b) > least && b[len(b)-1] == 0 {
+func trimZeros(b []uint8, minLen int) []uint8 {
+	for len(b) > minLen && b[len(b)-1] == 0 {
 		b = b[:len(b)-1]
 	}
 	return b
@@ -89,9 +89,9 @@ func appendRuns(runs []run, lengths []uint8) []run {
 	return runs
 }
 
-// mergeLengths chooses code lengths by the package-merge algorithm. It breaks ties as Go does: a package comes before a
+// packageMergeLengths chooses code lengths by the package-merge algorithm. It breaks ties as Go does: a package comes before a
 // symbol, and a lower symbol before a higher one.
-func mergeLengths(counts []uint32, limit int, lengths []uint8) {
+func packageMergeLengths(counts []uint32, limit int, lengths []uint8) {
 	leaves := make([]uint32, 0, litSymbols) // count<<9 | symbol
 	for s, n := range counts {
 		if n > 0 {
@@ -105,24 +105,24 @@ func mergeLengths(counts []uint32, limit int, lengths []uint8) {
 	}
 	slices.Sort(leaves)
 	limit = min(limit, n-1)
-	var before [15][2 * litSymbols]uint16 // for each level and i, the leaves among its first i entries
-	below := make([]uint32, 0, 2*litSymbols)
+	var leavesBefore [15][2 * litSymbols]uint16 // for each level and i, the leaves among its first i entries
+	previous := make([]uint32, 0, 2*litSymbols)
 	list := make([]uint32, 0, 2*litSymbols)
 	for level := range limit {
-		for leaf, pair := 0, 0; leaf < n || pair+1 < len(below); {
-			if pair+1 < len(below) && (leaf == n || below[pair]+below[pair+1] <= leaves[leaf]>>9) {
-				list = append(list, below[pair]+below[pair+1])
+		for leaf, pair := 0, 0; leaf < n || pair+1 < len(previous); {
+			if pair+1 < len(previous) && (leaf == n || previous[pair]+previous[pair+1] <= leaves[leaf]>>9) {
+				list = append(list, previous[pair]+previous[pair+1])
 				pair += 2
 			} else {
 				list = append(list, leaves[leaf]>>9)
 				leaf++
 			}
-			before[level][len(list)] = uint16(leaf)
+			leavesBefore[level][len(list)] = uint16(leaf)
 		}
-		below, list = list, below[:0]
+		previous, list = list, previous[:0]
 	}
 	for level, take := limit-1, 2*n-2; level >= 0; level-- {
-		taken := int(before[level][take])
+		taken := int(leavesBefore[level][take])
 		for _, leaf := range leaves[:taken] {
 			lengths[leaf&511] = uint8(limit - level)
 		}
@@ -150,21 +150,21 @@ func siftDown(heap []node, i int) {
 	heap[i] = v
 }
 
-// heapLengths chooses code lengths by Huffman's algorithm. It breaks ties and shortens long codes as zlib does.
-func heapLengths(counts []uint32, limit int, lengths []uint8) {
+// huffmanLengths chooses code lengths by Huffman's algorithm. It breaks ties and shortens long codes as zlib does.
+func huffmanLengths(counts []uint32, limit int, lengths []uint8) {
 	heap := make([]node, 0, litSymbols)
-	top := -1
+	maxSymbol := -1
 	for s, n := range counts {
 		if n > 0 {
 			heap = append(heap, node{n << 8, uint16(s)})
-			top = s
+			maxSymbol = s
 		}
 	}
 	for len(heap) < 2 { // zlib adds unused symbols, so that the code is complete
 		s := 0
-		if top < 2 {
-			top++
-			s = top
+		if maxSymbol < 2 {
+			maxSymbol++
+			s = maxSymbol
 		}
 		heap = append(heap, node{1 << 8, uint16(s)})
 	}

@@ -14,22 +14,22 @@ func TestTrueFlagsEqualSingleFlags(t *testing.T) {
 	for i := range runs {
 		runs[i] = random.IntN(1 << random.IntN(13))
 		for range runs[i] {
-			single.flag(&o, true)
+			single.codeFlag(&o, true)
 		}
-		single.flag(&o, false)
+		single.codeFlag(&o, false)
 	}
 	want := single.finish()
 
-	encoder, decoder := coder{high: 1<<32 - 1}, newDecoder(want)
+	encoder, decoder := coder{high: 1<<32 - 1}, newDecodingCoder(want)
 	var written, read odds
 	for i, run := range runs {
 		for left := run; left >= 0; left-- {
-			left -= encoder.trueFlags(&written, left)
-			encoder.flag(&written, left > 0)
+			left -= encoder.codeTrueFlags(&written, left)
+			encoder.codeFlag(&written, left > 0)
 		}
 		got := 0
-		for decoder.flag(&read, false) {
-			got += 1 + decoder.trueFlags(&read, 500)
+		for decoder.codeFlag(&read, false) {
+			got += 1 + decoder.codeTrueFlags(&read, 500)
 		}
 		if got != run {
 			t.Fatalf("run %d has %d flags instead of %d", i, got, run)
@@ -45,18 +45,18 @@ func TestUnmatchedAgreesWithFind(t *testing.T) {
 	s, m := new(segment), new(matcher)
 	s.begin(gzipRecipe, nil, len(text))
 	s.text = append(s.text, text...)
-	for id := other + 1; id < goFast; id++ {
+	for id := genericModel + 1; id < goFastModel; id++ {
 		m.reset(id, s)
 		skipped := 0
 		for at := range len(text) - maxMatch {
-			if at+maxMatch+1 >= m.hashed {
-				m.index(at)
+			if at+maxMatch+1 >= m.indexedEnd {
+				m.extendChains(at)
 			}
-			if m.unmatched(at, 1) == 0 {
+			if m.countUnmatched(at, 1) == 0 {
 				continue
 			}
 			skipped++
-			if found := m.find(at, m.shortest-1, maxMatch, m.tries); found != 0 {
+			if found := m.find(at, m.minLength-1, maxMatch, m.maxTries); found != 0 {
 				t.Fatalf("%s misses the match %x at %d", m.name, found, at)
 			}
 		}

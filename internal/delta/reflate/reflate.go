@@ -43,14 +43,14 @@ func decline(why string) error { return fmt.Errorf("%w: %s", ErrDeclined, why) }
 // Split reads a gzip blob, and writes the plain text of all its members and a recipe. Errors about the blob's form wrap
 // ErrDeclined.
 func Split(ctx context.Context, blob io.Reader, plain, recipe io.Writer, workers int) error {
-	return split(ctx, newInflater(blob, fullSize), plain, recipe, workers)
+	return split(ctx, newInflater(blob, fullLimits), plain, recipe, workers)
 }
 
 // SplitStreams is Split for a file of some size that has raw deflate streams at some offsets, in ascending order. Its
 // plain text is the file with each of these streams replaced by its text.
 func SplitStreams(ctx context.Context, file io.Reader, size int64, offsets []int64, plain, recipe io.Writer, workers int) error {
-	in := newInflater(file, fullSize)
-	in.recipeKind, in.streams, in.step = streamsRecipe, append(slices.Clip(offsets), size), in.between
+	in := newInflater(file, fullLimits)
+	in.recipeKind, in.streams, in.step = streamsRecipe, append(slices.Clip(offsets), size), in.parseUncompressed
 	return split(ctx, in, plain, recipe, workers)
 }
 
@@ -65,12 +65,12 @@ func split(ctx context.Context, in *inflater, plain, recipe io.Writer, workers i
 		defer free.put(s)
 		frame = binary.AppendUvarint(frame, uint64(len(s.body)))
 		frame = binary.AppendUvarint(frame, uint64(len(s.plain())))
-		frame = binary.LittleEndian.AppendUint32(frame, s.sum)
+		frame = binary.LittleEndian.AppendUint32(frame, s.crc)
 		err := errors.Join(write(plain, s.plain()), write(recipe, frame, s.body))
 		frame = frame[:0]
 		return err
 	}
-	if err := cores.Map(ctx, min(workers, maxWorkers), next, worker(ctx, (*codec).encode), emit); err != nil {
+	if err := cores.Map(ctx, min(workers, maxWorkers), next, workerFactory(ctx, (*codec).encode), emit); err != nil {
 		return err
 	}
 	return write(recipe, []byte{0})
@@ -92,32 +92,32 @@ func Join(ctx context.Context, plain, recipe io.Reader, blob io.Writer, workers 
 		s := free.get()
 		return s, in.next(s)
 	}
-	var rest bitWriter // the bits of an incomplete byte, which the next segment completes
-	started := false
+	var partialByte bitWriter // the bits of an incomplete byte, which the next segment completes
+	hasSegments := false
 	emit := func(s *segment) error {
 		defer free.put(s)
-		if s.phase != int(rest.n) {
+		if s.bitPhase != int(partialByte.accBits) {
 			return errRecipe
 		}
 		if len(s.out.buf) > 0 {
-			s.out.buf[0] |= byte(rest.acc)
-			rest.acc = 0
+			s.out.buf[0] |= byte(partialByte.acc0)
+			partialByte.acc0 = 0
 		}
-		rest.acc = rest.acc | s.out.acc
-		rest.n = s.out.n
-		started = true
+		partialByte.acc0 = partialByte.acc0 | s.out.acc0
+		partialByte.accBits = s.out.accBits
+		hasSegments = true
 		return write(blob, s.out.buf)
 	}
-	err = cores.Map(ctx, min(workers, maxWorkers), next, worker(ctx, (*codec).decode), emit)
-	if err == nil && (rest.n != 0 || !started) {
+	err = cores.Map(ctx, min(workers, maxWorkers), next, workerFactory(ctx, (*codec).decode), emit)
+	if err == nil && (partialByte.accBits != 0 || !hasSegments) {
 		return errRecipe
 	}
 	return err
 }
 
-func worker(ctx context.Context, work func(*codec, *segment) error) func() func(*segment) (*segment, error) {
+func workerFactory(ctx context.Context, work func(*codec, *segment) error) func() func(*segment) (*segment, error) {
 	return func() func(*segment) (*segment, error) {
-		c := &codec{stop: func() error { return context.Cause(ctx) }}
+		c := &codec{checkStop: func() error { return context.Cause(ctx) }}
 		return func(s *segment) (*segment, error) { return s, work(c, s) }
 	}
 }
@@ -148,7 +148,7 @@ func (r *recipeReader) next(s *segment) error {
 	if err != nil {
 		return readError("recipe", err)
 	} else if bodySize == 0 {
-		return r.end()
+		return r.checkEnd()
 	}
 	size, err := binary.ReadUvarint(r.recipe)
 	if err != nil {
@@ -160,23 +160,23 @@ func (r *recipeReader) next(s *segment) error {
 	if _, err := io.ReadFull(r.recipe, s.body); err != nil {
 		return readError("recipe", err)
 	}
-	s.sum = binary.LittleEndian.Uint32(s.body)
+	s.crc = binary.LittleEndian.Uint32(s.body)
 	s.begin(r.recipeKind, r.history, int(size))
 	s.text = s.text[:s.start+int(size)]
 	if _, err := io.ReadFull(r.plain, s.plain()); err != nil {
 		return readError("plain text", err)
-	} else if crc32.ChecksumIEEE(s.plain()) != s.sum {
+	} else if crc32.ChecksumIEEE(s.plain()) != s.crc {
 		return errPlain
 	}
 	if r.guide != nil {
-		r.guide.give(s)
+		r.guide.giveHints(s)
 	}
 	r.history = append(r.history[:0], s.tail()...)
 	return nil
 }
 
-// end returns io.EOF if both inputs are at their ends.
-func (r *recipeReader) end() error {
+// checkEnd returns io.EOF if both inputs are at their ends.
+func (r *recipeReader) checkEnd() error {
 	if _, err := r.recipe.ReadByte(); err == nil {
 		return errors.New("the recipe continues after its end")
 	} else if err != io.EOF {

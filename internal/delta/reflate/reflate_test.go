@@ -20,7 +20,7 @@ import (
 	kgzip "github.com/klauspost/compress/gzip"
 )
 
-var smallSize = size{3000, 600, 4000, 800}
+var smallSize = segmentLimits{3000, 600, 4000, 800}
 
 // sampleText returns words, runs and noise, so that there are long chains and matches of all lengths.
 func sampleText(n int) []byte {
@@ -61,7 +61,7 @@ func compress(plain []byte, level int) []byte {
 	return b.Bytes()
 }
 
-func splitBytes(blob io.Reader, size size, workers int) (plain, recipe []byte, err error) {
+func splitBytes(blob io.Reader, size segmentLimits, workers int) (plain, recipe []byte, err error) {
 	var p, r bytes.Buffer
 	err = split(context.Background(), newInflater(blob, size), &p, &r, workers)
 	return p.Bytes(), r.Bytes(), err
@@ -73,7 +73,7 @@ func joinBytes(plain, recipe []byte) ([]byte, error) {
 	return b.Bytes(), err
 }
 
-func roundTrip(t testing.TB, blob, want []byte, size size) (recipe []byte) {
+func roundTrip(t testing.TB, blob, want []byte, size segmentLimits) (recipe []byte) {
 	t.Helper()
 	plain, recipe, err := splitBytes(bytes.NewReader(blob), size, 2)
 	if err != nil || !bytes.Equal(plain, want) {
@@ -89,7 +89,7 @@ func TestOddStreams(t *testing.T) {
 	for seed := range uint64(33) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			blob, plain := oddStream(seed)
-			roundTrip(t, blob, plain, []size{fullSize, fullSize, smallSize}[seed%3])
+			roundTrip(t, blob, plain, []segmentLimits{fullLimits, fullLimits, smallSize}[seed%3])
 		})
 	}
 }
@@ -98,8 +98,8 @@ func TestEncoders(t *testing.T) {
 	plain := slices.Concat(sampleText(120_000), noise(70_000), make([]byte, 20_000))
 	for level := gzip.HuffmanOnly; level <= gzip.BestCompression; level++ {
 		t.Run(fmt.Sprint(level), func(t *testing.T) {
-			roundTrip(t, compress(plain, level), plain, fullSize)
-			roundTrip(t, compress(nil, level), nil, fullSize)
+			roundTrip(t, compress(plain, level), plain, fullLimits)
+			roundTrip(t, compress(nil, level), nil, fullLimits)
 			var b bytes.Buffer
 			w, _ := kgzip.NewWriterLevel(&b, level)
 			for part := range slices.Chunk(plain, 77_777) {
@@ -107,7 +107,7 @@ func TestEncoders(t *testing.T) {
 				w.Flush()
 			}
 			w.Close()
-			roundTrip(t, b.Bytes(), plain, fullSize)
+			roundTrip(t, b.Bytes(), plain, fullLimits)
 		})
 	}
 }
@@ -134,8 +134,8 @@ func TestWorkersAndReadsDoNotMatter(t *testing.T) {
 	huge, hugePlain := hugeBlock(150_000)
 	text := slices.Concat(sampleText(1<<20), make([]byte, 3<<20))
 	for _, c := range [][2][]byte{{huge, hugePlain}, {compress(text, 6), text}} {
-		want := roundTrip(t, c[0], c[1], fullSize)
-		_, got, err := splitBytes(iotest.DataErrReader(iotest.OneByteReader(bytes.NewReader(c[0]))), fullSize, 9)
+		want := roundTrip(t, c[0], c[1], fullLimits)
+		_, got, err := splitBytes(iotest.DataErrReader(iotest.OneByteReader(bytes.NewReader(c[0]))), fullLimits, 9)
 		if err != nil || !bytes.Equal(got, want) {
 			t.Errorf("the recipe differs: %v", err)
 		}
@@ -146,19 +146,19 @@ func TestBadBlobs(t *testing.T) {
 	blob := compress(sampleText(400), 6)
 	flipped := slices.Clone(blob)
 	flipped[len(blob)-6] ^= 1
-	longName := append([]byte{0x1f, 0x8b, 8, 8, 0, 0, 0, 0, 0, 0}, bytes.Repeat([]byte("a"), 2*maxFrame)...)
+	longName := append([]byte{0x1f, 0x8b, 8, 8, 0, 0, 0, 0, 0, 0}, bytes.Repeat([]byte("a"), 2*maxGzipHeader)...)
 	bad := [][]byte{flipped, longName, slices.Concat(blob, []byte{0}), []byte("this is not a gzip stream")}
 	for n := range blob {
 		bad = append(bad, blob[:n])
 	}
 	for i, b := range bad {
-		if _, _, err := splitBytes(bytes.NewReader(b), fullSize, 1); !errors.Is(err, ErrDeclined) {
+		if _, _, err := splitBytes(bytes.NewReader(b), fullLimits, 1); !errors.Is(err, ErrDeclined) {
 			t.Errorf("blob %d: %v", i, err)
 		}
 	}
 	broken := errors.New("broken")
 	for n := range len(blob) + 1 {
-		_, _, err := splitBytes(io.MultiReader(bytes.NewReader(blob[:n]), iotest.ErrReader(broken)), fullSize, 1)
+		_, _, err := splitBytes(io.MultiReader(bytes.NewReader(blob[:n]), iotest.ErrReader(broken)), fullLimits, 1)
 		if !errors.Is(err, broken) || errors.Is(err, ErrDeclined) {
 			t.Errorf("a read error after %d bytes: %v", n, err)
 		}
@@ -195,7 +195,7 @@ func TestBadInputOfJoin(t *testing.T) {
 func TestCancel(t *testing.T) {
 	plain := sampleText(9000)
 	blob := compress(plain, 6)
-	recipe := roundTrip(t, blob, plain, fullSize)
+	recipe := roundTrip(t, blob, plain, fullLimits)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	for _, err := range []error{
@@ -210,7 +210,7 @@ func TestCancel(t *testing.T) {
 
 func TestMemory(t *testing.T) {
 	blob, plain := hugeBlock(400_000)
-	recipe := roundTrip(t, blob, plain, fullSize)
+	recipe := roundTrip(t, blob, plain, fullLimits)
 	for name, run := range map[string]func() error{
 		"Split": func() error { return Split(t.Context(), bytes.NewReader(blob), io.Discard, io.Discard, 64) },
 		"Join": func() error {
@@ -233,23 +233,23 @@ func TestFindEqualsPlainWalk(t *testing.T) {
 	s, m := new(segment), new(matcher)
 	s.begin(gzipRecipe, nil, 100_000)
 	s.text = append(s.text, sampleText(100_000)...)
-	for id := other + 1; id < goFast; id++ {
+	for id := genericModel + 1; id < goFastModel; id++ {
 		m.reset(id, s)
 		for at := 0; at < len(s.text)-maxMatch; at += 17 {
-			m.index(at)
-			beat := m.shortest - 1 + at%3*(at%5)
+			m.extendChains(at)
+			beat := m.minLength - 1 + at%3*(at%5)
 			want, best := token(0), beat
-			for a, left := at, m.tries; left > 0; left-- {
-				if a -= int(m.link[uint16(a)]); a < max(at-m.reach, 0) {
+			for a, left := at, m.maxTries; left > 0; left-- {
+				if a -= int(m.link[uint16(a)]); a < max(at-m.maxDistance, 0) {
 					break
 				}
-				if n := common(m.text, a, at, maxMatch); n > best && (n > m.shortest || at-a <= 4096) {
-					if want, best = match(n, at-a), n; n >= m.nice {
+				if n := matchLength(m.text, a, at, maxMatch); n > best && (n > m.minLength || at-a <= 4096) {
+					if want, best = matchToken(n, at-a), n; n >= m.niceLength {
 						break
 					}
 				}
 			}
-			if got := m.find(at, beat, maxMatch, m.tries); got != want {
+			if got := m.find(at, beat, maxMatch, m.maxTries); got != want {
 				t.Fatalf("%s at %d: got %x, want %x", m.name, at, got, want)
 			}
 		}
@@ -286,7 +286,7 @@ func TestGolden(t *testing.T) {
 			if sum := fmt.Sprintf("%x", sha256.Sum256(blob)); err != nil || sum != f[2] {
 				t.Fatalf("the blob has the digest %s: %v", sum, err)
 			}
-			if again := roundTrip(t, blob, plain, fullSize); len(again) > len(recipe) {
+			if again := roundTrip(t, blob, plain, fullLimits); len(again) > len(recipe) {
 				t.Errorf("the recipe has grown from %d to %d bytes", len(recipe), len(again))
 			}
 			if model, _, _, err := Probe(blob); len(f) == 4 && (err != nil || model != f[3]) {
@@ -325,8 +325,8 @@ func FuzzSplit(f *testing.F) {
 		if _, _, _, err := Probe(blob); err != nil && !errors.Is(err, ErrDeclined) {
 			t.Fatal(err)
 		}
-		if plain, _, err := splitBytes(bytes.NewReader(blob), fullSize, 1); err == nil {
-			roundTrip(t, blob, plain, fullSize)
+		if plain, _, err := splitBytes(bytes.NewReader(blob), fullLimits, 1); err == nil {
+			roundTrip(t, blob, plain, fullLimits)
 		} else if !errors.Is(err, ErrDeclined) {
 			t.Fatal(err)
 		}
@@ -337,7 +337,7 @@ func FuzzJoin(f *testing.F) {
 	plain := sampleText(5000)
 	for _, level := range []int{gzip.HuffmanOnly, 0, 1, 6} {
 		f.Add(roundTrip(f, compress(plain, level), plain, smallSize))
-		f.Add(roundTrip(f, compress(plain, level), plain, fullSize))
+		f.Add(roundTrip(f, compress(plain, level), plain, fullLimits))
 		file, offsets := withStreams(level, plain[:1000], plain[1000:3000], plain[3000:4000], plain[4000:])
 		f.Add(streamsRoundTrip(f, file, offsets, plain))
 		f.Add(guidedRoundTrip(f, compress(plain, level), compress(plain, 5)))
@@ -357,7 +357,7 @@ func BenchmarkLayer(b *testing.B) {
 	}
 	plain = append(plain, sampleText(8<<20)...)
 	blob := compress(plain, gzip.DefaultCompression)
-	recipe := roundTrip(b, blob, plain, fullSize)
+	recipe := roundTrip(b, blob, plain, fullLimits)
 	run := func(name string, fn func() error) {
 		b.Run(name, func(b *testing.B) {
 			b.SetBytes(int64(len(plain)))

@@ -2,12 +2,12 @@ package reflate
 
 // The limits of a segment. They are part of the format, and they bound the memory.
 const (
-	maxPlain  = 1280 << 10
-	maxTokens = 320 << 10
-	maxItems  = 2048
-	maxFrame  = 128 << 10 // bytes of one gzip header
-	maxRaw    = 2 * maxFrame
-	maxBody   = 1536 << 10
+	maxPlain      = 1280 << 10
+	maxTokens     = 320 << 10
+	maxItems      = 2048
+	maxGzipHeader = 128 << 10 // bytes of one gzip header
+	maxRaw        = 2 * maxGzipHeader
+	maxBody       = 1536 << 10
 )
 
 const (
@@ -23,8 +23,8 @@ type segment struct {
 	text       []byte // up to 32 KiB of history, and then the segment's own plain text
 	start      int    // where its own text starts
 	floor      int    // where the current gzip member starts, or 0 if that is before the history
-	phase      int    // the position of the segment's first bit in its byte of the blob
-	sum        uint32 // the CRC-32 of its own text
+	bitPhase   int    // the position of the segment's first bit in its byte of the blob
+	crc        uint32 // the CRC-32 of its own text
 	body       []byte // its part of the recipe
 
 	hints  []hint // of a guide
@@ -68,13 +68,13 @@ const (
 
 // An item is a deflate block, the part of a block that is in one segment, or the bytes around a deflate stream.
 type item struct {
-	kind        int
-	final       bool   // the block is the last one of its member
-	first, last bool   // the item has the block's header, and its end
-	pad         int    // the bits that fill the byte before stored data or framing
-	size        int    // bytes of plain text
-	tokens      int    // how many tokens it has
-	raw         []byte // the framing, or the bits of a dynamic header after the block type
+	kind              int
+	final             bool   // the block is the last one of its member
+	hasHeader, hasEnd bool   // the item has the block's header, and its end
+	pad               int    // the bits that fill the byte before stored data or framing
+	size              int    // bytes of plain text
+	tokenCount        int    // how many tokens it has
+	raw               []byte // the framing, or the bits of a dynamic header after the block type
 }
 
 // A freeList keeps the segments of one call for reuse.
