@@ -107,7 +107,7 @@ func load64(b []byte, i int) uint64 { return binary.LittleEndian.Uint64(b[i : i+
 // A bitWriter collects whole bytes in buf, and keeps the last n < 8 bits in acc.
 type bitWriter struct {
 	buf     []byte
-	acc0    uint64
+	acc     uint64
 	accBits uint
 }
 
@@ -115,8 +115,8 @@ type bitWriter struct {
 const maxOutput = 6*maxTokens + (maxPlain - 3*maxTokens) + maxItems*maxOverrun + maxRaw
 
 func (w *bitWriter) put(v int, n uint) {
-	for w.acc0, w.accBits = w.acc0|uint64(v)<<w.accBits, w.accBits+n; w.accBits >= 8; w.acc0, w.accBits = w.acc0>>8, w.accBits-8 {
-		w.buf = append(w.buf, byte(w.acc0))
+	for w.acc, w.accBits = w.acc|uint64(v)<<w.accBits, w.accBits+n; w.accBits >= 8; w.acc, w.accBits = w.acc>>8, w.accBits-8 {
+		w.buf = append(w.buf, byte(w.acc))
 	}
 }
 
@@ -156,7 +156,7 @@ func (w *bitWriter) writeTokens(tokens []token, lengths *codeLengths, last bool)
 	}
 	buf := reserve(w.buf, 6*len(tokens)+8, maxOutput)
 	outPos := len(w.buf)
-	acc := w.acc0
+	acc := w.acc
 	accBits := w.accBits
 	buf = buf[:cap(buf)]
 	for k := 0; k < len(tokens); {
@@ -185,7 +185,7 @@ func (w *bitWriter) writeTokens(tokens []token, lengths *codeLengths, last bool)
 		accBits = accBits & 7
 	}
 	w.buf = buf[:outPos]
-	w.acc0 = acc
+	w.acc = acc
 	w.accBits = accBits
 	if last {
 		w.put(int(codes[endOfBlock]), uint(lengths[endOfBlock]))

@@ -100,10 +100,10 @@ func Join(ctx context.Context, plain, recipe io.Reader, blob io.Writer, workers 
 			return errRecipe
 		}
 		if len(s.out.buf) > 0 {
-			s.out.buf[0] |= byte(partialByte.acc0)
-			partialByte.acc0 = 0
+			s.out.buf[0] |= byte(partialByte.acc)
+			partialByte.acc = 0
 		}
-		partialByte.acc0 = partialByte.acc0 | s.out.acc0
+		partialByte.acc = partialByte.acc | s.out.acc
 		partialByte.accBits = s.out.accBits
 		hasSegments = true
 		return write(blob, s.out.buf)
