@@ -10,26 +10,29 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// The places bucket records which content the own registry has, and in which repository. A digest can be both
-// a blob and a manifest in one repository, for example if a saved manifest is a layer, so the two have
-// separate keys:
+// This file keeps the index of the content of this site's registry, in bucketBlobs of cache.db. An entry is
+// called a place: it records that one repository has one digest. A digest can be both a blob and a manifest in
+// one repository, for example if a saved manifest is used as a layer. So the two have separate keys:
 //
 //	digest repository          a blob; the value is blobFlag and, if it is known, the size in eight bytes
 //	digest repository "@" mark a manifest; see Mark
 //
-// The first release wrote the plain key for blobs and manifests alike, with an empty value. Such an entry
-// only makes the repository a possible source of a mount. For everything else the registry is asked again.
+// The first version of fanout wrote the plain key for blobs and manifests alike, with an empty value. Such an entry
+// only makes the repository a possible source of a mount. For everything else, the agent asks the registry again.
 
 // blobFlag is the first byte of the value of a blob's entry.
 const blobFlag = 1
 
+// placeKey returns the database key for a digest and a place, which is a repository with an optional mark.
 func placeKey(k key, place string) []byte { return append(k[:len(k):len(k)], place...) }
 
-// placeKeys returns the keys of digests in a repository, each with a suffix.
+// placeKeys returns the database keys of digests in a repository. suffix is "" for blobs, and the suffix of a
+// Mark for manifests.
 func placeKeys(repo, suffix string, digests []string) ([][]byte, error) {
 	if err := checkName("repository", repo); err != nil {
 		return nil, err
 	}
+
 	keys := make([][]byte, len(digests))
 	for i, d := range digests {
 		k, err := parseDigest(d)
@@ -41,7 +44,7 @@ func placeKeys(repo, suffix string, digests []string) ([][]byte, error) {
 	return keys, nil
 }
 
-// updatePlaces calls fn for each key, with its index, in one transaction.
+// updatePlaces calls fn for each key and its position in keys, all in one transaction.
 func (s *Store) updatePlaces(op string, keys [][]byte, fn func(b *bolt.Bucket, i int, k []byte) error) error {
 	if len(keys) == 0 {
 		return nil
@@ -58,12 +61,14 @@ func (s *Store) updatePlaces(op string, keys [][]byte, fn func(b *bolt.Bucket, i
 
 func deletePlace(b *bolt.Bucket, _ int, k []byte) error { return b.Delete(k) }
 
-// placeValue returns the value of an entry, or nil if there is none.
+// placeValue returns the value of an entry of the index. It returns nil if there is no entry, which differs
+// from an entry with an empty value.
 func (s *Store) placeValue(repo, suffix, digest string) (value []byte, err error) {
 	keys, err := placeKeys(repo, suffix, []string{digest})
 	if err != nil {
 		return nil, err
 	}
+
 	err = s.cache.view("cache.blobs.get", func(tx *bolt.Tx) error {
 		value = nil
 		if v := tx.Bucket(bucketBlobs).Get(keys[0]); v != nil {
@@ -77,7 +82,8 @@ func (s *Store) placeValue(repo, suffix, digest string) (value []byte, err error
 	return value, nil
 }
 
-// placesOf lists, in order, what follows a digest in the keys: repositories, with and without marks.
+// placesOf returns the places of a digest in key order. Each is the rest of a key after the digest: a
+// repository, with or without a mark.
 func placesOf(b *bolt.Bucket, k key) (places []string) {
 	cursor := b.Cursor()
 	for p, _ := cursor.Seek(k[:]); bytes.HasPrefix(p, k[:]); p, _ = cursor.Next() {
@@ -93,6 +99,7 @@ func (s *Store) AddBlobs(repo string, digests ...string) error {
 	if err != nil {
 		return err
 	}
+
 	err = s.updatePlaces("cache.blobs.put", keys, func(b *bolt.Bucket, _ int, k []byte) error {
 		if len(b.Get(k)) > 0 {
 			return nil // it may contain the size
@@ -105,13 +112,15 @@ func (s *Store) AddBlobs(repo string, digests ...string) error {
 	return nil
 }
 
-// AddSizedBlobs is AddBlobs for blobs whose sizes in the registry are known.
+// AddSizedBlobs is like AddBlobs, but also records the sizes of the blobs in the registry. sizes maps each
+// digest to its size.
 func (s *Store) AddSizedBlobs(repo string, sizes map[string]int64) error {
 	digests := slices.Sorted(maps.Keys(sizes))
 	keys, err := placeKeys(repo, "", digests)
 	if err != nil {
 		return err
 	}
+
 	err = s.updatePlaces("cache.blobs.put", keys, func(b *bolt.Bucket, i int, k []byte) error {
 		return b.Put(k, binary.BigEndian.AppendUint64([]byte{blobFlag}, uint64(sizes[digests[i]])))
 	})
@@ -126,8 +135,8 @@ func (s *Store) RemoveBlob(repo string, digests ...string) error {
 	return s.forget(repo, digests, "")
 }
 
-// ForgetBlobs forgets which repositories have which blobs and manifests. Call it when the registry was wiped,
-// restored or replaced.
+// ForgetBlobs removes all records of which repositories have which blobs and manifests. Call it when the
+// registry was wiped, restored or replaced.
 func (s *Store) ForgetBlobs() error {
 	err := s.cache.update("cache.blobs.forget", func(tx *bolt.Tx) error {
 		if err := tx.DeleteBucket(bucketBlobs); err != nil {
@@ -142,13 +151,14 @@ func (s *Store) ForgetBlobs() error {
 	return nil
 }
 
-// ForgetDigest forgets which repositories have a blob or manifest. Call it when the registry has lost that
-// content.
+// ForgetDigest removes the records of a blob or manifest from all repositories. Call it when the registry has
+// lost that content.
 func (s *Store) ForgetDigest(digest string) error {
 	k, err := parseDigest(digest)
 	if err != nil {
 		return err
 	}
+
 	err = s.cache.update("cache.blobs.delete", func(tx *bolt.Tx) error {
 		b := tx.Bucket(bucketBlobs)
 		for _, place := range placesOf(b, k) {
@@ -164,12 +174,13 @@ func (s *Store) ForgetDigest(digest string) error {
 	return nil
 }
 
-// BlobRepositories lists, in order, the repositories of this site's registry that may have a blob.
+// BlobRepositories returns the sorted names of the repositories in this site's registry that may have a blob.
 func (s *Store) BlobRepositories(digest string) (repos []string, err error) {
 	k, err := parseDigest(digest)
 	if err != nil {
 		return nil, err
 	}
+
 	err = s.cache.view("cache.blobs.list", func(tx *bolt.Tx) error {
 		repos = slices.DeleteFunc(placesOf(tx.Bucket(bucketBlobs), k), isMarked)
 		return nil

@@ -16,6 +16,7 @@ import (
 	"github.com/fanout-io/fanout/internal/files/boltfile"
 )
 
+// These are the buckets of cache.db, each with its keys and values.
 var (
 	bucketBlobs       = []byte("blobs")        // digest, repository, mark → see blobs.go
 	bucketManifests   = []byte("manifests")    // digest → media type, content
@@ -26,13 +27,13 @@ var (
 	keyManifestBytes  = []byte("manifest-bytes")
 )
 
-// cache is the database cache.db. It is not synced. A killed process loses nothing, but after a crash of the
-// machine while the cache was open (cache.open names the boot) the whole cache is discarded. A transaction
-// that finds damage discards the file and runs again on an empty one.
+// cache is the database cache.db, which is not synced. A killed process loses nothing. But if the machine
+// crashes while the cache is open, the whole cache is discarded: see openMarker. A transaction that finds
+// damage discards the file, and runs again on an empty database.
 //
-// Checkpoints refer to files that are not synced either, so they are valid only within one boot, also after a
-// clean stop. The transaction that records a new boot also removes the checkpoints of the previous one, and
-// runs before all others.
+// Checkpoints refer to files that are not synced either. So they are valid only within one boot of the
+// machine, even after a clean stop. The transaction that records a new boot also removes the checkpoints of
+// the previous boot, and runs before all other transactions.
 type cache struct {
 	path          string
 	markerPath    string
@@ -41,8 +42,8 @@ type cache struct {
 	log           *slog.Logger
 	manifestLimit int64
 
-	// updateMu is held during updates, so that no update waits inside bbolt: a transaction that found damage
-	// may never release bbolt's locks.
+	// updateMu is held during updates, so that no update waits inside bbolt. A transaction that has found
+	// damage may never release bbolt's locks.
 	updateMu sync.Mutex
 	mu       sync.RWMutex // held for writing while db is replaced
 	db       *bolt.DB     // nil if it could not be replaced
@@ -53,7 +54,8 @@ type cache struct {
 	touched map[key]struct{} // manifests read since their use was last stored
 }
 
-// openMarker is the file that names the current boot while the cache is open.
+// openMarker is the name of a file that exists while the cache is open, and contains the ID of the current
+// boot. A marker with another ID shows that the machine went down while the cache was open.
 const openMarker = "cache.open"
 
 // crashedWhileOpen reports whether the cache in dir was still open when an earlier boot ended.
@@ -62,6 +64,8 @@ func crashedWhileOpen(dir, boot string) bool {
 	return err == nil && string(markedBoot) != boot
 }
 
+// openCache opens the cache in dir. It starts with an empty cache if the existing file is damaged, or can't be
+// trusted after a crash of the machine.
 func openCache(dir, boot string, manifestLimit int64, disk disk, log *slog.Logger) (*cache, error) {
 	c := &cache{
 		path:          filepath.Join(dir, "cache.db"),
@@ -72,6 +76,7 @@ func openCache(dir, boot string, manifestLimit int64, disk disk, log *slog.Logge
 		manifestLimit: manifestLimit,
 		touched:       make(map[key]struct{}),
 	}
+
 	if crashedWhileOpen(dir, boot) {
 		log.Warn("the machine went down while the cache was open; starting with an empty one")
 		if err := disk.remove("cache.remove", c.path); err != nil {
@@ -81,6 +86,7 @@ func openCache(dir, boot string, manifestLimit int64, disk disk, log *slog.Logge
 	if err := c.writeMarker(dir); err != nil {
 		return nil, fmt.Errorf("opening the cache: %w", err)
 	}
+
 	err := c.openDB()
 	if errors.Is(err, ErrDamaged) {
 		log.Warn("the cache is damaged; starting with an empty one", "error", err)
@@ -94,13 +100,15 @@ func openCache(dir, boot string, manifestLimit int64, disk disk, log *slog.Logge
 	return c, nil
 }
 
-// writeMarker durably records that the cache is open, before anything is written to it.
+// writeMarker durably records that the cache is open. It must be called before anything is written to the
+// cache.
 func (c *cache) writeMarker(dir string) error {
 	f, err := c.disk.open("cache.marker", c.markerPath, os.O_WRONLY|os.O_CREATE|os.O_TRUNC)
 	if err != nil {
 		return err
 	}
 	defer f.close()
+
 	if err := f.writeAt([]byte(c.boot), 0); err != nil {
 		return err
 	}
@@ -110,7 +118,7 @@ func (c *cache) writeMarker(dir string) error {
 	return c.disk.syncDir("cache.dir.sync", dir)
 }
 
-// bootID identifies the current boot of the machine. It is empty if the boot is unknown.
+// bootID returns the ID of the machine's current boot. It returns "" if the ID is not available.
 func bootID() string {
 	b, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
@@ -119,7 +127,8 @@ func bootID() string {
 	return strings.TrimSpace(string(b))
 }
 
-// catchDamage returns ErrDamaged if fn panics or causes a memory fault, as bbolt does on a damaged file.
+// catchDamage calls fn, and returns ErrDamaged if fn panics or causes a memory fault, as bbolt does on a
+// damaged file.
 func catchDamage(fn func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -130,10 +139,13 @@ func catchDamage(fn func() error) (err error) {
 	return fn()
 }
 
+// openDB opens the database file and sets c.db. It returns ErrDamaged for any failure that is not caused by a
+// lock, the file system or a full disk.
 func (c *cache) openDB() error {
 	if err := c.disk.injectedError("cache.open"); err != nil {
 		return err
 	}
+
 	var db *bolt.DB
 	err := catchDamage(func() (err error) {
 		db, err = boltfile.Open(c.path, &bolt.Options{
@@ -147,13 +159,17 @@ func (c *cache) openDB() error {
 		}
 		return db.Update(c.initBuckets)
 	})
+
 	if err == nil {
 		c.db = db
 		return nil
 	}
+
 	if db != nil && !errors.Is(err, ErrDamaged) {
 		_ = db.Close()
 	}
+
+	// bbolt has many errors for a damaged file, so every error without a known other cause counts as damage.
 	var pathErr *os.PathError
 	switch {
 	case errors.Is(err, ErrDamaged), errors.Is(err, berrors.ErrTimeout), errors.As(err, &pathErr):
@@ -165,6 +181,8 @@ func (c *cache) openDB() error {
 	return fmt.Errorf("%w: %w", ErrDamaged, err)
 }
 
+// initBuckets creates the missing buckets. In a new boot, it also removes all checkpoints and records that
+// boot.
 func (c *cache) initBuckets(tx *bolt.Tx) error {
 	for _, b := range [][]byte{bucketState, bucketBlobs, bucketManifests, bucketManifestUse, bucketManifestLRU,
 		bucketCheckpoints, bucketSketches} {
@@ -172,6 +190,7 @@ func (c *cache) initBuckets(tx *bolt.Tx) error {
 			return err
 		}
 	}
+
 	state := tx.Bucket(bucketState)
 	if string(state.Get(keyBoot)) == c.boot {
 		return nil
@@ -185,22 +204,28 @@ func (c *cache) initBuckets(tx *bolt.Tx) error {
 	return state.Put(keyBoot, []byte(c.boot))
 }
 
+// view runs fn in a read-only transaction. fn runs a second time if the first run finds damage. op labels the
+// operation for tests: see disk.
 func (c *cache) view(op string, fn func(*bolt.Tx) error) error {
 	return c.runWithRecovery(op, func(db *bolt.DB) error { return db.View(countingRead(&c.reads, fn)) })
 }
 
-// update runs fn in the caller's goroutine, where a panic can be caught. Without a sync a commit is so short
-// that batching would not help.
+// update is like view, for a transaction that writes. It does not use bbolt's batches, so fn runs in the
+// caller's goroutine, where a panic can be caught. Without a sync, a commit is so short that batching would
+// not help.
 func (c *cache) update(op string, fn func(*bolt.Tx) error) error {
 	c.updateMu.Lock()
 	defer c.updateMu.Unlock()
 	return c.runWithRecovery(op, func(db *bolt.DB) error { return db.Update(countingRead(&c.reads, fn)) })
 }
 
+// runWithRecovery calls fn with the database. If fn finds damage, it replaces the database with an empty one
+// and calls fn again.
 func (c *cache) runWithRecovery(op string, fn func(*bolt.DB) error) error {
 	if err := c.disk.injectedError(op); err != nil {
 		return err
 	}
+
 	db, err := c.runOnce(fn)
 	if errors.Is(err, ErrDamaged) {
 		if err := c.replace(db, err); err != nil {
@@ -211,6 +236,7 @@ func (c *cache) runWithRecovery(op string, fn func(*bolt.DB) error) error {
 	return dbErr(err)
 }
 
+// runOnce calls fn with the current database, and returns that database together with fn's error.
 func (c *cache) runOnce(fn func(*bolt.DB) error) (*bolt.DB, error) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
@@ -220,6 +246,7 @@ func (c *cache) runOnce(fn func(*bolt.DB) error) (*bolt.DB, error) {
 	if c.db == nil {
 		return nil, fmt.Errorf("%w: %s could not be replaced", ErrDamaged, c.path)
 	}
+
 	err := catchDamage(func() error { return fn(c.db) })
 	if errors.Is(err, berrors.ErrIncompatibleValue) { // a stale page has a bucket in place of a value
 		err = fmt.Errorf("%w: %w", ErrDamaged, err)
@@ -227,16 +254,18 @@ func (c *cache) runOnce(fn func(*bolt.DB) error) (*bolt.DB, error) {
 	return c.db, err
 }
 
-// replace starts a new file, unless another caller has already done so.
+// replace discards a damaged database and starts a new file, unless another caller has already done so.
 func (c *cache) replace(damaged *bolt.DB, cause error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
 		return ErrClosed
 	}
+
 	if c.db != damaged {
 		return nil
 	}
+
 	c.log.Warn("the cache is damaged; continuing with an empty one", "error", cause)
 	// Do not close the old database, because Close waits for every lock. Truncating the file frees its disk
 	// space although it is still mapped.
@@ -251,19 +280,23 @@ func (c *cache) replace(damaged *bolt.DB, cause error) error {
 	return nil
 }
 
+// close syncs and closes the database, and then removes the marker.
 func (c *cache) close() error {
 	_ = c.flushTouched()
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
 		return nil
 	}
+
 	c.closed = true
 	if c.db == nil {
 		return nil
 	}
-	// Without the marker only synced data can be trusted. If the sync fails, the marker stays, and at worst
-	// the next start begins with an empty cache.
+
+	// The marker may be removed only when all data is on the disk. If the sync fails, the marker stays, and at
+	// worst the next start begins with an empty cache.
 	syncErr := catchDamage(c.db.Sync)
 	if err := catchDamage(c.db.Close); err != nil {
 		return fmt.Errorf("closing the cache: %w", err)

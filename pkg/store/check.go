@@ -12,12 +12,13 @@ import (
 	"github.com/fanout-io/fanout/internal/files/boltfile"
 )
 
-// formatVersion is the format of meta.db. Later formats must keep their number at keyFormat, so that this version does
-// not take them for damage.
+// formatVersion is the version of the format of meta.db. Later formats must also store their version at
+// keyFormat, so that this program does not mistake them for damage.
 const formatVersion = 1
 
-// IncarnationIn returns the incarnation of the store in a directory, or "" if there is none. It changes nothing there.
-// It reads all of meta.db, and returns an error if that is damaged (ErrDamaged) or of a newer version.
+// IncarnationIn returns the incarnation of the store in a directory (see Store.Incarnation), or "" if there is
+// no store. It changes nothing in the directory. It reads all of meta.db, and returns an error if that file is
+// damaged (ErrDamaged) or was written by a newer version.
 func IncarnationIn(dir string) (incarnation string, err error) {
 	err = boltfile.Check(filepath.Join(dir, "meta.db"), func(tx *bolt.Tx) error {
 		if err := checkMeta(tx); err != nil {
@@ -26,6 +27,7 @@ func IncarnationIn(dir string) (incarnation string, err error) {
 		incarnation = string(tx.Bucket(bucketState).Get(keyIncarnation))
 		return nil
 	})
+
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return "", nil
@@ -35,17 +37,20 @@ func IncarnationIn(dir string) (incarnation string, err error) {
 	return incarnation, err
 }
 
+// checkMeta checks the format version and the buckets of meta.db, and that every ref state can be decoded.
 func checkMeta(tx *bolt.Tx) error {
 	if state := tx.Bucket(bucketState); state != nil {
 		if err := checkFormat(state.Get(keyFormat)); err != nil {
 			return err
 		}
 	}
+
 	for _, name := range [][]byte{bucketState, bucketRefs, bucketValues} {
 		if _, err := boltfile.FlatBucket(tx, name); err != nil {
 			return err
 		}
 	}
+
 	for ref, value := range boltfile.All(tx.Bucket(bucketRefs)) {
 		if err := decodeRefState(string(ref), value, new(RefState)); err != nil {
 			return err
@@ -54,6 +59,7 @@ func checkMeta(tx *bolt.Tx) error {
 	return nil
 }
 
+// checkFormat returns an error unless the stored value is a format version that this program can read.
 func checkFormat(stored []byte) error {
 	format, err := strconv.Atoi(string(stored))
 	switch {

@@ -9,18 +9,20 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
-// key is the 32 bytes of a SHA-256 digest, or the SHA-256 of the text of a SHA-512 digest. So data stored by
-// versions without SHA-512 stays valid, and those versions never look up the new keys. Digests become file
-// names and database keys only as a key.
+// key is the form in which the store uses a digest in file names and database keys. For a SHA-256 digest, it
+// is the 32 bytes of the hash. For a SHA-512 digest, it is the SHA-256 hash of the digest's text. So the data
+// of versions without SHA-512 stays valid, and those versions never look up the new keys.
 type key [sha256.Size]byte
 
 const digestPrefix = "sha256:"
 
+// parseDigest returns the key of a digest, or ErrInvalid.
 func parseDigest(digest string) (key, error) {
 	var k key
 	if digests.Long(digest) && digests.Valid(digest) {
 		return sha256.Sum256([]byte(digest)), nil
 	}
+
 	h, ok := strings.CutPrefix(digest, digestPrefix)
 	if !ok || !parseHex(&k, h) {
 		if len(digest) > 100 {
@@ -32,7 +34,8 @@ func parseDigest(digest string) (key, error) {
 	return k, nil
 }
 
-// parseHex accepts only lower case, so that every digest has exactly one form.
+// parseHex decodes the hex digits h into k, and reports whether they are valid. It accepts only lower case, so
+// that every digest has exactly one form.
 func parseHex(k *key, h string) bool {
 	if len(h) != 2*len(k) || strings.ContainsAny(h, "ABCDEF") {
 		return false

@@ -9,12 +9,14 @@ import (
 	"time"
 )
 
-// disk performs all file operations. Each one has a label, so that a test can make exactly that one fail.
+// disk performs the store's file operations. Each operation has a label, op, so that a test can make exactly
+// that operation fail. See Config.Fault and Config.NoSync.
 type disk struct {
 	injectFailure func(op string) error
 	noSync        bool
 }
 
+// injectedError returns the failure that a test injects for an operation. Outside of tests it returns nil.
 func (d disk) injectedError(op string) error {
 	if d.injectFailure == nil {
 		return nil
@@ -43,7 +45,7 @@ func (d disk) rename(op, from, to string) error {
 	return diskErr(os.Rename(from, to))
 }
 
-// remove succeeds if the file is gone, whoever removed it.
+// remove removes a file. It is not an error if the file does not exist.
 func (d disk) remove(op, path string) error {
 	if err := d.injectedError(op); err != nil {
 		return err
@@ -65,6 +67,7 @@ func (d disk) syncDir(op, path string) error {
 	if err := d.injectedError(op); err != nil || d.noSync {
 		return err
 	}
+
 	f, err := os.Open(path)
 	if err != nil {
 		return err
@@ -76,6 +79,7 @@ func (d disk) syncDir(op, path string) error {
 	return nil
 }
 
+// touch sets the modification time of a file.
 func (d disk) touch(op, path string, t time.Time) error {
 	if err := d.injectedError(op); err != nil {
 		return err
@@ -83,7 +87,8 @@ func (d disk) touch(op, path string, t time.Time) error {
 	return os.Chtimes(path, time.Time{}, t)
 }
 
-// file is an *os.File whose operations have labels, made of the label it was opened with and a verb.
+// file is an open file whose operations have labels, like those of disk. Each label consists of the label with
+// which the file was opened and a verb, such as "blob.read".
 type file struct {
 	osFile *os.File
 	disk   disk
@@ -144,13 +149,15 @@ func (f *file) readFull(p []byte, off int64) (int, error) {
 	return n, err
 }
 
+// close closes the file and ignores errors. It may be called on a nil file.
 func (f *file) close() {
 	if f != nil {
 		_ = f.osFile.Close()
 	}
 }
 
-// diskErr adds this package's error to an error of the operating system.
+// diskErr translates an error of the operating system: it wraps a full disk in ErrNoSpace, and returns
+// ErrClosed for a closed file. Other errors are returned unchanged.
 func diskErr(err error) error {
 	switch {
 	case err == nil:

@@ -1,42 +1,45 @@
-// Package store keeps an agent's data on disk: the spool, through which blobs pass, and the metadata that
-// must survive a restart. It is not a registry, does not use the network, and does not decide what to fetch.
+// Package store keeps an agent's data on disk: the spool, which is a cache through which blobs pass, and the
+// metadata that must survive a restart. It is not a registry, does not use the network, and does not decide what
+// to fetch.
 //
 // # Spool
 //
-// One [Ingest] at a time receives a blob, in pieces and in any order. Any number of [Reader]s can read it,
-// also while it is arriving. Commit publishes it when every piece is present and the digest is verified. The
-// files are:
+// A blob is received by one writer at a time, an [Ingest], in pieces of [PieceSize] bytes and in any order. Any
+// number of [Reader]s can read the blob, even while it is arriving. [Ingest.Commit] publishes the blob when every
+// piece is present and the digest is verified. The files are:
 //
 //	spool/ingest/<hex>.data      the content so far, a sparse file of the blob's full length
-//	spool/ingest/<hex>.pieces    header, then 4 bytes per piece: its CRC-32C, or 0 if it is missing
-//	spool/blobs/<hex>.<size>     committed content; its modification time is its last use
+//	spool/ingest/<hex>.pieces    a header, then a 4-byte mark per piece: its CRC-32C, or 0 if it is missing
+//	spool/blobs/<hex>.<size>     committed content; its modification time is the time of its last use
 //	spool/unproved/<hex>.<size>  content committed before the machine was restarted, and not verified since
-//	spool/trash/<n>              being unlinked
+//	spool/trash/<n>              files that are being deleted, and the files of open windows
 //
 // The directories blobs and unproved are the only index of committed content, so the index is never outdated.
-// Checkpoints (the number of hashed bytes and the hash state) are in cache.db. A random number ties each one
-// to its ingest.
+//
+// A blob is hashed while it arrives. From time to time, the spool saves a checkpoint in cache.db: the number of
+// hashed bytes and the state of the hash. A restarted process continues from there. A random number ties each
+// checkpoint to its ingest.
 //
 // None of this is synced, because waiting for the disk would cost a third of the throughput. Instead,
 // everything that a power failure may have damaged is verified before it is used. Within one boot of the
-// machine, which the kernel's boot ID identifies, the page cache still has what a killed process wrote.
-// Without a boot ID each Open counts as a new boot.
+// machine, the page cache still has the data that a killed process wrote. The kernel's boot ID identifies the
+// boot. If there is no boot ID, each call of [Open] counts as a new boot.
 //
 // Invariants:
 //   - A piece is marked in .pieces only after its data was written, so within one boot a marked piece is
 //     complete. After a reboot it may not be. Pieces that no checkpoint covers are read and compared with
-//     their marks before they count.
-//   - A checkpoint is stored only after the data that it covers, and is valid only in the same boot. What it
-//     covers is neither read nor hashed again. Without a checkpoint, hashing starts at the first byte.
-//   - A file appears in blobs only after its content was hashed and matched, in the boot that meta.db names.
-//     The first Open in another boot moves all files to unproved before meta.db names that boot.
+//     their marks before they count as present.
+//   - A checkpoint is stored only after the data that it covers, and is valid only in the same boot. That data
+//     is neither read nor hashed again. Without a checkpoint, hashing starts at the first byte.
+//   - A file appears in blobs only after its content has matched its digest, during the boot that is recorded in
+//     meta.db. The first Open in another boot moves all files to unproved before it records the new boot.
 //   - A blob in unproved is hashed when it is first opened, once for all callers. If it matches, it moves to
 //     blobs. If it does not, or is unreadable, it is removed (ErrDamaged). Until then it counts as committed,
 //     also for the limit and for eviction.
-//   - used ≤ limit. A blob counts in full from the start of its ingest. A blob with a reader or writer is
-//     never evicted.
+//   - The used space never exceeds the limit. A blob counts with its full size from the start of its ingest. A
+//     blob that has a reader or a writer is never evicted.
 //
-// What a killed process leaves behind, and what Open or the next Ingest does about it:
+// This table shows what a killed process leaves behind, and what Open or the next Ingest does about it:
 //
 //	killed after                             found                          result
 //	data file created                        .data without .pieces          removed
@@ -55,8 +58,8 @@
 //	verification: file moved                 the blob in blobs              committed
 //	verification: mismatch, not removed      the blob in unproved           verified again
 //
-// A power failure can leave any of these behind. In addition it can lose what was not on disk yet, including
-// whole files, names and renames:
+// A power failure can leave any of these states behind. It can also lose data that was not on the disk yet,
+// including whole files, names and renames:
 //
 //	lost                                     found in the next boot         result
 //	data of a marked piece                   CRC differs                    the piece is missing
@@ -71,21 +74,23 @@
 //	verification: the rename                 the blob in unproved           verified again, like the files in blobs
 //
 // The store does not detect a disk that loses written data while the machine keeps running, or a volume that
-// is detached and attached again within one boot. As with bit rot, the reader of the blob finds that by its
-// digest.
+// is detached and attached again within one boot. As with bit rot, the reader of the blob detects such damage when
+// it checks the digest.
 //
 // # Metadata
 //
-// meta.db (bbolt, synced) holds what only this site knows: the incarnation, ref states and
-// values. cache.db (bbolt, not synced) holds what can be read again: the content of the own registry, manifests,
-// sketches and checkpoints. cache.db is discarded if it is damaged, or if the machine crashed while it was open.
+// There are two bbolt databases. meta.db is synced, and holds the data that exists nowhere else: the store's random
+// ID ([Store.Incarnation]), the state of each ref ([RefState]), and small values ([Store.PutValue]). cache.db is not
+// synced, and holds data that can be read or computed again: an index of the content of this site's registry,
+// manifests, sketches of layers, and checkpoints. cache.db is discarded if it is damaged, or if the machine crashed
+// while it was open.
 //
-// Both files reuse their free pages, and Open compacts one that is mostly free. Pages that were read do not stay
-// resident. See internal/files/boltfile.
+// Both files reuse their free pages, and Open compacts a file that is mostly free. Pages that were read do not stay
+// in the resident memory of the process. See internal/files/boltfile.
 //
 // # Concurrency
 //
-// Everything is safe for concurrent use. The package starts no goroutines. Lock order: entry.prepareMu, then
-// Spool.mu, then entry.mu. Disk operations whose duration depends on the size of the content never run with
-// the latter two held.
+// Everything is safe for concurrent use. The package starts no goroutines. The lock order is entry.prepareMu, then
+// Spool.mu, then entry.mu. Disk operations whose duration depends on the size of the content never run while
+// Spool.mu or entry.mu is held.
 package store

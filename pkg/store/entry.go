@@ -15,7 +15,8 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
-// entry is a blob in the spool. After its removal from the spool it exists as long as a reader has it open.
+// entry is the state of one blob in the spool, which is either committed or still being received by an ingest.
+// After its removal from the spool, the entry lives on while a reader has it open.
 type entry struct {
 	spool *Spool
 	key   key
@@ -77,7 +78,8 @@ func (e *entry) digest() string {
 	return e.key.String()
 }
 
-// setDigest records the digest by which the entry was found. The caller holds Spool.mu.
+// setDigest records the digest by which the entry was found, if it can't be derived from the key. The caller
+// holds Spool.mu.
 func (e *entry) setDigest(digest string) {
 	if digests.Long(digest) && e.longDigest.Load() == nil {
 		e.longDigest.Store(&digest)
@@ -92,20 +94,24 @@ func (e *entry) blobPath() string {
 	return e.spool.blobPath(e.key, e.size)
 }
 
+// failure returns the reason why the entry can no longer be used, or nil.
 func (e *entry) failure() error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.err
 }
 
+// pieceLen returns the length of piece i. Only the last piece can be shorter than PieceSize.
 func (e *entry) pieceLen(i int) int64 { return min(PieceSize, e.size-int64(i)*PieceSize) }
 
-// offset returns where piece i begins. i may be the number of pieces.
+// offset returns the offset at which piece i begins. If i is the number of pieces, it returns the size of the
+// blob.
 func (e *entry) offset(i int) int64 { return min(int64(i)*PieceSize, e.size) }
 
 func (e *entry) status() Status {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+
 	st := Status{
 		Digest:    e.digest(),
 		Size:      e.size,
@@ -129,6 +135,7 @@ func (e *entry) fail(cause error) {
 	if e.err != nil {
 		return
 	}
+
 	e.err = cause
 	for _, w := range e.waiters {
 		w.wake()
@@ -144,11 +151,12 @@ func (e *entry) closeFiles() {
 	e.data = nil
 	e.marks = nil
 	e.mu.Unlock()
+
 	data.close()
 	marks.close()
 }
 
-// available returns the number of bytes present from off on without a gap. The caller holds mu.
+// available returns the number of contiguous bytes that are present at the offset off. The caller holds mu.
 func (e *entry) available(off int64) int64 {
 	switch {
 	case e.committed:
@@ -185,8 +193,7 @@ func (e *entry) markPresent(i, j int) {
 	e.waiters = keep
 }
 
-// create creates the files of a new ingest and unlocks prepareMu. The data file comes first, because data
-// without marks is ignored.
+// create creates the files of a new ingest. It unlocks prepareMu, which Spool.claimWriter has locked.
 func (e *entry) create() error {
 	defer e.prepareMu.Unlock()
 	err := e.createFiles()
@@ -196,8 +203,11 @@ func (e *entry) create() error {
 	return err
 }
 
+// createFiles creates the .data and .pieces files, and initializes the entry as empty. The data file comes
+// first, because a data file without a .pieces file is discarded after a crash.
 func (e *entry) createFiles() error {
 	hdr := header{nonce: newNonce(), key: e.key, size: e.size, started: time.Now()}
+
 	data, err := e.spool.disk.open("ingest.data", e.spool.dataPath(e.key), os.O_RDWR|os.O_CREATE|os.O_TRUNC)
 	if err != nil {
 		return err
@@ -206,6 +216,7 @@ func (e *entry) createFiles() error {
 		data.close()
 		return err
 	}
+
 	marks, err := e.spool.disk.open("ingest.pieces", e.spool.piecesPath(e.key), os.O_RDWR|os.O_CREATE|os.O_TRUNC)
 	if err != nil {
 		data.close()
@@ -216,6 +227,7 @@ func (e *entry) createFiles() error {
 		marks.close()
 		return err
 	}
+
 	if err := e.attachFiles(data, marks); err != nil {
 		return err
 	}
@@ -226,13 +238,14 @@ func (e *entry) createFiles() error {
 	})
 }
 
-// install sets the state of the entry to what was read from disk or newly created.
+// install sets the state of an ingest that was read from disk or newly created, and makes the entry ready.
 func (e *entry) install(state ingestState) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.err != nil {
 		return e.err
 	}
+
 	e.nonce = state.header.nonce
 	e.started = state.header.started
 	e.present = state.present
@@ -246,6 +259,7 @@ func (e *entry) install(state ingestState) error {
 		e.markPresent(i, j)
 		i = e.present.nextSet(j, e.numPieces)
 	}
+
 	if e.updated.IsZero() {
 		e.updated = e.started
 	}
@@ -253,16 +267,19 @@ func (e *entry) install(state ingestState) error {
 	return nil
 }
 
-// prepare opens the files and restores an ingest that an earlier process left behind.
+// prepare makes the entry usable for a reader or a writer. It opens the files if they are closed, and restores
+// an ingest that an earlier process left behind.
 func (e *entry) prepare() error {
 	e.prepareMu.Lock()
 	defer e.prepareMu.Unlock()
+
 	e.mu.Lock()
 	committed := e.committed
 	err := e.err
 	isLoaded := committed || e.ready
 	isOpen := e.data != nil
 	e.mu.Unlock()
+
 	switch {
 	case err != nil:
 		return err
@@ -279,15 +296,18 @@ func (e *entry) prepare() error {
 	return e.load()
 }
 
+// openCommitted opens the file of a committed blob. It verifies the content first if the blob is unverified.
 func (e *entry) openCommitted() error {
 	e.mu.Lock()
 	path := e.blobPath()
 	isUnverified := e.unverified
 	e.mu.Unlock()
+
 	f, err := e.spool.disk.open("blob", path, os.O_RDONLY)
 	if err != nil {
 		return missingAsDamaged(err)
 	}
+
 	if isUnverified {
 		if err := e.verifyCommitted(f); err != nil {
 			f.close()
@@ -297,6 +317,7 @@ func (e *entry) openCommitted() error {
 	return e.attachFiles(f, nil)
 }
 
+// openIngest opens the existing files of an ingest.
 func (e *entry) openIngest() error {
 	data, err := e.spool.disk.open("ingest.data", e.spool.dataPath(e.key), os.O_RDWR)
 	if err != nil {
@@ -310,6 +331,8 @@ func (e *entry) openIngest() error {
 	return e.attachFiles(data, marks)
 }
 
+// attachFiles stores open files in the entry. If the entry has failed in the meantime, it closes them instead,
+// and returns the failure.
 func (e *entry) attachFiles(data, marks *file) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -323,7 +346,8 @@ func (e *entry) attachFiles(data, marks *file) error {
 	return nil
 }
 
-// missingAsDamaged returns ErrDamaged if a file is missing, because starting from scratch repairs that.
+// missingAsDamaged wraps the error for a missing file in ErrDamaged. Callers then drop the entry, and
+// receiving the blob again repairs it.
 func missingAsDamaged(err error) error {
 	if errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("%w: %w", ErrDamaged, err)

@@ -11,27 +11,32 @@ import (
 	"time"
 )
 
+// This file defines two binary formats: the .pieces file of an ingest, and a checkpoint of its hash. All numbers are
+// little-endian.
+
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// pieceMark returns the mark of a present piece in .pieces: its CRC-32C, but never 0, which marks a missing
-// piece.
+// pieceMark returns the value that marks a piece as present in the .pieces file. It is the CRC-32C of the
+// piece, but never 0, because 0 marks a missing piece.
 func pieceMark(p []byte) uint32 { return max(crc32.Checksum(p, castagnoli), 1) }
 
-// pieceCount returns the number of pieces of size bytes.
+// pieceCount returns the number of pieces in a blob of the given size.
 func pieceCount(size int64) int { return int((size + PieceSize - 1) / PieceSize) }
 
 const (
 	headerMagic = "fanoutp1"
 	headerSize  = 128
 	markSize    = 4
-	// maxBlobSize prevents overflows in arithmetic on sizes and piece numbers.
+	// maxBlobSize is the largest size of a blob. It prevents overflows in arithmetic on sizes and piece
+	// numbers.
 	maxBlobSize = 1 << 50
 )
 
-// nonce identifies the ingest to which a checkpoint belongs.
+// nonce is a random number that identifies one ingest of a blob. It ties a checkpoint to that ingest.
 type nonce [16]byte
 
-// header is the beginning of a .pieces file:
+// header is the beginning of a .pieces file. The marks of the pieces follow it. The table shows the offset and
+// the length of each field:
 //
 //	 0  magic         8
 //	 8  nonce        16
@@ -58,6 +63,7 @@ func (h header) encode() []byte {
 	return b
 }
 
+// decodeHeader decodes the beginning of a .pieces file. It returns ErrDamaged if that is not a valid header.
 func decodeHeader(b []byte) (header, error) {
 	if len(b) < headerSize || string(b[:8]) != headerMagic {
 		return header{}, fmt.Errorf("%w: not a header of pieces", ErrDamaged)
@@ -76,7 +82,9 @@ func decodeHeader(b []byte) (header, error) {
 	return h, nil
 }
 
-// checkpoint is a value in cache.db, with the digest's key:
+// checkpoint is the state of an ingest's hash after a number of bytes. It saves a restarted process from
+// hashing these bytes again. It is stored in cache.db under the blob's key. The table shows the offset and the
+// length of each field:
 //
 //	 0  version       1
 //	 1  nonce        16
@@ -111,6 +119,7 @@ func (c checkpoint) encode() ([]byte, error) {
 	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, castagnoli)), nil
 }
 
+// decodeCheckpoint decodes a stored checkpoint. It returns ErrDamaged if the checkpoint is not valid.
 func decodeCheckpoint(b []byte) (checkpoint, error) {
 	if len(b) < checkpointFixedSize+4 || len(b) > maxCheckpointSize || b[0] != checkpointVersion {
 		return checkpoint{}, fmt.Errorf("%w: not a checkpoint", ErrDamaged)
@@ -127,7 +136,9 @@ func decodeCheckpoint(b []byte) (checkpoint, error) {
 		(c.hashed%PieceSize != 0 && c.hashed != c.size) {
 		return checkpoint{}, fmt.Errorf("%w: checkpoint at byte %d of %d", ErrDamaged, c.hashed, c.size)
 	}
-	// The hash state of another version of Go is refused here. The blob is then hashed from the start.
+
+	// The checkpoint does not name its algorithm, so try both. A hash state from another version of Go may be
+	// refused here. The blob is then hashed from the start.
 	var err error
 	for _, c.hash = range []hash.Hash{sha256.New(), sha512.New()} {
 		if err = c.hash.(encoding.BinaryUnmarshaler).UnmarshalBinary(body[checkpointFixedSize:]); err == nil {

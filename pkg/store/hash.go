@@ -10,30 +10,40 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// maxCatchUpBytes bounds how much a writer hashes in addition to its own bytes when its pieces close a gap, so that
-// its stream does not stop for long. Later writes and Commit hash the rest.
+// A blob is hashed while it arrives, so that Commit has little left to do. Pieces arrive in any order, but must be
+// hashed in order. So after each write, the writer hashes the present pieces that follow the hashed part of the blob.
+
+// maxCatchUpBytes limits how much a writer hashes in addition to its own bytes when its pieces close a gap, so
+// that its stream does not stop for long. Later writes and Commit hash the rest.
 const maxCatchUpBytes = 4 << 20
 
+// piecePool holds buffers for one piece.
 var piecePool = sync.Pool{New: func() any { return new([PieceSize]byte) }}
 
 func getPiece() *[PieceSize]byte  { return piecePool.Get().(*[PieceSize]byte) }
 func putPiece(b *[PieceSize]byte) { piecePool.Put(b) }
 
-// advanceHash hashes at most budget bytes, as long as the next piece is present. p was just written at off and is
-// still in memory; other pieces are read from disk. If another goroutine is hashing, advance leaves the work
-// to it, because that one checks for more after each piece.
+// advanceHash hashes the next pieces until one is missing, or budget bytes have been hashed. p is the data
+// that was just written at the offset off, and is hashed from memory. Other pieces are read from disk.
+//
+// If another goroutine is already hashing, advanceHash leaves the work to it, because that goroutine checks
+// for more work after each piece.
 func (e *entry) advanceHash(p []byte, off, budget int64) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+
 	for budget > 0 {
 		n := min(e.offset(e.firstMissing)-e.hashed, PieceSize)
 		if e.hashing || e.err != nil || n <= 0 {
 			return nil
 		}
+
 		e.hashing = true
 		from := e.hashed
 		data := e.data
 		e.mu.Unlock()
+
+		// Hash without the lock, so that readers and other writers can continue.
 		err := e.hashPiece(p, off, from, n, data)
 		hashed := from
 		if err == nil {
@@ -42,6 +52,7 @@ func (e *entry) advanceHash(p []byte, off, budget int64) error {
 				e.saveCheckpoint(hashed)
 			}
 		}
+
 		e.mu.Lock()
 		e.hashing = false
 		e.hashed = hashed
@@ -54,13 +65,16 @@ func (e *entry) advanceHash(p []byte, off, budget int64) error {
 	return nil
 }
 
-// hashPiece may only be called by the goroutine that has set hashing. If it fails, the hash is unchanged.
+// hashPiece adds the n bytes at the offset from to the hash. It takes them from p if they are there, and
+// otherwise reads them from data. p is the part of the blob that starts at the offset off. If hashPiece fails,
+// the hash is unchanged. Only the goroutine that has set hashing may call it.
 func (e *entry) hashPiece(p []byte, off, from, n int64, data *file) error {
 	if from >= off && from+n <= off+int64(len(p)) {
 		e.hash.Write(p[from-off:][:n])
 		e.spool.hashedBytes.Add(n)
 		return nil
 	}
+
 	if data == nil {
 		return ErrClosed
 	}
@@ -71,12 +85,13 @@ func (e *entry) hashPiece(p []byte, off, from, n int64, data *file) error {
 	} else if int64(k) < n {
 		return fmt.Errorf("reading back %s at %d: %w: %w", e.digest(), from, ErrDamaged, io.ErrUnexpectedEOF)
 	}
+
 	e.hash.Write(buf[:n])
 	e.spool.hashedBytes.Add(n)
 	return nil
 }
 
-// acquireHash waits until no other goroutine is hashing and reserves the hash; releaseHash releases it.
+// acquireHash waits until no other goroutine is hashing, and reserves the hash until releaseHash is called.
 func (e *entry) acquireHash() {
 	e.mu.Lock()
 	for e.hashing {
@@ -93,11 +108,12 @@ func (e *entry) releaseHash() {
 	e.mu.Unlock()
 }
 
-// finishHash hashes the rest. All pieces must be present.
+// finishHash hashes the rest of the blob. All pieces must be present.
 func (e *entry) finishHash() error {
 	if err := e.advanceHash(nil, 0, math.MaxInt64); err != nil {
 		return err
 	}
+
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	switch {
@@ -109,12 +125,14 @@ func (e *entry) finishHash() error {
 	return nil
 }
 
-// saveCheckpoint stores a checkpoint at hashed. Only the goroutine that has reserved the hash may call it. Without the
-// checkpoint a restart only has to read and hash more.
+// saveCheckpoint stores the state of the hash, which covers the first hashed bytes of the blob. Only the
+// goroutine that has reserved the hash may call it. A failure is only logged: without the checkpoint, a
+// restarted process just has to read and hash more.
 func (e *entry) saveCheckpoint(hashed int64) {
 	e.mu.Lock()
 	ingestNonce := e.nonce
 	e.mu.Unlock()
+
 	encoded, err := checkpoint{nonce: ingestNonce, size: e.size, hashed: hashed, hash: e.hash}.encode()
 	if err == nil {
 		err = e.spool.cache.update("checkpoint.put", func(tx *bolt.Tx) error {
@@ -125,12 +143,14 @@ func (e *entry) saveCheckpoint(hashed int64) {
 		e.spool.log.Warn("storing a checkpoint", "digest", e.digest(), "error", err)
 		return
 	}
+
 	e.mu.Lock()
 	e.checkpointed = hashed
 	e.mu.Unlock()
 }
 
-// forgetCheckpoint removes the checkpoint of this ingest, but not that of a later one.
+// forgetCheckpoint removes the checkpoint of this ingest. It leaves the checkpoint of a later ingest of the
+// same blob.
 func (e *entry) forgetCheckpoint() {
 	e.mu.Lock()
 	ingestNonce := e.nonce
@@ -139,6 +159,7 @@ func (e *entry) forgetCheckpoint() {
 	if skip {
 		return
 	}
+
 	err := e.spool.cache.update("checkpoint.delete", func(tx *bolt.Tx) error {
 		b := tx.Bucket(bucketCheckpoints)
 		if v := b.Get(e.key[:]); len(v) < checkpointFixedSize || nonce(v[1:17]) != ingestNonce {

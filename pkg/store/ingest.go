@@ -10,16 +10,16 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
-// Ingest is the only writer of a blob. It ends with Commit, Abort or Close; later calls have no effect or
-// fail with ErrClosed.
+// Ingest is the writer of a blob. A blob has at most one writer at a time. The ingest ends with Commit, Abort
+// or Close. Later calls have no effect, or fail with ErrClosed.
 type Ingest struct {
 	entry *entry
-	// lifetimeMu is held for reading during a write, and for writing while the ingest ends.
+	// lifetimeMu is held for reading during a write, and for writing while the ingest ends. It guards done.
 	lifetimeMu sync.RWMutex
 	done       bool
 }
 
-// Status describes the progress of the blob.
+// Status returns the progress of the blob.
 func (in *Ingest) Status() Status { return in.entry.status() }
 
 // Missing lists the missing ranges in order, aligned to pieces. Adjacent pieces form one range.
@@ -30,6 +30,7 @@ func (in *Ingest) Missing() []Range {
 	if e.committed || !e.ready {
 		return nil
 	}
+
 	var missing []Range
 	for i := e.present.nextClear(0, e.numPieces); i < e.numPieces; {
 		j := e.present.nextSet(i, e.numPieces)
@@ -39,10 +40,12 @@ func (in *Ingest) Missing() []Range {
 	return missing
 }
 
-// WriteAt writes whole pieces, starting at the beginning of a piece; only the end of the blob may be part of
-// a piece. Calls may run concurrently. Pieces that are already present are skipped, whatever p contains for
-// them. n is the number of bytes of p, from its start, that are now present. On a full disk WriteAt returns
-// ErrNoSpace and keeps what was written.
+// WriteAt writes whole pieces. off must be the start of a piece, and p must end at the end of a piece or of
+// the blob. Calls may run concurrently. Pieces that are already present are skipped, whatever p contains for
+// them.
+//
+// n is the number of bytes at the start of p that are now present. On a full disk, WriteAt returns ErrNoSpace
+// and keeps the pieces that it has written.
 func (in *Ingest) WriteAt(p []byte, off int64) (n int, err error) {
 	e := in.entry
 	end := off + int64(len(p))
@@ -50,11 +53,13 @@ func (in *Ingest) WriteAt(p []byte, off int64) (n int, err error) {
 		return 0, fmt.Errorf("%w: write of %d bytes at %d into %s of %d bytes is not whole pieces of it",
 			ErrInvalid, len(p), off, e.digest(), e.size)
 	}
+
 	in.lifetimeMu.RLock()
 	defer in.lifetimeMu.RUnlock()
 	if in.done {
 		return 0, fmt.Errorf("writing %s: %w", e.digest(), ErrClosed)
 	}
+
 	first := int(off / PieceSize)
 	endPiece := pieceCount(end)
 	for i := first; i < endPiece; {
@@ -74,16 +79,21 @@ func (in *Ingest) WriteAt(p []byte, off int64) (n int, err error) {
 	return len(p), nil
 }
 
-// maxRun bounds the number of pieces in one write.
+// maxRun is the maximum number of pieces in a run, which is a series of adjacent pieces that are written to
+// disk at once.
 const maxRun = 16
 
 // marksPool holds buffers for the marks of one run.
 var marksPool = sync.Pool{New: func() any { return new([maxRun * markSize]byte) }}
 
-// writeNextRun ensures that at least piece i is present, and returns the next piece to process. It wrote either
-// all pieces before that from p, or none.
+// writeNextRun ensures that piece i is present, and returns the index of the next piece to process. p has the
+// content of the pieces from i up to, but not including, end.
+//
+// If piece i is already present, writeNextRun writes nothing, and wrote is false. Otherwise it writes all
+// pieces from i up to next.
 func (e *entry) writeNextRun(i, end int, p []byte) (next int, wrote bool, err error) {
 	e.mu.Lock()
+	// If another call is writing the piece, wait for its result.
 	for e.err == nil && e.busy.get(i) && !e.present.get(i) {
 		e.cond.Wait()
 	}
@@ -121,8 +131,8 @@ func (e *entry) writeNextRun(i, end int, p []byte) (next int, wrote bool, err er
 	return j, true, err
 }
 
-// writeRun writes the data before the marks, so that the pieces count as missing if the process is killed in
-// between.
+// writeRun writes the pieces [i,j), whose content is p. It writes the data before the marks, so that the
+// pieces count as missing if the process is killed in between.
 func (e *entry) writeRun(data, marks *file, i, j int, p []byte) error {
 	if data == nil || marks == nil {
 		return ErrClosed
@@ -130,6 +140,7 @@ func (e *entry) writeRun(data, marks *file, i, j int, p []byte) error {
 	if err := data.writeAt(p, e.offset(i)); err != nil {
 		return err
 	}
+
 	buf := marksPool.Get().(*[maxRun * markSize]byte)
 	defer marksPool.Put(buf)
 	b := buf[:0]
@@ -140,11 +151,12 @@ func (e *entry) writeRun(data, marks *file, i, j int, p []byte) error {
 	return marks.writeAt(b, headerSize+int64(i)*markSize)
 }
 
-// NewReader opens a reader of the same blob. It always returns one: if nothing can be read any more, the
-// reader's methods return the error.
+// NewReader opens a reader of the same blob. It always returns a reader. If the blob can no longer be read,
+// the reader's methods return the error.
 func (in *Ingest) NewReader() *Reader {
 	e := in.entry
 	sp := in.entry.spool
+
 	sp.mu.Lock()
 	var err error
 	switch {
@@ -161,6 +173,7 @@ func (in *Ingest) NewReader() *Reader {
 	if err != nil {
 		return failedReader(e, err)
 	}
+
 	if err := e.prepare(); err != nil {
 		sp.release(e)
 		return failedReader(e, err)
@@ -169,17 +182,19 @@ func (in *Ingest) NewReader() *Reader {
 }
 
 // Commit publishes the blob after verifying its size and digest. If pieces are missing, it returns
-// ErrIncomplete. If the content does not match, it removes the content, fails all readers and returns
+// ErrIncomplete. If the content does not match, it removes the content, makes all readers fail, and returns
 // ErrDigestMismatch. After any other error the ingest stays open: call Commit again, or close it and open a
-// new one.
+// new ingest.
 func (in *Ingest) Commit() error {
 	in.lifetimeMu.Lock()
 	defer in.lifetimeMu.Unlock()
+
 	e := in.entry
 	sp := in.entry.spool
 	if in.done {
 		return fmt.Errorf("committing %s: %w", e.digest(), ErrClosed)
 	}
+
 	err := in.verify()
 	if err == nil {
 		err = sp.disk.rename("commit.rename", sp.dataPath(e.key), sp.blobPath(e.key, e.size))
@@ -192,6 +207,7 @@ func (in *Ingest) Commit() error {
 		}
 		return fmt.Errorf("committing %s: %w", e.digest(), err)
 	}
+
 	sp.mu.Lock()
 	e.mu.Lock()
 	e.committed = true
@@ -203,18 +219,20 @@ func (in *Ingest) Commit() error {
 	e.mu.Unlock()
 	sp.mu.Unlock()
 	marks.close()
-	// The blob is committed. The next Open repairs whatever fails from here on, so it is not an error of
-	// Commit.
+
+	// The blob is committed now. The next Open repairs anything that fails from here on, so Commit does not
+	// return such an error.
 	if err := sp.disk.remove("commit.pieces.remove", sp.piecesPath(e.key)); err != nil {
 		sp.log.Warn("removing a committed blob's pieces", "digest", e.digest(), "error", err)
 	}
 	e.forgetCheckpoint()
+
 	in.done = true
 	sp.releaseWriter(e)
 	return nil
 }
 
-// verify hashes the rest and checks size and digest.
+// verify hashes the rest of the blob, and checks its size and digest.
 func (in *Ingest) verify() error {
 	e := in.entry
 	e.mu.Lock()
@@ -230,11 +248,13 @@ func (in *Ingest) verify() error {
 	case missing > 0:
 		return fmt.Errorf("%w: %d of %d bytes are missing", ErrIncomplete, missing, e.size)
 	}
+
 	if err := e.finishHash(); err != nil {
 		return err
 	}
 	e.acquireHash()
 	defer e.releaseHash()
+
 	length, err := data.size()
 	if err != nil {
 		return err
@@ -242,11 +262,13 @@ func (in *Ingest) verify() error {
 	if length != e.size {
 		return fmt.Errorf("%w: the file has %d bytes, not %d", ErrDamaged, length, e.size)
 	}
+
 	if digests.Sum(e.hash) == e.digest() {
 		return nil
 	}
 	if e.resumed {
-		// The checkpoint may be wrong, which is not the source's fault: hash everything again.
+		// The hash was restored from a checkpoint, which may be wrong although the content is right. Hash everything
+		// again before blaming the source.
 		e.hash = digests.New(e.digest())
 		for off := int64(0); off < e.size; off += PieceSize {
 			if err := e.hashPiece(nil, 0, off, min(PieceSize, e.size-off), data); err != nil {
@@ -259,12 +281,13 @@ func (in *Ingest) verify() error {
 			return nil
 		}
 	}
+
 	e.spool.mismatches.Add(1)
 	return fmt.Errorf("%w: it is %s", ErrDigestMismatch, digests.Sum(e.hash))
 }
 
-// Abort removes the content. Readers get an error that wraps ErrAborted and err. After Commit it has no
-// effect.
+// Abort ends the ingest and removes the content. Readers get an error that wraps ErrAborted and err. After
+// Commit it has no effect.
 func (in *Ingest) Abort(err error) error {
 	in.lifetimeMu.Lock()
 	defer in.lifetimeMu.Unlock()
@@ -272,18 +295,20 @@ func (in *Ingest) Abort(err error) error {
 		return nil
 	}
 	in.done = true
+
 	cause := ErrAborted
 	if err != nil {
 		cause = fmt.Errorf("%w: %w", ErrAborted, err)
 	}
+
 	in.entry.spool.drop(in.entry, cause)
 	in.entry.spool.releaseWriter(in.entry)
 	return nil
 }
 
-// Close ends the ingest and keeps its progress for the next Ingest of the same digest. Readers wait for that
-// one until their contexts end. An ingest without any content and without readers is removed. After Commit or
-// Abort, Close has no effect.
+// Close ends the ingest, and keeps its progress for the next Ingest of the same digest. Readers wait for that
+// next ingest until their contexts end. A blob without any content and without readers is removed. After
+// Commit or Abort, Close has no effect.
 func (in *Ingest) Close() error {
 	in.lifetimeMu.Lock()
 	defer in.lifetimeMu.Unlock()
@@ -293,6 +318,8 @@ func (in *Ingest) Close() error {
 	in.done = true
 	e := in.entry
 	sp := in.entry.spool
+
+	// Save a checkpoint, so that the next process does not hash the same bytes again.
 	e.acquireHash()
 	e.mu.Lock()
 	hashed := e.hashed

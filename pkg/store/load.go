@@ -18,20 +18,21 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
-// foundEntry is an entry found by load.
+// foundEntry is an entry that Spool.load has found on disk, with the time of its last use.
 type foundEntry struct {
 	entry    *entry
 	lastUsed time.Time
 }
 
-// load reads the content of the spool directory and removes what a crash has left behind. It ignores files
-// with unknown names. newBoot means that the machine was restarted since the files were written.
+// load builds the spool's entries from its directory, and removes the leftovers of a crash. It ignores files
+// with unknown names. newBoot is true if the machine was restarted since the files were written.
 func (sp *Spool) load(newBoot bool) error {
 	for _, dir := range []string{sp.ingestDir(), sp.blobDir(), sp.unverifiedDir(), sp.trashDir()} {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return err
 		}
 	}
+
 	sp.entries = make(map[key]*entry)
 	sp.lru = list.New()
 	if err := sp.emptyTrash(); err != nil {
@@ -42,6 +43,7 @@ func (sp *Spool) load(newBoot bool) error {
 			return err
 		}
 	}
+
 	blobs, err := sp.loadBlobs(sp.blobDir(), false)
 	if err != nil {
 		return err
@@ -50,12 +52,15 @@ func (sp *Spool) load(newBoot bool) error {
 	if err != nil {
 		return err
 	}
-	// Unverified blobs come last. If a blob was started or committed again since, the unverified one was
-	// damaged.
+
+	// Unverified blobs are loaded last, so that they lose against a duplicate. If a blob was started or
+	// committed again, its unverified copy was damaged.
 	unverified, err := sp.loadBlobs(sp.unverifiedDir(), true)
 	if err != nil {
 		return err
 	}
+
+	// Restore the order of eviction from the files' modification times.
 	all := slices.Concat(blobs, ingests, unverified)
 	slices.SortStableFunc(all, func(a, b foundEntry) int {
 		return cmp.Compare(a.lastUsed.UnixNano(), b.lastUsed.UnixNano())
@@ -63,6 +68,7 @@ func (sp *Spool) load(newBoot bool) error {
 	for _, f := range all {
 		sp.addLocked(f.entry)
 	}
+
 	if err := sp.pruneCheckpoints(); err != nil {
 		return err
 	}
@@ -71,11 +77,13 @@ func (sp *Spool) load(newBoot bool) error {
 	return err
 }
 
+// emptyTrash deletes the files that an earlier process has left in the trash directory.
 func (sp *Spool) emptyTrash() error {
 	files, err := sp.disk.readDir("trash.list", sp.trashDir())
 	if err != nil {
 		return err
 	}
+
 	for _, de := range files {
 		if _, err := strconv.ParseUint(de.Name(), 10, 64); err != nil {
 			sp.warnUnknownFile(sp.trashDir(), de)
@@ -92,7 +100,8 @@ func (sp *Spool) warnUnknownFile(dir string, de os.DirEntry) {
 	sp.log.Warn("ignored an unknown file in the spool", "path", filepath.Join(dir, de.Name()))
 }
 
-// parseBlobName parses "<hex>.<size>".
+// parseBlobName parses the name of a committed blob's file, "<hex>.<size>". It accepts only the form that
+// blobName returns.
 func parseBlobName(name string) (k key, size int64, ok bool) {
 	h, s, ok := strings.Cut(name, ".")
 	if !ok || !parseHex(&k, h) {
@@ -105,11 +114,14 @@ func parseBlobName(name string) (k key, size int64, ok bool) {
 	return k, size, true
 }
 
+// loadBlobs adds the committed blobs in dir to sp.entries, and returns them. It deletes files of the wrong
+// size, and files of blobs that already have an entry.
 func (sp *Spool) loadBlobs(dir string, isUnverified bool) ([]foundEntry, error) {
 	files, err := sp.disk.readDir("blob.list", dir)
 	if err != nil {
 		return nil, err
 	}
+
 	var blobs []foundEntry
 	for _, dirEntry := range files {
 		k, size, ok := parseBlobName(dirEntry.Name())
@@ -117,6 +129,7 @@ func (sp *Spool) loadBlobs(dir string, isUnverified bool) ([]foundEntry, error) 
 			sp.warnUnknownFile(dir, dirEntry)
 			continue
 		}
+
 		info, err := dirEntry.Info()
 		if err != nil {
 			return nil, err
@@ -137,11 +150,15 @@ func (sp *Spool) loadBlobs(dir string, isUnverified bool) ([]foundEntry, error) 
 	return blobs, nil
 }
 
+// loadIngests adds the unfinished ingests to sp.entries, and returns them. It deletes the files of an ingest
+// that lacks one of its two files, is damaged, or belongs to a committed blob.
 func (sp *Spool) loadIngests() ([]foundEntry, error) {
 	files, err := sp.disk.readDir("ingest.list", sp.ingestDir())
 	if err != nil {
 		return nil, err
 	}
+
+	// Find out which of its two files each ingest has.
 	const hasData, hasPieces = 1, 2
 	filesByKey := make(map[key]int)
 	for _, de := range files {
@@ -156,6 +173,7 @@ func (sp *Spool) loadIngests() ([]foundEntry, error) {
 			sp.warnUnknownFile(sp.ingestDir(), de)
 		}
 	}
+
 	var ingests []foundEntry
 	for k, present := range filesByKey {
 		if present == hasData|hasPieces && sp.entries[k] == nil {
@@ -170,6 +188,7 @@ func (sp *Spool) loadIngests() ([]foundEntry, error) {
 			}
 			sp.log.Warn("removed an ingest that cannot be continued", "digest", k.String(), "error", err)
 		}
+
 		err := errors.Join(sp.disk.remove("ingest.pieces.remove", sp.piecesPath(k)),
 			sp.disk.remove("ingest.data.remove", sp.dataPath(k)))
 		if err != nil {
@@ -179,13 +198,15 @@ func (sp *Spool) loadIngests() ([]foundEntry, error) {
 	return ingests, nil
 }
 
-// loadIngest trusts the marks for now. They are checked when the ingest is opened.
+// loadIngest returns the entry of an unfinished ingest. It trusts the marks in the .pieces file for now.
+// entry.load checks them against the data when the ingest is opened.
 func (sp *Spool) loadIngest(k key) (*entry, error) {
 	f, err := sp.disk.open("ingest.pieces", sp.piecesPath(k), os.O_RDONLY)
 	if err != nil {
 		return nil, err
 	}
 	defer f.close()
+
 	fi, err := f.osFile.Stat()
 	if err != nil {
 		return nil, err
@@ -204,8 +225,8 @@ func (sp *Spool) loadIngest(k key) (*entry, error) {
 	return e, nil
 }
 
-// readMarks reads a .pieces file. Marks that are missing in the file are 0. It returns ErrDamaged if the file
-// is damaged.
+// readMarks reads the header and the marks of a .pieces file. The file may have fewer marks than the blob has
+// pieces, and the pieces without a mark are missing. readMarks returns ErrDamaged if the file is damaged.
 func readMarks(f *file, k key) (header, []uint32, error) {
 	buf := make([]byte, headerSize)
 	n, err := f.readFull(buf, 0)
@@ -219,6 +240,7 @@ func readMarks(f *file, k key) (header, []uint32, error) {
 	if hdr.key != k {
 		return header{}, nil, fmt.Errorf("%w: pieces of %s are named as %s", ErrDamaged, hdr.key, k)
 	}
+
 	// Read no more than the file contains, whatever size the header states.
 	fileSize, err := f.size()
 	if err != nil {
@@ -230,6 +252,7 @@ func readMarks(f *file, k key) (header, []uint32, error) {
 	if err != nil {
 		return header{}, nil, err
 	}
+
 	marks := make([]uint32, n/markSize)
 	for i := range marks {
 		marks[i] = binary.LittleEndian.Uint32(buf[i*markSize:])
@@ -237,15 +260,15 @@ func readMarks(f *file, k key) (header, []uint32, error) {
 	return hdr, marks, nil
 }
 
-// ingestState is the state of an ingest according to its files and checkpoint.
+// ingestState is the state of an ingest according to its files and its checkpoint.
 type ingestState struct {
 	header     header
 	present    bitset
 	checkpoint checkpoint
 }
 
-// load restores an ingest from disk. The caller holds prepareMu; the files are open, and there is no active
-// writer.
+// load restores an ingest from disk. The caller holds prepareMu. The files must be open, and there must be no
+// active writer.
 func (e *entry) load() error {
 	e.mu.Lock()
 	data := e.data
@@ -254,6 +277,7 @@ func (e *entry) load() error {
 	if data == nil || marksFile == nil {
 		return ErrClosed
 	}
+
 	hdr, marks, err := readMarks(marksFile, e.key)
 	if err != nil {
 		return err
@@ -261,6 +285,7 @@ func (e *entry) load() error {
 	if hdr.size != e.size {
 		return fmt.Errorf("%w: pieces of %s state the size %d, not %d", ErrDamaged, e.digest(), hdr.size, e.size)
 	}
+
 	length, err := data.size()
 	if err != nil {
 		return err
@@ -274,11 +299,13 @@ func (e *entry) load() error {
 			"digest", e.digest())
 		cp = checkpoint{hash: digests.New(e.digest())}
 	}
+
 	if length != e.size {
 		if err := data.truncate(e.size); err != nil {
 			return err
 		}
 	}
+
 	state := ingestState{header: hdr, present: newBitset(e.numPieces), checkpoint: cp}
 	if err := e.findPresentPieces(data, marks, state); err != nil {
 		return err
@@ -286,7 +313,8 @@ func (e *entry) load() error {
 	return e.install(state)
 }
 
-// readCheckpoint returns the checkpoint of this ingest, or a checkpoint at 0 if there is none.
+// readCheckpoint returns the checkpoint of this ingest. If there is no valid checkpoint, it returns one at
+// offset 0.
 func (e *entry) readCheckpoint(h header) (checkpoint, error) {
 	var raw []byte
 	err := e.spool.cache.view("checkpoint.get", func(tx *bolt.Tx) error {
@@ -296,6 +324,7 @@ func (e *entry) readCheckpoint(h header) (checkpoint, error) {
 	if err != nil {
 		return checkpoint{}, err
 	}
+
 	cp, err := decodeCheckpoint(raw)
 	if raw == nil || err != nil || cp.nonce != h.nonce || cp.size != h.size {
 		return checkpoint{hash: digests.New(e.digest())}, nil
@@ -303,10 +332,12 @@ func (e *entry) readCheckpoint(h header) (checkpoint, error) {
 	return cp, nil
 }
 
-// findPresentPieces marks the pieces covered by the checkpoint as present, and compares the others with their marks.
+// findPresentPieces fills state.present. It trusts the pieces that the checkpoint covers. Any other piece
+// counts as present only if its data matches its mark.
 func (e *entry) findPresentPieces(data *file, marks []uint32, state ingestState) error {
 	trusted := pieceCount(state.checkpoint.hashed)
 	state.present.setRange(0, trusted)
+
 	buf := getPiece()
 	defer putPiece(buf)
 	for i := trusted; i < len(marks); i++ {
@@ -316,6 +347,7 @@ func (e *entry) findPresentPieces(data *file, marks []uint32, state ingestState)
 		if err := e.failure(); err != nil {
 			return err
 		}
+
 		p := buf[:e.pieceLen(i)]
 		n, err := data.readFull(p, e.offset(i))
 		if err != nil {
@@ -347,6 +379,7 @@ func (sp *Spool) pruneCheckpoints() error {
 	if err != nil || len(stale) == 0 {
 		return err
 	}
+
 	return sp.cache.update("checkpoint.prune", func(tx *bolt.Tx) error {
 		for _, k := range stale {
 			if err := tx.Bucket(bucketCheckpoints).Delete(k); err != nil {

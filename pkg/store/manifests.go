@@ -10,6 +10,14 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
+// The cache of manifests uses three buckets of cache.db:
+//
+//	bucketManifests    digest → length of the media type (1 byte), media type, content
+//	bucketManifestUse  digest → sequence number of the last use (8 bytes), cost (8 bytes)
+//	bucketManifestLRU  sequence number of the last use → digest
+//
+// So the first key of bucketManifestLRU leads to the manifest that is evicted next.
+
 const (
 	maxMediaType = 255
 	// maxTouched bounds how many uses are kept in memory before they are stored.
@@ -43,9 +51,11 @@ func (s *Store) PutManifests(manifests ...Manifest) error {
 		case digests.Of(m.Content, m.Digest) != m.Digest:
 			return fmt.Errorf("%w: manifest %s", ErrDigestMismatch, k)
 		}
+
 		keys[i] = k
 		total += manifestCost(m)
 	}
+
 	if total > s.cache.manifestLimit {
 		return fmt.Errorf("%w: %d bytes of manifests at once, the whole cache has %d", ErrTooLarge, total,
 			s.cache.manifestLimit)
@@ -53,6 +63,7 @@ func (s *Store) PutManifests(manifests ...Manifest) error {
 	if len(manifests) == 0 {
 		return nil
 	}
+
 	err := s.cache.update("cache.manifests.put", func(tx *bolt.Tx) error {
 		t := manifestTx{tx}
 		for i, m := range manifests {
@@ -71,7 +82,8 @@ func (s *Store) PutManifests(manifests ...Manifest) error {
 // Manifest returns a manifest after verifying its digest, or ErrNotFound.
 func (s *Store) Manifest(digest string) (Manifest, error) { return s.manifest(digest, true) }
 
-// PeekManifest is Manifest for a pass over many images. It does not count as a use, so it writes nothing.
+// PeekManifest is like Manifest, but does not count as a use of the manifest. It is meant for a pass over many
+// images, which should not cause a write for each of them.
 func (s *Store) PeekManifest(digest string) (Manifest, error) { return s.manifest(digest, false) }
 
 func (s *Store) manifest(digest string, countsAsUse bool) (Manifest, error) {
@@ -79,6 +91,7 @@ func (s *Store) manifest(digest string, countsAsUse bool) (Manifest, error) {
 	if err != nil {
 		return Manifest{}, err
 	}
+
 	m := Manifest{Digest: digest}
 	found := false
 	err = s.cache.view("cache.manifests.get", func(tx *bolt.Tx) error {
@@ -93,6 +106,8 @@ func (s *Store) manifest(digest string, countsAsUse bool) (Manifest, error) {
 	if err != nil {
 		return Manifest{}, fmt.Errorf("reading manifest %s: %w", digest, err)
 	}
+
+	// A damaged manifest is removed from the cache, and reported as not found.
 	if found && digests.Of(m.Content, digest) != digest {
 		found = false
 		remove := func(tx *bolt.Tx) error { return manifestTx{tx}.remove(k) }
@@ -103,6 +118,7 @@ func (s *Store) manifest(digest string, countsAsUse bool) (Manifest, error) {
 	if !found {
 		return Manifest{}, fmt.Errorf("%w: manifest %s", ErrNotFound, digest)
 	}
+
 	if countsAsUse {
 		s.cache.touch(k)
 	}
@@ -135,6 +151,7 @@ func (s *Store) HasManifest(digest string) (has bool, err error) {
 	if err != nil {
 		return false, err
 	}
+
 	err = s.cache.view("cache.manifests.has", func(tx *bolt.Tx) error {
 		has = tx.Bucket(bucketManifests).Get(k[:]) != nil
 		return nil
@@ -145,12 +162,14 @@ func (s *Store) HasManifest(digest string) (has bool, err error) {
 	return has, nil
 }
 
-// touch records the use of a manifest, and stores many uses in one transaction.
+// touch records the use of a manifest in memory. When maxTouched manifests have been collected, it stores
+// their uses in one transaction.
 func (c *cache) touch(k key) {
 	c.touchMu.Lock()
 	c.touched[k] = struct{}{}
 	full := len(c.touched) >= maxTouched
 	c.touchMu.Unlock()
+
 	if full {
 		if err := c.flushTouched(); err != nil && !errors.Is(err, ErrClosed) {
 			c.log.Warn("recording the use of manifests", "error", err)
@@ -158,11 +177,13 @@ func (c *cache) touch(k key) {
 	}
 }
 
+// flushTouched stores the uses that touch has collected.
 func (c *cache) flushTouched() error {
 	c.touchMu.Lock()
 	keys := c.touched
 	c.touched = make(map[key]struct{})
 	c.touchMu.Unlock()
+
 	if len(keys) == 0 {
 		return nil
 	}
@@ -176,13 +197,13 @@ func (c *cache) flushTouched() error {
 	})
 }
 
-// manifestCost is what a manifest counts against the limit: its content and roughly the overhead of the
-// database.
+// manifestCost returns the number of bytes that a manifest counts against the limit of the cache.
 func manifestCost(m Manifest) int64 { return int64(len(m.Content)+len(m.MediaType)) + 128 }
 
 // manifestTx keeps the manifest buckets consistent within one transaction.
 type manifestTx struct{ tx *bolt.Tx }
 
+// put stores a manifest as the most recently used one.
 func (t manifestTx) put(k key, m Manifest) error {
 	if t.tx.Bucket(bucketManifests).Get(k[:]) != nil {
 		if err := t.remove(k); err != nil { // the media type may differ
@@ -194,6 +215,7 @@ func (t manifestTx) put(k key, m Manifest) error {
 	if err := t.tx.Bucket(bucketManifests).Put(k[:], v); err != nil {
 		return err
 	}
+
 	cost := manifestCost(m)
 	if err := t.appendToLRU(k, cost); err != nil {
 		return err
@@ -201,7 +223,7 @@ func (t manifestTx) put(k key, m Manifest) error {
 	return t.addTotal(cost)
 }
 
-// appendToLRU gives k the next sequence number.
+// appendToLRU adds a manifest to the order of use as the most recently used one.
 func (t manifestTx) appendToLRU(k key, cost int64) error {
 	lru := t.tx.Bucket(bucketManifestLRU)
 	seq, err := lru.NextSequence()
@@ -215,7 +237,8 @@ func (t manifestTx) appendToLRU(k key, cost int64) error {
 	return t.tx.Bucket(bucketManifestUse).Put(k[:], binary.BigEndian.AppendUint64(u[:8:8], uint64(cost)))
 }
 
-// removeFromLRU removes k from the order of use and returns its cost. It returns found = false if k is not there.
+// removeFromLRU removes a manifest from the order of use, and returns its cost. found is false if the manifest
+// is not in that order.
 func (t manifestTx) removeFromLRU(k key) (cost int64, found bool, err error) {
 	use := t.tx.Bucket(bucketManifestUse)
 	v := use.Get(k[:])
@@ -230,6 +253,7 @@ func (t manifestTx) removeFromLRU(k key) (cost int64, found bool, err error) {
 	return cost, true, use.Delete(k[:])
 }
 
+// markUsed makes a manifest the most recently used one. It does nothing if the manifest is not in the cache.
 func (t manifestTx) markUsed(k key) error {
 	cost, found, err := t.removeFromLRU(k)
 	if err != nil || !found {
@@ -249,6 +273,7 @@ func (t manifestTx) remove(k key) error {
 	return t.addTotal(-cost)
 }
 
+// total returns the sum of the costs of all cached manifests.
 func (t manifestTx) total() int64 {
 	v := t.tx.Bucket(bucketState).Get(keyManifestBytes)
 	if len(v) != 8 {
@@ -262,7 +287,7 @@ func (t manifestTx) addTotal(n int64) error {
 		binary.BigEndian.AppendUint64(nil, uint64(t.total()+n)))
 }
 
-// evict removes the least recently used manifests until the rest fits.
+// evict removes the least recently used manifests until the total cost is within the limit.
 func (t manifestTx) evict(limit int64) error {
 	for t.total() > limit {
 		seq, v := t.tx.Bucket(bucketManifestLRU).Cursor().First()

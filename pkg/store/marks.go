@@ -7,11 +7,11 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// Mark is a fact about a manifest in a repository of this site's registry. Like the entries of AddBlobs, it
-// is a hint and may be lost.
+// Mark is a recorded fact about a manifest in a repository of this site's registry. Like the records of
+// AddBlobs, it is only a hint, and may be lost.
 type Mark string
 
-// The marks. The first release had Listed and Begun, and stored them in the same way.
+// These are the marks. The first version of fanout had only Listed and Begun, and stored them in the same way.
 const (
 	// HasManifest means that the repository has the manifest.
 	HasManifest Mark = "manifest"
@@ -21,11 +21,13 @@ const (
 	Begun Mark = "begun"
 )
 
-// markSeparator separates a repository from a mark. The name of a repository cannot contain it.
+// markSeparator separates the repository from the mark in a key of the index: see blobs.go. The name of a
+// repository cannot contain it.
 const markSeparator = "@"
 
 func (m Mark) suffix() string { return markSeparator + string(m) }
 
+// isMarked reports whether the part of a key after the digest has a mark, and so describes a manifest.
 func isMarked(place string) bool { return strings.Contains(place, markSeparator) }
 
 // MarkManifests adds a mark to manifests in a repository.
@@ -34,9 +36,11 @@ func (s *Store) MarkManifests(repo string, mark Mark, digests ...string) error {
 	if err != nil {
 		return err
 	}
+
 	err = s.updatePlaces("cache.marks.put", keys, func(b *bolt.Bucket, _ int, k []byte) error {
 		if mark == HasManifest {
-			// This replaces the entry of the first release, which did not state that it is a manifest.
+			// The first version of fanout recorded a manifest under the plain key, with an empty value. The
+			// mark replaces such an entry.
 			plain := k[:len(k)-len(mark.suffix())]
 			if v := b.Get(plain); v != nil && len(v) == 0 {
 				if err := b.Delete(plain); err != nil {
@@ -52,17 +56,19 @@ func (s *Store) MarkManifests(repo string, mark Mark, digests ...string) error {
 	return nil
 }
 
-// Forget removes blobs and manifests from the records of a repository. It keeps Begun, because the deliveries
-// that bring them again have already started.
+// Forget removes blobs and manifests from the records of a repository. It keeps the mark Begun, because the
+// deliveries that will bring the content back have already started.
 func (s *Store) Forget(repo string, digests ...string) error {
 	return s.forget(repo, digests, "", HasManifest.suffix(), Listed.suffix())
 }
 
-// ForgetAll is Forget for content that is gone for good, so that a later delivery counts as the first one.
+// ForgetAll is like Forget, but also removes the mark Begun. It is for content that is gone for good, so that
+// a later delivery counts as the first delivery.
 func (s *Store) ForgetAll(repo string, digests ...string) error {
 	return s.forget(repo, digests, "", HasManifest.suffix(), Listed.suffix(), Begun.suffix())
 }
 
+// forget removes the entries of the digests in a repository, for each of the given key suffixes.
 func (s *Store) forget(repo string, digests []string, suffixes ...string) error {
 	var keys [][]byte
 	for _, suffix := range suffixes {
@@ -72,6 +78,7 @@ func (s *Store) forget(repo string, digests []string, suffixes ...string) error 
 		}
 		keys = append(keys, more...)
 	}
+
 	if err := s.updatePlaces("cache.blobs.delete", keys, deletePlace); err != nil {
 		return fmt.Errorf("forgetting content of %s: %w", repo, err)
 	}
@@ -84,8 +91,8 @@ func (s *Store) Marked(repo string, mark Mark, digest string) (bool, error) {
 	return v != nil, err
 }
 
-// MayHold reports whether a repository is known to have a manifest. It also accepts an entry of the first
-// release, which may be about a blob with the same digest.
+// MayHold reports whether the records show that a repository has a manifest. It also accepts an entry from the
+// first version of fanout, which may be about a blob with the same digest.
 func (s *Store) MayHold(repo, digest string) (bool, error) {
 	if held, err := s.Marked(repo, HasManifest, digest); held || err != nil {
 		return held, err

@@ -9,24 +9,27 @@ import (
 	"sync/atomic"
 )
 
-// Reader reads a blob that is complete or still arriving. A blob with an open reader is not evicted. The
-// reader fails permanently when the content is removed (ErrAborted, ErrDigestMismatch, or the cause given to
-// Remove) or the store is closed (ErrClosed). It does not notice that a writer has ended, because another one
-// may continue.
+// Reader reads a blob that is complete or still arriving. A blob with an open reader is not evicted.
+//
+// The reader fails permanently when the content is removed (ErrAborted, ErrDigestMismatch, or the cause given
+// to Remove), or when the store is closed (ErrClosed). It does not fail when a writer ends, because another
+// writer may continue the blob.
 type Reader struct {
-	entry   *entry
-	closed  atomic.Bool
-	openErr error // set from the start if there is nothing to read
+	entry  *entry
+	closed atomic.Bool
+	// openErr is set if the reader could not be opened. Every read then returns it.
+	openErr error
 }
 
+// failedReader returns a closed reader whose reads return err.
 func failedReader(e *entry, err error) *Reader {
 	r := &Reader{entry: e, openErr: err}
 	r.closed.Store(true)
 	return r
 }
 
-// waiter is a call of Wait. It is either in entry.waiters or has been woken, never both. wake is called with
-// entry.mu held.
+// waiter represents a call of Reader.Wait that is blocked until the byte at off arrives. A waiter is either in
+// entry.waiters or has been woken, but never both.
 type waiter struct {
 	woken  chan struct{}
 	off    int64
@@ -41,7 +44,7 @@ func (r *Reader) Digest() string { return r.entry.digest() }
 // Size returns the size of the whole blob.
 func (r *Reader) Size() int64 { return r.entry.size }
 
-// failure returns why nothing can be read, if so. The caller holds entry.mu.
+// failure returns the reason why the reader can't read, or nil. The caller holds entry.mu.
 func (r *Reader) failure() error {
 	switch {
 	case r.openErr != nil:
@@ -61,6 +64,7 @@ func (r *Reader) Wait(ctx context.Context, off int64) (n int64, err error) {
 	if off < 0 || off > e.size {
 		return 0, fmt.Errorf("%w: offset %d of %s, which has %d bytes", ErrInvalid, off, e.digest(), e.size)
 	}
+
 	for {
 		e.mu.Lock()
 		if err := r.failure(); err != nil {
@@ -71,10 +75,12 @@ func (r *Reader) Wait(ctx context.Context, off int64) (n int64, err error) {
 			e.mu.Unlock()
 			return n, nil
 		}
-		// Not pooled: a channel belongs to the synctest bubble that created it.
+
+		// Waiters are not pooled, because a channel belongs to the synctest bubble that created it.
 		w := &waiter{woken: make(chan struct{}, 1), off: off, reader: r}
 		e.waiters = append(e.waiters, w)
 		e.mu.Unlock()
+
 		select {
 		case <-w.woken:
 		case <-ctx.Done():
@@ -87,7 +93,8 @@ func (r *Reader) Wait(ctx context.Context, off int64) (n int64, err error) {
 	}
 }
 
-// removeWaiter removes a waiter whose context has ended, or receives the wake-up that was sent just before.
+// removeWaiter removes a waiter whose context has ended. If the waiter has just been woken, removeWaiter
+// receives the wake-up instead.
 func (e *entry) removeWaiter(w *waiter) {
 	e.mu.Lock()
 	i := slices.Index(e.waiters, w)
@@ -97,18 +104,20 @@ func (e *entry) removeWaiter(w *waiter) {
 		e.waiters = e.waiters[:last]
 	}
 	e.mu.Unlock()
+
 	if i < 0 {
 		<-w.woken
 	}
 }
 
-// ReadAt reads the bytes that are present. If it returns fewer bytes than requested, the error is ErrAbsent
-// where the next byte has not arrived, or io.EOF at the end of the blob.
+// ReadAt reads the bytes that are present, and does not wait for more. If it returns fewer bytes than
+// requested, the error is ErrAbsent if the next byte has not arrived, or io.EOF at the end of the blob.
 func (r *Reader) ReadAt(p []byte, off int64) (int, error) {
 	e := r.entry
 	if off < 0 || off > e.size {
 		return 0, fmt.Errorf("%w: offset %d of %s, which has %d bytes", ErrInvalid, off, e.digest(), e.size)
 	}
+
 	e.mu.Lock()
 	err := r.failure()
 	avail := e.available(off)
@@ -117,6 +126,7 @@ func (r *Reader) ReadAt(p []byte, off int64) (int, error) {
 	if err != nil {
 		return 0, fmt.Errorf("reading %s: %w", e.digest(), err)
 	}
+
 	if len(p) == 0 {
 		return 0, nil
 	}
@@ -129,6 +139,7 @@ func (r *Reader) ReadAt(p []byte, off int64) (int, error) {
 	if data == nil {
 		return 0, fmt.Errorf("reading %s: %w", e.digest(), ErrClosed)
 	}
+
 	want := p[:min(int64(len(p)), avail)]
 	n, err := data.readAt(want, off)
 	switch {
@@ -144,8 +155,9 @@ func (r *Reader) ReadAt(p []byte, off int64) (int, error) {
 	return n, fmt.Errorf("reading %s at %d: %w", e.digest(), off, diskErr(err))
 }
 
-// Stream reads from off to the end of the blob and waits for content that has not arrived; ctx bounds the
-// waiting. Closing the stream ends a blocked Read. It does not close the Reader, which may have many streams.
+// Stream returns a stream that reads from off to the end of the blob. It waits for content that has not
+// arrived, until ctx ends. Closing the stream ends a blocked Read. It does not close the Reader, which may
+// have many streams.
 func (r *Reader) Stream(ctx context.Context, off int64) io.ReadCloser {
 	ctx, cancel := context.WithCancelCause(ctx)
 	return &stream{reader: r, ctx: ctx, cancel: cancel, off: off}
@@ -158,7 +170,7 @@ type stream struct {
 	off    int64
 }
 
-// Read may be used by one goroutine at a time, while another one may call Close.
+// Read implements io.Reader. Only one goroutine at a time may call it, but another goroutine may call Close.
 func (s *stream) Read(p []byte) (int, error) {
 	if len(p) == 0 {
 		return 0, nil
@@ -166,6 +178,7 @@ func (s *stream) Read(p []byte) (int, error) {
 	if s.ctx.Err() != nil {
 		return 0, context.Cause(s.ctx)
 	}
+
 	available, err := s.reader.Wait(s.ctx, s.off)
 	if err != nil {
 		return 0, err
@@ -173,6 +186,7 @@ func (s *stream) Read(p []byte) (int, error) {
 	if available == 0 {
 		return 0, io.EOF
 	}
+
 	read, err := s.reader.ReadAt(p[:min(int64(len(p)), available)], s.off)
 	s.off += int64(read)
 	if read > 0 && (err == io.EOF || errors.Is(err, ErrAbsent)) {
@@ -187,11 +201,14 @@ func (s *stream) Close() error {
 	return nil
 }
 
-// Close allows eviction of the blob. Blocked calls return ErrClosed. Closing twice has no effect.
+// Close closes the reader, so that the blob may be evicted. Blocked calls return ErrClosed. Closing twice has
+// no effect.
 func (r *Reader) Close() error {
 	if r.closed.Swap(true) {
 		return nil
 	}
+
+	// Wake this reader's waiters. They will find that it is closed.
 	e := r.entry
 	e.mu.Lock()
 	keep := e.waiters[:0]
@@ -205,6 +222,7 @@ func (r *Reader) Close() error {
 	clear(e.waiters[len(keep):])
 	e.waiters = keep
 	e.mu.Unlock()
+
 	e.spool.release(e)
 	return nil
 }
