@@ -27,7 +27,7 @@ func (b bitset) nextClear(i, n int) int {
 		if w := ^b[i>>6] >> (i & 63); w != 0 {
 			return min(i+bits.TrailingZeros64(w), n)
 		}
-		i = (i>>6 + 1) << 6
+		i = (i>>6 + 1) << 6 // the first bit of the next word
 	}
 	return n
 }
@@ -38,7 +38,7 @@ func (b bitset) nextSet(i, n int) int {
 		if w := b[i>>6] >> (i & 63); w != 0 {
 			return min(i+bits.TrailingZeros64(w), n)
 		}
-		i = (i>>6 + 1) << 6
+		i = (i>>6 + 1) << 6 // the first bit of the next word
 	}
 	return n
 }

@@ -20,8 +20,12 @@ import (
 // The first version of fanout wrote the plain key for blobs and manifests alike, with an empty value. Such an entry
 // only makes the repository a possible source of a mount. For everything else, the agent asks the registry again.
 
-// blobFlag is the first byte of the value of a blob's entry.
-const blobFlag = 1
+const (
+	// blobFlag is the first byte of the value of a blob's entry.
+	blobFlag = 1
+	// sizedBlobValueLen is the length of such a value if the size follows the flag.
+	sizedBlobValueLen = 1 + 8
+)
 
 // placeKey returns the database key for a digest and a place, which is a repository with an optional mark.
 func placeKey(k key, place string) []byte { return append(k[:len(k):len(k)], place...) }
@@ -102,7 +106,7 @@ func (s *Store) AddBlobs(repo string, digests ...string) error {
 
 	err = s.updatePlaces("cache.blobs.put", keys, func(b *bolt.Bucket, _ int, k []byte) error {
 		if len(b.Get(k)) > 0 {
-			return nil // it may contain the size
+			return nil // keep the existing entry, which may contain the size
 		}
 		return b.Put(k, []byte{blobFlag})
 	})
@@ -122,7 +126,8 @@ func (s *Store) AddSizedBlobs(repo string, sizes map[string]int64) error {
 	}
 
 	err = s.updatePlaces("cache.blobs.put", keys, func(b *bolt.Bucket, i int, k []byte) error {
-		return b.Put(k, binary.BigEndian.AppendUint64([]byte{blobFlag}, uint64(sizes[digests[i]])))
+		size := uint64(sizes[digests[i]])
+		return b.Put(k, binary.BigEndian.AppendUint64([]byte{blobFlag}, size))
 	})
 	if err != nil {
 		return fmt.Errorf("recording blobs of %s: %w", repo, err)
@@ -201,7 +206,7 @@ func (s *Store) HasBlob(repo, digest string) (bool, error) {
 // size is not known.
 func (s *Store) BlobSize(repo, digest string) (size int64, known bool, err error) {
 	v, err := s.placeValue(repo, "", digest)
-	if err != nil || len(v) != 9 {
+	if err != nil || len(v) != sizedBlobValueLen {
 		return 0, false, err
 	}
 	return int64(binary.BigEndian.Uint64(v[1:])), true, nil

@@ -24,7 +24,9 @@ var (
 	bucketManifestLRU = []byte("manifest-lru") // sequence number of the last use → digest
 	bucketCheckpoints = []byte("checkpoints")  // digest → checkpoint
 	bucketSketches    = []byte("sketches")     // sequence number → see sketches.go
-	keyManifestBytes  = []byte("manifest-bytes")
+
+	// keyManifestBytes is the key in bucketState for the total cost of all cached manifests.
+	keyManifestBytes = []byte("manifest-bytes")
 )
 
 // cache is the database cache.db, which is not synced. A killed process loses nothing. But if the machine
@@ -37,7 +39,7 @@ var (
 type cache struct {
 	path          string
 	markerPath    string
-	boot          string
+	boot          string // the ID of the machine's current boot
 	disk          disk
 	log           *slog.Logger
 	manifestLimit int64
@@ -45,13 +47,15 @@ type cache struct {
 	// updateMu is held during updates, so that no update waits inside bbolt. A transaction that has found
 	// damage may never release bbolt's locks.
 	updateMu sync.Mutex
-	mu       sync.RWMutex // held for writing while db is replaced
-	db       *bolt.DB     // nil if it could not be replaced
-	closed   bool
-	reads    boltfile.Reads
+
+	mu     sync.RWMutex // held for writing while db is replaced
+	db     *bolt.DB     // nil if a damaged database could not be replaced
+	closed bool
+	reads  boltfile.Reads
 
 	touchMu sync.Mutex
-	touched map[key]struct{} // manifests read since their use was last stored
+	// touched is the set of manifests whose last use has not been written to the database yet.
+	touched map[key]struct{}
 }
 
 // openMarker is the name of a file that exists while the cache is open, and contains the ID of the current
@@ -184,8 +188,10 @@ func (c *cache) openDB() error {
 // initBuckets creates the missing buckets. In a new boot, it also removes all checkpoints and records that
 // boot.
 func (c *cache) initBuckets(tx *bolt.Tx) error {
-	for _, b := range [][]byte{bucketState, bucketBlobs, bucketManifests, bucketManifestUse, bucketManifestLRU,
-		bucketCheckpoints, bucketSketches} {
+	buckets := [][]byte{
+		bucketState, bucketBlobs, bucketManifests, bucketManifestUse, bucketManifestLRU, bucketCheckpoints, bucketSketches,
+	}
+	for _, b := range buckets {
 		if _, err := tx.CreateBucketIfNotExists(b); err != nil {
 			return err
 		}
@@ -248,7 +254,8 @@ func (c *cache) runOnce(fn func(*bolt.DB) error) (*bolt.DB, error) {
 	}
 
 	err := catchDamage(func() error { return fn(c.db) })
-	if errors.Is(err, berrors.ErrIncompatibleValue) { // a stale page has a bucket in place of a value
+	if errors.Is(err, berrors.ErrIncompatibleValue) {
+		// A stale page has a bucket in place of a value.
 		err = fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
 	return c.db, err

@@ -14,7 +14,11 @@ import (
 // of versions without SHA-512 stays valid, and those versions never look up the new keys.
 type key [sha256.Size]byte
 
-const digestPrefix = "sha256:"
+const (
+	digestPrefix = "sha256:"
+	// maxQuotedDigest is the length to which an invalid digest is cut in an error message.
+	maxQuotedDigest = 100
+)
 
 // parseDigest returns the key of a digest, or ErrInvalid.
 func parseDigest(digest string) (key, error) {
@@ -25,8 +29,8 @@ func parseDigest(digest string) (key, error) {
 
 	h, ok := strings.CutPrefix(digest, digestPrefix)
 	if !ok || !parseHex(&k, h) {
-		if len(digest) > 100 {
-			digest = digest[:100] + "…"
+		if len(digest) > maxQuotedDigest {
+			digest = digest[:maxQuotedDigest] + "…"
 		}
 		return key{}, fmt.Errorf("%w: %q is not a digest: it must be sha256: and 64, or sha512: and 128 "+
 			"lower-case hex digits", ErrInvalid, digest)

@@ -107,6 +107,7 @@ func (f *file) readAt(p []byte, off int64) (int, error) {
 func (f *file) writeAt(p []byte, off int64) error {
 	if f.disk.injectFailure != nil {
 		if err := f.disk.injectedError(f.label + ".write"); err != nil {
+			// An injected failure leaves a partial write behind, as a real failure can.
 			_, _ = f.osFile.WriteAt(p[:len(p)/2], off)
 			return err
 		}

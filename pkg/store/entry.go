@@ -20,48 +20,52 @@ import (
 type entry struct {
 	spool *Spool
 	key   key
-	// The digest, if it cannot be derived from the key; set by the first caller that names it.
+	// longDigest is set for a SHA-512 digest, which can't be derived from the key. The first caller that looks the
+	// entry up by its digest sets it.
 	longDigest atomic.Pointer[string]
 	size       int64
 	numPieces  int
 
 	// The following fields are guarded by Spool.mu.
-	lruElem   *list.Element // nil after removal
-	openCount int           // number of readers and writers; the entry is evicted only at 0
+	lruElem   *list.Element // the element in Spool.lru; nil after the entry's removal
+	openCount int           // the number of readers and writers; the entry is evicted only at 0
 	hasWriter bool
 	ingest    *Ingest // the writer, once it is prepared
 
-	// Written with both Spool.mu and mu held, read with either.
+	// The following fields are written with both Spool.mu and mu held, and may be read with either.
 	committed bool
-	// unverified means that the blob was committed in an earlier boot of the machine and not verified since.
-	// Its file is then in another directory.
+	// unverified means that the blob was committed in an earlier boot of the machine, and has not been verified
+	// since. Its file is then in Spool.unverifiedDir.
 	unverified bool
 
-	// prepareMu is held while a caller reads an ingest or an unverified blob from disk.
+	// prepareMu is held while a caller creates the files, or reads an ingest or an unverified blob from disk.
 	prepareMu sync.Mutex
 
+	// mu guards the remaining fields.
 	mu      sync.Mutex
 	cond    sync.Cond // signals that a piece is no longer busy, or that hashing has ended
-	err     error     // why the entry can no longer be used
-	data    *file
-	marks   *file
+	err     error     // the reason why the entry can no longer be used, or nil
+	data    *file     // the content; nil while the entry is not open
+	marks   *file     // the .pieces file of an open ingest
 	nonce   nonce
 	started time.Time
 	updated time.Time
+
 	// ready is set once the fields below match the files on disk.
 	ready        bool
-	present      bitset
-	busy         bitset // pieces being written
-	received     int64
-	firstMissing int // first missing piece
+	present      bitset // the pieces that have been written
+	busy         bitset // the pieces that are being written
+	received     int64  // the number of bytes in the present pieces
+	firstMissing int    // the index of the first piece that is not present
 	waiters      []*waiter
 
-	// Only the goroutine that has set hashing uses the hash. It writes hashed and saved with mu held.
+	// hashing works as a lock for hash: only the goroutine that has set it may use the hash, and can do so without
+	// holding mu. That goroutine writes hashed and checkpointed with mu held.
 	hashing      bool
 	hash         hash.Hash
-	hashed       int64 // always whole pieces, or size
-	checkpointed int64 // covered by the checkpoint
-	resumed      bool  // the hash was restored from a checkpoint
+	hashed       int64 // the number of hashed bytes; always whole pieces, or size
+	checkpointed int64 // the number of bytes that the stored checkpoint covers
+	resumed      bool  // true if the hash was restored from a checkpoint
 }
 
 func newEntry(sp *Spool, k key, size int64) *entry {
@@ -166,12 +170,13 @@ func (e *entry) available(off int64) int64 {
 	case off < e.offset(e.firstMissing):
 		return e.offset(e.firstMissing) - off
 	}
-	i := int(off / PieceSize)
-	j := e.present.nextClear(i, e.numPieces)
-	if j == i {
+
+	piece := int(off / PieceSize)
+	nextMissing := e.present.nextClear(piece, e.numPieces)
+	if nextMissing == piece {
 		return 0
 	}
-	return e.offset(j) - off
+	return e.offset(nextMissing) - off
 }
 
 // markPresent marks the pieces [i,j) as present and wakes the readers waiting for them. The caller holds mu.
@@ -181,9 +186,11 @@ func (e *entry) markPresent(i, j int) {
 	if e.firstMissing >= i && e.firstMissing < j {
 		e.firstMissing = e.present.nextClear(j, e.numPieces)
 	}
+
 	keep := e.waiters[:0]
 	for _, w := range e.waiters {
-		if p := int(w.off / PieceSize); p >= i && p < j {
+		piece := int(w.off / PieceSize)
+		if piece >= i && piece < j {
 			w.wake()
 		} else {
 			keep = append(keep, w)
@@ -250,8 +257,13 @@ func (e *entry) install(state ingestState) error {
 	e.started = state.header.started
 	e.present = state.present
 	e.busy = newBitset(e.numPieces)
-	e.hash, e.hashed, e.checkpointed, e.resumed = state.checkpoint.hash, state.checkpoint.hashed, state.checkpoint.hashed,
-		state.checkpoint.hashed > 0
+
+	e.hash = state.checkpoint.hash
+	e.hashed = state.checkpoint.hashed
+	e.checkpointed = state.checkpoint.hashed
+	e.resumed = state.checkpoint.hashed > 0
+
+	// markPresent computes received and firstMissing from each run of present pieces.
 	e.received = 0
 	e.firstMissing = 0
 	for i := e.present.nextSet(0, e.numPieces); i < e.numPieces; {

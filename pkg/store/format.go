@@ -27,6 +27,7 @@ const (
 	headerMagic = "fanoutp1"
 	headerSize  = 128
 	markSize    = 4
+	crcSize     = 4
 	// maxBlobSize is the largest size of a blob. It prevents overflows in arithmetic on sizes and piece
 	// numbers.
 	maxBlobSize = 1 << 50
@@ -52,30 +53,40 @@ type header struct {
 	started time.Time
 }
 
+// These are the offsets of the fields of a header.
+const (
+	headerNonceAt    = 8
+	headerKeyAt      = 24
+	headerBlobSizeAt = 56
+	headerStartedAt  = 64
+	headerCRCAt      = 124
+)
+
 func (h header) encode() []byte {
 	b := make([]byte, headerSize)
 	copy(b, headerMagic)
-	copy(b[8:], h.nonce[:])
-	copy(b[24:], h.key[:])
-	binary.LittleEndian.PutUint64(b[56:], uint64(h.size))
-	binary.LittleEndian.PutUint64(b[64:], uint64(h.started.UnixNano()))
-	binary.LittleEndian.PutUint32(b[124:], crc32.Checksum(b[:124], castagnoli))
+	copy(b[headerNonceAt:], h.nonce[:])
+	copy(b[headerKeyAt:], h.key[:])
+	binary.LittleEndian.PutUint64(b[headerBlobSizeAt:], uint64(h.size))
+	binary.LittleEndian.PutUint64(b[headerStartedAt:], uint64(h.started.UnixNano()))
+	binary.LittleEndian.PutUint32(b[headerCRCAt:], crc32.Checksum(b[:headerCRCAt], castagnoli))
 	return b
 }
 
 // decodeHeader decodes the beginning of a .pieces file. It returns ErrDamaged if that is not a valid header.
 func decodeHeader(b []byte) (header, error) {
-	if len(b) < headerSize || string(b[:8]) != headerMagic {
+	if len(b) < headerSize || string(b[:len(headerMagic)]) != headerMagic {
 		return header{}, fmt.Errorf("%w: not a header of pieces", ErrDamaged)
 	}
-	if crc32.Checksum(b[:124], castagnoli) != binary.LittleEndian.Uint32(b[124:]) {
+	if crc32.Checksum(b[:headerCRCAt], castagnoli) != binary.LittleEndian.Uint32(b[headerCRCAt:]) {
 		return header{}, fmt.Errorf("%w: header of pieces has a wrong checksum", ErrDamaged)
 	}
+
 	var h header
-	copy(h.nonce[:], b[8:])
-	copy(h.key[:], b[24:])
-	h.size = int64(binary.LittleEndian.Uint64(b[56:]))
-	h.started = time.Unix(0, int64(binary.LittleEndian.Uint64(b[64:])))
+	copy(h.nonce[:], b[headerNonceAt:])
+	copy(h.key[:], b[headerKeyAt:])
+	h.size = int64(binary.LittleEndian.Uint64(b[headerBlobSizeAt:]))
+	h.started = time.Unix(0, int64(binary.LittleEndian.Uint64(b[headerStartedAt:])))
 	if h.size < 0 || h.size > maxBlobSize {
 		return header{}, fmt.Errorf("%w: header of pieces states the size %d", ErrDamaged, h.size)
 	}
@@ -100,7 +111,14 @@ type checkpoint struct {
 }
 
 const (
-	checkpointVersion   = 1
+	checkpointVersion = 1
+
+	// These are the offsets of the fields of a checkpoint.
+	checkpointNonceAt    = 1
+	checkpointBlobSizeAt = 17
+	checkpointHashedAt   = 25
+
+	// checkpointFixedSize is the length of the fields before the state of the hash.
 	checkpointFixedSize = 33
 	maxCheckpointSize   = 512
 )
@@ -108,9 +126,10 @@ const (
 func (c checkpoint) encode() ([]byte, error) {
 	b := make([]byte, checkpointFixedSize, 256)
 	b[0] = checkpointVersion
-	copy(b[1:], c.nonce[:])
-	binary.LittleEndian.PutUint64(b[17:], uint64(c.size))
-	binary.LittleEndian.PutUint64(b[25:], uint64(c.hashed))
+	copy(b[checkpointNonceAt:], c.nonce[:])
+	binary.LittleEndian.PutUint64(b[checkpointBlobSizeAt:], uint64(c.size))
+	binary.LittleEndian.PutUint64(b[checkpointHashedAt:], uint64(c.hashed))
+
 	state, err := c.hash.(encoding.BinaryMarshaler).MarshalBinary()
 	if err != nil {
 		return nil, fmt.Errorf("saving the hash state: %w", err)
@@ -119,21 +138,31 @@ func (c checkpoint) encode() ([]byte, error) {
 	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, castagnoli)), nil
 }
 
+// checkpointHasNonce reports whether an encoded checkpoint belongs to the ingest with the given nonce.
+func checkpointHasNonce(encoded []byte, want nonce) bool {
+	return len(encoded) >= checkpointFixedSize && nonce(encoded[checkpointNonceAt:checkpointBlobSizeAt]) == want
+}
+
 // decodeCheckpoint decodes a stored checkpoint. It returns ErrDamaged if the checkpoint is not valid.
 func decodeCheckpoint(b []byte) (checkpoint, error) {
-	if len(b) < checkpointFixedSize+4 || len(b) > maxCheckpointSize || b[0] != checkpointVersion {
+	if len(b) < checkpointFixedSize+crcSize || len(b) > maxCheckpointSize || b[0] != checkpointVersion {
 		return checkpoint{}, fmt.Errorf("%w: not a checkpoint", ErrDamaged)
 	}
-	body, sum := b[:len(b)-4], binary.LittleEndian.Uint32(b[len(b)-4:])
+	body := b[:len(b)-crcSize]
+	sum := binary.LittleEndian.Uint32(b[len(b)-crcSize:])
 	if crc32.Checksum(body, castagnoli) != sum {
 		return checkpoint{}, fmt.Errorf("%w: checkpoint has a wrong checksum", ErrDamaged)
 	}
+
 	var c checkpoint
-	copy(c.nonce[:], b[1:])
-	c.size = int64(binary.LittleEndian.Uint64(b[17:]))
-	c.hashed = int64(binary.LittleEndian.Uint64(b[25:]))
-	if c.size < 0 || c.size > maxBlobSize || c.hashed < 0 || c.hashed > c.size ||
-		(c.hashed%PieceSize != 0 && c.hashed != c.size) {
+	copy(c.nonce[:], b[checkpointNonceAt:])
+	c.size = int64(binary.LittleEndian.Uint64(b[checkpointBlobSizeAt:]))
+	c.hashed = int64(binary.LittleEndian.Uint64(b[checkpointHashedAt:]))
+
+	isSizeValid := c.size >= 0 && c.size <= maxBlobSize
+	isWithinBlob := c.hashed >= 0 && c.hashed <= c.size
+	isAtPieceEnd := c.hashed%PieceSize == 0 || c.hashed == c.size
+	if !isSizeValid || !isWithinBlob || !isAtPieceEnd {
 		return checkpoint{}, fmt.Errorf("%w: checkpoint at byte %d of %d", ErrDamaged, c.hashed, c.size)
 	}
 

@@ -48,7 +48,8 @@ func (e *entry) advanceHash(p []byte, off, budget int64) error {
 		hashed := from
 		if err == nil {
 			hashed += n
-			if hashed-e.checkpointed >= e.spool.checkpointEvery && hashed < e.size {
+			isCheckpointDue := hashed-e.checkpointed >= e.spool.checkpointEvery
+			if isCheckpointDue && hashed < e.size {
 				e.saveCheckpoint(hashed)
 			}
 		}
@@ -80,9 +81,11 @@ func (e *entry) hashPiece(p []byte, off, from, n int64, data *file) error {
 	}
 	buf := getPiece()
 	defer putPiece(buf)
-	if k, err := data.readFull(buf[:n], from); err != nil {
+	read, err := data.readFull(buf[:n], from)
+	if err != nil {
 		return fmt.Errorf("reading back %s at %d: %w", e.digest(), from, err)
-	} else if int64(k) < n {
+	}
+	if int64(read) < n {
 		return fmt.Errorf("reading back %s at %d: %w: %w", e.digest(), from, ErrDamaged, io.ErrUnexpectedEOF)
 	}
 
@@ -154,15 +157,16 @@ func (e *entry) saveCheckpoint(hashed int64) {
 func (e *entry) forgetCheckpoint() {
 	e.mu.Lock()
 	ingestNonce := e.nonce
-	skip := e.nonce == nonce{} || e.ready && e.checkpointed == 0
+	hasNoIngest := e.nonce == nonce{}
+	hasSavedNothing := e.ready && e.checkpointed == 0
 	e.mu.Unlock()
-	if skip {
+	if hasNoIngest || hasSavedNothing {
 		return
 	}
 
 	err := e.spool.cache.update("checkpoint.delete", func(tx *bolt.Tx) error {
 		b := tx.Bucket(bucketCheckpoints)
-		if v := b.Get(e.key[:]); len(v) < checkpointFixedSize || nonce(v[1:17]) != ingestNonce {
+		if !checkpointHasNonce(b.Get(e.key[:]), ingestNonce) {
 			return nil
 		}
 		return b.Delete(e.key[:])

@@ -32,10 +32,10 @@ func (in *Ingest) Missing() []Range {
 	}
 
 	var missing []Range
-	for i := e.present.nextClear(0, e.numPieces); i < e.numPieces; {
-		j := e.present.nextSet(i, e.numPieces)
-		missing = append(missing, Range{Off: e.offset(i), Len: e.offset(j) - e.offset(i)})
-		i = e.present.nextClear(j, e.numPieces)
+	for start := e.present.nextClear(0, e.numPieces); start < e.numPieces; {
+		end := e.present.nextSet(start, e.numPieces)
+		missing = append(missing, Range{Off: e.offset(start), Len: e.offset(end) - e.offset(start)})
+		start = e.present.nextClear(end, e.numPieces)
 	}
 	return missing
 }
@@ -49,7 +49,9 @@ func (in *Ingest) Missing() []Range {
 func (in *Ingest) WriteAt(p []byte, off int64) (n int, err error) {
 	e := in.entry
 	end := off + int64(len(p))
-	if off < 0 || off%PieceSize != 0 || off > e.size || end > e.size || (end%PieceSize != 0 && end != e.size) {
+	isWithinBlob := off >= 0 && off <= e.size && end <= e.size
+	endsAtPieceEnd := end%PieceSize == 0 || end == e.size
+	if !isWithinBlob || off%PieceSize != 0 || !endsAtPieceEnd {
 		return 0, fmt.Errorf("%w: write of %d bytes at %d into %s of %d bytes is not whole pieces of it",
 			ErrInvalid, len(p), off, e.digest(), e.size)
 	}
@@ -63,18 +65,20 @@ func (in *Ingest) WriteAt(p []byte, off int64) (n int, err error) {
 	first := int(off / PieceSize)
 	endPiece := pieceCount(end)
 	for i := first; i < endPiece; {
-		j, wrote, err := e.writeNextRun(i, endPiece, p[e.offset(i)-off:])
+		next, wrote, err := e.writeNextRun(i, endPiece, p[e.offset(i)-off:])
 		if err != nil {
 			return int(e.offset(i) - off), fmt.Errorf("writing %s at %d: %w", e.digest(), e.offset(i), err)
 		}
-		var run []byte // pieces that were already present may differ from p
+
+		// Pieces that were already present may differ from p, so they must be hashed from disk.
+		var run []byte
 		if wrote {
-			run = p[e.offset(i)-off : e.offset(j)-off]
+			run = p[e.offset(i)-off : e.offset(next)-off]
 		}
 		if err := e.advanceHash(run, e.offset(i), int64(len(run))+maxCatchUpBytes); err != nil {
-			return int(e.offset(j) - off), fmt.Errorf("writing %s: %w", e.digest(), err)
+			return int(e.offset(next) - off), fmt.Errorf("writing %s: %w", e.digest(), err)
 		}
-		i = j
+		i = next
 	}
 	return len(p), nil
 }
@@ -107,8 +111,11 @@ func (e *entry) writeNextRun(i, end int, p []byte) (next int, wrote bool, err er
 		e.mu.Unlock()
 		return next, false, err
 	}
+
+	// Reserve the run by marking its pieces as busy, so that it can be written without the lock.
 	j := i
-	for j < end && j < i+maxRun && !e.busy.get(j) && !e.present.get(j) {
+	runLimit := min(end, i+maxRun)
+	for j < runLimit && !e.busy.get(j) && !e.present.get(j) {
 		e.busy.set(j)
 		j++
 	}

@@ -72,7 +72,9 @@ func (sp *Spool) load(newBoot bool) error {
 	if err := sp.pruneCheckpoints(); err != nil {
 		return err
 	}
-	trash, err := sp.reserveLocked("", 0) // the limit may be lower than before
+
+	// Reserving nothing evicts the excess, in case the limit is lower than before.
+	trash, err := sp.reserveLocked("", 0)
 	sp.unlink(trash)
 	return err
 }
@@ -103,12 +105,16 @@ func (sp *Spool) warnUnknownFile(dir string, de os.DirEntry) {
 // parseBlobName parses the name of a committed blob's file, "<hex>.<size>". It accepts only the form that
 // blobName returns.
 func parseBlobName(name string) (k key, size int64, ok bool) {
-	h, s, ok := strings.Cut(name, ".")
-	if !ok || !parseHex(&k, h) {
+	hexPart, sizePart, ok := strings.Cut(name, ".")
+	if !ok || !parseHex(&k, hexPart) {
 		return key{}, 0, false
 	}
-	size, err := strconv.ParseInt(s, 10, 64)
-	if err != nil || size < 0 || size > maxBlobSize || strconv.FormatInt(size, 10) != s {
+
+	size, err := strconv.ParseInt(sizePart, 10, 64)
+	if err != nil || size < 0 || size > maxBlobSize {
+		return key{}, 0, false
+	}
+	if strconv.FormatInt(size, 10) != sizePart {
 		return key{}, 0, false
 	}
 	return k, size, true
@@ -142,9 +148,12 @@ func (sp *Spool) loadBlobs(dir string, isUnverified bool) ([]foundEntry, error) 
 			}
 			continue
 		}
+
 		e := newEntry(sp, k, size)
-		e.committed, e.unverified, e.updated = true, isUnverified, info.ModTime()
-		blobs = append(blobs, foundEntry{e, info.ModTime()})
+		e.committed = true
+		e.unverified = isUnverified
+		e.updated = info.ModTime()
+		blobs = append(blobs, foundEntry{entry: e, lastUsed: info.ModTime()})
 		sp.entries[k] = e
 	}
 	return blobs, nil
@@ -179,7 +188,7 @@ func (sp *Spool) loadIngests() ([]foundEntry, error) {
 		if present == hasData|hasPieces && sp.entries[k] == nil {
 			e, err := sp.loadIngest(k)
 			if err == nil {
-				ingests = append(ingests, foundEntry{e, e.updated})
+				ingests = append(ingests, foundEntry{entry: e, lastUsed: e.updated})
 				sp.entries[k] = e
 				continue
 			}
@@ -215,8 +224,11 @@ func (sp *Spool) loadIngest(k key) (*entry, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	e := newEntry(sp, k, h.size)
-	e.nonce, e.started, e.updated = h.nonce, h.started, fi.ModTime()
+	e.nonce = h.nonce
+	e.started = h.started
+	e.updated = fi.ModTime()
 	for i, m := range marks {
 		if m != 0 {
 			e.received += e.pieceLen(i)
@@ -246,7 +258,8 @@ func readMarks(f *file, k key) (header, []uint32, error) {
 	if err != nil {
 		return header{}, nil, err
 	}
-	markCount := min(int64(pieceCount(hdr.size)), max(fileSize-headerSize, 0)/markSize)
+	marksInFile := max(fileSize-headerSize, 0) / markSize
+	markCount := min(int64(pieceCount(hdr.size)), marksInFile)
 	buf = make([]byte, markCount*markSize)
 	n, err = f.readFull(buf, headerSize)
 	if err != nil {
@@ -326,7 +339,8 @@ func (e *entry) readCheckpoint(h header) (checkpoint, error) {
 	}
 
 	cp, err := decodeCheckpoint(raw)
-	if raw == nil || err != nil || cp.nonce != h.nonce || cp.size != h.size {
+	belongsToIngest := cp.nonce == h.nonce && cp.size == h.size
+	if raw == nil || err != nil || !belongsToIngest {
 		return checkpoint{hash: digests.New(e.digest())}, nil
 	}
 	return cp, nil
@@ -369,8 +383,7 @@ func (sp *Spool) pruneCheckpoints() error {
 	err := sp.cache.view("checkpoint.list", func(tx *bolt.Tx) error {
 		stale = nil
 		return tx.Bucket(bucketCheckpoints).ForEach(func(k, v []byte) error {
-			if e := sp.entries[key(padKey(k))]; e == nil || len(k) != len(key{}) || e.committed ||
-				len(v) < checkpointFixedSize || nonce(v[1:17]) != e.nonce {
+			if !sp.isLiveCheckpoint(k, v) {
 				stale = append(stale, slices.Clone(k))
 			}
 			return nil
@@ -390,7 +403,11 @@ func (sp *Spool) pruneCheckpoints() error {
 	})
 }
 
-func padKey(b []byte) (k key) {
-	copy(k[:], b)
-	return k
+// isLiveCheckpoint reports whether a key and a value of bucketCheckpoints belong to an unfinished ingest in the spool.
+func (sp *Spool) isLiveCheckpoint(k, encoded []byte) bool {
+	if len(k) != len(key{}) {
+		return false
+	}
+	e := sp.entries[key(k)]
+	return e != nil && !e.committed && checkpointHasNonce(encoded, e.nonce)
 }

@@ -19,9 +19,17 @@ import (
 // So the first key of bucketManifestLRU leads to the manifest that is evicted next.
 
 const (
+	// maxMediaType is the maximum length of a media type, whose length is stored in one byte.
 	maxMediaType = 255
-	// maxTouched bounds how many uses are kept in memory before they are stored.
+	// maxTouched is the number of used manifests that are collected in memory before their uses are stored.
 	maxTouched = 256
+	// manifestOverhead is roughly the number of bytes that the database needs for a manifest besides its content.
+	manifestOverhead = 128
+
+	// uint64Size is the length of a stored sequence number or cost.
+	uint64Size = 8
+	// useValueSize is the length of a value in bucketManifestUse.
+	useValueSize = 2 * uint64Size
 )
 
 // Manifest is a manifest with its original bytes.
@@ -96,10 +104,16 @@ func (s *Store) manifest(digest string, countsAsUse bool) (Manifest, error) {
 	found := false
 	err = s.cache.view("cache.manifests.get", func(tx *bolt.Tx) error {
 		v := tx.Bucket(bucketManifests).Get(k[:])
-		found = len(v) > 0 && len(v) > int(v[0])
+		if len(v) == 0 {
+			found = false
+			return nil
+		}
+
+		contentAt := 1 + int(v[0])
+		found = len(v) >= contentAt
 		if found {
-			m.MediaType = string(v[1 : 1+int(v[0])])
-			m.Content = append([]byte{}, v[1+int(v[0]):]...)
+			m.MediaType = string(v[1:contentAt])
+			m.Content = append([]byte{}, v[contentAt:]...)
 		}
 		return nil
 	})
@@ -198,7 +212,7 @@ func (c *cache) flushTouched() error {
 }
 
 // manifestCost returns the number of bytes that a manifest counts against the limit of the cache.
-func manifestCost(m Manifest) int64 { return int64(len(m.Content)+len(m.MediaType)) + 128 }
+func manifestCost(m Manifest) int64 { return int64(len(m.Content)+len(m.MediaType)) + manifestOverhead }
 
 // manifestTx keeps the manifest buckets consistent within one transaction.
 type manifestTx struct{ tx *bolt.Tx }
@@ -206,12 +220,16 @@ type manifestTx struct{ tx *bolt.Tx }
 // put stores a manifest as the most recently used one.
 func (t manifestTx) put(k key, m Manifest) error {
 	if t.tx.Bucket(bucketManifests).Get(k[:]) != nil {
-		if err := t.remove(k); err != nil { // the media type may differ
+		// Replace the stored manifest, because its media type may differ.
+		if err := t.remove(k); err != nil {
 			return err
 		}
 	}
+
 	v := make([]byte, 0, 1+len(m.MediaType)+len(m.Content))
-	v = append(append(append(v, byte(len(m.MediaType))), m.MediaType...), m.Content...)
+	v = append(v, byte(len(m.MediaType)))
+	v = append(v, m.MediaType...)
+	v = append(v, m.Content...)
 	if err := t.tx.Bucket(bucketManifests).Put(k[:], v); err != nil {
 		return err
 	}
@@ -230,11 +248,15 @@ func (t manifestTx) appendToLRU(k key, cost int64) error {
 	if err != nil {
 		return err
 	}
-	u := binary.BigEndian.AppendUint64(nil, seq)
-	if err := lru.Put(u, k[:]); err != nil {
+
+	seqKey := binary.BigEndian.AppendUint64(nil, seq)
+	if err := lru.Put(seqKey, k[:]); err != nil {
 		return err
 	}
-	return t.tx.Bucket(bucketManifestUse).Put(k[:], binary.BigEndian.AppendUint64(u[:8:8], uint64(cost)))
+
+	// Limiting the capacity makes the append copy seqKey, which bbolt uses until the transaction ends.
+	use := binary.BigEndian.AppendUint64(seqKey[:uint64Size:uint64Size], uint64(cost))
+	return t.tx.Bucket(bucketManifestUse).Put(k[:], use)
 }
 
 // removeFromLRU removes a manifest from the order of use, and returns its cost. found is false if the manifest
@@ -242,11 +264,12 @@ func (t manifestTx) appendToLRU(k key, cost int64) error {
 func (t manifestTx) removeFromLRU(k key) (cost int64, found bool, err error) {
 	use := t.tx.Bucket(bucketManifestUse)
 	v := use.Get(k[:])
-	if len(v) != 16 {
+	if len(v) != useValueSize {
 		return 0, false, nil
 	}
-	seq := append([]byte{}, v[:8]...)
-	cost = int64(binary.BigEndian.Uint64(v[8:]))
+
+	seq := append([]byte{}, v[:uint64Size]...)
+	cost = int64(binary.BigEndian.Uint64(v[uint64Size:]))
 	if err := t.tx.Bucket(bucketManifestLRU).Delete(seq); err != nil {
 		return 0, false, err
 	}
@@ -276,15 +299,15 @@ func (t manifestTx) remove(k key) error {
 // total returns the sum of the costs of all cached manifests.
 func (t manifestTx) total() int64 {
 	v := t.tx.Bucket(bucketState).Get(keyManifestBytes)
-	if len(v) != 8 {
+	if len(v) != uint64Size {
 		return 0
 	}
 	return int64(binary.BigEndian.Uint64(v))
 }
 
 func (t manifestTx) addTotal(n int64) error {
-	return t.tx.Bucket(bucketState).Put(keyManifestBytes,
-		binary.BigEndian.AppendUint64(nil, uint64(t.total()+n)))
+	total := binary.BigEndian.AppendUint64(nil, uint64(t.total()+n))
+	return t.tx.Bucket(bucketState).Put(keyManifestBytes, total)
 }
 
 // evict removes the least recently used manifests until the total cost is within the limit.
@@ -294,11 +317,16 @@ func (t manifestTx) evict(limit int64) error {
 		if len(v) != len(key{}) {
 			return nil
 		}
-		// remove finds the entry by its use. If that differs, the entry would stay, and this loop would never end.
-		if use := t.tx.Bucket(bucketManifestUse).Get(v); len(use) != 16 || string(use[:8]) != string(seq) {
+
+		// remove finds the entry of bucketManifestLRU through bucketManifestUse. If the two disagreed, the entry would
+		// stay, and this loop would never end.
+		use := t.tx.Bucket(bucketManifestUse).Get(v)
+		if len(use) != useValueSize || string(use[:uint64Size]) != string(seq) {
 			return fmt.Errorf("%w: the order of the manifests does not match their last use", ErrDamaged)
 		}
-		if err := t.remove(key(append([]byte{}, v...))); err != nil {
+
+		oldest := key(append([]byte{}, v...))
+		if err := t.remove(oldest); err != nil {
 			return err
 		}
 	}

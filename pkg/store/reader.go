@@ -36,7 +36,8 @@ type waiter struct {
 	reader *Reader
 }
 
-func (w *waiter) wake() { w.woken <- struct{}{} } // does not block, because the channel has a buffer of one
+// wake wakes the waiter. It does not block, because the channel has a buffer of one. The caller holds entry.mu.
+func (w *waiter) wake() { w.woken <- struct{}{} }
 
 // Digest returns the digest of the whole blob.
 func (r *Reader) Digest() string { return r.entry.digest() }
@@ -71,9 +72,10 @@ func (r *Reader) Wait(ctx context.Context, off int64) (n int64, err error) {
 			e.mu.Unlock()
 			return 0, fmt.Errorf("reading %s: %w", e.digest(), err)
 		}
-		if n := e.available(off); n > 0 || off == e.size {
+		available := e.available(off)
+		if available > 0 || off == e.size {
 			e.mu.Unlock()
-			return n, nil
+			return available, nil
 		}
 
 		// Waiters are not pooled, because a channel belongs to the synctest bubble that created it.
@@ -100,7 +102,8 @@ func (e *entry) removeWaiter(w *waiter) {
 	i := slices.Index(e.waiters, w)
 	if i >= 0 {
 		last := len(e.waiters) - 1
-		e.waiters[i], e.waiters[last] = e.waiters[last], nil
+		e.waiters[i] = e.waiters[last]
+		e.waiters[last] = nil
 		e.waiters = e.waiters[:last]
 	}
 	e.mu.Unlock()
@@ -189,7 +192,8 @@ func (s *stream) Read(p []byte) (int, error) {
 
 	read, err := s.reader.ReadAt(p[:min(int64(len(p)), available)], s.off)
 	s.off += int64(read)
-	if read > 0 && (err == io.EOF || errors.Is(err, ErrAbsent)) {
+	reachedEndOfData := err == io.EOF || errors.Is(err, ErrAbsent)
+	if read > 0 && reachedEndOfData {
 		err = nil
 	}
 	return read, err
