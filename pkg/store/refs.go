@@ -13,6 +13,8 @@ import (
 // maxName bounds the length of refs, keys and repositories, because they become database keys.
 const maxName = 1024
 
+// checkName returns ErrInvalid if the name s is empty or too long. what is the kind of name, for the error
+// message.
 func checkName(what, s string) error {
 	if s == "" || len(s) > maxName {
 		return fmt.Errorf("%w: a %s of %d bytes: it must have 1 to %d", ErrInvalid, what, len(s), maxName)
@@ -20,9 +22,11 @@ func checkName(what, s string) error {
 	return nil
 }
 
-// RefState is what this site last delivered or published for a ref. Base and Intent are digests, or empty for
-// absent; the caller defines their meaning. An intent is stored before the tag is written. Epoch is the epoch
-// of the catalog to which the revisions belong; it is empty in entries of versions without epochs.
+// RefState records what this site last delivered or published for a ref, which is a repository and a tag.
+//
+// Base and Intent are digests, and are empty for an absent tag. The caller defines their meaning. It stores an
+// intent before it writes the tag. Epoch identifies the history of the catalog to which the two revisions
+// belong. It is empty in entries from versions without epochs.
 type RefState struct {
 	Base           string    `json:"base,omitempty"`
 	BaseRevision   uint64    `json:"baseRevision,omitempty"`
@@ -30,15 +34,18 @@ type RefState struct {
 	IntentRevision uint64    `json:"intentRevision,omitempty"`
 	Epoch          string    `json:"epoch,omitempty"`
 	At             time.Time `json:"at"`
+
 	// Existing means that the registry had the tag before the agent did, and that the tag's content has not
 	// been read yet.
 	Existing bool `json:"existing,omitempty"`
 	// Gone means that the registry had the tag before the agent did, and that the tag was missing at the last
 	// check.
 	Gone bool `json:"gone,omitempty"`
-	// Receipt describes how the base came to this site. It is nil if that is unknown.
+
+	// Receipt describes how the image in Base came to this site. It is nil if that is unknown.
 	Receipt *Receipt `json:"receipt,omitempty"`
-	// Name is the repository's name in the registry at that time, if it differs from that of the ref.
+	// Name is the name that the repository had in the registry at that time, if it differs from the name in
+	// the ref.
 	Name string `json:"name,omitempty"`
 	// Platforms are the delivered platforms of an index. Empty means all.
 	Platforms string `json:"platforms,omitempty"`
@@ -52,19 +59,20 @@ type Receipt struct {
 	Digest string `json:"digest"`
 	// At is when the tag was written.
 	At time.Time `json:"at"`
-	// Bytes is how many bytes other sites sent for it.
+	// Bytes is the number of bytes that other sites sent for the content.
 	Bytes int64 `json:"bytes,omitempty"`
-	// Sources are the sites that sent them, the largest sender first.
+	// Sources are the sites that sent these bytes, the largest sender first.
 	Sources []string `json:"sources,omitempty"`
-	// Saved is how many more bytes they would have sent without deltas.
+	// Saved is the number of additional bytes that these sites would have sent without deltas.
 	Saved int64 `json:"saved,omitempty"`
 }
 
-// RefState returns the last stored state, or ok = false if there is none.
+// RefState returns the stored state of a ref. ok is false if there is none.
 func (s *Store) RefState(ref string) (st RefState, ok bool, err error) {
 	if err := checkName("ref", ref); err != nil {
 		return RefState{}, false, err
 	}
+
 	err = s.view("meta.ref.get", func(tx *bolt.Tx) error {
 		v := tx.Bucket(bucketRefs).Get([]byte(ref))
 		if v == nil {
@@ -95,6 +103,7 @@ func (s *Store) PutRefState(ref string, st RefState) error {
 	if err != nil {
 		return fmt.Errorf("%w: state of ref %q: %w", ErrInvalid, ref, err)
 	}
+
 	err = s.update("meta.ref.put", func(tx *bolt.Tx) error {
 		if r := st.Receipt; r != nil {
 			if last, known := lastReceipt(tx); known && r.At.After(last) {
@@ -111,8 +120,9 @@ func (s *Store) PutRefState(ref string, st RefState) error {
 	return nil
 }
 
-// LastReceipt returns the time of the latest receipt that PutRefState has stored, or zero. Only the first call for a
-// directory reads all states, and must not run beside PutRefState.
+// LastReceipt returns the time of the latest receipt that PutRefState has stored, or the zero time if there is
+// none. The first call for a directory reads all states and stores the result. That call must not run
+// concurrently with PutRefState.
 func (s *Store) LastReceipt() (last time.Time, err error) {
 	known := false
 	err = s.view("meta.receipt.get", func(tx *bolt.Tx) error {
@@ -122,6 +132,7 @@ func (s *Store) LastReceipt() (last time.Time, err error) {
 	if known || err != nil {
 		return last, err
 	}
+
 	err = s.RefStates(func(_ string, st RefState) bool {
 		if r := st.Receipt; r != nil && r.At.After(last) {
 			last = r.At
@@ -134,6 +145,7 @@ func (s *Store) LastReceipt() (last time.Time, err error) {
 	return last, err
 }
 
+// lastReceipt returns the stored time of the latest receipt. known is false if no time has been stored yet.
 func lastReceipt(tx *bolt.Tx) (at time.Time, known bool) {
 	err := at.UnmarshalText(tx.Bucket(bucketState).Get(keyLastReceipt))
 	return at, err == nil
@@ -157,13 +169,13 @@ func (s *Store) DeleteRefState(ref string) error {
 	return nil
 }
 
-// RefStates calls yield for each ref in order until it returns false. It reads in batches, so yield may use
-// the store, and concurrent changes may or may not be seen.
+// RefStates calls yield for each ref in sorted order, until yield returns false. It reads in batches, so yield
+// may use the store. Concurrent changes may or may not be seen.
 func (s *Store) RefStates(yield func(ref string, st RefState) bool) error {
 	return s.refStates(nil, yield)
 }
 
-// refStates is RefStates for the refs with a prefix.
+// refStates is like RefStates, but lists only the refs that start with prefix.
 func (s *Store) refStates(prefix []byte, yield func(ref string, st RefState) bool) error {
 	type item struct {
 		ref string
@@ -190,6 +202,8 @@ func (s *Store) refStates(prefix []byte, yield func(ref string, st RefState) boo
 		if err != nil {
 			return fmt.Errorf("listing ref states: %w", err)
 		}
+
+		// yield runs outside of the transaction.
 		for _, it := range items {
 			if !yield(it.ref, it.st) {
 				return nil
@@ -204,6 +218,7 @@ func (s *Store) Value(key string) (v []byte, err error) {
 	if err := checkName("key", key); err != nil {
 		return nil, err
 	}
+
 	found := false
 	err = s.view("meta.value.get", func(tx *bolt.Tx) error {
 		b := tx.Bucket(bucketValues).Get([]byte(key))
@@ -211,6 +226,7 @@ func (s *Store) Value(key string) (v []byte, err error) {
 		found = b != nil
 		return nil
 	})
+
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("reading value: %w", err)
@@ -220,5 +236,6 @@ func (s *Store) Value(key string) (v []byte, err error) {
 	return v, nil
 }
 
-// PutValue stores a value of at most MaxValueBytes; nil removes the key. It is durable on return.
+// PutValue stores a value of at most MaxValueBytes. A nil value removes the key. The change is durable on
+// return.
 func (s *Store) PutValue(key string, v []byte) error { return s.PutValues(map[string][]byte{key: v}) }

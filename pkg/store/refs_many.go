@@ -8,13 +8,15 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// updateBatchSize is how many refs UpdateRefStates changes in one transaction.
+// updateBatchSize is the number of refs that UpdateRefStates changes in one transaction.
 const updateBatchSize = 1000
 
-// UpdateRefStates changes the states of many refs. For each ref, change gets the current state and returns
-// the new one and whether it differs; no other write to the ref happens in between. The zero state removes a
-// ref. change must not use the store or wait for a lock, and may be called more than once per ref. All
-// changes are durable on return; after an error some of them may be.
+// UpdateRefStates changes the states of many refs. For each ref, change gets the current state and whether one
+// is stored. It returns the new state and whether that differs. No other write to the ref happens in between.
+// Returning the zero state removes the ref.
+//
+// change must not use the store or wait for a lock, and may be called more than once for a ref. All changes
+// are durable on return. After an error, some of the changes may have been stored.
 func (s *Store) UpdateRefStates(
 	refs []string, change func(ref string, st RefState, known bool) (RefState, bool),
 ) error {
@@ -64,7 +66,7 @@ func (s *Store) UpdateRefStates(
 	return nil
 }
 
-// RefStatesOf is RefStates for the refs of one repository, by tag.
+// RefStatesOf is like RefStates, but lists only the refs of one repository, and passes their tags to yield.
 func (s *Store) RefStatesOf(repository string, yield func(tag string, st RefState) bool) error {
 	if err := checkName("repository", repository); err != nil {
 		return err

@@ -5,9 +5,11 @@ import (
 	"path/filepath"
 )
 
-// The spool shares its disk. So beside its limit it obeys Config.Room, and gives space back when it is asked to.
+// The spool shares its disk with other data. So in addition to its fixed limit, it respects the free space
+// that Config.Room reports, and gives space back on request.
 
-// limitLocked returns how many bytes the spool may hold now.
+// limitLocked returns how many bytes the spool may hold now: the bytes that it has written plus the room on
+// the disk, but at least minLimit and at most limit. The caller holds sp.mu.
 func (sp *Spool) limitLocked() int64 {
 	if sp.room == nil {
 		return sp.limit
@@ -22,10 +24,11 @@ func (sp *Spool) limitLocked() int64 {
 
 // Footprint describes the bytes that Spool.Usage counts.
 type Footprint struct {
-	// Unwritten bytes are reserved, and may not be on the disk yet. Read them before you measure the disk. In the other
-	// order, the bytes that arrive in between count as free space, and as reserved by nobody.
+	// Unwritten is the number of bytes that are reserved, but may not be on the disk yet. Read it before you
+	// measure the disk's free space. In the other order, the bytes that arrive in between would count as free,
+	// and also as no longer reserved.
 	Unwritten int64
-	// Idle bytes belong to blobs that nobody reads or writes. Shrink can evict them.
+	// Idle is the number of bytes in blobs that nobody reads or writes. Shrink can evict them.
 	Idle int64
 }
 
@@ -49,8 +52,8 @@ func (sp *Spool) footprintLocked() Footprint {
 	return f
 }
 
-// Shrink evicts idle blobs until it has freed the given bytes and the spool fits on its disk, or none is left. Complete
-// blobs go before unfinished ones.
+// Shrink evicts idle blobs until it has freed the given number of bytes and the spool fits on its disk, or
+// until no idle blob is left. It evicts committed blobs before unfinished blobs.
 func (sp *Spool) Shrink(bytes int64) {
 	sp.mu.Lock()
 	var trash []droppedEntry
@@ -62,8 +65,8 @@ func (sp *Spool) Shrink(bytes int64) {
 	sp.unlink(trash)
 }
 
-// ShrinkClosed deletes files of the spool in a store's directory until enough reports true. It is for a disk that is
-// too full to open the store. Nobody may have the store open.
+// ShrinkClosed deletes files of the spool in a store's directory until enough returns true. It is meant for a
+// disk that is too full to open the store. The store must not be open.
 func ShrinkClosed(dir string, enough func() bool) {
 	sp := &Spool{dir: filepath.Join(dir, "spool")}
 	for _, dir := range []string{sp.trashDir(), sp.unverifiedDir(), sp.blobDir(), sp.ingestDir()} {

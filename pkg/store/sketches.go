@@ -8,7 +8,8 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// AddSketch stores a description of a layer's content, and drops the oldest ones beyond a limit. This is a cache.
+// AddSketch stores a sketch, which is a short description of a layer's content that helps to find similar
+// layers. It keeps only the newest limit sketches. This is a cache: a sketch may be gone later.
 func (s *Store) AddSketch(sketch []byte, limit int) error {
 	err := s.cache.update("cache.sketches.put", func(tx *bolt.Tx) error {
 		b := tx.Bucket(bucketSketches)
@@ -28,7 +29,7 @@ func (s *Store) AddSketch(sketch []byte, limit int) error {
 	return nil
 }
 
-// Sketches returns what AddSketch has stored, the oldest first.
+// Sketches returns the stored sketches, the oldest first.
 func (s *Store) Sketches() (all [][]byte, err error) {
 	err = s.cache.view("cache.sketches.list", func(tx *bolt.Tx) error {
 		all = nil

@@ -9,13 +9,20 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// claimWriter finds or creates the entry and makes the caller its writer.
+// This file adds entries to the spool, counts their users, and evicts and removes them. Methods whose names end in
+// Locked require that the caller holds Spool.mu. Deleting a large file is slow, so these methods only move files to
+// the trash directory and return them as "trash". The caller must pass that to unlink after it has released the lock.
+
+// claimWriter finds or creates the entry of a blob, and makes the caller its writer. If isNew is true, the
+// entry's prepareMu is locked, and the caller must call entry.create. trash may be non-empty even with an
+// error.
 func (sp *Spool) claimWriter(k key, digest string, size int64) (e *entry, isNew bool, trash []droppedEntry, err error) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	if sp.closed {
 		return nil, false, nil, ErrClosed
 	}
+
 	e = sp.entries[k]
 	switch {
 	case e == nil:
@@ -32,18 +39,22 @@ func (sp *Spool) claimWriter(k key, digest string, size int64) (e *entry, isNew 
 			e.size, size))...)
 		e = nil
 	}
+
 	if e == nil {
 		evicted, err := sp.reserveLocked(digest, size)
 		trash = append(trash, evicted...)
 		if err != nil {
 			return nil, false, trash, err
 		}
+
 		e = newEntry(sp, k, size)
 		isNew = true
-		// Until create has finished, so that a reader that finds the entry waits for its files.
+		// prepareMu stays locked until entry.create has finished, so that a reader that finds the entry waits
+		// for its files.
 		e.prepareMu.Lock()
 		sp.addLocked(e)
 	}
+
 	e.setDigest(digest)
 	e.hasWriter = true
 	e.openCount++
@@ -51,13 +62,15 @@ func (sp *Spool) claimWriter(k key, digest string, size int64) (e *entry, isNew 
 	return e, isNew, trash, nil
 }
 
+// addLocked adds an entry to the spool as the most recently used one.
 func (sp *Spool) addLocked(e *entry) {
 	sp.entries[e.key] = e
 	e.lruElem = sp.lru.PushBack(e)
 	sp.used += e.size
 }
 
-// reserveLocked frees space for size bytes. If that is not possible, it evicts nothing.
+// reserveLocked evicts entries until size more bytes fit into the spool. If that is not possible, it evicts
+// nothing and returns ErrSpoolFull. digest is only used in the error message.
 func (sp *Spool) reserveLocked(digest string, size int64) (trash []droppedEntry, err error) {
 	limit := sp.limitLocked()
 	victims, enough := sp.victimsLocked(sp.used + size - limit)
@@ -69,8 +82,9 @@ func (sp *Spool) reserveLocked(digest string, size int64) (trash []droppedEntry,
 	return sp.evictLocked(victims), nil
 }
 
-// victimsLocked chooses entries that free some bytes: the least recently used ones that are not open, committed blobs
-// before ingests.
+// victimsLocked chooses the entries to evict in order to free need bytes, and reports whether they are enough.
+// It takes only entries that are not open, committed blobs before unfinished blobs, and the least recently
+// used first.
 func (sp *Spool) victimsLocked(need int64) (victims []*entry, enough bool) {
 	for _, committed := range []bool{true, false} {
 		for el := sp.lru.Front(); el != nil && need > 0; el = el.Next() {
@@ -94,7 +108,7 @@ func (sp *Spool) evictLocked(victims []*entry) (trash []droppedEntry) {
 
 var errEvicted = fmt.Errorf("%w: evicted", ErrNotFound)
 
-// drop removes an entry and its files and fails its readers.
+// drop removes an entry and its files, and makes its readers fail with cause.
 func (sp *Spool) drop(e *entry, cause error) {
 	sp.mu.Lock()
 	trash := sp.dropLocked(e, cause)
@@ -102,24 +116,28 @@ func (sp *Spool) drop(e *entry, cause error) {
 	sp.unlink(trash)
 }
 
-// droppedEntry is an entry that was removed from the spool, with the work that remains to be done without the
-// lock.
+// droppedEntry is an entry that was removed from the spool, but whose file and checkpoint unlink still has to
+// delete.
 type droppedEntry struct {
 	entry *entry
-	path  string // of its content in trash
+	// path is the entry's content in the trash directory. It is empty if the file could not be moved there.
+	path string
 }
 
-// dropLocked moves the content to the trash directory. So its name is free at once, and unlinking, which
-// takes long for large files, happens later without the lock.
+// dropLocked removes an entry from the spool, and makes its readers fail with cause. It moves the content to
+// the trash directory. So the file name is free at once, and the slow deletion of a large file happens later,
+// without the lock.
 func (sp *Spool) dropLocked(e *entry, cause error) (trash []droppedEntry) {
 	if e.lruElem == nil {
 		return nil
 	}
+
 	delete(sp.entries, e.key)
 	sp.lru.Remove(e.lruElem)
 	e.lruElem = nil
 	sp.used -= e.size
 	e.fail(cause)
+
 	from := e.blobPath()
 	if !e.committed {
 		from = sp.dataPath(e.key)
@@ -127,6 +145,7 @@ func (sp *Spool) dropLocked(e *entry, cause error) (trash []droppedEntry) {
 			sp.log.Warn("removing an ingest's pieces", "digest", e.digest(), "error", err)
 		}
 	}
+
 	to := filepath.Join(sp.trashDir(), strconv.FormatUint(sp.trashSeq.Add(1), 10))
 	if err := sp.disk.rename("drop.rename", from, to); err != nil {
 		// The name must be free, or the next Open would restore the entry.
@@ -138,6 +157,7 @@ func (sp *Spool) dropLocked(e *entry, cause error) (trash []droppedEntry) {
 	return []droppedEntry{{e, to}}
 }
 
+// unlink deletes the files and the checkpoints of dropped entries. The caller must not hold sp.mu.
 func (sp *Spool) unlink(trash []droppedEntry) {
 	for _, t := range trash {
 		t.entry.forgetCheckpoint()
@@ -150,17 +170,19 @@ func (sp *Spool) unlink(trash []droppedEntry) {
 	}
 }
 
-// lookup finds an entry and protects it from eviction until release.
+// lookup finds the entry of a blob, and protects it from eviction until the caller calls release.
 func (sp *Spool) lookup(k key, digest string) (*entry, error) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	if sp.closed {
 		return nil, ErrClosed
 	}
+
 	e := sp.entries[k]
 	if e == nil {
 		return nil, fmt.Errorf("%w: %s is not in the spool", ErrNotFound, digest)
 	}
+
 	e.setDigest(digest)
 	e.openCount++
 	sp.lru.MoveToBack(e.lruElem)
@@ -173,6 +195,7 @@ func (sp *Spool) release(e *entry) {
 	sp.releaseLocked(e)
 }
 
+// releaseWriter is like release, for the entry's writer. Afterwards the blob may get another writer.
 func (sp *Spool) releaseWriter(e *entry) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
@@ -181,24 +204,27 @@ func (sp *Spool) releaseWriter(e *entry) {
 	sp.releaseLocked(e)
 }
 
+// releaseLocked ends one use of an entry. After the last use, it closes the files and records the time.
 func (sp *Spool) releaseLocked(e *entry) {
 	e.openCount--
 	if e.openCount > 0 {
 		return
 	}
+
 	e.closeFiles()
 	if e.lruElem == nil {
 		return
 	}
+
 	sp.lru.MoveToBack(e.lruElem)
 	if e.committed {
-		// The time is only needed for the order of eviction after a restart.
+		// An error is harmless: the time is only needed for the order of eviction after a restart.
 		_ = sp.disk.touch("blob.touch", e.blobPath(), time.Now())
 	}
 }
 
 // Evict removes a committed blob that has no readers, so that its space is free before it is needed. It
-// reports whether it did.
+// reports whether it has removed the blob.
 func (sp *Spool) Evict(digest string) bool {
 	k, err := parseDigest(digest)
 	if err != nil {
@@ -210,6 +236,7 @@ func (sp *Spool) Evict(digest string) bool {
 		trash = sp.dropLocked(e, errEvicted)
 	}
 	sp.mu.Unlock()
+
 	sp.unlink(trash)
 	return len(trash) > 0
 }

@@ -27,9 +27,9 @@ type Range struct{ Off, Len int64 }
 // Status describes the progress of a blob.
 type Status struct {
 	Digest string
-	// Size is the size of the whole blob, Received the number of bytes present (in any order), and Hashed the
-	// number of bytes hashed. For an ingest not opened since the store was, Received is what its marks state,
-	// and Hashed is 0.
+	// Size is the size of the whole blob, Received is the number of bytes that are present (in any order), and
+	// Hashed is the number of bytes that have been hashed. For an unfinished blob that nobody has opened since
+	// the store was opened, Received is taken from the marks on disk without a check, and Hashed is 0.
 	Size, Received, Hashed int64
 	Committed              bool
 	// StartedAt is zero if an earlier process committed the blob.
@@ -38,19 +38,21 @@ type Status struct {
 
 // Counters count events since the store was opened.
 type Counters struct {
-	// HashedBytes were hashed for ingests, including those hashed again after a mismatch.
+	// HashedBytes is the number of bytes that were hashed for ingests, including bytes that were hashed again
+	// after a mismatch.
 	HashedBytes int64
-	// ReadBackBytes were compared with their marks when an ingest was reopened, or with their digest when a
-	// blob was verified after a restart of the machine.
+	// ReadBackBytes is the number of bytes that were read from disk to check them: against their marks when an
+	// ingest was reopened, or against the digest when a blob was verified after a restart of the machine.
 	ReadBackBytes int64
-	// EvictedBlobs and EvictedBytes were removed to make space. Unfinished ingests count with their full
-	// size.
+	// EvictedBlobs and EvictedBytes count the blobs that were removed to make space. Unfinished ingests count
+	// with their full size.
 	EvictedBlobs, EvictedBytes int64
 	// Mismatches is how often content did not match its digest.
 	Mismatches int64
 }
 
-// Spool is the bounded storage through which blobs pass.
+// Spool is a disk cache of limited size through which blobs pass. The package comment describes its files and
+// guarantees.
 type Spool struct {
 	dir             string
 	disk            disk
@@ -95,14 +97,17 @@ func (sp *Spool) blobPath(k key, size int64) string {
 
 func blobName(k key, size int64) string { return k.hex() + "." + strconv.FormatInt(size, 10) }
 
-// Ingest opens the writer of a blob, which continues what an earlier writer or process has left. It fails
-// with ErrBusy if there is another writer, ErrExists if the blob is committed, ErrTooLarge if it can never
-// fit, ErrSpoolFull if no space can be reserved now (for both see Window), and ErrSizeMismatch if it is
-// committed with another size. Progress for another size is dropped, because one of the two descriptors is
-// wrong.
+// Ingest opens the writer of a blob. The writer continues from the progress of an earlier writer or process.
+// Progress for another size is dropped, because one of the two descriptors is wrong. Ingest fails with:
 //
-// Reopening the ingest of an earlier process reads the pieces that no checkpoint covers, which may take long.
-// So does verifying a blob that was committed before the machine was restarted.
+//   - ErrBusy if the blob has another writer.
+//   - ErrExists if the blob is committed.
+//   - ErrSizeMismatch if the blob is committed with another size.
+//   - ErrTooLarge if the blob can never fit, and ErrSpoolFull if no space can be reserved now. In both cases, the
+//     blob may still pass through a Window.
+//
+// Ingest may take long. To reopen the ingest of an earlier process, it reads the pieces that no checkpoint covers. It
+// also verifies a blob that was committed before the machine was restarted.
 func (sp *Spool) Ingest(digest string, size int64) (*Ingest, error) {
 	k, err := parseDigest(digest)
 	if err != nil {
@@ -115,14 +120,17 @@ func (sp *Spool) Ingest(digest string, size int64) (*Ingest, error) {
 		return nil, fmt.Errorf("%w: %s has %s (%d bytes), the whole spool %s (%d)", ErrTooLarge, digest,
 			phrase.Bytes(size), size, phrase.Bytes(sp.limit), sp.limit)
 	}
+
 	if err := sp.ensureVerified(k, digest); err != nil {
 		return nil, err
 	}
+
 	e, isNew, trash, err := sp.claimWriter(k, digest, size)
 	sp.unlink(trash)
 	if err != nil {
 		return nil, err
 	}
+
 	if isNew {
 		err = e.create()
 	} else {
@@ -135,6 +143,7 @@ func (sp *Spool) Ingest(digest string, size int64) (*Ingest, error) {
 		sp.releaseWriter(e)
 		return nil, fmt.Errorf("opening ingest of %s: %w", digest, err)
 	}
+
 	in := &Ingest{entry: e}
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
@@ -159,6 +168,7 @@ func (sp *Spool) Open(digest string) (*Reader, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err := e.prepare(); err != nil {
 		if errors.Is(err, ErrDamaged) {
 			sp.drop(e, err)
@@ -175,12 +185,14 @@ func (sp *Spool) Stat(digest string) (Status, error) {
 	if err != nil {
 		return Status{}, err
 	}
+
 	sp.mu.Lock()
 	e := sp.entries[k]
 	if e != nil {
 		e.setDigest(digest)
 	}
 	sp.mu.Unlock()
+
 	if e == nil {
 		return Status{}, fmt.Errorf("%w: %s is not in the spool", ErrNotFound, digest)
 	}
@@ -195,6 +207,7 @@ func (sp *Spool) List() []Status {
 		entries = append(entries, e)
 	}
 	sp.mu.Unlock()
+
 	statuses := make([]Status, len(entries))
 	for i, e := range entries {
 		statuses[i] = e.status()
@@ -203,7 +216,7 @@ func (sp *Spool) List() []Status {
 	return statuses
 }
 
-// Usage returns the space in use or reserved, and the limit.
+// Usage returns the number of bytes that are in use or reserved, and the configured limit.
 func (sp *Spool) Usage() (used, limit int64) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
@@ -221,8 +234,8 @@ func (sp *Spool) Counters() Counters {
 	}
 }
 
-// Remove removes a blob that is damaged or no longer needed. Its readers fail with cause (nil: ErrNotFound).
-// It returns ErrBusy if the blob has a writer, which can abort instead.
+// Remove removes a blob that is damaged or no longer needed. Its readers fail with cause, or with ErrNotFound
+// if cause is nil. Remove returns ErrBusy if the blob has a writer, which can call Abort instead.
 func (sp *Spool) Remove(digest string, cause error) error {
 	k, err := parseDigest(digest)
 	if err != nil {
@@ -231,6 +244,7 @@ func (sp *Spool) Remove(digest string, cause error) error {
 	if cause == nil {
 		cause = fmt.Errorf("%w: %s was removed", ErrNotFound, digest)
 	}
+
 	sp.mu.Lock()
 	e := sp.entries[k]
 	switch {
@@ -242,6 +256,7 @@ func (sp *Spool) Remove(digest string, cause error) error {
 		err = fmt.Errorf("%w: %s", ErrBusy, digest)
 	}
 	sp.mu.Unlock()
+
 	if err != nil {
 		return err
 	}
@@ -249,7 +264,7 @@ func (sp *Spool) Remove(digest string, cause error) error {
 	return nil
 }
 
-// close saves the progress of open ingests and fails all readers and writers.
+// close saves the progress of open ingests, and makes all readers and writers fail with ErrClosed.
 func (sp *Spool) close() {
 	sp.mu.Lock()
 	sp.closed = true
@@ -263,6 +278,7 @@ func (sp *Spool) close() {
 	}
 	windows := slices.Collect(maps.Keys(sp.windows))
 	sp.mu.Unlock()
+
 	for _, in := range writers {
 		_ = in.Close()
 	}

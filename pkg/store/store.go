@@ -26,13 +26,14 @@ const (
 	DefaultManifestBytes = 512 << 20
 	// DefaultCheckpointBytes is the default of Config.CheckpointBytes.
 	DefaultCheckpointBytes = 64 << 20
-	// MaxManifestBytes bounds one manifest.
+	// MaxManifestBytes is the maximum size of one manifest.
 	MaxManifestBytes = 4 << 20
-	// MaxValueBytes bounds one value of PutValue.
+	// MaxValueBytes is the maximum size of one value of PutValue.
 	MaxValueBytes = 1 << 20
 
+	// lockTimeout is how long Open waits for another process to release a database.
 	lockTimeout = time.Second
-	// batchDelay is how long a small write waits for others to share its sync.
+	// batchDelay is how long a write to meta.db waits for other writes, so that they can share one sync.
 	batchDelay = time.Millisecond
 )
 
@@ -40,26 +41,33 @@ const (
 type Config struct {
 	// Dir is the directory of the store. It is created if it is missing. Only one process can have it open.
 	Dir string
-	// SpoolBytes bounds the blobs on disk. 0 means DefaultSpoolBytes.
+
+	// SpoolBytes limits the total size of the blobs on disk. 0 means DefaultSpoolBytes.
 	SpoolBytes int64
-	// Room, if set, returns how many more bytes the spool may write to its disk, which may be negative. It must not call
-	// the store.
+	// Room, if set, returns how many more bytes the spool may write to its disk. The result may be negative.
+	// Room must not call the store.
 	Room func() int64
-	// LeastSpoolBytes is how much the spool may hold whatever Room returns, within SpoolBytes.
+	// LeastSpoolBytes is the number of bytes that the spool may hold whatever Room returns. SpoolBytes still
+	// applies.
 	LeastSpoolBytes int64
-	// ManifestBytes bounds the cache of manifests. 0 means DefaultManifestBytes.
+
+	// ManifestBytes limits the size of the cache of manifests. 0 means DefaultManifestBytes.
 	ManifestBytes int64
 	// CheckpointBytes is how much of a blob is hashed between two checkpoints. 0 means
 	// DefaultCheckpointBytes.
 	CheckpointBytes int64
-	// Incarnation, if set, replaces the stored one.
+
+	// Incarnation, if set, replaces the stored incarnation: see Store.Incarnation.
 	Incarnation string
 	// Logger may be nil.
 	Logger *slog.Logger
-	// Fault is for tests. It is called before each disk operation with its label, and an error replaces the
-	// operation. A failed write writes half of its data first.
+
+	// Fault is for tests. It is called before each disk operation, with the operation's label. If it returns
+	// an error, the operation fails with that error. A write that fails in this way writes half of its data
+	// first.
 	Fault func(op string) error
-	// NoSync is for tests. It turns fsync off, so data survives a crash of the process, but not one of the machine.
+	// NoSync is for tests. It turns fsync off, so data survives a crash of the process, but not a crash of the
+	// machine.
 	NoSync bool
 
 	// boot replaces bootID in tests.
@@ -95,7 +103,7 @@ func (cfg *Config) setDefaults() error {
 	return nil
 }
 
-// Store is an open directory.
+// Store is an open store directory, with the spool and the two databases.
 type Store struct {
 	dir         string
 	disk        disk
@@ -108,12 +116,13 @@ type Store struct {
 	closeErr    error
 }
 
-// PowerCutKey is the key of a value that Open stores if the machine went down while the store was open. Other files on
-// the machine may then be cut short. The value stays until the caller has checked them, and removes it.
+// PowerCutKey is the key of a value that Open stores if the machine went down while the store was open. Other
+// files on the machine may then be truncated. The value stays until the caller has checked these files and
+// removes the value.
 const PowerCutKey = "power-cut"
 
-// Open opens the directory, creates it if it is missing, and repairs what a crash has left behind. If the
-// directory is open elsewhere, it returns ErrLocked after about a second.
+// Open opens the store's directory, creates it if it is missing, and repairs the effects of a crash. If the
+// directory is open elsewhere, Open returns ErrLocked after about a second.
 func Open(cfg Config) (_ *Store, err error) {
 	if err := cfg.setDefaults(); err != nil {
 		return nil, err
@@ -121,6 +130,7 @@ func Open(cfg Config) (_ *Store, err error) {
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return nil, fmt.Errorf("making the store's directory: %w", err)
 	}
+
 	boot := cfg.boot()
 	if boot == "" {
 		boot = rand.Text() // nothing is known about earlier boots, so each Open counts as a new one
@@ -131,6 +141,7 @@ func Open(cfg Config) (_ *Store, err error) {
 			s.closeDBs()
 		}
 	}()
+
 	// The lock on meta.db protects the whole directory: nothing else is touched before it is held.
 	lastBoot, err := s.openMeta(cfg.Logger)
 	if err != nil {
@@ -144,6 +155,7 @@ func Open(cfg Config) (_ *Store, err error) {
 	if s.cache, err = openCache(cfg.Dir, boot, cfg.ManifestBytes, s.disk, cfg.Logger); err != nil {
 		return nil, err
 	}
+
 	s.spool = &Spool{
 		dir:             filepath.Join(cfg.Dir, "spool"),
 		disk:            s.disk,
@@ -157,11 +169,13 @@ func Open(cfg Config) (_ *Store, err error) {
 	if cfg.Room != nil {
 		s.spool.minLimit = min(max(cfg.LeastSpoolBytes, PieceSize), cfg.SpoolBytes)
 	}
+
 	if err := s.spool.load(lastBoot != boot); err != nil {
 		return nil, fmt.Errorf("opening the spool: %w", err)
 	}
-	// Record the new boot only now that the blobs of the earlier one are set aside, or they would count as
-	// committed in this one.
+
+	// Record the new boot only after the blobs of the earlier boot have been set aside. Otherwise a crash in
+	// between would make them count as committed in this boot.
 	if lastBoot != boot {
 		put := func(tx *bolt.Tx) error { return tx.Bucket(bucketState).Put(keyBoot, []byte(boot)) }
 		if err := s.update("spool.boot.put", put); err != nil {
@@ -171,20 +185,25 @@ func Open(cfg Config) (_ *Store, err error) {
 	return s, nil
 }
 
+// These are the buckets of meta.db, and the keys in bucketState. cache.db has a bucketState, too.
 var (
-	bucketState    = []byte("state")
-	bucketRefs     = []byte("refs")
-	bucketValues   = []byte("values")
+	bucketState  = []byte("state")
+	bucketRefs   = []byte("refs")
+	bucketValues = []byte("values")
+
 	keyIncarnation = []byte("incarnation")
 	keyFormat      = []byte("format")
 	keyLastReceipt = []byte("last-receipt")
-	// meta.db: the boot in which the spool was last opened; cache.db: the boot of the checkpoints
+	// keyBoot has the ID of a boot of the machine. In meta.db, it is the boot in which the spool was last
+	// opened. In cache.db, it is the boot to which the checkpoints belong.
 	keyBoot = []byte("boot")
 )
 
-// openMeta returns the boot of the machine in which the spool was last opened.
+// openMeta opens and initializes meta.db, and sets s.meta and s.incarnation. It returns the boot of the
+// machine in which the spool was last opened.
 func (s *Store) openMeta(log *slog.Logger) (lastBoot string, err error) {
 	path := filepath.Join(s.dir, "meta.db")
+
 	// bbolt may panic on a damaged file. Return an error that names the file.
 	defer func() {
 		if p := recover(); p != nil {
@@ -192,6 +211,7 @@ func (s *Store) openMeta(log *slog.Logger) (lastBoot string, err error) {
 				"empty one", ErrDamaged, path, p)
 		}
 	}()
+
 	if err := s.disk.injectedError("meta.open"); err != nil {
 		return "", fmt.Errorf("opening %s: %w", path, err)
 	}
@@ -213,22 +233,26 @@ func (s *Store) openMeta(log *slog.Logger) (lastBoot string, err error) {
 	}
 	db.MaxBatchDelay = batchDelay
 	s.meta = db
+
 	err = db.Update(func(tx *bolt.Tx) error {
 		for _, b := range [][]byte{bucketState, bucketRefs, bucketValues} {
 			if _, err := tx.CreateBucketIfNotExists(b); err != nil {
 				return err
 			}
 		}
+
 		// Earlier versions kept checkpoints here instead of in cache.db.
 		if err := tx.DeleteBucket(bucketCheckpoints); err != nil && !errors.Is(err, berrors.ErrBucketNotFound) {
 			return err
 		}
+
 		state := tx.Bucket(bucketState)
 		if format := state.Get(keyFormat); format != nil {
 			if err := checkFormat(format); err != nil {
 				return fmt.Errorf("%w: %w: use the program that wrote it", ErrDamaged, err)
 			}
 		}
+
 		lastBoot = string(state.Get(keyBoot))
 		s.incarnation = cmp.Or(s.incarnation, string(state.Get(keyIncarnation)))
 		if s.incarnation == "" {
@@ -236,6 +260,7 @@ func (s *Store) openMeta(log *slog.Logger) (lastBoot string, err error) {
 			rand.Read(b[:]) // never fails: crypto/rand ends the program instead
 			s.incarnation = hex.EncodeToString(b[:])
 		}
+
 		if err := state.Put(keyFormat, []byte(strconv.Itoa(formatVersion))); err != nil {
 			return err
 		}
@@ -247,8 +272,8 @@ func (s *Store) openMeta(log *slog.Logger) (lastBoot string, err error) {
 	return lastBoot, s.disk.syncDir("meta.dir.sync", s.dir)
 }
 
-// Close stops everything. Open ingests keep their progress; they and all readers fail with ErrClosed from now
-// on.
+// Close closes the store. Open ingests keep their progress. From now on, they and all readers fail with
+// ErrClosed.
 func (s *Store) Close() error {
 	s.closeOnce.Do(func() {
 		s.spool.close()
@@ -268,26 +293,30 @@ func (s *Store) closeDBs() error {
 	return errors.Join(errs...)
 }
 
-// Incarnation returns a random name (32 hex digits), created when the directory was first opened. So a new
-// directory has a new incarnation, unless Config.Incarnation names one.
+// Incarnation returns the ID of this store: 32 random hex digits that were chosen when the directory was first
+// opened. So a new directory has a new incarnation, unless Config.Incarnation sets one.
 func (s *Store) Incarnation() string { return s.incarnation }
 
-// Spool returns the storage of blobs.
+// Spool returns the store's cache for blobs.
 func (s *Store) Spool() *Spool { return s.spool }
 
-// update runs fn in a synced transaction that may be shared with other calls. fn may run more than once.
+// update runs fn in a synced transaction of meta.db, which may be shared with other calls. fn may run more
+// than once. op labels the operation for tests: see disk.
 func (s *Store) update(op string, fn func(*bolt.Tx) error) error {
 	if err := s.disk.injectedError(op); err != nil {
 		return err
 	}
+
 	fn = countingRead(&s.reads, fn)
 	if s.disk.noSync {
-		// There is no sync to share. The timer of a batch would also stop virtual time if the caller holds a mutex.
+		// Without a sync, a batch has no benefit. Its timer would also stop the virtual time of a test if the
+		// caller holds a mutex.
 		return dbErr(s.meta.Update(fn))
 	}
 	return dbErr(s.meta.Batch(fn))
 }
 
+// view runs fn in a read-only transaction of meta.db.
 func (s *Store) view(op string, fn func(*bolt.Tx) error) error {
 	if err := s.disk.injectedError(op); err != nil {
 		return err
@@ -295,7 +324,8 @@ func (s *Store) view(op string, fn func(*bolt.Tx) error) error {
 	return dbErr(s.meta.View(countingRead(&s.reads, fn)))
 }
 
-// countingRead counts a transaction as one read. One that reads many pages must count them itself.
+// countingRead wraps fn so that its transaction counts as one read. boltfile.Reads uses the count to release
+// mapped pages from time to time. A transaction that reads many pages must count them itself.
 func countingRead(reads *boltfile.Reads, fn func(*bolt.Tx) error) func(*bolt.Tx) error {
 	return func(tx *bolt.Tx) error {
 		reads.Add(tx, 1)
@@ -303,6 +333,7 @@ func countingRead(reads *boltfile.Reads, fn func(*bolt.Tx) error) func(*bolt.Tx)
 	}
 }
 
+// dbErr is like diskErr, but also returns ErrClosed for a closed database.
 func dbErr(err error) error {
 	if errors.Is(err, berrors.ErrDatabaseNotOpen) {
 		return ErrClosed

@@ -7,23 +7,27 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// dropBatchSize is how many manifests DropManifests examines in one transaction.
+// dropBatchSize is the number of manifests that DropManifests examines in one transaction.
 const dropBatchSize = 10_000
 
-// Place is an entry of the index of what the own registry has.
+// Place is an entry in the index of the content of this site's registry. It records that a repository has a
+// digest.
 type Place struct {
 	Repository, Digest string
-	Manifest           bool // else a blob
+	// Manifest is true for a manifest, and false for a blob.
+	Manifest bool
 }
 
-// Stored returns a digest in the form in which the store lists it. That differs only for SHA-512.
+// Stored returns a digest in the form that Places and DropManifests use. A SHA-256 digest stays as it is. A
+// SHA-512 digest becomes the SHA-256 digest of its text.
 func Stored(digest string) string {
 	k, _ := parseDigest(digest)
 	return k.String()
 }
 
-// Places returns up to limit entries of the index in a fixed order, without the digests that are in use. It starts at
-// a digest, or at the beginning if that is empty. inUse must not use the store.
+// Places returns up to limit entries of the index in a fixed order. It leaves out the digests for which inUse
+// returns true. It starts at the digest from, or at the beginning if from is empty. inUse must not use the
+// store.
 func (s *Store) Places(from string, limit int, inUse func(digest string) bool) (places []Place, err error) {
 	start, _ := parseDigest(from)
 	err = s.cache.view("cache.blobs.scan", func(tx *bolt.Tx) error {
@@ -46,8 +50,9 @@ func (s *Store) Places(from string, limit int, inUse func(digest string) bool) (
 	return places, nil
 }
 
-// DropManifests removes the manifests that are neither in use nor in the index. inUse must not use the store. It works
-// in parts, since deliveries wait for each transaction.
+// DropManifests removes the cached manifests that are neither in use nor in the index of the registry's
+// content. inUse must not use the store. DropManifests works in batches, because deliveries have to wait for
+// each of its transactions.
 func (s *Store) DropManifests(inUse func(digest string) bool) (err error) {
 	for from, more := (key{}), true; more && err == nil; {
 		err = s.cache.update("cache.manifests.drop", func(tx *bolt.Tx) error {
@@ -62,10 +67,12 @@ func (s *Store) DropManifests(inUse func(digest string) bool) (err error) {
 					unused = append(unused, key(k))
 				}
 			}
+
 			more = len(k) == len(key{})
 			if more {
 				from = key(k)
 			}
+
 			for _, k := range unused {
 				s.cache.reads.Add(tx, 1)
 				if err := (manifestTx{tx}).remove(k); err != nil {
@@ -81,7 +88,8 @@ func (s *Store) DropManifests(inUse func(digest string) bool) (err error) {
 	return nil
 }
 
-// scanCounter returns a function to call for each key of a scan of the cache. It counts about one read for each page.
+// scanCounter returns a function to call for each key during a scan of cache.db. That function counts about
+// one read for each page: see countingRead.
 func (s *Store) scanCounter(tx *bolt.Tx) func() {
 	const keysPerPage = 32
 	keys := 0

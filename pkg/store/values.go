@@ -7,12 +7,13 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// Values returns all values whose keys have a prefix, by key without the prefix. All of them are in memory at
-// once, so there should be few.
+// Values returns all values whose keys start with prefix. The keys of the result don't include the prefix. All
+// of these values are in memory at once, so there should be few.
 func (s *Store) Values(prefix string) (map[string][]byte, error) {
 	if err := checkName("prefix", prefix); err != nil {
 		return nil, err
 	}
+
 	out := map[string][]byte{}
 	err := s.view("meta.value.list", func(tx *bolt.Tx) error {
 		c := tx.Bucket(bucketValues).Cursor()
@@ -27,7 +28,7 @@ func (s *Store) Values(prefix string) (map[string][]byte, error) {
 	return out, nil
 }
 
-// HasValues reports whether any key has a prefix.
+// HasValues reports whether the key of any value starts with prefix.
 func (s *Store) HasValues(prefix string) (has bool, err error) {
 	err = s.view("meta.value.list", func(tx *bolt.Tx) error {
 		k, _ := tx.Bucket(bucketValues).Cursor().Seek([]byte(prefix))
@@ -37,7 +38,7 @@ func (s *Store) HasValues(prefix string) (has bool, err error) {
 	return has, err
 }
 
-// PutValues stores several values at once, or none if it fails. nil removes a key.
+// PutValues stores several values atomically: if it fails, it stores none. A nil value removes its key.
 func (s *Store) PutValues(values map[string][]byte) error {
 	for key, v := range values {
 		if err := checkName("key", key); err != nil {
@@ -48,6 +49,7 @@ func (s *Store) PutValues(values map[string][]byte) error {
 				MaxValueBytes)
 		}
 	}
+
 	err := s.update("meta.value.put", func(tx *bolt.Tx) error {
 		b := tx.Bucket(bucketValues)
 		for key, v := range values {

@@ -11,14 +11,15 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
-// setAsideBlobs moves the blobs that were committed in an earlier boot to another directory: they were not
-// synced, so a crash of the machine may have damaged them. The directory alone records whether a blob is
-// verified, so this can be interrupted and repeated at any point.
+// setAsideBlobs moves the blobs that were committed in an earlier boot to the directory for unverified blobs.
+// They were not synced, so a crash of the machine may have damaged them. Only its directory records whether a
+// blob is verified, so setAsideBlobs can be interrupted and repeated at any point.
 func (sp *Spool) setAsideBlobs() error {
 	files, err := sp.disk.readDir("blob.list", sp.blobDir())
 	if err != nil {
 		return err
 	}
+
 	moved := 0
 	for _, de := range files {
 		if _, _, ok := parseBlobName(de.Name()); !ok {
@@ -31,26 +32,30 @@ func (sp *Spool) setAsideBlobs() error {
 		}
 		moved++
 	}
+
 	if moved > 0 {
 		sp.log.Info("the machine was restarted; each blob is verified when it is next opened", "count", moved)
 	}
 	return nil
 }
 
-// verifyCommitted hashes the content of an unverified blob. Unreadable or different content is damaged. The
-// caller holds prepareMu, so one caller verifies and the others share the result.
+// verifyCommitted hashes the content of an unverified blob, and moves the file back to the committed blobs if
+// it matches. Content that is unreadable or different counts as damaged. The caller holds prepareMu, so one
+// caller verifies the blob, and the others share the result.
 func (e *entry) verifyCommitted(f *file) error {
 	err := e.compareWithDigest(f)
 	if err != nil {
 		e.fail(err)
 		return err
 	}
+
 	sp := e.spool
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	if e.lruElem == nil {
 		return e.failure() // removed in the meantime
 	}
+
 	if err := sp.disk.rename("blob.proved", e.blobPath(), sp.blobPath(e.key, e.size)); err != nil {
 		sp.log.Warn("moving a verified blob; it will be verified again", "digest", e.digest(), "error", err)
 		return nil
@@ -61,15 +66,17 @@ func (e *entry) verifyCommitted(f *file) error {
 	return nil
 }
 
-// compareWithDigest checks the content of a file against the digest.
+// compareWithDigest reads a file, and returns ErrDamaged unless its content matches the entry's digest.
 func (e *entry) compareWithDigest(f *file) error {
 	buf := getPiece()
 	defer putPiece(buf)
+
 	h := digests.New(e.digest())
 	for off := int64(0); off < e.size; off += PieceSize {
 		if err := e.failure(); err != nil {
 			return err
 		}
+
 		p := buf[:min(PieceSize, e.size-off)]
 		n, err := f.readFull(p, off)
 		e.spool.readBackBytes.Add(int64(n))
@@ -79,6 +86,7 @@ func (e *entry) compareWithDigest(f *file) error {
 		}
 		h.Write(p)
 	}
+
 	if digests.Sum(h) != e.digest() {
 		return fmt.Errorf("%w: %s differs from what was committed before the machine restarted", ErrDamaged,
 			e.digest())
@@ -86,11 +94,13 @@ func (e *entry) compareWithDigest(f *file) error {
 	return nil
 }
 
-// ensureVerified verifies a blob if it is still unverified, so that it is then either committed or removed.
+// ensureVerified verifies a blob if it is still unverified. Afterwards the blob is either committed or
+// removed.
 func (sp *Spool) ensureVerified(k key, digest string) error {
 	if !sp.isUnverified(k) {
 		return nil
 	}
+
 	r, err := sp.Open(digest)
 	if err == nil {
 		return r.Close()
@@ -118,6 +128,7 @@ func (sp *Spool) Verify(ctx context.Context, digest string) error {
 	if !r.entry.status().Committed {
 		return fmt.Errorf("verifying %s: %w", digest, ErrIncomplete)
 	}
+
 	buf := getPiece()
 	defer putPiece(buf)
 	h := digests.New(digest)
@@ -135,9 +146,11 @@ func (sp *Spool) Verify(ctx context.Context, digest string) error {
 		h.Write(buf[:n])
 		off += int64(n)
 	}
+
 	if digests.Sum(h) == digest {
 		return nil
 	}
+
 	sp.mismatches.Add(1)
 	err = fmt.Errorf("%w: committed content of %s changed on disk; dropped", ErrDigestMismatch, digest)
 	sp.drop(r.entry, err)

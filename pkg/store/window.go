@@ -14,12 +14,15 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// maxWindow bounds the space that one window takes in the spool.
+// maxWindow is the maximum space that one window takes in the spool.
 const maxWindow = 64 << 20
 
-// Window is a part of the spool through which a blob passes that the spool cannot hold as a whole. It has one
-// writer, with the methods of an Ingest, and one reader, which releases with Free what it no longer needs. A
-// window does not survive the process.
+// Window lets a blob pass through the spool when the spool cannot hold all of it. It is a ring buffer on disk
+// that holds a sliding range of the blob.
+//
+// A window has one writer and one reader. The writer uses the same methods as for an Ingest, and calls Admit
+// to wait for space. The reader calls Free for the bytes that it no longer needs, which moves the window
+// forward. A window does not survive the process.
 type Window struct {
 	spool    *Spool
 	digest   string
@@ -39,9 +42,9 @@ type Window struct {
 	closed    bool
 }
 
-// Window opens a window for a blob. It starts at the first byte, or at the start of the piece that contains
-// from. It fails with ErrSpoolFull if the spool has no space for it now, and with ErrTooLarge if it never can
-// have.
+// Window opens a window for a blob of the given size. The window starts at the start of the piece that
+// contains the offset from. Window fails with ErrSpoolFull if the spool has no space for it now, and with
+// ErrTooLarge if the spool is too small for any window.
 func (sp *Spool) Window(digest string, size, from int64) (*Window, error) {
 	if _, err := parseDigest(digest); err != nil {
 		return nil, err
@@ -49,6 +52,7 @@ func (sp *Spool) Window(digest string, size, from int64) (*Window, error) {
 	if size < 0 || size > maxBlobSize || from < 0 || from > size {
 		return nil, fmt.Errorf("%w: window for %s from byte %d of %d", ErrInvalid, digest, from, size)
 	}
+
 	w := &Window{
 		spool:    sp,
 		digest:   digest,
@@ -61,23 +65,27 @@ func (sp *Spool) Window(digest string, size, from int64) (*Window, error) {
 		return nil, fmt.Errorf("%w: the whole spool has %s (%d bytes), less than one piece: raise limits.spool",
 			ErrTooLarge, phrase.Bytes(sp.limit), sp.limit)
 	}
+
 	w.begin = from - from%PieceSize
 	w.front = w.begin
 	if w.begin == 0 {
 		w.hash = digests.New(digest)
 	}
-	// The next start removes what a crash leaves there.
+
+	// The file is in the trash directory, so that the next start removes it after a crash.
 	w.path = filepath.Join(sp.trashDir(), strconv.FormatUint(sp.trashSeq.Add(1), 10))
 	trash, err := sp.addWindow(w)
 	sp.unlink(trash)
 	if err != nil {
 		return nil, err
 	}
+
 	f, err := sp.disk.open("window", w.path, os.O_RDWR|os.O_CREATE|os.O_TRUNC)
 	if err != nil {
 		_ = w.Close()
 		return nil, err
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.closed { // the store was closed
@@ -88,7 +96,9 @@ func (sp *Spool) Window(digest string, size, from int64) (*Window, error) {
 	return w, nil
 }
 
-// windowCapacity returns the capacity of a window. It leaves space for several windows and for whole blobs.
+// windowCapacity returns the capacity of a window for a blob of the given size, in a spool with the given
+// limit. A window takes at most a quarter of the limit, to leave space for other windows and for whole blobs.
+// It has at least one piece, and no more pieces than the blob.
 func windowCapacity(limit, size int64) int64 {
 	pieces := max(min(maxWindow, limit/4)/PieceSize, 1)
 	return min(pieces, max(int64(pieceCount(size)), 1)) * PieceSize
@@ -97,20 +107,25 @@ func windowCapacity(limit, size int64) int64 {
 // WindowRoom returns how many bytes of a blob of that size can be in a window at once.
 func (sp *Spool) WindowRoom(size int64) int64 { return windowCapacity(sp.minLimit, size) }
 
+// addWindow reserves the space for a window. The caller must pass the dropped entries to unlink.
 func (sp *Spool) addWindow(w *Window) ([]droppedEntry, error) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	if sp.closed {
 		return nil, ErrClosed
 	}
-	// Blobs that do not fit into their windows take long. Leave half of the spool to others.
+
+	// A blob that is larger than its window takes long to pass. So its window may not bring the total of all
+	// windows above half of the spool, unless it is the only window.
 	if w.capacity < w.size && sp.windowBytes > 0 && sp.windowBytes+w.capacity > sp.limitLocked()/2 {
 		return nil, fmt.Errorf("%w: %s waits until other blobs have passed", ErrSpoolFull, w.digest)
 	}
+
 	trash, err := sp.reserveLocked(w.digest, w.capacity)
 	if err != nil {
 		return trash, err
 	}
+
 	sp.used += w.capacity
 	sp.windowBytes += w.capacity
 	if sp.windows == nil {
@@ -143,7 +158,7 @@ func (w *Window) notifyChange() {
 	w.changed = make(chan struct{})
 }
 
-// waitUntil waits for a condition, which is checked with mu held.
+// waitUntil waits until ok returns true, the window fails, or ctx ends. It calls ok with mu held.
 func (w *Window) waitUntil(ctx context.Context, ok func() bool) error {
 	for {
 		w.mu.Lock()
@@ -151,12 +166,14 @@ func (w *Window) waitUntil(ctx context.Context, ok func() bool) error {
 		done := ok()
 		changed := w.changed
 		w.mu.Unlock()
+
 		switch {
 		case err != nil:
 			return fmt.Errorf("streaming %s through the spool: %w", w.digest, err)
 		case done:
 			return nil
 		}
+
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -165,7 +182,7 @@ func (w *Window) waitUntil(ctx context.Context, ok func() bool) error {
 	}
 }
 
-// Admit waits until there is space for all bytes before end.
+// Admit waits until the window has space for all bytes before the offset end.
 func (w *Window) Admit(ctx context.Context, end int64) error {
 	return w.waitUntil(ctx, func() bool { return end <= w.begin+w.capacity })
 }
@@ -193,10 +210,10 @@ func (w *Window) Missing() []Range {
 	return missing
 }
 
-// fileOffset returns where a byte of the blob is in the file.
+// fileOffset returns the position in the ring buffer of the blob's byte at off.
 func (w *Window) fileOffset(off int64) int64 { return off % w.capacity }
 
-// WriteAt writes whole pieces for which Admit has returned.
+// WriteAt writes whole pieces. Admit must have returned successfully for the end of these pieces.
 func (w *Window) WriteAt(p []byte, off int64) (int, error) {
 	for n := 0; n < len(p); {
 		piece := p[n:min(n+PieceSize, len(p))]
@@ -208,6 +225,7 @@ func (w *Window) WriteAt(p []byte, off int64) (int, error) {
 	return len(p), nil
 }
 
+// writePiece writes one piece, unless it is already present.
 func (w *Window) writePiece(p []byte, off int64) error {
 	end := off + int64(len(p))
 	w.mu.Lock()
@@ -221,16 +239,19 @@ func (w *Window) writePiece(p []byte, off int64) error {
 	if err != nil || isPresent {
 		return err
 	}
+
 	if err := w.file.writeAt(p, w.fileOffset(off)); err != nil {
 		return err
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.ahead[off] = true
 	return w.advance(p, off)
 }
 
-// advance moves front over the present pieces. p was just written at off. The caller holds mu.
+// advance moves front past the pieces that are present, and hashes them. p is the piece that was just written
+// at off. The caller holds mu.
 func (w *Window) advance(p []byte, off int64) error {
 	oldFront := w.front
 	for w.ahead[w.front] && w.err == nil {
@@ -241,16 +262,20 @@ func (w *Window) advance(p []byte, off int64) error {
 		delete(w.ahead, w.front)
 		w.front += n
 	}
+
 	if w.front > oldFront {
 		w.notifyChange()
 	}
 	return w.err
 }
 
+// hashPiece adds the piece at front, which has n bytes, to the hash. If that is the piece p that was just
+// written at off, it uses p. Otherwise it reads the piece from the file. The caller holds mu.
 func (w *Window) hashPiece(p []byte, off, n int64) error {
 	if w.hash == nil {
 		return nil
 	}
+
 	if off != w.front {
 		buf := getPiece()
 		defer putPiece(buf)
@@ -261,13 +286,14 @@ func (w *Window) hashPiece(p []byte, off, n int64) error {
 			return fmt.Errorf("%w: %w", ErrDamaged, io.ErrUnexpectedEOF)
 		}
 	}
+
 	w.hash.Write(p)
 	w.spool.hashedBytes.Add(n)
 	return nil
 }
 
-// readableEnd returns the offset up to which the reader may read. The last piece becomes readable only when the
-// whole blob is verified. The caller holds mu.
+// readableEnd returns the offset up to which the reader may read. The last piece becomes readable only after
+// Commit, so the reader never gets all of a blob that fails the verification. The caller holds mu.
 func (w *Window) readableEnd() int64 {
 	if w.front < w.size || w.committed || w.size == 0 {
 		return w.front
@@ -275,12 +301,13 @@ func (w *Window) readableEnd() int64 {
 	return max(w.begin, (w.size-1)/PieceSize*PieceSize)
 }
 
-// Wait blocks until there is data at off and returns the number of available bytes, or 0 at the end of the
-// blob.
+// Wait blocks until there is data at off, and returns the number of available bytes, or 0 at the end of the
+// blob. It returns ErrAbsent if the window has already moved past off.
 func (w *Window) Wait(ctx context.Context, off int64) (n int64, err error) {
 	if off < 0 || off > w.size {
 		return 0, fmt.Errorf("%w: offset %d of %s, which has %d bytes", ErrInvalid, off, w.digest, w.size)
 	}
+
 	isFreed := false
 	err = w.waitUntil(ctx, func() bool {
 		n = w.readableEnd() - off
@@ -293,7 +320,8 @@ func (w *Window) Wait(ctx context.Context, off int64) (n int64, err error) {
 	return max(n, 0), err
 }
 
-// ReadAt reads bytes that Wait has reported.
+// ReadAt reads bytes that Wait has reported as available. Like Reader.ReadAt, it returns ErrAbsent or io.EOF
+// if it reads fewer bytes than requested.
 func (w *Window) ReadAt(p []byte, off int64) (n int, err error) {
 	w.mu.Lock()
 	begin, front, err := w.begin, w.readableEnd(), w.err
@@ -316,6 +344,7 @@ func (w *Window) ReadAt(p []byte, off int64) (n int, err error) {
 			return n, fmt.Errorf("reading %s at %d: %w", w.digest, off+int64(n), diskErr(err))
 		}
 	}
+
 	switch {
 	case n == len(p):
 		return n, nil
@@ -325,10 +354,11 @@ func (w *Window) ReadAt(p []byte, off int64) (n int, err error) {
 	return n, ErrAbsent
 }
 
-// Free releases everything before off.
+// Free releases the whole pieces before off that have arrived, which makes space for the next pieces.
 func (w *Window) Free(off int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	off = min(off, w.front)
 	if off < w.size {
 		off -= off % PieceSize
@@ -340,11 +370,13 @@ func (w *Window) Free(off int64) {
 }
 
 // Commit verifies the blob when all of it has arrived. It returns ErrIncomplete if bytes are missing, and
-// ErrDigestMismatch if the content is wrong. If the window did not start at the first byte, the reader must
-// verify the content. What is in the window can still be read.
+// ErrDigestMismatch if the content is wrong. If the window did not start at the first byte, Commit can't check
+// the digest, and the reader must verify the content. After a successful Commit, the bytes in the window can
+// still be read.
 func (w *Window) Commit() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	sum := ""
 	switch {
 	case w.err != nil:
@@ -354,29 +386,33 @@ func (w *Window) Commit() error {
 	case w.hash != nil:
 		sum = digests.Sum(w.hash)
 	}
+
 	if w.hash == nil || sum == w.digest {
 		w.committed = true
 		w.notifyChange()
 		return nil
 	}
+
 	w.spool.mismatches.Add(1)
 	w.err = fmt.Errorf("%w: it is %s", ErrDigestMismatch, sum)
 	w.notifyChange()
 	return fmt.Errorf("committing %s: %w", w.digest, w.err)
 }
 
-// Abort fails the reader with err and releases the space.
+// Abort makes the reader fail with an error that wraps ErrAborted and err, and releases the window's space.
 func (w *Window) Abort(err error) error {
 	w.shutDown(fmt.Errorf("%w: %w", ErrAborted, err))
 	return nil
 }
 
-// Close releases the space.
+// Close releases the window's space. Later reads and writes fail.
 func (w *Window) Close() error {
 	w.shutDown(ErrClosed)
 	return nil
 }
 
+// shutDown makes the window fail with cause, unless it has failed already. The first call also deletes the
+// file and returns the space to the spool.
 func (w *Window) shutDown(cause error) {
 	w.mu.Lock()
 	if w.err == nil {
@@ -390,10 +426,12 @@ func (w *Window) shutDown(cause error) {
 	if wasClosed {
 		return
 	}
+
 	f.close()
 	if err := w.spool.disk.remove("window.remove", w.path); err != nil {
 		w.spool.log.Warn("removing trash; the next start tries again", "path", w.path, "error", err)
 	}
+
 	w.spool.mu.Lock()
 	defer w.spool.mu.Unlock()
 	if w.spool.windows[w] {
