@@ -105,9 +105,11 @@ func (s *Store) PutRefState(ref string, st RefState) error {
 	}
 
 	err = s.update("meta.ref.put", func(tx *bolt.Tx) error {
-		if r := st.Receipt; r != nil {
-			if last, known := lastReceipt(tx); known && r.At.After(last) {
-				if err := putLastReceipt(tx, r.At); err != nil {
+		if st.Receipt != nil {
+			// Keep the time for LastReceipt up to date, once that method has stored it.
+			last, known := lastReceipt(tx)
+			if known && st.Receipt.At.After(last) {
+				if err := putLastReceipt(tx, st.Receipt.At); err != nil {
 					return err
 				}
 			}
@@ -139,7 +141,8 @@ func (s *Store) LastReceipt() (last time.Time, err error) {
 		}
 		return true
 	})
-	if err == nil { // after a failure, as on a full disk, the next call reads them again
+	if err == nil {
+		// If this write fails, for example on a full disk, the next call reads all states again.
 		_ = s.update("meta.receipt.put", func(tx *bolt.Tx) error { return putLastReceipt(tx, last) })
 	}
 	return last, err
@@ -181,22 +184,27 @@ func (s *Store) refStates(prefix []byte, yield func(ref string, st RefState) boo
 		ref string
 		st  RefState
 	}
-	const part = 256
-	items := make([]item, 0, part)
-	for next, more := prefix, true; more; {
+	const batchSize = 256
+	const statesPerPage = 8 // an estimate, for counting the pages that were read
+
+	items := make([]item, 0, batchSize)
+	next := prefix
+	for more := true; more; {
 		items = items[:0]
 		err := s.view("meta.ref.list", func(tx *bolt.Tx) error {
 			c := tx.Bucket(bucketRefs).Cursor()
 			k, v := c.Seek(next)
-			for ; k != nil && bytes.HasPrefix(k, prefix) && len(items) < part; k, v = c.Next() {
+			for ; k != nil && bytes.HasPrefix(k, prefix) && len(items) < batchSize; k, v = c.Next() {
 				it := item{ref: string(k)}
 				if err := decodeRefState(it.ref, v, &it.st); err != nil {
 					return err
 				}
 				items = append(items, it)
 			}
-			s.reads.Add(tx, uint32(len(items)/8))
-			next, more = slices.Clone(k), k != nil && bytes.HasPrefix(k, prefix)
+			s.reads.Add(tx, uint32(len(items)/statesPerPage))
+
+			next = slices.Clone(k)
+			more = k != nil && bytes.HasPrefix(k, prefix)
 			return nil
 		})
 		if err != nil {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"slices"
 
 	bolt "go.etcd.io/bbolt"
 )
@@ -25,35 +26,13 @@ func (s *Store) UpdateRefStates(
 			return err
 		}
 	}
-	for len(refs) > 0 {
-		batch := refs[:min(len(refs), updateBatchSize)]
-		refs = refs[len(batch):]
+
+	for batch := range slices.Chunk(refs, updateBatchSize) {
 		err := s.update("meta.ref.update", func(tx *bolt.Tx) error {
 			b := tx.Bucket(bucketRefs)
 			for _, ref := range batch {
 				s.reads.Add(tx, 1)
-				var st RefState
-				v := b.Get([]byte(ref))
-				if v != nil {
-					if err := decodeRefState(ref, v, &st); err != nil {
-						return err
-					}
-				}
-				st, changed := change(ref, st, v != nil)
-				if !changed {
-					continue
-				}
-				if st == (RefState{}) {
-					if err := b.Delete([]byte(ref)); err != nil {
-						return err
-					}
-					continue
-				}
-				v, err := json.Marshal(st)
-				if err != nil {
-					return fmt.Errorf("%w: state of ref %q: %w", ErrInvalid, ref, err)
-				}
-				if err := b.Put([]byte(ref), v); err != nil {
+				if err := updateRefState(b, ref, change); err != nil {
 					return err
 				}
 			}
@@ -64,6 +43,31 @@ func (s *Store) UpdateRefStates(
 		}
 	}
 	return nil
+}
+
+// updateRefState applies change to the state of one ref in bucketRefs, as UpdateRefStates describes.
+func updateRefState(b *bolt.Bucket, ref string, change func(string, RefState, bool) (RefState, bool)) error {
+	var current RefState
+	stored := b.Get([]byte(ref))
+	if stored != nil {
+		if err := decodeRefState(ref, stored, &current); err != nil {
+			return err
+		}
+	}
+
+	next, changed := change(ref, current, stored != nil)
+	if !changed {
+		return nil
+	}
+	if next == (RefState{}) {
+		return b.Delete([]byte(ref))
+	}
+
+	encoded, err := json.Marshal(next)
+	if err != nil {
+		return fmt.Errorf("%w: state of ref %q: %w", ErrInvalid, ref, err)
+	}
+	return b.Put([]byte(ref), encoded)
 }
 
 // RefStatesOf is like RefStates, but lists only the refs of one repository, and passes their tags to yield.
@@ -91,7 +95,10 @@ func (s *Store) Repositories() ([]string, error) {
 			}
 			repos = append(repos, string(k[:i]))
 			s.reads.Add(tx, 1)
-			k, _ = c.Seek(append(bytes.Clone(k[:i]), ':'+1)) // skips its other tags
+
+			// Skip the other tags of the repository by seeking to the first key after "repository:...".
+			afterRepo := append(bytes.Clone(k[:i]), ':'+1)
+			k, _ = c.Seek(afterRepo)
 		}
 		return nil
 	})

@@ -17,8 +17,10 @@ func (sp *Spool) limitLocked() int64 {
 	if sp.room() >= sp.limit {
 		return sp.limit
 	}
+
+	// The room must be measured again, after Unwritten has been read: see Footprint.
 	written := sp.used - sp.footprintLocked().Unwritten
-	room := min(sp.room(), sp.limit) // measured again: see Footprint.Unwritten
+	room := min(sp.room(), sp.limit)
 	return min(max(written+room, sp.minLimit), sp.limit)
 }
 
@@ -58,7 +60,8 @@ func (sp *Spool) Shrink(bytes int64) {
 	sp.mu.Lock()
 	var trash []droppedEntry
 	if !sp.closed {
-		victims, _ := sp.victimsLocked(max(bytes, sp.used-sp.limitLocked()))
+		excess := sp.used - sp.limitLocked()
+		victims, _ := sp.victimsLocked(max(bytes, excess))
 		trash = sp.evictLocked(victims)
 	}
 	sp.mu.Unlock()
@@ -75,7 +78,8 @@ func ShrinkClosed(dir string, enough func() bool) {
 			if enough() {
 				return
 			}
-			_ = os.Remove(filepath.Join(dir, f.Name())) // Open removes the other file of an ingest
+			// If this leaves one of the two files of an ingest, the next Open removes it.
+			_ = os.Remove(filepath.Join(dir, f.Name()))
 		}
 	}
 }

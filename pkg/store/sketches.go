@@ -13,15 +13,23 @@ import (
 func (s *Store) AddSketch(sketch []byte, limit int) error {
 	err := s.cache.update("cache.sketches.put", func(tx *bolt.Tx) error {
 		b := tx.Bucket(bucketSketches)
-		n, err := b.NextSequence()
-		c := b.Cursor()
-		for k, _ := c.First(); err == nil && len(k) == 8 && binary.BigEndian.Uint64(k)+uint64(limit) <= n; k, _ = c.First() {
-			err = c.Delete()
-		}
+		seq, err := b.NextSequence()
 		if err != nil {
 			return err
 		}
-		return b.Put(binary.BigEndian.AppendUint64(nil, n), sketch)
+
+		// The keys are sequence numbers, so the first key belongs to the oldest sketch.
+		isBeyondLimit := func(k []byte) bool {
+			return len(k) == uint64Size && binary.BigEndian.Uint64(k)+uint64(limit) <= seq
+		}
+		c := b.Cursor()
+		for k, _ := c.First(); isBeyondLimit(k); k, _ = c.First() {
+			if err := c.Delete(); err != nil {
+				return err
+			}
+		}
+
+		return b.Put(binary.BigEndian.AppendUint64(nil, seq), sketch)
 	})
 	if err != nil {
 		return fmt.Errorf("storing a sketch: %w", err)

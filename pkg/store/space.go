@@ -25,7 +25,7 @@ func (sp *Spool) claimWriter(k key, digest string, size int64) (e *entry, isNew 
 
 	e = sp.entries[k]
 	switch {
-	case e == nil:
+	case e == nil: // created below
 	case e.committed && e.size != size:
 		return nil, false, nil, fmt.Errorf("%w: %s is committed with %d bytes, not %d", ErrSizeMismatch, digest,
 			e.size, size)
@@ -35,8 +35,9 @@ func (sp *Spool) claimWriter(k key, digest string, size int64) (e *entry, isNew 
 	case e.hasWriter:
 		return nil, false, nil, fmt.Errorf("%w: %s", ErrBusy, digest)
 	case e.size != size:
-		trash = append(trash, sp.dropLocked(e, fmt.Errorf("%w: started with %d bytes, now %d", ErrSizeMismatch,
-			e.size, size))...)
+		// One of the two sizes is wrong, so the progress so far can't be used.
+		cause := fmt.Errorf("%w: started with %d bytes, now %d", ErrSizeMismatch, e.size, size)
+		trash = append(trash, sp.dropLocked(e, cause)...)
 		e = nil
 	}
 
@@ -88,7 +89,9 @@ func (sp *Spool) reserveLocked(digest string, size int64) (trash []droppedEntry,
 func (sp *Spool) victimsLocked(need int64) (victims []*entry, enough bool) {
 	for _, committed := range []bool{true, false} {
 		for el := sp.lru.Front(); el != nil && need > 0; el = el.Next() {
-			if e := el.Value.(*entry); e.openCount == 0 && e.committed == committed && e.size > 0 {
+			e := el.Value.(*entry)
+			isEvictable := e.openCount == 0 && e.size > 0
+			if isEvictable && e.committed == committed {
 				victims = append(victims, e)
 				need -= e.size
 			}
@@ -154,7 +157,7 @@ func (sp *Spool) dropLocked(e *entry, cause error) (trash []droppedEntry) {
 		}
 		to = ""
 	}
-	return []droppedEntry{{e, to}}
+	return []droppedEntry{{entry: e, path: to}}
 }
 
 // unlink deletes the files and the checkpoints of dropped entries. The caller must not hold sp.mu.
@@ -230,9 +233,12 @@ func (sp *Spool) Evict(digest string) bool {
 	if err != nil {
 		return false
 	}
+
 	sp.mu.Lock()
 	var trash []droppedEntry
-	if e := sp.entries[k]; e != nil && !sp.closed && e.committed && e.openCount == 0 {
+	e := sp.entries[k]
+	isEvictable := e != nil && e.committed && e.openCount == 0
+	if isEvictable && !sp.closed {
 		trash = sp.dropLocked(e, errEvicted)
 	}
 	sp.mu.Unlock()

@@ -54,29 +54,38 @@ type Counters struct {
 // Spool is a disk cache of limited size through which blobs pass. The package comment describes its files and
 // guarantees.
 type Spool struct {
-	dir             string
-	disk            disk
-	cache           *cache
-	log             *slog.Logger
-	limit           int64
-	minLimit        int64        // the limit on a full disk
-	room            func() int64 // may be nil
-	checkpointEvery int64
-	trashSeq        atomic.Uint64
-	hashedBytes     atomic.Int64
-	readBackBytes   atomic.Int64
-	evictedBlobs    atomic.Int64
-	evictedBytes    atomic.Int64
-	mismatches      atomic.Int64
+	dir   string
+	disk  disk
+	cache *cache
+	log   *slog.Logger
 
-	mu      sync.Mutex
+	// limit is Config.SpoolBytes. While the disk is short of space, the effective limit is lower, down to minLimit.
+	limit    int64
+	minLimit int64
+	// room is Config.Room, and may be nil.
+	room func() int64
+	// checkpointEvery is the number of bytes that are hashed between two checkpoints.
+	checkpointEvery int64
+	// trashSeq numbers the files in the trash directory.
+	trashSeq atomic.Uint64
+
+	// These are the values of Counters.
+	hashedBytes   atomic.Int64
+	readBackBytes atomic.Int64
+	evictedBlobs  atomic.Int64
+	evictedBytes  atomic.Int64
+	mismatches    atomic.Int64
+
+	mu      sync.Mutex // guards the fields below
 	closed  bool
 	entries map[key]*entry
 	// lru has all entries, the least recently used first.
-	lru         *list.List
-	used        int64 // sum of the sizes of all entries and windows
-	windows     map[*Window]bool
-	windowBytes int64 // the part of used that belongs to windows
+	lru     *list.List
+	windows map[*Window]bool
+	// used is the sum of the sizes of all entries and the capacities of all windows.
+	used int64
+	// windowBytes is the part of used that belongs to windows.
+	windowBytes int64
 }
 
 func (sp *Spool) ingestDir() string { return filepath.Join(sp.dir, "ingest") }
@@ -147,7 +156,8 @@ func (sp *Spool) Ingest(digest string, size int64) (*Ingest, error) {
 	in := &Ingest{entry: e}
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
-	if sp.closed { // while the ingest was being prepared
+	if sp.closed {
+		// The store was closed while the ingest was being prepared.
 		e.hasWriter = false
 		sp.releaseLocked(e)
 		return nil, ErrClosed
@@ -287,7 +297,8 @@ func (sp *Spool) close() {
 	}
 	for _, e := range all {
 		e.fail(ErrClosed)
-		e.prepareMu.Lock() // a caller preparing the entry sees the failure and opens no more files
+		// Wait for a caller that is preparing the entry. It sees the failure, and opens no more files.
+		e.prepareMu.Lock()
 		e.closeFiles()
 		e.prepareMu.Unlock()
 	}

@@ -78,22 +78,25 @@ func (cfg *Config) setDefaults() error {
 	if cfg.Dir == "" {
 		return fmt.Errorf("%w: Dir is empty: name the directory to keep the store in", ErrInvalid)
 	}
-	for _, b := range []struct {
-		name string
-		v    *int64
-		def  int64
+
+	sizes := []struct {
+		name         string
+		value        *int64
+		defaultValue int64
 	}{
 		{"SpoolBytes", &cfg.SpoolBytes, DefaultSpoolBytes},
 		{"ManifestBytes", &cfg.ManifestBytes, DefaultManifestBytes},
 		{"CheckpointBytes", &cfg.CheckpointBytes, DefaultCheckpointBytes},
-	} {
-		if *b.v < 0 {
-			return fmt.Errorf("%w: %s is %d: it can't be negative", ErrInvalid, b.name, *b.v)
+	}
+	for _, size := range sizes {
+		if *size.value < 0 {
+			return fmt.Errorf("%w: %s is %d: it can't be negative", ErrInvalid, size.name, *size.value)
 		}
-		if *b.v == 0 {
-			*b.v = b.def
+		if *size.value == 0 {
+			*size.value = size.defaultValue
 		}
 	}
+
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -107,13 +110,15 @@ func (cfg *Config) setDefaults() error {
 type Store struct {
 	dir         string
 	disk        disk
-	meta        *bolt.DB
-	reads       boltfile.Reads // of meta
-	cache       *cache
-	spool       *Spool
 	incarnation string
-	closeOnce   sync.Once
-	closeErr    error
+
+	meta  *bolt.DB
+	reads boltfile.Reads // counts the reads of meta
+	cache *cache
+	spool *Spool
+
+	closeOnce sync.Once
+	closeErr  error
 }
 
 // PowerCutKey is the key of a value that Open stores if the machine went down while the store was open. Other
@@ -135,7 +140,12 @@ func Open(cfg Config) (_ *Store, err error) {
 	if boot == "" {
 		boot = rand.Text() // nothing is known about earlier boots, so each Open counts as a new one
 	}
-	s := &Store{dir: cfg.Dir, incarnation: cfg.Incarnation, disk: disk{injectFailure: cfg.Fault, noSync: cfg.NoSync}}
+
+	s := &Store{
+		dir:         cfg.Dir,
+		incarnation: cfg.Incarnation,
+		disk:        disk{injectFailure: cfg.Fault, noSync: cfg.NoSync},
+	}
 	defer func() {
 		if err != nil {
 			s.closeDBs()
@@ -147,12 +157,15 @@ func Open(cfg Config) (_ *Store, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if crashedWhileOpen(cfg.Dir, boot) { // openCache removes the evidence
+
+	// This check must come before openCache, which overwrites the marker of the earlier boot.
+	if crashedWhileOpen(cfg.Dir, boot) {
 		if err := s.PutValue(PowerCutKey, []byte(boot)); err != nil {
 			return nil, fmt.Errorf("recording a power cut: %w", err)
 		}
 	}
-	if s.cache, err = openCache(cfg.Dir, boot, cfg.ManifestBytes, s.disk, cfg.Logger); err != nil {
+	s.cache, err = openCache(cfg.Dir, boot, cfg.ManifestBytes, s.disk, cfg.Logger)
+	if err != nil {
 		return nil, err
 	}
 

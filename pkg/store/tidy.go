@@ -38,7 +38,13 @@ func (s *Store) Places(from string, limit int, inUse func(digest string) bool) (
 			countKey()
 			repo, _, marked := strings.Cut(string(k[len(start):]), markSeparator)
 			p := Place{Repository: repo, Digest: key(k).String(), Manifest: marked}
-			if !inUse(p.Digest) && (len(places) == 0 || places[len(places)-1] != p) {
+			if inUse(p.Digest) {
+				continue
+			}
+
+			// A manifest has a key for each of its marks, but is listed only once.
+			isDuplicate := len(places) > 0 && places[len(places)-1] == p
+			if !isDuplicate {
 				places = append(places, p)
 			}
 		}
@@ -54,7 +60,8 @@ func (s *Store) Places(from string, limit int, inUse func(digest string) bool) (
 // content. inUse must not use the store. DropManifests works in batches, because deliveries have to wait for
 // each of its transactions.
 func (s *Store) DropManifests(inUse func(digest string) bool) (err error) {
-	for from, more := (key{}), true; more && err == nil; {
+	var from key
+	for more := true; more && err == nil; {
 		err = s.cache.update("cache.manifests.drop", func(tx *bolt.Tx) error {
 			var unused []key
 			c := tx.Bucket(bucketManifestUse).Cursor()

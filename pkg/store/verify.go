@@ -53,7 +53,7 @@ func (e *entry) verifyCommitted(f *file) error {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	if e.lruElem == nil {
-		return e.failure() // removed in the meantime
+		return e.failure() // the entry was removed in the meantime
 	}
 
 	if err := sp.disk.rename("blob.proved", e.blobPath(), sp.blobPath(e.key, e.size)); err != nil {
@@ -108,7 +108,7 @@ func (sp *Spool) ensureVerified(k key, digest string) error {
 	if sp.isUnverified(k) {
 		return err
 	}
-	return nil // removed
+	return nil // the blob was damaged and has been removed
 }
 
 func (sp *Spool) isUnverified(k key) bool {
@@ -140,7 +140,8 @@ func (sp *Spool) Verify(ctx context.Context, digest string) error {
 		if errors.Is(err, ErrDamaged) {
 			sp.drop(r.entry, err)
 			return err
-		} else if err != nil && n == 0 {
+		}
+		if err != nil && n == 0 {
 			return err
 		}
 		h.Write(buf[:n])

@@ -27,19 +27,28 @@ type Window struct {
 	spool    *Spool
 	digest   string
 	size     int64
-	capacity int64 // capacity in bytes; whole pieces
+	capacity int64 // in bytes; a multiple of PieceSize
 	path     string
-	file     *file // a ring buffer: see place
+	file     *file // the ring buffer: see fileOffset
 
-	mu        sync.Mutex
-	changed   chan struct{} // closed and replaced when a field below changes
-	begin     int64         // everything before it was released or never requested; the start of a piece, or size
-	front     int64         // everything from begin up to here is present
-	ahead     map[int64]bool
-	hash      hash.Hash // of everything before front; nil if the window does not start at the first byte
-	committed bool      // committed
-	err       error
-	closed    bool
+	mu sync.Mutex // guards the fields below
+	// changed is closed and replaced to wake the callers that wait for a change of the fields below.
+	changed chan struct{}
+
+	// begin is the offset at which the window starts. The bytes before it were freed, or never requested. It is the
+	// start of a piece, or size.
+	begin int64
+	// front is the offset of the first missing byte. All bytes from begin up to front are present.
+	front int64
+	// ahead has the offsets of the pieces after front that have arrived out of order.
+	ahead map[int64]bool
+	// hash covers all bytes before front. It is nil if the window did not start at the first byte.
+	hash hash.Hash
+
+	committed bool
+	// err is the reason why the window can no longer be used, or nil.
+	err    error
+	closed bool
 }
 
 // Window opens a window for a blob of the given size. The window starts at the start of the piece that
@@ -49,7 +58,8 @@ func (sp *Spool) Window(digest string, size, from int64) (*Window, error) {
 	if _, err := parseDigest(digest); err != nil {
 		return nil, err
 	}
-	if size < 0 || size > maxBlobSize || from < 0 || from > size {
+	isSizeValid := size >= 0 && size <= maxBlobSize
+	if !isSizeValid || from < 0 || from > size {
 		return nil, fmt.Errorf("%w: window for %s from byte %d of %d", ErrInvalid, digest, from, size)
 	}
 
@@ -100,8 +110,9 @@ func (sp *Spool) Window(digest string, size, from int64) (*Window, error) {
 // limit. A window takes at most a quarter of the limit, to leave space for other windows and for whole blobs.
 // It has at least one piece, and no more pieces than the blob.
 func windowCapacity(limit, size int64) int64 {
-	pieces := max(min(maxWindow, limit/4)/PieceSize, 1)
-	return min(pieces, max(int64(pieceCount(size)), 1)) * PieceSize
+	allowedPieces := max(min(maxWindow, limit/4)/PieceSize, 1)
+	blobPieces := max(int64(pieceCount(size)), 1)
+	return min(allowedPieces, blobPieces) * PieceSize
 }
 
 // WindowRoom returns how many bytes of a blob of that size can be in a window at once.
@@ -191,19 +202,25 @@ func (w *Window) Admit(ctx context.Context, end int64) error {
 func (w *Window) Missing() []Range {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	var missing []Range
+	windowEnd := w.begin + w.capacity
 	for off := w.front; off < w.size; {
+		// Find the end of the gap that starts at off.
 		end := off
-		for last := w.begin + w.capacity; end < last && end < w.size && !w.ahead[end]; {
+		for end < windowEnd && end < w.size && !w.ahead[end] {
 			end = min(end+PieceSize, w.size)
 		}
-		if end >= w.begin+w.capacity {
+		if end >= windowEnd {
 			end = w.size // nothing beyond the window can be present
 		}
 		if end > off {
 			missing = append(missing, Range{Off: off, Len: end - off})
 		}
-		for off = end; off < w.size && w.ahead[off]; {
+
+		// Skip the present pieces after the gap.
+		off = end
+		for off < w.size && w.ahead[off] {
 			off = min(off+PieceSize, w.size)
 		}
 	}
@@ -228,11 +245,15 @@ func (w *Window) WriteAt(p []byte, off int64) (int, error) {
 // writePiece writes one piece, unless it is already present.
 func (w *Window) writePiece(p []byte, off int64) error {
 	end := off + int64(len(p))
+	endsAtPieceEnd := end%PieceSize == 0 || end == w.size
+	isWholePiece := off >= 0 && off%PieceSize == 0 && endsAtPieceEnd
+
 	w.mu.Lock()
 	err := w.err
 	isPresent := off < w.front || w.ahead[off]
-	if err == nil && (off < 0 || off%PieceSize != 0 || end > w.size || end > w.begin+w.capacity ||
-		end%PieceSize != 0 && end != w.size) {
+	fitsInWindow := end <= w.size && end <= w.begin+w.capacity
+	isValid := isWholePiece && fitsInWindow
+	if err == nil && !isValid {
 		err = fmt.Errorf("%w: %d bytes are not a piece in the window from %d on", ErrInvalid, len(p), w.begin)
 	}
 	w.mu.Unlock()
@@ -280,9 +301,11 @@ func (w *Window) hashPiece(p []byte, off, n int64) error {
 		buf := getPiece()
 		defer putPiece(buf)
 		p = buf[:n]
-		if k, err := w.file.readFull(p, w.fileOffset(w.front)); err != nil {
+		read, err := w.file.readFull(p, w.fileOffset(w.front))
+		if err != nil {
 			return err
-		} else if int64(k) < n {
+		}
+		if int64(read) < n {
 			return fmt.Errorf("%w: %w", ErrDamaged, io.ErrUnexpectedEOF)
 		}
 	}
@@ -298,7 +321,8 @@ func (w *Window) readableEnd() int64 {
 	if w.front < w.size || w.committed || w.size == 0 {
 		return w.front
 	}
-	return max(w.begin, (w.size-1)/PieceSize*PieceSize)
+	lastPieceStart := (w.size - 1) / PieceSize * PieceSize
+	return max(w.begin, lastPieceStart)
 }
 
 // Wait blocks until there is data at off, and returns the number of available bytes, or 0 at the end of the
@@ -324,20 +348,27 @@ func (w *Window) Wait(ctx context.Context, off int64) (n int64, err error) {
 // if it reads fewer bytes than requested.
 func (w *Window) ReadAt(p []byte, off int64) (n int, err error) {
 	w.mu.Lock()
-	begin, front, err := w.begin, w.readableEnd(), w.err
+	begin := w.begin
+	readableEnd := w.readableEnd()
+	err = w.err
 	w.mu.Unlock()
 	if err != nil {
 		return 0, fmt.Errorf("reading %s: %w", w.digest, err)
 	}
-	if off < begin || off > front {
+	if off < begin || off > readableEnd {
 		return 0, fmt.Errorf("reading %s at %d: %w", w.digest, off, ErrAbsent)
 	}
-	for want := min(int64(len(p)), front-off); int64(n) < want; {
+
+	// The range may wrap around the end of the ring buffer, and then needs two reads.
+	want := min(int64(len(p)), readableEnd-off)
+	for int64(n) < want {
 		at := w.fileOffset(off + int64(n))
-		part := p[n : int64(n)+min(want-int64(n), w.capacity-at)]
-		k, err := w.file.readFull(part, at)
-		n += k
-		if err == nil && k < len(part) {
+		partLen := min(want-int64(n), w.capacity-at)
+		part := p[n : int64(n)+partLen]
+
+		read, err := w.file.readFull(part, at)
+		n += read
+		if err == nil && read < len(part) {
 			err = fmt.Errorf("%w: %w", ErrDamaged, io.ErrUnexpectedEOF)
 		}
 		if err != nil {
