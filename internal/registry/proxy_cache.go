@@ -9,27 +9,29 @@ import (
 	"time"
 )
 
-// In a proxy-cache project, Harbor contacts its upstream registry whenever a client reads a tag or lists
-// tags, and then downloads the image or deletes its copy. Nothing can be pushed there either. So this client
-// reads no tags there, and returns ErrProxyCache instead. Reads by digest are answered by Harbor itself.
+// A proxy-cache project of Harbor caches the images of an upstream registry. Whenever a client reads a tag or
+// lists tags in such a project, Harbor contacts the upstream registry, and then downloads the image or deletes
+// its own copy. Nothing can be pushed into the project either. So this client never reads tags there, and
+// returns ErrProxyCache instead. Reads by digest are allowed, because Harbor answers them itself.
 
 const (
-	// ordinaryKindTTL is how long a project is known to be an ordinary one without a new request. proxyKindTTL
-	// is the same for a proxy cache or a missing project, which may be replaced or created at any time.
+	// ordinaryKindTTL is how long the client remembers that a project is not a proxy cache.
 	ordinaryKindTTL = 10 * time.Minute
-	proxyKindTTL    = time.Second
-	// maxProjectKinds bounds the cache.
+	// proxyKindTTL is how long the client remembers that a project is a proxy cache or is missing. That time
+	// is short, because such a project may be replaced or created at any time.
+	proxyKindTTL = time.Second
+	// maxProjectKinds limits the size of the cache. When the cache is full, it is emptied.
 	maxProjectKinds = 10_000
 )
 
-// projectKind is Harbor's last answer about a project.
+// projectKind is a cache entry that records whether a Harbor project is a proxy cache.
 type projectKind struct {
 	isProxyCache bool
 	expires      time.Time
 }
 
-// InProxyCache reports whether a repository was last found in a proxy-cache project of Harbor. It sends no
-// request.
+// InProxyCache reports whether a repository's Harbor project was a proxy cache when the client last checked.
+// It sends no request.
 func (c *Client) InProxyCache(repo string) bool {
 	project, _, err := c.splitProject(repo)
 	c.mu.Lock()
@@ -37,15 +39,16 @@ func (c *Client) InProxyCache(repo string) bool {
 	return err == nil && c.projectKinds[project].isProxyCache
 }
 
-// readsTags reports whether a request makes a proxy cache contact its upstream registry.
+// readsTags reports whether a request lists tags or reads a manifest by tag. Such a request makes a proxy
+// cache contact its upstream registry.
 func (c *Client) readsTags(req call) bool {
 	what, v2 := strings.CutPrefix(req.path, c.repoPath(req.repo))
 	return v2 && req.repo != "" && (req.method == http.MethodGet || req.method == http.MethodHead) &&
 		(strings.HasPrefix(what, "/tags/") || strings.HasPrefix(what, "/manifests/") && !ValidDigest(req.ref))
 }
 
-// checkProxyCache returns ErrProxyCache for a request that would read tags of a proxy cache. It asks Harbor
-// from time to time for each project.
+// checkProxyCache returns ErrProxyCache for a request that would read tags in a proxy-cache project. It asks
+// Harbor for the kind of the project if that is not cached, or if the cache entry has expired.
 func (c *Client) checkProxyCache(ctx context.Context, req call) error {
 	if !c.isHarbor || !c.readsTags(req) {
 		return nil
@@ -54,6 +57,7 @@ func (c *Client) checkProxyCache(ctx context.Context, req call) error {
 	if err != nil {
 		return err
 	}
+
 	c.mu.Lock()
 	kind := c.projectKinds[project]
 	c.mu.Unlock()
@@ -68,6 +72,7 @@ func (c *Client) checkProxyCache(ctx context.Context, req call) error {
 		c.projectKinds[project] = kind
 		c.mu.Unlock()
 	}
+
 	if !kind.isProxyCache {
 		return nil
 	}
@@ -89,8 +94,8 @@ func (c *Client) forgetProjectKind(repo string) {
 	}
 }
 
-// fetchProjectKind asks Harbor for the kind of a project. A project that this account may not read counts as an
-// ordinary one.
+// fetchProjectKind asks Harbor whether a project is a proxy cache. A project that the account may not read
+// counts as an ordinary project. original is the request that needs the answer, and is named in errors.
 func (c *Client) fetchProjectKind(ctx context.Context, original call, project string) (projectKind, error) {
 	req := call{
 		op:         original.op,

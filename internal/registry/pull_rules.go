@@ -9,13 +9,14 @@ import (
 	"time"
 )
 
-// Look is Resolve that also returns the refusal if a rule forbids to pull the manifest. With a refusal, d is nil
-// unless Harbor's API tells the digest. It does not count as a pull.
+// Look resolves a tag or a digest like Resolve, and also reports whether a rule of the registry forbids
+// pulling the manifest. In that case, refusal is the ErrPullRule and err is nil, and desc is nil unless
+// Harbor's API provides the digest. Look does not count as a pull.
 func (c *Client) Look(ctx context.Context, repo, reference string) (desc *Descriptor, refusal, err error) {
 	return c.resolveWithRefusal(ctx, repo, reference, c.pullScopes(repo))
 }
 
-// CheckPull returns an error unless the registry serves a manifest. It does not count as a pull.
+// CheckPull returns nil if the registry would let the client pull a manifest. It does not count as a pull.
 func (c *Client) CheckPull(ctx context.Context, repo, reference string) error {
 	if err := checkReference(repo, reference); err != nil {
 		return err
@@ -30,11 +31,13 @@ type PullRules struct {
 	Scanned bool
 	// Signed means that only signed images are served.
 	Signed bool
-	// ScanOnPush means that each put of a manifest starts a scan. That discards the previous report.
+	// ScanOnPush means that each push of a manifest starts a scan, which discards the report of the previous
+	// scan.
 	ScanOnPush bool
 }
 
-// PullRules returns the rules of a repository's project. Only Harbor has any.
+// PullRules returns the rules of a repository's project. For a registry other than Harbor, it returns no
+// rules.
 func (c *Client) PullRules(ctx context.Context, repo string) (PullRules, error) {
 	if !c.isHarbor {
 		return PullRules{}, nil
@@ -43,6 +46,7 @@ func (c *Client) PullRules(ctx context.Context, repo string) (PullRules, error) 
 	if err != nil {
 		return PullRules{}, err
 	}
+
 	var answer struct{ Metadata map[string]string }
 	err = c.getJSON(ctx, call{
 		op:     OpFindProject,
@@ -50,6 +54,7 @@ func (c *Client) PullRules(ctx context.Context, repo string) (PullRules, error) 
 		path:   harborAPI + "/projects/" + url.PathEscape(project),
 		header: http.Header{"X-Is-Resource-Name": {"true"}},
 	}, &answer)
+
 	isOn := func(key string) bool { return answer.Metadata[key] == "true" }
 	return PullRules{
 		Scanned:    isOn("prevent_vul"),
@@ -58,11 +63,12 @@ func (c *Client) PullRules(ctx context.Context, repo string) (PullRules, error) 
 	}, err
 }
 
-// rescanAfter is the time after which a scan that has failed is started again.
+// rescanAfter is how long EnsureScan waits after a failed scan before it starts another.
 const rescanAfter = 10 * time.Minute
 
-// EnsureScan asks Harbor to scan an image that has no report, and reports whether a scan is running. It never replaces
-// a report, because Harbor refuses pulls while it scans. It returns ErrUnsupported for other registries.
+// EnsureScan asks Harbor to scan an image for vulnerabilities unless the image already has a report, and
+// reports whether a scan is running. It never replaces a report, because Harbor refuses pulls during a scan.
+// It returns ErrUnsupported for other registries.
 func (c *Client) EnsureScan(ctx context.Context, repo, digest string) (running bool, err error) {
 	if !c.isHarbor {
 		return false, fmt.Errorf("scan %s@%s: %w", repo, digest, ErrUnsupported)
@@ -71,6 +77,7 @@ func (c *Client) EnsureScan(ctx context.Context, repo, digest string) (running b
 	if err = errors.Join(err, checkDigest(repo, digest)); err != nil {
 		return false, err
 	}
+
 	var artifact struct {
 		Scans map[string]struct {
 			Status string    `json:"scan_status"`
@@ -81,6 +88,7 @@ func (c *Client) EnsureScan(ctx context.Context, repo, digest string) (running b
 	if err != nil {
 		return false, err
 	}
+
 	for _, scan := range artifact.Scans {
 		switch scan.Status {
 		case "Pending", "Scheduled", "Running":
@@ -93,6 +101,8 @@ func (c *Client) EnsureScan(ctx context.Context, repo, digest string) (running b
 			return false, nil
 		}
 	}
+
+	// A conflict means that another scan has just begun.
 	resp, err := c.do(ctx, call{
 		op:         OpLookUp,
 		repo:       repo,
@@ -109,11 +119,12 @@ func (c *Client) EnsureScan(ctx context.Context, repo, digest string) (running b
 	return true, nil
 }
 
-// getJSON reads a document of Harbor's API.
+// getJSON sends req as a GET request to Harbor's API, and decodes the response into out.
 func (c *Client) getJSON(ctx context.Context, req call, out any) error {
 	req.method = http.MethodGet
 	req.basicAuth = true
 	req.okStatuses = []int{http.StatusOK}
+
 	resp, err := c.do(ctx, req)
 	if err != nil {
 		return err

@@ -13,21 +13,23 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
-// PutManifest puts a manifest by tag or by digest, with its original bytes. If the tag already has this
-// manifest, nothing is sent, since Harbor refuses even that for immutable tags. If the manifest has a subject
-// and the registry has no referrers API, PutManifest also adds it to the subject's fallback tag. It may be
-// repeated.
+// PutManifest pushes a manifest by tag or by digest, with its original bytes. If the tag already points to
+// this manifest, nothing is pushed, because Harbor refuses even that for an immutable tag. If the manifest has
+// a subject and the registry has no referrers API, PutManifest also adds the manifest to the subject's
+// fallback tag (see FallbackTag). It is safe to repeat the call.
 func (c *Client) PutManifest(ctx context.Context, repo, reference string, m Manifest) error {
 	return c.putAndList(ctx, repo, reference, m, !isSupportedDigest(reference))
 }
 
-// MoveTag is PutManifest for a tag that the caller has just seen with another manifest or none. It does not ask again.
-// It is a function because the methods of Client are public API.
+// MoveTag is like PutManifest, but does not first check where the tag points. Use it if you have just seen
+// that the tag is missing or points to another manifest. It is a function because the methods of Client are
+// public API.
 func MoveTag(ctx context.Context, c *Client, repo, tag string, m Manifest) error {
 	return c.putAndList(ctx, repo, tag, m, false)
 }
 
-// putAndList is PutManifest. With checkTag, it first asks whether the tag has the manifest already.
+// putAndList pushes a manifest and, if it has a subject, makes sure that the registry lists it as a referrer.
+// If checkTag is true, it skips the push when the tag already points to the manifest.
 func (c *Client) putAndList(ctx context.Context, repo, reference string, m Manifest, checkTag bool) error {
 	if err := checkReference(repo, reference); err != nil {
 		return err
@@ -39,8 +41,9 @@ func (c *Client) putAndList(ctx context.Context, repo, reference string, m Manif
 	return c.EnterReferrers(ctx, repo, parsed.Subject.Digest, m)
 }
 
-// PutReferrer puts a manifest by its digest. If listed is false, the registry doesn't list it as a referrer
-// of its subject by itself: pass it to EnterReferrers, together with the subject's other referrers.
+// PutReferrer pushes a manifest by its digest. listed is false if the manifest has a subject and the registry
+// has not listed it as a referrer by itself. The caller must then pass it to EnterReferrers, together with the
+// subject's other referrers.
 func (c *Client) PutReferrer(ctx context.Context, repo string, m Manifest) (listed bool, err error) {
 	if err := checkReference(repo, DigestOf(m.Content)); err != nil {
 		return false, err
@@ -49,13 +52,16 @@ func (c *Client) PutReferrer(ctx context.Context, repo string, m Manifest) (list
 	return subjectHandled || parsed.Subject == nil, err
 }
 
-// putManifest reports in handled whether the registry has processed the manifest's subject.
+// putManifest checks and pushes a manifest, and creates its Harbor project if that is missing. It fills in
+// m.Digest if that is empty. subjectHandled is true if the registry has listed the manifest as a referrer of
+// its subject.
 func (c *Client) putManifest(ctx context.Context, repo, reference string,
 	m *Manifest, checkTag bool) (parsed Parsed, subjectHandled bool, err error) {
 	parsed, err = checkManifest(repo, reference, m)
 	if err != nil {
 		return parsed, false, err
 	}
+
 	err = c.withProject(ctx, repo, func() error {
 		subjectHandled, err = c.putUnlessPresent(ctx, repo, reference, *m, checkTag)
 		return err
@@ -63,6 +69,8 @@ func (c *Client) putManifest(ctx context.Context, repo, reference string,
 	return parsed, subjectHandled, err
 }
 
+// checkManifest verifies that m is a valid manifest and matches its digest, and returns its parsed content. If
+// reference is a digest, m must match that too. It fills in m.Digest if that is empty.
 func checkManifest(repo, reference string, m *Manifest) (Parsed, error) {
 	if m.Digest == "" {
 		m.Digest = DigestOf(m.Content)
@@ -71,6 +79,7 @@ func checkManifest(repo, reference string, m *Manifest) (Parsed, error) {
 		return Parsed{}, fmt.Errorf("put manifest %s %s: the content has digest %s, not %s: %w", repo,
 			reference, DigestOf(m.Content), m.Digest, ErrDigest)
 	}
+
 	parsed, err := ParseManifest(*m)
 	if err != nil {
 		return parsed, fmt.Errorf("put manifest %s %s: %w", repo, reference, err)
@@ -81,7 +90,8 @@ func checkManifest(repo, reference string, m *Manifest) (Parsed, error) {
 	return parsed, nil
 }
 
-// putUnlessPresent reports whether the registry has processed the manifest's subject.
+// putUnlessPresent is like put, but does not fail if an immutable tag already points to the manifest. If
+// checkTag is true, it checks the tag first, and skips the push if the tag points to the manifest.
 func (c *Client) putUnlessPresent(ctx context.Context, repo, reference string, m Manifest, checkTag bool) (subjectHandled bool, err error) {
 	if checkTag {
 		isPresent, err := c.tagPointsTo(ctx, repo, reference, m.Digest)
@@ -89,10 +99,11 @@ func (c *Client) putUnlessPresent(ctx context.Context, repo, reference string, m
 			return false, err
 		}
 	}
+
 	subjectHandled, err = c.put(ctx, repo, reference, m)
 	if err != nil && !isSupportedDigest(reference) && errors.Is(err, ErrImmutable) {
-		// Another client may have put the same manifest, or our own request succeeded and its response was
-		// lost.
+		// Another client may have pushed the same manifest, or this client's request has succeeded and its
+		// response was lost.
 		if isPresent, checkErr := c.tagPointsTo(ctx, repo, reference, m.Digest); checkErr == nil && isPresent {
 			return false, nil
 		}
@@ -100,6 +111,8 @@ func (c *Client) putUnlessPresent(ctx context.Context, repo, reference string, m
 	return subjectHandled, err
 }
 
+// tagPointsTo reports whether a tag points to the digest, in preparation for a push. It ignores errors that
+// would not prevent the push.
 func (c *Client) tagPointsTo(ctx context.Context, repo, tag, digest string) (bool, error) {
 	desc, err := c.resolveWithScopes(ctx, repo, tag, c.pushScopes(repo))
 	switch {
@@ -108,10 +121,10 @@ func (c *Client) tagPointsTo(ctx context.Context, repo, tag, digest string) (boo
 	case errors.Is(err, ErrNotFound):
 		return false, nil
 	case errors.Is(err, ErrInvalid) || errors.Is(err, ErrDigest):
-		// The tag has something invalid now, and will have what is put.
+		// The tag points to an invalid manifest, which the push will replace.
 		return false, nil
 	case errors.Is(err, ErrPullRule):
-		// The rule applies to the old image. A put is subject to other rules.
+		// The rule forbids pulling the old image. Other rules apply to a push.
 		return false, nil
 	case err != nil:
 		return false, err
@@ -119,6 +132,8 @@ func (c *Client) tagPointsTo(ctx context.Context, repo, tag, digest string) (boo
 	return desc.Digest == digest, nil
 }
 
+// put sends a manifest to the registry, and verifies the digest in the response. subjectHandled is true if the
+// registry confirms that it has listed the manifest as a referrer of its subject.
 func (c *Client) put(ctx context.Context, repo, reference string, m Manifest) (subjectHandled bool, err error) {
 	req := call{
 		op:         OpPutManifest,
@@ -135,6 +150,7 @@ func (c *Client) put(ctx context.Context, repo, reference string, m Manifest) (s
 	if !ValidDigest(reference) {
 		req.op = OpPutTag
 	}
+
 	resp, err := c.do(ctx, req)
 	for try := 1; err != nil; try++ {
 		var isFalseAlarm bool
@@ -151,6 +167,7 @@ func (c *Client) put(ctx context.Context, repo, reference string, m Manifest) (s
 		resp, err = c.do(ctx, req)
 	}
 	closeBody(resp)
+
 	if isHTML(resp.Header) {
 		return false, req.invalidResponse(resp, "")
 	}

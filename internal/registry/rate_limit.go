@@ -7,29 +7,36 @@ import (
 	"time"
 )
 
-// The bounds of the pause after a 429. A longer Retry-After is checked again, since somebody may raise the limit.
+// shortestPause and longestPause limit the pause after a 429. If Retry-After asks for a longer pause, the
+// client still tries again after longestPause, because somebody may have raised the registry's limit.
 const shortestPause, longestPause = time.Second, time.Minute
 
-// rateLimit keeps requests from a registry that has said to wait. nil keeps none.
+// rateLimit holds requests back for a while after the registry has answered with 429 Too Many Requests. A nil
+// *rateLimit holds nothing back.
 type rateLimit struct {
-	mu              sync.Mutex
-	refusal         Error
-	pausedAt        time.Time
-	lastLimitedPath string // of the last request, if it got a 429
+	mu sync.Mutex
+	// refusal is the error that began the last pause, and pausedAt is when that pause began.
+	refusal  Error
+	pausedAt time.Time
+	// lastLimitedPath is the path of the last request if that got a 429, and is empty otherwise.
+	lastLimitedPath string
 }
 
-// record begins a pause if two different paths get a 429 in a row. A limit for one path must not stop the others.
+// record records the result of a request. It begins a pause if two consecutive requests for different paths
+// got a 429. One path is not enough, because a limit for a single path must not stop the other requests.
 func (l *rateLimit) record(req call, err error) {
 	if l == nil {
 		return
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	e, ok := errors.AsType[*Error](err)
 	if !ok || !e.Is(ErrTooMany) {
 		l.lastLimitedPath = ""
 		return
 	}
+
 	if l.lastLimitedPath != "" && l.lastLimitedPath != req.path {
 		l.refusal = *e
 		l.pausedAt = time.Now()
@@ -37,18 +44,21 @@ func (l *rateLimit) record(req call, err error) {
 	l.lastLimitedPath = req.path
 }
 
-// check returns the last refusal during its pause. An upload may still be cancelled, since that is not tried again.
+// check returns nil if req may be sent. During a pause, it returns the error that began the pause, adapted to
+// req. registryName is the value for Error.registryName.
 func (l *rateLimit) check(req call, registryName string) error {
 	if l == nil || req.op == OpPushBlob && req.method == http.MethodDelete {
 		return nil
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	e := l.refusal
 	elapsed := time.Since(l.pausedAt)
 	if elapsed >= min(max(e.RetryAfter, shortestPause), longestPause) {
 		return nil
 	}
+
 	e.Op = string(req.op)
 	e.Repository = req.repo
 	e.registryName = registryName

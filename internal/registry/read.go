@@ -14,13 +14,16 @@ import (
 	"github.com/fanout-io/fanout/internal/registry/oci"
 )
 
-// Resolve returns the descriptor of a tag or digest, without an artifact type. It sends HEAD, and GET if the
-// response to HEAD is incomplete. For content that a rule of Harbor forbids to pull, it may get the digest
-// from Harbor's API, without a size. Look also returns that refusal.
+// Resolve returns the descriptor of a tag or a digest, without an artifact type. It sends a HEAD request, and
+// also a GET request if the response to HEAD is incomplete.
+//
+// If a rule of Harbor forbids pulling the manifest, Resolve tries to get the digest from Harbor's API. That
+// descriptor has no size. Use Look to learn about such a rule.
 func (c *Client) Resolve(ctx context.Context, repo, reference string) (*Descriptor, error) {
 	return c.resolveWithScopes(ctx, repo, reference, c.pullScopes(repo))
 }
 
+// resolveWithScopes is like Resolve, but authenticates with the given token scopes.
 func (c *Client) resolveWithScopes(ctx context.Context, repo, reference string, scopes []string) (*Descriptor, error) {
 	desc, refusal, err := c.resolveWithRefusal(ctx, repo, reference, scopes)
 	if desc == nil && err == nil {
@@ -29,10 +32,12 @@ func (c *Client) resolveWithScopes(ctx context.Context, repo, reference string, 
 	return desc, err
 }
 
+// resolveWithRefusal is like Look, but authenticates with the given token scopes.
 func (c *Client) resolveWithRefusal(ctx context.Context, repo, reference string, scopes []string) (desc *Descriptor, refusal, err error) {
 	if err := checkReference(repo, reference); err != nil {
 		return nil, nil, err
 	}
+
 	desc, err = c.resolveByPull(ctx, repo, reference, scopes)
 	if errors.Is(err, ErrPullRule) {
 		if c.isHarbor {
@@ -40,6 +45,7 @@ func (c *Client) resolveWithRefusal(ctx context.Context, repo, reference string,
 		}
 		return desc, err, nil
 	}
+
 	if err == nil {
 		err = c.finishDeletion(ctx, repo, reference, desc.GetDigest())
 	}
@@ -49,6 +55,8 @@ func (c *Client) resolveWithRefusal(ctx context.Context, repo, reference string,
 	return desc, nil, nil
 }
 
+// resolveByPull resolves a tag or a digest with the registry API, as a client that pulls does. It uses HEAD,
+// and falls back to GET if the response to HEAD is not sufficient.
 func (c *Client) resolveByPull(ctx context.Context, repo, reference string,
 	scopes []string) (*Descriptor, error) {
 	req := c.manifestCall(OpResolve, repo, reference, http.MethodHead)
@@ -61,6 +69,7 @@ func (c *Client) resolveByPull(ctx context.Context, repo, reference string,
 		return nil, err
 	}
 	closeBody(resp)
+
 	desc := &Descriptor{
 		MediaType: contentType(resp.Header),
 		Digest:    resp.Header.Get("Docker-Content-Digest"),
@@ -70,6 +79,7 @@ func (c *Client) resolveByPull(ctx context.Context, repo, reference string,
 		!isManifestType(desc.MediaType) && !isSchema1(desc.MediaType) {
 		return c.resolveByGet(ctx, repo, reference, scopes)
 	}
+
 	if ValidDigest(reference) && desc.Digest != reference {
 		e := req.invalidResponse(resp, "the registry says that it has digest "+desc.Digest)
 		e.kind = ErrDigest
@@ -78,23 +88,26 @@ func (c *Client) resolveByPull(ctx context.Context, repo, reference string,
 	return desc, nil
 }
 
-// isRefusedWithoutReason reports whether a registry refused a HEAD, whose response has no body, for a reason
-// that a GET may reveal.
+// isRefusedWithoutReason reports whether the registry has refused a request without giving a reason. The
+// response to a HEAD has no body, so a GET may reveal the reason.
 func isRefusedWithoutReason(err error) bool {
 	var e *Error
 	return errors.As(err, &e) && e.Code == "" && e.Message == "" && e.Status >= 400 &&
 		e.Status != http.StatusNotFound
 }
 
+// resolveByGet resolves a tag or a digest by reading its manifest.
 func (c *Client) resolveByGet(ctx context.Context, repo, reference string,
 	scopes []string) (*Descriptor, error) {
 	m, err := c.getManifest(ctx, repo, reference, scopes)
-	if err != nil && !errors.Is(err, ErrSchema1) { // such a tag can be compared and replaced
+	// A manifest in schema 1 can't be copied, but its tag can still be compared and replaced.
+	if err != nil && !errors.Is(err, ErrSchema1) {
 		return nil, err
 	}
 	return &Descriptor{MediaType: m.MediaType, Digest: m.Digest, Size: int64(len(m.Content))}, nil
 }
 
+// manifestCall returns the call that reads a manifest with the given method. The caller sets the scopes.
 func (c *Client) manifestCall(op Operation, repo, reference, method string) call {
 	return call{
 		op:         op,
@@ -107,7 +120,7 @@ func (c *Client) manifestCall(op Operation, repo, reference, method string) call
 	}
 }
 
-// Manifest returns a manifest by tag or digest. Its digest is verified.
+// Manifest returns a manifest by tag or by digest, and verifies its digest.
 func (c *Client) Manifest(ctx context.Context, repo, reference string) (Manifest, error) {
 	m, err := c.getManifest(ctx, repo, reference, c.pullScopes(repo))
 	if err != nil {
@@ -119,11 +132,13 @@ func (c *Client) Manifest(ctx context.Context, repo, reference string) (Manifest
 	return m, nil
 }
 
-// getManifest reads a manifest. With ErrSchema1 it returns the manifest too, with the digest that the registry states.
+// getManifest reads a manifest with the given token scopes, and verifies its digest. If the error is
+// ErrSchema1, it also returns the manifest, with the digest that the registry states.
 func (c *Client) getManifest(ctx context.Context, repo, reference string, scopes []string) (Manifest, error) {
 	if err := checkReference(repo, reference); err != nil {
 		return Manifest{}, err
 	}
+
 	req := c.manifestCall(OpGetManifest, repo, reference, http.MethodGet)
 	req.scopes = scopes
 	resp, err := c.do(ctx, req)
@@ -134,6 +149,7 @@ func (c *Client) getManifest(ctx context.Context, repo, reference string, scopes
 	if err != nil {
 		return Manifest{}, err
 	}
+
 	manifest := Manifest{MediaType: contentType(resp.Header), Digest: DigestOf(content), Content: content}
 	wantDigest := resp.Header.Get("Docker-Content-Digest")
 	if isSupportedDigest(reference) {
@@ -145,8 +161,10 @@ func (c *Client) getManifest(ctx context.Context, repo, reference string, scopes
 	if digests.Long(reference) {
 		manifest.Digest = digests.Of(content, reference)
 	}
+
 	if wantDigest != "" && !hasDigest(content, wantDigest) {
-		// The digest of schema 1 leaves out the signatures. Old registries send it as plain JSON.
+		// The digest of a schema 1 manifest does not cover its signatures, so it does not match the content.
+		// The media type does not reveal such a manifest, because old registries send it as plain JSON.
 		if _, err := ParseManifest(manifest); errors.Is(err, ErrSchema1) && ValidDigest(wantDigest) {
 			manifest.Digest = wantDigest
 			return manifest, fmt.Errorf("manifest %s of %s: %w", reference, repo, err)
@@ -155,6 +173,8 @@ func (c *Client) getManifest(ctx context.Context, repo, reference string, scopes
 		e.kind = ErrDigest
 		return Manifest{}, e
 	}
+
+	// If the Content-Type is not that of a manifest, the media type within the manifest is used.
 	var inner struct {
 		MediaType string `json:"mediaType"`
 	}
@@ -169,6 +189,7 @@ func (c *Client) getManifest(ctx context.Context, repo, reference string, scopes
 
 func contentType(h http.Header) string { return oci.MediaType(h) }
 
+// blobCall returns the call that reads a blob with the given method.
 func (c *Client) blobCall(op Operation, repo, digest, method string) call {
 	return call{
 		op:         op,
@@ -181,11 +202,12 @@ func (c *Client) blobCall(op Operation, repo, digest, method string) call {
 	}
 }
 
-// StatBlob returns the size of a blob; ErrNotFound if the repository lacks it.
+// StatBlob returns the size of a blob. It returns ErrNotFound if the repository lacks the blob.
 func (c *Client) StatBlob(ctx context.Context, repo, digest string) (int64, error) {
 	if err := checkDigest(repo, digest); err != nil {
 		return 0, err
 	}
+
 	req := c.blobCall(OpStatBlob, repo, digest, http.MethodHead)
 	resp, err := c.do(ctx, req)
 	if err != nil {
@@ -198,8 +220,9 @@ func (c *Client) StatBlob(ctx context.Context, repo, digest string) (int64, erro
 	return resp.ContentLength, nil
 }
 
-// OpenBlob reads length bytes of a blob from off on, or up to its end if length is negative. The reader
-// returns exactly that many bytes or an error. The digest is not verified, since a part has none.
+// OpenBlob returns a reader for length bytes of a blob, starting at offset off. If length is negative, it
+// reads to the end of the blob. The reader returns exactly the requested bytes, or an error. It does not
+// verify the digest, because a part of a blob has none.
 func (c *Client) OpenBlob(ctx context.Context, repo, digest string, off, length int64) (io.ReadCloser, error) {
 	if err := checkDigest(repo, digest); err != nil {
 		return nil, err
@@ -210,6 +233,7 @@ func (c *Client) OpenBlob(ctx context.Context, repo, digest string, off, length 
 	if length == 0 {
 		return http.NoBody, nil
 	}
+
 	req := c.blobCall(OpGetBlob, repo, digest, http.MethodGet)
 	if off > 0 || length > 0 {
 		req.okStatuses = []int{http.StatusOK, http.StatusPartialContent}
@@ -218,17 +242,20 @@ func (c *Client) OpenBlob(ctx context.Context, repo, digest string, off, length 
 	resp, err := c.do(ctx, req)
 	var e *Error
 	if errors.As(err, &e) && e.Status == http.StatusRequestedRangeNotSatisfiable && length < 0 {
-		// Not every registry supports ranges without an end.
+		// Not every registry supports a range without an end, so request the whole blob.
 		req.header = nil
 		req.okStatuses = []int{http.StatusOK}
 		resp, err = c.do(ctx, req)
 	}
+
 	if err != nil {
 		return nil, err
 	}
 	return c.openRange(ctx, req, resp, off, length)
 }
 
+// rangeHeader returns the Range header for length bytes at offset off. A negative length means the rest of the
+// blob.
 func rangeHeader(off, length int64) string {
 	if length < 0 {
 		return fmt.Sprintf("bytes=%d-", off)
@@ -236,13 +263,15 @@ func rangeHeader(off, length int64) string {
 	return fmt.Sprintf("bytes=%d-%d", off, off+length-1)
 }
 
-// openRange returns the requested bytes of a response, even if the registry ignored the range.
+// openRange returns a reader for the requested bytes of a blob, given the response to the request for them. It
+// also works if the registry has ignored the Range header.
 func (c *Client) openRange(ctx context.Context, req call, resp *http.Response, off,
 	length int64) (io.ReadCloser, error) {
 	if isHTML(resp.Header) && resp.Request.URL.Host == c.base.Host {
 		closeBody(resp)
 		return nil, req.invalidResponse(resp, "")
 	}
+
 	reader := &blobReader{client: c, ctx: ctx, req: req, body: resp.Body, remaining: length}
 	if resp.StatusCode == http.StatusPartialContent {
 		if start, ok := rangeStart(resp.Header.Get("Content-Range")); !ok || start != off {
@@ -256,6 +285,8 @@ func (c *Client) openRange(ctx context.Context, req call, resp *http.Response, o
 		}
 		return reader, nil
 	}
+
+	// The registry sends the whole blob, so the bytes before the offset are skipped.
 	if resp.ContentLength >= 0 && off > resp.ContentLength {
 		closeBody(resp)
 		return nil, req.invalidResponse(resp, fmt.Sprintf("offset %d is after the end of the blob at %d", off,
@@ -271,7 +302,7 @@ func (c *Client) openRange(ctx context.Context, req call, resp *http.Response, o
 	return reader, nil
 }
 
-// rangeStart parses "bytes 5-9/20".
+// rangeStart returns the first offset in a Content-Range header, such as the 5 in "bytes 5-9/20".
 func rangeStart(s string) (int64, bool) {
 	s, ok := strings.CutPrefix(s, "bytes ")
 	if !ok {
@@ -282,13 +313,15 @@ func rangeStart(s string) (int64, bool) {
 	return n, ok && err == nil
 }
 
-// blobReader returns exactly the requested bytes, or an error other than io.EOF.
+// blobReader reads a blob from the body of a response. It returns exactly the requested bytes, or an error
+// other than io.EOF.
 type blobReader struct {
-	client    *Client
-	ctx       context.Context
-	req       call
-	body      io.ReadCloser
-	remaining int64 // negative: not known
+	client *Client
+	ctx    context.Context
+	req    call
+	body   io.ReadCloser
+	// remaining is the number of bytes still to read. It is negative if that number is not known.
+	remaining int64
 }
 
 func (r *blobReader) Read(p []byte) (int, error) {
@@ -298,6 +331,7 @@ func (r *blobReader) Read(p []byte) (int, error) {
 	if r.remaining > 0 && int64(len(p)) > r.remaining {
 		p = p[:r.remaining]
 	}
+
 	n, err := r.body.Read(p)
 	if r.remaining > 0 {
 		r.remaining -= int64(n)
@@ -308,6 +342,7 @@ func (r *blobReader) Read(p []byte) (int, error) {
 			return n, nil
 		}
 	}
+
 	if err != nil && err != io.EOF {
 		err = r.client.requestError(r.ctx, r.req, &requestTrace{}, err)
 	}

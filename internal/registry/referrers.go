@@ -13,12 +13,16 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
-// noReferrersAPITTL is how long a registry is known to lack the referrers API, so that an upgrade is noticed.
+// noReferrersAPITTL is how long the client remembers that the registry lacks the referrers API. It then checks
+// again, so that it notices an upgrade of the registry.
 const noReferrersAPITTL = 10 * time.Minute
 
-// Referrers returns the referrers of a manifest, sorted by digest. It combines the referrers API with the
-// fallback tag, since a registry with the API may still have older tags. For a manifest without referrers, or
-// an unknown digest, the list is empty. Referrers is ListReferrers without the unusable entries.
+// Referrers returns the referrers of a manifest, sorted by digest. A referrer is a manifest, such as a
+// signature, that names another manifest as its subject.
+//
+// It combines the results of the referrers API and of the fallback tag, because a registry with the API may
+// still have fallback tags from earlier. The list is empty for a manifest without referrers, and for an
+// unknown digest. Entries that can't be used are left out. ListReferrers also reports those.
 func (c *Client) Referrers(ctx context.Context, repo, digest string) ([]*Descriptor, error) {
 	list, err := c.ListReferrers(ctx, repo, digest)
 	return list.Referrers, err
@@ -26,26 +30,29 @@ func (c *Client) Referrers(ctx context.Context, repo, digest string) ([]*Descrip
 
 // ReferrerList is a registry's list of a manifest's referrers.
 type ReferrerList struct {
-	// Referrers that can be used, sorted by digest, at most MaxEntries.
+	// Referrers are the usable entries, sorted by digest. There are at most MaxEntries.
 	Referrers []*Descriptor
-	// Invalid are the reasons why other entries, or a whole list, can't be used. Each names its object.
+	// Invalid has an error for each entry, or whole list, that can't be used. Each error names that entry or
+	// list.
 	Invalid []error
-	// Partial: there may be more referrers, listed or not.
+	// Partial is true if the manifest may have more referrers, which were not read or are not listed.
 	Partial bool
 }
 
-// ListReferrers is Referrers that also reports unusable entries.
+// ListReferrers is like Referrers, but also reports the entries that can't be used.
 func (c *Client) ListReferrers(ctx context.Context, repo, digest string) (ReferrerList, error) {
 	if err := checkDigest(repo, digest); err != nil {
 		return ReferrerList{}, err
 	}
+
 	list, _, err := c.queryReferrersAPI(ctx, repo, digest)
 	if err != nil {
 		return ReferrerList{}, err
 	}
+
 	index, err := c.readFallbackIndex(ctx, repo, digest, c.pullScopes(repo))
 	if errors.Is(err, ErrNoList) {
-		// The tag has no list of referrers. This must not block the image.
+		// The fallback tag contains something other than a list of referrers. That must not block the image.
 		list.Partial = true
 		if !errors.Is(err, errServesSubject) {
 			list.Invalid = append(list.Invalid, err)
@@ -63,6 +70,8 @@ func (c *Client) ListReferrers(ctx context.Context, repo, digest string) (Referr
 		}
 		list.Referrers = append(list.Referrers, entry.desc)
 	}
+
+	// The API and the fallback tag may list the same referrer.
 	slices.SortFunc(list.Referrers, func(a, b *Descriptor) int {
 		if a.Digest != b.Digest {
 			return strings.Compare(a.Digest, b.Digest)
@@ -72,11 +81,13 @@ func (c *Client) ListReferrers(ctx context.Context, repo, digest string) (Referr
 	})
 	list.Referrers = slices.CompactFunc(list.Referrers,
 		func(a, b *Descriptor) bool { return a.Digest == b.Digest })
+
 	if n := len(list.Referrers); n > MaxEntries {
 		list.Referrers = list.Referrers[:MaxEntries]
 		list.Partial = true
 		list.Invalid = append(list.Invalid, tooManyReferrersError(n))
 	}
+
 	slices.SortFunc(list.Invalid, func(a, b error) int { return strings.Compare(a.Error(), b.Error()) })
 	// The API and the fallback tag may report the same error.
 	list.Invalid = slices.CompactFunc(list.Invalid, func(a, b error) bool { return a.Error() == b.Error() })
@@ -87,9 +98,9 @@ func tooManyReferrersError(n int) error {
 	return fmt.Errorf("%d referrers are listed, and at most %d are read: %w", n, MaxEntries, ErrInvalid)
 }
 
-// HasReferrersAPI reports whether the registry lists referrers itself. If not, only a fallback tag lists the
-// referrers of a digest, and a digest without that tag has none. It requests the referrers of a digest in an
-// existing repository. If the response is unclear, it returns true.
+// HasReferrersAPI reports whether the registry has the referrers API. Without that API, only fallback tags
+// list referrers, so a digest without a fallback tag has none. To find out, it requests the referrers of
+// digest in repo, which must be an existing repository. If the response is unclear, it returns true.
 func (c *Client) HasReferrersAPI(ctx context.Context, repo, digest string) (bool, error) {
 	if err := checkDigest(repo, digest); err != nil {
 		return false, err
@@ -107,15 +118,18 @@ func (c *Client) lacksReferrersAPI() bool {
 	return !c.noReferrersAPIAt.IsZero() && time.Since(c.noReferrersAPIAt) < noReferrersAPITTL
 }
 
-// maxEmptyPages is how many more pages than entries a list of referrers may have.
+// maxEmptyPages limits the empty pages in a list of referrers. The number of pages may exceed the number of
+// entries by this much.
 const maxEmptyPages = 100
 
-// queryReferrersAPI requests the list of referrers; supported is false if the registry has no such API.
+// queryReferrersAPI reads all pages of a digest's referrers from the referrers API. supported is false if the
+// registry does not serve the list.
 func (c *Client) queryReferrersAPI(ctx context.Context, repo,
 	digest string) (list ReferrerList, supported bool, err error) {
 	if c.lacksReferrersAPI() {
 		return list, false, nil
 	}
+
 	req := call{
 		op:         OpListReferrers,
 		repo:       repo,
@@ -128,6 +142,7 @@ func (c *Client) queryReferrersAPI(ctx context.Context, repo,
 	path := c.repoPath(repo) + "/referrers/" + digest
 	query := url.Values{}
 	seenQueries := map[string]bool{}
+
 	for {
 		req.path = path
 		if len(query) > 0 {
@@ -138,6 +153,7 @@ func (c *Client) queryReferrersAPI(ctx context.Context, repo,
 			supported, err := c.classifyReferrersError(err)
 			return ReferrerList{}, supported, err
 		}
+
 		var index struct {
 			Manifests []wireDescriptor `json:"manifests"`
 		}
@@ -148,6 +164,7 @@ func (c *Client) queryReferrersAPI(ctx context.Context, repo,
 			supported, err := c.classifyReferrersError(err)
 			return ReferrerList{}, supported, err
 		}
+
 		for i := range index.Manifests {
 			d, err := index.Manifests[i].descriptor("referrer")
 			if err != nil {
@@ -176,12 +193,15 @@ func (c *Client) queryReferrersAPI(ctx context.Context, repo,
 	}
 }
 
-// classifyReferrersError distinguishes a registry without the API from one that refuses or fails.
+// classifyReferrersError examines the error of a request to the referrers API. It returns err if the registry
+// has refused the request or has failed. It returns nil if the registry only does not serve the list, and
+// remembers if the registry certainly lacks the API. supported is always false.
 func (c *Client) classifyReferrersError(err error) (supported bool, _ error) {
 	var e *Error
 	if !errors.As(err, &e) || errors.Is(err, errNoProject) {
 		return false, err
 	}
+
 	switch e.Status {
 	case http.StatusNotFound, http.StatusMethodNotAllowed, http.StatusBadRequest, http.StatusNotAcceptable:
 	case http.StatusOK: // some registries return a web page for every path that they don't know

@@ -9,25 +9,34 @@ import (
 	"strings"
 )
 
-// mergeTries is how often a changed fallback tag is written, since another client may write it, too.
+// A registry without the referrers API does not list the referrers of a manifest by itself. Clients then keep that
+// list as an index under a tag that is derived from the manifest's digest, the fallback tag (see FallbackTag).
+
+// mergeTries is how often mergeFallback writes a fallback tag before it gives up. One write may not be enough,
+// because another client may overwrite the tag.
 const mergeTries = 5
 
-// referrerIndex is the content of a fallback tag. Entries and fields of other clients are kept as they are.
+// referrerIndex is the content of a fallback tag. The entries and fields that other clients have written are
+// kept unchanged.
 type referrerIndex struct {
-	digest  string // empty: the tag doesn't exist
+	// digest identifies the index as it was read. It is empty if the tag doesn't exist.
+	digest string
+	// fields contains the top-level JSON fields of the index.
 	fields  map[string]json.RawMessage
 	entries []referrerEntry
 }
 
-// ErrNoList means that the fallback tag of a manifest has something other than a list of referrers.
+// ErrNoList means that the fallback tag of a manifest points to something other than a list of referrers.
 var ErrNoList = fmt.Errorf("not a list of referrers: %w", ErrInvalid)
 
-// errServesSubject: a registry returns the manifest itself for its fallback tag, as GitLab's does.
+// errServesSubject means that the registry answers a request for a manifest's fallback tag with that manifest
+// itself. GitLab's registry does so.
 var errServesSubject = fmt.Errorf("the registry shows the manifest itself: %w", ErrNoList)
 
-// errIndexSize: a fallback tag would exceed the maximum size of a manifest.
+// errIndexSize means that the index under a fallback tag would exceed the maximum size of a manifest.
 var errIndexSize = fmt.Errorf("the list exceeds %d bytes: %w", MaxManifestBytes, ErrInvalid)
 
+// referrerEntry is one entry of a referrerIndex.
 type referrerEntry struct {
 	digest string // as in the entry
 	desc   *Descriptor
@@ -35,6 +44,8 @@ type referrerEntry struct {
 	raw    json.RawMessage
 }
 
+// readFallbackIndex reads the index under the fallback tag of subject. If the tag doesn't exist, the index is
+// empty. It returns ErrNoList if the tag points to something other than an index.
 func (c *Client) readFallbackIndex(ctx context.Context, repo, subject string,
 	scopes []string) (*referrerIndex, error) {
 	index := &referrerIndex{fields: map[string]json.RawMessage{}}
@@ -45,6 +56,7 @@ func (c *Client) readFallbackIndex(ctx context.Context, repo, subject string,
 	if err != nil {
 		return nil, err
 	}
+
 	noListError := func(why string) error {
 		return fmt.Errorf("fallback tag %s:%s: %s: %w", repo, FallbackTag(subject), why, ErrNoList)
 	}
@@ -54,6 +66,7 @@ func (c *Client) readFallbackIndex(ctx context.Context, repo, subject string,
 	if manifest.MediaType != MediaTypeOCIIndex {
 		return nil, noListError("it shows " + c.clean(manifest.MediaType) + ", not an index")
 	}
+
 	if err := json.Unmarshal(manifest.Content, &index.fields); err != nil {
 		return nil, noListError(c.clean(err.Error()))
 	}
@@ -62,6 +75,7 @@ func (c *Client) readFallbackIndex(ctx context.Context, repo, subject string,
 		len(index.fields["manifests"]) > 0 {
 		return nil, noListError(c.clean(err.Error()))
 	}
+
 	for _, r := range raw {
 		index.entries = append(index.entries, c.parseEntry(r))
 	}
@@ -69,6 +83,7 @@ func (c *Client) readFallbackIndex(ctx context.Context, repo, subject string,
 	return index, nil
 }
 
+// parseEntry parses one entry of a fallback tag's index. If the entry is invalid, the result has an error.
 func (c *Client) parseEntry(raw json.RawMessage) referrerEntry {
 	var w wireDescriptor
 	if err := json.Unmarshal(raw, &w); err != nil {
@@ -82,8 +97,8 @@ func (c *Client) parseEntry(raw json.RawMessage) referrerEntry {
 	return referrerEntry{digest: c.clean(w.Digest), desc: d, err: err, raw: raw}
 }
 
-// manifest returns the index with its entries sorted by digest, so that sites that merge the same set get the
-// same manifest.
+// manifest encodes the index. It sorts the entries by digest, so that sites with the same set of referrers
+// produce the same manifest.
 func (x *referrerIndex) manifest() (Manifest, error) {
 	slices.SortFunc(x.entries, func(a, b referrerEntry) int { return strings.Compare(a.digest, b.digest) })
 	raw := make([]json.RawMessage, len(x.entries))
@@ -94,6 +109,7 @@ func (x *referrerIndex) manifest() (Manifest, error) {
 	if err != nil {
 		return Manifest{}, err
 	}
+
 	x.fields["manifests"] = list
 	x.fields["schemaVersion"] = json.RawMessage("2")
 	x.fields["mediaType"] = json.RawMessage(`"` + MediaTypeOCIIndex + `"`)
@@ -101,19 +117,22 @@ func (x *referrerIndex) manifest() (Manifest, error) {
 	if err != nil {
 		return Manifest{}, err
 	}
+
 	if len(content) > MaxManifestBytes {
 		return Manifest{}, fmt.Errorf("%d referrers: %w", len(raw), errIndexSize)
 	}
 	return Manifest{MediaType: MediaTypeOCIIndex, Digest: DigestOf(content), Content: content}, nil
 }
 
-// EnterReferrers makes sure that the registry lists manifests as referrers of their subject. Without the
-// referrers API it adds them to the fallback tag all at once. It reads, adds, puts, and reads again, since
-// another client may have changed the tag in between. Calls of this client are serialised.
+// EnterReferrers makes sure that the registry lists the manifests as referrers of subject. It adds the
+// manifests that the referrers API does not list to the subject's fallback tag, all in one push. It then reads
+// the tag again, because another client may have overwritten it. Within one Client, the changes of a fallback
+// tag are serialised.
 func (c *Client) EnterReferrers(ctx context.Context, repo, subject string, manifests ...Manifest) error {
 	if err := checkDigest(repo, subject); err != nil {
 		return err
 	}
+
 	fromAPI, _, err := c.queryReferrersAPI(ctx, repo, subject)
 	if err != nil {
 		return err
@@ -122,6 +141,7 @@ func (c *Client) EnterReferrers(ctx context.Context, repo, subject string, manif
 	for _, d := range fromAPI.Referrers {
 		listed[d.Digest] = true
 	}
+
 	var entries []referrerEntry
 	for _, m := range manifests {
 		parsed, err := ParseManifest(m)
@@ -132,6 +152,7 @@ func (c *Client) EnterReferrers(ctx context.Context, repo, subject string, manif
 			return fmt.Errorf("enter referrer of %s@%s: %s does not refer to it: %w", repo, subject, m.Digest,
 				ErrInvalid)
 		}
+
 		if listed[m.Digest] {
 			continue
 		}
@@ -142,27 +163,33 @@ func (c *Client) EnterReferrers(ctx context.Context, repo, subject string, manif
 		}
 		entries = append(entries, entry)
 	}
+
 	if len(entries) == 0 {
 		return nil
 	}
 	return c.mergeFallback(ctx, repo, subject, entries)
 }
 
+// mergeFallback adds the entries to the fallback tag of subject. It reads the index, adds the missing entries
+// and pushes the index, and repeats that until it reads an index that contains all entries.
 func (c *Client) mergeFallback(ctx context.Context, repo, subject string, entries []referrerEntry) error {
 	unlock, err := c.fallbackLocks.lock(ctx, repo+"@"+subject)
 	if err != nil {
 		return fmt.Errorf("enter referrer of %s@%s: %w", repo, subject, err)
 	}
 	defer unlock()
+
 	for try := 0; ; try++ {
 		index, err := c.readFallbackIndex(ctx, repo, subject, c.pushScopes(repo))
 		if err != nil {
 			return err
 		}
+
 		added := index.add(entries)
 		if len(added) == 0 {
 			return nil
 		}
+
 		if try == mergeTries {
 			if index.digest == "" {
 				return fmt.Errorf(
@@ -177,6 +204,7 @@ func (c *Client) mergeFallback(ctx context.Context, repo, subject string, entrie
 				kind:       ErrUnavailable,
 			}
 		}
+
 		if err := c.putIndex(ctx, repo, subject, index, added); err != nil {
 			return err
 		}
@@ -189,6 +217,7 @@ func (x *referrerIndex) add(entries []referrerEntry) (added map[string]bool) {
 	for _, e := range x.entries {
 		present[e.digest] = true
 	}
+
 	added = map[string]bool{}
 	for _, e := range entries {
 		if !present[e.digest] {
@@ -199,7 +228,9 @@ func (x *referrerIndex) add(entries []referrerEntry) (added map[string]bool) {
 	return added
 }
 
-// dropAnnotations removes the annotations of new entries, which the manifests have as well.
+// dropAnnotations makes the index smaller by removing the annotations of the added entries, and reports
+// whether that has saved any bytes. No information is lost, because the manifests contain the same
+// annotations.
 func (x *referrerIndex) dropAnnotations(added map[string]bool) bool {
 	shorter := false
 	for i, e := range x.entries {
@@ -214,8 +245,9 @@ func (x *referrerIndex) dropAnnotations(added map[string]bool) bool {
 	return shorter
 }
 
-// putIndex puts a fallback tag with new entries. It removes older entries whose manifests the registry
-// reports as missing.
+// putIndex pushes index to the fallback tag of subject. added has the digests of the new entries. If the
+// registry refuses the index because the manifests of older entries are missing, putIndex removes these
+// entries and tries again.
 func (c *Client) putIndex(ctx context.Context, repo, subject string, index *referrerIndex,
 	added map[string]bool) error {
 	for {
@@ -226,6 +258,7 @@ func (c *Client) putIndex(ctx context.Context, repo, subject string, index *refe
 		if err != nil {
 			return fmt.Errorf("fallback tag %s:%s: %w", repo, FallbackTag(subject), err)
 		}
+
 		_, err = c.put(ctx, repo, FallbackTag(subject), m)
 		var regErr *Error
 		if !errors.Is(err, ErrBlobUnknown) || !errors.As(err, &regErr) {
@@ -243,6 +276,7 @@ func (c *Client) putIndex(ctx context.Context, repo, subject string, index *refe
 	}
 }
 
+// newReferrerEntry returns the entry that lists m in a fallback tag. p is the parsed content of m.
 func newReferrerEntry(m Manifest, p Parsed) (referrerEntry, error) {
 	d := &Descriptor{
 		MediaType:    m.MediaType,
@@ -250,6 +284,7 @@ func newReferrerEntry(m Manifest, p Parsed) (referrerEntry, error) {
 		Size:         int64(len(m.Content)),
 		ArtifactType: p.ArtifactType,
 	}
+
 	raw, err := json.Marshal(struct {
 		wireDescriptor
 		Annotations map[string]string `json:"annotations,omitempty"`
@@ -261,8 +296,8 @@ func toWireDescriptor(d *Descriptor) wireDescriptor {
 	return wireDescriptor{MediaType: d.MediaType, Digest: d.Digest, Size: d.Size, ArtifactType: d.ArtifactType}
 }
 
-// ReferrersIndex returns the index under the fallback tag of a subject. It lists those of some manifests that refer to the
-// subject. Without any, the error is ErrNotFound.
+// ReferrersIndex builds the index that belongs under the fallback tag of subject. Of the given manifests, it
+// lists each one that refers to subject. It returns ErrNotFound if none does.
 func ReferrersIndex(subject string, manifests []Manifest) (Manifest, error) {
 	index := referrerIndex{fields: map[string]json.RawMessage{}}
 	for _, m := range manifests {
@@ -276,6 +311,7 @@ func ReferrersIndex(subject string, manifests []Manifest) (Manifest, error) {
 		}
 		index.entries = append(index.entries, entry)
 	}
+
 	if len(index.entries) == 0 {
 		return Manifest{}, ErrNotFound
 	}

@@ -20,40 +20,49 @@ import (
 )
 
 const (
-	maxErrorBytes   = 64 << 10
-	maxListBytes    = 8 << 20
-	maxRedirects    = 5
+	// maxErrorBytes limits how much of the body of an error response is read.
+	maxErrorBytes = 64 << 10
+	// maxListBytes limits the size of a JSON response that is read into memory at once.
+	maxListBytes = 8 << 20
+	// maxRedirects is the maximum number of redirects that one request follows.
+	maxRedirects = 5
+	// connectionTries is how often a request is sent if its connection keeps breaking.
 	connectionTries = 3
-	maxRetryAfter   = 24 * time.Hour
+	// maxRetryAfter is the longest Retry-After that is reported. Longer values are reduced to it.
+	maxRetryAfter = 24 * time.Hour
 )
 
-// call is one request to the registry.
+// call describes one request to the registry. Client.do sends it.
 type call struct {
 	op        Operation
 	repo, ref string
 	method    string
-	// path and query, as they go on the wire.
+	// path is the escaped path, including the query.
 	path   string
 	header http.Header
-	// body returns the body, again for each attempt; length is its size.
+	// body returns a new reader of the body for each attempt. bodySize is the size of the body.
 	body     func() io.Reader
 	bodySize int64
-	// scopes of the token; ignored with api.
+
+	// scopes are the scopes of the token. They are ignored if basicAuth is true.
 	scopes []string
-	// basicAuth requests are sent with the credentials themselves.
+	// basicAuth sends the credentials themselves in place of a token, as Harbor's API requires.
 	basicAuth bool
+
 	// okStatuses are the statuses that mean success.
 	okStatuses []int
-	// needsNewLogin requests need a new login: an older token proves nothing about the current credentials.
+	// needsNewLogin forces a new login before the request, because an older token does not prove that the
+	// credentials are still valid.
 	needsNewLogin bool
-	// noRetry requests are not repeated when the connection breaks.
+	// noRetry prevents the request from being repeated when the connection breaks.
 	noRetry bool
-	// extraTimeout is the additional time that the response may take.
+	// extraTimeout is the time that the response may take in addition to the header timeout.
 	extraTimeout time.Duration
 }
 
-// do sends a request until there is a response, follows redirects of reads, and returns a response with a
-// wanted status or an error.
+// do sends a request, and returns a response that has one of req.okStatuses, or an error. The caller must
+// close the response's body. do logs in if necessary, follows the redirects of reads, and repeats the request
+// a few times if the connection breaks.
 func (c *Client) do(ctx context.Context, req call) (*http.Response, error) {
 	if err := c.checkName(req); err != nil {
 		return nil, err
@@ -66,18 +75,21 @@ func (c *Client) do(ctx context.Context, req call) (*http.Response, error) {
 	if err := c.checkProxyCache(ctx, req); err != nil {
 		return nil, err
 	}
+
 	for try := 1; ; try++ {
 		if err := c.rateLimit.check(req, c.nameIfRenamed(req.repo)); err != nil {
 			return nil, err
 		}
+
 		resp, err := c.sendWithLogin(ctx, req)
 		c.rateLimit.record(req, err)
 		if err == nil {
 			return resp, nil
 		}
+
 		if ctx.Err() != nil {
-			// A refusal may not have been read or examined to its end. In Harbor, a missing project would then
-			// look like a wrong password.
+			// The cancellation may have prevented a refusal from being read or examined completely. In Harbor,
+			// a missing project would then look like a wrong password.
 			return nil, canceledError(req.op, ctx)
 		}
 		var e *Error
@@ -85,6 +97,7 @@ func (c *Client) do(ctx context.Context, req call) (*http.Response, error) {
 			!isBrokenConnection(e) {
 			return nil, err
 		}
+
 		c.log.Debug("registry connection broke; trying again", "op", req.op, "error", err)
 		if err := wait.For(ctx, time.Duration(try*try)*100*time.Millisecond); err != nil {
 			return nil, canceledError(req.op, ctx)
@@ -92,18 +105,22 @@ func (c *Client) do(ctx context.Context, req call) (*http.Response, error) {
 	}
 }
 
-// isBrokenConnection reports whether an immediate retry may help. After a hang it doesn't, since that took long
+// isBrokenConnection reports whether a request without a response has failed because its connection broke, so
+// that an immediate retry may help. A request that hung is not retried, because it has already taken long
 // enough.
 func isBrokenConnection(e *Error) bool {
 	return e.kind == nil && !errors.Is(e.cause, ErrHangs)
 }
 
+// send sends a request once, and follows the redirects of a read. It returns a response that has one of
+// req.okStatuses, or an error.
 func (c *Client) send(ctx context.Context, req call) (*http.Response, error) {
 	done, err := c.beginWrite(ctx, req)
 	if err != nil {
 		return nil, err
 	}
 	defer done()
+
 	trace := &requestTrace{extraTimeout: min(req.extraTimeout, c.commitTimeout)}
 	ctx = context.WithValue(ctx, traceKey{}, trace)
 	transport, err := c.transportFor(ctx, req)
@@ -114,6 +131,7 @@ func (c *Client) send(ctx context.Context, req call) (*http.Response, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", req.op, err)
 	}
+
 	for hop := 0; ; hop++ {
 		resp, err := transport.RoundTrip(req.request(ctx, target))
 		if err != nil {
@@ -132,6 +150,7 @@ func (c *Client) send(ctx context.Context, req call) (*http.Response, error) {
 			}
 			return nil, c.responseError(req, resp)
 		}
+
 		resp.Body.Close()
 		if req.method != http.MethodGet && req.method != http.MethodHead {
 			return nil, c.requestError(ctx, req, trace, c.auth.creds.secrets.redirectError(resp))
@@ -146,6 +165,7 @@ func (c *Client) send(ctx context.Context, req call) (*http.Response, error) {
 	}
 }
 
+// cleanupKey is the context key that ForCleanup sets.
 type cleanupKey struct{}
 
 // ForCleanup returns a context whose requests skip the check of Config.MayWrite. An agent uses it to remove
@@ -154,12 +174,14 @@ func ForCleanup(ctx context.Context) context.Context {
 	return context.WithValue(ctx, cleanupKey{}, true)
 }
 
-// beginWrite asks Config.MayWrite before a request that changes something. All requests pass here, except for those
-// that log in, and those to clean up.
+// beginWrite asks Config.MayWrite for permission if req changes something, and returns ErrShadow if that is
+// refused. The caller must call done after the request. Every request passes through beginWrite, except for
+// logins. The requests of a context from ForCleanup are always allowed.
 func (c *Client) beginWrite(ctx context.Context, req call) (done func(), err error) {
 	if c.mayWrite == nil || ctx.Value(cleanupKey{}) != nil || req.method == http.MethodGet || req.method == http.MethodHead {
 		return func() {}, nil
 	}
+
 	done, ok := c.mayWrite(req.repo)
 	if !ok {
 		return nil, &Error{
@@ -173,6 +195,7 @@ func (c *Client) beginWrite(ctx context.Context, req call) (done func(), err err
 	return done, nil
 }
 
+// transportFor returns the transport that authenticates req, with the password or with a token.
 func (c *Client) transportFor(ctx context.Context, req call) (http.RoundTripper, error) {
 	if req.basicAuth {
 		return c.auth.basicTransport()
@@ -189,8 +212,9 @@ func isRedirect(resp *http.Response) bool {
 	return false
 }
 
-// redirectTarget returns the target of a redirected read. Another host (object storage) gets no credentials, for
-// this request and all that follow.
+// redirectTarget returns the URL to which resp redirects a read, and the transport for the next request. If
+// that URL is on another host, such as an object storage, the returned transport sends no credentials. That
+// also applies to all further redirects of the request.
 func (c *Client) redirectTarget(from *url.URL, resp *http.Response,
 	transport http.RoundTripper) (*url.URL, http.RoundTripper, error) {
 	location, err := from.Parse(resp.Header.Get("Location"))
@@ -198,12 +222,14 @@ func (c *Client) redirectTarget(from *url.URL, resp *http.Response,
 		return nil, nil, fmt.Errorf("redirect to %q: %w", c.clean(redactURL(resp.Header.Get("Location"))),
 			ErrInvalid)
 	}
+
 	if location.Host == c.base.Host {
 		if location.Scheme != c.base.Scheme {
 			return nil, nil, c.auth.creds.secrets.redirectError(resp)
 		}
 		return location, transport, nil
 	}
+
 	if location.Scheme != "https" && (location.Scheme != "http" || c.base.Scheme != "http") {
 		return nil, nil, fmt.Errorf("redirect from https to %s://%s is not followed: %w",
 			c.clean(location.Scheme), c.clean(location.Host), ErrInvalid)
@@ -215,6 +241,7 @@ func (c *Client) redirectTarget(from *url.URL, resp *http.Response,
 	return location, c.auth.outbound, nil
 }
 
+// request builds the HTTP request that sends the call to target.
 func (req call) request(ctx context.Context, target *url.URL) *http.Request {
 	httpReq := (&http.Request{
 		Method:     req.method,
@@ -226,12 +253,14 @@ func (req call) request(ctx context.Context, target *url.URL) *http.Request {
 		ProtoMinor: 1,
 		Body:       http.NoBody,
 	}).WithContext(ctx)
+
 	if httpReq.Header == nil {
 		httpReq.Header = http.Header{}
 	}
+
 	if req.bodySize > 0 {
-		// The innermost transport gets a new body each time, since a request may be repeated with a renewed
-		// token.
+		// Body is only a stand-in. The innermost transport takes a new body from GetBody for each attempt,
+		// because a request may be repeated with a renewed token.
 		httpReq.ContentLength = req.bodySize
 		httpReq.Body = io.NopCloser(strings.NewReader(""))
 		httpReq.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(req.body()), nil }
@@ -239,7 +268,8 @@ func (req call) request(ctx context.Context, target *url.URL) *http.Request {
 	return httpReq
 }
 
-// registryURL returns a URL at the configured registry, whatever host a Location had; see location.
+// registryURL returns the URL of a path at the configured registry. The path may come from a Location header
+// (see upload.setLocation), so it is refused if it names a host or a scheme.
 func (c *Client) registryURL(path string) (*url.URL, error) {
 	u, err := url.Parse(path)
 	if err != nil || u.Host != "" || u.Scheme != "" || !strings.HasPrefix(path, "/") {
@@ -250,7 +280,8 @@ func (c *Client) registryURL(path string) (*url.URL, error) {
 	return u, nil
 }
 
-// requestError returns the error of a request without a response.
+// requestError converts err into the error of req, for a failure other than an error response to req itself.
+// Examples are a broken connection, a failed login and a body that can't be read.
 func (c *Client) requestError(ctx context.Context, req call, trace *requestTrace, err error) error {
 	if ctx.Err() != nil {
 		return canceledError(req.op, ctx)
@@ -264,6 +295,7 @@ func (c *Client) requestError(ctx context.Context, req call, trace *requestTrace
 		}
 		return &regErr
 	}
+
 	regErr := &Error{
 		Op:         string(req.op),
 		Repository: req.repo,
@@ -271,10 +303,12 @@ func (c *Client) requestError(ctx context.Context, req call, trace *requestTrace
 		Message:    c.clean(c.describeNoResponse(err)),
 		cause:      err,
 	}
+
 	c.addTokenServiceDetails(regErr, err)
 	if regErr.Status != 0 {
 		regErr.RetryAfter = trace.retryAfter
 	}
+
 	for _, kind := range []error{ErrInvalid, ErrUnauthorized} {
 		if errors.Is(err, kind) {
 			regErr.kind = kind
@@ -283,14 +317,15 @@ func (c *Client) requestError(ctx context.Context, req call, trace *requestTrace
 	return regErr
 }
 
-// describeNoResponse describes why there is no response. To find out how to log in, the library tries https and http,
-// and joins both errors as text. Both requests go to the configured URL, see outbound, so the first error with
-// that URL says everything.
+// describeNoResponse returns the message for a request that got no response. To get the challenge,
+// go-containerregistry tries both https and http, and joins the two errors into one text. outbound sends both
+// requests to the configured URL, so the first error is enough. Its URL is corrected to the configured scheme.
 func (c *Client) describeNoResponse(err error) string {
 	var urlErr *url.Error
 	if !errors.As(err, &urlErr) || urlErr.Op == "parse" {
 		return wording.Of(err)
 	}
+
 	first := *urlErr
 	if path, ok := strings.CutPrefix(first.URL, "https://"+c.base.Host+"/"); ok {
 		first.URL = c.base.Scheme + "://" + c.base.Host + "/" + path
@@ -298,6 +333,8 @@ func (c *Client) describeNoResponse(err error) string {
 	return wording.Of(&first)
 }
 
+// canceledError returns the error of an operation whose context has ended. It wraps the context's error and
+// its cause.
 func canceledError(op Operation, ctx context.Context) error {
 	if cause := context.Cause(ctx); cause != ctx.Err() {
 		return fmt.Errorf("%s: %w: %w", op, ctx.Err(), cause)
@@ -305,9 +342,10 @@ func canceledError(op Operation, ctx context.Context) error {
 	return fmt.Errorf("%s: %w", op, ctx.Err())
 }
 
+// digestInText matches a digest within a message.
 var digestInText = regexp.MustCompile(`sha512:[a-f0-9]{128}|sha256:[a-f0-9]{64}`)
 
-// responseError returns the error of a response with an unwanted status. It closes the body.
+// responseError returns the error for a response that does not have one of req.okStatuses. It closes the body.
 func (c *Client) responseError(req call, resp *http.Response) *Error {
 	defer resp.Body.Close()
 	regErr := &Error{
@@ -322,12 +360,16 @@ func (c *Client) responseError(req call, resp *http.Response) *Error {
 		sentPassword: strings.HasPrefix(resp.Request.Header.Get("Authorization"), "Basic "),
 	}
 	if req.method == http.MethodPost && !req.basicAuth && regErr.Status == http.StatusNotFound {
-		regErr.kind = ErrNoRepository // for a read, the same response means that nothing was pushed yet
+		// A 404 for the start of an upload means that the registry does not create the repository. For a read,
+		// the same status only means that nothing was pushed yet.
+		regErr.kind = ErrNoRepository
 	}
+
 	body, err := io.ReadAll(io.LimitReader(resp.Body, maxErrorBytes))
 	if err != nil && len(body) == 0 {
 		return regErr
 	}
+
 	var payload struct {
 		Errors []struct {
 			Code    string          `json:"code"`
@@ -339,11 +381,15 @@ func (c *Client) responseError(req call, resp *http.Response) *Error {
 		regErr.Message = c.plainMessage(resp, body)
 		return regErr
 	}
+
 	regErr.Code = c.clean(payload.Errors[0].Code)
 	regErr.Message = c.registryMessage(regErr.Code, payload.Errors[0].Message, payload.Errors[0].Detail)
 	if c.isHarbor && req.repo != "" && errors.Is(regErr, ErrProxyCache) {
 		c.forgetProjectKind(req.repo)
 	}
+
+	// If any entry reports missing content, that becomes the error, and the digests of all such entries are
+	// collected.
 	for _, entry := range payload.Errors {
 		if entry.Code != codeManifestBlobUnknown {
 			continue
@@ -363,15 +409,17 @@ func (c *Client) responseError(req call, resp *http.Response) *Error {
 // storageCode matches the error code in a response of S3 and of similar services.
 var storageCode = regexp.MustCompile(`<Code>([A-Za-z]{1,64})</Code>`)
 
-// storageError is responseError for a host to which the registry has redirected. It keeps only the error code of the
-// body, since the rest may repeat the signed URL.
+// storageError is like responseError, for a response from the storage to which the registry has redirected. It
+// keeps only the error code from the body, because the rest may repeat the signed URL.
 func (c *Client) storageError(req call, resp *http.Response, host string) *Error {
 	defer resp.Body.Close()
+
 	summary := fmt.Sprintf("status %d", resp.StatusCode)
 	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxErrorBytes)) // the status is enough
 	if m := storageCode.FindSubmatch(body); m != nil {
 		summary += " " + string(m[1])
 	}
+
 	cause := &RedirectError{Host: clean(host), Err: errors.New(summary)}
 	e := &Error{
 		Op:           string(req.op),
@@ -384,6 +432,7 @@ func (c *Client) storageError(req call, resp *http.Response, host string) *Error
 		cause:        cause,
 		isRead:       true,
 	}
+
 	// These answers mean the same as from the registry itself.
 	if !slices.Contains([]int{http.StatusNotFound, http.StatusPreconditionFailed, http.StatusTooManyRequests}, e.Status) {
 		e.kind = ErrStorage
@@ -391,6 +440,7 @@ func (c *Client) storageError(req call, resp *http.Response, host string) *Error
 	return e
 }
 
+// plainMessage returns the message for an error response whose body is not in the registry API's JSON format.
 func (c *Client) plainMessage(resp *http.Response, body []byte) string {
 	if isHTML(resp.Header) {
 		return "the answer is a web page, not a registry's"
@@ -398,8 +448,9 @@ func (c *Client) plainMessage(resp *http.Response, body []byte) string {
 	return c.clean(string(body))
 }
 
-// isHTML reports whether a response is a web page, such as a login page. Quay uses this content type for its
-// own responses as well, but these have registry headers.
+// isHTML reports whether the headers belong to a web page, such as a login page, and not to a registry's
+// response. Quay also uses the HTML content type for its own responses, but these have the headers of a
+// registry.
 func isHTML(h http.Header) bool {
 	for _, name := range []string{"Docker-Distribution-Api-Version", "Docker-Content-Digest",
 		"Docker-Upload-Uuid"} {
@@ -410,11 +461,14 @@ func isHTML(h http.Header) bool {
 	return strings.HasPrefix(strings.ToLower(h.Get("Content-Type")), "text/html")
 }
 
+// retryAfter parses the Retry-After header, which contains seconds or a date. It returns 0 if the header is
+// missing or invalid.
 func retryAfter(h http.Header) time.Duration {
 	value := h.Get("Retry-After")
 	if value == "" {
 		return 0
 	}
+
 	var d time.Duration
 	if seconds, err := strconv.ParseInt(value, 10, 32); err == nil {
 		d = time.Duration(seconds) * time.Second
@@ -424,7 +478,8 @@ func retryAfter(h http.Header) time.Duration {
 	return min(max(d, 0), maxRetryAfter)
 }
 
-// readAll reads a response of bounded size, and closes it.
+// readAll reads the body of a response and closes it. It returns ErrInvalid if the body has more than limit
+// bytes.
 func (c *Client) readAll(ctx context.Context, req call, resp *http.Response, limit int64) ([]byte, error) {
 	defer resp.Body.Close()
 	body, err := io.ReadAll(io.LimitReader(resp.Body, limit+1))
@@ -437,7 +492,8 @@ func (c *Client) readAll(ctx context.Context, req call, resp *http.Response, lim
 	return body, nil
 }
 
-// invalidResponse returns the error of a successful but unusable response.
+// invalidResponse returns an ErrInvalid for a response that has a successful status but can't be used. If the
+// response is a web page, a fixed explanation replaces message. resp may be nil.
 func (req call) invalidResponse(resp *http.Response, message string) *Error {
 	if resp != nil && isHTML(resp.Header) {
 		message = "the answer is a web page, not a registry's; is the registry's url right, or does a login " +
@@ -450,7 +506,7 @@ func (req call) invalidResponse(resp *http.Response, message string) *Error {
 	return e
 }
 
-// decodeJSON parses a JSON response.
+// decodeJSON decodes the body of a response into the value that into points to, and closes the body.
 func (c *Client) decodeJSON(ctx context.Context, req call, resp *http.Response, into any) error {
 	body, err := c.readAll(ctx, req, resp, maxListBytes)
 	if err != nil {
@@ -462,6 +518,7 @@ func (c *Client) decodeJSON(ctx context.Context, req call, resp *http.Response, 
 	return nil
 }
 
+// closeBody discards the rest of a response's body and closes it.
 func closeBody(resp *http.Response) {
 	// Reading the rest allows the connection to be reused.
 	_, _ = io.CopyN(io.Discard, resp.Body, 4<<10)

@@ -15,27 +15,31 @@ import (
 )
 
 const (
-	// minSecretBytes is the minimum length of a secret, in bytes, that is redacted: a shorter one occurs in any
-	// text.
+	// minSecretBytes is the minimum length of a secret that is redacted. A shorter secret could occur in any
+	// text by chance.
 	minSecretBytes = 4
-	// maxCredentials and maxTokens bound how many are stored, each in several spellings.
+	// maxCredentials and maxTokens limit the number of stored texts. Each encoding of a secret counts as one
+	// text.
 	maxCredentials = 256
 	maxTokens      = 2 * maxSessions
-	redacted       = "…"
+	// redacted is the text that replaces a secret.
+	redacted = "…"
 )
 
-// secrets are what a client authenticates itself with. A registry, or a proxy in front of it, may repeat a
-// header or a body in its error message, which appears in logs, tables and pages. So secrets are redacted
-// there. Old ones are kept too, since a response may be late. It is safe for concurrent use.
+// secrets collects the passwords and tokens of a client, so that they can be redacted in error messages. A
+// registry, or a proxy in front of it, may repeat a header or a body of the request in its error message, and
+// that message appears in logs, tables and web pages. Old secrets are kept too, because a response may arrive
+// late. It is safe for concurrent use.
 type secrets struct {
 	mu                  sync.Mutex
 	credentials, tokens []string
 }
 
-// add stores credentials.
+// add records the secrets in the credentials, including the form that they have in an Authorization header.
 func (s *secrets) add(config authn.AuthConfig) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	values := []string{config.Password, config.Auth, config.IdentityToken, config.RegistryToken}
 	if config.Password != "" {
 		values = append(values, base64Forms(config.Username+":"+config.Password)...)
@@ -44,21 +48,21 @@ func (s *secrets) add(config authn.AuthConfig) {
 	s.credentials = addEncodings(s.credentials, maxCredentials, values)
 }
 
-// addToken stores the tokens of the token service.
+// addToken records the tokens in a response of the token service.
 func (s *secrets) addToken(t *transport.Token) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.tokens = addEncodings(s.tokens, maxTokens, []string{t.Token, t.AccessToken, t.RefreshToken})
 }
 
-// base64Forms encodes a text as in headers, without padding.
+// base64Forms returns the standard and the URL-safe base64 encoding of text, without padding.
 func base64Forms(text string) []string {
 	return []string{base64.RawStdEncoding.EncodeToString([]byte(text)),
 		base64.RawURLEncoding.EncodeToString([]byte(text))}
 }
 
-// addEncodings adds words to a list in every spelling that a response may have. The oldest are dropped if the
-// list is full.
+// addEncodings appends the values to list, in every encoding in which a response may repeat them. It returns
+// at most limit texts, and drops the oldest.
 func addEncodings(list []string, limit int, values []string) []string {
 	for _, value := range values {
 		quoted, _ := json.Marshal(value) // a string can always be encoded
@@ -73,15 +77,17 @@ func addEncodings(list []string, limit int, values []string) []string {
 	return list[max(0, len(list)-limit):]
 }
 
-// redact redacts the secrets in a registry's text.
+// redact replaces all recorded secrets in a text from the registry.
 func (s *secrets) redact(text string) string {
 	if len(text) < minSecretBytes {
 		return text
 	}
+
 	s.mu.Lock()
 	values := slices.Concat(s.credentials, s.tokens)
 	s.mu.Unlock()
-	// The longest first, since a shorter one may be a part of it.
+
+	// The longest secrets are replaced first, because a shorter secret may be a part of a longer one.
 	slices.SortFunc(values, func(a, b string) int { return cmp.Compare(len(b), len(a)) })
 	for _, value := range values {
 		text = strings.ReplaceAll(text, value, redacted)
@@ -89,20 +95,22 @@ func (s *secrets) redact(text string) string {
 	return text
 }
 
-// clean prepares the registry's text for an error message: without the client's secrets, shortened, and
-// without control characters. Secrets are redacted first, so that no half of one remains.
+// clean prepares a text from the registry for an error message. It redacts the client's secrets, shortens the
+// text, and replaces control characters. Secrets are redacted first, so that shortening can't leave half of a
+// secret behind.
 func (c *Client) clean(s string) string { return c.auth.creds.secrets.clean(s) }
 
 func (s *secrets) clean(text string) string { return clean(s.redact(text)) }
 
-// redactURL returns an address without the parts that may contain a signature or a secret: query, fragment
-// and user.
+// redactURL removes the parts of a URL that may contain a signature or a secret: the query, the fragment and
+// the user.
 func redactURL(address string) string {
 	u, err := url.Parse(address)
 	if err != nil {
 		before, _, _ := strings.Cut(address, "?")
 		return before
 	}
+
 	if u.RawQuery != "" {
 		u.RawQuery = redacted
 	}

@@ -14,25 +14,32 @@ import (
 	"golang.org/x/net/http2"
 )
 
-// Harbor answers a blob's HEAD from a cache, with the size of the last upload. Only a read reaches its storage.
+// Harbor answers a HEAD request for a blob from a cache, with the size of the last upload. Only a read reaches
+// its storage. So StoredSize reads the last byte of a blob, to find out whether the storage has the whole
+// file.
 
 const (
-	// maxWholeRead is the largest blob that is read to its end if the registry ignores the range.
+	// maxWholeRead is the size of the largest blob that is read to its end if the registry ignores the Range
+	// header.
 	maxWholeRead = 1 << 20
-	// lastByteTimeout bounds the read of a last byte. Some registries read the whole blob for it, and a firewall may drop the
-	// packets to the storage. A damaged file fails at once.
+	// lastByteTimeout limits the time for reading the last byte. Some registries read the whole blob to serve
+	// that byte, and a firewall may drop the packets to the storage. The read of a damaged file fails at once.
 	lastByteTimeout = 5 * time.Second
-	// After a read that has shown nothing, StoredSize reads no blob for as long as such reads have been failing, within
-	// these bounds. So a registry that was only slow for a moment is soon checked again.
+	// minReadPause and maxReadPause limit the pause that follows an inconclusive read, which has neither
+	// succeeded nor shown damage. During the pause, StoredSize reads no blobs. The pause lasts as long as such
+	// reads have been failing, so a registry that was only slow for a moment is soon checked again.
 	minReadPause = 15 * time.Second
 	maxReadPause = 10 * time.Minute
 )
 
-// ErrCutShort means that a registry lists a blob, and has failed to send its last byte. The file may be damaged.
+// ErrCutShort means that a registry lists a blob, but has failed to send its last byte. The file may be
+// damaged.
 var ErrCutShort = errors.New("the registry does not send the end of the blob")
 
-// StoredSize is StatBlob for a blob that should have a size. It reads the last byte, and returns the size that the
-// registry states, also with ErrCutShort. If the read fails without a sign of damage or of an outage, the stated size counts.
+// StoredSize is like StatBlob, but also checks that the registry can send the blob's last byte. size is the
+// expected size of the blob. The result is the size that the registry states, even if the error is
+// ErrCutShort. If the read fails without a sign of damage or of an outage, StoredSize trusts the stated size
+// and returns no error.
 func StoredSize(ctx context.Context, c *Client, repo, digest string, size int64) (int64, error) {
 	if size <= 0 || c.lastByteReads.isPaused() {
 		return c.StatBlob(ctx, repo, digest)
@@ -56,8 +63,9 @@ func StoredSize(ctx context.Context, c *Client, repo, digest string, size int64)
 		return 0, markSHA512Refusal(digest, readErr)
 	}
 
-	// This fails if the registry is down. And after an upload to a full disk, Harbor fails to read a blob that its HEAD
-	// does not find.
+	// A HEAD request rules out two other causes of the failed read. It fails if the registry is down. It also
+	// fails for a blob whose upload hit a full disk in Harbor, because Harbor's HEAD does not find such a
+	// blob.
 	statedSize, err := c.StatBlob(ctx, repo, digest)
 	if err != nil {
 		return 0, err
@@ -77,14 +85,14 @@ func StoredSize(ctx context.Context, c *Client, repo, digest string, size int64)
 	return statedSize, nil
 }
 
-// asksToWait reports whether the registry has said that it can't serve now.
+// asksToWait reports whether the registry has answered that it can't serve requests now.
 func asksToWait(err error) bool {
 	e, isRegistryErr := errors.AsType[*Error](err)
 	isOutage := isRegistryErr && e.Status == http.StatusServiceUnavailable
 	return isOutage || errors.Is(err, ErrTooMany)
 }
 
-// startsSending reports whether the registry begins to send a blob that is asked for without a range.
+// startsSending reports whether the registry begins to send a blob that is requested without a range.
 func (c *Client) startsSending(ctx context.Context, repo, digest string) bool {
 	req := c.blobCall(OpStatBlob, repo, digest, http.MethodGet)
 	req.okStatuses = []int{http.StatusOK}
@@ -96,10 +104,12 @@ func (c *Client) startsSending(ctx context.Context, repo, digest string) bool {
 	return true
 }
 
-// lastByteReads remembers that reads of last bytes have failed without a result.
+// lastByteReads tracks the inconclusive reads of StoredSize, and pauses further reads after such a read.
 type lastByteReads struct {
-	mu           sync.Mutex
-	failingSince time.Time // zero after a read that has succeeded
+	mu sync.Mutex
+	// failingSince is the time of the first inconclusive read since the last success. It is zero after a
+	// success.
+	failingSince time.Time
 	pausedUntil  time.Time
 }
 
@@ -115,7 +125,8 @@ func (r *lastByteReads) noteSuccess() {
 	r.failingSince = time.Time{}
 }
 
-// noteFailure begins a pause. It returns false if a concurrent read has begun one.
+// noteFailure records an inconclusive read and begins a pause. It returns false if a concurrent read has
+// already begun a pause.
 func (r *lastByteReads) noteFailure() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -127,13 +138,14 @@ func (r *lastByteReads) noteFailure() bool {
 	if r.failingSince.IsZero() {
 		r.failingSince = now
 	}
+
 	pause := max(now.Sub(r.failingSince), minReadPause)
 	r.pausedUntil = now.Add(min(pause, maxReadPause))
 	return true
 }
 
-// readLastByte reads the last byte of a blob, and returns the size that the response states. Of a large blob that comes
-// whole, it reads only the beginning.
+// readLastByte reads the last byte of a blob of the given size, and returns the size that the response states.
+// If the registry ignores the range and sends the whole blob, it reads at most maxWholeRead bytes.
 func (c *Client) readLastByte(ctx context.Context, repo, digest string, size int64) (statedSize int64, err error) {
 	req := c.blobCall(OpStatBlob, repo, digest, http.MethodGet)
 	req.header = http.Header{"Range": {rangeHeader(size-1, 1)}}
@@ -143,6 +155,7 @@ func (c *Client) readLastByte(ctx context.Context, repo, digest string, size int
 		return 0, err
 	}
 	defer resp.Body.Close()
+
 	length := int64(1)
 	switch {
 	case resp.StatusCode == http.StatusRequestedRangeNotSatisfiable:
@@ -155,6 +168,7 @@ func (c *Client) readLastByte(ctx context.Context, repo, digest string, size int
 	default:
 		statedSize = rangeTotal(resp.Header.Get("Content-Range"))
 	}
+
 	if _, err := io.Copy(io.Discard, &blobReader{client: c, ctx: ctx, req: req, body: resp.Body, remaining: length}); err != nil {
 		return 0, err
 	}
@@ -164,7 +178,8 @@ func (c *Client) readLastByte(ctx context.Context, repo, digest string, size int
 	return statedSize, nil
 }
 
-// rangeTotal returns the 20 of "bytes 5-9/20", or -1.
+// rangeTotal returns the total size in a Content-Range header, such as the 20 in "bytes 5-9/20". It returns -1
+// if the header has none.
 func rangeTotal(s string) int64 {
 	_, total, _ := strings.Cut(s, "/")
 	n, err := strconv.ParseInt(total, 10, 64)
@@ -174,8 +189,9 @@ func rangeTotal(s string) int64 {
 	return n
 }
 
-// MayBeDamage reports whether a read of a blob has failed as it does for a file that is too short. The registry then
-// closes the connection, and a proxy that has sent nothing yet answers with 502.
+// MayBeDamage reports whether a read of a blob has failed in the way that it does when the registry's file is
+// too short. The registry then closes the connection. If a proxy in front of it has sent nothing yet, the
+// proxy answers with 502.
 func MayBeDamage(err error) bool {
 	e, isRegistryErr := errors.AsType[*Error](err)
 	isClosed := errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, io.EOF) || isStreamReset(err)
@@ -188,5 +204,5 @@ func IsInternal(err error) bool {
 	return isRegistryErr && e.Status == http.StatusInternalServerError
 }
 
-// isStreamReset reports whether a server has ended a response of HTTP/2 early.
+// isStreamReset reports whether a server has aborted an HTTP/2 response.
 func isStreamReset(err error) bool { return errors.As(err, new(http2.StreamError)) }

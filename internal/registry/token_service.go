@@ -26,7 +26,8 @@ func (e *TokenServiceError) Error() string {
 // Unwrap returns ErrInvalid, since the registry's response can't be used.
 func (e *TokenServiceError) Unwrap() error { return ErrInvalid }
 
-// parseTokenService checks the address of a trusted token service.
+// parseTokenService parses and checks Config.TokenService. registry is the registry's own address. It returns
+// nil if address is empty.
 func parseTokenService(address string, registry *url.URL) (*url.URL, error) {
 	if address == "" {
 		return nil, nil
@@ -35,6 +36,7 @@ func parseTokenService(address string, registry *url.URL) (*url.URL, error) {
 	if err != nil {
 		return nil, fmt.Errorf("token service: %w", err)
 	}
+
 	if u.Scheme == "http" && registry.Scheme == "https" {
 		return nil, fmt.Errorf("token service %q: the registry has TLS, so a password does not go without "+
 			"it; want https://HOST[:PORT]: %w", address, ErrInvalid)
@@ -46,14 +48,15 @@ func parseTokenService(address string, registry *url.URL) (*url.URL, error) {
 	return u, nil
 }
 
-// isForbiddenAddr reports whether an address can't belong to a registry's servers. Cloud services that return
-// secrets have such addresses.
+// isForbiddenAddr reports whether an address can't belong to a registry's servers, so that the client must not
+// contact it. The metadata services of cloud providers, which return secrets, have such addresses.
 func isForbiddenAddr(addr netip.Addr) bool {
 	addr = addr.Unmap()
 	return addr.IsLinkLocalUnicast() || addr.IsUnspecified() || addr.IsMulticast()
 }
 
-// checkRealm returns an error if the registry names a token service that must not get the credentials.
+// checkRealm returns a *TokenServiceError if the token service at realm must not get the credentials. That is
+// the case if it has a private or loopback address that is neither the registry's own nor Config.TokenService.
 func (a *authenticator) checkRealm(realm *url.URL) error {
 	addr, err := netip.ParseAddr(realm.Hostname())
 	private := err == nil && (addr.Unmap().IsPrivate() || addr.Unmap().IsLoopback())
@@ -69,11 +72,12 @@ func (a *authenticator) hasUntrustedRealm(challenge *transport.Challenge) bool {
 	return err == nil && a.checkRealm(realm) != nil
 }
 
+// isTrustedRealm reports whether realm is the token service that Config.TokenService names.
 func (a *authenticator) isTrustedRealm(realm *url.URL) bool {
 	return a.tokenService != nil && sameOrigin(realm, a.tokenService)
 }
 
-// fetchToken requests a token from the token service that the registry names.
+// fetchToken requests a token for the scopes from the token service that the challenge names.
 func (a *authenticator) fetchToken(ctx context.Context, scopes []string,
 	challenge *transport.Challenge) (*transport.Token, error) {
 	reg := a.registry
@@ -82,16 +86,19 @@ func (a *authenticator) fetchToken(ctx context.Context, scopes []string,
 			return nil, err
 		}
 		if a.isTrustedRealm(realm) {
-			// The library sends credentials to a private address only if it is the registry's own.
+			// go-containerregistry sends credentials to a private address only if that is the registry's own
+			// address. So the trusted token service is passed to it as the registry.
 			if reg, err = name.NewRegistry(realm.Host, name.Insecure); err != nil {
 				return nil, fmt.Errorf("token service %s: %w: %w", a.tokenService, err, ErrInvalid)
 			}
 		}
 	}
+
 	token, err := transport.Exchange(ctx, reg, a.creds, a.outbound, scopes, challenge)
 	if err != nil {
 		return nil, err
 	}
+
 	a.creds.secrets.addToken(token)
 	if token.Token == "" {
 		token.Token = token.AccessToken

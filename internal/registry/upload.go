@@ -18,29 +18,32 @@ import (
 const (
 	// maxMounts is the maximum number of repositories that are tried as the source of a mount.
 	maxMounts = 3
-	// uploadTries is how often an upload is started; resumeTries how often a session is resumed without
-	// progress.
+	// uploadTries is how many sessions a push opens with the same uploadStrategy before it gives up.
 	uploadTries = 4
+	// resumeTries is how often a session is resumed without making progress.
 	resumeTries = 3
-	// commitRate, in bytes per second, is the assumed minimum speed at which a registry processes a
-	// completely received blob: it hashes it, and may copy it in object storage.
+
+	// commitRate is the assumed minimum speed, in bytes per second, at which a registry processes a blob that
+	// it has received completely. It hashes the blob, and may copy it within its object storage.
 	commitRate = 4 << 20
-	// confirmTimeout bounds how long a blob may be missing, in addition to commitRate, after the registry
-	// announced that it will store it.
+	// confirmTimeout limits how long a blob may stay missing after the registry has announced that it will
+	// store it. The processing time according to commitRate is added.
 	confirmTimeout = 5 * time.Second
-	// maxDemandedChunk bounds the minimum chunk size that a registry may demand.
+
+	// maxDemandedChunk is the largest minimum size of a part that the client accepts from a registry.
 	maxDemandedChunk = 1 << 30
-	// cancelTimeout bounds the cleanup after an abandoned upload.
+	// cancelTimeout limits the time for cleaning up after an abandoned upload.
 	cancelTimeout = 5 * time.Second
 )
 
-// PushBlob pushes a blob into a repository. It mounts it from one of mountFrom (repositories that have it, by
-// their names in the registry) if possible, or else uploads it from src, which may still be arriving. No
-// request is open while it waits for bytes.
+// PushBlob pushes a blob into a repository. If possible, it mounts the blob from one of the repositories in
+// mountFrom, which are given by their names in the registry. Otherwise it uploads the blob from src, which may
+// still be arriving. No request is open while it waits for bytes.
 //
-// A broken session is resumed if the registry supports it, or else restarted from the first byte, a bounded
-// number of times. If the registry refuses parts, or their size, the blob is sent in another manner, which is
-// remembered. After a failure the session is cancelled. Success means that the registry accepted the digest.
+// If an upload session breaks, PushBlob resumes it if the registry supports that, and otherwise starts again
+// from the first byte, a limited number of times. If the registry refuses uploads in parts, or the size of the
+// parts, PushBlob sends the blob in another way, and remembers what has worked. After a failure it cancels the
+// session. Success means that the registry has accepted the digest.
 func (c *Client) PushBlob(ctx context.Context, repo, digest string, src BlobSource,
 	mountFrom ...string) (mounted bool, err error) {
 	if err := checkDigest(repo, digest); err != nil {
@@ -54,6 +57,7 @@ func (c *Client) PushBlob(ctx context.Context, repo, digest string, src BlobSour
 	if src.Size() < 0 {
 		return false, fmt.Errorf("push blob %s@%s: size %d: %w", repo, digest, src.Size(), ErrInvalid)
 	}
+
 	trial := &strategyTrial{uploadStrategy: c.uploadStrategies.get(time.Now())}
 	for try := 1; ; try++ {
 		strategyBefore := trial.uploadStrategy
@@ -66,22 +70,26 @@ func (c *Client) PushBlob(ctx context.Context, repo, digest string, src BlobSour
 			}
 			return mounted, nil
 		}
+
 		if !session.keepsSession(ctx, err) {
 			session.abandon(ctx)
 		}
 		if ctx.Err() != nil || !errors.Is(err, errSessionLost) {
 			return false, err
 		}
-		// The response to the closing request may have been lost.
+
+		// The upload may have succeeded, and only the response to its last request was lost.
 		if size, statErr := c.StatBlob(ctx, repo, digest); statErr == nil && size == src.Size() {
 			return false, nil
 		}
+
 		if trial.uploadStrategy != strategyBefore {
 			try = 0 // another manner gets its own attempts
 		}
 		if try == uploadTries {
 			return false, err
 		}
+
 		c.log.Debug("upload begins again", "digest", digest, "error", err)
 		if err := wait.For(ctx, time.Duration(try*try)*50*time.Millisecond); err != nil {
 			return false, canceledError(OpPushBlob, ctx)
@@ -90,39 +98,47 @@ func (c *Client) PushBlob(ctx context.Context, repo, digest string, src BlobSour
 	}
 }
 
-// errSessionLost marks an error that ended an upload session; a new session may succeed.
+// errSessionLost marks an error that has ended an upload session, after which a new session may succeed.
 var errSessionLost = errors.New("upload session lost")
 
-// sessionError is errSessionLost with the message of another error.
+// sessionError wraps an error so that it also matches errSessionLost. The message stays the same.
 type sessionError struct{ error }
 
 func (e sessionError) Is(target error) bool { return target == errSessionLost }
 func (e sessionError) Unwrap() error        { return e.error }
 
-// upload is one session.
+// upload is one attempt to push a blob, with one upload session at the registry. In the registry API, a POST
+// opens a session, PATCH requests send parts of the blob, and a PUT with the digest closes the session.
 type upload struct {
 	client       *Client
 	repo, digest string
 	src          BlobSource
-	passing      PassingSource // src if it is one, else nil
-	size         int64
+	// passing is src if that is a PassingSource, and nil otherwise.
+	passing PassingSource
+	size    int64
+
+	// strategyTrial is shared by all attempts of one push.
 	*strategyTrial
-	// location of the next request; empty without a session.
+
+	// location is the path and query for the session's next request. It is empty while no session is open.
 	location string
-	// minChunk is the minimum chunk size of the registry.
+	// minChunk is the minimum size of a part that the registry demands, or 0.
 	minChunk int64
-	// offset is the number of acknowledged bytes.
+	// offset is the number of bytes that the registry has acknowledged.
 	offset int64
-	// resumes since the last progress.
+
+	// resumes counts the attempts to resume the session since it last made progress.
 	resumes int
-	// resumed: the session was continued at the position that the registry reported.
+	// resumed is true if the session was continued at a position that the registry reported.
 	resumed bool
-	// positionUnreliable: the registry doesn't report its position correctly.
+	// positionUnreliable is true if the registry has reported a wrong position, so that the session can't be
+	// resumed.
 	positionUnreliable bool
-	// bodyStarted: the last request had started to send its bytes.
+	// bodyStarted is true if the last request had started to send its body.
 	bodyStarted bool
 }
 
+// newCall returns the call for a request of this upload.
 func (u *upload) newCall(method, path string, okStatuses ...int) call {
 	return call{
 		op:         OpPushBlob,
@@ -135,6 +151,7 @@ func (u *upload) newCall(method, path string, okStatuses ...int) call {
 	}
 }
 
+// run mounts or uploads the blob. If the error matches errSessionLost, another attempt may succeed.
 func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err error) {
 	if mounted, err = u.mount(ctx, mountFrom); mounted || err != nil {
 		return mounted, err
@@ -142,8 +159,9 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 	if err := u.resumeEarlier(ctx); err != nil {
 		return false, err
 	}
-	// Nothing is opened before the first byte of the blob has arrived, or everything that the first request
-	// needs in any case.
+
+	// The session is not opened before the first byte of the blob has arrived. If the first request must carry
+	// the whole blob, it is not opened before all bytes have arrived.
 	firstBytes := int64(1)
 	if u.mode != inParts && u.passing == nil {
 		firstBytes = u.size
@@ -157,6 +175,9 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 			return false, err
 		}
 	}
+
+	// Each round sends one request. available is the number of bytes that the source has from u.offset
+	// onwards.
 	for {
 		minSize, maxSize := u.requestSizeBounds()
 		if available, err = u.waitForBytes(ctx, available, minSize); err != nil {
@@ -167,6 +188,7 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 			length = u.size
 		}
 		isLast := u.offset+length == u.size && (length == 0 || u.mode != inOnePatch)
+
 		if isLast {
 			err = u.commit(ctx, length)
 		} else {
@@ -175,6 +197,7 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 		if err == nil && isLast {
 			return false, nil
 		}
+
 		offsetBefore := u.offset
 		if err == nil {
 			u.offset += length
@@ -190,7 +213,8 @@ func (u *upload) run(ctx context.Context, mountFrom []string) (mounted bool, err
 	}
 }
 
-// requestSizeBounds returns the minimum and maximum size of a request.
+// requestSizeBounds returns the minimum and the maximum number of bytes in the next request. The last request
+// of a blob may be smaller than the minimum.
 func (u *upload) requestSizeBounds() (minSize, maxSize int64) {
 	if u.mode != inParts {
 		if u.passing != nil {
@@ -198,6 +222,7 @@ func (u *upload) requestSizeBounds() (minSize, maxSize int64) {
 		}
 		return u.size, u.size
 	}
+
 	maxSize = u.client.chunkBytes
 	if u.maxPartSize > 0 {
 		maxSize = min(maxSize, u.maxPartSize)
@@ -210,7 +235,8 @@ func (u *upload) requestSizeBounds() (minSize, maxSize int64) {
 	return min(minSize, maxSize), maxSize
 }
 
-// nextRequestSize returns how many of the available bytes the next request carries.
+// nextRequestSize returns how many of the available bytes the next request carries. Except at the end of the
+// blob, that is a multiple of PartBytes if the bounds allow it.
 func (u *upload) nextRequestSize(available, minSize, maxSize int64) int64 {
 	n := min(available, maxSize)
 	if even := n - n%PartBytes; u.offset+n < u.size && even >= minSize {
@@ -219,8 +245,9 @@ func (u *upload) nextRequestSize(available, minSize, maxSize int64) int64 {
 	return n
 }
 
-// waitForBytes blocks until least bytes are available from the acknowledged offset on, or the rest of the blob. have
-// is the number that was available before.
+// waitForBytes blocks until the source has the needed number of bytes from u.offset onwards, or the whole rest
+// of the blob. available is the number of such bytes that the source is already known to have. It returns the
+// new number.
 func (u *upload) waitForBytes(ctx context.Context, available, needed int64) (int64, error) {
 	for available < needed && u.offset+available < u.size {
 		n, err := u.src.Wait(ctx, u.offset+available)
@@ -236,8 +263,9 @@ func (u *upload) waitForBytes(ctx context.Context, available, needed int64) (int
 	return min(available, u.size-u.offset), nil
 }
 
-// mount tries one repository after another. A registry that doesn't mount opens a session instead, and the
-// last one is used.
+// mount tries to mount the blob from the given repositories, one after another. A registry that does not mount
+// the blob opens an upload session instead. Each try cancels the session of the previous try, so that only the
+// last session remains for the upload.
 func (u *upload) mount(ctx context.Context, from []string) (mounted bool, err error) {
 	tried := 0
 	for _, source := range from {
@@ -291,10 +319,12 @@ func (u *upload) openSession(ctx context.Context) error {
 	})
 }
 
+// adoptSession takes the location and the minimum size of a part from the response that has opened a session.
 func (u *upload) adoptSession(req call, resp *http.Response) error {
 	if err := u.setLocation(req, resp); err != nil {
 		return err
 	}
+
 	if s := resp.Header.Get("OCI-Chunk-Min-Length"); s != "" {
 		n, err := strconv.ParseInt(s, 10, 64)
 		if err != nil || n < 0 || n > maxDemandedChunk {
@@ -305,9 +335,9 @@ func (u *upload) adoptSession(req call, resp *http.Response) error {
 	return nil
 }
 
-// setLocation takes the location of the next request from a response. Requests are only sent to the configured
-// registry: only path and query of the location are used, and a location on another host is refused. Port and
-// scheme are ignored, since registries behind a proxy often get them wrong.
+// setLocation takes the location of the session's next request from a response. Requests must only go to the
+// configured registry, so it keeps only the path and the query, and refuses a location on another host. It
+// ignores the port and the scheme, because registries behind a proxy often get them wrong.
 func (u *upload) setLocation(req call, resp *http.Response) error {
 	text := resp.Header.Get("Location")
 	location, err := resp.Request.URL.Parse(text)
@@ -319,6 +349,7 @@ func (u *upload) setLocation(req call, resp *http.Response) error {
 		return req.invalidResponse(resp, fmt.Sprintf(
 			"the answer sends the upload to another host, %q; is the registry's own external address set right?", u.client.clean(location.Host)))
 	}
+
 	u.location = location.EscapedPath()
 	if location.RawQuery != "" {
 		u.location += "?" + location.RawQuery
@@ -326,6 +357,7 @@ func (u *upload) setLocation(req call, resp *http.Response) error {
 	return nil
 }
 
+// patch sends the next n bytes, and leaves the session open.
 func (u *upload) patch(ctx context.Context, n int64) error {
 	req := u.newCall(http.MethodPatch, u.location, http.StatusAccepted, http.StatusNoContent, http.StatusCreated,
 		http.StatusOK)
@@ -333,6 +365,7 @@ func (u *upload) patch(ctx context.Context, n int64) error {
 	if u.mode == inParts {
 		req.header.Set("Content-Range", fmt.Sprintf("%d-%d", u.offset, u.offset+n-1))
 	}
+
 	resp, err := u.send(ctx, req, n)
 	if err != nil {
 		return err
@@ -340,23 +373,27 @@ func (u *upload) patch(ctx context.Context, n int64) error {
 	if isHTML(resp.Header) {
 		return req.invalidResponse(resp, "")
 	}
-	// Some registries report their position late, or count differently. The digest at the end decides.
+
+	// Some registries report their position late, or count differently. That is no error, because the registry
+	// checks the digest at the end. But such a session can't be resumed.
 	if reported := resp.Header.Get("Range"); reported != "" {
 		end, ok := rangeEnd(reported)
 		u.positionUnreliable = u.positionUnreliable || !ok || end != u.offset+n-1
 	}
+
 	if resp.Header.Get("Location") == "" {
 		return nil // it stays the same
 	}
 	return u.setLocation(req, resp)
 }
 
-// commit sends the rest and closes the upload.
+// commit sends the last n bytes, and closes the session. n may be 0.
 func (u *upload) commit(ctx context.Context, n int64) error {
 	separator := "?"
 	if strings.Contains(u.location, "?") {
 		separator = "&"
 	}
+
 	req := u.newCall(http.MethodPut, u.location+separator+"digest="+url.QueryEscape(u.digest), http.StatusCreated,
 		http.StatusOK, http.StatusNoContent, http.StatusAccepted)
 	req.header = http.Header{"Content-Type": {"application/octet-stream"}}
@@ -364,10 +401,12 @@ func (u *upload) commit(ctx context.Context, n int64) error {
 		req.header.Set("Content-Range", fmt.Sprintf("%d-%d", u.offset, u.offset+n-1))
 	}
 	req.extraTimeout = time.Duration(u.size/commitRate) * time.Second
+
 	resp, err := u.send(ctx, req, n)
 	if err != nil {
 		return markSHA512Refusal(u.digest, err)
 	}
+
 	if err := u.checkStoredDigest(req, resp); err != nil {
 		return err
 	}
@@ -380,7 +419,8 @@ func (u *upload) commit(ctx context.Context, n int64) error {
 	return nil
 }
 
-// waitUntilStored waits until the registry has a blob that it announced to store.
+// waitUntilStored waits until the registry has the blob. It is needed if the registry has answered the closing
+// request with 202, which only announces that it will store the blob.
 func (u *upload) waitUntilStored(ctx context.Context, req call, resp *http.Response) error {
 	deadline := time.Now().Add(min(u.client.commitTimeout, confirmTimeout+req.extraTimeout))
 	for pause := 50 * time.Millisecond; ; pause = min(2*pause, time.Second) {
@@ -391,6 +431,7 @@ func (u *upload) waitUntilStored(ctx context.Context, req call, resp *http.Respo
 		if err != nil && !errors.Is(err, ErrNotFound) {
 			return err
 		}
+
 		if time.Now().After(deadline) {
 			return req.invalidResponse(resp, "the registry accepted the upload, but does not show the blob")
 		}
@@ -400,7 +441,8 @@ func (u *upload) waitUntilStored(ctx context.Context, req call, resp *http.Respo
 	}
 }
 
-// checkStoredDigest checks the headers of a successful response.
+// checkStoredDigest checks that a successful response comes from a registry, and that it does not state
+// another digest than the blob's. The digest is not compared for a SHA-512 blob.
 func (u *upload) checkStoredDigest(req call, resp *http.Response) error {
 	if isHTML(resp.Header) {
 		return req.invalidResponse(resp, "")
@@ -414,10 +456,12 @@ func (u *upload) checkStoredDigest(req call, resp *http.Response) error {
 	return nil
 }
 
-// send sends n bytes from the acknowledged offset on. When it returns, the source is no longer read.
+// send sends req with the n bytes from u.offset onwards as its body, and returns the response with its body
+// closed. When send returns, the source is no longer being read.
 func (u *upload) send(ctx context.Context, req call, n int64) (*http.Response, error) {
 	reader := &sourceReader{src: u.src}
 	defer reader.stop()
+
 	off := u.offset
 	req.noRetry = true
 	req.bodySize = n
@@ -426,9 +470,11 @@ func (u *upload) send(ctx context.Context, req call, n int64) (*http.Response, e
 	if isStreamed {
 		req.body = func() io.Reader { return &streamingBody{ctx: ctx, src: u.passing, offset: off, end: off + n} }
 	}
+
 	resp, err := u.client.do(ctx, req)
 	readErr := reader.stop()
 	u.bodyStarted = reader.started || isStreamed
+
 	if readErr != nil {
 		if err == nil {
 			closeBody(resp)
@@ -442,9 +488,13 @@ func (u *upload) send(ctx context.Context, req call, n int64) (*http.Response, e
 	return resp, nil
 }
 
-// handleFailure decides how the upload continues after a request of n bytes failed: in this session from u.off on
-// (nil), in a new one (errSessionLost), or not at all. It also takes into account what the failure says about the
-// registry's manner.
+// handleFailure decides how the upload continues after a request with n bytes has failed with cause. It returns
+//
+//   - nil if the upload continues in this session, from u.offset,
+//   - an error that matches errSessionLost if the upload should start again in a new session, or
+//   - another error if the push has failed.
+//
+// If the failure suggests that the registry does not accept the current uploadStrategy, it changes the strategy.
 func (u *upload) handleFailure(ctx context.Context, n int64, cause error) error {
 	var regErr *Error
 	if ctx.Err() != nil || !errors.As(cause, &regErr) {
@@ -482,7 +532,8 @@ func (u *upload) handleFailure(ctx context.Context, n int64, cause error) error 
 	return sessionError{cause}
 }
 
-// tooLargeError returns the error if a request of n bytes is refused and no smaller one helps.
+// tooLargeError adds advice to e and returns it. It is for a request of n bytes that was refused as too large,
+// when smaller requests are not possible.
 func (u *upload) tooLargeError(e *Error, n int64) error {
 	prefix := e.Message
 	if prefix != "" {
@@ -497,33 +548,38 @@ func (u *upload) tooLargeError(e *Error, n int64) error {
 	return e
 }
 
-// syncOffset moves the offset to the position that the registry reports; false if the session can't be continued.
+// syncOffset asks the registry how many bytes it has received, after a request with n bytes has failed, and
+// moves u.offset there. found is false if the session can't be continued.
 func (u *upload) syncOffset(ctx context.Context, n int64) (found bool, err error) {
 	u.resumes++
 	if u.resumes > resumeTries || u.positionUnreliable {
 		return false, nil
 	}
+
 	req := u.newCall(http.MethodGet, u.location, http.StatusNoContent, http.StatusAccepted, http.StatusOK)
 	resp, err := u.client.do(ctx, req)
 	if ctx.Err() != nil {
 		return false, canceledError(OpPushBlob, ctx)
 	}
 	if err != nil {
-		// Version 2.8 of the distribution registry never continues such a session. The error of the request
-		// itself is more useful than this one.
+		// Version 2.8 of the distribution registry never continues such a session. The error of the failed
+		// upload request is more useful than this error.
 		return false, nil
 	}
 	closeBody(resp)
+
 	end, ok := rangeEnd(resp.Header.Get("Range"))
 	// "0-0" can mean no byte or one.
 	if !ok || end == 0 || end+1 < u.offset || end+1 > u.offset+n {
 		return false, nil
 	}
+
 	if resp.Header.Get("Location") != "" {
 		if err := u.setLocation(req, resp); err != nil {
 			return false, err
 		}
 	}
+
 	if end+1 > u.offset {
 		u.resumes = 0
 	}
@@ -532,7 +588,8 @@ func (u *upload) syncOffset(ctx context.Context, n int64) (found bool, err error
 	return true, nil
 }
 
-// rangeEnd parses "0-99" or "bytes=0-99".
+// rangeEnd returns the last offset in the Range header of an upload session, such as the 99 in "0-99" or
+// "bytes=0-99". The range must begin at 0.
 func rangeEnd(s string) (int64, bool) {
 	first, last, ok := strings.Cut(strings.TrimPrefix(s, "bytes="), "-")
 	if !ok || first != "0" {
@@ -542,18 +599,22 @@ func rangeEnd(s string) (int64, bool) {
 	return n, err == nil && n >= 0
 }
 
-// cancel cancels the session at the registry if it can be reached. Otherwise the registry removes it later.
+// cancel cancels the session at the registry, if a session is open. If that fails, the registry removes the
+// session later by itself.
 func (u *upload) cancel(ctx context.Context) {
 	if u.location == "" {
 		return
 	}
-	// The reason why the upload ended must not prevent the cleanup.
+
+	// The session must also be cancelled if the upload has ended because ctx has ended.
 	ctx, stop := context.WithTimeout(context.WithoutCancel(ctx), cancelTimeout)
 	defer stop()
+
 	req := u.newCall(http.MethodDelete, u.location, http.StatusNoContent, http.StatusAccepted, http.StatusOK,
 		http.StatusNotFound)
 	req.noRetry = true
 	u.location = ""
+
 	resp, err := u.client.do(ctx, req)
 	if (errors.Is(err, ErrUnauthorized) || errors.Is(err, ErrDenied)) && !u.client.loggedCancelRefusal.Swap(true) {
 		u.client.log.Warn("the registry refuses to cancel uploads, so their files stay; let the account delete in repositories",
@@ -566,18 +627,21 @@ func (u *upload) cancel(ctx context.Context) {
 	closeBody(resp)
 }
 
-// sourceReader reads a source for a request, separates its errors from those of the connection, and can be
-// stopped: the HTTP transport may read for a moment after the response, when the caller may already have
-// closed the source.
+// sourceReader reads a BlobSource for one request. It records the source's errors, so that they can be
+// distinguished from errors of the connection. It can also be stopped. That is needed because the HTTP
+// transport may continue to read for a moment after the response, when the caller may already have closed the
+// source.
 type sourceReader struct {
 	src BlobSource
 
-	mu      wait.Lock // held during a read, which may wait for the source
+	// mu guards the fields below. It is held during a read, which may wait for the source.
+	mu      wait.Lock
 	started bool
 	stopped bool
 	err     error
 }
 
+// errStopped is the error of a read from a stopped sourceReader.
 var errStopped = errors.New("the request has ended")
 
 func (s *sourceReader) ReadAt(p []byte, off int64) (int, error) {
@@ -586,6 +650,7 @@ func (s *sourceReader) ReadAt(p []byte, off int64) (int, error) {
 	if s.stopped {
 		return 0, errStopped
 	}
+
 	s.started = true
 	n, err := s.src.ReadAt(p, off)
 	if n == len(p) {
@@ -599,6 +664,7 @@ func (s *sourceReader) ReadAt(p []byte, off int64) (int, error) {
 	return n, err
 }
 
+// stop waits for a running read, and makes all later reads fail. It returns the source's last error, if any.
 func (s *sourceReader) stop() error {
 	s.mu.Hold()
 	defer s.mu.Unlock()

@@ -7,48 +7,53 @@ import (
 	"time"
 )
 
-// PartBytes is the unit of an upload's parts, if the registry accepts parts of that size. The distribution
-// registry stores parts in S3 in pieces of 10 MiB, and copies everything before if the last piece has less
-// than 5 MiB.
+// PartBytes is the unit for the parts of an upload. The size of a part is a multiple of it, if the registry
+// accepts parts of that size. The reason is that the distribution registry stores an upload in S3 in pieces of
+// 10 MiB. If the last piece has less than 5 MiB, the registry copies all earlier bytes when the next part
+// arrives.
 const PartBytes = 10 << 20
 
-// strategyTTL is how long a successful manner is used before the usual one is tried again, since limits are
-// raised and registries replaced.
+// strategyTTL is how long a strategy that has worked is used before the default strategy is tried again. A
+// limit may have been raised in the meantime, or the registry replaced.
 const strategyTTL = time.Hour
 
-// uploadMode is how the bytes of a blob are distributed over requests.
+// uploadMode is how the bytes of a blob are distributed over requests. The modes are declared in the order in
+// which they are tried.
 type uploadMode int
 
 const (
-	// inParts sends requests of bounded size, each with its range. A blob that is still arriving is forwarded
-	// immediately, and a broken connection costs one part.
+	// inParts sends the blob in requests of limited size, each with its range. A blob that is still arriving
+	// can be forwarded at once, and a broken connection costs only one part.
 	inParts uploadMode = iota
-	// inOnePut sends the whole blob with the request that closes the upload, for registries that accept no
-	// parts.
+	// inOnePut sends the whole blob with the PUT request that closes the upload. It is for registries that
+	// accept no parts.
 	inOnePut
-	// inOnePatch sends the whole blob in one request without a range, and closes the upload with an empty
-	// one, as docker push does.
+	// inOnePatch sends the whole blob in one PATCH request without a range, and closes the upload with an
+	// empty PUT request, as "docker push" does.
 	inOnePatch
 )
 
-// uploadStrategy is how a registry, with the proxies in front of it, accepts uploads. The zero value is the usual
-// one.
+// uploadStrategy describes how blobs must be sent so that a registry, and the proxies in front of it, accept
+// them. The zero value is the default strategy.
 type uploadStrategy struct {
 	mode uploadMode
-	// maxPartSize bytes of a part, since a larger one was refused; 0 if no limit is known.
+	// maxPartSize is the maximum size of a part in bytes, after a larger part was refused. It is 0 if no limit
+	// is known.
 	maxPartSize int64
 }
 
-// partSizes are tried one after another when a larger part is refused.
+// partSizes are the sizes that are tried, one after another, when a larger part is refused.
 var partSizes = []int64{10 << 20, 5 << 20, 2 << 20, 1 << 20, 512 << 10, 256 << 10, 128 << 10, 64 << 10}
 
-// strategyCache keeps what worked at a registry, so that the next blob costs no failed request.
+// strategyCache remembers the strategy that has worked at a registry, so that the next blob costs no failed
+// request.
 type strategyCache struct {
 	mu        sync.Mutex
 	strategy  uploadStrategy
 	learnedAt time.Time
 }
 
+// get returns the remembered strategy, or the default strategy if none was learned within strategyTTL.
 func (m *strategyCache) get(now time.Time) uploadStrategy {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -58,19 +63,20 @@ func (m *strategyCache) get(now time.Time) uploadStrategy {
 	return m.strategy
 }
 
-// AgeUploadStrategy makes the manner that a client remembers older. Only tests call it.
+// AgeUploadStrategy makes the strategy that a client remembers older by d. Only tests call it.
 func AgeUploadStrategy(c *Client, d time.Duration) {
 	c.uploadStrategies.mu.Lock()
 	defer c.uploadStrategies.mu.Unlock()
 	c.uploadStrategies.learnedAt = c.uploadStrategies.learnedAt.Add(-d)
 }
 
-// record records how a blob was uploaded. The usual manner proves nothing, since a small blob is sent in the
-// same way in all of them.
+// record remembers the strategy with which a blob was uploaded. It ignores the default strategy, whose success
+// proves nothing, because a small blob is sent in the same way under every strategy.
 func (m *strategyCache) record(now time.Time, worked uploadStrategy) {
 	if worked == (uploadStrategy{}) {
 		return
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if now.Sub(m.learnedAt) > strategyTTL {
@@ -84,23 +90,26 @@ func (m *strategyCache) record(now time.Time, worked uploadStrategy) {
 	}
 }
 
-// strategyTrial is what a push learns about the registry's manner. It is kept for all sessions of the push.
+// strategyTrial is the strategy that one push is trying, together with the evidence for changing it. All
+// sessions of the push share it.
 type strategyTrial struct {
 	uploadStrategy
-	// largestAccepted is the largest successful request.
+	// largestAccepted is the size of the largest request that has succeeded.
 	largestAccepted int64
-	// ambiguousFailures counts failures that may be caused by the manner, or by chance.
+	// ambiguousFailures counts the failures that may have been caused by the strategy, or may have been
+	// accidents.
 	ambiguousFailures int
 }
 
-// recordAmbiguousFailure records a failure that may be chance, and reports whether that has become unlikely.
+// recordAmbiguousFailure counts a failure that may have been an accident. It reports whether there was such a
+// failure before, which makes an accident unlikely.
 func (t *strategyTrial) recordAmbiguousFailure() bool {
 	t.ambiguousFailures++
 	return t.ambiguousFailures > 1
 }
 
-// reduceParts reduces the size of parts after one of n bytes was refused; false if no useful size of at least
-// least bytes is left.
+// reduceParts lowers the size of parts after a part of n bytes was refused. minChunk is the minimum size that
+// the registry demands. It returns false if no smaller size is left, or if the blob is not sent in parts.
 func (t *strategyTrial) reduceParts(n, minChunk int64) bool {
 	for _, size := range partSizes {
 		if size < n && size >= minChunk && t.mode == inParts {
@@ -111,8 +120,8 @@ func (t *strategyTrial) reduceParts(n, minChunk int64) bool {
 	return false
 }
 
-// switchMode changes the way after a request was refused that had the whole blob or a part of it; false if all
-// ways were tried.
+// switchMode changes to the next mode after a request was refused, and returns false if no mode is left. If
+// the refused request carried the whole blob, inOnePut is skipped, because it would send the same request.
 func (t *strategyTrial) switchMode(sentWholeBlob bool) bool {
 	switch {
 	case t.mode == inOnePatch:
@@ -125,7 +134,8 @@ func (t *strategyTrial) switchMode(sentWholeBlob bool) bool {
 	return true
 }
 
-// mayRefuseStrategy reports whether a registry's response may mean that it accepts no uploads of this kind.
+// mayRefuseStrategy reports whether e may mean that the registry does not accept uploads with the current
+// strategy.
 func mayRefuseStrategy(e *Error) bool {
 	switch e.Status {
 	case http.StatusBadRequest, http.StatusNotFound, http.StatusMethodNotAllowed, http.StatusNotAcceptable,
@@ -137,7 +147,8 @@ func mayRefuseStrategy(e *Error) bool {
 	return false
 }
 
-// isSessionUnknown reports whether a registry no longer knows the upload, as after its restart.
+// isSessionUnknown reports whether e means that the registry no longer has the upload session, for example
+// after a restart.
 func isSessionUnknown(e *Error) bool {
 	return e.Status == http.StatusNotFound && (e.Code == codeBlobUploadInvalid ||
 		e.Code == codeBlobUploadUnknown)

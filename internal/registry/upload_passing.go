@@ -7,22 +7,25 @@ import (
 	"net/http"
 )
 
-// PassingSource is a BlobSource that can't hold the whole blob at once. It frees the bytes that the registry
-// has received, to make space for the next ones. Reading them again would mean fetching them again. So the
-// client keeps the upload session if another push may continue it, even a push by a later process.
+// PassingSource is a BlobSource through which a blob passes, because the source can't hold all of it at once.
+// It frees the bytes that the registry has received, to make space for the next ones. Reading those bytes
+// again would mean fetching them again. So after a failure the client leaves the upload session open if
+// another push may continue it, even a push by a later process.
 type PassingSource interface {
 	BlobSource
-	// Room is how many bytes can certainly be available at once.
+	// Room returns the number of bytes that the source can certainly hold at once.
 	Room() int64
-	// Session returns the arguments of the last call of Taken, even by an earlier push; an empty location if
-	// there is no session.
+	// Session returns the arguments of the last call of Taken, even if an earlier push made that call.
+	// location is empty if there is no session to continue.
 	Session() (off int64, location string)
-	// Taken reports that the bytes before off are no longer needed, and the session that has them. If
-	// location is empty there is none, and a push starts with the first byte.
+	// Taken notifies the source that the bytes before off are no longer needed. location identifies the upload
+	// session that has received them. If location is empty, there is no session to continue, and the next push
+	// starts with the first byte.
 	Taken(off int64, location string)
 }
 
-// keepsSession reports whether the session stays open at the registry after a failure, for the next push.
+// keepsSession reports whether the session should stay open after the upload has failed with err, so that the
+// next push can continue it. That is only done for a PassingSource, and only if the cause may go away.
 func (u *upload) keepsSession(ctx context.Context, err error) bool {
 	if u.passing == nil || u.location == "" || u.mode != inParts {
 		return false
@@ -30,6 +33,7 @@ func (u *upload) keepsSession(ctx context.Context, err error) bool {
 	if _, location := u.passing.Session(); location == "" {
 		return false
 	}
+
 	var e *Error
 	if ctx.Err() != nil || !errors.As(err, &e) {
 		return true
@@ -41,7 +45,7 @@ func (u *upload) keepsSession(ctx context.Context, err error) bool {
 	return e.Status >= http.StatusInternalServerError
 }
 
-// abandon abandons a session that can't be continued.
+// abandon cancels a session that can't be continued, and makes a PassingSource forget the session.
 func (u *upload) abandon(ctx context.Context) {
 	u.cancel(ctx)
 	if u.passing != nil {
@@ -49,15 +53,19 @@ func (u *upload) abandon(ctx context.Context) {
 	}
 }
 
-// resumeEarlier resumes the session of an earlier push if the registry still has it unchanged, or starts one.
+// resumeEarlier continues the session that an earlier push from a PassingSource has left open. If there is no
+// such session, or the registry no longer has its bytes, it opens a new session. It does nothing for other
+// sources, if a session is already open, or if the blob is not sent in parts.
 func (u *upload) resumeEarlier(ctx context.Context) error {
 	if u.passing == nil || u.location != "" || u.mode != inParts {
 		return nil
 	}
+
 	off, location := u.passing.Session()
 	if location == "" {
 		return u.openSession(ctx) // before anything is fetched, since the registry may refuse it
 	}
+
 	u.location = location
 	req := u.newCall(http.MethodGet, u.location, http.StatusNoContent, http.StatusAccepted, http.StatusOK)
 	resp, err := u.client.do(ctx, req)
@@ -76,17 +84,19 @@ func (u *upload) resumeEarlier(ctx context.Context) error {
 		u.abandon(ctx)
 		return u.openSession(ctx)
 	}
+
 	u.offset = end + 1
 	u.resumed = true
 	u.reportProgress()
 	return nil
 }
 
-// maxPassingPart returns the most bytes of a passing source that the next request waits for.
+// maxPassingPart returns the maximum size of the next part from a PassingSource.
 //
-// A source with little room holds one piece, and fetches the next only when the registry has taken all of it.
-// After an interrupted request, the upload resumes within a piece. A part that reached into the next piece would
-// wait forever. So a part ends at a multiple of the room, unless the registry refuses such a short part.
+// A source with little room holds one piece of the blob at a time, and fetches the next piece only when the
+// registry has received all of the current one. After an interrupted request, the upload resumes in the middle
+// of a piece. A part that reached into the next piece would then wait forever. So a part ends at a multiple of
+// the room, unless the registry would refuse such a short part.
 func (u *upload) maxPassingPart() int64 {
 	room := max(u.passing.Room(), 1)
 	toMultiple := room - u.offset%room
@@ -96,15 +106,16 @@ func (u *upload) maxPassingPart() int64 {
 	return toMultiple
 }
 
-// reportProgress reports the registry's position to a passing source.
+// reportProgress notifies a PassingSource of the bytes that the registry has acknowledged.
 func (u *upload) reportProgress() {
 	if u.passing != nil {
 		u.passing.Taken(u.offset, u.location)
 	}
 }
 
-// streamingBody is the body of a request that is longer than what can be available at once, for registries that
-// accept no parts. Bytes are freed when they were read.
+// streamingBody is the body of a request that carries more bytes than a PassingSource can hold at once. It is
+// used for registries that accept no parts. It waits for the bytes as they arrive, and lets the source free
+// them as soon as they were read.
 type streamingBody struct {
 	ctx         context.Context
 	src         PassingSource

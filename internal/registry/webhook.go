@@ -7,19 +7,21 @@ import (
 	"time"
 )
 
-// Bounds of a webhook.
+// These are the limits for a webhook, which is the request with which a registry reports changes.
 const (
-	// MaxHookBytes is the maximum size of a body.
-	MaxHookBytes  = 4 << 20
-	maxHookItems  = 10_000
+	// MaxHookBytes is the maximum size of a webhook's body.
+	MaxHookBytes = 4 << 20
+	// maxHookItems is the maximum number of events in one webhook.
+	maxHookItems = 10_000
+	// maxActorBytes is the length to which Event.Actor is shortened.
 	maxActorBytes = 128
 )
 
-// ErrEvent means that an event of a webhook has an invalid name. The other events are valid. It wraps
-// ErrInvalid.
+// ErrEvent means that a webhook contains an event with an invalid repository, tag or digest. The events that
+// are returned with this error are valid. It wraps ErrInvalid.
 var ErrEvent = fmt.Errorf("%w event", ErrInvalid)
 
-// Actions of an Event.
+// These are the values of Event.Action.
 const (
 	ActionPush   = "push"
 	ActionDelete = "delete"
@@ -30,20 +32,21 @@ const (
 type Event struct {
 	// Action is ActionPush or ActionDelete.
 	Action string
-	// Repository that changed.
+	// Repository is the repository that has changed.
 	Repository string
-	// Tag that changed; empty if only a digest changed.
+	// Tag is the tag that has changed. It is empty for a change by digest.
 	Tag string
-	// Digest; may be empty.
+	// Digest is the digest of the manifest. It may be empty if Tag is set.
 	Digest string
-	// Actor who made the change, if the registry reports it; not verified.
+	// Actor is the user who made the change, if the registry reports it. It is not verified.
 	Actor string
-	// UserAgent of the client that made the change, if the registry reports it.
+	// UserAgent identifies the client that made the change, if the registry reports it.
 	UserAgent string
-	// Time of the change by the registry's clock; may be zero.
+	// Time is when the change happened, by the registry's clock. It may be zero.
 	Time time.Time
 }
 
+// harborData is the part of Harbor's webhook that names the repository and the changed artifacts.
 type harborData struct {
 	Resources []struct {
 		Digest string `json:"digest"`
@@ -56,25 +59,30 @@ type harborData struct {
 	} `json:"repository"`
 }
 
+// harborHook is the JSON body of Harbor's webhook. It combines the fields of both formats that Harbor can
+// send.
 type harborHook struct {
 	Type     string `json:"type"`
 	Operator string `json:"operator"`
-	// Default format.
+
+	// These fields belong to the format "Default".
 	OccurAt   int64      `json:"occur_at"`
 	EventData harborData `json:"event_data"`
-	// CloudEvents format.
+
+	// These fields belong to the format "CloudEvents".
 	SpecVersion string     `json:"specversion"`
 	Time        string     `json:"time"`
 	Data        harborData `json:"data"`
 }
 
 // ParseHarbor parses a webhook of Harbor, in its Default or its CloudEvents format. It skips events that
-// change nothing (pulls, scans, replications). Events with an invalid name are left out, and the others are
-// returned together with an error.
+// change nothing, such as pulls, scans and replications. If some events have an invalid name, it returns the
+// valid events together with an ErrEvent.
 func ParseHarbor(body []byte) ([]Event, error) {
 	if len(body) > MaxHookBytes {
 		return nil, fmt.Errorf("webhook of %d bytes exceeds %d: %w", len(body), MaxHookBytes, ErrInvalid)
 	}
+
 	var hook harborHook
 	if err := json.Unmarshal(body, &hook); err != nil {
 		return nil, fmt.Errorf("webhook is not valid JSON (%v): %w", err, ErrInvalid)
@@ -82,6 +90,7 @@ func ParseHarbor(body []byte) ([]Event, error) {
 	if hook.Type == "" {
 		return nil, fmt.Errorf("webhook has no type: %w", ErrInvalid)
 	}
+
 	var action string
 	switch hook.Type {
 	case "PUSH_ARTIFACT", "harbor.artifact.pushed":
@@ -91,6 +100,7 @@ func ParseHarbor(body []byte) ([]Event, error) {
 	default:
 		return nil, nil
 	}
+
 	data := hook.EventData
 	when := time.Time{}
 	if hook.SpecVersion != "" {
@@ -102,6 +112,7 @@ func ParseHarbor(body []byte) ([]Event, error) {
 	return data.events(action, actorName(hook.Operator), when.UTC())
 }
 
+// events returns an event for each valid resource, and the error of the first invalid resource.
 func (d *harborData) events(action, actor string, when time.Time) ([]Event, error) {
 	repo := d.Repository.FullName
 	if repo == "" {
@@ -111,17 +122,20 @@ func (d *harborData) events(action, actor string, when time.Time) ([]Event, erro
 		return nil, fmt.Errorf("webhook with %d resources exceeds %d: %w", len(d.Resources), maxHookItems,
 			ErrInvalid)
 	}
+
 	events := make([]Event, 0, len(d.Resources))
 	var firstErr error
 	for _, resource := range d.Resources {
 		event := Event{Action: action, Repository: repo, Tag: resource.Tag, Digest: resource.Digest, Actor: actor, Time: when}
-		// A push by digest has the digest as its tag.
+
+		// For a push by digest, Harbor reports the digest as the tag.
 		if ValidDigest(event.Tag) {
 			if event.Digest == "" {
 				event.Digest = event.Tag
 			}
 			event.Tag = ""
 		}
+
 		if err := event.check(); err != nil {
 			firstErr = cmp.Or(firstErr, err)
 			continue
@@ -131,11 +145,13 @@ func (d *harborData) events(action, actor string, when time.Time) ([]Event, erro
 	return events, firstErr
 }
 
-// check refuses invalid names, and digests other than SHA-256 if there is no tag.
+// check returns ErrEvent if the event has an invalid name, or has neither a tag nor a SHA-256 digest. If the
+// event has a tag, an unusable digest is removed and is no error.
 func (e *Event) check() error {
 	if e.Tag != "" && !ValidDigest(e.Digest) {
 		e.Digest = "" // the tag is enough to find the change
 	}
+
 	switch {
 	case !ValidRepository(e.Repository):
 		return fmt.Errorf("webhook names repository %q: %w", clean(e.Repository), ErrEvent)
@@ -149,7 +165,7 @@ func (e *Event) check() error {
 	return nil
 }
 
-// actorName shortens a name so that the catalog accepts it.
+// actorName shortens and cleans a user's name, so that fanout's catalog accepts it.
 func actorName(s string) string {
 	if len(s) > maxActorBytes {
 		s = s[:maxActorBytes]
@@ -157,6 +173,7 @@ func actorName(s string) string {
 	return clean(s)
 }
 
+// distributionHook is the JSON body of a notification from the distribution registry.
 type distributionHook struct {
 	Events []struct {
 		Timestamp string `json:"timestamp"`
@@ -176,14 +193,15 @@ type distributionHook struct {
 	} `json:"events"`
 }
 
-// ParseDistribution parses notifications of the distribution registry. It skips pulls, mounts and pushes of
-// blobs. A deletion by digest may be that of a blob, which the registry doesn't distinguish. Events with an
-// invalid name, such as a digest other than SHA-256, are left out, and the others are returned together with
-// an error.
+// ParseDistribution parses a notification from the distribution registry. It skips pulls, mounts, and pushes
+// of blobs. A deletion by digest may concern a blob, because the registry reports that in the same way as for
+// a manifest. If some events have an invalid name, such as a digest other than SHA-256, it returns the valid
+// events together with an ErrEvent.
 func ParseDistribution(body []byte) ([]Event, error) {
 	if len(body) > MaxHookBytes {
 		return nil, fmt.Errorf("notification of %d bytes exceeds %d: %w", len(body), MaxHookBytes, ErrInvalid)
 	}
+
 	var hook distributionHook
 	if err := json.Unmarshal(body, &hook); err != nil {
 		return nil, fmt.Errorf("notification is not valid JSON (%v): %w", err, ErrInvalid)
@@ -192,6 +210,7 @@ func ParseDistribution(body []byte) ([]Event, error) {
 		return nil, fmt.Errorf("notification with %d events exceeds %d: %w", len(hook.Events), maxHookItems,
 			ErrInvalid)
 	}
+
 	var (
 		events   []Event
 		firstErr error
@@ -203,6 +222,7 @@ func ParseDistribution(body []byte) ([]Event, error) {
 		if notification.Action == ActionPush && !isManifestType(notification.Target.MediaType) {
 			continue
 		}
+
 		event := Event{
 			Action:     notification.Action,
 			Repository: notification.Target.Repository,
@@ -214,6 +234,7 @@ func ParseDistribution(body []byte) ([]Event, error) {
 		if when, err := time.Parse(time.RFC3339, notification.Timestamp); err == nil {
 			event.Time = when.UTC()
 		}
+
 		if err := event.check(); err != nil {
 			firstErr = cmp.Or(firstErr, err)
 			continue
@@ -223,6 +244,7 @@ func ParseDistribution(body []byte) ([]Event, error) {
 	return events, firstErr
 }
 
+// isManifestType reports whether mediaType is one of the supported media types of manifests.
 func isManifestType(mediaType string) bool {
 	switch mediaType {
 	case MediaTypeOCIManifest, MediaTypeOCIIndex, MediaTypeOCIArtifact, MediaTypeDockerManifest,

@@ -35,7 +35,8 @@ func DigestOf(content []byte) string {
 	return "sha256:" + hex.EncodeToString(sum[:])
 }
 
-// ValidRepository reports whether s is a repository name by the OCI distribution specification.
+// ValidRepository reports whether s is a valid repository name according to the OCI distribution
+// specification.
 func ValidRepository(s string) bool {
 	return len(s) <= MaxRepository && repositoryPattern.MatchString(s)
 }
@@ -43,10 +44,12 @@ func ValidRepository(s string) bool {
 // ValidTag reports whether s is a valid tag.
 func ValidTag(s string) bool { return tagPattern.MatchString(s) }
 
-// ValidDigest reports whether s is a SHA-256 digest, as images and referrers have.
+// ValidDigest reports whether s is a SHA-256 digest. Images and referrers are always identified by such a
+// digest.
 func ValidDigest(s string) bool { return digestPattern.MatchString(s) }
 
-// KnownDigest reports whether s is a supported digest: by SHA-256, or for content below an image by SHA-512.
+// KnownDigest reports whether s is a SHA-256 or a SHA-512 digest. SHA-512 is supported for the content below
+// an image, such as its layers.
 func KnownDigest(s string) bool { return digests.Valid(s) }
 
 // HasDigest reports whether content matches a digest.
@@ -54,15 +57,15 @@ func HasDigest(content []byte, digest string) bool {
 	return KnownDigest(digest) && digests.Of(content, digest) == digest
 }
 
-// FallbackTag returns the tag at which registries without the referrers API have the list of a digest's
-// referrers. A whole SHA-512 doesn't fit into a tag.
+// FallbackTag returns the tag under which a registry without the referrers API stores the list of a digest's
+// referrers. A SHA-512 digest is shortened, because it doesn't fit into a tag.
 func FallbackTag(digest string) string {
 	algorithm, sum, _ := strings.Cut(digest, ":")
 	return algorithm + "-" + sum[:min(len(sum), digests.HexInTag)]
 }
 
-// IsFallbackTag reports whether tag is a fallback referrers tag, and returns its digest; for SHA-512, only
-// the first half is known.
+// IsFallbackTag reports whether tag has the form that FallbackTag returns. If so, it also returns the digest
+// whose referrers the tag lists. For SHA-512, that is only the first half of the digest.
 func IsFallbackTag(tag string) (digest string, ok bool) {
 	if m := fallbackPattern.FindStringSubmatch(tag); m != nil {
 		return m[1] + ":" + m[2], true
@@ -70,8 +73,8 @@ func IsFallbackTag(tag string) (digest string, ok bool) {
 	return "", false
 }
 
-// IsCosignTag reports whether tag is that of a signature, an attestation or an SBOM in cosign's tag scheme,
-// and returns the digest of its subject.
+// IsCosignTag reports whether tag names a signature, an attestation or an SBOM in cosign's tag scheme. If so,
+// it also returns the digest of the image to which that artifact refers.
 func IsCosignTag(tag string) (digest string, ok bool) {
 	if m := cosignPattern.FindStringSubmatch(tag); m != nil {
 		return "sha256:" + m[1], true
@@ -86,7 +89,8 @@ const HoldPrefix = "fanout-hold."
 // collection.
 func IsHoldTag(tag string) bool { return holdPattern.MatchString(tag) }
 
-// Clean prepares text from outside for an error message: shortened, and without control characters.
+// Clean prepares untrusted text for an error message. It shortens the text, and replaces control characters
+// and invalid UTF-8 with spaces.
 func Clean(s string) string {
 	const maxLen = 512
 	isTooLong := len(s) > maxLen
@@ -105,7 +109,8 @@ func Clean(s string) string {
 	return s
 }
 
-// MediaType returns the media type of a message, without parameters; empty if it has none.
+// MediaType returns the media type in the Content-Type header, without parameters. It returns "" if the header
+// is missing or invalid.
 func MediaType(h http.Header) string {
 	t, _, err := mime.ParseMediaType(h.Get("Content-Type"))
 	if err != nil {
