@@ -68,7 +68,7 @@ type turn struct {
 	flowing      bool // the last answer was content
 }
 
-// acquire waits for the turn of a request. Without an error, the caller must end it.
+// acquire waits until a turn begins. Unless it returns an error, the caller must end the turn.
 func (s *scheduler) acquire(ctx context.Context, req turnRequest) (*turn, error) {
 	t := &turn{turnRequest: req, scheduler: s, ready: make(chan struct{})}
 	s.update(func() { s.waiting = append(s.waiting, t) })
@@ -81,23 +81,25 @@ func (s *scheduler) acquire(ctx context.Context, req turnRequest) (*turn, error)
 	}
 }
 
-// spend waits for a turn whose bytes are sent at once.
+// spend waits for a turn whose bytes the caller sends at once. Such a turn needs no end.
 func (s *scheduler) spend(ctx context.Context, req turnRequest) error {
 	_, err := s.acquire(ctx, req)
 	return err
 }
 
-// update calls fn with the lock, and then begins the turns that can begin.
+// update calls fn with s.mu held, and then begins all turns that can begin.
 func (s *scheduler) update(fn func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	fn()
+
 	if s.timer != nil {
 		s.timer.Stop()
 	}
 	if s.budget.Stop.Reason != "" {
 		s.waiting = slices.DeleteFunc(s.waiting, s.refuse)
 	}
+
 	now := time.Now()
 	for len(s.waiting) > 0 && s.grant(now) {
 	}
@@ -110,7 +112,8 @@ func (s *scheduler) update(fn func()) {
 	}
 }
 
-// refuse ends a turn that the budget stops, and reports whether it did.
+// refuse ends a waiting turn with the budget's StoppedError if the budget applies to it, and reports whether
+// it did. The caller holds s.mu.
 func (s *scheduler) refuse(t *turn) bool {
 	t.lastRank = t.rank()
 	if !s.budgetApplies(t) {
@@ -121,11 +124,12 @@ func (s *scheduler) refuse(t *turn) bool {
 	return true
 }
 
-// grant begins the next turn, if there is one that can.
+// grant begins the next turn, and reports whether there was a turn that could begin. The caller holds s.mu.
 func (s *scheduler) grant(now time.Time) bool {
 	if s.configuredLimit.delay(now) > 0 {
 		return false
 	}
+
 	for _, t := range s.waiting {
 		t.lastRank = t.rank()
 		t.virtualStart = max(s.groupEnd[t.group], s.virtualTime)
@@ -133,38 +137,46 @@ func (s *scheduler) grant(now time.Time) bool {
 			t.bytesLeft = t.left()
 		}
 	}
+
 	isBudgetSpent := s.budgetLimit.delay(now) > 0
 	mayBegin := func(t *turn) bool { return !isBudgetSpent || !s.budgetApplies(t) }
 	t, isOldest := s.next(mayBegin)
 	if t != nil && t.paced && !s.pacer.hasRoom(t.lastRank.Priority, s.sizeOf(t)) {
+		// The next paced turn must wait for room, and no other paced turn may overtake it.
 		t, isOldest = s.next(func(t *turn) bool { return !t.paced && mayBegin(t) })
 	}
 	if t == nil {
 		return false
 	}
+
 	t.size = s.sizeOf(t)
 	if t.paced {
 		t.lease = s.pacer.begin(t.lastRank.Priority, t.size)
 		t.size, t.expiryTimer = t.lease.size, time.AfterFunc(s.pacer.requestTimeout(), t.expire)
 	}
+
 	t.budgeted = s.budgetApplies(t)
 	t.prepaid = t.size
 	s.charge(t, now, t.size)
 	s.share.record(t.size, isOldest)
 	s.countPushCredit(t)
 	s.countGroupShare(t)
+
 	s.waiting = without(s.waiting, t)
 	close(t.ready)
 	return true
 }
 
 const (
-	// pullBytesPerPushByte leaves a quarter of a link to pushes and the backlog.
+	// pullBytesPerPushByte is the ratio in which pulls share a link with pushes and the backlog. It leaves a
+	// quarter of the link to those lower classes.
 	pullBytesPerPushByte = 3
-	// maxPushCredit bounds what those save up while they have nothing to send.
+	// maxPushCredit bounds the credit that the lower classes save up while they have nothing to send.
 	maxPushCredit = 1 << 20
 )
 
+// countPushCredit updates pushCredit for a turn that begins. A pull adds credit, and a turn of a lower class
+// uses it up.
 func (s *scheduler) countPushCredit(t *turn) {
 	switch {
 	case t.lastRank.ClientWaits:
@@ -175,12 +187,14 @@ func (s *scheduler) countPushCredit(t *turn) {
 	}
 }
 
-// next returns the turn to begin, as pick does. While pulls wait, lower classes get their part of the bytes.
+// next returns the turn to begin, with the same results as pick. If that turn is a pull, but the other classes
+// have enough credit, it returns the best of their turns instead.
 func (s *scheduler) next(mayBegin func(*turn) bool) (_ *turn, isOldest bool) {
 	t, isOldest := pick(&s.share, s.waiting, mayBegin, (*turn).compare, s.sizeOf)
 	if t == nil || !t.lastRank.ClientWaits {
 		return t, isOldest
 	}
+
 	isNoPull := func(t *turn) bool { return !t.lastRank.ClientWaits && mayBegin(t) }
 	other, isOldestOther := pick(&s.share, s.waiting, isNoPull, (*turn).compare, s.sizeOf)
 	if other != nil && s.pushCredit >= pullBytesPerPushByte*s.sizeOf(other) {
@@ -189,12 +203,15 @@ func (s *scheduler) next(mayBegin func(*turn) bool) (_ *turn, isOldest bool) {
 	return t, isOldest
 }
 
+// compare returns a negative number if t goes before other. The comment on scheduler explains the order.
 func (t *turn) compare(other *turn) int {
 	return cmp.Or(cmp.Compare(other.lastRank.class(), t.lastRank.class()), cmp.Compare(t.virtualStart, other.virtualStart),
 		t.lastRank.compare(other.lastRank), cmp.Compare(t.bytesLeft, other.bytesLeft), cmp.Compare(t.off, other.off))
 }
 
-// countGroupShare counts a turn towards the share of its group. A group saves nothing up while it has nothing to send.
+// countGroupShare counts a turn that begins towards the share of its group. It also moves virtualTime to the
+// lowest position among this turn and the waiting turns of the same or a higher class. No turn starts before
+// virtualTime, so a group saves up no share while it has nothing to send.
 func (s *scheduler) countGroupShare(t *turn) {
 	s.virtualTime = t.virtualStart
 	for _, other := range s.waiting {
@@ -202,6 +219,7 @@ func (s *scheduler) countGroupShare(t *turn) {
 			s.virtualTime = min(s.virtualTime, other.virtualStart)
 		}
 	}
+
 	maps.DeleteFunc(s.groupEnd, func(_ string, at int64) bool { return at <= s.virtualTime })
 	if s.groupEnd == nil {
 		s.groupEnd = map[string]int64{}
@@ -219,6 +237,7 @@ func (s *scheduler) sizeOf(t *turn) int64 {
 	if !t.divisible {
 		return t.size
 	}
+
 	size := min(t.size, s.configuredLimit.requestSize())
 	if s.budgetApplies(t) {
 		size = min(size, s.budgetLimit.requestSize())
@@ -229,7 +248,7 @@ func (s *scheduler) sizeOf(t *turn) int64 {
 	return size
 }
 
-// requestSize returns the most bytes that a turn would get now.
+// requestSize returns the maximum number of bytes that a turn for req would get now.
 func (s *scheduler) requestSize(req turnRequest) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -237,6 +256,7 @@ func (s *scheduler) requestSize(req turnRequest) int64 {
 	return s.sizeOf(&turn{turnRequest: req, lastRank: req.rank()})
 }
 
+// charge counts n bytes against the limits that apply to a turn. The caller holds s.mu.
 func (s *scheduler) charge(t *turn, now time.Time, n int64) {
 	s.configuredLimit.charge(now, n)
 	if t.budgeted {
@@ -247,7 +267,8 @@ func (s *scheduler) charge(t *turn, now time.Time, n int64) {
 // configuredPoll is how soon a waiting turn notices that the configured limit was changed.
 const configuredPoll = 250 * time.Millisecond
 
-// setBudget replaces the budget.
+// setBudget replaces the budget. If the new budget has a limit, it recalls the detached requests, so that they
+// wait for a turn under that limit.
 func (s *scheduler) setBudget(b Budget) {
 	s.update(func() {
 		if b == s.budget {
@@ -262,7 +283,7 @@ func (s *scheduler) setBudget(b Budget) {
 	})
 }
 
-// overtakes reports whether turns of a lower rank wait.
+// overtakes reports whether any waiting turn has a lower rank than r.
 func (s *scheduler) overtakes(r Rank) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -286,7 +307,8 @@ func (s *scheduler) stopError(r Rank) error {
 	return s.budget.Stop
 }
 
-// reorder is called when a rank has risen. A source that keeps a request waiting must learn the new priority.
+// reorder is called when a rank has risen. It recalls the affected requests that a source keeps waiting,
+// because the source must learn the new priority.
 func (s *scheduler) reorder() {
 	s.update(func() {
 		for t := range s.detached {
@@ -295,6 +317,7 @@ func (s *scheduler) reorder() {
 	})
 }
 
+// isLong calls pacer.isLong with the lock held.
 func (s *scheduler) isLong() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -315,7 +338,7 @@ func (t *turn) recordLookup(took time.Duration) {
 	}
 }
 
-// recordBytes records a message of n bytes.
+// recordBytes records a message of n bytes. Bytes that were not prepaid are charged to the limits now.
 func (t *turn) recordBytes(n int64) {
 	t.scheduler.update(func() {
 		t.flowing = true
@@ -327,7 +350,8 @@ func (t *turn) recordBytes(n int64) {
 	})
 }
 
-// expire takes a turn that lasts too long out of the pacer, so that one request without an answer holds up no other.
+// expire takes a turn that lasts too long out of the pacer's window, so that one request without an answer
+// holds up no other request.
 func (t *turn) expire() {
 	t.scheduler.update(func() {
 		if t.scheduler.pacer.expire(&t.lease) {
@@ -336,7 +360,8 @@ func (t *turn) expire() {
 	})
 }
 
-// pause notes that the source waits for the content itself. The request goes on, and is charged when its bytes come.
+// pause records that the source is itself waiting for the content. The request stays open, but it leaves the
+// pacer's window, and its bytes are charged only when they come.
 func (t *turn) pause() {
 	t.scheduler.update(func() {
 		if t.paced {
@@ -347,6 +372,7 @@ func (t *turn) pause() {
 	})
 }
 
+// detach adds the turn to scheduler.detached, if its request can be recalled. The caller holds scheduler.mu.
 func (t *turn) detach() {
 	if t.scheduler.detached == nil {
 		t.scheduler.detached = map[*turn]bool{}
@@ -358,12 +384,14 @@ func (t *turn) detach() {
 	}
 }
 
-// recallIfOutdated recalls a request that nobody wants, or whose priority has risen, if its source keeps it waiting.
-// Otherwise the content that is under way would be lost. A source says soon when it waits again.
+// recallIfOutdated recalls a request that is abandoned, or whose rank has risen. It does so only while the
+// source keeps the request waiting, because content that is under way would be lost. A source soon reports
+// when it waits again, and detach then repeats this check. The caller holds scheduler.mu.
 func (t *turn) recallIfOutdated() {
 	if !t.scheduler.detached[t] || t.flowing {
 		return
 	}
+
 	rank := t.rank()
 	noLongerLast := t.lastRank.Left >= LastInClass && rank.compare(t.lastRank) < 0
 	if t.abandoned || rank.class() > t.lastRank.class() || noLongerLast {
@@ -371,7 +399,8 @@ func (t *turn) recallIfOutdated() {
 	}
 }
 
-// abandon recalls a request as soon as its content is not under way.
+// abandon records that nobody needs the turn's content. The request is recalled as soon as none of its content
+// is under way.
 func (t *turn) abandon() {
 	t.scheduler.update(func() {
 		t.abandoned = true
@@ -388,6 +417,8 @@ func (t *turn) end() {
 	})
 }
 
+// refund returns the prepaid bytes to the limits, and the turn's lease to the pacer. The caller holds
+// scheduler.mu.
 func (t *turn) refund() {
 	t.scheduler.charge(t, time.Now(), -t.prepaid)
 	t.prepaid = 0

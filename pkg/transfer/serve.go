@@ -17,7 +17,7 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// serve sends the requested range.
+// serve sends the requested range, which ends at the offset end, piece by piece.
 func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end int64, out *sender) error {
 	if out.callerIsBelow && s.link.isStopped() { // so that nothing is fetched for a request that is refused
 		stop := s.reportWaiting(ctx, req, out)
@@ -27,6 +27,7 @@ func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end in
 			return err
 		}
 	}
+
 	stop := s.reportWaiting(ctx, req, out)
 	began := time.Now()
 	from, err := s.findOrigin(ctx, req, end, out)
@@ -39,6 +40,7 @@ func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end in
 		_ = out.stream.SetHeader(metadata.Pairs(lookupKey, took.Round(shortLookup).String()))
 	}
 	defer from.close()
+
 	for pos := req.GetOffset(); pos < end; {
 		want := min(store.PieceSize-pos%store.PieceSize, end-pos)
 		buf := buffers.Get(int(want))
@@ -52,6 +54,7 @@ func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end in
 			buffers.Put(buf)
 			return fmt.Errorf("reading %s at byte %d: %w", req.GetDigest(), pos, err)
 		}
+
 		*buf = (*buf)[:n]
 		if err := out.send(buf, pos, from.name); err != nil {
 			return err
@@ -61,13 +64,15 @@ func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end in
 	return nil
 }
 
-// The header lookupKey says how long a source has waited for its registry, if that was longer than shortLookup.
+// In the header lookupKey, a source reports how long it has waited for its registry, if that was longer than
+// shortLookup.
 const (
 	lookupKey   = "fanout-lookup"
 	shortLookup = 100 * time.Millisecond
 )
 
-// lookupOf returns the time in the header of a stream that has brought a message; 0 if there is none.
+// lookupOf returns the time in the header lookupKey of a stream, or 0 if there is none. The stream must
+// already have brought a message.
 func lookupOf(stream grpc.ClientStream) (took time.Duration) {
 	if header, _ := stream.Header(); len(header[lookupKey]) > 0 {
 		took, _ = time.ParseDuration(header[lookupKey][0])
@@ -81,18 +86,21 @@ const (
 	nextWaiting  = DefaultStall / 3
 )
 
-// reportWaiting tells the receiver from time to time that this site is still fetching the blob or waits for a
-// limit, until stop is called. The caller sends nothing meanwhile.
+// reportWaiting sends the receiver a message from time to time while this site is still fetching the blob or
+// is waiting for a limit. It continues until stop is called. The caller must send nothing on the stream
+// meanwhile.
 func (s *Server) reportWaiting(ctx context.Context, req *transferv1.FetchRequest, out *sender) (stop func()) {
 	if !req.GetReportWaiting() {
 		return func() {}
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for d := firstWaiting; wait.For(ctx, d) == nil; d = nextWaiting {
 			if out.waitsForLimit.Load() || s.isArriving(req.GetCaller(), req.GetDigest()) {
-				_ = out.sendMsg(&transferv1.FetchResponse{Waiting: true}) // the next piece gets the error, too
+				// If this fails, sending the next piece fails with the same error.
+				_ = out.sendMsg(&transferv1.FetchResponse{Waiting: true})
 			}
 		}
 	})
@@ -114,13 +122,15 @@ type sender struct {
 	stuck         chan struct{} // closed when the peer did not accept a message in time
 }
 
-// waitForTurn waits until some bytes at an offset may be sent.
+// waitForTurn waits until size bytes at the offset off may be sent. Content for a group above must first pass
+// the upward budget.
 func (p *sender) waitForTurn(ctx context.Context, off, size int64) error {
 	if p.callerIsBelow {
 		p.server.lastSent.Store(time.Now().UnixNano())
 	}
 	p.waitsForLimit.Store(true)
 	defer p.waitsForLimit.Store(false)
+
 	if p.server.isAbove(p.req.GetCaller()) {
 		if err := p.server.upward.spend(ctx, turnRequest{
 			rank:     func() Rank { return p.rank },
@@ -131,6 +141,7 @@ func (p *sender) waitForTurn(ctx context.Context, off, size int64) error {
 			return err
 		}
 	}
+
 	return p.server.link.spend(ctx, turnRequest{
 		rank:     func() Rank { return p.rank },
 		group:    p.req.GetCaller().GetGroup(),
@@ -140,7 +151,8 @@ func (p *sender) waitForTurn(ctx context.Context, off, size int64) error {
 	})
 }
 
-// send takes ownership of buf.
+// send sends the bytes in buf, which belong at the offset off, and takes ownership of buf. from is the name of
+// their origin, for the metric.
 func (p *sender) send(buf *[]byte, off int64, from string) error {
 	data := mem.NewBuffer(buf, &buffers)
 	defer data.Free()
@@ -149,11 +161,13 @@ func (p *sender) send(buf *[]byte, off int64, from string) error {
 	if err := p.sendMsg(m); err != nil {
 		return err
 	}
+
 	p.server.answered.Add(idOf(p.req), off+int64(n))
 	p.server.metrics.sent.WithLabelValues(from).Add(float64(n))
 	return nil
 }
 
+// sendMsg sends one message. If the peer does not accept it within ServerConfig.SlowReader, stuck is closed.
 func (p *sender) sendMsg(m any) error {
 	p.timer.Reset(p.server.cfg.SlowReader)
 	defer p.timer.Stop()

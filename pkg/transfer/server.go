@@ -26,63 +26,74 @@ import (
 type Local interface {
 	// OpenBlob reads length bytes from off. The length is never 0.
 	OpenBlob(ctx context.Context, repository, digest string, off, length int64) (io.ReadCloser, error)
+	// StatBlob returns the size of a blob.
 	StatBlob(ctx context.Context, repository, digest string) (size int64, err error)
 }
 
 // ServerConfig configures a Server. Spool and Authorize are required.
 type ServerConfig struct {
 	Spool *store.Spool
-	// Self is this site. If it is set, only groups below this one can read content that is still arriving.
-	// Parents and siblings get only complete content, so that no two sites wait for each other. If it is nil,
-	// every caller counts as below.
+	// Self identifies this site. If it is set, parents and siblings get only complete content, so that no two
+	// sites wait for each other. Groups below this one can also read content that is still arriving. If it is
+	// nil, every caller counts as below.
 	Self *transferv1.Caller
-	// Local is the own registry. It is nil for a witness.
+	// Local is this site's registry. It is nil for a witness, which has no registry.
 	Local Local
-	// Flights finds the flight of a digest, as Fetcher.Lookup does. If it is nil, content is served only when
-	// it is complete.
+
+	// Flights finds the flight (the running fetch) of a digest, as Fetcher.Lookup does. If it is nil, content
+	// is served only when it is complete.
 	Flights func(digest string) (*Flight, bool)
 	// Manifests returns a manifest, or ErrNotFound or store.ErrNotFound if it is missing. If it is nil, the
 	// server has no manifests.
 	Manifests func(ctx context.Context, req *transferv1.ManifestsRequest, digest string) (store.Manifest, error)
-	// Near finds a site at or below this group that has the complete blob, for a caller above this group. It
-	// also returns the purpose to name to that site. It returns ErrNotFound if there is none. It may be nil.
+	// Near finds a site in this group or below it that has the complete blob, for a caller above this group.
+	// It also returns the purpose with which to ask that site. It returns ErrNotFound if there is no such
+	// site. Near may be nil.
 	Near func(ctx context.Context, p *transferv1.Purpose, digest string) (transferv1.TransferServiceClient,
 		*transferv1.Purpose, error)
-	// Authorize checks the identity of the caller and whether it may read the digests for that purpose. It
-	// returns ErrDenied or a gRPC status; the caller takes any other error as "try again". If far is set, the
-	// caller wants the content from wherever this site can get it, so Authorize may ask other sites for what
-	// it needs to decide. Otherwise the question is only about what is here, and asking others could lead
-	// back to this site.
+
+	// Authorize checks the identity of the caller, and whether it may read the digests for that purpose. It
+	// refuses with ErrDenied or a gRPC status. The caller treats any other error as temporary.
+	//
+	// If far is set, the caller requests the content from wherever this site can get it, so Authorize may ask
+	// other sites for the facts that it needs. Otherwise the request is only about content at this site, and
+	// asking other sites could lead back to this site.
 	Authorize func(
 		ctx context.Context, caller *transferv1.Caller, p *transferv1.Purpose, far bool, digests ...string,
 	) error
-	// ReadThrough starts to fetch content that this site lacks, or returns ErrNotFound if it does not. The
-	// server releases the flight. It may be nil.
+
+	// ReadThrough starts to fetch content that this site lacks. It returns ErrNotFound if this site does not
+	// fetch the content. The server releases the returned Flight. ReadThrough may be nil.
 	ReadThrough func(ctx context.Context, req *transferv1.FetchRequest) (*Flight, error)
-	// PassOn relays a range that ReadThrough cannot get because the spool cannot hold the blob (see SpoolTooSmall).
-	// It is Fetcher.Relay, or returns ErrLater if the own registry will have the blob. It may be nil.
+	// PassOn relays a range that ReadThrough cannot get because the spool cannot hold the blob (see
+	// SpoolTooSmall). It should call Fetcher.Relay, or return ErrLater if this site's registry will have the
+	// blob. It may be nil.
 	PassOn func(ctx context.Context, req *transferv1.FetchRequest) (*Relay, error)
 	// ConfirmMissing searches further for blobs that this site lacks. It returns the blobs that cannot be
-	// found, and whether that is certain. If it is nil, it never is.
+	// found, and whether that result is certain. If ConfirmMissing is nil, no result is certain.
 	ConfirmMissing func(
 		ctx context.Context, req *transferv1.FindMissingRequest, missing []string,
 	) (still []string, certain bool)
+
 	// Project describes a project of Harbor at headquarters, after it has checked the caller. If it is nil, no project
 	// is known.
 	Project func(ctx context.Context, req *transferv1.DescribeProjectRequest) (*transferv1.DescribeProjectResponse, error)
-	// Deltas has the deltas. If it is nil, there are none.
+	// Deltas provides the deltas. If it is nil, the server offers none.
 	Deltas Deltas
 	// Fellow reports whether the caller is a member of this group. If it is nil, the group's name is compared
 	// with Self's.
 	Fellow func(caller *transferv1.Caller) bool
+
 	// Upload limits the sent bytes. Nil means unlimited.
 	Upload *rate.Limiter
-	// Rank is as in FetcherConfig. It decides whether a request is urgent, and ranks those of older agents.
+	// Rank is as in FetcherConfig. The server uses it to decide whether a request is urgent, and to rank the
+	// requests of older agents, which send no priority.
 	Rank func(Request) Rank
 	// SlowReader is how long a peer may take to accept one message. After that its stream ends, so that a
 	// stopped peer does not prevent eviction; the peer can request the rest again. The default is
 	// DefaultSlowReader.
 	SlowReader time.Duration
+
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer
 }
@@ -92,7 +103,8 @@ const (
 	DefaultSlowReader = 5 * time.Minute
 	// memberTimeout is how long a member of the group waits for a flight that does not yet fetch from outside
 	// the group. It also bounds how long two members that ask each other can wait.
-	memberTimeout    = 10 * time.Second
+	memberTimeout = 10 * time.Second
+	// maxParallelStats is the number of blobs that one FindMissing looks up in the registry at a time.
 	maxParallelStats = 8
 )
 
@@ -105,7 +117,7 @@ type Server struct {
 	link     scheduler
 	upward   scheduler    // only for the budget of content that returns to a group above
 	lastSent atomic.Int64 // when content last waited for or used the budget, in Unix nanoseconds
-	// answered has the offset up to which recent requests were answered: see recalled.go.
+	// answered has, for each recent request, the offset up to which it was answered: see recalled.go.
 	answered lru.Cache[requestID, int64]
 
 	mu       sync.Mutex
@@ -114,7 +126,8 @@ type Server struct {
 
 var _ transferv1.TransferServiceServer = (*Server)(nil)
 
-// NewServer validates cfg. The server must be registered with a grpc.Server made with ServerOptions.
+// NewServer validates cfg and returns a Server. The server must be registered with a grpc.Server made with
+// ServerOptions.
 func NewServer(cfg ServerConfig) (*Server, error) {
 	if cfg.Spool == nil || cfg.Authorize == nil {
 		return nil, errors.New("transfer: a server needs Spool and Authorize")
@@ -122,6 +135,7 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	if cfg.Fellow == nil && cfg.Self.GetGroup() == "" {
 		return nil, errors.New("transfer: a server needs Fellow or Self")
 	}
+
 	if cfg.Fellow == nil {
 		group := cfg.Self.GetGroup()
 		cfg.Fellow = func(c *transferv1.Caller) bool { return c.GetGroup() == group }
@@ -132,6 +146,7 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
+
 	metrics, err := newServeMetrics(cfg.Registerer)
 	if err != nil {
 		return nil, fmt.Errorf("registering metrics: %w", err)
@@ -147,13 +162,13 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	}, nil
 }
 
-// SetBudget limits the content that goes to all groups below together, in addition to ServerConfig.Upload.
+// SetBudget limits the total content that goes to all groups below, in addition to ServerConfig.Upload.
 func (s *Server) SetBudget(b Budget) { s.link.setBudget(b) }
 
 // SetUpwardBudget limits the content that returns to a group above, which has lost it.
 func (s *Server) SetUpwardBudget(b Budget) { s.upward.setBudget(b) }
 
-// LastSent returns when content for a group below last asked for its turn.
+// LastSent returns when content for a group below was last sent, or last began to wait for a limit.
 func (s *Server) LastSent() time.Time { return time.Unix(0, s.lastSent.Load()) }
 
 // Fetch implements transferv1.TransferServiceServer.
@@ -180,12 +195,12 @@ func (s *Server) fetch(req *transferv1.FetchRequest,
 	if err := s.authorizeFetch(ctx, req); err != nil {
 		return err
 	}
+
 	if req.GetOffset() == end {
 		return s.sendAnswered(req, stream)
 	}
 	s.answered.Remove(idOf(req)) // the caller may have used the ID before a restart
-	// Send in a separate goroutine, so that this handler can return when the peer accepts no data: gRPC ends
-	// a blocked send only when the handler returns. The goroutine then ends with the stream's context.
+
 	out := &sender{
 		server:        s,
 		stream:        stream,
@@ -198,12 +213,16 @@ func (s *Server) fetch(req *transferv1.FetchRequest,
 	markStuck := sync.OnceFunc(func() { close(out.stuck) })
 	out.timer = time.AfterFunc(s.cfg.SlowReader, markStuck)
 	out.timer.Stop()
+
+	// Send in a separate goroutine, so that this handler can return when the peer accepts no data: gRPC ends
+	// a blocked send only when the handler returns. The goroutine then ends with the stream's context.
 	done := make(chan error, 1)
 	go func() {
 		err := s.serve(ctx, req, end, out)
 		s.delayStopForOlder(ctx, out, err)
 		done <- err
 	}()
+
 	select {
 	case err := <-done:
 		return err
@@ -233,6 +252,7 @@ func (s *Server) findMissing(ctx context.Context, req *transferv1.FindMissingReq
 	if err := s.cfg.Authorize(ctx, req.GetCaller(), req.GetPurpose(), false, digests...); err != nil {
 		return nil, err
 	}
+
 	const (
 		missing = iota
 		here
@@ -262,8 +282,10 @@ func (s *Server) findMissing(ctx context.Context, req *transferv1.FindMissingReq
 	if err := group.Wait(); err != nil {
 		return nil, err
 	}
+
 	resp := new(transferv1.FindMissingResponse)
 	for i, d := range digests {
+		// A caller above this group can also get a blob from another site in this group or below it.
 		if states[i] == missing && s.isAbove(req.GetCaller()) && s.cfg.Near != nil {
 			if _, _, err := s.cfg.Near(ctx, req.GetPurpose(), d); err == nil {
 				continue
@@ -276,6 +298,7 @@ func (s *Server) findMissing(ctx context.Context, req *transferv1.FindMissingReq
 			resp.Arriving = append(resp.Arriving, d)
 		}
 	}
+
 	if len(resp.Missing) > 0 && s.cfg.ConfirmMissing != nil {
 		resp.Missing, resp.Certain = s.cfg.ConfirmMissing(ctx, req, resp.Missing)
 		resp.Certain = resp.Certain && (!registryFailed.Load() || s.trustsSources(req))
@@ -283,8 +306,9 @@ func (s *Server) findMissing(ctx context.Context, req *transferv1.FindMissingReq
 	return resp, nil
 }
 
-// trustsSources reports whether the answer of this site's sources is enough to be certain, whatever the own registry
-// would say. It has only what came from them, unless this is headquarters.
+// trustsSources reports whether the answer of this site's sources is enough to be certain that a blob is
+// missing, even if this site's registry could not answer. Below headquarters, the registry has only content
+// that came from those sources.
 func (s *Server) trustsSources(req *transferv1.FindMissingRequest) bool {
 	return req.GetAskSources() && grouppath.Parent(s.cfg.Self.GetGroup()) != "" && s.isBelow(req.GetCaller())
 }
@@ -308,6 +332,7 @@ func (s *Server) manifests(req *transferv1.ManifestsRequest,
 		req.GetDigests()...); err != nil {
 		return err
 	}
+
 	if s.cfg.Manifests == nil {
 		return nil
 	}
@@ -323,6 +348,8 @@ func (s *Server) manifests(req *transferv1.ManifestsRequest,
 			return fmt.Errorf("%w: manifest %s has %d bytes, at most %d", ErrSize, digest, len(manifest.Content),
 				MaxManifest)
 		}
+
+		// A manifest counts against ServerConfig.Upload, but goes first and is not subject to the budget.
 		err = s.link.spend(ctx, turnRequest{
 			rank:  func() Rank { return Rank{Priority: urgent} },
 			group: req.GetCaller().GetGroup(),
@@ -363,6 +390,7 @@ func (s *Server) isAbove(c *transferv1.Caller) bool {
 	return c.GetGroup() != "" && grouppath.Below(s.cfg.Self.GetGroup(), c.GetGroup())
 }
 
+// isArriving reports whether the digest has a flight that the caller may follow.
 func (s *Server) isArriving(c *transferv1.Caller, digest string) bool {
 	handle, ok := s.lookupFlight(digest)
 	if !ok {
@@ -372,6 +400,8 @@ func (s *Server) isArriving(c *transferv1.Caller, digest string) bool {
 	return s.mayFollow(c, handle)
 }
 
+// lookupFlight returns a handle on the running flight of a digest, if there is one. The caller must release
+// it.
 func (s *Server) lookupFlight(digest string) (*Flight, bool) {
 	if s.cfg.Flights == nil {
 		return nil, false

@@ -12,8 +12,9 @@ import (
 	"github.com/fanout-io/fanout/internal/text/wording"
 )
 
-// A site that is asked for content may ask others in turn. Each one reports which sites did not answer, so
-// that the first one can name the site that is down.
+// A site that is asked for content may ask other sites in turn. If that fails, its error names the sites that
+// did not answer (silent sites), and the sites that answered but failed. So the site that asked first can name
+// the site that is down.
 
 // maxFailedSites bounds how many sites are named.
 const maxFailedSites = 8
@@ -40,6 +41,8 @@ func FailingSites(err error) []string { return failedSitesOf(err).failing }
 // failedSites names the sites because of which content did not arrive.
 type failedSites struct{ silent, failing []string }
 
+// failedSitesOf returns the sites that a SourcesError or a SilentError names. Both lists are sorted and
+// bounded.
 func failedSitesOf(err error) (sites failedSites) {
 	var sourcesErr *SourcesError
 	var silentErr *SilentError
@@ -56,13 +59,15 @@ func failedSitesOf(err error) (sites failedSites) {
 	return failedSites{sortAndBound(sites.silent), sortAndBound(sites.failing)}
 }
 
+// sortAndBound sorts the sites, removes duplicates, and returns at most maxFailedSites of them.
 func sortAndBound(sites []string) []string {
 	slices.Sort(sites)
 	sites = slices.Compact(sites)
 	return sites[:min(len(sites), maxFailedSites)]
 }
 
-// failedSitesAt returns the faults in the error of one source. It names the source itself if that did not answer.
+// failedSitesAt returns the failed sites in the error of one source, whose name is site. It names the source
+// itself if the source did not answer. site is empty if the error is from no particular source.
 func failedSitesAt(site string, err error) failedSites {
 	var reported [][]string
 	for _, d := range status.Convert(err).Details() {
@@ -86,7 +91,8 @@ func failedSitesAt(site string, err error) failedSites {
 	return failedSites{}
 }
 
-// namesIn reads a list of sites from another agent, in which an empty name means that agent.
+// namesIn reads a list of sites that the site sender has sent. An empty name in the list means the sender
+// itself.
 func namesIn(list *structpb.ListValue, sender string) (sites []string) {
 	for _, v := range list.GetValues()[:min(len(list.GetValues()), maxFailedSites)] {
 		if name := cmp.Or(v.GetStringValue(), sender); name != "" && len(name) <= 128 {
@@ -96,13 +102,15 @@ func namesIn(list *structpb.ListValue, sender string) (sites []string) {
 	return sites
 }
 
-// unavailableStatus returns the status of an error that another site may not have. It implies that this site
-// answers, and names the sites that did not answer or failed.
+// unavailableStatus returns the status Unavailable for an error that may not occur at another site. Its
+// details name the silent and the failing sites. Their presence also shows the caller that this site has
+// answered.
 func unavailableStatus(err error) error {
 	sites := failedSitesOf(err)
 	if !errors.Is(err, ErrUnavailable) {
 		sites.failing = append(sites.failing, "") // this site
 	}
+
 	st := status.New(codes.Unavailable, wording.Of(err))
 	if with, err := st.WithDetails(listOf(sites.silent), listOf(sites.failing)); err == nil {
 		st = with
@@ -110,6 +118,7 @@ func unavailableStatus(err error) error {
 	return st.Err()
 }
 
+// listOf converts the names of sites to a detail of a status.
 func listOf(sites []string) *structpb.ListValue {
 	list := &structpb.ListValue{}
 	for _, site := range sites {

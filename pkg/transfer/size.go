@@ -14,9 +14,9 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// A manifest can state a wrong size for a layer. Then two requests for the same digest differ, and only a
-// source with the complete content knows which is right. So until a source has confirmed a size, a fetch
-// neither ends one with another size nor drops its progress.
+// A manifest can state a wrong size for a layer. Two requests for the same digest may then have different
+// sizes, and only a source with the complete content can decide which size is right. So a fetch must ask a
+// source before it cancels a fetch with another size, or drops the progress of such a fetch.
 
 // sizeWait bounds how long a request waits for a fetch of the same digest with another size, and for a source
 // to confirm a size.
@@ -47,6 +47,7 @@ func SizeOf(err error) (size int64, known bool) {
 	if errors.As(err, &sizeErr) {
 		return sizeErr.actual, true
 	}
+
 	var sourcesErr *SourcesError
 	if errors.As(err, &sourcesErr) {
 		for _, err := range sourcesErr.Errs {
@@ -79,13 +80,15 @@ func fromSizeStatus(err error) error {
 	return fmt.Errorf("%w: %w", ErrSize, err)
 }
 
-// resolveSize is called when a digest is being fetched with another size than the requested one. It returns
-// nil if that fetch has ended or is ending because its size was wrong, and an ErrSize if the requested size
-// is wrong.
+// resolveSize is called when a digest is being fetched with another size than the requested one. It asks the
+// sources about both sizes, and cancels the other fetch if its size is wrong. It returns an ErrSize if the
+// requested size is wrong, nil once the other fetch has ended, and an ErrUnavailable if that takes longer than
+// sizeWait.
 func (f *Fetcher) resolveSize(ctx context.Context, req Request) error {
 	if err := f.confirmSize(ctx, req); errors.Is(err, ErrSize) {
 		return err
 	}
+
 	f.mu.Lock()
 	fl := f.flights[req.Digest]
 	if fl == nil || fl.size == req.Size {
@@ -94,6 +97,7 @@ func (f *Fetcher) resolveSize(ctx context.Context, req Request) error {
 	}
 	other := fl.reqs[0]
 	f.mu.Unlock()
+
 	if err := f.confirmSize(ctx, other); errors.Is(err, ErrSize) {
 		fl.cancel(err)
 	}
@@ -114,6 +118,7 @@ func (f *Fetcher) resolveSize(ctx context.Context, req Request) error {
 func (f *Fetcher) confirmSize(ctx context.Context, req Request) error {
 	ctx, cancel := context.WithTimeout(ctx, sizeWait)
 	defer cancel()
+
 	failures := &SourcesError{Digest: req.Digest}
 	for _, choose := range f.sourceChoosers() {
 		sources, err := choose(ctx, req)
@@ -132,11 +137,14 @@ func (f *Fetcher) confirmSize(ctx context.Context, req Request) error {
 	return failures
 }
 
+// fetchFirstByte requests the first byte of a blob from one source, and discards it. It returns nil if the
+// source accepts the request, and thus its size.
 func (f *Fetcher) fetchFirstByte(ctx context.Context, src Source, req Request) error {
 	client, err := f.cfg.Dial(ctx, src.Addr)
 	if err != nil {
 		return fmt.Errorf("dialling: %w", err)
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := client.Fetch(ctx, &transferv1.FetchRequest{
@@ -159,8 +167,9 @@ func (f *Fetcher) fetchFirstByte(ctx context.Context, src Source, req Request) e
 	return nil
 }
 
-// protectOtherProgress protects what a fetch with another size has left in the spool. That is dropped only after a
-// source has confirmed this flight's size.
+// protectOtherProgress protects the bytes that a fetch with another size has left in the spool. This flight's
+// ingest would drop them. So if there are such bytes, it returns an error unless a source confirms this
+// flight's size.
 func (fl *flight) protectOtherProgress() error {
 	st, err := fl.fetcher.cfg.Spool.Stat(fl.digest)
 	if err != nil || st.Committed || st.Size == fl.size || st.Received == 0 {

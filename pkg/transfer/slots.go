@@ -6,10 +6,12 @@ import (
 	"sync"
 )
 
-// slots bounds the flights that run at once, and with them the streams and the reserved space of the spool.
+// slots bounds the number of flights that run at once, and with it the streams and the reserved space in the
+// spool.
 //
-// Each priority has its own slots for large and for small blobs. Flights of much larger images do not count against
-// a smaller one, since nothing can take a slot away from them.
+// Each class of priority has its own slots for large and for small blobs. A running flight never loses its
+// slot. So the flights of much larger images do not count against the flight of a smaller image, which would
+// otherwise wait for them.
 type slots struct {
 	large, small int
 
@@ -24,10 +26,12 @@ type slot struct {
 	ready  chan struct{}
 }
 
-// acquire waits for a slot. The caller must release it.
+// acquire waits for a slot. Unless it returns an error, the caller must call release. It returns errYielded if
+// another flight asks for this flight's space meanwhile.
 func (s *slots) acquire(fl *flight) (release func(), err error) {
 	fl.queued.Store(true)
 	defer fl.queued.Store(false)
+
 	own := &slot{flight: fl, ready: make(chan struct{})}
 	s.update(func() { s.waiting = append(s.waiting, own) })
 	release = func() {
@@ -36,6 +40,7 @@ func (s *slots) acquire(fl *flight) (release func(), err error) {
 			s.running = without(s.running, own)
 		})
 	}
+
 	select {
 	case <-own.ready:
 		return release, nil
@@ -48,9 +53,10 @@ func (s *slots) acquire(fl *flight) (release func(), err error) {
 	}
 }
 
+// reorder starts the flights that may run after a change of ranks.
 func (s *slots) reorder() { s.update(func() {}) }
 
-// update calls fn, and then starts the flights that may run.
+// update calls fn with s.mu held, and then starts the flights that may run.
 func (s *slots) update(fn func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -87,11 +93,12 @@ func (s *slots) update(fn func()) {
 // and the size of its image in powers of eight.
 type slotCounts [2][maxClass + 1][22]int
 
-// countsFor returns the count for a slot, followed by those for larger images.
+// countsFor returns the count that applies to a slot, followed by the counts for all larger size classes.
 func (c *slotCounts) countsFor(s *slot) []int {
 	return c[min(s.flight.size/SmallBlob, 1)][s.rank.class()][s.rank.SizeClass():]
 }
 
+// add counts a running flight against its own size class and all larger size classes.
 func (c *slotCounts) add(s *slot) {
 	counts := c.countsFor(s)
 	for i := range counts {
@@ -99,6 +106,7 @@ func (c *slotCounts) add(s *slot) {
 	}
 }
 
+// without removes the first occurrence of item from list, in place, and returns the shortened list.
 func without[T comparable](list []T, item T) []T {
 	if i := slices.Index(list, item); i >= 0 {
 		return slices.Delete(list, i, i+1)

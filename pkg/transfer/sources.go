@@ -9,7 +9,7 @@ import (
 	"github.com/fanout-io/fanout/internal/text/wording"
 )
 
-// localError is a failure at this site, which no other source can avoid.
+// localError is a failure at this site, such as an error of the spool. Trying another source would not help.
 type localError struct{ err error }
 
 func (e *localError) Error() string { return e.err.Error() }
@@ -25,6 +25,7 @@ type SourcesError struct {
 	Errs    []error // one for each source
 }
 
+// add records the error of a source. s is the zero Source if choosing the sources has failed.
 func (e *SourcesError) add(s Source, err error) {
 	e.Sources = append(e.Sources, s)
 	e.Errs = append(e.Errs, err)
@@ -34,6 +35,7 @@ func (e *SourcesError) Error() string {
 	if len(e.Errs) == 0 {
 		return fmt.Sprintf("fetching %s: there is no source", e.Digest)
 	}
+
 	var b strings.Builder
 	fmt.Fprintf(&b, "fetching %s: no source could give it", e.Digest)
 	for i, err := range e.Errs {
@@ -46,7 +48,7 @@ func (e *SourcesError) Error() string {
 	return b.String()
 }
 
-// Is matches the reason that all sources share.
+// Is implements errors.Is, by the rules in the comment on SourcesError.
 func (e *SourcesError) Is(target error) bool {
 	allAre := func(reason error) bool {
 		for _, err := range e.Errs {
@@ -56,6 +58,7 @@ func (e *SourcesError) Is(target error) bool {
 		}
 		return len(e.Errs) > 0
 	}
+
 	switch target {
 	case ErrNotFound:
 		return len(e.Errs) == 0 || allAre(ErrNotFound)

@@ -11,14 +11,18 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// StoppedError means that a budget stops a link that the content must cross, at this site or further up. It ends
-// a flight, and is an ErrLater.
+// StoppedError means that a budget with a rate of 0 stops a link that the content must cross, at this site or
+// further up the tree. It ends a flight, and is an ErrLater.
 type StoppedError struct {
+	// Reason names the budget and the link. Fix describes how a person can lift the stop.
 	Reason, Fix string
-	Until       time.Time // zero: the stop has no end
-	// Imported is when a site on this side of the link last got content from a disk. Other content may thus be able to come.
+	// Until is when the stop ends. It is zero if the stop has no end.
+	Until time.Time
+	// Imported is when a site on this side of the link last imported content from a disk. After an import,
+	// other content may be available in spite of the stop.
 	Imported time.Time
-	// Sentences has Reason and Fix for translations. The agents encode it, and this package only passes it on.
+	// Sentences has Reason and Fix in a form that can be translated. The agents encode it, and this package
+	// only passes it on.
 	Sentences string
 }
 
@@ -27,7 +31,7 @@ func (e StoppedError) Error() string { return e.Reason }
 // Unwrap returns ErrLater.
 func (e StoppedError) Unwrap() error { return ErrLater }
 
-// StopOf returns the StoppedError in an error chain, also if only one of several sources returned it.
+// StopOf returns the StoppedError in an error chain, even if only one of several sources returned it.
 func StopOf(err error) (stop StoppedError, found bool) {
 	if sourcesErr := new(SourcesError); errors.As(err, &sourcesErr) {
 		err = errors.Join(sourcesErr.Errs...)
@@ -35,7 +39,8 @@ func StopOf(err error) (stop StoppedError, found bool) {
 	return stop, errors.As(err, &stop)
 }
 
-// status returns the error for a caller. Earlier versions read it as ErrLater.
+// status returns the gRPC status that is sent to a caller. Its times are relative to now. Earlier versions
+// read it as ErrLater.
 func (e StoppedError) status() error {
 	detail := &transferv1.Stop{Reason: e.Reason, Fix: e.Fix, Sentences: []byte(e.Sentences)}
 	if !e.Until.IsZero() {
@@ -44,6 +49,7 @@ func (e StoppedError) status() error {
 	if !e.Imported.IsZero() {
 		detail.Imported = max(time.Since(e.Imported), time.Millisecond).Seconds()
 	}
+
 	st := status.Convert(laterStatus(e))
 	if with, err := st.WithDetails(detail); err == nil {
 		st = with
@@ -79,14 +85,14 @@ func fromNow(n float64, unit time.Duration) time.Time {
 	return time.Time{}
 }
 
-// NoteImport records that this site has got content from a disk: see StoppedError.Imported.
+// NoteImport records that this site has imported content from a disk: see StoppedError.Imported.
 func (f *Fetcher) NoteImport() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.lastImport = time.Now()
 }
 
-// withImport adds this site's last import to a stop.
+// withImport returns the stop with the time of this site's last import, if that is later than stop.Imported.
 func (f *Fetcher) withImport(stop StoppedError) StoppedError {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -96,7 +102,8 @@ func (f *Fetcher) withImport(stop StoppedError) StoppedError {
 	return stop
 }
 
-// delayStopForOlder holds back the news of a stop from an earlier version, which would ask again every two seconds.
+// delayStopForOlder waits before a StoppedError is returned to an agent of an earlier version, which would
+// otherwise ask again every two seconds. Such an agent sends no priority.
 func (s *Server) delayStopForOlder(ctx context.Context, out *sender, err error) {
 	if _, stopped := StopOf(err); stopped && out.req.GetPriority() == transferv1.Priority_PRIORITY_UNSPECIFIED {
 		out.waitsForLimit.Store(true)

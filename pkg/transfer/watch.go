@@ -10,7 +10,7 @@ import (
 	"github.com/fanout-io/fanout/internal/transport/liveness"
 )
 
-// peers records when each source in use last sent something.
+// peers records when each source that is in use last sent content, on any stream.
 type peers struct {
 	mu     sync.Mutex
 	byAddr map[string]*peer
@@ -21,9 +21,11 @@ type peer struct {
 	lastReceived atomic.Int64
 }
 
+// acquire returns the peer of an address, which it creates if necessary. The caller must call release.
 func (p *peers) acquire(addr string) *peer {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.byAddr == nil {
 		p.byAddr = make(map[string]*peer)
 	}
@@ -36,6 +38,7 @@ func (p *peers) acquire(addr string) *peer {
 	return e
 }
 
+// release ends one use of a peer, and removes the peer after its last use.
 func (p *peers) release(addr string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -47,14 +50,16 @@ func (p *peers) release(addr string) {
 	}
 }
 
-// singleStreamFactor is how many times longer one stream may be silent while its source still sends on others.
+// singleStreamFactor multiplies the time for which one stream may be silent, while its source shows other
+// signs of life.
 const singleStreamFactor = 10
 
 // stallWatch cancels a stream on which nothing arrives.
 //
-// When a link becomes slow, a message that was requested before may take minutes. And a source may wait for the
-// content on a slow link of its own. So a silent stream counts as stalled only if there is no sign of either,
-// or if the silence lasts ten times as long.
+// Silence alone does not prove a stall. When a link becomes slow, a message that was requested earlier may
+// take minutes. And a source may be waiting for the content on a slow link of its own. So a silent stream
+// counts as stalled only if its source shows no other sign of life, or if the silence lasts singleStreamFactor
+// times as long.
 type stallWatch struct {
 	peer   *peer
 	stall  time.Duration
@@ -68,6 +73,7 @@ type stallWatch struct {
 	lastWaitReport time.Time       // when the source last said that it waits for the content
 }
 
+// newStallWatch returns a watch that is not armed yet.
 func newStallWatch(p *peer, stall time.Duration, cancel context.CancelCauseFunc) *stallWatch {
 	w := &stallWatch{peer: p, stall: stall, cancel: cancel, stream: context.Background()}
 	w.timer = time.AfterFunc(stall, w.check) // not armed yet, so it has no effect
@@ -81,14 +87,14 @@ func (w *stallWatch) follow(stream context.Context) {
 	w.stream = stream
 }
 
-// noteSourceWaits records that the source waits for the content itself.
+// noteSourceWaits records that the source has reported that it is itself waiting for the content.
 func (w *stallWatch) noteSourceWaits() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.lastWaitReport = time.Now()
 }
 
-// arm starts a wait.
+// arm starts the wait for the next message.
 func (w *stallWatch) arm() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -97,7 +103,8 @@ func (w *stallWatch) arm() {
 	w.timer.Reset(w.stall)
 }
 
-// disarm ends a wait. The time between two waits, for a limit or the disk, does not count against the source.
+// disarm ends the wait for a message. The time between two waits, which this site spends on a limit or on its
+// disk, does not count against the source.
 func (w *stallWatch) disarm() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -105,12 +112,15 @@ func (w *stallWatch) disarm() {
 	w.timer.Stop()
 }
 
+// check runs when the timer fires. It cancels the stream if it has stalled, and otherwise sets the timer
+// again.
 func (w *stallWatch) check() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if !w.armed {
 		return
 	}
+
 	now := time.Now()
 	streamSilence := now.Sub(w.armedAt)
 	totalSilence := min(streamSilence, now.Sub(time.Unix(0, w.peer.lastReceived.Load())), now.Sub(liveness.Moved(w.stream)), now.Sub(w.lastWaitReport))

@@ -5,18 +5,20 @@ import (
 	"time"
 )
 
-// A flight reserves its space in the spool before content arrives, which may take hours under a budget. If a flight of
-// a higher priority then finds no space, those that have received nothing release theirs, and try again a little later.
-// Their holders do not notice that.
+// A flight reserves its space in the spool before its content arrives, which may take hours under a budget. A
+// flight of a higher priority may then find no space. In that case the flights of lower priorities that have
+// received nothing yield: they release their space, and try again a little later. Their holders do not notice
+// that.
 
 // errYielded ends an attempt whose space a flight of a higher priority needs.
 var errYielded = errors.New("other content needs the spool first")
 
-// yieldPause is how long a flight leaves the space to others.
+// yieldPause is how long a flight that has yielded leaves the space to other flights.
 const yieldPause = 2 * time.Second
 
-// askForSpace makes the flights of lower priorities yield. That includes those that wait for a slot, since they would
-// take the space next. It reports whether others of them are under way, and will release their space at their end.
+// askForSpace asks the flights of lower priorities that have received nothing to yield. That includes flights
+// that wait for a slot, since they would take the space next. It reports whether other flights of lower
+// priorities are under way, which will release their space when they end.
 func (fl *flight) askForSpace() (moreLater bool) {
 	var lower []*flight
 	for _, other := range fl.fetcher.allFlights() {
@@ -27,12 +29,15 @@ func (fl *flight) askForSpace() (moreLater bool) {
 			moreLater = moreLater || other.bytesLeft() > 0
 			continue
 		}
+
 		lower = append(lower, other)
 		select {
 		case other.yieldRequest <- struct{}{}:
 		default:
 		}
 	}
+
+	// End their downloads, so that they notice the request.
 	for _, other := range lower {
 		other.mu.Lock()
 		if other.cancelDownload != nil {
@@ -43,7 +48,8 @@ func (fl *flight) askForSpace() (moreLater bool) {
 	return moreLater
 }
 
-// shouldYield reports whether the flight was asked to yield, and still can. No stream of it may run.
+// shouldYield reports whether the flight was asked to yield, and still can because it has received nothing. It
+// consumes the request. It must be called while no stream of the flight runs.
 func (fl *flight) shouldYield() bool {
 	select {
 	case <-fl.yieldRequest:
@@ -53,6 +59,7 @@ func (fl *flight) shouldYield() bool {
 	}
 }
 
+// hasStarted reports whether content has begun to arrive.
 func (fl *flight) hasStarted() bool {
 	select {
 	case <-fl.started:
