@@ -9,63 +9,82 @@ import (
 	"time"
 )
 
-// scheduler decides which content uses a link next, and when. A Fetcher has one for its requests, and a Server has
-// one for the pieces that it sends.
+// scheduler decides which content uses a link next, and when. A Fetcher has a scheduler for its requests, and a Server
+// has one for the pieces that it sends.
 //
-// Each of them waits for a turn. A turn begins when the limits have paid for all earlier ones, and when the pacer has
-// room for it. Among the turns that may begin, the highest priority goes first. Within a priority, groups get equal
-// shares. Then the smaller image goes first, and then the blob that lacks less, so that blobs finish one after another
-// and can be passed on. A small share goes to the turn that has waited longest, and pulls leave a larger one to what they
-// overtake.
+// Each request or piece waits for a turn. A turn can begin when the rate limits have allowed the bytes of all earlier
+// turns, and when the pacer has room for it. Among the turns that can begin, the order is:
+//
+//  1. The highest class goes first (see Rank.class).
+//  2. Within a class, the groups that receive the content get equal shares.
+//  3. The smaller image goes first.
+//  4. The blob with fewer missing bytes goes first, so that blobs finish one after another and can be passed on.
+//
+// Two exceptions prevent starvation. A small share of the link goes to the turn that has waited longest (see pick). And
+// pulls, which are turns that a client waits for, leave a larger share to the classes that they overtake.
 type scheduler struct {
-	configuredLimit limit // applies to all turns; its owner may change it
+	// configuredLimit applies to all turns. The owner of its rate.Limiter may change the rate at any time.
+	configuredLimit limit
 
+	// mu guards all following fields.
 	mu          sync.Mutex
 	budget      Budget
-	budgetLimit limit // by the budget
+	budgetLimit limit       // the limit that follows from budget
+	timer       *time.Timer // fires when a limit may allow the next turn
 	pacer       pacer
-	waiting     []*turn
-	detached    map[*turn]bool // those that have left the pacer, and whose content may come at any time
-	share       fairShare
-	pushCredit  int64            // the bytes of pulls for which lower classes have not had their share
-	groupEnd    map[string]int64 // by group: where its last turn ended, on the scale of front
-	virtualTime int64            // where the last turn began that was chosen by the order
-	timer       *time.Timer      // for the limits
 
-	measuredRate int64 // bytes per second: see capacity.go
+	waiting []*turn // the turns that have not begun, oldest first
+	// detached has the turns whose source keeps them waiting. They no longer count against the pacer's window, and their
+	// content may come at any time.
+	detached map[*turn]bool
+
+	share      fairShare
+	pushCredit int64 // the bytes of pulls for which the lower classes have not yet had their share
+
+	// Groups get equal shares by fair queueing. Each group has a position on a virtual scale, which advances by the bytes
+	// that it gets, and the group with the lowest position is next.
+	groupEnd    map[string]int64 // the position at which the last turn of each group ended
+	virtualTime int64            // the position from which a group starts after it was idle: see countGroupShare
+
+	// measuredRate is the capacity of the link in bytes per second, as measured at measuredAt: see capacity.go.
+	measuredRate int64
 	measuredAt   time.Time
 }
 
-// turnRequest is what a turn is asked for.
+// turnRequest describes the content for which a turn is needed.
 type turnRequest struct {
-	rank      func() Rank
-	group     string // that gets the content, if several share the link
-	off       int64
-	left      func() int64 // of the blob; nil: not known
-	size      int64        // bytes that it wants; once it has begun, those that it may have
-	divisible bool         // it takes less than it wants
-	budgeted  bool         // the budget applies
-	paced     bool         // the pacer applies
-	// recall ends a request that is to be sent again, with a new turn. It may be nil.
+	rank  func() Rank  // returns the current rank of the content
+	group string       // the group that gets the content, if several groups share the link
+	off   int64        // the offset of the content in its blob
+	left  func() int64 // returns the missing bytes of the blob; it is nil if they are not known
+	// size is the number of bytes that the caller asks for. Once the turn has begun, it is the number that was granted.
+	size int64
+
+	divisible bool // the caller accepts fewer bytes than size
+	budgeted  bool // the budget applies
+	paced     bool // the pacer applies
+
+	// recall cancels the turn's request, so that it is sent again with a new turn. It may be nil.
 	recall func()
 }
 
-// turn is the permission for one request or piece.
+// turn is the permission to send one request or piece.
 type turn struct {
 	turnRequest
 	scheduler *scheduler
-	ready     chan struct{}
-	err       error // why it was refused; set before ready is closed
+	ready     chan struct{} // closed when the turn begins or is refused
+	err       error         // why the turn was refused; it is set before ready is closed
 
-	// The following fields are guarded by scheduler.mu.
-	lastRank     Rank  // at the last grant while it waited
-	bytesLeft    int64 // likewise: what left returned
-	virtualStart int64 // likewise: its place on the scale of scheduler.front
-	prepaid      int64 // bytes that were charged and have not arrived
-	lease        lease // its part of the pacer's window
-	expiryTimer  *time.Timer
-	abandoned    bool // see abandon
-	flowing      bool // the last answer was content
+	// The following fields are guarded by scheduler.mu. grant updates the first three for as long as the turn waits.
+	lastRank     Rank  // the last result of rank
+	bytesLeft    int64 // the last result of left
+	virtualStart int64 // the turn's position on the scale of scheduler.virtualTime
+
+	prepaid     int64       // the bytes that were charged to the limits and have not arrived
+	lease       lease       // the turn's part of the pacer's window
+	expiryTimer *time.Timer // calls expire if the request takes too long
+	abandoned   bool        // nobody needs the content any more
+	flowing     bool        // the source's last answer was content, and not a report that it waits
 }
 
 // acquire waits until a turn begins. Unless it returns an error, the caller must end the turn.
@@ -101,14 +120,21 @@ func (s *scheduler) update(fn func()) {
 	}
 
 	now := time.Now()
-	for len(s.waiting) > 0 && s.grant(now) {
+	for len(s.waiting) > 0 {
+		if !s.grant(now) {
+			break
+		}
 	}
 	if len(s.waiting) == 0 {
 		return
 	}
-	// Only the limits need a timer. The pacer gets room when a turn changes, and a budget of 0 ends in setBudget.
-	if d := cmp.Or(min(s.configuredLimit.delay(now), configuredPoll), s.budgetLimit.delay(now)); d > 0 && d != never {
-		s.timer = time.AfterFunc(d, func() { s.update(func() {}) })
+
+	// Only the limits need a timer. The pacer gets room when a turn changes, and a budget of 0 ends in setBudget. Both
+	// call update.
+	configuredDelay := min(s.configuredLimit.delay(now), configuredPoll)
+	delay := cmp.Or(configuredDelay, s.budgetLimit.delay(now))
+	if delay > 0 && delay != never {
+		s.timer = time.AfterFunc(delay, func() { s.update(func() {}) })
 	}
 }
 
@@ -152,7 +178,8 @@ func (s *scheduler) grant(now time.Time) bool {
 	t.size = s.sizeOf(t)
 	if t.paced {
 		t.lease = s.pacer.begin(t.lastRank.Priority, t.size)
-		t.size, t.expiryTimer = t.lease.size, time.AfterFunc(s.pacer.requestTimeout(), t.expire)
+		t.size = t.lease.size
+		t.expiryTimer = time.AfterFunc(s.pacer.requestTimeout(), t.expire)
 	}
 
 	t.budgeted = s.budgetApplies(t)
@@ -205,8 +232,13 @@ func (s *scheduler) next(mayBegin func(*turn) bool) (_ *turn, isOldest bool) {
 
 // compare returns a negative number if t goes before other. The comment on scheduler explains the order.
 func (t *turn) compare(other *turn) int {
-	return cmp.Or(cmp.Compare(other.lastRank.class(), t.lastRank.class()), cmp.Compare(t.virtualStart, other.virtualStart),
-		t.lastRank.compare(other.lastRank), cmp.Compare(t.bytesLeft, other.bytesLeft), cmp.Compare(t.off, other.off))
+	return cmp.Or(
+		cmp.Compare(other.lastRank.class(), t.lastRank.class()),
+		cmp.Compare(t.virtualStart, other.virtualStart),
+		t.lastRank.compare(other.lastRank),
+		cmp.Compare(t.bytesLeft, other.bytesLeft),
+		cmp.Compare(t.off, other.off),
+	)
 }
 
 // countGroupShare counts a turn that begins towards the share of its group. It also moves virtualTime to the
@@ -229,7 +261,13 @@ func (s *scheduler) countGroupShare(t *turn) {
 
 // budgetApplies reports whether the budget applies to a turn.
 func (s *scheduler) budgetApplies(t *turn) bool {
-	return t.budgeted && !(s.budget.UrgentExceeds && t.lastRank.Priority == urgent)
+	isExempt := s.budget.UrgentExceeds && t.lastRank.Priority == urgent
+	return t.budgeted && !isExempt
+}
+
+// budgetAppliesToRank reports whether the budget applies to content of a rank. The caller holds s.mu.
+func (s *scheduler) budgetAppliesToRank(r Rank) bool {
+	return s.budgetApplies(&turn{turnRequest: turnRequest{budgeted: true}, lastRank: r})
 }
 
 // sizeOf returns how many bytes a turn gets if it begins now.
@@ -274,7 +312,9 @@ func (s *scheduler) setBudget(b Budget) {
 		if b == s.budget {
 			return
 		}
-		s.budget, s.budgetLimit = b, b.limit()
+
+		s.budget = b
+		s.budgetLimit = b.limit()
 		for t := range s.detached {
 			if b.Limited {
 				t.recall()
@@ -301,7 +341,7 @@ func (s *scheduler) isStopped() bool {
 func (s *scheduler) stopError(r Rank) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.budget.Stop.Reason == "" || !s.budgetApplies(&turn{turnRequest: turnRequest{budgeted: true}, lastRank: r}) {
+	if s.budget.Stop.Reason == "" || !s.budgetAppliesToRank(r) {
 		return nil
 	}
 	return s.budget.Stop
@@ -380,7 +420,7 @@ func (t *turn) detach() {
 	if t.recall != nil {
 		t.scheduler.detached[t] = true
 		t.flowing = false
-		t.recallIfOutdated() // it may have become so while its content flowed
+		t.recallIfOutdated() // the request may have become outdated while its content flowed
 	}
 }
 

@@ -19,7 +19,8 @@ import (
 
 // serve sends the requested range, which ends at the offset end, piece by piece.
 func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end int64, out *sender) error {
-	if out.callerIsBelow && s.link.isStopped() { // so that nothing is fetched for a request that is refused
+	// If the budget stops the link, first wait for an empty turn, so that nothing is fetched for a request that is refused.
+	if out.callerIsBelow && s.link.isStopped() {
 		stop := s.reportWaiting(ctx, req, out)
 		err := out.waitForTurn(ctx, req.GetOffset(), 0)
 		stop()
@@ -35,8 +36,11 @@ func (s *Server) serve(ctx context.Context, req *transferv1.FetchRequest, end in
 	if err != nil {
 		return err
 	}
-	if took := time.Since(began); from.name == "registry" && took > shortLookup {
-		// This fails only if the receiver was told to wait, and then it does not measure the request.
+
+	// The receiver's pacer must not take a slow registry for a slow link, so the time of the lookup is reported.
+	took := time.Since(began)
+	if from.name == "registry" && took > shortLookup {
+		// This fails only if a report of waiting was already sent, and then the receiver does not measure the request.
 		_ = out.stream.SetHeader(metadata.Pairs(lookupKey, took.Round(shortLookup).String()))
 	}
 	defer from.close()
@@ -80,10 +84,12 @@ func lookupOf(stream grpc.ClientStream) (took time.Duration) {
 	return took
 }
 
-// A receiver learns soon that its request does not use the link, and then often enough to keep waiting.
+// These are the times between the messages of reportWaiting.
 const (
+	// firstWaiting is short, so that the receiver soon learns that its request does not use the link.
 	firstWaiting = 100 * time.Millisecond
-	nextWaiting  = DefaultStall / 3
+	// nextWaiting is short enough that the receiver does not treat the stream as stalled.
+	nextWaiting = DefaultStall / 3
 )
 
 // reportWaiting sends the receiver a message from time to time while this site is still fetching the blob or
@@ -112,14 +118,16 @@ func (s *Server) reportWaiting(ctx context.Context, req *transferv1.FetchRequest
 
 // sender sends the pieces of one request in their turns, and detects a peer that accepts no data.
 type sender struct {
-	server        *Server
-	stream        grpc.ServerStream
-	req           *transferv1.FetchRequest
-	rank          Rank
-	callerIsBelow bool        // the caller is a group below this one
-	waitsForLimit atomic.Bool // it waits for a limit
-	timer         *time.Timer
-	stuck         chan struct{} // closed when the peer did not accept a message in time
+	server *Server
+	stream grpc.ServerStream
+	req    *transferv1.FetchRequest
+	rank   Rank
+
+	callerIsBelow bool        // the caller belongs to a group below this one
+	waitsForLimit atomic.Bool // the request is being held back, which reportWaiting reports to the receiver
+
+	timer *time.Timer   // runs while a message is being sent, and closes stuck
+	stuck chan struct{} // closed when the peer did not accept a message in time
 }
 
 // waitForTurn waits until size bytes at the offset off may be sent. Content for a group above must first pass
@@ -132,12 +140,13 @@ func (p *sender) waitForTurn(ctx context.Context, off, size int64) error {
 	defer p.waitsForLimit.Store(false)
 
 	if p.server.isAbove(p.req.GetCaller()) {
-		if err := p.server.upward.spend(ctx, turnRequest{
+		err := p.server.upward.spend(ctx, turnRequest{
 			rank:     func() Rank { return p.rank },
 			budgeted: true,
 			off:      off,
 			size:     size,
-		}); err != nil {
+		})
+		if err != nil {
 			return err
 		}
 	}

@@ -111,12 +111,13 @@ const (
 // Server answers other agents' requests for content.
 type Server struct {
 	transferv1.UnimplementedTransferServiceServer
-	cfg      ServerConfig
-	log      *slog.Logger
-	metrics  *serveMetrics
-	link     scheduler
-	upward   scheduler    // only for the budget of content that returns to a group above
-	lastSent atomic.Int64 // when content last waited for or used the budget, in Unix nanoseconds
+	cfg     ServerConfig
+	log     *slog.Logger
+	metrics *serveMetrics
+
+	link     scheduler    // decides which piece is sent next
+	upward   scheduler    // applies only the budget for content that returns to a group above
+	lastSent atomic.Int64 // when content for a group below last asked for its turn, in Unix nanoseconds
 	// answered has, for each recent request, the offset up to which it was answered: see recalled.go.
 	answered lru.Cache[requestID, int64]
 
@@ -185,8 +186,10 @@ func (s *Server) Fetch(req *transferv1.FetchRequest,
 	return err
 }
 
-func (s *Server) fetch(req *transferv1.FetchRequest,
-	stream grpc.ServerStreamingServer[transferv1.FetchResponse]) error {
+// fetch checks and serves a Fetch call. It returns the errors of this package.
+func (s *Server) fetch(
+	req *transferv1.FetchRequest, stream grpc.ServerStreamingServer[transferv1.FetchResponse],
+) error {
 	end, err := checkFetch(req)
 	if err != nil {
 		return err
@@ -212,7 +215,7 @@ func (s *Server) fetch(req *transferv1.FetchRequest,
 	ctx = context.WithValue(ctx, remoteRankKey{}, out.rank)
 	markStuck := sync.OnceFunc(func() { close(out.stuck) })
 	out.timer = time.AfterFunc(s.cfg.SlowReader, markStuck)
-	out.timer.Stop()
+	out.timer.Stop() // sendMsg starts it for each message
 
 	// Send in a separate goroutine, so that this handler can return when the peer accepts no data: gRPC ends
 	// a blocked send only when the handler returns. The goroutine then ends with the stream's context.
@@ -240,8 +243,10 @@ func (s *Server) FindMissing(ctx context.Context, req *transferv1.FindMissingReq
 	return resp, toStatus(err)
 }
 
-func (s *Server) findMissing(ctx context.Context, req *transferv1.FindMissingRequest) (
-	*transferv1.FindMissingResponse, error) {
+// findMissing implements FindMissing. It returns the errors of this package.
+func (s *Server) findMissing(
+	ctx context.Context, req *transferv1.FindMissingRequest,
+) (*transferv1.FindMissingResponse, error) {
 	if err := checkCaller(req.GetCaller(), req.GetPurpose()); err != nil {
 		return nil, err
 	}
@@ -259,13 +264,14 @@ func (s *Server) findMissing(ctx context.Context, req *transferv1.FindMissingReq
 		arriving
 	)
 	states := make([]int, len(digests))
-	var registryFailed atomic.Bool               // the registry could not answer
-	group, groupCtx := errgroup.WithContext(ctx) // ends with the group
+	var registryFailed atomic.Bool
+	group, groupCtx := errgroup.WithContext(ctx)
 	group.SetLimit(maxParallelStats)
 	for i, d := range digests {
 		if st, err := s.cfg.Spool.Stat(d); err == nil && st.Committed {
 			states[i] = here
-		} else if s.isArriving(req.GetCaller(), d) && !req.GetAskSources() { // else its own source must still have it
+		} else if s.isArriving(req.GetCaller(), d) && !req.GetAskSources() {
+			// With AskSources it is not enough that the blob is arriving: this site's source must still have it.
 			states[i] = arriving
 		} else if s.cfg.Local != nil {
 			group.Go(func() error {
@@ -301,7 +307,9 @@ func (s *Server) findMissing(ctx context.Context, req *transferv1.FindMissingReq
 
 	if len(resp.Missing) > 0 && s.cfg.ConfirmMissing != nil {
 		resp.Missing, resp.Certain = s.cfg.ConfirmMissing(ctx, req, resp.Missing)
-		resp.Certain = resp.Certain && (!registryFailed.Load() || s.trustsSources(req))
+		if resp.Certain && registryFailed.Load() {
+			resp.Certain = s.trustsSources(req)
+		}
 	}
 	return resp, nil
 }
@@ -319,8 +327,10 @@ func (s *Server) Manifests(req *transferv1.ManifestsRequest,
 	return toStatus(s.manifests(req, stream))
 }
 
-func (s *Server) manifests(req *transferv1.ManifestsRequest,
-	stream grpc.ServerStreamingServer[transferv1.ManifestsResponse]) error {
+// manifests implements Manifests. It returns the errors of this package.
+func (s *Server) manifests(
+	req *transferv1.ManifestsRequest, stream grpc.ServerStreamingServer[transferv1.ManifestsResponse],
+) error {
 	ctx := stream.Context()
 	if err := checkCaller(req.GetCaller(), req.GetPurpose()); err != nil {
 		return err
@@ -328,8 +338,8 @@ func (s *Server) manifests(req *transferv1.ManifestsRequest,
 	if err := checkDigests(req.GetDigests()); err != nil {
 		return err
 	}
-	if err := s.cfg.Authorize(ctx, req.GetCaller(), req.GetPurpose(), !req.GetAtHand(),
-		req.GetDigests()...); err != nil {
+	far := !req.GetAtHand()
+	if err := s.cfg.Authorize(ctx, req.GetCaller(), req.GetPurpose(), far, req.GetDigests()...); err != nil {
 		return err
 	}
 
@@ -359,7 +369,11 @@ func (s *Server) manifests(req *transferv1.ManifestsRequest,
 			return err
 		}
 		err = stream.Send(&transferv1.ManifestsResponse{
-			Manifest: &transferv1.Manifest{MediaType: manifest.MediaType, Digest: manifest.Digest, Content: manifest.Content},
+			Manifest: &transferv1.Manifest{
+				MediaType: manifest.MediaType,
+				Digest:    manifest.Digest,
+				Content:   manifest.Content,
+			},
 		})
 		if err != nil {
 			return err

@@ -16,8 +16,12 @@ import (
 // did not answer (silent sites), and the sites that answered but failed. So the site that asked first can name
 // the site that is down.
 
-// maxFailedSites bounds how many sites are named.
-const maxFailedSites = 8
+const (
+	// maxFailedSites bounds how many sites are named in each of the two lists.
+	maxFailedSites = 8
+	// maxSiteName bounds the length of a name that is accepted from another agent.
+	maxSiteName = 128
+)
 
 // SilentError means that a site which may have the content does not answer. It is an ErrUnavailable.
 type SilentError struct {
@@ -69,20 +73,26 @@ func sortAndBound(sites []string) []string {
 // failedSitesAt returns the failed sites in the error of one source, whose name is site. It names the source
 // itself if the source did not answer. site is empty if the error is from no particular source.
 func failedSitesAt(site string, err error) failedSites {
+	// A source that has answered sends two lists with its status, the silent and the failing sites: see unavailableStatus.
 	var reported [][]string
 	for _, d := range status.Convert(err).Details() {
 		if list, ok := d.(*structpb.ListValue); ok {
 			reported = append(reported, namesIn(list, site))
 		}
 	}
-	if len(reported) > 0 { // the source answered
-		return failedSites{reported[0], slices.Concat(reported[1:]...)}
+	if len(reported) > 0 {
+		return failedSites{silent: reported[0], failing: slices.Concat(reported[1:]...)}
 	}
-	if nested := failedSitesOf(err); len(nested.silent)+len(nested.failing) > 0 || site == "" {
+
+	nested := failedSitesOf(err)
+	if len(nested.silent)+len(nested.failing) > 0 || site == "" {
 		return nested
 	}
-	if code := status.Code(err); code != codes.Unknown && code != codes.Unavailable &&
-		code != codes.DeadlineExceeded {
+
+	// Any other code than these shows that the source has answered.
+	code := status.Code(err)
+	mayBeSilent := code == codes.Unknown || code == codes.Unavailable || code == codes.DeadlineExceeded
+	if !mayBeSilent {
 		return failedSites{}
 	}
 	if errors.Is(err, ErrUnavailable) || errors.Is(err, ErrStalled) {
@@ -94,8 +104,9 @@ func failedSitesAt(site string, err error) failedSites {
 // namesIn reads a list of sites that the site sender has sent. An empty name in the list means the sender
 // itself.
 func namesIn(list *structpb.ListValue, sender string) (sites []string) {
-	for _, v := range list.GetValues()[:min(len(list.GetValues()), maxFailedSites)] {
-		if name := cmp.Or(v.GetStringValue(), sender); name != "" && len(name) <= 128 {
+	values := list.GetValues()
+	for _, v := range values[:min(len(values), maxFailedSites)] {
+		if name := cmp.Or(v.GetStringValue(), sender); name != "" && len(name) <= maxSiteName {
 			sites = append(sites, name)
 		}
 	}
@@ -108,7 +119,7 @@ func namesIn(list *structpb.ListValue, sender string) (sites []string) {
 func unavailableStatus(err error) error {
 	sites := failedSitesOf(err)
 	if !errors.Is(err, ErrUnavailable) {
-		sites.failing = append(sites.failing, "") // this site
+		sites.failing = append(sites.failing, "") // the empty name means this site
 	}
 
 	st := status.New(codes.Unavailable, wording.Of(err))

@@ -29,7 +29,7 @@ var errOtherSize = errors.New("being fetched with another size")
 type sizeError struct {
 	digest            string
 	actual, requested int64
-	err               error // the error of a source, used instead of digest and asked
+	err               error // the error that a source has returned; if it is set, digest and requested are not
 }
 
 func (e *sizeError) Error() string {
@@ -101,9 +101,11 @@ func (f *Fetcher) resolveSize(ctx context.Context, req Request) error {
 	if err := f.confirmSize(ctx, other); errors.Is(err, ErrSize) {
 		fl.cancel(err)
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, sizeWait, fmt.Errorf(
+
+	timeoutErr := fmt.Errorf(
 		"%w: %s is being fetched with %d bytes, asked for with %d", ErrUnavailable, req.Digest, other.Size,
-		req.Size))
+		req.Size)
+	ctx, cancel := context.WithTimeoutCause(ctx, sizeWait, timeoutErr)
 	defer cancel()
 	select {
 	case <-fl.done:
@@ -159,9 +161,12 @@ func (f *Fetcher) fetchFirstByte(ctx context.Context, src Source, req Request) e
 	if err != nil {
 		return fromStatus(err)
 	}
-	m := &piece{FetchResponse: new(transferv1.FetchResponse)}
-	defer m.free()
-	if err := stream.RecvMsg(m); err != nil && !(errors.Is(err, io.EOF) && req.Size == 0) {
+
+	msg := &piece{FetchResponse: new(transferv1.FetchResponse)}
+	defer msg.free()
+	err = stream.RecvMsg(msg)
+	isEmptyBlob := req.Size == 0 && errors.Is(err, io.EOF)
+	if err != nil && !isEmptyBlob {
 		return fromStatus(err)
 	}
 	return nil
@@ -172,9 +177,14 @@ func (f *Fetcher) fetchFirstByte(ctx context.Context, src Source, req Request) e
 // flight's size.
 func (fl *flight) protectOtherProgress() error {
 	st, err := fl.fetcher.cfg.Spool.Stat(fl.digest)
-	if err != nil || st.Committed || st.Size == fl.size || st.Received == 0 {
-		return nil //nolint:nilerr // there is nothing to guard
+	if err != nil {
+		return nil //nolint:nilerr // there is nothing to protect
 	}
+	hasOtherProgress := !st.Committed && st.Size != fl.size && st.Received != 0
+	if !hasOtherProgress {
+		return nil
+	}
+
 	if err := fl.fetcher.confirmSize(fl.ctx, fl.request(0)); err != nil {
 		return fmt.Errorf("%d bytes of %s were fetched under a size of %d, not %d: %w", st.Received, fl.digest,
 			st.Size, fl.size, err)

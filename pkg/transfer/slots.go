@@ -13,17 +13,18 @@ import (
 // slot. So the flights of much larger images do not count against the flight of a smaller image, which would
 // otherwise wait for them.
 type slots struct {
-	large, small int
+	large, small int // the number of slots for large and for small blobs
 
 	mu               sync.Mutex
 	running, waiting []*slot
 	share            fairShare
 }
 
+// slot is the entry of a flight that runs or waits to run.
 type slot struct {
 	flight *flight
-	rank   Rank // of the flight, at the last grant
-	ready  chan struct{}
+	rank   Rank          // the flight's rank at the last update
+	ready  chan struct{} // closed when the flight may run
 }
 
 // acquire waits for a slot. Unless it returns an error, the caller must call release. It returns errYielded if
@@ -61,41 +62,49 @@ func (s *slots) update(fn func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	fn()
-	var ahead slotCounts
-	for _, one := range s.running {
-		one.rank = one.flight.rank()
-		ahead.add(one)
+
+	var counts slotCounts
+	for _, entry := range s.running {
+		entry.rank = entry.flight.rank()
+		counts.add(entry)
 	}
-	for _, one := range s.waiting {
-		one.rank = one.flight.rank()
+	for _, entry := range s.waiting {
+		entry.rank = entry.flight.rank()
 	}
-	free := func(one *slot) bool {
-		if one.flight.size >= SmallBlob {
-			return ahead.countsFor(one)[0] < s.large
+
+	hasFreeSlot := func(entry *slot) bool {
+		if entry.flight.size >= SmallBlob {
+			return counts.countsFor(entry)[0] < s.large
 		}
-		return ahead.countsFor(one)[0] < s.small
+		return counts.countsFor(entry)[0] < s.small
 	}
+	byRank := func(a, b *slot) int { return a.rank.compare(b.rank) }
+	unitSize := func(*slot) int64 { return 1 }
+
 	for {
-		next, oldest := pick(&s.share, s.waiting, free, func(a, b *slot) int { return a.rank.compare(b.rank) },
-			func(*slot) int64 { return 1 })
+		next, isOldest := pick(&s.share, s.waiting, hasFreeSlot, byRank, unitSize)
 		if next == nil {
 			return
 		}
-		s.share.record(1, oldest)
+		s.share.record(1, isOldest)
 		s.waiting = without(s.waiting, next)
 		s.running = append(s.running, next)
-		ahead.add(next)
+		counts.add(next)
 		close(next.ready)
 	}
 }
 
-// slotCounts has the number of running flights that count against a flight: by the kind of its blob, its priority,
-// and the size of its image in powers of eight.
-type slotCounts [2][maxClass + 1][22]int
+// sizeClasses is the number of possible results of Rank.SizeClass.
+const sizeClasses = 22
+
+// slotCounts has the number of running flights that count against a flight. Its three indexes describe that flight: 0
+// for a small blob or 1 for a large blob, its Rank.class, and its Rank.SizeClass.
+type slotCounts [2][maxClass + 1][sizeClasses]int
 
 // countsFor returns the count that applies to a slot, followed by the counts for all larger size classes.
 func (c *slotCounts) countsFor(s *slot) []int {
-	return c[min(s.flight.size/SmallBlob, 1)][s.rank.class()][s.rank.SizeClass():]
+	blobKind := min(s.flight.size/SmallBlob, 1)
+	return c[blobKind][s.rank.class()][s.rank.SizeClass():]
 }
 
 // add counts a running flight against its own size class and all larger size classes.

@@ -69,7 +69,11 @@ func (e *SourcesError) Is(target error) bool {
 	case ErrLater:
 		return slices.ContainsFunc(e.Errs, func(err error) bool { return errors.Is(err, ErrLater) })
 	case ErrUnavailable:
-		return len(e.Errs) > 0 && !allAre(ErrNotFound) && !allAre(ErrDenied) && !allAre(ErrBadSource) && !e.hasOtherSize()
+		if len(e.Errs) == 0 {
+			return false
+		}
+		hasCommonReason := allAre(ErrNotFound) || allAre(ErrDenied) || allAre(ErrBadSource) || e.hasOtherSize()
+		return !hasCommonReason
 	}
 	return false
 }

@@ -36,7 +36,8 @@ func StopOf(err error) (stop StoppedError, found bool) {
 	if sourcesErr := new(SourcesError); errors.As(err, &sourcesErr) {
 		err = errors.Join(sourcesErr.Errs...)
 	}
-	return stop, errors.As(err, &stop)
+	found = errors.As(err, &stop)
+	return stop, found
 }
 
 // status returns the gRPC status that is sent to a caller. Its times are relative to now. Earlier versions
@@ -57,29 +58,38 @@ func (e StoppedError) status() error {
 	return st.Err()
 }
 
-// fromStopStatus is the inverse of status. It returns nil for any other error.
+// These limits apply to a stop that another site has sent.
+const (
+	maxStopText      = 1000 // the bytes of Reason and Fix together
+	maxStopSentences = 4000 // the bytes of Sentences
+	maxStopSeconds   = 1e8  // the distance of Until and Imported from now, about three years
+)
+
+// fromStopStatus is the inverse of StoppedError.status. It returns nil for any other error.
 func fromStopStatus(err error) error {
-	const longestText, longestSentences = 1000, 4000
 	for _, d := range status.Convert(err).Details() {
-		if detail, ok := d.(*transferv1.Stop); ok && len(detail.GetReason())+len(detail.GetFix()) <= longestText {
-			stop := StoppedError{
-				Reason:   detail.GetReason(),
-				Fix:      detail.GetFix(),
-				Until:    fromNow(detail.GetSeconds(), time.Second),
-				Imported: fromNow(detail.GetImported(), -time.Second),
-			}
-			if len(detail.GetSentences()) <= longestSentences {
-				stop.Sentences = string(detail.GetSentences())
-			}
-			return stop
+		detail, ok := d.(*transferv1.Stop)
+		if !ok || len(detail.GetReason())+len(detail.GetFix()) > maxStopText {
+			continue
 		}
+
+		stop := StoppedError{
+			Reason:   detail.GetReason(),
+			Fix:      detail.GetFix(),
+			Until:    fromNow(detail.GetSeconds(), time.Second),
+			Imported: fromNow(detail.GetImported(), -time.Second),
+		}
+		if len(detail.GetSentences()) <= maxStopSentences {
+			stop.Sentences = string(detail.GetSentences())
+		}
+		return stop
 	}
 	return nil
 }
 
-// fromNow returns the time after n units, or zero if n is not set or absurd.
+// fromNow returns the time that is n units from now. It returns the zero time if n is not positive, or is too large.
 func fromNow(n float64, unit time.Duration) time.Time {
-	if n > 0 && n < 1e8 {
+	if n > 0 && n < maxStopSeconds {
 		return time.Now().Add(time.Duration(n * float64(unit)))
 	}
 	return time.Time{}
@@ -105,9 +115,14 @@ func (f *Fetcher) withImport(stop StoppedError) StoppedError {
 // delayStopForOlder waits before a StoppedError is returned to an agent of an earlier version, which would
 // otherwise ask again every two seconds. Such an agent sends no priority.
 func (s *Server) delayStopForOlder(ctx context.Context, out *sender, err error) {
-	if _, stopped := StopOf(err); stopped && out.req.GetPriority() == transferv1.Priority_PRIORITY_UNSPECIFIED {
-		out.waitsForLimit.Store(true)
-		defer s.reportWaiting(ctx, out.req, out)()
-		_ = wait.For(ctx, 2*nextWaiting)
+	_, stopped := StopOf(err)
+	isOlderAgent := out.req.GetPriority() == transferv1.Priority_PRIORITY_UNSPECIFIED
+	if !stopped || !isOlderAgent {
+		return
 	}
+
+	out.waitsForLimit.Store(true)
+	stopReporting := s.reportWaiting(ctx, out.req, out)
+	defer stopReporting()
+	_ = wait.For(ctx, 2*nextWaiting)
 }

@@ -16,9 +16,10 @@ type peers struct {
 	byAddr map[string]*peer
 }
 
+// peer is the state of one source.
 type peer struct {
-	users        int // guarded by peers.mu
-	lastReceived atomic.Int64
+	users        int          // the number of downloads and relays that use the source; guarded by peers.mu
+	lastReceived atomic.Int64 // when content last arrived, in Unix nanoseconds
 }
 
 // acquire returns the peer of an address, which it creates if necessary. The caller must call release.
@@ -62,21 +63,21 @@ const singleStreamFactor = 10
 // times as long.
 type stallWatch struct {
 	peer   *peer
-	stall  time.Duration
-	cancel context.CancelCauseFunc
+	stall  time.Duration           // how long the source may be silent
+	cancel context.CancelCauseFunc // cancels the stream
 	timer  *time.Timer
 
 	mu             sync.Mutex
-	armed          bool
+	armed          bool // a message is being awaited
 	armedAt        time.Time
-	stream         context.Context // leads to the connection
-	lastWaitReport time.Time       // when the source last said that it waits for the content
+	stream         context.Context // the stream's context, by which its connection is found
+	lastWaitReport time.Time       // when the source last reported that it waits for the content
 }
 
 // newStallWatch returns a watch that is not armed yet.
 func newStallWatch(p *peer, stall time.Duration, cancel context.CancelCauseFunc) *stallWatch {
 	w := &stallWatch{peer: p, stall: stall, cancel: cancel, stream: context.Background()}
-	w.timer = time.AfterFunc(stall, w.check) // not armed yet, so it has no effect
+	w.timer = time.AfterFunc(stall, w.check) // check has no effect until the watch is armed
 	return w
 }
 
@@ -123,11 +124,17 @@ func (w *stallWatch) check() {
 
 	now := time.Now()
 	streamSilence := now.Sub(w.armedAt)
-	totalSilence := min(streamSilence, now.Sub(time.Unix(0, w.peer.lastReceived.Load())), now.Sub(liveness.Moved(w.stream)), now.Sub(w.lastWaitReport))
+	sinceContent := now.Sub(time.Unix(0, w.peer.lastReceived.Load()))
+	sinceTraffic := now.Sub(liveness.Moved(w.stream))
+	sinceWaitReport := now.Sub(w.lastWaitReport)
+	totalSilence := min(streamSilence, sinceContent, sinceTraffic, sinceWaitReport)
+
 	switch {
 	case totalSilence < w.stall && streamSilence < singleStreamFactor*w.stall:
 		w.timer.Reset(max(w.stall-totalSilence, time.Millisecond))
-	case now.Sub(w.lastWaitReport) < w.stall: // the flight frees its slot, and chooses its sources again
+	case sinceWaitReport < w.stall:
+		// The source is alive, but has waited for too long. ErrLater makes the flight choose its sources again. A flight
+		// that has received nothing also frees its slot.
 		w.cancel(fmt.Errorf("%w: the source is still fetching it", ErrLater))
 	default:
 		w.cancel(fmt.Errorf("%w: nothing for %s", ErrStalled, streamSilence.Round(time.Second)))
