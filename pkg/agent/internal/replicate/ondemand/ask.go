@@ -18,8 +18,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// A site with a partial catalog has no records for the tags that it leaves out. When a client pulls such a tag, the
+// site sends a query for its record to the parent group. This file caches these queries and limits their rate.
+
 const (
-	// askTimeout bounds a question to the parent.
+	// askTimeout limits how long a query to the parent may take.
 	askTimeout = 5 * time.Second
 	// askBurst questions may be asked at once, and then one every askInterval. So no client can load a metered link with them.
 	askBurst, askInterval = 200, 5 * time.Second
@@ -27,7 +30,8 @@ const (
 	emptyAnswerTTL, failedAnswerTTL = time.Minute, 5 * time.Second
 )
 
-// imageName is a repository with a tag or a digest.
+// imageName is the name under which a client requests content: a repository, and a reference that is a tag or
+// a digest.
 type imageName struct{ repo, reference string }
 
 func (n imageName) String() string {
@@ -37,13 +41,14 @@ func (n imageName) String() string {
 	return n.repo + ":" + n.reference
 }
 
-// answerCache has the results of searches for records.
+// answerCache contains the results of recent queries for records.
 type answerCache struct {
 	locks   *wait.Locks // by name, so that many clients share one question
 	limiter *rate.Limiter
 	byName  lru.Cache[imageName, answer]
 }
 
+// answer is the result of one query.
 type answer struct {
 	records    []*catalogv1.Record
 	err        error
@@ -59,28 +64,37 @@ func newAnswerCache() answerCache {
 	}
 }
 
+// isCurrent reports whether the answer may be reused while the catalog is at the given position.
 func (a answer) isCurrent(position *catalogv1.Position) bool {
 	if a.err != nil {
 		return time.Since(a.receivedAt) < failedAnswerTTL
 	}
-	hasExpired := len(a.records) == 0 && time.Since(a.receivedAt) >= emptyAnswerTTL // the parent may have more manifests by now
+
+	// An empty answer expires even if the catalog has not changed, because the parent may have more manifests
+	// by now.
+	hasExpired := len(a.records) == 0 && time.Since(a.receivedAt) >= emptyAnswerTTL
 	return !hasExpired && proto.Equal(a.position, position)
 }
 
-// ask returns the records that may have a name. Its errors are for clients.
+// ask returns the records that may contain the tag or digest of a name. It reuses a cached answer if it can.
+// Otherwise it searches the catalog or, if that is partial, queries the parent. Its errors are meant for
+// clients.
 func (s *Site) ask(ctx context.Context, name imageName) ([]*catalogv1.Record, error) {
 	unlock, err := s.answers.locks.Lock(ctx, name.String())
 	if err != nil {
 		return nil, s.toMiss(err)
 	}
 	defer unlock()
+
 	snap := s.Node.Catalog()
 	cached, isCached := s.answers.byName.Get(name)
 	asksParent := snap.Partial() != nil
 	ref := catalog.Ref{Repository: name.repo, Tag: name.reference}
 	isNoted := s.noteOf(ref).record != nil
 	isRecent := isCached && time.Since(cached.receivedAt) < emptyAnswerTTL
-	// Clients poll cached tags, and retry mistyped ones, without end. They must leave questions for new names.
+
+	// Clients endlessly poll tags that were already served, and retry mistyped names. These queries must not
+	// use up the rate limit, so they leave some of its tokens for names that are new.
 	reserved := 0.0
 	switch {
 	case isNoted, isRecent:
@@ -90,10 +104,12 @@ func (s *Site) ask(ctx context.Context, name imageName) ([]*catalogv1.Record, er
 	}
 	tokensAreScarce := s.answers.limiter.Tokens() < reserved
 	wasJustAbsent := isRecent && cached.err == nil && len(cached.records) == 0
+
 	switch {
 	case isCached && cached.isCurrent(snap.Position()):
 		return cached.records, cached.err
 	case !asksParent:
+		// A search of the local catalog needs no link, and is not limited.
 	case tokensAreScarce && wasJustAbsent && !isNoted:
 		return nil, nil
 	case s.isDetached():
@@ -102,9 +118,11 @@ func (s *Site) ask(ctx context.Context, name imageName) ([]*catalogv1.Record, er
 		return nil, s.temporaryRefusal("%s gets too many requests for images that it lacks; try again in a minute")
 	}
 
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), askTimeout) // other clients wait for this answer
+	// The query continues if this client leaves, because other clients may be waiting for the answer.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), askTimeout)
 	defer cancel()
 	records, err := s.Node.FindRecords(ctx, name.repo, name.reference)
+
 	if status.Code(err) == codes.Unimplemented {
 		err = registry.ErrNotFound // the parent is older
 	} else if err != nil {
@@ -112,18 +130,24 @@ func (s *Site) ask(ctx context.Context, name imageName) ([]*catalogv1.Record, er
 	} else if len(records) == 0 {
 		s.noteAbsent(ref)
 	}
+
 	s.answers.byName.Add(name, answer{records: records, err: err, receivedAt: time.Now(), position: snap.Position()})
 	return records, err
 }
 
-// Record returns the current record of a ref, also if a partial catalog lacks it. It is nil if there is none.
+// Record returns the current record of a ref, or nil if there is none. If a partial catalog lacks the record,
+// it queries the parent. If that query fails, it returns the record in the ref's note, if there is one.
 func (s *Site) Record(ctx context.Context, ref catalog.Ref) (*catalogv1.Record, error) {
 	snap := s.Node.Catalog()
 	record, listed := snap.Get(ref)
-	isOnDemand := groupconfig.OnDemand(snap.GroupConfigs(), s.Config.Group) // a carrier with another registry asks, too
+
+	// The group's setting counts here, and not On, because a carrier with another kind of registry looks up
+	// records for the other members.
+	isOnDemand := groupconfig.OnDemand(snap.GroupConfigs(), s.Config.Group)
 	if listed || snap.Partial() == nil || !isOnDemand {
 		return record, nil
 	}
+
 	records, err := s.ask(ctx, imageName{ref.Repository, ref.Tag})
 	noted := s.noteOf(ref).record
 	switch {
@@ -135,7 +159,8 @@ func (s *Site) Record(ctx context.Context, ref catalog.Ref) (*catalogv1.Record, 
 	return nil, err
 }
 
-// newestRecord returns a record, or a later one of its ref that this site knows.
+// newestRecord returns the newest of three records of the same ref: the given record, the one in the catalog,
+// and the one in the ref's note.
 func (s *Site) newestRecord(record *catalogv1.Record) *catalogv1.Record {
 	listed, _ := s.Node.Catalog().Get(catalog.RefOf(record))
 	for _, other := range []*catalogv1.Record{listed, s.noteOf(catalog.RefOf(record)).record} {

@@ -14,20 +14,24 @@ import (
 )
 
 const (
-	// maxArriving bounds the blobs that arrive at once. They continue without their clients.
+	// maxArriving limits how many blobs are fetched at once. The limit is needed because a fetch continues
+	// after its clients have left.
 	maxArriving = 64
 	// checkInterval is how often a fetch or a reader checks that it may continue.
 	checkInterval = time.Second
-	// sourceCheckInterval is how often a fetch checks that it has a source, while the way to headquarters is cut.
+	// sourceCheckInterval is how often a fetch checks that it still has a source, while the group is cut off
+	// from headquarters.
 	sourceCheckInterval = 5 * time.Second
-	// giveWayPause is how long no fetch starts after a delivery has needed its space. Otherwise a client would take
-	// the space before the delivery tries again.
+	// giveWayPause is how long no fetch may start after a delivery has needed the space of the fetches.
+	// Otherwise a client would take the space again before the delivery's next attempt.
 	giveWayPause = 30 * time.Second
-	// verifiedTTL is how long a cached blob is not verified again. Some clients read a blob in many small ranges.
+	// verifiedTTL is how long a cached blob is not verified again. Some clients read a blob in many small
+	// ranges.
 	verifiedTTL = time.Minute
 )
 
-// fetch keeps a blob in the spool while it arrives, and while clients read it.
+// fetch brings one blob into the spool, the agent's disk cache. It protects the blob from eviction while the
+// blob arrives, and while clients read it. All clients that request the same blob share one fetch.
 type fetch struct {
 	content
 	ctx     context.Context // ends with the reason if the fetch fails, or must give way
@@ -40,6 +44,7 @@ type fetch struct {
 	readers     int // guarded by fetches.mu
 }
 
+// fetchSet contains the running fetches of a site, and tracks their goroutines.
 type fetchSet struct {
 	admitMu   sync.Mutex // one fetch is admitted at a time. The fetcher may ask for ranks meanwhile.
 	gaveWayAt time.Time  // of the last GiveWay; guarded by admitting
@@ -51,19 +56,21 @@ type fetchSet struct {
 	stopped  bool // wait has begun
 }
 
+// start allows work to run until ctx ends.
 func (set *fetchSet) start(ctx context.Context) {
 	set.mu.Lock()
 	defer set.mu.Unlock()
 	set.ctx = ctx
 }
 
+// isRunning reports whether start has been called, and its context has not ended.
 func (set *fetchSet) isRunning() bool {
 	set.mu.Lock()
 	defer set.mu.Unlock()
 	return set.ctx != nil && set.ctx.Err() == nil
 }
 
-// runInBackground runs some work, unless the site is stopping.
+// runInBackground runs work in a new goroutine, unless the site is stopping.
 func (set *fetchSet) runInBackground(work func(context.Context)) {
 	set.mu.Lock()
 	defer set.mu.Unlock()
@@ -72,7 +79,7 @@ func (set *fetchSet) runInBackground(work func(context.Context)) {
 	}
 }
 
-// wait waits for all work, after the context of start has ended.
+// wait waits until all work has ended. Call it after the context that was passed to start has ended.
 func (set *fetchSet) wait() {
 	set.mu.Lock()
 	set.stopped = true
@@ -86,10 +93,12 @@ func (set *fetchSet) list() []*fetch {
 	return slices.Collect(maps.Values(set.byDigest))
 }
 
-// GiveWay ends all fetches, so that the spool can evict their blobs. It reports whether there were any.
+// GiveWay stops all fetches, so that the spool can evict their blobs and a delivery can use the space. It
+// reports whether there were any.
 func (s *Site) GiveWay() bool {
 	s.fetches.admitMu.Lock()
 	defer s.fetches.admitMu.Unlock()
+
 	all := s.fetches.list()
 	for _, f := range all {
 		f.stop(s.temporaryRefusal(reasonNoRoom))
@@ -98,12 +107,16 @@ func (s *Site) GiveWay() bool {
 	return len(all) > 0
 }
 
-// joinFetch returns the fetch of a blob, and starts it if necessary. The caller must call leave.
+// joinFetch returns the fetch of a blob, and starts it if it is not running. Unless it returns an error, the
+// caller must call leaveFetch later.
 func (s *Site) joinFetch(c content) (*fetch, error) {
 	set := &s.fetches
 	digest := c.request.Digest
+
 	set.admitMu.Lock()
 	defer set.admitMu.Unlock()
+
+	// A refusal applies only if a new fetch must be started.
 	refusal := s.admit(c.request)
 
 	set.mu.Lock()
@@ -112,9 +125,11 @@ func (s *Site) joinFetch(c content) (*fetch, error) {
 		f.readers++
 		return f, nil
 	}
+
 	if err := errors.Join(refusal, set.ctx.Err()); err != nil {
 		return nil, err
 	}
+
 	f := &fetch{content: c, started: make(chan struct{}), readers: 1}
 	f.ctx, f.stop = context.WithCancelCause(set.ctx)
 	set.byDigest[digest] = f
@@ -122,13 +137,15 @@ func (s *Site) joinFetch(c content) (*fetch, error) {
 	return f, nil
 }
 
+// leaveFetch ends the use of a fetch that joinFetch has returned.
 func (s *Site) leaveFetch(f *fetch) {
 	s.fetches.mu.Lock()
 	defer s.fetches.mu.Unlock()
 	f.readers--
 }
 
-// runFetch fetches a blob, and holds it until it is complete and has no readers.
+// runFetch fetches a blob, and then keeps it in the spool until the fetch is stopped. Normally that happens
+// when the blob is complete and has no readers.
 func (s *Site) runFetch(f *fetch) {
 	defer s.removeFetch(f)
 	defer wait.Repeat(f.ctx, checkInterval, func() { s.stopIfUnneeded(f) })()
@@ -141,22 +158,27 @@ func (s *Site) runFetch(f *fetch) {
 		f.stop(s.toMiss(err))
 		return
 	}
+
 	f.complete.Store(true)
 	<-f.ctx.Done()
 }
 
-// fillSpool sets the flight of a fetch, and waits until the spool has the whole blob.
+// fillSpool starts the transfer of a fetch, sets f.flight, and waits until the spool has the whole blob.
 func (s *Site) fillSpool(f *fetch) (err error) {
 	if err := s.copyFromRegistry(f.ctx, f.request); err != nil {
 		return err
 	}
+
 	wasSpooled := s.isSpooled(f.request.Digest)
 	if !wasSpooled {
-		if s.lacksSource(f) { // before the client gets a header, so that it can get the reason
+		// This is checked before the client gets a response header, so that the response can contain the
+		// reason.
+		if s.lacksSource(f) {
 			return s.temporaryRefusal(reasonLinkDown)
 		}
 		defer s.watchTransfer(f)()
 	}
+
 	if f.flight, err = s.Content.Fetcher.Fetch(f.ctx, f.request); err != nil {
 		return err
 	}
@@ -164,21 +186,27 @@ func (s *Site) fillSpool(f *fetch) (err error) {
 	if err := f.flight.Wait(f.ctx); err != nil {
 		return err
 	}
-	if !wasSpooled { // a manifest or a cached blob does not show that pulls work again
+
+	// Only a blob that came from another site shows that pulls of the image work again. A manifest or a cached
+	// blob does not.
+	if !wasSpooled {
 		s.misses.forget(imageName{f.request.Repository, f.request.Tag}, imageName{f.request.Repository, f.request.Root})
 	}
 	return nil
 }
 
-// watchTransfer reports a fetch as awaited, and ends it if it loses its source, until stop is called.
+// watchTransfer makes the site report that a client is waiting for a fetch (see Awaited), and stops the fetch
+// if it loses its source. Both last until the returned function is called.
 func (s *Site) watchTransfer(f *fetch) (stop func()) {
 	f.downloading.Store(true)
 	s.Report.Set()
+
 	stopChecks := wait.Repeat(f.ctx, sourceCheckInterval, func() {
 		if s.isCutOff() && !s.isReceiving(f) && s.lacksSource(f) {
 			f.stop(s.temporaryRefusal(reasonLinkDown))
 		}
 	})
+
 	return func() {
 		stopChecks()
 		f.downloading.Store(false)
@@ -186,14 +214,16 @@ func (s *Site) watchTransfer(f *fetch) (stop func()) {
 	}
 }
 
-// isReceiving reports whether bytes arrive for the image of a fetch. One slow answer must not end such a transfer.
+// isReceiving reports whether bytes are arriving for the blob of a fetch, or for another blob of its image.
+// Such a fetch must not be stopped because a source was slow to answer once.
 func (s *Site) isReceiving(f *fetch) bool {
 	return slices.ContainsFunc(s.Content.Fetcher.Active(), func(p transfer.Progress) bool {
 		return p.Rate > 0 && (p.Digest == f.request.Digest || p.Request.Root == f.request.Root)
 	})
 }
 
-// lacksSource reports whether the way to headquarters is cut, and no site on this side of the cut has a blob.
+// lacksSource reports whether the group is cut off from headquarters, and no site that it can still reach has
+// the blob of a fetch.
 func (s *Site) lacksSource(f *fetch) bool {
 	if !s.isCutOff() {
 		return false
@@ -204,13 +234,15 @@ func (s *Site) lacksSource(f *fetch) bool {
 	return !has && !s.isSpooled(f.request.Digest)
 }
 
-// dropIfDamaged removes a cached blob that has changed on the disk, so that it is fetched again. A client that gets wrong
-// bytes can't tell the site, and its retries would keep the blob from being evicted.
+// dropIfDamaged verifies a blob in the spool, which removes it if it has changed on the disk. The blob is then
+// fetched again. Nothing else would repair it: a client that gets wrong bytes can't report that, and its
+// retries would keep the blob from being evicted.
 func (s *Site) dropIfDamaged(ctx context.Context, digest string) {
 	last, _ := s.verified.Get(digest)
 	if !s.isSpooled(digest) || time.Since(last) < verifiedTTL {
 		return
 	}
+
 	err := s.Content.Local.Store.Spool().Verify(ctx, digest)
 	switch {
 	case err == nil:
@@ -220,9 +252,12 @@ func (s *Site) dropIfDamaged(ctx context.Context, digest string) {
 	}
 }
 
-// stopIfUnneeded ends a fetch that is no longer needed.
+// stopIfUnneeded stops a fetch that has no readers, if its blob is complete or its image may no longer be
+// served.
 func (s *Site) stopIfUnneeded(f *fetch) {
-	isWanted := !f.complete.Load() && s.checkStillPermitted(f.content) == nil // a reader checks its own image
+	// The permission only matters for a fetch without readers, because each reader checks its own image.
+	isWanted := !f.complete.Load() && s.checkStillPermitted(f.content) == nil
+
 	s.fetches.mu.Lock()
 	defer s.fetches.mu.Unlock()
 	if f.readers == 0 && !isWanted {
@@ -237,6 +272,8 @@ func (s *Site) removeFetch(f *fetch) {
 	s.removeFetchLocked(f)
 }
 
+// removeFetchLocked removes a fetch from the set, unless a newer fetch of the same blob has replaced it. The
+// caller must hold s.fetches.mu.
 func (s *Site) removeFetchLocked(f *fetch) {
 	if s.fetches.byDigest[f.request.Digest] == f {
 		delete(s.fetches.byDigest, f.request.Digest)

@@ -13,14 +13,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// content is a manifest or a blob that a client may get.
+// content is a manifest or a blob that a client is permitted to get.
 type content struct {
 	record, projected *catalogv1.Record // as the catalog has it, and as this group would show it
 	request           transfer.Request
 	image             image
 }
 
-// permit returns a record as this group would show it, if a client may get its image on demand now.
+// permit checks whether a client may get the image of a record on demand now. If so, it returns the record as
+// it applies to this group. Otherwise it returns the error for the client.
 func (s *Site) permit(record *catalogv1.Record) (projected *catalogv1.Record, _ error) {
 	snap := s.Node.Catalog()
 	ref := catalog.RefOf(record)
@@ -28,8 +29,11 @@ func (s *Site) permit(record *catalogv1.Record) (projected *catalogv1.Record, _ 
 	projected = s.Desired.Project(record)
 	availability := desired.OnDemand(snap, record, s.Config.Group, snap.Freezes(now), now)
 	_, listed := snap.Get(ref)
-	// An image that clients already get stays available while a pin delivers it, or a freeze holds back its new signature.
+
+	// Two of the rules apply only to an image that clients have not got yet. An image that they already get
+	// stays available while a pin causes its delivery, or while a freeze holds back its new signature.
 	isNew := projected.GetDeleted() || s.noteOf(ref).Served != catalog.TagDigest(projected)
+
 	switch {
 	case !s.serves(ref.Repository), availability == desired.Unavailable:
 		return nil, registry.ErrNotFound
@@ -47,11 +51,13 @@ func (s *Site) permit(record *catalogv1.Record) (projected *catalogv1.Record, _ 
 	return projected, nil
 }
 
-// find returns what a tag or a digest stands for, and notes its record.
+// find returns the content that a client has requested by a tag or a digest, and stores its record in a note
+// (see notes.go). isManifest distinguishes the request for a manifest from the request for a blob.
 func (s *Site) find(ctx context.Context, repo, reference string, isManifest bool) (content, error) {
 	if !s.serves(repo) {
 		return content{}, registry.ErrNotFound
 	}
+
 	if !catalog.ValidDigest(reference) {
 		record, err := s.Record(ctx, catalog.Ref{Repository: repo, Tag: reference})
 		if record == nil {
@@ -60,17 +66,21 @@ func (s *Site) find(ctx context.Context, repo, reference string, isManifest bool
 		return s.findUnder(ctx, record, catalog.ShownBy(record, s.Config.Group), isManifest)
 	}
 
+	// A digest must belong to some record of the repository. Try the records that were served before.
 	for _, record := range s.Noted() {
 		if record.GetRepository() != repo || !s.isKnownPart(ctx, record, reference) {
 			continue
 		}
-		if isManifest { // a pull begins with a manifest, so only that request refreshes the record
+		// A pull begins with a manifest, so only that request refreshes the record.
+		if isManifest {
 			record, _ = s.Record(ctx, catalog.RefOf(record))
 		}
 		if found, err := s.findUnder(ctx, record, reference, isManifest); err == nil {
 			return found, nil
 		}
 	}
+
+	// Then search for other records that contain the digest.
 	records, refusal := s.ask(ctx, imageName{repo, reference})
 	for _, record := range records {
 		found, err := s.findUnder(ctx, record, reference, isManifest)
@@ -82,21 +92,25 @@ func (s *Site) find(ctx context.Context, repo, reference string, isManifest bool
 	return content{}, cmp.Or(refusal, registry.ErrNotFound)
 }
 
-// findUnder is find for a digest under one record, which may be nil.
+// findUnder looks for a digest in the image and the referrers of one record, and stores the record in a note
+// if it finds the digest. record may be nil.
 func (s *Site) findUnder(ctx context.Context, record *catalogv1.Record, digest string, isManifest bool) (content, error) {
 	if record == nil {
 		return content{}, registry.ErrNotFound
 	}
+
 	record = s.newestRecord(record)
 	projected, err := s.permit(record)
 	if err != nil {
 		return content{}, err
 	}
+
 	for _, target := range desired.Targets(projected) {
 		img, err := s.imageOf(ctx, projected, target, s.readManifest)
 		if err != nil {
 			return content{}, s.toMiss(err)
 		}
+
 		if p, has := img.parts[digest]; has && p.isManifest == isManifest {
 			s.updateNote(record, catalog.TagDigest(projected))
 			request := requestFor(projected, target.GetDigest(), digest)
@@ -107,7 +121,8 @@ func (s *Site) findUnder(ctx context.Context, record *catalogv1.Record, digest s
 	return content{}, registry.ErrNotFound
 }
 
-// isKnownPart reports whether the manifests at this site show that a digest lies under a record.
+// isKnownPart reports whether a digest belongs to a record, according to the manifests that are cached at this
+// site.
 func (s *Site) isKnownPart(ctx context.Context, record *catalogv1.Record, digest string) bool {
 	return slices.ContainsFunc(s.knownImages(ctx, record), func(img image) bool {
 		_, has := img.parts[digest]
@@ -115,12 +130,14 @@ func (s *Site) isKnownPart(ctx context.Context, record *catalogv1.Record, digest
 	})
 }
 
-// knownImages returns the roots of a record whose manifests are at this site.
+// knownImages returns the image and the referrers of a record, as far as their manifests are cached at this
+// site.
 func (s *Site) knownImages(ctx context.Context, record *catalogv1.Record) (images []image) {
 	cached := func(_ context.Context, req transfer.Request) (registry.Manifest, error) {
 		m, err := s.Content.Local.Store.PeekManifest(req.Digest)
 		return registry.Manifest(m), err
 	}
+
 	projected := s.Desired.Project(record)
 	for _, target := range desired.Targets(projected) {
 		if img, err := s.imageOf(ctx, projected, target, cached); err == nil {
@@ -130,7 +147,8 @@ func (s *Site) knownImages(ctx context.Context, record *catalogv1.Record) (image
 	return images
 }
 
-// checkStillPermitted returns an error if some content has been purged, rolled back or deleted since it was found.
+// checkStillPermitted returns an error if the image of some content has been purged, rolled back or deleted
+// since find returned it.
 func (s *Site) checkStillPermitted(c content) error {
 	projected, err := s.permit(s.newestRecord(c.record))
 	if err != nil || catalog.TagDigest(projected) != catalog.TagDigest(c.projected) {
@@ -139,17 +157,21 @@ func (s *Site) checkStillPermitted(c content) error {
 	return nil
 }
 
-// image is what lies under a root, for the platforms that the site subscribes to.
+// image lists the manifests and blobs of an image or a referrer, for the platforms to which the site
+// subscribes.
 type image struct {
 	parts map[string]imagePart // by digest
 	bytes int64
 }
 
+// imagePart describes a manifest or a blob of an image.
 type imagePart struct {
 	isManifest bool
 	size       int64 // of a blob
 }
 
+// imageOf returns the parts of target, which is the image or a referrer of a record. Unless the result is
+// cached, it calls read for each manifest.
 func (s *Site) imageOf(
 	ctx context.Context, projected *catalogv1.Record, target *catalogv1.Descriptor,
 	read func(context.Context, transfer.Request) (registry.Manifest, error),
@@ -163,6 +185,7 @@ func (s *Site) imageOf(
 	if err != nil {
 		return image{}, err
 	}
+
 	img := image{parts: map[string]imagePart{}}
 	for _, blob := range slices.Concat(closure.Blobs, closure.Foreign) {
 		img.parts[blob.GetDigest()] = imagePart{size: blob.GetSize()}
@@ -181,6 +204,8 @@ func (s *Site) readManifest(ctx context.Context, req transfer.Request) (registry
 	return registry.Manifest(m), err
 }
 
+// requestFor returns the request with which other sites are asked for a digest. target is the digest of the
+// record's image or referrer that contains it.
 func requestFor(projected *catalogv1.Record, target, digest string) transfer.Request {
 	return transfer.Request{
 		Repository: projected.GetRepository(),

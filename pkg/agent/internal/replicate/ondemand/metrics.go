@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// The results of requests. docs/reference/metrics.md explains them.
+// These are the values of the label "result". docs/reference/metrics.md explains them.
 const (
 	resultHit     = "hit"
 	resultMiss    = "miss"
@@ -16,18 +16,21 @@ const (
 	resultRefused = "refused"
 )
 
+// newRequests returns the counter of client requests.
 func newRequests() *prometheus.CounterVec {
 	requests := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "fanout_on_demand_requests_total",
 		Help: "Requests of clients for content that the embedded registry lacks, by result: hit, miss, failed, refused.",
 	}, []string{"result"})
+
 	for _, result := range []string{resultHit, resultMiss, resultFailed, resultRefused} {
-		requests.WithLabelValues(result) // with 0, so that an increase has something to begin with
+		// Create each series with the value 0, so that Prometheus can see its first increase.
+		requests.WithLabelValues(result)
 	}
 	return requests
 }
 
-// Register adds the site's metrics to a registry.
+// Register adds the site's metrics to a Prometheus registry.
 func (s *Site) Register(metrics prometheus.Registerer) error {
 	cached := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "fanout_on_demand_cached_bytes",
@@ -36,6 +39,8 @@ func (s *Site) Register(metrics prometheus.Registerer) error {
 	return errors.Join(metrics.Register(s.requests), metrics.Register(cached))
 }
 
+// countFailure counts a request that has ended with err. It counts as failed if a later attempt may succeed,
+// and otherwise as refused.
 func (s *Site) countFailure(err error) {
 	if !s.On() {
 		return
@@ -47,6 +52,8 @@ func (s *Site) countFailure(err error) {
 	s.requests.WithLabelValues(result).Inc()
 }
 
+// cachedBytes returns the total size of the blobs in the spool that belong to images which were served on
+// demand. It counts a shared blob once.
 func (s *Site) cachedBytes() (bytes float64) {
 	parts := map[string]imagePart{}
 	for _, record := range s.Noted() {
@@ -54,6 +61,7 @@ func (s *Site) cachedBytes() (bytes float64) {
 			maps.Copy(parts, img.parts)
 		}
 	}
+
 	for digest, p := range parts {
 		if s.isSpooled(digest) {
 			bytes += float64(p.size)

@@ -9,35 +9,46 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// A miss is a pull that the site could not serve. The site reports the names that clients miss repeatedly, so that
+// an operator sees which images the group needs but does not get.
+
 const (
-	// minMissesToReport is the number of misses from which a name is reported. One pull can miss twice.
+	// minMissesToReport is how often a name must be missed before it is reported. A single pull can miss
+	// twice.
 	minMissesToReport = 5
-	// missTTL is how long a miss counts. The kubelet tries again after at most five minutes.
+	// missTTL is how long a miss counts. It is longer than the five minutes after which the kubelet tries
+	// again at the latest.
 	missTTL = 15 * time.Minute
-	// maxReported bounds the names in a report. Each keeps its place, so clients can't make the report change often.
-	// Repositories without a record here get at most half of the places, since most such names are mistyped.
+	// maxReported limits the number of names in a report. A new name never displaces a reported one, so
+	// clients can't make the report change often. Repositories without a record in this site's catalog get at
+	// most half of the places, because most such names are mistyped.
 	maxReported = 20
 )
 
+// missTracker counts the misses of each name.
 type missTracker struct {
 	mu       sync.Mutex
 	counts   lru.Cache[imageName, missCount]
 	reported map[imageName]time.Time // with the last miss
 }
 
+// missCount is how often a name was missed, and when that last happened.
 type missCount struct {
 	times int
 	last  time.Time
 }
 
-// countMiss notes that a client did not get an image.
+// countMiss records that a client did not get an image, and adds its name to the report if that has happened
+// often enough.
 func (s *Site) countMiss(name imageName) {
 	if !s.mayBeLeftOut(name) {
 		return
 	}
+
 	tracker := &s.misses
 	tracker.mu.Lock()
 	defer tracker.mu.Unlock()
+
 	count, _ := tracker.counts.Get(name)
 	if time.Since(count.last) > missTTL {
 		count.times = 0
@@ -55,7 +66,8 @@ func (s *Site) countMiss(name imageName) {
 	}
 }
 
-// reportLimitFor returns how full a report may become with a name in a repository.
+// reportLimitFor returns the size up to which the report accepts a new name from a repository. See
+// maxReported.
 func (s *Site) reportLimitFor(repo string) int {
 	for range s.Node.Catalog().Refs(repo) {
 		return maxReported
@@ -63,7 +75,8 @@ func (s *Site) reportLimitFor(repo string) int {
 	return maxReported / 2
 }
 
-// mayBeLeftOut reports whether a name may be that of a published image which this group does not get by itself.
+// mayBeLeftOut reports whether a name may belong to a published image that is not delivered to this group,
+// because its subscription leaves the image out. Only the misses of such names are counted.
 func (s *Site) mayBeLeftOut(name imageName) bool {
 	snap := s.Node.Catalog()
 	switch {
@@ -74,14 +87,16 @@ func (s *Site) mayBeLeftOut(name imageName) bool {
 	case catalog.ValidDigest(name.reference):
 		return !s.isKept(name.repo, name.reference)
 	}
+
 	ref := catalog.Ref{Repository: name.repo, Tag: name.reference}
 	if record, listed := snap.Get(ref); listed {
 		return !catalog.Tombstone(record) && !s.Desired.KeepsIn(snap, ref)
 	}
+	// A partial catalog can't distinguish a tag that was left out from a tag that does not exist.
 	return snap.Partial() != nil
 }
 
-// forget notes that a client has got an image.
+// forget removes names from the counts and the report, after a client has got their image.
 func (m *missTracker) forget(names ...imageName) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -91,10 +106,12 @@ func (m *missTracker) forget(names ...imageName) {
 	}
 }
 
-// Misses returns the sorted names that clients have repeatedly failed to pull.
+// Misses returns the sorted names that clients have repeatedly failed to pull. It also drops the names whose
+// misses are too old, or that the group no longer leaves out.
 func (s *Site) Misses() (names []string) {
 	s.misses.mu.Lock()
 	defer s.misses.mu.Unlock()
+
 	for n, last := range s.misses.reported {
 		if time.Since(last) > missTTL || !s.mayBeLeftOut(n) {
 			delete(s.misses.reported, n)

@@ -13,27 +13,32 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// notePrefix begins the key of a note in the store. Older versions ignore such keys.
+// notePrefix is the prefix of the store's keys for notes. Older versions ignore these keys.
 const notePrefix = "on-demand/"
 
-// note is the last known record of a ref that was served on demand.
+// note is the last known record of a ref that was served on demand. A partial catalog does not keep such
+// records, so the note lets the site serve the ref while the parent does not answer. Notes are stored as JSON.
 type note struct {
 	// Epoch and Revision are the position of the catalog at which the record was current.
 	Epoch    string `json:"epoch"`
 	Revision uint64 `json:"revision"`
 	Encoded  []byte `json:"record"`
-	// Served is the image that clients last got under the ref.
+	// Served is the digest of the image that clients last got under the ref.
 	Served string `json:"served"`
 
+	// record is the decoded form of Encoded.
 	record *catalogv1.Record
 }
 
+// noteCache contains the most recently used notes. A note that is removed from it is also deleted from the
+// store.
 type noteCache struct {
 	mu    sync.Mutex
 	byRef lru.Cache[catalog.Ref, note]
 }
 
-// loadNotes reads the notes from the store. One that is lost costs only a question to the parent.
+// loadNotes creates the cache of notes, and fills it from the store. It ignores errors, because a lost note
+// only costs a query to the parent.
 func (s *Site) loadNotes() {
 	s.notes.byRef = lru.NewUnlocked(maxRemembered, func(ref catalog.Ref, _ note) { s.storeNote(ref, nil) })
 	stored, _ := s.Content.Local.Store.Values(notePrefix)
@@ -45,17 +50,20 @@ func (s *Site) loadNotes() {
 	}
 }
 
-// storeNote writes a note, or deletes it if the value is nil.
+// storeNote writes an encoded note to the store, or deletes it if value is nil.
 func (s *Site) storeNote(ref catalog.Ref, value []byte) {
 	if err := s.Content.Local.Store.PutValue(notePrefix+ref.String(), value); err != nil {
 		s.Logger.Debug("the record of an image on demand is not stored", "ref", ref.String(), "error", err)
 	}
 }
 
-// updateNote notes a record, unless a later one is noted. served is its image if a client gets that, or else "".
+// updateNote stores a record in the note of its ref, unless the note has a newer record. served is the digest
+// of the record's image if a client is getting that image now. If served is empty, the note keeps its old
+// value.
 func (s *Site) updateNote(record *catalogv1.Record, served string) {
 	s.notes.mu.Lock()
 	defer s.notes.mu.Unlock()
+
 	ref := catalog.RefOf(record)
 	position := s.Node.Catalog().Position()
 	old, _ := s.notes.byRef.Get(ref)
@@ -64,6 +72,7 @@ func (s *Site) updateNote(record *catalogv1.Record, served string) {
 	if isUnchanged || old.record.GetRevision() > record.GetRevision() {
 		return
 	}
+
 	updated := note{Epoch: position.GetEpoch(), Revision: position.GetRevision(), Served: served, record: record}
 	updated.Encoded, _ = proto.Marshal(record) // it was decoded before
 	value, _ := json.Marshal(updated)
@@ -71,8 +80,10 @@ func (s *Site) updateNote(record *catalogv1.Record, served string) {
 	s.storeNote(ref, value)
 }
 
-// noteAbsent notes that the parent has no record of a ref. Some clients pull no image unless they learn whether it is signed.
-// So a missing signature is stored as a deleted record with revision 0, which any real record replaces.
+// noteAbsent updates the notes after the parent has answered that it has no record of a ref.
+//
+// Some clients pull an image only after they have learned whether it is signed. So the absence of a signature
+// is stored, too. Its note has a deleted record with revision 0, which any real record replaces.
 func (s *Site) noteAbsent(ref catalog.Ref) {
 	if s.noteOf(ref).record.GetRevision() > 0 {
 		s.dropNote(ref)
@@ -82,13 +93,14 @@ func (s *Site) noteAbsent(ref catalog.Ref) {
 	}
 }
 
+// dropNote removes the note of a ref from memory and from the store.
 func (s *Site) dropNote(ref catalog.Ref) {
 	s.notes.mu.Lock()
 	defer s.notes.mu.Unlock()
 	s.notes.byRef.Remove(ref)
 }
 
-// noteOf returns the note of a ref, which is zero if there is none.
+// noteOf returns the note of a ref, or the zero value if there is none.
 func (s *Site) noteOf(ref catalog.Ref) note {
 	s.notes.mu.Lock()
 	defer s.notes.mu.Unlock()
@@ -110,8 +122,10 @@ func (s *Site) Noted() (records []*catalogv1.Record) {
 	return records
 }
 
-// FollowCatalog gives each note the changes of its ref before the catalog sheds them. It drops the notes whose changes
-// it may have missed. Call it after each change of the catalog.
+// FollowCatalog updates the notes from the catalog. Call it after each change of the catalog.
+//
+// A partial catalog receives every changed record, and drops it only later. So a note can copy the changes of
+// its ref in the meantime. FollowCatalog drops the notes that may have missed a change.
 func (s *Site) FollowCatalog() {
 	all := s.allNotes()
 	snap := s.Node.Catalog()

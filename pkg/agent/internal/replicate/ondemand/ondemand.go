@@ -1,5 +1,9 @@
-// Package ondemand answers the pulls of images that an embedded registry lacks. It fetches those that the group leaves
-// out, and counts the others. DESIGN.md has the model.
+// Package ondemand answers the pulls of images that an embedded registry does not have.
+//
+// A group can subscribe to only some tags of a repository, such as the newest ones. If a client pulls one of
+// the other tags, this package fetches the image from other sites into the spool, the agent's disk cache, and
+// serves it from there. It also counts the pulls that it can't serve, so that they can be reported. DESIGN.md
+// describes the model.
 package ondemand
 
 import (
@@ -35,17 +39,20 @@ import (
 )
 
 const (
-	// maxRemembered bounds each of the notes, the answers of the parent, the verified blobs and the misses.
+	// maxRemembered is the capacity of each of these caches: the notes, the answers of the parent, the
+	// verified blobs and the misses.
 	maxRemembered = 1000
-	// maxImages bounds the images whose parts are in memory.
+	// maxImages limits the number of images whose lists of parts are kept in memory.
 	maxImages = 256
-	// findTimeout bounds the search for an image and its manifests. containerd waits 30 seconds for an answer.
+	// findTimeout limits the search for an image and its manifests. It is shorter than the 30 seconds for
+	// which containerd waits for an answer.
 	findTimeout = 15 * time.Second
-	// cutOffTimeout bounds a question to other sites while the way to headquarters is cut. Clients try several times.
+	// cutOffTimeout limits a request to other sites while the group is cut off from headquarters. It is short,
+	// because clients try several times.
 	cutOffTimeout = 4 * time.Second
 )
 
-// Deps is what a Site needs.
+// Deps contains the dependencies of a Site.
 type Deps struct {
 	Config  *config.Config
 	Env     *env.Env
@@ -54,9 +61,11 @@ type Deps struct {
 	Names   *naming.Names
 	Content *source.Server
 	Disk    *space.Disk
-	// Queue makes a record pending, also if the backlog has deferred it.
-	Queue  func(*catalog.Snapshot, *catalogv1.Record)
-	Report wait.Notifier // set when Misses or Awaited have changed
+
+	// Queue queues the delivery of a record, even if it was deferred because of a backlog.
+	Queue func(*catalog.Snapshot, *catalogv1.Record)
+	// Report is set when the result of Misses or Awaited has changed.
+	Report wait.Notifier
 	Logger *slog.Logger
 }
 
@@ -76,7 +85,7 @@ type Site struct {
 	warnings rate.Sometimes               // so that clients can't flood the log
 }
 
-// New returns a site. It serves nothing until Start is called.
+// New returns a Site, which serves nothing until Start is called.
 func New(deps Deps) *Site {
 	s := &Site{
 		Deps:     deps,
@@ -92,14 +101,16 @@ func New(deps Deps) *Site {
 	return s
 }
 
-// Start lets the site serve until ctx ends. The catalog must have been replayed. The result waits for the end of all fetches.
+// Start lets the site serve until ctx ends. The catalog's log must have been replayed before. The returned
+// function waits until all fetches have ended.
 func (s *Site) Start(ctx context.Context) (wait func()) {
 	s.FollowCatalog()
 	s.fetches.start(ctx)
 	return s.fetches.wait
 }
 
-// On reports whether this site fetches on demand.
+// On reports whether this site fetches on demand: its group has that setting, and its registry is the embedded
+// one.
 func (s *Site) On() bool {
 	on := groupconfig.OnDemand(s.Node.Catalog().GroupConfigs(), s.Config.Group)
 	return on && s.Config.Registry.Type == "embedded"
@@ -113,28 +124,31 @@ func (s *Site) serves(repo string) bool {
 	return leavesOut && isSubscribed && s.On()
 }
 
-// refusal returns a reason for a client, with the site's name in place of %s. The client may be anonymous, so the texts are fixed.
+// refusal returns the error that explains to a client why it does not get an image. format must contain one
+// %s, for the name of the site. The client may be anonymous, so only fixed texts are used.
 func (s *Site) refusal(format string) *registry.Miss {
 	return &registry.Miss{Reason: fmt.Sprintf(format, "fanout site "+s.Config.Site)}
 }
 
-// temporaryRefusal is refuse for something that a later attempt may get.
+// temporaryRefusal is like refusal, but marks the error as temporary: a later attempt may succeed.
 func (s *Site) temporaryRefusal(format string) *registry.Miss {
 	miss := s.refusal(format)
 	miss.Temporary = true
 	return miss
 }
 
+// isTemporary reports whether err is a temporary refusal.
 func isTemporary(err error) bool {
 	miss, explained := errors.AsType[*registry.Miss](err)
 	return explained && miss.Temporary
 }
 
-// toMiss turns the error of a question or a transfer into a reason.
+// toMiss converts the error of a query or a transfer into a refusal for the client.
 func (s *Site) toMiss(err error) *registry.Miss {
 	if miss, ok := errors.AsType[*registry.Miss](err); ok {
 		return miss
 	}
+
 	s.Logger.Debug("a pull on demand has failed", "error", err)
 	_, stopped := transfer.StopOf(err)
 	switch {
@@ -145,22 +159,28 @@ func (s *Site) toMiss(err error) *registry.Miss {
 	case s.isCutOff():
 		return s.temporaryRefusal(reasonLinkDown)
 	}
-	if !errors.Is(err, context.Canceled) { // the client gets a fixed text, so only the log has the cause
+
+	// The client gets a fixed text, so only the log has the cause.
+	if !errors.Is(err, context.Canceled) {
 		s.warnings.Do(func() { s.Logger.Warn("can't fetch an image on demand", "error", err) })
 	}
 	return s.temporaryRefusal("%s can't fetch the image now, because the sites above it do not send it")
 }
 
+// These are formats for refusal that are used in several places.
 const (
 	reasonLinkDown = "%s does not have the image, and its link to headquarters is down"
 	reasonNoRoom   = "%s lacks the space to fetch the image on demand; see limits.spool and its disk"
 )
 
+// isDetached reports whether this group is attached to no parent.
 func (s *Site) isDetached() bool { return s.Node.Roster().Parent == "" }
 
-// isCutOff reports whether this group, or one above it, is attached to no parent.
+// isCutOff reports whether the group can't reach headquarters, because it or a group above it is attached to
+// no parent.
 func (s *Site) isCutOff() bool { return s.Node.Roster().CutOff != nil || s.isDetached() }
 
+// withFindTimeout returns a context that limits the search for an image.
 func (s *Site) withFindTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	if s.isCutOff() {
 		return context.WithTimeout(ctx, cutOffTimeout)
@@ -168,17 +188,20 @@ func (s *Site) withFindTimeout(ctx context.Context) (context.Context, context.Ca
 	return context.WithTimeout(ctx, findTimeout)
 }
 
-// Manifest implements registry.Missing.
+// Manifest returns a manifest that the embedded registry does not have. registryName is the name of the
+// repository in the registry, and reference is a tag or a digest. It implements registry.Missing.
 func (s *Site) Manifest(ctx context.Context, registryName, reference string) (registry.Manifest, error) {
 	repo, known := s.Names.CatalogName(registryName)
 	if !known || !s.fetches.isRunning() {
 		return registry.Manifest{}, registry.ErrNotFound
 	}
+
 	ctx, cancel := s.withFindTimeout(ctx)
 	defer cancel()
 	if oci.IsDigestTag(reference) {
 		return s.serveAttachment(ctx, repo, reference)
 	}
+
 	m, err := s.serveManifest(ctx, repo, reference)
 	if err != nil {
 		s.countMiss(imageName{repo, reference})
@@ -188,15 +211,19 @@ func (s *Site) Manifest(ctx context.Context, registryName, reference string) (re
 	return m, err
 }
 
+// serveManifest finds and reads a manifest. It refuses the manifest if there is no space for its blobs, so
+// that the pull fails before it uses the link.
 func (s *Site) serveManifest(ctx context.Context, repo, reference string) (registry.Manifest, error) {
 	found, err := s.find(ctx, repo, reference, true)
 	if err != nil {
 		return registry.Manifest{}, err
 	}
+
 	m, err := s.readManifest(ctx, found.request)
 	if err != nil {
 		return m, s.toMiss(err)
 	}
+
 	parsed, _ := registry.ParseManifest(m) // find has read it
 	if !s.hasSpaceFor(ctx, repo, parsed.Blobs) {
 		return m, s.temporaryRefusal(reasonNoRoom)
@@ -204,14 +231,19 @@ func (s *Site) serveManifest(ctx context.Context, repo, reference string) (regis
 	return m, nil
 }
 
-// serveAttachment returns a signature in cosign's tags, or the index under the fallback tag for referrers. Clients try these
-// for every image, and must get a plain "not found" for a kept one, also while the link is down.
+// serveAttachment answers the request for a tag that is derived from the digest of an image, the subject. Such
+// a tag is either one of cosign's tags for signatures, or the fallback tag under which an index lists the
+// referrers.
+//
+// Clients try these tags for every image. For an image that the group keeps, they must get a plain "not
+// found", even while the link is down.
 func (s *Site) serveAttachment(ctx context.Context, repo, tag string) (registry.Manifest, error) {
 	fallbackSubject, isFallbackTag := oci.IsFallbackTag(tag)
 	subject := cmp.Or(fallbackSubject, catalog.SignedDigest(tag))
 	if subject == "" || !s.serves(repo) || s.isKept(repo, subject) {
 		return registry.Manifest{}, registry.ErrNotFound
 	}
+
 	found, err := s.find(ctx, repo, subject, true)
 	if isTemporary(err) && !s.isManifestInRegistry(context.WithoutCancel(ctx), repo, subject) {
 		return registry.Manifest{}, err // it is not known whether the image is signed
@@ -219,9 +251,11 @@ func (s *Site) serveAttachment(ctx context.Context, repo, tag string) (registry.
 	if err != nil {
 		return registry.Manifest{}, registry.ErrNotFound
 	}
+
 	if !isFallbackTag {
 		return s.serveManifest(ctx, repo, tag)
 	}
+
 	var referrers []registry.Manifest
 	for _, referrer := range found.projected.GetReferrers() {
 		m, err := s.readManifest(ctx, requestFor(found.projected, referrer.GetDigest(), referrer.GetDigest()))
@@ -233,25 +267,29 @@ func (s *Site) serveAttachment(ctx context.Context, repo, tag string) (registry.
 	return registry.ReferrersIndex(subject, referrers)
 }
 
-// isManifestInRegistry reports whether the registry has a manifest, such as that of one platform, or one that was pushed here.
+// isManifestInRegistry reports whether the registry has a manifest. It may have one that no kept record points
+// to, such as the manifest of one platform, or a manifest that was pushed here.
 func (s *Site) isManifestInRegistry(ctx context.Context, repo, digest string) bool {
 	_, err := s.Content.Local.Registry.Resolve(ctx, repo, digest)
 	return err == nil
 }
 
-// isKept reports whether the group keeps a record that has an image, also as a staged one.
+// isKept reports whether the group keeps a record that contains an image, either as its target or as a staged
+// image. The images of kept records are delivered, and not fetched on demand.
 func (s *Site) isKept(repo, digest string) bool {
 	return slices.ContainsFunc(slices.Collect(s.Node.Catalog().Repository(repo)), func(rec *catalogv1.Record) bool {
 		return desired.HasContent(rec, digest) && s.Desired.Keeps(catalog.RefOf(rec))
 	})
 }
 
-// Blob implements registry.Missing.
+// Blob opens a blob that the embedded registry does not have in a repository. registryName is the name of the
+// repository in the registry. The blob can be read while it is still arriving. It implements registry.Missing.
 func (s *Site) Blob(ctx context.Context, registryName, digest string) (io.ReadSeekCloser, error) {
 	repo, known := s.Names.CatalogName(registryName)
 	if !known || !s.fetches.isRunning() {
 		return nil, registry.ErrNotFound
 	}
+
 	findCtx, cancel := s.withFindTimeout(ctx)
 	defer cancel()
 	found, err := s.find(findCtx, repo, digest, false)
@@ -259,6 +297,7 @@ func (s *Site) Blob(ctx context.Context, registryName, digest string) (io.ReadSe
 		s.countFailure(err)
 		return nil, err
 	}
+
 	result := resultMiss
 	if s.isLocal(ctx, found.request) {
 		result = resultHit
@@ -270,6 +309,7 @@ func (s *Site) Blob(ctx context.Context, registryName, digest string) (io.ReadSe
 		s.countFailure(miss)
 		return nil, miss
 	}
+
 	s.requests.WithLabelValues(result).Inc()
 	s.cacheSharedLayers(found)
 	return blob, nil

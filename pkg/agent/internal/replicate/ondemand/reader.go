@@ -8,11 +8,13 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 )
 
-// firstByteTimeout is how long a client waits for the headers, so that it learns the reason if the fetch fails at once.
-// A delta or a busy link may take longer.
+// firstByteTimeout is the longest time for which the response headers are held back while a fetch starts. If
+// the fetch fails within this time, the client gets the reason. With a delta or a busy link the start may take
+// longer, and the headers are then sent anyway.
 const firstByteTimeout = 8 * time.Second
 
-// reader reads a blob for one client. It returns the last byte only when the blob is verified.
+// reader reads a blob for one client, possibly while the blob is still arriving. It returns the last byte only
+// after the blob has been verified, so a client never gets a complete blob with wrong bytes.
 type reader struct {
 	size, offset int64
 	open         func(offset int64) (io.ReadCloser, error)
@@ -22,7 +24,8 @@ type reader struct {
 	stream io.ReadCloser // at offset; nil: it is not open
 }
 
-// openReader returns a reader that ends with ctx, or when its image is no longer permitted.
+// openReader returns a reader for a blob. The reader fails when ctx ends, or when the image may no longer be
+// served.
 func (s *Site) openReader(ctx context.Context, c content) (*reader, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	stopChecks := wait.Repeat(ctx, checkInterval, func() {
@@ -30,6 +33,7 @@ func (s *Site) openReader(ctx context.Context, c content) (*reader, error) {
 			cancel(err)
 		}
 	})
+
 	req := c.request
 	r := &reader{
 		size: req.Size,
@@ -38,6 +42,8 @@ func (s *Site) openReader(ctx context.Context, c content) (*reader, error) {
 			stopChecks()
 		},
 	}
+
+	// The registry may have the blob as a layer of an image that the group keeps.
 	if s.isInRegistry(ctx, req.Repository, req.Digest, req.Size) {
 		r.open = func(offset int64) (io.ReadCloser, error) {
 			return s.Content.OpenBlob(ctx, req.Repository, req.Digest, offset, -1)
@@ -51,11 +57,14 @@ func (s *Site) openReader(ctx context.Context, c content) (*reader, error) {
 		r.release()
 		return nil, err
 	}
+
+	// The reader ends when the fetch ends, and it leaves the fetch when it ends itself.
 	stopForwarding := context.AfterFunc(f.ctx, func() { cancel(context.Cause(f.ctx)) })
 	context.AfterFunc(ctx, func() {
 		stopForwarding()
 		s.leaveFetch(f)
 	})
+
 	select {
 	case <-ctx.Done():
 		r.release()
@@ -63,18 +72,21 @@ func (s *Site) openReader(ctx context.Context, c content) (*reader, error) {
 	case <-f.started:
 	case <-time.After(firstByteTimeout):
 	}
+
 	r.open = func(offset int64) (io.ReadCloser, error) { return f.stream(ctx, offset) }
 	r.verify = func() error { return f.flight.Wait(ctx) }
 	return r, nil
 }
 
-// stream follows the blob from an offset. The stream is closed when ctx ends, even if its client has stopped reading.
+// stream opens the blob of a fetch at an offset, and follows it while it arrives. The stream is closed when
+// ctx ends, even if its client has stopped reading.
 func (f *fetch) stream(ctx context.Context, offset int64) (io.ReadCloser, error) {
 	select {
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	case <-f.started:
 	}
+
 	stream, err := f.flight.Stream(ctx, offset)
 	if err != nil {
 		return nil, err
@@ -88,17 +100,22 @@ func (r *reader) Read(p []byte) (n int, err error) {
 	if remaining <= 0 {
 		return 0, io.EOF
 	}
+
 	if r.stream == nil {
 		if r.stream, err = r.open(r.offset); err != nil {
 			return 0, err
 		}
 	}
+
+	// The last byte is held back until the blob has been verified.
 	if remaining > 1 {
 		p = p[:min(int64(len(p)), remaining-1)]
 	} else if err := r.verify(); err != nil {
 		return 0, err
 	}
-	// If earlier bytes were wrong, this stream fails, even though a second attempt has made the blob complete.
+
+	// If bytes that were already sent were wrong, this stream fails, even if a second attempt has completed
+	// the blob since.
 	n, err = r.stream.Read(p)
 	r.offset += int64(n)
 	return n, err

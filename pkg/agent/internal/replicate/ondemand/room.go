@@ -9,8 +9,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// availableSpace returns how many more bytes the spool may take for pulls. They may evict complete blobs that nobody reads, and wait for the
-// space of those that are arriving. They may use neither the reserve of the disk, nor what deliveries have claimed on it.
+// availableSpace returns how many more bytes the spool may take for pulls on demand.
+//
+// A pull may evict complete blobs that nobody is reading, and may wait for the space of blobs that are still
+// arriving. It may use neither the reserve of the disk, nor the space that deliveries have claimed on it.
 func (s *Site) availableSpace() int64 {
 	spool := s.Content.Local.Store.Spool()
 	var complete, arriving int64
@@ -26,13 +28,14 @@ func (s *Site) availableSpace() int64 {
 	return min(limit-used+arriving, s.Disk.DataRoom()-footprint.Unwritten) + min(complete, footprint.Idle)
 }
 
-// spoolShare returns how many bytes of the spool all fetches together may hold.
+// spoolShare returns how many bytes of the spool all fetches together may use, which is half of it.
 func (s *Site) spoolShare() int64 {
 	_, limit := s.Content.Local.Store.Spool().Usage()
 	return limit / 2
 }
 
-// hasSpaceFor reports whether there is room for the blobs of an image. If not, its pull should fail before it uses the link.
+// hasSpaceFor reports whether there is space for the blobs of an image that this site does not have yet. If
+// there is not, the pull should fail before it uses the link.
 func (s *Site) hasSpaceFor(ctx context.Context, repo string, blobs []*catalogv1.Descriptor) bool {
 	var neededBytes int64
 	for _, b := range blobs {
@@ -43,7 +46,7 @@ func (s *Site) hasSpaceFor(ctx context.Context, repo string, blobs []*catalogv1.
 	return neededBytes == 0 || neededBytes <= min(s.spoolShare(), s.availableSpace())
 }
 
-// admit returns an error if no fetch may start for a blob now.
+// admit returns an error if no fetch may start for a blob now. The caller must hold s.fetches.admitMu.
 func (s *Site) admit(req transfer.Request) error {
 	if time.Since(s.fetches.gaveWayAt) < giveWayPause {
 		return s.temporaryRefusal(reasonNoRoom)
@@ -51,12 +54,15 @@ func (s *Site) admit(req transfer.Request) error {
 	if s.isSpooled(req.Digest) {
 		return nil
 	}
+
+	// The limits apply to the new blob together with all blobs that are still arriving.
 	requests := []transfer.Request{req}
 	for _, f := range s.fetches.list() {
 		if !f.complete.Load() {
 			requests = append(requests, f.request)
 		}
 	}
+
 	var arriving, unreserved int64
 	for _, r := range requests {
 		arriving += r.Size
@@ -64,6 +70,7 @@ func (s *Site) admit(req transfer.Request) error {
 			unreserved += r.Size
 		}
 	}
+
 	switch {
 	case len(requests) > maxArriving:
 		return s.temporaryRefusal("%s is fetching too many layers on demand; try again later")
@@ -73,28 +80,30 @@ func (s *Site) admit(req transfer.Request) error {
 	return nil
 }
 
-// isReserved reports whether the spool has reserved the space of a blob.
+// isReserved reports whether the spool has reserved space for a blob, which may be complete or not.
 func (s *Site) isReserved(digest string) bool {
 	_, err := s.Content.Local.Store.Spool().Stat(digest)
 	return err == nil
 }
 
+// isSpooled reports whether the spool has the whole blob.
 func (s *Site) isSpooled(digest string) bool {
 	st, _ := s.Content.Local.Store.Spool().Stat(digest) // zero if it is not there
 	return st.Committed
 }
 
-// isInRegistry reports whether the registry has a blob, in whichever repository.
+// isInRegistry reports whether the registry has a blob of the given size, in any repository.
 func (s *Site) isInRegistry(ctx context.Context, repo, digest string, size int64) bool {
 	found, err := s.Content.StatBlob(ctx, repo, digest)
 	return err == nil && found == size
 }
 
-// isLocal reports whether a blob needs no other site.
+// isLocal reports whether the spool or the registry has a blob, so that no other site is needed.
 func (s *Site) isLocal(ctx context.Context, req transfer.Request) bool {
 	return s.isSpooled(req.Digest) || s.isInRegistry(ctx, req.Repository, req.Digest, req.Size)
 }
 
+// isOnlyInRegistry reports whether the registry has a blob and the spool does not.
 func (s *Site) isOnlyInRegistry(ctx context.Context, req transfer.Request) bool {
 	return !s.isSpooled(req.Digest) && s.isInRegistry(ctx, req.Repository, req.Digest, req.Size)
 }

@@ -6,16 +6,19 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// An image on demand gets some layers from kept images. The registry removes those when subscribe.keep moves on, so the
-// spool gets copies of them.
+// An image that is served on demand may share layers with images that the group keeps, and these layers are
+// read from the registry. But the registry removes them when newer tags displace the kept images (see
+// subscribe.keep). So the shared layers are copied into the spool.
 
-// cacheSharedLayers copies the blobs of an image that only the registry has, in the background. Requests for blobs call it, and
-// those for manifests do not, so that clients which poll evict nothing.
+// cacheSharedLayers starts to copy the blobs of an image that only the registry has into the spool, in the
+// background. It is called for requests for blobs, but not for manifests, so that clients which only poll a
+// tag evict nothing from the spool.
 func (s *Site) cacheSharedLayers(c content) {
 	target := c.request.Root
 	if _, isRunning := s.copying.LoadOrStore(target, true); isRunning {
 		return
 	}
+
 	s.fetches.runInBackground(func(ctx context.Context) {
 		defer s.copying.Delete(target)
 		if err := s.copySharedLayers(ctx, c); err != nil {
@@ -24,6 +27,8 @@ func (s *Site) cacheSharedLayers(c content) {
 	})
 }
 
+// copySharedLayers copies the blobs of an image that only the registry has into the spool. It copies nothing
+// unless the whole image fits, because the layers that must cross the link need the space more.
 func (s *Site) copySharedLayers(ctx context.Context, c content) error {
 	var neededBytes int64
 	for digest, p := range c.image.parts {
@@ -34,6 +39,7 @@ func (s *Site) copySharedLayers(ctx context.Context, c content) error {
 	if neededBytes > min(s.spoolShare(), s.availableSpace()) {
 		return s.temporaryRefusal(reasonNoRoom) // the layers that must travel come first
 	}
+
 	for digest, p := range c.image.parts {
 		c.request.Digest = digest
 		c.request.Size = p.size
@@ -47,13 +53,15 @@ func (s *Site) copySharedLayers(ctx context.Context, c content) error {
 	return nil
 }
 
-// startFetch starts a fetch, and waits until its blob can be read. A copy from the registry is then complete.
+// startFetch starts the fetch of a blob, and waits until the blob can be read. If the blob is copied from the
+// registry, the copy is complete by then.
 func (s *Site) startFetch(c content) error {
 	f, err := s.joinFetch(c)
 	if err != nil {
 		return err
 	}
 	defer s.leaveFetch(f)
+
 	select {
 	case <-f.started:
 		return nil
@@ -62,7 +70,8 @@ func (s *Site) startFetch(c content) error {
 	}
 }
 
-// copyFromRegistry copies a blob to the spool, if only the registry has it.
+// copyFromRegistry copies a blob from the registry into the spool. It does nothing unless only the registry
+// has the blob.
 func (s *Site) copyFromRegistry(ctx context.Context, req transfer.Request) error {
 	if !s.isOnlyInRegistry(ctx, req) {
 		return nil

@@ -11,12 +11,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// A client waits either for a fetch, or for the delivery of an image that the group keeps. Both have the same rank.
+// This file gives priority on the link to content for which a client is waiting. A client waits either for a
+// fetch on demand, or for the delivery of an image that the group keeps. Both get the same rank.
 
-// Rank returns the place on the link of a ref that is being fetched on demand.
+// Rank returns the rank on the link of a ref that is being fetched on demand. isPulled is false if no fetch is
+// running for the ref.
 func (s *Site) Rank(ref catalog.Ref) (_ transfer.Rank, isPulled bool) {
 	s.fetches.mu.Lock()
 	defer s.fetches.mu.Unlock()
+
 	for _, f := range s.fetches.byDigest {
 		if catalog.RefOf(f.record) == ref {
 			return transfer.Rank{Priority: transferv1.Priority_PRIORITY_PUSH, Left: f.image.bytes, ClientWaits: true}, true
@@ -25,11 +28,14 @@ func (s *Site) Rank(ref catalog.Ref) (_ transfer.Rank, isPulled bool) {
 	return transfer.Rank{}, false
 }
 
-// prioritizeDelivery raises the delivery of a tag or a digest that a client did not get, unless a wave or a freeze holds it back.
+// prioritizeDelivery raises the priority of the delivery of a tag or a digest that a client has failed to
+// pull. It does nothing if the group does not keep the image, or if a wave of a rollout or a freeze holds it
+// back.
 func (s *Site) prioritizeDelivery(repo, reference string) {
 	if !s.On() {
 		return
 	}
+
 	snap := s.Node.Catalog()
 	now := s.Env.Now()
 	for _, record := range s.recordsOf(snap, repo, reference) {
@@ -46,7 +52,8 @@ func (s *Site) prioritizeDelivery(repo, reference string) {
 	}
 }
 
-// recordsOf returns the record of a tag, or those that show a digest at this group.
+// recordsOf returns the records that match a reference. For a tag, that is its record. For a digest, these are
+// the records whose tags point to it in this group.
 func (s *Site) recordsOf(snap *catalog.Snapshot, repo, reference string) (records []*catalogv1.Record) {
 	if record, listed := snap.Get(catalog.Ref{Repository: repo, Tag: reference}); listed {
 		return append(records, record)
@@ -54,6 +61,7 @@ func (s *Site) recordsOf(snap *catalog.Snapshot, repo, reference string) (record
 	if !catalog.ValidDigest(reference) {
 		return nil
 	}
+
 	for record := range snap.Repository(repo) {
 		if catalog.ShownBy(record, s.Config.Group) == reference {
 			records = append(records, record)
@@ -62,6 +70,8 @@ func (s *Site) recordsOf(snap *catalog.Snapshot, repo, reference string) (record
 	return records
 }
 
+// raisePriority marks the delivery of a record as awaited by a client, and queues it if a backlog has deferred
+// it.
 func (s *Site) raisePriority(snap *catalog.Snapshot, record *catalogv1.Record) {
 	table := s.Content.Refs
 	ref := catalog.RefOf(record)
@@ -74,7 +84,8 @@ func (s *Site) raisePriority(snap *catalog.Snapshot, record *catalogv1.Record) {
 	}
 }
 
-// Awaited returns the first refs, by name, that are on their way while a client waits for them.
+// Awaited returns the sorted refs that are on their way while a client waits for them. It returns at most the
+// first maxReported.
 func (s *Site) Awaited() (names []string) {
 	for _, f := range s.fetches.list() {
 		if f.downloading.Load() {
@@ -84,6 +95,7 @@ func (s *Site) Awaited() (names []string) {
 	for _, ref := range s.Content.Refs.Awaited() {
 		names = append(names, ref.String())
 	}
+
 	slices.Sort(names)
 	names = slices.Compact(names)
 	return names[:min(len(names), maxReported)]
