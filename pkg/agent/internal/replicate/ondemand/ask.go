@@ -24,10 +24,16 @@ import (
 const (
 	// askTimeout limits how long a query to the parent may take.
 	askTimeout = 5 * time.Second
-	// askBurst questions may be asked at once, and then one every askInterval. So no client can load a metered link with them.
-	askBurst, askInterval = 200, 5 * time.Second
-	// emptyAnswerTTL is how long an empty answer is reused, and failedAnswerTTL how long a failure is.
-	emptyAnswerTTL, failedAnswerTTL = time.Minute, 5 * time.Second
+
+	// A site may send askBurst queries at once, and then one in each askInterval. So no client can fill a metered
+	// link with them.
+	askBurst    = 200
+	askInterval = 5 * time.Second
+
+	// emptyAnswerTTL is how long an answer without records is reused.
+	emptyAnswerTTL = time.Minute
+	// failedAnswerTTL is how long the error of a failed query is reused.
+	failedAnswerTTL = 5 * time.Second
 )
 
 // imageName is the name under which a client requests content: a repository, and a reference that is a tag or
@@ -43,8 +49,8 @@ func (n imageName) String() string {
 
 // answerCache contains the results of recent queries for records.
 type answerCache struct {
-	locks   *wait.Locks // by name, so that many clients share one question
-	limiter *rate.Limiter
+	locks   *wait.Locks   // one lock for each name, so that concurrent clients share one query
+	limiter *rate.Limiter // limits the queries to the parent
 	byName  lru.Cache[imageName, answer]
 }
 
@@ -53,7 +59,7 @@ type answer struct {
 	records    []*catalogv1.Record
 	err        error
 	receivedAt time.Time
-	position   *catalogv1.Position // of the catalog before the question
+	position   *catalogv1.Position // the position that this site's catalog had before the query
 }
 
 func newAnswerCache() answerCache {
@@ -95,14 +101,14 @@ func (s *Site) ask(ctx context.Context, name imageName) ([]*catalogv1.Record, er
 
 	// Clients endlessly poll tags that were already served, and retry mistyped names. These queries must not
 	// use up the rate limit, so they leave some of its tokens for names that are new.
-	reserved := 0.0
+	reservedTokens := 0.0
 	switch {
 	case isNoted, isRecent:
-		reserved = askBurst / 2
+		reservedTokens = askBurst / 2
 	case isCached:
-		reserved = askBurst / 4
+		reservedTokens = askBurst / 4
 	}
-	tokensAreScarce := s.answers.limiter.Tokens() < reserved
+	tokensAreScarce := s.answers.limiter.Tokens() < reservedTokens
 	wasJustAbsent := isRecent && cached.err == nil && len(cached.records) == 0
 
 	switch {
@@ -114,7 +120,8 @@ func (s *Site) ask(ctx context.Context, name imageName) ([]*catalogv1.Record, er
 		return nil, nil
 	case s.isDetached():
 		return nil, s.temporaryRefusal(reasonLinkDown)
-	case tokensAreScarce || !s.answers.limiter.Allow(): // a note answers instead, if there is one
+	case tokensAreScarce || !s.answers.limiter.Allow():
+		// If the ref has a note, Record answers from the note instead.
 		return nil, s.temporaryRefusal("%s gets too many requests for images that it lacks; try again in a minute")
 	}
 
@@ -124,7 +131,7 @@ func (s *Site) ask(ctx context.Context, name imageName) ([]*catalogv1.Record, er
 	records, err := s.Node.FindRecords(ctx, name.repo, name.reference)
 
 	if status.Code(err) == codes.Unimplemented {
-		err = registry.ErrNotFound // the parent is older
+		err = registry.ErrNotFound // The parent runs an older version.
 	} else if err != nil {
 		err = s.toMiss(err)
 	} else if len(records) == 0 {
@@ -148,7 +155,7 @@ func (s *Site) Record(ctx context.Context, ref catalog.Ref) (*catalogv1.Record, 
 		return record, nil
 	}
 
-	records, err := s.ask(ctx, imageName{ref.Repository, ref.Tag})
+	records, err := s.ask(ctx, imageName{repo: ref.Repository, reference: ref.Tag})
 	noted := s.noteOf(ref).record
 	switch {
 	case len(records) > 0:
@@ -162,8 +169,10 @@ func (s *Site) Record(ctx context.Context, ref catalog.Ref) (*catalogv1.Record, 
 // newestRecord returns the newest of three records of the same ref: the given record, the one in the catalog,
 // and the one in the ref's note.
 func (s *Site) newestRecord(record *catalogv1.Record) *catalogv1.Record {
-	listed, _ := s.Node.Catalog().Get(catalog.RefOf(record))
-	for _, other := range []*catalogv1.Record{listed, s.noteOf(catalog.RefOf(record)).record} {
+	ref := catalog.RefOf(record)
+	listed, _ := s.Node.Catalog().Get(ref)
+	noted := s.noteOf(ref).record
+	for _, other := range []*catalogv1.Record{listed, noted} {
 		if other.GetRevision() > record.GetRevision() {
 			record = other
 		}

@@ -34,26 +34,33 @@ const (
 // blob arrives, and while clients read it. All clients that request the same blob share one fetch.
 type fetch struct {
 	content
-	ctx     context.Context // ends with the reason if the fetch fails, or must give way
-	stop    context.CancelCauseFunc
-	started chan struct{} // closed when flight is set
 
-	flight      *transfer.Flight
-	downloading atomic.Bool // it is coming from another site
-	complete    atomic.Bool
-	readers     int // guarded by fetches.mu
+	// ctx ends when the fetch fails, must give way, or is no longer needed. Its cause is the reason for clients.
+	ctx  context.Context
+	stop context.CancelCauseFunc
+
+	// flight is the transfer of the blob into the spool. Other goroutines may use it once started is closed.
+	flight  *transfer.Flight
+	started chan struct{}
+
+	downloading atomic.Bool // whether the blob is coming from another site now
+	complete    atomic.Bool // whether the spool has the whole blob
+	readers     int         // the number of callers that have joined the fetch; guarded by fetchSet.mu
 }
 
 // fetchSet contains the running fetches of a site, and tracks their goroutines.
 type fetchSet struct {
-	admitMu   sync.Mutex // one fetch is admitted at a time. The fetcher may ask for ranks meanwhile.
-	gaveWayAt time.Time  // of the last GiveWay; guarded by admitting
+	// admitMu lets one fetch be admitted at a time. It is separate from mu, so that the fetcher can call Site.Rank
+	// during an admission.
+	admitMu sync.Mutex
+	// gaveWayAt is when GiveWay last stopped a fetch. It is guarded by admitMu.
+	gaveWayAt time.Time
 
 	mu       sync.Mutex
-	ctx      context.Context // nil before Start
+	ctx      context.Context // the parent context of all work; nil before start
 	byDigest map[string]*fetch
 	running  sync.WaitGroup
-	stopped  bool // wait has begun
+	stopped  bool // whether wait has been called
 }
 
 // start allows work to run until ctx ends.
@@ -148,7 +155,9 @@ func (s *Site) leaveFetch(f *fetch) {
 // when the blob is complete and has no readers.
 func (s *Site) runFetch(f *fetch) {
 	defer s.removeFetch(f)
-	defer wait.Repeat(f.ctx, checkInterval, func() { s.stopIfUnneeded(f) })()
+	stopChecks := wait.Repeat(f.ctx, checkInterval, func() { s.stopIfUnneeded(f) })
+	defer stopChecks()
+
 	s.dropIfDamaged(f.ctx, f.request.Digest)
 	err := s.fillSpool(f)
 	if f.flight != nil {
@@ -176,7 +185,8 @@ func (s *Site) fillSpool(f *fetch) (err error) {
 		if s.lacksSource(f) {
 			return s.temporaryRefusal(reasonLinkDown)
 		}
-		defer s.watchTransfer(f)()
+		stopWatching := s.watchTransfer(f)
+		defer stopWatching()
 	}
 
 	if f.flight, err = s.Content.Fetcher.Fetch(f.ctx, f.request); err != nil {
@@ -190,7 +200,9 @@ func (s *Site) fillSpool(f *fetch) (err error) {
 	// Only a blob that came from another site shows that pulls of the image work again. A manifest or a cached
 	// blob does not.
 	if !wasSpooled {
-		s.misses.forget(imageName{f.request.Repository, f.request.Tag}, imageName{f.request.Repository, f.request.Root})
+		byTag := imageName{repo: f.request.Repository, reference: f.request.Tag}
+		byDigest := imageName{repo: f.request.Repository, reference: f.request.Root}
+		s.misses.forget(byTag, byDigest)
 	}
 	return nil
 }
@@ -218,7 +230,8 @@ func (s *Site) watchTransfer(f *fetch) (stop func()) {
 // Such a fetch must not be stopped because a source was slow to answer once.
 func (s *Site) isReceiving(f *fetch) bool {
 	return slices.ContainsFunc(s.Content.Fetcher.Active(), func(p transfer.Progress) bool {
-		return p.Rate > 0 && (p.Digest == f.request.Digest || p.Request.Root == f.request.Root)
+		isSameImage := p.Digest == f.request.Digest || p.Request.Root == f.request.Root
+		return isSameImage && p.Rate > 0
 	})
 }
 
@@ -261,7 +274,8 @@ func (s *Site) stopIfUnneeded(f *fetch) {
 	s.fetches.mu.Lock()
 	defer s.fetches.mu.Unlock()
 	if f.readers == 0 && !isWanted {
-		s.removeFetchLocked(f) // before the next reader can join it
+		// Remove it while the lock is held, so that no new reader can join a stopped fetch.
+		s.removeFetchLocked(f)
 		f.stop(nil)
 	}
 }

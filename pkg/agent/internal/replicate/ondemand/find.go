@@ -15,9 +15,10 @@ import (
 
 // content is a manifest or a blob that a client is permitted to get.
 type content struct {
-	record, projected *catalogv1.Record // as the catalog has it, and as this group would show it
-	request           transfer.Request
-	image             image
+	record    *catalogv1.Record // the record that contains it, as the catalog has it
+	projected *catalogv1.Record // the same record as it applies to this group
+	request   transfer.Request  // the request with which it is fetched from other sites
+	image     image             // the image or referrer of which it is a part
 }
 
 // permit checks whether a client may get the image of a record on demand now. If so, it returns the record as
@@ -37,11 +38,13 @@ func (s *Site) permit(record *catalogv1.Record) (projected *catalogv1.Record, _ 
 	switch {
 	case !s.serves(ref.Repository), availability == desired.Unavailable:
 		return nil, registry.ErrNotFound
-	case isNew && listed && s.Desired.KeepsIn(snap, ref): // its delivery moves it, together with the other tags of its rollout
+	case isNew && listed && s.Desired.KeepsIn(snap, ref):
+		// The group keeps this ref. Its delivery moves the tag, together with the other tags of its rollout.
 		return nil, registry.ErrNotFound
 	case availability == desired.Unreleased:
 		return nil, s.refusal("the tag is waiting for its wave of a rollout at %s, or is not promoted yet")
-	case record.GetRevision() > snap.Position().GetRevision(): // the group may turn out to keep it
+	case record.GetRevision() > snap.Position().GetRevision():
+		// The catalog has not reached this record yet, and the group may turn out to keep it.
 		return nil, s.refusal("the image is on its way to %s")
 	case isNew && availability == desired.AfterFreeze:
 		return nil, s.refusal("%s is frozen, and the image was published or changed after the freeze began")
@@ -81,7 +84,7 @@ func (s *Site) find(ctx context.Context, repo, reference string, isManifest bool
 	}
 
 	// Then search for other records that contain the digest.
-	records, refusal := s.ask(ctx, imageName{repo, reference})
+	records, refusal := s.ask(ctx, imageName{repo: repo, reference: reference})
 	for _, record := range records {
 		found, err := s.findUnder(ctx, record, reference, isManifest)
 		if err == nil {
@@ -111,10 +114,10 @@ func (s *Site) findUnder(ctx context.Context, record *catalogv1.Record, digest s
 			return content{}, s.toMiss(err)
 		}
 
-		if p, has := img.parts[digest]; has && p.isManifest == isManifest {
+		if part, ok := img.parts[digest]; ok && part.isManifest == isManifest {
 			s.updateNote(record, catalog.TagDigest(projected))
 			request := requestFor(projected, target.GetDigest(), digest)
-			request.Size = p.size
+			request.Size = part.size
 			return content{record: record, projected: projected, request: request, image: img}, nil
 		}
 	}
@@ -161,13 +164,13 @@ func (s *Site) checkStillPermitted(c content) error {
 // subscribes.
 type image struct {
 	parts map[string]imagePart // by digest
-	bytes int64
+	bytes int64                // the total size of the blobs
 }
 
 // imagePart describes a manifest or a blob of an image.
 type imagePart struct {
 	isManifest bool
-	size       int64 // of a blob
+	size       int64 // the size of a blob, and 0 for a manifest
 }
 
 // imageOf returns the parts of target, which is the image or a referrer of a record. Unless the result is
@@ -179,9 +182,11 @@ func (s *Site) imageOf(
 	if img, known := s.images.Get(target.GetDigest()); known {
 		return img, nil
 	}
-	closure, err := s.Desired.Platforms.Survey(ctx, func(ctx context.Context, digest string) (registry.Manifest, error) {
+
+	getManifest := func(ctx context.Context, digest string) (registry.Manifest, error) {
 		return read(ctx, requestFor(projected, target.GetDigest(), digest))
-	}, target)
+	}
+	closure, err := s.Desired.Platforms.Survey(ctx, getManifest, target)
 	if err != nil {
 		return image{}, err
 	}

@@ -29,7 +29,7 @@ const (
 type missTracker struct {
 	mu       sync.Mutex
 	counts   lru.Cache[imageName, missCount]
-	reported map[imageName]time.Time // with the last miss
+	reported map[imageName]time.Time // the names in the report, with the time of their last miss
 }
 
 // missCount is how often a name was missed, and when that last happened.
@@ -53,7 +53,8 @@ func (s *Site) countMiss(name imageName) {
 	if time.Since(count.last) > missTTL {
 		count.times = 0
 	}
-	count = missCount{times: count.times + 1, last: time.Now()}
+	count.times++
+	count.last = time.Now()
 	tracker.counts.Add(name, count)
 
 	_, isReported := tracker.reported[name]
@@ -70,7 +71,7 @@ func (s *Site) countMiss(name imageName) {
 // maxReported.
 func (s *Site) reportLimitFor(repo string) int {
 	for range s.Node.Catalog().Refs(repo) {
-		return maxReported
+		return maxReported // The catalog has at least one record of the repository.
 	}
 	return maxReported / 2
 }

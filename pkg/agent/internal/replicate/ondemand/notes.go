@@ -22,7 +22,8 @@ type note struct {
 	// Epoch and Revision are the position of the catalog at which the record was current.
 	Epoch    string `json:"epoch"`
 	Revision uint64 `json:"revision"`
-	Encoded  []byte `json:"record"`
+	// Encoded is the record in protobuf encoding.
+	Encoded []byte `json:"record"`
 	// Served is the digest of the image that clients last got under the ref.
 	Served string `json:"served"`
 
@@ -40,13 +41,19 @@ type noteCache struct {
 // loadNotes creates the cache of notes, and fills it from the store. It ignores errors, because a lost note
 // only costs a query to the parent.
 func (s *Site) loadNotes() {
-	s.notes.byRef = lru.NewUnlocked(maxRemembered, func(ref catalog.Ref, _ note) { s.storeNote(ref, nil) })
+	onRemove := func(ref catalog.Ref, _ note) { s.storeNote(ref, nil) }
+	s.notes.byRef = lru.NewUnlocked(maxRemembered, onRemove)
+
 	stored, _ := s.Content.Local.Store.Values(notePrefix)
 	for _, value := range stored {
 		n := note{record: &catalogv1.Record{}}
-		if json.Unmarshal(value, &n) == nil && proto.Unmarshal(n.Encoded, n.record) == nil {
-			s.notes.byRef.Add(catalog.RefOf(n.record), n)
+		if err := json.Unmarshal(value, &n); err != nil {
+			continue
 		}
+		if err := proto.Unmarshal(n.Encoded, n.record); err != nil {
+			continue
+		}
+		s.notes.byRef.Add(catalog.RefOf(n.record), n)
 	}
 }
 
@@ -74,7 +81,7 @@ func (s *Site) updateNote(record *catalogv1.Record, served string) {
 	}
 
 	updated := note{Epoch: position.GetEpoch(), Revision: position.GetRevision(), Served: served, record: record}
-	updated.Encoded, _ = proto.Marshal(record) // it was decoded before
+	updated.Encoded, _ = proto.Marshal(record) // This can't fail, since the record was decoded before.
 	value, _ := json.Marshal(updated)
 	s.notes.byRef.Add(ref, updated)
 	s.storeNote(ref, value)
@@ -132,7 +139,11 @@ func (s *Site) FollowCatalog() {
 	for _, n := range all {
 		ref := catalog.RefOf(n.record)
 		record, listed := snap.Get(ref)
-		mayHaveChanged := !listed && (snap.Partial() == nil || n.Revision < snap.ResyncedAt())
+
+		// If the catalog has no record of the ref, the note stays valid only if the catalog is partial, and no
+		// resync has skipped changes since the note was written.
+		isStale := snap.Partial() == nil || n.Revision < snap.ResyncedAt()
+		mayHaveChanged := !listed && isStale
 		switch {
 		case n.Epoch != snap.Position().GetEpoch(), mayHaveChanged:
 			s.dropNote(ref)

@@ -75,24 +75,30 @@ type Site struct {
 	Deps
 	notes    noteCache
 	answers  answerCache
-	images   lru.Cache[string, image] // by root
+	images   lru.Cache[string, image] // by the digest of the image or referrer
 	fetches  fetchSet
 	misses   missTracker
 	requests *prometheus.CounterVec
 
-	copying  sync.Map                     // the roots for which cacheSharedLayers is running
-	verified lru.Cache[string, time.Time] // when each cached blob last matched its digest
-	warnings rate.Sometimes               // so that clients can't flood the log
+	// copying is the set of image digests for which cacheSharedLayers is running.
+	copying sync.Map
+	// verified contains the time at which each blob in the spool last matched its digest.
+	verified lru.Cache[string, time.Time]
+	// warnings limits the rate of warnings, so that clients can't flood the log.
+	warnings rate.Sometimes
 }
 
 // New returns a Site, which serves nothing until Start is called.
 func New(deps Deps) *Site {
 	s := &Site{
-		Deps:     deps,
-		answers:  newAnswerCache(),
-		images:   lru.New[string, image](maxImages),
-		fetches:  fetchSet{byDigest: map[string]*fetch{}},
-		misses:   missTracker{counts: lru.NewUnlocked[imageName, missCount](maxRemembered, nil), reported: map[imageName]time.Time{}},
+		Deps:    deps,
+		answers: newAnswerCache(),
+		images:  lru.New[string, image](maxImages),
+		fetches: fetchSet{byDigest: map[string]*fetch{}},
+		misses: missTracker{
+			counts:   lru.NewUnlocked[imageName, missCount](maxRemembered, nil),
+			reported: map[imageName]time.Time{},
+		},
 		verified: lru.New[string, time.Time](maxRemembered),
 		warnings: rate.Sometimes{Interval: time.Minute},
 		requests: newRequests(),
@@ -204,7 +210,7 @@ func (s *Site) Manifest(ctx context.Context, registryName, reference string) (re
 
 	m, err := s.serveManifest(ctx, repo, reference)
 	if err != nil {
-		s.countMiss(imageName{repo, reference})
+		s.countMiss(imageName{repo: repo, reference: reference})
 		s.countFailure(err)
 		s.prioritizeDelivery(repo, reference)
 	}
@@ -224,7 +230,7 @@ func (s *Site) serveManifest(ctx context.Context, repo, reference string) (regis
 		return m, s.toMiss(err)
 	}
 
-	parsed, _ := registry.ParseManifest(m) // find has read it
+	parsed, _ := registry.ParseManifest(m) // This can't fail, since find has already parsed it.
 	if !s.hasSpaceFor(ctx, repo, parsed.Blobs) {
 		return m, s.temporaryRefusal(reasonNoRoom)
 	}
@@ -246,7 +252,7 @@ func (s *Site) serveAttachment(ctx context.Context, repo, tag string) (registry.
 
 	found, err := s.find(ctx, repo, subject, true)
 	if isTemporary(err) && !s.isManifestInRegistry(context.WithoutCancel(ctx), repo, subject) {
-		return registry.Manifest{}, err // it is not known whether the image is signed
+		return registry.Manifest{}, err // It is not known whether the image is signed.
 	}
 	if err != nil {
 		return registry.Manifest{}, registry.ErrNotFound
@@ -277,7 +283,8 @@ func (s *Site) isManifestInRegistry(ctx context.Context, repo, digest string) bo
 // isKept reports whether the group keeps a record that contains an image, either as its target or as a staged
 // image. The images of kept records are delivered, and not fetched on demand.
 func (s *Site) isKept(repo, digest string) bool {
-	return slices.ContainsFunc(slices.Collect(s.Node.Catalog().Repository(repo)), func(rec *catalogv1.Record) bool {
+	records := slices.Collect(s.Node.Catalog().Repository(repo))
+	return slices.ContainsFunc(records, func(rec *catalogv1.Record) bool {
 		return desired.HasContent(rec, digest) && s.Desired.Keeps(catalog.RefOf(rec))
 	})
 }
@@ -305,7 +312,7 @@ func (s *Site) Blob(ctx context.Context, registryName, digest string) (io.ReadSe
 	blob, err := s.openReader(ctx, found)
 	if err != nil {
 		miss := s.toMiss(err)
-		s.countMiss(imageName{repo, found.projected.GetTag()})
+		s.countMiss(imageName{repo: repo, reference: found.projected.GetTag()})
 		s.countFailure(miss)
 		return nil, miss
 	}

@@ -16,12 +16,18 @@ const firstByteTimeout = 8 * time.Second
 // reader reads a blob for one client, possibly while the blob is still arriving. It returns the last byte only
 // after the blob has been verified, so a client never gets a complete blob with wrong bytes.
 type reader struct {
-	size, offset int64
-	open         func(offset int64) (io.ReadCloser, error)
-	verify       func() error
-	release      func()
+	size   int64
+	offset int64 // the position of the next Read
 
-	stream io.ReadCloser // at offset; nil: it is not open
+	// open opens the blob at an offset.
+	open func(offset int64) (io.ReadCloser, error)
+	// verify waits until the whole blob is known to be correct.
+	verify func() error
+	// release frees the resources of the reader.
+	release func()
+
+	// stream is the open blob, positioned at offset. It is nil before the first Read, and after a Seek.
+	stream io.ReadCloser
 }
 
 // openReader returns a reader for a blob. The reader fails when ctx ends, or when the image may no longer be
@@ -141,7 +147,7 @@ func (r *reader) Close() error {
 
 func (r *reader) closeStream() {
 	if r.stream != nil {
-		_ = r.stream.Close() // it was only read
+		_ = r.stream.Close() // The error does not matter, since the stream was only read.
 		r.stream = nil
 	}
 }

@@ -23,9 +23,13 @@ func (s *Site) availableSpace() int64 {
 			arriving += b.Size
 		}
 	}
+
 	used, limit := spool.Usage()
 	footprint := spool.Footprint()
-	return min(limit-used+arriving, s.Disk.DataRoom()-footprint.Unwritten) + min(complete, footprint.Idle)
+	freeInSpool := limit - used + arriving
+	freeOnDisk := s.Disk.DataRoom() - footprint.Unwritten
+	evictable := min(complete, footprint.Idle)
+	return min(freeInSpool, freeOnDisk) + evictable
 }
 
 // spoolShare returns how many bytes of the spool all fetches together may use, which is half of it.
@@ -88,8 +92,8 @@ func (s *Site) isReserved(digest string) bool {
 
 // isSpooled reports whether the spool has the whole blob.
 func (s *Site) isSpooled(digest string) bool {
-	st, _ := s.Content.Local.Store.Spool().Stat(digest) // zero if it is not there
-	return st.Committed
+	stat, _ := s.Content.Local.Store.Spool().Stat(digest) // The result is zero if the blob is not there.
+	return stat.Committed
 }
 
 // isInRegistry reports whether the registry has a blob of the given size, in any repository.

@@ -37,7 +37,7 @@ func (s *Site) copySharedLayers(ctx context.Context, c content) error {
 		}
 	}
 	if neededBytes > min(s.spoolShare(), s.availableSpace()) {
-		return s.temporaryRefusal(reasonNoRoom) // the layers that must travel come first
+		return s.temporaryRefusal(reasonNoRoom)
 	}
 
 	for digest, p := range c.image.parts {

@@ -22,7 +22,12 @@ func (s *Site) Rank(ref catalog.Ref) (_ transfer.Rank, isPulled bool) {
 
 	for _, f := range s.fetches.byDigest {
 		if catalog.RefOf(f.record) == ref {
-			return transfer.Rank{Priority: transferv1.Priority_PRIORITY_PUSH, Left: f.image.bytes, ClientWaits: true}, true
+			rank := transfer.Rank{
+				Priority:    transferv1.Priority_PRIORITY_PUSH,
+				Left:        f.image.bytes,
+				ClientWaits: true,
+			}
+			return rank, true
 		}
 	}
 	return transfer.Rank{}, false
@@ -39,11 +44,14 @@ func (s *Site) prioritizeDelivery(repo, reference string) {
 	snap := s.Node.Catalog()
 	now := s.Env.Now()
 	for _, record := range s.recordsOf(snap, repo, reference) {
-		isAvailable := desired.OnDemand(snap, record, s.Config.Group, snap.Freezes(now), now) == desired.Available
-		if !isAvailable || !s.Desired.KeepsIn(snap, catalog.RefOf(record)) {
+		availability := desired.OnDemand(snap, record, s.Config.Group, snap.Freezes(now), now)
+		if availability != desired.Available || !s.Desired.KeepsIn(snap, catalog.RefOf(record)) {
 			continue
 		}
-		for _, tag := range catalog.SignatureTags(catalog.ShownBy(record, s.Config.Group)) { // the tag moves only with them
+
+		// The tag moves only together with the signatures of its image, so they need the priority, too.
+		digest := catalog.ShownBy(record, s.Config.Group)
+		for _, tag := range catalog.SignatureTags(digest) {
 			if signature, listed := snap.Get(catalog.Ref{Repository: repo, Tag: tag}); listed {
 				s.raisePriority(snap, signature)
 			}
