@@ -211,8 +211,8 @@ func (f *Fetcher) countRelayed(src Source, peer *peer, digest string, off int64,
 
 // passOn returns an origin that relays the requested range from another site.
 func (s *Server) passOn(ctx context.Context, req *transferv1.FetchRequest, out *sender) (*origin, error) {
-	// The receiver is told to keep waiting meanwhile. The relay may wait for a budget, and it notices a silent
-	// source itself.
+	// Report to the receiver that this site is waiting. The relay may wait for a budget, and it detects a
+	// silent source itself.
 	out.waitsForLimit.Store(true)
 	defer out.waitsForLimit.Store(false)
 	r, err := s.cfg.PassOn(ctx, req)
