@@ -182,7 +182,7 @@ func (s *scheduler) lowestLimit(r Rank) rate.Limit {
 	if s.configuredLimit.applies() {
 		lowest = s.configuredLimit.Limit()
 	}
-	if s.budgetLimit.applies() && s.budgetApplies(&turn{turnRequest: turnRequest{budgeted: true}, lastRank: r}) {
+	if s.budgetLimit.applies() && s.budgetAppliesToRank(r) {
 		lowest = min(lowest, s.budgetLimit.Limit())
 	}
 	return lowest
