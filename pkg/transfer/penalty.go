@@ -52,20 +52,20 @@ type penalty struct {
 }
 
 // penalize records that a source has sent corrupt content for a blob. base is the length of the first penalty.
-func (b *penalties) penalize(s Source, blob claim, base time.Duration) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+func (ps *penalties) penalize(s Source, blob claim, base time.Duration) {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
 
 	now := time.Now()
-	if b.byKey == nil {
-		b.byKey = make(map[penaltyKey]*penalty)
+	if ps.byKey == nil {
+		ps.byKey = make(map[penaltyKey]*penalty)
 	}
 	k := penaltyKey{s.Site, s.Addr, blob}
-	p := b.byKey[k]
+	p := ps.byKey[k]
 	if p == nil {
-		b.makeSpace(now)
+		ps.makeSpace(now)
 		p = new(penalty)
-		b.byKey[k] = p
+		ps.byKey[k] = p
 	}
 
 	d := min(base<<min(p.strikes, maxPenaltyDoublings), penaltyMax)
@@ -76,39 +76,39 @@ func (b *penalties) penalize(s Source, blob claim, base time.Duration) {
 
 // makeSpace makes room for one more penalty if the map is full. It removes the penalties that are older than
 // penaltyForget or, if there are none, the oldest penalty. The caller holds b.mu.
-func (b *penalties) makeSpace(now time.Time) {
-	if len(b.byKey) < maxPenalties {
+func (ps *penalties) makeSpace(now time.Time) {
+	if len(ps.byKey) < maxPenalties {
 		return
 	}
 
 	var oldest penaltyKey
 	var oldestAt time.Time
-	for k, p := range b.byKey {
+	for k, p := range ps.byKey {
 		if now.Sub(p.lastStrike) > penaltyForget {
-			delete(b.byKey, k)
+			delete(ps.byKey, k)
 		} else if oldestAt.IsZero() || p.lastStrike.Before(oldestAt) {
 			oldest = k
 			oldestAt = p.lastStrike
 		}
 	}
 
-	if len(b.byKey) >= maxPenalties {
-		delete(b.byKey, oldest)
+	if len(ps.byKey) >= maxPenalties {
+		delete(ps.byKey, oldest)
 	}
 }
 
 // reorder returns the sources ordered by their number of strikes, so those without a penalty come first. A
 // source stays at the end even when its penalty is over. Otherwise all sites of a chain would return to the
 // bad source at the same time.
-func (b *penalties) reorder(sources []Source, blob claim) []Source {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if len(b.byKey) == 0 {
+func (ps *penalties) reorder(sources []Source, blob claim) []Source {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	if len(ps.byKey) == 0 {
 		return sources
 	}
 
 	strikes := func(s Source) int {
-		if p := b.byKey[penaltyKey{s.Site, s.Addr, blob}]; p != nil && time.Since(p.lastStrike) < penaltyForget {
+		if p := ps.byKey[penaltyKey{s.Site, s.Addr, blob}]; p != nil && time.Since(p.lastStrike) < penaltyForget {
 			return p.strikes
 		}
 		return 0
@@ -120,18 +120,18 @@ func (b *penalties) reorder(sources []Source, blob claim) []Source {
 }
 
 // isSuspect reports whether a source has sent corrupt content for a claim, and nothing correct since.
-func (b *penalties) isSuspect(s Source, blob claim) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.byKey[penaltyKey{s.Site, s.Addr, blob}] != nil
+func (ps *penalties) isSuspect(s Source, blob claim) bool {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	return ps.byKey[penaltyKey{s.Site, s.Addr, blob}] != nil
 }
 
 // until returns when a source may be asked for a claim again, or the zero time if it may be asked now.
-func (b *penalties) until(s Source, blob claim) time.Time {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+func (ps *penalties) until(s Source, blob claim) time.Time {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
 	k := penaltyKey{s.Site, s.Addr, blob}
-	p := b.byKey[k]
+	p := ps.byKey[k]
 	if p == nil || !p.until.After(time.Now()) {
 		return time.Time{}
 	}
@@ -139,8 +139,8 @@ func (b *penalties) until(s Source, blob claim) time.Time {
 }
 
 // clear removes a source's penalty for a claim, after it sent the complete, correct content.
-func (b *penalties) clear(s Source, blob claim) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	delete(b.byKey, penaltyKey{s.Site, s.Addr, blob})
+func (ps *penalties) clear(s Source, blob claim) {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	delete(ps.byKey, penaltyKey{s.Site, s.Addr, blob})
 }

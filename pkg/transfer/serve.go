@@ -132,16 +132,16 @@ type sender struct {
 
 // waitForTurn waits until size bytes at the offset off may be sent. Content for a group above must first pass
 // the upward budget.
-func (p *sender) waitForTurn(ctx context.Context, off, size int64) error {
-	if p.callerIsBelow {
-		p.server.lastSent.Store(time.Now().UnixNano())
+func (s *sender) waitForTurn(ctx context.Context, off, size int64) error {
+	if s.callerIsBelow {
+		s.server.lastSent.Store(time.Now().UnixNano())
 	}
-	p.waitsForLimit.Store(true)
-	defer p.waitsForLimit.Store(false)
+	s.waitsForLimit.Store(true)
+	defer s.waitsForLimit.Store(false)
 
-	if p.server.isAbove(p.req.GetCaller()) {
-		err := p.server.upward.spend(ctx, turnRequest{
-			rank:     func() Rank { return p.rank },
+	if s.server.isAbove(s.req.GetCaller()) {
+		err := s.server.upward.spend(ctx, turnRequest{
+			rank:     func() Rank { return s.rank },
 			budgeted: true,
 			off:      off,
 			size:     size,
@@ -151,10 +151,10 @@ func (p *sender) waitForTurn(ctx context.Context, off, size int64) error {
 		}
 	}
 
-	return p.server.link.spend(ctx, turnRequest{
-		rank:     func() Rank { return p.rank },
-		group:    p.req.GetCaller().GetGroup(),
-		budgeted: p.callerIsBelow,
+	return s.server.link.spend(ctx, turnRequest{
+		rank:     func() Rank { return s.rank },
+		group:    s.req.GetCaller().GetGroup(),
+		budgeted: s.callerIsBelow,
 		off:      off,
 		size:     size,
 	})
@@ -162,23 +162,23 @@ func (p *sender) waitForTurn(ctx context.Context, off, size int64) error {
 
 // send sends the bytes in buf, which belong at the offset off, and takes ownership of buf. from is the name of
 // their origin, for the metric.
-func (p *sender) send(buf *[]byte, off int64, from string) error {
+func (s *sender) send(buf *[]byte, off int64, from string) error {
 	data := mem.NewBuffer(buf, &buffers)
 	defer data.Free()
 	n := data.Len()
 	m := &outgoingPiece{off: off, crc: crc32.Checksum(data.ReadOnlyData(), castagnoli), data: data}
-	if err := p.sendMsg(m); err != nil {
+	if err := s.sendMsg(m); err != nil {
 		return err
 	}
 
-	p.server.answered.Add(idOf(p.req), off+int64(n))
-	p.server.metrics.sent.WithLabelValues(from).Add(float64(n))
+	s.server.answered.Add(idOf(s.req), off+int64(n))
+	s.server.metrics.sent.WithLabelValues(from).Add(float64(n))
 	return nil
 }
 
 // sendMsg sends one message. If the peer does not accept it within ServerConfig.SlowReader, stuck is closed.
-func (p *sender) sendMsg(m any) error {
-	p.timer.Reset(p.server.cfg.SlowReader)
-	defer p.timer.Stop()
-	return p.stream.SendMsg(m)
+func (s *sender) sendMsg(m any) error {
+	s.timer.Reset(s.server.cfg.SlowReader)
+	defer s.timer.Stop()
+	return s.stream.SendMsg(m)
 }

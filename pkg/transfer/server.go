@@ -267,15 +267,15 @@ func (s *Server) findMissing(
 	var registryFailed atomic.Bool
 	group, groupCtx := errgroup.WithContext(ctx)
 	group.SetLimit(maxParallelStats)
-	for i, d := range digests {
-		if st, err := s.cfg.Spool.Stat(d); err == nil && st.Committed {
+	for i, digest := range digests {
+		if st, err := s.cfg.Spool.Stat(digest); err == nil && st.Committed {
 			states[i] = here
-		} else if s.isArriving(req.GetCaller(), d) && !req.GetAskSources() {
+		} else if s.isArriving(req.GetCaller(), digest) && !req.GetAskSources() {
 			// With AskSources it is not enough that the blob is arriving: this site's source must still have it.
 			states[i] = arriving
 		} else if s.cfg.Local != nil {
 			group.Go(func() error {
-				_, err := s.cfg.Local.StatBlob(groupCtx, req.GetPurpose().GetRepository(), d)
+				_, err := s.cfg.Local.StatBlob(groupCtx, req.GetPurpose().GetRepository(), digest)
 				if err == nil {
 					states[i] = here
 				} else if !errors.Is(err, ErrNotFound) {
@@ -290,18 +290,18 @@ func (s *Server) findMissing(
 	}
 
 	resp := new(transferv1.FindMissingResponse)
-	for i, d := range digests {
+	for i, digest := range digests {
 		// A caller above this group can also get a blob from another site in this group or below it.
 		if states[i] == missing && s.isAbove(req.GetCaller()) && s.cfg.Near != nil {
-			if _, _, err := s.cfg.Near(ctx, req.GetPurpose(), d); err == nil {
+			if _, _, err := s.cfg.Near(ctx, req.GetPurpose(), digest); err == nil {
 				continue
 			}
 		}
 		switch states[i] {
 		case missing:
-			resp.Missing = append(resp.Missing, d)
+			resp.Missing = append(resp.Missing, digest)
 		case arriving:
-			resp.Arriving = append(resp.Arriving, d)
+			resp.Arriving = append(resp.Arriving, digest)
 		}
 	}
 

@@ -30,22 +30,22 @@ func (p *peers) acquire(addr string) *peer {
 	if p.byAddr == nil {
 		p.byAddr = make(map[string]*peer)
 	}
-	e := p.byAddr[addr]
-	if e == nil {
-		e = new(peer)
-		p.byAddr[addr] = e
+	entry := p.byAddr[addr]
+	if entry == nil {
+		entry = new(peer)
+		p.byAddr[addr] = entry
 	}
-	e.users++
-	return e
+	entry.users++
+	return entry
 }
 
 // release ends one use of a peer, and removes the peer after its last use.
 func (p *peers) release(addr string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if e := p.byAddr[addr]; e != nil {
-		e.users--
-		if e.users == 0 {
+	if entry := p.byAddr[addr]; entry != nil {
+		entry.users--
+		if entry.users == 0 {
 			delete(p.byAddr, addr)
 		}
 	}
